@@ -425,6 +425,9 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 	for _, requested := range c.Topics {
 		if t, err := p.findMirrorTopic(c.Mirror, requested); err == nil && c.Retire {
 			stop := cmp.Or(stops[t.Name], t.Stop)
+			if c.Switchover && !stop.Switchover && !t.Move.IsZero() {
+				continue // a failover has moved it to the target, so retiring it would keep it out of a reversal
+			}
 			stop.Retired = true
 			stop.Lossless = stop.Lossless || c.Switchover && stop.Switchover // a failback can hide what a failover has lost
 			stops[t.Name] = stop

@@ -59,6 +59,16 @@ func TestTopicThatHasMovedToTheTargetIsNotMirroredAgain(t *testing.T) {
 	require.ErrorContains(t, f.run(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: f.img.Topic("a").ID}}}).Failure(), "has moved to the target")
 }
 
+// A reversal takes a topic that is retired, and that no switchover has stopped, for one that an operator has given up.
+func TestSwitchoverRetiresNoTopicThatAFailoverHasMovedToTheTarget(t *testing.T) {
+	f := withTarget(t)
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}, AtMillis: 1})
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"b"}, AtMillis: 1, Switchover: true})
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a"}, {Name: "b"}}, Retire: true, Switchover: true})
+	require.False(t, f.img.Topic("a").Stop.Retired)
+	require.True(t, f.img.Topic("b").Stop.Retired)
+}
+
 func TestMovedTopicIsReclaimedOnlyAfterTheTargetIsRemoved(t *testing.T) {
 	f := withTarget(t)
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})

@@ -97,7 +97,7 @@ func New(c Config) (*Service, error) {
 		return nil, err
 	}
 	s := &Service{Config: c}
-	stop, err := s.Bus.Handle(groupsCall.Route(WhenApplied(s, s.localGroups)), saveTailCall.Route(s.saveTail))
+	stop, err := s.Bus.Handle(groupsCall.Route(WhenApplied(s, s.localGroups)), saveTailCall.Route(s.saveTail), findAbortedCall.Route(s.findAborted))
 	if err == nil && s.Peers != nil {
 		s.closers = append(s.closers, stop)
 		stop, err = s.Peers.Serve(peer.Handback, s.serveRead)

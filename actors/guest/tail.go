@@ -27,13 +27,22 @@ const (
 	tailTimeout = 24 * time.Hour
 )
 
-const saveTailCall bus.Method[Tail, struct{}] = "guest.tail"
+const (
+	saveTailCall    bus.Method[Tail, struct{}]        = "guest.tail"
+	findAbortedCall bus.Method[Tail, map[int64]int64] = "guest.aborted"
+)
 
 // Tail names the part of a target's partition that may have records which this cluster lacks.
 type Tail struct {
 	Client   map[string]string // the client configs for the target
 	Host     target.Replica
 	From, To int64
+	// HostStart is the log start of the host, and DivergedAt the end of the batches that both logs have.
+	HostStart, DivergedAt int64
+	// Aborted has the first offset of each transaction that spans DivergedAt and is aborted in the local log, by
+	// producer ID without its mask. The target may have committed it, so the tail needs its earlier batches too.
+	// SaveTail sets it.
+	Aborted map[int64]int64
 	// LocalStart and LocalEnd are the offsets of the local log.
 	LocalStart, LocalEnd int64
 	// CompactedEpochs lists the leader epochs in which the target has received copies of local batches
@@ -64,12 +73,50 @@ func (s *Service) SaveTail(ctx context.Context, req Tail) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, tailTimeout, messages.ErrTimedOut)
 	defer cancel()
+	var err error
+	if req.Aborted, err = CallNode(ctx, s, findAbortedCall, LeaderOf(s.Store.Image(), req.Host.TopicPartition), req); err != nil {
+		return fmt.Errorf("find the transactions that this cluster has aborted: %w", err)
+	}
 	errs := make([]error, len(nodes))
 	parallel.For(len(nodes), len(nodes), func(i int) { _, errs[i] = CallNode(ctx, s, saveTailCall, nodes[i], req) })
 	if err := cmp.Or(errs...); err != nil {
 		return fmt.Errorf("quarantine the target's records: %w", err)
 	}
 	return nil
+}
+
+// findAborted returns the value of req.Aborted. It runs on the partition's leader.
+func (s *Service) findAborted(_ context.Context, req Tail) (map[int64]int64, error) {
+	r, err := s.Replicas.Get(req.Host.TopicPartition)
+	if err != nil {
+		return nil, err
+	}
+	if req.DivergedAt <= r.Log().LogStart() || req.DivergedAt >= r.Log().End() {
+		return map[int64]int64{}, nil
+	}
+	aborted, err := r.Log().AbortedTxns(req.DivergedAt, req.DivergedAt+1)
+	first := map[int64]int64{}
+	for _, t := range aborted {
+		if t.FirstOffset < req.DivergedAt {
+			first[t.ProducerID&^messages.ProducerMaskBits] = t.FirstOffset
+		}
+	}
+	return first, err
+}
+
+// start returns the first offset to read from the target.
+func (t Tail) start() int64 {
+	start := t.From
+	for _, first := range t.Aborted {
+		start = min(start, max(first, t.HostStart))
+	}
+	return start
+}
+
+// isAbortedHere reports whether a batch of the target, below the point of divergence, belongs to a transaction in t.Aborted.
+func (t Tail) isAbortedHere(h batch.Header) bool {
+	first, ok := t.Aborted[h.ProducerID&^messages.ProducerMaskBits]
+	return ok && h.IsTransactional() && first <= h.BaseOffset && h.BaseOffset < t.DivergedAt
 }
 
 // saveTail fetches the records that only the target has into a temporary log, and quarantines that
@@ -105,9 +152,9 @@ func (s *Service) saveTail(ctx context.Context, req Tail) (_ struct{}, err error
 	invariant.Reached("guest.keepTail.before")
 	// The scope determines the entry's ID. An attempt that is interrupted and repeated can find the same
 	// records, and must not quarantine them twice.
-	scope := fmt.Sprint("tail ", max(req.From, log.LogStart()), " ", log.End(), " ", digest)
+	scope := fmt.Sprint("tail ", max(req.start(), log.LogStart()), " ", log.End(), " ", digest)
 	return struct{}{}, s.Quarantine.Keep(log, quarantine.Request{
-		Info: info, From: req.From, To: req.To, Scope: scope, Renew: true,
+		Info: info, From: req.start(), To: req.To, Scope: scope, Renew: true,
 		Removal: messages.Removal{Reason: messages.RemovalTargetTail, Principal: req.Principal, Detail: req.Detail},
 	})
 }
@@ -121,12 +168,12 @@ func (s *Service) fetchTail(ctx context.Context, req Tail, log persistence.Log) 
 	}
 	defer cluster.Close()
 	tp := req.Host.TopicPartition
-	filter := tailFilter{start: req.LocalStart, end: req.LocalEnd, compactedEpochs: req.CompactedEpochs, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+	filter := tailFilter{Tail: req, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
 		// The filter keeps the buffer, so it is not released.
 		batches, _, err := s.Read(ctx, ReadRequest{TopicPartition: tp, Offset: offset, End: req.LocalEnd, MaxBytes: tailFetchBytes, AtLeastOne: true, Reader: s.ReaderOf(tp)})
 		return batches, err
 	}}
-	for offset := req.From; offset < req.To; {
+	for offset := req.start(); offset < req.To; {
 		if s.isCancelled(req) {
 			return 0, errors.New("the handback was aborted, or the target removed")
 		}
@@ -174,11 +221,10 @@ func (s *Service) isCancelled(req Tail) bool {
 // have batches that the local log has, if an aborted handback copied them. Those are not quarantined, because restoring
 // them would duplicate records.
 type tailFilter struct {
-	start, end      int64                              // of the local log
-	compactedEpochs []int32                            // see [Tail.CompactedEpochs]
-	read            func(offset int64) ([]byte, error) // returns local batches
-	local           []byte                             // the rest of the last read
-	open            map[int64]bool                     // producers whose open transaction has a missing batch
+	Tail
+	read  func(offset int64) ([]byte, error) // returns local batches
+	local []byte                             // the rest of the last read
+	open  map[int64]bool                     // producers whose open transaction has a missing batch
 }
 
 // missing returns those of the target's next batches that must be quarantined, and the offset after the
@@ -189,8 +235,9 @@ func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error
 		if err != nil {
 			return nil, 0, fmt.Errorf("read offset %d on this cluster: %w", h.BaseOffset, err)
 		}
+		isMissing := !has && h.LastOffset() >= f.From || f.isAbortedHere(h)
 		// Keep the marker of a transaction with missing batches, or they would count as uncommitted.
-		if !has || h.IsControl() && f.open[h.ProducerID] {
+		if isMissing || h.IsControl() && f.open[h.ProducerID] {
 			missing = append(missing, b...)
 			delete(f.open, h.ProducerID)
 			if h.IsTransactional() && !h.IsControl() {
@@ -204,7 +251,7 @@ func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error
 
 // has reports whether the local log has a batch of the target, or has replaced it by compaction.
 func (f *tailFilter) has(theirs batch.Header, b []byte) (bool, error) {
-	if theirs.BaseOffset < f.start || theirs.BaseOffset >= f.end {
+	if theirs.BaseOffset < f.LocalStart || theirs.BaseOffset >= f.LocalEnd {
 		return false, nil
 	}
 	ours, local, rest, end := batch.Next(f.local)
@@ -221,7 +268,7 @@ func (f *tailFilter) has(theirs batch.Header, b []byte) (bool, error) {
 	switch {
 	case end != nil:
 		return false, nil //nolint:nilerr // the local log has no further batch
-	case slices.Contains(f.compactedEpochs, theirs.LeaderEpoch) && (ours.BaseOffset > theirs.LastOffset() || sameOrigin(ours, theirs) && wasCleaned(ours, theirs)):
+	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) && (ours.BaseOffset > theirs.LastOffset() || sameOrigin(ours, theirs) && wasCleaned(ours, theirs)):
 		return true, nil
 	}
 	return sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes && ours.BaseTimestamp == theirs.BaseTimestamp &&

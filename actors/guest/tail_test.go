@@ -40,7 +40,7 @@ func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {
 		{"own record in a gap", [][]byte{record(12, hostEpoch, "x")}, [][]byte{record(12, hostEpoch, "x")}, []int32{copyEpoch}},
 		{"copy of a record that was lost here", [][]byte{record(13, copyEpoch, "x")}, [][]byte{record(13, copyEpoch, "x")}, []int32{copyEpoch}},
 	} {
-		filter := tailFilter{start: 10, end: 14, compactedEpochs: tc.epochs, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+		filter := tailFilter{Tail: Tail{LocalStart: 10, LocalEnd: 14, CompactedEpochs: tc.epochs}, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
 			for local[offset] == nil {
 				offset++
 			}
@@ -50,4 +50,21 @@ func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, string(slices.Concat(tc.want...)), string(missing), tc.name)
 	}
+}
+
+// A failover has aborted the transaction that began at offset 1, and the target has committed it afterwards.
+func TestTailHasTheWholeTransactionThatOnlyTheTargetCommitted(t *testing.T) {
+	var theirs [][]byte
+	for offset, producer := range []int64{5, 5, 6, 5} {
+		theirs = append(theirs, batch.Append(nil, batch.Props{ProducerID: producer, Attributes: batch.AttrTransactional}, batch.Record{Value: []byte("v")}))
+		batch.SetOffsetAndEpoch(theirs[offset], int64(offset), 1)
+	}
+	commit := batch.CommitMarker(5, 0, 0, 0)
+	batch.SetOffsetAndEpoch(commit, 4, 1)
+	tail := Tail{From: 4, To: 5, DivergedAt: 4, LocalEnd: 4, Aborted: map[int64]int64{5: 1}}
+	require.EqualValues(t, 1, tail.start())
+	filter := tailFilter{Tail: tail, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) { return theirs[offset], nil }}
+	missing, _, err := filter.missing(append(slices.Concat(theirs...), commit...))
+	require.NoError(t, err)
+	require.Equal(t, slices.Concat(theirs[1], theirs[3], commit), missing)
 }

@@ -58,7 +58,7 @@ func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, groups []kaf
 		zap.Int64("from", a.SaveFrom), zap.Int64("to", a.End))
 	return r.node.SaveTail(ctx, guest.Tail{
 		Client: r.conn.Settings.Brokers, Host: a.Host, From: a.SaveFrom, To: a.End, LocalStart: a.Log.Start, LocalEnd: a.Log.End, CompactedEpochs: a.Stored.EarlierEpochs,
-		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
+		HostStart: a.Start, DivergedAt: a.At, Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
 		Detail: fmt.Sprintf("cluster %s had these records and this cluster did not, when it began to copy the topic from here", r.first.ClusterID),
 	})
 }

@@ -74,8 +74,12 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 	if err != nil {
 		return err
 	}
-	var behind []string
+	var behind, open []string
+	isOpen := func(r kafka.Replica) bool { return after[r.TopicPartition].Stable < after[r.TopicPartition].End }
 	for _, c := range candidates {
+		if !c.adopted.WasLocked && slices.ContainsFunc(c.leaders, isOpen) { // a locked topic is a copy, which can end inside a transaction
+			open = append(open, c.Name)
+		}
 		if slices.ContainsFunc(c.found, func(a *feed.Adoption) bool { return a.Behind }) {
 			behind = append(behind, c.Name)
 		}
@@ -83,6 +87,10 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 	}
 	if len(behind) > 0 {
 		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(behind))
+	}
+	if len(open) > 0 {
+		p.Risk("these topics have open transactions on the target, whose records are lost although the target would still confirm their commit; "+
+			"stop their producers, and wait until the transactions have ended or timed out: %s", messages.ShortList(open))
 	}
 	if p.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Adoptions, func(a messages.PlannedAdoption) bool { return a.Quarantined > 0 }) {
 		p.lose("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
@@ -226,10 +234,8 @@ func (p *planner) compare(ctx context.Context, c *candidate, partition int32, lo
 	if err == nil {
 		err = a.Diverge(read, host, groups)
 	}
-	if err == nil && a.Log.Start <= a.At && a.At+1 < a.Log.End {
-		next, _ := read(a.At + 1) // an error only makes the estimate ToSend less exact
-		marker, _ := batch.ParseHeader(next)
-		c.unused[partition] = marker.Hole()
+	if err == nil && a.Log.Start <= a.At {
+		c.unused[partition] = measureJump(read, a.At, a.Log.End)
 	}
 	if err != nil || a.At == a.End {
 		return err
@@ -238,6 +244,19 @@ func (p *planner) compare(ctx context.Context, c *candidate, partition int32, lo
 	h, _ := batch.ParseHeader(last)
 	c.newestAt[partition] = max(0, h.MaxTimestamp)
 	return err
+}
+
+// measureJump returns the size of the offset jump among the markers that a stop has written at offset, or 0.
+func measureJump(read feed.LocalReader, offset, end int64) int64 {
+	for offset < end {
+		next, _ := read(offset) // an error only makes the estimate ToSend less exact
+		h, err := batch.ParseHeader(next)
+		if err != nil || h.Hole() > 0 || !h.IsControl() && !h.BeginsJump() {
+			return h.Hole()
+		}
+		offset = max(offset, h.LastOffset()) + 1
+	}
+	return 0
 }
 
 func (p *planner) lose(format string, args ...any) {

@@ -462,7 +462,8 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	if len(late) > 0 {
 		remedy := "To copy its writes, start the topics again before anything is written here, and repeat the switchover" + producers
 		if report.Target != "" {
-			remedy = "Its writes cannot be copied to the target any more. kagami reverse saves such records in the quarantine, and kagami retire accepts their loss"
+			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, kagami reverse saves them in the quarantine; " +
+				"see docs/how-to/kafka-standby.md#after-a-failover"
 		}
 		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source:%s\nStop that client. %s", bulletList(late), remedy)
 	}
@@ -474,7 +475,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 
 // findLateCommits returns the groups that have committed offsets on the source since the state idle
 // was read. If an earlier run stopped the topics, idle is empty. The result is then the groups
-// whose offsets on the destination are missing or lower than on the source.
+// whose offsets on the destination are missing or lower than on the source. Both include the groups with offsets in an open transaction.
 func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus, idle sourceState) ([]string, error) {
 	if idle.ends != nil {
 		now, err := s.readSource(ctx, idle.topics)
@@ -492,5 +493,5 @@ func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus,
 	if err != nil {
 		return nil, err
 	}
-	return c.groupsWhere(c.isLower), nil
+	return slices.Compact(slices.Sorted(slices.Values(append(c.groupsWhere(c.isLower), now.inTxn...)))), nil
 }

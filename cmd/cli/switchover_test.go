@@ -333,15 +333,21 @@ func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
 	})
 }
 
+// initTransactionalProducer returns the producer ID and epoch of the transactional ID "app".
+func (s *site) initTransactionalProducer() *kmsg.InitProducerIDResponse {
+	req := kmsg.NewPtrInitProducerIDRequest()
+	req.TransactionalID, req.TransactionTimeoutMillis = new("app"), 600_000
+	producer, err := req.RequestWith(s.t.Context(), s.cl)
+	require.NoError(s.t, err)
+	require.Zero(s.t, producer.ErrorCode)
+	return producer
+}
+
 // beginEmptyTransaction adds t-0 to a transaction and writes nothing. The returned function ends the
 // transaction, and waits for its marker.
 func (s *site) beginEmptyTransaction() (end func(commit bool)) {
 	ctx, id := s.t.Context(), "app"
-	init := kmsg.NewPtrInitProducerIDRequest()
-	init.TransactionalID, init.TransactionTimeoutMillis = &id, 600_000
-	producer, err := init.RequestWith(ctx, s.cl)
-	require.NoError(s.t, err)
-	require.Zero(s.t, producer.ErrorCode)
+	producer := s.initTransactionalProducer()
 	add := kmsg.NewPtrAddPartitionsToTxnRequest()
 	add.TransactionalID, add.ProducerID, add.ProducerEpoch = id, producer.ProducerID, producer.ProducerEpoch
 	add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
@@ -436,16 +442,47 @@ func TestSwitchoverDoesNotCountLateRecordsOnceTheyAreAborted(t *testing.T) {
 	})
 }
 
-func TestOldSourceRefusesACommitOnceItMirrorsTheTopic(t *testing.T) {
+func TestOldSourceRefusesACommitOnceItHasMirroredTheTopic(t *testing.T) {
+	for _, movedBack := range []bool{false, true} {
+		t.Run(fmt.Sprint("movedBack=", movedBack), func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				a, b := mirroredSites(t)
+				app := a.beginTransaction(1000)
+				b.awaitCopyOf(a)
+				b.kagami(exitOK, "", "failover --yes")
+				a.createMirrorOf(b)
+				a.mustRunTool("--start --topics t")
+				a.awaitCopyOf(b)
+				if movedBack {
+					a.kagami(exitOK, "", switchover)
+				}
+				require.ErrorIs(t, app.EndTransaction(t.Context(), kgo.TryCommit), kerr.TransactionAbortable)
+			})
+		})
+	}
+}
+
+func TestSwitchoverAfterFailoverAwaitsOffsetsInAnOpenTransaction(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
-		app := a.beginTransaction(1000)
-		b.awaitCopyOf(a)
+		a.kagami(exitOK, "", "topic consume t --group g --count 1")
+		b.awaitStatus(exitOK, "is protected")
+		producer := a.initTransactionalProducer()
+		add := kmsg.NewPtrAddOffsetsToTxnRequest()
+		add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = "app", producer.ProducerID, producer.ProducerEpoch, "g"
+		_, err := add.RequestWith(t.Context(), a.cl)
+		require.NoError(t, err)
+		commit, partition := kmsg.NewPtrTxnOffsetCommitRequest(), kmsg.NewTxnOffsetCommitRequestTopicPartition()
+		commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = "app", producer.ProducerID, producer.ProducerEpoch, "g"
+		partition.Offset = 5
+		topics, err := a.adm.ListTopics(t.Context(), "t")
+		require.NoError(t, err)
+		commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", TopicID: topics["t"].ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{partition}}}
+		committed, err := commit.RequestWith(t.Context(), a.cl)
+		require.NoError(t, err)
+		require.Zero(t, committed.Topics[0].Partitions[0].ErrorCode)
 		b.kagami(exitOK, "", "failover --yes")
-		a.createMirrorOf(b)
-		a.mustRunTool("--start --topics t")
-		a.awaitCopyOf(b)
-		require.ErrorIs(t, app.EndTransaction(t.Context(), kgo.TryCommit), kerr.TransactionAbortable)
+		b.kagami(exitFailed, "", switchover, "group g")
 	})
 }
 

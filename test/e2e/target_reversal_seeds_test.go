@@ -88,13 +88,14 @@ func (s *reversalSeed) run() {
 	for _, step := range s.faulty {
 		s.hold(step)
 	}
+	// The applications still run on A, so the plan can name their open transactions as a risk.
 	if w.random.IntN(3) == 0 {
 		w.t.Log("reverse without a target, and add one")
 		s.command([]string{"reverse", "--yes", "--no-target"}, afterSwap, duringRefill)
-		s.command([]string{"target", "add", "--yes", w.settings}, afterLock)
+		s.command([]string{"target", "add", "--yes", "--accept-risks", w.settings}, afterLock)
 	} else {
 		w.t.Log("reverse")
-		s.command([]string{"reverse", "--yes", w.settings}, afterLock, afterSwap, duringRefill)
+		s.command([]string{"reverse", "--yes", "--accept-risks", w.settings}, afterLock, afterSwap, duringRefill)
 	}
 	stopOnA()
 	s.disturbIn(duringQuarantine, beforeTruncation, duringCopy)

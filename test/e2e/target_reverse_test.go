@@ -79,6 +79,8 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	open := fix.beginTransaction(a.Bootstrap(), events)
 	toC.awaitFed(c.IDs(), events)
 	toC.kagami(0, "failover", "--yes")
+	require.Contains(t, toC.kagami(1, "switchover", "--yes"), events+"-0 has an open transaction")
+	toC.awaitOutput("have open transactions on the target", 0, "reverse", "--dry-run", settingsOfA)
 	require.NoError(t, open.EndTransaction(fix.ctx, kgo.TryCommit))
 	fix.produceToSource(events, Records{Count: 10, From: 5000})
 	fix.produceToSource(table, Records{Count: 3, Keys: 10, From: 5000})
@@ -91,13 +93,13 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 
 	plan := toC.kagami(0, "reverse", "--yes", settingsOfA)
 	t.Log(plan)
-	require.Regexp(t, `(?s)also select.*turn-new.*`+events+` +2005 +11 .*`+table+` +nothing: it is compacted +3 `, plan)
+	require.Regexp(t, `(?s)also select.*turn-new.*`+events+` +2005 +11 \(.*\) +\d\d\n.*`+table+` +nothing: it is compacted +3 `, plan)
 	require.ErrorIs(t, Produce(fix.ctx, a.Bootstrap(), events, Records{Count: 1}), kerr.MessageTooLarge)
 	require.Contains(t, toC.kagami(0, "reverse", "--yes"), "copies "+c.Bootstrap()+" and feeds "+a.Bootstrap())
 	toA.awaitReversed(events, table, "turn-new")
 	toA.awaitGroupOffset("turn-app", events, 1500)
 	toA.awaitGroupOffset("turn-only-on-a", events, 2005)
-	require.EqualValues(t, 11, toA.quarantined(events, messages.RemovalTargetTail))
+	require.EqualValues(t, 16, toA.quarantined(events, messages.RemovalTargetTail), "the transaction, its marker and the late records")
 	require.EqualValues(t, 3, toA.quarantined(table, messages.RemovalTargetTail))
 	require.Zero(t, toA.quarantined(events, messages.RemovalFailback))
 	require.Regexp(t, `refilled the log.*`+events, fix.node.Process().Log())
@@ -116,8 +118,8 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 
 	// C is promoted while it lacks records, which only Kagami has once A is lost.
 	toC.kagami(0, "target", "add", "--throttle", "1")
-	for i := range 3 { // the throttle lets the first read pass
-		fix.produceToSource(events, Records{Count: 100, From: 7000 + 100*i})
+	for i := range 3 { // the throttle lets the first fetch pass, which returns up to 1 MiB
+		fix.produceToSource(events, Records{Count: 100, From: 7000 + 100*i, Size: 10_000})
 		toC.awaitSameBytes(events)
 	}
 	onA := fix.endOffset(fix.a, events, 0)
@@ -140,5 +142,5 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	toA.awaitOutput("Ready", 0, "reverse", "--dry-run")
 	toA.kagami(0, "reverse", "--yes")
 	toA.awaitReversed(events, table, "turn-new")
-	require.Equal(t, 11+lacking, toA.quarantined(events, messages.RemovalTargetTail))
+	require.Equal(t, 16+lacking, toA.quarantined(events, messages.RemovalTargetTail))
 }
