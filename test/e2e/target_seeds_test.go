@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -400,8 +401,18 @@ func (s *targetSeed) requirePipelineContinues(exact bool) {
 	for partition := range int32(3) {
 		require.NoError(s.t, cl.ProduceSync(s.ctx, &kgo.Record{Topic: s.pipeline.from, Partition: partition, Value: []byte("last")}).FirstErr())
 	}
-	defer s.supervise(s.c.Bootstrap(), s.pipeline.run)()
+	var lastFailure atomic.Pointer[error]
+	defer s.supervise(s.c.Bootstrap(), func(ctx context.Context, bootstrap string) error {
+		err := s.pipeline.run(ctx, bootstrap)
+		lastFailure.Store(&err)
+		return err
+	})()
 	var want, got []string
+	defer func() {
+		if s.t.Failed() {
+			s.explainStall(lastFailure.Load())
+		}
+	}()
 	testkit.Eventually(s.t, func() bool {
 		got = slices.DeleteFunc(valuesOf(onTarget.readAll(s.pipeline.to, kgo.ReadCommitted())), func(v string) bool { return v == transactedValue })
 		return len(slices.DeleteFunc(slices.Clone(got), func(v string) bool { return !strings.HasPrefix(v, "last") })) >= 3
@@ -413,6 +424,22 @@ func (s *targetSeed) requirePipelineContinues(exact bool) {
 		(&disaster{estate: &estate{fixture: onTarget}}).requireSameResults(s.pipeline.to, want, got)
 	}
 	require.Subset(s.t, got, want)
+}
+
+// explainStall logs what can keep the pipeline from continuing on the target. failure is that of its last run, or nil.
+func (s *targetSeed) explainStall(failure *error) {
+	if failure != nil {
+		s.t.Logf("the pipeline's last run failed: %v", *failure)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.ctx), time.Minute)
+	defer cancel()
+	for _, args := range [][]string{
+		{"group", "lag", s.pipeline.to}, {"topic", "describe", s.pipeline.from}, {"topic", "describe", s.pipeline.to},
+		{"transaction", "list", s.pipeline.from}, {"transaction", "list", s.pipeline.to}, {"transaction", "list", messages.ConsumerOffsetsTopic},
+	} {
+		res, err := Run(ctx, "kagami", append(args, "--bootstrap-server", s.c.Bootstrap())...)
+		s.t.Logf("kagami %s: %v\n%s%s", strings.Join(args, " "), err, res.Stdout, res.Stderr)
+	}
 }
 
 // promote freezes all nodes, which continue with their old view of the target once it has accepted records.
