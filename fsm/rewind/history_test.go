@@ -283,3 +283,16 @@ func TestPointsAreVoidOnceTheirRecordsAreGone(t *testing.T) {
 		require.Empty(t, f.plan(next, "t").Refusals, name)
 	}
 }
+
+// The rounds still know the time at which the partition was last complete, before a forced recovery emptied it.
+func TestNewTopicIsIncompleteWhileItIsCopiedAgain(t *testing.T) {
+	f := newFixture(t)
+	f.addTopic("t", f.now.EndedAt)
+	f.take()
+	for _, cuts := range [][]Cut{{{After: 1}}, nil} { // only the leader that has truncated the log reports that
+		f.now.EndedAt += minute
+		o := f.observe()
+		o.Logs[first("t")] = Log{Lineage: 1, Cuts: cuts}
+		require.NotEmpty(t, f.plan(f.add(o), "t").Refusals)
+	}
+}

@@ -104,7 +104,7 @@ type Topic struct {
 	// Overtaken means that it is so far behind the source that group offsets no longer wait for it.
 	Overtaken bool
 	// Appeared has an element for each partition. If the partition has been mirrored since its creation, the element is
-	// a time at which the source did not have the partition yet. Otherwise it is 0.
+	// a time at which the source did not have the partition yet, or a later one at which the copy was complete. Otherwise it is 0.
 	Appeared []int64
 }
 
@@ -207,12 +207,16 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 	} else if log.Transactional {
 		e.Inexact = true
 	}
-	isEmptyAndNew := r.topic.Appeared[index] != 0 && before.Until == 0 && log.End == 0
+	appeared := r.topic.Appeared[index]
+	if reported && (e.ValidFrom != 0 || len(log.Cuts) > 0) {
+		appeared = 0 // the log may have lost the records that it had by then
+	}
+	isEmptyAndNew := appeared != 0 && before.Until == 0 && log.End == 0
 	// After a power failure, a single node lacks the end of a log until it has copied that again.
 	if !isEmptyAndNew && (!reported || !reportedEarlier || log.Starting || log.End < max(before.Until, p.Until) || p.Start > p.End) {
 		p, completeAt, e.Incomplete = before, 0, true
 	}
-	completeAt = cmp.Or(completeAt, r.topic.Appeared[index])
+	completeAt = cmp.Or(completeAt, appeared)
 	e.Partitions, e.CompleteAt, e.Incomplete = append(e.Partitions, p), min(e.CompleteAt, completeAt), e.Incomplete || completeAt == 0
 }
 
