@@ -289,8 +289,8 @@ func TestTimedOutTxnIsAbortedAndProducerFenced(t *testing.T) {
 }
 
 // Mirrored transactions keep their outcome. A mirror topic accepts transactional writes only after
-// it is stopped. If mirroring restarts during a transaction, the transaction still commits on its
-// other topics.
+// it is stopped. If mirroring restarts during a transaction, the transaction cannot be committed, and
+// its abort completes on its other topics.
 func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := nodetest.StartPair(t)
@@ -337,24 +337,26 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 
 		nodetest.CreateTopic(t, p.DstClient, "own", 1, 0, nil)
 		require.NoError(t, dstProducer.BeginTransaction())
-		for _, r := range []*kgo.Record{{Topic: "t", Value: []byte("lost")}, {Topic: "own", Value: []byte("kept")}} {
+		for _, r := range []*kgo.Record{{Topic: "t", Value: []byte("lost")}, {Topic: "own", Value: []byte("aborted")}} {
 			require.NoError(t, dstProducer.ProduceSync(ctx, r).FirstErr())
 		}
 		res, err = p.Mirrors.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{Force: true})
 		require.NoError(t, errors.Join(err, res.Err()))
-		require.NoError(t, dstProducer.EndTransaction(ctx, kgo.TryCommit))
+		p.AwaitCaughtUp("t")
+		require.ErrorIs(t, dstProducer.EndTransaction(ctx, kgo.TryCommit), kerr.TransactionAbortable)
+		require.NoError(t, dstProducer.EndTransaction(ctx, kgo.TryAbort))
 		testkit.Await(t, "the end of the transaction", func() error {
 			described, err := kadm.NewClient(p.DstClient).DescribeTransactions(ctx, "here")
 			if err != nil {
 				return err
 			}
-			if state := described["here"].State; state != "CompleteCommit" {
+			if state := described["here"].State; state != "CompleteAbort" {
 				return fmt.Errorf("state is %s", state)
 			}
 			return nil
 		})
-		require.Equal(t, [][]string{{"kept"}}, readCommitted(t, "own", 1, p.Dst.Kafka()))
-		p.AwaitCaughtUp("t")
+		require.NoError(t, writeTxn(ctx, dstProducer, "own", 1, "next", true))
+		awaitCommitted(t, [][]string{{"next"}}, "own", p.Dst.Kafka())
 	})
 }
 
