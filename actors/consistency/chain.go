@@ -87,9 +87,9 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	// The source offers a set in which it has seen no transaction only after its own offset sync has caught up. This
 	// cluster's offset sync must catch up too before the set is used.
 	usable, syncedAt := maps.Clone(in.reached), s.Mirrors.Progress(s.mirror).InEffect.UnixMilli()
-	observed := usable.Sets(func(_ string, t cut.Topic) bool { return t.Observed })
+	unobserved := usable.Unobserved()
 	usable.DeleteSets(usable.Sets(func(name string, t cut.Topic) bool {
-		return !observed[t.Set] && s.stored[name].Partitions == nil && syncedAt < in.offeredSince[name]
+		return unobserved[t.Set] && s.stored[name].Partitions == nil && syncedAt < in.offeredSince[name]
 	}))
 	return usable
 }

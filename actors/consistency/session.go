@@ -106,6 +106,7 @@ type term struct {
 	copies    map[string]map[int32]cut.Copy
 	shortened map[string]bool // the topics with a report that stops short of the log end
 	askedAt   int64
+	swept     bool      // the source has answered the sweep, and the step has read the internal topics up to it
 	computed  cut.Point // the sets of result and inherited that may be stored
 }
 
@@ -129,6 +130,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 		s.tracking, s.inherited, s.problem = nil, inheritance{}, off
 	}
 	stopping := len(stops) > 0 || len(s.undecided) > 0
+	s.swept = false
 	s.result, s.computed = s.track(reading, off, stopping), cut.Point{}
 	if s.tracking != nil {
 		s.computed = s.result.Usable(s.tracking.Warmup, s.stored)
@@ -152,11 +154,11 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 }
 
 // isFirstPointOfLostSource reports whether a topic would get its first point in a step in which the source has not
-// responded. Such a point is not used. The status has said that a failover keeps all copied records, and an operator
-// may be acting on that.
+// responded, which includes a step that a failover has interrupted. Such a point is not used. The status has said that
+// a failover keeps all copied records, and an operator may be acting on that.
 func (s *session) isFirstPointOfLostSource(name string, _ cut.Topic) bool {
 	_, stored := s.stored[name]
-	return !stored && (s.tracking.unanswered || !s.isReachable())
+	return !stored && !s.swept
 }
 
 func (s *session) whyOff(mi *metadata.Mirror) error {

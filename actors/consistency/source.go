@@ -177,6 +177,7 @@ func (s *session) readSource(ctx context.Context) error {
 			}
 		}
 	}
+	s.swept = len(ends) > 0 && ctx.Err() == nil
 	return nil
 }
 

@@ -311,6 +311,8 @@ func (s *session) explainUncomputed(topic string) string {
 		return "it cannot be computed while the source is down"
 	case s.isDeleted(topic):
 		return "the source no longer has the topic"
+	case s.stored[topic].Partitions != nil && !s.stored[topic].Observed && s.computed[topic].At > s.stored[topic].At:
+		return "it waits for up to a minute for the point of another topic, because transactions that the mirror has not seen may have used both"
 	case s.chained[topic] && s.inherited.offeredSince[topic] == 0:
 		return "in a chain it comes from the source's mirror, which has none for these topics; see the status on the source"
 	case s.chained[topic]:

@@ -110,7 +110,8 @@ type Facts struct {
 // if any.
 //
 // Each set is decided on its own. A set's entries from different points do not fit together, so a stored set stays in
-// force until computed has all of its topics, or until the set expires.
+// force until computed has all of its topics, or until the set expires. The exception is the sets in which no
+// transaction has been observed. They may belong to one application, so they stay or expire together.
 func (p Point) Next(computed Point, f Facts) Point {
 	stored := p.usable(f, func(name string, t Topic) bool { return t.Created == f.Topics[name].Created })
 	next := computed.usable(f, func(name string, t Topic) bool {
@@ -125,7 +126,7 @@ func (p Point) Next(computed Point, f Facts) Point {
 		t.Overtaken = overtaken[t.Set]
 		next[name] = t.withStarts(stored[name], f.Topics[name].Copies)
 	}
-	next.keepUnreplaced(stored.withoutExpired(f))
+	next.keepUnreplaced(stored.withoutExpired(next, f))
 	for name, t := range next {
 		facts := f.Topics[name]
 		t.Created, t.StoppedAt = facts.Created, facts.StoppedAt
@@ -204,11 +205,33 @@ func (p Point) undoBySet(f Facts) map[string]Undo {
 	return bySet
 }
 
-// withoutExpired returns the sets of a stored point that do not undo too much.
-func (p Point) withoutExpired(f Facts) Point {
-	out, undo := maps.Clone(p), p.undoBySet(f)
-	maps.DeleteFunc(out, func(_ string, t Topic) bool { return undo[t.Set].isExcessive() })
+// withoutExpired returns the sets of a stored point that may stay in force if next does not replace them. A set expires
+// if it undoes too much. Unobserved sets also expire once they have kept one of them from advancing for [UndoSpanMax].
+func (p Point) withoutExpired(next Point, f Facts) Point {
+	out, undo, unobserved := maps.Clone(p), p.undoBySet(f), p.Unobserved()
+	out.DeleteSets(p.setsWithUnobserved(func(name string, t Topic) bool {
+		return undo[t.Set].isExcessive() || unobserved[t.Set] && next[name].At-t.At > UndoSpanMax.Milliseconds()
+	}))
 	return out
+}
+
+// Unobserved returns the sets in which no topic is [Topic.Observed].
+func (p Point) Unobserved() map[string]bool {
+	observed := p.Sets(func(_ string, t Topic) bool { return t.Observed })
+	return p.Sets(func(_ string, t Topic) bool { return !observed[t.Set] })
+}
+
+// setsWithUnobserved is like [Point.Sets], but returns all unobserved sets if one of them matches. A transaction that
+// no tracker has seen may have written to several of them, and must be in the points of all or none.
+func (p Point) setsWithUnobserved(match func(name string, t Topic) bool) map[string]bool {
+	sets, unobserved := p.Sets(match), p.Unobserved()
+	for set := range unobserved {
+		if sets[set] {
+			maps.Copy(sets, unobserved)
+			break
+		}
+	}
+	return sets
 }
 
 // incomplete returns the sets that a rollback cannot reach, or for which it would remove results whose input is gone.
@@ -228,7 +251,7 @@ func (p Point) incomplete(f Facts, undo map[string]Undo) map[string]bool {
 // removed.
 func (p Point) keepUnreplaced(stored Point) {
 	for {
-		kept := stored.Sets(func(name string, _ Topic) bool { return p[name].Partitions == nil })
+		kept := stored.setsWithUnobserved(func(name string, _ Topic) bool { return p[name].Partitions == nil })
 		overlapping := p.Sets(func(name string, _ Topic) bool { return kept[stored[name].Set] })
 		if len(overlapping) == 0 {
 			for name, t := range stored {

@@ -10,11 +10,17 @@ import (
 
 // topicAt returns an entry whose only partition ends at the same number as its time.
 func topicAt(set string, at int64) cut.Topic {
-	return cut.Topic{Created: 1, Set: set, At: at, Partitions: map[int32]cut.Partition{0: {End: at, Stable: at}}}
+	return cut.Topic{Created: 1, Set: set, At: at, Observed: true, Partitions: map[int32]cut.Partition{0: {End: at, Stable: at}}}
 }
 
 func stopped(t cut.Topic, at int64) cut.Topic {
 	t.StoppedAt = at
+	return t
+}
+
+func unobservedAt(set string, at int64) cut.Topic {
+	t := topicAt(set, at)
+	t.Observed = false
 	return t
 }
 
@@ -37,6 +43,7 @@ func TestNextChoosesThePointToStore(t *testing.T) {
 	}
 	unread := topicAt("a", 10)
 	unread.Partitions[0] = cut.Partition{End: 10, Stable: 10, Offsets: map[string]cut.Offset{"g": {Value: 5}}}
+	idle := cut.Point{"a": unobservedAt("a", 10), "b": unobservedAt("b", 10)}
 	tests := []struct {
 		name                   string
 		stored, computed, want cut.Point
@@ -53,6 +60,16 @@ func TestNextChoosesThePointToStore(t *testing.T) {
 		{
 			name: "merged set waits for all of its stored sets", stored: cut.Point{"a": old, "b": old, "c": oldOther},
 			computed: cut.Point{"a": fresh, "c": fresh}, want: cut.Point{"a": old, "b": old, "c": oldOther},
+		},
+		{name: "unobserved set waits for another", stored: idle, computed: cut.Point{"a": unobservedAt("a", 60_010)}, want: idle},
+		{
+			name: "unobserved set that stays behind expires", stored: idle,
+			computed: cut.Point{"a": unobservedAt("a", 60_011)}, want: cut.Point{"a": unobservedAt("a", 60_011)},
+		},
+		{name: "unobserved sets undo too much together", stored: idle, a: spanning(60_001), want: cut.Point{}},
+		{
+			name: "observed set does not wait for an unobserved one", stored: cut.Point{"b": idle["b"], "c": oldOther},
+			computed: cut.Point{"c": topicAt("c", 70_000)}, want: cut.Point{"b": idle["b"], "c": topicAt("c", 70_000)},
 		},
 		{name: "new topic precedes released work", computed: computed, released: 21, want: cut.Point{}},
 		{name: "new topic follows released work", computed: computed, released: 20, want: computed},

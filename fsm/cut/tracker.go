@@ -356,12 +356,12 @@ type Warmup struct {
 // Usable returns the sets that may be stored. A set that is already stored and has shown no transaction does not wait
 // for the offset sync, because its own stored point holds that sync back.
 func (r Result) Usable(w Warmup, stored Point) Point {
-	observed := r.Point.Sets(func(_ string, t Topic) bool { return t.Observed })
+	unobserved := r.Point.Unobserved()
 	continued := r.Point.Sets(func(name string, _ Topic) bool { return stored[name].Partitions != nil })
 	out := Point{}
 	for name, t := range r.Point {
 		unsynced := r.Unknown[t.Set] > w.SyncedAt
-		if t.At >= w.Earliest && (!unsynced || continued[t.Set] && !observed[t.Set]) {
+		if t.At >= w.Earliest && (!unsynced || continued[t.Set] && unobserved[t.Set]) {
 			t.Unsynced = w.Unsynced || unsynced
 			out[name] = t
 		}

@@ -446,6 +446,50 @@ func TestNoFirstPointAppearsOnceTheSourceIsLost(t *testing.T) {
 	})
 }
 
+// The patience of the first points ends in a step that waits for the lost source, and the failover interrupts that step.
+func TestNoFirstPointAppearsDuringAFailover(t *testing.T) {
+	t.Parallel()
+	for lostAfter := 10 * time.Second; lostAfter <= 12*time.Second; lostAfter += 400 * time.Millisecond {
+		t.Run(fmt.Sprint(lostAfter), func(t *testing.T) {
+			script(t, func(w *world) {
+				blue := w.addTeam("blue", workload{plain: true, interval: time.Second})
+				w.protectAndSettle()
+				blue.pause(untilRepaired, blue.input())
+				w.addTeam("red", writesTransactions)
+				w.wait(lostAfter)
+				m := &move{to: w.b, teams: w.teams, disaster: w.b.impairLink(untilRepaired, memnet.Link{Cut: true})}
+				hadPoint := len(w.b.status(".*").Points) > 0
+				m.failOver(nil)
+				require.Equal(w.t, hadPoint, len(m.report.Consistent) > 0)
+			})
+		})
+	}
+}
+
+// The mirror has seen no transaction of these topics, so each is a set of its own. Their application commits while the
+// mirror has no coordinator, and one of the topics then stays behind.
+func TestUnseenTransactionIsNotTornAtThePoint(t *testing.T) {
+	t.Parallel()
+	for after, atThePoint := range map[time.Duration][]string{20 * time.Second: {"red-audit", "red-in"}, 80 * time.Second: {"red-in"}} {
+		t.Run(fmt.Sprint(after), func(t *testing.T) {
+			script(t, func(w *world) {
+				red := w.addTeam("red", writesTransactions)
+				w.wait(busyTime)
+				red.stop()
+				w.protectAndSettle()
+				red.pause(untilRepaired, red.audit())
+				down := w.b.crashFor(untilRepaired)
+				red.start()
+				w.wait(busyTime)
+				red.stop()
+				w.endFault(down)
+				w.wait(after)
+				require.ElementsMatch(w.t, atThePoint, w.loseAndFailOver(w.b).report.Consistent)
+			})
+		})
+	}
+}
+
 // The warning reaches an operator who may not see the group, although the mirror itself may not see it either.
 func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 	script(t, func(w *world) {
