@@ -277,18 +277,15 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 	}
 	problems = slices.Concat(problems, findUncopied(m), skipping, findSuspended(m), holding)
 	// If some topics have already failed over, refuse to continue if they lack any of the source's
-	// records. Skip this check if all topics have failed over, because the finish method then
-	// reports the missing records.
-	if len(mirroredTopics(m)) > 0 {
-		missing, _, err := s.readMissing(ctx, m)
+	// records, or if the source can still commit some. Skip this check if all topics have failed over,
+	// because the finish method then reports the missing records.
+	if mirrored := mirroredTopics(m); len(mirrored) > 0 {
+		// The partitions of a mirrored topic are still STOPPED for a moment after it has been started again.
+		missing, undecided, err := s.readMissing(ctx, without(m, mirrored))
 		if err != nil {
 			return err
 		}
-		// Ignore topics that are being mirrored. They can appear in missing if mirroring was just
-		// restarted and their partitions are still STOPPED.
-		for _, topic := range mirroredTopics(m) {
-			delete(missing, topic)
-		}
+		problems = append(problems, undecided...)
 		for _, topic := range slices.Sorted(maps.Keys(missing)) {
 			problems = append(problems, fmt.Sprintf("topic %s has already failed over and lacks %d record(s); start mirroring it again, or leave it out with --topics", topic, missing[topic]))
 		}

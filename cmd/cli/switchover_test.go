@@ -431,6 +431,20 @@ func TestSwitchoverAfterFailoverAwaitsTheSourcesOpenTransaction(t *testing.T) {
 	}
 }
 
+func TestSwitchoverChangesNothingWhileAFailedOverTopicIsIncomplete(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		nodetest.CreateTopic(t, a.cl, "other", 1, 5, nil)
+		b.mustRunTool("--start --topics other")
+		app := a.beginTransaction(1000)
+		b.awaitCopyOf(a)
+		b.kagami(exitOK, "", "failover --yes --topics t")
+		b.kagami(exitFailed, "", switchover, "nothing was changed", "t-0 has an open transaction")
+		require.NoError(t, app.EndTransaction(t.Context(), kgo.TryCommit))
+		b.kagami(exitFailed, "", switchover, "nothing was changed", "topic t has already failed over and lacks")
+	})
+}
+
 func TestSwitchoverDoesNotCountLateRecordsOnceTheyAreAborted(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
