@@ -118,7 +118,7 @@ func TestRenewTruncatesCorruptUnsyncedBatch(t *testing.T) {
 	require.Equal(t, l.End(), l.RecoveryPoint())
 }
 
-// A cleanly closed log announces its end before it is loaded, so its first use must not truncate it.
+// End returns the end offset of a cleanly closed log before the log is loaded, so its first use must not truncate it.
 func TestRenewLoadsAReplicatedLogThatFailedOnItsFirstUse(t *testing.T) {
 	fsys, _, batches, _ := fuzzLog(t, true)
 	const lastSegment = 64

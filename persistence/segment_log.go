@@ -29,7 +29,7 @@ type segmentLog struct {
 
 	loaded atomic.Bool
 	// unloadable is set while damage keeps a replicated log from being loaded. Recovery would have to drop
-	// batches whose offsets the log has already announced, which only Renew may do.
+	// batches below the offset that End has already returned, which only Renew may do.
 	unloadable atomic.Bool
 	// summary is the encoded logSummary of a cleanly closed log, until the log is loaded. It is guarded
 	// by writer.mu.

@@ -284,7 +284,7 @@ func TestPointsAreVoidOnceTheirRecordsAreGone(t *testing.T) {
 	}
 }
 
-// The rounds still know the time at which the partition was last complete, before a forced recovery emptied it.
+// A forced recovery has emptied the partition, but Topic.Appeared still has the time at which the copy was last complete.
 func TestNewTopicIsIncompleteWhileItIsCopiedAgain(t *testing.T) {
 	f := newFixture(t)
 	f.addTopic("t", f.now.EndedAt)

@@ -104,7 +104,8 @@ type Topic struct {
 	// Overtaken means that it is so far behind the source that group offsets no longer wait for it.
 	Overtaken bool
 	// Appeared has an element for each partition. If the partition has been mirrored since its creation, the element is
-	// a time at which the source did not have the partition yet, or a later one at which the copy was complete. Otherwise it is 0.
+	// a time at which the source did not have the partition yet, or a later one at which the copy was complete.
+	// Otherwise it is 0.
 	Appeared []int64
 }
 

@@ -268,7 +268,7 @@ func TestDamagedLeaderWithoutManifestKeepsItsLogStart(t *testing.T) {
 }
 
 // A cleanly closed log is loaded on its first use. Damage to two of its files can make that fail, when it is too late
-// for recovery to truncate the log, because the replica has announced its end.
+// for recovery to truncate the log, because the replica has already reported its end offset to the other nodes.
 func TestDamageThatIsFoundAfterACleanStartIsRepaired(t *testing.T) {
 	t.Parallel()
 	damages := map[string][]fileDamage{
