@@ -326,7 +326,23 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 	if f.committed && t.chunk.Len > 0 {
 		t.aborted, err = log.AbortedTxns(t.offset, t.chunk.NextOffset)
 	}
+	if end, found := findUnmarkedAborts(t.aborted); err == nil && found && end < t.chunk.NextOffset {
+		t.chunk.Release()
+		t.chunk, err = readPastEmptyBatch(log, t.offset, max(limit, 0), end, atLeastOneBatch)
+	}
 	return err
+}
+
+// findUnmarkedAborts returns the offset after the first batch that has aborted several transactions at once. That is the
+// MIRROR_PID_RESET of a gap which was too short for their ABORT markers. A response must end there, because a consumer
+// skips a producer's transactions until it reads an ABORT marker or the next response.
+func findUnmarkedAborts(aborted []persistence.AbortedTxn) (end int64, found bool) {
+	for i := 1; i < len(aborted); i++ {
+		if aborted[i].LastOffset == aborted[i-1].LastOffset {
+			return aborted[i].LastOffset + 1, true
+		}
+	}
+	return 0, false
 }
 
 // readPastEmptyBatch is like log.Read, but continues into the next segment if a segment ends with a

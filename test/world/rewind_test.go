@@ -248,6 +248,39 @@ func TestGapKeepsTheLogIfTheLogStartIsNotFollowed(t *testing.T) {
 	})
 }
 
+// The gap is one offset long, so it has no room for the ABORT markers of two open transactions.
+func TestShortGapHidesNoLaterTransaction(t *testing.T) {
+	withWindow(t, time.Hour, workload{plain: true, interval: time.Second}, func(red *team) {
+		ctx, topic := red.t.Context(), red.input()
+		begin := func(producer *kgo.Client, value string) {
+			require.NoError(red.t, producer.BeginTransaction())
+			require.NoError(red.t, producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
+		}
+		red.stop()
+		var producers []*kgo.Client
+		for _, id := range []string{"first", "second"} {
+			producer := testkit.Client(red.t, red.a.address, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			begin(producer, id)
+			producers = append(producers, producer)
+		}
+		red.wait(2 * time.Second)
+		red.b.mustRun("mirror pause --topics %s", topic)
+		red.wait(time.Second)
+		require.NoError(red.t, producers[0].EndTransaction(ctx, kgo.TryCommit))
+		red.wait(time.Second)
+		now := red.a.read(topic)
+		red.purgeBelow(now, map[int32]int64{0: now.end[0]})
+		require.NoError(red.t, producers[1].EndTransaction(ctx, kgo.TryCommit))
+		begin(producers[0], "later")
+		require.NoError(red.t, producers[0].EndTransaction(ctx, kgo.TryCommit))
+		red.b.mustRun("mirror resume --topics %s", topic)
+		red.wait(3 * time.Second)
+		copied := red.b.read(topic)
+		require.Less(red.t, copied.start[0], now.end[0], "the window must keep the records before the gap")
+		require.Contains(red.t, copied.readable, "later")
+	})
+}
+
 func TestFailoverWithoutATimeGivesUpTheWindow(t *testing.T) {
 	withWindow(t, time.Hour, workload{plain: true, interval: time.Second}, func(red *team) {
 		red.purge(red.input())
