@@ -180,6 +180,7 @@ func (s *session) readCopies(ctx context.Context) (wanted bool) {
 				s.copies[r.Topic] = map[int32]cut.Copy{}
 			}
 			s.copies[r.Topic][r.Partition] = r.Copy
+			s.lineages[r.TopicPartition] = r.Lineage
 			s.shortened[r.Topic] = s.shortened[r.Topic] || r.Shortened
 			if s.isTracked(r.TopicPartition) {
 				wanted = true
@@ -199,7 +200,8 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 		positions = s.tracking.Positions()
 		s.noteAwaited(positions)
 	}
-	requests = map[messages.NodeID]*partition.TransactionsRequest{}
+	requests, lineages := map[messages.NodeID]*partition.TransactionsRequest{}, s.lineages
+	s.lineages = map[messages.TopicPartition]*int64{} // it keeps only the partitions that have a point
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
 		if t.Desired == messages.DesiredStopped && !s.awaitsDecision(t) {
 			continue
@@ -219,6 +221,7 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 			}
 			if entry, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
 				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Start: entry.Start, Commit: entry.Commit}
+				position.Lineage, s.lineages[tp] = lineages[tp], lineages[tp]
 			}
 			if tracked || position.Point != nil {
 				requests[p.Leader].Positions = append(requests[p.Leader].Positions, position)

@@ -93,6 +93,8 @@ type term struct {
 	result      cut.Result
 	recheckedAt time.Time
 	lives       map[string]life // by topic
+	// lineages has the lineage of each log's latest report, from which its leader tells whether it has been truncated since.
+	lineages map[messages.TopicPartition]*int64
 
 	// Each step sets these again.
 	image     *metadata.Image

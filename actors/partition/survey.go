@@ -60,11 +60,16 @@ func (m *Manager) Logs(mirror string) Reported[rewind.Log] {
 		}
 		state := h.replica.State()
 		l.Start, l.DueStart, l.End, l.Lineage = state.LogStart, dueStart(h.replica, h.lag, state), state.End, state.Lineage
-		for _, c := range h.replica.Cuts() {
-			l.Cuts = append(l.Cuts, rewind.Cut(c))
-		}
+		l.Cuts = h.cuts()
 		return l, h.Status().State != messages.StateUnknown
 	})
+}
+
+func (h *Handle) cuts() (cuts []rewind.Cut) {
+	for _, c := range h.replica.Cuts() {
+		cuts = append(cuts, rewind.Cut(c))
+	}
+	return cuts
 }
 
 // RemainsRequest asks about the early removals in some topics of a mirror.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kagami/fsm/cut"
+	"kagami/fsm/rewind"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -99,6 +100,8 @@ type Position struct {
 	Epoch  int32 // the leader epoch of the offset before it, which reveals a truncation
 	// Point is the partition's part of the stored point, without the group offsets. It is nil if there is none.
 	Point *cut.Partition `json:",omitempty"`
+	// Lineage is that of the previous report, or nil if there was none.
+	Lineage *int64 `json:",omitempty"`
 }
 
 // TransactionsRequest asks a node about the partitions of a mirror that it leads.
@@ -112,7 +115,9 @@ type TransactionsReport struct {
 	messages.TopicPartition
 	cut.Report
 	Epoch int32 // for the next Position
-	Copy  cut.Copy
+	// Lineage is the log's [persistence.ReplicaState].Lineage, for the next Position.
+	Lineage *int64 `json:",omitempty"`
+	Copy    cut.Copy
 	// Shortened means that the report ends before the log.
 	Shortened bool `json:",omitempty"`
 	// Whole means that the log has no transactional batch before those in this report.
@@ -149,6 +154,8 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 		if err == nil {
 			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
 			r.Copy = h.describeCopy(p.Point, func() bool { return m.config.Clock.Now().Sub(now) >= reportDuration })
+			log := rewind.Log{Lineage: h.replica.State().Lineage, Cuts: h.cuts()}
+			r.Lineage, r.Copy.Truncated = &log.Lineage, p.Point != nil && p.Lineage != nil && p.Point.End > 0 && !log.Keeps(*p.Lineage, p.Point.End)
 			reports, runsLeft = append(reports, r), runsLeft-len(r.Runs)
 		}
 		return true

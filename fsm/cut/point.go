@@ -85,6 +85,9 @@ type Copy struct {
 	// Start is the lowest offset that a rollback can keep or restore, and End is the log end.
 	Start, End int64
 	Undo       *Undo `json:",omitempty"` // what a rollback to the stored point undoes; nil if unknown or no point
+	// Truncated means that the log has lost records of the stored point since the previous report. Other records may have
+	// their offsets by now.
+	Truncated bool `json:",omitempty"`
 }
 
 // TopicFacts is the state of a mirror topic, for [Point.Next].
@@ -169,7 +172,7 @@ func (p Point) usable(f Facts, check func(name string, t Topic) bool) Point {
 	}
 	out.DeleteSets(out.Sets(func(name string, t Topic) bool {
 		for index, c := range f.Topics[name].Copies {
-			if c.End < t.Partitions[index].End { // a single node lost power, or followed a truncation
+			if c.End < t.Partitions[index].End || c.Truncated { // a single node lost power, or followed a truncation
 				return true
 			}
 		}

@@ -82,6 +82,7 @@ func TestNextChoosesThePointToStore(t *testing.T) {
 		{name: "overtaken set stays so until it has caught up", stored: late, computed: stored, released: 11, want: late},
 		{name: "overtaken set has caught up", stored: late, computed: computed, released: 20, want: computed},
 		{name: "shortened log voids its set", stored: stored, a: copyOfA(cut.Copy{End: 9}), want: cut.Point{}},
+		{name: "log that has grown again voids its set", stored: stored, a: copyOfA(cut.Copy{End: 30, Truncated: true}), want: cut.Point{}},
 		{name: "input of undone results is gone", stored: cut.Point{"a": unread}, a: copyOfA(cut.Copy{Start: 6, End: 30, Undo: &cut.Undo{Records: 1}}), want: cut.Point{}},
 		{name: "processed input is gone", stored: cut.Point{"a": unread}, a: copyOfA(cut.Copy{Start: 5, End: 30, Undo: &cut.Undo{Records: 1}}), want: cut.Point{"a": unread}},
 		{name: "stop takes the result", stored: stored, computed: computed, a: stop, want: cut.Point{"a": stopped(fresh, 30), "b": fresh}},

@@ -59,8 +59,8 @@ type Log struct {
 // Cut is a truncation to Offset, which changed the log's lineage from Before to After.
 type Cut struct{ Before, After, Offset int64 }
 
-// keeps reports whether the log still has the records that it had below the given offset when it had the given lineage.
-func (l Log) keeps(lineage, below int64) bool {
+// Keeps reports whether the log still has the records that it had below the given offset when it had the given lineage.
+func (l Log) Keeps(lineage, below int64) bool {
 	for _, c := range l.Cuts {
 		if c.Before == lineage && c.Offset >= below {
 			lineage = c.After
@@ -182,7 +182,7 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 	} else if r.topic.Appeared[index] == 0 {
 		e.Backfilled = index + 1
 	}
-	if reported && before.Until > 0 && !log.keeps(lineage, before.Until) {
+	if reported && before.Until > 0 && !log.Keeps(lineage, before.Until) {
 		e.ValidFrom, e.HeldFrom, before = r.at, 0, messages.RestorePartition{}
 	}
 	if reported && int(index) < len(r.holds) && log.Start > r.holds[index].Start && !r.holds[index].Empty {

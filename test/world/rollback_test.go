@@ -590,3 +590,17 @@ func TestPointHasTheCommitsThatFollowALossOfInternalRecords(t *testing.T) {
 		})
 	}
 }
+
+// The copy is longer than the old point again before the coordinator's next step, but has other records at its offsets.
+func TestPointIsVoidOnceTheCopyHasFollowedATruncation(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.protectAndSettle()
+		w.a.restoreAfter(6 * time.Second)
+		w.wait(20 * time.Second)
+		require.NotEmpty(w.t, w.b.status(".*").Points)
+		w.b.mustRun("mirror recover --force --topics %s", red.audit()) // the held input keeps the set from getting a new point
+		w.wait(2 * time.Second)
+		require.Empty(w.t, w.b.status(".*").Points)
+	})
+}
