@@ -112,6 +112,14 @@ func (c *computation) connectTopics() {
 			c.noteTransaction(t, d.producer.ID)
 		}
 	}
+	open := map[int64]*topic{} // by producer ID; no decision lists the topics of an open transaction yet
+	for _, l := range c.logs {
+		for producer, s := range l.streams {
+			if s.open != nil {
+				open[producer] = join(open[producer], l)
+			}
+		}
+	}
 	for _, r := range c.runs {
 		c.noteInputs(r)
 		set := join(nil, r.cause)

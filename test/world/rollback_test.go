@@ -604,3 +604,17 @@ func TestPointIsVoidOnceTheCopyHasFollowedATruncation(t *testing.T) {
 		require.Empty(w.t, w.b.status(".*").Points)
 	})
 }
+
+func TestFailoverDoesNotSplitTheFirstOpenTransaction(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", writesTransactions)
+		w.wait(busyTime)
+		red.stop()
+		w.protectAndSettle()
+		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("open"))
+		require.NoError(w.t, producer.BeginTransaction())
+		require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: red.input()}, &kgo.Record{Topic: red.audit()}).FirstErr())
+		w.wait(2 * time.Second)
+		require.Contains(w.t, w.b.run("failover --yes --topics %s", red.input()).err, "the selected topics share transactions with others")
+	})
+}
