@@ -433,12 +433,15 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 		return fmt.Errorf("the topics are writable, but the check for late writes failed; repeat the command: %w", err)
 	}
 	var late []string
+	stoppedBefore := stoppedTopics(s.selected)
 	for i := range report.Topics {
 		t := &report.Topics[i]
 		t.Missing, t.Final, t.MissingAfter = missing[t.Name], true, time.Time{}
 		switch {
 		case t.Missing > 0 && t.RolledBack > 0:
 			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that a failover has rolled back, or that were written to the source too late", t.Name, t.Missing))
+		case t.Missing > 0 && slices.Contains(stoppedBefore, t.Name):
+			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were not copied before its earlier stop, or that were written to the source too late", t.Name, t.Missing))
 		case t.Missing > 0:
 			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
 		}
@@ -462,7 +465,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, kagami reverse saves them in the quarantine; " +
 				"see docs/how-to/kafka-standby.md#after-a-failover"
 		}
-		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source:%s\nStop that client. %s", bulletList(late), remedy)
+		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source, or has used it:%s\nStop that client if it still runs. %s", bulletList(late), remedy)
 	}
 	if err := cmp.Or(topicsErr, groupsErr); err != nil {
 		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; repeat the command: %w", err)
