@@ -3,6 +3,7 @@ package handback
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -154,8 +155,13 @@ func activeNames(list []target.Group) (names []string) {
 	return names
 }
 
+// describePending names the groups that have offsets in an open transaction on the target.
+func describePending(groups []string) string {
+	return fmt.Sprintf("these groups have offsets in an open transaction on the target, so their consumers would not start there; %s: %s", target.PendingAdvice, messages.ShortList(groups))
+}
+
 // planGroups returns the offsets to store on the target, and notes for the operator. It fails while one of
-// the groups has members on the target.
+// the groups has members on the target, or offsets in an open transaction there.
 func (r *run) planGroups(ctx context.Context, h *metadata.Handback, partitions map[messages.TopicPartition]messages.HandbackPartition) (commits []target.Group, notes []string, _ error) {
 	both, err := r.readGroups(ctx, r.feed.Cluster, h.Mirror, h.Topics, partitions)
 	if err != nil {
@@ -164,6 +170,9 @@ func (r *run) planGroups(ctx context.Context, h *metadata.Handback, partitions m
 	commits, kept := both.merge(partitions)
 	if active := activeNames(commits); len(active) > 0 {
 		return nil, nil, fmt.Errorf("stop the consumers of these groups on the target, so that their offsets can be replaced: %s", messages.ShortList(active))
+	}
+	if pending := r.feed.Cluster.PendingGroups(ctx, commits); len(pending) > 0 {
+		return nil, nil, errors.New(describePending(pending))
 	}
 	if active := activeNames(both.local); len(active) > 0 {
 		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they have consumed since: "+messages.ShortList(active))

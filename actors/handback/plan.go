@@ -172,6 +172,9 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	if active := activeNames(commits); len(active) > 0 {
 		p.Risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped and their sessions have expired: %s", messages.ShortList(active))
 	}
+	if pending := p.Cluster.PendingGroups(ctx, commits); len(pending) > 0 {
+		p.Note("finish waits, because %s", describePending(pending))
+	}
 	return nil
 }
 

@@ -374,6 +374,7 @@ func (p *planner) checkIdle(before, after map[messages.TopicPartition]target.Off
 		p.Refuse("producers are writing to these topics on the target; stop them first: %s", messages.ShortList(slices.Sorted(maps.Keys(written))))
 	}
 	if len(open) > 0 {
-		p.Refuse("these topics have open transactions on the target; wait until they time out, or end them with kafka-transactions.sh: %s", messages.ShortList(slices.Sorted(maps.Keys(open))))
+		p.Refuse("these topics have open transactions on the target; wait until they time out, "+
+			"and abort those that kagami transaction list shows as hanging there: %s", messages.ShortList(slices.Sorted(maps.Keys(open))))
 	}
 }

@@ -259,6 +259,7 @@ func (r *run) surveyGroups(ctx context.Context, a *feed.SurveyGroups) error {
 		a.Active[g.Name] = hasMembers(g)
 	}
 	a.Offsets = r.conn.Cluster.OffsetsOf(ctx, a.ReadBack)
+	a.Pending = r.conn.Cluster.PendingGroups(ctx, a.ReadBack)
 	return nil
 }
 

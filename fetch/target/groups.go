@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -210,6 +212,32 @@ func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]Gr
 		}
 	}
 	return out
+}
+
+// PendingAdvice says what to do about the groups that [Cluster.PendingGroups] returns.
+const PendingAdvice = "if that lasts, run kagami transaction list " + messages.ConsumerOffsetsTopic + " against the target, and abort the hanging transaction"
+
+// PendingGroups returns the sorted names of the consumer groups that have offsets in an open transaction on the target, in
+// a partition of their Offsets. Consumers do not start until that transaction has ended, whatever is committed later, and a
+// broker's crash can leave it hanging forever. The result omits the groups that cannot be read.
+func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []string) {
+	byName := map[string]Group{}
+	for _, g := range groups {
+		if !g.Share {
+			byName[g.Name] = g
+		}
+	}
+	for chunk := range slices.Chunk(slices.Sorted(maps.Keys(byName)), groupsAtOnce) {
+		fetched := kadm.NewClient(c.client).FetchManyOffsets(kadm.RequireStable(ctx), chunk...)
+		for _, name := range chunk {
+			if slices.ContainsFunc(byName[name].Offsets, func(o GroupOffset) bool {
+				return errors.Is(fetched[name].Fetched[o.Topic][o.Partition].Err, kerr.UnstableOffsetCommit)
+			}) {
+				pending = append(pending, name)
+			}
+		}
+	}
+	return pending
 }
 
 // groupsAtOnce limits the groups in one request.

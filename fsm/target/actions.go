@@ -188,6 +188,7 @@ type SurveyGroups struct {
 
 	Active  map[string]bool                // the groups with members
 	Offsets map[string][]kafka.GroupOffset // lacks the groups that cannot be read
+	Pending []string                       // the groups of ReadBack that have offsets in an open transaction
 	Outcome
 }
 

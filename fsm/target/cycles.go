@@ -83,6 +83,7 @@ type cycles struct {
 	// mustLower is set if onTarget may have offsets beyond cuts.
 	mustLower bool
 
+	pending []string      // the groups without members that had offsets in an open transaction when they were last read back
 	skipped skippedGroups // the groups that the last sync cycle skipped
 	err     error         // the error of the last sync cycle
 }
@@ -171,7 +172,7 @@ func (p *pass) readGroups(r *cycle) {
 		r.groups = slices.DeleteFunc(a.Groups, func(g kafka.Group) bool { return g.Share && !shareGroups || g.Name == messages.OriginalsGroup })
 		r.step, r.readAt = cycleSurveying, now
 		if len(r.groups) == 0 {
-			r.step = cycleCopying
+			r.step, g.pending = cycleCopying, nil
 		}
 	})
 }
@@ -192,6 +193,7 @@ func (p *pass) surveyGroups(r *cycle) {
 			return
 		}
 		g.onTarget, g.readBackAt, g.mustLower = map[string]kafka.Group{}, now, len(g.cuts) > 0
+		g.pending = slices.DeleteFunc(a.Pending, func(name string) bool { return a.Active[name] })
 		for _, group := range a.ReadBack {
 			if offsets, read := a.Offsets[group.Name]; read {
 				g.onTarget[group.Name] = kafka.Group{Name: group.Name, Share: group.Share, Offsets: offsets}

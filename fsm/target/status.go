@@ -86,7 +86,7 @@ func (p *pass) describe() Status {
 	}
 	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.access.findings)
 	if len(s.Topics) > 0 {
-		s.Findings = append(s.Findings, p.cycles.skipped.findings()...)
+		s.Findings = append(s.Findings, p.cycles.findings()...)
 	}
 	if p.cycles.outrun && p.Now.Sub(p.cycles.completeAt) >= StalledAfter {
 		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; until it has caught up, its groups could skip them after a promotion"
@@ -152,10 +152,14 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 	}
 }
 
-func (s skippedGroups) findings() []protection.Finding {
+func (g *cycles) findings() []protection.Finding {
 	return slices.DeleteFunc([]protection.Finding{
-		{Kind: protection.KindTargetGroups, Risk: true, Groups: s.active, Text: "it has members on the target, so its offsets are not copied there; stop them"},
-		{Kind: protection.KindTargetGroups, Risk: true, Groups: s.denied, Text: "its offsets are not copied to the target; grant the guest's user READ on the group there"},
+		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.active, Text: "it has members on the target, so its offsets are not copied there; stop them"},
+		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied, Text: "its offsets are not copied to the target; grant the guest's user READ on the group there"},
+		{
+			Kind: protection.KindTargetGroups, Risk: true, Groups: g.pending,
+			Text: "it has offsets in an open transaction on the target, so its consumers would not start there; " + kafka.PendingAdvice,
+		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }
 

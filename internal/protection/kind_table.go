@@ -283,7 +283,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindTargetGroups, check: CheckOffsets, severity: risk, waivable: true, traits: ofTarget,
 		meaning: "The offsets of groups are not copied to the target, because the groups have members there, or because the guest's user " +
-			"lacks READ on them.",
+			"lacks READ on them. Or groups have offsets in an open transaction there, which keeps their consumers from starting.",
 	},
 	{
 		kind: KindTargetSkipped, check: CheckOffsets, severity: note, traits: ofTarget | affectsWork,

@@ -1,0 +1,73 @@
+//go:build integration
+
+package e2e
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/kafka"
+	"kagami/test/testkit"
+)
+
+const pendingText = "offsets in an open transaction on the target"
+
+// beginOffsetCommit commits an offset of partition 0 in a transaction that stays open until abort is called. To a
+// consumer, that is the same as the hanging transaction that a broker's crash can leave.
+func (fix *fixture) beginOffsetCommit(side *Side, group, topic string) (abort func()) {
+	fix.t.Helper()
+	initProducer := func() (producer *kmsg.InitProducerIDResponse) {
+		req := kmsg.NewPtrInitProducerIDRequest()
+		req.TransactionalID, req.TransactionTimeoutMillis = &group, 600_000
+		testkit.Eventually(fix.t, func() bool {
+			var err error
+			producer, err = req.RequestWith(fix.ctx, side.cl)
+			return err == nil && producer.ErrorCode == 0
+		}, "a new epoch of the producer")
+		return producer
+	}
+	producer := initProducer()
+	add := kmsg.NewPtrAddOffsetsToTxnRequest()
+	add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = group, producer.ProducerID, producer.ProducerEpoch, group
+	_, err := add.RequestWith(fix.ctx, side.cl)
+	require.NoError(fix.t, err)
+	topics, err := side.Admin.ListTopics(fix.ctx, topic)
+	require.NoError(fix.t, err)
+	commit := kmsg.NewPtrTxnOffsetCommitRequest()
+	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = group, producer.ProducerID, producer.ProducerEpoch, group
+	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
+		Topic: topic, TopicID: topics[topic].ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{kmsg.NewTxnOffsetCommitRequestTopicPartition()},
+	}}
+	committed, err := commit.RequestWith(fix.ctx, side.cl)
+	require.NoError(fix.t, err)
+	require.Zero(fix.t, committed.Topics[0].Partitions[0].ErrorCode)
+	return func() { initProducer() }
+}
+
+func TestPendingOffsetsOnTheTargetAreARiskAndHoldAHandback(t *testing.T) {
+	t.Parallel()
+	const topic, group = "pending-orders", "pending-app"
+	a := kafka.Start(t, kafka.Options{Properties: settings(patientController)})
+	fix := newFixtureFor(t, a, NodeOptions{})
+	fix.createMirror("m")
+	fix.createTopic(topic, 1, 1)
+	fix.produceToSource(topic, Records{Count: 10})
+	fix.commitOffset(fix.a, group, topic, 7)
+
+	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings(patientController)}), "pending-")
+	w.awaitGroupOffset(group, topic, 7)
+	abort := fix.beginOffsetCommit(w.onTarget.a, group, topic)
+	w.awaitOutput(pendingText, 1, "status")
+	abort()
+	w.awaitProtected()
+
+	w.kagami(0, "failover", "--yes", "--to", "kagami")
+	abort = fix.beginOffsetCommit(fix.a, group, topic)
+	w.awaitOutput(pendingText, 0, "handback", "plan", "--target-config="+fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap()))
+	fix.runHandback(0, "m", "start", "--accept-risks")
+	require.Contains(t, w.kagami(1, "handback", "finish", "--yes", "--timeout", "10s"), pendingText)
+	abort()
+	fix.runHandback(0, "m", "finish")
+}
