@@ -200,8 +200,9 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 		positions = s.tracking.Positions()
 		s.noteAwaited(positions)
 	}
-	requests, lineages := map[messages.NodeID]*partition.TransactionsRequest{}, s.lineages
-	s.lineages = map[messages.TopicPartition]*int64{} // it keeps only the partitions that have a point
+	requests = map[messages.NodeID]*partition.TransactionsRequest{}
+	lineages := s.lineages
+	s.lineages = map[messages.TopicPartition]*int64{}
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
 		if t.Desired == messages.DesiredStopped && !s.awaitsDecision(t) {
 			continue
@@ -221,7 +222,8 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 			}
 			if entry, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
 				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Start: entry.Start, Commit: entry.Commit}
-				position.Lineage, s.lineages[tp] = lineages[tp], lineages[tp]
+				position.Lineage = lineages[tp]
+				s.lineages[tp] = lineages[tp] // in case the leader does not respond
 			}
 			if tracked || position.Point != nil {
 				requests[p.Leader].Positions = append(requests[p.Leader].Positions, position)

@@ -93,7 +93,8 @@ type term struct {
 	result      cut.Result
 	recheckedAt time.Time
 	lives       map[string]life // by topic
-	// lineages has the lineage of each log's latest report, from which its leader tells whether it has been truncated since.
+	// lineages holds a number from each log's latest report that changes with every truncation. The next request returns
+	// it to the leader, which then knows whether the log has been truncated in between.
 	lineages map[messages.TopicPartition]*int64
 
 	// Each step sets these again.

@@ -100,7 +100,7 @@ type Position struct {
 	Epoch  int32 // the leader epoch of the offset before it, which reveals a truncation
 	// Point is the partition's part of the stored point, without the group offsets. It is nil if there is none.
 	Point *cut.Partition `json:",omitempty"`
-	// Lineage is that of the previous report, or nil if there was none.
+	// Lineage is [TransactionsReport].Lineage of the previous report, or nil if there was none.
 	Lineage *int64 `json:",omitempty"`
 }
 
@@ -155,7 +155,10 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
 			r.Copy = h.describeCopy(p.Point, func() bool { return m.config.Clock.Now().Sub(now) >= reportDuration })
 			log := rewind.Log{Lineage: h.replica.State().Lineage, Cuts: h.cuts()}
-			r.Lineage, r.Copy.Truncated = &log.Lineage, p.Point != nil && p.Lineage != nil && p.Point.End > 0 && !log.Keeps(*p.Lineage, p.Point.End)
+			r.Lineage = &log.Lineage
+			if p.Point != nil && p.Point.End > 0 && p.Lineage != nil {
+				r.Copy.Truncated = !log.Keeps(*p.Lineage, p.Point.End)
+			}
 			reports, runsLeft = append(reports, r), runsLeft-len(r.Runs)
 		}
 		return true

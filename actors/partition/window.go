@@ -166,8 +166,9 @@ func (m *Manager) TakeRemoved(mirror string) (topics []string) {
 // not be kept, or cannot be.
 //
 // The gap ends the open transactions, because it may hide their markers. It has an ABORT marker for each, and a
-// MIRROR_PID_RESET that spans the rest. If the gap is too short for all markers, the latter takes their place. Only
-// Kagami's own fetch responses allow for that, so it is done only if a failover will remove the older records.
+// MIRROR_PID_RESET that spans the rest. If the gap is too short for all markers, the latter takes their place.
+// Kagami ends a fetch response there, so that consumers do not skip later transactions of those producers. Kafka would not,
+// so the ABORT markers are left out only if a failover will remove the older records.
 func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	follows, state := s.facts().FollowLogStart, s.replica.State()
 	if state.LogStart == state.End || follows && s.replica.WindowFrom() >= offset {

@@ -59,7 +59,7 @@ type Log struct {
 // Cut is a truncation to Offset, which changed the log's lineage from Before to After.
 type Cut struct{ Before, After, Offset int64 }
 
-// Keeps reports whether the log still has the records that it had below the given offset when it had the given lineage.
+// Keeps reports whether the records below an offset have survived all truncations since Lineage had the given value.
 func (l Log) Keeps(lineage, below int64) bool {
 	for _, c := range l.Cuts {
 		if c.Before == lineage && c.Offset >= below {
