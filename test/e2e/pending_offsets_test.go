@@ -71,3 +71,21 @@ func TestPendingOffsetsOnTheTargetAreARiskAndHoldAHandback(t *testing.T) {
 	abort()
 	fix.runHandback(0, "m", "finish")
 }
+
+func TestPendingOffsetsOnTheTargetDoNotBlockAFailover(t *testing.T) {
+	t.Parallel()
+	const topic, group = "pending-orders", "pending-app"
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
+	fix.createMirror("m")
+	fix.createTopic(topic, 1, 1)
+	fix.produceToSource(topic, Records{Count: 10})
+	fix.commitOffset(fix.a, group, topic, 7)
+	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings(patientController)}), "pending-")
+	w.awaitGroupOffset(group, topic, 7)
+	fix.beginOffsetCommit(w.onTarget.a, group, topic)
+	w.awaitOutput(pendingText, 1, "status")
+
+	require.Contains(t, w.kagami(0, "failover", "--yes", "--timeout", "30s"), pendingText)
+	_, err := w.write(topic)
+	require.NoError(t, err)
+}
