@@ -63,11 +63,11 @@ func (t *Tracker) noteUnmirrored(producer int64, name string) {
 
 // noteTransaction records that a producer's transaction uses a topic, which joins the set of the producer's other topics.
 // The topic's list of unmirrored topics expires only here, so an idle topic keeps its list.
-func (t *Tracker) noteTransaction(used *topic, producer int64) {
+func (t *Tracker) noteTransaction(used *topic, producer int64, committed bool) {
 	if p := t.producers[producer]; p != nil {
 		p.set = p.set.connect(used)
 	}
-	used.observed = true
+	used.observed = used.observed || committed
 	used.unmirrored.expire(t.newest)
 	for name, sweep := range t.unmirrored[producer] {
 		used.unmirrored = used.unmirrored.add(name, sweep)
@@ -167,7 +167,7 @@ func (b *baseline) add(partition int32, offset Offset) {
 }
 
 // applyBaselines applies the baselines that were read before the time of their set's cut. It returns the groups whose
-// offsets must still be read, and the sets that lack a baseline or in which no transaction has been observed.
+// offsets must still be read, and the sets that lack a baseline or in which no commit has been observed.
 func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, unknown map[*topic]bool) {
 	observed, unknown := map[*topic]bool{}, map[*topic]bool{}
 	for _, t := range c.topics {

@@ -22,7 +22,8 @@ type Topic struct {
 	AskedAt int64 `json:",omitempty"`
 	// Overtaken means that group offsets from after the point may have taken effect.
 	Overtaken bool `json:",omitempty"`
-	// Observed means that a tracker has seen a transaction that uses the topic, and so knows its application.
+	// Observed means that a tracker has seen the commit of a transaction that uses the topic, and so knows its
+	// application. An aborted transaction may have ended before it reached the application's other topics and its group.
 	Observed bool `json:",omitempty"`
 	// Unsynced is set in a tracker's first points. These points lack the offsets of the groups that the tracker does
 	// not know yet. The ordinary offset sync cannot apply those offsets while an older point is in force.
@@ -114,7 +115,7 @@ type Facts struct {
 //
 // Each set is decided on its own. A set's entries from different points do not fit together, so a stored set stays in
 // force until computed has all of its topics, or until the set expires. The exception is the sets in which no
-// transaction has been observed. They may belong to one application, so they stay or expire together.
+// commit has been observed. They may belong to one application, so they stay or expire together.
 func (p Point) Next(computed Point, f Facts) Point {
 	stored := p.usable(f, func(name string, t Topic) bool { return t.Created == f.Topics[name].Created })
 	next := computed.usable(f, func(name string, t Topic) bool {

@@ -109,7 +109,7 @@ func (c *computation) connectTopics() {
 			set = join(set, s.log)
 		}
 		if t := d.topic(); t != nil {
-			c.noteTransaction(t, d.producer.ID)
+			c.noteTransaction(t, d.producer.ID, d.committed)
 		}
 	}
 	open := map[int64]*topic{} // by producer ID; no decision lists the topics of an open transaction yet
@@ -126,7 +126,7 @@ func (c *computation) connectTopics() {
 		for l := range c.touched(r) {
 			set = join(set, l)
 			if l != r.log {
-				c.noteTransaction(l.topic, r.Producer)
+				c.noteTransaction(l.topic, r.Producer, r.Committed)
 			}
 		}
 		for _, d := range r.owners {

@@ -353,7 +353,7 @@ type Warmup struct {
 	Unsynced bool  // see [Topic.Unsynced]
 }
 
-// Usable returns the sets that may be stored. A set that is already stored and has shown no transaction does not wait
+// Usable returns the sets that may be stored. A set that is already stored and has shown no commit does not wait
 // for the offset sync, because its own stored point holds that sync back.
 func (r Result) Usable(w Warmup, stored Point) Point {
 	unobserved := r.Point.Unobserved()

@@ -490,6 +490,39 @@ func TestUnseenTransactionIsNotTornAtThePoint(t *testing.T) {
 	}
 }
 
+// The mirror has seen at most an aborted transaction of the copier, which did not get as far as its offsets. The copier
+// then works while the mirror has no coordinator, and the set of its input stays behind.
+func TestUnseenApplicationIsNotCalledExact(t *testing.T) {
+	t.Parallel()
+	for name, aborts := range map[string]bool{"no transaction": false, "aborted transaction": true} {
+		t.Run(name, func(t *testing.T) {
+			script(t, func(w *world) {
+				red := w.addTeam("red", workload{transactions: true, copier: exactlyOnce, interval: time.Second})
+				w.wait(busyTime)
+				red.pauseCopier(untilRepaired)
+				w.protectAndSettle()
+				if aborts {
+					producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID(red.group()))
+					require.NoError(w.t, producer.BeginTransaction())
+					results := []*kgo.Record{{Topic: red.output()}, {Topic: red.changelog(), Key: []byte("key")}}
+					require.NoError(w.t, producer.ProduceSync(w.t.Context(), results...).FirstErr())
+					require.NoError(w.t, producer.EndTransaction(w.t.Context(), kgo.TryAbort))
+					producer.Close()
+					w.wait(busyTime)
+				}
+				red.pause(untilRepaired, red.audit())
+				down := w.b.crashFor(untilRepaired)
+				red.restart(func() { red.copierPaused = false })
+				w.wait(busyTime)
+				red.stop()
+				w.endFault(down)
+				w.wait(20 * time.Second)
+				require.False(w.t, w.loseAndFailOver(w.b).calledExact(red))
+			})
+		})
+	}
+}
+
 // The warning reaches an operator who may not see the group, although the mirror itself may not see it either.
 func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 	script(t, func(w *world) {
