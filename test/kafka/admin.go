@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -69,10 +70,23 @@ func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) err
 			return fmt.Errorf("wait for broker %d: %w", id, err)
 		}
 		if p := c.Process(id); !p.Running() {
-			return fmt.Errorf("wait for broker %d: process exited: %w", id, errors.Join(p.Err(), errors.New("see its log")))
+			return fmt.Errorf("wait for broker %d: process exited: %w", id, errors.Join(p.Err(), lastLoggedErrors(p.Log())))
 		}
 	}
 	return nil
+}
+
+// loggedError matches an error in a broker's log, and the first line of its exception.
+var loggedError = regexp.MustCompile(`(?m)^.* (ERROR|FATAL) .*(\n.*)?|^Caused by: .*`)
+
+// lastLoggedErrors returns the last errors in a broker's log, or nil. The log's tail shows only the shutdown that follows them.
+func lastLoggedErrors(log string) error {
+	const shown = 8
+	var errs []error
+	for _, text := range loggedError.FindAllString(log, -1) {
+		errs = append(errs, errors.New(text))
+	}
+	return errors.Join(errs[max(0, len(errs)-shown):]...)
 }
 
 func (c *Cluster) probeBroker(ctx context.Context, addr string, want int) error {
