@@ -89,8 +89,8 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(behind))
 	}
 	if len(open) > 0 {
-		p.Risk("these topics have open transactions on the target, whose records are lost although the target would still confirm their commit; "+
-			"stop their producers, and wait until the transactions have ended or timed out: %s", messages.ShortList(open))
+		p.Risk("these topics have open transactions on the target %s, whose records are lost although that cluster would still confirm their commit; "+
+			"stop their producers there, and wait until the transactions have ended or timed out: %s", p.report.Address, messages.ShortList(open))
 	}
 	if p.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Adoptions, func(a messages.PlannedAdoption) bool { return a.Quarantined > 0 }) {
 		p.lose("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
