@@ -172,6 +172,11 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	if active := activeNames(commits); len(active) > 0 {
 		p.Risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped and their sessions have expired: %s", messages.ShortList(active))
 	}
+	// Asking a new cluster about a group makes it create __consumer_offsets, and it cannot list its groups while it loads that.
+	commits = slices.DeleteFunc(commits, func(g target.Group) bool {
+		_, exists := p.groups.theirs[g.Name]
+		return !exists
+	})
 	if pending := p.Cluster.PendingGroups(ctx, commits); len(pending) > 0 {
 		p.Note("finish waits, because %s", describePending(pending))
 	}

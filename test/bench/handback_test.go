@@ -99,11 +99,13 @@ func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *cli
 	plan, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStart, Mirror: "m", Topics: []string{topic}, ReplicationFactor: 2})
 	require.NoError(t, err)
 	require.Empty(t, slices.Concat(plan.Refusals, plan.Risks))
+	stop := profileNodes(t, "handback", kagami.nodes)
 	start := time.Now()
 	await(func(r messages.HandbackReport) bool {
 		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.LocalEnd < 0 || p.Copied < p.LocalEnd })
 	})
 	copied = time.Since(start)
+	stop()
 
 	producer, err := kgo.NewClient(kgo.SeedBrokers(kagami.bootstrap), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	require.NoError(t, err)
