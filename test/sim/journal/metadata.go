@@ -72,7 +72,7 @@ func (sim *simulation) isDeleted(key messages.PartitionKey) bool {
 }
 
 // applyMetadata rebuilds the node's view of the metadata and opens or removes replicas to match
-// it.
+// it. booting is true for the first view after a start.
 func (n *node) applyMetadata(booting bool) {
 	meta := n.replicas[metaKey]
 	if !meta.catchUp.CaughtUp() || meta.log.end <= n.image.end {
@@ -88,9 +88,6 @@ func (n *node) applyMetadata(booting bool) {
 }
 
 func (n *node) removeUnassigned() {
-	if !n.current {
-		return // The metadata may be outdated, so do not remove any replica based on it.
-	}
 	for _, r := range slices.Clone(n.list) {
 		if r.key == metaKey {
 			continue
@@ -118,7 +115,13 @@ func (n *node) removeReplica(r *replica) {
 
 // reconcile proposes a leadership claim for each partition that the metadata tells this node to
 // lead. It also proposes adding to the journal any log left from a former single-node cluster.
+//
+// Like a real node, it opens no replica until the metadata has caught up. Older metadata can list a
+// deleted partition whose operations the node has ignored, and the node would take it for a new one.
 func (n *node) reconcile() {
+	if !n.current && !n.w.fault.oldMetadata {
+		return
+	}
 	n.applyMetadata(false)
 	allJournaled := true
 	for _, p := range n.image.parts {
@@ -270,13 +273,13 @@ func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
 	}
 	began := len(n.w.oracleOf(key).positions) > 0 || n.w.grown && key == metaKey
 	if r := n.replicas[key]; n.up && r != nil {
-		return !n.shards[shardOf(key)].stopped && r.inSync() && (r.state.Generation > 0 || !began)
+		return !n.shards[shardOf(key)].stopped && r.inSync() && (r.state.Generation > 0 || !began) && !n.hasLostStagedBatch(key, r.state)
 	}
 	if n.current && n.up {
 		return false // The node has current metadata and no replica, so it is not assigned the partition.
 	}
 	cp, ok := n.disk.checkpoints[key]
-	return ok && !cp.behind && !cp.direct && cp.state.Generation > 0
+	return ok && !cp.behind && !cp.direct && cp.state.Generation > 0 && !n.hasLostStagedBatch(key, cp.state)
 }
 
 func (n *node) randomReplica() *replica {

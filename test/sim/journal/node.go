@@ -186,7 +186,6 @@ func (n *node) start() {
 		}
 	}
 	n.openReplica(metaKey, false)
-	n.applyMetadata(true)
 	for shard := range shards {
 		n.schedule("compares its record", func() { n.resumeShard(shard) })
 	}
@@ -479,12 +478,9 @@ func (n *node) onHeartbeat(number uint64) {
 	if !meta.catchUp.CaughtUp() {
 		return
 	}
-	if !n.current {
-		// The metadata is now up to date, so applyMetadata may remove replicas. Reset image.end, so
-		// that applyMetadata runs even if there are no new records.
-		n.current, n.image.end = true, 0
-	}
-	n.applyMetadata(false)
+	booting := !n.current
+	n.current = true
+	n.applyMetadata(booting)
 	for shard, sh := range n.shards {
 		if sh.applied.Covered == math.MaxInt64 && number >= sh.skipHeartbeat {
 			// The node has missed journal messages, but its metadata is now up to date. Partitions

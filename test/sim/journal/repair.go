@@ -310,6 +310,8 @@ func (n *node) disturbDisk() {
 		n.mendDisk()
 	case p < 35 && !n.up:
 		n.replaceDisk(newDisk())
+	case p < 90 && (!n.up || !n.current):
+		n.breakClosedLogs()
 	case r == nil || r.key == metaKey && !w.oneIn(5): // Little else happens while the metadata log is unavailable.
 	case p < 90:
 		w.tracef("node %d: the disk of %s breaks", n.id, r.key)
@@ -321,6 +323,14 @@ func (n *node) disturbDisk() {
 		w.tracef("node %d: a segment of %s is damaged", n.id, r.key)
 		r.log.damaged = true
 		r.replaceDamaged()
+	}
+}
+
+// breakClosedLogs breaks the topic logs of a node that has yet to open them, so that opening them fails.
+func (n *node) breakClosedLogs() {
+	n.w.tracef("node %d: the disk of its topics breaks", n.id)
+	for key, l := range n.disk.logs {
+		l.broken = l.broken || key != metaKey
 	}
 }
 

@@ -25,7 +25,7 @@ type faults struct {
 	wrongCopy          bool // After copying a peer's log, keep the local journal position instead of the peer's.
 	alwaysNew          bool // Treat every replica without a checkpoint as a new, empty partition.
 	staleCheckpoint    bool // Overwrite newer checkpoints with older ones.
-	oldMetadata        bool // Apply partition operations before the metadata has caught up.
+	oldMetadata        bool // Open replicas and apply their operations before the metadata has caught up.
 	dropOldOperations  bool // While out of sync, do not buffer operations that were applied before.
 	completeTooEarly   bool // Checkpoint a copied replica as in sync before its buffered operations are applied.
 	lateBaseline       bool // Skip the checkpoint after a single-node cluster's log is added to the journal.

@@ -242,6 +242,18 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 	return true
 }
 
+// hasLostStagedBatch reports whether the node's log was replaced after it had stored a batch whose Commit may follow
+// the state s. The replica is in sync until it receives that Commit, but must then copy the batch from a peer.
+func (n *node) hasLostStagedBatch(key messages.PartitionKey, s journal.State) bool {
+	return slices.ContainsFunc(n.w.proposals, func(x *proposal) bool {
+		t := x.transfer
+		if x.key != key || t == nil || !t.stored[n.id] || t.generation != s.Generation || t.base != s.LogEnd {
+			return false
+		}
+		return !slices.ContainsFunc(n.disk.logs[key].promises, func(p promise) bool { return p.id == x.id })
+	})
+}
+
 // isEstablishedLeader reports whether the node is in sync and has taken over as leader at the
 // partition's current epoch. Only such a replica is certain to have all committed batches, because
 // the journal may still commit a batch that a follower never received.
