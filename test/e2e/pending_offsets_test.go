@@ -12,7 +12,11 @@ import (
 	"kagami/test/testkit"
 )
 
-const pendingText = "offsets in an open transaction on the target"
+const (
+	pendingTopic = "pending-orders"
+	pendingGroup = "pending-app"
+	pendingText  = "offsets in an open transaction on the target"
+)
 
 // beginOffsetCommit commits an offset of partition 0 in a transaction that stays open until abort is called. To a
 // consumer, that is the same as the hanging transaction that a broker's crash can leave.
@@ -46,46 +50,43 @@ func (fix *fixture) beginOffsetCommit(side *Side, group, topic string) (abort fu
 	return func() { initProducer() }
 }
 
+// newPendingOffsets mirrors a topic and a group to a target, where it then begins to commit an offset of the group. It returns
+// once the status reports that.
+func newPendingOffsets(t *testing.T) (w *fedTarget, abort func()) {
+	t.Helper()
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
+	fix.createMirror("m")
+	fix.createTopic(pendingTopic, 1, 1)
+	fix.produceToSource(pendingTopic, Records{Count: 10})
+	fix.commitOffset(fix.a, pendingGroup, pendingTopic, 7)
+
+	w = fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings(patientController)}), "pending-")
+	w.awaitGroupOffset(pendingGroup, pendingTopic, 7)
+	abort = fix.beginOffsetCommit(w.onTarget.a, pendingGroup, pendingTopic)
+	w.awaitOutput(pendingText, 1, "status")
+	return w, abort
+}
+
 func TestPendingOffsetsOnTheTargetAreARiskAndHoldAHandback(t *testing.T) {
 	t.Parallel()
-	const topic, group = "pending-orders", "pending-app"
-	a := kafka.Start(t, kafka.Options{Properties: settings(patientController)})
-	fix := newFixtureFor(t, a, NodeOptions{})
-	fix.createMirror("m")
-	fix.createTopic(topic, 1, 1)
-	fix.produceToSource(topic, Records{Count: 10})
-	fix.commitOffset(fix.a, group, topic, 7)
-
-	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings(patientController)}), "pending-")
-	w.awaitGroupOffset(group, topic, 7)
-	abort := fix.beginOffsetCommit(w.onTarget.a, group, topic)
-	w.awaitOutput(pendingText, 1, "status")
+	w, abort := newPendingOffsets(t)
 	abort()
 	w.awaitProtected()
 
 	w.kagami(0, "failover", "--yes", "--to", "kagami")
-	abort = fix.beginOffsetCommit(fix.a, group, topic)
-	w.awaitOutput(pendingText, 0, "handback", "plan", "--target-config="+fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap()))
-	fix.runHandback(0, "m", "start", "--accept-risks")
+	abort = w.beginOffsetCommit(w.a, pendingGroup, pendingTopic)
+	w.awaitOutput(pendingText, 0, "handback", "plan", "--target-config="+w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap()))
+	w.runHandback(0, "m", "start", "--accept-risks")
 	require.Contains(t, w.kagami(1, "handback", "finish", "--yes", "--timeout", "10s"), pendingText)
 	abort()
-	fix.runHandback(0, "m", "finish")
+	w.runHandback(0, "m", "finish")
 }
 
 func TestPendingOffsetsOnTheTargetDoNotBlockAFailover(t *testing.T) {
 	t.Parallel()
-	const topic, group = "pending-orders", "pending-app"
-	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
-	fix.createMirror("m")
-	fix.createTopic(topic, 1, 1)
-	fix.produceToSource(topic, Records{Count: 10})
-	fix.commitOffset(fix.a, group, topic, 7)
-	w := fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings(patientController)}), "pending-")
-	w.awaitGroupOffset(group, topic, 7)
-	fix.beginOffsetCommit(w.onTarget.a, group, topic)
-	w.awaitOutput(pendingText, 1, "status")
+	w, _ := newPendingOffsets(t)
 
 	require.Contains(t, w.kagami(0, "failover", "--yes", "--timeout", "30s"), pendingText)
-	_, err := w.write(topic)
+	_, err := w.write(pendingTopic)
 	require.NoError(t, err)
 }
