@@ -220,6 +220,8 @@ const PendingAdvice = "if that lasts, run kagami transaction list " + messages.C
 // PendingGroups returns the sorted names of the consumer groups that have offsets in an open transaction on the target, in
 // a partition of their Offsets. Consumers do not start until that transaction has ended, whatever is committed later, and a
 // broker's crash can leave it hanging forever. The result omits the groups that cannot be read.
+//
+// Like any request for a group's coordinator, the call makes a cluster that has never had a group create __consumer_offsets.
 func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []string) {
 	byName := map[string]Group{}
 	for _, g := range groups {

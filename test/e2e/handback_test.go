@@ -110,9 +110,11 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches), "both clusters begin with the same producer ID")
 	target := w.targetConfig("bootstrap.servers=" + w.source.Bootstrap())
 	w.runHandback(0, "m", "plan", target, "--acls")
+	// The broker creates an internal topic in the background, but before any topic that is requested later.
+	w.createTopic("later", 1, 1)
 	created, err := w.a.Admin.ListTopicsWithInternal(w.ctx)
 	require.NoError(t, err)
-	require.Empty(t, created.Names(), "a plan changes nothing")
+	require.Equal(t, []string{"later"}, created.Names(), "a plan changes nothing")
 	w.runHandback(0, "m", "start", target, "--acls", "--accept-risks")
 	w.runHandback(0, "m", "finish")
 	w.requireHandedBack(logs)
