@@ -70,7 +70,7 @@ func appendRecord(dst []byte, kind byte, c Record) []byte {
 		LogStart: s.LogStart, LogEnd: s.LogEnd, ModeOffset: s.ModeOffset, TruncatedAt: s.TruncatedAt,
 		Records: t.Records, Bytes: t.Bytes, From: t.From, To: t.To, Mirror: t.Mirror,
 	}
-	for bit, set := range [...]bool{c.Replicated, c.Behind, c.Added} {
+	for bit, set := range [...]bool{c.Replicated, c.Behind, c.MustCopy} {
 		if set {
 			r.Flags |= 1 << bit
 		}
@@ -89,7 +89,7 @@ func parseRecord(b []byte) (kind byte, c Record, ok bool) {
 	}
 	return r.Kind, Record{
 		Key: r.Key, Pending: r.Pending, PendingOffset: r.PendingOffset,
-		Replicated: r.Flags&1 != 0, Behind: r.Flags&2 != 0, Added: r.Flags&4 != 0,
+		Replicated: r.Flags&1 != 0, Behind: r.Flags&2 != 0, MustCopy: r.Flags&4 != 0,
 		State: journal.State{
 			Mode: r.Mode, Epoch: r.Epoch, Node: r.Node, Sequence: r.Sequence, Generation: r.Generation,
 			LogStart: r.LogStart, LogEnd: r.LogEnd, ModeOffset: r.ModeOffset, TruncatedAt: r.TruncatedAt,

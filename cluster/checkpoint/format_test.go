@@ -41,7 +41,7 @@ func TestCheckpointEncodingIsStable(t *testing.T) {
 		t.Fatalf("(-want +got):\n%s", d)
 	}
 	require.Equal(t, "4b4147414d494350"+"00000003"+"00000000", hex.EncodeToString(header()))
-	for flags, r := range map[byte]Record{1: {Replicated: true}, 2: {Behind: true}, 4: {Added: true}} {
+	for flags, r := range map[byte]Record{1: {Replicated: true}, 2: {Behind: true}, 4: {MustCopy: true}} {
 		b := appendRecord(nil, kindPut, r)
 		require.Equal(t, flags, b[7])
 		_, got, _ := parseRecord(b)

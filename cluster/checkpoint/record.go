@@ -22,9 +22,10 @@ type Record struct {
 	Replicated bool
 	// Behind means that the log has missed operations and must be copied from a peer.
 	Behind bool
-	// Added means that the replica was assigned to an existing partition and has yet to copy its log.
-	// This node has then ignored the partition's earlier operations, so the log must not start empty.
-	Added bool
+	// MustCopy means that the log of a replica that is Behind must not start empty, because this node has received
+	// operations of the partition without applying them. It ignored them before it was assigned the partition, or
+	// had them only in memory.
+	MustCopy bool
 }
 
 // positionRecord packs this node's position in a journal shard into a Record, so that the

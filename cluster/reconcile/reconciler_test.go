@@ -110,6 +110,15 @@ func TestPartitionsAreComparedWithThePreviousImage(t *testing.T) {
 	require.Equal(t, []Partition{{Topic: recreated, Assigned: true, New: true, CreatedFrom: recreated.CreatedAt}}, f.updated)
 }
 
+// The node has ignored the partition's operations until it stopped, so its replica must not start empty.
+func TestReplicaThatWasAddedWhileTheNodeWasDownCountsAsAdded(t *testing.T) {
+	f := newFixture(t)
+	both := []messages.NodeID{2, 1}
+	moving := metadata.Partition{Leader: 2, Replicas: both, ISR: both[:1], Adding: both[1:], Target: both}
+	f.apply(topic("t", 1, 2)[0], metadata.PartitionRecord(messages.TopicID{1}, 0, moving))
+	require.Equal(t, []Partition{{Topic: f.img.Topic("t"), Assigned: true, Added: true}}, f.updated)
+}
+
 // A failover changes a topic's metadata many times, which must not cost a claim for each of its partitions.
 func TestPartitionThatIsLedIsNotClaimedAgain(t *testing.T) {
 	f := newFixture(t)

@@ -33,9 +33,9 @@ type replicatedOrderer struct {
 	watchers  *watchList
 	proposals proposalQueue
 
-	created bool // true if the partition was created since this process started
-	added   bool // true if the partition existed before it was assigned to this node
-	fresh   bool // true if the replica was opened in sync without a checkpoint, because its partition is new
+	created  bool // true if the partition was created since this process started
+	mustCopy bool // true if this node may have received operations of the partition before it opened the replica
+	fresh    bool // true if the replica was opened in sync without a checkpoint, because its partition is new
 
 	mu     sync.Mutex // guards the fields below and is held while the log changes
 	local  applier
@@ -169,7 +169,7 @@ func (o *replicatedOrderer) checkpointLocked() checkpoint.Record {
 		cp = o.local.pendingCheckpoint
 	}
 	cp.Behind = !o.catchUp.CaughtUp()
-	cp.Added = cp.Behind && o.added
+	cp.MustCopy = cp.Behind && (o.mustCopy || o.catchUp.LacksOperations())
 	return cp
 }
 

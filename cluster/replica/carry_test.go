@@ -127,6 +127,38 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 	require.False(t, startEmpty(), "after a restart")
 }
 
+// Node 2 was down when the topic was created, and has its records only in the buffer, which a restart loses. If it started
+// empty after node 1 had lost its disk, the partition would lose the records without an unclean election.
+func TestReplicaThatHasLostItsBufferNeverStartsEmpty(t *testing.T) {
+	for name, end := range map[string]func(n *clusterNode){
+		"crash": func(n *clusterNode) {
+			n.advanceAndCheckpoint()
+			n.kill()
+		},
+		"shutdown": (*clusterNode).stop,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+			leader, n := s.nodes[1], s.nodes[2]
+			n.stop()
+			s.noCopies.Store(true)
+			leader.createTopic("t", 7, 1, 2)
+			leader.awaitLeader("t")
+			key := leader.get("t").Key()
+			start := func() *replicatedOrderer {
+				n.start()
+				testkit.Eventually(t, func() bool { return n.journal.replica(key) != nil })
+				return n.journal.replica(key)
+			}
+			start()
+			leader.append("t", "acknowledged")
+			require.NoError(t, n.journal.ShardOf(key).CatchUp(t.Context()))
+			end(n)
+			require.False(t, start().startEmpty(false))
+		})
+	}
+}
+
 // A repair can finish at any moment while a gap is being skipped. The replica must not then be in sync
 // without the operations that were carried over.
 func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {

@@ -21,7 +21,7 @@ const bufferBytesMax = 4 << 20
 // Otherwise it must copy a peer's log.
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	cp, known := o.Checkpoints.Peek(o.Key)
-	s := &replicatedOrderer{rep: o.replicator, created: o.created, added: o.added || cp.Added, fresh: !known && o.startsEmpty}
+	s := &replicatedOrderer{rep: o.replicator, created: o.created, mustCopy: o.added || cp.MustCopy, fresh: !known && o.startsEmpty}
 	s.shard = func() journalShard { return s.rep.ShardOf(s.local.key) }
 	s.local = applier{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}

@@ -208,12 +208,12 @@ func (o *replicatedOrderer) copyLog(ctx context.Context, peers copier) error {
 // startEmpty starts a partition with an empty log when no replica has any state for it, and reports
 // whether it did.
 //
-// If this node has missed trimmed journal messages, or was added to an existing partition,
-// the partition may have had records. The replica then stays out of sync until an unclean election.
+// If this node has missed trimmed journal messages, was added to an existing partition, or has lost buffered
+// operations, the partition may have had records. The replica then stays out of sync until an unclean election.
 // The exception is a partition that was created while this process ran and has no other replica,
 // which the argument sole indicates.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
-	missedNothing := journal.StartsEmpty(o.local.key, o.shard().Covered(), o.added) || sole && o.created
+	missedNothing := journal.StartsEmpty(o.local.key, o.shard().Covered(), o.mustCopy) || sole && o.created
 	return o.update(func() error { return o.catchUp.AllBlank(missedNothing) }) == nil && !o.isBehind()
 }
 

@@ -13,7 +13,9 @@ type buffer struct {
 	after      int64                      // operations has every delivered operation after this position
 	bytes      int
 	bytesMax   int
-	overflowed bool // operations were dropped since the replica was opened or last in sync
+	// partial is set if the replica may lack operations that the buffer does not have, because the buffer has
+	// overflowed or the replica has had to replay the journal. It is reset once the replica is in sync.
+	partial bool
 }
 
 // operationOverhead is the approximate size of a buffered operation without its batches.
@@ -35,6 +37,10 @@ func (m *Machine) BufferAfter() int64 { return m.buffer.after }
 // Buffered returns the buffered operations in journal order. The caller must not change them.
 func (m *Machine) Buffered() []journal.CarriedOperation { return m.buffer.operations }
 
+// LacksOperations reports whether the node may have received operations of the partition that the replica has not applied.
+// A restart loses the buffer, so the replica's checkpoint must then keep it from starting empty.
+func (m *Machine) LacksOperations() bool { return m.buffer.partial || len(m.buffer.operations) > 0 }
+
 // Buffer keeps a delivered operation for later, and copies its batches. If the replica is caught up, it
 // returns false instead. The caller must then execute the operation, unless the replica's state
 // already includes it, and call Executed.
@@ -43,12 +49,16 @@ func (m *Machine) Buffered() []journal.CarriedOperation { return m.buffer.operat
 // an older one.
 func (m *Machine) Buffer(position int64, op journal.Operation) bool {
 	b, size := &m.buffer, len(op.Batches)+operationOverhead
-	switch {
-	case m.CaughtUp():
+	if m.CaughtUp() {
 		return false
+	}
+	if !m.LacksOperations() {
+		m.perform(MarkChanged, input{})
+	}
+	switch {
 	case len(b.operations) > 0 && position <= b.operations[len(b.operations)-1].Position: // a repeated delivery
 	case b.bytes+size > b.bytesMax:
-		b.overflowed = true
+		b.partial = true
 		m.notify(input{event: Overflowed, position: position})
 	default:
 		op.Batches = slices.Clone(op.Batches)

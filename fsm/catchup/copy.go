@@ -89,11 +89,11 @@ func (m *Machine) Blank() bool {
 
 // AllBlank reports that no other replica has any state for the partition either. missedNothing is true if
 // the node has missed no operation of the partition. The replica then starts with an empty log, unless it
-// has dropped operations or has records. The journal lacks the batches of large appends, so it could
-// not restore those. Otherwise the replica waits for an unclean election.
+// has records or lacks operations from before its buffer. The journal lacks the batches of large appends,
+// so it could not restore those. Otherwise the replica waits for an unclean election.
 func (m *Machine) AllBlank(missedNothing bool) error {
 	in := input{event: AllBlank}
-	if missedNothing && m.Blank() && !m.buffer.overflowed && m.replica.Local().LogEnd == 0 {
+	if missedNothing && m.Blank() && !m.buffer.partial && m.replica.Local().LogEnd == 0 {
 		in.facts = NeverWritten
 	}
 	m.notify(in)

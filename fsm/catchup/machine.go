@@ -131,6 +131,7 @@ func (m *Machine) perform(e Effect, in input) {
 		m.replayNext = journal.SequenceOf(m.buffer.after + 1)
 	case ReplayFromCheckpoint:
 		m.replayNext = in.stored()
+		m.buffer.partial = true
 	case RollBack, StoreCheckpoint, MarkChanged, ScheduleRepair:
 		_ = m.replica.Perform(e) // a Then effect cannot fail
 	}

@@ -13,9 +13,10 @@ var errDisk = errors.New("the disk is broken")
 
 // fakeReplica appends one record for each operation.
 type fakeReplica struct {
-	local  Local
-	broken bool
-	moves  []string
+	local   Local
+	broken  bool
+	changed bool
+	moves   []string
 }
 
 func (r *fakeReplica) Local() Local { return r.local }
@@ -40,6 +41,8 @@ func (r *fakeReplica) Perform(e Effect) error {
 		r.local.State, r.local.LogEnd = r.local.Checkpointed, r.local.Checkpointed.LogEnd
 	case e == StoreCheckpoint:
 		r.local.Checkpointed = r.local.State
+	case e == MarkChanged:
+		r.changed = true
 	}
 	return nil
 }
@@ -132,6 +135,46 @@ func TestLossBelowCheckpointNeedsCopy(t *testing.T) {
 	require.NoError(t, f.Renewed(storedAt3))
 	require.Equal(t, Copying, f.State())
 	require.EqualValues(t, 4, f.local.State.LogEnd)
+}
+
+// A replica that is back at its very first checkpoint looks like one whose partition has never had an operation.
+func TestReplicaThatCannotReplayNeverStartsEmpty(t *testing.T) {
+	for name, beginReplay := range map[string]func(f *fixture){
+		"rollback": func(f *fixture) {
+			f.Open(Found{Facts: Complete})
+			f.deliver(1, 2)
+			f.SyncFailed(2, errDisk)
+			f.local.LogEnd = 0
+			require.NoError(t, f.Renewed(func() uint64 { return 1 }))
+		},
+		"late open": func(f *fixture) {
+			f.Open(Found{Facts: Complete | Late, Stored: 1})
+			f.Attach(2)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &fixture{fakeReplica: &fakeReplica{local: Local{State: journal.NewState(), Checkpointed: journal.NewState()}}}
+			f.Machine = New(f.fakeReplica, 3*operationOverhead)
+			beginReplay(f)
+			f.Replayed(1, true)
+			require.True(t, f.Blank())
+			require.NoError(t, f.AllBlank(true))
+			require.Equal(t, Copying, f.State())
+		})
+	}
+}
+
+// The node's position advances past a replica that is Copying, so its checkpoint must say that it lacks operations.
+func TestFirstBufferedOperationChangesTheCheckpoint(t *testing.T) {
+	f := &fixture{fakeReplica: &fakeReplica{}}
+	f.Machine = New(f.fakeReplica, 3*operationOverhead)
+	f.Open(Found{})
+	f.Attach(0)
+	require.False(t, f.LacksOperations())
+	f.changed = false
+	f.deliver(2)
+	require.True(t, f.LacksOperations())
+	require.True(t, f.changed)
 }
 
 // The journal grows while a replica fails to open, and has no operations for a partition without a leader.

@@ -26,6 +26,7 @@ type disk struct {
 type checkpoint struct {
 	state         journal.State
 	behind        bool // The replica has missed operations and must copy a peer's log.
+	mustCopy      bool // The replica is behind and must not start empty, because the node has not applied all operations that it received.
 	direct        bool // The checkpoint was written while the cluster had one node and no journal streams.
 	pending       journal.OpKind
 	pendingOffset int64
@@ -33,7 +34,7 @@ type checkpoint struct {
 
 // absentReplica is the checkpoint of a partition for which the journal has operations but this node
 // has no data. A replica opened from it must copy a peer's log.
-var absentReplica = checkpoint{state: journal.NewState(), behind: true}
+var absentReplica = checkpoint{state: journal.NewState(), behind: true, mustCopy: true}
 
 func newDisk() *disk {
 	return &disk{logs: make(map[messages.PartitionKey]*modelLog), checkpoints: make(map[messages.PartitionKey]checkpoint)}
@@ -46,7 +47,7 @@ func (d *disk) markSkipped(key messages.PartitionKey) {
 	if !known {
 		cp = absentReplica
 	}
-	cp.behind, cp.pending = true, 0
+	cp.behind, cp.mustCopy, cp.pending = true, true, 0
 	d.checkpoints[key] = cp
 }
 

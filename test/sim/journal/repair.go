@@ -259,7 +259,7 @@ func (r *replica) startEmptyIfAllBlank() {
 			return
 		}
 	}
-	_ = r.catchUp.AllBlank(journal.StartsEmpty(r.key, n.shards[shardOf(r.key)].applied.Covered, r.added)) // the repair continues after a disk error
+	_ = r.catchUp.AllBlank(journal.StartsEmpty(r.key, n.shards[shardOf(r.key)].applied.Covered, r.mustCopy)) // the repair continues after a disk error
 	if n.w.healing && r.catchUp.Blank() && n.w.oracleOf(r.key).snapshotAt(r.catchUp.BufferAfter()).state.Generation == 0 {
 		_ = r.catchUp.Adopted()
 	}

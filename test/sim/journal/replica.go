@@ -27,7 +27,7 @@ type replica struct {
 	// has sent directly to its followers since it started.
 	lastSent slot
 
-	added      bool         // The node may have ignored operations of the partition before it opened the replica.
+	mustCopy   bool         // The node may have ignored operations of the partition before it opened the replica.
 	repairing  bool         // The machine has scheduled a repair, which has not ended yet.
 	intactPeer *node        // The peer that may replace a damaged log.
 	copy       *copySession // The copy that is waiting for a chunk, or nil.
@@ -56,7 +56,7 @@ func (n *node) openReplica(key messages.PartitionKey, booting bool) {
 		}
 		return
 	}
-	r := &replica{n: n, key: key, log: log, state: journal.NewState(), changed: true, added: known}
+	r := &replica{n: n, key: key, log: log, state: journal.NewState(), changed: true, mustCopy: cp.mustCopy}
 	r.catchUp = catchup.New(r, bufferBytesMax)
 	n.replicas[key], n.list = r, append(n.list, r)
 	found := catchup.Found{Stored: n.disk.records[shardOf(key)].Needs()}
@@ -130,7 +130,8 @@ func (r *replica) truncate(kind journal.OpKind, offset int64) {
 }
 
 func (r *replica) checkpoint() checkpoint {
-	return checkpoint{state: r.state, behind: !r.catchUp.CaughtUp()}
+	behind := !r.catchUp.CaughtUp()
+	return checkpoint{state: r.state, behind: behind, mustCopy: behind && (r.mustCopy || r.catchUp.LacksOperations())}
 }
 
 // incomplete reports whether a checkpoint that an operation writes must be marked as behind.
