@@ -79,7 +79,7 @@ func (b *targets) measureRounds(t *testing.T) {
 // idleLoad lets both clusters settle, and returns the percentage of a core that each then uses.
 func (b *targets) idleLoad(t *testing.T, profile string, source, dest *system) (onSource, onDest float64) {
 	t.Helper()
-	require.NoError(t, pause(b.ctx, roundsPeriod/2))
+	require.NoError(t, pause(b.ctx, 3*roundsPeriod)) // checkpoints of 10,000 changed partitions go on for a minute
 	defer startProfiles(b.ctx, t, profile, fmt.Sprint("profile?seconds=", roundsPeriod.Seconds()), dest.nodes...)()
 	var inner Run
 	outer := source.measure(t, func() int64 {
