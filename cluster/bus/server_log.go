@@ -2,6 +2,7 @@ package bus
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"sync/atomic"
 
@@ -80,6 +81,8 @@ func (l natsLogger) Warnf(format string, v ...any) {
 	l.write(level, format, v)
 }
 
+var closedByPeer = regexp.MustCompile(`(EOF|connection reset by peer|broken pipe)$`)
+
 // routeErrorHint explains a rejected inter-node connection in terms of Kagami's settings. It
 // returns "" for other log messages.
 func routeErrorHint(text string) string {
@@ -90,6 +93,8 @@ func routeErrorHint(text string) string {
 		return "the peer's certificate (its cluster.tls.certificate.file) does not match its address in cluster.peers"
 	case strings.Contains(text, "remote error: tls: "):
 		return "the peer rejected this node's certificate (cluster.tls.*); see the peer's log"
+	case strings.Contains(text, "TLS route handshake error") && closedByPeer.MatchString(text):
+		return "the peer closed the connection; unless it was stopping, the nodes disagree on cluster.tls.* or the use of TLS itself"
 	case strings.Contains(text, "TLS route handshake error"), strings.Contains(text, "tls: "):
 		return "the nodes disagree on the certificate, the CA (cluster.tls.*) or the use of TLS itself"
 	case strings.Contains(text, "authentication error"), strings.Contains(text, "Authorization Violation"), strings.Contains(text, "authentication timeout"):

@@ -121,7 +121,8 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	defer rep.mu.Unlock()
 	job.wait = min(max(2*job.wait, rep.opts.RepairRetry), repairRetryMax)
 	level := zap.WarnLevel
-	if errors.Is(err, ErrNoReplica) || errors.Is(err, errAllBlank) {
+	// The first attempts often fail only because a node that has just started has yet to hear from its peers.
+	if job.wait == repairRetryMax && (errors.Is(err, ErrNoReplica) || errors.Is(err, errAllBlank)) {
 		level = zap.ErrorLevel
 		if job.replica.local.key.TopicID != messages.MetadataTopicID {
 			err = fmt.Errorf("no complete replica of %s is reachable; if none will return, see kagami cluster recover: %w", job.replica.local.tp, err)

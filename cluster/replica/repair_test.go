@@ -5,13 +5,16 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"
@@ -59,6 +62,20 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 			require.Equal(t, row.bytes, s.local.log.End() > 0)
 		})
 	}
+}
+
+// An operator who follows that advice accepts a loss, so an ordinary restart must not give it.
+func TestRecoveryIsSuggestedOnlyAfterSeveralFailedRepairs(t *testing.T) {
+	core, logs := observer.New(zap.ErrorLevel)
+	rep := &Replicator{log: zap.New(core), clock: clock.Wall{}, opts: ReplicatorOptions{RepairRetry: time.Second}, closed: true}
+	job := &repairJob{replica: &replicatedOrderer{local: applier{key: testKey}}}
+	for range 4 {
+		require.Zero(t, logs.Len())
+		rep.finishRepair(job, ErrNoReplica)
+		job.stopBackoff()
+	}
+	require.Equal(t, 1, logs.Len())
+	require.Contains(t, logs.All()[0].ContextMap()["error"], "kagami cluster recover")
 }
 
 type coveredShard struct {
