@@ -246,7 +246,8 @@ func (r *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) erro
 	for _, e := range got.TailEpochs {
 		check(e > last && e <= got.LeaderEpoch, "local batch has epoch %d, last mirror epoch %d, leader epoch %d", e, last, got.LeaderEpoch)
 	}
-	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+(1+stopEpochGap)*int32(r.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
+	// A restart can both repeat the bump of a stop, and bump the epoch of the then writable partition.
+	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+(2+stopEpochGap)*int32(r.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
 	for _, a := range r.acked {
 		if slices.Contains(s.tail, a.value) {
 			check(slices.Equal(got.Stored[a.value], []int64{a.offset}), "%q is at %v, acknowledged at %d", a.value, got.Stored[a.value], a.offset)
