@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/testkit"
@@ -171,6 +172,18 @@ func (r *estateTrip) continueOn(site estateSite) {
 	r.stopShop = r.startShopWith(r.shop(site), tripInterval)
 }
 
+// endPendingOffsets waits until the transactions that committed offsets before a cluster's crash have timed out. Kafka often
+// leaves one of them hanging, which the status reports and the operator must abort.
+func (r *estateTrip) endPendingOffsets(site estateSite) {
+	testkit.Await(r.t, "the end of the transactions in "+messages.ConsumerOffsetsTopic, func() error {
+		others, err := abortTransactions(r.ctx, r.t, site.cluster.Bootstrap(), messages.ConsumerOffsetsTopic, func(o listedTransaction) bool { return o.State == "Hanging" })
+		if others > 0 {
+			return fmt.Errorf("%d are open", others)
+		}
+		return err
+	})
+}
+
 // requireNoOpenTransaction requires that no transaction hangs on a cluster on which no application runs.
 func (r *estateTrip) requireNoOpenTransaction(site estateSite) {
 	topics, err := site.side.Admin.ListTopics(r.ctx)
@@ -241,6 +254,7 @@ func (r *estateTrip) goThereAndBack(rounds int) {
 		r.writeWords(r.siteA, "stray-") // so that A always has records that C lacks
 		w.awaitOutput("--accept-risks in place of --dry-run", 0, append([]string{"reverse", "--dry-run"}, settingsOfA...)...)
 		t.Log(w.kagami(0, append([]string{"reverse", "--yes", "--accept-risks"}, settingsOfA...)...))
+		r.endPendingOffsets(r.siteA)
 		r.awaitStandby(r.siteA)
 		r.requireNothingLost(r.siteC)
 

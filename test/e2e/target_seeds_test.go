@@ -216,16 +216,25 @@ func (s *targetSeed) abortOpenTransactions() {
 			if err != nil {
 				return err
 			}
-			return s.abortHanging(id, producer)
+			// A transaction that Kagami has left open has another producer, and still fails the test.
+			_, err = abortTransactions(s.ctx, s.t, s.sourceAddr, id, func(o listedTransaction) bool { return o.ProducerID == producer })
+			return err
 		})
 	}
 }
 
-// abortHanging follows the troubleshooting guide for a transaction that the source's coordinator has lost track of in a crash.
-// It aborts only transactions of producer, so that one which Kagami has left open still fails the test.
-func (s *targetSeed) abortHanging(topic string, producer int64) error {
+// listedTransaction is a row of kagami transaction list.
+type listedTransaction struct {
+	Partition, StartOffset, ProducerID int64
+	State                              string
+}
+
+// abortTransactions follows the troubleshooting guide for transactions that a coordinator has lost track of in a crash. It aborts
+// the selected ones of the topic's open transactions, and returns how many others there are.
+func abortTransactions(ctx context.Context, t *testing.T, bootstrap, topic string, selected func(listedTransaction) bool) (others int, _ error) {
+	t.Helper()
 	transaction := func(args ...string) (string, error) {
-		res, err := Run(s.ctx, "kagami", append([]string{"transaction", "--bootstrap-server", s.sourceAddr}, args...)...)
+		res, err := Run(ctx, "kagami", append([]string{"transaction", "--bootstrap-server", bootstrap}, args...)...)
 		if err == nil && res.Code != 0 {
 			err = errors.New(res.Stderr)
 		}
@@ -233,18 +242,20 @@ func (s *targetSeed) abortHanging(topic string, producer int64) error {
 	}
 	listed, err := transaction("list", topic, "--json")
 	if err != nil {
-		return err
+		return 0, err
 	}
-	var open []struct{ Partition, StartOffset, ProducerID int64 }
+	var open []listedTransaction
 	err = json.Unmarshal([]byte(listed), &open)
 	for _, o := range open {
-		if o.ProducerID == producer {
-			s.t.Logf("abort a hanging transaction of the source in %s: %+v", topic, o)
-			_, failed := transaction("abort", topic, "--yes", "--partition", fmt.Sprint(o.Partition), "--start-offset", fmt.Sprint(o.StartOffset))
-			err = errors.Join(err, failed)
+		if !selected(o) {
+			others++
+			continue
 		}
+		t.Logf("abort a hanging transaction in %s: %+v", topic, o)
+		_, failed := transaction("abort", topic, "--yes", "--partition", fmt.Sprint(o.Partition), "--start-offset", fmt.Sprint(o.StartOffset))
+		err = errors.Join(err, failed)
 	}
-	return err
+	return others, err
 }
 
 // disturbSource, disturbKagami, disturbNode and disturbKafka each begin a fault, and return the function that ends it.
