@@ -64,7 +64,7 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 	}
 }
 
-// An operator who follows that advice accepts a loss, so an ordinary restart must not give it.
+// kagami cluster recover accepts a loss of records, so the log must not suggest it during an ordinary restart.
 func TestRecoveryIsSuggestedOnlyAfterSeveralFailedRepairs(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	rep := &Replicator{log: zap.New(core), clock: clock.Wall{}, opts: ReplicatorOptions{RepairRetry: time.Second}, closed: true}
