@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -128,7 +129,8 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 	alive := func(n messages.NodeID) bool { return e.s.cfg.Live == nil || e.s.cfg.Live(n) }
 	switch {
 	case !ok:
-		item.Err = fmt.Errorf("%w: %s has %d partitions", messages.ErrUnknownTopicOrPartition, topic, len(t.Partitions))
+		item.Err = fmt.Errorf("%w: %s has %s",
+			messages.ErrUnknownTopicOrPartition, topic, plural.Count(len(t.Partitions), "partition"))
 	case !e.preferred && e.s.cfg.ElectUnclean != nil && !slices.ContainsFunc(p.Replicas, func(n messages.NodeID) bool { return e.inSync(n, t.Key(partition)) }):
 		e.unclean = append(e.unclean, len(e.items)-1)
 	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader),

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -249,7 +250,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	}
 	m.OtherTopics = reported - len(m.Topics)
 	if missing := int(l.TopicCount) - reported; missing > 0 {
-		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
+		total.Merge(protection.Summary{Risk: "no node reported " + plural.Count(missing, "topic"), UnknownLags: 1, UnknownRPOs: 1})
 	}
 	total.AddMirror(report)
 	m.PointsUnknown = total.Transactional && (report == nil || report.PointsUnknown)

@@ -14,6 +14,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/zap"
+
+	"kagami/internal/plural"
 )
 
 const (
@@ -80,7 +82,7 @@ func (c Config) Diagnose(ctx context.Context) error {
 	if _, learnedErr := tryAll(ctx, c.Learned, c.verifyLearned); !IsSilence(learnedErr) {
 		return learnedErr
 	}
-	return fmt.Errorf("%w; none of the %d other known broker(s) responds either", err, len(c.Learned))
+	return fmt.Errorf("%w; %s did not respond either", err, plural.Count(len(c.Learned), "other known broker"))
 }
 
 // verifyLearned returns nil if the broker at address belongs to the source and authentication with it succeeds.

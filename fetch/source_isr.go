@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -33,7 +34,8 @@ func (s ISRShortfall) String() string {
 	if s.Assumed {
 		minimum = fmt.Sprintf("%s cannot be read and is assumed to be %d", minISRKey, s.Min)
 	}
-	return fmt.Sprintf("the source has %d in-sync replica(s) and %s, so records acknowledged with acks=1 cannot be copied until its replicas are back in sync", s.InSync, minimum)
+	return fmt.Sprintf("the source has %s and %s, so records acknowledged with acks=1 cannot be copied until its replicas are back in sync",
+		plural.Count(s.InSync, "in-sync replica"), minimum)
 }
 
 // hasLaggingReplica reports whether the ISR lacks a replica. A leader is always in its ISR, so an empty

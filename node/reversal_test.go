@@ -131,7 +131,7 @@ func TestFailoverBeforeTheLogIsReplacedJumpsAgainAndTrustsNothing(t *testing.T) 
 		testkit.Await(t, "the refusal of a start", func() error {
 			results, err := mirrors.StartMirrorTopics(t.Context(), "m", []string{"t"}, start)
 			require.Error(t, errors.Join(err, results.Err()))
-			if text := errors.Join(err, results.Err()).Error(); !strings.Contains(text, "4 record(s)") {
+			if text := errors.Join(err, results.Err()).Error(); !strings.Contains(text, "4 records") {
 				return errors.New(text)
 			}
 			return nil

@@ -12,6 +12,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/fsm/cut"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/groups"
@@ -83,7 +84,7 @@ func (s *session) connect(ctx context.Context, probe bool) (connection, error) {
 			case fetch.IsDenied(t.Err):
 				err = &fetch.InternalDeniedError{Topics: []string{topic}}
 			case len(t.Partitions) > internalPartitionsMax:
-				err = fmt.Errorf("the source reports %d partitions of %s", len(t.Partitions), topic)
+				err = fmt.Errorf("the source reports %s of %s", plural.Count(len(t.Partitions), "partition"), topic)
 			}
 			c.internal = append(c.internal, t)
 		}

@@ -400,8 +400,8 @@ func (s *snapshot) describe(one set) protection.Finding {
 		text += " (" + timefmt.Duration(s.lastContact.Sub(one.at)) + " before the last contact with the source)"
 	}
 	undone := "no copied record"
-	if count := protection.CountRolledBack(one.rollsBack); count != "0" {
-		undone = count + " copied record(s)"
+	if len(one.rollsBack) > 0 {
+		undone = protection.CountRolledBack(one.rollsBack)
 	}
 	text += ", which undoes " + undone
 	if one.holder != "" {

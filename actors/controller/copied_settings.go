@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/plural"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -49,8 +50,10 @@ func (p *plan) applySettingSync(c messages.FollowSettings) error {
 // checkSourcesStaySeparate rejects the deletion of a mirror if one source's ACLs would then apply to another source's user.
 func (p *plan) checkSourcesStaySeparate(mirror string) error {
 	if users := p.img.UsersSeparatedBy(mirror); len(users) > 0 {
-		return fmt.Errorf("%w: without mirror %s, one source's ACLs would apply to %d user(s) of the same name that were imported from another source; "+
-			"delete those ACLs or users here, or set the users' passwords here to accept that (kagami status names them)", messages.ErrPolicyViolation, mirror, len(users))
+		return fmt.Errorf("%w: without mirror %s, one source's ACLs would apply to %s imported from another source; "+
+			"delete those ACLs or users here, or set the users' passwords here to accept that (kagami status names them)",
+			messages.ErrPolicyViolation, mirror,
+			plural.Phrase(len(users), "user of the same name that was", "users of the same name that were"))
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -38,7 +39,8 @@ func (p *plan) findPartition(id messages.TopicID, partition int32) (*metadata.To
 	}
 	part, ok := t.Partition(partition)
 	if !ok {
-		return t, part, fmt.Errorf("%w: %s has %d partitions", messages.ErrUnknownTopicOrPartition, t.Name, len(t.Partitions))
+		return t, part, fmt.Errorf("%w: %s has %s",
+			messages.ErrUnknownTopicOrPartition, t.Name, plural.Count(len(t.Partitions), "partition"))
 	}
 	return t, part, nil
 }

@@ -9,6 +9,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/fsm"
 	"kagami/internal/clock"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -142,7 +143,8 @@ func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 		lowest := max(b.MinLeaderEpoch, part.LeaderEpoch, 0)
 		switch {
 		case !ok:
-			item.Err = fmt.Errorf("%w: %s has %d partitions, but partition %d was requested", messages.ErrUnknownTopicOrPartition, t.Name, len(t.Partitions), b.Partition)
+			item.Err = fmt.Errorf("%w: %s has %s, but partition %d was requested",
+				messages.ErrUnknownTopicOrPartition, t.Name, plural.Count(len(t.Partitions), "partition"), b.Partition)
 		case lowest > max(part.LeaderEpoch, messages.SourceEpochMax+fsm.BumpIncrement):
 			// Above this limit the epoch grows only by one at a time, so no request can use up the rest.
 			item.Err = fmt.Errorf("%w: too few leader epochs are left above %d", messages.ErrInvalidRequest, lowest)

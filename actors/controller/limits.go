@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -72,8 +73,8 @@ func (p *plan) reservePartitions(topic string, n int) error {
 		}
 	}
 	if limit := p.settings().Int(config.PartitionsMax); p.partitions+n > limit {
-		return fmt.Errorf("%w: %d more partition(s) for topic %s exceed the cluster's limit of %d, of which %d are used: delete topics or raise %s",
-			messages.ErrPolicyViolation, n, topic, limit, p.partitions, config.PartitionsMax)
+		return fmt.Errorf("%w: %s for topic %s would exceed the cluster's limit of %d, of which %d are used: delete topics or raise %s",
+			messages.ErrPolicyViolation, plural.Count(n, "more partition"), topic, limit, p.partitions, config.PartitionsMax)
 	}
 	p.partitions += n
 	return nil

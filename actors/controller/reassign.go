@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -63,7 +64,8 @@ func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partitio
 		}
 	}
 	if have := len(part.Intended()); !c.Resize && len(c.Replicas) != have {
-		return fmt.Errorf("%w: the partition has %d replicas and %d were requested, but the request does not allow changing the replication factor", messages.ErrInvalidReplication, have, len(c.Replicas))
+		return fmt.Errorf("%w: the partition has %s and %s requested, but the request does not allow changing the replication factor",
+			messages.ErrInvalidReplication, plural.Count(have, "replica"), plural.Phrase(len(c.Replicas), "was", "were"))
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -48,7 +49,8 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	if t.ID.IsZero() {
 		t.ID = p.env.newID()
 	} else if live := len(p.layout().Eligible); int(t.ReplicationFactor) > live {
-		return messages.Item{}, fmt.Errorf("%w: %d node(s) are live and not cordoned, and a topic with a given id needs all of its %d replicas", messages.ErrInvalidReplication, live, t.ReplicationFactor)
+		return messages.Item{}, fmt.Errorf("%w: %s live and not cordoned, and a topic with a given id needs all of its %d replicas",
+			messages.ErrInvalidReplication, plural.Phrase(live, "node is", "nodes are"), t.ReplicationFactor)
 	}
 	assignment, err := p.assignReplicas(t)
 	if err != nil {
@@ -175,7 +177,9 @@ func (p *plan) checkReplicationFactor(factor int) error {
 	case len(p.layout().Eligible) == 0:
 		return fmt.Errorf("%w: no node is live and not cordoned", messages.ErrInvalidReplication)
 	case factor > p.fitToCluster(factor):
-		return fmt.Errorf("%w: %d replicas wanted, but the cluster has %d node(s) that are not cordoned", messages.ErrInvalidReplication, factor, p.fitToCluster(factor))
+		return fmt.Errorf("%w: %s wanted, but the cluster has %s not cordoned",
+			messages.ErrInvalidReplication, plural.Count(factor, "replica"),
+			plural.Phrase(p.fitToCluster(factor), "node that is", "nodes that are"))
 	}
 	return nil
 }
@@ -194,7 +198,8 @@ func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) 
 			return nil, fmt.Errorf("%w: partitions must be numbered consecutively from 0, but %d is missing", messages.ErrInvalidAssignment, n)
 		}
 		if len(replicas) != len(t.Assignment[0]) {
-			return nil, fmt.Errorf("%w: partition %d has %d replicas, partition 0 has %d", messages.ErrInvalidAssignment, n, len(replicas), len(t.Assignment[0]))
+			return nil, fmt.Errorf("%w: partition %d has %s, partition 0 has %d",
+				messages.ErrInvalidAssignment, n, plural.Count(len(replicas), "replica"), len(t.Assignment[0]))
 		}
 		for _, id := range replicas {
 			// KIP-1279 has its own error for a topic with a given ID and an inactive replica.
@@ -304,7 +309,8 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		return fmt.Errorf("%w: topic %s belongs to mirror %s and is %s there; it gets partitions when the source does",
 			messages.ErrReadOnlyTopic, t.Name, t.Mirror, t.Desired)
 	case int(want.Count) <= len(t.Partitions):
-		return fmt.Errorf("%w: topic %s already has %d partitions, so %d is not an increase", messages.ErrInvalidPartitions, t.Name, len(t.Partitions), want.Count)
+		return fmt.Errorf("%w: topic %s already has %s, so %d is not an increase",
+			messages.ErrInvalidPartitions, t.Name, plural.Count(len(t.Partitions), "partition"), want.Count)
 	case want.Count > partitionsMax:
 		return fmt.Errorf("%w: %d, at most %d", messages.ErrInvalidPartitions, want.Count, partitionsMax)
 	}
@@ -329,12 +335,15 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		return nil
 	}
 	if len(want.Assignment) != int(want.Count-first) {
-		return fmt.Errorf("%w: %d partitions are new, %d are assigned", messages.ErrInvalidAssignment, want.Count-first, len(want.Assignment))
+		return fmt.Errorf("%w: %s new, %s assigned",
+			messages.ErrInvalidAssignment, plural.Phrase(want.Count-first, "partition is", "partitions are"),
+			plural.Phrase(len(want.Assignment), "is", "are"))
 	}
 	for i, replicas := range want.Assignment {
 		n := first + int32(i)
 		if len(replicas) != factor {
-			return fmt.Errorf("%w: partition %d has %d replicas, the topic has %d", messages.ErrInvalidAssignment, n, len(replicas), factor)
+			return fmt.Errorf("%w: partition %d has %s, the topic has %d",
+				messages.ErrInvalidAssignment, n, plural.Count(len(replicas), "replica"), factor)
 		}
 		if err := p.checkReplicas(int(n), replicas); err != nil {
 			return err

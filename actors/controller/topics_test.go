@@ -33,7 +33,7 @@ func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 		{"negative partitions", topic{Name: "n", Partitions: -2, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
 		{"too many", topic{Name: "n", Partitions: partitionsMax + 1, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
 		{"no replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 0}, messages.ErrInvalidReplication, ""},
-		{"too many replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 3}, messages.ErrInvalidReplication, "has 2 node(s)"},
+		{"too many replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 3}, messages.ErrInvalidReplication, "has 2 nodes"},
 		{"bad config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("x")}}, messages.ErrInvalidConfig, "retention.ms"},
 		{"unknown config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"x": new("x")}}, messages.ErrInvalidConfig, ""},
 		{"null config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": nil}}, messages.ErrInvalidConfig, ""},

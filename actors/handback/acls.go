@@ -12,6 +12,7 @@ import (
 	"kagami/fetch"
 	"kagami/fetch/target"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -206,7 +207,8 @@ func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []stri
 	policy, _ := r.readPolicy(ctx) // settings that cannot be read count as the unsafe case
 	changes := r.compareACLs(h.Handback, theirs, policy)
 	if open := undecided(changes.differences); len(open) > 0 {
-		notes = append(notes, fmt.Sprintf("%d ACL(s) changed while the handback finished, and the target's side was kept, for example of: %s", len(open), open[0].ACL))
+		notes = append(notes, fmt.Sprintf("%s changed while the handback finished, and the target's side was kept, for example of: %s",
+			plural.Count(len(open), "ACL"), open[0].ACL))
 	}
 	// Create before deleting. Otherwise a resource could briefly be without ACLs, and so open to everyone.
 	for chunk := range slices.Chunk(changes.create, batchMax) {

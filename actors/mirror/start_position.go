@@ -9,6 +9,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -106,7 +107,7 @@ func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view 
 	}
 	var note []protection.Finding
 	if len(topics) > 0 {
-		note = []protection.Finding{{Kind: protection.KindLeftOut, Topics: slices.Sorted(maps.Keys(topics)), Text: fmt.Sprintf("the start position has left out up to %d older record(s), which only the source has", records)}}
+		note = []protection.Finding{{Kind: protection.KindLeftOut, Topics: slices.Sorted(maps.Keys(topics)), Text: "the start position has left out up to " + plural.Count(records, "older record") + ", which only the source has"}}
 	}
 	r.findings.Set(string(protection.KindLeftOut), note...)
 	return leftOut

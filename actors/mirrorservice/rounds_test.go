@@ -158,7 +158,7 @@ func TestSourceISRBelowMinimumIsARisk(t *testing.T) {
 			want          string
 		}{
 			{name: "at the minimum", minimum: "2", inSync: 2},
-			{name: "below the minimum", minimum: "2", inSync: 1, want: "1 in-sync replica(s) and min.insync.replicas is 2"},
+			{name: "below the minimum", minimum: "2", inSync: 1, want: "1 in-sync replica and min.insync.replicas is 2"},
 			{name: "a minimum of one", minimum: "1", inSync: 1},
 			{name: "a minimum above the replica count", minimum: "4", inSync: 3},
 			{name: "a service that reports no ISR", minimum: "2"},

@@ -15,6 +15,7 @@ import (
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/fetch"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -71,9 +72,10 @@ func combinePlans(rows []messages.PlannedStart, partitions int, force bool) (rec
 	}
 	switch {
 	case len(refused) > 0:
-		return 0, fmt.Errorf("%w: starting would remove %d record(s) from %d partition(s) (partition %d: %s). The topic stays writable. "+
+		return 0, fmt.Errorf("%w: starting would remove %s from %s (partition %d: %s). The topic stays writable. "+
 			"Add --dry-run to list the partitions, or --force to quarantine the records and start",
-			messages.ErrInvalidRequest, records, len(refused), refused[0].Partition, refused[0].Reason)
+			messages.ErrInvalidRequest, plural.Count(records, "record"), plural.Count(len(refused), "partition"),
+			refused[0].Partition, refused[0].Reason)
 	case unknown != "" && force:
 		return -1, nil
 	case unknown != "":

@@ -10,6 +10,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -98,7 +99,8 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if plan.logTail, err = scanTail(w.replica, plan.offset, own); err != nil {
 		return plan, err
 	}
-	lacks := fmt.Sprintf("the source lacks %d record(s) from offset %d", plan.dataRecords, max(plan.offset, log.LogStart()))
+	lacks := fmt.Sprintf("the source lacks %s from offset %d",
+		plural.Count(plan.dataRecords, "record"), max(plan.offset, log.LogStart()))
 	plan.why = messages.Removal{Reason: messages.RemovalLocalRecords}
 	switch {
 	case plan.onlyStopMarkers:

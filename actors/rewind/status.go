@@ -12,6 +12,7 @@ import (
 	"kagami/actors/partition"
 	"kagami/fsm/rewind"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
@@ -206,9 +207,10 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		case !known:
 			f.Text += "kagami quarantine list shows what is left of them"
 		case kept == 0:
-			f.Text += fmt.Sprintf("the quarantine has none of the %d offset(s), and no rewind window reaches back to them", removed)
+			f.Text += "the quarantine has none of the " + plural.Count(removed, "offset") + ", and no rewind window reaches back to them"
 		default:
-			f.Text += fmt.Sprintf("the quarantine has %d of the %d offset(s) until %s, unless disk space runs low; see kagami quarantine list", kept, removed, format(expireAt))
+			f.Text += fmt.Sprintf("the quarantine has %d of the %s until %s, unless disk space runs low; see kagami quarantine list",
+				kept, plural.Count(removed, "offset"), format(expireAt))
 		}
 		findings = append(findings, f)
 	}

@@ -14,6 +14,7 @@ import (
 	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -181,11 +182,12 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 	}
 	p.Passed("the topics that the target has", p.planAdoptions(ctx, existing))
 	if len(otherMinISR) > 0 {
-		p.Note("these topics keep the target's default %s, because the source's is lower, or would not let %d replica(s) lose one: %s",
-			config.MinInsyncReplicas, p.report.ReplicationFactor, messages.ListAtMost(otherMinISR, guest.FindingsMax))
+		p.Note("these topics keep the target's default %s, because the source's is lower, or would not let %s lose one: %s",
+			config.MinInsyncReplicas, plural.Count(p.report.ReplicationFactor, "replica"),
+			messages.ListAtMost(otherMinISR, guest.FindingsMax))
 	}
 	if len(withoutSpare) > 0 {
-		p.Note("these topics need all %d replica(s) on the target to reach their %s, so a failover waits while one of those brokers is down; "+
+		p.Note("these topics need every replica on the target (%d) to reach their %s, so a failover waits while one of those brokers is down; "+
 			"use a higher --replication-factor or a lower minimum: %s", p.report.ReplicationFactor, config.MinInsyncReplicas, messages.ListAtMost(withoutSpare, guest.FindingsMax))
 	}
 }

@@ -15,6 +15,7 @@ import (
 	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
@@ -290,13 +291,16 @@ func (p *planner) judge(c *candidate, isWritten bool) {
 	case isWritten:
 		p.Refuse("producers are writing to %s on the target; stop them first, unless the applications are meant to run there", c.Name)
 	case sum.Quarantined > 0:
-		p.lose("up to %d record(s) of %s are only on the target, and move to the quarantine", sum.Quarantined, c.Name)
+		p.lose("up to %s of %s %s only on the target, and will move to the quarantine",
+			plural.Count(sum.Quarantined, "record"), c.Name, plural.Word(sum.Quarantined, "is", "are"))
 	}
 	if replacedOlder > 0 {
-		p.lose("up to %d record(s) of %s are older than the source's, and move from the target to the quarantine, because %s", replacedOlder, c.Name, sum.Replaced)
+		p.lose("up to %s of %s %s older than the source's, and will move from the target to the quarantine, because %s",
+			plural.Count(replacedOlder, "record"), c.Name, plural.Word(replacedOlder, "is", "are"), sum.Replaced)
 	}
 	if key := p.compareConfigs(c); key != "" && older > 0 {
-		p.lose("up to %d record(s) of %s are older than the source's, and the source's %s may delete them", older, c.Name, key)
+		p.lose("up to %s of %s %s older than the source's, and the source's %s may delete %s",
+			plural.Count(older, "record"), c.Name, plural.Word(older, "is", "are"), key, plural.Word(older, "it", "them"))
 	}
 	p.report.Adoptions = append(p.report.Adoptions, sum)
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -98,9 +99,10 @@ func (e Event) Fields() []string {
 		add("epoch", strconv.Itoa(int(e.LeaderEpoch)))
 	}
 	if c := e.Truncation; c != nil {
-		add("truncated", fmt.Sprintf("%d records, %d bytes, offsets %d to %d", c.Records, c.Bytes, c.From, c.To))
+		add("truncated", fmt.Sprintf("%s, %d bytes, offsets %d to %d",
+			plural.Count(c.Records, "record"), c.Bytes, c.From, c.To))
 		if c.TotalRecords != c.Records {
-			add("truncated-total", fmt.Sprintf("%d records, %d bytes", c.TotalRecords, c.TotalBytes))
+			add("truncated-total", fmt.Sprintf("%s, %d bytes", plural.Count(c.TotalRecords, "record"), c.TotalBytes))
 		}
 	}
 	if g := e.Gap; g != nil {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
@@ -218,7 +219,8 @@ func (h *History) Notes() []string {
 		out = append(out, "states are complete from "+FormatTime(h.states.compactedUntil)+": older records were compacted (mirror.state.audit.retention.ms)")
 	}
 	if n := h.replay.unreadable; n > 0 {
-		out = append(out, fmt.Sprintf("%d records of %s cannot be decoded, the first at %v", n, messages.MirrorStateTopic, h.replay.firstUnreadable))
+		out = append(out, fmt.Sprintf("%s of %s cannot be decoded, the first at %v",
+			plural.Count(n, "record"), messages.MirrorStateTopic, h.replay.firstUnreadable))
 	}
 	return out
 }

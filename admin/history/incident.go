@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -88,7 +89,7 @@ func (s subjects) String() string {
 		names[i] = topics[i] + partitionRanges(byTopic[topics[i]])
 	}
 	if more := len(topics) - len(names); more > 0 {
-		return strings.Join(names, ", ") + " and " + count(more, "more topic")
+		return strings.Join(names, ", ") + " and " + plural.Count(more, "more topic")
 	}
 	return strings.Join(names, ", ")
 }
@@ -261,7 +262,7 @@ func (f *folding) finish() Incident {
 		}
 	}
 	if f.omitted > 0 {
-		in.Details = append(in.Details, Detail{Text: "and " + count(f.omitted, "more event")})
+		in.Details = append(in.Details, Detail{Text: "and " + plural.Count(f.omitted, "more event")})
 	}
 	in.Summary = f.summary()
 	return in
@@ -270,15 +271,15 @@ func (f *folding) finish() Incident {
 func (f *folding) summary() string {
 	var parts []string
 	if len(f.topics) > 0 {
-		parts = append(parts, count(len(f.topics), "topic"))
+		parts = append(parts, plural.Count(len(f.topics), "topic"))
 	}
 	if len(f.states) > 0 {
-		parts = append(parts, count(len(f.states), "partition"))
+		parts = append(parts, plural.Count(len(f.states), "partition"))
 	}
 	if f.loss.RolledBack > 0 { // the truncations also count markers, and miss the records that only lose theirs
-		parts = append(parts, count(f.loss.RolledBack, "record")+" rolled back")
+		parts = append(parts, plural.Count(f.loss.RolledBack, "record")+" rolled back")
 	} else if f.truncated > 0 {
-		parts = append(parts, count(f.truncated, "record")+" truncated")
+		parts = append(parts, plural.Count(f.truncated, "record")+" truncated")
 	}
 	if f.end > f.Millis {
 		parts = append(parts, timefmt.Millis(f.end-f.Millis))

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
@@ -60,31 +61,24 @@ func (l *Loss) Merge(other Loss) {
 // the failover included. The loss is reported as unknown if l has data for fewer.
 func (l Loss) Describe(partitions int) []string {
 	var out []string
-	known := "known to be missing: " + count(l.Records, "record")
+	known := "known to be missing: " + plural.Count(l.Records, "record")
 	switch {
 	case l.Partitions < partitions:
-		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s", partitions-l.Partitions, count(partitions, "partition"), known))
+		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s", partitions-l.Partitions, plural.Count(partitions, "partition"), known))
 	case l.Unbounded > 0:
-		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s", count(l.Unbounded, "partition"), known))
+		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s", plural.Count(l.Unbounded, "partition"), known))
 	default:
 		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)",
-			count(l.Records, "record"), timefmt.Time(time.UnixMilli(l.CompleteAt)), timefmt.Millis(l.WindowMillis)))
+			plural.Count(l.Records, "record"), timefmt.Time(time.UnixMilli(l.CompleteAt)), timefmt.Millis(l.WindowMillis)))
 	}
 	if l.Consistent > 0 {
-		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s", count(l.Consistent, "partition"), timefmt.Time(time.UnixMilli(l.PointAt))))
+		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s", plural.Count(l.Consistent, "partition"), timefmt.Time(time.UnixMilli(l.PointAt))))
 	}
 	if l.RolledBack > 0 {
-		out = append(out, "the rollback moved "+count(l.RolledBack, "committed record")+" to the quarantine")
+		out = append(out, "the rollback moved "+plural.Count(l.RolledBack, "committed record")+" to the quarantine")
 	}
 	if l.Inconsistent > 0 {
-		out = append(out, count(l.Inconsistent, "partition")+" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")
+		out = append(out, plural.Count(l.Inconsistent, "partition")+" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")
 	}
 	return out
-}
-
-func count[N int | int64](n N, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

@@ -21,6 +21,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -114,7 +115,7 @@ func (s *switchover) setWriteFence(ctx context.Context, topics []string) (added 
 		return 0, fmt.Errorf("fence writes on the source: %w", err)
 	}
 	if len(topics) > 0 {
-		s.logf("Fenced writes to %d topic(s) on the source.", len(topics))
+		s.logf("Fenced writes to %s on the source.", plural.Count(len(topics), "topic"))
 	}
 	return len(topics), nil
 }
@@ -159,7 +160,7 @@ func (s *switchover) liftWriteFence(ctx context.Context) error {
 		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w", config.MirrorWriteFence, err)
 	}
 	if len(topics) > 0 {
-		s.logf("Lifted the write fence from %d topic(s) on the source.", len(topics))
+		s.logf("Lifted the write fence from %s on the source.", plural.Count(len(topics), "topic"))
 	}
 	return nil
 }

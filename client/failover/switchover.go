@@ -17,6 +17,7 @@ import (
 	"kagami/client"
 	"kagami/fetch"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -287,7 +288,8 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 		}
 		problems = append(problems, undecided...)
 		for _, topic := range slices.Sorted(maps.Keys(missing)) {
-			problems = append(problems, fmt.Sprintf("topic %s has already failed over and lacks %d record(s); start mirroring it again, or leave it out with --topics", topic, missing[topic]))
+			problems = append(problems, fmt.Sprintf("topic %s has already failed over and lacks %s; start mirroring it again, or leave it out with --topics",
+				topic, plural.Count(missing[topic], "record")))
 		}
 	}
 	if len(problems) > 0 {
@@ -439,11 +441,14 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 		t.Missing, t.Final, t.MissingAfter = missing[t.Name], true, time.Time{}
 		switch {
 		case t.Missing > 0 && t.RolledBack > 0:
-			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that a failover has rolled back, or that were written to the source too late", t.Name, t.Missing))
+			late = append(late, fmt.Sprintf("topic %s lacks %s that a failover has rolled back, or that %s written to the source too late",
+				t.Name, plural.Count(t.Missing, "record"), plural.Word(t.Missing, "was", "were")))
 		case t.Missing > 0 && slices.Contains(stoppedBefore, t.Name):
-			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were not copied before its earlier stop, or that were written to the source too late", t.Name, t.Missing))
+			late = append(late, fmt.Sprintf("topic %s lacks %s not copied before its earlier stop, or that %s written to the source too late",
+				t.Name, plural.Phrase(t.Missing, "record that was", "records that were"), plural.Word(t.Missing, "was", "were")))
 		case t.Missing > 0:
-			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
+			late = append(late, fmt.Sprintf("topic %s lacks %s written to the source too late",
+				t.Name, plural.Phrase(t.Missing, "record that was", "records that were")))
 		}
 	}
 	var producers string

@@ -23,6 +23,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -139,7 +140,8 @@ func checkReplicasComplete(img *metadata.Image, behind []messages.PartitionKey) 
 		return nil
 	}
 	// The error has no topic names, because the readiness endpoint needs no authentication.
-	return fmt.Errorf("this node has yet to copy %d replica(s) from its peers; if a partition has no leader, see docs/how-to/recover-a-cluster.md", count)
+	return fmt.Errorf("this node has yet to copy %s from its peers; if a partition has no leader, see docs/how-to/recover-a-cluster.md",
+		plural.Count(count, "replica"))
 }
 
 // WatchCatchUp returns once this node has applied everything that the journal had at its start, and

@@ -40,7 +40,7 @@ func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
 	check := func(behind ...messages.PartitionKey) error { return checkReplicasComplete(img, behind) }
 	require.NoError(t, check(img.Topic("t").Key(0)), "the only replica")
 	require.NoError(t, check(messages.PartitionKey{TopicID: messages.TopicID{2}}), "a deleted topic")
-	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: messages.MetadataTopicID}), "2 replica(s)")
+	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: messages.MetadataTopicID}), "2 replicas")
 }
 
 // Otherwise kagami cluster wait would call a new cluster complete before its last node has joined.

@@ -16,6 +16,7 @@ import (
 	"text/tabwriter"
 
 	"kagami/cluster/checkpoint"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -133,7 +134,9 @@ func (c *logCopy) replayMetadata() {
 // String returns the plan as text for the operator.
 func (p *Plan) String() string {
 	var out strings.Builder
-	fmt.Fprintf(&out, "Cluster %s: %d topic(s) and %d mirror(s), rebuilt as node %d\n\n", p.image().ClusterID(), len(p.image().Topics()), len(p.image().Mirrors()), p.Node)
+	fmt.Fprintf(&out, "Cluster %s: %s and %s, rebuilt as node %d\n\n",
+		p.image().ClusterID(), plural.Count(len(p.image().Topics()), "topic"),
+		plural.Count(len(p.image().Mirrors()), "mirror"), p.Node)
 	table := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
 	_, _ = fmt.Fprintln(table, "PARTITION\tFROM-NODE\tSTART\tEND\tBYTES\tSTATUS")
 	var bytes, affected int64
@@ -152,7 +155,8 @@ func (p *Plan) String() string {
 		_, _ = fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\n", c.TopicPartition, from, c.start(), c.best.end, size, cmp.Or(loss, "intact"))
 	}
 	_ = table.Flush() // writing to a strings.Builder cannot fail
-	fmt.Fprintf(&out, "\n%d bytes to copy. %d partition(s) are not intact.\n", bytes, affected)
+	fmt.Fprintf(&out, "\n%d bytes to copy. %s not intact.\n",
+		bytes, plural.Phrase(affected, "partition is", "partitions are"))
 	fmt.Fprintln(&out, "Writes that reached none of these logs are lost too, and cannot be listed.")
 	for _, n := range p.image().Nodes() {
 		if !slices.ContainsFunc(p.survivors, func(s *survivor) bool { return s.NodeID == n.ID }) {

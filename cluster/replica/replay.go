@@ -13,6 +13,7 @@ import (
 	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/fsm/catchup"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -113,7 +114,7 @@ func (rep *Replicator) abandonUnopened(keys ...messages.PartitionKey) error {
 		return cp.Behind && !was
 	})
 	if err == nil && len(left) > 0 {
-		return fmt.Errorf("%d replicas are being opened", len(left))
+		return fmt.Errorf("%s being opened", plural.Phrase(len(left), "replica is", "replicas are"))
 	}
 	if err == nil {
 		rep.unpin(keys...)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/plural"
 	"kagami/internal/roles"
 	"kagami/messages"
 )
@@ -86,7 +87,7 @@ func addACLs(cmd *cobra.Command, cl *kgo.Client, acls []messages.ACL, asJSON boo
 	if err := kafkacli.CreateACLs(cmd.Context(), cl, acls); err != nil {
 		return err
 	}
-	return printACLs(cmd.OutOrStdout(), asJSON, fmt.Sprintf("Added %d ACL(s).\n\n", len(acls)), asStored(acls))
+	return printACLs(cmd.OutOrStdout(), asJSON, "Added "+plural.Count(len(acls), "ACL")+".\n\n", asStored(acls))
 }
 
 func asStored(acls []messages.ACL) []kafkacli.StoredACL {
@@ -142,7 +143,7 @@ func aclRemoveCommand(conn *connection) *cobra.Command {
 		if slices.ContainsFunc(acls, func(a kafkacli.StoredACL) bool { return a.Copied }) {
 			printf(cmd.ErrOrStderr(), "Note: a running mirror restores a copied ACL that the source still has, unless it denies access to a stopped topic.\n")
 		}
-		if err := confirm(fmt.Sprintf("Remove %d ACL(s)?", len(acls))); err != nil {
+		if err := confirm("Remove " + plural.Count(len(acls), "ACL") + "?"); err != nil {
 			return err
 		}
 		// Name each ACL, so that one which was added in the meantime stays.
@@ -152,12 +153,12 @@ func aclRemoveCommand(conn *connection) *cobra.Command {
 		}
 		removed, err := kafkacli.DeleteACLs(cmd.Context(), cl, filters)
 		if err != nil {
-			return fmt.Errorf("removed %d of %d ACL(s): %w", len(removed), len(acls), err)
+			return fmt.Errorf("removed %d of %s: %w", len(removed), plural.Count(len(acls), "ACL"), err)
 		}
 		if *asJSON {
 			return printACLs(cmd.OutOrStdout(), true, "", acls)
 		}
-		printf(cmd.OutOrStdout(), "Removed %d ACL(s).\n", len(acls))
+		printf(cmd.OutOrStdout(), "Removed %s.\n", plural.Count(len(acls), "ACL"))
 		return nil
 	})
 	return cmd

@@ -72,7 +72,7 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 		nodetest.WriteFile(t, file, "mirror: {}")
 		b.awaitStatusText("cannot apply its mirrors file")
 		require.Contains(t, kagami("mirror start --topics t --dry-run --json"), `"refused":false`)
-		require.Contains(t, kagami("mirror start --topics t --wait"), "Started 1 mirror topic(s) in mirror m: [t]")
+		require.Contains(t, kagami("mirror start --topics t --wait"), "Started 1 mirror topic in mirror m: [t]")
 		kagami("failover --yes")
 		require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
 

@@ -15,6 +15,7 @@ import (
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/config"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -150,9 +151,10 @@ func printFindings(w io.Writer, findings []client.Finding) {
 			printf(w, "%21s To accept this risk, waive: %s\n", "", escape.OneLine(f.Waiver))
 		}
 	}
-	printf(w, "\n%d passed, %d warning(s), %d failed", counts[messages.CheckOK], counts[messages.CheckWarning], counts[messages.CheckFailed])
+	printf(w, "\n%d passed, %s, %d failed",
+		counts[messages.CheckOK], plural.Count(counts[messages.CheckWarning], "warning"), counts[messages.CheckFailed])
 	if counts[messages.CheckNotRun] > 0 {
 		printf(w, ", %d not run", counts[messages.CheckNotRun])
 	}
-	printf(w, " on %d node(s).\n", len(nodes))
+	printf(w, " on %s.\n", plural.Count(len(nodes), "node"))
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -84,7 +85,7 @@ func printElections(w io.Writer, selected kadm.TopicsSet, results kadm.ElectLead
 		}
 	}
 	if failed > 0 {
-		return fmt.Errorf("%d partition(s) cannot be recovered", failed)
+		return fmt.Errorf("%s cannot be recovered", plural.Count(failed, "partition"))
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"kagami/cmd/internal/progress"
 	"kagami/internal/clock"
+	"kagami/internal/plural"
 )
 
 func waitCommand() *cobra.Command {
@@ -34,7 +35,8 @@ func waitCommand() *cobra.Command {
 			nodes, err := checkNodes(ctx, c)
 			if err == nil {
 				meter.Clear()
-				printf(cmd.OutOrStdout(), "All %d node(s) are live and have caught up.\n", nodes)
+				all := fmt.Sprintf("All %d nodes are live and have", nodes)
+				printf(cmd.OutOrStdout(), "%s caught up.\n", plural.Word(nodes, "The only node is live and has", all))
 				return nil
 			}
 			if ctx.Err() == nil || problem == nil {

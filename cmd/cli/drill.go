@@ -24,6 +24,7 @@ import (
 	"kagami/cmd/internal/progress"
 	"kagami/internal/config"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/node"
@@ -102,7 +103,8 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	if plan := c.Report.Failover.Rewind; plan != nil {
 		_ = printRewindPlan(stderr, plan) // like the other messages, it must not end the drill
 	}
-	printf(stderr, "%d topic(s) are writable on the copy at %s (%s).\n", len(c.Report.Failover.Topics), c.Address(), c.Protocol())
+	printf(stderr, "%s writable on the copy at %s (%s).\n",
+		plural.Phrase(len(c.Report.Failover.Topics), "topic is", "topics are"), c.Address(), c.Protocol())
 	for _, text := range c.Report.Differences {
 		printf(stderr, "Note: %s.\n", text)
 	}
@@ -276,7 +278,8 @@ func printDrill(w io.Writer, r *drill.Report) {
 		printf(w, ", and the command had passed after %s", timefmt.Millis(r.RecoveryTimeMillis))
 	}
 	list := func(names []string) string { return escape.OneLine(cmp.Or(strings.Join(names, ", "), "none")) }
-	printf(w, "\nTraffic:        %d record(s) produced, %d byte(s) fetched", r.RecordsProduced, r.BytesFetched)
+	printf(w, "\nTraffic:        %s produced, %s fetched",
+		plural.Count(r.RecordsProduced, "record"), plural.Count(r.BytesFetched, "byte"))
 	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))
 	if !r.Protected() {
 		printf(w, "Warning: the standby was %s: %s\n", r.Standby.Status, escape.OneLine(cmp.Or(r.Standby.Reason, "see kagami status")))

@@ -195,7 +195,7 @@ func TestDryRunReportsUncertaintyWhileSourceIsDown(t *testing.T) {
 		require.Equal(t, 1, strings.Count(out, "unknown: "), out)
 		require.Contains(t, out, "the log is empty", "partition 1 has nothing to lose")
 		require.Contains(t, out, p.Src.Kafka(), "why")
-		require.Contains(t, errs, "could not be determined for 1 partition(s)")
+		require.Contains(t, errs, "could not be determined for 1 partition")
 		code, out, errs = runMirrorsTool(t, p.Dst, "--stop", "--topics", "c", "--dry-run")
 		require.Equal(t, exitOK, code, errs)
 		require.Contains(t, out, "Would lose 0 records, based on source offsets that are up to ")

@@ -23,6 +23,7 @@ import (
 	"kagami/cmd/internal/status"
 	"kagami/internal/config"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
@@ -89,14 +90,15 @@ func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, co
 		if p.Rewind.Began {
 			return confirm("Make the topics writable, although some logs may not be at that point?")
 		}
-		return confirm(fmt.Sprintf("Stop mirroring %d topic(s), move %d record(s) to the quarantine and make the topics writable here?", len(p.Topics), countRemoved(p.Rewind)))
+		return confirm(fmt.Sprintf("Stop mirroring %s, move %s to the quarantine and accept writes here?",
+			plural.Count(len(p.Topics), "topic"), plural.Count(countRemoved(p.Rewind), "record")))
 	}
 	if err := printPreview(cmd, p.Status, o.Latest); err != nil {
 		return err
 	}
 	rollback := ""
-	if count := protection.CountRolledBack(p.Status.RollsBack()); count != "0" && !o.Latest {
-		rollback = ", roll back " + count + " record(s)"
+	if byTopic := p.Status.RollsBack(); len(byTopic) > 0 && !o.Latest {
+		rollback = ", roll back " + protection.CountRolledBack(byTopic)
 	}
 	if o.AcceptDataLoss {
 		return confirm("Remove the target, and make the topics writable here without any record that the target has accepted?")
@@ -104,7 +106,9 @@ func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, co
 	if o.ToKagami && p.Status.Target.Fed() {
 		return confirm(fmt.Sprintf("Remove the target from the whole mirror, stop mirroring%s and make the topics writable here?", rollback))
 	}
-	return confirm(fmt.Sprintf("Stop mirroring %d topic(s)%s and make them writable %s?", len(p.Topics), rollback, destination(p.Status, "on")))
+	return confirm(fmt.Sprintf("Stop mirroring %s%s and make %s writable %s?",
+		plural.Count(len(p.Topics), "topic"), rollback, plural.Word(len(p.Topics), "it", "them"),
+		destination(p.Status, "on")))
 }
 
 // destination says where a stop makes the topics of m writable.
@@ -173,7 +177,7 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 	}
 	chosen := map[bool]string{latest: " (chosen)"}
 	printf(w, "Topics with transactions can continue from two states:\n")
-	printf(w, "  without --latest: The consistent point. It rolls back %s copied record(s).%s %s%s\n", protection.CountRolledBack(m.RollsBack()), pointLoss, outcome, chosen[false])
+	printf(w, "  without --latest: The consistent point. It rolls back %s.%s %s%s\n", protection.CountRolledBack(m.RollsBack()), pointLoss, outcome, chosen[false])
 	printf(w, "  with --latest:    All copied records.%s Transactions can be incomplete.%s\n\n", copiedLoss, chosen[true])
 }
 
@@ -221,11 +225,12 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 			return kafkacli.ConnectSource(ctx, configs, source)
 		}
 		o.Confirm = func(p failover.Plan) error {
-			question := "Move %[1]d topic(s) %[3]s from %[2]s once their clients have stopped?"
+			question := "Move %[1]s %[3]s from %[2]s once the clients have stopped?"
 			if p.FenceSource {
-				question = "Block writes to %d topic(s) on %s and move them %s?"
+				question = "Block writes to %[1]s on %[2]s and move %[4]s %[3]s?"
 			}
-			return confirm(fmt.Sprintf(question, len(p.Topics), p.Status.Source, destination(p.Status, "to")))
+			topics, them := plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them")
+			return confirm(fmt.Sprintf(question, topics, p.Status.Source, destination(p.Status, "to"), them))
 		}
 		return failover.Switchover(ctx, dst, o)
 	})
@@ -277,7 +282,8 @@ quarantine and deleted instead. A new source topic with such a name is then mirr
 		if err != nil {
 			return err
 		}
-		printf(cmd.OutOrStdout(), "Retired %d topic(s): %s\n", len(retired), escape.OneLine(strings.Join(retired, ", ")))
+		printf(cmd.OutOrStdout(), "Retired %s: %s\n",
+			plural.Count(len(retired), "topic"), escape.OneLine(strings.Join(retired, ", ")))
 		if *quarantine {
 			printf(cmd.OutOrStdout(), "Their records expire from the quarantine after %s. To save them, see kagami quarantine export.\n", config.QuarantineRetentionMs)
 		}
@@ -430,9 +436,11 @@ func printDestinations(w io.Writer, r *failover.Report) {
 	}
 	count := len(r.Topics) + len(r.Promoted) - len(r.Here)
 	if r.DryRun {
-		printf(w, "Nothing was changed. A failover would make %d topic(s) of mirror %s writable%s, with this result:\n\n", count, r.Mirror, onTarget)
+		printf(w, "Nothing was changed. A failover would make %s of mirror %s writable%s, with this result:\n\n",
+			plural.Count(count, "topic"), r.Mirror, onTarget)
 	} else {
-		printf(w, "%d topic(s) of mirror %s are writable%s.\n\n", count, r.Mirror, cmp.Or(onTarget, " on this cluster"))
+		printf(w, "%s of mirror %s %s writable%s.\n\n",
+			plural.Count(count, "topic"), r.Mirror, plural.Word(count, "is", "are"), cmp.Or(onTarget, " on this cluster"))
 	}
 	if len(r.Here) > 0 {
 		printf(w, "Warning: the applications of these topics must run on THIS cluster, because the target does not get them: %s.\n\n", escape.OneLine(strings.Join(r.Here, ", ")))

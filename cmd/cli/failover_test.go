@@ -24,10 +24,10 @@ func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
 		for range 2 { // run twice to check that --force does not carry over to the next start
 			b.mustRunTool("--stop --topics t --wait")
 			b.produce(5)
-			require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s) from 1 partition(s)")
+			require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 5 records from 1 partition")
 			require.Contains(t, b.runTool(exitFailed, "--start --topics t --dry-run"), "clients wrote here after the failover")
 			b.produce(1)
-			require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 6 local record(s)")
+			require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 6 local records")
 			b.awaitCopyOf(a)
 		}
 		b.requireAudit("--force")
@@ -118,7 +118,7 @@ func TestFailbackOfIdleTopicNeedsNoForce(t *testing.T) {
 			standby.mustRunTool("--stop --topics t --wait")
 			active.produce(3)
 			active, standby = standby, active
-			require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local record(s)", "iteration %d", iteration)
+			require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local records", "iteration %d", iteration)
 		}
 		standby.awaitCopyOf(active)
 		ends, err := active.adm.ListEndOffsets(t.Context(), "t")
@@ -148,8 +148,8 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr())
 		active, standby = standby, active
 		active.produce(5)
-		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s)", "iteration %d", iteration)
-		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local record(s)", "iteration %d", iteration)
+		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 records", "iteration %d", iteration)
+		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local records", "iteration %d", iteration)
 	}
 	standby.awaitCopyOf(active)
 
@@ -160,7 +160,7 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 	standby.produce(2)
 	standby.mustRunTool("--delete")
 	standby.createMirrorOf(active)
-	require.Contains(t, standby.runTool(exitFailed, "--start --topics t"), "would remove 2 record(s)")
+	require.Contains(t, standby.runTool(exitFailed, "--start --topics t"), "would remove 2 records")
 }
 
 func TestReverseMirrorDoesNotTakeOverSourceTopic(t *testing.T) {
@@ -218,7 +218,7 @@ func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 		require.Contains(t, b.mustRunTool("--recover --topics t"), "held again")
 		b.awaitOutput("--describe --failed", "held (source-diverged)")
 		require.Contains(t, b.mustRunTool("--stop --topics t --wait"), "may lack records")
-		require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 3 record(s)")
+		require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 3 records")
 		b.produce(1)
 	})
 }
@@ -258,7 +258,7 @@ func TestStartNeedsForceForWritesAfterAbandonedFailback(t *testing.T) {
 				nodetest.DeleteAllACLs(a.t, a.cl)
 				nodetest.DeleteAllACLs(b.t, b.cl)
 				a.produce(5)
-				require.Contains(t, a.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s)")
+				require.Contains(t, a.runTool(exitFailed, "--start --topics t"), "would remove 5 records")
 			})
 		})
 	}

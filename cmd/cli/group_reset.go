@@ -18,6 +18,7 @@ import (
 	"kagami/client"
 	"kagami/internal/config"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/groups"
 )
@@ -129,9 +130,9 @@ func (r *groupReset) print(w io.Writer, changes []offsetChange, executed, asJSON
 	case !executed:
 		printf(w, "\nNothing was changed. To set these offsets, repeat the command with --execute.\n")
 	case r.onSource:
-		printf(w, "\nReset %d offset(s) of group %s on the source.\n", len(changes), r.group)
+		printf(w, "\nReset %s of group %s on the source.\n", plural.Count(len(changes), "offset"), r.group)
 	default:
-		printf(w, "\nReset %d offset(s) of group %s.\n", len(changes), r.group)
+		printf(w, "\nReset %s of group %s.\n", plural.Count(len(changes), "offset"), r.group)
 	}
 	return err
 }

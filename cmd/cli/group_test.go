@@ -25,7 +25,7 @@ func TestGroupCommandsShowLagAndResetOnlyIdleGroups(t *testing.T) {
 		nodetest.CreateTopic(t, s.cl, "t", 2, 20, nil)
 		require.Equal(t, "[]", s.words("group lag --json"))
 		s.kagami(exitFailed, "", "group reset g --to earliest", "name the topics with --topic")
-		s.kagami(exitOK, "", "group reset g --topic t --partition 0 --to 5 --execute", "Reset 1 offset(s) of group g.")
+		s.kagami(exitOK, "", "group reset g --topic t --partition 0 --to 5 --execute", "Reset 1 offset of group g.")
 		const atFive = "GROUP STATE TOPIC PARTITION OFFSET END-OFFSET LAG g Empty t 0 5 20 15"
 		require.Equal(t, atFive, s.words("group lag"))
 		require.JSONEq(t, `[{"group":"g","type":"classic","state":"Empty"}]`, s.words("group list --json"))
@@ -83,14 +83,14 @@ func TestUserACLAndQuotaCommandsControlAnApplicationsAccess(t *testing.T) {
 		s.awaitLogin("app", "second-4711")
 		require.ErrorContains(t, write("second-4711"), "AUTHORIZATION_FAILED")
 
-		s.kagami(exitOK, "", "acl add --allow-principal User:app --producer --topic t", "Added 3 ACL(s).")
+		s.kagami(exitOK, "", "acl add --allow-principal User:app --producer --topic t", "Added 3 ACLs.")
 		s.kagami(exitOK, "", "acl add --deny-principal User:other --operation Write --topic t --resource-pattern-type prefixed")
 		require.NoError(t, write("second-4711"))
 		s.kagami(exitFailed, "", "acl remove --yes", "select the ACLs")
 		s.kagami(exitFailed, "n\n", "acl remove --principal User:app", "nothing was changed")
-		s.kagami(exitOK, "y\n", "acl remove --topic t --operation Write", "Removed 1 ACL(s).")
+		s.kagami(exitOK, "y\n", "acl remove --topic t --operation Write", "Removed 1 ACL.")
 		require.ErrorContains(t, write("second-4711"), "AUTHORIZATION_FAILED")
-		s.kagami(exitOK, "", "acl remove --principal User:app --yes", "Removed 2 ACL(s).")
+		s.kagami(exitOK, "", "acl remove --principal User:app --yes", "Removed 2 ACLs.")
 		require.JSONEq(t, `[{"principal":"User:other","permission":"DENY","operation":"WRITE","resourceType":"TOPIC","name":"t","patternType":"PREFIXED","host":"*","copied":false}]`,
 			s.words("acl list --topic tt --resource-pattern-type match --json"))
 
@@ -98,7 +98,7 @@ func TestUserACLAndQuotaCommandsControlAnApplicationsAccess(t *testing.T) {
 		s.kagami(exitOK, "", "quota set --default user --client-id c consumer_byte_rate=7")
 		s.kagami(exitFailed, "", "quota set --user app producer_byte_rate=fast", "is not KEY=NUMBER")
 		s.kagami(exitFailed, "", "quota set --user app speed=1", "speed")
-		s.kagami(exitOK, "", "quota delete --user app request_percentage --yes", "Deleted 1 quota(s).")
+		s.kagami(exitOK, "", "quota delete --user app request_percentage --yes", "Deleted 1 quota.")
 		require.JSONEq(t, `[{"entity":{"client-id":"c","user":null},"key":"consumer_byte_rate","value":7},{"entity":{"user":"app"},"key":"producer_byte_rate","value":1048576}]`,
 			s.words("quota list --json"))
 

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -100,7 +101,7 @@ func (o quarantineOptions) run(ctx context.Context, c *client.Client, q *client.
 	case "restore":
 		n, err := c.RestoreQuarantine(ctx, o.toTopic, entries...)
 		if err == nil || n > 0 {
-			printf(stdout, "Restored %d record(s) to topic %s\n", n, o.toTopic)
+			printf(stdout, "Restored %s to topic %s\n", plural.Count(n, "record"), o.toTopic)
 		}
 		return err
 	}

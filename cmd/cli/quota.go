@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/plural"
 )
 
 func quotaCommand() *cobra.Command {
@@ -175,7 +176,7 @@ controller_mutation_rate. Addresses have connection_creation_rate. A byte rate m
 		if err := alterQuotas(cmd.Context(), cl, entity, quotas, false); err != nil {
 			return err
 		}
-		return printQuotas(cmd, *asJSON, fmt.Sprintf("Set %d quota(s).\n\n", len(quotas)), quotas)
+		return printQuotas(cmd, *asJSON, "Set "+plural.Count(len(quotas), "quota")+".\n\n", quotas)
 	})
 	return cmd
 }
@@ -198,13 +199,13 @@ func quotaDeleteCommand(conn *connection) *cobra.Command {
 			}
 		}
 		quotas = slices.DeleteFunc(quotas, func(q quota) bool { return len(keys) > 0 && !slices.Contains(keys, q.Key) })
-		if err := confirm(fmt.Sprintf("Delete %d quota(s) of %s?", len(quotas), entity)); err != nil {
+		if err := confirm(fmt.Sprintf("Delete %s of %s?", plural.Count(len(quotas), "quota"), entity)); err != nil {
 			return err
 		}
 		if err := alterQuotas(cmd.Context(), cl, entity, quotas, true); err != nil {
 			return err
 		}
-		return printQuotas(cmd, *asJSON, fmt.Sprintf("Deleted %d quota(s).\n\n", len(quotas)), quotas)
+		return printQuotas(cmd, *asJSON, "Deleted "+plural.Count(len(quotas), "quota")+".\n\n", quotas)
 	})
 	return cmd
 }

@@ -352,7 +352,7 @@ func (s *siteTopic) write(p int32) error {
 	if err != nil {
 		return err
 	}
-	s.logf("produce %d record(s) to %s-%d at offset %d", len(records), s.name, p, base)
+	s.logf("produce %d records to %s-%d at offset %d", len(records), s.name, p, base)
 	for _, rec := range records {
 		s.expectRecord(p, base+rec.Offset, rec.Key, rec.Value)
 	}

@@ -196,7 +196,7 @@ func (s *siteTopic) checkRecords() {
 		m.log = now
 	}
 	if removed > 0 {
-		s.logf("(%d record(s) left %s)", removed, s.name)
+		s.logf("(%d records left %s)", removed, s.name)
 		s.checkQuarantine()
 	}
 }

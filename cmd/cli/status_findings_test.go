@@ -113,7 +113,7 @@ func TestPatternsSkipSwitchedOverTopics(t *testing.T) {
 		require.Contains(t, out, "Started 1 mirror topic(s) in mirror m: [orders]")
 		require.Contains(t, out, skipped)
 		b.produce(1)
-		require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 3 local record(s)")
+		require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 3 local records")
 	})
 }
 
@@ -157,7 +157,7 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 
 		// A user who may not describe the topic sees the risk, but not the name.
 		b.denyOperation(messages.ACLTopic, "secret", kmsg.ACLOperationDescribe)
-		require.NotContains(t, b.kagami(exitFailed, "", "status", "is at risk: 1 resource(s) that you may not describe"), "secret")
+		require.NotContains(t, b.kagami(exitFailed, "", "status", "is at risk: 1 resource that you may not describe"), "secret")
 	})
 }
 

@@ -28,14 +28,14 @@ func TestStatusNamesTheLimitThatKeepsAMirrorIncomplete(t *testing.T) {
 		setLimit(config.PartitionsMax, "2")
 		_, err := a.adm.UpdatePartitions(t.Context(), 3, "t")
 		require.NoError(t, err)
-		b.awaitStatus(exitFailed, "at risk: topic t: the source has more partitions than the copy: policy violation: 1 more partition(s)")
+		b.awaitStatus(exitFailed, "at risk: topic t: the source has more partitions than the copy: policy violation: 1 more partition")
 		b.awaitStatus(exitFailed, config.PartitionsMax)
 		setLimit(config.PartitionsMax, "3")
 		b.awaitStatus(exitOK, "is protected")
 
 		nodetest.CreateTopic(t, a.cl, "u", 1, 0, nil)
 		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,u")}).ErrorCode)
-		b.awaitStatus(exitFailed, "at risk: topic u: mirroring could not be started: policy violation: 1 more partition(s) for topic u")
+		b.awaitStatus(exitFailed, "at risk: topic u: mirroring could not be started: policy violation: 1 more partition for topic u")
 		setLimit(config.PartitionsMax, "4")
 		b.awaitStatus(exitOK, "is protected")
 

@@ -30,7 +30,7 @@ func TestISRBelowMinimumBlocksOnlyItsOwnTopic(t *testing.T) {
 		b := newSite(t)
 		b.createMirrorOf(&site{address: src.Address()})
 		b.mustRunTool("--start --topics strict,lax")
-		b.awaitStatus(exitFailed, "strict-0: the source has 1 in-sync replica(s) and min.insync.replicas is 2")
+		b.awaitStatus(exitFailed, "strict-0: the source has 1 in-sync replica and min.insync.replicas is 2")
 
 		code, out := b.switchoverUntil("--allow-under-min-isr accepts their loss", func(interrupt func()) { interrupt() })
 		require.Equal(t, exitFailed, code, out)

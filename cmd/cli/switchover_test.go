@@ -106,7 +106,7 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
 		a.kagami(exitInconclusive, "", "status", "has no mirror")
-		b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known record(s)")
+		b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known records")
 		var mirrors []client.MirrorStatus
 		require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
 		require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
@@ -172,7 +172,7 @@ func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 		b.kagami(exitFailed, "", "failover --yes --topics t,typo", `no topic that matches "typo"`)
 		b.requireReadOnly()
 
-		b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0 known; writes after")
+		b.kagami(exitOK, "y\n", "failover", "1 topic of mirror m is writable", "0 known; writes after")
 		b.produce(1)
 		b.kagami(exitOK, "", "failover --json", `"topic":"t","partitions":2,"missing":0,"final":false`)
 		b.awaitStatus(exitFailed, "is failed over")
@@ -319,14 +319,14 @@ func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
 			a.kagami(exitOK, "", "topic consume t --group g")
 		}, "--reverse")
 		require.Equal(t, exitFailed, code)
-		require.Contains(t, out, "topic t lacks 3 record(s)")
+		require.Contains(t, out, "topic t lacks 3 records")
 		require.Contains(t, out, "group g committed offsets on the source too late")
 		// No reverse mirror may have been created, because it would truncate the late writes.
 		a.kagami(exitInconclusive, "", "status", "has no mirror")
 
 		nodetest.Stop(t, b.node)
 		b.start()
-		b.kagami(exitFailed, "", switchover, "topic t lacks 3 record(s)")
+		b.kagami(exitFailed, "", switchover, "topic t lacks 3 records")
 		b.mustRunTool("--start --topics t")
 		b.kagami(exitOK, "", switchover)
 		require.Equal(t, 23, strings.Count(b.kagami(exitOK, "", "topic consume t"), "\n"))
@@ -399,7 +399,7 @@ func TestSwitchoverCountsLateCommitMarkers(t *testing.T) {
 		end := a.beginEmptyTransaction()
 		b.kagami(exitOK, "", "failover --yes")
 		end(true)
-		b.kagami(exitFailed, "", switchover, "topic t lacks 1 record(s)")
+		b.kagami(exitFailed, "", switchover, "topic t lacks 1 record")
 	})
 }
 
@@ -450,7 +450,7 @@ func TestSwitchoverDoesNotCountLateRecordsOnceTheyAreAborted(t *testing.T) {
 		a, b := mirroredSites(t)
 		b.kagami(exitOK, "", "failover --yes")
 		app := a.beginTransaction(200_000) // more than one fetch returns
-		b.kagami(exitFailed, "", switchover, "topic t lacks 200 record(s)")
+		b.kagami(exitFailed, "", switchover, "topic t lacks 200 records")
 		require.NoError(t, app.EndTransaction(t.Context(), kgo.TryAbort))
 		b.kagami(exitOK, "", switchover)
 	})
@@ -543,7 +543,7 @@ func TestTopicCommands(t *testing.T) {
 		s.kagami(exitOK, "", "topic create orders -c retention.ms=5000000", "Created topic orders.")
 		s.kagami(exitFailed, "", "topic create orders", "exists")
 		s.kagami(exitFailed, "x\n", "topic produce order", "topic order does not exist")
-		s.kagami(exitOK, "k:a\nb\nc", "topic produce orders --key-separator :", "Produced 3 record(s)")
+		s.kagami(exitOK, "k:a\nb\nc", "topic produce orders --key-separator :", "Produced 3 records")
 		require.Equal(t, "0 0 a\n0 1 b\n", s.kagami(exitOK, "", "topic consume orders -g g -n 2"))
 		require.Equal(t, "0 2 c\n", s.kagami(exitOK, "", "topic consume orders -g g"))
 		require.Empty(t, s.kagami(exitOK, "", "topic consume orders -g g"))
@@ -612,7 +612,7 @@ func TestSwitchoverAfterFailoverAsksBeforeItFences(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
 		b.kagami(exitOK, "", "failover --yes")
-		b.kagami(exitFailed, "n\n", "switchover", "Block writes to 1 topic(s)", "nothing was changed")
+		b.kagami(exitFailed, "n\n", "switchover", "Block writes to 1 topic", "nothing was changed")
 		// Simulate a write that reaches the source just before writes are blocked: remove the write
 		// fence again and produce one record.
 		code, out := b.switchoverUntil("Fenced writes", func(func()) {
@@ -621,7 +621,7 @@ func TestSwitchoverAfterFailoverAsksBeforeItFences(t *testing.T) {
 			a.awaitWritable()
 		}, "--reverse")
 		require.Equal(t, exitFailed, code, out)
-		require.Contains(t, out, "topic t lacks 1 record(s)")
+		require.Contains(t, out, "topic t lacks 1 record")
 		a.kagami(exitInconclusive, "", "status", "has no mirror")
 	})
 }

@@ -22,6 +22,7 @@ import (
 	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 )
 
 // deliveryTimeout limits the retries of one record, offset lookup or offset commit.
@@ -48,13 +49,15 @@ func produceCommand(conn *connection) *cobra.Command {
 		n, err := produceLines(ctx, cl, cmd.InOrStdin(), []byte(*separator))
 		switch {
 		case errors.Is(err, kerr.PolicyViolation):
-			return fmt.Errorf("topic %s is read-only: %s; %d record(s) were produced", topic, explainReadOnly(ctx, cl, topic), n)
+			return fmt.Errorf("topic %s is read-only: %s; %s produced",
+				topic, explainReadOnly(ctx, cl, topic), plural.Phrase(n, "record was", "records were"))
 		case err != nil:
-			return status.WithDiskWarnings(ctx, client.Wrap(cl), fmt.Errorf("%w; %d record(s) were produced", topicError(topic, "WRITE", err, ""), n))
+			return status.WithDiskWarnings(ctx, client.Wrap(cl), fmt.Errorf("%w; %s produced",
+				topicError(topic, "WRITE", err, ""), plural.Phrase(n, "record was", "records were")))
 		case *asJSON:
 			return printJSON(cmd.OutOrStdout(), map[string]any{"topic": topic, "produced": n})
 		}
-		printf(cmd.OutOrStdout(), "Produced %d record(s) to %s.\n", n, topic)
+		printf(cmd.OutOrStdout(), "Produced %s to %s.\n", plural.Count(n, "record"), topic)
 		return nil
 	}
 	return cmd
@@ -195,7 +198,7 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 		}
 	}
 	if cause := context.Cause(ctx); errors.Is(cause, deadline.ErrExceeded) && !finished() && !c.follow {
-		err = fmt.Errorf("%w; %d record(s) were printed", cause, printed)
+		err = fmt.Errorf("%w; %s printed", cause, plural.Phrase(printed, "record was", "records were"))
 	}
 	if c.group == "" || len(next) == 0 {
 		return err

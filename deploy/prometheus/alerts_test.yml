@@ -42,7 +42,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kagami, mirror: dr}
             exp_annotations:
-              summary: 3 partition(s) of mirror dr make no progress.
+              summary: "Partitions of mirror dr that make no progress: 3."
               runbook_url: docs/how-to/alerts.md#kagamipartitionsstalled
       - {alertname: KagamiPartitionsStalled, eval_time: 21m}
   - interval: 1m
@@ -55,7 +55,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kagami}
             exp_annotations:
-              summary: 2 mirror partition(s) are FAILED.
+              summary: "Mirror partitions that are FAILED: 2."
               runbook_url: docs/how-to/alerts.md#kagamipartitionsfailed
       - {alertname: KagamiPartitionsFailed, eval_time: 21m}
   - interval: 1m
@@ -92,7 +92,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kagami}
             exp_annotations:
-              summary: 3 mirror partition(s) have not finished starting or stopping.
+              summary: "Mirror partitions that have not finished starting or stopping: 3."
               runbook_url: docs/how-to/alerts.md#kagamitransitionstuck
       - {alertname: KagamiTransitionStuck, eval_time: 21m}
   - interval: 1m
@@ -218,7 +218,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kagami}
             exp_annotations:
-              summary: 2 partition(s) have no leader.
+              summary: "Partitions that have no leader: 2."
               runbook_url: docs/how-to/alerts.md#kagamipartitionsoffline
       - {alertname: KagamiPartitionsOffline, eval_time: 21m}
   - interval: 1m
@@ -231,7 +231,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kagami}
             exp_annotations:
-              summary: 4 partition(s) have a replica that is not in sync.
+              summary: "Partitions that have a replica that is not in sync: 4."
               runbook_url: docs/how-to/alerts.md#kagamipartitionsunderreplicated
       - {alertname: KagamiPartitionsUnderReplicated, eval_time: 26m}
   - interval: 1m

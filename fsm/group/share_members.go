@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/groups"
 )
@@ -38,7 +39,8 @@ func (s *share) sortedMembers() []*shareMember {
 // checkEmpty returns an error if the group has members.
 func (s *share) checkEmpty(id string) error {
 	if len(s.members) > 0 {
-		return fmt.Errorf("%w: share group %s has %d member(s)", messages.ErrNonEmptyGroup, id, len(s.members))
+		return fmt.Errorf("%w: share group %s has %s",
+			messages.ErrNonEmptyGroup, id, plural.Count(len(s.members), "member"))
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 		"all are stopped":     {[]Partition{stopped}, []Finding{drill}, -1, AtRisk, drill.String(), -1, -1},
 		"a note":              {[]Partition{good}, []Finding{{Kind: KindDefaultExclude, Topics: []string{"x"}, Text: "note"}}, s, Protected, "", 2, s},
 		"source down":         {[]Partition{{Level: AtRisk, Reason: "dial", RPO: s}}, []Finding{{Kind: KindSourceDown, Risk: true, Text: "down"}}, s, AtRisk, "down", -1, s},
-		"name conflict":       {[]Partition{good}, []Finding{{Kind: KindConflict, Risk: true, Hidden: 1, Text: "conflict"}}, s, AtRisk, "1 resource(s) that you may not describe: conflict", -1, -1},
+		"name conflict":       {[]Partition{good}, []Finding{{Kind: KindConflict, Risk: true, Hidden: 1, Text: "conflict"}}, s, AtRisk, "1 resource that you may not describe: conflict", -1, -1},
 		"old group offsets":   {[]Partition{good}, nil, time.Hour, AtRisk, "group offsets were last copied 1h0m0s ago", 2, s},
 		"offsets not yet due": {[]Partition{good}, nil, -1, CatchingUp, "group offsets are not known to be current yet", 2, s},
 	} {

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -68,7 +68,7 @@ func (f Finding) subject() string {
 	case len(names) == 0 && more == 0:
 		return ""
 	case len(names) == 0:
-		return fmt.Sprintf("%d resource(s) that you may not describe", more)
+		return plural.Count(more, "resource") + " that you may not describe"
 	case more > 0:
 		return fmt.Sprintf("%ss %s and %d more", noun, list, more)
 	case len(names) > 1:
@@ -136,16 +136,16 @@ type Point struct {
 	Late      bool             `json:"late,omitempty"` // Age is above [Limits].RPO
 }
 
-// CountRolledBack returns the sum of [Point.RollsBack] as text, such as "12" or "an unknown number of".
+// CountRolledBack returns the sum of [Point.RollsBack] as text, such as "12 copied records".
 func CountRolledBack(byTopic map[string]int64) string {
 	var sum int64
 	for _, records := range byTopic {
 		if records < 0 {
-			return "an unknown number of"
+			return "an unknown number of copied records"
 		}
 		sum += records
 	}
-	return strconv.FormatInt(sum, 10)
+	return plural.Count(sum, "copied record")
 }
 
 // addPoint widens the window to a point, because a failover loses what is newer.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -155,7 +156,7 @@ func (a adviser) afterStop() (Situation, bool) {
 	switch left := a.Summary.Partitions - a.States[messages.StateStopped.String()]; {
 	case left > 0:
 		return Situation{
-			Name: FailingOver, Sentence: fmt.Sprintf("Mirroring is stopping, and %d partition(s) do not accept writes yet.", left),
+			Name: FailingOver, Sentence: "Mirroring is stopping, and " + plural.Phrase(left, "partition does", "partitions do") + " not accept writes yet.",
 			Next: a.step("If this lasts, see which partitions are left", "mirror describe"),
 		}, true
 	case unretired && stopped.Risk:

@@ -107,6 +107,25 @@ func TestLogFieldKeysAreSnakeCase(t *testing.T) {
 	}
 }
 
+func TestMessagesHaveRealPlurals(t *testing.T) {
+	bracketed := regexp.MustCompile(`^[^"]*("[^"]*"[^"]*)*"[^"]*\w\(e?s\)`) // within quotes
+	// KIP-1279 and Apache Kafka dictate these texts of the kafka-* tools.
+	dictated := regexp.MustCompile(`:= "topic\(s\)"|--topics must be specified|the whole \.log file`)
+	for name, text := range readFiles(t, ".go", ".yml") {
+		if strings.HasSuffix(name, "_test.go") {
+			continue
+		}
+		for line := range strings.Lines(text) {
+			if !strings.Contains(line, "(s)") && !strings.Contains(line, "(es)") {
+				continue
+			}
+			if bracketed.MatchString(strings.ReplaceAll(line, "len(s)", "")) && !dictated.MatchString(line) {
+				t.Errorf("%s: use internal/plural in %s", name, strings.TrimSpace(line))
+			}
+		}
+	}
+}
+
 func TestAlertsHaveRunbooksTestsAndExistingMetrics(t *testing.T) {
 	files := readFiles(t, ".md", ".yml")
 	alerts := strings.Split(files["deploy/prometheus/alerts.yml"], "- alert: ")[1:]

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/plural"
 	"kagami/test/e2e"
 	"kagami/test/testkit"
 )
@@ -29,7 +30,7 @@ func (b *targets) compareShareConsumers(t *testing.T) {
 		var reference, got float64
 		t.Run("kafka", func(t *testing.T) { reference = b.measureShareGroups(t, startKafka(t, servers), "Kafka") })
 		t.Run("kagami", func(t *testing.T) { got = b.measureShareGroups(t, startKagami(t, servers, nil), "Kagami") })
-		b.add(fmt.Sprintf("Share consumers on %d node(s) relative to Kafka", servers), got/reference, atLeast(0.8), "")
+		b.add("Share consumers on "+plural.Count(servers, "node")+" relative to Kafka", got/reference, atLeast(0.8), "")
 	}
 }
 
@@ -47,7 +48,7 @@ func (b *targets) measureShareGroups(t *testing.T, s *system, name string) float
 		}
 	}
 	slices.Sort(rates)
-	b.add(fmt.Sprintf("Share consumers on %d %s server(s), MB/s", s.replicas, name), rates[len(rates)/2], noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
+	b.add(fmt.Sprintf("Share consumers on %s, MB/s", plural.Count(s.replicas, name+" server")), rates[len(rates)/2], noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
 	return rates[len(rates)/2]
 }
 

@@ -150,7 +150,7 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 				require.NoError(t, ctx.Err())
 			}
 			require.Contains(t, pods[1].exec(t, "topic", "list"), "\nt ")
-			require.Contains(t, pods[1].exec(t, "cluster", "wait"), "All 3 node(s)")
+			require.Contains(t, pods[1].exec(t, "cluster", "wait"), "All 3 nodes")
 			for _, p := range pods {
 				require.NotContains(t, p.process.Log(), "unknown config key")
 				require.ErrorContains(t, p.probe(probe{HTTPGet: httpGet{"/metrics", "admin", r.container.ReadinessProbe.HTTPGet.Scheme}}), "401")

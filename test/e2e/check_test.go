@@ -50,5 +50,5 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 	w.grant(mirrorACL(kmsg.ACLResourceTypeTopic, "__", kmsg.ACLOperationRead))
 	awaitOutput("client quotas are not copied")
 	w.grant(mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribeConfigs))
-	require.Zero(t, awaitOutput("0 warning(s), 0 failed").Code)
+	require.Zero(t, awaitOutput("0 warnings, 0 failed").Code)
 }

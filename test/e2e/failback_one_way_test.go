@@ -45,7 +45,7 @@ func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	refused, err := w.node.Mirrors(w.ctx, "--start", "--mirror", "m", "--topics", topic)
 	require.NoError(t, err)
 	require.Equal(t, 1, refused.Code)
-	require.Contains(t, refused.Stderr, "would remove 20 record(s)")
+	require.Contains(t, refused.Stderr, "would remove 20 records")
 	w.runMirrorsTool("--start", "--mirror", "m", "--topics", topic, "--force", "--wait")
 	w.awaitEqual(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")

@@ -164,7 +164,7 @@ func (w *harmTest) checkOutcome() {
 	w.createLocalTopic("restored", 1, 1)
 	for topic, count := range map[string]int{retried: 19, expired: 50} {
 		out := w.runQuarantineTool(w.bootstrap(), 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout
-		require.Contains(t, out, fmt.Sprintf("Restored %d record(s)", count))
+		require.Contains(t, out, fmt.Sprintf("Restored %d records", count))
 	}
 }
 

@@ -300,7 +300,7 @@ func (w *roundTrip) checkQuarantine() {
 	restored := w.mirror + "-restored"
 	w.createLocalTopic(restored, 1, -1)
 	out := w.runQuarantineTool(w.bootstrap(), 0, "restore", "--id", tail.ID, "--to-topic", restored).Stdout
-	require.Contains(t, out, fmt.Sprintf("Restored %d record(s)", tailRecords))
+	require.Contains(t, out, fmt.Sprintf("Restored %d records", tailRecords))
 	for i, r := range w.committedContent(w.bootstrap(), restored, tailRecords) {
 		require.Equal(t, fmt.Sprint("key-", commonRecords+i), string(r.Key))
 	}

@@ -86,7 +86,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 			"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD", "DNS:$host,DNS:b", "IP:127.0.0.1", "a:9092", onA, "b:9094", proc.Addr(ports[0]), "b:9644", proc.Addr(ports[3]),
 			"b1:7094", proc.Addr(ports[6]), "b2:7094", proc.Addr(ports[7]), "b3:7094", proc.Addr(ports[8]), "guest.port=9095", fmt.Sprint("guest.port=", ports[10]), "24h", "3m",
 			"CLIENT:9096", "PLAINTEXT",
-			"1 topic(s)", "2 topic(s)", "3 partition(s)", "4 partition(s)",
+			"1 topic of mirror dr is", "2 topics of mirror dr are", "1 topic,", "2 topics,", "3 partitions", "4 partitions",
 		},
 		programs: map[string]func([]string) (string, error){
 			"lose-a":    func([]string) (string, error) { return "", source.Kill(1) },

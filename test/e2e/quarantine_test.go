@@ -80,7 +80,7 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr, "must be writable")
 	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr, "must exist")
 	testkit.CreateTopic(t, w.b.cl, "restored", 1, 1, "retention.ms=-1")
-	require.Equal(t, "Restored 3026 record(s) to topic restored\n", w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
+	require.Equal(t, "Restored 3026 records to topic restored\n", w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
 	require.Equal(t, want, w.committedContent(b, "restored", committed))
 	w.runQuarantineTool(b, 0, "drop", "--topic", topic)
 	require.Equal(t, "[]\n", w.runQuarantineTool(b, 0, "list", "--json").Stdout)

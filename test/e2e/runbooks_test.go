@@ -214,8 +214,8 @@ func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
 	steps = append(steps, groupContinues(), step{commands: `
 		echo new | kagami topic produce orders -b b:9094
 		echo late | kagami topic produce orders -b a:9092
-		kagami switchover -b b:9094 # exits with 1`, output: "topic orders lacks 1 record(s)"})
-	shell{replace: []string{"orders", "runbook", "1 topic(s)", "2 topic(s)", "a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
+		kagami switchover -b b:9094 # exits with 1`, output: "topic orders lacks 1 record"})
+	shell{replace: []string{"orders", "runbook", "1 topic of mirror dr is", "2 topics of mirror dr are", "a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
 }
 
 func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
@@ -262,7 +262,7 @@ func TestHandbackRunbookRunsAsWritten(t *testing.T) {
 	steps = append(steps, step{`
 		diff on-b <(kagami topic consume orders -b a:9092 | sort)
 		echo "$(kagami topic consume orders -b a:9092 --group orders-app | wc -l) records left."
-		echo new | kagami topic produce orders -b a:9092`, "60 records left.\nProduced 1 record(s)",
+		echo new | kagami topic produce orders -b a:9092`, "60 records left.\nProduced 1 record",
 	})
 	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
 }
@@ -400,7 +400,7 @@ func TestDeletedTopicRunbookRunsAsWritten(t *testing.T) {
 		diff before <(kagami topic consume orders -b a:9092 | sort)
 		echo "$(kagami topic consume orders -b a:9092 --group orders-app | wc -l) records left."
 		echo new | kagami topic produce orders -b a:9092
-		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done`, "60 records left.\nProduced 1 record(s)",
+		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done`, "60 records left.\nProduced 1 record",
 	})
 	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
 }

@@ -113,14 +113,14 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 			echo stray | kagami topic produce orders -b a:9092 --command-config shop.properties`, "60 records left.\nYou have no standby"},
 		{`echo Saved: $(grep -o '"value":"[^"]*"' orders.jsonl) .`, `Saved: "value":"stray" .`},
 		{"kill -9 $(jobs -p); wait", ""},
-		{"continues_on c:9092\nrm ?.log\nstart_nodes\nuntil kagami status | grep 'unlocked on the target'; do sleep 0.2; done", "7 records left.\nProduced 7 record(s)"},
+		{"continues_on c:9092\nrm ?.log\nstart_nodes\nuntil kagami status | grep 'unlocked on the target'; do sleep 0.2; done", "7 records left.\nProduced 7 records"},
 		{"on_a acl list --principal User:shop", "orders"},
 	} {
 		steps = append(append(steps, documented[i]...), after)
 	}
 	// The application continues on A between the switchover and the last reversal.
 	last := slices.Index(steps, documented[5][1])
-	steps = slices.Insert(steps, last, step{"continues_on a:9092", "7 records left.\nProduced 7 record(s)"})
+	steps = slices.Insert(steps, last, step{"continues_on a:9092", "7 records left.\nProduced 7 records"})
 	shell{
 		replace: []string{
 			"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD", "DNS:b1,DNS:b2,DNS:b3", "IP:127.0.0.1", "24h", "3m",

@@ -168,7 +168,7 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	w.awaitBlocker(switchover, "a producer is writing to topic "+input)
 	stopProducer()
 	w.awaitSwitchover(switchover)
-	require.Contains(t, switchover.Log(), "4 topic(s) of mirror m are writable")
+	require.Contains(t, switchover.Log(), "4 topics of mirror m are writable")
 	committed, err := w.b.Admin.FetchOffsets(w.ctx, app)
 	require.NoError(t, err)
 	require.Less(t, committed[input][0].At, w.endOffset(w.b, input, 0), "some input must be unprocessed")

@@ -284,7 +284,7 @@ func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 			res, err := Run(w.ctx, "kafka-cluster-mirrors", "--bootstrap-server", address, "--stop", "--mirror", "m", "--topics", topics[i])
 			require.NoError(t, err)
 			require.Zero(t, res.Code, res.Stderr)
-			if strings.Contains(res.Stderr, "Group offsets of 1 topic(s) were copied at the stop") {
+			if strings.Contains(res.Stderr, "Group offsets of 1 topic were copied at the stop") {
 				return nil
 			}
 			w.awaitState("m", "STOPPED", topics[i])

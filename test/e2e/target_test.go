@@ -253,7 +253,7 @@ func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix s
 	fix.awaitLogStart(events, 5)
 	w.awaitFed(c.IDs(), events, table, late)
 
-	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "3 topic(s) of mirror m are writable on the target "+c.Bootstrap())
+	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "3 topics of mirror m are writable on the target "+c.Bootstrap())
 	logs := fix.snapshotLogs(fix.b, events, table, late)
 	offset, err := w.write(events)
 	require.NoError(t, err)
@@ -492,7 +492,7 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitPartitions(late, "the guest as the leader", func(p kadm.PartitionDetail) bool { return !isHost(p.Leader) })
 		require.NoError(t, w.node.Kill9())
 
-		require.Regexp(t, "(?s)The target has the source's writes until.*stay locked.*"+late, w.promote(1))
+		require.Regexp(t, "(?s)The target has the source's writes until.*stays? locked.*"+late, w.promote(1))
 		_, err := w.write(topic)
 		require.NoError(t, err)
 		_, err = w.write(late)

@@ -104,7 +104,7 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 		return err == nil && len(users) == 1
 	})
 
-	awaitOutput("are writable", "kagami", "failover", "--yes")
+	awaitOutput("writable on this cluster", "kagami", "failover", "--yes")
 	require.NoError(t, app.ProduceSync(w.ctx, &kgo.Record{Topic: "orders"}).FirstErr())
 
 	// A handback lists the users that Kafka lacks.

@@ -82,7 +82,7 @@ func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newFixture(t)
 				topic := w.createDivergedTopic(row.peer(w))
-				require.ErrorContains(t, w.tryStart(topic), "would remove 5 record(s)")
+				require.ErrorContains(t, w.tryStart(topic), "would remove 5 records")
 				w.forceStart(topic)
 				w.awaitEqual(topic)
 				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })

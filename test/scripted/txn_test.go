@@ -227,7 +227,7 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 		})
 		w.src = b
 		w.createMirror()
-		require.ErrorContains(t, w.tryStart(topic), "would remove 2 record(s)", "equal last mirror epochs do not show who took over")
+		require.ErrorContains(t, w.tryStart(topic), "would remove 2 records", "equal last mirror epochs do not show who took over")
 		w.forceStart(topic)
 		w.awaitEqual(topic)
 		w.awaitState("MIRRORING", topic)

@@ -65,7 +65,7 @@ func (w *world) stopOrders() (copied bool, asOf time.Time) {
 	require.NotNil(w.t, match, "no age: %s", r)
 	age, err := time.ParseDuration(match[1])
 	require.NoError(w.t, err)
-	copied = strings.Contains(r.err, "Group offsets of 1 topic(s) were copied at the stop")
+	copied = strings.Contains(r.err, "Group offsets of 1 topic were copied at the stop")
 	require.NotEqual(w.t, copied, strings.Contains(r.err, "Warning: not all group offsets of ["+ordersTopic+"]"), "%s", r)
 	return copied, time.Now().Add(-age - localTime)
 }

@@ -332,7 +332,7 @@ func (m *move) checkRefusal(r result, members []string) {
 // checkLateClient requires that a repeated switchover notices a record or a commit that a source without a fence has
 // accepted since.
 func (m *move) checkLateClient(t *team) {
-	s, late := m.to, "lacks 1 record(s)"
+	s, late := m.to, "lacks 1 record"
 	group := fmt.Sprint(t.prefix(), "late", t.serial.Add(1))
 	switch {
 	case !s.source.isUp() || !s.wasHealthy(nil, time.Now().Add(settleTime), nil):

@@ -112,7 +112,7 @@ func TestEarlyRemovalIsARiskUntilItIsWaived(t *testing.T) {
 		window       time.Duration
 		text, advice string
 	}{
-		"without a window": {0, `the quarantine has [1-9]\d* of the \d+ offset\(s\) until `, "kagami quarantine list"},
+		"without a window": {0, `the quarantine has [1-9]\d* of the \d+ offsets until `, "kagami quarantine list"},
 		"with a window":    {time.Hour, "the rewind window keeps them until ", "kagami failover .* --at .* --dry-run"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -74,8 +74,8 @@ func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
 		w.wait(3 * time.Second)
 
 		refused := w.b.runWithInput("n\n", "failover")
-		require.Contains(w.t, refused.err, "A failover would also roll back 1000 copied record(s).")
-		require.Contains(w.t, refused.err, "roll back 1000 record(s) and make them writable here?")
+		require.Contains(w.t, refused.err, "A failover would also roll back 1000 copied records.")
+		require.Contains(w.t, refused.err, "roll back 1000 copied records and make them writable here?")
 		require.Regexp(w.t, `Nothing was changed(.|\n)*ROLLED-BACK(.|\n)*red-in +\d +\S+ +1000 +0 known; writes after`, w.b.mustRun("failover --dry-run").out)
 		w.checkAccess()
 		m := w.failOverLater(w.b, busyTime)

@@ -17,6 +17,7 @@ import (
 	"kagami/fsm/source"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
 	"kagami/internal/timefmt"
@@ -184,5 +185,5 @@ func list(noun string, names []string) string {
 	if len(names) == 1 {
 		return noun + " " + names[0]
 	}
-	return fmt.Sprintf("%d %ss (%s)", len(names), noun, strings.Join(shown, ", "))
+	return fmt.Sprintf("%s (%s)", plural.Count(len(names), noun), strings.Join(shown, ", "))
 }

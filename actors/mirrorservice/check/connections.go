@@ -13,6 +13,7 @@ import (
 	"kagami/fetch/auth"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -101,7 +102,8 @@ func (c *checker) checkIdentity(cluster fetch.Cluster) bool {
 	case len(cluster.Brokers) == 0:
 		c.fail("source", "the source lists no brokers", "Try again when the source has started.")
 	default:
-		c.ok("source", fmt.Sprintf("cluster %s has %d broker(s)", cmp.Or(cluster.ID, "without an ID"), len(cluster.Brokers)))
+		c.ok("source", fmt.Sprintf("cluster %s has %s",
+			cmp.Or(cluster.ID, "without an ID"), plural.Count(len(cluster.Brokers), "broker")))
 		return true
 	}
 	return false

@@ -18,6 +18,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -151,7 +152,7 @@ func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirro
 	}
 	stopped := slices.DeleteFunc(slices.Clone(n.Image().TopicsOfMirror(m.Name)), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
 	if len(stopped) > 0 {
-		result += fmt.Sprintf("; %d topic(s) were failed over and stay writable", len(stopped))
+		result += "; " + plural.Phrase(len(stopped), "topic was failed over and stays", "topics were failed over and stay") + " writable"
 	}
 	return result, n.alterConfigs(ctx, m.Name, changes)
 }

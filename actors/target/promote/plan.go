@@ -15,6 +15,7 @@ import (
 
 	"kagami/fetch/target"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -155,9 +156,13 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 	if err != nil {
 		return err
 	}
-	question := fmt.Sprintf("Make %d topic(s) writable on %s (%s)? Kagami cannot feed them afterwards.", len(p.topics), escape.OneLine(p.result.Target), messages.ShortList(slices.Sorted(maps.Keys(p.topics))))
+	question := fmt.Sprintf("Make %s writable on %s (%s)? Kagami cannot feed %s afterwards.",
+		plural.Count(len(p.topics), "topic"), escape.OneLine(p.result.Target),
+		messages.ShortList(slices.Sorted(maps.Keys(p.topics))), plural.Word(len(p.topics), "it", "them"))
 	if len(p.result.Locked) > 0 {
-		question = fmt.Sprintf("%d topic(s) stay locked, because their first copy has not finished. %s", len(p.result.Locked), question)
+		question = fmt.Sprintf("%s locked, because %s first copy has not finished. %s",
+			plural.Phrase(len(p.result.Locked), "topic stays", "topics stay"),
+			plural.Word(len(p.result.Locked), "its", "their"), question)
 	}
 	return p.Confirm(question)
 }

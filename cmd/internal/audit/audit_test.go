@@ -216,7 +216,7 @@ func TestLogCorruptionIsReported(t *testing.T) {
 		out, notes, err := runAudit(t, f.dir, Options{})
 		require.NoError(t, err)
 		require.Equal(t, baseline, out)
-		require.Contains(t, notes, "1 records of __mirror_state cannot be decoded, the first at offset 15")
+		require.Contains(t, notes, "1 record of __mirror_state cannot be decoded, the first at offset 15")
 	})
 	t.Run("incomplete last batch", func(t *testing.T) {
 		f := newTestDataDir(t)

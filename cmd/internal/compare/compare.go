@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -89,7 +90,8 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("topic id is %s on the source, %s on the destination", src.id, dst.id)})
 		}
 		if len(src.leaders) != len(dst.leaders) {
-			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("%d partitions on the source, %d on the destination", len(src.leaders), len(dst.leaders))})
+			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("%s on the source, %d on the destination",
+				plural.Count(len(src.leaders), "partition"), len(dst.leaders))})
 		}
 		for p := range int32(min(len(src.leaders), len(dst.leaders))) {
 			if opts.Progress != nil {

@@ -83,7 +83,7 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 			dest: func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(three...); t.ID = messages.TopicID{9} },
 		},
 		{
-			name: "fewer partitions", source: withBatches(three...), want: "1 partitions on the source, 2 on the destination", batches: 3,
+			name: "fewer partitions", source: withBatches(three...), want: "1 partition on the source, 2 on the destination", batches: 3,
 			dest: func(_ *stub.State, t *stub.Topic) {
 				t.Partitions[0].Put(three...)
 				t.Partitions = append(t.Partitions, &stub.Partition{})

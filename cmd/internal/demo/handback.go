@@ -14,6 +14,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/handback"
 	"kagami/internal/clock"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -98,7 +99,8 @@ func (d *demo) runHandback(ctx context.Context) error {
 	r, err := c.Start(ctx, handback.StartOptions{})
 	if err == nil {
 		for _, p := range r.Partitions {
-			d.logf("   %-10s  A truncated %d record(s) at offset %d, and copied B's log up to offset %d.", p.TopicPartition(), p.TargetEnd-p.CopyFrom, p.CopyFrom, p.Copied)
+			d.logf("   %-10s  A truncated %s at offset %d, and copied B's log up to offset %d.",
+				p.TopicPartition(), plural.Count(p.TargetEnd-p.CopyFrom, "record"), p.CopyFrom, p.Copied)
 		}
 		r, err = c.Finish(ctx)
 	}
@@ -133,7 +135,8 @@ func (d *demo) checkQuarantined(ctx context.Context, offset int64) error {
 	if !slices.ContainsFunc(saved, func(r *kgo.Record) bool { return r.Offset == offset && string(r.Value) == lateWrite }) {
 		return fmt.Errorf("the late write at offset %d is missing", offset)
 	}
-	d.logf("   B's quarantine holds the %d record(s) of %s-0 that only A had, including the late write.", len(saved), groupTopic)
+	d.logf("   B's quarantine holds the %s of %s-0 that only A had, including the late write.",
+		plural.Count(len(saved), "record"), groupTopic)
 	return nil
 }
 

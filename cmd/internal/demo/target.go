@@ -12,6 +12,7 @@ import (
 	"kagami/cmd/internal/handback"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -132,7 +133,8 @@ func (d *demo) reverse(ctx context.Context, name string, settings map[string]str
 	plan, err := c.Plan(ctx, request)
 	if err == nil {
 		for _, a := range plan.Adoptions {
-			d.logf("   %-10s  %s keeps %d offset(s), loses %d to the quarantine, and gets %d.", a.Name, name, a.Kept, a.Quarantined, a.ToSend)
+			d.logf("   %-10s  %s keeps %s, loses %d to the quarantine, and gets %d.",
+				a.Name, name, plural.Count(a.Kept, "offset"), a.Quarantined, a.ToSend)
 		}
 		plan, err = c.Reverse(ctx, request)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/internal/clock"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -103,7 +104,8 @@ func (r *Report) checkViable() error {
 		return fmt.Errorf("the handback is %s", r.Phase)
 	}
 	if failed := r.failed(); len(failed) > 0 {
-		return fmt.Errorf("%d partition(s) failed, so the handback cannot finish; run kagami handback abort", len(failed))
+		return fmt.Errorf("%s failed, so the handback cannot finish; run kagami handback abort",
+			plural.Count(len(failed), "partition"))
 	}
 	return nil
 }
@@ -156,7 +158,8 @@ func (c Command) startNew(ctx context.Context, request messages.HandbackRequest)
 		return plan, err
 	}
 	c.logf("%s", plan)
-	if err := c.Confirm(fmt.Sprintf("Lock %d topic(s) on %s and replace their records as shown?", len(plan.Topics), plan.Target)); err != nil {
+	if err := c.Confirm(fmt.Sprintf("Lock %s on %s and replace %s records as shown?",
+		plural.Count(len(plan.Topics), "topic"), plan.Target, plural.Word(len(plan.Topics), "its", "their"))); err != nil {
 		return nil, err
 	}
 	r, err := c.send(ctx, messages.HandbackStart, request)
@@ -199,7 +202,8 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 	}
 	if r.Phase == messages.HandbackPreparing || r.Phase == messages.HandbackCopying {
 		c.logf("%s", r)
-		if err := c.Confirm(fmt.Sprintf("Reject writes to %d topic(s) on Kagami and make them writable on %s?", len(r.Topics), r.Target)); err != nil {
+		if err := c.Confirm(fmt.Sprintf("Reject writes to %s on Kagami and make %s writable on %s?",
+			plural.Count(len(r.Topics), "topic"), plural.Word(len(r.Topics), "it", "them"), r.Target)); err != nil {
 			return nil, err
 		}
 	}

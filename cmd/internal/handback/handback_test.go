@@ -200,7 +200,7 @@ func TestReportsDescribeTheTarget(t *testing.T) {
 	}{
 		{inPhase(""), []string{"t-0 100-119 (20) 100-119 (20) 100-299 (200)", restore, "Kagami mirrors the topics from the target."}, "TOPIC-TO-CREATE"},
 		{inPhase("", func(r *response) { r.Partitions[0].CopyFrom, r.Partitions[0].LocalStart = 0, 50 }), []string{"t-0 0-119 (120) 100-119 (20) 50-299 (250)"}, "Risks"},
-		{inPhase(messages.HandbackCopying, manyPartitions), []string{"1 partition(s) have failed", "DETAIL t-29 FAILED 100 200 bad [0m", "and 10 more"}, "\x1b"},
+		{inPhase(messages.HandbackCopying, manyPartitions), []string{"1 partition has failed", "DETAIL t-29 FAILED 100 200 bad [0m", "and 10 more"}, "\x1b"},
 		{inPhase(messages.HandbackAborted, aborted), []string{"writable on Kagami", "t-0 its original records below offset 100, then Kagami's records below offset 150", "remain locked", "may otherwise skip work", restore}, "clean-up"},
 		{inPhase(messages.HandbackAborted, manyPartitions), []string{"t-29 its own records"}, "more;"},
 		{inPhase(messages.HandbackAborted, func(r *response) { r.Partitions[0].Unchanged = true }), []string{"unchanged"}, "locked"},

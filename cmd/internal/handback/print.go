@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -168,7 +169,8 @@ func (r *Report) writePlan(b *page) {
 	if r.Guest.BrokerID == 0 && len(r.Partitions) == 0 { // the target was refused before anything was planned
 		return
 	}
-	b.linef("Plan for the handback of mirror %s: %d topic(s), %d partition(s).", r.Mirror, len(r.Topics), len(r.Partitions))
+	b.linef("Plan for the handback of mirror %s: %s, %s.",
+		r.Mirror, plural.Count(len(r.Topics), "topic"), plural.Count(len(r.Partitions), "partition"))
 	r.writeTarget(b)
 	if len(r.Partitions) == 0 {
 		return
@@ -189,7 +191,8 @@ func (r *Report) writePlan(b *page) {
 	}
 	b.table("PARTITION TRUNCATED-ON-TARGET QUARANTINED COPIED", rows, rowsMax)
 	if len(rows) > 0 {
-		b.paragraphf("In total, %d offset(s) are truncated on the target and %d are copied to it.", truncated, copied)
+		b.paragraphf("In total, %s truncated on the target and %s copied to it.",
+			plural.Phrase(truncated, "offset is", "offsets are"), plural.Phrase(copied, "is", "are"))
 	}
 	if saved > 0 {
 		b.linef("Only the target has %d of the truncated offsets. Kagami first saves those records in its quarantine.", saved)
@@ -242,7 +245,7 @@ func (r *Report) Summary() string {
 	switch failed := r.failed(); {
 	case r.Phase.Ended():
 	case len(failed) > 0 && !r.aborted():
-		text += fmt.Sprintf(", but %d partition(s) have failed", len(failed))
+		text += ", but " + plural.Phrase(len(failed), "partition has", "partitions have") + " failed"
 	case r.Problem != "":
 		text += ", but has a problem: " + strings.TrimSuffix(escape.OneLine(r.Problem), ".")
 	default:

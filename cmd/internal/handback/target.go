@@ -15,6 +15,7 @@ import (
 	"kagami/actors/target/promote"
 	"kagami/internal/clock"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -167,9 +168,11 @@ func (r *TargetReport) question() string {
 	case r.Address == "":
 		return fmt.Sprintf("Mirror %s from now on, with Kagami as the standby?", r.Reversal.Source)
 	case len(r.Adoptions) > 0:
-		return fmt.Sprintf("Lock %d topic(s) on %s, move up to %d record(s) from there to the quarantine, and feed it from now on?", len(r.Adoptions), r.Address, quarantined)
+		return fmt.Sprintf("Lock %s on %s, move up to %s from there to the quarantine, and feed that cluster from now on?",
+			plural.Count(len(r.Adoptions), "topic"), r.Address, plural.Count(quarantined, "record"))
 	}
-	return fmt.Sprintf("Create %d topic(s) on %s, and feed it from now on?", len(r.Planned), r.Address)
+	return fmt.Sprintf("Create %s on %s, and feed that cluster from now on?",
+		plural.Count(len(r.Planned), "topic"), r.Address)
 }
 
 // Status reports the mirror's latest target with each of its partitions. It returns an error if that has a problem.
@@ -348,7 +351,7 @@ func formatMillis(at int64) string {
 // DescribePromotion returns the text that "kagami target promote" prints, with all end offsets.
 func DescribePromotion(r *promote.Result) string {
 	var b page
-	b.linef("%d topic(s) are writable on the target %s.", len(r.Ends), r.Target)
+	b.linef("%s writable on the target %s.", plural.Phrase(len(r.Ends), "topic is", "topics are"), r.Target)
 	var rows [][]any
 	for _, topic := range slices.Sorted(maps.Keys(r.Ends)) {
 		for partition, end := range r.Ends[topic] {
@@ -359,7 +362,8 @@ func DescribePromotion(r *promote.Result) string {
 	if at := slices.Min(slices.Collect(maps.Values(r.CompleteAt))); at > 0 {
 		b.paragraphf("The target has the source's writes until %s. Later ones may be missing.", formatMillis(at))
 	}
-	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; %d open one(s) were aborted, counting each partition.", r.AbortedTransactions)
+	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; %s aborted, counting each partition.",
+		plural.Phrase(r.AbortedTransactions, "open one was", "open ones were"))
 	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records if it has read beyond them.")
 	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets", r.Incomplete)
 	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)

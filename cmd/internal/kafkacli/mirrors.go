@@ -13,6 +13,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -30,8 +31,9 @@ type mirrorsTool struct {
 	// source connects to a mirror's source. If it is nil, the cluster always lists the source's topics.
 	source func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
 
-	// repeatable makes a start accept the topics that the mirror is copying already. The KIP rejects them.
-	repeatable bool
+	// native is set for kagami mirror, which the KIP does not bind. It words its results differently, and its start
+	// accepts the topics that the mirror is copying already.
+	native bool
 }
 
 // action describes an action option, such as --start, and the options that it requires.
@@ -269,7 +271,7 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 	}
 	t.printOffsetSyncAges(results)
 	t.warnIfNotCaughtUp(m, results.Accepted())
-	return t.printResultsAndWait(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
+	return t.printResultsAndWait(ctx, results, "Stopped mirroring for %d %s", messages.StateStopped)
 }
 
 // warnIfNotCaughtUp prints a warning if any partition of the topics had a non-zero or unknown lag
@@ -282,7 +284,8 @@ func (t *mirrorsTool) warnIfNotCaughtUp(before *client.DescribedMirror, topics [
 		}
 	}
 	if count > 0 {
-		t.errf("Warning: %d partition(s) had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n", count)
+		t.errf("Warning: %s had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n",
+			plural.Count(count, "partition"))
 	}
 }
 
@@ -301,7 +304,7 @@ func (t *mirrorsTool) printOffsetSyncAges(results client.TopicResults) {
 			age = "their age is unknown"
 		}
 		if o.Final {
-			t.errf("Group offsets of %d topic(s) were copied at the stop; %s.\n", len(topics[o]), age)
+			t.errf("Group offsets of %s were copied at the stop; %s.\n", plural.Count(len(topics[o]), "topic"), age)
 		} else {
 			t.errf("Warning: not all group offsets of [%s] could be copied at the stop; %s. Consumers may process records again.\n", strings.Join(topics[o], ", "), age)
 		}
@@ -309,11 +312,11 @@ func (t *mirrorsTool) printOffsetSyncAges(results client.TopicResults) {
 }
 
 func (t *mirrorsTool) pause(ctx context.Context) error {
-	return t.applyToTopics(ctx, t.client.PauseMirrorTopics, "Paused mirroring for %d topic(s) in mirror %s: [%s]\n")
+	return t.applyToTopics(ctx, t.client.PauseMirrorTopics, "Paused mirroring for %d %s")
 }
 
 func (t *mirrorsTool) resume(ctx context.Context) error {
-	return t.applyToTopics(ctx, t.client.ResumeMirrorTopics, "Resumed mirroring for %d topic(s) in mirror %s: [%s]\n")
+	return t.applyToTopics(ctx, t.client.ResumeMirrorTopics, "Resumed mirroring for %d %s")
 }
 
 func (t *mirrorsTool) recover(ctx context.Context) error {
@@ -325,7 +328,7 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	}) {
 		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; confirm the recovery with %s.\n", t.connection().Command("status", *t.mirror, "--wait", "1m"))
 	}
-	return t.applyToTopics(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
+	return t.applyToTopics(ctx, send, "Recovered mirroring for %d %s")
 }
 
 func (t *mirrorsTool) applyToTopics(ctx context.Context, send func(context.Context, string, []string) (client.TopicResults, error), format string) error {
@@ -344,13 +347,17 @@ func (t *mirrorsTool) applyToTopics(ctx context.Context, send func(context.Conte
 }
 
 // printResults prints one summary line for the accepted topics, and one line to standard error for each
-// rejected topic.
+// rejected topic. format begins the summary, and takes the number of topics and the noun.
 func (t *mirrorsTool) printResults(results client.TopicResults, format string) error {
 	if *t.asJSON {
 		return t.printResultsJSON(results)
 	}
 	if ok := results.Accepted(); len(ok) > 0 {
-		t.outf(format, len(ok), *t.mirror, strings.Join(ok, ", "))
+		noun, names := "topic(s)", strings.Join(ok, ", ")
+		if t.native {
+			noun, names = plural.Word(len(ok), "topic", "topics"), messages.ShortList(ok)
+		}
+		t.outf(format+" in mirror %s: [%s]\n", len(ok), noun, *t.mirror, names)
 	}
 	failed := results.Failed()
 	for _, r := range failed {

@@ -9,6 +9,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -63,7 +64,9 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 		}
 		for _, f := range report.Findings {
 			if f.Kind == protection.KindConflict && len(f.Topics) > 0 {
-				t.errf("Warning: conflict in mirror %s: %d source topic(s) [%s] are %s.\n", name, len(f.Topics), strings.Join(f.Topics, ", "), f.Text)
+				t.errf("Warning: conflict in mirror %s: %s [%s] %s %s.\n",
+					name, plural.Count(len(f.Topics), "source topic"), strings.Join(f.Topics, ", "),
+					plural.Word(len(f.Topics), "is", "are"), f.Text)
 			}
 		}
 		for _, p := range d.Mirrors[name].Partitions {

@@ -11,6 +11,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -57,12 +58,14 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns})
 	}
 	printTable(t.Out, columns, cells)
-	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, formatAge(oldest))
+	t.outf("Would lose %s, based on source offsets that are up to %s old.\n",
+		plural.Count(lost, "record"), formatAge(oldest))
 	if stale > 0 {
-		t.errf("Warning: the lag of %d partition(s) is not current. Records that the source accepted since would be lost too.\n", stale)
+		t.errf("Warning: the lag of %s is not current. Records that the source accepted since would be lost too.\n",
+			plural.Count(stale, "partition"))
 	}
 	if unknown > 0 {
-		t.outf("The lag of %d partition(s) is unknown: the source has never responded.\n", unknown)
+		t.outf("The lag of %s is unknown: the source has never responded.\n", plural.Count(unknown, "partition"))
 	}
 	t.outln(dryRunEnd)
 	return nil
@@ -166,7 +169,8 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		return errors.Join(t.printJSON(rows), sum.checkStartable(len(plan.Unreachable)))
 	}
 	printTable(t.Out, columns, cells)
-	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)
+	t.outf("Would truncate %s, %d bytes in %s.\n%s\n",
+		plural.Count(sum.records, "record"), sum.bytes, plural.Count(sum.truncated, "partition"), dryRunEnd)
 	return sum.checkStartable(len(plan.Unreachable))
 }
 
@@ -195,9 +199,10 @@ func (t *planTotals) add(p messages.PlannedStart) {
 func (t *planTotals) checkStartable(unreachableNodes int) error {
 	switch {
 	case t.unknown > 0 || unreachableNodes > 0:
-		return fmt.Errorf("the truncation could not be determined for %d partition(s) and %d node(s)", t.unknown, unreachableNodes)
+		return fmt.Errorf("the truncation could not be determined for %s and %s",
+			plural.Count(t.unknown, "partition"), plural.Count(unreachableNodes, "node"))
 	case t.refused > 0:
-		return fmt.Errorf("the start would be refused for %d partition(s)", t.refused)
+		return fmt.Errorf("the start would be refused for %s", plural.Count(t.refused, "partition"))
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func TestDryRunStartPrintsPlannedTruncations(t *testing.T) {
 new                                      0          -                0                0            0              new partition, nothing to truncate
 old                                      0          100              90               10           700            last mirror epoch 5; diverging inside epoch 5, which ends at 90 on the source
 old                                      1          50               0                40           4000           no last mirror epoch on the source: all is copied again
-Would truncate 50 records, 4700 bytes in 2 partition(s).
+Would truncate 50 records, 4700 bytes in 2 partitions.
 Dry run: nothing was changed.
 `, trimLineEnds(out)))
 	require.Empty(t, b.Requests(wire.KeyStartMirrorTopics))
@@ -81,14 +81,14 @@ Dry run: nothing was changed.
 	code, out, errs = b.runMirrors(t, "--start", "--mirror", "m", "--topics", "new,old", "--dry-run")
 	require.Equal(t, 1, code)
 	require.Contains(t, out, "old                                      1          50               -                -            -              unknown: dial a:1: refused\n")
-	require.Contains(t, out, "Would truncate 10 records, 700 bytes in 1 partition(s).\nDry run: nothing was changed.\n")
-	require.Equal(t, "the truncation could not be determined for 1 partition(s) and 0 node(s)\n", errs)
+	require.Contains(t, out, "Would truncate 10 records, 700 bytes in 1 partition.\nDry run: nothing was changed.\n")
+	require.Equal(t, "the truncation could not be determined for 1 partition and 0 nodes\n", errs)
 
 	b.servePlan(wire.PlanMirrorStartResponse{Topics: []wire.PlanMirrorStartResponsePlannedTopic{{TopicName: "t", Partitions: []planned{{Reason: "loop", Refused: true}}}}})
 	code, out, errs = b.runMirrors(t, "--start", "--mirror", "m", "--topics", "t", "--dry-run")
 	require.Equal(t, 1, code)
 	require.Contains(t, out, "refused: loop")
-	require.Equal(t, "the start would be refused for 1 partition(s)\n", errs)
+	require.Equal(t, "the start would be refused for 1 partition\n", errs)
 
 	b.servePlan(wire.PlanMirrorStartResponse{})
 	code, out, _ = b.runMirrors(t, "--start", "--mirror", "m", "--topics", "nothing", "--dry-run")
@@ -126,7 +126,7 @@ foo                                      0          MIRRORING      3            
 foo                                      1          MIRRORING      10               -          none
 foo                                      2          MIRRORING      4                -          none
 Would lose 49 records, based on source offsets that are up to 2h0m0s old.
-The lag of 1 partition(s) is unknown: the source has never responded.
+The lag of 1 partition is unknown: the source has never responded.
 Dry run: nothing was changed.
 `, trimLineEnds(out)))
 	require.Empty(t, b.Requests(wire.KeyStopMirrorTopics))

@@ -11,6 +11,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -31,8 +32,9 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 		delete(skipped, topic)
 	}
 	if len(skipped) > 0 {
-		t.errf("Warning: skipping %d topic(s) that were switched over or retired and are writable here. To make one read-only and mirror it again, name it exactly in --topics: %s\n",
-			len(skipped), strings.Join(slices.Sorted(maps.Keys(skipped)), ","))
+		t.errf("Warning: skipping %s switched over or retired and %s writable here. To make one read-only and mirror it again, name it exactly in --topics: %s\n",
+			plural.Phrase(len(skipped), "topic that was", "topics that were"), plural.Word(len(skipped), "is", "are"),
+			strings.Join(slices.Sorted(maps.Keys(skipped)), ","))
 	}
 	return skipped, nil
 }

@@ -23,7 +23,7 @@ type MirrorOptions struct {
 // for kagami mirror. It never connects to the source. The caller validates the options.
 func RunMirrorAction(ctx context.Context, c *client.Client, name string, o MirrorOptions, s Streams) error {
 	t := newMirrorsTool(s)
-	t.client, t.source, t.repeatable = c, nil, true
+	t.client, t.source, t.native = c, nil, true
 	t.bootstrap, t.commandConfig = &o.Connection.Bootstrap, &o.Connection.CommandConfig
 	t.mirror, t.topics, t.exclude = &o.Mirror, &o.Topics, &o.Exclude
 	t.asJSON, t.failed, t.dryRun, t.waits, t.force = &o.JSON, &o.Failed, &o.DryRun, &o.Wait, &o.Force

@@ -15,6 +15,7 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -124,17 +125,18 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	}
 	for _, r := range results {
 		if r.RemovedRecords > 0 {
-			t.errf("%s: truncating %d local record(s); see 'kagami quarantine list'.\n", r.Topic, r.RemovedRecords)
+			t.errf("%s: truncating %s; see 'kagami quarantine list'.\n",
+				r.Topic, plural.Count(r.RemovedRecords, "local record"))
 		} else if r.RemovedRecords < 0 {
 			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n", r.Topic)
 		}
 	}
-	return t.printResultsAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
+	return t.printResultsAndWait(ctx, results, "Started %d mirror %s", messages.StateMirroring)
 }
 
-// acceptRunning clears the errors of the topics that the mirror is copying already, if the start is repeatable.
+// acceptRunning clears the errors of the topics that the mirror is copying already, for kagami mirror.
 func (t *mirrorsTool) acceptRunning(ctx context.Context, results client.TopicResults) {
-	if !t.repeatable || !errors.Is(results.Err(), messages.ErrTopicInMirror) {
+	if !t.native || !errors.Is(results.Err(), messages.ErrTopicInMirror) {
 		return
 	}
 	members, _ := t.client.MirrorTopics(ctx) // without them, the errors stand
@@ -153,8 +155,9 @@ func (t *mirrorsTool) printNothingStarted(skipped int, excluded []string, exclud
 	}
 	t.outf("%s Patterns saved to mirror %s for auto-discovery.\n", outcome, *t.mirror)
 	if len(excluded) > 0 {
-		t.errf("Warning: %d topic(s) match, such as %s, but the mirror's %s excludes them: %s. Change it with kafka-configs.\n",
-			len(excluded), slices.Min(excluded), messages.MirrorTopicsExcludeConfig, strings.Join(exclude.Items(), ","))
+		t.errf("Warning: %s, such as %s, but the mirror's %s excludes %s: %s. Change it with kafka-configs.\n",
+			plural.Phrase(len(excluded), "topic matches", "topics match"), slices.Min(excluded),
+			messages.MirrorTopicsExcludeConfig, plural.Word(len(excluded), "it", "them"), strings.Join(exclude.Items(), ","))
 	}
 }
 
@@ -172,7 +175,10 @@ func (t *mirrorsTool) warnStillMirrored(ctx context.Context, exclude []string) {
 		}
 	}
 	if len(topics) > 0 {
-		t.errf("Warning: %d excluded topic(s), such as %s, are already mirrored and stay read-only. To make them writable, run --stop.\n", len(topics), slices.Min(topics))
+		t.errf("Warning: %s, such as %s, %s read-only. To make %s writable, run --stop.\n",
+			plural.Count(len(topics), "excluded topic"), slices.Min(topics),
+			plural.Word(len(topics), "is already mirrored and stays", "are already mirrored and stay"),
+			plural.Word(len(topics), "it", "them"))
 	}
 }
 

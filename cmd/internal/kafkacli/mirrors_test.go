@@ -474,7 +474,7 @@ func TestStartSelectsSourceTopics(t *testing.T) {
 	code, out, errs = b.runMirrors(t, "--start", "--mirror", "my-mirror", "--topics", "orders-u.")
 	require.Zero(t, code, errs)
 	require.Contains(t, out, "No matching topics found yet.")
-	require.Contains(t, errs, "1 topic(s) match, such as orders-us, but the mirror's mirror.topics.exclude excludes them: __.*,.*.")
+	require.Contains(t, errs, "1 topic matches, such as orders-us, but the mirror's mirror.topics.exclude excludes it: __.*,.*.")
 }
 
 func TestStartReportsMirrorSourceAndTopicErrors(t *testing.T) {

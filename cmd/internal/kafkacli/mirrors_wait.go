@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -41,7 +42,8 @@ func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state m
 		case now.done == now.total && now.total > 0:
 			return nil
 		case failedPolls == waitFailedPollsMax:
-			return fmt.Errorf("%d partition(s) are FAILED, such as %s; --describe --failed shows why, --recover tries again", now.failed, now.example)
+			return fmt.Errorf("%s FAILED, such as %s; --describe --failed shows why, --recover tries again",
+				plural.Phrase(now.failed, "partition is", "partitions are"), now.example)
 		}
 		last = now
 		timer := time.NewTimer(t.pollInterval)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/plural"
 	"kagami/messages/wire"
 )
 
@@ -45,7 +46,7 @@ func TestStopWithWaitPollsUntilStoppedOrFailed(t *testing.T) {
 	b.serveStates([]string{m, m, f}, []string{s, s, f})
 	code, _, errs = b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
 	require.Equal(t, 1, code)
-	require.Contains(t, errs, "STOPPED 2 / 3\n1 partition(s) are FAILED, such as big-2; --describe --failed shows why")
+	require.Contains(t, errs, "STOPPED 2 / 3\n1 partition is FAILED, such as big-2; --describe --failed shows why")
 
 	b.serveStates([]string{m, m, f}) // Without --wait, the tool does not poll.
 	code, _, errs = b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big")
@@ -102,11 +103,11 @@ func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
 	})
 	code, _, errs := b.runMirrors(t, "--stop", "--topics", ".*", "--mirror", "my-mirror")
 	require.Zero(t, code, errs)
-	require.Contains(t, errs, "Group offsets of 1 topic(s) were copied at the stop; they are 12ms old.")
+	require.Contains(t, errs, "Group offsets of 1 topic were copied at the stop; they are 12ms old.")
 	require.Contains(t, errs, "[b] could be copied at the stop; they are 1m30s old.")
 	require.Contains(t, errs, "[c] could be copied at the stop; their age is unknown.")
 }
 
 func incompleteWarning(partitions int) string {
-	return fmt.Sprintf("Warning: %d partition(s) had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n", partitions)
+	return "Warning: " + plural.Count(partitions, "partition") + " had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n"
 }

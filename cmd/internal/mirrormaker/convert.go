@@ -17,6 +17,7 @@ import (
 
 	"kagami/internal/config"
 	"kagami/internal/mirrorfile"
+	"kagami/internal/plural"
 )
 
 const inputBytesMax = 16 << 20
@@ -177,7 +178,9 @@ func (o *output) remaining(d *deployment) {
 		o.comment(0, names+": "+reason+".")
 	}
 	if hidden > 0 {
-		o.comment(0, fmt.Sprintf("Review: %d other setting(s) are empty or have unusual names. They are not shown, because they may be parts of a secret.", hidden))
+		o.comment(0, fmt.Sprintf("Review: %s empty or %s. Such settings are not shown, because they may be parts of a secret.",
+			plural.Phrase(hidden, "other setting is", "other settings are"),
+			plural.Word(hidden, "has an unusual name", "have unusual names")))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"kagami/cluster/racks"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -43,7 +44,8 @@ func (s *snapshot) plan(draining messages.NodeID) ([]move, error) {
 		for i, target := range planClass(layout, classes[class], draining) {
 			p := classes[class][i]
 			if slices.Contains(target.Replicas, draining) {
-				return nil, fmt.Errorf("%s has %d replicas, but only the nodes %v would remain: add a node, or lower the replication factor", p.TopicPartition, len(p.replicas), layout.Eligible)
+				return nil, fmt.Errorf("%s has %s, but only the nodes %v would remain: add a node, or lower the replication factor",
+					p.TopicPartition, plural.Count(len(p.replicas), "replica"), layout.Eligible)
 			}
 			m := move{p, p.replicas}
 			if m.replicas, m.adding = target.Replicas, messages.NodesExcept(target.Replicas, m.from); len(m.adding) > 0 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/quarantine"
@@ -80,7 +81,8 @@ func lastCopiesError(node messages.NodeID, entries []quarantineEntry) error {
 	if more := len(entries) - entriesListedMax; more > 0 {
 		fmt.Fprintf(&list, "  and %d more\n", more)
 	}
-	return fmt.Errorf("node %d has the last copy of %d quarantine entry(s), which would be lost with it:\n%s"+
+	return fmt.Errorf("node %d has the last copy of %s, which would be lost with it:\n%s"+
 		"Save what you need with \"kagami quarantine export\" or \"restore\", and then remove the entries with \"kagami quarantine drop\". "+
-		"Each takes --topic and --id. The entries also go away when they expire", node, len(entries), &list)
+		"Each takes --topic and --id. The entries also go away when they expire",
+		node, plural.Count(len(entries), "quarantine entry"), &list)
 }

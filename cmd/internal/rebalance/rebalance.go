@@ -18,6 +18,7 @@ import (
 	"kagami/cmd/internal/deadline"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -197,9 +198,11 @@ func (r *runner) reportProgress(s *snapshot) {
 	}
 	node := ""
 	if r.Drain != messages.NoNode {
-		node = fmt.Sprintf(" Node %d has %d replicas, and %d journal streams may need it.", r.Drain, len(s.logs[r.Drain]), s.journal.Streams)
+		node = fmt.Sprintf(" Node %d has %s, and %s may need it.",
+			r.Drain, plural.Count(len(s.logs[r.Drain]), "replica"), plural.Count(s.journal.Streams, "journal stream"))
 	}
-	r.report("%d partitions moving, %d waiting, %.1f MiB left to copy.%s", moving, len(r.queued), float64(bytes)/(1<<20), node)
+	r.report("%s moving, %d waiting, %.1f MiB left to copy.%s",
+		plural.Count(moving, "partition"), len(r.queued), float64(bytes)/(1<<20), node)
 }
 
 // report prints a line unless it repeats the previous one.

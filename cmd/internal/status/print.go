@@ -12,6 +12,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
@@ -74,8 +75,8 @@ func printLoss(b *strings.Builder, m client.MirrorStatus) {
 	if !m.MissingAfter.IsZero() && m.Situation.Name != protection.SourceIsDown { // whose sentence has the time
 		fmt.Fprintf(b, "The source's writes after %s may be missing.\n", timefmt.Time(m.MissingAfter))
 	}
-	if count := protection.CountRolledBack(m.RollsBack()); count != "0" {
-		fmt.Fprintf(b, "A failover would also roll back %s copied record(s).\n", count)
+	if byTopic := m.RollsBack(); len(byTopic) > 0 {
+		fmt.Fprintf(b, "A failover would also roll back %s.\n", protection.CountRolledBack(byTopic))
 	}
 	if m.OffsetsAgeMillis >= 0 && !m.Target.Fed() { // a target gets them with the records, so the window covers them
 		fmt.Fprintf(b, "Group offsets were copied %s ago.\n", timefmt.Millis(m.OffsetsAgeMillis))
@@ -141,9 +142,10 @@ func Print(w io.Writer, m client.MirrorStatus, advise bool) error {
 func loss(e client.Exposure) string {
 	switch {
 	case e.Lag >= 0 && e.RPOMillis >= 0:
-		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, timefmt.Millis(e.RPOMillis))
+		return fmt.Sprintf("%s, and at most the writes of the last %s",
+			plural.Count(e.Lag, "known record"), timefmt.Millis(e.RPOMillis))
 	case e.Lag >= 0:
-		return fmt.Sprintf("%d record(s) that have not been copied yet", e.Lag)
+		return plural.Phrase(e.Lag, "record that has", "records that have") + " not been copied yet"
 	case e.RPOMillis >= 0:
 		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, timefmt.Millis(e.RPOMillis))
 	}

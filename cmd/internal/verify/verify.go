@@ -23,6 +23,7 @@ import (
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
+	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -137,7 +138,8 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 	}
 	if len(retired) > 0 {
 		slices.Sort(retired)
-		_, _ = fmt.Fprintf(notes, "Note: skipping %d topic(s) that were switched over or retired. To compare one, name it exactly in --topics: %s\n", len(retired), strings.Join(retired, ","))
+		_, _ = fmt.Fprintf(notes, "Note: skipping %s switched over or retired. To compare one, name it exactly in --topics: %s\n",
+			plural.Phrase(len(retired), "topic that was", "topics that were"), strings.Join(retired, ","))
 		if len(topics) == 0 {
 			return nil, nil, fmt.Errorf("nothing to compare: every selected topic of mirror %s is retired", mirror)
 		}

@@ -31,21 +31,21 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partition(s) of mirror {{ $labels.mirror }} make no progress."
+          summary: "Partitions of mirror {{ $labels.mirror }} that make no progress: {{ $value }}."
           runbook_url: docs/how-to/alerts.md#kagamipartitionsstalled
       - alert: KagamiPartitionsFailed
         expr: sum by (job) (kafka_server_mirror_metadata_manager_failed_partition_state) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} mirror partition(s) are FAILED."
+          summary: "Mirror partitions that are FAILED: {{ $value }}."
           runbook_url: docs/how-to/alerts.md#kagamipartitionsfailed
       - alert: KagamiTransitionStuck
         expr: sum by (job) (kafka_server_mirror_metadata_manager_log_truncation_partition_state + kafka_server_mirror_metadata_manager_epoch_fencing_partition_state + kafka_server_mirror_metadata_manager_stopping_partition_state) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} mirror partition(s) have not finished starting or stopping."
+          summary: "Mirror partitions that have not finished starting or stopping: {{ $value }}."
           runbook_url: docs/how-to/alerts.md#kagamitransitionstuck
       # The second term excludes a paused mirror, and an outage that KagamiSourceDown already reports.
       - alert: KagamiGroupOffsetsStale
@@ -109,14 +109,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partition(s) have no leader."
+          summary: "Partitions that have no leader: {{ $value }}."
           runbook_url: docs/how-to/alerts.md#kagamipartitionsoffline
       - alert: KagamiPartitionsUnderReplicated
         expr: max by (job) (kagami_cluster_under_replicated_partitions) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} partition(s) have a replica that is not in sync."
+          summary: "Partitions that have a replica that is not in sync: {{ $value }}."
           runbook_url: docs/how-to/alerts.md#kagamipartitionsunderreplicated
       - alert: KagamiDiskSpaceLow
         expr: kagami_disk_free_bytes / kagami_disk_size_bytes < 0.15
