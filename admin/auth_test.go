@@ -16,7 +16,7 @@ import (
 
 func TestAuthenticationCannotBeBypassed(t *testing.T) {
 	metrics := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "THE METRICS") })
-	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0", User: "u", Password: "p", Metrics: metrics, Pprof: true}, fakeQueries{}, zap.NewNop())
+	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0", User: "u", Password: "p", Metrics: metrics, Docs: metrics, Pprof: true}, fakeQueries{}, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close(context.Background())) })
 	for _, head := range []string{
@@ -24,6 +24,7 @@ func TestAuthenticationCannotBeBypassed(t *testing.T) {
 		"GET /healthz;/../metrics", "GET /healthz%00/../metrics", "GET http://x/metrics", "GET http://x/healthz/../metrics", "CONNECT /metrics", "CONNECT /healthz/../metrics",
 		"GET /metrics?/healthz", "GET /metrics#/healthz", "GET /metrics%23/healthz", "GET \\healthz", "GET /healthz\\..\\metrics", "POST /metrics", "HEAD /metrics",
 		"GET /debug/pprof/cmdline", "PUT /loglevel", "GET //metrics", "GET /api/mirrors", "GET /", "GET /console/app.js", "GET /api/console/overview",
+		"GET /docs/", "GET /docs/README.md",
 	} {
 		nc, err := net.Dial("tcp", s.Addr())
 		require.NoError(t, err)

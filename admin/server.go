@@ -67,6 +67,8 @@ type Config struct {
 	Hosts []string
 	// Metrics, if not nil, serves /metrics.
 	Metrics http.Handler
+	// Docs, if not nil, serves the paths below /docs/.
+	Docs http.Handler
 	// Level, if not nil, can be read and changed at /loglevel.
 	Level *zap.AtomicLevel
 }
@@ -168,6 +170,9 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	}))
 	mux.HandleFunc("GET /{$}", serveConsole)
 	mux.HandleFunc("GET /console/{file}", serveConsole)
+	if cfg.Docs != nil {
+		mux.Handle("GET /docs/", limitConcurrency(cfg.QueryTimeout, cfg.Docs.ServeHTTP))
+	}
 	if cfg.Metrics != nil {
 		mux.Handle("GET /metrics", limitConcurrency(cfg.QueryTimeout, cfg.Metrics.ServeHTTP))
 	}

@@ -37,7 +37,8 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 	n.admin, err = admin.Start(ctx, admin.Config{
 		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
-		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampler.Sample(context.WithoutCancel(ctx)) }),
+		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Docs: n.cfg.Docs,
+		Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampler.Sample(context.WithoutCancel(ctx)) }),
 	}, n.queries, n.log.Named("admin"))
 	if err != nil {
 		return err

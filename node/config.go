@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -73,6 +74,8 @@ type Config struct {
 	// Clock is the source of time. LoadConfig sets the system's. The monotonic readings of another must be the
 	// system's too, because they become the deadlines of sockets.
 	Clock clock.Clock
+	// Docs, if not nil, serves the documentation below /docs/ on the admin server.
+	Docs http.Handler
 
 	secrets *secrets.Ring // encryption keys; if nil, secrets are stored unencrypted
 

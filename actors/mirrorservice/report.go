@@ -116,7 +116,7 @@ func (n *Node) CompleteAt(tp messages.TopicPartition) int64 {
 func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*metadata.Topic) (found []protection.Finding) {
 	add := func(problem string, names ...string) {
 		found = append(found, protection.Finding{
-			Kind: protection.KindDamaged, Risk: true, Topics: names, Text: problem + `; follow "A log is damaged" in docs/how-to/troubleshoot.md`,
+			Kind: protection.KindDamaged, Risk: true, Topics: names, Text: problem + "; follow docs/how-to/troubleshoot.md#a-log-is-damaged",
 		})
 	}
 	var names []string

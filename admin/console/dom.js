@@ -7,6 +7,11 @@ const handlers = ['onclick', 'oninput', 'onchange', 'onpointermove', 'onpointerl
 const invisible = /[\0-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
 const reveal = text => text.replace(invisible, c => '\\u' + c.charCodeAt(0).toString(16).padStart(4, '0'));
 
+// In running text, the path of a documentation page becomes a link to this node's copy.
+const proseTags = new Set(['p', 'div', 'dd', 'span']);
+const docsPath = /(?<![\w/])(docs\/[\w/-]+\.md(?:#[\w-]+)?)/;
+const linkDocs = text => text.split(docsPath).map((part, i) => (i % 2 ? h('a', {href: part}, part) : part));
+
 // h('td.num', {title: 'x'}, ...children) creates an element. The attributes are optional. Children
 // and attributes that are null, undefined or false are omitted.
 export function h(selector, ...children) {
@@ -19,7 +24,10 @@ export function h(selector, ...children) {
   }
   el.classList.add(...classes.filter(Boolean));
   for (const child of children.flat(Infinity)) {
-    if (child != null && child !== false && child !== '') el.append(child instanceof Node ? child : reveal(String(child)));
+    if (child == null || child === false || child === '') continue;
+    if (child instanceof Node) el.append(child);
+    else if (proseTags.has(tag)) el.append(...linkDocs(reveal(String(child))));
+    else el.append(reveal(String(child)));
   }
   return el;
 }

@@ -12,6 +12,7 @@ const icons = {
   nodes: 'M3 4h18v6H3zM3 14h18v6H3zM7 7h.01M7 17h.01',
   quarantine: 'M3 4h18v5H3zM5 9v11h14V9M10 13h4',
   audit: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 7v5l3 2',
+  docs: 'M6 3h8l5 5v13H6zM14 3v5h5M9.5 13h6M9.5 17h6',
   good: 'M12 3l8 3v6c0 5-4 8-8 9-4-1-8-4-8-9V6zM9 12l2 2 4-4',
   warn: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 7v5l3 2',
   bad: 'M12 3l10 18H2zM12 10v4M12 17.5h.01',

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -49,15 +50,18 @@ var kafkaTools = map[string]struct {
 	"kafka-dump-log":        {"Print log segments and mirror state records", kafkacli.DumpLog},
 }
 
-// Main runs the command line of this process, and exits.
-func Main() {
+// docsKey is the context key of the argument of [Main].
+type docsKey struct{}
+
+// Main runs the command line of this process, and exits. docs becomes [node.Config].Docs of a server.
+func Main(docs http.Handler) {
 	ctx, stop := signal.NotifyContext(drill.EnableGuards(context.Background()), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal terminates the process immediately
 	args := os.Args[1:]
 	if name := strings.TrimSuffix(filepath.Base(os.Args[0]), ".sh"); kafkaTools[name].run != nil {
 		args = append([]string{name}, args...)
 	}
-	code := run(ctx, args, os.Stdout, os.Stderr)
+	code := run(context.WithValue(ctx, docsKey{}, docs), args, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
 }
@@ -92,6 +96,10 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 
 func rootCommand() *cobra.Command {
 	root := parentCommand("kagami", "Mirror Kafka topics with the same names, offsets and bytes")
+	root.Long = root.Short + `.
+
+Every node serves the documentation. To read a page that a message names, append its path to the
+address of the console, as in http://localhost:9644/docs/how-to/failover.md`
 	root.Example = `  kagami server --mirror-from kafka:9092   # start a node that mirrors every topic
   kagami status                            # what would be lost if the source failed now?
   kagami switchover                        # planned move, without loss

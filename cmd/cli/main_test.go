@@ -22,7 +22,7 @@ const childEnv = "KAGAMI_TEST_COMMAND"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) != "" {
-		Main()
+		Main(nil)
 		return
 	}
 	os.Exit(m.Run())

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"syscall"
 	"time"
 
@@ -34,6 +35,7 @@ func serverCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
+		s.Docs, _ = cmd.Context().Value(docsKey{}).(http.Handler)
 		// A node must start whatever is wrong with a mirror's options, because applications may
 		// need its data. Only a new single node has nothing else to serve.
 		mirror := startupMirror{name: o.name}

@@ -26,7 +26,7 @@ func TestStatusAndFailoverNameAnOfflineLog(t *testing.T) {
 			nodetest.Stop(t, b.node)
 			require.NoError(t, os.RemoveAll(filepath.Join(b.dir, log)))
 			b.start()
-			require.Contains(t, b.awaitEverywhere(protection.AtRisk, reason), `"A log is damaged"`)
+			require.Contains(t, b.awaitEverywhere(protection.AtRisk, reason), "troubleshoot.md#a-log-is-damaged")
 
 			ctx, interrupt := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer interrupt()

@@ -3,6 +3,10 @@
 // through a link such as kafka-cluster-mirrors or kafka-configs.sh, it acts as that tool.
 package main
 
-import "kagami/cmd/cli"
+import (
+	"kagami/admin/manual"
+	"kagami/cmd/cli"
+	"kagami/docs"
+)
 
-func main() { cli.Main() }
+func main() { cli.Main(manual.Handler(docs.Files)) }

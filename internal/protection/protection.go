@@ -60,7 +60,7 @@ type Partition struct {
 }
 
 // DamagedLog is the reason for a partition that is Damaged.
-const DamagedLog = `its log is damaged, so some records cannot be read; follow "A log is damaged" in docs/how-to/troubleshoot.md`
+const DamagedLog = "its log is damaged, so some records cannot be read; follow docs/how-to/troubleshoot.md#a-log-is-damaged"
 
 // Unreported returns the protection of a partition whose leader did not respond.
 func Unreported() Partition {

@@ -16,6 +16,7 @@ const foundation = "messages internal/clock internal/config internal/escape inte
 var mayImport = map[string]string{
 	"messages":    "",
 	"internal":    "",
+	"docs":        "",
 	"fsm":         "",
 	"fsm/catchup": "cluster/journal",
 	"fsm/rewind":  "fsm/cut",
@@ -66,6 +67,7 @@ var mayImport = map[string]string{
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
 	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch internal node persistence",
 
+	"cmd/kagami":               "admin/manual cmd/cli docs",
 	"cmd/internal/mirrormaker": "internal/mirrorfile",
 }
 
@@ -81,6 +83,7 @@ var libraryUsers = map[string]string{
 	"github.com/twmb/franz-go/pkg/kbin":       "messages fetch persistence broker",
 	"github.com/twmb/franz-go/pkg/kfake":      "",
 	"github.com/prometheus":                   "admin",
+	"github.com/yuin/goldmark":                "admin/manual",
 	"github.com/spf13":                        "cmd",
 	"github.com/magiconair/properties":        "cmd client node internal/mirrorfile",
 	"github.com/xdg-go/scram":                 "broker/sasl",

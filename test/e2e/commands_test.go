@@ -106,6 +106,10 @@ func TestLiveDemoMirrorsUntilInterrupted(t *testing.T) {
 		_, console, found = strings.Cut(lines.Text(), "Console: ")
 	}
 	require.True(t, found, "the demo printed no address")
+	page, err := http.Get(console + "docs/how-to/failover.md")
+	require.NoError(t, err)
+	require.NoError(t, page.Body.Close())
+	require.Equal(t, http.StatusOK, page.StatusCode, "the binary serves its documentation")
 	testkit.AwaitWithin(t, testTimeout, "a protected mirror with records", func() error {
 		resp, err := http.Get(console + "api/console/overview")
 		require.NoError(t, err)
