@@ -73,7 +73,20 @@ func (n *Node) IsStopping(mirror string) bool {
 
 // RatePartition returns the protection of a partition on the cluster where its applications would start.
 func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
-	p, t, now := health.Protection(limits), image.Topic(tp.Topic), n.config.Clock.Now()
+	p := n.RateLocalCopy(image, tp, health, limits)
+	t, now := image.Topic(tp.Topic), n.config.Clock.Now()
+	if t == nil {
+		return p
+	}
+	if c, onTarget := n.config.Targets.Copy(image, t, tp.Partition, now, limits.RPO); onTarget {
+		return p.Through(c, health.End, now, limits)
+	}
+	return p
+}
+
+// RateLocalCopy returns the protection of a partition on this cluster, whatever a target has of it.
+func (n *Node) RateLocalCopy(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
+	p, t := health.Protection(limits), image.Topic(tp.Topic)
 	if t == nil { // it has just been deleted
 		return p
 	}
@@ -83,9 +96,6 @@ func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, 
 	}
 	if h := n.Partitions.Get(tp); h != nil && t.IsMirrored() && h.LacksReplacedRecords(t.Start) {
 		p.Level, p.Reason = protection.AtRisk, protection.ReplacedLog
-	}
-	if c, onTarget := n.config.Targets.Copy(image, t, tp.Partition, now, limits.RPO); onTarget {
-		return p.Through(c, health.End, now, limits)
 	}
 	return p
 }

@@ -13,7 +13,7 @@ const views = new Map(Object.entries({
   overview: ['Overview', overview, 'What would be lost if a source failed now, and how a failover went'],
   topics: ['Topics', topics, 'The topics that belong to a mirror'],
   partitions: ['Partitions', partitions, 'Each mirror partition, as its leader reports it'],
-  groups: ['Groups', groups, 'After a failover, consumers continue from the offsets that were copied last'],
+  groups: ['Groups', groups, 'Members, offsets and lag on this Kagami cluster, not on a source or a target'],
   nodes: ['Nodes', nodes, 'The members of this cluster'],
   quarantine: ['Quarantine', quarantine, 'Records that mirroring removed and that you can still restore'],
   audit: ['Audit', audit, 'What happened to a mirror and who requested it'],
@@ -41,7 +41,7 @@ function alerts() {
     o?.notReady && notice('bad', h('strong', 'This page may be out of date: '), `${o.notReady}. Open the console of another node.`),
     o?.nodes && notice('bad', h('strong', 'Not all nodes work: '), `${o.nodes.join('; ')}.`),
     o?.disks && notice('bad', h('strong', 'Low disk space: '), `${o.disks.join('; ')}.`),
-    o?.unreachable.length > 0 && notice('bad', `No response from node ${o.unreachable.join(', ')}. `, h('a', {href: link('nodes')}, 'Show the nodes')),
+    o?.unreachable.length > 0 && notice('bad', `No response from ${o.unreachable.length === 1 ? 'node' : 'nodes'} ${o.unreachable.join(', ')}. `, h('a', {href: link('nodes')}, 'Show the nodes')),
   ];
 }
 

@@ -5,14 +5,13 @@ import {h} from './dom.js';
 import * as fmt from './format.js';
 import {isRunning} from './handback.js';
 import {link, load, state} from './state.js';
-import {movesToTarget} from './target.js';
 import {badge, command, commands, disclosure, facts, loaded, notice, table} from './widgets.js';
 
 const groupsShown = 5;
 
 export function failoverSection(m) {
   const f = m.failover;
-  const here = !movesToTarget(m);
+  const here = Boolean(m.diagram.kagami.writes);
   return h('div.failover',
     h('div.padded',
       h('h3', f.topics < m.topics ? `Failover of ${fmt.number(f.topics)} of ${fmt.count(m.topics, 'topic')}` : 'Failover'),

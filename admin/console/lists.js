@@ -72,21 +72,33 @@ export const partitions = () => card(
     ['RPO', p => fmt.duration(p.rpoMs), 'num', 'rpo'],
   ], rows, {key: p => `${p.topic}-${p.partition}`, note: p => p.reason, details: partitionDetails}), nothing('mirror partitions')));
 
+// liveOffsets says where the groups of a mirror commit, if its applications have left for another cluster.
+function liveOffsets({name, diagram: {source, target, note}}) {
+  const warning = h('strong', 'These are not the live offsets of topics that have moved. ');
+  return [
+    Object.entries({source, target}).map(([role, cluster]) => cluster?.takenOver > 0 && notice('warn', warning,
+      `The ${role} has taken over ${fmt.count(cluster.takenOver, 'topic')} of mirror ${name}, and Kagami does not see what groups commit there.`,
+      commands([[`Show the live lag; add --command-config FILE if the ${role} needs a login`, `kagami group lag -b ${fmt.shellWord(cluster.address)}`]], {here: false}))),
+    note && notice('warn', warning, `Mirror ${name}: ${note} Run kagami group lag with its address.`),
+  ];
+}
+
 export function groups() {
-  const mirrors = state.overview.mirrors.filter(m => m.level !== 'failed over' && m.topics > 0);
-  const failedOver = state.overview.mirrors.filter(m => m.failover);
+  const mirrors = state.overview.mirrors.filter(m => m.levels['failed over'] < m.partitions);
+  const failedOver = state.overview.mirrors.filter(m => m.failover && m.diagram.kagami.writes);
   const {mirror} = state.params;
   return [
+    state.overview.mirrors.map(liveOffsets),
     mirrors.length > 0 && h('div.tiles', mirrors.map(m => h('a.card.tile', {href: link('topics', {mirror: m.name})},
-      h('span', `Mirror ${m.name} copied offsets`), h('strong', offsetsAge(m.offsetsAgeMs))))),
+      h('span', `Mirror ${m.name} copied the source's offsets`), h('strong', offsetsAge(m.offsetsAgeMs))))),
     card([searchBox('Search groups'), (failedOver.length > 0 || mirror) && select('mirror', 'Failover', [['', 'All groups'], ...failedOver.map(m => [m.name, `Failover of ${m.name}`])])],
       paged(load('console/groups', state.params), rows => table([
         ['Group', g => g.group, 'name', 'name'],
         mirror && ['Status', resumption, '', 'resumed'],
         ['State', g => stateName(g.state), '', 'state'],
         ['Type', g => g.type, '', 'type'],
-        ['Members', g => fmt.number(g.members), 'num', 'members'],
-        ['Lag', g => fmt.number(g.lag), 'num', 'lag'],
+        ['Members on Kagami', g => fmt.number(g.members), 'num', 'members'],
+        ['Lag on Kagami', g => fmt.number(g.lag), 'num', 'lag'],
         ['Committed partitions', g => fmt.number(g.offsets), 'num', 'offsets'],
         ['Coordinator', g => g.node, 'num', 'node'],
       ].filter(Boolean), rows, {note: g => g.members > 0 && mirrors.length > 0 && 'The group has members on this cluster, so no mirror overwrites its offsets.'}), nothing('groups'))),

@@ -1,12 +1,12 @@
 // The overview page: one card per mirror, with its protection status, charts and commands.
 
 import {history} from './charts.js';
+import {diagram} from './diagram.js';
 import {h} from './dom.js';
 import {failoverSection} from './failover.js';
 import * as fmt from './format.js';
 import {handbackSection} from './handback.js';
 import {isStale, link, state} from './state.js';
-import {targetSection} from './target.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
 export function overview() {
@@ -34,13 +34,12 @@ function mirrorCard(m) {
     h('header',
       h('div.emblem', icon(tone)),
       h('div.verdict', h('h2', h('span.name', m.name), h(`span.badge.${tone}`, label)),
-        h('p', stale ? 'The status is unknown until this node responds again.' : m.situation.sentence)),
-      h('div.source', h('span', 'Source'), h('code', m.source))),
+        h('p', stale ? 'The status is unknown until this node responds again.' : m.situation.sentence))),
+    !stale && diagram(m.diagram),
     !stale && nextStep(m.situation),
     !stale && details(m),
     !stale && m.level === 'catching up' && progress(m),
     !stale && m.failover && failoverSection(m),
-    !stale && m.target && targetSection(m),
     !stale && m.handback && handbackSection(m),
     m.partitions > 0 && history(m),
     !stale && h('div.summary', facts([

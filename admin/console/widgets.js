@@ -19,6 +19,7 @@ const icons = {
   info: 'M4 8h15l-4-4M20 16H5l4 4',
   none: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M8 12h8',
   note: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 11v5M12 7.5h.01',
+  down: 'M12 1v21M6 16l6 6 6-6',
   chevron: 'M9 6l6 6-6 6',
 };
 
@@ -61,11 +62,12 @@ async function copy(event, line) {
   setTimeout(() => { copied = ''; }, 1500);
 }
 
-// commands renders [purpose, command line] pairs, each with a button that copies the command.
-export const commands = pairs => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
+// commands renders [purpose, command line] pairs, each with a button that copies the command. here says
+// whether they connect to this cluster.
+export const commands = (pairs, {here = true} = {}) => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
   h('span', purpose),
   h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : h('span', part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))),
-  state.overview.secured && h('p.muted', 'This cluster needs TLS or SASL, so set KAGAMI_COMMAND_CONFIG to your client properties file, or add --command-config FILE.'));
+  here && state.overview.secured && h('p.muted', 'This cluster needs TLS or SASL, so set KAGAMI_COMMAND_CONFIG to your client properties file, or add --command-config FILE.'));
 
 export const disclosure = (key, label, name) => h('button.disclosure',
   {onclick: () => toggle(key), 'aria-expanded': state.expanded.has(key) ? 'true' : 'false', 'aria-label': name}, icon('chevron'), label);

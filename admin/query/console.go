@@ -37,6 +37,7 @@ func (l consoleLocal) Partitions() func(messages.TopicPartition) (views.Partitio
 			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset, LastKnownLag: health.SeenLag,
 			TruncatedRecords: status.TruncatedRecords, GapFrom: status.GapFrom, GapTo: status.GapTo, Size: r.Log().SizeBytes(),
 		}
+		p.Here = l.cfg.Mirroring.RateLocalCopy(image, tp, health, limits)
 		if status.State == messages.StateStopped {
 			p.Progress = h.Lag().Snapshot().Progress
 		}

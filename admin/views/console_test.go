@@ -65,7 +65,8 @@ func (n *fakeNode) Partitions() func(messages.TopicPartition) (Partition, bool) 
 			progress := messages.Progress{SourceOffset: 92, End: 90, SeenAt: 5000, CoveredAt: 4000, StoppedAt: 9000, LocalWritesFrom: 90}
 			return Partition{State: "STOPPED", EndOffset: 100, Progress: progress, Protection: protection.Partition{Level: protection.FailedOver}}, true
 		}
-		return Partition{State: "MIRRORING", Size: int64(tp.Partition % 5), Protection: protection.Partition{Level: protection.Protected, Lag: 1}}, true
+		protected := protection.Partition{Level: protection.Protected, Lag: 1}
+		return Partition{State: "MIRRORING", Size: int64(tp.Partition % 5), Protection: protected, Here: protected}, true
 	}
 }
 

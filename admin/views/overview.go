@@ -27,6 +27,7 @@ type tally struct {
 	Records, Bytes int64
 	Size           int64         // bytes of the leaders' logs
 	Failover       failoverTally // only for a mirror
+	Links          linkTally     `json:",omitzero"` // likewise
 	// Report is the part of the coordinator's report that concerns the topic or the mirror.
 	Report     *protection.Report
 	OffsetsAge time.Duration // time since group offsets were last copied, or -1
@@ -50,6 +51,7 @@ func (ts tallies) merge(other tallies) {
 			t.States[state] += n
 		}
 		t.Records, t.Bytes, t.Size = t.Records+o.Records, t.Bytes+o.Bytes, t.Size+o.Size
+		t.Links.merge(o.Links)
 		t.Failover.Loss.Merge(o.Failover.Loss)
 		t.Failover.Written += o.Failover.Written
 		t.Report, t.OffsetsAge = cmp.Or(o.Report, t.Report), max(t.OffsetsAge, o.OffsetsAge)
@@ -98,6 +100,9 @@ func (s share) tallies(r tallyRequest) tallies {
 			p := s.describe(tp)
 			t.Summary.Add(&tp, p.Protection)
 			t.States[p.State]++
+			if len(r.Topics) == 0 {
+				t.Links.add(topic, &p)
+			}
 			if p.Protection.Level != protection.FailedOver {
 				t.Records += p.EndOffset - p.StartOffset
 			}
@@ -250,6 +255,9 @@ type mirrorRow struct {
 	Handback *handbackRow `json:"handback,omitempty"`
 	Target   *targetRow   `json:"target,omitempty"`
 	Chart    []point      `json:"chart,omitempty"`
+	Diagram  diagram      `json:"diagram"`
+
+	tally *tally
 }
 
 type overview struct {
@@ -292,7 +300,10 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 		if span > 0 {
 			o.Mirrors[i].Chart = c.charts.since(m.Name, o.TimeMillis-span.Milliseconds())
 		}
-		wg.Go(func() { o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name)) })
+		wg.Go(func() {
+			o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name))
+			o.Mirrors[i].Diagram = newDiagram(image, &o.Mirrors[i], o.Bootstrap)
+		})
 	}
 	wg.Wait()
 	return o, nil
@@ -323,6 +334,7 @@ func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]m
 		rows = append(rows, mirrorRow{
 			summaryRow: t.row(), Name: m.Name, Source: view.Source, Situation: view.Situation(c.connection(image)), Findings: []findingRow{},
 			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes, Failover: newFailoverRow(image, m.Name, t.Failover),
+			tally: t,
 			Levels: map[protection.Level]int{
 				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,
 				protection.Protected: s.Partitions - s.AtRisk - s.CatchingUp - s.FailedOver,

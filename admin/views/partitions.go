@@ -13,6 +13,7 @@ import (
 // Times are Unix milliseconds, or 0 for none.
 type Partition struct {
 	Protection protection.Partition `json:"-"`
+	Here       protection.Partition `json:"-"` // the protection of the copy on this cluster, whatever a target has
 	Bytes      int64                `json:"-"` // bytes mirrored since this node became the leader
 	Progress   messages.Progress    `json:"-"` // set only if the partition is STOPPED
 

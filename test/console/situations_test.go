@@ -93,6 +93,7 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	nodetest.CreateMirror(t, back, "back", map[string]*string{"bootstrap.servers": new(dst.Kafka())})
 	nodetest.StartTopics(t, back, dst, "back", "orders")
 	b.awaitSituation("Failing back", "kagami switchover -b "+address)
+	b.awaitText(".inbound .backward", "Failing back")
 }
 
 // These situations last only for moments, so the test puts them into the node's response.
