@@ -9,14 +9,19 @@ import {badge, command, commands, disclosure, facts, loaded, notice, table} from
 
 const groupsShown = 5;
 
+const has = (m, kind) => m.findings.some(f => f.kind === kind);
+
+// runsHere is true if the applications of the stopped topics run on this cluster.
+export const runsHere = m => Boolean(m.diagram.kagami.writes) && !has(m, 'target-moved') && !has(m, 'target-pending');
+
 export function failoverSection(m) {
   const f = m.failover;
-  const here = Boolean(m.diagram.kagami.writes);
+  const here = runsHere(m);
   return h('div.failover',
     h('div.padded',
       h('h3', f.topics < m.topics ? `Failover of ${fmt.number(f.topics)} of ${fmt.count(m.topics, 'topic')}` : 'Failover'),
       facts([
-        ['Completed', f.timeMs > 0 ? [`${fmt.time(f.timeMs)} `, h('span.muted', `${fmt.duration(Math.max(0, state.overview.timeMs - f.timeMs))} ago`)] : 'Not confirmed by all partitions'],
+        [here ? 'Completed' : 'Mirroring stopped', f.timeMs > 0 ? [`${fmt.time(f.timeMs)} `, h('span.muted', `${fmt.duration(Math.max(0, state.overview.timeMs - f.timeMs))} ago`)] : 'Not confirmed by all partitions'],
         ['Requested by', requesters(m)],
         here && ['Written here since then', f.written >= 0 ? fmt.count(f.written, 'record') : 'Unknown'],
       ]),

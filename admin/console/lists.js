@@ -1,9 +1,9 @@
 // The views that list topics, partitions, groups, nodes and quarantine entries.
 
 import {h} from './dom.js';
-import {resumption} from './failover.js';
+import {resumption, runsHere} from './failover.js';
 import * as fmt from './format.js';
-import {offsetsAge} from './overview.js';
+import {isMirroring, offsetsAge} from './overview.js';
 import {link, load, setParams, state} from './state.js';
 import {badge, command, commands, empty, facts, levelOf, levels, loaded, mirrorOptions, notice, paged, searchBox, select, stateName, table} from './widgets.js';
 
@@ -84,8 +84,8 @@ function liveOffsets({name, diagram: {source, target, note}}) {
 }
 
 export function groups() {
-  const mirrors = state.overview.mirrors.filter(m => m.levels['failed over'] < m.partitions);
-  const failedOver = state.overview.mirrors.filter(m => m.failover && m.diagram.kagami.writes);
+  const mirrors = state.overview.mirrors.filter(isMirroring);
+  const failedOver = state.overview.mirrors.filter(m => m.failover && runsHere(m));
   const {mirror} = state.params;
   return [
     state.overview.mirrors.map(liveOffsets),

@@ -9,6 +9,8 @@ import {handbackSection} from './handback.js';
 import {isStale, link, state} from './state.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
+const unfoldedMax = 5;
+
 export function overview() {
   const {mirrors} = state.overview;
   if (mirrors.length === 0) return firstSteps();
@@ -46,11 +48,13 @@ function mirrorCard(m) {
       ['Topics', h('a', {href: link('topics', {mirror: m.name})}, fmt.number(m.topics))],
       ['Partitions', h('a', {href: link('partitions', {mirror: m.name})}, fmt.number(m.partitions))],
       ['Size of one replica', fmt.bytes(m.size)],
-      m.level !== 'failed over' && ['Group offsets copied', offsetsAge(m.offsetsAgeMs)],
+      isMirroring(m) && ['Group offsets copied', offsetsAge(m.offsetsAgeMs)],
     ]), breakdown(m)),
     h('footer', disclosure(key, 'Commands'), h('a', {href: link('audit', {mirror: m.name})}, 'History')),
     state.expanded.has(key) && h('div.padded.shaded', commands(mirrorCommands(m))));
 }
+
+export const isMirroring = m => m.levels['failed over'] < m.partitions;
 
 export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unknown);
 
@@ -63,16 +67,18 @@ export function situationOf({level, situation: {name}}) {
 
 const nextStep = ({next, otherwise}) => next && h('div.padded.next', commands([next, otherwise].map(step => step && [step.purpose, step.command])));
 
-// details lists the risks and notes that the sentence does not state. They are folded if there is a step to take.
+// details lists the risks and notes that the sentence does not state. They are folded if there is a step to take, or
+// if they are many.
 function details(m) {
   const stated = text => m.situation.sentence.toLowerCase() === `${text}.`.toLowerCase();
   const all = m.findings.some(f => f.text === m.reason) || !m.reason ? m.findings : [{risk: m.level === 'at risk', text: m.reason}, ...m.findings];
-  // The failover has its own section, so a stop is worth a notice only if it is a risk.
-  const shown = all.filter(f => !stated(f.text) && (f.risk || f.kind !== 'stopped'));
+  // The failover has its own section, so a stop is worth a notice only if it is a risk. The diagram shows the target.
+  const shownElsewhere = f => (f.kind === 'stopped' && !f.risk) || (f.kind === 'target' && m.target?.fed);
+  const shown = all.filter(f => !stated(f.text) && !shownElsewhere(f));
   if (shown.length === 0) return null;
   const risks = shown.filter(f => f.risk).length;
   const key = `details of ${m.name}`;
-  const folded = m.situation.next || m.failover;
+  const folded = m.situation.next || m.failover || shown.length > unfoldedMax;
   const counts = [risks > 0 && fmt.count(risks, 'risk'), risks < shown.length && fmt.count(shown.length - risks, 'note')].filter(Boolean).join(', ');
   return h('div.padded',
     folded && disclosure(key, `Details (${counts})`),
@@ -93,6 +99,8 @@ function progress(m) {
 
 // breakdown shows how many of the mirror's partitions have each protection level.
 function breakdown(m) {
+  // The partitions' leaders notice a lost source later than the coordinator does.
+  if (m.diagram.source.state.tone === 'bad' && m.levels.protected > 0) return null;
   const present = Object.entries(levels).filter(([name]) => m.levels[name] > 0);
   let x = 0;
   return h('div.breakdown',
@@ -104,7 +112,7 @@ function breakdown(m) {
 function mirrorCommands(m) {
   const kagami = name => command(`kagami ${name}`, '--mirror', m.name);
   const tool = action => command(`kagami mirror ${action}`, '--mirror', m.name, '--topics', '.*');
-  const mirroring = m.level !== 'failed over' && m.partitions > 0;
+  const mirroring = isMirroring(m);
   return [
     ['Show this status', kagami('status')],
     ['Run the checks', kagami('check')],

@@ -131,13 +131,13 @@ func (f *facts) writes(accepted, waiting int) caption {
 	case waiting > 0 && waiting == len(f.topics):
 		return caption{"Writes wait", warn}
 	case waiting > 0:
-		return caption{"Writes wait for " + fraction(waiting, len(f.topics), "topic"), warn}
+		return caption{"Writes wait for " + count(waiting, "topic"), warn}
 	case accepted == 0:
 		return caption{}
 	case accepted == len(f.topics):
 		return caption{"Writes", info}
 	}
-	return caption{"Writes to " + fraction(accepted, len(f.topics), "topic"), info}
+	return caption{"Writes to " + count(accepted, "topic"), info}
 }
 
 var (

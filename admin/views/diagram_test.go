@@ -156,7 +156,7 @@ func TestDiagramOfEachSituation(t *testing.T) {
 		relay     = mirroring + "B[Read-only relay] "
 		lost      = "A[Not responding!] /Stopped> "
 		left      = "A[Former primary] /Stopped> "
-		half      = "[Primary, Writes to 1 of 2 topics]"
+		half      = "[Primary, Writes to 1 topic]"
 	)
 	down, fed := found(protection.KindSourceDown), target(messages.TargetFeeding)
 	silent := func(s *scene) { s.report = nil }

@@ -3,6 +3,7 @@
 package console
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -151,6 +152,38 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.open("Audit")
 	b.awaitText(".replay .legend", "61 STOPPED")
 	b.checkLayouts("audit")
+}
+
+func TestConsoleStaysShortWithAThousandTopics(t *testing.T) {
+	src, dst := nodetest.Start(t, t.TempDir()), nodetest.Start(t, t.TempDir())
+	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
+	var names []string
+	for i := range 1000 {
+		names = append(names, fmt.Sprintf("topic-%03d", i))
+	}
+	creator := kadm.NewClient(nodetest.Dial(t, src.Kafka()))
+	creator.SetTimeoutMillis(int32(testkit.Timeout.Milliseconds()))
+	created, err := creator.CreateTopics(t.Context(), 1, 1, nil, names...)
+	require.NoError(t, err)
+	require.NoError(t, created.Error())
+	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(src.Kafka()), "mirror.topics.include": new(".*")})
+	b := openBrowser(t, dst.AdminURL())
+	requireShort := func(scene string) {
+		t.Helper()
+		b.checkLayouts(scene)
+		require.Less(t, strings.Count(b.text("main"), "topic-"), 100, scene)
+	}
+	b.awaitText(".mirror.good", "1,000 protected")
+	nodetest.StopTopics(t, mirrors, names[1:]...)
+	b.awaitText(".kagami .writers", "Writes to 999 topics")
+	require.Equal(t, "Writes to 1 topic", strings.TrimSpace(b.text(".source .writers")))
+	requireShort("many-topics-overview")
+	b.open("Topics")
+	b.awaitText(".pager", "1–50 of 1,000")
+	requireShort("many-topics")
+	b.open("Audit")
+	b.awaitText(".replay .legend", "999 STOPPED")
+	requireShort("many-topics-audit")
 }
 
 func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
