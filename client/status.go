@@ -36,6 +36,12 @@ type Exposure struct {
 	Partitions   int       `json:"partitions"`
 }
 
+// IsHealthy reports whether the topics are protected and both figures are current, so that RPOMillis alone
+// describes the loss.
+func (e Exposure) IsHealthy() bool {
+	return e.Status == protection.Protected && e.Lag >= 0 && e.RPOMillis >= 0
+}
+
 // TopicStatus is the status of one mirror topic.
 type TopicStatus struct {
 	Name string `json:"topic"`

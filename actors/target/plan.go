@@ -184,11 +184,11 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 	if len(otherMinISR) > 0 {
 		p.Note("these topics keep the target's default %s, because the source's is lower, or would not let %s lose one: %s",
 			config.MinInsyncReplicas, plural.Count(p.report.ReplicationFactor, "replica"),
-			messages.ListAtMost(otherMinISR, guest.FindingsMax))
+			messages.ShortList(otherMinISR))
 	}
 	if len(withoutSpare) > 0 {
 		p.Note("these topics need every replica on the target (%d) to reach their %s, so a failover waits while one of those brokers is down; "+
-			"use a higher --replication-factor or a lower minimum: %s", p.report.ReplicationFactor, config.MinInsyncReplicas, messages.ListAtMost(withoutSpare, guest.FindingsMax))
+			"use a higher --replication-factor or a lower minimum: %s", p.report.ReplicationFactor, config.MinInsyncReplicas, messages.ShortList(withoutSpare))
 	}
 }
 

@@ -37,6 +37,8 @@ type candidate struct {
 	found    []*feed.Adoption
 	newestAt []int64
 	unused   []int64 // the size of the offset jump that follows the kept records, or 0
+
+	olderLost int64 // the records before the source's log start that the target may lose
 }
 
 // planAdoptions works out what the target keeps of the topics that it has.
@@ -86,6 +88,7 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		}
 		p.judge(c, slices.ContainsFunc(c.leaders, func(r kafka.Replica) bool { return after[r.TopicPartition].End != before[r.TopicPartition].End }))
 	}
+	p.sumOlderLosses(candidates)
 	if len(behind) > 0 {
 		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(behind))
 	}
@@ -260,10 +263,9 @@ func measureJump(read feed.LocalReader, offset, end int64) int64 {
 	return 0
 }
 
+// lose adds a loss. Unlike other findings, losses are never left out, because the operator accepts them all at once.
 func (p *planner) lose(format string, args ...any) {
-	if len(p.report.Losses) < guest.FindingsMax {
-		p.report.Losses = append(p.report.Losses, fmt.Sprintf(format, args...))
-	}
+	p.report.Losses = append(p.report.Losses, fmt.Sprintf(format, args...))
 }
 
 // judge adds a compared topic to the plan.
@@ -297,12 +299,28 @@ func (p *planner) judge(c *candidate, isWritten bool) {
 	if replacedOlder > 0 {
 		p.lose("up to %s of %s %s older than the source's, and will move from the target to the quarantine, because %s",
 			plural.Count(replacedOlder, "record"), c.Name, plural.Word(replacedOlder, "is", "are"), sum.Replaced)
+		c.olderLost += replacedOlder
 	}
 	if key := p.compareConfigs(c); key != "" && older > 0 {
 		p.lose("up to %s of %s %s older than the source's, and the source's %s may delete %s",
 			plural.Count(older, "record"), c.Name, plural.Word(older, "is", "are"), key, plural.Word(older, "it", "them"))
+		c.olderLost += older
 	}
 	p.report.Adoptions = append(p.report.Adoptions, sum)
+}
+
+// sumOlderLosses adds the total of the losses that the adopted topics' counts lack, if several topics have some.
+func (p *planner) sumOlderLosses(candidates []*candidate) {
+	var records, topics int64
+	for _, c := range candidates {
+		if c.olderLost > 0 {
+			records += c.olderLost
+			topics++
+		}
+	}
+	if topics > 1 {
+		p.lose("in total, up to %d records in %d topics are older than the source's, and may leave the target", records, topics)
+	}
 }
 
 // compareConfigs adds a note about the topic configs that change on the target. It returns the name of a changed config

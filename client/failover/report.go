@@ -67,6 +67,8 @@ type TopicReport struct {
 	// lag, and the copy may also lack what the source committed after MissingAfter, which is zero if unknown.
 	Final        bool      `json:"final"`
 	MissingAfter time.Time `json:"missingAfter,omitzero"`
+	// RPOMillis is the time since which writes would be lost at most. Only a dry run sets it, if the mirror is healthy.
+	RPOMillis *int64 `json:"rpoMs,omitempty"`
 	// RolledBack counts the copied and committed records that the rollback to the consistent point has made unreadable.
 	// The quarantine has them. It is -1 if unknown.
 	RolledBack int64 `json:"rolledBack"`
@@ -144,6 +146,9 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 			expected.RolledBack = rollsBack[t.Name]
 		} else if !t.MissingAfter.IsZero() {
 			expected.MissingAfter = time.UnixMilli(copiedAt[t.Name]).UTC()
+		}
+		if m.IsHealthy() && t.IsHealthy() {
+			expected.RPOMillis = &t.RPOMillis
 		}
 		r.Topics = append(r.Topics, expected)
 		unbounded[t.Name] = t.RPOMillis < 0

@@ -122,7 +122,8 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			return newError(ErrMovedAway, moving, "the target was removed during the handover, so find out which cluster accepts writes to these topics:%s", bulletList(moving))
 		case isPending:
 			waiting = []string{pending.String()}
-			op.Progress(Event{Blocked, "Waiting: " + escape.OneLine(waiting[0]), -1})
+			left := len(m.Details) - len(without(m, pending.Topics).Details)
+			op.Progress(Event{Stopping, "Waiting: " + escape.OneLine(pending.Clause()), int64(left)})
 		}
 		if op.clock.Sleep(ctx, targetPollInterval) != nil {
 			return newError(ErrStopPending, waiting, "%w; the handover continues on the cluster, so repeat the command to keep waiting. "+

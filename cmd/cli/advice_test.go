@@ -67,7 +67,7 @@ func TestFailingTokenEndpointIsNotAnOutage(t *testing.T) {
 					"sasl.mechanism": new("OAUTHBEARER"), "sasl.oauthbearer.token.endpoint.url": &endpoint,
 					config.SASLJAAS: new(`org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required clientId="a" clientSecret="b";`),
 				})
-				b.awaitStatusText("0 known records")
+				b.awaitStatusText("you would lose at most the last")
 
 				failing.Store(true)
 				src.Broker(0).Disconnect()

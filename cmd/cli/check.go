@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -72,6 +74,7 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
 	cmd.Flag("mirror").Usage, cmd.Flag("mirror").DefValue, o.name = "`NAME` of the mirror; required if the cluster has several and no source is given", "", ""
 	fromEnvironment(cmd, "mirror")
+	addShowAllFlag(cmd)
 	addTimeoutFlag(cmd, 2*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		configs, err := o.configs(cmd.ErrOrStderr())
@@ -101,7 +104,7 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 		if *asJSON {
 			err = printJSON(cmd.OutOrStdout(), map[string]any{"passed": passed, "findings": findings})
 		} else {
-			printFindings(cmd.OutOrStdout(), findings)
+			printFindings(cmd.OutOrStdout(), findings, showsAll(cmd))
 		}
 		if err == nil && !passed {
 			return exitError(exitFailed)
@@ -130,7 +133,7 @@ func mirrorToCheck(ctx context.Context, c *client.Client, name string, configs m
 
 // printFindings prints the results of the source check. A finding that only some nodes reported is
 // printed with the IDs of those nodes.
-func printFindings(w io.Writer, findings []client.Finding) {
+func printFindings(w io.Writer, findings []client.Finding, all bool) {
 	nodes, counts := map[int32]bool{}, map[messages.CheckStatus]int{}
 	for _, f := range findings {
 		counts[f.Status]++
@@ -138,7 +141,13 @@ func printFindings(w io.Writer, findings []client.Finding) {
 			nodes[n] = true
 		}
 	}
-	for _, f := range findings {
+	kind := func(f client.Finding) string { return fmt.Sprint(f.Status, f.Check, cmp.Or(f.Kind, f.Message)) }
+	summarize := func(rest []client.Finding) (f client.Finding) {
+		f.Status, f.Check = rest[0].Status, rest[0].Check
+		f.Message = screen.More(len(rest), "such finding")
+		return f
+	}
+	for _, f := range screen.Fold(findings, all, kind, summarize) {
 		where := ""
 		if len(f.Nodes) > 0 && len(f.Nodes) < len(nodes) {
 			where = "node " + strings.ReplaceAll(strings.Trim(fmt.Sprint(f.Nodes), "[]"), " ", ", ") + ": "

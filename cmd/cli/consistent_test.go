@@ -115,7 +115,7 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 					b.mustRunTool(command + " --wait --topics .*")
 				} else {
 					out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records",
-						"are safe to restore if they completed before 20")
+						"a checkpoint from before 20")
 					require.Equal(t, rollsBack, strings.Contains(out, "topics out, state, t: at the consistent point"), out)
 				}
 				if !rollsBack {

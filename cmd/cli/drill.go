@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"strings"
 	"syscall"
 	"time"
 
@@ -22,6 +21,7 @@ import (
 	"kagami/cmd/internal/drill"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -38,6 +38,7 @@ type drillRun struct {
 	drill.Options
 	conn                              *connection
 	topics, keep, nodeConfig, outFile string
+	all                               bool
 }
 
 func drillCommand() *cobra.Command {
@@ -63,6 +64,7 @@ It then writes a report, and deletes the copy.`,
 	fs.StringVar(&d.Dir, "dir", "", "`DIRECTORY` for the copy (default: the system's temporary directory)")
 	fs.StringVar(&d.outFile, "report", "", "`FILE` for the report (default: drill-TIME.json)")
 	addTimeoutFlag(cmd, noTimeout)
+	addShowAllFlag(cmd)
 	cmd.RunE = d.run
 	return cmd
 }
@@ -76,6 +78,7 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	defer signal.Stop(ignored)
 	stderr := cmd.ErrOrStderr()
 	cmd.SetContext(ctx)
+	d.all = showsAll(cmd)
 	if err := d.parse(cmd, args); err != nil {
 		return err
 	}
@@ -86,7 +89,7 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	defer cl.Close()
 	meter := progress.New(stderr)
 	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
-	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "records") }
+	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "record") }
 	c, err := drill.Prepare(ctx, d.Options)
 	meter.Clear()
 	if err != nil {
@@ -101,7 +104,7 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 		}
 	}()
 	if plan := c.Report.Failover.Rewind; plan != nil {
-		_ = printRewindPlan(stderr, plan) // like the other messages, it must not end the drill
+		_ = printRewindPlan(stderr, plan, d.all) // like the other messages, it must not end the drill
 	}
 	printf(stderr, "%s writable on the copy at %s (%s).\n",
 		plural.Phrase(len(c.Report.Failover.Topics), "topic is", "topics are"), c.Address(), c.Protocol())
@@ -231,7 +234,7 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 	if err := c.Finish(ctx, result, elapsed); err != nil {
 		printf(w, "Warning: the report may lack groups: %v\n", err)
 	}
-	printDrill(w, r)
+	printDrill(w, r, d.all)
 	if r.Result != drill.Ended || len(r.Command) == 0 { // an interrupted test says nothing about a failover
 		d.storeResult(ctx, w, r.Standby.Name, r.Ended, r.Result)
 	}
@@ -262,7 +265,7 @@ func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, 
 	}
 }
 
-func printDrill(w io.Writer, r *drill.Report) {
+func printDrill(w io.Writer, r *drill.Report, all bool) {
 	if r.Result == drill.Unused {
 		printf(w, "\nThe drill tested nothing: the command succeeded, but no application used the copy.\n")
 	} else {
@@ -271,13 +274,13 @@ func printDrill(w io.Writer, r *drill.Report) {
 	if r.RecoveryPointMillis < 0 {
 		printf(w, "Recovery point: unknown\n")
 	} else {
-		printf(w, "Recovery point: a failover would have lost at most the writes of the last %s\n", timefmt.Millis(r.RecoveryPointMillis))
+		printf(w, "Recovery point: a failover would have lost at most the last %s of writes\n", timefmt.Millis(r.RecoveryPointMillis))
 	}
 	printf(w, "Recovery time:  the topics were writable after %s", timefmt.Millis(r.FailoverMillis))
 	if r.RecoveryTimeMillis >= 0 {
 		printf(w, ", and the command had passed after %s", timefmt.Millis(r.RecoveryTimeMillis))
 	}
-	list := func(names []string) string { return escape.OneLine(cmp.Or(strings.Join(names, ", "), "none")) }
+	list := func(names []string) string { return cmp.Or(screen.Names(names, all), "none") }
 	printf(w, "\nTraffic:        %s produced, %s fetched",
 		plural.Count(r.RecordsProduced, "record"), plural.Count(r.BytesFetched, "byte"))
 	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))

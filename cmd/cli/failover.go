@@ -2,14 +2,12 @@ package cli
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,6 +18,7 @@ import (
 	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/screen"
 	"kagami/cmd/internal/status"
 	"kagami/internal/config"
 	"kagami/internal/escape"
@@ -68,7 +67,7 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 				return nil, err
 			}
 			if report.Rewind != nil {
-				return report, printRewindPreview(cmd.ErrOrStderr(), m, report.Rewind)
+				return report, printRewindPreview(cmd, m, report.Rewind)
 			}
 			if o.ToKagami && m.Target.Fed() {
 				printf(cmd.ErrOrStderr(), "The target would be removed from the whole mirror.\n")
@@ -84,7 +83,7 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 // confirmFailover shows what a failover or a rewind would do, and asks whether to do it.
 func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, confirm func(string) error) error {
 	if p.Rewind != nil {
-		if err := printRewindPreview(cmd.ErrOrStderr(), p.Status, p.Rewind); err != nil {
+		if err := printRewindPreview(cmd, p.Status, p.Rewind); err != nil {
 			return err
 		}
 		if p.Rewind.Began {
@@ -123,7 +122,9 @@ func destination(m client.MirrorStatus, preposition string) string {
 // they differ.
 func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error {
 	var page strings.Builder
-	if err := status.Print(&page, m, false); err != nil {
+	yes, dryRun := isSet(cmd, "yes"), isSet(cmd, "dry-run")
+	o := status.Options{All: showsAll(cmd), BeforeReport: yes || dryRun, OmitLoss: yes && !dryRun}
+	if err := status.Print(&page, m, o); err != nil {
 		return err
 	}
 	w := cmd.ErrOrStderr()
@@ -144,7 +145,7 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 		printf(w, "  without --latest: %s. Consumers repeat their latest work and %s.%s\n", inEffect, skips, chosen[false])
 		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
 	}
-	printWindowEnd(w, m)
+	printWindowEnd(w, m, o.All)
 	if m.Target.IsStuck() {
 		printf(w, "Warning: %s.\n", escape.OneLine(m.Target.Obstacle()))
 	}
@@ -168,8 +169,12 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 	}
 	pointLoss, copiedLoss := "", ""
 	if !m.MissingAfter.IsZero() {
-		pointLoss = " Writes after " + timefmt.Time(m.MissingAfter) + " may be missing."
-		copiedLoss = " Writes after " + timefmt.Time(time.UnixMilli(copiedAt)) + " may be missing."
+		format := " Writes after %s may be missing."
+		if m.IsHealthy() {
+			format = " The topics are complete until %s."
+		}
+		pointLoss = fmt.Sprintf(format, timefmt.Time(m.MissingAfter))
+		copiedLoss = fmt.Sprintf(format, timefmt.Time(time.UnixMilli(copiedAt)))
 	}
 	outcome := "Exactly-once applications stay exact."
 	if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.AffectsWork() || f.Kind == protection.KindNoPoint }) {
@@ -262,6 +267,7 @@ quarantine and deleted instead. A new source topic with such a name is then mirr
 	quarantine := fs.Bool("quarantine", false, "move the copies of deleted or recreated topics to the quarantine, and mirror new topics with their names")
 	confirm := addConfirmation(cmd)
 	addTimeoutFlag(cmd, time.Minute)
+	addShowAllFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.Topics = messages.ParseList(*topics); len(o.Topics) == 0 {
 			return errors.New("name the topics with --topics; kagami status lists those that can be retired")
@@ -276,14 +282,14 @@ quarantine and deleted instead. A new source topic with such a name is then mirr
 			retire, question = failover.Quarantine, quarantineQuestion
 		}
 		o.Confirm = func(p failover.Plan) error {
-			return confirm(escape.OneLine(protection.Finding{Topics: p.Topics, Text: question}.String()))
+			return confirm(screen.Describe(protection.Finding{Topics: p.Topics, Text: question}, showsAll(cmd)))
 		}
 		retired, err := retire(cmd.Context(), client.Wrap(cl), o)
 		if err != nil {
 			return err
 		}
 		printf(cmd.OutOrStdout(), "Retired %s: %s\n",
-			plural.Count(len(retired), "topic"), escape.OneLine(strings.Join(retired, ", ")))
+			plural.Count(len(retired), "topic"), screen.Names(retired, showsAll(cmd)))
 		if *quarantine {
 			printf(cmd.OutOrStdout(), "Their records expire from the quarantine after %s. To save them, see kagami quarantine export.\n", config.QuarantineRetentionMs)
 		}
@@ -299,6 +305,7 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
 	confirm := addConfirmation(cmd)
+	addShowAllFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cl, err := conn.open(cmd.Context())
 		if err != nil {
@@ -308,7 +315,7 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 		meter := progress.New(cmd.ErrOrStderr())
 		o.Topics, o.Progress = messages.ParseList(*topics), func(e failover.Event) {
 			if e.Kind != failover.Notice {
-				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "records", failover.Stopping: "partitions"}[e.Kind])
+				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "record", failover.Stopping: "partition"}[e.Kind])
 				return
 			}
 			meter.Clear()
@@ -325,7 +332,8 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 		if *asJSON {
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), report))
 		}
-		return errors.Join(err, conn.printAdvised(cmd.OutOrStdout(), report.Mirror, func(w io.Writer) error { return printReport(w, report, conn) }))
+		page := reportPage{Report: report, conn: conn, all: showsAll(cmd)}
+		return errors.Join(err, conn.printAdvised(cmd.OutOrStdout(), report.Mirror, page.print))
 	}
 }
 
@@ -357,172 +365,4 @@ func addConfirmation(cmd *cobra.Command) func(question string) error {
 		}
 		return errors.New("not confirmed, so nothing was changed; --yes skips the question")
 	}
-}
-
-// printDenials names the copied ACLs that reject writes, each with the command that removes it.
-func printDenials(w io.Writer, denials []failover.Denial, conn *connection) {
-	if len(denials) == 0 {
-		return
-	}
-	command := "kagami acl remove --bootstrap-server " + escape.Shell(conn.bootstrap)
-	if conn.commandConfig != "" {
-		command += " --command-config " + escape.Shell(conn.commandConfig)
-	}
-	printf(w, "\nThese ACLs were copied from the source and deny writes here too. Remove those that only fence the source:\n")
-	for _, d := range denials {
-		printf(w, "  %s\n    %s\n", escape.OneLine(d.ACL), escape.OneLine(command+" "+d.RemoveArgs))
-	}
-}
-
-// printLosses prints the table of a report. It has the column ROLLED-BACK only if a rollback applies.
-func printLosses(w io.Writer, r *failover.Report) error {
-	if len(r.Topics) == 0 && len(r.Promoted) > 0 {
-		return nil
-	}
-	rollsBack := len(r.Consistent) > 0 || r.Rewind != nil || slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack != 0 })
-	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	row := func(topic, partitions, age, rolledBack, missing string) {
-		if rollsBack {
-			age += "\t" + rolledBack
-		}
-		printf(table, "%s\t%s\t%s\t%s\n", topic, partitions, age, missing)
-	}
-	row("TOPIC", "PARTITIONS", "GROUP-OFFSETS-AGE", "ROLLED-BACK", "RECORDS-NOT-COPIED")
-	for _, t := range r.Topics {
-		rolledBack, missing := "unknown", fmt.Sprint(t.Missing)
-		if t.RolledBack >= 0 {
-			rolledBack = fmt.Sprint(t.RolledBack)
-		}
-		switch {
-		case t.Missing < 0:
-			missing = "unknown"
-		case t.Final:
-		case t.MissingAfter.IsZero():
-			missing = "at least " + missing
-		default:
-			missing += " known; writes after " + timefmt.Time(t.MissingAfter) + " may be missing"
-		}
-		row(t.Name, fmt.Sprint(t.Partitions), timefmt.Millis(t.OffsetsAgeMillis), rolledBack, missing)
-	}
-	return table.Flush()
-}
-
-// describeJumps returns the topics with an offset jump, and a note about the sizes.
-func describeJumps(r *failover.Report) (topics []string, text string) {
-	var sizes []int64
-	for _, t := range r.Topics {
-		if len(t.Jumps) > 0 {
-			topics = append(topics, t.Name)
-		}
-		for _, jump := range t.Jumps {
-			sizes = append(sizes, jump.Size())
-		}
-	}
-	if len(sizes) == 0 {
-		return nil, ""
-	}
-	size := fmt.Sprint(slices.Min(sizes))
-	if slices.Max(sizes) > slices.Min(sizes) {
-		size += fmt.Sprintf(" to %d", slices.Max(sizes))
-	}
-	return topics, "offsets jump by " + size + " in each partition, past those that the source may have used; caught-up groups are moved past the jump, and for the rest other tools count it as lag"
-}
-
-// printDestinations says where the topics are writable.
-func printDestinations(w io.Writer, r *failover.Report) {
-	var onTarget string
-	if r.Target != "" {
-		onTarget = " on the target " + escape.OneLine(r.Target)
-	}
-	count := len(r.Topics) + len(r.Promoted) - len(r.Here)
-	if r.DryRun {
-		printf(w, "Nothing was changed. A failover would make %s of mirror %s writable%s, with this result:\n\n",
-			plural.Count(count, "topic"), r.Mirror, onTarget)
-	} else {
-		printf(w, "%s of mirror %s %s writable%s.\n\n",
-			plural.Count(count, "topic"), r.Mirror, plural.Word(count, "is", "are"), cmp.Or(onTarget, " on this cluster"))
-	}
-	if len(r.Here) > 0 {
-		printf(w, "Warning: the applications of these topics must run on THIS cluster, because the target does not get them: %s.\n\n", escape.OneLine(strings.Join(r.Here, ", ")))
-	}
-	if len(r.Promoted) > 0 {
-		printf(w, "Note: %s.\n\n", protection.Finding{
-			Topics: r.Promoted, Text: "it was promoted, so it has no offset jump on the target, and is complete there only until the time that kagami target promote printed; " +
-				"this cluster's copy may have later records, which kagami reverse moves to the quarantine",
-		})
-	}
-}
-
-func printReport(w io.Writer, r *failover.Report, conn *connection) error {
-	printDestinations(w, r)
-	if err := printLosses(w, r); err != nil {
-		return err
-	}
-	for _, f := range r.NotCopied {
-		printf(w, "\nAlso lost: %s.\n", escape.OneLine(f.String()))
-	}
-	for _, f := range r.OtherMirrors {
-		printf(w, "\nNot part of this mirror: %s.\n", escape.OneLine(f.String()))
-	}
-	printTopics := func(topics []string, text string) {
-		if len(topics) > 0 {
-			printf(w, "\nNote: %s.\n", protection.Finding{Topics: topics, Text: text})
-		}
-	}
-	printTopics(describeJumps(r))
-	printTopics(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if it has read beyond the copy")
-	printTopics(r.GroupsUnmoved, "some caught-up groups may not have been moved past the failover's marker, because a group coordinator did not respond; "+
-		"they lose no record, but show lag until they read on, and kafka-go and older versions of kafka-python return the marker as a record")
-	printTopics(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back; start Kafka Streams with an empty state.dir")
-	printTopics(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
-	printCheckpoints(w, r)
-	if r.Rewind != nil {
-		printRewindSteps(w, r)
-	}
-	for _, f := range r.Warnings {
-		if !f.Kind.NotCopied() {
-			printf(w, "\nWarning: %s.\n", escape.OneLine(f.String()))
-		}
-	}
-	for _, f := range r.Notes {
-		printf(w, "\nNote: %s\n", escape.OneLine(strings.TrimSpace(f.String()+". "+f.Fix)))
-	}
-	if r.Target == "" {
-		printDenials(w, r.Denials, conn)
-	} else {
-		for _, d := range r.Denials {
-			printf(w, "\nWarning: if the target has this ACL of the source, it denies writes there too: %s\n", escape.OneLine(d.ACL))
-		}
-	}
-	switch {
-	case r.DryRun:
-	case r.Target != "":
-		printTargetSteps(w, r)
-	case r.ReverseMirror != "":
-		printf(w, "\nThe old source now copies these topics from this cluster, as mirror %s.\n", r.ReverseMirror)
-	case r.SourceFenced:
-		printf(w, "\nThe old source rejects writes to these topics.\n")
-	default:
-		printf(w, "\nKeep clients away from the old source. Records that it accepts from now on are not copied.\n")
-	}
-	return nil
-}
-
-func printCheckpoints(w io.Writer, r *failover.Report) {
-	switch at := r.CheckpointsSafeBefore; {
-	case at.IsZero(), len(r.Promoted) > 0: // the promotion's time is earlier
-	case r.Target == "":
-		printf(w, "\nCheckpoints of jobs such as Flink's are safe to restore if they completed before %s.\n", timefmt.Time(at))
-	default:
-		printf(w, "\nRestore jobs such as Flink's from the second newest checkpoint before %s, as in docs/reference/target.md#flink.\n", timefmt.Time(at))
-	}
-}
-
-// printTargetSteps says what to do once the target accepts writes.
-func printTargetSteps(w io.Writer, r *failover.Report) {
-	address := escape.OneLine(r.Target)
-	printf(w, "\nNext steps:\n  1. Keep clients away from the old source. Records that it accepts from now on are not copied.\n")
-	printf(w, "  2. Start the applications with bootstrap.servers=%s; see docs/how-to/kafka-standby.md#applications.\n", address)
-	printf(w, "  3. Watch them catch up with kagami group lag -b %s, and a --command-config for that cluster if it needs one.\n", address)
-	printf(w, "  4. You have no standby for these topics. To get one, run kagami reverse; see docs/how-to/kafka-standby.md#after-a-failover.\n")
 }

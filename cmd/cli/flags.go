@@ -16,6 +16,7 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/suggest"
 )
 
@@ -176,6 +177,19 @@ func bootstrapHint(cmd *cobra.Command, err error) string {
 }
 
 func addJSONFlag(cmd *cobra.Command) *bool { return cmd.Flags().Bool("json", false, "print JSON") }
+
+// addShowAllFlag defines the option that [showsAll] reads.
+func addShowAllFlag(cmd *cobra.Command) {
+	cmd.Flags().Bool(screen.Flag, false, "print every row and name, instead of the worst ones and the totals")
+}
+
+func showsAll(cmd *cobra.Command) bool { return isSet(cmd, screen.Flag) }
+
+// isSet reports whether cmd has a boolean option of that name, and it is true.
+func isSet(cmd *cobra.Command, flag string) bool {
+	set, _ := cmd.Flags().GetBool(flag)
+	return set
+}
 
 // printJSON writes v as one line.
 func printJSON(w io.Writer, v any) error {

@@ -189,6 +189,7 @@ func addGuestFlags(cmd *cobra.Command, timeout time.Duration, run func(context.C
 	c := handback.Command{Clock: clock.Wall{}}
 	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
 	cmd.Flags().StringVar(&c.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	addShowAllFlag(cmd)
 	if timeout > 0 {
 		addTimeoutFlag(cmd, timeout)
 		c.Confirm = addConfirmation(cmd)
@@ -200,6 +201,7 @@ func addGuestFlags(cmd *cobra.Command, timeout time.Duration, run func(context.C
 		}
 		defer cl.Close()
 		cluster := client.Wrap(cl)
+		c.All = showsAll(cmd)
 		c.Cluster, c.Log = cluster, cmd.ErrOrStderr()
 		if c.Mirror, err = chooseMirror(cmd.Context(), cluster, c.Mirror); err != nil {
 			return err

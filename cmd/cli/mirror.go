@@ -91,6 +91,7 @@ func (m *mirrorCommands) action(name, short, exampleOptions string) *cobra.Comma
 }
 
 func (m *mirrorCommands) runAction(cmd *cobra.Command, c *client.Client, name string) error {
+	m.All = showsAll(cmd)
 	m.Connection = m.conn.forAdvice()
 	return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, mirrorStreams(cmd))
 }
@@ -111,6 +112,7 @@ func (m *mirrorCommands) actionOnOne(name, short, exampleOptions string) *cobra.
 func (m *mirrorCommands) topicAction(name, short string) *cobra.Command {
 	cmd := m.actionOnOne(name, short, "--topics 'orders.*'")
 	cmd.Flags().StringVar(&m.Topics, "topics", "", "comma-separated topic names or `PATTERNS` (required)")
+	addShowAllFlag(cmd)
 	cmd.PreRunE = func(*cobra.Command, []string) error { return requireMirrorOption(m.Topics, "--topics") }
 	return cmd
 }

@@ -10,10 +10,12 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"kagami/client"
 	"kagami/client/failover"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -57,7 +59,7 @@ func countRemoved(plan *messages.RewindPlan) (removed int64) {
 }
 
 // printRewindPlan shows what a rewind does to the topics and the groups.
-func printRewindPlan(w io.Writer, plan *messages.RewindPlan) error {
+func printRewindPlan(w io.Writer, plan *messages.RewindPlan, all bool) error {
 	if plan.Began {
 		printf(w, "An earlier command has stopped the topics for the restore point of %s.\n\n", formatMillis(plan.At))
 		return nil
@@ -65,7 +67,10 @@ func printRewindPlan(w io.Writer, plan *messages.RewindPlan) error {
 	printf(w, "The restore point is that of %s. It has nothing that was written later.\n\n", formatMillis(plan.At))
 	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
 	printf(table, "TOPIC\tRECORDS-REMOVED\tOFFSETS-RESTORED\tRESULT\n")
-	for _, t := range plan.Topics {
+	topics, more := screen.Worst(plan.Topics, all, func(t messages.RewindTopic) []int64 {
+		return []int64{t.Removed, t.Restored, int64(len(t.Configs))}
+	})
+	for _, t := range topics {
 		result := "complete until " + formatMillis(t.CompleteAt)
 		if t.Kept {
 			result = "keeps its later records"
@@ -81,15 +86,25 @@ func printRewindPlan(w io.Writer, plan *messages.RewindPlan) error {
 		}
 		printf(table, "%s\t%d\t%d\t%s\n", t.Name, t.Removed, t.Restored, escape.OneLine(result))
 	}
-	if len(plan.Groups) > 0 {
+	if more > 0 {
+		printRewindTotals(table, plan)
+		printf(table, "These are the %d topics that change most; --%s lists all.\n", len(topics), screen.Flag)
+	}
+	groups, more := screen.Worst(plan.Groups, all, func(g messages.RewindGroup) []int64 {
+		return []int64{screen.If(g.ReadsOthers), int64(g.Moved)}
+	})
+	if len(groups) > 0 {
 		printf(table, "\nGROUP\tOFFSETS-MOVED\tREMARK\n")
 	}
-	for _, g := range plan.Groups {
+	for _, g := range groups {
 		remark := "-"
 		if g.ReadsOthers {
 			remark = "it also reads topics that are not rewound, and keeps its offsets there"
 		}
 		printf(table, "%s\t%d\t%s\n", escape.OneLine(g.Name), g.Moved, remark)
+	}
+	if more > 0 {
+		printf(table, "%s\n", screen.More(more, "group"))
 	}
 	printf(table, "\n")
 	err := table.Flush()
@@ -99,9 +114,30 @@ func printRewindPlan(w io.Writer, plan *messages.RewindPlan) error {
 	return err
 }
 
+func printRewindTotals(table io.Writer, plan *messages.RewindPlan) {
+	var restored int64
+	results := map[string]int{}
+	for _, t := range plan.Topics {
+		restored += t.Restored
+		switch {
+		case t.Kept:
+			results["kept"]++
+		case t.New:
+			results["emptied"]++
+		default:
+			results["rewound"]++
+		}
+		if len(t.Configs) > 0 {
+			results["with earlier configs"]++
+		}
+	}
+	printf(table, "All %d topics\t%d\t%d\t%s\n", len(plan.Topics), countRemoved(plan), restored, screen.Tally(results))
+}
+
 // printRewindPreview precedes the question whether to rewind.
-func printRewindPreview(w io.Writer, m client.MirrorStatus, plan *messages.RewindPlan) error {
-	err := printRewindPlan(w, plan)
+func printRewindPreview(cmd *cobra.Command, m client.MirrorStatus, plan *messages.RewindPlan) error {
+	w := cmd.ErrOrStderr()
+	err := printRewindPlan(w, plan, showsAll(cmd))
 	var written []string
 	for _, t := range plan.Topics {
 		if t.Written && len(t.Producers) > 0 {
@@ -111,7 +147,7 @@ func printRewindPreview(w io.Writer, m client.MirrorStatus, plan *messages.Rewin
 		}
 	}
 	if len(written) > 0 {
-		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a handback quarantines their records unprocessed: %s.\n", messages.ShortList(written))
+		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a handback quarantines their records unprocessed: %s.\n", screen.Names(written, showsAll(cmd)))
 	}
 	if m.Target.Fed() {
 		printf(w, "The target %s has the later records, and is removed from the whole mirror.\n", escape.OneLine(m.Target.Address))
@@ -120,23 +156,20 @@ func printRewindPreview(w io.Writer, m client.MirrorStatus, plan *messages.Rewin
 }
 
 // printWindowEnd warns before an ordinary failover that it gives up the way back to before an early removal.
-func printWindowEnd(w io.Writer, m client.MirrorStatus) {
+func printWindowEnd(w io.Writer, m client.MirrorStatus, all bool) {
 	options := "--at "
 	if m.Target.Fed() {
 		options = "--to kagami --at "
 	}
+	var removals []protection.Finding
 	for _, f := range m.Findings {
 		if f.Kind == protection.KindEarlyRemoval && f.Risk && !f.RewindTo.IsZero() {
-			printf(w, "Warning: %s.\n", protection.Finding{
+			removals = append(removals, protection.Finding{
 				Topics: f.Topics, Text: "this failover ends the rewind window, and does not bring back the records that the source has removed; to get them back, add " + options + timefmt.Time(f.RewindTo),
 			})
 		}
 	}
-}
-
-// printRewindSteps says what the applications of rewound topics need.
-func printRewindSteps(w io.Writer, r *failover.Report) {
-	printf(w, "\nThe restore point is that of %s. kagami quarantine export prints the records that a rewind has removed.\n", formatMillis(r.Rewind.At))
-	printf(w, "Before the applications start, delete the state that they keep outside Kafka: Kafka Streams' state.dir, caches, and checkpoints from after that time.\n")
-	printf(w, "What they have done outside Kafka stays, and they will do it again. ACLs, users and quotas do not return.\n")
+	for _, f := range screen.Findings(removals, all) {
+		printf(w, "Warning: %s.\n", screen.Describe(f, all))
+	}
 }

@@ -45,6 +45,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
 	wait := fs.Duration("wait", 0, "wait up to this long for the topics to become protected")
 	addTimeoutFlag(cmd, noTimeout) // each reading has its own limit
+	addShowAllFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("watch", "wait")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		patterns, err := messages.CompilePatterns(messages.ParseList(*topics))
@@ -65,7 +66,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			}); err != nil {
 				return nil, err
 			}
-			return mirrors, printStatus(w, mirrors, *asJSON, conn)
+			return mirrors, printStatus(w, mirrors, *asJSON, conn, status.Options{Advise: true, All: showsAll(cmd)})
 		}
 		if *watch {
 			return watchStatus(cmd, *asJSON, show)
@@ -87,7 +88,7 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.Mirror
 	}
 }
 
-func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection) error {
+func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection, o status.Options) error {
 	for i := range mirrors {
 		m := &mirrors[i]
 		m.Advise(conn.forAdvice())
@@ -102,7 +103,7 @@ func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *
 		if i > 0 {
 			printf(w, "\n")
 		}
-		if err := conn.printAdvised(w, m.Name, func(w io.Writer) error { return status.Print(w, m, true) }); err != nil {
+		if err := conn.printAdvised(w, m.Name, func(w io.Writer) error { return status.Print(w, m, o) }); err != nil {
 			return err
 		}
 	}
@@ -160,7 +161,7 @@ func showBacklog(meter *progress.Meter, mirrors []client.MirrorStatus) {
 		}
 	}
 	if backlog > 0 {
-		meter.Show("Catching up", backlog, "records")
+		meter.Show("Catching up", backlog, "record")
 	} else {
 		meter.Clear()
 	}

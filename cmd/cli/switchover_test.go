@@ -106,7 +106,7 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
 		a.kagami(exitInconclusive, "", "status", "has no mirror")
-		b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known records")
+		b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose at most the last")
 		var mirrors []client.MirrorStatus
 		require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
 		require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})

@@ -122,7 +122,7 @@ unregister the guest. A failover then makes the topics writable on Kagami.`,
 // addTargetCommandFlags is like addHandbackFlags.
 func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, handback.TargetCommand) (*handback.TargetReport, error)) {
 	addGuestFlags(cmd, timeout, func(ctx context.Context, cluster *client.Client, c handback.Command, out guestOutput) error {
-		r, err := run(ctx, handback.TargetCommand{Cluster: cluster, Mirror: c.Mirror, Confirm: c.Confirm, Log: c.Log, Clock: c.Clock})
+		r, err := run(ctx, handback.TargetCommand{Cluster: cluster, Mirror: c.Mirror, Confirm: c.Confirm, Log: c.Log, Clock: c.Clock, All: c.All})
 		if r == nil {
 			return err
 		}

@@ -24,12 +24,14 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
+	addShowAllFlag(cmd)
 	addTimeoutFlag(cmd, time.Hour)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if o.Mirror, err = conn.chooseMirror(cmd.Context(), o.Mirror); err != nil {
 			return err
 		}
 		o.Bootstrap, o.CommandConfig, o.JSON = conn.bootstrap, conn.commandConfig, *asJSON
+		o.All = showsAll(cmd)
 		o.Notes = cmd.ErrOrStderr()
 		if progress.IsTerminal(cmd.ErrOrStderr()) {
 			o.Meter = progress.New(cmd.ErrOrStderr())

@@ -48,21 +48,28 @@ type Finding struct {
 }
 
 // String describes the finding in one line, such as "topics a, b: text".
-func (f Finding) String() string {
-	if subject := f.subject(); subject != "" {
+func (f Finding) String() string { return f.Describe(namesShown) }
+
+// namesShown limits the topics or groups that a message names.
+const namesShown = 10
+
+// Describe is like String, but names up to namesMax topics or groups.
+func (f Finding) Describe(namesMax int) string {
+	if subject := f.subjectWith(namesMax); subject != "" {
 		return subject + ": " + f.Clause()
 	}
 	return f.Clause()
 }
 
 // subject names the topics or groups, such as "topics a, b". It is empty if the finding concerns the whole mirror.
-func (f Finding) subject() string {
-	const namesShown = 10
+func (f Finding) subject() string { return f.subjectWith(namesShown) }
+
+func (f Finding) subjectWith(namesMax int) string {
 	noun, names := "topic", f.Topics
 	if len(names) == 0 {
 		noun, names = "group", f.Groups
 	}
-	shown := names[:min(len(names), namesShown)]
+	shown := names[:min(len(names), namesMax)]
 	list, more := strings.Join(shown, ", "), len(names)-len(shown)+f.Hidden
 	switch {
 	case len(names) == 0 && more == 0:

@@ -91,7 +91,7 @@ func (f *flinkCopy) crash() time.Time {
 	require.NoError(f.t, f.source.Kill(1))
 	require.NoError(f.t, f.engine.Kill())
 	f.engine = kafka.Flink(f.t)
-	printed := regexp.MustCompile(`(?:safe to restore if they completed|second newest checkpoint) before (\S+Z)`).FindStringSubmatch(f.kagami("failover", "--yes"))
+	printed := regexp.MustCompile(`checkpoint from before (\S+Z)`).FindStringSubmatch(f.kagami("failover", "--yes"))
 	require.NotNil(f.t, printed, "the failover prints no time for checkpoints")
 	safe, err := time.Parse(time.RFC3339, printed[1])
 	require.NoError(f.t, err)

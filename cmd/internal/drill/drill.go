@@ -8,7 +8,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -19,6 +18,7 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/deadline"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/config"
 	"kagami/internal/network"
 	"kagami/internal/protection"
@@ -175,7 +175,8 @@ func (c *Copy) readStandby(ctx context.Context) error {
 // checkSelection refuses the topics that a real failover would refuse.
 func (c *Copy) checkSelection() error {
 	if missing := failover.UnselectedPeers(c.Report.Standby); len(missing) > 0 {
-		return fmt.Errorf("the selected topics share transactions with others, so add these to --topics: %s", strings.Join(missing, ", "))
+		return fmt.Errorf("the selected topics share transactions with others, so add these to --topics: %s; "+
+			"kagami status --json lists them as consistentPoints", screen.Names(missing, false))
 	}
 	return nil
 }

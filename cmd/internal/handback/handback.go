@@ -32,6 +32,7 @@ type Command struct {
 	Confirm func(question string) error
 	Log     io.Writer // receives previews and progress
 	Clock   clock.Clock
+	All     bool // the reports shorten nothing
 }
 
 // Report is the result of a subcommand.
@@ -40,6 +41,7 @@ type Report struct {
 	// PausedMillis is an upper bound on how long both clusters rejected writes. [Command.Finish] sets
 	// it only if it has observed the whole pause.
 	PausedMillis *int64 `json:"writesPausedMs,omitempty"`
+	all          bool
 }
 
 // StartOptions configures [Command.Start].
@@ -57,7 +59,7 @@ func (c Command) send(ctx context.Context, action messages.HandbackAction, reque
 	if err != nil {
 		return nil, err
 	}
-	return &Report{HandbackReport: report}, nil
+	return &Report{HandbackReport: report, all: c.All}, nil
 }
 
 // Plan reports what a handback would do, and fails if the handback could not start once the topics have

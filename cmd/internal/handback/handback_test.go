@@ -198,11 +198,11 @@ func TestReportsDescribeTheTarget(t *testing.T) {
 		want   []string
 		absent string
 	}{
-		{inPhase(""), []string{"t-0 100-119 (20) 100-119 (20) 100-299 (200)", restore, "Kagami mirrors the topics from the target."}, "TOPIC-TO-CREATE"},
+		{inPhase(""), []string{"t-0 100-119 (20) 100-119 (20) 100-299 (200)", "RESTORE t min.insync.replicas=2 After", "Kagami mirrors the topics from the target."}, "TOPIC-TO-CREATE"},
 		{inPhase("", func(r *response) { r.Partitions[0].CopyFrom, r.Partitions[0].LocalStart = 0, 50 }), []string{"t-0 0-119 (120) 100-119 (20) 50-299 (250)"}, "Risks"},
-		{inPhase(messages.HandbackCopying, manyPartitions), []string{"1 partition has failed", "DETAIL t-29 FAILED 100 200 bad [0m", "and 10 more"}, "\x1b"},
+		{inPhase(messages.HandbackCopying, manyPartitions), []string{"1 partition has failed", "DETAIL t-29 FAILED 100 200 bad [0m", "and 25 more", "1 FAILED"}, "\x1b"},
 		{inPhase(messages.HandbackAborted, aborted), []string{"writable on Kagami", "t-0 its original records below offset 100, then Kagami's records below offset 150", "remain locked", "may otherwise skip work", restore}, "clean-up"},
-		{inPhase(messages.HandbackAborted, manyPartitions), []string{"t-29 its own records"}, "more;"},
+		{inPhase(messages.HandbackAborted, manyPartitions), []string{"has changed 30 partitions", "handback status --show-all"}, "t-29"},
 		{inPhase(messages.HandbackAborted, func(r *response) { r.Partitions[0].Unchanged = true }), []string{"unchanged"}, "locked"},
 		{inPhase(messages.HandbackAborted, untouched), []string{"unchanged"}, "locked"},
 		{inPhase(messages.HandbackAborted, aborted, func(r *response) { r.Partitions[0].Unverified = true }), []string{"then records that may differ"}, "Kagami's records"},
@@ -220,4 +220,22 @@ func TestReportsDescribeTheTarget(t *testing.T) {
 			require.NotContains(t, text, tc.absent)
 		})
 	}
+}
+
+func TestLongPlanShowsWhatMatters(t *testing.T) {
+	var r TargetReport
+	configs := map[string]string{"cleanup.policy": "compact", "retention.bytes": "-1"}
+	for i := range 1000 {
+		name := strings.Repeat("t", 1+i%20)
+		r.Planned = append(r.Planned, messages.PlannedTopic{Name: name, Partitions: 3, Configs: configs})
+		r.Adoptions = append(r.Adoptions, messages.PlannedAdoption{Name: name, Quarantined: int64(i)})
+		r.Losses = append(r.Losses, fmt.Sprintf("up to %d records of %s are only on the target", i, name))
+	}
+	r.Losses = append(r.Losses, "the quarantine is disabled")
+	short := r.String()
+	require.Regexp(t, `(?s)TO-SEND\nt+ +0 +999 .*499500 quarantined.*=compact\n.*3000 partitions.*998 more.*is disabled`, short)
+	require.Less(t, strings.Count(short, "\n"), 35, short)
+	r.all = true
+	require.Equal(t, 1000, strings.Count(r.String(), "retention.bytes=-1"))
+	require.Equal(t, 1000, strings.Count(r.String(), "only on the target"))
 }

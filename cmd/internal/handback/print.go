@@ -4,20 +4,20 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
 
 	"github.com/dustin/go-humanize"
 
+	"kagami/cmd/internal/screen"
+	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
-
-// rowsMax limits the length of a table that is only a summary.
-const rowsMax = 20
 
 // offsets is a range of offsets that excludes its end.
 type offsets struct{ from, to int64 }
@@ -45,7 +45,10 @@ func savedRange(p messages.HandbackProgress) offsets {
 
 // page builds the text of a report. It removes control characters, because much of the text comes
 // from the target.
-type page struct{ strings.Builder }
+type page struct {
+	strings.Builder
+	all bool // shorten nothing
+}
 
 func (b *page) linef(format string, args ...any) {
 	_, _ = fmt.Fprintln(b, escape.OneLine(fmt.Sprintf(format, args...)))
@@ -67,15 +70,33 @@ func (b *page) list(title string, items []string) {
 	}
 }
 
-// table writes up to limit rows, or nothing if rows is empty. header has the column names, separated
-// by spaces.
-func (b *page) table(header string, rows [][]any, limit int) {
+// particulars matches the names and numbers in which a plan's findings of one kind differ.
+var particulars = regexp.MustCompile(`\b(topic|group|records? of|writ(e|ing) to) \S+|\S*\d\S*`)
+
+// findings is like list, but shortens what is repeated for many topics or groups.
+func (b *page) findings(title string, items []string) {
+	kind := func(item string) string { return particulars.ReplaceAllString(item, "") }
+	b.list(title, screen.Fold(items, b.all, kind, func(rest []string) string { return screen.More(len(rest), "such finding") }))
+}
+
+// table is like fullTable, but writes only the first rows of a long table. It reports whether it has left some out.
+func (b *page) table(header string, rows [][]any) bool {
+	rows, more := screen.First(rows, b.all)
+	b.fullTable(header, rows)
+	if more > 0 {
+		b.linef("%s", screen.More(more, "row"))
+	}
+	return more > 0
+}
+
+// fullTable writes nothing if rows is empty. header has the column names, separated by spaces.
+func (b *page) fullTable(header string, rows [][]any) {
 	if len(rows) == 0 {
 		return
 	}
 	w := tabwriter.NewWriter(b, 0, 4, 2, ' ', 0)
 	_, _ = fmt.Fprintf(w, "\n%s\n", strings.ReplaceAll(header, " ", "\t"))
-	for _, row := range rows[:min(len(rows), limit)] {
+	for _, row := range rows {
 		var cells []string
 		for _, cell := range row {
 			cells = append(cells, escape.OneLine(fmt.Sprint(cell)))
@@ -83,23 +104,20 @@ func (b *page) table(header string, rows [][]any, limit int) {
 		_, _ = fmt.Fprintln(w, strings.Join(cells, "\t"))
 	}
 	_ = w.Flush() // a strings.Builder never fails
-	if len(rows) > limit {
-		b.linef("and %d more; --json lists all", len(rows)-limit)
-	}
 }
 
 // String describes a plan, or a handback in any phase.
 func (r *Report) String() string {
-	var b page
+	b := page{all: r.all}
 	if r.Phase == "" {
 		r.writePlan(&b)
 	} else {
 		r.writeStatus(&b)
 	}
 	r.writeDifferences(&b)
-	b.list("Notes", r.Notes)
+	b.findings("Notes", r.Notes)
 	b.list("Risks, which start accepts only with --accept-risks", r.Risks)
-	b.list("Refusals, which prevent the handback", r.Refusals)
+	b.findings("Refusals, which prevent the handback", r.Refusals)
 	b.list("Not checked until the refusals are resolved", r.NotChecked)
 	if len(r.Mirrored) > 0 && len(r.Refusals) == 0 {
 		r.writeReadiness(&b)
@@ -118,13 +136,24 @@ func (r *Report) writeReadiness(b *page) {
 		b.linef("Nothing has failed over, so there is nothing to hand back now. Nothing was changed.")
 		return
 	}
-	b.linef("%d of the topics, such as %s, have not failed over. To hand back the others now, select them with --topics.", len(r.Mirrored), r.Mirrored[0])
+	b.linef("%d of the topics, such as %s, %s not failed over. To hand back the others now, select them with --topics.",
+		len(r.Mirrored), r.Mirrored[0], plural.Word(len(r.Mirrored), "has", "have"))
 }
 
-// writeDifferences lists every config and ACL that differs, however many there are.
+// writeDifferences lists the configs and ACLs that differ, beginning with the undecided and the harmful ones.
 func (r *Report) writeDifferences(b *page) {
 	var configs, acls [][]any
-	for _, d := range r.Differences {
+	kept := map[string]int{}
+	rank := func(d messages.HandbackDifference) int64 { return 2*screen.If(d.Keep == "") + screen.If(d.Harm != "") }
+	for _, d := range highestFirst(r.Differences, rank) {
+		if d.Keep == "" {
+			kept["undecided"]++
+		} else {
+			kept["decided"]++
+		}
+		if d.Harm != "" {
+			kept["with possible harm"]++
+		}
 		keep, harm := cmp.Or(d.Keep, "UNDECIDED"), cmp.Or(d.Harm, "-")
 		if d.ACL == "" {
 			configs = append(configs, []any{d.Name, cmp.Or(d.Kagami, `""`), cmp.Or(d.Target, `""`), keep, harm})
@@ -132,8 +161,11 @@ func (r *Report) writeDifferences(b *page) {
 			acls = append(acls, []any{d.Name, d.ACL, d.Kagami, d.Target, keep, harm})
 		}
 	}
-	b.table("DIFFERENCE KAGAMI TARGET KEEP HARM", configs, len(configs))
-	b.table("DIFFERENCE ACL KAGAMI TARGET KEEP HARM", acls, len(acls))
+	moreConfigs := b.table("DIFFERENCE KAGAMI TARGET KEEP HARM", configs)
+	moreACLs := b.table("DIFFERENCE ACL KAGAMI TARGET KEEP HARM", acls)
+	if moreConfigs || moreACLs {
+		b.linef("Differences in total: %s.", screen.Tally(kept))
+	}
 }
 
 func (r *Report) writeTarget(b *page) {
@@ -177,7 +209,7 @@ func (r *Report) writePlan(b *page) {
 	}
 	var rows [][]any
 	var truncated, saved, copied int64
-	for _, p := range r.partitionsBy(func(p messages.HandbackProgress) bool { return savedRange(p).size() > 0 }) {
+	for _, p := range highestFirst(r.Partitions, func(p messages.HandbackProgress) int64 { return savedRange(p).size() }) {
 		if _, mirrored := slices.BinarySearch(r.Mirrored, p.Topic); mirrored {
 			continue // what is truncated and copied depends on the failover
 		}
@@ -189,7 +221,7 @@ func (r *Report) writePlan(b *page) {
 		truncated, saved, copied = truncated+truncate.size(), saved+save.size(), copied+send.size()
 		rows = append(rows, []any{p.TopicPartition(), truncate, quarantined, send})
 	}
-	b.table("PARTITION TRUNCATED-ON-TARGET QUARANTINED COPIED", rows, rowsMax)
+	b.table("PARTITION TRUNCATED-ON-TARGET QUARANTINED COPIED", rows)
 	if len(rows) > 0 {
 		b.paragraphf("In total, %s truncated on the target and %s copied to it.",
 			plural.Phrase(truncated, "offset is", "offsets are"), plural.Phrase(copied, "is", "are"))
@@ -203,19 +235,19 @@ func (r *Report) writePlan(b *page) {
 			interim = append(interim, []any{t.Name, formatConfigs(t.Interim)})
 		}
 		if t.Create {
-			created = append(created, []any{t.Name, t.Partitions, t.ReplicationFactor, cmp.Or(formatConfigs(t.Configs), "-")})
-		} else {
-			locked = append(locked, []any{t.Name, originalConfigs(t)})
+			created = append(created, []any{t.Name, t.Partitions, t.ReplicationFactor, b.configs(t.Configs)})
+		} else if own := b.configsToRestore(t); own != "" {
+			locked = append(locked, []any{t.Name, own})
 		}
 	}
-	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", created, rowsMax)
+	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", created)
 	b.list("Until the handback ends", []string{
-		"The target's topics reject writes. They have the configs " + formatConfigs(messages.TargetLock()) + ".",
+		"The target's topics reject writes." + b.lockConfigs(),
 		fmt.Sprintf("Broker %d is added to their assignments and leads their partitions.", r.Guest.BrokerID),
 		"Retention and compaction of these topics pause on Kagami, so their disk usage grows.",
 	})
-	b.table("TOPIC CONFIGS-MEANWHILE", interim, rowsMax)
-	b.table("TOPIC CONFIGS-TO-RESTORE", locked, rowsMax)
+	b.table("TOPIC CONFIGS-MEANWHILE", interim)
+	b.table("TOPIC CONFIGS-TO-RESTORE", locked)
 	b.paragraphf("Afterwards, %s", r.mirrorBack())
 	if r.CopyACLs {
 		b.linef("ACLs are copied to the target.")
@@ -283,7 +315,13 @@ func (r *Report) writeProgress(b *page) {
 		b.linef("Problem:  %s", r.Problem)
 	}
 	var rows [][]any
-	for _, p := range r.partitionsBy(hasFailed, func(p messages.HandbackProgress) bool { return p.Waiting != "" }) {
+	var left int64
+	states := map[string]int{}
+	isWaiting := func(p messages.HandbackProgress) bool { return p.Waiting != "" }
+	isBehind := func(p messages.HandbackProgress) bool { return p.Copied < p.LocalEnd }
+	for _, p := range r.partitionsBy(hasFailed, isWaiting, isBehind) {
+		states[fmt.Sprint(p.State)]++
+		left += screen.If(isBehind(p))
 		var copied, behind any = "-", "-"
 		if p.Copied != messages.NoOffset {
 			copied = p.Copied
@@ -293,7 +331,9 @@ func (r *Report) writeProgress(b *page) {
 		}
 		rows = append(rows, []any{p.TopicPartition(), p.State, copied, behind, cmp.Or(p.Error, p.Waiting, "-")})
 	}
-	b.table("PARTITION STATE COPIED-TO BEHIND DETAIL", rows, rowsMax)
+	if shortened := b.table("PARTITION STATE COPIED-TO BEHIND DETAIL", rows); shortened {
+		b.linef("Partitions in total: %s; %d behind.", screen.Tally(states), left)
+	}
 }
 
 func (r *Report) writeFinished(b *page) {
@@ -301,14 +341,14 @@ func (r *Report) writeFinished(b *page) {
 	for _, p := range r.Partitions {
 		rows = append(rows, []any{p.TopicPartition(), p.Holds()})
 	}
-	b.table("PARTITION TARGET-HOLDS", rows, rowsMax)
+	b.table("PARTITION TARGET-HOLDS", rows)
 	if r.PausedMillis != nil {
 		b.paragraphf("Writes were paused for at most %s.", timefmt.Millis(*r.PausedMillis))
 	}
 	b.paragraphf("Point producers and consumers at %s. From now on, %s", r.Target, r.mirrorBack())
 }
 
-// writeAborted lists every partition and topic that needs attention, however many there are.
+// writeAborted lists what needs attention. The values for a cleanup without Kagami are never shortened.
 func (r *Report) writeAborted(b *page) {
 	var holds, assignments, configs [][]any
 	touched := 0
@@ -321,7 +361,10 @@ func (r *Report) writeAborted(b *page) {
 			assignments = append(assignments, []any{p.TopicPartition(), strings.ReplaceAll(fmt.Sprint(p.Replicas), " ", ",")})
 		}
 	}
-	b.table("PARTITION TARGET-HOLDS", holds, max(touched, rowsMax))
+	if shortened := b.table("PARTITION TARGET-HOLDS", holds); shortened {
+		b.linef("The handback has changed %s on the target. For the full report, run: kagami handback status --%s",
+			plural.Count(touched, "partition"), screen.Flag)
+	}
 	for _, t := range r.Topics {
 		if r.Abandoned || t.LeftLocked {
 			configs = append(configs, []any{t.Name, originalConfigs(t)})
@@ -331,13 +374,13 @@ func (r *Report) writeAborted(b *page) {
 	case r.Abandoned:
 		b.paragraphf("The target was not cleaned up. Broker %d may still be registered and assigned, and topics may be locked.", r.Guest.BrokerID)
 		b.linef("Follow docs/how-to/hand-back.md#clean-up-without-kagami with the values below.")
-		b.table("PARTITION ORIGINAL-REPLICAS", assignments, len(assignments))
-		b.table("TOPIC ORIGINAL-CONFIGS", configs, len(configs))
+		b.fullTable("PARTITION ORIGINAL-REPLICAS", assignments)
+		b.fullTable("TOPIC ORIGINAL-CONFIGS", configs)
 	case len(configs) > 0:
 		b.paragraphf("These topics remain locked on the target by %s and %s, because their copy may be incomplete.", messages.LockSize, messages.LockCompression)
 		b.linef("A new handback completes them. Restore their configs yourself only if you accept what they hold.")
 		b.linef("In that case first reset the target's groups, which may otherwise skip work whose results were truncated.")
-		b.table("LOCKED-TOPIC ORIGINAL-CONFIGS", configs, len(configs))
+		b.table("LOCKED-TOPIC ORIGINAL-CONFIGS", configs)
 	default:
 		b.paragraphf("The target's topics have their original configs and assignments.")
 	}
@@ -356,10 +399,49 @@ func (r *Report) mirrorBack() string {
 		return "Kagami keeps the topics read-only and does not mirror them from the target."
 	case len(skipped) == 0:
 		return "Kagami mirrors the topics from the target."
-	case len(skipped) > rowsMax:
-		skipped = append(skipped[:rowsMax], fmt.Sprintf("and %d more", len(skipped)-rowsMax))
 	}
-	return "Kagami mirrors the topics from the target, except " + strings.Join(skipped, ", ") + "."
+	return "Kagami mirrors the topics from the target, except " + screen.Names(skipped, r.all) + "."
+}
+
+// configs formats the configs of a new topic that differ from Kafka's defaults.
+func (b *page) configs(configs map[string]string) string {
+	shown := maps.Clone(configs)
+	if !b.all {
+		defaults := config.TopicValues(nil, nil)
+		for _, key := range config.Topic().Names() {
+			if shown[key] == defaults.String(key) {
+				delete(shown, key)
+			}
+		}
+	}
+	return cmp.Or(formatConfigs(shown), "defaults")
+}
+
+// configsToRestore is like originalConfigs, but omits those that the topic has not set.
+func (b *page) configsToRestore(t messages.HandbackTopic) string {
+	if b.all {
+		return originalConfigs(t)
+	}
+	own := map[string]string{}
+	for key, value := range t.Restore {
+		if value != nil {
+			own[key] = *value
+		}
+	}
+	return formatConfigs(own)
+}
+
+// lockConfigs returns a further sentence about the lock, if everything is shown.
+func (b *page) lockConfigs() string {
+	if !b.all {
+		return ""
+	}
+	return " They are locked with the temporary configs " + formatConfigs(messages.TargetLock()) + "."
+}
+
+// highestFirst returns a sorted copy of items, so that a shortened table shows those that matter.
+func highestFirst[T any](items []T, rank func(T) int64) []T {
+	return slices.SortedStableFunc(slices.Values(items), func(a, b T) int { return cmp.Compare(rank(b), rank(a)) })
 }
 
 func formatConfigs(configs map[string]string) string {

@@ -1,7 +1,6 @@
 package handback
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/actors/target/promote"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/clock"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -34,12 +34,13 @@ type TargetCommand struct {
 	Confirm func(question string) error
 	Log     io.Writer // receives previews and progress
 	Clock   clock.Clock
+	All     bool // the reports shorten nothing
 }
 
 // TargetReport is the result of a subcommand.
 type TargetReport struct {
 	messages.TargetReport
-	listsPartitions bool
+	listsPartitions, all bool
 }
 
 func (c TargetCommand) logf(format string, args ...any) {
@@ -52,7 +53,7 @@ func (c TargetCommand) send(ctx context.Context, action messages.TargetAction, r
 	if err != nil {
 		return nil, err
 	}
-	return &TargetReport{TargetReport: report}, nil
+	return &TargetReport{TargetReport: report, all: c.All}, nil
 }
 
 // Plan reports what adding a target would do, and fails if that is refused.
@@ -218,7 +219,7 @@ func (c TargetCommand) Remove(ctx context.Context, force bool) (*TargetReport, e
 
 // String describes a target or its plan.
 func (r *TargetReport) String() string {
-	var b page
+	b := page{all: r.all}
 	if r.Reversal != nil && r.Mirror != "" {
 		r.writeReversal(&b)
 	} else {
@@ -244,11 +245,15 @@ func (r *TargetReport) String() string {
 	if r.listsPartitions {
 		r.writePartitions(&b)
 	}
-	b.list("These copies of the source's ACLs, quotas and group configs may still be on the target", r.Leftovers)
-	b.list("Notes", r.Notes)
+	leftovers, more := screen.First(r.Leftovers, r.all)
+	b.list("These copies of the source's ACLs, quotas and group configs may still be on the target", leftovers)
+	if more > 0 {
+		b.linef("  and %d more; to list all, run: kagami target status --%s", more, screen.Flag)
+	}
+	b.findings("Notes", r.Notes)
 	b.list("Risks, which need --accept-risks", r.Risks)
-	b.list("Losses, which need --accept-data-loss", r.Losses)
-	b.list("Refusals", r.Refusals)
+	b.findings("Losses, which need --accept-data-loss", r.Losses)
+	b.findings("Refusals", r.Refusals)
 	b.list("Not checked until the refusals are resolved", r.NotChecked)
 	return b.String()
 }
@@ -284,7 +289,7 @@ func (r *TargetReport) writeReversal(b *page) {
 		b.linef("Mirror %s will copy %s and feed %s.", r.Mirror, source, r.Address)
 	}
 	if selected := r.Reversal.Selected; len(selected) > 0 {
-		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s", messages.ListAtMost(selected, rowsMax))
+		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s", screen.Names(selected, b.all))
 	}
 	if !r.Reversal.Done && !r.Reversal.Rehearsal && len(r.Refusals) == 0 {
 		b.linef("There is no standby until Kagami has rewritten its copy, for which it needs as much disk space again. With less, it copies from the source.")
@@ -294,7 +299,12 @@ func (r *TargetReport) writeReversal(b *page) {
 
 func (r *TargetReport) writeAdoptions(b *page) {
 	var rows [][]any
-	for _, a := range r.Adoptions {
+	var sum messages.PlannedAdoption
+	loss := func(a messages.PlannedAdoption) int64 { return a.Quarantined + screen.If(a.Replaced != "") }
+	for _, a := range highestFirst(r.Adoptions, loss) {
+		sum.Kept += a.Kept
+		sum.Quarantined += a.Quarantined
+		sum.ToSend += a.ToSend
 		kept, quarantined := fmt.Sprint(a.Kept), fmt.Sprint(a.Quarantined)
 		if a.Replaced != "" && a.Kept == 0 {
 			kept = "nothing: " + a.Replaced
@@ -304,7 +314,9 @@ func (r *TargetReport) writeAdoptions(b *page) {
 		}
 		rows = append(rows, []any{a.Name, kept, quarantined, a.ToSend})
 	}
-	b.table("TOPIC-TO-ADOPT OFFSETS-KEPT QUARANTINED TO-SEND", rows, rowsMax)
+	if shortened := b.table("TOPIC-TO-ADOPT OFFSETS-KEPT QUARANTINED TO-SEND", rows); shortened {
+		b.linef("In all %d topics: %d kept, %d quarantined, %d to send.", len(rows), sum.Kept, sum.Quarantined, sum.ToSend)
+	}
 }
 
 func (r *TargetReport) writePlanned(b *page) {
@@ -312,12 +324,16 @@ func (r *TargetReport) writePlanned(b *page) {
 		return
 	}
 	var rows [][]any
+	var partitions int32
 	for _, t := range r.Planned {
-		rows = append(rows, []any{t.Name, t.Partitions, t.ReplicationFactor, cmp.Or(formatConfigs(t.Configs), "-")})
+		partitions += t.Partitions
+		rows = append(rows, []any{t.Name, t.Partitions, t.ReplicationFactor, b.configs(t.Configs)})
 	}
-	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", rows, rowsMax)
+	if shortened := b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", rows); shortened {
+		b.linef("In total, %d topics with %d partitions are created.", len(rows), partitions)
+	}
 	b.list("Until a switchover or failover makes the target writable", []string{
-		"The topics reject writes there. They are locked with the temporary configs " + formatConfigs(messages.TargetLock()) + ".",
+		"The topics reject writes there." + b.lockConfigs(),
 		fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.", r.Guest.BrokerID),
 	})
 }
@@ -330,7 +346,10 @@ func (r *TargetReport) writePartitions(b *page) {
 		return n
 	}
 	var rows [][]any
-	for _, p := range r.Partitions {
+	shown, more := screen.Worst(r.Partitions, b.all, func(p messages.TargetProgress) []int64 {
+		return []int64{screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), max(0, p.LocalEnd-p.Copied)}
+	})
+	for _, p := range shown {
 		inSync := "-"
 		if p.MinISR > 0 {
 			inSync = fmt.Sprintf("%d (needs %d)", len(p.InSync), p.MinISR)
@@ -338,7 +357,19 @@ func (r *TargetReport) writePartitions(b *page) {
 		tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 		rows = append(rows, []any{tp, p.State, offset(p.LocalEnd), offset(p.Copied), inSync, formatMillis(p.CompleteAt), p.Problem})
 	}
-	b.table("PARTITION STATE KAGAMI-END TARGET-END IN-SYNC COMPLETE-UNTIL PROBLEM", rows, len(rows))
+	b.fullTable("PARTITION STATE KAGAMI-END TARGET-END IN-SYNC COMPLETE-UNTIL PROBLEM", rows)
+	if more == 0 {
+		return
+	}
+	var problems, underMinISR int64
+	states := map[string]int{}
+	for _, p := range r.Partitions {
+		states[p.State]++
+		problems += screen.If(p.Problem != "")
+		underMinISR += screen.If(len(p.InSync) < p.MinISR)
+	}
+	b.linef("%s", screen.More(more, "partition"))
+	b.linef("Partitions in total: %s; %d with a problem, %d with too few replicas in sync.", screen.Tally(states), problems, underMinISR)
 }
 
 func formatMillis(at int64) string {
@@ -358,7 +389,7 @@ func DescribePromotion(r *promote.Result) string {
 			rows = append(rows, []any{messages.TopicPartition{Topic: topic, Partition: int32(partition)}, end, formatMillis(r.CompleteAt[topic])})
 		}
 	}
-	b.table("PARTITION END-OFFSET COMPLETE-UNTIL", rows, len(rows))
+	b.fullTable("PARTITION END-OFFSET COMPLETE-UNTIL", rows)
 	if at := slices.Min(slices.Collect(maps.Values(r.CompleteAt))); at > 0 {
 		b.paragraphf("The target has the source's writes until %s. Later ones may be missing.", formatMillis(at))
 	}

@@ -123,7 +123,7 @@ func (r *Report) task() (task string, left int64, unit string) {
 	for _, p := range r.Partitions {
 		left += copyRange(p, max(p.CopyFrom, p.Copied)).size()
 	}
-	return task, max(left, 1), "offsets" // the progress bar needs a positive total
+	return task, max(left, 1), "offset" // the progress bar needs a positive total
 }
 
 // caughtUp returns a step that ends the wait once the target has caught up. Applications keep

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/protection"
@@ -34,6 +35,7 @@ type mirrorsTool struct {
 	// native is set for kagami mirror, which the KIP does not bind. It words its results differently, and its start
 	// accepts the topics that the mirror is copying already.
 	native bool
+	all    bool // lists of topics are not shortened
 }
 
 // action describes an action option, such as --start, and the options that it requires.
@@ -68,7 +70,7 @@ func ClusterMirrors(ctx context.Context, args []string, s Streams) int {
 
 func newMirrorsTool(s Streams) *mirrorsTool {
 	f := newFlags("kafka-cluster-mirrors", "This tool creates cluster mirrors and manages mirrored topics.")
-	t := &mirrorsTool{Streams: s, flags: f, actions: map[string]*bool{}, source: openSource, pollInterval: waitPollInterval}
+	t := &mirrorsTool{Streams: s, flags: f, actions: map[string]*bool{}, source: openSource, pollInterval: waitPollInterval, all: true}
 	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "REQUIRED: The destination cluster. :9094 means localhost:9094.")
 	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs for the destination cluster.")
 	for name, help := range map[string]string{
@@ -353,15 +355,18 @@ func (t *mirrorsTool) printResults(results client.TopicResults, format string) e
 		return t.printResultsJSON(results)
 	}
 	if ok := results.Accepted(); len(ok) > 0 {
-		noun, names := "topic(s)", strings.Join(ok, ", ")
+		noun := "topic(s)"
 		if t.native {
-			noun, names = plural.Word(len(ok), "topic", "topics"), messages.ShortList(ok)
+			noun = plural.Word(len(ok), "topic", "topics")
 		}
-		t.outf(format+" in mirror %s: [%s]\n", len(ok), noun, *t.mirror, names)
+		t.outf(format+" in mirror %s: [%s]\n", len(ok), noun, *t.mirror, screen.Names(ok, t.all))
 	}
-	failed := results.Failed()
+	failed, more := screen.First(results.Failed(), t.all)
 	for _, r := range failed {
 		t.errf("%s: %s\n", r.Topic, r.Err)
+	}
+	if more > 0 {
+		t.errf("%s\n", screen.More(more, "rejected topic"))
 	}
 	if len(failed) > 0 {
 		return errPrinted

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -152,14 +153,6 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 	rows := []map[string]any{}
 	for _, p := range plan.Partitions {
 		sum.add(p)
-		reason := p.Reason
-		switch {
-		case p.Unknown:
-			reason = "unknown: " + reason
-		case p.Refused:
-			reason = "refused: " + reason
-		}
-		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), escape.OneLine(reason)})
 		rows = append(rows, map[string]any{
 			"topic": p.Topic, "partition": p.Partition, "logEnd": p.LogEnd, "truncateTo": p.TruncateTo, "records": p.Records, "bytes": p.Bytes,
 			"reason": p.Reason, "unknown": p.Unknown, "refused": p.Refused,
@@ -168,7 +161,23 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 	if *t.asJSON {
 		return errors.Join(t.printJSON(rows), sum.checkStartable(len(plan.Unreachable)))
 	}
+	shown, more := screen.Worst(plan.Partitions, t.all, func(p messages.PlannedStart) []int64 {
+		return []int64{screen.If(p.Refused || p.Unknown), p.Records}
+	})
+	for _, p := range shown {
+		reason := p.Reason
+		switch {
+		case p.Unknown:
+			reason = "unknown: " + reason
+		case p.Refused:
+			reason = "refused: " + reason
+		}
+		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), escape.OneLine(reason)})
+	}
 	printTable(t.Out, columns, cells)
+	if more > 0 {
+		t.outln(screen.More(more, "partition"))
+	}
 	t.outf("Would truncate %s, %d bytes in %s.\n%s\n",
 		plural.Count(sum.records, "record"), sum.bytes, plural.Count(sum.truncated, "partition"), dryRunEnd)
 	return sum.checkStartable(len(plan.Unreachable))

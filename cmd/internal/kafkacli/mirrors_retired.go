@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/config"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -34,7 +34,7 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 	if len(skipped) > 0 {
 		t.errf("Warning: skipping %s switched over or retired and %s writable here. To make one read-only and mirror it again, name it exactly in --topics: %s\n",
 			plural.Phrase(len(skipped), "topic that was", "topics that were"), plural.Word(len(skipped), "is", "are"),
-			strings.Join(slices.Sorted(maps.Keys(skipped)), ","))
+			screen.Names(slices.Sorted(maps.Keys(skipped)), t.all))
 	}
 	return skipped, nil
 }

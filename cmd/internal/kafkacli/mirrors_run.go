@@ -16,6 +16,7 @@ import (
 type MirrorOptions struct {
 	Mirror, Topics, Exclude           string
 	JSON, Failed, DryRun, Wait, Force bool
+	All                               bool                  // do not shorten lists of topics
 	Connection                        protection.Connection // for the commands that the output recommends
 }
 
@@ -24,6 +25,7 @@ type MirrorOptions struct {
 func RunMirrorAction(ctx context.Context, c *client.Client, name string, o MirrorOptions, s Streams) error {
 	t := newMirrorsTool(s)
 	t.client, t.source, t.native = c, nil, true
+	t.all = o.All
 	t.bootstrap, t.commandConfig = &o.Connection.Bootstrap, &o.Connection.CommandConfig
 	t.mirror, t.topics, t.exclude = &o.Mirror, &o.Topics, &o.Exclude
 	t.asJSON, t.failed, t.dryRun, t.waits, t.force = &o.JSON, &o.Failed, &o.DryRun, &o.Wait, &o.Force

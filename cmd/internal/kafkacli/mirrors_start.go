@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/client"
+	"kagami/cmd/internal/screen"
 	"kagami/fetch"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -123,15 +124,39 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		t.printNothingStarted(len(skipped), excluded, selector.Exclude)
 		return nil
 	}
+	t.printTruncations(results)
+	return t.printResultsAndWait(ctx, results, "Started %d mirror %s", messages.StateMirroring)
+}
+
+// printTruncations names the topics from which a start removes records, or may do so.
+func (t *mirrorsTool) printTruncations(results client.TopicResults) {
+	var affected client.TopicResults
+	var records, unknown int64
 	for _, r := range results {
+		if r.RemovedRecords != 0 {
+			affected = append(affected, r)
+		}
+		if r.RemovedRecords < 0 {
+			unknown++
+		}
+		records += max(0, r.RemovedRecords)
+	}
+	shown, more := screen.Worst(affected, t.all, func(r client.TopicResult) []int64 { return []int64{r.RemovedRecords} })
+	for _, r := range shown {
 		if r.RemovedRecords > 0 {
 			t.errf("%s: truncating %s; see 'kagami quarantine list'.\n",
 				r.Topic, plural.Count(r.RemovedRecords, "local record"))
-		} else if r.RemovedRecords < 0 {
+		} else {
 			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n", r.Topic)
 		}
 	}
-	return t.printResultsAndWait(ctx, results, "Started %d mirror %s", messages.StateMirroring)
+	if more > 0 {
+		total := plural.Count(records, "local record")
+		if unknown > 0 {
+			total += ", and an unknown number in " + plural.Count(unknown, "topic")
+		}
+		t.errf("and %d more topics; in total, truncating %s.\n", more, total)
+	}
 }
 
 // acceptRunning clears the errors of the topics that the mirror is copying already, for kagami mirror.

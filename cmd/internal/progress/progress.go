@@ -1,4 +1,4 @@
-// Package progress shows what a command is waiting for. On a terminal it draws a bar with the rate
+// Package progress shows what a command is waiting for. On a terminal it draws a bar with the amount
 // and the estimated time left. Elsewhere it prints a line whenever the task changes, and every few
 // seconds how much is left.
 package progress
@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"kagami/internal/clock"
+	"kagami/internal/plural"
 )
 
 // IsTerminal reports whether w writes to a terminal.
@@ -38,8 +39,8 @@ const lineInterval = 2 * time.Second
 // New returns a Meter that writes to w.
 func New(w io.Writer) *Meter { return &Meter{w: w, terminal: IsTerminal(w), clock: clock.Wall{}} }
 
-// Show reports that left units of a task remain, such as 5000 "records". A decrease since the
-// previous call counts as progress, so the rate is the net rate at which a backlog shrinks. If left
+// Show reports that left units of a task remain. unit is singular, such as "record". A decrease since the
+// previous call counts as progress, so the estimate uses the net rate at which a backlog shrinks. If left
 // is negative, the amount is unknown and a terminal shows a spinner.
 func (m *Meter) Show(task string, left int64, unit string) {
 	if task != m.task {
@@ -51,24 +52,26 @@ func (m *Meter) Show(task string, left int64, unit string) {
 			return
 		}
 		options := []progressbar.Option{progressbar.OptionSetWriter(m.w), progressbar.OptionSetDescription(task), progressbar.OptionSetWidth(20)}
-		if left >= 0 {
-			options = append(options, progressbar.OptionShowCount(), progressbar.OptionShowIts(), progressbar.OptionSetItsString(unit))
-		}
 		m.bar = progressbar.NewOptions64(left, append(options, progressbar.OptionSetSpinnerChangeInterval(0))...)
 	}
 	if !m.terminal {
 		if now := m.clock.Now(); left >= 0 && left != m.left && now.Sub(m.printedAt) >= lineInterval {
 			m.printedAt, m.left = now, left
-			_, _ = fmt.Fprintf(m.w, "%s: %d %s left\n", task, left, unit)
+			_, _ = fmt.Fprintln(m.w, describe(task, left, unit))
 		}
 		return
 	}
 	if left > 0 {
 		m.done, m.left = m.done+max(0, m.left-left), left
 		m.bar.ChangeMax64(m.done + left)
+		m.bar.Describe(describe(task, left, unit))
 	}
 	_ = m.bar.Set64(m.done) // fails only if the terminal is gone
 	_ = m.bar.RenderBlank()
+}
+
+func describe(task string, left int64, unit string) string {
+	return task + ": " + plural.Count(left, unit) + " left"
 }
 
 // Clear ends the current task and erases its bar.

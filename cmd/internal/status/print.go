@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/protection"
@@ -72,7 +73,8 @@ func printLoss(b *strings.Builder, m client.MirrorStatus) {
 		condition = "If you failed over now"
 	}
 	fmt.Fprintf(b, "%s, you would lose %s.\n", condition, loss(m.Exposure))
-	if !m.MissingAfter.IsZero() && m.Situation.Name != protection.SourceIsDown { // whose sentence has the time
+	timeStated := m.Situation.Name == protection.SourceIsDown
+	if !m.MissingAfter.IsZero() && !m.IsHealthy() && !timeStated {
 		fmt.Fprintf(b, "The source's writes after %s may be missing.\n", timefmt.Time(m.MissingAfter))
 	}
 	if byTopic := m.RollsBack(); len(byTopic) > 0 {
@@ -83,71 +85,142 @@ func printLoss(b *strings.Builder, m client.MirrorStatus) {
 	}
 }
 
-// Print writes the mirror's situation, its next step if advise is set, the details, and a table of its topics.
-func Print(w io.Writer, m client.MirrorStatus, advise bool) error {
+// Options selects the parts that [Print] writes.
+type Options struct {
+	Advise bool // add the next step
+	All    bool // shorten nothing
+	// BeforeReport means that a failover's report follows, with the destination and a table of its own. Only topics
+	// with a problem of their own are then listed.
+	BeforeReport bool
+	OmitLoss     bool
+}
+
+// Print writes the mirror's situation, the details, and a table of its topics.
+func Print(w io.Writer, m client.MirrorStatus, o Options) error {
 	var b strings.Builder
-	stated := printSituation(&b, m, advise)
+	stated := printSituation(&b, m, o.Advise)
 	if m.OtherTopics > 0 {
 		fmt.Fprintf(&b, "This covers only the selected topics. The mirror has %d more.\n", m.OtherTopics)
 	}
 	if m.Handback != "" {
 		b.WriteString(m.Handback + "\n")
 	}
-	printLoss(&b, m)
+	if !o.OmitLoss {
+		printLoss(&b, m)
+	}
 	if m.Reason != stated && !slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.String() == m.Reason }) {
 		fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(m.Reason))
 	}
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
 		fmt.Fprintf(&b, "Warning: %s: %s.\n", m.Details[i].Topic, messages.CompactionRiskWarning)
 	}
-	said := map[string]bool{"": true, m.Reason: true} // reasons that the table does not repeat
-	for _, f := range m.Findings {
-		said[f.Clause()], said[f.Headline()] = true, true
-		switch {
-		case f.String() == stated:
-		case f.Risk:
-			fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(f.String()))
-		default:
-			fmt.Fprintf(&b, "Note: %s.\n", escape.OneLine(f.String()))
+	findings := slices.DeleteFunc(slices.Clone(m.Findings), func(f protection.Finding) bool {
+		inReport := o.BeforeReport && f.Kind == protection.KindTarget && m.Target.Fed()
+		return inReport || screen.Describe(f, o.All) == escape.OneLine(stated) || (!o.All && repeatsSituation(m, f))
+	})
+	for _, f := range screen.Findings(findings, o.All) {
+		label := "Note"
+		if f.Risk {
+			label = "Risk"
 		}
+		fmt.Fprintf(&b, "%s: %s.\n", label, screen.Describe(f, o.All))
 	}
 	for _, warning := range slices.Concat(m.NodeWarnings, m.DiskWarnings) {
 		fmt.Fprintf(&b, "Warning: %s.\n", escape.OneLine(warning))
 	}
-	if len(m.Topics) > 0 {
-		table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
-		_, _ = fmt.Fprint(table, "\nTOPIC\tPARTITIONS\tRECORDS-BEHIND\tTIME-BEHIND\tSTATUS\n")
-		unwritable, _ := protection.Find(m.Findings, protection.KindTargetPending)
-		for _, t := range m.Topics {
-			lag, status := "-", t.Status.String()
-			if unwritable.Names(t.Name) {
-				status = "stopped, not writable yet"
-			}
-			if t.Lag >= 0 {
-				lag = fmt.Sprint(t.Lag)
-			}
-			if !said[t.Reason] {
-				status += ": " + escape.OneLine(t.Reason)
-			}
-			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, timefmt.Millis(t.RPOMillis), status)
-		}
-		_ = table.Flush() // a strings.Builder never fails
-	}
-	_, err := io.WriteString(w, b.String())
+	text := strings.TrimRight(b.String(), "\n") + "\n"
+	_, err := io.WriteString(w, text+formatTopics(m, o))
 	return err
 }
 
-// loss describes the records that a failover would lose. The text completes a sentence that begins
-// with "you would lose".
+// repeatsSituation reports whether f only says that topics have moved, which the first lines have said.
+func repeatsSituation(m client.MirrorStatus, f protection.Finding) bool {
+	if m.Situation.Name != protection.MovedToTarget {
+		return m.Situation.Name == protection.SituationName(protection.FailedOver) && f.Kind == protection.KindStopped
+	}
+	moved, _ := protection.Find(m.Findings, protection.KindTargetMoved)
+	someStayed := slices.ContainsFunc(f.Topics, func(topic string) bool { return !moved.Names(topic) })
+	return f.Kind == protection.KindTargetMoved || (f.Kind == protection.KindStopped && !someStayed)
+}
+
+// formatTopics returns the table of the topics, with totals if it has only the worst ones.
+func formatTopics(m client.MirrorStatus, o Options) string {
+	said := map[string]bool{"": true, m.Reason: true} // reasons that the table does not repeat
+	for _, f := range m.Findings {
+		said[f.Clause()], said[f.Headline()] = true, true
+	}
+	unwritable, _ := protection.Find(m.Findings, protection.KindTargetPending)
+	state := func(t client.TopicStatus) string {
+		if unwritable.Names(t.Name) {
+			return "stopped, not writable yet"
+		}
+		return t.Status.String()
+	}
+	var topics []client.TopicStatus
+	var names []string
+	states := map[string]int{}
+	for _, t := range m.Topics {
+		states[state(t)]++
+		if !o.BeforeReport || !said[t.Reason] {
+			topics = append(topics, t)
+			names = append(names, t.Name)
+		}
+	}
+	allMoved := states[protection.FailedOver.String()] == len(m.Topics) && !o.All // every row would say the same
+	namedAbove := m.Situation.Name == protection.MovedToTarget || m.Situation.Name == protection.SourceIsBack
+	switch {
+	case len(topics) == 0, allMoved && namedAbove:
+		return ""
+	case allMoved:
+		return fmt.Sprintf("\n%s: %s\n", plural.Word(len(names), "Topic", "Topics"), screen.Names(names, false))
+	}
+	topics, more := screen.Worst(topics, o.All, func(t client.TopicStatus) []int64 {
+		levels := []protection.Level{protection.FailedOver, protection.Protected, protection.CatchingUp, protection.AtRisk}
+		level := int64(slices.Index(levels, t.Status))
+		return []int64{screen.If(unwritable.Names(t.Name)), level, screen.If(!said[t.Reason]), t.LastKnownLag, t.RPOMillis}
+	})
+	var b strings.Builder
+	table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
+	_, _ = fmt.Fprint(table, "\nTOPIC\tPARTITIONS\tRECORDS-BEHIND\tTIME-BEHIND\tSTATUS\n")
+	for _, t := range topics {
+		status := state(t)
+		if !said[t.Reason] {
+			status += ": " + escape.OneLine(t.Reason)
+		}
+		printRow(table, t.Name, t.Exposure, status)
+	}
+	if more > 0 {
+		printRow(table, "All "+plural.Count(len(m.Topics), "topic"), m.Exposure, screen.Tally(states))
+		_, _ = fmt.Fprintf(table, "These are the %d worst topics; --%s lists all.\n", len(topics), screen.Flag)
+	}
+	_ = table.Flush() // a strings.Builder never fails
+	return b.String()
+}
+
+func printRow(table io.Writer, name string, e client.Exposure, status string) {
+	lag := "-"
+	if e.Lag >= 0 {
+		lag = fmt.Sprint(e.Lag)
+	}
+	_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", name, e.Partitions, lag, timefmt.Millis(e.RPOMillis), status)
+}
+
+// Window describes the loss that an RPO in milliseconds allows. The text completes "you would lose".
+func Window(rpoMillis int64) string {
+	return "at most the last " + timefmt.Millis(rpoMillis) + " of writes"
+}
+
+// loss describes the records that a failover would lose. The text completes "you would lose".
 func loss(e client.Exposure) string {
 	switch {
-	case e.Lag >= 0 && e.RPOMillis >= 0:
-		return fmt.Sprintf("%s, and at most the writes of the last %s",
-			plural.Count(e.Lag, "known record"), timefmt.Millis(e.RPOMillis))
+	case e.IsHealthy(), e.Lag == 0 && e.RPOMillis >= 0:
+		return Window(e.RPOMillis)
+	case e.Lag > 0 && e.RPOMillis >= 0:
+		return Window(e.RPOMillis) + ", including " + plural.Count(e.Lag, "known record")
 	case e.Lag >= 0:
 		return plural.Phrase(e.Lag, "record that has", "records that have") + " not been copied yet"
 	case e.RPOMillis >= 0:
-		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, timefmt.Millis(e.RPOMillis))
+		return fmt.Sprintf("an unknown number of records (%d at the last check), and %s", e.LastKnownLag, Window(e.RPOMillis))
 	}
 	return "an unknown number of records"
 }

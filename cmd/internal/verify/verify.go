@@ -23,6 +23,7 @@ import (
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/plural"
 	"kagami/messages"
 )
@@ -39,17 +40,18 @@ type Options struct {
 	Topics        string          // comma-separated names or patterns
 	Deep          bool            // compare every byte instead of headers and checksums
 	JSON          bool            // print the rows as a JSON array instead of a table
+	All           bool            // do not shorten the table
 	Meter         *progress.Meter // if not nil, shows the progress
 	Notes         io.Writer       // receives what has not been compared, such as retired topics
 }
 
-// Run compares a mirror's topics with their source and prints a row per partition.
+// Run compares a mirror's topics with their source and prints a table of the partitions.
 func Run(ctx context.Context, o Options, out io.Writer) error {
 	rows, err := verify(ctx, o)
 	if len(rows) > 0 && o.JSON {
 		err = errors.Join(err, json.NewEncoder(out).Encode(rows))
 	} else if len(rows) > 0 {
-		err = errors.Join(err, printTable(out, rows))
+		err = errors.Join(err, printTable(out, rows, o.All))
 	}
 	if err == nil && slices.ContainsFunc(rows, func(r compare.Row) bool { return !r.Equal() }) {
 		return ErrDifferent
@@ -67,7 +69,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err != nil {
 		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
 	}
-	topics, compacted, err := mirrorTopics(ctx, dst, o.Mirror, o.Topics, o.Notes)
+	topics, compacted, err := mirrorTopics(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +83,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	}
 	opts := compare.Options{Deep: o.Deep, Patience: catchUpPatience, Compacted: func(t string) bool { return compacted[t] }}
 	if o.Meter != nil {
-		opts.Progress = func(left int64) { o.Meter.Show("Comparing", left, "partitions") }
+		opts.Progress = func(left int64) { o.Meter.Show("Comparing", left, "partition") }
 		defer o.Meter.Clear()
 	}
 	rows, err := compare.Run(ctx, &compare.Side{Name: "source", Client: src}, &compare.Side{Name: "destination", Client: dst}, topics, opts)
@@ -91,9 +93,10 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	return rows, followToTarget(ctx, client.Wrap(dst), o, topics, rows)
 }
 
-// mirrorTopics returns the mirror's topics that match patterns, and the set of compacted topics.
-// It skips the retired topics that patterns does not name exactly, and lists them in notes.
-func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, notes io.Writer) ([]compare.Topic, map[string]bool, error) {
+// mirrorTopics returns the mirror's topics that match o.Topics, and the set of compacted topics.
+// It skips the retired topics that it does not name exactly, and lists them in o.Notes.
+func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Topic, map[string]bool, error) {
+	mirror, patterns := o.Mirror, o.Topics
 	want, err := messages.CompilePatterns(messages.ParseList(patterns))
 	if err != nil {
 		return nil, nil, err
@@ -138,8 +141,8 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string, 
 	}
 	if len(retired) > 0 {
 		slices.Sort(retired)
-		_, _ = fmt.Fprintf(notes, "Note: skipping %s switched over or retired. To compare one, name it exactly in --topics: %s\n",
-			plural.Phrase(len(retired), "topic that was", "topics that were"), strings.Join(retired, ","))
+		_, _ = fmt.Fprintf(o.Notes, "Note: skipping %s switched over or retired. To compare one, name it exactly in --topics: %s\n",
+			plural.Phrase(len(retired), "topic that was", "topics that were"), screen.Names(retired, o.All))
 		if len(topics) == 0 {
 			return nil, nil, fmt.Errorf("nothing to compare: every selected topic of mirror %s is retired", mirror)
 		}
@@ -203,10 +206,11 @@ const cleanupPolicy = "cleanup.policy"
 
 var errNoTopics = errors.New("no topics that this user may describe and that match")
 
-func printTable(w io.Writer, rows []compare.Row) error {
+func printTable(w io.Writer, rows []compare.Row, all bool) error {
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
 	_, _ = fmt.Fprintf(tw, "TOPIC\tPARTITION\tSOURCE\tDESTINATION\tCOMPARED\tUNIT\tCOMPACTED\tRESULT\n")
-	for _, r := range rows {
+	shown, more := screen.Worst(rows, all, func(r compare.Row) []int64 { return []int64{screen.If(!r.Equal())} })
+	for _, r := range shown {
 		result := "equal"
 		if !r.Equal() {
 			result = "DIFFERENT: " + r.Difference
@@ -217,5 +221,22 @@ func printTable(w io.Writer, rows []compare.Row) error {
 		}
 		_, _ = fmt.Fprintf(tw, "%s\t%s\t%d-%d\t%d-%d\t%d\t%s\t%d\t%s\n", r.Topic, part, r.SourceStart, r.SourceEnd, r.DestStart, r.DestEnd, r.Batches, cmp.Or(r.Unit, "-"), r.Compacted, result)
 	}
+	if more > 0 {
+		_, _ = fmt.Fprintf(tw, "%s\n\n%s\n", screen.More(more, "partition"), summarize(rows))
+	}
 	return tw.Flush()
+}
+
+func summarize(rows []compare.Row) string {
+	topics, different := map[string]bool{}, map[string]bool{}
+	for _, r := range rows {
+		topics[r.Topic] = true
+		if !r.Equal() {
+			different[r.Topic] = true
+		}
+	}
+	if len(different) == 0 {
+		return fmt.Sprintf("All %d compared partitions of %s are equal.", len(rows), plural.Count(len(topics), "topic"))
+	}
+	return fmt.Sprintf("%d of %s %s.", len(different), plural.Count(len(topics), "topic"), plural.Word(len(different), "differs", "differ"))
 }
