@@ -99,7 +99,7 @@ func TestMarkdownIsRendered(t *testing.T) {
 }
 
 func TestOnlyPagesAreServed(t *testing.T) {
-	for _, path := range []string{"/docs/how-to", "/docs/embed.go", "/docs/..%2fREADME.md", "/docs/%3Cscript%3E"} {
+	for _, path := range []string{"/docs/how-to", "/docs/embed.go", "/docs/%2e%2e/README.md", "/docs/%3Cscript%3E"} {
 		w := get(docs.Files, path)
 		require.Equal(t, http.StatusNotFound, w.Code, path)
 		require.NotContains(t, w.Body.String(), "script", path)
