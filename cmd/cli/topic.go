@@ -50,6 +50,9 @@ func topicError(topic, operation string, err error, message string) error {
 		return nil
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return fmt.Errorf("not authorized: this user needs %s on topic %s", operation, topic)
+	case operation == "WRITE" && errors.Is(err, kerr.ClusterAuthorizationFailed):
+		// A user who may write to no topic gets no producer ID.
+		return fmt.Errorf("not authorized: this user needs WRITE on topic %s (before Kafka 2.8, also IDEMPOTENT_WRITE on the cluster)", topic)
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
 		return fmt.Errorf("topic %s does not exist; see kagami topic list", topic)
 	case message != "":
@@ -203,6 +206,9 @@ func topicDescribeCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		if hasStandbyLock(d.Configs) {
+			printf(cmd.ErrOrStderr(), "Note: %v.\n", standbyError(d.Topic))
+		}
 		if *asJSON {
 			return printJSON(cmd.OutOrStdout(), d)
 		}
@@ -220,23 +226,29 @@ func topicDescribeCommand(conn *connection) *cobra.Command {
 	return cmd
 }
 
+// readTopicConfigs returns the configs that are set on the topic itself.
+func readTopicConfigs(ctx context.Context, cl *kgo.Client, topic string) (map[string]string, error) {
+	configs := map[string]string{}
+	described, err := kadm.NewClient(cl).DescribeTopicConfigs(ctx, topic)
+	for _, resource := range described {
+		err = cmp.Or(err, resource.Err)
+		for _, c := range resource.Configs {
+			if c.Source == kmsg.ConfigSourceDynamicTopicConfig {
+				configs[c.Key] = c.MaybeValue()
+			}
+		}
+	}
+	return configs, topicError(topic, "DESCRIBE_CONFIGS", err, "")
+}
+
 func describeTopic(ctx context.Context, cl *kgo.Client, topic string) (topicDescription, error) {
 	detail, err := lookUpTopic(ctx, cl, topic)
 	if err != nil {
 		return topicDescription{}, err
 	}
-	adm, d := kadm.NewClient(cl), topicDescription{Topic: topic, ID: messages.TopicID(detail.ID).String(), Configs: map[string]string{}}
-	described, err := adm.DescribeTopicConfigs(ctx, topic)
-	for _, resource := range described {
-		err = cmp.Or(err, resource.Err)
-		for _, c := range resource.Configs {
-			if c.Source == kmsg.ConfigSourceDynamicTopicConfig {
-				d.Configs[c.Key] = c.MaybeValue()
-			}
-		}
-	}
-	if err != nil {
-		return d, topicError(topic, "DESCRIBE_CONFIGS", err, "")
+	adm, d := kadm.NewClient(cl), topicDescription{Topic: topic, ID: messages.TopicID(detail.ID).String()}
+	if d.Configs, err = readTopicConfigs(ctx, cl, topic); err != nil {
+		return d, err
 	}
 	// Ignore the errors. These calls return partial results if a partition is unavailable, and that
 	// partition's offsets are shown as -1.

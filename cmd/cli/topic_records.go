@@ -43,7 +43,7 @@ func produceCommand(conn *connection) *cobra.Command {
 			return err
 		}
 		defer cl.Close()
-		if _, err := lookUpTopic(ctx, cl, topic); err != nil {
+		if _, err := lookUpUsableTopic(ctx, cl, topic, kadm.OpWrite); err != nil {
 			return err
 		}
 		n, err := produceLines(ctx, cl, cmd.InOrStdin(), []byte(*separator))
@@ -232,7 +232,7 @@ func (c consumer) poll(ctx context.Context, cl *kgo.Client, due bool) (kgo.Fetch
 // findRange returns the offset at which to start reading each partition. ends has the last stable
 // offset of each partition that has records left to read.
 func (c consumer) findRange(ctx context.Context, cl *kgo.Client) (starts map[int32]kgo.Offset, ends map[int32]int64, _ error) {
-	if _, err := lookUpTopic(ctx, cl, c.topic); err != nil {
+	if _, err := lookUpUsableTopic(ctx, cl, c.topic, kadm.OpRead); err != nil {
 		return nil, nil, err
 	}
 	adm := kadm.NewClient(cl)

@@ -37,7 +37,7 @@ func transactionCommand() *cobra.Command {
 }
 
 func openTransactions(ctx context.Context, cl *kgo.Client, topic string) ([]openTransaction, error) {
-	detail, err := lookUpTopic(ctx, cl, topic)
+	detail, err := lookUpUsableTopic(ctx, cl, topic, kadm.OpRead)
 	if err != nil {
 		return nil, err
 	}

@@ -320,7 +320,7 @@ func (r *TargetReport) writeAdoptions(b *page) {
 }
 
 func (r *TargetReport) writePlanned(b *page) {
-	if len(r.Planned) == 0 {
+	if len(r.Planned)+len(r.Adoptions) == 0 {
 		return
 	}
 	var rows [][]any
@@ -334,6 +334,7 @@ func (r *TargetReport) writePlanned(b *page) {
 	}
 	b.list("Until a switchover or failover makes the target writable", []string{
 		"The topics reject writes there." + b.lockConfigs(),
+		"The topics cannot be read there, so keep consumers away. kagami verify checks their records.",
 		fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.", r.Guest.BrokerID),
 	})
 }
