@@ -25,8 +25,8 @@ type AdoptedTopic struct {
 	WasLocked bool `json:"wasLocked,omitempty"`
 }
 
-// PlannedAdoption says what adopting a topic does, summed over its partitions. The counts are of offsets, so they include
-// transaction markers and gaps.
+// PlannedAdoption says what adopting a topic does, summed over its partitions. Kept counts offsets. The other counts
+// leave out offset jumps, and are upper bounds of the records.
 type PlannedAdoption struct {
 	Name string `json:"name"`
 	// Kept counts what stays on the target. Replaced says why some partitions keep nothing, or is empty.

@@ -45,6 +45,8 @@ type Tail struct {
 	Aborted map[int64]int64
 	// LocalStart and LocalEnd are the offsets of the local log.
 	LocalStart, LocalEnd int64
+	// WithOpen makes the transactions that are still open in the local log count as aborted.
+	WithOpen bool `json:",omitempty"`
 	// CompactedEpochs lists the leader epochs in which the target has received copies of local batches
 	// that compaction may have removed or rewritten since.
 	CompactedEpochs []int32
@@ -74,7 +76,7 @@ func (s *Service) SaveTail(ctx context.Context, req Tail) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, tailTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var err error
-	if req.Aborted, err = CallNode(ctx, s, findAbortedCall, LeaderOf(s.Store.Image(), req.Host.TopicPartition), req); err != nil {
+	if req.Aborted, err = s.FindAborted(ctx, req); err != nil {
 		return fmt.Errorf("find the transactions that this cluster has aborted: %w", err)
 	}
 	errs := make([]error, len(nodes))
@@ -85,17 +87,27 @@ func (s *Service) SaveTail(ctx context.Context, req Tail) error {
 	return nil
 }
 
-// findAborted returns the value of req.Aborted. It runs on the partition's leader.
+// FindAborted returns the value of req.Aborted. It uses only Host, DivergedAt and WithOpen.
+func (s *Service) FindAborted(ctx context.Context, req Tail) (map[int64]int64, error) {
+	return CallNode(ctx, s, findAbortedCall, LeaderOf(s.Store.Image(), req.Host.TopicPartition), req)
+}
+
+// findAborted serves FindAborted on the partition's leader.
 func (s *Service) findAborted(_ context.Context, req Tail) (map[int64]int64, error) {
 	r, err := s.Replicas.Get(req.Host.TopicPartition)
 	if err != nil {
 		return nil, err
 	}
+	first := map[int64]int64{}
+	for _, t := range r.Log().OpenTransactions() {
+		if req.WithOpen && t.FirstOffset < req.DivergedAt {
+			first[t.ProducerID&^messages.ProducerMaskBits] = t.FirstOffset
+		}
+	}
 	if req.DivergedAt <= r.Log().LogStart() || req.DivergedAt >= r.Log().End() {
-		return map[int64]int64{}, nil
+		return first, nil
 	}
 	aborted, err := r.Log().AbortedTxns(req.DivergedAt, req.DivergedAt+1)
-	first := map[int64]int64{}
 	for _, t := range aborted {
 		if t.FirstOffset < req.DivergedAt {
 			first[t.ProducerID&^messages.ProducerMaskBits] = t.FirstOffset

@@ -79,7 +79,7 @@ func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, 
 		return p
 	}
 	if c, onTarget := n.config.Targets.Copy(image, t, tp.Partition, now, limits.RPO); onTarget {
-		return p.Through(c, health.End, now, limits)
+		return p.Through(c, c.End+n.countUnsent(tp, c.End, health.End), now, limits)
 	}
 	return p
 }
@@ -98,6 +98,17 @@ func (n *Node) RateLocalCopy(image *metadata.Image, tp messages.TopicPartition, 
 		p.Level, p.Reason = protection.AtRisk, protection.ReplacedLog
 	}
 	return p
+}
+
+// countUnsent returns the number of offsets in [from, to) that a target lacks, without the jumps near either end. Every
+// status calls it for every partition, so it reads little, and only where the feed and the mirror are working anyway.
+func (n *Node) countUnsent(tp messages.TopicPartition, from, to int64) int64 {
+	const readsMax = 12
+	r, err := n.config.Replicas.Get(tp)
+	if err != nil {
+		return to - from
+	}
+	return partition.FindJumps(r.Log(), from, to, readsMax).Distance(from, to)
 }
 
 // State returns a partition's mirror state for use in error messages.

@@ -97,7 +97,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	case h.coveredAt == 0:
 		p.Level, p.Reason = protection.CatchingUp, "the initial copy is in progress"
 	case h.SeenLag > limits.Lag || h.RPO > limits.RPO: // Lag is unknown after each leader change, but these two are not
-		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("%s and %s behind",
+		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("up to %s and %s behind",
 			plural.Count(max(0, h.SeenLag), "record"), timefmt.Duration(h.RPO))
 	default:
 		p.Level = protection.Protected

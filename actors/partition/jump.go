@@ -12,6 +12,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/groups"
+	"kagami/messages/jumps"
 	"kagami/persistence"
 )
 
@@ -144,4 +145,20 @@ func headerAt(log persistence.Log, offset int64) (found batch.Header, _ error) {
 		err = persistence.ErrOffsetOutOfRange
 	}
 	return found, err
+}
+
+// FindJumps returns the offset jumps that readsMax small reads find in the offsets [from, to) of a log. It reads nothing
+// if the range is too short for a whole jump, as that of a reader who keeps up is.
+func FindJumps(log persistence.Log, from, to int64, readsMax int) jumps.Set {
+	if to-from < jumps.Stride {
+		return nil
+	}
+	return jumps.Find(max(from, log.LogStart()), to, readsMax, func(offset int64) ([]byte, error) {
+		chunk, err := log.Read(offset, jumps.ReadBytes, log.End(), false)
+		if err != nil {
+			return nil, err
+		}
+		defer chunk.Release()
+		return chunk.ReadAll()
+	})
 }

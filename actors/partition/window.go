@@ -120,15 +120,18 @@ func (w worker) findEarly(offset, sourceEnd int64) (none rewind.Early) {
 	return rewind.Early{At: w.manager.config.Clock.Now().UnixMilli(), Before: cause.UnixMilli(), Offsets: countOffsets(w.replica, max(first, from), offset)}
 }
 
-// countOffsets returns the size of the range [from, to), which may end beyond the log, without the holes that it finds in one read.
+// countOffsets returns the size of the range [from, to), which may end beyond the log, without the holes that a few reads find.
 // A small topic is mostly the hole of an offset jump after a failover.
 func countOffsets(r Replica, from, to int64) int64 {
+	const readsMax = 16
 	count := to - from
 	if end := min(to, r.State().End); from < end {
-		_, _ = visitHeaders(r.Log(), from, end, reportChunkBytes, func(h batch.Header, _ []byte) error { // after an error, the holes count
+		next, _ := visitHeaders(r.Log(), from, end, reportChunkBytes, func(h batch.Header, _ []byte) error { // after an error, the holes count
 			count -= max(0, min(h.Hole(), h.BaseOffset-from))
 			return nil
 		})
+		next = max(next, from)
+		count -= end - next - FindJumps(r.Log(), next, end, readsMax).Distance(next, end)
 	}
 	return count
 }

@@ -17,7 +17,6 @@ import (
 	"kagami/internal/parallel"
 	"kagami/internal/plural"
 	"kagami/messages"
-	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )
 
@@ -33,10 +32,9 @@ type candidate struct {
 	// wasFed means that this mirror fed the topic before and left it locked, so the target has no records of its own in
 	// it.
 	wasFed bool
-	// found, newestAt and unused each have one element for each leader.
-	found    []*feed.Adoption
-	newestAt []int64
-	unused   []int64 // the size of the offset jump that follows the kept records, or 0
+	// found and counts each have one element for each leader.
+	found  []*feed.Adoption
+	counts []feed.Counts
 
 	olderLost int64 // the records before the source's log start that the target may lose
 }
@@ -187,7 +185,7 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 	var owners []*candidate
 	for _, c := range candidates {
 		names, c.found = append(names, c.Name), make([]*feed.Adoption, len(c.leaders))
-		c.newestAt, c.unused = make([]int64, len(c.leaders)), make([]int64, len(c.leaders))
+		c.counts = make([]feed.Counts, len(c.leaders))
 		for _, leader := range c.leaders {
 			requests, owners = append(requests, leader.TopicPartition), append(owners, c)
 		}
@@ -238,29 +236,13 @@ func (p *planner) compare(ctx context.Context, c *candidate, partition int32, lo
 	if err == nil {
 		err = a.Diverge(read, host, groups)
 	}
-	if err == nil && a.Log.Start <= a.At {
-		c.unused[partition] = measureJump(read, a.At, a.Log.End)
-	}
-	if err != nil || a.At == a.End {
+	if err != nil {
 		return err
 	}
-	last, err := host.Read(a.End-1, 1)
-	h, _ := batch.ParseHeader(last)
-	c.newestAt[partition] = max(0, h.MaxTimestamp)
+	c.counts[partition], err = a.Count(read, host, func() (map[int64]int64, error) {
+		return p.FindAborted(ctx, guest.Tail{Host: a.Host, DivergedAt: a.At, WithOpen: true})
+	})
 	return err
-}
-
-// measureJump returns the size of the offset jump among the markers that a stop has written at offset, or 0.
-func measureJump(read feed.LocalReader, offset, end int64) int64 {
-	for offset < end {
-		next, _ := read(offset) // an error only makes the estimate ToSend less exact
-		h, err := batch.ParseHeader(next)
-		if err != nil || h.Hole() > 0 || !h.IsControl() && !h.BeginsJump() {
-			return h.Hole()
-		}
-		offset = max(offset, h.LastOffset()) + 1
-	}
-	return 0
 }
 
 // lose adds a loss. Unlike other findings, losses are never left out, because the operator accepts them all at once.
@@ -270,24 +252,28 @@ func (p *planner) lose(format string, args ...any) {
 
 // judge adds a compared topic to the plan.
 func (p *planner) judge(c *candidate, isWritten bool) {
-	sum := messages.PlannedAdoption{Name: c.Name, NewestAt: slices.Max(append(c.newestAt, 0))}
-	var related, hasRecords bool
+	sum := messages.PlannedAdoption{Name: c.Name}
+	var related bool
 	var older, replacedOlder int64 // records that only the target has, because the source's log starts later
 	for i, a := range c.found {
-		related, hasRecords = related || a.Related, hasRecords || a.Start < a.End
-		sum.Quarantined += a.End - a.At
+		counts := c.counts[i]
+		related = related || a.Related
+		sum.Quarantined += counts.Own
+		sum.ToSend += counts.ToSend
+		sum.NewestAt = max(sum.NewestAt, counts.NewestAt)
 		sum.Replaced = cmp.Or(sum.Replaced, a.Replaced)
-		if a.Related && a.Replaced == "" {
-			sum.Kept, sum.ToSend, older = sum.Kept+a.At-a.Start, sum.ToSend+a.Log.End-a.At-c.unused[i], older+max(0, a.OlderEnd()-a.Start)
+		if a.Keeps() {
+			sum.Kept += a.At - a.Start
+			older += counts.Older
 		} else {
-			sum.ToSend, replacedOlder = sum.ToSend+a.Log.End-a.Log.Start-c.unused[i], replacedOlder+max(0, a.OlderEnd()-a.Start)
+			replacedOlder += counts.Older
 		}
 	}
 	switch {
 	case c.adopted.HandedOver && isWritten:
 		p.Note("producers still write to %s on the target; they are locked out, and their records are quarantined too", c.Name)
 	case c.adopted.HandedOver, c.wasFed:
-	case hasRecords && !related:
+	case sum.Quarantined > 0 && !related:
 		p.Refuse("topic %s on the target has no batch in common with the source's; %s", c.Name, feed.NameConflictAdvice)
 		return
 	case isWritten:

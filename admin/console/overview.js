@@ -93,7 +93,7 @@ function progress(m) {
   const then = m.chart?.slice(0, -1).find(p => p.lag >= 0 && p.timeMs > now - 30000);
   const left = then && (then.lag > m.lag ? `about ${fmt.duration(Math.max(1000, m.lag * (now - then.timeMs) / (then.lag - m.lag)))} left` : 'the lag is not falling');
   return h('div.progress',
-    h('div', h('strong', `${Math.floor(done * 100)}% copied`), h('span', [`${fmt.number(m.records)} of ${fmt.count(m.records + m.lag, 'record')}`, left].filter(Boolean).join(' · '))),
+    h('div', h('strong', `${Math.floor(done * 100)}% copied`), h('span', [`${fmt.number(m.records)} of ${fmt.count(m.records + m.lag, 'offset')}`, left].filter(Boolean).join(' · '))),
     h('progress', {value: done, 'aria-label': 'Catch-up progress'}));
 }
 

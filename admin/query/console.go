@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"time"
 
+	"kagami/actors/partition"
 	"kagami/admin/views"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/messages/jumps"
 )
 
 func newConsole(c Config) *views.Console {
@@ -82,6 +84,15 @@ func (l consoleLocal) EndOffset(tp messages.TopicPartition) (int64, bool) {
 		return 0, false
 	}
 	return r.State().HighWatermark, true
+}
+
+func (l consoleLocal) Jumps(tp messages.TopicPartition, from, to int64) jumps.Set {
+	const readsMax = 128 // about a million offsets
+	r, err := l.cfg.Replicas.Get(tp)
+	if err != nil {
+		return nil
+	}
+	return partition.FindJumps(r.Log(), from, to, readsMax)
 }
 
 func (l consoleLocal) Quarantine() []messages.QuarantineEntry { return l.cfg.Quarantine.List() }

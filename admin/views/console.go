@@ -21,6 +21,7 @@ import (
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/messages/jumps"
 	"kagami/persistence/metadata"
 )
 
@@ -47,6 +48,8 @@ type Local interface {
 	Groups(ctx context.Context, match func(name string) bool, topics map[string]struct{}) ([]Group, error)
 	// EndOffset returns the high watermark of any partition, or false unless this node leads it.
 	EndOffset(messages.TopicPartition) (int64, bool)
+	// Jumps returns the offset jumps that a short search finds in the offsets [from, to) of any partition.
+	Jumps(tp messages.TopicPartition, from, to int64) jumps.Set
 	// Quarantine lists this node's quarantine entries.
 	Quarantine() []messages.QuarantineEntry
 	// Handback reports the progress of a mirror's handback, whichever node runs it.
@@ -120,7 +123,7 @@ const (
 	talliesCall    bus.Method[tallyRequest, tallies]                = "console.tallies"
 	partitionsCall bus.Method[partitionRequest, page[partitionRow]] = "console.partitions"
 	groupsCall     bus.Method[groupRequest, groupPage]              = "console.groups"
-	endsCall       bus.Method[[]string, topicEnds]                  = "console.end-offsets"
+	endsCall       bus.Method[positions, topicEnds]                 = "console.log-ends"
 	quarantineCall bus.Method[filter, []messages.QuarantineEntry]   = "console.quarantine"
 	stateLogCall   bus.Method[stateLogRequest, []byte]              = "console.state-log"
 )
@@ -129,7 +132,7 @@ const (
 func (c *Console) Routes() []bus.Route {
 	return []bus.Route{
 		groupsCall.Route(c.localGroups),
-		endsCall.Route(func(_ context.Context, topics []string) (topicEnds, error) { return c.localEnds(topics), nil }),
+		endsCall.Route(func(ctx context.Context, p positions) (topicEnds, error) { return c.localEnds(ctx, p), nil }),
 		talliesCall.Route(func(_ context.Context, r tallyRequest) (tallies, error) { return c.localTallies(r), nil }),
 		partitionsCall.Route(func(_ context.Context, r partitionRequest) (page[partitionRow], error) {
 			return c.localShare().page(r), nil

@@ -17,6 +17,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/messages/jumps"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -31,6 +32,7 @@ type fakeNode struct {
 	down       bool
 	follower   bool // the node does not coordinate the mirror
 	groups     []Group
+	jumps      jumps.Set
 	quarantine []messages.QuarantineEntry
 	handback   messages.HandbackReport
 }
@@ -44,6 +46,10 @@ func (n *fakeNode) Report(string) *protection.Report {
 		return nil
 	}
 	return &protection.Report{OffsetsAge: time.Second}
+}
+
+func (n *fakeNode) Jumps(_ messages.TopicPartition, from, _ int64) jumps.Set {
+	return slices.DeleteFunc(slices.Clone(n.jumps), func(j messages.OffsetJump) bool { return j.To <= from })
 }
 
 func (n *fakeNode) Groups(_ context.Context, match func(string) bool, topics map[string]struct{}) (out []Group, _ error) {

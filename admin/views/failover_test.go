@@ -7,6 +7,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/messages/jumps"
 	"kagami/persistence/metadata"
 )
 
@@ -62,4 +63,17 @@ func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
 	require.Equal(t, &failoverRow{Topics: 1, Pattern: "t000001", Written: -1, Lost: []string{
 		"unknown, because 1 of 3 partitions did not report a completed stop; known to be missing: 4 records",
 	}}, query[overview](t, c, "overview", "").Mirrors[0].Failover)
+}
+
+func TestGroupLagLeavesOutTheJumpsAheadOfEachGroup(t *testing.T) {
+	c, nodes := newCluster(t, newImage(t, 1, 1, 1))
+	for _, n := range nodes {
+		n.jumps = jumps.Set{{From: 10, To: 40}, {From: 50, To: 90}}
+	}
+	nodes[2].groups = []Group{
+		{Name: "after-one", Positions: []groups.Position{{Topic: "t000000", Offset: 45}}},
+		{Name: "before-both", Positions: []groups.Position{{Topic: "t000000", Offset: 5}}},
+	}
+	rows := query[groupPage](t, c, "groups", "").Rows
+	require.Equal(t, []int64{15, 25}, []int64{rows[0].Lag, rows[1].Lag})
 }

@@ -2,13 +2,12 @@ package views
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/messages/jumps"
 	"kagami/persistence/metadata"
 )
 
@@ -29,8 +28,8 @@ type Group struct {
 
 type groupRow struct {
 	Group
-	// Lag is the number of offsets between the group's positions and the ends of the logs on this cluster. It is -1
-	// if the group has no position, or if a leader did not respond.
+	// Lag is the number of offsets between the group's positions and the ends of the logs on this cluster, without
+	// offset jumps. It is -1 if the group has no position, or if a leader did not respond.
 	Lag int64 `json:"lag"`
 	// Resumed means that a client has committed one of the positions on this cluster since the stop. For a share group, it means
 	// that the group has members.
@@ -86,7 +85,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 		known := len(g.Positions) > 0
 		for _, p := range g.Positions {
 			end, ok := ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-			row.Lag, row.Resumed, known = row.Lag+max(0, end.Jump.Distance(p.Offset, end.Offset)), row.Resumed || !p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic], known && ok
+			row.Lag, row.Resumed, known = row.Lag+max(0, end.Jumps.Distance(p.Offset, end.Offset)), row.Resumed || !p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic], known && ok
 		}
 		if !known {
 			row.Lag = -1
@@ -102,15 +101,15 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 
 // endOffsets asks the leaders for the end offsets of the groups' partitions. It leaves out those that it did not get.
 func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []Group) map[messages.TopicPartition]logEnd {
-	wanted := map[messages.NodeID]map[string]struct{}{}
+	wanted := map[messages.NodeID]positions{}
 	for _, g := range all {
 		for _, p := range g.Positions {
 			if t := image.Topic(p.Topic); t != nil && int(p.Partition) < len(t.Partitions) {
 				leader := t.Partitions[p.Partition].Leader
 				if wanted[leader] == nil {
-					wanted[leader] = map[string]struct{}{}
+					wanted[leader] = positions{}
 				}
-				wanted[leader][t.Name] = struct{}{}
+				wanted[leader].add(p)
 			}
 		}
 	}
@@ -119,9 +118,9 @@ func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []G
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := map[messages.TopicPartition]logEnd{}
-	for leader, topics := range wanted {
+	for leader, lowest := range wanted {
 		wg.Go(func() {
-			response, _ := send(ctx, c, endsCall, leader, slices.Collect(maps.Keys(topics))) // an error leaves the lags unknown
+			response, _ := send(ctx, c, endsCall, leader, lowest) // an error leaves the lags unknown
 			mu.Lock()
 			defer mu.Unlock()
 			for topic, ends := range response {
@@ -140,24 +139,41 @@ type topicEnds map[string]map[int32]logEnd
 
 type logEnd struct {
 	Offset int64
-	Jump   messages.OffsetJump `json:",omitzero"` // of the failover, which does not count as lag
+	Jumps  jumps.Set `json:",omitempty"` // those beyond the lowest position, which do not count as lag
 }
 
-func (c *Console) localEnds(topics []string) topicEnds {
+// positions holds the lowest committed offset by topic and partition.
+type positions map[string]map[int32]int64
+
+func (ps positions) add(p groups.Position) {
+	if ps[p.Topic] == nil {
+		ps[p.Topic] = map[int32]int64{}
+	}
+	if lowest, ok := ps[p.Topic][p.Partition]; !ok || p.Offset < lowest {
+		ps[p.Topic][p.Partition] = p.Offset
+	}
+}
+
+func (c *Console) localEnds(ctx context.Context, wanted positions) topicEnds {
+	searching, cancel := context.WithTimeoutCause(ctx, endsTimeout/4, messages.ErrTimedOut)
+	defer cancel()
 	out, describe := topicEnds{}, c.cfg.Local.Partitions()
-	tallyRequest{Topics: topics}.each(c.cfg.Metadata.Image(), func(name string, t *metadata.Topic) {
-		out[name] = map[int32]logEnd{}
-		for i := range t.Partitions {
-			if t.Partitions[i].Leader != c.cfg.Node {
+	for topic, lowest := range wanted {
+		out[topic] = map[int32]logEnd{}
+		for index, from := range lowest {
+			tp := messages.TopicPartition{Topic: topic, Partition: index}
+			end, leads := c.cfg.Local.EndOffset(tp)
+			if !leads {
 				continue
 			}
-			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
-			if end, ok := c.cfg.Local.EndOffset(tp); ok {
-				p, _ := describe(tp)
-				out[name][int32(i)] = logEnd{end, p.Progress.Jump}
+			var found jumps.Set
+			if searching.Err() == nil { // a lag that is too high says more than an unknown one
+				found = c.cfg.Local.Jumps(tp, from, end)
 			}
+			p, _ := describe(tp)
+			out[topic][index] = logEnd{end, found.With(p.Progress.Jump)}
 		}
-	})
+	}
 	return out
 }
 

@@ -58,7 +58,8 @@ func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (mi
 	return missing, undecided, nil
 }
 
-// countMissing returns the number of offsets in each topic's ranges, unless they have only aborted transactions.
+// countMissing returns the number of offsets in each topic's ranges, without the source's own offset jumps. It omits a
+// topic that has nothing else there, or only aborted transactions.
 func (s *switchover) countMissing(ctx context.Context, ranges map[string][]uncopied) (map[string]int64, error) {
 	missing := map[string]int64{}
 	if len(ranges) == 0 {
@@ -68,11 +69,17 @@ func (s *switchover) countMissing(ctx context.Context, ranges map[string][]uncop
 	if err != nil {
 		return nil, fmt.Errorf("read the source's metadata: %w", err)
 	}
+	counted := map[messages.TopicPartition]client.OffsetRange{}
 	for topic, list := range ranges {
 		if slices.ContainsFunc(list, func(r uncopied) bool { return !s.hasOnlyAborts(ctx, topics[topic], r) }) {
 			for _, r := range list {
-				missing[topic] += r.to - r.from
+				counted[messages.TopicPartition{Topic: topic, Partition: r.partition}] = client.OffsetRange{From: r.from, To: r.to}
 			}
+		}
+	}
+	for tp, found := range client.FindJumps(ctx, s.src, counted) { // after an error, the jumps count
+		if n := found.Distance(counted[tp].From, counted[tp].To); n > 0 {
+			missing[tp.Topic] += n
 		}
 	}
 	return missing, nil

@@ -89,7 +89,7 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	defer cl.Close()
 	meter := progress.New(stderr)
 	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
-	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, records int64) { meter.Show(task, records, "record") }
+	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, left int64) { meter.Show(task, left, "offset") }
 	c, err := drill.Prepare(ctx, d.Options)
 	meter.Clear()
 	if err != nil {

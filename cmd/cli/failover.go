@@ -315,7 +315,7 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 		meter := progress.New(cmd.ErrOrStderr())
 		o.Topics, o.Progress = messages.ParseList(*topics), func(e failover.Event) {
 			if e.Kind != failover.Notice {
-				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "record", failover.Stopping: "partition"}[e.Kind])
+				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "offset", failover.Stopping: "partition"}[e.Kind])
 				return
 			}
 			meter.Clear()

@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +18,7 @@ import (
 
 	"kagami/client"
 	"kagami/messages"
+	"kagami/messages/jumps"
 )
 
 func groupCommand() *cobra.Command {
@@ -95,6 +99,8 @@ type partitionLag struct {
 	Offset    int64  `json:"offset"`
 	End       int64  `json:"endOffset"` // End and Lag are -1 if the partition is unavailable
 	Lag       int64  `json:"lag"`       // also -1 if Offset is beyond End
+	// AtMost means that Lag may include offset jumps.
+	AtMost bool `json:"atMost,omitempty"`
 }
 
 func groupLagCommand(conn *connection) *cobra.Command {
@@ -118,6 +124,7 @@ func groupLagCommand(conn *connection) *cobra.Command {
 		}
 		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return len(names) > 0 && !slices.Contains(names, g.Group) })
 		lags, err := readLags(cmd.Context(), cl, selected)
+		subtractJumps(cmd.Context(), cl, lags, cmd.ErrOrStderr())
 		warnOfMovedTopics(cmd, cl, lags)
 		if *asJSON {
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), lags))
@@ -154,27 +161,75 @@ func warnOfMovedTopics(cmd *cobra.Command, cl *kgo.Client, lags []groupLag) {
 	}
 }
 
-// readJumps returns the offset jumps of the partitions that have failed over. They are unknown to a user who may
+// subtractJumps removes the offset jumps from the lags, and writes a note about those that may still include some.
+func subtractJumps(ctx context.Context, cl *kgo.Client, lags []groupLag, notes io.Writer) {
+	behind := map[messages.TopicPartition][]*partitionLag{}
+	ranges := map[messages.TopicPartition]client.OffsetRange{}
+	for _, g := range lags {
+		for i, p := range g.Partitions {
+			if p.Lag <= 0 {
+				continue
+			}
+			tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+			behind[tp] = append(behind[tp], &g.Partitions[i])
+			if r, ok := ranges[tp]; !ok || p.Offset < r.From {
+				ranges[tp] = client.OffsetRange{From: p.Offset, To: p.End}
+			}
+		}
+	}
+	lastJumps := sync.OnceValue(func() map[messages.TopicPartition]messages.OffsetJump { return readLastJumps(ctx, cl) })
+	inexact := map[string][]string{} // topics by reason
+	for tp, found := range client.FindJumps(ctx, cl, ranges) {
+		if found.Err != nil {
+			found.Set = found.With(lastJumps()[tp])
+		}
+		for _, p := range behind[tp] {
+			p.Lag = found.Distance(p.Offset, p.End)
+			p.AtMost = found.Err != nil && p.Lag >= jumps.Stride
+			if p.AtMost {
+				reason := explainSearchError(found.Err)
+				inexact[reason] = append(inexact[reason], tp.Topic)
+			}
+		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(inexact)) {
+		topics := slices.Compact(slices.Sorted(slices.Values(inexact[reason])))
+		printf(notes, "Note: the lag in %s is at most what is shown. It may include offsets that a failover has left unused, "+
+			"because %s.\n", messages.ShortList(topics), reason)
+	}
+}
+
+func explainSearchError(err error) string {
+	switch {
+	case errors.Is(err, kerr.TopicAuthorizationFailed):
+		return "finding them needs READ on the topic"
+	case errors.Is(err, client.ErrSearchLimit):
+		return "finding all of them would take too long"
+	}
+	return "some partitions cannot be read now"
+}
+
+// readLastJumps returns the last offset jumps of the partitions that have failed over. They are unknown to a user who may
 // not describe the mirror, and Apache Kafka does not report any.
-func readJumps(ctx context.Context, cl *kgo.Client) map[messages.TopicPartition]messages.OffsetJump {
+func readLastJumps(ctx context.Context, cl *kgo.Client) map[messages.TopicPartition]messages.OffsetJump {
 	ctx, cancel := context.WithTimeoutCause(ctx, 5*time.Second, messages.ErrTimedOut)
 	defer cancel()
 	described, err := client.Wrap(cl).DescribeClusterMirrors(ctx, nil, client.DescribeOptions{})
 	if err != nil {
 		return nil
 	}
-	jumps := map[messages.TopicPartition]messages.OffsetJump{}
+	last := map[messages.TopicPartition]messages.OffsetJump{}
 	for _, m := range described.Mirrors {
 		for _, p := range m.Partitions {
 			if p.Stop != nil {
-				jumps[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = p.Jump
+				last[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = p.Jump
 			}
 		}
 	}
-	return jumps
+	return last
 }
 
-// readLags returns the lags of the groups whose offsets it could read, and the first error of the others.
+// readLags returns the lags, in offsets, of the groups whose offsets it could read, and the first error of the others.
 func readLags(ctx context.Context, cl *kgo.Client, listed []kadm.ListedGroup) ([]groupLag, error) {
 	lags, adm := []groupLag{}, kadm.NewClient(cl)
 	fetched, err := client.FetchGroupOffsets(ctx, adm, listed)
@@ -182,10 +237,8 @@ func readLags(ctx context.Context, cl *kgo.Client, listed []kadm.ListedGroup) ([
 		return lags, err
 	}
 	var ends kadm.ListedOffsets
-	var jumps map[messages.TopicPartition]messages.OffsetJump
 	if topics := fetched.CommittedPartitions().Topics(); len(topics) > 0 {
 		ends, _ = adm.ListEndOffsets(ctx, topics...) // an unavailable partition must not hide the others
-		jumps = readJumps(ctx, cl)
 	}
 	for _, g := range listed {
 		offsets := fetched[g.Group]
@@ -195,10 +248,9 @@ func readLags(ctx context.Context, cl *kgo.Client, listed []kadm.ListedGroup) ([
 		}
 		lag := groupLag{Group: g.Group, State: g.State, Partitions: []partitionLag{}}
 		for _, o := range offsets.Fetched.Sorted() {
-			p := partitionLag{o.Topic, o.Partition, o.At, messages.NoOffset, -1}
+			p := partitionLag{Topic: o.Topic, Partition: o.Partition, Offset: o.At, End: messages.NoOffset, Lag: -1}
 			if end, ok := ends.Lookup(o.Topic, o.Partition); ok && end.Err == nil {
-				jump := jumps[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}]
-				p.End, p.Lag = end.Offset, max(jump.Distance(o.At, end.Offset), -1)
+				p.End, p.Lag = end.Offset, max(end.Offset-o.At, -1)
 			}
 			if o.At >= 0 {
 				lag.Partitions = append(lag.Partitions, p)

@@ -7,7 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/messages"
+	"kagami/messages/batch"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
@@ -108,5 +111,31 @@ func TestUserACLAndQuotaCommandsControlAnApplicationsAccess(t *testing.T) {
 		s.awaitLogin("app", "third-4711")
 		s.kagami(exitOK, "y\n", "user delete app", "Deleted user app.")
 		require.Equal(t, "USER MECHANISM ITERATIONS", s.words("user list"))
+	})
+}
+
+func TestGroupLagLeavesOutOffsetJumpsOrSaysWhyNot(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		s := newSite(t)
+		for _, topic := range []string{"t", "u"} {
+			nodetest.CreateTopic(t, s.cl, topic, 1, 20, nil)
+			r, err := s.node.Replicas.Get(messages.TopicPartition{Topic: topic})
+			require.NoError(t, err)
+			for _, size := range []int64{10_000, 5_000_000} {
+				log := r.State()
+				_, err = r.AppendInternal(t.Context(), batch.OffsetJump(log.End, log.End+size, log.LeaderEpoch, testkit.Timestamp(), "a"))
+				require.NoError(t, err)
+				nodetest.Produce(t, s.cl, topic, 70)
+			}
+		}
+		s.words("group reset g --topic t,u --to 5 --execute")
+		s.words("group reset within --topic u --to 5010000 --execute")
+		const titles = "GROUP STATE TOPIC PARTITION OFFSET END-OFFSET LAG "
+		require.Equal(t, titles+"g Empty t 0 5 5010160 155 g Empty u 0 5 5010160 155 within Empty u 0 5010000 5010160 70", s.words("group lag"))
+		require.Equal(t, titles+"within Empty u 0 5010000 5010160 70", s.words("group lag within"))
+		require.Regexp(t, `"group":"g".*"lag":310,.*"group":"within".*"lag":70,`, adminPage(t, s.node, "/api/console/groups"))
+
+		s.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationRead)
+		s.kagami(exitOK, "", "group lag g --json", "the lag in t is at most", "needs READ", `"lag":5010155,"atMost":true`, `"lag":155}`)
 	})
 }

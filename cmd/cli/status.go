@@ -161,7 +161,7 @@ func showBacklog(meter *progress.Meter, mirrors []client.MirrorStatus) {
 		}
 	}
 	if backlog > 0 {
-		meter.Show("Catching up", backlog, "record")
+		meter.Show("Catching up", backlog, "offset")
 	} else {
 		meter.Clear()
 	}

@@ -202,7 +202,7 @@ func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
 	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
 	nodetest.StartTopics(t, mirrors, src, "m", "t")
 	b := openBrowser(t, dst.AdminURL())
-	b.awaitText(".mirror.warn .progress", "of 1,000 records")
+	b.awaitText(".mirror.warn .progress", "of 1,000 offsets")
 	b.awaitSituation("Catching up", "")
 	b.checkLayouts("catching-up")
 }

@@ -106,11 +106,16 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 	for i, after := range []step{
 		{commands: "start_nodes"},
 		{commands: ":"},
-		{commands: "lose-a"},
-		{`continues_on c:9092
+		{`echo Refused: $({
+				kagami topic consume orders -b c:9092 --command-config shop.properties || :
+				echo early | kagami topic produce orders -b c:9092 --command-config shop.properties || :
+			} 2>&1 | grep -c 'is a standby') .
+			lose-a`, "Refused: 2 ."},
+		{`echo Lag: $(kagami group lag shop -b c:9092 --command-config shop.properties | awk '{ sum += $7 } END { print sum }') .
+			continues_on c:9092
 			kagami status # exits with 1
 			restore-a
-			echo stray | kagami topic produce orders -b a:9092 --command-config shop.properties`, "60 records left.\nYou have no standby"},
+			echo stray | kagami topic produce orders -b a:9092 --command-config shop.properties`, "Lag: 60 .\n60 records left.\nYou have no standby"},
 		{`echo Saved: $(grep -o '"value":"[^"]*"' orders.jsonl) .`, `Saved: "value":"stray" .`},
 		{"kill -9 $(jobs -p); wait", ""},
 		{"continues_on c:9092\nrm ?.log\nstart_nodes\nuntil kagami status | grep 'unlocked on the target'; do sleep 0.2; done", "7 records left.\nProduced 7 records"},

@@ -93,7 +93,7 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 
 	plan := toC.kagami(0, "reverse", "--yes", settingsOfA)
 	t.Log(plan)
-	require.Regexp(t, `(?s)also select.*turn-new.*`+events+` +2005 +11 \(.*\) +\d\d\n.*`+table+` +nothing: it is compacted +3 `, plan)
+	require.Regexp(t, `(?s)also select.*turn-new.*`+events+` +2005 +15 \(.*\) +\d\d\n.*`+table+` +nothing: it is compacted +3 `, plan)
 	require.Contains(t, plan, "The old copy stays in the quarantine")
 	require.ErrorIs(t, Produce(fix.ctx, a.Bootstrap(), events, Records{Count: 1}), kerr.MessageTooLarge)
 	require.Contains(t, toC.kagami(0, "reverse", "--yes"), "copies "+c.Bootstrap()+" and feeds "+a.Bootstrap())

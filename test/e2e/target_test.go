@@ -69,6 +69,15 @@ func (w *fedTarget) kagami(code int, args ...string) string {
 	return res.Stdout + res.Stderr
 }
 
+// onC runs a command against the target, requires an exit code and returns all output.
+func (w *fedTarget) onC(code int, args ...string) string {
+	w.t.Helper()
+	res, err := Run(w.ctx, "kagami", append(args, "--bootstrap-server", w.onTarget.source.Bootstrap())...)
+	require.NoError(w.t, err)
+	require.Equal(w.t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+	return res.Stdout + res.Stderr
+}
+
 // awaitOutput repeats a command on the mirror until it has an exit code and prints text.
 func (w *fedTarget) awaitOutput(text string, code int, args ...string) {
 	w.t.Helper()
@@ -291,6 +300,10 @@ func TestTargetFaults(t *testing.T) {
 	t.Run("early applications and restarts", func(t *testing.T) {
 		const topic = "early"
 		w := fromKafka(t, topic)
+		for _, command := range [][]string{{"topic", "consume"}, {"topic", "produce"}, {"transaction", "list"}} {
+			require.Regexp(t, "is a standby.*kagami verify -b KAGAMI", w.onC(1, append(command, topic)...))
+		}
+		require.Contains(t, w.onC(0, "topic", "describe", topic), "is a standby")
 		require.NoError(t, w.node.Kill9())
 		w.awaitHostLeads(topic)
 		for _, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.ZstdCompression(), kgo.SnappyCompression(), kgo.GzipCompression()} {
@@ -309,6 +322,8 @@ func TestTargetFaults(t *testing.T) {
 			return nil
 		})
 		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
+
+		require.Contains(t, w.onC(0, "topic", "consume", topic), "\n0 199 ", "a host serves consumers")
 
 		require.NoError(t, c.Stop(3)) // it keeps the marker
 		w.produceToSource(topic, Records{Count: 100, From: 200})
@@ -329,9 +344,35 @@ func TestTargetFaults(t *testing.T) {
 		lag, err := Run(w.ctx, "kagami", "group", "lag", "--bootstrap-server", w.bootstrap())
 		require.NoError(t, err)
 		require.Contains(t, lag.Stderr, "have moved to a target")
+		require.Regexp(t, `-other +0 +7 +\d{5} +243\n`, w.onC(0, "group", "lag", topic))
 		require.Contains(t, w.kagami(1, "handback", "plan", "--target-config", w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap())), "moved to")
 		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
 		w.requireNoTrace(topic, topic+"-other")
+	})
+
+	t.Run("an offset jump is no loss", func(t *testing.T) {
+		const topic = "jumped"
+		fix := newFixture(t, NodeOptions{})
+		fix.createTopic(topic+"-empty", 1, 1)
+		w := begin(t, fix, topic, fix.source.Bootstrap())
+		w.kagami(0, "failover", "--yes")
+		w.requireNoTrace(topic, topic+"-other")
+
+		fix = newFixture(t, NodeOptions{})
+		fix.createMirror("m")
+		w = fix.addTarget(c, topic) // without --accept-data-loss
+		w.awaitFed(c.IDs(), topic, topic+"-other")
+		w.kagami(0, "failover", "--yes")
+		w.requireNoTrace(topic, topic+"-other")
+		_, err := w.write(topic)
+		require.NoError(t, err)
+
+		w = newFixture(t, NodeOptions{}).forTarget("m", c)
+		w.createMirror("m")
+		w.kagami(0, "mirror", "start", "--topics", topic+".*")
+		w.awaitProtected()
+		plan := w.kagami(1, "target", "add", "--yes", w.settings)
+		require.Regexp(t, `(?s)jumped +200 +1 .*jumped-other +200 +0 .*cannot be read.*up to 1 record.*--accept-data-loss`, plan)
 	})
 
 	t.Run("the source loses records", func(t *testing.T) {

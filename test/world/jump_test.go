@@ -260,6 +260,8 @@ func TestChainAndLateFailbackCopyTheOffsetJump(t *testing.T) {
 		for _, s := range []*site{w.a, w.c} {
 			s.mustRun("verify --mirror " + mirrorName)
 			require.Len(w.t, s.resume(topic, 500), 5)
+			s.commit("late"+readerSuffix, topic, 8)
+			require.Regexp(w.t, topic+` +0 +8 +\d{5} +7\n`, s.mustRun("group lag late"+readerSuffix).out)
 		}
 	})
 }

@@ -290,11 +290,11 @@ func (d *demo) restartSource(ctx context.Context) error {
 	}); err != nil {
 		return fmt.Errorf("list end offsets on A: %w", err)
 	}
-	target, err := d.clientB.sumEndOffsets(ctx, d.topics)
+	target, err := d.clientB.countRecords(ctx, d.topics)
 	if err != nil {
-		return fmt.Errorf("list end offsets on B: %w", err)
+		return fmt.Errorf("count the records on B: %w", err)
 	}
-	d.logf("5. Restarted A with %d records; B has %d.", before, target)
+	d.logf("5. Restarted A with %d records; B has %d. Both include the transfers and their markers.", before, target)
 	return nil
 }
 

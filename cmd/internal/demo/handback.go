@@ -99,8 +99,8 @@ func (d *demo) runHandback(ctx context.Context) error {
 	r, err := c.Start(ctx, handback.StartOptions{})
 	if err == nil {
 		for _, p := range r.Partitions {
-			d.logf("   %-10s  A truncated %s at offset %d, and copied B's log up to offset %d.",
-				p.TopicPartition(), plural.Count(p.TargetEnd-p.CopyFrom, "record"), p.CopyFrom, p.Copied)
+			d.logf("   %-10s  A truncated %s from offset %d, and copied B's log up to offset %d.",
+				p.TopicPartition(), plural.Count(p.TargetEnd-p.CopyFrom, "offset"), p.CopyFrom, p.Copied)
 		}
 		r, err = c.Finish(ctx)
 	}

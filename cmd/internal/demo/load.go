@@ -1,8 +1,10 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -13,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/messages"
 )
 
 // loadGenerator produces records at a steady rate.
@@ -113,5 +116,25 @@ func (c *clusterClient) sumEndOffsets(ctx context.Context, topics []string) (int
 	}
 	var sum int64
 	ends.Each(func(o kadm.ListedOffset) { sum += o.Offset })
+	return sum, nil
+}
+
+// countRecords is like sumEndOffsets, but leaves out the offset jumps.
+func (c *clusterClient) countRecords(ctx context.Context, topics []string) (int64, error) {
+	ends, err := c.admin.ListEndOffsets(ctx, topics...)
+	if err = cmp.Or(err, ends.Error()); err != nil {
+		return 0, err
+	}
+	logs := map[messages.TopicPartition]client.OffsetRange{}
+	ends.Each(func(o kadm.ListedOffset) {
+		logs[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = client.OffsetRange{To: o.Offset}
+	})
+	var sum int64
+	for tp, found := range client.FindJumps(ctx, c.mirrors.Kgo(), logs) {
+		if found.Err != nil && !errors.Is(found.Err, client.ErrSearchLimit) { // a busy machine must not fail the demo
+			return 0, fmt.Errorf("read %s: %w", tp, found.Err)
+		}
+		sum += found.Distance(0, logs[tp].To)
+	}
 	return sum, nil
 }

@@ -227,7 +227,7 @@ func (r *Report) writePlan(b *page) {
 			plural.Phrase(truncated, "offset is", "offsets are"), plural.Phrase(copied, "is", "are"))
 	}
 	if saved > 0 {
-		b.linef("Only the target has %d of the truncated offsets. Kagami first saves those records in its quarantine.", saved)
+		b.linef("Only the target has %d of the truncated offsets. Kagami first saves the records among them in its quarantine.", saved)
 	}
 	var created, locked, interim [][]any
 	for _, t := range r.Topics {
@@ -242,7 +242,7 @@ func (r *Report) writePlan(b *page) {
 	}
 	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", created)
 	b.list("Until the handback ends", []string{
-		"The target's topics reject writes." + b.lockConfigs(),
+		"The target's topics reject writes and cannot be read." + b.lockConfigs(),
 		fmt.Sprintf("Broker %d is added to their assignments and leads their partitions.", r.Guest.BrokerID),
 		"Retention and compaction of these topics pause on Kagami, so their disk usage grows.",
 	})
@@ -331,7 +331,7 @@ func (r *Report) writeProgress(b *page) {
 		}
 		rows = append(rows, []any{p.TopicPartition(), p.State, copied, behind, cmp.Or(p.Error, p.Waiting, "-")})
 	}
-	if shortened := b.table("PARTITION STATE COPIED-TO BEHIND DETAIL", rows); shortened {
+	if shortened := b.table("PARTITION STATE COPIED-TO OFFSETS-BEHIND DETAIL", rows); shortened {
 		b.linef("Partitions in total: %s; %d behind.", screen.Tally(states), left)
 	}
 }
