@@ -16,7 +16,7 @@ func auditCommand() *cobra.Command {
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required with --data, or unless the cluster has exactly one")
 	fs.StringVar(&o.Data, "data", "", "read this data directory (a node's log.dirs) instead of a cluster; safe while the node runs")
-	fs.StringVar(&o.At, "at", "", "print the state at this time instead of the history (RFC 3339 or Unix milliseconds)")
+	fs.StringVar(&o.At, "at", "", "instead of the history, print the state at "+timeUsage)
 	fs.BoolVar(&o.Events, "events", false, "print every event instead of folding them into incidents")
 	fs.BoolVar(&o.Follow, "follow", false, "keep printing new events until interrupted; implies --events")
 	addTimeoutFlag(cmd, noTimeout)

@@ -19,6 +19,7 @@ import (
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
+	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/messages/groups"
 )
@@ -52,7 +53,7 @@ func groupResetCommand(conn *connection) *cobra.Command {
 	}
 	var r groupReset
 	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
-	fs.StringVar(&r.to, "to", "", "the new `POSITION`: earliest, latest, an offset, or the first record with a timestamp in RFC 3339 format")
+	fs.StringVar(&r.to, "to", "", "the new `POSITION`: earliest, latest, an offset, or the first record since a time such as 14:05 or 20m (ago)")
 	fs.String("as-of", "", "use the offsets that the group had in a mirror's topics at "+timeUsage)
 	fs.StringSliceVar(&r.topics, "topic", nil, "`NAMES` of the topics (default: those in which the group has offsets)")
 	fs.Int32SliceVar(&r.partitions, "partition", nil, "`NUMBERS` of the partitions (default: all)")
@@ -140,9 +141,9 @@ func (r *groupReset) print(w io.Writer, changes []offsetChange, executed, asJSON
 // plan returns the old and the new offset of each selected partition.
 func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offsetChange, _ error) {
 	offset, offsetErr := strconv.ParseUint(r.to, 10, 63)
-	at, timeErr := time.Parse(time.RFC3339, r.to)
-	if r.to != "earliest" && r.to != "latest" && offsetErr != nil && (timeErr != nil || at.UnixMilli() < 0) {
-		return nil, errors.New("--to must be earliest, latest, an offset, or a time such as 2026-03-01T12:00:00Z; --as-of uses the group's earlier offsets instead")
+	at, timeErr := timefmt.Parse(r.to, time.Now())
+	if r.to != "earliest" && r.to != "latest" && offsetErr != nil && timeErr != nil {
+		return nil, errors.New("--to must be earliest, latest, an offset, or a time such as 14:05, 20m (ago) or 2026-03-01T12:00:00Z; --as-of uses the group's earlier offsets instead")
 	}
 	old, topics, err := r.readGroup(ctx, cl)
 	if err != nil {
@@ -154,7 +155,7 @@ func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offset
 	targets, targetErr := starts, error(nil)
 	if r.to == "latest" {
 		targets = ends
-	} else if timeErr == nil {
+	} else if timeErr == nil && offsetErr != nil { // a number is an offset
 		targets, targetErr = adm.ListOffsetsAfterMilli(ctx, at.UnixMilli(), topics...)
 	}
 	if err := cmp.Or(startErr, endErr, targetErr, starts.Error(), ends.Error(), targets.Error()); err != nil {

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -25,28 +24,20 @@ import (
 const timeUsage = "a `TIME` such as 14:05, 20m (ago) or 2026-03-01T14:05:00Z"
 
 // parseRewindTime returns nil if the flag was not given. An empty one is an error, because a failover without it ends the window.
-// A time of day is its latest occurrence in the time zone of now.
 func parseRewindTime(flag *pflag.Flag, now time.Time) (*messages.RewindTime, error) {
 	if !flag.Changed {
 		return nil, nil //nolint:nilnil // the flag is optional
 	}
-	text := flag.Value.String()
-	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
-		return &messages.RewindTime{AgoMillis: ago.Milliseconds()}, nil
-	}
-	if at, err := time.Parse(time.RFC3339, text); err == nil && at.UnixMilli() > 0 {
+	switch at, err := timefmt.Parse(flag.Value.String(), now); {
+	case err != nil:
+		return nil, fmt.Errorf("--%s: %w", flag.Name, err)
+	case at.Relative:
+		return &messages.RewindTime{AgoMillis: now.Sub(at.Time).Milliseconds()}, nil
+	case at.UnixMilli() == 0: // the request would mean "now"
+		return nil, fmt.Errorf("--%s: %s is before any rewind window", flag.Name, flag.Value)
+	default:
 		return &messages.RewindTime{At: at.UnixMilli()}, nil
 	}
-	for _, layout := range []string{time.TimeOnly, "15:04"} {
-		if clock, err := time.Parse(layout, text); err == nil {
-			at := time.Date(now.Year(), now.Month(), now.Day(), clock.Hour(), clock.Minute(), clock.Second(), 0, now.Location())
-			if at.After(now) {
-				at = at.AddDate(0, 0, -1)
-			}
-			return &messages.RewindTime{At: at.UnixMilli()}, nil
-		}
-	}
-	return nil, errors.New("--" + flag.Name + " must be a time of day such as 14:05, a duration such as 20m, or a time such as 2026-03-01T14:05:00Z")
 }
 
 func formatMillis(millis int64) string { return timefmt.Time(time.UnixMilli(millis)) }

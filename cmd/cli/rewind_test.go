@@ -16,6 +16,7 @@ func TestRewindTimes(t *testing.T) {
 	for text, want := range map[string]*messages.RewindTime{
 		"14:05": ago(25 * time.Minute), "14:29:30": ago(30 * time.Second), "14:31": ago(24*time.Hour - time.Minute),
 		"2026-03-01T13:00:00Z": ago(30 * time.Minute), "20m": {AgoMillis: 1_200_000},
+		"1772370000000": ago(30 * time.Minute), "1772370000": nil, "20": nil, "1969-12-31T23:59:59Z": nil,
 		"": nil, "-5m": nil, "25:00": nil, "yesterday": nil, "1970-01-01T00:00:00Z": nil,
 	} {
 		flags := pflag.NewFlagSet("", pflag.ContinueOnError)

@@ -1,4 +1,5 @@
-// Package timefmt writes the durations and times that operators read. admin/console/format.js has the same rules.
+// Package timefmt writes the durations and times that operators read, and parses the times that they enter.
+// admin/console/format.js writes them by the same rules.
 package timefmt
 
 import (

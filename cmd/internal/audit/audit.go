@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"time"
 
 	"kagami/admin/history"
 	"kagami/internal/clock"
+	"kagami/internal/timefmt"
 	"kagami/messages/batch"
 	"kagami/persistence"
 )
@@ -24,7 +24,7 @@ type Options struct {
 	Bootstrap     string
 	CommandConfig string // optional client properties file
 
-	At     string // if set, print the state at this time (RFC 3339 or Unix ms)
+	At     string // if set, print the state at this time, in a form of [timefmt.Parse]
 	Events bool   // print every event instead of the incidents
 	Follow bool   // keep printing new events until ctx ends; implies Events
 	JSON   bool   // print one JSON object per line
@@ -103,15 +103,15 @@ func (o Options) validate() (at int64, err error) {
 	case o.At == "":
 		return 0, nil
 	}
-	if t, err := time.Parse(time.RFC3339, o.At); err == nil {
-		at = t.UnixMilli()
-	} else if at, err = strconv.ParseInt(o.At, 10, 64); err != nil {
-		return 0, UsageError(fmt.Sprintf("--at %s: expected RFC 3339, such as %s, or milliseconds since 1970", o.At, history.FormatTime(o.Clock.Now().UnixMilli())))
+	now := o.Clock.Now()
+	moment, err := timefmt.Parse(o.At, now)
+	if err != nil {
+		return 0, UsageError("--at: " + err.Error())
 	}
-	if now := o.Clock.Now().UnixMilli(); at > now {
-		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", history.ErrNoSuchTime, o.At, history.FormatTime(now))
+	if moment.After(now) {
+		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", history.ErrNoSuchTime, o.At, history.FormatTime(now.UnixMilli()))
 	}
-	return at, nil
+	return moment.UnixMilli(), nil
 }
 
 // source is a mirror's history with the files that it is read from.
