@@ -34,7 +34,9 @@ func parentCommand(name, short string, children ...*cobra.Command) *cobra.Comman
 			}
 			var names []string
 			for _, c := range cmd.Commands() {
-				names = append(names, c.Name())
+				if !c.Hidden {
+					names = append(names, c.Name())
+				}
 			}
 			return unknownName(cmd, "command", args[0], names)
 		},
@@ -42,6 +44,46 @@ func parentCommand(name, short string, children ...*cobra.Command) *cobra.Comman
 	parent.AddCommand(children...)
 	return parent
 }
+
+// commandHints has the operations that the documentation names, but that other commands perform.
+var commandHints = map[string]string{
+	"failback": "the way back depends on where the applications run now, and kagami status prints its next step:\n" +
+		"  from the target:               kagami reverse, and then kagami switchover\n" +
+		"  from Kagami to Apache Kafka:   kagami handback start, and then kagami handback finish\n" +
+		"  from Kagami to another Kagami: see docs/how-to/failback.md",
+	"rewind":  "to see what a rewind would do, run kagami failover --at TIME --dry-run; see docs/how-to/rewind.md",
+	"migrate": "kagami switchover moves the topics of a healthy source without loss; see docs/README.md#which-command",
+	"promote": "kagami failover makes the standby writable, and kagami target promote does so if Kagami is lost too",
+}
+
+// hintCommands returns a hidden command for each of the commandHints, which fails with that hint.
+func hintCommands() (commands []*cobra.Command) {
+	for name, hint := range commandHints {
+		text := "there is no such command; " + hint
+		commands = append(commands, &cobra.Command{
+			Use: name, Long: text, Hidden: true, DisableFlagParsing: true,
+			RunE: func(*cobra.Command, []string) error { return errors.New(text) },
+		})
+	}
+	return commands
+}
+
+// withPlainSwitches wraps a function that prints the usage, so that pflag does not append "[=true|false]" to each switch.
+func withPlainSwitches(printUsage func(*cobra.Command) error) func(*cobra.Command) error {
+	return func(cmd *cobra.Command) error {
+		for _, flags := range []*pflag.FlagSet{cmd.LocalFlags(), cmd.InheritedFlags()} {
+			flags.VisitAll(func(f *pflag.Flag) {
+				if f.Value.Type() == "bool" {
+					f.Value = switchValue{f.Value}
+				}
+			})
+		}
+		return printUsage(cmd)
+	}
+}
+
+// switchValue hides the method by which pflag recognizes that a value is optional.
+type switchValue struct{ pflag.Value }
 
 // unknownName returns a one-line error for an unknown command or option. The error suggests the
 // most similar known name or, if none is similar, points to the help.

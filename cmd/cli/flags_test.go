@@ -24,6 +24,28 @@ func TestMistypedNamesGetOneLineWithASuggestion(t *testing.T) {
 	}
 }
 
+func TestOperationsWithoutACommandNameTheirCommands(t *testing.T) {
+	for line, want := range map[string]string{
+		"failback --mirror m": "kagami reverse",
+		"failback --help":     "kagami reverse",
+		"rewind --at 20m":     "kagami failover --at TIME",
+		"help rewind":         "kagami failover --at TIME",
+	} {
+		_, out, errs := runKagami(t, strings.Fields(line)...)
+		require.Contains(t, out+errs, want, line)
+	}
+	code, _, _ := runKagami(t, "failback")
+	require.Equal(t, exitFailed, code)
+}
+
+func TestHelpListsSwitchesWithoutAValue(t *testing.T) {
+	for _, line := range []string{"--help", "failover --help", "help target add", "mirror start -h", "target"} {
+		_, out, errs := runKagami(t, strings.Fields(line)...)
+		require.Regexp(t, `--help +help for`, out+errs, line)
+		require.NotContains(t, out+errs, "true|false", line)
+	}
+}
+
 func TestConnectionComesFromFlagOrEnvironment(t *testing.T) {
 	t.Setenv("KAGAMI_BOOTSTRAP_SERVER", "from-environment")
 	_, _, errs := runKagami(t, "quarantine", "list")

@@ -107,6 +107,7 @@ address of the console, as in http://localhost:9644/docs/how-to/failover.md`
 	root.Version, root.SilenceErrors, root.SilenceUsage, root.DisableAutoGenTag = node.Version(), true, true, true
 	root.SetVersionTemplate("kagami {{.Version}}\n")
 	root.SetFlagErrorFunc(suggestFlag)
+	root.SetUsageFunc(withPlainSwitches(root.UsageFunc()))
 	root.PersistentPreRunE = applyEnvironment
 	addGroup := func(title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
@@ -121,6 +122,7 @@ address of the console, as in http://localhost:9644/docs/how-to/failover.md`
 	addGroup("Cluster", topicCommand(), groupCommand(), userCommand(), aclCommand(), quotaCommand(), transactionCommand(), queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)
 	root.AddCommand(versionCommand(), manCommand())
+	root.AddCommand(hintCommands()...)
 	enforceTimeouts(root)
 	return root
 }
