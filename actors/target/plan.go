@@ -34,7 +34,7 @@ type planner struct {
 // newPlanner returns a planner with a client of the target's brokers. The caller must close it unless there is an error.
 func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest) (_ *planner, err error) {
 	if req.Config[config.BootstrapServers] == "" {
-		return nil, fmt.Errorf("%w: a target needs %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
+		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image()}
 	if p.Plan, err = s.node.NewPlan(ctx, req.Mirror, req.Config, "see docs/how-to/kafka-standby.md#prerequisites"); err != nil {

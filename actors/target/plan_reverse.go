@@ -114,7 +114,7 @@ func (s *Service) finishReversal(ctx context.Context, who messages.Requester, re
 	case req.Reverse.NoTarget:
 		report.Mirror = req.Mirror
 	case len(req.Config) == 0:
-		err = fmt.Errorf("%w: mirror %s has been reversed without a target; give the settings for one with --target-config", messages.ErrInvalidRequest, req.Mirror)
+		err = fmt.Errorf("%w: mirror %s has been reversed without a target; name one with --target or --target-config", messages.ErrInvalidRequest, req.Mirror)
 	default:
 		report, err = s.add(ctx, who, req)
 	}
@@ -308,7 +308,7 @@ func (r *reversal) command(next messages.StartTarget) messages.Command {
 // withoutTarget handles a reversal that leaves this cluster as the standby, or whose target cannot be checked.
 func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, req messages.TargetRequest) (messages.TargetReport, error) {
 	if !req.Reverse.NoTarget && len(req.Config) == 0 {
-		r.refuse("give the settings for feeding %s with --target-config, or add --no-target while it is down", r.mirror.Configs[config.BootstrapServers])
+		r.refuse("to feed the former source, add --target %s or its settings in --target-config; while it is down, add --no-target", r.mirror.Configs[config.BootstrapServers])
 	}
 	report := messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode, Reversal: &r.ReversalReport, Refusals: r.refusals}
 	if !mayProceed(req, report) {

@@ -13,7 +13,6 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/handback"
-	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -132,7 +131,7 @@ func addHandbackPlanFlags(cmd *cobra.Command) func() (messages.HandbackRequest, 
 func addTargetFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error) {
 	var req messages.HandbackRequest
 	fs := cmd.Flags()
-	file := fs.String("target-config", "", "properties `FILE` with the settings for the target and for Kagami's temporary broker")
+	settings := addTargetSettingsFlags(cmd)
 	throttle := fs.String("throttle", "0", "limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
 	fs.Int16Var(&req.ReplicationFactor, "replication-factor", 0, "replicas of the topics that are created on the target (default: chosen by the plan)")
 	return func() (messages.HandbackRequest, error) {
@@ -142,9 +141,8 @@ func addTargetFlags(cmd *cobra.Command) func() (messages.HandbackRequest, error)
 			return req, fmt.Errorf("--throttle %s is not a number of bytes per second, such as 1000000 or 50MiB", *throttle)
 		case req.ReplicationFactor < 0:
 			return req, errors.New("--replication-factor must be positive")
-		case *file != "":
-			req.Config, err = kafkacli.LoadConnection(*file)
 		}
+		req.Config, err = settings()
 		req.ThrottleBytes = int64(rate)
 		return req, err
 	}

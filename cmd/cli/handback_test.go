@@ -2,9 +2,12 @@ package cli
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -28,6 +31,27 @@ func TestHandbackRejectsInvalidOptions(t *testing.T) {
 		code, _, errs := runKagami(t, strings.Fields("handback "+line+" --mirror m -b 127.0.0.1:1")...)
 		require.Equal(t, exitFailed, code)
 		require.Contains(t, errs, want)
+	}
+}
+
+func TestTargetAddressOverridesItsFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "target.properties")
+	require.NoError(t, os.WriteFile(file, []byte("bootstrap.servers=old:9092\nguest.port=9095\n"), 0o600))
+	for _, row := range []struct {
+		args []string
+		want map[string]string
+	}{
+		{nil, nil},
+		{[]string{"--target", "c:9092"}, map[string]string{"bootstrap.servers": "c:9092"}},
+		{[]string{"--target-config", file}, map[string]string{"bootstrap.servers": "old:9092", "guest.port": "9095"}},
+		{[]string{"--target-config", file, "--target", "c:9092"}, map[string]string{"bootstrap.servers": "c:9092", "guest.port": "9095"}},
+	} {
+		cmd := &cobra.Command{}
+		settings := addTargetSettingsFlags(cmd)
+		require.NoError(t, cmd.ParseFlags(row.args))
+		got, err := settings()
+		require.NoError(t, err)
+		require.Equal(t, row.want, got, row.args)
 	}
 }
 

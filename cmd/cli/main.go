@@ -101,6 +101,7 @@ func rootCommand() *cobra.Command {
 Every node serves the documentation. To read a page that a message names, append its path to the
 address of the console, as in http://localhost:9644/docs/how-to/failover.md`
 	root.Example = `  kagami server --mirror-from kafka:9092   # start a node that mirrors every topic
+  kagami target add --target standby:9092  # feed a second Kafka cluster, as the standby
   kagami status                            # what would be lost if the source failed now?
   kagami switchover                        # planned move, without loss
   kagami failover                          # the source is gone: make the copy writable`

@@ -13,6 +13,7 @@ import (
 	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -28,11 +29,14 @@ func targetAddCommand() *cobra.Command {
 or kagami failover makes them writable. Topics that it has from an earlier copy are adopted, and get only the difference.
 kagami status shows how far it is behind. If the mirror has its target already, the command replaces its settings, such
 as a password, and --throttle and --dedicated change those options.`,
-		Example: "  kagami target add --target-config target.properties --dry-run",
+		Example: "  kagami target add --target standby:9092\n  kagami target add --target-config target.properties --dry-run",
 	}
 	request, dryRun := addFeedFlags(cmd)
 	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
 		req, err := request()
+		if err == nil && namesOnlyCurrentTarget(ctx, cmd, c) {
+			req.Config = nil
+		}
 		switch {
 		case err != nil:
 			return nil, err
@@ -42,6 +46,36 @@ as a password, and --throttle and --dedicated change those options.`,
 		return c.Add(ctx, req, cmd.Flags().Changed("throttle"))
 	})
 	return cmd
+}
+
+// namesOnlyCurrentTarget reports whether --target repeats the address of the target that is being fed, without a file.
+// That must not replace the stored settings, such as a password or the guest's port.
+func namesOnlyCurrentTarget(ctx context.Context, cmd *cobra.Command, c handback.TargetCommand) bool {
+	if !cmd.Flags().Changed("target") || cmd.Flags().Changed("target-config") {
+		return false
+	}
+	current, _ := c.Status(ctx) // the command's own request reports any error
+	return current != nil && current.Feeds() && current.Address == cmd.Flag("target").Value.String()
+}
+
+// addTargetSettingsFlags defines --target and --target-config. The returned function combines them, and returns nil if
+// neither was given.
+func addTargetSettingsFlags(cmd *cobra.Command) func() (map[string]string, error) {
+	address := cmd.Flags().String("target", "", "`HOST:PORT` of the target; overrides the file's "+config.BootstrapServers)
+	file := cmd.Flags().String("target-config", "", "properties `FILE` with the target's settings, such as TLS and SASL")
+	return func() (settings map[string]string, err error) {
+		if *file != "" {
+			settings, err = kafkacli.LoadConnection(*file)
+		}
+		if err != nil || *address == "" {
+			return settings, err
+		}
+		if settings == nil {
+			settings = map[string]string{}
+		}
+		settings[config.BootstrapServers] = *address
+		return settings, nil
+	}
 }
 
 // addFeedFlags defines the options of a new target. The returned function combines them.
@@ -68,13 +102,14 @@ func reverseCommand() *cobra.Command {
 have in common, its other records move to the quarantine, and it gets only the difference. The command returns once
 that is stored, and can be repeated. The mirror keeps the settings of both clusters for the next reversal. Before
 the topics have moved, --dry-run checks whether a reversal would be possible.`,
-		Example: "  kagami reverse --target-config a.properties --dry-run",
+		Example: "  kagami reverse --target a:9092\n  kagami reverse --target-config a.properties --dry-run",
 	}
 	var options messages.ReverseOptions
 	request, dryRun := addFeedFlags(cmd)
 	file := cmd.Flags().String("source-config", "", "properties `FILE` with the mirror's connection to its new source (default: the one that it had before, or the guest's)")
 	cmd.Flags().StringSliceVar(&options.Exclude, "exclude", nil, "do not mirror the new source's topics that match these `PATTERNS`")
 	cmd.Flags().BoolVar(&options.NoTarget, "no-target", false, "only mirror, with Kagami as the standby, e.g. while the former source is down")
+	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
 	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
 		req, err := request()
@@ -154,17 +189,14 @@ if it finds no locked topic. Save its output. If Kagami is running, use kagami f
 		Example: "  kagami target promote --target-config target.properties",
 	}
 	o := promote.Options{Clock: clock.Wall{}, Confirm: addConfirmation(cmd)}
-	file := cmd.Flags().String("target-config", "", "properties `FILE` with the settings for the target (required)")
+	settings := addTargetSettingsFlags(cmd)
 	cmd.Flags().BoolVar(&o.AcceptDataLoss, "accept-data-loss", false, "also unlock the topics whose first copy has not finished, and elect the longest log of each partition that has no replica in sync")
 	cmd.Flags().Int32Var(&o.Guest, "guest", -1, "the broker `ID` of the lost guest, if the target is fed by several mirrors (default: the only one that is down)")
 	asJSON := addJSONFlag(cmd)
 	addTimeoutFlag(cmd, 5*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if *file == "" {
-			return errors.New("name the target's settings with --target-config")
-		}
 		o.Log = cmd.ErrOrStderr()
-		o.Settings, err = kafkacli.LoadConnection(*file)
+		o.Settings, err = settings()
 		if err != nil {
 			return err
 		}

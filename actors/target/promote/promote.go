@@ -73,7 +73,7 @@ type promotion struct {
 // result and an error.
 func Run(ctx context.Context, o Options) (*Result, error) {
 	if o.Settings[config.BootstrapServers] == "" {
-		return nil, fmt.Errorf("--target-config lacks %s", config.BootstrapServers)
+		return nil, fmt.Errorf("name the target with --target HOST:PORT, or with %s in --target-config", config.BootstrapServers)
 	}
 	settings, err := target.ParseSettings(o.Settings, nil)
 	if err != nil {

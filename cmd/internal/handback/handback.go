@@ -125,7 +125,7 @@ func (c Command) Start(ctx context.Context, o StartOptions) (*Report, error) {
 	case err != nil:
 		return nil, err
 	case len(o.Request.Config) > 0:
-		c.logf("Warning: --target-config is ignored, because a running handback keeps its settings. To change them, abort it and start again.")
+		c.logf("Warning: --target and --target-config are ignored, because a running handback keeps its settings. To change them, abort it and start again.")
 	}
 	return c.resume(ctx, r, o)
 }
