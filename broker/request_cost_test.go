@@ -18,6 +18,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/test/sample"
 )
 
 // walkRequest calls visit for every settable value in the request v, parents first.
@@ -177,7 +178,7 @@ func TestHostileRequestsAllocateInProportionToTheirCost(t *testing.T) {
 	require.NoError(t, err)
 	guest.cfg.FetchWaitMax = 0
 	for _, a := range apis() {
-		for _, version := range slices.Compact([]int16{a.min, a.max}) {
+		for _, version := range sample.Values(slices.Compact([]int16{a.max, a.min})) {
 			for name, req := range hostileRequests(&a, version, elements) {
 				body := encodeRequest(req, 1, "hostile")[12:]
 				clientID, rest, err := splitHeader(body, req.IsFlexible())

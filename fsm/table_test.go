@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
+	"kagami/test/sample"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files")
@@ -94,7 +95,9 @@ func TestTransitionsAreUnambiguous(t *testing.T) {
 						matching = append(matching, transitions[i].Name)
 					}
 				}
-				require.LessOrEqual(t, len(matching), 1, "%s %s %+v: transitions %v", from, on, f, matching)
+				if len(matching) > 1 {
+					t.Fatalf("%s %s %+v: transitions %v", from, on, f, matching)
+				}
 				if transition := expectedTransition(from, on, f); transition != nil {
 					taken[transition.Name] = transition.To
 				}
@@ -116,7 +119,7 @@ func TestTransitionsAreUnambiguous(t *testing.T) {
 }
 
 func TestMachineMovesOnlyOnCommit(t *testing.T) {
-	facts := allFacts()[:256]
+	facts := allFacts()[:sample.Count(256)]
 	for _, from := range messages.States() {
 		for on := EventActive; on <= EventReenter; on++ {
 			for _, f := range facts {

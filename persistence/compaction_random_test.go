@@ -14,6 +14,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
+	"kagami/test/sample"
 )
 
 var compactSeeds = flag.Uint64("compact.seeds", 1, "number of random histories in the compaction tests")
@@ -117,7 +118,7 @@ func (h *compactHistory) check(strict bool) {
 // TestCompactedLogMatchesModel compares a compacted log with an uncompacted model across clean and
 // unclean restarts.
 func TestCompactedLogMatchesModel(t *testing.T) {
-	for seed := range 8 * *compactSeeds {
+	for seed := range sample.Count(8 * *compactSeeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			fsys := faultfs.New()
 			m, l, err := openCompactionTestLog(t, fsys)
@@ -151,7 +152,7 @@ func TestCompactedLogMatchesModel(t *testing.T) {
 func TestCompactedLogSurvivesLossOfOneMetadataFile(t *testing.T) {
 	t.Parallel()
 	for _, lost := range []string{"partition.manifest", "*.snapshot"} {
-		for seed := range 24 * *compactSeeds {
+		for seed := range sample.Count(24 * *compactSeeds) {
 			t.Run(fmt.Sprint(lost, "/seed=", seed), func(t *testing.T) {
 				dir, rng := t.TempDir(), rand.New(rand.NewPCG(seed, 7))
 				m := openStore(t, dir, options(nil))
@@ -300,7 +301,7 @@ func runCompactCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, 
 
 func TestCompactionSurvivesCrashAtSampledFileOperations(t *testing.T) {
 	t.Parallel()
-	sweepCompactionCrashes(t, 7)
+	sweepCompactionCrashes(t, 7*sample.Stride())
 }
 
 // sweepCompactionCrashes crashes at every stride-th file system operation, with each kind of data

@@ -8,6 +8,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
+	"kagami/test/sample"
 )
 
 func options(fsys persistence.FS) persistence.Options {
@@ -33,6 +34,7 @@ func diskHarness(o persistence.Options) func(t *testing.T) logtest.Harness {
 }
 
 func TestLogConformanceOnDisk(t *testing.T) {
+	sample.Skip(t, "TestLogConformanceInMemory")
 	t.Parallel()
 	logtest.Run(t, diskHarness(options(nil)))
 }

@@ -16,6 +16,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
+	"kagami/test/sample"
 )
 
 var crashTP = messages.TopicPartition{Topic: "t", Partition: 0}
@@ -324,7 +325,7 @@ func TestLogRecoversFromCrashAtEveryFileOperation(t *testing.T) {
 		t.Run(loss.String(), func(t *testing.T) {
 			for seed := range *crashSeeds {
 				total := runCrash(t, seed, 0, loss, 0)
-				for at := 1; at <= total; at++ {
+				for at := 1; at <= total; at += sample.Stride() {
 					ok := t.Run(fmt.Sprintf("seed=%d/at=%d", seed, at), func(t *testing.T) {
 						runCrash(t, seed, at, loss, 0)
 						if at%3 == 0 { // also crash during recovery

@@ -22,6 +22,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
+	"kagami/test/sample"
 )
 
 func TestOpenRejectsLockedOrForeignDataDir(t *testing.T) {
@@ -198,7 +199,7 @@ func TestFailedSyncRejectsWritesUntilReopen(t *testing.T) {
 // after both a clean shutdown and a crash.
 func TestCorruptAuxiliaryFilesAreRebuilt(t *testing.T) {
 	for _, clean := range []bool{true, false} {
-		for _, how := range []string{"remove", "flip", "truncate"} {
+		for _, how := range sample.Values([]string{"flip", "remove", "truncate"}) {
 			names := auxiliaryFiles(t, clean)
 			require.Greater(t, len(names), 10)
 			for _, name := range names {

@@ -14,6 +14,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
+	"kagami/test/sample"
 )
 
 const (
@@ -97,7 +98,7 @@ func TestDamagedManifestNeverPassesForAnEarlierOne(t *testing.T) {
 	intact, err := original.ReadFile(testManifest)
 	require.NoError(t, err)
 	refused := 0
-	for pos := 0; pos < len(intact); pos += 8 {
+	for pos := 0; pos < len(intact); pos += 8 * sample.Stride() {
 		flipped, zeroed := slices.Clone(intact), slices.Clone(intact)
 		flipped[pos] ^= 1
 		clear(zeroed[pos:min(pos+512, len(zeroed))])

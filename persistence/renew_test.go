@@ -11,6 +11,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
+	"kagami/test/sample"
 )
 
 // runRenew applies random log operations while failureCount consecutive file system operations
@@ -74,7 +75,7 @@ func TestRenewKeepsBatchesAfterAnyDiskError(t *testing.T) {
 	failures := 0
 	for seed := range *crashSeeds {
 		total, _ := runRenew(t, seed, 1<<30, 0)
-		for at := 1; at <= total; at++ {
+		for at := 1; at <= total; at += sample.Stride() {
 			for _, many := range []int{1, 4} {
 				ok := t.Run(fmt.Sprintf("seed=%d/at=%d/many=%d", seed, at, many), func(t *testing.T) {
 					if _, failed := runRenew(t, seed, at, many); failed {
@@ -87,7 +88,7 @@ func TestRenewKeepsBatchesAfterAnyDiskError(t *testing.T) {
 			}
 		}
 	}
-	require.Greater(t, failures, 50)
+	require.Greater(t, failures, 50/sample.Stride())
 }
 
 func TestRenewTruncatesCorruptUnsyncedBatch(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -115,7 +116,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 // Every acknowledged command must survive simulated crashes and power failures, and no command may
 // be partially applied.
 func TestAcknowledgedCommandsSurviveCrashes(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range sample.Count[uint64](12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
 			fsys := faultfs.New()

@@ -10,6 +10,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 )
 
 func TestStopAppliesSourceTimestampConfigs(t *testing.T) {
@@ -84,10 +85,10 @@ func TestTimestampConfigsNeverMakeAStopTooLarge(t *testing.T) {
 }
 
 func TestLargeStopRollsBackAllTopicsOrNone(t *testing.T) {
-	for _, tc := range []struct {
+	for _, tc := range sample.Values([]struct {
 		topics, nameLength int
 		want               bool
-	}{{30_000, 50, true}, {58_000, 249, false}} {
+	}{{30_000, 50, true}, {58_000, 249, false}}) {
 		w, stopped := stopManyTopics(t, tc.topics, tc.nameLength)
 		for _, topic := range stopped {
 			require.Equal(t, tc.want, w.img.Topic(topic).Stop.Consistent)

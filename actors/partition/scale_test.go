@@ -25,6 +25,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -179,7 +180,7 @@ func (m *memoryNode) countInState(s messages.State) (n int) {
 }
 
 func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
-	const many = 5000
+	many := max(sample.Count(5000), 1000)
 	c := &memoryNode{log: &actortest.StateLog{Delay: 2 * time.Millisecond}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, many)}
 	for range many {
 		r := &idleReplica{}
@@ -191,7 +192,7 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 
 	c.partitions.Apply(c.image, nil)
 	testkit.Eventually(t, func() bool { return c.countInState(messages.StateMirroring) == many }, "all mirror")
-	each := (memoryInUse() - before) / many
+	each := (memoryInUse() - before) / int64(many)
 	t.Logf("%d bytes a partition, %d requests, %d appends", each, c.requests.Load(), c.log.Appends())
 	require.Less(t, each, int64(20<<10))
 
@@ -207,7 +208,7 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	// epoch bump requests.
 	require.Less(t, c.requests.Load(), int64(many/2))
 	require.Less(t, c.bumps.Load(), int64(many/10))
-	last := actortest.TP("t", many-1)
+	last := actortest.TP("t", int32(many-1))
 	states, err := c.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{last})
 	require.NoError(t, err)
 	require.Equal(t, messages.StateStopped, states[last].State)

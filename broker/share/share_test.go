@@ -17,6 +17,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/groups"
 	"kagami/persistence"
+	"kagami/test/sample"
 )
 
 // fixture is one partition with its stored share state. It is also the Store, Replica and clock.
@@ -261,7 +262,7 @@ func TestStateFollowsChangesMadeElsewhere(t *testing.T) {
 }
 
 func TestEveryRecordIsAcceptedExactlyOnce(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range sample.Count[uint64](20) {
 		f, random := newFixture(t), rand.New(rand.NewPCG(seed, 0))
 		f.settings.DeliveryLimit = 1000
 		for range 60 {

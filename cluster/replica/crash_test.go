@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
+	"kagami/test/sample"
 )
 
 // crashModel is the expected state of a partition.
@@ -23,11 +24,7 @@ type crashModel struct {
 // Acknowledged mode changes, leadership claims, truncations and synced records survive random
 // crashes and power failures. Interrupted truncations are completed after the restart.
 func TestReplicaSurvivesRandomCrashes(t *testing.T) {
-	seeds := uint64(60)
-	if testing.Short() {
-		seeds = 10
-	}
-	for seed := range seeds {
+	for seed := range sample.Count[uint64](60) {
 		runCrashSeed(t, seed)
 	}
 }

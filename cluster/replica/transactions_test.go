@@ -12,6 +12,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/txns"
 	"kagami/persistence"
+	"kagami/test/sample"
 )
 
 // idempotentBatch returns a batch of n records from an idempotent producer.
@@ -185,7 +186,7 @@ func addSequence(sequence int32, n int) int32 {
 // duplicate and missing batches, producer epoch changes, sequence wraparound, restarts, truncations
 // and leader epoch bumps.
 func TestProducerSequenceChecksMatchModel(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range sample.Count[uint64](6) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		n := startNode(t, t.TempDir())
 		n.writeMetadata(topicRecords("t", 1, 1)...)

@@ -16,6 +16,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -85,6 +86,7 @@ func TestFailoverWorksAfterTheMirrorHasFilledTheDisk(t *testing.T) {
 }
 
 func TestOneFullDiskOfThreeStopsOnlyItsReplicas(t *testing.T) {
+	sample.Skip(t, "TestFailoverWorksAfterTheMirrorHasFilledTheDisk")
 	t.Parallel()
 	c := nodetest.StartCluster(t)
 	_, cl, adm := c.Connect(1)

@@ -14,6 +14,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -128,6 +129,7 @@ func TestFailbackOfIdleTopicNeedsNoForce(t *testing.T) {
 }
 
 func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
+	sample.Skip(t, "TestFailbackOfIdleTopicNeedsNoForce")
 	t.Parallel()
 	nodes := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3})
 	nodes.Start(1, 2, 3)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -66,6 +67,7 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 // A source connector writes rows and then its position, and a stream processor purges what it has
 // processed. The progress topic has a partition on each node, so most do not share the coordinator's.
 func TestProgressTopicsAndPurgesWaitForResultsOnEveryNode(t *testing.T) {
+	sample.Skip(t, "TestTransactionsWithAProgressTopicGetAConsistentPoint")
 	t.Parallel()
 	a, c := newSite(t), nodetest.StartCluster(t)
 	b := &site{t: t, node: c.Nodes[1], address: c.Nodes[1].Kafka()}

@@ -15,6 +15,7 @@ import (
 
 	"kagami/fsm/cut"
 	"kagami/messages/txns"
+	"kagami/test/sample"
 )
 
 const (
@@ -125,6 +126,7 @@ func (m *mirror) heal() error {
 // seedRange returns the seeds that KAGAMI_SIM_SEED and KAGAMI_SIM_SEEDS select. The default is [0, count).
 func seedRange(t *testing.T, count uint64) (from, to uint64) {
 	t.Helper()
+	count = sample.Count(count)
 	var err error
 	if s := os.Getenv("KAGAMI_SIM_SEED"); s != "" {
 		count = 1
@@ -207,7 +209,7 @@ func TestSeedsThatFoundRareBugsPass(t *testing.T) {
 }
 
 func TestEveryExclusionRuleIsNeeded(t *testing.T) {
-	for _, name := range slices.Sorted(maps.Keys(cut.Rules)) {
+	for _, name := range sample.Values(slices.Sorted(maps.Keys(cut.Rules))) {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(2000) {
 				if err := newSimulation(seed, name, nil).run(); err != nil && newSimulation(seed, "", nil).run() == nil {

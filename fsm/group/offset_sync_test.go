@@ -10,6 +10,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/test/sample"
 )
 
 func anyTopic(string) error { return nil }
@@ -95,7 +96,7 @@ func TestOffsetSyncSkipsUnchangedOffsets(t *testing.T) {
 // Under random commits, joins and crashes, offset sync may replace a committed offset only if that
 // offset is unchanged since the mirror read it. It must never change a group that has members.
 func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
-	for seed := range uint64(200) {
+	for seed := range sample.Count[uint64](200) {
 		w := newFixture(t)
 		rng := rand.New(rand.NewPCG(seed, 9))
 		var observed []int64 // The committed offsets that the simulated offset sync has read so far.

@@ -14,6 +14,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/wire"
+	"kagami/test/sample"
 )
 
 // simConsumer is a client that may revoke slowly, miss responses or crash.
@@ -431,7 +432,7 @@ func TestAssignmentsConvergeUnderRandomFaults(t *testing.T) {
 		runSim(t, seed)
 		return
 	}
-	seeds := uint64(30)
+	seeds := sample.Count[uint64](30)
 	if n, err := strconv.ParseUint(os.Getenv("GROUP_SIM_SEEDS"), 10, 64); err == nil {
 		seeds = n
 	}

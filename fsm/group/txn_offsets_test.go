@@ -9,6 +9,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/txns"
+	"kagami/test/sample"
 )
 
 // txnFixture keeps each Write, not only its records, so that a replay also sees the transactional
@@ -139,7 +140,7 @@ func TestTxnOffsetsAreRejectedDuringMarkerWrite(t *testing.T) {
 // After any sequence of commits, markers and deletions, replaying the log must produce the same
 // offsets as those in memory.
 func TestReplayReproducesTxnOffsets(t *testing.T) {
-	for seed := range uint64(200) {
+	for seed := range sample.Count[uint64](200) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		w := newTxnFixture(t)
 		for step := range 40 {

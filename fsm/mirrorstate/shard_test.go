@@ -12,6 +12,7 @@ import (
 
 	"kagami/fsm"
 	"kagami/messages"
+	"kagami/test/sample"
 )
 
 const (
@@ -297,7 +298,7 @@ func TestDeletedTopicsAndMirrorsLoseTheirState(t *testing.T) {
 // Replaying the records of random batches must reproduce the live state, and an uncommitted plan
 // must have no effect.
 func TestReplayReproducesLiveState(t *testing.T) {
-	for seed := range uint64(300) {
+	for seed := range sample.Count[uint64](300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		live := NewShard(1)
 		var log []Record

@@ -20,6 +20,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 )
 
 const (
@@ -655,5 +656,5 @@ func TestFeedKeepsItsInvariantsUnderFaults(t *testing.T) {
 // simulationSeeds returns the number of seeds, which KAGAMI_FEED_SEEDS raises for a longer search.
 func simulationSeeds() int {
 	n, _ := strconv.Atoi(os.Getenv("KAGAMI_FEED_SEEDS"))
-	return cmp.Or(n, 50)
+	return cmp.Or(n, sample.Count(50))
 }

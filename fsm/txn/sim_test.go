@@ -8,6 +8,7 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/txns"
+	"kagami/test/sample"
 )
 
 var simSeeds = flag.Int("txn-seeds", 400, "number of seeds for the transaction simulation")
@@ -40,7 +41,7 @@ type sim struct {
 // the one in the logs, fenced producers must not commit, and a replay must reproduce the live
 // state.
 func TestTransactionsStayAtomicUnderRandomFaults(t *testing.T) {
-	for seed := range uint64(*simSeeds) {
+	for seed := range uint64(sample.Count(*simSeeds)) {
 		s := &sim{simCluster: newSimCluster(t, seed), acknowledged: map[int]bool{}}
 		for range 400 {
 			s.step()

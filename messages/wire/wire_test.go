@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/test/sample"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files")
@@ -202,7 +203,7 @@ func TestForgedLengthsCannotForceLargeAllocations(t *testing.T) {
 		for _, version := range versionsOf(allMessages()[name]) {
 			full := filledMessage(name, version).AppendTo(nil)
 			for pos := range full {
-				for _, h := range huge {
+				for _, h := range sample.Values(huge) {
 					b := append(append(append([]byte{}, full[:pos]...), h...), full[pos:]...)
 					c := allMessages()[name]
 					setVersion(c, version)

@@ -9,6 +9,7 @@ import (
 
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/test/sample"
 )
 
 // Script generates a random sequence of appends, truncations and other log operations.
@@ -127,7 +128,7 @@ func (s *Script) pickOperation(tb testing.TB, start, end, within int64) (string,
 // restarts.
 func testLogMatchesModel(t *testing.T, h Harness) {
 	t.Helper()
-	for seed := range uint64(3) {
+	for seed := range sample.Count[uint64](3) {
 		b := newFixture(t, h, persistence.Config{SegmentBytes: 1500, IndexIntervalBytes: 150, SegmentMillis: 2000})
 		model := h.NewModel(b.cfg)
 		script := NewScript(rand.New(rand.NewPCG(seed, 1)))

@@ -21,6 +21,7 @@ import (
 
 	"kagami/messages/batch"
 	"kagami/persistence/faultfs"
+	"kagami/test/sample"
 )
 
 var only = flag.String("damage.run", "", "run the cases whose names match this regular expression")
@@ -33,7 +34,7 @@ const sampleOneIn = 150
 func selector() func(name string, essential bool) bool {
 	pattern, all := regexp.MustCompile(*only), *only != "" || os.Getenv("KAGAMI_DAMAGE_ALL") != ""
 	return func(name string, essential bool) bool {
-		return all && pattern.MatchString(name) || !all && (essential || hash(name)%sampleOneIn == 0)
+		return all && pattern.MatchString(name) || !all && (essential || hash(name)%uint64(sampleOneIn*sample.Stride()) == 0)
 	}
 }
 

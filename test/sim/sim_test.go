@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"kagami/messages"
+	"kagami/test/sample"
 )
 
 var (
@@ -71,7 +72,9 @@ func seedRange(t *testing.T, count uint64) (from, to uint64) {
 
 // TestMirroringInvariantsHoldUnderRandomFaults checks the invariants on a sample of seeds.
 // TestSimCoversEveryTransition, which needs the integration build tag, runs many more seeds.
-func TestMirroringInvariantsHoldUnderRandomFaults(t *testing.T) { runSeeds(t, 100) }
+func TestMirroringInvariantsHoldUnderRandomFaults(t *testing.T) {
+	runSeeds(t, sample.Count[uint64](100))
+}
 
 func runSeeds(t *testing.T, count uint64) {
 	t.Helper()

@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/sample"
 )
 
 // The sites' syncs are 30 s apart, so one of the pauses lets A's come first after the revocation.
 func TestRevokedGrantStaysRevokedWhileSitesMirrorEachOther(t *testing.T) {
 	t.Parallel()
-	for _, pause := range []time.Duration{0, 15 * time.Second} {
+	for _, pause := range sample.Values([]time.Duration{0, 15 * time.Second}) {
 		t.Run(pause.String(), func(t *testing.T) {
 			script(t, func(w *world) {
 				red, blue := w.addTeam("red", workload{}), w.addTeam("blue", workload{})
@@ -46,12 +48,12 @@ func (w *world) switchOverAndRevoke(change func(*world)) (red *team) {
 
 func TestFailbackReturnsTheGrantsThatTheOldSourceHasRevoked(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(*world){
+	for name, change := range sample.Rows(map[string]func(*world){
 		"still mirroring": func(*world) {},
 		"all stopped":     func(w *world) { w.b.mustRun("switchover --yes --topics blue-.*") },
 		"paused":          func(w *world) { w.b.mustRun("mirror pause --topics blue-.*") },
 		"other ACLs":      func(w *world) { w.b.mustRun("mirror alter --set mirror.acl.include=*;blue-.*") },
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.switchOverAndRevoke(change)

@@ -10,6 +10,7 @@ import (
 
 	"kagami/fsm"
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/virtual"
 )
 
@@ -79,7 +80,7 @@ func (w *world) overtake(link memnet.Link, records int) kadm.Offset {
 }
 
 func TestCopyGetsAheadAgainOfElectionsThatOvertookIt(t *testing.T) {
-	for name, c := range overtakingCases {
+	for name, c := range sample.Rows(overtakingCases) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newOrdersWorld(t)
@@ -112,7 +113,7 @@ func TestCopyGetsAheadAgainOfElectionsThatOvertookIt(t *testing.T) {
 }
 
 func TestFailoverAndFailbackAfterElectionsOvertookTheCopy(t *testing.T) {
-	for name, c := range overtakingCases {
+	for name, c := range sample.Rows(overtakingCases) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newOrdersWorld(t)

@@ -12,6 +12,7 @@ import (
 
 	"kagami/client/failover"
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/virtual"
 )
 
@@ -72,10 +73,10 @@ func (w *world) stopOrders() (copied bool, asOf time.Time) {
 
 // The final sync takes eight round trips, and up to five more if it has to wait for a periodic sync and a round.
 func TestStopSaysWhetherItCopiedOffsetsOverASlowLink(t *testing.T) {
-	for roundTrip, wantCopied := range map[time.Duration]bool{
+	for roundTrip, wantCopied := range sample.Rows(map[time.Duration]bool{
 		20 * time.Millisecond: true, 100 * time.Millisecond: true, 250 * time.Millisecond: true, 400 * time.Millisecond: true, time.Second: true,
 		3 * time.Second: false,
-	} {
+	}) {
 		t.Run(fmt.Sprint(roundTrip), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newOrdersWorld(t)
@@ -106,7 +107,7 @@ func TestStopSaysWhetherItCopiedOffsetsOverASlowLink(t *testing.T) {
 func TestFailoverPrintsTheAgeOfOffsets(t *testing.T) {
 	cut := func(w *world) { w.b.impairLink(untilRepaired, memnet.Link{Cut: true}) }
 	cutImpaired := func(w *world) { virtual.Network().SetLink(w.b.name, w.a.name, memnet.Link{Cut: true}) }
-	for name, c := range map[string]struct {
+	for name, c := range sample.Rows(map[string]struct {
 		roundTrip time.Duration
 		disaster  func(*world)
 		wantTime  time.Duration // of the final sync
@@ -115,7 +116,7 @@ func TestFailoverPrintsTheAgeOfOffsets(t *testing.T) {
 		"the source has just crashed":        {0, func(w *world) { w.a.crash() }, 0},
 		"the source has just vanished":       {0, cut, finalSyncLimit},
 		"the source vanished earlier":        {0, func(w *world) { cut(w); time.Sleep(30 * time.Second) }, 500 * time.Millisecond},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newOrdersWorld(t)
@@ -143,7 +144,7 @@ func TestFailoverPrintsTheAgeOfOffsets(t *testing.T) {
 
 // A switchover compares the offsets itself, so it does not depend on the final sync.
 func TestSwitchoverOverASlowLinkEndsWithEqualOffsets(t *testing.T) {
-	for _, roundTrip := range []time.Duration{100 * time.Millisecond, 400 * time.Millisecond, 2 * time.Second} {
+	for _, roundTrip := range sample.Values([]time.Duration{100 * time.Millisecond, 400 * time.Millisecond, 2 * time.Second}) {
 		t.Run(fmt.Sprint(roundTrip), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newOrdersWorld(t)

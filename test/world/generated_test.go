@@ -12,12 +12,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/test/sample"
 	"kagami/test/virtual"
 )
 
 const (
 	// seedsPerBlock consecutive seeds share out the steps, so that each is featured by one of them. The default is one block.
 	seedsPerBlock = 8
+	// shortSeed is the only seed of a short run. Its scenario has no long wait.
+	shortSeed = 3
 	// A scenario goes on after stepsMin steps only to take those that it features.
 	stepsMin, stepsMax = 11, 18
 	scenarioLength     = 75 * time.Minute // no step begins after this much time
@@ -29,7 +32,10 @@ func TestGeneratedScenarios(t *testing.T) {
 	t.Parallel()
 	reportCoverage(t)
 	first := numberFromEnv(t, "WORLD_SEED", 1)
-	for i := range numberFromEnv(t, "WORLD_SEEDS", seedsPerBlock) {
+	if testing.Short() {
+		first = numberFromEnv(t, "WORLD_SEED", shortSeed)
+	}
+	for i := range numberFromEnv(t, "WORLD_SEEDS", sample.Count[uint64](seedsPerBlock)) {
 		seed := first + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/internal/protection"
+	"kagami/test/sample"
 	"kagami/test/virtual"
 )
 
@@ -92,7 +93,7 @@ func withExtraTopic(t *testing.T) (red *team, topic string) {
 }
 
 func TestSwitchoverMovesWhatIsLeft(t *testing.T) {
-	for name, end := range map[string]func(*team, string){
+	for name, end := range sample.Rows(map[string]func(*team, string){
 		"retired": (*team).deleteAndRetire,
 		"moved":   (*team).moveEarlyAndDelete,
 		"retired with a loss": func(red *team, topic string) {
@@ -100,7 +101,7 @@ func TestSwitchoverMovesWhatIsLeft(t *testing.T) {
 			red.wait(busyTime)
 			red.b.retire(topic)
 		},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				red, topic := withExtraTopic(t)
@@ -244,11 +245,11 @@ func TestSwitchoverNamesThePausedTopicThatHoldsItsOffsets(t *testing.T) {
 }
 
 func TestSwitchoverAcceptsAGroupBelowTheLogStartOfTheSource(t *testing.T) {
-	for name, configs := range map[string][]string{
+	for name, configs := range sample.Rows(map[string][]string{
 		"followed":        nil,
 		"not followed":    {"mirror.log.start.follow=false"},
 		"local retention": {"mirror.topic.properties.exclude=retention.ms,segment.ms"},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newEmptyWorld(t, 1)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -20,7 +21,7 @@ import (
 func TestTopicIsPassedAroundThreeSites(t *testing.T) {
 	t.Parallel()
 	first := numberFromEnv(t, "WORLD_SEED", 1)
-	for i := range numberFromEnv(t, "WORLD_SEEDS", 2) {
+	for i := range numberFromEnv(t, "WORLD_SEEDS", sample.Count[uint64](2)) {
 		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newWorld(t, first+i)

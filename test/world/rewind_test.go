@@ -11,6 +11,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -49,7 +50,7 @@ func (s *site) requireRisk(kind protection.Kind) protection.Finding {
 
 func TestRewindUndoesMistakesAndFailsBack(t *testing.T) {
 	t.Parallel()
-	for name, mistake := range map[string]func(*team){
+	for name, mistake := range sample.Rows(map[string]func(*team){
 		"purge":     (*team).emptyTopics,
 		"retention": (*team).shortenRetention,
 		"reset":     (*team).skipBacklog,
@@ -62,7 +63,7 @@ func TestRewindUndoesMistakesAndFailsBack(t *testing.T) {
 				require.NotContains(red.t, before.readable, value, "the source has not compacted")
 			}
 		},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			withWindow(t, time.Hour, copiesExactlyOnce, func(red *team) {
 				m := red.beginMistakesNow()
@@ -108,13 +109,13 @@ func TestKeptInputIsProcessedAgain(t *testing.T) {
 
 func TestEarlyRemovalIsARiskUntilItIsWaived(t *testing.T) {
 	t.Parallel()
-	for name, tc := range map[string]struct {
+	for name, tc := range sample.Rows(map[string]struct {
 		window       time.Duration
 		text, advice string
 	}{
 		"without a window": {0, `the quarantine has [1-9]\d* of the \d+ offsets until `, "kagami quarantine list"},
 		"with a window":    {time.Hour, "the rewind window keeps them until ", "kagami failover .* --at .* --dry-run"},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			withWindow(t, tc.window, workload{plain: true, interval: time.Second}, func(red *team) {
 				b := red.b
@@ -148,7 +149,7 @@ func TestEarlyRemovalIsARiskUntilItIsWaived(t *testing.T) {
 
 func TestPurgeThatOvertakesTheCopyIsARisk(t *testing.T) {
 	t.Parallel()
-	for _, window := range []time.Duration{0, time.Hour} {
+	for _, window := range sample.Values([]time.Duration{0, time.Hour}) {
 		t.Run(window.String(), func(t *testing.T) {
 			withWindow(t, window, workload{plain: true, interval: time.Second}, func(red *team) {
 				red.pause(5*time.Second, red.input())

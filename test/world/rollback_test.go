@@ -17,6 +17,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/test/memnet"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -112,7 +113,7 @@ func TestExportOmitsTransactionsThatAreCommittedAgain(t *testing.T) {
 
 func TestTroubleOfOneTeamLeavesThePointOfAnotherAlone(t *testing.T) {
 	t.Parallel()
-	for name, trouble := range map[string]func(*team){
+	for name, trouble := range sample.Rows(map[string]func(*team){
 		"recreated changelog for 30 s": func(red *team) {
 			red.deleteTopic(red.changelog(), true)
 			red.keepBusy(30 * time.Second)
@@ -131,7 +132,7 @@ func TestTroubleOfOneTeamLeavesThePointOfAnotherAlone(t *testing.T) {
 			red.endFault(red.b.crashFor(0))
 			red.keepBusy(2 * settleTime)
 		},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", copiesExactlyOnce)
@@ -162,6 +163,7 @@ func checkPointOutlives(t *testing.T, outage func(*world)) {
 }
 
 func TestPointOutlivesAnHourWithoutAPartition(t *testing.T) {
+	sample.Skip(t, "TestPointOutlivesTheReturnOfPartOfTheSource")
 	checkPointOutlives(t, func(w *world) { w.wait(time.Hour) })
 }
 
@@ -216,10 +218,10 @@ func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
 
 func TestFailoverNamesWhatAnExactlyOnceApplicationLacks(t *testing.T) {
 	t.Parallel()
-	for config, named := range map[string]string{
+	for config, named := range sample.Rows(map[string]string{
 		"mirror.groups.exclude=red-copier":    "group red-copier: commits in transactions, but its offsets are not mirrored",
 		"mirror.topics.exclude=red-changelog": "topic red-changelog: not mirrored, but used in transactions",
-	} {
+	}) {
 		t.Run(config, func(t *testing.T) {
 			script(t, func(w *world) {
 				w.addTeam("red", copiesExactlyOnce)
@@ -471,7 +473,7 @@ func TestNoFirstPointAppearsDuringAFailover(t *testing.T) {
 // mirror has no coordinator, and one of the topics then stays behind.
 func TestUnseenTransactionIsNotTornAtThePoint(t *testing.T) {
 	t.Parallel()
-	for after, atThePoint := range map[time.Duration][]string{20 * time.Second: {"red-audit", "red-in"}, 80 * time.Second: {"red-in"}} {
+	for after, atThePoint := range sample.Rows(map[time.Duration][]string{20 * time.Second: {"red-audit", "red-in"}, 80 * time.Second: {"red-in"}}) {
 		t.Run(fmt.Sprint(after), func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", writesTransactions)
@@ -495,7 +497,7 @@ func TestUnseenTransactionIsNotTornAtThePoint(t *testing.T) {
 // then works while the mirror has no coordinator, and the set of its input stays behind.
 func TestUnseenApplicationIsNotCalledExact(t *testing.T) {
 	t.Parallel()
-	for name, aborts := range map[string]bool{"no transaction": false, "aborted transaction": true} {
+	for name, aborts := range sample.Rows(map[string]bool{"no transaction": false, "aborted transaction": true}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", workload{transactions: true, copier: exactlyOnce, interval: time.Second})
@@ -551,7 +553,7 @@ func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 // lost before the point can include that.
 func TestLastStepDoesNotAdvanceASetWithoutItsInput(t *testing.T) {
 	t.Parallel()
-	for _, lostAfter := range []time.Duration{200, 500, 800, 1100} {
+	for _, lostAfter := range sample.Values([]time.Duration{200, 500, 800, 1100}) {
 		t.Run(fmt.Sprint(lostAfter*time.Millisecond), func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", copiesExactlyOnce)
@@ -593,7 +595,7 @@ func TestFailoverNamesAGroupWhoseFirstOffsetsWait(t *testing.T) {
 
 // The restored source writes the copier's next commits at offsets of __consumer_offsets that the mirror has already read.
 func TestPointHasTheCommitsThatFollowALossOfInternalRecords(t *testing.T) {
-	for name, regrows := range map[string]bool{"the log is still shorter": false, "the log has grown again": true} {
+	for name, regrows := range sample.Rows(map[string]bool{"the log is still shorter": false, "the log has grown again": true}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", copiesExactlyOnce)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -83,7 +84,7 @@ func (p *runningProducer) turnTo(s *site) {
 
 func TestRunningProducerWritesEachRecordOnce(t *testing.T) {
 	t.Parallel()
-	for name, scenario := range map[string]func(*world, *team, *runningProducer){
+	for name, scenario := range sample.Rows(map[string]func(*world, *team, *runningProducer){
 		"failover": func(w *world, _ *team, p *runningProducer) {
 			p.writeUnanswered(4)
 			w.loseAndFailOver(w.b)
@@ -118,7 +119,7 @@ func TestRunningProducerWritesEachRecordOnce(t *testing.T) {
 			w.loseAndFailOver(w.a)
 			p.turnTo(w.a)
 		},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", workload{plain: true, interval: time.Second})
@@ -133,7 +134,7 @@ func TestRunningProducerWritesEachRecordOnce(t *testing.T) {
 
 func TestRunningProducerRetriesRecordsThatARollbackHasMoved(t *testing.T) {
 	t.Parallel()
-	for name, lostTail := range map[string]bool{"all copied": false, "lost tail": true} {
+	for name, lostTail := range sample.Rows(map[string]bool{"all copied": false, "lost tail": true}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addIdleTeamWithPausedAudit()

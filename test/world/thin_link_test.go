@@ -13,6 +13,7 @@ import (
 
 	"kagami/internal/protection"
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -56,7 +57,7 @@ func (s *site) countRecords(topic string) (records int) {
 func TestBacklogOnAThinLinkIsCopiedAndStarvesNoOtherTopic(t *testing.T) {
 	t.Parallel()
 	const burstBytes, bandwidth = 14_000_000, 250_000
-	for _, batchBytes := range []int{20_000, 930_000} {
+	for _, batchBytes := range sample.Values([]int{20_000, 930_000}) {
 		t.Run(fmt.Sprint("batches of ", batchBytes), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w, batches := newBulkWorld(t), burstBytes/batchBytes

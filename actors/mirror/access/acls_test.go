@@ -19,6 +19,7 @@ import (
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 )
 
 // aclModel is an independent model of ACL ownership. It maps each ACL to its owners. An ACL is
@@ -94,7 +95,7 @@ func aclUniverse() []messages.ACL {
 func TestACLSyncMatchesModel(t *testing.T) {
 	universe := aclUniverse()
 	ruleTexts := []string{"*", "TOPIC", "TOPIC;a", "GROUP;*;*;DENY", "*;b;READ"}
-	for seed := range uint64(60) {
+	for seed := range sample.Count[uint64](60) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		w, model := mirrortest.NewCluster(t, "m1", "m2"), aclModel{}
 		sources := map[string]map[messages.ACL]bool{"m1": {}, "m2": {}}
@@ -148,7 +149,7 @@ func TestACLSyncMatchesModel(t *testing.T) {
 // every character is escaped.
 func TestACLCommandsFitTheBus(t *testing.T) {
 	long := strings.Repeat("\x01", 4096)
-	changes := make([]messages.ACLChange, 2000)
+	changes := make([]messages.ACLChange, sample.Count(2000))
 	for i := range changes {
 		changes[i].ACL = actortest.ReadACL(long)
 		changes[i].Principal, changes[i].Host = "User:"+long[5:], fmt.Sprintf("%04d", i)+long[4:]

@@ -16,6 +16,7 @@ import (
 	"software.sslmate.com/src/go-pkcs12"
 
 	"kagami/test/kafka/pki"
+	"kagami/test/sample"
 )
 
 // A config that names a device, pipe or huge file must not block the node.
@@ -60,7 +61,7 @@ func TestCorruptJKSIsRejected(t *testing.T) {
 
 func TestExcessiveIterationsAreRejected(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
-	for name, enc := range map[string]*pkcs12.Encoder{"modern": pkcs12.Modern2026, "2023": pkcs12.Modern2023, "legacy": pkcs12.LegacyDES} {
+	for name, enc := range sample.Rows(map[string]*pkcs12.Encoder{"modern": pkcs12.Modern2026, "2023": pkcs12.Modern2023, "legacy": pkcs12.LegacyDES}) {
 		b, err := enc.WithIterations(123_457).Encode(p.Key, p.Cert, nil, "storepass")
 		require.NoError(t, err)
 		trust, err := enc.WithIterations(123_457).EncodeTrustStore([]*x509.Certificate{p.Cert}, "storepass")

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/sample"
 )
 
 func payloadOf(sequence uint64, size int) []byte {
@@ -110,7 +112,7 @@ func TestFollowerEvictsHighestSequenceFirst(t *testing.T) {
 }
 
 func TestFollowerReturnsEachMessageOnceInOrder(t *testing.T) {
-	for seed := range uint64(300) {
+	for seed := range sample.Count[uint64](300) {
 		rnd := rand.New(rand.NewPCG(seed, 9))
 		const last = 200
 		f := NewFollower(1, FollowerOptions{MessagesMax: 1 + rnd.IntN(20), BytesMax: 8 + rnd.IntN(400)})

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"kagami/fsm/catchup"
+	"kagami/test/sample"
 )
 
 const (
@@ -94,7 +95,7 @@ func runSeeds(t *testing.T, count uint64) {
 
 // A seed must always produce the same trace, so that failures can be reproduced.
 func TestSameSeedProducesSameTrace(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range sample.Count[uint64](20) {
 		a, b := runSeed(seed, faults{}, simSteps, true).trace, runSeed(seed, faults{}, simSteps, true).trace
 		for i := range min(len(a), len(b)) {
 			if a[i] != b[i] {
