@@ -18,14 +18,14 @@ func ElectionTimers() []time.Duration {
 	return []time.Duration{natsElectionMin, natsElectionMax, natsHeartbeat}
 }
 
-func (s *Server) NATS() *server.Server { return s.nats }
+func (s *Server) NATS() *server.Server { return natsServer(s) }
 
 // ListenAddress returns the address of the inter-node listener, or "" if there is none.
 func (s *Server) ListenAddress() string {
-	if s.nats == nil {
+	if !s.Embedded() {
 		return ""
 	}
-	if a := s.nats.ClusterAddr(); a != nil {
+	if a := natsServer(s).ClusterAddr(); a != nil {
 		return a.String()
 	}
 	return ""

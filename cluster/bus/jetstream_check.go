@@ -24,13 +24,13 @@ const restartDelay = 2 * time.Second
 // CheckJetStream takes the lock of every Raft group and every stream's store, so it blocks for as long as
 // JetStream is stuck. It must not be called concurrently, or during or after Close.
 func (s *Server) CheckJetStream() error {
-	if s.nats == nil {
+	if !s.Embedded() {
 		return nil
 	}
-	if s.nats.JetStreamEnabled() && !s.writeFailed.Load() {
+	if natsServer(s).JetStreamEnabled() && !s.writeFailed.Load() {
 		s.stoppedSince = time.Time{}
 		s.raftGroups()
-		_, err := s.nats.Jsz(&server.JSzOptions{Accounts: true, Streams: true})
+		_, err := natsServer(s).Jsz(&server.JSzOptions{Accounts: true, Streams: true})
 		return err
 	}
 	c := s.opts.Cluster.WithDefaults()
@@ -38,9 +38,9 @@ func (s *Server) CheckJetStream() error {
 		return ErrJournalDiskFull
 	}
 	switch {
-	case s.nats.JetStreamEnabled():
+	case natsServer(s).JetStreamEnabled():
 		return errors.New("JetStream has stopped writing after an error")
-	case s.nats.JetStreamConfig() != nil:
+	case natsServer(s).JetStreamConfig() != nil:
 		return errors.New("JetStream does not finish its shutdown")
 	}
 	return s.restartJetStream(c)
@@ -56,12 +56,12 @@ func (s *Server) restartJetStream(c ClusterOptions) error {
 	}
 	s.stoppedSince = time.Time{}
 	s.writeFailed.Store(false)
-	err := s.nats.EnableJetStream(&server.JetStreamConfig{
+	err := natsServer(s).EnableJetStream(&server.JetStreamConfig{
 		StoreDir: c.StoreDir, MaxMemory: natsMemoryMax, MaxStore: natsStoreMax,
 		SyncInterval: c.SyncInterval, SyncAlways: c.SyncInterval == 0, Strict: true,
 	})
 	if err != nil {
-		s.opts.Logger.Error("restarting JetStream failed; will retry", zap.Error(errors.Join(err, s.nats.ShutdownJetStream())))
+		s.opts.Logger.Error("restarting JetStream failed; will retry", zap.Error(errors.Join(err, natsServer(s).ShutdownJetStream())))
 		return errors.New("JetStream does not restart")
 	}
 	s.opts.Logger.Info("restarted JetStream after disk space became available")

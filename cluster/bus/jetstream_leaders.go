@@ -26,7 +26,7 @@ func natsResetElection(raft unsafe.Pointer, timeout time.Duration)
 // this node is one of them, it steps down. Otherwise it starts an ordinary election in each group that an unfit
 // node leads. A leader stays if its group has no fit member. It blocks while JetStream does.
 func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
-	if s.nats == nil || len(unfit) == 0 {
+	if !s.Embedded() || len(unfit) == 0 {
 		return
 	}
 	isUnfit := map[string]bool{}
@@ -40,7 +40,7 @@ func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 				fit--
 			}
 		}
-		node := natsRaftNode(s.nats, name)
+		node := natsRaftNode(natsServer(s), name)
 		switch {
 		case node == nil, !isUnfit[group.Leader], fit <= 0:
 		case group.Leader == group.ID:
@@ -55,7 +55,7 @@ func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 func (s *Server) raftGroups() map[string]server.RaftzGroup {
 	groups := map[string]server.RaftzGroup{}
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
-		maps.Copy(groups, (*s.nats.Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
+		maps.Copy(groups, (*natsServer(s).Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
 	}
 	return groups
 }

@@ -95,17 +95,17 @@ func peerID(name string) string {
 // group. The meta group is the Raft group that manages streams: creating or moving a stream needs a
 // majority of its members.
 func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID, error) {
-	if s.nats == nil {
+	if !s.Embedded() {
 		return nil, nil
 	}
-	info, err := s.nats.Jsz(&server.JSzOptions{})
+	info, err := natsServer(s).Jsz(&server.JSzOptions{})
 	if err != nil {
 		return nil, fmt.Errorf("list servers of the journal: %w", err)
 	}
 	if info.Meta == nil || info.Meta.Leader == "" {
 		return nil, fmt.Errorf("list servers of the journal: %w", ErrNoLeader)
 	}
-	ids := []string{peerID(info.Meta.Leader), peerID(s.nats.Name())}
+	ids := []string{peerID(info.Meta.Leader), peerID(natsServer(s).Name())}
 	for _, p := range info.Meta.Replicas {
 		ids = append(ids, p.Peer)
 	}
@@ -117,7 +117,7 @@ func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID
 // it can. RemoveServer makes one attempt, which times out if the meta group has no leader. It does
 // nothing if the server is not a member, or with external NATS.
 func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
-	if s.nats == nil {
+	if !s.Embedded() {
 		return nil
 	}
 	err := s.callSystemAPI(ctx, server.JSApiRemoveServer, map[string]string{"peer_id": PeerID(node)})

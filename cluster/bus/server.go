@@ -84,12 +84,16 @@ func (o ServerOptions) withDefaults() ServerOptions {
 // connections to the external cluster.
 type Server struct {
 	opts         ServerOptions
-	nats         *server.Server // nil with an external cluster
-	external     []nats.Option  // connection options for the external cluster
-	system       nkeys.KeyPair  // authenticates to the NATS system account; nil on a single node
-	stoppedSince time.Time      // when JetStream was first seen stopped
-	writeFailed  atomic.Bool    // JetStream has given up a store or a Raft group after an error
+	nats         guard.Server  // see natsServer; nil with an external cluster
+	external     []nats.Option // connection options for the external cluster
+	system       nkeys.KeyPair // authenticates to the NATS system account; nil on a single node
+	stoppedSince time.Time     // when JetStream was first seen stopped
+	writeFailed  atomic.Bool   // JetStream has given up a store or a Raft group after an error
 }
+
+// natsServer returns the embedded server, which s must have. No field or method of [Server] names its type, because every
+// package that uses a [Bus] would then compile the generic types of nats-server again.
+func natsServer(s *Server) *server.Server { return s.nats.(*server.Server) }
 
 // OpenServer starts the server without waiting for other nodes.
 func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
@@ -140,8 +144,8 @@ func newServer(o ServerOptions, options *server.Options) (*Server, error) {
 func (s *Server) start(ctx context.Context) (*Server, error) {
 	o := s.opts
 	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1), writeFailed: &s.writeFailed}
-	s.nats.SetLoggerV2(logger, false, false, false)
-	s.nats.Start()
+	natsServer(s).SetLoggerV2(logger, false, false, false)
+	natsServer(s).Start()
 	if err := s.waitReady(ctx, logger.fatal); err != nil {
 		s.Close()
 		return nil, fmt.Errorf("start embedded NATS server: %w", err)
@@ -232,7 +236,7 @@ func parseHostPort(address string) (host string, port int, err error) {
 
 func (s *Server) waitReady(ctx context.Context, fatal <-chan string) error {
 	if s.opts.Cluster == nil {
-		if !s.nats.ReadyForConnections(natsReadyWait) {
+		if !natsServer(s).ReadyForConnections(natsReadyWait) {
 			return errors.New("not ready in time")
 		}
 		return nil
@@ -245,7 +249,7 @@ func (s *Server) waitReady(ctx context.Context, fatal <-chan string) error {
 			return errors.New(text)
 		default:
 		}
-		if at := s.nats.ClusterAddr(); at != nil {
+		if at := natsServer(s).ClusterAddr(); at != nil {
 			if o := s.opts.Cluster; !o.mayListen(at.IP) {
 				return fmt.Errorf("%w: %s is %s, which isn't a loopback address, and there is no TLS: set cluster.tls.*, or cluster.allow.clear=true", cluster.ErrBadOption, o.Listen, at)
 			}
@@ -266,10 +270,10 @@ func (s *Server) Clustered() bool { return s.opts.Cluster != nil }
 // Connected returns the sorted IDs of the nodes whose NATS servers are connected to this one. It
 // returns nil with external NATS.
 func (s *Server) Connected() []messages.NodeID {
-	if s.nats == nil {
+	if !s.Embedded() {
 		return nil
 	}
-	routes, err := s.nats.Routez(nil)
+	routes, err := natsServer(s).Routez(nil)
 	if err != nil {
 		return nil
 	}
@@ -299,10 +303,10 @@ func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*na
 	options := append([]nats.Option{
 		nats.Name(name), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond), nats.ErrorHandler(report),
 	}, more...)
-	if s.nats == nil {
+	if !s.Embedded() {
 		return s.opts.Cluster.External.dialExternal(append(append(options, reconnectOptions(log, report)...), s.external...))
 	}
-	conn, err := nats.Connect("", append(options, nats.InProcessServer(s.nats))...)
+	conn, err := nats.Connect("", append(options, nats.InProcessServer(natsServer(s)))...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to embedded NATS server: %w", err)
 	}
@@ -312,11 +316,11 @@ func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*na
 // Close stops the server, which first hands over leadership of its streams. Close all the server's
 // clients before calling Close. Close is idempotent.
 func (s *Server) Close() {
-	if s.nats == nil {
+	if !s.Embedded() {
 		return
 	}
-	s.nats.Shutdown()
-	s.nats.WaitForShutdown()
+	natsServer(s).Shutdown()
+	natsServer(s).WaitForShutdown()
 }
 
 // OpenProbeServer starts a temporary server on the node's address that connects to the peers without

@@ -134,8 +134,13 @@ func encodeLine(body []byte) []byte {
 	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(body), body)
 }
 
+// Server reports the state of its Raft groups. The embedded NATS server implements it.
+type Server interface {
+	Raftz(*server.RaftzOptions) *server.RaftzStatus
+}
+
 // Start keeps the progress file up to date until Close. srv is nil if NATS is external.
-func (g *Guard) Start(ctx context.Context, srv *server.Server) {
+func (g *Guard) Start(ctx context.Context, srv Server) {
 	ctx, g.stop = context.WithCancel(context.WithoutCancel(ctx))
 	g.catchingUp.Store(srv != nil)
 	g.work.Go(func() {
@@ -202,7 +207,7 @@ func (g *Guard) Recognizes() bool {
 
 func (g *Guard) requestSave() { wakeup.Send(g.wake) }
 
-func (g *Guard) save(srv *server.Server) {
+func (g *Guard) save(srv Server) {
 	if srv != nil {
 		g.observeGroups(srv)
 	}
@@ -220,7 +225,7 @@ func (g *Guard) save(srv *server.Server) {
 
 // observeGroups reads the state of the server's Raft groups into g.catchingUp, g.state and
 // g.progress.Groups. The last needs no lock, because no other goroutine uses it after Start.
-func (g *Guard) observeGroups(srv *server.Server) {
+func (g *Guard) observeGroups(srv Server) {
 	running, logs, catchingUp := map[string]bool{}, map[string]Log{}, false
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
 		for name, now := range (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account] {
