@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -67,22 +68,26 @@ func (o clientOptions) logLevel() kgo.LogLevel {
 	return kgo.LogLevelWarn
 }
 
+// maxVersions includes the mirroring APIs, because kgo rejects API keys that it does not know. Clients only read it.
+var maxVersions = sync.OnceValue(func() *kversion.Versions {
+	versions := kversion.Stable()
+	wire.RaiseMaxVersions(versions)
+	return versions
+})
+
 // newClient creates a kgo client that is used only to send raw requests. ctx only selects its network.
 func newClient(ctx context.Context, o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
 	authOpts, err := o.config.Auth.ClientOptions()
 	if err != nil {
 		return nil, err
 	}
-	versions := kversion.Stable()
-	// kgo rejects API keys that it does not know, so register the mirroring APIs.
-	wire.RaiseMaxVersions(versions)
 	lowest := &kversion.Versions{}
 	lowest.SetMaxKeyVersion(1, fetchVersionMin)
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(o.seeds...),
 		kgo.ClientID(o.clientID),
 		kgo.SoftwareNameAndVersion(softwareName, softwareVersion),
-		kgo.MaxVersions(versions),
+		kgo.MaxVersions(maxVersions()),
 		kgo.MinVersions(lowest),
 		kgo.RequestRetries(o.retries),
 		kgo.RetryTimeout(o.timeout),

@@ -3,6 +3,7 @@ package messages
 import (
 	"fmt"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strings"
 )
@@ -58,6 +59,10 @@ func CompilePatterns(items []string) (*Patterns, error) {
 		}
 		p.res = append(p.res, re)
 	}
+	if len(items) == 1 {
+		p.all = p.res[0]
+		return p, nil
+	}
 	re, err := regexp.Compile(`\A(?s:(?:` + strings.Join(items, `)|(?:`) + `))\z`)
 	if err != nil {
 		return nil, fmt.Errorf("%w: the list %q is too large or too complex: %w", ErrInvalidRegex, FormatList(items), err)
@@ -73,9 +78,9 @@ func compilePattern(item string) (*regexp.Regexp, error) {
 	case strings.Contains(item, ","):
 		return nil, fmt.Errorf("%w: pattern %q has a comma, which separates patterns", ErrInvalidRegex, item)
 	}
-	// Compile the pattern on its own first. An invalid pattern such as "a)(b" would be accepted
+	// Parse the pattern on its own first. An invalid pattern such as "a)(b" would be accepted
 	// once it is wrapped in the parentheses below.
-	if _, err := regexp.Compile(item); err != nil {
+	if _, err := syntax.Parse(item, syntax.Perl); err != nil {
 		return nil, fmt.Errorf("%w: pattern %q: %w%s", ErrInvalidRegex, item, err, javaAdvice(item))
 	}
 	re, err := regexp.Compile(`\A(?s:` + item + `)\z`)
