@@ -100,7 +100,9 @@ type listedPackage struct {
 // listPackages returns the packages of the kagami binary, and a checker that can import them.
 func listPackages(t *testing.T) (packages []listedPackage, _ sourceChecker) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles,Deps", "kagami/cmd/...")
+	// With the tag of "make test", the packages are not compiled a second time.
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-tags=synctests", "-deps", "-export",
+		"-json=ImportPath,Dir,Export,GoFiles,Deps", "kagami/cmd/...")
 	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
 	require.NoError(t, err)

@@ -1,18 +1,20 @@
 package arch
 
 import (
+	"bytes"
 	"encoding/json"
-	"errors"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // listed holds the fields of `go list -json` output that these tests use.
@@ -29,29 +31,20 @@ const module = "kagami/"
 
 func (l listed) path() string { return strings.TrimPrefix(l.ImportPath, module) }
 
-func packages(t *testing.T) []listed {
+var listPackages = sync.OnceValues(func() ([]byte, error) {
+	return exec.Command("go", "list", "-json=ImportPath,Dir,Doc,Name,Imports,GoFiles", "kagami/...").Output()
+})
+
+func packages(t *testing.T) (all []listed) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-json=ImportPath,Dir,Doc,Name,Imports,GoFiles", "kagami/...")
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("go list: %v", err)
-	}
-	var all []listed
-	dec := json.NewDecoder(strings.NewReader(string(out)))
-	for {
+	out, err := listPackages()
+	require.NoError(t, err)
+	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
 		var p listed
-		err := dec.Decode(&p)
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, decoder.Decode(&p))
 		all = append(all, p)
 	}
-	if len(all) < 10 {
-		t.Fatalf("only %d packages listed", len(all))
-	}
+	require.Greater(t, len(all), 10)
 	return all
 }
 

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -121,8 +122,16 @@ func findKitViolations(root ast.Node, report func(at ast.Node, violation string)
 	}
 }
 
+// compiled has the *regexp.Regexp of each pattern that matches has seen.
+var compiled sync.Map
+
 func matches(pattern string, e ast.Expr) bool {
-	return regexp.MustCompile(pattern).MatchString(types.ExprString(e))
+	re, ok := compiled.Load(pattern)
+	if !ok {
+		re = regexp.MustCompile(pattern)
+		compiled.Store(pattern, re)
+	}
+	return re.(*regexp.Regexp).MatchString(types.ExprString(e))
 }
 
 // calls reports whether root contains a call of a function whose name matches pattern.

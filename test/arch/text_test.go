@@ -21,7 +21,9 @@ func readFiles(t *testing.T, suffixes ...string) map[string]string {
 	require.NoError(t, fs.WalkDir(repository, ".", func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
-		case d.IsDir() && slices.Contains([]string{".git", ".cache", "bin", "data", "dist", "node_modules", "target"}, d.Name()):
+		case d.IsDir() && slices.Contains([]string{".git", ".cache", "bin", "data", "dist", "node_modules"}, d.Name()):
+			return fs.SkipDir
+		case d.IsDir() && d.Name() == "target" && strings.HasPrefix(name, "test/"): // Maven's output
 			return fs.SkipDir
 		case slices.ContainsFunc(suffixes, func(s string) bool { return strings.HasSuffix(name, s) }):
 			var b []byte
