@@ -1,4 +1,4 @@
-# `make run`, `make demo` and `make test` need only Go. CONTRIBUTING.md describes the test tiers.
+# `make run`, `make demo` and `make test` need only Go. `make help` prints the comments that begin with ##.
 GO       ?= go
 FUZZTIME ?= 10s
 SEED     ?=
@@ -16,13 +16,29 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
+# The Go tools need less CPU time without debug information and with fewer garbage collections. Stack traces and profiles
+# work without it. The variable also reaches the builds that tests start, so that all share one cache.
+DEBUG ?= $(filter release image,$(MAKECMDGOALS))
+ifeq ($(DEBUG),)
+export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
+endif
+
+.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
 
 all: build
 
-## build: bin/kagami, and links to it under the names of Kafka's tools
+## help: list the targets. CONTRIBUTING.md says which tests to run when.
+help:
+	@awk 'sub(/^## /, "") { name = ""; if (match($$0, /^[a-z-]+:/)) { name = substr($$0, 1, RLENGTH - 1); $$1 = "" } \
+	  sub(/^ +/, ""); printf "%-17s %s\n", name, $$0 }' Makefile
+
+# first_run warns of the compiler's silence, unless an earlier run has left the file $1.
+first_run = @test -e $1 || echo 'The first run compiles $2, which takes some minutes. Later runs reuse the result.'
+
+## build: bin/kagami, and links to it under the names of Kafka's tools. DEBUG=1 keeps the information for a debugger.
 build:
-	$(GO) build -ldflags '-X kagami/node.version=$(VERSION)' -o $(BIN)/ ./cmd/kagami
+	$(call first_run,$(BIN)/kagami,Kagami and its libraries)
+	$(GO) build -ldflags '$(if $(DEBUG),,-w )-X kagami/node.version=$(VERSION)' -o $(BIN)/ ./cmd/kagami
 	@for tool in $(TOOLS); do ln -sf kagami $(BIN)/$$tool && ln -sf kagami $(BIN)/$$tool.sh; done
 
 ## run: one node with no configuration: Kafka on :9094, admin on :9644, data in ./data.
@@ -30,9 +46,11 @@ build:
 run: build
 	$(BIN)/kagami server $(if $(FROM),--mirror-from '$(FROM)') $(if $(TOPICS),--topics '$(value TOPICS)')
 
-## demo: mirror, fail over and fail back between two local clusters. SOURCE=kafka uses Apache Kafka
-##       as the source, and with TARGET=kafka as the standby too. NODES=3 mirrors into three nodes and kills one of them. LIVE=1 keeps mirroring
-##       with traffic and prints the address of the console. REWIND=1 goes back to before a mistake on the source.
+## demo: mirror, fail over and fail back between two local clusters.
+##       SOURCE=kafka uses Apache Kafka as the source, and with TARGET=kafka as the standby too.
+##       NODES=3 mirrors into three nodes and kills one of them.
+##       LIVE=1 keeps mirroring with traffic and prints the address of the console.
+##       REWIND=1 goes back to before a mistake on the source.
 demo: build
 ifeq ($(SOURCE),kafka)
 	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) $(if $(REWIND),--rewind) \
@@ -42,12 +60,21 @@ else
 endif
 
 # gotest runs go test, and then lists the slow tests. The results of the last run of each target remain in $(BIN).
-gotest = mkdir -p $(BIN) && $(GO) run $(TESTSUM) --jsonfile $(BIN)/$@.json \
+gotest = mkdir -p $(BIN) && $(GO) run $(TESTSUM) --jsonfile $(BIN)/$@.json --format-hide-empty-pkg $(SUMMARY) \
   --post-run-command '$(GO) run $(TESTSUM) tool slowest --threshold $(SLOW)' -- -vet=off
 
-## test: unit tests, simulations, and tests of complete nodes on virtual time
+# go test starts packages in this order, so the slowest come first.
+PACKAGES := ./test/world ./cmd/cli ./node ./test/scripted ./cluster/replica ./...
+
+## test: unit tests, simulations, and complete nodes on virtual time, with a sample of the seeds and crash points
+test: SUMMARY := --hide-summary=skipped
 test:
-	$(gotest) -tags synctests -p 3 -parallel 4 $(TESTFLAGS) ./...
+	$(call first_run,$(BIN)/$@.json,Kagami and its tests)
+	@$(gotest) -tags synctests -short -p 3 -timeout 0 $(TESTFLAGS) $(PACKAGES)
+
+## test-full: the same tests with all of their seeds, crash points and variants
+test-full:
+	@$(gotest) -tags synctests -p 3 -parallel 4 -timeout 60m $(TESTFLAGS) $(PACKAGES)
 
 # The code and the tests of these packages share no memory between goroutines, so the race detector would only slow them down.
 SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen \
@@ -62,7 +89,7 @@ IDLE := TestPointOutlivesAnHourWithoutAPartition
 
 RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(shell $(GO) list ./...))
 
-## test-race: the same tests under the race detector, except those of sequential code, and with one seed of test/world
+## test-race: test-full under the race detector, except those of sequential code, and with one seed of test/world
 test-race:
 	$(call race,$(RACE_PACKAGES))
 
@@ -115,7 +142,7 @@ test-rest:
 	$(GO) build -tags faultpoints -ldflags '-s -w' -o /dev/null ./cmd/kagami
 	$(call integration,$(filter-out $(GATE_TESTS),$(INTEGRATION_TESTS)))
 
-## test-integration: both, one after the other
+## test-integration: test-gate, and then test-rest
 test-integration:
 	$(MAKE) test-gate
 	$(MAKE) test-rest
@@ -133,13 +160,15 @@ test-extra:
 ## check: formatting, lint and the race detector
 check: format lint test-race
 
+## format: fail if a Go file is not formatted
 format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
+## vet: go vet, with the build tags of all tests
 vet:
 	$(GO) vet -tags integration,bench,soak,deploy,kubernetes,upgrade ./...
 
-# The lowest priority lets the linter run beside tests on the wall clock.
+## lint: golangci-lint. The lowest priority lets it run beside tests on the wall clock.
 lint:
 	GOGC=400 GOMEMLIMIT=5GiB nice -n 19 $(GO) run $(LINT) run
 
@@ -147,6 +176,7 @@ lint:
 generate:
 	$(GO) generate ./...
 
+## fuzz: each fuzz target in turn, for FUZZTIME (10s)
 fuzz:
 	@set -e; for f in $$(grep -rlE '^func Fuzz' --include='*_test.go' . | xargs -n1 dirname | sort -u); do \
 	  for t in $$(grep -hoE '^func Fuzz[A-Za-z0-9_]*' $$f/*_test.go | sed 's/func //'); do \
@@ -269,7 +299,7 @@ image:
 	$(if $(CA_BUNDLE),,$(error set CA_BUNDLE to a PEM file of CA certificates))
 	rm -rf $(BIN)/image
 	mkdir -p $(BIN)/image/state $(addprefix $(IMAGE_ROOT)/,etc/ssl/certs tmp usr/local/bin usr/share/doc/kagami var/lib)
-	CGO_ENABLED=0 GOOS=linux $(MAKE) build GOARCH=$(GOARCH) BIN=$(IMAGE_ROOT)/usr/local/bin
+	CGO_ENABLED=0 GOOS=linux $(MAKE) build DEBUG=1 GOARCH=$(GOARCH) BIN=$(IMAGE_ROOT)/usr/local/bin
 	GO='$(GO)' deploy/packaging/notices.sh > $(IMAGE_ROOT)/usr/share/doc/kagami/THIRD-PARTY-NOTICES.txt
 	cat '$(CA_BUNDLE)' > $(IMAGE_ROOT)/etc/ssl/certs/ca-certificates.crt
 	printf 'root:x:0:0::/:/sbin/nologin\nkagami:x:65532:65532::/var/lib/kagami:/sbin/nologin\n' > $(IMAGE_ROOT)/etc/passwd
@@ -308,5 +338,6 @@ else
 	test/kubernetes/kube-with $(KUBERNETES_TEST)
 endif
 
+## clean: remove bin/ and dist/
 clean:
 	rm -rf $(BIN) dist
