@@ -8,18 +8,22 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/test/virtual"
 )
 
 // Timeout is how long a test waits for something that must happen. It is generous, because only
 // a failing test waits that long, and a busy machine must not fail a correct one.
 const Timeout = 2 * time.Minute
 
-// Poll pauses for a tenth of the time that it has waited, within these bounds. Short waits then
-// end promptly, and long ones do not compete with the code under test.
-const (
-	minPause = time.Millisecond
-	maxPause = 50 * time.Millisecond
-)
+// pauseAfter returns how long Poll pauses once it has waited for some time. Short waits end promptly, and long ones do
+// not compete with the code under test. On virtual time, a pause is free and only the checks cost anything.
+func pauseAfter(waited time.Duration) time.Duration {
+	if virtual.Network() != nil {
+		return min(max(waited/2, 10*time.Millisecond), time.Second/2)
+	}
+	return min(max(waited/10, time.Millisecond), 50*time.Millisecond)
+}
 
 // Poll calls check until it returns nil or ctx ends. If ctx has no deadline, [Timeout] applies.
 // The error wraps the cause of the end and the last error that check returned in time, because a
@@ -42,7 +46,7 @@ func Poll(ctx context.Context, check func() error) error {
 			last = err
 		}
 		select {
-		case <-time.After(min(max(time.Since(start)/10, minPause), maxPause)):
+		case <-time.After(pauseAfter(time.Since(start))):
 		case <-ctx.Done():
 			return fmt.Errorf("%w after %s: %w", context.Cause(ctx), time.Since(start).Round(time.Millisecond), last)
 		}

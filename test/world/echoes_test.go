@@ -9,13 +9,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/internal/protection"
+	"kagami/test/sample"
 )
 
 // forEachLoop runs f on two sites that mirror each other, and on a ring of three. Each site has one topic of its own, and
 // mirrors all of its source's.
 func forEachLoop(t *testing.T, f func(*world)) {
 	t.Helper()
-	for _, ring := range []bool{false, true} {
+	for _, ring := range sample.Values([]bool{false, true}) {
 		t.Run(fmt.Sprint("ring=", ring), func(t *testing.T) {
 			script(t, func(w *world) {
 				if ring {

@@ -101,8 +101,8 @@ func (w *world) generate(featured []step) {
 // setUp starts the sites and the teams, and protects them.
 func (w *world) setUp(source sourceKind) {
 	var settings []string
-	if w.chance(90) { // idle partitions cost much of a scenario's time
-		settings = []string{"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=8", "mirror.state.topic.num.partitions=2"}
+	if w.chance(90) {
+		settings = smallInternalTopics
 	}
 	settingsOfB := settings
 	if w.chance(25) { // its own retention must not apply to its copies

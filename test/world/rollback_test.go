@@ -452,7 +452,8 @@ func TestNoFirstPointAppearsOnceTheSourceIsLost(t *testing.T) {
 // The patience of the first points ends in a step that waits for the lost source, and the failover interrupts that step.
 func TestNoFirstPointAppearsDuringAFailover(t *testing.T) {
 	t.Parallel()
-	for lostAfter := 10 * time.Second; lostAfter <= 12*time.Second; lostAfter += 400 * time.Millisecond {
+	for i := range sample.Count(6) {
+		lostAfter := 10*time.Second + time.Duration(i)*400*time.Millisecond
 		t.Run(fmt.Sprint(lostAfter), func(t *testing.T) {
 			script(t, func(w *world) {
 				blue := w.addTeam("blue", workload{plain: true, interval: time.Second})

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"testing"
 	"testing/synctest"
 	"time"
 
@@ -28,6 +29,9 @@ import (
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
+
+// smallInternalTopics has the settings that avoid most idle partitions, which cost much of a scenario's time.
+var smallInternalTopics = []string{"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=8", "mirror.state.topic.num.partitions=2"}
 
 // site is a cluster of one node. Applications and mirrors log in on its SASL listener and are subject to
 // ACLs. The operator and the oracle use its plain listener as a super user, and no fault cuts them off.
@@ -69,6 +73,9 @@ func (w *world) newSiteIn(dir, name string, number int, settings []string) *site
 	s := &site{world: w, name: name, number: number, dir: dir, retired: map[string]bool{}, readers: map[string]*reader{}, completeAt: time.Now(), ledger: newLedger()}
 	s.address, s.login = fmt.Sprintf("%s:%d092", name, number), fmt.Sprintf("%s:%d093", name, number)
 	s.admin = fmt.Sprintf("127.0.0.1:%d644", number)
+	if testing.Short() {
+		settings = slices.Concat(smallInternalTopics, settings)
+	}
 	s.settings = append([]string{
 		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login, "kagami.admin.listen=" + s.admin,
 		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + plainUsers(),
