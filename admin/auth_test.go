@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+
+	"kagami/test/testkit"
 )
 
 func TestAuthenticationCannotBeBypassed(t *testing.T) {
@@ -28,7 +30,7 @@ func TestAuthenticationCannotBeBypassed(t *testing.T) {
 	} {
 		nc, err := net.Dial("tcp", s.Addr())
 		require.NoError(t, err)
-		require.NoError(t, nc.SetDeadline(time.Now().Add(30*time.Second)))
+		require.NoError(t, nc.SetDeadline(time.Now().Add(testkit.Timeout)))
 		_, err = io.WriteString(nc, head+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		require.NoError(t, err)
 		resp, err := http.ReadResponse(bufio.NewReader(nc), &http.Request{Method: strings.Fields(head)[0]})
@@ -48,7 +50,7 @@ func TestAuthenticationCannotBeBypassed(t *testing.T) {
 	} {
 		nc, err := net.Dial("tcp", s.Addr())
 		require.NoError(t, err)
-		require.NoError(t, nc.SetDeadline(time.Now().Add(30*time.Second)))
+		require.NoError(t, nc.SetDeadline(time.Now().Add(testkit.Timeout)))
 		_, err = io.WriteString(nc, smuggled)
 		require.NoError(t, err)
 		require.NoError(t, nc.(*net.TCPConn).CloseWrite())

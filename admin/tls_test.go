@@ -64,7 +64,7 @@ func dialAndSend(t *testing.T, s *Server, bytes string) net.Conn {
 // awaitClosed waits until the server has closed a connection.
 func awaitClosed(t *testing.T, nc net.Conn) {
 	t.Helper()
-	require.NoError(t, nc.SetReadDeadline(time.Now().Add(30*time.Second)))
+	require.NoError(t, nc.SetReadDeadline(time.Now().Add(testkit.Timeout)))
 	_, err := io.ReadAll(nc)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatal("the server did not close the connection")

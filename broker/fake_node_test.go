@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -115,7 +114,7 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	done := make(chan error, 1)
 	go func() { done <- srv.Serve(ctx) }()
 	tb.Cleanup(func() {
-		end, stop := context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)
+		end, stop := context.WithTimeout(context.WithoutCancel(tb.Context()), testkit.Timeout)
 		defer stop()
 		require.NoError(tb, srv.Close(end))
 		require.NoError(tb, <-done)

@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/testkit"
 )
 
 // rawConn is a minimal protocol client that can also send invalid requests.
@@ -27,7 +29,7 @@ func (fn *fakeNode) dial() *rawConn {
 }
 
 // rawTimeout limits the wait for a response. It is shorter than the long polls that must end early.
-const rawTimeout = 20 * time.Second
+const rawTimeout = testkit.Timeout
 
 func dialRaw(tb testing.TB, addr string) *rawConn {
 	tb.Helper()

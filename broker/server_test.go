@@ -176,7 +176,7 @@ func TestCloseIsGraceful(t *testing.T) {
 	req.MaxWaitMillis, req.MinBytes = 200_000, 1
 	correlation := polling.send(req)
 	testkit.Eventually(t, func() bool { return w.partition("t", 0).watcherCount() == 1 })
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 	require.NoError(t, w.srv.Close(ctx))
 	require.Empty(t, onlyPartition(t, polling.receive(req, correlation)).RecordBatches)

@@ -200,7 +200,7 @@ func TestConnectionOverRateQuotaIsDelayedThenClosed(t *testing.T) {
 	require.NoError(t, err)
 	defer rejected.Close()
 	clk.awaitTimers(t, 1)
-	require.NoError(t, rejected.SetReadDeadline(time.Now().Add(10*time.Second)))
+	require.NoError(t, rejected.SetReadDeadline(time.Now().Add(testkit.Timeout)))
 	closed := make(chan error, 1)
 	go func() {
 		_, err := rejected.Read(make([]byte, 1))

@@ -116,7 +116,7 @@ func TestLearnedBrokersReplaceOnlySilentBootstrapServers(t *testing.T) {
 		"it refuses":                    {bootstrap: refusing, learned: []peer{refusing, mute, otherCluster, live}, substitute: true},
 		"it is mute":                    {bootstrap: mute, learned: []peer{live}, substitute: true},
 		"its proxy closes":              {bootstrap: closingPeer(""), learned: []peer{live}, substitute: true},
-		"all are silent":                {bootstrap: refusing, learned: []peer{mute, closingPeer("")}, silent: true, want: "none of the 2 other"},
+		"all are silent":                {bootstrap: refusing, learned: []peer{mute, closingPeer("")}, silent: true, want: "2 other known brokers did not respond"},
 		"only a proxy is left":          {bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
 		"only a proxy is left, TLS":     {protocol: "SSL", bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
 		"only another cluster is left":  {bootstrap: refusing, learned: []peer{refusing, otherCluster}, want: "belongs to another cluster"},

@@ -13,6 +13,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
+	"kagami/test/virtual"
 )
 
 func TestMirrorsFromKafka21Protocol(t *testing.T) {
@@ -97,15 +98,17 @@ func TestPartitionCatchesUpAfterSourceOutage(t *testing.T) {
 }
 
 func TestUnresponsiveSourceDoesNotBlockRemoveOrClose(t *testing.T) {
-	c := startStubWithTopic(t, 1, nil)
-	c.Broker(0).BlackHole(true)
-	s := newMemSink()
-	w, _ := startMirroring(t, c, s, nil)
-	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, _ []stub.Seen) bool { return true }))
-	require.NoError(t, w.Remove(timeoutContext(t, time.Second), tp("t", 0)))
-	require.NoError(t, w.Close())
-	require.NoError(t, w.Close())
-	require.ErrorIs(t, w.Add(t.Context(), assignment(s, 0)), fetch.ErrClosed)
+	virtual.Run(t, func(t *testing.T) {
+		c := startStubWithTopic(t, 1, nil)
+		c.Broker(0).BlackHole(true)
+		s := newMemSink()
+		w, _ := startMirroring(t, c, s, nil)
+		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, _ []stub.Seen) bool { return true }))
+		require.NoError(t, w.Remove(timeoutContext(t, time.Second), tp("t", 0)))
+		require.NoError(t, w.Close())
+		require.NoError(t, w.Close())
+		require.ErrorIs(t, w.Add(t.Context(), assignment(s, 0)), fetch.ErrClosed)
+	})
 }
 
 // Batches are fetched again if their append is rejected because the leader changed or the log

@@ -13,6 +13,7 @@ import (
 
 	"kagami/internal/security/keystore"
 	"kagami/test/kafka/pki"
+	"kagami/test/testkit"
 )
 
 // After a CA is removed from the trust store, its clients must not be able to resume earlier TLS
@@ -43,8 +44,8 @@ func TestUntrustedCACannotResumeSession(t *testing.T) {
 			defer near.Close()
 			far, err := socket.Accept()
 			require.NoError(t, err)
-			require.NoError(t, near.SetDeadline(time.Now().Add(20*time.Second)))
-			require.NoError(t, far.SetDeadline(time.Now().Add(20*time.Second)))
+			require.NoError(t, near.SetDeadline(time.Now().Add(testkit.Timeout)))
+			require.NoError(t, far.SetDeadline(time.Now().Add(testkit.Timeout)))
 			done := make(chan error, 1)
 			server := tls.Server(far, config)
 			go func() {

@@ -25,7 +25,11 @@ func silentServer(t *testing.T) string {
 // The commands are taken from the command tree, so that a new one is tested too. The test runs on the wall
 // clock, because a drill handles signals, which virtual time does not allow.
 func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
-	t.Parallel()
+	virtual.Run(t, checkEveryCommandTimesOut)
+}
+
+func checkEveryCommandTimesOut(t *testing.T) {
+	t.Helper()
 	required := map[string]string{
 		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t", "waive": "x", "cluster drain": "1", "query": "nodes",
 		"quarantine export": "--topic t", "quarantine drop": "--topic t", "quarantine restore": "--topic t --to-topic u",

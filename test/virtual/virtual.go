@@ -15,6 +15,8 @@ package virtual
 import (
 	"net/http"
 	"os"
+	"os/signal"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,6 +49,8 @@ func Run(t *testing.T, f func(*testing.T)) {
 		runChild(t)
 		return
 	}
+	// The first use of package signal starts goroutines that never end, so it must not happen in the bubble.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGUSR2)
 	go reportStoppedClock(t.Context().Done())
 	now := time.Now().Truncate(time.Second).Add(time.Second)
 	synctest.Test(t, func(t *testing.T) {
