@@ -24,6 +24,7 @@ import (
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -124,7 +125,7 @@ func removalCases(t *testing.T) map[string]removalCase {
 func TestRemovedRecordsSurviveACrashAtAnyPoint(t *testing.T) {
 	for name, c := range removalCases(t) {
 		for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
-			for step, crashed := 1, true; crashed; step++ {
+			for step, crashed := 1, true; crashed; step += sample.Stride() {
 				fs := faultfs.New()
 				r := quarantiningReplica(t, fs)
 				mirrorInto(t, r, batchRange(0, 40))

@@ -20,6 +20,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/test/sample"
 )
 
 var testKey = messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3}, CreatedAt: 77, Partition: 0}
@@ -503,7 +504,7 @@ func TestReplicaStateIsConsistent(t *testing.T) {
 			}
 		})
 	}
-	for i := range 300 {
+	for i := range sample.Count(300) {
 		require.NoError(t, g.r.Claim(t.Context(), int32(6+i)))
 		_, err := g.r.produce(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)

@@ -18,6 +18,7 @@ import (
 	"kagami/test/kafka/proxy"
 	"kagami/test/kafka/stub"
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -178,8 +179,12 @@ func stopStates() []stopState {
 // makes the topic writable and leaks no source connections.
 func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 	t.Parallel()
-	for _, f := range sourceFaults() {
-		for _, s := range stopStates() {
+	faults := sourceFaults()
+	for i, f := range faults {
+		for j, s := range stopStates() {
+			if testing.Short() && j%len(faults) != i { // each state meets one fault
+				continue
+			}
 			t.Run(f.name+"/"+s.name, func(t *testing.T) {
 				virtual.Run(t, func(t *testing.T) {
 					attempts := 5
@@ -203,7 +208,7 @@ func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 // A topic can be stopped even if its source was never reachable.
 func TestStopBeforeSourceWasReached(t *testing.T) {
 	t.Parallel()
-	for _, f := range sourceFaults() {
+	for _, f := range sample.Values(sourceFaults()) {
 		t.Run(f.name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				c := newStopCase(t, f, 0)
@@ -220,7 +225,7 @@ func TestStopBeforeSourceWasReached(t *testing.T) {
 // A node can shut down, restart and stop its topics while their sources are unreachable.
 func TestStopAfterRestartWithoutSource(t *testing.T) {
 	t.Parallel()
-	for _, f := range sourceFaults() {
+	for _, f := range sample.Values(sourceFaults()) {
 		t.Run(f.name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				c := newStopCase(t, f, 0)
