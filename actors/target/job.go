@@ -166,7 +166,8 @@ func (r *run) survey(ctx context.Context) {
 				o.updateStandby()
 			}
 		})
-		if delay = surveyInterval; err != nil {
+		delay = surveyInterval
+		if err != nil {
 			delay = time.Second
 		}
 	}

@@ -108,7 +108,8 @@ func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metada
 			h.standby = standby
 		}
 	}
-	if h.err = err; err == nil && n.ID == t.ID {
+	h.err = err
+	if err == nil && n.ID == t.ID {
 		h.news, h.at = n, s.node.Clock.Now()
 	}
 	return &h

@@ -44,7 +44,8 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 // target, or that applies to the target's brokers or to Kagami.
 func (a Access) servesApplications(item messages.TargetCopy) bool {
 	isKagami := func(user string) bool { return slices.Contains(a.Privileged, user) || slices.Contains(a.Mirrors, user) }
-	switch acl, user := item.ACL, item.Setting.Entity.User; {
+	acl, user := item.ACL, item.Setting.Entity.User
+	switch {
 	case item.IsACL():
 		return !isKagami(userOf(acl)) && slices.Contains([]messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID}, acl.Type)
 	case item.Setting.Kind == messages.SettingQuota:

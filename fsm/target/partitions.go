@@ -413,7 +413,8 @@ func (s step) lead(log Log) (PartitionState, error) {
 // checkPrefix finds out, after the local log's generation has changed, whether records that were served have been
 // truncated. Nothing is served meanwhile.
 func (s step) checkPrefix(log Log) (PartitionState, error) {
-	if f, part, served := s.Feed, s.part, s.part.prefix; s.mayCompare() {
+	f, part, served := s.Feed, s.part, s.part.prefix
+	if s.mayCompare() {
 		a := &CheckPrefix{Comparison: s.comparison(s.topic, s.stored(), log), Prefix: *served}
 		s.start(laneNone, a, func(now time.Time) {
 			part.endComparison(a.Err, now)

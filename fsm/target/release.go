@@ -139,7 +139,8 @@ func (p *pass) unlockTopics() {
 			a.Leaders = append(a.Leaders, p.View.Partitions[tp].LeaderReplica())
 		}
 		// Once the lock is gone, the configs belong to the target's operator.
-		if changes := differingConfigs(p.configs(t), t.there, func(key string) bool { return isLockKey(key) || isFollowedKey(key) }); t.isLocked() {
+		changes := differingConfigs(p.configs(t), t.there, func(key string) bool { return isLockKey(key) || isFollowedKey(key) })
+		if t.isLocked() {
 			a.Changes[t.Name] = changes
 		}
 	}
@@ -150,7 +151,8 @@ func (p *pass) unlockTopics() {
 		p.store(messages.ChangeTarget{Topics: p.storedTopics(unlocked, messages.TargetReleased)})
 	}
 	p.waiting = p.waiting || len(a.Topics) > 0
-	if f := p.Feed; len(a.Topics) > 0 && p.isFree(laneUnlock) {
+	f := p.Feed
+	if len(a.Topics) > 0 && p.isFree(laneUnlock) {
 		p.start(laneUnlock, a, func(time.Time) {
 			a.Err = f.dropUnsupported(a.Err)
 			for _, leader := range a.Leaders {

@@ -318,7 +318,8 @@ func (p *pass) syncConfigs() {
 			a.Others[t.Name] = changes
 		}
 	}
-	if f := p.Feed; len(a.Locks)+len(a.Others) > 0 && p.isFree(laneConfigs) {
+	f := p.Feed
+	if len(a.Locks)+len(a.Others) > 0 && p.isFree(laneConfigs) {
 		p.start(laneConfigs, a, func(time.Time) { a.Err = f.dropUnsupported(a.Err) })
 	}
 }
