@@ -18,6 +18,7 @@ import (
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/virtual"
 )
 
@@ -38,14 +39,14 @@ func sourceWithAnyLogin(t *testing.T) *stub.Cluster {
 }
 
 func TestFailingTokenEndpointIsNotAnOutage(t *testing.T) {
-	for name, fail := range map[string]http.HandlerFunc{
+	for name, fail := range sample.Rows(map[string]http.HandlerFunc{
 		"503":    func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) },
 		"closes": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 		"hangs": func(_ http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body)
 			<-r.Context().Done()
 		},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				var failing atomic.Bool

@@ -15,6 +15,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -96,7 +97,7 @@ func (s *site) processed() [3]int {
 // only the stored point can serve.
 func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 	t.Parallel()
-	for command, rollsBack := range map[string]bool{"failover --yes": true, "failover --yes --latest": false, "--stop": false, "--stop --consistent": true} {
+	for command, rollsBack := range sample.Rows(map[string]bool{"failover --yes": true, "failover --yes --latest": false, "--stop": false, "--stop --consistent": true}) {
 		t.Run(command, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				a, b := mirroredSites(t)

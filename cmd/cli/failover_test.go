@@ -167,7 +167,7 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 
 func TestReverseMirrorDoesNotTakeOverSourceTopic(t *testing.T) {
 	t.Parallel()
-	for name, tc := range map[string]struct {
+	for name, tc := range sample.Rows(map[string]struct {
 		prepare func(b *site)
 		refusal string
 	}{
@@ -178,7 +178,7 @@ func TestReverseMirrorDoesNotTakeOverSourceTopic(t *testing.T) {
 			b.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationDescribeConfigs)
 		}, "needs DESCRIBE_CONFIGS"},
 		"mirroring is disabled": {func(b *site) { b.setMirrorVersion(0) }, "mirror loop"},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				a, b := mirroredSites(t)

@@ -10,6 +10,7 @@ import (
 
 	"kagami/internal/config"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -24,7 +25,7 @@ func (s *site) commit(group, topic string, offset int64) {
 // "t" has 20 old records. "state" is compacted, and "later" is created after the first start.
 func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 	t.Parallel()
-	for name, position := range map[string]struct {
+	for name, position := range sample.Rows(map[string]struct {
 		value   string
 		include string
 		leftOut int
@@ -32,7 +33,7 @@ func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 		"latest":     {config.StartLatest, "", 23},
 		"time":       {time.Now().Add(-time.Minute).UTC().Format(time.RFC3339), "", 20},
 		"discovered": {config.StartLatest, ".*", 23},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				a, b := newSite(t), newSite(t)

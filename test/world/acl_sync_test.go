@@ -69,6 +69,7 @@ func TestFailbackReturnsTheGrantsThatTheOldSourceHasRevoked(t *testing.T) {
 }
 
 func TestFailbackIsAtRiskWhileTheSourceCannotFollowARevocation(t *testing.T) {
+	sample.Skip(t, "TestFailbackReturnsTheGrantsThatTheOldSourceHasRevoked")
 	script(t, func(w *world) {
 		const denial = "--deny-principal User:mirror-b --operation Describe --cluster"
 		red := w.switchOverAndRevoke(func(w *world) { w.a.mustRun("acl add %s", denial) })

@@ -80,6 +80,7 @@ func TestDeletedAccessDoesNotReturnThroughALoop(t *testing.T) {
 
 // B and C each copy A's access directly and from each other.
 func TestDeletedAccessDoesNotSurviveBetweenTwoStandbys(t *testing.T) {
+	sample.Skip(t, "TestDeletedAccessDoesNotReturnThroughALoop")
 	script(t, func(w *world) {
 		w.addChain()
 		for _, s := range w.sites() {

@@ -324,6 +324,7 @@ func TestWindowOfAChainIncludesTheAgeOfThePoint(t *testing.T) {
 }
 
 func TestChainAndLocalTransactionsBothGetAPoint(t *testing.T) {
+	sample.Skip(t, "TestWindowOfAChainIncludesTheAgeOfThePoint")
 	script(t, func(w *world) {
 		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", copiesExactlyOnce)
 		w.addChain()

@@ -17,6 +17,6 @@ func TestTopicThatWaitsForTheTargetHasNotFailedOver(t *testing.T) {
 		Findings: []protection.Finding{{Kind: protection.KindTargetPending, Risk: true, Topics: []string{"refused"}}},
 	}
 	var out strings.Builder
-	require.NoError(t, Print(&out, m, false))
+	require.NoError(t, Print(&out, m, Options{}))
 	require.Regexp(t, `\nmoved .* failed over\nrefused .* stopped, not writable yet\n`, out.String())
 }
