@@ -125,7 +125,8 @@ func (p *planner) check(ctx context.Context) {
 	case !reachable:
 		return
 	case p.Description.ClusterID == source:
-		p.Refuse("the target has the cluster ID of the mirror's source")
+		p.Refuse("the target has the cluster ID of the mirror's source; name the other cluster")
+		return // further advice would be about the applications' own topics
 	case len(topics) == 0:
 		p.Refuse("all topics of the mirror have failed over, so there is nothing to feed")
 	case len(topics) < len(all):

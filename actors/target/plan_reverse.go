@@ -68,7 +68,8 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	if isDone {
 		kept = kafka.WithKept(stored, nil, nil)
 	}
-	if len(req.Config) == 0 {
+	namesOnlyKept := maps.Equal(req.Config, map[string]string{config.BootstrapServers: kept[config.BootstrapServers]})
+	if len(req.Config) == 0 || namesOnlyKept {
 		req.Config = kept
 	}
 	switch {
@@ -170,6 +171,9 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
 	topics := r.checkLocal(ctx, proceeds)
+	if len(topics) == 0 && len(r.refusals) > 0 {
+		return
+	}
 	if err := r.readSource(ctx, topics); err != nil {
 		r.topics = nil
 		r.refuse("the new source %s cannot be read; repair it, or give other settings with --source-config: %s", r.Source, err)
@@ -205,6 +209,7 @@ func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*met
 		r.refuse("these topics were promoted, but are still mirrored: %s; run kagami target remove, and then kagami failover", messages.ShortList(promoted))
 	case len(remaining) > 0:
 		r.refuse("these topics do not accept writes on the target: %s; move them with kagami switchover or kagami failover, or retire them", messages.ShortList(remaining))
+		return nil // the source is still in use, so there is no adoption to plan
 	case !r.former.Phase.Ended():
 		r.refuse("the guest has not left %s yet; repeat the command in a moment, or see kagami target status", r.former.Address)
 	}

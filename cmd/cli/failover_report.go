@@ -241,9 +241,9 @@ func (r reportPage) remarks() (lines []string) {
 	add("Warning", slices.DeleteFunc(slices.Clone(r.Warnings), func(f protection.Finding) bool { return f.Kind.NotCopied() })...)
 	note(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
 	if r.Rewind == nil {
-		note(r.Consistent, "at the consistent point; kagami quarantine export prints what the failover rolls back")
+		note(r.Consistent, "at the consistent point; kagami quarantine list shows any records that the failover rolls back")
 	} else {
-		lines = append(lines, "Note: kagami quarantine export prints what the rewind to "+formatMillis(r.Rewind.At)+" removes. "+
+		lines = append(lines, "Note: kagami quarantine list shows what the rewind to "+formatMillis(r.Rewind.At)+" removes. "+
 			"ACLs, users, quotas and effects outside Kafka do not return, and applications repeat those effects.")
 	}
 	note(describeJumps(r.Report))
@@ -264,7 +264,7 @@ func (r reportPage) steps() []string {
 			keepAway,
 			"Start the applications with bootstrap.servers=" + address + ".",
 			"Watch them catch up with kagami group lag -b " + address + ", and a --command-config for that cluster if it needs one.",
-			"You have no standby for these topics. To get one, run kagami reverse; see docs/how-to/kafka-standby.md#after-a-failover.",
+			"You have no standby for these topics. To get one, reverse the mirror with the command that kagami status prints.",
 		}
 	}
 	const start = "Start the applications on this cluster."

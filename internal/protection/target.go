@@ -156,13 +156,23 @@ func (a adviser) onTarget() (Situation, bool) {
 	switch _, unretired := Find(a.Report.Findings, KindStopped); {
 	case unretired:
 		s.Sentence += " You have no standby: nothing copies what they write there. See docs/how-to/kafka-standby.md#after-a-failover."
-		s.Next = a.step("To mirror from there, with the former source as the standby, or with --no-target while that is down", "reverse", "--target-config", "FILE")
+		s.Next = a.reverse()
 		s.Otherwise = a.step("If the topics need no standby, or have another one, retire them", "retire", "--topics", cmp.Or(a.Selection, ".*"))
 	case t.Phase == messages.TargetFinished && !someHere:
 		s.Sentence += " They no longer need Kagami."
-		s.Otherwise = a.step("To keep the former source as their standby, with --target-config the first time", "reverse")
+		s.Otherwise = a.step("To keep the former source as their standby, with --target or --target-config the first time", "reverse")
 	}
 	return s, found
+}
+
+// reverse returns the step that makes the former source the standby. Like onSource, it assumes that the source needs a
+// login if this cluster does.
+func (a adviser) reverse() *Step {
+	const purpose = "To mirror from there, with the former source as the standby, or with --no-target while that is down"
+	if a.conn.isSecured() {
+		return a.step(purpose, "reverse", "--target-config", "FILE")
+	}
+	return a.step(purpose+"; add --target-config if it needs a login", "reverse", "--target", a.Source)
 }
 
 // hasMoved reports whether a topic accepts writes on the target, so that no way back leads from this cluster's copy.

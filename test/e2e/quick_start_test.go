@@ -32,14 +32,22 @@ func TestQuickStartRunsAsWritten(t *testing.T) {
 			seq 100 | kagami topic produce orders -b a:9092
 			kagami topic consume orders -b a:9092 --group orders-app --count 40 > /dev/null`},
 		{commands: "{ " + commands[0] + "\n} &\nuntil kagami status --wait 3m; do sleep 0.2; done"},
+		{`kagami target add --target a:9092 > refused 2>&1 # exits with 1
+			grep -i adopt refused # exits with 1
+			cat refused`, "the cluster ID of the mirror's source"},
 		{commands: commands[1]},
 		// A repetition must not drop the settings that a file has added since.
 		{`kagami target add --target c:9092 --target-config <(echo guest.listener=PLAINTEXT)`, "settings have been replaced"},
 		{commands[1], "nothing was changed"},
-		{commands: "kagami status --wait 5m\nlose-a"},
+		{`kagami status --wait 5m
+			kagami reverse --target a:9092 > refused 2>&1 # exits with 1
+			grep 'cannot be adopted' refused # exits with 1
+			cat refused`, "these topics do not accept writes on the target"},
+		{commands: "lose-a"},
 		{commands: commands[2]},
 		{`echo new | kagami topic produce orders -b c:9092
 			echo "$(kagami topic consume orders -b c:9092 --group orders-app | wc -l) records left."`, "61 records left."},
+		{"kagami status # exits with 1", "--mirror dr --target a:9092"},
 		{"restore-a\nkagami reverse --target a:9092\nkagami status --wait 5m", "is protected"},
 	}
 	shell{

@@ -315,7 +315,8 @@ func (r *TargetReport) writeAdoptions(b *page) {
 		rows = append(rows, []any{a.Name, kept, quarantined, a.ToSend})
 	}
 	if shortened := b.table("TOPIC-TO-ADOPT OFFSETS-KEPT QUARANTINED TO-SEND", rows); shortened {
-		b.linef("In all %d topics: %d kept, %d quarantined, %d to send.", len(rows), sum.Kept, sum.Quarantined, sum.ToSend)
+		b.linef("In all %d topics: %s kept, %s quarantined, %d to send.",
+			len(rows), plural.Count(sum.Kept, "offset"), plural.Count(sum.Quarantined, "record"), sum.ToSend)
 	}
 }
 
