@@ -259,15 +259,20 @@ func (r reportPage) remarks() (lines []string) {
 // steps says what to do now that the topics accept writes.
 func (r reportPage) steps() []string {
 	const keepAway = "Keep clients away from the old source. Records that it accepts from now on are not copied."
+	// See docs/how-to/failover.md#consumers-that-use-librdkafka. Every jump ends with a marker.
+	var caution string
+	if jumped, _ := describeJumps(r.Report); len(jumped) > 0 {
+		caution = " A librdkafka consumer that is closed before it has caught up can skip records."
+	}
 	if address := escape.OneLine(r.Target); address != "" {
 		return []string{
 			keepAway,
-			"Start the applications with bootstrap.servers=" + address + ".",
+			"Start the applications with bootstrap.servers=" + address + "." + caution,
 			"Watch them catch up with kagami group lag -b " + address + ", and a --command-config for that cluster if it needs one.",
 			"You have no standby for these topics. To get one, reverse the mirror with the command that kagami status prints.",
 		}
 	}
-	const start = "Start the applications on this cluster."
+	start := "Start the applications on this cluster." + caution
 	watch := "Watch them catch up: " + r.conn.forAdvice().Command("group lag", "")
 	switch {
 	case r.ReverseMirror != "":
