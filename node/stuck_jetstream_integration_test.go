@@ -23,8 +23,8 @@ import (
 // storeLock returns the lock of a stream's file store in a node's NATS server. nats-server 2.15 never releases it
 // if a purge meets a write error.
 func storeLock(n *nodetest.Node, stream string) *sync.RWMutex {
-	v := reflect.ValueOf(n.NATS)
-	for _, field := range []string{"nats", "gacc", "js", "streams"} {
+	v := reflect.ValueOf(n.NATS).Elem().FieldByName("nats").Elem()
+	for _, field := range []string{"gacc", "js", "streams"} {
 		v = v.Elem().FieldByName(field)
 	}
 	store := v.MapIndex(reflect.ValueOf(stream)).Elem().FieldByName("store").Elem().Elem()
