@@ -233,7 +233,7 @@ func TestLongPlanShowsWhatMatters(t *testing.T) {
 	}
 	r.Losses = append(r.Losses, "the quarantine is disabled")
 	short := r.String()
-	require.Regexp(t, `(?s)TO-SEND\nt+ +0 +999 .*499500 quarantined.*=compact\n.*3000 partitions.*998 more.*is disabled`, short)
+	require.Regexp(t, `(?s)TO-SEND\nt+ +0 +999 .*499500 records quarantined.*=compact\n.*3000 partitions.*998 more.*is disabled`, short)
 	require.Less(t, strings.Count(short, "\n"), 35, short)
 	r.all = true
 	require.Equal(t, 1000, strings.Count(r.String(), "retention.bytes=-1"))
