@@ -265,18 +265,22 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	return m
 }
 
-// findReplaced returns a finding, because an outage of the source would hide the partitions' own reasons.
-func findReplaced(partitions []DescribedPartition, topics *messages.Patterns) []protection.Finding {
-	f := protection.Finding{Kind: protection.KindReplaced, Risk: true, Text: protection.ReplacedLog}
-	for _, p := range partitions {
-		if p.Protection.Reason == protection.ReplacedLog && topics.Match(p.Topic) && !f.Names(p.Topic) {
-			f.Topics = append(f.Topics, p.Topic)
+// findReplaced returns findings, because an outage of the source would hide the partitions' own reasons.
+func findReplaced(partitions []DescribedPartition, topics *messages.Patterns) (found []protection.Finding) {
+	replaced := protection.Finding{Kind: protection.KindReplaced, Risk: true, Text: protection.ReplacedLog}
+	recopying := protection.Finding{Kind: protection.KindRecopying, Text: protection.RecopiedLog}
+	for _, f := range []protection.Finding{replaced, recopying} {
+		for _, p := range partitions {
+			applies := p.Protection.Level != protection.FailedOver && p.Protection.HasReplacement(f.Text)
+			if applies && topics.Match(p.Topic) && !f.Names(p.Topic) {
+				f.Topics = append(f.Topics, p.Topic)
+			}
+		}
+		if len(f.Topics) > 0 {
+			found = append(found, f)
 		}
 	}
-	if len(f.Topics) == 0 {
-		return nil
-	}
-	return []protection.Finding{f}
+	return found
 }
 
 func exposure(s protection.Summary, lastKnownLag int64) Exposure {

@@ -219,6 +219,7 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	if sourceHW <= p.End {
 		p.CompleteAt, l.state.AdvancedAt, l.samples = sent, e.received, nil
 		p.CopyStartedAt, p.CompleteEpoch = 0, max(e.epoch, 0)
+		p.Replacement = messages.Replacement{}
 		return
 	}
 	for len(l.samples) > 0 && l.samples[0].offset <= p.End {
@@ -228,6 +229,9 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 		// Within the last StaleAfter, the source had no records beyond those that are now copied. Treat
 		// the initial copy as finished, even if some lag remains.
 		p.CopyStartedAt = 0
+		if p.End >= p.Replacement.End {
+			p.Replacement = messages.Replacement{}
+		}
 	}
 	if n := len(l.samples); n == 0 || sent-l.samples[n-1].at > (sent-l.samples[0].at)/sampleSpacing {
 		l.samples = append(l.samples, watermarkSample{at: sent, offset: sourceHW})

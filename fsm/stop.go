@@ -6,8 +6,9 @@ import "kagami/messages"
 // runs it from the start and skips the steps that are done. A stop that needs no marker leaves no
 // trace in the log, so steps 3 to 5 must be safe to repeat.
 //
-//	1. Remove the fetcher and block further mirrored appends (seal the log). If the stop uses the
-//	   consistent point, truncate the log to it (see cut.Rollback).
+//	1. Remove the fetcher and block further mirrored appends (seal the log). If records are being
+//	   copied again, restore them from the quarantine. If the stop uses the consistent point,
+//	   truncate the log to it (see cut.Rollback).
 //	2. Store the epoch of the last mirrored batch as the last mirror epoch.
 //	3. Bump the leader epoch above the last mirror epoch.
 //	4. Append an ABORT marker for each open transaction, or a COMMIT marker if the consistent point

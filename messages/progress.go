@@ -53,6 +53,32 @@ type Progress struct {
 	DueStart int64
 	// Gap has the last offsets that the source deleted before they were copied, if the log has kept the records before them.
 	Gap OffsetJump
+	// Replacement is cleared when the copy has caught up.
+	Replacement Replacement
+}
+
+// Replacement describes records that have moved to the quarantine in order to be copied again.
+type Replacement struct {
+	// Since is when it began, in milliseconds since 1970, or 0 if none is in progress. An empty log has one too, because
+	// the source may have written to it.
+	Since int64
+	// The records had the offsets [Start, End). Both are 0 if there are none.
+	Start, End int64
+	// HeldEnd is the highest end that the log has had. It exceeds End if the log had records that the source lacks.
+	HeldEnd int64
+	// Reversed means that the records have the leader epochs and producer IDs from before a reversal.
+	Reversed  bool
+	Compacted bool
+	// Incomplete means that a stop could not put all of them back. It alone outlasts the stop, until the next start.
+	Incomplete bool
+}
+
+// Below returns r without the records from an offset on.
+func (r Replacement) Below(offset int64) Replacement {
+	if r.End = min(r.End, offset); r.End <= r.Start {
+		r.Start, r.End = 0, 0
+	}
+	return r
 }
 
 // CompactionRiskWarning explains Progress.CompactionRiskAt to operators.

@@ -103,9 +103,9 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 }
 
 // mirrorLetters returns a node that has mirrored the letters, and its client.
-func mirrorLetters(t *testing.T, letters string, configs map[string]*string) (*nodetest.Node, *client.Client, *kadm.Client) {
+func mirrorLetters(t *testing.T, letters string, configs map[string]*string, settings ...string) (*nodetest.Node, *client.Client, *kadm.Client) {
 	t.Helper()
-	source, b := startWithLetters(t, letters, configs), nodetest.Start(t, t.TempDir())
+	source, b := startWithLetters(t, letters, configs), nodetest.Start(t, t.TempDir(), settings...)
 	mirrors, _, adm := nodetest.Connect(t, b.Kafka())
 	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(source.Kafka())})
 	nodetest.StartTopics(t, mirrors, source, "m", "t")
@@ -139,7 +139,7 @@ func TestFailoverBeforeTheLogIsReplacedJumpsAgainAndTrustsNothing(t *testing.T) 
 	})
 }
 
-func TestFailoverNamesATopicWhoseRecordsAreInTheQuarantine(t *testing.T) {
+func TestFailoverNamesATopicThatItCannotRestore(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		compacted := map[string]*string{"cleanup.policy": new("compact")}
 		b, mirrors, adm := mirrorLetters(t, "abcd", compacted)
@@ -153,5 +153,75 @@ func TestFailoverNamesATopicWhoseRecordsAreInTheQuarantine(t *testing.T) {
 		require.NoError(t, err)
 		_, named := protection.Find(report.NotCopied, protection.KindReplaced)
 		require.True(t, named)
+
+		report, err = failover.Failover(t.Context(), mirrors, failover.Options{Topics: []string{"t"}})
+		require.NoError(t, err)
+		_, named = protection.Find(report.NotCopied, protection.KindReplaced)
+		require.True(t, named)
+		require.Greater(t, nodetest.EndOffset(t, adm, "t"), int64(4), "no offset is used again")
 	})
+}
+
+// loseSourceDuringReversal returns a node that had 4 records of topic t, and has copied fewer of its new source's 6.
+// Group g was at offset 3, and has reached 6 on that source.
+func loseSourceDuringReversal(t *testing.T) *nodetest.Node {
+	t.Helper()
+	compacted := map[string]*string{"cleanup.policy": new("compact")}
+	b, _, adm := mirrorLetters(t, "abcd", compacted, "replica.fetch.max.bytes=1")
+	target := startWithLetters(t, "abcdXY", compacted)
+	_, _, onTarget := nodetest.Connect(t, target.Kafka())
+	for side, at := range map[*kadm.Client]int64{adm: 3, onTarget: 6} {
+		require.NoError(t, side.CommitAllOffsets(t.Context(), "g", kadm.Offsets{"t": {0: {Topic: "t", At: at}}}))
+	}
+	reverseTo(t, b, target, false, func() { slowDown(t, adm) })
+	time.Sleep(20 * time.Second)
+	nodetest.Stop(t, target)
+	require.Less(t, nodetest.EndOffset(t, adm, "t"), int64(4))
+	return b
+}
+
+func TestLatestOffsetsDuringAReversalReachTheEndOfTheRestoredLog(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		mirrors, _, adm := nodetest.Connect(t, loseSourceDuringReversal(t).Kafka())
+		_, err := failover.Failover(t.Context(), mirrors, failover.Options{Topics: []string{"t"}, Latest: true})
+		require.NoError(t, err)
+		offsets, err := adm.FetchOffsets(t.Context(), "g")
+		require.NoError(t, err)
+		require.EqualValues(t, 4, offsets["t"][0].At)
+	})
+}
+
+func TestFailoverDuringAReversalRestoresTheLogAndKeepsItsGroups(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		b := loseSourceDuringReversal(t)
+		nodetest.Stop(t, b)
+		mirrors, _, adm := nodetest.Connect(t, nodetest.Start(t, b.Config.DataDir).Kafka())
+		time.Sleep(20 * time.Second)
+
+		options := failover.Options{Topics: []string{"t"}}
+		preview, _, err := failover.Preview(t.Context(), mirrors, options)
+		require.NoError(t, err)
+		report, err := failover.Failover(t.Context(), mirrors, options)
+		require.NoError(t, err)
+		for _, r := range []*failover.Report{preview, report} {
+			_, named := protection.Find(r.Warnings, protection.KindRecopying)
+			require.True(t, named)
+			require.Empty(t, r.NotCopied)
+			require.EqualValues(t, 2, r.Topics[0].Missing)
+		}
+		require.EqualValues(t, 4, nodetest.EndOffset(t, adm, "t"))
+		offsets, err := adm.FetchOffsets(t.Context(), "g")
+		require.NoError(t, err)
+		require.EqualValues(t, 3, offsets["t"][0].At)
+		require.Equal(t, messages.NoEpoch, offsets["t"][0].LeaderEpoch)
+	})
+}
+
+// slowDown throttles the mirroring of topic t to a byte per second.
+func slowDown(t *testing.T, adm *kadm.Client) {
+	t.Helper()
+	_, err := adm.AlterBrokerConfigs(t.Context(), []kadm.AlterConfig{{Name: "mirror.replication.throttled.rate", Value: new("1")}})
+	require.NoError(t, err)
+	_, err = adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "t")
+	require.NoError(t, err)
 }

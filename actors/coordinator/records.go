@@ -283,6 +283,21 @@ func formatProgress(p messages.Progress) string {
 	if p.PointAt != 0 {
 		text += fmt.Sprintf(" point=%d copied=%d undone=%d", p.PointAt, p.CopiedEnd, p.RolledBack)
 	}
+	return text + formatReplacement(p.Replacement)
+}
+
+func formatReplacement(r messages.Replacement) (text string) {
+	if r.Since != 0 || r.HeldEnd != 0 {
+		text = fmt.Sprintf(" replaced=%d replaced-from=%d replaced-to=%d held=%d", r.Since, r.Start, r.End, r.HeldEnd)
+	}
+	flag := func(name string, set bool) {
+		if set {
+			text += " " + name + "=1"
+		}
+	}
+	flag("reversed", r.Reversed)
+	flag("compacted", r.Compacted)
+	flag("incomplete", r.Incomplete)
 	return text
 }
 
@@ -295,5 +310,9 @@ func parseProgress(text string) messages.Progress {
 		CopiedEnd: n["copied"], RolledBack: n["undone"], MissedRetentionMillis: n["missed"],
 		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]}, GroupsUnmoved: n["unmoved"] != 0,
 		DueStart: n["due-start"], Gap: messages.OffsetJump{From: n["gap-from"], To: n["gap-to"]},
+		Replacement: messages.Replacement{
+			Since: n["replaced"], Start: n["replaced-from"], End: n["replaced-to"], HeldEnd: n["held"],
+			Reversed: n["reversed"] != 0, Compacted: n["compacted"] != 0, Incomplete: n["incomplete"] != 0,
+		},
 	}
 }

@@ -102,7 +102,8 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 }
 
 func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) (*pb.Empty, error) {
-	return &pb.Empty{}, co.commitInShards(ctx, q.GetShards(), groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()})
+	clamp := groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd(), ForgetEpochs: q.GetForgetEpochs()}
+	return &pb.Empty{}, co.commitInShards(ctx, q.GetShards(), clamp)
 }
 
 func (co *Coordinator) skipMarkers(ctx context.Context, q actors.SkipMarkersRequest) (*pb.Empty, error) {

@@ -39,7 +39,9 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 			st := r.State()
 			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
 			row.Jump = row.State.Progress.Jump
-			if t := image.Topic(row.Topic); t != nil && t.Desired != messages.DesiredStopped && jumps.Applies(t.Name, len(t.Partitions), t.Configs) {
+			t := image.Topic(row.Topic)
+			isRunning := t != nil && t.Desired != messages.DesiredStopped
+			if isRunning && (health.MustJump || jumps.Applies(t.Name, len(t.Partitions), t.Configs)) {
 				row.Jump = h.PlanJump(n.config.Clock.Now())
 			}
 			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
@@ -73,19 +75,23 @@ func (n *Node) IsStopping(mirror string) bool {
 
 // RatePartition returns the protection of a partition on the cluster where its applications would start.
 func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
-	p := n.RateLocalCopy(image, tp, health, limits)
+	p := rateLog(image, tp, health, limits)
 	t, now := image.Topic(tp.Topic), n.config.Clock.Now()
 	if t == nil {
 		return p
 	}
 	if c, onTarget := n.config.Targets.Copy(image, t, tp.Partition, now, limits.RPO); onTarget {
-		return p.Through(c, c.End+n.countUnsent(tp, c.End, health.End), now, limits)
+		p = p.Through(c, c.End+n.countUnsent(tp, c.End, health.End), now, limits)
 	}
-	return p
+	return p.WithReplacement(health.Replacement)
 }
 
 // RateLocalCopy returns the protection of a partition on this cluster, whatever a target has of it.
 func (n *Node) RateLocalCopy(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
+	return rateLog(image, tp, health, limits).WithReplacement(health.Replacement)
+}
+
+func rateLog(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
 	p, t := health.Protection(limits), image.Topic(tp.Topic)
 	if t == nil { // it has just been deleted
 		return p
@@ -93,9 +99,6 @@ func (n *Node) RateLocalCopy(image *metadata.Image, tp messages.TopicPartition, 
 	if t.Desired == messages.DesiredActive && p.Level == protection.FailedOver {
 		// The topic has been started again, and the partition's actor has not been notified yet.
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
-	}
-	if h := n.Partitions.Get(tp); h != nil && t.IsMirrored() && h.LacksReplacedRecords(t.Start) {
-		p.Level, p.Reason = protection.AtRisk, protection.ReplacedLog
 	}
 	return p
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -26,6 +27,17 @@ import (
 // clampTimeout limits ClampOffsets. It allows time for a group coordinator to move to another
 // node.
 const clampTimeout = 10 * time.Second
+
+// forgetEpochs durably removes the leader epochs from the committed offsets on a partition.
+func (n *Node) forgetEpochs(ctx context.Context, tp messages.TopicPartition) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
+	defer cancel()
+	return n.onShards(ctx, messages.ConsumerOffsetsTopic, func(node messages.NodeID, shards []int32) error {
+		q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: math.MaxInt64, Shards: shards, ForgetEpochs: true}
+		_, err := actors.ClampGroups.Call(ctx, n.config.Bus, node, q)
+		return err
+	})
+}
 
 // ClampOffsets durably lowers all committed offsets on a partition to at most endOffset, for every
 // group in this cluster. After a truncation, a group with a higher offset would skip the records
@@ -149,13 +161,17 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 			behind := health.Protection(limits).Level != protection.Protected
 			log := r.Log()
 			start, endOffset := log.LogStart(), log.End()
+			endEpoch := log.EpochForOffset(endOffset)
+			if replaced := h.Lag().Snapshot().Progress.Replacement; replaced.End > endOffset { // a stop would restore them
+				endOffset, endEpoch = replaced.End, messages.NoEpoch
+			}
 			onlyOnSource := int64(-1)
 			if sourceStart := h.SourceStart(); sourceStart >= 0 {
 				onlyOnSource = max(0, start-sourceStart)
 			}
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{
 				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind, OnlyOnSource: onlyOnSource,
-				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(endOffset),
+				StartEpoch: log.EpochForOffset(start), EndEpoch: endEpoch,
 			})
 		}
 	}

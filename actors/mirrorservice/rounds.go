@@ -36,7 +36,7 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 			reached = p.Round // nothing is fetched, but the source has no new records either
 		}
 		response[i] = &source.CoveredPartition{
-			Round: reached, SeenAt: progress.SeenAt,
+			Round: reached, SeenAt: progress.SeenAt, Replaced: progress.Replacement.Since != 0,
 			// Until its state is loaded, the partition does not know whether it has ever caught up.
 			FirstCopy: h.Status().State != messages.StateUnknown && (progress.CompleteAt == 0 || progress.CopyStartedAt != 0),
 		}

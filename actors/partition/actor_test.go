@@ -28,6 +28,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 	"kagami/test/testkit"
 )
 
@@ -115,6 +116,7 @@ type node struct {
 	logs         *persistence.Manager
 	points       *checkpoint.Store
 	replicas     *replica.Replicas
+	quarantine   *quarantine.Store
 	bus          *bus.Bus
 	coordinators *coordinator.Coordinator
 	partitions   *Manager
@@ -146,7 +148,13 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	require.NoError(t, err)
 	n.points, err = checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
-	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: n.logs, Checkpoints: n.points, Logger: zap.NewNop()})
+	n.quarantine, err = quarantine.Open(quarantine.Options{
+		FS: persistence.OSFS{}, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Shortage: func() (_, _ int64) { return 0, 0 },
+	})
+	require.NoError(t, err)
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
+		Node: 1, Logs: n.logs, Checkpoints: n.points, Quarantine: n.quarantine, Logger: zap.NewNop(),
+	})
 	n.bus, err = bus.Open(ctx, bus.Config{ClusterID: "c", Node: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	n.coordinators = coordinator.New(ctx, coordinator.Config{

@@ -46,10 +46,16 @@ type Health struct {
 	Damaged bool
 	// Cause is the current error, or else why the partition is stale or stalled.
 	Cause string
+	// Replacement is protection.RecopiedLog or protection.ReplacedLog if the log lacks records that were to be copied
+	// again. With the former, SeenLag leaves out those records, because a failover would not lose them.
+	Replacement string
+	// MustJump means that a stop would make an offset jump whatever the settings.
+	MustJump bool
 
 	state         messages.State
 	desired       messages.Desired
 	coveredAt     int64 // the newest round that the partition has covered, or 0
+	stopEnd       int64 // where the mirrored records would end after a stop, apart from a rollback
 	transactional bool  // it may have transactions
 	fetchFailed   bool  // the latest fetch failed
 	leaderChange  bool  // the latest fetch failed as it does while a broker restarts
@@ -120,7 +126,9 @@ func (h *Handle) SourceStart() int64 { return h.lag.Snapshot().SourceStart }
 
 // Health assesses the partition at the given time.
 func (h *Handle) Health(now time.Time) Health {
-	health := assessHealth(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)
+	lag := h.lag.Snapshot()
+	health := assessHealth(h.Status(), lag, h.replica.State().End, now)
+	h.assessReplacement(&health, lag.Progress)
 	health.Damaged, health.transactional = h.replica.Log().Damaged(), h.transactions.mayHaveAny()
 	return health
 }

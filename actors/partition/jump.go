@@ -28,9 +28,11 @@ func (w worker) currentStop() messages.TopicStop {
 }
 
 // wantsJump reports whether the stop gives the partition an offset jump. It does not if it has only interrupted
-// a start, because the log then continues as the previous stop and the clients have left it.
+// a start, because the log then continues as the previous stop and the clients have left it. Any stop makes one if new
+// records would otherwise get the offsets of a replaced log.
 func (w worker) wantsJump() bool {
-	return w.currentStop().OffsetJump && w.lag.Snapshot().Progress.StoppedAt == 0
+	p := w.lag.Snapshot().Progress
+	return (w.currentStop().OffsetJump && p.StoppedAt == 0) || w.replica.State().ModeOffset < p.Replacement.HeldEnd
 }
 
 // keepsProducers reports whether the source's producers can continue without MIRROR_PID_RESET, on which some consumers fail.
@@ -80,7 +82,7 @@ func (h *Handle) PlanJump(now time.Time) messages.OffsetJump {
 	if p.StoppedAt != 0 {
 		return p.Jump
 	}
-	p.End = h.replica.State().End
+	p.End = h.Health(now).stopEnd
 	return p.PlanJump(p.End, now)
 }
 

@@ -30,6 +30,8 @@ type Config struct {
 	// ClampOffsets lowers all committed group offsets on a partition to at most endOffset. If it
 	// is nil, truncations leave group offsets unchanged.
 	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, endOffset int64) error
+	// ForgetEpochs removes the leader epochs from those offsets. It must be set if ClampOffsets is.
+	ForgetEpochs func(ctx context.Context, tp messages.TopicPartition) error
 	// SkipMarkers moves the groups whose offsets lie in a range to its end, and returns within seconds. If it is nil, a failover
 	// leaves group offsets unchanged.
 	SkipMarkers func(context.Context, groups.MarkerRange) error

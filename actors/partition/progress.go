@@ -16,6 +16,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -29,7 +30,9 @@ import (
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
 	// follow it, and then a CRC-32 of all preceding bytes.
-	progressFormat = "kagami-progress-8\n"
+	progressFormat = "kagami-progress-9\n"
+	// The rows of previousProgressFormat end before Progress.Replacement.
+	previousProgressFormat = "kagami-progress-8\n"
 	// The progress table is saved every second. A table with more than 1,000 rows is saved less
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
@@ -69,14 +72,20 @@ func (t ProgressTable) Merge(encoded []byte) error {
 		body, ok = bytes.CutPrefix(encoded[:n], []byte(progressFormat))
 	}
 	size := binary.Size(progressRow{})
+	var padding []byte
+	if !ok {
+		body, ok = bytes.CutPrefix(body, []byte(previousProgressFormat))
+		padding = make([]byte, binary.Size(messages.Replacement{}))
+		size -= len(padding)
+	}
 	if !ok || len(body)%size != 0 {
 		return errors.New("the progress table is damaged or has an unknown format")
 	}
-	rows := make([]progressRow, len(body)/size)
-	if _, err := binary.Decode(body, binary.BigEndian, rows); err != nil {
-		return err
-	}
-	for _, r := range rows {
+	for row := range slices.Chunk(body, size) {
+		var r progressRow
+		if _, err := binary.Decode(append(row, padding...), binary.BigEndian, &r); err != nil {
+			return err
+		}
 		t.putIfNewer(r.Key, r.Progress)
 	}
 	return nil
@@ -129,6 +138,11 @@ func (w worker) restoreProgress(stored messages.PartitionState) {
 // client writes begin. It clears both when mirroring starts again.
 func (w worker) progressFor(state messages.State) messages.Progress {
 	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
+	if state == messages.StateLogTruncation {
+		w.setReplacement(w.replacementAtStart())
+	} else if state == messages.StateStopped {
+		w.setReplacement(messages.Replacement{Incomplete: w.lag.Snapshot().Progress.Replacement.Incomplete})
+	}
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
 		image := w.manager.image.Load()
@@ -138,7 +152,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 		damaged, added := w.replica.Log().Damaged(), t != nil && !t.Stop.Covers(w.tp.Partition)
 		w.lag.Update(now, func(p *messages.Progress) {
 			p.StoppedAt, p.LocalWritesFrom, p.DueStart = now.UnixMilli(), endOffset, 0
-			if damaged || promoted {
+			if damaged || promoted || p.Replacement.Incomplete {
 				p.CoveredAt = 0 // no round bounds the loss
 			}
 			if added { // it lacks nothing
@@ -146,7 +160,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 			}
 		})
 	case state == messages.StateLogTruncation && w.topicStart().ByReversal(): // nothing is known about the new source yet
-		w.lag.Update(now, func(p *messages.Progress) { *p = messages.Progress{Version: p.Version} })
+		w.lag.Update(now, func(p *messages.Progress) { *p = messages.Progress{Version: p.Version, Replacement: p.Replacement} })
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
 		w.lag.Update(now, func(p *messages.Progress) { p.PointAt, p.CopiedEnd, p.RolledBack = 0, 0, 0 })
 	case state == messages.StateMirroring && stopped:
@@ -156,6 +170,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 				// discard the progress from before the stop.
 				before := *p
 				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt, MissedRetentionMillis: p.MissedRetentionMillis}
+				p.Replacement = before.Replacement
 				if before.CompleteAt > before.StoppedAt { // see noteFailback
 					p.CompleteAt = before.CompleteAt
 				}

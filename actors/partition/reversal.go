@@ -8,12 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"go.uber.org/zap"
 
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/fsm/cut"
 	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
@@ -116,21 +116,6 @@ func (w worker) mayPrecedeReversal() bool {
 	return w.lag != nil && w.topicStart().Reversal != nil && w.lag.Snapshot().Progress.CoveredAt == 0
 }
 
-// LacksReplacedRecords reports whether a reversal or a handback has moved records to the quarantine that the log has yet to get back.
-func (h *Handle) LacksReplacedRecords(start metadata.TopicStart) bool {
-	if !start.ByReversal() && !start.AfterHandback || h.lag.Snapshot().Progress.CoveredAt != 0 {
-		return false
-	}
-	entry, _ := h.replica.Quarantined(0, func(e messages.QuarantineEntry) bool {
-		if start.AfterHandback {
-			return e.Reason == messages.RemovalHandback
-		}
-		return e.Reason == messages.RemovalReversal && strings.Contains(e.Detail, start.Reversal.ID)
-	})
-	mayBeEvicted := entry.ID == "" && !start.AfterHandback && h.IsAligned()
-	return entry.EndOffset > h.replica.State().End || mayBeEvicted
-}
-
 func (w worker) isCompacted() bool {
 	t := w.manager.image.Load().Topic(w.tp.Topic)
 	return t == nil || slices.Contains(config.TopicValues(t.Configs, nil).List(config.CleanupPolicy), "compact")
@@ -140,7 +125,7 @@ func (w worker) isCompacted() bool {
 // compares the last batch with the source's.
 func (w worker) refill(ctx context.Context) {
 	start := w.topicStart()
-	if !start.ByReversal() || w.lag.Snapshot().Progress.CompleteAt != 0 {
+	if !start.ByReversal() || !w.lag.Snapshot().Progress.Replacement.Reversed {
 		return
 	}
 	sink, detail := w.newSink(nil), reversalDetail(*start.Reversal, true)
@@ -151,69 +136,72 @@ func (w worker) refill(ctx context.Context) {
 	if entry.StartOffset > end { // its first segments have been evicted
 		return
 	}
-	r := refiller{worker: w, sink: sink, fed: w.fedPartition(*start.Reversal), end: end}
-	var err error
-	for b, readErr := range batches {
-		if err = readErr; err == nil {
-			err = r.add(ctx, b)
-		}
-		if err != nil {
-			break
-		}
-	}
-	if err == nil {
-		err = r.flush(ctx)
-	}
-	fields := []zap.Field{zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Int64("from", end), zap.Int64("to", r.end)}
+	err := w.refillFrom(ctx, sink, batches, w.fedPartition(*start.Reversal))
+	reached := w.replica.State().End
+	fields := []zap.Field{zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Int64("from", end), zap.Int64("to", reached)}
 	if err != nil {
 		w.manager.config.Log.Warn("stopped refilling the log from the quarantine; the rest comes from the source", append(fields, zap.Error(err))...)
-	} else if r.end > end {
+	} else if reached > end {
 		w.manager.config.Log.Info("refilled the log from the quarantine", fields...)
 	}
 }
 
-// refiller collects batches into appends.
-type refiller struct {
-	worker
-	sink    *replicaSink
-	fed     messages.TargetPartition
-	end     int64 // of the log
-	next    int64 // after the last pending batch, or 0
-	pending []byte
-}
-
-func (r *refiller) add(ctx context.Context, b []byte) error {
-	h, err := batch.ParseHeader(b)
-	if err != nil {
-		return err
-	}
-	// Eviction can remove segments during the refill.
-	if next := max(r.end, r.next); h.BaseOffset-h.Hole() > next || h.BaseOffset < next && r.replica.State().LogStart < next {
-		return fmt.Errorf("the batch at offset %d does not follow offset %d", h.BaseOffset, next)
-	}
-	if h.BeginsJump() || len(r.pending) >= refillBytes && h.Hole() == 0 { // the batches of an offset jump are appended together
-		err = r.flush(ctx)
-	}
-	r.pending, r.next = append(r.pending, b...), h.LastOffset()+1
-	return err
-}
-
-func (r *refiller) flush(ctx context.Context) error {
-	for rest := r.pending; len(rest) > 0; {
-		batches, last, err := feed.Rewrite(r.fed, rest)
-		switch t := r.manager.image.Load().Topic(r.tp.Topic); {
-		case err != nil:
-			return err
+// refillFrom appends batches for as long as they follow the log without a gap.
+func (w worker) refillFrom(ctx context.Context, sink *replicaSink, batches cut.Batches, fed messages.TargetPartition) error {
+	out := refiller{fed: fed, write: func(b []byte, epoch int32) error {
+		state := w.replica.State()
+		switch t := w.manager.image.Load().Topic(w.tp.Topic); {
 		case t == nil || t.Desired != messages.DesiredActive:
 			return errors.New("the topic is no longer active")
-		case last.LeaderEpoch > r.replica.State().LeaderEpoch:
+		case epoch > state.LeaderEpoch:
 			return errors.New("the local leader epoch must be raised first")
 		}
-		appended, err := r.sink.AppendMirror(ctx, r.end, batches)
+		_, err := sink.AppendMirror(ctx, state.End, b)
+		return err
+	}}
+	next := w.replica.State().End
+	for b, err := range batches {
 		if err != nil {
 			return err
 		}
-		r.end, rest = appended.End, rest[len(batches):]
+		// Eviction can remove segments during the refill.
+		h, _ := batch.ParseHeader(b)
+		if h.BaseOffset-h.Hole() > next || (h.BaseOffset < next && w.replica.State().LogStart < next) {
+			return fmt.Errorf("the batch at offset %d does not follow offset %d", h.BaseOffset, next)
+		}
+		if err := out.add(h, b); err != nil {
+			return err
+		}
+		next = h.LastOffset() + 1
+	}
+	return out.flush()
+}
+
+// refiller collects quarantined batches into appends, and rewrites them as fed says.
+type refiller struct {
+	fed     messages.TargetPartition
+	write   func(batches []byte, lastEpoch int32) error
+	pending []byte
+}
+
+func (r *refiller) add(h batch.Header, b []byte) (err error) {
+	if h.BeginsJump() || (len(r.pending) >= refillBytes && h.Hole() == 0) { // the batches of an offset jump are appended together
+		err = r.flush()
+	}
+	r.pending = append(r.pending, b...)
+	return err
+}
+
+func (r *refiller) flush() error {
+	for rest := r.pending; len(rest) > 0; {
+		batches, last, err := feed.Rewrite(r.fed, rest)
+		if err == nil {
+			err = r.write(batches, last.LeaderEpoch)
+		}
+		if err != nil {
+			return err
+		}
+		rest = rest[len(batches):]
 		invariant.Reached("partition.refill.after")
 	}
 	r.pending = nil // the replica may keep the buffer

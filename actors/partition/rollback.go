@@ -95,19 +95,23 @@ func (w worker) notePoint(at int64) {
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.PointAt = at })
 }
 
+// isUnrecoverable reports whether a stop would meet an error again if it were repeated.
+func isUnrecoverable(err error) bool {
+	return slices.ContainsFunc([]error{
+		errCompacted, errUnreachable, errNoEntry, persistence.ErrCorrupt, persistence.ErrStorage, batch.ErrCorrupt,
+		messages.ErrLowDiskSpace, messages.ErrResourceNotFound, messages.ErrTooLarge,
+	}, func(kind error) bool { return errors.Is(err, kind) })
+}
+
 // attempt runs a step of the rollback. A failover must complete, so after an error that retries cannot resolve, it
 // only notes that the partition is not at the point.
 func (r *rollback) attempt(step func() error) (err error) {
 	for try := 1; ; try++ {
 		err = step()
-		isAny := func(kinds ...error) bool {
-			return slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
-		}
 		switch {
-		case !isAny(errCompacted, errUnreachable, errNoEntry, persistence.ErrCorrupt, persistence.ErrStorage, batch.ErrCorrupt,
-			messages.ErrLowDiskSpace, messages.ErrResourceNotFound, messages.ErrTooLarge):
+		case !isUnrecoverable(err):
 			return err
-		case try < rollbackTries && isAny(persistence.ErrStorage):
+		case try < rollbackTries && errors.Is(err, persistence.ErrStorage):
 			if r.manager.config.Clock.Sleep(r.ctx, jobRetryDelay) != nil {
 				return err
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -142,23 +143,39 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 // Truncate implements [fetch.SinkWriter].
 func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	defer s.replica.SuspendCleanup()()
+	validEnd := int64(math.MaxInt64)
+	if !isCopiedAgain(why.Reason) {
+		validEnd = s.endAfterTruncation(offset)
+	}
 	offset, why, err := s.decideTruncation(offset, why)
 	if err != nil {
 		return fetch.Truncation{}, err
 	}
-	endOffset := offset
+	endOffset := s.endAfterTruncation(offset)
+	return s.clampAndRemove(ctx, endOffset, s.replacementAfter(why.Reason, endOffset, validEnd), func() (persistence.Truncation, error) {
+		return s.replica.Truncate(ctx, offset, why)
+	})
+}
+
+// endAfterTruncation returns the start of the batch that contains an offset.
+func (s *replicaSink) endAfterTruncation(offset int64) int64 {
 	if plan, err := s.replica.Log().PlanTruncation(offset); err == nil {
-		endOffset = min(endOffset, plan.From) // an offset inside a batch truncates to the start of that batch
+		return min(offset, plan.From)
 	}
-	return s.clampAndRemove(ctx, endOffset, func() (persistence.Truncation, error) { return s.replica.Truncate(ctx, offset, why) })
+	return offset
 }
 
 // clampAndRemove calls remove, which moves the log end to endOffset. It lowers committed group
 // offsets to endOffset first, so that a crash makes consumers repeat records rather than skip
-// them. It lowers them again afterwards to cover commits that arrived during the removal.
-func (s *replicaSink) clampAndRemove(ctx context.Context, endOffset int64, remove func() (persistence.Truncation, error)) (fetch.Truncation, error) {
+// them. It lowers them again afterwards to cover commits that arrived during the removal. The
+// offsets of replaced records stay, because those return.
+func (s *replicaSink) clampAndRemove(
+	ctx context.Context, endOffset int64, replaced messages.Replacement, remove func() (persistence.Truncation, error),
+) (fetch.Truncation, error) {
+	s.setReplacement(replaced)
 	state := s.replica.State()
 	shortens := s.manager.config.ClampOffsets != nil && endOffset < state.End && state.Mode != messages.ModeWritable
+	endOffset = max(endOffset, replaced.End)
 	if shortens {
 		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
 			return fetch.Truncation{}, err
@@ -166,6 +183,13 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, endOffset int64, remov
 	}
 	truncation, err := remove()
 	s.noteTruncation()
+	if end := s.replica.State().End; end < replaced.End {
+		// The replacement is set again, because a fetch may have found the former log caught up meanwhile.
+		s.lag.Update(s.manager.config.Clock.Now(), func(p *messages.Progress) {
+			p.Replacement = replaced
+			p.End, p.CompleteAt = end, 0
+		})
+	}
 	if shortens && err == nil {
 		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
 			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; groups that committed during it may skip records",
@@ -192,6 +216,12 @@ func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) er
 			}
 		}
 	}()
+	// The records can return with other leader epochs, which a consumer would take for a truncation.
+	if s.lag.Snapshot().Progress.Replacement.Since != 0 {
+		if err := s.manager.config.ForgetEpochs(ctx, s.tp); err != nil {
+			return fmt.Errorf("remove the leader epochs from group offsets: %w", err)
+		}
+	}
 	return s.manager.config.ClampOffsets(ctx, s.tp, endOffset)
 }
 
@@ -220,7 +250,7 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 			return fetch.Truncation{From: offset, To: offset}, sinkError(err)
 		}
 	}
-	return s.clampAndRemove(ctx, offset, func() (persistence.Truncation, error) {
+	return s.clampAndRemove(ctx, offset, s.replacementAfter(why.Reason, 0, math.MaxInt64), func() (persistence.Truncation, error) {
 		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
 		if err == nil {
 			s.generation.Store(generation)

@@ -49,6 +49,9 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 		return failureInput(work, "seal", err)
 	}
 	w.reconcileProgress(sealed)
+	if sealed, err = w.restoreReplaced(ctx, sealed); err != nil {
+		return failureInput(work, "restore the log from the quarantine", err)
+	}
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
 	start := max(dueStart(w.replica, w.lag, w.replica.State()), w.lag.DueStart()) // an earlier attempt may have truncated the log below it
 	r, err := w.rollbackFor(ctx)

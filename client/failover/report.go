@@ -89,7 +89,11 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 	}
 	r := &Report{Mirror: m.Name}
 	damage := protection.Finding{Kind: protection.KindDamaged, Risk: true, Text: protection.DamagedLog}
+	replaced := protection.Finding{Kind: protection.KindReplaced, Risk: true, Text: protection.ReplacedLog}
 	for _, p := range m.Details {
+		if p.Protection.HasReplacement(replaced.Text) && !replaced.Names(p.Topic) {
+			replaced.Topics = append(replaced.Topics, p.Topic)
+		}
 		if p.Protection.Damaged && !damage.Names(p.Topic) {
 			damage.Topics = append(damage.Topics, p.Topic)
 		}
@@ -107,8 +111,10 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 		t.addPartition(p)
 	}
 	r.GroupsUnmoved = slices.Compact(r.GroupsUnmoved)
-	if len(damage.Topics) > 0 {
-		r.NotCopied = append(r.NotCopied, damage)
+	for _, f := range []protection.Finding{damage, replaced} {
+		if len(f.Topics) > 0 {
+			r.NotCopied = append(r.NotCopied, f)
+		}
 	}
 	return r
 }
@@ -252,6 +258,9 @@ func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bo
 		}
 	}
 	for _, f := range before.Findings {
+		if f.Kind == protection.KindReplaced && !r.DryRun { // the stopped partitions have reported the outcome
+			continue
+		}
 		if f.Kind.NotCopied() && f.Kind != protection.KindStopped || f.Kind == protection.KindLeftOut {
 			r.NotCopied = append(r.NotCopied, f)
 		}

@@ -132,13 +132,13 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 // offset.
 func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 	at := offsetKey{r.Topic, r.Partition}
-	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}
+	committed, changed := map[string]*groups.Offset{}, map[string]struct{}{}
 	note := func(id string, o *groups.Offset, pending bool) {
 		if !pending {
 			committed[id] = o
 		}
-		if o != nil && o.Offset > r.End {
-			above[id] = struct{}{}
+		if o != nil && (o.Offset > r.End || (r.ForgetEpochs && o.LeaderEpoch != messages.NoEpoch)) {
+			changed[id] = struct{}{}
 		}
 	}
 	for id, g := range c.groups {
@@ -160,15 +160,18 @@ func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 			}
 		}
 	}
-	if len(above) == 0 {
+	if len(changed) == 0 {
 		c.reply(t, &groups.Committed{})
 		return
 	}
 	w := write{then: func(int64) { c.reply(t, &groups.Committed{}) }}
-	for _, id := range sortedKeys(above) {
+	for _, id := range sortedKeys(changed) {
 		o := committed[id]
 		if o != nil && o.Offset > r.End {
 			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: o.CommitMillis, ExpireMillis: -1, Mirrored: o.Mirrored}
+		} else if o != nil && r.ForgetEpochs {
+			o = new(*o)
+			o.LeaderEpoch = messages.NoEpoch
 		}
 		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Tombstone: o == nil})
 		w.groups = append(w.groups, c.getOrCreate(id))

@@ -60,6 +60,7 @@ func (s *State) Cover(poll Poll, answers map[messages.TopicPartition]CoveredPart
 			c.Round = reached
 		}
 		c.FirstCopy, lastSeen = answer.FirstCopy && !c.Appeared, max(lastSeen, answer.SeenAt)
+		c.Replaced = answer.Replaced
 		poll.partitions[tp] = c
 	}
 	if seen := time.UnixMilli(lastSeen); s.Err != nil && s.Newest.IsZero() && lastSeen > 0 && seen.Before(s.UnreachableSince) {

@@ -43,6 +43,8 @@ type Coverage struct {
 	// FirstCopy means that the partition's leader reports that the copy has never caught up with the source. It is
 	// false for a partition that has newly appeared on the source, because such a partition has no backlog.
 	FirstCopy bool
+	// Replaced means that the log is being copied again, and has not caught up since (see [messages.Replacement]).
+	Replaced bool
 	// ISRShortfall is nil unless the source's ISR is below min.insync.replicas.
 	ISRShortfall *fetch.ISRShortfall
 
@@ -106,4 +108,5 @@ type CoveredPartition struct {
 	Round     int64 // the newest round that the copy has reached, or 0
 	SeenAt    int64 // when the source last responded to a fetch, in Unix milliseconds, or 0
 	FirstCopy bool  `json:",omitempty"`
+	Replaced  bool  `json:",omitempty"`
 }

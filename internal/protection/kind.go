@@ -55,6 +55,7 @@ const (
 	KindProgressHeld           Kind = "progress-held"
 	KindUnreadable             Kind = "records-denied"
 	KindRecreated              Kind = "recreated"
+	KindRecopying              Kind = "recopying"
 	KindReplaced               Kind = "replaced"
 	KindReversed               Kind = "reversed"
 	KindRewind                 Kind = "rewind"

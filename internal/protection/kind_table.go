@@ -169,9 +169,14 @@ var kindTable = []kindInfo{
 			"damaged](../how-to/troubleshoot.md#a-log-is-damaged), or the mirror's partition of `__mirror_state` is damaged.",
 	},
 	{
+		kind: KindRecopying, check: CheckRecords, severity: note, traits: affectsWork,
+		meaning: "A log is [being copied again](../design/quarantine.md#a-log-that-is-copied-again), and a failover would restore its " +
+			"earlier records from the quarantine. The console and the metrics do not list this kind.",
+	},
+	{
 		kind: KindReplaced, check: CheckRecords, severity: risk, traits: notCopied | retirable,
-		meaning: "A [reversal](../design/reversal.md#the-local-log) or a handback has moved records to the quarantine, and the log has not " +
-			"been filled again yet. The console and the metrics do not list this kind.",
+		meaning: "A log is [being copied again](../design/quarantine.md#a-log-that-is-copied-again), and a failover could not restore " +
+			"all of its earlier records. The console and the metrics do not list this kind.",
 	},
 	{
 		kind: KindLeftOut, check: CheckRecords, severity: note,

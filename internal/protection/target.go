@@ -9,10 +9,6 @@ import (
 	"kagami/messages"
 )
 
-// ReplacedLog is the reason of a partition with [KindReplaced], and the text of that finding.
-const ReplacedLog = "its log is being replaced after a reversal or a handback, so this cluster lacks records that it had; the " +
-	"quarantine entries with the reason reversal or handback have them, unless they were evicted, and after a reversal so does the former source; kagami quarantine export --id prints them"
-
 // Target describes the Apache Kafka cluster that a mirror feeds, or has fed.
 type Target struct {
 	Address   string               `json:"address"` // its bootstrap servers

@@ -55,6 +55,8 @@ type Clamp struct {
 	Topic     string
 	Partition int32
 	End       int64
+	// ForgetEpochs also removes the leader epochs from the offsets that stay.
+	ForgetEpochs bool
 }
 
 // GroupID returns "", because the request addresses a partition of __consumer_offsets rather than

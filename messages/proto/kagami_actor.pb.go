@@ -1973,7 +1973,9 @@ type ClampOffsets struct {
 	Partition int32                  `protobuf:"varint,2,opt,name=partition" json:"partition,omitempty"`
 	End       int64                  `protobuf:"varint,3,opt,name=end" json:"end,omitempty"`
 	// The coordinator shards that the node must lead.
-	Shards        []int32 `protobuf:"varint,4,rep,packed,name=shards" json:"shards,omitempty"`
+	Shards []int32 `protobuf:"varint,4,rep,packed,name=shards" json:"shards,omitempty"`
+	// Also removes the leader epochs from the offsets that stay.
+	ForgetEpochs  bool `protobuf:"varint,5,opt,name=forget_epochs,json=forgetEpochs" json:"forget_epochs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2034,6 +2036,13 @@ func (x *ClampOffsets) GetShards() []int32 {
 		return x.Shards
 	}
 	return nil
+}
+
+func (x *ClampOffsets) GetForgetEpochs() bool {
+	if x != nil {
+		return x.ForgetEpochs
+	}
+	return false
 }
 
 // GroupListQuery lists the groups that a node coordinates.
@@ -3418,12 +3427,13 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
 	"\n" +
 	"age_millis\x18\x02 \x01(\x03R\tageMillis\x12\x14\n" +
-	"\x05final\x18\x03 \x01(\bR\x05final\"l\n" +
+	"\x05final\x18\x03 \x01(\bR\x05final\"\x91\x01\n" +
 	"\fClampOffsets\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\x03R\x03end\x12\x16\n" +
-	"\x06shards\x18\x04 \x03(\x05R\x06shards\"&\n" +
+	"\x06shards\x18\x04 \x03(\x05R\x06shards\x12#\n" +
+	"\rforget_epochs\x18\x05 \x01(\bR\fforgetEpochs\"&\n" +
 	"\x0eGroupListQuery\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\"@\n" +
 	"\tGroupList\x123\n" +

@@ -189,3 +189,15 @@ func TestGroupsThatCommitAreReadMoreOftenThanAbandonedOnes(t *testing.T) {
 	_, complete := s.sync()
 	require.False(t, complete, "the offsets of a restarted topic must all be read again")
 }
+
+func TestReplacedLogHoldsProgressUntilItHasCaughtUp(t *testing.T) {
+	var h horizon
+	for now := 0; now < 1000; now += 100 {
+		r := roundAt(now, map[string]int{"fast": now})
+		r.Partitions[actortest.TP("slow", 0)] = source.Coverage{FirstCopy: true, Replaced: true}
+		h.advance(r, except())
+	}
+	require.Zero(t, h.at)
+	h.advance(roundAt(1000, map[string]int{"fast": 1000, "slow": 1000}), except())
+	require.Equal(t, second(1000), h.at)
+}

@@ -292,7 +292,7 @@ func (r *TargetReport) writeReversal(b *page) {
 		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s", screen.Names(selected, b.all))
 	}
 	if !r.Reversal.Done && !r.Reversal.Rehearsal && len(r.Refusals) == 0 {
-		b.linef("There is no standby until Kagami has rewritten its copy, for which it needs as much disk space again. With less, it copies from the source.")
+		b.linef("New writes are not protected until Kagami has rewritten its copy, for which it needs as much disk space again. With less, it copies from the source.")
 		b.linef("The old copy stays in the quarantine until it expires or disk space runs low.")
 	}
 }

@@ -1,0 +1,178 @@
+package partition
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+	"kagami/test/testkit"
+)
+
+// appendLetters mirrors a batch for each letter at the offset of its position. A dot is an offset without a record.
+func appendLetters(t *testing.T, sink *replicaSink, letters string, epoch int32) {
+	t.Helper()
+	for offset, letter := range []byte(letters) {
+		if letter == '.' {
+			continue
+		}
+		b := batch.Single(time.Now().UnixMilli(), []byte{letter}, nil)
+		batch.SetOffsetAndEpoch(b, int64(offset), epoch)
+		_, err := sink.AppendMirror(t.Context(), sink.State().End, b)
+		require.NoError(t, err)
+	}
+}
+
+// readLetters returns the mirrored part of a stopped log in the form that appendLetters takes.
+func readLetters(t *testing.T, log persistence.Log) (letters string) {
+	t.Helper()
+	all, err := persistence.ReadBatches(log, log.LogStart(), refillBytes, log.End())
+	require.NoError(t, err)
+	for h, b, rest, err := batch.Next(all); err == nil && !h.BeginsJump(); h, b, rest, err = batch.Next(rest) {
+		for int64(len(letters)) < h.BaseOffset {
+			letters += "."
+		}
+		for r := range batch.Records(b) {
+			letters += string(r.Key)
+		}
+	}
+	return letters
+}
+
+// cleanedReplica cannot be truncated without a recopy.
+type cleanedReplica struct{ Replica }
+
+func (cleanedReplica) TruncationNeedsRecopy(int64) bool { return true }
+
+// deposedReplica loses its leadership after a number of appends.
+type deposedReplica struct {
+	Replica
+	appends int
+}
+
+func (r *deposedReplica) AppendMirrorAt(ctx context.Context, generation, base int64, b []byte) (persistence.AppendInfo, error) {
+	if r.appends--; r.appends < 0 {
+		return persistence.AppendInfo{}, messages.ErrNotLeader
+	}
+	return r.Replica.AppendMirrorAt(ctx, generation, base, b)
+}
+
+// replacedLog is a log with the records abcd that is replaced, copied again in part, and stopped.
+type replacedLog struct {
+	reason             messages.RemovalReason
+	from               int64
+	compacted, dropped bool
+	sourceStart        int64
+	copied, want       string
+	incomplete, jumps  bool
+}
+
+// fedEpoch is above the local leader epoch.
+const fedEpoch = 500
+
+func (l replacedLog) replace(t *testing.T) (*node, *replicaSink) {
+	t.Helper()
+	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
+	sink := n.awaitFetching().Sink.(*replicaSink).newSink(&removalGrant{hold: messages.HoldMissedCompaction})
+	appendLetters(t, sink, "abcd", 2)
+	if l.compacted {
+		n.applyRecords(metadata.ConfigRecord(messages.ResourceTopic, "t", config.CleanupPolicy, new("compact")))
+		testkit.Eventually(t, sink.isCompacted)
+		sink.replica = cleanedReplica{sink.replica}
+	}
+	remove := sink.Truncate
+	if l.reason == messages.RemovalMissedCompaction {
+		remove = sink.RestartAt
+	}
+	_, err := remove(t.Context(), l.from, messages.Removal{Reason: l.reason})
+	require.NoError(t, err)
+	if l.sourceStart > 0 {
+		_, err = sink.RestartAt(t.Context(), l.sourceStart, messages.Removal{Reason: messages.RemovalSourceGap})
+		require.NoError(t, err)
+	}
+	reversed := l.reason == messages.RemovalReversal
+	if reversed {
+		reversal := &messages.TopicReversal{Fed: []messages.TargetPartition{{Lineage: []messages.EpochStart{{Epoch: fedEpoch}}}}}
+		n.applyRecords(metadata.TopicStartRecord(n.image.Topic("t").ID, metadata.TopicStart{Reversal: reversal}))
+		testkit.Eventually(t, func() bool { return sink.topicStart().ByReversal() })
+	}
+	sink.lag.Update(time.Now(), func(p *messages.Progress) { p.CopyStartedAt, p.Replacement.Reversed = 1, reversed })
+	appendLetters(t, sink, l.copied, 3)
+	if l.dropped {
+		require.NoError(t, n.quarantine.Drop("t", n.quarantine.List()[0].ID, "test"))
+	}
+	return n, sink
+}
+
+func TestStopRestoresALogThatIsCopiedAgain(t *testing.T) {
+	const reversal = messages.RemovalReversal
+	for name, l := range map[string]replacedLog{
+		"nothing copied":        {reason: reversal, want: "abcd"},
+		"half copied":           {reason: reversal, copied: "AB", want: "ABcd"},
+		"deleted on the source": {reason: reversal, sourceStart: 2, want: "..cd"},
+		"compacted":             {reason: reversal, compacted: true, copied: ".B", want: "abcd"},
+		"compacted and longer":  {reason: reversal, compacted: true, copied: ".B...X", want: "abcd.X"},
+		"dropped":               {reason: reversal, dropped: true, copied: "A", want: "A", incomplete: true, jumps: true},
+		"handback":              {reason: messages.RemovalHandback, from: 1, copied: ".B", want: "abcd"},
+		"missed compaction":     {reason: messages.RemovalMissedCompaction, compacted: true, copied: "..C.X", want: "abcdX"},
+		"recopy": {
+			reason: messages.RemovalFailback, from: 3, compacted: true, copied: "A", want: "abc", incomplete: true, jumps: true,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, _ := l.replace(t)
+			before, after := protection.RecopiedLog, ""
+			if l.incomplete {
+				before, after = protection.ReplacedLog, protection.ReplacedLog
+			}
+			health := n.partitions.Get(tp0).Health(time.Now())
+			require.Equal(t, []any{before, l.jumps}, []any{health.Replacement, health.MustJump})
+
+			n.stopWith(messages.TopicStop{})
+			log := n.replica().Log()
+			require.Equal(t, l.want, readLetters(t, log))
+			require.Equal(t, after, n.partitions.Get(tp0).Health(time.Now()).Replacement)
+			if l.jumps {
+				require.EqualValues(t, 10_004, log.End())
+			} else {
+				require.EqualValues(t, len(l.want), log.End())
+				require.Equal(t, l.reason == reversal, log.EpochForOffset(3) == fedEpoch)
+			}
+		})
+	}
+}
+
+func TestInterruptedRestorationContinues(t *testing.T) {
+	for appends := range 2 {
+		n, sink := replacedLog{reason: messages.RemovalReversal, compacted: true, copied: ".B...X"}.replace(t)
+		sink.replica = &deposedReplica{Replica: sink.replica, appends: appends}
+		_, err := sink.restoreReplaced(t.Context(), sink.State().End)
+		require.ErrorIs(t, err, messages.ErrNotLeader)
+		n.stopWith(messages.TopicStop{})
+		require.Equal(t, "abcd.X", readLetters(t, n.replica().Log()))
+	}
+}
+
+func TestRestorationAbortsTheTransactionsThatAreOpenAtAGap(t *testing.T) {
+	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
+	sink := n.awaitFetching().Sink.(*replicaSink)
+	_, err := sink.RestartAt(t.Context(), 5, messages.Removal{Reason: messages.RemovalSourceGap})
+	require.NoError(t, err)
+	appendLetters(t, sink, ".....f", 0)
+	_, err = sink.Truncate(t.Context(), 0, messages.Removal{Reason: messages.RemovalReversal})
+	require.NoError(t, err)
+	_, err = sink.AppendMirror(t.Context(), sink.State().End, producedBatch(batch.AttrTransactional))
+	require.NoError(t, err)
+
+	end, err := sink.restoreReplaced(t.Context(), 1)
+	require.NoError(t, err)
+	require.EqualValues(t, 6, end)
+	require.Empty(t, n.replica().Log().OpenTransactions())
+}
