@@ -3,7 +3,6 @@ package guest
 import (
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -74,20 +73,11 @@ func IsCompacted(cleanupPolicy string) bool {
 
 // ConfigHarm returns the harm of the target's value of a config, or "" if it does none.
 func ConfigHarm(key string, local config.Values, theirs string) string {
-	limit := func(value string) int64 {
-		if n, err := strconv.ParseInt(strings.TrimSpace(value), 10, 64); err != nil || n >= 0 {
-			return n // 0 for a value that cannot be read
-		}
-		return math.MaxInt64
-	}
+	limit := config.ParseLimit
 	ours := local.String(key)
-	var harmful bool
+	harmful := config.KeepsLess(key, theirs, ours)
 	harm := DeletesRecords
 	switch key {
-	case config.RetentionMs, config.RetentionBytes, config.DeleteRetentionMs, config.MinCompactionLagMs:
-		harmful = limit(theirs) < limit(ours)
-	case config.CleanupPolicy:
-		harmful = slices.ContainsFunc(messages.ParseList(theirs), func(policy string) bool { return !slices.Contains(messages.ParseList(ours), policy) })
 	case config.MaxMessageBytes, config.MaxDecompressedBytes, config.MessageTimestampBefore, config.MessageTimestampAfter:
 		harm, harmful = RejectsWrites, limit(theirs) < limit(ours)
 	case config.SegmentBytes: // a batch must fit into a segment
