@@ -69,7 +69,8 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		if f.Force {
 			return truncate, ""
 		}
-	case messages.QuarantineDamaged, messages.RemovalTargetTail, messages.RemovalTopicDeleted, messages.RemovalTopicRetired: // These reasons only label quarantine entries.
+	case messages.QuarantineDamaged, messages.RemovalTargetTail, messages.RemovalTargetRecopy,
+		messages.RemovalTopicDeleted, messages.RemovalTopicRetired: // These reasons only label quarantine entries.
 	}
 	return KeepRecords, messages.HoldLocalRecords
 }

@@ -154,6 +154,8 @@ type HandbackTopic struct {
 	Rewound bool `json:"rewound,omitempty"`
 	// MirroredEpochs has the last leader epoch of each partition's mirrored records. Later ones were written on this cluster.
 	MirroredEpochs Epochs `json:"mirroredEpochs,omitempty"`
+	// CopiedEnds becomes [AdoptedTopic].CopiedEnds. It is empty unless the topic was mirrored from the target.
+	CopiedEnds []CopiedEnd `json:"copiedEnds,omitempty"`
 	// MirrorBack is set if this cluster mirrors the topic from the target afterwards. That requires
 	// the target to be the mirror's source, or to have its address.
 	MirrorBack bool `json:"mirrorBack"`

@@ -46,9 +46,12 @@ const (
 	RemovalTopicDeleted RemovalReason = "topic-deleted"
 	// RemovalTopicRetired removes the copy of a deleted or recreated topic at an operator's request.
 	RemovalTopicRetired RemovalReason = "topic-retired"
-	// RemovalTargetTail labels the records that a handback or an adoption removed from a target. They never were
-	// in a local log.
+	// RemovalTargetTail labels the records that a handback or an adoption removed from a target, and that the
+	// cluster that took over never got.
 	RemovalTargetTail RemovalReason = "target-tail"
+	// RemovalTargetRecopy labels the other records that were removed from a target whose log was replaced as a whole. The
+	// cluster that took over once had them, and has since compacted or deleted them.
+	RemovalTargetRecopy RemovalReason = "target-recopy"
 )
 
 // RemovalReplicaRepair labels records that one replica discarded when it was repaired from a peer.

@@ -11,12 +11,16 @@ type AdoptedTopic struct {
 	// Kept has its own values of the configs that the mirror does not copy, and Replaced those of the keys in [TargetLock].
 	Kept     map[string]string `json:"kept,omitempty"`
 	Replaced map[string]string `json:"replaced,omitempty"`
+	// Retention is [RetentionOf] its own configs. It is nil if the topic was locked without [RetentionHold].
+	Retention map[string]string `json:"retention,omitzero"`
 	// Compacted is set if its own cleanup.policy included compaction.
 	Compacted bool `json:"compacted,omitempty"`
 	// HandedOver means that its applications have moved to the source. FedEpochs then has the last leader epoch in which each
 	// partition of the source got its records, so that later epochs have only the source's own.
 	HandedOver bool   `json:"handedOver,omitempty"`
 	FedEpochs  Epochs `json:"fedEpochs,omitempty"`
+	// CopiedEnds says how much of each partition the source got before it took over. It is empty if that is unknown.
+	CopiedEnds []CopiedEnd `json:"copiedEnds,omitempty"`
 	// HandedBack means that a handback adopts it. FedEpochs then has [HandbackTopic].MirroredEpochs.
 	HandedBack bool `json:"handedBack,omitempty"`
 	// Rewound means that a rewind has restored records that it may have deleted, and that it must get again.
@@ -24,6 +28,17 @@ type AdoptedTopic struct {
 	// WasLocked means that it rejected writes before.
 	WasLocked bool `json:"wasLocked,omitempty"`
 }
+
+// CopiedEnd identifies the part of a source's partition that had been copied when mirroring stopped: the batches below
+// Offset whose leader epoch is at most Epoch. A source that has lost records writes others at their offsets in a later
+// epoch. The zero value includes no batch.
+type CopiedEnd struct {
+	Offset int64 `json:"offset"`
+	Epoch  int32 `json:"epoch"`
+}
+
+// TopicOffsets holds the offsets of groups in one topic, by group and partition.
+type TopicOffsets map[string]map[int32]int64
 
 // PlannedAdoption says what adopting a topic does, summed over its partitions. Kept counts offsets. The other counts
 // leave out offset jumps, and are upper bounds of the records.
@@ -66,6 +81,7 @@ type TopicReversal struct {
 	// Fed says how each partition of the new source got its batches from the log that the reversal replaces. It is empty if the topic
 	// has been recreated there since.
 	Fed []TargetPartition `json:"fed,omitempty"`
+	Handover
 	// HandedOverBy is the topic's ID on the former source. It is zero once a target has been added.
 	HandedOverBy TopicID `json:"handedOverBy"`
 	// Restarted means that the topic has been stopped and started again since. The other fields are then empty, except for ID.
@@ -91,7 +107,16 @@ type ReverseMirror struct {
 	SourceIDs map[string]TopicID
 	Exclude   []string // see [ReverseOptions]
 	// Next has the settings to store, and the new target unless that has no ID.
-	Next StartTarget
+	Next      StartTarget
+	Handovers map[string]Handover `json:",omitempty"` // by topic
 }
 
 func (ReverseMirror) command() {}
+
+// Handover says what a topic's applications took with them when they moved from the source to the target.
+type Handover struct {
+	// CopiedEnds has one element for each partition.
+	CopiedEnds []CopiedEnd `json:"copiedEnds,omitempty"`
+	// GroupOffsets omits the offsets that are unknown.
+	GroupOffsets TopicOffsets `json:"groupOffsets,omitempty"`
+}

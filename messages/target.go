@@ -68,6 +68,9 @@ type Target struct {
 	Topics []TargetTopic `json:"topics"` // sorted by name
 	// Adopted has the topics that the target had when it was added, sorted by name.
 	Adopted []AdoptedTopic `json:"adopted,omitempty"`
+	// CaughtUp means that this cluster has had a usable copy of all adopted topics at once. Until then, nothing changes in
+	// their logs and group offsets on the target.
+	CaughtUp bool `json:"caughtUp,omitempty"`
 	// SkippedGroups lists the groups whose final offsets could not be stored on the target, in order.
 	SkippedGroups []string `json:"skippedGroups,omitempty"`
 	// Abandoned is set if a forced removal has ended the target without cleaning it up.
@@ -370,6 +373,7 @@ type ChangeTarget struct {
 
 	Phase         TargetPhase `json:",omitempty"`
 	Abandon       bool        `json:",omitempty"` // with TargetRemoved, sets [Target].Abandoned
+	CaughtUp      bool        `json:",omitempty"` // sets [Target].CaughtUp
 	Topics        []TargetTopic
 	SkippedGroups []string          `json:",omitempty"` // added to the stored groups
 	Notes         []string          `json:",omitempty"` // added to the stored notes

@@ -105,7 +105,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 	}
 	n.onStop(n.guests.Close)
 	n.handbacks, err = handback.New(ctx, n.guests, handback.Config{
-		System: n.system, LastMirrorEpochs: n.mirroring.LastMirrorEpochs, Transactions: n.txns,
+		System: n.system, LastMirrorEpochs: n.mirroring.LastMirrorEpochs, CopiedEnds: n.mirroring.CopiedEnds, Transactions: n.txns,
 	})
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 	n.onStop(n.handbacks.Close)
 	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Targets: &n.targets, Mirrors: target.Mirrors{
 		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report, Resync: n.mirroring.Mirrors.Resync,
-		LogStart: n.mirroring.Partitions.TargetStart,
+		LogStart: n.mirroring.Partitions.TargetStart, CopiedEnds: n.mirroring.CopiedEnds, OffsetsAt: n.mirroring.OffsetsAt,
 	}})
 	if err == nil {
 		n.onStop(n.feeds.Close)

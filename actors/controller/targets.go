@@ -23,7 +23,8 @@ func (p *plan) startTarget(c messages.StartTarget) error {
 	}
 	for _, local := range p.img.TopicsOfMirror(t.Mirror) { // a handover justifies only one adoption
 		if start := local.Start; start.ByReversal() {
-			start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Fed: start.Reversal.Fed}
+			start.Reversal = new(*start.Reversal)
+			start.Reversal.HandedOverBy = messages.TopicID{}
 			p.setStart(local.ID, start)
 		}
 	}
@@ -60,7 +61,7 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 		if t == nil || t.Mirror != c.Mirror || !former.HasHandedOver(t) {
 			return fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
 		}
-		start := former.StartAfterReversal(t, c.SourceIDs[name])
+		start := former.StartAfterReversal(t, c.SourceIDs[name], c.Handovers[name])
 		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
 		if c.Next.Target.ID != "" {
 			start.Reversal.HandedOverBy = messages.TopicID{}
@@ -124,7 +125,9 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	for _, change := range c.Copies {
 		p.addRecords(metadata.TargetCopyRecord(c.Mirror, change))
 	}
-	if c.Phase == "" && c.Topics == nil && c.ThrottleBytes == nil && c.Dedicated == nil && c.Connection == nil {
+	changesState := c.Phase != "" || c.Topics != nil || c.CaughtUp
+	changesSettings := c.ThrottleBytes != nil || c.Dedicated != nil || c.Connection != nil
+	if !changesState && !changesSettings {
 		return nil
 	}
 	next := &metadata.Target{Target: changedTarget(stored.Target, c)}
@@ -149,6 +152,15 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	return nil
 }
 
+// mayLeaveAdoption reports whether an operator has excluded a topic of which the target still has its own, unchanged copy.
+func (p *plan) mayLeaveAdoption(t *metadata.Topic) bool {
+	if !p.img.Target(t.Mirror).KeepsEarlierCopy(t) {
+		return false
+	}
+	selector, err := p.img.Mirror(t.Mirror).Patterns().Compile()
+	return err == nil && selector.Exclude.Match(t.Name)
+}
+
 // checkLaterLineage rejects the lineage of a guest that another one has replaced.
 func checkLaterLineage(stored, next messages.TargetPartition) error {
 	if next.Epoch() <= stored.Epoch() {
@@ -159,6 +171,7 @@ func checkLaterLineage(stored, next messages.TargetPartition) error {
 
 func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 	t.Revision++
+	t.CaughtUp = t.CaughtUp || c.CaughtUp
 	t.Notes = slices.Concat(t.Notes, c.Notes)
 	t.SkippedGroups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.SkippedGroups, c.SkippedGroups))))
 	if c.Phase != "" {

@@ -122,3 +122,18 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: onC}}, Include: []string{".*"}})
 	require.False(t, f.img.Topic("a").Start.ByReversal(), "an ordinary start keeps the log")
 }
+
+func TestExcludedTopicCanLeaveAnAdoptionUntilThisClusterHasCaughtUp(t *testing.T) {
+	for _, caughtUp := range []bool{false, true} {
+		f := withTarget(t)
+		f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
+		adopted := []messages.AdoptedTopic{{Name: "a", Partitions: 1}, {Name: "b", Partitions: 1}}
+		f.mustRun(messages.StartTarget{Target: messages.Target{Mirror: "m", ID: "1", Adopted: adopted}})
+		f.mustRun(f.stageOfA(messages.TargetFed))
+		f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", CaughtUp: caughtUp})
+		f.mustRun(messages.StartMirrorTopics{Mirror: "m", Exclude: []string{"a"}})
+		f.run(messages.DeleteTopics{Names: []string{"a", "b"}})
+		require.Equal(t, caughtUp, f.img.Topic("a") != nil)
+		require.NotNil(t, f.img.Topic("b"))
+	}
+}

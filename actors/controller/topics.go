@@ -256,7 +256,7 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 			item.Err = missing
 		case messages.IsInternalTopic(t.Name):
 			item.TopicID, item.Err = t.ID, fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
-		case checkNotInHandback(t) != nil:
+		case checkNotInHandback(t) != nil && !p.mayLeaveAdoption(t):
 			item.TopicID, item.Err = t.ID, checkNotInHandback(t)
 		default:
 			removed[t.ID] = true

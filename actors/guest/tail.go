@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -34,11 +35,12 @@ const (
 
 // Tail names the part of a target's partition that may have records which this cluster lacks.
 type Tail struct {
-	Client   map[string]string // the client configs for the target
-	Host     target.Replica
-	From, To int64
-	// HostStart is the log start of the host, and DivergedAt the end of the batches that both logs have.
-	HostStart, DivergedAt int64
+	Client    map[string]string // the client configs for the target
+	Host      target.Replica
+	From, To  int64
+	HostStart int64 // the log start of the host
+	// The local log has, or once had, the host's batches from CopiedFrom up to DivergedAt.
+	CopiedFrom, DivergedAt int64
 	// Aborted has the first offset of each transaction that spans DivergedAt and is aborted in the local log, by
 	// producer ID without its mask. The target may have committed it, so the tail needs its earlier batches too.
 	// SaveTail sets it.
@@ -131,60 +133,95 @@ func (t Tail) isAbortedHere(h batch.Header) bool {
 	return ok && h.IsTransactional() && first <= h.BaseOffset && h.BaseOffset < t.DivergedAt
 }
 
-// saveTail fetches the records that only the target has into a temporary log, and quarantines that
-// log's segments.
-func (s *Service) saveTail(ctx context.Context, req Tail) (_ struct{}, err error) {
+// saveTail serves SaveTail on one node.
+func (s *Service) saveTail(ctx context.Context, req Tail) (struct{}, error) {
+	return struct{}{}, req.split(func(f *tailFilter, removal messages.Removal) error { return s.saveMissing(ctx, f, removal) })
+}
+
+// split calls save for the batches that were once copied, and then for those that were not. They need separate
+// entries, because restoring a record that compaction has replaced would revert its key.
+func (t Tail) split(save func(*tailFilter, messages.Removal) error) error {
+	copied := &tailFilter{Tail: t, open: map[int64]int64{}}
+	copied.From, copied.To = max(t.From, t.CopiedFrom), min(t.To, t.DivergedAt)
+	copied.DivergedAt = 0
+	copied.Aborted = nil
+	if copied.From < copied.To {
+		const detail = "the target still had these records when its log was replaced; they had been copied, and were compacted or deleted since"
+		if err := save(copied, messages.Removal{Reason: messages.RemovalTargetRecopy, Principal: t.Principal, Detail: detail}); err != nil {
+			return err
+		}
+	}
+	// The local log no longer shows how these transactions have ended.
+	t.Aborted = maps.Collect(maps.All(t.Aborted))
+	for producer, first := range copied.open {
+		if known, has := t.Aborted[producer&^messages.ProducerMaskBits]; !has || first < known {
+			t.Aborted[producer&^messages.ProducerMaskBits] = first
+		}
+	}
+	if t.From >= t.CopiedFrom {
+		t.From = max(t.From, t.DivergedAt)
+	}
+	if t.From >= t.To {
+		return nil
+	}
+	removal := messages.Removal{Reason: messages.RemovalTargetTail, Principal: t.Principal, Detail: t.Detail}
+	return save(&tailFilter{Tail: t, open: map[int64]int64{}}, removal)
+}
+
+// saveMissing fetches the batches that a filter selects into a temporary log, and quarantines that log's segments.
+func (s *Service) saveMissing(ctx context.Context, filter *tailFilter, removal messages.Removal) (err error) {
+	req := filter.Tail
 	tp := req.Host.TopicPartition
 	t := s.Store.Image().Topic(tp.Topic)
 	if t == nil {
-		return struct{}{}, messages.ErrUnknownTopicOrPartition
+		return messages.ErrUnknownTopicOrPartition
 	}
 	if err := os.MkdirAll(s.TempDir, 0o750); err != nil {
-		return struct{}{}, err
+		return err
 	}
 	dir, err := os.MkdirTemp(s.TempDir, "")
 	if err != nil {
-		return struct{}{}, err
+		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	logs, err := persistence.Open(ctx, dir, persistence.Options{Clock: s.Clock, FlushInterval: -1})
 	if err != nil {
-		return struct{}{}, err
+		return err
 	}
 	defer func() { err = errors.Join(err, logs.Close()) }()
 	info := persistence.Info{TopicPartition: tp, Key: t.Key(tp.Partition)}
 	log, err := logs.Create(ctx, info, persistence.Config{})
 	if err != nil {
-		return struct{}{}, err
+		return err
 	}
-	digest, err := s.fetchTail(ctx, req, log)
+	digest, err := s.fetchTail(ctx, filter, log)
 	if err != nil || log.End() == log.LogStart() {
-		return struct{}{}, err
+		return err
 	}
 	invariant.Reached("guest.keepTail.before")
 	// The scope determines the entry's ID. An attempt that is interrupted and repeated can find the same
 	// records, and must not quarantine them twice.
 	scope := fmt.Sprint("tail ", max(req.start(), log.LogStart()), " ", log.End(), " ", digest)
-	return struct{}{}, s.Quarantine.Keep(log, quarantine.Request{
-		Info: info, From: req.start(), To: req.To, Scope: scope, Renew: true,
-		Removal: messages.Removal{Reason: messages.RemovalTargetTail, Principal: req.Principal, Detail: req.Detail},
+	return s.Quarantine.Keep(log, quarantine.Request{
+		Info: info, From: req.start(), To: req.To, Scope: scope, Renew: true, Removal: removal,
 	})
 }
 
 // fetchTail appends the target's batches that this cluster lacks to log, and returns a hash of their
 // headers.
-func (s *Service) fetchTail(ctx context.Context, req Tail, log persistence.Log) (digest uint64, _ error) {
+func (s *Service) fetchTail(ctx context.Context, filter *tailFilter, log persistence.Log) (digest uint64, _ error) {
+	req := filter.Tail
 	cluster, err := target.NewCluster(ctx, req.Client, s.Log)
 	if err != nil {
 		return 0, err
 	}
 	defer cluster.Close()
 	tp := req.Host.TopicPartition
-	filter := tailFilter{Tail: req, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+	filter.read = func(offset int64) ([]byte, error) {
 		// The filter keeps the buffer, so it is not released.
 		batches, _, err := s.Read(ctx, ReadRequest{TopicPartition: tp, Offset: offset, End: req.LocalEnd, MaxBytes: tailFetchBytes, AtLeastOne: true, Reader: s.ReaderOf(tp)})
 		return batches, err
-	}}
+	}
 	for offset := req.start(); offset < req.To; {
 		if s.isCancelled(req) {
 			return 0, errors.New("the handback was aborted, or the target removed")
@@ -236,24 +273,30 @@ type tailFilter struct {
 	Tail
 	read  func(offset int64) ([]byte, error) // returns local batches
 	local []byte                             // the rest of the last read
-	open  map[int64]bool                     // producers whose open transaction has a missing batch
+	open  map[int64]int64                    // the first missing offset of each open transaction, by producer ID
 }
 
 // missing returns those of the target's next batches that must be quarantined, and the offset after the
 // last complete batch.
 func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error) {
 	for h, b, rest, end := batch.Next(theirs); end == nil; h, b, rest, end = batch.Next(rest) {
+		if h.BaseOffset >= f.To {
+			return missing, f.To, nil
+		}
 		has, err := f.has(h, b)
 		if err != nil {
 			return nil, 0, fmt.Errorf("read offset %d on this cluster: %w", h.BaseOffset, err)
 		}
-		isMissing := !has && h.LastOffset() >= f.From || f.isAbortedHere(h)
+		wasCopied := f.CopiedFrom <= h.BaseOffset && h.BaseOffset < f.DivergedAt
+		isOwn := !has && !wasCopied && h.LastOffset() >= f.From
+		_, isOpen := f.open[h.ProducerID]
 		// Keep the marker of a transaction with missing batches, or they would count as uncommitted.
-		if isMissing || h.IsControl() && f.open[h.ProducerID] {
+		if isOwn || f.isAbortedHere(h) || (h.IsControl() && isOpen) {
 			missing = append(missing, b...)
-			delete(f.open, h.ProducerID)
-			if h.IsTransactional() && !h.IsControl() {
-				f.open[h.ProducerID] = true
+			if h.IsControl() {
+				delete(f.open, h.ProducerID)
+			} else if h.IsTransactional() && !isOpen {
+				f.open[h.ProducerID] = h.BaseOffset
 			}
 		}
 		next = h.LastOffset() + 1

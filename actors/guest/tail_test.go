@@ -40,7 +40,7 @@ func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {
 		{"own record in a gap", [][]byte{record(12, hostEpoch, "x")}, [][]byte{record(12, hostEpoch, "x")}, []int32{copyEpoch}},
 		{"copy of a record that was lost here", [][]byte{record(13, copyEpoch, "x")}, [][]byte{record(13, copyEpoch, "x")}, []int32{copyEpoch}},
 	} {
-		filter := tailFilter{Tail: Tail{LocalStart: 10, LocalEnd: 14, CompactedEpochs: tc.epochs}, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) {
+		filter := tailFilter{Tail: Tail{To: 15, LocalStart: 10, LocalEnd: 14, CompactedEpochs: tc.epochs}, open: map[int64]int64{}, read: func(offset int64) ([]byte, error) {
 			for local[offset] == nil {
 				offset++
 			}
@@ -63,8 +63,29 @@ func TestTailHasTheWholeTransactionThatOnlyTheTargetCommitted(t *testing.T) {
 	batch.SetOffsetAndEpoch(commit, 4, 1)
 	tail := Tail{From: 4, To: 5, DivergedAt: 4, LocalEnd: 4, Aborted: map[int64]int64{5: 1}}
 	require.EqualValues(t, 1, tail.start())
-	filter := tailFilter{Tail: tail, open: map[int64]bool{}, read: func(offset int64) ([]byte, error) { return theirs[offset], nil }}
+	filter := tailFilter{Tail: tail, open: map[int64]int64{}, read: func(offset int64) ([]byte, error) { return theirs[offset], nil }}
 	missing, _, err := filter.missing(append(slices.Concat(theirs...), commit...))
 	require.NoError(t, err)
 	require.Equal(t, slices.Concat(theirs[1], theirs[3], commit), missing)
+}
+
+// The local log has deleted everything. It began at offset 1, and the failover was at offset 4, inside a transaction.
+func TestTailOmitsWhatWasCopiedAndRemovedSince(t *testing.T) {
+	plain, transactional := batch.Props{ProducerID: -1}, batch.Props{ProducerID: 5, Attributes: batch.AttrTransactional}
+	var theirs [][]byte
+	for _, props := range []batch.Props{plain, plain, transactional, plain, plain} {
+		theirs = append(theirs, batch.Append(nil, props, batch.Record{Value: []byte("v")}))
+	}
+	theirs = append(theirs, batch.CommitMarker(5, 0, 0, 0))
+	for offset, b := range theirs {
+		batch.SetOffsetAndEpoch(b, int64(offset), 1)
+	}
+	saved := map[messages.RemovalReason][]byte{}
+	tail := Tail{To: 6, CopiedFrom: 1, DivergedAt: 4, LocalStart: 100, LocalEnd: 100}
+	require.NoError(t, tail.split(func(f *tailFilter, r messages.Removal) (err error) {
+		saved[r.Reason], _, err = f.missing(slices.Concat(theirs[f.start():]...))
+		return err
+	}))
+	require.Equal(t, slices.Concat(theirs[1:4]...), saved[messages.RemovalTargetRecopy])
+	require.Equal(t, slices.Concat(theirs[0], theirs[2], theirs[4], theirs[5]), saved[messages.RemovalTargetTail])
 }

@@ -60,7 +60,10 @@ func asTarget(h *metadata.Handback) *metadata.Target {
 }
 
 func adoptedTopic(t messages.HandbackTopic) messages.AdoptedTopic {
-	return messages.AdoptedTopic{Name: t.Name, TargetID: t.TargetID, Compacted: t.Compacted, HandedBack: true, Rewound: t.Rewound, FedEpochs: t.MirroredEpochs}
+	return messages.AdoptedTopic{
+		Name: t.Name, TargetID: t.TargetID, Compacted: t.Compacted, HandedBack: true, Rewound: t.Rewound,
+		FedEpochs: t.MirroredEpochs, CopiedEnds: t.CopiedEnds,
+	}
 }
 
 // localTopic has only the configs that decide what the target keeps of its records.
@@ -68,6 +71,7 @@ func localTopic(image *metadata.Image, t messages.HandbackTopic) feed.LocalTopic
 	local := feed.LocalTopic{PlannedTopic: messages.PlannedTopic{Name: t.Name, Partitions: t.Partitions}, MinISR: t.MinISR}
 	if now := image.Topic(t.Name); now != nil { // it can be deleted once the handback has ended
 		local.SourceID = now.SourceID()
+		local.StartOffsets = now.StartOffsets()
 	}
 	switch {
 	case t.Compacted:

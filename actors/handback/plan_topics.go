@@ -74,7 +74,7 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 			err = p.planExistingTopic(ctx, t, theirs, &planned)
 		}
 		if err == nil && !t.IsMirrored() {
-			planned.MirroredEpochs, err = p.service.LastMirrorEpochs(ctx, t)
+			err = p.readStop(ctx, t, &planned)
 		}
 		if err != nil {
 			p.Refuse("topic %s: %s", t.Name, target.Explain(err))
@@ -158,6 +158,17 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 	return errors.Join(tiered, partitions)
 }
 
+// readStop notes which records of a stopped topic were mirrored.
+func (p *planner) readStop(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) (err error) {
+	planned.MirroredEpochs, err = p.service.LastMirrorEpochs(ctx, t)
+	if err != nil || t.Mirror == "" || planned.TargetID != t.SourceID() {
+		return err
+	}
+	ends, err := p.service.CopiedEnds(ctx, t.Mirror, []*metadata.Topic{t})
+	planned.CopiedEnds = ends[t.Name]
+	return err
+}
+
 // mirrorsBack reports whether the mirror copies t from the target after the handback.
 func (p *planner) mirrorsBack(t *metadata.Topic) bool {
 	configs := p.image.Mirror(p.req.Mirror).Configs
@@ -185,6 +196,11 @@ func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, pre
 	}
 	if original := planned.Restore[messages.LockSize]; planned.Incomplete && original == nil && previous.Name == "" {
 		planned.Restore[messages.LockSize] = new(p.TopicValues(t).String(messages.LockSize))
+	}
+	if planned.Incomplete && len(previous.Interim) == 0 && messages.HasRetentionHold(configs.Overrides) {
+		for key := range messages.RetentionHold() { // an unfinished adoption has left these
+			planned.Restore[key] = new(p.TopicValues(t).String(key))
+		}
 	}
 	differences := compareConfigs(planned, p.TopicValues(t), p.Overrides(t), originalConfigs(configs, planned.Restore, p.Policy), p.req.Decisions)
 	p.report.Differences = append(p.report.Differences, differences...)

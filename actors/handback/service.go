@@ -25,6 +25,8 @@ type Config struct {
 	System *actors.System
 	// LastMirrorEpochs returns this cluster's last mirror epochs of a stopped topic.
 	LastMirrorEpochs func(context.Context, *metadata.Topic) (messages.Epochs, error)
+	// CopiedEnds returns where the mirrored records of a mirror's stopped topics end, by topic and partition.
+	CopiedEnds func(ctx context.Context, mirror string, topics []*metadata.Topic) (map[string][]messages.CopiedEnd, error)
 
 	Transactions Transactions
 }

@@ -331,3 +331,31 @@ func (n *Node) listSource(ctx context.Context, mirrorName string, selector messa
 	}
 	return topics, nil
 }
+
+// CopiedEnds returns, by topic, where the mirrored records of each partition ended when it was stopped. A partition that
+// is not STOPPED has the zero value. The topics must belong to the mirror.
+func (n *Node) CopiedEnds(ctx context.Context, mirror string, topics []*metadata.Topic) (map[string][]messages.CopiedEnd, error) {
+	var partitions []messages.TopicPartition
+	for _, t := range topics {
+		for i := range t.Partitions {
+			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: int32(i)})
+		}
+	}
+	states, err := n.Partitions.ReadStates(ctx, mirror, partitions)
+	if err != nil {
+		return nil, err
+	}
+	ends := map[string][]messages.CopiedEnd{}
+	for _, tp := range partitions {
+		var end messages.CopiedEnd
+		if s, stored := states[tp]; stored && s.State == messages.StateStopped {
+			end = messages.CopiedEnd{Offset: s.Progress.End, Epoch: s.LastMirrorEpoch}
+		}
+		ends[tp.Topic] = append(ends[tp.Topic], end)
+	}
+	return ends, nil
+}
+
+// OffsetsAt returns when the group offsets that are in effect were read from the source. It is zero unless this node
+// coordinates the mirror and has copied them.
+func (n *Node) OffsetsAt(mirror string) time.Time { return n.Mirrors.Progress(mirror).InEffect }

@@ -14,6 +14,7 @@ import (
 	feed "kagami/fsm/target"
 	"kagami/internal/invariant"
 	"kagami/internal/parallel"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 )
@@ -38,7 +39,7 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	if err != nil {
 		return fmt.Errorf("read the target's groups: %w", err)
 	}
-	commit := &feed.Commit{Groups: a.Lowered(theirs)}
+	commit := &feed.Commit{Groups: a.Lowered(local, theirs)}
 	r.commit(ctx, commit)
 	// The guest's user need not have READ on the groups that only the target has.
 	return cmp.Or(slices.DeleteFunc(commit.Errs, func(err error) bool { return errors.Is(err, kafka.ErrGroupDenied) })...)
@@ -58,9 +59,46 @@ func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, groups []kaf
 		zap.Int64("from", a.SaveFrom), zap.Int64("to", a.End))
 	return r.node.SaveTail(ctx, guest.Tail{
 		Client: r.conn.Settings.Brokers, Host: a.Host, From: a.SaveFrom, To: a.End, LocalStart: a.Log.Start, LocalEnd: a.Log.End, CompactedEpochs: a.Stored.EarlierEpochs,
-		HostStart: a.Start, DivergedAt: a.At, Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
+		HostStart: a.Start, CopiedFrom: a.CopiedFrom(), DivergedAt: a.CopiedEnd(),
+		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
 		Detail: fmt.Sprintf("cluster %s had these records and this cluster did not, when it began to copy the topic from here", r.first.ClusterID),
 	})
+}
+
+func (r *run) readSyncs(ctx context.Context, a *feed.ReadSyncs) (err error) {
+	a.Syncs, err = guest.CallNode(ctx, r.node, syncsCall, r.coordinator(), r.first.Mirror)
+	if err == nil && len(a.GroupsOf) > 0 {
+		a.Groups, err = r.node.ReadGroups(ctx, a.GroupsOf)
+	}
+	return err
+}
+
+// describeSyncs fails unless this node coordinates the mirror, and has read its consistent point.
+func (s *Service) describeSyncs(_ context.Context, mirror string) (feed.Syncs, error) {
+	syncs := feed.Syncs{OffsetsAt: s.config.Mirrors.OffsetsAt(mirror)}
+	report := s.config.Mirrors.Report(mirror)
+	if report == nil || report.PointsUnknown {
+		return syncs, messages.ErrNotCoordinator
+	}
+	for _, point := range report.Points {
+		syncs.Sets = append(syncs.Sets, point.Topics)
+	}
+	for _, f := range report.Findings {
+		if f.Kind == protection.KindNoPoint {
+			syncs.WithoutPoint = append(syncs.WithoutPoint, f.Topics...)
+		}
+	}
+	slices.Sort(syncs.WithoutPoint)
+	return syncs, nil
+}
+
+func (r *run) compareGroups(ctx context.Context, a *feed.CompareGroups) (err error) {
+	// In this order, an offset that the feed has copied is never mistaken for one of the target's own.
+	if a.Theirs, err = readTargetGroups(ctx, r.conn.Cluster); err != nil {
+		return err
+	}
+	a.Local, err = r.node.ReadGroups(ctx, a.Topics)
+	return err
 }
 
 // readTargetGroups returns the target's groups that can be read, with all their offsets.

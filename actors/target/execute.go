@@ -76,6 +76,10 @@ func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
 		err = r.readGroups(ctx, a)
 	case *feed.SurveyGroups:
 		err = r.surveyGroups(ctx, a)
+	case *feed.ReadSyncs:
+		err = r.readSyncs(ctx, a)
+	case *feed.CompareGroups:
+		err = r.compareGroups(ctx, a)
 	case *feed.Commit:
 		r.commit(ctx, a)
 	case *feed.ReadOriginals:
@@ -230,12 +234,20 @@ func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
 }
 
 func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
-	if t := r.node.Store.Image().Topic(messages.MirrorStateTopic); a.AskSynced && t != nil {
-		coordinator := t.Partitions[messages.CoordinatorShard(r.first.Mirror, int32(len(t.Partitions)))].Leader
-		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, coordinator, r.first.Mirror) // the next sync cycle asks again
+	if a.AskSynced {
+		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, r.coordinator(), r.first.Mirror) // the next sync cycle asks again
 	}
 	a.Groups, err = r.node.ReadGroups(ctx, a.Topics)
 	return err
+}
+
+// coordinator returns the node that coordinates the mirror, or NoNode.
+func (r *run) coordinator() messages.NodeID {
+	t := r.node.Store.Image().Topic(messages.MirrorStateTopic)
+	if t == nil {
+		return messages.NoNode
+	}
+	return t.Partitions[messages.CoordinatorShard(r.first.Mirror, int32(len(t.Partitions)))].Leader
 }
 
 // hasSyncedOffsets reports whether this node coordinates a mirror, and every group that has offsets on the source also

@@ -92,10 +92,15 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 
 // localTopic returns the fields of a [feed.LocalTopic] that do not depend on the target.
 func localTopic(t *metadata.Topic) feed.LocalTopic {
-	return feed.LocalTopic{
-		PlannedTopic: messages.PlannedTopic{Name: t.Name}, CreatedAt: t.CreatedAt, SourceID: t.SourceID(), StartOffsets: t.StartOffsets(), Mirrored: t.IsMirrored(),
+	local := feed.LocalTopic{
+		PlannedTopic: messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions))},
+		CreatedAt:    t.CreatedAt, SourceID: t.SourceID(), StartOffsets: t.StartOffsets(), Mirrored: t.IsMirrored(),
 		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "", OffsetsPending: t.Start.OffsetsPending != 0,
 	}
+	if r := t.Start.Reversal; r != nil {
+		local.OffsetsAtMove = r.GroupOffsets
+	}
+	return local
 }
 
 // ReadLogs implements [Job].

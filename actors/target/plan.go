@@ -27,6 +27,7 @@ type planner struct {
 	image   *metadata.Image
 	report  messages.TargetReport
 	copies  []messages.CopyChange // the target's ACLs, quotas and group configs that are adopted
+	partial map[string]bool       // the adopted topics that an earlier feed has left incomplete
 	// reversal is nil unless the plan also gives the mirror another source.
 	reversal *reversal
 }
@@ -36,7 +37,7 @@ func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest) (_
 	if req.Config[config.BootstrapServers] == "" {
 		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
-	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image()}
+	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image(), partial: map[string]bool{}}
 	if p.Plan, err = s.node.NewPlan(ctx, req.Mirror, req.Config, "see docs/how-to/kafka-standby.md#prerequisites"); err != nil {
 		return nil, err
 	}

@@ -130,6 +130,18 @@ func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *cand
 		maps.DeleteFunc(c.own, func(key, value string) bool { return value == lock[key] || key == messages.LockSize })
 		maps.Copy(c.own, original.Configs)
 	}
+	if c.adopted.WasLocked && original.Retention != nil && messages.HasRetentionHold(c.own) {
+		for key := range messages.RetentionHold() {
+			delete(c.own, key)
+			if value, set := original.Retention[key]; set {
+				c.own[key] = value
+			}
+		}
+	}
+	c.adopted.Retention = messages.RetentionOf(c.own)
+	if c.adopted.WasLocked && original.Mirror != "" {
+		p.partial[t.Name] = original.CompleteAt == 0 && !original.Unchanged
+	}
 	for key, value := range c.own {
 		isThrottle := strings.HasSuffix(key, ".replication.throttled.replicas")
 		if !isThrottle && (config.CopyExcluded(p.image.Mirror(t.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
@@ -142,6 +154,7 @@ func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *cand
 	c.adopted.Compacted = guest.IsCompacted(cmp.Or(c.own[config.CleanupPolicy], p.Policy.Defaults.String(config.CleanupPolicy)))
 	if r := t.Start.Reversal; r != nil && r.HandedOverBy == there.ID {
 		c.adopted.HandedOver, c.adopted.FedEpochs = true, r.FedEpochs()
+		c.adopted.CopiedEnds = r.CopiedEnds
 	}
 	former := p.image.Target(t.Mirror).Topic(t)
 	c.wasFed = c.adopted.WasLocked && original.CompleteAt > 0 && former.TargetID == there.ID && former.Stage == messages.TargetFed
@@ -240,7 +253,7 @@ func (p *planner) compare(ctx context.Context, c *candidate, partition int32, lo
 		return err
 	}
 	c.counts[partition], err = a.Count(read, host, func() (map[int64]int64, error) {
-		return p.FindAborted(ctx, guest.Tail{Host: a.Host, DivergedAt: a.At, WithOpen: true})
+		return p.FindAborted(ctx, guest.Tail{Host: a.Host, DivergedAt: a.CopiedEnd(), WithOpen: true})
 	})
 	return err
 }
@@ -335,16 +348,19 @@ func (c *candidate) finalConfigs() map[string]string {
 	return configs
 }
 
-// lockAdopted marks the adopted topics as incomplete on the target, and then locks them. The feed cannot set the first
+// lockAdopted stores the adopted topics' own configs on the target, and then locks them. The feed cannot set the first
 // lock itself, because it treats an unlocked topic as promoted.
 func (p *planner) lockAdopted(ctx context.Context) error {
 	for topics := range slices.Chunk(p.report.Adopted, requestItemsMax) {
 		var originals []kafka.GroupOffset
 		locks := feed.ConfigChanges{}
 		for _, t := range topics {
-			originals = append(originals, kafka.Original{Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced}.Offset(t.Name, t.TargetID))
+			original := kafka.Original{
+				Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced, Retention: t.Retention, Unchanged: !p.partial[t.Name],
+			}
+			originals = append(originals, original.Offset(t.Name, t.TargetID))
 			locks[t.Name] = map[string]*string{}
-			for key, value := range messages.TargetLock() {
+			for key, value := range messages.AdoptionLock() {
 				locks[t.Name][key] = &value
 			}
 		}

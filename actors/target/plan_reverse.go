@@ -21,10 +21,11 @@ import (
 // reversal works out what turning a mirror's target into its source would do.
 type reversal struct {
 	messages.ReversalReport
-	node   *guest.Service
-	mirror *metadata.Mirror
-	former *metadata.Target
-	cmd    messages.ReverseMirror
+	node    *guest.Service
+	mirrors Mirrors
+	mirror  *metadata.Mirror
+	former  *metadata.Target
+	cmd     messages.ReverseMirror
 	// keptSource and keptTarget are the settings for the next reversal.
 	keptSource, keptTarget map[string]string
 
@@ -128,7 +129,10 @@ func (s *Service) finishReversal(ctx context.Context, who messages.Requester, re
 // newReversal chooses the settings for the new source. The caller must close r.source unless there is an error.
 func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, stored map[string]string) (*reversal, error) {
 	image := s.node.Store.Image()
-	r := &reversal{node: s.node, mirror: image.Mirror(req.Mirror), former: image.Target(req.Mirror), keptTarget: kafka.WithKept(stored, nil, nil)}
+	r := &reversal{
+		node: s.node, mirrors: s.config.Mirrors, mirror: image.Mirror(req.Mirror), former: image.Target(req.Mirror),
+		keptTarget: kafka.WithKept(stored, nil, nil),
+	}
 	if _, err := messages.CompilePatterns(req.Reverse.Exclude); err != nil {
 		return nil, err
 	}
@@ -174,6 +178,9 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 	if len(topics) == 0 && len(r.refusals) > 0 {
 		return
 	}
+	if err := r.readHandovers(ctx, topics); err != nil {
+		r.refuse("this cluster cannot read where the topics stood when they moved; see kagami status: %s", err)
+	}
 	if err := r.readSource(ctx, topics); err != nil {
 		r.topics = nil
 		r.refuse("the new source %s cannot be read; repair it, or give other settings with --source-config: %s", r.Source, err)
@@ -213,8 +220,7 @@ func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*met
 	case !r.former.Phase.Ended():
 		r.refuse("the guest has not left %s yet; repeat the command in a moment, or see kagami target status", r.former.Address)
 	}
-	isPromoted := func(t *metadata.Topic) bool { return r.former.Topic(t).Stage == messages.TargetPromoted }
-	if r.node.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(topics, isPromoted) {
+	if r.node.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(topics, r.isPromoted) {
 		r.refuse("%s is 0, so the records that only this cluster has of the promoted topics would be lost; raise it", config.QuarantineRetentionMs)
 	}
 	for i, res := range ReadLogs(ctx, r.node, requests) {
@@ -245,6 +251,7 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 		case len(there.Partitions) < len(t.Partitions):
 			r.refuse("topic %s has fewer partitions on %s than here; add them there, or leave it out with --exclude", t.Name, r.Source)
 		default:
+			r.limitToPromotion(ctx, t)
 			r.topics, r.cmd.SourceIDs[t.Name] = append(r.topics, r.reversed(t, there, configs[t.Name])), there.ID
 		}
 	}
@@ -260,7 +267,7 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 // reversed returns a topic as the mirror will have it.
 func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, configs fetch.TopicConfigs) *metadata.Topic {
 	t := *local
-	t.Start, t.Partitions = r.former.StartAfterReversal(local, there.ID), make([]metadata.Partition, len(there.Partitions))
+	t.Start, t.Partitions = r.former.StartAfterReversal(local, there.ID, r.cmd.Handovers[local.Name]), make([]metadata.Partition, len(there.Partitions))
 	if !r.Rehearsal { // in a rehearsal, the topic's configs on the new source still include the lock
 		t.Configs = maps.Collect(maps.All(configs.Overrides))
 		maps.DeleteFunc(t.Configs, func(key, _ string) bool {

@@ -199,6 +199,9 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 	}
 	h := ts.heardOf(t, now)
 	r.Target = &protection.Target{Address: t.Address, ClusterID: t.ClusterID, Phase: t.Phase, Problem: h.Problem, Stuck: h.Stuck}
+	if t.Feeds() {
+		r.Target.Remaining = h.Remaining
+	}
 	if h.err != nil && now.Sub(h.at) >= feed.StalledAfter {
 		r.Target.Problem, r.Target.Stuck = h.err.Error(), guest.Names(image.TopicsOfMirror(mirror))
 	}
@@ -206,12 +209,13 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 		if t.Topic(local).Stage == messages.TargetPromoted {
 			r.Target.Promoted = append(r.Target.Promoted, local.Name)
 		}
-		if t.IsAdopting(local) {
+		if t.KeepsEarlierCopy(local) {
 			r.Target.Adopting = append(r.Target.Adopting, local.Name)
 		}
 	}
 	r.Target.Stuck = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Target.Stuck, r.Target.Adopting))))
 	r.Findings = append(r.Findings, describeStages(image, t, r.Target.Problem)...)
+	r.Findings = append(r.Findings, r.Target.DescribeUsableCopy()...)
 	switch {
 	case t.Phase == messages.TargetRemoving:
 		text := "the target is being removed; if it will not return, end that with kagami target remove --force"

@@ -47,7 +47,7 @@ func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
 	}
 }
 
-func TestTargetCannotTakeOverATopicThatItIsAdopting(t *testing.T) {
+func TestTargetCannotTakeOverBeforeThisClusterHasCaughtUp(t *testing.T) {
 	id := messages.NewTopicID()
 	target := messages.Target{
 		Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Topics: []messages.TargetTopic{{Name: "t", TargetID: id}}, Adopted: []messages.AdoptedTopic{{Name: "t", TargetID: id, Partitions: 1}},
@@ -55,8 +55,9 @@ func TestTargetCannotTakeOverATopicThatItIsAdopting(t *testing.T) {
 	records := []metadata.Record{
 		&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
 		metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")), metadata.TargetRecord(target),
-		metadata.TargetPartitionRecord("m", messages.TargetPartition{Topic: "t", Lineage: []messages.EpochStart{{Epoch: 1}}}),
 	}
+	target.CaughtUp = true
+	records = append(records, metadata.TargetRecord(target))
 	for n, stuck := range map[int]bool{len(records) - 1: true, len(records): false} {
 		applied, err := metadata.EmptyImage().Apply(0, records[:n])
 		require.NoError(t, err)

@@ -36,7 +36,7 @@ type Job interface {
 	// Stored returns the job's state in an image. If a newer job has replaced this one, the result is in an ended
 	// phase. Stored may be called concurrently.
 	Stored(*metadata.Image) *metadata.Target
-	// Topics returns [feed.Input].Topics. With an error, which says what is not known yet, only their names are used.
+	// Topics returns [feed.Input].Topics. With an error, which says what is not known yet, their configs are not used.
 	Topics(*metadata.Image) ([]feed.LocalTopic, error)
 	// ReadLogs reads the local logs. earlier is the previous reading.
 	ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs

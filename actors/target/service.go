@@ -28,6 +28,7 @@ const superviseInterval = 200 * time.Millisecond
 const (
 	logsCall      guest.LeaderCall[guest.PartitionRequest, feed.LocalLog] = "target.logs"
 	syncedCall    bus.Method[string, bool]                                = "target.synced"
+	syncsCall     bus.Method[string, feed.Syncs]                          = "target.syncs"
 	newsCall      bus.Method[string, news]                                = "target.news"
 	standbyCall   bus.Method[string, *protection.Standby]                 = "target.standby"
 	reportCall    bus.Method[string, messages.TargetReport]               = "target.report"
@@ -52,6 +53,10 @@ type Mirrors struct {
 	CompleteAt func(messages.TopicPartition) int64
 	// LogStart returns the offset from which a target gets a log that this node leads.
 	LogStart func(messages.TopicPartition, persistence.ReplicaState) int64
+	// CopiedEnds returns where the mirrored records of a mirror's stopped topics end, by topic and partition.
+	CopiedEnds func(ctx context.Context, mirror string, topics []*metadata.Topic) (map[string][]messages.CopiedEnd, error)
+	// OffsetsAt returns when a mirror that this node coordinates read the group offsets that are in effect, or zero.
+	OffsetsAt func(mirror string) time.Time
 	// Report returns nil unless this node coordinates the mirror.
 	Report func(mirror string) *protection.Report
 	// Resync makes a mirror's coordinator check the source again soon.
@@ -72,7 +77,7 @@ type Service struct {
 // New starts a service, which runs until Close even if ctx is cancelled.
 func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
-	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets),
+	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
 		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
 		return nil, err

@@ -223,6 +223,8 @@ func (f *facts) targetBox(w writers) box {
 		b.State = takingOver
 	case stuck || f.hasRisk(protection.Kind.OfTarget):
 		b.State = caption{"Not ready", bad}
+	case f.report != nil && f.report.Target.IsIncomplete():
+		b.State = caption{"Incomplete", warn}
 	case w.moved > 0:
 		b.State = primary
 	case f.target.Phase == messages.TargetRemoving:

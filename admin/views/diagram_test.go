@@ -218,7 +218,7 @@ func TestDiagramOfEachSituation(t *testing.T) {
 		{"both writable", are{target(messages.TargetRemoved), staged("xy", messages.TargetPromoted), stopped("xy")},
 			left + "B[Primary, Writes] /Stopped> C[Writable too!, Writes]"},
 		{"reversing", are{fed, stuck("", "x"), func(s *scene) { s.report.Target.Adopting = []string{"x"} }},
-			relay + "/Comparing logs?, 1 topic> C[Not ready!]"},
+			relay + "/Waiting for Kagami?, 1 topic> C[Not ready!]"},
 		{"reversed without a target", are{target(messages.TargetFinished), staged("xy", messages.TargetReleased)}, mirroring + standby},
 
 		{"handback", are{stopped("xy"), handback("A", messages.HandbackCopying)},

@@ -158,7 +158,7 @@ func (f *facts) outbound(w writers) arrow {
 	case w.moving > 0:
 		return flowing("Handing over", warn, "")
 	case len(t.Adopting) > 0:
-		return halted("Comparing logs", warn, count(len(t.Adopting), "topic"))
+		return halted("Waiting for Kagami", warn, count(len(t.Adopting), "topic"))
 	case f.links.Trailing > 0:
 		return flowing("Behind", warn, lag)
 	}

@@ -160,6 +160,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if m.Target.Fed() && len(m.Target.Adopting) > 0 && !o.ToKagami { // unlike other obstacles, this one would never pass
 		return nil, newError(ErrStopPending, m.Target.Adopting, "nothing was changed, because %s. To make the topics writable here instead, add --to kagami", m.Target.Obstacle())
 	}
+	op.announceRemaining(m)
 	rewind, err := op.planRewind(ctx, m)
 	if err != nil {
 		return nil, err
@@ -250,6 +251,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 		report.Target, report.Here = m.Target.Address, mirroredTopics(without(m, promoted))
 	}
 	report.addNotes(m, m)
+	op.announceRemaining(m)
 	if m.Target.IsStuck() && !o.ToKagami {
 		return nil, m, newError(ErrStopPending, m.Target.Stuck, "a failover would not finish, because %s. Repair the target first, select other topics with --topics, "+
 			"or run kagami failover --to kagami to make the topics writable here. These would wait:%s", m.Target.Obstacle(), bulletList(m.Target.Stuck))

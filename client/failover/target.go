@@ -39,6 +39,13 @@ func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (
 	return report, nil
 }
 
+// announceRemaining says how much of an adoption a failover has to finish.
+func (op *operation) announceRemaining(m client.MirrorStatus) {
+	if m.Target.IsIncomplete() && !op.ToKagami {
+		op.logf("Note: %s. To make the topics writable here at once instead, run kagami failover --to kagami.", m.Target.Remaining)
+	}
+}
+
 // removeTarget makes sure that a stop makes the topics writable on this cluster. It does not wait for the target.
 func (op *operation) removeTarget(ctx context.Context, m client.MirrorStatus) error {
 	report, err := op.checkToKagami(ctx, m)

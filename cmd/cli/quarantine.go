@@ -127,7 +127,7 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 	selected := []client.QuarantineEntry{}
 	for _, e := range all {
 		switch {
-		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalHandback, messages.RemovalReversal}, e.Reason):
+		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalHandback, messages.RemovalReversal, messages.RemovalTargetRecopy}, e.Reason):
 			printf(stderr, "Skipping %s (%s), which normally repeats records of the log or of other entries; select it with --id\n", e.ID, e.Reason)
 		case len(o.ids) == 0 || slices.Contains(o.ids, e.ID):
 			selected = append(selected, e)

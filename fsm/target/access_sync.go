@@ -58,7 +58,7 @@ func (p *pass) syncAccess() {
 		return
 	}
 	// Just after a reversal, this cluster may still have the ACLs and quotas of the former source.
-	adopts := slices.ContainsFunc(p.topics, p.isBeingAdopted)
+	adopts := len(p.adoption.topics) > 0 && !p.adoption.truncates
 	a := Access{
 		Target: p.Stored.Target, Copies: p.Stored.Copies, Adds: p.live && !p.promoted && !adopts && p.Stored.Feeds(),
 		Fed: namesOf(p.topicsThat(topic.isFollowed)), Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),

@@ -121,6 +121,24 @@ type Adopt struct {
 	Outcome
 }
 
+// ReadSyncs asks the mirror's coordinator how far it has come. It also reads this cluster's groups that have offsets in
+// the topics GroupsOf, which is sorted.
+type ReadSyncs struct {
+	GroupsOf []string
+
+	Syncs
+	Groups []kafka.Group
+	Outcome
+}
+
+// CompareGroups reads all groups of the target, and then this cluster's group offsets in Topics, which is sorted.
+type CompareGroups struct {
+	Topics []string
+
+	Theirs, Local []kafka.Group
+	Outcome
+}
+
 // CheckPrefix calls [Comparison.StillHas].
 type CheckPrefix struct {
 	Comparison

@@ -7,7 +7,6 @@ package target
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -34,6 +33,9 @@ type Adoption struct {
 	// NoOffset if the source's history is unknown.
 	leftOutBelow int64
 	rewound      bool // see [messages.AdoptedTopic]
+	copied       messages.CopiedEnd
+	copiedFrom   int64 // the offset at which the part that copied describes begins
+	move         move
 
 	Divergence
 	// Epochs holds the leader epochs of the host's log. It is empty if the host keeps none of its records.
@@ -57,12 +59,28 @@ type Divergence struct {
 	// Behind means that the host has lost records at the end of its log that were once mirrored from it.
 	Behind bool
 	limit  int64 // no record at or above this offset is a copy
-	prefix Prefix
+	// onceCopied is the end of the batches that the source got and may have removed since, or 0. It is only set if the
+	// host's log is replaced.
+	onceCopied int64
+	prefix     Prefix
 }
 
 // Summary returns the part of d that is stored in the metadata.
 func (d Divergence) Summary() messages.Divergence {
-	return messages.Divergence{TargetStart: d.Start, TargetEnd: d.End, DivergedAt: min(d.At, d.limit), SaveFrom: d.SaveFrom, CopyFrom: d.prefix.end}
+	return messages.Divergence{
+		TargetStart: d.Start, TargetEnd: d.End, DivergedAt: max(min(d.At, d.limit), d.onceCopied), SaveFrom: d.SaveFrom, CopyFrom: d.prefix.end,
+	}
+}
+
+// CopiedEnd returns the offset at which the host's tail begins, which the source never got.
+func (d Divergence) CopiedEnd() int64 { return max(d.At, d.onceCopied) }
+
+// CopiedFrom returns the offset from which the source got the host's records. a.Divergence must be set.
+func (a *Adoption) CopiedFrom() int64 {
+	if a.onceCopied > 0 && !a.move.happened { // a handback
+		return min(a.OlderEnd(), a.copiedFrom)
+	}
+	return a.OlderEnd()
 }
 
 // NewAdoption returns the comparison for one partition of t. t describes the topic as the target must have it. log is
@@ -74,13 +92,36 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kafka.Replica
 	if adopted.HandedOver {
 		a.leftOutBelow = t.StartOffsets.At(host.Partition)
 	}
+	if int(host.Partition) < len(adopted.CopiedEnds) {
+		a.copied = adopted.CopiedEnds[host.Partition]
+		a.copiedFrom = t.StartOffsets.At(host.Partition)
+	}
+	a.move = move{happened: adopted.HandedOver, offsets: t.OffsetsAtMove}
 	return a
 }
 
 // Diverge compares the logs and sets a.Divergence. groups holds this cluster's group offsets.
 func (a *Adoption) Diverge(local LocalReader, host HostLog, groups []kafka.Group) (err error) {
-	if err = a.findPrefix(local, host, groups); err == nil {
-		a.Behind, err = a.isBehind(local)
+	if err := a.findPrefix(local, host, groups); err != nil {
+		return err
+	}
+	if err := a.findOnceCopied(host); err != nil {
+		return err
+	}
+	a.Behind, err = a.isBehind(local)
+	return err
+}
+
+// findOnceCopied finds the end of the copied batches without the source's log, which may no longer have them.
+func (a *Adoption) findOnceCopied(host HostLog) error {
+	if a.Replaced == "" {
+		return nil
+	}
+	found, err := host.search(min(host.End, a.copied.Offset), func(h batch.Header) (bool, error) {
+		return h.LastOffset() < a.copied.Offset && h.LeaderEpoch <= a.copied.Epoch, nil
+	})
+	if found.last != nil {
+		a.onceCopied = found.end
 	}
 	return err
 }
@@ -227,31 +268,6 @@ func (host HostLog) epochs() (epochs []messages.EpochStart, _ error) {
 	return epochs, nil
 }
 
-// Lowered returns the group offsets on the target that lie beyond the point of divergence, lowered to that point. It
-// omits the groups that have members.
-func (a *Adopt) Lowered(groups []kafka.Group) (lowered []kafka.Group) {
-	partitions := map[messages.TopicPartition]*Adoption{}
-	for _, p := range a.Partitions {
-		if p.Err == nil {
-			partitions[p.Host.TopicPartition] = p
-		}
-	}
-	for _, g := range groups {
-		var offsets []kafka.GroupOffset
-		for _, o := range g.Offsets {
-			if p := partitions[o.TopicPartition]; p != nil && o.Offset > p.Summary().DivergedAt {
-				o.Offset, o.TopicID = p.Summary().DivergedAt, p.Host.TopicID
-				offsets = append(offsets, o)
-			}
-		}
-		if len(offsets) > 0 && !g.Active {
-			slices.SortFunc(offsets, func(a, b kafka.GroupOffset) int { return a.Compare(b.TopicPartition) })
-			lowered = append(lowered, kafka.Group{Name: g.Name, Share: g.Share, Offsets: offsets})
-		}
-	}
-	return lowered
-}
-
 // Topics returns the sorted names of the partitions' topics.
 func (a *Adopt) Topics() []string {
 	names := map[string]bool{}
@@ -263,8 +279,9 @@ func (a *Adopt) Topics() []string {
 
 // askToAdopt requests the adoption of a partition. It replaces compare until the adopted partition has a lineage.
 func (s step) askToAdopt(log Log, host int32) (PartitionState, error) {
-	if log.CompleteAt == 0 || log.Err != nil || s.topic.ConfigsPending || s.topic.OffsetsPending { // the target may have the only other copy
-		return PartitionWaiting, errors.New("it keeps its earlier records until this cluster has a complete copy from the mirror's source")
+	// A log that is being copied again would make the target's records look like a tail.
+	if log.Err != nil || (log.CompleteAt == 0 && !log.Final) {
+		return PartitionWaiting, log.Err
 	}
 	if a := &s.requests.adopt; len(a.Partitions) < adoptionsAtOnce {
 		next := NewAdoption(s.topic.LocalTopic, *s.topic.adopted, s.now.ReplicaOn(host), log, s.Now)
@@ -306,25 +323,11 @@ func (t topic) kept() map[string]string {
 	return t.adopted.Kept
 }
 
-// countLineages counts the partitions of a topic in which the guest has begun a leader epoch.
-func (p *pass) countLineages(t topic) (n int32) {
-	for tp := range t.partitions {
-		if len(p.Stored.Partitions[tp].Lineage) > 0 {
-			n++
-		}
-	}
-	return n
-}
-
-// isBeingAdopted reports whether the target may still have records of a topic that are neither in the local log nor in
-// the quarantine.
-func (p *pass) isBeingAdopted(t topic) bool {
-	return t.adopted != nil && t.isFollowed() && p.countLineages(t) < t.there.Partitions
-}
-
 // isReturned reports whether an adopted topic is unlocked and left as it was, because the target is being removed
-// before the guest has led any of its partitions. That is allowed only if the topic's applications have not moved away
-// from the target.
+// before any adopted log has changed. That is allowed only if the topic's applications have not moved away from the
+// target.
 func (p *pass) isReturned(t topic) bool {
-	return t.adopted != nil && !t.adopted.HandedOver && !t.adopted.WasLocked && !p.handback && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed && p.countLineages(t) == 0
+	wasInUse := t.adopted != nil && !t.adopted.HandedOver && !t.adopted.WasLocked
+	isRemoved := !p.handback && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed
+	return wasInUse && isRemoved && !p.adoption.truncates
 }

@@ -19,20 +19,37 @@ import (
 func (s *simulation) reverse() {
 	s.crash()
 	s.kafka, s.stored, s.acknowledged, s.tail = newKafkaModel(), newStoredTarget(), nil, nil
-	s.copiedAt = s.now.Add(time.Duration(s.rand.IntN(100)) * tick)
+	s.earlier = earlierCopy{offsetAtMove: max(0, s.offset-s.rand.Int64N(3)), values: map[messages.TopicPartition][]string{}}
 	for _, t := range s.topics {
-		s.changeTopic(t.Name, func(t *LocalTopic) { t.Mirrored, t.Moves = true, false })
-		_ = s.kafka.createTopic(t.Name, maps.Clone(targetLock), slices.Repeat([][]int32{hostIDs}, int(t.Partitions))...)
-		id := s.kafka.topics[t.Name].ID
-		s.stored.Topics = append(s.stored.Topics, messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: id})
-		s.stored.Adopted = append(s.stored.Adopted, messages.AdoptedTopic{Name: t.Name, TargetID: id, HandedOver: true, FedEpochs: make(messages.Epochs, t.Partitions)})
+		s.copiedAt[t.Name] = s.now.Add(time.Duration(s.rand.IntN(100)) * tick)
+		s.changeTopic(t.Name, func(t *LocalTopic) {
+			t.Mirrored, t.Moves = true, false
+			t.OffsetsAtMove = messages.TopicOffsets{group: {input.Partition: s.earlier.offsetAtMove}}
+		})
+		s.lock(t)
 	}
 	for _, p := range s.kafka.sortedPartitions() {
 		s.diverge(p)
+		s.earlier.values[p.TopicPartition] = s.kafka.log(p.LeaderReplica()).values()
 	}
+	s.kafka.offsets[input] = s.earlier.offset()
 	clear(s.offsetNeeds)
 	clear(s.progressNeeds)
 	s.restart()
+}
+
+// lock creates a topic of the former source, whose own configs keep less than the source's, and locks it like a plan.
+func (s *simulation) lock(t LocalTopic) {
+	own := []map[string]string{{"retention.ms": "1000"}, {"cleanup.policy": "compact"}}[s.rand.IntN(2)]
+	configs := maps.Clone(own)
+	maps.Copy(configs, messages.AdoptionLock())
+	_ = s.kafka.createTopic(t.Name, configs, slices.Repeat([][]int32{hostIDs}, int(t.Partitions))...)
+	id := s.kafka.topics[t.Name].ID
+	s.kafka.originals[t.Name] = kafka.Original{Guest: guestID, Retention: own, Unchanged: true}
+	s.stored.Topics = append(s.stored.Topics, messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: id})
+	s.stored.Adopted = append(s.stored.Adopted, messages.AdoptedTopic{
+		Name: t.Name, TargetID: id, Partitions: t.Partitions, Retention: own, HandedOver: true, FedEpochs: make(messages.Epochs, t.Partitions),
+	})
 }
 
 // diverge gives a partition of the former source the local records in several leader epochs, and both sides some of their own.
@@ -74,6 +91,12 @@ func (s *simulation) adopt(a *Adopt) {
 			s.quarantined[l.records[offset].value] = true
 		}
 	}
+	if a.KeepsOffsets {
+		return
+	}
+	for _, g := range a.Lowered(s.localGroups(a.Topics()), s.targetGroups()) {
+		s.kafka.offsets[input] = g.Offsets[0].Offset
+	}
 }
 
 // isUntouched reports whether an adopted topic may be unlocked again, because its applications may still run there.
@@ -87,7 +110,7 @@ func reversed(t *testing.T, change func(*messages.AdoptedTopic)) *simulation {
 	t.Helper()
 	s := fed(t)
 	s.reverse()
-	s.copiedAt = s.now.Add(time.Minute)
+	s.copiedAt[input.Topic] = s.now.Add(time.Minute)
 	for i := range s.stored.Adopted {
 		change(&s.stored.Adopted[i])
 	}
@@ -99,7 +122,7 @@ func TestAdoptedTopicKeepsItsOwnReplicasAndConfigs(t *testing.T) {
 		a.Kept = map[string]string{"message.timestamp.type": "LogAppendTime", "min.insync.replicas": "3"}
 	})
 	s.run(30 * time.Second)
-	require.Contains(t, s.decision.Status.Stuck, input.Topic, "a failover would not finish")
+	require.True(t, s.hasEarlierCopy(), "a failover would not finish")
 	require.Zero(t, s.kafka.originals[input.Topic].CompleteAt)
 	s.settle()
 	own := s.kafka.inSync(input)[0].records[0].epoch
@@ -111,7 +134,7 @@ func TestAdoptedTopicKeepsItsOwnReplicasAndConfigs(t *testing.T) {
 	require.True(t, hasWriteLock(s.kafka.topics[input.Topic]))
 	s.startHost(3)
 	s.await("writable", func() bool { return s.produce(input) })
-	require.Equal(t, map[string]string{"retention.ms": "1000", "message.timestamp.type": "LogAppendTime", "min.insync.replicas": "3"}, s.kafka.topics[input.Topic].Configs)
+	require.Equal(t, map[string]string{"retention.ms": oneDay, "message.timestamp.type": "LogAppendTime", "min.insync.replicas": "3"}, s.kafka.topics[input.Topic].Configs)
 }
 
 func TestRemovalUnlocksOnlyWhatTheAdoptionHasMerelyLocked(t *testing.T) {
@@ -130,6 +153,9 @@ func TestRemovalUnlocksOnlyWhatTheAdoptionHasMerelyLocked(t *testing.T) {
 			s.await("removed", func() bool { return s.stored.Phase == messages.TargetRemoved })
 			require.Equal(t, row.unlocked, !hasWriteLock(s.kafka.topics[input.Topic]))
 			require.Equal(t, row.unlocked, s.kafka.topics[input.Topic].Configs["compression.type"] == "lz4")
+			if row.unlocked {
+				require.Equal(t, s.stored.Adopted[0].Retention, messages.RetentionOf(s.kafka.topics[input.Topic].Configs))
+			}
 			require.Equal(t, messages.TargetFed, s.stored.Named(input.Topic).Stage)
 		})
 	}
@@ -193,6 +219,23 @@ func TestAdoptionLosesNoRecordsAndSkipsNoWork(t *testing.T) {
 	}
 }
 
+func TestTailBeginsWhereTheCopyEndedAlthoughTheSourceHasRemovedThat(t *testing.T) {
+	for _, row := range []struct {
+		name, local, host string
+		want              int64
+	}{
+		{"compacted", "a   EF", "abcdx", 4},
+		{"purged", "     F", "abcdx", 4},
+		{"the host has lost a record, and written another", "     F", "abcXY", 3},
+	} {
+		a, p := adoptionOf(row.local, row.host, 1)
+		a.compacted = true
+		a.copied = messages.CopiedEnd{Offset: 4, Epoch: 1}
+		require.NoError(t, a.With(p.local, p.host, nil))
+		require.Equal(t, row.want, a.CopiedEnd(), row.name)
+	}
+}
+
 func TestTargetThatHasGoneBackInTimeIsNoticed(t *testing.T) {
 	for host, want := range map[string]bool{"ab": true, "": true, "abc": false, "abx": false, "abcxy": false} {
 		a, p := adoptionOf("abcDEF", host, 1)
@@ -241,7 +284,7 @@ func TestOffsetsInATailMoveBack(t *testing.T) {
 	at := func(name string, tp messages.TopicPartition, offset int64) kafka.Group {
 		return kafka.Group{Name: name, Offsets: []kafka.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
-	require.Equal(t, []kafka.Group{at("ahead", input, 5)}, a.Lowered([]kafka.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
+	require.Equal(t, []kafka.Group{at("ahead", input, 5)}, a.Lowered(nil, []kafka.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
 }
 
 func TestProducerIDsReturnToTheirOrigin(t *testing.T) {

@@ -51,21 +51,21 @@ func (a *Adoption) Count(local LocalReader, host HostLog, uncommitted Uncommitte
 
 // countOwn computes [Counts].Own. Markers alone are no loss, unless one commits records that the source has not.
 func (a *Adoption) countOwn(host HostLog, uncommitted Uncommitted) (int64, error) {
-	tail, err := host.count(a.At, a.End)
-	if err != nil || !a.Related || len(tail.committers) == 0 {
+	tail, err := host.count(a.CopiedEnd(), a.End)
+	if err != nil || a.CopiedEnd() == a.Start || len(tail.committers) == 0 {
 		return tail.records, err
 	}
 	firstOffsets, err := uncommitted()
 	if err != nil {
 		return 0, err
 	}
-	from := a.At
+	from := a.CopiedEnd()
 	for producer, first := range firstOffsets {
 		if tail.committers[producer] {
 			from = min(from, max(first, a.Start))
 		}
 	}
-	committed, err := host.count(from, a.At)
+	committed, err := host.count(from, a.CopiedEnd())
 	return tail.records + committed.records, err
 }
 

@@ -73,7 +73,8 @@ type cycles struct {
 	completeAt time.Time // when the goal of the last complete sync cycle was read
 	raisedAt   time.Time // when a sync cycle last raised a log start
 	// outrun is set if, since the last complete sync cycle, a local log start has passed the target's high watermark.
-	outrun bool
+	outrun       bool
+	hasCommitted bool // an ordinary sync cycle has reached its commits
 
 	onTarget                map[string]kafka.Group // the offsets that the target is believed to have
 	readBackAt, recommitsAt time.Time
@@ -116,7 +117,8 @@ func (p *pass) stepCycle() {
 		return
 	}
 	p.note("", g.err)
-	if g.current == nil && !p.Now.Before(g.nextAt) {
+	// A sync cycle from before an adoption would have a partial copy as its goal, and outdated offsets of the target.
+	if g.current == nil && !p.Now.Before(g.nextAt) && len(p.adoption.topics) == 0 {
 		g.current, g.nextAt = &cycle{}, p.Now.Add(cycleInterval)
 	}
 	if g.mustLower && p.isIdle(laneGroups) {
@@ -314,6 +316,7 @@ func (p *pass) planCommits(r *cycle) {
 		}
 	}
 	r.step = cycleCommitting
+	g.hasCommitted = g.hasCommitted || r.final == nil
 }
 
 // wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ

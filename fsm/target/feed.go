@@ -28,7 +28,7 @@ type Input struct {
 	View   *kafka.Snapshot
 	ViewAt time.Time
 	Guest  Guest
-	// Unready, if set, says why the target cannot be observed. The feed then changes nothing, and uses only the names of Topics.
+	// Unready, if set, says why the target cannot be observed. The feed then changes nothing there.
 	Unready error
 }
 
@@ -37,12 +37,13 @@ type LocalTopic struct {
 	// PlannedTopic holds the configs that the topic gets on the target once it is released. MinISR is the
 	// min.insync.replicas that then applies.
 	messages.PlannedTopic
-	MinISR       int
-	CreatedAt    int64 // see [metadata.Topic]
-	SourceID     messages.TopicID
-	StartOffsets messages.StartOffsets
-	Mirrored     bool // no stop has been requested
-	Moves        bool // a stop has made the topic read-only here, so that it is handed over to the target
+	MinISR        int
+	CreatedAt     int64 // see [metadata.Topic]
+	SourceID      messages.TopicID
+	StartOffsets  messages.StartOffsets
+	OffsetsAtMove messages.TopicOffsets // see [messages.Handover]
+	Mirrored      bool                  // no stop has been requested
+	Moves         bool                  // a stop has made the topic read-only here, so that it is handed over to the target
 	// Quarantined means that the local topic is removed as soon as the topic has been deleted on the target.
 	Quarantined bool
 	// ConfigsPending and OffsetsPending mean that the topic's configs or group offsets have yet to be copied from the
@@ -100,6 +101,8 @@ type Feed struct {
 	strayedAt     time.Time                 // since when the guest has been a replica of other topics; see strays.go
 	stalledAt     time.Time                 // since when every decision has had a problem or has waited
 
+	catchUp   catchUp
+	earlier   earlierGroups
 	cycles    cycles
 	originals originals
 	access    accessSync
@@ -129,6 +132,7 @@ type pass struct {
 	// promoted means that the target still has a topic that was promoted. The target may then be in production, so the
 	// feed adds nothing to it.
 	promoted bool
+	adoption adoptionPhase
 
 	actions  []Action
 	problems map[string]error // by topic, or under "" for the whole target
@@ -143,6 +147,7 @@ func (f *Feed) Decide(in Input) Decision {
 		p.Unready = errors.New("the target's metadata is out of date here")
 	}
 	f.blind = p.Unready != nil
+	p.awaitUsableCopy()
 	switch {
 	case f.blind || in.Stored.Phase.Ended():
 		p.note("", p.Unready)
@@ -162,6 +167,7 @@ func (p *pass) decide() {
 	p.observeView()
 	p.sortTopics()
 	p.storeTopics()
+	p.observeAdoption()
 	p.syncOriginals()
 	p.startGuest()
 	r := &requests{}
@@ -174,6 +180,7 @@ func (p *pass) decide() {
 	p.unlockTopics()
 	p.beginRelease()
 	p.stepCycle()
+	p.watchEarlierGroups()
 	p.syncAccess()
 	p.verify()
 	p.end()
@@ -220,6 +227,7 @@ const (
 	laneSteer
 	laneFollow
 	laneAdopt
+	laneEarlierGroups
 	laneDelete
 	laneConfigs
 	laneUnlock

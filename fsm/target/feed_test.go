@@ -114,7 +114,7 @@ func TestHandoverWaitsForMinInSyncReplicas(t *testing.T) {
 
 	s.startHost(2)
 	s.await("writable", func() bool { return s.produce(input) })
-	require.Equal(t, map[string]string{"retention.ms": "1000"}, s.kafka.topics[input.Topic].Configs)
+	require.Equal(t, map[string]string{"retention.ms": oneDay}, s.kafka.topics[input.Topic].Configs)
 }
 
 func TestTopicThatLacksRecordsStaysLockedAndLetsTheOthersMove(t *testing.T) {
@@ -163,7 +163,7 @@ func TestChangesOnTheTargetAreRepaired(t *testing.T) {
 	s := fed(t)
 	want := s.kafka.topics[input.Topic].Configs
 	s.kafka.unlock(input.Topic)
-	s.kafka.setConfigs(ConfigChanges{input.Topic: {"retention.ms": new("1"), "retention.bytes": new("1")}})
+	s.kafka.setConfigs(ConfigChanges{input.Topic: {"retention.ms": new("3600000"), "retention.bytes": new("1")}})
 	s.kafka.offsets[input] = 1
 	clear(s.kafka.originals)
 	s.settle()

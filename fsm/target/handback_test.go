@@ -20,7 +20,8 @@ func handingBack(t *testing.T, seed uint64) *simulation {
 	s.workFor(20)
 	s.handback, s.trusted = true, map[messages.TopicPartition]int64{}
 	s.reverse()
-	s.copiedAt = s.now
+	clear(s.copiedAt)
+	clear(s.kafka.offsets)
 	for i := range s.stored.Adopted {
 		s.stored.Adopted[i].HandedOver, s.stored.Adopted[i].HandedBack = false, true
 	}

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strconv"
+	"time"
 
 	kafka "kagami/fetch/target"
 	"kagami/messages"
@@ -15,6 +17,7 @@ import (
 const (
 	guestID     = 100
 	modelMinISR = 2
+	oneDay      = "86400000"
 )
 
 var (
@@ -36,6 +39,8 @@ func (r record) encode(offset int64) []byte {
 type replicaLog struct {
 	records       []record
 	highWatermark int64
+	// removedBelow is the end of the records that retention has deleted, or that compaction may have removed.
+	removedBelow int64
 	// ledIn is the epoch in which the broker has led without appending, or 0. Kafka reports it as the log's latest epoch.
 	ledIn int32
 }
@@ -233,11 +238,27 @@ func (k *kafkaModel) setConfigs(changes ConfigChanges) {
 }
 
 func (k *kafkaModel) unlock(name string) {
-	changes := map[string]*string{}
-	for key := range targetLock {
-		changes[key] = nil
+	k.setConfigs(ConfigChanges{name: k.originals[name].Unlock(k.topics[name].Configs)})
+}
+
+// removable reports whether a topic's configs let a broker remove a record of the given age.
+func removable(configs map[string]string, age time.Duration) bool {
+	if configs["cleanup.policy"] == "compact" {
+		lag, _ := strconv.ParseInt(configs["min.compaction.lag.ms"], 10, 64)
+		return age.Milliseconds() > lag
 	}
-	k.setConfigs(ConfigChanges{name: changes})
+	retention, err := strconv.ParseInt(configs["retention.ms"], 10, 64)
+	return err == nil && retention >= 0 && age.Milliseconds() > retention
+}
+
+// clean lets every running host apply its topics' current configs.
+func (k *kafkaModel) clean(ageOf func(value string) time.Duration) {
+	for r, l := range k.logs {
+		isRunning := k.brokers[r.Broker].Live()
+		for isRunning && l.removedBelow < l.highWatermark && removable(k.topics[r.Topic].Configs, ageOf(l.records[l.removedBelow].value)) {
+			l.removedBelow++
+		}
+	}
 }
 
 func (k *kafkaModel) reassign(a kafka.Assignment) error {

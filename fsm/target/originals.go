@@ -61,7 +61,9 @@ func (p *pass) syncOriginals() {
 	slices.SortStableFunc(topics, func(a, b topic) int { return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt) })
 	for _, t := range topics {
 		stored, next := o.known[t.there.ID], p.original(t)
-		differs := stored.Guest != next.Guest || !maps.Equal(stored.Configs, next.Configs) || stored.CompleteAt == 0 && next.CompleteAt > 0
+		hasOtherConfigs := !maps.Equal(stored.Configs, next.Configs) || !maps.Equal(stored.Retention, next.Retention)
+		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0 && next.CompleteAt > 0)
+		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
 		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
 		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
 		if (differs || isOld) && len(a.IDs) < originalsAtOnce || isLater && len(a.IDs) < timesAtOnce {
@@ -85,6 +87,14 @@ func (p *pass) syncOriginals() {
 // original returns what the target must have stored about a topic.
 func (p *pass) original(t topic) kafka.Original {
 	o := kafka.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
+	if t.adopted != nil && p.adoption.catchesUp {
+		o.Configs, o.Retention = t.adopted.Replaced, t.adopted.Retention
+		o.Unchanged = p.originals.known[t.there.ID].Unchanged
+		return o
+	}
+	if t.adopted != nil && messages.HasRetentionHold(t.there.Configs) {
+		o.Retention = messages.RetentionOf(p.configs(t))
+	}
 	o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
 	for key, value := range p.configs(t) {
 		if isLockKey(key) {

@@ -31,7 +31,8 @@ const (
 	PartitionResigning PartitionState = "RESIGNING"
 	PartitionLeaving   PartitionState = "LEAVING"
 	PartitionLeft      PartitionState = "LEFT"
-	PartitionWaiting   PartitionState = "WAITING" // for the guest, a leader or the local log
+	PartitionUnchanged PartitionState = "UNCHANGED" // an adopted partition is part of the usable copy
+	PartitionWaiting   PartitionState = "WAITING"   // for the guest, a leader or the local log
 )
 
 type partitionKey struct {
@@ -57,6 +58,10 @@ type partition struct {
 	// adopted holds the result of the adoption that found prefix. It is needed until the partition's lineage has been
 	// stored.
 	adopted *Adoption
+	// hasCaughtUp is set once the hosts in the ISR of an adopted partition have had the local log and nothing else.
+	hasCaughtUp bool
+	// withheld means that no records are served, because the topic's configs on the target would not keep them.
+	withheld bool
 
 	leader      *Leader // nil unless the guest has stored leaderEpoch in the lineage
 	leaderEpoch int32   // the guest's last leader epoch, or the one that is being stored
@@ -181,7 +186,8 @@ func (p *pass) stepPartitions(r *requests) {
 			case t.isManaged():
 				s := step{pass: p, requests: r, topic: t, now: now, part: p.partition(now)}
 				s.part.state, s.part.problem = s.run()
-				p.waiting = p.waiting || s.part.state != PartitionServing && s.part.state != PartitionLeft
+				isSteady := slices.Contains([]PartitionState{PartitionServing, PartitionLeft, PartitionUnchanged}, s.part.state)
+				p.waiting = p.waiting || !isSteady
 				if s.part.problem != nil {
 					p.note(t.Name, fmt.Errorf("partition %d: %w", tp.Partition, s.part.problem))
 				}
@@ -216,6 +222,10 @@ func (s step) run() (PartitionState, error) {
 		return PartitionWaiting, errors.New("it is unavailable on this cluster")
 	case s.part.leads(s.now):
 		return s.lead(log)
+	case s.keepsEarlierCopy(s.topic) && len(s.stored().Lineage) == 0:
+		return PartitionUnchanged, nil
+	case s.awaitsOtherAdoptions():
+		return PartitionAdopting, nil
 	case s.now.Leader == s.guestID:
 		return s.open(log)
 	case slices.Index(s.now.Replicas, s.guestID) == 0 && !slices.Contains(s.now.Removing, s.guestID):

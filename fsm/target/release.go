@@ -145,7 +145,8 @@ func (p *pass) unlockTopics() {
 		}
 	}
 	for t := range p.topicsThat(func(t topic) bool { return p.isReturned(t) && t.isLocked() && p.hasLeft(t) }) {
-		a.Topics, a.Changes[t.Name] = append(a.Topics, t.Name), differingConfigs(t.adopted.Replaced, t.there, isLockKey)
+		a.Topics = append(a.Topics, t.Name)
+		a.Changes[t.Name] = kafka.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}.Unlock(t.there.Configs)
 	}
 	if len(unlocked) > 0 {
 		p.store(messages.ChangeTarget{Topics: p.storedTopics(unlocked, messages.TargetReleased)})

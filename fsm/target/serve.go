@@ -134,6 +134,7 @@ func (f *Feed) Fetch(req messages.FollowerFetch, view *kafka.Snapshot, target *m
 		// those brokers after the handback.
 	case req.Offset < log.Start:
 		r.OutOfRange = true
+	case part.withheld:
 	case req.Offset < limit && (req.MaxBytes > 0 || req.AtLeastOne):
 		r.Read = &Read{Stored: stored, Offset: req.Offset, End: limit, Generation: log.Generation, Final: log.Final, part: part}
 	}

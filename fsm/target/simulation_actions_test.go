@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	kafka "kagami/fetch/target"
 	"kagami/messages"
@@ -27,9 +28,10 @@ func (s *simulation) execute(action Action) (err error) {
 		a.Intact, err = a.StillHas(s.localReader(a.Comparison), a.Prefix)
 	case *ReadGroups:
 		a.Synced = true
-		if slices.Contains(a.Topics, input.Topic) {
-			a.Groups = []kafka.Group{{Name: group, Offsets: []kafka.GroupOffset{{TopicPartition: input, Offset: s.offset}}}}
-		}
+		a.Groups = s.localGroups(a.Topics)
+	case *ReadSyncs:
+		a.Syncs = Syncs{OffsetsAt: s.sourceSeenAt().Add(-time.Second), WithoutPoint: s.withoutPoint}
+		a.Groups = s.localGroups(a.GroupsOf)
 	default:
 		if s.cutOff {
 			return errUnreachable
@@ -37,6 +39,18 @@ func (s *simulation) execute(action Action) (err error) {
 		return s.executeOnKafka(action)
 	}
 	return err
+}
+
+func (s *simulation) localGroups(topics []string) []kafka.Group {
+	if !slices.Contains(topics, input.Topic) || s.groupIsUnknown {
+		return nil
+	}
+	return []kafka.Group{{Name: group, Offsets: []kafka.GroupOffset{{TopicPartition: input, Offset: s.offset}}}}
+}
+
+func (s *simulation) targetGroups() []kafka.Group {
+	offsets := []kafka.GroupOffset{{TopicPartition: input, Offset: s.kafka.offsets[input]}}
+	return []kafka.Group{{Name: group, Active: s.hasMembers, Offsets: offsets}}
 }
 
 // store makes a change like the controller.
@@ -60,7 +74,8 @@ func (s *simulation) store(c messages.ChangeTarget) error {
 	if c.Topics != nil {
 		next.Topics = c.Topics
 	}
-	if c.Topics != nil || c.Phase != "" {
+	next.CaughtUp = next.CaughtUp || c.CaughtUp
+	if c.Topics != nil || c.Phase != "" || c.CaughtUp {
 		next.Phase, next.Revision = cmp.Or(c.Phase, next.Phase), next.Revision+1
 	}
 	maps.DeleteFunc(next.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
@@ -117,6 +132,9 @@ func (s *simulation) executeOnKafka(action Action) error {
 			s.touch(a, name)
 		}
 		k.setConfigs(a.Locks)
+		if s.rejectsConfigs {
+			return errRejected
+		}
 		k.setConfigs(a.Others)
 	case *Unlock:
 		for name := range a.Changes {
@@ -134,7 +152,10 @@ func (s *simulation) executeOnKafka(action Action) error {
 func (s *simulation) executeOnGroups(action Action) {
 	k := s.kafka
 	switch a := action.(type) {
+	case *CompareGroups:
+		a.Theirs, a.Local = s.targetGroups(), s.localGroups(a.Topics)
 	case *SurveyGroups:
+		a.Active = map[string]bool{group: s.hasMembers}
 		if offset, exists := k.offsets[input]; exists {
 			a.Offsets = map[string][]kafka.GroupOffset{group: {{TopicPartition: input, Offset: offset}}}
 		}
@@ -144,6 +165,7 @@ func (s *simulation) executeOnGroups(action Action) {
 			for _, o := range g.Offsets {
 				s.touch(a, o.Topic)
 				k.offsets[o.TopicPartition] = o.Offset
+				s.earlier.isReplaced = s.earlier.isReplaced || s.feed.cycles.hasCommitted
 			}
 		}
 	case *ReadOriginals:

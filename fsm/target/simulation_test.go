@@ -93,8 +93,17 @@ type simulation struct {
 	acknowledged []write
 	serial       int
 
-	// After a reversal, the local logs are empty until copiedAt. tail has what only the target has, and quarantined its saved values.
-	copiedAt    time.Time
+	writtenAt map[string]time.Time // by value
+	// sourceLostAt is zero while the source is running.
+	sourceLostAt   time.Time
+	withoutPoint   []string
+	hasMembers     bool // the group on the target
+	groupIsUnknown bool // this cluster has no offsets of the group
+	rejectsConfigs bool
+	earlier        earlierCopy
+
+	// After a reversal, a topic's local logs are empty until copiedAt. tail has what only the target has, and quarantined its saved values.
+	copiedAt    map[string]time.Time
 	tail        []write
 	quarantined map[string]bool
 
@@ -108,7 +117,7 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 	s := &simulation{
 		t: t, rand: rand.New(rand.NewPCG(seed, 0)), now: began, kafka: newKafkaModel(), logs: map[messages.TopicPartition]*localLog{},
 		offsetNeeds: map[int64]int64{}, progressNeeds: map[string]int64{}, slow: map[kafka.Replica]bool{}, promoted: map[string]bool{},
-		stored: newStoredTarget(), quarantined: map[string]bool{},
+		stored: newStoredTarget(), quarantined: map[string]bool{}, writtenAt: map[string]time.Time{}, copiedAt: map[string]time.Time{},
 	}
 	s.addTopic(input.Topic, 2)
 	s.addTopic(progress.Topic, 1)
@@ -124,7 +133,7 @@ func newStoredTarget() *metadata.Target {
 }
 
 func (s *simulation) addTopic(name string, partitions int32) {
-	planned := messages.PlannedTopic{Name: name, Partitions: partitions, ReplicationFactor: 3, Configs: map[string]string{"retention.ms": "1000"}}
+	planned := messages.PlannedTopic{Name: name, Partitions: partitions, ReplicationFactor: 3, Configs: map[string]string{"retention.ms": oneDay}}
 	s.topics = append(slices.Clone(s.topics), LocalTopic{PlannedTopic: planned, MinISR: modelMinISR, CreatedAt: int64(len(s.topics) + 1), Mirrored: true})
 	slices.SortFunc(s.topics, func(a, b LocalTopic) int { return cmp.Compare(a.Name, b.Name) })
 	for n := range partitions {
@@ -160,6 +169,7 @@ func (s *simulation) failf(format string, args ...any) {
 
 func (s *simulation) newValue() string {
 	s.serial++
+	s.writtenAt[fmt.Sprint(s.serial)] = s.now
 	return fmt.Sprint(s.serial)
 }
 
@@ -171,7 +181,7 @@ func (s *simulation) append(tp messages.TopicPartition) (value string, end int64
 
 // work lets the application handle one record on the source.
 func (s *simulation) work() {
-	if !s.topic(input.Topic).Mirrored {
+	if !s.topic(input.Topic).Mirrored || !s.sourceLostAt.IsZero() {
 		return
 	}
 	_, s.offset = s.append(input)
@@ -200,7 +210,7 @@ func (s *simulation) truncate(tp messages.TopicPartition, n int) {
 }
 
 func (s *simulation) stop(name string) {
-	if s.now.Before(s.copiedAt) {
+	if s.hasEarlierCopy() { // kagami failover refuses
 		return
 	}
 	s.changeTopic(name, func(t *LocalTopic) { t.Mirrored, t.Moves = false, t.Moves || t.Mirrored && s.stored.Feeds() })
@@ -286,11 +296,27 @@ func (s *simulation) step() {
 		s.liveAt = s.now
 	}
 	s.replicate()
+	s.checkRetention()
+	s.checkEarlierCopy()
 	for _, w := range slices.Concat(s.acknowledged, slices.DeleteFunc(slices.Clone(s.tail), func(w write) bool { return s.quarantined[w.value] })) {
 		for _, l := range s.kafka.inSync(w.tp) {
 			if l.end() <= w.offset || l.records[w.offset].value != w.value {
 				s.failf("an in-sync replica lacks the acknowledged write %+v", w)
 			}
+		}
+	}
+}
+
+// checkRetention lets the hosts clean their logs. They must remove nothing from a locked topic that the source keeps.
+func (s *simulation) checkRetention() {
+	if s.now.Nanosecond() != 0 {
+		return
+	}
+	ageOf := func(value string) time.Duration { return s.now.Sub(cmp.Or(s.writtenAt[value], began)) }
+	s.kafka.clean(ageOf)
+	for r, l := range s.kafka.logs {
+		if l.removedBelow > 0 && hasWriteLock(s.kafka.topics[r.Topic]) && !removable(s.topic(r.Topic).Configs, s.now.Sub(began)) {
+			s.failf("broker %d has removed records of %s under the configs %v", r.Broker, r.TopicPartition, s.kafka.topics[r.Topic].Configs)
 		}
 	}
 }
@@ -305,12 +331,12 @@ func (s *simulation) observe() {
 	logs := &Logs{Began: s.now, Of: map[messages.TopicPartition]Log{}}
 	for tp, log := range s.logs {
 		t, end := s.topic(tp.Topic), int64(len(log.values))
-		if s.now.Before(s.copiedAt) {
+		if !s.isCopied(tp.Topic) {
 			logs.Of[tp] = Log{LocalLog: LocalLog{Generation: log.generation}}
 			continue
 		}
 		logs.Of[tp] = Log{
-			LocalLog: LocalLog{End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.now.UnixMilli()}, Limit: end, Final: t.Moves, Progress: tp == progress && !s.handback,
+			LocalLog: LocalLog{End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.sourceSeenAt().UnixMilli()}, Limit: end, Final: t.Moves, Progress: tp == progress && !s.handback,
 			Verifies: s.verifies, Trusted: s.trusted[tp],
 		}
 	}
@@ -325,7 +351,10 @@ func (s *simulation) decide() {
 	}
 	s.decision = s.feed.Decide(in)
 	for _, a := range s.decision.Actions {
-		if s.now.Sub(s.viewAt) > ViewAgeMax {
+		_, isRead := a.(*ReadSyncs)
+		store, isStore := a.(*Store)
+		needsView := !isRead && !(isStore && store.Change.CaughtUp)
+		if needsView && s.now.Sub(s.viewAt) > ViewAgeMax {
 			s.failf("%T follows from a stale view", a)
 		}
 		s.checkDecided(a)
@@ -343,10 +372,6 @@ func (s *simulation) checkDecided(action Action) {
 				s.requireRecords(results, s.offsetNeeds[o.Offset], "the group's offset")
 			}
 		}
-	case *Adopt:
-		if s.now.Before(s.copiedAt) {
-			s.failf("the target may lose records before this cluster has a complete copy")
-		}
 	case *SetConfigs:
 		for _, w := range s.tail {
 			if a.Others[w.tp.Topic] != nil && !s.quarantined[w.value] {
@@ -354,6 +379,9 @@ func (s *simulation) checkDecided(action Action) {
 			}
 		}
 	case *Store:
+		if a.Change.CaughtUp && slices.ContainsFunc(s.topics, func(t LocalTopic) bool { return !s.isCopied(t.Name) }) {
+			s.failf("the target's copy is given up before this cluster has a complete one")
+		}
 		for _, t := range a.Change.Topics {
 			if t.Stage == messages.TargetReleasing && s.stored.Named(t.Name).Stage != t.Stage {
 				s.checkHandover(t.Name, len(a.Change.SkippedGroups) > 0)
@@ -511,6 +539,7 @@ func (s *simulation) touch(a Action, name string) {
 // heal ends all faults.
 func (s *simulation) heal() {
 	s.cutOff, s.failureRate = false, 0
+	s.rejectsConfigs = false
 	clear(s.slow)
 	if s.feed == nil {
 		s.restart()

@@ -36,8 +36,9 @@ type Status struct {
 	// Checked is false until the feed has run long enough to rediscover the findings of an earlier controller.
 	Checked bool
 	// Stuck lists the topics whose handover could not finish at present, in order.
-	Stuck    []string
-	Findings []protection.Finding
+	Stuck     []string
+	Remaining protection.Remaining `json:",omitzero"`
+	Findings  []protection.Finding
 	// Copies describes the partitions of a handback, and is nil while the target cannot be observed. Left means that
 	// the guest has left them, and is unregistered.
 	Copies map[messages.TopicPartition]Copy `json:"-"`
@@ -61,7 +62,8 @@ func (p *pass) describe() Status {
 	if p.beganAt.IsZero() {
 		p.beganAt = p.Now
 	}
-	s.Checked = !p.access.syncedAt.IsZero() && (!s.CycleAt.IsZero() || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
+	hasSeenGroups := !s.CycleAt.IsZero() && (p.earlier.checked || !p.adoption.truncates)
+	s.Checked = !p.access.syncedAt.IsZero() && (hasSeenGroups || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
 	for _, t := range p.topics {
 		if t.isManaged() {
 			s.Topics[t.Name] = TopicStatus{CompleteAt: p.completeAt(t), Committed: p.lastCommitted(t)}
@@ -74,6 +76,8 @@ func (p *pass) describe() Status {
 	if !p.Stored.Feeds() {
 		return s
 	}
+	s.Remaining = p.remaining()
+	s.Findings = slices.Concat(s.Findings, p.describeCatchUp(), p.describeEarlierGroups())
 	var short protection.Finding
 	if p.Unready == nil {
 		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())

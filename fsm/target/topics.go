@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	kafka "kagami/fetch/target"
@@ -242,7 +241,7 @@ func (p *pass) placeTopics(r *requests) {
 				t.Configs = p.configs(t)
 				r.place.Create = append(r.place.Create, t.PlannedTopic)
 			}
-		case !t.isFollowed() || t.there.Partitions == t.Partitions:
+		case !t.isFollowed() || t.there.Partitions == t.Partitions || p.keepsEarlierCopy(t):
 		case t.there.Partitions > t.Partitions:
 			p.note(t.Name, errors.New("it has more partitions on the target; delete it there, and it is copied again"))
 		case p.live:
@@ -286,7 +285,8 @@ func (p *pass) place(a *Place) {
 func (p *pass) deleteTopics() {
 	a := &DeleteTopics{IDs: map[string]messages.TopicID{}}
 	for t := range p.topicsThat(topic.isFollowed) {
-		if p.isQuarantined(t) && t.isLocked() && len(a.IDs) < topicsAtOnce {
+		isDue := p.isQuarantined(t) && t.isLocked() && !p.keepsEarlierCopy(t)
+		if isDue && len(a.IDs) < topicsAtOnce {
 			a.IDs[t.Name] = t.there.ID
 		}
 	}
@@ -300,52 +300,4 @@ func (p *pass) deleteTopics() {
 			}
 		}
 	})
-}
-
-// syncConfigs gives the topics their local configs, and sets their lock again if someone has changed it.
-func (p *pass) syncConfigs() {
-	a := &SetConfigs{Locks: ConfigChanges{}, Others: ConfigChanges{}}
-	for t := range p.topicsThat(topic.isManaged) {
-		if t.state == TopicReleasing || p.isReturned(t) { // see unlockTopics
-			continue
-		}
-		if changes := differingConfigs(targetLock, t.there, isLockKey); len(changes) > 0 && p.live {
-			a.Locks[t.Name] = changes
-			p.note(t.Name, errors.New("something keeps removing its lock on the target; stop the tools that manage the topic there"))
-		}
-		// A shorter retention must not delete records before they are quarantined.
-		if changes := differingConfigs(p.configs(t), t.there, isFollowedKey); len(changes) > 0 && t.isFollowed() && !p.isBeingAdopted(t) && !p.handback {
-			a.Others[t.Name] = changes
-		}
-	}
-	f := p.Feed
-	if len(a.Locks)+len(a.Others) > 0 && p.isFree(laneConfigs) {
-		p.start(laneConfigs, a, func(time.Time) { a.Err = f.dropUnsupported(a.Err) })
-	}
-}
-
-var targetLock = messages.TargetLock()
-
-func isLockKey(key string) bool { return targetLock[key] != "" }
-
-// isFollowedKey reports whether a topic config is copied to the target. It excludes the lock, and the throttles of the
-// target's own reassignments.
-func isFollowedKey(key string) bool {
-	return !isLockKey(key) && !strings.HasSuffix(key, ".replication.throttled.replicas")
-}
-
-// differingConfigs returns the changes that give the selected keys of a topic the wanted values.
-func differingConfigs(want map[string]string, t kafka.Topic, selected func(key string) bool) map[string]*string {
-	changes := map[string]*string{}
-	for key, value := range want {
-		if now, set := t.Configs[key]; selected(key) && (!set || now != value) {
-			changes[key] = new(value)
-		}
-	}
-	for key := range t.Configs {
-		if _, wanted := want[key]; selected(key) && !wanted {
-			changes[key] = nil
-		}
-	}
-	return changes
 }

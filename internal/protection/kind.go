@@ -86,6 +86,8 @@ const (
 	KindTargetPromoted         Kind = "target-promoted"
 	KindTargetSkipped          Kind = "target-skipped"
 	KindTargetSplit            Kind = "target-split"
+	KindTargetAdopting         Kind = "target-adopting"
+	KindTargetOwnOffsets       Kind = "target-own-offsets"
 	KindTargetStalled          Kind = "target-stalled"
 	KindTargetUsers            Kind = "target-users"
 	KindLeftover               Kind = "topic-leftover"

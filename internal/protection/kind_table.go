@@ -213,6 +213,11 @@ var kindTable = []kindInfo{
 		meaning: "This note says that a failover makes the topics writable on the target, or that the target is being removed.",
 	},
 	{
+		kind: KindTargetAdopting, check: CheckRecords, severity: note, traits: ofTarget,
+		meaning: "The target is [adopting](../design/reversal.md#adopting-a-topic) topics that it had before. The notes say which " +
+			"cluster has the usable copy, and which topics hold back the others.",
+	},
+	{
 		kind: KindTargetStalled, check: CheckRecords, severity: risk, traits: ofTarget | cause,
 		meaning: "Kagami has not been able to feed topics to the target for 15 s, or the target is more than `kagami.ready.max.lag.ms` " +
 			"behind Kagami. This kind also reports a target that the mirrors file declares but that has not been added.",
@@ -289,6 +294,11 @@ var kindTable = []kindInfo{
 		kind: KindTargetGroups, check: CheckOffsets, severity: risk, waivable: true, traits: ofTarget,
 		meaning: "The offsets of groups are not copied to the target, because the groups have members there, or because the guest's user " +
 			"lacks READ on them. Or groups have offsets in an open transaction there, which keeps their consumers from starting.",
+	},
+	{
+		kind: KindTargetOwnOffsets, check: CheckOffsets, severity: riskOrNote, waivable: true, traits: ofTarget | affectsWork,
+		meaning: "Groups have offsets in adopted topics on the target that the source lacks, so they may skip work there. This is a " +
+			"risk if the adoption has removed records that no failover explains, as after a rewind.",
 	},
 	{
 		kind: KindTargetSkipped, check: CheckOffsets, severity: note, traits: ofTarget | affectsWork,

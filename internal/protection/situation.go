@@ -222,12 +222,8 @@ func (a adviser) duringOutage(f Finding) Situation {
 	if t := a.Report.Target; t.IsStuck() {
 		s.Sentence += " " + sentence(t.Obstacle())
 		s.Next.Purpose, s.Otherwise = "If the source is lost, repair the target, and then fail over to it", a.toKagami()
-		if len(t.Adopting) > 0 {
-			s.Next = a.step("If the source is lost, and the applications are to continue on the target with its earlier records", "target remove")
-			s.Otherwise.Purpose = "To continue here instead, remove the target and make the topics writable"
-		}
 	}
-	return s
+	return a.duringAdoption(s)
 }
 
 // atRisk adds the steps to s. lead is the finding that its sentence states, or nil.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
@@ -19,8 +20,40 @@ type Target struct {
 	Problem string   `json:"problem,omitempty"`
 	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever getting this cluster's.
 	Adopting []string `json:"adoptingTopics,omitempty"`
+	// Remaining is what the adopted topics lack once this cluster's copy is the usable one, until they are complete.
+	Remaining Remaining `json:"remaining,omitzero"`
 	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says nothing about them.
 	Promoted []string `json:"promotedTopics,omitempty"`
+}
+
+// Remaining says how much an adoption has yet to send.
+type Remaining struct {
+	Partitions int   `json:"partitions"`
+	Offsets    int64 `json:"offsets"` // an upper bound, which includes offset jumps
+}
+
+// String says in a clause what a failover does about r.
+func (r Remaining) String() string {
+	return "the target is incomplete, so a failover first sends it up to " + plural.Count(r.Offsets, "offset") + " in " +
+		plural.Count(r.Partitions, "partition") + " from this cluster, without a throttle"
+}
+
+// IsIncomplete reports whether a failover to t, which may be nil, would first have to finish an adoption.
+func (t *Target) IsIncomplete() bool { return t.Fed() && t.Remaining.Partitions > 0 }
+
+// DescribeUsableCopy returns the note that says which cluster has the usable copy during an adoption, or nothing.
+func (t *Target) DescribeUsableCopy() []Finding {
+	switch {
+	case len(t.Adopting) > 0:
+		text := "the usable copy is the earlier one on the target " + t.Address + ", which lacks the source's later writes; " +
+			"it stays unchanged until this cluster has caught up with all adopted topics"
+		return []Finding{{Kind: KindTargetAdopting, For: slices.Clone(t.Adopting), Text: text}}
+	case t.IsIncomplete():
+		text := "the usable copy is on this cluster until the target " + t.Address + " has caught up; " +
+			"do not promote the target, but use kagami failover, which completes it without the source"
+		return []Finding{{Kind: KindTargetAdopting, Text: text}}
+	}
+	return nil
 }
 
 // Fed reports whether a stop would move topics to t, which may be nil.
@@ -33,7 +66,8 @@ func (t *Target) IsStuck() bool { return t.Fed() && len(t.Stuck) > 0 }
 func (t *Target) Obstacle() string {
 	if len(t.Adopting) > 0 {
 		return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Adopting) + " before this cluster has had a complete copy from the source. " +
-			"It still has its earlier records; to continue there with those, run kagami target remove, and then kagami target promote --accept-data-loss"
+			"It still has its earlier records and group offsets; to continue there with those, which gives up the source's later writes, " +
+			"run kagami target remove, and then kagami target promote --accept-data-loss"
 	}
 	return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Stuck) + ": " + cmp.Or(t.Problem, "it has too few in-sync replicas; if its brokers stay down, set a lower min.insync.replicas on Kagami's copy of the topic")
 }
@@ -137,6 +171,7 @@ func (a adviser) onTarget() (Situation, bool) {
 		s := Situation{Name: FailingOver, Sentence: sentence(f.String())}
 		if t.Fed() {
 			s.Next, s.Otherwise = a.step("Wait until the target accepts writes", "failover", a.selected()...), a.toKagami()
+			s = a.duringAdoption(s)
 		}
 		return s, true
 	}
@@ -175,6 +210,26 @@ func (a adviser) reverse() *Step {
 func (a adviser) hasMoved(topic string) bool {
 	moved, _ := Find(a.Report.Findings, KindTargetMoved)
 	return moved.Names(topic)
+}
+
+// duringAdoption adapts the advice for a failover to a target that is adopting topics.
+func (a adviser) duringAdoption(s Situation) Situation {
+	switch t := a.Report.Target; {
+	case t.Fed() && len(t.Adopting) > 0 && s.Name == FailingOver:
+		s.Sentence += " It cannot take over, because mirroring stopped before this cluster had a complete copy."
+		s.Next = a.step("To continue with this cluster's copy, remove the target", "failover --to kagami", a.selected()...)
+		s.Otherwise = nil
+		return s
+	case t.Fed() && len(t.Adopting) > 0:
+		s.Next = a.step("If the source is lost, and the applications are to continue on the target with its earlier records", "target remove")
+	case t.IsIncomplete():
+		s.Sentence += " " + sentence(t.Remaining.String())
+	default:
+		return s
+	}
+	s.Otherwise = a.toKagami()
+	s.Otherwise.Purpose = "To continue here instead, remove the target and make the topics writable"
+	return s
 }
 
 func (a adviser) toKagami() *Step {

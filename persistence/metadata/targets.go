@@ -57,18 +57,24 @@ func (t *Target) Adoption(name string, id messages.TopicID) *messages.AdoptedTop
 	return &t.Adopted[at]
 }
 
-// IsAdopting reports whether a topic is being adopted, and the guest has yet to lead one of the partitions that the target had.
-func (t *Target) IsAdopting(local *Topic) bool {
-	adopted := t.Adoption(local.Name, t.Topic(local).TargetID)
-	if adopted == nil || !t.Feeds() || t.Topic(local).Stage != messages.TargetFed {
+// IsAdopting reports whether a topic, which may be the zero value, is being adopted, and the guest has yet to lead one of
+// the partitions that the target had.
+func (t *Target) IsAdopting(stored messages.TargetTopic) bool {
+	adopted := t.Adoption(stored.Name, stored.TargetID)
+	if adopted == nil || !t.Feeds() || stored.Stage != messages.TargetFed {
 		return false
 	}
 	for n := range adopted.Partitions {
-		if len(t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: n}].Lineage) == 0 {
+		if len(t.Partitions[messages.TopicPartition{Topic: stored.Name, Partition: n}].Lineage) == 0 {
 			return true
 		}
 	}
 	return false
+}
+
+// KeepsEarlierCopy reports whether t, which may be nil, is about to adopt a topic, and has the usable copy of it.
+func (t *Target) KeepsEarlierCopy(local *Topic) bool {
+	return t != nil && !t.CaughtUp && t.IsAdopting(t.Topic(local))
 }
 
 // HasHandedOver reports whether a topic accepts writes on the target, and is read-only here for that reason.
@@ -78,11 +84,12 @@ func (t *Target) HasHandedOver(local *Topic) bool {
 
 // StartAfterReversal returns what is stored about a topic that t has handed over, once it is mirrored from there. id is its
 // present ID on the target.
-func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID) TopicStart {
+func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover messages.Handover) TopicStart {
 	start := TopicStart{SourceID: &id, Offsets: local.Start.Offsets, Reversal: &messages.TopicReversal{ID: t.ID}}
 	if id != t.Topic(local).TargetID {
 		return start
 	}
+	start.Reversal.Handover = handover
 	start.Reversal.HandedOverBy = local.SourceID()
 	for n := range int32(len(local.Partitions)) {
 		start.Reversal.Fed = append(start.Reversal.Fed, t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: n}])

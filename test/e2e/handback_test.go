@@ -199,11 +199,14 @@ func (fix *fixture) checkUnusualLogs() {
 	awaitRestored()
 	fix.requireHandedBack(logs)
 	require.EqualValues(t, 150, fix.committedOffset(fix.a, "app", large))
-	for topic, from := range map[string]int64{trimmedHere: 0, emptiedHere: 0, trimmedThere: 100, trimmedTail: 157} {
+	for topic, from := range map[string]int64{trimmedHere: 100, emptiedHere: 100, trimmedThere: 100, trimmedTail: 157} {
 		q, err := fix.adm.ListQuarantine(fix.ctx, topic)
 		require.NoError(t, err)
 		require.True(t, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
 			return e.Reason == messages.RemovalTargetTail && e.StartOffset == from && e.EndOffset == 200
+		}), "%+v", q.Entries)
+		require.Equal(t, topic == trimmedHere || topic == emptiedHere, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
+			return e.Reason == messages.RemovalTargetRecopy && e.StartOffset == 0 && e.EndOffset == 100
 		}), "%+v", q.Entries)
 	}
 	describe := kmsg.NewPtrDescribeShareGroupOffsetsRequest()

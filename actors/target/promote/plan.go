@@ -164,6 +164,10 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 			plural.Phrase(len(p.result.Locked), "topic stays", "topics stay"),
 			plural.Word(len(p.result.Locked), "its", "their"), question)
 	}
+	if len(p.result.Incomplete) > 0 {
+		question = "These topics are incomplete, and may lack any records and group offsets: " +
+			messages.ShortList(p.result.Incomplete) + ". " + question
+	}
 	return p.Confirm(question)
 }
 
@@ -176,7 +180,9 @@ func (p *promotion) selectTopics(view *target.Snapshot, topics []string) error {
 			p.result.Locked = append(p.result.Locked, name)
 			continue
 		}
-		if at == 0 {
+		if p.originals[name].Unchanged {
+			p.result.Earlier = append(p.result.Earlier, name)
+		} else if at == 0 {
 			p.result.Incomplete = append(p.result.Incomplete, name)
 		}
 		p.topics[name], p.result.CompleteAt[name] = true, at
@@ -203,6 +209,11 @@ func (p *promotion) lockedError() error {
 	const shown = 100
 	if len(p.result.Locked) == 0 {
 		return nil
+	}
+	if !slices.ContainsFunc(p.result.Locked, func(name string) bool { return !p.originals[name].Unchanged }) {
+		return fmt.Errorf("these topics have only the records and group offsets from before Kagami locked them: %s. "+
+			"To continue with those, and give up the source's later writes, repeat the command with --accept-data-loss",
+			messages.ListAtMost(p.result.Locked, shown))
 	}
 	return fmt.Errorf("the first copy of these topics has not finished, so they may lack any records and group offsets: %s. "+
 		"Start Kagami if that is possible, or repeat the command with --accept-data-loss to unlock them as they are", messages.ListAtMost(p.result.Locked, shown))

@@ -51,6 +51,8 @@ type Result struct {
 	// and the latter were not.
 	Incomplete []string `json:"incompleteTopics,omitempty"`
 	Locked     []string `json:"lockedTopics,omitempty"`
+	// Earlier lists the topics that were unlocked with the records and group offsets from before an adoption.
+	Earlier []string `json:"topicsWithEarlierRecords,omitempty"`
 	// Unclean lists the partitions whose leader may lack records.
 	Unclean []string `json:"uncleanPartitions,omitempty"`
 	// WithoutOriginals lists the topics that got the target's defaults in place of the lock, because their own values had expired.
@@ -254,20 +256,15 @@ func (p *promotion) abortTransactions(ctx context.Context, leaders []target.Repl
 func (p *promotion) unlock(ctx context.Context, leaders []target.Replica) error {
 	changes := map[string]map[string]*string{}
 	for _, name := range slices.Sorted(maps.Keys(p.topics)) {
-		if t, _ := p.view.Topic(name); !messages.IsWriteLock(t.Configs[messages.LockSize]) {
+		t, _ := p.view.Topic(name)
+		if !messages.IsWriteLock(t.Configs[messages.LockSize]) {
 			continue
 		}
 		original, stored := p.originals[name]
 		if !stored && !slices.Contains(p.result.WithoutOriginals, name) {
 			p.result.WithoutOriginals = append(p.result.WithoutOriginals, name)
 		}
-		changes[name] = map[string]*string{}
-		for key := range messages.TargetLock() {
-			changes[name][key] = nil
-			if value, set := original.Configs[key]; set {
-				changes[name][key] = &value
-			}
-		}
+		changes[name] = original.Unlock(t.Configs)
 	}
 	if err := p.controller.SetConfigs(ctx, changes, false); err != nil {
 		return err

@@ -398,9 +398,10 @@ func DescribePromotion(r *promote.Result) string {
 	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; %s aborted, counting each partition.",
 		plural.Phrase(r.AbortedTransactions, "open one was", "open ones were"))
 	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records if it has read beyond them.")
+	b.list("These topics have their earlier records and group offsets, and none of the source's later writes", r.Earlier)
 	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets", r.Incomplete)
 	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)
-	b.list("These topics now have the target's defaults for the configs of the lock, so review them", r.WithoutOriginals)
+	b.list("These topics now have the target's defaults for the configs of the lock, so review those and their retention", r.WithoutOriginals)
 	b.list("These topics stay locked, because their first copy has not finished", r.Locked)
 	return b.String()
 }
