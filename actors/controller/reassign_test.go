@@ -79,6 +79,7 @@ func TestCancelRestoresOriginalReplicas(t *testing.T) {
 	require.NoError(t, w.reassign(messages.Reassignment{Cancel: true, InSync: nodeList{2, 4}}))
 	require.Equal(t, metadata.Partition{
 		Leader: 2, LeaderEpoch: 2, PartitionEpoch: 4, Replicas: nodeList{1, 2}, ISR: nodeList{1, 2}, Former: nodeList{3, 4}, Manual: true,
+		Joined: nodeList{3, 4},
 	}, w.part())
 	w.settle()
 	require.Equal(t, nodeList{1, 2}, w.part().Holders())

@@ -34,7 +34,7 @@ type Partition struct {
 	Leader   bool // this node is the leader; otherwise its replica must resign
 	// New means that the partition was created since the previous image, at the metadata offset
 	// CreatedFrom or later. Added means that it is older and was assigned to this node since then.
-	// In the first image after startup, New is false, and Added means that a reassignment is adding this node.
+	// In the first image after startup, New is false, and Added means that it was assigned at any time after its creation.
 	New, Added  bool
 	CreatedFrom int64
 }
@@ -45,7 +45,8 @@ func describe(node messages.NodeID, t *metadata.Topic, index int32, previous *me
 	p := Partition{Topic: t, Index: index, Leader: now.Leader == node}
 	p.Assigned = p.Leader || slices.Contains(now.Holders(), node)
 	if previous == nil {
-		p.Added = slices.Contains(now.Adding, node)
+		// A snapshot of an earlier build has only Adding.
+		p.Added = p.Assigned && (slices.Contains(now.Joined, node) || slices.Contains(now.Adding, node))
 		return p
 	}
 	if old := previous.Topic(t.Name); old != nil && old.Key(0) == t.Key(0) && int(index) < len(old.Partitions) {

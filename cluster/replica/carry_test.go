@@ -9,6 +9,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 	"kagami/test/testkit"
 )
 
@@ -125,6 +126,32 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 	n.start()
 	testkit.Eventually(t, isOpen)
 	require.False(t, startEmpty(), "after a restart")
+}
+
+// Node 2 has ignored the partition's records, and finds the replica in its first image after a restart.
+func TestReplicaThatWasAddedWhileItsNodeWasDownNeverStartsEmpty(t *testing.T) {
+	both := []messages.NodeID{1, 2}
+	for name, changes := range map[string][]metadata.Partition{
+		"without a reassignment":      {{Replicas: both}},
+		"by a cancelled reassignment": {{Replicas: both, Target: both, Adding: both[1:]}, {Replicas: both[:1], Former: both[1:]}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+			s.createTopic("t", 7, 1)
+			leader, n := s.nodes[1], s.nodes[2]
+			leader.append("t", "acknowledged")
+			key := leader.get("t").Key()
+			n.advanceAndCheckpoint()
+			n.stop()
+			s.noCopies.Store(true)
+			for _, p := range changes {
+				leader.writeMetadata(metadata.ReassignmentRecord(key.TopicID, 0, p))
+			}
+			n.start()
+			testkit.Eventually(t, func() bool { return n.journal.replica(key) != nil })
+			require.False(t, n.journal.replica(key).startEmpty(false))
+		})
+	}
 }
 
 // Node 2 was down when the topic was created, and has its records only in the buffer, which a restart loses. If it started

@@ -40,6 +40,8 @@ type PartitionRecord struct {
 	FormerReplicas []int32 `json:"formerReplicas"`
 	// True marks the partition as reassigned by an operator. Tag 2302.
 	ManualPlacement bool `json:"manualPlacement"`
+	// The nodes that were given a replica after the partition's creation. Tag 2303.
+	JoinedReplicas []int32 `json:"joinedReplicas"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -60,6 +62,7 @@ func (m *PartitionRecord) Default() {
 	m.TargetReplicas = nil
 	m.FormerReplicas = nil
 	m.ManualPlacement = false
+	m.JoinedReplicas = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -122,6 +125,13 @@ func (m *PartitionRecord) append(dst []byte, _ int16) []byte {
 	if m.ManualPlacement {
 		t.buf = kbin.AppendBool(t.buf, m.ManualPlacement)
 		t.end(2302)
+	}
+	if len(m.JoinedReplicas) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.JoinedReplicas), true)
+		for i := range m.JoinedReplicas {
+			t.buf = kbin.AppendInt32(t.buf, m.JoinedReplicas[i])
+		}
+		t.end(2303)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -195,6 +205,16 @@ func (m *PartitionRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 2302:
 			m.ManualPlacement = t.bool()
+			it.done(r)
+		case 2303:
+			if n := t.arrayLen(4, true); n >= 0 {
+				m.JoinedReplicas = make([]int32, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int32
+					e = t.int32()
+					m.JoinedReplicas = append(m.JoinedReplicas, e)
+				}
+			}
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

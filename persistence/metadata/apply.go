@@ -163,7 +163,7 @@ func (b *builder) setPartition(r *wire.PartitionRecord) error {
 	}
 	p := Partition{
 		Leader: messages.NodeID(r.Leader), LeaderEpoch: r.LeaderEpoch, PartitionEpoch: r.PartitionEpoch,
-		Replicas: nodeIDs(r.Replicas), ISR: nodeIDs(r.Isr),
+		Replicas: nodeIDs(r.Replicas), ISR: nodeIDs(r.Isr), Joined: nodeIDs(r.JoinedReplicas),
 		Target: nodeIDs(r.TargetReplicas), Adding: nodeIDs(r.AddingReplicas), Former: nodeIDs(r.FormerReplicas), Manual: r.ManualPlacement,
 	}
 	switch n := int(r.PartitionID); {
@@ -190,7 +190,9 @@ func (b *builder) changePartition(r *wire.PartitionChangeRecord) error {
 		p.ISR = nodeIDs(r.Isr)
 	}
 	if r.Replicas != nil {
-		p.Replicas = nodeIDs(r.Replicas)
+		replicas := nodeIDs(r.Replicas)
+		p.Joined = slices.Concat(p.Joined, messages.NodesExcept(replicas, slices.Concat(p.Holders(), p.Joined)))
+		p.Replicas = replicas
 	}
 	if r.TargetReplicas != nil {
 		p.Target = nodeIDs(r.TargetReplicas)

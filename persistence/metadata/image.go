@@ -112,6 +112,9 @@ type Partition struct {
 	// lack. Until the controller takes a node off this list, the node keeps its log up to date and
 	// lets other replicas copy from it.
 	Former []messages.NodeID
+	// Joined lists the nodes that were ever given a replica after the partition's creation, with or without a
+	// reassignment. They have ignored its earlier operations, so their replicas must not start empty.
+	Joined []messages.NodeID
 	// Manual is true once an operator has assigned or reassigned the partition's replicas. The controller then
 	// changes them only to replace unregistered nodes.
 	Manual bool

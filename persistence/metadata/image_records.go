@@ -136,6 +136,9 @@ func PartitionRecord(topic messages.TopicID, n int32, p Partition) *wire.Partiti
 	r.Leader, r.LeaderEpoch, r.PartitionEpoch = int32(p.Leader), p.LeaderEpoch, p.PartitionEpoch
 	r.Replicas, r.Isr = int32s(p.Replicas), int32s(p.ISR)
 	r.ManualPlacement = p.Manual
+	if p.Joined != nil {
+		r.JoinedReplicas = int32s(p.Joined)
+	}
 	if p.Moving() {
 		r.TargetReplicas, r.AddingReplicas, r.FormerReplicas = int32s(p.Target), int32s(p.Adding), int32s(p.Former)
 	}
