@@ -21,6 +21,8 @@ type RestoreTopic struct {
 	// Both are nil if none had been copied yet.
 	Configs  map[string]string `json:"configs,omitempty"`
 	Deferred map[string]string `json:"deferred,omitempty"`
+	// Local has the effective values of the retention and compaction configs that were not copied.
+	Local map[string]string `json:"local,omitempty"`
 	// Partitions omits those that the source has created since.
 	Partitions []RestorePartition `json:"partitions,omitempty"`
 	// Groups has the offsets of the mirrored consumer groups, in the order of the partitions.
@@ -109,14 +111,16 @@ type RewindTopic struct {
 	// Kept means that it keeps its later records. New means that the source has created it since the point.
 	Kept bool `json:"kept,omitempty"`
 	New  bool `json:"new,omitempty"`
-	// CompleteAt is [RestoreTopic].CompleteAt.
+	// Incomplete means that one of its logs cannot reach the point, and may lack records of any age.
+	Incomplete bool `json:"incomplete,omitempty"`
+	// CompleteAt is [RestoreTopic].CompleteAt, or 0 if the topic is Incomplete.
 	CompleteAt int64 `json:"completeAtMs"`
 	// Removed counts the committed records that stop being readable, and Restored the offsets that the source has deleted
 	// and that are readable again.
 	Removed  int64 `json:"removed"`
 	Restored int64 `json:"restored"`
-	// Configs has the configs that change, with an empty value for one that is removed. Deferred is [RestoreTopic].Deferred
-	// if that changes.
+	// Configs has the configs that change, with an empty value for one that is removed. cleanup.policy is never removed,
+	// but can become empty. Deferred is [RestoreTopic].Deferred if that changes.
 	Configs  map[string]string `json:"configs,omitempty"`
 	Deferred map[string]string `json:"deferred,omitempty"`
 	// Written means that the source has had new records within the last seconds. Producers has the IDs of some of their producers.

@@ -564,6 +564,9 @@ func (n *Node) startCleaner(ctx context.Context) error {
 			image := n.store.Image()
 			return min(limit, n.targets.RetainFrom(image, tp, n.disks.Usages), n.mirroring.Rewinds.Hold(image, tp).Stable)
 		},
+		Window: func(tp messages.TopicPartition) cleaner.Limit {
+			return n.mirroring.Rewinds.Hold(n.store.Image(), tp).Compaction
+		},
 		KeepDeletesFrom: func(tp messages.TopicPartition) int64 { return n.targets.Lacks(n.store.Image(), tp) },
 		Each: func(f func(cleaner.Replica, replica.CompactionSettings) bool) {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })

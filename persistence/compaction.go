@@ -20,6 +20,8 @@ type CompactionPolicy struct {
 	MinLagMillis          int64        // min.compaction.lag.ms; segments with newer records are not compacted
 	MaxLagMillis          int64        // max.compaction.lag.ms; 0 means no limit
 	MinDirtyRatio         float64      // min.cleanable.dirty.ratio
+	// DelayMillis is how long before NowMillis the lags and the delete horizons must have passed.
+	DelayMillis int64
 	// Force compacts the log even if its dirty ratio is below MinDirtyRatio. With Rule.FromStart,
 	// Force also compacts a log that has no dirty segment.
 	Force bool
@@ -149,7 +151,7 @@ func (c *cleaner) compactOnce(plan compactionPlan) (_ Compaction, more bool, err
 		return plan.result, false, err
 	}
 	pass := compact.NewPass(compact.Options{
-		Rule: p.Rule, NowMillis: p.NowMillis, DeleteRetentionMillis: p.DeleteRetentionMillis,
+		Rule: p.Rule, NowMillis: p.NowMillis, DelayMillis: p.DelayMillis, DeleteRetentionMillis: p.DeleteRetentionMillis,
 		Producers: c.activeProducers(p.NowMillis), MapBytes: p.MapBytes, KeepDeletesFrom: p.KeepDeletesFrom,
 	})
 	full, err := c.buildOffsetMap(plan, pass)
@@ -236,7 +238,7 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 			clean += v.size
 			plan.dirty = i + 1
 		} else {
-			if age := p.NowMillis - v.maxTS; p.MinLagMillis > 0 && age < p.MinLagMillis {
+			if age := p.NowMillis - p.DelayMillis - v.maxTS; p.MinLagMillis > 0 && age < p.MinLagMillis {
 				plan.result.NextDue = v.maxTS + p.MinLagMillis
 				break
 			}
@@ -268,7 +270,7 @@ func (plan *compactionPlan) decideIfDue(p CompactionPolicy, clean, dirty int64) 
 		return
 	}
 	lag := plan.earliest + p.MaxLagMillis
-	if plan.due = plan.due || p.NowMillis > lag; !plan.due && (r.NextDue == 0 || lag < r.NextDue) {
+	if plan.due = plan.due || p.NowMillis-p.DelayMillis > lag; !plan.due && (r.NextDue == 0 || lag < r.NextDue) {
 		r.NextDue = lag + 1
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"kagami/cluster"
 	"kagami/cluster/replica"
+	"kagami/fsm/rewind"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/wakeup"
@@ -30,12 +31,17 @@ type Replica interface {
 	Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error)
 }
 
+// Limit is the compaction that a rewind window allows.
+type Limit = rewind.Compaction
+
 // Config configures a [Cleaner]. All fields are required.
 type Config struct {
 	// CheckSpace, if set, returns an error if the disk has no room for more temporary files.
 	CheckSpace func() error
 	// Pin, if set, returns the offset from which a mirror partition must not be compacted.
 	Pin func(context.Context, messages.TopicPartition) int64
+	// Window returns the limit for a partition of a mirrored topic.
+	Window func(messages.TopicPartition) Limit
 	// KeepDeletesFrom, if set, returns a partition's [persistence.CompactionPolicy].KeepDeletesFrom.
 	KeepDeletesFrom func(messages.TopicPartition) int64
 	Node            messages.NodeID
@@ -225,7 +231,7 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 	if c.config.KeepDeletesFrom != nil {
 		p.KeepDeletesFrom = new(c.config.KeepDeletesFrom(d.log.TopicPartition()))
 	}
-	done, err := d.log.Compact(ctx, p)
+	done, err := c.compactWithinWindow(ctx, d, p)
 	state := d.state
 	state.checked, state.end, state.dueMillis = true, end, done.NextDue
 	c.updateCounts(func(n *Counts) {
@@ -247,6 +253,26 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 		c.log.Error("log compaction failed and will be retried", zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
 			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("retry_at_unix_ms", state.dueMillis), zap.Error(err))
 	}
+}
+
+// compactWithinWindow removes only what both the policy and the rewind window allow. It goes by the settings and not by
+// the replica's mode, because a rewind may have made the replica writable since the mistaken settings were read.
+func (c *Cleaner) compactWithinWindow(ctx context.Context, d dueLog, p persistence.CompactionPolicy) (persistence.Compaction, error) {
+	if !d.state.settings.Mirrored {
+		return d.log.Compact(ctx, p)
+	}
+	limit := c.config.Window(d.log.TopicPartition())
+	if !limit.Allowed {
+		return persistence.Compaction{NextDue: p.NowMillis}, nil
+	}
+	p.MinLagMillis = max(p.MinLagMillis, limit.MinLagMillis)
+	p.MaxLagMillis = max(p.MaxLagMillis, limit.MaxLagMillis)
+	p.DeleteRetentionMillis = max(p.DeleteRetentionMillis, limit.DeleteRetentionMillis)
+	p.MinDirtyRatio = max(p.MinDirtyRatio, limit.MinDirtyRatio)
+	if limit.AsOf != 0 {
+		p.DelayMillis = max(0, p.NowMillis-limit.AsOf)
+	}
+	return d.log.Compact(ctx, p)
 }
 
 // throttle sleeps for as long as reading or writing the given bytes takes at the configured rate.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"testing"
@@ -255,4 +256,48 @@ func TestCompactionEndsWhenTheDiskRunsOutAndIsRetried(t *testing.T) {
 		require.False(t, (<-l.worked).Before(roomAt))
 		require.Positive(t, w.Counts().Failures)
 	})
+}
+
+// realLog compacts its log.
+type realLog struct{ cleanable }
+
+func (l realLog) Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error) {
+	p.HighWatermark = l.Log().End()
+	return l.Log().Compact(ctx, p)
+}
+
+// The log has a record and its tombstone from the time 1. The topic's own settings remove both in two passes.
+func TestWindowLimitsTheCompactionOfAMirroredTopic(t *testing.T) {
+	for name, tc := range map[string]struct {
+		limit Limit
+		want  int32
+	}{
+		"no window":             {Limit{Allowed: true}, 0},
+		"not compacted then":    {Limit{}, 2},
+		"too young then":        {Limit{Allowed: true, AsOf: 10, MinLagMillis: 100}, 2},
+		"not due then":          {Limit{Allowed: true, AsOf: 10, MaxLagMillis: 100, MinDirtyRatio: 1}, 2},
+		"horizon ahead then":    {Limit{Allowed: true, AsOf: 10}, 1},
+		"deletes kept for ever": {Limit{Allowed: true, DeleteRetentionMillis: math.MaxInt64}, 1},
+	} {
+		log := realLog{cleanable{newFakeLog(t, 1)}}
+		c := Cleaner{config: Config{Window: func(messages.TopicPartition) Limit { return tc.limit }}}
+		due := dueLog{log: log, state: &logState{settings: replica.CompactionSettings{Mirrored: true}}}
+		for _, b := range [][]byte{batch.Single(1, []byte("k"), nil), batch.Single(1, []byte("other"), []byte("v"))} {
+			batch.SetOffsetAndEpoch(b, log.Log().End(), 0)
+			_, err := log.Log().Append(b, persistence.AppendOptions{})
+			require.NoError(t, errors.Join(err, log.Log().Roll()))
+			_, err = c.compactWithinWindow(t.Context(), due, persistence.CompactionPolicy{NowMillis: 1000, MaxLagMillis: 1})
+			require.NoError(t, err)
+		}
+		rest, err := persistence.ReadBatches(log.Log(), 0, 1<<20, 2)
+		require.NoError(t, err)
+		var records int32
+		for len(rest) > 0 {
+			var h batch.Header
+			h, _, rest, err = batch.Next(rest)
+			require.NoError(t, err)
+			records += h.Records
+		}
+		require.Equal(t, tc.want, records, name)
+	}
 }

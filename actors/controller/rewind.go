@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -49,10 +50,15 @@ func (p *plan) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *
 	restored.Configs, restored.Sync.Copied = maps.Clone(t.Configs), slices.Clone(t.Sync.Copied)
 	for _, key := range slices.Sorted(maps.Keys(planned.Configs)) {
 		value := planned.Configs[key]
-		p.updateTopicConfig(t.Name, key, value)
+		isSet := value != "" || key == config.CleanupPolicy // an empty policy keeps all records, unlike the default
+		if isSet {
+			p.setConfig(messages.ResourceTopic, t.Name, key, &value)
+		} else {
+			p.updateTopicConfig(t.Name, key, "")
+		}
 		delete(restored.Configs, key)
 		restored.Sync.Copied = slices.DeleteFunc(restored.Sync.Copied, func(copied string) bool { return copied == key })
-		if value != "" {
+		if isSet {
 			restored.Configs[key], restored.Sync.Copied = value, append(restored.Sync.Copied, key)
 		}
 	}

@@ -40,6 +40,8 @@ const (
 
 // Config configures a [Manager]. All fields are required.
 type Config struct {
+	Node        messages.NodeID
+	Static      map[string]string // settings from the node's config file
 	Bus         *bus.Bus
 	Image       func() *metadata.Image
 	Coordinator *coordinator.Coordinator
@@ -145,9 +147,11 @@ func (m *Manager) followHolds(ctx context.Context, name string, h *handle) {
 	for clock.Tick(ctx, m.config.Clock, stepInterval) == nil {
 		removed = slices.Compact(slices.Sorted(slices.Values(append(removed, m.config.Partitions.TakeRemoved(name)...))))
 		due := m.config.Clock.Now().Sub(askedAt).Abs() >= holdsInterval
-		if len(removed) > 0 || due && m.config.Image().Mirror(name).Window() > 0 {
+		known := h.holds.Load()
+		mayChange := due && (m.config.Image().Mirror(name).Window() > 0 || (known != nil && known.Topics.HasPoints()))
+		if len(removed) > 0 || known == nil || mayChange {
 			q := holdsRequest{Mirror: name, Removed: removed}
-			if known := h.holds.Load(); known != nil {
+			if known != nil {
 				q.Version = known.Version
 			}
 			next, err := callCoordinator(ctx, m.config, readHolds, name, callTimeout, q)
@@ -165,20 +169,26 @@ func (m *Manager) followHolds(ctx context.Context, name string, h *handle) {
 	}
 }
 
-// Hold returns the offsets at which the removal of a mirror partition's records must stop. Both are math.MaxInt64 if the window does
-// not apply, and 0 until the coordinator has responded. It does not block, and m may be nil.
+// Hold returns where the removal of a mirror partition's records must stop. Its offsets are math.MaxInt64 if the window
+// does not apply, and 0 until the coordinator has responded. It does not block, and m may be nil.
 func (m *Manager) Hold(image *metadata.Image, tp messages.TopicPartition) rewind.Hold {
 	t := image.Topic(tp.Topic)
+	var known *holds
+	if m != nil && t.IsMirrored() {
+		if h := m.handle(t.Mirror); h != nil {
+			known = h.holds.Load()
+		}
+	}
 	switch {
-	case t == nil || t.Stop.RewindTo == 0 && !image.Mirror(t.Mirror).Holds(t.Name):
-		return rewind.Hold{Start: math.MaxInt64, Stable: math.MaxInt64}
-	case m == nil || t.Desired == messages.DesiredStopped:
+	case t == nil || (t.Stop.RewindTo == 0 && !image.Mirror(t.Mirror).Holds(t.Name)):
+		// Compaction waits until the history has given up the topic's points. If the window returned before that, a
+		// rewind would notice a higher log start, but not that records are missing in the middle.
+		released := known != nil && !known.Topics[tp.Topic].HasPoints
+		return rewind.Hold{Start: math.MaxInt64, Stable: math.MaxInt64, Compaction: rewind.Compaction{Allowed: released}}
+	case known == nil:
 		return rewind.Hold{}
 	}
-	if h := m.handle(t.Mirror); h != nil && h.holds.Load() != nil {
-		return h.holds.Load().Topics.Of(t.Name, t.CreatedAt, tp.Partition)
-	}
-	return rewind.Hold{}
+	return known.Topics.Of(t.Name, t.CreatedAt, tp.Partition)
 }
 
 const (

@@ -283,6 +283,8 @@ func (s *session) observe(ctx context.Context) (o rewind.Observation, err error)
 	progress, _ := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorProgressTopics)) // the controller has validated them
 	appeared := s.findAppeared(image)
 	ahead, _ := protection.Find(s.Mirrors.Findings(s.mirror), protection.KindProgressAhead)
+	excluded := config.MirrorValues(mi.Configs).List(config.MirrorTopicPropertiesExclude)
+	node := config.BrokerMap(image.BrokerConfig(s.Node), s.Static)
 	o.Topics = map[string]rewind.Topic{}
 	for _, t := range image.TopicsOfMirror(s.mirror) {
 		if !t.IsMirrored() {
@@ -297,24 +299,44 @@ func (s *session) observe(ctx context.Context) (o rewind.Observation, err error)
 		for i := range topic.Appeared {
 			topic.Appeared[i] = appeared[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}]
 		}
-		topic.Configs, topic.Deferred = copiedConfigs(t)
+		topic.Configs, topic.Deferred = copiedConfigs(t, excluded)
+		topic.Local = localConfigs(t, topic.Configs, node)
 		o.Topics[t.Name] = topic
 	}
 	o.EndedAt = s.Clock.Now().UnixMilli()
 	return o, nil
 }
 
-func copiedConfigs(t *metadata.Topic) (configs, deferred map[string]string) {
+// copiedConfigs omits the excluded cleanup configs, which may have been copied earlier.
+func copiedConfigs(t *metadata.Topic, excluded []string) (configs, deferred map[string]string) {
 	if len(t.Sync.Copied) == 0 {
 		return nil, nil
 	}
 	configs = make(map[string]string, len(t.Sync.Copied))
 	for _, key := range t.Sync.Copied {
-		if value, set := t.Configs[key]; set {
+		isLocal := config.ControlsCleanup(key) && slices.Contains(excluded, key)
+		if value, set := t.Configs[key]; set && !isLocal {
 			configs[key] = value
 		}
 	}
 	return configs, t.Sync.Deferred
+}
+
+// localConfigs returns [rewind.Topic].Local. node has the broker configs.
+func localConfigs(t *metadata.Topic, copied, node map[string]string) map[string]string {
+	keys := slices.DeleteFunc(slices.Clone(config.Topic().Names()), func(key string) bool {
+		_, isCopied := copied[key]
+		return isCopied || !config.ControlsCleanup(key)
+	})
+	if len(keys) == 0 || t.Configs[config.MirrorConfigsPending] == "true" { // no cleanup config applies yet
+		return nil
+	}
+	values := config.TopicValues(t.Configs, node)
+	local := make(map[string]string, len(keys))
+	for _, key := range keys {
+		local[key] = values.String(key)
+	}
+	return local
 }
 
 // findAppeared returns [rewind.Topic].Appeared for the partitions that have one.

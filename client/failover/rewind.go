@@ -144,7 +144,10 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 	for i := range r.Topics {
 		t := &r.Topics[i]
 		planned, ok := rewound[t.Name]
-		if ok && (r.DryRun || slices.Contains(r.Consistent, t.Name)) {
+		// A repeated command has no plan that tells why a topic has missed its point.
+		if planned.Incomplete || (plan.Began && slices.Contains(r.Inconsistent, t.Name)) {
+			t.Missing, t.MissingAfter = -1, time.Time{}
+		} else if ok && (r.DryRun || slices.Contains(r.Consistent, t.Name)) {
 			t.Missing, t.MissingAfter = 0, time.UnixMilli(planned.CompleteAt).UTC()
 		}
 		if ok && r.DryRun {

@@ -21,6 +21,8 @@ type CompactionSettings struct {
 	MinLagMillis          int64
 	MaxLagMillis          int64
 	MinDirtyRatio         float64
+	// Mirrored means that the topic was being mirrored when it had these configs.
+	Mirrored bool
 	// MirrorStates selects the compaction rule of __mirror_state, which retains superseded records
 	// for AuditMillis as an audit trail.
 	MirrorStates bool

@@ -284,6 +284,17 @@ func TestRecordsExpiredByShortenedRetentionAreQuarantined(t *testing.T) {
 	require.EqualValues(t, 40, s.nodes[1].replicas.EarlyRemovals())
 }
 
+// A rewind makes the log writable, and the node has yet to apply the configs that it has restored.
+func TestRetentionOfAMirroredTopicSparesAWritableLog(t *testing.T) {
+	n := newClusterWithMirrorTopic(t, "-1").nodes[1]
+	n.writeMetadata(topicConfig("t", config.RetentionMs, "1"))
+	_, err := n.get("t").SetMode(t.Context(), messages.ModeWritable)
+	require.NoError(t, err)
+	n.get("t").SetSourceLogStart(40)
+	n.replicas.RetainNow(t.Context())
+	require.Zero(t, n.get("t").State().LogStart)
+}
+
 func TestRecordsAreQuarantinedWhenTheSourceEnablesCompaction(t *testing.T) {
 	s := newClusterWithMirrorTopic(t, "-1")
 	s.nodes[1].writeMetadata(topicConfig("t", config.CleanupPolicy, "compact"))

@@ -12,6 +12,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
 )
 
@@ -83,7 +84,7 @@ func (rs *Replicas) applyRetentionWhere(ctx context.Context, due func(*Replica) 
 // retention settings that the operator excluded from config sync may remove such records.
 func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topicReplicas) int {
 	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
-	n, err := r.applyRetention(ctx, p, true)
+	n, err := r.applyRetention(ctx, p, t.topic, true)
 	mirror := rs.latestImage().Mirror(t.topic.Mirror)
 	if mirror != nil && err == nil {
 		if !config.CopyExcluded(mirror.Configs, config.RetentionMs) {
@@ -94,7 +95,7 @@ func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topi
 		}
 		if p.Millis >= 0 || p.Bytes >= 0 {
 			var more int
-			more, err = r.ApplyRetention(ctx, p)
+			more, err = r.applyRetention(ctx, p, t.topic, false)
 			n += more
 		}
 	}
@@ -129,18 +130,20 @@ func (r *Replica) Expired() int64 { return r.expired.Load() }
 // sets p.HighWatermark itself. It does nothing on a follower, or while cleanup is suspended, as it
 // is while mirroring starts or stops.
 func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
-	return r.applyRetention(ctx, p, false)
+	return r.applyRetention(ctx, p, nil, false)
 }
 
 // applyRetention implements ApplyRetention. If keepSource is set, a mirror partition keeps the
-// records that its source may still have.
-func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, keepSource bool) (int, error) {
+// records that its source may still have. from is the version of the topic that p comes from, or nil.
+func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, from *metadata.Topic, keepSource bool) (int, error) {
 	r.lock()
 	if r.closed.Load() {
 		r.mu.Unlock()
 		return 0, fmt.Errorf("retention of %s: %w", r.tp, cluster.ErrClosed)
 	}
-	if r.cleanupSuspended() || r.replicated && !r.Leads() { // followers receive the leader's log start through the journal
+	// A rewind may have replaced the configs since they were read, and the window no longer protects the log from them.
+	isOutdated := from.IsMirrored() && r.State().Mode == messages.ModeWritable
+	if isOutdated || r.cleanupSuspended() || (r.replicated && !r.Leads()) { // followers receive the leader's log start through the journal
 		r.mu.Unlock()
 		return 0, nil
 	}

@@ -53,6 +53,7 @@ func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 		retentionBytes:  v.Int64(config.RetentionBytes),
 	}
 	s.setCompaction(t.Name, v, node)
+	s.compaction.Mirrored = t.IsMirrored()
 	return s
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -15,6 +16,7 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/screen"
+	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -59,20 +61,23 @@ func printRewindPlan(w io.Writer, plan *messages.RewindPlan, all bool) error {
 	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
 	printf(table, "TOPIC\tRECORDS-REMOVED\tOFFSETS-RESTORED\tRESULT\n")
 	topics, more := screen.Worst(plan.Topics, all, func(t messages.RewindTopic) []int64 {
-		return []int64{t.Removed, t.Restored, int64(len(t.Configs))}
+		return []int64{screen.If(t.Incomplete), t.Removed, t.Restored, int64(len(t.Configs))}
 	})
 	for _, t := range topics {
 		result := "complete until " + formatMillis(t.CompleteAt)
-		if t.Kept {
+		switch {
+		case t.Incomplete:
+			result = "MAY LACK RECORDS"
+		case t.Kept:
 			result = "keeps its later records"
-		} else if t.New {
+		case t.New:
 			result = "empty, because the source has created it since"
 		}
 		for _, key := range slices.Sorted(maps.Keys(t.Configs)) {
-			if t.Configs[key] == "" {
+			if t.Configs[key] == "" && key != config.CleanupPolicy {
 				result += "; " + key + " is removed"
 			} else {
-				result += "; " + key + " returns to " + t.Configs[key]
+				result += "; " + key + " returns to " + cmp.Or(t.Configs[key], "an empty list")
 			}
 		}
 		printf(table, "%s\t%d\t%d\t%s\n", t.Name, t.Removed, t.Restored, escape.OneLine(result))
@@ -111,6 +116,8 @@ func printRewindTotals(table io.Writer, plan *messages.RewindPlan) {
 	for _, t := range plan.Topics {
 		restored += t.Restored
 		switch {
+		case t.Incomplete:
+			results["with possible loss"]++
 		case t.Kept:
 			results["kept"]++
 		case t.New:

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -26,4 +27,12 @@ func TestRewindTimes(t *testing.T) {
 		require.Equal(t, want, got, text)
 		require.Equal(t, want == nil, err != nil, text)
 	}
+}
+
+func TestRewindThatLacksRecordsIsNotCalledComplete(t *testing.T) {
+	var out strings.Builder
+	plan := &messages.RewindPlan{Topics: []messages.RewindTopic{{Name: "orders", Incomplete: true}}}
+	require.NoError(t, printRewindPlan(&out, plan, false))
+	require.Contains(t, out.String(), "MAY LACK RECORDS")
+	require.NotContains(t, out.String(), "complete")
 }

@@ -27,6 +27,8 @@ type History struct {
 	versions map[string][]int64
 	latest   map[string]Entry
 	holds    Holds
+	// compactions holds the changes of each topic's compaction in order, so that the holds need not decode every point.
+	compactions map[string][]compactionChange
 }
 
 // Notes is the part of the history that belongs to no single point.
@@ -41,6 +43,7 @@ type Notes struct {
 // Load returns the history that the records make up. It fails with [ErrDamaged].
 func Load(records map[int64][]byte) (*History, error) {
 	h := &History{encoded: map[int64][]byte{}, versions: map[string][]int64{}, latest: map[string]Entry{}}
+	h.compactions = map[string][]compactionChange{}
 	for _, at := range slices.Sorted(maps.Keys(records)) {
 		if at == notesAt {
 			if err := decode(records[at], &h.Notes); err != nil {
@@ -61,6 +64,7 @@ func (h *History) append(at int64, d delta, value []byte) {
 	h.times, h.encoded[at] = append(h.times, at), value
 	for name, e := range d.Topics {
 		h.versions[name], h.latest[name] = append(h.versions[name], at), e
+		h.noteCompaction(name, at, e.RestoreTopic)
 	}
 }
 
@@ -248,6 +252,7 @@ func (h *History) remove(i int) (records []Record, _ error) {
 		if len(h.versions[name]) == 0 {
 			delete(h.versions, name)
 			delete(h.latest, name)
+			delete(h.compactions, name)
 		}
 	}
 	delete(h.encoded, at)

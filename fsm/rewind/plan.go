@@ -184,11 +184,12 @@ func (p *Planner) Finish(counts map[messages.TopicPartition]Count) messages.Rewi
 		then, returns := p.Point.Topics[name]
 		t := messages.RewindTopic{Name: name, Kept: p.kept[name], New: p.isNew[name], CompleteAt: then.CompleteAt}
 		current := p.now.Topics[name]
-		if then.Configs != nil {
-			t.Configs = changedConfigs(current.Configs, then.Configs)
-			if !maps.Equal(current.Deferred, then.Deferred) {
-				t.Deferred = then.Deferred
-			}
+		t.Configs = restoredConfigs(current, then)
+		if then.Configs != nil && !maps.Equal(current.Deferred, then.Deferred) {
+			t.Deferred = then.Deferred
+		}
+		if warning := p.describeExpiry(name, t.Configs); warning != "" {
+			addNote(&p.plan.Warnings, name, warning)
 		}
 		for index := range int32(len(p.now.Topics[name].Appeared)) {
 			tp := messages.TopicPartition{Topic: name, Partition: index}
@@ -225,25 +226,16 @@ func (p *Planner) addPartition(t *messages.RewindTopic, tp messages.TopicPartiti
 		return
 	}
 	t.Removed, t.Restored = t.Removed+c.Records, t.Restored+max(0, min(log.DueStart, then.Until)-then.Start)
+	if c.Problem == "" {
+		return
+	}
+	t.Incomplete, t.CompleteAt = true, 0
 	problem := fmt.Sprintf("partition %d %s", tp.Partition, c.Problem)
-	switch {
-	case c.Problem == "":
-	case p.request.AcceptLoss:
+	if p.request.AcceptLoss {
 		addNote(&p.plan.Warnings, t.Name, problem+", so it may lack records of that time or keep later ones")
-	default:
+	} else {
 		addNote(&p.plan.Refusals, t.Name, problem+"; repair that, choose another time, or accept the result with --accept-data-loss")
 	}
-}
-
-// changedConfigs returns the changes that turn now into then. An empty value removes a config.
-func changedConfigs(now, then map[string]string) map[string]string {
-	changes := map[string]string{}
-	for key := range now {
-		changes[key] = ""
-	}
-	maps.Copy(changes, then)
-	maps.DeleteFunc(changes, func(key, value string) bool { return now[key] == value })
-	return changes
 }
 
 // checkKept refuses to keep a topic if that would keep only a part of a transaction. writers holds each topic's

@@ -123,7 +123,10 @@ func TestLiveGroupsAndDamagedLogsRefuseARewind(t *testing.T) {
 	at, q, damaged := f.take(), messages.RewindRequest{Topics: []string{"t"}}, map[string]Count{"t": {Problem: "has a damaged log"}}
 	require.Contains(t, f.planWith(at, q, damaged).Refusals[0].Text, "partition 0 has a damaged log")
 	q.AcceptLoss = true
-	require.Empty(t, f.planWith(at, q, damaged).Refusals)
+	accepted := f.planWith(at, q, damaged)
+	require.Empty(t, accepted.Refusals)
+	require.True(t, accepted.Topics[0].Incomplete)
+	require.Zero(t, accepted.Topics[0].CompleteAt)
 
 	f.now.Groups["g"] = Group{Offsets: f.now.Groups["g"].Offsets, Live: true}
 	require.Equal(t, []string{"g"}, refused(f.plan(at, "t")))

@@ -95,8 +95,9 @@ type Observation struct {
 type Topic struct {
 	Created           int64
 	Configs, Deferred map[string]string
-	Progress          bool // it is a progress topic
-	Held              bool // the window applies to it
+	Local             map[string]string // as in [messages.RestoreTopic]
+	Progress          bool              // it is a progress topic
+	Held              bool              // the window applies to it
 	// Pending means that the topic's group offsets or configs have not been copied since mirroring of it started.
 	Pending bool
 	// Unsynced means that this coordinator has not copied its group offsets yet.
@@ -155,6 +156,7 @@ func (r reading) entry(offsets map[string][]messages.PartitionOffset) Entry {
 	consistent := r.Consistent[r.name]
 	e := Entry{Created: r.topic.Created, ValidFrom: r.before.ValidFrom, HeldFrom: r.before.HeldFrom, Backfilled: r.before.Backfilled}
 	e.Configs, e.Deferred, e.Set, e.CompleteAt = r.topic.Configs, r.topic.Deferred, consistent.Set, cmp.Or(consistent.At, math.MaxInt64)
+	e.Local = r.topic.Local
 	e.Groups, e.Inexact = withOffsetsOf(consistent, offsets), consistent.Overtaken || consistent.Unsynced || r.topic.Overtaken
 	for index := range int32(len(r.topic.Appeared)) {
 		r.addPartition(&e, index, consistent)

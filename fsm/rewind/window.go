@@ -1,6 +1,7 @@
 package rewind
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -13,22 +14,43 @@ type Holds map[string]TopicHolds
 type TopicHolds struct {
 	Created    int64 // as in [Entry]
 	Partitions []Hold
-	version    int64 // the time of the point that the holds come from
+	Compaction Compaction `json:",omitzero"`
+	HasPoints  bool       `json:",omitempty"` // the topic can be rewound
+	version    int64      // the time of the point that the holds come from
 }
 
-// Hold has the offsets at which the removal of a partition's records stops.
+// Hold says where the removal of a partition's records stops. The zero value lets nothing be removed.
 type Hold struct {
 	Start  int64 `json:",omitempty"` // for retention and purges
 	Stable int64 `json:",omitempty"` // for compaction
 	Empty  bool  `json:",omitempty"` // the oldest point has no record of the partition
+	// Compaction is the topic's. [Holds.Of] sets it.
+	Compaction Compaction `json:"-"`
 }
 
 // Of returns the hold of a partition.
 func (hs Holds) Of(topic string, created int64, partition int32) Hold {
 	if t := hs[topic]; t.Created == created && int(partition) < len(t.Partitions) {
-		return t.Partitions[partition]
+		hold := t.Partitions[partition]
+		hold.Compaction = t.Compaction
+		return hold
 	}
 	return Hold{}
+}
+
+// HasPoints reports whether any topic can be rewound.
+func (hs Holds) HasPoints() bool {
+	for _, t := range hs {
+		if t.HasPoints {
+			return true
+		}
+	}
+	return false
+}
+
+func (t TopicHolds) equal(other TopicHolds) bool {
+	return t.Created == other.Created && t.Compaction == other.Compaction && t.HasPoints == other.HasPoints &&
+		slices.Equal(t.Partitions, other.Partitions)
 }
 
 // Space says how urgently the disks need the space that the window takes.
@@ -51,6 +73,8 @@ func (h *History) Advance(now int64, window time.Duration, inUse []int64, space 
 	full := h.Find(now - window.Milliseconds())
 	if window > 0 {
 		h.HeldFrom = max(h.HeldFrom, slices.Min(append(slices.Clone(inUse), full)))
+	} else if h.Reach().Oldest != 0 { // no point could record that the window has ended
+		h.HeldFrom = h.Newest() + 1
 	}
 	if window == 0 || h.HeldFrom <= full {
 		h.ShrunkAt = 0
@@ -98,7 +122,13 @@ func (h *History) Holds() (_ Holds, changed bool, _ error) {
 	for name, e := range entries {
 		next[name] = holdsOf(e, wanted[name])
 	}
-	changed = h.holds == nil || !maps.EqualFunc(next, h.holds, func(a, b TopicHolds) bool { return a.Created == b.Created && slices.Equal(a.Partitions, b.Partitions) })
+	for name, t := range next {
+		from := h.reachOf(h.latest[name])
+		t.HasPoints = from != 0
+		t.Compaction = h.compactionSince(name, cmp.Or(from, h.Newest()))
+		next[name] = t
+	}
+	changed = h.holds == nil || !maps.EqualFunc(next, h.holds, TopicHolds.equal)
 	h.holds = next
 	return next, changed, nil
 }
@@ -106,7 +136,9 @@ func (h *History) Holds() (_ Holds, changed bool, _ error) {
 func holdsOf(e Entry, version int64) TopicHolds {
 	t := TopicHolds{Created: e.Created, version: version}
 	for _, p := range e.Partitions {
-		t.Partitions = append(t.Partitions, Hold{Start: p.Start, Stable: p.Stable, Empty: p.Start == p.Until})
+		// The last record was in the active segment, which is never compacted. Only a later config may have closed that.
+		stable := max(0, min(p.Stable, p.Until-1))
+		t.Partitions = append(t.Partitions, Hold{Start: p.Start, Stable: stable, Empty: p.Start == p.Until})
 	}
 	return t
 }

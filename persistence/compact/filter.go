@@ -2,6 +2,7 @@ package compact
 
 import (
 	"fmt"
+	"math"
 
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -14,6 +15,8 @@ const BatchBytesMax = 256 << 20
 type Options struct {
 	Rule      Rule
 	NowMillis int64
+	// DelayMillis is how long before NowMillis a delete horizon must have passed.
+	DelayMillis int64
 	// DeleteRetentionMillis is delete.retention.ms: how long a tombstone or marker is retained
 	// after the pass that first finds it removable.
 	DeleteRetentionMillis int64
@@ -143,7 +146,8 @@ func (p *Pass) Filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 
 func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error) {
 	horizon, hasHorizon := h.DeleteHorizon()
-	horizonPassed := hasHorizon && p.o.NowMillis >= horizon && (p.o.KeepDeletesFrom == nil || h.LastOffset() < *p.o.KeepDeletesFrom)
+	horizonPassed := hasHorizon && p.o.NowMillis-p.o.DelayMillis >= horizon &&
+		(p.o.KeepDeletesFrom == nil || h.LastOffset() < *p.o.KeepDeletesFrom)
 	txnIsEmpty, discard := false, false
 	if h.IsControl() {
 		txnIsEmpty = p.txns.onControl(h, b)
@@ -182,7 +186,7 @@ func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 	case len(p.records) == int(h.Records) && !setHorizon:
 		return b, nil
 	case setHorizon:
-		horizon = p.o.NowMillis + p.o.DeleteRetentionMillis
+		horizon = p.o.NowMillis + min(p.o.DeleteRetentionMillis, math.MaxInt64-p.o.NowMillis)
 	}
 	return batch.Rebuild(h, p.records, horizon)
 }

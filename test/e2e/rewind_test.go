@@ -6,9 +6,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -37,11 +39,11 @@ func (e *rewindEstate) startCount(step int) *proc.Process {
 		"processing.guarantee=exactly_once_v2", "statestore.cache.max.bytes=0", "session.timeout.ms=6000", "heartbeat.interval.ms=1000")...)
 }
 
-// awaitRestorePoint returns the time of a restore point in which the word count's topics are complete until now.
-func (e *rewindEstate) awaitRestorePoint() (at string) {
+// awaitRestorePoint returns the time of a restore point in which the topics of the mirror dr are complete until now.
+func (fix *fixture) awaitRestorePoint(topics ...string) (at string) {
 	now := time.Now().UnixMilli()
-	testkit.AwaitWithin(e.t, 3*time.Minute, "a restore point", func() error {
-		plan, err := e.adm.PlanRewind(e.ctx, messages.RewindRequest{Action: messages.RewindPreview, Mirror: "dr", Topics: wordCountTopics})
+	testkit.AwaitWithin(fix.t, 3*time.Minute, "a restore point", func() error {
+		plan, err := fix.adm.PlanRewind(fix.ctx, messages.RewindRequest{Action: messages.RewindPreview, Mirror: "dr", Topics: topics})
 		at = timefmt.Time(time.UnixMilli(plan.At))
 		if err == nil && (len(plan.Refusals)+len(plan.Warnings) > 0 || slices.ContainsFunc(plan.Topics, func(t messages.RewindTopic) bool { return t.CompleteAt < now })) {
 			return fmt.Errorf("the newest is %+v", plan)
@@ -89,7 +91,7 @@ func (e *rewindEstate) corrupt() (at string) {
 		}
 		return nil
 	})
-	at = e.awaitRestorePoint()
+	at = e.awaitRestorePoint(wordCountTopics...)
 	require.NoError(e.t, bad.Kill())
 	return at
 }
@@ -136,7 +138,7 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 	good, stopInput := e.startCount(1), e.feedWordCount()
 	e.commitOffset(e.a, estateGroup, estateInput, 1)
 	e.awaitPoint("dr", time.Now(), wordCountTopics...)
-	goodAt := e.awaitRestorePoint()
+	goodAt := e.awaitRestorePoint(wordCountTopics...)
 	require.NoError(t, good.Kill())
 	e.commitOffset(e.a, estateGroup, estateInput, 0)
 	badAt := e.corrupt()
@@ -181,4 +183,81 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 	require.Contains(t, status, "the rewind window reaches back to")
 	require.NotContains(t, status, "the last drill")
 	e.kagami("verify")
+}
+
+// writeSegments writes records with six keys to the source. Every tenth is large and the next a tombstone, so that
+// 100 of them fill several segments of 1 MiB.
+func (fix *fixture) writeSegments(topic string, count int) {
+	cl := testkit.Client(fix.t, fix.source.Bootstrap(), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+	for i := range count {
+		r := &kgo.Record{Topic: topic, Key: fmt.Append(nil, "k", i%6), Value: []byte("v")}
+		switch i % 10 {
+		case 0:
+			r.Value = make([]byte, 600<<10)
+		case 1:
+			r.Value = nil
+		}
+		require.NoError(fix.t, cl.ProduceSync(fix.ctx, r).FirstErr())
+	}
+}
+
+func TestRewindReturnsRecordsFromBeforeTheWindow(t *testing.T) {
+	fix := newClusterFixture(t, ClusterOptions{Properties: settings("log.cleaner.backoff.ms=200", "log.retention.check.interval.ms=200")})
+	const lagging = "cleanup.policy=compact min.compaction.lag.ms=864000000"
+	mistakes := map[string]struct{ before, key, value string }{
+		"old-compact": {"", "cleanup.policy", "compact"},
+		"old-delete":  {lagging + " retention.ms=1000", "cleanup.policy", "delete"},
+		"old-min-lag": {lagging + " delete.retention.ms=0", "min.compaction.lag.ms", "0"},
+		"old-max-lag": {"cleanup.policy=compact min.cleanable.dirty.ratio=1", "max.compaction.lag.ms", "1000"},
+		"old-time":    {"", "retention.ms", "1000"},
+		"old-bytes":   {"", "retention.bytes", "1"},
+	}
+	topics := slices.Sorted(maps.Keys(mistakes))
+	kagami := func(args ...string) {
+		res, err := Run(fix.ctx, "kagami", append(args, "--mirror", "dr", "-b", fix.bootstrap())...)
+		require.NoError(t, err)
+		require.Zero(t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+	}
+	awaitConfig := func(topic, key, want string) {
+		testkit.Eventually(t, func() bool {
+			value, _ := fix.topicConfig(fix.b, topic, key)
+			return value == want
+		})
+	}
+	for topic, m := range mistakes {
+		fix.createTopic(topic, 1, 1, strings.Fields(m.before+" segment.bytes=1048576")...)
+	}
+	fix.createMirror("dr")
+	fix.start("dr", topics...)
+	fix.awaitState("dr", "MIRRORING", topics...)
+	for _, topic := range topics {
+		awaitConfig(topic, "segment.bytes", "1048576")
+		fix.writeSegments(topic, 100)
+	}
+	fix.awaitEqual(topics...)
+	kagami("mirror", "alter", "--set", "mirror.rewind.ms=86400000")
+	at := fix.awaitRestorePoint(topics...)
+
+	for topic, m := range mistakes {
+		fix.writeSegments(topic, 1)
+		fix.awaitEqual(topic)
+		fix.alterTopic(fix.a, topic, map[string]*string{m.key: &m.value})
+	}
+	for topic, m := range mistakes {
+		awaitConfig(topic, m.key, m.value)
+	}
+	onA := &fixture{t: t, ctx: fix.ctx, b: fix.a}
+	testkit.Eventually(t, func() bool { return len(onA.readAll("old-compact", kgo.ReadCommitted())) < 10 })
+	for _, id := range fix.nodes.IDs() {
+		require.NoError(t, fix.nodes.Node(id).Restart(fix.ctx))
+		fix.awaitISR(topics, fix.nodes.IDs()...)
+	}
+	fix.awaitRestorePoint(topics...)
+
+	kagami("failover", "--yes", "--at", at)
+	fix.runFor(3 * time.Second) // retention and compaction run many times
+	for _, topic := range topics {
+		require.Equal(t, 100, len(fix.readAll(topic, kgo.ReadCommitted())), topic)
+	}
+	fix.awaitReplicas(3, topics...)
 }

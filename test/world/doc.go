@@ -56,7 +56,8 @@
 //	rewind        Nothing that was written after the printed time is readable in a rewound topic, and everything from
 //	              before the point's printed window is, unless it had been purged by then. The configs return. The
 //	              report counts what is removed, as its --dry-run did, and a refusal changes nothing. A point that was
-//	              available before a mistake on the source still is afterwards.
+//	              available before a mistake on the source still is afterwards, with the superseded records and
+//	              tombstones that its configs kept.
 //
 // The rest are:
 //

@@ -42,9 +42,10 @@ type rewind struct {
 	// mistaken is the team that has made mistakes since, or nil. The rewind must then succeed.
 	mistaken *team
 	// These are by topic, and from the source before any mistake.
-	records map[string][]record
-	configs map[string]map[string]string
-	plan    *messages.RewindPlan // from the report
+	records  map[string][]record
+	configs  map[string]map[string]string
+	archives []archive
+	plan     *messages.RewindPlan // from the report
 }
 
 func (r *rewind) options() string {
@@ -99,13 +100,16 @@ func (s *site) newestPoint() (at time.Time, ok bool) {
 // makeMistakesAndRewind harms the team's topics on its home, disturbs the standby, and returns to the point before that.
 func (t *team) makeMistakesAndRewind() {
 	t.repairAll()
-	t.wait(t.between(0, 70*time.Second))
+	archives := t.addRandomArchives()
+	t.wait(t.between(5*time.Second, 70*time.Second))
 	s := t.standby
 	at, ok := s.newestPoint()
 	if !ok {
 		return
 	}
 	m := t.beginMistakes(at)
+	t.spoilArchives(m.rewind, archives)
+	cleanedAt := time.Now().Add(cleanupTime)
 	mistakes := []func(){t.emptyTopics, t.shortenRetention, t.overwriteKeys, t.skipBacklog, t.deleteRandomTopic}
 	for _, i := range t.rand.Perm(len(mistakes))[:1+t.rand.IntN(3)] {
 		mistakes[i]()
@@ -117,7 +121,7 @@ func (t *team) makeMistakesAndRewind() {
 	case 1:
 		s.impairLink(t.between(time.Second, 10*time.Second), memnet.Link{Cut: true})
 	}
-	t.wait(t.between(time.Second, 70*time.Second))
+	t.wait(max(time.Until(cleanedAt), t.between(time.Second, 70*time.Second)))
 	if t.window == day { // the outage can outlast a shorter window
 		m.loseSourceRandomly()
 	}
@@ -142,7 +146,8 @@ func (s *site) configsOf(topic string) map[string]string {
 	require.NoError(s.t, err)
 	configs := map[string]string{}
 	for _, c := range described[0].Configs {
-		if c.Key == "retention.ms" || c.Key == "min.cleanable.dirty.ratio" || c.Key == "segment.ms" && c.Source == kmsg.ConfigSourceDynamicTopicConfig {
+		removes := slices.ContainsFunc(cleanupMistakes(), func(m cleanupMistake) bool { return m.key == c.Key })
+		if removes || (c.Key == "segment.ms" && c.Source == kmsg.ConfigSourceDynamicTopicConfig) {
 			configs[c.Key] = c.MaybeValue()
 		}
 	}
@@ -189,13 +194,19 @@ func (t *team) emptyTopics() {
 
 // shortenRetention lets the records of a topic expire after a second.
 func (t *team) shortenRetention() {
+	t.expire(pick(t.world, t.deletableTopics()...), map[string]string{"retention.ms": "1000", "segment.ms": "1000"})
+	t.wait(15 * time.Second)
+}
+
+// expire sets configs with which the team's home may delete any record of a topic.
+func (t *team) expire(topic string, changes map[string]string) {
 	s := t.home
-	now := s.read(pick(t.world, t.deletableTopics()...))
+	now := s.read(topic)
 	for p := range now.end {
 		t.notePurge(partitionID{now.id, p}, math.MaxInt64)
 	}
 	began := len(t.purges) - len(now.end)
-	t.misconfigure(now.topic, map[string]string{"retention.ms": "1000", "segment.ms": "1000"}, func() {
+	t.misconfigure(topic, changes, func() {
 		time.Sleep(time.Second) // until the site has applied the change
 		after, _ := s.observe(now.topic)
 		for i := began; i < began+len(now.end); i++ {
@@ -206,7 +217,6 @@ func (t *team) shortenRetention() {
 			}
 		}
 	})
-	t.wait(15 * time.Second)
 }
 
 // overwriteKeys writes garbage for every key of the changelog, which both sites may then compact.
@@ -298,6 +308,7 @@ func (m *move) checkRewound(v violation, now contents) {
 	if len(v.records) > 0 {
 		s.violate(v, "%s is called complete until %.3f, but lacks %s", v.topic, completeAt.Sub(s.began).Seconds(), describe(v.records))
 	}
+	m.checkArchive(v, completeAt)
 	if before, known := r.configs[v.topic]; known && !r.plan.Topics[i].New && !maps.Equal(before, s.configsOf(v.topic)) {
 		s.violate(v, "%s had the configs %v, and has %v", v.topic, before, s.configsOf(v.topic))
 	}

@@ -365,6 +365,7 @@ func TestRewindWaitsForALogThatCannotReachItsPoint(t *testing.T) {
 
 		accepted := b.mustRun("failover --yes --accept-data-loss%s", m.rewind.options())
 		require.Contains(red.t, accepted.out, "topic red-in: NOT at a consistent point")
+		require.Regexp(red.t, `(?m)^red-in .* unknown$`, accepted.out)
 		require.True(red.t, acceptsWrites(red.input()) && acceptsWrites(red.output()))
 		for _, r := range b.read(red.output()).readable {
 			require.False(red.t, r.written.After(m.rewind.at))
