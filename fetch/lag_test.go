@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
 )
 
 func timingAt(second int64) fetchTiming {
@@ -64,4 +66,16 @@ func TestFormerLeaderDoesNotCoverARound(t *testing.T) {
 	current.epoch = 1
 	l.observeProcessed(current, 10, 10)
 	require.Equal(t, int64(1000), l.Snapshot().Progress.CoveredAt)
+}
+
+func TestReplacementEndsWhenTheCopyHasCaughtUp(t *testing.T) {
+	for name, lastHW := range map[string]int64{"idle source": 20, "busy source": 30} {
+		lag, now := NewLag(), time.Now()
+		timing, replacement := fetchTiming{sent: now, received: now}, messages.Replacement{Since: 1, End: 10}
+		lag.Update(now, func(p *messages.Progress) { p.Replacement = replacement })
+		lag.observeProcessed(timing, 20, 15)
+		require.Equal(t, replacement, lag.Snapshot().Progress.Replacement, name)
+		lag.observeProcessed(timing, lastHW, 20)
+		require.Zero(t, lag.Snapshot().Progress.Replacement, name)
+	}
 }
