@@ -144,6 +144,16 @@ func TestUsableCopyIsStoredWhileTheTargetIsDown(t *testing.T) {
 	require.Zero(t, s.decision.Status.Remaining)
 }
 
+func TestNothingChangesUntilTheTargetIsToldThatItIsIncomplete(t *testing.T) {
+	s := reversed(t, asPlanned)
+	clear(s.copiedAt)
+	s.rejectsOriginals = true
+	s.awaitRisk(protection.KindTargetStalled)
+	require.True(t, s.stored.CaughtUp)
+	require.Empty(t, s.stored.Partitions)
+	s.settle()
+}
+
 func TestOfflinePartitionHoldsBackTruncationsButNotAFailover(t *testing.T) {
 	s := reversed(t, asPlanned)
 	offline := s.kafka.partitions[input]

@@ -136,6 +136,11 @@ func (s *simulation) executeOnKafka(action Action) error {
 			return errRejected
 		}
 		k.setConfigs(a.Others)
+	case *StoreOriginals:
+		if s.rejectsOriginals {
+			return errRejected
+		}
+		maps.Copy(k.originals, a.Originals)
 	case *Unlock:
 		for name := range a.Changes {
 			if (s.stored.Named(name).Stage == messages.TargetFed || !s.topic(name).Moves) && !s.isUntouched(name) {
@@ -170,8 +175,6 @@ func (s *simulation) executeOnGroups(action Action) {
 		}
 	case *ReadOriginals:
 		a.Originals = maps.Clone(k.originals)
-	case *StoreOriginals:
-		maps.Copy(k.originals, a.Originals)
 	case *DeleteOriginals:
 		clear(k.originals)
 	case *ReadAccess:

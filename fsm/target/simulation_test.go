@@ -95,12 +95,13 @@ type simulation struct {
 
 	writtenAt map[string]time.Time // by value
 	// sourceLostAt is zero while the source is running.
-	sourceLostAt   time.Time
-	withoutPoint   []string
-	hasMembers     bool // the group on the target
-	groupIsUnknown bool // this cluster has no offsets of the group
-	rejectsConfigs bool
-	earlier        earlierCopy
+	sourceLostAt     time.Time
+	withoutPoint     []string
+	hasMembers       bool // the group on the target
+	groupIsUnknown   bool // this cluster has no offsets of the group
+	rejectsOriginals bool
+	rejectsConfigs   bool
+	earlier          earlierCopy
 
 	// After a reversal, a topic's local logs are empty until copiedAt. tail has what only the target has, and quarantined its saved values.
 	copiedAt    map[string]time.Time
@@ -539,7 +540,7 @@ func (s *simulation) touch(a Action, name string) {
 // heal ends all faults.
 func (s *simulation) heal() {
 	s.cutOff, s.failureRate = false, 0
-	s.rejectsConfigs = false
+	s.rejectsConfigs, s.rejectsOriginals = false, false
 	clear(s.slow)
 	if s.feed == nil {
 		s.restart()
