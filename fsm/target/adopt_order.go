@@ -63,7 +63,11 @@ func (p *pass) awaitUsableCopy() {
 	}
 	c := &p.catchUp
 	interval := syncsInterval
-	c.behind = p.adoptingThat(p.isIncomplete)
+	// Progress topics and group offsets wait for the other records, so those are named first.
+	c.behind = p.adoptingThat(func(t topic) bool { return p.lacksRecords(t, false) })
+	if len(c.behind) == 0 {
+		c.behind = p.adoptingThat(p.isIncomplete)
+	}
 	switch {
 	case len(c.behind) > 0:
 		c.incompleteAt = p.Now
@@ -111,12 +115,19 @@ func (p *pass) adoptingThat(match func(topic) bool) (names []string) {
 
 // isIncomplete reports whether a topic is known not to have caught up with the source yet, or was stopped before it had.
 func (p *pass) isIncomplete(t topic) bool {
+	isPending := t.ConfigsPending || t.OffsetsPending
+	return !t.Mirrored || isPending || p.lacksRecords(t, true)
+}
+
+// lacksRecords reports whether a log of a topic is known never to have caught up. Those of progress topics count only
+// withProgress.
+func (p *pass) lacksRecords(t topic, withProgress bool) bool {
 	for tp := range t.partitions {
 		if log, read := p.logs.Of[tp]; read && log.CompleteAt == 0 {
-			return true
+			return withProgress || !log.Progress
 		}
 	}
-	return !t.Mirrored || t.ConfigsPending || t.OffsetsPending
+	return false
 }
 
 // isUnusable reports whether a topic that has caught up once does not yet fit the group offsets and the other topics.

@@ -103,6 +103,7 @@ func TestTopicThatHoldsBackAnAdoptionIsNamedAndCanBeLeftOut(t *testing.T) {
 	s := reversed(t, asPlanned)
 	s.copiedAt[input.Topic] = s.now.Add(time.Hour)
 	s.withoutPoint = []string{input.Topic, progress.Topic}
+	s.changeTopic(progress.Topic, func(t *LocalTopic) { t.OffsetsPending = true })
 	s.run(30 * time.Second)
 	require.Len(t, s.decision.Status.Findings, 1)
 	f := s.decision.Status.Findings[0]
@@ -110,6 +111,7 @@ func TestTopicThatHoldsBackAnAdoptionIsNamedAndCanBeLeftOut(t *testing.T) {
 	require.Regexp(t, "offsets in it: app. .* share them: progress.", f.Fix)
 
 	s.topics = s.topics[1:]
+	s.changeTopic(progress.Topic, func(t *LocalTopic) { t.OffsetsPending = false })
 	s.run(pointPatience - time.Second)
 	require.True(t, s.hasEarlierCopy(), "the other topic has no consistent point yet")
 	s.settle()
