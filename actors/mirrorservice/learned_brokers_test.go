@@ -12,6 +12,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -121,6 +122,7 @@ func TestLearnedBrokersAreForgottenWithTheSettings(t *testing.T) {
 }
 
 func TestLearnedBrokersFollowTheSource(t *testing.T) {
+	sample.Skip(t, "TestMirroringContinuesThroughLearnedBrokers")
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 3, 1)
 		n := startNode(t, t.TempDir())

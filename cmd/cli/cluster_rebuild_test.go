@@ -25,6 +25,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 	"kagami/test/virtual"
 )
@@ -180,6 +181,7 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 // flushed, so the rebuild can detect damage to those two fields only by comparing the copies of
 // different nodes.
 func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
+	sample.Skip(t, "TestRebuildChoosesTheBestIntactPrefix")
 	t.Parallel()
 	s := newSite(t)
 	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)

@@ -23,6 +23,7 @@ import (
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/nodetest"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -69,6 +70,7 @@ func TestDrillCopyIsWhatAFailoverWouldLeave(t *testing.T) {
 }
 
 func TestDrillExitsWithItsCommandAndNeedsNoSource(t *testing.T) {
+	sample.Skip(t, "TestDrillPassesOnlyIfAnApplicationUsesTheCopy")
 	t.Parallel()
 	a, b := mirroredSites(t)
 	nodetest.Stop(t, a.node)
@@ -115,6 +117,7 @@ func TestDrillThatCannotFailOverReplacesTheLastResult(t *testing.T) {
 }
 
 func TestDrillLeavesNothingBehindAfterSignals(t *testing.T) {
+	sample.Skip(t, "TestKilledDrillLeavesNeitherProcessesNorFiles")
 	t.Parallel()
 	_, b := mirroredSites(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)

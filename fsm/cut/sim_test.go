@@ -223,7 +223,7 @@ func TestEveryExclusionRuleIsNeeded(t *testing.T) {
 }
 
 func TestTrackerMemoryIsFlatInSteadyState(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range sample.Count[uint64](6) {
 		m := newSimulation(seed, "", nil)
 		m.calm = true
 		var peaks [2]int

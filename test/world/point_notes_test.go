@@ -13,6 +13,7 @@ import (
 
 	"kagami/internal/protection"
 	"kagami/test/memnet"
+	"kagami/test/sample"
 	"kagami/test/testkit"
 )
 
@@ -32,6 +33,7 @@ func commitRapidly(ctx context.Context, producer *kgo.Client, topics ...string) 
 }
 
 func TestRapidVersion1TransactionsAreNamedAsTheCauseOfAMissingPoint(t *testing.T) {
+	sample.Skip(t, "TestFailoverNamesWhatAnExactlyOnceApplicationLacks")
 	script(t, func(w *world) {
 		w.addTeam("red", workload{plain: true, interval: time.Second})
 		testkit.CreateTopic(w.t, w.a.cl, "red-left", 1, 1)

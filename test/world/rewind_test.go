@@ -164,6 +164,7 @@ func TestPurgeThatOvertakesTheCopyIsARisk(t *testing.T) {
 }
 
 func TestOffsetJumpDoesNotHideAnEarlyRemoval(t *testing.T) {
+	sample.Skip(t, "TestEarlyRemovalIsARiskUntilItIsWaived")
 	withWindow(t, 0, workload{plain: true, interval: time.Second}, func(red *team) {
 		old := red.a.read(red.input()).end
 		red.loseAndFailOver(red.b)
@@ -189,6 +190,7 @@ func TestPurgeWithinABatchBeforeTheFirstCopyIsNoRisk(t *testing.T) {
 }
 
 func TestOrdinaryRemovalsAreNoRisk(t *testing.T) {
+	sample.Skip(t, "TestPurgeWithinABatchBeforeTheFirstCopyIsNoRisk")
 	withWindow(t, time.Hour, workload{plain: true, interval: time.Second}, func(red *team) {
 		const expiring, routine = "red-expiring", "red-app-repartition"
 		red.a.mustRun("topic create %s --config retention.ms=20000 --config segment.ms=1000", expiring)
@@ -296,6 +298,7 @@ func TestFailoverWithoutATimeGivesUpTheWindow(t *testing.T) {
 }
 
 func TestWindowMovesOnAndEndsForAnExcludedTopic(t *testing.T) {
+	sample.Skip(t, "TestWindowShrinksOnAFullDisk")
 	withWindow(t, 3*time.Minute, writesTransactions, func(red *team) {
 		b, old := red.b, time.Now().UTC().Format(time.RFC3339)
 		red.purge(red.input())

@@ -530,6 +530,7 @@ func TestUnseenApplicationIsNotCalledExact(t *testing.T) {
 
 // The warning reaches an operator who may not see the group, although the mirror itself may not see it either.
 func TestDeniedGroupIsNotCalledExact(t *testing.T) {
+	sample.Skip(t, "TestFailoverNamesAGroupWhoseOffsetsAreNotCopied")
 	script(t, func(w *world) {
 		red := w.addTeam("red", copiesExactlyOnce)
 		w.a.mustRun("acl add --deny-principal User:mirror-b --operation Describe --group %s", red.group())

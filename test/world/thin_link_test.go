@@ -124,6 +124,7 @@ func TestConsistentPointAdvancesPastABacklogOfAnInternalTopic(t *testing.T) {
 }
 
 func TestSourceWhoseMetadataArrivesSlowlyIsNotUnreachable(t *testing.T) {
+	sample.Skip(t, "TestBatchThatTakesLongerThanTheTimeoutIsCopied")
 	virtual.Run(t, func(t *testing.T) {
 		w := newBulkWorld(t)
 		for i := range 200 {
