@@ -53,6 +53,30 @@ func (s *Source) openLog(ctx context.Context, tp messages.TopicPartition) (sourc
 	return sourceLog{leader: redialingBroker{s.client.Broker(int(leader.ID))}, address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
 }
 
+// FirstOffsetAt returns the first offset of a partition whose timestamp is at least millis, or NoOffset if there is none.
+func (s *Source) FirstOffsetAt(ctx context.Context, tp messages.TopicPartition, millis int64) (int64, error) {
+	log, err := s.openLog(ctx, tp)
+	if err != nil {
+		return 0, err
+	}
+	offset, err := log.listOffset(ctx, millis)
+	if errors.Is(err, errNotInResponse) {
+		return messages.NoOffset, nil
+	}
+	return offset, err
+}
+
+// SampleBatches returns about 64 KiB of a partition's batches, starting with the one that contains offset. Only the
+// first is sure to be complete.
+func (s *Source) SampleBatches(ctx context.Context, tp messages.TopicPartition, offset int64) ([]byte, error) {
+	const sampleBytes = 64 << 10
+	log, err := s.openLog(ctx, tp)
+	if err != nil {
+		return nil, err
+	}
+	return log.readBatches(ctx, offset, sampleBytes)
+}
+
 // redialingBroker repeats a read-only request once if its connection was closed. The
 // client notices a broker restart only when it next uses an idle connection.
 type redialingBroker struct{ broker *kgo.Broker }

@@ -21,6 +21,11 @@ type AdoptedTopic struct {
 	FedEpochs  Epochs `json:"fedEpochs,omitempty"`
 	// CopiedEnds says how much of each partition the source got before it took over. It is empty if that is unknown.
 	CopiedEnds []CopiedEnd `json:"copiedEnds,omitempty"`
+	// SourceLacks means that the source may lack older records of a handed over topic that no application has deleted.
+	SourceLacks bool `json:"sourceLacks,omitempty"`
+	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does not
+	// tell, because it may follow that of a new source only after the adoption.
+	KeepBelow StartOffsets `json:"keepBelow,omitempty"`
 	// HandedBack means that a handback adopts it. FedEpochs then has [HandbackTopic].MirroredEpochs.
 	HandedBack bool `json:"handedBack,omitempty"`
 	// Rewound means that a rewind has restored records that it may have deleted, and that it must get again.
@@ -84,6 +89,8 @@ type TopicReversal struct {
 	Handover
 	// HandedOverBy is the topic's ID on the former source. It is zero once a target has been added.
 	HandedOverBy TopicID `json:"handedOverBy"`
+	// Lacked says why the new source lacked records of the former one when the topic moved, or is 0.
+	Lacked LossCause `json:"lacked,omitempty"`
 	// Restarted means that the topic has been stopped and started again since. The other fields are then empty, except for ID.
 	Restarted bool `json:"restarted,omitempty"`
 }

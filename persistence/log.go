@@ -87,6 +87,9 @@ type Log interface {
 	RecoveryPoint() int64
 	// Damaged reports whether a segment is known to have damaged batches that are not yet repaired.
 	Damaged() bool
+	// GivenUp returns the ranges whose loss an operator has accepted on this replica, or nil while the log is not
+	// loaded. They may have been removed or filled again since. The caller must not modify the result.
+	GivenUp() []OffsetRange
 	// SizeBytes is the size of all .log files.
 	SizeBytes() int64
 

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 )
@@ -20,6 +21,8 @@ type logFiles struct {
 	log   *zap.Logger
 	dir   string
 	info  Info
+
+	givenUp atomic.Pointer[[]OffsetRange] // the content of givenUpFile, or nil
 }
 
 func (d *logFiles) logger() *zap.Logger {

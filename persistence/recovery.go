@@ -23,6 +23,9 @@ func (l *segmentLog) load() error {
 	if err != nil {
 		return err
 	}
+	if found.has(givenUpFile) {
+		l.files.loadGivenUp()
+	}
 	if err := l.loadLayout(found, clean); err != nil {
 		return err
 	}

@@ -69,6 +69,7 @@ func (r *recovery) replaceLostManifest() error {
 // segment reaches, and whether the log may have been compacted.
 func (r *recovery) inspectAdoptedSegments() error {
 	m := &r.set.manifest
+	var givenUp []OffsetRange
 	for _, rec := range m.segments() {
 		s, records := newEmptySegment(r.files.dir, rec.base), int64(0)
 		st, _ := r.files.fs.Stat(s.log.path()) // ignore the error: the scan reports it
@@ -88,8 +89,11 @@ func (r *recovery) inspectAdoptedSegments() error {
 		} else if rec.base < m.active.base && records < rec.next-rec.base {
 			m.cleaningTo, m.purgedTo = m.active.base, m.active.base
 		}
+		if r.found.has(acceptLossFile) && rec.base < m.active.base && s.next < rec.next { // a segment may be missing
+			givenUp = append(givenUp, OffsetRange{s.next, rec.next})
+		}
 	}
-	return nil
+	return r.files.addGivenUp(givenUp)
 }
 
 // replaceMissingSegment creates an empty file for a listed segment that is missing, so that it can be
@@ -300,9 +304,11 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 		fresh.trackBatch(h, math.MaxInt)
 		_, _ = w.Write(b) // w.Flush below reports any error
 	}
+	var givenUp []OffsetRange
 	fillTo := func(end int64) {
 		if fresh.next < end {
 			r.files.logger().Warn("skipping damaged offsets because the operator accepted their loss", zap.Int64("first_offset", fresh.next), zap.Int64("last_offset", end-1))
+			givenUp = append(givenUp, OffsetRange{fresh.next, end})
 			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
 		}
 	}
@@ -326,7 +332,7 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 	if err == nil || IsDamage(err) {
 		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // copy the unflushed batches unchanged
 	}
-	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close()); err == nil {
+	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close(), r.files.addGivenUp(givenUp)); err == nil {
 		err = r.files.fs.Rename(name+truncateSuffix, name)
 	}
 	if err != nil {

@@ -217,6 +217,9 @@ func (p *plan) updateTopicStarts(c messages.UpdateTopicStarts) {
 		if t.SourceID().IsZero() {
 			start.SourceID = &u.SourceID
 		}
+		if u.Check != nil && u.CreatedAt == t.CreatedAt {
+			start.Check = *u.Check
+		}
 		if start.OffsetsPending == u.OffsetsCopied {
 			start.OffsetsPending = 0
 		}

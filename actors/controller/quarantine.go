@@ -15,7 +15,7 @@ import (
 // down at the removal has quarantined them later.
 const quarantineNoteMargin = 24 * time.Hour
 
-// quarantineTopics removes the copies of topics that the source has deleted or recreated.
+// quarantineTopics removes the copies of topics that the source has deleted or recreated, or that lack records.
 func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
 	m, err := p.findMirror(c.Mirror)
 	if err != nil {

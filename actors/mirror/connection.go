@@ -28,6 +28,8 @@ type connection struct {
 	source     *fetch.Source
 	syncSource *fetch.Source   // separate, so that slow config and ACL requests do not delay refreshes
 	clients    []*fetch.Source // all of them, including those of the offset sync and the rounds
+
+	starts *startWatch // nil if the clients could not be created
 }
 
 // open returns a new client of the source, or nil once err is set.
@@ -107,6 +109,9 @@ func (m *mirrorActor) connect(c actor.Context) {
 	}
 	node := m.Config
 	m.workers.Go(func() { watchSeeds(ctx, node, seeds) })
+	starts := &startWatch{find: m.Suspects}
+	conn.starts = starts
+	m.workers.Go(func() { starts.run(ctx, node.Clock) })
 	login := &loginTest{Config: m.Config, handle: h, source: config}
 	h.login.Store(login)
 	m.workers.Go(func() { login.repeat(ctx) })

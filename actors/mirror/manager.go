@@ -33,6 +33,7 @@ type Config struct {
 	Settings   func() Settings
 	Static     map[string]string // the settings in the node's file
 	InUse      access.FindInUse
+	Suspects   FindSuspects
 	FindTarget access.FindTarget // may be nil
 	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
 	Clock      clock.Clock

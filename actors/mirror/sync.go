@@ -64,6 +64,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 		s.inspectedAfter = now
 	}
 	s.Source = m.conn.syncSource
+	s.starts = m.conn.starts
 	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
 	m.syncCycle = cycle
@@ -107,6 +108,7 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 type syncer struct {
 	syncrun.Run
 	host      Host
+	starts    *startWatch // may be nil
 	inspected *atomic.Pointer[inspect.Result]
 	// inspectedAfter spares the source an inspection in every sync while topics are started one by one.
 	inspectedAfter time.Time

@@ -41,6 +41,9 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	if err := s.followChains(ctx, read); err != nil {
 		return err
 	}
+	if s.starts != nil {
+		s.starts.observe(s.Run, topics, read)
+	}
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
 		if s.IsFirstOccurrence(n.topic + "\x00" + n.text) {

@@ -24,6 +24,8 @@ const (
 	readProgress  bus.Method[*pb.Empty, *pb.Progress]                      = "mirrors.progress"
 	syncOffsets   bus.Method[*pb.SyncOffsets, *pb.SyncedOffsets]           = "mirrors.sync-offsets"
 	syncLimit     bus.Method[string, time.Duration]                        = "mirrors.sync-limit"
+
+	listSuspects bus.Method[map[string]suspectsQuery, map[string]suspectsFound] = "mirrors.suspects"
 )
 
 // Routes serves the requests of all nodes to this node's mirrors and partitions. Requests about
@@ -32,7 +34,7 @@ func (n *Node) Routes() []bus.Route {
 	return append(slices.Concat(n.Points.Routes(), n.Rewinds.Routes()),
 		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions), namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
 		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions), actors.ListMirrors.Route(n.listMirrors),
-		actors.PartitionRanges.Route(n.partitionRanges),
+		actors.PartitionRanges.Route(n.partitionRanges), listSuspects.Route(n.localSuspects),
 		actors.Horizon.Route(func(_ context.Context, q *pb.HorizonQuery) (*pb.Horizon, error) {
 			return n.Mirrors.Horizon(q.GetMirror())
 		}),

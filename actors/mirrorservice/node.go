@@ -102,7 +102,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	listener, rewinds := &lateListener{}, &lateRewinds{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
 		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
-		Static: cfg.Static, InUse: n.inUse, FindTarget: n.config.Targets.Standby,
+		Static: cfg.Static, InUse: n.inUse, Suspects: n.findSuspects, FindTarget: n.config.Targets.Standby,
 	}, listener)
 	link := n.Mirrors.Client()
 	skipMarkers, stopSkipping := n.startSkipping(ctx)

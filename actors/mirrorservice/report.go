@@ -47,6 +47,7 @@ func (n *Node) Report(name string) *protection.Report {
 			r.Findings = append(r.Findings, f)
 		}
 	}
+	addMissingRecords(r, image, m, topics)
 	addPendingOffsets(r, topics)
 	addPendingConfigs(r, topics)
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)

@@ -36,7 +36,8 @@ type candidate struct {
 	found  []*feed.Adoption
 	counts []feed.Counts
 
-	olderLost int64 // the records before the source's log start that the target may lose
+	lacked    messages.LossCause // see [messages.TopicReversal]
+	olderLost int64              // the records before the source's log start that the target may lose
 }
 
 // planAdoptions works out what the target keeps of the topics that it has.
@@ -87,6 +88,7 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		p.judge(c, slices.ContainsFunc(c.leaders, func(r kafka.Replica) bool { return after[r.TopicPartition].End != before[r.TopicPartition].End }))
 	}
 	p.sumOlderLosses(candidates)
+	p.keepOlder(candidates)
 	if len(behind) > 0 {
 		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(behind))
 	}
@@ -155,6 +157,8 @@ func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *cand
 	if r := t.Start.Reversal; r != nil && r.HandedOverBy == there.ID {
 		c.adopted.HandedOver, c.adopted.FedEpochs = true, r.FedEpochs()
 		c.adopted.CopiedEnds = r.CopiedEnds
+		c.lacked = r.Lacked
+		c.adopted.SourceLacks = r.Lacked != 0 || p.shorterLimit(c) != ""
 	}
 	former := p.image.Target(t.Mirror).Topic(t)
 	c.wasFed = c.adopted.WasLocked && original.CompleteAt > 0 && former.TargetID == there.ID && former.Stage == messages.TargetFed
@@ -300,7 +304,13 @@ func (p *planner) judge(c *candidate, isWritten bool) {
 			plural.Count(replacedOlder, "record"), c.Name, plural.Word(replacedOlder, "is", "are"), sum.Replaced)
 		c.olderLost += replacedOlder
 	}
-	if key := p.compareConfigs(c); key != "" && older > 0 {
+	p.judgeGivenUp(c, sum.Replaced)
+	key := p.compareConfigs(c)
+	if own := p.shorterLimit(c); own != "" && older > 0 {
+		p.lose("up to %s of %s %s older than the source's, and a lower %s may delete %s; to prevent that, raise it on the source and on Kagami",
+			plural.Count(older, "record"), c.Name, plural.Word(older, "is", "are"), own, plural.Word(older, "it", "them"))
+		c.olderLost += older
+	} else if key != "" && older > 0 {
 		p.lose("up to %s of %s %s older than the source's, and the source's %s may delete %s",
 			plural.Count(older, "record"), c.Name, plural.Word(older, "is", "are"), key, plural.Word(older, "it", "them"))
 		c.olderLost += older

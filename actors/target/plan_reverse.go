@@ -31,8 +31,9 @@ type reversal struct {
 
 	source   *kafka.Cluster
 	onSource map[string]fetch.SourceTopic
-	topics   []*metadata.Topic // as they are after the reversal
-	grants   feed.Grants       // the new source's ACLs, quotas and group configs
+	configs  map[string]fetch.TopicConfigs // on the new source
+	topics   []*metadata.Topic             // as they are after the reversal
+	grants   feed.Grants                   // the new source's ACLs, quotas and group configs
 	refusals []string
 }
 
@@ -243,7 +244,7 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 	if err != nil {
 		return err
 	}
-	r.onSource = cluster.Topics
+	r.onSource, r.configs = cluster.Topics, configs
 	for _, t := range topics {
 		switch there, exists := cluster.Topics[t.Name]; {
 		case !exists || there.Err != nil || configs[t.Name].Err != nil:
@@ -273,6 +274,11 @@ func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, conf
 		maps.DeleteFunc(t.Configs, func(key, _ string) bool {
 			return config.CopyExcluded(r.mirror.Configs, key) || config.Topic().Lookup(key) == nil
 		})
+		for key, value := range local.Configs { // the local values of these stay, and reach the new target
+			if config.CopyExcluded(r.mirror.Configs, key) && config.ControlsCleanup(key) {
+				t.Configs[key] = value
+			}
+		}
 	}
 	return &t
 }

@@ -78,6 +78,7 @@ type Service struct {
 func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
 	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
+		hostStartsCall.Route(s.localHostStarts),
 		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
 		return nil, err
@@ -241,6 +242,7 @@ func (s *Service) report(ctx context.Context, mirror string) messages.TargetRepo
 		}
 	}
 	report.Target = t.Target
+	addMissingRecords(report.Partitions, image)
 	if t.Phase == messages.TargetRemoving || t.Abandoned {
 		for _, item := range feed.Leftovers(t) {
 			report.Leftovers = append(report.Leftovers, item.String())

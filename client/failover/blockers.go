@@ -168,11 +168,14 @@ func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
 	})
 }
 
-// findUncopied describes the selected source topics that the mirror will not copy until the operator acts.
+// findUncopied describes the selected source topics that the mirror will not copy, or not completely, until the operator acts.
 func findUncopied(m client.MirrorStatus) (problems []string) {
 	for _, f := range m.Findings {
 		if slices.Contains([]protection.Kind{protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated, protection.KindDeleted}, f.Kind) {
 			problems = append(problems, strings.TrimSuffix(f.String()+"; if it is not needed, leave it out with --topics or kagami retire. "+f.Fix, ". "))
+		}
+		if f.Kind == protection.KindRecordsMissing && f.Risk {
+			problems = append(problems, f.String())
 		}
 	}
 	return problems

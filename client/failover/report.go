@@ -3,6 +3,7 @@ package failover
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"kagami/client"
@@ -210,7 +211,13 @@ func (r *Report) addJumps(m client.MirrorStatus) {
 // addWarnings adds the findings of a status that affect the work of applications or need a step after the stop, unless the report has them.
 func (r *Report) addWarnings(m client.MirrorStatus) {
 	for _, f := range m.Findings {
-		if (f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending) && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
+		warns := f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending
+		if f.Kind == protection.KindRecordsMissing { // its repair needs a running mirror
+			warns = true
+			f.Text, _, _ = strings.Cut(f.Text, ";")
+			f.Fix = ""
+		}
+		if warns && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
 			r.Warnings = append(r.Warnings, f)
 		}
 	}

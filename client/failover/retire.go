@@ -57,7 +57,8 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 }
 
 // Quarantine moves the copies of the topics that match o.Topics, and that the source has deleted or recreated, to the
-// quarantine and deletes them. The mirror then copies the source's new topics with those names. Quarantine waits for the
+// quarantine and deletes them. It does the same with those that have a [protection.KindRecordsMissing] risk.
+// The mirror then copies the source's new topics with those names. Quarantine waits for the
 // deletion, returns the names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which clients have written. Of the
 // options, it uses Mirror, Topics and Confirm.
 func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
@@ -65,7 +66,11 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 	if err != nil {
 		return nil, err
 	}
-	var topics []string
+	incomplete := findIncomplete(m)
+	topics := slices.Clone(incomplete)
+	if outage, found := protection.FindOutage(m.Findings); found && len(topics) > 0 {
+		return nil, fmt.Errorf("nothing was changed, because the records could not be copied again: %s", outage)
+	}
 	for _, f := range m.Findings {
 		if f.Kind == protection.KindDeleted || f.Kind == protection.KindRecreated {
 			topics = append(topics, f.Topics...)
@@ -77,7 +82,7 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 		}
 	}
 	if topics = slices.Compact(slices.Sorted(slices.Values(topics))); len(topics) == 0 {
-		return nil, newError(ErrNoTopics, nil, "the status reports no topic of mirror %s that matches %q as deleted or recreated on the source, so nothing was changed", m.Name, messages.FormatList(o.Topics))
+		return nil, newError(ErrNoTopics, nil, "the status reports no topic of mirror %s that matches %q as deleted or recreated on the source, or as lacking records, so nothing was changed", m.Name, messages.FormatList(o.Topics))
 	}
 	for _, p := range m.Details {
 		if p.Stop != nil && p.LogEnd > p.Stop.LocalWritesFrom && slices.Contains(topics, p.Topic) {
@@ -100,13 +105,36 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 	}
 	for {
 		now, err := adm.ListTopics(uncached, topics...)
-		if err == nil && !slices.ContainsFunc(topics, func(topic string) bool { return now.Has(topic) && now[topic].ID == old[topic].ID }) {
+		remains := func(topic string) bool {
+			return now.Has(topic) && now[topic].ID == old[topic].ID && !slices.Contains(incomplete, topic)
+		}
+		if err == nil && !slices.ContainsFunc(topics, remains) && areReplaced(ctx, dst, o, incomplete) {
 			return topics, nil
 		}
 		if (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
 			return nil, fmt.Errorf("%w; the topics are removed once they have been deleted on the mirror's target, and kagami status says what delays that", context.Cause(ctx))
 		}
 	}
+}
+
+// findIncomplete returns the topics that lack records which the source still has, unless that is waived.
+func findIncomplete(m client.MirrorStatus) (topics []string) {
+	for _, f := range m.Findings {
+		if f.Kind == protection.KindRecordsMissing && f.Risk {
+			topics = append(topics, f.Topics...)
+		}
+	}
+	return topics
+}
+
+// areReplaced reports whether the incomplete copies are gone. Their IDs do not tell, because the new copies get the same.
+func areReplaced(ctx context.Context, dst *client.Client, o Options, incomplete []string) bool {
+	if len(incomplete) == 0 {
+		return true
+	}
+	m, err := readSelected(ctx, dst, o)
+	return err == nil && m.Situation.Name != protection.StatusUnknown &&
+		!slices.ContainsFunc(findIncomplete(m), func(topic string) bool { return slices.Contains(incomplete, topic) })
 }
 
 // readSelected returns the status of the topics that o selects.

@@ -257,14 +257,15 @@ A retired copy counts again once it is started. A source topic
 without a copy is added to mirror.topics.exclude.
 
 With --quarantine, the copies of topics that the source has deleted or recreated are moved to the
-quarantine and deleted instead. A new source topic with such a name is then mirrored.`,
+quarantine and deleted instead. A new source topic with such a name is then mirrored. A topic with the
+risk records-missing is copied again in the same way.`,
 		Example: "  kagami retire --mirror dr --topics orders",
 	}
 	var o failover.Options
 	conn, fs := addConnectionFlags(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
-	quarantine := fs.Bool("quarantine", false, "move the copies of deleted or recreated topics to the quarantine, and mirror new topics with their names")
+	quarantine := fs.Bool("quarantine", false, "move the copies of deleted, recreated or incomplete topics to the quarantine, and mirror new topics with their names")
 	confirm := addConfirmation(cmd)
 	addTimeoutFlag(cmd, time.Minute)
 	addShowAllFlag(cmd)

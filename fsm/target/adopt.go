@@ -89,7 +89,8 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kafka.Replica
 	stored := messages.TargetPartition{Topic: host.Topic, Partition: host.Partition, ProducerMask: messages.ProducerMask(t.SourceID, host.TopicID)}
 	a := &Adoption{Comparison: newComparison(t.Configs, stored, log, now), Host: host, FedEpoch: adopted.FedEpochs.At(host.Partition), leftOutBelow: messages.NoOffset, rewound: adopted.Rewound}
 	a.compacted, a.knowsFedEpoch = a.compacted || adopted.Compacted, a.FedEpoch != messages.NoEpoch || adopted.HandedBack
-	if adopted.HandedOver {
+	a.KeepBelow = adopted.KeepBelow.At(host.Partition)
+	if adopted.HandedOver && !adopted.SourceLacks {
 		a.leftOutBelow = t.StartOffsets.At(host.Partition)
 	}
 	if int(host.Partition) < len(adopted.CopiedEnds) {
@@ -163,7 +164,7 @@ func (a *Adoption) With(local LocalReader, host HostLog, groups []kafka.Group) (
 		return err
 	}
 	if host.Start < a.OlderEnd() {
-		a.KeepBelow = a.OlderEnd()
+		a.KeepBelow = max(a.KeepBelow, a.OlderEnd())
 	}
 	a.Epochs, err = host.epochs()
 	return err

@@ -71,24 +71,13 @@ type HostLog struct {
 type Compared struct {
 	Prefix Prefix // what the broker keeps of its log
 	End    int64  // the broker's high watermark
-	// LostBelow is the broker's log start offset if the broker has deleted records that it should have kept, and
-	// otherwise 0.
-	LostBelow int64
-	Err       error
+	Err    error
 }
 
 // With compares the local log with that of a broker.
 func (c Comparison) With(local LocalReader, host HostLog) Compared {
 	found := Compared{End: host.End}
 	found.Prefix, found.Err = c.commonPrefix(local, host)
-	if found.Err != nil || host.Start > found.Prefix.end {
-		return found
-	}
-	lost, err := c.hasLost(local, host)
-	if lost {
-		found.LostBelow = host.Start
-	}
-	found.Err = err
 	return found
 }
 

@@ -75,7 +75,6 @@ type partition struct {
 	cycle      *Log // the goal of the last complete sync cycle, or nil
 	released   mark // how far a progress topic is served
 	logStart   int64
-	lostBelow  int64 // a host has deleted the records below this offset, which it should have kept
 	readBack   readBack
 	difference error // the difference that the verification has found, or nil
 }
@@ -339,7 +338,7 @@ func (s step) compare(log Log, hosts []int32) (PartitionState, error) {
 		found := slices.DeleteFunc(a.Found, func(c Compared) bool { return c.Err != nil })
 		if len(found) > 0 && !part.hasOwnRecords && (err == nil || !patient) {
 			longest := slices.MaxFunc(found, func(a, b Compared) int { return cmp.Compare(a.Prefix.end, b.Prefix.end) })
-			part.prefix, part.hostEnd, part.lostBelow, err = &longest.Prefix, longest.End, longest.LostBelow, nil
+			part.prefix, part.hostEnd, err = &longest.Prefix, longest.End, nil
 			part.comparedIn, part.leader, part.leaderEpoch = epoch, nil, messages.NoEpoch
 		}
 		part.endComparison(err, now)

@@ -3,7 +3,6 @@ package target
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -237,8 +236,6 @@ func (p *pass) describeDifferences() (findings []protection.Finding) {
 			case part == nil || text != "":
 			case part.difference != nil:
 				text = "its copy on the target differs (" + part.difference.Error() + "); replace that replica, or delete the topic there to have it copied again"
-			case part.lostBelow > p.logs.Of[tp].Start:
-				text = fmt.Sprintf("someone has deleted the records of partition %d below offset %d on the target; delete the topic there to have it copied again", tp.Partition, part.lostBelow)
 			}
 		}
 		if text != "" && len(findings) < differencesShown {

@@ -214,7 +214,7 @@ func mirrorFilterDefs() []Def {
 			Default: new("follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +
 				"unclean.leader.election.enable,min.insync.replicas,mirror.name"),
-			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas and mirror.* configs are never copied, and a stop sets the source's message.timestamp.* values unless you have set them on the mirror topic."},
+			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas and mirror.* configs are never copied, and a stop sets the source's message.timestamp.* values unless you have set them on the mirror topic. An excluded retention.ms or retention.bytes takes the mirror topic's value on the target too, and may delete records there that the source keeps."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
 		{Name: MirrorRewind, Type: TypeLong, Default: new("0"), check: between(0, rewindMillisMax),

@@ -54,6 +54,7 @@ const (
 	KindProgressAhead          Kind = "progress-ahead"
 	KindProgressHeld           Kind = "progress-held"
 	KindUnreadable             Kind = "records-denied"
+	KindRecordsMissing         Kind = "records-missing"
 	KindRecreated              Kind = "recreated"
 	KindRecopying              Kind = "recopying"
 	KindReplaced               Kind = "replaced"

@@ -179,6 +179,11 @@ var kindTable = []kindInfo{
 			"all of its earlier records. The console and the metrics do not list this kind.",
 	},
 	{
+		kind: KindRecordsMissing, check: CheckRecords, severity: risk, waivable: true,
+		meaning: "This cluster, or an in-sync broker of the target, [lacks records](../how-to/troubleshoot.md#the-standby-lacks-older-records) " +
+			"that the source still has and that have not expired there. This risk blocks a switchover, but not a failover.",
+	},
+	{
 		kind: KindLeftOut, check: CheckRecords, severity: note,
 		meaning: "The [start position](../design/safety.md#the-start-position) has left out records that the source still has.",
 	},
@@ -228,7 +233,7 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetDiffers, check: CheckRecords, severity: risk, waivable: true, traits: ofTarget,
-		meaning: "Batches that Kagami has read back from the target differ from its own, or someone has deleted records on the target.",
+		meaning: "Batches that Kagami has read back from the target differ from its own.",
 	},
 	{
 		kind: KindTargetGuest, check: CheckRecords, severity: riskOrNote, waivable: true, traits: ofTarget,

@@ -34,6 +34,8 @@ type TopicStartRecord struct {
 	StartOffsets []int64 `json:"startOffsets"`
 	// If a reversal made the latest start, a JSON object that describes it. Tag 0.
 	Reversal string `json:"reversal"`
+	// If the standby lacks older records of the source, a JSON object that describes them. Tag 1.
+	Check string `json:"check"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -51,6 +53,7 @@ func (m *TopicStartRecord) Default() {
 	m.LastEpochs = nil
 	m.StartOffsets = nil
 	m.Reversal = ""
+	m.Check = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -90,6 +93,10 @@ func (m *TopicStartRecord) append(dst []byte, _ int16) []byte {
 		t.buf = appendString(t.buf, m.Reversal, true)
 		t.end(0)
 	}
+	if m.Check != "" {
+		t.buf = appendString(t.buf, m.Check, true)
+		t.end(1)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -125,6 +132,9 @@ func (m *TopicStartRecord) read(r *reader, _ int16) {
 		switch it.tag {
 		case 0:
 			m.Reversal = t.string(true)
+			it.done(r)
+		case 1:
+			m.Check = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -35,6 +35,8 @@ type TopicStart struct {
 	Offsets messages.StartOffsets
 	// Reversal is nil unless a reversal has given the topic its present source.
 	Reversal *messages.TopicReversal
+	// Check is what the comparison of the log starts with the source's has last found.
+	Check messages.LogStartCheck
 }
 
 // ByReversal reports whether a reversal made the latest start.
@@ -51,6 +53,9 @@ func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartReco
 	}
 	if s.SourceID != nil {
 		r.HasSourceTopicID, r.SourceTopicID = true, *s.SourceID
+	}
+	if !s.Check.IsZero() {
+		r.Check = *encodeJSON(s.Check)
 	}
 	if s.Reversal != nil {
 		r.Reversal = *encodeJSON(s.Reversal)
@@ -69,6 +74,11 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 	}
 	if r.HasSourceTopicID {
 		t.Start.SourceID = new(r.SourceTopicID)
+	}
+	if r.Check != "" {
+		if err := json.Unmarshal([]byte(r.Check), &t.Start.Check); err != nil {
+			return fmt.Errorf("%w: check of topic %s: %w", ErrBadRecord, t.Name, err)
+		}
 	}
 	if r.Reversal == "" {
 		return nil

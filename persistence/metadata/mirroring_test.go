@@ -33,6 +33,7 @@ func restoreFromSnapshot(t *testing.T, records func(topic messages.TopicID) []Re
 
 func TestSnapshotKeepsATopicsStart(t *testing.T) {
 	for _, start := range []TopicStart{
+		{Check: messages.LogStartCheck{Missing: messages.MissingRange{Cause: messages.LossHere, To: 7}, ExpiredBelow: map[int32]int64{1: 5}}},
 		{},
 		{SourceID: &messages.TopicID{}},
 		{Principal: "User:a", Forced: true, OffsetsPending: 9, LastEpochs: messages.Epochs{-1, 3}},

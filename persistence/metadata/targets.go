@@ -77,6 +77,16 @@ func (t *Target) KeepsEarlierCopy(local *Topic) bool {
 	return t != nil && !t.CaughtUp && t.IsAdopting(t.Topic(local))
 }
 
+// Missing returns the range of a topic that the standby is known to lack, or the zero value. It ignores one that was
+// found on another target than t, which may be nil, or in a topic that has been deleted there.
+func (t *Target) Missing(local *Topic) messages.MissingRange {
+	m := local.Start.Check.Missing
+	if m.Cause == messages.LossOnTarget && m.TargetID != t.Topic(local).TargetID {
+		return messages.MissingRange{}
+	}
+	return m
+}
+
 // HasHandedOver reports whether a topic accepts writes on the target, and is read-only here for that reason.
 func (t *Target) HasHandedOver(local *Topic) bool {
 	return t.Moves(local) && t.Topic(local).Stage.Ended()
@@ -91,6 +101,7 @@ func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover 
 	}
 	start.Reversal.Handover = handover
 	start.Reversal.HandedOverBy = local.SourceID()
+	start.Reversal.Lacked = t.Missing(local).Cause
 	for n := range int32(len(local.Partitions)) {
 		start.Reversal.Fed = append(start.Reversal.Fed, t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: n}])
 	}

@@ -65,7 +65,7 @@ var mayImport = map[string]string{
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
-	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch internal node persistence",
+	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch fsm/logstart internal node persistence",
 
 	"cmd/kagami":               "admin/manual cmd/cli docs",
 	"cmd/internal/mirrormaker": "internal/mirrorfile",

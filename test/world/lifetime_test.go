@@ -262,6 +262,7 @@ func TestSwitchoverAcceptsAGroupBelowTheLogStartOfTheSource(t *testing.T) {
 				w.wait(settleTime)
 				red.stop()
 				w.b.run("waive early-removal") // it is no risk if the copy does not follow
+				require.Equal(t, name == "local retention", w.b.run("waive records-missing").ok())
 				require.Equal(t, protection.Protected, w.b.status(".*").Status)
 				require.False(t, slices.Contains([]int64{0, 1}, w.a.read(red.input()).start[0]))
 				w.b.mustRun("switchover --yes --timeout 20s")
@@ -290,6 +291,7 @@ func TestFailbackIsAtRiskWhileAGroupNeedsWhatWasPurgedHere(t *testing.T) {
 			want := map[int64]protection.Level{2: protection.AtRisk, 5: protection.Protected}[offset]
 			require.NoError(t, w.b.adm.CommitAllOffsets(t.Context(), "slow", kadm.OffsetsList{{Topic: red.input(), At: offset, LeaderEpoch: -1}}.Offsets()))
 			w.wait(10 * time.Second)
+			w.a.run("waive records-missing") // whether or not a group needs them
 			require.Equal(t, want, w.a.status(".*").Status)
 			require.Equal(t, want == protection.AtRisk, strings.Contains(w.a.mustRun("failover --dry-run --json").out, "below-start"))
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"kagami/fsm/logstart"
 	"kagami/internal/plural"
 	"kagami/messages"
 )
@@ -55,6 +56,8 @@ type Topic struct {
 	Copying    bool              // the topic is being mirrored, so the copy may trail a source that is in use
 	// StartOffsets has the offsets below which the copy is not expected to have the source's records.
 	StartOffsets messages.StartOffsets
+	// Retention is the source's. The copy may lack the oldest records if they have expired.
+	Retention logstart.Retention
 }
 
 // Run compares the topics and returns one row per partition, in order. An error means that the
@@ -173,6 +176,9 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	from, to := max(sb.start, db.start), min(sb.end, db.end)
 	below := &reader{side: source, topic: topic, partition: p, offset: max(sb.start, t.StartOffsets.At(p)), end: min(db.start, sb.end)}
 	first, _, found, err := below.next(ctx)
+	for err == nil && found && !t.Retention.Keeps(first, time.Now()) {
+		first, _, found, err = below.next(ctx)
+	}
 	if err != nil {
 		return row, err
 	}
@@ -188,7 +194,9 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	} else {
 		err = compareBatches(ctx, a, b, &row, opts.Deep)
 	}
-	row.Difference = cmp.Or(row.Difference, older)
+	if !t.Retention.IsFilledBy(max(a.bytes, b.bytes)) {
+		row.Difference = cmp.Or(row.Difference, older)
+	}
 	return row, err
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/fsm/logstart"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
@@ -58,7 +59,8 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 		name             string
 		source, dest     func(*stub.State, *stub.Topic)
 		deep, compacted  bool
-		want             string // text that the reported difference must contain; empty if the clusters are equal
+		configs          map[string]string // on the source
+		want             string            // text that the reported difference must contain; empty if the clusters are equal
 		batches, removed int64
 	}{
 		{name: "equal", source: withBatches(three...), dest: withBatches(three...), batches: 3},
@@ -102,6 +104,9 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 		{name: "latest value is missing", compacted: true, batches: 1,
 			source: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "2")), dest: withBatches(recordBatch(1, "b", "2")), want: "record at offset 0 is the committed value of its key on the source only"},
 		{name: "head is missing on the destination", batches: 1, source: withBatches(three...), dest: withLogStart(2, three...), want: "offsets 0 to 1 are on the source only"},
+		{name: "head has expired by time", batches: 1, source: withBatches(three...), dest: withLogStart(2, three...), configs: map[string]string{"retention.ms": "1"}},
+		{name: "head has expired by size", batches: 1, source: withBatches(three...), dest: withLogStart(2, three...), configs: map[string]string{"retention.bytes": "60"}},
+		{name: "only a marker is missing", batches: 1, source: withBatches(marker(0, true), three[1]), dest: withLogStart(1, three[:2]...)},
 		{name: "destination is empty at the same end", source: withBatches(three...), dest: withLogStart(3, three...), want: "offsets 0 to 2 are on the source only"},
 		{name: "source has no record below the destination's start", source: withBatches(three[2]), dest: withLogStart(2, three...), batches: 1},
 		{name: "tombstone is missing", compacted: true, batches: 2, want: "offset 0 is the committed value of its key on the destination only",
@@ -128,7 +133,8 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 					}
 				}
 			}
-			rows, err := Run(t.Context(), startStubCluster(t, "source", start(tc.source)), startStubCluster(t, "destination", start(tc.dest)), []Topic{{Name: "t", Partitions: 1}},
+			rows, err := Run(t.Context(), startStubCluster(t, "source", start(tc.source)), startStubCluster(t, "destination", start(tc.dest)),
+				[]Topic{{Name: "t", Partitions: 1, Retention: logstart.RetentionOf(tc.configs)}},
 				Options{Deep: tc.deep, Compacted: func(string) bool { return tc.compacted }})
 			require.NoError(t, err)
 			var differences []string

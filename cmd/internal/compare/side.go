@@ -151,6 +151,7 @@ type reader struct {
 	offset    int64
 	end       int64
 	buf       []byte
+	bytes     int64 // the size of the batches that next has returned
 }
 
 // emptyResponsesMax is the number of empty Fetch responses after which a reader concludes that no
@@ -194,6 +195,7 @@ func (r *reader) next(ctx context.Context) (h batch.Header, raw []byte, ok bool,
 			continue
 		}
 		r.offset = h.LastOffset() + 1
+		r.bytes += int64(len(raw))
 		return h, raw, true, nil
 	}
 	return h, nil, false, nil

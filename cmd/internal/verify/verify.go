@@ -24,6 +24,7 @@ import (
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/screen"
+	"kagami/fsm/logstart"
 	"kagami/internal/plural"
 	"kagami/messages"
 )
@@ -78,7 +79,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 		return nil, err
 	}
 	defer src.Close()
-	if err := addCompactedOnSource(ctx, src, topics, compacted); err != nil {
+	if err := addSourceConfigs(ctx, src, topics, compacted); err != nil {
 		return nil, fmt.Errorf("source %s: %w", configs["bootstrap.servers"], err)
 	}
 	opts := compare.Options{Deep: o.Deep, Patience: catchUpPatience, Compacted: func(t string) bool { return compacted[t] }}
@@ -178,9 +179,9 @@ func topicConfigs(ctx context.Context, cl *kgo.Client, topics []string, keys ...
 	return out, nil
 }
 
-// addCompactedOnSource marks the topics that the source compacts, since the mirrored configs may
+// addSourceConfigs sets the topics' retention, and marks those that the source compacts, since the mirrored configs may
 // be out of date. Topics whose configs cannot be described are skipped.
-func addCompactedOnSource(ctx context.Context, cl *kgo.Client, topics []compare.Topic, compacted map[string]bool) error {
+func addSourceConfigs(ctx context.Context, cl *kgo.Client, topics []compare.Topic, compacted map[string]bool) error {
 	names := make([]string, len(topics))
 	for i, t := range topics {
 		names[i] = t.Name
@@ -189,12 +190,16 @@ func addCompactedOnSource(ctx context.Context, cl *kgo.Client, topics []compare.
 	if err != nil {
 		return fmt.Errorf("read topic configs: %w", err)
 	}
+	configs := map[string]map[string]string{}
 	for _, rc := range all {
+		configs[rc.Name] = map[string]string{}
 		for _, c := range rc.Configs {
-			if c.Key == cleanupPolicy && strings.Contains(c.MaybeValue(), "compact") {
-				compacted[rc.Name] = true
-			}
+			configs[rc.Name][c.Key] = c.MaybeValue()
 		}
+	}
+	for i, t := range topics {
+		compacted[t.Name] = compacted[t.Name] || strings.Contains(configs[t.Name][cleanupPolicy], "compact")
+		topics[i].Retention = logstart.RetentionOf(configs[t.Name])
 	}
 	return nil
 }
