@@ -99,6 +99,16 @@ func parseBootstrap(list string) ([]string, error) {
 	return out, errors.Join(errs...)
 }
 
+// CheckAddresses returns an error that names a command's option unless its value is a list of host:port addresses, or empty.
+func CheckAddresses(option, list string) error {
+	for _, item := range messages.ParseList(list) {
+		if _, why := parseAddress(item); why != "" {
+			return fmt.Errorf("%s %q %s", option, item, why)
+		}
+	}
+	return nil
+}
+
 func parseAddress(item string) (addr, why string) {
 	if strings.Contains(item, "://") {
 		// Kafka clients also accept the listener syntax PLAINTEXT://host:port.

@@ -2,9 +2,11 @@ package history
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -28,10 +30,16 @@ func (r *metadataReplay) targetEvents(step metadata.Step, template Event) []Even
 	}) {
 		details = append(details, "new settings for "+now.Address)
 	}
+	byStage := map[messages.TargetStage][]string{}
 	for _, t := range now.Topics {
 		if t.Stage != before.Named(t.Name).Stage && t.Stage != messages.TargetFed {
-			details = append(details, fmt.Sprintf("topic %s is %s on the target", t.Name, t.Stage))
+			byStage[t.Stage] = append(byStage[t.Stage], t.Name)
 		}
+	}
+	for _, stage := range slices.Sorted(maps.Keys(byStage)) {
+		names := byStage[stage]
+		subject := fmt.Sprintf(plural.Word(len(names), "topic %s is", "topics %s are"), messages.ShortList(names))
+		details = append(details, fmt.Sprintf("%s %s on the target", subject, stage))
 	}
 	if now.ThrottleBytes != before.ThrottleBytes {
 		details = append(details, fmt.Sprintf("throttle %d bytes/s", now.ThrottleBytes))

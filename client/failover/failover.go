@@ -180,6 +180,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	own := without(after, promoted)
 	report := op.reviewACLs(ctx, newReport(own, results))
 	report.Promoted = promoted
+	report.Repeated = op.isRepeated(m)
 	report.addJumps(own)
 	report.addUnknowns(m, findUnbounded(m, own, rewind))
 	report.addPoints(own)
@@ -201,10 +202,16 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	return report, err
 }
 
+// isRepeated reports whether earlier commands have requested everything that the operation asks for.
+func (op *operation) isRepeated(m client.MirrorStatus) bool {
+	removesTarget := op.ToKagami && m.Target.Fed()
+	return len(mirroredTopics(m)) == 0 && !op.AcceptDataLoss && !removesTarget
+}
+
 // confirmAndStop makes the changes of a failover. rewind may be nil.
 func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) (client.TopicResults, error) {
-	if topics := mirroredTopics(m); len(topics) > 0 || op.AcceptDataLoss || op.ToKagami && m.Target.Fed() {
-		if err := op.Confirm(Plan{Status: m, Topics: topics, Rewind: rewind}); err != nil {
+	if !op.isRepeated(m) {
+		if err := op.Confirm(Plan{Status: m, Topics: mirroredTopics(m), Rewind: rewind}); err != nil {
 			return nil, err
 		}
 	}
@@ -244,6 +251,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	report := op.reviewACLs(ctx, newPreview(without(m, promoted), o.Latest))
 	report.addRewind(rewind)
 	report.Promoted = promoted
+	report.Repeated = op.isRepeated(m)
 	switch {
 	case m.Target.Fed() && !o.ToKagami:
 		report.Target = m.Target.Address

@@ -17,6 +17,8 @@ type Report struct {
 	// DryRun means that nothing was changed, and the report is what [Preview] expects.
 	DryRun bool          `json:"dryRun,omitempty"`
 	Topics []TopicReport `json:"topics"`
+	// Repeated means that an earlier command had stopped all topics already.
+	Repeated bool `json:"repeated,omitempty"`
 	// Rewind is the plan of a rewind, and nil for any other operation.
 	Rewind *messages.RewindPlan `json:"rewind,omitempty"`
 	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are exactly-once.

@@ -135,6 +135,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	}
 	report := s.reviewACLs(ctx, newReport(m, results))
 	report.OtherMirrors = s.others
+	report.Repeated = s.isRepeated(before)
 	if err := s.awaitTarget(ctx, before, m, report); err != nil {
 		return nil, err
 	}

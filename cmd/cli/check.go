@@ -15,6 +15,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/screen"
+	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -24,12 +25,15 @@ import (
 const defaultMirrorName = "dr"
 
 // mirrorOptions holds the options that describe a mirror and its source.
-type mirrorOptions struct{ name, source, configFile, topics string }
+type mirrorOptions struct {
+	name, source, configFile, topics string
+	sourceFlag                       string // the option that sets source; empty means "source"
+}
 
 // addMirrorOptions defines the flags that describe a mirror. sourceFlag and sourceUsage are the
 // name and help text of the flag for the source's address.
 func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirrorOptions {
-	o, fs := &mirrorOptions{}, cmd.Flags()
+	o, fs := &mirrorOptions{sourceFlag: sourceFlag}, cmd.Flags()
 	fs.StringVar(&o.source, sourceFlag, "", sourceUsage)
 	fs.StringVar(&o.name, "mirror", defaultMirrorName, "`NAME` of the mirror")
 	fs.StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
@@ -42,6 +46,9 @@ func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirro
 func (o *mirrorOptions) configs(w io.Writer) (configs map[string]string, err error) {
 	if o.source == "" && o.configFile == "" {
 		return nil, nil //nolint:nilnil // Both options are optional.
+	}
+	if err := fetch.CheckAddresses("--"+cmp.Or(o.sourceFlag, "source"), o.source); err != nil {
+		return nil, err
 	}
 	configs = map[string]string{}
 	if o.configFile != "" {

@@ -26,6 +26,13 @@ type reportPage struct {
 }
 
 func (r reportPage) print(w io.Writer) error {
+	switch {
+	case r.Repeated && r.DryRun:
+		printf(w, "Nothing was changed. An earlier command has already stopped the selected topics; see kagami status.\n")
+		return nil
+	case r.Repeated:
+		printf(w, "An earlier command has already stopped the selected topics, with this result.\n")
+	}
 	r.printDestinations(w)
 	if err := r.printLosses(w); err != nil {
 		return err
@@ -118,7 +125,7 @@ func (r reportPage) printLosses(w io.Writer) error {
 	case r.isSwitchover(): // it measures the loss on the source, and the cluster does not store that
 		rest = "to list all, repeat the command with --" + screen.Flag + "."
 	}
-	printf(table, "These are the %d worst topics; %s\n", len(topics), rest)
+	printf(table, "Only %d topics are shown, with any losses first; %s\n", len(topics), rest)
 	return table.Flush()
 }
 

@@ -86,3 +86,10 @@ func TestLinkNameSelectsTheTool(t *testing.T) {
 		require.Contains(t, string(out), want)
 	}
 }
+
+func TestAddressWithoutAPortIsBlamedOnItsOption(t *testing.T) {
+	for command, option := range map[string]string{"target promote": "--target", "check": "--source"} {
+		_, _, errs := runKagami(t, append(strings.Fields(command), option, "localhost")...)
+		require.Contains(t, errs, option+` "localhost" must be host:port`)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"kagami/client/failover"
 	"kagami/cmd/internal/status"
 	"kagami/internal/protection"
+	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/virtual"
 )
@@ -42,7 +43,10 @@ func TestCommandsListEveryTopicOnlyOnRequest(t *testing.T) {
 		}
 		requireShortened(exitOK, "verify", "All 12 compared partitions of 12 topics are equal.")
 		nodetest.Stop(t, a.node)
-		requireShortened(exitOK, "failover --yes", "All 12 topics", "run: kagami audit", "Next steps:")
+		const repeated = "An earlier command has already stopped"
+		require.NotContains(t, requireShortened(exitOK, "failover --yes", "All 12 topics", "run: kagami audit", "Next steps:"), repeated)
+		b.kagami(exitOK, "", "failover", repeated, "12 topics of mirror m are writable")
+		b.kagami(exitOK, "", "failover --dry-run", repeated)
 		require.Equal(t, 12, strings.Count(b.kagami(exitOK, "", "audit --mirror m --events"), "last known lag 0"))
 		b.awaitStatus(exitFailed, "is failed over")
 		requireShortened(exitFailed, "status")
@@ -95,4 +99,13 @@ func TestStatusSaysOnceThatTopicsHaveMoved(t *testing.T) {
 	var b strings.Builder
 	require.NoError(t, status.Print(&b, m, status.Options{}))
 	require.Equal(t, "Mirror m of a is failed over: topics have moved to the target.\nRun them there.\nNote: topic u: stopped here.\n", b.String())
+}
+
+func TestReportWarnsAboutLibrdkafkaOnlyAfterAnOffsetJump(t *testing.T) {
+	for _, target := range []string{"", "c:9092"} {
+		page := reportPage{Report: &failover.Report{Target: target, Topics: []failover.TopicReport{{Name: "t"}}}, conn: &connection{}}
+		require.NotContains(t, fmt.Sprint(page.steps()), "librdkafka")
+		page.Topics[0].Jumps = map[int32]messages.OffsetJump{0: {}}
+		require.Contains(t, fmt.Sprint(page.steps()), "A librdkafka consumer that is closed before it has caught up can skip records.")
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -64,6 +65,9 @@ func addTargetSettingsFlags(cmd *cobra.Command) func() (map[string]string, error
 	address := cmd.Flags().String("target", "", "`HOST:PORT` of the target; overrides the file's "+config.BootstrapServers)
 	file := cmd.Flags().String("target-config", "", "properties `FILE` with the target's settings, such as TLS and SASL")
 	return func() (settings map[string]string, err error) {
+		if err := fetch.CheckAddresses("--target", *address); err != nil {
+			return nil, err
+		}
 		if *file != "" {
 			settings, err = kafkacli.LoadConnection(*file)
 		}

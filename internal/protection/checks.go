@@ -131,7 +131,11 @@ func (v View) Results() []messages.Finding {
 	}
 	offsets, late := v.Report.offsetsProblem()
 	if level == FailedOver {
-		return Results(append(findings, Finding{Text: "the topics have failed over, so nothing is copied; to test them before mirroring them again, name them with --topics"}), nil)
+		text := "the topics have failed over, so nothing is copied; to test them before mirroring them again, name them with --topics"
+		if _, moved := Find(findings, KindTargetMoved); moved {
+			text = "nothing is being copied"
+		}
+		return Results(append(findings, Finding{Text: text}), nil)
 	}
 	if offsets != "" && v.Summary.FailedOver < v.Summary.Partitions {
 		findings = append(findings, Finding{Kind: KindOffsetsAge, Risk: late, Text: offsets})

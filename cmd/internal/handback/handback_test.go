@@ -239,3 +239,14 @@ func TestLongPlanShowsWhatMatters(t *testing.T) {
 	require.Equal(t, 1000, strings.Count(r.String(), "retention.bytes=-1"))
 	require.Equal(t, 1000, strings.Count(r.String(), "only on the target"))
 }
+
+func TestReversalSuggestsNoTargetOnlyWhileTheFormerSourceIsDown(t *testing.T) {
+	var plan TargetReport
+	plan.Address = "a:9092"
+	plan.Refusals = []string{"refused"}
+	plan.Reversal = &messages.ReversalReport{}
+	request := messages.TargetRequest{Reverse: &messages.ReverseOptions{}}
+	require.ErrorContains(t, plan.check(request), "--no-target")
+	plan.ClusterID = "a"
+	require.ErrorContains(t, plan.check(request), "resolve the refusals")
+}

@@ -70,6 +70,9 @@ func (r *TargetReport) check(request messages.TargetRequest) error {
 	switch {
 	case r.Reversal != nil && request.Reverse == nil:
 		return errors.New("the settings lead to the mirror's source, because it has been reversed; give those of the other cluster")
+	case len(r.Refusals) > 0 && r.cannotReachFormerSource():
+		return errors.New("the former source cannot be inspected, and nothing was changed; while it is down, " +
+			"repeat the command with --no-target in place of --target or --target-config, which makes Kagami the standby")
 	case len(r.Refusals) > 0 && r.Reversal != nil && !r.Reversal.Done:
 		return errors.New("the mirror cannot be reversed, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Refusals) > 0 && r.NewSettings:
@@ -82,6 +85,12 @@ func (r *TargetReport) check(request messages.TargetRequest) error {
 		return errors.New("the plan removes records from the target, so nothing was changed; to start anyway, add --accept-data-loss")
 	}
 	return nil
+}
+
+// cannotReachFormerSource reports whether the plan of a reversal that is due has not even learned its target's cluster ID.
+func (r *TargetReport) cannotReachFormerSource() bool {
+	isDue := r.Reversal != nil && !r.Reversal.Done && !r.Reversal.Rehearsal
+	return isDue && r.Address != "" && r.ClusterID == ""
 }
 
 // Add shows the plan, asks for confirmation and adds a target. If the mirror has one, it changes its

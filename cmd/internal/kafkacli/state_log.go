@@ -92,18 +92,19 @@ type StateRow struct {
 	Error           string
 }
 
-// PrintStates prints rows in the layout of --describe. It shows "-" for the offsets and the lag,
-// which only a running node knows.
+// PrintStates prints rows as a table.
 func PrintStates(w io.Writer, rows []StateRow) {
 	if len(rows) == 0 {
 		printf(w, "No mirror partitions found\n")
 		return
 	}
-	columns := append(describeColumns(),
-		column{title: "LME", width: 6}, column{title: "SINCE", width: 24}, column{title: "RETRY", width: 8}, column{title: "ERROR", overflow: true})
+	columns := []column{
+		{title: "MIRROR"}, {title: "TOPIC"}, {title: "PARTITION"}, {title: "STATE"},
+		{title: "LME"}, {title: "SINCE"}, {title: "RETRY"}, {title: "ERROR", overflow: true},
+	}
 	var cells [][]string
 	for _, r := range rows {
-		cells = append(cells, []string{r.Mirror, r.Topic, formatNumber(r.Partition), "-", "-", "-", r.State,
+		cells = append(cells, []string{r.Mirror, r.Topic, formatNumber(r.Partition), r.State,
 			formatNumber(r.LastMirrorEpoch), r.Since, formatNumber(r.Retry), escape.OneLine(r.Error)})
 	}
 	printTable(w, columns, cells)

@@ -20,7 +20,7 @@ type column struct {
 func printTable(w io.Writer, columns []column, rows [][]string) {
 	titles, widths := make([]string, len(columns)), make([]int, len(columns))
 	for i, c := range columns {
-		titles[i], widths[i] = c.title, c.width
+		titles[i], widths[i] = c.title, cmp.Or(c.width, len(c.title))
 		for _, row := range rows {
 			if !c.overflow {
 				widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))

@@ -191,7 +191,7 @@ func formatTopics(m client.MirrorStatus, o Options) string {
 	}
 	if more > 0 {
 		printRow(table, "All "+plural.Count(len(m.Topics), "topic"), m.Exposure, screen.Tally(states))
-		_, _ = fmt.Fprintf(table, "These are the %d worst topics; --%s lists all.\n", len(topics), screen.Flag)
+		_, _ = fmt.Fprintf(table, "Only %d topics are shown, with any problems first; --%s lists all.\n", len(topics), screen.Flag)
 	}
 	_ = table.Flush() // a strings.Builder never fails
 	return b.String()
