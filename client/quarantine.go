@@ -94,6 +94,7 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 			byID[e.EntryID] = byID[e.EntryID].withCopy(node, messages.QuarantineEntry{
 				ID: e.EntryID, Topic: e.Topic, Partition: e.PartitionIndex, StartOffset: e.StartOffset, EndOffset: e.EndOffset, Bytes: e.Bytes,
 				Time: time.UnixMilli(e.Timestamp).UTC(), Reason: messages.RemovalReason(e.Reason), Principal: e.Principal, Detail: e.Detail,
+				Redundant: e.Redundant,
 			})
 		}
 	}
@@ -128,6 +129,7 @@ func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) Quar
 	e.QuarantineEntry = e.copies[0]
 	for _, c := range e.copies {
 		e.StartOffset, e.EndOffset = min(e.StartOffset, c.StartOffset), max(e.EndOffset, c.EndOffset)
+		e.Redundant = e.Redundant || c.Redundant // only the partition's leader can tell
 		// Report the earliest time of all copies. A node that was down during the removal
 		// quarantined the records only when it came back.
 		if c.Time.Before(e.Time) {

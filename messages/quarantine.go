@@ -23,7 +23,14 @@ type QuarantineEntry struct {
 	Reason    RemovalReason `json:"reason"`
 	Principal string        `json:"principal"`
 	Detail    string        `json:"detail"`
+	// Redundant is set once the log has been copied again up to EndOffset (see [RemovalReason.BecomesRedundant]). Any
+	// other entry may be the only copy of its records.
+	Redundant bool `json:"redundant"`
 }
+
+// BecomesRedundant reports whether records are removed for this reason only to be mirrored again, from a source that is
+// known to have got all of them. It is false for an unknown reason.
+func (r RemovalReason) BecomesRedundant() bool { return r == RemovalReversal || r == RemovalHandback }
 
 // QuarantineStats counts the data that one node has quarantined for one [RemovalReason].
 type QuarantineStats struct {

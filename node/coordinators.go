@@ -125,7 +125,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 func (n *Node) serveQueries(context.Context) error {
 	n.queries = query.New(query.Config{
 		Monitor: n.health, Version: Version(), Store: n.store, Replicas: n.replicas, Mirroring: n.mirroring,
-		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine,
+		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine, Custody: n.custody,
 	})
 	return n.serve(n.bus.Handle(n.queries.Console.Routes()...))
 }

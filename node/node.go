@@ -20,6 +20,7 @@ import (
 	"kagami/actors/handback"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/mirrorservice/initial"
+	"kagami/actors/partition"
 	"kagami/actors/placement"
 	"kagami/actors/rewind"
 	"kagami/actors/share"
@@ -33,6 +34,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/guard"
 	"kagami/cluster/checkpoint"
+	"kagami/cluster/custody"
 	"kagami/cluster/disk"
 	"kagami/cluster/health"
 	"kagami/cluster/journal/stream"
@@ -74,6 +76,7 @@ type Node struct {
 	manager     *persistence.Manager
 	checkpoints *checkpoint.Store
 	quarantine  *quarantine.Store
+	custody     *custody.Keeper
 	disks       disk.Guard
 	meter       *health.Disks
 	health      *health.Monitor
@@ -85,7 +88,8 @@ type Node struct {
 	system      *actors.System
 	controller  *controller.Controller
 	mirroring   *mirrorservice.Node
-	rewinds     atomic.Pointer[rewind.Manager] // for the replicas, which start before mirroring does
+	rewinds     atomic.Pointer[rewind.Manager]    // for the replicas, which start before mirroring does
+	partitions  atomic.Pointer[partition.Manager] // likewise
 	mirrorsFile mirrorfile.Watcher
 	groups      *group.Coordinator
 	shares      *share.Coordinator
@@ -166,6 +170,7 @@ func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"open replication port", n.openPeers},
 		{"open journal", n.openJournal},
 		{"open metadata", n.openMetadata},
+		{"watch the quarantine", n.watchQuarantine},
 		{"start replicas", n.startReplicas},
 		{"start controller", n.startController},
 		{"start mirroring", n.startMirroring},
@@ -294,6 +299,16 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	return err
 }
 
+// watchQuarantine precedes the replicas, so that a node which has caught up also says which entries it has.
+func (n *Node) watchQuarantine(ctx context.Context) error {
+	keeper, stop, err := custody.Start(ctx, custody.Config{
+		Store: n.quarantine, Bus: n.bus, Image: n.store.Image, IsLive: n.members.IsLive, Disk: n.meter.Measure,
+		Clock: n.clock, Log: n.log.Named("quarantine"),
+	})
+	n.custody = keeper
+	return n.serve(stop, err)
+}
+
 func (n *Node) openMetadata(ctx context.Context) error {
 	var err error
 	if n.journal != nil {
@@ -348,6 +363,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 		RetainFrom: func(tp messages.TopicPartition) int64 {
 			return n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages)
 		},
+		Recopied:   func(tp messages.TopicPartition) bool { return n.partitions.Load().Recopied(tp) },
 		WindowFrom: func(tp messages.TopicPartition) int64 { return n.rewinds.Load().Hold(n.store.Image(), tp).Start },
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
@@ -395,6 +411,7 @@ const singleNodeAppendBytesMax = 1 << 20
 
 func (n *Node) startMirroring(ctx context.Context) error {
 	cfg := mirrorservice.Config{
+		Custody:        n.custody,
 		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile, Targets: &n.targets,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
@@ -403,6 +420,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 		cfg.AppendBytesMax, cfg.Report = n.streams.AppendBytesMax(), n.health.Report
 	}
 	n.mirroring = mirrorservice.NewNode(ctx, cfg)
+	n.partitions.Store(n.mirroring.Partitions)
 	n.rewinds.Store(n.mirroring.Rewinds)
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
 	return n.serve(n.bus.Handle(n.mirroring.Routes()...))

@@ -89,9 +89,11 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 				for _, e := range logs.FilterMessage("refilled the log from the quarantine").All() {
 					refilled, _ = e.ContextMap()["to"].(int64)
 				}
+				time.Sleep(2 * time.Second) // for the round that finds the copy complete
 				listed, err := mirrors.ListQuarantine(t.Context(), "t")
 				require.NoError(t, err)
 				for _, e := range listed.Entries {
+					require.Equal(t, e.Reason == messages.RemovalReversal, e.Redundant, e.Reason)
 					if e.Reason != messages.RemovalReversal {
 						keptFrom = min(keptFrom, e.StartOffset)
 					}

@@ -19,6 +19,7 @@ import (
 	"kagami/actors/rewind"
 	"kagami/actors/target"
 	"kagami/cluster/bus"
+	"kagami/cluster/custody"
 	"kagami/cluster/disk"
 	"kagami/cluster/health"
 	"kagami/cluster/replica"
@@ -58,6 +59,7 @@ type Config struct {
 	Disks   *disk.Guard
 	File    MirrorsFile     // may be nil
 	Targets *target.Targets // nil means that nothing has been heard about any target
+	Custody *custody.Keeper // may be nil
 	// ProgressFile is where the node saves how far each mirror partition has been copied, so that
 	// lag can be reported after a restart.
 	ProgressFile string

@@ -60,6 +60,9 @@ func (n *Node) Report(name string) *protection.Report {
 		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: text})
 	}
 	r.Findings = append(r.Findings, n.fileFindings(image, name)...)
+	if n.config.Custody != nil {
+		r.Findings = append(r.Findings, n.config.Custody.Findings(image, name)...)
+	}
 	mayTakeWrites := outage.Cause == messages.OutageRefused || outage.Cause == messages.OutageUnreadable
 	for i := range r.Findings {
 		f := &r.Findings[i]

@@ -112,6 +112,19 @@ func planRestoration(replica Replica, p messages.Progress) restoration {
 	return restoration{needed: true, entry: entry, from: max(from, entry.StartOffset), complete: complete}
 }
 
+// Recopied reports whether this node leads a partition that has caught up since any replacement. m may be nil.
+func (m *Manager) Recopied(tp messages.TopicPartition) bool {
+	if m == nil {
+		return false
+	}
+	h := m.Get(tp)
+	if h == nil || !h.IsAligned() {
+		return false
+	}
+	p := h.lag.Snapshot().Progress
+	return p.CompleteAt != 0 && p.Replacement == messages.Replacement{}
+}
+
 // assessReplacement adds to health what a stop would make of a replacement, or has made of it.
 func (h *Handle) assessReplacement(health *Health, p messages.Progress) {
 	plan := planRestoration(h.replica, p)

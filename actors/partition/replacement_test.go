@@ -111,7 +111,7 @@ func (l replacedLog) replace(t *testing.T) (*node, *replicaSink) {
 	return n, sink
 }
 
-func TestStopRestoresALogThatIsCopiedAgain(t *testing.T) {
+func TestStopRestoresALogThatBecomesRedundant(t *testing.T) {
 	const reversal = messages.RemovalReversal
 	for name, l := range map[string]replacedLog{
 		"nothing copied":        {reason: reversal, want: "abcd"},

@@ -134,7 +134,7 @@ function quarantineDetails(e) {
   if (e.reason === 'damaged') return h('p', `The manifest is unreadable. The files are in quarantine/${e.id} in the data directory.`);
   const entry = (action, ...args) => command(`kagami quarantine ${action}`, '--id', e.id, ...args);
   return [
-    facts([['ID', e.id], ['Requested by', e.principal || 'automatic']]),
+    facts([['ID', e.id], ['Requested by', e.principal || 'automatic'], ['Only copy', e.redundant ? 'no' : 'maybe']]),
     commands([['Print the records', entry('export')], ['Produce the records to another topic, which must exist', entry('restore', '--to-topic', `${e.topic}-restored`)], ['Delete the records permanently', entry('drop')]]),
   ];
 }

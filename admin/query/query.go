@@ -22,6 +22,7 @@ import (
 	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/cluster/bus"
+	"kagami/cluster/custody"
 	"kagami/cluster/health"
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
@@ -45,6 +46,7 @@ type Config struct {
 	Groups     *group.Coordinator
 	Handbacks  *handback.Service
 	Quarantine *quarantine.Store
+	Custody    *custody.Keeper
 }
 
 // Service implements admin.Queries. It is safe for concurrent use.
@@ -98,6 +100,9 @@ func (q *Service) Query(ctx context.Context, what string, args url.Values) (any,
 	case "actors":
 		return q.actorRows(ctx, args)
 	case "nodes":
+		if args.Has("quarantine") {
+			return q.nodeRowsWithQuarantine(ctx)
+		}
 		return q.nodeRows(), nil
 	case "journal":
 		return q.journalRows(ctx), nil
@@ -331,8 +336,18 @@ func (q *Service) nodeIDs() []messages.NodeID {
 	return slices.Compact(out)
 }
 
+// nodeRowsWithQuarantine also asks the nodes for their quarantine entries, and counts those that each has yet to fetch.
+func (q *Service) nodeRowsWithQuarantine(ctx context.Context) ([]Row, error) {
+	rows := q.nodeRows()
+	missing, err := q.cfg.Custody.CountMissing(ctx)
+	for _, r := range rows {
+		r["missingEntries"] = missing[r["node"].(messages.NodeID)]
+	}
+	return rows, err
+}
+
 // nodeRows describes all nodes from local metadata and heartbeats, without contacting them.
-func (q *Service) nodeRows() any {
+func (q *Service) nodeRows() []Row {
 	image, rows := q.cfg.Store.Image(), []Row{}
 	leaders, coordinators := map[messages.NodeID]int{}, map[messages.NodeID]int{}
 	for _, t := range image.Topics() {

@@ -42,9 +42,11 @@ func (c *Console) quarantine(ctx context.Context, f filter, sort, after string) 
 			// topic, so it gets a row of its own.
 			key := [2]string{e.ID, e.Topic}
 			row := rows[key]
+			redundant := row.Redundant || e.Redundant
 			if row.Nodes == nil || e.Bytes > row.Bytes {
 				row.QuarantineEntry = e
 			}
+			row.Redundant = redundant
 			row.Nodes = append(row.Nodes, g.nodes[i])
 			rows[key] = row
 		}

@@ -257,8 +257,14 @@ func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 	}
 }
 
-// ResolveQuarantine records the outcome of the quarantined transactions that the logs have ended.
+// ResolveQuarantine records the outcome of the quarantined transactions that the logs have ended, and which entries
+// have become redundant.
 func (rs *Replicas) ResolveQuarantine() (err error) {
+	for key := range rs.quarantine.AwaitingCopy() {
+		if r, _, _ := rs.lookup(key); r != nil {
+			err = errors.Join(err, r.observeCopy(rs.opts.Recopied != nil && rs.opts.Recopied(r.tp)))
+		}
+	}
 	for key := range rs.quarantine.Undecided() {
 		if r, _, _ := rs.lookup(key); r != nil {
 			if failed := r.quarantineRange(func() quarantine.Request { return quarantine.Request{} }); !errors.Is(failed, errBehind) {
@@ -266,5 +272,15 @@ func (rs *Replicas) ResolveQuarantine() (err error) {
 			}
 		}
 	}
+	return err
+}
+
+func (r *Replica) observeCopy(caughtUp bool) (err error) {
+	r.order.withLog(func(d *applier, complete bool) {
+		if complete && !r.closed.Load() {
+			log := quarantine.LogState{Lineage: d.state.TruncatedAt, End: d.state.LogEnd, Mode: d.state.Mode, CaughtUp: caughtUp}
+			err = d.quarantine.ObserveCopy(d.key, log)
+		}
+	})
 	return err
 }

@@ -31,6 +31,8 @@ type ReplicasOptions struct {
 	Metadata *Replica
 	// Quarantine keeps the records that mirroring removes. If nil, they are not kept.
 	Quarantine *quarantine.Store
+	// Recopied, if set, reports whether this node leads a mirror partition that needs no records from the quarantine.
+	Recopied func(messages.TopicPartition) bool
 	// Disks keeps records out of the disks' reserves. If nil, they may fill the disks.
 	Disks *disk.Guard
 	// RetainFrom, if set, returns the offset from which records must be kept, whatever their retention. It must not block.

@@ -44,7 +44,7 @@ func TestDrainRefusesToLoseTheLastCopyOfAQuarantineEntry(t *testing.T) {
 	require.Contains(t, out, "kagami quarantine drop")
 	require.False(t, c.Nodes[1].Store.Image().Cordoned(messages.NodeID(entry.Nodes[1])))
 
-	_, err := b.runKagami("quarantine", "drop", "--topic", "t", "--id", entry.ID)
+	_, err := b.runKagami("quarantine", "drop", "--yes", "--topic", "t", "--id", entry.ID)
 	require.NoError(t, err)
 	require.Contains(t, drain(exitOK, entry.Nodes[1]), "is drained")
 }

@@ -12,6 +12,8 @@ import (
 	"kagami/cmd/internal/progress"
 	"kagami/internal/clock"
 	"kagami/internal/plural"
+	"kagami/internal/protection"
+	"kagami/messages"
 )
 
 func waitCommand() *cobra.Command {
@@ -57,16 +59,17 @@ func checkNodes(ctx context.Context, c *adminClient) (int, error) {
 	if _, err := c.get(ctx, "/readyz"); err != nil {
 		return 0, err
 	}
-	body, err := c.get(ctx, "/api/nodes")
+	body, err := c.get(ctx, "/api/nodes?quarantine=true")
 	if err != nil {
 		return 0, err
 	}
 	var nodes []struct {
-		Node int32
+		Node messages.NodeID
 		Live bool
 		// Behind counts the node's out-of-sync replicas, and JournalLag is how far the node trails
 		// the replication journal. Each is -1 if unknown.
 		Behind, JournalLag int64
+		MissingEntries     int // of the quarantine
 	}
 	if err := json.Unmarshal(body, &nodes); err != nil || len(nodes) == 0 {
 		return 0, errors.Join(errors.New("the response lists no nodes"), err)
@@ -80,6 +83,8 @@ func checkNodes(ctx context.Context, c *adminClient) (int, error) {
 			return 0, fmt.Errorf("node %d is still copying the journal", n.Node)
 		case n.Behind != 0:
 			return 0, fmt.Errorf("node %d has replicas that are out of sync", n.Node)
+		case n.MissingEntries > 0:
+			return 0, errors.New(protection.MissingEntries(n.Node, n.MissingEntries))
 		}
 	}
 	return len(nodes), nil

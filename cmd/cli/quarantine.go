@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -17,9 +18,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/screen"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
+	"kagami/persistence/quarantine"
 )
 
 // quarantineOptions is the command line of kagami quarantine.
@@ -27,6 +31,8 @@ type quarantineOptions struct {
 	action, topic, toTopic string
 	ids                    []string
 	json, uncommitted      bool
+	all, dryRun, yes       bool
+	confirm                func(question string) error
 }
 
 func quarantineCommand() *cobra.Command {
@@ -39,6 +45,8 @@ func quarantineCommand() *cobra.Command {
 		child := &cobra.Command{Use: action, Short: short, Args: noArgs, Example: "  kagami quarantine " + action + " " + example}
 		child.RunE = func(cmd *cobra.Command, _ []string) error {
 			o.action = action
+			o.all = showsAll(cmd)
+			o.yes = isSet(cmd, "yes")
 			switch {
 			case cmd.Flags().Changed("id") && len(o.ids) == 0:
 				return errors.New("--id is empty")
@@ -60,12 +68,22 @@ func quarantineCommand() *cobra.Command {
 		cmd.AddCommand(child)
 		return child
 	}
-	add("list", "List the entries", "--topic orders").Flags().BoolVar(&o.json, "json", false, "print JSON")
+	list := add("list", "List the entries", "--topic orders")
+	addShowAllFlag(list)
+	list.Flags().BoolVar(&o.json, "json", false, "print JSON")
 	add("export", "Print the records of entries as JSON lines", "--topic orders > orders.jsonl").
 		Flags().BoolVar(&o.uncommitted, "uncommitted", false, "include aborted and unfinished transactions")
 	add("restore", "Produce the committed records of entries into a topic", "--topic orders --to-topic orders-recovered").
 		Flags().StringVar(&o.toTopic, "to-topic", "", "existing topic that receives the records (required)")
-	add("drop", "Delete entries on every node", "--topic orders")
+	drop := add("drop", "List entries, ask for confirmation, and delete them on every node", "--topic orders --dry-run")
+	drop.Flags().BoolVar(&o.dryRun, "dry-run", false, "list what would be deleted, and change nothing")
+	ask := addConfirmation(drop)
+	o.confirm = func(question string) error {
+		if in, isFile := drop.InOrStdin().(*os.File); isFile && !progress.IsTerminal(in) {
+			return errors.New("there is no terminal on which to ask, so nothing was changed; --yes deletes the listed entries")
+		}
+		return ask(question)
+	}
 	return cmd
 }
 
@@ -105,16 +123,75 @@ func (o quarantineOptions) run(ctx context.Context, c *client.Client, q *client.
 		}
 		return err
 	}
-	for _, e := range entries {
-		if err := c.DropQuarantine(ctx, e); err != nil {
-			return err
-		}
-		printf(stdout, "Dropped %s (%s-%d)\n", e.ID, e.Topic, e.Partition)
+	if err := o.drop(ctx, c, entries, stdout); err != nil || o.dryRun {
+		return err
 	}
 	if len(q.Unreachable) > 0 {
 		return errors.New("nodes that did not respond keep their copies; repeat the command when they are back")
 	}
 	return nil
+}
+
+// drop lists all the entries, however many they are, and deletes no others.
+func (o quarantineOptions) drop(ctx context.Context, c *client.Client, entries []client.QuarantineEntry, stdout io.Writer) error {
+	if len(entries) == 0 {
+		printf(stdout, "Topic %s has no entries to drop.\n", o.topic)
+		return nil
+	}
+	if err := printEntries(stdout, entries); err != nil {
+		return err
+	}
+	if n := countOnlyCopies(entries); n > 0 {
+		printf(stdout, "\nWarning: %s may be the only copy of %s records. Save those first with kagami quarantine export, or select other entries with --id.\n",
+			plural.Count(n, "entry"), plural.Word(n, "its", "their"))
+	}
+	count := plural.Count(len(entries), "entry")
+	if o.dryRun {
+		printf(stdout, "Nothing was changed. Without --dry-run, %s would be deleted.\n", count)
+		return nil
+	}
+	if !o.yes {
+		if err := o.confirm("Delete " + count + " permanently?"); err != nil {
+			return err
+		}
+		if err := o.checkUnchanged(ctx, c, entries); err != nil {
+			return err
+		}
+	}
+	for i, e := range entries {
+		if err := c.DropQuarantine(ctx, e); err != nil {
+			return fmt.Errorf("dropped only the first %d of %s: %w", i, count, err)
+		}
+	}
+	printf(stdout, "Dropped %s.\n", count)
+	return nil
+}
+
+// checkUnchanged fails if a listed entry has gained records or copies while the question was open.
+func (o quarantineOptions) checkUnchanged(ctx context.Context, c *client.Client, listed []client.QuarantineEntry) error {
+	now, err := c.ListQuarantine(ctx, o.topic)
+	if err != nil {
+		return err
+	}
+	byID := map[string]client.QuarantineEntry{}
+	for _, e := range now.Entries {
+		byID[e.ID] = e
+	}
+	for _, e := range listed {
+		if current := byID[e.ID]; current.EndOffset > e.EndOffset || len(current.Nodes) > len(e.Nodes) {
+			return fmt.Errorf("entry %s has grown since it was listed, so nothing was changed; repeat the command", e.ID)
+		}
+	}
+	return nil
+}
+
+func countOnlyCopies(entries []client.QuarantineEntry) (n int) {
+	for _, e := range entries {
+		if !e.Redundant {
+			n++
+		}
+	}
+	return n
 }
 
 func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io.Writer) ([]client.QuarantineEntry, error) {
@@ -128,7 +205,11 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 	for _, e := range all {
 		switch {
 		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalHandback, messages.RemovalReversal, messages.RemovalTargetRecopy}, e.Reason):
-			printf(stderr, "Skipping %s (%s), which normally repeats records of the log or of other entries; select it with --id\n", e.ID, e.Reason)
+			why := "normally repeats records of the log or of other entries"
+			if e.Reason.BecomesRedundant() && !e.Redundant {
+				why = "may be the only copy, because the log has not been copied again"
+			}
+			printf(stderr, "Skipping %s (%s), which %s; select it with --id\n", e.ID, e.Reason, why)
 		case len(o.ids) == 0 || slices.Contains(o.ids, e.ID):
 			selected = append(selected, e)
 		}
@@ -143,12 +224,32 @@ func (o quarantineOptions) list(entries []client.QuarantineEntry, stdout io.Writ
 	if o.json {
 		return json.NewEncoder(stdout).Encode(entries)
 	}
+	shown, more := screen.Worst(entries, o.all, func(e client.QuarantineEntry) []int64 {
+		return []int64{screen.If(!e.Redundant), screen.If(!quarantine.Evictable(e.Reason))}
+	})
+	if err := printEntries(stdout, shown); err != nil || more == 0 {
+		return err
+	}
+	reasons := map[string]int{}
+	for _, e := range entries {
+		reasons[string(e.Reason)]++
+	}
+	printf(stdout, "%s\nEntries in total: %s; %d may be the only copy.\n",
+		screen.More(more, "entry"), screen.Tally(reasons), countOnlyCopies(entries))
+	return nil
+}
+
+func printEntries(stdout io.Writer, entries []client.QuarantineEntry) error {
 	w := tabwriter.NewWriter(stdout, 0, 4, 2, ' ', 0)
-	printf(w, "ID\tTOPIC\tPARTITION\tOFFSETS\tBYTES\tTIME\tREASON\tPRINCIPAL\tNODES\n")
+	printf(w, "ID\tTOPIC\tPARTITION\tOFFSETS\tBYTES\tTIME\tREASON\tPRINCIPAL\tNODES\tONLY-COPY\n")
 	for _, e := range entries {
 		nodes := strings.ReplaceAll(strings.Trim(fmt.Sprint(e.Nodes), "[]"), " ", ",")
-		printf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
-			timefmt.Time(e.Time), e.Reason, cmp.Or(e.Principal, "-"), nodes)
+		onlyCopy := "maybe"
+		if e.Redundant {
+			onlyCopy = "no"
+		}
+		printf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
+			timefmt.Time(e.Time), e.Reason, cmp.Or(e.Principal, "-"), nodes, onlyCopy)
 	}
 	return w.Flush()
 }

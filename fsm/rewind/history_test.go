@@ -285,7 +285,7 @@ func TestPointsAreVoidOnceTheirRecordsAreGone(t *testing.T) {
 }
 
 // A forced recovery has emptied the partition, but Topic.Appeared still has the time at which the copy was last complete.
-func TestNewTopicIsIncompleteWhileItIsCopiedAgain(t *testing.T) {
+func TestNewTopicIsIncompleteWhileItBecomesRedundant(t *testing.T) {
 	f := newFixture(t)
 	f.addTopic("t", f.now.EndedAt)
 	f.take()

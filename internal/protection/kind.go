@@ -53,6 +53,8 @@ const (
 	KindPointHeld              Kind = "point-held"
 	KindProgressAhead          Kind = "progress-ahead"
 	KindProgressHeld           Kind = "progress-held"
+	KindQuarantineCopies       Kind = "quarantine-copies"
+	KindQuarantined            Kind = "quarantined"
 	KindUnreadable             Kind = "records-denied"
 	KindRecordsMissing         Kind = "records-missing"
 	KindRecreated              Kind = "recreated"

@@ -206,6 +206,16 @@ var kindTable = []kindInfo{
 			"no rewind window, or if the window of some topics has not begun or reaches less far back than that of the others.",
 	},
 	{
+		kind: KindQuarantined, check: CheckRecords, severity: note,
+		meaning: "Quarantine entries [may be the only copy](../design/quarantine.md#the-only-copy) of their records. The note says " +
+			"when the first one expires.",
+	},
+	{
+		kind: KindQuarantineCopies, check: CheckRecords, severity: note,
+		meaning: "A node has yet to [fetch quarantine entries](../design/quarantine.md#lost-copies) that are never evicted, for " +
+			"example because its disk was replaced.",
+	},
+	{
 		kind: KindMirrorsFile, check: CheckRecords, severity: note,
 		meaning: "The node that coordinates the mirror cannot apply its [mirrors file](../how-to/declare-mirrors.md#let-the-nodes-watch-the-file).",
 	},

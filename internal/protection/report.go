@@ -350,3 +350,10 @@ func RetirePatterns(findings []Finding) string {
 	}
 	return ".*" // the command leaves topics without such a finding alone
 }
+
+// MissingEntries returns the text of a [KindQuarantineCopies] finding, which "kagami cluster wait" prints too.
+func MissingEntries(node messages.NodeID, entries int) string {
+	return fmt.Sprintf("node %d lacks its replica of %s, so replace no other disk until it has caught up; "+
+		"if this lasts, see its log, or save the records with kagami quarantine export and then use kagami quarantine drop",
+		node, plural.Count(entries, "quarantine entry"))
+}

@@ -164,6 +164,8 @@ type ListQuarantineResponseEntry struct {
 	Principal string `json:"principal"`
 	// Explanation for operators.
 	Detail string `json:"detail"`
+	// Whether the log has been copied again, so that the entry is not the only copy. Tag 0.
+	Redundant bool `json:"redundant"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -181,6 +183,7 @@ func (m *ListQuarantineResponseEntry) Default() {
 	m.Reason = ""
 	m.Principal = ""
 	m.Detail = ""
+	m.Redundant = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -203,7 +206,12 @@ func (m *ListQuarantineResponseEntry) append(dst []byte, _ int16) []byte {
 	dst = appendString(dst, m.Principal, true)
 	dst = appendString(dst, m.Detail, true)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Redundant {
+		t.buf = kbin.AppendBool(t.buf, m.Redundant)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -220,6 +228,15 @@ func (m *ListQuarantineResponseEntry) read(r *reader, _ int16) {
 	m.Principal = r.string(true)
 	m.Detail = r.string(true)
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Redundant = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }

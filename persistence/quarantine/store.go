@@ -69,6 +69,7 @@ type Store struct {
 	evicted       map[messages.RemovalReason]int64
 	policies      map[string]policyHistory
 	policiesDirty bool
+	version       int64 // see [Inventory]
 }
 
 // manifest describes one quarantine entry: its partition, segments and uncommitted transactions.
@@ -85,6 +86,8 @@ type manifest struct {
 	// the lineage NextLineage has ended them again.
 	Reopened    []transaction `json:"reopenedTransactions,omitempty"`
 	NextLineage int64         `json:"nextLineage,omitempty"`
+	// Interrupted means that mirroring stopped before the log was seen to have the records again.
+	Interrupted bool `json:"interrupted,omitempty"`
 }
 
 // segment is the byte range of a quarantined file that holds the offsets [From, To).
@@ -100,6 +103,7 @@ func Open(opts Options) (*Store, error) {
 	s := &Store{
 		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{}, byKey: map[messages.PartitionKey][]string{},
 		damaged: map[string]bool{}, evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
+		version: opts.Clock.Now().UnixNano(),
 	}
 	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
 	files, err := opts.FS.ReadDir(s.dir)
@@ -157,6 +161,16 @@ func (s *Store) SetLimits(l Limits) { s.limits.Store(&l) }
 
 func (s *Store) expired(since time.Time) bool {
 	return s.opts.Clock.Now().Sub(since).Milliseconds() >= s.limits.Load().RetentionMillis
+}
+
+// ExpiresAt returns the time from which [Store.Sweep] deletes an entry under the present limits.
+func (s *Store) ExpiresAt(e messages.QuarantineEntry) time.Time {
+	const longest = 100 * 365 * 24 * time.Hour
+	retention := time.Duration(min(s.limits.Load().RetentionMillis, longest.Milliseconds())) * time.Millisecond
+	if e.Reason == messages.RemovalRollback {
+		retention = max(retention, rollbackRetentionMin)
+	}
+	return e.Time.Add(retention)
 }
 
 func (s *Store) lockEntry(name string) (unlock func()) {
@@ -219,7 +233,7 @@ func (s *Store) List() []messages.QuarantineEntry {
 
 // isDamaged reports whether Open could not load an entry, and the operator has not deleted it since.
 func (s *Store) isDamaged(id string) bool {
-	if !s.damaged[id] {
+	if _, replaced := s.getEntry(id); replaced || !s.damaged[id] {
 		return false
 	}
 	_, err := s.opts.FS.ReadDir(filepath.Join(s.dir, id))
@@ -229,12 +243,10 @@ func (s *Store) isDamaged(id string) bool {
 // Removals counts the offsets in a partition's entries to which the source's removals have added since a time. expireAt is when the
 // first of those entries expires.
 func (s *Store) Removals(key messages.PartitionKey, since time.Time) (offsets int64, expireAt time.Time) {
-	const longest = 100 * 365 * 24 * time.Hour
-	retention := time.Duration(min(s.limits.Load().RetentionMillis, longest.Milliseconds())) * time.Millisecond
 	for _, m := range s.entriesOf(key, func(m manifest) bool {
 		return !m.Time.Before(since) && (m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalSourceGap)
 	}) {
-		offsets, expireAt = offsets+m.EndOffset-m.StartOffset, cmp.Or(expireAt, m.Time.Add(retention))
+		offsets, expireAt = offsets+m.EndOffset-m.StartOffset, cmp.Or(expireAt, s.ExpiresAt(m.QuarantineEntry))
 	}
 	return offsets, expireAt
 }
@@ -286,6 +298,7 @@ func (s *Store) putEntry(m manifest) {
 		s.byKey[m.Key] = append(s.byKey[m.Key], m.ID)
 	}
 	s.entries[m.ID] = m
+	s.noteChangeLocked(m)
 }
 
 // checksummed wraps the content of a JSON file. Earlier versions wrote the content alone.
@@ -299,6 +312,10 @@ func (s *Store) readJSON(path string, v any) error {
 	if err != nil {
 		return err
 	}
+	return decodeJSON(path, b, v)
+}
+
+func decodeJSON(path string, b []byte, v any) error {
 	var file checksummed
 	if json.Unmarshal(b, &file) == nil && file.CRC != nil {
 		if b = file.Content; crc32.ChecksumIEEE(b) != *file.CRC {

@@ -50,7 +50,7 @@ func (s *Store) DropDeletedTopics(deleted func(messages.PartitionKey) bool) erro
 // log.
 func (s *Store) Sweep() error {
 	err := s.deleteWhere("expired", func(m manifest) bool {
-		return s.expired(m.Time) && (m.Reason != messages.RemovalRollback || s.opts.Clock.Now().Sub(m.Time) > rollbackRetentionMin)
+		return !s.opts.Clock.Now().Before(s.ExpiresAt(m.QuarantineEntry))
 	})
 	if limit := s.limits.Load().DeletedBytesMax; limit >= 0 {
 		excess := s.Stats()[messages.RemovalSourceDeleted].Bytes - limit
@@ -112,6 +112,7 @@ func (s *Store) deleteLocked(id string) error {
 	if len(s.byKey[key]) == 0 {
 		delete(s.byKey, key)
 	}
+	s.noteChangeLocked(s.entries[id])
 	delete(s.entries, id)
 	return nil
 }

@@ -34,6 +34,7 @@ var mayImport = map[string]string{
 	"cluster":                "",
 	"cluster/bus":            "cluster/bus/guard",
 	"cluster/checkpoint":     "cluster/journal persistence",
+	"cluster/custody":        "cluster/bus cluster/disk persistence",
 	"cluster/journal/stream": "cluster/bus",
 	"cluster/journal/shard":  "cluster/bus cluster/journal/stream cluster/racks",
 	"cluster/membership":     "cluster/bus cluster/disk cluster/journal persistence",

@@ -82,7 +82,7 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	testkit.CreateTopic(t, w.b.cl, "restored", 1, 1, "retention.ms=-1")
 	require.Equal(t, "Restored 3026 records to topic restored\n", w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
 	require.Equal(t, want, w.committedContent(b, "restored", committed))
-	w.runQuarantineTool(b, 0, "drop", "--topic", topic)
+	w.runQuarantineTool(b, 0, "drop", "--yes", "--topic", topic)
 	require.Equal(t, "[]\n", w.runQuarantineTool(b, 0, "list", "--json").Stdout)
 }
 
@@ -134,7 +134,7 @@ func TestQuarantinedRecordsSurviveNodeLoss(t *testing.T) {
 	require.EqualValues(t, 57, next)
 
 	b := w.nodes.BootstrapOf(w.nodes.Others(lost)...)
-	require.Contains(t, w.runQuarantineTool(b, 1, "drop", "--id", entry.ID).Stderr, "keep their copies")
+	require.Contains(t, w.runQuarantineTool(b, 1, "drop", "--yes", "--id", entry.ID).Stderr, "keep their copies")
 	var left []client.QuarantineEntry
 	require.NoError(t, json.Unmarshal([]byte(w.runQuarantineTool(b, 0, "list", "--json").Stdout), &left))
 	require.Empty(t, left)
