@@ -71,7 +71,8 @@ type Target struct {
 	// CaughtUp means that this cluster has had a usable copy of all adopted topics at once. Until then, nothing changes in
 	// their logs and group offsets on the target.
 	CaughtUp bool `json:"caughtUp,omitempty"`
-	// SkippedGroups lists the groups whose final offsets could not be stored on the target, in order.
+	// SkippedGroups lists the groups that had members on the target before the unlock, or whose final offsets could not
+	// be stored there, in order.
 	SkippedGroups []string `json:"skippedGroups,omitempty"`
 	// Abandoned is set if a forced removal has ended the target without cleaning it up.
 	Abandoned bool `json:"abandoned"`

@@ -225,6 +225,7 @@ func (r *run) deleteTopics(ctx context.Context, a *feed.DeleteTopics) error {
 
 func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
 	invariant.Reached("target.unlock.before")
+	r.early.beforeUnlock(a.Topics)
 	if err := r.conn.Controller.SetConfigs(ctx, a.Changes, false); err != nil {
 		return err
 	}

@@ -35,7 +35,7 @@ type mirrorJob struct {
 func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
 	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
 	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
-	r.start(ctx, s.config.System, r.survey)
+	r.start(ctx, s.config.System, r.survey, r.watchMembers)
 	return r
 }
 
@@ -54,6 +54,7 @@ func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {
 func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages.Outcome {
 	r, before := j.run, j.run.stored()
 	c.Mirror, c.ID = r.first.Mirror, r.first.ID
+	c.SkippedGroups = slices.Concat(c.SkippedGroups, r.early.ofHandedOver(c.Topics))
 	out := r.node.Apply(ctx, messages.NodeRequester(r.node.Node, "target"), c)
 	for _, t := range c.Topics {
 		if out.Err == nil && t.Stage == messages.TargetPromoted && before.Named(t.Name).Stage != t.Stage {

@@ -10,6 +10,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/cluster/disk"
+	kafka "kagami/fetch/target"
 	feed "kagami/fsm/target"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
@@ -41,7 +42,7 @@ func (s *Service) localNews(_ context.Context, mirror string) (news, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := news{ID: r.first.ID, Status: r.status}
-	n.Findings = slices.Concat(n.Findings, r.seen.users)
+	n.Findings = slices.Concat(n.Findings, r.seen.users, r.early.findings(r.stored().Topics))
 	if r.seen.standby != nil {
 		n.Standby = standbyVersion{r.started.UnixNano(), r.seen.standbyVersion}
 	}
@@ -280,7 +281,8 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	if len(t.SkippedGroups) > 0 && len(moved.Topics) > 0 {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetSkipped, Groups: slices.Clone(t.SkippedGroups), For: slices.Clone(moved.Topics),
-			Text: "it did not get its final offsets on the target, where it had members or refused them, so it may repeat or skip work",
+			Text: "members ran on the target before it was writable, or it refused the final offsets, so they may have skipped work or may repeat it; " +
+				kafka.MembersAdvice,
 		})
 	}
 	return findings

@@ -58,6 +58,7 @@ type run struct {
 	view     *kafka.Metadata
 	broker   *guest.Broker
 	throttle guest.Throttle
+	early    earlyGroups
 	workers  sync.WaitGroup
 	stop     func()
 

@@ -255,6 +255,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	switch {
 	case m.Target.Fed() && !o.ToKagami:
 		report.Target = m.Target.Address
+		report.addWarnings(m)
 	case len(promoted) > 0:
 		report.Target, report.Here = m.Target.Address, mirroredTopics(without(m, promoted))
 	}

@@ -213,6 +213,12 @@ func (r *Report) addJumps(m client.MirrorStatus) {
 // addWarnings adds the findings of a status that affect the work of applications or need a step after the stop, unless the report has them.
 func (r *Report) addWarnings(m client.MirrorStatus) {
 	for _, f := range m.Findings {
+		if f.Kind == protection.KindTargetMembers && (!r.DryRun || r.Target == "") {
+			continue // it matters only for a handover, which then reports what it has found itself
+		}
+		if f.Kind == protection.KindTargetSkipped { // it includes the groups of earlier handovers
+			r.Warnings = slices.DeleteFunc(r.Warnings, func(known protection.Finding) bool { return known.Kind == f.Kind })
+		}
 		warns := f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending
 		if f.Kind == protection.KindRecordsMissing { // its repair needs a running mirror
 			warns = true

@@ -60,3 +60,16 @@ func TestLossIsBoundedByTheStopEvenIfTheWindowWasUnknown(t *testing.T) {
 		})
 	}
 }
+
+func TestReportNamesTheTargetsEarlyGroupsOnce(t *testing.T) {
+	running := protection.Finding{Kind: protection.KindTargetMembers, Groups: []string{"b"}}
+	earlier := protection.Finding{Kind: protection.KindTargetSkipped, Groups: []string{"a"}}
+	final := protection.Finding{Kind: protection.KindTargetSkipped, Groups: []string{"a", "b"}}
+	warnings := func(r Report, findings ...protection.Finding) []protection.Finding {
+		r.addWarnings(client.MirrorStatus{Findings: findings})
+		return r.Warnings
+	}
+	require.Equal(t, []protection.Finding{running}, warnings(Report{DryRun: true, Target: "c"}, running))
+	require.Empty(t, warnings(Report{DryRun: true}, running), "with --to kagami")
+	require.Equal(t, []protection.Finding{final}, warnings(Report{Target: "c"}, earlier, running, final))
+}

@@ -230,6 +230,11 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 			return kafkacli.ConnectSource(ctx, configs, source)
 		}
 		o.Confirm = func(p failover.Plan) error {
+			for _, f := range screen.Findings(p.Status.Findings, showsAll(cmd)) {
+				if f.Kind == protection.KindTargetMembers {
+					printf(cmd.ErrOrStderr(), "Warning: %s.\n", screen.Describe(f, showsAll(cmd)))
+				}
+			}
 			question := "Move %[1]s %[3]s from %[2]s once the clients have stopped?"
 			if p.FenceSource {
 				question = "Block writes to %[1]s on %[2]s and move %[4]s %[3]s?"

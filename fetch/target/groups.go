@@ -248,8 +248,13 @@ const groupsAtOnce = 500
 // parallelHosts limits the brokers that onHosts asks at once.
 const parallelHosts = 16
 
-// onHosts sends a request to each broker except the guests. This client may be unable to reach them, or not trust them.
+// onHosts sends a request to each broker except the guests.
 func onHosts[Response kmsg.Response](ctx context.Context, c *Cluster, newRequest func() kmsg.Request) ([]Response, error) {
+	return askHosts(ctx, c, func(host kmsg.Requestor) (Response, error) { return request[Response](ctx, host, newRequest()) })
+}
+
+// askHosts calls ask for each broker except the guests. This client may be unable to reach them, or not trust them.
+func askHosts[Response any](ctx context.Context, c *Cluster, ask func(kmsg.Requestor) (Response, error)) ([]Response, error) {
 	list := kmsg.NewPtrMetadataRequest()
 	list.Topics = []kmsg.MetadataRequestTopic{}
 	listed, err := request[*kmsg.MetadataResponse](ctx, c.client, list)
@@ -262,7 +267,7 @@ func onHosts[Response kmsg.Response](ctx context.Context, c *Cluster, newRequest
 	}
 	responses, errs := make([]Response, len(hosts)), make([]error, len(hosts))
 	parallel.For(len(hosts), parallelHosts, func(i int) {
-		responses[i], errs[i] = request[Response](ctx, c.broker(hosts[i].NodeID), newRequest())
+		responses[i], errs[i] = ask(c.broker(hosts[i].NodeID))
 	})
 	return responses, cmp.Or(errs...)
 }

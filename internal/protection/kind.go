@@ -84,6 +84,7 @@ const (
 	KindTargetGuest            Kind = "target-guest"
 	KindTargetISR              Kind = "target-isr"
 	KindTargetLeftOut          Kind = "target-left-out"
+	KindTargetMembers          Kind = "target-members"
 	KindTargetMoved            Kind = "target-moved"
 	KindTargetPending          Kind = "target-pending"
 	KindTargetPromoted         Kind = "target-promoted"

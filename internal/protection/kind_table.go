@@ -316,8 +316,12 @@ var kindTable = []kindInfo{
 			"risk if the adoption has removed records that no failover explains, as after a rewind.",
 	},
 	{
+		kind: KindTargetMembers, check: CheckOffsets, severity: note, traits: ofTarget | affectsWork,
+		meaning: "Members of groups use locked topics on the target, and [may skip work](../how-to/kafka-standby.md#applications-that-started-early).",
+	},
+	{
 		kind: KindTargetSkipped, check: CheckOffsets, severity: note, traits: ofTarget | affectsWork,
-		meaning: "Groups did not get their final offsets on the target when the topics moved there.",
+		meaning: "When the topics moved to the target, groups already had members there, or did not get their final offsets.",
 	},
 
 	{

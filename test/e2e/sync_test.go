@@ -222,15 +222,21 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-// createStreamsGroup creates an empty streams group (KIP-1071) on the source.
-func (fix *fixture) createStreamsGroup(group, topic string) {
-	fix.t.Helper()
+// streamsJoin returns the first heartbeat of a member of a streams group that reads a topic.
+func streamsJoin(group, topic string) *kmsg.StreamsGroupHeartbeatRequest {
 	join := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	join.Group, join.MemberID, join.ProcessID, join.RebalanceTimeoutMillis = group, "member", new("process"), 60_000
 	join.ActiveTasks, join.StandbyTasks, join.WarmupTasks = []kmsg.TaskIDs{}, []kmsg.TaskIDs{}, []kmsg.TaskIDs{}
 	join.Topology = &kmsg.StreamsGroupHeartbeatRequestTopology{
 		Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{SubtopologyID: "0", SourceTopics: []string{topic}}},
 	}
+	return join
+}
+
+// createStreamsGroup creates an empty streams group (KIP-1071) on the source.
+func (fix *fixture) createStreamsGroup(group, topic string) {
+	fix.t.Helper()
+	join := streamsJoin(group, topic)
 	leave := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	leave.Group, leave.MemberID, leave.MemberEpoch = group, "member", -1
 	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)

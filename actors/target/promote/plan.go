@@ -168,6 +168,7 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 		question = "These topics are incomplete, and may lack any records and group offsets: " +
 			messages.ShortList(p.result.Incomplete) + ". " + question
 	}
+	p.warnOfEarlyGroups(ctx)
 	return p.Confirm(question)
 }
 

@@ -57,6 +57,10 @@ type Result struct {
 	Unclean []string `json:"uncleanPartitions,omitempty"`
 	// WithoutOriginals lists the topics that got the target's defaults in place of the lock, because their own values had expired.
 	WithoutOriginals []string `json:"topicsWithoutOriginalConfigs,omitempty"`
+	// EarlyGroups lists the groups whose members used the topics while those were locked, so that they may have skipped work.
+	// GroupsUnchecked means that there may be others, because a coordinator did not respond.
+	EarlyGroups     []string `json:"earlyGroups,omitempty"`
+	GroupsUnchecked bool     `json:"groupsUnchecked,omitempty"`
 }
 
 // promotion is one call of [Run].
@@ -173,6 +177,7 @@ func (p *promotion) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	p.findEarlyGroups(ctx)
 	if err := p.unlock(ctx, leaders); err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"kagami/actors/target/promote"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -249,4 +250,13 @@ func TestReversalSuggestsNoTargetOnlyWhileTheFormerSourceIsDown(t *testing.T) {
 	require.ErrorContains(t, plan.check(request), "--no-target")
 	plan.ClusterID = "a"
 	require.ErrorContains(t, plan.check(request), "resolve the refusals")
+}
+
+func TestPromotionNamesTheGroupsThatStartedEarly(t *testing.T) {
+	r := &promote.Result{CompleteAt: map[string]int64{"t": 1}}
+	require.NotContains(t, DescribePromotion(r), "skipped work")
+	r.EarlyGroups = []string{"a", "b"}
+	require.Contains(t, DescribePromotion(r), "may have skipped work: a, b.\nNow stop those applications")
+	r.GroupsUnchecked = true
+	require.Contains(t, DescribePromotion(r), "not all groups could be checked")
 }

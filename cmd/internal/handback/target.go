@@ -13,6 +13,7 @@ import (
 
 	"kagami/actors/target/promote"
 	"kagami/cmd/internal/screen"
+	"kagami/fetch/target"
 	"kagami/internal/clock"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -412,5 +413,15 @@ func DescribePromotion(r *promote.Result) string {
 	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)
 	b.list("These topics now have the target's defaults for the configs of the lock, so review those and their retention", r.WithoutOriginals)
 	b.list("These topics stay locked, because their first copy has not finished", r.Locked)
+	if len(r.EarlyGroups) > 0 {
+		b.paragraphf("Warning: these groups had members on the target while the topics rejected writes, and may have skipped work: %s.",
+			screen.Names(r.EarlyGroups, true))
+	}
+	if r.GroupsUnchecked {
+		b.paragraphf("Warning: not all groups could be checked. Applications that were already running on the target may have skipped work.")
+	}
+	if len(r.EarlyGroups) > 0 || r.GroupsUnchecked {
+		b.linef("Now %s.", target.MembersAdvice)
+	}
 	return b.String()
 }
