@@ -176,6 +176,9 @@ func (pr *processor) forgetEpoch(ctx context.Context, p *partition, end int64) {
 		pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, end, err))
 		return
 	}
+	p.mu.Lock()
+	p.epochRejected = true // a log that is already empty at that offset may keep its epoch
+	p.mu.Unlock()
 	p.resumeAtLogEnd()
 }
 

@@ -50,6 +50,7 @@ type partition struct {
 	sourceLeaderEpoch int32
 	next              int64 // next fetch offset: the log end after all queued appends
 	lastEpoch         int32 // leader epoch of the last fetched batch
+	epochRejected     bool  // the source does not know the leader epoch that the empty log has kept
 	backoffUntil      time.Time
 	pending           int // bytes queued or being appended
 	queue             []queuedResponse
@@ -186,6 +187,10 @@ func (p *partition) resumeAtLogEnd() {
 	}
 	p.next, p.lastEpoch = local.End, local.LatestEpoch
 	p.empty = local.LogStart == local.End
+	p.epochRejected = p.epochRejected && p.empty
+	if p.epochRejected {
+		p.lastEpoch = messages.NoEpoch
+	}
 }
 
 // backoff excludes the partition from requests until the given time.
