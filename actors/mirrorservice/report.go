@@ -156,13 +156,24 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 		Kind: protection.KindOffsetsPending,
 		Text: "group offsets have not been copied since mirroring started again, so groups have those that they committed here, and may skip or repeat work after a failover",
 	}
+	reversed := protection.Finding{
+		Kind: protection.KindOffsetsPending,
+		Text: "group offsets have not been copied since the reversal, so after a failover to this cluster, groups without a consistent point " +
+			"repeat all of their work since the move, even in exactly-once applications, and may skip some if the move was a promotion",
+	}
 	for _, t := range topics {
-		if t.Desired != messages.DesiredStopped && t.Start.OffsetsPending != 0 {
+		switch {
+		case t.Desired == messages.DesiredStopped || t.Start.OffsetsPending == 0:
+		case t.Start.ByReversal():
+			reversed.Topics = append(reversed.Topics, t.Name)
+		default:
 			f.Topics = append(f.Topics, t.Name)
 		}
 	}
-	if len(f.Topics) > 0 {
-		r.Findings = append(r.Findings, f)
+	for _, f := range []protection.Finding{f, reversed} {
+		if len(f.Topics) > 0 {
+			r.Findings = append(r.Findings, f)
+		}
 	}
 }
 

@@ -117,6 +117,10 @@ the topics have moved, --dry-run checks whether a reversal would be possible.`,
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
 	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
 		req, err := request()
+		if options.NoTarget && req.ThrottleBytes > 0 {
+			printf(cmd.ErrOrStderr(), "Warning: --throttle applies only to a target. The broker config %s limits mirroring.\n",
+				config.MirrorThrottledRate)
+		}
 		if err == nil && *file != "" {
 			options.SourceConfig, err = kafkacli.LoadConnection(*file)
 		}

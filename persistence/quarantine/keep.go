@@ -61,6 +61,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 		m = manifest{Version: formatVersion, Key: r.Key, Lineage: r.Lineage, QuarantineEntry: messages.QuarantineEntry{
 			ID: id, Topic: r.TopicPartition.Topic, Partition: r.TopicPartition.Partition,
 			Reason: r.Removal.Reason, Principal: r.Removal.Principal, Detail: r.Removal.Detail,
+			Redundant: r.Removal.Reason == messages.RemovalStopMarkers, // no record leaves the log
 		}}
 	}
 	r.From, r.To = max(r.From, m.EndOffset, log.LogStart()), min(r.To, log.End())

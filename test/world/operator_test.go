@@ -550,6 +550,8 @@ func (s *site) followAdvice() {
 		case !f.Risk:
 		case f.Kind == protection.KindEarlyRemoval:
 			s.mustRun("waive %s:%s", f.Kind, pick(s.world, f.Event, f.Topics[0]))
+		case f.Kind == protection.KindRecordsMissing && s.startsAboveItsSource(f.Topics[0]):
+			s.mustRun("waive %s:%s", f.Kind, f.Topics[0])
 		case f.Kind == "acl-deleted" || f.Kind == protection.KindRewindShort:
 			s.mustRun("waive %s:%s", f.Kind, f.Event)
 		}
@@ -568,6 +570,20 @@ func (s *site) followAdvice() {
 			s.replaceTopics(row.Topic)
 		}
 	}
+}
+
+// startsAboveItsSource reports whether a copy lacks the start of a log, as after a purge here and a failback.
+func (s *site) startsAboveItsSource(topic string) bool {
+	if s.source.node == nil {
+		return false
+	}
+	theirs := s.source.read(topic).start
+	for partition, start := range s.read(topic).start {
+		if start > theirs[partition] {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *site) retire(patterns string) {

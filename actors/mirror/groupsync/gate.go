@@ -234,14 +234,16 @@ func (g *Gate) update() bool {
 // describe returns what an operator must know about the horizon.
 func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
 	held := h.roundsBehind > 0 && holderPaused || h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter
-	limit, offsetsAt := "for up to five minutes", h.at
+	limit, repeated := "for up to five minutes", "its latest work"
+	heldSince, offsetsAt := h.heldSince, h.at
 	if r.Partitions[h.holder].Replaced {
 		limit = "until it has been copied again"
-		offsetsAt = time.Time{} // after a reversal, the offsets are older than the horizon
+		repeated = "all work since the offsets that it has here"
+		heldSince, offsetsAt = time.Time{}, time.Time{} // after a reversal, these are of the former source
 	}
 	if held {
 		out = append(out, protection.Finding{
-			Kind: protection.KindProgressHeld, Topics: []string{h.holder.Topic}, Since: h.heldSince,
+			Kind: protection.KindProgressHeld, Topics: []string{h.holder.Topic}, Since: heldSince,
 			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, progress topics and purges %s; "+
 				"resume or recover it, or let it catch up", h.holder.Partition, limit),
 		})
@@ -249,7 +251,8 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	if len(heldGroups) > 0 && (held || r.Err != nil) {
 		out = append(out, protection.Finding{
 			Kind: protection.KindNewerOffsets, Groups: heldGroups, Since: offsetsAt,
-			Text: "will repeat its latest work after a failover; its newest offsets are held back, because what it wrote in that time may not have been copied; " +
+			Text: "will repeat " + repeated + " after a failover; its newest offsets are held back, " +
+				"because what it wrote in that time may not have been copied; " +
 				"that is the safe choice, and kagami failover --latest skips that work instead",
 		})
 	}

@@ -227,7 +227,7 @@ func (r *Report) writePlan(b *page) {
 			plural.Phrase(truncated, "offset is", "offsets are"), plural.Phrase(copied, "is", "are"))
 	}
 	if saved > 0 {
-		b.linef("Only the target has %d of the truncated offsets. Kagami first saves the records among them in its quarantine.", saved)
+		b.linef("Kagami may lack up to %d of the truncated offsets, and first saves the records that it lacks in its quarantine.", saved)
 	}
 	var created, locked, interim [][]any
 	for _, t := range r.Topics {
