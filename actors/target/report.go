@@ -210,6 +210,9 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 		if t.Topic(local).Stage == messages.TargetPromoted {
 			r.Target.Promoted = append(r.Target.Promoted, local.Name)
 		}
+		if isUnadopted(t, local) {
+			r.Target.Unadopted = append(r.Target.Unadopted, local.Name)
+		}
 		if t.KeepsEarlierCopy(local) {
 			r.Target.Adopting = append(r.Target.Adopting, local.Name)
 		}
@@ -224,7 +227,7 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 	case t.Feeds() && !image.HasFailedOver(mirror):
 		// The applications log in to the target instead.
 		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool { return f.Kind.Check() == protection.CheckUsers })
-		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted {
+		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted && len(r.Target.Adopting) == 0 {
 			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: "a failover or switchover makes the topics writable on the target " + t.Address})
 		}
 		if !h.Checked {
@@ -235,6 +238,14 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 			r.Findings = append(r.Findings, f)
 		}
 	}
+}
+
+// isUnadopted reports whether a topic belongs in [protection.Target].Unadopted.
+func isUnadopted(t *metadata.Target, local *metadata.Topic) bool {
+	adopted := t.Adoption(local.Name, t.Topic(local).TargetID)
+	wasRemovedEarly := !t.Feeds() && !t.CaughtUp
+	isCatchingUp := local.IsMirrored() && local.Start.ByReversal() && local.Start.OffsetsPending != 0
+	return adopted != nil && wasRemovedEarly && isCatchingUp
 }
 
 // describeStages returns the findings about the topics that have left the feed, or are leaving it.

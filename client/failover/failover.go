@@ -157,8 +157,8 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	if m.Target.Fed() && len(m.Target.Adopting) > 0 && !o.ToKagami { // unlike other obstacles, this one would never pass
-		return nil, newError(ErrStopPending, m.Target.Adopting, "nothing was changed, because %s. To make the topics writable here instead, add --to kagami", m.Target.Obstacle())
+	if err := op.checkUsableCopy(m); err != nil {
+		return nil, err
 	}
 	op.announceRemaining(m)
 	rewind, err := op.planRewind(ctx, m)
@@ -236,6 +236,9 @@ func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, 
 func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, client.MirrorStatus, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
+		return nil, m, err
+	}
+	if err := op.checkUsableCopy(m); err != nil {
 		return nil, m, err
 	}
 	if o.ToKagami {

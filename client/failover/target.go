@@ -39,6 +39,20 @@ func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (
 	return report, nil
 }
 
+// checkUsableCopy fails if the usable copy is the target's earlier one, unless the operator has chosen this cluster.
+func (op *operation) checkUsableCopy(m client.MirrorStatus) error {
+	switch t := m.Target; {
+	case op.ToKagami:
+	case t.Fed() && len(t.Adopting) > 0: // unlike other obstacles, this one would never pass
+		return newError(ErrStopPending, t.Adopting,
+			"nothing was changed, because %s. To make the topics writable here instead, add --to kagami", t.Obstacle())
+	case t.MayBeInUse():
+		return newError(ErrMovedAway, t.Unadopted, "nothing was changed, because the removed target %s has the usable copy, "+
+			"and may have been promoted. Only if it has not, add --to kagami to make the topics writable here", escape.OneLine(t.Address))
+	}
+	return nil
+}
+
 // announceRemaining says how much of an adoption a failover has to finish.
 func (op *operation) announceRemaining(m client.MirrorStatus) {
 	if m.Target.IsIncomplete() && !op.ToKagami {

@@ -20,6 +20,9 @@ type Target struct {
 	Problem string   `json:"problem,omitempty"`
 	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever getting this cluster's.
 	Adopting []string `json:"adoptingTopics,omitempty"`
+	// Unadopted lists the topics that it was about to adopt in a reversal when it was removed, until this cluster has caught
+	// up with them. It has their usable copy, and this cluster cannot see whether it has been promoted since.
+	Unadopted []string `json:"unadoptedTopics,omitempty"`
 	// Remaining is what the adopted topics lack once this cluster's copy is the usable one, until they are complete.
 	Remaining Remaining `json:"remaining,omitzero"`
 	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says nothing about them.
@@ -35,11 +38,14 @@ type Remaining struct {
 // String says in a clause what a failover does about r.
 func (r Remaining) String() string {
 	return "the target is incomplete, so a failover first sends it up to " + plural.Count(r.Offsets, "offset") + " in " +
-		plural.Count(r.Partitions, "partition") + " from this cluster, without a throttle"
+		plural.Count(r.Partitions, "partition") + " from this cluster, without a throttle; that count includes offset jumps"
 }
 
 // IsIncomplete reports whether a failover to t, which may be nil, would first have to finish an adoption.
 func (t *Target) IsIncomplete() bool { return t.Fed() && t.Remaining.Partitions > 0 }
+
+// MayBeInUse reports whether t, which may be nil, has been removed so that the applications can continue on it.
+func (t *Target) MayBeInUse() bool { return t != nil && len(t.Unadopted) > 0 }
 
 // DescribeUsableCopy returns the note that says which cluster has the usable copy during an adoption, or nothing.
 func (t *Target) DescribeUsableCopy() []Finding {
@@ -80,6 +86,7 @@ func (t *Target) selected(match func(topic string) bool) *Target {
 	out := *t
 	out.Stuck = slices.DeleteFunc(slices.Clone(t.Stuck), func(topic string) bool { return !match(topic) })
 	out.Adopting = slices.DeleteFunc(slices.Clone(t.Adopting), func(topic string) bool { return !match(topic) })
+	out.Unadopted = slices.DeleteFunc(slices.Clone(t.Unadopted), func(topic string) bool { return !match(topic) })
 	out.Promoted = slices.DeleteFunc(slices.Clone(t.Promoted), func(topic string) bool { return !match(topic) })
 	return &out
 }
@@ -222,6 +229,15 @@ func (a adviser) duringAdoption(s Situation) Situation {
 		return s
 	case t.Fed() && len(t.Adopting) > 0:
 		s.Next = a.step("If the source is lost, and the applications are to continue on the target with its earlier records", "target remove")
+	case t.MayBeInUse():
+		s.Sentence += " The removed target " + t.Address + " has the usable copy, without the source's later writes. " +
+			"Once it has been promoted, do not fail over, but protect it with a new mirror."
+		s.Next = &Step{
+			Purpose: "Promote it, unless you have done so; use --target-config if it needs a login",
+			Command: commandLine("target promote", "--target", t.Address, "--accept-data-loss"),
+		}
+		s.Otherwise = a.step("Only if it has not been promoted, continue here instead", "failover --to kagami", a.selected()...)
+		return s
 	case t.IsIncomplete():
 		s.Sentence += " " + sentence(t.Remaining.String())
 	default:
