@@ -161,6 +161,9 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 // readStop notes which records of a stopped topic were mirrored.
 func (p *planner) readStop(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) (err error) {
 	planned.MirroredEpochs, err = p.service.LastMirrorEpochs(ctx, t)
+	if r := t.Start.Reversal; r != nil && !planned.Create && r.HandedOverBy == planned.TargetID { // the source before the last one
+		planned.CopiedEnds = r.CopiedEnds
+	}
 	if err != nil || t.Mirror == "" || planned.TargetID != t.SourceID() {
 		return err
 	}

@@ -26,6 +26,8 @@ func (n *Node) Report(name string) *protection.Report {
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
 	if h := image.Handback(name); h != nil && !h.Phase.Ended() {
 		r.Handback = h.Phase
+	} else if h != nil && h.Phase == messages.HandbackFinished && areAllFenced(topics) {
+		r.HandedBackTo = h.Target
 	}
 	rounds := n.Mirrors.Rounds(name)
 	outage := rounds.Outage(m.State.Outage)
@@ -103,6 +105,11 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 		})
 	}
 	return findings
+}
+
+// areAllFenced reports whether a handback has left all topics read-only.
+func areAllFenced(topics []*metadata.Topic) bool {
+	return !slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Configs[config.MirrorWriteFence] == "" })
 }
 
 // CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0. It is also 0 until a start

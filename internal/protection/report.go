@@ -122,6 +122,8 @@ type Report struct {
 	Source  SourceKind `json:",omitempty"`
 	// Handback is the phase of the running handback, or empty.
 	Handback messages.HandbackPhase `json:",omitempty"`
+	// HandedBackTo is the address of the cluster to which a handback has moved all topics, if they are not mirrored from it.
+	HandedBackTo string `json:",omitempty"`
 	// Target is set if the mirror has had a target.
 	Target *Target `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.

@@ -159,6 +159,11 @@ func (a adviser) afterStop() (Situation, bool) {
 			Name: FailingOver, Sentence: "Mirroring is stopping, and " + plural.Phrase(left, "partition does", "partitions do") + " not accept writes yet.",
 			Next: a.step("If this lasts, see which partitions are left", "mirror describe"),
 		}, true
+	case a.Report.HandedBackTo != "":
+		return Situation{
+			Name:     SituationName(FailedOver),
+			Sentence: "The topics have been handed back to " + a.Report.HandedBackTo + ", and are read-only here. This mirror does not protect them there.",
+		}, true
 	case unretired && stopped.Risk:
 		return Situation{
 			Name: SourceIsBack, Sentence: "The topics have failed over to this cluster and the source is running, so keep clients away from it until you have returned them.",
