@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -15,6 +16,10 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 )
+
+// reasonInterval is how often the reason for waiting may change. In a large handover, some partition always has a brief
+// error.
+const reasonInterval = 20 * time.Second
 
 // checkToKagami fails with [ErrMovedAway] if the target accepts writes to the topics, unless their loss has been accepted. It returns
 // the zero value if the mirror has had no target.
@@ -124,6 +129,8 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 		return nil
 	}
 	var waiting []string
+	var shown string
+	var shownAt time.Time
 	for {
 		if promoted, found := protection.Find(m.Findings, protection.KindTargetPromoted); found && slices.ContainsFunc(moving, promoted.Names) {
 			return newError(ErrMovedAway, []string{promoted.String()}, "mirroring has stopped, but the target was not completed:%s", bulletList([]string{promoted.String()}))
@@ -144,7 +151,10 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 		case isPending:
 			waiting = []string{pending.String()}
 			left := len(m.Details) - len(without(m, pending.Topics).Details)
-			op.Progress(Event{Stopping, "Waiting: " + escape.OneLine(pending.Clause()), int64(left)})
+			if now := op.clock.Now(); now.Sub(shownAt) >= reasonInterval {
+				shown, shownAt = escape.OneLine(pending.Clause()), now
+			}
+			op.Progress(Event{Stopping, "Waiting: " + shown, int64(left)})
 		}
 		if op.clock.Sleep(ctx, targetPollInterval) != nil {
 			return newError(ErrStopPending, waiting, "%w; the handover continues on the cluster, so repeat the command to keep waiting. "+
