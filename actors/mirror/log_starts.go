@@ -134,7 +134,7 @@ func (w *startWatch) check(ctx context.Context, run *syncrun.Run, topics []*meta
 		in.Source, in.SourceStarts = sourceReader(reading, run.Source, t.Name), starts[t.Name]
 		results[i], errs[i] = w.checkers[t.Key(0)].Check(in)
 	})
-	return errors.Join(append(errs, storeStartChecks(ctx, run, topics, results))...)
+	return errors.Join(errors.Join(errs...), storeStartChecks(ctx, run, topics, results))
 }
 
 func (w *startWatch) hasNewRetention() bool {

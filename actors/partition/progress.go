@@ -140,7 +140,8 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
 	if state == messages.StateLogTruncation {
 		w.setReplacement(w.replacementAtStart())
-	} else if state == messages.StateStopped {
+	}
+	if state == messages.StateStopped {
 		w.setReplacement(messages.Replacement{Incomplete: w.lag.Snapshot().Progress.Replacement.Incomplete})
 	}
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {

@@ -103,14 +103,8 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	if err := s.preflight(ctx, m); err != nil {
 		return nil, err
 	}
-	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canWriteFence}
-	if s.canWriteFence { // the source gets the write fence even for topics that have already failed over
-		plan.Topics = topicNames(m)
-	}
-	if len(plan.Topics) > 0 {
-		if err := s.Confirm(plan); err != nil {
-			return nil, err
-		}
+	if err := s.confirmPlan(m); err != nil {
+		return nil, err
 	}
 	var idle sourceState
 	if len(mirroredTopics(m)) > 0 {
@@ -141,6 +135,18 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	}
 	report.addNotes(before, m)
 	return report, s.finishWhatIsLeft(ctx, m, idle, o.Reverse, report)
+}
+
+// confirmPlan asks the operator, unless the switchover has nothing left to stop or fence.
+func (s *switchover) confirmPlan(m client.MirrorStatus) error {
+	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canWriteFence}
+	if s.canWriteFence { // the source gets the write fence even for topics that have already failed over
+		plan.Topics = topicNames(m)
+	}
+	if len(plan.Topics) == 0 {
+		return nil
+	}
+	return s.Confirm(plan)
 }
 
 // startSync makes the mirror copy the source's configs, ACLs, quotas and users now, because the stop ends that, and the last

@@ -18,7 +18,7 @@ const hour = "retention.ms=3600000"
 
 func retention(configs string) Retention {
 	values := map[string]string{}
-	for _, config := range strings.Fields(configs) {
+	for config := range strings.FieldsSeq(configs) {
 		key, value, _ := strings.Cut(config, "=")
 		values[key] = value
 	}
