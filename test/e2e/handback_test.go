@@ -324,7 +324,7 @@ func (w *roundTrip) checkJavaAdmin() {
 	const topic, partitions = "created-meanwhile", 12
 	s := w.source.Security()
 	connection := []string{"--bootstrap-server", w.source.Bootstrap(), "--command-config", w.writeMirrorConfig(propertyLines(s.ClientProperties(s.Broker))...)}
-	groups, err := JavaTool(w.ctx, kafka.ConsumerGroups, append(connection, "--list")...)
+	groups, err := JavaTool(w.ctx, kafka.ConsumerGroups, append(connection, "--list", "--timeout", "60000")...)
 	require.NoError(w.t, err)
 	require.Contains(w.t, groups.Stdout, w.mirror+"-app")
 	_, err = JavaTool(w.ctx, kafka.Topics, append(connection, "--create", "--topic", topic, "--partitions", fmt.Sprint(partitions), "--replication-factor", "3")...)
