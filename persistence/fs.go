@@ -193,7 +193,14 @@ func (OSFS) Lock(name string) (io.Closer, error) {
 		}
 		return nil, errors.Join(err, f.Close())
 	}
-	return f, nil
+	return fileLock{f}, nil
+}
+
+type fileLock struct{ file *os.File }
+
+// Close unlocks the file explicitly. A child process shares the lock from its fork until its exec, and would keep it.
+func (l fileLock) Close() error {
+	return errors.Join(unix.Flock(int(l.file.Fd()), unix.LOCK_UN), l.file.Close())
 }
 
 // ReplaceFile atomically and durably replaces the content of a file. An error wraps ErrStorage.
