@@ -423,7 +423,7 @@ func (w *roundTrip) checkGuestListener(address string) {
 func (w *roundTrip) checkNoSecrets() {
 	t, s := w.t, w.source.Security()
 	outputs := map[string][]byte{}
-	for _, command := range []string{"handback status", "handback status --json", "audit --events", "status"} {
+	for _, command := range []string{"handback status --show-all", "handback status --json", "audit --events", "status --show-all"} {
 		res, err := Run(w.ctx, "kagami", append(strings.Fields(command), "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
 		require.NoError(t, err)
 		require.Contains(t, res.Stdout, w.plain, "%s: %s", command, res.Stderr)
