@@ -287,7 +287,7 @@ func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error
 		if err != nil {
 			return nil, 0, fmt.Errorf("read offset %d on this cluster: %w", h.BaseOffset, err)
 		}
-		wasCopied := f.CopiedFrom <= h.BaseOffset && h.BaseOffset < f.DivergedAt
+		wasCopied := f.CopiedFrom <= h.BaseOffset && h.LastOffset() < f.DivergedAt
 		isOwn := !has && !wasCopied && h.LastOffset() >= f.From
 		_, isOpen := f.open[h.ProducerID]
 		// Keep the marker of a transaction with missing batches, or they would count as uncommitted.

@@ -89,3 +89,11 @@ func TestTailOmitsWhatWasCopiedAndRemovedSince(t *testing.T) {
 	require.Equal(t, slices.Concat(theirs[1:4]...), saved[messages.RemovalTargetRecopy])
 	require.Equal(t, slices.Concat(theirs[0], theirs[2], theirs[4], theirs[5]), saved[messages.RemovalTargetTail])
 }
+
+func TestTailHasTheBatchInWhichTheLogOfTheTargetStarts(t *testing.T) {
+	theirs := batch.Append(nil, batch.Props{ProducerID: -1}, batch.Record{}, batch.Record{})
+	filter := tailFilter{Tail: Tail{From: 1, To: 2, HostStart: 1, DivergedAt: 1}, open: map[int64]int64{}}
+	missing, _, err := filter.missing(theirs)
+	require.NoError(t, err)
+	require.Equal(t, theirs, missing)
+}
