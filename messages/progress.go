@@ -75,7 +75,8 @@ type Replacement struct {
 
 // Below returns r without the records from an offset on.
 func (r Replacement) Below(offset int64) Replacement {
-	if r.End = min(r.End, offset); r.End <= r.Start {
+	r.End = min(r.End, offset)
+	if r.End <= r.Start {
 		r.Start, r.End = 0, 0
 	}
 	return r

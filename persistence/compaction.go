@@ -270,7 +270,8 @@ func (plan *compactionPlan) decideIfDue(p CompactionPolicy, clean, dirty int64) 
 		return
 	}
 	lag := plan.earliest + p.MaxLagMillis
-	if plan.due = plan.due || p.NowMillis-p.DelayMillis > lag; !plan.due && (r.NextDue == 0 || lag < r.NextDue) {
+	plan.due = plan.due || p.NowMillis-p.DelayMillis > lag
+	if !plan.due && (r.NextDue == 0 || lag < r.NextDue) {
 		r.NextDue = lag + 1
 	}
 }

@@ -58,7 +58,8 @@ type deposedReplica struct {
 }
 
 func (r *deposedReplica) AppendMirrorAt(ctx context.Context, generation, base int64, b []byte) (persistence.AppendInfo, error) {
-	if r.appends--; r.appends < 0 {
+	r.appends--
+	if r.appends < 0 {
 		return persistence.AppendInfo{}, messages.ErrNotLeader
 	}
 	return r.Replica.AppendMirrorAt(ctx, generation, base, b)
