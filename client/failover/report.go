@@ -240,6 +240,9 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 		r.Notes = append(r.Notes, f)
 	}
 	for _, f := range before.Findings {
+		if f.Kind == protection.KindTargetReplicas && r.Target != "" {
+			r.Notes = append(r.Notes, f)
+		}
 		if f.Kind == protection.KindACLDenied && (len(f.Topics) == 0 || len(r.Denials) == 0) {
 			r.Notes = append(r.Notes, f)
 		}

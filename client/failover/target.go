@@ -21,7 +21,7 @@ import (
 // error.
 const reasonInterval = 20 * time.Second
 
-// checkToKagami fails with [ErrMovedAway] if the target accepts writes to the topics, unless their loss has been accepted. It returns
+// checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been accepted. It returns
 // the zero value if the mirror has had no target.
 func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (none messages.TargetReport, _ error) {
 	report, err := op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: op.Mirror})
@@ -33,13 +33,19 @@ func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (
 	moved, names := op.findMoves(ctx, topicNames(op.selected)), topicNames(op.selected)
 	promoted, hasPromoted := protection.Find(m.Findings, protection.KindTargetPromoted)
 	var taken []string // the topics that may accept writes there
+	reason := "the target accepts writes to these topics"
 	for _, t := range report.Topics {
 		if _, selected := slices.BinarySearch(names, t.Name); selected && t.Stage != messages.TargetFed && (moved[t.Name] != "" || promoted.Names(t.Name)) {
 			taken = append(taken, t.Name)
+			if t.Stage == messages.TargetReleasing {
+				reason = "the handover may already have unlocked these topics on the target. " +
+					"To finish it, repair what kagami status names, and repeat kagami failover"
+			}
 		}
 	}
 	if len(taken) > 0 && (!op.AcceptDataLoss || op.At != nil) && (len(taken) == len(names) || hasPromoted) {
-		return none, newError(ErrMovedAway, taken, "nothing was changed, because the target accepts writes to these topics. %s:%s", reclaimAdvice, bulletList(taken))
+		return none, newError(ErrMovedAway, taken, "nothing was changed, because %s. %s:%s",
+			reason, reclaimAdvice, bulletList(taken))
 	}
 	return report, nil
 }

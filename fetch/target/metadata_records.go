@@ -3,6 +3,7 @@ package target
 import (
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
@@ -19,6 +20,14 @@ type Broker struct {
 	Fenced       bool
 	ShuttingDown bool
 	Guest        bool // it is the guest of this or another Kagami cluster
+	// Directories has the IDs of the online log directories, and CordonedDirectories those that take no new replicas.
+	Directories, CordonedDirectories []messages.TopicID
+}
+
+// Cordoned reports whether all of the broker's log directories are cordoned (KIP-1066).
+func (b Broker) Cordoned() bool {
+	isOpen := func(id messages.TopicID) bool { return !slices.Contains(b.CordonedDirectories, id) }
+	return len(b.Directories) > 0 && !slices.ContainsFunc(b.Directories, isOpen)
 }
 
 // Live reports whether the broker may join an ISR.
@@ -114,6 +123,21 @@ func (r *recordReader) int32s() []int32 {
 	return out
 }
 
+func (r *recordReader) uuids() []messages.TopicID {
+	var out []messages.TopicID
+	for range max(0, r.CompactArrayLen()) {
+		out = append(out, r.Uuid())
+	}
+	return out
+}
+
+// flag applies a change to a flag: 1 sets it, -1 clears it and 0 leaves it.
+func (r *recordReader) flag(value *bool) {
+	if change := r.Int8(); change != 0 {
+		*value = change > 0
+	}
+}
+
 // tags calls visit, unless it is nil, for each tagged field.
 func (r *recordReader) tags(visit func(tag uint32, field *recordReader)) {
 	for n := r.Uvarint(); n > 0 && r.Ok(); n-- {
@@ -204,6 +228,14 @@ func (i *image) registerBroker(r *recordReader) {
 	}
 	b.Fenced = r.Bool()
 	b.ShuttingDown = r.version >= 1 && r.Bool()
+	r.tags(func(tag uint32, field *recordReader) {
+		switch tag {
+		case 0:
+			b.Directories = field.uuids()
+		case 1:
+			b.CordonedDirectories = field.uuids()
+		}
+	})
 	i.updateBroker(b.BrokerID, func(old *Broker) { *old = b })
 }
 
@@ -211,11 +243,15 @@ func (i *image) changeBroker(r *recordReader) {
 	i.updateBroker(r.Int32(), func(b *Broker) {
 		r.Int64() // BrokerEpoch
 		r.tags(func(tag uint32, field *recordReader) {
-			switch change := field.Int8(); { // 1 sets the flag, -1 clears it and 0 leaves it
-			case tag == 0 && change != 0:
-				b.Fenced = change > 0
-			case tag == 1 && change != 0:
-				b.ShuttingDown = change > 0
+			switch tag {
+			case 0:
+				field.flag(&b.Fenced)
+			case 1:
+				field.flag(&b.ShuttingDown)
+			case 2:
+				b.Directories = field.uuids()
+			case 3:
+				b.CordonedDirectories = field.uuids()
 			}
 		})
 	})

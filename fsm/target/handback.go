@@ -131,7 +131,8 @@ func (p *pass) hasLeftAll() bool {
 		}
 	}
 	isAssigned := func(now kafka.Partition) bool {
-		return p.topic(now.Topic).isOurs() && slices.Contains(intended(now), p.guestID) && !p.dependsOnGuest(now)
+		_, removable := p.View.Removal(now, p.guestID)
+		return p.topic(now.Topic).isOurs() && removable && !p.dependsOnGuest(now)
 	}
 	return !slices.ContainsFunc(p.assigned, isAssigned) && !slices.ContainsFunc(p.topics, func(t topic) bool { return t.isManaged() && !p.hasLeft(t) })
 }

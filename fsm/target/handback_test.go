@@ -59,7 +59,7 @@ func (s *simulation) leaveHandback() {
 	s.await("left", func() bool { return s.decision.Status.Left })
 	require.NotContains(s.t, s.kafka.brokers, int32(guestID))
 	for tp := range s.logs {
-		require.NotContains(s.t, intended(s.kafka.partitions[tp]), int32(guestID))
+		require.NotContains(s.t, s.kafka.partitions[tp].Intended(), int32(guestID))
 		require.True(s.t, hasWriteLock(s.kafka.topics[tp.Topic]), "only the handback unlocks topics")
 	}
 }

@@ -150,6 +150,42 @@ func (k *kafkaModel) register(id int32) kafka.Registration {
 	return k.brokers[id].Registration
 }
 
+func (k *kafkaModel) unregister(id int32) {
+	k.setFenced(id, true)
+	delete(k.brokers, id)
+}
+
+func (k *kafkaModel) changeBroker(id int32, change func(*kafka.Broker)) {
+	b := k.brokers[id]
+	change(&b)
+	k.brokers[id] = b
+}
+
+func (k *kafkaModel) cordon(id int32) {
+	k.changeBroker(id, func(b *kafka.Broker) {
+		b.Directories = []messages.TopicID{{1}}
+		b.CordonedDirectories = b.Directories
+	})
+}
+
+// refuses reports whether an assignment is empty, or names a broker that is unregistered or cordoned.
+func (k *kafkaModel) refuses(replicas []int32) bool {
+	return len(replicas) == 0 || slices.ContainsFunc(replicas, func(id int32) bool {
+		b, registered := k.brokers[id]
+		return !registered || b.Cordoned()
+	})
+}
+
+func (k *kafkaModel) grow(g Growth) error {
+	first := k.partitions[messages.TopicPartition{Topic: g.Topic}]
+	isInvalid := func(replicas []int32) bool { return k.refuses(replicas) || len(replicas) != len(first.Replicas) }
+	if k.topics[g.Topic].Partitions+int32(len(g.Replicas)) != g.Count || slices.ContainsFunc(g.Replicas, isInvalid) {
+		return errRejected
+	}
+	k.addPartitions(g.Topic, g.Replicas)
+	return nil
+}
+
 func (k *kafkaModel) setFenced(id int32, fenced bool) {
 	b, registered := k.brokers[id]
 	if !registered || b.Fenced == fenced {
@@ -167,7 +203,7 @@ func (k *kafkaModel) setFenced(id int32, fenced bool) {
 
 // update completes a partition's reassignment if it can, elects a leader if it needs one, and stores it.
 func (k *kafkaModel) update(p kafka.Partition) {
-	old, wanted := k.partitions[p.TopicPartition], intended(p)
+	old, wanted := k.partitions[p.TopicPartition], p.Intended()
 	isr := slices.DeleteFunc(slices.Clone(p.ISR), func(id int32) bool { return !slices.Contains(wanted, id) })
 	added := !slices.ContainsFunc(p.Adding, func(id int32) bool { return !slices.Contains(isr, id) })
 	if added && len(isr) > 0 && (len(p.Removing) <= len(p.Adding) || len(isr) == len(wanted)) {
@@ -271,9 +307,17 @@ func (k *kafkaModel) reassign(a kafka.Assignment) error {
 		return errRejected
 	case a.Replicas == nil:
 		p.Replicas, p.ISR, p.Adding, p.Removing = notIn(p.Replicas, p.Adding), notIn(p.ISR, p.Adding), nil, nil
-	default:
-		p.Adding, p.Removing = notIn(a.Replicas, p.Replicas), notIn(p.Replicas, a.Replicas)
-		p.Replicas = slices.Concat(a.Replicas, p.Removing)
+	case k.refuses(a.Replicas):
+		return errRejected
+	default: // Kafka keeps each list of a running reassignment unless the new one has entries
+		if adding := notIn(a.Replicas, p.Replicas); len(adding) > 0 {
+			p.Adding = adding
+		}
+		removing := notIn(p.Replicas, a.Replicas)
+		if len(removing) > 0 {
+			p.Removing = removing
+		}
+		p.Replicas = slices.Concat(a.Replicas, removing)
 	}
 	k.update(p)
 	return nil

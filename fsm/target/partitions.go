@@ -227,17 +227,28 @@ func (s step) run() (PartitionState, error) {
 		return PartitionAdopting, nil
 	case s.now.Leader == s.guestID:
 		return s.open(log)
-	case slices.Index(s.now.Replicas, s.guestID) == 0 && !slices.Contains(s.now.Removing, s.guestID):
+	case slices.Index(s.now.Replicas, s.guestID) == 0: // Kafka elects it even if a reassignment is going to remove it
 		return s.takeOver(log)
-	case len(without(slices.Concat(s.now.Adding, s.now.Removing), s.guestID)) > 0:
-		return PartitionWaiting, errors.New("a reassignment on the target has not finished")
 	}
-	hosts := without(s.now.Replicas, s.guestID)
-	// A target that cannot cordon the guest may have chosen it as a replica in place of a host.
-	if len(s.stored().Lineage) == 0 && s.topic.adopted == nil {
-		hosts = s.addHosts(hosts, int(s.Stored.ReplicationFactor), s.now.Partition)
+	return s.join()
+}
+
+// join makes the guest the partition's first replica, and thereby its preferred leader.
+func (s step) join() (PartitionState, error) {
+	if err := checkJoin(s.View, s.now, s.guestID, s.Stored.Address); err != nil {
+		return PartitionWaiting, err
 	}
-	s.requests.place.Join = append(s.requests.place.Join, kafka.Assignment{TopicPartition: s.now.TopicPartition, Replicas: slices.Concat([]int32{s.guestID}, hosts)})
+	hosts := s.View.HostsOf(s.now, s.guestID)
+	first := s.View.Partitions[messages.TopicPartition{Topic: s.now.Topic}]
+	wasCreatedWithGuest := s.now.LeaderEpoch == 0 && slices.Contains(s.now.Replicas, s.guestID)
+	switch {
+	case len(s.stored().Lineage) > 0 || isMoving(s.now, s.guestID):
+	case wasCreatedWithGuest && len(without(first.Removing, s.guestID)) > 0: // see planGrowth
+		hosts = hosts[:min(len(hosts), max(1, intendedHostCount(first, s.guestID)))]
+	case s.topic.adopted == nil: // a target that cannot cordon the guest may have chosen it in place of a host
+		hosts = addHosts(s.View, s.guestID, s.now, int(s.Stored.ReplicationFactor))
+	}
+	s.requests.place.join(s.now, s.guestID, hosts)
 	return PartitionJoining, nil
 }
 
@@ -252,13 +263,9 @@ func (s step) stored() messages.TargetPartition {
 
 // leave takes the guest out of the partition's replicas and ISR. Another broker must be in the ISR.
 func (s step) leave() PartitionState {
-	a := kafka.Assignment{TopicPartition: s.now.TopicPartition}
-	switch {
-	case slices.Contains(s.now.Adding, s.guestID): // the addition is cancelled, or the controller would wait for the guest to catch up
-		s.steer.Reassign = append(s.steer.Reassign, a)
-	case slices.Contains(intended(s.now), s.guestID):
-		a.Replicas = without(intended(s.now), s.guestID)
-		s.steer.Reassign = append(s.steer.Reassign, a)
+	switch removal, ok := s.View.Removal(s.now, s.guestID); {
+	case ok:
+		s.steer.Reassign = append(s.steer.Reassign, removal)
 	case slices.Contains(s.now.ISR, s.guestID): // Kafka completes the reassignment only once all other replicas are in sync
 		s.fenceGuest = true
 	default:
@@ -267,16 +274,11 @@ func (s step) leave() PartitionState {
 	return PartitionLeaving
 }
 
-// intended returns the replicas that a partition has once its reassignment is complete.
-func intended(now kafka.Partition) []int32 {
-	return slices.DeleteFunc(slices.Clone(now.Replicas), func(id int32) bool { return slices.Contains(now.Removing, id) })
-}
-
 func (s step) isAlone() bool { return len(without(s.now.ISR, s.guestID)) == 0 }
 
-// resign ends the guest's leader epoch.
+// resign ends the guest's leader epoch. An unregistered host stays among the replicas, because it may return.
 func (s step) resign() (PartitionState, error) {
-	if s.isAlone() {
+	if s.isAlone() || len(s.View.MissingHosts(s.now, s.guestID)) > 0 {
 		s.fenceGuest = true
 	} else {
 		s.leave()

@@ -52,7 +52,12 @@ func (p *pass) beginRelease() {
 	case r.err != nil && waited < 2*releasePatience:
 		g.current = nil
 	default:
+		var notes []string
+		for _, f := range describeReplicas(p.View, p.guestID, p.topicsThat(r.includes)) {
+			notes = append(notes, f.String())
+		}
 		p.store(messages.ChangeTarget{
+			Notes:  notes,
 			Topics: p.storedTopics(names, messages.TargetReleasing), SkippedGroups: slices.Concat(r.skipped.active, r.skipped.denied, r.skipped.failed),
 		})
 	}
@@ -167,7 +172,9 @@ func (p *pass) unlockTopics() {
 func (p *pass) hasLeft(t topic) bool {
 	for tp := range t.partitions {
 		now, exists := p.View.Partitions[tp]
-		if exists && (now.Leader < 0 || slices.Contains(now.ISR, p.guestID) || slices.Contains(intended(now), p.guestID)) {
+		_, removable := p.View.Removal(now, p.guestID)
+		hasGuest := removable || slices.Contains(now.ISR, p.guestID)
+		if exists && (now.Leader < 0 || hasGuest) {
 			return false
 		}
 	}

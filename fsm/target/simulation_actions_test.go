@@ -96,8 +96,7 @@ func (s *simulation) executeOnKafka(action Action) error {
 	switch a := action.(type) {
 	case *StopGuest:
 		s.guest = Guest{Registration: kafka.Registration{BrokerID: guestID, Epoch: -1}}
-		k.setFenced(guestID, true)
-		delete(k.brokers, guestID)
+		k.unregister(guestID)
 	case *Place:
 		s.place(a)
 	case *Steer:
@@ -205,9 +204,7 @@ func (s *simulation) place(a *Place) {
 	}
 	for _, g := range a.Grow {
 		s.touch(a, g.Topic)
-		if k.topics[g.Topic].Partitions+int32(len(g.Replicas)) == g.Count {
-			k.addPartitions(g.Topic, g.Replicas)
-		}
+		a.Fail(g.Topic, k.grow(g))
 	}
 	for _, join := range a.Join {
 		s.touch(a, join.Topic)

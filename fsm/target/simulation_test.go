@@ -242,7 +242,9 @@ func (s *simulation) promote() bool {
 			continue
 		}
 		for _, p := range partitions {
-			_ = s.kafka.reassign(kafka.Assignment{TopicPartition: p.TopicPartition, Replicas: without(p.Replicas, guestID)})
+			if removal, ok := s.kafka.snapshot().Removal(p, guestID); ok {
+				_ = s.kafka.reassign(removal)
+			}
 		}
 		s.kafka.unlock(name)
 		s.promoted[name] = true
@@ -252,8 +254,7 @@ func (s *simulation) promote() bool {
 
 // unregisterGuest does what Strimzi's operator does to a broker that it does not know.
 func (s *simulation) unregisterGuest() {
-	s.kafka.setFenced(guestID, true)
-	delete(s.kafka.brokers, guestID)
+	s.kafka.unregister(guestID)
 	s.guest.RemovedAt = append(s.guest.RemovedAt, s.now)
 }
 
@@ -585,7 +586,7 @@ func (s *simulation) isReportedStray(p kafka.Partition) bool {
 func (s *simulation) isFed(t LocalTopic) bool {
 	for n := range t.Partitions {
 		tp := messages.TopicPartition{Topic: t.Name, Partition: n}
-		if p := s.kafka.partitions[tp]; p.Leader != guestID || len(p.ISR) <= len(hostIDs) || !s.hasLocalLog(tp) {
+		if p := s.kafka.partitions[tp]; p.Leader != guestID || len(p.ISR) < len(p.Replicas) || !s.hasLocalLog(tp) {
 			return false
 		}
 	}
@@ -624,6 +625,16 @@ func (s *simulation) faults() []func() {
 		func() { s.failureRate = s.rand.Float64() / 3 },
 		func() { s.promote() },
 		s.unregisterGuest,
+		func() { // only this host is ever unregistered, so every partition keeps min.insync.replicas
+			s.kafka.unregister(3)
+		},
+		func() {
+			s.startHost(spareID)
+			replicas := [][]int32{{spareID, 1, 2}, {2, 1, 3}, {1, 2, 3, spareID}}[s.rand.IntN(3)]
+			if p := s.kafka.partitions[anyPartition()]; len(p.Adding)+len(p.Removing) == 0 {
+				_ = s.kafka.reassign(kafka.Assignment{TopicPartition: p.TopicPartition, Replicas: replicas})
+			}
+		},
 		func() {
 			if s.kafka.brokers[guestID].Live() && s.kafka.brokers[1].Live() {
 				_ = s.kafka.createTopic(tenant.Topic, nil, [][]int32{{guestID, 1, 2}, {1, guestID, 2}}[s.rand.IntN(2)])

@@ -80,6 +80,7 @@ func (p *pass) describe() Status {
 	var short protection.Finding
 	if p.Unready == nil {
 		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())
+		s.Findings = append(s.Findings, describeReplicas(p.View, p.guestID, p.topicsThat(topic.isFollowed))...)
 		short, _ = protection.Find(s.Findings, protection.KindTargetISR)
 	}
 	for _, t := range p.Topics {

@@ -6,7 +6,6 @@ package target
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
 	kafka "kagami/fetch/target"
@@ -38,11 +37,11 @@ func (p *pass) strays() (strays []kafka.Partition) {
 // giveBackStrays replaces the guest with a host in each stray.
 func (p *pass) giveBackStrays(r *requests) {
 	for _, now := range p.strays() {
-		switch wanted := intended(now); {
+		switch wanted := now.Intended(); {
 		case slices.Contains(wanted, p.guestID):
-			hosts := without(wanted, p.guestID)
+			hosts := p.View.HostsOf(now, p.guestID)
 			if !hasWriteLock(p.View.Topics[now.Topic]) { // in a fed topic, the guest is an extra replica
-				hosts = p.addHosts(hosts, len(wanted), now.Partition)
+				hosts = addHosts(p.View, p.guestID, now, len(wanted))
 			}
 			if len(hosts) > 0 {
 				r.steer.Reassign = append(r.steer.Reassign, kafka.Assignment{TopicPartition: now.TopicPartition, Replicas: hosts})
@@ -64,26 +63,6 @@ func (p *pass) giveBackStrays(r *requests) {
 			r.fenceGuest = true
 		}
 	}
-}
-
-// addHosts adds live brokers to replicas until there are count replicas or no broker is left. It prefers racks that
-// have no replica yet, and spreads the partitions of a topic over the brokers.
-func (p *pass) addHosts(replicas []int32, count int, partition int32) []int32 {
-	ids := slices.DeleteFunc(slices.Sorted(maps.Keys(p.View.Brokers)), func(id int32) bool {
-		b := p.View.Brokers[id]
-		return !b.Live() || b.Guest || id == p.guestID || slices.Contains(replicas, id)
-	})
-	for len(replicas) < count && len(ids) > 0 {
-		candidates := slices.DeleteFunc(slices.Clone(ids), func(id int32) bool {
-			return slices.ContainsFunc(replicas, func(other int32) bool { return p.View.Brokers[other].Rack == p.View.Brokers[id].Rack })
-		})
-		if len(candidates) == 0 {
-			candidates = ids
-		}
-		chosen := candidates[int(partition)%len(candidates)]
-		replicas, ids = append(replicas, chosen), without(ids, chosen)
-	}
-	return replicas
 }
 
 func describeStrays(strays []kafka.Partition, guest int32) string {

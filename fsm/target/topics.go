@@ -245,27 +245,10 @@ func (p *pass) placeTopics(r *requests) {
 		case t.there.Partitions > t.Partitions:
 			p.note(t.Name, errors.New("it has more partitions on the target; delete it there, and it is copied again"))
 		case p.live:
-			r.place.Grow, p.waiting = append(r.place.Grow, p.growth(t)), true
+			p.note(t.Name, r.place.grow(p.View, p.guestID, t))
+			p.waiting = true
 		}
 	}
-}
-
-// growth gives each new partition the replicas of an existing partition. If Kafka chose the replicas, it would count
-// the guest toward the replication factor and place that many on its own brokers.
-func (p *pass) growth(t topic) Growth {
-	g, first := Growth{Topic: t.Name, Count: t.Partitions}, p.View.Partitions[messages.TopicPartition{Topic: t.Name}]
-	for n := t.there.Partitions; n < t.Partitions; n++ {
-		model := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n % max(1, t.there.Partitions)}]
-		if len(model.Replicas) != len(first.Replicas) {
-			model = first
-		}
-		replicas := without(model.Replicas, p.guestID)
-		if len(replicas) < len(model.Replicas) {
-			replicas = append(replicas, p.guestID)
-		}
-		g.Replicas = append(g.Replicas, replicas)
-	}
-	return g
 }
 
 func (p *pass) place(a *Place) {

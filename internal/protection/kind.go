@@ -81,6 +81,7 @@ const (
 	KindTargetAccess           Kind = "target-access"
 	KindTargetDiffers          Kind = "target-differs"
 	KindTargetGroups           Kind = "target-groups"
+	KindTargetReplicas         Kind = "target-replicas"
 	KindTargetGuest            Kind = "target-guest"
 	KindTargetISR              Kind = "target-isr"
 	KindTargetLeftOut          Kind = "target-left-out"

@@ -242,6 +242,11 @@ var kindTable = []kindInfo{
 		meaning: "A partition has fewer in-sync replicas on the target's brokers than `min.insync.replicas` requires.",
 	},
 	{
+		kind: KindTargetReplicas, check: CheckRecords, severity: note, traits: ofTarget,
+		meaning: "A partition has too few replicas on the target, or one on a broker that is unregistered or cordoned. " +
+			"A handover finishes nevertheless, and the partition then needs a reassignment.",
+	},
+	{
 		kind: KindTargetDiffers, check: CheckRecords, severity: risk, waivable: true, traits: ofTarget,
 		meaning: "Batches that Kagami has read back from the target differ from its own.",
 	},

@@ -57,10 +57,27 @@ type Result struct {
 	Unclean []string `json:"uncleanPartitions,omitempty"`
 	// WithoutOriginals lists the topics that got the target's defaults in place of the lock, because their own values had expired.
 	WithoutOriginals []string `json:"topicsWithoutOriginalConfigs,omitempty"`
+	// MissingReplicas has, by partition, the brokers whose replicas were left out because they have been unregistered.
+	MissingReplicas map[string][]int32 `json:"missingReplicas,omitempty"`
+	// WithGuest lists the partitions that keep the guest as a replica, because one of their brokers is cordoned.
+	WithGuest []string `json:"partitionsWithGuest,omitempty"`
 	// EarlyGroups lists the groups whose members used the topics while those were locked, so that they may have skipped work.
 	// GroupsUnchecked means that there may be others, because a coordinator did not respond.
 	EarlyGroups     []string `json:"earlyGroups,omitempty"`
 	GroupsUnchecked bool     `json:"groupsUnchecked,omitempty"`
+}
+
+// noteReplicas updates r.MissingReplicas and r.WithGuest before the guest is removed from the partitions.
+func (r *Result) noteReplicas(view *target.Snapshot, partitions []target.Partition, guest int32) {
+	r.WithGuest = nil
+	for _, part := range partitions {
+		if missing := view.MissingHosts(part, guest); len(missing) > 0 {
+			r.MissingReplicas[part.TopicPartition.String()] = missing
+		}
+		if slices.Contains(part.Intended(), guest) && len(view.CordonedHosts(part, guest)) > 0 {
+			r.WithGuest = append(r.WithGuest, part.TopicPartition.String())
+		}
+	}
 }
 
 // promotion is one call of [Run].
@@ -85,7 +102,8 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &promotion{Options: o, began: o.Clock.Now(), topics: map[string]bool{}, result: Result{CompleteAt: map[string]int64{}}}
+	p := &promotion{Options: o, began: o.Clock.Now(), topics: map[string]bool{}}
+	p.result = Result{CompleteAt: map[string]int64{}, MissingReplicas: map[string][]int32{}}
 	if p.Guest < 0 {
 		p.Guest = settings.BrokerID
 	}
@@ -196,8 +214,10 @@ func (p *promotion) step(ctx context.Context) error {
 func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Partition) (err error) {
 	var assignments []target.Assignment
 	var leaderless []messages.TopicPartition
+	view, _ := p.view.Snapshot()
+	p.result.noteReplicas(view, partitions, p.Guest)
 	for _, part := range partitions {
-		hosts := slices.DeleteFunc(p.hosts(part.Replicas), func(id int32) bool { return slices.Contains(part.Removing, id) })
+		hosts := view.HostsOf(part, p.Guest)
 		unclean := part.Leader < 0 && p.AcceptDataLoss && p.lacksCompleteReplica(part)
 		if unclean {
 			var readErr error
@@ -206,10 +226,10 @@ func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Part
 				return readErr
 			}
 		}
-		switch intended := slices.DeleteFunc(slices.Clone(part.Replicas), func(id int32) bool { return slices.Contains(part.Removing, id) }); {
-		case len(part.Adding) > len(p.hosts(part.Adding)):
-			assignments = append(assignments, target.Assignment{TopicPartition: part.TopicPartition}) // cancels the guest's addition
-		case !slices.Equal(intended, hosts):
+		switch removal, removable := view.Removal(part, p.Guest); {
+		case removable:
+			assignments = append(assignments, removal)
+		case unclean && !slices.Equal(part.Intended(), hosts):
 			assignments = append(assignments, target.Assignment{TopicPartition: part.TopicPartition, Replicas: hosts})
 		case unclean:
 			leaderless = append(leaderless, part.TopicPartition)
@@ -217,7 +237,7 @@ func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Part
 				p.result.Unclean = append(p.result.Unclean, part.TopicPartition.String())
 			}
 		case part.Leader < 0:
-			err = fmt.Errorf("%s has no leader; start one of the brokers %v", part.TopicPartition, hosts)
+			err = fmt.Errorf("%s has no leader; start one of the brokers %v", part.TopicPartition, p.hosts(part.Replicas))
 		}
 	}
 	switch {

@@ -412,6 +412,14 @@ func DescribePromotion(r *promote.Result) string {
 	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets", r.Incomplete)
 	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)
 	b.list("These topics now have the target's defaults for the configs of the lock, so review those and their retention", r.WithoutOriginals)
+	var missing []string
+	for _, partition := range slices.Sorted(maps.Keys(r.MissingReplicas)) {
+		for _, broker := range r.MissingReplicas[partition] {
+			missing = append(missing, fmt.Sprintf("%s on broker %d", partition, broker))
+		}
+	}
+	b.list("These replicas are missing, because their brokers were unregistered, so assign others", missing)
+	b.list("These partitions have a cordoned broker and still list the guest, so reassign them", r.WithGuest)
 	b.list("These topics stay locked, because their first copy has not finished", r.Locked)
 	if len(r.EarlyGroups) > 0 {
 		b.paragraphf("Warning: these groups had members on the target while the topics rejected writes, and may have skipped work: %s.",

@@ -1,0 +1,185 @@
+package target
+
+// These tests administer the target while it is fed.
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	kafka "kagami/fetch/target"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// spareID is a host that has no replicas at first.
+const spareID = 4
+
+func (s *simulation) failOver() {
+	s.t.Helper()
+	s.stop(input.Topic)
+	s.stop(progress.Topic)
+	s.await("finished", func() bool { return s.stored.Phase == messages.TargetFinished })
+	require.True(s.t, s.produce(input))
+}
+
+// requireFeedContinues requires that new records and the group's offset reach the target.
+func (s *simulation) requireFeedContinues() {
+	s.t.Helper()
+	s.workFor(3)
+	s.await("fed", func() bool { return s.kafka.offsets[input] == s.offset })
+}
+
+// beginMove starts a reassignment of input in which the spare host does not catch up.
+func (s *simulation) beginMove(replicas ...int32) {
+	s.t.Helper()
+	s.startHost(spareID)
+	s.slowDown(input, spareID)
+	require.NoError(s.t, s.kafka.reassign(kafka.Assignment{TopicPartition: input, Replicas: replicas}))
+}
+
+// grow gives the topic of input count partitions, and returns their hosts once the guest leads them.
+func (s *simulation) grow(count int32) (hosts [][]int32) {
+	s.t.Helper()
+	for n := s.topic(input.Topic).Partitions; n < count; n++ {
+		s.logs[messages.TopicPartition{Topic: input.Topic, Partition: n}] = &localLog{}
+	}
+	s.changeTopic(input.Topic, func(t *LocalTopic) { t.Partitions = count })
+	for n := range count {
+		tp := messages.TopicPartition{Topic: input.Topic, Partition: n}
+		s.await("led by the guest", func() bool { return s.kafka.partitions[tp].Leader == guestID })
+		hosts = append(hosts, without(s.kafka.partitions[tp].Intended(), guestID))
+	}
+	return hosts
+}
+
+func (s *simulation) replicasNote() string {
+	s.run(time.Second)
+	f, _ := protection.Find(s.decision.Status.Findings, protection.KindTargetReplicas)
+	return f.Text
+}
+
+func TestHandoverLeavesOutAnUnregisteredHost(t *testing.T) {
+	s := fed(t)
+	s.kafka.unregister(3)
+	s.truncate(input, 1) // the guest resigns, and must not drop the replica unnoticed
+	s.requireFeedContinues()
+	require.Contains(t, s.replicasNote(), "broker 3 of the target are missing")
+	s.failOver()
+	require.Equal(t, []int32{1, 2}, s.kafka.partitions[input].Replicas)
+	require.Regexp(t, "orders.*broker 3 of the target are missing", s.stored.Notes)
+}
+
+func TestGuestJoinsAPartitionWithAnUnregisteredHost(t *testing.T) {
+	s := fed(t)
+	s.lose()
+	s.beginMove(hostIDs...)
+	s.kafka.unregister(3)
+	s.restart()
+	s.requireFeedContinues()
+	require.Contains(t, s.replicasNote(), "fewer than 3 replicas")
+}
+
+func TestHandoverKeepsTheReplicaOfACordonedHost(t *testing.T) {
+	s := fed(t)
+	s.kafka.cordon(3)
+	s.truncate(input, 1)
+	s.requireFeedContinues()
+	s.failOver()
+	require.ElementsMatch(t, hostIDs, s.kafka.partitions[input].ISR)
+	require.Regexp(t, "broker 3 of the target is cordoned", s.stored.Notes)
+}
+
+func TestCordonThatKeepsTheGuestOutIsARisk(t *testing.T) {
+	s := fed(t)
+	s.beginMove(hostIDs...)
+	s.kafka.cordon(3)
+	require.Contains(t, s.awaitRisk(protection.KindTargetStalled).Text, "while broker 3 is cordoned")
+}
+
+func TestReassignmentSurvivesARestartAndAFailover(t *testing.T) {
+	for name, wanted := range map[string][]int32{"replace": {spareID, 1, 2}, "add": {1, 2, 3, spareID}} {
+		t.Run(name, func(t *testing.T) {
+			s := fed(t)
+			s.beginMove(wanted...)
+			s.lose()
+			s.restart()
+			s.requireFeedContinues()
+			s.failOver()
+			require.ElementsMatch(t, hostIDs, s.kafka.partitions[input].ISR)
+			clear(s.slow)
+			s.await("moved", func() bool { return slices.Equal(wanted, s.kafka.partitions[input].Replicas) })
+		})
+	}
+}
+
+func TestGuestDoesNotCutAReassignmentShort(t *testing.T) {
+	s := fed(t)
+	s.beginMove(hostIDs...) // this removes the guest at once
+	s.beginMove(1, 2, spareID)
+	risk := s.awaitRisk(protection.KindTargetStalled)
+	require.Regexp(t, `"topic":"orders","partition":0,"replicas":\[1,2,4\].* --cancel `, risk.Text)
+	require.ElementsMatch(t, hostIDs, s.kafka.partitions[input].ISR)
+	require.NoError(t, s.kafka.reassign(kafka.Assignment{TopicPartition: input}))
+	s.requireFeedContinues()
+}
+
+func TestGuestTakesAPartitionAgainWhileAHostIsDown(t *testing.T) {
+	s := fed(t)
+	s.kafka.setFenced(3, true)
+	s.truncate(input, 1)
+	s.requireFeedContinues()
+	s.failOver()
+}
+
+func TestNewPartitionsAreSpreadOverBrokersAndRacks(t *testing.T) {
+	s := fed(t)
+	racks := map[int32]string{1: "a", 2: "b", 3: "c", 4: "a", 5: "b", 6: "c"}
+	for id, rack := range racks {
+		s.startHost(id)
+		s.kafka.changeBroker(id, func(b *kafka.Broker) { b.Rack = rack })
+	}
+	leaders, replicas := map[int32]int{}, map[int32]int{}
+	for _, hosts := range s.grow(12) {
+		var used []string
+		for _, id := range hosts {
+			used = append(used, racks[id])
+			replicas[id]++
+		}
+		require.ElementsMatch(t, []string{"a", "b", "c"}, used)
+		leaders[hosts[0]]++
+	}
+	require.Equal(t, slices.Repeat([]int{2}, 6), slices.Collect(maps.Values(leaders)))
+	for id := range racks {
+		require.InDelta(t, 6, replicas[id], 1)
+	}
+}
+
+func TestTopicGrowsWhileTheTargetIsAdministered(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*simulation)
+		want   []int32
+	}{
+		"stopped host":              {func(s *simulation) { s.kafka.setFenced(3, true) }, hostIDs},
+		"stopped host and spare":    {func(s *simulation) { s.kafka.setFenced(3, true); s.startHost(4) }, []int32{1, 2, 4}},
+		"cordoned host and spare":   {func(s *simulation) { s.kafka.cordon(3); s.startHost(4) }, []int32{1, 2, 4}},
+		"unregistered host":         {func(s *simulation) { s.kafka.unregister(3) }, []int32{1, 2}},
+		"unregistered and replaced": {func(s *simulation) { s.kafka.unregister(3); s.startHost(4) }, []int32{1, 2, 4}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := fed(t)
+			c.change(s)
+			s.run(time.Second)
+			require.ElementsMatch(t, c.want, s.grow(3)[2])
+		})
+	}
+}
+
+func TestGrowthDuringAReassignmentKeepsTheReplicationFactor(t *testing.T) {
+	s := fed(t)
+	s.beginMove(1, 2, spareID)
+	require.Len(t, s.grow(3)[2], 3)
+}
