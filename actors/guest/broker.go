@@ -210,7 +210,7 @@ func (b *Broker) register(ctx context.Context, a *target.Applicant) (err error) 
 	}
 	registration, err := controller.Register(ctx, next)
 	if err != nil {
-		return fmt.Errorf("register the guest, which can take until its previous session has expired: %w", err)
+		return fmt.Errorf("register the guest: %w", err)
 	}
 	*a = next
 	b.update(func(s *State) { s.Registration = registration })

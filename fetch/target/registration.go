@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"slices"
@@ -113,6 +114,10 @@ func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, e
 	resp, err := request[*kmsg.BrokerRegistrationResponse](ctx, c, req)
 	if err != nil {
 		return Registration{}, err
+	}
+	if resp.ErrorCode == kerr.DuplicateBrokerRegistration.Code {
+		return Registration{}, fmt.Errorf("the previous session of broker %d must expire first, which takes the target's "+
+			"broker.session.timeout.ms, 9 s by default; if this lasts, stop the other broker that uses this ID", a.BrokerID)
 	}
 	return Registration{BrokerID: a.BrokerID, Epoch: resp.BrokerEpoch}, codeError("BrokerRegistration", resp.ErrorCode, nil)
 }
