@@ -69,7 +69,7 @@ func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
 	case *feed.DeleteTopics:
 		err = r.deleteTopics(ctx, a)
 	case *feed.SetConfigs:
-		err = cmp.Or(r.conn.Controller.SetConfigs(ctx, a.Locks, false), r.conn.Controller.SetConfigs(ctx, a.Others, false))
+		err = cmp.Or(r.setConfigs(ctx, &a.Outcome, a.Locks), r.setConfigs(ctx, &a.Outcome, a.Others))
 	case *feed.Unlock:
 		err = r.unlock(ctx, a)
 	case *feed.ReadGroups:
@@ -223,15 +223,17 @@ func (r *run) deleteTopics(ctx context.Context, a *feed.DeleteTopics) error {
 	return err
 }
 
+func (r *run) setConfigs(ctx context.Context, o *feed.Outcome, changes feed.ConfigChanges) error {
+	return kafka.SplitByTopic(r.conn.Controller.SetConfigs(ctx, changes, false), o.Fail)
+}
+
 func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
 	invariant.Reached("target.unlock.before")
 	r.early.beforeUnlock(a.Topics)
-	if err := r.conn.Controller.SetConfigs(ctx, a.Changes, false); err != nil {
+	if err := r.setConfigs(ctx, &a.Outcome, a.Changes); err != nil {
 		return err
 	}
-	err := r.conn.Cluster.CheckWritable(ctx, a.Leaders)
-	a.Confirmed = err == nil
-	return err
+	return kafka.SplitByTopic(r.conn.Cluster.CheckWritable(ctx, a.Leaders), a.Fail)
 }
 
 func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
@@ -297,7 +299,7 @@ func (r *run) storeOriginals(ctx context.Context, a *feed.StoreOriginals) error 
 	for name, original := range a.Originals {
 		offsets = append(offsets, original.Offset(name, a.IDs[name]))
 	}
-	return r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets)
+	return kafka.SplitByTopic(r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets), a.Fail)
 }
 
 func (r *run) readAccess(ctx context.Context, a *feed.ReadAccess) (err error) {

@@ -299,7 +299,8 @@ func nodeConfigs(ctx context.Context, node kmsg.Requestor, id int32) (map[string
 	return configs[0], nil
 }
 
-// describeConfigs returns the effective configs of resources as one node sees them, in the order of names.
+// describeConfigs returns the effective configs of resources as one node sees them, in the order of names. If
+// only some resources fail, it returns the others together with the error.
 func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigResourceType, names []string) ([]map[string]string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range names {
@@ -310,10 +311,10 @@ func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigR
 		return nil, err
 	}
 	byName := map[string]map[string]string{}
+	var failed topicErrors
 	for _, r := range resp.Resources {
-		if err := codeError(fmt.Sprintf("DescribeConfigs of %s %s", strings.ToLower(kind.String()), r.ResourceName), r.ErrorCode, r.ErrorMessage); err != nil {
-			return nil, err
-		}
+		what := fmt.Sprintf("DescribeConfigs of %s %s", strings.ToLower(kind.String()), r.ResourceName)
+		failed.add(r.ResourceName, codeError(what, r.ErrorCode, r.ErrorMessage))
 		byName[r.ResourceName] = map[string]string{}
 		for _, config := range r.Configs {
 			if config.Value != nil {
@@ -327,34 +328,42 @@ func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigR
 	for i, name := range names {
 		out[i] = byName[name]
 	}
-	return out, nil
+	return out, failed.orNil()
 }
 
-// checkUnlocked returns an error while a broker still rejects writes to one of the topics.
-func (c *Cluster) checkUnlocked(ctx context.Context, broker int32, topics []string) error {
-	configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
-	for i := range configs {
-		if messages.IsWriteLock(configs[i][messages.LockSize]) {
-			return fmt.Errorf("broker %d has not yet unlocked topic %s", broker, topics[i])
-		}
-	}
-	return err
-}
-
-// CheckWritable returns an error until the leaders accept writes to their topics.
+// CheckWritable returns an error until the leaders accept writes to their topics. See [SplitByTopic].
 func (c *Cluster) CheckWritable(ctx context.Context, leaders []Replica) error {
+	var failed topicErrors
 	// A new leader does not report its end offset until its high watermark has caught up.
-	_, err := c.Offsets(ctx, leaders)
+	_, err := c.listOffsets(ctx, leaders, consumer, latest, 0)
+	if err := SplitByTopic(err, failed.add); err != nil {
+		return err
+	}
 	byBroker(leaders, func(broker int32, indexes []int) {
 		var topics []string
 		for _, i := range indexes {
-			topics = append(topics, leaders[i].Topic)
+			if failed.byTopic[leaders[i].Topic] == nil {
+				topics = append(topics, leaders[i].Topic)
+			}
 		}
-		if err == nil {
-			err = c.checkUnlocked(ctx, broker, slices.Compact(slices.Sorted(slices.Values(topics))))
+		if len(topics) > 0 {
+			c.checkUnlocked(ctx, broker, slices.Compact(slices.Sorted(slices.Values(topics))), &failed)
 		}
 	})
-	return err
+	return failed.orNil()
+}
+
+// checkUnlocked adds the topics to failed for which a broker may still reject writes.
+func (c *Cluster) checkUnlocked(ctx context.Context, broker int32, topics []string, failed *topicErrors) {
+	configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
+	err = SplitByTopic(err, failed.add)
+	for i, topic := range topics {
+		if err != nil {
+			failed.add(topic, err)
+		} else if messages.IsWriteLock(configs[i][messages.LockSize]) {
+			failed.add(topic, fmt.Errorf("broker %d has not yet unlocked topic %s", broker, topic))
+		}
+	}
 }
 
 // Replica identifies a partition's replica on one broker.
@@ -383,7 +392,7 @@ type Offsets struct {
 
 // Offsets returns the offsets of partitions. Each replica must be the leader.
 func (c *Cluster) Offsets(ctx context.Context, leaders []Replica) (map[messages.TopicPartition]Offsets, error) {
-	const consumer, readCommitted = -1, 1
+	const readCommitted = 1
 	starts, startErr := c.listOffsets(ctx, leaders, consumer, earliest, 0)
 	ends, endErr := c.listOffsets(ctx, leaders, consumer, latest, 0)
 	stable, stableErr := c.listOffsets(ctx, leaders, consumer, latest, readCommitted)
@@ -411,15 +420,15 @@ func (c *Cluster) LogEnd(ctx context.Context, r Replica) (int64, error) {
 	return ends[r.TopicPartition], err
 }
 
-// debugger is the only replica ID of ListOffsets to which a follower responds.
-const debugger = -2
+// Replica IDs of ListOffsets. A follower responds only to debugger.
+const consumer, debugger = -1, -2
 
 // Special timestamps of ListOffsets.
 const earliest, latest = -2, -1
 
 func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32, timestamp int64, isolation int8) (map[messages.TopicPartition]int64, error) {
 	out := map[messages.TopicPartition]int64{}
-	var firstErr error
+	var failed topicErrors
 	byBroker(replicas, func(broker int32, indexes []int) {
 		req := kmsg.NewPtrListOffsetsRequest()
 		req.ReplicaID, req.IsolationLevel = as, isolation
@@ -429,21 +438,26 @@ func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32,
 			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: replicas[i].Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}})
 		}
 		resp, err := request[*kmsg.ListOffsetsResponse](ctx, c.broker(broker), req)
-		firstErr = cmp.Or(firstErr, err)
 		if err != nil {
+			for _, i := range indexes {
+				failed.add(replicas[i].Topic, err)
+			}
 			return
 		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
 				tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
-				out[tp], firstErr = p.Offset, cmp.Or(firstErr, codeError("ListOffsets of "+tp.String(), p.ErrorCode, nil))
+				out[tp] = p.Offset
+				failed.add(t.Topic, codeError("ListOffsets of "+tp.String(), p.ErrorCode, nil))
 			}
 		}
 	})
-	if firstErr == nil && len(out) != len(replicas) {
-		firstErr = fmt.Errorf("ListOffsets: %w", errNotInResponse)
+	for _, r := range replicas {
+		if _, found := out[r.TopicPartition]; !found {
+			failed.add(r.Topic, fmt.Errorf("ListOffsets: %w", errNotInResponse))
+		}
 	}
-	return out, firstErr
+	return out, failed.orNil()
 }
 
 // ErrOutOfRange means that a log does not contain the offset of a fetch.

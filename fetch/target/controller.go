@@ -224,7 +224,7 @@ func (c *Controller) createPartitions(ctx context.Context, change kmsg.CreatePar
 }
 
 // SetConfigs changes topic configs, given by topic and key. A nil value deletes the override. With
-// validateOnly it changes nothing.
+// validateOnly it changes nothing. Kafka applies all changes of a topic or none; see [SplitByTopic].
 func (c *Controller) SetConfigs(ctx context.Context, configs map[string]map[string]*string, validateOnly bool) error {
 	return c.alterConfigs(ctx, kmsg.ConfigResourceTypeTopic, "topic", configs, validateOnly)
 }
@@ -250,10 +250,12 @@ func (c *Controller) alterConfigs(ctx context.Context, kind kmsg.ConfigResourceT
 	if err != nil {
 		return err
 	}
+	var failed topicErrors
 	for _, r := range resp.Resources {
-		err = cmp.Or(err, codeError("IncrementalAlterConfigs of "+noun+" "+r.ResourceName, r.ErrorCode, r.ErrorMessage))
+		what := "IncrementalAlterConfigs of " + noun + " " + r.ResourceName
+		failed.add(r.ResourceName, codeError(what, r.ErrorCode, r.ErrorMessage))
 	}
-	return err
+	return failed.orNil()
 }
 
 // ErrDenied means that the user lacks an ACL on the cluster.

@@ -42,12 +42,17 @@ func (c *Cluster) Commit(ctx context.Context, group string, offsets []GroupOffse
 	if err != nil {
 		return err
 	}
+	names := map[messages.TopicID]string{} // from version 10 on, the response has only the IDs
+	for _, o := range offsets {
+		names[o.TopicID] = o.Topic
+	}
+	var failed topicErrors
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			err = cmp.Or(err, codeError("OffsetCommit of group "+group, p.ErrorCode, nil))
+			failed.add(cmp.Or(t.Topic, names[t.TopicID]), codeError("OffsetCommit of group "+group, p.ErrorCode, nil))
 		}
 	}
-	return err
+	return failed.orNil()
 }
 
 func commitRequest(group string, offsets []GroupOffset) *kmsg.OffsetCommitRequest {

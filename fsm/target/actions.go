@@ -24,6 +24,8 @@ type Outcome struct {
 // Result implements [Action].
 func (o *Outcome) Result() *Outcome { return o }
 
+func (o *Outcome) succeededFor(topic string) bool { return o.Err == nil && o.ByTopic[topic] == nil }
+
 // Fail records the first error of a topic. err may be nil.
 func (o *Outcome) Fail(topic string, err error) {
 	if err == nil || o.ByTopic[topic] != nil {
@@ -179,13 +181,13 @@ type SetConfigs struct {
 	Outcome
 }
 
-// Unlock changes configs, and then asks the leaders whether they accept writes to the topics.
+// Unlock changes configs, and then asks the leaders whether they accept writes to the topics. A topic has an error
+// unless they do.
 type Unlock struct {
 	Changes ConfigChanges
 	Topics  []string
 	Leaders []kafka.Replica
 
-	Confirmed bool
 	Outcome
 }
 

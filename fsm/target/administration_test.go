@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	kafka "kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -182,4 +183,44 @@ func TestGrowthDuringAReassignmentKeepsTheReplicationFactor(t *testing.T) {
 	s := fed(t)
 	s.beginMove(1, 2, spareID)
 	require.Len(t, s.grow(3)[2], 3)
+}
+
+func TestTieredTopicIsARiskButFailsOver(t *testing.T) {
+	s := fed(t)
+	s.kafka.setConfigs(ConfigChanges{input.Topic: {config.RemoteStorageEnable: new("true")}})
+	require.Equal(t, []string{input.Topic}, s.awaitRisk(protection.KindTargetDiffers).Topics)
+	s.failOver()
+}
+
+func TestErrorOfOneTopicLeavesTheOthersAlone(t *testing.T) {
+	s := fed(t)
+	s.deniedTopic = progress.Topic
+	s.changeTopic(progress.Topic, func(t *LocalTopic) {
+		t.Configs = map[string]string{"retention.ms": oneDay, "compression.type": "lz4", "segment.ms": oneDay}
+	})
+	s.awaitRisk(protection.KindTargetStalled)
+	require.WithinDuration(t, s.now, time.UnixMilli(s.kafka.originals[input.Topic].CompleteAt), 5*time.Second)
+	s.guest.Problem = errUnreachable
+	s.unregisterGuest()
+	for range 2 * time.Second / tick {
+		s.step()
+		require.Equal(t, []string{progress.Topic}, s.decision.Status.Stuck)
+	}
+
+	s.stop(input.Topic)
+	s.stop(progress.Topic)
+	s.await("released", func() bool { return s.stored.Named(input.Topic).Stage == messages.TargetReleased })
+	s.run(time.Second)
+	require.Equal(t, messages.TargetReleasing, s.stored.Named(progress.Topic).Stage)
+}
+
+func TestDeniedDeletionIsReportedAtOnce(t *testing.T) {
+	s := fed(t)
+	s.deniedTopic = progress.Topic
+	s.changeTopic(progress.Topic, func(t *LocalTopic) { t.Quarantined = true })
+	s.run(time.Second)
+	f, _ := protection.Find(s.decision.Status.Findings, protection.KindDeleted)
+	require.Contains(t, f.Text, "grant it DELETE")
+	s.deniedTopic = ""
+	s.await("without findings", func() bool { return len(s.decision.Status.Findings) == 0 })
 }

@@ -37,7 +37,7 @@ func (p *pass) syncConfigs() {
 	}
 	f := p.Feed
 	if len(a.Locks)+len(a.Others) > 0 && p.isFree(laneConfigs) {
-		p.start(laneConfigs, a, func(time.Time) { a.Err = f.dropUnsupported(a.Err) })
+		p.start(laneConfigs, a, func(time.Time) { f.dropUnsupported(&a.Outcome) })
 	}
 }
 
@@ -108,10 +108,11 @@ var targetLock = messages.TargetLock()
 
 func isLockKey(key string) bool { return targetLock[key] != "" }
 
-// isFollowedKey reports whether a topic config is copied to the target. It excludes the lock, and the throttles of the
-// target's own reassignments.
+// isFollowedKey reports whether a topic config is copied to the target. It excludes the lock, the throttles of the
+// target's own reassignments, and tiered storage, which Kafka turns off only by deleting records.
 func isFollowedKey(key string) bool {
-	return !isLockKey(key) && !strings.HasSuffix(key, ".replication.throttled.replicas")
+	isTargets := strings.HasSuffix(key, ".replication.throttled.replicas") || strings.HasPrefix(key, "remote.")
+	return !isLockKey(key) && !isTargets
 }
 
 // differingConfigs returns the changes that give the selected keys of a topic the wanted values.

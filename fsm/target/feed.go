@@ -89,17 +89,19 @@ type Feed struct {
 	partitions map[partitionKey]*partition
 	lanes      [laneCount]laneState
 
-	beganAt       time.Time // the time of the first decision
-	blind         bool      // the last decision had no fresh view
-	guestWantedAt time.Time
-	unfenced      bool
-	serves        bool                      // a Fetch may get a different response than at the last decision
-	unsupported   map[string]bool           // topic configs that the target does not know
-	createdAt     time.Time                 // when the last request to create topics ended
-	readyAt       time.Time                 // since when a stopped topic has been complete on the target, or zero
-	unlocked      map[messages.TopicID]bool // the topics whose leaders have confirmed that they accept writes
-	strayedAt     time.Time                 // since when the guest has been a replica of other topics; see strays.go
-	stalledAt     time.Time                 // since when every decision has had a problem or has waited
+	beganAt          time.Time // the time of the first decision
+	blind            bool      // the last decision had no fresh view
+	guestWantedAt    time.Time
+	unfenced         bool
+	serves           bool                      // a Fetch may get a different response than at the last decision
+	unsupported      map[string]bool           // topic configs that the target does not know
+	createdAt        time.Time                 // when the last request to create topics ended
+	readyAt          time.Time                 // since when a stopped topic has been complete on the target, or zero
+	unlocked         map[messages.TopicID]bool // the topics whose leaders have confirmed that they accept writes
+	deletionDeniedAt map[messages.TopicID]time.Time
+	problemsSince    problemTimes
+	strayedAt        time.Time // since when the guest has been a replica of other topics; see strays.go
+	stalledAt        time.Time // since when every decision has had a problem or has waited
 
 	catchUp   catchUp
 	earlier   earlierGroups
@@ -114,6 +116,7 @@ type Feed struct {
 func New() *Feed {
 	return &Feed{
 		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{}, unlocked: map[messages.TopicID]bool{},
+		deletionDeniedAt: map[messages.TopicID]time.Time{}, problemsSince: problemTimes{},
 		cycles: cycles{onTarget: map[string]kafka.Group{}, cuts: map[messages.TopicPartition]int64{}},
 	}
 }

@@ -77,9 +77,13 @@ func (p *pass) syncOriginals() {
 		if a.Err != nil {
 			return
 		}
-		o.timesAt = now
+		if len(a.ByTopic) < len(a.IDs) { // the retries of one topic must not postpone the times of the others
+			o.timesAt = now
+		}
 		for name, id := range a.IDs {
-			o.known[id] = original{a.Originals[name], now}
+			if a.succeededFor(name) {
+				o.known[id] = original{a.Originals[name], now}
+			}
 		}
 	})
 }

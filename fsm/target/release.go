@@ -160,10 +160,10 @@ func (p *pass) unlockTopics() {
 	f := p.Feed
 	if len(a.Topics) > 0 && p.isFree(laneUnlock) {
 		p.start(laneUnlock, a, func(time.Time) {
-			a.Err = f.dropUnsupported(a.Err)
 			for _, leader := range a.Leaders {
-				f.unlocked[leader.TopicID] = a.Confirmed
+				f.unlocked[leader.TopicID] = a.succeededFor(leader.Topic)
 			}
+			f.dropUnsupported(&a.Outcome)
 		})
 	}
 }

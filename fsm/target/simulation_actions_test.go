@@ -9,6 +9,7 @@ import (
 	"time"
 
 	kafka "kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -122,7 +123,7 @@ func (s *simulation) executeOnKafka(action Action) error {
 		}
 		return err
 	case *DeleteTopics:
-		for name := range a.IDs {
+		for name := range permitted(s, a, a.IDs) {
 			s.touch(a, name)
 			k.deleteTopic(name)
 		}
@@ -134,23 +135,44 @@ func (s *simulation) executeOnKafka(action Action) error {
 		if s.rejectsConfigs {
 			return errRejected
 		}
-		k.setConfigs(a.Others)
+		s.alterConfigs(a, a.Others)
 	case *StoreOriginals:
 		if s.rejectsOriginals {
 			return errRejected
 		}
-		maps.Copy(k.originals, a.Originals)
+		maps.Copy(k.originals, permitted(s, a, a.Originals))
 	case *Unlock:
 		for name := range a.Changes {
 			if (s.stored.Named(name).Stage == messages.TargetFed || !s.topic(name).Moves) && !s.isUntouched(name) {
 				s.failf("topic %s becomes writable on both clusters", name)
 			}
 		}
-		k.setConfigs(a.Changes)
+		s.alterConfigs(a, a.Changes)
 	default:
 		s.executeOnGroups(action)
 	}
 	return nil
+}
+
+// permitted fails the denied topic if it is among the items of an action, and returns the others.
+func permitted[T any](s *simulation, a Action, items map[string]T) map[string]T {
+	if _, included := items[s.deniedTopic]; included {
+		a.Result().Fail(s.deniedTopic, kafka.ErrTopicDenied)
+		items = maps.Clone(items)
+		delete(items, s.deniedTopic)
+	}
+	return items
+}
+
+// alterConfigs refuses all changes of a topic if one of them would turn tiered storage off.
+func (s *simulation) alterConfigs(a Action, changes ConfigChanges) {
+	for name, values := range permitted(s, a, changes) {
+		if _, changed := values[config.RemoteStorageEnable]; changed {
+			a.Result().Fail(name, errRejected)
+		} else {
+			s.kafka.setConfigs(ConfigChanges{name: values})
+		}
+	}
 }
 
 func (s *simulation) executeOnGroups(action Action) {

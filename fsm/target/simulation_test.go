@@ -101,6 +101,7 @@ type simulation struct {
 	groupIsUnknown   bool // this cluster has no offsets of the group
 	rejectsOriginals bool
 	rejectsConfigs   bool
+	deniedTopic      string // the guest may not alter or delete it, nor store its originals
 	earlier          earlierCopy
 
 	// After a reversal, a topic's local logs are empty until copiedAt. tail has what only the target has, and quarantined its saved values.
@@ -431,9 +432,6 @@ func (s *simulation) finishActions() {
 		}
 		if fails {
 			err = errUnreachable
-		}
-		if u, isUnlock := a.Action.(*Unlock); isUnlock {
-			u.Confirmed = err == nil
 		}
 		a.Result().Err = err
 		s.feed.Done(a.Action, s.now)

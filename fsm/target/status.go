@@ -5,9 +5,11 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	kafka "kagami/fetch/target"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -88,7 +90,7 @@ func (p *pass) describe() Status {
 			s.Stuck = append(s.Stuck, t.Name)
 		}
 	}
-	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.access.findings)
+	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.describeUndeletable(), p.access.findings)
 	if len(s.Topics) > 0 {
 		s.Findings = append(s.Findings, p.cycles.findings()...)
 	}
@@ -167,11 +169,32 @@ func (g *cycles) findings() []protection.Finding {
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }
 
+// problemTimes says since when each topic, or with "" the whole target, has had a problem in every decision.
+type problemTimes map[string]time.Time
+
+// dropBrief updates the times. If some problems have lasted, it deletes those that have just begun. Otherwise, while one
+// topic is stalled, every change of a leader would put the other topics at risk.
+func (since problemTimes) dropBrief(problems map[string]error, now time.Time) {
+	maps.DeleteFunc(since, func(topic string, _ time.Time) bool { return problems[topic] == nil })
+	isBrief := func(topic string, _ error) bool { return now.Sub(since[topic]) < problemAfter }
+	someLast := false
+	for topic, err := range problems {
+		if since[topic].IsZero() {
+			since[topic] = now
+		}
+		someLast = someLast || !isBrief(topic, err)
+	}
+	if someLast {
+		maps.DeleteFunc(problems, isBrief)
+	}
+}
+
 // describeProblems returns [Status].Problem, and a risk if the problems have lasted.
 func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
 	if len(p.problems) == 0 && !p.waiting || p.stalledAt.IsZero() {
 		p.stalledAt = p.Now
 	}
+	p.problemsSince.dropBrief(p.problems, p.Now)
 	topics := slices.Sorted(maps.Keys(p.problems))
 	if len(topics) == 0 || p.Now.Sub(p.stalledAt) < problemAfter {
 		return "", nil
@@ -232,6 +255,10 @@ func (p *pass) describeGuest() (findings []protection.Finding) {
 func (p *pass) describeDifferences() (findings []protection.Finding) {
 	for t := range p.topicsThat(topic.isFollowed) {
 		var text string
+		if strings.EqualFold(t.there.Configs[config.RemoteStorageEnable], "true") {
+			text = "it uses tiered storage on the target, where the guest cannot truncate remote segments; " +
+				"delete the topic there to have it copied again"
+		}
 		for tp := range t.partitions {
 			switch part := p.partitions[partitionKey{t.there.ID, tp.Partition}]; {
 			case part == nil || text != "":

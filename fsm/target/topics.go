@@ -10,11 +10,15 @@ import (
 
 	kafka "kagami/fetch/target"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
 // topicsAtOnce limits the topics that one request creates or deletes.
 const topicsAtOnce = 100
+
+// deniedDelay is the pause before a denied deletion is tried again.
+const deniedDelay = time.Second
 
 // TopicState says what the feed does with a topic of the mirror. It follows from the two clusters and the stored stage.
 type TopicState string
@@ -219,14 +223,16 @@ func (f *Feed) configs(t topic) map[string]string {
 	return configs
 }
 
-// dropUnsupported returns nil if err names a topic config that the target does not know, and omits that config from now
-// on. It returns any other error unchanged.
-func (f *Feed) dropUnsupported(err error) error {
-	if key := kafka.UnknownConfig(err); key != "" && !f.unsupported[key] {
-		f.unsupported[key] = true
-		return nil
+// dropUnsupported removes the errors that name a topic config which the target does not know, and omits those configs
+// from now on. An error remains if its config was omitted already.
+func (f *Feed) dropUnsupported(o *Outcome) {
+	omitted := maps.Clone(f.unsupported)
+	for topic, err := range o.ByTopic {
+		if key := kafka.UnknownConfig(err); key != "" && !omitted[key] {
+			f.unsupported[key] = true
+			delete(o.ByTopic, topic)
+		}
 	}
-	return err
 }
 
 // placeTopics creates the stored topics that the target lacks, and adds the partitions that the local topics have
@@ -260,7 +266,7 @@ func (p *pass) place(a *Place) {
 		if len(a.Create) > 0 {
 			f.createdAt = now
 		}
-		maps.DeleteFunc(a.ByTopic, func(_ string, err error) bool { return f.dropUnsupported(err) == nil })
+		f.dropUnsupported(&a.Outcome)
 	})
 }
 
@@ -269,18 +275,35 @@ func (p *pass) deleteTopics() {
 	a := &DeleteTopics{IDs: map[string]messages.TopicID{}}
 	for t := range p.topicsThat(topic.isFollowed) {
 		isDue := p.isQuarantined(t) && t.isLocked() && !p.keepsEarlierCopy(t)
-		if isDue && len(a.IDs) < topicsAtOnce {
+		if isDue && p.Now.Sub(p.deletionDeniedAt[t.there.ID]) >= deniedDelay && len(a.IDs) < topicsAtOnce {
 			a.IDs[t.Name] = t.there.ID
 		}
 	}
 	if len(a.IDs) == 0 || !p.live || p.promoted || !p.isFree(laneDelete) {
 		return
 	}
-	p.start(laneDelete, a, func(time.Time) {
-		for name, err := range a.ByTopic {
-			if errors.Is(err, kafka.ErrTopicDenied) {
-				a.ByTopic[name] = errors.New("its copy is to be removed, but the guest's user may not delete it on the target; grant it DELETE on the topic there, or delete the topic there")
+	f := p.Feed
+	p.start(laneDelete, a, func(now time.Time) {
+		for name, id := range a.IDs {
+			if errors.Is(a.ByTopic[name], kafka.ErrTopicDenied) {
+				f.deletionDeniedAt[id] = now
+				delete(a.ByTopic, name)
 			}
 		}
 	})
+}
+
+// describeUndeletable returns a risk for the quarantined topics that the guest may not delete. Waiting does not help,
+// so its kind is one with which a switchover refuses to begin.
+func (f *Feed) describeUndeletable() []protection.Finding {
+	isDenied := func(t topic) bool { return t.Quarantined && !f.deletionDeniedAt[t.there.ID].IsZero() }
+	names := namesOf(f.topicsThat(isDenied))
+	if len(names) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindDeleted, Risk: true, Topics: names,
+		Text: "its copy is to be removed, but the guest's user may not delete it on the target; " +
+			"grant it DELETE on the topic there, or delete the topic there",
+	}}
 }

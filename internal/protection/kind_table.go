@@ -34,7 +34,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindDeleted, check: CheckTopics, severity: risk, traits: cause | retirable,
-		meaning: "The source no longer has a mirrored topic.",
+		meaning: "The source no longer has a mirrored topic. This kind also reports a copy whose removal waits, because " +
+			"the guest may not delete it on the target.",
 	},
 	{
 		kind: KindRecreated, check: CheckTopics, severity: risk, traits: notCopied | cause | retirable | affectsWork,
@@ -248,7 +249,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetDiffers, check: CheckRecords, severity: risk, waivable: true, traits: ofTarget,
-		meaning: "Batches that Kagami has read back from the target differ from its own.",
+		meaning: "Batches that Kagami has read back from the target differ from its own, or tiered storage has been " +
+			"turned on for a topic there.",
 	},
 	{
 		kind: KindTargetGuest, check: CheckRecords, severity: riskOrNote, waivable: true, traits: ofTarget,
