@@ -49,6 +49,7 @@ func TestDataDirectoriesOfEveryFormatKeepTheirContents(t *testing.T) {
 			o.checkRecords()
 			o.checkAccess()
 			o.checkMirrors()
+			o.checkTarget()
 			o.checkFailovers()
 		})
 	}
@@ -198,7 +199,18 @@ func (o opened) checkMirrors() {
 	require.NoError(o.T, o.write("moved"))
 	require.Regexp(o.T, `mirror.rewind.ms: "?86400000`, o.kagami("mirror export"))
 	require.Contains(o.T, o.kagami("audit --mirror dr --events"), "STOPPED")
-	require.Contains(o.T, o.kagami("target status --mirror fed --json"), fmt.Sprint(o.GuestID))
+}
+
+// checkTarget waits until the feed has noticed that its target is gone, because the exit code changes at that moment.
+func (o opened) checkTarget() {
+	testkit.Await(o.T, "the feed tries the stored controllers", func() error {
+		output, code := o.try("target status --mirror fed --json")
+		if code == 0 || !strings.Contains(output, "the cluster no longer exists") {
+			return errors.New(output)
+		}
+		require.Contains(o.T, output, fmt.Sprint(o.GuestID))
+		return nil
+	})
 }
 
 // checkFailovers uses the stored consistent point and restore points. The source is gone, so no new ones can have been made.
