@@ -187,13 +187,13 @@ fuzz:
 ##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
 bench:
 	$(if $(PROFILE),mkdir -p $(PROFILE))
-	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS STEADY FAILOVER BASELINE,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
-	  $(GO) test -vet=off -tags bench -count=1 -timeout 90m -v -run '^TestTargets$$' ./test/bench
+	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS STEADY FAILOVER ESTATE ESTATE_NODES BASELINE,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
+	  $(GO) test -vet=off -tags bench -count=1 -timeout 120m -v -run '^TestTargets$$' ./test/bench
 
 ## bench-all: every benchmark, which takes an hour or more
 bench-all:
 	$(GO) test -run '^$$' -bench . -benchmem ./fetch/... ./persistence/... ./cluster/... ./broker/...
-	KAGAMI_BENCH_ROWS=all $(GO) test -tags bench -count=1 -timeout 120m -v ./test/bench/...
+	KAGAMI_BENCH_ROWS=all $(GO) test -tags bench -count=1 -timeout 150m -v ./test/bench/...
 
 ## soak: three nodes under load and random faults, for DURATION (60m; 168h is a week) at RATE MiB/s (16). SEED fixes the
 ##       random choices. It needs Linux, a JDK 17, Maven and 25 GB in TMPDIR, and for its disk faults root and loop

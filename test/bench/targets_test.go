@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,target,reverse,share,rounds,consistent,rewind"
+	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,target,reverse,estate,share,rounds,consistent,rewind"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -43,7 +43,7 @@ type targets struct {
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
 //	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
-//	                              latency,kill,wan,handback,target,reverse,share,rounds,consistent,rewind);
+//	                              latency,kill,wan,handback,target,reverse,estate,share,rounds,consistent,rewind);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024), and per reversal (2048)
@@ -54,9 +54,11 @@ type targets struct {
 //	KAGAMI_BENCH_KILL_PARTITIONS  mirrored partitions when a node is killed (1000)
 //	KAGAMI_BENCH_STEADY           partition counts of the row "steady" (100,2000)
 //	KAGAMI_BENCH_FAILOVER         partition counts of the row "failover" (1000,10000)
+//	KAGAMI_BENCH_ESTATE           topic counts of the row "estate" (250,1000)
+//	KAGAMI_BENCH_ESTATE_NODES     node counts of the row "estate" (1,3)
 //	KAGAMI_BENCH_BASELINE         another kagami binary, which takes turns in the row "failover"
 func TestTargets(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 80*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 110*time.Minute)
 	defer cancel()
 	b := &targets{
 		ctx: ctx, rows: strings.Split(cmp.Or(os.Getenv("KAGAMI_BENCH_ROWS"), targetRows), ","), withKafka: e2e.EnvInt(t, "KAGAMI_BENCH_KAFKA", 1) != 0,
@@ -99,6 +101,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.withKafka && b.selected("reverse") {
 		t.Run("reverse", b.measureReversal)
+	}
+	if b.withKafka && b.selected("estate") {
+		t.Run("estate", b.measureEstates)
 	}
 	if b.withKafka && b.selected("share") {
 		t.Run("share", b.compareShareConsumers)
