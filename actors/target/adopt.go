@@ -28,7 +28,14 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	if err != nil {
 		return err
 	}
-	parallel.For(len(a.Partitions), parallelAdoptions, func(i int) { a.Partitions[i].Err = r.adoptPartition(ctx, a.Partitions[i], local) })
+	var hosts []kafka.Replica
+	for _, p := range a.Partitions {
+		hosts = append(hosts, p.Host)
+	}
+	ranges := r.conn.Cluster.Readable(ctx, hosts)
+	parallel.For(len(hosts), parallelAdoptions, func(i int) {
+		a.Partitions[i].Err = r.adoptPartition(ctx, a.Partitions[i], ranges[hosts[i]], local)
+	})
 	if a.KeepsOffsets {
 		return nil
 	}
@@ -45,10 +52,10 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	return cmp.Or(slices.DeleteFunc(commit.Errs, func(err error) bool { return errors.Is(err, kafka.ErrGroupDenied) })...)
 }
 
-func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, groups []kafka.Group) error {
+func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kafka.Range, groups []kafka.Group) error {
 	bounded, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
-	host, err := openHostLog(bounded, r.conn.Cluster, a.Host)
+	host, err := hostLog(bounded, r.conn.Cluster, offsets)
 	if err == nil {
 		err = a.With(localReader(bounded, r.node, a.Comparison), host, groups)
 	}

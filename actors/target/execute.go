@@ -28,9 +28,13 @@ const (
 
 // execute carries out an action and fills in its results.
 func (r *run) execute(ctx context.Context, action feed.Action) {
-	switch a := action.(type) { // Adopt and Verify can take long, so they set a timeout for each step
+	switch a := action.(type) { // these can take long, so they set a timeout for each step
 	case *feed.Adopt:
 		a.Err = r.adopt(ctx, a)
+	case *feed.Compare:
+		r.compare(ctx, a)
+	case *feed.CheckPrefixes:
+		r.checkPrefixes(ctx, a)
 	case *feed.Verify:
 		a.Err = r.verify(ctx, a)
 	default:
@@ -62,10 +66,6 @@ func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
 		for ends := range slices.Chunk(a.Ends, requestItemsMax) {
 			a.Errs = append(a.Errs, r.conn.Cluster.Follow(ctx, r.broker.State().Registration, ends)...)
 		}
-	case *feed.Compare:
-		r.compare(ctx, a)
-	case *feed.CheckPrefix:
-		a.Intact, err = a.StillHas(localReader(ctx, r.node, a.Comparison), a.Prefix)
 	case *feed.DeleteTopics:
 		err = r.deleteTopics(ctx, a)
 	case *feed.SetConfigs:
@@ -168,23 +168,6 @@ func localReader(ctx context.Context, node *guest.Service, c feed.Comparison) fe
 		defer read.release()
 		return slices.Clone(read.batches[:min(len(read.batches), batch.HeaderSize)]), nil
 	}
-}
-
-func openHostLog(ctx context.Context, cluster *kafka.Cluster, host kafka.Replica) (log feed.HostLog, err error) {
-	log.Read = func(offset int64, maxBytes int32) ([]byte, error) { return cluster.Read(ctx, host, offset, maxBytes) }
-	log.Start, log.End, err = cluster.Readable(ctx, host)
-	return log, err
-}
-
-func (r *run) compare(ctx context.Context, a *feed.Compare) {
-	a.Found = make([]feed.Compared, len(a.Hosts))
-	parallel.For(len(a.Hosts), len(a.Hosts), func(i int) {
-		host, err := openHostLog(ctx, r.conn.Cluster, a.Hosts[i])
-		a.Found[i].Err = err
-		if err == nil {
-			a.Found[i] = a.With(localReader(ctx, r.node, a.Comparison), host)
-		}
-	})
 }
 
 func (r *run) verify(ctx context.Context, a *feed.Verify) error {

@@ -466,34 +466,14 @@ var ErrOutOfRange error = kerr.OffsetOutOfRange
 // Read returns committed batches of a replica, which may be a follower (KIP-392), starting with the
 // one that contains offset. The last batch may be incomplete.
 func (c *Cluster) Read(ctx context.Context, r Replica, offset int64, maxBytes int32) ([]byte, error) {
-	p, err := c.fetchOne(ctx, r, offset, maxBytes)
-	return p.RecordBatches, err
-}
-
-// Readable returns the log start offset and the high watermark of a replica, which may be a follower.
-func (c *Cluster) Readable(ctx context.Context, r Replica) (start, end int64, err error) {
-	if start, err = c.LogStart(ctx, r); err != nil {
-		return 0, 0, err
-	}
-	if end, err = c.LogEnd(ctx, r); err != nil {
-		return 0, 0, err
-	}
-	p, err := c.fetchOne(ctx, r, end, 1) // at any earlier offset, the response would have a whole batch
-	return start, p.HighWatermark, err
-}
-
-func (c *Cluster) fetchOne(ctx context.Context, r Replica, offset int64, maxBytes int32) (p kmsg.FetchResponseTopicPartition, _ error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.Topics = []kmsg.FetchRequestTopic{fetchTopic(r, offset, maxBytes)}
 	results, err := c.fetch(ctx, r.Broker, req)
 	if err != nil {
-		return p, err
+		return nil, err
 	}
-	p, ok := results[partitionKey{r.TopicID, r.Partition}]
-	if !ok {
-		return p, fmt.Errorf("fetch %s: %w", r.TopicPartition, errNotInResponse)
-	}
-	return p, codeError(fmt.Sprintf("Fetch of %s from broker %d", r.TopicPartition, r.Broker), p.ErrorCode, nil)
+	p, err := fetchResult(results, r)
+	return p.RecordBatches, err
 }
 
 // LogEnd is a leader replica and the offset at which its log is expected to end.

@@ -104,13 +104,22 @@ type Follow struct {
 	Outcome
 }
 
-// Compare calls [Comparison.With] for each of the hosts.
+// Compare calls [Comparison.With] for the hosts of each partition. If that takes long, it may leave out the later
+// partitions.
 type Compare struct {
+	Partitions []*HostComparison
+
+	Outcome
+}
+
+// HostComparison is one partition of [Compare].
+type HostComparison struct {
 	Comparison
 	Hosts []kafka.Replica
+	part  *partition
+	epoch int32 // the partition's leader epoch
 
-	Found []Compared // one for each host
-	Outcome
+	Found []Compared // one for each host, or nil if the partition was left out
 }
 
 // Adopt calls [Adoption.With] for each partition, and quarantines the target's records from [Divergence].SaveFrom on
@@ -141,13 +150,21 @@ type CompareGroups struct {
 	Outcome
 }
 
-// CheckPrefix calls [Comparison.StillHas].
-type CheckPrefix struct {
-	Comparison
-	Prefix Prefix
+// CheckPrefixes calls [Comparison.StillHas] for each partition. If that takes long, it may leave out the later ones.
+type CheckPrefixes struct {
+	Partitions []*PrefixCheck
 
-	Intact bool
 	Outcome
+}
+
+// PrefixCheck is one partition of [CheckPrefixes].
+type PrefixCheck struct {
+	Comparison
+	Prefix *Prefix
+	part   *partition
+
+	Checked, Intact bool
+	Err             error
 }
 
 // Verify reads a host's batches from the offset From on, and passes them to [Verify.Check] together with the local

@@ -18,8 +18,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// adoptionsAtOnce limits the partitions of one [Adopt].
-const adoptionsAtOnce = 256
+// adoptionsAtOnce limits the partitions of one [Adopt]. It is high, because each reads all groups of both clusters.
+const adoptionsAtOnce = 2000
 
 // Adoption compares the local log with a log that the target had before this mirror fed it.
 type Adoption struct {

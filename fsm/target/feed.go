@@ -229,6 +229,8 @@ const (
 	lanePlace
 	laneSteer
 	laneFollow
+	laneCompare
+	lanePrefixes
 	laneAdopt
 	laneEarlierGroups
 	laneDelete
@@ -239,8 +241,7 @@ const (
 	laneAccess
 	laneVerify
 	laneCount
-	// laneNone is for comparisons and a handback's verification. These run concurrently, with at most one for each
-	// partition.
+	// laneNone is for a handback's verification, which has at most one action for each partition.
 	laneNone
 )
 

@@ -12,9 +12,6 @@ import (
 	"kagami/messages"
 )
 
-// comparisonsMax limits the partitions whose logs are compared at once.
-const comparisonsMax = 16
-
 // PartitionState names the work in progress on a partition of the target.
 type PartitionState string
 
@@ -51,9 +48,8 @@ type partition struct {
 	// guest has begun to serve from that prefix.
 	comparedIn    int32
 	hostEnd       int64 // the high watermark of the broker with which prefix was found
-	comparing     bool
 	compareErr    error
-	compareAt     time.Time // the earliest time of the next comparison
+	comparedAt    time.Time // when the last attempt ended
 	hasOwnRecords bool
 	// adopted holds the result of the adoption that found prefix. It is needed until the partition's lineage has been
 	// stored.
@@ -126,16 +122,18 @@ type requests struct {
 	steer    Steer
 	follow   Follow
 	adopt    Adopt
+	compare  Compare
+	prefixes CheckPrefixes
 	lineages StoreLineages
 	// fenceGuest is set if the guest can only give up a leadership by becoming a fenced broker for a moment, which affects all partitions.
-	fenceGuest  bool
-	comparisons int // the number of comparisons that are running
+	fenceGuest bool
 }
 
 func (p *pass) send(r *requests) {
 	p.unfenced = !r.fenceGuest
 	p.place(&r.place)
 	p.adopt(&r.adopt)
+	p.startComparisons(&r.compare, &r.prefixes)
 	if len(r.steer.Reassign)+len(r.steer.Elect)+len(r.steer.ISR) > 0 && p.isFree(laneSteer) {
 		p.start(laneSteer, &r.steer, nil)
 	}
@@ -172,11 +170,6 @@ func (p *pass) dependsOnGuest(now kafka.Partition) bool {
 
 // stepPartitions takes the next step for every partition to which the guest is assigned, or should be.
 func (p *pass) stepPartitions(r *requests) {
-	for _, part := range p.partitions {
-		if part.comparing {
-			r.comparisons++
-		}
-	}
 	for _, t := range p.topics {
 		for tp := range t.partitions {
 			now, exists := p.View.Partitions[tp]
@@ -290,62 +283,13 @@ func (s step) resign() (PartitionState, error) {
 func (s step) takeOver(log Log) (PartitionState, error) {
 	switch {
 	case s.part.comparedIn != s.now.LeaderEpoch:
-		return s.compare(log, []int32{s.now.Leader})
+		return s.askToCompare(log, []int32{s.now.Leader})
 	case slices.Contains(s.now.ISR, s.guestID):
 		s.steer.Elect = append(s.steer.Elect, s.now.TopicPartition)
 		return PartitionElecting, nil
 	}
 	s.follow.Ends = append(s.follow.Ends, kafka.LogEnd{Replica: s.now.LeaderReplica(), Offset: s.part.hostEnd})
 	return PartitionFollowing, nil
-}
-
-// mayCompare reports whether a comparison of the partition may start now, and counts it.
-func (s step) mayCompare() bool {
-	if s.part.comparing || s.Now.Before(s.part.compareAt) || s.comparisons >= comparisonsMax {
-		return false
-	}
-	s.part.comparing = true
-	s.comparisons++
-	return true
-}
-
-func (part *partition) endComparison(err error, now time.Time) {
-	part.comparing, part.compareErr = false, err
-	if err != nil {
-		part.compareAt = now.Add(retryDelay)
-	}
-}
-
-// compare compares the hosts' logs with the local one, and takes the longest prefix that any host keeps. It ignores the
-// hosts whose comparison fails once the feed has been stalled for LagMax.
-func (s step) compare(log Log, hosts []int32) (PartitionState, error) {
-	if len(hosts) == 0 {
-		return PartitionWaiting, errors.New("none of its brokers on the target is running")
-	}
-	if s.topic.adopted != nil && len(s.stored().Lineage) == 0 {
-		return s.askToAdopt(log, hosts[0])
-	}
-	if !s.mayCompare() {
-		return PartitionComparing, s.part.compareErr
-	}
-	a, part, epoch, patient := &Compare{Comparison: s.comparison(s.topic, s.stored(), log)}, s.part, s.now.LeaderEpoch, s.Now.Sub(s.stalledAt) < LagMax
-	for _, id := range hosts {
-		a.Hosts = append(a.Hosts, s.now.ReplicaOn(id))
-	}
-	s.start(laneNone, a, func(now time.Time) {
-		err := a.Err
-		for _, found := range a.Found {
-			err, part.hasOwnRecords = cmp.Or(err, found.Err), part.hasOwnRecords || errors.Is(found.Err, errOwnRecords)
-		}
-		found := slices.DeleteFunc(a.Found, func(c Compared) bool { return c.Err != nil })
-		if len(found) > 0 && !part.hasOwnRecords && (err == nil || !patient) {
-			longest := slices.MaxFunc(found, func(a, b Compared) int { return cmp.Compare(a.Prefix.end, b.Prefix.end) })
-			part.prefix, part.hostEnd, err = &longest.Prefix, longest.End, nil
-			part.comparedIn, part.leader, part.leaderEpoch = epoch, nil, messages.NoEpoch
-		}
-		part.endComparison(err, now)
-	})
-	return PartitionComparing, part.compareErr
 }
 
 // open stores the guest's new leader epoch in the lineage, and then starts to serve.
@@ -360,7 +304,7 @@ func (s step) open(log Log) (PartitionState, error) {
 	case isStored, !compared && !s.isAlone():
 		return s.resign()
 	case !compared:
-		return s.compare(log, slices.Sorted(maps.Keys(part.isrOf(s.now, s.View).Live)))
+		return s.askToCompare(log, slices.Sorted(maps.Keys(part.isrOf(s.now, s.View).Live)))
 	case part.prefix.refills && !s.isAlone(): // no broker may be elected while it lacks committed records
 		s.steer.ISR = append(s.steer.ISR, kafka.ISRChange{Current: s.now})
 		return PartitionOpening, nil
@@ -404,7 +348,7 @@ func (s step) lead(log Log) (PartitionState, error) {
 	case s.part.prefix == nil:
 		return s.resign()
 	case !s.part.isIntact(log):
-		return s.checkPrefix(log)
+		return s.askToCheckPrefix(log)
 	}
 	isr := s.part.isrOf(s.now, s.View)
 	members, changed := s.part.leader.NextISR(isr, log.End, s.Now)
@@ -419,27 +363,6 @@ func (s step) lead(log Log) (PartitionState, error) {
 		return PartitionServing, fmt.Errorf("the target does not fetch from %s; see docs/how-to/hand-back.md#troubleshooting", s.Guest)
 	}
 	return PartitionServing, cmp.Or(s.part.readErr, log.Err)
-}
-
-// checkPrefix finds out, after the local log's generation has changed, whether records that were served have been
-// truncated. Nothing is served meanwhile.
-func (s step) checkPrefix(log Log) (PartitionState, error) {
-	f, part, served := s.Feed, s.part, s.part.prefix
-	if s.mayCompare() {
-		a := &CheckPrefix{Comparison: s.comparison(s.topic, s.stored(), log), Prefix: *served}
-		s.start(laneNone, a, func(now time.Time) {
-			part.endComparison(a.Err, now)
-			switch {
-			case a.Err != nil || part.prefix != served:
-			case a.Intact:
-				part.prefix, f.serves = &Prefix{end: served.end, last: served.last, generation: log.Generation}, true
-			default:
-				part.forget()
-				part.logStart = 0
-			}
-		})
-	}
-	return PartitionComparing, s.part.compareErr
 }
 
 // committed returns the offset below which every broker that can lead a partition has the local records, or false if

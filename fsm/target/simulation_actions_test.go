@@ -25,8 +25,15 @@ func (s *simulation) execute(action Action) (err error) {
 		}
 	case *StartGuest:
 		s.guest.Running = true
-	case *CheckPrefix:
-		a.Intact, err = a.StillHas(s.localReader(a.Comparison), a.Prefix)
+	case *CheckPrefixes:
+		for _, c := range a.Partitions {
+			c.Checked = true
+			c.Intact, c.Err = c.StillHas(s.localReader(c.Comparison), *c.Prefix)
+		}
+	case *Compare:
+		for _, c := range a.Partitions {
+			s.compare(c)
+		}
 	case *ReadGroups:
 		a.Synced = true
 		a.Groups = s.localGroups(a.Topics)
@@ -40,6 +47,16 @@ func (s *simulation) execute(action Action) (err error) {
 		return s.executeOnKafka(action)
 	}
 	return err
+}
+
+func (s *simulation) compare(c *HostComparison) {
+	for _, host := range c.Hosts {
+		found := Compared{Err: errUnreachable}
+		if !s.cutOff && s.kafka.brokers[host.Broker].Live() {
+			found = c.With(s.localReader(c.Comparison), s.kafka.log(host).committed())
+		}
+		c.Found = append(c.Found, found)
+	}
 }
 
 func (s *simulation) localGroups(topics []string) []kafka.Group {
@@ -105,14 +122,6 @@ func (s *simulation) executeOnKafka(action Action) error {
 	case *Follow:
 		for _, end := range a.Ends {
 			a.Errs = append(a.Errs, s.follow(end))
-		}
-	case *Compare:
-		for _, host := range a.Hosts {
-			found := Compared{Err: errUnreachable}
-			if k.brokers[host.Broker].Live() {
-				found = a.With(s.localReader(a.Comparison), k.log(host).committed())
-			}
-			a.Found = append(a.Found, found)
 		}
 	case *Adopt:
 		s.adopt(a)

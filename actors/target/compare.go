@@ -1,0 +1,109 @@
+package target
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	kafka "kagami/fetch/target"
+	feed "kagami/fsm/target"
+	"kagami/internal/parallel"
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+const (
+	// parallelComparisons limits the partitions that are read at once, each of which holds whole batches in memory.
+	parallelComparisons = 16
+	// comparisonsTime is how long one action begins further comparisons. It then returns what it has, so that those
+	// partitions advance and the others get a new view of the target.
+	comparisonsTime = 2 * time.Second
+	// probesKept is the number of batches that a [probeCache] holds.
+	probesKept = 4
+)
+
+func (r *run) compare(ctx context.Context, a *feed.Compare) {
+	var hosts []kafka.Replica
+	for _, c := range a.Partitions {
+		hosts = append(hosts, c.Hosts...)
+	}
+	bounded, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
+	defer cancel()
+	ranges := r.conn.Cluster.Readable(bounded, hosts)
+	r.compareInTurn(ctx, len(a.Partitions), func(ctx context.Context, n int) {
+		c := a.Partitions[n]
+		c.Found = make([]feed.Compared, len(c.Hosts))
+		parallel.For(len(c.Hosts), len(c.Hosts), func(i int) {
+			host, err := hostLog(ctx, r.conn.Cluster, ranges[c.Hosts[i]])
+			c.Found[i].Err = err
+			if err == nil {
+				c.Found[i] = c.With(localReader(ctx, r.node, c.Comparison), host)
+			}
+		})
+	})
+}
+
+func (r *run) checkPrefixes(ctx context.Context, a *feed.CheckPrefixes) {
+	r.compareInTurn(ctx, len(a.Partitions), func(ctx context.Context, n int) {
+		c := a.Partitions[n]
+		c.Checked = true
+		c.Intact, c.Err = c.StillHas(localReader(ctx, r.node, c.Comparison), *c.Prefix)
+	})
+}
+
+// compareInTurn calls compare for as many of count partitions as comparisonsTime allows.
+func (r *run) compareInTurn(ctx context.Context, count int, compare func(ctx context.Context, n int)) {
+	deadline := r.node.Clock.Now().Add(comparisonsTime)
+	parallel.For(count, parallelComparisons, func(n int) {
+		if r.node.Clock.Now().After(deadline) {
+			return
+		}
+		ctx, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
+		defer cancel()
+		compare(ctx, n)
+	})
+}
+
+// hostLog returns the log of a replica for one comparison. The log is not safe for concurrent use.
+func hostLog(ctx context.Context, cluster *kafka.Cluster, r kafka.Range) (feed.HostLog, error) {
+	cache := &probeCache{fetch: func(offset int64, maxBytes int32) ([]byte, error) {
+		return cluster.Read(ctx, r.Replica, offset, maxBytes)
+	}}
+	return feed.HostLog{Start: r.Start, End: r.End, Read: cache.read}, r.Err
+}
+
+// openHostLog is like hostLog, but first asks for the range.
+func openHostLog(ctx context.Context, cluster *kafka.Cluster, host kafka.Replica) (feed.HostLog, error) {
+	return hostLog(ctx, cluster, cluster.Readable(ctx, []kafka.Replica{host})[host])
+}
+
+// probeCache remembers the last single batches that were read. The searches of a comparison keep returning to the same
+// few, near the end of the log.
+type probeCache struct {
+	fetch  func(offset int64, maxBytes int32) ([]byte, error)
+	probes []probe
+}
+
+// probe is the first batch that ends at or after each of the offsets [from, to].
+type probe struct {
+	from, to int64
+	batch    []byte
+}
+
+// read returns bytes that the caller may modify.
+func (c *probeCache) read(offset int64, maxBytes int32) ([]byte, error) {
+	if maxBytes > 1 {
+		return c.fetch(offset, maxBytes)
+	}
+	for _, p := range c.probes {
+		if p.from <= offset && offset <= p.to {
+			return slices.Clone(p.batch), nil
+		}
+	}
+	read, err := c.fetch(offset, maxBytes)
+	if h, first, _, invalid := batch.Next(read); err == nil && invalid == nil {
+		kept := c.probes[max(0, len(c.probes)+1-probesKept):]
+		c.probes = slices.Concat(kept, []probe{{from: min(offset, h.BaseOffset), to: h.LastOffset(), batch: slices.Clone(first)}})
+	}
+	return read, err
+}
