@@ -45,6 +45,13 @@ type clientOptions struct {
 }
 
 func (o clientOptions) dial(ctx context.Context, kind, address string) (net.Conn, error) {
+	if gate := o.config.Gate; gate != nil {
+		return gate.Dial(ctx, o.open, kind, address)
+	}
+	return o.open(ctx, kind, address)
+}
+
+func (o clientOptions) open(ctx context.Context, kind, address string) (net.Conn, error) {
 	c, err := o.config.Auth.Dial(ctx, kind, address)
 	if _, unreachable := errors.AsType[*net.OpError](err); err != nil && !unreachable && o.config.SkipUntrusted {
 		err = &net.OpError{Op: "dial", Net: kind, Err: err} // kgo tries another broker only after this type

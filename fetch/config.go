@@ -26,6 +26,8 @@ type Config struct {
 	Auth auth.Config
 	// SkipUntrusted sends a request that any broker can serve to another one after a failed TLS handshake.
 	SkipUntrusted bool
+	// Gate, if set, is passed by all connections of the clients.
+	Gate *Gate
 }
 
 // String returns the protocol, addresses and user name, without any secrets.

@@ -51,6 +51,22 @@ func (c Config) Reachable(ctx context.Context) Config {
 	return c
 }
 
+// Responding returns c with only the bootstrap server that responds first, because a client would wait for its whole
+// timeout on one whose machine has vanished. It returns c unchanged if that has only one, or none responds within 2 s.
+func (c Config) Responding(ctx context.Context) Config {
+	const patience = 2 * time.Second
+	if len(c.Bootstrap) < 2 {
+		return c
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	first, err := tryAll(ctx, c.Bootstrap, c.greet)
+	if err == nil {
+		c.Bootstrap = []string{first}
+	}
+	return c
+}
+
 // findSubstitute returns the learned broker to use in place of the bootstrap servers, or "" if none is needed or
 // available. silence is the error of the bootstrap servers if none of them responds. The broker preferred is tried
 // first, unless it is empty.

@@ -85,6 +85,12 @@ func (s *Source) WithTimeout(ctx context.Context, timeout time.Duration) (contex
 	return s.received.WithTimeout(ctx, timeout, messages.ErrTimedOut)
 }
 
+// Rediscover replaces the bootstrap servers with the given host:port addresses, and reads the list of brokers again.
+func (s *Source) Rediscover(addresses []string) {
+	_ = s.client.UpdateSeedBrokers(addresses...) // it fails only for an invalid address
+	s.client.ForceMetadataRefresh()
+}
+
 // ReceivedBytes returns how many bytes have arrived from the source.
 func (s *Source) ReceivedBytes() int64 { return s.received.Bytes() }
 

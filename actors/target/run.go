@@ -95,6 +95,7 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 	})
 	ctx, cancel := context.WithCancel(ctx)
 	r.workers.Go(func() { r.view.Follow(ctx, func() {}) })
+	r.workers.Go(func() { r.conn.Cluster.UseRunningBrokers(ctx, r.view) })
 	for _, work := range append(workers, r.pollLogs) {
 		r.workers.Go(func() { work(ctx) })
 	}

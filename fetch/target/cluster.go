@@ -41,7 +41,9 @@ var errNotInResponse = errors.New("the response has no result")
 // Cluster is a client of the target's brokers. It is safe for concurrent use.
 type Cluster struct {
 	*fetch.Source
-	client *kgo.Client
+	client    *kgo.Client
+	gate      *fetch.Gate
+	bootstrap []string
 	// Address lists the bootstrap servers.
 	Address string
 	// Guest is the broker ID of the guest, or -1. The client does not ask that broker, or one with a default guest ID, for
@@ -50,13 +52,16 @@ type Cluster struct {
 }
 
 // NewCluster returns a client with the given Kafka client configs. It does not connect until the first request, unless the
-// configs list brokers that were learned earlier. The caller must close it.
+// configs list several bootstrap servers, or brokers that were learned earlier. The caller must close it.
 func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger) (*Cluster, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
 		return nil, err
 	}
 	cfg = cfg.Reachable(ctx)
+	bootstrap := cfg.Bootstrap
+	cfg = cfg.Responding(ctx)
+	cfg.Gate = &fetch.Gate{}
 	cfg.SkipUntrusted = true // the guest is among the brokers, and may have a certificate from another CA
 	source, err := fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
 	if err != nil {
@@ -66,7 +71,10 @@ func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger)
 	if err != nil {
 		return nil, errors.Join(err, source.Close())
 	}
-	return &Cluster{Source: source, client: client, Address: strings.Join(cfg.Bootstrap, ","), Guest: -1}, nil
+	return &Cluster{
+		Source: source, client: client, gate: cfg.Gate, bootstrap: bootstrap,
+		Address: strings.Join(bootstrap, ","), Guest: -1,
+	}, nil
 }
 
 // Close closes all connections.
@@ -104,6 +112,12 @@ var (
 
 // IsRetriable reports whether Kafka has responded with an error that normally passes by itself.
 func IsRetriable(err error) bool { return kerr.IsRetriable(err) }
+
+// IsRefusal reports whether Kafka has responded with an error that does not pass by itself.
+func IsRefusal(err error) bool {
+	code, responded := errors.AsType[*kerr.Error](err)
+	return (responded && !code.Retriable) || fetch.IsDenied(err)
+}
 
 // codeError returns nil if code is 0, and otherwise an error that says what the code refers to.
 func codeError(what string, code int16, text *string) error {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -27,11 +28,14 @@ import (
 type Controller struct {
 	config   fetch.Config
 	received network.Progress
+	gate     fetch.Gate
 
-	mu        sync.Mutex
-	addresses []string
-	active    int // index into addresses
-	clients   map[connection]*kgo.Client
+	mu          sync.Mutex
+	addresses   []string
+	active      int    // index into addresses
+	silent      string // the address that is shut out, or empty
+	silentUntil time.Time
+	clients     map[connection]*kgo.Client
 }
 
 // connection is the key of a cached client. Heartbeats use a separate client, because Kafka processes
@@ -92,23 +96,42 @@ func (c *Controller) clientFor(ctx context.Context, req kmsg.Request) (_ *kgo.Cl
 }
 
 func (c *Controller) dial(ctx context.Context, kind, address string) (net.Conn, error) {
-	conn, err := c.config.Auth.Dial(ctx, kind, address)
+	conn, err := c.gate.Dial(ctx, c.config.Auth.Dial, kind, address)
 	if err != nil {
 		return nil, err
 	}
 	return c.received.Watch(conn), nil
 }
 
+// abandon fails all requests to the controller in use, which has stopped responding. tryNext passes over it until the
+// given time, so that a search during the election does not wait for it again. It returns its address.
+func (c *Controller) abandon(until time.Time) (silent string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	silent = c.addresses[c.active]
+	c.silent = silent
+	c.silentUntil = until
+	c.gate.ShutOut(func(address string) bool { return address == silent })
+	return silent
+}
+
 // tryNext directs later requests to the next controller, and returns the number of controllers.
 // hint is the address of the active controller according to another one, or "". It is added to the
 // list, because the bootstrap servers of a dynamic quorum need not include every voter.
-func (c *Controller) tryNext(hint string) int {
+func (c *Controller) tryNext(hint string, now time.Time) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if hint != "" && !slices.Contains(c.addresses, hint) {
 		c.addresses = append(c.addresses, hint)
 	}
 	c.active = (c.active + 1) % len(c.addresses)
+	if c.addresses[c.active] == c.silent && now.Before(c.silentUntil) {
+		c.active = (c.active + 1) % len(c.addresses)
+	}
+	if c.addresses[c.active] == c.silent {
+		c.silent = ""
+		c.gate.ShutOut(nil)
+	}
 	return len(c.addresses)
 }
 

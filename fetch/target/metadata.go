@@ -26,6 +26,9 @@ const (
 	// metadataTimeout is how long an unresponsive controller delays the search for the active one. It
 	// must be well below broker.session.timeout.ms, which is 9 s by default.
 	metadataTimeout = 3 * time.Second
+	// electionTime is how long the other controllers normally need after that to elect one of them. If the silent one
+	// is still active, the two times together delay the heartbeats.
+	electionTime = 2 * time.Second
 	// commitWait is the delay before the next fetch if the fetched records were not yet committed.
 	commitWait = 5 * time.Millisecond
 	retryWait  = 100 * time.Millisecond
@@ -73,7 +76,8 @@ func (m *Metadata) CatchUp(ctx context.Context) error {
 			continue
 		}
 		errs = append(errs, err)
-		if n := m.controller.tryNext(hint); len(errs) >= attemptsEach*n || m.clock.Sleep(ctx, retryWait) != nil {
+		n := m.controller.tryNext(hint, m.clock.Now())
+		if len(errs) >= attemptsEach*n || m.clock.Sleep(ctx, retryWait) != nil {
 			return errors.Join(errs[max(0, len(errs)-n):]...)
 		}
 	}
@@ -88,7 +92,8 @@ func (m *Metadata) Follow(ctx context.Context, changed func()) {
 		reported := err
 		if err != nil {
 			// The first search for the active controller has failed only once every controller was tried.
-			if failures++; failures < m.controller.tryNext(hint) && m.next == 0 {
+			failures++
+			if failures < m.controller.tryNext(hint, m.clock.Now()) && m.next == 0 {
 				reported = nil
 			}
 		}
@@ -113,9 +118,7 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 	req.MaxWaitMillis, req.MaxBytes, req.Topics = waitMillis, metadataFetchBytes, []kmsg.FetchRequestTopic{topic}
 	req.ClusterID = m.clusterID
 	sent := m.clock.Now()
-	bounded, cancel := m.controller.received.WithTimeout(ctx, m.timeout, messages.ErrTimedOut)
-	defer cancel()
-	resp, err := transfer[*kmsg.FetchResponse](bounded, m.controller, req)
+	resp, err := m.fetch(ctx, req)
 	if err != nil {
 		return "", err
 	}
@@ -142,6 +145,28 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 		return "", err
 	}
 	return "", m.clock.Sleep(ctx, commitWait)
+}
+
+// fetch sends a request, and abandons a controller that stays silent. A context alone would not end the wait, because
+// kgo ignores it during the handshake of a connection.
+func (m *Metadata) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
+	bounded, cancel := m.controller.received.WithTimeout(ctx, m.timeout, messages.ErrTimedOut)
+	defer cancel()
+	abandoned := make(chan string, 1)
+	stop := context.AfterFunc(bounded, func() {
+		defer close(abandoned)
+		if ctx.Err() == nil {
+			abandoned <- m.controller.abandon(m.clock.Now().Add(electionTime))
+		}
+	})
+	resp, err := transfer[*kmsg.FetchResponse](bounded, m.controller, req)
+	if bounded.Err() == nil && stop() {
+		return resp, err
+	}
+	if address := <-abandoned; address != "" {
+		return nil, fmt.Errorf("fetch from controller %s: %w", address, context.Cause(bounded))
+	}
+	return resp, err
 }
 
 // applyCommitted applies the batches below the high watermark. The controller also returns later

@@ -25,13 +25,14 @@ const (
 // copies are about to change, and then changes them. Because of that order, a copy is never mistaken for an item that
 // the target's operator created.
 type accessSync struct {
-	views    *AccessViews // nil between two syncs
-	beganAt  time.Time    // when the current or last sync began
-	syncedAt time.Time    // when the last finished sync began
-	nextAt   time.Time
-	scope    string // summarizes the inputs of the last sync; a change makes the next sync due
-	err      error
-	findings []protection.Finding
+	views        *AccessViews // nil between two syncs
+	beganAt      time.Time    // when the current or last sync began
+	syncedAt     time.Time    // when the last finished sync began
+	nextAt       time.Time
+	scope        string // summarizes the inputs of the last sync; a change makes the next sync due
+	err          error
+	failingSince time.Time // when the first of the syncs began that have failed in a row, or zero
+	findings     []protection.Finding
 }
 
 // syncedSince reports whether a sync that began at or after t has ended, even with an error. If no sync has begun since
@@ -108,8 +109,20 @@ func (p *pass) changeAccess(plan AccessPlan) {
 }
 
 func (s *accessSync) end(err error, findings []protection.Finding) {
-	s.views, s.syncedAt, s.err, s.findings = nil, s.beganAt, err, findings
+	s.views = nil
+	if s.failingSince.IsZero() {
+		s.failingSince = s.beganAt
+	}
+	// A request fails whenever a broker or controller goes away, so the sync is repeated for a while before that counts.
+	if err != nil && !kafka.IsRefusal(err) && s.beganAt.Sub(s.failingSince) < StalledAfter {
+		s.nextAt = s.beganAt.Add(accessInterval / 10)
+		return
+	}
+	s.syncedAt = s.beganAt
+	s.err = err
+	s.findings = findings
 	if err == nil {
+		s.failingSince = time.Time{}
 		return
 	}
 	const text = "ACLs, quotas or group configs cannot be copied to the target"

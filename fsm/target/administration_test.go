@@ -224,3 +224,14 @@ func TestDeniedDeletionIsReportedAtOnce(t *testing.T) {
 	s.deniedTopic = ""
 	s.await("without findings", func() bool { return len(s.decision.Status.Findings) == 0 })
 }
+
+func TestOnlyALastingOrRefusedReadOfACLsIsARisk(t *testing.T) {
+	for err, wantAtOnce := range map[error]bool{errUnreachable: false, kafka.ErrDenied: true} {
+		s := fed(t)
+		s.accessErr = err
+		s.run(2 * accessInterval)
+		_, found := protection.Find(s.decision.Status.Findings, protection.KindTargetAccess)
+		require.Equal(t, wantAtOnce, found)
+		s.awaitRisk(protection.KindTargetAccess)
+	}
+}

@@ -157,6 +157,9 @@ func (s *simulation) executeOnKafka(action Action) error {
 			}
 		}
 		s.alterConfigs(a, a.Changes)
+	case *ReadAccess:
+		a.Source.ACLs, a.There.ACLs = s.acls, slices.SortedFunc(maps.Keys(k.acls), messages.ACL.Compare)
+		return s.accessErr
 	default:
 		s.executeOnGroups(action)
 	}
@@ -207,8 +210,6 @@ func (s *simulation) executeOnGroups(action Action) {
 		a.Originals = maps.Clone(k.originals)
 	case *DeleteOriginals:
 		clear(k.originals)
-	case *ReadAccess:
-		a.Source.ACLs, a.There.ACLs = s.acls, slices.SortedFunc(maps.Keys(k.acls), messages.ACL.Compare)
 	case *ChangeAccess:
 		for _, acl := range a.Create {
 			k.acls[acl] = true

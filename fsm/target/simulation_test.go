@@ -101,6 +101,7 @@ type simulation struct {
 	groupIsUnknown   bool // this cluster has no offsets of the group
 	rejectsOriginals bool
 	rejectsConfigs   bool
+	accessErr        error  // of reading the target's ACLs
 	deniedTopic      string // the guest may not alter or delete it, nor store its originals
 	earlier          earlierCopy
 
