@@ -49,7 +49,7 @@ func authMetrics() []metric {
 		total(socketServer+"expired_connections_killed_count", "Connections closed because they did not reauthenticate in time.", func(l broker.AuthStats) int64 { return l.ExpiredKilled }),
 		total("kagami_tls_handshake_failures_total", "TLS handshakes that were rejected by either side, aborted or timed out.", func(l broker.AuthStats) int64 { return l.HandshakeFailures }),
 		metric{
-			name: "kagami_tls_certificate_not_after_seconds", help: "Expiry of a certificate as a Unix timestamp. The label is a listener's name, `admin`, `cluster`, `nats` or `mirror:NAME`, followed by `/ca` for the CAs that it trusts.", kind: prometheus.GaugeValue, labels: labels,
+			name: "kagami_tls_certificate_not_after_seconds", help: "Expiry of a certificate as a Unix timestamp. The label is a listener's name, `admin`, `cluster`, `nats`, `mirror:NAME`, `target:NAME`, `target-controller:NAME` or `guest:NAME`, followed by `/ca` for the CAs that it trusts.", kind: prometheus.GaugeValue, labels: labels,
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, c := range s.Certificates {
 					add(float64(c.Expires.Unix()), c.Listener)

@@ -17,6 +17,7 @@ type HealthSample struct {
 	Findings []protection.Finding
 	// Active means that the coordinator has reported, and that not all topics are paused or stopped.
 	Active  bool
+	Feeds   bool  // the coordinator has reported, and the mirror feeds a target
 	Stalled int32 // counts only the partitions that this node leads
 }
 
@@ -28,6 +29,16 @@ func statusValues(s *Sample, add func(float64, ...string)) {
 				value = 1
 			}
 			add(value, h.Mirror, level.String())
+		}
+	}
+}
+
+func targetUpValues(s *Sample, add func(float64, ...string)) {
+	for _, h := range s.Health {
+		if _, down := protection.Find(h.Findings, protection.KindTargetDown); down {
+			add(0, h.Mirror)
+		} else if h.Feeds {
+			add(1, h.Mirror)
 		}
 	}
 }
@@ -70,6 +81,11 @@ func healthMetrics() []metric {
 					}
 				}
 			},
+		},
+		{
+			name: "kagami_mirror_target_up", kind: prometheus.GaugeValue, labels: []string{"mirror"}, values: targetUpValues,
+			help: "0 if no broker of the target has responded for 30 s, else 1. " +
+				"Absent if no target is fed, or the mirror's coordinator does not respond.",
 		},
 		{
 			name: "kagami_mirror_rpo_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},

@@ -41,7 +41,7 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 				ExpiredKilled: 6, HandshakeFailures: 5,
 			}},
 			Health: []HealthSample{
-				{Mirror: "m", Level: protection.Protected, Active: true, RPO: time.Second / 2, Findings: []protection.Finding{{Kind: protection.KindDefaultExclude, Topics: []string{"__a", "__b"}}}},
+				{Mirror: "m", Level: protection.Protected, Active: true, Feeds: true, RPO: time.Second / 2, Findings: []protection.Finding{{Kind: protection.KindDefaultExclude, Topics: []string{"__a", "__b"}}}},
 				{Mirror: "down", Level: protection.AtRisk, Active: true, RPO: -1, Stalled: 2, Findings: []protection.Finding{{Kind: protection.KindSourceDown, Risk: true}}},
 				{Mirror: "paused", Level: protection.AtRisk, RPO: time.Hour},
 				{Mirror: "stopped", Level: protection.FailedOver, RPO: -1},

@@ -70,8 +70,7 @@ type Handback struct {
 
 	ThrottleBytes int64           `json:"throttleBytes"` // per second, for all brokers together; 0 means unlimited
 	CopyACLs      bool            `json:"copyAcls"`
-	ShareGroups   bool            `json:"shareGroups"` // the target supports share groups
-	Topics        []HandbackTopic `json:"topics"`      // sorted by name
+	Topics        []HandbackTopic `json:"topics"` // sorted by name
 	// Decisions holds the operator's decisions about the differences between the clusters.
 	Decisions HandbackDecisions `json:"decisions,omitempty"`
 
@@ -237,7 +236,7 @@ type HandbackRequest struct {
 	Mirror string         `json:"mirror"`
 
 	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics
-	// are selected. This field and the next five apply to plan and start.
+	// are selected. This field and the next six apply to plan and start.
 	Topics []string `json:"topics,omitempty"`
 	// Config holds the settings for reaching the target and for the guest's listener, which
 	// docs/how-to/hand-back.md lists.
@@ -245,7 +244,8 @@ type HandbackRequest struct {
 	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
 	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // of new topics; 0 chooses one
 	CopyACLs          bool              `json:"copyAcls,omitempty"`
-	AcceptRisks       bool              `json:"acceptRisks,omitempty"` // start although the plan lists risks
+	AcceptRisks       []string          `json:"acceptedRisks,omitempty"`  // the kinds of [PlanRisk] despite which to start
+	AcceptDataLoss    bool              `json:"acceptDataLoss,omitempty"` // start although the plan lists losses
 	// Decisions applies to plan, start and decide.
 	Decisions HandbackDecisions `json:"decisions,omitempty"`
 
@@ -257,12 +257,7 @@ type HandbackRequest struct {
 type HandbackReport struct {
 	Handback
 	Partitions []HandbackProgress `json:"partitions"` // sorted by topic and partition
-	// Refusals are reasons why the handback cannot start. Risks prevent a start unless they are
-	// accepted. Only plan and start set them. A start that they prevent leaves Phase empty.
-	Refusals []string `json:"refusals,omitempty"`
-	Risks    []string `json:"risks,omitempty"`
-	// NotChecked names the checks that a refusal kept from running. They may find further refusals.
-	NotChecked []string `json:"notChecked,omitempty"`
+	Verdict
 	// Mirrored lists the selected topics that have not failed over, sorted by name. A plan checks them as if
 	// they had, and does not know yet what it would truncate and copy.
 	Mirrored []string `json:"mirrored,omitempty"`

@@ -54,12 +54,11 @@ type Target struct {
 
 	Address     string   `json:"target"` // bootstrap servers
 	ClusterID   string   `json:"targetClusterId"`
-	Controllers []string `json:"controllers"` // host:port of the target's controller listeners
+	Controllers []string `json:"controllers"` // host:port of the controller listeners that are tried first
 	Guest       Guest    `json:"guest"`
 
 	ThrottleBytes     int64 `json:"throttleBytes"` // per second, for all brokers together; 0 means unlimited
 	ReplicationFactor int16 `json:"replicationFactor"`
-	ShareGroups       bool  `json:"shareGroups"` // the target supports share groups
 	// Dedicated means that the target has no other users, so ACLs and quotas are copied as the source has them.
 	Dedicated bool `json:"dedicated"`
 	// OwnUsers lists the SCRAM users that the target had when it was added, in order.
@@ -283,8 +282,9 @@ type TargetRequest struct {
 	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
 	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // 0 chooses one
 	// Dedicated sets [Target].Dedicated. If it is nil, a new target is shared, and an existing one stays as it is.
-	Dedicated   *bool `json:"dedicated,omitempty"`
-	AcceptRisks bool  `json:"acceptRisks,omitempty"` // add the target although the plan lists risks
+	// A reversal uses the choice that its target had when it was last fed.
+	Dedicated   *bool    `json:"dedicated,omitempty"`
+	AcceptRisks []string `json:"acceptedRisks,omitempty"` // the kinds of [PlanRisk] despite which to start
 
 	// Adopt names the target's topics that an addition may lock and truncate. They come from a plan that the operator has confirmed.
 	Adopt          []string `json:"adopt,omitempty"`
@@ -304,15 +304,11 @@ type TargetReport struct {
 	Target
 	// Planned has the topics that a plan would create.
 	Planned []PlannedTopic `json:"planned,omitempty"`
-	// Adoptions has the topics that a plan would adopt, and Losses says which records that removes without a handover to justify it.
+	// Adoptions has the topics that a plan would adopt.
 	Adoptions []PlannedAdoption `json:"adoptions,omitempty"`
-	Losses    []string          `json:"losses,omitempty"`
 	// Reversal is set in the response to a request with Reverse, and if the given settings are those of a reversed mirror's source.
 	Reversal *ReversalReport `json:"reversal,omitempty"`
-	// Refusals, Risks and NotChecked are like those of a [HandbackReport].
-	Refusals   []string `json:"refusals,omitempty"`
-	Risks      []string `json:"risks,omitempty"`
-	NotChecked []string `json:"notChecked,omitempty"`
+	Verdict
 	// NewSettings is set if a plan or an addition has other settings than the target that the mirror has already. An
 	// addition without refusals has then replaced them.
 	NewSettings bool `json:"newSettings,omitempty"`

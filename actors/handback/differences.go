@@ -15,6 +15,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
+	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -86,7 +87,7 @@ func requireDecisions(open []messages.HandbackDifference) error {
 	for _, d := range open {
 		names = append(names, d.Name)
 	}
-	return fmt.Errorf("these differences between the clusters need a decision with --keep-kagami NAME or --keep-target NAME: %s", messages.ShortList(names))
+	return errors.New(plan.DescribeUndecided(names))
 }
 
 // compareAgain returns the handback's topics with the configs that they must now adopt. It fails while

@@ -10,6 +10,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/fetch/target"
+	"kagami/fsm/plan"
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -18,9 +19,6 @@ import (
 
 // parallelCommits limits the groups whose offsets are committed on the target at once.
 const parallelCommits = 32
-
-// groupsShown limits the groups that a note names for the operator to check.
-const groupsShown = 100
 
 // targetGroups returns all groups of the target by name, with their offsets in the given partitions.
 func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[messages.TopicPartition]messages.HandbackPartition) (map[string]target.Group, error) {
@@ -140,11 +138,6 @@ func atMost(o target.GroupOffset, limit int64) target.GroupOffset {
 	return o
 }
 
-// keptOffsetsNote names the groups that keep offsets which only the target has.
-func keptOffsetsNote(names []string) string {
-	return "these groups have offsets that only the target knows, and may skip work whose results are truncated there; check their offsets before you start them: " + messages.ListAtMost(names, groupsShown)
-}
-
 func activeNames(list []target.Group) (names []string) {
 	for _, g := range list {
 		if g.Active {
@@ -153,11 +146,6 @@ func activeNames(list []target.Group) (names []string) {
 	}
 	slices.Sort(names)
 	return names
-}
-
-// describePending names the groups that have offsets in an open transaction on the target.
-func describePending(groups []string) string {
-	return fmt.Sprintf("these groups have offsets in an open transaction on the target, so their consumers would not start there; %s: %s", target.PendingAdvice, messages.ShortList(groups))
 }
 
 // planGroups returns the offsets to store on the target, and notes for the operator. It fails while one of
@@ -171,14 +159,18 @@ func (r *run) planGroups(ctx context.Context, h *metadata.Handback, partitions m
 	if active := activeNames(commits); len(active) > 0 {
 		return nil, nil, fmt.Errorf("stop the consumers of these groups on the target, so that their offsets can be replaced: %s", messages.ShortList(active))
 	}
-	if pending := r.feed.Cluster.PendingGroups(ctx, commits); len(pending) > 0 {
-		return nil, nil, errors.New(describePending(pending))
+	pending, err := r.feed.Cluster.PendingGroups(ctx, commits)
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(pending) > 0 {
+		return nil, nil, errors.New(plan.DescribePending(pending))
 	}
 	if active := activeNames(both.local); len(active) > 0 {
 		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they have consumed since: "+messages.ShortList(active))
 	}
 	if len(kept) > 0 {
-		notes = append(notes, keptOffsetsNote(kept))
+		notes = append(notes, plan.DescribeOwnOffsets(kept))
 	}
 	return commits, notes, nil
 }
@@ -200,6 +192,7 @@ func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, partitions m
 	if err != nil {
 		return nil, err
 	}
+	view, _ := r.feed.View.Snapshot()
 	errs := make([]error, len(commits))
 	parallel.For(len(commits), parallelCommits, func(i int) {
 		g := commits[i]
@@ -212,7 +205,7 @@ func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, partitions m
 		}
 		if !g.Share {
 			errs[i] = r.feed.Cluster.Commit(ctx, g.Name, g.Offsets)
-		} else if h.ShareGroups {
+		} else if view.ShareGroups {
 			errs[i] = r.feed.Cluster.SetShareOffsets(ctx, g.Name, g.Offsets)
 		}
 	})

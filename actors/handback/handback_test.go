@@ -7,6 +7,8 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch/target"
+	"kagami/fsm/plan"
+	feed "kagami/fsm/target"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -103,9 +105,10 @@ func TestPlanWarnsBeforeForgettingLockedTopics(t *testing.T) {
 		h := messages.Handback{Mirror: "m", Phase: messages.HandbackAborted, Abandoned: tc.abandoned, Topics: []messages.HandbackTopic{{Name: "t", LeftLocked: tc.locked}}}
 		applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{metadata.HandbackRecord("", h)})
 		require.NoError(t, err)
-		p := planner{Plan: &guest.Plan{}, req: messages.HandbackRequest{Mirror: "m"}, image: applied.New}
+		p := planner{Plan: &guest.Plan{Survey: &plan.Survey{Operation: plan.Handback}}, req: messages.HandbackRequest{Mirror: "m"}, image: applied.New}
 		p.checkLeftLocked(nil)
-		require.Equal(t, tc.wantRisk, len(p.Risks) > 0, tc.name)
+		verdict, _ := plan.Report(p.Survey)
+		require.Equal(t, tc.wantRisk, len(verdict.Risks) > 0, tc.name)
 	}
 }
 
@@ -117,18 +120,38 @@ func TestTopicsThatStayBehindAreARiskUnlessTheOperatorSelects(t *testing.T) {
 	}
 	applied, err := metadata.EmptyImage().Apply(0, records)
 	require.NoError(t, err)
-	plan := func(req messages.HandbackRequest) *guest.Plan {
-		p := planner{Plan: &guest.Plan{}, req: req, image: applied.New}
+	report := func(req messages.HandbackRequest) (r messages.HandbackReport) {
+		p := planner{Plan: &guest.Plan{Survey: &plan.Survey{Operation: plan.Handback}}, req: req, image: applied.New}
 		p.checkLocalTopics([]*metadata.Topic{applied.New.Topic("orders")})
-		return p.Plan
+		r.Verdict, r.Notes = plan.Report(p.Survey)
+		return r
 	}
 	want := []string{"these topics belong to no mirror and stay on this cluster unless --topics selects them: created-since"}
 
-	byDefault := plan(messages.HandbackRequest{})
-	require.Equal(t, want, byDefault.Risks)
+	byDefault := report(messages.HandbackRequest{})
+	require.Equal(t, []messages.PlanRisk{{Kind: "unselected-topics", Text: want[0]}}, byDefault.Risks)
 	require.Empty(t, byDefault.Notes)
 
-	selected := plan(messages.HandbackRequest{Topics: []string{"orders"}})
+	selected := report(messages.HandbackRequest{Topics: []string{"orders"}})
 	require.Empty(t, selected.Risks)
 	require.Equal(t, want, selected.Notes)
+}
+
+func TestOlderRecordsAreALossIfTheStandbyLackedThem(t *testing.T) {
+	for name, tc := range map[string]struct {
+		topic       plan.Topic
+		replaced    string
+		start, want int64
+	}{
+		"deleted by the applications":  {replaced: "x"},
+		"before the start position":    {replaced: "x", start: 30, want: 20},
+		"lost by the standby":          {topic: plan.Topic{Lacked: messages.LossHere}, replaced: "x", want: 40},
+		"lower limit here":             {topic: plan.Topic{ShorterLimit: "retention.ms"}, replaced: "x", want: 40},
+		"lost, but kept on the target": {topic: plan.Topic{Lacked: messages.LossHere}},
+		"kept under a new retention":   {topic: plan.Topic{Lacked: messages.LossHere, DeletingConfig: "retention.ms"}, want: 40},
+	} {
+		a := &feed.Adoption{Divergence: feed.Divergence{Start: 10, End: 100, Replaced: tc.replaced}}
+		a.Log.Start = 50
+		require.Equal(t, tc.want, countLeaving(&tc.topic, a, tc.start).Older, name)
+	}
 }

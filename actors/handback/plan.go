@@ -7,25 +7,17 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"kagami/actors/controller"
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/target"
+	"kagami/fsm/plan"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
-const (
-	// quietPeriod is how long a plan watches the target for writes.
-	quietPeriod = 3 * time.Second
-	// usersPerNote limits the user names in one finding.
-	usersPerNote = 100
-)
-
-// planner works out what a handback would do.
+// planner surveys the clusters for a handback, and works out what would be stored.
 type planner struct {
 	*guest.Plan
 	service *Service
@@ -48,7 +40,7 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	}
 	topics, err := p.selectTopics()
 	if err = cmp.Or(controller.CheckNoGuest(p.image, req.Mirror), err); err == nil {
-		p.Plan, err = s.NewPlan(ctx, req.Mirror, req.Config, "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets")
+		p.Plan, err = s.NewPlan(ctx, s.NewSurvey(plan.Handback, req.Mirror), req.Config)
 	}
 	if err != nil {
 		return p.report, nil, err
@@ -59,7 +51,8 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 	}}
 	p.check(ctx, topics)
 	p.report.Controllers, p.report.Guest = p.Settings.Controllers, p.Guest
-	p.report.Refusals, p.report.Risks, p.report.Notes, p.report.NotChecked = p.Refusals, p.Risks, p.Notes, p.NotChecked
+	p.report.Guest.Forwards = p.Survey.Access.MayForward()
+	p.report.Verdict, p.report.Notes = plan.Report(p.Survey)
 	return p.report, p.Given, nil
 }
 
@@ -77,13 +70,12 @@ func (p *planner) check(ctx context.Context, selected []*metadata.Topic) {
 		p.checkLeftLocked(selected)
 		planned = p.Passed("the topics", p.planTopics(ctx, topics))
 	} else {
-		p.Skip("the guest's listener, the target's topics, their configs and the ACLs", "access to the controllers")
+		p.Survey.Skip("the guest's listener, the target's topics, their configs and the ACLs", "access to the controllers")
 	}
-	p.Passed("open transactions", p.checkTransactions(ctx, topics))
 	if planned {
 		p.Passed("the groups", p.checkGroups(ctx))
 	} else {
-		p.Skip("the groups", "a comparison of the topics")
+		p.Survey.Skip("the groups", "a comparison of the topics")
 	}
 	if connected {
 		p.Passed("the ACLs", p.planACLs(ctx))
@@ -113,23 +105,6 @@ func (p *planner) selectTopics() (selected []*metadata.Topic, _ error) {
 // which must not count against the plan.
 func (p *planner) isMirrored(topic string) bool { return p.image.Topic(topic).IsMirrored() }
 
-// checkTransactions refuses the handback if an open transaction on the target includes one of the
-// topics, even without records there. Its producer is then still at work, and
-// its coordinator could commit records that the handback removes. A locked topic has no such records.
-func (p *planner) checkTransactions(ctx context.Context, topics []*metadata.Topic) error {
-	names := slices.DeleteFunc(guest.Names(topics), func(name string) bool {
-		return p.isMirrored(name) || slices.ContainsFunc(p.report.Topics, func(t messages.HandbackTopic) bool { return t.Name == name && t.Incomplete })
-	})
-	if len(names) == 0 {
-		return nil
-	}
-	open, err := p.Cluster.Transactions(ctx, target.Ongoing, target.PrepareAbort, target.PrepareCommit)
-	if ids := open.In(names); len(ids) > 0 {
-		p.Refuse("these transactional IDs have open transactions in the topics on the target; stop their producers and wait until the transactions have ended: %s", messages.ShortList(ids))
-	}
-	return err
-}
-
 // partitions returns the partitions that have been planned.
 func (p *planner) partitions() map[messages.TopicPartition]messages.HandbackPartition {
 	partitions := map[messages.TopicPartition]messages.HandbackPartition{}
@@ -139,48 +114,20 @@ func (p *planner) partitions() map[messages.TopicPartition]messages.HandbackPart
 	return partitions
 }
 
-// checkGroups checks that the group offsets can be copied.
+// checkGroups surveys the groups whose offsets are copied or kept.
 func (p *planner) checkGroups(ctx context.Context) error {
 	if p.groupsErr != nil {
 		return p.groupsErr
 	}
-	p.report.ShareGroups = p.Description.ShareGroups
 	commits, kept := p.groups.merge(p.partitions())
-	// The groups of the topics that are still mirrored are at work on the target, as they should be.
-	onlyMirrored := map[string]bool{}
-	for name, g := range p.groups.theirs {
-		onlyMirrored[name] = !slices.ContainsFunc(g.Offsets, p.hasFailedOver)
-	}
-	kept = slices.DeleteFunc(kept, func(name string) bool { return onlyMirrored[name] })
-	if len(kept) > 0 {
-		p.Note("%s", keptOffsetsNote(kept))
-	}
-	for _, g := range commits {
-		allowed, err := p.Cluster.MayCommit(ctx, p.Hosts[0].BrokerID, g.Name)
-		switch existing, exists := p.groups.theirs[g.Name]; {
-		case err != nil:
-			return err
-		case g.Share && !p.report.ShareGroups:
-			p.Note("the offsets of share group %s are not copied, because share groups are not enabled on the target", g.Name)
-		case !allowed:
-			p.Refuse("the user lacks READ on group %s of the target, so its offsets cannot be copied", g.Name)
-		case exists && existing.Share != g.Share:
-			p.Refuse("group %s is a share group on only one of the clusters; delete it on one of them", g.Name)
+	err := p.SurveyGroups(ctx, commits)
+	for _, name := range kept {
+		// The groups of the topics that are still mirrored are at work on the target, as they should be.
+		if slices.ContainsFunc(p.groups.theirs[name].Offsets, p.hasFailedOver) {
+			p.Survey.Groups = append(p.Survey.Groups, plan.Group{Name: name, OwnOffsets: true})
 		}
 	}
-	commits = slices.DeleteFunc(commits, func(g target.Group) bool { return !slices.ContainsFunc(g.Offsets, p.hasFailedOver) })
-	if active := activeNames(commits); len(active) > 0 {
-		p.Risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped and their sessions have expired: %s", messages.ShortList(active))
-	}
-	// Asking a new cluster about a group makes it create __consumer_offsets, and it cannot list its groups while it loads that.
-	commits = slices.DeleteFunc(commits, func(g target.Group) bool {
-		_, exists := p.groups.theirs[g.Name]
-		return !exists
-	})
-	if pending := p.Cluster.PendingGroups(ctx, commits); len(pending) > 0 {
-		p.Note("finish waits, because %s", describePending(pending))
-	}
-	return nil
+	return err
 }
 
 func (p *planner) hasFailedOver(o target.GroupOffset) bool { return !p.isMirrored(o.Topic) }
@@ -188,14 +135,12 @@ func (p *planner) hasFailedOver(o target.GroupOffset) bool { return !p.isMirrore
 // planACLs adds the ACLs that only one cluster has to the plan.
 func (p *planner) planACLs(ctx context.Context) error {
 	theirs, err := guest.ReadACLs(ctx, p.Cluster)
-	p.CheckHostRules(theirs)
+	p.Survey.Access.ACLs = theirs
 	switch {
 	case err != nil && p.req.CopyACLs:
 		return fmt.Errorf("ACLs cannot be copied to the target: %w", err)
 	case errors.Is(err, fetch.ErrSecurityDisabled):
-		if p.HasAuthorizer() {
-			p.Note("the target has no authorizer, so none of this cluster's ACLs apply there")
-		}
+		p.Survey.Access.Unenforced = true
 	case err != nil:
 		return err
 	case p.HasAuthorizer():
@@ -213,7 +158,7 @@ func (p *planner) checkUsers(ctx context.Context) {
 	}
 	theirs, err := p.Cluster.ScramUsers(ctx)
 	if err != nil {
-		p.Note("the target's SCRAM users cannot be compared with this cluster's: %s", target.Explain(err))
+		p.Survey.Users.Err = target.Explain(err)
 		return
 	}
 	var missing []string
@@ -222,23 +167,21 @@ func (p *planner) checkUsers(ctx context.Context) {
 			missing = append(missing, fmt.Sprintf("%s (%s)", u.Name, u.Mechanism))
 		}
 	}
-	for part := range slices.Chunk(missing, usersPerNote) {
-		p.Note("the target lacks these SCRAM users; create those that its applications need: %s", strings.Join(part, ", "))
-	}
+	p.Survey.Users.Missing = missing
 }
 
-// checkDecided refuses the handback while a difference needs a decision.
+// checkDecided compares the decisions with the differences.
 func (p *planner) checkDecided() {
 	names := map[string]bool{}
 	for _, d := range p.report.Differences {
 		names[d.Name] = true
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.req.Decisions)) {
-		if !names[name] && !isPattern(name) && len(p.NotChecked) == 0 {
-			p.Note("the decision about %s has no effect, because no difference has that name", name)
+		if !names[name] && !isPattern(name) {
+			p.Survey.UnusedDecisions = append(p.Survey.UnusedDecisions, name)
 		}
 	}
-	if err := requireDecisions(undecided(p.report.Differences)); err != nil {
-		p.Refuse("%s", err)
+	for _, d := range undecided(p.report.Differences) {
+		p.Survey.Undecided = append(p.Survey.Undecided, d.Name)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	feeds "kagami/actors/target"
 	"kagami/fetch"
 	"kagami/fetch/target"
+	"kagami/fsm/plan"
 	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
@@ -24,9 +25,12 @@ import (
 
 // checkLocalTopics returns the selected topics that this cluster could hand back.
 func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*metadata.Topic) {
+	found := &p.Survey.Selection
+	found.Explicit = len(p.req.Topics) > 0
 	for _, t := range selected {
 		if err := controller.CheckHandbackTopic(t); err != nil {
-			p.Refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
+			reason := strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": ")
+			found.Ineligible = append(found.Ineligible, reason)
 			continue
 		}
 		if t.IsMirrored() {
@@ -34,25 +38,17 @@ func (p *planner) checkLocalTopics(selected []*metadata.Topic) (suitable []*meta
 		}
 		suitable = append(suitable, t)
 	}
-	var leftOut []string
 	for _, t := range p.image.Topics() {
 		if t.Mirror == "" && !messages.IsInternalTopic(t.Name) && !slices.Contains(selected, t) {
-			leftOut = append(leftOut, t.Name)
+			found.Unselected = append(found.Unselected, t.Name)
 		}
-	}
-	report := p.Note
-	if len(p.req.Topics) == 0 { // the operator may not know that applications have created topics since the failover
-		report = p.Risk
-	}
-	if len(leftOut) > 0 {
-		report("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", messages.ShortList(leftOut))
 	}
 	return suitable
 }
 
 // planTopics adds the topics and their partitions to the plan.
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) error {
-	var existing, refused []string
+	var existing []string
 	for _, t := range topics {
 		if _, ok := p.View.Topic(t.Name); ok {
 			existing = append(existing, t.Name)
@@ -62,58 +58,94 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 	if err != nil {
 		return fmt.Errorf("read the target's topic configs: %w", err)
 	}
+	var planned []messages.HandbackTopic
+	var created []messages.PlannedTopic
 	for _, t := range topics {
-		if p.Denied[t.Name] {
-			refused = append(refused, t.Name)
+		found := p.SurveyTopic(t)
+		found.InUse = t.IsMirrored()
+		found.Moved = !t.IsMirrored()
+		if !p.Survey.Admits(found) {
 			continue
 		}
-		planned := messages.HandbackTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), Rewound: t.IsRewound(), Compacted: guest.IsCompacted(p.TopicValues(t).String(config.CleanupPolicy))}
-		if theirs, ok := configs[t.Name]; !ok {
-			err = p.planNewTopic(ctx, t, &planned)
-		} else if err = theirs.Err; err == nil {
-			err = p.planExistingTopic(ctx, t, theirs, &planned)
+		next := messages.HandbackTopic{
+			Name: t.Name, Partitions: found.Partitions, Rewound: t.IsRewound(),
+			Compacted: guest.IsCompacted(p.TopicValues(t).String(config.CleanupPolicy)),
 		}
-		if err == nil && !t.IsMirrored() {
-			err = p.readStop(ctx, t, &planned)
+		theirs, exists := configs[t.Name]
+		err := theirs.Err
+		if !exists {
+			created = append(created, p.planNewTopic(t, &next))
+		} else if err == nil {
+			err = p.planExistingTopic(ctx, t, theirs, &next)
+			p.surveyHistory(t, theirs, next, found)
+		}
+		if err == nil && found.Moved {
+			err = p.readStop(ctx, t, &next)
 		}
 		if err != nil {
-			p.Refuse("topic %s: %s", t.Name, target.Explain(err))
-			refused = append(refused, t.Name)
-			continue
+			found.Err = target.Explain(err)
 		}
-		p.report.Topics = append(p.report.Topics, planned)
+		found.MinISR = next.MinISR
+		planned = append(planned, next)
 	}
-	if len(refused) > 0 {
-		p.NotChecked = append(p.NotChecked, "the partitions and groups of the refused topics: "+messages.ShortList(refused))
+	if err := p.TryTopics(ctx, created); err != nil {
+		return err
 	}
+	p.admit(planned)
 	altered := slices.DeleteFunc(slices.Clone(p.report.Topics), func(t messages.HandbackTopic) bool { return t.TargetID.IsZero() })
 	p.Passed("the changes of topic configs", cmp.Or(
 		p.Controller.SetConfigs(ctx, configChanges(altered, finalConfigs), true), p.Controller.SetConfigs(ctx, configChanges(altered, interimConfigs), true)))
 	return p.planPartitions(ctx)
 }
 
-// checkLeftLocked reports the target's topics that still reject writes after an aborted handback. A
+// admit adds the topics that have no refusal to the plan.
+func (p *planner) admit(planned []messages.HandbackTopic) {
+	surveyed := p.SurveyedTopics()
+	for _, t := range planned {
+		if !p.Survey.Admits(surveyed[t.Name]) {
+			continue
+		}
+		p.report.Topics = append(p.report.Topics, t)
+		if t.MirrorBack {
+			p.Survey.Selection.MirrorsBack = true
+		} else {
+			p.Survey.Selection.Unmirrored = append(p.Survey.Selection.Unmirrored, t.Name)
+		}
+	}
+}
+
+// surveyHistory notes how the target's topic is related to t, and whether it may have the only copy of older records.
+func (p *planner) surveyHistory(t *metadata.Topic, theirs fetch.TopicConfigs, planned messages.HandbackTopic, found *plan.Topic) {
+	found.Known = planned.TargetID == t.ID || planned.TargetID == t.SourceID() || planned.Create
+	if cause := t.Start.Check.Missing.Cause; cause != messages.LossOnTarget {
+		found.Lacked = cause
+	}
+	own := config.TopicValues(theirs.Overrides, p.Policy.Configs)
+	found.ShorterLimit = guest.ShorterLimit(p.image.Mirror(p.req.Mirror), own, p.Overrides(t))
+	for _, key := range slices.Sorted(maps.Keys(planned.Adopt)) {
+		if guest.ConfigHarm(key, own, planned.Adopt[key]) == guest.DeletesRecords {
+			found.DeletingConfig = key
+		}
+	}
+}
+
+// checkLeftLocked finds the target's topics that still reject writes after an aborted handback. A
 // new handback overwrites the stored state of the aborted one, including their original configs.
 func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 	h := p.image.Handback(p.req.Mirror)
 	if h == nil || h.Phase != messages.HandbackAborted || h.Released {
 		return
 	}
-	var covered, forgotten []string
+	found := &p.Survey.Selection
+	found.AbortedTarget = h.Target
 	for _, t := range h.Topics {
 		switch {
 		case !h.Abandoned && !t.LeftLocked:
 		case h.TargetClusterID == p.report.TargetClusterID && slices.Contains(selected, p.image.Topic(t.Name)):
-			covered = append(covered, t.Name)
+			found.Resumed = append(found.Resumed, t.Name)
 		default:
-			forgotten = append(forgotten, t.Name)
+			found.Forgotten = append(found.Forgotten, t.Name)
 		}
-	}
-	if len(covered) > 0 {
-		p.Note("the records that the aborted handback copied to these topics are copied again; do not restore them if the quarantine has some: %s", messages.ShortList(covered))
-	}
-	if len(forgotten) > 0 {
-		p.Risk("the aborted handback may have left these topics locked on %s, and this one does not include them; first save their original configs from kagami handback status: %s", h.Target, messages.ShortList(forgotten))
 	}
 }
 
@@ -130,7 +162,7 @@ func (p *planner) previous(name string, id messages.TopicID) messages.HandbackTo
 	return messages.HandbackTopic{}
 }
 
-// planExistingTopic plans a topic that the target has. It returns an error if that topic is unsuitable.
+// planExistingTopic plans a topic that the target has. It returns an error if that topic could not grow.
 func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, configs fetch.TopicConfigs, planned *messages.HandbackTopic) error {
 	theirs, _ := p.View.Topic(t.Name)
 	// Unlike a broker's response, the metadata log cannot be out of date.
@@ -145,17 +177,10 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 		planned.Create, planned.MinISR = previous.Create, max(planned.MinISR, previous.MinISR)
 	}
 	planned.MirrorBack = p.mirrorsBack(t)
-	var tiered, partitions error
-	if effective(config.RemoteStorageEnable) == "true" {
-		tiered = errors.New("it uses tiered storage on the target, whose remote segments cannot be truncated")
+	if theirs.Partitions < planned.Partitions {
+		return p.Controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
 	}
-	if theirs.Partitions > planned.Partitions {
-		partitions = fmt.Errorf("it has %d partitions on the target and %d here; add the missing ones here first", theirs.Partitions, planned.Partitions)
-	} else if theirs.Partitions < planned.Partitions {
-		p.Note("topic %s grows from %d to %d partitions on the target, which an abort cannot undo", t.Name, theirs.Partitions, planned.Partitions)
-		partitions = p.Controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
-	}
-	return errors.Join(tiered, partitions)
+	return nil
 }
 
 // readStop notes which records of a stopped topic were mirrored.
@@ -219,8 +244,8 @@ func (p *planner) planConfigs(t *metadata.Topic, configs fetch.TopicConfigs, pre
 	}
 }
 
-// planNewTopic plans a topic that the handback creates.
-func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
+// planNewTopic plans a topic that the handback creates. The result shares its configs with planned.
+func (p *planner) planNewTopic(t *metadata.Topic, planned *messages.HandbackTopic) messages.PlannedTopic {
 	created, minISR := p.PlanTopic(t, p.ReplicationFactor(p.req.ReplicationFactor), p.Policy.Defaults)
 	planned.Create, planned.Incomplete, planned.Restore, planned.MirrorBack = true, true, map[string]*string{}, p.mirrorsBack(t)
 	planned.Configs, planned.ReplicationFactor, planned.MinISR = created.Configs, created.ReplicationFactor, minISR
@@ -230,80 +255,74 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 			planned.Restore[key] = new(planned.Configs[key])
 		}
 	}
-	return p.TryTopic(ctx, created)
+	return created
 }
 
-// planPartitions compares each partition with the target's and checks that the target's is idle.
+// planPartitions compares each partition with the target's, and watches that for writes.
 func (p *planner) planPartitions(ctx context.Context) error {
-	quietUntil := p.Clock.Now().Add(quietPeriod)
-	var leaders []target.Replica
 	for _, t := range p.report.Topics {
 		for n := range t.Partitions {
 			part := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: t.Name, Partition: n, Reader: messages.NoNode}, End: messages.NoOffset}
 			if now, exists := p.View.Partition(part.TopicPartition()); exists {
 				part.Partial = t.Incomplete
 				p.continueAborted(t, &part)
-				if now.Leader < 0 || len(now.ISR) < len(now.Replicas) || len(now.Adding)+len(now.Removing) > 0 {
-					p.Refuse("%s is not healthy on the target: its replicas are %v and its ISR is %v; all replicas must be in sync, with no reassignment in progress", now.TopicPartition, now.Replicas, now.ISR)
-					continue
-				}
-				part.Replicas, leaders = now.Replicas, append(leaders, now.LeaderReplica())
+				part.Replicas = now.Replicas
 			}
 			p.report.Partitions = append(p.report.Partitions, messages.HandbackProgress{HandbackPartition: part, Copied: messages.NoOffset})
 		}
 	}
-	before, err := p.Offsets(ctx, leaders)
-	if err != nil {
-		return err
-	}
-	p.groups, p.groupsErr = p.service.readGroups(ctx, p.Cluster, p.report.Mirror, p.report.Topics, p.partitions())
-	p.checkRelated(p.compareAll(ctx))
-	leaders = slices.DeleteFunc(leaders, func(r target.Replica) bool { return p.isMirrored(r.Topic) })
-	if len(leaders) == 0 {
+	return p.Watch(ctx, func() error {
+		p.groupsErr = p.Retry(ctx, func() (err error) {
+			p.groups, err = p.service.readGroups(ctx, p.Cluster, p.report.Mirror, p.report.Topics, p.partitions())
+			return err
+		})
+		p.compareAll(ctx)
 		return nil
-	}
-	if err := p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())); err != nil {
-		return err
-	}
-	after, err := p.Offsets(ctx, leaders)
-	if err == nil {
-		p.checkIdle(before, after)
-	}
-	return err
+	})
 }
 
-// compareAll sets the partitions' offsets on both clusters, and returns the topics in which it has found an identical batch.
-func (p *planner) compareAll(ctx context.Context) map[string]bool {
+// compareAll sets the partitions' offsets on both clusters, and adds the results to the survey.
+func (p *planner) compareAll(ctx context.Context) {
 	const parallelComparisons = 32
 	parts, h := p.report.Partitions, metadata.Handback{Handback: p.report.Handback}
 	tps := make([]messages.TopicPartition, len(parts))
 	for i, part := range parts {
 		tps[i] = part.TopicPartition()
 	}
-	logs, found := feeds.ReadLogs(ctx, p.Service, tps), make([]feed.Divergence, len(parts))
+	logs, found := feeds.ReadLogs(ctx, p.Service, tps), make([]*feed.Adoption, len(parts))
 	parallel.For(len(parts), parallelComparisons, func(i int) {
 		if logs[i].Err == nil {
 			found[i], logs[i].Err = p.compare(ctx, h.Topic(tps[i].Topic), &parts[i], logs[i].Value)
 		}
 	})
-	related, behind := map[string]bool{}, map[string]bool{}
+	surveyed := p.SurveyedTopics()
 	for i, tp := range tps {
-		if logs[i].Err != nil {
-			p.Refuse("%s cannot be compared with the target: %s", tp, logs[i].Err)
-		}
-		related[tp.Topic] = related[tp.Topic] || found[i].Related
-		if found[i].Behind {
-			behind[tp.Topic] = true
+		if err := logs[i].Err; err != nil {
+			p.Passed("the logs", fmt.Errorf("%s cannot be compared with the target: %w", tp, err))
+		} else if found[i] != nil {
+			t := surveyed[tp.Topic]
+			start := p.image.Topic(tp.Topic).StartOffsets().At(tp.Partition)
+			feeds.SurveyLog(&t.Log, found[i], countLeaving(t, found[i], start))
 		}
 	}
-	if len(behind) > 0 {
-		p.Risk("%s: %s", feed.BehindRisk, messages.ShortList(slices.Sorted(maps.Keys(behind))))
-	}
-	return related
 }
 
-// compare sets the offsets of one partition. Of a mirrored topic, only the result's Related is of interest.
-func (p *planner) compare(ctx context.Context, t messages.HandbackTopic, part *messages.HandbackProgress, log feed.LocalLog) (none feed.Divergence, _ error) {
+// countLeaving counts the offsets that may leave a partition of the target. start is the mirror's start position in it.
+func countLeaving(t *plan.Topic, a *feed.Adoption, start int64) feed.Counts {
+	counts := feed.Counts{Own: max(0, a.End-a.SaveFrom)}
+	olderEnd := min(a.End, a.Log.Start)
+	if !t.SourceLacks() { // the later ones have expired here, or the applications have deleted them
+		olderEnd = min(olderEnd, start)
+	}
+	if a.Replaced != "" || t.DeletingConfig != "" { // otherwise the target keeps them, with its own retention
+		counts.Older = max(0, olderEnd-a.Start)
+	}
+	return counts
+}
+
+// compare sets the offsets of one partition, and returns nil if the target lacks it.
+// Of a mirrored topic, only the result's Related is of interest.
+func (p *planner) compare(ctx context.Context, t messages.HandbackTopic, part *messages.HandbackProgress, log feed.LocalLog) (none *feed.Adoption, _ error) {
 	part.LocalStart, part.LocalEnd = log.Start, log.End
 	now, exists := p.View.Partition(part.TopicPartition())
 	diverge := func(adopted messages.AdoptedTopic) (*feed.Adoption, error) {
@@ -319,15 +338,19 @@ func (p *planner) compare(ctx context.Context, t messages.HandbackTopic, part *m
 		a, err := diverge(adoptedTopic(t))
 		part.Divergence = a.Summary()
 		if err != nil || a.Related || t.TargetID == p.image.Topic(t.Name).SourceID() {
-			return a.Divergence, err
+			return a, err
 		}
+		// Without the limit of the failover, the copies of an aborted handback show the relation too.
+		unlimited, err := diverge(messages.AdoptedTopic{Compacted: t.Compacted})
+		a.Related = unlimited.Related
+		a.Behind = false // nothing was mirrored from this topic
+		return a, err
 	}
-	// Without the limit of the failover, the copies of an aborted handback show the relation too.
 	a, err := diverge(messages.AdoptedTopic{Compacted: t.Compacted})
-	if p.isMirrored(t.Name) {
-		part.Divergence = messages.Divergence{TargetStart: a.Start, TargetEnd: a.End, DivergedAt: a.End, SaveFrom: a.End, CopyFrom: a.End}
+	part.Divergence = messages.Divergence{
+		TargetStart: a.Start, TargetEnd: a.End, DivergedAt: a.End, SaveFrom: a.End, CopyFrom: a.End,
 	}
-	return a.Divergence, err
+	return a, err
 }
 
 // continueAborted carries over the leader epochs in which aborted handbacks have copied records to a partition.
@@ -339,61 +362,5 @@ func (p *planner) continueAborted(t messages.HandbackTopic, part *messages.Handb
 	part.EarlierEpochs = earlier.EarlierEpochs
 	if earlier.Touched() {
 		part.EarlierEpochs = slices.Concat(earlier.EarlierEpochs, earlier.GuestEpochs())
-	}
-}
-
-// checkRelated refuses the target's topics that have only their name in common with the local ones.
-// related tells for which topics an identical batch was found. It also reports topics that will not
-// be mirrored afterwards, and records that a disabled quarantine would lose.
-func (p *planner) checkRelated(related map[string]bool) {
-	var unmirrored []string
-	for _, t := range p.report.Topics {
-		if local := p.image.Topic(t.Name); t.TargetID != local.ID && t.TargetID != local.SourceID() && !t.Create && !related[t.Name] {
-			p.Refuse("topic %s on the target is unrelated to the one here: it has another ID and no batch in common; delete it there, or leave it out with --topics", t.Name)
-		}
-		if !t.MirrorBack {
-			unmirrored = append(unmirrored, t.Name)
-		}
-	}
-	if len(unmirrored) > 0 {
-		p.Note("these topics will not be mirrored from the target afterwards and stay here read-only; a mirror of the target reports them as conflicts until you delete them here: %s", messages.ShortList(unmirrored))
-	}
-	if known := p.image.Mirror(p.req.Mirror).Configs[config.MirrorSourceClusterID]; len(unmirrored) < len(p.report.Topics) && known != "" && known != p.report.TargetClusterID {
-		p.Note("the target is not the cluster that the mirror was created for, so mirroring from it will be held. %s", messages.AcceptSourceAdvice(p.req.Mirror, p.report.TargetClusterID))
-	}
-	var leftOut []string
-	for _, part := range p.report.Partitions {
-		start := p.image.Topic(part.Topic).StartOffsets().At(part.Partition)
-		if !p.isMirrored(part.Topic) && part.CopyFrom <= part.LocalStart && part.TargetStart < min(start, part.LocalStart, part.TargetEnd) {
-			leftOut = append(leftOut, part.TopicPartition().String())
-		}
-	}
-	if len(leftOut) > 0 {
-		p.Risk("these partitions are replaced as a whole, which moves the records that the start position has left out from the target to the quarantine: %s", messages.ShortList(leftOut))
-	}
-	hasTail := func(part messages.HandbackProgress) bool {
-		return part.SaveFrom < part.TargetEnd || p.isMirrored(part.Topic)
-	}
-	if p.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {
-		p.Risk("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
-	}
-}
-
-func (p *planner) checkIdle(before, after map[messages.TopicPartition]target.Offsets) {
-	h := metadata.Handback{Handback: p.report.Handback}
-	written, open := map[string]bool{}, map[string]bool{}
-	for tp, o := range after {
-		if o.End != before[tp].End {
-			written[tp.Topic] = true
-		} else if o.Stable < o.End && !h.Topic(tp.Topic).Incomplete { // a partial copy can end inside a transaction
-			open[tp.Topic] = true
-		}
-	}
-	if len(written) > 0 {
-		p.Refuse("producers are writing to these topics on the target; stop them first: %s", messages.ShortList(slices.Sorted(maps.Keys(written))))
-	}
-	if len(open) > 0 {
-		p.Refuse("these topics have open transactions on the target; wait until they time out, "+
-			"and abort those that kagami transaction list shows as hanging there: %s", messages.ShortList(slices.Sorted(maps.Keys(open))))
 	}
 }

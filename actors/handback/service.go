@@ -192,7 +192,7 @@ func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req 
 		return report, err
 	}
 	report.RefuseMirrored()
-	if len(report.Refusals) > 0 || len(report.Risks) > 0 && !req.AcceptRisks {
+	if !report.Allows(req.AcceptRisks, req.AcceptDataLoss) {
 		return report, nil
 	}
 	cmd := messages.StartHandback{Handback: report.Handback, Settings: settings}

@@ -257,7 +257,8 @@ func (r *run) surveyGroups(ctx context.Context, a *feed.SurveyGroups) error {
 		a.Active[g.Name] = hasMembers(g)
 	}
 	a.Offsets = r.conn.Cluster.OffsetsOf(ctx, a.ReadBack)
-	a.Pending = r.conn.Cluster.PendingGroups(ctx, a.ReadBack)
+	// A group that cannot be read must not delay a handover. It is committed again, which reports a lasting error.
+	a.Pending, _ = r.conn.Cluster.PendingGroups(ctx, a.ReadBack)
 	return nil
 }
 

@@ -16,8 +16,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// surveyInterval is how often the target's settings and users are read.
-const surveyInterval = 15 * time.Second
+// policyInterval is how often the target's settings and users are read.
+const policyInterval = 15 * time.Second
 
 // mirrorJob is the [Job] of a mirror's target.
 type mirrorJob struct {
@@ -35,7 +35,7 @@ type mirrorJob struct {
 func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
 	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
 	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
-	r.start(ctx, s.config.System, r.survey, r.watchMembers)
+	r.start(ctx, s.config.System, r.watchPolicy, r.repeatSurvey, r.watchMembers)
 	return r
 }
 
@@ -149,8 +149,8 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 	return now
 }
 
-// survey keeps the target's settings and the comparison of the users up to date until ctx ends.
-func (r *run) survey(ctx context.Context) {
+// watchPolicy keeps the target's settings and the comparison of the users up to date until ctx ends.
+func (r *run) watchPolicy(ctx context.Context) {
 	var users userCheck
 	var nodeConfigs map[string]string
 	for delay := decideDelay; r.node.Clock.Sleep(ctx, delay) == nil; {
@@ -172,7 +172,7 @@ func (r *run) survey(ctx context.Context) {
 				o.updateStandby()
 			}
 		})
-		delay = surveyInterval
+		delay = policyInterval
 		if err != nil {
 			delay = time.Second
 		}

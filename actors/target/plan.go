@@ -11,15 +11,15 @@ import (
 	"kagami/actors/controller"
 	"kagami/actors/guest"
 	kafka "kagami/fetch/target"
+	"kagami/fsm/plan"
 	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
-	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
-// planner works out what adding a target would do.
+// planner surveys the clusters for a new target, and works out what would be stored.
 type planner struct {
 	*guest.Plan
 	mirrors Mirrors
@@ -33,12 +33,12 @@ type planner struct {
 }
 
 // newPlanner returns a planner with a client of the target's brokers. The caller must close it unless there is an error.
-func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest) (_ *planner, err error) {
+func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest, survey *plan.Survey) (_ *planner, err error) {
 	if req.Config[config.BootstrapServers] == "" {
 		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image(), partial: map[string]bool{}}
-	if p.Plan, err = s.node.NewPlan(ctx, req.Mirror, req.Config, "see docs/how-to/kafka-standby.md#prerequisites"); err != nil {
+	if p.Plan, err = s.node.NewPlan(ctx, survey, req.Config); err != nil {
 		return nil, err
 	}
 	p.report = messages.TargetReport{Node: messages.NoNode, Target: messages.Target{
@@ -53,12 +53,13 @@ func (p *planner) run(ctx context.Context, check func(context.Context)) {
 	defer cancel()
 	check(ctx)
 	p.report.ClusterID, p.report.Controllers, p.report.Guest = p.Description.ClusterID, p.Settings.Controllers, p.Guest
-	p.report.Refusals, p.report.Risks, p.report.Notes, p.report.NotChecked = p.Refusals, p.Risks, p.Notes, p.NotChecked
+	p.report.Guest.Forwards = p.Survey.Access.MayForward()
+	p.report.Verdict, p.report.Notes = plan.Report(p.Survey)
 }
 
 // mayProceed reports whether the request asks for more than a plan, and accepts what the plan has found.
-func mayProceed(req messages.TargetRequest, plan messages.TargetReport) bool {
-	return req.Action == messages.TargetAdd && len(plan.Refusals) == 0 && (len(plan.Risks) == 0 || req.AcceptRisks) && (len(plan.Losses) == 0 || req.AcceptDataLoss)
+func mayProceed(req messages.TargetRequest, found messages.Verdict) bool {
+	return req.Action == messages.TargetAdd && found.Allows(req.AcceptRisks, req.AcceptDataLoss)
 }
 
 // start locks the topics that are adopted, and stores the target with the command that wrap returns.
@@ -76,14 +77,40 @@ func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(m
 	return err
 }
 
+// storedSettings returns nothing if the settings cannot be decrypted. The next reversal then asks the operator for them.
+func storedSettings(node *guest.Service, mirror string) (stored map[string]string) {
+	if m := node.Store.Image().Mirror(mirror); m != nil {
+		stored, _ = metadata.OpenHandbackSettings(node.Secrets, m)
+	}
+	return stored
+}
+
 // withKept returns a target's settings together with the settings that the mirror has kept for its next reversal.
 func (s *Service) withKept(mirror string, settings map[string]string) map[string]string {
-	var stored map[string]string
-	if m := s.node.Store.Image().Mirror(mirror); m != nil {
-		// If the kept settings cannot be decrypted, the next reversal asks the operator for them.
-		stored, _ = metadata.OpenHandbackSettings(s.node.Secrets, m)
+	stored := storedSettings(s.node, mirror)
+	settings = kafka.WithKept(settings, kafka.Kept(stored, kafka.KeptSource), kafka.Kept(stored, kafka.KeptTarget))
+	keepDedicated(settings, dedicatedClusters(stored, nil))
+	return settings
+}
+
+// dedicatedClusters returns the IDs of the clusters that were dedicated to a mirror when it last fed them. latest is its
+// latest target, or nil.
+func dedicatedClusters(stored map[string]string, latest *metadata.Target) []string {
+	ids := messages.ParseList(stored[kafka.KeptDedicated])
+	if latest == nil {
+		return ids
 	}
-	return kafka.WithKept(settings, kafka.Kept(stored, kafka.KeptSource), kafka.Kept(stored, kafka.KeptTarget))
+	ids = slices.DeleteFunc(ids, func(id string) bool { return id == latest.ClusterID })
+	if latest.Dedicated {
+		ids = append(ids, latest.ClusterID)
+	}
+	return ids
+}
+
+func keepDedicated(settings map[string]string, ids []string) {
+	if len(ids) > 0 {
+		settings[kafka.KeptDedicated] = strings.Join(ids, ",")
+	}
 }
 
 // add plans a new target, and stores it if the request and the plan allow that.
@@ -95,13 +122,17 @@ func (s *Service) add(ctx context.Context, who messages.Requester, req messages.
 	if len(image.TopicsOfMirror(req.Mirror)) == 0 {
 		return none, fmt.Errorf("%w: mirror %s has no topics yet, so the target cannot be checked; see kagami status", messages.ErrUnknownTopicOrPartition, req.Mirror)
 	}
-	p, err := s.newPlanner(ctx, req)
+	operation := plan.Add
+	if req.Reverse != nil {
+		operation = plan.Reverse
+	}
+	p, err := s.newPlanner(ctx, req, s.node.NewSurvey(operation, req.Mirror))
 	if err != nil {
 		return none, err
 	}
 	defer p.Close()
 	p.run(ctx, p.check)
-	if !mayProceed(req, p.report) {
+	if !mayProceed(req, p.report.Verdict) {
 		return p.report, nil
 	}
 	err = p.start(ctx, who, func(cmd messages.StartTarget) messages.Command {
@@ -115,83 +146,71 @@ func (s *Service) add(ctx context.Context, who messages.Requester, req messages.
 }
 
 func (p *planner) check(ctx context.Context) {
-	all := p.image.TopicsOfMirror(p.req.Mirror)
-	topics := slices.DeleteFunc(slices.Clone(all), func(t *metadata.Topic) bool { return !t.IsMirrored() })
-	source := p.image.Mirror(p.req.Mirror).Configs[config.MirrorSourceClusterID]
-	if r := p.reversal; r != nil {
-		all, topics, source = r.topics, r.topics, r.former.ClusterID
-	}
-	reachable, connected := p.Inspect(ctx, guest.Names(topics))
-	switch {
-	case !reachable:
-		return
-	case p.Description.ClusterID == source:
-		p.Refuse("the target has the cluster ID of the mirror's source; name the other cluster")
-		return // further advice would be about the applications' own topics
-	case len(topics) == 0:
-		p.Refuse("all topics of the mirror have failed over, so there is nothing to feed")
-	case len(topics) < len(all):
-		p.Note("the mirror's topics that have failed over already are not copied to the target")
+	topics := p.selectTopics()
+	names := guest.Names(topics)
+	reachable, connected := p.Inspect(ctx, names)
+	if reachable && !connected {
+		p.Survey.Skip("the guest's listener, the topics, the groups and the ACLs", "access to the controllers")
 	}
 	if !connected {
-		p.Skip("the guest's listener, the topics, the groups and the ACLs", "access to the controllers")
 		return
 	}
 	if p.isRehearsal() { // the running guest may have the ports
 		p.Settings.Listener = withFreePorts(p.Settings.Listener, true)
 	}
 	p.PlanGuest(ctx)
-	if strings.HasPrefix(p.Guest.Mechanism, "SCRAM") && p.Settings.Listener.Security[config.SASLJAAS] == "" {
-		p.Note("the target's brokers log in to the guest as one of this cluster's users, whose password fits only one cluster; set %s%s to their login", kafka.GuestPrefix, config.SASLJAAS)
+	p.report.ReplicationFactor = p.ReplicationFactor(p.req.ReplicationFactor)
+	if p.req.Reverse != nil && p.req.Dedicated == nil {
+		dedicated := dedicatedClusters(storedSettings(p.Service, p.req.Mirror), p.image.Target(p.req.Mirror))
+		p.report.Dedicated = slices.Contains(dedicated, p.Description.ClusterID)
 	}
-	p.report.ReplicationFactor, p.report.ShareGroups = p.ReplicationFactor(p.req.ReplicationFactor), p.Description.ShareGroups
 	p.planTopics(ctx, topics)
-	p.Passed("the groups", p.checkGroups(ctx, guest.Names(topics)))
-	p.Passed("the ACLs and quotas", p.checkAccess(ctx, guest.Names(topics)))
+	p.Passed("the groups", p.checkGroups(ctx, names))
+	p.Passed("the ACLs and quotas", p.checkAccess(ctx, names))
 	if p.reversal != nil { // the status compares the users once the mirror has its new source
-		p.checkSelected()
+		p.findTaken()
 		return
 	}
 	missing, err := new(userCheck).findMissing(ctx, p.Service, p.Cluster, p.req.Mirror)
+	p.Survey.Users.Missing = missing
 	if err != nil {
-		p.Note("the SCRAM users of the source and the target cannot be compared: %s", err)
+		p.Survey.Users.Err = err.Error()
 	}
-	for part := range slices.Chunk(missing, usersPerNote) {
-		p.Note("%s: %s", missingUsersText, strings.Join(part, ", "))
+}
+
+func (p *planner) selectTopics() (topics []*metadata.Topic) {
+	if p.reversal != nil {
+		return p.reversal.topics
 	}
+	selection := &p.Survey.Selection
+	for _, t := range p.image.TopicsOfMirror(p.req.Mirror) {
+		if t.IsMirrored() {
+			topics = append(topics, t)
+		} else {
+			selection.FailedOver = append(selection.FailedOver, t.Name)
+		}
+	}
+	selection.Empty = len(topics) == 0
+	return topics
 }
 
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 	var existing []*metadata.Topic
-	var otherMinISR, withoutSpare []string
+	var created []messages.PlannedTopic
 	for _, t := range topics {
-		planned, minISR := p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
 		if _, exists := p.View.Topic(t.Name); exists {
 			existing = append(existing, t)
 			continue
 		}
-		if err := p.TryTopic(ctx, planned); err != nil {
-			p.Refuse("topic %s: %s", t.Name, kafka.Explain(err))
-		} else {
-			p.report.Planned = append(p.report.Planned, planned)
-		}
-		if onSource := guest.SourceMinISR(t); onSource != 0 && onSource != minISR {
-			otherMinISR = append(otherMinISR, fmt.Sprintf("%s (%d instead of %d)", t.Name, minISR, onSource))
-		}
-		if minISR >= int(p.report.ReplicationFactor) && len(p.Hosts) > 1 {
-			withoutSpare = append(withoutSpare, t.Name)
-		}
+		planned, minISR := p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
+		p.SurveyTopic(t).MinISR = minISR
+		created = append(created, planned)
 	}
+	p.Passed("the new topics", p.TryTopics(ctx, created))
+	surveyed := p.SurveyedTopics()
+	isRefused := func(t messages.PlannedTopic) bool { return !p.Survey.Admits(surveyed[t.Name]) }
+	p.report.Planned = slices.DeleteFunc(created, isRefused)
 	p.Passed("the topics that the target has", p.planAdoptions(ctx, existing))
-	if len(otherMinISR) > 0 {
-		p.Note("these topics keep the target's default %s, because the source's is lower, or would not let %s lose one: %s",
-			config.MinInsyncReplicas, plural.Count(p.report.ReplicationFactor, "replica"),
-			messages.ShortList(otherMinISR))
-	}
-	if len(withoutSpare) > 0 {
-		p.Note("these topics need every replica on the target (%d) to reach their %s, so a failover waits while one of those brokers is down; "+
-			"use a higher --replication-factor or a lower minimum: %s", p.report.ReplicationFactor, config.MinInsyncReplicas, messages.ShortList(withoutSpare))
-	}
 }
 
 func (p *planner) checkGroups(ctx context.Context, topics []string) error {
@@ -199,24 +218,10 @@ func (p *planner) checkGroups(ctx context.Context, topics []string) error {
 	if err != nil {
 		return err
 	}
-	var denied []string
-	for _, g := range append(local, kafka.Group{Name: messages.OriginalsGroup}) {
-		switch allowed, err := p.Cluster.MayCommit(ctx, p.Hosts[0].BrokerID, g.Name); {
-		case err != nil:
-			return err
-		case g.Share && !p.report.ShareGroups:
-			p.Note("the offsets of share group %s are not copied, because share groups are not enabled on the target", g.Name)
-		case !allowed:
-			denied = append(denied, g.Name)
-		}
-	}
-	if len(denied) > 0 {
-		p.Refuse("the user lacks READ on these groups of the target: %s", messages.ShortList(denied))
-	}
-	return nil
+	return p.SurveyGroups(ctx, append(local, kafka.Group{Name: messages.OriginalsGroup}))
 }
 
-// checkAccess reports which of the source's ACLs and quotas would not be copied to the target.
+// checkAccess finds out which of the source's ACLs and quotas would not be copied to the target.
 func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	users, _ := p.Cluster.ScramUsers(ctx) // the check of the users reports a failure
 	for u := range users {
@@ -237,37 +242,24 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	// If the point is unavailable, the status later reports the risks that this check misses.
 	point, _ := p.mirrors.PointEnds(ctx, p.req.Mirror)
 	views.Transactional = slices.Collect(maps.Keys(point))
-	p.CheckHostRules(views.There.ACLs)
 	access := feed.Access{AccessViews: views, Target: p.report.Target, Fed: topics, Adds: true, Copies: map[messages.TargetCopy]messages.CopyState{}}
 	p.copies = access.Adopt(ownTopics(view, reader.target))
 	for _, c := range p.copies {
 		access.Copies[c.TargetCopy] = c.State
 	}
-	if own := access.OwnGrants(); len(own) > 0 && !p.isRehearsal() {
-		p.Risk("%s: %s", feed.OwnGrantsText, messages.ListAtMost(own, guest.FindingsMax))
+	changes := access.Plan()
+	p.Survey.Access = plan.Access{
+		ACLs: views.There.ACLs, Enforced: !views.NoAuthorizer, MayAllowEveryone: p.Policy.MayAllowEveryone,
+		Dedicated: p.report.Dedicated, OwnTopics: ownTopics(view, reader.target), OwnGrants: access.OwnGrants(),
+		HasCopies:   len(views.Source.ACLs)+len(views.Source.Settings) > 0,
+		CreatesACLs: len(changes.Create) > 0, Findings: changes.Findings,
 	}
-	plan := access.Plan()
-	if len(plan.Create) > 0 && p.Policy.MayAllowEveryone {
-		p.Risk("the target may allow everyone to use a resource without ACLs, so the first copied ACL of a resource can lock others out, including the guest's user")
-	}
-	if !views.NoAuthorizer && !p.HasAuthorizer() {
-		p.Risk("the target has an authorizer, but this cluster has none and so copies no ACLs; the applications are refused there unless you create theirs")
-	}
-	for _, f := range plan.Findings {
-		if f.Risk {
-			p.Risk("%s", f.Text)
-		} else if len(plan.Withheld) == 0 && f.GenericText != feed.OwnGrantsText {
-			p.Note("%s", f.Text)
-		}
-	}
-	p.checkDedicated(view, len(views.Source.ACLs)+len(views.Source.Settings) > 0)
-	for _, w := range plan.Withheld {
-		p.Note("%s is not copied, because %s", w.TargetCopy, w.Reason)
+	for _, w := range changes.Withheld {
+		withheld := plan.Withheld{Item: w.TargetCopy.String(), Reason: w.Reason}
+		p.Survey.Access.Withheld = append(p.Survey.Access.Withheld, withheld)
 	}
 	return nil
 }
-
-const notDedicated = "the target is declared dedicated, so the source's ACLs and quotas would also apply to its own topics and their users: "
 
 // ownTopics returns the sorted names of the target's topics that are neither internal nor copies of the feed t.
 func ownTopics(view *kafka.Snapshot, t *metadata.Target) []string {
@@ -286,22 +278,6 @@ func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, er
 	return ownTopics(view, r.stored()), nil
 }
 
-// checkDedicated compares the operator's --dedicated with whether the target has topics of its own. copies means that
-// the source has ACLs or quotas to copy.
-func (p *planner) checkDedicated(view *kafka.Snapshot, copies bool) {
-	own := ownTopics(view, &metadata.Target{Target: p.report.Target})
-	switch {
-	case !copies:
-	case p.report.Dedicated && len(own) > 0:
-		p.Risk("%s%s", notDedicated, messages.ShortList(own))
-	case p.report.Dedicated:
-	case len(own) == 0:
-		p.Note("the target has no topics of its own; if it is only for these applications, add --dedicated to copy the ACLs and quotas whole instead of narrowing them to the mirrored topics")
-	default:
-		p.Note("the target is shared, so wildcard and prefixed ACLs are narrowed to the mirrored topics, and applications cannot create further topics there")
-	}
-}
-
 // replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings
 // replace the stored ones if they lead to the same cluster and that cluster accepts them. The guest then restarts.
 func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest) (none messages.TargetReport, _ error) {
@@ -309,45 +285,42 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t
 	if req.Dedicated != nil && *req.Dedicated != t.Dedicated {
 		change.Dedicated = req.Dedicated
 	}
-	var refusals, risks []string
+	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
+	survey.Fed = &t.Target
 	if change.Dedicated != nil && *change.Dedicated {
 		own, err := guest.CallNode(ctx, s.node, ownTopicsCall, s.node.Store.Image().Controller(), t.Mirror)
 		if err != nil {
 			return none, fmt.Errorf("find the target's own topics: %w", err)
 		}
-		if len(own) > 0 {
-			risks = []string{notDedicated + messages.ShortList(own)}
-		}
+		survey.Access = plan.Access{Dedicated: true, HasCopies: true, OwnTopics: own}
 	}
 	if stored, err := metadata.OpenHandbackSettings(s.node.Secrets, s.node.Store.Image().Mirror(t.Mirror)); len(req.Config) > 0 && (err != nil || !kafka.SameSettings(req.Config, stored)) {
-		p, err := s.newPlanner(ctx, req)
+		p, err := s.newPlanner(ctx, req, survey)
 		if err != nil {
 			return none, err
 		}
 		defer p.Close()
 		p.run(ctx, func(ctx context.Context) { p.checkSettings(ctx, t, stored) })
-		refusals = p.Refusals
 		change.Connection = &messages.TargetConnection{Address: p.report.Address, Controllers: p.report.Controllers, Settings: s.withKept(t.Mirror, p.Given)}
 	}
 	isNew := change.Dedicated != nil || change.Connection != nil
-	if isNew && len(refusals) == 0 && (len(risks) == 0 || req.AcceptRisks) && req.Action == messages.TargetAdd {
+	verdict, _ := plan.Report(survey)
+	if isNew && mayProceed(req, verdict) {
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
 			return none, err
 		}
 	}
 	report := s.report(ctx, t.Mirror)
-	report.NewSettings, report.Refusals, report.Risks = isNew, refusals, risks
+	report.NewSettings = isNew
+	report.Verdict = verdict
 	return report, nil
 }
 
 func (p *planner) checkSettings(ctx context.Context, t *metadata.Target, stored map[string]string) {
-	switch reachable, connected := p.Inspect(ctx, guest.Names(p.image.TopicsOfMirror(t.Mirror))); {
-	case reachable && p.Description.ClusterID != t.ClusterID:
-		p.Refusals = []string{fmt.Sprintf("the settings lead to cluster %s, but the mirror's target is cluster %s; see kagami target remove", p.Description.ClusterID, t.ClusterID)}
-	case p.Settings.BrokerID >= 0 && p.Settings.BrokerID != t.Guest.BrokerID:
-		p.Refuse("%s cannot be changed from %d", kafka.GuestBrokerID, t.Guest.BrokerID)
-	case connected:
-		p.TryListener(ctx, t.Guest, withFreePorts(p.Settings.Listener, p.Given[kafka.GuestPort] == stored[kafka.GuestPort]))
+	if _, connected := p.Inspect(ctx, fedTopics(t)); connected {
+		p.Guest = t.Guest
+		p.Settings.Listener = withFreePorts(p.Settings.Listener, p.Given[kafka.GuestPort] == stored[kafka.GuestPort])
+		p.TryGuest(ctx)
 	}
 }
 

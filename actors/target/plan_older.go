@@ -1,13 +1,9 @@
 package target
 
-// A former source can have older records than its former target. If the applications have deleted those since they
-// moved, the adoption deletes them too. But if the standby had lost them, they are the only copy.
-
 import (
 	"maps"
 
 	"kagami/actors/guest"
-	"kagami/fsm/logstart"
 	"kagami/internal/config"
 	"kagami/messages"
 )
@@ -22,21 +18,7 @@ func (p *planner) shorterLimit(c *candidate) string {
 		maps.Copy(onSource, p.reversal.configs[c.Name].Overrides)
 		others = append(others, onSource)
 	}
-	for _, key := range logstart.OwnLimits(p.image.Mirror(p.req.Mirror).Configs) {
-		for _, configs := range others {
-			if value, set := configs[key]; set && guest.ConfigHarm(key, own, value) == guest.DeletesRecords {
-				return key
-			}
-		}
-	}
-	return ""
-}
-
-// judgeGivenUp adds a loss if the target's log is replaced although it may have the only copy of records in its middle.
-func (p *planner) judgeGivenUp(c *candidate, replaced string) {
-	if c.lacked == messages.LossGivenUp && replaced != "" {
-		p.lose("the records of %s that accept-data-loss gave up are only on the target, and will be lost, because %s", c.Name, replaced)
-	}
+	return guest.ShorterLimit(p.image.Mirror(p.req.Mirror), own, others...)
 }
 
 // keepOlder sets [messages.AdoptedTopic].KeepBelow in the plan, which lists the topics in the order of the candidates.

@@ -11,6 +11,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch"
 	kafka "kagami/fetch/target"
+	"kagami/fsm/plan"
 	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -28,13 +29,14 @@ type reversal struct {
 	cmd     messages.ReverseMirror
 	// keptSource and keptTarget are the settings for the next reversal.
 	keptSource, keptTarget map[string]string
+	dedicated              []string // see [kafka.KeptDedicated]
 
 	source   *kafka.Cluster
 	onSource map[string]fetch.SourceTopic
 	configs  map[string]fetch.TopicConfigs // on the new source
 	topics   []*metadata.Topic             // as they are after the reversal
 	grants   feed.Grants                   // the new source's ACLs, quotas and group configs
-	refusals []string
+	survey   *plan.Survey
 }
 
 // isGivenUp reports whether an operator has retired a topic. A switchover also marks its topics as retired, but only so
@@ -90,15 +92,15 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	if req.Reverse.NoTarget || len(req.Config) == 0 || len(r.topics) == 0 {
 		return r.withoutTarget(ctx, who, req)
 	}
-	p, err := s.newPlanner(ctx, req)
+	p, err := s.newPlanner(ctx, req, r.survey)
 	if err != nil {
 		return none, err
 	}
 	defer p.Close()
-	p.reversal, p.Refusals = r, r.refusals
+	p.reversal = r
 	p.run(ctx, p.check)
 	p.report.Reversal = &r.ReversalReport
-	if !mayProceed(req, p.report) {
+	if !mayProceed(req, p.report.Verdict) {
 		return p.report, nil
 	}
 	if err := p.start(ctx, who, r.command); err != nil {
@@ -155,6 +157,13 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 	if r.Source = r.cmd.Source[config.BootstrapServers]; r.Source == "" {
 		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --source-config, including %s", messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
 	}
+	r.dedicated = dedicatedClusters(stored, r.former)
+	r.survey = s.node.NewSurvey(plan.Reverse, req.Mirror)
+	r.survey.SourceID = r.former.ClusterID
+	r.survey.Reversal = &plan.Reversal{
+		Source: r.Source, FormerSource: r.mirror.Configs[config.BootstrapServers],
+		GuestPresent: !r.former.Phase.Ended(), LacksTarget: !req.Reverse.NoTarget && len(req.Config) == 0,
+	}
 	r.source, err = kafka.NewCluster(ctx, r.cmd.Source, s.node.Log)
 	return r, err
 }
@@ -165,10 +174,9 @@ func connectionOf(settings map[string]string) map[string]string {
 	return connection
 }
 
-func (r *reversal) refuse(format string, args ...any) {
-	if len(r.refusals) < guest.FindingsMax {
-		r.refusals = append(r.refusals, fmt.Sprintf(format, args...))
-	}
+// fail adds a request that has failed to the survey.
+func (r *reversal) fail(format string, args ...any) {
+	r.survey.Failures = append(r.survey.Failures, plan.Failure{Err: fmt.Sprintf(format, args...)})
 }
 
 // check selects the topics to reverse, and reads their metadata from the new source.
@@ -176,57 +184,48 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
 	topics := r.checkLocal(ctx, proceeds)
-	if len(topics) == 0 && len(r.refusals) > 0 {
+	if len(topics) == 0 && !r.Rehearsal {
 		return
 	}
 	if err := r.readHandovers(ctx, topics); err != nil {
-		r.refuse("this cluster cannot read where the topics stood when they moved; see kagami status: %s", err)
+		r.fail("this cluster cannot read where the topics stood when they moved; see kagami status: %s", err)
 	}
 	if err := r.readSource(ctx, topics); err != nil {
 		r.topics = nil
-		r.refuse("the new source %s cannot be read; repair it, or give other settings with --source-config: %s", r.Source, err)
+		r.fail("the new source %s cannot be read; repair it, or give other settings with --source-config: %s", r.Source, err)
 	}
 }
 
 // checkLocal returns the topics to reverse.
 func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*metadata.Topic) {
 	selector, _ := r.mirror.Patterns().Retire(r.cmd.Exclude).Compile() // the controller and newReversal have checked them
-	var promoted, remaining []string
+	found := r.survey.Reversal
 	var requests []messages.TopicPartition
 	for _, t := range r.node.Store.Image().TopicsOfMirror(r.mirror.Name) {
 		switch {
 		case isGivenUp(t), t.Stop.Retired && !r.former.Moves(t), !t.IsMirrored() && selector.Exclude.Match(t.Name):
 			continue
 		case r.former.HasHandedOver(t):
+			found.Moved = append(found.Moved, t.Name)
 			for n := range int32(len(t.Partitions)) {
 				requests = append(requests, messages.TopicPartition{Topic: t.Name, Partition: n})
 			}
 		case r.former.Topic(t).Stage == messages.TargetPromoted && t.IsMirrored():
-			promoted = append(promoted, t.Name)
+			found.Promoted = append(found.Promoted, t.Name)
 		default:
-			remaining = append(remaining, t.Name)
+			found.Remaining = append(found.Remaining, t.Name)
 		}
 		topics = append(topics, t)
 	}
-	r.Rehearsal = !proceeds && r.former.Feeds() && len(requests)+len(promoted) == 0
-	switch {
-	case r.Rehearsal:
-	case len(topics) == 0:
-		r.refuse("all topics of the mirror are retired or excluded")
-	case len(promoted) > 0:
-		r.refuse("these topics were promoted, but are still mirrored: %s; run kagami target remove, and then kagami failover", messages.ShortList(promoted))
-	case len(remaining) > 0:
-		r.refuse("these topics do not accept writes on the target: %s; move them with kagami switchover or kagami failover, or retire them", messages.ShortList(remaining))
-		return nil // the source is still in use, so there is no adoption to plan
-	case !r.former.Phase.Ended():
-		r.refuse("the guest has not left %s yet; repeat the command in a moment, or see kagami target status", r.former.Address)
+	r.Rehearsal = !proceeds && r.former.Feeds() && len(found.Moved)+len(found.Promoted) == 0
+	found.Rehearsal = r.Rehearsal
+	if found.IsPremature() {
+		return nil
 	}
-	if r.node.NodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(topics, r.isPromoted) {
-		r.refuse("%s is 0, so the records that only this cluster has of the promoted topics would be lost; raise it", config.QuarantineRetentionMs)
-	}
+	found.HasPromoted = slices.ContainsFunc(topics, r.isPromoted)
 	for i, res := range ReadLogs(ctx, r.node, requests) {
-		if res.Err != nil || !res.Value.Writable { // the partition would miss the stop, and keep its log
-			r.refuse("%s has not finished its stop on this cluster; see kagami status", requests[i])
+		if res.Err != nil || !res.Value.Writable {
+			found.Stopping = append(found.Stopping, requests[i])
 		}
 	}
 	return topics
@@ -237,8 +236,12 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 	if err != nil {
 		return err
 	}
-	if cluster.ID != r.former.ClusterID {
-		return fmt.Errorf("it has the cluster ID %s, and the target had %s", cluster.ID, r.former.ClusterID)
+	if cluster.ID == "" {
+		return errors.New("it reports no cluster ID")
+	}
+	found := r.survey.Reversal
+	if found.FoundID = cluster.ID; found.FoundID != r.former.ClusterID {
+		return nil
 	}
 	configs, err := r.source.TopicConfigs(ctx, guest.Names(topics))
 	if err != nil {
@@ -248,9 +251,9 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 	for _, t := range topics {
 		switch there, exists := cluster.Topics[t.Name]; {
 		case !exists || there.Err != nil || configs[t.Name].Err != nil:
-			r.refuse("%s lacks topic %s, or the mirror's user there may not describe it and its configs; grant that, or leave it out with --exclude", r.Source, t.Name)
+			found.Missing = append(found.Missing, t.Name)
 		case len(there.Partitions) < len(t.Partitions):
-			r.refuse("topic %s has fewer partitions on %s than here; add them there, or leave it out with --exclude", t.Name, r.Source)
+			found.Shrunk = append(found.Shrunk, t.Name)
 		default:
 			r.limitToPromotion(ctx, t)
 			r.topics, r.cmd.SourceIDs[t.Name] = append(r.topics, r.reversed(t, there, configs[t.Name])), there.ID
@@ -319,17 +322,16 @@ func (r *reversal) openLog(ctx context.Context, a *feed.Adoption) (feed.LocalRea
 
 func (r *reversal) command(next messages.StartTarget) messages.Command {
 	next.Settings = kafka.WithKept(next.Settings, r.keptSource, r.keptTarget)
+	keepDedicated(next.Settings, r.dedicated)
 	r.cmd.Next = next
 	return r.cmd
 }
 
 // withoutTarget handles a reversal that leaves this cluster as the standby, or whose target cannot be checked.
 func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, req messages.TargetRequest) (messages.TargetReport, error) {
-	if !req.Reverse.NoTarget && len(req.Config) == 0 {
-		r.refuse("to feed the former source, add --target %s or its settings in --target-config; while it is down, add --no-target", r.mirror.Configs[config.BootstrapServers])
-	}
-	report := messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode, Reversal: &r.ReversalReport, Refusals: r.refusals}
-	if !mayProceed(req, report) {
+	report := messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode, Reversal: &r.ReversalReport}
+	report.Verdict, report.Notes = plan.Report(r.survey)
+	if !mayProceed(req, report.Verdict) {
 		return report, nil
 	}
 	err := r.node.Apply(ctx, who, r.command(messages.StartTarget{Settings: req.Config})).Err
@@ -339,13 +341,10 @@ func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, re
 
 func (p *planner) isRehearsal() bool { return p.reversal != nil && p.reversal.Rehearsal }
 
-// checkSelected refuses the new source's topics that would be mirrored, but whose names are taken on the new target.
-func (p *planner) checkSelected() {
-	taken := slices.DeleteFunc(slices.Clone(p.reversal.Selected), func(name string) bool {
+// findTaken finds the new source's topics that would be mirrored, but whose names are taken on the new target.
+func (p *planner) findTaken() {
+	p.Survey.Reversal.Taken = slices.DeleteFunc(slices.Clone(p.reversal.Selected), func(name string) bool {
 		_, exists := p.View.Topic(name)
 		return !exists
 	})
-	if len(taken) > 0 {
-		p.Refuse("the mirror would also select these topics, whose names are taken on the target: %s; leave them out with --exclude", messages.ShortList(taken))
-	}
 }

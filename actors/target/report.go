@@ -41,7 +41,7 @@ func (s *Service) localNews(_ context.Context, mirror string) (news, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := news{ID: r.first.ID, Status: r.status}
+	n := news{ID: r.first.ID, Status: r.seen.addTo(r.status, r.stored())}
 	n.Findings = slices.Concat(n.Findings, r.seen.users, r.early.findings(r.stored().Topics))
 	if r.seen.standby != nil {
 		n.Standby = standbyVersion{r.started.UnixNano(), r.seen.standbyVersion}

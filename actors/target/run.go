@@ -16,6 +16,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/cluster/replica"
 	kafka "kagami/fetch/target"
+	"kagami/fsm/plan"
 	feed "kagami/fsm/target"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -72,6 +73,8 @@ type run struct {
 type observations struct {
 	policy         *guest.Policy // nil until it has been read
 	policyErr      error
+	findings       plan.Findings // of the latest survey
+	surveyed       bool
 	partitions     int
 	transactional  []string
 	users          []protection.Finding

@@ -267,7 +267,9 @@ func (s *Service) localReport(ctx context.Context, mirror string) (messages.Targ
 	report := messages.TargetReport{Node: s.node.Node, GuestAddress: r.broker.State().Address}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	report.Problem, report.Stuck = r.status.Problem, r.status.Stuck
+	status := r.seen.addTo(r.status, r.stored())
+	report.Problem = status.Problem
+	report.Stuck = status.Stuck
 	report.Partitions = r.feed.Progress(r.first.Guest.BrokerID)
 	return report, nil
 }

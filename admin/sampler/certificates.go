@@ -8,6 +8,7 @@ import (
 
 	"kagami/admin"
 	"kagami/broker/listener"
+	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/internal/security/keystore"
 	"kagami/messages"
@@ -75,15 +76,40 @@ func (sp *Sampler) certificateStores() map[string]certificateStore {
 	}
 	for _, m := range sp.Store.Image().Mirrors() {
 		configs, _ := metadata.OpenConfigs(sp.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // metadata.LogSecrets reports errors
-		if mirror := config.MirrorValues(configs); usesTLS(mirror.String("security.protocol")) {
-			s := listener.TLSSettings(mirror)
-			add("mirror:"+m.Name+"/ca", s.Trust, true)
-			if !s.Key.Empty() {
-				stores["mirror:"+m.Name] = certificateStore{load: s.Key.KeyChain}
-			}
+		addClientStores(stores, "mirror:"+m.Name, configs)
+		if t := sp.Store.Image().Target(m.Name); t.Feeds() {
+			given, _ := metadata.OpenHandbackSettings(sp.Secrets, m) // the target's status reports errors
+			addTargetStores(stores, t.Target, given)
 		}
 	}
 	return stores
+}
+
+// addTargetStores adds the stores in the settings of a target.
+func addTargetStores(stores map[string]certificateStore, t messages.Target, given map[string]string) {
+	settings, err := target.ParseSettings(given, nil)
+	if err != nil {
+		return
+	}
+	addClientStores(stores, "target:"+t.Mirror, settings.Brokers)
+	addClientStores(stores, "target-controller:"+t.Mirror, settings.Controller)
+	settings.Listener.Security["security.protocol"] = t.Guest.Protocol
+	addClientStores(stores, "guest:"+t.Mirror, settings.Listener.Security)
+}
+
+// addClientStores adds the key store and the trust store of Kafka client configs, if those use TLS.
+func addClientStores(stores map[string]certificateStore, name string, configs map[string]string) {
+	values := config.MirrorValues(configs)
+	if !usesTLS(values.String("security.protocol")) {
+		return
+	}
+	s := listener.TLSSettings(values)
+	if !s.Trust.Empty() {
+		stores[name+"/ca"] = certificateStore{load: s.Trust.List, shared: true}
+	}
+	if !s.Key.Empty() {
+		stores[name] = certificateStore{load: s.Key.KeyChain}
+	}
 }
 
 func usesTLS[P ~string](protocol P) bool { return protocol == "SSL" || protocol == "SASL_SSL" }

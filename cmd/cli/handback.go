@@ -51,14 +51,17 @@ with --throttle, only changes the throttle.`,
 		Example: "  kagami handback start --target-config target.properties\n  kagami handback start --throttle 50MiB",
 	}
 	request := addHandbackPlanFlags(cmd)
-	acceptRisks := cmd.Flags().Bool("accept-risks", false, "start although the plan lists risks")
+	var risks []string
+	var losses bool
+	addConsentFlags(cmd, &risks, &losses)
 	noWait := cmd.Flags().Bool("no-wait", false, "do not wait until the target has caught up")
 	addHandbackFlags(cmd, time.Hour, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
 		req, err := request()
 		if err != nil {
 			return nil, err
 		}
-		req.AcceptRisks = *acceptRisks
+		req.AcceptRisks = risks
+		req.AcceptDataLoss = losses
 		return c.Start(ctx, handback.StartOptions{Request: req, SetThrottle: cmd.Flags().Changed("throttle"), NoWait: *noWait})
 	})
 	return cmd
@@ -218,6 +221,7 @@ type guestOutput struct {
 
 // print also prints the next step, if there is one and the command has not failed with err. It returns the command's error.
 func (o guestOutput) print(report fmt.Stringer, step string, err error) error {
+	err = withAcceptingCommand(o.cmd, err)
 	if o.asJSON {
 		return errors.Join(err, printJSON(o.cmd.OutOrStdout(), report))
 	}
@@ -232,8 +236,9 @@ func (o guestOutput) print(report fmt.Stringer, step string, err error) error {
 func handbackStep(r *handback.Report, advice protection.Connection) string {
 	failed := slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State == messages.PartitionFailed })
 	switch {
-	case r.Phase == "" && len(r.Mirrored) == 0 && len(r.Risks) > 0:
-		return "Ready, if you accept the risks. To begin, repeat this command with start --accept-risks in place of plan."
+	case r.Phase == "" && len(r.Mirrored) == 0 && consentOptions(r.Verdict) != "":
+		return "Ready, if you accept the risks. To begin, repeat this command with start " +
+			consentOptions(r.Verdict) + " in place of plan."
 	case r.Phase == "" && len(r.Mirrored) == 0:
 		return "Ready. To begin, repeat this command with start in place of plan."
 	case r.Phase == messages.HandbackCopying && r.Problem == "" && !failed:

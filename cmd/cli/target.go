@@ -87,8 +87,7 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 	var req messages.TargetRequest
 	shared := addTargetFlags(cmd)
 	dedicated := cmd.Flags().Bool("dedicated", false, "the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
-	cmd.Flags().BoolVar(&req.AcceptRisks, "accept-risks", false, "start although the plan lists risks")
-	cmd.Flags().BoolVar(&req.AcceptDataLoss, "accept-data-loss", false, "start although the plan lists records that are removed from the target")
+	addConsentFlags(cmd, &req.AcceptRisks, &req.AcceptDataLoss)
 	return func() (messages.TargetRequest, error) {
 		given, err := shared()
 		req.Config, req.ThrottleBytes, req.ReplicationFactor = given.Config, given.ThrottleBytes, given.ReplicationFactor
@@ -175,10 +174,8 @@ func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(c
 			step = "A reversal would be possible. Run it once a switchover or failover has moved the topics."
 		case reversal.Done && r.Address == "":
 			step = "Once the former source is back, make it the target:\n  " + out.advice.Command("reverse", c.Mirror, "--target-config", "FILE")
-		case r.Phase == "" && len(r.Losses) > 0:
-			step = "To begin despite the losses, repeat this command with --accept-data-loss in place of --dry-run."
-		case r.Phase == "" && len(r.Risks) > 0:
-			step = "To begin despite the risks, repeat this command with --accept-risks in place of --dry-run."
+		case r.Phase == "" && consentOptions(r.Verdict) != "":
+			step = "To begin anyway, repeat this command with " + consentOptions(r.Verdict) + " in place of --dry-run."
 		case r.Phase == "":
 			step = "Ready. To begin, repeat this command without --dry-run."
 		case r.Feeds() && timeout > 0:

@@ -25,14 +25,6 @@ const (
 	requestTimeout = 30 * time.Second
 )
 
-// Levels of Kafka's metadata.version feature.
-const (
-	Version37 int16 = 19 // the first with which the controller listener serves admin requests (KIP-919)
-	Version39 int16 = 21
-	Version43 int16 = 30 // the first with cordoned log directories (KIP-1066)
-	Version44 int16 = 33
-)
-
 // ErrNotKRaft means that a cluster has no KRaft controller with which a broker could register.
 var ErrNotKRaft = errors.New("the target is not an Apache Kafka cluster in KRaft mode")
 
@@ -44,6 +36,7 @@ type Cluster struct {
 	client    *kgo.Client
 	gate      *fetch.Gate
 	bootstrap []string
+	config    fetch.Config
 	// Address lists the bootstrap servers.
 	Address string
 	// Guest is the broker ID of the guest, or -1. The client does not ask that broker, or one with a default guest ID, for
@@ -72,7 +65,7 @@ func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger)
 		return nil, errors.Join(err, source.Close())
 	}
 	return &Cluster{
-		Source: source, client: client, gate: cfg.Gate, bootstrap: bootstrap,
+		Source: source, client: client, gate: cfg.Gate, bootstrap: bootstrap, config: cfg,
 		Address: strings.Join(bootstrap, ","), Guest: -1,
 	}, nil
 }
@@ -81,6 +74,11 @@ func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger)
 func (c *Cluster) Close() {
 	c.client.Close()
 	_ = c.Source.Close()
+}
+
+// TryLogin is [fetch.Config.TryLogin] with the settings for the brokers.
+func (c *Cluster) TryLogin(ctx context.Context, address string) error {
+	return c.config.TryLogin(ctx, address)
 }
 
 // request sends req and returns its response, which must have type Response.
@@ -163,7 +161,8 @@ func IsClusterDenied(err error) bool { return errors.Is(err, kerr.ClusterAuthori
 type Description struct {
 	ClusterID       string
 	MetadataVersion int16 // the finalized level of metadata.version
-	ShareGroups     bool
+	// Brokers has the running brokers, including guests, with their addresses for this client.
+	Brokers []fetch.Broker
 	// Guest holds the inter-broker listener's name, protocol and mechanism.
 	Guest messages.Guest
 	// Controllers lists the controller listeners, and ControllerProtocol is their security protocol.
@@ -204,11 +203,8 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		return d, err
 	}
 	for _, f := range versions.FinalizedFeatures {
-		switch f.Name {
-		case "metadata.version":
+		if f.Name == "metadata.version" {
 			d.MetadataVersion = f.MaxVersionLevel
-		case "share.version":
-			d.ShareGroups = f.MaxVersionLevel > 0
 		}
 	}
 	req := kmsg.NewPtrDescribeClusterRequest()
@@ -217,6 +213,7 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 	if err != nil {
 		return d, err
 	}
+	d.Brokers = cluster.Brokers
 	d.ClusterID, d.Unsure = cluster.ID, resp.ClusterAuthorizedOperations == 0
 	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, messages.ACLCluster)...)
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)

@@ -135,6 +135,29 @@ func (c *Controller) tryNext(hint string, now time.Time) int {
 	return len(c.addresses)
 }
 
+// Learn adds controller listeners to those among which the active one is searched.
+func (c *Controller) Learn(addresses []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, address := range addresses {
+		if !slices.Contains(c.addresses, address) {
+			c.addresses = append(c.addresses, address)
+		}
+	}
+}
+
+// Address returns the controller listener to which requests go at present.
+func (c *Controller) Address() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.addresses[c.active]
+}
+
+// TryLogin is [fetch.Config.TryLogin] with the settings for the controllers.
+func (c *Controller) TryLogin(ctx context.Context, address string) error {
+	return c.config.TryLogin(ctx, address)
+}
+
 // ClusterID returns the ID of the controller's cluster. It requires ALTER on the cluster.
 func (c *Controller) ClusterID(ctx context.Context) (string, error) {
 	resp, err := c.describe(ctx)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -219,15 +220,12 @@ func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]Gr
 	return out
 }
 
-// PendingAdvice says what to do about the groups that [Cluster.PendingGroups] returns.
-const PendingAdvice = "if that lasts, run kagami transaction list " + messages.ConsumerOffsetsTopic + " against the target, and abort the hanging transaction"
-
 // PendingGroups returns the sorted names of the consumer groups that have offsets in an open transaction on the target, in
 // a partition of their Offsets. Consumers do not start until that transaction has ended, whatever is committed later, and a
-// broker's crash can leave it hanging forever. The result omits the groups that cannot be read.
+// broker's crash can leave it hanging forever. With an error, the result omits the groups that cannot be read.
 //
 // Like any request for a group's coordinator, the call makes a cluster that has never had a group create __consumer_offsets.
-func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []string) {
+func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []string, err error) {
 	byName := map[string]Group{}
 	for _, g := range groups {
 		if !g.Share {
@@ -237,6 +235,9 @@ func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []
 	for chunk := range slices.Chunk(slices.Sorted(maps.Keys(byName)), groupsAtOnce) {
 		fetched := kadm.NewClient(c.client).FetchManyOffsets(kadm.RequireStable(ctx), chunk...)
 		for _, name := range chunk {
+			if failed := fetched[name].Err; failed != nil && !fetch.IsUnknownGroup(failed) {
+				err = cmp.Or(err, fmt.Errorf("read the offsets of group %s on the target: %w", name, failed))
+			}
 			if slices.ContainsFunc(byName[name].Offsets, func(o GroupOffset) bool {
 				return errors.Is(fetched[name].Fetched[o.Topic][o.Partition].Err, kerr.UnstableOffsetCommit)
 			}) {
@@ -244,7 +245,7 @@ func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []
 			}
 		}
 	}
-	return pending
+	return pending, err
 }
 
 // groupsAtOnce limits the groups in one request.

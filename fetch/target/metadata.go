@@ -267,6 +267,7 @@ type Snapshot struct {
 	Names        map[messages.TopicID]string
 	Partitions   map[messages.TopicPartition]Partition
 	GroupConfigs fetch.Settings
+	ShareGroups  bool // the feature share.version is enabled
 }
 
 // Snapshot returns what m keeps, and a time before which it includes all committed changes. It returns the same pointer until
@@ -277,7 +278,8 @@ func (m *Metadata) Snapshot() (_ *Snapshot, current time.Time) {
 	if i := m.image; i.snapshot == nil {
 		i.snapshot = &Snapshot{
 			Brokers: i.brokers, Topics: maps.Clone(i.topics), Names: maps.Clone(i.names), GroupConfigs: maps.Clone(i.groupConfigs),
-			Partitions: make(map[messages.TopicPartition]Partition, len(i.partitions)),
+			Partitions:  make(map[messages.TopicPartition]Partition, len(i.partitions)),
+			ShareGroups: i.shareGroups,
 		}
 		for _, p := range i.partitions {
 			i.snapshot.Partitions[p.TopicPartition] = p

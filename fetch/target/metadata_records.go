@@ -81,6 +81,7 @@ type image struct {
 	topics       map[string]Topic
 	partitions   map[partitionKey]Partition
 	groupConfigs fetch.Settings
+	shareGroups  bool
 	snapshot     *Snapshot // nil until it is needed after a change
 	// credentials is nil, except in the image of a [CredentialReader], which keeps nothing else.
 	credentials fetch.Settings
@@ -177,6 +178,8 @@ func (i *image) apply(value []byte) error {
 		read = func(r *recordReader) { i.updateBroker(r.Int32(), func(b *Broker) { b.Fenced = kind == 7 }) }
 	case 9: // RemoveTopicRecord
 		read = i.removeTopic
+	case 12: // FeatureLevelRecord
+		read = i.setFeature
 	case 17: // BrokerRegistrationChangeRecord
 		versionMax, read = 3, i.changeBroker
 	case 28: // ClearElrRecord
@@ -193,6 +196,12 @@ func (i *image) apply(value []byte) error {
 		return fmt.Errorf("%w: record type %d version %d is incomplete", batch.ErrCorrupt, kind, r.version)
 	}
 	return nil
+}
+
+func (i *image) setFeature(r *recordReader) {
+	if r.CompactString() == "share.version" {
+		i.shareGroups = r.Int16() > 0
+	}
 }
 
 func (i *image) updateBroker(id int32, update func(*Broker)) {

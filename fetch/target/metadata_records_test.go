@@ -33,3 +33,16 @@ func FuzzMetadataRecord(f *testing.F) {
 	}
 	f.Fuzz(func(_ *testing.T, record []byte) { _ = newImage().apply(record) })
 }
+
+func TestShareGroupsFollowTheFeatureLevel(t *testing.T) {
+	m := &Metadata{image: newImage()}
+	for _, step := range []struct {
+		feature string
+		level   byte
+		want    bool
+	}{{"group.version", 1, false}, {"share.version", 1, true}, {"group.version", 0, true}, {"share.version", 0, false}} {
+		require.NoError(t, m.image.apply(append(kbin.AppendCompactString([]byte{1, 12, 0}, step.feature), 0, step.level, 0)))
+		view, _ := m.Snapshot()
+		require.Equal(t, step.want, view.ShareGroups, step)
+	}
+}

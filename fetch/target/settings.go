@@ -37,6 +37,8 @@ const (
 	KeptSource = keptPrefix + "source."
 	// KeptTarget marks the settings with which its source was fed.
 	KeptTarget = keptPrefix + "target."
+	// KeptDedicated lists the IDs of the clusters that were dedicated to the mirror when it last fed them.
+	KeptDedicated = keptPrefix + "dedicated"
 )
 
 // Kept returns the stored settings that have a prefix, without that prefix.

@@ -8,6 +8,7 @@ import (
 
 	"kagami/fetch"
 	kafka "kagami/fetch/target"
+	"kagami/fsm/plan"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -188,7 +189,7 @@ func (c *reconciliation) describe() {
 	add(false, "these ACLs, quotas and group configs are not copied, because they would affect other users of the target", "", others)
 	add(false, "the source has revoked ACLs that stay on the target, because applications run there; delete them there unless they need them", "", c.revoked)
 	if c.Adds {
-		add(false, OwnGrantsText, "", c.OwnGrants())
+		add(false, plan.OwnGrantsText, "", c.OwnGrants())
 	}
 	if c.NoAuthorizer && len(c.Source.ACLs) > 0 {
 		c.plan.Findings = append(c.plan.Findings, protection.Finding{Kind: protection.KindTargetAccess, Text: "the target has no authorizer, so the source's ACLs do not apply there"})

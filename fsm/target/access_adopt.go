@@ -7,9 +7,6 @@ import (
 	"kagami/messages"
 )
 
-// OwnGrantsText introduces the result of [Access.OwnGrants].
-const OwnGrantsText = "the target lets users read or write adopted topics who may not on the source; delete these ACLs there unless they are needed"
-
 // adoptedNames returns the sorted names of the adopted topics that are fed.
 func (a Access) adoptedNames() (names []string) {
 	for _, t := range a.Adopted {

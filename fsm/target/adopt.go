@@ -170,11 +170,6 @@ func (a *Adoption) With(local LocalReader, host HostLog, groups []kafka.Group) (
 	return err
 }
 
-// BehindRisk is the text that precedes the names of the topics in which [Divergence].Behind is set.
-const BehindRisk = "the target lacks records that were mirrored from it. That is harmless after a power failure or an unclean election. " +
-	"If it was restored from a backup, it will issue their producer IDs again and drop those producers' first batches as duplicates, " +
-	"so save what you need and delete these topics there first"
-
 // isBehind computes [Divergence].Behind. It ignores the markers and the offset jump that the failover appended, because
 // the host never had them.
 func (a *Adoption) isBehind(local LocalReader) (bool, error) {

@@ -162,7 +162,7 @@ func (p *pass) readGroups(r *cycle) {
 		r.unsynced[t.Name] = t.OffsetsPending
 		a.AskSynced = a.AskSynced || r.final == nil && p.originals.known[t.there.ID].CompleteAt == 0
 	}
-	shareGroups := p.Stored.ShareGroups
+	shareGroups := p.View.ShareGroups
 	p.start(laneGroups, a, func(now time.Time) {
 		if a.Err != nil {
 			g.abandon(r, a.Err)

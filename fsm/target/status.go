@@ -9,6 +9,7 @@ import (
 	"time"
 
 	kafka "kagami/fetch/target"
+	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -164,7 +165,7 @@ func (g *cycles) findings() []protection.Finding {
 		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied, Text: "its offsets are not copied to the target; grant the guest's user READ on the group there"},
 		{
 			Kind: protection.KindTargetGroups, Risk: true, Groups: g.pending,
-			Text: "it has offsets in an open transaction on the target, so its consumers would not start there; " + kafka.PendingAdvice,
+			Text: "it has offsets in an open transaction on the target, so its consumers would not start there; " + plan.PendingAdvice,
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	kafka "kagami/fetch/target"
+	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -129,11 +130,6 @@ func (p *pass) wasPromoted(t topic) bool {
 	return false
 }
 
-// NameConflictAdvice says what to do about a topic whose name is taken on the target.
-const NameConflictAdvice = "while the mirror's source is available, you can leave the topic unprotected: add it to mirror.topics.exclude and delete its copy on Kagami. " +
-	"If that source is lost, keep the copy: fail over the other topics with --topics, and then this one with --to kagami. " +
-	"Delete the target's topic only if nobody needs its records"
-
 // classify returns the state of a topic, and updates what must be stored about it.
 func (p *pass) classify(t *topic) TopicState {
 	exists, wanted := !t.there.ID.IsZero(), p.Stored.Feeds() && (t.Mirrored || t.Moves)
@@ -156,7 +152,7 @@ func (p *pass) classify(t *topic) TopicState {
 		}
 	case !wanted:
 	case exists:
-		p.note(t.Name, errors.New("the target has another topic of that name; "+NameConflictAdvice))
+		p.note(t.Name, errors.New("the target has another topic of that name; "+plan.NameConflictAdvice))
 		return TopicBlocked
 	case p.promoted:
 		p.note(t.Name, errors.New("no topic is created on a target that has been promoted"))

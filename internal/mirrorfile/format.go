@@ -6,6 +6,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/messages"
 )
@@ -68,8 +69,11 @@ func Schema() map[string]any {
 		keyTarget: closedObject(object{
 			keyConfig:            object{"description": "The properties that kagami target add takes with --target-config.", "allOf": []object{{"$ref": "#/definitions/secret"}}},
 			keyReplicationFactor: object{"type": "integer", "minimum": 1, "description": "Replicas of the topics that are created on the target."},
-			keyAcceptRisks:       object{"type": "boolean", "description": "Add the target although its plan lists risks."},
-			keyDedicated:         object{"type": "boolean", "description": "The target has no other users, so ACLs and quotas are copied whole."},
+			keyAcceptRisks: object{
+				"type": "array", "items": object{"enum": plan.RiskKinds()},
+				"description": "Add the target although its plan lists risks of these kinds.",
+			},
+			keyDedicated: object{"type": "boolean", "description": "The target has no other users, so ACLs and quotas are copied whole."},
 		}, keyConfig),
 	}, keyTopics, keyConfig)
 	texts := object{"type": []string{"array", "string"}, "items": object{"type": "string"}}

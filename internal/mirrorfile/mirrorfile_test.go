@@ -74,7 +74,8 @@ func TestErrorsNameTheirLineAndNoSecret(t *testing.T) {
 
 		valid + "    target: {}":                                        "f:6: a target needs config: {file: PATH}",
 		valid + "    target: {config: {sasl.jaas.config: hunter2}}":     "f:6: a target needs config: {file: PATH}",
-		valid + "    target: {config: {file: t}, acceptRisks: 1}":       "f:6: acceptRisks must be true or false",
+		valid + "    target: {config: {file: t}, acceptRisks: true}":    "f:6: acceptRisks must list the kinds",
+		valid + "    target: {config: {file: t}, acceptRisks: [x]}":     `f:6: acceptRisks: "x" is not a kind of risk`,
 		valid + "    target: {config: {file: t}, replicationFactor: 0}": "f:6: replicationFactor must be a positive number",
 	} {
 		mirrors, err := Parse("f", []byte(text))

@@ -10,6 +10,7 @@ import (
 	"github.com/magiconair/properties"
 	"gopkg.in/yaml.v3"
 
+	"kagami/fsm/plan"
 	"kagami/messages"
 )
 
@@ -42,8 +43,12 @@ func (p *parser) target(mirror string, n *yaml.Node) *declaredTarget {
 	if n := fields[keyDedicated]; n != nil && n.Decode(&t.request.Dedicated) != nil {
 		p.failf(n, "%s must be true or false", keyDedicated)
 	}
-	if n := fields[keyAcceptRisks]; n != nil && n.Decode(&t.request.AcceptRisks) != nil {
-		p.failf(n, "%s must be true or false", keyAcceptRisks)
+	if n := fields[keyAcceptRisks]; n != nil {
+		if n.Decode(&t.request.AcceptRisks) != nil {
+			p.failf(n, "%s must list the kinds of risks that the plan names, such as [%s]", keyAcceptRisks, plan.KindNoCordon)
+		} else if err := plan.CheckRiskKinds(t.request.AcceptRisks); err != nil {
+			p.failf(n, "%s: %s", keyAcceptRisks, err)
+		}
 	}
 	return t
 }
@@ -107,9 +112,10 @@ func ApplyTarget(ctx context.Context, handle TargetHandler, request messages.Tar
 	case report.Reversal != nil:
 		return TargetReversed, nil
 	case len(report.Refusals) > 0:
-		return "", fmt.Errorf("the target is refused: %s", strings.Join(slices.Concat(report.Refusals, report.Risks), "; "))
-	case len(report.Risks) > 0 && !request.AcceptRisks:
-		return "", fmt.Errorf("the target has risks, which need %s: true: %s", keyAcceptRisks, strings.Join(report.Risks, "; "))
+		return "", fmt.Errorf("the target is refused: %s", strings.Join(slices.Concat(report.Refusals, report.RiskLines()), "; "))
+	case len(report.Unaccepted(request.AcceptRisks)) > 0:
+		return "", fmt.Errorf("the target has risks, which need %s: [%s]: %s",
+			keyAcceptRisks, strings.Join(report.RiskKinds(), ", "), strings.Join(report.RiskLines(), "; "))
 	case report.NewSettings:
 		return TargetUpdated, nil
 	case before.Feeds():

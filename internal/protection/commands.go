@@ -27,7 +27,7 @@ func (c Connection) Command(command, mirror string, args ...string) string {
 	if mirror != "" {
 		args = append([]string{"--mirror", mirror}, args...)
 	}
-	return commandLine(command, append(c.options(), args...)...)
+	return CommandLine(command, append(c.options(), args...)...)
 }
 
 // The commands that connect to a cluster and that messages recommend, as regular expressions.
@@ -67,7 +67,7 @@ func (c Connection) Complete(message, mirror string) string {
 			if takesMirror := at[2] >= 0; takesMirror && mirror != "" && !strings.Contains(arguments, " --mirror ") {
 				options = append(options, "--mirror", mirror)
 			}
-			command = commandLine(strings.TrimPrefix(command, "kagami "), options...)
+			command = CommandLine(strings.TrimPrefix(command, "kagami "), options...)
 		}
 		b.WriteString(before + command)
 		message = rest

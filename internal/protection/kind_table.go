@@ -234,6 +234,25 @@ var kindTable = []kindInfo{
 			"cluster has the usable copy, and which topics hold back the others.",
 	},
 	{
+		kind: KindTargetLoginFails, check: CheckRecords, severity: risk, traits: ofTarget,
+		meaning: "A broker or controller of the target refuses new logins. The feed may continue on its open " +
+			"connections, but a failover would not finish.",
+	},
+	{
+		kind: KindTargetDenied, check: CheckRecords, severity: risk, traits: ofTarget,
+		meaning: "The guest's user has lost a [permission](target.md#the-guests-acls) that a failover needs.",
+	},
+	{
+		kind: KindTargetDown, check: CheckRecords, severity: risk, traits: ofTarget,
+		meaning: "No broker of the target has responded on a new connection for 30 s.",
+	},
+	{
+		kind: KindTargetUnreachable, check: CheckRecords, severity: riskOrNote, traits: ofTarget,
+		meaning: "A running broker of the target, its active controller or all of its bootstrap servers have " +
+			"accepted no new connection for 30 s. This is a note for a standby controller, and for the bootstrap " +
+			"servers while a broker is down.",
+	},
+	{
 		kind: KindTargetStalled, check: CheckRecords, severity: risk, traits: ofTarget | cause,
 		meaning: "Kagami has not been able to feed topics to the target for 15 s, or the target is more than `kagami.ready.max.lag.ms` " +
 			"behind Kagami. This kind also reports a target that the mirrors file declares but that has not been added.",
@@ -254,8 +273,9 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetGuest, check: CheckRecords, severity: riskOrNote, waivable: true, traits: ofTarget,
-		meaning: "The target has assigned partitions of other topics to the guest, and the guest cannot give them back. As a note, this " +
-			"kind means that the target keeps unregistering the guest.",
+		meaning: "The target has assigned partitions of other topics to the guest, and the guest cannot give them back. Or " +
+			"its inter-broker listener has changed. As a note, this kind means that the target keeps unregistering " +
+			"the guest, or has an untested version.",
 	},
 
 	{
@@ -315,7 +335,8 @@ var kindTable = []kindInfo{
 	{
 		kind: KindTargetGroups, check: CheckOffsets, severity: risk, waivable: true, traits: ofTarget,
 		meaning: "The offsets of groups are not copied to the target, because the groups have members there, or because the guest's user " +
-			"lacks READ on them. Or groups have offsets in an open transaction there, which keeps their consumers from starting.",
+			"lacks READ on them. Or groups have offsets in an open transaction there, which keeps their consumers from starting. " +
+			"Or they are share groups, which the target has not enabled.",
 	},
 	{
 		kind: KindTargetOwnOffsets, check: CheckOffsets, severity: riskOrNote, waivable: true, traits: ofTarget | affectsWork,

@@ -118,7 +118,7 @@ func (a adviser) onSource(purpose, command string, args []string, ifSecured ...s
 		words = slices.Concat(words, []string{"--command-config", "SOURCE.properties"}, ifSecured)
 		purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
 	}
-	return &Step{Purpose: purpose, Command: commandLine(command, words...)}
+	return &Step{Purpose: purpose, Command: CommandLine(command, words...)}
 }
 
 // selected returns the arguments that limit a command to the topics of the view.
@@ -298,7 +298,8 @@ func topicPatterns(topics []string) (string, bool) {
 	return messages.FormatList(patterns), len(patterns) > 0
 }
 
-func commandLine(command string, args ...string) string {
+// CommandLine returns the line that runs a kagami command, with its arguments quoted for a shell.
+func CommandLine(command string, args ...string) string {
 	words := []string{"kagami", command}
 	for _, arg := range args {
 		if needsQuotes(arg) {

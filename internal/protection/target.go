@@ -234,7 +234,7 @@ func (a adviser) duringAdoption(s Situation) Situation {
 			"Once it has been promoted, do not fail over, but protect it with a new mirror."
 		s.Next = &Step{
 			Purpose: "Promote it, unless you have done so; use --target-config if it needs a login",
-			Command: commandLine("target promote", "--target", t.Address, "--accept-data-loss"),
+			Command: CommandLine("target promote", "--target", t.Address, "--accept-data-loss"),
 		}
 		s.Otherwise = a.step("Only if it has not been promoted, continue here instead", "failover --to kagami", a.selected()...)
 		return s

@@ -28,6 +28,8 @@ var mayImport = map[string]string{
 	"persistence": "persistence/compact",
 	"broker":      "broker persistence",
 
+	"internal/mirrorfile": "fsm/plan",
+
 	"client/failover": "fetch",
 	"broker/listener": "broker fetch/target persistence/metadata",
 
@@ -51,7 +53,7 @@ var mayImport = map[string]string{
 	"actors/consistency":   "actors/coordinator actors/mirror actors/partition cluster/bus fetch fsm persistence/metadata",
 	"actors/rewind":        "actors/consistency actors/coordinator actors/mirror actors/partition cluster/bus cluster/disk fsm persistence/metadata",
 	"actors/placement":     "actors/controller cluster persistence/metadata",
-	"actors/guest":         "actors/controller cluster fetch persistence",
+	"actors/guest":         "actors/controller cluster fetch fsm/logstart fsm/plan persistence",
 	"actors/target":        "actors/controller actors/guest cluster fetch fsm persistence",
 	"actors/handback":      "actors/controller actors/guest actors/target cluster fetch fsm persistence",
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
@@ -62,11 +64,11 @@ var mayImport = map[string]string{
 	"actors/mirror/syncrun":   "fetch persistence/metadata",
 
 	"admin/query":   "actors admin/views cluster persistence",
-	"admin/sampler": "actors admin/views broker cluster persistence",
+	"admin/sampler": "actors admin/views broker cluster fetch/target persistence",
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
-	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch fsm/logstart internal node persistence",
+	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch fsm/logstart fsm/plan internal node persistence",
 
 	"cmd/kagami":               "admin/manual cmd/cli docs",
 	"cmd/internal/mirrormaker": "internal/mirrorfile",

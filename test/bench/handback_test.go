@@ -98,7 +98,7 @@ func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *cli
 	}
 	plan, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStart, Mirror: "m", Topics: []string{topic}, ReplicationFactor: 2})
 	require.NoError(t, err)
-	require.Empty(t, slices.Concat(plan.Refusals, plan.Risks))
+	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))
 	stop := profileNodes(t, "handback", kagami.nodes)
 	start := time.Now()
 	await(func(r messages.HandbackReport) bool {

@@ -104,7 +104,7 @@ func (b *targets) addTarget(t *testing.T, nodes, source, standby *system, topic 
 	nodes.startMirror(b.ctx, t, source.bootstrap, topic, from)
 	plan, err := nodes.admin(t).Target(b.ctx, messages.TargetRequest{Action: messages.TargetAdd, Mirror: "m", Config: map[string]string{"bootstrap.servers": standby.bootstrap}})
 	require.NoError(t, err)
-	require.Empty(t, slices.Concat(plan.Refusals, plan.Risks))
+	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))
 }
 
 // admin returns a client of the first node, which lasts until the test ends.

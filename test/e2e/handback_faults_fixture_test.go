@@ -210,7 +210,7 @@ func (w *faultyHandback) request(req messages.HandbackRequest) {
 
 func (w *faultyHandback) begin(throttle int64) {
 	w.t.Helper()
-	w.request(messages.HandbackRequest{Action: messages.HandbackStart, Topics: w.topics, ThrottleBytes: throttle, AcceptRisks: w.source.Version() == kafka.V39})
+	w.request(messages.HandbackRequest{Action: messages.HandbackStart, Topics: w.topics, ThrottleBytes: throttle, AcceptRisks: []string{"no-cordon"}})
 }
 
 func (w *faultyHandback) unthrottle() {

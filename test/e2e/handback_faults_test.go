@@ -262,7 +262,9 @@ func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
 				w.write(100)
 				w.restartHosts(target.IDs()...)
 				w.awaitGuestFenced(true)
-				w.requireRefusals(w.runHandback(1, w.name, "plan", "--topics", strings.Join(w.topics, ",")), "already registered", "not healthy", "not healthy", "not healthy")
+				perTopic := slices.Repeat([]string{"an earlier guest as a replica|has no leader"}, len(w.topics))
+				refused := w.runHandback(1, w.name, "plan", "--topics", strings.Join(w.topics, ","))
+				w.requireRefusals(refused, append([]string{"already registered"}, perTopic...)...)
 				w.cleanUpByHand(report)
 			} else {
 				w.request(messages.HandbackRequest{Action: messages.HandbackAbort})

@@ -48,14 +48,14 @@ func TestHandbackNeverHarmsKafka(t *testing.T) {
 	w.connect(clusterTestTimeout)
 	w.diverge()
 
-	plan := w.runHandback(1, "m", "start", "--acls", "--accept-risks", "--keep-kagami", "acl-*")
+	plan := w.runHandback(1, "m", "start", "--acls", acceptAnyRisk, "--keep-kagami", "acl-*")
 	w.requireRefusals(plan, "need a decision")
-	require.Contains(t, strings.Join(plan.Risks, "\n"), "listeners EXTERNAL")
+	require.Contains(t, strings.Join(plan.RiskLines(), "\n"), "listeners EXTERNAL")
 	open := undecidedNames(plan)
 	require.Len(t, open, 3, "%+v", plan.Differences)
 	require.Contains(t, open, shortLived+"/retention.ms")
 	start := []string{
-		"--acls", "--accept-risks", w.targetConfig("guest.client.listeners=EXTERNAL"), "--keep-target", open["ALLOW User:ops ALTER CLUSTER kafka-cluster from *"],
+		"--acls", acceptAnyRisk, w.targetConfig("guest.client.listeners=EXTERNAL"), "--keep-target", open["ALLOW User:ops ALTER CLUSTER kafka-cluster from *"],
 		"--keep-kagami", "*/retention.ms," + open["ALLOW User:fired READ TOPIC secret from *"],
 	}
 	awaitRestored := w.rememberTargetSettings(expired, shortLived)

@@ -43,7 +43,7 @@ func TestHandbackCopiesTheOffsetJump(t *testing.T) {
 		require.NoError(t, producer.ProduceSync(fix.ctx, record).FirstErr())
 	}
 	logs := fix.snapshotLogs(fix.b, topic)
-	started := fix.runHandback(0, "m", "start", "--accept-risks")
+	started := fix.runHandback(0, "m", "start", acceptAnyRisk)
 	require.EqualValues(t, copied+5, started.Partitions[0].CopyFrom, "the target keeps the records of the open transaction")
 	fix.runHandback(0, "m", "finish")
 	fix.requireHandedBack(logs)

@@ -60,7 +60,7 @@ func TestHandbackLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
 	}
 	requireNamed(fix.runHandback(0, "m", "plan"))
 	logs := fix.snapshotLogs(fix.b, input, purged, output)
-	fix.runHandback(0, "m", "start", "--accept-risks")
+	fix.runHandback(0, "m", "start", acceptAnyRisk)
 	requireNamed(fix.runHandback(0, "m", "finish"))
 	fix.requireHandedBack(logs)
 	require.Equal(t, []int64{20, 20, 60}, []int64{

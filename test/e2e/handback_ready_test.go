@@ -40,7 +40,7 @@ func TestHandbackPlanTellsReadinessBeforeAFailover(t *testing.T) {
 	}, "the configs are copied")
 	require.Contains(t, ready.Stdout, "Ready: a handback would be possible after a failover")
 	require.Contains(t, ready.Stdout, "Nothing has failed over")
-	fix.requireRefusals(fix.runHandback(1, mirror, "start", "--accept-risks"), "set guest.principals", "still being mirrored.*: busy, open$")
+	fix.requireRefusals(fix.runHandback(1, mirror, "start", acceptAnyRisk), "set guest.principals", "still being mirrored.*: busy, open$")
 
 	s := fix.source.Security()
 	asOther := s.ClientProperties(s.Other)

@@ -37,7 +37,7 @@ func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 				return nil
 			})
 		}
-		w.startHandback("--accept-risks")
+		w.startHandback(acceptAnyRisk)
 		w.finishHandback()
 	})
 	t.Run("throttle and rolling restart", func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		const name = "tiered"
 		w := failedOver(t, name, "remote.storage.enable=true")
 		awaitRestored := w.rememberTargetSettings(name)
-		w.requireRefusals(w.runHandback(1, name, "start", "--accept-risks"), "topic tiered: it uses tiered storage")
+		w.requireRefusals(w.runHandback(1, name, "start", acceptAnyRisk), "topic tiered cannot be adopted, because it uses tiered storage")
 		awaitRestored()
 	})
 
@@ -108,7 +108,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		}
 		raiseSegmentSize(w.b)
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), name, Records{Count: 1, Size: 2 << 20, Random: true}, kgo.ProducerBatchMaxBytes(3<<20)))
-		w.runHandback(0, name, "start", "--no-wait", "--accept-risks", "--keep-target", name+"/segment.bytes")
+		w.runHandback(0, name, "start", "--no-wait", acceptAnyRisk, "--keep-target", name+"/segment.bytes")
 		testkit.Await(t, "a problem in the status", func() error {
 			report, err := w.adm.Handback(w.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: name})
 			if err == nil && !strings.Contains(report.Problem, "does not fetch") {
@@ -119,7 +119,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		w.runHandback(0, name, "abort")
 		raiseSegmentSize(w.a)
 		logs := w.snapshotLogs(w.b, name)
-		w.runHandback(0, name, "start", "--accept-risks")
+		w.runHandback(0, name, "start", acceptAnyRisk)
 		w.runHandback(0, name, "finish")
 		w.requireHandedBack(logs)
 	})
@@ -134,7 +134,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		load, err := StartLoad(w.bootstrap(), LoadOptions{Topics: []string{name}, Pause: time.Second, Burst: partitions, Client: []kgo.Opt{kgo.RecordPartitioner(kgo.RoundRobinPartitioner())}})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = load.Stop() })
-		w.runHandback(0, name, "start", "--topics", name, "--replication-factor", "1", "--accept-risks", w.targetConfig("bootstrap.servers="+link.Addr()))
+		w.runHandback(0, name, "start", "--topics", name, "--replication-factor", "1", acceptAnyRisk, w.targetConfig("bootstrap.servers="+link.Addr()))
 		w.runHandback(0, name, "finish")
 		require.Error(t, load.Stop(), "Kagami must reject writes after the handback")
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, name))

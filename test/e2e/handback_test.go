@@ -38,14 +38,14 @@ func TestHandbackToSecureKafka(t *testing.T) {
 	w.checkRefusals()
 	w.diverge()
 	// The clients use the inter-broker listener, which is a risk.
-	started := w.startHandback("--accept-risks")
+	started := w.startHandback(acceptAnyRisk)
 	w.checkGuestListener(started.GuestAddress)
 	w.checkGuestForwardsAsTheClient()
 	w.checkJavaAdmin()
 	w.checkNoSecrets()
 	w.finishHandback()
 	w.checkNoSecrets()
-	w.repeat("--accept-risks")
+	w.repeat(acceptAnyRisk)
 	t.Run("one node", func(t *testing.T) {
 		newFixtureFor(t, target, NodeOptions{Properties: settings("log.cleaner.backoff.ms=100")}).checkUnusualLogs()
 	})
@@ -62,11 +62,11 @@ func TestHandbackToKafka39(t *testing.T) {
 		w.diverge()
 		refused := w.runHandback(1, w.mirror, "start")
 		require.Empty(t, refused.Phase)
-		require.Contains(t, strings.Join(refused.Risks, "\n"), "cannot be cordoned")
+		require.Contains(t, strings.Join(refused.RiskLines(), "\n"), "cannot be cordoned")
 		w.awaitRestored()
-		w.startHandback("--accept-risks")
+		w.startHandback(acceptAnyRisk)
 		w.finishHandback()
-		w.repeat("--accept-risks")
+		w.repeat(acceptAnyRisk)
 	})
 	if t.Failed() {
 		return // A guest may still be registered, and would get partitions of the next topics.
@@ -74,7 +74,7 @@ func TestHandbackToKafka39(t *testing.T) {
 	t.Run("three nodes", func(t *testing.T) {
 		w := newRoundTrip(newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true})), "three")
 		w.diverge()
-		w.startHandback("--accept-risks")
+		w.startHandback(acceptAnyRisk)
 		w.finishHandback()
 	})
 }
@@ -115,7 +115,7 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	created, err := w.a.Admin.ListTopicsWithInternal(w.ctx)
 	require.NoError(t, err)
 	require.Equal(t, []string{"later"}, created.Names(), "a plan changes nothing")
-	w.runHandback(0, "m", "start", target, "--acls", "--accept-risks")
+	w.runHandback(0, "m", "start", target, "--acls", acceptAnyRisk)
 	w.runHandback(0, "m", "finish")
 	w.requireHandedBack(logs)
 	require.Equal(t, highOffset+60, w.committedOffset(w.a, "app", high))
@@ -191,7 +191,7 @@ func (fix *fixture) checkUnusualLogs() {
 	fix.createLocalTopic(created, 1, 1)
 	fix.commitOffset(fix.b, "app", large, 150)
 	all := append(topics, created)
-	fix.runHandback(0, "m", "start", fix.grantDocumentedACLs(all, "app", "share"), "--accept-risks", "--topics", strings.Join(all, ","), "--keep-target", "*/*")
+	fix.runHandback(0, "m", "start", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk, "--topics", strings.Join(all, ","), "--keep-target", "*/*")
 	logs, kept := fix.snapshotLogs(fix.b, all...), messages.TopicPartition{Topic: trimmedThere}
 	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
 	require.NoError(t, err)
@@ -367,7 +367,7 @@ func (w *roundTrip) checkRefusals() {
 
 	var refused messages.HandbackReport
 	testkit.Eventually(t, func() bool {
-		refused = w.runHandback(1, mirror, "start", "--accept-risks", "--topics", strings.Join(topics, ","))
+		refused = w.runHandback(1, mirror, "start", acceptAnyRisk, "--topics", strings.Join(topics, ","))
 		return strings.Contains(strings.Join(refused.Refusals, "\n"), "producers are writing")
 	}, "a write during the three seconds for which a plan watches the target")
 	w.requireRefusals(refused,

@@ -33,7 +33,7 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 	w := fix.forTarget("m", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: c}))
 	w.kagami(0, "mirror", "start", "--topics", topic)
 	w.awaitProtected()
-	w.kagami(0, "target", "add", "--yes", "--accept-risks", w.settings)
+	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
 	w.awaitOutput("which Kafka does not reveal", 1, "check")
 	w.kagami(0, "waive", "acl-missing-topic")
 	w.awaitProtected()
@@ -68,7 +68,7 @@ func TestTargetThatWouldRefuseTheApplicationsIsARisk(t *testing.T) {
 	w.kagami(0, "mirror", "start", "--topics", topic)
 	w.awaitEqual(topic)
 	require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings), "this cluster has none and so copies no ACLs")
-	w.kagami(0, "target", "add", "--yes", "--accept-risks", w.settings)
+	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
 	w.awaitOutput("no ACL on the target allows reading or writing", 1, "check")
 	w.awaitOutput("than the target allows", 1, "check")
 }

@@ -96,7 +96,7 @@ func (e *estateWithTarget) admitGuest(cluster *kafka.Cluster, side *Side, addres
 func (e *estateWithTarget) addTarget(args ...string) {
 	w, file := e.asTarget(), e.admitGuest(e.c, e.onC, e.onB)
 	w.awaitOutput("Plan for the target", 0, "target", "add", "--dry-run", "--target-config", file) // the brokers learn of the ACLs
-	e.kagami(append([]string{"target", "add", "--yes", "--accept-risks", "--target-config", file}, args...)...)
+	e.kagami(append([]string{"target", "add", "--yes", acceptAnyRisk, "--target-config", file}, args...)...)
 	w.awaitStatus("create them there: connect, debezium, shop")
 	for _, user := range []string{"connect", "debezium", "shop"} {
 		e.createUser(e.onC, user)

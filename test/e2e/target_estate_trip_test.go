@@ -252,8 +252,8 @@ func (r *estateTrip) goThereAndBack(rounds int) {
 
 		require.NoError(t, r.source.Restart(r.ctx, 1))
 		r.writeWords(r.siteA, "stray-") // so that A always has records that C lacks
-		w.awaitOutput("--accept-risks in place of --dry-run", 0, append([]string{"reverse", "--dry-run"}, settingsOfA...)...)
-		t.Log(w.kagami(0, append([]string{"reverse", "--yes", "--accept-risks"}, settingsOfA...)...))
+		w.awaitOutput("repeat this command with --accept-risks ", 0, append([]string{"reverse", "--dry-run"}, settingsOfA...)...)
+		t.Log(w.kagami(0, append([]string{"reverse", "--yes", acceptAnyRisk}, settingsOfA...)...))
 		r.endPendingOffsets(r.siteA)
 		r.awaitStandby(r.siteA)
 		r.requireNothingLost(r.siteC)
@@ -265,7 +265,7 @@ func (r *estateTrip) goThereAndBack(rounds int) {
 		r.continueOn(r.siteA)
 		require.NotContains(t, r.aclsOn(r.a, "leak"), leak)
 
-		t.Log(w.kagami(0, "reverse", "--yes", "--accept-risks", "--dedicated"))
+		t.Log(w.kagami(0, "reverse", "--yes", acceptAnyRisk, "--dedicated"))
 		settingsOfA = nil
 	}
 	r.awaitStandby(r.siteC)

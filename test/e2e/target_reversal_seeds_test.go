@@ -92,10 +92,10 @@ func (s *reversalSeed) run() {
 	if w.random.IntN(3) == 0 {
 		w.t.Log("reverse without a target, and add one")
 		s.command([]string{"reverse", "--yes", "--no-target"}, afterSwap, duringRefill)
-		s.command([]string{"target", "add", "--yes", "--accept-risks", w.settings}, afterLock)
+		s.command([]string{"target", "add", "--yes", acceptAnyRisk, w.settings}, afterLock)
 	} else {
 		w.t.Log("reverse")
-		s.command([]string{"reverse", "--yes", "--accept-risks", w.settings}, afterLock, afterSwap, duringRefill)
+		s.command([]string{"reverse", "--yes", acceptAnyRisk, w.settings}, afterLock, afterSwap, duringRefill)
 	}
 	stopOnA()
 	s.disturbIn(duringQuarantine, beforeTruncation, duringCopy)

@@ -230,7 +230,7 @@ func TestTargetMigration(t *testing.T) {
 // The target cannot cordon the guest, so it assigns it replicas of the topics that the feed creates.
 func TestTargetMigrationToKafka39(t *testing.T) {
 	requireHandbackFaults(t)
-	migrateToTarget(t, newFixture(t, NodeOptions{}), kafka.V39, "move39-", "--accept-risks")
+	migrateToTarget(t, newFixture(t, NodeOptions{}), kafka.V39, "move39-", "--accept-risks=no-cordon")
 }
 
 func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix string, args ...string) {
@@ -736,7 +736,7 @@ func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
 	fix, c := newFixture(t, NodeOptions{}), startTargetCluster(t, kafka.V39)
 	fix.createTopic(topic, 6, 1)
 	fix.createMirror("m")
-	w := fix.addTarget(c, topic, "--accept-risks")
+	w := fix.addTarget(c, topic, "--accept-risks=no-cordon")
 	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{Topics: []string{topic}, Pause: 50 * time.Millisecond})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = load.Stop() })
@@ -748,13 +748,7 @@ func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
 		require.NoError(t, c.Restart(w.ctx, id))
 		w.awaitPartitions(topic, "all replicas in sync", func(p kadm.PartitionDetail) bool { return len(p.ISR) == 4 })
 	}
-	testkit.Await(t, "the upgrade of the features", func() error {
-		res, err := c.Tool(w.ctx, "org.apache.kafka.tools.FeatureCommand", "upgrade", "--release-version", "4.4")
-		if err == nil && res.Code != 0 {
-			err = errors.New(res.Stdout + res.Stderr)
-		}
-		return err
-	})
+	w.upgradeFeatures()
 	w.awaitProtected()
 	w.onTarget.createTopic("unrelated", 12, 3)
 	w.awaitPartitions("unrelated", "no replica on the guest", func(p kadm.PartitionDetail) bool { return isHost(slices.Max(p.Replicas)) })

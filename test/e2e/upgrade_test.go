@@ -159,7 +159,7 @@ func fillDataDirectories(t *testing.T, nodes int) (dir string) {
 	fix.createMirror("fed")
 	w := fix.forTarget("fed", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID}))
 	fix.start("fed", "payments", "purged")
-	w.kagami(0, "target", "add", "--yes", "--accept-risks", w.settings)
+	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
 	_, err = ProduceTransactions(fix.ctx, fix.source.Bootstrap(), "ledger", 5, false)
 	require.NoError(t, err)
 	fix.awaitEqual("purged")

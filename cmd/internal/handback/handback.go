@@ -69,7 +69,7 @@ func (c Command) Plan(ctx context.Context, request messages.HandbackRequest) (*R
 	if err != nil {
 		return nil, err
 	}
-	return plan, plan.checkPlan(true)
+	return plan, plan.checkPlan(messages.HandbackRequest{AcceptRisks: plan.RiskKinds(), AcceptDataLoss: true})
 }
 
 func (c Command) inspect(ctx context.Context, request messages.HandbackRequest) (*Report, error) {
@@ -77,14 +77,11 @@ func (c Command) inspect(ctx context.Context, request messages.HandbackRequest) 
 	return c.send(ctx, messages.HandbackPlan, request)
 }
 
-func (r *Report) checkPlan(acceptRisks bool) error {
-	switch {
-	case len(r.Refusals) > 0:
+func (r *Report) checkPlan(request messages.HandbackRequest) error {
+	if len(r.Refusals) > 0 {
 		return errors.New("the handback cannot start, and nothing was changed; resolve the refusals in the plan")
-	case len(r.Risks) > 0 && !acceptRisks:
-		return errors.New("the plan lists risks, so nothing was changed; to start anyway, add --accept-risks")
 	}
-	return nil
+	return checkConsent(r.Verdict, request.AcceptRisks, request.AcceptDataLoss)
 }
 
 // Status reports the mirror's latest handback. It returns an error unless that handback has finished
@@ -156,7 +153,7 @@ func (c Command) startNew(ctx context.Context, request messages.HandbackRequest)
 		return nil, err
 	}
 	plan.RefuseMirrored()
-	if err := plan.checkPlan(request.AcceptRisks); err != nil {
+	if err := plan.checkPlan(request); err != nil {
 		return plan, err
 	}
 	c.logf("%s", plan)
@@ -171,7 +168,7 @@ func (c Command) startNew(ctx context.Context, request messages.HandbackRequest)
 	case err != nil:
 		return nil, err
 	case r.Phase == "":
-		return r, errors.Join(errors.New("the target has changed since the first plan"), r.checkPlan(request.AcceptRisks))
+		return r, errors.Join(errors.New("the target has changed since the first plan"), r.checkPlan(request))
 	}
 	return r, nil
 }

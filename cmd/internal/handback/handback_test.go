@@ -94,20 +94,20 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		return func(c Command, ctx context.Context) (*Report, error) { return c.Abort(ctx, force) }
 	}
 	none, down, plan := failure(kerr.ResourceNotFound), response{err: io.EOF}, inPhase("")
-	risky, refused := inPhase("", func(r *response) { r.Risks = []string{"r"} }), inPhase("", func(r *response) { r.Refusals = []string{"r"} })
+	risky, refused := inPhase("", func(r *response) { r.Risks = []messages.PlanRisk{{Kind: "r"}} }), inPhase("", func(r *response) { r.Refusals = []string{"r"} })
 	mirrored := inPhase("", func(r *response) { r.Mirrored = []string{"t"} })
 	planOnly := func(c Command, ctx context.Context) (*Report, error) { return c.Plan(ctx, messages.HandbackRequest{}) }
 	preparing, copying, draining := inPhase(messages.HandbackPreparing), inPhase(messages.HandbackCopying), inPhase(messages.HandbackDraining)
 	finished, aborting, aborted := inPhase(messages.HandbackFinished), inPhase(messages.HandbackAborting, withFailedPartition), inPhase(messages.HandbackAborted)
 	previous, failed := inPhase(messages.HandbackAborted, func(r *response) { r.ID = "0" }), inPhase(messages.HandbackCopying, withFailedPartition)
-	accept := StartOptions{NoWait: true, Request: messages.HandbackRequest{AcceptRisks: true}}
+	accept := StartOptions{NoWait: true, Request: messages.HandbackRequest{AcceptRisks: []string{"r"}}}
 	for name, tc := range map[string]struct {
 		run              func(Command, context.Context) (*Report, error)
 		responses        []response
 		actions, wantErr string
 	}{
 		"start under load":      {start(StartOptions{}), []response{none, plan, preparing, previous, none, down, copied(200, 400), copied(300, 500)}, "status plan start status", ""},
-		"start with risks":      {start(StartOptions{}), []response{none, risky}, "status plan", "--accept-risks"},
+		"start with risks":      {start(StartOptions{}), []response{none, risky}, "status plan", "--accept-risks r"},
 		"start accepting risks": {start(accept), []response{aborted, risky, preparing}, "status plan start", ""},
 		"start refused":         {start(accept), []response{none, refused}, "status plan", "refusals"},
 		"plan before failover":  {planOnly, []response{mirrored}, "plan", ""},

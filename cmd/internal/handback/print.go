@@ -116,7 +116,8 @@ func (r *Report) String() string {
 	}
 	r.writeDifferences(&b)
 	b.findings("Notes", r.Notes)
-	b.list("Risks, which start accepts only with --accept-risks", r.Risks)
+	b.list("Risks, which start accepts only with --accept-risks", r.RiskLines())
+	b.findings("Losses, which start accepts only with --accept-data-loss", r.Losses)
 	b.findings("Refusals, which prevent the handback", r.Refusals)
 	b.list("Not checked until the refusals are resolved", r.NotChecked)
 	if len(r.Mirrored) > 0 && len(r.Refusals) == 0 {
@@ -128,7 +129,7 @@ func (r *Report) String() string {
 // writeReadiness concludes a plan without refusals whose topics have not all failed over.
 func (r *Report) writeReadiness(b *page) {
 	condition := ""
-	if len(r.Risks) > 0 {
+	if len(r.Risks)+len(r.Losses) > 0 {
 		condition = ", if you accept the risks"
 	}
 	b.paragraphf("Ready: a handback would be possible after a failover%s.", condition)

@@ -64,7 +64,7 @@ func (c TargetCommand) Plan(ctx context.Context, request messages.TargetRequest)
 	if err != nil {
 		return nil, err
 	}
-	return plan, plan.check(messages.TargetRequest{AcceptRisks: true, AcceptDataLoss: true, Reverse: request.Reverse})
+	return plan, plan.check(messages.TargetRequest{AcceptRisks: plan.RiskKinds(), AcceptDataLoss: true, Reverse: request.Reverse})
 }
 
 func (r *TargetReport) check(request messages.TargetRequest) error {
@@ -80,12 +80,8 @@ func (r *TargetReport) check(request messages.TargetRequest) error {
 		return errors.New("the target keeps its settings; resolve the refusals")
 	case len(r.Refusals) > 0:
 		return errors.New("the target cannot be added, and nothing was changed; resolve the refusals in the plan")
-	case len(r.Risks) > 0 && !request.AcceptRisks:
-		return errors.New("the plan lists risks, so nothing was changed; to start anyway, add --accept-risks")
-	case len(r.Losses) > 0 && !request.AcceptDataLoss:
-		return errors.New("the plan removes records from the target, so nothing was changed; to start anyway, add --accept-data-loss")
 	}
-	return nil
+	return checkConsent(r.Verdict, request.AcceptRisks, request.AcceptDataLoss)
 }
 
 // cannotReachFormerSource reports whether the plan of a reversal that is due has not even learned its target's cluster ID.
@@ -261,7 +257,7 @@ func (r *TargetReport) String() string {
 		b.linef("  and %d more; to list all, run: kagami target status --%s", more, screen.Flag)
 	}
 	b.findings("Notes", r.Notes)
-	b.list("Risks, which need --accept-risks", r.Risks)
+	b.list("Risks, which need --accept-risks", r.RiskLines())
 	b.findings("Losses, which need --accept-data-loss", r.Losses)
 	b.findings("Refusals", r.Refusals)
 	b.list("Not checked until the refusals are resolved", r.NotChecked)

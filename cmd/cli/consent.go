@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"kagami/cmd/internal/handback"
+	"kagami/fsm/plan"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// riskKinds is the value of --accept-risks.
+type riskKinds []string
+
+func (k *riskKinds) String() string { return strings.Join(*k, ",") }
+func (*riskKinds) Type() string     { return "strings" }
+
+func (k *riskKinds) Set(list string) error {
+	*k = append(*k, messages.ParseList(list)...)
+	return plan.CheckRiskKinds(*k)
+}
+
+// addConsentFlags defines the options that accept what a plan lists.
+func addConsentFlags(cmd *cobra.Command, risks *[]string, losses *bool) {
+	cmd.Flags().Var((*riskKinds)(risks), "accept-risks", "start although the plan lists risks of these `KINDS`")
+	cmd.Flags().BoolVar(losses, "accept-data-loss", false,
+		"start although the plan lists records that are removed from the target")
+}
+
+// consentOptions returns the options that accept what a plan lists, or "" if it needs none.
+func consentOptions(v messages.Verdict) string { return strings.Join(handback.ConsentOptions(v), " ") }
+
+// withAcceptingCommand completes an error about missing consent with the command that gives it.
+func withAcceptingCommand(cmd *cobra.Command, err error) error {
+	missing, ok := errors.AsType[*handback.ConsentError](err)
+	if !ok {
+		return err
+	}
+	var args []string
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		list, isList := f.Value.(pflag.SliceValue)
+		switch value := f.Value.String(); {
+		case f.Name == "accept-risks", f.Name == "accept-data-loss":
+		case isList:
+			for _, item := range list.GetSlice() {
+				args = append(args, "--"+f.Name, item)
+			}
+		case f.NoOptDefVal == "":
+			args = append(args, "--"+f.Name, value)
+		case value == f.NoOptDefVal:
+			args = append(args, "--"+f.Name)
+		default:
+			args = append(args, "--"+f.Name+"="+value)
+		}
+	})
+	_, command, _ := strings.Cut(cmd.CommandPath(), " ")
+	return fmt.Errorf("%w:\n  %s", err, protection.CommandLine(command, append(args, missing.Options...)...))
+}

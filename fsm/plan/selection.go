@@ -1,0 +1,128 @@
+package plan
+
+import (
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// Selection describes the topics of this cluster that the operation leaves out, or treats differently.
+type Selection struct {
+	// FailedOver has the mirror's topics that a new target does not get, and Empty means that there are no others.
+	FailedOver []string
+	Empty      bool
+
+	// The remaining fields apply to a handback.
+
+	Explicit   bool     // the operator has given --topics
+	Ineligible []string // why the controller would reject selected topics
+	Unselected []string // the topics that belong to no mirror, and are not selected
+	// Unmirrored has the planned topics that are not mirrored from the target afterwards. MirrorsBack means that
+	// others are.
+	Unmirrored  []string
+	MirrorsBack bool
+	// Resumed and Forgotten have the topics that an aborted handback to AbortedTarget may have left locked. This
+	// handback includes only the former.
+	Resumed, Forgotten []string
+	AbortedTarget      string
+}
+
+func (j *judge) selection() {
+	s := j.Selection
+	if s.Empty {
+		j.addf(KindNoTopics, "all topics of the mirror have failed over, so there is nothing to feed")
+	} else {
+		j.addTopics(KindLeftOut, s.FailedOver,
+			"the mirror's topics that have failed over already are not copied to the target")
+	}
+	for _, reason := range s.Ineligible {
+		j.addf(KindNotReady, "%s", reason)
+	}
+	unselected := KindUnselectedTopics
+	if s.Explicit {
+		unselected = KindLeftOut
+	}
+	j.addTopics(unselected, s.Unselected,
+		"these topics belong to no mirror and stay on this cluster unless --topics selects them")
+	j.addTopics(KindCopiedAgain, s.Resumed, "the records that the aborted handback copied to these topics are "+
+		"copied again; do not restore them if the quarantine has some")
+	j.addTopics(KindLeftLocked, s.Forgotten, "the aborted handback may have left these topics locked on "+s.AbortedTarget+
+		", and this one does not include them; first save their original configs from kagami handback status")
+	j.addTopics(KindLeftOut, s.Unmirrored, "these topics will not be mirrored from the target afterwards and stay here "+
+		"read-only; a mirror of the target reports them as conflicts until you delete them here")
+	if s.MirrorsBack && j.SourceID != "" && j.SourceID != j.Cluster.ID {
+		j.addf(KindLeftOut, "the target is not the cluster that the mirror was created for, "+
+			"so mirroring from it will be held. %s", messages.AcceptSourceAdvice(j.Mirror, j.Cluster.ID))
+	}
+}
+
+// Reversal describes a mirror whose target is to become its source.
+type Reversal struct {
+	Source, FormerSource string // bootstrap servers
+	Rehearsal            bool   // see [messages.ReversalReport]
+	// Moved, Promoted and Remaining divide the topics that are neither retired nor excluded. They have been handed
+	// over, are promoted but still mirrored, or reject writes on the new source.
+	Moved, Promoted, Remaining []string
+	HasPromoted                bool                      // one of all these was promoted
+	GuestPresent               bool                      // the guest has not left the new source
+	Stopping                   []messages.TopicPartition // the partitions of Moved whose stop has not finished
+	LacksTarget                bool                      // the operator has given neither settings nor --no-target
+
+	// FoundID is the cluster ID at Source, or empty if it has not responded.
+	FoundID string
+	// Missing has the topics that the new source lacks or hides, and Shrunk those with fewer partitions there.
+	Missing, Shrunk []string
+	// Taken has the further topics of the new source that the mirror selects, and whose names the new target uses.
+	Taken []string
+}
+
+// IsPremature reports whether the source is still in use, so that there is no adoption to plan.
+func (r *Reversal) IsPremature() bool {
+	return !r.Rehearsal && len(r.Promoted) == 0 && len(r.Remaining) > 0
+}
+
+func (j *judge) reversal() {
+	r := j.Reversal
+	switch {
+	case r == nil:
+		return
+	case r.Rehearsal:
+	case len(r.Promoted) > 0:
+		j.addf(KindNotReady, "these topics were promoted, but are still mirrored: %s; "+
+			"run kagami target remove, and then kagami failover", messages.ShortList(r.Promoted))
+	case len(r.Remaining) > 0:
+		j.addf(KindNotReady, "these topics do not accept writes on the target: %s; "+
+			"move them with kagami switchover or kagami failover, or retire them", messages.ShortList(r.Remaining))
+	case len(r.Moved) == 0:
+		j.addf(KindNoTopics, "all topics of the mirror are retired or excluded")
+	case r.GuestPresent:
+		j.addf(KindNotReady, "the guest has not left %s yet; repeat the command in a moment, "+
+			"or see kagami target status", r.Source)
+	}
+	if j.NoQuarantine && r.HasPromoted {
+		j.addf(KindUnsavedCopy, "%s is 0, so the records that only this cluster has of the promoted topics "+
+			"would be lost; raise it", config.QuarantineRetentionMs)
+	}
+	for _, tp := range r.Stopping { // it would miss the stop, and keep its log
+		j.addf(KindNotReady, "%s has not finished its stop on this cluster; see kagami status", tp)
+	}
+	if r.FoundID != "" && r.FoundID != j.SourceID {
+		j.addf(KindWrongCluster, "the new source %s has the cluster ID %s, and the target had %s; "+
+			"give other settings with --source-config", r.Source, r.FoundID, j.SourceID)
+	}
+	for _, name := range r.Missing {
+		j.addf(KindSourceLacksTopic, "%s lacks topic %s, or the mirror's user there may not describe it and its "+
+			"configs; grant that, or leave it out with --exclude", r.Source, name)
+	}
+	for _, name := range r.Shrunk {
+		j.addf(KindSourceLacksTopic, "topic %s has fewer partitions on %s than here; "+
+			"add them there, or leave it out with --exclude", name, r.Source)
+	}
+	if len(r.Taken) > 0 {
+		j.addf(KindUnrelated, "the mirror would also select these topics, whose names are taken on the target: %s; "+
+			"leave them out with --exclude", messages.ShortList(r.Taken))
+	}
+	if r.LacksTarget {
+		j.addf(KindUnreadable, "to feed the former source, add --target %s or its settings in --target-config; "+
+			"while it is down, add --no-target", r.FormerSource)
+	}
+}

@@ -1,0 +1,92 @@
+package plan
+
+import (
+	"slices"
+
+	"kagami/messages"
+)
+
+// Survey is what the actors have observed. They fill every part whose inputs are available, so that the operator learns
+// all refusals at once. Each error appears as its text, which is empty if there was none.
+type Survey struct {
+	Operation Operation
+	Mirror    string
+	Address   string // the target's bootstrap servers
+	// SourceID is the cluster ID that the mirror's source has after the operation, or empty if that is unknown.
+	SourceID string
+	// Fed is the stored target in [Reconnect] and [Feed].
+	Fed *messages.Target
+	// HasAuthorizer and NoQuarantine describe this cluster.
+	HasAuthorizer, NoQuarantine bool
+
+	Reversal  *Reversal
+	Selection Selection
+	Listeners []Listener
+	Cluster   *Cluster // nil unless a broker has responded
+	Guest     *Guest   // nil unless its listener has been tried
+	Topics    []*Topic
+	// Transactions has the IDs of the target's open transactions that include one of [Survey.IdleTopics].
+	Transactions []string
+	Groups       []Group
+	Access       Access
+	Users        Users
+	// Undecided names the differences of a handback that need a decision, and UnusedDecisions the decisions without one.
+	Undecided, UnusedDecisions []string
+
+	Failures []Failure
+	Skipped  []string // see [Survey.Skip]
+}
+
+// Failure is a part of the survey that has ended with an error.
+type Failure struct {
+	Check, Err    string
+	ClusterDenied bool // the user lacks a permission on the cluster
+}
+
+// Skip notes checks that cannot run, because something that they need has been refused.
+func (s *Survey) Skip(checks, needs string) { s.Skipped = append(s.Skipped, skipped(checks, needs)) }
+
+func skipped(checks, needs string) string { return checks + ", for lack of " + needs }
+
+// isExplained reports whether a failure only follows from permissions that have their own refusal.
+func (s *Survey) isExplained(f Failure) bool {
+	return f.ClusterDenied && s.Cluster != nil && len(s.Cluster.Denied) > 0
+}
+
+func (j *judge) failures() {
+	for _, f := range j.Failures {
+		if !j.isExplained(f) {
+			j.addf(KindUnreadable, "%s", f.Err)
+		}
+	}
+}
+
+func (s *Survey) notChecked() []string {
+	checks := slices.Clone(s.Skipped)
+	for _, f := range s.Failures {
+		if s.isExplained(f) {
+			checks = append(checks, skipped(f.Check, "the permissions on the cluster"))
+		}
+	}
+	if refused := s.topicsThat(func(t *Topic) bool { return !s.Admits(t) }); len(refused) > 0 {
+		checks = append(checks, "the partitions and groups of the refused topics: "+messages.ShortList(refused))
+	}
+	return checks
+}
+
+// DescribeUndecided asks for decisions about the named differences of a handback.
+func DescribeUndecided(names []string) string {
+	return "these differences between the clusters need a decision with --keep-kagami NAME or --keep-target NAME: " +
+		messages.ShortList(names)
+}
+
+func (j *judge) decisions() {
+	if len(j.UnusedDecisions) > 0 && len(j.notChecked()) == 0 {
+		for _, name := range j.UnusedDecisions {
+			j.addf(KindUnusedDecision, "the decision about %s has no effect, because no difference has that name", name)
+		}
+	}
+	if len(j.Undecided) > 0 {
+		j.addf(KindUndecided, "%s", DescribeUndecided(j.Undecided))
+	}
+}
