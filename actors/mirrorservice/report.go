@@ -116,7 +116,7 @@ func areAllFenced(topics []*metadata.Topic) bool {
 // has truncated the log, which may have come from another source.
 func (n *Node) CompleteAt(tp messages.TopicPartition) int64 {
 	if h := n.Partitions.Get(tp); h != nil && h.IsAligned() {
-		return h.Health(n.config.Clock.Now()).Protection(protection.Limits{}).CompleteAt
+		return h.Health(n.config.Clock.Now()).CompleteAt()
 	}
 	return 0
 }

@@ -75,18 +75,28 @@ func (h Health) isInterrupted(limits protection.Limits) bool {
 	return failing && (!mayPass || h.coveredAt == 0 || h.RPO > limits.RPO)
 }
 
+// CompleteAt returns [protection.Partition].CompleteAt.
+func (h Health) CompleteAt() int64 {
+	hasFailedOver := h.desired == messages.DesiredStopped && h.state != messages.StateFailed
+	if h.Damaged || hasFailedOver {
+		return 0
+	}
+	return h.coveredAt
+}
+
 // Protection rates how well the partition is protected if the source fails now: protected, catching
 // up, at risk or already failed over. limits is the most lag that still counts as protected.
 func (h Health) Protection(limits protection.Limits) protection.Partition {
 	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1, Damaged: h.Damaged, Transactional: h.transactional}
-	if h.coveredAt != 0 && !h.Damaged {
-		p.RPO, p.CompleteAt = h.RPO, h.coveredAt
+	p.CompleteAt = h.CompleteAt()
+	if p.CompleteAt != 0 {
+		p.RPO = h.RPO
 	}
 	switch {
 	case h.state == messages.StateFailed:
 		p.Reason = "FAILED: " + h.Cause
 	case h.desired == messages.DesiredStopped:
-		p.Level, p.RPO, p.CompleteAt = protection.FailedOver, -1, 0
+		p.Level = protection.FailedOver
 	case h.Damaged:
 		p.Reason, p.Lag = protection.DamagedLog, -1
 	case h.desired == messages.DesiredPaused:

@@ -162,9 +162,11 @@ func (a *feedActor) Receive(c actor.Context) {
 		}
 	case actionDone:
 		a.run.mu.Lock()
-		a.run.feed.Done(m.action, a.run.node.Clock.Now())
+		urgent := a.run.feed.Done(m.action, a.run.node.Clock.Now())
 		a.run.mu.Unlock()
-		a.schedule(c, decideDelay)
+		if urgent {
+			a.schedule(c, decideDelay)
+		}
 	}
 }
 

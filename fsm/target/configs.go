@@ -30,7 +30,7 @@ func (p *pass) syncConfigs() {
 		if t.state == TopicReleasing || p.isReturned(t) { // see unlockTopics
 			continue
 		}
-		if changes := differingConfigs(targetLock, t.there, isLockKey); len(changes) > 0 && p.live {
+		if changes := missingConfigs(targetLock, t.there); len(changes) > 0 && p.live {
 			a.Locks[t.Name] = changes
 			p.note(t.Name, errors.New("something keeps removing its lock on the target; stop the tools that manage the topic there"))
 		}
@@ -49,7 +49,7 @@ func (p *pass) nextConfigs(t topic, differences map[string]*string) map[string]*
 	case p.Stored.IsAdopting(t.stored) && (t.adopted.Retention == nil || !p.live):
 		return nil
 	case p.Stored.IsAdopting(t.stored):
-		return differingConfigs(retentionHold, t.there, isHoldKey)
+		return missingConfigs(retentionHold, t.there)
 	case len(differences) == 0 || !messages.HasRetentionHold(t.there.Configs):
 		return differences
 	}
@@ -117,15 +117,22 @@ func isFollowedKey(key string) bool {
 
 // differingConfigs returns the changes that give the selected keys of a topic the wanted values.
 func differingConfigs(want map[string]string, t kafka.Topic, selected func(key string) bool) map[string]*string {
-	changes := map[string]*string{}
-	for key, value := range want {
-		if now, set := t.Configs[key]; selected(key) && (!set || now != value) {
-			changes[key] = new(value)
+	changes := missingConfigs(want, t)
+	for key := range t.Configs {
+		if _, wanted := want[key]; !wanted {
+			changes[key] = nil
 		}
 	}
-	for key := range t.Configs {
-		if _, wanted := want[key]; selected(key) && !wanted {
-			changes[key] = nil
+	maps.DeleteFunc(changes, func(key string, _ *string) bool { return !selected(key) })
+	return changes
+}
+
+// missingConfigs returns the wanted values that a topic does not have.
+func missingConfigs(want map[string]string, t kafka.Topic) map[string]*string {
+	changes := map[string]*string{}
+	for key, value := range want {
+		if now, set := t.Configs[key]; !set || now != value {
+			changes[key] = new(value)
 		}
 	}
 	return changes

@@ -283,18 +283,20 @@ func (p *pass) start(l lane, a Action, done func(now time.Time)) {
 	p.actions = append(p.actions, a)
 }
 
-// Done takes the results of an action. It must be called once for each, even after an error.
-func (f *Feed) Done(a Action, now time.Time) {
+// Done takes the results of an action. It must be called once for each, even after an error. It returns false
+// for routine work, whose results can wait for the next regular decision.
+func (f *Feed) Done(a Action, now time.Time) (urgent bool) {
 	o := a.Result()
 	if o.done != nil {
 		o.done(now)
 	}
 	if o.lane == laneNone {
-		return
+		return true
 	}
 	delay := repeatDelay
 	if o.Err != nil || len(o.ByTopic) > 0 {
 		delay = retryDelay
 	}
 	f.lanes[o.lane] = laneState{notBefore: now.Add(delay), last: Outcome{Err: o.Err, ByTopic: o.ByTopic}}
+	return o.lane != laneVerify && o.lane != laneOriginals
 }

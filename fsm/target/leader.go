@@ -1,6 +1,7 @@
 package target
 
 import (
+	"math"
 	"slices"
 	"time"
 )
@@ -67,13 +68,14 @@ func (l *Leader) Fetched(broker int32, offset int64, isr ISR, now time.Time) {
 }
 
 func (l *Leader) advance(isr ISR) {
-	var offsets []int64
-	for _, broker := range slices.Concat(isr.Members, l.stillJoining(isr)) {
-		offsets = append(offsets, l.followers[broker].offset)
+	if len(isr.Members) == 0 || isr.PartitionEpoch < l.joiningEpoch { // an older ISR may lack a member
+		return
 	}
-	if len(isr.Members) > 0 && isr.PartitionEpoch >= l.joiningEpoch { // an older ISR may lack a member
-		l.highWatermark = max(l.highWatermark, slices.Min(offsets))
+	lowest := int64(math.MaxInt64)
+	for _, broker := range append(slices.Clip(isr.Members), l.stillJoining(isr)...) {
+		lowest = min(lowest, l.followers[broker].offset)
 	}
+	l.highWatermark = max(l.highWatermark, lowest)
 }
 
 // stillJoining returns the brokers that an earlier request may still add. The controller rejects a request with an old
@@ -107,8 +109,10 @@ func (l *Leader) NextISR(isr ISR, localEnd int64, now time.Time) (members []int3
 		}
 	}
 	l.joining, l.joiningEpoch = joining, isr.PartitionEpoch
-	members = slices.Sorted(slices.Values(append(members, joining...)))
-	return members, len(members) > 0 && !slices.Equal(members, slices.Sorted(slices.Values(isr.Members)))
+	changed = len(members) < len(isr.Members) || len(joining) > 0
+	members = append(members, joining...)
+	slices.Sort(members)
+	return members, changed && len(members) > 0
 }
 
 // HasHeardAll reports whether every member of the ISR has fetched, and so has truncated what it must not keep.

@@ -100,8 +100,9 @@ func (p *pass) original(t topic) kafka.Original {
 		o.Retention = messages.RetentionOf(p.configs(t))
 	}
 	o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
-	for key, value := range p.configs(t) {
-		if isLockKey(key) {
+	configs := p.configs(t)
+	for key := range targetLock {
+		if value, set := configs[key]; set {
 			o.Configs[key] = value
 		}
 	}

@@ -24,10 +24,14 @@ func assignedTo(broker int32, view *kafka.Snapshot) (partitions []kafka.Partitio
 
 // strays returns the partitions of other topics that have the guest among their replicas, in order.
 func (p *pass) strays() (strays []kafka.Partition) {
-	for _, now := range p.assigned {
-		stored := p.Stored.Named(now.Topic)
-		isNew := stored.Name != "" && stored.TargetID.IsZero() && hasWriteLock(p.View.Topics[now.Topic])
-		if stored.TargetID != now.TopicID && !isNew {
+	isStray := false
+	for i, now := range p.assigned {
+		if i == 0 || now.TopicID != p.assigned[i-1].TopicID {
+			stored := p.Stored.Named(now.Topic)
+			isNew := stored.Name != "" && stored.TargetID.IsZero() && hasWriteLock(p.View.Topics[now.Topic])
+			isStray = stored.TargetID != now.TopicID && !isNew
+		}
+		if isStray {
 			strays = append(strays, now)
 		}
 	}

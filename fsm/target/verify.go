@@ -15,8 +15,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// The partitions are visited in turn, each at most once per verifyPeriod. One read per verifyInterval covers all new
-// records of a quiet mirror, and a sample of a busy one.
+// The partitions are visited in turn, each at most once per verifyPeriod. One read per decision and verifyInterval
+// covers all new records of a quiet mirror, and a sample of a busy one.
 const verifyPeriod, verifyInterval = time.Second, 100 * time.Millisecond
 
 type verifier struct {
