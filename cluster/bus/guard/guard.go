@@ -163,6 +163,8 @@ func (g *Guard) Start(ctx context.Context, srv Server) {
 func (g *Guard) Close() {
 	g.stop()
 	g.work.Wait()
+	// A child process shares the lock from its fork until its exec, so closing the file may not release it.
+	_ = unix.Flock(int(g.file.Fd()), unix.LOCK_UN)
 	_ = g.file.Close() // ignore the error, because an outdated progress file is safe
 }
 
