@@ -343,12 +343,18 @@ func (i *image) store(p Partition) { i.partitions[partitionKey{p.TopicID, p.Part
 
 // clearEligible applies a ClearElrRecord, which names one topic or, with an empty name, all.
 func (i *image) clearEligible(r *recordReader) {
-	topic := r.CompactString()
-	for key, p := range i.partitions {
-		if (topic == "" || topic == p.Topic) && len(p.Eligible)+len(p.LastKnown) > 0 {
-			p.Eligible, p.LastKnown = nil, nil
-			p.PartitionEpoch++
-			i.partitions[key] = p
+	name := r.CompactString()
+	topics := i.topics
+	if name != "" {
+		topics = map[string]Topic{name: i.topics[name]}
+	}
+	for _, t := range topics {
+		for n := range t.Partitions {
+			if p := i.partitions[partitionKey{t.ID, n}]; len(p.Eligible)+len(p.LastKnown) > 0 {
+				p.Eligible, p.LastKnown = nil, nil
+				p.PartitionEpoch++
+				i.store(p)
+			}
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 // the right moment.
 func TestClearingEligibleLeadersRaisesThePartitionEpoch(t *testing.T) {
 	i := newImage()
+	i.topics["t"] = Topic{Partitions: 2}
 	i.store(Partition{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 0}, PartitionEpoch: 5, Eligible: []int32{1}})
 	i.store(Partition{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 1}, PartitionEpoch: 5})
 	for topic, want := range []int32{5, 6} {
