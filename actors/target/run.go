@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -23,14 +22,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-const (
-	// decideDelay is how soon a decision follows the end of an action.
-	decideDelay = 20 * time.Millisecond
-	// pollPerPartition lengthens the pause between two readings of many local logs, and between two decisions about them.
-	pollPerPartition = 100 * time.Microsecond
-	// actionTimeout limits each action, so that a broker that hangs is tried again.
-	actionTimeout = 10 * time.Second
-)
+// actionTimeout limits each action, so that a broker that hangs is tried again.
+const actionTimeout = 10 * time.Second
 
 // Job is the target or the handback for which a feed runs.
 type Job interface {
@@ -59,6 +52,7 @@ type run struct {
 	view     *kafka.Metadata
 	broker   *guest.Broker
 	throttle guest.Throttle
+	pace     pace
 	early    earlyGroups
 	workers  sync.WaitGroup
 	stop     func()
@@ -75,7 +69,6 @@ type observations struct {
 	policyErr      error
 	findings       plan.Findings // of the latest survey
 	surveyed       bool
-	partitions     int
 	transactional  []string
 	users          []protection.Finding
 	acls           *protection.Standby // only the fields about ACLs are set; nil until they have been read
@@ -133,10 +126,6 @@ func (r *run) observe(change func(*observations)) {
 	change(&r.seen)
 }
 
-func pollInterval(partitions int) time.Duration {
-	return max(guest.PollInterval, time.Duration(partitions)*pollPerPartition)
-}
-
 // Messages that the actor receives.
 type (
 	// decisionDue is a timer message. It is outdated if its time differs from the actor's dueAt.
@@ -164,7 +153,7 @@ func (a *feedActor) Receive(c actor.Context) {
 		a.run.mu.Lock()
 		urgent := a.run.feed.Done(m.action, a.run.node.Clock.Now())
 		a.run.mu.Unlock()
-		if urgent {
+		if urgent && !a.run.pace.isIdle(a.run.node.Clock.Now()) {
 			a.schedule(c, decideDelay)
 		}
 	}
@@ -181,8 +170,12 @@ func (a *feedActor) schedule(c actor.Context, delay time.Duration) {
 func (a *feedActor) decide(c actor.Context) {
 	r := a.run
 	a.dueAt = time.Time{}
-	a.schedule(c, pollInterval(r.observations().partitions))
-	d, before := r.decide(r.input())
+	in := r.input()
+	a.schedule(c, r.pace.interval(in.Now))
+	d, before := r.decide(in)
+	if !d.Steady {
+		r.pace.noteActivity(in.Now)
+	}
 	r.broker.SetUnfenced(d.Unfenced)
 	if d.Serves {
 		r.broker.Notify()
@@ -254,12 +247,12 @@ func (r *run) pollLogs(ctx context.Context) {
 		cancel()
 		r.mu.Lock()
 		r.feed.SetLogs(logs)
-		r.seen.partitions = len(logs.Of)
 		r.mu.Unlock()
+		changed := r.pace.noteLogs(before, logs)
 		// Always wake the fetches while a throttle is set, because nothing else tells them that they may continue.
-		if r.stored().ThrottleBytes > 0 || !maps.EqualFunc(before.Of, logs.Of, func(a, b feed.Log) bool { return a.Limit == b.Limit }) {
+		if r.stored().ThrottleBytes > 0 || changed {
 			r.broker.Notify()
 		}
-		_ = r.node.Clock.Sleep(ctx, pollInterval(len(logs.Of))) // the loop condition checks ctx
+		_ = r.node.Clock.Sleep(ctx, r.pace.interval(r.node.Clock.Now())) // the loop condition checks ctx
 	}
 }

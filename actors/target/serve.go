@@ -43,6 +43,7 @@ func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.Fo
 	current := r.feed.Served(resp.Read, c.last, err)
 	r.mu.Unlock()
 	if current {
+		r.pace.noteActivity(now)
 		r.throttle.Charge(len(c.batches), now)
 		resp.Batches, resp.Release = c.batches, c.release
 	} else if err == nil {

@@ -77,6 +77,8 @@ type Decision struct {
 	Unfenced bool
 	// Serves means that a waiting Fetch request may get another response now.
 	Serves bool
+	// Steady means that a target is merely being kept up to date, with no change under way and no problem.
+	Steady bool
 	Status Status
 }
 
@@ -163,7 +165,8 @@ func (f *Feed) Decide(in Input) Decision {
 		f.lanes[i].endPass()
 	}
 	defer func() { f.serves = false }()
-	return Decision{Actions: p.actions, Unfenced: f.unfenced, Serves: f.serves, Status: p.describe()}
+	steady := !f.handback && !p.waiting && len(p.problems) == 0
+	return Decision{Actions: p.actions, Unfenced: f.unfenced, Serves: f.serves, Steady: steady, Status: p.describe()}
 }
 
 func (p *pass) decide() {
