@@ -149,30 +149,68 @@ func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kafk
 // compareAll compares every partition of the candidates, and stores the results in them.
 func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error {
 	var names []string
-	var requests []messages.TopicPartition
-	var owners []*candidate
+	var leaders []kafka.Replica
+	byName := map[string]*candidate{}
 	for _, c := range candidates {
-		names, c.found = append(names, c.Name), make([]*feed.Adoption, len(c.leaders))
+		names = append(names, c.Name)
+		leaders = append(leaders, c.leaders...)
+		byName[c.Name] = c
+		c.found = make([]*feed.Adoption, len(c.leaders))
 		c.counts = make([]feed.Counts, len(c.leaders))
-		for _, leader := range c.leaders {
-			requests, owners = append(requests, leader.TopicPartition), append(owners, c)
-		}
 	}
 	groups, err := p.ReadGroups(ctx, names)
 	if err != nil {
 		return err
 	}
-	logs, errs := ReadLogs(ctx, p.Service, requests), make([]error, len(requests))
-	parallel.For(len(requests), parallelAdoptions, func(i int) {
-		err := logs[i].Err
-		if err == nil || p.reversal != nil { // the new source may have partitions that this cluster lacks
-			err = despitePurges(func() error { return p.compare(ctx, owners[i], requests[i].Partition, logs[i].Value, groups) })
+	for part := range slices.Chunk(leaders, rangesAtOnce) {
+		ranges := p.readRanges(ctx, part)
+		errs := make([]error, len(part))
+		parallel.For(len(part), parallelAdoptions, func(i int) {
+			compare := func(r logRanges) error { return p.compare(ctx, byName[part[i].Topic], r, groups) }
+			err := compare(ranges[i])
+			if errors.Is(err, kafka.ErrOutOfRange) {
+				err = despitePurges(func() error { return compare(p.readRanges(ctx, part[i:i+1])[0]) })
+			}
+			if err != nil {
+				errs[i] = fmt.Errorf("%s cannot be compared with the target: %w", part[i].TopicPartition, err)
+			}
+		})
+		if err := cmp.Or(errs...); err != nil {
+			return err
 		}
-		if err != nil {
-			errs[i] = fmt.Errorf("%s cannot be compared with the target: %w", requests[i], err)
+	}
+	return nil
+}
+
+// rangesAtOnce is the number of partitions whose offsets a plan reads together, shortly before it compares them.
+const rangesAtOnce = 256
+
+// logRanges has the offsets of the two logs that are compared for one partition.
+type logRanges struct {
+	target kafka.Range
+	source kafka.Range                 // in a reversal
+	local  guest.Result[feed.LocalLog] // otherwise
+}
+
+// readRanges returns the offsets for each of the target's leaders.
+func (p *planner) readRanges(ctx context.Context, leaders []kafka.Replica) []logRanges {
+	ranges := make([]logRanges, len(leaders))
+	partitions := make([]messages.TopicPartition, len(leaders))
+	onTarget := p.Cluster.Readable(ctx, leaders)
+	for i, leader := range leaders {
+		ranges[i].target = onTarget[leader]
+		partitions[i] = leader.TopicPartition
+	}
+	if p.reversal != nil {
+		for i, onSource := range p.reversal.readRanges(ctx, partitions) {
+			ranges[i].source = onSource
 		}
-	})
-	return cmp.Or(errs...)
+		return ranges
+	}
+	for i, local := range ReadLogs(ctx, p.Service, partitions) {
+		ranges[i].local = local
+	}
+	return ranges
 }
 
 // despitePurges repeats a comparison that failed because a Kafka cluster deleted records meanwhile. That happens all
@@ -189,15 +227,19 @@ func despitePurges(compare func() error) (err error) {
 
 // compare compares one partition on the target with the new source's log in a reversal, and otherwise with the local
 // log.
-func (p *planner) compare(ctx context.Context, c *candidate, partition int32, local feed.LocalLog, groups []kafka.Group) error {
+func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, groups []kafka.Group) error {
+	partition := ranges.target.Partition
+	local := ranges.local.Value
 	a := feed.NewAdoption(c.LocalTopic, c.adopted, c.leaders[partition], feed.Log{LocalLog: local}, p.Clock.Now())
 	c.found[partition] = a
-	host, err := openHostLog(ctx, p.Cluster, a.Host)
+	host, err := hostLog(ctx, p.Cluster, ranges.target)
 	read := localReader(ctx, p.Service, a.Comparison)
 	switch {
 	case err != nil:
 	case p.reversal != nil:
-		read, err = p.reversal.openLog(ctx, a)
+		read, err = p.reversal.openLog(ctx, a, ranges.source)
+	case ranges.local.Err != nil:
+		err = ranges.local.Err
 	case local.CompleteAt == 0 && host.Start < host.End:
 		err = errors.New("this cluster has no complete copy of it yet; wait for that with kagami status --wait 1h")
 	}

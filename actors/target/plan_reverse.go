@@ -303,12 +303,25 @@ func (r *reversal) readGrants(ctx context.Context) (err error) {
 	return err
 }
 
+// readRanges returns the offsets of partitions on the new source, in order.
+func (r *reversal) readRanges(ctx context.Context, partitions []messages.TopicPartition) (ranges []kafka.Range) {
+	var leaders []kafka.Replica
+	for _, tp := range partitions {
+		there := r.onSource[tp.Topic]
+		broker := int32(there.Partitions[tp.Partition].Leader.ID)
+		leaders = append(leaders, kafka.Replica{TopicPartition: tp, TopicID: there.ID, Broker: broker})
+	}
+	found := r.source.Readable(ctx, leaders)
+	for _, leader := range leaders {
+		ranges = append(ranges, found[leader])
+	}
+	return ranges
+}
+
 // openLog prepares a for a comparison with the new source's log in place of the local one, and returns a reader for
 // that log.
-func (r *reversal) openLog(ctx context.Context, a *feed.Adoption) (feed.LocalReader, error) {
-	there := r.onSource[a.Host.Topic]
-	leader := kafka.Replica{TopicPartition: a.Host.TopicPartition, TopicID: there.ID, Broker: int32(there.Partitions[a.Host.Partition].Leader.ID)}
-	log, err := openHostLog(ctx, r.source, leader)
+func (r *reversal) openLog(ctx context.Context, a *feed.Adoption, offsets kafka.Range) (feed.LocalReader, error) {
+	log, err := hostLog(ctx, r.source, offsets)
 	a.Log.Start, a.Log.End = log.Start, log.End
 	return func(offset int64) ([]byte, error) {
 		read, err := log.Read(offset, 1)
