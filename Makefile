@@ -216,11 +216,12 @@ handback-faults:
 	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_HANDBACK_SEEDS=$(or $(SEEDS),30) KAGAMI_HANDBACK_SEED=$(or $(SEED),1) \
 	  $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 120m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
 
-## target-faults: SEEDS runs with random faults, from SEED on, each of about a minute: odd ones of a standing target, and even
-##                ones in the steps of a reversal. Also a target of Kafka 3.9, and its upgrade.
+## target-faults: SEEDS runs with random faults, from SEED on, each of a few minutes: odd ones of a standing target that is also
+##                administered, and even ones in the steps of a reversal. Also each administrative change by itself, a
+##                target of Kafka 3.9, and its upgrade.
 target-faults:
 	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
-	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e
+	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|IsAdministered|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e
 
 EXACTLY_ONCE_RUNS := streams=20,streams39=10,lag=5,pipeline=5,connect=5
 

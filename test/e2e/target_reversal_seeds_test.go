@@ -131,7 +131,8 @@ func (s *reversalSeed) moveToC() (stop func()) {
 	default:
 		w.t.Log("promote")
 		s.exact = false
-		w.promote(nil)
+		w.promoteFrozen()
+		w.requirePromotionHolds(nil)
 		w.kagami(0, "target", "remove", "--yes")
 		w.kagami(0, "failover", "--yes")
 	}

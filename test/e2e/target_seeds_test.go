@@ -29,25 +29,44 @@ import (
 )
 
 // TestTargetSeeds disturbs three nodes, their source and their target while applications run. An odd seed does so while the target is
-// fed, then kills the source, and fails over or promotes. An even one is a [reversalSeed].
+// fed, and then applies some of the [targetChanges]. Once the status is protected a minute after the last of them, it
+// kills the source, and fails over or promotes. An even one is a [reversalSeed].
 // KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
 func TestTargetSeeds(t *testing.T) {
 	seeds, first := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0), EnvInt(t, "KAGAMI_TARGET_SEED", 1)
 	if seeds == 0 {
 		t.Skip("set KAGAMI_TARGET_SEEDS, or run make target-faults")
 	}
-	large, small := startProxiedTarget(t, 3, kafka.OtherClusterID), startProxiedTarget(t, 1, "")
-	for seed := first; seed < first+seeds; seed++ {
-		passed := t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			if seed%2 == 0 {
-				newReversalSeed(t, large, small, seed).run()
-			} else {
-				newTargetSeed(t, large, seed).run()
+	// runSeeds stops at the first failure, which may have left the clusters in any state.
+	runSeeds := func(t *testing.T, numbers []int, run func(t *testing.T, seed int)) {
+		t.Helper()
+		for _, seed := range numbers {
+			if !t.Run(fmt.Sprint(seed), func(t *testing.T) { run(t, seed) }) {
+				return
 			}
-		})
-		if !passed {
-			return
 		}
+	}
+	var byParity [2][]int
+	for seed := first; seed < first+seeds; seed++ {
+		byParity[seed%2] = append(byParity[seed%2], seed)
+	}
+	if odd := byParity[1]; len(odd) > 0 {
+		t.Run("standing", func(t *testing.T) {
+			c := startAdministeredTarget(t)
+			runSeeds(t, odd, func(t *testing.T, seed int) {
+				t.Helper()
+				runStandingSeed(newAdministration(t, c, seed))
+			})
+		})
+	}
+	if even := byParity[0]; len(even) > 0 {
+		t.Run("reversal", func(t *testing.T) {
+			large, small := startProxiedTarget(t, 3, kafka.OtherClusterID, nil), startProxiedTarget(t, 1, "", nil)
+			runSeeds(t, even, func(t *testing.T, seed int) {
+				t.Helper()
+				newReversalSeed(t, large, small, seed).run()
+			})
+		})
 	}
 }
 
@@ -57,12 +76,13 @@ type proxiedTarget struct {
 	links map[int][]*proxy.Faulty // by broker
 }
 
-func startProxiedTarget(t *testing.T, brokers int, clusterID string) proxiedTarget {
+// startProxiedTarget lets edit, unless it is nil, change the configs of each broker and add one listener.
+func startProxiedTarget(t *testing.T, brokers int, clusterID string, edit func(int, map[string]string)) proxiedTarget {
 	t.Helper()
 	c := proxiedTarget{links: map[int][]*proxy.Faulty{}}
 	var voters []string
 	for id := 1; id <= brokers; id++ {
-		for range 2 {
+		for range 3 {
 			link, err := proxy.NewFaulty(proxy.AnyPort, "")
 			require.NoError(t, err)
 			t.Cleanup(link.Close)
@@ -74,6 +94,9 @@ func startProxiedTarget(t *testing.T, brokers int, clusterID string) proxiedTarg
 		Brokers: brokers, ClusterID: clusterID,
 		Properties: settings(fmt.Sprint("min.insync.replicas=", min(brokers, 2)), "broker.session.timeout.ms=9000", "controller.quorum.voters="+strings.Join(voters, ",")),
 		EditProperties: func(id int, all map[string]string) {
+			if edit != nil {
+				edit(id, all)
+			}
 			var advertised []string
 			for i, listener := range strings.Split(all["listeners"], ",") {
 				name, address, _ := strings.Cut(listener, "://")
@@ -112,22 +135,6 @@ func prepareSeed(seed int) (_ *targetSeed, prefix string) {
 	s := &targetSeed{topics: []string{prefix + "plain", prefix + "txn", prefix + "out"}, acked: &acknowledgments{}, random: rand.New(rand.NewPCG(uint64(seed), 0))}
 	s.pipeline = pipelineStage{from: s.topics[1], to: s.topics[2]}
 	return s, prefix
-}
-
-func newTargetSeed(t *testing.T, c proxiedTarget, seed int) *targetSeed {
-	t.Helper()
-	s, prefix := prepareSeed(seed)
-	s.c, s.sourceNode = c, StartNode(t, NodeOptions{})
-	s.sourceAddr = s.sourceNode.Bootstrap()
-	fix := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{}))
-	fix.a = connectSide(t, "A", s.sourceNode.Bootstrap())
-	for _, topic := range s.topics {
-		fix.createTopic(topic, 3, 1)
-	}
-	fix.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+s.sourceNode.Bootstrap()))
-	s.fedTarget = fix.addTarget(c.Cluster, prefix)
-	t.Cleanup(func() { s.deleteTopics(s.onTarget.a) })
-	return s
 }
 
 func (s *targetSeed) deleteTopics(sides ...*Side) {
@@ -366,7 +373,7 @@ func (s *targetSeed) loseRecords() {
 	require.NoError(s.t, s.c.Restart(s.ctx, missing))
 }
 
-func (s *targetSeed) run() {
+func runStandingSeed(s *administration) {
 	stop := s.startApplications()
 	for range 2 {
 		healKagami := s.disturbKagami()
@@ -385,6 +392,7 @@ func (s *targetSeed) run() {
 	}
 	s.awaitProtected()
 	s.awaitFed(s.c.IDs(), s.topics...)
+	s.applyRandomChanges()
 
 	before := s.snapshotLogs(s.b, s.topics...)
 	stop = s.startApplications()
@@ -394,12 +402,13 @@ func (s *targetSeed) run() {
 	exact := s.random.IntN(2) == 0
 	if exact {
 		s.t.Log("fail over")
-		s.kagami(0, "failover", "--yes")
+		s.failOver()
 		s.onTarget.requireHandedBack(s.snapshotLogs(s.b, s.topics...))
 		s.requireUsable(before, func() {})
 	} else {
 		s.t.Log("promote")
-		s.promote(before)
+		s.requireMoved(s.promoteFrozen())
+		s.requirePromotionHolds(before)
 	}
 	s.requirePipelineContinues(exact)
 	s.requireNoTrace(s.topics...)
@@ -453,14 +462,19 @@ func (s *targetSeed) explainStall(failure *error) {
 	}
 }
 
-// promote freezes all nodes, which continue with their old view of the target once it has accepted records.
-func (s *targetSeed) promote(before map[messages.TopicPartition]logSnapshot) {
+// promoteFrozen freezes all nodes, promotes the target and returns the output.
+func (s *targetSeed) promoteFrozen() string {
 	for _, id := range s.nodes.IDs() {
 		require.NoError(s.t, s.nodes.Pause(id))
 	}
 	res, err := Run(s.ctx, "kagami", "target", "promote", "--yes", s.settings)
 	require.NoError(s.t, err)
 	require.Zero(s.t, res.Code, res.Stderr)
+	return res.Stdout
+}
+
+// requirePromotionHolds lets the frozen nodes continue with their old view of the target once it has accepted records.
+func (s *targetSeed) requirePromotionHolds(before map[messages.TopicPartition]logSnapshot) {
 	s.requireUsable(before, func() {
 		for _, id := range s.nodes.IDs() {
 			require.NoError(s.t, s.nodes.Continue(id))
