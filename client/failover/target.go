@@ -33,21 +33,27 @@ func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (
 	moved, names := op.findMoves(ctx, topicNames(op.selected)), topicNames(op.selected)
 	promoted, hasPromoted := protection.Find(m.Findings, protection.KindTargetPromoted)
 	var taken []string // the topics that may accept writes there
-	reason := "the target accepts writes to these topics"
 	for _, t := range report.Topics {
 		if _, selected := slices.BinarySearch(names, t.Name); selected && t.Stage != messages.TargetFed && (moved[t.Name] != "" || promoted.Names(t.Name)) {
 			taken = append(taken, t.Name)
-			if t.Stage == messages.TargetReleasing {
-				reason = "the handover may already have unlocked these topics on the target. " +
-					"To finish it, repair what kagami status names, and repeat kagami failover"
-			}
 		}
 	}
 	if len(taken) > 0 && (!op.AcceptDataLoss || op.At != nil) && (len(taken) == len(names) || hasPromoted) {
 		return none, newError(ErrMovedAway, taken, "nothing was changed, because %s. %s:%s",
-			reason, reclaimAdvice, bulletList(taken))
+			explainTaken(report.Topics, taken), reclaimAdvice, bulletList(taken))
 	}
 	return report, nil
+}
+
+// explainTaken says why the topics in taken cannot simply become writable on this cluster.
+func explainTaken(topics []messages.TargetTopic, taken []string) string {
+	for _, t := range topics {
+		if t.Stage == messages.TargetReleasing && slices.Contains(taken, t.Name) {
+			return "the handover may already have unlocked these topics on the target. " +
+				"To finish it, repair what kagami status names, and repeat kagami failover"
+		}
+	}
+	return "the target accepts writes to these topics"
 }
 
 // checkUsableCopy fails if the usable copy is the target's earlier one, unless the operator has chosen this cluster.
