@@ -42,7 +42,8 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
-	if err := s.checkStartPatterns(ctx, r, req); err != nil {
+	patterns := messages.StartMirrorTopics{Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns}
+	if err := s.checkStartPatterns(ctx, r, patterns, len(topics)); err != nil {
 		return nil, err
 	}
 	items := make([]messages.Item, len(topics))
@@ -90,11 +91,12 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 
 // checkStartPatterns requires ALTER_CONFIGS on the topics that the request's patterns select. That
 // includes the source's topics which the request does not name, because discovery starts them.
-func (s *Server) checkStartPatterns(ctx context.Context, r *request, req *wire.StartMirrorTopicsRequest) error {
-	selected := len(req.Topics)
+// named counts the topics that it names.
+func (s *Server) checkStartPatterns(ctx context.Context, r *request, start messages.StartMirrorTopics, named int) error {
+	selected := named
 	// A client with ALTER on the cluster need not wait for the source.
-	if len(req.IncludePatterns) > 0 && s.unprivileged(r) != "" {
-		planned, err := s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
+	if len(start.Include) > 0 && s.unprivileged(r) != "" {
+		planned, err := s.deps.Planner.PlanStart(ctx, start)
 		if err != nil {
 			return err
 		}
@@ -105,5 +107,5 @@ func (s *Server) checkStartPatterns(ctx context.Context, r *request, req *wire.S
 		}
 		selected += len(planned)
 	}
-	return s.checkPatternPermissions(r, req.MirrorName, slices.Concat(req.IncludePatterns, req.ExcludePatterns), selected)
+	return s.checkPatternPermissions(r, start.Mirror, slices.Concat(start.Include, start.Exclude), selected)
 }

@@ -6,9 +6,14 @@ package broker
 // node leads. It runs on the node because only nodes have the source's credentials. It requires
 // DESCRIBE on the mirror and omits topics that the client may not describe. With ListOnly, it
 // only lists the source's topics, so that a client can start them without those credentials.
+//
+// With AuthorizeKey, it only runs the permission checks of a start or a stop. That is not a field of
+// those requests, because a node that does not know the field would carry them out.
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"kagami/messages"
@@ -20,13 +25,45 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 	resp := wire.NewPtrPlanMirrorStartResponse()
 	resp.Topics = []wire.PlanMirrorStartResponsePlannedTopic{}
 	err := s.checkPlan(r, req)
-	if err == nil && req.ListOnly {
+	switch {
+	case req.AuthorizeKey != 0:
+		err = s.authorizeMirrorChange(ctx, r, req)
+	case err != nil:
+	case req.ListOnly:
 		err = s.listSourceTopics(ctx, r, req, resp)
-	} else if err == nil {
+	default:
 		err = s.planStart(ctx, r, req, resp)
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	return respond(resp)
+}
+
+// authorizeMirrorChange returns the error that a start or a stop would get for lack of a permission.
+func (s *Server) authorizeMirrorChange(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest) error {
+	mirror := req.MirrorName
+	topics := make([]messages.MirrorTopic, len(req.AuthorizeTopics))
+	for i, name := range req.AuthorizeTopics {
+		topics[i].Name = name
+	}
+	switch req.AuthorizeKey {
+	case wire.KeyStartMirrorTopics:
+		err := cmp.Or(s.checkMirrorChange(r, mirror, topics), s.checkForcePermission(r, req.Force, topics))
+		if errors.Is(err, messages.ErrUnknownMirror) && !s.allowed(r, OpCreate, KindClusterMirror, mirror) {
+			return r.denied(OpCreate, KindClusterMirror, mirror)
+		}
+		if err != nil {
+			return err
+		}
+		start := messages.StartMirrorTopics{Mirror: mirror, Include: req.IncludePatterns, Exclude: req.ExcludePatterns}
+		return s.checkStartPatterns(ctx, r, start, len(topics))
+	case wire.KeyStopMirrorTopics:
+		err := s.checkStop(r, &wire.StopMirrorTopicsRequest{MirrorName: mirror, Patterns: req.IncludePatterns}, topics)
+		if err != nil || !req.Force {
+			return err
+		}
+		return s.checkRewindPermission(r, req.AuthorizeTopics)
+	}
+	return fmt.Errorf("%w: API key %d has no dry run", messages.ErrInvalidRequest, req.AuthorizeKey)
 }
 
 func (s *Server) listSourceTopics(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse) error {

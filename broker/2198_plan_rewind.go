@@ -100,15 +100,25 @@ func (s *Server) hideFromPlan(r *request, plan *messages.RewindPlan) {
 	}
 }
 
-// prepareRewind returns the rewind of a stop, unless its plan refuses it. A rewind removes records, so it requires DELETE on the topics.
+// checkRewindPermission requires DELETE on the topics, because a rewind removes records.
+func (s *Server) checkRewindPermission(r *request, topics []string) error {
+	for _, topic := range topics {
+		if !s.allowed(r, OpDelete, KindTopic, topic) {
+			return r.denied(OpDelete, KindTopic, topic)
+		}
+	}
+	return nil
+}
+
+// prepareRewind returns the rewind of a stop, unless its plan refuses it.
 func (s *Server) prepareRewind(ctx context.Context, r *request, req *wire.StopMirrorTopicsRequest) (*messages.Rewind, error) {
 	q := messages.RewindRequest{Action: messages.RewindPreview, Mirror: req.MirrorName, Keep: req.KeepTopics, AcceptLoss: req.AcceptLoss}
 	q.At = req.RewindToMs
 	for _, t := range req.Topics {
-		if !s.allowed(r, OpDelete, KindTopic, t.TopicName) {
-			return nil, r.denied(OpDelete, KindTopic, t.TopicName)
-		}
 		q.Topics = append(q.Topics, t.TopicName)
+	}
+	if err := s.checkRewindPermission(r, q.Topics); err != nil {
+		return nil, err
 	}
 	plan, err := s.deps.Rewinds.Plan(ctx, q)
 	if err != nil {

@@ -23,6 +23,9 @@ func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name strin
 // isPartOfStop reports whether r needs op to stop topics, or to set their write fence on the source in a
 // switchover. No copied ACL may prevent that.
 func isPartOfStop(r *request, op Operation) bool {
+	if dryRun, ok := r.body.(*wire.PlanMirrorStartRequest); ok {
+		return dryRun.AuthorizeKey == wire.KeyStopMirrorTopics
+	}
 	return r.api.key == wire.KeyStopMirrorTopics || r.api.key == wire.KeyRelayToSource && op == OpAlterConfigs
 }
 

@@ -85,6 +85,11 @@ type MirrorStatus struct {
 // Advise sets m.Situation, with commands that use conn. [Client.Status] uses the client's seed brokers and no config file.
 func (m *MirrorStatus) Advise(conn protection.Connection) { m.Situation = m.view.Situation(conn) }
 
+// HasPendingChecks reports whether findings may be missing, because the mirror's coordinator has not run all checks yet.
+func (m MirrorStatus) HasPendingChecks() bool {
+	return m.view.Report != nil && len(m.view.Report.Pending) > 0
+}
+
 // IsSuspended reports whether the partition is paused or held, so that waiting does not make it catch up.
 func (p DescribedPartition) IsSuspended() bool {
 	return p.State == messages.StatePaused.String() || p.Hold != ""

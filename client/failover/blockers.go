@@ -163,9 +163,12 @@ func (s *switchover) checkISRs(ctx context.Context, m client.MirrorStatus) (bloc
 // on the source, but not for a damaged copy.
 func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
 	return slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-		excused := waived[p.Topic] && !p.Protection.Damaged
-		return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver && !excused
+		return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver && !isExcused(p, waived)
 	})
+}
+
+func isExcused(p client.DescribedPartition, waived map[string]bool) bool {
+	return waived[p.Topic] && !p.Protection.Damaged
 }
 
 // findUncopied describes the selected source topics that the mirror will not copy, or not completely, until the operator acts.
@@ -419,7 +422,7 @@ func isPermanent(err error) bool {
 	_, denied := errors.AsType[*kadm.AuthError](err)
 	return denied || slices.ContainsFunc([]error{
 		kerr.TopicAuthorizationFailed, kerr.GroupAuthorizationFailed, kerr.ClusterAuthorizationFailed,
-		messages.ErrTopicNotAuthorized, messages.ErrMirrorNotAuthorized,
+		messages.ErrTopicNotAuthorized, messages.ErrMirrorNotAuthorized, messages.ErrClusterNotAuthorized,
 	}, func(target error) bool { return errors.Is(err, target) })
 }
 

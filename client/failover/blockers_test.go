@@ -38,5 +38,5 @@ func TestRiskOfANewerNodeBlocksASwitchoverToATarget(t *testing.T) {
 		{Kind: protection.KindGroupsStreams, Risk: true, Text: "another risk"},
 	}}
 	m.Target = &protection.Target{Phase: messages.TargetFeeding}
-	require.Equal(t, []string{"unknown risk", "risk of the target"}, targetBlockers(m))
+	require.Equal(t, []string{"unknown risk", "risk of the target"}, standbyBlockers(m))
 }

@@ -9,10 +9,13 @@ import (
 )
 
 // The kinds of [Error]. Any other error before the stop leaves the mirror running. An error that comes
-// with a [Report] means that the topics are writable, but a later step must be repeated.
+// with a [Report] means that the topics are writable, but a later step must be repeated, unless that is the
+// report of a dry run.
 var (
 	// ErrNoTopics means that a pattern selects no topic. Nothing was changed.
 	ErrNoTopics = errors.New("no topic is selected")
+	// ErrNotPermitted means that a check has found an ACL that the caller lacks. Nothing was changed.
+	ErrNotPermitted = errors.New("the user lacks a permission")
 	// ErrCannotRewind means that the time of a rewind is not available for some topics. Nothing was changed.
 	ErrCannotRewind = errors.New("the topics cannot be rewound")
 	// ErrSplitsTransactions means that the selection has only some of the topics of a consistent point. Its
@@ -21,6 +24,9 @@ var (
 	// ErrWouldLose means that a switchover cannot be lossless until someone acts, for example because a partition
 	// is paused or a group needs records that the copy lacks. Nothing was changed.
 	ErrWouldLose = errors.New("the switchover would lose records")
+	// ErrNotReady means that a dry run has found something other than clients for which a switchover would wait, such
+	// as a target that cannot take over.
+	ErrNotReady = errors.New("the clusters are not ready for a switchover")
 	// ErrNotDrained means that the context ended before the source was idle and the copy complete. The
 	// mirror keeps running.
 	ErrNotDrained = errors.New("the source is not drained")

@@ -210,6 +210,9 @@ func (op *operation) isRepeated(m client.MirrorStatus) bool {
 
 // confirmAndStop makes the changes of a failover. rewind may be nil.
 func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) (client.TopicResults, error) {
+	if err := op.checkBeforeRemoval(ctx, m, rewind); err != nil {
+		return nil, err
+	}
 	if !op.isRepeated(m) {
 		if err := op.Confirm(Plan{Status: m, Topics: mirroredTopics(m), Rewind: rewind}); err != nil {
 			return nil, err
@@ -232,7 +235,7 @@ func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, 
 
 // Preview returns the report that [Failover] would give now, and the status behind it. It changes nothing and does
 // not call Options.Confirm. While the source accepts writes, the figures keep changing. It fails with [ErrStopPending] if the
-// mirror's target could not take over.
+// mirror's target could not take over. If the caller may not fail over, the report comes with [ErrNotPermitted].
 func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, client.MirrorStatus, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
@@ -264,11 +267,12 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	}
 	report.addNotes(m, m)
 	op.announceRemaining(m)
+	denied := op.checkPermissions(ctx, m, rewind)
 	if m.Target.IsStuck() && !o.ToKagami {
-		return nil, m, newError(ErrStopPending, m.Target.Stuck, "a failover would not finish, because %s. Repair the target first, select other topics with --topics, "+
-			"or run kagami failover --to kagami to make the topics writable here. These would wait:%s", m.Target.Obstacle(), bulletList(m.Target.Stuck))
+		stall := newError(ErrStopPending, m.Target.Stuck, "%s These would wait:%s", DescribeStall(m), bulletList(m.Target.Stuck))
+		return nil, m, errors.Join(stall, denied)
 	}
-	return report, m, nil
+	return report, m, denied
 }
 
 // beginFailover is like begin. It waits briefly until the cost of the rollback is known, which it is not for a moment

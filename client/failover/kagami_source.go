@@ -83,35 +83,60 @@ func readWriteFences(ctx context.Context, cl *kgo.Client, topics []string) (map[
 	return fences, nil
 }
 
-// setWriteFence makes the source reject writes to the topics. It skips topics that the source mirrors
-// from this cluster, which are read-only there already. It returns the number of new write fences.
-func (s *switchover) setWriteFence(ctx context.Context, topics []string) (added int, _ error) {
+// findUnfenced returns the topics that still need the write fence. It fails if this switchover must not set it.
+func (s *switchover) findUnfenced(ctx context.Context, topics []string) ([]string, error) {
 	// Before setting the write fence, check that we may describe the topics' configs on the destination.
 	// If the switchover gives up, liftWriteFence unfences only the topics whose mirror.name config there
 	// shows that they are still mirrored. A topic whose configs we may not describe would keep its write fence.
 	if _, err := readWriteFences(ctx, s.dst.Kgo(), topics); err != nil {
-		return 0, fmt.Errorf("destination: %w", err)
+		return nil, fmt.Errorf("destination: %w", err)
 	}
 	reversed, _, err := s.readReversed(ctx)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	fences, err := readWriteFences(ctx, s.src, topics)
 	if err != nil {
-		return 0, fmt.Errorf("source: %w", err)
+		return nil, fmt.Errorf("source: %w", err)
 	}
 	for topic, value := range fences {
 		if value != s.writeFenceValue() {
-			return 0, fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
+			return nil, fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
 		}
 	}
-	topics = slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" })
+	return slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" }), nil
+}
+
+func (s *switchover) writeFence() kadm.AlterConfig {
+	return kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.writeFenceValue())}
+}
+
+// validateWriteFence is the dry run of setWriteFence.
+func (s *switchover) validateWriteFence(ctx context.Context, topics []string) error {
+	topics, err := s.findUnfenced(ctx, topics)
+	if err != nil || len(topics) == 0 {
+		return err
+	}
+	changes := []kadm.AlterConfig{s.writeFence()}
+	if err := firstAlterError(kadm.NewClient(s.src).ValidateAlterTopicConfigs(ctx, changes, topics...)); err != nil {
+		return fmt.Errorf("writes could not be fenced on the source: %w", err)
+	}
+	return nil
+}
+
+// setWriteFence makes the source reject writes to the topics. It skips topics that the source mirrors
+// from this cluster, which are read-only there already. It returns the number of new write fences.
+func (s *switchover) setWriteFence(ctx context.Context, topics []string) (added int, _ error) {
+	topics, err := s.findUnfenced(ctx, topics)
+	if err != nil {
+		return 0, err
+	}
 	// Wait for the response even after a timeout or an interrupt. An abandoned request could set the
 	// fence after liftWriteFence has looked for it.
 	defer s.overtime()()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeFenceTimeout)
 	defer cancel()
-	if err := s.alterWriteFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.writeFenceValue())}); err != nil {
+	if err := s.alterWriteFence(ctx, topics, s.writeFence()); err != nil {
 		return 0, fmt.Errorf("fence writes on the source: %w", err)
 	}
 	if len(topics) > 0 {
@@ -169,7 +194,10 @@ func (s *switchover) alterWriteFence(ctx context.Context, topics []string, chang
 	if len(topics) == 0 {
 		return nil
 	}
-	responses, err := kadm.NewClient(s.src).AlterTopicConfigs(ctx, []kadm.AlterConfig{change}, topics...)
+	return firstAlterError(kadm.NewClient(s.src).AlterTopicConfigs(ctx, []kadm.AlterConfig{change}, topics...))
+}
+
+func firstAlterError(responses kadm.AlterConfigsResponses, err error) error {
 	for _, r := range responses {
 		if err == nil && r.Err != nil {
 			err = fmt.Errorf("ALTER_CONFIGS on topic %s: %s", r.Name, cmp.Or(r.ErrMessage, r.Err.Error()))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -68,39 +69,14 @@ type switchover struct {
 //
 // Switchover returns both a report and an error if the topics are writable but a later step failed,
 // such as the check that the source accepted no late write. Its errors include [ErrNoTopics],
-// [ErrWouldLose], [ErrNotDrained], [ErrStopPending] and [ErrSourceInUse].
+// [ErrNotPermitted], [ErrWouldLose], [ErrNotDrained], [ErrStopPending] and [ErrSourceInUse].
 func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Report, error) {
-	op, m, err := begin(ctx, dst, o.Options)
+	s, m, err := beginSwitchover(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
-	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR, overtime: o.Overtime}
-	if s.overtime == nil {
-		s.overtime = func() func() { return func() {} }
-	}
-	if o.ConnectSource == nil {
-		o.ConnectSource = connectSource
-	}
-	if s.configs, err = dst.MirrorConfigs(ctx, m.Name); err != nil {
-		return nil, err
-	}
-	if s.selection, err = dst.MirrorPatterns(ctx, m.Name, s.configs); err != nil {
-		return nil, err
-	}
-	if s.copiesGroup, err = groupFilter(s.configs); err != nil {
-		return nil, err
-	}
-	if s.src, err = o.ConnectSource(ctx, m.Name, s.configs); err != nil {
-		return nil, err
-	}
 	defer s.src.Close()
-	if err := s.identifyClusters(ctx, m, o.Reverse != nil); err != nil {
-		return nil, err
-	}
-	if m, err = s.leaveOutFinished(ctx, m); err != nil {
-		return nil, err
-	}
-	if err := s.preflight(ctx, m); err != nil {
+	if m, err = s.checkPreconditions(ctx, m, o.Reverse != nil); err != nil {
 		return nil, err
 	}
 	if err := s.confirmPlan(m); err != nil {
@@ -137,6 +113,49 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finishWhatIsLeft(ctx, m, idle, o.Reverse, report)
 }
 
+// beginSwitchover is like begin, and also connects to the source. The caller must close that client.
+func beginSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*switchover, client.MirrorStatus, error) {
+	op, m, err := begin(ctx, dst, o.Options)
+	if err != nil {
+		return nil, m, err
+	}
+	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR, overtime: o.Overtime}
+	if s.overtime == nil {
+		s.overtime = func() func() { return func() {} }
+	}
+	if o.ConnectSource == nil {
+		o.ConnectSource = connectSource
+	}
+	if s.configs, err = dst.MirrorConfigs(ctx, m.Name); err != nil {
+		return nil, m, err
+	}
+	if s.selection, err = dst.MirrorPatterns(ctx, m.Name, s.configs); err != nil {
+		return nil, m, err
+	}
+	if s.copiesGroup, err = groupFilter(s.configs); err != nil {
+		return nil, m, err
+	}
+	if s.src, err = o.ConnectSource(ctx, m.Name, s.configs); err != nil {
+		return nil, m, err
+	}
+	return s, m, nil
+}
+
+// checkPreconditions fails if the switchover cannot succeed, however long it waits. It returns m with the topics to move.
+func (s *switchover) checkPreconditions(ctx context.Context, m client.MirrorStatus, reverse bool) (client.MirrorStatus, error) {
+	if err := s.identifyClusters(ctx, m, reverse); err != nil {
+		return m, err
+	}
+	m, err := s.leaveOutFinished(ctx, m)
+	if err != nil {
+		return m, err
+	}
+	if err := s.checkPermissions(ctx, m, nil); err != nil {
+		return m, err
+	}
+	return m, s.preflight(ctx, m)
+}
+
 // confirmPlan asks the operator, unless the switchover has nothing left to stop or fence.
 func (s *switchover) confirmPlan(m client.MirrorStatus) error {
 	plan := Plan{Status: m, Topics: mirroredTopics(m), FenceSource: s.canWriteFence}
@@ -145,6 +164,9 @@ func (s *switchover) confirmPlan(m client.MirrorStatus) error {
 	}
 	if len(plan.Topics) == 0 {
 		return nil
+	}
+	if blockers := standbyBlockers(m); len(blockers) > 0 && len(mirroredTopics(m)) > 0 {
+		s.logf("Warning: the standby is not ready, and the mirror keeps running until it is: %s", escape.OneLine(blockers[0]))
 	}
 	return s.Confirm(plan)
 }
@@ -313,7 +335,9 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 // drain waits until the source is idle and the destination has all of its records and group
 // offsets. If the source is a Kagami cluster, drain also makes it reject writes to the topics.
 func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sourceState, _ error) {
-	defer s.startSync(ctx)()
+	awaitSync := sync.OnceFunc(s.startSync(ctx))
+	defer awaitSync()
+	var synced bool
 	var blockers []string
 	var watch activity
 	for {
@@ -324,7 +348,7 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		if err == nil {
 			m = now
 			found, waived, err = s.checkISRs(ctx, m)
-			found = append(found, targetBlockers(m)...)
+			found = append(found, standbyBlockers(m)...)
 			holding, _ := s.findHolder(ctx, m) // findBlockers reports the errors of the same requests
 			if stuck := append(findPaused(m), holding...); len(stuck) > 0 {
 				return m, idle, newError(ErrWouldLose, stuck, "cannot switch over without loss, so the mirror keeps running:%s", bulletList(stuck))
@@ -333,7 +357,7 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
-		behind := isBehind(m, waived) || len(targetBlockers(m)) > 0
+		behind := isBehind(m, waived) || len(standbyBlockers(m)) > 0
 		if topics := mirroredTopics(m); err == nil && s.canWriteFence && !behind && !slices.Equal(topics, s.writeFenced) {
 			s.writeFenced, watch = topics, activity{}
 			if _, err := s.setWriteFence(ctx, topics); err != nil {
@@ -356,6 +380,10 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 			blockers = []string{fmt.Sprintf("the source has not yet been idle for %s", s.quiet)}
 		case err == nil && !coveredSince(m, readAt.Sub(watch.since)):
 			blockers = []string{"the source's brokers have not yet confirmed that the copy is complete"}
+		case err == nil && !synced: // the sync also runs the checks, so only a later status may allow the stop
+			awaitSync()
+			synced = true
+			continue
 		case err == nil:
 			s.logf("The source is idle, and all records and group offsets have been copied.")
 			return m, idle, nil

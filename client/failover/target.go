@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -70,6 +71,38 @@ func (op *operation) checkUsableCopy(m client.MirrorStatus) error {
 	return nil
 }
 
+// DescribeStall says in one line why the stuck target of m could not take over, and what the operator can do. The text
+// begins in lower case and ends with a period.
+func DescribeStall(m client.MirrorStatus) string {
+	return "a failover would not finish, because " + escape.OneLine(m.Target.Obstacle()) + ". " + stallChoices
+}
+
+const stallChoices = "Repair the target (kagami check prints the fixes), or run kagami failover --to kagami to make the " +
+	"topics writable here."
+
+// stallPatience is how long a target must be stuck during a handover before the operator is offered the choices.
+const stallPatience = 5 * time.Second
+
+// stallWatch notices that a handover has stalled.
+type stallWatch struct {
+	since     time.Time // zero while the target is not stuck
+	announced bool
+}
+
+// isDue returns true once, when the target has been stuck for stallPatience.
+func (w *stallWatch) isDue(target *protection.Target, now time.Time) bool {
+	switch {
+	case !target.IsStuck():
+		w.since = time.Time{}
+	case w.since.IsZero():
+		w.since = now
+	case !w.announced && now.Sub(w.since) >= stallPatience:
+		w.announced = true
+		return true
+	}
+	return false
+}
+
 // announceRemaining says how much of an adoption a failover has to finish.
 func (op *operation) announceRemaining(m client.MirrorStatus) {
 	if m.Target.IsIncomplete() && !op.ToKagami {
@@ -118,17 +151,26 @@ func (op *operation) findMoves(ctx context.Context, topics []string) map[string]
 	return moves
 }
 
-// targetBlockers returns what keeps a switchover from moving the topics to the mirror's target, which may only be declared so far.
-func targetBlockers(m client.MirrorStatus) (blockers []string) {
-	if m.Target != nil && !m.Target.Fed() {
-		return nil
-	}
+// standbyBlockers returns what would keep the topics from becoming writable after the stop, or the applications from
+// using them. The mirror's target may only be declared so far.
+func standbyBlockers(m client.MirrorStatus) (blockers []string) {
+	hasEnded := m.Target != nil && !m.Target.Fed()
 	for _, f := range m.Findings {
 		// A kind that only a newer node knows may be about the target.
-		concernsTarget := f.Kind.OfTarget() || m.Target != nil && f.Kind.Check() == protection.CheckOther
-		if f.Risk && concernsTarget && f.Kind != protection.KindTargetPending {
-			blockers = append(blockers, f.String())
+		concernsTarget := f.Kind.OfTarget() || (m.Target != nil && f.Kind.Check() == protection.CheckOther)
+		blocks := concernsTarget && !hasEnded && f.Kind != protection.KindTargetPending
+		if f.Risk && blocks {
+			blockers = append(blockers, strings.TrimSuffix(f.String()+". "+f.Fix, ". "))
 		}
+	}
+	switch {
+	case len(blockers) > 0:
+	case m.Target.IsStuck(): // the risk is waived, or has not lasted long enough to be one
+		blockers = []string{m.Target.Obstacle()}
+	case m.Situation.Name == protection.StatusUnknown:
+		blockers = []string{"the mirror's coordinator does not respond"}
+	case m.Target.Fed() && m.HasPendingChecks():
+		blockers = []string{"not all checks have run against the target yet"}
 	}
 	return blockers
 }
@@ -143,6 +185,7 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 	var waiting []string
 	var shown string
 	var shownAt time.Time
+	var stall stallWatch
 	for {
 		if promoted, found := protection.Find(m.Findings, protection.KindTargetPromoted); found && slices.ContainsFunc(moving, promoted.Names) {
 			return newError(ErrMovedAway, []string{promoted.String()}, "mirroring has stopped, but the target was not completed:%s", bulletList([]string{promoted.String()}))
@@ -167,6 +210,9 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 				shown, shownAt = escape.OneLine(pending.Clause()), now
 			}
 			op.Progress(Event{Stopping, "Waiting: " + shown, int64(left)})
+		}
+		if stall.isDue(m.Target, op.clock.Now()) {
+			op.logf("Warning: the handover waits, because %s. %s", escape.OneLine(m.Target.Obstacle()), stallChoices)
 		}
 		if op.clock.Sleep(ctx, targetPollInterval) != nil {
 			return newError(ErrStopPending, waiting, "%w; the handover continues on the cluster, so repeat the command to keep waiting. "+

@@ -87,6 +87,7 @@ func (m declaredMirror) apply(ctx context.Context, c *client.Client, dryRun bool
 	case m.target == nil:
 	case dryRun && result.Created:
 		applied.Notes = append(applied.Notes, "the target cannot be checked before the mirror exists")
+		err = c.AuthorizeCluster(ctx, messages.ACLAlter)
 	default:
 		applied.Target, err = m.applyTarget(ctx, c, dryRun)
 	}

@@ -63,16 +63,16 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 		o.Latest, o.ToKagami, o.AcceptDataLoss, o.Keep = *latest, *to != "", *acceptLoss, messages.ParseList(*keep)
 		if *dryRun {
 			report, m, err := failover.Preview(ctx, dst, o)
-			if err != nil {
+			if report == nil {
 				return nil, err
 			}
 			if report.Rewind != nil {
-				return report, printRewindPreview(cmd, m, report.Rewind)
+				return report, errors.Join(err, printRewindPreview(cmd, m, report.Rewind))
 			}
 			if o.ToKagami && m.Target.Fed() {
 				printf(cmd.ErrOrStderr(), "The target would be removed from the whole mirror.\n")
 			}
-			return report, printPreview(cmd, m, *latest)
+			return report, errors.Join(err, printPreview(cmd, m, *latest))
 		}
 		o.Confirm = func(p failover.Plan) error { return confirmFailover(cmd, o, p, confirm) }
 		return failover.Failover(ctx, dst, o)
@@ -146,8 +146,8 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
 	}
 	printWindowEnd(w, m, o.All)
-	if m.Target.IsStuck() {
-		printf(w, "Warning: %s.\n", escape.OneLine(m.Target.Obstacle()))
+	if m.Target.IsStuck() && cmd.Flag("to").Value.String() == "" {
+		printf(w, "Warning: %s\n", completeCommands(cmd, failover.DescribeStall(m)))
 	}
 	if m.Situation.Name == protection.SourceRefuses {
 		printf(w, "The source refuses this cluster, but seems to be running. Unless you stop its clients, both clusters will take writes.\n")
@@ -194,7 +194,7 @@ and group offsets have been copied. Then make the topics writable, and check tha
 
 A Kagami source is first made to reject writes. On a timeout or an interrupt before the topics are stopped, that
 fence is lifted and the mirror keeps running. The command can be repeated at any point.`,
-		Example: "  kagami switchover\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
+		Example: "  kagami switchover --dry-run\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
 	}
 	var o failover.SwitchoverOptions
 	fs, timeout := cmd.Flags(), addTimeoutFlag(cmd, failoverTimeout)
@@ -202,6 +202,7 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
 	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
 	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
+	dryRun := fs.Bool("dry-run", false, "check that a switchover could finish, name the active clients, and change nothing")
 	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error) (_ *failover.Report, err error) {
 		o.Options = common
@@ -229,6 +230,9 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 			}
 			return kafkacli.ConnectSource(ctx, configs, source)
 		}
+		if *dryRun {
+			return nil, rehearseSwitchover(ctx, cmd, dst, o)
+		}
 		o.Confirm = func(p failover.Plan) error {
 			for _, f := range screen.Findings(p.Status.Findings, showsAll(cmd)) {
 				if f.Kind == protection.KindTargetMembers {
@@ -245,6 +249,49 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 		return failover.Switchover(ctx, dst, o)
 	})
 	return cmd
+}
+
+// rehearseSwitchover runs and prints the dry run of a switchover.
+func rehearseSwitchover(ctx context.Context, cmd *cobra.Command, dst *client.Client, o failover.SwitchoverOptions) error {
+	r, err := failover.PreviewSwitchover(ctx, dst, o)
+	w := cmd.OutOrStdout()
+	switch {
+	case err != nil:
+		return err
+	case isSet(cmd, "json"):
+		return printJSON(w, r)
+	case len(r.Topics) == 0:
+		printf(w, "%s\n", alreadyStopped)
+		return nil
+	}
+	where := "this cluster"
+	if r.Target != "" {
+		where = "the target " + escape.OneLine(r.Target)
+	}
+	printf(w, "Nothing was changed. A switchover would make %s of mirror %s writable on %s.\n",
+		plural.Count(len(r.Topics), "topic"), r.Mirror, where)
+	if r.FenceSource {
+		printf(w, "It would first make the source reject writes.\n")
+	}
+	list := func(title, noun string, items []string) {
+		shown, more := screen.First(items, showsAll(cmd))
+		if len(shown) > 0 {
+			printf(w, "\n%s:\n", title)
+		}
+		for _, item := range shown {
+			printf(w, "  %s\n", escape.OneLine(item))
+		}
+		if more > 0 {
+			printf(w, "  %s\n", screen.More(more, noun))
+		}
+	}
+	list("At present, it would wait because", "reason", r.WaitsFor)
+	var denials []string
+	for _, d := range r.Denials {
+		denials = append(denials, d.ACL)
+	}
+	list("These ACLs were copied from the source, and would deny writes until you remove them", "denial", denials)
+	return nil
 }
 
 const retireQuestion = "the status, the health check and the alerts will no longer report writes to the source that are not copied. Retire?"
@@ -325,7 +372,7 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 				return
 			}
 			meter.Clear()
-			printf(cmd.ErrOrStderr(), "%s\n", e.Text)
+			printf(cmd.ErrOrStderr(), "%s\n", completeCommands(cmd, e.Text))
 		}
 		report, err := run(cmd.Context(), client.Wrap(cl), o, confirm)
 		meter.Clear()

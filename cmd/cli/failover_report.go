@@ -18,6 +18,9 @@ import (
 	"kagami/internal/timefmt"
 )
 
+// alreadyStopped is the result of a dry run that has nothing left to do.
+const alreadyStopped = "Nothing was changed. An earlier command has already stopped the selected topics; see kagami status."
+
 // reportPage is the text of a failover's, a switchover's or a rewind's report: the result, the losses, and the next steps.
 type reportPage struct {
 	*failover.Report
@@ -28,7 +31,7 @@ type reportPage struct {
 func (r reportPage) print(w io.Writer) error {
 	switch {
 	case r.Repeated && r.DryRun:
-		printf(w, "Nothing was changed. An earlier command has already stopped the selected topics; see kagami status.\n")
+		printf(w, "%s\n", alreadyStopped)
 		return nil
 	case r.Repeated:
 		printf(w, "An earlier command has already stopped the selected topics, with this result.\n")

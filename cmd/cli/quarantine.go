@@ -147,6 +147,11 @@ func (o quarantineOptions) drop(ctx context.Context, c *client.Client, entries [
 	}
 	count := plural.Count(len(entries), "entry")
 	if o.dryRun {
+		for _, e := range entries {
+			if err := c.AuthorizeDrop(ctx, e.Topic); err != nil {
+				return err
+			}
+		}
 		printf(stdout, "Nothing was changed. Without --dry-run, %s would be deleted.\n", count)
 		return nil
 	}

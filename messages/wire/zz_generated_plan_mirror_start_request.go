@@ -24,6 +24,10 @@ type PlanMirrorStartRequest struct {
 	Force bool `json:"force"`
 	// Only list the source's topics that match IncludePatterns, without partitions. Tag 2320.
 	ListOnly bool `json:"listOnly"`
+	// The API key of StartMirrorTopics or StopMirrorTopics, to only check that the client may send that request. For a stop, Force stands for a rewind. Tag 2360.
+	AuthorizeKey int16 `json:"authorizeKey"`
+	// The topics that the request of AuthorizeKey would name. Tag 2361.
+	AuthorizeTopics []string `json:"authorizeTopics"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -36,6 +40,8 @@ func (m *PlanMirrorStartRequest) Default() {
 	m.ExcludePatterns = nil
 	m.Force = false
 	m.ListOnly = false
+	m.AuthorizeKey = 0
+	m.AuthorizeTopics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -73,6 +79,17 @@ func (m *PlanMirrorStartRequest) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.ListOnly)
 		t.end(2320)
 	}
+	if m.AuthorizeKey != 0 {
+		t.buf = kbin.AppendInt16(t.buf, m.AuthorizeKey)
+		t.end(2360)
+	}
+	if len(m.AuthorizeTopics) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.AuthorizeTopics), true)
+		for i := range m.AuthorizeTopics {
+			t.buf = appendString(t.buf, m.AuthorizeTopics[i], true)
+		}
+		t.end(2361)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -105,6 +122,19 @@ func (m *PlanMirrorStartRequest) read(r *reader, _ int16) {
 			it.done(r)
 		case 2320:
 			m.ListOnly = t.bool()
+			it.done(r)
+		case 2360:
+			m.AuthorizeKey = t.int16()
+			it.done(r)
+		case 2361:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.AuthorizeTopics = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.AuthorizeTopics = append(m.AuthorizeTopics, e)
+				}
+			}
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

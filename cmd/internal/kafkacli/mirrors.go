@@ -257,7 +257,8 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 		return err
 	}
 	if *t.dryRun {
-		return t.dryRunStop(ctx, topics, m)
+		options := client.StopOptions{Patterns: messages.ParseList(*t.topics)}
+		return errors.Join(t.dryRunStop(ctx, topics, m), t.client.AuthorizeStop(ctx, *t.mirror, topics, options))
 	}
 	stop := t.client.StopMirrorTopics
 	if *t.consistent {

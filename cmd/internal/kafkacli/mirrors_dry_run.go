@@ -119,24 +119,32 @@ func (t *mirrorsTool) openTransactions(ctx context.Context, topics []string) map
 // dryRunStart prints what --start would truncate on the destination. The destination cluster
 // computes this, because the tool may lack the credentials for the source.
 func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string) error {
-	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: *t.force})
+	options := client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: *t.force}
+	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, options)
 	if err != nil {
 		return t.withMirrorName(err)
 	}
+	var topics []string
+	for _, p := range plan.Partitions {
+		topics = append(topics, p.Topic)
+	}
+	topics = slices.Compact(topics)
+	skipped, err := t.skipRetired(ctx, topics, include, exclude)
+	if err != nil {
+		return err
+	}
+	topics = slices.DeleteFunc(topics, func(topic string) bool { return skipped[topic] })
+	return errors.Join(t.printStartPlan(plan, skipped), t.client.AuthorizeStart(ctx, *t.mirror, topics, options))
+}
+
+// printStartPlan prints the plan without the skipped topics. It fails if the start would, or if that is unknown.
+func (t *mirrorsTool) printStartPlan(plan *client.Plan, skipped map[string]bool) error {
 	for _, n := range plan.Unreachable {
 		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are missing.\n", n.Node, n.Addr, n.Err)
 	}
 	if len(plan.Partitions) == 0 && len(plan.Unreachable) == 0 && !*t.asJSON {
 		t.outf("No matching topics found yet.\n%s\n", dryRunEnd)
 		return nil
-	}
-	var topics []string
-	for _, p := range plan.Partitions {
-		topics = append(topics, p.Topic)
-	}
-	skipped, err := t.skipRetired(ctx, slices.Compact(topics), include, exclude)
-	if err != nil {
-		return err
 	}
 	plan.Partitions = slices.DeleteFunc(plan.Partitions, func(p messages.PlannedStart) bool { return skipped[p.Topic] })
 	columns := []column{

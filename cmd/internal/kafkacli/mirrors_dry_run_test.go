@@ -104,6 +104,7 @@ Dry run: nothing was changed.
 
 func TestDryRunStopPrintsLagAndOpenTransactions(t *testing.T) {
 	b := newFakeDestination(t)
+	b.servePlan(wire.PlanMirrorStartResponse{})
 	b.serveLogs(map[string][]destLog{"foo": {{stable: 50, end: 66}, {stable: 84, end: 84}, {stable: 90, end: 90}}, "bar": {{}, {}, {}}})
 	known := describedPartition(0, 7, 5, 2, "LOG_TRUNCATION")
 	known.OpenTransactions = 4

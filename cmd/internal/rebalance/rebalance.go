@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/client"
 	"kagami/cmd/internal/deadline"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -67,7 +68,7 @@ func Run(ctx context.Context, cl *kgo.Client, o Options) error {
 		}
 		r.reportProgress(s)
 		r.report("This was a dry run. Nothing was changed.")
-		return nil
+		return client.Wrap(cl).AuthorizeCluster(ctx, messages.ACLAlter, messages.ACLAlterConfigs)
 	}
 	if o.Throttle > 0 {
 		err = r.alterConfig(ctx, kadm.AlterConfig{Name: config.ReassignmentThrottledRate, Value: new(strconv.FormatInt(o.Throttle, 10))})

@@ -1,0 +1,46 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"kagami/client"
+	"kagami/messages"
+)
+
+// checkPermissions fails with [ErrNotPermitted] if the cluster would refuse one of the operation's changes to this user.
+// rewind may be nil.
+func (op *operation) checkPermissions(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) error {
+	stop := client.StopOptions{Patterns: op.Topics}
+	if rewind != nil {
+		stop.RewindTo = rewind.At
+	}
+	err := op.dst.AuthorizeStop(ctx, op.Mirror, topicNames(m), stop)
+	changesTarget := m.Target.Fed() || (m.Target != nil && op.AcceptDataLoss)
+	if err == nil && op.ToKagami && changesTarget {
+		err = op.dst.AuthorizeCluster(ctx, messages.ACLAlter)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case isPermanent(err):
+		return newError(ErrNotPermitted, []string{err.Error()}, "nothing was changed, and this user may not move the topics: %w. "+
+			"An administrator can add that ACL, or all that the runbooks need with kagami acl grant oncall PRINCIPAL", err)
+	}
+	return fmt.Errorf("check this user's permissions: %w", err)
+}
+
+// checkBeforeRemoval keeps a user who may not stop the topics from removing the target first. A check that fails for
+// another reason must not block the failover.
+func (op *operation) checkBeforeRemoval(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) error {
+	if !op.ToKagami || !m.Target.Fed() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, countPatience, messages.ErrTimedOut)
+	defer cancel()
+	if err := op.checkPermissions(ctx, m, rewind); errors.Is(err, ErrNotPermitted) {
+		return err
+	}
+	return nil
+}

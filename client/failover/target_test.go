@@ -1,0 +1,42 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+func stuckTarget() *protection.Target {
+	return &protection.Target{Address: "c:9092", Phase: messages.TargetFeeding, Stuck: []string{"t"}, Problem: "it is down"}
+}
+
+func TestWaiverDoesNotLetASwitchoverStopForAStuckTarget(t *testing.T) {
+	m := client.MirrorStatus{Target: stuckTarget(), Findings: []protection.Finding{{Kind: protection.KindTargetISR, Waived: true}}}
+	require.Equal(t, []string{"the target c:9092 cannot take over t: it is down"}, standbyBlockers(m))
+	m.Target.Stuck = nil
+	require.Empty(t, standbyBlockers(m))
+}
+
+func TestSwitchoverDoesNotStopWithoutTheCoordinatorsReport(t *testing.T) {
+	require.NotEmpty(t, standbyBlockers(client.MirrorStatus{Situation: protection.Situation{Name: protection.StatusUnknown}}))
+}
+
+func TestStallIsDescribedWithBothChoices(t *testing.T) {
+	require.Regexp(t, "it is down. Repair the target.* --to kagami", DescribeStall(client.MirrorStatus{Target: stuckTarget()}))
+}
+
+func TestOnlyALastingStallIsAnnouncedAndOnlyOnce(t *testing.T) {
+	var watch stallWatch
+	var due []bool
+	now := time.Unix(1, 0)
+	for _, target := range []*protection.Target{stuckTarget(), nil, stuckTarget(), stuckTarget(), stuckTarget()} {
+		now = now.Add(stallPatience)
+		due = append(due, watch.isDue(target, now))
+	}
+	require.Equal(t, []bool{false, false, false, true, false}, due)
+}
