@@ -137,17 +137,23 @@ func loginNames(clients ...map[string]string) (names []string) {
 }
 
 // summarizeACLs returns the part of a [protection.Standby] that describes the target's ACLs.
-func summarizeACLs(v feed.AccessViews) *protection.Standby {
+func summarizeACLs(v feed.AccessViews, copies map[messages.TargetCopy]messages.CopyState) *protection.Standby {
 	granted, guarded := map[messages.ACL]bool{}, map[messages.ACL]bool{}
+	var denials []messages.ACL
 	for _, a := range v.There.ACLs {
+		state := copies[messages.TargetCopy{ACL: a}]
+		if a.Permission == messages.ACLDeny && (state == "" || state == messages.CopyKept) {
+			denials = append(denials, a)
+		}
 		pattern := messages.ACL{Type: a.Type, Pattern: a.Pattern, Name: a.Name}
 		guarded[pattern] = true
 		if a.AllowsUse() && !slices.Contains(v.Privileged, strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)) {
 			granted[pattern] = true
 		}
 	}
+	slices.SortFunc(denials, messages.ACL.Compare)
 	return &protection.Standby{
-		Privileged: v.Privileged,
+		Privileged: v.Privileged, Denials: denials,
 		Authorizes: !v.NoAuthorizer, Granted: slices.SortedFunc(maps.Keys(granted), messages.ACL.Compare), Guarded: slices.SortedFunc(maps.Keys(guarded), messages.ACL.Compare),
 	}
 }

@@ -292,7 +292,7 @@ func (r *run) readAccess(ctx context.Context, a *feed.ReadAccess) (err error) {
 	if a.AccessViews, err = reader.read(ctx, a.Topics); err != nil {
 		return err
 	}
-	acls := summarizeACLs(a.AccessViews)
+	acls := summarizeACLs(a.AccessViews, reader.target.Copies)
 	r.observe(func(o *observations) {
 		a.Transactional, o.acls = o.transactional, acls
 		o.updateStandby()

@@ -243,7 +243,8 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 		if f.Kind == protection.KindTargetReplicas && r.Target != "" {
 			r.Notes = append(r.Notes, f)
 		}
-		if f.Kind == protection.KindACLDenied && (len(f.Topics) == 0 || len(r.Denials) == 0) {
+		isLockout := f.Kind == protection.KindACLDenied && (len(f.Topics) == 0 || len(r.Denials) == 0)
+		if isLockout || (f.Kind == protection.KindACLStandbyDenies && f.Risk) {
 			r.Notes = append(r.Notes, f)
 		}
 	}

@@ -159,7 +159,7 @@ func standbyBlockers(m client.MirrorStatus) (blockers []string) {
 		// A kind that only a newer node knows may be about the target.
 		concernsTarget := f.Kind.OfTarget() || (m.Target != nil && f.Kind.Check() == protection.CheckOther)
 		blocks := concernsTarget && !hasEnded && f.Kind != protection.KindTargetPending
-		if f.Risk && blocks {
+		if f.Risk && (blocks || f.Kind == protection.KindACLStandbyDenies) {
 			blockers = append(blockers, strings.TrimSuffix(f.String()+". "+f.Fix, ". "))
 		}
 	}

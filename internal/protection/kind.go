@@ -16,6 +16,7 @@ const (
 	KindACLNotEnforced         Kind = "acl-not-enforced"
 	KindACLOtherSource         Kind = "acl-other-source"
 	KindACLReview              Kind = "acl-review"
+	KindACLStandbyDenies       Kind = "acl-standby-denies"
 	KindACLUnreadable          Kind = "acl-unreadable"
 	KindACLUnsynced            Kind = "acl-unsynced"
 	KindACLWithheld            Kind = "acl-withheld"

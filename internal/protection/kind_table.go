@@ -439,6 +439,12 @@ var kindTable = []kindInfo{
 			"does not block a switchover, so you can use such an ACL to keep applications away from the source.",
 	},
 	{
+		kind: KindACLStandbyDenies, check: CheckACLs, severity: riskOrNote, waivable: true,
+		meaning: "This cluster, or the mirror's target, has [a DENY ACL of its own](../design/metadata-sync.md#the-standbys-own-denials) " +
+			"that takes away access which the source allows. This risk blocks a switchover, but not a failover. It is a note if " +
+			"nothing suggests that the denied user or host runs an application.",
+	},
+	{
 		kind: KindACLBlocked, check: CheckACLs, severity: risk, waivable: true,
 		meaning: "No ACLs, users, quotas or group configs are copied until an administrator [approves the mirror's source](security.md#permissions-for-mirror-operations).",
 	},

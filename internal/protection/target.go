@@ -99,6 +99,8 @@ type Standby struct {
 	MayAllowEveryone bool
 	// Guarded has the resource patterns of its ACLs, and Granted those on which an application may read or write.
 	Guarded, Granted []messages.ACL
+	// Denials has its DENY ACLs that do not follow the source, in order.
+	Denials []messages.ACL `json:",omitempty"`
 	// Privileged has the users of its brokers and of the guest, whose ACLs are not copied to it.
 	Privileged []string
 }

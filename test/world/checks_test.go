@@ -98,6 +98,24 @@ func TestDenialForEveryoneIsARiskThatBlocksNoSwitchover(t *testing.T) {
 	})
 }
 
+func TestStandbysOwnDenialBlocksASwitchoverButNoFailover(t *testing.T) {
+	script(t, func(w *world) {
+		w.a.mustRun("acl add --allow-principal User:app --operation Write --topic orders --topic other")
+		w.mirrorTopics("orders", "other")
+		w.b.mustRun("acl add --deny-principal User:app --operation Write --topic orders")
+		const risk = "topic orders: an ACL that only this cluster has denies what the source allows"
+		require.Contains(w.t, w.b.run("status").out, "is at risk: "+risk)
+		w.b.mustRun("switchover --dry-run --quiet-period 0s --topics other")
+		for _, option := range []string{"--dry-run", "--yes --timeout 3s"} {
+			r := w.b.run("switchover --quiet-period 0s %s", option)
+			require.NotZero(w.t, r.code, option)
+			require.Contains(w.t, r.err, risk)
+		}
+		w.runAsPrinted(w.b.mustRun("failover --dry-run").out, "acl remove")
+		w.b.mustRun("status")
+	})
+}
+
 func TestExcludedUsersCauseNoNotesAboutWithheldGrants(t *testing.T) {
 	script(t, func(w *world) {
 		w.a.mustRun("acl add --allow-principal User:handback --operation Alter --operation AlterConfigs --cluster --topic *")

@@ -70,6 +70,11 @@ type sourceSettings struct {
 // mayBeOpen reports whether resources without ACLs may be in use on the source. s may be nil.
 func (s *sourceSettings) mayBeOpen() bool { return s != nil && s.openness != closed }
 
+// consumingGroups returns the inspected groups that consume a mirrored topic, in order.
+func (s *sourceSettings) consumingGroups() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.groups)), func(name string) bool { return !s.groups[name] })
+}
+
 // CheckSettings reads the settings of the source's brokers that decide which clients they accept. Where this cluster is
 // stricter, it looks for clients that depend on the difference. It must follow [Pass.SyncACLs].
 func (s *Pass) CheckSettings(ctx context.Context) error {
@@ -265,7 +270,8 @@ func transientOnly(err error) error {
 
 // inspectGroups finds the groups that consume a mirrored topic and would be refused here.
 func (s *Pass) inspectGroups(ctx context.Context, j *judgement, into *sourceSettings) error {
-	if !j.mayRefuse(messages.ACLGroup) {
+	denials := j.ownDenials(messages.ACLGroup)
+	if !j.mayRefuse(messages.ACLGroup) && len(denials) == 0 {
 		into.groups = nil
 		return nil
 	}
@@ -285,7 +291,11 @@ func (s *Pass) inspectGroups(ctx context.Context, j *judgement, into *sourceSett
 		}
 	}
 	slices.Sort(names)
-	names = j.refused(messages.ACLGroup, names)
+	suspects := covered(names, messages.ACLGroup, denials)
+	for _, name := range j.refused(messages.ACLGroup, names) {
+		suspects[name] = true
+	}
+	names = slices.Sorted(maps.Keys(suspects))
 	consumes := map[string]bool{}
 	for _, name := range names {
 		consumes[name] = into.groups[name]
@@ -323,7 +333,7 @@ func isMirroredBy(t *metadata.Topic, mirror string) bool { return t.IsMirrored()
 func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sourceSettings) error {
 	theirs, known := into.limits[config.TransactionMaxTimeout]
 	mayBeLonger := !known || theirs > j.node.Int64(config.TransactionMaxTimeout)
-	if !mayBeLonger && !j.mayRefuse(messages.ACLTransactionalID) {
+	if !mayBeLonger && !j.mayRefuse(messages.ACLTransactionalID) && len(j.ownDenials(messages.ACLTransactionalID)) == 0 {
 		into.ids, into.timeouts = nil, nil
 		return nil
 	}

@@ -57,7 +57,9 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 	j, seen := s.judged.Load(), s.seen.Load()
 	if j == nil || j.image != image || j.seen != seen || j.standby != s.findStandby(image, mirror) { // every report asks, and the work grows with the number of ACLs
 		j = s.newJudgement(image, mirror, seen)
-		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), j.refusalFindings(), j.lockouts(), j.settingFindings(), j.autoCreation(),
+		denied, ownDenials := j.denialFindings()
+		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), denied, j.refusalFindings(),
+			j.lockouts(ownDenials), j.settingFindings(), j.autoCreation(),
 			sharedUsers(image, mirror, s.static), j.withheldGrants(), j.otherSources(), reviewNotes(image, mirror))
 		s.judged.Store(j)
 	}

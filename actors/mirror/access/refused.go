@@ -3,7 +3,6 @@ package access
 // This file finds the topics, groups and transactional IDs that applications can use on the source, and nobody could use here.
 
 import (
-	"maps"
 	"slices"
 
 	"kagami/internal/config"
@@ -118,7 +117,7 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 		settings = *j.seen.settings
 	}
 	topics := slices.DeleteFunc(slices.Clone(j.seen.acls.topics), func(name string) bool { return !isMirroredBy(j.image.Topic(name), j.mirror) })
-	groups := slices.DeleteFunc(slices.Sorted(maps.Keys(settings.groups)), func(name string) bool { return !settings.groups[name] })
+	groups := settings.consumingGroups()
 	where := j.standby.where
 	advice, mayBeOpen := "create ACLs for them "+where, j.standby.target != nil && j.standby.target.MayAllowEveryone
 	if mayBeOpen {
@@ -159,8 +158,8 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 }
 
 // lockouts returns the risks that an ACL denies something to all applications. Operators stop writes on the source in that way,
-// so they block no switchover.
-func (j *judgement) lockouts() []protection.Finding {
+// so they block no switchover. It leaves out the ACLs that are reported already.
+func (j *judgement) lockouts(reported []messages.ACL) []protection.Finding {
 	if !j.authorizes() {
 		return nil
 	}
@@ -168,7 +167,7 @@ func (j *judgement) lockouts() []protection.Finding {
 	for _, a := range j.image.ACLs() {
 		applies := j.image.HasSource(a.Mirrors, j.source) || len(a.Mirrors) == 0 && j.standby.target == nil
 		switch {
-		case !a.LocksEveryoneOut(), !applies:
+		case !a.LocksEveryoneOut(), !applies, slices.Contains(reported, a.ACL):
 		case a.Type != messages.ACLTopic:
 			onOthers = append(onOthers, a.String())
 		case len(a.CoveredIn(j.topics)) > 0:
