@@ -93,10 +93,15 @@ func ConfigHarm(key string, local config.Values, theirs string) string {
 
 // Overrides returns the configs that a local topic has once it has failed over.
 func (s *Service) Overrides(t *metadata.Topic) map[string]string {
+	return Overrides(t, s.NodeConfigs())
+}
+
+// Overrides is [Service.Overrides] on a node with the given settings.
+func Overrides(t *metadata.Topic, node map[string]string) map[string]string {
 	if !t.IsMirrored() {
 		return t.Configs
 	}
-	return controller.ConfigsAfterStop(t, s.NodeSettings())
+	return controller.ConfigsAfterStop(t, config.BrokerValues(nil, node))
 }
 
 // TopicValues returns the effective configs that a local topic has once it has failed over.
@@ -113,8 +118,15 @@ func SourceMinISR(t *metadata.Topic) int {
 // PlanTopic returns how a local topic is created on a target with the given defaults, and the min.insync.replicas that
 // it has on that target.
 func (s *Service) PlanTopic(t *metadata.Topic, replicas int16, defaults config.Values) (_ messages.PlannedTopic, minISR int) {
-	configs, local := map[string]string{}, s.TopicValues(t)
-	for key, value := range s.Overrides(t) {
+	return PlanTopic(t, s.NodeConfigs(), replicas, defaults)
+}
+
+// PlanTopic is [Service.PlanTopic] on a node with the given settings.
+func PlanTopic(t *metadata.Topic, node map[string]string, replicas int16, defaults config.Values) (_ messages.PlannedTopic, minISR int) {
+	overrides := Overrides(t, node)
+	local := config.TopicValues(overrides, node)
+	configs := map[string]string{}
+	for key, value := range overrides {
 		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
 			configs[key] = value
 		}
@@ -127,6 +139,17 @@ func (s *Service) PlanTopic(t *metadata.Topic, replicas int16, defaults config.V
 		if ConfigHarm(key, local, defaults.String(key)) != "" {
 			configs[key] = local.String(key)
 		}
+	}
+	// Overwritten timestamps cannot be restored, so the type does not even depend on a default that is the same now.
+	for _, key := range config.Deferred() {
+		if key == config.MessageTimestampType || local.String(key) != defaults.String(key) {
+			configs[key] = local.String(key)
+		}
+	}
+	// A mirror copies every codec as an override, except the one that leaves batches as they are.
+	const unchanged = "producer"
+	if configs[config.CompressionType] == "" && defaults.String(config.CompressionType) != unchanged {
+		configs[config.CompressionType] = unchanged
 	}
 	configs[config.SegmentBytes] = strconv.Itoa(max(local.Int(config.SegmentBytes), SegmentBytesMin))
 	minISR = defaults.Int(config.MinInsyncReplicas)

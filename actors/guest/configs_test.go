@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/persistence/metadata"
 )
 
 func TestOnlyAKnownSettingRulesOutAllowEveryone(t *testing.T) {
@@ -25,4 +27,20 @@ func TestOnlyAKnownSettingRulesOutAllowEveryone(t *testing.T) {
 		}
 		require.Equal(t, want, mayAllowEveryone(parsed), configs)
 	}
+}
+
+func TestTargetsDefaultsDoNotChangeHowATopicTreatsWrites(t *testing.T) {
+	configsOn := func(defaults map[string]string) map[string]string {
+		planned, _ := PlanTopic(&metadata.Topic{}, nil, 1, config.TopicValues(nil, defaults))
+		return planned.Configs
+	}
+	other := map[string]string{
+		"log.message.timestamp.type": "LogAppendTime", "compression.type": "zstd",
+		"log.message.timestamp.before.max.ms": "1000", "log.message.timestamp.after.max.ms": "9223372036854775807",
+	}
+	for _, key := range append(config.Deferred(), config.CompressionType) {
+		require.Equal(t, config.TopicValues(nil, nil).String(key), configsOn(other)[key], key)
+	}
+	require.Equal(t, "CreateTime", configsOn(nil)[config.MessageTimestampType], "the default can change at any time")
+	require.NotContains(t, configsOn(nil), config.CompressionType)
 }

@@ -38,6 +38,8 @@ type Config struct {
 	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
 	Clock      clock.Clock
 	Log        *zap.Logger
+
+	StandbyConfigs StandbyConfigs // may be nil
 }
 
 // Manager runs one actor for each mirror in the metadata image. It is safe for concurrent use.

@@ -65,6 +65,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	s.Source = m.conn.syncSource
 	s.starts = m.conn.starts
+	s.standbyConfigs = m.StandbyConfigs
 	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
 	m.syncCycle = cycle
@@ -112,6 +113,7 @@ type syncer struct {
 	inspected *atomic.Pointer[inspect.Result]
 	// inspectedAfter spares the source an inspection in every sync while topics are started one by one.
 	inspectedAfter time.Time
+	standbyConfigs StandbyConfigs // nil unless the sync reads all topics
 }
 
 // run executes the tasks that follow a refresh in order, and continues after a failure.

@@ -44,6 +44,7 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	if s.starts != nil {
 		s.starts.observe(s.Run, topics, read)
 	}
+	s.noteDifferences(read)
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
 		if s.IsFirstOccurrence(n.topic + "\x00" + n.text) {

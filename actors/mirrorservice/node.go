@@ -105,6 +105,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
 		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 		Static: cfg.Static, InUse: n.inUse, Suspects: n.findSuspects, FindTarget: n.config.Targets.Standby,
+		StandbyConfigs: n.standbyConfigs,
 	}, listener)
 	link := n.Mirrors.Client()
 	skipMarkers, stopSkipping := n.startSkipping(ctx)
@@ -315,4 +316,9 @@ func (c Config) lacksRoomForRollback(mirror string) bool {
 		}
 	}
 	return false
+}
+
+// standbyConfigs implements [mirror.StandbyConfigs].
+func (n *Node) standbyConfigs(image *metadata.Image, name string) func(*metadata.Topic) config.Values {
+	return n.config.Targets.ConfigsAfterFailover(image, name, config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static))
 }

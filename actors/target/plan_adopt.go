@@ -111,7 +111,7 @@ func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *cand
 	}
 	for key, value := range c.own {
 		isThrottle := strings.HasSuffix(key, ".replication.throttled.replicas")
-		if !isThrottle && (config.CopyExcluded(p.image.Mirror(t.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
+		if !isThrottle && (config.StandbyDecides(p.image.Mirror(t.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
 			c.adopted.Kept[key] = value
 		}
 		if lock[key] != "" {

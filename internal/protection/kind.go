@@ -24,6 +24,7 @@ const (
 	KindBootstrapDead          Kind = "bootstrap-dead"
 	KindChain                  Kind = "chain"
 	KindConfigsDenied          Kind = "configs-denied"
+	KindConfigsDiffer          Kind = "configs-differ"
 	KindConfigsPending         Kind = "configs-pending"
 	KindConfigsUnsynced        Kind = "configs-unsynced"
 	KindConflict               Kind = "conflict"

@@ -495,6 +495,11 @@ var kindTable = []kindInfo{
 		meaning: "A [broker setting](../design/metadata-sync.md#broker-settings) of this cluster could refuse clients that the source accepts.",
 	},
 	{
+		kind: KindConfigsDiffer, check: CheckSettings, severity: note, traits: informs,
+		meaning: "A [topic config that is not copied](../design/metadata-sync.md#topic-configs) would have another value after a " +
+			"failover than it has on the source.",
+	},
+	{
 		kind: KindAutoCreate, check: CheckSettings, severity: note,
 		meaning: "The source has `auto.create.topics.enable=true`, and this cluster does not. The report of a failover or a switchover repeats this note.",
 	},

@@ -116,6 +116,20 @@ func TestStandbysOwnDenialBlocksASwitchoverButNoFailover(t *testing.T) {
 	})
 }
 
+func TestOnlyConfigsThatAreNotCopiedAreNamedAsDifferent(t *testing.T) {
+	script(t, func(w *world) {
+		const setDefault = "kafka-configs --alter --entity-type brokers --entity-default --add-config %s"
+		w.mirrorTopics("orders")
+		require.NotContains(w.t, w.b.mustRun("status").out, "would differ")
+		w.a.mustRun(setDefault, "log.roll.ms=60000,log.retention.ms=999999999")
+		w.b.mustRun(setDefault, "log.message.timestamp.type=LogAppendTime,compression.type=zstd")
+		require.Regexp(w.t, `would differ here after a failover: segment.ms=\d+ instead of 60000, compression.type=zstd instead of producer[^,]`,
+			w.b.mustRun("check").out)
+		w.b.mustRun("kafka-configs --alter --entity-type topics --entity-name orders --add-config segment.ms=60000,compression.type=producer")
+		require.NotContains(w.t, w.b.mustRun("check").out, "would differ")
+	})
+}
+
 func TestExcludedUsersCauseNoNotesAboutWithheldGrants(t *testing.T) {
 	script(t, func(w *world) {
 		w.a.mustRun("acl add --allow-principal User:handback --operation Alter --operation AlterConfigs --cluster --topic *")
