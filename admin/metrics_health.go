@@ -15,6 +15,7 @@ type HealthSample struct {
 	Level    protection.Level
 	RPO      time.Duration // negative if unknown
 	Findings []protection.Finding
+	Target   *protection.Target // nil if the mirror has none, or its coordinator has not reported
 	// Active means that the coordinator has reported, and that not all topics are paused or stopped.
 	Active  bool
 	Feeds   bool  // the coordinator has reported, and the mirror feeds a target
@@ -56,6 +57,14 @@ func findingValues(s *Sample, add func(float64, ...string)) {
 	}
 	for labels, n := range counts {
 		add(float64(n), labels[:]...)
+	}
+}
+
+func underReplicatedValues(s *Sample, add func(float64, ...string)) {
+	for _, h := range s.Health {
+		if h.Target != nil && h.Target.UnderReplicated != nil {
+			add(float64(*h.Target.UnderReplicated), h.Mirror)
+		}
 	}
 }
 
@@ -102,6 +111,12 @@ func healthMetrics() []metric {
 					}
 				}
 			},
+		},
+		{
+			name: "kagami_mirror_target_under_replicated_partitions", kind: prometheus.GaugeValue, labels: []string{"mirror"},
+			help: "Mirrored partitions with a replica that is out of sync on a broker of the target, whose own " +
+				"UnderReplicatedPartitions omits them. Absent without a target, or while its state is unknown.",
+			values: underReplicatedValues,
 		},
 		{
 			name: "kagami_mirror_stalled_partitions", kind: prometheus.GaugeValue, labels: []string{"mirror"},

@@ -43,7 +43,7 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 			Health: []HealthSample{
 				{Mirror: "m", Level: protection.Protected, Active: true, Feeds: true, RPO: time.Second / 2, Findings: []protection.Finding{{Kind: protection.KindDefaultExclude, Topics: []string{"__a", "__b"}}}},
 				{Mirror: "down", Level: protection.AtRisk, Active: true, RPO: -1, Stalled: 2, Findings: []protection.Finding{{Kind: protection.KindSourceDown, Risk: true}}},
-				{Mirror: "paused", Level: protection.AtRisk, RPO: time.Hour},
+				{Mirror: "paused", Level: protection.AtRisk, RPO: time.Hour, Target: &protection.Target{UnderReplicated: new(4)}},
 				{Mirror: "stopped", Level: protection.FailedOver, RPO: -1},
 			},
 			Cluster:      ClusterSample{Offline: 1, UnderReplicated: 2, MirrorPartitions: map[string]int{"m": 3}, DiskBytes: 1000, DiskFreeBytes: 400, Node: "1", DataDir: "/data", MirrorReserveBytes: 450, ProduceReserveBytes: 200},

@@ -8,6 +8,8 @@ package messages
 import (
 	"cmp"
 	"encoding/binary"
+	"slices"
+	"strconv"
 )
 
 // TargetPhase is the state of a whole target.
@@ -315,6 +317,8 @@ type TargetReport struct {
 
 	// Partitions is set while a node runs the guest. It is sorted by topic and partition.
 	Partitions []TargetProgress `json:"partitions,omitempty"`
+	// At is the Unix time in milliseconds at which Partitions was read, by the clock of Node.
+	At int64 `json:"atMs,omitempty"`
 	// Node runs the guest, which listens on GuestAddress. Node is NoNode if no node does.
 	Node         NodeID `json:"node"`
 	GuestAddress string `json:"guestAddress,omitempty"`
@@ -351,8 +355,26 @@ type TargetProgress struct {
 	// InSync lists the target's own brokers in the ISR, of which a handover needs MinISR.
 	InSync []int32 `json:"inSync"`
 	MinISR int     `json:"minIsr"`
+	// Hosts lists the target's own brokers that have a replica once any reassignment is complete. It is empty unless the
+	// topic is being fed.
+	Hosts []int32 `json:"hosts,omitempty"`
+	// InSyncAt is a Unix time in milliseconds since which each of Hosts has fetched from the guest and kept up with the others.
+	// It is 0 if one of them is not in the ISR, or if that is unknown.
+	InSyncAt int64 `json:"inSyncAtMs,omitempty"`
 	// Problem says why the partition does not advance or how its copy differs, or is empty.
 	Problem string `json:"problem,omitempty"`
+}
+
+// NameBrokers formats distinct broker IDs in order, such as "broker 2" or "brokers 2, 3".
+func NameBrokers(ids []int32) string {
+	var names []string
+	for _, id := range slices.Sorted(slices.Values(ids)) {
+		names = append(names, strconv.Itoa(int(id)))
+	}
+	if len(names) == 1 {
+		return "broker " + names[0]
+	}
+	return "brokers " + ShortList(names)
 }
 
 // StartTarget stores a new target in phase FEEDING. It replaces the mirror's previous target, which must have ended.

@@ -203,6 +203,9 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 	if t.Feeds() {
 		r.Target.Remaining = h.Remaining
 	}
+	if t.Feeds() && h.err == nil {
+		r.Target.UnderReplicated = h.UnderReplicated
+	}
 	if h.err != nil && now.Sub(h.at) >= feed.StalledAfter {
 		r.Target.Problem, r.Target.Stuck = h.err.Error(), guest.Names(image.TopicsOfMirror(mirror))
 	}

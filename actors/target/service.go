@@ -270,6 +270,7 @@ func (s *Service) localReport(ctx context.Context, mirror string) (messages.Targ
 	status := r.seen.addTo(r.status, r.stored())
 	report.Problem = status.Problem
 	report.Stuck = status.Stuck
+	report.At = s.node.Clock.Now().UnixMilli()
 	report.Partitions = r.feed.Progress(r.first.Guest.BrokerID)
 	return report, nil
 }

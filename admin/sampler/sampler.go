@@ -111,6 +111,7 @@ func (sp *Sampler) sampleHealth(ctx context.Context) (out []admin.HealthSample) 
 			topics := image.TopicsOfMirror(name)
 			h.Findings = status.Report.Findings
 			h.Feeds = status.Report.Target.Fed() && !image.HasFailedOver(name)
+			h.Target = status.Report.Target
 			h.Active = len(topics) == 0 || slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired == messages.DesiredActive })
 		}
 		out = append(out, h)

@@ -20,7 +20,7 @@ import (
 
 func targetCommand() *cobra.Command {
 	return parentCommand("target", "Feed an unmodified Apache Kafka, which a failover makes writable instead of Kagami",
-		targetAddCommand(), targetStatusCommand(), targetRemoveCommand(), targetPromoteCommand())
+		targetAddCommand(), targetStatusCommand(), targetWaitCommand(), targetRemoveCommand(), targetPromoteCommand())
 }
 
 func targetAddCommand() *cobra.Command {
@@ -143,6 +143,20 @@ func targetStatusCommand() *cobra.Command {
 	}
 	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
 		return c.Status(ctx)
+	})
+	return cmd
+}
+
+func targetWaitCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "wait", Short: "Wait until all of the target's brokers are in sync, e.g. between two restarts", Args: noArgs,
+		Long: `Wait until every replica of the mirrored topics on the target is in sync, and has fetched since the command began.
+The target's own UnderReplicatedPartitions does not count these partitions, because the guest leads them.`,
+		Example: "  kagami target wait --timeout 1h",
+	}
+	addTimeoutFlag(cmd, 10*time.Minute)
+	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+		return c.Wait(ctx)
 	})
 	return cmd
 }

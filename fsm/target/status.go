@@ -41,6 +41,8 @@ type Status struct {
 	Stuck     []string
 	Remaining protection.Remaining `json:",omitzero"`
 	Findings  []protection.Finding
+	// UnderReplicated is that of [protection.Target].
+	UnderReplicated *int `json:",omitempty"`
 	// Copies describes the partitions of a handback, and is nil while the target cannot be observed. Left means that
 	// the guest has left them, and is unregistered.
 	Copies map[messages.TopicPartition]Copy `json:"-"`
@@ -85,6 +87,7 @@ func (p *pass) describe() Status {
 		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())
 		s.Findings = append(s.Findings, describeReplicas(p.View, p.guestID, p.topicsThat(topic.isFollowed))...)
 		short, _ = protection.Find(s.Findings, protection.KindTargetISR)
+		p.addUnderReplicated(&s)
 	}
 	for _, t := range p.Topics {
 		if short.Names(t.Name) || s.Problem != "" && cmp.Or(p.problems[""], p.problems[t.Name]) != nil {
@@ -136,6 +139,9 @@ func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 			}
 			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() {
 				part.addProgress(&row)
+			}
+			if t.isFollowed() {
+				f.addHosts(&row, f.view.Partitions[tp], guest)
 			}
 			if f.blind && t.isManaged() {
 				row.State, row.InSync, row.MinISR = string(PartitionWaiting), nil, 0

@@ -94,6 +94,7 @@ const (
 	KindTargetMoved            Kind = "target-moved"
 	KindTargetPending          Kind = "target-pending"
 	KindTargetPromoted         Kind = "target-promoted"
+	KindTargetOutOfSync        Kind = "target-out-of-sync"
 	KindTargetSkipped          Kind = "target-skipped"
 	KindTargetSplit            Kind = "target-split"
 	KindTargetAdopting         Kind = "target-adopting"

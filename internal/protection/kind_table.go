@@ -267,6 +267,11 @@ var kindTable = []kindInfo{
 			"A handover finishes nevertheless, and the partition then needs a reassignment.",
 	},
 	{
+		kind: KindTargetOutOfSync, check: CheckRecords, severity: note, traits: ofTarget,
+		meaning: "Replicas on the target's brokers are out of sync, which the target's own metrics do not show. " +
+			"[Restart no other broker](../how-to/operate-the-target.md) until they have caught up.",
+	},
+	{
 		kind: KindTargetDiffers, check: CheckRecords, severity: risk, waivable: true, traits: ofTarget,
 		meaning: "Batches that Kagami has read back from the target differ from its own, or tiered storage has been " +
 			"turned on for a topic there.",

@@ -27,6 +27,9 @@ type Target struct {
 	Remaining Remaining `json:"remaining,omitzero"`
 	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says nothing about them.
 	Promoted []string `json:"promotedTopics,omitempty"`
+	// UnderReplicated counts the partitions of all fed topics that have a replica outside the ISR on one of the target's
+	// own brokers. It is nil if that is unknown.
+	UnderReplicated *int `json:"underReplicatedPartitions,omitempty"`
 }
 
 // Remaining says how much an adoption has yet to send.

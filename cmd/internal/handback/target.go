@@ -42,6 +42,7 @@ type TargetCommand struct {
 type TargetReport struct {
 	messages.TargetReport
 	listsPartitions, all bool
+	allInSync            bool // a wait has succeeded
 }
 
 func (c TargetCommand) logf(format string, args ...any) {
@@ -225,6 +226,9 @@ func (c TargetCommand) Remove(ctx context.Context, force bool) (*TargetReport, e
 
 // String describes a target or its plan.
 func (r *TargetReport) String() string {
+	if r.allInSync {
+		return fmt.Sprintf("All replicas of the topics of mirror %s are in sync on the target %s.\n", r.Mirror, escape.OneLine(r.Address))
+	}
 	b := page{all: r.all}
 	if r.Reversal != nil && r.Mirror != "" {
 		r.writeReversal(&b)
@@ -355,12 +359,16 @@ func (r *TargetReport) writePartitions(b *page) {
 	}
 	var rows [][]any
 	shown, more := screen.Worst(r.Partitions, b.all, func(p messages.TargetProgress) []int64 {
-		return []int64{screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), max(0, p.LocalEnd-p.Copied)}
+		isShort := screen.If(len(p.InSync) < len(p.Hosts))
+		return []int64{screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), isShort, max(0, p.LocalEnd-p.Copied)}
 	})
 	for _, p := range shown {
 		inSync := "-"
 		if p.MinISR > 0 {
 			inSync = fmt.Sprintf("%d (needs %d)", len(p.InSync), p.MinISR)
+		}
+		if p.MinISR > 0 && len(p.InSync) < len(p.Hosts) {
+			inSync = fmt.Sprintf("%d of %d (needs %d)", len(p.InSync), len(p.Hosts), p.MinISR)
 		}
 		tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 		rows = append(rows, []any{tp, p.State, offset(p.LocalEnd), offset(p.Copied), inSync, formatMillis(p.CompleteAt), p.Problem})
