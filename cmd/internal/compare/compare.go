@@ -10,6 +10,7 @@ import (
 	"kagami/fsm/logstart"
 	"kagami/internal/plural"
 	"kagami/messages"
+	"kagami/messages/batch"
 )
 
 // Options configures [Run].
@@ -217,7 +218,7 @@ func compareBatches(ctx context.Context, a, b *reader, row *Row, deep bool) erro
 			row.Difference = fmt.Sprintf("batch at offset %d is on one side only", max(ha.BaseOffset, hb.BaseOffset))
 			return nil
 		case ha != hb:
-			row.Difference = fmt.Sprintf("batch headers differ: source %+v, destination %+v", ha, hb)
+			row.Difference = describeHeaders(ha, hb)
 			return nil
 		case deep && !bytes.Equal(rawA, rawB):
 			row.Difference = fmt.Sprintf("batch at offset %d: bytes differ, first at byte %d", ha.BaseOffset, firstDiff(rawA, rawB))
@@ -225,6 +226,18 @@ func compareBatches(ctx context.Context, a, b *reader, row *Row, deep bool) erro
 		}
 		row.Batches++
 	}
+}
+
+// describeHeaders says how the headers of a source's and a destination's batch differ.
+func describeHeaders(source, dest batch.Header) string {
+	describe := func(h batch.Header) string {
+		content := plural.Count(h.Records, "record")
+		if h.IsControl() {
+			content = "a marker"
+		}
+		return fmt.Sprintf("%s at offsets %d-%d (leader epoch %d, CRC %08x)", content, h.BaseOffset, h.LastOffset(), h.LeaderEpoch, h.CRC)
+	}
+	return "batch headers differ: the source has " + describe(source) + ", and the destination has " + describe(dest)
 }
 
 func firstDiff(a, b []byte) int {

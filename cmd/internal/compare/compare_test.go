@@ -71,7 +71,7 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 		{name: "shallow comparison trusts the CRC", source: withBatches(three...), dest: withBatches(three[0], otherKey, three[2]), batches: 3},
 		{name: "destination is behind", source: withBatches(three...), dest: withBatches(three[:2]...), want: "log end offset is 3 on the source, 2", batches: 2},
 		{name: "destination has more", source: withBatches(three[:2]...), dest: withBatches(three...), want: "log end offset is 2 on the source, 3", batches: 2},
-		{name: "hole", source: withBatches(three...), dest: withBatches(three[0], three[2]), want: "batch headers differ", batches: 1},
+		{name: "hole", source: withBatches(three...), dest: withBatches(three[0], three[2]), want: "batch headers differ: the source has 1 record at offsets 1-1 (", batches: 1},
 		{
 			name: "hole at the end", source: withBatches(three...), want: "on one side only", batches: 2,
 			dest: func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(three[:2]...); t.Partitions[0].EndAt = 3 },
