@@ -117,7 +117,8 @@ func (p *Plan) Inspect(ctx context.Context, topics []string) (reachable, connect
 	case slices.Contains(d.Denied, target.OpDescribeConfigs):
 		s.Skip(controllers, "DESCRIBE_CONFIGS on the cluster")
 	default:
-		connected = p.Passed(controllers, p.connect(ctx))
+		connected = p.Passed(controllers, p.connect(ctx)) &&
+			p.Passed(controllers, p.SurveyControllerUser(ctx, s.Cluster, topics))
 	}
 	reachable = !s.IsWrongCluster()
 	return reachable, reachable && connected
@@ -140,6 +141,34 @@ func SurveyCluster(ctx context.Context, c *target.Cluster, d target.Description,
 		found.DeniedTopics = append(found.DeniedTopics, plan.Denial{Operation: op.String(), Topics: denied[op]})
 	}
 	return found, err
+}
+
+// SurveyControllerUser adds the permissions that only the controllers deny, if the settings for those may name another
+// user. That user is the one who unlocks the topics.
+func (c Connection) SurveyControllerUser(ctx context.Context, found *plan.Cluster, topics []string) error {
+	const login = " (with its login for the controllers)"
+	isDeniedAlready := len(found.Denied)+len(found.DeniedTopics) > 0
+	if isDeniedAlready || !c.Settings.HasControllerLogin() {
+		return nil
+	}
+	if _, err := c.Controller.ClusterID(ctx); target.IsClusterDenied(err) {
+		found.Denied = []string{"ALTER" + login}
+	}
+	unchanged := make(map[string]map[string]*string, len(topics))
+	for _, name := range topics {
+		unchanged[name] = nil
+	}
+	var denied []string
+	err := target.SplitByTopic(c.Controller.SetConfigs(ctx, unchanged, true), func(topic string, err error) {
+		if errors.Is(err, target.ErrTopicDenied) {
+			denied = append(denied, topic)
+		}
+	})
+	if len(denied) > 0 {
+		slices.Sort(denied)
+		found.DeniedTopics = []plan.Denial{{Operation: "ALTER_CONFIGS" + login, Topics: denied}}
+	}
+	return err
 }
 
 // connect reads the target's metadata log from its controllers.

@@ -77,7 +77,7 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 			created = append(created, p.planNewTopic(t, &next))
 		} else if err == nil {
 			err = p.planExistingTopic(ctx, t, theirs, &next)
-			p.surveyHistory(t, theirs, next, found)
+			p.surveyHistory(found, theirs, next)
 		}
 		if err == nil && found.Moved {
 			err = p.readStop(ctx, t, &next)
@@ -114,8 +114,9 @@ func (p *planner) admit(planned []messages.HandbackTopic) {
 	}
 }
 
-// surveyHistory notes how the target's topic is related to t, and whether it may have the only copy of older records.
-func (p *planner) surveyHistory(t *metadata.Topic, theirs fetch.TopicConfigs, planned messages.HandbackTopic, found *plan.Topic) {
+// surveyHistory notes whether the target's topic is known, and whether it may have the only copy of older records.
+func (p *planner) surveyHistory(found *plan.Topic, theirs fetch.TopicConfigs, planned messages.HandbackTopic) {
+	t := p.image.Topic(found.Name)
 	found.Known = planned.TargetID == t.ID || planned.TargetID == t.SourceID() || planned.Create
 	if cause := t.Start.Check.Missing.Cause; cause != messages.LossOnTarget {
 		found.Lacked = cause

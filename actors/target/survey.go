@@ -82,14 +82,12 @@ func (s *surveyor) readCluster(ctx context.Context, topics []string) {
 		s.conn.Controller.Learn(d.Controllers)
 	}
 	found, err := guest.SurveyCluster(ctx, s.conn.Cluster, d, topics)
-	if err != nil {
-		return
+	if err == nil {
+		err = s.conn.SurveyControllerUser(ctx, found, topics)
 	}
-	// The login for the controllers may be another user's.
-	if _, err := s.conn.Controller.ClusterID(ctx); kafka.IsClusterDenied(err) && len(found.Denied) == 0 {
-		found.Denied = []string{"ALTER, with its login for the controllers"}
+	if err == nil {
+		s.survey.Cluster = found
 	}
-	s.survey.Cluster = found
 }
 
 func (s *surveyor) tryLogins(ctx context.Context) {

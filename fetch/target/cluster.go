@@ -250,7 +250,12 @@ func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[Oper
 		} else if t.ErrorCode != 0 {
 			continue
 		}
-		for _, op := range missingOperations(authorized, messages.ACLTopic) {
+		missing := missingOperations(authorized, messages.ACLTopic)
+		// ALTER_CONFIGS implies this unless an ACL denies it. A handover needs it to confirm the unlock.
+		if len(missing) == 0 && authorized&(1<<OpDescribeConfigs) == 0 {
+			missing = append(missing, OpDescribeConfigs)
+		}
+		for _, op := range missing {
 			denied[op] = append(denied[op], *cmp.Or(t.Topic, new("")))
 		}
 	}

@@ -143,6 +143,17 @@ func checkGiven(key, value string) error {
 
 const protocol = "security.protocol"
 
+// HasControllerLogin reports whether the controllers may see another principal than the brokers.
+func (s *Settings) HasControllerLogin() bool {
+	for key, value := range s.Controller {
+		isDefault := key == protocol && value == "PLAINTEXT" && s.Brokers[key] == ""
+		if value != s.Brokers[key] && key != config.BootstrapServers && !isDefault {
+			return true
+		}
+	}
+	return false
+}
+
 // SameSettings reports whether given equals stored, apart from what [Settings.Complete] and [WithKept] have added to stored.
 func SameSettings(given, stored map[string]string) bool {
 	stored = WithKept(stored, nil, nil)

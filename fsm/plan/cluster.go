@@ -102,7 +102,7 @@ func (j *judge) version() {
 }
 
 func (j *judge) permissions() {
-	fix := "Delete any ACL on the target that denies this. Then, with the login of an administrator of the target in FILE, " +
+	fix := "Delete any ACL on the target that denies this. Then, with an administrator's login in FILE, " +
 		"run: kagami acl grant guest User:NAME -b " + j.Address + " --command-config FILE"
 	if denied := j.Cluster.Denied; len(denied) > 0 {
 		text := "the user lacks these permissions on the target's cluster: " + strings.Join(denied, ", ") +

@@ -152,6 +152,8 @@ var cases = []struct {
 	{"left out on purpose", handback, "note left-out", selection(Selection{Unselected: names, Explicit: true})},
 	{"aborted and forgotten", handback, "risk left-locked", selection(Selection{Forgotten: names})},
 	{"aborted and resumed", handback, "note copied-again", selection(Selection{Resumed: names})},
+	{"not mirrored back", handback, "note left-out", selection(Selection{Unmirrored: names})},
+	{"mirrored from another cluster", handback, "note left-out", selection(Selection{MirrorsBack: true})},
 	{"undecided", handback, "refusal undecided", func(s *Survey) { s.Undecided = names }},
 	{"needless decision", handback, "note unused-decision", func(s *Survey) { s.UnusedDecisions = names }},
 
@@ -180,6 +182,9 @@ var cases = []struct {
 		t.There = slices.Repeat(t.There, 2)
 	})},
 	{"fewer partitions", plans, "note topic-changes", topic(func(t *Topic) { t.Partitions++ })},
+	{"unknown config", plans, "note topic-changes", topic(func(t *Topic) { t.Unsupported = names })},
+	{"other configs", feeds, "note topic-changes", topic(func(t *Topic) { t.ConfigChanges = names })},
+	{"other minimum", plans, "note topic-changes", both(created, topic(func(t *Topic) { t.SourceMinISR = 1 }))},
 	{"tiered", plans, "refusal tiered", topic(func(t *Topic) { t.Tiered = true })},
 	{"fed by another", plans, "refusal other-guest", partition(func(p *Partition) { p.OtherGuests = []int32{7} })},
 	{"leaderless", plans, "refusal no-leader", partition(func(p *Partition) { p.Leaderless = true })},
@@ -260,6 +265,13 @@ var cases = []struct {
 	{"withheld", feeds, "note access-differs", access(Access{Withheld: []Withheld{{}}})},
 	{"tenants", feeds, "risk not-dedicated", access(Access{Dedicated: true, HasCopies: true, OwnTopics: names})},
 	{"dedicated", feeds, "", access(Access{Dedicated: true, HasCopies: true})},
+	{"no authorizer there", handback, "note access-differs", func(s *Survey) {
+		*s = Survey{Operation: Handback, HasAuthorizer: true, Access: Access{Unenforced: true}}
+	}},
+	{"note of the feed", feeds, "note access-differs", access(Access{Findings: []protection.Finding{{}}})},
+	{"shared", feeds, "note access-differs", access(Access{HasCopies: true, OwnTopics: names})},
+	{"could be dedicated", feeds, "note access-differs", access(Access{HasCopies: true})},
+	{"hidden users", plans, "note users-missing", func(s *Survey) { s.Users.Err = "x" }},
 	{"missing users", plans, "note users-missing", func(s *Survey) { s.Users.Missing = names }},
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"kagami/fsm/plan"
 	"kagami/internal/config"
+	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/testkit"
@@ -83,24 +84,32 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 	awaitRisk := func(text string) {
 		w.awaitOutput(text, 1, "status")
 		shown := w.kagami(1, "check") + w.kagami(1, "failover", "--dry-run")
-		t.Log(shown)
 		require.Regexp(t, `(?s)`+text+`.*would not finish.*`+text+`.*--to kagami`, shown)
 		require.NotContains(t, shown, "-secret")
 	}
-	denial := literalACLs().Topics(topic).Deny("User:broker-user").DenyHosts("*").Operations(kadm.OpAlterConfigs)
-	created, err := admin.CreateACLs(w.ctx, denial)
-	require.NoError(t, errors.Join(err, created[0].Err))
-	awaitRisk("lacks ALTER_CONFIGS")
-	_, err = admin.DeleteACLs(w.ctx, denial)
-	require.NoError(t, err)
+	for user, op := range map[string]kadm.ACLOperation{
+		"User:broker-user": kadm.OpDescribeConfigs, "User:controller-user": kadm.OpAlterConfigs,
+	} {
+		denial := literalACLs().Topics(topic).Deny(user).DenyHosts("*").Operations(op)
+		created, err := admin.CreateACLs(w.ctx, denial)
+		require.NoError(t, errors.Join(err, created[0].Err))
+		awaitRisk("lacks " + op.String())
+		_, err = admin.DeleteACLs(w.ctx, denial)
+		require.NoError(t, err)
+	}
 	w.awaitProtected()
 
 	setPassword("controller-user", "second-secret")
 	awaitRisk("new logins to the target's active controller")
 	setPassword("broker-user", "second-secret")
 	awaitRisk("new logins to the target's broker")
+
+	// The failover is not refused. It waits, and finishes once the settings are repaired.
+	require.NoError(t, errors.Join(fix.node.Kill9(), fix.node.Start(w.ctx)))
+	awaitRisk("new logins to the target's")
+	w.awaitOutput("new logins to the target's", 1, "failover", "--yes", "--timeout", "10s")
+	w.awaitStatus("not writable on the target")
 	w.kagami(0, "target", "add", w.settings)
-	w.awaitProtected()
 	w.kagami(0, "failover", "--yes")
 	_, err = w.write(topic)
 	require.NoError(t, err)
@@ -179,4 +188,45 @@ func TestLossesNeedConsentAndDedicationIsRemembered(t *testing.T) {
 	toC.awaitProtected()
 	require.Contains(t, toC.kagami(0, "reverse", "--dry-run", "--dedicated=false"), "shared with other users")
 	require.Contains(t, toC.kagami(0, "reverse", "--yes"), "dedicated to this mirror")
+}
+
+// The mirror m feeds a cluster, and the mirror back hands a topic back to it, while one of its three nodes is down.
+func TestHostThatIsDownIsOnlyANote(t *testing.T) {
+	t.Parallel()
+	const fed, returned = "degraded-orders", "returned-orders"
+	c := startTargetCluster(t, kafka.Latest)
+	fix := newFixture(t, NodeOptions{Properties: settings("log.retention.check.interval.ms=200")})
+	fix.createTopic(fed, 3, 1)
+	fix.createMirror("m")
+	w := fix.addTarget(c, fed, "--target", c.Addr(1))
+	back := w.reversed()
+	back.mirror = "back"
+	back.createTopic(returned, 1, 3, "segment.bytes=1048576")
+	back.produceToSource(returned, Records{Count: 1000, Size: 2000, Random: true})
+	back.commitOffset(back.a, "returned-app", returned, 1000)
+	back.createMirror("back", "mirror.topic.properties.exclude"+"=retention.bytes")
+	back.start("back", returned)
+	back.awaitEqual(returned)
+
+	require.NoError(t, c.Stop(1))
+	w.awaitOutput("no bootstrap server of the target responds", 0, "status")
+	w.awaitOutput("controller "+c.Controllers()[0]+" does not respond", 0, "status")
+	w.kagami(0, "failover", "--yes")
+
+	// Kagami loses older records as the standby, and the applications then delete the rest.
+	fix.alterTopic(fix.b, returned, map[string]*string{"retention.bytes": new("1")})
+	back.awaitStatus("the copy lacks older records")
+	fix.alterTopic(fix.b, returned, map[string]*string{"retention.bytes": new("-1")})
+	back.kagami(0, "failover", "--yes")
+	deleted, err := fix.b.Admin.DeleteRecords(w.ctx, kadm.OffsetsList{{Topic: returned, At: 1000}}.Offsets())
+	require.NoError(t, errors.Join(err, deleted.Error()))
+	require.NoError(t, Produce(w.ctx, fix.bootstrap(), returned, Records{Count: 10}))
+
+	refusal := back.kagami(1, "handback", "start", "--yes")
+	require.Regexp(t, `(?s)Notes.*outside the ISR.*Losses.*up to 1000 records of `+returned+` are older`, refusal)
+	back.runPrinted(refusal)
+	back.kagami(0, "handback", "finish", "--yes")
+	require.NoError(t, c.Restart(w.ctx, 1))
+	w.awaitPartitions(returned, "all replicas in sync", func(p kadm.PartitionDetail) bool { return len(p.ISR) == 3 })
+	require.Len(t, fix.snapshotLogs(back.a, returned)[messages.TopicPartition{Topic: returned}].records[1], 10)
 }
