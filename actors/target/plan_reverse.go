@@ -275,7 +275,7 @@ func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, conf
 	if !r.Rehearsal { // in a rehearsal, the topic's configs on the new source still include the lock
 		t.Configs = maps.Collect(maps.All(configs.Overrides))
 		maps.DeleteFunc(t.Configs, func(key, _ string) bool {
-			return config.CopyExcluded(r.mirror.Configs, key) || config.Topic().Lookup(key) == nil
+			return config.StandbyDecides(r.mirror.Configs, key) || config.Topic().Lookup(key) == nil
 		})
 		for key, value := range local.Configs { // the local values of these stay, and reach the new target
 			if config.CopyExcluded(r.mirror.Configs, key) && config.ControlsCleanup(key) {

@@ -59,7 +59,7 @@ func TestRoundTripDespiteTheStandbysDefaultsAndDenials(t *testing.T) {
 	createACL(fix.a.Admin, grant)
 	createACL(fix.b.Admin, grant)
 	fix.createMirror("m")
-	toC := fix.addTarget(c, "own-", "--accept-risks")
+	toC := fix.addTarget(c, "own-", acceptAnyRisk)
 	toA := toC.reversed()
 	toC.awaitOutput("would differ on the target after a failover: unclean.leader.election.enable=true instead of false", 0, "check")
 
@@ -89,7 +89,7 @@ func TestRoundTripDespiteTheStandbysDefaultsAndDenials(t *testing.T) {
 	createACL(fix.a.Admin, literalACLs().Topics(topic).Deny("User:ANONYMOUS").Operations(kadm.OpWrite))
 	altered, err := fix.a.Admin.AlterTopicConfigs(fix.ctx, []kadm.AlterConfig{{Name: timestampType, Value: new("LogAppendTime")}}, topic)
 	require.NoError(t, errors.Join(err, altered[0].Err))
-	toC.kagami(0, "reverse", "--yes", "--accept-risks", "--target", a.Bootstrap())
+	toC.kagami(0, "reverse", "--yes", acceptAnyRisk, "--target", a.Bootstrap())
 	const risk = "an ACL that only the target has denies what the source allows"
 	toA.awaitOutput(risk, 1, "status")
 	require.Contains(t, toA.kagami(1, "switchover", "--dry-run", "--quiet-period", "0s"), risk)
