@@ -60,7 +60,7 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
 		Static: cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
 	}
-	self.CheckNow = p.Mirrors.CheckNow
+	self.CheckNow = p.CheckNow
 	if u := p.node.meter.Measure(); u.Size > 0 {
 		self.FreeBytes = max(u.Free-u.MirrorReserve, 0)
 	}

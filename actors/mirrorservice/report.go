@@ -1,6 +1,7 @@
 package mirrorservice
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -77,6 +78,15 @@ func (n *Node) Report(name string) *protection.Report {
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
 	return r
+}
+
+// CheckNow runs the checks of a mirror and of its target if this node coordinates the mirror, and waits until
+// [Node.Report] has their results. The error is that of ctx.
+func (n *Node) CheckNow(ctx context.Context, name string) error {
+	if n.Coordinators.Coordinates(name) { // this comes first, because what the mirror asks its source depends on the target
+		n.config.Targets.Resurvey(ctx, n.config.Bus, n.config.Clock, n.config.Store.Image(), name)
+	}
+	return n.Mirrors.CheckNow(ctx, name)
 }
 
 // MirrorsFile is what this node knows about its mirrors file.

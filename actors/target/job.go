@@ -34,6 +34,7 @@ type mirrorJob struct {
 
 func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
 	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
+	r.surveyDue = make(chan struct{}, 1)
 	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
 	r.start(ctx, s.config.System, r.watchPolicy, r.repeatSurvey, r.watchMembers)
 	return r

@@ -26,7 +26,9 @@ type news struct {
 	ID string
 	feed.Status
 	// Standby is the version of the result of standbyCall. It is zero while there is no result.
-	Standby standbyVersion
+	Standby    standbyVersion
+	Resurveyed int    // see resurveyCall
+	Doubt      string // see [protection.Target]
 }
 
 type standbyVersion struct {
@@ -41,7 +43,7 @@ func (s *Service) localNews(_ context.Context, mirror string) (news, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := news{ID: r.first.ID, Status: r.seen.addTo(r.status, r.stored())}
+	n := news{ID: r.first.ID, Status: r.seen.addTo(r.status, r.stored()), Resurveyed: r.seen.resurveyed, Doubt: r.seen.doubt}
 	n.Findings = slices.Concat(n.Findings, r.seen.users, r.early.findings(r.stored().Topics))
 	if r.seen.standby != nil {
 		n.Standby = standbyVersion{r.started.UnixNano(), r.seen.standbyVersion}
@@ -202,6 +204,7 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 	r.Target = &protection.Target{Address: t.Address, ClusterID: t.ClusterID, Phase: t.Phase, Problem: h.Problem, Stuck: h.Stuck}
 	if t.Feeds() {
 		r.Target.Remaining = h.Remaining
+		r.Target.Doubt = h.Doubt
 	}
 	if t.Feeds() && h.err == nil {
 		r.Target.UnderReplicated = h.UnderReplicated

@@ -57,6 +57,8 @@ type run struct {
 	workers  sync.WaitGroup
 	stop     func()
 
+	surveyDue chan struct{} // nil for a handback
+
 	mu     sync.Mutex
 	feed   *feed.Feed
 	status feed.Status
@@ -74,6 +76,10 @@ type observations struct {
 	acls           *protection.Standby // only the fields about ACLs are set; nil until they have been read
 	standby        *protection.Standby
 	standbyVersion int // counts the changes of standby
+
+	doubt string // see [protection.Target]
+	// resurveyRequests counts the calls of resurveyCall, and resurveyed those that came before the latest survey.
+	resurveyRequests, resurveyed int
 }
 
 // start connects to the target and runs the feed until r.stop is called. It sets r.broken instead if the settings are unusable.

@@ -78,7 +78,7 @@ type Service struct {
 func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
 	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
-		hostStartsCall.Route(s.localHostStarts),
+		hostStartsCall.Route(s.localHostStarts), resurveyCall.Route(s.requestSurvey),
 		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
 		return nil, err

@@ -41,8 +41,9 @@ func (r *run) repeatSurvey(ctx context.Context) {
 	s := surveyor{run: r, survey: r.node.NewSurvey(plan.Feed, r.first.Mirror), controllers: r.first.Controllers}
 	s.survey.Fed = &r.first.Target
 	s.survey.Address = r.first.Address
-	for delay := decideDelay; r.node.Clock.Sleep(ctx, delay) == nil; {
+	for delay := decideDelay; s.awaitTurn(ctx, delay); {
 		topics := fedTopics(r.stored())
+		request := s.takeRequests(ctx, topics)
 		s.readCluster(ctx, topics)
 		s.tryLogins(ctx)
 		s.readShareGroups(ctx, topics)
@@ -50,6 +51,8 @@ func (r *run) repeatSurvey(ctx context.Context) {
 		r.observe(func(o *observations) {
 			o.findings = findings
 			o.surveyed = true
+			o.resurveyed = request
+			o.doubt = s.survey.Doubt()
 		})
 		delay = surveyInterval
 		if s.survey.IsDown() {

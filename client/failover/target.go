@@ -167,6 +167,8 @@ func standbyBlockers(m client.MirrorStatus) (blockers []string) {
 	case len(blockers) > 0:
 	case m.Target.IsStuck(): // the risk is waived, or has not lasted long enough to be one
 		blockers = []string{m.Target.Obstacle()}
+	case m.Target.Fed() && m.Target.Doubt != "":
+		blockers = []string{m.Target.Doubt}
 	case m.Situation.Name == protection.StatusUnknown:
 		blockers = []string{"the mirror's coordinator does not respond"}
 	case m.Target.Fed() && m.HasPendingChecks():

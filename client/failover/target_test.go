@@ -40,3 +40,8 @@ func TestOnlyALastingStallIsAnnouncedAndOnlyOnce(t *testing.T) {
 	}
 	require.Equal(t, []bool{false, false, false, true, false}, due)
 }
+
+func TestSwitchoverDoesNotStopAfterOneFailedLogin(t *testing.T) {
+	m := client.MirrorStatus{Target: &protection.Target{Phase: messages.TargetFeeding, Doubt: "a login has failed"}}
+	require.Equal(t, []string{"a login has failed"}, standbyBlockers(m))
+}

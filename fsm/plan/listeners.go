@@ -71,6 +71,17 @@ func (s *Survey) IsDown() bool {
 	})
 }
 
+// Doubt describes the first failed login that a handover would need, however briefly it has been failing, or returns "".
+func (s *Survey) Doubt() string {
+	for _, l := range s.Listeners {
+		isNeeded := l.Role == RunningBroker || l.Role == ActiveController
+		if isNeeded && l.Err != "" {
+			return fmt.Sprintf("the latest login to the target's %s %s has failed: %.500s", l.Role, l.Address, l.Err)
+		}
+	}
+	return ""
+}
+
 func (j *judge) listeners() {
 	const replaceSettings = "run: kagami target add --target-config FILE"
 	if at := slices.IndexFunc(j.Listeners, Listener.isRefused); at >= 0 {

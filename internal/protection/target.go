@@ -18,6 +18,8 @@ type Target struct {
 	// Stuck lists the topics whose handover could not finish at present, in order. Problem may say why.
 	Stuck   []string `json:"stuckTopics,omitempty"`
 	Problem string   `json:"problem,omitempty"`
+	// Doubt describes a login that has just failed, even if that is no finding yet. A switchover waits until it is empty.
+	Doubt string `json:"doubt,omitempty"`
 	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever getting this cluster's.
 	Adopting []string `json:"adoptingTopics,omitempty"`
 	// Unadopted lists the topics that it was about to adopt in a reversal when it was removed, until this cluster has caught

@@ -100,6 +100,7 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 	w.awaitProtected()
 
 	setPassword("controller-user", "second-secret")
+	require.Regexp(t, "logins? to the target's active controller", w.kagami(1, "switchover", "--dry-run", "--quiet-period", "0s"))
 	awaitRisk("new logins to the target's active controller")
 	setPassword("broker-user", "second-secret")
 	awaitRisk("new logins to the target's broker")

@@ -1,0 +1,72 @@
+package target
+
+// A switchover must not stop the topics on the word of a survey that is ten seconds old. This file lets a check ask for
+// a new one.
+
+import (
+	"context"
+	"time"
+
+	"kagami/cluster/bus"
+	feed "kagami/fsm/target"
+	"kagami/internal/clock"
+	"kagami/internal/wakeup"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// resurveyCall returns the number of the request, which the news reports once a later survey has ended.
+const resurveyCall bus.Method[string, int] = "target.resurvey"
+
+// resurveyPatience limits how long an address that does not respond delays a check.
+const resurveyPatience = 5 * time.Second
+
+// Resurvey has a mirror's target surveyed now, and waits a few seconds at most until this node has the results. It does
+// nothing if no target is being fed.
+func (ts *Targets) Resurvey(ctx context.Context, b *bus.Bus, clk clock.Clock, image *metadata.Image, mirror string) {
+	t := image.Target(mirror)
+	if !t.Feeds() {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, resurveyPatience, messages.ErrTimedOut)
+	defer cancel()
+	request, err := resurveyCall.Call(ctx, b, image.Controller(), mirror) // the status reports a feed that does not run
+	for err == nil && ts.heardOf(t, time.Time{}).Resurveyed < request {
+		err = clk.Sleep(ctx, decideDelay)
+	}
+}
+
+func (s *Service) requestSurvey(_ context.Context, mirror string) (request int, _ error) {
+	r, err := s.runOf(mirror)
+	if err != nil {
+		return 0, err
+	}
+	r.observe(func(o *observations) {
+		o.resurveyRequests++
+		request = o.resurveyRequests
+	})
+	wakeup.Send(r.surveyDue)
+	return request, nil
+}
+
+// awaitTurn waits for delay or a request, and returns false once ctx has ended.
+func (s *surveyor) awaitTurn(ctx context.Context, delay time.Duration) bool {
+	defer s.node.Clock.AfterFunc(delay, func() { wakeup.Send(s.surveyDue) })()
+	select {
+	case <-s.surveyDue:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// takeRequests returns the number of the latest request. For a new one, it also reads the target's ACLs, which the
+// feed otherwise does on its own schedule.
+func (s *surveyor) takeRequests(ctx context.Context, topics []string) int {
+	seen := s.observations()
+	if seen.resurveyRequests > seen.resurveyed && s.view.CurrentAt(s.started) {
+		ctx, cancel := context.WithTimeoutCause(ctx, resurveyPatience/2, messages.ErrTimedOut)
+		defer cancel()
+		_ = s.readAccess(ctx, &feed.ReadAccess{Topics: topics}) // the feed's own reading reports the error
+	}
+	return seen.resurveyRequests
+}
