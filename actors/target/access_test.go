@@ -1,10 +1,14 @@
 package target
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 
+	kafka "kagami/fetch/target"
 	feed "kagami/fsm/target"
 	"kagami/messages"
 )
@@ -16,4 +20,15 @@ func TestOnlyDenialsThatDoNotFollowTheSourceAreTheTargetsOwn(t *testing.T) {
 		copies := map[messages.TargetCopy]messages.CopyState{{ACL: denial}: state}
 		require.Len(t, summarizeACLs(views, copies).Denials, want, state)
 	}
+}
+
+func TestUnreachableSourceRaisesNoRiskAboutUsers(t *testing.T) {
+	source, err := kafka.NewCluster(t.Context(), map[string]string{"bootstrap.servers": "127.0.0.1:1"}, zap.NewNop())
+	require.NoError(t, err)
+	defer source.Close()
+	ctx, cancel := context.WithTimeoutCause(t.Context(), 20*time.Millisecond, messages.ErrTimedOut)
+	defer cancel()
+	_, err = source.ScramUsers(ctx)
+	require.False(t, describeUncompared(err).Risk, err)
+	require.True(t, describeUncompared(messages.ErrClusterNotAuthorized).Risk)
 }

@@ -27,7 +27,7 @@ type userCheck struct {
 func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, mirror string) []protection.Finding {
 	missing, err := c.findMissing(ctx, node, cluster, mirror)
 	if err != nil {
-		return []protection.Finding{{Kind: protection.KindTargetUsers, Risk: true, Text: "the SCRAM users of the source and the target cannot be compared: " + err.Error()}}
+		return []protection.Finding{describeUncompared(err)}
 	}
 	if len(missing) == 0 {
 		return nil
@@ -36,6 +36,16 @@ func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *
 		Kind: protection.KindTargetUsers, Risk: true, Text: missingUsersText + ": " + messages.ListAtMost(missing, usersPerNote), GenericText: missingUsersText,
 		Fix: "Create them with kafka-configs.sh. If a user is not needed there, add it to the mirror config " + config.MirrorUsersExclude + ".",
 	}}
+}
+
+// describeUncompared returns the finding about a comparison that has failed. If the source does not respond, that is only
+// a note, because the status reports an outage as a risk of its own.
+func describeUncompared(err error) protection.Finding {
+	text := "the SCRAM users of the source and the target cannot be compared: " + err.Error()
+	if fetch.IsTransient(err) || errors.Is(err, messages.ErrTimedOut) { // the target's errors are only text here
+		return protection.Finding{Kind: protection.KindUsersUnchecked, Text: text}
+	}
+	return protection.Finding{Kind: protection.KindTargetUsers, Risk: true, Text: text}
 }
 
 // findNeeded returns the mechanisms of the source's SCRAM users, except for the mirror's own user and the excluded

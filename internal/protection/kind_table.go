@@ -419,7 +419,7 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindUsersUnchecked, check: CheckUsers, severity: note,
-		meaning: "Reading the source's users has been failing for two minutes.",
+		meaning: "Reading the source's users has been failing for two minutes, or has not succeeded yet for the target.",
 	},
 	{
 		kind: KindTargetUsers, check: CheckUsers, severity: risk, waivable: true, traits: ofTarget,
