@@ -212,7 +212,7 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 		if len(groups) > 0 {
 			findings = append(findings, protection.Finding{
 				Kind: protection.KindInexact, Risk: true, Groups: slices.Compact(slices.Sorted(slices.Values(groups))), For: topics,
-				Text: "commits in transactions, but its offsets are not mirrored, so its application will repeat or skip work after a failover; " +
+				Text: "committed in transactions, but the offsets are not mirrored, so the application will repeat or skip work after a failover; " +
 					"check " + config.MirrorGroupsInclude + ", " + config.MirrorGroupsExclude + " and that the source grants DESCRIBE on it",
 			})
 		}

@@ -198,7 +198,7 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 func addPendingConfigs(r *protection.Report, topics []*metadata.Topic) {
 	f := protection.Finding{
 		Kind: protection.KindConfigsPending,
-		Text: "its configs were never copied, so retention and compaction are suspended; to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
+		Text: "the configs were never copied, so retention and compaction are suspended; to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
 	}
 	for _, t := range topics {
 		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && !t.IsWriteFenced() {

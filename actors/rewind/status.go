@@ -90,13 +90,13 @@ func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (fi
 	}
 	reachesTo = reach.Oldest
 	for i, from := range slices.Backward(slices.Sorted(maps.Keys(reach.Shorter))) {
-		f := protection.Finding{Kind: protection.KindRewindShort, Text: "its rewind window begins once it has caught up"}
+		f := protection.Finding{Kind: protection.KindRewindShort, Text: "the rewind window begins once the copy has caught up"}
 		f.Topics = slices.DeleteFunc(reach.Shorter[from], func(name string) bool {
 			t := image.Topic(name)
 			return t == nil || !t.IsMirrored() || !mi.Holds(name)
 		})
 		if len(f.Topics) > 0 && from != 0 {
-			f.Text, reachesTo = "it can be rewound only as far as "+format(from), max(reachesTo, from)
+			f.Text, reachesTo = "can be rewound only as far as "+format(from), max(reachesTo, from)
 		}
 		if len(f.Topics) > 0 && (from == 0 || len(reach.Shorter)-i <= shorterMax) {
 			findings = append(findings, f)

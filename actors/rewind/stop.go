@@ -80,7 +80,7 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	if len(live) > 0 {
 		s.warnings = append(s.warnings, protection.Finding{
 			Kind: protection.KindInexact, Groups: live, For: slices.Sorted(maps.Keys(d.Partial)),
-			Text: "its offsets may not have returned, because it was in use here during the rewind; stop its members, and run kagami group reset --as-of " + format(at),
+			Text: "offsets may not have returned, because members ran here during the rewind; stop them, and run kagami group reset --as-of " + format(at),
 		})
 	}
 	s.decided[stoppedAt], s.published = d, nil

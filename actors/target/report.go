@@ -261,18 +261,18 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		pending.Text += ": " + problem
 	}
 	if t.Phase.Ended() {
-		pending.Text = "the target was removed during the handover, so it may be writable on neither cluster; unlock it there with kagami target promote"
+		pending.Text = "the target was removed during the handover, so neither cluster may be taking writes; unlock each topic there with kagami target promote"
 	}
 	moved := protection.Finding{Kind: protection.KindTargetMoved, Text: "writable on the target " + t.Address + ", and read-only here"}
 	promoted := protection.Finding{
 		Kind: protection.KindTargetPromoted, Risk: true,
-		Text: "it was unlocked on the target without this cluster, and is no longer fed; if the applications run there, remove the target, and otherwise delete all promoted topics there to have them copied again",
+		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, remove the target, and otherwise delete all promoted topics there to have them copied again",
 	}
 	if t.Phase.Ended() {
-		promoted.Text = "it was unlocked on the target without this cluster, so a failover leaves it read-only here"
+		promoted.Text = "unlocked on the target without this cluster, so a failover leaves each topic read-only here"
 	}
 	split := protection.Finding{Kind: protection.KindTargetSplit, Risk: true, Text: "both this cluster and the target " + t.Address + " accept writes, and neither gets those of the other"}
-	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target, because it was stopped while that was not being fed"}
+	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target, because the stop came while that was not being fed"}
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
 		var f *protection.Finding
 		switch stage := t.Topic(local).Stage; {

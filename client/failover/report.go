@@ -220,7 +220,7 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 			r.Warnings = slices.DeleteFunc(r.Warnings, func(known protection.Finding) bool { return known.Kind == f.Kind })
 		}
 		if f.Kind == protection.KindRecopying && !r.DryRun {
-			f.Text = "its earlier records were restored from the quarantine, and applications may repeat the work that they have done since"
+			f.Text = "the earlier records were restored from the quarantine, and applications may repeat the work that they have done since"
 		}
 		warns := f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending
 		if f.Kind == protection.KindRecordsMissing { // its repair needs a running mirror

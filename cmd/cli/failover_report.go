@@ -225,7 +225,7 @@ func (r reportPage) printDestinations(w io.Writer) {
 	}
 	if len(r.Promoted) > 0 {
 		printf(w, "Note: %s.\n\n", protection.Finding{
-			Topics: r.Promoted, Text: "it was promoted, so it has no offset jump on the target, and is complete there only until the time that kagami target promote printed; " +
+			Topics: r.Promoted, Text: "promoted, so there is no offset jump on the target, whose copy is complete only until the time that kagami target promote printed; " +
 				"this cluster's copy may have later records, which kagami reverse moves to the quarantine",
 		})
 	}

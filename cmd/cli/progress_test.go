@@ -48,7 +48,7 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 				nodetest.Produce(t, a.cl, "out", 7)
 				commitGroupOffset(t, a.adm, "t", 12)
 				b.awaitStatus(exitFailed, "topic out: partition 0 is behind the source")
-				b.awaitStatus(exitFailed, "group g: will repeat its latest work")
+				b.awaitStatus(exitFailed, "group g: will repeat the latest work")
 				testkit.Await(t, "a round that has seen all 7 results", func() error {
 					if _, out := b.tryKagami("", "status --json"); !strings.Contains(out, `"lastKnownLag":7`) {
 						return errors.New(out)

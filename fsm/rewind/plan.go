@@ -130,9 +130,9 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 		switch then := point.Topics[name]; {
 		case then.Set == "" || !sets[then.Set] || selected[name]:
 		case next[name].Ended || next[name].Created != then.Created:
-			addNote(&p.plan.Warnings, name, "it shared transactions with the rewound topics and is no longer mirrored, so their applications may not be exact")
+			addNote(&p.plan.Warnings, name, "shared transactions with the rewound topics, and no longer mirrored, so their applications may not be exact")
 		default:
-			addNote(&p.plan.Refusals, name, "it shared transactions with the selected topics at that time; add it to --topics")
+			addNote(&p.plan.Refusals, name, "shared transactions with the selected topics at that time; add each to --topics")
 		}
 	}
 	return p, nil
@@ -221,7 +221,7 @@ func (p *Planner) addPartition(t *messages.RewindTopic, tp messages.TopicPartiti
 	if t.Kept {
 		t.Restored += max(0, log.DueStart-max(then.Start, log.Start))
 		if c.HasGap || log.Start > then.Start {
-			addNote(&p.plan.Warnings, t.Name, "it lacks records that the source has deleted since that time, so its groups cannot process them again")
+			addNote(&p.plan.Warnings, t.Name, "the copy lacks records that the source has deleted since that time, so groups cannot process them again")
 		}
 		return
 	}
@@ -289,7 +289,7 @@ func (p *Planner) addGroups() {
 	}
 	if len(live) > 0 {
 		p.plan.Refusals = append(p.plan.Refusals, messages.RewindNote{
-			Groups: live, Text: "it has members on this cluster, which would overwrite the offsets that return; stop them first",
+			Groups: live, Text: "there are members on this cluster, which would overwrite the offsets that return; stop them first",
 		})
 	}
 }

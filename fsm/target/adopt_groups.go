@@ -179,11 +179,11 @@ func (p *pass) describeEarlierGroups() []protection.Finding {
 	return slices.DeleteFunc([]protection.Finding{
 		{
 			Kind: protection.KindTargetGroups, Risk: true, Groups: active,
-			Text: "it has members on the target, so its offsets there cannot move back, and it would skip work; stop them",
+			Text: "members run on the target, so the offsets there cannot move back, and consumers would skip work; stop the members",
 		},
 		{
 			Kind: protection.KindTargetOwnOffsets, Risk: e.isRisk, Groups: e.own,
-			Text: "it has earlier offsets on the target and none on the source, so it may skip work there whose results are gone; " +
+			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there whose results are gone; " +
 				"unless it has other topics there, run kagami group delete against the target",
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })

@@ -167,11 +167,11 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 
 func (g *cycles) findings() []protection.Finding {
 	return slices.DeleteFunc([]protection.Finding{
-		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.active, Text: "it has members on the target, so its offsets are not copied there; stop them"},
-		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied, Text: "its offsets are not copied to the target; grant the guest's user READ on the group there"},
+		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.active, Text: "members run on the target, so offsets are not copied there; stop them"},
+		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied, Text: "offsets are not copied to the target; grant the guest's user READ on each group there"},
 		{
 			Kind: protection.KindTargetGroups, Risk: true, Groups: g.pending,
-			Text: "it has offsets in an open transaction on the target, so its consumers would not start there; " + plan.PendingAdvice,
+			Text: "there are offsets in an open transaction on the target, so consumers would not start there; " + plan.PendingAdvice,
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }
@@ -236,7 +236,7 @@ func (p *pass) describeISRs() []protection.Finding {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindTargetISR, Risk: true, Topics: short, Text: "it has fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for the target's brokers",
+		Kind: protection.KindTargetISR, Risk: true, Topics: short, Text: "there are fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for the target's brokers",
 	}}
 }
 

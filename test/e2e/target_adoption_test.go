@@ -152,7 +152,7 @@ func (w *adoption) leaveSlowTopicOut() {
 	w.toC.produceToSource(w.table, Records{Count: 5, From: 9000})
 	toA.commitOffset(a, "ahead", w.out, atTheMove)
 	toA.kagami(0, "target", "add", "--yes", "--accept-data-loss", toA.settings)
-	toA.awaitOutput("group ahead: it has earlier offsets on the target", 1, "status")
+	toA.awaitOutput("group ahead: there are earlier offsets on the target", 1, "status")
 	toA.onC(0, "group", "delete", "ahead", "--yes")
 	toA.awaitProtected()
 }

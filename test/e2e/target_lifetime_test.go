@@ -110,7 +110,7 @@ func TestTargetKeepsAPromotedEphemeralTopic(t *testing.T) {
 	require.Zero(t, res.Code, res.Stderr)
 	w.deleteOnSource(topic)
 	require.NoError(t, w.node.Start(w.ctx))
-	w.awaitStatus("it was unlocked on the target")
+	w.awaitStatus("unlocked on the target")
 	w.awaitStatus("deleted on the source")
 	require.EqualValues(t, 50, w.endOffset(w.b, topic, 0))
 	_, err = w.write(topic)

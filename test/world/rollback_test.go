@@ -219,7 +219,7 @@ func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
 func TestFailoverNamesWhatAnExactlyOnceApplicationLacks(t *testing.T) {
 	t.Parallel()
 	for config, named := range sample.Rows(map[string]string{
-		"mirror.groups.exclude=red-copier":    "group red-copier: commits in transactions, but its offsets are not mirrored",
+		"mirror.groups.exclude=red-copier":    "group red-copier: committed in transactions, but the offsets are not mirrored",
 		"mirror.topics.exclude=red-changelog": "topic red-changelog: not mirrored, but used in transactions",
 	}) {
 		t.Run(config, func(t *testing.T) {
@@ -535,7 +535,7 @@ func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 		red := w.addTeam("red", copiesExactlyOnce)
 		w.a.mustRun("acl add --deny-principal User:mirror-b --operation Describe --group %s", red.group())
 		w.protectAndSettle()
-		require.Contains(w.t, w.b.run("status").out, "group red-copier: commits in transactions, but its offsets are not mirrored")
+		require.Contains(w.t, w.b.run("status").out, "group red-copier: committed in transactions, but the offsets are not mirrored")
 
 		w.b.mustRun("acl add --deny-principal User:mirror-c --operation Describe --group %s", red.group())
 		login := w.writeFile("security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN",

@@ -104,7 +104,7 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 	names, oldest := slices.Sorted(maps.Keys(st.unplaced)), slices.MinFunc(slices.Collect(maps.Values(st.unplaced)), time.Time.Compare)
 	return []protection.Finding{{
 		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience, Groups: names[:min(len(names), heldGroupsShown)],
-		Text: "may skip work after a failover, because it has no offset here yet in some partitions and would start as auto.offset.reset says; " +
+		Text: "may skip work after a failover, because there is no offset here yet in some partitions, where consumers would start as auto.offset.reset says; " +
 			"let the mirror catch up, or use kagami group reset after the failover and before you start its consumers",
 	}}
 }

@@ -234,11 +234,11 @@ func (g *Gate) update() bool {
 // describe returns what an operator must know about the horizon.
 func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
 	held := h.roundsBehind > 0 && holderPaused || h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter
-	limit, repeated := "for up to five minutes", "its latest work"
+	limit, repeated := "for up to five minutes", "the latest work"
 	heldSince, offsetsAt := h.heldSince, h.at
 	if r.Partitions[h.holder].Replaced {
 		limit = "until it has been copied again"
-		repeated = "all work since the offsets that it has here"
+		repeated = "all work since the offsets that are stored here"
 		heldSince, offsetsAt = time.Time{}, time.Time{} // after a reversal, these are of the former source
 	}
 	if held {
@@ -251,7 +251,7 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	if len(heldGroups) > 0 && (held || r.Err != nil) {
 		out = append(out, protection.Finding{
 			Kind: protection.KindNewerOffsets, Groups: heldGroups, Since: offsetsAt,
-			Text: "will repeat " + repeated + " after a failover; its newest offsets are held back, " +
+			Text: "will repeat " + repeated + " after a failover; the newest offsets are held back, " +
 				"because what it wrote in that time may not have been copied; " +
 				"that is the safe choice, and kagami failover --latest skips that work instead",
 		})

@@ -107,7 +107,7 @@ func (c *checker) describeLoops(mirrors fetch.Mirrors, topics []string) (found [
 	}
 	if len(unknown) > 0 {
 		found = append(found, protection.Finding{
-			Kind: protection.KindLoopUnknown, Topics: unknown, Text: "the source does not disclose whether it mirrors it, so a failback needs --force",
+			Kind: protection.KindLoopUnknown, Topics: unknown, Text: "the source does not disclose what it mirrors from this cluster, so a failback needs --force",
 			Fix: "The source needs mirror.version=1, and the mirror needs " + roles.TopicConfigs.String() + " on the topics and " + roles.SourceMirrors.String() + " on the source's mirrors. " + syncrun.Grant(c.conn, roles.SourceMirrors),
 		})
 	}
