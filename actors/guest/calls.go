@@ -48,9 +48,13 @@ func WhenApplied[In, Out any](s *Service, run func(context.Context, In) (Out, er
 
 var errNodeDown = errors.New("the node is down")
 
-// CallNode runs a call on a node, and gives up if that node goes down.
+// CallNode runs a call on a node, and gives up if that node goes down or restarts. After a quick restart, a node has
+// lost the request without ever having counted as down.
 func CallNode[In, Out any](ctx context.Context, s *Service, call bus.Method[In, Out], node messages.NodeID, in In) (Out, error) {
-	out, err := actors.RequestWhile(ctx, s.Clock, func() bool { return node == s.Node || s.IsLive(node) }, errNodeDown, func(ctx context.Context) (Out, error) {
+	incarnation := func() messages.TopicID { return cmp.Or(s.Store.Image().Node(node), &messages.Node{}).Incarnation }
+	called := incarnation()
+	isRunning := func() bool { return node == s.Node || (s.IsLive(node) && incarnation() == called) }
+	out, err := actors.RequestWhile(ctx, s.Clock, isRunning, errNodeDown, func(ctx context.Context) (Out, error) {
 		return call.Call(ctx, s.Bus, node, in)
 	})
 	if err != nil {
