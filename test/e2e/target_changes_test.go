@@ -28,7 +28,7 @@ import (
 type targetChange struct {
 	name  string
 	apply func(*administration) changeEffect
-	// lasts means that the change takes a broker away until after the failover. Three brokers can bear only one of those.
+	// lasts means that the change takes a broker away until after the failover. Three brokers can bear only one.
 	lasts bool
 }
 
@@ -47,6 +47,9 @@ var targetChanges = []targetChange{
 	{name: "the active controller vanishes", apply: loseActiveController, lasts: true},
 	{name: "a reassignment keeps the guest out", apply: reassignWithoutGuest},
 	{name: "the guest's password is changed", apply: changeGuestPassword},
+	{name: "an ACL denies the application", apply: denyApplication},
+	{name: "an ACL denies the guest a topic's configs", apply: denyGuestConfigs},
+	{name: "the default timestamp type changes", apply: changeDefaultTimestampType},
 	{name: "a topic is tiered", apply: tierTopic},
 	{name: "a topic grows", apply: growTopic},
 	{name: "the guest may not delete a topic", apply: denyDeletion},
@@ -92,7 +95,8 @@ func (a *administration) prepareSlowMove() (unthrottle func()) {
 	const rate = "follower.replication.throttled.rate"
 	cl := a.dial(a.sourceAddr, kgo.ProducerBatchCompression(kgo.NoCompression()))
 	for range 20 {
-		require.NoError(a.t, cl.ProduceSync(a.ctx, &kgo.Record{Topic: a.topic, Value: make([]byte, 600_000)}).FirstErr())
+		record := &kgo.Record{Topic: a.topic, Value: make([]byte, 600_000)}
+		require.NoError(a.t, cl.ProduceSync(a.ctx, record).FirstErr())
 	}
 	a.reassign(a.topic, 0, 1, 2)
 	a.awaitFirstPartition("the guest's return", func(p kadm.PartitionDetail) bool {
@@ -100,7 +104,8 @@ func (a *administration) prepareSlowMove() (unthrottle func()) {
 	})
 	a.awaitFed([]int{1, 2}, a.topic)
 	a.setBrokerConfig(3, rate, new("10"))
-	a.onTarget.alterTopic(a.onTarget.a, a.topic, map[string]*string{"follower.replication.throttled.replicas": new("0:3")})
+	throttled := map[string]*string{"follower.replication.throttled.replicas": new("0:3")}
+	a.onTarget.alterTopic(a.onTarget.a, a.topic, throttled)
 	return func() { a.setBrokerConfig(3, rate, new("1000000000")) }
 }
 
@@ -115,7 +120,8 @@ func reassignWithoutGuest(a *administration) changeEffect {
 	require.NoError(a.t, restart())
 	return changeEffect{advice: "--cancel", undo: unthrottle, fix: func() {
 		status := a.status()
-		printed := regexp.MustCompile(`echo '(\S+)' > move.json .*? (--cancel .*?) move.json`).FindStringSubmatch(status)
+		command := regexp.MustCompile(`echo '(\S+)' > move.json .*? (--cancel .*?) move.json`)
+		printed := command.FindStringSubmatch(status)
 		require.NotNil(a.t, printed, status)
 		file := filepath.Join(a.t.TempDir(), "move.json")
 		require.NoError(a.t, os.WriteFile(file, []byte(printed[1]), 0o600))
@@ -187,6 +193,27 @@ func changeGuestPassword(a *administration) changeEffect {
 	return changeEffect{advice: "kagami target add", fix: a.applySettings}
 }
 
+func denyApplication(a *administration) changeEffect {
+	return changeEffect{advice: "denies what the source allows", fix: a.deny("shop", kadm.OpWrite, a.topic)}
+}
+
+func denyGuestConfigs(a *administration) changeEffect {
+	return changeEffect{advice: "ALTER_CONFIGS", fix: a.deny("guest", kadm.OpAlterConfigs, a.topic)}
+}
+
+func changeDefaultTimestampType(a *administration) changeEffect {
+	set := func(op kadm.IncrementalOp) {
+		change := kadm.AlterConfig{Op: op, Name: "log.message.timestamp.type", Value: new("LogAppendTime")}
+		results, err := a.onTarget.a.Admin.AlterBrokerConfigs(a.ctx, []kadm.AlterConfig{change})
+		require.NoError(a.t, err)
+		require.NoError(a.t, results[0].Err)
+	}
+	awaitSourceType := func() { a.awaitOverride(a.topic, "message.timestamp.type", "CreateTime") }
+	set(kadm.SetConfig)
+	awaitSourceType()
+	return changeEffect{check: func(string) { awaitSourceType() }, undo: func() { set(kadm.DeleteConfig) }}
+}
+
 func tierTopic(a *administration) changeEffect {
 	a.onTarget.alterTopic(a.onTarget.a, a.topic, map[string]*string{"remote.storage.enable": new("true")})
 	return changeEffect{advice: "tiered storage", fix: func() {
@@ -244,7 +271,7 @@ func restartBrokersInTurn(a *administration) changeEffect {
 		}
 		require.NoError(a.t, <-restarted)
 		require.Empty(a.t, risks)
-		a.awaitInSync(id)
+		a.kagami(0, "target", "wait")
 	}
 	return changeEffect{}
 }
@@ -284,11 +311,15 @@ func (a *administration) awaitFirstPartition(what string, holds func(kadm.Partit
 
 func (a *administration) awaitFenced(id int) {
 	a.setDown(id)
-	a.awaitFirstPartition("a smaller ISR", func(p kadm.PartitionDetail) bool { return !slices.Contains(p.ISR, int32(id)) })
+	a.awaitFirstPartition("a smaller ISR", func(p kadm.PartitionDetail) bool {
+		return !slices.Contains(p.ISR, int32(id))
+	})
 }
 
 func (a *administration) awaitInSync(id int) {
 	for _, topic := range append([]string{a.topic}, a.topics...) {
-		a.awaitPartitions(topic, "a full ISR", func(p kadm.PartitionDetail) bool { return slices.Contains(p.ISR, int32(id)) })
+		a.awaitPartitions(topic, "a full ISR", func(p kadm.PartitionDetail) bool {
+			return slices.Contains(p.ISR, int32(id))
+		})
 	}
 }
