@@ -11,8 +11,8 @@ import (
 
 const (
 	runningInterval = 250 * time.Millisecond
-	// runningAgeMax is how long the metadata may be out of date before the bootstrap servers are used again. It outlasts
-	// the election of a controller.
+	// runningAgeMax is how long the metadata may be out of date before the bootstrap servers are used again. It
+	// outlasts the election of a controller.
 	runningAgeMax = 15 * time.Second
 )
 

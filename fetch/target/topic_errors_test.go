@@ -17,7 +17,8 @@ func TestEachTopicIsCheckedForWritesByItself(t *testing.T) {
 		servers, addresses := startThreeServers(t)
 		servers.Intercept(kmsg.ListOffsets.Int16(), func(r *stub.Request) stub.Reply {
 			resp := r.Body.ResponseKind().(*kmsg.ListOffsetsResponse)
-			for topic, code := range map[string]int16{"open": 0, "locked": 0, "denied": 0, "new": kerr.OffsetNotAvailable.Code} {
+			codes := map[string]int16{"open": 0, "locked": 0, "denied": 0, "new": kerr.OffsetNotAvailable.Code}
+			for topic, code := range codes {
 				partitions := []kmsg.ListOffsetsResponseTopicPartition{{ErrorCode: code}}
 				resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{Topic: topic, Partitions: partitions})
 			}

@@ -31,7 +31,8 @@ func startThreeServers(t *testing.T) (_ *stub.Cluster, addresses []string) {
 
 func connect(t *testing.T, addresses []string) *Cluster {
 	t.Helper()
-	c, err := NewCluster(t.Context(), map[string]string{"bootstrap.servers": strings.Join(addresses, ",")}, zap.NewNop())
+	configs := map[string]string{"bootstrap.servers": strings.Join(addresses, ",")}
+	c, err := NewCluster(t.Context(), configs, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c

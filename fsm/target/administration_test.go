@@ -160,19 +160,24 @@ func TestNewPartitionsAreSpreadOverBrokersAndRacks(t *testing.T) {
 }
 
 func TestTopicGrowsWhileTheTargetIsAdministered(t *testing.T) {
+	stop := func(k *kafkaModel, id int32) { k.setFenced(id, true) }
 	for name, c := range map[string]struct {
-		change func(*simulation)
-		want   []int32
+		change   func(*kafkaModel, int32)
+		hasSpare bool
+		want     []int32
 	}{
-		"stopped host":              {func(s *simulation) { s.kafka.setFenced(3, true) }, hostIDs},
-		"stopped host and spare":    {func(s *simulation) { s.kafka.setFenced(3, true); s.startHost(4) }, []int32{1, 2, 4}},
-		"cordoned host and spare":   {func(s *simulation) { s.kafka.cordon(3); s.startHost(4) }, []int32{1, 2, 4}},
-		"unregistered host":         {func(s *simulation) { s.kafka.unregister(3) }, []int32{1, 2}},
-		"unregistered and replaced": {func(s *simulation) { s.kafka.unregister(3); s.startHost(4) }, []int32{1, 2, 4}},
+		"stopped host":                {stop, false, hostIDs},
+		"stopped host and spare":      {stop, true, []int32{1, 2, spareID}},
+		"cordoned host and spare":     {(*kafkaModel).cordon, true, []int32{1, 2, spareID}},
+		"unregistered host":           {(*kafkaModel).unregister, false, []int32{1, 2}},
+		"unregistered host and spare": {(*kafkaModel).unregister, true, []int32{1, 2, spareID}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := fed(t)
-			c.change(s)
+			c.change(s.kafka, 3)
+			if c.hasSpare {
+				s.startHost(spareID)
+			}
 			s.run(time.Second)
 			require.ElementsMatch(t, c.want, s.grow(3)[2])
 		})

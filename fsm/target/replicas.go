@@ -38,7 +38,8 @@ func checkJoin(view *kafka.Snapshot, now kafka.Partition, guest int32, address s
 			now.Topic, now.Partition, strings.ReplaceAll(fmt.Sprint(now.Intended()), " ", ","))
 		return fmt.Errorf("the guest cannot join it during its reassignment; wait for that, or cancel it with "+
 			"echo %s > move.json && kafka-reassign-partitions.sh --bootstrap-server %s "+
-			"--cancel --preserve-throttles --reassignment-json-file move.json", escape.Shell(plan), escape.Shell(address))
+			"--cancel --preserve-throttles --reassignment-json-file move.json",
+			escape.Shell(plan), escape.Shell(address))
 	}
 	return nil
 }

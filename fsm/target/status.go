@@ -179,8 +179,8 @@ func (g *cycles) findings() []protection.Finding {
 // problemTimes says since when each topic, or with "" the whole target, has had a problem in every decision.
 type problemTimes map[string]time.Time
 
-// dropBrief updates the times. If some problems have lasted, it deletes those that have just begun. Otherwise, while one
-// topic is stalled, every change of a leader would put the other topics at risk.
+// dropBrief updates the times. If some problems have lasted, it deletes those that have just begun. Otherwise, while
+// one topic is stalled, every change of a leader would put the other topics at risk.
 func (since problemTimes) dropBrief(problems map[string]error, now time.Time) {
 	maps.DeleteFunc(since, func(topic string, _ time.Time) bool { return problems[topic] == nil })
 	isBrief := func(topic string, _ error) bool { return now.Sub(since[topic]) < problemAfter }
