@@ -30,9 +30,9 @@ func nodeKillCount() int {
 
 // runTransformLoop copies topic "in" to "out" in transactions until ctx is canceled. After an error it
 // starts a new session, as an application would.
-func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64) {
+func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64, log kgo.Opt) {
 	for ctx.Err() == nil {
-		s, err := kgo.NewGroupTransactSession(testkit.Options(addr, kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
+		s, err := kgo.NewGroupTransactSession(testkit.Options(addr, log, kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6*time.Second),
 			kgo.HeartbeatInterval(500*time.Millisecond), kgo.TransactionTimeout(20*time.Second), kgo.FetchMaxWait(200*time.Millisecond))...)
 		if err != nil {
@@ -69,7 +69,17 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	start := func() *child {
 		return startChild(t, dir, nodetest.NoRebalanceDelay, "transaction.state.log.num.partitions=3", "listeners=PLAINTEXT://"+addr)
 	}
-	node := start()
+	var node *child
+	var clients testkit.Output
+	t.Cleanup(func() { // after the node has ended
+		if t.Failed() && node != nil {
+			t.Logf("the clients' log:\n%s\nthe node's log:\n%s", &clients, node.errs)
+		}
+	})
+	logAs := func(name string) kgo.Opt {
+		return kgo.WithLogger(kgo.BasicLogger(&clients, kgo.LogLevelInfo, func() string { return name + " " }))
+	}
+	node = start()
 	cl := testkit.Client(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	testkit.CreateTopic(t, cl, "in", 4, 1)
 	testkit.CreateTopic(t, cl, "out", 4, 1)
@@ -77,7 +87,8 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	var running sync.WaitGroup
 	var errs atomic.Int64
 	for i := range 2 {
-		running.Go(func() { runTransformLoop(working, addr, fmt.Sprintf("t%d", i), &errs) })
+		id := fmt.Sprint("t", i)
+		running.Go(func() { runTransformLoop(working, addr, id, &errs, logAs(id)) })
 	}
 	defer running.Wait()
 	defer stop()
@@ -91,7 +102,7 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		}
 	}
 	seen := map[string]int{}
-	reader := testkit.Client(t, addr, kgo.ConsumeTopics("out"), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	reader := testkit.Client(t, addr, logAs("reader"), kgo.ConsumeTopics("out"), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	read := func() {
 		polling, cancel := context.WithTimeout(ctx, time.Second)
