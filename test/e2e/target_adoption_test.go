@@ -31,13 +31,12 @@ func TestAdoptionKeepsOneUsableCopy(t *testing.T) {
 		"log.retention.check.interval.ms=500", "log.initial.task.delay.ms=0", "log.cleaner.backoff.ms=500")
 	a := kafka.Start(t, kafka.Options{Properties: eager})
 	c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: eager})
-	for name, scenario := range map[string]func(*adoption){
-		"early": (*adoption).loseSourceEarly,
-		"late":  (*adoption).loseSourceLate,
-		"slow":  (*adoption).leaveSlowTopicOut,
-	} {
+	run := func(name string, scenario func(*adoption)) {
 		t.Run(name, func(t *testing.T) { scenario(failOverAndDiverge(newFixtureFor(t, a, NodeOptions{}), c, name+"-")) })
 	}
+	run("early", (*adoption).loseSourceEarly)
+	run("late", (*adoption).loseSourceLate)
+	run("slow", (*adoption).leaveSlowTopicOut) // it leaves a lost guest on A, which a later promotion would ask about
 }
 
 func failOverAndDiverge(fix *fixture, c *kafka.Cluster, prefix string) *adoption {
