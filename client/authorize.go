@@ -12,9 +12,9 @@ import (
 )
 
 // AuthorizeStart returns the error that [Client.StartMirrorTopics] would get for lack of a permission, and changes
-// nothing. If the mirror does not exist, the caller must also be allowed to create it. The error names the first missing
-// ACL, and matches [messages.ErrMirrorNotAuthorized] or [messages.ErrTopicNotAuthorized]. Only Kagami can tell, so the
-// result is nil for any other cluster.
+// nothing. If the mirror does not exist, the caller must also be allowed to create it. The error names the first
+// missing ACL, and matches [messages.ErrMirrorNotAuthorized] or [messages.ErrTopicNotAuthorized]. Only Kagami can tell,
+// so the result is nil for any other cluster.
 func (c *Client) AuthorizeStart(ctx context.Context, mirror string, topics []string, opts StartOptions) error {
 	err := c.authorize(ctx, &wire.PlanMirrorStartRequest{
 		AuthorizeKey: wire.KeyStartMirrorTopics, MirrorName: mirror, AuthorizeTopics: topics,
@@ -45,8 +45,9 @@ func (c *Client) authorize(ctx context.Context, req *wire.PlanMirrorStartRequest
 	return err
 }
 
-// AuthorizeCluster returns an error that matches [messages.ErrClusterNotAuthorized] unless the caller has the operations
-// on the cluster. As in Kafka, a caller without DESCRIBE on the cluster seems to have none. ALTER implies DESCRIBE.
+// AuthorizeCluster returns an error that matches [messages.ErrClusterNotAuthorized] unless the caller has the
+// operations on the cluster. As in Kafka, a caller without DESCRIBE on the cluster seems to have none. ALTER implies
+// DESCRIBE.
 func (c *Client) AuthorizeCluster(ctx context.Context, operations ...messages.ACLOperation) error {
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.IncludeClusterAuthorizedOperations = true
@@ -65,7 +66,8 @@ func (c *Client) AuthorizeCluster(ctx context.Context, operations ...messages.AC
 	return nil
 }
 
-// AuthorizeDrop returns the error that [Client.DropQuarantine] would get for lack of DELETE on a topic, and changes nothing.
+// AuthorizeDrop returns the error that [Client.DropQuarantine] would get for lack of DELETE on a topic, and changes
+// nothing.
 func (c *Client) AuthorizeDrop(ctx context.Context, topic string) error {
 	// No entry has an empty ID, and dropping an unknown entry succeeds.
 	_, err := c.request(ctx, &wire.DropQuarantineRequest{Topic: topic}, func(r kmsg.Response) (int16, *string) {

@@ -18,7 +18,8 @@ import (
 // failover. It returns nil while those are unknown.
 type StandbyConfigs func(image *metadata.Image, mirror string) func(*metadata.Topic) config.Values
 
-// behaviorConfigs lists the topic configs that decide which writes a topic accepts, and how safely and how long it keeps them.
+// behaviorConfigs lists the topic configs that decide which writes a topic accepts, and how safely and how long it
+// keeps them.
 var behaviorConfigs = append(config.Deferred(),
 	config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.SegmentMs, config.SegmentBytes,
 	config.DeleteRetentionMs, config.MinCompactionLagMs, config.MaxCompactionLagMs,
@@ -41,7 +42,9 @@ func (s *syncer) noteDifferences(read map[string]fetch.TopicConfigs) {
 	if image.Target(s.Mirror).Feeds() {
 		where, remedy = "on the target", "on this cluster's copy of the topics, from which the target gets it"
 	}
-	excluded := slices.DeleteFunc(slices.Clone(behaviorConfigs), func(key string) bool { return !config.CopyExcluded(mi.Configs, key) })
+	excluded := slices.DeleteFunc(slices.Clone(behaviorConfigs), func(key string) bool {
+		return !config.CopyExcluded(mi.Configs, key)
+	})
 	topics := map[string][]string{} // by their differences
 	for _, t := range image.TopicsOfMirror(s.Mirror) {
 		source, wasRead := read[t.Name]
@@ -63,9 +66,11 @@ func (s *syncer) noteDifferences(read map[string]fetch.TopicConfigs) {
 	s.Findings.Set(string(protection.KindConfigsDiffer), notes[:min(len(notes), differenceNotesMax)]...)
 }
 
-// uncopiedDifferences describes the configs of t that differ on the standby, except those that a sync is about to make equal.
-// excluded has the configs that the mirror does not copy.
-func uncopiedDifferences(t *metadata.Topic, excluded []string, source fetch.TopicConfigs, standby config.Values) (found []string) {
+// uncopiedDifferences describes the configs of t that differ on the standby, except those that a sync is about to make
+// equal. excluded has the configs that the mirror does not copy.
+func uncopiedDifferences(
+	t *metadata.Topic, excluded []string, source fetch.TopicConfigs, standby config.Values,
+) (found []string) {
 	copied := sourceConfigs(source)
 	for _, key := range behaviorConfigs {
 		theirs := cmp.Or(copied[key], source.Defaults[key])

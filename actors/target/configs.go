@@ -8,9 +8,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// ConfigsAfterFailover returns a function that computes the effective configs of a mirror's topic on the cluster where a
-// failover would make it writable. node has this node's settings. The result is nil until the target has been read.
-func (ts *Targets) ConfigsAfterFailover(image *metadata.Image, mirror string, node map[string]string) func(*metadata.Topic) config.Values {
+// ConfigsAfterFailover returns a function that computes the effective configs of a mirror's topic on the cluster where
+// a failover would make it writable. node has this node's settings. The result is nil until the target has been read.
+func (ts *Targets) ConfigsAfterFailover(
+	image *metadata.Image, mirror string, node map[string]string,
+) func(*metadata.Topic) config.Values {
 	standby, onTarget := ts.Standby(image, mirror)
 	switch {
 	case !onTarget:

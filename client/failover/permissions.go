@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// checkPermissions fails with [ErrNotPermitted] if the cluster would refuse one of the operation's changes to this user.
-// rewind may be nil.
+// checkPermissions fails with [ErrNotPermitted] if the cluster would refuse one of the operation's changes to this
+// user. rewind may be nil.
 func (op *operation) checkPermissions(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) error {
 	stop := client.StopOptions{Patterns: op.Topics}
 	if rewind != nil {
@@ -25,8 +25,9 @@ func (op *operation) checkPermissions(ctx context.Context, m client.MirrorStatus
 	case err == nil:
 		return nil
 	case isPermanent(err):
-		return newError(ErrNotPermitted, []string{err.Error()}, "nothing was changed, and this user may not move the topics: %w. "+
-			"An administrator can add that ACL, or all that the runbooks need with kagami acl grant oncall PRINCIPAL", err)
+		return newError(ErrNotPermitted, []string{err.Error()},
+			"nothing was changed, and this user may not move the topics: %w. "+
+				"An administrator can add that ACL, or all that the runbooks need with kagami acl grant oncall PRINCIPAL", err)
 	}
 	return fmt.Errorf("check this user's permissions: %w", err)
 }

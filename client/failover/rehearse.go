@@ -24,8 +24,8 @@ type Rehearsal struct {
 	Denials []Denial `json:"denials,omitempty"`
 }
 
-// PreviewSwitchover runs the checks of [Switchover], and then watches the source for SwitchoverOptions.Quiet to name its
-// active clients. Those are no error, so the applications can keep running. It changes nothing, and does not call
+// PreviewSwitchover runs the checks of [Switchover], and then watches the source for SwitchoverOptions.Quiet to name
+// its active clients. Those are no error, so the applications can keep running. It changes nothing, and does not call
 // Options.Confirm. Its errors include [ErrNoTopics], [ErrNotPermitted], [ErrWouldLose] and [ErrNotReady].
 func PreviewSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Rehearsal, error) {
 	s, _, err := beginSwitchover(ctx, dst, o)
@@ -44,7 +44,8 @@ func PreviewSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOpti
 	if err := s.checkSourceChanges(ctx, m, o.Reverse != nil); err != nil {
 		return nil, err
 	}
-	r := &Rehearsal{Mirror: m.Name, DryRun: true, Topics: append([]string{}, mirroredTopics(m)...), FenceSource: s.canWriteFence}
+	r := &Rehearsal{Mirror: m.Name, DryRun: true, FenceSource: s.canWriteFence}
+	r.Topics = append([]string{}, mirroredTopics(m)...)
 	if len(r.Topics) == 0 {
 		return r, nil
 	}
@@ -76,7 +77,8 @@ func (s *switchover) checkSourceChanges(ctx context.Context, m client.MirrorStat
 	return nil
 }
 
-// rehearseDrain returns [Rehearsal].WaitsFor. It fails if the switchover would still wait once the clients have stopped.
+// rehearseDrain returns [Rehearsal].WaitsFor. It fails if the switchover would still wait once the clients have
+// stopped.
 func (s *switchover) rehearseDrain(ctx context.Context, m client.MirrorStatus) ([]string, error) {
 	var watch activity
 	if _, _, err := s.findBlockers(ctx, m, &watch); err != nil {
@@ -99,7 +101,8 @@ func (s *switchover) rehearseDrain(ctx context.Context, m client.MirrorStatus) (
 		obstacles = findAtRisk(m, waived)
 	}
 	if len(obstacles) > 0 {
-		return nil, newError(ErrNotReady, obstacles, "a switchover would not finish, even without clients:%s", bulletList(obstacles))
+		return nil, newError(ErrNotReady, obstacles,
+			"a switchover would not finish, even without clients:%s", bulletList(obstacles))
 	}
 	_, waits, err := s.findBlockers(ctx, m, &watch)
 	if len(waits) == 0 && isBehind(m, waived) {

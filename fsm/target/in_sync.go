@@ -1,7 +1,7 @@
 package target
 
-// Kafka's brokers count only the partitions that they lead as under-replicated. The guest leads the fed ones, so only the
-// feed can tell an operator when the next host may restart.
+// Kafka's brokers count only the partitions that they lead as under-replicated. The guest leads the fed ones, so only
+// the feed can tell an operator when the next host may restart.
 
 import (
 	"fmt"
@@ -15,8 +15,8 @@ import (
 	"kagami/messages"
 )
 
-// addUnderReplicated sets s.UnderReplicated, and adds a note unless that is 0. As in Kafka, a replica that a reassignment
-// adds does not count.
+// addUnderReplicated sets s.UnderReplicated, and adds a note unless that is 0. As in Kafka, a replica that a
+// reassignment adds does not count.
 func (p *pass) addUnderReplicated(s *Status) {
 	var topics []string // with one entry for each partition
 	behind := map[int32]bool{}
@@ -42,7 +42,9 @@ func (p *pass) addUnderReplicated(s *Status) {
 	text := fmt.Sprintf("%s under-replicated on the target, which its own metrics do not show (out of sync: %s); "+
 		"before you restart another broker there, run kagami target wait",
 		plural.Phrase(len(topics), "partition is", "partitions are"), messages.NameBrokers(slices.Collect(maps.Keys(behind))))
-	s.Findings = append(s.Findings, protection.Finding{Kind: protection.KindTargetOutOfSync, For: slices.Compact(topics), Text: text})
+	s.Findings = append(s.Findings, protection.Finding{
+		Kind: protection.KindTargetOutOfSync, For: slices.Compact(topics), Text: text,
+	})
 }
 
 // addHosts sets the fields Hosts and InSyncAt of a partition's row.
@@ -57,8 +59,8 @@ func (f *Feed) addHosts(row *messages.TargetProgress, now kafka.Partition, guest
 	}
 }
 
-// inSyncAt returns the earliest time at which one of the brokers last caught up, or zero unless all are in sync. The ISR
-// alone proves little, because a broker that has crashed stays in it until its session expires.
+// inSyncAt returns the earliest time at which one of the brokers last caught up, or zero unless all are in sync. The
+// ISR alone proves little, because a broker that has crashed stays in it until its session expires.
 func (l *Leader) inSyncAt(brokers []int32, isr ISR) (earliest time.Time) {
 	for i, broker := range brokers {
 		f := l.followers[broker]

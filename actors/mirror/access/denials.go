@@ -129,7 +129,8 @@ func (c denialCheck) effectOf(denial messages.ACL) denialEffect {
 func (c denialCheck) lostNames(grant, denial messages.ACL) (lost []string) {
 	names := grant.CoveredIn(denial.CoveredIn(c.inUse[grant.Type]))
 	// The source may hide a group or a transactional ID, so it is enough that nothing is left of their grant.
-	deniesOneOfMany := denial.Pattern == messages.ACLLiteral && denial.Name == grant.Name && grant.Pattern == messages.ACLPrefixed
+	deniesOneOfMany := denial.Pattern == messages.ACLLiteral && denial.Name == grant.Name &&
+		grant.Pattern == messages.ACLPrefixed
 	if grant.Type != messages.ACLTopic && denial.Covers(grant.Name) && !deniesOneOfMany {
 		names = append(slices.Clip(names), grant.Name)
 	}
@@ -183,9 +184,11 @@ func (c denialCheck) topicsOf(grant messages.ACL, lost []string) (topics []strin
 	return topics
 }
 
-// denialFindings returns one finding for all harmful denials that differ only in their resource name, and those denials.
+// denialFindings returns one finding for all harmful denials that differ only in their resource name, and those
+// denials.
 func (j *judgement) denialFindings() (findings []protection.Finding, harmful []messages.ACL) {
-	denials := slices.Concat(j.ownDenials(messages.ACLTopic), j.ownDenials(messages.ACLGroup), j.ownDenials(messages.ACLTransactionalID))
+	denials := slices.Concat(
+		j.ownDenials(messages.ACLTopic), j.ownDenials(messages.ACLGroup), j.ownDenials(messages.ACLTransactionalID))
 	if len(denials) == 0 {
 		return nil, nil
 	}
@@ -236,5 +239,6 @@ func (j *judgement) describeDenial(acl messages.ACL, names []string, effect deni
 	}
 	acl.Name = messages.ShortList(names)
 	problem := "an ACL that only " + j.standby.name + " has denies what the source allows"
-	return userFinding(f, []string{acl.String()}, problem, "remove it, or the applications that it matches would be refused "+j.standby.where)[0]
+	advice := "remove it, or the applications that it matches would be refused " + j.standby.where
+	return userFinding(f, []string{acl.String()}, problem, advice)[0]
 }

@@ -21,8 +21,8 @@ const (
 	hostsPollInterval = time.Second
 )
 
-// Wait returns once every replica of the fed topics on the target's own brokers is in the ISR, and has fetched since the
-// call. It returns at once if the guest has left the target, whose own metrics then count all partitions.
+// Wait returns once every replica of the fed topics on the target's own brokers is in the ISR, and has fetched since
+// the call. It returns at once if the guest has left the target, whose own metrics then count all partitions.
 func (c TargetCommand) Wait(ctx context.Context) (*TargetReport, error) {
 	meter := progress.New(c.Log)
 	defer meter.Clear()
@@ -48,12 +48,14 @@ func (c TargetCommand) Wait(ctx context.Context) (*TargetReport, error) {
 		}
 		meter.Show("Waiting: "+escape.OneLine(obstacle), -1, "")
 		if c.Clock.Sleep(ctx, hostsPollInterval) != nil {
-			return nil, fmt.Errorf("%w; restart no other broker of the target, because %s", context.Cause(ctx), escape.OneLine(obstacle))
+			return nil, fmt.Errorf("%w; restart no other broker of the target, because %s",
+				context.Cause(ctx), escape.OneLine(obstacle))
 		}
 	}
 }
 
-// describeUnconfirmed returns "" if all hosts have been in sync since a Unix time in milliseconds, and otherwise a clause.
+// describeUnconfirmed returns "" if all hosts have been in sync since a Unix time in milliseconds, and otherwise a
+// clause.
 func (r *TargetReport) describeUnconfirmed(since int64) string {
 	var fed, unconfirmed int
 	behind := map[int32]bool{}
@@ -81,5 +83,6 @@ func (r *TargetReport) describeUnconfirmed(since int64) string {
 	case fed == 0:
 		return "the guest feeds no partition yet"
 	}
-	return "not all replicas of " + plural.Count(unconfirmed, "partition") + " have fetched from the guest since the wait began"
+	return "not all replicas of " + plural.Count(unconfirmed, "partition") +
+		" have fetched from the guest since the wait began"
 }
