@@ -39,7 +39,10 @@ func indexOffsets(groups []kafka.Group) localOffsets {
 
 // safeOffset returns the highest offset that a group may keep in an adopted partition until a sync cycle replaces it.
 // If its offset at the move is unknown, that is the start of the log, below which auto.offset.reset would apply.
-func (local localOffsets) safeOffset(group string, tp messages.TopicPartition, d messages.Divergence, m move) int64 {
+// localStart is the start of the local log.
+func (local localOffsets) safeOffset(
+	group string, tp messages.TopicPartition, d messages.Divergence, m move, localStart int64,
+) int64 {
 	offsets := local[tp.Topic][group]
 	if offsets == nil {
 		return d.DivergedAt
@@ -48,7 +51,11 @@ func (local localOffsets) safeOffset(group string, tp messages.TopicPartition, d
 	if m.happened {
 		safe = min(safe, m.offsets[group][tp.Partition])
 	}
-	return min(d.DivergedAt, max(safe, d.TargetStart))
+	start := d.TargetStart
+	if d.CopyFrom < start { // the target gets back records that it has deleted
+		start = min(start, localStart)
+	}
+	return min(d.DivergedAt, max(safe, start))
 }
 
 // Lowered returns the offsets of the target's groups that must move back before any log is truncated. local has this
@@ -68,7 +75,7 @@ func (a *Adopt) Lowered(local, theirs []kafka.Group) (lowered []kafka.Group) {
 			if p == nil {
 				continue
 			}
-			if safe := index.safeOffset(g.Name, o.TopicPartition, p.Summary(), p.move); o.Offset > safe {
+			if safe := index.safeOffset(g.Name, o.TopicPartition, p.Summary(), p.move, p.Log.Start); o.Offset > safe {
 				o.Offset = safe
 				o.TopicID = p.Host.TopicID
 				offsets = append(offsets, o)
@@ -149,7 +156,8 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 				e.isRisk = e.isRisk || (hasRemoved && !t.adopted.HandedOver)
 			}
 			isEarlier := isOwn || p.awaitsOffsets(t)
-			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, move{t.adopted.HandedOver, t.OffsetsAtMove})
+			moved := move{t.adopted.HandedOver, t.OffsetsAtMove}
+			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved, p.logs.Of[o.TopicPartition].Start)
 			if isEarlier && o.Offset > safe {
 				o.Offset = safe
 				offsets = append(offsets, o)

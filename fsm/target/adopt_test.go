@@ -287,6 +287,25 @@ func TestOffsetsInATailMoveBack(t *testing.T) {
 	require.Equal(t, []kafka.Group{at("ahead", input, 5)}, a.Lowered(nil, []kafka.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
 }
 
+func TestOffsetsMoveBackIntoRecordsThatTheTargetGetsAgain(t *testing.T) {
+	at := func(offset int64) []kafka.Group {
+		return []kafka.Group{{Name: group, Offsets: []kafka.GroupOffset{{TopicPartition: input, Offset: offset}}}}
+	}
+	purged := &Adoption{
+		Host:       kafka.Replica{TopicPartition: input},
+		Divergence: Divergence{Start: 6, End: 9, At: 8, limit: 8},
+		move:       move{happened: true, offsets: messages.TopicOffsets{group: {input.Partition: 3}}},
+	}
+	a := Adopt{Partitions: []*Adoption{purged}}
+	require.Equal(t, at(3), a.Lowered(at(5), at(9)))
+
+	purged.Log.Start = 4
+	require.Equal(t, at(4), a.Lowered(at(5), at(9)), "the copy begins at the local log start")
+
+	purged.prefix.end = 8
+	require.Equal(t, at(6), a.Lowered(at(7), at(9)), "the target keeps its log")
+}
+
 func TestProducerIDsReturnToTheirOrigin(t *testing.T) {
 	a, c, sameMask := messages.NewTopicID(), messages.NewTopicID(), messages.TopicID{15: 1}
 	copyOf := func(id int64, from, to messages.TopicID) int64 {
