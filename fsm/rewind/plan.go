@@ -50,6 +50,9 @@ func (h *History) Resolve(t messages.RewindTime, now int64, windowed bool) (int6
 	if windowed {
 		oldest, name = h.Reach().Oldest, "rewind window"
 	}
+	if t == (messages.RewindTime{}) { // the time of a point that has just been taken can be the next whole second
+		asked = max(asked, oldest)
+	}
 	switch at := h.Find(asked); {
 	case oldest == 0:
 		return 0, fmt.Errorf("%w: the %s has no restore point yet; the first is taken within a minute of catching up", messages.ErrInvalidRequest, name)

@@ -55,6 +55,15 @@ func TestTimeOutsideTheWindowIsRefusedWithItsRange(t *testing.T) {
 	require.Equal(t, old, at, "group offsets need no window")
 }
 
+func TestThePresentIsWithinAWindowThatHasJustBegun(t *testing.T) {
+	f := newFixture(t, "t")
+	first := f.take()
+	f.Advance(first, time.Minute, nil, SpaceEnough)
+	at, err := f.Resolve(messages.RewindTime{}, first-500, true)
+	require.NoError(t, err)
+	require.Equal(t, first, at)
+}
+
 func TestOnlyATopicThatTheSourceHasCreatedSinceBecomesEmpty(t *testing.T) {
 	f := newFixture(t, "old", "copying", "grown")
 	copying := f.now.Topics["copying"]
