@@ -108,15 +108,16 @@ func (r *run) compareGroups(ctx context.Context, a *feed.CompareGroups) (err err
 	return err
 }
 
-// readTargetGroups returns the target's groups that can be read, with all their offsets.
+// readTargetGroups returns the target's groups with all their offsets. It fails while a coordinator does not respond,
+// because its groups would keep offsets whose results an adoption truncates.
 func readTargetGroups(ctx context.Context, cluster *kafka.Cluster) (found []kafka.Group, _ error) {
 	listed, err := cluster.Groups(ctx)
 	for _, g := range listed {
 		found = append(found, kafka.Group{Name: g.Name, Share: g.Type == groups.TypeShare, Active: hasMembers(g)})
 	}
-	offsets := cluster.OffsetsOf(ctx, found)
+	offsets, readErr := cluster.ReadOffsets(ctx, found)
 	for i, g := range found {
 		found[i].Offsets = offsets[g.Name]
 	}
-	return found, err
+	return found, cmp.Or(err, readErr)
 }

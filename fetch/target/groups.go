@@ -196,6 +196,12 @@ func (c *Cluster) Groups(ctx context.Context) (groups []fetch.SourceGroup, _ err
 
 // OffsetsOf returns the offsets that the groups have on the target, by name. It leaves out the groups that cannot be read.
 func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]GroupOffset {
+	offsets, _ := c.ReadOffsets(ctx, groups)
+	return offsets
+}
+
+// ReadOffsets is like OffsetsOf, but also returns an error if it leaves out a consumer group that the user may read.
+func (c *Cluster) ReadOffsets(ctx context.Context, groups []Group) (_ map[string][]GroupOffset, err error) {
 	names, out := map[bool][]string{}, map[string][]GroupOffset{}
 	for _, g := range groups {
 		names[g.Share] = append(names[g.Share], g.Name)
@@ -204,6 +210,8 @@ func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]Gr
 		for name, found := range c.GroupsOffsets(ctx, chunk) {
 			if found.Err == nil || fetch.IsUnknownGroup(found.Err) {
 				out[name] = nil
+			} else if !fetch.IsDenied(found.Err) {
+				err = cmp.Or(err, found.Err)
 			}
 			for tp, o := range found.Offsets {
 				out[name] = append(out[name], GroupOffset{TopicPartition: tp, Offset: o.Offset, Metadata: o.Metadata})
@@ -217,7 +225,7 @@ func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]Gr
 			}
 		}
 	}
-	return out
+	return out, err
 }
 
 // PendingGroups returns the sorted names of the consumer groups that have offsets in an open transaction on the target, in
