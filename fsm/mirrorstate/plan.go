@@ -103,7 +103,8 @@ func (p *planner) dropLastMirrorEpoch(mirror string, tp messages.TopicPartition)
 		return
 	}
 	if _, ok := m.epochs[tp]; ok {
-		p.epochs[mirror] = withoutPartition(m.epochs, tp)
+		p.epochs[mirror] = maps.Clone(m.epochs)
+		delete(p.epochs[mirror], tp)
 	}
 }
 

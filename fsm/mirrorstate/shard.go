@@ -89,7 +89,7 @@ type entry struct {
 
 type mirrorStates struct {
 	states  map[messages.TopicPartition]entry
-	epochs  map[messages.TopicPartition]int32 // The last mirror epochs. Records share this map, so copy it before changing it.
+	epochs  map[messages.TopicPartition]int32 // The last mirror epochs.
 	point   []byte
 	history map[int64][]byte
 }
@@ -204,7 +204,7 @@ func (s *Shard) Apply(r Record) error {
 	case RecordState:
 		return s.applyState(r)
 	case RecordEpochs:
-		s.getOrCreateMirror(r.Mirror).epochs = r.Epochs
+		s.getOrCreateMirror(r.Mirror).epochs = maps.Clone(r.Epochs)
 		s.removeMirrorIfEmpty(r.Mirror)
 	case RecordPoint:
 		s.getOrCreateMirror(r.Mirror).point = r.Point
@@ -249,19 +249,10 @@ func (s *Shard) applyState(r Record) error {
 	st.RetryAttempt = max(st.RetryAttempt, 0)
 	st.LastMirrorEpoch = messages.NoEpoch
 	if st.State == messages.StateStopping && st.Previous == messages.StateUnknown {
-		m.epochs = withoutPartition(m.epochs, r.Partition)
+		delete(m.epochs, r.Partition)
 	}
 	m.states[r.Partition] = entry{state: st, created: r.Created}
 	return nil
-}
-
-func withoutPartition(epochs map[messages.TopicPartition]int32, tp messages.TopicPartition) map[messages.TopicPartition]int32 {
-	if _, ok := epochs[tp]; !ok {
-		return epochs
-	}
-	out := maps.Clone(epochs)
-	delete(out, tp)
-	return out
 }
 
 // Get returns the stored state of a partition. created is the metadata offset of the topic's
