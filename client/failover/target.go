@@ -216,7 +216,7 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 		if stall.isDue(m.Target, op.clock.Now()) {
 			op.logf("Warning: the handover waits, because %s. %s", escape.OneLine(m.Target.Obstacle()), stallChoices)
 		}
-		if op.clock.Sleep(ctx, targetPollInterval) != nil {
+		if op.clock.Sleep(ctx, handoverPause(m)) != nil {
 			return newError(ErrStopPending, waiting, "%w; the handover continues on the cluster, so repeat the command to keep waiting. "+
 				"If the target is lost, kagami failover --to kagami makes the topics writable here.%s", context.Cause(ctx), bulletList(waiting))
 		}
@@ -224,6 +224,13 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			m = now
 		}
 	}
+}
+
+// handoverPause returns the pause between two reads of the status. Each read describes every partition, and so competes
+// with the handover.
+func handoverPause(m client.MirrorStatus) time.Duration {
+	const perPartition = 100 * time.Microsecond
+	return min(time.Second, max(targetPollInterval, time.Duration(len(m.Details))*perPartition))
 }
 
 // findPromoted returns [Report].Promoted.
@@ -260,7 +267,7 @@ func (op *operation) awaitGuestGone(ctx context.Context, m client.MirrorStatus) 
 	ctx, cancel := context.WithTimeoutCause(ctx, countPatience, messages.ErrTimedOut)
 	defer cancel()
 	for m.OtherTopics == 0 && !cmp.Or(m.Target, &protection.Target{}).Phase.Ended() {
-		if op.clock.Sleep(ctx, targetPollInterval) != nil {
+		if op.clock.Sleep(ctx, handoverPause(m)) != nil {
 			op.logf("The guest has not left the target yet. Keep this cluster running until kagami status says that the topics have moved.")
 			break
 		}
