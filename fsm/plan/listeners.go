@@ -49,12 +49,13 @@ type Listener struct {
 // Continue sets Lasted in the latest results. elapsed is the time since the earlier ones. Silence starts to count again
 // when the role of an address changes, because the role says whether it should respond.
 func Continue(latest, earlier []Listener, elapsed time.Duration) {
-	for i, l := range latest {
+	for i := range latest {
+		l := &latest[i]
 		for _, e := range earlier {
 			bothFailed := e.Address == l.Address && e.Err != "" && l.Err != ""
 			failedAlike := e.Refused == l.Refused && (l.Refused || e.Role == l.Role)
 			if bothFailed && failedAlike {
-				latest[i].Lasted = e.Lasted + elapsed
+				l.Lasted = e.Lasted + elapsed
 			}
 		}
 	}
