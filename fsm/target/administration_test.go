@@ -3,8 +3,10 @@ package target
 // These tests administer the target while it is fed.
 
 import (
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -72,6 +74,26 @@ func TestHandoverLeavesOutAnUnregisteredHost(t *testing.T) {
 	s.failOver()
 	require.Equal(t, []int32{1, 2}, s.kafka.partitions[input].Replicas)
 	require.Regexp(t, "orders.*broker 3 of the target are missing", s.stored.Notes)
+}
+
+// repeatLostMoves follows the note about a reassignment that cannot complete, if the feed has given it.
+func (s *simulation) repeatLostMoves() {
+	for tp, p := range s.kafka.partitions {
+		isLost := slices.ContainsFunc(without(p.Adding, guestID), func(id int32) bool { return slices.Contains(p.Removing, id) })
+		isInSync := len(without(p.ISR, guestID)) == len(without(p.Replicas, guestID))
+		if isLost && isInSync && strings.Contains(fmt.Sprint(s.decision.Status.Findings, s.stored.Notes), "cannot complete") {
+			require.NoError(s.t, s.kafka.reassign(kafka.Assignment{TopicPartition: tp}))
+			require.NoError(s.t, s.kafka.reassign(kafka.Assignment{TopicPartition: tp, Replicas: without(p.Intended(), guestID)}))
+		}
+	}
+}
+
+func TestHandoverNamesAMoveToAnUnregisteredBroker(t *testing.T) {
+	s := fed(t)
+	s.beginMove(1, 2, 3, spareID)
+	s.kafka.unregister(spareID)
+	s.failOver()
+	require.Regexp(t, "cannot complete, because it was adding broker 4", s.stored.Notes)
 }
 
 func TestGuestJoinsAPartitionWithAnUnregisteredHost(t *testing.T) {

@@ -73,6 +73,10 @@ func replicaFaults(view *kafka.Snapshot, guest int32, t topic, now kafka.Partiti
 		texts = append(texts, fmt.Sprintf("broker %d of the target is cordoned, so a handover leaves the guest, "+
 			"broker %d, among the replicas; uncordon it or leave it out, and remove the guest %s", id, guest, repair))
 	}
+	if id, found := lostDestination(view, now, guest); found {
+		texts = append(texts, fmt.Sprintf("a reassignment on the target cannot complete, because it was adding broker %d "+
+			"when that was unregistered; cancel it and begin another %s", id, repair))
+	}
 	if t.adopted == nil && now.Leader == guest && len(now.Replicas)-1 < int(t.ReplicationFactor) {
 		texts = append(texts, fmt.Sprintf("it has partitions with fewer than %d replicas on the target's brokers; "+
 			"assign more %s", t.ReplicationFactor, repair))
@@ -99,4 +103,16 @@ func (a *Place) grow(view *kafka.Snapshot, guest int32, t topic) error {
 func (a *Place) join(now kafka.Partition, guest int32, hosts []int32) {
 	replicas := slices.Concat([]int32{guest}, hosts)
 	a.Join = append(a.Join, kafka.Assignment{TopicPartition: now.TopicPartition, Replicas: replicas})
+}
+
+// lostDestination returns a host that was unregistered while a reassignment was adding it. Once the guest's next request
+// has left that host out, Kafka lists it as both adding and removing, and waits forever even if the broker returns. The
+// guest does not cancel the move, which could remove replicas that a handover needs.
+func lostDestination(view *kafka.Snapshot, now kafka.Partition, guest int32) (host int32, found bool) {
+	for _, id := range without(now.Adding, guest) {
+		if !view.IsRegistered(id) || slices.Contains(now.Removing, id) {
+			return id, true
+		}
+	}
+	return 0, false
 }

@@ -595,7 +595,10 @@ func (s *simulation) isFed(t LocalTopic) bool {
 func (s *simulation) settle() {
 	s.t.Helper()
 	s.heal()
-	s.await("settled", s.isSettled)
+	s.await("settled", func() bool {
+		s.repeatLostMoves()
+		return s.isSettled()
+	})
 }
 
 // faults returns what can happen in a run. Each seed enables some of them.
