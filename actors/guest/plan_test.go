@@ -78,7 +78,8 @@ func TestPlanWaitsForGroupsAndDoesNotGuessTheirOffsets(t *testing.T) {
 				kafka.KeepControl()
 				resp := req.ResponseKind().(*kmsg.ListGroupsResponse)
 				resp.Groups = []kmsg.ListGroupsResponseGroup{{Group: "g", GroupState: "Stable"}}
-				if loading--; loading >= 0 {
+				loading--
+				if loading >= 0 {
 					resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code
 				}
 				return resp, nil, true

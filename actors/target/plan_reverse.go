@@ -240,7 +240,8 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 		return errors.New("it reports no cluster ID")
 	}
 	found := r.survey.Reversal
-	if found.FoundID = cluster.ID; found.FoundID != r.former.ClusterID {
+	found.FoundID = cluster.ID
+	if found.FoundID != r.former.ClusterID {
 		return nil
 	}
 	configs, err := r.source.TopicConfigs(ctx, guest.Names(topics))

@@ -40,10 +40,10 @@ func (t *Topic) mustBeIdle() bool { return len(t.There) > 0 && !t.InUse && !t.Lo
 func (s *Survey) IdleTopics() []string { return s.topicsThat((*Topic).mustBeIdle) }
 
 // IsUnrelated reports whether the target's topic has only its name in common with the one that it is to get. An empty
-// one can be adopted, except by a handback, which would leave it with a stranger's configs.
+// one can be adopted, except by a handback, which would leave it with the other topic's configs.
 func (s *Survey) IsUnrelated(t *Topic) bool {
-	isStranger := t.Log.Compared && !t.Log.Related && !t.Known
-	return isStranger && (t.Log.Own > 0 || s.Operation == Handback)
+	sharesNothing := t.Log.Compared && !t.Log.Related && !t.Known
+	return sharesNothing && (t.Log.Own > 0 || s.Operation == Handback)
 }
 
 func (j *judge) logs() {

@@ -182,7 +182,8 @@ func Report(s *Survey) (verdict messages.Verdict, notes []string) {
 func (fs Findings) Status() (findings []protection.Finding) {
 	for _, f := range fs {
 		shown := protection.Finding{Risk: f.Level != Note, Text: f.Text, Topics: f.Topics, Groups: f.Groups, Fix: f.Fix}
-		if shown.Kind = f.Kind.info().status; shown.Kind != "" {
+		shown.Kind = f.Kind.info().status
+		if shown.Kind != "" {
 			findings = append(findings, shown)
 		}
 	}
