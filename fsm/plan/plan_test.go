@@ -197,9 +197,9 @@ var cases = []struct {
 		t.MinISR = 3
 	})},
 
-	{"stranger", plans, "refusal unrelated", log(Log{Compared: true, Own: 1})},
-	{"empty stranger", add, "", log(Log{Compared: true})},
-	{"empty stranger", handback, "refusal unrelated", log(Log{Compared: true})},
+	{"unrelated topic", plans, "refusal unrelated", log(Log{Compared: true, Own: 1})},
+	{"empty unrelated topic", add, "", log(Log{Compared: true})},
+	{"empty unrelated topic", handback, "refusal unrelated", log(Log{Compared: true})},
 	{"no batch left in common", reverse, "", topic(func(t *Topic) {
 		t.Log = Log{Compared: true, Own: 1}
 		t.Known = true

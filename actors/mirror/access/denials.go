@@ -119,7 +119,7 @@ func (c denialCheck) effectOf(denial messages.ACL) denialEffect {
 		grant.Host = host
 		for _, topic := range c.topicsOf(grant, c.lostNames(grant, denial)) {
 			effect.topics[topic] = true
-			effect.likely = effect.likely || (!bansOnlyAHost && !c.isStranger(principal))
+			effect.likely = effect.likely || (!bansOnlyAHost && !c.isUnknownUser(principal))
 		}
 	}
 	return effect
@@ -163,8 +163,8 @@ func (c denialCheck) isApplication(principal string, op messages.ACLOperation) b
 	return principal == anyUser || (isNeeded && !slices.Contains(c.superUsers, principal))
 }
 
-// isStranger reports whether the source has SCRAM users, and neither they nor its ACLs include the principal.
-func (c denialCheck) isStranger(principal string) bool {
+// isUnknownUser reports whether the source has SCRAM users, and neither they nor its ACLs include the principal.
+func (c denialCheck) isUnknownUser(principal string) bool {
 	users := c.seen.users.all()
 	_, isUser := users[strings.TrimPrefix(principal, messages.ACLUserPrefix)]
 	isKnown := isUser || c.principals[principal] || principal == anyUser

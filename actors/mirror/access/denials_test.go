@@ -33,7 +33,7 @@ func TestOwnDenialIsARiskOnlyIfItTakesAwayWhatTheSourceAllows(t *testing.T) {
 		"the mirror's user":     {source: "allow mirror read topic *", standby: "deny mirror read topic *"},
 		"a shared login":        {source: "allow mirror write topic a", standby: "deny mirror write topic a", want: "risk [a]"},
 		"open source":           {standby: "deny app write topic a", want: "risk [a]"},
-		"stranger":              {source: "allow * read topic a", standby: "deny tenant read topic *", want: "note [a]"},
+		"unknown user":          {source: "allow * read topic a", standby: "deny tenant read topic *", want: "note [a]"},
 		"banned host":           {source: consumer, standby: "deny * read topic *", host: "10.0.0.1", want: "note [a]"},
 		"application's host":    {source: consumer, standby: "deny app read topic *", host: "10.0.0.1", want: "risk [a]"},
 		"group in use":          {source: consumer + "allow app read group *", standby: "deny app read group g", want: "risk [a]"},
