@@ -15,7 +15,7 @@ import (
 	"kagami/admin/query"
 	"kagami/broker/listener"
 	"kagami/cluster/replica"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -93,7 +93,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 		NodeConfigs: func() map[string]string {
 			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
 		},
-		Listen: func(ctx context.Context, identity messages.Guest, settings kafka.ListenerSettings, b *guest.Broker) (guest.Listener, error) {
+		Listen: func(ctx context.Context, identity messages.Guest, settings kraft.ListenerSettings, b *guest.Broker) (guest.Listener, error) {
 			l, err := host.ListenAsGuest(ctx, identity, settings, b)
 			return guest.Listener(l), err
 		},

@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/messages"
 )
 
@@ -28,11 +28,11 @@ const (
 	removalsKept = 3
 )
 
-// View is the target's metadata. [target.Metadata] implements it.
+// View is the target's metadata. [kraft.Metadata] implements it.
 type View interface {
 	Status() (offset int64, _ error)
 	CurrentAt(time.Time) bool
-	Brokers() map[int32]target.Broker
+	Brokers() map[int32]kraft.Broker
 }
 
 // Partitions is what a guest serves. It must be safe for concurrent use.
@@ -62,7 +62,7 @@ type State struct {
 	Running bool
 	Address string // of its inter-broker listener
 	// Registration has the epoch -1, which the target rejects, while the guest is not registered.
-	Registration target.Registration
+	Registration kraft.Registration
 	// OfflineAt is when the guest was last a fenced or unregistered broker. The target's brokers cannot have fetched
 	// from it before then.
 	OfflineAt time.Time
@@ -97,7 +97,7 @@ func (s *Service) NewBroker(c BrokerConfig) *Broker {
 }
 
 func (b *Broker) stopped() State {
-	return State{Registration: target.Registration{BrokerID: b.config.Identity.BrokerID, Epoch: -1}}
+	return State{Registration: kraft.Registration{BrokerID: b.config.Identity.BrokerID, Epoch: -1}}
 }
 
 // State returns the current state.
@@ -126,7 +126,7 @@ func (b *Broker) Start(ctx context.Context) error {
 	if b.stop != nil {
 		return nil
 	}
-	a := target.Applicant{Guest: b.config.Identity, ClusterID: b.config.ClusterID, Incarnation: target.NewGuestIncarnation()}
+	a := kraft.Applicant{Guest: b.config.Identity, ClusterID: b.config.ClusterID, Incarnation: kraft.NewGuestIncarnation()}
 	if err := a.Directory.UnmarshalText([]byte(b.config.Directory)); err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (b *Broker) Stop(leaving bool) {
 }
 
 // keepAlive registers the guest and sends heartbeats until ctx ends.
-func (b *Broker) keepAlive(ctx context.Context, a target.Applicant) {
+func (b *Broker) keepAlive(ctx context.Context, a kraft.Applicant) {
 	clk := b.service.Clock
 	for featuresAt := clk.Now(); ctx.Err() == nil; _ = clk.Sleep(ctx, heartbeatInterval) {
 		var registerErr error
@@ -178,7 +178,7 @@ func (b *Broker) keepAlive(ctx context.Context, a target.Applicant) {
 		err := b.heartbeat(ctx, false)
 		b.update(func(s *State) {
 			s.Problem = cmp.Or(registerErr, err)
-			if errors.Is(err, target.ErrNotRegistered) {
+			if errors.Is(err, kraft.ErrNotRegistered) {
 				s.Registration.Epoch = -1
 				s.RemovedAt = slices.Concat(s.RemovedAt[max(0, len(s.RemovedAt)+1-removalsKept):], []time.Time{clk.Now()})
 			}
@@ -191,7 +191,7 @@ func (b *Broker) keepAlive(ctx context.Context, a target.Applicant) {
 // register registers the guest, unless it is already registered with the feature versions that the controller supports.
 // Because the guest advertises those versions, it never blocks an upgrade for long. a.Features holds the versions that
 // it last advertised.
-func (b *Broker) register(ctx context.Context, a *target.Applicant) (err error) {
+func (b *Broker) register(ctx context.Context, a *kraft.Applicant) (err error) {
 	// Wait for the response even if ctx ends. An abandoned request could arrive after the guest has been
 	// unregistered, and register it again.
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), heartbeatTimeout, messages.ErrTimedOut)
@@ -248,11 +248,11 @@ func (b *Broker) heartbeat(ctx context.Context, last bool) error {
 	return b.config.Connection.Controller.Heartbeat(ctx, h)
 }
 
-func (b *Broker) nextHeartbeat(last bool) target.Heartbeat {
+func (b *Broker) nextHeartbeat(last bool) kraft.Heartbeat {
 	view, now := b.config.View, b.service.Clock.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	h := target.Heartbeat{Registration: b.state.Registration, Fenced: last || !b.unfenced || !view.CurrentAt(now.Add(-ViewAgeMax))}
+	h := kraft.Heartbeat{Registration: b.state.Registration, Fenced: last || !b.unfenced || !view.CurrentAt(now.Add(-ViewAgeMax))}
 	h.MetadataOffset, _ = view.Status()
 	if b.unfenced && !b.uncordoned {
 		// The heartbeat that unfences the guest also cordons it (KIP-1066), so the target's controller places no new topic on it.

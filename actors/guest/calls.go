@@ -12,7 +12,7 @@ import (
 	"kagami/actors"
 	"kagami/cluster/bus"
 	"kagami/cluster/replica"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/parallel"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -115,11 +115,11 @@ type leaderReply[Out any] struct {
 }
 
 // AsLeader returns the handler of a LeaderCall, which calls run for each partition.
-func AsLeader[In partitioned, Out any](s *Service, run func(context.Context, *replica.Replica, *target.Cluster, In) (Out, error)) func(context.Context, AfterMetadata[leaderRequest[In]]) ([]leaderReply[Out], error) {
+func AsLeader[In partitioned, Out any](s *Service, run func(context.Context, *replica.Replica, *kraft.Cluster, In) (Out, error)) func(context.Context, AfterMetadata[leaderRequest[In]]) ([]leaderReply[Out], error) {
 	return WhenApplied(s, func(ctx context.Context, req leaderRequest[In]) (_ []leaderReply[Out], err error) {
-		var cluster *target.Cluster
+		var cluster *kraft.Cluster
 		if req.Client != nil {
-			if cluster, err = target.NewCluster(ctx, req.Client, s.Log); err != nil {
+			if cluster, err = kraft.NewCluster(ctx, req.Client, s.Log); err != nil {
 				return nil, err
 			}
 			defer cluster.Close()

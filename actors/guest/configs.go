@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"kagami/actors/controller"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -35,7 +35,7 @@ type Policy struct {
 }
 
 // ReadPolicy reads the policy from the target's controller and hosts. It fails unless at least one host responds.
-func ReadPolicy(ctx context.Context, cluster *target.Cluster, controller *target.Controller, hosts []target.Broker) (policy Policy, _ error) {
+func ReadPolicy(ctx context.Context, cluster *kraft.Cluster, controller *kraft.Controller, hosts []kraft.Broker) (policy Policy, _ error) {
 	configs, err := controller.Configs(ctx)
 	policy.MayAllowEveryone = err != nil || mayAllowEveryone(configs)
 	err = errors.New("the target has no running broker")
@@ -58,7 +58,7 @@ func mayAllowEveryone(configs map[string]string) bool {
 }
 
 // ReadACLs returns all ACLs of the target.
-func ReadACLs(ctx context.Context, cluster *target.Cluster) (acls []messages.ACL, _ error) {
+func ReadACLs(ctx context.Context, cluster *kraft.Cluster) (acls []messages.ACL, _ error) {
 	read, err := cluster.ACLs(ctx)
 	for _, a := range read {
 		acls = append(acls, a.ACL())

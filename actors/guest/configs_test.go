@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/persistence/metadata"
 )
@@ -15,10 +15,10 @@ func TestOnlyAKnownSettingRulesOutAllowEveryone(t *testing.T) {
 	const standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer "
 	for configs, want := range map[string]bool{
 		standard: false,
-		standard + "allow.everyone.if.no.acl.found=false":            false,
-		standard + "allow.everyone.if.no.acl.found=true":             true,
-		standard + "allow.everyone.if.no.acl.found=" + target.Hidden: true,
-		"authorizer.class.name=com.example.Authorizer":               true,
+		standard + "allow.everyone.if.no.acl.found=false":           false,
+		standard + "allow.everyone.if.no.acl.found=true":            true,
+		standard + "allow.everyone.if.no.acl.found=" + kraft.Hidden: true,
+		"authorizer.class.name=com.example.Authorizer":              true,
 	} {
 		parsed := map[string]string{}
 		for pair := range strings.FieldsSeq(configs) {

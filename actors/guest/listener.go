@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/messages"
 )
 
@@ -22,7 +22,7 @@ const lingerTime = 10 * time.Second
 
 // Listener is the running Kafka server from which the target's brokers fetch.
 type Listener struct {
-	Endpoints []target.Endpoint // advertised to the target, beginning with the inter-broker listener
+	Endpoints []kraft.Endpoint // advertised to the target, beginning with the inter-broker listener
 	Close     func()
 }
 
@@ -82,13 +82,13 @@ func (b *Broker) DialHost(ctx context.Context, listener string) (net.Conn, error
 
 // isPrivate reports whether a broker relies on the network to keep clients away from its inter-broker
 // listener e. Forwarding would let them bypass the authentication of its other listeners.
-func isPrivate(e target.Endpoint, host target.Broker) bool {
-	return e.Protocol == "PLAINTEXT" && slices.ContainsFunc(host.Endpoints, func(other target.Endpoint) bool { return other.Protocol != e.Protocol })
+func isPrivate(e kraft.Endpoint, host kraft.Broker) bool {
+	return e.Protocol == "PLAINTEXT" && slices.ContainsFunc(host.Endpoints, func(other kraft.Endpoint) bool { return other.Protocol != e.Protocol })
 }
 
 // listen opens the guest's listeners. Each client listener gets the security protocol of the hosts' listener with the
 // same name.
-func (s *Service) listen(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, hosts []target.Broker, b *Broker) (Listener, error) {
+func (s *Service) listen(ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, hosts []kraft.Broker, b *Broker) (Listener, error) {
 	settings.Clients = slices.Clone(settings.Clients)
 	for i, client := range settings.Clients {
 		var protocol string
@@ -99,12 +99,12 @@ func (s *Service) listen(ctx context.Context, guest messages.Guest, settings tar
 		settings.Clients[i].Protocol = protocol
 		switch {
 		case protocol == "" || client.Listener == guest.Listener:
-			return Listener{}, fmt.Errorf("%s: %s is not one of the other listeners of the target's running brokers", target.GuestClientListeners, client.Listener)
+			return Listener{}, fmt.Errorf("%s: %s is not one of the other listeners of the target's running brokers", kraft.GuestClientListeners, client.Listener)
 		case protocol == "SSL":
-			return Listener{}, fmt.Errorf("%s: the guest cannot pass on the client certificates of listener %s", target.GuestClientListeners, client.Listener)
+			return Listener{}, fmt.Errorf("%s: the guest cannot pass on the client certificates of listener %s", kraft.GuestClientListeners, client.Listener)
 		}
 	}
-	if settings.Port != 0 || slices.ContainsFunc(settings.Clients, func(e target.Endpoint) bool { return e.Port != 0 }) {
+	if settings.Port != 0 || slices.ContainsFunc(settings.Clients, func(e kraft.Endpoint) bool { return e.Port != 0 }) {
 		s.stopLingering() // an earlier guest may have the port
 	}
 	return s.Listen(context.WithoutCancel(ctx), guest, settings, b)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -26,10 +26,10 @@ type Plan struct {
 	// Given has the operator's settings, and those that the plan derives.
 	Given map[string]string
 
-	Description target.Description
-	View        *target.Metadata
+	Description kraft.Description
+	View        *kraft.Metadata
 	Policy      Policy
-	Hosts       []target.Broker
+	Hosts       []kraft.Broker
 	Guest       messages.Guest
 }
 
@@ -51,7 +51,7 @@ func (s *Service) NewPlan(ctx context.Context, survey *plan.Survey, given map[st
 	if p.Settings, err = s.OpenSettings(survey.Mirror, p.Given); err != nil {
 		return nil, err
 	}
-	if p.Cluster, err = target.NewCluster(ctx, p.Settings.Brokers, s.Log); err != nil {
+	if p.Cluster, err = kraft.NewCluster(ctx, p.Settings.Brokers, s.Log); err != nil {
 		return nil, err
 	}
 	survey.Address = p.Cluster.Address
@@ -64,7 +64,7 @@ func (p *Plan) Close() { p.Connection.Close() }
 // Passed adds the error of a check to the survey, and reports whether there was none.
 func (p *Plan) Passed(check string, err error) bool {
 	if err != nil {
-		failure := plan.Failure{Check: check, Err: target.Explain(err), ClusterDenied: target.IsClusterDenied(err)}
+		failure := plan.Failure{Check: check, Err: kraft.Explain(err), ClusterDenied: kraft.IsClusterDenied(err)}
 		p.Survey.Failures = append(p.Survey.Failures, failure)
 	}
 	return err == nil
@@ -76,14 +76,14 @@ func (p *Plan) Retry(ctx context.Context, request func() error) error {
 	const patience = 30 * time.Second
 	for deadline := p.Clock.Now().Add(patience); ; {
 		err := request()
-		if !target.IsRetriable(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
+		if !kraft.IsRetriable(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
 			return err
 		}
 	}
 }
 
-// Offsets is like [target.Cluster.Offsets], but waits for leaders that have just been elected.
-func (p *Plan) Offsets(ctx context.Context, leaders []target.Replica) (offsets map[messages.TopicPartition]target.Offsets, err error) {
+// Offsets is like [kraft.Cluster.Offsets], but waits for leaders that have just been elected.
+func (p *Plan) Offsets(ctx context.Context, leaders []kraft.Replica) (offsets map[messages.TopicPartition]kraft.Offsets, err error) {
 	err = p.Retry(ctx, func() (err error) {
 		offsets, err = p.Cluster.Offsets(ctx, leaders)
 		return err
@@ -99,7 +99,7 @@ func (p *Plan) Inspect(ctx context.Context, topics []string) (reachable, connect
 	s := p.Survey
 	d, err := p.Cluster.Describe(ctx)
 	if err != nil {
-		if errors.Is(err, target.ErrNotKRaft) {
+		if errors.Is(err, kraft.ErrNotKRaft) {
 			s.Cluster = &plan.Cluster{NotKRaft: true}
 		} else {
 			p.Passed("the target", fmt.Errorf("cannot describe the target %s: %w", p.Cluster.Address, err))
@@ -114,7 +114,7 @@ func (p *Plan) Inspect(ctx context.Context, topics []string) (reachable, connect
 	case s.IsWrongCluster():
 	case !s.Cluster.IsSupported():
 		s.Skip(controllers, "metadata.version 3.7")
-	case slices.Contains(d.Denied, target.OpDescribeConfigs):
+	case slices.Contains(d.Denied, kraft.OpDescribeConfigs):
 		s.Skip(controllers, "DESCRIBE_CONFIGS on the cluster")
 	default:
 		connected = p.Passed(controllers, p.connect(ctx)) &&
@@ -126,11 +126,11 @@ func (p *Plan) Inspect(ctx context.Context, topics []string) (reachable, connect
 
 // SurveyCluster adds the user's permissions on the topics to a description, with one request. With an error, the result
 // lacks only those.
-func SurveyCluster(ctx context.Context, c *target.Cluster, d target.Description, topics []string) (*plan.Cluster, error) {
+func SurveyCluster(ctx context.Context, c *kraft.Cluster, d kraft.Description, topics []string) (*plan.Cluster, error) {
 	found := &plan.Cluster{ID: d.ClusterID, Version: d.MetadataVersion, InterBroker: d.Guest}
 	for _, op := range d.Denied {
 		name := op.String()
-		if op == target.OpClusterAction && d.Unsure {
+		if op == kraft.OpClusterAction && d.Unsure {
 			name = "possibly " + name
 		}
 		found.Denied = append(found.Denied, name)
@@ -151,7 +151,7 @@ func (c Connection) SurveyControllerUser(ctx context.Context, found *plan.Cluste
 	if isDeniedAlready || !c.Settings.HasControllerLogin() {
 		return nil
 	}
-	if _, err := c.Controller.ClusterID(ctx); target.IsClusterDenied(err) {
+	if _, err := c.Controller.ClusterID(ctx); kraft.IsClusterDenied(err) {
 		found.Denied = []string{"ALTER" + login}
 	}
 	unchanged := make(map[string]map[string]*string, len(topics))
@@ -159,8 +159,8 @@ func (c Connection) SurveyControllerUser(ctx context.Context, found *plan.Cluste
 		unchanged[name] = nil
 	}
 	var denied []string
-	err := target.SplitByTopic(c.Controller.SetConfigs(ctx, unchanged, true), func(topic string, err error) {
-		if errors.Is(err, target.ErrTopicDenied) {
+	err := kraft.SplitByTopic(c.Controller.SetConfigs(ctx, unchanged, true), func(topic string, err error) {
+		if errors.Is(err, kraft.ErrTopicDenied) {
 			denied = append(denied, topic)
 		}
 	})
@@ -179,13 +179,13 @@ func (p *Plan) connect(ctx context.Context) (err error) {
 	}
 	d.Controllers = p.Settings.Controllers
 	p.Guest = d.Guest
-	if p.Controller, err = target.NewController(d.Controllers, p.Settings.Controller); err != nil {
+	if p.Controller, err = kraft.NewController(d.Controllers, p.Settings.Controller); err != nil {
 		return err
 	}
-	p.View = target.NewClusterMetadata(p.Controller, p.Clock, "")
+	p.View = kraft.NewClusterMetadata(p.Controller, p.Clock, "")
 	if err := p.View.CatchUp(ctx); err != nil {
 		return fmt.Errorf("cannot read the metadata log from the controllers %s; set %s and other controller.* settings with --target-config: %w",
-			strings.Join(d.Controllers, ","), target.ControllerServers, err)
+			strings.Join(d.Controllers, ","), kraft.ControllerServers, err)
 	}
 	if p.Survey.Cluster.ControllersID, err = p.Controller.ClusterID(ctx); err != nil || p.Survey.IsWrongCluster() {
 		return err
@@ -204,7 +204,7 @@ func (p *Plan) PlanGuest(ctx context.Context) {
 	// Use the rack of an existing broker. In a rack of its own, the temporary broker would get replicas
 	// of new topics even while it is fenced.
 	p.Guest.Rack = p.Hosts[0].Rack
-	p.Guest.BrokerID = target.DefaultGuestID(p.Store.Image().ClusterID() + p.Survey.Mirror)
+	p.Guest.BrokerID = kraft.DefaultGuestID(p.Store.Image().ClusterID() + p.Survey.Mirror)
 	p.TryGuest(ctx)
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -56,7 +56,7 @@ func TestPlanWaitsForTheOffsetsOfANewLeader(t *testing.T) {
 			})
 
 			tp := messages.TopicPartition{Topic: "t"}
-			offsets, err := p.Offsets(t.Context(), []target.Replica{{TopicPartition: tp}})
+			offsets, err := p.Offsets(t.Context(), []kraft.Replica{{TopicPartition: tp}})
 			require.ErrorIs(t, err, tc.want)
 			require.EqualValues(t, 7, offsets[tp].End)
 		})
@@ -99,8 +99,8 @@ func TestPlanWaitsForGroupsAndDoesNotGuessTheirOffsets(t *testing.T) {
 			})
 			p.Survey.Topics = []*plan.Topic{{Name: "t"}}
 
-			offsets := []target.GroupOffset{{TopicPartition: messages.TopicPartition{Topic: "t"}}}
-			require.ErrorIs(t, p.SurveyGroups(t.Context(), []target.Group{{Name: "g", Offsets: offsets}}), tc.want)
+			offsets := []kraft.GroupOffset{{TopicPartition: messages.TopicPartition{Topic: "t"}}}
+			require.ErrorIs(t, p.SurveyGroups(t.Context(), []kraft.Group{{Name: "g", Offsets: offsets}}), tc.want)
 			require.Equal(t, []plan.Group{{Name: "g", HasMembers: true, Pending: tc.want == nil}}, p.Survey.Groups)
 		})
 	}
@@ -146,13 +146,13 @@ func planOfFake(t *testing.T) (*kfake.Cluster, *Plan) {
 	kafka, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 	require.NoError(t, err)
 	t.Cleanup(kafka.Close)
-	p := &Plan{Service: &Service{Config: Config{Clock: &skippingClock{}}}, Survey: &plan.Survey{}, Hosts: []target.Broker{{}}}
+	p := &Plan{Service: &Service{Config: Config{Clock: &skippingClock{}}}, Survey: &plan.Survey{}, Hosts: []kraft.Broker{{}}}
 	configs := map[string]string{config.BootstrapServers: kafka.ListenAddrs()[0]}
-	p.Cluster, err = target.NewCluster(t.Context(), configs, zap.NewNop())
+	p.Cluster, err = kraft.NewCluster(t.Context(), configs, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(p.Close)
-	p.Controller, err = target.NewController(kafka.ListenAddrs(), configs)
+	p.Controller, err = kraft.NewController(kafka.ListenAddrs(), configs)
 	require.NoError(t, err)
-	p.View = target.NewClusterMetadata(p.Controller, p.Clock, "")
+	p.View = kraft.NewClusterMetadata(p.Controller, p.Clock, "")
 	return kafka, p
 }

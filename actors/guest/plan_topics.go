@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kagami/fetch"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/logstart"
 	"kagami/fsm/plan"
 	"kagami/internal/config"
@@ -45,13 +45,13 @@ func (p *Plan) SurveyTopic(t *metadata.Topic) *plan.Topic {
 	return found
 }
 
-func surveyPartition(now target.Partition, brokers map[int32]target.Broker, guest int32) plan.Partition {
+func surveyPartition(now kraft.Partition, brokers map[int32]kraft.Broker, guest int32) plan.Partition {
 	found := plan.Partition{Leaderless: now.Leader < 0, Reassigning: len(now.Adding) > 0}
 	for _, id := range now.Replicas {
 		switch {
 		case id == guest, slices.Contains(now.Removing, id):
 			found.Reassigning = true
-		case brokers[id].Guest, target.IsDefaultGuestID(id):
+		case brokers[id].Guest, kraft.IsDefaultGuestID(id):
 			found.OtherGuests = append(found.OtherGuests, id)
 		default:
 			found.Hosts = append(found.Hosts, id)
@@ -64,7 +64,7 @@ func surveyPartition(now target.Partition, brokers map[int32]target.Broker, gues
 }
 
 // Leaders returns the leaders of the partitions that the target has of a topic.
-func (p *Plan) Leaders(t *plan.Topic) (leaders []target.Replica) {
+func (p *Plan) Leaders(t *plan.Topic) (leaders []kraft.Replica) {
 	for n := range int32(len(t.There)) {
 		now, _ := p.View.Partition(messages.TopicPartition{Topic: t.Name, Partition: n})
 		leaders = append(leaders, now.LeaderReplica())
@@ -95,13 +95,13 @@ func (p *Plan) TryTopics(ctx context.Context, topics []messages.PlannedTopic) er
 		for _, t := range tried {
 			found := surveyed[t.Name]
 			found.ReplicationFactor = t.ReplicationFactor
-			unknown := target.UnknownConfig(errs[t.Name])
+			unknown := kraft.UnknownConfig(errs[t.Name])
 			if _, isSet := t.Configs[unknown]; isSet {
 				delete(t.Configs, unknown)
 				found.Unsupported = append(found.Unsupported, unknown)
 				queue = append(queue, t)
 			} else if errs[t.Name] != nil {
-				found.Err = target.Explain(errs[t.Name])
+				found.Err = kraft.Explain(errs[t.Name])
 			}
 		}
 	}
@@ -136,7 +136,7 @@ func ShorterLimit(m *metadata.Mirror, own config.Values, others ...map[string]st
 // Watch looks for writes and open transactions in the admitted topics that are no longer in use. It runs compare
 // meanwhile, and takes at least three seconds if there are such topics.
 func (p *Plan) Watch(ctx context.Context, compare func() error) error {
-	var leaders []target.Replica
+	var leaders []kraft.Replica
 	for _, t := range p.Survey.Topics {
 		if !t.InUse && p.Survey.Admits(t) {
 			leaders = append(leaders, p.Leaders(t)...)
@@ -172,14 +172,14 @@ func (p *Plan) surveyTransactions(ctx context.Context) error {
 		return nil
 	}
 	return p.Retry(ctx, func() error {
-		open, err := p.Cluster.Transactions(ctx, target.Ongoing, target.PrepareAbort, target.PrepareCommit)
+		open, err := p.Cluster.Transactions(ctx, kraft.Ongoing, kraft.PrepareAbort, kraft.PrepareCommit)
 		p.Survey.Transactions = open.In(idle)
 		return err
 	})
 }
 
 // SurveyGroups adds the groups whose offsets are to be stored on the target. It must follow the topics.
-func (p *Plan) SurveyGroups(ctx context.Context, commits []target.Group) error {
+func (p *Plan) SurveyGroups(ctx context.Context, commits []kraft.Group) error {
 	view, _ := p.View.Snapshot()
 	found := make([]plan.Group, len(commits))
 	errs := make([]error, len(commits))
@@ -198,7 +198,7 @@ func (p *Plan) SurveyGroups(ctx context.Context, commits []target.Group) error {
 
 // surveyNamesakes describes the groups that the target has under the names of commits. It asks about no others, because
 // that would make a new cluster create __consumer_offsets.
-func (p *Plan) surveyNamesakes(ctx context.Context, commits []target.Group) error {
+func (p *Plan) surveyNamesakes(ctx context.Context, commits []kraft.Group) error {
 	listed, err := p.Cluster.Groups(ctx)
 	if err != nil {
 		return fmt.Errorf("list the target's groups: %w", err)
@@ -208,8 +208,8 @@ func (p *Plan) surveyNamesakes(ctx context.Context, commits []target.Group) erro
 		theirs[g.Name] = g
 	}
 	surveyed := p.SurveyedTopics()
-	isReplaced := func(o target.GroupOffset) bool { return surveyed[o.Topic] != nil && !surveyed[o.Topic].InUse }
-	var replaced []target.Group
+	isReplaced := func(o kraft.GroupOffset) bool { return surveyed[o.Topic] != nil && !surveyed[o.Topic].InUse }
+	var replaced []kraft.Group
 	for i, g := range commits {
 		found := &p.Survey.Groups[i]
 		there, exists := theirs[g.Name]

@@ -15,7 +15,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
@@ -60,7 +60,7 @@ type Config struct {
 	Groups Groups
 	Shares Shares
 	// Listen starts the Kafka server from which the target's brokers fetch.
-	Listen func(context.Context, messages.Guest, target.ListenerSettings, *Broker) (Listener, error)
+	Listen func(context.Context, messages.Guest, kraft.ListenerSettings, *Broker) (Listener, error)
 
 	Clock clock.Clock
 	Log   *zap.Logger
@@ -137,26 +137,26 @@ func (s *Service) HasAuthorizer() bool { return s.NodeSettings().String(config.A
 
 // OpenSettings combines the settings that an operator gave with the configs of a mirror. If given is nil, it uses the
 // settings that are stored with the mirror.
-func (s *Service) OpenSettings(mirror string, given map[string]string) (target.Settings, error) {
+func (s *Service) OpenSettings(mirror string, given map[string]string) (kraft.Settings, error) {
 	m := s.Store.Image().Mirror(mirror)
 	if m == nil {
-		return target.Settings{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
+		return kraft.Settings{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
 	}
 	configs, err := metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
 	if err == nil && given == nil {
 		given, err = metadata.OpenHandbackSettings(s.Secrets, m)
 	}
 	if err != nil {
-		return target.Settings{}, err
+		return kraft.Settings{}, err
 	}
-	return target.ParseSettings(given, configs)
+	return kraft.ParseSettings(given, configs)
 }
 
 // Connection has the clients of a target. It contains secrets and must not be logged.
 type Connection struct {
-	Settings   target.Settings
-	Cluster    *target.Cluster
-	Controller *target.Controller
+	Settings   kraft.Settings
+	Cluster    *kraft.Cluster
+	Controller *kraft.Controller
 }
 
 // Connect returns clients with a mirror's stored settings. The caller must close the result unless there is an error.
@@ -164,10 +164,10 @@ func (s *Service) Connect(ctx context.Context, mirror string, controllers []stri
 	if c.Settings, err = s.OpenSettings(mirror, nil); err != nil {
 		return c, err
 	}
-	if c.Controller, err = target.NewController(controllers, c.Settings.Controller); err != nil {
+	if c.Controller, err = kraft.NewController(controllers, c.Settings.Controller); err != nil {
 		return c, err
 	}
-	if c.Cluster, err = target.NewCluster(ctx, c.Settings.Brokers, s.Log.With(zap.String(messages.FieldMirror, mirror))); err != nil {
+	if c.Cluster, err = kraft.NewCluster(ctx, c.Settings.Brokers, s.Log.With(zap.String(messages.FieldMirror, mirror))); err != nil {
 		return c, err
 	}
 	c.Cluster.Guest = guest
@@ -183,8 +183,8 @@ func (c Connection) Close() {
 }
 
 // Hosts returns the running brokers that are not guests, ordered by ID.
-func Hosts(brokers map[int32]target.Broker) []target.Broker {
-	hosts := slices.DeleteFunc(slices.Collect(maps.Values(brokers)), func(b target.Broker) bool { return !b.Live() || b.Guest })
-	slices.SortFunc(hosts, func(a, b target.Broker) int { return cmp.Compare(a.BrokerID, b.BrokerID) })
+func Hosts(brokers map[int32]kraft.Broker) []kraft.Broker {
+	hosts := slices.DeleteFunc(slices.Collect(maps.Values(brokers)), func(b kraft.Broker) bool { return !b.Live() || b.Guest })
+	slices.SortFunc(hosts, func(a, b kraft.Broker) int { return cmp.Compare(a.BrokerID, b.BrokerID) })
 	return hosts
 }

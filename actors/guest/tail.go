@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"kagami/cluster/bus"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/invariant"
 	"kagami/internal/parallel"
 	"kagami/messages"
@@ -36,7 +36,7 @@ const (
 // Tail names the part of a target's partition that may have records which this cluster lacks.
 type Tail struct {
 	Client    map[string]string // the client configs for the target
-	Host      target.Replica
+	Host      kraft.Replica
 	From, To  int64
 	HostStart int64 // the log start of the host
 	// The local log has, or once had, the host's batches from CopiedFrom up to DivergedAt.
@@ -211,7 +211,7 @@ func (s *Service) saveMissing(ctx context.Context, filter *tailFilter, removal m
 // headers.
 func (s *Service) fetchTail(ctx context.Context, filter *tailFilter, log persistence.Log) (digest uint64, _ error) {
 	req := filter.Tail
-	cluster, err := target.NewCluster(ctx, req.Client, s.Log)
+	cluster, err := kraft.NewCluster(ctx, req.Client, s.Log)
 	if err != nil {
 		return 0, err
 	}

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/handback"
 	"kagami/internal/parallel"
 	"kagami/messages"
@@ -90,7 +90,7 @@ func (r *run) readWhatTargetHolds(ctx context.Context, partitions []messages.Han
 
 // endsWithCopy reports whether the guest has served the last batch of a partition on the target. No copied batch follows one of the
 // target's own beyond p.CopyFrom.
-func (r *run) endsWithCopy(ctx context.Context, p messages.HandbackPartition, o target.Offsets) (bool, error) {
+func (r *run) endsWithCopy(ctx context.Context, p messages.HandbackPartition, o kraft.Offsets) (bool, error) {
 	if o.End <= max(o.Start, p.CopyFrom) {
 		return false, nil
 	}

@@ -10,7 +10,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -221,7 +221,7 @@ func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []stri
 			err = r.feed.Controller.DeleteACLs(ctx, chunk)
 		}
 	}
-	if errors.Is(err, target.ErrDenied) {
+	if errors.Is(err, kraft.ErrDenied) {
 		return append(notes, denied), nil
 	}
 	return notes, err

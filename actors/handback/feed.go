@@ -6,7 +6,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/target"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"

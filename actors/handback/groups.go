@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"kagami/fetch"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/internal/parallel"
 	"kagami/messages"
@@ -21,21 +21,21 @@ import (
 const parallelCommits = 32
 
 // targetGroups returns all groups of the target by name, with their offsets in the given partitions.
-func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[messages.TopicPartition]messages.HandbackPartition) (map[string]target.Group, error) {
+func targetGroups(ctx context.Context, cluster *kraft.Cluster, partitions map[messages.TopicPartition]messages.HandbackPartition) (map[string]kraft.Group, error) {
 	listed, err := cluster.Groups(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list the target's groups: %w", err)
 	}
-	out := map[string]target.Group{}
+	out := map[string]kraft.Group{}
 	names := map[bool][]string{}
 	for _, g := range listed {
 		share := g.Type == groups.TypeShare
-		out[g.Name], names[share] = target.Group{Name: g.Name, Share: share, Active: g.State != "Empty" && g.State != "Dead"}, append(names[share], g.Name)
+		out[g.Name], names[share] = kraft.Group{Name: g.Name, Share: share, Active: g.State != "Empty" && g.State != "Dead"}, append(names[share], g.Name)
 	}
 	add := func(group string, tp messages.TopicPartition, o fetch.CommittedOffset) {
 		if _, selected := partitions[tp]; selected && o.Offset >= 0 {
 			g := out[group]
-			g.Offsets = append(g.Offsets, target.GroupOffset{TopicPartition: tp, Offset: o.Offset, Metadata: o.Metadata})
+			g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: o.Offset, Metadata: o.Metadata})
 			out[group] = g
 		}
 	}
@@ -62,15 +62,15 @@ func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[m
 
 // bothGroups holds the groups of both clusters, with their offsets in the partitions of a handback.
 type bothGroups struct {
-	local  []target.Group
-	theirs map[string]target.Group // on the target, by name
+	local  []kraft.Group
+	theirs map[string]kraft.Group // on the target, by name
 	// rewound has the topics that have been rewound, in which the groups that isMirrored reports have no offsets but the local ones.
 	rewound    map[string]bool
 	isMirrored func(group string) bool
 }
 
 // readGroups reads the groups that use the partitions from both clusters.
-func (s *Service) readGroups(ctx context.Context, cluster *target.Cluster, mirror string, topics []messages.HandbackTopic, partitions map[messages.TopicPartition]messages.HandbackPartition) (b bothGroups, err error) {
+func (s *Service) readGroups(ctx context.Context, cluster *kraft.Cluster, mirror string, topics []messages.HandbackTopic, partitions map[messages.TopicPartition]messages.HandbackPartition) (b bothGroups, err error) {
 	b.rewound, b.isMirrored = map[string]bool{}, s.Store.Image().Mirror(mirror).SelectedGroups()
 	for _, t := range topics {
 		b.rewound[t.Name] = t.Rewound
@@ -90,15 +90,15 @@ func (s *Service) readGroups(ctx context.Context, cluster *target.Cluster, mirro
 // none of the copied records. kept names those groups.
 //
 // Active is set in the result if the group has members on the target, which prevents the commit.
-func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.HandbackPartition) (commits []target.Group, kept []string) {
-	local := map[string]target.Group{}
+func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.HandbackPartition) (commits []kraft.Group, kept []string) {
+	local := map[string]kraft.Group{}
 	for _, g := range b.local {
 		local[g.Name] = g
 	}
 	all := maps.Collect(maps.All(b.theirs))
 	maps.Copy(all, local)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		g := target.Group{Name: name, Share: all[name].Share, Active: b.theirs[name].Active}
+		g := kraft.Group{Name: name, Share: all[name].Share, Active: b.theirs[name].Active}
 		replaced, consumed := map[messages.TopicPartition]bool{}, map[string]bool{}
 		for _, o := range local[name].Offsets {
 			if p, ok := partitions[o.TopicPartition]; ok {
@@ -111,7 +111,7 @@ func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.Handba
 			switch {
 			case replaced[o.TopicPartition]:
 			case !g.Share && (consumed[o.Topic] || b.rewound[o.Topic] && b.isMirrored(name)):
-				g.Offsets = append(g.Offsets, target.GroupOffset{TopicPartition: o.TopicPartition, Offset: messages.NoOffset})
+				g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: o.TopicPartition, Offset: messages.NoOffset})
 			default:
 				kept = append(kept, name)
 				// Commit the offset again even if its value stays the same. That removes its leader epoch,
@@ -122,7 +122,7 @@ func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.Handba
 				}
 			}
 		}
-		slices.SortFunc(g.Offsets, func(x, y target.GroupOffset) int { return x.Compare(y.TopicPartition) })
+		slices.SortFunc(g.Offsets, func(x, y kraft.GroupOffset) int { return x.Compare(y.TopicPartition) })
 		if len(g.Offsets) > 0 {
 			commits = append(commits, g)
 		}
@@ -131,14 +131,14 @@ func (b bothGroups) merge(partitions map[messages.TopicPartition]messages.Handba
 }
 
 // atMost lowers an offset to limit, unless that is NoOffset.
-func atMost(o target.GroupOffset, limit int64) target.GroupOffset {
+func atMost(o kraft.GroupOffset, limit int64) kraft.GroupOffset {
 	if limit != messages.NoOffset {
 		o.Offset = min(o.Offset, limit)
 	}
 	return o
 }
 
-func activeNames(list []target.Group) (names []string) {
+func activeNames(list []kraft.Group) (names []string) {
 	for _, g := range list {
 		if g.Active {
 			names = append(names, g.Name)
@@ -150,7 +150,7 @@ func activeNames(list []target.Group) (names []string) {
 
 // planGroups returns the offsets to store on the target, and notes for the operator. It fails while one of
 // the groups has members on the target, or offsets in an open transaction there.
-func (r *run) planGroups(ctx context.Context, h *metadata.Handback, partitions map[messages.TopicPartition]messages.HandbackPartition) (commits []target.Group, notes []string, _ error) {
+func (r *run) planGroups(ctx context.Context, h *metadata.Handback, partitions map[messages.TopicPartition]messages.HandbackPartition) (commits []kraft.Group, notes []string, _ error) {
 	both, err := r.readGroups(ctx, r.feed.Cluster, h.Mirror, h.Topics, partitions)
 	if err != nil {
 		return nil, nil, err
@@ -181,7 +181,7 @@ func (r *run) copyGroups(ctx context.Context, h *metadata.Handback, partitions m
 	if err != nil {
 		return nil, err
 	}
-	var hosts []target.Replica
+	var hosts []kraft.Replica
 	for tp := range partitions {
 		now, _ := r.feed.View.Partition(tp)
 		if at := slices.IndexFunc(now.ISR, func(id int32) bool { return id != h.Guest.BrokerID }); at >= 0 {

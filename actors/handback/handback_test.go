@@ -6,9 +6,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/guest"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -20,18 +20,18 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 		kept:  {End: 200, TargetPartition: messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100}}},
 		whole: {End: 200, TargetPartition: messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}}},
 	}
-	group := func(name string, tp messages.TopicPartition, offset int64) target.Group {
-		return target.Group{Name: name, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	group := func(name string, tp messages.TopicPartition, offset int64) kraft.Group {
+		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
-	running := target.Group{Name: "running", Active: true}
-	theirs := map[string]target.Group{"running": running}
-	for _, g := range []target.Group{group("below", kept, 50), group("in-tail", kept, 120), group("moved", kept, 130), group("old-epoch", whole, 50)} {
+	running := kraft.Group{Name: "running", Active: true}
+	theirs := map[string]kraft.Group{"running": running}
+	for _, g := range []kraft.Group{group("below", kept, 50), group("in-tail", kept, 120), group("moved", kept, 130), group("old-epoch", whole, 50)} {
 		theirs[g.Name] = g
 	}
-	local := []target.Group{group("moved", kept, 110), group("past-markers", kept, 201), group("running", kept, 5)}
+	local := []kraft.Group{group("moved", kept, 110), group("past-markers", kept, 201), group("running", kept, 5)}
 	running.Offsets = local[2].Offsets
 	commits, named := bothGroups{local: local, theirs: theirs}.merge(partitions)
-	require.Equal(t, []target.Group{
+	require.Equal(t, []kraft.Group{
 		group("in-tail", kept, 100), group("moved", kept, 110), group("old-epoch", whole, 50), group("past-markers", kept, 200), running,
 	}, commits)
 	require.Equal(t, []string{"below", "in-tail", "old-epoch"}, named)
@@ -57,42 +57,42 @@ func TestOffsetsOnKagamiWin(t *testing.T) {
 		{name: "another topic on the target", ours: offsets{first: 20}, theirs: offsets{other: 70}, want: offsets{first: 20, other: 70}, named: true},
 		{name: "share group", ours: offsets{first: 20}, theirs: offsets{first: 70, second: 70}, want: offsets{first: 20, second: 70}, share: true, named: true},
 	} {
-		group := func(in offsets) target.Group {
-			g := target.Group{Name: "g", Share: tc.share}
+		group := func(in offsets) kraft.Group {
+			g := kraft.Group{Name: "g", Share: tc.share}
 			for _, tp := range []messages.TopicPartition{first, second, other} {
 				if offset, ok := in[tp]; ok {
-					g.Offsets = append(g.Offsets, target.GroupOffset{TopicPartition: tp, Offset: offset})
+					g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: offset})
 				}
 			}
 			return g
 		}
-		commits, named := bothGroups{local: []target.Group{group(tc.ours)}, theirs: map[string]target.Group{"g": group(tc.theirs)}}.merge(partitions)
-		require.Equal(t, []target.Group{group(tc.want)}, commits, tc.name)
+		commits, named := bothGroups{local: []kraft.Group{group(tc.ours)}, theirs: map[string]kraft.Group{"g": group(tc.theirs)}}.merge(partitions)
+		require.Equal(t, []kraft.Group{group(tc.want)}, commits, tc.name)
 		require.Equal(t, tc.named, len(named) > 0, tc.name)
 	}
 }
 
 func TestGroupThatBeganAfterARestorePointLosesItsOffsets(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
-	at := func(name string, offset int64) target.Group {
-		return target.Group{Name: name, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	at := func(name string, offset int64) kraft.Group {
+		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
 	both := bothGroups{
-		theirs:  map[string]target.Group{"late": at("late", 99), "unmirrored": at("unmirrored", 99)},
+		theirs:  map[string]kraft.Group{"late": at("late", 99), "unmirrored": at("unmirrored", 99)},
 		rewound: map[string]bool{"t": true}, isMirrored: func(group string) bool { return group == "late" },
 	}
 	p := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 50}}}
 	commits, named := both.merge(map[messages.TopicPartition]messages.HandbackPartition{tp: p})
-	require.Equal(t, []target.Group{at("late", messages.NoOffset), at("unmirrored", 50)}, commits)
+	require.Equal(t, []kraft.Group{at("late", messages.NoOffset), at("unmirrored", 50)}, commits)
 	require.Equal(t, []string{"unmirrored"}, named)
 }
 
 func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
-	group := target.Group{Name: "g", Share: true, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: 95}}}
-	for end, want := range map[int64][]target.Group{100: nil, 120: {group}} {
+	group := kraft.Group{Name: "g", Share: true, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: 95}}}
+	for end, want := range map[int64][]kraft.Group{100: nil, 120: {group}} {
 		p := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100, TargetEnd: end}}}
-		commits, _ := bothGroups{theirs: map[string]target.Group{"g": group}}.merge(map[messages.TopicPartition]messages.HandbackPartition{tp: p})
+		commits, _ := bothGroups{theirs: map[string]kraft.Group{"g": group}}.merge(map[messages.TopicPartition]messages.HandbackPartition{tp: p})
 		require.Equal(t, want, commits)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/guest"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/handback"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -65,7 +65,7 @@ func (r *run) advance(ctx context.Context, c messages.ChangeHandback) error {
 	return err
 }
 
-func isLocked(t target.Topic) bool {
+func isLocked(t kraft.Topic) bool {
 	for key, value := range messages.TargetLock() {
 		if t.Configs[key] != value {
 			return false
@@ -124,9 +124,9 @@ func (r *run) lockTopics(ctx context.Context, h *metadata.Handback, topics []mes
 // that may not do so cannot have fed a target either.
 func (r *run) storeOriginals(ctx context.Context, h *metadata.Handback) error {
 	for topics := range slices.Chunk(h.Topics, batchMax) {
-		var offsets []target.GroupOffset
+		var offsets []kraft.GroupOffset
 		for _, t := range topics {
-			original := target.Original{Guest: h.Guest.BrokerID, Mirror: h.Mirror, Configs: map[string]string{}}
+			original := kraft.Original{Guest: h.Guest.BrokerID, Mirror: h.Mirror, Configs: map[string]string{}}
 			for key := range messages.TargetLock() {
 				if t.Restore[key] != nil {
 					original.Configs[key] = *t.Restore[key]
@@ -134,7 +134,7 @@ func (r *run) storeOriginals(ctx context.Context, h *metadata.Handback) error {
 			}
 			offsets = append(offsets, original.Offset(t.Name, t.TargetID))
 		}
-		if err := r.feed.Cluster.Commit(ctx, messages.OriginalsGroup, offsets); err != nil && !errors.Is(err, target.ErrGroupDenied) {
+		if err := r.feed.Cluster.Commit(ctx, messages.OriginalsGroup, offsets); err != nil && !errors.Is(err, kraft.ErrGroupDenied) {
 			return err
 		}
 	}
@@ -264,7 +264,7 @@ func (r *run) settleAll(ctx context.Context, earlier map[messages.TopicPartition
 }
 
 // leadersOf returns the leaders of the given partitions on the target.
-func (r *run) leadersOf(partitions []messages.HandbackPartition) (leaders []target.Replica, _ error) {
+func (r *run) leadersOf(partitions []messages.HandbackPartition) (leaders []kraft.Replica, _ error) {
 	for _, p := range partitions {
 		now, ok := r.feed.View.Partition(p.TopicPartition())
 		if !ok || now.Leader < 0 {
@@ -276,7 +276,7 @@ func (r *run) leadersOf(partitions []messages.HandbackPartition) (leaders []targ
 }
 
 // targetOffsets returns the offsets of the given partitions on the target.
-func (r *run) targetOffsets(ctx context.Context, partitions []messages.HandbackPartition) (map[messages.TopicPartition]target.Offsets, error) {
+func (r *run) targetOffsets(ctx context.Context, partitions []messages.HandbackPartition) (map[messages.TopicPartition]kraft.Offsets, error) {
 	leaders, err := r.leadersOf(partitions)
 	if err != nil {
 		return nil, err
@@ -288,7 +288,7 @@ func (r *run) targetOffsets(ctx context.Context, partitions []messages.HandbackP
 // ones, and waits until their leaders accept writes again. A topic with LeftLocked continues to reject writes.
 func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, topics []messages.HandbackTopic) error {
 	changes := map[string]map[string]*string{}
-	var leaders []target.Replica
+	var leaders []kraft.Replica
 	for _, t := range topics {
 		now, ok := r.feed.View.Topic(t.Name)
 		if !ok || now.ID != t.TargetID {
@@ -355,7 +355,7 @@ func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 // leftovers returns a note for the operator if partitions of the target are still assigned to the guest.
 func (r *run) leftovers(h *metadata.Handback) []string {
 	var names []string
-	for _, p := range r.feed.View.Partitions(func(p target.Partition) bool { return slices.Contains(p.Replicas, h.Guest.BrokerID) }) {
+	for _, p := range r.feed.View.Partitions(func(p kraft.Partition) bool { return slices.Contains(p.Replicas, h.Guest.BrokerID) }) {
 		names = append(names, p.TopicPartition.String())
 	}
 	if len(names) == 0 {

@@ -11,7 +11,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/cluster/replica"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/messages/batch"
 	"kagami/messages/txns"
 	"kagami/persistence"
@@ -30,7 +30,7 @@ type settled struct {
 	OpenProducers []int64 // producers with an open transaction
 }
 
-func settle(ctx context.Context, r *replica.Replica, _ *target.Cluster, req settleRequest) (settled, error) {
+func settle(ctx context.Context, r *replica.Replica, _ *kraft.Cluster, req settleRequest) (settled, error) {
 	if err := r.ConfirmWriteFence(ctx); err != nil {
 		return settled{}, err
 	}

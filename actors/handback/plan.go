@@ -11,7 +11,7 @@ import (
 	"kagami/actors/controller"
 	"kagami/actors/guest"
 	"kagami/fetch"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -130,7 +130,7 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	return err
 }
 
-func (p *planner) hasFailedOver(o target.GroupOffset) bool { return !p.isMirrored(o.Topic) }
+func (p *planner) hasFailedOver(o kraft.GroupOffset) bool { return !p.isMirrored(o.Topic) }
 
 // planACLs adds the ACLs that only one cluster has to the plan.
 func (p *planner) planACLs(ctx context.Context) error {
@@ -158,7 +158,7 @@ func (p *planner) checkUsers(ctx context.Context) {
 	}
 	theirs, err := p.Cluster.ScramUsers(ctx)
 	if err != nil {
-		p.Survey.Users.Err = target.Explain(err)
+		p.Survey.Users.Err = kraft.Explain(err)
 		return
 	}
 	var missing []string

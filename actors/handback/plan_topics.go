@@ -14,9 +14,9 @@ import (
 	"kagami/actors/guest"
 	feeds "kagami/actors/target"
 	"kagami/fetch"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
 	"kagami/messages"
@@ -83,7 +83,7 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 			err = p.readStop(ctx, t, &next)
 		}
 		if err != nil {
-			found.Err = target.Explain(err)
+			found.Err = kraft.Explain(err)
 		}
 		found.MinISR = next.MinISR
 		planned = append(planned, next)

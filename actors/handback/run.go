@@ -16,7 +16,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/guest"
 	"kagami/actors/target"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -124,7 +124,7 @@ func explain(err error) string {
 	if err == nil {
 		return ""
 	}
-	return kafka.Explain(err)
+	return kraft.Explain(err)
 }
 
 // addProgress adds the state that exists only in memory, such as current offsets and errors, to a

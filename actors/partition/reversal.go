@@ -14,7 +14,7 @@ import (
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/fsm/cut"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
 	"kagami/messages"

@@ -11,8 +11,8 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/auth"
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -24,7 +24,7 @@ import (
 type accessReader struct {
 	node   *guest.Service
 	conn   guest.Connection
-	view   *kafka.Snapshot
+	view   *kraft.Snapshot
 	target *metadata.Target
 	// source, if set, is used in place of the grants that the mirror has copied.
 	source *feed.Grants
@@ -66,7 +66,7 @@ func (r accessReader) ownUsers() (mirrors, guests []string) {
 	// Connecting to the target has already decrypted both sets of configs, so this does not fail.
 	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	stored, _ := metadata.OpenHandbackSettings(r.node.Secrets, m)
-	return loginNames(configs, kafka.Kept(stored, kafka.KeptSource)), loginNames(r.conn.Settings.Brokers, stored, kafka.Kept(stored, kafka.KeptTarget))
+	return loginNames(configs, kraft.Kept(stored, kraft.KeptSource)), loginNames(r.conn.Settings.Brokers, stored, kraft.Kept(stored, kraft.KeptTarget))
 }
 
 // ownGroups returns the target's own groups that a grant of the source would cover. A group is the target's own if it
@@ -83,15 +83,15 @@ func (r accessReader) ownGroups(ctx context.Context, v feed.AccessViews, topics 
 	for _, g := range v.Groups {
 		fed[g.Name] = true
 	}
-	var others []kafka.Group
+	var others []kraft.Group
 	for _, g := range listed {
 		if !fed[g.Name] && slices.ContainsFunc(grants, func(a messages.ACL) bool { return a.Covers(g.Name) }) {
-			others = append(others, kafka.Group{Name: g.Name, Share: g.Type == groups.TypeShare})
+			others = append(others, kraft.Group{Name: g.Name, Share: g.Type == groups.TypeShare})
 		}
 	}
 	offsets := r.conn.Cluster.OffsetsOf(ctx, others)
 	for _, g := range others {
-		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, func(o kafka.GroupOffset) bool { return !slices.Contains(topics, o.Topic) }) {
+		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, func(o kraft.GroupOffset) bool { return !slices.Contains(topics, o.Topic) }) {
 			own = append(own, g.Name)
 		}
 	}
@@ -120,7 +120,7 @@ func copiedGrants(image *metadata.Image, mirror string) feed.Grants {
 
 // privilegedUsers returns the known user names with which the target's brokers and the guest authenticate to the
 // target.
-func privilegedUsers(s kafka.Settings) (names []string) {
+func privilegedUsers(s kraft.Settings) (names []string) {
 	for _, principal := range s.Listener.Principals {
 		names = append(names, strings.TrimPrefix(principal, messages.ACLUserPrefix))
 	}
@@ -167,7 +167,7 @@ func (o *observations) updateStandby() {
 	next := *o.acls
 	next.Configs, next.MayAllowEveryone = map[string]string{}, o.policy.MayAllowEveryone
 	for key, value := range o.policy.Configs {
-		if config.Broker().Lookup(key) != nil && value != kafka.Hidden {
+		if config.Broker().Lookup(key) != nil && value != kraft.Hidden {
 			next.Configs[key] = value
 		}
 	}

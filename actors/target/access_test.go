@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/messages"
 )
 
@@ -23,7 +23,7 @@ func TestOnlyDenialsThatDoNotFollowTheSourceAreTheTargetsOwn(t *testing.T) {
 }
 
 func TestUnreachableSourceRaisesNoRiskAboutUsers(t *testing.T) {
-	source, err := kafka.NewCluster(t.Context(), map[string]string{"bootstrap.servers": "127.0.0.1:1"}, zap.NewNop())
+	source, err := kraft.NewCluster(t.Context(), map[string]string{"bootstrap.servers": "127.0.0.1:1"}, zap.NewNop())
 	require.NoError(t, err)
 	defer source.Close()
 	ctx, cancel := context.WithTimeoutCause(t.Context(), 20*time.Millisecond, messages.ErrTimedOut)

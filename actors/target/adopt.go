@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/guest"
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/invariant"
 	"kagami/internal/parallel"
 	"kagami/internal/protection"
@@ -28,7 +28,7 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	if err != nil {
 		return err
 	}
-	var hosts []kafka.Replica
+	var hosts []kraft.Replica
 	for _, p := range a.Partitions {
 		hosts = append(hosts, p.Host)
 	}
@@ -49,10 +49,10 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	commit := &feed.Commit{Groups: a.Lowered(local, theirs)}
 	r.commit(ctx, commit)
 	// The guest's user need not have READ on the groups that only the target has.
-	return cmp.Or(slices.DeleteFunc(commit.Errs, func(err error) bool { return errors.Is(err, kafka.ErrGroupDenied) })...)
+	return cmp.Or(slices.DeleteFunc(commit.Errs, func(err error) bool { return errors.Is(err, kraft.ErrGroupDenied) })...)
 }
 
-func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kafka.Range, groups []kafka.Group) error {
+func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kraft.Range, groups []kraft.Group) error {
 	bounded, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
 	host, err := hostLog(bounded, r.conn.Cluster, offsets)
@@ -110,10 +110,10 @@ func (r *run) compareGroups(ctx context.Context, a *feed.CompareGroups) (err err
 
 // readTargetGroups returns the target's groups with all their offsets. It fails while a coordinator does not respond,
 // because its groups would keep offsets whose results an adoption truncates.
-func readTargetGroups(ctx context.Context, cluster *kafka.Cluster) (found []kafka.Group, _ error) {
+func readTargetGroups(ctx context.Context, cluster *kraft.Cluster) (found []kraft.Group, _ error) {
 	listed, err := cluster.Groups(ctx)
 	for _, g := range listed {
-		found = append(found, kafka.Group{Name: g.Name, Share: g.Type == groups.TypeShare, Active: hasMembers(g)})
+		found = append(found, kraft.Group{Name: g.Name, Share: g.Type == groups.TypeShare, Active: hasMembers(g)})
 	}
 	offsets, readErr := cluster.ReadOffsets(ctx, found)
 	for i, g := range found {

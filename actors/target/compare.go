@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -23,7 +23,7 @@ const (
 )
 
 func (r *run) compare(ctx context.Context, a *feed.Compare) {
-	var hosts []kafka.Replica
+	var hosts []kraft.Replica
 	for _, c := range a.Partitions {
 		hosts = append(hosts, c.Hosts...)
 	}
@@ -65,7 +65,7 @@ func (r *run) compareInTurn(ctx context.Context, count int, compare func(ctx con
 }
 
 // hostLog returns the log of a replica for one comparison. The log is not safe for concurrent use.
-func hostLog(ctx context.Context, cluster *kafka.Cluster, r kafka.Range) (feed.HostLog, error) {
+func hostLog(ctx context.Context, cluster *kraft.Cluster, r kraft.Range) (feed.HostLog, error) {
 	cache := &probeCache{fetch: func(offset int64, maxBytes int32) ([]byte, error) {
 		return cluster.Read(ctx, r.Replica, offset, maxBytes)
 	}}
@@ -73,8 +73,8 @@ func hostLog(ctx context.Context, cluster *kafka.Cluster, r kafka.Range) (feed.H
 }
 
 // openHostLog is like hostLog, but first asks for the range.
-func openHostLog(ctx context.Context, cluster *kafka.Cluster, host kafka.Replica) (feed.HostLog, error) {
-	return hostLog(ctx, cluster, cluster.Readable(ctx, []kafka.Replica{host})[host])
+func openHostLog(ctx context.Context, cluster *kraft.Cluster, host kraft.Replica) (feed.HostLog, error) {
+	return hostLog(ctx, cluster, cluster.Readable(ctx, []kraft.Replica{host})[host])
 }
 
 // probeCache remembers the last single batches that were read. The searches of a comparison keep returning to the same

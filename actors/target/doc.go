@@ -1,7 +1,7 @@
 // Package target feeds a mirror's target, an unmodified Apache Kafka cluster. See docs/design/target.md.
 //
 // Every node has a [Service], which handles operators' requests, and [Targets], which holds what the node has last heard. On the
-// controller's node, an actor runs each target. It observes both clusters, lets fsm/target decide, and carries out the actions
+// controller's node, an actor runs each target. It observes both clusters, lets fsm/feed decide, and carries out the actions
 // in workers. This package makes no decision about a running target.
 //
 //	plan.go     why a target must not be added

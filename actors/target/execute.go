@@ -10,8 +10,8 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/invariant"
 	"kagami/internal/parallel"
 	"kagami/internal/protection"
@@ -129,8 +129,8 @@ func inRequests[T any](o *feed.Outcome, items []T, topicOf func(T) string, send 
 	}
 }
 
-func (r *run) reassign(ctx context.Context, o *feed.Outcome, assignments []kafka.Assignment) {
-	inRequests(o, assignments, func(a kafka.Assignment) string { return a.Topic }, func(part []kafka.Assignment) []error { return r.conn.Controller.Reassign(ctx, part) })
+func (r *run) reassign(ctx context.Context, o *feed.Outcome, assignments []kraft.Assignment) {
+	inRequests(o, assignments, func(a kraft.Assignment) string { return a.Topic }, func(part []kraft.Assignment) []error { return r.conn.Controller.Reassign(ctx, part) })
 }
 
 func (r *run) place(ctx context.Context, a *feed.Place) (err error) {
@@ -153,7 +153,7 @@ func (r *run) steer(ctx context.Context, a *feed.Steer) {
 	inRequests(&a.Outcome, a.Elect, func(tp messages.TopicPartition) string { return tp.Topic }, func(part []messages.TopicPartition) []error {
 		return r.conn.Controller.ElectPreferred(ctx, part)
 	})
-	inRequests(&a.Outcome, a.ISR, func(c kafka.ISRChange) string { return c.Current.Topic }, func(part []kafka.ISRChange) []error {
+	inRequests(&a.Outcome, a.ISR, func(c kraft.ISRChange) string { return c.Current.Topic }, func(part []kraft.ISRChange) []error {
 		return r.conn.Controller.AlterISR(ctx, r.broker.State().Registration, part)
 	})
 }
@@ -181,7 +181,7 @@ func (r *run) verify(ctx context.Context, a *feed.Verify) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
 	defer cancel()
 	theirs, err := r.conn.Cluster.Read(ctx, a.Host, a.From, feed.VerifyBytes)
-	if errors.Is(err, kafka.ErrOutOfRange) { // the target has its own retention
+	if errors.Is(err, kraft.ErrOutOfRange) { // the target has its own retention
 		a.Next, err = r.conn.Cluster.LogStart(ctx, a.Host)
 		return err
 	}
@@ -207,7 +207,7 @@ func (r *run) deleteTopics(ctx context.Context, a *feed.DeleteTopics) error {
 }
 
 func (r *run) setConfigs(ctx context.Context, o *feed.Outcome, changes feed.ConfigChanges) error {
-	return kafka.SplitByTopic(r.conn.Controller.SetConfigs(ctx, changes, false), o.Fail)
+	return kraft.SplitByTopic(r.conn.Controller.SetConfigs(ctx, changes, false), o.Fail)
 }
 
 func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
@@ -216,7 +216,7 @@ func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
 	if err := r.setConfigs(ctx, &a.Outcome, a.Changes); err != nil {
 		return err
 	}
-	return kafka.SplitByTopic(r.conn.Cluster.CheckWritable(ctx, a.Leaders), a.Fail)
+	return kraft.SplitByTopic(r.conn.Cluster.CheckWritable(ctx, a.Leaders), a.Fail)
 }
 
 func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
@@ -279,11 +279,11 @@ func (r *run) commit(ctx context.Context, a *feed.Commit) {
 }
 
 func (r *run) storeOriginals(ctx context.Context, a *feed.StoreOriginals) error {
-	var offsets []kafka.GroupOffset
+	var offsets []kraft.GroupOffset
 	for name, original := range a.Originals {
 		offsets = append(offsets, original.Offset(name, a.IDs[name]))
 	}
-	return kafka.SplitByTopic(r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets), a.Fail)
+	return kraft.SplitByTopic(r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets), a.Fail)
 }
 
 func (r *run) readAccess(ctx context.Context, a *feed.ReadAccess) (err error) {

@@ -7,15 +7,15 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/guest"
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 )
 
 // HandbackFeed takes, serves, verifies and leaves the partitions of a handback. It is safe for concurrent use.
 type HandbackFeed struct {
 	// Connection and View can be used until Stop.
 	guest.Connection
-	View *kafka.Metadata
+	View *kraft.Metadata
 	run  *run
 }
 
@@ -43,7 +43,7 @@ func (f *HandbackFeed) Status() feed.Status {
 }
 
 // Diverge sets a.Divergence for a plan. groups has this cluster's offsets.
-func Diverge(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, a *feed.Adoption, groups []kafka.Group) error {
+func Diverge(ctx context.Context, node *guest.Service, cluster *kraft.Cluster, a *feed.Adoption, groups []kraft.Group) error {
 	host, err := openHostLog(ctx, cluster, a.Host)
 	if err != nil {
 		return err

@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"kagami/cluster/bus"
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -56,11 +56,11 @@ func (s *Service) localHostStarts(ctx context.Context, mirror string) (map[strin
 	rows = slices.DeleteFunc(rows, func(row messages.TargetProgress) bool {
 		return row.State != string(feed.PartitionServing) || row.Copied < 0 || len(row.InSync) == 0
 	})
-	replicas := map[int32][]kafka.Replica{}
+	replicas := map[int32][]kraft.Replica{}
 	for _, row := range rows {
 		tp := messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}
 		for _, host := range row.InSync {
-			replicas[host] = append(replicas[host], kafka.Replica{TopicPartition: tp, Broker: host})
+			replicas[host] = append(replicas[host], kraft.Replica{TopicPartition: tp, Broker: host})
 		}
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, actionTimeout/2, messages.ErrTimedOut)

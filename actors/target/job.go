@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/guest"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -93,7 +93,7 @@ func (e *earlyGroups) findings(topics []messages.TargetTopic) (found []protectio
 			index[set] = len(found)
 			found = append(found, protection.Finding{
 				Kind: protection.KindTargetMembers, For: byGroup[group],
-				Text: "members are running on the target while the topics reject writes, and may have skipped work; " + kafka.MembersAdvice,
+				Text: "members are running on the target while the topics reject writes, and may have skipped work; " + kraft.MembersAdvice,
 			})
 		}
 		f := &found[index[set]]

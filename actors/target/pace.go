@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kagami/actors/guest"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/messages"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"kagami/actors/controller"
 	"kagami/actors/guest"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
 	"kagami/messages"
@@ -88,7 +88,7 @@ func storedSettings(node *guest.Service, mirror string) (stored map[string]strin
 // withKept returns a target's settings together with the settings that the mirror has kept for its next reversal.
 func (s *Service) withKept(mirror string, settings map[string]string) map[string]string {
 	stored := storedSettings(s.node, mirror)
-	settings = kafka.WithKept(settings, kafka.Kept(stored, kafka.KeptSource), kafka.Kept(stored, kafka.KeptTarget))
+	settings = kraft.WithKept(settings, kraft.Kept(stored, kraft.KeptSource), kraft.Kept(stored, kraft.KeptTarget))
 	keepDedicated(settings, dedicatedClusters(stored, nil))
 	return settings
 }
@@ -96,7 +96,7 @@ func (s *Service) withKept(mirror string, settings map[string]string) map[string
 // dedicatedClusters returns the IDs of the clusters that were dedicated to a mirror when it last fed them. latest is its
 // latest target, or nil.
 func dedicatedClusters(stored map[string]string, latest *metadata.Target) []string {
-	ids := messages.ParseList(stored[kafka.KeptDedicated])
+	ids := messages.ParseList(stored[kraft.KeptDedicated])
 	if latest == nil {
 		return ids
 	}
@@ -109,7 +109,7 @@ func dedicatedClusters(stored map[string]string, latest *metadata.Target) []stri
 
 func keepDedicated(settings map[string]string, ids []string) {
 	if len(ids) > 0 {
-		settings[kafka.KeptDedicated] = strings.Join(ids, ",")
+		settings[kraft.KeptDedicated] = strings.Join(ids, ",")
 	}
 }
 
@@ -218,7 +218,7 @@ func (p *planner) checkGroups(ctx context.Context, topics []string) error {
 	if err != nil {
 		return err
 	}
-	return p.SurveyGroups(ctx, append(local, kafka.Group{Name: messages.OriginalsGroup}))
+	return p.SurveyGroups(ctx, append(local, kraft.Group{Name: messages.OriginalsGroup}))
 }
 
 // checkAccess finds out which of the source's ACLs and quotas would not be copied to the target.
@@ -262,7 +262,7 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 }
 
 // ownTopics returns the sorted names of the target's topics that are neither internal nor copies of the feed t.
-func ownTopics(view *kafka.Snapshot, t *metadata.Target) []string {
+func ownTopics(view *kraft.Snapshot, t *metadata.Target) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(view.Topics)), func(name string) bool { return strings.HasPrefix(name, "__") || t.Named(name).Name != "" })
 }
 
@@ -294,7 +294,7 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t
 		}
 		survey.Access = plan.Access{Dedicated: true, HasCopies: true, OwnTopics: own}
 	}
-	if stored, err := metadata.OpenHandbackSettings(s.node.Secrets, s.node.Store.Image().Mirror(t.Mirror)); len(req.Config) > 0 && (err != nil || !kafka.SameSettings(req.Config, stored)) {
+	if stored, err := metadata.OpenHandbackSettings(s.node.Secrets, s.node.Store.Image().Mirror(t.Mirror)); len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored)) {
 		p, err := s.newPlanner(ctx, req, survey)
 		if err != nil {
 			return none, err
@@ -319,14 +319,14 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t
 func (p *planner) checkSettings(ctx context.Context, t *metadata.Target, stored map[string]string) {
 	if _, connected := p.Inspect(ctx, fedTopics(t)); connected {
 		p.Guest = t.Guest
-		p.Settings.Listener = withFreePorts(p.Settings.Listener, p.Given[kafka.GuestPort] == stored[kafka.GuestPort])
+		p.Settings.Listener = withFreePorts(p.Settings.Listener, p.Given[kraft.GuestPort] == stored[kraft.GuestPort])
 		p.TryGuest(ctx)
 	}
 }
 
 // withFreePorts returns listener settings that can be tried while another guest is running, because they use free
 // ports. The inter-broker listener keeps its port unless portTaken is set.
-func withFreePorts(free kafka.ListenerSettings, portTaken bool) kafka.ListenerSettings {
+func withFreePorts(free kraft.ListenerSettings, portTaken bool) kraft.ListenerSettings {
 	if portTaken {
 		free.Port = 0
 	}

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"kagami/actors/guest"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/internal/parallel"
 	"kagami/messages"
@@ -24,7 +24,7 @@ type candidate struct {
 	feed.LocalTopic
 	adopted  messages.AdoptedTopic
 	own      map[string]string // the topic's config overrides on the target, without those of a lock
-	leaders  []kafka.Replica
+	leaders  []kraft.Replica
 	surveyed *plan.Topic
 	// found and counts each have one element for each leader.
 	found  []*feed.Adoption
@@ -37,7 +37,7 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		return nil
 	}
 	originals, err := p.readOriginals(ctx, topics)
-	if err != nil && !errors.Is(err, kafka.ErrGroupDenied) { // the check of the groups reports that
+	if err != nil && !errors.Is(err, kraft.ErrGroupDenied) { // the check of the groups reports that
 		return fmt.Errorf("read what an earlier feed has stored on the target: %w", err)
 	}
 	var candidates []*candidate
@@ -69,7 +69,7 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 
 // readOriginals reads what an earlier feed has stored on the target. It does so only if one of the topics is locked,
 // because the first request about a group makes the target create __consumer_offsets.
-func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (originals map[string]kafka.Original, err error) {
+func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (originals map[string]kraft.Original, err error) {
 	isLocked := func(t *metadata.Topic) bool {
 		there, _ := p.View.Topic(t.Name)
 		return messages.IsWriteLock(there.Configs[messages.LockSize])
@@ -85,7 +85,7 @@ func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (
 
 // newCandidate returns the candidate for t. original is what an earlier feed has stored about the topic on the target,
 // or the zero value.
-func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *candidate {
+func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *candidate {
 	there, _ := p.View.Topic(t.Name)
 	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
 	c.PlannedTopic, c.MinISR = p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
@@ -124,7 +124,7 @@ func (p *planner) newCandidate(t *metadata.Topic, original kafka.Original) *cand
 }
 
 // surveyCandidate adds c to the survey, and completes it with the topic's history.
-func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kafka.Original) {
+func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kraft.Original) {
 	s := p.SurveyTopic(t)
 	c.surveyed = s
 	c.leaders = p.Leaders(s)
@@ -149,7 +149,7 @@ func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kafk
 // compareAll compares every partition of the candidates, and stores the results in them.
 func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error {
 	var names []string
-	var leaders []kafka.Replica
+	var leaders []kraft.Replica
 	byName := map[string]*candidate{}
 	for _, c := range candidates {
 		names = append(names, c.Name)
@@ -168,7 +168,7 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 		parallel.For(len(part), parallelAdoptions, func(i int) {
 			compare := func(r logRanges) error { return p.compare(ctx, byName[part[i].Topic], r, groups) }
 			err := compare(ranges[i])
-			if errors.Is(err, kafka.ErrOutOfRange) {
+			if errors.Is(err, kraft.ErrOutOfRange) {
 				err = despitePurges(func() error { return compare(p.readRanges(ctx, part[i:i+1])[0]) })
 			}
 			if err != nil {
@@ -187,13 +187,13 @@ const rangesAtOnce = 256
 
 // logRanges has the offsets of the two logs that are compared for one partition.
 type logRanges struct {
-	target kafka.Range
-	source kafka.Range                 // in a reversal
+	target kraft.Range
+	source kraft.Range                 // in a reversal
 	local  guest.Result[feed.LocalLog] // otherwise
 }
 
 // readRanges returns the offsets for each of the target's leaders.
-func (p *planner) readRanges(ctx context.Context, leaders []kafka.Replica) []logRanges {
+func (p *planner) readRanges(ctx context.Context, leaders []kraft.Replica) []logRanges {
 	ranges := make([]logRanges, len(leaders))
 	partitions := make([]messages.TopicPartition, len(leaders))
 	onTarget := p.Cluster.Readable(ctx, leaders)
@@ -218,7 +218,7 @@ func (p *planner) readRanges(ctx context.Context, leaders []kafka.Replica) []log
 func despitePurges(compare func() error) (err error) {
 	const attemptsMax = 10
 	for range attemptsMax {
-		if err = compare(); !errors.Is(err, kafka.ErrOutOfRange) {
+		if err = compare(); !errors.Is(err, kraft.ErrOutOfRange) {
 			break
 		}
 	}
@@ -227,7 +227,7 @@ func despitePurges(compare func() error) (err error) {
 
 // compare compares one partition on the target with the new source's log in a reversal, and otherwise with the local
 // log.
-func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, groups []kafka.Group) error {
+func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, groups []kraft.Group) error {
 	partition := ranges.target.Partition
 	local := ranges.local.Value
 	a := feed.NewAdoption(c.LocalTopic, c.adopted, c.leaders[partition], feed.Log{LocalLog: local}, p.Clock.Now())
@@ -312,10 +312,10 @@ func (c *candidate) finalConfigs() map[string]string {
 // lock itself, because it treats an unlocked topic as promoted.
 func (p *planner) lockAdopted(ctx context.Context) error {
 	for topics := range slices.Chunk(p.report.Adopted, requestItemsMax) {
-		var originals []kafka.GroupOffset
+		var originals []kraft.GroupOffset
 		locks := feed.ConfigChanges{}
 		for _, t := range topics {
-			original := kafka.Original{
+			original := kraft.Original{
 				Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced, Retention: t.Retention, Unchanged: !p.partial[t.Name],
 			}
 			originals = append(originals, original.Offset(t.Name, t.TargetID))

@@ -10,9 +10,9 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -29,9 +29,9 @@ type reversal struct {
 	cmd     messages.ReverseMirror
 	// keptSource and keptTarget are the settings for the next reversal.
 	keptSource, keptTarget map[string]string
-	dedicated              []string // see [kafka.KeptDedicated]
+	dedicated              []string // see [kraft.KeptDedicated]
 
-	source   *kafka.Cluster
+	source   *kraft.Cluster
 	onSource map[string]fetch.SourceTopic
 	configs  map[string]fetch.TopicConfigs // on the new source
 	topics   []*metadata.Topic             // as they are after the reversal
@@ -68,9 +68,9 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	if err != nil {
 		return none, err
 	}
-	isDone, kept := isReversed(image, req.Mirror) && (!former.Feeds() || req.Action == messages.TargetAdd), kafka.Kept(stored, kafka.KeptTarget)
+	isDone, kept := isReversed(image, req.Mirror) && (!former.Feeds() || req.Action == messages.TargetAdd), kraft.Kept(stored, kraft.KeptTarget)
 	if isDone {
-		kept = kafka.WithKept(stored, nil, nil)
+		kept = kraft.WithKept(stored, nil, nil)
 	}
 	namesOnlyKept := maps.Equal(req.Config, map[string]string{config.BootstrapServers: kept[config.BootstrapServers]})
 	if len(req.Config) == 0 || namesOnlyKept {
@@ -134,7 +134,7 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 	image := s.node.Store.Image()
 	r := &reversal{
 		node: s.node, mirrors: s.config.Mirrors, mirror: image.Mirror(req.Mirror), former: image.Target(req.Mirror),
-		keptTarget: kafka.WithKept(stored, nil, nil),
+		keptTarget: kraft.WithKept(stored, nil, nil),
 	}
 	if _, err := messages.CompilePatterns(req.Reverse.Exclude); err != nil {
 		return nil, err
@@ -145,7 +145,7 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 	}
 	r.keptSource = connectionOf(configs)
 	r.cmd = messages.ReverseMirror{Mirror: req.Mirror, TargetID: r.former.ID, Exclude: req.Reverse.Exclude, SourceIDs: map[string]messages.TopicID{}}
-	earlier := &metadata.Mirror{Configs: kafka.Kept(stored, kafka.KeptSource)}
+	earlier := &metadata.Mirror{Configs: kraft.Kept(stored, kraft.KeptSource)}
 	switch {
 	case len(req.Reverse.SourceConfig) > 0:
 		r.cmd.Source = connectionOf(req.Reverse.SourceConfig)
@@ -164,7 +164,7 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 		Source: r.Source, FormerSource: r.mirror.Configs[config.BootstrapServers],
 		GuestPresent: !r.former.Phase.Ended(), LacksTarget: !req.Reverse.NoTarget && len(req.Config) == 0,
 	}
-	r.source, err = kafka.NewCluster(ctx, r.cmd.Source, s.node.Log)
+	r.source, err = kraft.NewCluster(ctx, r.cmd.Source, s.node.Log)
 	return r, err
 }
 
@@ -305,12 +305,12 @@ func (r *reversal) readGrants(ctx context.Context) (err error) {
 }
 
 // readRanges returns the offsets of partitions on the new source, in order.
-func (r *reversal) readRanges(ctx context.Context, partitions []messages.TopicPartition) (ranges []kafka.Range) {
-	var leaders []kafka.Replica
+func (r *reversal) readRanges(ctx context.Context, partitions []messages.TopicPartition) (ranges []kraft.Range) {
+	var leaders []kraft.Replica
 	for _, tp := range partitions {
 		there := r.onSource[tp.Topic]
 		broker := int32(there.Partitions[tp.Partition].Leader.ID)
-		leaders = append(leaders, kafka.Replica{TopicPartition: tp, TopicID: there.ID, Broker: broker})
+		leaders = append(leaders, kraft.Replica{TopicPartition: tp, TopicID: there.ID, Broker: broker})
 	}
 	found := r.source.Readable(ctx, leaders)
 	for _, leader := range leaders {
@@ -321,7 +321,7 @@ func (r *reversal) readRanges(ctx context.Context, partitions []messages.TopicPa
 
 // openLog prepares a for a comparison with the new source's log in place of the local one, and returns a reader for
 // that log.
-func (r *reversal) openLog(ctx context.Context, a *feed.Adoption, offsets kafka.Range) (feed.LocalReader, error) {
+func (r *reversal) openLog(ctx context.Context, a *feed.Adoption, offsets kraft.Range) (feed.LocalReader, error) {
 	log, err := hostLog(ctx, r.source, offsets)
 	a.Log.Start, a.Log.End = log.Start, log.End
 	return func(offset int64) ([]byte, error) {
@@ -335,7 +335,7 @@ func (r *reversal) openLog(ctx context.Context, a *feed.Adoption, offsets kafka.
 }
 
 func (r *reversal) command(next messages.StartTarget) messages.Command {
-	next.Settings = kafka.WithKept(next.Settings, r.keptSource, r.keptTarget)
+	next.Settings = kraft.WithKept(next.Settings, r.keptSource, r.keptTarget)
 	keepDedicated(next.Settings, r.dedicated)
 	r.cmd.Next = next
 	return r.cmd

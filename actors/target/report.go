@@ -10,8 +10,8 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/cluster/disk"
-	kafka "kagami/fetch/target"
-	feed "kagami/fsm/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -299,7 +299,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetSkipped, Groups: slices.Clone(t.SkippedGroups), For: slices.Clone(moved.Topics),
 			Text: "members ran on the target before it was writable, or it refused the final offsets, so they may have skipped work or may repeat it; " +
-				kafka.MembersAdvice,
+				kraft.MembersAdvice,
 		})
 	}
 	return findings

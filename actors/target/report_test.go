@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster/disk"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"

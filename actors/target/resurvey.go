@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kagami/cluster/bus"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/clock"
 	"kagami/internal/wakeup"
 	"kagami/messages"

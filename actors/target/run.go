@@ -14,9 +14,9 @@ import (
 	"kagami/actors"
 	"kagami/actors/guest"
 	"kagami/cluster/replica"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -49,7 +49,7 @@ type run struct {
 	started time.Time
 
 	conn     guest.Connection
-	view     *kafka.Metadata
+	view     *kraft.Metadata
 	broker   *guest.Broker
 	throttle guest.Throttle
 	pace     pace
@@ -91,7 +91,7 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 		return
 	}
 	r.log.Info("running the guest on this node", zap.String("target", t.Address), zap.Int32("guest_broker_id", t.Guest.BrokerID))
-	r.view = kafka.NewClusterMetadata(r.conn.Controller, r.node.Clock, t.ClusterID)
+	r.view = kraft.NewClusterMetadata(r.conn.Controller, r.node.Clock, t.ClusterID)
 	r.broker = r.node.NewBroker(guest.BrokerConfig{
 		Identity: t.Guest, ClusterID: t.ClusterID, Directory: t.ID, Connection: r.conn, View: r.view, Partitions: r, MayRegister: r.mayRegister, Log: r.log,
 	})
@@ -223,7 +223,7 @@ func (r *run) input() feed.Input {
 	return in
 }
 
-func (s *Service) describeLog(_ context.Context, r *replica.Replica, _ *kafka.Cluster, req guest.PartitionRequest) (feed.LocalLog, error) {
+func (s *Service) describeLog(_ context.Context, r *replica.Replica, _ *kraft.Cluster, req guest.PartitionRequest) (feed.LocalLog, error) {
 	completeAt := s.config.Mirrors.CompleteAt(req.TopicPartition) // read before the log end, so that the log has everything up to this time
 	state := r.State()
 	return feed.LocalLog{Start: s.config.Mirrors.LogStart(req.TopicPartition, state), End: state.End, Generation: state.Generation, Writable: !state.ReadOnly, CompleteAt: completeAt}, nil

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"kagami/actors/guest"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/invariant"
 	"kagami/messages"
 	"kagami/messages/batch"

@@ -12,7 +12,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/cluster/bus"
 	"kagami/fsm/cut"
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/internal/wakeup"

@@ -10,9 +10,9 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -108,7 +108,7 @@ func (s *surveyor) tryLogins(ctx context.Context) {
 			try = s.conn.Controller.TryLogin
 		}
 		if err := try(ctx, listeners[i].Address); err != nil {
-			listeners[i].Err = kafka.Explain(err)
+			listeners[i].Err = kraft.Explain(err)
 			listeners[i].Refused = fetch.IsLoginFailure(err)
 		}
 	})
@@ -118,7 +118,7 @@ func (s *surveyor) tryLogins(ctx context.Context) {
 }
 
 // brokerListeners returns the addresses of the running hosts, and the bootstrap servers.
-func brokerListeners(bootstrap []string, listed []fetch.Broker, registered map[int32]kafka.Broker) []plan.Listener {
+func brokerListeners(bootstrap []string, listed []fetch.Broker, registered map[int32]kraft.Broker) []plan.Listener {
 	var listeners []plan.Listener
 	for _, b := range listed {
 		if now := registered[int32(b.ID)]; now.Live() && !now.Guest {

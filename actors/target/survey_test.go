@@ -6,18 +6,18 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	feed "kagami/fsm/target"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
 func TestOnlyRunningHostsMustAcceptLogins(t *testing.T) {
-	up := []kafka.Endpoint{{}}
+	up := []kraft.Endpoint{{}}
 	listed := []fetch.Broker{{ID: 1, Host: "c", Port: 1}, {ID: 2, Host: "c", Port: 2}, {ID: 1000, Host: "b", Port: 3}}
-	registered := map[int32]kafka.Broker{
+	registered := map[int32]kraft.Broker{
 		1: {Endpoints: up}, 2: {Endpoints: up, ShuttingDown: true}, 1000: {Endpoints: up, Guest: true},
 	}
 	want := []plan.Listener{{Address: "c:1", Role: plan.RunningBroker}, {Address: "c:2", Role: plan.DegradedBootstrap}}
@@ -57,7 +57,7 @@ func TestOnlyAnAdditionWithConsentProceeds(t *testing.T) {
 }
 
 func TestEachClusterKeepsItsLatestDedication(t *testing.T) {
-	stored := map[string]string{kafka.KeptDedicated: "C"}
+	stored := map[string]string{kraft.KeptDedicated: "C"}
 	fed := func(id string, dedicated bool) *metadata.Target {
 		return &metadata.Target{Target: messages.Target{ClusterID: id, Dedicated: dedicated}}
 	}

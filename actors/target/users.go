@@ -8,7 +8,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
-	kafka "kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -24,7 +24,7 @@ type userCheck struct {
 	onSource fetch.Settings // nil until the source has listed them
 }
 
-func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, mirror string) []protection.Finding {
+func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string) []protection.Finding {
 	missing, err := c.findMissing(ctx, node, cluster, mirror)
 	if err != nil {
 		return []protection.Finding{describeUncompared(err)}
@@ -56,7 +56,7 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 	if err != nil {
 		return nil, err
 	}
-	source, err := kafka.NewCluster(ctx, settings.Brokers, node.Log)
+	source, err := kraft.NewCluster(ctx, settings.Brokers, node.Log)
 	if err != nil {
 		return nil, err
 	}
@@ -91,14 +91,14 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 }
 
 // findMissing returns the sorted names of the needed users that have none of their mechanisms on the target.
-func (c *userCheck) findMissing(ctx context.Context, node *guest.Service, cluster *kafka.Cluster, mirror string) (missing []string, _ error) {
+func (c *userCheck) findMissing(ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string) (missing []string, _ error) {
 	needed, err := c.findNeeded(ctx, node, mirror)
 	if err != nil || len(needed) == 0 {
 		return nil, err
 	}
 	theirs, err := cluster.ScramUsers(ctx)
 	if err != nil {
-		return nil, errors.New(kafka.Explain(err))
+		return nil, errors.New(kraft.Explain(err))
 	}
 	for name, mechanisms := range needed {
 		if !slices.ContainsFunc(mechanisms, func(m messages.ScramMechanism) bool {

@@ -8,7 +8,7 @@ import (
 
 	"kagami/admin"
 	"kagami/broker/listener"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/security/keystore"
 	"kagami/messages"
@@ -87,7 +87,7 @@ func (sp *Sampler) certificateStores() map[string]certificateStore {
 
 // addTargetStores adds the stores in the settings of a target.
 func addTargetStores(stores map[string]certificateStore, t messages.Target, given map[string]string) {
-	settings, err := target.ParseSettings(given, nil)
+	settings, err := kraft.ParseSettings(given, nil)
 	if err != nil {
 		return
 	}

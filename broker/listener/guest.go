@@ -16,7 +16,7 @@ import (
 
 	"kagami/broker"
 	"kagami/broker/sasl"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/security/jaas"
 	"kagami/messages"
@@ -33,15 +33,15 @@ type Host struct {
 
 // Guest is the running server of a temporary broker.
 type Guest struct {
-	Endpoints []target.Endpoint // advertised to the target, beginning with the inter-broker listener
+	Endpoints []kraft.Endpoint // advertised to the target, beginning with the inter-broker listener
 	Close     func()
 }
 
 // ListenAsGuest starts the server through which the brokers of a handback's target fetch.
-func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, logs broker.GuestLogs) (Guest, error) {
+func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, logs broker.GuestLogs) (Guest, error) {
 	at := slices.IndexFunc(h.Listeners, func(l broker.Listener) bool { return settings.HostOf == "" || l.Name == settings.HostOf })
 	if at < 0 {
-		return Guest{}, fmt.Errorf("%s: node %d has no listener %s", target.GuestListener, h.Node, settings.HostOf)
+		return Guest{}, fmt.Errorf("%s: node %d has no listener %s", kraft.GuestListener, h.Node, settings.HostOf)
 	}
 	host, _, _ := net.SplitHostPort(h.Listeners[at].Address) // Parse built the address
 	l := broker.Listener{Name: "GUEST", Protocol: guest.Protocol, Address: net.JoinHostPort(host, strconv.Itoa(settings.Port))}
@@ -50,15 +50,15 @@ func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings 
 		principals = []string{"User:ANONYMOUS"}
 	}
 	if len(principals) == 0 {
-		return Guest{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka", target.GuestPrincipals)
+		return Guest{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka", kraft.GuestPrincipals)
 	}
 	security := h.Security
 	security.Static, security.Log = guestConfigs(h.Static, guest, settings), h.Log.Named("guest")
 	if err := security.admitBrokers(guest.Mechanism, settings.Security[config.SASLJAAS]); err != nil {
-		return Guest{}, fmt.Errorf("%s%s: %w", target.GuestPrefix, config.SASLJAAS, err)
+		return Guest{}, fmt.Errorf("%s%s: %w", kraft.GuestPrefix, config.SASLJAAS, err)
 	}
 	if err := security.configure(&l); err != nil {
-		return Guest{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", target.GuestPrefix, err)
+		return Guest{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", kraft.GuestPrefix, err)
 	}
 	if err := checkGuestCanAuthenticate(security, guest, principals); err != nil {
 		return Guest{}, err
@@ -73,7 +73,7 @@ func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings 
 		if e.Protocol == broker.ProtocolSASLSSL {
 			security.Static = guestConfigs(h.Static, messages.Guest{}, settings)
 			if err := security.configureTLS(&client, config.ListenerValues(l.Name, security.Static).ForMechanism("")); err != nil {
-				return Guest{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w", target.GuestPrefix, e.Listener, err)
+				return Guest{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w", kraft.GuestPrefix, e.Listener, err)
 			}
 		}
 		client.Name = e.Listener
@@ -111,7 +111,7 @@ func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.L
 			out.Close()
 			return out, err
 		}
-		out.Endpoints = append(out.Endpoints, target.Endpoint{Listener: l.Name, Protocol: l.Protocol, Host: advertised, Port: int(port)})
+		out.Endpoints = append(out.Endpoints, kraft.Endpoint{Listener: l.Name, Protocol: l.Protocol, Host: advertised, Port: int(port)})
 	}
 	return out, nil
 }
@@ -120,7 +120,7 @@ func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.L
 func checkGuestCanAuthenticate(security Security, guest messages.Guest, principals []string) error {
 	trust := TLSSettings(config.ListenerValues("guest", security.Static).ForMechanism("")).Trust
 	if guest.Protocol == broker.ProtocolSSL && trust.File == "" && trust.Chain == "" {
-		return fmt.Errorf("set %sssl.truststore.* to the CA of the brokers' certificates", target.GuestPrefix)
+		return fmt.Errorf("set %sssl.truststore.* to the CA of the brokers' certificates", kraft.GuestPrefix)
 	}
 	mechanism, isScram := scramMechanism(guest.Mechanism)
 	for _, principal := range principals {
@@ -130,7 +130,7 @@ func checkGuestCanAuthenticate(security Security, guest messages.Guest, principa
 			_, exists = security.brokers.Credential(user.Name)
 		}
 		if isScram && !exists {
-			return fmt.Errorf("set %s%s to the %s login with which the brokers connect as %s", target.GuestPrefix, config.SASLJAAS, guest.Mechanism, user.Name)
+			return fmt.Errorf("set %s%s to the %s login with which the brokers connect as %s", kraft.GuestPrefix, config.SASLJAAS, guest.Mechanism, user.Name)
 		}
 	}
 	return nil
@@ -184,7 +184,7 @@ func (ls *Security) admitBrokers(mechanismName, text string) error {
 
 // guestConfigs returns the node's settings, plus those for the listener of a handback's temporary
 // broker. The node's unprefixed ssl.* and sasl.* settings serve as that listener's defaults.
-func guestConfigs(static map[string]string, guest messages.Guest, settings target.ListenerSettings) map[string]string {
+func guestConfigs(static map[string]string, guest messages.Guest, settings kraft.ListenerSettings) map[string]string {
 	const prefix = "listener.name.guest."
 	out := maps.Collect(maps.All(static))
 	for key, value := range settings.Security {

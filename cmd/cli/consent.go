@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"kagami/cmd/internal/handback"
+	"kagami/cmd/internal/targetcli"
 	"kagami/fsm/plan"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -33,11 +33,11 @@ func addConsentFlags(cmd *cobra.Command, risks *[]string, losses *bool) {
 }
 
 // consentOptions returns the options that accept what a plan lists, or "" if it needs none.
-func consentOptions(v messages.Verdict) string { return strings.Join(handback.ConsentOptions(v), " ") }
+func consentOptions(v messages.Verdict) string { return strings.Join(targetcli.ConsentOptions(v), " ") }
 
 // withAcceptingCommand completes an error about missing consent with the command that gives it.
 func withAcceptingCommand(cmd *cobra.Command, err error) error {
-	missing, ok := errors.AsType[*handback.ConsentError](err)
+	missing, ok := errors.AsType[*targetcli.ConsentError](err)
 	if !ok {
 		return err
 	}

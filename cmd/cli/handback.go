@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kagami/client"
-	"kagami/cmd/internal/handback"
+	"kagami/cmd/internal/targetcli"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -32,7 +32,7 @@ func handbackPlanCommand() *cobra.Command {
 	}
 	request := addHandbackPlanFlags(cmd)
 	addTimeoutFlag(cmd, 5*time.Minute)
-	addHandbackFlags(cmd, 0, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+	addHandbackFlags(cmd, 0, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		req, err := request()
 		if err != nil {
 			return nil, err
@@ -55,14 +55,14 @@ with --throttle, only changes the throttle.`,
 	var losses bool
 	addConsentFlags(cmd, &risks, &losses)
 	noWait := cmd.Flags().Bool("no-wait", false, "do not wait until the target has caught up")
-	addHandbackFlags(cmd, time.Hour, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+	addHandbackFlags(cmd, time.Hour, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		req, err := request()
 		if err != nil {
 			return nil, err
 		}
 		req.AcceptRisks = risks
 		req.AcceptDataLoss = losses
-		return c.Start(ctx, handback.StartOptions{Request: req, SetThrottle: cmd.Flags().Changed("throttle"), NoWait: *noWait})
+		return c.Start(ctx, targetcli.StartOptions{Request: req, SetThrottle: cmd.Flags().Changed("throttle"), NoWait: *noWait})
 	})
 	return cmd
 }
@@ -73,7 +73,7 @@ func handbackStatusCommand() *cobra.Command {
 		Long:    "Show the mirror's latest handback. The exit code is 0 only if the handback has finished or is running without a problem.",
 		Example: "  kagami handback status",
 	}
-	addHandbackFlags(cmd, 0, func(ctx context.Context, c handback.Command) (*handback.Report, error) { return c.Status(ctx) })
+	addHandbackFlags(cmd, 0, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) { return c.Status(ctx) })
 	return cmd
 }
 
@@ -85,7 +85,7 @@ target's topics. The command can be repeated at any point.`,
 		Example: "  kagami handback finish",
 	}
 	decisions := addDecisionFlags(cmd)
-	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		chosen, err := decisions()
 		if err == nil {
 			err = c.Decide(ctx, chosen)
@@ -106,7 +106,7 @@ Topics with a partial copy stay locked on the target.`,
 		Example: "  kagami handback abort",
 	}
 	force := cmd.Flags().Bool("force", false, "end at once without cleaning up the target, e.g. because the target is lost")
-	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.Command) (*handback.Report, error) {
+	addHandbackFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		return c.Abort(ctx, *force)
 	})
 	return cmd
@@ -175,8 +175,8 @@ func addDecisionFlags(cmd *cobra.Command) func() (messages.HandbackDecisions, er
 
 // addHandbackFlags defines the options that all subcommands share, and makes cmd call run. timeout
 // is the default of --timeout, or 0 for a subcommand that changes nothing and does not wait.
-func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, handback.Command) (*handback.Report, error)) {
-	addGuestFlags(cmd, timeout, func(ctx context.Context, _ *client.Client, c handback.Command, out guestOutput) error {
+func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, targetcli.Command) (*targetcli.Report, error)) {
+	addGuestFlags(cmd, timeout, func(ctx context.Context, _ *client.Client, c targetcli.Command, out guestOutput) error {
 		report, err := run(ctx, c)
 		if report == nil {
 			return err
@@ -186,8 +186,8 @@ func addHandbackFlags(cmd *cobra.Command, timeout time.Duration, run func(contex
 }
 
 // addGuestFlags does the work of addHandbackFlags that a target's subcommands share.
-func addGuestFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, *client.Client, handback.Command, guestOutput) error) {
-	c := handback.Command{Clock: clock.Wall{}}
+func addGuestFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, *client.Client, targetcli.Command, guestOutput) error) {
+	c := targetcli.Command{Clock: clock.Wall{}}
 	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
 	cmd.Flags().StringVar(&c.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	addShowAllFlag(cmd)
@@ -233,7 +233,7 @@ func (o guestOutput) print(report fmt.Stringer, step string, err error) error {
 }
 
 // handbackStep says what to do next, if the handback waits for the operator.
-func handbackStep(r *handback.Report, advice protection.Connection) string {
+func handbackStep(r *targetcli.Report, advice protection.Connection) string {
 	failed := slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State == messages.PartitionFailed })
 	switch {
 	case r.Phase == "" && len(r.Mirrored) == 0 && consentOptions(r.Verdict) != "":

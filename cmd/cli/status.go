@@ -13,9 +13,9 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/deadline"
-	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
+	"kagami/cmd/internal/targetcli"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -83,7 +83,7 @@ func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.Mirror
 	defer cancel()
 	for i, m := range mirrors {
 		if r, err := c.Handback(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: m.Name}); err == nil && !r.Phase.Ended() {
-			mirrors[i].Handback = (&handback.Report{HandbackReport: r}).Summary()
+			mirrors[i].Handback = (&targetcli.Report{HandbackReport: r}).Summary()
 		}
 	}
 }

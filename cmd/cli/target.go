@@ -10,8 +10,8 @@ import (
 
 	"kagami/actors/target/promote"
 	"kagami/client"
-	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/targetcli"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -33,7 +33,7 @@ as a password, and --throttle and --dedicated change those options.`,
 		Example: "  kagami target add --target standby:9092\n  kagami target add --target-config target.properties --dry-run",
 	}
 	request, dryRun := addFeedFlags(cmd)
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
 		req, err := request()
 		if err == nil && namesOnlyCurrentTarget(ctx, cmd, c) {
 			req.Config = nil
@@ -51,7 +51,7 @@ as a password, and --throttle and --dedicated change those options.`,
 
 // namesOnlyCurrentTarget reports whether --target repeats the address of the target that is being fed, without a file.
 // That must not replace the stored settings, such as a password or the guest's port.
-func namesOnlyCurrentTarget(ctx context.Context, cmd *cobra.Command, c handback.TargetCommand) bool {
+func namesOnlyCurrentTarget(ctx context.Context, cmd *cobra.Command, c targetcli.TargetCommand) bool {
 	if !cmd.Flags().Changed("target") || cmd.Flags().Changed("target-config") {
 		return false
 	}
@@ -114,7 +114,7 @@ the topics have moved, --dry-run checks whether a reversal would be possible.`,
 	cmd.Flags().BoolVar(&options.NoTarget, "no-target", false, "only mirror, with Kagami as the standby, e.g. while the former source is down")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
 		req, err := request()
 		if options.NoTarget && req.ThrottleBytes > 0 {
 			printf(cmd.ErrOrStderr(), "Warning: --throttle applies only to a target. The broker config %s limits mirroring.\n",
@@ -141,7 +141,7 @@ func targetStatusCommand() *cobra.Command {
 		Long:    "Show the mirror's latest target, and the state, offsets and in-sync replicas of each partition. The exit code is 1 if it has a problem.",
 		Example: "  kagami target status",
 	}
-	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
 		return c.Status(ctx)
 	})
 	return cmd
@@ -155,7 +155,7 @@ The target's own UnderReplicatedPartitions does not count these partitions, beca
 		Example: "  kagami target wait --timeout 1h",
 	}
 	addTimeoutFlag(cmd, 10*time.Minute)
-	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
 		return c.Wait(ctx)
 	})
 	return cmd
@@ -169,16 +169,16 @@ unregister the guest. A failover then makes the topics writable on Kagami.`,
 		Example: "  kagami target remove",
 	}
 	force := cmd.Flags().Bool("force", false, "end at once without cleaning up the target, e.g. because the target is lost")
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c handback.TargetCommand) (*handback.TargetReport, error) {
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
 		return c.Remove(ctx, *force)
 	})
 	return cmd
 }
 
 // addTargetCommandFlags is like addHandbackFlags.
-func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, handback.TargetCommand) (*handback.TargetReport, error)) {
-	addGuestFlags(cmd, timeout, func(ctx context.Context, cluster *client.Client, c handback.Command, out guestOutput) error {
-		r, err := run(ctx, handback.TargetCommand{Cluster: cluster, Mirror: c.Mirror, Confirm: c.Confirm, Log: c.Log, Clock: c.Clock, All: c.All})
+func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, targetcli.TargetCommand) (*targetcli.TargetReport, error)) {
+	addGuestFlags(cmd, timeout, func(ctx context.Context, cluster *client.Client, c targetcli.Command, out guestOutput) error {
+		r, err := run(ctx, targetcli.TargetCommand{Cluster: cluster, Mirror: c.Mirror, Confirm: c.Confirm, Log: c.Log, Clock: c.Clock, All: c.All})
 		if r == nil {
 			return err
 		}
@@ -225,7 +225,7 @@ if it finds no locked topic. Save its output. If Kagami is running, use kagami f
 		case *asJSON:
 			err = errors.Join(err, printJSON(cmd.OutOrStdout(), result))
 		default:
-			printf(cmd.OutOrStdout(), "%s", handback.DescribePromotion(result))
+			printf(cmd.OutOrStdout(), "%s", targetcli.DescribePromotion(result))
 		}
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/messages"
 )
 
@@ -47,7 +47,7 @@ func lookUpUsableTopic(ctx context.Context, cl *kgo.Client, topic string, op kad
 	asked := map[int32]bool{}
 	for _, p := range detail.Partitions.Sorted() {
 		// An application's user seldom has DESCRIBE_CONFIGS, which leaves the guest's ID as the only sign.
-		suspected := locked || (configsErr != nil && slices.ContainsFunc(p.Replicas, target.IsDefaultGuestID))
+		suspected := locked || (configsErr != nil && slices.ContainsFunc(p.Replicas, kraft.IsDefaultGuestID))
 		if !suspected || asked[p.Leader] {
 			continue
 		}

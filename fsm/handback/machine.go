@@ -1,5 +1,5 @@
 // Package handback holds the state machine of a handback into Apache Kafka. Its partitions are those of a feed in
-// fsm/target. It performs no I/O. See docs/design/handback.md.
+// fsm/feed. It performs no I/O. See docs/design/handback.md.
 package handback
 
 import (

@@ -21,7 +21,7 @@ var mayImport = map[string]string{
 	"fsm/catchup": "cluster/journal",
 	"fsm/rewind":  "fsm/cut",
 	"fsm/source":  "fetch persistence/metadata",
-	"fsm/target":  "fetch fsm persistence/metadata",
+	"fsm/feed":    "fetch fsm persistence/metadata",
 	"admin":       "actors/cleaner actors/txn broker fetch persistence",
 	"client":      "",
 	"fetch":       "fetch/auth",
@@ -31,7 +31,7 @@ var mayImport = map[string]string{
 	"internal/mirrorfile": "fsm/plan",
 
 	"client/failover": "fetch",
-	"broker/listener": "broker fetch/target persistence/metadata",
+	"broker/listener": "broker fetch/kraft persistence/metadata",
 
 	"cluster":                "",
 	"cluster/bus":            "cluster/bus/guard",
@@ -64,7 +64,7 @@ var mayImport = map[string]string{
 	"actors/mirror/syncrun":   "fetch persistence/metadata",
 
 	"admin/query":   "actors admin/views cluster persistence",
-	"admin/sampler": "actors admin/views broker cluster fetch/target persistence",
+	"admin/sampler": "actors admin/views broker cluster fetch/kraft persistence",
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",

@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	feed "kagami/fsm/target"
+	"kagami/fsm/feed"
 	"kagami/test/e2e"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kagami/fetch/auth"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -95,7 +95,7 @@ func (s *Pass) countDeletions(image *metadata.Image, h holders) *messages.Access
 	delete(h.after, own)
 	// After a reversal, the mirror's user on the former source goes too.
 	stored, _ := metadata.OpenHandbackSettings(s.state.secrets, mi) // without the key, that user counts
-	if former, err := auth.Parse(target.Kept(stored, target.KeptSource)); err == nil && former.User != "" {
+	if former, err := auth.Parse(kraft.Kept(stored, kraft.KeptSource)); err == nil && former.User != "" {
 		delete(h.before, nameHash(messages.ACLUserPrefix+former.User))
 	}
 	return addDeletions(mi, h, s.Clock.Now())

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"kagami/actors/mirror/syncrun"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -37,7 +37,7 @@ type Sync struct {
 
 	seen        atomic.Pointer[observation]
 	judged      atomic.Pointer[judgement]
-	credentials atomic.Pointer[target.CredentialReader] // nil while a pass uses it
+	credentials atomic.Pointer[kraft.CredentialReader] // nil while a pass uses it
 }
 
 // observation is what the passes have found out about the source. It is immutable. A part is nil until its task has a result.

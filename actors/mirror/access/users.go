@@ -11,7 +11,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/internal/roles"
@@ -80,7 +80,7 @@ func (s *Pass) readCredentials(ctx context.Context, mi *metadata.Mirror) (fetch.
 	}
 	reader := s.state.credentials.Swap(nil)
 	if reader == nil {
-		reader = &target.CredentialReader{Clock: s.Clock}
+		reader = &kraft.CredentialReader{Clock: s.Clock}
 	}
 	defer s.state.credentials.Store(reader)
 	ctx, cancel := context.WithTimeoutCause(ctx, s.state.importTimeout, messages.ErrTimedOut)

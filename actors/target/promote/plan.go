@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -29,14 +29,14 @@ const (
 )
 
 // findFeeds returns the sorted names of the topics that are fed, by the broker ID of their guest.
-func findFeeds(view *target.Snapshot, originals map[string]target.Original, chosen int32) map[int32][]string {
+func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen int32) map[int32][]string {
 	feeds, lock := map[int32][]string{}, messages.TargetLock()[messages.LockSize]
 	for _, name := range slices.Sorted(maps.Keys(view.Topics)) {
 		t, guest := view.Topics[name], unknownGuest
 		original, stored := originals[name]
 		for n := range t.Partitions {
 			for _, id := range view.Partitions[messages.TopicPartition{Topic: name, Partition: n}].Replicas {
-				if stored && id == original.Guest || !stored && (id == chosen || view.Brokers[id].Guest || target.IsDefaultGuestID(id)) {
+				if stored && id == original.Guest || !stored && (id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id)) {
 					guest = id
 				}
 			}
@@ -58,13 +58,13 @@ func findFeeds(view *target.Snapshot, originals map[string]target.Original, chos
 }
 
 // lostGuests returns the sorted IDs of the feeds' guests that are not running, or only the chosen one.
-func lostGuests(view *target.Snapshot, feeds map[int32][]string, chosen int32) []int32 {
+func lostGuests(view *kraft.Snapshot, feeds map[int32][]string, chosen int32) []int32 {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(feeds)), func(id int32) bool { return view.Brokers[id].Live() || chosen >= 0 && id != chosen })
 }
 
 // awaitLoss waits until the target has noticed that a guest is gone. If other guests still seem to run and none was
 // chosen, it waits for a whole session timeout, because those may be lost too.
-func (p *promotion) awaitLoss(ctx context.Context) (view *target.Snapshot, feeds map[int32][]string, _ error) {
+func (p *promotion) awaitLoss(ctx context.Context) (view *kraft.Snapshot, feeds map[int32][]string, _ error) {
 	for announced := false; ; announced = true {
 		if err := p.retry(ctx, func() error { return p.view.CatchUp(ctx) }); err != nil {
 			return nil, nil, fmt.Errorf("read the target's metadata log: %w", err)
@@ -85,7 +85,7 @@ func (p *promotion) awaitLoss(ctx context.Context) (view *target.Snapshot, feeds
 }
 
 // chooseFeed sets p.Guest to the lost guest, and returns its topics.
-func (p *promotion) chooseFeed(view *target.Snapshot, feeds map[int32][]string) ([]string, error) {
+func (p *promotion) chooseFeed(view *kraft.Snapshot, feeds map[int32][]string) ([]string, error) {
 	lost := lostGuests(view, feeds, p.Guest)
 	var described []string
 	for _, id := range slices.Sorted(maps.Keys(feeds)) {
@@ -117,14 +117,14 @@ func (p *promotion) chooseFeed(view *target.Snapshot, feeds map[int32][]string) 
 func (p *promotion) retry(ctx context.Context, read func() error) error {
 	for deadline := p.Clock.Now().Add(guestPatience); ; {
 		err := read()
-		if err == nil || errors.Is(err, target.ErrGroupDenied) || target.IsClusterDenied(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
+		if err == nil || errors.Is(err, kraft.ErrGroupDenied) || kraft.IsClusterDenied(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
 			return err
 		}
 	}
 }
 
 // plan finds out what must be changed, and asks for confirmation.
-func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
+func (p *promotion) plan(ctx context.Context, settings kraft.Settings) error {
 	if _, _, err := p.awaitLoss(ctx); err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 	if err := p.Clock.Sleep(ctx, pollInterval); err != nil {
 		return err
 	}
-	cluster, err := target.NewCluster(ctx, settings.Brokers, zap.NewNop())
+	cluster, err := kraft.NewCluster(ctx, settings.Brokers, zap.NewNop())
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func (p *promotion) plan(ctx context.Context, settings target.Settings) error {
 }
 
 // selectTopics chooses which of a feed's topics the promotion unlocks.
-func (p *promotion) selectTopics(view *target.Snapshot, topics []string) error {
+func (p *promotion) selectTopics(view *kraft.Snapshot, topics []string) error {
 	var unclean []string
 	for _, name := range topics {
 		at := p.originals[name].CompleteAt

@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/escape"
@@ -68,7 +68,7 @@ type Result struct {
 }
 
 // noteReplicas updates r.MissingReplicas and r.WithGuest before the guest is removed from the partitions.
-func (r *Result) noteReplicas(view *target.Snapshot, partitions []target.Partition, guest int32) {
+func (r *Result) noteReplicas(view *kraft.Snapshot, partitions []kraft.Partition, guest int32) {
 	r.WithGuest = nil
 	for _, part := range partitions {
 		if missing := view.MissingHosts(part, guest); len(missing) > 0 {
@@ -84,10 +84,10 @@ func (r *Result) noteReplicas(view *target.Snapshot, partitions []target.Partiti
 type promotion struct {
 	Options
 	began      time.Time
-	cluster    *target.Cluster
-	controller *target.Controller
-	view       *target.Metadata
-	originals  map[string]target.Original
+	cluster    *kraft.Cluster
+	controller *kraft.Controller
+	view       *kraft.Metadata
+	originals  map[string]kraft.Original
 	topics     map[string]bool // those that are unlocked
 	result     Result
 }
@@ -98,7 +98,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	if o.Settings[config.BootstrapServers] == "" {
 		return nil, fmt.Errorf("name the target with --target HOST:PORT, or with %s in --target-config", config.BootstrapServers)
 	}
-	settings, err := target.ParseSettings(o.Settings, nil)
+	settings, err := kraft.ParseSettings(o.Settings, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -107,12 +107,12 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	if p.Guest < 0 {
 		p.Guest = settings.BrokerID
 	}
-	p.cluster, err = target.NewCluster(ctx, settings.Brokers, zap.NewNop())
+	p.cluster, err = kraft.NewCluster(ctx, settings.Brokers, zap.NewNop())
 	if err != nil {
 		return nil, err
 	}
 	defer func() { p.cluster.Close() }()
-	var described target.Description
+	var described kraft.Description
 	err = p.retry(ctx, func() (err error) {
 		described, err = p.cluster.Describe(ctx)
 		return err
@@ -121,13 +121,13 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		err = settings.Complete(maps.Clone(o.Settings), described)
 	}
 	if err == nil {
-		p.controller, err = target.NewController(settings.Controllers, settings.Controller)
+		p.controller, err = kraft.NewController(settings.Controllers, settings.Controller)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("connect to the target %s: %w", p.cluster.Address, err)
 	}
 	defer p.controller.Close()
-	p.view, p.result.Target = target.NewClusterMetadata(p.controller, o.Clock, described.ClusterID), p.cluster.Address
+	p.view, p.result.Target = kraft.NewClusterMetadata(p.controller, o.Clock, described.ClusterID), p.cluster.Address
 	if err := p.plan(ctx, settings); err != nil {
 		return nil, err
 	}
@@ -141,13 +141,13 @@ func (p *promotion) hosts(brokers []int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(brokers), func(id int32) bool { return id == p.Guest })
 }
 
-func (p *promotion) lacksCompleteReplica(part target.Partition) bool {
+func (p *promotion) lacksCompleteReplica(part kraft.Partition) bool {
 	return len(p.hosts(slices.Concat(part.ISR, part.Eligible))) == 0
 }
 
-func (p *promotion) partitions() []target.Partition {
-	partitions := p.view.Partitions(func(part target.Partition) bool { return p.topics[part.Topic] })
-	slices.SortFunc(partitions, func(a, b target.Partition) int { return a.Compare(b.TopicPartition) })
+func (p *promotion) partitions() []kraft.Partition {
+	partitions := p.view.Partitions(func(part kraft.Partition) bool { return p.topics[part.Topic] })
+	slices.SortFunc(partitions, func(a, b kraft.Partition) int { return a.Compare(b.TopicPartition) })
 	return partitions
 }
 
@@ -184,7 +184,7 @@ func (p *promotion) step(ctx context.Context) error {
 	if err := p.restoreLeaders(ctx, partitions); err != nil {
 		return err
 	}
-	var leaders []target.Replica
+	var leaders []kraft.Replica
 	for _, part := range partitions {
 		leaders = append(leaders, part.LeaderReplica())
 	}
@@ -211,8 +211,8 @@ func (p *promotion) step(ctx context.Context) error {
 }
 
 // restoreLeaders removes the guest from the assignments, and returns nil once every partition has a leader.
-func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Partition) (err error) {
-	var assignments []target.Assignment
+func (p *promotion) restoreLeaders(ctx context.Context, partitions []kraft.Partition) (err error) {
+	var assignments []kraft.Assignment
 	var leaderless []messages.TopicPartition
 	view, _ := p.view.Snapshot()
 	p.result.noteReplicas(view, partitions, p.Guest)
@@ -230,7 +230,7 @@ func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Part
 		case removable:
 			assignments = append(assignments, removal)
 		case unclean && !slices.Equal(part.Intended(), hosts):
-			assignments = append(assignments, target.Assignment{TopicPartition: part.TopicPartition, Replicas: hosts})
+			assignments = append(assignments, kraft.Assignment{TopicPartition: part.TopicPartition, Replicas: hosts})
 		case unclean:
 			leaderless = append(leaderless, part.TopicPartition)
 			if !slices.Contains(p.result.Unclean, part.TopicPartition.String()) {
@@ -250,7 +250,7 @@ func (p *promotion) restoreLeaders(ctx context.Context, partitions []target.Part
 }
 
 // longestFirst sorts a partition's brokers by the ends of their logs. Those that are down come last.
-func (p *promotion) longestFirst(ctx context.Context, part target.Partition, hosts []int32) (_ []int32, err error) {
+func (p *promotion) longestFirst(ctx context.Context, part kraft.Partition, hosts []int32) (_ []int32, err error) {
 	ends := map[int32]int64{}
 	for _, id := range hosts {
 		ends[id] = messages.NoOffset
@@ -263,7 +263,7 @@ func (p *promotion) longestFirst(ctx context.Context, part target.Partition, hos
 }
 
 // abortTransactions returns nil if no transaction of the source is open. No coordinator of the target would ever end one.
-func (p *promotion) abortTransactions(ctx context.Context, leaders []target.Replica) (waiting error) {
+func (p *promotion) abortTransactions(ctx context.Context, leaders []kraft.Replica) (waiting error) {
 	for _, leader := range leaders {
 		t, _ := p.view.Topic(leader.Topic)
 		aborted, err := p.cluster.AbortTransactions(ctx, leader, messages.IsWriteLock(t.Configs[messages.LockSize]))
@@ -278,7 +278,7 @@ func (p *promotion) abortTransactions(ctx context.Context, leaders []target.Repl
 	return waiting
 }
 
-func (p *promotion) unlock(ctx context.Context, leaders []target.Replica) error {
+func (p *promotion) unlock(ctx context.Context, leaders []kraft.Replica) error {
 	changes := map[string]map[string]*string{}
 	for _, name := range slices.Sorted(maps.Keys(p.topics)) {
 		t, _ := p.view.Topic(name)

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/cmd/internal/handback"
+	"kagami/cmd/internal/targetcli"
 	"kagami/internal/clock"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -92,11 +92,11 @@ func (d *demo) consumeOnDestination(ctx context.Context) (*kgo.Record, error) {
 
 // runHandback does what `kagami handback start` and `kagami handback finish` do.
 func (d *demo) runHandback(ctx context.Context) error {
-	c := handback.Command{
+	c := targetcli.Command{
 		Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{},
 	}
 	d.logf("6. kagami handback start: B joins A as a temporary broker and leads the partitions.")
-	r, err := c.Start(ctx, handback.StartOptions{})
+	r, err := c.Start(ctx, targetcli.StartOptions{})
 	if err == nil {
 		for _, p := range r.Partitions {
 			d.logf("   %-10s  A truncated %s from offset %d, and copied B's log up to offset %d.",

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client/failover"
-	"kagami/cmd/internal/handback"
+	"kagami/cmd/internal/targetcli"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/plural"
@@ -17,8 +17,8 @@ import (
 	"kagami/messages"
 )
 
-func (d *demo) targetCommand() handback.TargetCommand {
-	return handback.TargetCommand{Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{}}
+func (d *demo) targetCommand() targetcli.TargetCommand {
+	return targetcli.TargetCommand{Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{}}
 }
 
 // addTarget does what `kagami target add` does, if the demo has a target, and waits until that has caught up.

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/zap"
 
-	"kagami/fetch/target"
+	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/messages"
 )
@@ -161,14 +161,14 @@ func (d *demo) endTransfers(ctx context.Context) error {
 
 // abortHangingTransfers ends a transaction that A's coordinator has lost track of in the crash.
 func (d *demo) abortHangingTransfers(ctx context.Context) error {
-	cluster, err := target.NewCluster(ctx, map[string]string{config.BootstrapServers: d.sourceAddr()}, zap.NewNop())
+	cluster, err := kraft.NewCluster(ctx, map[string]string{config.BootstrapServers: d.sourceAddr()}, zap.NewNop())
 	if err != nil {
 		return err
 	}
 	defer cluster.Close()
 	described, err := cluster.Topics(ctx, []string{accountsTopic})
 	for n, p := range described.Topics[accountsTopic].Partitions {
-		leader := target.Replica{TopicPartition: messages.TopicPartition{Topic: accountsTopic, Partition: int32(n)}, Broker: int32(p.Leader.ID)}
+		leader := kraft.Replica{TopicPartition: messages.TopicPartition{Topic: accountsTopic, Partition: int32(n)}, Broker: int32(p.Leader.ID)}
 		_, failed := cluster.AbortTransactions(ctx, leader, true)
 		err = errors.Join(err, failed)
 	}

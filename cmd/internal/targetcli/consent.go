@@ -1,0 +1,41 @@
+package targetcli
+
+import (
+	"strings"
+
+	"kagami/messages"
+)
+
+// ConsentError means that a plan has no refusals, but risks or losses that the command does not accept.
+type ConsentError struct {
+	// Options accepts everything that the plan lists.
+	Options    []string
+	unaccepted []string // kinds of risks
+}
+
+func (e *ConsentError) Error() string {
+	reason := "the plan removes records from the target"
+	if len(e.unaccepted) > 0 {
+		reason = "the plan lists risks that are not accepted (" + strings.Join(e.unaccepted, ", ") + ")"
+	}
+	return reason + ", so nothing was changed; to start anyway, use " + strings.Join(e.Options, " ")
+}
+
+// ConsentOptions returns the arguments that accept exactly the risks and losses of a plan.
+func ConsentOptions(v messages.Verdict) (options []string) {
+	if len(v.Risks) > 0 {
+		options = append(options, "--accept-risks", strings.Join(v.RiskKinds(), ","))
+	}
+	if len(v.Losses) > 0 {
+		options = append(options, "--accept-data-loss")
+	}
+	return options
+}
+
+// checkConsent returns a [ConsentError] unless a plan without refusals may start.
+func checkConsent(v messages.Verdict, risks []string, losses bool) error {
+	if v.Allows(risks, losses) {
+		return nil
+	}
+	return &ConsentError{Options: ConsentOptions(v), unaccepted: v.Unaccepted(risks)}
+}

@@ -1,0 +1,30 @@
+package kraft
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/kafka/stub"
+	"kagami/test/virtual"
+)
+
+func TestOffsetsThatAreStillLoadingAreAnError(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		servers, addresses := startThreeServers(t)
+		cluster := connect(t, addresses)
+		read := func(failure *kerr.Error) error {
+			servers.Edit(kmsg.OffsetFetch.Int16(), func(_ *stub.Request, r kmsg.Response) {
+				resp := r.(*kmsg.OffsetFetchResponse)
+				resp.ErrorCode = failure.Code
+				resp.Groups = []kmsg.OffsetFetchResponseGroup{{Group: "shop", ErrorCode: failure.Code}}
+			})
+			_, err := cluster.ReadOffsets(t.Context(), []Group{{Name: "shop"}})
+			return err
+		}
+		require.NoError(t, read(kerr.GroupAuthorizationFailed), "the group may be another user's")
+		require.ErrorContains(t, read(kerr.CoordinatorLoadInProgress), kerr.CoordinatorLoadInProgress.Message)
+	})
+}

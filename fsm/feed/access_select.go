@@ -1,0 +1,221 @@
+package feed
+
+// This file selects the source's ACLs, quotas and group configs that are copied to the target. On a shared target, the
+// copies affect only the fed topics and their applications. No copy ever allows administering the target or changing
+// its internal topics.
+
+import (
+	"maps"
+	"slices"
+
+	"kagami/messages"
+)
+
+// internalTopics lists the internal topics of Apache Kafka.
+var internalTopics = []string{messages.ConsumerOffsetsTopic, messages.TransactionStateTopic, messages.ShareGroupStateTopic, "__remote_log_metadata"}
+
+// Withheld is an ACL, quota or group config of the source that is not copied to the target.
+type Withheld struct {
+	messages.TargetCopy
+	Reason string // a clause
+}
+
+type selection struct {
+	Access
+	copies   map[messages.TargetCopy]messages.SettingValue
+	acls     []messages.ACL // the ACLs among copies
+	withheld []Withheld
+	fed      usage
+	denials  []messages.ACL // the source's DENY ACLs
+	own      []messages.ACL // the target's own grants, except those for its brokers and the guest
+}
+
+func (a Access) selectCopies() *selection {
+	s := &selection{Access: a, copies: map[messages.TargetCopy]messages.SettingValue{}, fed: a.usageOf(a.Fed, a.Source.ACLs)}
+	if len(a.Fed) == 0 {
+		return s
+	}
+	for _, acl := range a.There.ACLs {
+		if acl.Permission == messages.ACLAllow && a.Copies[messages.TargetCopy{ACL: acl}] == "" && !s.isPrivileged(acl) {
+			s.own = append(s.own, acl)
+		}
+	}
+	kagami := a.usersOfKagami()
+	acls := slices.DeleteFunc(slices.SortedFunc(slices.Values(a.Source.ACLs), messages.ACL.Compare), func(acl messages.ACL) bool {
+		return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) || acl.Type != messages.ACLTopic && acl.Type != messages.ACLGroup && acl.Type != messages.ACLTransactionalID
+	})
+	s.denials = slices.DeleteFunc(slices.Clone(acls), func(acl messages.ACL) bool { return acl.Permission != messages.ACLDeny })
+	for _, acl := range acls {
+		for _, part := range s.narrow(acl) {
+			if part.Permission == messages.ACLAllow {
+				s.addGrant(part)
+			} else if s.isHarmless(part) {
+				s.add(part)
+			}
+		}
+	}
+	for _, setting := range slices.SortedFunc(maps.Keys(a.Source.Settings), messages.Setting.Compare) {
+		s.addSetting(setting)
+	}
+	return s
+}
+
+// usersOfKagami returns the source's users that only Kagami needs. A user counts as shared with an application, and is
+// omitted, if it may produce, or if it may join a group and is not the guest's user.
+func (a Access) usersOfKagami() []string {
+	return slices.DeleteFunc(slices.Concat(a.Mirrors, a.Guests), func(user string) bool {
+		return slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool {
+			consumes := isGrant(acl, messages.ACLGroup) && acl.Includes(messages.ACLRead) && !slices.Contains(a.Guests, user)
+			return userOf(acl) == user && (consumes || isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite))
+		})
+	})
+}
+
+func (s *selection) isPrivileged(acl messages.ACL) bool {
+	return slices.Contains(s.Privileged, userOf(acl))
+}
+
+func (s *selection) add(acl messages.ACL) {
+	if _, added := s.copies[messages.TargetCopy{ACL: acl}]; !added {
+		s.copies[messages.TargetCopy{ACL: acl}], s.acls = messages.SettingValue{}, append(s.acls, acl)
+	}
+}
+
+func (s *selection) withhold(item messages.TargetCopy, reason string) {
+	if s.Copies[item] == messages.CopyAdopted {
+		return
+	}
+	if _, exists := s.There.Settings[item.Setting]; item.IsACL() && slices.Contains(s.own, item.ACL) || exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "" {
+		return // the operator has already created it on the target
+	}
+	s.withheld = append(s.withheld, Withheld{item, reason})
+}
+
+// narrow returns the ACLs that replace one of the source's ACLs on the target. For example, a topic pattern becomes one
+// literal ACL for each fed topic, unless the target is dedicated.
+func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
+	// Once a topic has moved, a new pattern could match that topic, or topics that were created on the target since.
+	whole := s.Dedicated && (len(s.Moved) == 0 || s.Copies[messages.TargetCopy{ACL: acl}] != "")
+	switch {
+	case acl.Type == messages.ACLTopic && whole && !s.isPrivileged(acl) && !slices.Contains(internalTopics, acl.Name):
+		return []messages.ACL{acl}
+	case acl.Type == messages.ACLTopic:
+		for _, name := range acl.CoveredIn(s.Fed) {
+			acl.Pattern, acl.Name = messages.ACLLiteral, name
+			parts = append(parts, acl)
+		}
+		return parts
+	case s.Dedicated:
+		return []messages.ACL{acl}
+	case acl.Permission == messages.ACLDeny || !s.fed.includes(userOf(acl)): // see addGrant for denials
+		return nil
+	}
+	if reason := s.whyShared(acl); reason != "" {
+		s.withhold(messages.TargetCopy{ACL: acl}, reason)
+		return nil
+	}
+	return []messages.ACL{acl}
+}
+
+// whyShared returns why a grant on groups or transactional IDs would also cover those of the target's other users, or
+// "" if it would not.
+func (s *selection) whyShared(acl messages.ACL) string {
+	uses := messages.ACLWrite
+	if acl.Type == messages.ACLGroup {
+		uses = messages.ACLRead
+	}
+	switch {
+	case isWildcard(acl):
+		return "a wildcard would reach the target's other users"
+	case acl.Type == messages.ACLGroup && (acl.Covers(messages.OriginalsGroup) || slices.ContainsFunc(s.OwnGroups, acl.Covers)):
+		return "it covers a group of the target's own"
+	case slices.ContainsFunc(s.own, func(own messages.ACL) bool {
+		return own.Type == acl.Type && own.Includes(uses) && !isWildcard(own) && own.Principal != acl.Principal && overlap(own, acl)
+	}):
+		return "the target has given those names to another user"
+	}
+	return ""
+}
+
+// isHarmless reports whether a denial cannot hinder the target's brokers and the guest. Neither produces records, so a
+// denial of WRITE on topics is always harmless.
+func (s *selection) isHarmless(denial messages.ACL) bool {
+	return denial.Principal != everyone && !s.isPrivileged(denial) || denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite
+}
+
+// addGrant selects a grant together with the denials that limit it. If one of those denials cannot be copied, the grant
+// is withheld.
+func (s *selection) addGrant(grant messages.ACL) {
+	var denials []messages.ACL
+	for _, denial := range s.denials {
+		if !limits(denial, grant) || s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated) { // see narrow
+			continue
+		}
+		if denial.Principal == everyone {
+			denial.Principal = grant.Principal
+		}
+		if isWildcard(denial) || denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name) {
+			denial.Pattern, denial.Name = grant.Pattern, grant.Name
+		}
+		if !s.isHarmless(denial) {
+			s.withhold(messages.TargetCopy{ACL: grant}, "the denial that limits it would also apply to the target's brokers or the guest")
+			return
+		}
+		denials = append(denials, denial)
+	}
+	for _, name := range internalTopics {
+		for _, op := range []messages.ACLOperation{messages.ACLWrite, messages.ACLCreate, messages.ACLDelete, messages.ACLAlter, messages.ACLAlterConfigs} {
+			if grant.Type == messages.ACLTopic && grant.Covers(name) && grant.Includes(op) {
+				denial := grant
+				denial.Pattern, denial.Name, denial.Operation, denial.Permission = messages.ACLLiteral, name, op, messages.ACLDeny
+				denials = append(denials, denial)
+			}
+		}
+	}
+	for _, acl := range append(denials, grant) {
+		s.add(acl)
+	}
+}
+
+func isWildcard(a messages.ACL) bool {
+	return a.Pattern == messages.ACLLiteral && a.Name == messages.ACLWildcard
+}
+
+// overlap reports whether some name matches the resource patterns of both ACLs.
+func overlap(a, b messages.ACL) bool { return a.Covers(b.Name) || b.Covers(a.Name) }
+
+// limits reports whether a denial takes away something that a grant allows.
+func limits(denial, grant messages.ACL) bool {
+	implied := denial.Operation == messages.ACLDescribe || denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs
+	return denial.Type == grant.Type && overlap(denial, grant) && (denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || implied) &&
+		(denial.Principal == grant.Principal || denial.Principal == everyone || grant.Principal == everyone)
+}
+
+func (s *selection) addSetting(setting messages.Setting) {
+	item, user := messages.TargetCopy{Setting: setting}, setting.Entity.User
+	switch {
+	case setting.Kind == messages.SettingGroupConfig:
+		if s.Dedicated || s.fed.groups[setting.Name] {
+			s.copies[item] = s.Source.Settings[setting]
+		}
+	case setting.Kind != messages.SettingQuota:
+	case user.Default, !user.Set && setting.Entity.ClientID.Name == "", user.Set && slices.Contains(s.Privileged, user.Name):
+		s.withhold(item, "it would also apply to the target's brokers or the guest")
+	case s.Dedicated:
+		s.copies[item] = s.Source.Settings[setting]
+	case !user.Set:
+		s.withhold(item, "any user of the target can have that client ID")
+	case s.isOwnUser(user.Name):
+		s.withhold(item, "the target has that user itself")
+	case s.fed.includes(user.Name):
+		s.copies[item] = s.Source.Settings[setting]
+	}
+}
+
+// isOwnUser reports whether a user existed on the target before the mirror fed it, or may use a topic of the target
+// that is not the mirror's.
+func (s *selection) isOwnUser(name string) bool {
+	return contains(s.OwnUsers, name) || slices.ContainsFunc(s.own, func(acl messages.ACL) bool {
+		return acl.Type == messages.ACLTopic && userOf(acl) == name && !contains(s.Fed, acl.Name) && !contains(s.Moved, acl.Name)
+	})
+}

@@ -1,0 +1,198 @@
+package feed
+
+// The offsets that groups had on the target before an adoption may stand for results that it truncates, in any of the
+// topics. They move back first. A sync cycle later replaces those that the source has too, and the others are reported.
+
+import (
+	"slices"
+	"time"
+
+	"kagami/fetch/kraft"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// move says whether a topic's applications have moved from the target to the source, and with which offsets.
+type move struct {
+	happened bool
+	offsets  messages.TopicOffsets
+}
+
+// localOffsets holds this cluster's group offsets, by topic.
+type localOffsets map[string]messages.TopicOffsets
+
+func indexOffsets(groups []kraft.Group) localOffsets {
+	index := localOffsets{}
+	for _, g := range groups {
+		for _, o := range g.Offsets {
+			if index[o.Topic] == nil {
+				index[o.Topic] = messages.TopicOffsets{}
+			}
+			if index[o.Topic][g.Name] == nil {
+				index[o.Topic][g.Name] = map[int32]int64{}
+			}
+			index[o.Topic][g.Name][o.Partition] = o.Offset
+		}
+	}
+	return index
+}
+
+// safeOffset returns the highest offset that a group may keep in an adopted partition until a sync cycle replaces it.
+// If its offset at the move is unknown, that is the start of the log, below which auto.offset.reset would apply.
+// localStart is the start of the local log.
+func (local localOffsets) safeOffset(
+	group string, tp messages.TopicPartition, d messages.Divergence, m move, localStart int64,
+) int64 {
+	offsets := local[tp.Topic][group]
+	if offsets == nil {
+		return d.DivergedAt
+	}
+	safe := offsets[tp.Partition]
+	if m.happened {
+		safe = min(safe, m.offsets[group][tp.Partition])
+	}
+	start := d.TargetStart
+	if d.CopyFrom < start { // the target gets back records that it has deleted
+		start = min(start, localStart)
+	}
+	return min(d.DivergedAt, max(safe, start))
+}
+
+// Lowered returns the offsets of the target's groups that must move back before any log is truncated. local has this
+// cluster's groups. The result omits the groups that have members.
+func (a *Adopt) Lowered(local, theirs []kraft.Group) (lowered []kraft.Group) {
+	partitions := map[messages.TopicPartition]*Adoption{}
+	for _, p := range a.Partitions {
+		if p.Err == nil {
+			partitions[p.Host.TopicPartition] = p
+		}
+	}
+	index := indexOffsets(local)
+	for _, g := range theirs {
+		var offsets []kraft.GroupOffset
+		for _, o := range g.Offsets {
+			p := partitions[o.TopicPartition]
+			if p == nil {
+				continue
+			}
+			if safe := index.safeOffset(g.Name, o.TopicPartition, p.Summary(), p.move, p.Log.Start); o.Offset > safe {
+				o.Offset = safe
+				o.TopicID = p.Host.TopicID
+				offsets = append(offsets, o)
+			}
+		}
+		if len(offsets) > 0 && !g.Active {
+			lowered = append(lowered, withOffsets(g, offsets))
+		}
+	}
+	return lowered
+}
+
+func withOffsets(g kraft.Group, offsets []kraft.GroupOffset) kraft.Group {
+	slices.SortFunc(offsets, func(a, b kraft.GroupOffset) int { return a.Compare(b.TopicPartition) })
+	return kraft.Group{Name: g.Name, Share: g.Share, Offsets: offsets}
+}
+
+// earlierGroups tracks the groups that still have offsets from before an adoption.
+type earlierGroups struct {
+	read   *CompareGroups // a result that has yet to be used, or nil
+	nextAt time.Time
+	// checked is set once the groups have been compared after all partitions were adopted.
+	checked bool
+	active  []string // they cannot move back, because they have members
+	own     []string // the source has no offsets to replace theirs
+	isRisk  bool     // of own
+}
+
+// watchEarlierGroups moves groups back once their members have left, and finds those that may skip work.
+func (p *pass) watchEarlierGroups() {
+	e := &p.earlier
+	if !p.adoption.truncates || !p.live || p.promoted {
+		return
+	}
+	if e.read != nil {
+		if p.isIdle(laneGroups) {
+			p.judgeEarlierGroups(e.read)
+			e.read = nil
+		}
+		return
+	}
+	isFirst := !e.checked && len(p.adoption.topics) == 0
+	if (p.Now.Before(e.nextAt) && !isFirst) || !p.isIdle(laneEarlierGroups) {
+		return
+	}
+	a := &CompareGroups{Topics: namesOf(p.topicsThat(topic.isAdoptedAndFed))}
+	p.start(laneEarlierGroups, a, func(now time.Time) {
+		if a.Err == nil {
+			e.read = a
+			e.nextAt = now.Add(readBackInterval)
+		}
+	})
+}
+
+func (t topic) isAdoptedAndFed() bool { return t.adopted != nil && t.state == TopicFed }
+
+func (p *pass) judgeEarlierGroups(read *CompareGroups) {
+	e := &p.earlier
+	*e = earlierGroups{nextAt: e.nextAt, checked: len(p.adoption.topics) == 0}
+	hasRemoved := false
+	for _, stored := range p.Stored.Partitions {
+		hasRemoved = hasRemoved || stored.DivergedAt < stored.TargetEnd
+	}
+	local := indexOffsets(read.Local)
+	var lowered []kraft.Group
+	for _, g := range read.Theirs {
+		var offsets []kraft.GroupOffset
+		for _, o := range g.Offsets {
+			t := p.topic(o.Topic)
+			stored, isAdopted := p.Stored.Partitions[o.TopicPartition]
+			if !isAdopted || !t.isAdoptedAndFed() || o.Offset > stored.TargetEnd { // such an offset was committed later
+				continue
+			}
+			isOwn := local[o.Topic][g.Name] == nil
+			maySkip := o.Offset > p.logs.Of[o.TopicPartition].Start && (hasRemoved || !t.adopted.HandedOver)
+			if isOwn && maySkip {
+				e.own = append(e.own, g.Name)
+				e.isRisk = e.isRisk || (hasRemoved && !t.adopted.HandedOver)
+			}
+			isEarlier := isOwn || p.awaitsOffsets(t)
+			moved := move{t.adopted.HandedOver, t.OffsetsAtMove}
+			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved, p.logs.Of[o.TopicPartition].Start)
+			if isEarlier && o.Offset > safe {
+				o.Offset = safe
+				offsets = append(offsets, o)
+			}
+		}
+		switch {
+		case len(offsets) == 0:
+		case g.Active:
+			e.active = append(e.active, g.Name)
+		case len(lowered) < commitsAtOnce:
+			lowered = append(lowered, withOffsets(g, offsets))
+		}
+	}
+	e.own = slices.Compact(e.own)
+	if len(lowered) > 0 {
+		p.commit(lowered, func(string, error) {}) // the next comparison finds what has failed
+	}
+}
+
+// awaitsOffsets reports whether no sync cycle has begun to replace the group offsets of an adopted topic.
+func (p *pass) awaitsOffsets(t topic) bool { return !p.cycles.hasCommitted && p.lacksFirstCycle(t) }
+
+func (p *pass) describeEarlierGroups() []protection.Finding {
+	e := &p.earlier
+	// A sync cycle reports the groups that the source has too.
+	active := slices.DeleteFunc(slices.Clone(e.active), func(name string) bool { return slices.Contains(p.cycles.skipped.active, name) })
+	return slices.DeleteFunc([]protection.Finding{
+		{
+			Kind: protection.KindTargetGroups, Risk: true, Groups: active,
+			Text: "members run on the target, so the offsets there cannot move back, and consumers would skip work; stop the members",
+		},
+		{
+			Kind: protection.KindTargetOwnOffsets, Risk: e.isRisk, Groups: e.own,
+			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there whose results are gone; " +
+				"unless it has other topics there, run kagami group delete against the target",
+		},
+	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
+}

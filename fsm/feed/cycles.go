@@ -1,0 +1,454 @@
+package feed
+
+// Progress must not reach the target before the records that it stands for, or applications would skip work after a
+// promotion. A sync cycle therefore first reads the group offsets and the ends of the progress topics, and then the
+// ends of the other logs. Once the target has reached the ends of those other logs, it gets the progress topics. After
+// those, it gets the group offsets and the log start offsets.
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/fetch/kraft"
+	"kagami/messages"
+)
+
+const (
+	cycleInterval = time.Second
+	// readBackInterval is how often the target's group offsets are read, so that offsets which someone has changed on
+	// the target are repaired.
+	readBackInterval = 10 * time.Second
+	// recommitInterval is how often unchanged offsets are committed again, which keeps them from expiring on the target.
+	recommitInterval = time.Hour
+	// commitsAtOnce limits the groups in one [Commit]. The next one needs a new decision, and so a fresh view of the
+	// target.
+	commitsAtOnce = 256
+)
+
+type cycleStep int
+
+const (
+	cycleReading cycleStep = iota
+	cycleSurveying
+	cycleCopying
+	cycleCommitting
+	cycleComplete
+)
+
+// cycle is one sync cycle. It holds the group offsets and log ends that were read on this cluster, until the target has
+// caught up with them.
+type cycle struct {
+	step cycleStep
+	// final names the stopped topics that get their last offsets. It is nil in an ordinary sync cycle, which includes
+	// all fed topics.
+	final  []string
+	readAt time.Time // when the read of groups ended
+	groups []kraft.Group
+	// unsynced is true for the topics whose group offsets may not have been copied from the source yet.
+	unsynced map[string]bool
+	active   map[string]bool // the groups with members on the target
+
+	before *Logs // the cycle's first reading of the logs, which sets the goal of the progress topics
+	goal   *Logs // what the target must reach, from a later reading for the other topics; nil until then
+	queue  []kraft.Group
+
+	skipped skippedGroups
+	err     error
+}
+
+// skippedGroups names the groups whose offsets were not stored on the target.
+type skippedGroups struct {
+	active []string // the groups have members on the target
+	denied []string // the guest's user lacks READ on the groups
+	failed []string // another attempt may succeed
+}
+
+type cycles struct {
+	current    *cycle
+	nextAt     time.Time
+	completeAt time.Time // when the goal of the last complete sync cycle was read
+	raisedAt   time.Time // when a sync cycle last raised a log start
+	// outrun is set if, since the last complete sync cycle, a local log start has passed the target's high watermark.
+	outrun       bool
+	hasCommitted bool // an ordinary sync cycle has reached its commits
+
+	onTarget                map[string]kraft.Group // the offsets that the target is believed to have
+	readBackAt, recommitsAt time.Time
+	// cuts holds the offsets at which the guest has begun leader epochs since the last complete sync cycle. The
+	// target's log may have been truncated at those offsets.
+	cuts map[messages.TopicPartition]int64
+	// mustLower is set if onTarget may have offsets beyond cuts.
+	mustLower bool
+
+	pending []string      // the groups without members that had offsets in an open transaction when they were last read back
+	skipped skippedGroups // the groups that the last sync cycle skipped
+	err     error         // the error of the last sync cycle
+}
+
+func (g *cycles) noteCut(tp messages.TopicPartition, offset int64) {
+	if earlier, known := g.cuts[tp]; known {
+		offset = min(offset, earlier)
+	}
+	g.cuts[tp], g.mustLower = offset, true
+}
+
+// topic returns the topic with a name, or the zero value.
+func (f *Feed) topic(name string) topic {
+	if at, found := slices.BinarySearchFunc(f.topics, name, func(t topic, name string) int { return cmp.Compare(t.Name, name) }); found {
+		return f.topics[at]
+	}
+	return topic{}
+}
+
+// includes reports whether the sync cycle may change something about a topic now.
+func (r *cycle) includes(t topic) bool {
+	_, isFinal := slices.BinarySearch(r.final, t.Name)
+	return t.isFollowed() && (r.final == nil || isFinal)
+}
+
+// stepCycle takes the next step of the current sync cycle, or begins one.
+func (p *pass) stepCycle() {
+	g := &p.cycles
+	if !p.live || len(namesOf(p.topicsThat(topic.isFollowed))) == 0 {
+		return
+	}
+	p.note("", g.err)
+	// A sync cycle from before an adoption would have a partial copy as its goal, and outdated offsets of the target.
+	if g.current == nil && !p.Now.Before(g.nextAt) && len(p.adoption.topics) == 0 {
+		g.current, g.nextAt = &cycle{}, p.Now.Add(cycleInterval)
+	}
+	if g.mustLower && p.isIdle(laneGroups) {
+		p.lowerTruncated()
+	}
+	r := g.current
+	if r == nil {
+		return
+	}
+	if r.before == nil && p.covers(r) {
+		r.before = p.logs
+	}
+	if r.step == cycleCopying {
+		p.awaitCopy(r)
+	}
+	if g.current != r || !p.isIdle(laneGroups) {
+		return
+	}
+	switch r.step {
+	case cycleReading:
+		p.readGroups(r)
+	case cycleSurveying:
+		p.surveyGroups(r)
+	case cycleCommitting:
+		p.commitGroups(r)
+	case cycleCopying, cycleComplete:
+	}
+}
+
+// abandon ends a sync cycle that has failed, unless another has replaced it.
+func (g *cycles) abandon(r *cycle, err error) {
+	if g.current == r {
+		g.current, g.err = nil, err
+	}
+}
+
+func (p *pass) readGroups(r *cycle) {
+	g, a := &p.cycles, &ReadGroups{Topics: namesOf(p.topicsThat(r.includes))}
+	r.unsynced = map[string]bool{}
+	for t := range p.topicsThat(r.includes) {
+		r.unsynced[t.Name] = t.OffsetsPending
+		a.AskSynced = a.AskSynced || r.final == nil && p.originals.known[t.there.ID].CompleteAt == 0
+	}
+	shareGroups := p.View.ShareGroups
+	p.start(laneGroups, a, func(now time.Time) {
+		if a.Err != nil {
+			g.abandon(r, a.Err)
+			return
+		}
+		for name := range r.unsynced {
+			r.unsynced[name] = r.unsynced[name] || a.AskSynced && !a.Synced
+		}
+		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool { return g.Share && !shareGroups || g.Name == messages.OriginalsGroup })
+		r.step, r.readAt = cycleSurveying, now
+		if len(r.groups) == 0 {
+			r.step, g.pending = cycleCopying, nil
+		}
+	})
+}
+
+func (p *pass) surveyGroups(r *cycle) {
+	g, a := &p.cycles, &SurveyGroups{}
+	if r.final != nil || p.Now.Sub(g.readBackAt) >= readBackInterval {
+		a.ReadBack = r.groups
+	}
+	p.start(laneGroups, a, func(now time.Time) {
+		r.step, r.active = cycleCopying, a.Active
+		if a.Err != nil {
+			r.err = fmt.Errorf("list the target's groups: %w", a.Err)
+			g.err = r.err
+			return
+		}
+		if a.ReadBack == nil {
+			return
+		}
+		g.onTarget, g.readBackAt, g.mustLower = map[string]kraft.Group{}, now, len(g.cuts) > 0
+		g.pending = slices.DeleteFunc(a.Pending, func(name string) bool { return a.Active[name] })
+		for _, group := range a.ReadBack {
+			if offsets, read := a.Offsets[group.Name]; read {
+				g.onTarget[group.Name] = kraft.Group{Name: group.Name, Share: group.Share, Offsets: offsets}
+			}
+		}
+	})
+}
+
+// covers reports whether the latest reading of the logs has current values for every partition of a sync cycle. An
+// ordinary sync cycle is also blocked while the target lacks a topic or has a promoted one, because any group may have
+// written its results to that topic.
+func (p *pass) covers(r *cycle) bool {
+	if r.final == nil && (p.promoted || p.count(TopicAwaited)+p.count(TopicBlocked) > 0) {
+		return false
+	}
+	for t := range p.topicsThat(r.includes) {
+		for tp := range t.partitions {
+			if log, read := p.logs.Of[tp]; !read || log.Err != nil || log.Frozen {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// awaitCopy sets the sync cycle's goal, and plans the cycle's commits once the target has reached the goal.
+func (p *pass) awaitCopy(r *cycle) {
+	switch {
+	case r.goal != nil:
+	case r.before == nil || !p.covers(r):
+		return
+	case r.final != nil: // the logs no longer change
+		r.goal = p.logs
+	case p.logs == r.before || !p.logs.Began.After(r.readAt):
+		return
+	default:
+		r.goal = &Logs{Began: p.logs.Began, Of: maps.Clone(p.logs.Of)}
+		for tp, log := range r.goal.Of {
+			if earlier, read := r.before.Of[tp]; log.Progress && read {
+				r.goal.Of[tp] = earlier
+			} else if log.Progress {
+				delete(r.goal.Of, tp)
+			}
+		}
+	}
+	if !p.isValid(r) {
+		p.cycles.current = nil
+		return
+	}
+	if !p.hasReached(r, false) {
+		return
+	}
+	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
+		if now, exists := p.View.Partitions[tp]; exists && goal.Progress {
+			p.release(p.partition(now), goal)
+		}
+	})
+	if p.hasReached(r, true) {
+		p.planCommits(r)
+	}
+}
+
+// release allows a partition of a progress topic to be served up to log.Limit.
+func (f *Feed) release(part *partition, log Log) {
+	if part.released.generation != log.Generation || part.released.offset < log.Limit {
+		part.released, f.serves = mark{log.Limit, log.Generation}, true
+	}
+}
+
+func (p *pass) eachGoal(r *cycle, visit func(messages.TopicPartition, Log)) {
+	for t := range p.topicsThat(r.includes) {
+		for tp := range t.partitions {
+			if goal, included := r.goal.Of[tp]; included {
+				visit(tp, goal)
+			}
+		}
+	}
+}
+
+// isValid is false if a local log may have lost records since the sync cycle began.
+func (p *pass) isValid(r *cycle) bool {
+	valid := true
+	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
+		earlier, read := r.before.Of[tp]
+		valid = valid && goal.Generation == p.logs.Of[tp].Generation && (!read || earlier.Generation == goal.Generation)
+	})
+	return valid
+}
+
+// hasReached reports whether the target has all records of the goal. It checks the progress topics if progress is set,
+// and otherwise the other topics.
+func (p *pass) hasReached(r *cycle, progress bool) bool {
+	reached := true
+	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
+		committed, known := p.committed(tp)
+		reached = reached && (goal.Progress != progress || known && committed >= goal.Limit)
+	})
+	return reached
+}
+
+// planCommits queues the groups whose offsets differ on the target.
+func (p *pass) planCommits(r *cycle) {
+	g := &p.cycles
+	all := !p.Now.Before(g.recommitsAt) || r.final != nil
+	if all && r.final == nil {
+		g.recommitsAt = p.Now.Add(recommitInterval)
+	}
+	p.eachGoal(r, func(tp messages.TopicPartition, _ Log) { delete(g.cuts, tp) })
+	for _, group := range r.groups {
+		switch wanted, differs := p.wantedOffsets(r, group); {
+		case len(wanted.Offsets) == 0:
+		case r.err != nil:
+			r.skipped.failed = append(r.skipped.failed, group.Name)
+		case r.active[group.Name]:
+			r.skipped.active = append(r.skipped.active, group.Name)
+		case differs || all:
+			r.queue = append(r.queue, wanted)
+		}
+	}
+	r.step = cycleCommitting
+	g.hasCommitted = g.hasCommitted || r.final == nil
+}
+
+// wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ
+// from them. In the topics that a consumer group consumes, the offsets that exist only on the target are deleted.
+func (p *pass) wantedOffsets(r *cycle, local kraft.Group) (wanted kraft.Group, differs bool) {
+	there, consumed := map[messages.TopicPartition]kraft.GroupOffset{}, map[string]bool{}
+	for _, o := range p.cycles.onTarget[local.Name].Offsets {
+		there[o.TopicPartition] = o
+	}
+	wanted = kraft.Group{Name: local.Name, Share: local.Share}
+	for _, o := range local.Offsets {
+		theirs, known := there[o.TopicPartition]
+		delete(there, o.TopicPartition)
+		if goal, included := r.goal.Of[o.TopicPartition]; included && r.includes(p.topic(o.Topic)) {
+			o.Offset, consumed[o.Topic] = min(o.Offset, goal.Limit), true
+			wanted.Offsets, differs = append(wanted.Offsets, o), differs || !known || theirs.Offset != o.Offset || theirs.Metadata != o.Metadata
+		}
+	}
+	for tp, o := range there {
+		if consumed[tp.Topic] && o.Offset >= 0 && !local.Share {
+			wanted.Offsets, differs = append(wanted.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset}), true
+		}
+	}
+	slices.SortFunc(wanted.Offsets, func(a, b kraft.GroupOffset) int { return a.Compare(b.TopicPartition) })
+	return wanted, differs
+}
+
+func (p *pass) commitGroups(r *cycle) {
+	g := &p.cycles
+	switch {
+	case !p.isValid(r):
+		g.current = nil
+	case len(r.queue) > 0:
+		n := min(len(r.queue), commitsAtOnce)
+		groups := r.queue[:n]
+		r.queue = r.queue[n:]
+		p.commit(groups, func(group string, err error) {
+			if errors.Is(err, kraft.ErrGroupDenied) {
+				r.skipped.denied = append(r.skipped.denied, group)
+			} else {
+				r.skipped.failed, r.err = append(r.skipped.failed, group), cmp.Or(r.err, err)
+			}
+		})
+	case r.final != nil:
+		r.step, g.err = cycleComplete, r.err
+	default:
+		g.current, g.skipped, g.err = nil, r.skipped, r.err
+		if r.err == nil {
+			p.completeCycle(r)
+		}
+	}
+}
+
+// commit stores the groups' offsets on the target, but only for the topics that are still fed.
+func (p *pass) commit(groups []kraft.Group, failed func(group string, err error)) {
+	g, a := &p.cycles, &Commit{}
+	for _, group := range groups {
+		var offsets []kraft.GroupOffset
+		for _, o := range group.Offsets {
+			if t := p.topic(o.Topic); t.isFollowed() {
+				o.TopicID = t.there.ID
+				offsets = append(offsets, o)
+			}
+		}
+		group.Offsets = offsets
+		if len(offsets) > 0 {
+			a.Groups = append(a.Groups, group)
+		}
+	}
+	p.start(laneGroups, a, func(time.Time) {
+		for i, group := range a.Groups {
+			err := a.Err
+			if err == nil {
+				err = a.Errs[i]
+			}
+			if err != nil {
+				delete(g.onTarget, group.Name)
+				failed(group.Name, err)
+			} else {
+				g.noteCommitted(group)
+			}
+		}
+	})
+}
+
+func (g *cycles) noteCommitted(group kraft.Group) {
+	offsets := map[messages.TopicPartition]kraft.GroupOffset{}
+	for _, o := range slices.Concat(g.onTarget[group.Name].Offsets, group.Offsets) {
+		offsets[o.TopicPartition] = o
+	}
+	group.Offsets = slices.Collect(maps.Values(offsets))
+	g.onTarget[group.Name], g.mustLower = group, len(g.cuts) > 0
+}
+
+func (p *pass) completeCycle(r *cycle) {
+	g := &p.cycles
+	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
+		now, exists := p.View.Partitions[tp]
+		if !exists {
+			return
+		}
+		part := p.partition(now)
+		if goal.Start > part.logStart {
+			g.raisedAt = p.Now
+		}
+		if unsynced, read := r.unsynced[tp.Topic]; unsynced || !read {
+			goal.CompleteAt = min(goal.CompleteAt, p.originals.known[now.TopicID].CompleteAt)
+		}
+		part.cycle, part.logStart = &goal, goal.Start
+	})
+	g.completeAt, g.outrun = r.goal.Began, false
+}
+
+// lowerTruncated lowers the group offsets on the target that lie beyond the offset at which a log was truncated. This
+// cannot wait for a sync cycle, because a cycle waits for all partitions.
+func (p *pass) lowerTruncated() {
+	g := &p.cycles
+	var groups []kraft.Group
+	for _, name := range slices.Sorted(maps.Keys(g.onTarget)) {
+		lowered := kraft.Group{Name: name, Share: g.onTarget[name].Share}
+		for _, o := range g.onTarget[name].Offsets {
+			if cut, known := g.cuts[o.TopicPartition]; known && o.Offset > cut && p.topic(o.Topic).isFollowed() {
+				o.Offset = cut
+				lowered.Offsets = append(lowered.Offsets, o)
+			}
+		}
+		if len(lowered.Offsets) > 0 && len(groups) < commitsAtOnce {
+			groups = append(groups, lowered)
+		}
+	}
+	g.mustLower = len(groups) > 0
+	if g.mustLower {
+		p.commit(groups, func(string, error) {}) // the next sync cycle reports a failure
+	}
+}

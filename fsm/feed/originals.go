@@ -1,0 +1,129 @@
+package feed
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"kagami/fetch/kraft"
+	"kagami/messages"
+)
+
+const (
+	// originalsInterval is how often [messages.OriginalsGroup] is read back.
+	originalsInterval = 30 * time.Second
+	// In each timesInterval, the stored time of the last complete sync cycle is updated for up to timesAtOnce topics.
+	// The other topics keep an earlier time until their turn.
+	timesInterval, timesAtOnce = time.Second, 100
+	// originalsAtOnce limits the topics in one commit.
+	originalsAtOnce = 2000
+)
+
+// originals tracks the values that kagami target promote needs, which are stored on the target in
+// [messages.OriginalsGroup].
+type originals struct {
+	known           map[messages.TopicID]original // nil until the group has been read
+	readAt, timesAt time.Time
+	deleted         bool
+}
+
+type original struct {
+	kraft.Original
+	storedAt time.Time // when this feed last stored the value, or zero
+}
+
+// completeAt returns a Unix time in milliseconds, or 0. The target has all records that the source committed to the
+// topic before that time.
+func (f *Feed) completeAt(t topic) int64 {
+	at := int64(math.MaxInt64)
+	for tp := range t.partitions {
+		part := f.partitions[partitionKey{t.there.ID, tp.Partition}]
+		if part == nil || part.cycle == nil || !t.isOurs() {
+			return 0
+		}
+		at = min(at, part.cycle.CompleteAt)
+	}
+	return at
+}
+
+func (p *pass) syncOriginals() {
+	o := &p.originals
+	topics := slices.Collect(p.topicsThat(topic.isManaged))
+	if !p.Stored.Feeds() || len(topics) == 0 || p.registered && !p.live && o.known != nil {
+		return
+	}
+	if o.known == nil || p.Now.Sub(o.readAt) >= originalsInterval {
+		p.readOriginals(topics)
+		return
+	}
+	a := &StoreOriginals{Originals: map[string]kraft.Original{}, IDs: map[string]messages.TopicID{}}
+	slices.SortStableFunc(topics, func(a, b topic) int { return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt) })
+	for _, t := range topics {
+		stored, next := o.known[t.there.ID], p.original(t)
+		hasOtherConfigs := !maps.Equal(stored.Configs, next.Configs) || !maps.Equal(stored.Retention, next.Retention)
+		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0 && next.CompleteAt > 0)
+		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
+		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
+		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
+		if (differs || isOld) && len(a.IDs) < originalsAtOnce || isLater && len(a.IDs) < timesAtOnce {
+			a.Originals[t.Name], a.IDs[t.Name] = next, t.there.ID
+		}
+	}
+	if len(a.IDs) == 0 || !p.isFree(laneOriginals) {
+		return
+	}
+	p.start(laneOriginals, a, func(now time.Time) {
+		if a.Err != nil {
+			return
+		}
+		if len(a.ByTopic) < len(a.IDs) { // the retries of one topic must not postpone the times of the others
+			o.timesAt = now
+		}
+		for name, id := range a.IDs {
+			if a.succeededFor(name) {
+				o.known[id] = original{a.Originals[name], now}
+			}
+		}
+	})
+}
+
+// original returns what the target must have stored about a topic.
+func (p *pass) original(t topic) kraft.Original {
+	o := kraft.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
+	if t.adopted != nil && p.adoption.catchesUp {
+		o.Configs, o.Retention = t.adopted.Replaced, t.adopted.Retention
+		o.Unchanged = p.originals.known[t.there.ID].Unchanged
+		return o
+	}
+	if t.adopted != nil && messages.HasRetentionHold(t.there.Configs) {
+		o.Retention = messages.RetentionOf(p.configs(t))
+	}
+	o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
+	configs := p.configs(t)
+	for key := range targetLock {
+		if value, set := configs[key]; set {
+			o.Configs[key] = value
+		}
+	}
+	return o
+}
+
+func (p *pass) readOriginals(topics []topic) {
+	if !p.isFree(laneOriginals) {
+		return
+	}
+	o, a, guest := &p.originals, &ReadOriginals{}, p.guestID
+	p.start(laneOriginals, a, func(now time.Time) {
+		if a.Err != nil {
+			return
+		}
+		known := map[messages.TopicID]original{}
+		for _, t := range topics {
+			if read := a.Originals[t.Name]; read.Guest == guest {
+				known[t.there.ID] = original{read, o.known[t.there.ID].storedAt}
+			}
+		}
+		o.known, o.readAt = known, now
+	})
+}

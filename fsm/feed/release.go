@@ -1,0 +1,223 @@
+package feed
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/fetch/kraft"
+	"kagami/messages"
+)
+
+const (
+	// releasePatience is how long the topics that are complete on the target wait for the other topics of the same
+	// stop. They then wait up to as long again for the coordinators of their groups. Topics are released together if
+	// possible, because an application that starts on some of its topics keeps its group from getting the offsets of
+	// the rest.
+	releasePatience = 20 * time.Second
+	// logStartPatience is how long complete topics wait for the sync cycle that passes on their last log start offsets.
+	logStartPatience = 5 * time.Second
+	// hostFetchTime is the time within which every host has had a Fetch response. It exceeds the default of
+	// replica.fetch.wait.max.ms.
+	hostFetchTime = time.Second
+)
+
+// beginRelease copies the last group offsets of the stopped topics that are complete on the target, and stores that
+// these topics may accept writes on the target. From then on, removing the target no longer makes them writable on this
+// cluster.
+func (p *pass) beginRelease() {
+	ready, incomplete := p.findComplete()
+	g := &p.cycles
+	if r := g.current; r != nil && slices.ContainsFunc(r.final, func(name string) bool { return !ready[name] }) {
+		g.current = nil
+	}
+	if len(ready) == 0 {
+		p.readyAt = time.Time{}
+		return
+	}
+	if p.readyAt.IsZero() {
+		p.readyAt = p.Now
+	}
+	p.waiting = true
+	waited, names := p.Now.Sub(p.readyAt), slices.Sorted(maps.Keys(ready))
+	// The wait for ACLs and quotas is limited, because they must not block a failover. The status reports those that
+	// cannot be copied.
+	copiesAccess := !p.access.syncedSince(p.readyAt)
+	switch r := g.current; {
+	case (incomplete || copiesAccess) && waited < releasePatience, waited < logStartPatience && !p.hostsHaveLogStarts(names):
+	case r == nil || !slices.Equal(r.final, names):
+		g.current = &cycle{final: names}
+	case r.step != cycleComplete:
+	case r.err != nil && waited < 2*releasePatience:
+		g.current = nil
+	default:
+		var notes []string
+		for _, f := range describeReplicas(p.View, p.guestID, p.topicsThat(r.includes)) {
+			notes = append(notes, f.String())
+		}
+		p.store(messages.ChangeTarget{
+			Notes:  notes,
+			Topics: p.storedTopics(names, messages.TargetReleasing), SkippedGroups: slices.Concat(r.skipped.active, r.skipped.denied, r.skipped.failed),
+		})
+	}
+}
+
+// findComplete returns the stopped topics that could accept writes on the target without losing a record, and whether
+// other stopped topics are still incomplete. Once no topic with results is incomplete, or after releasePatience, it
+// also allows the rest of the stopped progress topics to be served.
+func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
+	ready, resultsMissing := map[string]bool{}, false
+	for t := range p.topicsThat(func(t topic) bool { return t.Moves }) {
+		switch {
+		case t.state == TopicDraining && p.isComplete(t):
+			ready[t.Name] = true
+		case t.state == TopicDraining, t.state == TopicAwaited, t.state == TopicBlocked:
+			incomplete, p.waiting = true, true
+			resultsMissing = resultsMissing || !p.logs.Of[messages.TopicPartition{Topic: t.Name}].Progress
+		}
+	}
+	if resultsMissing && (len(ready) == 0 || p.readyAt.IsZero() || p.Now.Sub(p.readyAt) < releasePatience) {
+		return ready, incomplete
+	}
+	for t := range p.topicsThat(func(t topic) bool { return t.state == TopicDraining }) {
+		for tp := range t.partitions {
+			if now, exists := p.View.Partitions[tp]; exists && p.logs.Of[tp].Final {
+				p.release(p.partition(now), p.logs.Of[tp])
+			}
+		}
+	}
+	return ready, incomplete
+}
+
+func (p *pass) isComplete(t topic) bool {
+	complete := p.hasEnoughInSync(t)
+	for tp := range t.partitions {
+		copied, known := p.copied(tp)
+		complete = complete && known && p.logs.Of[tp].Final && copied >= p.logs.Of[tp].Limit
+	}
+	return complete
+}
+
+// hasEnoughInSync reports whether the partitions that the guest serves could accept writes once it has left.
+func (p *pass) hasEnoughInSync(t topic) bool {
+	for tp := range t.partitions {
+		now := p.View.Partitions[tp]
+		if inSync, needed := len(without(now.ISR, p.guestID)), p.minISR(t, now); now.Leader == p.guestID && inSync < needed {
+			p.note(t.Name, fmt.Errorf("partition %d has %d of the %d in-sync replicas that writes need on the target", tp.Partition, inSync, needed))
+			return false
+		}
+	}
+	return true
+}
+
+func (p *pass) minISR(t topic, now kraft.Partition) int {
+	return max(1, min(t.MinISR, len(without(now.Replicas, p.guestID))))
+}
+
+// hostsHaveLogStarts reports whether the hosts have received the topics' local log start offsets. After the guest has
+// left, they would never receive them, and would keep records that this cluster has deleted.
+func (p *pass) hostsHaveLogStarts(topics []string) bool {
+	have := p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime
+	for _, name := range topics {
+		for tp := range p.topic(name).partitions {
+			have = have && p.partition(p.View.Partitions[tp]).logStart >= p.logs.Of[tp].Start
+		}
+	}
+	return have
+}
+
+// unlockTopics removes the lock from the topics that the guest has left. Once their leaders accept writes, it stores
+// the topics as released.
+func (p *pass) unlockTopics() {
+	a := &Unlock{Changes: ConfigChanges{}}
+	var unlocked []string
+	// A topic whose Moves is no longer set has been reclaimed and is writable on this cluster, so it stays locked on
+	// the target.
+	for t := range p.topicsThat(func(t topic) bool { return t.state == TopicReleasing && t.Moves && p.hasLeft(t) }) {
+		if p.unlocked[t.there.ID] {
+			unlocked = append(unlocked, t.Name)
+			continue
+		}
+		a.Topics = append(a.Topics, t.Name)
+		for tp := range t.partitions {
+			a.Leaders = append(a.Leaders, p.View.Partitions[tp].LeaderReplica())
+		}
+		// Once the lock is gone, the configs belong to the target's operator.
+		changes := differingConfigs(p.configs(t), t.there, func(key string) bool { return isLockKey(key) || isFollowedKey(key) })
+		if t.isLocked() {
+			a.Changes[t.Name] = changes
+		}
+	}
+	for t := range p.topicsThat(func(t topic) bool { return p.isReturned(t) && t.isLocked() && p.hasLeft(t) }) {
+		a.Topics = append(a.Topics, t.Name)
+		a.Changes[t.Name] = kraft.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}.Unlock(t.there.Configs)
+	}
+	if len(unlocked) > 0 {
+		p.store(messages.ChangeTarget{Topics: p.storedTopics(unlocked, messages.TargetReleased)})
+	}
+	p.waiting = p.waiting || len(a.Topics) > 0
+	f := p.Feed
+	if len(a.Topics) > 0 && p.isFree(laneUnlock) {
+		p.start(laneUnlock, a, func(time.Time) {
+			for _, leader := range a.Leaders {
+				f.unlocked[leader.TopicID] = a.succeededFor(leader.Topic)
+			}
+			f.dropUnsupported(&a.Outcome)
+		})
+	}
+}
+
+// hasLeft reports whether the target's own brokers lead all partitions of a topic without the guest.
+func (p *pass) hasLeft(t topic) bool {
+	for tp := range t.partitions {
+		now, exists := p.View.Partitions[tp]
+		_, removable := p.View.Removal(now, p.guestID)
+		hasGuest := removable || slices.Contains(now.ISR, p.guestID)
+		if exists && (now.Leader < 0 || hasGuest) {
+			return false
+		}
+	}
+	return true
+}
+
+// end unregisters the guest once no topic needs it. It then ends the target, if the target is being removed or all
+// topics have been handed over.
+func (p *pass) end() {
+	unfinished := func(t topic) bool {
+		return t.state == TopicAwaited || p.isReturned(t) && t.isLocked() || t.isManaged() && (p.Stored.Feeds() || t.state == TopicReleasing && t.Moves || !p.hasLeft(t))
+	}
+	if slices.ContainsFunc(p.topics, unfinished) || !p.stopGuest() {
+		return
+	}
+	change := messages.ChangeTarget{Phase: messages.TargetRemoved, Topics: p.storedTopics(nil, "")}
+	if strays := p.strays(); len(strays) > 0 {
+		change.Notes = []string{describeStrays(strays, p.guestID)}
+	}
+	remains := func(t topic) bool { return t.Mirrored || t.Moves && t.state != TopicReleased }
+	switch o := &p.originals; {
+	case !p.Stored.Feeds() && len(Leftovers(p.Stored)) > 0:
+		p.waiting = true
+		p.note("", p.access.err)
+	case !p.Stored.Feeds():
+		p.store(change)
+	case p.count(TopicReleased) == 0, slices.ContainsFunc(p.topics, remains): // the source may create other topics
+	case o.deleted:
+		change.Phase = messages.TargetFinished
+		p.store(change)
+	case p.isIdle(laneOriginals):
+		p.start(laneOriginals, &DeleteOriginals{}, func(time.Time) { o.deleted = true }) // after a failure, the group expires
+	}
+}
+
+// stopGuest stops and unregisters the guest, and reports whether that is complete.
+func (p *pass) stopGuest() bool {
+	if !p.registered && !p.Guest.Running {
+		return true
+	}
+	p.waiting = true
+	if p.isFree(laneGuest) {
+		p.start(laneGuest, &StopGuest{Registered: p.registered}, nil)
+	}
+	return false
+}

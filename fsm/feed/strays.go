@@ -1,0 +1,79 @@
+package feed
+
+// The target can choose the guest as a replica of any new partition while the guest is uncordoned, and at any time
+// before metadata.version 4.3. Such a partition is a stray. The guest does not serve strays, so writes to one hang
+// until the guest has been replaced with a host.
+
+import (
+	"fmt"
+	"slices"
+
+	"kagami/fetch/kraft"
+	"kagami/messages"
+)
+
+func assignedTo(broker int32, view *kraft.Snapshot) (partitions []kraft.Partition) {
+	for _, now := range view.Partitions {
+		if slices.Contains(now.Replicas, broker) {
+			partitions = append(partitions, now)
+		}
+	}
+	slices.SortFunc(partitions, func(a, b kraft.Partition) int { return a.Compare(b.TopicPartition) })
+	return partitions
+}
+
+// strays returns the partitions of other topics that have the guest among their replicas, in order.
+func (p *pass) strays() (strays []kraft.Partition) {
+	isStray := false
+	for i, now := range p.assigned {
+		if i == 0 || now.TopicID != p.assigned[i-1].TopicID {
+			stored := p.Stored.Named(now.Topic)
+			isNew := stored.Name != "" && stored.TargetID.IsZero() && hasWriteLock(p.View.Topics[now.Topic])
+			isStray = stored.TargetID != now.TopicID && !isNew
+		}
+		if isStray {
+			strays = append(strays, now)
+		}
+	}
+	return strays
+}
+
+// giveBackStrays replaces the guest with a host in each stray.
+func (p *pass) giveBackStrays(r *requests) {
+	for _, now := range p.strays() {
+		switch wanted := now.Intended(); {
+		case slices.Contains(wanted, p.guestID):
+			hosts := p.View.HostsOf(now, p.guestID)
+			if !hasWriteLock(p.View.Topics[now.Topic]) { // in a fed topic, the guest is an extra replica
+				hosts = addHosts(p.View, p.guestID, now, len(wanted))
+			}
+			if len(hosts) > 0 {
+				r.steer.Reassign = append(r.steer.Reassign, kraft.Assignment{TopicPartition: now.TopicPartition, Replicas: hosts})
+			}
+		case now.Leader != p.guestID || !p.live: // the stray's leader completes the reassignment
+		case now.LeaderEpoch == 0: // only the guest has led the stray, so it is empty and every host is in sync
+			change := kraft.ISRChange{Current: now}
+			for _, id := range wanted {
+				if b := p.View.Brokers[id]; b.Live() {
+					change.Followers = append(change.Followers, b.Registration)
+				}
+			}
+			if len(change.Followers) > len(without(now.ISR, p.guestID)) {
+				r.steer.ISR = append(r.steer.ISR, change)
+			} else {
+				r.fenceGuest = r.fenceGuest || len(change.Followers) > 0
+			}
+		case len(without(now.ISR, p.guestID)) > 0: // the new host must copy from a broker that has the records
+			r.fenceGuest = true
+		}
+	}
+}
+
+func describeStrays(strays []kraft.Partition, guest int32) string {
+	var names []string
+	for _, now := range strays {
+		names = append(names, now.TopicPartition.String())
+	}
+	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, among their replicas, and writes to them can hang; "+
+		"start their other brokers, or recreate the topics: %s", guest, messages.ShortList(names))
+}
