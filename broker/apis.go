@@ -155,7 +155,7 @@ func adminAndMirrorAPIs() []api {
 		mirrorAPI(wire.KeyDropQuarantine, (*Server).handleDropQuarantine),
 		mirrorAPI(wire.KeyApplyClusterMirror, (*Server).handleApplyClusterMirror),
 		mirrorAPI(wire.KeyCheckMirrorSource, (*Server).handleCheckMirrorSource),
-		mirrorAPI(wire.KeyHandback, (*Server).handleHandback),
+		mirrorAPI(wire.KeyManageTarget, (*Server).handleManageTarget),
 		mirrorAPI(wire.KeyPlanRewind, (*Server).handlePlanRewind),
 		mirrorAPI(wire.KeyRelayToSource, (*Server).handleRelayToSource),
 	}

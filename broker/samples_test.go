@@ -139,7 +139,7 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName, req.RequestKey, req.Request = "m", keyAPIVersions, []byte{0, 0}
 	case *wire.PlanRewindRequest:
 		req.MirrorName, req.Request = "m", []byte(`{"action":"offsets","group":"g"}`)
-	case *wire.HandbackRequest:
+	case *wire.ManageTargetRequest:
 		req.Request = []byte(`{"action":"plan","mirror":"m"}`)
 	case *wire.PlanMirrorStartRequest:
 		req.MirrorName, req.IncludePatterns = "m", []string{".*"}

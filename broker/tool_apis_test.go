@@ -138,13 +138,13 @@ func TestHandbackChecksClusterACLsAndRejectsMalformedRequests(t *testing.T) {
 		"second action":           {`{"action":"status","Action":"abort"}`, OpAlter, forbidden},
 		"unknown field":           {`{"action":"abort","dryRun":true}`, OpRead, invalid},
 		"trailing data":           {status + "}", OpRead, invalid},
-		"too large":               {status + strings.Repeat(" ", handbackRequestBytesMax), OpRead, invalid},
+		"too large":               {status + strings.Repeat(" ", targetRequestBytesMax), OpRead, invalid},
 	} {
 		w := newFakeNode(t)
 		w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 			return op == tc.denied && on.Kind == KindCluster
 		}
-		resp := w.dial().call(&wire.HandbackRequest{Request: []byte(tc.payload)}).(*wire.HandbackResponse)
+		resp := w.dial().call(&wire.ManageTargetRequest{Request: []byte(tc.payload)}).(*wire.ManageTargetResponse)
 		require.Equal(t, tc.want, resp.ErrorCode, name)
 		require.Equal(t, tc.want == 0, strings.Contains(string(resp.Report), `"mirror":"m","id":"","phase":"","principal":"User:ANONYMOUS"`), name)
 	}

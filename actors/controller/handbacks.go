@@ -33,7 +33,7 @@ func (p *plan) startHandback(c messages.StartHandback) error {
 		}
 	}
 	h.Phase = messages.HandbackPreparing
-	p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, c.Settings))
+	p.addRecords(metadata.TargetSettingsRecord(h.Mirror, c.Settings))
 	p.addRecords(metadata.HandbackRecord(handback.Start, h))
 	for _, part := range c.Partitions {
 		p.addRecords(metadata.HandbackPartitionRecord(h.Mirror, handback.Start, part))
@@ -139,7 +139,7 @@ func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback
 		p.liftWriteFences(h)
 	}
 	if h.Phase.Ended() {
-		p.addRecords(metadata.HandbackSettingsRecord(h.Mirror, nil))
+		p.addRecords(metadata.TargetSettingsRecord(h.Mirror, nil))
 	}
 	if h.Phase == messages.HandbackFinished {
 		return p.mirrorBack(h, c.LastEpochs)

@@ -74,7 +74,7 @@ func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
 		f.raise(handback.Prepared, handback.Finish, handback.FenceWrites, handback.Release, handback.Restored)
 		require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
 		require.Empty(t, f.img.Topic("a").Handback)
-		require.Empty(t, f.img.Mirror("m").HandbackSettings)
+		require.Empty(t, f.img.Mirror("m").TargetSettings)
 		selector, err := f.img.Mirror("m").Patterns().Compile()
 		require.NoError(t, err)
 		require.True(t, selector.Discovers("new"), "discovery resumes even if a topic stays failed over")

@@ -35,7 +35,7 @@ func (p *plan) startTarget(c messages.StartTarget) error {
 func newTargetRecords(c messages.StartTarget) []metadata.Record {
 	t := c.Target
 	t.Phase = messages.TargetFeeding
-	records := []metadata.Record{metadata.HandbackSettingsRecord(t.Mirror, c.Settings), metadata.TargetRecord(t)}
+	records := []metadata.Record{metadata.TargetSettingsRecord(t.Mirror, c.Settings), metadata.TargetRecord(t)}
 	for _, change := range c.Copies {
 		records = append(records, metadata.TargetCopyRecord(t.Mirror, change))
 	}
@@ -73,7 +73,7 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	if c.Next.Target.ID != "" {
 		p.addRecords(newTargetRecords(c.Next)...)
 	} else {
-		p.addRecords(metadata.HandbackSettingsRecord(c.Mirror, c.Next.Settings), metadata.RemoveTargetRecord(c.Mirror))
+		p.addRecords(metadata.TargetSettingsRecord(c.Mirror, c.Next.Settings), metadata.RemoveTargetRecord(c.Mirror))
 	}
 	exclude := slices.Clone(c.Exclude)
 	for _, t := range p.img.TopicsOfMirror(c.Mirror) { // a topic of that name on the new source is not theirs
@@ -135,9 +135,9 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	switch {
 	case next.Phase.Ended() && (hasTakenOver || metadata.WasReversed(p.img.TopicsOfMirror(c.Mirror))): // a reversal needs them
 	case next.Phase.Ended():
-		p.addRecords(metadata.HandbackSettingsRecord(c.Mirror, nil))
+		p.addRecords(metadata.TargetSettingsRecord(c.Mirror, nil))
 	case c.Connection != nil:
-		p.addRecords(metadata.HandbackSettingsRecord(c.Mirror, c.Connection.Settings))
+		p.addRecords(metadata.TargetSettingsRecord(c.Mirror, c.Connection.Settings))
 	}
 	p.addRecords(metadata.TargetRecord(next.Target))
 	// A removal makes the topics writable here even if the target is unreachable, unless they may accept writes there.

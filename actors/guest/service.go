@@ -144,7 +144,7 @@ func (s *Service) OpenSettings(mirror string, given map[string]string) (kraft.Se
 	}
 	configs, err := metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
 	if err == nil && given == nil {
-		given, err = metadata.OpenHandbackSettings(s.Secrets, m)
+		given, err = metadata.OpenTargetSettings(s.Secrets, m)
 	}
 	if err != nil {
 		return kraft.Settings{}, err

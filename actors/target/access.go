@@ -65,7 +65,7 @@ func (r accessReader) ownUsers() (mirrors, guests []string) {
 	}
 	// Connecting to the target has already decrypted both sets of configs, so this does not fail.
 	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
-	stored, _ := metadata.OpenHandbackSettings(r.node.Secrets, m)
+	stored, _ := metadata.OpenTargetSettings(r.node.Secrets, m)
 	return loginNames(configs, kraft.Kept(stored, kraft.KeptSource)), loginNames(r.conn.Settings.Brokers, stored, kraft.Kept(stored, kraft.KeptTarget))
 }
 

@@ -80,7 +80,7 @@ func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(m
 // storedSettings returns nothing if the settings cannot be decrypted. The next reversal then asks the operator for them.
 func storedSettings(node *guest.Service, mirror string) (stored map[string]string) {
 	if m := node.Store.Image().Mirror(mirror); m != nil {
-		stored, _ = metadata.OpenHandbackSettings(node.Secrets, m)
+		stored, _ = metadata.OpenTargetSettings(node.Secrets, m)
 	}
 	return stored
 }
@@ -294,7 +294,7 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t
 		}
 		survey.Access = plan.Access{Dedicated: true, HasCopies: true, OwnTopics: own}
 	}
-	if stored, err := metadata.OpenHandbackSettings(s.node.Secrets, s.node.Store.Image().Mirror(t.Mirror)); len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored)) {
+	if stored, err := metadata.OpenTargetSettings(s.node.Secrets, s.node.Store.Image().Mirror(t.Mirror)); len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored)) {
 		p, err := s.newPlanner(ctx, req, survey)
 		if err != nil {
 			return none, err

@@ -64,7 +64,7 @@ func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
 func (s *Service) reverse(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	m, former := image.Mirror(req.Mirror), image.Target(req.Mirror)
-	stored, err := metadata.OpenHandbackSettings(s.node.Secrets, m)
+	stored, err := metadata.OpenTargetSettings(s.node.Secrets, m)
 	if err != nil {
 		return none, err
 	}
@@ -155,7 +155,7 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 		r.cmd.Source = connectionOf(r.keptTarget)
 	}
 	if r.Source = r.cmd.Source[config.BootstrapServers]; r.Source == "" {
-		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --source-config, including %s", messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
+		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --mirror-config, including %s", messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
 	}
 	r.dedicated = dedicatedClusters(stored, r.former)
 	r.survey = s.node.NewSurvey(plan.Reverse, req.Mirror)
@@ -192,7 +192,7 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 	}
 	if err := r.readSource(ctx, topics); err != nil {
 		r.topics = nil
-		r.fail("the new source %s cannot be read; repair it, or give other settings with --source-config: %s", r.Source, err)
+		r.fail("the new source %s cannot be read; repair it, or give other settings with --mirror-config: %s", r.Source, err)
 	}
 }
 

@@ -141,7 +141,7 @@ func (s *Service) supervise(ctx context.Context) {
 func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted []*metadata.Target) {
 	runs := map[string]*run{}
 	for _, t := range wanted {
-		if r := s.runs[t.Mirror]; r != nil && r.first.ID == t.ID && maps.Equal(r.sealed, image.Mirror(t.Mirror).HandbackSettings) {
+		if r := s.runs[t.Mirror]; r != nil && r.first.ID == t.ID && maps.Equal(r.sealed, image.Mirror(t.Mirror).TargetSettings) {
 			runs[t.Mirror] = r
 		}
 	}
@@ -152,7 +152,7 @@ func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted [
 	}
 	for _, t := range wanted {
 		if runs[t.Mirror] == nil {
-			runs[t.Mirror] = s.startRun(ctx, t, image.Mirror(t.Mirror).HandbackSettings)
+			runs[t.Mirror] = s.startRun(ctx, t, image.Mirror(t.Mirror).TargetSettings)
 		}
 	}
 	s.mu.Lock()

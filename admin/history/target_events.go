@@ -25,7 +25,7 @@ func (r *metadataReplay) targetEvents(step metadata.Step, template Event) []Even
 		details = append(details, fmt.Sprintf("id %s, target %s (cluster %s), guest broker %d", now.ID, now.Address, now.ClusterID, now.Guest.BrokerID))
 		details = append(details, describeAdoption(now.Adopted)...)
 	} else if now.Feeds() && slices.ContainsFunc(step.Records, func(record metadata.Record) bool {
-		settings, ok := record.(*wire.HandbackSettingsRecord)
+		settings, ok := record.(*wire.TargetSettingsRecord)
 		return ok && settings.MirrorName == r.mirror
 	}) {
 		details = append(details, "new settings for "+now.Address)

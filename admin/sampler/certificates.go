@@ -78,7 +78,7 @@ func (sp *Sampler) certificateStores() map[string]certificateStore {
 		configs, _ := metadata.OpenConfigs(sp.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // metadata.LogSecrets reports errors
 		addClientStores(stores, "mirror:"+m.Name, configs)
 		if t := sp.Store.Image().Target(m.Name); t.Feeds() {
-			given, _ := metadata.OpenHandbackSettings(sp.Secrets, m) // the target's status reports errors
+			given, _ := metadata.OpenTargetSettings(sp.Secrets, m) // the target's status reports errors
 			addTargetStores(stores, t.Target, given)
 		}
 	}

@@ -93,7 +93,7 @@ func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
 		mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 		stored := func() [2]string {
 			image := p.Dst.Store.Image()
-			return [2]string{image.Mirror("m").HandbackSettings["ssl.key.password"], image.Topic("t").Handback}
+			return [2]string{image.Mirror("m").TargetSettings["ssl.key.password"], image.Topic("t").Handback}
 		}
 		before := stored()
 		require.NotContains(t, before, "")

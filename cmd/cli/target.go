@@ -109,7 +109,7 @@ the topics have moved, --dry-run checks whether a reversal would be possible.`,
 	}
 	var options messages.ReverseOptions
 	request, dryRun := addFeedFlags(cmd)
-	file := cmd.Flags().String("source-config", "", "properties `FILE` with the mirror's connection to its new source (default: the one that it had before, or the guest's)")
+	file := cmd.Flags().String("mirror-config", "", "properties `FILE` with the mirror's connection to its new source (default: the one that it had before, or the guest's)")
 	cmd.Flags().StringSliceVar(&options.Exclude, "exclude", nil, "do not mirror the new source's topics that match these `PATTERNS`")
 	cmd.Flags().BoolVar(&options.NoTarget, "no-target", false, "only mirror, with Kagami as the standby, e.g. while the former source is down")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target")

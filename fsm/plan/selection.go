@@ -107,7 +107,7 @@ func (j *judge) reversal() {
 	}
 	if r.FoundID != "" && r.FoundID != j.SourceID {
 		j.addf(KindWrongCluster, "the new source %s has the cluster ID %s, and the target had %s; "+
-			"give other settings with --source-config", r.Source, r.FoundID, j.SourceID)
+			"give other settings with --mirror-config", r.Source, r.FoundID, j.SourceID)
 	}
 	for _, name := range r.Missing {
 		j.addf(KindSourceLacksTopic, "%s lacks topic %s, or the mirror's user there may not describe it and its "+

@@ -25,7 +25,7 @@ const (
 
 	KeyApplyClusterMirror int16 = 2195
 	KeyCheckMirrorSource  int16 = 2196
-	KeyHandback           int16 = 2197
+	KeyManageTarget       int16 = 2197
 	KeyPlanRewind         int16 = 2198
 	KeyRelayToSource      int16 = 2199
 )
@@ -37,7 +37,7 @@ func Keys() []int16 {
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
 		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
-		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyHandback, KeyPlanRewind, KeyRelayToSource,
+		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyManageTarget, KeyPlanRewind, KeyRelayToSource,
 	}
 }
 
@@ -82,8 +82,8 @@ func KeyName(key int16) string {
 		return "ApplyClusterMirror"
 	case KeyCheckMirrorSource:
 		return "CheckMirrorSource"
-	case KeyHandback:
-		return "Handback"
+	case KeyManageTarget:
+		return "ManageTarget"
 	case KeyPlanRewind:
 		return "PlanRewind"
 	case KeyRelayToSource:

@@ -48,7 +48,7 @@ func RequestForKey(key int16) kmsg.Request {
 	case 2196:
 		return NewPtrCheckMirrorSourceRequest()
 	case 2197:
-		return NewPtrHandbackRequest()
+		return NewPtrManageTargetRequest()
 	case 2198:
 		return NewPtrPlanRewindRequest()
 	case 2199:
@@ -100,7 +100,7 @@ func ResponseForKey(key int16) kmsg.Response {
 	case 2196:
 		return NewPtrCheckMirrorSourceResponse()
 	case 2197:
-		return NewPtrHandbackResponse()
+		return NewPtrManageTargetResponse()
 	case 2198:
 		return NewPtrPlanRewindResponse()
 	case 2199:
@@ -125,8 +125,6 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrControllerClaimRecord()
 	case 12:
 		return NewPtrFeatureLevelRecord()
-	case 216:
-		return NewPtrHandbackSettingsRecord()
 	case 204:
 		return NewPtrHandbackRecord()
 	case 217:
@@ -153,6 +151,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrRemoveUserScramCredentialRecord()
 	case 206:
 		return NewPtrSettingOwnersRecord()
+	case 216:
+		return NewPtrTargetSettingsRecord()
 	case 219:
 		return NewPtrTargetRecord()
 	case 210:
@@ -215,8 +215,8 @@ func allMessages() map[string]codec {
 		"ApplyClusterMirrorResponse":                 NewPtrApplyClusterMirrorResponse(),
 		"CheckMirrorSourceRequest":                   NewPtrCheckMirrorSourceRequest(),
 		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
-		"HandbackRequest":                            NewPtrHandbackRequest(),
-		"HandbackResponse":                           NewPtrHandbackResponse(),
+		"ManageTargetRequest":                        NewPtrManageTargetRequest(),
+		"ManageTargetResponse":                       NewPtrManageTargetResponse(),
 		"PlanRewindRequest":                          NewPtrPlanRewindRequest(),
 		"PlanRewindResponse":                         NewPtrPlanRewindResponse(),
 		"RelayToSourceRequest":                       NewPtrRelayToSourceRequest(),
@@ -247,7 +247,6 @@ func allMessages() map[string]codec {
 		"ConfigRecord":                               NewPtrConfigRecord(),
 		"ControllerClaimRecord":                      NewPtrControllerClaimRecord(),
 		"FeatureLevelRecord":                         NewPtrFeatureLevelRecord(),
-		"HandbackSettingsRecord":                     NewPtrHandbackSettingsRecord(),
 		"HandbackRecord":                             NewPtrHandbackRecord(),
 		"InitialMirrorRecord":                        NewPtrInitialMirrorRecord(),
 		"MirrorStateRecord":                          NewPtrMirrorStateRecord(),
@@ -261,6 +260,7 @@ func allMessages() map[string]codec {
 		"RemoveTopicRecord":                          NewPtrRemoveTopicRecord(),
 		"RemoveUserScramCredentialRecord":            NewPtrRemoveUserScramCredentialRecord(),
 		"SettingOwnersRecord":                        NewPtrSettingOwnersRecord(),
+		"TargetSettingsRecord":                       NewPtrTargetSettingsRecord(),
 		"TargetRecord":                               NewPtrTargetRecord(),
 		"TopicConfigSyncRecord":                      NewPtrTopicConfigSyncRecord(),
 		"TopicMoveRecord":                            NewPtrTopicMoveRecord(),
@@ -297,8 +297,6 @@ func metadataRecordName(key int16) string {
 		return "ControllerClaimRecord"
 	case 12:
 		return "FeatureLevelRecord"
-	case 216:
-		return "HandbackSettingsRecord"
 	case 204:
 		return "HandbackRecord"
 	case 217:
@@ -325,6 +323,8 @@ func metadataRecordName(key int16) string {
 		return "RemoveUserScramCredentialRecord"
 	case 206:
 		return "SettingOwnersRecord"
+	case 216:
+		return "TargetSettingsRecord"
 	case 219:
 		return "TargetRecord"
 	case 210:

@@ -119,8 +119,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setTarget(r)
 	case *wire.TopicMoveRecord:
 		return b.setTopicMove(r)
-	case *wire.HandbackSettingsRecord:
-		return b.setHandbackSettings(r)
+	case *wire.TargetSettingsRecord:
+		return b.setTargetSettings(r)
 	case *wire.ProducerIdsRecord:
 		b.img.nextProducerID = r.NextProducerID
 	case *wire.ClusterRecord:

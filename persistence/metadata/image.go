@@ -146,8 +146,8 @@ type Mirror struct {
 	Configs map[string]string
 	State   MirrorState
 	History []messages.PatternRequest // see [Mirror.Patterns]
-	// HandbackSettings says how a running handback or target reaches its cluster. Every value is a secret; see [OpenHandbackSettings].
-	HandbackSettings map[string]string
+	// TargetSettings says how a running handback or target reaches its cluster. Every value is a secret; see [OpenTargetSettings].
+	TargetSettings map[string]string
 }
 
 // Key returns the partition's key, which changes if the topic is recreated.

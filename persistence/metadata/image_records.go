@@ -79,8 +79,8 @@ func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
 		if len(m.History) > 0 {
 			add(PatternHistoryRecord(m.Name, m.History))
 		}
-		if len(m.HandbackSettings) > 0 {
-			add(HandbackSettingsRecord(m.Name, m.HandbackSettings))
+		if len(m.TargetSettings) > 0 {
+			add(TargetSettingsRecord(m.Name, m.TargetSettings))
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.brokers)) {

@@ -246,7 +246,7 @@ func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 			c.Value, changed = &text, true
 			raw[i].Value = appendFrame(nil, c)
 		}
-		if c, ok := rec.(*wire.HandbackSettingsRecord); ok {
+		if c, ok := rec.(*wire.TargetSettingsRecord); ok {
 			for n := range c.Settings {
 				c.Settings[n].Value = HiddenValue
 			}

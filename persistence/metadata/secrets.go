@@ -15,7 +15,7 @@ import (
 
 // The log's secrets are password configs, the settings of handbacks and SCRAM keys. The controller
 // encrypts them with [Seal] before it appends. They stay encrypted in images and snapshots, and are
-// decrypted only at the point of use, with [OpenConfigs], [OpenHandbackSettings] or [OpenScram].
+// decrypted only at the point of use, with [OpenConfigs], [OpenTargetSettings] or [OpenScram].
 
 // configSet returns the config definitions of a resource type, or nil if its configs are not
 // stored.
@@ -51,7 +51,7 @@ func configBinding(kind messages.ResourceType, resource, name string) secrets.Bi
 	return secrets.Binding{"config", strconv.Itoa(int(kind)), resource, name}
 }
 
-func handbackBinding(mirror, name string) secrets.Binding {
+func targetBinding(mirror, name string) secrets.Binding {
 	return secrets.Binding{"handback", mirror, name}
 }
 
@@ -83,8 +83,8 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 				sealed, err = ring.Seal(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 				c.Value, out[i] = &sealed, &c
 			}
-		case *wire.HandbackSettingsRecord:
-			out[i], err = sealHandbackSettings(ring, *r)
+		case *wire.TargetSettingsRecord:
+			out[i], err = sealTargetSettings(ring, *r)
 		case *wire.UserScramCredentialRecord:
 			c := *r
 			u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}
@@ -102,10 +102,10 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 	return out, nil
 }
 
-func sealHandbackSettings(ring *secrets.Ring, r wire.HandbackSettingsRecord) (_ Record, err error) {
+func sealTargetSettings(ring *secrets.Ring, r wire.TargetSettingsRecord) (_ Record, err error) {
 	r.Settings = slices.Clone(r.Settings)
 	for i, s := range r.Settings {
-		if r.Settings[i].Value, err = ring.Seal(s.Value, handbackBinding(r.MirrorName, s.Name)); err != nil {
+		if r.Settings[i].Value, err = ring.Seal(s.Value, targetBinding(r.MirrorName, s.Name)); err != nil {
 			return nil, err
 		}
 	}
@@ -124,7 +124,7 @@ func secretsInRecord(r Record) []string {
 		if r.Value != nil && isSecretConfig(messages.ResourceType(r.ResourceType), r.Name) {
 			return []string{*r.Value}
 		}
-	case *wire.HandbackSettingsRecord:
+	case *wire.TargetSettingsRecord:
 		var values []string
 		for _, s := range r.Settings {
 			values = append(values, s.Value)
@@ -160,11 +160,11 @@ func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string
 	return out, errors.Join(errs...)
 }
 
-// OpenHandbackSettings returns a new map with the decrypted settings of a mirror's handback.
-func OpenHandbackSettings(ring *secrets.Ring, m *Mirror) (map[string]string, error) {
-	opened := make(map[string]string, len(m.HandbackSettings))
-	for _, name := range slices.Sorted(maps.Keys(m.HandbackSettings)) {
-		value, err := ring.Open(m.HandbackSettings[name], handbackBinding(m.Name, name))
+// OpenTargetSettings returns a new map with the decrypted settings of a mirror's handback.
+func OpenTargetSettings(ring *secrets.Ring, m *Mirror) (map[string]string, error) {
+	opened := make(map[string]string, len(m.TargetSettings))
+	for _, name := range slices.Sorted(maps.Keys(m.TargetSettings)) {
+		value, err := ring.Open(m.TargetSettings[name], targetBinding(m.Name, name))
 		if err != nil {
 			return nil, fmt.Errorf("the handback's setting %s: %w", name, err)
 		}
@@ -226,7 +226,7 @@ func (i *Image) Undecryptable(ring *secrets.Ring) []error {
 	var out []error
 	for _, m := range i.mirrors {
 		_, configsErr := OpenConfigs(ring, messages.ResourceClusterMirror, m.Name, m.Configs)
-		_, handbackErr := OpenHandbackSettings(ring, m)
+		_, handbackErr := OpenTargetSettings(ring, m)
 		if err := errors.Join(configsErr, handbackErr); err != nil {
 			out = append(out, fmt.Errorf("mirror %s: %w", m.Name, err))
 		}
@@ -278,9 +278,9 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 			if err == nil {
 				take(r, ConfigRecord(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name, &value))
 			}
-		case *wire.HandbackSettingsRecord:
-			if settings, err := OpenHandbackSettings(ring, i.Mirror(r.MirrorName)); err == nil {
-				take(r, HandbackSettingsRecord(r.MirrorName, settings))
+		case *wire.TargetSettingsRecord:
+			if settings, err := OpenTargetSettings(ring, i.Mirror(r.MirrorName)); err == nil {
+				take(r, TargetSettingsRecord(r.MirrorName, settings))
 			}
 		case *wire.UserScramCredentialRecord:
 			u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}

@@ -205,9 +205,9 @@ func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 	require.True(t, config.Mirror().Lookup("sasl.jaas.config").Sensitive())
 }
 
-func TestHandbackSettingsAreEncryptedAndFollowARotation(t *testing.T) {
+func TestTargetSettingsAreEncryptedAndFollowARotation(t *testing.T) {
 	settings := map[string]string{"sasl.jaas.config": jaasText, "guest.port": ""}
-	img := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{HandbackSettingsRecord("m", settings)} })
+	img := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{TargetSettingsRecord("m", settings)} })
 	for _, ring := range []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)} {
 		records, err := Seal(ring, img.Reseal(ring))
 		require.NoError(t, err)
@@ -215,7 +215,7 @@ func TestHandbackSettingsAreEncryptedAndFollowARotation(t *testing.T) {
 		img = d.New
 		require.True(t, d.Rekeyed)
 		require.Equal(t, map[string]int{ring.Primary(): 2}, img.SecretCounts())
-		opened, err := OpenHandbackSettings(ring, img.Mirror("m"))
+		opened, err := OpenTargetSettings(ring, img.Mirror("m"))
 		require.NoError(t, err)
 		require.Equal(t, settings, opened)
 	}
@@ -223,7 +223,7 @@ func TestHandbackSettingsAreEncryptedAndFollowARotation(t *testing.T) {
 	require.NoError(t, encodeSnapshot(&snapshot, img, 1, 1))
 	require.NotContains(t, snapshot.String(), "hunter")
 	require.Len(t, img.Undecryptable(secretstest.Ring(t, 1)), 1)
-	_, err := OpenHandbackSettings(secretstest.Ring(t, 2), &Mirror{Name: "other", HandbackSettings: img.Mirror("m").HandbackSettings})
+	_, err := OpenTargetSettings(secretstest.Ring(t, 2), &Mirror{Name: "other", TargetSettings: img.Mirror("m").TargetSettings})
 	require.ErrorIs(t, err, secrets.ErrCorrupt)
-	require.Empty(t, mustApply(t, img, []Record{HandbackSettingsRecord("m", nil)}).New.SecretCounts())
+	require.Empty(t, mustApply(t, img, []Record{TargetSettingsRecord("m", nil)}).New.SecretCounts())
 }

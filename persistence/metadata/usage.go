@@ -29,7 +29,7 @@ func (i *Image) Usage() Usage {
 	}
 	for _, m := range i.mirrors {
 		addConfigs(m.Name, m.Configs)
-		addConfigs("", m.HandbackSettings)
+		addConfigs("", m.TargetSettings)
 		for _, h := range m.History {
 			u.Bytes += len(h.Pattern)
 		}

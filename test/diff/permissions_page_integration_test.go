@@ -125,7 +125,7 @@ func mirrorRequests() []kmsg.Request {
 		&wire.ApplyClusterMirrorRequest{MirrorName: m},
 		&wire.CheckMirrorSourceRequest{MirrorName: m},
 		&wire.PlanRewindRequest{MirrorName: "m", Request: []byte(`{"action":"offsets","group":"g"}`)},
-		&wire.HandbackRequest{Request: []byte(`{"action":"status","mirror":"m"}`)},
+		&wire.ManageTargetRequest{Request: []byte(`{"action":"status","mirror":"m"}`)},
 		&wire.RelayToSourceRequest{MirrorName: m},
 	}
 }

@@ -94,7 +94,7 @@ func (s *Pass) countDeletions(image *metadata.Image, h holders) *messages.Access
 	delete(h.before, own)
 	delete(h.after, own)
 	// After a reversal, the mirror's user on the former source goes too.
-	stored, _ := metadata.OpenHandbackSettings(s.state.secrets, mi) // without the key, that user counts
+	stored, _ := metadata.OpenTargetSettings(s.state.secrets, mi) // without the key, that user counts
 	if former, err := auth.Parse(kraft.Kept(stored, kraft.KeptSource)); err == nil && former.User != "" {
 		delete(h.before, nameHash(messages.ACLUserPrefix+former.User))
 	}

@@ -18,7 +18,7 @@ func TestHistoryShowsHandbackTransitionsWithoutItsSettings(t *testing.T) {
 	node, ops := messages.Requester{Principal: "User:node-1"}, messages.Requester{Principal: "User:ops"}
 	h := messages.Handback{Mirror: "m", ID: "7", Phase: messages.HandbackPreparing, Target: "k:9092", TargetClusterID: "K", Guest: messages.Guest{BrokerID: 9}}
 	p := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "t", Divergence: messages.Divergence{TargetEnd: 12, SaveFrom: 10, CopyFrom: 10}}}
-	f.writeMetadata(ops, metadata.HandbackSettingsRecord("m", map[string]string{"ssl.key.password": "secret"}),
+	f.writeMetadata(ops, metadata.TargetSettingsRecord("m", map[string]string{"ssl.key.password": "secret"}),
 		metadata.HandbackRecord("start", h), metadata.HandbackPartitionRecord("m", "start", p), metadata.HandbackRecord("start", messages.Handback{Mirror: "other", ID: "8"}))
 	f.writeMetadata(node, metadata.HandbackRecord("", h))
 	h.ThrottleBytes = 1000

@@ -12,13 +12,13 @@ import (
 	"kagami/messages/wire"
 )
 
-// handbackPlanTimeout is how long a node may inspect the target of a handback.
-const handbackPlanTimeout = 2 * time.Minute
+// planTimeout is how long a node may inspect the target of a handback.
+const planTimeout = 2 * time.Minute
 
 // planningRequest implements kmsg.TimeoutRequest, which makes kgo wait longer for the response.
-type planningRequest struct{ *wire.HandbackRequest }
+type planningRequest struct{ *wire.ManageTargetRequest }
 
-func (planningRequest) Timeout() int32   { return int32(handbackPlanTimeout.Milliseconds()) }
+func (planningRequest) Timeout() int32   { return int32(planTimeout.Milliseconds()) }
 func (planningRequest) SetTimeout(int32) {}
 
 // Handback plans, controls or describes a mirror's handback into Apache Kafka. The status requires
@@ -26,7 +26,7 @@ func (planningRequest) SetTimeout(int32) {}
 // and the mirror has none, the error matches kerr.ResourceNotFound.
 func (c *Client) Handback(ctx context.Context, request messages.HandbackRequest) (report messages.HandbackReport, _ error) {
 	plans := request.Action == messages.HandbackPlan || request.Action == messages.HandbackStart
-	err := c.sendJSON(ctx, &wire.HandbackRequest{}, plans, request, &report)
+	err := c.sendJSON(ctx, &wire.ManageTargetRequest{}, plans, request, &report)
 	return report, err
 }
 
@@ -34,11 +34,11 @@ func (c *Client) Handback(ctx context.Context, request messages.HandbackRequest)
 // target and the mirror has none, the error matches kerr.ResourceNotFound.
 func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (report messages.TargetReport, _ error) {
 	plans := request.Action == messages.TargetPlan || request.Action == messages.TargetAdd
-	err := c.sendJSON(ctx, &wire.HandbackRequest{Target: true}, plans, request, &report)
+	err := c.sendJSON(ctx, &wire.ManageTargetRequest{Target: true}, plans, request, &report)
 	return report, err
 }
 
-func (c *Client) sendJSON(ctx context.Context, plain *wire.HandbackRequest, plans bool, request, report any) (err error) {
+func (c *Client) sendJSON(ctx context.Context, plain *wire.ManageTargetRequest, plans bool, request, report any) (err error) {
 	if plain.Request, err = json.Marshal(request); err != nil {
 		return fmt.Errorf("encode the request: %w", err)
 	}
@@ -47,13 +47,13 @@ func (c *Client) sendJSON(ctx context.Context, plain *wire.HandbackRequest, plan
 		req = planningRequest{plain}
 	}
 	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.HandbackResponse)
+		resp := r.(*wire.ManageTargetResponse)
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(raw.(*wire.HandbackResponse).Report, report); err != nil {
+	if err := json.Unmarshal(raw.(*wire.ManageTargetResponse).Report, report); err != nil {
 		return fmt.Errorf("decode the report: %w", err)
 	}
 	return nil

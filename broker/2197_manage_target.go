@@ -1,6 +1,6 @@
 package broker
 
-// Handback: served version 0, specific to Kagami.
+// ManageTarget: served version 0, specific to Kagami.
 //
 // It carries the requests of `kagami handback` and `kagami target` as JSON. Reading the status requires
 // DESCRIBE on the cluster. Every other action requires ALTER on the cluster, because both send any topic's
@@ -16,11 +16,11 @@ import (
 	"kagami/messages/wire"
 )
 
-// handbackRequestBytesMax leaves room for PEM certificates in the target's settings.
-const handbackRequestBytesMax = 256 << 10
+// targetRequestBytesMax leaves room for PEM certificates in the target's settings.
+const targetRequestBytesMax = 256 << 10
 
-func (s *Server) handleHandback(ctx context.Context, r *request) reply {
-	resp := wire.NewPtrHandbackResponse()
+func (s *Server) handleManageTarget(ctx context.Context, r *request) reply {
+	resp := wire.NewPtrManageTargetResponse()
 	report, err := s.handback(ctx, r)
 	if err == nil {
 		resp.Report, err = json.Marshal(report)
@@ -30,17 +30,17 @@ func (s *Server) handleHandback(ctx context.Context, r *request) reply {
 }
 
 func (s *Server) handback(ctx context.Context, r *request) (report any, _ error) {
-	body := r.body.(*wire.HandbackRequest)
+	body := r.body.(*wire.ManageTargetRequest)
 	if body.Target {
 		var req messages.TargetRequest
-		err := decodeStrictly(body.Request, handbackRequestBytesMax, &req)
+		err := decodeStrictly(body.Request, targetRequestBytesMax, &req)
 		if err := s.checkHandback(r, req.Action == messages.TargetStatus, req.Action == messages.TargetPlan || req.Action == messages.TargetAdd, err); err != nil {
 			return nil, err
 		}
 		return s.deps.Targets.Handle(ctx, r.requester, req)
 	}
 	var req messages.HandbackRequest
-	err := decodeStrictly(body.Request, handbackRequestBytesMax, &req)
+	err := decodeStrictly(body.Request, targetRequestBytesMax, &req)
 	if err := s.checkHandback(r, req.Action == messages.HandbackStatus, req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart, err); err != nil {
 		return nil, err
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// HandbackResponse is the response to HandbackRequest.
-type HandbackResponse struct {
+// ManageTargetResponse is the response to ManageTargetRequest.
+type ManageTargetResponse struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
@@ -26,7 +26,7 @@ type HandbackResponse struct {
 }
 
 // Default sets every field to its default.
-func (m *HandbackResponse) Default() {
+func (m *ManageTargetResponse) Default() {
 	m.ThrottleTimeMs = 0
 	m.ErrorCode = 0
 	m.ErrorMessage = nil
@@ -34,21 +34,21 @@ func (m *HandbackResponse) Default() {
 	m.UnknownTags = kmsg.Tags{}
 }
 
-// NewHandbackResponse returns a struct with all defaults.
-func NewHandbackResponse() HandbackResponse {
-	var m HandbackResponse
+// NewManageTargetResponse returns a struct with all defaults.
+func NewManageTargetResponse() ManageTargetResponse {
+	var m ManageTargetResponse
 	m.Version = 0
 	m.Default()
 	return m
 }
 
-// NewPtrHandbackResponse returns a pointer to a struct with all defaults.
-func NewPtrHandbackResponse() *HandbackResponse {
-	m := NewHandbackResponse()
+// NewPtrManageTargetResponse returns a pointer to a struct with all defaults.
+func NewPtrManageTargetResponse() *ManageTargetResponse {
+	m := NewManageTargetResponse()
 	return &m
 }
 
-func (m *HandbackResponse) append(dst []byte, _ int16) []byte {
+func (m *ManageTargetResponse) append(dst []byte, _ int16) []byte {
 	dst = kbin.AppendInt32(dst, m.ThrottleTimeMs)
 	dst = kbin.AppendInt16(dst, m.ErrorCode)
 	dst = appendNullableString(dst, m.ErrorMessage, true, true)
@@ -59,7 +59,7 @@ func (m *HandbackResponse) append(dst []byte, _ int16) []byte {
 	return dst
 }
 
-func (m *HandbackResponse) read(r *reader, _ int16) {
+func (m *ManageTargetResponse) read(r *reader, _ int16) {
 	m.ThrottleTimeMs = r.int32()
 	m.ErrorCode = r.int16()
 	m.ErrorMessage = r.nullableString(true, true)
@@ -69,49 +69,49 @@ func (m *HandbackResponse) read(r *reader, _ int16) {
 
 }
 
-// MaxHandbackResponseVersion is the newest version this build knows.
-const MaxHandbackResponseVersion int16 = 0
+// MaxManageTargetResponseVersion is the newest version this build knows.
+const MaxManageTargetResponseVersion int16 = 0
 
 // Key is the API key or record type.
-func (*HandbackResponse) Key() int16 { return 2197 }
+func (*ManageTargetResponse) Key() int16 { return 2197 }
 
 // MaxVersion is the newest version this build knows.
-func (*HandbackResponse) MaxVersion() int16 { return 0 }
+func (*ManageTargetResponse) MaxVersion() int16 { return 0 }
 
 // SetVersion sets the version to encode and decode.
-func (m *HandbackResponse) SetVersion(v int16) { m.Version = v }
+func (m *ManageTargetResponse) SetVersion(v int16) { m.Version = v }
 
 // GetVersion is the version to encode and decode.
-func (m *HandbackResponse) GetVersion() int16 { return m.Version }
+func (m *ManageTargetResponse) GetVersion() int16 { return m.Version }
 
 // IsFlexible reports whether the version has compact types and tags.
-func (m *HandbackResponse) IsFlexible() bool { return true }
+func (m *ManageTargetResponse) IsFlexible() bool { return true }
 
 // AppendTo appends the encoding to dst. It never changes m.
-func (m *HandbackResponse) AppendTo(dst []byte) []byte {
+func (m *ManageTargetResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
 // ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
-func (m *HandbackResponse) ReadFrom(src []byte) error {
+func (m *ManageTargetResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
-	r.version("HandbackResponse", m.Version, 0, 0)
+	r.version("ManageTargetResponse", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()
 		m.read(&r, m.Version)
 	}
-	return r.complete("HandbackResponse")
+	return r.complete("ManageTargetResponse")
 }
 
 // RequestKind is an empty request for this response.
-func (m *HandbackResponse) RequestKind() kmsg.Request {
-	r := NewPtrHandbackRequest()
+func (m *ManageTargetResponse) RequestKind() kmsg.Request {
+	r := NewPtrManageTargetRequest()
 	r.Version = m.Version
 	return r
 }
 
 // Throttle is the throttle time, applied after the response.
-func (m *HandbackResponse) Throttle() (int32, bool) { return m.ThrottleTimeMs, true }
+func (m *ManageTargetResponse) Throttle() (int32, bool) { return m.ThrottleTimeMs, true }
 
 // SetThrottle sets the throttle time, ms.
-func (m *HandbackResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
+func (m *ManageTargetResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }

@@ -6,42 +6,42 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// HandbackSettingsRecord replaces the settings of an existing mirror's running handback. A record without settings removes them.
-type HandbackSettingsRecord struct {
+// TargetSettingsRecord replaces the settings with which an existing mirror reaches its target. A record without settings removes them.
+type TargetSettingsRecord struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The mirror.
 	MirrorName string `json:"mirrorName"`
 	// The settings, sorted by name.
-	Settings []HandbackSettingsRecordSetting `json:"settings"`
+	Settings []TargetSettingsRecordSetting `json:"settings"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
 // Default sets every field to its default.
-func (m *HandbackSettingsRecord) Default() {
+func (m *TargetSettingsRecord) Default() {
 	m.MirrorName = ""
 	m.Settings = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
-// NewHandbackSettingsRecord returns a struct with all defaults.
-func NewHandbackSettingsRecord() HandbackSettingsRecord {
-	var m HandbackSettingsRecord
+// NewTargetSettingsRecord returns a struct with all defaults.
+func NewTargetSettingsRecord() TargetSettingsRecord {
+	var m TargetSettingsRecord
 	m.Version = 0
 	m.Default()
 	return m
 }
 
-// NewPtrHandbackSettingsRecord returns a pointer to a struct with all defaults.
-func NewPtrHandbackSettingsRecord() *HandbackSettingsRecord {
-	m := NewHandbackSettingsRecord()
+// NewPtrTargetSettingsRecord returns a pointer to a struct with all defaults.
+func NewPtrTargetSettingsRecord() *TargetSettingsRecord {
+	m := NewTargetSettingsRecord()
 	return &m
 }
 
-func (m *HandbackSettingsRecord) append(dst []byte, v int16) []byte {
+func (m *TargetSettingsRecord) append(dst []byte, v int16) []byte {
 	dst = appendString(dst, m.MirrorName, true)
 	dst = appendArrayLen(dst, len(m.Settings), true)
 	for i := range m.Settings {
@@ -53,12 +53,12 @@ func (m *HandbackSettingsRecord) append(dst []byte, v int16) []byte {
 	return dst
 }
 
-func (m *HandbackSettingsRecord) read(r *reader, v int16) {
+func (m *TargetSettingsRecord) read(r *reader, v int16) {
 	m.MirrorName = r.string(true)
 	if n := r.arrayLen(3, true); n >= 0 {
-		m.Settings = make([]HandbackSettingsRecordSetting, 0, min(n, prealloc))
+		m.Settings = make([]TargetSettingsRecordSetting, 0, min(n, prealloc))
 		for ; n > 0 && r.err == nil; n-- {
-			var e HandbackSettingsRecordSetting
+			var e TargetSettingsRecordSetting
 			e.Default()
 			e.read(r, v)
 			m.Settings = append(m.Settings, e)
@@ -69,42 +69,42 @@ func (m *HandbackSettingsRecord) read(r *reader, v int16) {
 
 }
 
-// MaxHandbackSettingsRecordVersion is the newest version this build knows.
-const MaxHandbackSettingsRecordVersion int16 = 0
+// MaxTargetSettingsRecordVersion is the newest version this build knows.
+const MaxTargetSettingsRecordVersion int16 = 0
 
 // Key is the API key or record type.
-func (*HandbackSettingsRecord) Key() int16 { return 216 }
+func (*TargetSettingsRecord) Key() int16 { return 216 }
 
 // MaxVersion is the newest version this build knows.
-func (*HandbackSettingsRecord) MaxVersion() int16 { return 0 }
+func (*TargetSettingsRecord) MaxVersion() int16 { return 0 }
 
 // SetVersion sets the version to encode and decode.
-func (m *HandbackSettingsRecord) SetVersion(v int16) { m.Version = v }
+func (m *TargetSettingsRecord) SetVersion(v int16) { m.Version = v }
 
 // GetVersion is the version to encode and decode.
-func (m *HandbackSettingsRecord) GetVersion() int16 { return m.Version }
+func (m *TargetSettingsRecord) GetVersion() int16 { return m.Version }
 
 // IsFlexible reports whether the version has compact types and tags.
-func (m *HandbackSettingsRecord) IsFlexible() bool { return true }
+func (m *TargetSettingsRecord) IsFlexible() bool { return true }
 
 // AppendTo appends the encoding to dst. It never changes m.
-func (m *HandbackSettingsRecord) AppendTo(dst []byte) []byte {
+func (m *TargetSettingsRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
 // ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
-func (m *HandbackSettingsRecord) ReadFrom(src []byte) error {
+func (m *TargetSettingsRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
-	r.version("HandbackSettingsRecord", m.Version, 0, 0)
+	r.version("TargetSettingsRecord", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()
 		m.read(&r, m.Version)
 	}
-	return r.complete("HandbackSettingsRecord")
+	return r.complete("TargetSettingsRecord")
 }
 
-// HandbackSettingsRecordSetting is part of [HandbackSettingsRecord].
-type HandbackSettingsRecordSetting struct {
+// TargetSettingsRecordSetting is part of [TargetSettingsRecord].
+type TargetSettingsRecordSetting struct {
 	// The name of the setting.
 	Name string `json:"name"`
 	// Its value, which is stored like a password.
@@ -115,20 +115,20 @@ type HandbackSettingsRecordSetting struct {
 }
 
 // Default sets every field to its default.
-func (m *HandbackSettingsRecordSetting) Default() {
+func (m *TargetSettingsRecordSetting) Default() {
 	m.Name = ""
 	m.Value = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
-// NewHandbackSettingsRecordSetting returns a struct with all defaults.
-func NewHandbackSettingsRecordSetting() HandbackSettingsRecordSetting {
-	var m HandbackSettingsRecordSetting
+// NewTargetSettingsRecordSetting returns a struct with all defaults.
+func NewTargetSettingsRecordSetting() TargetSettingsRecordSetting {
+	var m TargetSettingsRecordSetting
 	m.Default()
 	return m
 }
 
-func (m *HandbackSettingsRecordSetting) append(dst []byte, _ int16) []byte {
+func (m *TargetSettingsRecordSetting) append(dst []byte, _ int16) []byte {
 	dst = appendString(dst, m.Name, true)
 	dst = appendString(dst, m.Value, true)
 
@@ -137,7 +137,7 @@ func (m *HandbackSettingsRecordSetting) append(dst []byte, _ int16) []byte {
 	return dst
 }
 
-func (m *HandbackSettingsRecordSetting) read(r *reader, _ int16) {
+func (m *TargetSettingsRecordSetting) read(r *reader, _ int16) {
 	m.Name = r.string(true)
 	m.Value = r.string(true)
 

@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// HandbackRequest plans, controls or describes a handback into Apache Kafka, or a mirror's target. It is a Kagami extension.
-type HandbackRequest struct {
+// ManageTargetRequest plans, controls or describes a handback into Apache Kafka, or a mirror's target. It is a Kagami extension.
+type ManageTargetRequest struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
@@ -24,27 +24,27 @@ type HandbackRequest struct {
 }
 
 // Default sets every field to its default.
-func (m *HandbackRequest) Default() {
+func (m *ManageTargetRequest) Default() {
 	m.Request = nil
 	m.Target = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
-// NewHandbackRequest returns a struct with all defaults.
-func NewHandbackRequest() HandbackRequest {
-	var m HandbackRequest
+// NewManageTargetRequest returns a struct with all defaults.
+func NewManageTargetRequest() ManageTargetRequest {
+	var m ManageTargetRequest
 	m.Version = 0
 	m.Default()
 	return m
 }
 
-// NewPtrHandbackRequest returns a pointer to a struct with all defaults.
-func NewPtrHandbackRequest() *HandbackRequest {
-	m := NewHandbackRequest()
+// NewPtrManageTargetRequest returns a pointer to a struct with all defaults.
+func NewPtrManageTargetRequest() *ManageTargetRequest {
+	m := NewManageTargetRequest()
 	return &m
 }
 
-func (m *HandbackRequest) append(dst []byte, _ int16) []byte {
+func (m *ManageTargetRequest) append(dst []byte, _ int16) []byte {
 	dst = appendBytes(dst, m.Request, true)
 	dst = kbin.AppendBool(dst, m.Target)
 
@@ -53,7 +53,7 @@ func (m *HandbackRequest) append(dst []byte, _ int16) []byte {
 	return dst
 }
 
-func (m *HandbackRequest) read(r *reader, _ int16) {
+func (m *ManageTargetRequest) read(r *reader, _ int16) {
 	m.Request = r.bytes(true)
 	m.Target = r.bool()
 
@@ -61,52 +61,52 @@ func (m *HandbackRequest) read(r *reader, _ int16) {
 
 }
 
-// MaxHandbackRequestVersion is the newest version this build knows.
-const MaxHandbackRequestVersion int16 = 0
+// MaxManageTargetRequestVersion is the newest version this build knows.
+const MaxManageTargetRequestVersion int16 = 0
 
 // Key is the API key or record type.
-func (*HandbackRequest) Key() int16 { return 2197 }
+func (*ManageTargetRequest) Key() int16 { return 2197 }
 
 // MaxVersion is the newest version this build knows.
-func (*HandbackRequest) MaxVersion() int16 { return 0 }
+func (*ManageTargetRequest) MaxVersion() int16 { return 0 }
 
 // SetVersion sets the version to encode and decode.
-func (m *HandbackRequest) SetVersion(v int16) { m.Version = v }
+func (m *ManageTargetRequest) SetVersion(v int16) { m.Version = v }
 
 // GetVersion is the version to encode and decode.
-func (m *HandbackRequest) GetVersion() int16 { return m.Version }
+func (m *ManageTargetRequest) GetVersion() int16 { return m.Version }
 
 // IsFlexible reports whether the version has compact types and tags.
-func (m *HandbackRequest) IsFlexible() bool { return true }
+func (m *ManageTargetRequest) IsFlexible() bool { return true }
 
 // AppendTo appends the encoding to dst. It never changes m.
-func (m *HandbackRequest) AppendTo(dst []byte) []byte {
+func (m *ManageTargetRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
 // ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
-func (m *HandbackRequest) ReadFrom(src []byte) error {
+func (m *ManageTargetRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
-	r.version("HandbackRequest", m.Version, 0, 0)
+	r.version("ManageTargetRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()
 		m.read(&r, m.Version)
 	}
-	return r.complete("HandbackRequest")
+	return r.complete("ManageTargetRequest")
 }
 
 // ResponseKind is an empty response for this request.
-func (m *HandbackRequest) ResponseKind() kmsg.Response {
-	r := NewPtrHandbackResponse()
+func (m *ManageTargetRequest) ResponseKind() kmsg.Response {
+	r := NewPtrManageTargetResponse()
 	r.Version = m.Version
 	return r
 }
 
 // RequestWith issues the request and returns its typed response.
-func (m *HandbackRequest) RequestWith(ctx context.Context, r kmsg.Requestor) (*HandbackResponse, error) {
+func (m *ManageTargetRequest) RequestWith(ctx context.Context, r kmsg.Requestor) (*ManageTargetResponse, error) {
 	resp, err := r.Request(ctx, m)
 	if err != nil {
 		return nil, err
 	}
-	return resp.(*HandbackResponse), nil
+	return resp.(*ManageTargetResponse), nil
 }
