@@ -43,6 +43,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"FollowACLs":           decodeCommand[FollowACLs],
 		"FollowSettings":       decodeCommand[FollowSettings],
 		"AlterScram":           decodeCommand[AlterScram],
+		"MirrorReturned":       decodeCommand[MirrorReturned],
 		"StartHandback":        decodeCommand[StartHandback],
 		"ChangeHandback":       decodeCommand[ChangeHandback],
 		"StartTarget":          decodeCommand[StartTarget],

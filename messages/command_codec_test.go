@@ -45,6 +45,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		ChangeTarget{Mirror: "dr", ID: "1", IfRevision: new(0), Topics: []TargetTopic{}, Copies: []CopyChange{{TargetCopy: TargetCopy{ACL: ACL{Name: "t"}}, State: CopyKept}}},
 		ReverseMirror{Mirror: "dr", TargetID: "1", SourceIDs: map[string]TopicID{"t": {1}}},
 		ReclaimTopics{Mirror: "dr", Topics: []string{"t"}},
+		MirrorReturned{Mirror: "dr", ReturnID: "1", Topics: []string{"t"}},
 		ChangeHandback{Mirror: "dr", ID: "1", Event: "finish", ThrottleBytes: new(int64(5))},
 		AlterScram{Changes: []ScramChange{{User: "u", Mechanism: ScramSHA512, Set: ScramCredential{Salt: []byte{1}, StoredKey: []byte{2}, ServerKey: []byte{3}, Iterations: 4096}}}, OnlyFirst: true},
 		PlaceLeaders{Live: []NodeID{1}, Behind: map[NodeID][]PartitionKey{1: {{TopicID: TopicID{6}, CreatedAt: 7, Partition: 8}}}, Lagging: []NodeID{2}, Back: 1, Max: 2},

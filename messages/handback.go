@@ -88,42 +88,12 @@ type Handback struct {
 // WriteFence returns the value of mirror.write.fence with which the topics that h moves reject writes on this cluster.
 func (h Handback) WriteFence() string { return "handback to cluster " + h.TargetClusterID }
 
-// Guest describes the temporary broker that Kagami registers with the target.
-type Guest struct {
-	BrokerID  int32  `json:"brokerId"`
-	Rack      string `json:"rack"`      // the rack of one of the target's brokers, or empty
-	Listener  string `json:"listener"`  // name of the target's inter-broker listener
-	Protocol  string `json:"protocol"`  // its security protocol, such as SASL_SSL
-	Mechanism string `json:"mechanism"` // its SASL mechanism, or empty
-	// Forwards is set if the guest passes the requests of the target's clients on to one of its brokers.
-	Forwards bool `json:"forwards"`
-}
-
-// HandbackSide names the cluster whose config or ACL applies after a handback.
-type HandbackSide string
-
-// The two sides of a [HandbackDifference].
-const (
-	KeepKagami HandbackSide = "kagami"
-	KeepTarget HandbackSide = "target"
+// The handback's names for the types of a return.
+type (
+	HandbackSide       = Side
+	HandbackDecisions  = Decisions
+	HandbackDifference = Difference
 )
-
-// HandbackDecisions maps the name of a [HandbackDifference], or a pattern of names as in path.Match,
-// to the side that the operator has chosen.
-type HandbackDecisions map[string]HandbackSide
-
-// HandbackDifference is a topic config that differs between the clusters, or an ACL that only one has.
-type HandbackDifference struct {
-	Name string `json:"name"`          // TOPIC/CONFIG, or acl-ID
-	ACL  string `json:"acl,omitempty"` // the ACL as text
-	// Kagami and Target are the config's effective values. For an ACL they are "present" and "absent".
-	Kagami string `json:"kagami"`
-	Target string `json:"target"`
-	// Harm says why the difference needs a decision. It is empty if it needs none.
-	Harm string `json:"harm,omitempty"`
-	// Keep is the side that applies on the target afterwards. It is empty while a decision is missing.
-	Keep HandbackSide `json:"keep"`
-}
 
 // HandbackTopic holds what a handback must remember about one topic of the target.
 type HandbackTopic struct {
@@ -327,37 +297,3 @@ type ChangeHandback struct {
 
 func (StartHandback) command()  {}
 func (ChangeHandback) command() {}
-
-// FollowerFetch is one partition of a Fetch request that one of the target's brokers sends to Kagami
-// during a handback.
-type FollowerFetch struct {
-	Broker      int32
-	BrokerEpoch int64
-	TopicID     TopicID // on the target
-	Partition   int32
-	LeaderEpoch int32 // the partition's current leader epoch, as the follower knows it
-	Offset      int64 // the follower's log end offset
-	LastEpoch   int32 // the latest leader epoch in the follower's log, or NoEpoch
-	// MaxBytes limits the batches. If AtLeastOne is set, the first batch may exceed it.
-	MaxBytes   int
-	AtLeastOne bool
-}
-
-// FollowerRead is Kagami's response to a [FollowerFetch].
-type FollowerRead struct {
-	LogStart, HighWatermark int64
-	// Truncate tells the follower to truncate its log to TruncateTo, the end of DivergingEpoch.
-	Truncate       bool
-	DivergingEpoch int32
-	TruncateTo     int64
-	Batches        []byte
-	// Release, if not nil, must be called once Batches is no longer needed.
-	Release func()
-}
-
-// GuestOffsets describes a partition that the guest leads.
-type GuestOffsets struct {
-	// End is how far the target's brokers may fetch, and HighWatermark how far they have the records.
-	Start, End, HighWatermark int64
-	LeaderEpoch               int32
-}

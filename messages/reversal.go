@@ -26,8 +26,15 @@ type AdoptedTopic struct {
 	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does not
 	// tell, because it may follow that of a new source only after the adoption.
 	KeepBelow StartOffsets `json:"keepBelow,omitempty"`
-	// HandedBack means that a handback adopts it. FedEpochs then has [HandbackTopic].MirroredEpochs.
+	// HandedBack means that a return adopts it. FedEpochs then has the last leader epoch of each partition's mirrored
+	// records.
 	HandedBack bool `json:"handedBack,omitempty"`
+	// Decided has this cluster's configs that it gets when a return releases it. It keeps its other ones.
+	Decided map[string]string `json:"decided,omitempty"`
+	// Interim has those of them that it needs to store the copy, and gets with the lock. Replaced has its own values.
+	Interim map[string]string `json:"interim,omitempty"`
+	// Refills means that it takes a longer retention, and so gets back the records that it has deleted.
+	Refills bool `json:"refills,omitempty"`
 	// Rewound means that a rewind has restored records that it may have deleted, and that it must get again.
 	Rewound bool `json:"rewound,omitempty"`
 	// WasLocked means that it rejected writes before.
@@ -67,12 +74,40 @@ type ReverseOptions struct {
 	Exclude []string `json:"exclude,omitempty"`
 	// NoTarget leaves this cluster as the standby.
 	NoTarget bool `json:"noTarget,omitempty"`
+	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics are selected.
+	Topics []string `json:"topics,omitempty"`
+	// CopyACLs makes a return copy this cluster's ACLs.
+	CopyACLs bool `json:"copyAcls,omitempty"`
+	// Rehearse makes a plan check a later return, if the mirror has no target and nothing has failed over.
+	Rehearse bool `json:"rehearse,omitempty"`
 }
+
+// ReversalKind says what kagami reverse does. None of the kinds changes which cluster takes the writes.
+type ReversalKind string
+
+// The kinds of reversals.
+const (
+	// ReversalSwap exchanges the mirror's source and its standing target, on which the topics are writable.
+	ReversalSwap ReversalKind = "swap"
+	// ReversalReturn starts a return of topics that are writable on this cluster.
+	ReversalReturn ReversalKind = "return"
+	// ReversalMirror mirrors topics again that a return has moved to the source.
+	ReversalMirror ReversalKind = "mirror"
+	// ReversalNone only applies the options, because the right cluster follows already.
+	ReversalNone ReversalKind = "none"
+	// ReversalFailback does nothing. The source is Kagami too, and gets the topics back with a mirror of its own.
+	ReversalFailback ReversalKind = "failback"
+)
 
 // ReversalReport describes a reversal or its plan.
 type ReversalReport struct {
-	Source string `json:"source"` // the bootstrap servers of the new source
-	Done   bool   `json:"done"`
+	Kind ReversalKind `json:"kind"`
+	// Source has the bootstrap servers of the cluster that takes the writes, and Follower those of the cluster that
+	// follows it afterwards. An empty one stands for this cluster.
+	Source   string   `json:"source"`
+	Follower string   `json:"follower"`
+	Topics   []string `json:"topics,omitempty"` // sorted
+	Done     bool     `json:"done"`
 	// Rehearsal means that the topics have yet to move, so the plan only says whether a reversal would be possible afterwards.
 	Rehearsal bool `json:"rehearsal,omitempty"`
 	// Selected lists the topics of the new source that the mirror's patterns select too, in order.

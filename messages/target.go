@@ -45,7 +45,8 @@ const (
 // Ended reports whether the topic belongs to the target's own brokers.
 func (s TargetStage) Ended() bool { return s == TargetReleased || s == TargetPromoted }
 
-// Target is the stored state of a mirror's latest target, without its partitions and copies. It contains no secrets.
+// Target is the stored state of a mirror's latest standing target or return, without its partitions and copies. It
+// contains no secrets.
 type Target struct {
 	Mirror    string      `json:"mirror"`
 	ID        string      `json:"id"`
@@ -53,6 +54,8 @@ type Target struct {
 	Principal string      `json:"principal"`
 	// Revision counts the changes of this record.
 	Revision int `json:"revision,omitempty"`
+	// Return is nil for the mirror's standing target.
+	Return *Return `json:"return,omitempty"`
 
 	Address     string   `json:"target"` // bootstrap servers
 	ClusterID   string   `json:"targetClusterId"`
@@ -121,8 +124,11 @@ type TargetPartition struct {
 	KeepBelow int64 `json:"keepBelow,omitempty"`
 	// Divergence is zero unless the partition is adopted.
 	Divergence
-	// EarlierEpochs lists the leader epochs in which aborted handbacks have copied records to it.
+	// EarlierEpochs lists the leader epochs in which removed returns have copied records to it.
 	EarlierEpochs []int32 `json:"earlierEpochs,omitempty"`
+	// Replicas is the assignment without the guest, for a cleanup by hand. It and Holding are only set in a return.
+	Replicas []int32 `json:"replicas,omitempty"`
+	Holding
 }
 
 // Divergence says how the log that a partition had on the target differs from the local one.
@@ -245,7 +251,7 @@ const (
 // markerBytes is the size of a batch with a transaction marker.
 const markerBytes = "78"
 
-// TargetLock returns the configs that a topic of a target or a handback has until it is released. They reject every
+// TargetLock returns the configs that a topic of a target has until it is released. They reject every
 // batch of a producer, whatever its acks, but neither replication nor the transaction markers that an early application causes.
 //
 // A batch of data that is no larger than a marker exceeds the limit once the broker has compressed it. Kafka does not
@@ -271,12 +277,17 @@ const (
 	TargetThrottle TargetAction = "throttle"
 	// TargetReclaim makes topics that have moved writable on this cluster, without what the target has accepted since.
 	TargetReclaim TargetAction = "reclaim"
+	// TargetSwitchover adds decisions to a return, and has its topics moved as soon as the copy is verified. It does
+	// nothing once this cluster rejects writes to them.
+	TargetSwitchover TargetAction = "switchover"
 )
 
 // TargetRequest is an operator's request. Config contains secrets and must not be logged.
 type TargetRequest struct {
 	Action TargetAction `json:"action"`
 	Mirror string       `json:"mirror"`
+	// Return makes a status, a throttle or a removal apply to the mirror's return instead of its standing target.
+	Return bool `json:"return,omitempty"`
 
 	// Config holds the settings for reaching the target and for the guest's listener, which docs/how-to/hand-back.md
 	// lists. This field and the next four apply to plan and add.
@@ -294,6 +305,8 @@ type TargetRequest struct {
 	// Reverse makes a plan or an addition first turn the present target into the source. Config may then be empty, if the mirror has
 	// kept the settings of its source from an earlier reversal.
 	Reverse *ReverseOptions `json:"reverse,omitempty"`
+	// Decisions applies to a switchover, and to a request with Reverse that concerns a return.
+	Decisions Decisions `json:"decisions,omitempty"`
 
 	// Force makes a removal end at once, without cleaning up the target.
 	Force bool `json:"force,omitempty"`
@@ -311,11 +324,15 @@ type TargetReport struct {
 	// Reversal is set in the response to a request with Reverse, and if the given settings are those of a reversed mirror's source.
 	Reversal *ReversalReport `json:"reversal,omitempty"`
 	Verdict
+	// Differences is set in the plan of a return. While one runs, it has those that need a decision.
+	Differences []Difference `json:"differences,omitempty"`
+	// Ready means that a return has caught up, so that a switchover would soon pause writes.
+	Ready bool `json:"ready,omitempty"`
 	// NewSettings is set if a plan or an addition has other settings than the target that the mirror has already. An
 	// addition without refusals has then replaced them.
 	NewSettings bool `json:"newSettings,omitempty"`
 
-	// Partitions is set while a node runs the guest. It is sorted by topic and partition.
+	// Partitions is set while a node runs the guest, and always for a return. It is sorted by topic and partition.
 	Partitions []TargetProgress `json:"partitions,omitempty"`
 	// At is the Unix time in milliseconds at which Partitions was read, by the clock of Node.
 	At int64 `json:"atMs,omitempty"`
@@ -363,6 +380,12 @@ type TargetProgress struct {
 	InSyncAt int64 `json:"inSyncAtMs,omitempty"`
 	// Problem says why the partition does not advance or how its copy differs, or is empty.
 	Problem string `json:"problem,omitempty"`
+	// LocalStart is this cluster's log start offset, if LocalEnd is known.
+	LocalStart int64 `json:"localStart"`
+	// Failed means that the return cannot finish because of Problem, and must be removed.
+	Failed bool `json:"failed,omitempty"`
+	// Stored is only set in a return, and in its plan.
+	Stored TargetPartition `json:"stored,omitzero"`
 }
 
 // NameBrokers formats distinct broker IDs in order, such as "broker 2" or "brokers 2, 3".
@@ -377,11 +400,13 @@ func NameBrokers(ids []int32) string {
 	return "brokers " + ShortList(names)
 }
 
-// StartTarget stores a new target in phase FEEDING. It replaces the mirror's previous target, which must have ended.
+// StartTarget stores a new target in phase FEEDING. It replaces the mirror's previous standing target or return,
+// which must have ended.
 type StartTarget struct {
-	Target   Target
-	Settings map[string]string // for reaching the target; stored like passwords
-	Copies   []CopyChange      `json:",omitempty"` // those that are adopted
+	Target     Target
+	Settings   map[string]string // for reaching the target; stored like passwords
+	Copies     []CopyChange      `json:",omitempty"` // those that are adopted
+	Partitions []TargetPartition `json:",omitempty"` // as the plan of a return has found them
 }
 
 // ChangeTarget updates the running target with the given ID. All fields but Mirror and ID are optional.
@@ -399,6 +424,7 @@ type ChangeTarget struct {
 	ThrottleBytes *int64            `json:",omitempty"`
 	Dedicated     *bool             `json:",omitempty"`
 	Connection    *TargetConnection `json:",omitempty"`
+	Return        *ReturnChange     `json:",omitempty"`
 
 	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for each.
 	Partitions []TargetPartition `json:",omitempty"`

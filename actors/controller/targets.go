@@ -118,7 +118,7 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	for _, part := range c.Partitions {
 		err := checkLaterLineage(stored.Partitions[part.TopicPartition()], part)
 		if err == nil {
-			p.addRecords(metadata.TargetPartitionRecord(c.Mirror, part))
+			p.addRecords(metadata.TargetPartitionRecord(stored.Target, part))
 		}
 		p.addResult(part.TopicPartition().String(), err)
 	}

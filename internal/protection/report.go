@@ -126,6 +126,7 @@ type Report struct {
 	HandedBackTo string `json:",omitempty"`
 	// Target is set if the mirror has had a target.
 	Target *Target `json:",omitempty"`
+	Return *Return `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.
@@ -180,6 +181,7 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 	}
 	out := *r
 	out.Findings, out.Target = nil, r.Target.selected(match)
+	out.Return = r.Return.selected(match)
 	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool { return !slices.ContainsFunc(p.Topics, match) })
 	for _, f := range r.Findings {
 		if len(f.For) > 0 {

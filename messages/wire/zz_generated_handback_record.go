@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// HandbackRecord stores the state of a mirror's handback or of one of its partitions. A record with neither removes the handback.
+// HandbackRecord is no longer written, because a TargetRecord holds a return. It stored the state of a mirror's handback or of one of its partitions. A record with neither removes the handback.
 type HandbackRecord struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`

@@ -3,6 +3,7 @@
 package wire
 
 import (
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -19,6 +20,8 @@ type TargetRecord struct {
 	Partition *string `json:"partition"`
 	// The state of one copied ACL, quota or group config as JSON.
 	Copy *string `json:"copy"`
+	// Whether the record is about the mirror's return instead of its standing target. Tag 0.
+	Return bool `json:"return"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -30,6 +33,7 @@ func (m *TargetRecord) Default() {
 	m.Target = nil
 	m.Partition = nil
 	m.Copy = nil
+	m.Return = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -53,7 +57,12 @@ func (m *TargetRecord) append(dst []byte, _ int16) []byte {
 	dst = appendNullableString(dst, m.Partition, true, true)
 	dst = appendNullableString(dst, m.Copy, true, true)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Return {
+		t.buf = kbin.AppendBool(t.buf, m.Return)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -64,7 +73,16 @@ func (m *TargetRecord) read(r *reader, _ int16) {
 	m.Partition = r.nullableString(true, true)
 	m.Copy = r.nullableString(true, true)
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Return = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

@@ -3,6 +3,7 @@
 package wire
 
 import (
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -15,6 +16,8 @@ type TargetSettingsRecord struct {
 	MirrorName string `json:"mirrorName"`
 	// The settings, sorted by name.
 	Settings []TargetSettingsRecordSetting `json:"settings"`
+	// Whether the record is about the mirror's return instead of its standing target. Tag 0.
+	Return bool `json:"return"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -24,6 +27,7 @@ type TargetSettingsRecord struct {
 func (m *TargetSettingsRecord) Default() {
 	m.MirrorName = ""
 	m.Settings = nil
+	m.Return = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -48,7 +52,12 @@ func (m *TargetSettingsRecord) append(dst []byte, v int16) []byte {
 		dst = m.Settings[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Return {
+		t.buf = kbin.AppendBool(t.buf, m.Return)
+		t.end(0)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -65,7 +74,16 @@ func (m *TargetSettingsRecord) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 0:
+			m.Return = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

@@ -78,30 +78,6 @@ func RemoveHandbackRecord(mirror string) *wire.HandbackRecord {
 	return r
 }
 
-// TargetSettingsRecord returns the record that replaces a mirror's [Mirror.TargetSettings].
-func TargetSettingsRecord(mirror string, settings map[string]string) *wire.TargetSettingsRecord {
-	r := &wire.TargetSettingsRecord{MirrorName: mirror}
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		r.Settings = append(r.Settings, wire.TargetSettingsRecordSetting{Name: name, Value: settings[name]})
-	}
-	return r
-}
-
-func (b *builder) setTargetSettings(r *wire.TargetSettingsRecord) error {
-	m := b.mutableMirror(r.MirrorName)
-	if len(m.Configs) == 0 {
-		return fmt.Errorf("%w: handback settings of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
-	}
-	before := m.TargetSettings
-	m.TargetSettings, b.delta.Secrets = nil, true
-	for _, s := range r.Settings {
-		old, had := before[s.Name]
-		b.markSecretChanged(old, had, []string{s.Value})
-		m.TargetSettings = setOrDelete(m.TargetSettings, s.Name, &s.Value)
-	}
-	return nil
-}
-
 func encodeJSON(v any) *string {
 	b, _ := json.Marshal(v) // the handback types contain nothing that JSON cannot represent
 	return new(string(b))

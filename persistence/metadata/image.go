@@ -26,7 +26,7 @@ type Image struct {
 	sorted       []*Topic // all topics, sorted by name
 	mirrors      []*Mirror
 	handbacks    map[string]*Handback // by mirror name
-	targets      map[string]*Target   // by mirror name
+	targets      map[targetKey]*Target
 	// initialMirrors has the sorted names of the mirrors that nodes were started with, including deleted ones.
 	initialMirrors []string
 	quarantined    []QuarantinedTopic // in order of the topics' creation
@@ -61,6 +61,8 @@ type Topic struct {
 	Stop  messages.TopicStop // zero unless the topic is stopped
 	// Handback names the mirror whose running handback includes the topic. It is derived from that handback.
 	Handback string
+	// Returning names the mirror whose return includes the topic and has not ended. It is derived from that return.
+	Returning string
 	// Fed is set while the mirror's target follows the topic. It is derived from that target.
 	Fed  bool
 	Move messages.TopicMove // zero unless the topic is stopped
@@ -146,8 +148,9 @@ type Mirror struct {
 	Configs map[string]string
 	State   MirrorState
 	History []messages.PatternRequest // see [Mirror.Patterns]
-	// TargetSettings says how a running handback or target reaches its cluster. Every value is a secret; see [OpenTargetSettings].
-	TargetSettings map[string]string
+	// TargetSettings says how the standing target is reached, and ReturnSettings how the latest return reaches or
+	// reached its cluster. Every value is a secret; see [OpenSettings].
+	TargetSettings, ReturnSettings map[string]string
 }
 
 // Key returns the partition's key, which changes if the topic is recreated.

@@ -65,8 +65,10 @@ func (i *Image) emitRecords(add func(Record)) {
 		add(OwnersRecord(s, i.owners[s]))
 	}
 	i.emitHandbackRecords(add)
-	for _, mirror := range slices.Sorted(maps.Keys(i.targets)) {
-		emitTargetRecords(add, i.targets[mirror])
+	for _, m := range i.mirrors {
+		for _, t := range i.Targets(m.Name) {
+			emitTargetRecords(add, t)
+		}
 	}
 }
 
@@ -81,6 +83,9 @@ func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
 		}
 		if len(m.TargetSettings) > 0 {
 			add(TargetSettingsRecord(m.Name, m.TargetSettings))
+		}
+		if len(m.ReturnSettings) > 0 {
+			add(SettingsRecord(m.Name, true, m.ReturnSettings))
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.brokers)) {

@@ -211,7 +211,7 @@ func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, con
 	return nil
 }
 
-// redactSecrets redacts secret configs, handback settings and SCRAM credentials. Other batches are copied unchanged.
+// redactSecrets redacts secret configs, target settings and SCRAM credentials. Other batches are copied unchanged.
 func redactSecrets(b []byte) ([]byte, error) {
 	var out []byte
 	for len(b) > 0 {

@@ -13,9 +13,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// The log's secrets are password configs, the settings of handbacks and SCRAM keys. The controller
+// The log's secrets are password configs, the settings of targets and SCRAM keys. The controller
 // encrypts them with [Seal] before it appends. They stay encrypted in images and snapshots, and are
-// decrypted only at the point of use, with [OpenConfigs], [OpenTargetSettings] or [OpenScram].
+// decrypted only at the point of use, with [OpenConfigs], [OpenSettings] or [OpenScram].
 
 // configSet returns the config definitions of a resource type, or nil if its configs are not
 // stored.
@@ -51,8 +51,11 @@ func configBinding(kind messages.ResourceType, resource, name string) secrets.Bi
 	return secrets.Binding{"config", strconv.Itoa(int(kind)), resource, name}
 }
 
-func targetBinding(mirror, name string) secrets.Binding {
-	return secrets.Binding{"handback", mirror, name}
+func targetBinding(mirror string, ofReturn bool, name string) secrets.Binding {
+	if ofReturn {
+		return secrets.Binding{"return", mirror, name}
+	}
+	return secrets.Binding{"handback", mirror, name} // stored secrets are bound to this word
 }
 
 // scramBinding returns the associated data that ties an encrypted SCRAM key to its user, salt and
@@ -105,7 +108,7 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 func sealTargetSettings(ring *secrets.Ring, r wire.TargetSettingsRecord) (_ Record, err error) {
 	r.Settings = slices.Clone(r.Settings)
 	for i, s := range r.Settings {
-		if r.Settings[i].Value, err = ring.Seal(s.Value, targetBinding(r.MirrorName, s.Name)); err != nil {
+		if r.Settings[i].Value, err = ring.Seal(s.Value, targetBinding(r.MirrorName, r.Return, s.Name)); err != nil {
 			return nil, err
 		}
 	}
@@ -160,13 +163,19 @@ func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string
 	return out, errors.Join(errs...)
 }
 
-// OpenTargetSettings returns a new map with the decrypted settings of a mirror's handback.
+// OpenTargetSettings returns a new map with the decrypted settings of a mirror's standing target.
 func OpenTargetSettings(ring *secrets.Ring, m *Mirror) (map[string]string, error) {
-	opened := make(map[string]string, len(m.TargetSettings))
-	for _, name := range slices.Sorted(maps.Keys(m.TargetSettings)) {
-		value, err := ring.Open(m.TargetSettings[name], targetBinding(m.Name, name))
+	return OpenSettings(ring, m, false)
+}
+
+// OpenSettings returns a new map with the decrypted [Mirror.Settings].
+func OpenSettings(ring *secrets.Ring, m *Mirror, ofReturn bool) (map[string]string, error) {
+	sealed := m.Settings(ofReturn)
+	opened := make(map[string]string, len(sealed))
+	for _, name := range slices.Sorted(maps.Keys(sealed)) {
+		value, err := ring.Open(sealed[name], targetBinding(m.Name, ofReturn, name))
 		if err != nil {
-			return nil, fmt.Errorf("the handback's setting %s: %w", name, err)
+			return nil, fmt.Errorf("the target's setting %s: %w", name, err)
 		}
 		opened[name] = value
 	}
@@ -188,7 +197,7 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 }
 
 // secretRecords calls add with every record of the image that can contain a secret: all mirror
-// configs, handback settings, broker configs and SCRAM credentials.
+// configs, target settings, broker configs and SCRAM credentials.
 func (i *Image) secretRecords(add func(Record)) {
 	i.emitMirrorAndBrokerRecords(add)
 	for _, u := range i.ScramUsers() {
@@ -226,8 +235,9 @@ func (i *Image) Undecryptable(ring *secrets.Ring) []error {
 	var out []error
 	for _, m := range i.mirrors {
 		_, configsErr := OpenConfigs(ring, messages.ResourceClusterMirror, m.Name, m.Configs)
-		_, handbackErr := OpenTargetSettings(ring, m)
-		if err := errors.Join(configsErr, handbackErr); err != nil {
+		_, targetErr := OpenTargetSettings(ring, m)
+		_, returnErr := OpenSettings(ring, m, true)
+		if err := errors.Join(configsErr, targetErr, returnErr); err != nil {
 			out = append(out, fmt.Errorf("mirror %s: %w", m.Name, err))
 		}
 	}
@@ -279,8 +289,8 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 				take(r, ConfigRecord(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name, &value))
 			}
 		case *wire.TargetSettingsRecord:
-			if settings, err := OpenTargetSettings(ring, i.Mirror(r.MirrorName)); err == nil {
-				take(r, TargetSettingsRecord(r.MirrorName, settings))
+			if settings, err := OpenSettings(ring, i.Mirror(r.MirrorName), r.Return); err == nil {
+				take(r, SettingsRecord(r.MirrorName, r.Return, settings))
 			}
 		case *wire.UserScramCredentialRecord:
 			u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}

@@ -19,8 +19,60 @@ type Target struct {
 	Copies     map[messages.TargetCopy]messages.CopyState
 }
 
-// Target returns a mirror's latest target, which may have ended, or nil if it has never had one.
-func (i *Image) Target(mirror string) *Target { return i.targets[mirror] }
+type targetKey struct {
+	mirror   string
+	isReturn bool
+}
+
+// Target returns a mirror's latest standing target, which may have ended, or nil if it has never had one.
+func (i *Image) Target(mirror string) *Target { return i.targets[targetKey{mirror: mirror}] }
+
+// Return returns a mirror's latest return, which may have ended, or nil if it has never had one.
+func (i *Image) Return(mirror string) *Target {
+	return i.targets[targetKey{mirror: mirror, isReturn: true}]
+}
+
+// Targets returns those of [Image.Target] and [Image.Return] that are not nil.
+func (i *Image) Targets(mirror string) []*Target {
+	return slices.DeleteFunc([]*Target{i.Target(mirror), i.Return(mirror)}, func(t *Target) bool { return t == nil })
+}
+
+// TargetByID returns the one of [Image.Targets] that has an ID, or nil.
+func (i *Image) TargetByID(mirror, id string) *Target {
+	for _, t := range [...]*Target{i.Target(mirror), i.Return(mirror)} {
+		if t != nil && t.ID == id {
+			return t
+		}
+	}
+	return nil
+}
+
+// TopicsOf returns the local topics that t concerns, sorted by name. For a standing target, those are the mirror's. A
+// return has its own selection, which can include topics of no mirror.
+func (i *Image) TopicsOf(t *Target) (topics []*Topic) {
+	if t.Return == nil {
+		return i.TopicsOfMirror(t.Mirror)
+	}
+	for _, stored := range t.Topics {
+		if local := i.Topic(stored.Name); local != nil && local.CreatedAt == stored.CreatedAt {
+			topics = append(topics, local)
+		}
+	}
+	return topics
+}
+
+// Runs reports whether t, which may be nil, has not ended.
+func (t *Target) Runs() bool { return t != nil && !t.Phase.Ended() }
+
+// HasReturned reports whether a topic is read-only here, because the return t has moved it and has ended. t may be nil.
+func (t *Target) HasReturned(local *Topic) bool { return t != nil && t.Phase.Ended() && t.Moves(local) }
+
+// Partition returns what is stored about a partition. The result has its topic and number even if nothing is stored.
+func (t *Target) Partition(tp messages.TopicPartition) messages.TargetPartition {
+	p := t.Partitions[tp]
+	p.Topic, p.Partition = tp.Topic, tp.Partition
+	return p
+}
 
 // WasReversed reports whether a reversal has given one of a mirror's topics its present source.
 func WasReversed(topics []*Topic) bool {
@@ -118,12 +170,12 @@ func (t *Topic) IsWriteFenced() bool {
 
 // TargetRecord returns the record that stores t.
 func TargetRecord(t messages.Target) *wire.TargetRecord {
-	return &wire.TargetRecord{MirrorName: t.Mirror, Target: encodeJSON(t)}
+	return &wire.TargetRecord{MirrorName: t.Mirror, Return: t.Return != nil, Target: encodeJSON(t)}
 }
 
-// TargetPartitionRecord returns the record that stores p.
-func TargetPartitionRecord(mirror string, p messages.TargetPartition) *wire.TargetRecord {
-	return &wire.TargetRecord{MirrorName: mirror, Partition: encodeJSON(p)}
+// TargetPartitionRecord returns the record that stores a partition of t.
+func TargetPartitionRecord(t messages.Target, p messages.TargetPartition) *wire.TargetRecord {
+	return &wire.TargetRecord{MirrorName: t.Mirror, Return: t.Return != nil, Partition: encodeJSON(p)}
 }
 
 // TargetCopyRecord returns the record that stores c.
@@ -134,6 +186,55 @@ func TargetCopyRecord(mirror string, c messages.CopyChange) *wire.TargetRecord {
 // RemoveTargetRecord returns the record that removes a mirror's target, which must have ended.
 func RemoveTargetRecord(mirror string) *wire.TargetRecord {
 	return &wire.TargetRecord{MirrorName: mirror}
+}
+
+// RemoveReturnRecord is like [RemoveTargetRecord] for the mirror's return.
+func RemoveReturnRecord(mirror string) *wire.TargetRecord {
+	return &wire.TargetRecord{MirrorName: mirror, Return: true}
+}
+
+// TargetSettingsRecord returns the record that replaces a mirror's [Mirror.TargetSettings].
+func TargetSettingsRecord(mirror string, settings map[string]string) *wire.TargetSettingsRecord {
+	r := &wire.TargetSettingsRecord{MirrorName: mirror}
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		r.Settings = append(r.Settings, wire.TargetSettingsRecordSetting{Name: name, Value: settings[name]})
+	}
+	return r
+}
+
+// SettingsRecord is like [TargetSettingsRecord], but replaces [Mirror.ReturnSettings] if ofReturn is set.
+func SettingsRecord(mirror string, ofReturn bool, settings map[string]string) *wire.TargetSettingsRecord {
+	r := TargetSettingsRecord(mirror, settings)
+	r.Return = ofReturn
+	return r
+}
+
+// Settings returns m.ReturnSettings if ofReturn is set, and otherwise m.TargetSettings.
+func (m *Mirror) Settings(ofReturn bool) map[string]string {
+	if ofReturn {
+		return m.ReturnSettings
+	}
+	return m.TargetSettings
+}
+
+func (b *builder) setTargetSettings(r *wire.TargetSettingsRecord) error {
+	m := b.mutableMirror(r.MirrorName)
+	if len(m.Configs) == 0 {
+		return fmt.Errorf("%w: target settings of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
+	}
+	b.delta.Secrets = true
+	var settings map[string]string
+	for _, s := range r.Settings {
+		old, had := m.Settings(r.Return)[s.Name]
+		b.markSecretChanged(old, had, []string{s.Value})
+		settings = setOrDelete(settings, s.Name, &s.Value)
+	}
+	if r.Return {
+		m.ReturnSettings = settings
+	} else {
+		m.TargetSettings = settings
+	}
+	return nil
 }
 
 // TopicMoveRecord returns the record that sets [Topic].Move.
@@ -154,24 +255,28 @@ func (b *builder) setTarget(r *wire.TargetRecord) error {
 	if !b.delta.Targets {
 		b.img.targets, b.delta.Targets = maps.Collect(maps.All(b.img.targets)), true
 	}
-	t := b.img.targets[r.MirrorName]
+	key := targetKey{r.MirrorName, r.Return}
+	t := b.img.targets[key]
 	switch {
 	case r.Target == nil && r.Partition == nil && r.Copy == nil:
-		delete(b.img.targets, r.MirrorName)
+		delete(b.img.targets, key)
 		return nil
 	case t == nil && r.Target == nil:
 		return fmt.Errorf("%w: part of a target of mirror %s, which has none", ErrBadRecord, r.MirrorName)
 	case t == nil:
 		t = &Target{}
-	case t == b.old.targets[r.MirrorName]:
+	case t == b.old.targets[key]:
 		t = &Target{Target: t.Target, Partitions: maps.Clone(t.Partitions), Copies: maps.Clone(t.Copies)}
 	}
 	if err := t.apply(r); err != nil {
 		return fmt.Errorf("%w: target of mirror %s: %w", ErrBadRecord, r.MirrorName, err)
 	}
-	b.img.targets[r.MirrorName] = t
-	if r.Target == nil {
+	b.img.targets[key] = t
+	switch {
+	case r.Target == nil:
 		return nil
+	case r.Return:
+		return b.markReturningTopics(t)
 	}
 	return b.markFedTopics(t)
 }
@@ -226,10 +331,29 @@ func (b *builder) markFedTopics(t *Target) error {
 	return nil
 }
 
+// markReturningTopics derives [Topic].Returning from t. A return keeps its topics, and is replaced only once it has
+// ended.
+func (b *builder) markReturningTopics(t *Target) error {
+	from, to := "", t.Mirror
+	if t.Phase.Ended() {
+		from, to = to, from
+	}
+	for _, stored := range t.Topics {
+		if old := b.img.topics[stored.Name]; old != nil && old.Returning == from {
+			local, err := b.mutableTopic(old.ID, false)
+			if err != nil {
+				return err
+			}
+			local.Returning = to
+		}
+	}
+	return nil
+}
+
 func emitTargetRecords(add func(Record), t *Target) {
 	add(TargetRecord(t.Target))
 	for _, tp := range slices.SortedFunc(maps.Keys(t.Partitions), messages.TopicPartition.Compare) {
-		add(TargetPartitionRecord(t.Mirror, t.Partitions[tp]))
+		add(TargetPartitionRecord(t.Target, t.Partitions[tp]))
 	}
 	for _, c := range slices.SortedFunc(maps.Keys(t.Copies), messages.TargetCopy.Compare) {
 		add(TargetCopyRecord(t.Mirror, messages.CopyChange{TargetCopy: c, State: t.Copies[c]}))

@@ -30,6 +30,7 @@ func (i *Image) Usage() Usage {
 	for _, m := range i.mirrors {
 		addConfigs(m.Name, m.Configs)
 		addConfigs("", m.TargetSettings)
+		addConfigs("", m.ReturnSettings)
 		for _, h := range m.History {
 			u.Bytes += len(h.Pattern)
 		}

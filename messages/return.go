@@ -1,0 +1,154 @@
+package messages
+
+// A return is a [Target] whose topics are writable on this cluster, until a switchover moves them to it. A mirror can
+// have one beside its standing target. See docs/design/return.md.
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Return is the part of a [Target] that only a return has.
+type Return struct {
+	CopyACLs  bool      `json:"copyAcls"`
+	Decisions Decisions `json:"decisions,omitempty"`
+	// SwitchesOver means that an operator has asked for the switchover.
+	SwitchesOver bool `json:"switchesOver,omitempty"`
+	// Fenced means that the switchover has given the topics their [TopicMove]. A removal may have taken it away again.
+	Fenced bool `json:"fenced,omitempty"`
+	// Left means that the guest has left the target, and that the [Holding] of each partition is final.
+	Left bool `json:"left,omitempty"`
+	// LeftLocked lists the topics that still reject writes on the target after a removal, in order.
+	LeftLocked []string `json:"leftLocked,omitempty"`
+}
+
+// ReturnStep says how far a return has come, or had come when it ended.
+type ReturnStep string
+
+// The steps of a return, in order.
+const (
+	// ReturnCopying keeps the target up to date while applications write to this cluster.
+	ReturnCopying ReturnStep = "COPYING"
+	// ReturnVerifying reads the copy back, after the request for a switchover. This cluster still accepts writes.
+	ReturnVerifying ReturnStep = "VERIFYING"
+	// ReturnDraining rejects writes on both clusters while the last records and the group offsets are copied.
+	ReturnDraining ReturnStep = "DRAINING"
+	// ReturnReleasing unlocks the target. The topics stay read-only on this cluster, even after a removal.
+	ReturnReleasing ReturnStep = "RELEASING"
+)
+
+// Step returns "" unless t is a return.
+func (t Target) Step() ReturnStep {
+	isReleased := func(t TargetTopic) bool { return t.Stage == TargetReleasing || t.Stage == TargetReleased }
+	switch r := t.Return; {
+	case r == nil:
+		return ""
+	case slices.ContainsFunc(t.Topics, isReleased):
+		return ReturnReleasing
+	case r.Fenced:
+		return ReturnDraining
+	case r.SwitchesOver:
+		return ReturnVerifying
+	}
+	return ReturnCopying
+}
+
+// Side names the cluster whose config or ACL applies after a return.
+type Side string
+
+// The two sides of a [Difference].
+const (
+	KeepKagami Side = "kagami"
+	KeepTarget Side = "target"
+)
+
+// Decisions maps the name of a [Difference], or a pattern of names as in path.Match, to the operator's choice.
+type Decisions map[string]Side
+
+// Difference is a topic config that differs between this cluster and the target of a return, or an ACL that only one
+// of them has.
+type Difference struct {
+	Name string `json:"name"`          // TOPIC/CONFIG, or acl-ID
+	ACL  string `json:"acl,omitempty"` // the ACL as text
+	// Kagami and Target are the config's effective values. For an ACL they are "present" and "absent".
+	Kagami string `json:"kagami"`
+	Target string `json:"target"`
+	// Harm says why the difference needs a decision. It is empty if it needs none.
+	Harm string `json:"harm,omitempty"`
+	// Keep is the side that applies on the target afterwards. It is empty while a decision is missing.
+	Keep Side `json:"keep"`
+}
+
+// Holding is what a return has found out about the records of a partition on the target.
+type Holding struct {
+	// Partial is set if an earlier target had left the topic locked, perhaps with part of a copy.
+	Partial bool `json:"partial,omitempty"`
+	// VerifiedTo is the offset below which the copy had been compared with the local log when this cluster began to
+	// reject writes. After a restart, the comparison continues there.
+	VerifiedTo int64 `json:"verifiedTo,omitempty"`
+	// End is the log end offset at the release, or after a removal. It is unknown unless HasEnd is set.
+	End    int64 `json:"end,omitempty"`
+	HasEnd bool  `json:"hasEnd,omitempty"`
+	// A removal sets Missing if the target does not have the topic, and Unchanged if its brokers had not begun to copy.
+	// It sets Unverified if the records from CopyFrom on may not be this cluster's.
+	Missing    bool `json:"missing,omitempty"`
+	Unchanged  bool `json:"unchanged,omitempty"`
+	Unverified bool `json:"unverified,omitempty"`
+}
+
+// Touched reports whether the target's brokers may have truncated the partition or copied records.
+func (p TargetPartition) Touched() bool { return len(p.Lineage) > 0 && !p.Unchanged }
+
+// Holds describes the records that the target has after a return has ended.
+func (p TargetPartition) Holds() string {
+	copied := "Kagami's records"
+	if p.Unverified {
+		copied = "records that may differ from Kagami's"
+	}
+	switch {
+	case p.Missing:
+		return "nothing, because it does not have the topic"
+	case !p.Touched() && p.Partial:
+		return fmt.Sprintf("what an earlier return left, below offset %d", p.TargetEnd)
+	case !p.Touched() && p.TargetEnd == 0:
+		return "no records"
+	case !p.Touched():
+		return "its original records, unchanged"
+	case !p.HasEnd:
+		return fmt.Sprintf("its own records or an unknown part of the copy from offset %d", p.CopyFrom)
+	case p.CopyFrom == 0:
+		return fmt.Sprintf("%s below offset %d", copied, p.End)
+	case p.End <= p.CopyFrom:
+		return fmt.Sprintf("its original records below offset %d", p.End)
+	default:
+		return fmt.Sprintf("its original records below offset %d, then %s below offset %d", p.CopyFrom, copied, p.End)
+	}
+}
+
+// ReturnChange is the part of [ChangeTarget] that applies only to a return. All fields are optional.
+type ReturnChange struct {
+	Decisions Decisions `json:",omitempty"` // added to the stored ones, unless the return is fenced
+	// SwitchOver, Fence and Leave set the corresponding fields of [Return].
+	SwitchOver, Fence, Leave bool `json:",omitempty"`
+	// Decided goes with Fence, and replaces [AdoptedTopic].Decided of all topics.
+	Decided    map[string]map[string]string `json:",omitempty"`
+	LeftLocked []string                     `json:",omitempty"` // goes with Leave
+	Holdings   []PartitionHolding           `json:",omitempty"`
+}
+
+// PartitionHolding replaces the [Holding] of a partition.
+type PartitionHolding struct {
+	TopicPartition
+	Holding
+}
+
+// MirrorReturned makes a mirror copy topics from its source again, after its return has moved them there.
+type MirrorReturned struct {
+	Mirror     string
+	ReturnID   string // see [Target].ID; the return must have ended
+	Principal  string
+	Topics     []string
+	LastEpochs map[string]Epochs // see [StartMirrorTopics]
+}
+
+func (MirrorReturned) command() {}
