@@ -8,7 +8,7 @@ import (
 )
 
 // foundation lists the packages that any package may import.
-const foundation = "messages internal/clock internal/config internal/escape internal/invariant internal/network internal/parallel internal/plural internal/protection internal/roles internal/security internal/suggest internal/timefmt internal/wakeup"
+const foundation = "fsm/cycle messages internal/clock internal/config internal/escape internal/invariant internal/network internal/parallel internal/plural internal/protection internal/roles internal/security internal/suggest internal/timefmt internal/wakeup"
 
 // mayImport lists what each package may import besides its parent packages and those in the
 // foundation constant. A path includes its subpackages. A package without an entry uses the entry
@@ -29,6 +29,7 @@ var mayImport = map[string]string{
 	"broker":      "broker persistence",
 
 	"internal/mirrorfile": "fsm/plan",
+	"fsm/cycle/locate":    "persistence/metadata",
 
 	"client/failover": "fetch",
 	"broker/listener": "broker fetch/kraft persistence/metadata",

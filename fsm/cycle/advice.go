@@ -1,0 +1,176 @@
+package cycle
+
+import "slices"
+
+// Condition says when a step is right. Only the operator can tell whether it holds. The values appear in JSON, and
+// docs/reference/checks.md explains them.
+type Condition string
+
+// The conditions.
+const (
+	Always        Condition = "always"
+	SourceLost    Condition = "source-lost"
+	TargetLost    Condition = "target-lost"
+	TargetRunning Condition = "target-running"
+	ClientsMoved  Condition = "applications-moved"
+	ClientsStayed Condition = "applications-stayed"
+	ClientsPaused Condition = "applications-stopped"
+	Mistake       Condition = "mistake"
+	Intended      Condition = "intended"
+	NotNeeded     Condition = "not-needed"
+	Diagnosis     Condition = "diagnosis"
+)
+
+// Step is a command with its condition. The zero value means that there is none.
+type Step struct {
+	Command Command
+	When    Condition
+	Purpose string // for the operator, without a final period
+}
+
+// Urgency says which other problems of a mirror come before an [Advice].
+type Urgency int8
+
+// The urgencies.
+const (
+	// Optional advice is for a mirror that has no problem.
+	Optional Urgency = iota + 1
+	// Due advice waits for the risks of the topics that are still mirrored.
+	Due
+	// Urgent advice comes first.
+	Urgent
+)
+
+// Advice has the steps for the topics that its guard admits.
+type Advice struct {
+	Guard
+	Urgency Urgency
+	// Next leads towards protected topics on the first source. Otherwise is for an operator who cannot take it.
+	Next, Otherwise Step
+}
+
+// Advise returns the first advice that applies to any topic, and the sorted names of the topics that it applies to. It
+// returns no topics if nothing is left to do but wait.
+func Advise(ps Positions) (Advice, []string) {
+	for _, a := range advice {
+		topics := ps.Where(func(p Position) bool {
+			counts := !p.Has(Retired) || a.If.Has(Retired) || slices.Contains(returning, p.State)
+			return counts && a.admits(p)
+		})
+		if len(topics) > 0 {
+			return a, topics
+		}
+	}
+	return Advice{}, nil
+}
+
+var (
+	none     = Step{}
+	failOver = Step{Failover, SourceLost, "If the source is lost, fail over"}
+	await    = Step{Failover, Always, "Wait until the target accepts writes"}
+	stayHere = Step{ToKagami, TargetLost, "If the target is lost, make the topics writable here"}
+	reclaim  = Step{Reclaim, TargetLost, "If the target is lost, make the topics writable here"}
+	retire   = Step{Retire, NotNeeded, "If the topics no longer need protection, retire them"}
+	abort    = Step{Remove, TargetLost, "If that cluster is lost, end the return"}
+	undo     = Step{Undo, ClientsStayed, "If the applications have stayed on the source, undo the failover"}
+	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
+	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
+	restore  = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
+)
+
+// advice is in order of priority: doubt about the writable cluster, a disaster, the moves under way, and the way home.
+var advice = slices.Concat(urgentAdvice, []Advice{
+	{from(Returned), Due, Step{Reverse, Always, "Mirror the topics again"}, retire},
+	{from(ReturnReady), Due, Step{Switchover, ClientsPaused, "Stop the applications here, and move them back"}, abort},
+	{from(Returning), Due, Step{Wait, Always, "Wait until the topics are ready to switch over"}, abort},
+	{from(Mirrored, Fed, Adopting).with(Recreated), Due, replace, retire},
+	{from().with(Recreated | Retired), Due, replace, retire},
+	{from().with(Recreated | Planned), Due, replace, retire},
+	{from(Mirrored, Fed, Adopting).with(Deleted), Due, restore, retire},
+	{
+		from(Fed).with(Conflict), Due,
+		Step{Replace, Intended, "Unless applications use the target's topic of that name, replace it"}, none,
+	},
+
+	{from(OnTarget).with(SourceInUse | Untouched).without(SomeBehind), Due, undo, reverse},
+	{from(OnTarget).with(SourceInUse | Untouched), Due, undo, none},
+	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound | KagamiSource), Due, undo, reverse},
+	{from(OnTarget).with(SourceDown).without(SomeBehind), Due, withoutTarget, retire},
+	{from(OnTarget).with(Untouched).without(SomeBehind | Planned), Due, reverse, undo},
+	{from(OnTarget).without(SomeBehind), Due, reverse, retire},
+
+	{from(OnKagami).with(SourceDown), Due, none, none},
+	{
+		from(OnKagami).with(KagamiSource).without(Planned), Due,
+		Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}, none,
+	},
+	{from(FailingBack), Due, Step{SwitchBack, ClientsPaused, "Stop the applications here, and move them back"}, none},
+	{from(FailedBack), Due, Step{Start, Always, "Mirror the topics again"}, retire},
+	{from(OnKagami).with(Untouched).without(Planned | Rewound), Due, reverse, undo},
+	{from(OnKagami).without(Planned), Due, reverse, retire},
+
+	{
+		from(Fed, Mirrored).with(SomeMoved), Due,
+		Step{Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too"}, none,
+	},
+	{
+		from(Elsewhere), Due, retire,
+		Step{ForceStart, ClientsStayed, "If the applications run on the source, mirror it again"},
+	},
+	{
+		from(OnKagami).without(KagamiSource), Optional,
+		Step{Reverse, ClientsMoved, "Unless they have moved for good, make the former source follow them"}, none,
+	},
+	{
+		from(Mirrored).with(Reversed).without(HasTarget), Optional,
+		Step{Reverse, TargetRunning, "Once the former source is running, make it the standby"}, none,
+	},
+	{
+		from(Fed).with(Away), Optional,
+		Step{Switchover, ClientsPaused, "To go back to the first source, stop the applications and switch over"}, none,
+	},
+})
+
+var withoutTarget = Step{NoTarget, SourceLost, "While the former source is down, make Kagami the standby"}
+
+var urgentAdvice = []Advice{
+	{
+		from(Split), Urgent,
+		Step{Retire, Intended, "Once they run on one cluster, and you have copied what only the other has, retire them"},
+		none,
+	},
+	{from(Stranded), Urgent, Step{Promote, TargetRunning, "Unlock the topics on the target"}, reclaim},
+	{from(Promoted).with(SourceDown).without(SomeBehind), Urgent, withoutTarget, none},
+	{from(Promoted).without(SomeBehind), Urgent, reverse, none},
+	{
+		from(Promoted).with(HasTarget), Urgent,
+		Step{Remove, ClientsMoved, "If the applications run on the target, stop feeding it"}, none,
+	},
+	{
+		from(Moving).with(Incomplete), Urgent,
+		Step{ToKagami, Always, "The target cannot take over, so continue with this cluster's copy"}, none,
+	},
+	{from(Moving), Urgent, await, stayHere},
+	{from(Releasing), Urgent, await, reclaim},
+	{
+		from(Adopting).with(SourceDown | Reversed), Urgent,
+		Step{Remove, SourceLost, "If the source is lost, prepare to continue on the target with its earlier records"},
+		stayHere,
+	},
+	{
+		from(Adopting).with(SourceDown), Urgent,
+		Step{ToKagami, SourceLost, "If the source is lost, continue with this cluster's copy"}, none,
+	},
+	{
+		from(Unadopted).with(SourceDown), Urgent,
+		Step{Promote, SourceLost, "If the source is lost, promote the target"},
+		Step{ToKagami, TargetLost, "Only if the target is lost too, continue here instead"},
+	},
+	{
+		from(Fed).with(SourceDown | TargetStuck), Urgent,
+		Step{Failover, SourceLost, "If the source is lost, repair the target, and then fail over to it"}, stayHere,
+	},
+	{from(Fed).with(SourceDown), Urgent, failOver, stayHere},
+	{from(Mirrored).with(SourceDown), Urgent, failOver, none},
+	{from(SwitchingBack), Urgent, Step{Switchover, Always, "Wait until the topics accept writes"}, abort},
+}

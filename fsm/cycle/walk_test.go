@@ -1,0 +1,266 @@
+package cycle
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// world is a mirror with two topics. It adds to the table what commands do to the mirror as a whole.
+type world struct {
+	topics [2]Position // with only the facts of each topic
+	mirror Facts
+}
+
+var (
+	names    = [2]string{"a", "b"}
+	commands = on{
+		Start, ForceStart, Failover, ToKagami, Reclaim, Rewind, Undo, Switchover, Reverse, NoTarget,
+		AddTarget, Replace, Remove, Promote, Retire, Quarantine, FailBack, SwitchBack, Wait,
+	}
+)
+
+func (w world) String() string {
+	a, b := w.topics[0], w.topics[1]
+	return fmt.Sprint(a.State, describe(a.Facts), " ", b.State, describe(b.Facts), " in ", describe(w.mirror))
+}
+
+func (w world) positions() Positions {
+	ps := Positions{}
+	for i, p := range w.topics {
+		ps[names[i]] = Position{p.State, p.Facts | w.mirror}
+	}
+	ps.Relate()
+	return ps
+}
+
+func (w world) has(states ...State) bool {
+	return slices.Contains(states, w.topics[0].State) || slices.Contains(states, w.topics[1].State)
+}
+
+// scope returns the states of the unselected topics that a command affects too, if it is run for a topic in state s.
+func scope(c Command, s State) []State {
+	inReturn := slices.Contains(returning, s)
+	switch {
+	case inReturn && slices.Contains(on{Remove, Switchover, Wait}, c):
+		return returning
+	case c == Remove, c == AddTarget:
+		return append([]State{Moving, Releasing, Stranded, OnTarget, Promoted}, following...)
+	case slices.Contains(reversals, c) && s.Writes() == Target:
+		return []State{OnTarget, Promoted}
+	case slices.Contains(reversals, c) && slices.Contains(following, s):
+		return following
+	}
+	return nil
+}
+
+// run returns the world after a command, which changes nothing if the table refuses it for any topic.
+func (w world) run(ps Positions, c Command, topics ...string) world {
+	first := ps[topics[0]]
+	if !Decide(first, c).Accepts() {
+		return w
+	}
+	next := w
+	for i, name := range names {
+		if !slices.Contains(topics, name) && !slices.Contains(scope(c, first.State), ps[name].State) {
+			continue
+		}
+		switch row := Decide(ps[name], c); {
+		case row.Refuses():
+			return w
+		case row.Accepts():
+			next.topics[i] = Position{row.To, factsAfter(w.topics[i], c, row.To)}
+		}
+	}
+	switch {
+	case c == Remove && !slices.Contains(returning, first.State):
+		next.mirror &^= HasTarget
+	case slices.Contains(reversals, c) && first.State.Writes() == Target:
+		next.mirror = (w.mirror^Away)&Away | Reversed
+	}
+	return next.settle()
+}
+
+func factsAfter(p Position, c Command, to State) Facts {
+	switch wasFollowing := slices.Contains(following, p.State); {
+	case c == Retire:
+		return Retired
+	case slices.Contains(following, to), slices.Contains(returning, to):
+		return 0
+	case wasFollowing:
+		return Planned.If(c == Switchover) | Rewound.If(c == Rewind)
+	}
+	return p.Facts & (Retired | Planned)
+}
+
+// settle starts and finishes the target, which all mirrored topics share.
+func (w world) settle() world {
+	w.mirror |= HasTarget.If(w.has(Fed, Adopting))
+	if w.topics[0].State == OnTarget && w.topics[1].State == OnTarget {
+		w.mirror &^= HasTarget
+	}
+	for i, p := range w.topics {
+		if w.mirror.Has(HasTarget) && (p.State == Mirrored || p.State == Unadopted) {
+			w.topics[i].State = Fed
+		}
+	}
+	return w
+}
+
+// accidents returns what can happen without a command of the table. Only the first topic gets facts, because the
+// topics are interchangeable.
+func (w world) accidents() (next []world) {
+	become := func(state State, facts ...Facts) {
+		for _, f := range facts {
+			changed := w
+			changed.topics[0] = Position{state, w.topics[0].Facts&(Retired|Planned|Rewound) | f}
+			next = append(next, changed)
+		}
+	}
+	switch s := w.topics[0].State; s {
+	case Mirrored:
+		become(s, Deleted, Recreated)
+	case Fed:
+		become(s, Deleted, Recreated, Conflict, TargetStuck)
+	case OnKagami, OnTarget:
+		become(s, Untouched, Written, SourceInUse, SourceInUse|Untouched, Recreated)
+	case Promoted:
+		become(s, SourceInUse)
+	case Adopting: // the KIP's --stop is never refused
+		become(Moving, Incomplete)
+	case ReturnReady: // an interrupted switchover
+		become(SwitchingBack, 0)
+	case FailingBack: // a switchover without --reverse
+		become(FailedBack, 0)
+	}
+	return next
+}
+
+// reachable returns every world that commands and accidents lead to, while the source is running.
+func reachable() []world {
+	mirrored := [2]Position{{State: Mirrored}, {State: Mirrored}}
+	all := []world{{topics: mirrored}, {topics: mirrored, mirror: KagamiSource}}
+	seen := map[world]bool{}
+	for i := 0; i < len(all); i++ {
+		w := all[i]
+		if w.topics[0].Facts >= SourceDown { // observations open no further paths
+			continue
+		}
+		ps, next := w.positions(), w.accidents()
+		for _, c := range commands {
+			if c != AddTarget || !w.mirror.Has(KagamiSource) { // a reversal needs two Apache Kafka clusters
+				next = append(next, w.run(ps, c, "a"), w.run(ps, c, "b"), w.run(ps, c, "a", "b"))
+			}
+		}
+		for _, n := range next {
+			if n != w && !seen[n] {
+				seen[n] = true
+				all = append(all, n)
+			}
+		}
+	}
+	return all
+}
+
+func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
+	reached, used := map[State]bool{}, map[string]bool{}
+	for _, w := range reachable() {
+		reached[w.topics[0].State] = true
+		for _, outage := range []Facts{0, SourceDown} {
+			w.mirror |= outage
+			ps := w.positions()
+			a, topics := Advise(ps)
+			used[fmt.Sprint(a.Guard)] = true
+			for _, topic := range topics {
+				requireSafe(t, w, ps[topic], a.Next)
+				requireSafe(t, w, ps[topic], a.Otherwise)
+			}
+			requireLeadsHome(t, w)
+		}
+	}
+	require.Len(t, reached, len(meanings))
+	for _, a := range advice {
+		require.True(t, used[fmt.Sprint(a.Guard)], "never advised: %+v", a)
+	}
+}
+
+func requireSafe(t *testing.T, w world, p Position, s Step) {
+	t.Helper()
+	if s == none {
+		return
+	}
+	row := Decide(p, s.Command)
+	before, after := p.State.Writes(), row.To.Writes()
+	mayBeOnTarget := before == Target || p.State == Unadopted
+	sourceHasNothing := p.Facts&(Deleted|Recreated) != 0
+	isVerified := slices.Contains(on{Switchover, SwitchBack, Undo}, s.Command)
+	leavesWrites := before != after && before != None && !isVerified && !sourceHasNothing
+	isReversal := slices.Contains(reversals, s.Command)
+	truncates := (isReversal || s.Command == FailBack) && row.To != Mirrored && p.Facts&(Planned|SourceInUse) != Planned
+	losesRecords := truncates || (leavesWrites && !isReversal) || slices.Contains(on{Quarantine, Replace}, s.Command)
+	switch {
+	case !row.Accepts():
+		t.Fatalf("%s: %q is advised, but not accepted: %s", w, s.Command, row.Refusal)
+	case mayBeOnTarget && after == Kagami && s.When != TargetLost, before == Kagami && after == Target:
+		t.Fatalf("%s: %q makes a second standby writable", w, s.Command)
+	case losesRecords && row.GivesUp == "":
+		t.Fatalf("%s: %q does not say that it gives up records", w, s.Command)
+	}
+}
+
+// requireLeadsHome takes one step, lets the source return, and then follows the advice without retiring a topic.
+func requireLeadsHome(t *testing.T, w world) {
+	t.Helper()
+	const stepsMax = 30
+	var path []any
+	for range stepsMax {
+		if w.isHome() {
+			return
+		}
+		ps := w.positions()
+		a, topics := Advise(ps)
+		step := a.Next
+		if step.When == NotNeeded {
+			step = a.Otherwise
+		}
+		path = append(path, w, step.Command, "\n")
+		if step != none {
+			w = w.run(ps, step.Command, topics...)
+		}
+		w.mirror &^= SourceDown
+		for _, name := range names {
+			w = w.run(w.positions(), Wait, name)
+		}
+	}
+	t.Fatal(path...)
+}
+
+func (w world) isHome() bool {
+	for _, p := range w.topics {
+		hasMigrated := p.Has(Planned) && w.mirror.Has(KagamiSource) // the other cluster's mirror has the advice
+		hasStandby := p.State == Fed || (p.State == Mirrored && !w.mirror.Has(Reversed))
+		isProtected := hasStandby && p.Facts&^TargetStuck == 0 && w.mirror&(Away|SourceDown) == 0
+		if !isProtected && !hasMigrated && !p.Has(Retired) {
+			return false
+		}
+	}
+	return true
+}
+
+func TestRepeatedMoveNeverMovesATopicBack(t *testing.T) {
+	for _, m := range meanings {
+		for _, c := range (on{Failover, ToKagami, Switchover, Undo}) {
+			once := Decide(Position{State: m.state}, c).To
+			twice := Decide(Position{State: once}, c).To
+			require.False(t, twice != "" && twice.Writes() == m.writes, "%s in %s", c, m.state)
+		}
+	}
+}
+
+func TestUnknownStateRefusesNothing(t *testing.T) {
+	for _, c := range commands {
+		require.NoError(t, Decide(Position{State: "of a later release"}, c).Err("t"))
+	}
+}
