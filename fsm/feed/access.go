@@ -47,6 +47,9 @@ type Access struct {
 	// accept writes on the target. Both are sorted.
 	Fed, Moved []string
 	Adds       bool // copies may be created and repaired
+	// Deleted has the copies that the feed has tried to delete, and has not created since. The broker from which the
+	// ACLs are read may still list them, because it learns of a change only after the controller has confirmed it.
+	Deleted map[messages.ACL]bool
 }
 
 // AccessPlan is the result of [Access.Plan]. States must be stored before the other changes are made.
@@ -129,6 +132,10 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 		return messages.CopyKept
 	case !wanted && c.Feeds() && len(c.Fed) == 0: // the handover is ending, or the topics are being created again
 		return state
+	case wanted && c.Deleted[item.ACL]:
+		if c.Adds {
+			c.change(item, &value)
+		}
 	case state == messages.CopyAdopted && (!c.Adds || wanted && exists && now.Equal(value)):
 		return state
 	case !wanted && !exists:

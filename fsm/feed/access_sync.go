@@ -33,6 +33,7 @@ type accessSync struct {
 	err          error
 	failingSince time.Time // when the first of the syncs began that have failed in a row, or zero
 	findings     []protection.Finding
+	deleted      map[messages.ACL]bool // see [Access]
 }
 
 // syncedSince reports whether a sync that began at or after t has ended, even with an error. If no sync has begun since
@@ -65,6 +66,10 @@ func (p *pass) syncAccess() {
 		Fed: namesOf(p.topicsThat(topic.isFollowed)), Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
 	}
 	if s.views != nil {
+		maps.DeleteFunc(s.deleted, func(acl messages.ACL, _ bool) bool {
+			return a.Copies[messages.TargetCopy{ACL: acl}] == ""
+		})
+		a.Deleted = s.deleted
 		a.AccessViews = *s.views
 		p.changeAccess(a.Plan())
 		return
@@ -96,6 +101,7 @@ func (p *pass) changeAccess(plan AccessPlan) {
 	case len(plan.Create)+len(plan.Delete)+len(plan.Settings) > 0:
 		a := &ChangeAccess{Create: plan.Create, Delete: plan.Delete, Settings: plan.Settings}
 		p.start(laneAccess, a, func(now time.Time) {
+			s.noteChange(a)
 			s.end(a.Err, plan.Findings)
 			// Sync again soon to confirm the copies. A later deletion on the target can then be told from a failed
 			// creation.
@@ -105,6 +111,21 @@ func (p *pass) changeAccess(plan AccessPlan) {
 		})
 	default:
 		s.end(nil, plan.Findings)
+	}
+}
+
+// noteChange updates s.deleted. A change that has failed may still have taken effect.
+func (s *accessSync) noteChange(a *ChangeAccess) {
+	if s.deleted == nil {
+		s.deleted = map[messages.ACL]bool{}
+	}
+	for _, acl := range a.Delete {
+		s.deleted[acl] = true
+	}
+	if a.Err == nil {
+		for _, acl := range a.Create {
+			delete(s.deleted, acl)
+		}
 	}
 }
 

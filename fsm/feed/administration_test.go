@@ -262,3 +262,21 @@ func TestOnlyALastingOrRefusedReadOfACLsIsARisk(t *testing.T) {
 		s.awaitRisk(protection.KindTargetAccess)
 	}
 }
+
+func TestGrantThatReturnsIsCreatedAlthoughABrokerStillListsIt(t *testing.T) {
+	grant := parseACLs("allow app read topic orders")
+	s := fed(t)
+	s.acls = grant
+	s.run(2 * accessInterval)
+	s.acls = nil
+	s.await("the deletion", func() bool { return len(s.kafka.acls) == 0 })
+
+	s.acls = grant
+	s.staleACLs = grant
+	s.run(accessInterval)
+	require.True(t, s.kafka.acls[grant[0]])
+	s.staleACLs = nil
+	s.run(2 * accessInterval)
+	require.False(t, hasRisk(s.decision.Status.Findings))
+	require.Equal(t, messages.CopyPresent, s.stored.Copies[messages.TargetCopy{ACL: grant[0]}])
+}

@@ -159,6 +159,7 @@ func (s *simulation) executeOnKafka(action Action) error {
 		s.alterConfigs(a, a.Changes)
 	case *ReadAccess:
 		a.Source.ACLs, a.There.ACLs = s.acls, slices.SortedFunc(maps.Keys(k.acls), messages.ACL.Compare)
+		a.There.ACLs = append(a.There.ACLs, s.staleACLs...)
 		return s.accessErr
 	default:
 		s.executeOnGroups(action)

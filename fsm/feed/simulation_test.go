@@ -101,8 +101,9 @@ type simulation struct {
 	groupIsUnknown   bool // this cluster has no offsets of the group
 	rejectsOriginals bool
 	rejectsConfigs   bool
-	accessErr        error  // of reading the target's ACLs
-	deniedTopic      string // the guest may not alter or delete it, nor store its originals
+	accessErr        error          // of reading the target's ACLs
+	staleACLs        []messages.ACL // those that a broker still lists after their deletion
+	deniedTopic      string         // the guest may not alter or delete it, nor store its originals
 	earlier          earlierCopy
 
 	// After a reversal, a topic's local logs are empty until copiedAt. tail has what only the target has, and quarantined its saved values.
