@@ -26,6 +26,7 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	stop := messages.StopMirrorTopics{
 		Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns, AtMillis: s.clock.Now().UnixMilli(),
 		Retire: req.Retire, Consistent: req.Consistent, OffsetJump: req.OffsetJump, Switchover: req.Switchover,
+		ToKagami: req.ToKagami,
 	}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync
@@ -103,6 +104,9 @@ func newerOffsets(req *wire.StopMirrorTopicsRequest, image *metadata.Image) (new
 func (s *Server) checkStop(r *request, req *wire.StopMirrorTopicsRequest, topics []messages.MirrorTopic) error {
 	if err := s.checkMirrorChange(r, req.MirrorName, topics); err != nil {
 		return err
+	}
+	if req.ToKagami && s.image().Target(req.MirrorName).Feeds() && !s.allowedCluster(r, OpAlter) {
+		return r.deniedCluster(OpAlter)
 	}
 	return s.checkPatternPermissions(r, req.MirrorName, req.Patterns, len(topics))
 }

@@ -76,6 +76,9 @@ type StopOptions struct {
 	// Switchover marks a step of a switchover. With Retire, it declares that the source has nothing that the stopped
 	// topics lack, so that the source's producers can repeat their last commit here.
 	Switchover bool
+	// ToKagami makes the topics writable on this cluster instead of the mirror's target, which keeps them locked. While a
+	// target is being fed, that needs ALTER on the cluster.
+	ToKagami bool
 	// RewindTo, if not 0, is the exact time of the restore point to which the topics return, as [Client.PlanRewind] gives it. That
 	// needs DELETE on them. Keep and AcceptLoss are as in [messages.RewindRequest].
 	RewindTo   int64
@@ -88,6 +91,7 @@ func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics
 	req := wire.NewPtrStopMirrorTopicsRequest()
 	req.Consistent, req.LatestOffsets, req.OffsetJump = opts.Consistent, opts.LatestOffsets, opts.OffsetJump
 	req.Retire, req.Switchover = opts.Retire, opts.Switchover
+	req.ToKagami = opts.ToKagami
 	req.RewindToMs, req.KeepTopics, req.AcceptLoss = opts.RewindTo, opts.Keep, opts.AcceptLoss
 	req.MirrorName, req.Patterns = mirror, opts.Patterns
 	for _, topic := range topics {

@@ -168,6 +168,9 @@ type StopMirrorTopics struct {
 	OffsetJump bool `json:",omitempty"`
 	// Switchover marks a step of a switchover. With Retire, the source has nothing that the stopped topics lack.
 	Switchover bool `json:",omitempty"`
+	// ToKagami makes the topics writable on this cluster although the mirror feeds a target. It also applies to those of
+	// Topics that an earlier stop is moving to the target, unless they may accept writes there already.
+	ToKagami bool `json:",omitempty"`
 	// Rewind is nil unless the topics return to a restore point.
 	Rewind *Rewind `json:",omitempty"`
 }

@@ -148,6 +148,10 @@ type ReverseMirror struct {
 	// SourceIDs has the topics' IDs on the new source, by name. The mirror's other topics stay stopped.
 	SourceIDs map[string]TopicID
 	Exclude   []string // see [ReverseOptions]
+	// Deleted names the topics that have been deleted on the new source, which may have used their names again. Their
+	// copies move to the quarantine at AtMillis, a Unix time.
+	Deleted  []string `json:",omitempty"`
+	AtMillis int64    `json:",omitempty"`
 	// Next has the settings to store, and the new target unless that has no ID.
 	Next      StartTarget
 	Handovers map[string]Handover `json:",omitempty"` // by topic

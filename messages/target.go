@@ -70,8 +70,10 @@ type Target struct {
 	OwnUsers []string `json:"ownUsers,omitempty"`
 
 	Topics []TargetTopic `json:"topics"` // sorted by name
-	// Adopted has the topics that the target had when it was added, sorted by name.
+	// Adopted has the topics that the target had when it was added or when they rejoined it, sorted by name.
 	Adopted []AdoptedTopic `json:"adopted,omitempty"`
+	// Replaced has the IDs of the target's own topics that an operator has agreed to replace, by name.
+	Replaced map[string]TopicID `json:"replaced,omitempty"`
 	// CaughtUp means that this cluster has had a usable copy of all adopted topics at once. Until then, nothing changes in
 	// their logs and group offsets on the target.
 	CaughtUp bool `json:"caughtUp,omitempty"`
@@ -104,6 +106,10 @@ type TargetTopic struct {
 	CreatedAt int64       `json:"createdAt"`
 	TargetID  TopicID     `json:"targetId"` // zero until the target has the topic
 	Stage     TargetStage `json:"stage,omitempty"`
+	// Taken means that the topic's writes were taken away from the target, whose copy is therefore out of date. It lasts
+	// until the topic is mirrored again and the feed adopts that copy. Rewound means that a rewind has taken it.
+	Taken   bool `json:"taken,omitempty"`
+	Rewound bool `json:"rewound,omitempty"`
 }
 
 // TargetPartition is what must be remembered about a partition of the target.
@@ -302,6 +308,9 @@ type TargetRequest struct {
 	// Adopt names the target's topics that an addition may lock and truncate. They come from a plan that the operator has confirmed.
 	Adopt          []string `json:"adopt,omitempty"`
 	AcceptDataLoss bool     `json:"acceptDataLoss,omitempty"` // add the target although the plan lists losses
+	// Replace names the target's topics that may be quarantined and deleted, because they have only their names in common
+	// with the mirror's. It also applies to a target that is being fed.
+	Replace []string `json:"replace,omitempty"`
 	// Reverse makes a plan or an addition first turn the present target into the source. Config may then be empty, if the mirror has
 	// kept the settings of its source from an earlier reversal.
 	Reverse *ReverseOptions `json:"reverse,omitempty"`
@@ -426,6 +435,10 @@ type ChangeTarget struct {
 	Connection    *TargetConnection `json:",omitempty"`
 	Return        *ReturnChange     `json:",omitempty"`
 
+	// Adopted and Replaced are added to those of the [Target], in place of any with the same names. Adopted needs Topics.
+	Adopted  []AdoptedTopic     `json:",omitempty"`
+	Replaced map[string]TopicID `json:",omitempty"`
+
 	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for each.
 	Partitions []TargetPartition `json:",omitempty"`
 	Copies     []CopyChange      `json:",omitempty"`
@@ -438,7 +451,7 @@ type TargetConnection struct {
 	Settings    map[string]string // stored like passwords
 }
 
-// ReclaimTopics removes the [TopicMove] of a mirror's topics, which makes them writable. It fails while a target is being fed.
+// ReclaimTopics removes the [TopicMove] of a mirror's topics, which makes them writable.
 type ReclaimTopics struct {
 	Mirror string
 	Topics []string

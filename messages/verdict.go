@@ -9,6 +9,8 @@ type Verdict struct {
 	Refusals []string   `json:"refusals,omitempty"`
 	Risks    []PlanRisk `json:"risks,omitempty"`
 	Losses   []string   `json:"losses,omitempty"`
+	// Replaceable names the refused topics that [TargetRequest].Replace would admit, in order.
+	Replaceable []string `json:"replaceable,omitempty"`
 	// NotChecked names the checks that a refusal kept from running. They may find further refusals.
 	NotChecked []string `json:"notChecked,omitempty"`
 }

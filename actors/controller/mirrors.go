@@ -160,6 +160,7 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		item.Name, item.Err = t.Name, err
 		p.items = append(p.items, item)
 	}
+	p.forgetMoved(c.Mirror, restarted)
 	return p.storePatterns(m, patterns.Restart(restarted))
 }
 
@@ -275,9 +276,10 @@ func (p *plan) storePatternHistory(m *metadata.Mirror, history []messages.Patter
 // desiredStates changes the desired state of topics, which is stored in their mirror.name config.
 // It tracks the changes made earlier in the same request.
 type desiredStates struct {
-	plan    *plan
-	mirror  string
-	changed map[string]messages.Desired
+	plan     *plan
+	mirror   string
+	changed  map[string]messages.Desired
+	toKagami bool // see [messages.StopMirrorTopics]
 }
 
 func (s *desiredStates) get(t *metadata.Topic) messages.Desired {
@@ -303,7 +305,8 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	var move messages.TopicMove
 	target := s.plan.img.Target(s.mirror)
 	promoted := t != nil && target.Topic(t).Stage == messages.TargetPromoted // it stays writable there after the target's removal
-	if d == messages.DesiredStopped && (target.Feeds() || promoted) {
+	moves := promoted || (target.Feeds() && !s.toKagami)
+	if d == messages.DesiredStopped && moves {
 		move = target.Move() // the stop makes only the target writable
 	}
 	if t != nil && t.Move != move {
@@ -398,7 +401,7 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 			p.records = p.records[:before]
 		}
 	}
-	desired := desiredStates{plan: p, mirror: c.Mirror}
+	desired := desiredStates{plan: p, mirror: c.Mirror, toKagami: c.ToKagami}
 	for _, requested := range c.Topics {
 		t, err := p.findMirrorTopic(c.Mirror, requested)
 		if err == nil && desired.get(t) != messages.DesiredStopped { // stopping a stopped topic succeeds without a change
@@ -407,6 +410,9 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		p.addResult(requested.Name, err)
 	}
 	desired.stopMatching(stopped)
+	if c.ToKagami {
+		p.takeFromTarget(c, desired.changed)
+	}
 	if c.Rewind != nil {
 		return p.rewindTopics(c, desired.changed)
 	}

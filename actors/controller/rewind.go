@@ -13,8 +13,8 @@ import (
 // rewindTopics completes a stop that is a rewind. The configs of the restore point are part of the stop's metadata batch, so no
 // node cleans a topic under the mistaken ones. Unlike a failover, a rewind that does not fit into one batch is refused.
 func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]messages.Desired) error {
-	if len(changed) > 0 && p.img.Target(c.Mirror).Feeds() {
-		return fmt.Errorf("%w: the mirror's target has the later records already; remove it, or add --to kagami", messages.ErrInvalidRequest)
+	if len(changed) > 0 && p.img.Target(c.Mirror).Feeds() && !c.ToKagami {
+		return fmt.Errorf("%w: the mirror's target has the later records already; add --to kagami", messages.ErrInvalidRequest)
 	}
 	jumps := p.img.Mirror(c.Mirror).JumpRules()
 	for _, name := range slices.Sorted(maps.Keys(changed)) {

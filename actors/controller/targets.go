@@ -77,11 +77,15 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	}
 	exclude := slices.Clone(c.Exclude)
 	for _, t := range p.img.TopicsOfMirror(c.Mirror) { // a topic of that name on the new source is not theirs
-		if _, isReversed := c.SourceIDs[t.Name]; !isReversed {
+		if _, isReversed := c.SourceIDs[t.Name]; !isReversed && !slices.Contains(c.Deleted, t.Name) {
 			exclude = append(exclude, regexp.QuoteMeta(t.Name))
 		}
 	}
-	return p.storePatterns(m, m.Patterns().Restart(names).Retire(exclude))
+	patterns, err := p.quarantineDeleted(c, m.Patterns().Restart(names))
+	if err != nil {
+		return err
+	}
+	return p.storePatterns(m, patterns.Retire(exclude))
 }
 
 // replaceSource gives a mirror the connection settings of another cluster, and makes it expect that cluster's ID.
@@ -126,6 +130,7 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 		p.addRecords(metadata.TargetCopyRecord(c.Mirror, change))
 	}
 	changesState := c.Phase != "" || c.Topics != nil || c.CaughtUp
+	changesState = changesState || len(c.Replaced) > 0
 	changesSettings := c.ThrottleBytes != nil || c.Dedicated != nil || c.Connection != nil
 	if !changesState && !changesSettings {
 		return nil
@@ -179,6 +184,11 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 	}
 	if c.Topics != nil {
 		t.Topics = c.Topics
+		t.Adopted = withAdopted(t.Adopted, c.Adopted)
+	}
+	if len(c.Replaced) > 0 {
+		t.Replaced = maps.Collect(maps.All(t.Replaced))
+		maps.Copy(t.Replaced, c.Replaced)
 	}
 	if c.ThrottleBytes != nil {
 		t.ThrottleBytes = *c.ThrottleBytes
@@ -190,21 +200,6 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 		t.Address, t.Controllers = c.Connection.Address, c.Connection.Controllers
 	}
 	return t
-}
-
-// reclaimTopics makes topics writable that have moved to a target.
-func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
-	if t := p.img.Target(c.Mirror); t.Feeds() {
-		return fmt.Errorf("%w: mirror %s still feeds the target %s; remove that first", messages.ErrInvalidRequest, c.Mirror, t.Address)
-	}
-	for _, name := range c.Topics {
-		t, err := p.findMirrorTopic(c.Mirror, messages.MirrorTopic{Name: name})
-		if err != nil {
-			return err
-		}
-		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
-	}
-	return nil
 }
 
 // checkNotMoved returns an error if t, which may be nil, is writable on the mirror's target. The target could not follow it again.

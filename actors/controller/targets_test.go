@@ -69,18 +69,6 @@ func TestSwitchoverRetiresNoTopicThatAFailoverHasMovedToTheTarget(t *testing.T) 
 	require.True(t, f.img.Topic("b").Stop.Retired)
 }
 
-func TestMovedTopicIsReclaimedOnlyAfterTheTargetIsRemoved(t *testing.T) {
-	f := withTarget(t)
-	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})
-	f.mustRun(f.stageOfA(messages.TargetReleased))
-	reclaim := messages.ReclaimTopics{Mirror: "m", Topics: []string{"a"}}
-	require.ErrorContains(t, f.run(reclaim).Err, "still feeds")
-	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
-	require.True(t, f.img.Topic("a").IsWriteFenced())
-	f.mustRun(reclaim)
-	require.False(t, f.img.Topic("a").IsWriteFenced())
-}
-
 func TestLineageIsStoredOnlyWithALaterEpoch(t *testing.T) {
 	f := withTarget(t)
 	change := messages.ChangeTarget{Mirror: "m", ID: "1", Partitions: []messages.TargetPartition{{Topic: "a", Lineage: []messages.EpochStart{{Epoch: 3}}}}}

@@ -31,6 +31,13 @@ const (
 
 // SurveyTopic adds a topic to the survey, with what the target's metadata says about it.
 func (p *Plan) SurveyTopic(t *metadata.Topic) *plan.Topic {
+	found := p.DescribeTopic(t)
+	p.Survey.Topics = append(p.Survey.Topics, found)
+	return found
+}
+
+// DescribeTopic is like [Plan.SurveyTopic], but leaves the survey alone.
+func (p *Plan) DescribeTopic(t *metadata.Topic) *plan.Topic {
 	there, _ := p.View.Topic(t.Name)
 	found := &plan.Topic{
 		Name: t.Name, Partitions: int32(len(t.Partitions)), SourceMinISR: SourceMinISR(t),
@@ -41,7 +48,6 @@ func (p *Plan) SurveyTopic(t *metadata.Topic) *plan.Topic {
 		now, _ := p.View.Partition(messages.TopicPartition{Topic: t.Name, Partition: n})
 		found.There = append(found.There, surveyPartition(now, p.View.Brokers(), p.Guest.BrokerID))
 	}
-	p.Survey.Topics = append(p.Survey.Topics, found)
 	return found
 }
 

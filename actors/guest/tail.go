@@ -65,7 +65,7 @@ func (s *Service) SaveTail(ctx context.Context, req Tail) error {
 	if t == nil {
 		return messages.ErrUnknownTopicOrPartition
 	}
-	replicas := t.Partitions[req.Host.Partition].Replicas
+	replicas := t.Partitions[int(req.Host.Partition)%len(t.Partitions)].Replicas // a replaced topic may have more
 	var nodes []messages.NodeID
 	for _, node := range replicas {
 		if node == s.Node || s.IsLive(node) {
@@ -91,6 +91,9 @@ func (s *Service) SaveTail(ctx context.Context, req Tail) error {
 
 // FindAborted returns the value of req.Aborted. It uses only Host, DivergedAt and WithOpen.
 func (s *Service) FindAborted(ctx context.Context, req Tail) (map[int64]int64, error) {
+	if req.DivergedAt == 0 {
+		return map[int64]int64{}, nil
+	}
 	return CallNode(ctx, s, findAbortedCall, LeaderOf(s.Store.Image(), req.Host.TopicPartition), req)
 }
 

@@ -31,6 +31,8 @@ func (r *run) execute(ctx context.Context, action feed.Action) {
 	switch a := action.(type) { // these can take long, so they set a timeout for each step
 	case *feed.Adopt:
 		a.Err = r.adopt(ctx, a)
+	case *feed.SaveTopics:
+		r.saveTopics(ctx, a)
 	case *feed.Compare:
 		r.compare(ctx, a)
 	case *feed.CheckPrefixes:

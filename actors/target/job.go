@@ -98,6 +98,7 @@ func localTopic(t *metadata.Topic) feed.LocalTopic {
 		PlannedTopic: messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions))},
 		CreatedAt:    t.CreatedAt, SourceID: t.SourceID(), StartOffsets: t.StartOffsets(), Mirrored: t.IsMirrored(),
 		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "", OffsetsPending: t.Start.OffsetsPending != 0,
+		Retired: t.Stop.Retired,
 	}
 	if r := t.Start.Reversal; r != nil {
 		local.OffsetsAtMove = r.GroupOffsets

@@ -28,6 +28,8 @@ type planner struct {
 	report  messages.TargetReport
 	copies  []messages.CopyChange // the target's ACLs, quotas and group configs that are adopted
 	partial map[string]bool       // the adopted topics that an earlier feed has left incomplete
+	// replaced has the target's topics that are locked like adopted ones, and then replaced.
+	replaced []messages.AdoptedTopic
 	// reversal is nil unless the plan also gives the mirror another source.
 	reversal *reversal
 }
@@ -71,7 +73,7 @@ func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(m
 		invariant.Reached("target.lock.after")
 		err = p.Apply(ctx, who, wrap(cmd)).Err
 	}
-	if err != nil && len(p.report.Adopted) > 0 {
+	if err != nil && len(p.report.Adopted)+len(p.replaced) > 0 {
 		return fmt.Errorf("%w; the target's topics may be locked already, so repeat the command, or unlock them with kagami target promote --accept-data-loss", err)
 	}
 	return err
@@ -197,7 +199,7 @@ func (p *planner) selectTopics() (topics []*metadata.Topic) {
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 	var existing []*metadata.Topic
 	var created []messages.PlannedTopic
-	for _, t := range topics {
+	for _, t := range p.planReplacements(ctx, slices.Concat(topics, p.comingTopics())) {
 		if _, exists := p.View.Topic(t.Name); exists {
 			existing = append(existing, t)
 			continue

@@ -33,7 +33,7 @@ type candidate struct {
 
 // planAdoptions works out what the target keeps of the topics that it has.
 func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) error {
-	if len(topics) == 0 {
+	if len(topics)+len(p.replaced) == 0 {
 		return nil
 	}
 	originals, err := p.readOriginals(ctx, topics)
@@ -311,7 +311,7 @@ func (c *candidate) finalConfigs() map[string]string {
 // lockAdopted stores the adopted topics' own configs on the target, and then locks them. The feed cannot set the first
 // lock itself, because it treats an unlocked topic as promoted.
 func (p *planner) lockAdopted(ctx context.Context) error {
-	for topics := range slices.Chunk(p.report.Adopted, requestItemsMax) {
+	for topics := range slices.Chunk(slices.Concat(p.report.Adopted, p.replaced), requestItemsMax) {
 		var originals []kraft.GroupOffset
 		locks := feed.ConfigChanges{}
 		for _, t := range topics {

@@ -89,7 +89,7 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	defer r.source.Close()
 	r.cmd.Principal = who.Principal
 	r.check(ctx, req.Action == messages.TargetAdd)
-	if req.Reverse.NoTarget || len(req.Config) == 0 || len(r.topics) == 0 {
+	if req.Reverse.NoTarget || len(req.Config) == 0 || len(r.topics)+len(r.cmd.Deleted) == 0 {
 		return r.withoutTarget(ctx, who, req)
 	}
 	p, err := s.newPlanner(ctx, req, r.survey)
@@ -249,8 +249,12 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 		return err
 	}
 	r.onSource, r.configs = cluster.Topics, configs
+	if err := r.findDeleted(ctx, topics); err != nil {
+		return err
+	}
 	for _, t := range topics {
 		switch there, exists := cluster.Topics[t.Name]; {
+		case slices.Contains(found.Deleted, t.Name):
 		case !exists || there.Err != nil || configs[t.Name].Err != nil:
 			found.Missing = append(found.Missing, t.Name)
 		case len(there.Partitions) < len(t.Partitions):
@@ -265,8 +269,31 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 		return err
 	}
 	image := r.node.Store.Image()
-	r.Selected = slices.DeleteFunc(slices.Sorted(maps.Keys(cluster.Topics)), func(name string) bool { return !selector.Discovers(name) || image.Topic(name) != nil })
+	r.Selected = slices.DeleteFunc(slices.Sorted(maps.Keys(cluster.Topics)), func(name string) bool {
+		isNew := selector.Discovers(name) && image.Topic(name) == nil
+		return !isNew && !slices.Contains(found.Deleted, name)
+	})
 	return r.readGrants(ctx)
+}
+
+// findDeleted finds the moved topics that have been deleted on the new source. It asks for them by name, because a list
+// of all topics also lacks those that the user may not describe.
+func (r *reversal) findDeleted(ctx context.Context, topics []*metadata.Topic) error {
+	named, err := r.source.Topics(ctx, guest.Names(topics))
+	if err != nil {
+		return err
+	}
+	for _, t := range topics {
+		there, isListed := r.onSource[t.Name]
+		isGone := !isListed && fetch.IsUnknownTopic(named.Topics[t.Name].Err)
+		isRecreated := !there.ID.IsZero() && there.ID != r.former.Topic(t).TargetID
+		if (isGone || isRecreated) && !r.Rehearsal {
+			r.cmd.Deleted = append(r.cmd.Deleted, t.Name)
+		}
+	}
+	r.cmd.AtMillis = r.node.Clock.Now().UnixMilli()
+	r.survey.Reversal.Deleted = r.cmd.Deleted
+	return nil
 }
 
 // reversed returns a topic as the mirror will have it.
@@ -356,9 +383,10 @@ func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, re
 func (p *planner) isRehearsal() bool { return p.reversal != nil && p.reversal.Rehearsal }
 
 // findTaken finds the new source's topics that would be mirrored, but whose names are taken on the new target.
+// A topic that was deleted and created again must not hold up the protection of the others, so the status reports it.
 func (p *planner) findTaken() {
 	p.Survey.Reversal.Taken = slices.DeleteFunc(slices.Clone(p.reversal.Selected), func(name string) bool {
 		_, exists := p.View.Topic(name)
-		return !exists
+		return !exists || slices.Contains(p.req.Replace, name) || slices.Contains(p.reversal.cmd.Deleted, name)
 	})
 }

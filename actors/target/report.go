@@ -164,7 +164,7 @@ func (ts *Targets) Copy(image *metadata.Image, t *metadata.Topic, partition int3
 	}
 	h := ts.heardOf(target, now)
 	c := protection.Copy{End: h.committed(messages.TopicPartition{Topic: t.Name, Partition: partition})}
-	if h.standby != nil { // until then, the checks have not seen the target
+	if h.standby != nil && !target.Topic(t).Taken { // without a standby, the checks have not seen the target
 		c.CompleteAt = h.Topics[t.Name].CompleteAt
 	}
 	if target.Topic(t).Stage == messages.TargetPromoted {
@@ -272,7 +272,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		promoted.Text = "unlocked on the target without this cluster, so a failover leaves each topic read-only here"
 	}
 	split := protection.Finding{Kind: protection.KindTargetSplit, Risk: true, Text: "both this cluster and the target " + t.Address + " accept writes, and neither gets those of the other"}
-	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target, because the stop came while that was not being fed"}
+	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target"}
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
 		var f *protection.Finding
 		switch stage := t.Topic(local).Stage; {

@@ -185,6 +185,8 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	case req.ThrottleBytes < 0 || req.ReplicationFactor < 0:
 		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative", messages.ErrInvalidRequest)
+	case plans && len(findBlocked(image, req)) > 0:
+		return s.replaceBlocked(ctx, who, t, req)
 	case plans && req.Reverse != nil:
 		return s.reverse(ctx, who, req)
 	case plans && isReversedSource(image, req):

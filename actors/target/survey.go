@@ -64,7 +64,7 @@ func (r *run) repeatSurvey(ctx context.Context) {
 // fedTopics returns the sorted names of the topics that do not belong to the target's own brokers yet.
 func fedTopics(t *metadata.Target) (names []string) {
 	for _, topic := range t.Topics {
-		if !topic.Stage.Ended() {
+		if !topic.Stage.Ended() && !topic.Taken {
 			names = append(names, topic.Name)
 		}
 	}

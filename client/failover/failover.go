@@ -44,7 +44,8 @@ type Options struct {
 	// Latest keeps all copied records instead of rolling back to the consistent point, and selects the newest
 	// known group offsets instead of those whose results have been copied.
 	Latest bool
-	// ToKagami makes [Failover] remove the mirror's target, so that the topics become writable on this cluster instead.
+	// ToKagami makes the topics writable on this cluster instead of the mirror's target. The target keeps them locked,
+	// and stays the standby of the other topics.
 	ToKagami bool
 	// AcceptDataLoss lets ToKagami include topics that accept writes on the target. This cluster lacks those writes. With At, it
 	// instead lets a rewind continue although a log cannot reach the restore point.
@@ -204,22 +205,18 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 
 // isRepeated reports whether earlier commands have requested everything that the operation asks for.
 func (op *operation) isRepeated(m client.MirrorStatus) bool {
-	removesTarget := op.ToKagami && m.Target.Fed()
-	return len(mirroredTopics(m)) == 0 && !op.AcceptDataLoss && !removesTarget
+	_, isMoving := protection.Find(m.Findings, protection.KindTargetPending)
+	endsHandover := op.ToKagami && isMoving
+	return len(mirroredTopics(m)) == 0 && !op.AcceptDataLoss && !endsHandover
 }
 
 // confirmAndStop makes the changes of a failover. rewind may be nil.
 func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) (client.TopicResults, error) {
-	if err := op.checkBeforeRemoval(ctx, m, rewind); err != nil {
+	if err := op.checkToKagami(ctx, m); err != nil {
 		return nil, err
 	}
 	if !op.isRepeated(m) {
 		if err := op.Confirm(Plan{Status: m, Topics: mirroredTopics(m), Rewind: rewind}); err != nil {
-			return nil, err
-		}
-	}
-	if op.ToKagami {
-		if err := op.removeTarget(ctx, m); err != nil {
 			return nil, err
 		}
 	}
@@ -244,10 +241,8 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if err := op.checkUsableCopy(m); err != nil {
 		return nil, m, err
 	}
-	if o.ToKagami {
-		if _, err := op.checkToKagami(ctx, m); err != nil {
-			return nil, m, err
-		}
+	if err := op.checkToKagami(ctx, m); err != nil {
+		return nil, m, err
 	}
 	rewind, err := op.planRewind(ctx, m)
 	if err != nil {
@@ -375,6 +370,7 @@ func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error
 func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop client.StopOptions) (client.TopicResults, error) {
 	op.Progress(Event{Blocked, "Requesting the stop", -1})
 	stop.Patterns, stop.LatestOffsets = op.Topics, op.Latest
+	stop.ToKagami = op.ToKagami
 	results, err := op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	// A stop can be repeated.
 	for lacksController(errors.Join(err, results.Err())) && op.clock.Sleep(ctx, pollInterval) == nil {

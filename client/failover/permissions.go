@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"kagami/client"
@@ -30,18 +29,4 @@ func (op *operation) checkPermissions(ctx context.Context, m client.MirrorStatus
 				"An administrator can add that ACL, or all that the runbooks need with kagami acl grant oncall PRINCIPAL", err)
 	}
 	return fmt.Errorf("check this user's permissions: %w", err)
-}
-
-// checkBeforeRemoval keeps a user who may not stop the topics from removing the target first. A check that fails for
-// another reason must not block the failover.
-func (op *operation) checkBeforeRemoval(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) error {
-	if !op.ToKagami || !m.Target.Fed() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, countPatience, messages.ErrTimedOut)
-	defer cancel()
-	if err := op.checkPermissions(ctx, m, rewind); errors.Is(err, ErrNotPermitted) {
-		return err
-	}
-	return nil
 }

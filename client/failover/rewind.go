@@ -79,7 +79,7 @@ func (op *operation) planRewind(ctx context.Context, m client.MirrorStatus) (*me
 		return nil, errors.New("--at and --latest exclude each other")
 	case m.Target.Fed() && !op.ToKagami:
 		return nil, newError(ErrCannotRewind, nil, "nothing was changed, because the target has the later records already. "+
-			"Add --to kagami, which removes the target from the whole mirror, and makes the rewound topics writable on this cluster")
+			"Add --to kagami, which makes the rewound topics writable on this cluster")
 	}
 	return PlanRewind(ctx, op.dst, op.Options, m, messages.RewindPreview)
 }

@@ -22,14 +22,16 @@ import (
 // error.
 const reasonInterval = 20 * time.Second
 
-// checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been accepted. It returns
-// the zero value if the mirror has had no target.
-func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (none messages.TargetReport, _ error) {
+// checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been accepted.
+func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) error {
+	if !op.ToKagami {
+		return nil
+	}
 	report, err := op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: op.Mirror})
 	if errors.Is(err, kerr.ResourceNotFound) {
-		return none, nil
+		return nil
 	} else if err != nil {
-		return none, fmt.Errorf("remove the target: %w", err)
+		return fmt.Errorf("describe the target: %w", err)
 	}
 	moved, names := op.findMoves(ctx, topicNames(op.selected)), topicNames(op.selected)
 	promoted, hasPromoted := protection.Find(m.Findings, protection.KindTargetPromoted)
@@ -40,10 +42,10 @@ func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) (
 		}
 	}
 	if len(taken) > 0 && (!op.AcceptDataLoss || op.At != nil) && (len(taken) == len(names) || hasPromoted) {
-		return none, newError(ErrMovedAway, taken, "nothing was changed, because %s. %s:%s",
+		return newError(ErrMovedAway, taken, "nothing was changed, because %s. %s:%s",
 			explainTaken(report.Topics, taken), reclaimAdvice, bulletList(taken))
 	}
-	return report, nil
+	return nil
 }
 
 // explainTaken says why the topics in taken cannot simply become writable on this cluster.
@@ -108,19 +110,6 @@ func (op *operation) announceRemaining(m client.MirrorStatus) {
 	if m.Target.IsIncomplete() && !op.ToKagami {
 		op.logf("Note: %s. To make the topics writable here at once instead, run kagami failover --to kagami.", m.Target.Remaining)
 	}
-}
-
-// removeTarget makes sure that a stop makes the topics writable on this cluster. It does not wait for the target.
-func (op *operation) removeTarget(ctx context.Context, m client.MirrorStatus) error {
-	report, err := op.checkToKagami(ctx, m)
-	if err != nil || !report.Feeds() {
-		return err
-	}
-	if _, err = op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetRemove, Mirror: op.Mirror}); err != nil {
-		return fmt.Errorf("remove the target: %w", err)
-	}
-	op.logf("The target %s is being removed. Its topics stay locked, and kagami target status lists what remains there.", escape.OneLine(report.Address))
-	return nil
 }
 
 // reclaim makes the topics writable here that a stop has left to the target.

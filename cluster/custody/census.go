@@ -67,8 +67,8 @@ func (c census) lacking(image *metadata.Image, e entry) []messages.NodeID {
 // of the mirrors' state.
 func replicasOf(image *metadata.Image, key messages.PartitionKey) []messages.NodeID {
 	t := image.TopicByID(key.TopicID)
-	if t != nil && t.CreatedAt == key.CreatedAt && int(key.Partition) < len(t.Partitions) {
-		return t.Partitions[key.Partition].Replicas
+	if t != nil && t.CreatedAt == key.CreatedAt {
+		return t.Partitions[int(key.Partition)%len(t.Partitions)].Replicas // a replaced namesake may have had more
 	}
 	states := image.Topic(messages.MirrorStateTopic)
 	if _, kept := image.Quarantined(key); kept && states != nil {

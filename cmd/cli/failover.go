@@ -44,7 +44,7 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 	addTimeoutFlag(cmd, failoverTimeout)
 	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
 	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
-	to := cmd.Flags().String("to", "", "kagami: remove the mirror's target, and make the topics writable on this cluster instead")
+	to := cmd.Flags().String("to", "", "kagami: make the topics writable on this cluster instead of the mirror's target")
 	acceptLoss := cmd.Flags().Bool("accept-data-loss", false, "with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
 		"with --at, continue although a log cannot reach that time")
 	at := cmd.Flags().String("at", "", "rewind to "+timeUsage)
@@ -70,7 +70,7 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 				return report, errors.Join(err, printRewindPreview(cmd, m, report.Rewind))
 			}
 			if o.ToKagami && m.Target.Fed() {
-				printf(cmd.ErrOrStderr(), "The target would be removed from the whole mirror.\n")
+				printf(cmd.ErrOrStderr(), "The target would keep these topics locked until they are mirrored again.\n")
 			}
 			return report, errors.Join(err, printPreview(cmd, m, *latest))
 		}
@@ -100,10 +100,10 @@ func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, co
 		rollback = ", roll back " + protection.CountRolledBack(byTopic)
 	}
 	if o.AcceptDataLoss {
-		return confirm("Remove the target, and make the topics writable here without any record that the target has accepted?")
+		return confirm("Make the topics writable here without any record that the target has accepted?")
 	}
 	if o.ToKagami && p.Status.Target.Fed() {
-		return confirm(fmt.Sprintf("Remove the target from the whole mirror, stop mirroring%s and make the topics writable here?", rollback))
+		return confirm(fmt.Sprintf("Stop mirroring%s and make the topics writable here instead of on the target?", rollback))
 	}
 	return confirm(fmt.Sprintf("Stop mirroring %s%s and make %s writable %s?",
 		plural.Count(len(p.Topics), "topic"), rollback, plural.Word(len(p.Topics), "it", "them"),

@@ -61,9 +61,10 @@ func (p *pass) syncAccess() {
 	}
 	// Just after a reversal, this cluster may still have the ACLs and quotas of the former source.
 	adopts := len(p.adoption.topics) > 0 && !p.adoption.truncates
+	isGuarded := func(t topic) bool { return t.isFollowed() || t.state == TopicTaken } // its records remain readable
 	a := Access{
 		Target: p.Stored.Target, Copies: p.Stored.Copies, Adds: p.live && !p.promoted && !adopts && p.Stored.Feeds(),
-		Fed: namesOf(p.topicsThat(topic.isFollowed)), Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
+		Fed: namesOf(p.topicsThat(isGuarded)), Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
 	}
 	if s.views != nil {
 		maps.DeleteFunc(s.deleted, func(acl messages.ACL, _ bool) bool {

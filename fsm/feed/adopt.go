@@ -324,6 +324,7 @@ func (t topic) kept() map[string]string {
 // target.
 func (p *pass) isReturned(t topic) bool {
 	wasInUse := t.adopted != nil && !t.adopted.HandedOver && !t.adopted.WasLocked
+	wasInUse = wasInUse && !t.stored.Taken
 	isRemoved := !p.handback && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed
 	return wasInUse && isRemoved && !p.adoption.truncates
 }

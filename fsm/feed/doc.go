@@ -10,6 +10,8 @@
 //	adopt.go         what the target keeps of a topic that it had before
 //	adopt_order.go   the order of an adoption, which leaves one usable copy at every moment
 //	adopt_groups.go  the offsets that the target had in adopted topics
+//	rejoin.go        topics that have failed over to this cluster, and that the target follows again later
+//	replace.go       topics of the target that make way for their namesakes
 //	configs.go       the lock, and the order in which topic configs change
 //	serve.go         how far the partitions are served
 //	cycles.go        group offsets, progress topics and log start offsets, none of which overtakes the records

@@ -44,6 +44,7 @@ type LocalTopic struct {
 	OffsetsAtMove messages.TopicOffsets // see [messages.Handover]
 	Mirrored      bool                  // no stop has been requested
 	Moves         bool                  // a stop has made the topic read-only here, so that it is handed over to the target
+	Retired       bool                  // it has been stopped, and is not expected to be mirrored again
 	// Quarantined means that the local topic is removed as soon as the topic has been deleted on the target.
 	Quarantined bool
 	// ConfigsPending and OffsetsPending mean that the topic's configs or group offsets have yet to be copied from the
@@ -102,8 +103,11 @@ type Feed struct {
 	unlocked         map[messages.TopicID]bool // the topics whose leaders have confirmed that they accept writes
 	deletionDeniedAt map[messages.TopicID]time.Time
 	problemsSince    problemTimes
-	strayedAt        time.Time // since when the guest has been a replica of other topics; see strays.go
-	stalledAt        time.Time // since when every decision has had a problem or has waited
+	saved            map[messages.TopicID]bool // the replaced topics whose records are in the quarantine
+	revision         int                       // of the stored target at the last decision
+	relockedAt       time.Time                 // see [pass.awaitRelock]
+	strayedAt        time.Time                 // since when the guest has been a replica of other topics; see strays.go
+	stalledAt        time.Time                 // since when every decision has had a problem or has waited
 
 	catchUp   catchUp
 	earlier   earlierGroups
@@ -118,7 +122,7 @@ type Feed struct {
 func New() *Feed {
 	return &Feed{
 		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{}, unlocked: map[messages.TopicID]bool{},
-		deletionDeniedAt: map[messages.TopicID]time.Time{}, problemsSince: problemTimes{},
+		deletionDeniedAt: map[messages.TopicID]time.Time{}, problemsSince: problemTimes{}, saved: map[messages.TopicID]bool{},
 		cycles: cycles{onTarget: map[string]kraft.Group{}, cuts: map[messages.TopicPartition]int64{}},
 	}
 }
@@ -151,6 +155,7 @@ func (f *Feed) Decide(in Input) Decision {
 	if in.Unready == nil && in.Now.Sub(in.ViewAt) > ViewAgeMax {
 		p.Unready = errors.New("the target's metadata is out of date here")
 	}
+	p.awaitRelock()
 	f.blind = p.Unready != nil
 	p.awaitUsableCopy()
 	switch {
@@ -182,6 +187,8 @@ func (p *pass) decide() {
 	p.placeTopics(r)
 	p.send(r)
 	p.deleteTopics()
+	p.replaceTopics()
+	p.rejoinTopics()
 	p.syncConfigs()
 	p.unlockTopics()
 	p.beginRelease()
@@ -236,6 +243,7 @@ const (
 	lanePrefixes
 	laneAdopt
 	laneEarlierGroups
+	laneSave
 	laneDelete
 	laneConfigs
 	laneUnlock

@@ -36,6 +36,9 @@ type original struct {
 // completeAt returns a Unix time in milliseconds, or 0. The target has all records that the source committed to the
 // topic before that time.
 func (f *Feed) completeAt(t topic) int64 {
+	if t.stored.Taken {
+		return 0
+	}
 	at := int64(math.MaxInt64)
 	for tp := range t.partitions {
 		part := f.partitions[partitionKey{t.there.ID, tp.Partition}]
@@ -62,7 +65,7 @@ func (p *pass) syncOriginals() {
 	for _, t := range topics {
 		stored, next := o.known[t.there.ID], p.original(t)
 		hasOtherConfigs := !maps.Equal(stored.Configs, next.Configs) || !maps.Equal(stored.Retention, next.Retention)
-		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0 && next.CompleteAt > 0)
+		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0) != (next.CompleteAt == 0)
 		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
 		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
 		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
@@ -96,10 +99,12 @@ func (p *pass) original(t topic) kraft.Original {
 		o.Unchanged = p.originals.known[t.there.ID].Unchanged
 		return o
 	}
-	if t.adopted != nil && messages.HasRetentionHold(t.there.Configs) {
+	if (t.adopted != nil || t.stored.Taken) && messages.HasRetentionHold(t.there.Configs) {
 		o.Retention = messages.RetentionOf(p.configs(t))
 	}
-	o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
+	if !t.stored.Taken { // a promotion must not make it writable beside this cluster
+		o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
+	}
 	configs := p.configs(t)
 	for key := range targetLock {
 		if value, set := configs[key]; set {

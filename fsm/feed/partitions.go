@@ -330,7 +330,7 @@ func (s step) open(log Log) (PartitionState, error) {
 func (s step) startServing(log Log) {
 	cut, joinAt := s.part.prefix.end, s.part.prefix.end
 	if s.isAlone() {
-		if log.Frozen && s.Stored.Feeds() {
+		if log.Frozen && s.Stored.Feeds() && !s.topic.stored.Taken {
 			return
 		}
 		joinAt = log.Limit

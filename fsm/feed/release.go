@@ -72,7 +72,7 @@ func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
 		switch {
 		case t.state == TopicDraining && p.isComplete(t):
 			ready[t.Name] = true
-		case t.state == TopicDraining, t.state == TopicAwaited, t.state == TopicBlocked:
+		case t.state == TopicDraining, t.state == TopicAwaited, t.state == TopicBlocked, t.state == TopicTaken:
 			incomplete, p.waiting = true, true
 			resultsMissing = resultsMissing || !p.logs.Of[messages.TopicPartition{Topic: t.Name}].Progress
 		}
@@ -185,6 +185,9 @@ func (p *pass) hasLeft(t topic) bool {
 // topics have been handed over.
 func (p *pass) end() {
 	unfinished := func(t topic) bool {
+		if t.state == TopicTaken {
+			return !p.hasLeft(t)
+		}
 		return t.state == TopicAwaited || p.isReturned(t) && t.isLocked() || t.isManaged() && (p.Stored.Feeds() || t.state == TopicReleasing && t.Moves || !p.hasLeft(t))
 	}
 	if slices.ContainsFunc(p.topics, unfinished) || !p.stopGuest() {
@@ -194,7 +197,11 @@ func (p *pass) end() {
 	if strays := p.strays(); len(strays) > 0 {
 		change.Notes = []string{describeStrays(strays, p.guestID)}
 	}
-	remains := func(t topic) bool { return t.Mirrored || t.Moves && t.state != TopicReleased }
+	remains := func(t topic) bool {
+		mayReturn := t.stored.Taken && !t.Retired
+		isMoving := t.Moves && t.state != TopicReleased
+		return t.Mirrored || isMoving || mayReturn
+	}
 	switch o := &p.originals; {
 	case !p.Stored.Feeds() && len(Leftovers(p.Stored)) > 0:
 		p.waiting = true

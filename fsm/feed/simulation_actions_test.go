@@ -92,12 +92,13 @@ func (s *simulation) store(c messages.ChangeTarget) error {
 	if c.Topics != nil {
 		next.Topics = c.Topics
 	}
+	next.Adopted = withAdopted(next.Adopted, c.Adopted)
 	next.CaughtUp = next.CaughtUp || c.CaughtUp
 	if c.Topics != nil || c.Phase != "" || c.CaughtUp {
 		next.Phase, next.Revision = cmp.Or(c.Phase, next.Phase), next.Revision+1
 	}
 	maps.DeleteFunc(next.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
-		return next.Named(tp.Topic).TargetID != s.stored.Named(tp.Topic).TargetID
+		return metadata.EndsLineages(s.stored.Named(tp.Topic), next.Named(tp.Topic))
 	})
 	next.Notes = slices.Concat(next.Notes, c.Notes)
 	s.stored = next
@@ -125,6 +126,8 @@ func (s *simulation) executeOnKafka(action Action) error {
 		}
 	case *Adopt:
 		s.adopt(a)
+	case *SaveTopics:
+		s.saveTopics(a)
 	case *Verify:
 		ours, err := s.readLocal(a.Stored, a.Log.Generation, a.From)
 		if l := k.log(a.Host); err == nil && a.From < l.highWatermark {
@@ -132,9 +135,9 @@ func (s *simulation) executeOnKafka(action Action) error {
 		}
 		return err
 	case *DeleteTopics:
-		for name := range permitted(s, a, a.IDs) {
+		for name, id := range permitted(s, a, a.IDs) {
 			s.touch(a, name)
-			k.deleteTopic(name)
+			s.deleteTopic(name, id)
 		}
 	case *SetConfigs:
 		for _, name := range slices.Concat(slices.Collect(maps.Keys(a.Locks)), slices.Collect(maps.Keys(a.Others))) {

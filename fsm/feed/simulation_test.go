@@ -342,6 +342,7 @@ func (s *simulation) observe() {
 		}
 		logs.Of[tp] = Log{
 			LocalLog: LocalLog{End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.sourceSeenAt().UnixMilli()}, Limit: end, Final: t.Moves, Progress: tp == progress && !s.handback,
+			Frozen:   !t.Mirrored && !t.Moves && s.stored.Named(t.Name).Taken,
 			Verifies: s.verifies, Trusted: s.trusted[tp],
 		}
 	}

@@ -81,7 +81,7 @@ func (p *pass) describe() Status {
 		return s
 	}
 	s.Remaining = p.remaining()
-	s.Findings = slices.Concat(s.Findings, p.describeCatchUp(), p.describeEarlierGroups())
+	s.Findings = slices.Concat(p.describeConflicts(), s.Findings, p.describeCatchUp(), p.describeEarlierGroups())
 	var short protection.Finding
 	if p.Unready == nil {
 		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())
@@ -137,7 +137,7 @@ func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 			if now, exists := f.view.Partitions[tp]; exists && t.isOurs() {
 				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1, min(t.MinISR, len(without(now.Replicas, guest))))
 			}
-			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() {
+			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() && t.state != TopicTaken {
 				part.addProgress(&row)
 			}
 			if t.isFollowed() {

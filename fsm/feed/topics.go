@@ -33,6 +33,7 @@ const (
 	TopicReleased  TopicState = "RELEASED"
 	TopicPromoted  TopicState = "PROMOTED" // the topic was unlocked without this cluster
 	TopicBlocked   TopicState = "BLOCKED"  // the target has another topic of that name
+	TopicTaken     TopicState = "TAKEN"    // the topic has failed over to this cluster, and the target keeps it locked
 	TopicLeaving   TopicState = "LEAVING"  // the target is being removed, and keeps the topic locked
 	TopicAbsent    TopicState = "ABSENT"   // the topic is not on the target, and will not be created
 )
@@ -52,7 +53,7 @@ func (t topic) isFollowed() bool { return t.state == TopicFed || t.state == Topi
 
 // isManaged reports whether the target has the topic, and the guest has yet to hand it over.
 func (t topic) isManaged() bool {
-	return t.isFollowed() || t.state == TopicReleasing || t.state == TopicLeaving
+	return t.isFollowed() || slices.Contains([]TopicState{TopicReleasing, TopicTaken, TopicLeaving}, t.state)
 }
 
 func (t topic) partitions(yield func(messages.TopicPartition) bool) {
@@ -114,6 +115,14 @@ func (t topic) isOurs() bool { return !t.there.ID.IsZero() && t.there.ID == t.st
 
 func (t topic) isLocked() bool { return hasWriteLock(t.there) }
 
+// wasJustCreated reports whether an earlier decision has created the target's topic. A topic that has been locked for its
+// replacement has the retention hold too.
+func (t topic) wasJustCreated() bool {
+	isExpected := t.stored.Name != "" && t.stored.TargetID.IsZero()
+	isHeld := messages.HasRetentionHold(t.there.Configs) && !messages.HasRetentionHold(t.Configs)
+	return isExpected && t.isLocked() && !isHeld
+}
+
 func hasWriteLock(t kraft.Topic) bool {
 	return messages.IsWriteLock(t.Configs[messages.LockSize])
 }
@@ -142,7 +151,9 @@ func (p *pass) classify(t *topic) TopicState {
 		return p.classifyPresent(*t)
 	case stage == messages.TargetReleasing:
 		p.note(t.Name, errors.New("it was deleted on the target during the handover"))
-	case t.stored.Name != "" && t.stored.TargetID.IsZero() && exists && t.isLocked(): // an earlier decision has created it
+	case wanted && p.hasConsent(*t) && !p.isQuarantined(*t):
+		return TopicAwaited
+	case t.wasJustCreated():
 		t.stored.TargetID = t.there.ID
 		return TopicAwaited
 	case p.isQuarantined(*t):
@@ -152,7 +163,11 @@ func (p *pass) classify(t *topic) TopicState {
 		}
 	case !wanted:
 	case exists:
-		p.note(t.Name, errors.New("the target has another topic of that name; "+plan.NameConflictAdvice))
+		if !t.stored.TargetID.IsZero() { // its copy was deleted there, and someone else has used the name
+			t.stored = messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt}
+		}
+		p.note(t.Name, errors.New("the target has another topic of that name; replace it with "+
+			"kagami target add --replace "+t.Name+". Otherwise, "+plan.NameConflictAdvice))
 		return TopicBlocked
 	case p.promoted:
 		p.note(t.Name, errors.New("no topic is created on a target that has been promoted"))
@@ -172,6 +187,8 @@ func (p *pass) classifyPresent(t topic) TopicState {
 		return TopicReleasing
 	case !p.Stored.Feeds():
 		return TopicLeaving
+	case t.stored.Taken:
+		return TopicTaken
 	case t.Moves:
 		return TopicDraining
 	}

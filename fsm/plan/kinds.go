@@ -46,6 +46,8 @@ const (
 	KindTopicChanges     Kind = "topic-changes"
 	KindNoSpareReplica   Kind = "no-spare-replica"
 	KindUnrelated        Kind = "unrelated"
+	KindReplaced         Kind = "replaced"
+	KindDeletedTopics    Kind = "deleted-topics"
 	KindWriters          Kind = "writers"
 	KindLateWriters      Kind = "late-writers"
 	KindOpenTransactions Kind = "open-transactions"
@@ -192,7 +194,7 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindSourceLacksTopic, level: Refusal,
-		meaning: "The new source of a reversal lacks a topic or some of its partitions.",
+		meaning: "The new source of a reversal hides a topic, or lacks some of its partitions.",
 	},
 	{
 		kind: KindLeftOut, level: Note,
@@ -263,7 +265,17 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindUnrelated, level: Refusal,
-		meaning: "A topic of the target has only its name in common with the mirror's.",
+		meaning: "A topic of the target has only its name in common with the mirror's, and `--replace` does " +
+			"not name it.",
+	},
+	{
+		kind: KindReplaced, level: Note,
+		meaning: "A topic of the target is [replaced](../design/reversal.md#replacing-a-topic), because `--replace` " +
+			"names it.",
+	},
+	{
+		kind: KindDeletedTopics, level: Note,
+		meaning: "Topics have been deleted on the new source of a reversal, so Kagami's copies move to the quarantine.",
 	},
 	{
 		kind: KindWriters, level: Refusal,
@@ -312,7 +324,7 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindUnsavedCopy, level: Refusal,
-		meaning: "The quarantine is disabled, so a reversal cannot save what only Kagami has of promoted " +
+		meaning: "The quarantine is disabled, so a reversal cannot save what only Kagami has of promoted or deleted " +
 			"topics.",
 	},
 	{

@@ -50,12 +50,15 @@ func (j *judge) logs() {
 	var olderRecords, olderTopics int64
 	for _, t := range j.Topics {
 		switch {
+		case t.Replace:
+			j.addf(KindReplaced, "topic %s is deleted on the target with its configs and group offsets, after up to %s "+
+				"moved to the quarantine", t.Name, plural.Phrase(t.Log.Own, "record has", "records have"))
 		case j.IsUnrelated(t) && j.Operation == Handback:
 			j.addf(KindUnrelated, "topic %s on the target is unrelated to the one here: it has another ID and no batch "+
-				"in common; delete it there, or leave it out with --topics", t.Name)
+				"in common; %s, or leave it out with --topics", t.Name, replaceAdvice(t.Name))
 		case j.IsUnrelated(t):
-			j.addf(KindUnrelated, "topic %s on the target has no batch in common with the source's; %s",
-				t.Name, NameConflictAdvice)
+			j.addf(KindUnrelated, "topic %s on the target has no batch in common with the source's; %s. Otherwise, %s",
+				t.Name, replaceAdvice(t.Name), NameConflictAdvice)
 		case !t.InUse:
 			j.ownRecords(t)
 			if lost := j.olderRecords(t); lost > 0 {
@@ -152,5 +155,4 @@ func (j *judge) transactions() {
 // NameConflictAdvice says what to do about a topic whose name is taken on the target.
 const NameConflictAdvice = "while the mirror's source is available, you can leave the topic unprotected: " +
 	"add it to mirror.topics.exclude and delete its copy on Kagami. If that source is lost, keep the copy: " +
-	"fail over the other topics with --topics, and then this one with --to kagami. " +
-	"Delete the target's topic only if nobody needs its records"
+	"fail over the other topics with --topics, and then this one with --to kagami"

@@ -174,6 +174,7 @@ func Report(s *Survey) (verdict messages.Verdict, notes []string) {
 			verdict.Refusals = limited(verdict.Refusals, f)
 		}
 	}
+	verdict.Replaceable = s.replaceable()
 	verdict.NotChecked = s.notChecked()
 	return verdict, notes
 }

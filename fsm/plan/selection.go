@@ -69,7 +69,9 @@ type Reversal struct {
 
 	// FoundID is the cluster ID at Source, or empty if it has not responded.
 	FoundID string
-	// Missing has the topics that the new source lacks or hides, and Shrunk those with fewer partitions there.
+	// Deleted has the moved topics that have been deleted on the new source, which may have used their names again.
+	Deleted []string
+	// Missing has the other topics that it lacks or hides, and Shrunk those with fewer partitions there.
 	Missing, Shrunk []string
 	// Taken has the further topics of the new source that the mirror selects, and whose names the new target uses.
 	Taken []string
@@ -109,6 +111,7 @@ func (j *judge) reversal() {
 		j.addf(KindWrongCluster, "the new source %s has the cluster ID %s, and the target had %s; "+
 			"give other settings with --mirror-config", r.Source, r.FoundID, j.SourceID)
 	}
+	j.deletedTopics(r)
 	for _, name := range r.Missing {
 		j.addf(KindSourceLacksTopic, "%s lacks topic %s, or the mirror's user there may not describe it and its "+
 			"configs; grant that, or leave it out with --exclude", r.Source, name)
@@ -119,7 +122,7 @@ func (j *judge) reversal() {
 	}
 	if len(r.Taken) > 0 {
 		j.addf(KindUnrelated, "the mirror would also select these topics, whose names are taken on the target: %s; "+
-			"leave them out with --exclude", messages.ShortList(r.Taken))
+			"leave them out with --exclude, or %s", messages.ShortList(r.Taken), replaceAdvice(r.Taken...))
 	}
 	if r.LacksTarget {
 		j.addf(KindUnreadable, "to feed the former source, add --target %s or its settings in --target-config; "+

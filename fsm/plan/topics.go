@@ -26,6 +26,7 @@ type Topic struct {
 	There       []Partition
 	Unconfirmed bool // the operation is about to start, and the operator has not seen the topic in a plan
 	Tiered      bool
+	Replace     bool // it is quarantined and deleted instead of being adopted
 	Locked      bool
 	InUse       bool // its applications have yet to move away from the target, so the plan is a rehearsal
 	Moved       bool // its applications have moved away from the target
@@ -87,12 +88,12 @@ func (j *judge) suitability(t *Topic) {
 		j.addf(KindTopicRejected, "topic %s: %s", t.Name, t.Err)
 	case t.Unconfirmed:
 		refuse(KindUnconfirmed, "that needs a plan that an operator has confirmed; run kagami target add")
-	case len(t.There) > int(t.Partitions):
-		refuse(KindMorePartitions, "it has %d partitions on the target and %d on %s; add the missing ones on %[3]s",
-			len(t.There), t.Partitions, j.origin())
-	case t.Tiered:
-		refuse(KindTiered, "it uses tiered storage on the target, whose remote segments cannot be truncated; "+
-			"delete it there to have it copied whole")
+	case len(t.There) > int(t.Partitions) && !t.Replace:
+		refuse(KindMorePartitions, "it has %d partitions on the target and %d on %s; add the missing ones on %[3]s, "+
+			"or %s", len(t.There), t.Partitions, j.origin(), replaceAdvice(t.Name))
+	case t.Tiered && !t.Replace:
+		refuse(KindTiered, "it uses tiered storage on the target, whose remote segments cannot be truncated; %s",
+			replaceAdvice(t.Name))
 	case fed >= 0:
 		refuse(KindOtherGuest, "it is fed by the guest %d of another mirror; "+
 			"remove that target, or promote it if its Kagami is lost", t.There[fed].OtherGuests[0])
@@ -128,7 +129,7 @@ func (j *judge) topics() {
 		for _, key := range t.Unsupported {
 			j.addf(KindTopicChanges, "topic %s is created without %s, which the target does not support", t.Name, key)
 		}
-		if n := len(t.There); 0 < n && n < int(t.Partitions) {
+		if n := len(t.There); 0 < n && n < int(t.Partitions) && !t.Replace {
 			j.addf(KindTopicChanges, "topic %s grows from %d to %d partitions on the target, which cannot be undone",
 				t.Name, n, t.Partitions)
 		}

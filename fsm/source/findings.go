@@ -158,6 +158,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, denied, DeniedText),
 		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
+		topicFinding(protection.KindExcluded, l.excludedByName(listing), excludedText),
 		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
 		topicFinding(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
 		l.describeSelection(listing, c.unmatched),
@@ -234,6 +235,9 @@ func topicNote(kind protection.Kind, topics []string, text string) []protection.
 	}
 	return found
 }
+
+const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConfig + " names it; to mirror it, " +
+	"delete any earlier copy here, and run kagami mirror start --topics TOPICS"
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; delete it there, or see docs/how-to/restore-a-deleted-topic.md"
 

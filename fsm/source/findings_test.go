@@ -55,7 +55,7 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		listed, byName map[string]fetch.SourceTopic
 		reversed       bool
 		want           findings
-		// The operator then changes the local topics or excludes "a", which ends the findings.
+		// The operator then changes the local topics or excludes "a", which ends the risks.
 		then    []imageTopic
 		exclude string
 	}{
@@ -82,7 +82,11 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 			require.Equal(t, tc.want, got)
 			require.False(t, pending)
 			got, _ = findingsOf(localOf(t, "a", tc.exclude, tc.then...), listing, checks)
-			require.Empty(t, got)
+			want := findings{}
+			if tc.exclude != "" && len(tc.listed) > 0 {
+				want = only(protection.KindExcluded)
+			}
+			require.Equal(t, want, got)
 		})
 	}
 }

@@ -110,6 +110,21 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	return found
 }
 
+// excludedByName returns the sorted topics of the source that have no copy because an exclude pattern spells out their
+// name. Commands add such patterns for one topic, and they outlast it. listing may be nil.
+func (l Local) excludedByName(listing *Listing) []string {
+	if listing == nil {
+		return nil
+	}
+	names := slices.Compact(slices.Sorted(slices.Values(l.selector.Exclude.Names())))
+	return filter(names, func(name string) bool {
+		there, listed := listing.Topics[name]
+		local := l.Image.Topic(name)
+		hasCopy := local != nil && (local.IsMirrored() || local.IsCopyOf(there.ID))
+		return listed && !hasCopy && name != schemasTopic
+	})
+}
+
 // mayBeAbsent reports whether the operator has accepted that the source deletes a topic.
 func (l Local) mayBeAbsent(name string) bool {
 	return l.ephemeral.Match(name) || l.Image.HasQuarantined(name)

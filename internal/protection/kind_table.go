@@ -65,6 +65,11 @@ var kindTable = []kindInfo{
 		meaning: "A topic is not mirrored only because it matches `__.*`, the default value of `mirror.topics.exclude`.",
 	},
 	{
+		kind: KindExcluded, check: CheckTopics, severity: note,
+		meaning: "The source has a topic that `mirror.topics.exclude` names, as it does after `kagami retire` or " +
+			"`kagami reverse --exclude`. The exclusion also applies to a later topic of the same name.",
+	},
+	{
 		kind: KindLeftover, check: CheckTopics, severity: note,
 		meaning: "The source has only the [copy of a deleted topic](../design/metadata-sync.md#clusters-that-mirror-each-other), and " +
 			"Kagami does not mirror such a copy.",
@@ -102,8 +107,14 @@ var kindTable = []kindInfo{
 		meaning: "Stopped topics accept writes on the target, and are read-only on this cluster.",
 	},
 	{
+		kind: KindTargetConflict, check: CheckTopics, severity: risk, traits: ofTarget | cause,
+		meaning: "The target has another topic with the name of a mirrored one, and gets no group offsets until that is " +
+			"[replaced](../design/reversal.md#replacing-a-topic).",
+	},
+	{
 		kind: KindTargetLeftOut, check: CheckTopics, severity: note, traits: ofTarget,
-		meaning: "Stopped topics accept writes on this cluster instead of the target, because they were stopped while Kagami was not feeding the target.",
+		meaning: "Stopped topics accept writes on this cluster instead of the target, because they have failed over " +
+			"with `--to kagami`, or while Kagami was not feeding the target.",
 	},
 
 	{

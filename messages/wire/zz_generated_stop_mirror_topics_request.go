@@ -40,6 +40,8 @@ type StopMirrorTopicsRequest struct {
 	KeepTopics []string `json:"keepTopics"`
 	// A rewind continues although a log cannot reach the restore point. Tag 2317.
 	AcceptLoss bool `json:"acceptLoss"`
+	// The named topics become writable on this cluster, and stay locked on the mirror's target. Tag 2318.
+	ToKagami bool `json:"toKagami"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -59,6 +61,7 @@ func (m *StopMirrorTopicsRequest) Default() {
 	m.RewindToMs = 0
 	m.KeepTopics = nil
 	m.AcceptLoss = false
+	m.ToKagami = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -127,6 +130,10 @@ func (m *StopMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.AcceptLoss)
 		t.end(2317)
 	}
+	if m.ToKagami {
+		t.buf = kbin.AppendBool(t.buf, m.ToKagami)
+		t.end(2318)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -188,6 +195,9 @@ func (m *StopMirrorTopicsRequest) read(r *reader, v int16) {
 			it.done(r)
 		case 2317:
 			m.AcceptLoss = t.bool()
+			it.done(r)
+		case 2318:
+			m.ToKagami = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

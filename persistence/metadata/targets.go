@@ -113,7 +113,8 @@ func (t *Target) Adoption(name string, id messages.TopicID) *messages.AdoptedTop
 // the partitions that the target had.
 func (t *Target) IsAdopting(stored messages.TargetTopic) bool {
 	adopted := t.Adoption(stored.Name, stored.TargetID)
-	if adopted == nil || !t.Feeds() || stored.Stage != messages.TargetFed {
+	isFed := t.Feeds() && stored.Stage == messages.TargetFed && !stored.Taken
+	if adopted == nil || !isFed {
 		return false
 	}
 	for n := range adopted.Partitions {
@@ -307,18 +308,23 @@ func (t *Target) apply(r *wire.TargetRecord) error {
 		if t.Partitions == nil || t.ID != before.ID {
 			t.Partitions, t.Copies = map[messages.TopicPartition]messages.TargetPartition{}, map[messages.TargetCopy]messages.CopyState{}
 		}
-		// The lineage of a partition ends with its topic on the target.
 		maps.DeleteFunc(t.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
-			return t.Named(tp.Topic).TargetID != before.Named(tp.Topic).TargetID
+			return EndsLineages(before.Named(tp.Topic), t.Named(tp.Topic))
 		})
 	}
 	return nil
 }
 
+// EndsLineages reports whether a change of a stored topic discards the lineages of its partitions. They end with the topic
+// on the target, and with its adoption after it was taken.
+func EndsLineages(before, after messages.TargetTopic) bool {
+	return before.TargetID != after.TargetID || (before.Taken && !after.Taken)
+}
+
 // markFedTopics derives [Topic].Fed from t. The removal of a lost target never ends, and must not suspend retention meanwhile.
 func (b *builder) markFedTopics(t *Target) error {
 	for _, stored := range t.Topics {
-		local, fed := b.img.topics[stored.Name], t.Feeds() && !stored.Stage.Ended()
+		local, fed := b.img.topics[stored.Name], t.Feeds() && !stored.Stage.Ended() && !stored.Taken
 		if local == nil || local.CreatedAt != stored.CreatedAt || local.Fed == fed {
 			continue
 		}

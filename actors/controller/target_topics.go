@@ -1,0 +1,128 @@
+package controller
+
+// Single topics can leave a target that stays the standby of the others, and join it again. See
+// docs/design/target.md#taking-topics-from-the-target.
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// changeTargetTopics passes what a fed target stores about each of the named topics to change, which can forget a topic
+// by returning the zero value. The new revision rejects whatever the feed has decided before.
+func (p *plan) changeTargetTopics(mirror string, names []string, change func(messages.TargetTopic) messages.TargetTopic) {
+	target := p.img.Target(mirror)
+	if !target.Feeds() {
+		return
+	}
+	names = slices.Sorted(slices.Values(names))
+	topics := []messages.TargetTopic{}
+	for _, t := range target.Topics {
+		if _, isNamed := slices.BinarySearch(names, t.Name); isNamed {
+			t = change(t)
+		}
+		if t.Name != "" {
+			topics = append(topics, t)
+		}
+	}
+	if len(names) > 0 {
+		p.addRecords(metadata.TargetRecord(changedTarget(target.Target, messages.ChangeTarget{Topics: topics})))
+	}
+}
+
+// takeFromTarget completes a stop with ToKagami. stopped has the topics that were mirrored until now.
+func (p *plan) takeFromTarget(c messages.StopMirrorTopics, stopped map[string]messages.Desired) {
+	target := p.img.Target(c.Mirror)
+	if !target.Feeds() {
+		return
+	}
+	names := slices.Collect(maps.Keys(stopped))
+	for _, requested := range c.Topics {
+		t, err := p.findMirrorTopic(c.Mirror, requested)
+		if err == nil && target.Moves(t) && target.Topic(t).Stage == messages.TargetFed {
+			p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
+			names = append(names, t.Name)
+		}
+	}
+	p.changeTargetTopics(c.Mirror, names, func(t messages.TargetTopic) messages.TargetTopic {
+		if t.Stage == messages.TargetFed {
+			t.Taken = true
+			t.Rewound = t.Rewound || c.Rewind != nil
+		}
+		return t
+	})
+}
+
+// reclaimTopics makes topics writable that have moved to a target.
+func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
+	for _, name := range c.Topics {
+		t, err := p.findMirrorTopic(c.Mirror, messages.MirrorTopic{Name: name})
+		if err != nil {
+			return err
+		}
+		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
+	}
+	p.changeTargetTopics(c.Mirror, c.Topics, func(t messages.TargetTopic) messages.TargetTopic {
+		t.Taken = true
+		return t
+	})
+	return nil
+}
+
+// rejoinTarget makes the feed adopt topics that had moved to the target. They must be locked there again.
+func (p *plan) rejoinTarget(mirror string, names []string) {
+	p.changeTargetTopics(mirror, names, func(t messages.TargetTopic) messages.TargetTopic {
+		t.Stage = messages.TargetFed
+		t.Taken = true
+		return t
+	})
+}
+
+// forgetMoved is for stopped topics that are mirrored again. Those that may accept writes on the target count as its own
+// from now on, so that no later failover takes them for complete copies, and only an operator can have them replaced.
+func (p *plan) forgetMoved(mirror string, names []string) {
+	p.changeTargetTopics(mirror, names, func(t messages.TargetTopic) messages.TargetTopic {
+		if t.Stage != messages.TargetFed {
+			return messages.TargetTopic{}
+		}
+		return t
+	})
+}
+
+// withAdopted returns the sorted topics of both lists. Those of added replace their namesakes.
+func withAdopted(adopted, added []messages.AdoptedTopic) []messages.AdoptedTopic {
+	all := slices.Concat(added, adopted)
+	slices.SortStableFunc(all, func(a, b messages.AdoptedTopic) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.CompactFunc(all, func(a, b messages.AdoptedTopic) bool { return a.Name == b.Name })
+}
+
+// quarantineDeleted removes the copies of the topics that have been deleted on the new source of a reversal. It returns
+// patterns that select new topics with their names.
+func (p *plan) quarantineDeleted(c messages.ReverseMirror, patterns messages.TopicPatterns) (messages.TopicPatterns, error) {
+	patterns = patterns.Restart(c.Deleted)
+	selector, err := patterns.Compile()
+	if err != nil {
+		return patterns, err
+	}
+	for _, name := range c.Deleted {
+		t := p.img.Topic(name)
+		if t == nil || !p.img.Target(c.Mirror).HasHandedOver(t) {
+			return patterns, fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
+		}
+		note := metadata.QuarantinedTopic{
+			Name: name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal,
+		}
+		p.addRecords(note.Record())
+		p.removeTopic(t)
+		if !selector.Discovers(name) {
+			patterns = patterns.Start([]string{regexp.QuoteMeta(name)}, nil)
+		}
+	}
+	return patterns, nil
+}

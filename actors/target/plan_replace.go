@@ -1,0 +1,130 @@
+package target
+
+// A plan only locks the topics that an operator has agreed to replace, and stores that consent. The feed does the rest.
+
+import (
+	"context"
+	"slices"
+
+	"kagami/actors/guest"
+	"kagami/fetch/kraft"
+	"kagami/fsm/plan"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// planReplacements adds those of the topics to the plan whose namesakes on the target are replaced, and returns the others.
+func (p *planner) planReplacements(ctx context.Context, topics []*metadata.Topic) (others []*metadata.Topic) {
+	var replaced []*metadata.Topic
+	for _, t := range topics {
+		if p.replaces(t) {
+			replaced = append(replaced, t)
+		} else {
+			others = append(others, t)
+		}
+	}
+	p.Passed("the topics to replace", p.surveyReplaced(ctx, replaced))
+	return others
+}
+
+// replaces reports whether the request's consent applies to t. It does not if the topic's history leads to the target's
+// topic, so that repeating a command after a later move replaces nothing.
+func (p *planner) replaces(t *metadata.Topic) bool {
+	there, exists := p.View.Topic(t.Name)
+	if !exists || !slices.Contains(p.req.Replace, t.Name) {
+		return false
+	}
+	hasHandedOver := t.Start.Reversal != nil && t.Start.Reversal.HandedOverBy == there.ID
+	isKnown := hasHandedOver || there.ID == t.SourceID()
+	return !isKnown || p.DescribeTopic(t).CannotBeAdopted()
+}
+
+func (p *planner) surveyReplaced(ctx context.Context, topics []*metadata.Topic) error {
+	if len(topics) == 0 {
+		return nil
+	}
+	originals, err := p.readOriginals(ctx, topics)
+	if err != nil {
+		return err
+	}
+	p.report.Replaced = map[string]messages.TopicID{}
+	for _, t := range topics {
+		c := p.newCandidate(t, originals[t.Name])
+		c.surveyed.Replace = true
+		c.surveyed.Unconfirmed = false
+		if !p.Survey.Admits(c.surveyed) {
+			continue
+		}
+		offsets, err := p.Offsets(ctx, c.leaders)
+		if err != nil {
+			return err
+		}
+		for _, o := range offsets {
+			c.surveyed.Log.Own += o.End - o.Start
+		}
+		p.replaced = append(p.replaced, c.adopted)
+		p.report.Replaced[t.Name] = c.adopted.TargetID
+	}
+	return nil
+}
+
+// comingTopics returns stand-ins for the topics that a reversal will discover, and that are to replace the target's.
+func (p *planner) comingTopics() (topics []*metadata.Topic) {
+	if p.reversal == nil {
+		return nil
+	}
+	for _, name := range p.reversal.Selected {
+		if t := (&metadata.Topic{Name: name, Mirror: p.req.Mirror}); p.replaces(t) {
+			topics = append(topics, t)
+		}
+	}
+	return topics
+}
+
+// findBlocked returns the topics of req.Replace that a fed target is to get, and has not got.
+func findBlocked(image *metadata.Image, req messages.TargetRequest) []*metadata.Topic {
+	target := image.Target(req.Mirror)
+	if !target.Feeds() {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(req.Mirror)), func(t *metadata.Topic) bool {
+		isWanted := t.IsMirrored() || target.Moves(t)
+		return !slices.Contains(req.Replace, t.Name) || !isWanted || !target.Topic(t).TargetID.IsZero()
+	})
+}
+
+// replaceBlocked plans the replacement of topics on the fed target t, and stores it if the request and the plan allow that.
+func (s *Service) replaceBlocked(
+	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
+) (none messages.TargetReport, _ error) {
+	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
+	survey.Fed = &t.Target
+	req.Config = kraft.WithKept(storedSettings(s.node, t.Mirror), nil, nil)
+	p, err := s.newPlanner(ctx, req, survey)
+	if err != nil {
+		return none, err
+	}
+	defer p.Close()
+	p.run(ctx, func(ctx context.Context) {
+		topics := findBlocked(p.image, req)
+		if _, connected := p.Inspect(ctx, guest.Names(topics)); connected {
+			p.Guest = t.Guest
+			p.planReplacements(ctx, topics)
+			p.Passed("the writes to the topics", p.Watch(ctx, func() error { return nil }))
+		}
+	})
+	if mayProceed(req, p.report.Verdict) {
+		if err := p.lockAdopted(ctx); err != nil {
+			return none, err
+		}
+		change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, Replaced: p.report.Replaced}
+		if err := s.node.Apply(ctx, who, change).Err; err != nil {
+			return none, err
+		}
+	}
+	report := s.report(ctx, t.Mirror)
+	report.NewSettings = true
+	report.Verdict = p.report.Verdict
+	report.Notes = p.report.Notes
+	return report, nil
+}
