@@ -173,6 +173,7 @@ var cases = []struct {
 	{"deleted on the source", reverse, "refusal source-lacks-topic", func(s *Survey) { s.Reversal.Missing = names }},
 	{"smaller on the source", reverse, "refusal source-lacks-topic", func(s *Survey) { s.Reversal.Shrunk = names }},
 	{"name taken", reverse, "refusal unrelated", func(s *Survey) { s.Reversal.Taken = names }},
+	{"deleted on the source", reverse, "note deleted-topics", func(s *Survey) { s.Reversal.Deleted = names }},
 	{"no settings", reverse, "refusal unreadable", func(s *Survey) { s.Reversal.LacksTarget = true }},
 
 	{"new topic", plans, "", created},
@@ -198,6 +199,7 @@ var cases = []struct {
 	})},
 
 	{"unrelated topic", plans, "refusal unrelated", log(Log{Compared: true, Own: 1})},
+	{"replaced topic", plans, "note replaced", topic(func(t *Topic) { t.Replace = true })},
 	{"empty unrelated topic", add, "", log(Log{Compared: true})},
 	{"empty unrelated topic", handback, "refusal unrelated", log(Log{Compared: true})},
 	{"no batch left in common", reverse, "", topic(func(t *Topic) {
