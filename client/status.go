@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/fsm/cycle"
 	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -45,6 +46,8 @@ func (e Exposure) IsHealthy() bool {
 // TopicStatus is the status of one mirror topic.
 type TopicStatus struct {
 	Name string `json:"topic"`
+	// State says where the topic's writes belong. It is empty while the mirror's coordinator does not respond.
+	State cycle.State `json:"state,omitempty"`
 	Exposure
 }
 
@@ -78,6 +81,8 @@ type MirrorStatus struct {
 	Details         []DescribedPartition `json:"-"` // sorted by topic and partition
 	// Suspended has the partitions of the other topics that are paused or held.
 	Suspended []DescribedPartition `json:"-"`
+	// Cycle has the positions of the selected topics, or is nil while the mirror's coordinator does not respond.
+	Cycle cycle.Positions `json:"-"`
 
 	view protection.View
 }
@@ -229,6 +234,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	if report != nil {
 		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
 		m.Points, m.Target = report.Points, report.Target
+		m.Cycle = report.Cycle
 	}
 	m.Findings = append(m.Findings, findReplaced(d.Partitions, topics)...)
 	var total protection.Summary
@@ -252,7 +258,9 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 			}
 			total.Merge(sum)
 			sum.AddTopic(report, partitions[0].Topic)
-			m.Topics, m.Details = append(m.Topics, TopicStatus{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
+			name := partitions[0].Topic
+			m.Topics = append(m.Topics, TopicStatus{Name: name, State: m.Cycle[name].State, Exposure: exposure(sum, lag)})
+			m.Details = append(m.Details, partitions...)
 			lastKnownLag += lag
 		} else {
 			m.Suspended = append(m.Suspended, slices.DeleteFunc(slices.Clone(partitions), func(p DescribedPartition) bool { return !p.IsSuspended() })...)

@@ -442,6 +442,8 @@ type ChangeTarget struct {
 	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for each.
 	Partitions []TargetPartition `json:",omitempty"`
 	Copies     []CopyChange      `json:",omitempty"`
+	// Promoted names topics that were unlocked after the target had ended. It excludes all other changes.
+	Promoted []string `json:",omitempty"`
 }
 
 // TargetConnection says how a target is reached.

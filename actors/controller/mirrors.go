@@ -149,6 +149,8 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 			err = fmt.Errorf("%w: %s", messages.ErrTopicExists, t.Name)
 		} else if c.CreateOnly && selector.SkipsAfterStop(t.Name) {
 			err = fmt.Errorf("%w: a stop that matches topic %s came after its discovery", messages.ErrBeingStopped, t.Name)
+		} else if refusal := CheckStart(p.img, c, t.Name, 0); refusal != nil {
+			err = refusal
 		} else if item, err = p.startTopic(&desired, t, selector.Exclude); err != nil {
 			p.records = p.records[:before]
 		} else {
@@ -161,6 +163,7 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		p.items = append(p.items, item)
 	}
 	p.forgetMoved(c.Mirror, restarted)
+	p.resumeTarget(c.Mirror, desired.changed)
 	return p.storePatterns(m, patterns.Restart(restarted))
 }
 
@@ -353,7 +356,7 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	}
 	t := p.img.Topic(requested.Name)
-	if err := cmp.Or(CheckAdoptable(t, requested), checkNotMoved(p.img.Target(w.mirror), t)); err != nil {
+	if err := CheckAdoptable(t, requested); err != nil {
 		return item, err
 	}
 	if entry, ok := exclude.MatchedBy(requested.Name); ok {

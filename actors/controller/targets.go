@@ -52,6 +52,7 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	if former == nil || former.ID != c.TargetID {
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
 	}
+	p.noteFirstSource(m)
 	if err := cmp.Or(CheckNoGuest(p.img, c.Mirror), p.replaceSource(m, c.Source, former.ClusterID)); err != nil {
 		return err
 	}
@@ -112,6 +113,9 @@ func (p *plan) replaceSource(m *metadata.Mirror, settings map[string]string, clu
 
 // changeTarget updates a running target.
 func (p *plan) changeTarget(c messages.ChangeTarget) error {
+	if len(c.Promoted) > 0 {
+		return p.notePromoted(c)
+	}
 	stored := p.img.Target(c.Mirror)
 	switch {
 	case stored == nil || stored.ID != c.ID || stored.Phase.Ended():
@@ -136,7 +140,7 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 		return nil
 	}
 	next := &metadata.Target{Target: changedTarget(stored.Target, c)}
-	hasTakenOver := slices.ContainsFunc(next.Topics, func(t messages.TargetTopic) bool { return t.Stage.Ended() })
+	hasTakenOver := slices.ContainsFunc(next.Topics, func(t messages.TargetTopic) bool { return t.Stage != messages.TargetFed })
 	switch {
 	case next.Phase.Ended() && (hasTakenOver || metadata.WasReversed(p.img.TopicsOfMirror(c.Mirror))): // a reversal needs them
 	case next.Phase.Ended():
@@ -200,12 +204,4 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 		t.Address, t.Controllers = c.Connection.Address, c.Connection.Controllers
 	}
 	return t
-}
-
-// checkNotMoved returns an error if t, which may be nil, is writable on the mirror's target. The target could not follow it again.
-func checkNotMoved(target *metadata.Target, t *metadata.Topic) error {
-	if target.Feeds() && t != nil && target.Topic(t).Stage == messages.TargetReleased {
-		return fmt.Errorf("%w: topic %s has moved to the target of mirror %s; to mirror it again, first delete it there and here", messages.ErrInvalidRequest, t.Name, target.Mirror)
-	}
-	return nil
 }

@@ -1,6 +1,7 @@
 package mirrorservice
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/fetch"
+	"kagami/fsm/cycle"
 	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -49,7 +51,27 @@ func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) [
 			checks[i].RemovedRecords, checks[i].Err = combinePlans(rows[t.Name], len(image.Topic(t.Name).Partitions), cmd.Force)
 		}
 	}
+	keepFailoversWhole(image, cmd, rows, checks)
 	return checks
+}
+
+// keepFailoversWhole refuses the idle topics of a failover if clients have written to others of the request here. Their
+// applications run on this cluster, so the start is no undo.
+func keepFailoversWhole(
+	image *metadata.Image, cmd messages.StartMirrorTopics, rows map[string][]messages.PlannedStart, checks []messages.StartCheck,
+) {
+	written := map[int64]bool{} // by the time of the stop
+	for name, partitions := range rows {
+		hasWrites := slices.ContainsFunc(partitions, func(p messages.PlannedStart) bool { return p.Refused })
+		if stop := image.Topic(name).Stop; hasWrites && stop.Failover {
+			written[stop.At] = true
+		}
+	}
+	for i, requested := range cmd.Topics {
+		if t := image.Topic(requested.Name); t != nil && written[t.Stop.At] {
+			checks[i].Err = cmp.Or(checks[i].Err, controller.CheckStart(image, cmd, t.Name, cycle.Written))
+		}
+	}
 }
 
 // combinePlans returns how many records a start would truncate from all partitions of a topic, or
@@ -108,7 +130,8 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 		if loop == nil {
 			loop = mirrors.CheckLoop(source.Name)
 		}
-		if check.Err = controller.CheckAdoptable(t, source); check.Err != nil {
+		check.Err = cmp.Or(controller.CheckStart(image, cmd, source.Name, 0), controller.CheckAdoptable(t, source))
+		if check.Err != nil {
 			continue
 		}
 		if errors.Is(loop, fetch.ErrMirrorLoop) || errors.Is(loop, fetch.ErrWrongCluster) {

@@ -11,6 +11,8 @@ import (
 	"kagami/actors/guest"
 	"kagami/cluster/disk"
 	"kagami/fetch/kraft"
+	"kagami/fsm/cycle"
+	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
@@ -216,9 +218,6 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 		if t.Topic(local).Stage == messages.TargetPromoted {
 			r.Target.Promoted = append(r.Target.Promoted, local.Name)
 		}
-		if isUnadopted(t, local) {
-			r.Target.Unadopted = append(r.Target.Unadopted, local.Name)
-		}
 		if t.KeepsEarlierCopy(local) {
 			r.Target.Adopting = append(r.Target.Adopting, local.Name)
 		}
@@ -246,14 +245,6 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 	}
 }
 
-// isUnadopted reports whether a topic belongs in [protection.Target].Unadopted.
-func isUnadopted(t *metadata.Target, local *metadata.Topic) bool {
-	adopted := t.Adoption(local.Name, t.Topic(local).TargetID)
-	wasRemovedEarly := !t.Feeds() && !t.CaughtUp
-	isCatchingUp := local.IsMirrored() && local.Start.ByReversal() && local.Start.OffsetsPending != 0
-	return adopted != nil && wasRemovedEarly && isCatchingUp
-}
-
 // describeStages returns the findings about the topics that have left the feed, or are leaving it.
 func describeStages(image *metadata.Image, t *metadata.Target, problem string) []protection.Finding {
 	pending := protection.Finding{Kind: protection.KindTargetPending, Risk: true, Text: "stopped here, and not writable on the target " + t.Address + " yet"}
@@ -266,7 +257,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	moved := protection.Finding{Kind: protection.KindTargetMoved, Text: "writable on the target " + t.Address + ", and read-only here"}
 	promoted := protection.Finding{
 		Kind: protection.KindTargetPromoted, Risk: true,
-		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, remove the target, and otherwise delete all promoted topics there to have them copied again",
+		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, use kagami reverse, and otherwise delete all promoted topics there to have them copied again",
 	}
 	if t.Phase.Ended() {
 		promoted.Text = "unlocked on the target without this cluster, so a failover leaves each topic read-only here"
@@ -275,16 +266,16 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target"}
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
 		var f *protection.Finding
-		switch stage := t.Topic(local).Stage; {
-		case t.Moves(local) && (stage == messages.TargetReleased || stage == messages.TargetPromoted && t.Phase.Ended()):
+		switch p := locate.Topic(image, t.Mirror, local, 0); {
+		case p.State == cycle.OnTarget:
 			f = &moved
-		case stage == messages.TargetPromoted && !local.IsMirrored() && !local.IsWriteFenced() && !local.Stop.Retired:
+		case p.State == cycle.Split && !p.Has(cycle.Retired):
 			f = &split
-		case stage == messages.TargetPromoted && (!t.Phase.Ended() || local.IsMirrored()):
+		case p.State == cycle.Promoted:
 			f = &promoted
 		case t.Moves(local):
 			f = &pending
-		case !local.IsMirrored() && stage == messages.TargetFed && !local.IsWriteFenced():
+		case p.State == cycle.OnKagami:
 			f = &leftOut
 		default:
 			continue

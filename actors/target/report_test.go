@@ -96,14 +96,3 @@ func TestCheckOfUsersDescribesTheTarget(t *testing.T) {
 		})
 	}
 }
-
-func TestTargetThatIsRemovedEarlyInAReversalMayBeInUse(t *testing.T) {
-	target := &metadata.Target{Target: messages.Target{
-		Phase: messages.TargetRemoved, Topics: []messages.TargetTopic{{Name: "t"}}, Adopted: []messages.AdoptedTopic{{Name: "t"}},
-	}}
-	local := &metadata.Topic{Name: "t", Mirror: "m", Desired: messages.DesiredActive}
-	local.Start = metadata.TopicStart{Reversal: &messages.TopicReversal{}, OffsetsPending: 1}
-	require.True(t, isUnadopted(target, local))
-	local.Start.OffsetsPending = 0
-	require.False(t, isUnadopted(target, local), "this cluster has become the standby")
-}

@@ -87,6 +87,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	var workers sync.WaitGroup
 	workers.Go(func() { s.supervise(ctx) })
 	workers.Go(func() { s.watch(ctx) })
+	workers.Go(func() { s.watchPromotions(ctx) })
 	s.closers = []func(){stop, cancel, workers.Wait, s.node.Store.Subscribe(func(d metadata.Delta) {
 		if d.Targets || d.Old.Offset() < 0 {
 			wakeup.Send(s.wake)

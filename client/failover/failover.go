@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
+	"kagami/fsm/cycle"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/escape"
@@ -319,6 +320,7 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 	for _, topic := range stopped {
 		awaited := isMoveTo(m.Target, moves[topic]) && (m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
 		switch {
+		case op.leftAlone[topic] && m.Cycle[topic].Has(cycle.Retired): // nobody expects it to become writable
 		case fences[topic] != "":
 			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. Only if that cluster is lost, delete its config %s, "+
 				"and do without the records that it has accepted since", topic, fences[topic], config.MirrorWriteFence)

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
+	"kagami/fsm/cycle"
 	"kagami/internal/escape"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -61,16 +62,15 @@ func explainTaken(topics []messages.TargetTopic, taken []string) string {
 
 // checkUsableCopy fails if the usable copy is the target's earlier one, unless the operator has chosen this cluster.
 func (op *operation) checkUsableCopy(m client.MirrorStatus) error {
-	switch t := m.Target; {
-	case op.ToKagami:
-	case t.Fed() && len(t.Adopting) > 0: // unlike other obstacles, this one would never pass
-		return newError(ErrStopPending, t.Adopting,
-			"nothing was changed, because %s. To make the topics writable here instead, add --to kagami", t.Obstacle())
-	case t.MayBeInUse():
-		return newError(ErrMovedAway, t.Unadopted, "nothing was changed, because the removed target %s has the usable copy, "+
-			"and may have been promoted. Only if it has not, add --to kagami to make the topics writable here", escape.OneLine(t.Address))
+	row, topics := m.Cycle.Refused(cycle.Failover)
+	if op.ToKagami || !row.Refuses() {
+		return nil
 	}
-	return nil
+	kind := ErrMovedAway
+	if m.Target.Fed() {
+		kind = ErrStopPending
+	}
+	return newError(kind, topics, "nothing was changed, because %s", row.Refusal)
 }
 
 // DescribeStall says in one line why the stuck target of m could not take over, and what the operator can do. The text

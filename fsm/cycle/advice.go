@@ -1,6 +1,9 @@
 package cycle
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // Condition says when a step is right. Only the operator can tell whether it holds. The values appear in JSON, and
 // docs/reference/checks.md explains them.
@@ -52,16 +55,18 @@ type Advice struct {
 // Advise returns the first advice that applies to any topic, and the sorted names of the topics that it applies to. It
 // returns no topics if nothing is left to do but wait.
 func Advise(ps Positions) (Advice, []string) {
+	all := slices.Collect(maps.Values(ps))
 	for _, a := range advice {
-		topics := ps.Where(func(p Position) bool {
-			counts := !p.Has(Retired) || a.If.Has(Retired) || slices.Contains(returning, p.State)
-			return counts && a.admits(p)
-		})
-		if len(topics) > 0 {
-			return a, topics
+		if slices.ContainsFunc(all, a.appliesTo) {
+			return a, ps.Where(a.appliesTo)
 		}
 	}
 	return Advice{}, nil
+}
+
+func (a *Advice) appliesTo(p Position) bool {
+	counts := !p.Has(Retired) || a.If.Has(Retired) || slices.Contains(returning, p.State)
+	return counts && a.admits(p)
 }
 
 var (
@@ -172,5 +177,6 @@ var urgentAdvice = []Advice{
 	},
 	{from(Fed).with(SourceDown), Urgent, failOver, stayHere},
 	{from(Mirrored).with(SourceDown), Urgent, failOver, none},
+	{from(returning...).with(Aborting), Urgent, Step{Remove, Always, "The return cannot finish, so end it"}, none},
 	{from(SwitchingBack), Urgent, Step{Switchover, Always, "Wait until the topics accept writes"}, abort},
 }

@@ -42,8 +42,8 @@ type Guard struct {
 }
 
 func (g Guard) admits(p Position) bool {
-	hasState := g.From == nil || slices.Contains(g.From, p.State)
-	return hasState && p.Has(g.If) && p.Facts&g.Unless == 0
+	hasFacts := p.Has(g.If) && p.Facts&g.Unless == 0
+	return hasFacts && (g.From == nil || slices.Contains(g.From, p.State))
 }
 
 // Row says what commands do to a topic. It accepts them if To is set, refuses them if Refusal is set, and otherwise

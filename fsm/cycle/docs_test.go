@@ -20,7 +20,7 @@ var factNames = map[Facts]string{
 	KagamiSource: "source is Kagami", TargetStuck: "target stuck", Deleted: "deleted on the source",
 	Recreated: "recreated on the source", Conflict: "name taken on the target", SourceInUse: "source in use",
 	Untouched: "no writes since the move", Written: "writes since the move", SomeMoved: "topics on the target",
-	SomeBehind: "topics left behind", SomeReturning: "a return is running",
+	SomeBehind: "topics left behind", SomeReturning: "a return is running", Aborting: "return failed",
 }
 
 func describe(facts Facts) (names []string) {

@@ -66,7 +66,7 @@ var meanings = []meaning{
 	{Split, Kagami, None, "The topic has moved to Kagami, and was also promoted on the target."},
 	{Returning, Kagami, Source, "A return copies the topic to Apache Kafka."},
 	{ReturnReady, Kagami, Source, "The return has caught up."},
-	{SwitchingBack, None, Source, "The return has paused the writes, and hands the topic over."},
+	{SwitchingBack, None, Source, "The return verifies its copy, pauses the writes and hands the topic over."},
 	{Returned, Source, None, "The return has finished, and nothing copies the topic yet."},
 	{FailingBack, Kagami, Source, "The source is Kagami too, and mirrors the topic from here."},
 	{FailedBack, Source, None, "A switchover on the source has set the write fence here."},
@@ -114,6 +114,8 @@ const (
 	CopiedBack
 	// CaughtUp means that the topic's return could be switched over.
 	CaughtUp
+	// Aborting means that the topic's return has failed, or is being removed.
+	Aborting
 	// TargetStuck means that the target could not take the topic over at present.
 	TargetStuck
 	// Deleted means that the source has deleted the topic.

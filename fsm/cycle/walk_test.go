@@ -130,6 +130,8 @@ func (w world) accidents() (next []world) {
 		become(s, SourceInUse)
 	case Adopting: // the KIP's --stop is never refused
 		become(Moving, Incomplete)
+	case Returning:
+		become(s, Aborting)
 	case ReturnReady: // an interrupted switchover
 		become(SwitchingBack, 0)
 	case FailingBack: // a switchover without --reverse
@@ -165,24 +167,27 @@ func reachable() []world {
 }
 
 func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
-	reached, used := map[State]bool{}, map[string]bool{}
+	reached, used := map[State]bool{}, map[int]bool{}
+	proven := map[world]bool{}
 	for _, w := range reachable() {
 		reached[w.topics[0].State] = true
 		for _, outage := range []Facts{0, SourceDown} {
 			w.mirror |= outage
 			ps := w.positions()
 			a, topics := Advise(ps)
-			used[fmt.Sprint(a.Guard)] = true
+			used[slices.IndexFunc(advice, func(b Advice) bool {
+				return a.If == b.If && a.Unless == b.Unless && slices.Equal(a.From, b.From)
+			})] = true
 			for _, topic := range topics {
 				requireSafe(t, w, ps[topic], a.Next)
 				requireSafe(t, w, ps[topic], a.Otherwise)
 			}
-			requireLeadsHome(t, w)
+			requireLeadsHome(t, w, proven)
 		}
 	}
 	require.Len(t, reached, len(meanings))
-	for _, a := range advice {
-		require.True(t, used[fmt.Sprint(a.Guard)], "never advised: %+v", a)
+	for i, a := range advice {
+		require.True(t, used[i], "never advised: %+v", a)
 	}
 }
 
@@ -211,12 +216,15 @@ func requireSafe(t *testing.T, w world, p Position, s Step) {
 }
 
 // requireLeadsHome takes one step, lets the source return, and then follows the advice without retiring a topic.
-func requireLeadsHome(t *testing.T, w world) {
+// proven has the worlds for which that has succeeded.
+func requireLeadsHome(t *testing.T, start world, proven map[world]bool) {
 	t.Helper()
 	const stepsMax = 30
 	var path []any
+	w := start
 	for range stepsMax {
-		if w.isHome() {
+		if proven[w] || w.isHome() {
+			proven[start] = true
 			return
 		}
 		ps := w.positions()

@@ -3,10 +3,12 @@ package protection
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"kagami/fsm/cycle"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
@@ -127,6 +129,8 @@ type Report struct {
 	// Target is set if the mirror has had a target.
 	Target *Target `json:",omitempty"`
 	Return *Return `json:",omitempty"`
+	// Cycle says where the writes of each topic belong.
+	Cycle cycle.Positions `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.
@@ -182,6 +186,8 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 	out := *r
 	out.Findings, out.Target = nil, r.Target.selected(match)
 	out.Return = r.Return.selected(match)
+	out.Cycle = maps.Clone(r.Cycle)
+	maps.DeleteFunc(out.Cycle, func(topic string, _ cycle.Position) bool { return !match(topic) })
 	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool { return !slices.ContainsFunc(p.Topics, match) })
 	for _, f := range r.Findings {
 		if len(f.For) > 0 {

@@ -22,9 +22,6 @@ type Target struct {
 	Doubt string `json:"doubt,omitempty"`
 	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever getting this cluster's.
 	Adopting []string `json:"adoptingTopics,omitempty"`
-	// Unadopted lists the topics that it was about to adopt in a reversal when it was removed, until this cluster has caught
-	// up with them. It has their usable copy, and this cluster cannot see whether it has been promoted since.
-	Unadopted []string `json:"unadoptedTopics,omitempty"`
 	// Remaining is what the adopted topics lack once this cluster's copy is the usable one, until they are complete.
 	Remaining Remaining `json:"remaining,omitzero"`
 	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says nothing about them.
@@ -48,9 +45,6 @@ func (r Remaining) String() string {
 
 // IsIncomplete reports whether a failover to t, which may be nil, would first have to finish an adoption.
 func (t *Target) IsIncomplete() bool { return t.Fed() && t.Remaining.Partitions > 0 }
-
-// MayBeInUse reports whether t, which may be nil, has been removed so that the applications can continue on it.
-func (t *Target) MayBeInUse() bool { return t != nil && len(t.Unadopted) > 0 }
 
 // DescribeUsableCopy returns the note that says which cluster has the usable copy during an adoption, or nothing.
 func (t *Target) DescribeUsableCopy() []Finding {
@@ -91,7 +85,6 @@ func (t *Target) selected(match func(topic string) bool) *Target {
 	out := *t
 	out.Stuck = slices.DeleteFunc(slices.Clone(t.Stuck), func(topic string) bool { return !match(topic) })
 	out.Adopting = slices.DeleteFunc(slices.Clone(t.Adopting), func(topic string) bool { return !match(topic) })
-	out.Unadopted = slices.DeleteFunc(slices.Clone(t.Unadopted), func(topic string) bool { return !match(topic) })
 	out.Promoted = slices.DeleteFunc(slices.Clone(t.Promoted), func(topic string) bool { return !match(topic) })
 	return &out
 }
@@ -156,105 +149,4 @@ func AddLags(a, b int64) int64 {
 		return -1
 	}
 	return a + b
-}
-
-// onTarget returns the situation of a mirror whose stopped topics move to its target, or have moved there.
-func (a adviser) onTarget() (Situation, bool) {
-	t := a.Report.Target
-	if t == nil {
-		return Situation{}, false
-	}
-	if f, split := Find(a.Report.Findings, KindTargetSplit); split {
-		topics, named := topicPatterns(f.Topics)
-		if !named {
-			topics = cmp.Or(a.Selection, ".*")
-		}
-		return Situation{
-			Name: BothWritable, Sentence: "This cluster and the target " + t.Address + " both accept writes to " + f.subject() + ", and neither gets those of the other. Move all applications to one of them now.",
-			Next: a.step("Once they run on one cluster, and you have copied what only the other has, acknowledge this", "retire", "--topics", topics),
-		}, true
-	}
-	if f, promoted := Find(a.Report.Findings, KindTargetPromoted); promoted {
-		s := Situation{Name: SituationName(AtRisk), Sentence: sentence(f.String()), Next: a.step("If the applications run on the target, stop feeding it", "target remove")}
-		if t.Phase.Ended() {
-			s.Next = a.step("If the applications run on the target, stop mirroring", "failover", a.selected()...)
-		}
-		return s, true
-	}
-	if f, pending := Find(a.Report.Findings, KindTargetPending); pending {
-		s := Situation{Name: FailingOver, Sentence: sentence(f.String())}
-		if t.Fed() {
-			s.Next, s.Otherwise = a.step("Wait until the target accepts writes", "failover", a.selected()...), a.toKagami()
-			s = a.duringAdoption(s)
-		}
-		return s, true
-	}
-	if a.Summary.Partitions == 0 || a.Summary.FailedOver < a.Summary.Partitions {
-		return Situation{}, false
-	}
-	moved, found := Find(a.Report.Findings, KindTargetMoved)
-	here, someHere := Find(a.Report.Findings, KindTargetLeftOut)
-	s := Situation{Name: MovedToTarget, Sentence: "Run the applications of " + moved.subject() + " on " + t.Address + ", and keep them away from the source."}
-	if someHere {
-		s.Sentence += " Those of " + here.subject() + " run on this cluster."
-	}
-	switch _, unretired := Find(a.Report.Findings, KindStopped); {
-	case unretired:
-		s.Sentence += " You have no standby: nothing copies what they write there. See docs/how-to/kafka-standby.md#after-a-failover."
-		s.Next = a.reverse()
-		s.Otherwise = a.step("If the topics need no standby, or have another one, retire them", "retire", "--topics", cmp.Or(a.Selection, ".*"))
-	case t.Phase == messages.TargetFinished && !someHere:
-		s.Sentence += " They no longer need Kagami."
-		s.Otherwise = a.step("To keep the former source as their standby, with --target or --target-config the first time", "reverse")
-	}
-	return s, found
-}
-
-// reverse returns the step that makes the former source the standby. Like onSource, it assumes that the source needs a
-// login if this cluster does.
-func (a adviser) reverse() *Step {
-	const purpose = "To mirror from there, with the former source as the standby, or with --no-target while that is down"
-	if a.conn.isSecured() {
-		return a.step(purpose, "reverse", "--target-config", "FILE")
-	}
-	return a.step(purpose+"; add --target-config if it needs a login", "reverse", "--target", a.Source)
-}
-
-// hasMoved reports whether a topic accepts writes on the target, so that no way back leads from this cluster's copy.
-func (a adviser) hasMoved(topic string) bool {
-	moved, _ := Find(a.Report.Findings, KindTargetMoved)
-	return moved.Names(topic)
-}
-
-// duringAdoption adapts the advice for a failover to a target that is adopting topics.
-func (a adviser) duringAdoption(s Situation) Situation {
-	switch t := a.Report.Target; {
-	case t.Fed() && len(t.Adopting) > 0 && s.Name == FailingOver:
-		s.Sentence += " It cannot take over, because mirroring stopped before this cluster had a complete copy."
-		s.Next = a.step("To continue with this cluster's copy, remove the target", "failover --to kagami", a.selected()...)
-		s.Otherwise = nil
-		return s
-	case t.Fed() && len(t.Adopting) > 0:
-		s.Next = a.step("If the source is lost, and the applications are to continue on the target with its earlier records", "target remove")
-	case t.MayBeInUse():
-		s.Sentence += " The removed target " + t.Address + " has the usable copy, without the source's later writes. " +
-			"Once it has been promoted, do not fail over, but protect it with a new mirror."
-		s.Next = &Step{
-			Purpose: "Promote it, unless you have done so; use --target-config if it needs a login",
-			Command: CommandLine("target promote", "--target", t.Address, "--accept-data-loss"),
-		}
-		s.Otherwise = a.step("Only if it has not been promoted, continue here instead", "failover --to kagami", a.selected()...)
-		return s
-	case t.IsIncomplete():
-		s.Sentence += " " + sentence(t.Remaining.String())
-	default:
-		return s
-	}
-	s.Otherwise = a.toKagami()
-	s.Otherwise.Purpose = "To continue here instead, remove the target and make the topics writable"
-	return s
-}
-
-func (a adviser) toKagami() *Step {
-	return a.step("If the target is lost, remove it and make the topics writable here", "failover --to kagami", a.selected()...)
 }

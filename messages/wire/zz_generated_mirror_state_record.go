@@ -44,6 +44,8 @@ type MirrorStateRecord struct {
 	Risks []MirrorStateRecordRisk `json:"risks"`
 	// The source has auto.create.topics.enable=true. Tag 0.
 	SourceAutoCreates bool `json:"sourceAutoCreates"`
+	// The source's cluster ID before the first reversal; empty if there was none. Tag 1.
+	FirstSource string `json:"firstSource"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -67,6 +69,7 @@ func (m *MirrorStateRecord) Default() {
 	m.MassDeletionOfUsers = false
 	m.Risks = nil
 	m.SourceAutoCreates = false
+	m.FirstSource = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -117,6 +120,10 @@ func (m *MirrorStateRecord) append(dst []byte, v int16) []byte {
 	if m.SourceAutoCreates {
 		t.buf = kbin.AppendBool(t.buf, m.SourceAutoCreates)
 		t.end(0)
+	}
+	if m.FirstSource != "" {
+		t.buf = appendString(t.buf, m.FirstSource, true)
+		t.end(1)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -175,6 +182,9 @@ func (m *MirrorStateRecord) read(r *reader, v int16) {
 		switch it.tag {
 		case 0:
 			m.SourceAutoCreates = t.bool()
+			it.done(r)
+		case 1:
+			m.FirstSource = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -172,6 +172,8 @@ type MirrorState struct {
 	Declared *Declaration // nil until a declaration is applied
 	// FormerSource is the value that mirror.source.cluster.id had when it was last cleared. See [Image.SourceOf].
 	FormerSource string
+	// FirstSource is the cluster ID of the source before the first reversal, or empty if there was none.
+	FirstSource string
 	// SourceSince is a metadata offset. Topics that were created before it may be copies from another cluster than the source.
 	SourceSince int64
 	// SourceAutoCreates is the source's auto.create.topics.enable, which a failover must know without the source.
@@ -194,6 +196,7 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
 	r.FormerSource, r.SourceSince, r.SourceAutoCreates = s.FormerSource, s.SourceSince, s.SourceAutoCreates
+	r.FirstSource = s.FirstSource
 	for _, k := range s.Risks.List() {
 		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: k.Topics, Groups: k.Groups})
 	}
@@ -223,6 +226,7 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	}
 	outage := messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}
 	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource, SourceSince: r.SourceSince, SourceAutoCreates: r.SourceAutoCreates}
+	m.State.FirstSource = r.FirstSource
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
 	}

@@ -1,0 +1,141 @@
+package target
+
+// A promotion happens without this cluster. A running feed notices it, and this file does so once the target has been
+// removed. It also has the cleanup with which a reversal then begins.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors/guest"
+	"kagami/fetch/kraft"
+	"kagami/fsm/cycle"
+	"kagami/fsm/cycle/locate"
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	promotionInterval = 2 * time.Second
+	promotionTimeout  = 5 * time.Second
+	cleanupTimeout    = 30 * time.Second
+)
+
+// watchPromotions looks for promotions of removed targets while this node is the controller, until ctx ends.
+func (s *Service) watchPromotions(ctx context.Context) {
+	for clock.Tick(ctx, s.node.Clock, promotionInterval) == nil {
+		if !s.node.IsController() {
+			continue
+		}
+		for _, m := range s.node.Store.Image().Mirrors() {
+			s.notePromotions(ctx, m.Name)
+		}
+	}
+}
+
+// mayBePromoted returns the topics that a removed target has kept locked, and that an operator has a reason to promote.
+// While this cluster follows a running source, an unlocked copy there says nothing about the applications.
+func mayBePromoted(image *metadata.Image, mirror string) []string {
+	t := image.Target(mirror)
+	if t == nil || t.Phase != messages.TargetRemoved {
+		return nil
+	}
+	states := []cycle.State{cycle.Unadopted, cycle.Stranded}
+	if image.Mirror(mirror).State.Outage.Down() {
+		states = append(states, cycle.Mirrored)
+	}
+	return slices.DeleteFunc(locate.Mirror(image, mirror, nil).In(states...), func(name string) bool {
+		stored := t.Topic(image.Topic(name))
+		adopted := t.Adoption(name, stored.TargetID)
+		unlockedByRemoval := adopted != nil && !adopted.HandedOver && len(t.Partitions) == 0
+		return stored.TargetID.IsZero() || stored.Stage.Ended() || unlockedByRemoval
+	})
+}
+
+// notePromotions stores which topics have been unlocked on a mirror's removed target, if that responds.
+func (s *Service) notePromotions(ctx context.Context, mirror string) {
+	image := s.node.Store.Image()
+	names := mayBePromoted(image, mirror)
+	if len(names) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, promotionTimeout, messages.ErrTimedOut)
+	defer cancel()
+	t := image.Target(mirror)
+	unlocked, err := s.findUnlocked(ctx, t, names)
+	if len(unlocked) > 0 {
+		err = s.node.Apply(ctx, messages.Requester{}, messages.ChangeTarget{Mirror: mirror, ID: t.ID, Promoted: unlocked}).Err
+	}
+	if err != nil {
+		s.node.Log.Debug("cannot check the removed target", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+	}
+}
+
+func (s *Service) findUnlocked(ctx context.Context, t *metadata.Target, names []string) ([]string, error) {
+	cluster, err := kraft.NewCluster(ctx, connectionOf(storedSettings(s.node, t.Mirror)), s.node.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer cluster.Close()
+	found, err := cluster.Topics(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	configs, err := cluster.TopicConfigs(ctx, names, messages.LockSize)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(names, func(name string) bool {
+		isSameTopic := found.Topics[name].ID == t.Named(name).TargetID
+		return !isSameTopic || configs[name].Err != nil || messages.IsWriteLock(configs[name].Overrides[messages.LockSize])
+	}), nil
+}
+
+// finishPromotion removes the target and stops its promoted topics, which stay read-only here. It returns once both
+// have finished, and can be repeated.
+func (s *Service) finishPromotion(ctx context.Context, who messages.Requester, t *metadata.Target, topics []string) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, cleanupTimeout, messages.ErrTimedOut)
+	defer cancel()
+	if t.Feeds() {
+		remove := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, Phase: messages.TargetRemoving}
+		if err := s.node.Apply(ctx, who, remove).Err; err != nil {
+			return fmt.Errorf("remove the promoted target: %w", err)
+		}
+	}
+	stop := messages.StopMirrorTopics{Mirror: t.Mirror, AtMillis: s.node.Clock.Now().UnixMilli()}
+	for _, name := range topics {
+		stop.Topics = append(stop.Topics, messages.MirrorTopic{Name: name})
+	}
+	if err := s.node.Apply(ctx, who, stop).Failure(); err != nil {
+		return fmt.Errorf("stop the promoted topics: %w", err)
+	}
+	for s.node.Store.Image().Target(t.Mirror).Runs() || len(findStopping(ctx, s.node, topics)) > 0 {
+		if s.node.Clock.Sleep(ctx, superviseInterval) != nil {
+			return fmt.Errorf("%w: the cleanup after the promotion continues; see kagami target status", context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
+// findStopping returns the partitions of the topics that have not finished their stop.
+func findStopping(ctx context.Context, node *guest.Service, topics []string) (stopping []messages.TopicPartition) {
+	var partitions []messages.TopicPartition
+	for _, name := range topics {
+		if t := node.Store.Image().Topic(name); t != nil {
+			for n := range int32(len(t.Partitions)) {
+				partitions = append(partitions, messages.TopicPartition{Topic: name, Partition: n})
+			}
+		}
+	}
+	for i, res := range ReadLogs(ctx, node, partitions) {
+		if res.Err != nil || !res.Value.Writable {
+			stopping = append(stopping, partitions[i])
+		}
+	}
+	return stopping
+}

@@ -1,0 +1,238 @@
+package protection
+
+// This file connects a report to package cycle: it takes the observed facts from the findings, and puts the table's
+// advice into words and command lines.
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+
+	"kagami/fsm/cycle"
+	"kagami/messages"
+)
+
+// factsOfKinds has the kinds of findings that the cycle's advice resolves, with what each says about its topics.
+var factsOfKinds = map[Kind]cycle.Facts{
+	KindStopped:   0,
+	KindDeleted:   cycle.Deleted,
+	KindRecreated: cycle.Recreated,
+	KindReversed:  cycle.CopiedBack,
+}
+
+// Observer returns a function that returns what r has observed about a topic.
+func (r *Report) Observer() func(topic string) cycle.Facts {
+	_, isDown := Find(r.Findings, KindSourceDown)
+	shared := cycle.SourceDown.If(isDown) | cycle.KagamiSource.If(r.Source == SourceKagami)
+	shared |= cycle.TargetStuck.If(r.Target.IsStuck())
+	if r.Return.Runs() {
+		shared |= cycle.CaughtUp.If(r.Return.Ready) | cycle.Aborting.If(r.Return.Failed)
+	}
+	own := map[string]cycle.Facts{}
+	for _, f := range r.Findings {
+		for _, topic := range f.Topics {
+			own[topic] |= factsOfKinds[f.Kind]
+		}
+	}
+	return func(topic string) cycle.Facts { return shared | own[topic] }
+}
+
+// follow returns s with the steps of the cycle's advice, and with the name and the sentence that the topics' state
+// calls for.
+func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situation {
+	if name, text := a.describe(advice, topics); name != "" {
+		s.Name = name
+		s.Sentence = text
+	}
+	s.Next = a.render(advice, advice.Next, topics)
+	s.Otherwise = a.render(advice, advice.Otherwise, topics)
+	return s
+}
+
+// describe returns nothing if the mirror's level says enough.
+func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, string) {
+	subject, p := Finding{Topics: topics}.subject(), a.Report.Cycle[topics[0]]
+	switch {
+	case advice.If.Has(cycle.Deleted):
+		return TopicDeleted, "The source no longer has " + subject + ", and the copy here is kept read-only."
+	case advice.If.Has(cycle.Recreated):
+		return TopicRecreated, "The source has deleted " + subject + " and used the name again. " +
+			"The new records are not mirrored, so groups that write them may skip work after a failover."
+	}
+	switch p.State {
+	case cycle.Split:
+		return BothWritable, "This cluster and the target " + a.target() + " both accept writes to " + subject +
+			", and neither gets those of the other. Move all applications to one of them now."
+	case cycle.Promoted:
+		return MovedToTarget, "The target " + a.target() + " was unlocked without this cluster, and accepts writes to " +
+			subject + ". You have no standby: nothing copies what applications write there."
+	case cycle.Moving, cycle.Releasing, cycle.Stranded:
+		pending, _ := Find(a.Report.Findings, KindTargetPending)
+		return FailingOver, sentence(pending.String())
+	case cycle.Returning:
+		return Returning, a.returnAddress() + " is catching up with " + subject + ". " + duringReturn
+	case cycle.ReturnReady:
+		return ReadyToSwitch, a.returnAddress() + " has caught up with " + subject + ". " + duringReturn
+	case cycle.SwitchingBack:
+		return Returning, "A switchover is moving " + subject + " to " + a.returnAddress() + "."
+	case cycle.Returned, cycle.FailedBack:
+		return NoStandby, "Run the applications of " + subject + " on " + a.Source + ". " + noStandby
+	case cycle.OnTarget, cycle.OnKagami, cycle.FailingBack, cycle.Elsewhere:
+		if a.hasStopped() {
+			return a.describeMove(p, subject)
+		}
+	case cycle.Mirrored, cycle.Fed, cycle.Adopting, cycle.Unadopted:
+	}
+	return "", ""
+}
+
+const (
+	noStandby    = "You have no standby: nothing copies what they write there."
+	duringReturn = "Applications write here until the switchover, and are not protected. Retention is paused meanwhile."
+)
+
+// describeMove describes a mirror that copies nothing any more.
+func (a adviser) describeMove(p cycle.Position, subject string) (SituationName, string) {
+	stopped, counts := Find(a.Report.Findings, KindStopped)
+	switch {
+	case p.State == cycle.OnTarget:
+		return MovedToTarget, a.describeOnTarget(counts)
+	case p.State == cycle.Elsewhere:
+		return NoStandby, "The applications of " + subject + " have moved to another cluster. " + noStandby
+	case p.State == cycle.FailingBack:
+		return FailingBack, "The topics have failed over to this cluster, and the source is copying them back."
+	case stopped.Risk:
+		return SourceIsBack, "The topics have failed over to this cluster and the source is running, " +
+			"so keep clients away from it until you have returned them."
+	case counts && a.Summary.Risk == "":
+		return SituationName(FailedOver), "The topics accept writes on this cluster, " +
+			"so start the applications here and keep them away from the source if it returns."
+	}
+	return "", ""
+}
+
+// describeOnTarget says where the applications run. needsStandby is false after a switchover or a retirement.
+func (a adviser) describeOnTarget(needsStandby bool) string {
+	moved := Finding{Topics: a.Report.Cycle.In(cycle.OnTarget)}
+	text := "Run the applications of " + moved.subject() + " on " + a.target() + ", and keep them away from the source. "
+	here := Finding{Topics: a.Report.Cycle.Where(func(p cycle.Position) bool {
+		return p.State == cycle.OnKagami && !p.Has(cycle.Retired)
+	})}
+	switch {
+	case len(here.Topics) > 0:
+		return text + "Those of " + here.subject() + " run on this cluster. " + noStandby
+	case needsStandby || a.Report.Target.Fed():
+		return text + noStandby
+	}
+	return text + noStandby + " They no longer need Kagami, unless you want one."
+}
+
+func (a adviser) target() string { return cmp.Or(a.Report.Target, &Target{}).Address }
+
+func (a adviser) returnAddress() string {
+	return cmp.Or(a.Report.Return, &Return{Address: a.Source}).Address
+}
+
+// render returns the command line of a step of the advice for the topics, or nil if there is no step.
+func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *Step {
+	if step.Command == "" {
+		return nil
+	}
+	out := &Step{Purpose: step.Purpose, When: step.When}
+	for _, topic := range topics {
+		if loss := cycle.Decide(a.Report.Cycle[topic], step.Command).GivesUp; loss != "" {
+			out.GivesUpRecords = true
+			out.Purpose = step.Purpose + "; this gives up " + loss
+		}
+	}
+	out.Command = a.commandLine(advice, step.Command, topics)
+	runsElsewhere := step.Command == cycle.FailBack || step.Command == cycle.SwitchBack
+	if runsElsewhere && a.conn.isSecured() {
+		out.Purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
+	}
+	if step.Command == cycle.Promote {
+		out.Purpose += "; use --target-config if it needs a login"
+	}
+	return out
+}
+
+func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []string) string {
+	state := a.Report.Cycle[topics[0]].State
+	optional, required := a.selectTopics(advice, topics)
+	here := func(command string, args ...string) string { return a.conn.Command(command, a.Mirror, args...) }
+	switch c {
+	case cycle.Failover, cycle.Switchover:
+		return here(string(c), append(optional, "--to", a.destination(state))...)
+	case cycle.ToKagami:
+		if advice.If.Has(cycle.Deleted) { // the topics that share its transactions stay where they are
+			optional = append(optional, "--latest")
+		}
+		return here("failover", append(optional, "--to", "kagami")...)
+	case cycle.Reclaim:
+		return here("failover", append(optional, "--to", "kagami", "--accept-data-loss")...)
+	case cycle.Reverse, cycle.NoTarget:
+		if state.Writes() == cycle.Target { // an exchange of the source takes all of them
+			optional, _ = a.selectTopics(advice, a.Report.Cycle.Where(func(p cycle.Position) bool {
+				return p.State.Writes() == cycle.Target && !p.Has(cycle.Retired)
+			}))
+		}
+		return here(string(c), optional...)
+	case cycle.Quarantine:
+		return here("retire", append([]string{"--quarantine"}, required...)...)
+	case cycle.Retire, cycle.Start, cycle.ForceStart:
+		return here(string(c), required...)
+	case cycle.Replace:
+		return here("target add", "--replace", messages.FormatList(topics))
+	case cycle.Remove:
+		return here(string(c), "--target", a.destination(state))
+	case cycle.Promote:
+		return CommandLine(string(c), "--target", a.target(), "--accept-data-loss")
+	case cycle.Wait:
+		return here("status", append(optional, "--wait", "24h")...)
+	case cycle.FailBack:
+		return a.onSource("mirror create", []string{"--mirror", "back", "--source", a.conn.Bootstrap},
+			"--mirror-config", "HERE.properties")
+	case cycle.SwitchBack:
+		return a.onSource("switchover", append(optional, "--reverse"),
+			"--source-config", cmp.Or(a.conn.CommandConfig, "HERE.properties"), "--reverse-config", "MIRROR.properties")
+	case cycle.Undo, cycle.Rewind, cycle.AddTarget:
+	}
+	return here(string(c), optional...)
+}
+
+// destination returns the value of --to that moves a topic to its standby, or finishes such a move.
+func (a adviser) destination(s cycle.State) string {
+	if s.Standby() == cycle.Kagami {
+		return "kagami"
+	}
+	if s.Standby() == cycle.Source {
+		return a.returnAddress()
+	}
+	return a.target()
+}
+
+// selectTopics returns the arguments that select the topics, for a command whose default is all topics, and for one
+// that has no default.
+func (a adviser) selectTopics(advice cycle.Advice, topics []string) (optional, required []string) {
+	counted := a.Report.Cycle.Where(func(p cycle.Position) bool { return !p.Has(cycle.Retired) })
+	concernsSingleTopics := advice.If&(cycle.Deleted|cycle.Recreated) != 0
+	if slices.Equal(topics, counted) && !concernsSingleTopics {
+		return a.selected(), []string{"--topics", cmp.Or(a.Selection, ".*")}
+	}
+	var patterns []string
+	for _, topic := range topics {
+		patterns = append(patterns, regexp.QuoteMeta(topic))
+	}
+	named := []string{"--topics", messages.FormatList(patterns)}
+	return named, named
+}
+
+// onSource returns a command that runs against the source. If this cluster needs a login, the source is assumed to
+// need one too, and ifSecured is added.
+func (a adviser) onSource(command string, args []string, ifSecured ...string) string {
+	words := slices.Concat([]string{"-b", a.Source}, args)
+	if a.conn.isSecured() {
+		words = slices.Concat(words, []string{"--command-config", "SOURCE.properties"}, ifSecured)
+	}
+	return CommandLine(command, words...)
+}
