@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/messages/batch"
 )
 
 // readWaitMillis is the maximum wait of a Fetch that reads batches for a comparison of the logs. It
@@ -75,6 +76,18 @@ func (s *Source) SampleBatches(ctx context.Context, tp messages.TopicPartition, 
 		return nil, err
 	}
 	return log.readBatches(ctx, offset, sampleBytes)
+}
+
+// HasRecords is [batch.HasRecords] for the offsets [from, to) of a partition. Offsets that have been deleted count as
+// records.
+func (s *Source) HasRecords(ctx context.Context, tp messages.TopicPartition, from, to int64) (bool, error) {
+	found, err := batch.HasRecords(from, to, func(offset int64) ([]byte, error) {
+		return s.SampleBatches(ctx, tp, offset)
+	})
+	if errors.Is(err, kerr.OffsetOutOfRange) {
+		return true, nil
+	}
+	return found, err
 }
 
 // redialingBroker repeats a read-only request once if its connection was closed. The

@@ -28,6 +28,8 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"ResumeMirrorTopics":   decodeCommand[ResumeMirrorTopics],
 		"UpdateMirrorState":    decodeCommand[UpdateMirrorState],
 		"UpdateTopicStarts":    decodeCommand[UpdateTopicStarts],
+		"UpdateOldSources":     decodeCommand[UpdateOldSources],
+		"UndoFailover":         decodeCommand[UndoFailover],
 		"BumpLeaderEpochs":     decodeCommand[BumpLeaderEpochs],
 		"AllocateProducerIDs":  decodeCommand[AllocateProducerIDs],
 		"RegisterNode":         decodeCommand[RegisterNode],

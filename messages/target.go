@@ -279,6 +279,10 @@ const (
 	TargetAdd    TargetAction = "add" // also replaces the settings of a target that is being fed
 	TargetStatus TargetAction = "status"
 	TargetRemove TargetAction = "remove"
+	// TargetUndo undoes the move of Topics, which must have taken no writes since. The mirror need not have a target.
+	// TargetPlanUndo only checks that. The report has nothing but the refusals.
+	TargetUndo     TargetAction = "undo"
+	TargetPlanUndo TargetAction = "plan-undo"
 	// TargetThrottle changes the throttle.
 	TargetThrottle TargetAction = "throttle"
 	// TargetReclaim makes topics that have moved writable on this cluster, without what the target has accepted since.
@@ -316,6 +320,9 @@ type TargetRequest struct {
 	Reverse *ReverseOptions `json:"reverse,omitempty"`
 	// Decisions applies to a switchover, and to a request with Reverse that concerns a return.
 	Decisions Decisions `json:"decisions,omitempty"`
+
+	// LockOutWriters lets a plan or an addition lock topics that clients still use on the target.
+	LockOutWriters bool `json:"lockOutWriters,omitempty"`
 
 	// Force makes a removal end at once, without cleaning up the target.
 	Force bool `json:"force,omitempty"`

@@ -21,6 +21,8 @@ type TopicStop struct {
 	// its groups, configs and log start return. AcceptsLoss lets it become writable although a log cannot reach the point.
 	RewindTo          int64
 	Kept, AcceptsLoss bool
+	// OldSource is nil until the source has been read since the stop.
+	OldSource *OldSource
 }
 
 // Covers reports whether the partition was stopped. One that was added later has never been mirrored.

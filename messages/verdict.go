@@ -11,6 +11,8 @@ type Verdict struct {
 	Losses   []string   `json:"losses,omitempty"`
 	// Replaceable names the refused topics that [TargetRequest].Replace would admit, in order.
 	Replaceable []string `json:"replaceable,omitempty"`
+	// Writers means that a refusal is about live clients, which [TargetRequest].LockOutWriters overrides.
+	Writers bool `json:"writers,omitempty"`
 	// NotChecked names the checks that a refusal kept from running. They may find further refusals.
 	NotChecked []string `json:"notChecked,omitempty"`
 }

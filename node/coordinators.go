@@ -87,7 +87,8 @@ func (n *Node) stateReplica(tp messages.TopicPartition) (lifecycle.Replica, erro
 func (n *Node) startGuests(ctx context.Context) (err error) {
 	host := listener.Host{Node: n.cfg.NodeID, Listeners: n.cfg.listeners, Advertised: n.cfg.Advertised, Security: n.listenerSecurity()}
 	n.guests, err = guest.New(guest.Config{
-		Node: n.cfg.NodeID, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
+		OldSourceClients: n.mirroring.OldSourceClients,
+		Node:             n.cfg.NodeID, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
 		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
 		Submit:       n.controller.Submit, IsLive: n.members.IsLive,
 		NodeConfigs: func() map[string]string {

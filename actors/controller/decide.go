@@ -81,6 +81,8 @@ func (p *plan) run(cmd messages.Command) {
 		p.runIfMirroringEnabled(func() error { return p.updateMirrorState(c) })
 	case messages.UpdateTopicStarts:
 		p.updateTopicStarts(c)
+	case messages.UpdateOldSources:
+		p.updateOldSources(c)
 	case messages.BumpLeaderEpochs:
 		p.fail(p.bumpEpochs(c)) // allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps
 	case messages.AllocateProducerIDs:

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"kagami/fetch"
 	"kagami/fetch/kraft"
@@ -20,8 +19,6 @@ import (
 )
 
 const (
-	// quietPeriod is how long a plan watches the target's topics for writes.
-	quietPeriod = 3 * time.Second
 	// createRecordsMax limits the metadata records that one CreateTopics request would need. Kafka refuses more than
 	// 10,000, even if it only validates.
 	createRecordsMax = 5000
@@ -137,39 +134,6 @@ func ShorterLimit(m *metadata.Mirror, own config.Values, others ...map[string]st
 		}
 	}
 	return ""
-}
-
-// Watch looks for writes and open transactions in the admitted topics that are no longer in use. It runs compare
-// meanwhile, and takes at least three seconds if there are such topics.
-func (p *Plan) Watch(ctx context.Context, compare func() error) error {
-	var leaders []kraft.Replica
-	for _, t := range p.Survey.Topics {
-		if !t.InUse && p.Survey.Admits(t) {
-			leaders = append(leaders, p.Leaders(t)...)
-		}
-	}
-	before, err := p.Offsets(ctx, leaders)
-	if err != nil {
-		return err
-	}
-	quietUntil := p.Clock.Now().Add(quietPeriod)
-	if err := compare(); err != nil || len(leaders) == 0 {
-		return err
-	}
-	if err := p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())); err != nil {
-		return err
-	}
-	after, err := p.Offsets(ctx, leaders)
-	if err != nil {
-		return err
-	}
-	surveyed := p.SurveyedTopics()
-	for tp, now := range after {
-		log := &surveyed[tp.Topic].Log
-		log.Written = log.Written || now.End != before[tp].End
-		log.Open = log.Open || now.Stable < now.End
-	}
-	return p.surveyTransactions(ctx)
 }
 
 func (p *Plan) surveyTransactions(ctx context.Context) error {

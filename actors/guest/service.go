@@ -16,6 +16,7 @@ import (
 	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch/kraft"
+	"kagami/fsm/plan"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
@@ -59,6 +60,8 @@ type Config struct {
 
 	Groups Groups
 	Shares Shares
+	// OldSourceClients returns what has been seen of the topics of a mirror that have left the cluster with an ID.
+	OldSourceClients func(ctx context.Context, mirror, clusterID string) map[string]plan.Clients
 	// Listen starts the Kafka server from which the target's brokers fetch.
 	Listen func(context.Context, messages.Guest, kraft.ListenerSettings, *Broker) (Listener, error)
 

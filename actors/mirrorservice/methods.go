@@ -35,6 +35,7 @@ func (n *Node) Routes() []bus.Route {
 		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions), namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
 		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions), actors.ListMirrors.Route(n.listMirrors),
 		actors.PartitionRanges.Route(n.partitionRanges), listSuspects.Route(n.localSuspects),
+		oldSourceClients.Route(n.localOldSourceClients),
 		actors.Horizon.Route(func(_ context.Context, q *pb.HorizonQuery) (*pb.Horizon, error) {
 			return n.Mirrors.Horizon(q.GetMirror())
 		}),

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -81,6 +82,8 @@ type Node struct {
 	states   coordinator.Client
 	cancels  []func()
 	clients  atomic.Pointer[ClientCoordinators]
+
+	oldSources sync.Map // of *oldSourceWatch, by mirror
 }
 
 // NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
@@ -137,6 +140,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	n.cancels = append(n.cancels,
 		stopSkipping,
 		n.trackProgress(ctx),
+		n.watchOldSources(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)

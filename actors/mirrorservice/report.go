@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"kagami/fsm/cycle/locate"
+	"kagami/fsm/oldsource"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -74,6 +75,7 @@ func (n *Node) Report(name string) *protection.Report {
 		// After a failover from a lost source, there is nothing left to protect.
 		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && mayTakeWrites)
 	}
+	r.Findings = append(oldsource.Findings(m, topics), r.Findings...) // they are more urgent than the stop itself
 	n.config.Targets.AddToReport(r, image, name, n.config.Clock.Now(), n.ProtectionLimits().RPO)
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)

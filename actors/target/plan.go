@@ -40,6 +40,7 @@ func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest, su
 		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image(), partial: map[string]bool{}}
+	survey.LockOutWriters = req.LockOutWriters
 	if p.Plan, err = s.node.NewPlan(ctx, survey, req.Config); err != nil {
 		return nil, err
 	}

@@ -179,6 +179,11 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 			return err
 		}
 	}
+	for _, c := range candidates {
+		for _, counts := range c.counts {
+			c.surveyed.Log.NewestAt = max(c.surveyed.Log.NewestAt, counts.NewestAt)
+		}
+	}
 	return nil
 }
 
@@ -262,11 +267,11 @@ func (c *candidate) summarize() messages.PlannedAdoption {
 		counts := c.counts[i]
 		SurveyLog(&c.surveyed.Log, a, counts)
 		sum.ToSend += counts.ToSend
-		sum.NewestAt = max(sum.NewestAt, counts.NewestAt)
 		if a.Keeps() {
 			sum.Kept += a.At - a.Start
 		}
 	}
+	sum.NewestAt = c.surveyed.Log.NewestAt
 	sum.Quarantined = c.surveyed.Log.Own
 	sum.Replaced = c.surveyed.Log.Replaced
 	return sum

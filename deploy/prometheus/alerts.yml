@@ -63,6 +63,12 @@ groups:
         annotations:
           summary: "The applications of mirror {{ $labels.mirror }} could not continue on its target ({{ $labels.kind }}). kagami status says why."
           runbook_url: docs/how-to/alerts.md#kagamitargetnotready
+      - alert: KagamiOldSourceInUse
+        expr: max by (job, mirror) (kagami_mirror_findings{kind=~"old-source-.*", severity="risk"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients have used the old source of mirror {{ $labels.mirror }} since its topics moved."
+          runbook_url: docs/how-to/alerts.md#kagamioldsourceinuse
       - alert: KagamiProgressAheadOfResults
         expr: max by (job, mirror) (kagami_mirror_findings{kind="progress-ahead"}) > 0
         labels: {severity: critical}

@@ -140,6 +140,20 @@ tests:
       - {alertname: KagamiTargetNotReady, eval_time: 12m}
   - interval: 1m
     input_series:
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="old-source-writes", severity="risk"}', values: _x5 2x4 stale}
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="old-source-commits", severity="note"}', values: 1x14}
+    alert_rule_test:
+      - {alertname: KagamiOldSourceInUse, eval_time: 4m}
+      - alertname: KagamiOldSourceInUse
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kagami, mirror: dr}
+            exp_annotations:
+              summary: Clients have used the old source of mirror dr since its topics moved.
+              runbook_url: docs/how-to/alerts.md#kagamioldsourceinuse
+      - {alertname: KagamiOldSourceInUse, eval_time: 12m}
+  - interval: 1m
+    input_series:
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b1", reason="source-deleted"}', values: 0x59}
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b1", reason="source-diverged"}', values: _x20 1x39}
       - {series: 'kagami_quarantine_entries{job="kagami", instance="b2", reason="source-diverged"}', values: 4x59}

@@ -436,6 +436,30 @@ func (c *Cluster) LogEnd(ctx context.Context, r Replica) (int64, error) {
 	return ends[r.TopicPartition], err
 }
 
+// LockedEnds returns the log end offsets of leaders, which include the records above the high watermark. It fails until
+// each of them knows that its topic is locked.
+func (c *Cluster) LockedEnds(ctx context.Context, leaders []Replica) (map[messages.TopicPartition]int64, error) {
+	var errs []error
+	byBroker(leaders, func(broker int32, indexes []int) {
+		var topics []string
+		for _, i := range indexes {
+			topics = append(topics, leaders[i].Topic)
+		}
+		topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+		configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
+		for i := 0; i < len(topics) && err == nil; i++ {
+			if !messages.IsWriteLock(configs[i][messages.LockSize]) {
+				err = fmt.Errorf("broker %d has not yet locked topic %s", broker, topics[i])
+			}
+		}
+		errs = append(errs, err)
+	})
+	if err := cmp.Or(errs...); err != nil {
+		return nil, err
+	}
+	return c.listOffsets(ctx, leaders, debugger, latest, 0)
+}
+
 // Replica IDs of ListOffsets. A follower responds only to debugger.
 const consumer, debugger = -1, -2
 

@@ -49,7 +49,7 @@ const (
 	KindReplaced         Kind = "replaced"
 	KindDeletedTopics    Kind = "deleted-topics"
 	KindWriters          Kind = "writers"
-	KindLateWriters      Kind = "late-writers"
+	KindLockedOut        Kind = "locked-out"
 	KindOpenTransactions Kind = "open-transactions"
 	KindTargetBehind     Kind = "target-behind"
 	KindOwnRecords       Kind = "own-records"
@@ -279,15 +279,12 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindWriters, level: Refusal,
-		meaning: "Producers write to a topic of the target whose applications are not known to have moved.",
+		meaning: "[Clients still use](../design/reversal.md#live-clients) a topic that would be locked and truncated. " +
+			"Only `--lock-out-writers` overrides this.",
 	},
 	{
-		kind: KindLateWriters, level: Note,
-		meaning: "Producers still write to a topic of the target after its applications have moved.",
-		except: exception{
-			in: Handback, level: Refusal,
-			reason: "A handback locks a topic only if its log still ends where the plan has found it.",
-		},
+		kind: KindLockedOut, level: Note,
+		meaning: "`--lock-out-writers` has overridden the refusal `writers`.",
 	},
 	{
 		kind: KindOpenTransactions, level: Risk,

@@ -19,12 +19,14 @@ type Log struct {
 	Compared bool
 	Related  bool // the logs have a batch in common
 	Behind   bool // the target has lost records that were mirrored from it
-	Written  bool // a log has grown during the survey
+	Written  bool // a log has got records during the survey
 	Open     bool // a log ends in an open transaction
 	// Replaced is a clause that says why a partition keeps none of its records, or is empty.
 	Replaced string
 	// Own counts the records after the divergence, which only the target has.
 	Own int64
+	// NewestAt is the timestamp of the last of them in Unix milliseconds, or 0.
+	NewestAt int64
 	// KeptOlder and ReplacedOlder count the older records of which the target may have the only copy, in the partitions
 	// that keep their logs and in the others.
 	KeptOlder, ReplacedOlder int64
@@ -119,26 +121,6 @@ func (j *judge) olderRecords(t *Topic) int64 {
 		return replaced
 	}
 	return replaced + kept
-}
-
-func (j *judge) writers() {
-	const writing = "producers are writing to these topics on the target; "
-	var late, others []string
-	for _, t := range j.Topics {
-		switch {
-		case !t.Log.Written, t.InUse, t.WasFed: // a locked topic grows only by markers
-		case t.Moved:
-			late = append(late, t.Name)
-		default:
-			others = append(others, t.Name)
-		}
-	}
-	j.addTopics(KindWriters, others, writing+"stop them first, unless the applications are meant to run there")
-	outcome := "they are locked out, and their records are quarantined too"
-	if KindLateWriters.levelIn(j.Operation) == Refusal {
-		outcome = "stop them first"
-	}
-	j.addTopics(KindLateWriters, late, writing+outcome)
 }
 
 func (j *judge) transactions() {

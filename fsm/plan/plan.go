@@ -172,6 +172,7 @@ func Report(s *Survey) (verdict messages.Verdict, notes []string) {
 			verdict.Losses = append(verdict.Losses, f.String())
 		case Refusal:
 			verdict.Refusals = limited(verdict.Refusals, f)
+			verdict.Writers = verdict.Writers || f.Kind == KindWriters
 		}
 	}
 	verdict.Replaceable = s.replaceable()

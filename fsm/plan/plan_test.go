@@ -206,9 +206,10 @@ var cases = []struct {
 		t.Log = Log{Compared: true, Own: 1}
 		t.Known = true
 	})},
-	{"written", add, "refusal writers", log(Log{Written: true})},
-	{"written", reverse, "note late-writers", log(Log{Written: true})},
-	{"written", handback, "refusal late-writers", log(Log{Written: true})},
+	{"written", plans, "refusal writers", log(Log{Written: true})},
+	{"locked out", plans, "note locked-out", both(log(Log{Written: true}), lockOut)},
+	{"slow writer", plans, "refusal writers", clients(Clients{Active: true, IdleFor: time.Minute, Pause: time.Minute})},
+	{"stopped writer", plans, "", clients(Clients{Active: true, IdleFor: silenceMin, Pause: time.Second})},
 	{"open transaction", feeds, "risk open-transactions", log(Log{Open: true})},
 	{"open transaction", handback, "refusal open-transactions", log(Log{Open: true})},
 	{"transaction without records", feeds, "risk open-transactions", func(s *Survey) { s.Transactions = names }},

@@ -18,6 +18,8 @@ type Survey struct {
 	Fed *messages.Target
 	// HasAuthorizer and NoQuarantine describe this cluster.
 	HasAuthorizer, NoQuarantine bool
+	// LockOutWriters is the operator's consent to lock topics that clients still use.
+	LockOutWriters bool
 
 	Reversal  *Reversal
 	Selection Selection

@@ -40,6 +40,7 @@ type Topic struct {
 	// ShorterLimit names a retention limit that is not copied, and is lower on this cluster or its source.
 	ShorterLimit string
 	Log          Log
+	Clients      Clients
 }
 
 // Partition is the state of a partition on the target.

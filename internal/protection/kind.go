@@ -51,6 +51,8 @@ const (
 	KindNoPoint                Kind = "no-consistent-point"
 	KindNotStarted             Kind = "not-started"
 	KindOffsetsPending         Kind = "offsets-pending"
+	KindOldSourceCommits       Kind = "old-source-commits"
+	KindOldSourceWrites        Kind = "old-source-writes"
 	KindOtherMirror            Kind = "other-mirror"
 	KindUnchecked              Kind = "permissions-unchecked"
 	KindPointHeld              Kind = "point-held"

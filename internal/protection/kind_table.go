@@ -11,6 +11,16 @@ var kindTable = []kindInfo{
 			"[retired](commands.md#kagami-retire) or excluded, and it does not count during a failback or a handback.",
 	},
 	{
+		kind: KindOldSourceWrites, check: CheckTopics, severity: risk, waivable: true,
+		meaning: "A topic has taken records on the [old source](../design/protection.md#the-old-source) since it has " +
+			"moved. The risk lasts until a reversal, an undo or a waiver, which covers only that move.",
+	},
+	{
+		kind: KindOldSourceCommits, check: CheckOffsets, severity: risk, waivable: true,
+		meaning: "A group has committed on the [old source](../design/protection.md#the-old-source) since its topics " +
+			"have moved. The risk ends like `old-source-writes`.",
+	},
+	{
 		kind: KindSkipped, check: CheckTopics, severity: risk, traits: notCopied | retirable,
 		meaning: "A source topic has not been started, because it matches the pattern of an earlier stop.",
 	},

@@ -131,6 +131,9 @@ type Report struct {
 	Return *Return `json:",omitempty"`
 	// Cycle says where the writes of each topic belong.
 	Cycle cycle.Positions `json:",omitempty"`
+	// Unwritten has the sorted topics whose move can be undone. They are known to have taken no writes since, and the
+	// source still serves them.
+	Unwritten []string `json:",omitempty"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.

@@ -38,6 +38,8 @@ type TopicStopRecord struct {
 	Kept bool `json:"kept"`
 	// The topic becomes writable even if a log cannot reach that point. Tag 7.
 	AcceptsLoss bool `json:"acceptsLoss"`
+	// What has been seen of the topic on the source since the stop, as JSON, or empty. Tag 8.
+	OldSource string `json:"oldSource"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -57,6 +59,7 @@ func (m *TopicStopRecord) Default() {
 	m.RewindToMs = 0
 	m.Kept = false
 	m.AcceptsLoss = false
+	m.OldSource = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -113,6 +116,10 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.AcceptsLoss)
 		t.end(7)
 	}
+	if m.OldSource != "" {
+		t.buf = appendString(t.buf, m.OldSource, true)
+		t.end(8)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -150,6 +157,9 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 7:
 			m.AcceptsLoss = t.bool()
+			it.done(r)
+		case 8:
+			m.OldSource = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -127,11 +127,15 @@ func (b *builder) setConfigSync(r *wire.TopicConfigSyncRecord) error {
 
 // TopicStopRecord returns the record that replaces a topic's [Topic.Stop].
 func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicStopRecord {
-	return &wire.TopicStopRecord{
+	r := &wire.TopicStopRecord{
 		TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump,
 		Failover: s.Failover, Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
 		RewindToMs: s.RewindTo, Kept: s.Kept, AcceptsLoss: s.AcceptsLoss,
 	}
+	if s.OldSource != nil {
+		r.OldSource = *encodeJSON(s.OldSource)
+	}
+	return r
 }
 
 // IsAbandoned reports whether a topic was retired without a failover or switchover, as the copy of a deleted topic is. t may be nil.
@@ -151,6 +155,12 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 		At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump,
 		Failover: r.Failover, Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
 		RewindTo: r.RewindToMs, Kept: r.Kept, AcceptsLoss: r.AcceptsLoss,
+	}
+	if r.OldSource == "" {
+		return nil
+	}
+	if err := json.Unmarshal([]byte(r.OldSource), &t.Stop.OldSource); err != nil {
+		return fmt.Errorf("%w: old source of topic %s: %w", ErrBadRecord, t.Name, err)
 	}
 	return nil
 }

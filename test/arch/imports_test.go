@@ -28,6 +28,7 @@ var mayImport = map[string]string{
 	"persistence": "persistence/compact",
 	"broker":      "broker persistence",
 
+	"fsm/oldsource":       "fsm/plan persistence/metadata",
 	"internal/mirrorfile": "fsm/plan",
 	"fsm/cycle/locate":    "persistence/metadata",
 
