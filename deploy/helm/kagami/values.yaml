@@ -50,7 +50,7 @@ external:
   # Annotations for these Services, such as those that make a load balancer internal.
   annotations: {}
 
-# The ports in guest.port and guest.client.listeners, for a target or a handback.
+# The ports in guest.port and guest.client.listeners, for a target or a return.
 guestPorts: [9095, 9096, 9097, 9098]
 
 networkPolicy:
