@@ -74,8 +74,8 @@ type MirrorStatus struct {
 
 	// Target is set if the mirror feeds an Apache Kafka cluster, or has last done so.
 	Target *protection.Target `json:"target,omitempty"`
-	// Handback describes a running handback in one sentence. [Client.Status] leaves it empty.
-	Handback string `json:"handback,omitempty"`
+	// Return is set while selected topics return from this cluster to Apache Kafka, and until they are mirrored again.
+	Return *protection.Return `json:"return,omitempty"`
 
 	SourceClusterID string               `json:"sourceClusterId"`
 	Details         []DescribedPartition `json:"-"` // sorted by topic and partition
@@ -215,7 +215,8 @@ func UnusedPattern(mirrors []MirrorStatus, topics *messages.Patterns) string {
 	for _, item := range topics.Items() {
 		one, _ := messages.CompilePatterns([]string{item}) // compiled before, as part of topics
 		if !slices.ContainsFunc(mirrors, func(m MirrorStatus) bool {
-			return slices.ContainsFunc(m.Topics, func(t TopicStatus) bool { return one.Match(t.Name) })
+			returns := m.Return != nil && slices.ContainsFunc(m.Return.Topics, one.Match)
+			return returns || slices.ContainsFunc(m.Topics, func(t TopicStatus) bool { return one.Match(t.Name) })
 		}) {
 			return item
 		}
@@ -235,6 +236,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
 		m.Points, m.Target = report.Points, report.Target
 		m.Cycle = report.Cycle
+		m.Return = report.Return
 	}
 	m.Findings = append(m.Findings, findReplaced(d.Partitions, topics)...)
 	var total protection.Summary

@@ -209,7 +209,7 @@ type HandbackRequest struct {
 	// are selected. This field and the next six apply to plan and start.
 	Topics []string `json:"topics,omitempty"`
 	// Config holds the settings for reaching the target and for the guest's listener, which
-	// docs/how-to/hand-back.md lists.
+	// docs/reference/target.md lists.
 	Config            map[string]string `json:"config,omitempty"`
 	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
 	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // of new topics; 0 chooses one

@@ -299,7 +299,7 @@ type TargetRequest struct {
 	// Return makes a status, a throttle or a removal apply to the mirror's return instead of its standing target.
 	Return bool `json:"return,omitempty"`
 
-	// Config holds the settings for reaching the target and for the guest's listener, which docs/how-to/hand-back.md
+	// Config holds the settings for reaching the target and for the guest's listener, which docs/reference/target.md
 	// lists. This field and the next four apply to plan and add.
 	Config            map[string]string `json:"config,omitempty"`
 	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited

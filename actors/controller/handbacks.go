@@ -46,7 +46,7 @@ func CheckHandbackTopic(t *metadata.Topic) error {
 	switch fence := t.Configs[config.MirrorWriteFence]; {
 	case !t.Move.IsZero():
 		return fmt.Errorf("%w: topic %s has moved to the target cluster %s, and this cluster lacks what has been written there since; leave it out with --topics. "+
-			"To return it, see docs/how-to/migrate-kafka.md#go-back", messages.ErrInvalidRequest, t.Name, t.Move.ClusterID)
+			"To return it, see docs/how-to/return.md", messages.ErrInvalidRequest, t.Name, t.Move.ClusterID)
 	case fence != "":
 		return fmt.Errorf("%w: topic %s has moved to another cluster (%s), and this cluster lacks what has been written there since; leave it out with --topics",
 			messages.ErrInvalidRequest, t.Name, fence)

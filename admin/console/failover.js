@@ -3,7 +3,6 @@
 import {chart} from './charts.js';
 import {h} from './dom.js';
 import * as fmt from './format.js';
-import {isRunning} from './handback.js';
 import {link, load, state} from './state.js';
 import {badge, command, commands, disclosure, facts, loaded, notice, table} from './widgets.js';
 
@@ -28,7 +27,7 @@ export function failoverSection(m) {
       h('dl.facts.lost', h('div', h('dt', 'Lost'), f.lost.map(line => h('dd', fmt.sentence(line))),
         f.rolledBack && h('dd', h('a', {href: link('quarantine')}, 'Show the quarantine'))))),
     here && h('div.charts.traffic', chart(m, 'Records written here', 'writes', fmt.perSecond, 10), groups(m)),
-    here && !isRunning(m.handback) && wayBack(m));
+    here && !m.returnsTo && wayBack(m));
 }
 
 // The node replays its metadata log to find the requests, so they are loaded once for each failover, unless that fails.
@@ -59,15 +58,16 @@ const groups = ({name}) => h('div.resumed', loaded(load('console/groups', {mirro
 function wayBack(m) {
   const all = m.failover.topics === m.topics;
   const topics = ['--topics', m.failover.pattern || (all ? '.*' : 'TOPICS')];
-  const handback = action => command(`kagami handback ${action}`, '--mirror', m.name, ...(all || action === 'finish' ? [] : topics));
+  const here = (name, ...args) => command(`kagami ${name}`, '--mirror', m.name, ...(all ? [] : topics), ...args);
   const {bootstrap, secured} = state.overview;
   const onSource = (program, ...args) => `${program} ${['-b', m.source, '--mirror', 'back', ...args].map(fmt.shellWord).join(' ')}`;
   const ways = {
-    'The source is Apache Kafka: hand back': [
+    'The source is Apache Kafka: return': [
       'If the source uses TLS or SASL, add --target-config FILE to the first two commands.',
-      ['1. Review the plan, which changes nothing', handback('plan')],
-      ['2. Copy the new records to the source, while the applications keep running here', handback('start')],
-      ['3. Stop the consumers, finish, and start the applications on the source', handback('finish')]],
+      ['1. Review the plan, which changes nothing', here('reverse', '--dry-run')],
+      ['2. Copy the new records to the source, while the applications keep running here', here('reverse')],
+      ['3. Stop the applications, switch over, and start them on the source', here('switchover', '--to', m.source)],
+      ['4. Protect the source again', here('reverse')]],
     'The source is Kagami: fail back': [
       `If the source uses TLS or SASL, add --command-config FILE.${secured ? ' Add the settings for connecting to this cluster to back.properties.' : ''}`,
       ['1. On the source, create a mirror of this cluster',

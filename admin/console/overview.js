@@ -5,7 +5,6 @@ import {diagram} from './diagram.js';
 import {h} from './dom.js';
 import {failoverSection} from './failover.js';
 import * as fmt from './format.js';
-import {handbackSection} from './handback.js';
 import {isStale, link, state} from './state.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
@@ -42,7 +41,6 @@ function mirrorCard(m) {
     !stale && details(m),
     !stale && m.level === 'catching up' && progress(m),
     !stale && m.failover && failoverSection(m),
-    !stale && m.handback && handbackSection(m),
     m.partitions > 0 && history(m),
     !stale && h('div.summary', facts([
       ['Topics', h('a', {href: link('topics', {mirror: m.name})}, fmt.number(m.topics))],
@@ -112,6 +110,7 @@ function breakdown(m) {
 function mirrorCommands(m) {
   const kagami = name => command(`kagami ${name}`, '--mirror', m.name);
   const tool = action => command(`kagami mirror ${action}`, '--mirror', m.name, '--topics', '.*');
+  const move = name => command(`kagami ${name}`, '--mirror', m.name, '--to', m.target?.fed ? m.target.address : 'kagami');
   const mirroring = isMirroring(m);
   return [
     ['Show this status', kagami('status')],
@@ -120,11 +119,11 @@ function mirrorCommands(m) {
     m.states.FAILED > 0 && ['Retry the failed partitions', tool('recover')],
     m.states.PAUSED > 0 && ['Resume mirroring', tool('resume')],
     m.states.MIRRORING > 0 && ['Pause mirroring', tool('pause')],
-    mirroring && ['Switch over from a healthy source, without loss', kagami('switchover')],
-    mirroring && ['Fail over after losing the source', kagami('failover')],
+    mirroring && ['Switch over from a healthy source, without loss', move('switchover')],
+    mirroring && ['Fail over after losing the source', move('failover')],
     mirroring && m.target?.fed && ['Fail over to this cluster, if the target is lost too', kagami('failover --to kagami')],
     m.retire && ['Stop reporting topics that are not copied', command('kagami retire', '--mirror', m.name, '--topics', m.retire)],
-    m.handback && ['Show the handback', kagami('handback status')],
+    ...[m.target?.address, m.returnsTo].map(to => to && [`Show each partition on ${to}`, command('kagami target status', '--mirror', m.name, '--target', to)]),
     ['Print the history', kagami('audit')],
   ];
 }

@@ -97,10 +97,6 @@ func (l consoleLocal) Jumps(tp messages.TopicPartition, from, to int64) jumps.Se
 
 func (l consoleLocal) Quarantine() []messages.QuarantineEntry { return l.cfg.Quarantine.List() }
 
-func (l consoleLocal) Handback(ctx context.Context, mirror string) (messages.HandbackReport, error) {
-	return l.cfg.Handbacks.Handle(ctx, messages.Requester{}, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: mirror})
-}
-
 func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error) {
 	r, err := l.cfg.Replicas.Leading(messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: partition}, messages.TopicID{})
 	if err != nil {

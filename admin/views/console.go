@@ -52,8 +52,6 @@ type Local interface {
 	Jumps(tp messages.TopicPartition, from, to int64) jumps.Set
 	// Quarantine lists this node's quarantine entries.
 	Quarantine() []messages.QuarantineEntry
-	// Handback reports the progress of a mirror's handback, whichever node runs it.
-	Handback(ctx context.Context, mirror string) (messages.HandbackReport, error)
 	// ReadStateLog returns about [ChunkBytes] of committed batches from a partition of __mirror_state
 	// that this node leads, or none at the end of the log.
 	ReadStateLog(partition int32, offset int64) ([]byte, error)

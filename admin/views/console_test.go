@@ -34,7 +34,6 @@ type fakeNode struct {
 	groups     []Group
 	jumps      jumps.Set
 	quarantine []messages.QuarantineEntry
-	handback   messages.HandbackReport
 }
 
 func (n *fakeNode) Image() *metadata.Image                          { return n.image }

@@ -22,7 +22,7 @@ type diagram struct {
 	Inbound  []arrow `json:"inbound"` // one for each direction that is in use
 	Kagami   box     `json:"kagami"`
 	Outbound arrow   `json:"outbound,omitzero"`
-	Target   box     `json:"target,omitzero"` // or the cluster of a handback, if that is not the source
+	Target   box     `json:"target,omitzero"` // or the cluster of a return, if that is not the source
 	Note     string  `json:"note,omitempty"`  // about topics on a cluster that has no box
 }
 
@@ -65,8 +65,7 @@ type facts struct {
 	source, sourceID, self string
 	topics                 []*metadata.Topic
 	target                 *metadata.Target   // nil if there has been none
-	handback               *metadata.Handback // likewise
-	progress               *handbackRow       // of that handback
+	back                   *metadata.Target   // the latest return, or nil
 	report                 *protection.Report // nil if the coordinator did not respond
 	links                  linkTally
 }
@@ -74,8 +73,8 @@ type facts struct {
 func newDiagram(image *metadata.Image, m *mirrorRow, self string) diagram {
 	f := facts{
 		source: m.Source, sourceID: image.Mirror(m.Name).Configs[config.MirrorSourceClusterID], self: self,
-		topics: image.TopicsOfMirror(m.Name), target: image.Target(m.Name), handback: image.Handback(m.Name),
-		progress: m.Handback, report: m.tally.Report, links: m.tally.Links,
+		topics: image.TopicsOfMirror(m.Name), target: image.Target(m.Name), back: image.Return(m.Name),
+		report: m.tally.Report, links: m.tally.Links,
 	}
 	return f.diagram()
 }
@@ -86,12 +85,12 @@ func (f *facts) diagram() diagram {
 	targetLives := f.target != nil && !f.target.Phase.Ended()
 	onTarget := w.moving + w.moved + w.promoted + w.split
 	onThird := 0
-	if !f.handsBackToSource() {
-		onThird = w.handingBack + w.handedTo
+	if !f.returnsToSource() {
+		onThird = w.movingBack + w.movedBack
 	}
 	switch {
-	case (f.handbackRuns() && !f.handsBackToSource()) || (onThird > 0 && !targetLives):
-		d.Outbound, d.Target = f.handbackArrow(), f.handbackBox(w)
+	case (f.back.Runs() && !f.returnsToSource()) || (onThird > 0 && !targetLives):
+		d.Outbound, d.Target = f.returnArrow(), f.returnBox(w)
 		w.elsewhere += onTarget
 	case targetLives || onTarget > 0:
 		d.Outbound, d.Target = f.outbound(w), f.targetBox(w)
@@ -118,11 +117,9 @@ func (f *facts) hasRisk(matches func(protection.Kind) bool) bool {
 	return slices.ContainsFunc(f.findings(), func(found protection.Finding) bool { return found.Risk && matches(found.Kind) })
 }
 
-func (f *facts) handbackRuns() bool { return f.handback != nil && !f.handback.Phase.Ended() }
-
-// handsBackToSource also accepts a source that was rebuilt at its address, and so has a new ID.
-func (f *facts) handsBackToSource() bool {
-	return f.handback != nil && (f.handback.TargetClusterID == f.sourceID || f.handback.Target == f.source)
+// returnsToSource also accepts a source that was rebuilt at its address, and so has a new ID.
+func (f *facts) returnsToSource() bool {
+	return f.back != nil && (f.back.ClusterID == f.sourceID || f.back.Address == f.source)
 }
 
 // writes describes a cluster that accepts writes to some topics, and is about to accept them to others.
@@ -156,13 +153,13 @@ var (
 func (f *facts) sourceBox(w writers) box {
 	b := box{Address: f.source, TakenOver: w.returned}
 	waiting := 0
-	if f.handsBackToSource() {
-		b.TakenOver += w.handedTo
-		waiting = w.handingBack
+	if f.returnsToSource() {
+		b.TakenOver += w.movedBack
+		waiting = w.movingBack
 	}
 	accepted := w.mirrored - w.chained + b.TakenOver
 	b.Writes = f.writes(accepted, waiting)
-	receives := f.handbackRuns() && f.handsBackToSource()
+	receives := f.back.Runs() && f.returnsToSource()
 	outage, lost := protection.FindOutage(f.findings())
 	rebuilt := receives && outage.Kind == protection.KindSourceReplaced
 	stopped, _ := f.find(protection.KindStopped)
@@ -237,12 +234,12 @@ func (f *facts) targetBox(w writers) box {
 	return b
 }
 
-func (f *facts) handbackBox(w writers) box {
-	b := box{Address: f.handback.Target, Writes: f.writes(w.handedTo, w.handingBack), TakenOver: w.handedTo}
+func (f *facts) returnBox(w writers) box {
+	b := box{Address: f.back.Address, Writes: f.writes(w.movedBack, w.movingBack), TakenOver: w.movedBack}
 	switch {
-	case w.handingBack > 0:
+	case w.movingBack > 0:
 		b.State = takingOver
-	case w.handedTo > 0:
+	case w.movedBack > 0:
 		b.State = primary
 	default:
 		b.State = caption{"Receives a copy", neutral}

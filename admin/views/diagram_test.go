@@ -138,14 +138,22 @@ func stuck(problem string, topics ...string) change {
 	return func(s *scene) { s.report.Target.Problem, s.report.Target.Stuck = problem, topics }
 }
 
-func handback(to string, phase messages.HandbackPhase) change {
+func returning(to string, phase messages.TargetPhase) change {
 	return func(s *scene) {
-		s.progress = &handbackRow{}
-		s.handback = &metadata.Handback{Handback: messages.Handback{
-			Target: to, TargetClusterID: "id-" + to, Phase: phase, Unlocked: phase == messages.HandbackFinished,
-			Topics: []messages.HandbackTopic{{Name: "x"}, {Name: "y"}},
+		s.report.Return = &protection.Return{Ready: true}
+		s.back = &metadata.Target{Target: messages.Target{
+			ID: "2", Address: to, ClusterID: "id-" + to, Phase: phase, Return: &messages.Return{},
+			Topics: []messages.TargetTopic{{Name: "x"}, {Name: "y"}},
 		}}
 	}
+}
+
+func movesBack(stage messages.TargetStage) change {
+	return on("xy", func(s *scene, i int) {
+		s.back.Return.Fenced = true
+		s.back.Topics[i].Stage = stage
+		s.topics[i].Move = s.back.Move()
+	})
 }
 
 func TestDiagramOfEachSituation(t *testing.T) {
@@ -221,20 +229,20 @@ func TestDiagramOfEachSituation(t *testing.T) {
 			relay + "/Waiting for Kagami?, 1 topic> C[Not ready!]"},
 		{"reversed without a target", are{target(messages.TargetFinished), staged("xy", messages.TargetReleased)}, mirroring + standby},
 
-		{"handback", are{stopped("xy"), handback("A", messages.HandbackCopying)},
-			"A[Receives a copy] <Handing back= B[Primary, Writes]"},
-		{"handback to a rebuilt source", are{stopped("xy"), handback("A", messages.HandbackCopying), found(protection.KindSourceReplaced)},
-			"A[Receives a copy] <Handing back= B[Primary, Writes]"},
-		{"handback of one topic", are{stopped("x"), handback("A", messages.HandbackCopying)},
-			"A" + half + " =Mirroring, 1 record behind> <Handing back= B" + half},
-		{"stuck handback", are{stopped("xy"), down, handback("A", messages.HandbackCopying), func(s *scene) { s.progress.Problem = "refused" }},
-			"A[Not responding!] <Handback interrupted!/ B[Primary, Writes]"},
-		{"handback drains", are{stopped("xy"), handback("A", messages.HandbackDraining), fenced("handback to cluster id-A")},
-			"A[Taking over?, Writes wait?] <Handing back= B[Read-only copy]"},
-		{"handed back", are{handback("A", messages.HandbackFinished)}, mirroring + standby},
-		{"handback to another cluster", are{down, stopped("xy"), handback("D", messages.HandbackCopying)},
-			lost + "B[Primary, Writes] =Handing back> D[Receives a copy]"},
-		{"handed to another cluster", are{down, stopped("xy"), handback("D", messages.HandbackFinished), fenced("handback to cluster id-D")},
+		{"return", are{stopped("xy"), returning("A", messages.TargetFeeding)},
+			"A[Receives a copy] <Returning, caught up= B[Primary, Writes]"},
+		{"return to a rebuilt source", are{stopped("xy"), returning("A", messages.TargetFeeding), found(protection.KindSourceReplaced)},
+			"A[Receives a copy] <Returning, caught up= B[Primary, Writes]"},
+		{"return of one topic", are{stopped("x"), returning("A", messages.TargetFeeding)},
+			"A" + half + " =Mirroring, 1 record behind> <Returning, caught up= B" + half},
+		{"stuck return", are{stopped("xy"), down, returning("A", messages.TargetFeeding), func(s *scene) { s.report.Return.Problem = "refused" }},
+			"A[Not responding!] <Interrupted!/ B[Primary, Writes]"},
+		{"return drains", are{stopped("xy"), returning("A", messages.TargetFeeding), movesBack(messages.TargetFed)},
+			"A[Taking over?, Writes wait?] <Handing over?= B[Read-only copy]"},
+		{"handed back", are{returning("A", messages.TargetFinished)}, mirroring + standby},
+		{"return to another cluster", are{down, stopped("xy"), returning("D", messages.TargetFeeding)},
+			lost + "B[Primary, Writes] =Returning, caught up> D[Receives a copy]"},
+		{"handed to another cluster", are{down, stopped("xy"), returning("D", messages.TargetFinished), movesBack(messages.TargetReleased)},
 			lost + "B[Read-only copy] /Stopped> D[Primary, Writes]"},
 	} {
 		t.Run(tc.name, func(t *testing.T) { require.Equal(t, tc.want, drawScene(tc.changes)) })

@@ -88,8 +88,8 @@ func behind(lag int64) string {
 func (f *facts) inbound(w writers) []arrow {
 	var back arrow
 	switch _, lost := protection.FindOutage(f.findings()); {
-	case f.handbackRuns() && f.handsBackToSource():
-		back = f.handbackArrow()
+	case f.back.Runs() && f.returnsToSource():
+		back = f.returnArrow()
 	case w.reversed > 0 && !lost:
 		back = flowing("Failing back", info, "")
 	default:
@@ -165,15 +165,21 @@ func (f *facts) outbound(w writers) arrow {
 	return flowing("Feeding", good, lag)
 }
 
-// handbackArrow has no figures, because the handback's own section has them.
-func (f *facts) handbackArrow() arrow {
+// returnArrow returns the arrow from this cluster to the target of its return.
+func (f *facts) returnArrow() arrow {
 	switch {
-	case !f.handbackRuns():
+	case !f.back.Runs():
 		return halted("Stopped", neutral, "")
-	case f.handback.Phase == messages.HandbackAborting:
-		return halted("Aborting the handback", warn, "")
-	case f.progress.Problem != "" || f.progress.States[messages.PartitionFailed] > 0:
-		return halted("Handback interrupted", bad, "")
+	case !f.back.Feeds():
+		return halted("Being removed", warn, "")
+	case f.report == nil || f.report.Return == nil:
+		return arrow{State: unknown}
+	case f.report.Return.Problem != "" || f.report.Return.Failed:
+		return halted("Interrupted", bad, "")
+	case f.back.Step() != messages.ReturnCopying:
+		return flowing("Handing over", warn, "")
+	case f.report.Return.Ready:
+		return flowing("Returning", info, "caught up")
 	}
-	return flowing("Handing back", info, "")
+	return flowing("Returning", info, "catching up")
 }

@@ -251,13 +251,27 @@ type mirrorRow struct {
 	Records int64 `json:"records"`
 	Bytes   int64 `json:"bytes"` // total bytes mirrored; -1 if any partition did not report
 
-	Failover *failoverRow `json:"failover,omitempty"`
-	Handback *handbackRow `json:"handback,omitempty"`
-	Target   *targetRow   `json:"target,omitempty"`
-	Chart    []point      `json:"chart,omitempty"`
-	Diagram  diagram      `json:"diagram"`
+	Failover  *failoverRow `json:"failover,omitempty"`
+	ReturnsTo string       `json:"returnsTo,omitempty"` // the target of a running return
+	Target    *targetRow   `json:"target,omitempty"`
+	Chart     []point      `json:"chart,omitempty"`
+	Diagram   diagram      `json:"diagram"`
 
 	tally *tally
+}
+
+// targetRow names a mirror's target. The mirror's figures and findings describe it.
+type targetRow struct {
+	Address string `json:"address"`
+	Fed     bool   `json:"fed"`
+}
+
+// newTargetRow returns nil if t is nil or has been removed.
+func newTargetRow(t *protection.Target) *targetRow {
+	if t == nil || t.Phase == messages.TargetRemoved {
+		return nil
+	}
+	return &targetRow{Address: t.Address, Fed: t.Fed()}
 }
 
 type overview struct {
@@ -295,17 +309,15 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 	}
 	o.Mirrors, o.Unreachable = c.sampleMirrors(ctx, image)
 	o.TimeMillis = c.cfg.Clock.Now().UnixMilli()
-	var wg sync.WaitGroup
 	for i, m := range o.Mirrors {
 		if span > 0 {
 			o.Mirrors[i].Chart = c.charts.since(m.Name, o.TimeMillis-span.Milliseconds())
 		}
-		wg.Go(func() {
-			o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name))
-			o.Mirrors[i].Diagram = newDiagram(image, &o.Mirrors[i], o.Bootstrap)
-		})
+		if back := image.Return(m.Name); back.Runs() {
+			o.Mirrors[i].ReturnsTo = back.Address
+		}
+		o.Mirrors[i].Diagram = newDiagram(image, &o.Mirrors[i], o.Bootstrap)
 	}
-	wg.Wait()
 	return o, nil
 }
 

@@ -18,7 +18,7 @@ type writers struct {
 	reversed int // those of the topics here that the source mirrors back
 
 	moving, moved         int // to the target. A topic that is on its way accepts writes nowhere.
-	handingBack, handedTo int // the same for the cluster of the latest handback
+	movingBack, movedBack int // the same for the cluster of the latest return
 	returned              int // on the source again, without being mirrored
 	elsewhere             int
 
@@ -58,17 +58,16 @@ func (f *facts) countWriters() (w writers) {
 // countFenced adds a stopped topic that rejects writes on this cluster.
 func (f *facts) countFenced(w *writers, t *metadata.Topic) {
 	fence := t.Configs[config.MirrorWriteFence] // ends with the ID of the cluster that has taken over
-	byHandback := f.handback != nil && f.handback.Topic(t.Name).Name != "" && fence == f.handback.WriteFence()
 	switch {
 	case f.target != nil && f.target.HasHandedOver(t):
 		w.moved++
 	case f.target != nil && f.target.Moves(t):
 		w.moving++
-	case byHandback && f.handback.Unlocked:
-		w.handedTo++
-	case byHandback:
-		w.handingBack++
-	case strings.HasSuffix(fence, " cluster "+f.sourceID):
+	case f.back != nil && f.back.HasHandedOver(t):
+		w.movedBack++
+	case f.back != nil && f.back.Moves(t):
+		w.movingBack++
+	case strings.HasSuffix(fence, " cluster "+f.sourceID), !t.Move.IsZero() && t.Move.ClusterID == f.sourceID:
 		w.returned++
 	default:
 		w.elsewhere++

@@ -45,6 +45,10 @@ type Options struct {
 	// Latest keeps all copied records instead of rolling back to the consistent point, and selects the newest
 	// known group offsets instead of those whose results have been copied.
 	Latest bool
+	// To, unless it is empty, has bootstrap servers of the cluster on which the topics must become writable, as the
+	// status names it. If they are writable there already, nothing changes, so a late repetition is harmless. To name
+	// this cluster, also for [Switchover], set ToKagami instead.
+	To string
 	// ToKagami makes the topics writable on this cluster instead of the mirror's target. The target keeps them locked,
 	// and stays the standby of the other topics.
 	ToKagami bool
@@ -67,6 +71,7 @@ type Plan struct {
 	Status      client.MirrorStatus  // of the selected topics, with the expected loss
 	Topics      []string             // the topics that will be moved
 	FenceSource bool                 // the source will be made to reject writes to them
+	Return      bool                 // the topics move from this cluster to the target of Status.Return
 	Rewind      *messages.RewindPlan // nil unless the operation is a rewind
 }
 
@@ -97,6 +102,8 @@ type operation struct {
 	// selected is the first status, with all selected topics. leftAlone has those that later ones omit.
 	selected  client.MirrorStatus
 	leftAlone map[string]bool
+	// unchanged is the result if the topics are at their destination already, and otherwise nil.
+	unchanged *Report
 }
 
 // leaveAlone takes topics out of the operation, and returns m without them.
@@ -129,7 +136,7 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 	if err != nil {
 		return nil, m, err
 	}
-	if unused := client.UnusedPattern([]client.MirrorStatus{m}, patterns); unused != "" || len(m.Topics) == 0 {
+	if unused := client.UnusedPattern([]client.MirrorStatus{m}, patterns); unused != "" || len(o.Topics) == 0 {
 		var others []string
 		for _, f := range ofOtherMirrors(m) {
 			others = append(others, f.String())
@@ -143,21 +150,33 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 	if o.Progress == nil {
 		o.Progress = func(Event) {}
 	}
-	op := &operation{Options: o, dst: dst, patterns: patterns, clock: clock.Wall{}, selected: m, leftAlone: map[string]bool{}}
+	op := &operation{Options: o, dst: dst, patterns: patterns, clock: clock.Wall{}}
+	return op, op.selectTopics(m, nil), nil
+}
+
+// selectTopics makes the operation apply to the topics of m apart from the omitted ones. It returns the status of those
+// that it does not leave alone.
+func (op *operation) selectTopics(m client.MirrorStatus, omitted []string) client.MirrorStatus {
+	op.leftAlone = map[string]bool{}
+	m = op.leaveAlone(m, omitted...)
+	op.selected = m
 	if uncounted := m.Uncounted(); len(uncounted) < len(m.Topics) {
 		m = op.leaveAlone(m, uncounted...)
 	}
-	return op, m, nil
+	return m
 }
 
 // Failover stops mirroring and waits until the topics are writable, on the mirror's target if it has one. Records that have not been copied
 // are lost, and topics with a consistent point roll back to it. New records
-// follow an offset jump. Its errors include [ErrNoTopics],
+// follow an offset jump. Its errors include [ErrNoTopics], [ErrWrongDestination],
 // [ErrSplitsTransactions], [ErrCannotRewind], [ErrStopPending] and [ErrMovedAway]. With the last, it also reports the topics that are writable, if any.
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
 		return nil, err
+	}
+	if op.unchanged != nil {
+		return op.unchanged, nil
 	}
 	if err := op.checkUsableCopy(m); err != nil {
 		return nil, err
@@ -239,6 +258,10 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if err != nil {
 		return nil, m, err
 	}
+	if op.unchanged != nil {
+		op.unchanged.DryRun = true
+		return op.unchanged, m, nil
+	}
 	if err := op.checkUsableCopy(m); err != nil {
 		return nil, m, err
 	}
@@ -275,11 +298,18 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 // after a restart, and fails if the selection would split a set.
 func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operation, client.MirrorStatus, error) {
 	op, m, err := begin(ctx, dst, o)
-	if err != nil || o.Latest {
+	if err != nil {
 		return op, m, err
 	}
 	waiting, cancel := context.WithTimeoutCause(ctx, countPatience, messages.ErrTimedOut)
 	defer cancel()
+	if o.To != "" && !op.awaitCoordinator(waiting) {
+		op.logf("Warning: the mirror's coordinator does not respond, so %s may not be the standby.", o.To)
+	}
+	m, err = op.checkDestination(o.ToKagami)
+	if err != nil || o.Latest || op.unchanged != nil {
+		return op, m, err
+	}
 	for slices.Contains(slices.Collect(maps.Values(m.RollsBack())), -1) && op.clock.Sleep(waiting, pollInterval) == nil {
 		if now, err := op.readStatus(waiting); err == nil && len(now.Topics) >= len(m.Topics) {
 			m = now

@@ -20,6 +20,11 @@ func (op *operation) checkPermissions(ctx context.Context, m client.MirrorStatus
 	if err == nil && op.ToKagami && changesTarget {
 		err = op.dst.AuthorizeCluster(ctx, messages.ACLAlter)
 	}
+	return explainDenial(err)
+}
+
+// explainDenial wraps the result of a check of permissions, which may be nil.
+func explainDenial(err error) error {
 	switch {
 	case err == nil:
 		return nil

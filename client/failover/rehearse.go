@@ -18,6 +18,8 @@ type Rehearsal struct {
 	// Target has the bootstrap servers of the cluster on which they would be writable. It is empty for this cluster.
 	Target      string `json:"target,omitempty"`
 	FenceSource bool   `json:"fenceSource"` // the source would be made to reject writes
+	// Return means that the topics would move from this cluster, which would be made to reject writes.
+	Return bool `json:"return,omitempty"`
 	// WaitsFor describes the clients that are active on the source, and what has yet to be copied.
 	WaitsFor []string `json:"waitsFor,omitempty"`
 	// Denials lists the copied ACLs that would keep producers from writing to the topics.
@@ -28,7 +30,20 @@ type Rehearsal struct {
 // its active clients. Those are no error, so the applications can keep running. It changes nothing, and does not call
 // Options.Confirm. Its errors include [ErrNoTopics], [ErrNotPermitted], [ErrWouldLose] and [ErrNotReady].
 func PreviewSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Rehearsal, error) {
-	s, _, err := beginSwitchover(ctx, dst, o)
+	op, back, err := chooseDirection(ctx, dst, o)
+	if err != nil {
+		return nil, err
+	}
+	if back != nil {
+		return back.preview(ctx)
+	}
+	if _, err := op.checkDestination(false); err != nil {
+		return nil, err
+	}
+	if op.unchanged != nil {
+		return &Rehearsal{Mirror: op.Mirror, DryRun: true, Topics: []string{}, Target: o.To}, nil
+	}
+	s, err := op.beginSwitchover(ctx, o)
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,11 @@ type Report struct {
 	Topics []TopicReport `json:"topics"`
 	// Repeated means that an earlier command had stopped all topics already.
 	Repeated bool `json:"repeated,omitempty"`
+	// Unchanged lists the topics if all were writable at the destination already, and nothing was left to finish.
+	// Target then names that cluster, and Topics is empty.
+	Unchanged []string `json:"unchanged,omitempty"`
+	// Return is set if the topics have moved from this cluster to Apache Kafka.
+	Return *ReturnReport `json:"return,omitempty"`
 	// Rewind is the plan of a rewind, and nil for any other operation.
 	Rewind *messages.RewindPlan `json:"rewind,omitempty"`
 	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are exactly-once.
@@ -57,6 +62,15 @@ type Report struct {
 	ReverseMirror string `json:"reverseMirror,omitempty"`
 	// SourceFenced means that the old source cluster now rejects writes to the topics.
 	SourceFenced bool `json:"sourceFenced"`
+}
+
+// ReturnReport is the part of a [Report] that only the switchover of a return has.
+type ReturnReport struct {
+	// PausedMillis is an upper bound on how long both clusters rejected writes. It is nil unless the call has observed
+	// the whole pause.
+	PausedMillis *int64 `json:"writesPausedMs,omitempty"`
+	// Notes says what the operator should check, such as groups that may skip work.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // TopicReport describes one topic that has become writable.

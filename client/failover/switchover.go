@@ -42,6 +42,9 @@ type SwitchoverOptions struct {
 	// Reverse, if not nil, makes the old source mirror the topics from the destination afterwards. It
 	// holds the settings of that mirror. bootstrap.servers defaults to the destination's nodes.
 	Reverse map[string]string
+	// Decisions settles differences between this cluster and the target of a return. The other fields that Options
+	// lacks do not apply to a return.
+	Decisions messages.Decisions
 }
 
 // switchover is one run of [Switchover].
@@ -67,11 +70,26 @@ type switchover struct {
 // waits until the source is idle and the copy is complete, and then stops mirroring. If it gives up
 // before the stop, it lifts the write fence and the mirror keeps running.
 //
+// If the topics are those of a return, it moves them from this cluster to Apache Kafka instead. Once that has caught
+// up, the cluster does so by itself, and continues if ctx ends. That needs ALTER on the cluster.
+//
 // Switchover returns both a report and an error if the topics are writable but a later step failed,
 // such as the check that the source accepted no late write. Its errors include [ErrNoTopics],
+// [ErrWrongDestination], [ErrUndecided],
 // [ErrNotPermitted], [ErrWouldLose], [ErrNotDrained], [ErrStopPending] and [ErrSourceInUse].
 func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Report, error) {
-	s, m, err := beginSwitchover(ctx, dst, o)
+	op, back, err := chooseDirection(ctx, dst, o)
+	if err != nil {
+		return nil, err
+	}
+	if back != nil {
+		return back.run(ctx)
+	}
+	m, err := op.checkDestination(false)
+	if err != nil || op.unchanged != nil {
+		return op.unchanged, err
+	}
+	s, err := op.beginSwitchover(ctx, o)
 	if err != nil {
 		return nil, err
 	}
@@ -113,12 +131,30 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finishWhatIsLeft(ctx, m, idle, o.Reverse, report)
 }
 
-// beginSwitchover is like begin, and also connects to the source. The caller must close that client.
-func beginSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*switchover, client.MirrorStatus, error) {
-	op, m, err := begin(ctx, dst, o.Options)
+// chooseDirection is like begin. It also returns the switchover of the mirror's return, if the options mean that.
+func chooseDirection(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*operation, *returnSwitchover, error) {
+	op, _, err := begin(ctx, dst, o.Options)
 	if err != nil {
-		return nil, m, err
+		return nil, nil, err
 	}
+	needsTargets := o.destination() != "" || len(stoppedTopics(op.selected)) > 0
+	if needsTargets && !op.awaitCoordinator(ctx) {
+		return nil, nil, newError(ErrNotDrained, nil,
+			"%w, and nothing was changed, because the mirror's coordinator does not respond", context.Cause(ctx))
+	}
+	switch returns, err := choosesReturn(op.selected, o.destination(), op.patterns.Match); {
+	case !returns:
+		return op, nil, err
+	case o.Reverse != nil:
+		return nil, nil, errors.New("--reverse needs a Kagami source; leave it out, and run kagami reverse afterwards")
+	}
+	back := returnSwitchover{Options: op.Options, cluster: dst, clock: op.clock, status: op.selected, decisions: o.Decisions}
+	return op, &back, nil
+}
+
+// beginSwitchover connects to the source. The caller must close that client.
+func (op *operation) beginSwitchover(ctx context.Context, o SwitchoverOptions) (_ *switchover, err error) {
+	op.ToKagami = false // it has named the destination, but only a failover takes topics from a target
 	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR, overtime: o.Overtime}
 	if s.overtime == nil {
 		s.overtime = func() func() { return func() {} }
@@ -126,19 +162,19 @@ func beginSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOption
 	if o.ConnectSource == nil {
 		o.ConnectSource = connectSource
 	}
-	if s.configs, err = dst.MirrorConfigs(ctx, m.Name); err != nil {
-		return nil, m, err
+	if s.configs, err = op.dst.MirrorConfigs(ctx, op.Mirror); err != nil {
+		return nil, err
 	}
-	if s.selection, err = dst.MirrorPatterns(ctx, m.Name, s.configs); err != nil {
-		return nil, m, err
+	if s.selection, err = op.dst.MirrorPatterns(ctx, op.Mirror, s.configs); err != nil {
+		return nil, err
 	}
 	if s.copiesGroup, err = groupFilter(s.configs); err != nil {
-		return nil, m, err
+		return nil, err
 	}
-	if s.src, err = o.ConnectSource(ctx, m.Name, s.configs); err != nil {
-		return nil, m, err
+	if s.src, err = o.ConnectSource(ctx, op.Mirror, s.configs); err != nil {
+		return nil, err
 	}
-	return s, m, nil
+	return s, nil
 }
 
 // checkPreconditions fails if the switchover cannot succeed, however long it waits. It returns m with the topics to move.
@@ -503,7 +539,7 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 		remedy := "To copy its writes, start the topics again before anything is written here, and repeat the switchover" + producers
 		if report.Target != "" {
 			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, kagami reverse saves them in the quarantine; " +
-				"see docs/how-to/kafka-standby.md#after-a-failover"
+				"see docs/how-to/return.md"
 		}
 		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source, or has used it:%s\nStop that client if it still runs. %s", bulletList(late), remedy)
 	}

@@ -101,7 +101,7 @@ func asStored(acls []messages.ACL) []kafkacli.StoredACL {
 func aclGrantCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "grant ROLE PRINCIPAL", Short: "Add the ACLs of the role mirror, guest or oncall", Args: cobra.ExactArgs(2),
-		Long: `mirror reads the source. guest joins a Kafka cluster for a target or a handback, and has a broker's privileges there.
+		Long: `mirror reads the source. guest joins a Kafka cluster for a target or a return, and has a broker's privileges there.
 oncall runs the runbooks on Kagami, and is an administrator there.`,
 		Example: `  kagami acl grant mirror User:mirror -b a:9092
   kagami acl grant guest User:guest --dry-run`,

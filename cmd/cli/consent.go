@@ -41,6 +41,11 @@ func withAcceptingCommand(cmd *cobra.Command, err error) error {
 	if !ok {
 		return err
 	}
+	return fmt.Errorf("%w:\n  %s", err, acceptingCommand(cmd, missing.Options))
+}
+
+// acceptingCommand returns the command line of cmd, with options in place of the consent that it has.
+func acceptingCommand(cmd *cobra.Command, options []string) string {
 	var args []string
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		list, isList := f.Value.(pflag.SliceValue)
@@ -59,5 +64,5 @@ func withAcceptingCommand(cmd *cobra.Command, err error) error {
 		}
 	})
 	_, command, _ := strings.Cut(cmd.CommandPath(), " ")
-	return fmt.Errorf("%w:\n  %s", err, protection.CommandLine(command, append(args, missing.Options...)...))
+	return protection.CommandLine(command, append(args, options...)...)
 }

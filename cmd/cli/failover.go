@@ -28,7 +28,10 @@ import (
 	"kagami/messages"
 )
 
-const failoverTimeout = 5 * time.Minute
+const (
+	failoverTimeout = 5 * time.Minute
+	toKagami        = "kagami" // the value of --to that names the cluster to which the command connects
+)
 
 func failoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -36,6 +39,7 @@ func failoverCommand() *cobra.Command {
 		Long: `Show the expected loss, ask for confirmation, stop mirroring and wait until the topics are writable.
 Records that have not been copied are lost. Topics with transactions roll back to their consistent point, so that
 exactly-once applications stay exact. If the source is healthy, use kagami switchover instead.
+If the mirror has a target, the topics become writable there, unless you pass --to kagami.
 
 With --at, the topics, their configs and their consumer groups return to an earlier time, with the same offsets. That needs
 the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
@@ -44,27 +48,25 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 	addTimeoutFlag(cmd, failoverTimeout)
 	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
 	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
-	to := cmd.Flags().String("to", "", "kagami: make the topics writable on this cluster instead of the mirror's target")
 	acceptLoss := cmd.Flags().Bool("accept-data-loss", false, "with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
 		"with --at, continue although a log cannot reach that time")
 	at := cmd.Flags().String("at", "", "rewind to "+timeUsage)
 	keep := cmd.Flags().String("keep", "", "with --at, comma-separated names or patterns of input topics that keep their later records, while their groups return")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
-		if *acceptLoss && *to == "" && *at == "" {
+		if *acceptLoss && !o.ToKagami && *at == "" {
 			return nil, errors.New("--accept-data-loss needs --to kagami or --at")
 		}
 		var err error
 		if o.At, err = parseRewindTime(cmd.Flag("at"), time.Now()); err != nil {
 			return nil, err
 		}
-		if *to != "" && *to != "kagami" {
-			return nil, errors.New("--to accepts only kagami; without it, a mirror that has a target fails over to that")
-		}
-		o.Latest, o.ToKagami, o.AcceptDataLoss, o.Keep = *latest, *to != "", *acceptLoss, messages.ParseList(*keep)
+		o.Latest = *latest
+		o.AcceptDataLoss = *acceptLoss
+		o.Keep = messages.ParseList(*keep)
 		if *dryRun {
 			report, m, err := failover.Preview(ctx, dst, o)
-			if report == nil {
-				return nil, err
+			if report == nil || len(report.Unchanged) > 0 {
+				return report, err
 			}
 			if report.Rewind != nil {
 				return report, errors.Join(err, printRewindPreview(cmd, m, report.Rewind))
@@ -146,7 +148,7 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
 	}
 	printWindowEnd(w, m, o.All)
-	if m.Target.IsStuck() && cmd.Flag("to").Value.String() == "" {
+	if m.Target.IsStuck() && cmd.Flag("to").Value.String() != toKagami {
 		printf(w, "Warning: %s\n", completeCommands(cmd, failover.DescribeStall(m)))
 	}
 	if m.Situation.Name == protection.SourceRefuses {
@@ -188,12 +190,15 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 
 func switchoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "switchover", Short: "Move mirror topics here without loss, while the source is healthy", Args: noArgs,
+		Use: "switchover", Short: "Move topics to the cluster that follows them, without loss", Args: noArgs,
 		Long: `Wait until the source's producers and consumer groups have stopped, no transaction is open, and all records
 and group offsets have been copied. Then make the topics writable, and check that the source took no late write.
 
 A Kagami source is first made to reject writes. On a timeout or an interrupt before the topics are stopped, that
-fence is lifted and the mirror keeps running. The command can be repeated at any point.`,
+fence is lifted and the mirror keeps running. The command can be repeated at any point.
+
+If the topics are returning from Kagami to Apache Kafka, Kagami verifies the copy, rejects writes, copies the last
+records and the group offsets, and unlocks the topics there. That continues after a timeout or an interrupt.`,
 		Example: "  kagami switchover --dry-run\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
 	}
 	var o failover.SwitchoverOptions
@@ -203,10 +208,14 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
 	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
 	dryRun := fs.Bool("dry-run", false, "check that a switchover could finish, name the active clients, and change nothing")
+	decisions := addDecisionFlags(cmd)
 	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error) (_ *failover.Report, err error) {
 		o.Options = common
+		o.Decisions, err = decisions()
 		switch {
+		case err != nil:
+			return nil, err
 		case o.Quiet < 0 || o.Quiet >= *timeout:
 			return nil, errors.New("--quiet-period must be between 0 and --timeout")
 		case *reverseConfig != "" && !*reverse:
@@ -233,22 +242,28 @@ fence is lifted and the mirror keeps running. The command can be repeated at any
 		if *dryRun {
 			return nil, rehearseSwitchover(ctx, cmd, dst, o)
 		}
-		o.Confirm = func(p failover.Plan) error {
-			for _, f := range screen.Findings(p.Status.Findings, showsAll(cmd)) {
-				if f.Kind == protection.KindTargetMembers {
-					printf(cmd.ErrOrStderr(), "Warning: %s.\n", screen.Describe(f, showsAll(cmd)))
-				}
-			}
-			question := "Move %[1]s %[3]s from %[2]s once the clients have stopped?"
-			if p.FenceSource {
-				question = "Block writes to %[1]s on %[2]s and move %[4]s %[3]s?"
-			}
-			topics, them := plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them")
-			return confirm(fmt.Sprintf(question, topics, p.Status.Source, destination(p.Status, "to"), them))
-		}
+		o.Confirm = func(p failover.Plan) error { return confirmSwitchover(cmd, p, confirm) }
 		return failover.Switchover(ctx, dst, o)
 	})
 	return cmd
+}
+
+func confirmSwitchover(cmd *cobra.Command, p failover.Plan, confirm func(string) error) error {
+	for _, f := range screen.Findings(p.Status.Findings, showsAll(cmd)) {
+		if f.Kind == protection.KindTargetMembers {
+			printf(cmd.ErrOrStderr(), "Warning: %s.\n", screen.Describe(f, showsAll(cmd)))
+		}
+	}
+	question := "Move %[1]s %[3]s from %[2]s once the clients have stopped?"
+	if p.FenceSource {
+		question = "Block writes to %[1]s on %[2]s and move %[4]s %[3]s?"
+	}
+	topics, them := plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them")
+	if p.Return {
+		return confirm(fmt.Sprintf("Reject writes to %s on Kagami and make %s writable on %s?",
+			topics, them, escape.OneLine(p.Status.Return.Address)))
+	}
+	return confirm(fmt.Sprintf(question, topics, p.Status.Source, destination(p.Status, "to"), them))
 }
 
 // rehearseSwitchover runs and prints the dry run of a switchover.
@@ -260,6 +275,9 @@ func rehearseSwitchover(ctx context.Context, cmd *cobra.Command, dst *client.Cli
 		return err
 	case isSet(cmd, "json"):
 		return printJSON(w, r)
+	case len(r.Topics) == 0 && r.Target != "":
+		printf(w, "Nothing was changed. The topics are already writable on %s.\n", escape.OneLine(r.Target))
+		return nil
 	case len(r.Topics) == 0:
 		printf(w, "%s\n", alreadyStopped)
 		return nil
@@ -272,6 +290,9 @@ func rehearseSwitchover(ctx context.Context, cmd *cobra.Command, dst *client.Cli
 		plural.Count(len(r.Topics), "topic"), r.Mirror, where)
 	if r.FenceSource {
 		printf(w, "It would first make the source reject writes.\n")
+	}
+	if r.Return {
+		printf(w, "It would first make Kagami reject writes, without waiting for its clients.\n")
 	}
 	list := func(title, noun string, items []string) {
 		shown, more := screen.First(items, showsAll(cmd))
@@ -357,9 +378,16 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
+	fs.StringVar(&o.To, "to", "", "the `CLUSTER` on which the topics must become writable: kagami, or HOST:PORT as in "+
+		"the status; nothing changes if they are writable there already")
 	confirm := addConfirmation(cmd)
 	addShowAllFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.To == toKagami {
+			o.To, o.ToKagami = "", true
+		} else if fs.Changed("to") && !strings.Contains(o.To, ":") {
+			return errors.New("--to accepts kagami, or the HOST:PORT of a cluster as kagami status prints it")
+		}
 		cl, err := conn.open(cmd.Context())
 		if err != nil {
 			return err

@@ -30,6 +30,12 @@ type reportPage struct {
 
 func (r reportPage) print(w io.Writer) error {
 	switch {
+	case len(r.Unchanged) > 0:
+		printf(w, "Nothing was changed. These topics of mirror %s are already writable on %s: %s\n",
+			r.Mirror, cmp.Or(escape.OneLine(r.Target), "this cluster"), screen.Names(r.Unchanged, r.all))
+		return nil
+	case r.Repeated && r.Return != nil:
+		printf(w, "Nothing was changed. An earlier command has already moved the topics, with this result.\n")
 	case r.Repeated && r.DryRun:
 		printf(w, "%s\n", alreadyStopped)
 		return nil
@@ -246,6 +252,14 @@ func (r reportPage) remarks() (lines []string) {
 			add("Note", protection.Finding{Topics: topics, Text: text})
 		}
 	}
+	if r.Return != nil {
+		if paused := r.Return.PausedMillis; paused != nil {
+			lines = append(lines, "Writes were paused for at most "+timefmt.Millis(*paused)+".")
+		}
+		for _, text := range r.Return.Notes {
+			lines = append(lines, "Note: "+escape.OneLine(text)+".")
+		}
+	}
 	add("Also lost", r.NotCopied...)
 	add("Not part of this mirror", r.OtherMirrors...)
 	add("Warning", slices.DeleteFunc(slices.Clone(r.Warnings), func(f protection.Finding) bool { return f.Kind.NotCopied() })...)
@@ -275,12 +289,15 @@ func (r reportPage) steps() []string {
 		caution = " A librdkafka consumer that is closed before it has caught up can skip records."
 	}
 	if address := escape.OneLine(r.Target); address != "" {
-		return []string{
-			keepAway,
+		steps := []string{
 			"Start the applications with bootstrap.servers=" + address + "." + caution,
 			"Watch them catch up with kagami group lag -b " + address + ", and a --command-config for that cluster if it needs one.",
 			"You have no standby for these topics. To get one, reverse the mirror with the command that kagami status prints.",
 		}
+		if r.Return != nil { // the cluster that has given up the topics rejects writes
+			return steps
+		}
+		return slices.Insert(steps, 0, keepAway)
 	}
 	start := "Start the applications on this cluster." + caution
 	watch := "Watch them catch up: " + r.conn.forAdvice().Command("group lag", "")

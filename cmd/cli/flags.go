@@ -47,10 +47,15 @@ func parentCommand(name, short string, children ...*cobra.Command) *cobra.Comman
 
 // commandHints has the operations that the documentation names, but that other commands perform.
 var commandHints = map[string]string{
-	"failback": "the way back depends on where the applications run now, and kagami status prints its next step:\n" +
-		"  from the target:               kagami reverse, and then kagami switchover\n" +
-		"  from Kagami to Apache Kafka:   kagami handback start, and then kagami handback finish\n" +
-		"  from Kagami to another Kagami: see docs/how-to/failback.md",
+	"failback": "the way back depends on the source, and kagami status prints its next step:\n" +
+		"  to Apache Kafka:   kagami reverse, kagami switchover, and kagami reverse again\n" +
+		"  to another Kagami: see docs/how-to/failback.md",
+	"handback": "these commands replace it (docs/how-to/return.md):\n" +
+		"  plan:   kagami reverse --dry-run\n" +
+		"  start:  kagami reverse, and then kagami status --wait 1h\n" +
+		"  status: kagami status, or kagami target status\n" +
+		"  finish: kagami switchover, and then kagami reverse\n" +
+		"  abort:  kagami target remove",
 	"rewind":  "to see what a rewind would do, run kagami failover --at TIME --dry-run; see docs/how-to/rewind.md",
 	"migrate": "kagami switchover moves the topics of a healthy source without loss; see docs/README.md#which-command",
 	"promote": "kagami failover makes the standby writable, and kagami target promote does so if Kagami is lost too",
@@ -169,6 +174,23 @@ func addConnectionFlags(cmd *cobra.Command) *connection {
 // open returns a client, which the caller must close.
 func (c *connection) open(ctx context.Context, options ...kgo.Opt) (*kgo.Client, error) {
 	return kafkacli.Connect(ctx, c.bootstrap, c.commandConfig, options...)
+}
+
+// chooseMirror returns name, unless it is empty. It then returns the name of the cluster's mirror, and fails unless there is exactly one.
+func chooseMirror(ctx context.Context, c *client.Client, name string) (string, error) {
+	if name != "" {
+		return name, nil
+	}
+	switch mirrors, err := c.ListClusterMirrors(ctx); {
+	case err != nil:
+		return "", err
+	case len(mirrors) == 0:
+		return "", client.ErrNoMirrors
+	case len(mirrors) > 1:
+		return "", fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
+	default:
+		return mirrors[0].Name, nil
+	}
 }
 
 // chooseMirror is [chooseMirror] for a command that has no client yet.

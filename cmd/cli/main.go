@@ -118,7 +118,7 @@ address of the console, as in http://localhost:9644/docs/how-to/failover.md`
 		}
 	}
 	addGroup("Run", serverCommand(), demoCommand())
-	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), reverseCommand(), drillCommand(), retireCommand(), waiveCommand(), targetCommand(), handbackCommand(), verifyCommand(), auditCommand(), quarantineCommand())
+	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), reverseCommand(), drillCommand(), retireCommand(), waiveCommand(), targetCommand(), verifyCommand(), auditCommand(), quarantineCommand())
 	addGroup("Configure", applyCommand(), mirrorCommand())
 	addGroup("Cluster", topicCommand(), groupCommand(), userCommand(), aclCommand(), quotaCommand(), transactionCommand(), queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)

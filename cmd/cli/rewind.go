@@ -145,7 +145,7 @@ func printRewindPreview(cmd *cobra.Command, m client.MirrorStatus, plan *message
 		}
 	}
 	if len(written) > 0 {
-		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a handback quarantines their records unprocessed: %s.\n", screen.Names(written, showsAll(cmd)))
+		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a return quarantines their records unprocessed: %s.\n", screen.Names(written, showsAll(cmd)))
 	}
 	if m.Target.Fed() {
 		printf(w, "The target %s has the later records, and is removed from the whole mirror.\n", escape.OneLine(m.Target.Address))

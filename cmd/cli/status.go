@@ -15,7 +15,6 @@ import (
 	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
-	"kagami/cmd/internal/targetcli"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/internal/timefmt"
@@ -23,11 +22,10 @@ import (
 )
 
 const (
-	statusTimeout         = 30 * time.Second       // timeout for fetching the status once
-	handbackStatusTimeout = 5 * time.Second        // timeout for fetching the handbacks, within statusTimeout
-	statusWaitMin         = 2 * time.Second        // leaves a very short --wait the time for one reading
-	statusFreshFor        = 15 * time.Second       // how old the last reading of --wait may be
-	pollInterval          = 500 * time.Millisecond // pause between the polls of a command that waits
+	statusTimeout  = 30 * time.Second       // timeout for fetching the status once
+	statusWaitMin  = 2 * time.Second        // leaves a very short --wait the time for one reading
+	statusFreshFor = 15 * time.Second       // how old the last reading of --wait may be
+	pollInterval   = 500 * time.Millisecond // pause between the polls of a command that waits
 )
 
 func statusCommand() *cobra.Command {
@@ -43,7 +41,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 	mirror := fs.String("mirror", "", "show only this mirror")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
 	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
-	wait := fs.Duration("wait", 0, "wait up to this long for the topics to become protected")
+	wait := fs.Duration("wait", 0, "wait up to this long for the topics to become protected, or ready to switch over")
 	addTimeoutFlag(cmd, noTimeout) // each reading has its own limit
 	addShowAllFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("watch", "wait")
@@ -61,7 +59,6 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			var mirrors []client.MirrorStatus
 			if err := deadline.Run(ctx, statusTimeout, func(ctx context.Context) (err error) {
 				mirrors, err = client.Wrap(cl).Status(ctx, *mirror, patterns)
-				addHandbacks(ctx, client.Wrap(cl), mirrors)
 				return err
 			}); err != nil {
 				return nil, err
@@ -71,21 +68,13 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		if *watch {
 			return watchStatus(cmd, *asJSON, show)
 		}
-		return statusResult(awaitProtected(cmd, *wait, show))
+		mirrors, err := awaitProtected(cmd, *wait, show)
+		if err == nil && *wait > 0 && haveCaughtUp(mirrors) {
+			return nil
+		}
+		return statusResult(mirrors, err)
 	}
 	return cmd
-}
-
-// addHandbacks mentions the running handbacks in mirrors. It ignores errors, because the user may
-// lack DESCRIBE on the cluster.
-func addHandbacks(ctx context.Context, c *client.Client, mirrors []client.MirrorStatus) {
-	ctx, cancel := context.WithTimeout(ctx, handbackStatusTimeout)
-	defer cancel()
-	for i, m := range mirrors {
-		if r, err := c.Handback(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: m.Name}); err == nil && !r.Phase.Ended() {
-			mirrors[i].Handback = (&targetcli.Report{HandbackReport: r}).Summary()
-		}
-	}
 }
 
 func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection, o status.Options) error {
@@ -119,7 +108,17 @@ func statusResult(mirrors []client.MirrorStatus, err error) error {
 	return err
 }
 
-// awaitProtected calls show until all mirrors are protected or the timeout has passed, and prints only
+// haveCaughtUp reports whether each mirror is protected or, if it has a return, ready to switch over.
+func haveCaughtUp(mirrors []client.MirrorStatus) bool {
+	return !slices.ContainsFunc(mirrors, func(m client.MirrorStatus) bool {
+		if m.Return.Runs() {
+			return m.Situation.Name != protection.ReadyToSwitch
+		}
+		return m.Status != protection.Protected
+	})
+}
+
+// awaitProtected calls show until [haveCaughtUp] holds or the timeout has passed, and prints only
 // the last reading. It also retries errors, because the node may still be starting. With a timeout of
 // 0, it calls show once.
 func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) (mirrors []client.MirrorStatus, err error) {
@@ -137,7 +136,7 @@ func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context
 			if ctx.Err() == nil || time.Since(readAt) > statusFreshFor {
 				mirrors, page, failure, readAt = m, next, err, time.Now()
 			}
-			if statusResult(mirrors, failure) == nil {
+			if failure == nil && haveCaughtUp(mirrors) {
 				break
 			}
 			showBacklog(meter, mirrors)

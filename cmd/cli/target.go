@@ -1,11 +1,13 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"math"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"kagami/actors/target/promote"
@@ -15,6 +17,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -33,7 +36,7 @@ as a password, and --throttle and --dedicated change those options.`,
 		Example: "  kagami target add --target standby:9092\n  kagami target add --target-config target.properties --dry-run",
 	}
 	request, dryRun := addFeedFlags(cmd)
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		req, err := request()
 		if err == nil && namesOnlyCurrentTarget(ctx, cmd, c) {
 			req.Config = nil
@@ -51,12 +54,12 @@ as a password, and --throttle and --dedicated change those options.`,
 
 // namesOnlyCurrentTarget reports whether --target repeats the address of the target that is being fed, without a file.
 // That must not replace the stored settings, such as a password or the guest's port.
-func namesOnlyCurrentTarget(ctx context.Context, cmd *cobra.Command, c targetcli.TargetCommand) bool {
+func namesOnlyCurrentTarget(ctx context.Context, cmd *cobra.Command, c targetcli.Command) bool {
 	if !cmd.Flags().Changed("target") || cmd.Flags().Changed("target-config") {
 		return false
 	}
-	current, _ := c.Status(ctx) // the command's own request reports any error
-	return current != nil && current.Feeds() && current.Address == cmd.Flag("target").Value.String()
+	current, err := c.Cluster.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: c.Mirror})
+	return err == nil && current.Feeds() && current.Address == cmd.Flag("target").Value.String()
 }
 
 // addTargetSettingsFlags defines --target and --target-config. The returned function combines them, and returns nil if
@@ -85,12 +88,23 @@ func addTargetSettingsFlags(cmd *cobra.Command) func() (map[string]string, error
 // addFeedFlags defines the options of a new target. The returned function combines them.
 func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error), dryRun *bool) {
 	var req messages.TargetRequest
-	shared := addTargetFlags(cmd)
+	settings := addTargetSettingsFlags(cmd)
+	throttle := cmd.Flags().String("throttle", "0",
+		"limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
+	cmd.Flags().Int16Var(&req.ReplicationFactor, "replication-factor", 0,
+		"replicas of the topics that are created on the target (default: chosen by the plan)")
 	dedicated := cmd.Flags().Bool("dedicated", false, "the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
 	addConsentFlags(cmd, &req.AcceptRisks, &req.AcceptDataLoss)
 	return func() (messages.TargetRequest, error) {
-		given, err := shared()
-		req.Config, req.ThrottleBytes, req.ReplicationFactor = given.Config, given.ThrottleBytes, given.ReplicationFactor
+		rate, err := humanize.ParseBytes(*throttle)
+		switch {
+		case err != nil || rate > math.MaxInt64:
+			return req, fmt.Errorf("--throttle %s is not a number of bytes per second, such as 1000000 or 50MiB", *throttle)
+		case req.ReplicationFactor < 0:
+			return req, errors.New("--replication-factor must be positive")
+		}
+		req.ThrottleBytes = int64(rate)
+		req.Config, err = settings()
 		if cmd.Flags().Changed("dedicated") {
 			req.Dedicated = dedicated
 		}
@@ -98,50 +112,13 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 	}, cmd.Flags().Bool("dry-run", false, "show the plan, and change nothing")
 }
 
-func reverseCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "reverse", Short: "After a move to the target, mirror from there and feed the former source", Args: noArgs,
-		Long: `Show the plan, ask for confirmation, and exchange the mirror's source and target. The former source keeps what the two
-have in common, its other records move to the quarantine, and it gets only the difference. The command returns once
-that is stored, and can be repeated. The mirror keeps the settings of both clusters for the next reversal. Before
-the topics have moved, --dry-run checks whether a reversal would be possible.`,
-		Example: "  kagami reverse --target a:9092\n  kagami reverse --target-config a.properties --dry-run",
-	}
-	var options messages.ReverseOptions
-	request, dryRun := addFeedFlags(cmd)
-	file := cmd.Flags().String("mirror-config", "", "properties `FILE` with the mirror's connection to its new source (default: the one that it had before, or the guest's)")
-	cmd.Flags().StringSliceVar(&options.Exclude, "exclude", nil, "do not mirror the new source's topics that match these `PATTERNS`")
-	cmd.Flags().BoolVar(&options.NoTarget, "no-target", false, "only mirror, with Kagami as the standby, e.g. while the former source is down")
-	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
-	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
-		req, err := request()
-		if options.NoTarget && req.ThrottleBytes > 0 {
-			printf(cmd.ErrOrStderr(), "Warning: --throttle applies only to a target. The broker config %s limits mirroring.\n",
-				config.MirrorThrottledRate)
-		}
-		if err == nil && *file != "" {
-			options.SourceConfig, err = kafkacli.LoadConnection(*file)
-		}
-		req.Reverse = &options
-		switch {
-		case err != nil:
-			return nil, err
-		case *dryRun:
-			return c.Plan(ctx, req)
-		}
-		return c.Reverse(ctx, req)
-	})
-	return cmd
-}
-
 func targetStatusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show what the target has of each partition", Args: noArgs,
-		Long:    "Show the mirror's latest target, and the state, offsets and in-sync replicas of each partition. The exit code is 1 if it has a problem.",
+		Long:    "Show the mirror's latest target or return, and the state, offsets and in-sync replicas of each partition. The exit code is 1 if it has a problem.",
 		Example: "  kagami target status",
 	}
-	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
+	addSelectionFlags(cmd, 0, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		return c.Status(ctx)
 	})
 	return cmd
@@ -155,7 +132,7 @@ The target's own UnderReplicatedPartitions does not count these partitions, beca
 		Example: "  kagami target wait --timeout 1h",
 	}
 	addTimeoutFlag(cmd, 10*time.Minute)
-	addTargetCommandFlags(cmd, 0, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
+	addSelectionFlags(cmd, 0, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		return c.Wait(ctx)
 	})
 	return cmd
@@ -165,38 +142,109 @@ func targetRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove", Short: "Stop feeding the target, and leave its topics locked", Args: noArgs,
 		Long: `Return the partitions to the target's brokers, delete the copied ACLs and quotas that serve only locked topics, and
-unregister the guest. A failover then makes the topics writable on Kagami.`,
+unregister the guest. A failover then makes the topics writable on Kagami. Removing a return aborts it, and the
+topics stay writable on Kagami.`,
 		Example: "  kagami target remove",
 	}
 	force := cmd.Flags().Bool("force", false, "end at once without cleaning up the target, e.g. because the target is lost")
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.TargetCommand) (*targetcli.TargetReport, error) {
+	addSelectionFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		return c.Remove(ctx, *force)
 	})
 	return cmd
 }
 
-// addTargetCommandFlags is like addHandbackFlags.
-func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run func(context.Context, targetcli.TargetCommand) (*targetcli.TargetReport, error)) {
-	addGuestFlags(cmd, timeout, func(ctx context.Context, cluster *client.Client, c targetcli.Command, out guestOutput) error {
-		r, err := run(ctx, targetcli.TargetCommand{Cluster: cluster, Mirror: c.Mirror, Confirm: c.Confirm, Log: c.Log, Clock: c.Clock, All: c.All})
+// targetAction does the work of kagami reverse, or of a subcommand of kagami target.
+type targetAction func(context.Context, targetcli.Command) (*targetcli.Report, error)
+
+// addSelectionFlags is like addTargetCommandFlags, for a command that applies to one of the existing targets.
+func addSelectionFlags(cmd *cobra.Command, timeout time.Duration, run targetAction) {
+	const usage = "if the mirror has both a standing target and a return, choose the one with "
+	address := cmd.Flags().String("target", "", usage+"this `HOST:PORT`")
+	topics := cmd.Flags().String("topics", "", usage+"these topic names or `PATTERNS`")
+	addTargetCommandFlags(cmd, timeout, func(ctx context.Context, c targetcli.Command) (_ *targetcli.Report, err error) {
+		c.Selection.Address = *address
+		if cmd.Flags().Changed("topics") {
+			if c.Selection.Topics, err = messages.CompilePatterns(messages.ParseList(*topics)); err != nil {
+				return nil, err
+			}
+		}
+		return run(ctx, c)
+	})
+}
+
+// addTargetCommandFlags defines the options that the commands share, and makes cmd call run. timeout is the default of
+// --timeout, or 0 for a command that changes nothing.
+func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run targetAction) {
+	c := targetcli.Command{Clock: clock.Wall{}}
+	conn := addConnectionFlags(cmd)
+	addJSONFlag(cmd)
+	cmd.Flags().StringVar(&c.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	addShowAllFlag(cmd)
+	if timeout > 0 {
+		addTimeoutFlag(cmd, timeout)
+		c.Confirm = addConfirmation(cmd)
+	}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		cl, err := conn.open(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		cluster := client.Wrap(cl)
+		c.Cluster = cluster
+		c.All = showsAll(cmd)
+		c.Log = cmd.ErrOrStderr()
+		if c.Mirror, err = chooseMirror(cmd.Context(), cluster, c.Mirror); err != nil {
+			return err
+		}
+		r, err := run(cmd.Context(), c)
 		if r == nil {
 			return err
 		}
-		var step string
-		switch reversal := cmp.Or(r.Reversal, &messages.ReversalReport{}); {
-		case reversal.Rehearsal:
-			step = "A reversal would be possible. Run it once a switchover or failover has moved the topics."
-		case reversal.Done && r.Address == "":
-			step = "Once the former source is back, make it the target:\n  " + out.advice.Command("reverse", c.Mirror, "--target-config", "FILE")
-		case r.Phase == "" && consentOptions(r.Verdict) != "":
-			step = "To begin anyway, repeat this command with " + consentOptions(r.Verdict) + " in place of --dry-run."
-		case r.Phase == "":
-			step = "Ready. To begin, repeat this command without --dry-run."
-		case r.Feeds() && timeout > 0:
-			step = "Wait until the target has caught up:\n  " + out.advice.Command("status", c.Mirror, "--wait", "1h")
+		err = errors.Join(withAcceptingCommand(cmd, err), printTarget(cmd, r, conn.forAdvice()))
+		if err == nil && timeout > 0 && !isSet(cmd, "json") {
+			printf(cmd.ErrOrStderr(), "\n%s\n", stepAfter(cmd, r, conn.forAdvice()))
 		}
-		return out.print(r, step, err)
-	})
+		return err
+	}
+}
+
+func printTarget(cmd *cobra.Command, r *targetcli.Report, advice protection.Connection) error {
+	w, failback := cmd.OutOrStdout(), failbackSteps(r, advice)
+	if isSet(cmd, "json") {
+		out := r.Output()
+		if options := targetcli.ConsentOptions(r.Verdict); len(options) > 0 {
+			out.Command = acceptingCommand(cmd, options)
+		}
+		for _, step := range failback {
+			out.Failback = append(out.Failback, step.Command)
+		}
+		return printJSON(w, out)
+	}
+	printf(w, "%s", advice.Complete(r.String(), r.Mirror))
+	for i, step := range failback {
+		printf(w, "%d. %s:\n  %s\n", i+1, step.Purpose, step.Command)
+	}
+	return nil
+}
+
+// stepAfter says how to continue after a plan or a change. Only the status says where the topics go next.
+func stepAfter(cmd *cobra.Command, r *targetcli.Report, advice protection.Connection) string {
+	isPlan := isSet(cmd, "dry-run") && !r.IsReversal(messages.ReversalNone)
+	switch {
+	case r.Reversal != nil && r.Reversal.Rehearsal:
+		return "A reversal would be possible. Run it once a switchover or failover has moved the topics."
+	case isPlan && consentOptions(r.Verdict) != "":
+		return "To begin anyway, repeat this command with " + consentOptions(r.Verdict) + " in place of --dry-run."
+	case isPlan:
+		return "Ready. To begin, repeat this command without --dry-run."
+	case isSet(cmd, "no-target") && r.Address == "":
+		return "Once the former source is back, make it the target:\n  " +
+			advice.Command("reverse", r.Mirror, "--target-config", "FILE")
+	case r.Feeds() || r.Reversal != nil:
+		return "Wait until the copy has caught up:\n  " + advice.Command("status", r.Mirror, "--wait", "1h")
+	}
+	return "See where the topics are now, and the next step:\n  " + advice.Command("status", r.Mirror)
 }
 
 func targetPromoteCommand() *cobra.Command {

@@ -360,7 +360,7 @@ func (s step) lead(log Log) (PartitionState, error) {
 		}
 		s.steer.ISR, s.waiting = append(s.steer.ISR, change), true
 	case s.part.leader.Silent(s.Now):
-		return PartitionServing, fmt.Errorf("the target does not fetch from %s; see docs/how-to/hand-back.md#troubleshooting", s.Guest)
+		return PartitionServing, fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
 	}
 	return PartitionServing, cmp.Or(s.part.readErr, log.Err)
 }

@@ -392,7 +392,7 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindUndecided, level: Refusal,
-		meaning: "A [difference](../how-to/hand-back.md#decide-about-differences) between the clusters needs a " +
+		meaning: "A [difference](../how-to/return.md#decide-about-differences) between the clusters needs a " +
 			"decision.",
 	},
 	{

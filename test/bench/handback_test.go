@@ -87,22 +87,22 @@ func (b *targets) measureReassignment(t *testing.T, target *system, topic string
 func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *client.Client, topic string) (copied, paused time.Duration) {
 	t.Helper()
 	b.fillTopic(t, kagami, topic, 3)
-	await := func(done func(messages.HandbackReport) bool) {
+	await := func(done func(messages.TargetReport) bool) {
 		require.NoError(t, testkit.Poll(b.ctx, func() error {
-			report, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
+			report, err := adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: "m"})
 			if err == nil && !done(report) {
 				err = fmt.Errorf("the handback is %s: %s", report.Phase, report.Problem)
 			}
 			return err
 		}))
 	}
-	plan, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStart, Mirror: "m", Topics: []string{topic}, ReplicationFactor: 2})
+	plan, err := adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetAdd, Mirror: "m", Reverse: &messages.ReverseOptions{Topics: []string{topic}}, ReplicationFactor: 2})
 	require.NoError(t, err)
 	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))
 	stop := profileNodes(t, "handback", kagami.nodes)
 	start := time.Now()
-	await(func(r messages.HandbackReport) bool {
-		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.LocalEnd < 0 || p.Copied < p.LocalEnd })
+	await(func(r messages.TargetReport) bool {
+		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.LocalEnd < 0 || p.Copied < p.LocalEnd })
 	})
 	copied = time.Since(start)
 	stop()
@@ -110,13 +110,13 @@ func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *cli
 	producer, err := kgo.NewClient(kgo.SeedBrokers(kagami.bootstrap), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	require.NoError(t, err)
 	defer producer.Close()
-	_, err = adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackFinish, Mirror: "m"})
+	_, err = adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetSwitchover, Return: true, Mirror: "m"})
 	require.NoError(t, err)
 	lastWrite := time.Now()
 	for producer.ProduceSync(b.ctx, kgo.StringRecord("value")).FirstErr() == nil {
 		lastWrite = time.Now()
 	}
-	await(func(r messages.HandbackReport) bool { return r.Phase == messages.HandbackFinished })
+	await(func(r messages.TargetReport) bool { return r.Phase == messages.TargetFinished })
 	paused = time.Since(lastWrite)
 	for _, s := range []*system{kagami, target} {
 		_, err = s.side.Admin.DeleteTopic(b.ctx, topic)

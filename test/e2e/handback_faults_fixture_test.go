@@ -184,9 +184,10 @@ func (w *faultyHandback) awaitSettings(want []string) {
 	})
 }
 
-func (w *faultyHandback) send(req messages.HandbackRequest) (messages.HandbackReport, error) {
+func (w *faultyHandback) send(req messages.TargetRequest) (messages.TargetReport, error) {
 	req.Mirror = w.name
-	report, err := w.adm.Handback(w.ctx, req)
+	req.Return = req.Reverse == nil
+	report, err := w.adm.Target(w.ctx, req)
 	if err == nil {
 		w.guest = report.Guest.BrokerID
 	}
@@ -194,7 +195,7 @@ func (w *faultyHandback) send(req messages.HandbackRequest) (messages.HandbackRe
 }
 
 // request repeats a request until it succeeds, or until a fault point has killed the node.
-func (w *faultyHandback) request(req messages.HandbackRequest) {
+func (w *faultyHandback) request(req messages.TargetRequest) {
 	w.t.Helper()
 	testkit.Await(w.t, string(req.Action), func() error {
 		report, err := w.send(req)
@@ -210,19 +211,19 @@ func (w *faultyHandback) request(req messages.HandbackRequest) {
 
 func (w *faultyHandback) begin(throttle int64) {
 	w.t.Helper()
-	w.request(messages.HandbackRequest{Action: messages.HandbackStart, Topics: w.topics, ThrottleBytes: throttle, AcceptRisks: []string{"no-cordon"}})
+	w.request(messages.TargetRequest{Action: messages.TargetAdd, Reverse: &messages.ReverseOptions{Topics: w.topics}, Adopt: w.topics, ThrottleBytes: throttle, AcceptRisks: []string{"no-cordon"}})
 }
 
 func (w *faultyHandback) unthrottle() {
 	w.t.Helper()
-	w.request(messages.HandbackRequest{Action: messages.HandbackThrottle})
+	w.request(messages.TargetRequest{Action: messages.TargetThrottle})
 }
 
 // await waits for a status that satisfies done.
-func (w *faultyHandback) await(what string, done func(messages.HandbackReport) bool) (report messages.HandbackReport) {
+func (w *faultyHandback) await(what string, done func(messages.TargetReport) bool) (report messages.TargetReport) {
 	w.t.Helper()
 	testkit.Await(w.t, what, func() (err error) {
-		if report, err = w.send(messages.HandbackRequest{Action: messages.HandbackStatus}); err == nil && !done(report) {
+		if report, err = w.send(messages.TargetRequest{Action: messages.TargetStatus}); err == nil && !done(report) {
 			err = fmt.Errorf("phase %s, problem %q, partitions %+v", report.Phase, report.Problem, report.Partitions)
 		}
 		return err
@@ -231,18 +232,18 @@ func (w *faultyHandback) await(what string, done func(messages.HandbackReport) b
 }
 
 // awaitPartialCopy waits until all running hosts have truncated their logs and have part of the copy.
-func (w *faultyHandback) awaitPartialCopy() messages.HandbackReport {
+func (w *faultyHandback) awaitPartialCopy() messages.TargetReport {
 	w.t.Helper()
-	return w.await("a partial copy", func(r messages.HandbackReport) bool {
-		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.Copied < p.CopyFrom }) &&
-			slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.Copied > p.CopyFrom && p.Copied < p.LocalEnd })
+	return w.await("a partial copy", func(r messages.TargetReport) bool {
+		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.Copied < p.Stored.CopyFrom }) &&
+			slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.Copied > p.Stored.CopyFrom && p.Copied < p.LocalEnd })
 	})
 }
 
 // finish completes the handback and checks the result.
 func (w *faultyHandback) finish() {
 	w.t.Helper()
-	w.runHandback(0, w.name, "finish")
+	w.finishReturn(w.name)
 	w.requireFinished()
 }
 
@@ -296,7 +297,7 @@ func (w *faultyHandback) awaitPoint(point string) {
 		}
 		ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 		defer cancel()
-		report, err := w.adm.Handback(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: w.name})
+		report, err := w.adm.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: w.name})
 		return fmt.Errorf("phase %s, problem %q, partitions %+v: %w", report.Phase, report.Problem, report.Partitions, err)
 	})
 }
@@ -353,14 +354,15 @@ func (w *faultyHandback) awaitGuestFenced(locked bool) {
 
 // requireAborted waits for the end of an abort, and checks its report against the hosts' files and
 // the state of both clusters.
-func (w *faultyHandback) requireAborted() messages.HandbackReport {
+func (w *faultyHandback) requireAborted() messages.TargetReport {
 	w.t.Helper()
-	report := w.runHandback(0, w.name, "abort")
-	require.Equal(w.t, messages.HandbackAborted, report.Phase)
-	locked := map[string]bool{w.topics[1]: !report.Released}
-	for _, p := range report.Partitions {
+	report := w.abortReturn(w.name)
+	require.Equal(w.t, messages.TargetRemoved, report.Phase)
+	locked := map[string]bool{w.topics[1]: report.Step() != messages.ReturnReleasing}
+	for _, progress := range report.Partitions {
+		p := progress.Stored
 		tp := p.TopicPartition()
-		locked[p.Topic] = locked[p.Topic] || p.Touched() && !report.Released
+		locked[p.Topic] = locked[p.Topic] || p.Touched() && report.Step() != messages.ReturnReleasing
 		if p.Touched() && p.Topic == w.name {
 			require.Contains(w.t, p.Holds(), fmt.Sprint("its original records below offset ", w.divergence[p.Partition].End))
 		}
@@ -393,8 +395,8 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 	return report
 }
 
-// cleanUpByHand follows steps 1 and 2 of "Clean up without Kagami" in docs/how-to/hand-back.md.
-func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
+// cleanUpByHand follows steps 1 and 2 of "Clean up without Kagami" in docs/how-to/return.md.
+func (w *faultyHandback) cleanUpByHand(report messages.TargetReport) {
 	w.t.Helper()
 	run := func(class string, args ...string) {
 		testkit.Await(w.t, class, func() error { // The tool may contact a broker whose metadata is behind.
@@ -405,7 +407,7 @@ func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 	run(kafka.ClusterTool, "unregister", "--id", fmt.Sprint(w.guest))
 	var original []map[string]any
 	for _, p := range report.Partitions {
-		original = append(original, map[string]any{"topic": p.Topic, "partition": p.Partition, "replicas": p.Replicas})
+		original = append(original, map[string]any{"topic": p.Topic, "partition": p.Partition, "replicas": p.Stored.Replicas})
 	}
 	assignment, err := json.Marshal(map[string]any{"version": 1, "partitions": original})
 	require.NoError(w.t, err)

@@ -75,19 +75,19 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 	t.Run("finish", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
 		w.begin(0)
-		w.await("the copy to start", func(r messages.HandbackReport) bool { return r.Phase == messages.HandbackCopying })
-		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackFinish}) }, "fence", "release", "unlock", "restored")
+		w.await("the copy to start", func(r messages.TargetReport) bool { return r.Feeds() })
+		w.killAround(func() { w.request(messages.TargetRequest{Action: messages.TargetSwitchover}) }, "fence", "release", "unlock", "restored")
 		w.restart("")
 		w.finish()
-		for _, p := range w.runHandback(0, w.name, "status").Partitions {
-			require.Equal(t, p.End, p.VerifiedTo, "a restart must not repeat the verification while writes are paused")
+		for _, p := range w.returnStatus(w.name).Partitions {
+			require.Equal(t, p.Stored.End, p.Stored.VerifiedTo, "a restart must not repeat the verification while writes are paused")
 		}
 	})
 	t.Run("abort", func(t *testing.T) {
 		w := newFaultyHandback(t, target, nil)
 		w.begin(slowCopy)
 		w.awaitPartialCopy()
-		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackAbort}) }, "restored")
+		w.killAround(func() { w.request(messages.TargetRequest{Action: messages.TargetRemove}) }, "restored")
 		w.restart("")
 		w.requireAborted()
 		w.write(100)
@@ -102,7 +102,7 @@ func TestHandbackFaultsGuestNodeIsLost(t *testing.T) {
 	w.begin(slowCopy)
 	lost := w.awaitPartialCopy().Node
 	require.NoError(t, w.nodes.Node(int(lost)).Kill9())
-	w.await("another node to run the guest", func(r messages.HandbackReport) bool { return r.Node != lost && r.GuestAddress != "" })
+	w.await("another node to run the guest", func(r messages.TargetReport) bool { return r.Node != lost && r.GuestAddress != "" })
 	w.awaitPartialCopy()
 	w.write(100)
 	w.unthrottle()
@@ -147,7 +147,7 @@ func (w *faultyHandback) killHost(activeController bool) int {
 // finishUntil requests the finish and waits until the node blocks at a fault point.
 func (w *faultyHandback) finishUntil(point string) {
 	w.t.Helper()
-	w.request(messages.HandbackRequest{Action: messages.HandbackFinish})
+	w.request(messages.TargetRequest{Action: messages.TargetSwitchover})
 	w.awaitPoint(point)
 }
 
@@ -174,7 +174,7 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 		down := w.killHost(false)
 		w.release()
 		w.unthrottle()
-		w.runHandback(0, w.name, "finish")
+		w.finishReturn(w.name)
 		w.restartHosts(down)
 		w.requireFinished()
 	})
@@ -186,7 +186,7 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 			w.finishUntil(point)
 			down := w.killHost(true)
 			w.release()
-			w.runHandback(0, w.name, "finish")
+			w.finishReturn(w.name)
 			w.restartHosts(down)
 			w.requireFinished()
 		})
@@ -219,7 +219,7 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 				w.begin(slowCopy)
 				w.awaitPoint(row.point)
 			}
-			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+			w.request(messages.TargetRequest{Action: messages.TargetRemove})
 			released := row.point == "release.after" || row.point == "unlock.before"
 			if !released {
 				w.write(100)
@@ -230,8 +230,8 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 				w.release()
 			}
 			report := w.requireAborted()
-			require.Equal(t, row.touched, slices.ContainsFunc(report.Partitions, messages.HandbackProgress.Touched))
-			require.Equal(t, released, report.Released)
+			require.Equal(t, row.touched, slices.ContainsFunc(report.Partitions, func(p messages.TargetProgress) bool { return p.Stored.Touched() }))
+			require.Equal(t, released, report.Step() == messages.ReturnReleasing)
 			if released {
 				require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), w.name, Records{Count: 1}), kerr.PolicyViolation)
 				return
@@ -257,19 +257,19 @@ func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
 			}
 			w.release()
 			if name == "force" {
-				report := w.runHandback(0, w.name, "abort", "--force")
+				report := w.abortReturn(w.name, "--force")
 				require.True(t, report.Abandoned)
 				w.write(100)
 				w.restartHosts(target.IDs()...)
 				w.awaitGuestFenced(true)
 				perTopic := slices.Repeat([]string{"an earlier guest as a replica|has no leader"}, len(w.topics))
-				refused := w.runHandback(1, w.name, "plan", "--topics", strings.Join(w.topics, ","))
+				refused := w.runJSON(1, w.name, "reverse --dry-run", "--topics", strings.Join(w.topics, ","))
 				w.requireRefusals(refused, append([]string{"already registered"}, perTopic...)...)
 				w.cleanUpByHand(report)
 			} else {
-				w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+				w.request(messages.TargetRequest{Action: messages.TargetRemove})
 				w.write(100)
-				w.await("a problem in the status", func(r messages.HandbackReport) bool { return strings.Contains(r.Problem, "cannot reach") })
+				w.await("a problem in the status", func(r messages.TargetReport) bool { return strings.Contains(r.Problem, "cannot reach") })
 				w.restartHosts(target.IDs()...)
 				w.requireAborted()
 			}
@@ -294,16 +294,16 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	require.NoError(t, err)
 
 	w.restart("")
-	w.await("all partitions to fail", func(r messages.HandbackReport) bool {
-		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State != messages.PartitionFailed })
+	w.await("all partitions to fail", func(r messages.TargetReport) bool {
+		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return !p.Failed })
 	})
 	require.NoError(t, write(), "the resumed handback must not lock the topic")
-	report = w.runHandback(0, w.name, "abort")
+	report = w.abortReturn(w.name)
 	w.awaitSettings(w.restore)
 	require.NoError(t, write(), "the abort must not lock the topic")
 	require.Contains(t, strings.Join(report.Notes, "\n"), "someone has unlocked")
 	for _, p := range report.Partitions {
-		require.Contains(t, p.Holds(), map[string]string{w.name: "may differ", w.topics[1]: "does not have the topic"}[p.Topic])
+		require.Contains(t, p.Stored.Holds(), map[string]string{w.name: "may differ", w.topics[1]: "does not have the topic"}[p.Topic])
 	}
 }
 
@@ -319,10 +319,10 @@ func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
 	testkit.Await(t, "the unlocked topic", write)
 
 	w.restart("")
-	report := w.await("a problem or the copy", func(r messages.HandbackReport) bool {
-		return strings.Contains(r.Problem, "has new records") || r.Phase != messages.HandbackPreparing
+	report := w.await("a problem or the copy", func(r messages.TargetReport) bool {
+		return strings.Contains(r.Problem, "has new records") || r.Ready
 	})
-	require.Equal(t, messages.HandbackPreparing, report.Phase)
+	require.False(t, report.Ready)
 	require.NoError(t, write(), "the resumed handback must not lock the topic")
 	w.original = w.snapshotLogs(w.a, w.name)
 	w.requireAborted()
@@ -333,7 +333,7 @@ func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
 func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
 	requireHandbackFaults(t)
 	w := newFaultyHandback(t, startFaultTarget(t), nil)
-	w.guest = w.runHandback(0, w.name, "start", "--topics", strings.Join(w.topics, ",")).Guest.BrokerID
+	w.guest = w.startReturn(w.name, "--topics", strings.Join(w.topics, ",")).Guest.BrokerID
 	var created []string
 	for i := range 30 {
 		topic := fmt.Sprint("franz-", i)
@@ -390,7 +390,7 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 		w.awaitPoint("prepared.before")
 		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
 		w.release()
-		w.runHandback(0, w.name, "finish")
+		w.finishReturn(w.name)
 		require.NoError(t, w.transactOnTarget())
 	})
 	t.Run("after an abort", func(t *testing.T) {
@@ -400,7 +400,7 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 		w.requireAborted()
 		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
 		w.begin(0)
-		w.runHandback(0, w.name, "finish")
+		w.finishReturn(w.name)
 		require.NoError(t, w.transactOnTarget())
 	})
 	t.Run("just before the end", func(t *testing.T) {
@@ -410,7 +410,7 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 		w.finishUntil("unlock.before")
 		require.ErrorIs(t, w.transactOnTarget(), kerr.MessageTooLarge)
 		w.release()
-		w.runHandback(0, w.name, "finish")
+		w.finishReturn(w.name)
 		require.NoError(t, w.transactOnTarget())
 	})
 }

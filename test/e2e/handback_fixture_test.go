@@ -26,23 +26,70 @@ import (
 	"kagami/test/testkit"
 )
 
-// tryHandback runs `kagami handback`. It confirms every question.
-func (fix *fixture) tryHandback(mirror, action string, args ...string) (kafka.Result, error) {
-	all := []string{"handback", action, "--bootstrap-server", fix.bootstrap(), "--mirror", mirror}
-	if action != "plan" && action != "status" {
-		all = append(all, "--yes", "--timeout", testkit.Timeout.String())
-	}
-	return Run(fix.ctx, "kagami", append(all, args...)...)
+// tryCommand runs a kagami command on a mirror. command may have several words.
+func (fix *fixture) tryCommand(mirror, command string, args ...string) (kafka.Result, error) {
+	common := []string{"--bootstrap-server", fix.bootstrap(), "--mirror", mirror, "--timeout", testkit.Timeout.String()}
+	return Run(fix.ctx, "kagami", slices.Concat(strings.Fields(command), common, args)...)
 }
 
-// runHandback runs `kagami handback`, requires the given exit code and returns the report.
-func (fix *fixture) runHandback(code int, mirror, action string, args ...string) (report messages.HandbackReport) {
+// runJSON is like tryCommand, and requires an exit code. It returns the fields that the output shares with a report,
+// which include all of a plan.
+func (fix *fixture) runJSON(code int, mirror, command string, args ...string) (report messages.TargetReport) {
 	fix.t.Helper()
-	res, err := fix.tryHandback(mirror, action, append(args, "--json")...)
+	res, err := fix.tryCommand(mirror, command+" --json", args...)
 	require.NoError(fix.t, err)
-	require.Equal(fix.t, code, res.Code, "%s %v: %s%s", action, args, res.Stdout, res.Stderr)
-	require.NoError(fix.t, json.Unmarshal([]byte(res.Stdout), &report), "%s %v: %s", action, args, res.Stderr)
+	require.Equal(fix.t, code, res.Code, "%s %v: %s%s", command, args, res.Stdout, res.Stderr)
+	require.NoError(fix.t, json.Unmarshal([]byte(res.Stdout), &report), "%s %v: %s", command, args, res.Stderr)
 	return report
+}
+
+// awaitReturn waits until the mirror's return satisfies done.
+func (fix *fixture) awaitReturn(mirror string, done func(messages.TargetReport) bool) (r messages.TargetReport) {
+	fix.t.Helper()
+	testkit.Await(fix.t, "the return", func() (err error) {
+		r, err = fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: mirror, Return: true})
+		if err == nil && !done(r) {
+			err = fmt.Errorf("%s %s, problem %q, partitions %+v", r.Phase, r.Step(), r.Problem, r.Partitions)
+		}
+		return err
+	})
+	return r
+}
+
+func (fix *fixture) returnStatus(mirror string) messages.TargetReport {
+	fix.t.Helper()
+	return fix.awaitReturn(mirror, func(messages.TargetReport) bool { return true })
+}
+
+func hasEnded(r messages.TargetReport) bool { return r.Phase.Ended() }
+
+// startReturn runs `kagami reverse`, and waits until the target has caught up.
+func (fix *fixture) startReturn(mirror string, args ...string) messages.TargetReport {
+	fix.t.Helper()
+	fix.runJSON(0, mirror, "reverse --yes", args...)
+	return fix.awaitReturn(mirror, func(r messages.TargetReport) bool { return r.Ready })
+}
+
+// switchBack runs `kagami switchover` on the mirror's return.
+func (fix *fixture) switchBack(mirror string, args ...string) messages.TargetReport {
+	fix.t.Helper()
+	fix.runJSON(0, mirror, "switchover --yes --to "+fix.returnStatus(mirror).Address, args...)
+	return fix.awaitReturn(mirror, hasEnded)
+}
+
+// finishReturn is like switchBack, and then has the topics mirrored again.
+func (fix *fixture) finishReturn(mirror string, args ...string) messages.TargetReport {
+	fix.t.Helper()
+	report := fix.switchBack(mirror, args...)
+	fix.runJSON(0, mirror, "reverse --yes")
+	return report
+}
+
+// abortReturn runs `kagami target remove` on the mirror's return.
+func (fix *fixture) abortReturn(mirror string, args ...string) messages.TargetReport {
+	fix.t.Helper()
+	fix.runJSON(0, mirror, "target remove --yes", args...)
+	return fix.awaitReturn(mirror, hasEnded)
 }
 
 // targetConfig returns the option --target-config for a file with the security settings that Kagami

@@ -48,7 +48,7 @@ func TestHandbackNeverHarmsKafka(t *testing.T) {
 	w.connect(clusterTestTimeout)
 	w.diverge()
 
-	plan := w.runHandback(1, "m", "start", "--acls", acceptAnyRisk, "--keep-kagami", "acl-*")
+	plan := w.runJSON(1, "m", "reverse --yes", "--acls", acceptAnyRisk, "--keep-kagami", "acl-*")
 	w.requireRefusals(plan, "need a decision")
 	require.Contains(t, strings.Join(plan.RiskLines(), "\n"), "listeners EXTERNAL")
 	open := undecidedNames(plan)
@@ -59,19 +59,23 @@ func TestHandbackNeverHarmsKafka(t *testing.T) {
 		"--keep-kagami", "*/retention.ms," + open["ALLOW User:fired READ TOPIC secret from *"],
 	}
 	awaitRestored := w.rememberTargetSettings(expired, shortLived)
-	w.runHandback(0, "m", "start", start...)
-	w.runHandback(0, "m", "abort")
+	w.startReturn("m", start...)
+	w.abortReturn("m")
 	testkit.Eventually(t, func() bool {
 		retention, _ := w.topicConfig(w.a, shortLived, "retention.ms")
 		return retention == "60000"
 	}, "an abort restores the retention")
-	guest := w.runHandback(0, "m", "start", start...).GuestAddress
+	guest := w.startReturn("m", start...).GuestAddress
 	w.checkAdminClients(w.source.Bootstrap(), guest, external)
 
 	w.alterConfig(w.b, retried, "max.message.bytes", "5000000")
-	require.Equal(t, map[string]string{retried + "/max.message.bytes": retried + "/max.message.bytes"}, undecidedNames(w.runHandback(1, "m", "finish")))
+	held, err := w.tryCommand("m", "switchover --yes")
+	require.NoError(t, err)
+	require.Equal(t, 1, held.Code)
+	require.Contains(t, held.Stderr, retried+"/max.message.bytes")
+	require.Equal(t, map[string]string{retried + "/max.message.bytes": retried + "/max.message.bytes"}, undecidedNames(w.returnStatus("m")))
 	logs := w.snapshotLogs(w.b, shortLived, expired, retried)
-	w.runHandback(0, "m", "finish", "--keep-kagami", retried+"/max.message.bytes")
+	w.finishReturn("m", "--keep-kagami", retried+"/max.message.bytes")
 	w.awaitState("m", "MIRRORING", shortLived, expired, retried)
 	require.NoError(t, AwaitConverged(w.ctx, w.a, w.b, shortLived, expired, retried))
 	w.requireHandedBack(logs)
@@ -81,7 +85,7 @@ func TestHandbackNeverHarmsKafka(t *testing.T) {
 }
 
 // undecidedNames returns the names of the differences that need a decision, by ACL or by name.
-func undecidedNames(report messages.HandbackReport) map[string]string {
+func undecidedNames(report messages.TargetReport) map[string]string {
 	names := map[string]string{}
 	for _, d := range report.Differences {
 		if d.Keep == "" && d.ACL != "" {

@@ -43,9 +43,9 @@ func TestHandbackCopiesTheOffsetJump(t *testing.T) {
 		require.NoError(t, producer.ProduceSync(fix.ctx, record).FirstErr())
 	}
 	logs := fix.snapshotLogs(fix.b, topic)
-	started := fix.runHandback(0, "m", "start", acceptAnyRisk)
-	require.EqualValues(t, copied+5, started.Partitions[0].CopyFrom, "the target keeps the records of the open transaction")
-	fix.runHandback(0, "m", "finish")
+	started := fix.startReturn("m", acceptAnyRisk)
+	require.EqualValues(t, copied+5, started.Partitions[0].Stored.CopyFrom, "the target keeps the records of the open transaction")
+	fix.finishReturn("m")
 	fix.requireHandedBack(logs)
 	require.Len(t, logs[messages.TopicPartition{Topic: topic}].records[1], copied+written)
 	require.NoError(t, fix.a.checkNoOpenTransaction(fix.ctx, topic))

@@ -55,13 +55,13 @@ func TestHandbackLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
 	fix.commitOffset(fix.a, "newcomer", input, 60)
 	require.NoError(t, fix.a.Admin.CommitAllOffsets(fix.ctx, "partial", kadm.OffsetsList{{Topic: output, Partition: 1, At: 1, LeaderEpoch: -1}}.Offsets()))
 
-	requireNamed := func(report messages.HandbackReport) {
+	requireNamed := func(report messages.TargetReport) {
 		require.Regexp(t, `(?m)only the target knows.*: newcomer$`, strings.Join(report.Notes, "\n"))
 	}
-	requireNamed(fix.runHandback(0, "m", "plan"))
+	requireNamed(fix.runJSON(0, "m", "reverse --dry-run"))
 	logs := fix.snapshotLogs(fix.b, input, purged, output)
-	fix.runHandback(0, "m", "start", acceptAnyRisk)
-	requireNamed(fix.runHandback(0, "m", "finish"))
+	fix.startReturn("m", acceptAnyRisk)
+	requireNamed(fix.finishReturn("m"))
 	fix.requireHandedBack(logs)
 	require.Equal(t, []int64{20, 20, 60}, []int64{
 		fix.committedOffset(fix.a, "plain", input), fix.committedOffset(fix.a, "purging", purged), fix.committedOffset(fix.a, "newcomer", input),

@@ -34,17 +34,18 @@ func TestHandbackPlanTellsReadinessBeforeAFailover(t *testing.T) {
 
 	var ready kafka.Result
 	testkit.Eventually(t, func() bool {
-		ready, err = fix.tryHandback(mirror, "plan", fix.targetConfig())
+		ready, err = fix.tryCommand(mirror, "reverse --dry-run", fix.targetConfig())
 		t.Log(ready.Stdout)
 		return err == nil && ready.Code == 0
 	}, "the configs are copied")
-	require.Contains(t, ready.Stdout, "Ready: a handback would be possible after a failover")
-	require.Contains(t, ready.Stdout, "Nothing has failed over")
-	fix.requireRefusals(fix.runHandback(1, mirror, "start", acceptAnyRisk), "set guest.principals", "still being mirrored.*: busy, open$")
+	require.Contains(t, ready.Stderr, "A reversal would be possible")
+	require.Contains(t, ready.Stdout, "have not moved to Kagami yet")
+	fix.requireRefusals(fix.runJSON(1, mirror, "reverse --dry-run"), "set guest.principals")
+	require.Equal(t, messages.ReversalNone, fix.runJSON(0, mirror, "reverse --yes", acceptAnyRisk).Reversal.Kind)
 
 	s := fix.source.Security()
 	asOther := s.ClientProperties(s.Other)
-	denied := fix.runHandback(1, mirror, "plan", fix.targetConfig(propertyLines(asOther)...))
+	denied := fix.runJSON(1, mirror, "reverse --dry-run", fix.targetConfig(propertyLines(asOther)...))
 	fix.requireRefusals(denied, "cluster: DESCRIBE_CONFIGS, ALTER, possibly CLUSTER_ACTION;", "lacks READ on .*: busy, open$", "lacks ALTER_CONFIGS on .*: busy, open$")
 	require.Contains(t, denied.NotChecked, "access to the controllers, for lack of DESCRIBE_CONFIGS on the cluster")
 	for _, op := range []kmsg.ACLOperation{kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationDescribe} {
@@ -52,9 +53,9 @@ func TestHandbackPlanTellsReadinessBeforeAFailover(t *testing.T) {
 			kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral, "kafka-cluster", "User:" + s.Other.Name, "*", op, kmsg.ACLPermissionTypeAllow,
 		}))
 	}
-	var plan messages.HandbackReport
+	var plan messages.TargetReport
 	testkit.Eventually(t, func() bool {
-		plan = fix.runHandback(1, mirror, "plan", fix.targetConfig(append(propertyLines(asOther), "controller.bootstrap.servers=127.0.0.1:1")...))
+		plan = fix.runJSON(1, mirror, "reverse --dry-run", fix.targetConfig(append(propertyLines(asOther), "controller.bootstrap.servers=127.0.0.1:1")...))
 		return strings.Contains(plan.Refusals[0], "cluster: ALTER, CLUSTER_ACTION;")
 	}, "the ACLs take effect")
 	fix.requireRefusals(plan, "ALTER, CLUSTER_ACTION", "lacks READ", "lacks ALTER_CONFIGS", "cannot read the metadata log from the controllers")

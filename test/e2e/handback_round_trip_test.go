@@ -176,12 +176,12 @@ func (w *roundTrip) writeToKagami() {
 }
 
 // startHandback starts a throttled handback while a producer writes to Kagami.
-func (w *roundTrip) startHandback(args ...string) messages.HandbackReport {
+func (w *roundTrip) startHandback(args ...string) messages.TargetReport {
 	var err error
 	w.load, err = StartLoad(w.bootstrap(), LoadOptions{Topics: []string{w.live}, Pause: loadPause, Burst: 1, KeepOffsets: true})
 	require.NoError(w.t, err)
 	w.t.Cleanup(func() { _ = w.load.Stop() })
-	report := w.runHandback(0, w.mirror, "start", append(args, w.targetConfig(), "--throttle", "300KiB", "--topics", strings.Join(w.all(), ","))...)
+	report := w.startReturn(w.mirror, append(args, w.targetConfig(), "--throttle", "300KiB", "--topics", strings.Join(w.all(), ","))...)
 	require.EqualValues(w.t, 300<<10, report.ThrottleBytes)
 	limit, _ := w.topicConfig(w.a, w.plain, "max.message.bytes")
 	require.Equal(w.t, "78", limit, "Kafka's topic must be locked")
@@ -198,8 +198,8 @@ func (w *roundTrip) finishHandback() {
 	t := w.t
 	open := w.beginTransaction(w.bootstrap(), w.txn)
 	logs, timestamps := w.snapshotLogs(w.b, w.all()...), w.lookUpTimestamps(w.b)
-	report := w.runHandback(0, w.mirror, "finish")
-	require.Equal(t, messages.HandbackFinished, report.Phase)
+	report := w.finishReturn(w.mirror)
+	require.Equal(t, messages.TargetFinished, report.Phase)
 	require.Error(t, w.load.Stop(), "Kagami must reject writes after the handback")
 	require.Error(t, open.EndTransaction(w.ctx, kgo.TryCommit))
 
@@ -314,11 +314,11 @@ func (w *roundTrip) repeat(args ...string) {
 	w.write(w.b, w.plain, Records{Count: 20, From: 7000})
 	_, err := ProduceTransactions(w.ctx, w.bootstrap(), w.txn, 1, false)
 	require.NoError(w.t, err)
-	report := w.runHandback(0, w.mirror, "start", append(args, w.targetConfig())...)
-	at := slices.IndexFunc(report.Partitions, func(p messages.HandbackProgress) bool { return p.Topic == w.plain })
-	require.Equal(w.t, divergence, report.Partitions[at].CopyFrom, "only the difference is copied")
+	report := w.startReturn(w.mirror, append(args, w.targetConfig())...)
+	at := slices.IndexFunc(report.Partitions, func(p messages.TargetProgress) bool { return p.Topic == w.plain })
+	require.Equal(w.t, divergence, report.Partitions[at].Stored.CopyFrom, "only the difference is copied")
 	logs := w.snapshotLogs(w.b, w.mirrored()...)
-	w.runHandback(0, w.mirror, "finish")
+	w.finishReturn(w.mirror)
 	w.awaitRestored()
 	w.requireHandedBack(logs)
 	w.awaitMirroring()

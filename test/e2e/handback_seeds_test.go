@@ -67,13 +67,13 @@ func (w *faultyHandback) disturb(step string, random *rand.Rand) {
 		case "kill a broker", "kill the controller":
 			down = append(down, w.killHost(fault == "kill the controller"))
 		case "abort":
-			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+			w.request(messages.TargetRequest{Action: messages.TargetRemove})
 			w.write(100)
 		}
 	}
 	if slices.Contains(faults, "abort") {
 		w.restart("") // A release would let the transition happen.
-		require.Equal(w.t, messages.HandbackAborted, w.runHandback(0, w.name, "abort").Phase)
+		require.Equal(w.t, messages.TargetRemoved, w.abortReturn(w.name).Phase)
 		w.restartHosts(down...)
 		down = nil
 		w.requireAborted()
@@ -84,7 +84,7 @@ func (w *faultyHandback) disturb(step string, random *rand.Rand) {
 	if step == partialCopy {
 		w.unthrottle()
 	}
-	w.runHandback(0, w.name, "finish")
+	w.finishReturn(w.name)
 	w.restartHosts(down...)
 	w.requireFinished()
 }

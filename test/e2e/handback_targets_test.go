@@ -93,7 +93,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		const name = "tiered"
 		w := failedOver(t, name, "remote.storage.enable=true")
 		awaitRestored := w.rememberTargetSettings(name)
-		w.requireRefusals(w.runHandback(1, name, "start", acceptAnyRisk), "topic tiered cannot be adopted, because it uses tiered storage")
+		w.requireRefusals(w.runJSON(1, name, "reverse --yes", acceptAnyRisk), "topic tiered cannot be adopted, because it uses tiered storage")
 		awaitRestored()
 	})
 
@@ -108,19 +108,19 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		}
 		raiseSegmentSize(w.b)
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), name, Records{Count: 1, Size: 2 << 20, Random: true}, kgo.ProducerBatchMaxBytes(3<<20)))
-		w.runHandback(0, name, "start", "--no-wait", acceptAnyRisk, "--keep-target", name+"/segment.bytes")
+		w.runJSON(0, name, "reverse --yes", acceptAnyRisk, "--keep-target", name+"/segment.bytes")
 		testkit.Await(t, "a problem in the status", func() error {
-			report, err := w.adm.Handback(w.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: name})
+			report, err := w.adm.Target(w.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: name})
 			if err == nil && !strings.Contains(report.Problem, "does not fetch") {
 				err = fmt.Errorf("%+v", report)
 			}
 			return err
 		})
-		w.runHandback(0, name, "abort")
+		w.abortReturn(name)
 		raiseSegmentSize(w.a)
 		logs := w.snapshotLogs(w.b, name)
-		w.runHandback(0, name, "start", acceptAnyRisk)
-		w.runHandback(0, name, "finish")
+		w.startReturn(name, acceptAnyRisk)
+		w.finishReturn(name)
 		w.requireHandedBack(logs)
 	})
 
@@ -134,8 +134,8 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		load, err := StartLoad(w.bootstrap(), LoadOptions{Topics: []string{name}, Pause: time.Second, Burst: partitions, Client: []kgo.Opt{kgo.RecordPartitioner(kgo.RoundRobinPartitioner())}})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = load.Stop() })
-		w.runHandback(0, name, "start", "--topics", name, "--replication-factor", "1", acceptAnyRisk, w.targetConfig("bootstrap.servers="+link.Addr()))
-		w.runHandback(0, name, "finish")
+		w.startReturn(name, "--topics", name, "--replication-factor", "1", acceptAnyRisk, w.targetConfig("bootstrap.servers="+link.Addr()))
+		w.switchBack(name)
 		require.Error(t, load.Stop(), "Kagami must reject writes after the handback")
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, name))
 	})

@@ -60,7 +60,7 @@ func TestHandbackToKafka39(t *testing.T) {
 	t.Run("one node", func(t *testing.T) {
 		w := newRoundTrip(newFixtureFor(t, target, NodeOptions{}), "one")
 		w.diverge()
-		refused := w.runHandback(1, w.mirror, "start")
+		refused := w.runJSON(1, w.mirror, "reverse --yes")
 		require.Empty(t, refused.Phase)
 		require.Contains(t, strings.Join(refused.RiskLines(), "\n"), "cannot be cordoned")
 		w.awaitRestored()
@@ -101,7 +101,7 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	old.commitOffset(old.b, "app", high, highOffset+60)
 	acl := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypePrefixed, "ord", "User:app", "*", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow}
 	require.NoError(t, addACLs(old.ctx, old.b, acl))
-	old.requireRefusals(old.runHandback(1, "m", "plan"), "ZooKeeper mode")
+	old.requireRefusals(old.runJSON(1, "m", "reverse --dry-run"), "ZooKeeper mode")
 	require.NoError(t, old.source.Close())
 
 	w := &fixture{t: t, node: old.node, source: kafka.Start(t, kafka.Options{Properties: authorizer})}
@@ -109,14 +109,14 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	logs, producer := w.snapshotLogs(w.b, topics...), w.newProducerID()
 	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches), "both clusters begin with the same producer ID")
 	target := w.targetConfig("bootstrap.servers=" + w.source.Bootstrap())
-	w.runHandback(0, "m", "plan", target, "--acls")
+	w.runJSON(0, "m", "reverse --dry-run", target, "--acls")
 	// The broker creates an internal topic in the background, but before any topic that is requested later.
 	w.createTopic("later", 1, 1)
 	created, err := w.a.Admin.ListTopicsWithInternal(w.ctx)
 	require.NoError(t, err)
 	require.Equal(t, []string{"later"}, created.Names(), "a plan changes nothing")
-	w.runHandback(0, "m", "start", target, "--acls", acceptAnyRisk)
-	w.runHandback(0, "m", "finish")
+	w.startReturn("m", target, "--acls", acceptAnyRisk)
+	w.switchBack("m")
 	w.requireHandedBack(logs)
 	require.Equal(t, highOffset+60, w.committedOffset(w.a, "app", high))
 	// The failover has added a marker to the log that had a producer, and none to the empty one.
@@ -191,11 +191,11 @@ func (fix *fixture) checkUnusualLogs() {
 	fix.createLocalTopic(created, 1, 1)
 	fix.commitOffset(fix.b, "app", large, 150)
 	all := append(topics, created)
-	fix.runHandback(0, "m", "start", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk, "--topics", strings.Join(all, ","), "--keep-target", "*/*")
+	fix.startReturn("m", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk, "--topics", strings.Join(all, ","), "--keep-target", "*/*")
 	logs, kept := fix.snapshotLogs(fix.b, all...), messages.TopicPartition{Topic: trimmedThere}
 	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
 	require.NoError(t, err)
-	fix.runHandback(0, "m", "finish")
+	fix.finishReturn("m")
 	awaitRestored()
 	fix.requireHandedBack(logs)
 	require.EqualValues(t, 150, fix.committedOffset(fix.a, "app", large))
@@ -218,7 +218,7 @@ func (fix *fixture) checkUnusualLogs() {
 	require.NoError(t, AwaitConverged(fix.ctx, fix.a, fix.b, topics...))
 }
 
-// grantDocumentedACLs gives the target's other user the ACLs from docs/how-to/hand-back.md, and returns
+// grantDocumentedACLs gives the target's other user the ACLs from docs/reference/target.md, and returns
 // the option --target-config for that user.
 func (fix *fixture) grantDocumentedACLs(topics []string, groups ...string) string {
 	s := fix.source.Security()
@@ -269,11 +269,11 @@ func TestHandbackAuthenticatesBrokers(t *testing.T) {
 			if protocol == "SSL" {
 				w.checkRejectedBrokersKeepTheirTopic(topic, trusting("User:other"))
 			} else { // the plan can tell that no broker could log in
-				w.requireRefusals(w.runHandback(1, "m", "start", trusting("User:other")), "login with which the brokers connect as other")
+				w.requireRefusals(w.runJSON(1, "m", "reverse --yes", trusting("User:other")), "login with which the brokers connect as other")
 			}
-			w.runHandback(0, "m", "start", trusting(principal))
+			w.startReturn("m", trusting(principal))
 			w.checkGuestForwardsAsTheClient()
-			w.runHandback(0, "m", "finish")
+			w.finishReturn("m")
 			w.requireHandedBack(logs)
 		})
 	}
@@ -283,15 +283,15 @@ func TestHandbackAuthenticatesBrokers(t *testing.T) {
 func (fix *fixture) checkRejectedBrokersKeepTheirTopic(topic, settings string) {
 	fix.produceToSource(topic, Records{Count: 10, From: 100})
 	awaitRestored, logs := fix.rememberTargetSettings(topic), fix.snapshotLogs(fix.a, topic)
-	fix.runHandback(0, "m", "start", "--no-wait", settings)
+	fix.runJSON(0, "m", "reverse --yes", settings)
 	testkit.Await(fix.t, "the reason in the status", func() error {
-		report, err := fix.adm.Handback(fix.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
-		if err == nil && !strings.Contains(report.Partitions[0].Waiting, "guest.principals") {
+		report, err := fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: "m"})
+		if err == nil && !strings.Contains(report.Partitions[0].Problem, "guest.principals") {
 			err = fmt.Errorf("%+v", report.Partitions)
 		}
 		return err
 	})
-	require.Equal(fix.t, "its original records, unchanged", fix.runHandback(0, "m", "abort").Partitions[0].Holds())
+	require.Equal(fix.t, "its original records, unchanged", fix.abortReturn("m").Partitions[0].Stored.Holds())
 	awaitRestored()
 	require.Equal(fix.t, logs, fix.snapshotLogs(fix.a, topic))
 }
@@ -337,7 +337,7 @@ func (w *roundTrip) checkJavaAdmin() {
 	}
 }
 
-func (fix *fixture) requireRefusals(plan messages.HandbackReport, patterns ...string) {
+func (fix *fixture) requireRefusals(plan messages.TargetReport, patterns ...string) {
 	fix.t.Helper()
 	require.Empty(fix.t, plan.Phase)
 	require.Len(fix.t, plan.Refusals, len(patterns))
@@ -365,25 +365,25 @@ func (w *roundTrip) checkRefusals() {
 	defer func() { require.NoError(t, load.Stop()) }()
 	awaitRestored, logs := w.rememberTargetSettings(topics...), w.snapshotLogs(w.a, open, unrelated)
 
-	var refused messages.HandbackReport
+	var refused messages.TargetReport
 	testkit.Eventually(t, func() bool {
-		refused = w.runHandback(1, mirror, "start", acceptAnyRisk, "--topics", strings.Join(topics, ","))
+		refused = w.runJSON(1, mirror, "reverse --yes", acceptAnyRisk, "--topics", strings.Join(topics, ","))
 		return strings.Contains(strings.Join(refused.Refusals, "\n"), "producers are writing")
 	}, "a write during the three seconds for which a plan watches the target")
 	w.requireRefusals(refused,
 		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated", "producers are writing .*: busy$",
 		"open transactions .*: open$", "transactional IDs .*: open-open$")
-	w.requireRefusals(w.runHandback(1, mirror, "plan", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
+	w.requireRefusals(w.runJSON(1, mirror, "reverse --dry-run", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
 		`check the guest\.ssl\.\* .*/missing.pem`, "is unrelated")
-	res, err := w.tryHandback(mirror, "plan", w.targetConfig("guest.prot=1"))
+	res, err := w.tryCommand(mirror, "reverse --dry-run", w.targetConfig("guest.prot=1"))
 	require.NoError(t, err)
 	require.Contains(t, res.Stderr, "guest.prot is not a setting")
 
 	awaitRestored()
 	require.Equal(t, logs, w.snapshotLogs(w.a, open, unrelated))
-	res, err = w.tryHandback(mirror, "status")
+	res, err = w.tryCommand(mirror, "target status")
 	require.NoError(t, err)
-	require.Contains(t, res.Stderr, "has no handback")
+	require.Contains(t, res.Stderr, "has no target")
 }
 
 // checkGuestListener requires that the guest serves only the target's brokers, and only the topics of
@@ -423,7 +423,7 @@ func (w *roundTrip) checkGuestListener(address string) {
 func (w *roundTrip) checkNoSecrets() {
 	t, s := w.t, w.source.Security()
 	outputs := map[string][]byte{}
-	for _, command := range []string{"handback status --show-all", "handback status --json", "audit --events", "status --show-all"} {
+	for _, command := range []string{"target status --show-all", "target status --json", "audit --events", "status --show-all"} {
 		res, err := Run(w.ctx, "kagami", append(strings.Fields(command), "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
 		require.NoError(t, err)
 		require.Contains(t, res.Stdout, w.plain, "%s: %s", command, res.Stderr)

@@ -75,11 +75,11 @@ func TestPendingOffsetsOnTheTargetAreARiskAndHoldAHandback(t *testing.T) {
 
 	w.kagami(0, "failover", "--yes", "--to", "kagami")
 	abort = w.beginOffsetCommit(w.a, pendingGroup, pendingTopic)
-	w.awaitOutput(pendingText, 0, "handback", "plan", "--target-config="+w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap()))
-	w.runHandback(0, "m", "start", acceptAnyRisk)
-	require.Contains(t, w.kagami(1, "handback", "finish", "--yes", "--timeout", "10s"), pendingText)
+	w.awaitOutput(pendingText, 0, "reverse", "--dry-run", "--target-config="+w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap()))
+	w.startReturn("m", acceptAnyRisk)
+	require.Contains(t, w.kagami(1, "switchover", "--yes", "--timeout", "10s"), pendingText)
 	abort()
-	w.runHandback(0, "m", "finish")
+	w.finishReturn("m")
 }
 
 func TestPendingOffsetsOnTheTargetDoNotBlockAFailover(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -36,7 +35,7 @@ func startGuideSource(t *testing.T, dir, address string) *kafka.Cluster {
 	return kafka.Start(t, kafka.Options{Listeners: []string{"SASL_SSL://" + address}, Properties: properties})
 }
 
-// The three nodes share one machine, so they get other ports. The failover and handback runbooks follow the guide.
+// The three nodes share one machine, so they get other ports. The failover and return runbooks follow the guide.
 func TestProductionGuideRunsAsWritten(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "openssl")
@@ -52,7 +51,7 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	require.Len(t, guide, 11)
 
 	var prepare string
-	for i, name := range []string{"node", "admin", "dr", "handback"} {
+	for i, name := range []string{"node", "admin", "dr", "a"} {
 		prepare += fmt.Sprintf("cat > %s.properties <<EOF\n%sEOF\n", name, files[i])
 	}
 	prepare += fmt.Sprintf(`
@@ -75,18 +74,15 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	steps := slices.Concat([]step{{commands: "cp " + dir + "/a-ca.pem ."}, guide[0], trust, {commands: prepare}}, guide[1:], []step{{commands: "lose-a"}})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)
 	steps = append(steps, step{commands: "echo new | kagami topic produce orders --command-config shop.properties\nrestore-a"})
-	for _, s := range readSteps(t, "how-to/hand-back.md", "Hand back") {
-		s.commands = strings.NewReplacer(" plan ", " plan --target-config handback.properties ", " start ", " start --target-config handback.properties ").Replace(s.commands)
-		steps = append(steps, s)
-	}
+	steps = append(steps, readWayBack(t)...)
 	steps = append(steps, step{`echo "$(kagami topic consume orders -b a:9092 --group shop --command-config shop.properties | wc -l) records left."`, "61 records left."})
-	steps = append(steps, step{"kagami failover --yes\n! kagami handback finish --yes 2>&1", "have become writable on Kagami again since it finished: orders, rehearsal"})
+	steps = append(steps, step{"kagami failover --yes\n! kagami switchover --to a:9092 --yes 2>&1", "cannot move these topics there\norders\nrehearsal"})
 	shell{
 		replace: []string{
 			"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD", "DNS:$host,DNS:b", "IP:127.0.0.1", "a:9092", onA, "b:9094", proc.Addr(ports[0]), "b:9644", proc.Addr(ports[3]),
 			"b1:7094", proc.Addr(ports[6]), "b2:7094", proc.Addr(ports[7]), "b3:7094", proc.Addr(ports[8]), "guest.port=9095", fmt.Sprint("guest.port=", ports[10]), "24h", "3m",
 			"CLIENT:9096", "PLAINTEXT",
-			"1 topic of mirror dr is", "2 topics of mirror dr are", "1 topic,", "2 topics,", "3 partitions", "4 partitions",
+			"1 topic of mirror dr is", "2 topics of mirror dr are",
 		},
 		programs: map[string]func([]string) (string, error){
 			"lose-a":    func([]string) (string, error) { return "", source.Kill(1) },

@@ -171,8 +171,8 @@ func TestHandbackAfterRollback(t *testing.T) {
 	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
 	topics := w.rollBack("m", w.source.Bootstrap())
 	logs := w.snapshotLogs(w.b, topics...)
-	w.runHandback(0, "m", "start", acceptAnyRisk)
-	w.runHandback(0, "m", "finish")
+	w.startReturn("m", acceptAnyRisk)
+	w.finishReturn("m")
 	for _, topic := range topics {
 		testkit.Await(t, "all transactions to end", func() error { return w.a.checkNoOpenTransaction(w.ctx, topic) })
 	}

@@ -251,14 +251,30 @@ func failOverOrders() []step {
 	})
 }
 
-func TestHandbackRunbookRunsAsWritten(t *testing.T) {
+// readWayBack returns the steps of the runbook for the return to Apache Kafka.
+func readWayBack(t *testing.T) []step {
+	t.Helper()
+	return readSteps(t, "how-to/return.md", "Reverse the mirror", "Switch over", "Protect A again")
+}
+
+// Each step runs twice, and the switchover once more at the end.
+func TestReturnRunbookRunsAsWritten(t *testing.T) {
 	t.Parallel()
-	const page = "how-to/hand-back.md"
+	const page = "how-to/return.md"
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
 	fix.createTopic("orders", 3, 1)
-	steps := append(failOverOrders(), step{commands: "kagami handback start -b b:9094"})
+	steps := append(failOverOrders(), step{commands: `
+		echo bootstrap.servers=a:9092 > a.properties
+		kagami reverse -b b:9094
+		kagami status -b b:9094 --wait 3m
+		kagami failover -b b:9094`, output: "ready to switch over\nalready writable on this cluster: orders"})
 	steps = append(steps, readSteps(t, page, "Abort")...)
-	steps = append(steps, readSteps(t, page, "Hand back")...)
+	for _, s := range readWayBack(t) {
+		s.commands = strings.ReplaceAll(s.commands, "24h", "3m")
+		steps = append(steps, s, s)
+	}
+	steps = append(steps, step{"kagami switchover -b b:9094 --to a:9092", "already writable on a:9092: orders"})
+	steps = append(steps, step{`echo Saved: $(grep -o '"value":"[0-9]*"' orders.jsonl | tr -dc '0-9\n' | sort -n) .`, "Saved: 101 102 103 104 105 ."})
 	steps = append(steps, step{`
 		diff on-b <(kagami topic consume orders -b a:9092 | sort)
 		echo "$(kagami topic consume orders -b a:9092 --group orders-app | wc -l) records left."
@@ -267,16 +283,17 @@ func TestHandbackRunbookRunsAsWritten(t *testing.T) {
 	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
 }
 
-func TestHandbackCleanupRunbookRunsAsWritten(t *testing.T) {
+func TestReturnCleanupRunbookRunsAsWritten(t *testing.T) {
 	t.Parallel()
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
 	fix.createTopic("orders", 1, 1)
 	steps := append(failOverOrders(), step{commands: `
 		echo guest.broker.id=1062046 > target.properties
-		kagami handback start -b b:9094 --target-config target.properties
+		kagami reverse -b b:9094 --target-config target.properties
+		kagami status -b b:9094 --wait 3m
 		lose-b`,
 	})
-	steps = append(steps, readSteps(t, "how-to/hand-back.md", "Clean up without Kagami")...)
+	steps = append(steps, readSteps(t, "how-to/return.md", "Clean up without Kagami")...)
 	steps = append(steps, step{`
 		diff on-b <(kagami topic consume orders -b a:9092 | sort)
 		until echo new | kagami topic produce orders -b a:9092; do sleep 0.2; done

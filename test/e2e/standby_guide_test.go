@@ -8,6 +8,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -78,7 +79,8 @@ func prepareStandbyGuide(t *testing.T, files []string, dir string, a, c *kafka.C
 	return step{commands: script + "until [ $(grep -l 'admin at' ?.log | wc -l) = 3 ]; do kill -0 $(jobs -rp) || { cat ?.log; exit 1; }; sleep 0.1; done\n}"}
 }
 
-// The three nodes share one machine, so they get other ports. The test runs every "sh" block of the page.
+// The three nodes share one machine, so they get other ports. The test runs every "sh" block of the page,
+// and the way back.
 func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "openssl")
@@ -97,11 +99,15 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 
 	section := func(heading string) []step { return readSteps(t, page, heading) }
 	start := section("Start Kagami")
+	back := readWayBack(t)
+	for i := range back {
+		back[i].commands = strings.ReplaceAll(back[i].commands, "a.properties", "a.properties --dedicated")
+	}
 	documented := [][]step{
-		start[:1], start[1:], section("Protect A"), section("Fail over"), section("After a failover"), section("Return to A"),
+		start[:1], start[1:], section("Protect A"), section("Fail over"), back[:3], back[3:],
 		section("If Kagami is lost too"), section("Clean up"),
 	}
-	require.Len(t, slices.Concat(documented...), len(readSteps(t, page)))
+	require.Len(t, slices.Concat(documented...), len(readSteps(t, page))+len(back))
 	steps := []step{prepareStandbyGuide(t, readProperties(t, page), dir, a, c, ports)}
 	for i, after := range []step{
 		{commands: "start_nodes"},
@@ -124,7 +130,7 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 		steps = append(append(steps, documented[i]...), after)
 	}
 	// The application continues on A between the switchover and the last reversal.
-	last := slices.Index(steps, documented[5][1])
+	last := slices.Index(steps, back[len(back)-1])
 	steps = slices.Insert(steps, last, step{"continues_on a:9092", "7 records left.\nProduced 7 records"})
 	shell{
 		replace: []string{

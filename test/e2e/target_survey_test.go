@@ -223,10 +223,10 @@ func TestHostThatIsDownIsOnlyANote(t *testing.T) {
 	require.NoError(t, errors.Join(err, deleted.Error()))
 	require.NoError(t, Produce(w.ctx, fix.bootstrap(), returned, Records{Count: 10}))
 
-	refusal := back.kagami(1, "handback", "start", "--yes")
+	refusal := back.kagami(1, "reverse", "--yes")
 	require.Regexp(t, `(?s)Notes.*outside the ISR.*Losses.*up to 1000 records of `+returned+` are older`, refusal)
 	back.runPrinted(refusal)
-	back.kagami(0, "handback", "finish", "--yes")
+	back.kagami(0, "switchover", "--yes")
 	require.NoError(t, c.Restart(w.ctx, 1))
 	w.awaitPartitions(returned, "all replicas in sync", func(p kadm.PartitionDetail) bool { return len(p.ISR) == 3 })
 	require.Len(t, fix.snapshotLogs(back.a, returned)[messages.TopicPartition{Topic: returned}].records[1], 10)

@@ -345,7 +345,7 @@ func TestTargetFaults(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, lag.Stderr, "have moved to a target")
 		require.Regexp(t, `-other +0 +7 +\d{5} +243\n`, w.onC(0, "group", "lag", topic))
-		require.Contains(t, w.kagami(1, "handback", "plan", "--target-config", w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap())), "moved to")
+		require.Contains(t, w.kagami(1, "switchover", "--yes", "--to", w.source.Bootstrap()), "cannot move these topics there")
 		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
 		w.requireNoTrace(topic, topic+"-other")
 	})

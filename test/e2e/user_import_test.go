@@ -111,6 +111,6 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 	_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{password("newcomer", "newcomer-4711")})
 	require.NoError(t, err)
 	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationAll, allow}))
-	awaitOutput("create them there: newcomer (SCRAM-SHA-512)", "kagami", "handback", "plan", "--mirror", "m")
+	awaitOutput("create them there: newcomer (SCRAM-SHA-512)", "kagami", "reverse", "--dry-run", "--mirror", "m")
 	require.NotContains(t, w.node.Process().Log(), "-4711")
 }

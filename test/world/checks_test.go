@@ -132,11 +132,11 @@ func TestOnlyConfigsThatAreNotCopiedAreNamedAsDifferent(t *testing.T) {
 
 func TestExcludedUsersCauseNoNotesAboutWithheldGrants(t *testing.T) {
 	script(t, func(w *world) {
-		w.a.mustRun("acl add --allow-principal User:handback --operation Alter --operation AlterConfigs --cluster --topic *")
+		w.a.mustRun("acl add --allow-principal User:returner --operation Alter --operation AlterConfigs --cluster --topic *")
 		w.mirrorTopics("orders")
-		require.Equal(w.t, 2, strings.Count(w.b.mustRun("status").out, "(User:handback)"))
-		w.b.mustRun("mirror alter --set mirror.users.exclude=handback")
-		require.NotContains(w.t, w.b.mustRun("status").out, "handback")
+		require.Equal(w.t, 2, strings.Count(w.b.mustRun("status").out, "(User:returner)"))
+		w.b.mustRun("mirror alter --set mirror.users.exclude=returner")
+		require.NotContains(w.t, w.b.mustRun("status").out, "returner")
 	})
 }
 

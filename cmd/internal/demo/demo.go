@@ -74,7 +74,7 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	}()
 	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.failback, d.compareFailback}
 	if d.SourceCommand != "" {
-		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.handBack}
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.returnFromKagami}
 	} else if d.SourceBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
 	}

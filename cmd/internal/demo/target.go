@@ -17,8 +17,8 @@ import (
 	"kagami/messages"
 )
 
-func (d *demo) targetCommand() targetcli.TargetCommand {
-	return targetcli.TargetCommand{Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{}}
+func (d *demo) targetCommand() targetcli.Command {
+	return targetcli.Command{Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{}}
 }
 
 // addTarget does what `kagami target add` does, if the demo has a target, and waits until that has caught up.
@@ -50,7 +50,12 @@ func (d *demo) awaitTarget(ctx context.Context) error {
 		if err != nil {
 			return false, "", err
 		}
-		return status[0].Target.Fed() && status[0].Status == protection.Protected, status[0].Reason, nil
+		m := status[0]
+		if m.Return.Runs() {
+			return m.Return.Ready, m.Return.Problem, nil
+		}
+		hasStandby := m.Target.Fed() || d.TargetBootstrap == ""
+		return hasStandby && m.Status == protection.Protected, m.Reason, nil
 	}); err != nil {
 		return fmt.Errorf("wait for the target: %w", err)
 	}
@@ -94,7 +99,7 @@ func (d *demo) failOverToTarget(ctx context.Context) error {
 
 // returnFromTarget makes A the standby, moves the topics back there, and restores the first arrangement.
 func (d *demo) returnFromTarget(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, handbackTimeout, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, returnTimeout, messages.ErrTimedOut)
 	defer cancel()
 	late, err := produceOne(ctx, d.sourceAddr(), groupTopic, lateWrite)
 	if err != nil {
@@ -136,7 +141,7 @@ func (d *demo) reverse(ctx context.Context, name string, settings map[string]str
 			d.logf("   %-10s  %s keeps %s, loses %d to the quarantine, and gets %d.",
 				a.Name, name, plural.Count(a.Kept, "offset"), a.Quarantined, a.ToSend)
 		}
-		plan, err = c.Reverse(ctx, request)
+		plan, err = c.Reverse(ctx, request, false)
 	}
 	if err != nil {
 		if plan != nil {

@@ -175,7 +175,7 @@ func (d *demo) abortHangingTransfers(ctx context.Context) error {
 	return err
 }
 
-// checkNoOpenTransfer makes the check that a handback's plan would make.
+// checkNoOpenTransfer makes the check that a return's plan would make.
 func (d *demo) checkNoOpenTransfer(ctx context.Context) error {
 	stable, err := d.clientA.admin.ListCommittedOffsets(ctx, accountsTopic)
 	ends, endErr := d.clientA.admin.ListEndOffsets(ctx, accountsTopic)

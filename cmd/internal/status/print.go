@@ -104,9 +104,6 @@ func Print(w io.Writer, m client.MirrorStatus, o Options) error {
 	if m.OtherTopics > 0 {
 		fmt.Fprintf(&b, "This covers only the selected topics. The mirror has %d more.\n", m.OtherTopics)
 	}
-	if m.Handback != "" {
-		b.WriteString(m.Handback + "\n")
-	}
 	if !o.OmitLoss {
 		printLoss(&b, m)
 	}

@@ -1,6 +1,10 @@
+// Package targetcli implements "kagami target" and "kagami reverse". Their work is done on the cluster. This package
+// sends the operator's requests, waits for their effect and describes the result. It keeps no state, so an interrupted
+// command can be repeated.
 package targetcli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,25 +16,32 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/actors/target/promote"
+	"kagami/client"
+	"kagami/client/failover"
 	"kagami/cmd/internal/screen"
 	"kagami/fetch/kraft"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
-// TargetCluster is the Kagami cluster that feeds a target. *client.Client implements it.
-type TargetCluster interface {
+const pollInterval = 250 * time.Millisecond
+
+// Cluster is the Kagami cluster that feeds a target. *client.Client implements it.
+type Cluster interface {
 	Target(ctx context.Context, request messages.TargetRequest) (messages.TargetReport, error)
 }
 
-// TargetCommand holds what the subcommands of "kagami target" share. Its methods return the report to print, if there is
+// Command holds what the subcommands of "kagami target" share. Its methods return the report to print, if there is
 // one, even together with an error.
-type TargetCommand struct {
-	Cluster TargetCluster
+type Command struct {
+	Cluster Cluster
 	Mirror  string
+	// Selection applies to Status, Wait and Remove.
+	Selection Selection
 	// Confirm is called before anything is changed. An error cancels the command.
 	Confirm func(question string) error
 	Log     io.Writer // receives previews and progress
@@ -38,28 +49,29 @@ type TargetCommand struct {
 	All     bool // the reports shorten nothing
 }
 
-// TargetReport is the result of a subcommand.
-type TargetReport struct {
+// Report is the result of a subcommand.
+type Report struct {
 	messages.TargetReport
 	listsPartitions, all bool
 	allInSync            bool // a wait has succeeded
 }
 
-func (c TargetCommand) logf(format string, args ...any) {
+func (c Command) logf(format string, args ...any) {
 	_, _ = fmt.Fprintf(c.Log, format+"\n", args...)
 }
 
-func (c TargetCommand) send(ctx context.Context, action messages.TargetAction, request messages.TargetRequest) (*TargetReport, error) {
+func (c Command) send(ctx context.Context, action messages.TargetAction, request messages.TargetRequest) (*Report, error) {
 	request.Action, request.Mirror = action, c.Mirror
 	report, err := c.Cluster.Target(ctx, request)
 	if err != nil {
 		return nil, err
 	}
-	return &TargetReport{TargetReport: report, all: c.All}, nil
+	report.Mirror = c.Mirror
+	return &Report{TargetReport: report, all: c.All}, nil
 }
 
 // Plan reports what adding a target would do, and fails if that is refused.
-func (c TargetCommand) Plan(ctx context.Context, request messages.TargetRequest) (*TargetReport, error) {
+func (c Command) Plan(ctx context.Context, request messages.TargetRequest) (*Report, error) {
 	c.logf("Inspecting the target...")
 	plan, err := c.send(ctx, messages.TargetPlan, request)
 	if err != nil {
@@ -68,10 +80,12 @@ func (c TargetCommand) Plan(ctx context.Context, request messages.TargetRequest)
 	return plan, plan.check(messages.TargetRequest{AcceptRisks: plan.RiskKinds(), AcceptDataLoss: true, Reverse: request.Reverse})
 }
 
-func (r *TargetReport) check(request messages.TargetRequest) error {
+func (r *Report) check(request messages.TargetRequest) error {
 	switch {
 	case r.Reversal != nil && request.Reverse == nil:
 		return errors.New("the settings lead to the mirror's source, because it has been reversed; give those of the other cluster")
+	case r.IsReversal(messages.ReversalFailback):
+		return errors.New("nothing was changed, because the source is a Kagami cluster; see docs/how-to/failback.md")
 	case len(r.Refusals) > 0 && r.cannotReachFormerSource():
 		return errors.New("the former source cannot be inspected, and nothing was changed; while it is down, " +
 			"repeat the command with --no-target in place of --target or --target-config, which makes Kagami the standby")
@@ -85,15 +99,20 @@ func (r *TargetReport) check(request messages.TargetRequest) error {
 	return checkConsent(r.Verdict, request.AcceptRisks, request.AcceptDataLoss)
 }
 
+// IsReversal reports whether r is the plan or the result of a reversal of that kind.
+func (r *Report) IsReversal(kind messages.ReversalKind) bool {
+	return r.Reversal != nil && r.Reversal.Kind == kind
+}
+
 // cannotReachFormerSource reports whether the plan of a reversal that is due has not even learned its target's cluster ID.
-func (r *TargetReport) cannotReachFormerSource() bool {
-	isDue := r.Reversal != nil && !r.Reversal.Done && !r.Reversal.Rehearsal
+func (r *Report) cannotReachFormerSource() bool {
+	isDue := r.IsReversal(messages.ReversalSwap) && !r.Reversal.Done && !r.Reversal.Rehearsal
 	return isDue && r.Address != "" && r.ClusterID == ""
 }
 
 // Add shows the plan, asks for confirmation and adds a target. If the mirror has one, it changes its
 // settings and, with setThrottle, its throttle.
-func (c TargetCommand) Add(ctx context.Context, request messages.TargetRequest, setThrottle bool) (*TargetReport, error) {
+func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThrottle bool) (*Report, error) {
 	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
 	switch {
 	case errors.Is(err, kerr.ResourceNotFound), err == nil && r.Phase.Ended():
@@ -125,12 +144,28 @@ func (c TargetCommand) Add(ctx context.Context, request messages.TargetRequest, 
 	return r, nil
 }
 
-// Reverse shows the plan, asks for confirmation, and exchanges the mirror's source and target. request.Reverse must be set.
-func (c TargetCommand) Reverse(ctx context.Context, request messages.TargetRequest) (*TargetReport, error) {
-	return c.addNew(ctx, request)
+// Reverse shows the plan, asks for confirmation, and makes the cluster that last gave up the topics follow the one that
+// has them. If it does already, Reverse only applies the options, including the throttle if setThrottle is set.
+// request.Reverse must not be nil.
+func (c Command) Reverse(ctx context.Context, request messages.TargetRequest, setThrottle bool) (*Report, error) {
+	r, err := c.addNew(ctx, request)
+	if err != nil || !setThrottle || r.ThrottleBytes == request.ThrottleBytes {
+		return r, err
+	}
+	if !r.Feeds() {
+		c.logf("Warning: --throttle applies only to a target. The broker config %s limits mirroring.",
+			config.MirrorThrottledRate)
+		return r, nil
+	}
+	throttle := messages.TargetRequest{ThrottleBytes: request.ThrottleBytes, Return: r.Return != nil}
+	if _, err := c.send(ctx, messages.TargetThrottle, throttle); err != nil {
+		return nil, err
+	}
+	r.ThrottleBytes = request.ThrottleBytes
+	return r, nil
 }
 
-func (c TargetCommand) addNew(ctx context.Context, request messages.TargetRequest) (*TargetReport, error) {
+func (c Command) addNew(ctx context.Context, request messages.TargetRequest) (*Report, error) {
 	plan, err := c.Plan(ctx, request)
 	if plan != nil && plan.changesNothing(request) { // the request tells a repetition from a mistake
 		plan, err = c.send(ctx, messages.TargetAdd, request)
@@ -154,7 +189,7 @@ func (c TargetCommand) addNew(ctx context.Context, request messages.TargetReques
 	}
 	r, err := c.send(ctx, messages.TargetAdd, request)
 	switch {
-	case err != nil && isTransient(err):
+	case err != nil && client.IsTransient(err):
 		return nil, fmt.Errorf("%w; the change may have been made, so repeat the command", err)
 	case err == nil && r.check(request) != nil:
 		return r, errors.Join(errors.New("the clusters have changed since the first plan"), r.check(request))
@@ -163,16 +198,18 @@ func (c TargetCommand) addNew(ctx context.Context, request messages.TargetReques
 }
 
 // changesNothing reports whether a plan shows that the mirror has been reversed already, or that its topics have yet to move.
-func (r *TargetReport) changesNothing(request messages.TargetRequest) bool {
-	return request.Reverse != nil && r.Reversal != nil && (r.Reversal.Rehearsal || r.Reversal.Done && (r.Feeds() || request.Reverse.NoTarget))
+func (r *Report) changesNothing(request messages.TargetRequest) bool {
+	return request.Reverse != nil && r.Reversal != nil && (r.Reversal.Rehearsal || r.IsReversal(messages.ReversalNone))
 }
 
-func (r *TargetReport) question() string {
+func (r *Report) question() string {
 	var quarantined int64
 	for _, a := range r.Adoptions {
 		quarantined += a.Quarantined
 	}
 	switch {
+	case r.IsReversal(messages.ReversalMirror) && len(r.Adoptions) == 0:
+		return fmt.Sprintf("Mirror %s from %s again?", plural.Count(len(r.Reversal.Topics), "topic"), r.Reversal.Source)
 	case r.Address == "":
 		return fmt.Sprintf("Mirror %s from now on, with Kagami as the standby?", r.Reversal.Source)
 	case len(r.Adoptions) > 0:
@@ -183,14 +220,20 @@ func (r *TargetReport) question() string {
 		plural.Count(len(r.Planned), "topic"), r.Address)
 }
 
-// Status reports the mirror's latest target with each of its partitions. It returns an error if that has a problem.
-func (c TargetCommand) Status(ctx context.Context) (*TargetReport, error) {
-	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
+// Status reports the selected target with each of its partitions. It returns an error if that has a problem.
+func (c Command) Status(ctx context.Context) (*Report, error) {
+	r, err := c.find(ctx)
 	if err != nil {
 		return nil, err
 	}
 	r.listsPartitions = true
-	if r.Problem != "" {
+	switch {
+	case r.Return != nil && !r.Feeds() && r.Phase != messages.TargetFinished:
+		return r, errors.New("the return was aborted")
+	case slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.Failed }):
+		return r, fmt.Errorf("the return cannot finish, because partitions have failed; to abort it, run: "+
+			"kagami target remove --target %s", escape.OneLine(r.Address))
+	case r.Problem != "":
 		return r, errors.New("the target has a problem")
 	}
 	return r, nil
@@ -198,19 +241,22 @@ func (c TargetCommand) Status(ctx context.Context) (*TargetReport, error) {
 
 // Remove asks for confirmation, removes the target and waits until that has ended. With force, it ends at once and the target
 // is not cleaned up.
-func (c TargetCommand) Remove(ctx context.Context, force bool) (*TargetReport, error) {
-	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
-	if err == nil && (r.Feeds() || force && !r.Phase.Ended()) {
-		err = c.Confirm(fmt.Sprintf("Remove the target %s? Its locked topics stay locked and lose their copied ACLs, and a failover makes them writable on Kagami instead.", r.Address))
+func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
+	r, err := c.find(ctx)
+	if err == nil {
+		err = c.Selection.checkCovers(r)
+	}
+	if err == nil && !r.Phase.Ended() && (r.Feeds() || force) {
+		err = c.Confirm(r.removalQuestion(force))
 	}
 	if err != nil {
 		return nil, err
 	}
 	for shown := ""; !r.Phase.Ended(); {
-		switch latest, err := c.send(ctx, messages.TargetRemove, messages.TargetRequest{Force: force}); {
+		switch latest, err := c.send(ctx, messages.TargetRemove, messages.TargetRequest{Force: force, Return: r.Return != nil}); {
 		case err == nil && latest.ID == r.ID:
 			r = latest
-		case err != nil && ctx.Err() == nil && !isTransient(err) && !errors.Is(err, kerr.ResourceNotFound):
+		case err != nil && ctx.Err() == nil && !client.IsTransient(err) && !errors.Is(err, kerr.ResourceNotFound):
 			return nil, err
 		}
 		if r.Problem != shown && r.Problem != "" {
@@ -221,21 +267,39 @@ func (c TargetCommand) Remove(ctx context.Context, force bool) (*TargetReport, e
 			return r, fmt.Errorf("%w; the removal continues on the cluster. If the target will not return, repeat the command with --force", context.Cause(ctx))
 		}
 	}
+	if r.Return != nil && r.Phase == messages.TargetFinished {
+		return r, errors.New("the return has finished and cannot be aborted; for the next step, run: kagami status")
+	}
 	return r, nil
 }
 
+func (r *Report) removalQuestion(force bool) string {
+	switch {
+	case r.Return == nil:
+		return fmt.Sprintf("Remove the target %s? Its locked topics stay locked and lose their copied ACLs, "+
+			"and a failover makes them writable on Kagami instead.", r.Address)
+	case force:
+		return "End " + r.name() + " without cleaning up there? Its topics stay locked until you repair them."
+	case r.Step() == messages.ReturnReleasing:
+		return "Abort " + r.name() + "? It may have accepted writes, so the topics still move there."
+	}
+	return "Abort " + r.name() + ", and keep the topics on Kagami? Those with a partial copy stay locked there."
+}
+
 // String describes a target or its plan.
-func (r *TargetReport) String() string {
+func (r *Report) String() string {
 	if r.allInSync {
 		return fmt.Sprintf("All replicas of the topics of mirror %s are in sync on the target %s.\n", r.Mirror, escape.OneLine(r.Address))
 	}
 	b := page{all: r.all}
-	if r.Reversal != nil && r.Mirror != "" {
+	if r.Reversal != nil {
 		r.writeReversal(&b)
 	} else {
 		r.writePhase(&b)
 	}
-	if r.ClusterID != "" {
+	if r.ClusterID != "" && r.Return != nil {
+		b.linef("Target:   %s (cluster %s)", r.Address, r.ClusterID)
+	} else if r.ClusterID != "" {
 		b.linef("Target:   %s (cluster %s), %s", r.Address, r.ClusterID, map[bool]string{true: "dedicated to this mirror", false: "shared with other users"}[r.Dedicated])
 	}
 	if !r.Phase.Ended() && r.ClusterID != "" {
@@ -247,12 +311,15 @@ func (r *TargetReport) String() string {
 	if r.NewSettings && len(r.Refusals)+len(r.Risks) == 0 {
 		b.linef("The given settings are new. The target accepts their login, but has yet to connect to the guest with them.")
 	}
-	if r.Abandoned {
+	if r.isEndedReturn() && r.Reversal == nil {
+		r.writeHoldings(&b)
+	} else if r.Abandoned && r.Return == nil {
 		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. Unregister it with kafka-cluster.sh, and delete the locked topics.", r.Guest.BrokerID)
 	}
 	r.writeAdoptions(&b)
 	r.writePlanned(&b)
-	if r.listsPartitions {
+	r.writeDifferences(&b)
+	if r.listsPartitions && !r.isEndedReturn() {
 		r.writePartitions(&b)
 	}
 	leftovers, more := screen.First(r.Leftovers, r.all)
@@ -268,7 +335,18 @@ func (r *TargetReport) String() string {
 	return b.String()
 }
 
-func (r *TargetReport) writePhase(b *page) {
+func (r *Report) writePhase(b *page) {
+	if r.Return != nil {
+		state := string(r.Phase)
+		if r.Feeds() {
+			state = string(r.Step())
+		}
+		if r.Ready && state == string(messages.ReturnCopying) {
+			state = "ready to switch over"
+		}
+		b.linef("The return of mirror %s is %s. %s", r.Mirror, state, failover.DescribeWrites(r.Target))
+		return
+	}
 	switch r.Phase {
 	case messages.TargetFeeding:
 		b.linef("Mirror %s feeds its target.", r.Mirror)
@@ -284,9 +362,20 @@ func (r *TargetReport) writePhase(b *page) {
 	}
 }
 
-func (r *TargetReport) writeReversal(b *page) {
-	source := r.Reversal.Source
+func (r *Report) writeReversal(b *page) {
+	source := cmp.Or(r.Reversal.Source, "Kagami")
+	follower := cmp.Or(r.Reversal.Follower, "Kagami")
 	switch {
+	case r.IsReversal(messages.ReversalFailback):
+		b.linef("The topics of mirror %s are writable on this cluster. %s is Kagami too, and follows with its own mirror.",
+			r.Mirror, follower)
+	case r.Reversal.Source == "" && !r.Reversal.Rehearsal, r.IsReversal(messages.ReversalMirror):
+		follows := "will follow"
+		if r.Reversal.Done {
+			follows = "follows"
+		}
+		b.linef("Writes stay on %s, and %s %s it for these topics of mirror %s: %s",
+			source, follower, follows, r.Mirror, screen.Names(r.Reversal.Topics, b.all))
 	case r.Reversal.Rehearsal:
 		b.linef("The topics of mirror %s have not moved to %s yet. This plan checks whether it could be reversed afterwards.", r.Mirror, source)
 	case r.Reversal.Done && r.Feeds():
@@ -301,13 +390,14 @@ func (r *TargetReport) writeReversal(b *page) {
 	if selected := r.Reversal.Selected; len(selected) > 0 {
 		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s", screen.Names(selected, b.all))
 	}
-	if !r.Reversal.Done && !r.Reversal.Rehearsal && len(r.Refusals) == 0 {
+	isDue := !r.Reversal.Done && !r.Reversal.Rehearsal
+	if r.IsReversal(messages.ReversalSwap) && isDue && len(r.Refusals) == 0 {
 		b.linef("New writes are not protected until Kagami has rewritten its copy, for which it needs as much disk space again. With less, it copies from the source.")
 		b.linef("The old copy stays in the quarantine until it expires or disk space runs low.")
 	}
 }
 
-func (r *TargetReport) writeAdoptions(b *page) {
+func (r *Report) writeAdoptions(b *page) {
 	var rows [][]any
 	var sum messages.PlannedAdoption
 	loss := func(a messages.PlannedAdoption) int64 { return a.Quarantined + screen.If(a.Replaced != "") }
@@ -330,7 +420,7 @@ func (r *TargetReport) writeAdoptions(b *page) {
 	}
 }
 
-func (r *TargetReport) writePlanned(b *page) {
+func (r *Report) writePlanned(b *page) {
 	if len(r.Planned)+len(r.Adoptions) == 0 {
 		return
 	}
@@ -343,6 +433,10 @@ func (r *TargetReport) writePlanned(b *page) {
 	if shortened := b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", rows); shortened {
 		b.linef("In total, %d topics with %d partitions are created.", len(rows), partitions)
 	}
+	if r.Return != nil {
+		r.writeReturnPlan(b)
+		return
+	}
 	b.list("Until a switchover or failover makes the target writable", []string{
 		"The topics reject writes there." + b.lockConfigs(),
 		"The topics cannot be read there, so keep consumers away. kagami verify checks their records.",
@@ -350,7 +444,7 @@ func (r *TargetReport) writePlanned(b *page) {
 	})
 }
 
-func (r *TargetReport) writePartitions(b *page) {
+func (r *Report) writePartitions(b *page) {
 	offset := func(n int64) any {
 		if n < 0 {
 			return "-"
@@ -360,7 +454,7 @@ func (r *TargetReport) writePartitions(b *page) {
 	var rows [][]any
 	shown, more := screen.Worst(r.Partitions, b.all, func(p messages.TargetProgress) []int64 {
 		isShort := screen.If(len(p.InSync) < len(p.Hosts))
-		return []int64{screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), isShort, max(0, p.LocalEnd-p.Copied)}
+		return []int64{screen.If(p.Failed) + screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), isShort, max(0, p.LocalEnd-p.Copied)}
 	})
 	for _, p := range shown {
 		inSync := "-"

@@ -2,11 +2,13 @@ package targetcli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"kagami/client"
 	"kagami/cmd/internal/progress"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -23,15 +25,15 @@ const (
 
 // Wait returns once every replica of the fed topics on the target's own brokers is in the ISR, and has fetched since
 // the call. It returns at once if the guest has left the target, whose own metrics then count all partitions.
-func (c TargetCommand) Wait(ctx context.Context) (*TargetReport, error) {
+func (c Command) Wait(ctx context.Context) (*Report, error) {
 	meter := progress.New(c.Log)
 	defer meter.Clear()
-	var first *TargetReport // from the node that runs the guest now, whose clock has set the times in the reports
+	var first *Report // from the node that runs the guest now, whose clock has set the times in the reports
 	obstacle := "the cluster does not respond"
 	for {
-		switch r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{}); {
+		switch r, err := c.find(ctx); {
 		case ctx.Err() != nil:
-		case err != nil && !isTransient(err):
+		case errors.Is(err, errSelection), err != nil && !client.IsTransient(err):
 			return nil, err
 		case err != nil:
 			obstacle = err.Error()
@@ -56,7 +58,7 @@ func (c TargetCommand) Wait(ctx context.Context) (*TargetReport, error) {
 
 // describeUnconfirmed returns "" if all hosts have been in sync since a Unix time in milliseconds, and otherwise a
 // clause.
-func (r *TargetReport) describeUnconfirmed(since int64) string {
+func (r *Report) describeUnconfirmed(since int64) string {
 	var fed, unconfirmed int
 	behind := map[int32]bool{}
 	for _, p := range r.Partitions {

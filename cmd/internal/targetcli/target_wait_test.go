@@ -19,7 +19,10 @@ type changedTarget func(r *messages.TargetReport, began time.Time)
 // bubbleStart is the time at which synctest starts.
 var bubbleStart = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 
-func (change changedTarget) Target(context.Context, messages.TargetRequest) (messages.TargetReport, error) {
+func (change changedTarget) Target(_ context.Context, req messages.TargetRequest) (messages.TargetReport, error) {
+	if req.Return {
+		return messages.TargetReport{}, errNone
+	}
 	r := messages.TargetReport{Node: 1, At: time.Now().UnixMilli()}
 	r.Phase = messages.TargetFeeding
 	r.Partitions = []messages.TargetProgress{{Hosts: []int32{1, 2}, InSync: []int32{1, 2}, MinISR: 1, InSyncAt: r.At}, {State: "RELEASED"}}
@@ -49,7 +52,7 @@ func TestWaitEndsOnlyOnFreshEvidenceFromEveryHost(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			_, err := TargetCommand{Cluster: tc.change, Log: io.Discard, Clock: clock.Wall{}}.Wait(ctx)
+			_, err := Command{Cluster: tc.change, Log: io.Discard, Clock: clock.Wall{}}.Wait(ctx)
 			if tc.wantErr == "" {
 				require.NoError(t, err, name)
 			} else {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -12,8 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/cmd/internal/targetcli"
-	"kagami/internal/clock"
+	"kagami/client/failover"
 	"kagami/internal/plural"
 	"kagami/messages"
 )
@@ -22,13 +20,13 @@ const (
 	groupName  = "billing"
 	groupTopic = "payments" // it has one partition
 	lateWrite  = "late write"
-	// handbackTimeout limits the whole round trip.
-	handbackTimeout = 5 * time.Minute
+	// returnTimeout limits the whole round trip.
+	returnTimeout = 5 * time.Minute
 )
 
-// handBack moves the topics and a consumer group from B back to the Apache Kafka broker A.
-func (d *demo) handBack(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, handbackTimeout, messages.ErrTimedOut)
+// returnFromKagami moves the topics and a consumer group from B back to the Apache Kafka broker A.
+func (d *demo) returnFromKagami(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, returnTimeout, messages.ErrTimedOut)
 	defer cancel()
 	late, err := produceOne(ctx, d.sourceAddr(), groupTopic, lateWrite)
 	if err != nil {
@@ -40,8 +38,8 @@ func (d *demo) handBack(ctx context.Context) error {
 		return fmt.Errorf("consume on B: %w", err)
 	}
 	d.logf("   Group %s has consumed %s-0 on B, and committed offset %d.", groupName, groupTopic, next.Offset)
-	if err := d.runHandback(ctx); err != nil {
-		return fmt.Errorf("hand back: %w", err)
+	if err := d.moveBack(ctx); err != nil {
+		return err
 	}
 	if err := d.checkQuarantined(ctx, late); err != nil {
 		return fmt.Errorf("read the quarantine on B: %w", err)
@@ -49,11 +47,14 @@ func (d *demo) handBack(ctx context.Context) error {
 	if err := d.checkGroupContinues(ctx, next); err != nil {
 		return fmt.Errorf("consume on A: %w", err)
 	}
-	offset, err := produceOne(ctx, d.sourceAddr(), groupTopic, "first write after the handback")
+	offset, err := produceOne(ctx, d.sourceAddr(), groupTopic, "first write after the return")
 	if err != nil {
 		return fmt.Errorf("first write on A: %w", err)
 	}
-	d.logf("8. A accepted a write at offset %d, and B mirrors A again.", offset)
+	d.logf("8. A accepted a write at offset %d. kagami reverse: B mirrors A again.", offset)
+	if err := d.reverse(ctx, "B", nil); err != nil {
+		return err
+	}
 	if err := d.compareMirror(ctx); err != nil {
 		return err
 	}
@@ -90,27 +91,18 @@ func (d *demo) consumeOnDestination(ctx context.Context) (*kgo.Record, error) {
 	}
 }
 
-// runHandback does what `kagami handback start` and `kagami handback finish` do.
-func (d *demo) runHandback(ctx context.Context) error {
-	c := targetcli.Command{
-		Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{},
-	}
-	d.logf("6. kagami handback start: B joins A as a temporary broker and leads the partitions.")
-	r, err := c.Start(ctx, targetcli.StartOptions{})
-	if err == nil {
-		for _, p := range r.Partitions {
-			d.logf("   %-10s  A truncated %s from offset %d, and copied B's log up to offset %d.",
-				p.TopicPartition(), plural.Count(p.TargetEnd-p.CopyFrom, "offset"), p.CopyFrom, p.Copied)
-		}
-		r, err = c.Finish(ctx)
-	}
-	if err != nil {
-		if r != nil {
-			d.logf("%s", r)
-		}
+// moveBack does what `kagami reverse` and `kagami switchover` do.
+func (d *demo) moveBack(ctx context.Context) error {
+	d.logf("6. kagami reverse: B joins A as a temporary broker and leads the partitions.")
+	if err := d.reverse(ctx, "A", nil); err != nil {
 		return err
 	}
-	d.logf("7. kagami handback finish: A leads the partitions again. Writes were paused for at most %d ms.", *r.PausedMillis)
+	o := failover.Options{Mirror: mirrorName, Topics: d.topics, To: d.sourceAddr()}
+	r, err := failover.Switchover(ctx, d.clientB.mirrors, failover.SwitchoverOptions{Options: o})
+	if err != nil {
+		return fmt.Errorf("switch over: %w", err)
+	}
+	d.logf("7. kagami switchover: A leads the partitions again. Writes were paused for at most %d ms.", *r.Return.PausedMillis)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -20,15 +21,19 @@ import (
 	"kagami/test/virtual"
 )
 
-func TestHandbackRejectsInvalidOptions(t *testing.T) {
+func TestWayBackRejectsInvalidOptions(t *testing.T) {
 	for line, want := range map[string]string{
-		"plan --throttle fast":               "--throttle fast is not a number of bytes",
-		"start --throttle -1":                "--throttle -1 is not a number of bytes",
-		"plan --replication-factor -1":       "--replication-factor must be positive",
-		"start --target-config /nonexistent": "read /nonexistent",
-		"finish --timeout 0s":                "--timeout must be positive",
+		"reverse --throttle fast":                    "--throttle fast is not a number of bytes",
+		"reverse --throttle -1":                      "--throttle -1 is not a number of bytes",
+		"reverse --replication-factor -1":            "--replication-factor must be positive",
+		"reverse --target-config /nonexistent":       "read /nonexistent",
+		"switchover --keep-kagami x --keep-target x": "x is in both",
+		"failover --to standby":                      "--to accepts kagami, or the HOST:PORT",
+		"switchover --to=":                           "--to accepts kagami, or the HOST:PORT",
+		"handback finish --yes":                      "finish: kagami switchover, and then kagami reverse",
+		"switchover --timeout 0s":                    "--timeout must be positive",
 	} {
-		code, _, errs := runKagami(t, strings.Fields("handback "+line+" --mirror m -b 127.0.0.1:1")...)
+		code, _, errs := runKagami(t, strings.Fields(line+" --mirror m -b 127.0.0.1:1")...)
 		require.Equal(t, exitFailed, code)
 		require.Contains(t, errs, want)
 	}
@@ -55,7 +60,37 @@ func TestTargetAddressOverridesItsFile(t *testing.T) {
 	}
 }
 
-func TestStuckHandbackIsReportedAndCanBeAbandoned(t *testing.T) {
+func TestMovesThatNameTheirDestinationGoNowhereElse(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		p := nodetest.StartPair(t)
+		kagami := func(wantCode int, line string) string {
+			t.Helper()
+			code, out, errs := runKagami(t, append(strings.Fields(line), "-b", p.Dst.Kafka())...)
+			require.Equal(t, wantCode, code, out+errs)
+			return out + errs
+		}
+		kagami(exitOK, "status --wait 1m")
+		for _, move := range []string{"failover --yes", "failover --dry-run", "switchover --yes", "switchover --dry-run"} {
+			require.Contains(t, kagami(exitOK, move+" --to "+p.Src.Kafka()), "already writable on "+p.Src.Kafka())
+			require.Contains(t, kagami(exitFailed, move+" --to c:9092"), "the standby of these topics is kagami")
+		}
+		kagami(exitOK, "status")
+		kagami(exitOK, "failover --yes --to kagami")
+		require.Contains(t, kagami(exitFailed, "switchover --yes --to "+p.Src.Kafka()), "cannot move these topics there")
+
+		var reversal struct{ Failback []string }
+		require.NoError(t, json.NewDecoder(strings.NewReader(kagami(exitFailed, "reverse --json"))).Decode(&reversal))
+		require.Len(t, reversal.Failback, 3)
+		reversal.Failback[2] += " --yes"
+		for _, command := range reversal.Failback {
+			code, out, errs := runKagami(t, strings.Fields(strings.ReplaceAll(command, "'", ""))[1:]...)
+			require.Equal(t, exitOK, code, out+errs)
+		}
+		kagami(exitOK, "status --wait 1m")
+	})
+}
+
+func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := nodetest.StartPair(t, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true")
 		kagami := func(wantCode int, line string) string {
@@ -64,28 +99,32 @@ func TestStuckHandbackIsReportedAndCanBeAbandoned(t *testing.T) {
 			require.Equal(t, wantCode, code, out+errs)
 			return out + errs
 		}
-		require.Contains(t, kagami(exitFailed, "handback status"), "has no handback")
+		require.Contains(t, kagami(exitFailed, "target status"), "has no target")
 		p.StoreStuckHandback("secret")
 		testkit.Await(t, "the status shows a problem", func() error {
-			if code, out, _ := runKagami(t, "handback", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "PREPARING, but has a problem") {
+			if code, out, _ := runKagami(t, "target", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "Problem:") {
 				return errors.New(out)
 			}
 			return nil
 		})
-		require.Contains(t, kagami(exitOK, "status --topics c --wait 1m"), "The handback of mirror m is PREPARING")
-		require.Contains(t, kagami(exitOK, "handback start --throttle 2MiB --json"), `"throttleBytes":2097152`)
-		require.Contains(t, kagami(exitFailed, "handback finish --yes --timeout 1s"), "timed out after 1s")
-		require.Contains(t, kagami(exitOK, "handback abort --force --yes"), "Broker 1000 may still be registered")
+		kagami(exitOK, "status --topics c --wait 1m")
+		kagami(exitFailed, "status --wait 3s")
+		require.Contains(t, kagami(exitOK, "failover --topics t"), "already writable on this cluster: t")
+		require.Contains(t, kagami(exitFailed, "switchover --yes"), "the direction is ambiguous")
+		require.Contains(t, kagami(exitFailed, "switchover --topics t --dry-run"), "would not finish")
+		require.Contains(t, kagami(exitOK, "reverse --throttle 2MiB --json"), `"throttleBytes":2097152`)
+		require.Contains(t, kagami(exitFailed, "switchover --topics t --yes --timeout 1s"), "timed out after 1s")
+		require.Contains(t, kagami(exitOK, "target remove --force --yes"), "Broker 1000 may still be registered")
 		require.Regexp(t, `handback PREPARING -> ABORTED +cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
 		require.Regexp(t, `handback by User:ops .*(\n .*)*handback PREPARING -> ABORTED cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
 
 		(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
-		require.Contains(t, kagami(exitFailed, "handback status"), "needs DESCRIBE on the cluster")
+		require.Contains(t, kagami(exitFailed, "target status"), "needs DESCRIBE on the cluster")
 		kagami(exitOK, "status --topics c --wait 1m")
 	})
 }
 
-func TestClientsCanNeitherReadNorChangeAHandbacksSettings(t *testing.T) {
+func TestClientsCanNeitherReadNorChangeAReturnsSettings(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const password = "secret-4711"
 		p := nodetest.StartPair(t)

@@ -1,0 +1,146 @@
+package failover
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"kagami/client"
+	"kagami/fsm/cycle"
+	"kagami/internal/escape"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// thisCluster stands for the Kagami cluster where other clusters have their bootstrap servers.
+const thisCluster = "kagami"
+
+// destination returns the cluster that the options name, or "" if they leave that to the mirror.
+func (o Options) destination() string {
+	if o.ToKagami {
+		return thisCluster
+	}
+	return o.To
+}
+
+// route sorts the selected topics by what a move does with them. Each list is in order.
+type route struct {
+	moves   []string // they move, or an earlier command has begun the same move
+	arrived []string // they are writable at the destination, so a stop could only move them away
+	stay    []string // they are stopped, and cannot move to the destination
+	refused []string // they are mirrored, but their standby is another cluster
+}
+
+// planRoute returns the route to the cluster to, which may be empty. If takes is set, the move may take topics from
+// any target. The switchover of a return needs no route.
+func planRoute(m client.MirrorStatus, to string, takes bool) (r route) {
+	allows := func(cluster string) bool { return to == "" || takes || client.ShareAddress(to, cluster) }
+	for _, t := range m.Topics {
+		ofReturn := m.Return != nil && slices.Contains(m.Return.Topics, t.Name)
+		follows := t.Status != protection.FailedOver && t.State != cycle.Promoted
+		writer := addressOf(m, t.State.Writes())
+		goal := writer // of the stop that the topic has had, or would get
+		switch {
+		case ofReturn:
+			writer, goal = m.Return.Address, m.Return.Address
+		case follows, t.State == cycle.Moving:
+			goal = standbyOf(m)
+		}
+		if follows { // also if the state is unknown
+			writer = m.Source
+		}
+		isSettled := follows || ofReturn || t.State.Writes() == cycle.Source
+		list := &r.stay
+		switch {
+		case ofReturn && m.Return.Runs():
+			if !isFenced(m.Return.Phase, m.Return.Step) && allows(thisCluster) {
+				list = &r.arrived
+			}
+		case isSettled && client.ShareAddress(to, writer):
+			list = &r.arrived
+		case allows(goal), m.Situation.Name == protection.StatusUnknown:
+			list = &r.moves
+		case follows:
+			list = &r.refused
+		case t.State == "", t.State.Writes() == cycle.Source && allows(standbyOf(m)):
+			list = &r.moves // the coordinator may not have seen its stop yet
+		}
+		*list = append(*list, t.Name)
+	}
+	return r
+}
+
+// addressOf returns the bootstrap servers of the cluster that has a role in m, or "" if m does not name it.
+func addressOf(m client.MirrorStatus, role cycle.Cluster) string {
+	switch {
+	case role == cycle.Source:
+		return m.Source
+	case role == cycle.Kagami:
+		return thisCluster
+	case role == cycle.Target && m.Target != nil:
+		return m.Target.Address
+	}
+	return ""
+}
+
+// standbyOf returns the cluster to which a stop moves the topics of m.
+func standbyOf(m client.MirrorStatus) string {
+	if m.Target.Fed() {
+		return m.Target.Address
+	}
+	return thisCluster
+}
+
+// isFenced reports whether a return makes this cluster reject writes to its topics.
+func isFenced(phase messages.TargetPhase, step messages.ReturnStep) bool {
+	return step == messages.ReturnReleasing || (step == messages.ReturnDraining && phase == messages.TargetFeeding)
+}
+
+// checkDestination limits the operation to the topics that it moves, and returns their status. If there are none, it
+// sets op.unchanged or fails with [ErrWrongDestination]. See planRoute for takes.
+func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
+	m, to := op.selected, op.destination()
+	r := planRoute(m, to, takes)
+	uncounted := m.Uncounted()
+	stranded := slices.DeleteFunc(slices.Clone(r.stay), func(t string) bool { return slices.Contains(uncounted, t) })
+	switch {
+	case len(r.refused) > 0:
+		return m, newError(ErrWrongDestination, r.refused,
+			"nothing was changed, because the standby of these topics is %s, and not %s; correct --to:%s",
+			escape.OneLine(standbyOf(m)), to, bulletList(r.refused))
+	case len(r.moves) > 0:
+		if rest := slices.Concat(r.arrived, stranded); len(rest) > 0 {
+			op.logf("Note: %s.", protection.Finding{Topics: rest, Text: "stopped earlier, and left alone"})
+		}
+		return op.selectTopics(m, slices.Concat(r.arrived, r.stay)), nil
+	case len(r.arrived) > 0 && len(stranded) == 0 && op.At == nil:
+		op.unchanged = &Report{Mirror: m.Name, Topics: []TopicReport{}, Unchanged: r.arrived, Target: op.To}
+		return m, nil
+	}
+	if len(r.stay) == 0 {
+		r.stay = r.arrived
+	}
+	return m, newError(ErrWrongDestination, r.stay, "nothing was changed, because this command cannot move these "+
+		"topics there at present:%s%s", bulletList(r.stay), describeNextStep(m))
+}
+
+// describeNextStep returns further lines for an error. The status has the step itself, with the operator's connection.
+func describeNextStep(m client.MirrorStatus) string {
+	return fmt.Sprintf("\n%s\nFor the next step, run: kagami status", escape.OneLine(m.Situation.Sentence))
+}
+
+// awaitCoordinator replaces op.selected if it lacks the report of the mirror's coordinator, which names the targets.
+// It reports whether that has responded before ctx has ended.
+func (op *operation) awaitCoordinator(ctx context.Context) bool {
+	for op.selected.Situation.Name == protection.StatusUnknown {
+		op.Progress(Event{Blocked, "Waiting: the mirror's coordinator does not respond", -1})
+		if op.clock.Sleep(ctx, pollInterval) != nil {
+			return false
+		}
+		m, err := readMirror(ctx, op.dst, op.Mirror, op.patterns)
+		if err == nil && len(m.Topics) >= len(op.selected.Topics) {
+			op.selected = m
+		}
+	}
+	return true
+}

@@ -1,0 +1,264 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"kagami/client"
+	"kagami/internal/clock"
+	"kagami/internal/escape"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// choosesReturn reports whether a switchover to the cluster to, which may be empty, concerns the return of m. It fails
+// if that is ambiguous, or if only some of the return's topics are selected.
+func choosesReturn(m client.MirrorStatus, to string, isSelected func(topic string) bool) (bool, error) {
+	if m.Return == nil || (to != "" && !client.ShareAddress(to, m.Return.Address)) {
+		return false, nil
+	}
+	address := escape.OneLine(m.Return.Address)
+	if mirrored := mirroredTopics(m); to == "" && len(mirrored) > 0 {
+		return false, newError(ErrWrongDestination, mirrored, "nothing was changed, because the direction is "+
+			"ambiguous: the return to %s has %s, and the mirror copies %s; choose with --topics or --to",
+			address, messages.ShortList(m.Return.Topics), messages.ShortList(mirrored))
+	}
+	if missing := slices.DeleteFunc(slices.Clone(m.Return.Topics), isSelected); len(missing) > 0 && m.Return.Runs() {
+		return false, newError(ErrWrongDestination, missing, "nothing was changed, because the topics of the "+
+			"return to %s move together; add these to --topics:%s", address, bulletList(missing))
+	}
+	return true, nil
+}
+
+// returnCluster is the part of [client.Client] that the switchover of a return needs.
+type returnCluster interface {
+	Target(context.Context, messages.TargetRequest) (messages.TargetReport, error)
+	AuthorizeCluster(context.Context, ...messages.ACLOperation) error
+}
+
+// returnSwitchover moves the topics of a return from this cluster to Apache Kafka. The cluster does the work, so this
+// only sends the request and follows it.
+type returnSwitchover struct {
+	Options
+	cluster   returnCluster
+	clock     clock.Clock
+	status    client.MirrorStatus
+	decisions messages.Decisions
+}
+
+func (s *returnSwitchover) send(ctx context.Context, action messages.TargetAction) (messages.TargetReport, error) {
+	request := messages.TargetRequest{Action: action, Mirror: s.Mirror, Return: true}
+	if action == messages.TargetSwitchover {
+		request.Decisions = s.decisions
+	}
+	return s.cluster.Target(ctx, request)
+}
+
+// begin checks the user's permissions, and reads the return.
+func (s *returnSwitchover) begin(ctx context.Context) (r messages.TargetReport, err error) {
+	if err := explainDenial(s.cluster.AuthorizeCluster(ctx, messages.ACLAlter)); err != nil {
+		return r, err
+	}
+	if r, err = s.send(ctx, messages.TargetStatus); err != nil {
+		return r, err
+	}
+	return r, s.check(r)
+}
+
+// check fails if waiting cannot finish the return.
+func (s *returnSwitchover) check(r messages.TargetReport) error {
+	var failed, undecided []string
+	for _, p := range r.Partitions {
+		if p.Failed {
+			failed = append(failed, fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, p.Problem))
+		}
+	}
+	for _, d := range r.Differences {
+		if d.Keep == "" && !s.decides(d.Name) {
+			undecided = append(undecided, fmt.Sprintf("%s: %s is %q on Kagami and %q on the target: %s",
+				d.Name, cmp.Or(d.ACL, "it"), d.Kagami, d.Target, d.Harm))
+		}
+	}
+	switch {
+	case r.Phase == messages.TargetFinished:
+	case !r.Feeds():
+		return newError(ErrNotReady, nil, "the return was aborted. %s For the next step, run: kagami status",
+			DescribeWrites(r.Target))
+	case len(failed) > 0:
+		return newError(ErrWouldLose, failed, "the return cannot finish, because partitions have failed:%s\n"+
+			"To abort it, run: %s", bulletList(failed), abortCommand(r))
+	case len(undecided) > 0 && !isFenced(r.Phase, r.Step()):
+		return newError(ErrUndecided, undecided, "the clusters have changed since the plan; repeat the command with "+
+			"--keep-kagami or --keep-target for these differences:%s", bulletList(undecided))
+	}
+	return nil
+}
+
+func abortCommand(r messages.TargetReport) string {
+	return protection.CommandLine("target remove", "--target", escape.OneLine(r.Address))
+}
+
+func (s *returnSwitchover) decides(difference string) bool {
+	for pattern := range s.decisions {
+		if matches, _ := path.Match(pattern, difference); matches { // the cluster rejects an invalid pattern
+			return true
+		}
+	}
+	return false
+}
+
+func (s *returnSwitchover) preview(ctx context.Context) (*Rehearsal, error) {
+	r, err := s.begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	rehearsal := &Rehearsal{Mirror: s.Mirror, DryRun: true, Topics: []string{}, Target: r.Address, Return: true}
+	switch {
+	case r.Phase.Ended():
+		return rehearsal, nil
+	case r.Problem != "":
+		problems := []string{r.Problem}
+		return nil, newError(ErrNotReady, problems, "a switchover would not finish:%s", bulletList(problems))
+	case !r.Ready:
+		rehearsal.WaitsFor = []string{"the target has not caught up"}
+	}
+	rehearsal.Topics = s.status.Return.Topics
+	return rehearsal, nil
+}
+
+func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
+	r, err := s.begin(ctx)
+	if err == nil && r.Step() == messages.ReturnCopying {
+		err = s.Confirm(Plan{Status: s.status, Topics: s.status.Return.Topics, Return: true})
+	}
+	if err != nil {
+		return nil, err
+	}
+	report := &Report{Mirror: s.Mirror, Target: r.Address, Repeated: r.Phase.Ended()}
+	r, writableAt, err := s.await(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	report.Return = &ReturnReport{Notes: r.Notes}
+	if !writableAt.IsZero() {
+		report.Return.PausedMillis = new(s.clock.Now().Sub(writableAt).Milliseconds())
+	}
+	for i, p := range r.Partitions {
+		if i == 0 || r.Partitions[i-1].Topic != p.Topic {
+			report.Topics = append(report.Topics, TopicReport{Name: p.Topic, Final: true})
+		}
+		report.Topics[len(report.Topics)-1].Partitions++
+	}
+	return report, nil
+}
+
+// await requests the switchover, and returns the report of the finished return. It also returns when this cluster last
+// accepted writes for certain, or zero if that was before the call.
+func (s *returnSwitchover) await(ctx context.Context, r messages.TargetReport) (messages.TargetReport, time.Time, error) {
+	var writableAt time.Time
+	var requested bool
+	var failure error // of the latest request
+	for readAt := s.clock.Now(); r.Phase != messages.TargetFinished; {
+		if err := s.check(r); err != nil {
+			return r, writableAt, err
+		}
+		if !isFenced(r.Phase, r.Step()) {
+			writableAt = readAt
+		}
+		s.Progress(describeReturn(r, failure))
+		if s.clock.Sleep(ctx, pollInterval) != nil {
+			return r, writableAt, explainReturnTimeout(r, context.Cause(ctx), failure)
+		}
+		// A request before the target has caught up would stay pending, and pause writes at an unexpected time.
+		action := messages.TargetStatus
+		if !requested && (r.Ready || r.Step() == messages.ReturnVerifying) {
+			action = messages.TargetSwitchover
+		}
+		sentAt := s.clock.Now()
+		switch latest, err := s.send(ctx, action); {
+		case err == nil && latest.ID == r.ID:
+			r, readAt = latest, sentAt
+			failure = nil
+			requested = requested || action == messages.TargetSwitchover
+		case err == nil && !latest.Phase.Ended():
+			return r, writableAt, errors.New("the return has ended, and another one has started; see kagami status")
+		case err == nil: // a node that is behind still reports the previous return
+		case ctx.Err() != nil && action == messages.TargetStatus:
+		case client.IsTransient(err), errors.Is(err, kerr.ResourceNotFound):
+			failure = err
+		default:
+			return r, writableAt, err
+		}
+	}
+	return r, writableAt, nil
+}
+
+func explainReturnTimeout(r messages.TargetReport, cause, failure error) error {
+	waiting := []string{describeReturn(r, failure).Text}
+	switch {
+	case failure != nil:
+		return newError(ErrStopPending, waiting, "%w; the current state is unknown, and writes may be paused (%w). "+
+			"A switchover continues while Kagami runs, so repeat the command", cause, failure)
+	case r.Step() == messages.ReturnCopying:
+		return newError(ErrNotDrained, waiting, "%w, and the return keeps copying. %s%s",
+			cause, DescribeWrites(r.Target), bulletList(waiting))
+	case r.Step() == messages.ReturnVerifying:
+		return newError(ErrStopPending, waiting, "%w; the switchover continues on the cluster.%s\nKagami will reject "+
+			"writes as soon as the copy is verified. Repeat the command to keep waiting. To abort instead, run: %s",
+			cause, bulletList(waiting), abortCommand(r))
+	}
+	return newError(ErrStopPending, waiting, "%w; the switchover continues on the cluster, so repeat the command to "+
+		"keep waiting. %s%s", cause, DescribeWrites(r.Target), bulletList(waiting))
+}
+
+var returnActivities = map[messages.ReturnStep]string{
+	messages.ReturnCopying:   "Copying records to the target",
+	messages.ReturnVerifying: "Comparing the copy with Kagami's records",
+	messages.ReturnDraining:  "Copying the last records and the group offsets",
+	messages.ReturnReleasing: "Unlocking the target's topics",
+}
+
+// describeReturn says what the switchover of r is waiting for. failure is the error of the latest request.
+func describeReturn(r messages.TargetReport, failure error) Event {
+	var left int64
+	problem := r.Problem
+	for _, p := range r.Partitions {
+		left += max(0, p.LocalEnd-max(p.Copied, p.LocalStart, p.Stored.CopyFrom))
+		if problem == "" && p.Problem != "" {
+			problem = fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, p.Problem)
+		}
+	}
+	switch {
+	case failure != nil:
+		return Event{Blocked, "Retrying: " + escape.OneLine(failure.Error()), -1}
+	case problem != "":
+		return Event{Blocked, "Waiting: " + escape.OneLine(problem), -1}
+	case r.Step() == messages.ReturnCopying && left > 0:
+		return Event{Copying, returnActivities[r.Step()], left}
+	}
+	return Event{Blocked, returnActivities[r.Step()], -1}
+}
+
+// DescribeWrites says in a sentence which cluster accepts writes to the topics of the return t. If that has ended, the
+// sentence is about its result, which later commands may have changed.
+func DescribeWrites(t messages.Target) string {
+	isLocked := func(topic messages.TargetTopic) bool { return topic.Stage != messages.TargetReleased }
+	switch fenced := isFenced(t.Phase, t.Step()); {
+	case !fenced && t.Phase.Ended():
+		return "The return left the topics writable on Kagami."
+	case !fenced:
+		return "The topics are writable on Kagami."
+	case t.Step() == messages.ReturnDraining:
+		return "Writes are paused on both clusters."
+	case slices.ContainsFunc(t.Topics, isLocked):
+		return "Writes are paused until the topics are unlocked on the target."
+	}
+	return "The switchover made the topics writable on the target and read-only on Kagami."
+}

@@ -1,0 +1,109 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/internal/clock"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// scriptedReturn reports its states in order, and then repeats the last one.
+type scriptedReturn struct {
+	states, actions []string
+}
+
+func (s *scriptedReturn) AuthorizeCluster(context.Context, ...messages.ACLOperation) error {
+	if s.states[0] == "forbidden" {
+		return messages.ErrClusterNotAuthorized
+	}
+	return nil
+}
+
+func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (r messages.TargetReport, _ error) {
+	state := s.states[min(len(s.actions), len(s.states)-1)]
+	s.actions = append(s.actions, string(req.Action))
+	r.Target = messages.Target{ID: "1", Address: "a:9092", Phase: messages.TargetFeeding}
+	r.Return = &messages.Return{SwitchesOver: state == "verifying", Fenced: state == "draining"}
+	r.Partitions = []messages.TargetProgress{{Topic: "t", Failed: state == "failed"}}
+	r.Ready = state != "copying"
+	switch state {
+	case "down":
+		return r, io.EOF
+	case "decided", "undecided":
+		r.Differences = []messages.Difference{{Name: "t/" + state}}
+	case "aborted":
+		r.Phase = messages.TargetRemoved
+	case "previous":
+		r.ID = "0"
+		r.Phase = messages.TargetFinished
+	case "finished":
+		r.Phase = messages.TargetFinished
+		r.Topics = []messages.TargetTopic{{Name: "t", Stage: messages.TargetReleased}}
+	}
+	return r, nil
+}
+
+func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
+	for _, tc := range []struct {
+		states, actions, wantErr string
+		pausedMillis             *int64
+	}{
+		{"copying ready down verifying draining previous finished", "status switchover status", "", new(int64(750))},
+		{"decided verifying finished", "status switchover status", "", new(int64(250))},
+		{states: "finished", actions: "status"},
+		{states: "forbidden", wantErr: "may not move the topics"},
+		{states: "declined", actions: "status", wantErr: "declined"},
+		{states: "copying", actions: "status", wantErr: "keeps copying. The topics are writable on Kagami."},
+		{states: "undecided", actions: "status", wantErr: "t/undecided"},
+		{states: "copying failed", actions: "status", wantErr: "kagami target remove --target a:9092"},
+		{states: "ready down", actions: "status switchover", wantErr: "writes may be paused"},
+		{states: "ready aborted", actions: "status switchover", wantErr: "was aborted"},
+		{states: "verifying", actions: "status switchover status", wantErr: "as soon as the copy is verified"},
+		{states: "draining", actions: "status switchover status", wantErr: "Writes are paused on both clusters."},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			script := &scriptedReturn{states: strings.Fields(tc.states)}
+			s := returnSwitchover{cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami}}
+			s.status.Return = &protection.Return{}
+			s.Progress = func(Event) {}
+			s.Confirm = func(Plan) error { return map[string]error{"declined": errors.New("declined")}[tc.states] }
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			if report, err := s.run(ctx); tc.wantErr == "" {
+				require.NoError(t, err, tc.states)
+				require.Equal(t, tc.pausedMillis, report.Return.PausedMillis, tc.states)
+			} else {
+				require.ErrorContains(t, err, tc.wantErr, tc.states)
+			}
+			require.Equal(t, tc.actions, strings.Join(slices.Compact(script.actions), " "), tc.states)
+		})
+	}
+}
+
+func TestSwitchoverNeverGuessesItsDirection(t *testing.T) {
+	for _, phase := range []messages.TargetPhase{messages.TargetFeeding, messages.TargetFinished} {
+		m := client.MirrorStatus{Topics: []client.TopicStatus{{Name: "mirrored"}}}
+		m.Return = &protection.Return{Address: "a:1,a:2", Phase: phase, Topics: []string{"t", "u"}}
+		all := func(string) bool { return true }
+		_, err := choosesReturn(m, "", all)
+		require.ErrorContains(t, err, "ambiguous")
+		for to, want := range map[string]bool{"a:2": true, "c:1": false, thisCluster: false} {
+			returns, err := choosesReturn(m, to, all)
+			require.NoError(t, err)
+			require.Equal(t, want, returns, to)
+		}
+		_, err = choosesReturn(m, "a:1", func(topic string) bool { return topic == "t" })
+		require.Equal(t, !phase.Ended(), errors.Is(err, ErrWrongDestination), "the topics move together")
+	}
+}

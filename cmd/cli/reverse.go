@@ -1,0 +1,120 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/targetcli"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+func reverseCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "reverse", Short: "After a move, make the cluster that gave up the topics follow them", Args: noArgs,
+		Long: `Show the plan, ask for confirmation, and make the cluster that last gave up the topics follow the one that
+has them. That cluster keeps what the two have in common, its other records move to the quarantine, and it gets
+only the difference. Writes stay where they are. The way back after a failover is: reverse, switchover, reverse.
+
+The command returns once the change is stored. If it is repeated, it only applies its options, such as --throttle.
+Before the topics have moved, --dry-run checks whether a reversal would be possible.`,
+		Example: "  kagami reverse --target a:9092\n  kagami reverse --target-config a.properties --dry-run\n" +
+			"  kagami reverse --throttle 50MiB",
+	}
+	var options messages.ReverseOptions
+	fs := cmd.Flags()
+	request, dryRun := addFeedFlags(cmd)
+	decisions := addDecisionFlags(cmd)
+	topics := fs.String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics)")
+	file := fs.String("mirror-config", "", "properties `FILE` with the mirror's connection to its new source "+
+		"(default: the one that it had before, or the guest's)")
+	fs.BoolVar(&options.CopyACLs, "acls", false, "if the topics are writable on Kagami, also copy its ACLs")
+	fs.StringSliceVar(&options.Exclude, "exclude", nil, "do not mirror the new source's topics that match these `PATTERNS`")
+	fs.BoolVar(&options.NoTarget, "no-target", false,
+		"only mirror, with Kagami as the standby, e.g. while the former source is down")
+	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
+	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
+	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
+		req, err := request()
+		if err == nil {
+			req.Decisions, err = decisions()
+		}
+		if err == nil && *file != "" {
+			options.SourceConfig, err = kafkacli.LoadConnection(*file)
+		}
+		options.Topics = messages.ParseList(*topics)
+		options.Rehearse = *dryRun
+		req.Reverse = &options
+		switch {
+		case err != nil:
+			return nil, err
+		case fs.Changed("topics") && len(options.Topics) == 0:
+			return nil, errors.New("--topics is empty; leave it out to select the mirror's topics")
+		case *dryRun:
+			return c.Plan(ctx, req)
+		}
+		return c.Reverse(ctx, req, fs.Changed("throttle"))
+	})
+	return cmd
+}
+
+// addDecisionFlags defines --keep-kagami and --keep-target. The returned function combines them.
+func addDecisionFlags(cmd *cobra.Command) func() (messages.Decisions, error) {
+	kagami := cmd.Flags().StringSlice("keep-kagami", nil, "give the target Kagami's side of the differences with these `NAMES` in the plan")
+	target := cmd.Flags().StringSlice("keep-target", nil, "keep the target's side of the differences with these `NAMES` in the plan")
+	return func() (messages.Decisions, error) {
+		if len(*kagami)+len(*target) == 0 {
+			return nil, nil
+		}
+		decisions := messages.Decisions{}
+		for _, name := range *kagami {
+			decisions[name] = messages.KeepKagami
+		}
+		for _, name := range *target {
+			if decisions[name] == messages.KeepKagami {
+				return nil, fmt.Errorf("%s is in both --keep-kagami and --keep-target", name)
+			}
+			decisions[name] = messages.KeepTarget
+		}
+		return decisions, nil
+	}
+}
+
+// failbackSteps returns the commands that replace a reversal if the source is Kagami, and otherwise none. If this
+// cluster needs a login, the source is assumed to need one too.
+func failbackSteps(r *targetcli.Report, here protection.Connection) []protection.Step {
+	if !r.IsReversal(messages.ReversalFailback) {
+		return nil
+	}
+	var patterns []string
+	for _, topic := range r.Reversal.Topics {
+		patterns = append(patterns, regexp.QuoteMeta(topic))
+	}
+	topics := cmp.Or(messages.FormatList(patterns), ".*")
+	step := func(purpose, command string, args []string, ifSecured ...string) protection.Step {
+		source := protection.Connection{Bootstrap: r.Reversal.Follower}
+		if here.CommandConfig != "" {
+			source.CommandConfig = "SOURCE.properties"
+			args = slices.Concat(args, ifSecured)
+			purpose += "; replace the files in capitals with yours"
+		}
+		return protection.Step{Purpose: purpose, Command: source.Command(command, "back", args...)}
+	}
+	return []protection.Step{
+		step("Create a mirror of this cluster on the source, or use the one that it has", "mirror create",
+			[]string{"--source", here.Bootstrap}, "--mirror-config", "HERE.properties"),
+		step("Copy the new records, and move those that only the source has to its quarantine", "mirror start",
+			[]string{"--topics", topics, "--wait"}),
+		step("Stop the applications here, and move the topics back", "switchover",
+			[]string{"--topics", topics, "--to", "kagami", "--reverse"},
+			"--source-config", here.CommandConfig, "--reverse-config", "MIRROR.properties"),
+	}
+}
