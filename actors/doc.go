@@ -11,7 +11,6 @@
 //	txn          transaction coordinator (__transaction_state)
 //	share        share coordinator (__share_group_state)
 //	shard        the lifecycle common to all four coordinators
-//	handback     copies topics into Apache Kafka; one actor per handback and per partition
 //	cleaner      schedules log compaction
 //
 // An actor's state is accessed only from Receive, which never blocks. Disk, journal and network

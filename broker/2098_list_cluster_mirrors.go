@@ -56,7 +56,7 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 
 func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
 	out := wire.ListClusterMirrorsResponseListedTopic{
-		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Handback != "" || t.Fed, MovedTo: t.Move.ClusterID,
+		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Returning != "" || t.Fed, MovedTo: t.Move.ClusterID,
 		SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.Sync.Deferred)) {

@@ -101,6 +101,16 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 	if report == nil {
 		return nil
 	}
+	isHidden := func(topic string) bool {
+		t := image.Topic(topic)
+		return (t == nil || t.Mirror != mirror) && !s.allowed(r, OpDescribe, KindTopic, topic)
+	}
+	if returning := report.Return; returning != nil {
+		returning.Topics = slices.DeleteFunc(returning.Topics, isHidden)
+		if returning.Problem != "" && !s.allowedCluster(r, OpDescribe) { // it may name groups and other topics
+			returning.Problem = "kagami target status has the details, and requires DESCRIBE on the cluster"
+		}
+	}
 	all := report.Findings
 	report.Findings = nil
 	for _, f := range all {
@@ -111,10 +121,7 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 			f.Fix = ""
 		}
 		named := len(f.Topics) + len(f.Groups)
-		f.Topics = slices.DeleteFunc(f.Topics, func(topic string) bool {
-			t := image.Topic(topic)
-			return (t == nil || t.Mirror != mirror) && !s.allowed(r, OpDescribe, KindTopic, topic)
-		})
+		f.Topics = slices.DeleteFunc(f.Topics, isHidden)
 		f.Groups = slices.DeleteFunc(f.Groups, func(group string) bool { return !s.allowed(r, OpDescribe, KindGroup, group) })
 		f.Hidden = named - len(f.Topics) - len(f.Groups)
 		if f.Risk || f.Kind.AffectsWork() || f.Hidden < named || named == 0 {

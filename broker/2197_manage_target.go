@@ -2,7 +2,7 @@ package broker
 
 // ManageTarget: served version 0, specific to Kagami.
 //
-// It carries the requests of `kagami handback` and `kagami target` as JSON. Reading the status requires
+// It carries the requests of `kagami reverse` and `kagami target` as JSON. Reading the status requires
 // DESCRIBE on the cluster. Every other action requires ALTER on the cluster, because both send any topic's
 // records to an address that the client chooses.
 
@@ -21,7 +21,7 @@ const targetRequestBytesMax = 256 << 10
 
 func (s *Server) handleManageTarget(ctx context.Context, r *request) reply {
 	resp := wire.NewPtrManageTargetResponse()
-	report, err := s.handback(ctx, r)
+	report, err := s.manageTarget(ctx, r)
 	if err == nil {
 		resp.Report, err = json.Marshal(report)
 	}
@@ -29,26 +29,18 @@ func (s *Server) handleManageTarget(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) handback(ctx context.Context, r *request) (report any, _ error) {
-	body := r.body.(*wire.ManageTargetRequest)
-	if body.Target {
-		var req messages.TargetRequest
-		err := decodeStrictly(body.Request, targetRequestBytesMax, &req)
-		if err := s.checkHandback(r, req.Action == messages.TargetStatus, req.Action == messages.TargetPlan || req.Action == messages.TargetAdd, err); err != nil {
-			return nil, err
-		}
-		return s.deps.Targets.Handle(ctx, r.requester, req)
+func (s *Server) manageTarget(ctx context.Context, r *request) (none messages.TargetReport, _ error) {
+	var req messages.TargetRequest
+	err := decodeStrictly(r.body.(*wire.ManageTargetRequest).Request, targetRequestBytesMax, &req)
+	starts := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
+	if err := s.checkTargetRequest(r, req.Action == messages.TargetStatus, starts, err); err != nil {
+		return none, err
 	}
-	var req messages.HandbackRequest
-	err := decodeStrictly(body.Request, targetRequestBytesMax, &req)
-	if err := s.checkHandback(r, req.Action == messages.HandbackStatus, req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart, err); err != nil {
-		return nil, err
-	}
-	return s.deps.Handbacks.Handle(ctx, r.requester, req)
+	return s.deps.Targets.Handle(ctx, r.requester, req)
 }
 
-// checkHandback returns an error unless a request may be carried out. invalid is the error of decoding it.
-func (s *Server) checkHandback(r *request, onlyReads, starts bool, invalid error) error {
+// checkTargetRequest returns an error unless a request may be carried out. invalid is the error of decoding it.
+func (s *Server) checkTargetRequest(r *request, onlyReads, starts bool, invalid error) error {
 	op := OpAlter
 	if onlyReads {
 		op = OpDescribe
@@ -57,7 +49,7 @@ func (s *Server) checkHandback(r *request, onlyReads, starts bool, invalid error
 	case !s.allowedCluster(r, op):
 		return r.deniedCluster(op)
 	case invalid != nil:
-		return fmt.Errorf("%w: decode handback request: %w", messages.ErrInvalidRequest, invalid)
+		return fmt.Errorf("%w: decode target request: %w", messages.ErrInvalidRequest, invalid)
 	case starts: // a running one must remain controllable after mirroring has been disabled
 		return s.checkMirroringEnabled()
 	}

@@ -119,7 +119,7 @@ func newUnstartedServer(tb testing.TB, log *zap.Logger) *Server {
 	tb.Helper()
 	w := &fakeNode{t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1, groups: newFakeGroups()}
 	cfg := Config{NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext}}, RequestBytesMax: 1 << 20, SmallRequestBytesMax: 256 << 10, FetchWaitMax: time.Millisecond}
-	s, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Handbacks: fakeHandbacks{}, Rewinds: fakeRewinds{}, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: newFakeTxns(w), Authorizer: w}, clock.Wall{}, log)
+	s, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{}, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: newFakeTxns(w), Authorizer: w}, clock.Wall{}, log)
 	require.NoError(tb, err)
 	return s
 }

@@ -27,7 +27,6 @@ type Deps struct {
 	Controller   Controller
 	Mirrors      Mirrors
 	Planner      Planner
-	Handbacks    Handbacks
 	Targets      Targets
 	Rewinds      Rewinds
 	History      History
@@ -152,12 +151,6 @@ type Targets interface {
 type Rewinds interface {
 	// Plan responds to an operator's request, on any node, and changes nothing. The caller checks the ACLs.
 	Plan(ctx context.Context, req messages.RewindRequest) (messages.RewindPlan, error)
-}
-
-// Handbacks runs handbacks into Apache Kafka.
-type Handbacks interface {
-	// Handle carries out an operator's request, on any node. The caller checks the ACLs.
-	Handle(ctx context.Context, who messages.Requester, req messages.HandbackRequest) (messages.HandbackReport, error)
 }
 
 // Quarantine is this node's store of the records that mirroring removed from partitions.

@@ -95,7 +95,7 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	if w.log != nil {
 		log = w.log
 	}
-	srv, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Handbacks: fakeHandbacks{}, Rewinds: fakeRewinds{}, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: w.txns, Authorizer: w}, w.clk, log)
+	srv, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{}, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: w.txns, Authorizer: w}, w.clk, log)
 	require.NoError(tb, err)
 	w.srv = srv
 	require.NoError(tb, srv.Listen(tb.Context()))

@@ -70,7 +70,7 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	if unguarded {
 		deps.Authorizer = AllowAll{}
 	}
-	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil || deps.Planner == nil || deps.Handbacks == nil || deps.History == nil || deps.Quarantine == nil || deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
+	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil || deps.Planner == nil || deps.Targets == nil || deps.History == nil || deps.Quarantine == nil || deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
 		return nil, fmt.Errorf("build broker: %w", errMissingDependency)
 	}
 	s := newServer(cfg, deps, clk, log)

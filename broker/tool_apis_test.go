@@ -115,15 +115,15 @@ func TestDamagedQuarantineEntryNeedsDescribeOnTheNamedTopicOrTheCluster(t *testi
 	}
 }
 
-// fakeHandbacks returns a report that echoes the request.
-type fakeHandbacks struct{}
+// fakeTargets returns a report that echoes the request.
+type fakeTargets struct{}
 
-func (fakeHandbacks) Handle(_ context.Context, who messages.Requester, req messages.HandbackRequest) (r messages.HandbackReport, _ error) {
+func (fakeTargets) Handle(_ context.Context, who messages.Requester, req messages.TargetRequest) (r messages.TargetReport, _ error) {
 	r.Mirror, r.Principal = req.Mirror, who.Principal
 	return r, nil
 }
 
-func TestHandbackChecksClusterACLsAndRejectsMalformedRequests(t *testing.T) {
+func TestManageTargetChecksClusterACLsAndRejectsMalformedRequests(t *testing.T) {
 	const status = `{"action":"status","mirror":"m"}`
 	forbidden, invalid := kerr.ClusterAuthorizationFailed.Code, kerr.InvalidRequest.Code
 	for name, tc := range map[string]struct {

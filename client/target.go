@@ -12,7 +12,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// planTimeout is how long a node may inspect the target of a handback.
+// planTimeout is how long a node may inspect a target.
 const planTimeout = 2 * time.Minute
 
 // planningRequest implements kmsg.TimeoutRequest, which makes kgo wait longer for the response.
@@ -21,20 +21,12 @@ type planningRequest struct{ *wire.ManageTargetRequest }
 func (planningRequest) Timeout() int32   { return int32(planTimeout.Milliseconds()) }
 func (planningRequest) SetTimeout(int32) {}
 
-// Handback plans, controls or describes a mirror's handback into Apache Kafka. The status requires
-// DESCRIBE on the cluster, and every other action requires ALTER. If an action needs a handback
+// Target plans, controls or describes a mirror's standing target or its return. The status requires DESCRIBE on the
+// cluster, and every other action requires ALTER. If an action needs a target
 // and the mirror has none, the error matches kerr.ResourceNotFound.
-func (c *Client) Handback(ctx context.Context, request messages.HandbackRequest) (report messages.HandbackReport, _ error) {
-	plans := request.Action == messages.HandbackPlan || request.Action == messages.HandbackStart
-	err := c.sendJSON(ctx, &wire.ManageTargetRequest{}, plans, request, &report)
-	return report, err
-}
-
-// Target plans, controls or describes a mirror's target, with the permissions of [Client.Handback]. If an action needs a
-// target and the mirror has none, the error matches kerr.ResourceNotFound.
 func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (report messages.TargetReport, _ error) {
 	plans := request.Action == messages.TargetPlan || request.Action == messages.TargetAdd
-	err := c.sendJSON(ctx, &wire.ManageTargetRequest{Target: true}, plans, request, &report)
+	err := c.sendJSON(ctx, &wire.ManageTargetRequest{}, plans, request, &report)
 	return report, err
 }
 

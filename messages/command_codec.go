@@ -46,8 +46,6 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"FollowSettings":       decodeCommand[FollowSettings],
 		"AlterScram":           decodeCommand[AlterScram],
 		"MirrorReturned":       decodeCommand[MirrorReturned],
-		"StartHandback":        decodeCommand[StartHandback],
-		"ChangeHandback":       decodeCommand[ChangeHandback],
 		"StartTarget":          decodeCommand[StartTarget],
 		"ChangeTarget":         decodeCommand[ChangeTarget],
 		"ReverseMirror":        decodeCommand[ReverseMirror],

@@ -42,13 +42,11 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		FollowACLs{Mirror: "m", Expect: map[string]string{"k": "v"}, Changes: []ACLChange{{ACL: ACL{Type: ACLGroup, Pattern: ACLLiteral, Name: "g", Principal: "User:a", Host: "*", Operation: ACLRead, Permission: ACLAllow}, Gone: true}}},
 		FollowSettings{Mirror: "m", FailedOver: 1<<63 + 1, Changes: []SettingChange{{Setting: CredentialSetting("u", ScramSHA256), Value: SettingValue{Credential: ScramCredential{Salt: []byte{1}}}}}},
 		DeleteACLs{Filters: []ACLFilter{{Type: ACLTopic, Pattern: ACLPatternMatch, Name: &value, Operation: ACLAny, Permission: ACLPermissionAny}}},
-		StartHandback{Handback: Handback{Mirror: "dr", ID: "1"}, Partitions: []HandbackPartition{{TargetPartition: TargetPartition{Topic: "t"}, Replicas: []int32{1}}}, Settings: map[string]string{"guest.port": "1"}},
 		StartTarget{Target: Target{Mirror: "dr", ID: "1"}, Settings: map[string]string{"guest.port": "1"}},
 		ChangeTarget{Mirror: "dr", ID: "1", IfRevision: new(0), Topics: []TargetTopic{}, Copies: []CopyChange{{TargetCopy: TargetCopy{ACL: ACL{Name: "t"}}, State: CopyKept}}},
 		ReverseMirror{Mirror: "dr", TargetID: "1", SourceIDs: map[string]TopicID{"t": {1}}},
 		ReclaimTopics{Mirror: "dr", Topics: []string{"t"}},
 		MirrorReturned{Mirror: "dr", ReturnID: "1", Topics: []string{"t"}},
-		ChangeHandback{Mirror: "dr", ID: "1", Event: "finish", ThrottleBytes: new(int64(5))},
 		AlterScram{Changes: []ScramChange{{User: "u", Mechanism: ScramSHA512, Set: ScramCredential{Salt: []byte{1}, StoredKey: []byte{2}, ServerKey: []byte{3}, Iterations: 4096}}}, OnlyFirst: true},
 		PlaceLeaders{Live: []NodeID{1}, Behind: map[NodeID][]PartitionKey{1: {{TopicID: TopicID{6}, CreatedAt: 7, Partition: 8}}}, Lagging: []NodeID{2}, Back: 1, Max: 2},
 	}

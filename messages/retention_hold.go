@@ -43,3 +43,10 @@ func RetentionOf(configs map[string]string) map[string]string {
 	}
 	return retention
 }
+
+// Lock returns [AdoptionLock] together with t.Interim.
+func (t AdoptedTopic) Lock() map[string]string {
+	lock := AdoptionLock()
+	maps.Copy(lock, t.Interim)
+	return lock
+}

@@ -5,6 +5,7 @@ package messages
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -51,6 +52,20 @@ func (t Target) Step() ReturnStep {
 		return ReturnVerifying
 	}
 	return ReturnCopying
+}
+
+// IsFenced reports whether the return t keeps its topics read-only on this cluster.
+func (t Target) IsFenced() bool {
+	step := t.Step()
+	return step == ReturnReleasing || (step == ReturnDraining && t.Feeds())
+}
+
+// Throttle returns the limit in effect in bytes per second, or 0. A return has none once it pauses writes or is removed.
+func (t Target) Throttle() int64 {
+	if t.Return != nil && (t.Return.Fenced || !t.Feeds()) {
+		return 0
+	}
+	return t.ThrottleBytes
 }
 
 // Side names the cluster whose config or ACL applies after a return.
@@ -134,6 +149,28 @@ type ReturnChange struct {
 	Decided    map[string]map[string]string `json:",omitempty"`
 	LeftLocked []string                     `json:",omitempty"` // goes with Leave
 	Holdings   []PartitionHolding           `json:",omitempty"`
+}
+
+// ApplyTo returns the return t after the change, apart from its Holdings.
+func (c ReturnChange) ApplyTo(t Target) Target {
+	r := *t.Return
+	if len(c.Decisions) > 0 && !r.Fenced {
+		r.Decisions = maps.Collect(maps.All(r.Decisions))
+		maps.Copy(r.Decisions, c.Decisions)
+	}
+	r.SwitchesOver = r.SwitchesOver || c.SwitchOver
+	if c.Fence {
+		r.Fenced = true
+		t.Adopted = slices.Clone(t.Adopted)
+		for i, adopted := range t.Adopted {
+			t.Adopted[i].Decided = c.Decided[adopted.Name]
+		}
+	}
+	if c.Leave {
+		r.Left, r.LeftLocked = true, c.LeftLocked
+	}
+	t.Return = &r
+	return t
 }
 
 // PartitionHolding replaces the [Holding] of a partition.

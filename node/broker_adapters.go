@@ -86,7 +86,7 @@ func (n *Node) brokerDeps() broker.Deps {
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: n.mirroring, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Secrets: n.cfg.secrets, Bus: n.mirroring.States(), Groups: n.groups, Shares: n.shares, Transactions: n.txns,
-		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas}, Handbacks: n.handbacks, Targets: n.feeds, Rewinds: n.mirroring.Rewinds,
+		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas}, Targets: n.feeds, Rewinds: n.mirroring.Rewinds,
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"kagami/actors/group"
 	"kagami/actors/guest"
-	"kagami/actors/handback"
 	"kagami/actors/lifecycle"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/share"
@@ -83,7 +82,7 @@ func (n *Node) stateReplica(tp messages.TopicPartition) (lifecycle.Replica, erro
 	return r, nil
 }
 
-// startGuests starts what handbacks and targets share, and then both.
+// startGuests starts the services that feed standing targets and returns.
 func (n *Node) startGuests(ctx context.Context) (err error) {
 	host := listener.Host{Node: n.cfg.NodeID, Listeners: n.cfg.listeners, Advertised: n.cfg.Advertised, Security: n.listenerSecurity()}
 	n.guests, err = guest.New(guest.Config{
@@ -105,16 +104,10 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 		return err
 	}
 	n.onStop(n.guests.Close)
-	n.handbacks, err = handback.New(ctx, n.guests, handback.Config{
-		System: n.system, LastMirrorEpochs: n.mirroring.LastMirrorEpochs, CopiedEnds: n.mirroring.CopiedEnds, Transactions: n.txns,
-	})
-	if err != nil {
-		return err
-	}
-	n.onStop(n.handbacks.Close)
-	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Targets: &n.targets, Mirrors: target.Mirrors{
+	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Transactions: n.txns, Targets: &n.targets, Mirrors: target.Mirrors{
 		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report, Resync: n.mirroring.Mirrors.Resync,
 		LogStart: n.mirroring.Partitions.TargetStart, CopiedEnds: n.mirroring.CopiedEnds, OffsetsAt: n.mirroring.OffsetsAt,
+		LastEpochs: n.mirroring.LastMirrorEpochs,
 	}})
 	if err == nil {
 		n.onStop(n.feeds.Close)
@@ -126,7 +119,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 func (n *Node) serveQueries(context.Context) error {
 	n.queries = query.New(query.Config{
 		Monitor: n.health, Version: Version(), Store: n.store, Replicas: n.replicas, Mirroring: n.mirroring,
-		Groups: n.groups, Handbacks: n.handbacks, Quarantine: n.quarantine, Custody: n.custody,
+		Groups: n.groups, Quarantine: n.quarantine, Custody: n.custody,
 	})
 	return n.serve(n.bus.Handle(n.queries.Console.Routes()...))
 }

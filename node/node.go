@@ -17,7 +17,6 @@ import (
 	"kagami/actors/controller"
 	"kagami/actors/group"
 	"kagami/actors/guest"
-	"kagami/actors/handback"
 	"kagami/actors/mirrorservice"
 	"kagami/actors/mirrorservice/initial"
 	"kagami/actors/partition"
@@ -95,7 +94,6 @@ type Node struct {
 	shares      *share.Coordinator
 	txns        *txn.Service
 	cleaner     *cleaner.Cleaner
-	handbacks   *handback.Service
 	guests      *guest.Service
 	feeds       *target.Service
 	targets     target.Targets
@@ -176,7 +174,7 @@ func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
-		{"start handbacks and targets", n.startGuests},
+		{"start targets", n.startGuests},
 		{"start cleaner", n.startCleaner},
 		{"serve queries", n.serveQueries},
 		{"bind listeners", n.listenAndRegister},

@@ -96,8 +96,8 @@ func (p *plan) changeConfigs(c messages.ResourceChange, cmd messages.AlterConfig
 		forgetSourceIfChanged(r.old, updated)
 	}
 	if c.Type == messages.ResourceTopic && updated[config.MirrorWriteFence] != r.old[config.MirrorWriteFence] {
-		// A handback relies on the write fence to keep the two clusters from both accepting writes.
-		if err := checkNotInHandback(p.img.Topic(c.Name)); err != nil {
+		// The topic is about to move to a target, and must not move to another cluster too.
+		if err := checkNotFed(p.img.Topic(c.Name)); err != nil {
 			return r, nil, err
 		}
 	}

@@ -120,13 +120,11 @@ func (p *plan) run(cmd messages.Command) {
 	}
 }
 
-// runGuestCommand is the part of [plan.run] for handbacks and targets.
+// runGuestCommand is the part of [plan.run] for standing targets and returns.
 func (p *plan) runGuestCommand(cmd messages.Command) {
 	switch c := cmd.(type) {
-	case messages.StartHandback:
-		p.runIfMirroringEnabled(func() error { return p.startHandback(c) })
-	case messages.ChangeHandback:
-		p.fail(p.changeHandback(c))
+	case messages.MirrorReturned:
+		p.runIfMirroringEnabled(func() error { return p.mirrorReturned(c) })
 	case messages.StartTarget:
 		p.runIfMirroringEnabled(func() error { return p.startTarget(c) })
 	case messages.ChangeTarget:

@@ -83,8 +83,8 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 		p.setConfigSync(t, metadata.ConfigSync{Deferred: t.Sync.Deferred})
 	}
 	p.releaseCopies(c.Name)
-	if p.img.Handback(c.Name) != nil {
-		p.addRecords(metadata.RemoveHandbackRecord(c.Name))
+	if p.img.Return(c.Name) != nil {
+		p.addRecords(metadata.RemoveReturnRecord(c.Name))
 	}
 	if p.img.Target(c.Name) != nil {
 		p.addRecords(metadata.RemoveTargetRecord(c.Name))
@@ -346,7 +346,7 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 	case source.NumPartitions > 0 && len(t.Partitions) > int(source.NumPartitions):
 		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)
 	}
-	return checkNotInHandback(t)
+	return checkNotFed(t)
 }
 
 // startTopic makes one topic active in the mirror, creating the topic if it does not exist.

@@ -60,8 +60,8 @@ func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) e
 	if !t.IsMirrored() && !t.Stop.Retired {
 		return fmt.Errorf("%w: topic %s has failed over, so applications may use it here", messages.ErrInvalidMirrorStates, t.Name)
 	}
-	if t.Handback != "" || t.Fed && !t.IsMirrored() {
-		return checkNotInHandback(t)
+	if t.Returning != "" || t.Fed && !t.IsMirrored() {
+		return checkNotFed(t)
 	}
 	if _, noted := p.img.Quarantined(t.Key(0)); !noted {
 		p.addRecords(metadata.QuarantinedTopic{Name: t.Name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal}.Record())

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fsm/handback"
 	"kagami/internal/config"
 	"kagami/messages"
 )
@@ -45,12 +44,13 @@ func TestOnlyAStopEndsMirroring(t *testing.T) {
 
 func TestWriteFenceIsOnlyRemovedByName(t *testing.T) {
 	f := failedOver(t)
-	f.mustRun(startOfHandback("b"))
-	f.raise(handback.Prepared, handback.Finish, handback.FenceWrites)
+	f.mustRun(f.startOfReturn("b"))
+	fence := alter(messages.ResourceTopic, "b", set(config.MirrorWriteFence, "moved")...)
 	unfence := alter(messages.ResourceTopic, "b", deletion(config.MirrorWriteFence))
-	requireItemErrors(t, f.run(unfence), messages.ErrInvalidRequest)
+	requireItemErrors(t, f.run(fence), messages.ErrInvalidRequest)
 
-	f.raise(handback.Release, handback.Restored)
+	f.advanceReturn("REMOVED")
+	f.mustRun(fence)
 	f.mustRun(replacing(alter(messages.ResourceTopic, "b", set(config.RetentionMs, "1")...)))
 	require.NotEmpty(t, f.topicConfig("b", config.MirrorWriteFence))
 	f.mustRun(unfence)

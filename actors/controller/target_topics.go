@@ -63,8 +63,14 @@ func (p *plan) takeFromTarget(c messages.StopMirrorTopics, stopped map[string]me
 func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 	for _, name := range c.Topics {
 		t, err := p.findMirrorTopic(c.Mirror, messages.MirrorTopic{Name: name})
+		if created := p.img.Topic(name); created != nil && p.img.Return(c.Mirror).HasReturned(created) {
+			t, err = created, nil // it need not be in the mirror
+		}
 		if err != nil {
 			return err
+		}
+		if t.Returning != "" { // the return would still unlock its target
+			return checkNotFed(t)
 		}
 		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
 	}

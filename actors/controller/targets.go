@@ -18,7 +18,10 @@ func (p *plan) startTarget(c messages.StartTarget) error {
 	if _, err := p.findMirror(t.Mirror); err != nil {
 		return err
 	}
-	if err := CheckNoGuest(p.img, t.Mirror); err != nil {
+	if t.Return != nil {
+		return p.startReturn(c)
+	}
+	if err := CheckNoTarget(p.img, t.Mirror); err != nil {
 		return err
 	}
 	for _, local := range p.img.TopicsOfMirror(t.Mirror) { // a handover justifies only one adoption
@@ -35,7 +38,10 @@ func (p *plan) startTarget(c messages.StartTarget) error {
 func newTargetRecords(c messages.StartTarget) []metadata.Record {
 	t := c.Target
 	t.Phase = messages.TargetFeeding
-	records := []metadata.Record{metadata.TargetSettingsRecord(t.Mirror, c.Settings), metadata.TargetRecord(t)}
+	records := []metadata.Record{metadata.SettingsRecord(t.Mirror, t.Return != nil, c.Settings), metadata.TargetRecord(t)}
+	for _, part := range c.Partitions {
+		records = append(records, metadata.TargetPartitionRecord(t, part))
+	}
 	for _, change := range c.Copies {
 		records = append(records, metadata.TargetCopyRecord(t.Mirror, change))
 	}
@@ -116,9 +122,9 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	if len(c.Promoted) > 0 {
 		return p.notePromoted(c)
 	}
-	stored := p.img.Target(c.Mirror)
+	stored := p.img.TargetByID(c.Mirror, c.ID)
 	switch {
-	case stored == nil || stored.ID != c.ID || stored.Phase.Ended():
+	case !stored.Runs():
 		return fmt.Errorf("%w: mirror %s has no running target with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)
 	case c.IfRevision != nil && *c.IfRevision != stored.Revision, c.Phase == messages.TargetFinished && !stored.Feeds():
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
@@ -126,6 +132,7 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	for _, part := range c.Partitions {
 		err := checkLaterLineage(stored.Partitions[part.TopicPartition()], part)
 		if err == nil {
+			part.Holding = stored.Partitions[part.TopicPartition()].Holding
 			p.addRecords(metadata.TargetPartitionRecord(stored.Target, part))
 		}
 		p.addResult(part.TopicPartition().String(), err)
@@ -136,10 +143,13 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	changesState := c.Phase != "" || c.Topics != nil || c.CaughtUp
 	changesState = changesState || len(c.Replaced) > 0
 	changesSettings := c.ThrottleBytes != nil || c.Dedicated != nil || c.Connection != nil
-	if !changesState && !changesSettings {
+	if !changesState && !changesSettings && c.Return == nil {
 		return nil
 	}
 	next := &metadata.Target{Target: changedTarget(stored.Target, c)}
+	if next.Return != nil {
+		return p.changeReturn(stored, next, c)
+	}
 	hasTakenOver := slices.ContainsFunc(next.Topics, func(t messages.TargetTopic) bool { return t.Stage != messages.TargetFed })
 	switch {
 	case next.Phase.Ended() && (hasTakenOver || metadata.WasReversed(p.img.TopicsOfMirror(c.Mirror))): // a reversal needs them

@@ -256,8 +256,8 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 			item.Err = missing
 		case messages.IsInternalTopic(t.Name):
 			item.TopicID, item.Err = t.ID, fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
-		case checkNotInHandback(t) != nil && !p.mayLeaveAdoption(t):
-			item.TopicID, item.Err = t.ID, checkNotInHandback(t)
+		case checkNotFed(t) != nil && !p.mayLeaveAdoption(t):
+			item.TopicID, item.Err = t.ID, checkNotFed(t)
 		default:
 			removed[t.ID] = true
 			item.Name, item.TopicID = t.Name, t.ID
@@ -314,7 +314,7 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	case want.Count > partitionsMax:
 		return fmt.Errorf("%w: %d, at most %d", messages.ErrInvalidPartitions, want.Count, partitionsMax)
 	}
-	if err := checkNotInHandback(t); err != nil && !mirror { // a target follows the source's partitions
+	if err := checkNotFed(t); err != nil && !mirror { // a target follows the source's partitions
 		return err
 	}
 	first := int32(len(t.Partitions))

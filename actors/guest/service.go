@@ -138,17 +138,13 @@ func (s *Service) NodeSettings() config.Values { return config.BrokerValues(s.No
 // HasAuthorizer reports whether this cluster enforces ACLs.
 func (s *Service) HasAuthorizer() bool { return s.NodeSettings().String(config.AuthorizerClass) != "" }
 
-// OpenSettings combines the settings that an operator gave with the configs of a mirror. If given is nil, it uses the
-// settings that are stored with the mirror.
+// OpenSettings combines the settings that an operator gave with the configs of a mirror.
 func (s *Service) OpenSettings(mirror string, given map[string]string) (kraft.Settings, error) {
 	m := s.Store.Image().Mirror(mirror)
 	if m == nil {
 		return kraft.Settings{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
 	}
 	configs, err := metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
-	if err == nil && given == nil {
-		given, err = metadata.OpenTargetSettings(s.Secrets, m)
-	}
 	if err != nil {
 		return kraft.Settings{}, err
 	}
@@ -162,18 +158,32 @@ type Connection struct {
 	Controller *kraft.Controller
 }
 
-// Connect returns clients with a mirror's stored settings. The caller must close the result unless there is an error.
-func (s *Service) Connect(ctx context.Context, mirror string, controllers []string, guest int32) (c Connection, err error) {
-	if c.Settings, err = s.OpenSettings(mirror, nil); err != nil {
+// StoredSettings returns the decrypted settings of a mirror's return if ofReturn is set, and otherwise of its standing
+// target.
+func (s *Service) StoredSettings(mirror string, ofReturn bool) (map[string]string, error) {
+	m := s.Store.Image().Mirror(mirror)
+	if m == nil {
+		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
+	}
+	return metadata.OpenSettings(s.Secrets, m, ofReturn)
+}
+
+// Connect returns clients with a target's stored settings. The caller must close the result unless there is an error.
+func (s *Service) Connect(ctx context.Context, t messages.Target) (c Connection, err error) {
+	stored, err := s.StoredSettings(t.Mirror, t.Return != nil)
+	if err != nil {
 		return c, err
 	}
-	if c.Controller, err = kraft.NewController(controllers, c.Settings.Controller); err != nil {
+	if c.Settings, err = s.OpenSettings(t.Mirror, stored); err != nil {
 		return c, err
 	}
-	if c.Cluster, err = kraft.NewCluster(ctx, c.Settings.Brokers, s.Log.With(zap.String(messages.FieldMirror, mirror))); err != nil {
+	if c.Controller, err = kraft.NewController(t.Controllers, c.Settings.Controller); err != nil {
 		return c, err
 	}
-	c.Cluster.Guest = guest
+	if c.Cluster, err = kraft.NewCluster(ctx, c.Settings.Brokers, s.Log.With(zap.String(messages.FieldMirror, t.Mirror))); err != nil {
+		return c, err
+	}
+	c.Cluster.Guest = t.Guest.BrokerID
 	return c, nil
 }
 

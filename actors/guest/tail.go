@@ -52,7 +52,7 @@ type Tail struct {
 	// CompactedEpochs lists the leader epochs in which the target has received copies of local batches
 	// that compaction may have removed or rewritten since.
 	CompactedEpochs []int32
-	// ID identifies the mirror's handback or target. The work is cancelled when that handback or target ends.
+	// ID identifies the mirror's standing target or return. The work is cancelled when that ends.
 	Mirror, ID string
 	// Principal and Detail describe the quarantine entry.
 	Principal, Detail string
@@ -227,7 +227,7 @@ func (s *Service) fetchTail(ctx context.Context, filter *tailFilter, log persist
 	}
 	for offset := req.start(); offset < req.To; {
 		if s.isCancelled(req) {
-			return 0, errors.New("the handback was aborted, or the target removed")
+			return 0, errors.New("the target was removed")
 		}
 		fetched, err := cluster.Read(ctx, req.Host, offset, tailFetchBytes)
 		if err != nil {
@@ -261,12 +261,8 @@ func (s *Service) fetchTail(ctx context.Context, filter *tailFilter, log persist
 }
 
 func (s *Service) isCancelled(req Tail) bool {
-	image := s.Store.Image()
-	if h := image.Handback(req.Mirror); h != nil && h.ID == req.ID {
-		return h.Phase == messages.HandbackAborting || h.Phase.Ended()
-	}
-	t := image.Target(req.Mirror)
-	return t != nil && t.ID == req.ID && !t.Feeds()
+	t := s.Store.Image().TargetByID(req.Mirror, req.ID)
+	return t != nil && !t.Feeds()
 }
 
 // tailFilter finds the target's batches that the local log lacks. Beyond the point of divergence, the target can also

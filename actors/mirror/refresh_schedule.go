@@ -211,7 +211,7 @@ func (m *mirrorActor) onSourceMirrorsDone(c actor.Context, done sourceMirrorsDon
 // logOneWayMirroring logs once that the source does not implement KIP-1279.
 func (m *mirrorActor) logOneWayMirroring(oneWay bool) {
 	if oneWay && !m.oneWay {
-		m.log.Info("the source does not support KIP-1279; to fail back into it, use kagami handback")
+		m.log.Info("the source does not support KIP-1279; to fail back into it, use kagami reverse")
 	}
 	m.oneWay = oneWay
 }

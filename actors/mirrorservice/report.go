@@ -27,11 +27,6 @@ func (n *Node) Report(name string) *protection.Report {
 	topics := image.TopicsOfMirror(name)
 	failedOver, checked := image.HasFailedOver(name), n.Mirrors.Checked(image, name)
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
-	if h := image.Handback(name); h != nil && !h.Phase.Ended() {
-		r.Handback = h.Phase
-	} else if h != nil && h.Phase == messages.HandbackFinished && areAllFenced(topics) {
-		r.HandedBackTo = h.Target
-	}
 	rounds := n.Mirrors.Rounds(name)
 	outage := rounds.Outage(m.State.Outage)
 	if outage.Down() {
@@ -119,11 +114,6 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 		})
 	}
 	return findings
-}
-
-// areAllFenced reports whether a handback has left all topics read-only.
-func areAllFenced(topics []*metadata.Topic) bool {
-	return !slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Configs[config.MirrorWriteFence] == "" })
 }
 
 // CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0. It is also 0 until a start

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/actors/actortest"
-	"kagami/fsm/handback"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
@@ -149,13 +148,15 @@ func TestTopicsHandedBackToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.
 		n.stopTopics("t")
 		n.awaitState(messages.StateStopped, tp)
 		restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.NewTopic("t", newID, 1).Partitions[0].Fill(21) })
-		n.submit(messages.StartHandback{
-			Handback:   messages.Handback{Mirror: "m", ID: "1", Topics: []messages.HandbackTopic{{Name: "t", Partitions: 1, TargetID: newID, MirrorBack: true}}},
-			Partitions: []messages.HandbackPartition{{TargetPartition: messages.TargetPartition{Topic: "t"}}},
+		topics := []messages.TargetTopic{{
+			Name: "t", CreatedAt: n.store.Image().Topic("t").CreatedAt, TargetID: newID, Stage: messages.TargetReleased,
+		}}
+		n.submit(messages.StartTarget{
+			Target:     messages.Target{Mirror: "m", ID: "1", Topics: topics, Return: &messages.Return{}},
+			Partitions: []messages.TargetPartition{{Topic: "t"}},
 		})
-		for _, event := range []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.FenceWrites, handback.Release, handback.Restored} {
-			n.submit(messages.ChangeHandback{Mirror: "m", ID: "1", Event: event})
-		}
+		n.submit(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetFinished})
+		n.submit(messages.MirrorReturned{Mirror: "m", ReturnID: "1", Topics: []string{"t"}})
 		n.awaitHold(messages.HoldSourceChanged, tp)
 		n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
 		n.requireMirroringContinues(src)

@@ -66,7 +66,7 @@ func (w worker) replacementAtStart() messages.Replacement {
 		r.Reversed = true
 	case start.AfterHandback:
 		var from int64
-		if h := w.manager.image.Load().Handback(w.mirror); h != nil {
+		if h := w.manager.image.Load().Return(w.mirror); h != nil {
 			from = h.Partitions[w.tp].CopyFrom
 		}
 		r = w.replacementOf(from, math.MaxInt64)

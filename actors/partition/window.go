@@ -48,7 +48,10 @@ func dueStart(r Replica, lag *fetch.Lag, state persistence.ReplicaState) int64 {
 // window keeps, nor the markers of a gap.
 func (m *Manager) TargetStart(tp messages.TopicPartition, state persistence.ReplicaState) int64 {
 	h, t := m.Get(tp), m.image.Load().Topic(tp.Topic)
-	if h == nil || t == nil || !t.IsMirrored() && t.Move.IsZero() {
+	if h == nil || t == nil {
+		return state.LogStart
+	}
+	if hasOwnWrites := t.Returning != "" || (!t.IsMirrored() && t.Move.IsZero()); hasOwnWrites {
 		return state.LogStart
 	}
 	return max(dueStart(h.replica, h.lag, state), min(h.lag.GapEnd(), state.End))

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/actors"
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/kraft"
@@ -17,6 +18,7 @@ import (
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/persistence/metadata"
 )
 
 const (
@@ -28,6 +30,10 @@ const (
 
 // execute carries out an action and fills in its results.
 func (r *run) execute(ctx context.Context, action feed.Action) {
+	if point := transitionOf(action); point != "" && r.first.Return != nil {
+		actors.FaultPoint("return", point, "before")
+		defer actors.FaultPoint("return", point, "after")
+	}
 	switch a := action.(type) { // these can take long, so they set a timeout for each step
 	case *feed.Adopt:
 		a.Err = r.adopt(ctx, a)
@@ -39,6 +45,8 @@ func (r *run) execute(ctx context.Context, action feed.Action) {
 		r.checkPrefixes(ctx, a)
 	case *feed.Verify:
 		a.Err = r.verify(ctx, a)
+	case *feed.CheckReturn, *feed.SettleLogs, *feed.CopyGroups, *feed.Inspect, *feed.CopyACLs:
+		r.executeForReturn(ctx, action)
 	default:
 		r.executeBriefly(ctx, action)
 	}
@@ -86,6 +94,7 @@ func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
 		r.commit(ctx, a)
 	case *feed.ReadOriginals:
 		a.Originals, err = r.conn.Cluster.Originals(ctx)
+		err = ignoreDeniedOriginals(r.first.Target, err)
 	case *feed.StoreOriginals:
 		err = r.storeOriginals(ctx, a)
 	case *feed.DeleteOriginals:
@@ -173,7 +182,7 @@ func localReader(ctx context.Context, node *guest.Service, c feed.Comparison) fe
 }
 
 func (r *run) verify(ctx context.Context, a *feed.Verify) error {
-	if r.throttle.Delay(r.stored().ThrottleBytes, r.node.Clock.Now()) > 0 {
+	if r.throttle.Delay(r.stored().Throttle(), r.node.Clock.Now()) > 0 {
 		return nil
 	}
 	timeout := guest.StatusTimeout
@@ -231,11 +240,15 @@ func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
 
 // coordinator returns the node that coordinates the mirror, or NoNode.
 func (r *run) coordinator() messages.NodeID {
-	t := r.node.Store.Image().Topic(messages.MirrorStateTopic)
+	return coordinatorOf(r.node.Store.Image(), r.first.Mirror)
+}
+
+func coordinatorOf(image *metadata.Image, mirror string) messages.NodeID {
+	t := image.Topic(messages.MirrorStateTopic)
 	if t == nil {
 		return messages.NoNode
 	}
-	return t.Partitions[messages.CoordinatorShard(r.first.Mirror, int32(len(t.Partitions)))].Leader
+	return t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
 }
 
 // hasSyncedOffsets reports whether this node coordinates a mirror, and every group that has offsets on the source also
@@ -285,7 +298,8 @@ func (r *run) storeOriginals(ctx context.Context, a *feed.StoreOriginals) error 
 	for name, original := range a.Originals {
 		offsets = append(offsets, original.Offset(name, a.IDs[name]))
 	}
-	return kraft.SplitByTopic(r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets), a.Fail)
+	err := r.conn.Cluster.Commit(ctx, messages.OriginalsGroup, offsets)
+	return kraft.SplitByTopic(ignoreDeniedOriginals(r.first.Target, err), a.Fail)
 }
 
 func (r *run) readAccess(ctx context.Context, a *feed.ReadAccess) (err error) {

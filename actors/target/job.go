@@ -1,10 +1,12 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
 	"go.uber.org/zap"
@@ -19,7 +21,7 @@ import (
 // policyInterval is how often the target's settings and users are read.
 const policyInterval = 15 * time.Second
 
-// mirrorJob is the [Job] of a mirror's target.
+// mirrorJob gives a feed the state of this cluster.
 type mirrorJob struct {
 	run     *run
 	mirrors Mirrors
@@ -36,14 +38,19 @@ func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[s
 	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
 	r.surveyDue = make(chan struct{}, 1)
 	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
-	r.start(ctx, s.config.System, r.watchPolicy, r.repeatSurvey, r.watchMembers)
+	workers := []func(context.Context){r.watchPolicy}
+	if t.Return == nil { // a return has feed.CheckReturn instead
+		workers = append(workers, r.repeatSurvey, r.watchMembers)
+	}
+	r.start(ctx, s.config.System, workers...)
 	return r
 }
 
-// Stored implements [Job].
+// Stored returns the target's state in an image. If a newer one has replaced it, the result has ended. Stored may be
+// called concurrently.
 func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {
 	first := j.run.first
-	if t := image.Target(first.Mirror); t != nil && t.ID == first.ID {
+	if t := image.TargetByID(first.Mirror, first.ID); t != nil {
 		return t
 	}
 	ended := *first
@@ -51,7 +58,7 @@ func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {
 	return &ended
 }
 
-// Store implements [Job].
+// Store changes the stored state, and waits until this node has applied the change.
 func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages.Outcome {
 	r, before := j.run, j.run.stored()
 	c.Mirror, c.ID = r.first.Mirror, r.first.ID
@@ -65,10 +72,10 @@ func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages
 	return out
 }
 
-// Topics implements [Job].
+// Topics returns [feed.Input].Topics. With an error, which says what is not known yet, their configs are not used.
 func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 	stored, seen := j.Stored(image), j.run.observations()
-	topics := image.TopicsOfMirror(stored.Mirror)
+	topics := image.TopicsOf(stored)
 	if j.topics == nil || seen.policy != j.policy || len(j.topics) > 2*len(topics) {
 		j.topics, j.policy = map[*metadata.Topic]feed.LocalTopic{}, seen.policy
 	}
@@ -80,6 +87,9 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 			local.Moves = stored.Moves(t)
 			if j.policy != nil {
 				local.PlannedTopic, local.MinISR = j.run.node.PlanTopic(t, stored.ReplicationFactor, j.policy.Defaults)
+				if adopted := stored.Adoption(t.Name, stored.Topic(t).TargetID); adopted != nil && adopted.HandedBack {
+					keepOwnConfigs(&local, *adopted, *j.policy)
+				}
 			}
 			j.topics[t] = local
 		}
@@ -106,8 +116,11 @@ func localTopic(t *metadata.Topic) feed.LocalTopic {
 	return local
 }
 
-// ReadLogs implements [Job].
+// ReadLogs reads the local logs. earlier is the previous reading.
 func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs {
+	if j.run.first.Return != nil {
+		return j.readWritableLogs(ctx, earlier)
+	}
 	node, name := j.run.node, j.run.first.Mirror
 	now := &feed.Logs{Began: node.Clock.Now(), Of: make(map[messages.TopicPartition]feed.Log, len(earlier.Of))}
 	limiter := feed.Limiter{Earlier: earlier}
@@ -151,6 +164,48 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 	return now
 }
 
+// readWritableLogs reads the logs of a return, which are served up to their ends.
+func (j *mirrorJob) readWritableLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs {
+	node := j.run.node
+	now := &feed.Logs{Began: node.Clock.Now(), Of: make(map[messages.TopicPartition]feed.Log, len(earlier.Of))}
+	partitions := partitionsOf(node.Store.Image().TopicsOf(j.run.stored()))
+	for i, res := range ReadLogs(ctx, node, partitions) {
+		log, known := earlier.Of[partitions[i]]
+		if log.Err = res.Err; res.Err == nil {
+			log = feed.Log{LocalLog: res.Value, Limit: res.Value.End}
+			log.CompleteAt = now.Began.UnixMilli()
+		}
+		if known || res.Err == nil {
+			now.Of[partitions[i]] = log
+		}
+	}
+	return now
+}
+
+func partitionsOf(topics []*metadata.Topic) (partitions []messages.TopicPartition) {
+	for _, t := range topics {
+		for n := range int32(len(t.Partitions)) {
+			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: n})
+		}
+	}
+	return partitions
+}
+
+// keepOwnConfigs describes a topic that a return adopts. Of its configs, t then has only those that decide what the
+// target keeps of its earlier records.
+func keepOwnConfigs(t *feed.LocalTopic, adopted messages.AdoptedTopic, policy guest.Policy) {
+	const key = config.MinInsyncReplicas
+	t.MinISR, _ = strconv.Atoi(cmp.Or(adopted.Decided[key], adopted.Replaced[key], policy.Defaults.String(key)))
+	switch {
+	case adopted.Compacted:
+		t.Configs = map[string]string{config.CleanupPolicy: "compact"}
+	case adopted.Refills:
+		t.Configs = messages.RetentionHold()
+	default:
+		t.Configs = nil
+	}
+}
+
 // watchPolicy keeps the target's settings and the comparison of the users up to date until ctx ends.
 func (r *run) watchPolicy(ctx context.Context) {
 	var users userCheck
@@ -160,9 +215,9 @@ func (r *run) watchPolicy(ctx context.Context) {
 			continue
 		}
 		bounded, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
-		policy, err := guest.ReadPolicy(bounded, r.conn.Cluster, r.conn.Controller, guest.Hosts(r.view.Brokers()))
+		policy, err := r.readPolicy(bounded)
 		findings := r.observations().users
-		if err == nil && !r.node.Store.Image().HasFailedOver(r.first.Mirror) {
+		if err == nil && r.first.Return == nil && !r.node.Store.Image().HasFailedOver(r.first.Mirror) {
 			findings = users.findings(bounded, r.node, r.conn.Cluster, r.first.Mirror)
 		}
 		cancel()

@@ -32,11 +32,13 @@ type planner struct {
 	replaced []messages.AdoptedTopic
 	// reversal is nil unless the plan also gives the mirror another source.
 	reversal *reversal
+	// returning is nil unless the target is a return.
+	returning *returnPlan
 }
 
 // newPlanner returns a planner with a client of the target's brokers. The caller must close it unless there is an error.
 func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest, survey *plan.Survey) (_ *planner, err error) {
-	if req.Config[config.BootstrapServers] == "" {
+	if req.Config[config.BootstrapServers] == "" && !survey.IsReturn() {
 		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image(), partial: map[string]bool{}}
@@ -55,6 +57,7 @@ func (p *planner) run(ctx context.Context, check func(context.Context)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
 	check(ctx)
+	p.checkOtherTarget()
 	p.report.ClusterID, p.report.Controllers, p.report.Guest = p.Description.ClusterID, p.Settings.Controllers, p.Guest
 	p.report.Guest.Forwards = p.Survey.Access.MayForward()
 	p.report.Verdict, p.report.Notes = plan.Report(p.Survey)
@@ -119,7 +122,7 @@ func keepDedicated(settings map[string]string, ids []string) {
 // add plans a new target, and stores it if the request and the plan allow that.
 func (s *Service) add(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
-	if err := controller.CheckNoGuest(image, req.Mirror); err != nil {
+	if err := controller.CheckNoTarget(image, req.Mirror); err != nil {
 		return none, err
 	}
 	if len(image.TopicsOfMirror(req.Mirror)) == 0 {
@@ -163,6 +166,10 @@ func (p *planner) check(ctx context.Context) {
 	}
 	p.PlanGuest(ctx)
 	p.report.ReplicationFactor = p.ReplicationFactor(p.req.ReplicationFactor)
+	if p.returning != nil {
+		p.checkReturn(ctx, topics)
+		return
+	}
 	if p.req.Reverse != nil && p.req.Dedicated == nil {
 		dedicated := dedicatedClusters(storedSettings(p.Service, p.req.Mirror), p.image.Target(p.req.Mirror))
 		p.report.Dedicated = slices.Contains(dedicated, p.Description.ClusterID)
@@ -184,6 +191,9 @@ func (p *planner) check(ctx context.Context) {
 func (p *planner) selectTopics() (topics []*metadata.Topic) {
 	if p.reversal != nil {
 		return p.reversal.topics
+	}
+	if p.returning != nil {
+		return p.returning.topics
 	}
 	selection := &p.Survey.Selection
 	for _, t := range p.image.TopicsOfMirror(p.req.Mirror) {
@@ -285,7 +295,10 @@ func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, er
 // replace the stored ones if they lead to the same cluster and that cluster accepts them. The guest then restarts.
 func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
-	if req.Dedicated != nil && *req.Dedicated != t.Dedicated {
+	if t.Return != nil && !t.Return.Fenced && len(req.Decisions) > 0 {
+		change.Return = &messages.ReturnChange{Decisions: req.Decisions}
+	}
+	if t.Return == nil && req.Dedicated != nil && *req.Dedicated != t.Dedicated {
 		change.Dedicated = req.Dedicated
 	}
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
@@ -297,23 +310,26 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t
 		}
 		survey.Access = plan.Access{Dedicated: true, HasCopies: true, OwnTopics: own}
 	}
-	if stored, err := metadata.OpenTargetSettings(s.node.Secrets, s.node.Store.Image().Mirror(t.Mirror)); len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored)) {
+	if stored, err := s.node.StoredSettings(t.Mirror, t.Return != nil); len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored)) {
 		p, err := s.newPlanner(ctx, req, survey)
 		if err != nil {
 			return none, err
 		}
 		defer p.Close()
 		p.run(ctx, func(ctx context.Context) { p.checkSettings(ctx, t, stored) })
-		change.Connection = &messages.TargetConnection{Address: p.report.Address, Controllers: p.report.Controllers, Settings: s.withKept(t.Mirror, p.Given)}
+		change.Connection = &messages.TargetConnection{Address: p.report.Address, Controllers: p.report.Controllers, Settings: p.Given}
+		if t.Return == nil {
+			change.Connection.Settings = s.withKept(t.Mirror, p.Given)
+		}
 	}
-	isNew := change.Dedicated != nil || change.Connection != nil
+	isNew := change.Dedicated != nil || change.Connection != nil || change.Return != nil
 	verdict, _ := plan.Report(survey)
 	if isNew && mayProceed(req, verdict) {
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
 			return none, err
 		}
 	}
-	report := s.report(ctx, t.Mirror)
+	report := s.reportOf(ctx, t.Target)
 	report.NewSettings = isNew
 	report.Verdict = verdict
 	return report, nil

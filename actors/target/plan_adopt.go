@@ -29,6 +29,8 @@ type candidate struct {
 	// found and counts each have one element for each leader.
 	found  []*feed.Adoption
 	counts []feed.Counts
+	// differences has the configs that differ, in a return.
+	differences []messages.Difference
 }
 
 // planAdoptions works out what the target keeps of the topics that it has.
@@ -59,7 +61,9 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 	for _, c := range candidates {
 		sum := c.summarize()
 		if !p.Survey.IsUnrelated(c.surveyed) {
-			p.compareConfigs(c)
+			if p.returning == nil {
+				p.compareConfigs(c)
+			}
 			p.report.Adoptions = append(p.report.Adoptions, sum)
 		}
 	}
@@ -87,6 +91,9 @@ func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (
 // or the zero value.
 func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *candidate {
 	there, _ := p.View.Topic(t.Name)
+	if p.returning != nil {
+		original = p.originalForReturn(t, original)
+	}
 	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
 	c.PlannedTopic, c.MinISR = p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
 	c.adopted = messages.AdoptedTopic{
@@ -132,6 +139,10 @@ func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kraf
 	s.Unconfirmed = p.req.Action == messages.TargetAdd && !slices.Contains(p.req.Adopt, t.Name)
 	s.InUse = p.isRehearsal()
 	s.ShorterLimit = p.shorterLimit(c)
+	if p.returning != nil {
+		p.surveyReturned(c, t)
+		return
+	}
 	if r := t.Start.Reversal; r != nil && r.HandedOverBy == c.adopted.TargetID {
 		s.Moved = true
 		s.Lacked = r.Lacked
@@ -245,7 +256,7 @@ func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, g
 		read, err = p.reversal.openLog(ctx, a, ranges.source)
 	case ranges.local.Err != nil:
 		err = ranges.local.Err
-	case local.CompleteAt == 0 && host.Start < host.End:
+	case p.returning == nil && local.CompleteAt == 0 && host.Start < host.End:
 		err = errors.New("this cluster has no complete copy of it yet; wait for that with kagami status --wait 1h")
 	}
 	if err == nil {
@@ -257,6 +268,9 @@ func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, g
 	c.counts[partition], err = a.Count(read, host, func() (map[int64]int64, error) {
 		return p.FindAborted(ctx, guest.Tail{Host: a.Host, DivergedAt: a.CopiedEnd(), WithOpen: true})
 	})
+	if err == nil && p.returning != nil {
+		err = c.completeForReturn(partition, read, host)
+	}
 	return err
 }
 
@@ -325,11 +339,12 @@ func (p *planner) lockAdopted(ctx context.Context) error {
 			}
 			originals = append(originals, original.Offset(t.Name, t.TargetID))
 			locks[t.Name] = map[string]*string{}
-			for key, value := range messages.AdoptionLock() {
+			for key, value := range t.Lock() {
 				locks[t.Name][key] = &value
 			}
 		}
-		if err := p.Retry(ctx, func() error { return p.Cluster.Commit(ctx, messages.OriginalsGroup, originals) }); err != nil {
+		err := p.Retry(ctx, func() error { return p.Cluster.Commit(ctx, messages.OriginalsGroup, originals) })
+		if ignoreDeniedOriginals(p.report.Target, err) != nil {
 			return fmt.Errorf("store the topics' own configs on the target: %w", err)
 		}
 		if err := p.Controller.SetConfigs(ctx, locks, false); err != nil {

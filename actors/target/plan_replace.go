@@ -44,7 +44,7 @@ func (p *planner) surveyReplaced(ctx context.Context, topics []*metadata.Topic) 
 		return nil
 	}
 	originals, err := p.readOriginals(ctx, topics)
-	if err != nil {
+	if ignoreDeniedOriginals(p.report.Target, err) != nil {
 		return err
 	}
 	p.report.Replaced = map[string]messages.TopicID{}

@@ -380,7 +380,9 @@ func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, re
 	return report, err
 }
 
-func (p *planner) isRehearsal() bool { return p.reversal != nil && p.reversal.Rehearsal }
+func (p *planner) isRehearsal() bool {
+	return (p.reversal != nil && p.reversal.Rehearsal) || (p.returning != nil && p.returning.rehearsal)
+}
 
 // findTaken finds the new source's topics that would be mirrored, but whose names are taken on the new target.
 // A topic that was deleted and created again must not hold up the protection of the others, so the status reports it.

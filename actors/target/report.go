@@ -38,8 +38,8 @@ type standbyVersion struct {
 	Number     int
 }
 
-func (s *Service) localNews(_ context.Context, mirror string) (news, error) {
-	r, err := s.runOf(mirror)
+func (s *Service) localNews(_ context.Context, id string) (news, error) {
+	r, err := s.runByID(id)
 	if err != nil {
 		return news{}, err
 	}
@@ -64,7 +64,7 @@ func (s *Service) localStandby(_ context.Context, mirror string) (*protection.St
 // Targets holds what a node has last heard about the targets. The zero value has heard nothing. Its methods are
 // safe for concurrent use, and do not block.
 type Targets struct {
-	byMirror sync.Map // of *heard
+	byID sync.Map // of *heard
 }
 
 // heard is what a node has last heard about one target. It is never modified.
@@ -77,8 +77,8 @@ type heard struct {
 
 // heardOf returns what is known about t. If nothing is known, it returns an empty value whose time is now.
 func (ts *Targets) heardOf(t *metadata.Target, now time.Time) *heard {
-	stored, _ := ts.byMirror.Load(t.Mirror)
-	if h, ok := stored.(*heard); ok && h.ID == t.ID {
+	stored, _ := ts.byID.Load(t.ID)
+	if h, ok := stored.(*heard); ok {
 		return h
 	}
 	return &heard{news: news{ID: t.ID}, at: now}
@@ -88,13 +88,14 @@ func (ts *Targets) heardOf(t *metadata.Target, now time.Time) *heard {
 func (s *Service) watch(ctx context.Context) {
 	for clock.Tick(ctx, s.node.Clock, watchInterval) == nil {
 		image := s.node.Store.Image()
-		for mirror := range s.config.Targets.byMirror.Range {
-			if t := image.Target(mirror.(string)); t == nil || t.Phase.Ended() {
-				s.config.Targets.byMirror.Delete(mirror)
+		targets := running(image)
+		for id := range s.config.Targets.byID.Range {
+			if !slices.ContainsFunc(targets, func(t *metadata.Target) bool { return t.ID == id }) {
+				s.config.Targets.byID.Delete(id)
 			}
 		}
-		for _, t := range running(image) {
-			s.config.Targets.byMirror.Store(t.Mirror, s.ask(ctx, image.Controller(), t))
+		for _, t := range targets {
+			s.config.Targets.byID.Store(t.ID, s.ask(ctx, image.Controller(), t))
 		}
 	}
 }
@@ -103,7 +104,7 @@ func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metada
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)
 	defer cancel()
 	h := *s.config.Targets.heardOf(t, s.node.Clock.Now())
-	n, err := guest.CallNode(ctx, s.node, newsCall, controller, t.Mirror)
+	n, err := guest.CallNode(ctx, s.node, newsCall, controller, t.ID)
 	if err == nil && n.Standby != h.Standby && n.Standby != (standbyVersion{}) {
 		var standby *protection.Standby
 		if standby, err = guest.CallNode(ctx, s.node, standbyCall, controller, t.Mirror); err == nil {
@@ -198,6 +199,7 @@ func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Findi
 // AddToReport adds a mirror's target, if it has one, to the report of its coordinator. A target that is more
 // than ageMax behind this cluster is a risk.
 func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirror string, now time.Time, ageMax time.Duration) {
+	r.Return = ts.describeReturn(image, mirror, now)
 	t := image.Target(mirror)
 	if t == nil {
 		return

@@ -38,7 +38,7 @@ func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
 			})
 			require.NoError(t, err)
 			var targets Targets
-			targets.byMirror.Store("m", &heard{news: news{ID: row.heardOf, Status: feed.Status{Topics: map[string]feed.TopicStatus{"t": {Committed: []int64{7}}}}}})
+			targets.byID.Store(row.heardOf, &heard{news: news{ID: row.heardOf, Status: feed.Status{Topics: map[string]feed.TopicStatus{"t": {Committed: []int64{7}}}}}})
 			disks := func() []disk.Usage { return []disk.Usage{{Size: 10 * reserve, Free: row.free, MirrorReserve: reserve}} }
 
 			require.Equal(t, row.retained, targets.RetainFrom(applied.New, tp, disks))
@@ -82,7 +82,7 @@ func TestCheckOfUsersDescribesTheTarget(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var targets Targets
-			targets.byMirror.Store("m", &heard{news: news{ID: target.ID, Status: row.status}})
+			targets.byID.Store(target.ID, &heard{news: news{ID: target.ID, Status: row.status}})
 			r := protection.Report{Findings: []protection.Finding{{Kind: protection.KindUsersMissing, Risk: true}}}
 			targets.AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
 

@@ -25,23 +25,10 @@ import (
 // actionTimeout limits each action, so that a broker that hangs is tried again.
 const actionTimeout = 10 * time.Second
 
-// Job is the target or the handback for which a feed runs.
-type Job interface {
-	// Stored returns the job's state in an image. If a newer job has replaced this one, the result is in an ended
-	// phase. Stored may be called concurrently.
-	Stored(*metadata.Image) *metadata.Target
-	// Topics returns [feed.Input].Topics. With an error, which says what is not known yet, their configs are not used.
-	Topics(*metadata.Image) ([]feed.LocalTopic, error)
-	// ReadLogs reads the local logs. earlier is the previous reading.
-	ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
-	// Store changes the stored state, and waits until this node has applied the change.
-	Store(context.Context, messages.ChangeTarget) messages.Outcome
-}
-
 // run holds what the actor, the workers and the guest's connections of one feed share on the controller's node.
 type run struct {
 	node    *guest.Service
-	job     Job
+	job     *mirrorJob
 	log     *zap.Logger
 	first   *metadata.Target  // the target as it was at the start of the run
 	sealed  map[string]string // the stored form of the settings
@@ -57,7 +44,7 @@ type run struct {
 	workers  sync.WaitGroup
 	stop     func()
 
-	surveyDue chan struct{} // nil for a handback
+	surveyDue chan struct{}
 
 	mu     sync.Mutex
 	feed   *feed.Feed
@@ -86,7 +73,7 @@ type observations struct {
 func (r *run) start(ctx context.Context, system *actors.System, workers ...func(context.Context)) {
 	t := r.first
 	r.started, r.stop = r.node.Clock.Now(), func() {}
-	if r.conn, r.broken = r.node.Connect(ctx, t.Mirror, t.Controllers, t.Guest.BrokerID); r.broken != nil {
+	if r.conn, r.broken = r.node.Connect(ctx, t.Target); r.broken != nil {
 		r.log.Error("cannot feed the target", zap.Error(r.broken))
 		return
 	}

@@ -24,7 +24,8 @@ import (
 // superviseInterval is how often a node with an unfinished target checks whether it is the controller.
 const superviseInterval = 200 * time.Millisecond
 
-// The requests that nodes send each other for a target.
+// The requests that nodes send each other for a target. newsCall and reportCall take its ID, and the others that take
+// a string take the mirror's name.
 const (
 	logsCall      guest.LeaderCall[guest.PartitionRequest, feed.LocalLog] = "target.logs"
 	syncedCall    bus.Method[string, bool]                                = "target.synced"
@@ -37,9 +38,10 @@ const (
 
 // Config holds what a Service needs from the node. All fields are required.
 type Config struct {
-	Guests  *guest.Service
-	System  *actors.System
-	Mirrors Mirrors
+	Guests       *guest.Service
+	System       *actors.System
+	Mirrors      Mirrors
+	Transactions Transactions
 	// Targets is kept up to date by the service.
 	Targets *Targets
 }
@@ -55,6 +57,8 @@ type Mirrors struct {
 	LogStart func(messages.TopicPartition, persistence.ReplicaState) int64
 	// CopiedEnds returns where the mirrored records of a mirror's stopped topics end, by topic and partition.
 	CopiedEnds func(ctx context.Context, mirror string, topics []*metadata.Topic) (map[string][]messages.CopiedEnd, error)
+	// LastEpochs returns this cluster's last mirror epochs of a stopped topic.
+	LastEpochs func(context.Context, *metadata.Topic) (messages.Epochs, error)
 	// OffsetsAt returns when a mirror that this node coordinates read the group offsets that are in effect, or zero.
 	OffsetsAt func(mirror string) time.Time
 	// Report returns nil unless this node coordinates the mirror.
@@ -71,13 +75,15 @@ type Service struct {
 	closers []func()
 
 	mu   sync.Mutex
-	runs map[string]*run // by mirror; only supervise replaces the map
+	runs map[string]*run // by the target's ID; only supervise replaces the map
 }
 
 // New starts a service, which runs until Close even if ctx is cancelled.
 func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
 	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
+		settleCall.Route(guest.AsLeader(s.node, settle)), sourceKindCall.Route(s.localSourceKind),
+		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
 		hostStartsCall.Route(s.localHostStarts), resurveyCall.Route(s.requestSurvey),
 		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
@@ -108,8 +114,10 @@ func (s *Service) Close() {
 // running returns the targets that have not ended.
 func running(image *metadata.Image) (targets []*metadata.Target) {
 	for _, m := range image.Mirrors() {
-		if t := image.Target(m.Name); t != nil && !t.Phase.Ended() {
-			targets = append(targets, t)
+		for _, t := range image.Targets(m.Name) {
+			if t.Runs() {
+				targets = append(targets, t)
+			}
 		}
 	}
 	return targets
@@ -142,18 +150,18 @@ func (s *Service) supervise(ctx context.Context) {
 func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted []*metadata.Target) {
 	runs := map[string]*run{}
 	for _, t := range wanted {
-		if r := s.runs[t.Mirror]; r != nil && r.first.ID == t.ID && maps.Equal(r.sealed, image.Mirror(t.Mirror).TargetSettings) {
-			runs[t.Mirror] = r
+		if r := s.runs[t.ID]; r != nil && maps.Equal(r.sealed, image.Mirror(t.Mirror).Settings(t.Return != nil)) {
+			runs[t.ID] = r
 		}
 	}
-	for mirror, r := range s.runs {
-		if runs[mirror] == nil {
+	for id, r := range s.runs {
+		if runs[id] == nil {
 			r.stop()
 		}
 	}
 	for _, t := range wanted {
-		if runs[t.Mirror] == nil {
-			runs[t.Mirror] = s.startRun(ctx, t, image.Mirror(t.Mirror).TargetSettings)
+		if runs[t.ID] == nil {
+			runs[t.ID] = s.startRun(ctx, t, image.Mirror(t.Mirror).Settings(t.Return != nil))
 		}
 	}
 	s.mu.Lock()
@@ -161,13 +169,17 @@ func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted [
 	s.runs = runs
 }
 
-// runOf returns the run of a mirror's current target on this node.
+// runOf returns the run of a mirror's standing target on this node.
 func (s *Service) runOf(mirror string) (*run, error) {
+	return s.runByID(cmp.Or(s.node.Store.Image().Target(mirror), &metadata.Target{}).ID)
+}
+
+func (s *Service) runByID(id string) (*run, error) {
 	s.mu.Lock()
-	r := s.runs[mirror]
+	r := s.runs[id]
 	s.mu.Unlock()
-	switch t := s.node.Store.Image().Target(mirror); {
-	case r == nil || t == nil || r.first.ID != t.ID:
+	switch {
+	case r == nil:
 		return nil, fmt.Errorf("node %d does not run the guest yet", s.node.Node)
 	case r.broken != nil:
 		return nil, fmt.Errorf("node %d cannot run the guest: %w", s.node.Node, r.broken)
@@ -181,6 +193,13 @@ func (s *Service) runOf(mirror string) (*run, error) {
 func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	t, plans := image.Target(req.Mirror), req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
+	isReturn := !plans && (req.Return || req.Action == messages.TargetSwitchover)
+	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
+		t = image.Return(req.Mirror)
+	}
+	if err := checkDecisions(req.Decisions); err != nil {
+		return none, err
+	}
 	switch {
 	case image.Mirror(req.Mirror) == nil:
 		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
@@ -189,13 +208,15 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 	case plans && len(findBlocked(image, req)) > 0:
 		return s.replaceBlocked(ctx, who, t, req)
 	case plans && req.Reverse != nil:
-		return s.reverse(ctx, who, req)
+		return s.chooseReversal(ctx, who, req)
 	case plans && isReversedSource(image, req):
 		return messages.TargetReport{Reversal: &messages.ReversalReport{Source: req.Config[config.BootstrapServers], Done: true}}, nil
 	case plans && t.Feeds():
 		return s.replaceSettings(ctx, who, t, req)
 	case plans:
 		return s.add(ctx, who, req)
+	case t == nil && isReturn:
+		return none, fmt.Errorf("%w: mirror %s has no return", messages.ErrResourceNotFound, req.Mirror)
 	case t == nil:
 		return none, fmt.Errorf("%w: mirror %s has no target", messages.ErrResourceNotFound, req.Mirror)
 	}
@@ -206,7 +227,7 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 	if err != nil {
 		return none, err
 	}
-	return s.report(ctx, req.Mirror), nil
+	return s.reportOf(ctx, t.Target), nil
 }
 
 // commandFor returns the command that carries out a request, or nil if nothing has to change.
@@ -215,6 +236,12 @@ func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Comman
 	switch remove := req.Action == messages.TargetRemove; {
 	case req.Action == messages.TargetReclaim:
 		return messages.ReclaimTopics{Mirror: t.Mirror, Topics: req.Topics}, nil
+	case req.Action == messages.TargetSwitchover && t.IsFenced():
+		return nil, nil //nolint:nilnil // nothing has to change
+	case req.Action == messages.TargetSwitchover && !t.Feeds():
+		return nil, fmt.Errorf("%w: the return was removed; start a new one with kagami reverse", messages.ErrInvalidRequest)
+	case req.Action == messages.TargetSwitchover:
+		change.Return = &messages.ReturnChange{SwitchOver: true, Decisions: req.Decisions}
 	case req.Action == messages.TargetThrottle:
 		change.ThrottleBytes = &req.ThrottleBytes
 	case remove && req.Force && !t.Phase.Ended():
@@ -229,22 +256,31 @@ func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Comman
 	return change, nil
 }
 
-// report describes a mirror's target. Only the controller's node knows the progress of a running one.
+// report describes a mirror's standing target.
 func (s *Service) report(ctx context.Context, mirror string) messages.TargetReport {
+	return s.reportOf(ctx, cmp.Or(s.node.Store.Image().Target(mirror), &metadata.Target{}).Target)
+}
+
+// reportOf describes the present state of a target. Only the controller's node knows the progress of a running one.
+func (s *Service) reportOf(ctx context.Context, target messages.Target) messages.TargetReport {
 	const leftoversShown = 1000
 	image := s.node.Store.Image()
-	t := cmp.Or(image.Target(mirror), &metadata.Target{})
+	t := cmp.Or(image.TargetByID(target.Mirror, target.ID), &metadata.Target{Target: target})
 	report := messages.TargetReport{Node: messages.NoNode}
 	if !t.Phase.Ended() {
 		bounded, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)
 		defer cancel()
-		if live, err := guest.CallNode(bounded, s.node, reportCall, image.Controller(), mirror); err == nil {
+		if live, err := guest.CallNode(bounded, s.node, reportCall, image.Controller(), t.ID); err == nil {
 			report = live
 		} else {
 			report.Problem = err.Error()
 		}
 	}
 	report.Target = t.Target
+	if t.Return != nil {
+		addStoredPartitions(&report, image, t)
+		return report
+	}
 	addMissingRecords(report.Partitions, image)
 	if t.Phase == messages.TargetRemoving || t.Abandoned {
 		for _, item := range feed.Leftovers(t) {
@@ -258,11 +294,11 @@ func (s *Service) report(ctx context.Context, mirror string) messages.TargetRepo
 }
 
 // localReport returns the part of a report that exists only in memory.
-func (s *Service) localReport(ctx context.Context, mirror string) (messages.TargetReport, error) {
-	r, err := s.runOf(mirror)
+func (s *Service) localReport(ctx context.Context, id string) (messages.TargetReport, error) {
+	r, err := s.runByID(id)
 	// The supervisor starts a new target shortly after it is stored.
 	for deadline := s.node.Clock.Now().Add(time.Second); err != nil && s.node.Clock.Now().Before(deadline) && s.node.Clock.Sleep(ctx, decideDelay) == nil; {
-		r, err = s.runOf(mirror)
+		r, err = s.runByID(id)
 	}
 	if err != nil {
 		return messages.TargetReport{}, err
@@ -275,5 +311,8 @@ func (s *Service) localReport(ctx context.Context, mirror string) (messages.Targ
 	report.Stuck = status.Stuck
 	report.At = s.node.Clock.Now().UnixMilli()
 	report.Partitions = r.feed.Progress(r.first.Guest.BrokerID)
+	if t := r.stored(); t.Return != nil {
+		addCopies(&report, status.Return, t)
+	}
 	return report, nil
 }

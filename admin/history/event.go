@@ -42,7 +42,7 @@ const (
 	KindSettingsCopied   Kind = "settings-copied" // quotas, group configs or SCRAM credentials were copied from the source
 	KindSettingsRemoved  Kind = "settings-gone"   // copied settings were removed
 	KindSettingsReleased Kind = "settings-left"   // copied settings remain, but this mirror no longer manages them
-	KindHandback         Kind = "handback"        // a handback or one of its partitions changed
+	KindReturn           Kind = "return"          // a return or one of its partitions changed
 	// KindTarget is a change of the mirror's target. From and To are its phases.
 	KindTarget Kind = "target"
 )
@@ -88,8 +88,7 @@ type Event struct {
 
 // Failed reports whether the event is a failure of a partition or a damaged record.
 func (e Event) Failed() bool {
-	return e.Kind == KindDamaged || e.Kind == KindTransition && e.To == messages.StateFailed.String() ||
-		e.Kind == KindHandback && e.To == string(messages.PartitionFailed)
+	return e.Kind == KindDamaged || (e.Kind == KindTransition && e.To == messages.StateFailed.String())
 }
 
 func (e Event) topicPartition() messages.TopicPartition {

@@ -54,7 +54,7 @@ func (e Event) Summary() string {
 		return e.From + " -> " + e.To
 	case KindNote:
 		return e.To + " (unchanged)"
-	case KindHandback, KindTarget:
+	case KindReturn, KindTarget:
 		subject := string(e.Kind) + " "
 		if e.From == "" || e.From == e.To {
 			return subject + e.To

@@ -154,7 +154,7 @@ func (f *folding) add(e Event, aftereffect bool) {
 		return
 	}
 	tp := e.topicPartition()
-	if e.Kind == KindTransition || e.Kind == KindHandback {
+	if e.Kind == KindTransition || e.Kind == KindReturn {
 		f.states[tp] = e.To
 	} else if _, seen := f.states[tp]; !seen {
 		f.states[tp] = ""
@@ -196,7 +196,7 @@ func withoutPartition(text string, tp messages.TopicPartition) string {
 // describe returns the line for an event about a topic or the mirror. It leaves out what the title says.
 func (f *folding) describe(e Event) string {
 	var words []string
-	if name, _ := nameOf(e); name != f.Name && e.Kind != KindPoint || e.Kind == KindHandback || e.Kind == KindTarget {
+	if name, _ := nameOf(e); name != f.Name && e.Kind != KindPoint || e.Kind == KindReturn || e.Kind == KindTarget {
 		words = append(words, e.Summary())
 	}
 	if e.Kind == KindStart {

@@ -75,7 +75,7 @@ func (r *metadataReplay) apply(b []byte) ([]Event, error) {
 	}
 	out = append(out, r.aclEvents(step, template)...)
 	out = append(out, r.settingEvents(step, template)...)
-	out = append(out, r.handbackEvents(step, template)...)
+	out = append(out, r.returnEvents(step, template)...)
 	out = append(out, r.targetEvents(step, template)...)
 	for _, name := range slices.Sorted(maps.Keys(step.Delta.Topics)) {
 		out = append(out, r.topicEvents(step, name, template)...)
@@ -105,7 +105,7 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 		e.Kind, e.Detail = KindSourceRegained, "down since "+timefmt.Time(time.UnixMilli(before.State.Outage.Since))
 	}
 	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
-	return e, len(e.Configs) > 0 || e.Kind != KindConfigs && !step.Delta.Handbacks
+	return e, len(e.Configs) > 0 || e.Kind != KindConfigs
 }
 
 func changedConfigs(records []metadata.Record, kind messages.ResourceType, name string, set *config.Set) map[string]string {
@@ -153,7 +153,7 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 			e.Detail = fmt.Sprintf("%s, id %s, partitions: %d", topicCreated, now.ID, len(now.Partitions))
 		}
 		if kind == KindStart && now.Start.AfterHandback {
-			e.Detail = "after a handback"
+			e.Detail = "after a return"
 		} else if kind == KindStart && now.Start.ByReversal() {
 			e.Detail = "after a reversal"
 		} else if kind == KindStart && now.Start.Forced {

@@ -19,14 +19,27 @@ func (r *metadataReplay) targetEvents(step metadata.Step, template Event) []Even
 	if now == nil || now == before {
 		return nil
 	}
-	var details []string
+	e := template
+	e.Kind, e.To = KindTarget, string(now.Phase)
+	if before != nil && before.ID == now.ID {
+		e.From = string(before.Phase)
+	}
+	e.Detail = strings.Join(describeTarget(step, before, now), "; ")
+	if e.From == e.To && e.Detail == "" {
+		return nil
+	}
+	return []Event{e}
+}
+
+// describeTarget returns the changes of a standing target or a return, apart from its phase. before may be nil.
+func describeTarget(step metadata.Step, before, now *metadata.Target) (details []string) {
 	if before == nil || before.ID != now.ID {
 		before = &metadata.Target{}
 		details = append(details, fmt.Sprintf("id %s, target %s (cluster %s), guest broker %d", now.ID, now.Address, now.ClusterID, now.Guest.BrokerID))
 		details = append(details, describeAdoption(now.Adopted)...)
 	} else if now.Feeds() && slices.ContainsFunc(step.Records, func(record metadata.Record) bool {
 		settings, ok := record.(*wire.TargetSettingsRecord)
-		return ok && settings.MirrorName == r.mirror
+		return ok && settings.MirrorName == now.Mirror
 	}) {
 		details = append(details, "new settings for "+now.Address)
 	}
@@ -47,13 +60,7 @@ func (r *metadataReplay) targetEvents(step metadata.Step, template Event) []Even
 	if now.Dedicated != before.Dedicated {
 		details = append(details, fmt.Sprintf("dedicated %t", now.Dedicated))
 	}
-	e := template
-	e.Kind, e.From, e.To = KindTarget, string(before.Phase), string(now.Phase)
-	e.Detail = strings.Join(append(details, now.Notes[min(len(before.Notes), len(now.Notes)):]...), "; ")
-	if e.From == e.To && e.Detail == "" {
-		return nil
-	}
-	return []Event{e}
+	return append(details, now.Notes[min(len(before.Notes), len(now.Notes)):]...)
 }
 
 func describeAdoption(topics []messages.AdoptedTopic) []string {

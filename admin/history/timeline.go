@@ -81,7 +81,7 @@ func (t *timeline) put(f *folding, e Event, aftereffect bool) {
 }
 
 // leadingKinds are the events that name a batch of several kinds, by priority.
-var leadingKinds = []Kind{KindCreated, KindDeleted, KindStop, KindStart, KindPause, KindResume, KindHandback, KindRetired, KindTopicDeleted}
+var leadingKinds = []Kind{KindCreated, KindDeleted, KindStop, KindStart, KindPause, KindResume, KindReturn, KindRetired, KindTopicDeleted}
 
 // addBatch adds the events of a metadata batch to the incident of its most significant event.
 func (t *timeline) addBatch() {
@@ -99,7 +99,7 @@ func (t *timeline) addBatch() {
 	var shared *folding
 	for _, e := range events {
 		switch {
-		case e.Kind == KindHandback, e.Kind == KindTarget:
+		case e.Kind == KindReturn, e.Kind == KindTarget:
 			t.put(t.incidentFor(e), e, false)
 		case e.Kind == KindLeader && lead.Kind == KindLeader:
 			t.addPartitionEvent(e)
@@ -185,7 +185,7 @@ func (t *timeline) incidentFor(e Event) *folding {
 	}
 	switch {
 	case f == nil, e.Kind == KindSourceLost, e.Kind == KindSourceRegained:
-	case e.Kind == KindHandback, e.Kind == KindTarget:
+	case e.Kind == KindReturn, e.Kind == KindTarget:
 		if begins := e.Partition < 0 && e.From == ""; !begins || f.Millis == e.Millis {
 			return f
 		}
@@ -222,7 +222,7 @@ func nameOf(e Event) (string, Severity) {
 		return "retirement", Notable
 	case e.Kind == KindStop:
 		return "failover", Notable
-	case e.Kind == KindHandback, e.Kind == KindTarget, desiredBy[e.Kind] != 0:
+	case e.Kind == KindReturn, e.Kind == KindTarget, desiredBy[e.Kind] != 0:
 		return string(e.Kind), Notable
 	case e.Kind == KindConfigs && !isUser(e.By):
 		return "mirror configs", Routine

@@ -18,7 +18,6 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/group"
-	"kagami/actors/handback"
 	"kagami/actors/mirrorservice"
 	"kagami/admin/views"
 	"kagami/cluster/bus"
@@ -44,7 +43,6 @@ type Config struct {
 	Replicas   *replica.Replicas
 	Mirroring  *mirrorservice.Node
 	Groups     *group.Coordinator
-	Handbacks  *handback.Service
 	Quarantine *quarantine.Store
 	Custody    *custody.Keeper
 }

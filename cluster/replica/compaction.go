@@ -64,7 +64,7 @@ func (s *topicSettings) setCompaction(topic string, v config.Values, node map[st
 // until f returns false.
 func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 	for _, t := range rs.allTopics() {
-		if !t.settings.compacts || t.settings.pending || t.settings.handback {
+		if !t.settings.compacts || t.settings.pending || t.settings.handsOver {
 			continue
 		}
 		for _, r := range t.replicas {

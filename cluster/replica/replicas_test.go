@@ -364,7 +364,7 @@ func TestWriteFenceRejectsRecordsAlsoAfterARestart(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	require.ErrorIs(t, w.get("a", 0).ConfirmWriteFence(t.Context()), messages.ErrInvalidRequest)
-	w.apply(topicConfig("a", "mirror.write.fence", "handback"))
+	w.apply(topicConfig("a", "mirror.write.fence", "returning"))
 	for range 2 {
 		require.NoError(t, w.get("a", 0).ConfirmWriteFence(t.Context()))
 		_, err := w.get("a", 0).produce(t.Context(), records(0, 1, 0), anyEpoch)
@@ -425,9 +425,11 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		w.start()
 		w.apply(topicRecords("old", 1, 1, "retention.bytes", "10")...)
 		w.apply(topicRecords("kept", 2, 1, "cleanup.policy", "compact", "retention.bytes", "10")...)
-		w.apply(topicRecords("handback", 3, 1, "retention.bytes", "10")...)
-		w.apply(metadata.HandbackRecord("", messages.Handback{Mirror: "m", Phase: messages.HandbackPreparing, Topics: []messages.HandbackTopic{{Name: "handback"}}}))
-		for _, name := range []string{"old", "kept", "handback"} {
+		w.apply(topicRecords("returning", 3, 1, "retention.bytes", "10")...)
+		w.apply(metadata.TargetRecord(messages.Target{
+			Mirror: "m", Return: &messages.Return{}, Topics: []messages.TargetTopic{{Name: "returning"}},
+		}))
+		for _, name := range []string{"old", "kept", "returning"} {
 			_, err := w.get(name, 0).produce(t.Context(), records(0, 3, 0), anyEpoch)
 			require.NoError(t, err)
 		}
@@ -435,7 +437,7 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, int64(3), w.get("old", 0).State().LogStart)
 		require.Zero(t, w.get("kept", 0).State().LogStart)
-		require.Zero(t, w.get("handback", 0).State().LogStart)
+		require.Zero(t, w.get("returning", 0).State().LogStart)
 
 		// Logs without new appends are checked for retention only once every idlePasses intervals.
 		// Verify that such a log still expires within that time after a restart.

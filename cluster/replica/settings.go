@@ -18,11 +18,11 @@ type topicSettings struct {
 	compacts        bool  // true if cleanup.policy includes "compact"
 	compaction      CompactionSettings
 	pending         bool // the source's settings are not copied yet, so retention and compaction are suspended
-	handback        bool // a handback is copying the topic, so retention and compaction are suspended
+	handsOver       bool // a target is copying the topic, so retention and compaction are suspended
 }
 
 func (s topicSettings) hasRetentionLimit() bool {
-	return !s.pending && !s.handback && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
+	return !s.pending && !s.handsOver && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
 }
 
 // mayExpire reports whether retention could delete anything from a log of this size.
@@ -49,7 +49,7 @@ func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 		deletes:         slices.Contains(v.List(config.CleanupPolicy), "delete"),
 		retentionMillis: v.Int64(config.RetentionMs),
 		pending:         v.Bool(config.MirrorConfigsPending),
-		handback:        t.Handback != "" || t.Fed && !t.IsMirrored(), // until the stop, a target pins compaction instead
+		handsOver:       t.Returning != "" || t.Fed && !t.IsMirrored(), // until the stop, a target pins compaction instead
 		retentionBytes:  v.Int64(config.RetentionBytes),
 	}
 	s.setCompaction(t.Name, v, node)

@@ -100,7 +100,7 @@ func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 			return out + errs
 		}
 		require.Contains(t, kagami(exitFailed, "target status"), "has no target")
-		p.StoreStuckHandback("secret")
+		p.StoreStuckReturn("secret")
 		testkit.Await(t, "the status shows a problem", func() error {
 			if code, out, _ := runKagami(t, "target", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "Problem:") {
 				return errors.New(out)
@@ -128,11 +128,11 @@ func TestClientsCanNeitherReadNorChangeAReturnsSettings(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const password = "secret-4711"
 		p := nodetest.StartPair(t)
-		p.StoreStuckHandback(password)
+		p.StoreStuckReturn(password)
 		mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 		stored := func() [2]string {
 			image := p.Dst.Store.Image()
-			return [2]string{image.Mirror("m").TargetSettings["ssl.key.password"], image.Topic("t").Handback}
+			return [2]string{image.Mirror("m").ReturnSettings["ssl.key.password"], image.Topic("t").Returning}
 		}
 		before := stored()
 		require.NotContains(t, before, "")

@@ -173,7 +173,7 @@ type Verify struct {
 	Comparison
 	Host      kraft.Replica
 	From, End int64
-	// Patient means that a handback waits for the result, however slow the link is.
+	// Patient means that a return waits for the result, however slow the link is.
 	Patient bool
 
 	Next       int64 // the offset after the last batch that was compared, or the host's log start if that is above From
@@ -270,4 +270,53 @@ type ChangeAccess struct {
 	Settings       map[messages.Setting]*messages.SettingValue // nil deletes one
 
 	Outcome
+}
+
+// CheckReturn compares the topic configs and the ACLs of a return's two clusters. If Groups is set, it also fails
+// unless the group offsets could be copied.
+type CheckReturn struct {
+	Groups bool
+
+	Decided   map[string]map[string]string // see [messages.ReturnChange]
+	Undecided []messages.Difference
+	Outcome
+}
+
+// SettleLogs aborts the transactions of the producers in Abort, and reads the local logs after making sure that they
+// reject writes. If Earlier is set, it fails unless only markers follow those log ends.
+type SettleLogs struct {
+	Partitions []messages.TopicPartition
+	Abort      []int64
+	Earlier    map[messages.TopicPartition]int64
+
+	Ends map[messages.TopicPartition]int64
+	Open []int64 // the producers with an open transaction
+	Outcome
+}
+
+// CopyGroups commits the result of [ReturnGroups.Merge] on the target. Ends has the final offsets of the logs.
+type CopyGroups struct {
+	Ends map[messages.TopicPartition]int64
+
+	Notes []string // for the operator
+	Outcome
+}
+
+// CopyACLs changes the ACLs on the target of a return as the operator has decided.
+type CopyACLs struct {
+	Notes []string // for the operator
+	Outcome
+}
+
+// Inspect calls [Inspection.With] for each partition.
+type Inspect struct {
+	Partitions []*Inspection
+
+	Outcome
+}
+
+// Inspection is one partition of [Inspect].
+type Inspection struct {
+	Stored messages.TargetPartition
+	Leader kraft.Replica
 }

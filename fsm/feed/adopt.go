@@ -77,7 +77,7 @@ func (d Divergence) CopiedEnd() int64 { return max(d.At, d.onceCopied) }
 
 // CopiedFrom returns the offset from which the source got the host's records. a.Divergence must be set.
 func (a *Adoption) CopiedFrom() int64 {
-	if a.onceCopied > 0 && !a.move.happened { // a handback
+	if a.onceCopied > 0 && !a.move.happened { // a return
 		return min(a.OlderEnd(), a.copiedFrom)
 	}
 	return a.OlderEnd()
@@ -284,7 +284,7 @@ func (s step) askToAdopt(log Log, host int32) (PartitionState, error) {
 		if next.compacted {
 			next.Stored.EarlierEpochs = s.stored().EarlierEpochs
 		}
-		a.Partitions, a.KeepsOffsets = append(a.Partitions, next), s.handback
+		a.Partitions, a.KeepsOffsets = append(a.Partitions, next), s.isReturn()
 	}
 	return PartitionAdopting, s.part.compareErr
 }
@@ -319,12 +319,12 @@ func (t topic) kept() map[string]string {
 	return t.adopted.Kept
 }
 
-// isReturned reports whether an adopted topic is unlocked and left as it was, because the target is being removed
+// isGivenBack reports whether an adopted topic is unlocked and left as it was, because the target is being removed
 // before any adopted log has changed. That is allowed only if the topic's applications have not moved away from the
 // target.
-func (p *pass) isReturned(t topic) bool {
+func (p *pass) isGivenBack(t topic) bool {
 	wasInUse := t.adopted != nil && !t.adopted.HandedOver && !t.adopted.WasLocked
 	wasInUse = wasInUse && !t.stored.Taken
-	isRemoved := !p.handback && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed
+	isRemoved := !p.isReturn() && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed
 	return wasInUse && isRemoved && !p.adoption.truncates
 }

@@ -54,7 +54,7 @@ type catchUp struct {
 // awaitUsableCopy stores the moment at which this cluster has caught up with all adopted topics. It does not need the
 // target, so that the status names the right copy while the target is down.
 func (p *pass) awaitUsableCopy() {
-	if p.handback || len(p.Stored.Adopted) == 0 {
+	if p.isReturn() || len(p.Stored.Adopted) == 0 {
 		return
 	}
 	p.findAdopting()

@@ -29,13 +29,13 @@ func (s *simulation) isCopied(name string) bool { return !s.sourceSeenAt().Befor
 
 // hasEarlierCopy reports whether the status names the target's earlier copy as the usable one.
 func (s *simulation) hasEarlierCopy() bool {
-	return !s.handback && !s.stored.CaughtUp && slices.ContainsFunc(s.stored.Topics, s.stored.IsAdopting)
+	return !s.isReturn() && !s.stored.CaughtUp && slices.ContainsFunc(s.stored.Topics, s.stored.IsAdopting)
 }
 
 // checkEarlierCopy checks that the earlier copy is whole while either cluster says so, and that the group moves back
 // before any log changes.
 func (s *simulation) checkEarlierCopy() {
-	if s.handback || s.earlier.values == nil || s.earlier.isReplaced {
+	if s.isReturn() || s.earlier.values == nil || s.earlier.isReplaced {
 		return
 	}
 	var hasChanged bool

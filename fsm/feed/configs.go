@@ -20,14 +20,16 @@ func (p *pass) syncConfigs() {
 	a := &SetConfigs{Locks: ConfigChanges{}, Others: ConfigChanges{}}
 	for t := range p.topicsThat(topic.isManaged) {
 		var differences map[string]*string
-		if t.isFollowed() && !p.handback {
-			differences = differingConfigs(p.configs(t), t.there, isFollowedKey)
+		if t.isFollowed() {
+			if !t.keepsOwnConfigs() {
+				differences = differingConfigs(p.configs(t), t.there, isFollowedKey)
+			}
 			if changes := p.nextConfigs(t, differences); len(changes) > 0 {
 				a.Others[t.Name] = changes
 			}
 		}
 		p.withhold(t, endangersRecords(t.there, differences))
-		if t.state == TopicReleasing || p.isReturned(t) { // see unlockTopics
+		if t.state == TopicReleasing || p.isGivenBack(t) { // see unlockTopics
 			continue
 		}
 		if changes := missingConfigs(targetLock, t.there); len(changes) > 0 && p.live {
@@ -43,12 +45,13 @@ func (p *pass) syncConfigs() {
 
 // nextConfigs returns the changes that are safe now. differences would give the topic its final configs.
 func (p *pass) nextConfigs(t topic, differences map[string]*string) map[string]*string {
+	keepsHold := t.keepsOwnConfigs() || p.Stored.IsAdopting(t.stored)
 	switch {
 	case t.adopted == nil:
 		return differences
-	case p.Stored.IsAdopting(t.stored) && (t.adopted.Retention == nil || !p.live):
+	case keepsHold && (t.adopted.Retention == nil || !p.live):
 		return nil
-	case p.Stored.IsAdopting(t.stored):
+	case keepsHold:
 		return missingConfigs(retentionHold, t.there)
 	case len(differences) == 0 || !messages.HasRetentionHold(t.there.Configs):
 		return differences

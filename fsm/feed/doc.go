@@ -20,7 +20,7 @@
 //	strays.go        partitions of other topics that the target has given to the guest
 //	release.go       the handover after a stop, and the end of the target
 //	verify.go        reading the copy back
-//	handback.go      the part of all this that a handback uses
+//	return*.go       the switchover and the end of a return, whose topics are writable on this cluster
 //
 // Only the state in metadata.Target survives a restart. A new feed derives everything else from the two clusters.
 package feed

@@ -23,7 +23,7 @@ const (
 type Input struct {
 	Now    time.Time
 	Stored *metadata.Target
-	Topics []LocalTopic // the mirror's topics, sorted by name
+	Topics []LocalTopic // the mirror's or the return's topics, sorted by name
 	// View includes all changes that the target committed before ViewAt.
 	View   *kraft.Snapshot
 	ViewAt time.Time
@@ -85,7 +85,6 @@ type Decision struct {
 
 // Feed holds what is known about one target in memory. It is not safe for concurrent use.
 type Feed struct {
-	handback   bool // see [NewHandback]
 	logs       *Logs
 	view       *kraft.Snapshot   // the target's metadata at the last decision
 	assigned   []kraft.Partition // the partitions in view that have the guest among their replicas
@@ -115,6 +114,7 @@ type Feed struct {
 	originals originals
 	access    accessSync
 	verifier  verifier
+	returning returning
 	topics    []topic // the topics at the last decision that had a fresh view
 }
 
@@ -144,9 +144,9 @@ type pass struct {
 	adoption adoptionPhase
 
 	actions  []Action
-	problems map[string]error // by topic, or under "" for the whole target
-	left     bool             // see [Status]
-	waiting  bool             // the feed waits for something that normally happens by itself
+	problems map[string]error                 // by topic, or under "" for the whole target
+	copies   map[messages.TopicPartition]Copy // see [ReturnStatus]
+	waiting  bool                             // the feed waits for something that normally happens by itself
 }
 
 // Decide compares the two clusters and returns the next changes.
@@ -159,10 +159,12 @@ func (f *Feed) Decide(in Input) Decision {
 	f.blind = p.Unready != nil
 	p.awaitUsableCopy()
 	switch {
+	case p.hasGuestLeft() && in.Stored.Runs() && in.Stored.Step() == messages.ReturnReleasing:
+		p.finishReturn()
 	case f.blind || in.Stored.Phase.Ended():
 		p.note("", p.Unready)
-	case f.handback:
-		p.decideHandback()
+	case p.isReturn():
+		p.decideReturn()
 	default:
 		p.decide()
 	}
@@ -170,7 +172,7 @@ func (f *Feed) Decide(in Input) Decision {
 		f.lanes[i].endPass()
 	}
 	defer func() { f.serves = false }()
-	steady := !f.handback && !p.waiting && len(p.problems) == 0
+	steady := !p.isReturn() && !p.waiting && len(p.problems) == 0
 	return Decision{Actions: p.actions, Unfenced: f.unfenced, Serves: f.serves, Steady: steady, Status: p.describe()}
 }
 
@@ -212,7 +214,7 @@ func (p *pass) observeView() {
 // startGuest runs the guest while it is needed. A new guest starts only after [messages.OriginalsGroup] has been read.
 // That read makes the target create __consumer_offsets, whose replicas must not be placed on the guest.
 func (p *pass) startGuest() {
-	needed := p.needsGuest() && (p.registered || p.originals.known != nil || !p.Stored.Feeds() || p.handback)
+	needed := p.needsGuest() && (p.registered || p.originals.known != nil || !p.Stored.Feeds())
 	if !needed && !(p.registered && p.count(TopicAwaited) > 0) {
 		return
 	}
@@ -251,8 +253,9 @@ const (
 	laneOriginals
 	laneAccess
 	laneVerify
+	laneCheck
 	laneCount
-	// laneNone is for a handback's verification, which has at most one action for each partition.
+	// laneNone is for a return's verification, which has at most one action for each partition.
 	laneNone
 )
 

@@ -320,6 +320,9 @@ func (s step) open(log Log) (PartitionState, error) {
 	if len(stored.Lineage) == 0 {
 		next.TakenIn = epoch
 	}
+	if s.isReturn() && next.Replicas == nil {
+		next.Replicas = without(s.now.Replicas, s.guestID)
+	}
 	next.Lineage = ExtendLineage(next.Lineage, epoch, part.prefix.end, log.Start)
 	s.lineages.Partitions = append(s.lineages.Partitions, next)
 	return PartitionOpening, nil

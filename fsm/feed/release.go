@@ -144,12 +144,12 @@ func (p *pass) unlockTopics() {
 			a.Leaders = append(a.Leaders, p.View.Partitions[tp].LeaderReplica())
 		}
 		// Once the lock is gone, the configs belong to the target's operator.
-		changes := differingConfigs(p.configs(t), t.there, func(key string) bool { return isLockKey(key) || isFollowedKey(key) })
-		if t.isLocked() {
+		changes := differingConfigs(p.configs(t), t.there, t.isReleasedKey)
+		if t.isLocked() || (t.keepsOwnConfigs() && messages.HasRetentionHold(t.there.Configs)) {
 			a.Changes[t.Name] = changes
 		}
 	}
-	for t := range p.topicsThat(func(t topic) bool { return p.isReturned(t) && t.isLocked() && p.hasLeft(t) }) {
+	for t := range p.topicsThat(func(t topic) bool { return p.isGivenBack(t) && t.isLocked() && p.hasLeft(t) }) {
 		a.Topics = append(a.Topics, t.Name)
 		a.Changes[t.Name] = kraft.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}.Unlock(t.there.Configs)
 	}
@@ -188,7 +188,7 @@ func (p *pass) end() {
 		if t.state == TopicTaken {
 			return !p.hasLeft(t)
 		}
-		return t.state == TopicAwaited || p.isReturned(t) && t.isLocked() || t.isManaged() && (p.Stored.Feeds() || t.state == TopicReleasing && t.Moves || !p.hasLeft(t))
+		return t.state == TopicAwaited || p.isGivenBack(t) && t.isLocked() || t.isManaged() && (p.Stored.Feeds() || t.state == TopicReleasing && t.Moves || !p.hasLeft(t))
 	}
 	if slices.ContainsFunc(p.topics, unfinished) || !p.stopGuest() {
 		return

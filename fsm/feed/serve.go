@@ -28,9 +28,6 @@ type Log struct {
 	Final  bool  // the limit is the end of a log that has moved to the target
 	// Progress marks a topic in mirror.progress.topics, whose records wait for those of the other topics.
 	Progress bool
-	// Verifies makes a handback read the copy back, from the offset Trusted on.
-	Verifies bool
-	Trusted  int64
 	Err      error // if set, why the other fields are out of date
 }
 
@@ -127,11 +124,12 @@ func (f *Feed) Fetch(req messages.FollowerFetch, view *kraft.Snapshot, target *m
 	if part.logStart > stored.KeepBelow {
 		r.LogStart = min(part.logStart, r.HighWatermark, req.Offset)
 	}
+	lacksOlder := req.Offset < stored.KeepBelow && part.logStart <= stored.KeepBelow
 	switch limit := part.limit(log); {
 	case !part.isIntact(log): // the next decision checks the local log
-	case req.Offset < stored.KeepBelow && part.logStart <= stored.KeepBelow && f.handback && len(without(part.isr.Members, req.Broker)) > 0:
+	case lacksOlder && target.Return != nil && len(without(part.isr.Members, req.Broker)) > 0:
 		// This broker has lost older records that only the other brokers have. It gets nothing now, and catches up from
-		// those brokers after the handback.
+		// those brokers after the return.
 	case req.Offset < log.Start:
 		r.OutOfRange = true
 	case part.withheld:

@@ -23,6 +23,10 @@ func (s *simulation) execute(action Action) (err error) {
 		for _, p := range a.Partitions {
 			a.Fail(p.Topic, s.store(messages.ChangeTarget{Partitions: []messages.TargetPartition{p.TargetPartition}}))
 		}
+	case *SettleLogs:
+		s.settleLogs(a)
+	case *CheckReturn, *CopyGroups, *CopyACLs, *Inspect:
+		return s.executeForReturn(a)
 	case *StartGuest:
 		s.guest.Running = true
 	case *CheckPrefixes:
@@ -102,6 +106,10 @@ func (s *simulation) store(c messages.ChangeTarget) error {
 	})
 	next.Notes = slices.Concat(next.Notes, c.Notes)
 	s.stored = next
+	if s.isReturn() {
+		s.storeReturn(c.Return)
+		return nil
+	}
 	for _, t := range s.topics {
 		if !next.Feeds() && next.Named(t.Name).Stage == messages.TargetFed {
 			s.changeTopic(t.Name, func(t *LocalTopic) { t.Moves = false })
@@ -132,6 +140,7 @@ func (s *simulation) executeOnKafka(action Action) error {
 		ours, err := s.readLocal(a.Stored, a.Log.Generation, a.From)
 		if l := k.log(a.Host); err == nil && a.From < l.highWatermark {
 			a.Check(ours, l.records[a.From].encode(a.From))
+			s.returning.readBack = append(s.returning.readBack, l.records[a.From].value)
 		}
 		return err
 	case *DeleteTopics:
@@ -155,6 +164,9 @@ func (s *simulation) executeOnKafka(action Action) error {
 		maps.Copy(k.originals, permitted(s, a, a.Originals))
 	case *Unlock:
 		for name := range a.Changes {
+			if s.isReturn() { // see checkOneWritable
+				break
+			}
 			if (s.stored.Named(name).Stage == messages.TargetFed || !s.topic(name).Moves) && !s.isUntouched(name) {
 				s.failf("topic %s becomes writable on both clusters", name)
 			}

@@ -111,9 +111,7 @@ type simulation struct {
 	tail        []write
 	quarantined map[string]bool
 
-	// handback replaces the target's feed with that of a handback, which reads its copy back once verifies is set.
-	handback, verifies bool
-	trusted            map[messages.TopicPartition]int64
+	returning returnModel
 }
 
 func newSimulation(t *testing.T, seed uint64) *simulation {
@@ -185,7 +183,8 @@ func (s *simulation) append(tp messages.TopicPartition) (value string, end int64
 
 // work lets the application handle one record on the source.
 func (s *simulation) work() {
-	if !s.topic(input.Topic).Mirrored || !s.sourceLostAt.IsZero() {
+	isWritable := s.topic(input.Topic).Mirrored || (s.isReturn() && !s.stored.IsFenced())
+	if !isWritable || !s.sourceLostAt.IsZero() {
 		return
 	}
 	_, s.offset = s.append(input)
@@ -231,7 +230,6 @@ func (s *simulation) crash() {
 
 func (s *simulation) restart() {
 	s.feed, s.guest, s.view, s.viewAt = New(), Guest{Registration: kraft.Registration{BrokerID: guestID, Epoch: -1}}, nil, time.Time{}
-	s.feed.handback = s.handback
 }
 
 // promote does what kagami target promote does, and reports whether the guest has been gone for long enough.
@@ -303,6 +301,7 @@ func (s *simulation) step() {
 	s.replicate()
 	s.checkRetention()
 	s.checkEarlierCopy()
+	s.checkOneWritable()
 	for _, w := range slices.Concat(s.acknowledged, slices.DeleteFunc(slices.Clone(s.tail), func(w write) bool { return s.quarantined[w.value] })) {
 		for _, l := range s.kafka.inSync(w.tp) {
 			if l.end() <= w.offset || l.records[w.offset].value != w.value {
@@ -314,7 +313,7 @@ func (s *simulation) step() {
 
 // checkRetention lets the hosts clean their logs. They must remove nothing from a locked topic that the source keeps.
 func (s *simulation) checkRetention() {
-	if s.now.Nanosecond() != 0 {
+	if s.now.Nanosecond() != 0 || (s.isReturn() && s.stored.Return.Left) { // a removal restores the retention
 		return
 	}
 	ageOf := func(value string) time.Duration { return s.now.Sub(cmp.Or(s.writtenAt[value], began)) }
@@ -341,9 +340,8 @@ func (s *simulation) observe() {
 			continue
 		}
 		logs.Of[tp] = Log{
-			LocalLog: LocalLog{End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.sourceSeenAt().UnixMilli()}, Limit: end, Final: t.Moves, Progress: tp == progress && !s.handback,
-			Frozen:   !t.Mirrored && !t.Moves && s.stored.Named(t.Name).Taken,
-			Verifies: s.verifies, Trusted: s.trusted[tp],
+			LocalLog: LocalLog{End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.sourceSeenAt().UnixMilli()}, Limit: end, Final: t.Moves && !s.isReturn(), Progress: tp == progress && !s.isReturn(),
+			Frozen: !t.Mirrored && !t.Moves && s.stored.Named(t.Name).Taken,
 		}
 	}
 	s.feed.SetLogs(logs)
@@ -360,7 +358,8 @@ func (s *simulation) decide() {
 		_, isRead := a.(*ReadSyncs)
 		store, isStore := a.(*Store)
 		needsView := !isRead && !(isStore && store.Change.CaughtUp)
-		if needsView && s.now.Sub(s.viewAt) > ViewAgeMax {
+		isFinishing := s.stored.Step() == messages.ReturnReleasing && s.stored.Return.Left
+		if needsView && !isFinishing && s.now.Sub(s.viewAt) > ViewAgeMax {
 			s.failf("%T follows from a stale view", a)
 		}
 		s.checkDecided(a)
@@ -412,6 +411,9 @@ func (s *simulation) checkHandover(name string, skippedGroups bool) {
 		if tp.Topic == name && !s.hasLocalLog(tp) {
 			s.failf("%s is handed over with other records", tp)
 		}
+	}
+	if s.isReturn() {
+		s.checkRelease()
 	}
 	if name == input.Topic && !skippedGroups && s.kafka.offsets[input] != s.offset {
 		s.failf("%s is handed over with offset %d instead of %d", name, s.kafka.offsets[input], s.offset)
@@ -507,7 +509,7 @@ func (s *simulation) fetchFromGuest(p kraft.Partition, host int32) {
 		value := s.logs[p.TopicPartition].values[l.end()]
 		if len(p.ISR) == 1 { // no sync cycle could complete before a host has joined
 			clear(s.progressNeeds)
-		} else if s.topic(progress.Topic).Mirrored && !s.handback {
+		} else if s.topic(progress.Topic).Mirrored && !s.isReturn() {
 			s.requireRecords(results, s.progressNeeds[value], "the progress topic")
 		}
 		l.records, l.ledIn = append(l.records, record{value, last.LeaderEpoch}), 0

@@ -42,11 +42,8 @@ type Status struct {
 	Remaining protection.Remaining `json:",omitzero"`
 	Findings  []protection.Finding
 	// UnderReplicated is that of [protection.Target].
-	UnderReplicated *int `json:",omitempty"`
-	// Copies describes the partitions of a handback, and is nil while the target cannot be observed. Left means that
-	// the guest has left them, and is unregistered.
-	Copies map[messages.TopicPartition]Copy `json:"-"`
-	Left   bool                             `json:"-"`
+	UnderReplicated *int         `json:",omitempty"`
+	Return          ReturnStatus `json:",omitzero"`
 }
 
 // TopicStatus says how much of a topic the target has.
@@ -59,8 +56,8 @@ type TopicStatus struct {
 }
 
 func (p *pass) describe() Status {
-	if p.handback {
-		return p.describeHandback()
+	if p.isReturn() {
+		return p.describeReturn()
 	}
 	s := Status{Topics: map[string]TopicStatus{}, CycleAt: p.cycles.completeAt}
 	if p.beganAt.IsZero() {
@@ -132,7 +129,7 @@ func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 		for tp := range t.partitions {
 			row := messages.TargetProgress{Topic: t.Name, Partition: tp.Partition, State: string(t.state), LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Limit: messages.NoOffset}
 			if log, read := f.logs.Of[tp]; read {
-				row.LocalEnd, row.Limit = log.End, log.Limit
+				row.LocalStart, row.LocalEnd, row.Limit = log.Start, log.End, log.Limit
 			}
 			if now, exists := f.view.Partitions[tp]; exists && t.isOurs() {
 				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1, min(t.MinISR, len(without(now.Replicas, guest))))

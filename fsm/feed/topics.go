@@ -101,7 +101,7 @@ func (p *pass) sortTopics() {
 		if own, err := strconv.Atoi(t.kept()[config.MinInsyncReplicas]); err == nil {
 			t.MinISR = own
 		}
-		if t.isOurs() && t.stored.Stage == messages.TargetFed && !p.isReturned(t) && p.wasPromoted(t) {
+		if t.isOurs() && t.stored.Stage == messages.TargetFed && !p.isGivenBack(t) && p.wasPromoted(t) {
 			t.stored.Stage = messages.TargetPromoted
 		}
 		p.topics[i], p.promoted = t, p.promoted || t.isOurs() && t.stored.Stage == messages.TargetPromoted
@@ -130,6 +130,9 @@ func hasWriteLock(t kraft.Topic) bool {
 // wasPromoted reports whether the target's own brokers may have accepted records. A lock that is removed while the guest
 // leads is merely set again.
 func (p *pass) wasPromoted(t topic) bool {
+	if p.hasGuestLeft() {
+		return false
+	}
 	for n := range t.there.Partitions {
 		now := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
 		if part := p.partition(now); part.hasOwnRecords || !t.isLocked() && !(p.live && part.leads(now)) {
@@ -142,6 +145,9 @@ func (p *pass) wasPromoted(t topic) bool {
 // classify returns the state of a topic, and updates what must be stored about it.
 func (p *pass) classify(t *topic) TopicState {
 	exists, wanted := !t.there.ID.IsZero(), p.Stored.Feeds() && (t.Mirrored || t.Moves)
+	if p.isReturn() { // it creates a topic only once
+		wanted = p.Stored.Feeds() && t.stored.TargetID.IsZero()
+	}
 	switch stage := t.stored.Stage; {
 	case stage == messages.TargetReleased:
 		return TopicReleased
@@ -153,7 +159,7 @@ func (p *pass) classify(t *topic) TopicState {
 		p.note(t.Name, errors.New("it was deleted on the target during the handover"))
 	case wanted && p.hasConsent(*t) && !p.isQuarantined(*t):
 		return TopicAwaited
-	case t.wasJustCreated():
+	case t.wasJustCreated() && !p.hasConsent(*t):
 		t.stored.TargetID = t.there.ID
 		return TopicAwaited
 	case p.isQuarantined(*t):
@@ -227,6 +233,11 @@ func (p *pass) store(c messages.ChangeTarget) {
 
 // configs returns the configs that a topic has on the target once it is released. The caller must not modify them.
 func (f *Feed) configs(t topic) map[string]string {
+	if t.keepsOwnConfigs() {
+		configs := t.ownConfigs()
+		maps.Copy(configs, t.adopted.Decided)
+		return configs
+	}
 	if len(f.unsupported)+len(t.kept()) == 0 {
 		return t.Configs
 	}

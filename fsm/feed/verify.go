@@ -2,7 +2,7 @@ package feed
 
 // The hosts check each batch's CRC and offsets. Reading batches back also finds a fault in how they were served, or a
 // replica that was changed later. The verification runs alongside the copy. A target's handover never waits for it, but
-// a handback does.
+// a return does.
 
 import (
 	"bytes"
@@ -60,7 +60,7 @@ func (p *pass) verify() {
 
 // verifyPartition compares the first batches that are new since the partition's last visit, and reports whether there
 // are any. After a difference, it keeps reading the same batches, so that a repair is noticed. After a match, a
-// handback continues with the next batch, whereas a target skips to the high watermark.
+// return continues with the next batch, whereas a standing target skips to the high watermark.
 func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	end, known := p.committed(tp)
 	if !known {
@@ -69,7 +69,10 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	now, log := p.View.Partitions[tp], p.logs.Of[tp]
 	part := p.partition(now)
 	r := &part.readBack
-	r.next = max(min(r.next, end), log.Start, min(log.Trusted, part.servedFrom))
+	r.next = max(min(r.next, end), log.Start)
+	if stored := p.Stored.Partitions[tp]; p.isReturn() {
+		r.next = max(r.next, min(max(stored.CopyFrom, stored.VerifiedTo), part.servedFrom))
+	}
 	if r.next >= end {
 		part.difference = nil
 		return false
@@ -78,9 +81,9 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	if !ok {
 		return false
 	}
-	a := &Verify{Comparison: p.comparison(p.topic(tp.Topic), p.Stored.Partitions[tp], log), Host: now.ReplicaOn(host), From: r.next, End: end, Patient: p.handback}
+	a := &Verify{Comparison: p.comparison(p.topic(tp.Topic), p.Stored.Partitions[tp], log), Host: now.ReplicaOn(host), From: r.next, End: end, Patient: p.isReturn()}
 	// Old batches of a target may have been compacted, whatever the present policy.
-	a.compacted = a.compacted || a.From < part.servedFrom && !p.handback
+	a.compacted = a.compacted || (a.From < part.servedFrom && !p.isReturn())
 	p.verifier.nextAt, r.pace.reading = p.Now.Add(verifyInterval), true
 	p.start(l, a, func(doneAt time.Time) {
 		r.pace.endRead(a, doneAt)

@@ -82,7 +82,7 @@ const OwnGrantsText = "the target lets users read or write adopted topics who ma
 // Access describes the target's ACLs, and what a feed would copy to it.
 type Access struct {
 	ACLs []messages.ACL
-	// Unenforced is set if a handback finds no authorizer on the target, and Enforced if a feed finds one.
+	// Unenforced is set if a return finds no authorizer on the target, and Enforced if a feed finds one.
 	Unenforced, Enforced bool
 	// MayAllowEveryone is set unless the target is known to deny access to a resource without ACLs.
 	MayAllowEveryone bool

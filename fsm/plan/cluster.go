@@ -46,7 +46,7 @@ func (s *Survey) IsWrongCluster() bool {
 	return s.isSource() || s.isReplaced() || s.hasOtherControllers()
 }
 
-func (s *Survey) isSource() bool   { return s.Operation != Handback && s.Cluster.ID == s.SourceID }
+func (s *Survey) isSource() bool   { return !s.IsReturn() && s.Cluster.ID == s.SourceID }
 func (s *Survey) isReplaced() bool { return s.Fed != nil && s.Cluster.ID != s.Fed.ClusterID }
 
 func (s *Survey) hasOtherControllers() bool {
@@ -55,7 +55,7 @@ func (s *Survey) hasOtherControllers() bool {
 
 // wayOut says what to do about a cluster that cannot take a guest.
 func (j *judge) wayOut() string {
-	if j.Operation == Handback {
+	if j.Operation == Return {
 		return "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
 	}
 	return "see docs/how-to/kafka-standby.md#prerequisites"
@@ -132,10 +132,11 @@ func describeListener(g messages.Guest) string {
 // Guest describes the guest that the operator's settings would give.
 type Guest struct {
 	messages.Guest
-	Registered bool   // the target has a broker with its ID
-	ListenErr  string // why its listener could not be opened
-	Host       string // the host name that it advertises
-	HasLogin   bool   // the settings have the login with which the brokers connect to it
+	SharesCluster bool   // with the mirror's other guest
+	Registered    bool   // the target has a broker with its ID
+	ListenErr     string // why its listener could not be opened
+	Host          string // the host name that it advertises
+	HasLogin      bool   // the settings have the login with which the brokers connect to it
 	// ClientListeners names its listeners besides the inter-broker one.
 	ClientListeners []string
 	// BrokerListeners and BrokerHosts have the names and the advertised hosts of one broker's listeners.
@@ -151,9 +152,12 @@ func (j *judge) guest() {
 		return
 	case j.Fed != nil && g.BrokerID != j.Fed.Guest.BrokerID:
 		j.addf(KindGuestID, "guest.broker.id cannot be changed from %d", j.Fed.Guest.BrokerID)
+	case g.SharesCluster:
+		j.addf(KindWrongCluster, "the mirror feeds this cluster already, and cannot have it as both its standing target "+
+			"and its return; name the other cluster, or see kagami target remove")
 	case j.Fed == nil && g.Registered:
 		j.addf(KindGuestID, "broker %d is already registered with the target; "+
-			"unregister it if an earlier handback left it there, or set guest.broker.id", g.BrokerID)
+			"unregister it if an earlier return left it there, or set guest.broker.id", g.BrokerID)
 	}
 	if g.ListenErr != "" {
 		j.addf(KindGuestListener, "the guest cannot listen like the target's inter-broker listener %s: %s",

@@ -202,18 +202,18 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindUnselectedTopics, level: Risk,
-		meaning: "Kagami has topics that belong to no mirror, and a handback has no `--topics`. Applications " +
+		meaning: "Kagami has topics that belong to no mirror, and a return has no `--topics`. Applications " +
 			"may have created them since the failover, and would miss them.",
 	},
 	{
 		kind: KindLeftLocked, level: Risk,
-		meaning: "An aborted handback left topics locked, and the new one does not include them. Save their " +
-			"original configs from `kagami handback status`, because the new handback replaces that " +
+		meaning: "An aborted return left topics locked, and the new one does not include them. Save their " +
+			"original configs from `kagami target status`, because the new return replaces that " +
 			"report.",
 	},
 	{
 		kind: KindCopiedAgain, level: Note,
-		meaning: "The records of an aborted handback are copied again.",
+		meaning: "The records of an aborted return are copied again.",
 	},
 	{
 		kind: KindTopicRejected, level: Refusal,
@@ -243,8 +243,8 @@ var kindTable = []kindInfo{
 		kind: KindReassigning, level: Note,
 		meaning: "A partition is being reassigned, or still has an earlier guest as a replica.",
 		except: exception{
-			in: Handback, level: Refusal,
-			reason: "A handback stores the present assignments, for a cleanup without Kagami.",
+			in: Return, level: Refusal,
+			reason: "A return stores the present assignments, for a cleanup without Kagami.",
 		},
 	},
 	{
@@ -292,8 +292,8 @@ var kindTable = []kindInfo{
 			"records are truncated. Wait until it times out, or abort it if it " +
 			"[hangs](../how-to/troubleshoot.md#consumers-with-read_committed-are-blocked).",
 		except: exception{
-			in: Handback, level: Refusal,
-			reason: "A handback can unlock the topic before the transaction times out, and its producer could " +
+			in: Return, level: Refusal,
+			reason: "A return can unlock the topic before the transaction times out, and its producer could " +
 				"then commit the rest of it.",
 		},
 	},
@@ -358,7 +358,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindHostACLs, level: Risk,
 		meaning: "The target has ACLs for single client addresses, so the guest does not " +
-			"[forward](../design/handback.md#the-guests-listener) admin requests.",
+			"[forward](../design/return.md#the-guests-listener) admin requests.",
 	},
 	{
 		kind: KindOwnGrants, level: Risk,

@@ -42,10 +42,10 @@ func (t *Topic) mustBeIdle() bool { return len(t.There) > 0 && !t.InUse && !t.Lo
 func (s *Survey) IdleTopics() []string { return s.topicsThat((*Topic).mustBeIdle) }
 
 // IsUnrelated reports whether the target's topic has only its name in common with the one that it is to get. An empty
-// one can be adopted, except by a handback, which would leave it with the other topic's configs.
+// one can be adopted, except by a return, which would leave it with the other topic's configs.
 func (s *Survey) IsUnrelated(t *Topic) bool {
 	sharesNothing := t.Log.Compared && !t.Log.Related && !t.Known
-	return sharesNothing && (t.Log.Own > 0 || s.Operation == Handback)
+	return sharesNothing && (t.Log.Own > 0 || s.Operation == Return)
 }
 
 func (j *judge) logs() {
@@ -55,7 +55,7 @@ func (j *judge) logs() {
 		case t.Replace:
 			j.addf(KindReplaced, "topic %s is deleted on the target with its configs and group offsets, after up to %s "+
 				"moved to the quarantine", t.Name, plural.Phrase(t.Log.Own, "record has", "records have"))
-		case j.IsUnrelated(t) && j.Operation == Handback:
+		case j.IsUnrelated(t) && j.Operation == Return:
 			j.addf(KindUnrelated, "topic %s on the target is unrelated to the one here: it has another ID and no batch "+
 				"in common; %s, or leave it out with --topics", t.Name, replaceAdvice(t.Name))
 		case j.IsUnrelated(t):

@@ -2,7 +2,7 @@
 // it feeds could still take over.
 //
 // A [Survey] of the clusters goes into [Judge], and [Findings] come out. Each finding has a [Kind], and one table gives
-// the [Level] of each kind. The same rules serve a new target, a reversal, a handback and the status of a fed target.
+// the [Level] of each kind. The same rules serve a new target, a reversal, a return and the status of a fed target.
 // The actors fill the survey. This package performs no I/O, reads no clock and keeps no state.
 package plan
 
@@ -22,14 +22,14 @@ type Operation int
 const (
 	Add       Operation = iota + 1 // kagami target add
 	Reverse                        // kagami reverse
-	Handback                       // kagami handback
+	Return                         // kagami reverse, of topics that are writable on this cluster
 	Reconnect                      // kagami target add, with new settings for a target that is fed
 	Feed                           // the survey that repeats while a target is fed
 )
 
 func (o Operation) String() string {
 	return [...]string{
-		Add: "a new target", Reverse: "a reversal", Handback: "a handback", Reconnect: "new settings", Feed: "the status",
+		Add: "a new target", Reverse: "a reversal", Return: "a return", Reconnect: "new settings", Feed: "the status",
 	}[o]
 }
 

@@ -21,7 +21,7 @@ func healthy(o Operation) *Survey {
 		Guest:   &Guest{Guest: guest, Host: "b", BrokerListeners: []string{"INTERNAL"}, BrokerHosts: []string{"c"}},
 		Groups:  []Group{{Name: "g"}},
 		Topics: []*Topic{{
-			Name: "t", Partitions: 1, MinISR: 2, ReplicationFactor: 3, Moved: o == Reverse || o == Handback,
+			Name: "t", Partitions: 1, MinISR: 2, ReplicationFactor: 3, Moved: o == Reverse || o == Return,
 			There: []Partition{{Hosts: []int32{1, 2, 3}, InSync: []int32{1, 2, 3}}},
 			Log:   Log{Compared: true, Related: true},
 		}},
@@ -39,11 +39,11 @@ func healthy(o Operation) *Survey {
 var (
 	names = []string{"t"}
 
-	plans     = []Operation{Add, Reverse, Handback}
+	plans     = []Operation{Add, Reverse, Return}
 	feeds     = []Operation{Add, Reverse}
 	add       = []Operation{Add}
 	reverse   = []Operation{Reverse}
-	handback  = []Operation{Handback}
+	returning = []Operation{Return}
 	reconnect = []Operation{Reconnect}
 	fed       = []Operation{Feed}
 )
@@ -87,7 +87,7 @@ var cases = []struct {
 	want   string
 	change change
 }{
-	{"healthy", []Operation{Add, Reverse, Handback, Reconnect, Feed}, "", func(*Survey) {}},
+	{"healthy", []Operation{Add, Reverse, Return, Reconnect, Feed}, "", func(*Survey) {}},
 	{"failed request", plans, "refusal unreadable", func(s *Survey) { s.Failures = []Failure{{Err: "x"}} }},
 	{"unexplained denial", plans, "refusal unreadable", func(s *Survey) {
 		s.Failures = []Failure{{ClusterDenied: true}}
@@ -105,7 +105,7 @@ var cases = []struct {
 	{"newer Kafka", plans, "risk untested-version", version(version44 + 1)},
 	{"newer Kafka", fed, "note untested-version", version(version44 + 1)},
 	{"the source", add, "refusal wrong-cluster", func(s *Survey) { s.SourceID = "C" }},
-	{"the source", handback, "", func(s *Survey) { s.SourceID = "C" }},
+	{"the source", returning, "", func(s *Survey) { s.SourceID = "C" }},
 	{"another cluster", reconnect, "refusal wrong-cluster", func(s *Survey) { s.Fed.ClusterID = "D" }},
 	{"other controllers", plans, "refusal wrong-cluster", func(s *Survey) { s.Cluster.ControllersID = "D" }},
 	{"cluster denied", fed, "risk denied", func(s *Survey) { s.Cluster.Denied = []string{"ALTER"} }},
@@ -147,15 +147,15 @@ var cases = []struct {
 
 	{"all failed over", add, "refusal no-topics", selection(Selection{Empty: true, FailedOver: names})},
 	{"some failed over", add, "note left-out", selection(Selection{FailedOver: names})},
-	{"moved elsewhere", handback, "refusal not-ready", selection(Selection{Ineligible: names})},
-	{"created since", handback, "risk unselected-topics", selection(Selection{Unselected: names})},
-	{"left out on purpose", handback, "note left-out", selection(Selection{Unselected: names, Explicit: true})},
-	{"aborted and forgotten", handback, "risk left-locked", selection(Selection{Forgotten: names})},
-	{"aborted and resumed", handback, "note copied-again", selection(Selection{Resumed: names})},
-	{"not mirrored back", handback, "note left-out", selection(Selection{Unmirrored: names})},
-	{"mirrored from another cluster", handback, "note left-out", selection(Selection{MirrorsBack: true})},
-	{"undecided", handback, "refusal undecided", func(s *Survey) { s.Undecided = names }},
-	{"needless decision", handback, "note unused-decision", func(s *Survey) { s.UnusedDecisions = names }},
+	{"moved elsewhere", returning, "refusal not-ready", selection(Selection{Ineligible: names})},
+	{"created since", returning, "risk unselected-topics", selection(Selection{Unselected: names})},
+	{"left out on purpose", returning, "note left-out", selection(Selection{Unselected: names, Explicit: true})},
+	{"aborted and forgotten", returning, "risk left-locked", selection(Selection{Forgotten: names})},
+	{"aborted and resumed", returning, "note copied-again", selection(Selection{Resumed: names})},
+	{"not mirrored back", returning, "note left-out", selection(Selection{Unmirrored: names})},
+	{"mirrored from another cluster", returning, "note left-out", selection(Selection{MirrorsBack: true})},
+	{"undecided", returning, "refusal undecided", func(s *Survey) { s.Undecided = names }},
+	{"needless decision", returning, "note unused-decision", func(s *Survey) { s.UnusedDecisions = names }},
 
 	{"all retired", reverse, "refusal no-topics", func(s *Survey) { s.Reversal.Moved = nil }},
 	{"promoted", reverse, "refusal not-ready", func(s *Survey) { s.Reversal.Promoted = names }},
@@ -190,7 +190,7 @@ var cases = []struct {
 	{"fed by another", plans, "refusal other-guest", partition(func(p *Partition) { p.OtherGuests = []int32{7} })},
 	{"leaderless", plans, "refusal no-leader", partition(func(p *Partition) { p.Leaderless = true })},
 	{"reassigning", feeds, "note reassigning", partition(func(p *Partition) { p.Reassigning = true })},
-	{"reassigning", handback, "refusal reassigning", partition(func(p *Partition) { p.Reassigning = true })},
+	{"reassigning", returning, "refusal reassigning", partition(func(p *Partition) { p.Reassigning = true })},
 	{"one replica behind", plans, "note replica-behind", partition(func(p *Partition) { p.InSync = p.InSync[:2] })},
 	{"two replicas behind", plans, "risk under-min-isr", partition(func(p *Partition) { p.InSync = p.InSync[:1] })},
 	{"no spare", plans, "note no-spare-replica", topic(func(t *Topic) {
@@ -201,7 +201,7 @@ var cases = []struct {
 	{"unrelated topic", plans, "refusal unrelated", log(Log{Compared: true, Own: 1})},
 	{"replaced topic", plans, "note replaced", topic(func(t *Topic) { t.Replace = true })},
 	{"empty unrelated topic", add, "", log(Log{Compared: true})},
-	{"empty unrelated topic", handback, "refusal unrelated", log(Log{Compared: true})},
+	{"empty unrelated topic", returning, "refusal unrelated", log(Log{Compared: true})},
 	{"no batch left in common", reverse, "", topic(func(t *Topic) {
 		t.Log = Log{Compared: true, Own: 1}
 		t.Known = true
@@ -211,7 +211,7 @@ var cases = []struct {
 	{"slow writer", plans, "refusal writers", clients(Clients{Active: true, IdleFor: time.Minute, Pause: time.Minute})},
 	{"stopped writer", plans, "", clients(Clients{Active: true, IdleFor: silenceMin, Pause: time.Second})},
 	{"open transaction", feeds, "risk open-transactions", log(Log{Open: true})},
-	{"open transaction", handback, "refusal open-transactions", log(Log{Open: true})},
+	{"open transaction", returning, "refusal open-transactions", log(Log{Open: true})},
 	{"transaction without records", feeds, "risk open-transactions", func(s *Survey) { s.Transactions = names }},
 	{"copy ends in a transaction", plans, "", topic(func(t *Topic) {
 		t.Log.Open = true
@@ -220,13 +220,13 @@ var cases = []struct {
 	{"rehearsal with applications", plans, "", both(inUse, log(Log{Written: true, Open: true, Own: 1}))},
 	{"restored", plans, "risk target-behind", log(Log{Behind: true})},
 	{"tail", add, "loss own-records", log(Log{Own: 1})},
-	{"tail", []Operation{Reverse, Handback}, "", log(Log{Own: 1})},
+	{"tail", []Operation{Reverse, Return}, "", log(Log{Own: 1})},
 	{"tail of an earlier feed", add, "", topic(func(t *Topic) {
 		t.Log.Own = 1
 		t.WasFed = true
 	})},
 	{"nothing to save", plans, "", noQuarantine},
-	{"unsaved tail", []Operation{Reverse, Handback}, "loss unsaved-tail", both(noQuarantine, log(Log{Own: 1}))},
+	{"unsaved tail", []Operation{Reverse, Return}, "loss unsaved-tail", both(noQuarantine, log(Log{Own: 1}))},
 	{"unsaved older", plans, "loss older-records, loss unsaved-tail", both(noQuarantine, log(Log{ReplacedOlder: 1}))},
 	{"unsaved future tail", plans, "loss unsaved-tail", both(noQuarantine, inUse)},
 	{"older replaced", plans, "loss older-records", log(Log{ReplacedOlder: 1})},
@@ -251,10 +251,10 @@ var cases = []struct {
 
 	{"group denied", plans, "refusal denied", group(Group{Denied: true})},
 	{"group of another type", plans, "refusal group-type", group(Group{OtherType: true})},
-	{"members", []Operation{Add, Handback}, "risk group-members", group(Group{HasMembers: true})},
+	{"members", []Operation{Add, Return}, "risk group-members", group(Group{HasMembers: true})},
 	{"members", reverse, "note group-members", group(Group{HasMembers: true})},
 	{"pending offsets", plans, "note pending-offsets", group(Group{Pending: true})},
-	{"own offsets", handback, "note own-offsets", group(Group{OwnOffsets: true})},
+	{"own offsets", returning, "note own-offsets", group(Group{OwnOffsets: true})},
 	{"share group", plans, "note no-share-groups", group(Group{Unsupported: true, Denied: true})},
 	{"share group", fed, "risk no-share-groups", group(Group{Unsupported: true})},
 
@@ -268,8 +268,8 @@ var cases = []struct {
 	{"withheld", feeds, "note access-differs", access(Access{Withheld: []Withheld{{}}})},
 	{"tenants", feeds, "risk not-dedicated", access(Access{Dedicated: true, HasCopies: true, OwnTopics: names})},
 	{"dedicated", feeds, "", access(Access{Dedicated: true, HasCopies: true})},
-	{"no authorizer there", handback, "note access-differs", func(s *Survey) {
-		*s = Survey{Operation: Handback, HasAuthorizer: true, Access: Access{Unenforced: true}}
+	{"no authorizer there", returning, "note access-differs", func(s *Survey) {
+		*s = Survey{Operation: Return, HasAuthorizer: true, Access: Access{Unenforced: true}}
 	}},
 	{"note of the feed", feeds, "note access-differs", access(Access{Findings: []protection.Finding{{}}})},
 	{"shared", feeds, "note access-differs", access(Access{HasCopies: true, OwnTopics: names})},

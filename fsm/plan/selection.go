@@ -11,17 +11,18 @@ type Selection struct {
 	FailedOver []string
 	Empty      bool
 
-	// The remaining fields apply to a handback.
+	// The remaining fields apply to a return.
 
 	Explicit   bool     // the operator has given --topics
 	Ineligible []string // why the controller would reject selected topics
 	Unselected []string // the topics that belong to no mirror, and are not selected
+	Staying    []string // the mirror's topics that are writable here, and are not selected
 	// Unmirrored has the planned topics that are not mirrored from the target afterwards. MirrorsBack means that
 	// others are.
 	Unmirrored  []string
 	MirrorsBack bool
-	// Resumed and Forgotten have the topics that an aborted handback to AbortedTarget may have left locked. This
-	// handback includes only the former.
+	// Resumed and Forgotten have the topics that an aborted return to AbortedTarget may have left locked. This
+	// return includes only the former.
 	Resumed, Forgotten []string
 	AbortedTarget      string
 }
@@ -43,11 +44,12 @@ func (j *judge) selection() {
 	}
 	j.addTopics(unselected, s.Unselected,
 		"these topics belong to no mirror and stay on this cluster unless --topics selects them")
-	j.addTopics(KindCopiedAgain, s.Resumed, "the records that the aborted handback copied to these topics are "+
+	j.addTopics(KindLeftOut, s.Staying, "these topics of the mirror stay on this cluster unless --topics selects them")
+	j.addTopics(KindCopiedAgain, s.Resumed, "the records that the aborted return copied to these topics are "+
 		"copied again; do not restore them if the quarantine has some")
-	j.addTopics(KindLeftLocked, s.Forgotten, "the aborted handback may have left these topics locked on "+s.AbortedTarget+
-		", and this one does not include them; first save their original configs from kagami handback status")
-	j.addTopics(KindLeftOut, s.Unmirrored, "these topics will not be mirrored from the target afterwards and stay here "+
+	j.addTopics(KindLeftLocked, s.Forgotten, "the aborted return may have left these topics locked on "+s.AbortedTarget+
+		", and this one does not include them; first save their original configs from kagami target status")
+	j.addTopics(KindLeftOut, s.Unmirrored, "these topics cannot be mirrored from the target afterwards and stay here "+
 		"read-only; a mirror of the target reports them as conflicts until you delete them here")
 	if s.MirrorsBack && j.SourceID != "" && j.SourceID != j.Cluster.ID {
 		j.addf(KindLeftOut, "the target is not the cluster that the mirror was created for, "+

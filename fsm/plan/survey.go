@@ -32,7 +32,7 @@ type Survey struct {
 	Groups       []Group
 	Access       Access
 	Users        Users
-	// Undecided names the differences of a handback that need a decision, and UnusedDecisions the decisions without one.
+	// Undecided names the differences of a return that need a decision, and UnusedDecisions the decisions without one.
 	Undecided, UnusedDecisions []string
 
 	Failures []Failure
@@ -76,7 +76,7 @@ func (s *Survey) notChecked() []string {
 	return checks
 }
 
-// DescribeUndecided asks for decisions about the named differences of a handback.
+// DescribeUndecided asks for decisions about the named differences of a return.
 func DescribeUndecided(names []string) string {
 	return "these differences between the clusters need a decision with --keep-kagami NAME or --keep-target NAME: " +
 		messages.ShortList(names)
@@ -91,4 +91,17 @@ func (j *judge) decisions() {
 	if len(j.Undecided) > 0 {
 		j.addf(KindUndecided, "%s", DescribeUndecided(j.Undecided))
 	}
+}
+
+// Names returns the names of differences.
+func Names(differences []messages.Difference) (names []string) {
+	for _, d := range differences {
+		names = append(names, d.Name)
+	}
+	return names
+}
+
+// IsReturn reports whether the survey is about a new return or a running one.
+func (s *Survey) IsReturn() bool {
+	return s.Operation == Return || (s.Fed != nil && s.Fed.Return != nil)
 }

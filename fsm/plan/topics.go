@@ -109,7 +109,7 @@ func (j *judge) suitability(t *Topic) {
 
 // origin names the cluster on which the applications run.
 func (j *judge) origin() string {
-	if j.Operation == Handback {
+	if j.Operation == Return {
 		return "Kagami"
 	}
 	return "the source"

@@ -254,7 +254,7 @@ func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) []p
 		if t.Desired != messages.DesiredStopped {
 			continue
 		}
-		if t.Stop.Retired || t.Handback != "" || exempt(t.Name) {
+		if t.Stop.Retired || t.Returning != "" || exempt(t.Name) {
 			continue
 		}
 		byTime := here

@@ -122,10 +122,6 @@ type Report struct {
 	// Pending has the checks that the coordinator has not completed yet, so that findings may be missing.
 	Pending []Check    `json:",omitempty"`
 	Source  SourceKind `json:",omitempty"`
-	// Handback is the phase of the running handback, or empty.
-	Handback messages.HandbackPhase `json:",omitempty"`
-	// HandedBackTo is the address of the cluster to which a handback has moved all topics, if they are not mirrored from it.
-	HandedBackTo string `json:",omitempty"`
 	// Target is set if the mirror has had a target.
 	Target *Target `json:",omitempty"`
 	Return *Return `json:",omitempty"`

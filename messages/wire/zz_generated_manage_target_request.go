@@ -5,19 +5,16 @@ package wire
 import (
 	"context"
 
-	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ManageTargetRequest plans, controls or describes a handback into Apache Kafka, or a mirror's target. It is a Kagami extension.
+// ManageTargetRequest plans, controls or describes a mirror's standing target or its return. It is a Kagami extension.
 type ManageTargetRequest struct {
 	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The request as JSON. It may contain secrets.
 	Request []byte `json:"request"`
-	// Whether the request is about the mirror's target instead of its handback.
-	Target bool `json:"target"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -26,7 +23,6 @@ type ManageTargetRequest struct {
 // Default sets every field to its default.
 func (m *ManageTargetRequest) Default() {
 	m.Request = nil
-	m.Target = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -46,7 +42,6 @@ func NewPtrManageTargetRequest() *ManageTargetRequest {
 
 func (m *ManageTargetRequest) append(dst []byte, _ int16) []byte {
 	dst = appendBytes(dst, m.Request, true)
-	dst = kbin.AppendBool(dst, m.Target)
 
 	dst = appendUnknownTags(dst, &m.UnknownTags)
 
@@ -55,7 +50,6 @@ func (m *ManageTargetRequest) append(dst []byte, _ int16) []byte {
 
 func (m *ManageTargetRequest) read(r *reader, _ int16) {
 	m.Request = r.bytes(true)
-	m.Target = r.bool()
 
 	r.unknownTags(&m.UnknownTags)
 

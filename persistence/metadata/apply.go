@@ -114,7 +114,7 @@ func (b *builder) apply(offset int64, r Record) error {
 	case *wire.SettingOwnersRecord:
 		return b.setOwners(r)
 	case *wire.HandbackRecord:
-		return b.setHandback(r)
+		return b.convertHandback(r)
 	case *wire.TargetRecord:
 		return b.setTarget(r)
 	case *wire.TopicMoveRecord:

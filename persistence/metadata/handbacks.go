@@ -1,149 +1,39 @@
 package metadata
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
-	"slices"
 
 	"kagami/messages"
 	"kagami/messages/wire"
 )
 
-// Handback is a mirror's latest handback with its partitions.
-type Handback struct {
-	messages.Handback
-	Partitions map[messages.TopicPartition]messages.HandbackPartition
-}
-
-// Topic returns what the handback has stored about a topic, or the zero value if the topic is not
-// part of the handback.
-func (h *Handback) Topic(name string) messages.HandbackTopic {
-	at, found := slices.BinarySearchFunc(h.Topics, name, func(t messages.HandbackTopic, name string) int { return cmp.Compare(t.Name, name) })
-	if !found {
-		return messages.HandbackTopic{}
+// convertHandback applies a record in which earlier builds stored a return, with the same JSON names for the fields
+// that still matter. It lacks what a feed needs, so a return that had not ended counts as removed by force. Its write
+// fence was the config mirror.write.fence, which stays.
+func (b *builder) convertHandback(r *wire.HandbackRecord) error {
+	converted := &wire.TargetRecord{MirrorName: r.MirrorName, Return: true, Partition: r.Partition}
+	if r.Handback == nil {
+		return b.setTarget(converted)
 	}
-	return h.Topics[at]
-}
-
-// SortedPartitions returns the partitions, ordered by topic and number.
-func (h *Handback) SortedPartitions() []messages.HandbackPartition {
-	return slices.SortedFunc(maps.Values(h.Partitions), func(a, b messages.HandbackPartition) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
-}
-
-// Report returns a report without the progress that only a running handback knows.
-func (h *Handback) Report() messages.HandbackReport {
-	report := messages.HandbackReport{Handback: h.Handback, Node: messages.NoNode}
-	state := messages.PartitionWaiting
-	if h.Phase.Ended() && !h.Abandoned {
-		state = messages.PartitionLeft
+	var old struct {
+		messages.Target
+		Released bool
 	}
-	for _, p := range h.SortedPartitions() {
-		report.Partitions = append(report.Partitions, messages.HandbackProgress{
-			HandbackPartition: p, State: state, LocalStart: messages.NoOffset, LocalEnd: messages.NoOffset, Copied: messages.NoOffset,
-		})
+	if err := json.Unmarshal([]byte(*r.Handback), &old); err != nil {
+		return fmt.Errorf("%w: handback of mirror %s: %w", ErrBadRecord, r.MirrorName, err)
 	}
-	return report
-}
-
-// Handback returns a mirror's latest handback, which may have ended, or nil if there is none.
-func (i *Image) Handback(mirror string) *Handback { return i.handbacks[mirror] }
-
-// Handbacks returns the latest handback of each mirror, ordered by mirror name.
-func (i *Image) Handbacks() []*Handback {
-	return slices.SortedFunc(maps.Values(i.handbacks), func(a, b *Handback) int { return cmp.Compare(a.Mirror, b.Mirror) })
-}
-
-// HandbackRecord returns the record that stores h, which event led to.
-func HandbackRecord(event messages.HandbackEvent, h messages.Handback) *wire.HandbackRecord {
-	r := RemoveHandbackRecord(h.Mirror)
-	r.Event, r.Handback = string(event), encodeJSON(h)
-	return r
-}
-
-// HandbackPartitionRecord returns the record that stores p, which event led to.
-func HandbackPartitionRecord(mirror string, event messages.HandbackEvent, p messages.HandbackPartition) *wire.HandbackRecord {
-	r := RemoveHandbackRecord(mirror)
-	r.Event, r.Partition = string(event), encodeJSON(p)
-	return r
-}
-
-// RemoveHandbackRecord returns the record that removes a mirror's handback.
-func RemoveHandbackRecord(mirror string) *wire.HandbackRecord {
-	r := wire.NewPtrHandbackRecord()
-	r.MirrorName = mirror
-	return r
-}
-
-func encodeJSON(v any) *string {
-	b, _ := json.Marshal(v) // the handback types contain nothing that JSON cannot represent
-	return new(string(b))
-}
-
-func (b *builder) setHandback(r *wire.HandbackRecord) error {
-	if !b.delta.Handbacks {
-		b.img.handbacks, b.delta.Handbacks = maps.Collect(maps.All(b.img.handbacks)), true
+	t := old.Target
+	t.Return = &messages.Return{}
+	if t.Phase != messages.TargetFinished {
+		t.Abandoned = t.Abandoned || t.Phase != "ABORTED"
+		t.Phase = messages.TargetRemoved
 	}
-	h := b.img.handbacks[r.MirrorName]
-	if h != nil && h == b.old.handbacks[r.MirrorName] {
-		h = &Handback{Handback: h.Handback, Partitions: maps.Clone(h.Partitions)}
-	}
-	switch {
-	case r.Handback != nil:
-		var stored messages.Handback
-		if err := json.Unmarshal([]byte(*r.Handback), &stored); err != nil {
-			return fmt.Errorf("%w: handback of mirror %s: %w", ErrBadRecord, r.MirrorName, err)
-		}
-		if h == nil || h.ID != stored.ID {
-			h = &Handback{Partitions: map[messages.TopicPartition]messages.HandbackPartition{}}
-		}
-		h.Handback = stored
-		if err := b.markHandbackTopics(stored); err != nil {
-			return err
-		}
-	case r.Partition == nil:
-		delete(b.img.handbacks, r.MirrorName)
-		return nil
-	case h == nil:
-		return fmt.Errorf("%w: partition of a handback of mirror %s, which has none", ErrBadRecord, r.MirrorName)
-	default:
-		var p messages.HandbackPartition
-		if err := json.Unmarshal([]byte(*r.Partition), &p); err != nil {
-			return fmt.Errorf("%w: handback of mirror %s: %w", ErrBadRecord, r.MirrorName, err)
-		}
-		h.Partitions[p.TopicPartition()] = p
-	}
-	b.img.handbacks[r.MirrorName] = h
-	return nil
-}
-
-// markHandbackTopics derives [Topic.Handback] from h. A handback keeps its topics until they have ended, and is removed
-// or replaced only after it has ended.
-func (b *builder) markHandbackTopics(h messages.Handback) error {
-	for _, planned := range h.Topics {
-		from, to := "", h.Mirror
-		if h.Phase.Ended() {
-			from, to = to, from
-		}
-		if old := b.img.topics[planned.Name]; old != nil && old.Handback == from {
-			t, err := b.mutableTopic(old.ID, false)
-			if err != nil {
-				return err
-			}
-			t.Handback = to
+	for i := range t.Topics {
+		if old.Released {
+			t.Topics[i].Stage = messages.TargetReleasing
 		}
 	}
-	return nil
-}
-
-func (i *Image) emitHandbackRecords(add func(Record)) {
-	for _, h := range i.Handbacks() {
-		add(HandbackRecord("", h.Handback))
-		for _, p := range h.SortedPartitions() {
-			add(HandbackPartitionRecord(h.Mirror, "", p))
-		}
-	}
+	converted.Target = encodeJSON(t)
+	return b.setTarget(converted)
 }

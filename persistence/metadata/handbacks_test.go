@@ -6,20 +6,25 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
-func TestSnapshotKeepsOnlyTheLatestHandback(t *testing.T) {
-	kept := messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "b"}, End: 7}
-	applied, err := EmptyImage().Apply(0, []Record{
-		HandbackRecord("start", messages.Handback{Mirror: "m", ID: "1"}), HandbackPartitionRecord("m", "start", messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "a"}}),
-		HandbackRecord("start", messages.Handback{Mirror: "m", ID: "2"}), HandbackPartitionRecord("m", "joined", kept),
-		HandbackRecord("finish", messages.Handback{Mirror: "m", ID: "2", Phase: messages.HandbackVerifying}),
-	})
-	require.NoError(t, err)
-	var snapshot []Record
-	applied.New.emitRecords(func(r Record) { snapshot = append(snapshot, r) })
-	restored, err := EmptyImage().Apply(0, snapshot)
-	require.NoError(t, err)
-	require.Equal(t, messages.HandbackVerifying, restored.New.Handback("m").Phase)
-	require.Equal(t, []messages.HandbackPartition{kept}, restored.New.Handback("m").SortedPartitions())
+func TestHandbackOfAnEarlierBuildBecomesAReturnThatHasEnded(t *testing.T) {
+	for phase, wantAbandoned := range map[string]bool{"FINISHED": false, "ABORTED": false, "RELEASING": true} {
+		stored := `{"mirror":"m","id":"2","phase":"` + phase + `","target":"a:9092","released":true,` +
+			`"topics":[{"name":"t","partitions":1,"adopt":{"retention.ms":"-1"},"restore":{"retention.ms":null}}]}`
+		image := restoreFromSnapshot(t, func(messages.TopicID) []Record {
+			return []Record{
+				TargetRecord(messages.Target{Mirror: "m", ID: "1"}),
+				&wire.HandbackRecord{MirrorName: "m", Handback: &stored},
+				&wire.HandbackRecord{MirrorName: "m", Partition: new(`{"topic":"t","partition":0,"copyFrom":7,"end":-1}`)},
+			}
+		})
+		converted := image.Return("m")
+		require.False(t, converted.Runs(), phase)
+		require.Equal(t, wantAbandoned, converted.Abandoned, phase)
+		require.Equal(t, messages.ReturnReleasing, converted.Step(), phase)
+		require.EqualValues(t, 7, converted.Partitions[messages.TopicPartition{Topic: "t"}].CopyFrom, phase)
+		require.Equal(t, "1", image.Target("m").ID, phase)
+	}
 }

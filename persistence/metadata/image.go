@@ -25,7 +25,6 @@ type Image struct {
 	byID         map[messages.TopicID]*Topic
 	sorted       []*Topic // all topics, sorted by name
 	mirrors      []*Mirror
-	handbacks    map[string]*Handback // by mirror name
 	targets      map[targetKey]*Target
 	// initialMirrors has the sorted names of the mirrors that nodes were started with, including deleted ones.
 	initialMirrors []string
@@ -59,8 +58,6 @@ type Topic struct {
 	Start TopicStart
 	Sync  ConfigSync
 	Stop  messages.TopicStop // zero unless the topic is stopped
-	// Handback names the mirror whose running handback includes the topic. It is derived from that handback.
-	Handback string
 	// Returning names the mirror whose return includes the topic and has not ended. It is derived from that return.
 	Returning string
 	// Fed is set while the mirror's target follows the topic. It is derived from that target.
@@ -346,8 +343,6 @@ type Delta struct {
 	Groups, Quotas, ClientMetrics bool
 	// ACLs is true if an ACL changed.
 	ACLs bool
-	// Handbacks is true if a handback or one of its partitions changed.
-	Handbacks bool
 	// Targets is true if anything that is stored about a target changed.
 	Targets bool
 	// Secrets is true if a secret, such as a password, was set or removed. Rekeyed is true if a

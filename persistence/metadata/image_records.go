@@ -64,9 +64,13 @@ func (i *Image) emitRecords(add func(Record)) {
 	for _, s := range slices.SortedFunc(maps.Keys(i.owners), messages.Setting.Compare) {
 		add(OwnersRecord(s, i.owners[s]))
 	}
-	i.emitHandbackRecords(add)
-	for _, m := range i.mirrors {
-		for _, t := range i.Targets(m.Name) {
+	var mirrors []string
+	for key := range i.targets {
+		mirrors = append(mirrors, key.mirror)
+	}
+	slices.Sort(mirrors)
+	for _, mirror := range slices.Compact(mirrors) {
+		for _, t := range i.Targets(mirror) {
 			emitTargetRecords(add, t)
 		}
 	}

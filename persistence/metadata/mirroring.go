@@ -20,7 +20,7 @@ type TopicStart struct {
 	// empty if that start created the topic.
 	Principal     string
 	Forced        bool // the latest start may truncate records that the source does not have
-	AfterHandback bool // a finished handback made the latest start
+	AfterHandback bool // the latest start followed a return
 	// OffsetsPending is set from the start of an existing topic until its group offsets have been copied,
 	// and is otherwise 0. Its value is different for each start.
 	OffsetsPending int64

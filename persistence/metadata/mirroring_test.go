@@ -60,17 +60,19 @@ func TestSnapshotKeepsATopicsStop(t *testing.T) {
 	}
 }
 
-func TestTopicIsInAHandbackUntilThatEnds(t *testing.T) {
-	handback := func(mirror string, phase messages.HandbackPhase) Record {
-		return HandbackRecord("", messages.Handback{Mirror: mirror, Phase: phase, Topics: []messages.HandbackTopic{{Name: "t"}}})
+func TestTopicIsInAReturnUntilThatEnds(t *testing.T) {
+	returnOf := func(mirror string, phase messages.TargetPhase) Record {
+		return TargetRecord(messages.Target{
+			Mirror: mirror, Phase: phase, Return: &messages.Return{}, Topics: []messages.TargetTopic{{Name: "t"}},
+		})
 	}
-	started, finished := handback("m", messages.HandbackPreparing), handback("m", messages.HandbackFinished)
+	started, finished := returnOf("m", messages.TargetFeeding), returnOf("m", messages.TargetFinished)
 	for want, records := range map[string][]Record{
 		"m": {started},
 		"":  {started, finished},
-		"a": {started, finished, handback("a", messages.HandbackPreparing)},
+		"a": {started, finished, returnOf("a", messages.TargetFeeding)},
 	} {
-		require.Equal(t, want, restoreFromSnapshot(t, func(messages.TopicID) []Record { return records }).Topic("t").Handback)
+		require.Equal(t, want, restoreFromSnapshot(t, func(messages.TopicID) []Record { return records }).Topic("t").Returning)
 	}
 }
 

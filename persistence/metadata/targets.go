@@ -67,6 +67,12 @@ func (t *Target) Runs() bool { return t != nil && !t.Phase.Ended() }
 // HasReturned reports whether a topic is read-only here, because the return t has moved it and has ended. t may be nil.
 func (t *Target) HasReturned(local *Topic) bool { return t != nil && t.Phase.Ended() && t.Moves(local) }
 
+// IsSource reports whether t is the source of m, or has its address.
+func (t *Target) IsSource(m *Mirror) bool {
+	named := &Mirror{Configs: map[string]string{config.BootstrapServers: t.Address}}
+	return t.ClusterID == m.Configs[config.MirrorSourceClusterID] || m.SharesSourceWith(named)
+}
+
 // Partition returns what is stored about a partition. The result has its topic and number even if nothing is stored.
 func (t *Target) Partition(tp messages.TopicPartition) messages.TargetPartition {
 	p := t.Partitions[tp]
@@ -364,4 +370,9 @@ func emitTargetRecords(add func(Record), t *Target) {
 	for _, c := range slices.SortedFunc(maps.Keys(t.Copies), messages.TargetCopy.Compare) {
 		add(TargetCopyRecord(t.Mirror, messages.CopyChange{TargetCopy: c, State: t.Copies[c]}))
 	}
+}
+
+func encodeJSON(v any) *string {
+	b, _ := json.Marshal(v) // the stored types contain nothing that JSON cannot represent
+	return new(string(b))
 }

@@ -57,7 +57,6 @@ var mayImport = map[string]string{
 	"actors/placement":     "actors/controller cluster persistence/metadata",
 	"actors/guest":         "actors/controller cluster fetch fsm/logstart fsm/plan persistence",
 	"actors/target":        "actors/controller actors/guest cluster fetch fsm persistence",
-	"actors/handback":      "actors/controller actors/guest actors/target cluster fetch fsm persistence",
 	"actors/mirrorservice": "actors cluster fetch fsm persistence",
 
 	"actors/mirror/access":    "actors/mirror/syncrun fetch persistence/metadata",

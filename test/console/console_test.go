@@ -232,7 +232,7 @@ func TestConsoleKeepsChartsAcrossARestartAndShowsTheConsistentPoint(t *testing.T
 func TestConsoleShowsStuckHandback(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
-	p.StoreStuckHandback("secret")
+	p.StoreStuckReturn("secret")
 	b := openBrowser(t, p.Dst.AdminURL())
 	b.awaitText(".handback .badge.bad", "PREPARING")
 	b.awaitSituation("Handing back", "kagami handback status")

@@ -19,7 +19,7 @@ import (
 // if the destination has an unrelated topic of the same name.
 func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	t.Parallel()
-	const line = "the source does not support KIP-1279; to fail back into it, use kagami handback"
+	const line = "the source does not support KIP-1279; to fail back into it, use kagami reverse"
 	w := newFixture(t, NodeOptions{})
 	const topic, foreign = "oneway", "oneway-foreign"
 	w.createTopic(topic, 2, 1)

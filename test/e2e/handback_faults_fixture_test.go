@@ -211,7 +211,11 @@ func (w *faultyHandback) request(req messages.TargetRequest) {
 
 func (w *faultyHandback) begin(throttle int64) {
 	w.t.Helper()
-	w.request(messages.TargetRequest{Action: messages.TargetAdd, Reverse: &messages.ReverseOptions{Topics: w.topics}, Adopt: w.topics, ThrottleBytes: throttle, AcceptRisks: []string{"no-cordon"}})
+	w.request(messages.TargetRequest{
+		Action: messages.TargetAdd, Reverse: &messages.ReverseOptions{Topics: w.topics}, Adopt: w.topics,
+		ThrottleBytes: throttle, AcceptRisks: []string{"no-cordon"},
+		LockOutWriters: true, // the plan would wait for the writer of the tail to stay silent
+	})
 }
 
 func (w *faultyHandback) unthrottle() {
@@ -271,11 +275,11 @@ func (w *faultyHandback) requireFinished() {
 }
 
 // restart starts the node again. The node kills itself at the fault point kill, unless that is empty,
-// and blocks at the fault points hold until release is called. Both omit the prefix "handback.".
+// and blocks at the fault points hold until release is called. Both omit the prefix "return.".
 func (w *faultyHandback) restart(kill string, hold ...string) {
 	w.t.Helper()
 	require.NoError(w.t, errors.Join(w.node.Kill9(), os.RemoveAll(w.fifo), syscall.Mkfifo(w.fifo, 0o600), os.WriteFile(w.visits, nil, 0o600)))
-	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=handback."+kill, "KAGAMI_FAULT_HOLD=handback."+strings.Join(hold, ",handback.")+"="+w.fifo)
+	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=return."+kill, "KAGAMI_FAULT_HOLD=return."+strings.Join(hold, ",return.")+"="+w.fifo)
 	err := w.node.Start(w.ctx)
 	if kill == "" { // Otherwise the node may die before it is ready.
 		require.NoError(w.t, err)
@@ -292,7 +296,7 @@ func (w *faultyHandback) release() {
 func (w *faultyHandback) awaitPoint(point string) {
 	w.t.Helper()
 	testkit.Await(w.t, "fault point "+point, func() error {
-		if visits, err := os.ReadFile(w.visits); err == nil && bytes.Contains(visits, []byte("handback."+point+":")) {
+		if visits, err := os.ReadFile(w.visits); err == nil && bytes.Contains(visits, []byte("return."+point+":")) {
 			return nil
 		}
 		ctx, cancel := context.WithTimeout(w.ctx, time.Second)
@@ -421,6 +425,7 @@ func (w *faultyHandback) cleanUpByHand(report messages.TargetReport) {
 func (w *faultyHandback) unlockByHand() {
 	w.t.Helper()
 	_, err := JavaTool(w.ctx, kafka.Configs, "--bootstrap-server", w.source.Bootstrap(), "--alter", "--topic", w.name,
-		"--delete-config", "max.message.bytes,compression.type,min.insync.replicas,unclean.leader.election.enable")
+		"--delete-config", "max.message.bytes,compression.type,min.insync.replicas,unclean.leader.election.enable,"+
+			"retention.ms,retention.bytes,min.compaction.lag.ms,max.compaction.lag.ms")
 	require.NoError(w.t, err)
 }

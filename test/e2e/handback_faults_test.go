@@ -320,7 +320,7 @@ func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
 
 	w.restart("")
 	report := w.await("a problem or the copy", func(r messages.TargetReport) bool {
-		return strings.Contains(r.Problem, "has new records") || r.Ready
+		return strings.Contains(r.Problem, "was unlocked") || r.Ready
 	})
 	require.False(t, report.Ready)
 	require.NoError(t, write(), "the resumed handback must not lock the topic")

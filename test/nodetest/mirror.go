@@ -66,27 +66,26 @@ func (p *Pair) RestartDestination() {
 	p.Mirrors, p.DstClient, _ = Connect(p.T, p.Dst.Kafka())
 }
 
-// StoreStuckHandback fails over topic "t" and stores a handback of that topic, whose target is
-// unreachable. The handback's settings contain password.
-func (p *Pair) StoreStuckHandback(password string) {
+// StoreStuckReturn fails over topic "t" and stores a return of that topic, whose target is
+// unreachable. The return's settings contain password.
+func (p *Pair) StoreStuckReturn(password string) {
 	p.T.Helper()
 	StopTopics(p.T, p.Mirrors, "t")
 	const target = "127.0.0.1:1"
-	cmd := messages.StartHandback{
-		Handback: messages.Handback{
-			Mirror: "m", ID: "1", Target: target, TargetClusterID: "target", Controllers: []string{target},
+	cmd := messages.StartTarget{
+		Target: messages.Target{
+			Mirror: "m", ID: "1", Address: target, ClusterID: "target", Controllers: []string{target},
 			Guest:  messages.Guest{BrokerID: 1000, Listener: "PLAINTEXT", Protocol: "PLAINTEXT"},
-			Topics: []messages.HandbackTopic{{Name: "t", Partitions: 2}},
+			Topics: []messages.TargetTopic{{Name: "t", CreatedAt: p.Dst.Store.Image().Topic("t").CreatedAt}},
+			Return: &messages.Return{},
 		},
 		Settings: map[string]string{"bootstrap.servers": target, "ssl.key.password": password},
 	}
-	for i := range int32(2) {
-		cmd.Partitions = append(cmd.Partitions, messages.HandbackPartition{TargetPartition: messages.TargetPartition{Topic: "t", Partition: i}, Replicas: []int32{1, 2}, End: messages.NoOffset})
-	}
 	out := p.Dst.Controller.Submit(p.T.Context(), messages.Requester{Principal: "User:ops"}, cmd)
 	require.NoError(p.T, out.Err)
-	testkit.Await(p.T, "the handback is stored", func() error {
-		_, err := p.Mirrors.Handback(p.T.Context(), messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
+	testkit.Await(p.T, "the return is stored", func() error {
+		status := messages.TargetRequest{Action: messages.TargetStatus, Mirror: "m", Return: true}
+		_, err := p.Mirrors.Target(p.T.Context(), status)
 		return err
 	})
 }

@@ -40,7 +40,7 @@ func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string
 	return topic
 }
 
-const oneWay = "the source does not support KIP-1279; to fail back into it, use kagami handback"
+const oneWay = "the source does not support KIP-1279; to fail back into it, use kagami reverse"
 
 // The source's log is unrelated to the local one, and the source does not report where the two
 // diverge (the last mirror epoch). A start must then be rejected unless --force allows it to

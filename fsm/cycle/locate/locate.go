@@ -66,7 +66,7 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 		p.Facts |= cycle.Aborting.If(!back.Feeds())
 	case target != nil && target.Moves(t):
 		p.State = afterMove(target, t)
-	case back.HasReturned(t) && leadsToSource(back, m):
+	case back.HasReturned(t) && back.IsSource(m):
 		p.State = cycle.Returned
 	case !t.Move.IsZero():
 		p.State = cycle.Elsewhere
@@ -125,9 +125,4 @@ func afterMove(target *metadata.Target, t *metadata.Topic) cycle.State {
 		return cycle.Releasing
 	}
 	return cycle.Moving
-}
-
-// leadsToSource reports whether a return goes to the mirror's source, or to a cluster that was rebuilt at its address.
-func leadsToSource(back *metadata.Target, m *metadata.Mirror) bool {
-	return back.ClusterID == m.Configs[config.MirrorSourceClusterID] || back.Address == m.Configs[config.BootstrapServers]
 }

@@ -1,9 +1,6 @@
 package feed
 
-// A handback uses a feed to take, serve, verify and leave its partitions, all of which are adopted. The handback itself
-// creates and unlocks the topics, and copies the group offsets. It presents itself to the feed as a target that is
-// being fed for as long as the guest must lead, and afterwards as a target that is being removed. See
-// docs/design/handback.md.
+// This file measures how much of a return the target has, and reads all of it back.
 
 import (
 	"cmp"
@@ -12,7 +9,6 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
 )
 
@@ -22,16 +18,11 @@ const (
 	verifiedWithin = 3 * time.Second
 	// readsMax limits the partitions that are read back at once.
 	readsMax = 8
+	// readyWithin is how far the target may be behind, in time, to count as caught up.
+	readyWithin = 10 * time.Second
 )
 
-// NewHandback returns a feed for a handback.
-func NewHandback() *Feed {
-	f := New()
-	f.handback = true
-	return f
-}
-
-// Copy is the state of one partition in a handback. Offsets that are unknown are NoOffset.
+// Copy is the state of one partition in a return. Offsets that are unknown are NoOffset.
 type Copy struct {
 	State                PartitionState
 	LocalStart, LocalEnd int64
@@ -43,7 +34,7 @@ type Copy struct {
 	// IsClose means that the verification keeps up: it reaches the local log end within verifiedWithin, or with a
 	// single read.
 	IsClose bool
-	// Problem says what the partition is waiting for. Failure says why the handback cannot finish.
+	// Problem says what the partition is waiting for. Failure says why the return cannot finish.
 	Problem, Failure error
 }
 
@@ -74,21 +65,7 @@ func (c *pace) isQuick(copied int64, now time.Time) bool {
 	return now.Sub(c.goalAt) <= verifiedWithin || c.reads <= 1 && copied >= c.goal
 }
 
-func (p *pass) decideHandback() {
-	p.observeView()
-	p.sortTopics()
-	p.startGuest()
-	r := &requests{}
-	p.stepPartitions(r)
-	p.giveBackStrays(r)
-	p.send(r)
-	p.syncConfigs()
-	p.passLogStarts()
-	p.verifyAll()
-	p.left = !p.Stored.Feeds() && p.hasLeftAll() && p.stopGuest()
-}
-
-// passLogStarts passes the local log start offsets on to the target. A handback needs no sync cycle for this, because
+// passLogStarts passes the local log start offsets on to the target. A return needs no sync cycle for this, because
 // the target gets no group offsets until the end.
 func (p *pass) passLogStarts() {
 	for t := range p.topicsThat(topic.isFollowed) {
@@ -100,8 +77,11 @@ func (p *pass) passLogStarts() {
 	}
 }
 
-// verifyAll reads all partitions back in turn.
+// verifyAll reads all partitions back in turn, once the switchover has been requested.
 func (p *pass) verifyAll() {
+	if !p.Stored.Return.SwitchesOver {
+		return
+	}
 	v, reading := &p.verifier, 0
 	for _, part := range p.partitions {
 		if part.readBack.pace.reading {
@@ -116,40 +96,44 @@ func (p *pass) verifyAll() {
 	for ; len(v.queue) > 0 && reading < readsMax; v.queue = v.queue[1:] {
 		tp := v.queue[0]
 		c := &p.partition(p.View.Partitions[tp]).readBack.pace
-		if p.logs.Of[tp].Verifies && !c.reading && !p.Now.Before(c.notBefore) && p.verifyPartition(tp, laneNone) {
+		if !c.reading && !p.Now.Before(c.notBefore) && p.verifyPartition(tp, laneNone) {
 			reading++
 		}
 	}
 }
 
-// hasLeftAll reports whether the guest has left all partitions. It is false until the view shows the effect of earlier
-// requests, which could still add the guest to a partition or set a lock.
-func (p *pass) hasLeftAll() bool {
-	for _, l := range []lane{lanePlace, laneConfigs} {
-		if p.lanes[l].busy || p.ViewAt.Before(p.lanes[l].notBefore) {
+// measureCopies sets p.copies, and notes when the target has caught up. Applications keep writing, so it repeatedly
+// takes the local log ends as a goal, and waits until the target has reached them.
+func (p *pass) measureCopies() {
+	r := &p.returning
+	if r.goal == nil || len(r.goal.Of) < len(p.logs.Of) {
+		r.goal = p.logs
+	}
+	p.copies = map[messages.TopicPartition]Copy{}
+	hasReached := true
+	for _, t := range p.topics {
+		isHealthy := t.isFollowed() && t.isLocked() && p.hasEnoughInSync(t)
+		for tp := range t.partitions {
+			c := p.describeCopy(t, tp, isHealthy && p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime)
+			p.copies[tp] = c
+			goal, known := r.goal.Of[tp]
+			hasGoal := known && c.Copied >= min(goal.End, c.LocalEnd)
+			hasReached = hasReached && isHealthy && hasGoal
+		}
+	}
+	if hasReached {
+		r.caughtUpAt = r.goal.Began
+		r.goal = p.logs
+	}
+}
+
+func (p *pass) allCopies(holds func(messages.TopicPartition, Copy) bool) bool {
+	for tp, c := range p.copies {
+		if !holds(tp, c) {
 			return false
 		}
 	}
-	isAssigned := func(now kraft.Partition) bool {
-		_, removable := p.View.Removal(now, p.guestID)
-		return p.topic(now.Topic).isOurs() && removable && !p.dependsOnGuest(now)
-	}
-	return !slices.ContainsFunc(p.assigned, isAssigned) && !slices.ContainsFunc(p.topics, func(t topic) bool { return t.isManaged() && !p.hasLeft(t) })
-}
-
-func (p *pass) describeHandback() (s Status) {
-	if !p.blind {
-		s.Copies, s.Left = map[messages.TopicPartition]Copy{}, p.left
-		for _, t := range p.topics {
-			isSafe := t.isFollowed() && t.isLocked() && p.hasEnoughInSync(t) && p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime
-			for tp := range t.partitions {
-				s.Copies[tp] = p.describeCopy(t, tp, isSafe)
-			}
-		}
-		s.Findings = p.describeGuest()
-	}
-	s.Problem, _ = p.describeProblems()
-	return s
+	return true
 }
 
 func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Copy {
@@ -159,6 +143,14 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 		c.LocalStart, c.LocalEnd = log.Start, log.End
 	}
 	switch {
+	case t.state == TopicReleased:
+		return c
+	case t.state == TopicBlocked:
+		c.Failure = errors.New("someone else has created the topic on the target")
+		return c
+	case t.stored.TargetID.IsZero(), t.isOurs() && tp.Partition >= t.there.Partitions:
+		c.State = PartitionWaiting
+		return c
 	case !t.isOurs():
 		c.Failure = errors.New("the topic was deleted on the target")
 		return c
@@ -178,7 +170,7 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 		return c
 	}
 	c.Copied = copied
-	if !log.Verifies {
+	if !p.Stored.Return.SwitchesOver {
 		return c
 	}
 	c.Verified, c.IsSafe = min(r.next, copied), isSafe && cmp.Or(part.problem, c.Failure) == nil

@@ -1,4 +1,4 @@
-package handback
+package target
 
 import (
 	"maps"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -22,67 +23,60 @@ func configsOf(pairs string) map[string]string {
 	return out
 }
 
-func compareTopic(ours, theirs string, decisions messages.HandbackDecisions) (messages.HandbackTopic, []messages.HandbackDifference) {
-	topic := messages.HandbackTopic{Name: "t"}
+func compareTopic(ours, theirs string, decisions messages.Decisions) (messages.AdoptedTopic, []messages.Difference) {
+	topic := messages.AdoptedTopic{Name: "t"}
 	differences := compareConfigs(&topic, config.TopicValues(configsOf(ours), nil), configsOf(ours), fetch.TopicConfigs{Overrides: configsOf(theirs)}, decisions)
-	topic.Interim = interimFor(differences)
+	prepareCopy(&topic, differences)
 	return topic, differences
 }
 
 func TestConfigsThatDeleteOrRejectRecordsNeedADecision(t *testing.T) {
-	const noCompaction = " min.compaction.lag.ms=9223372036854775807 max.compaction.lag.ms=9223372036854775807"
 	for _, tc := range []struct {
 		key, ours, theirs string
 		harmful           bool
 		interim           string // if this cluster's value is chosen
+		refills           bool
 	}{
-		{"retention.ms", "604800000", "60000", true, "retention.ms=604800000"},
-		{"retention.ms", "-1", "60000", true, "retention.ms=-1"},
-		{"retention.ms", "60000", "-1", false, ""},
-		{"retention.ms", "60000", "unreadable", true, "retention.ms=60000"},
-		{"retention.bytes", "-1", "1000", true, "retention.bytes=-1"},
-		{"cleanup.policy", "compact", "delete", true, "retention.ms=-1 retention.bytes=-1" + noCompaction},
-		{"cleanup.policy", "delete", "compact,delete", true, noCompaction},
-		{"cleanup.policy", "compact,delete", "compact", false, ""},
-		{"delete.retention.ms", "1000", "10", true, noCompaction},
-		{"min.compaction.lag.ms", "1000", "0", true, noCompaction},
-		{"max.message.bytes", "8000000", "1048588", true, ""},
-		{"max.message.bytes", "1000", "1048588", false, ""},
-		{"segment.bytes", "1073741824", "1048576", true, "segment.bytes=1073741824"},
-		{"segment.bytes", "1073741824", "10485760", false, ""},
-		{"message.timestamp.before.max.ms", "9223372036854775807", "1000", true, ""},
-		{"message.timestamp.after.max.ms", "3600000", "9223372036854775807", false, ""},
-		{"message.timestamp.type", "LogAppendTime", "CreateTime", true, ""},
-		{"min.insync.replicas", "1", "2", false, ""},
+		{"retention.ms", "604800000", "60000", true, "", true},
+		{"retention.ms", "-1", "60000", true, "", true},
+		{"retention.ms", "60000", "-1", false, "", false},
+		{"retention.ms", "60000", "unreadable", true, "", true},
+		{"retention.bytes", "-1", "1000", true, "", true},
+		{"cleanup.policy", "compact", "delete", true, "", true},
+		{"cleanup.policy", "delete", "compact,delete", true, "", false},
+		{"cleanup.policy", "compact,delete", "compact", false, "", false},
+		{"delete.retention.ms", "1000", "10", true, "", false},
+		{"min.compaction.lag.ms", "1000", "0", true, "", false},
+		{"max.message.bytes", "8000000", "1048588", true, "", false},
+		{"max.message.bytes", "1000", "1048588", false, "", false},
+		{"segment.bytes", "1073741824", "1048576", true, "segment.bytes=1073741824", false},
+		{"segment.bytes", "1073741824", "10485760", false, "", false},
+		{"message.timestamp.before.max.ms", "9223372036854775807", "1000", true, "", false},
+		{"message.timestamp.after.max.ms", "3600000", "9223372036854775807", false, "", false},
+		{"message.timestamp.type", "LogAppendTime", "CreateTime", true, "", false},
+		{"min.insync.replicas", "1", "2", false, "", false},
 	} {
 		ours, theirs := tc.key+"="+tc.ours, tc.key+"="+tc.theirs
 		t.Run(ours+" "+tc.theirs, func(t *testing.T) {
 			topic, differences := compareTopic(ours, theirs, nil)
 			require.Len(t, differences, 1)
 			require.Equal(t, tc.harmful, len(undecided(differences)) == 1)
-			require.Empty(t, topic.Adopt)
+			require.Empty(t, topic.Decided)
 
-			topic, _ = compareTopic(ours, theirs, messages.HandbackDecisions{"*/*": messages.KeepKagami})
-			require.Equal(t, tc.harmful, len(topic.Adopt) == 1, "a pattern decides only what needs a decision")
+			topic, _ = compareTopic(ours, theirs, messages.Decisions{"*/*": messages.KeepKagami})
+			require.Equal(t, tc.harmful, len(topic.Decided) == 1, "a pattern decides only what needs a decision")
 
-			topic, differences = compareTopic(ours, theirs, messages.HandbackDecisions{"t/" + tc.key: messages.KeepKagami, "*/*": messages.KeepTarget})
-			require.Empty(t, undecided(withoutLateDecisions(topic, differences)))
-			require.Equal(t, configsOf(ours), topic.Adopt)
-			require.Equal(t, configsOf(tc.interim), topic.Interim)
+			topic, differences = compareTopic(ours, theirs, messages.Decisions{"t/" + tc.key: messages.KeepKagami, "*/*": messages.KeepTarget})
+			require.Empty(t, undecided(differences))
+			require.Equal(t, configsOf(ours), topic.Decided)
+			require.Equal(t, configsOf(tc.interim), maps.Collect(maps.All(topic.Interim)))
+			require.Equal(t, tc.refills, topic.Refills)
 		})
 	}
 	_, differences := compareTopic("cleanup.policy=compact,delete min.cleanable.dirty.ratio=0", "cleanup.policy=delete,compact min.cleanable.dirty.ratio=0.0", nil)
 	require.Empty(t, differences)
-	_, differences = compareTopic("retention.ms=2", "retention.ms=1", messages.HandbackDecisions{"t/*": messages.KeepKagami, "*/retention.ms": messages.KeepTarget})
+	_, differences = compareTopic("retention.ms=2", "retention.ms=1", messages.Decisions{"t/*": messages.KeepKagami, "*/retention.ms": messages.KeepTarget})
 	require.Len(t, undecided(differences), 1, "patterns that contradict each other decide nothing")
-}
-
-func TestRetentionCannotBeRaisedAfterTheCopyHasBegun(t *testing.T) {
-	planned, _ := compareTopic("retention.ms=1", "retention.ms=1", nil)
-	for side, wantOpen := range map[messages.HandbackSide]int{messages.KeepKagami: 1, messages.KeepTarget: 0} {
-		_, differences := compareTopic("retention.ms=2 max.message.bytes=2", "retention.ms=1 max.message.bytes=1", messages.HandbackDecisions{"*/*": side})
-		require.Len(t, undecided(withoutLateDecisions(planned, differences)), wantOpen)
-	}
 }
 
 // allow returns an ACL on a topic. A trailing "-" makes the name a prefix.
@@ -117,18 +111,18 @@ func TestNoACLTakesAccessAwayUnlessAcceptedByName(t *testing.T) {
 		{"DENY", deny, allow("*", "old"), false, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			compare := func(decisions messages.HandbackDecisions) aclChanges {
+			compare := func(decisions messages.Decisions) aclChanges {
 				return aclComparison{
-					Handback: messages.Handback{CopyACLs: true, Decisions: decisions}, mayAllowEveryone: tc.open, mirrored: func(messages.ACL) bool { return true },
+					Return: messages.Return{CopyACLs: true, Decisions: decisions}, mayAllowEveryone: tc.open, mirrored: func(messages.ACL) bool { return true },
 					ours: []metadata.StoredACL{{ACL: tc.ours}, {ACL: tc.theirs}}, theirs: []messages.ACL{tc.theirs},
 				}.compare()
 			}
-			for _, decisions := range []messages.HandbackDecisions{nil, {"acl-*": messages.KeepKagami}} {
+			for _, decisions := range []messages.Decisions{nil, {"acl-*": messages.KeepKagami}} {
 				require.Equal(t, tc.unsafe, len(undecided(compare(decisions).differences)) == 1)
 				require.Equal(t, tc.unsafe, len(compare(decisions).create) == 0)
 			}
-			require.Equal(t, []messages.ACL{tc.ours}, compare(messages.HandbackDecisions{aclName(tc.ours): messages.KeepKagami}).create)
-			require.Empty(t, compare(messages.HandbackDecisions{aclName(tc.ours): messages.KeepTarget}).create)
+			require.Equal(t, []messages.ACL{tc.ours}, compare(messages.Decisions{aclName(tc.ours): messages.KeepKagami}).create)
+			require.Empty(t, compare(messages.Decisions{aclName(tc.ours): messages.KeepTarget}).create)
 		})
 	}
 }
@@ -137,26 +131,26 @@ func TestRevokedGrantNeedsADecision(t *testing.T) {
 	revokedHere, revokedThere, unmirrored, writer := allow("t", "here"), allow("t", "there"), allow("t", "unmirrored"), allow("t", "writer")
 	writer.Operation = messages.ACLWrite
 	c := aclComparison{
-		Handback: messages.Handback{Mirror: "m", Topics: []messages.HandbackTopic{{Name: "t"}}}, mirrored: func(a messages.ACL) bool { return a != unmirrored },
+		mirror: "m", topics: []messages.TargetTopic{{Name: "t"}}, mirrored: func(a messages.ACL) bool { return a != unmirrored },
 		ours: []metadata.StoredACL{{ACL: revokedThere, Mirrors: []string{"m"}}, {ACL: writer}}, theirs: []messages.ACL{revokedHere, unmirrored},
 	}
-	keep := func() map[string]messages.HandbackSide {
-		out := map[string]messages.HandbackSide{}
+	keep := func() map[string]messages.Side {
+		out := map[string]messages.Side{}
 		for _, d := range c.compare().differences {
 			out[d.Name] = d.Keep
 		}
 		return out
 	}
-	want := map[string]messages.HandbackSide{aclName(revokedHere): "", aclName(revokedThere): messages.KeepTarget, aclName(unmirrored): messages.KeepTarget, aclName(writer): ""}
+	want := map[string]messages.Side{aclName(revokedHere): "", aclName(revokedThere): messages.KeepTarget, aclName(unmirrored): messages.KeepTarget, aclName(writer): ""}
 	require.Equal(t, want, keep())
 
 	c.CopyACLs = true
-	maps.Copy(want, messages.HandbackDecisions{aclName(revokedThere): "", aclName(writer): messages.KeepKagami})
+	maps.Copy(want, messages.Decisions{aclName(revokedThere): "", aclName(writer): messages.KeepKagami})
 	require.Equal(t, want, keep())
 
-	c.Decisions = messages.HandbackDecisions{"acl-*": messages.KeepKagami}
+	c.Decisions = messages.Decisions{"acl-*": messages.KeepKagami}
 	require.Empty(t, c.compare().delete, "only a name deletes an ACL")
-	c.Decisions = messages.HandbackDecisions{aclName(revokedHere): messages.KeepKagami}
+	c.Decisions = messages.Decisions{aclName(revokedHere): messages.KeepKagami}
 	require.Equal(t, []messages.ACL{revokedHere}, c.compare().delete)
 }
 
@@ -177,7 +171,15 @@ func TestGrantToAnApplicationOnKagamiNeedsADecision(t *testing.T) {
 		acl(messages.ACLTopic, "other", "shop", messages.ACLRead):        false,
 		acl(messages.ACLGroup, "*", "exporter", messages.ACLDescribe):    false,
 	} {
-		c := aclComparison{Handback: messages.Handback{Topics: []messages.HandbackTopic{{Name: "t"}}}, ours: []metadata.StoredACL{administrator, {ACL: a}}}
+		c := aclComparison{topics: []messages.TargetTopic{{Name: "t"}}, ours: []metadata.StoredACL{administrator, {ACL: a}}}
 		require.Equal(t, needed, len(undecided(c.compare().differences)) == 1, a.String())
 	}
+}
+
+func TestLockHidesNoDifference(t *testing.T) {
+	adopted := messages.AdoptedTopic{Replaced: configsOf("max.message.bytes=5"), Retention: configsOf("retention.ms=1")}
+	policy := guest.Policy{Defaults: config.TopicValues(nil, nil)}
+	own := withoutLock(fetch.TopicConfigs{Overrides: adopted.Lock()}, adopted, policy)
+	require.Equal(t, configsOf("max.message.bytes=5 retention.ms=1"), own.Overrides)
+	require.Equal(t, "0", own.Defaults[config.MinCompactionLagMs])
 }

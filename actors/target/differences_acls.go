@@ -1,4 +1,4 @@
-package handback
+package target
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/kraft"
+	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/internal/plural"
 	"kagami/messages"
@@ -25,7 +26,9 @@ func aclName(a messages.ACL) string {
 
 // aclComparison is the input of a comparison of the two clusters' ACLs.
 type aclComparison struct {
-	messages.Handback
+	messages.Return
+	mirror string
+	topics []messages.TargetTopic
 	ours   []metadata.StoredACL
 	theirs []messages.ACL
 	// mirrored reports whether the mirror copies an ACL from the target.
@@ -37,20 +40,17 @@ type aclComparison struct {
 
 // aclChanges holds the ACLs that only one cluster has, and the resulting changes to the target.
 type aclChanges struct {
-	differences    []messages.HandbackDifference
+	differences    []messages.Difference
 	create, delete []messages.ACL
 }
 
-func (s *Service) compareACLs(h messages.Handback, theirs []messages.ACL, policy guest.Policy) aclChanges {
-	image := s.Store.Image()
-	var configs map[string]string
-	if mirror := image.Mirror(h.Mirror); mirror != nil {
-		configs = mirror.Configs
-	}
-	isSource := configs[config.MirrorSourceClusterID] == h.TargetClusterID || slices.ContainsFunc(h.Topics, func(t messages.HandbackTopic) bool { return t.MirrorBack })
-	rules, err := config.CompileACLRules(config.MirrorValues(configs).List(config.MirrorACLInclude))
+func compareACLs(image *metadata.Image, t *metadata.Target, theirs []messages.ACL, policy guest.Policy) aclChanges {
+	m := cmp.Or(image.Mirror(t.Mirror), &metadata.Mirror{})
+	isSource := t.IsSource(m)
+	rules, err := config.CompileACLRules(config.MirrorValues(m.Configs).List(config.MirrorACLInclude))
 	return aclComparison{
-		Handback: h, ours: image.ACLs(), theirs: theirs, mayAllowEveryone: policy.MayAllowEveryone,
+		Return: *t.Return, mirror: t.Mirror, topics: t.Topics,
+		ours: image.ACLs(), theirs: theirs, mayAllowEveryone: policy.MayAllowEveryone,
 		mirrored: func(a messages.ACL) bool { return isSource && (err != nil || rules.Match(a)) },
 	}.compare()
 }
@@ -68,7 +68,7 @@ func (c aclComparison) compare() (out aclChanges) {
 	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {
 		there[a] = true
 		if !here[a] && a.Type != messages.ACLClusterMirror {
-			d := messages.HandbackDifference{Name: aclName(a), ACL: a.String(), Kagami: "absent", Target: "present", Harm: c.harmOfTheirs(a)}
+			d := messages.Difference{Name: aclName(a), ACL: a.String(), Kagami: "absent", Target: "present", Harm: c.harmOfTheirs(a)}
 			d.Keep = dec.decide(d, messages.KeepTarget, messages.KeepKagami)
 			out.differences = append(out.differences, d)
 			if d.Keep == messages.KeepKagami {
@@ -86,8 +86,8 @@ func (c aclComparison) compare() (out aclChanges) {
 		if there[a.ACL] || a.Type == messages.ACLClusterMirror { // Kafka lacks that resource type
 			continue
 		}
-		d := messages.HandbackDifference{Name: aclName(a.ACL), ACL: a.String(), Kagami: "present", Target: "absent"}
-		var byName messages.HandbackSide
+		d := messages.Difference{Name: aclName(a.ACL), ACL: a.String(), Kagami: "present", Target: "absent"}
+		var byName messages.Side
 		d.Harm, byName = c.harmOfOurs(a, guarded)
 		d.Keep = dec.decide(d, usual, byName)
 		out.differences = append(out.differences, d)
@@ -126,7 +126,7 @@ func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
 
 // harmOfOurs says why an ACL that only this cluster has needs a decision, or returns "". byName is
 // KeepKagami if copying the ACL can take access from someone on the target.
-func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (harm string, byName messages.HandbackSide) {
+func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (harm string, byName messages.Side) {
 	allowsAll := a.Principal == "User:*" && a.Host == messages.ACLWildcard && a.Operation == messages.ACLAll
 	copied := len(a.Mirrors) > 0
 	switch {
@@ -140,20 +140,20 @@ func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (ha
 		return "as the first ACL of a resource, it can lock everyone else out (allow.everyone.if.no.acl.found)", messages.KeepKagami
 	case !c.CopyACLs:
 		return "without it, the target may reject an application that works on Kagami", ""
-	case slices.Contains(a.Mirrors, c.Mirror) && c.mirrored(a.ACL):
+	case slices.Contains(a.Mirrors, c.mirror) && c.mirrored(a.ACL):
 		return "it was revoked on the target, and copying it restores the grant", ""
 	}
 	return "", ""
 }
 
-// servesApplications reports whether a producer or consumer of the handback's topics may depend on an ALLOW. The reads of
+// servesApplications reports whether a producer or consumer of the return's topics may depend on an ALLOW. The reads of
 // this cluster's administrators are not an application's.
 func (c aclComparison) servesApplications(a messages.ACL) bool {
 	if !grants(a, messages.ACLWrite) && (c.administrators[a.Principal] || !grants(a, messages.ACLRead)) {
 		return false
 	}
 	if a.Type == messages.ACLTopic {
-		return slices.ContainsFunc(c.Topics, func(t messages.HandbackTopic) bool { return a.Covers(t.Name) })
+		return slices.ContainsFunc(c.topics, func(t messages.TargetTopic) bool { return a.Covers(t.Name) })
 	}
 	return a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID
 }
@@ -190,12 +190,13 @@ func (s resourceSet) covers(a messages.ACL) bool {
 
 // applyACLs changes the target's ACLs as the operator has decided, and returns notes for the operator.
 // Writes are no longer paused, so it leaves out a new difference instead of waiting for a decision.
-func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []string, _ error) {
-	if !r.HasAuthorizer() || !h.CopyACLs && len(h.Decisions) == 0 {
+func (r *run) applyACLs(ctx context.Context) (notes []string, _ error) {
+	t := r.stored()
+	if !r.node.HasAuthorizer() || (!t.Return.CopyACLs && len(t.Return.Decisions) == 0) {
 		return nil, nil
 	}
-	const denied = "the target's ACLs may be incomplete, because it no longer lets the handback's user change them"
-	theirs, err := guest.ReadACLs(ctx, r.feed.Cluster)
+	const denied = "the target's ACLs may be incomplete, because it no longer lets the return's user change them"
+	theirs, err := guest.ReadACLs(ctx, r.conn.Cluster)
 	switch {
 	case errors.Is(err, fetch.ErrSecurityDisabled):
 		return nil, nil
@@ -205,22 +206,12 @@ func (r *run) applyACLs(ctx context.Context, h *metadata.Handback) (notes []stri
 		return nil, err
 	}
 	policy, _ := r.readPolicy(ctx) // settings that cannot be read count as the unsafe case
-	changes := r.compareACLs(h.Handback, theirs, policy)
+	changes := compareACLs(r.node.Store.Image(), t, theirs, policy)
 	if open := undecided(changes.differences); len(open) > 0 {
-		notes = append(notes, fmt.Sprintf("%s changed while the handback finished, and the target's side was kept, for example of: %s",
+		notes = append(notes, fmt.Sprintf("%s changed while the return finished, and the target's side was kept, for example of: %s",
 			plural.Count(len(open), "ACL"), open[0].ACL))
 	}
-	// Create before deleting. Otherwise a resource could briefly be without ACLs, and so open to everyone.
-	for chunk := range slices.Chunk(changes.create, batchMax) {
-		if err = r.feed.Controller.CreateACLs(ctx, chunk); err != nil {
-			break
-		}
-	}
-	for chunk := range slices.Chunk(changes.delete, batchMax) {
-		if err == nil {
-			err = r.feed.Controller.DeleteACLs(ctx, chunk)
-		}
-	}
+	err = r.changeAccess(ctx, &feed.ChangeAccess{Create: changes.create, Delete: changes.delete})
 	if errors.Is(err, kraft.ErrDenied) {
 		return append(notes, denied), nil
 	}

@@ -1,0 +1,142 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// startReturn stores a new return.
+func (p *plan) startReturn(c messages.StartTarget) error {
+	if err := CheckNoReturn(p.img, c.Target.Mirror); err != nil {
+		return err
+	}
+	for _, planned := range c.Target.Topics {
+		t := p.img.Topic(planned.Name)
+		if t == nil || t.CreatedAt != planned.CreatedAt || t.IsMirrored() {
+			return fmt.Errorf("%w: topic %s has been deleted or is mirrored again", messages.ErrInvalidRequest, planned.Name)
+		}
+		if err := CheckReturnable(t); err != nil {
+			return err
+		}
+	}
+	p.addRecords(newTargetRecords(c)...)
+	return nil
+}
+
+// CheckReturnable returns an error unless a new return may include t once it has failed over.
+func CheckReturnable(t *metadata.Topic) error {
+	if t.IsWriteFenced() {
+		return fmt.Errorf("%w: topic %s has moved to another cluster (%s), and this cluster lacks what has been "+
+			"written there since; leave it out with --topics",
+			messages.ErrInvalidRequest, t.Name, cmp.Or(t.Move.ClusterID, t.Configs[config.MirrorWriteFence]))
+	}
+	return checkNotFed(t)
+}
+
+// checkNotFed returns an error if a standing target or a return includes t. Deleting, growing or mirroring the topic
+// would then leave the target with a wrong copy.
+func checkNotFed(t *metadata.Topic) error {
+	switch {
+	case t.Fed:
+		return fmt.Errorf("%w: topic %s is being copied to the target of mirror %s; see kagami target remove",
+			messages.ErrInvalidRequest, t.Name, t.Mirror)
+	case t.Returning != "":
+		return fmt.Errorf("%w: topic %s is part of the return of mirror %s; %s",
+			messages.ErrInvalidRequest, t.Name, t.Returning, endReturnAdvice)
+	}
+	return nil
+}
+
+const endReturnAdvice = "first finish that with kagami switchover, or abort it with kagami target remove"
+
+// CheckNoTarget returns an error if a mirror has a standing target that has not ended.
+func CheckNoTarget(image *metadata.Image, mirror string) error {
+	if t := image.Target(mirror); t.Runs() {
+		return fmt.Errorf("%w: mirror %s has the target %s; see kagami target remove",
+			messages.ErrInvalidRequest, mirror, t.Address)
+	}
+	return nil
+}
+
+// CheckNoReturn returns an error if a mirror has a return that has not ended.
+func CheckNoReturn(image *metadata.Image, mirror string) error {
+	switch t := image.Return(mirror); {
+	case t.Feeds():
+		return fmt.Errorf("%w: mirror %s is returning topics to %s; %s",
+			messages.ErrInvalidRequest, mirror, t.Address, endReturnAdvice)
+	case t.Runs():
+		return fmt.Errorf("%w: the return of mirror %s to %s is still being removed; see kagami target status",
+			messages.ErrInvalidRequest, mirror, t.Address)
+	}
+	return nil
+}
+
+// CheckNoGuest combines [CheckNoTarget] and [CheckNoReturn].
+func CheckNoGuest(image *metadata.Image, mirror string) error {
+	return cmp.Or(CheckNoTarget(image, mirror), CheckNoReturn(image, mirror))
+}
+
+// changeReturn stores the return next, which follows from c. Its write fence is set and lifted in the same batch, so
+// that the two clusters are never both writable, and so that a removal does not need the target. The settings stay for
+// the mirror's next return.
+func (p *plan) changeReturn(stored, next *metadata.Target, c messages.ChangeTarget) error {
+	if c.Return != nil {
+		next.Target = c.Return.ApplyTo(next.Target)
+	}
+	if next.Step() != stored.Step() && !stored.Feeds() {
+		return fmt.Errorf("%w: the return of mirror %s has been removed", messages.ErrInvalidRequest, c.Mirror)
+	}
+	if c.Connection != nil {
+		p.addRecords(metadata.SettingsRecord(c.Mirror, true, c.Connection.Settings))
+	}
+	p.addRecords(metadata.TargetRecord(next.Target))
+	for _, h := range cmp.Or(c.Return, &messages.ReturnChange{}).Holdings {
+		part := stored.Partition(h.TopicPartition)
+		part.Holding = h.Holding
+		p.addRecords(metadata.TargetPartitionRecord(next.Target, part))
+	}
+	var move messages.TopicMove
+	if next.IsFenced() {
+		move = next.Move()
+	}
+	for _, t := range p.img.TopicsOf(next) {
+		if t.Move != move {
+			p.addRecords(metadata.TopicMoveRecord(t.ID, move))
+		}
+	}
+	return nil
+}
+
+// mirrorReturned starts mirroring topics from the cluster to which a return has moved them.
+func (p *plan) mirrorReturned(c messages.MirrorReturned) error {
+	m, err := p.findMirror(c.Mirror)
+	if err != nil {
+		return err
+	}
+	returned := p.img.Return(c.Mirror)
+	if returned == nil || returned.ID != c.ReturnID {
+		return fmt.Errorf("%w: the return of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
+	}
+	desired := desiredStates{plan: p, mirror: c.Mirror}
+	for _, name := range c.Topics {
+		t := p.img.Topic(name)
+		if t == nil || !returned.HasReturned(t) {
+			return fmt.Errorf("%w: topic %s has not moved to %s", messages.ErrInvalidRequest, name, returned.Address)
+		}
+		start := withLastEpochs(t.Start, c.LastEpochs[name])
+		start.Principal = c.Principal
+		start.Forced, start.AfterHandback = true, true
+		start.Reversal = nil
+		start.SourceID = new(returned.Topic(t).TargetID)
+		start.OffsetsPending = p.img.Offset()
+		p.setStart(t.ID, start)
+		p.updateTopicConfig(name, config.MirrorConfigsPending, "true")
+		desired.set(name, messages.DesiredActive)
+	}
+	p.forgetMoved(c.Mirror, c.Topics)
+	return p.storePatterns(m, m.Patterns().Restart(c.Topics))
+}

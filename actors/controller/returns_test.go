@@ -1,0 +1,174 @@
+package controller
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+)
+
+func (f *fixture) startOfReturn(topics ...string) messages.StartTarget {
+	start := messages.StartTarget{
+		Target:   messages.Target{Mirror: "m", ID: "back", ClusterID: "A", Return: &messages.Return{}},
+		Settings: map[string]string{"guest.port": "7"},
+	}
+	for _, name := range topics {
+		stored := messages.TargetTopic{Name: name, CreatedAt: f.img.Topic(name).CreatedAt, TargetID: messages.TopicID{9}}
+		start.Target.Topics = append(start.Target.Topics, stored)
+	}
+	return start
+}
+
+// failedOver returns a fixture whose mirror m has the stopped topics a and b.
+func failedOver(t *testing.T) *fixture {
+	t.Helper()
+	f := newFixture(t)
+	f.createMirror("m")
+	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a", "b"), Include: []string{".*"}})
+	require.ErrorIs(t, f.run(f.startOfReturn("a")).Err, messages.ErrInvalidRequest, "the topic is still mirrored")
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
+	return f
+}
+
+// changeOfReturn returns the command for "fence", a stage of all topics, or a phase.
+func (f *fixture) changeOfReturn(step string) messages.ChangeTarget {
+	c := messages.ChangeTarget{Mirror: "m", ID: "back"}
+	switch step {
+	case "fence":
+		c.Return = &messages.ReturnChange{Fence: true}
+	case "RELEASING", "PROMOTED":
+		for _, t := range f.img.Return("m").Topics {
+			t.Stage = messages.TargetStage(step)
+			c.Topics = append(c.Topics, t)
+		}
+	default:
+		c.Phase = messages.TargetPhase(step)
+	}
+	return c
+}
+
+func (f *fixture) advanceReturn(steps string) {
+	f.t.Helper()
+	for step := range strings.FieldsSeq(steps) {
+		f.mustRun(f.changeOfReturn(step))
+	}
+}
+
+func TestReturnNeverLeavesBothClustersWritable(t *testing.T) {
+	for steps, wantFenced := range map[string]bool{
+		"fence":                            true,
+		"fence REMOVING":                   false,
+		"fence REMOVED":                    false,
+		"fence PROMOTED REMOVING":          false,
+		"fence RELEASING REMOVING REMOVED": true,
+		"fence RELEASING REMOVED":          true,
+		"fence RELEASING FINISHED":         true,
+	} {
+		f := failedOver(t)
+		f.mustRun(f.startOfReturn("b"))
+		f.advanceReturn(steps)
+		require.Equal(t, wantFenced, f.img.Topic("b").IsWriteFenced(), steps)
+		if !wantFenced {
+			require.Error(t, f.run(f.changeOfReturn("RELEASING")).Err, "a late release must not unlock the target")
+		}
+	}
+}
+
+func TestStopDoesNothingToTheTopicsOfAReturn(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	for _, steps := range []string{"", "fence", "RELEASING", "FINISHED"} {
+		f.advanceReturn(steps)
+		before := f.img.Topic("a")
+		for _, toKagami := range []bool{false, true} {
+			f.run(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a"}}, ToKagami: toKagami})
+			require.Equal(t, before, f.img.Topic("a"), steps)
+		}
+	}
+}
+
+func TestReturnedTopicIsMirroredOnlyOnRequest(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	again := messages.MirrorReturned{Mirror: "m", ReturnID: "back", Topics: []string{"a"}}
+	f.advanceReturn("fence RELEASING")
+	require.ErrorIs(t, f.run(again).Err, messages.ErrInvalidRequest)
+	f.advanceReturn("FINISHED")
+	require.False(t, f.img.Topic("a").IsMirrored())
+	f.mustRun(again)
+	require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
+	require.Equal(t, messages.TopicID{9}, f.img.Topic("a").SourceID())
+	require.NotEmpty(t, f.img.Mirror("m").ReturnSettings)
+	selector, err := f.img.Mirror("m").Patterns().Compile()
+	require.NoError(t, err)
+	require.True(t, selector.Discovers("new"), "discovery resumes even if a topic stays failed over")
+
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})
+	require.False(t, f.img.Topic("a").IsWriteFenced())
+	require.ErrorIs(t, f.run(again).Err, messages.ErrInvalidRequest, "a late repeat must not undo the next failover")
+}
+
+func TestReturnedTopicCanBeReclaimedOnceTheReturnHasEnded(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	reclaim := messages.ReclaimTopics{Mirror: "m", Topics: []string{"a"}}
+	f.advanceReturn("fence RELEASING")
+	require.ErrorIs(t, f.run(reclaim).Err, messages.ErrInvalidRequest)
+	f.advanceReturn("REMOVED")
+	f.mustRun(reclaim)
+	require.False(t, f.img.Topic("a").IsWriteFenced())
+}
+
+func TestStandingTargetAndReturnRunAtOnce(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	settings := map[string]string{"guest.port": "8"}
+	f.mustRun(messages.StartTarget{Target: messages.Target{Mirror: "m", ID: "standing"}, Settings: settings})
+	f.advanceReturn("fence")
+	require.Equal(t, settings, f.img.Mirror("m").TargetSettings)
+	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "standing", Phase: messages.TargetRemoved})
+	require.True(t, f.img.Return("m").Feeds())
+	require.True(t, f.img.Topic("a").IsWriteFenced())
+	require.Equal(t, f.startOfReturn().Settings, f.img.Mirror("m").ReturnSettings)
+}
+
+func TestTopicsOfARunningReturnCannotBeChanged(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	for _, cmd := range []messages.Command{
+		messages.DeleteTopics{Names: []string{"a"}},
+		messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "a", Count: 2}}},
+		messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a"), Force: true},
+	} {
+		requireItemErrors(t, f.run(cmd), messages.ErrInvalidRequest)
+	}
+	require.ErrorIs(t, f.run(messages.DeleteMirror{Name: "m"}).Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t, f.run(f.startOfReturn("b")).Err, messages.ErrInvalidRequest)
+
+	f.advanceReturn("REMOVED")
+	f.mustRun(messages.DeleteTopics{Names: []string{"a"}})
+	f.mustRun(messages.DeleteMirror{Name: "m"})
+	require.Nil(t, f.img.Return("m"))
+	f.createMirror("m")
+	require.Empty(t, f.img.Mirror("m").ReturnSettings)
+}
+
+func TestLineageAndHoldingDoNotOverwriteEachOther(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	tp := messages.TopicPartition{Topic: "a"}
+	storeEpoch := func(epoch int32) {
+		part := messages.TargetPartition{Topic: "a", Lineage: []messages.EpochStart{{Epoch: epoch}}}
+		f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "back", Partitions: []messages.TargetPartition{part}})
+	}
+	storeEpoch(5)
+	fence := f.changeOfReturn("fence")
+	fence.Return.Holdings = []messages.PartitionHolding{{TopicPartition: tp, Holding: messages.Holding{VerifiedTo: 7}}}
+	f.mustRun(fence)
+	fenced := f.img
+	storeEpoch(6)
+	require.EqualValues(t, 5, fenced.Return("m").Partitions[tp].Epoch())
+	require.EqualValues(t, 7, f.img.Return("m").Partitions[tp].VerifiedTo)
+}

@@ -1,0 +1,78 @@
+package target
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/actors/guest"
+	"kagami/fsm/feed"
+	"kagami/fsm/plan"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+func TestPlanWarnsBeforeForgettingLockedTopics(t *testing.T) {
+	for _, tc := range []struct {
+		name                        string
+		locked, abandoned, wantRisk bool
+	}{{"restored", false, false, false}, {"left locked", true, false, true}, {"forced abort", false, true, true}} {
+		removed := messages.Target{
+			Abandoned: tc.abandoned, Topics: []messages.TargetTopic{{Name: "t"}}, Return: &messages.Return{},
+		}
+		if tc.locked {
+			removed.Return.LeftLocked = []string{"t"}
+		}
+		p := planner{Plan: &guest.Plan{Survey: &plan.Survey{Operation: plan.Return}}}
+		p.returning = &returnPlan{removed: &metadata.Target{Target: removed}}
+		p.checkLeftLocked()
+		verdict, _ := plan.Report(p.Survey)
+		require.Equal(t, tc.wantRisk, len(verdict.Risks) > 0, tc.name)
+	}
+}
+
+func TestTopicsThatStayBehindAreARiskUnlessTheOperatorSelects(t *testing.T) {
+	var records []metadata.Record
+	for i, name := range []string{"orders", "created-since", messages.ConsumerOffsetsTopic} {
+		id := messages.TopicID{byte(i + 1), 1}
+		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}))
+	}
+	applied, err := metadata.EmptyImage().Apply(0, records)
+	require.NoError(t, err)
+	report := func(options messages.ReverseOptions) (r messages.TargetReport) {
+		p := planner{Plan: &guest.Plan{Survey: &plan.Survey{Operation: plan.Return}}, image: applied.New}
+		p.req.Reverse = &options
+		p.selectReturned([]*metadata.Topic{applied.New.Topic("orders")})
+		r.Verdict, r.Notes = plan.Report(p.Survey)
+		return r
+	}
+	want := []string{"these topics belong to no mirror and stay on this cluster unless --topics selects them: created-since"}
+
+	byDefault := report(messages.ReverseOptions{})
+	require.Equal(t, []messages.PlanRisk{{Kind: "unselected-topics", Text: want[0]}}, byDefault.Risks)
+	require.Empty(t, byDefault.Notes)
+
+	selected := report(messages.ReverseOptions{Topics: []string{"orders"}})
+	require.Empty(t, selected.Risks)
+	require.Equal(t, want, selected.Notes)
+}
+
+func TestOlderRecordsAreALossIfTheStandbyLackedThem(t *testing.T) {
+	for name, tc := range map[string]struct {
+		topic       plan.Topic
+		replaced    string
+		start, want int64
+	}{
+		"deleted by the applications":  {replaced: "x"},
+		"before the start position":    {replaced: "x", start: 30, want: 20},
+		"lost by the standby":          {topic: plan.Topic{Lacked: messages.LossHere}, replaced: "x", want: 40},
+		"lower limit here":             {topic: plan.Topic{ShorterLimit: "retention.ms"}, replaced: "x", want: 40},
+		"lost, but kept on the target": {topic: plan.Topic{Lacked: messages.LossHere}},
+		"kept under a new retention":   {topic: plan.Topic{Lacked: messages.LossHere, DeletingConfig: "retention.ms"}, want: 40},
+	} {
+		a := &feed.Adoption{Divergence: feed.Divergence{Start: 10, End: 100, Replaced: tc.replaced}}
+		a.Log.Start = 50
+		require.Equal(t, tc.want, olderAtRisk(&tc.topic, a, tc.start), name)
+	}
+}

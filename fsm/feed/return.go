@@ -1,0 +1,253 @@
+package feed
+
+// The topics of a return are writable on this cluster. It creates, adopts, serves and unlocks them like a standing
+// target. In place of sync cycles and a stop, it has a switchover that ends the writes here. See docs/design/return.md.
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/fetch/kraft"
+	"kagami/fsm/plan"
+	"kagami/messages"
+)
+
+const (
+	// The clusters are compared every checkInterval, and every switchCheckInterval while a switchover waits.
+	checkInterval, switchCheckInterval = 10 * time.Second, time.Second
+	// commitGrace is how long an open transaction may take to commit once this cluster rejects writes.
+	commitGrace = time.Second
+)
+
+// returning is what a feed knows about its return. After a restart, it finds all of this out again.
+type returning struct {
+	goal       *Logs     // the log ends that the target is to reach next
+	caughtUpAt time.Time // when the last goal that it has reached was read
+
+	checked         *CheckReturn // the last one that has ended, or nil
+	checkedAt       time.Time
+	checkedRevision int
+
+	openSince time.Time // since when transactions have been open despite the write fence, or zero
+	open      []int64   // their producers
+	// ends has the final offsets. It is nil until no transaction is open.
+	ends map[messages.TopicPartition]int64
+	// groups is set once the target has the final group offsets, and confirmed if the logs were unchanged after that.
+	groups    *CopyGroups
+	groupsAt  time.Time
+	confirmed bool
+
+	inspected *Inspect
+	restored  bool
+	acls      *CopyACLs
+}
+
+// ReturnStatus is the part of a [Status] that only a return has.
+type ReturnStatus struct {
+	// Ready means that the target has caught up. Failed means that the return cannot finish.
+	Ready, Failed bool
+	// Undecided has the differences that needed a decision at the stored state's Revision.
+	Undecided []messages.Difference
+	Revision  int
+	// Copies is nil while the target cannot be observed.
+	Copies map[messages.TopicPartition]Copy `json:"-"`
+}
+
+func (p *pass) isReturn() bool { return p.Stored.Return != nil }
+
+func (p *pass) decideReturn() {
+	p.observeView()
+	p.sortTopics()
+	p.storeTopics()
+	p.syncOriginals()
+	// No log is truncated for a return whose other topics cannot be created.
+	isMissing := func(t messages.TargetTopic) bool { return t.TargetID.IsZero() }
+	if p.registered || !slices.ContainsFunc(p.Stored.Topics, isMissing) {
+		p.startGuest()
+	}
+	r := &requests{}
+	p.stepPartitions(r)
+	p.giveBackStrays(r)
+	p.placeTopics(r)
+	p.send(r)
+	p.replaceTopics()
+	p.syncConfigs()
+	p.unlockTopics()
+	p.passLogStarts()
+	p.verifyAll()
+	p.measureCopies()
+	switch step := p.Stored.Step(); {
+	case step == messages.ReturnReleasing:
+		p.leaveReleased()
+	case !p.Stored.Feeds():
+		p.abort()
+	case step == messages.ReturnDraining:
+		p.drain()
+	default:
+		p.checkReturn()
+		p.fenceWrites()
+	}
+}
+
+// lastCheck returns nil unless the clusters have been compared since the operator's last request.
+func (p *pass) lastCheck() *CheckReturn {
+	if p.returning.checkedRevision != p.Stored.Revision {
+		return nil
+	}
+	return p.returning.checked
+}
+
+// checkReturn looks for what would stall the switchover, while applications can still write.
+func (p *pass) checkReturn() {
+	r, last := &p.returning, p.lastCheck()
+	a := &CheckReturn{Groups: p.Stored.Return.SwitchesOver}
+	if last != nil {
+		p.note("", last.Err)
+		interval := checkInterval
+		if a.Groups || last.Err != nil {
+			interval = switchCheckInterval
+		}
+		if p.Now.Sub(r.checkedAt) < interval {
+			return
+		}
+	}
+	if revision := p.Stored.Revision; p.isIdle(laneCheck) {
+		p.start(laneCheck, a, func(now time.Time) {
+			r.checked = a
+			r.checkedAt = now
+			r.checkedRevision = revision
+		})
+	}
+}
+
+// fenceWrites makes this cluster reject writes, once the verification has nearly caught up.
+func (p *pass) fenceWrites() {
+	last := p.lastCheck()
+	if last == nil || !p.Stored.Return.SwitchesOver {
+		return
+	}
+	if len(last.Undecided) > 0 {
+		p.note("", errors.New(plan.DescribeUndecided(plan.Names(last.Undecided))))
+		return
+	}
+	hasPassed := last.Err == nil && p.Now.Sub(p.returning.checkedAt) <= switchCheckInterval
+	if hasPassed && p.allCopies(func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }) {
+		holdings := p.holdings(func(h *messages.PartitionHolding) { h.VerifiedTo = p.copies[h.TopicPartition].Verified })
+		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Fence: true, Decided: last.Decided, Holdings: holdings}})
+	}
+}
+
+// holdings returns the stored holdings of all partitions after a change.
+func (p *pass) holdings(change func(*messages.PartitionHolding)) (all []messages.PartitionHolding) {
+	for _, t := range p.topics {
+		for tp := range t.partitions {
+			h := messages.PartitionHolding{TopicPartition: tp, Holding: p.Stored.Partitions[tp].Holding}
+			change(&h)
+			all = append(all, h)
+		}
+	}
+	return all
+}
+
+// drain ends the open transactions, waits until the target has everything, and copies the group offsets. It then
+// releases all topics at once, after which not even a removal makes them writable on this cluster.
+func (p *pass) drain() {
+	r := &p.returning
+	p.waiting = true
+	isComplete := func(tp messages.TopicPartition, c Copy) bool { return c.IsSafe && c.Verified >= r.ends[tp] }
+	switch {
+	case r.ends == nil:
+		p.endTransactions()
+	case !p.allCopies(isComplete):
+		// A brief wait is normal, because the logs are checked again whenever their write fence is confirmed.
+		if p.Now.Sub(r.groupsAt) > releasePatience {
+			r.groups = nil
+		}
+	case r.groups == nil:
+		p.copyGroups()
+	case !r.confirmed:
+		if a := (&SettleLogs{Partitions: p.sortedPartitions(), Earlier: r.ends}); p.isFree(laneGroups) {
+			p.start(laneGroups, a, func(time.Time) { r.confirmed = a.Err == nil })
+		}
+	default:
+		holdings := p.holdings(func(h *messages.PartitionHolding) { h.End, h.HasEnd = r.ends[h.TopicPartition], true })
+		p.store(messages.ChangeTarget{
+			Topics: p.storedTopics(namesOf(slices.Values(p.topics)), messages.TargetReleasing),
+			Notes:  r.groups.Notes, Return: &messages.ReturnChange{Holdings: holdings},
+		})
+	}
+}
+
+func (p *pass) sortedPartitions() []messages.TopicPartition {
+	return slices.SortedFunc(maps.Keys(p.copies), messages.TopicPartition.Compare)
+}
+
+// endTransactions finds the final offsets. It aborts the transactions that have not ended within commitGrace.
+func (p *pass) endTransactions() {
+	r := &p.returning
+	if len(r.open) > 0 {
+		p.note("", fmt.Errorf("the transactions of producers %v are still open on this cluster", r.open))
+	}
+	if !p.isFree(laneGroups) {
+		return
+	}
+	a := &SettleLogs{Partitions: p.sortedPartitions()}
+	if p.Now.Sub(r.openSince) >= commitGrace {
+		a.Abort = r.open
+	}
+	p.start(laneGroups, a, func(now time.Time) {
+		switch {
+		case a.Err != nil:
+		case len(a.Open) == 0:
+			r.ends = a.Ends
+		default:
+			r.open = a.Open
+			r.openSince = cmp.Or(r.openSince, now)
+		}
+	})
+}
+
+func (p *pass) copyGroups() {
+	if !p.isFree(laneGroups) {
+		return
+	}
+	r := &p.returning
+	a := &CopyGroups{Ends: r.ends}
+	p.start(laneGroups, a, func(now time.Time) {
+		if a.Err == nil {
+			r.groups, r.groupsAt = a, now
+			r.confirmed = false
+		}
+	})
+}
+
+func (p *pass) describeReturn() (s Status) {
+	s.Problem, _ = p.describeProblems()
+	s.Return.Copies = p.copies
+	if p.copies == nil || !p.Stored.Feeds() || p.Stored.Step() == messages.ReturnReleasing {
+		return s
+	}
+	for _, t := range p.topics {
+		for tp := range t.partitions {
+			if err := p.copies[tp].Failure; err != nil {
+				s.Return.Failed = true
+				s.Problem = fmt.Sprintf("partition %s has failed: %s; run kagami target remove, and then kagami reverse",
+					tp, kraft.Explain(err))
+				return s
+			}
+		}
+	}
+	if last := p.lastCheck(); last != nil {
+		s.Return.Undecided = last.Undecided
+		s.Return.Revision = p.Stored.Revision
+	}
+	s.Return.Ready = p.Now.Sub(p.returning.caughtUpAt) <= readyWithin
+	for _, f := range p.describeGuest() {
+		s.Problem = cmp.Or(s.Problem, f.Text)
+	}
+	return s
+}

@@ -1,0 +1,73 @@
+package feed
+
+import (
+	"maps"
+	"slices"
+
+	"kagami/fetch/kraft"
+	"kagami/messages"
+)
+
+// ReturnGroups holds the groups of both clusters, with their offsets in the partitions of a return.
+type ReturnGroups struct {
+	Local  []kraft.Group
+	Theirs map[string]kraft.Group // on the target, by name
+	// Rewound has the rewound topics. In those, a group for which IsMirrored is true keeps only its local offsets.
+	Rewound    map[string]bool
+	IsMirrored func(group string) bool
+}
+
+// Merge returns the offsets to store on the target, sorted by group. This cluster's offsets win, even those
+// that a mirror has copied: the target's may be newer, but the results of that work are truncated. For the same
+// reason, a consumer group gets NoOffset in the other partitions of a topic in which it has an offset here, and
+// a mirrored one in a rewound topic.
+//
+// Any other offset on the target is kept, up to the point where the two logs diverge, so that the group skips
+// none of the copied records. kept names those groups.
+//
+// Active is set in the result if the group has members on the target, which prevents the commit.
+func (b ReturnGroups) Merge(
+	partitions map[messages.TopicPartition]messages.TargetPartition,
+) (commits []kraft.Group, kept []string) {
+	local := map[string]kraft.Group{}
+	for _, g := range b.Local {
+		local[g.Name] = g
+	}
+	all := maps.Collect(maps.All(b.Theirs))
+	maps.Copy(all, local)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		g := kraft.Group{Name: name, Share: all[name].Share, Active: b.Theirs[name].Active}
+		replaced, consumed := map[messages.TopicPartition]bool{}, map[string]bool{}
+		for _, o := range local[name].Offsets {
+			if p, ok := partitions[o.TopicPartition]; ok {
+				replaced[o.TopicPartition], consumed[o.Topic] = true, true
+				if p.HasEnd {
+					o.Offset = min(o.Offset, p.End)
+				}
+				g.Offsets = append(g.Offsets, o)
+			}
+		}
+		for _, o := range b.Theirs[name].Offsets {
+			p := partitions[o.TopicPartition]
+			switch {
+			case replaced[o.TopicPartition]:
+			case !g.Share && (consumed[o.Topic] || (b.Rewound[o.Topic] && b.IsMirrored(name))):
+				g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: o.TopicPartition, Offset: messages.NoOffset})
+			default:
+				kept = append(kept, name)
+				// Commit the offset again even if its value stays the same. That removes its leader epoch,
+				// which may not exist in the copied log.
+				// A share group may also have acknowledged records of the tail above its start offset.
+				if o.Offset > p.CopyFrom || p.CopyFrom == 0 || (g.Share && p.DivergedAt < p.TargetEnd) {
+					o.Offset = min(o.Offset, p.DivergedAt)
+					g.Offsets = append(g.Offsets, o)
+				}
+			}
+		}
+		slices.SortFunc(g.Offsets, func(x, y kraft.GroupOffset) int { return x.Compare(y.TopicPartition) })
+		if len(g.Offsets) > 0 {
+			commits = append(commits, g)
+		}
+	}
+	return commits, slices.Compact(kept)
+}
