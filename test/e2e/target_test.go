@@ -554,7 +554,7 @@ func TestTargetFaults(t *testing.T) {
 		w.kagami(0, "failover", "--yes", "--to", "kagami")
 		require.NoError(t, w.node.Kill9())
 		thaw()
-		w.promote(0)
+		w.promote(0, "--accept-data-loss") // the request that marks the topic as incomplete may have been in flight
 		require.NoError(t, w.node.Start(w.ctx))
 		w.awaitStatus("both accept writes")
 	})

@@ -1,0 +1,230 @@
+//go:build integration
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/messages"
+	"kagami/test/kafka"
+	"kagami/test/testkit"
+)
+
+// mishap is a mirror of two topics, one of which is deleted, recreated or rewound. That one begins with 20 records, of
+// which the group of the same name has read 15.
+type mishap struct {
+	*fedTarget
+	topic, other string
+}
+
+func newMishap(t *testing.T, a, c *kafka.Cluster, topic string) mishap {
+	t.Helper()
+	fix := newFixtureFor(t, a, NodeOptions{})
+	w := mishap{fedTarget: fix.forTarget("dr", c), topic: topic, other: topic + "-other"}
+	for _, name := range []string{w.topic, w.other} {
+		fix.createTopic(name, 1, 1)
+		fix.produceToSource(name, Records{Count: 20})
+	}
+	fix.commitOffset(fix.a, topic, topic, 15)
+	fix.createMirror("dr")
+	fix.alterMirror("dr", map[string]string{"mirror.rewind.ms": "3600000"})
+	w.kagami(0, "mirror", "start", "--topics", topic+".*")
+	w.awaitProtected()
+	return w
+}
+
+func (w mishap) feedC() {
+	w.kagami(0, "target", "add", "--yes", w.settings)
+	w.awaitProtected()
+}
+
+// read returns the offsets and values that an application reads from the topic.
+func (w mishap) read(side *Side) (records []string) {
+	for _, r := range (&fixture{t: w.t, ctx: w.ctx, b: side}).readAll(w.topic, kgo.ReadCommitted()) {
+		records = append(records, fmt.Sprintf("%d@%d %s", r.Partition, r.Offset, r.Value))
+	}
+	return records
+}
+
+func (w mishap) deleteOn(fix *fixture) {
+	_, err := fix.a.Admin.DeleteTopic(w.ctx, w.topic)
+	require.NoError(w.t, err)
+	testkit.Eventually(w.t, func() bool {
+		_, err := fix.a.Topic(w.ctx, w.topic)
+		return err != nil
+	})
+}
+
+func (w mishap) createOn(fix *fixture, partitions int32, records int) {
+	fix.createTopic(w.topic, partitions, 1)
+	fix.produceToSource(w.topic, Records{Count: records, From: 1000})
+}
+
+// awaitStep waits until the status advises a command, and returns its arguments.
+func (w mishap) awaitStep(command string) (args []string) {
+	w.t.Helper()
+	testkit.Await(w.t, "the advice to run "+command, func() error {
+		res, err := Run(w.ctx, "kagami", "status", "--json", "--bootstrap-server", w.bootstrap())
+		if err != nil {
+			return err
+		}
+		var mirrors []client.MirrorStatus
+		require.NoError(w.t, json.Unmarshal([]byte(res.Stdout), &mirrors), res.Stdout+res.Stderr)
+		next := mirrors[0].Situation.Next
+		if next == nil || !strings.HasPrefix(next.Command, "kagami "+command) {
+			return fmt.Errorf("%s %+v", mirrors[0].Situation.Sentence, next)
+		}
+		args = append(strings.Fields(strings.ReplaceAll(next.Command, "'", ""))[1:], "--yes")
+		return nil
+	})
+	return args
+}
+
+// follow runs the commands in turn, as the status prints them.
+func (w mishap) follow(commands ...string) {
+	w.t.Helper()
+	for _, command := range commands {
+		args := w.awaitStep(command)
+		w.t.Log(args, w.kagami(0, args...))
+	}
+}
+
+// requireCIsStandby requires that A has the records and accepts another, and that C can take over with all of them.
+func (w mishap) requireCIsStandby(want []string) {
+	w.t.Helper()
+	require.ElementsMatch(w.t, want, w.read(w.a))
+	w.produceToSource(w.topic, Records{Count: 1, From: 2000})
+	w.awaitProtected()
+	w.switchOver()
+	require.ElementsMatch(w.t, w.read(w.a), w.read(w.onTarget.a))
+}
+
+func (w mishap) switchOver() { w.kagami(0, "switchover", "--yes", "--quiet-period", "0s") }
+
+func TestSingleTopicsFindTheirWayHome(t *testing.T) {
+	t.Parallel()
+	single := settings("broker.session.timeout.ms=9000", "auto.create.topics.enable=false")
+	a := kafka.Start(t, kafka.Options{Properties: single})
+	c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: single})
+	for topic, run := range map[string]func(mishap){
+		"restored": mishap.restoreDeleted,
+		"rewound":  mishap.rewindRecreated,
+		"retired":  mishap.retireRecreated,
+		"alone":    mishap.returnFromCAlone,
+		"early":    func(w mishap) { w.recreateOnC(true) },
+		"late":     func(w mishap) { w.recreateOnC(false) },
+	} {
+		t.Run(topic, func(t *testing.T) {
+			t.Parallel()
+			run(newMishap(t, a, c, topic))
+		})
+	}
+	t.Run("down", func(t *testing.T) { newMishap(t, a, c, "down").returnWhileCIsDown() }) // ends before the others begin
+}
+
+func (w mishap) restoreDeleted() {
+	w.feedC()
+	want := w.read(w.a)
+	w.deleteOn(w.fixture)
+	w.follow("failover")
+	w.produceToSource(w.other, Records{Count: 5, From: 20})
+	w.commitOffset(w.a, w.other, w.other, 25)
+	w.awaitGroupOffset(w.other, w.other, 25)
+	w.awaitHostLeads(w.topic)
+	_, err := w.write(w.topic)
+	require.ErrorIs(w.t, err, kerr.MessageTooLarge)
+
+	w.follow("reverse", "switchover", "reverse")
+	w.requireCIsStandby(want)
+	require.EqualValues(w.t, 15, w.committedOffset(w.onTarget.a, w.topic, w.topic))
+	require.Zero(w.t, w.quarantined(w.topic, messages.RemovalTargetTail))
+}
+
+func (w mishap) rewindRecreated() {
+	w.feedC()
+	want := w.read(w.a)
+	at := w.awaitRestorePoint(w.topic)
+	w.produceToSource(w.topic, Records{Count: 3, From: 20})
+	w.commitOffset(w.a, w.topic, w.topic, 23)
+	w.awaitGroupOffset(w.topic, w.topic, 23)
+	w.deleteOn(w.fixture)
+	w.createOn(w.fixture, 3, 7)
+	w.kagami(0, "failover", "--to", "kagami", "--topics", w.topic, "--at", at, "--yes")
+
+	reverse := w.awaitStep("reverse")
+	require.Contains(w.t, w.kagami(1, reverse...), "--replace "+w.topic)
+	w.t.Log(w.kagami(0, append(reverse, "--replace", w.topic)...))
+	w.follow("switchover")
+	require.EqualValues(w.t, 7, w.quarantined(w.topic, messages.RemovalTargetTail))
+	w.follow("reverse")
+	w.requireCIsStandby(want)
+	require.EqualValues(w.t, 15, w.committedOffset(w.onTarget.a, w.topic, w.topic))
+}
+
+func (w mishap) retireRecreated() {
+	w.deleteOn(w.fixture)
+	w.createOn(w.fixture, 1, 7)
+	w.awaitStep("retire")
+	w.kagami(0, "retire", "--topics", w.topic, "--yes")
+	_, err := w.b.Admin.DeleteTopic(w.ctx, w.topic)
+	require.NoError(w.t, err)
+	w.awaitStatus("mirror.topics.exclude names it")
+	w.kagami(0, "mirror", "start", "--topics", w.topic)
+	w.awaitEqual(w.topic)
+}
+
+func (w mishap) returnFromCAlone() {
+	w.feedC()
+	want := w.read(w.a)
+	w.kagami(0, "failover", "--topics", w.topic, "--yes")
+	w.onTarget.produceToSource(w.topic, Records{Count: 4, From: 1000})
+	w.kagami(0, "failover", "--topics", w.topic, "--to", "kagami", "--accept-data-loss", "--yes")
+	w.follow("reverse", "switchover", "reverse", "target add")
+	w.requireCIsStandby(want)
+	require.EqualValues(w.t, 4, w.quarantined(w.topic, messages.RemovalTargetTail))
+}
+
+func (w mishap) recreateOnC(beforeReversal bool) {
+	w.feedC()
+	w.kagami(0, "failover", "--yes")
+	w.deleteOn(w.onTarget)
+	if beforeReversal {
+		w.createOn(w.onTarget, 2, 30)
+	}
+	w.follow("reverse")
+	if !beforeReversal {
+		w.awaitProtected()
+		w.createOn(w.onTarget, 2, 30)
+	}
+	want := w.read(w.onTarget.a)
+	w.follow("target add")
+	w.awaitProtected()
+	w.switchOver()
+	require.ElementsMatch(w.t, want, w.read(w.a))
+	require.EqualValues(w.t, 20, w.quarantined(w.topic, messages.RemovalTargetTail))
+	offsets, err := w.a.Admin.FetchOffsets(w.ctx, w.topic)
+	if err != nil {
+		require.ErrorIs(w.t, err, kerr.GroupIDNotFound)
+	}
+	require.Empty(w.t, offsets[w.topic], "the old offset would skip new records")
+}
+
+func (w mishap) returnWhileCIsDown() {
+	w.feedC()
+	thaw := freezeBrokers(w.t, w.onTarget.source)
+	w.kagami(0, "failover", "--to", "kagami", "--yes")
+	require.NoError(w.t, Produce(w.ctx, w.bootstrap(), w.topic, Records{Count: 4, From: 1000}))
+	want := w.read(w.b)
+	w.follow("reverse", "switchover", "reverse")
+	w.awaitStatus("is at risk")
+	thaw()
+	w.requireCIsStandby(want)
+}
