@@ -14,11 +14,13 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// changeTargetTopics passes what a fed target stores about each of the named topics to change, which can forget a topic
-// by returning the zero value. The new revision rejects whatever the feed has decided before.
-func (p *plan) changeTargetTopics(mirror string, names []string, change func(messages.TargetTopic) messages.TargetTopic) {
-	target := p.img.Target(mirror)
-	if !target.Feeds() {
+// targetTopicChange returns what a target is to store about a topic. The zero value makes it forget the topic.
+type targetTopicChange func(messages.TargetTopic) messages.TargetTopic
+
+// changeTargetTopics stores target with a change of the named topics, unless it is nil or is not being fed.
+// The new revision rejects whatever the feed has decided before.
+func (p *plan) changeTargetTopics(target *metadata.Target, names []string, change targetTopicChange) {
+	if !target.Feeds() || len(names) == 0 {
 		return
 	}
 	names = slices.Sorted(slices.Values(names))
@@ -31,9 +33,7 @@ func (p *plan) changeTargetTopics(mirror string, names []string, change func(mes
 			topics = append(topics, t)
 		}
 	}
-	if len(names) > 0 {
-		p.addRecords(metadata.TargetRecord(changedTarget(target.Target, messages.ChangeTarget{Topics: topics})))
-	}
+	p.addRecords(metadata.TargetRecord(changedTarget(target.Target, messages.ChangeTarget{Topics: topics})))
 }
 
 // takeFromTarget completes a stop with ToKagami. stopped has the topics that were mirrored until now.
@@ -50,7 +50,7 @@ func (p *plan) takeFromTarget(c messages.StopMirrorTopics, stopped map[string]me
 			names = append(names, t.Name)
 		}
 	}
-	p.changeTargetTopics(c.Mirror, names, func(t messages.TargetTopic) messages.TargetTopic {
+	p.changeTargetTopics(target, names, func(t messages.TargetTopic) messages.TargetTopic {
 		if t.Stage == messages.TargetFed {
 			t.Taken = true
 			t.Rewound = t.Rewound || c.Rewind != nil
@@ -74,7 +74,12 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 		}
 		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
 	}
-	p.changeTargetTopics(c.Mirror, c.Topics, func(t messages.TargetTopic) messages.TargetTopic {
+	target := p.img.Target(c.Mirror)
+	if target != nil && target.Phase == messages.TargetFinished { // it is to be their standby again
+		target = &metadata.Target{Target: target.Target}
+		target.Phase = messages.TargetFeeding
+	}
+	p.changeTargetTopics(target, c.Topics, func(t messages.TargetTopic) messages.TargetTopic {
 		t.Taken = true
 		return t
 	})
@@ -83,7 +88,7 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 
 // rejoinTarget makes the feed adopt topics that had moved to the target. They must be locked there again.
 func (p *plan) rejoinTarget(mirror string, names []string) {
-	p.changeTargetTopics(mirror, names, func(t messages.TargetTopic) messages.TargetTopic {
+	p.changeTargetTopics(p.img.Target(mirror), names, func(t messages.TargetTopic) messages.TargetTopic {
 		t.Stage = messages.TargetFed
 		t.Taken = true
 		return t
@@ -93,7 +98,7 @@ func (p *plan) rejoinTarget(mirror string, names []string) {
 // forgetMoved is for stopped topics that are mirrored again. Those that may accept writes on the target count as its own
 // from now on, so that no later failover takes them for complete copies, and only an operator can have them replaced.
 func (p *plan) forgetMoved(mirror string, names []string) {
-	p.changeTargetTopics(mirror, names, func(t messages.TargetTopic) messages.TargetTopic {
+	p.changeTargetTopics(p.img.Target(mirror), names, func(t messages.TargetTopic) messages.TargetTopic {
 		if t.Stage != messages.TargetFed {
 			return messages.TargetTopic{}
 		}

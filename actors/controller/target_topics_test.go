@@ -84,3 +84,15 @@ func TestReversalDoesNotExcludeADeletedTopic(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, selector.Discovers("a"))
 }
+
+func TestReclaimKeepsATargetThatHadFinished(t *testing.T) {
+	for phase, feeds := range map[messages.TargetPhase]bool{messages.TargetFinished: true, messages.TargetRemoved: false} {
+		f := withTarget(t)
+		f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})
+		f.mustRun(f.stageOfA(messages.TargetReleased))
+		f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: phase})
+		f.mustRun(messages.ReclaimTopics{Mirror: "m", Topics: []string{"a"}})
+		require.False(t, f.img.Topic("a").IsWriteFenced())
+		require.Equal(t, feeds, f.img.Target("m").Feeds())
+	}
+}

@@ -98,6 +98,15 @@ func TestRejoinQuarantinesWhatOnlyTheTargetHas(t *testing.T) {
 	s.moveAll()
 }
 
+func TestRejoinedTopicIsCompleteOnlyWithItsGroupOffsets(t *testing.T) {
+	s := fed(t)
+	s.take(input.Topic)
+	s.run(tick)
+	s.mirrorTaken(input.Topic)
+	s.await("complete", func() bool { return s.decision.Status.Topics[input.Topic].CompleteAt > 0 })
+	require.Equal(t, s.offset, s.kafka.offsets[input])
+}
+
 func TestTopicRejoinsAfterItsHandoverIsUndone(t *testing.T) {
 	s := fed(t)
 	s.stop(input.Topic)
