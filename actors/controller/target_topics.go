@@ -75,7 +75,9 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
 	}
 	target := p.img.Target(c.Mirror)
-	if target != nil && target.Phase == messages.TargetFinished { // it is to be their standby again
+	hasMoved := func(name string) bool { return target.Moves(p.img.Topic(name)) }
+	hasFinished := target != nil && target.Phase == messages.TargetFinished
+	if hasFinished && slices.ContainsFunc(c.Topics, hasMoved) { // it is to be their standby again
 		target = &metadata.Target{Target: target.Target}
 		target.Phase = messages.TargetFeeding
 	}

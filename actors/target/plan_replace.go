@@ -3,12 +3,14 @@ package target
 // A plan only locks the topics that an operator has agreed to replace, and stores that consent. The feed does the rest.
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
 	"kagami/actors/guest"
 	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -82,9 +84,10 @@ func (p *planner) comingTopics() (topics []*metadata.Topic) {
 }
 
 // findBlocked returns the topics of req.Replace that a fed target is to get, and has not got.
+// It returns none if the request names another cluster.
 func findBlocked(image *metadata.Image, req messages.TargetRequest) []*metadata.Topic {
 	target := image.Target(req.Mirror)
-	if !target.Feeds() {
+	if !target.Feeds() || cmp.Or(req.Config[config.BootstrapServers], target.Address) != target.Address {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(req.Mirror)), func(t *metadata.Topic) bool {
@@ -99,6 +102,7 @@ func (s *Service) replaceBlocked(
 ) (none messages.TargetReport, _ error) {
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
 	survey.Fed = &t.Target
+	topics := findBlocked(s.node.Store.Image(), req)
 	req.Config = kraft.WithKept(storedSettings(s.node, t.Mirror), nil, nil)
 	p, err := s.newPlanner(ctx, req, survey)
 	if err != nil {
@@ -106,7 +110,6 @@ func (s *Service) replaceBlocked(
 	}
 	defer p.Close()
 	p.run(ctx, func(ctx context.Context) {
-		topics := findBlocked(p.image, req)
 		if _, connected := p.Inspect(ctx, guest.Names(topics)); connected {
 			p.Guest = t.Guest
 			p.planReplacements(ctx, topics)
@@ -123,7 +126,7 @@ func (s *Service) replaceBlocked(
 		}
 	}
 	report := s.report(ctx, t.Mirror)
-	report.NewSettings = true
+	report.Replaced = p.report.Replaced
 	report.Verdict = p.report.Verdict
 	report.Notes = p.report.Notes
 	return report, nil

@@ -148,7 +148,7 @@ func printRewindPreview(cmd *cobra.Command, m client.MirrorStatus, plan *message
 		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a return quarantines their records unprocessed: %s.\n", screen.Names(written, showsAll(cmd)))
 	}
 	if m.Target.Fed() {
-		printf(w, "The target %s has the later records, and is removed from the whole mirror.\n", escape.OneLine(m.Target.Address))
+		printf(w, "The target %s has the later records, and keeps these topics locked until they are mirrored again.\n", escape.OneLine(m.Target.Address))
 	}
 	return err
 }

@@ -94,6 +94,8 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 	cmd.Flags().Int16Var(&req.ReplicationFactor, "replication-factor", 0,
 		"replicas of the topics that are created on the target (default: chosen by the plan)")
 	dedicated := cmd.Flags().Bool("dedicated", false, "the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
+	cmd.Flags().StringSliceVar(&req.Replace, "replace", nil,
+		"quarantine and replace the target's unrelated topics with these comma-separated `NAMES`")
 	addConsentFlags(cmd, &req.AcceptRisks, &req.AcceptDataLoss)
 	return func() (messages.TargetRequest, error) {
 		rate, err := humanize.ParseBytes(*throttle)

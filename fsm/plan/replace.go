@@ -4,17 +4,16 @@ import (
 	"slices"
 
 	"kagami/internal/config"
-	"kagami/messages"
 )
 
 // CannotBeAdopted reports whether the target's topic could not become a copy, whatever its records.
 func (t *Topic) CannotBeAdopted() bool { return t.Tiered || len(t.There) > int(t.Partitions) }
 
-func replaceAdvice(names ...string) string {
-	return "add --replace " + messages.FormatList(names) + " to quarantine and replace what the target has"
+func replaceAdvice(name string) string {
+	return "add --replace " + name + " to quarantine and replace what the target has"
 }
 
-// replaceable returns [messages.Verdict].Replaceable.
+// replaceable returns the sorted topics whose refusals --replace would lift.
 func (s *Survey) replaceable() []string {
 	names := s.topicsThat(func(t *Topic) bool { return !t.Replace && (s.IsUnrelated(t) || t.CannotBeAdopted()) })
 	if s.Reversal != nil {

@@ -122,9 +122,9 @@ func (j *judge) reversal() {
 		j.addf(KindSourceLacksTopic, "topic %s has fewer partitions on %s than here; "+
 			"add them there, or leave it out with --exclude", name, r.Source)
 	}
-	if len(r.Taken) > 0 {
-		j.addf(KindUnrelated, "the mirror would also select these topics, whose names are taken on the target: %s; "+
-			"leave them out with --exclude, or %s", messages.ShortList(r.Taken), replaceAdvice(r.Taken...))
+	for _, name := range r.Taken {
+		j.addf(KindUnrelated, "the mirror would also select topic %s, whose name is taken on the target; "+
+			"leave it out with --exclude, or %s", name, replaceAdvice(name))
 	}
 	if r.LacksTarget {
 		j.addf(KindUnreadable, "to feed the former source, add --target %s or its settings in --target-config; "+

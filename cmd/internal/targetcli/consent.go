@@ -1,12 +1,13 @@
 package targetcli
 
 import (
+	"slices"
 	"strings"
 
 	"kagami/messages"
 )
 
-// ConsentError means that a plan has no refusals, but risks or losses that the command does not accept.
+// ConsentError means that a plan has risks, losses or topics to replace that the command does not accept.
 type ConsentError struct {
 	// Options accepts everything that the plan lists.
 	Options    []string
@@ -18,6 +19,9 @@ func (e *ConsentError) Error() string {
 	if len(e.unaccepted) > 0 {
 		reason = "the plan lists risks that are not accepted (" + strings.Join(e.unaccepted, ", ") + ")"
 	}
+	if slices.Contains(e.Options, "--replace") {
+		reason = "the target has topics that would have to be quarantined and replaced"
+	}
 	return reason + ", so nothing was changed; to start anyway, use " + strings.Join(e.Options, " ")
 }
 
@@ -25,6 +29,9 @@ func (e *ConsentError) Error() string {
 func ConsentOptions(v messages.Verdict) (options []string) {
 	if len(v.Risks) > 0 {
 		options = append(options, "--accept-risks", strings.Join(v.RiskKinds(), ","))
+	}
+	if len(v.Replaceable) > 0 {
+		options = append(options, "--replace", messages.FormatList(v.Replaceable))
 	}
 	if len(v.Losses) > 0 {
 		options = append(options, "--accept-data-loss")

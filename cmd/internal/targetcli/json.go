@@ -1,6 +1,11 @@
 package targetcli
 
-import "kagami/messages"
+import (
+	"maps"
+	"slices"
+
+	"kagami/messages"
+)
 
 // Output is what the commands print with --json. It has no stored record, so that the two can change independently.
 type Output struct {
@@ -27,6 +32,7 @@ type Output struct {
 
 	Planned     []messages.PlannedTopic    `json:"planned,omitempty"`
 	Adoptions   []messages.PlannedAdoption `json:"adoptions,omitempty"`
+	Replaced    []string                   `json:"replaced,omitempty"` // the topics that --replace has applied to
 	Differences []messages.Difference      `json:"differences,omitempty"`
 	Notes       []string                   `json:"notes,omitempty"`
 	messages.Verdict
@@ -73,7 +79,7 @@ func (r *Report) Output() Output {
 		Mirror: r.Mirror, Phase: r.Phase, Reversal: r.Reversal, Target: r.Address, ClusterID: r.ClusterID,
 		ThrottleBytes: r.ThrottleBytes, Dedicated: r.Dedicated, Abandoned: r.Abandoned, Problem: r.Problem,
 		Leftovers: r.Leftovers, Planned: r.Planned, Adoptions: r.Adoptions, Differences: r.Differences,
-		Notes: r.Notes, Verdict: r.Verdict,
+		Notes: r.Notes, Verdict: r.Verdict, Replaced: slices.Sorted(maps.Keys(r.Replaced)),
 	}
 	if g := r.Guest; g.BrokerID != 0 {
 		out.Guest = guestOutput{BrokerID: g.BrokerID, Listener: g.Listener, Address: r.GuestAddress, Node: r.Node}

@@ -86,6 +86,7 @@ func (r *Report) check(request messages.TargetRequest) error {
 		return errors.New("the settings lead to the mirror's source, because it has been reversed; give those of the other cluster")
 	case r.IsReversal(messages.ReversalFailback):
 		return errors.New("nothing was changed, because the source is a Kagami cluster; see docs/how-to/failback.md")
+	case len(r.Refusals) <= len(r.Replaceable): // only consent is missing
 	case len(r.Refusals) > 0 && r.cannotReachFormerSource():
 		return errors.New("the former source cannot be inspected, and nothing was changed; while it is down, " +
 			"repeat the command with --no-target in place of --target or --target-config, which makes Kagami the standby")
@@ -127,6 +128,11 @@ func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThr
 			return nil, err
 		}
 	}
+	if len(request.Replace) > 0 {
+		if err := c.Confirm(r.replacementQuestion(request.Replace)); err != nil {
+			return nil, err
+		}
+	}
 	r, err = c.send(ctx, messages.TargetAdd, request)
 	switch {
 	case err != nil:
@@ -135,6 +141,8 @@ func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThr
 		return r, r.check(request)
 	case r.NewSettings:
 		c.logf("The target's settings have been replaced. New settings for its connection pause the copy for about ten seconds. Check kagami status in a minute.")
+	case slices.ContainsFunc(request.Replace, func(name string) bool { return !r.Replaced[name].IsZero() }):
+		c.logf("The consent to the replacement is stored. To wait for it, run: kagami status --wait 1h")
 	case !setThrottle:
 		c.logf("The mirror has this target already, and nothing was changed.")
 	}
@@ -202,7 +210,23 @@ func (r *Report) changesNothing(request messages.TargetRequest) bool {
 	return request.Reverse != nil && r.Reversal != nil && (r.Reversal.Rehearsal || r.IsReversal(messages.ReversalNone))
 }
 
+func (r *Report) replacementQuestion(topics []string) string {
+	return fmt.Sprintf("Move the records that %s has in %s to the quarantine, and replace %s?",
+		escape.OneLine(r.Address), messages.ShortList(topics), plural.Word(len(topics), "that topic", "those topics"))
+}
+
 func (r *Report) question() string {
+	replacement := r.replacementQuestion(slices.Sorted(maps.Keys(r.Replaced)))
+	switch {
+	case len(r.Replaced) == 0:
+		return r.feedQuestion()
+	case len(r.Planned)+len(r.Adoptions) == 0:
+		return replacement
+	}
+	return replacement + " " + r.feedQuestion()
+}
+
+func (r *Report) feedQuestion() string {
 	var quarantined int64
 	for _, a := range r.Adoptions {
 		quarantined += a.Quarantined
