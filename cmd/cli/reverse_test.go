@@ -115,8 +115,8 @@ func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 		require.Contains(t, kagami(exitOK, "reverse --throttle 2MiB --json"), `"throttleBytes":2097152`)
 		require.Contains(t, kagami(exitFailed, "switchover --topics t --yes --timeout 1s"), "timed out after 1s")
 		require.Contains(t, kagami(exitOK, "target remove --force --yes"), "Broker 1000 may still be registered")
-		require.Regexp(t, `handback PREPARING -> ABORTED +cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
-		require.Regexp(t, `handback by User:ops .*(\n .*)*handback PREPARING -> ABORTED cause=abandon by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
+		require.Regexp(t, `return COPYING -> REMOVED .*by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
+		require.Regexp(t, `return by User:ops .*(\n .*)*return COPYING -> REMOVED .*by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
 
 		(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
 		require.Contains(t, kagami(exitFailed, "target status"), "needs DESCRIBE on the cluster")

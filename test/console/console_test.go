@@ -120,7 +120,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	})
 	b.click("footer button", "Commands")
 	b.checkLayouts("failed-over")
-	require.NotContains(t, b.text(".back"), "hand back", "the source is known to be Kagami")
+	require.NotContains(t, b.text(".back"), "Apache Kafka", "the source is known to be Kagami")
 	b.click(".back button", "fail back")
 	b.awaitText(".back", `--mirror back --wait --topics 'orders,payments\.eu'`)
 	b.checkLayouts("way-back")
@@ -229,18 +229,18 @@ func TestConsoleKeepsChartsAcrossARestartAndShowsTheConsistentPoint(t *testing.T
 	b.checkLayouts("restarted")
 }
 
-func TestConsoleShowsStuckHandback(t *testing.T) {
+func TestConsoleShowsStuckReturn(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	p.StoreStuckReturn("secret")
 	b := openBrowser(t, p.Dst.AdminURL())
-	b.awaitText(".handback .badge.bad", "PREPARING")
-	b.awaitSituation("Handing back", "kagami handback status")
-	b.click(".handback button", "Partitions")
-	b.awaitText(".handback tbody", "WAITING")
-	b.checkLayouts("handback")
+	b.awaitText(".diagram", "Interrupted")
+	b.awaitSituation("Returning", "kagami ")
+	b.click("footer button", "Commands")
+	b.awaitText(".mirror", "kagami target status")
+	b.checkLayouts("return")
 	b.open("Audit")
-	b.awaitText(".events", "handback PREPARING")
+	b.awaitText(".events", "return COPYING")
 }
 
 func TestConsoleShowsUnreachableTarget(t *testing.T) {

@@ -123,10 +123,8 @@ func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThr
 	case !r.Feeds():
 		return r, errors.New("the mirror's previous target is still being removed; see kagami target remove")
 	}
-	if d := request.Dedicated; d != nil && *d && !r.Dedicated {
-		if err := c.Confirm(fmt.Sprintf("Copy the source's ACLs and quotas whole, so that they apply to all topics and users of %s?", escape.OneLine(r.Address))); err != nil {
-			return nil, err
-		}
+	if err := c.confirmDedicated(r, request); err != nil {
+		return nil, err
 	}
 	if len(request.Replace) > 0 {
 		if err := c.Confirm(r.replacementQuestion(request.Replace)); err != nil {
@@ -150,6 +148,16 @@ func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThr
 		return c.send(ctx, messages.TargetThrottle, messages.TargetRequest{ThrottleBytes: request.ThrottleBytes})
 	}
 	return r, nil
+}
+
+// confirmDedicated asks before a request widens what is copied to the standing target r, if that is being fed.
+func (c Command) confirmDedicated(r *Report, request messages.TargetRequest) error {
+	widens := request.Dedicated != nil && *request.Dedicated && !r.Dedicated
+	if !widens || !r.Feeds() || r.Return != nil {
+		return nil
+	}
+	return c.Confirm(fmt.Sprintf("Copy the source's ACLs and quotas whole, so that they apply to all topics and users of %s?",
+		escape.OneLine(r.Address)))
 }
 
 // Reverse shows the plan, asks for confirmation, and makes the cluster that last gave up the topics follow the one that
@@ -176,6 +184,9 @@ func (c Command) Reverse(ctx context.Context, request messages.TargetRequest, se
 func (c Command) addNew(ctx context.Context, request messages.TargetRequest) (*Report, error) {
 	plan, err := c.Plan(ctx, request)
 	if plan != nil && plan.changesNothing(request) { // the request tells a repetition from a mistake
+		if err := c.confirmDedicated(plan, request); err != nil {
+			return nil, err
+		}
 		plan, err = c.send(ctx, messages.TargetAdd, request)
 		if err == nil {
 			err = plan.check(request)
@@ -207,7 +218,11 @@ func (c Command) addNew(ctx context.Context, request messages.TargetRequest) (*R
 
 // changesNothing reports whether a plan shows that the mirror has been reversed already, or that its topics have yet to move.
 func (r *Report) changesNothing(request messages.TargetRequest) bool {
-	return request.Reverse != nil && r.Reversal != nil && (r.Reversal.Rehearsal || r.IsReversal(messages.ReversalNone))
+	if request.Reverse == nil || r.Reversal == nil {
+		return false
+	}
+	wantsNoMore := r.IsReversal(messages.ReversalNone) || request.Reverse.NoTarget
+	return r.Reversal.Rehearsal || (r.Reversal.Done && wantsNoMore)
 }
 
 func (r *Report) replacementQuestion(topics []string) string {
@@ -391,7 +406,7 @@ func (r *Report) writeReversal(b *page) {
 	follower := cmp.Or(r.Reversal.Follower, "Kagami")
 	switch {
 	case r.IsReversal(messages.ReversalFailback):
-		b.linef("The topics of mirror %s are writable on this cluster. %s is Kagami too, and follows with its own mirror.",
+		b.linef("The source of mirror %s, %s, is Kagami too. After a failover, it follows this cluster like this:",
 			r.Mirror, follower)
 	case r.Reversal.Source == "" && !r.Reversal.Rehearsal, r.IsReversal(messages.ReversalMirror):
 		follows := "will follow"
