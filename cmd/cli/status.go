@@ -69,10 +69,13 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			return watchStatus(cmd, *asJSON, show)
 		}
 		mirrors, err := awaitProtected(cmd, *wait, show)
-		if err == nil && *wait > 0 && haveCaughtUp(mirrors) {
-			return nil
+		switch {
+		case err != nil || *wait <= 0:
+			return statusResult(mirrors, err)
+		case !haveCaughtUp(mirrors):
+			return exitError(exitFailed)
 		}
-		return statusResult(mirrors, err)
+		return nil
 	}
 	return cmd
 }

@@ -240,6 +240,8 @@ func stepAfter(cmd *cobra.Command, r *targetcli.Report, advice protection.Connec
 		return "To begin anyway, repeat this command with " + consentOptions(r.Verdict) + " in place of --dry-run."
 	case isPlan:
 		return "Ready. To begin, repeat this command without --dry-run."
+	case isSet(cmd, "dry-run"):
+		return "Nothing was changed."
 	case isSet(cmd, "no-target") && r.Address == "":
 		return "Once the former source is back, make it the target:\n  " +
 			advice.Command("reverse", r.Mirror, "--target-config", "FILE")
