@@ -32,7 +32,7 @@ func (s *Server) handleManageTarget(ctx context.Context, r *request) reply {
 func (s *Server) manageTarget(ctx context.Context, r *request) (none messages.TargetReport, _ error) {
 	var req messages.TargetRequest
 	err := decodeStrictly(r.body.(*wire.ManageTargetRequest).Request, targetRequestBytesMax, &req)
-	starts := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
+	starts := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd || req.Action == messages.TargetUndo
 	if err := s.checkTargetRequest(r, req.Action == messages.TargetStatus, starts, err); err != nil {
 		return none, err
 	}

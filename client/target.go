@@ -25,7 +25,8 @@ func (planningRequest) SetTimeout(int32) {}
 // cluster, and every other action requires ALTER. If an action needs a target
 // and the mirror has none, the error matches kerr.ResourceNotFound.
 func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (report messages.TargetReport, _ error) {
-	plans := request.Action == messages.TargetPlan || request.Action == messages.TargetAdd
+	undoes := request.Action == messages.TargetUndo || request.Action == messages.TargetPlanUndo
+	plans := request.Action == messages.TargetPlan || request.Action == messages.TargetAdd || undoes
 	err := c.sendJSON(ctx, &wire.ManageTargetRequest{}, plans, request, &report)
 	return report, err
 }

@@ -105,6 +105,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 	}
 	n.onStop(n.guests.Close)
 	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Transactions: n.txns, Targets: &n.targets, Mirrors: target.Mirrors{
+		Stops: n.mirroring.Stops, OnOldSource: n.mirroring.OnOldSource, PlanUndo: n.mirroring.PlanUndo,
 		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report, Resync: n.mirroring.Mirrors.Resync,
 		LogStart: n.mirroring.Partitions.TargetStart, CopiedEnds: n.mirroring.CopiedEnds, OffsetsAt: n.mirroring.OffsetsAt,
 		LastEpochs: n.mirroring.LastMirrorEpochs,

@@ -131,6 +131,8 @@ func (p *plan) runGuestCommand(cmd messages.Command) {
 		p.fail(p.changeTarget(c))
 	case messages.ReverseMirror:
 		p.runIfMirroringEnabled(func() error { return p.reverseMirror(c) })
+	case messages.UndoFailover:
+		p.runIfMirroringEnabled(func() error { return p.undoFailover(c) })
 	case messages.ReclaimTopics:
 		p.fail(p.reclaimTopics(c))
 	default:

@@ -88,15 +88,6 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 	return nil
 }
 
-// rejoinTarget makes the feed adopt topics that had moved to the target. They must be locked there again.
-func (p *plan) rejoinTarget(mirror string, names []string) {
-	p.changeTargetTopics(p.img.Target(mirror), names, func(t messages.TargetTopic) messages.TargetTopic {
-		t.Stage = messages.TargetFed
-		t.Taken = true
-		return t
-	})
-}
-
 // forgetMoved is for stopped topics that are mirrored again. Those that may accept writes on the target count as its own
 // from now on, so that no later failover takes them for complete copies, and only an operator can have them replaced.
 func (p *plan) forgetMoved(mirror string, names []string) {

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kagami/actors/guest"
@@ -64,7 +65,8 @@ func (s *Service) localStandby(_ context.Context, mirror string) (*protection.St
 // Targets holds what a node has last heard about the targets. The zero value has heard nothing. Its methods are
 // safe for concurrent use, and do not block.
 type Targets struct {
-	byID sync.Map // of *heard
+	byID      sync.Map // of *heard
+	unwritten atomic.Pointer[map[stopID]bool]
 }
 
 // heard is what a node has last heard about one target. It is never modified.

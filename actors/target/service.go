@@ -65,6 +65,12 @@ type Mirrors struct {
 	Report func(mirror string) *protection.Report
 	// Resync makes a mirror's coordinator check the source again soon.
 	Resync func(mirror string)
+	// Stops returns the progress at the stop for the partitions of a mirror's topics that have finished their stop.
+	Stops func(context.Context, string, []*metadata.Topic) (map[messages.TopicPartition]messages.Progress, error)
+	// OnOldSource returns the stopped topics that the source still serves, if this node coordinates the mirror.
+	OnOldSource func(mirror string) map[string]bool
+	// PlanUndo returns the start that undoes the stop of a mirror's topics, unless the source cannot take them back.
+	PlanUndo func(context.Context, string, []*metadata.Topic) (messages.StartMirrorTopics, error)
 }
 
 // Service handles the requests about targets, and runs them. It is safe for concurrent use.
@@ -73,6 +79,7 @@ type Service struct {
 	node    *guest.Service
 	wake    chan struct{}
 	closers []func()
+	undoing sync.Mutex // keeps a repeated undo from overtaking the one whose client has gone away
 
 	mu   sync.Mutex
 	runs map[string]*run // by the target's ID; only supervise replaces the map
@@ -84,6 +91,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
 		settleCall.Route(guest.AsLeader(s.node, settle)), sourceKindCall.Route(s.localSourceKind),
 		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
+		writtenCall.Route(guest.AsLeader(s.node, isWritten)),
 		hostStartsCall.Route(s.localHostStarts), resurveyCall.Route(s.requestSurvey),
 		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
@@ -93,6 +101,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	var workers sync.WaitGroup
 	workers.Go(func() { s.supervise(ctx) })
 	workers.Go(func() { s.watch(ctx) })
+	workers.Go(func() { s.watchUnwritten(ctx) })
 	workers.Go(func() { s.watchPromotions(ctx) })
 	s.closers = []func(){stop, cancel, workers.Wait, s.node.Store.Subscribe(func(d metadata.Delta) {
 		if d.Targets || d.Old.Offset() < 0 {
@@ -207,6 +216,8 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative", messages.ErrInvalidRequest)
 	case plans && len(findBlocked(image, req)) > 0:
 		return s.replaceBlocked(ctx, who, t, req)
+	case req.Action == messages.TargetUndo, req.Action == messages.TargetPlanUndo:
+		return s.undo(ctx, who, req)
 	case plans && req.Reverse != nil:
 		return s.chooseReversal(ctx, who, req)
 	case plans && isReversedSource(image, req):

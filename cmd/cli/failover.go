@@ -50,9 +50,13 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
 	acceptLoss := cmd.Flags().Bool("accept-data-loss", false, "with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
 		"with --at, continue although a log cannot reach that time")
+	undo := cmd.Flags().Bool("undo", false, "mirror the topics from the source again, unless they have taken writes")
 	at := cmd.Flags().String("at", "", "rewind to "+timeUsage)
 	keep := cmd.Flags().String("keep", "", "with --at, comma-separated names or patterns of input topics that keep their later records, while their groups return")
 	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
+		if *undo {
+			return nil, undoFailover(ctx, cmd, dst, o, confirm)
+		}
 		if *acceptLoss && !o.ToKagami && *at == "" {
 			return nil, errors.New("--accept-data-loss needs --to kagami or --at")
 		}

@@ -97,6 +97,8 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 	cmd.Flags().StringSliceVar(&req.Replace, "replace", nil,
 		"quarantine and replace the target's unrelated topics with these comma-separated `NAMES`")
 	addConsentFlags(cmd, &req.AcceptRisks, &req.AcceptDataLoss)
+	cmd.Flags().BoolVar(&req.LockOutWriters, "lock-out-writers", false,
+		"lock the target's topics although clients still use them; their further writes fail")
 	return func() (messages.TargetRequest, error) {
 		rate, err := humanize.ParseBytes(*throttle)
 		switch {

@@ -79,6 +79,7 @@ var (
 	abort    = Step{Remove, TargetLost, "If that cluster is lost, end the return"}
 	undo     = Step{Undo, ClientsStayed, "If the applications have stayed on the source, undo the failover"}
 	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
+	failBack = Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}
 	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
 	restore  = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
 )
@@ -100,15 +101,14 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(OnTarget).with(SourceInUse | Untouched).without(SomeBehind), Due, undo, reverse},
 	{from(OnTarget).with(SourceInUse | Untouched), Due, undo, none},
 	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound | KagamiSource), Due, undo, reverse},
+	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound), Due, undo, failBack},
 	{from(OnTarget).with(SourceDown).without(SomeBehind), Due, withoutTarget, retire},
 	{from(OnTarget).with(Untouched).without(SomeBehind | Planned), Due, reverse, undo},
 	{from(OnTarget).without(SomeBehind), Due, reverse, retire},
 
 	{from(OnKagami).with(SourceDown), Due, none, none},
-	{
-		from(OnKagami).with(KagamiSource).without(Planned), Due,
-		Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}, none,
-	},
+	{from(OnKagami).with(KagamiSource | Untouched).without(Planned | Rewound), Due, failBack, undo},
+	{from(OnKagami).with(KagamiSource).without(Planned), Due, failBack, none},
 	{from(FailingBack), Due, Step{SwitchBack, ClientsPaused, "Stop the applications here, and move them back"}, none},
 	{from(FailedBack), Due, Step{Start, Always, "Mirror the topics again"}, retire},
 	{from(OnKagami).with(Untouched).without(Planned | Rewound), Due, reverse, undo},

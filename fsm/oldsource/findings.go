@@ -17,10 +17,8 @@ import (
 func HasLeft(m *metadata.Mirror, t *metadata.Topic) bool {
 	isRetired := t.Stop.Retired && !t.Stop.Switchover // a switchover retires its topics only so that they are no risk
 	hasReturned := !t.Move.IsZero() && t.Move.ClusterID == m.Configs[config.MirrorSourceClusterID]
-	fence := t.Configs[config.MirrorWriteFence]
-	hasSwitchedBack := fence != "" && fence != messages.UndoFence
 	hasFailedBack := t.Stop.OldSource != nil && t.Stop.OldSource.FailedBack
-	isBack := hasReturned || hasSwitchedBack || hasFailedBack
+	isBack := hasReturned || t.HasSwitchedAway() || hasFailedBack
 	return t.Desired == messages.DesiredStopped && !isRetired && !isBack
 }
 

@@ -29,7 +29,11 @@ func (r *Report) Observer() func(topic string) cycle.Facts {
 		shared |= cycle.CaughtUp.If(r.Return.Ready) | cycle.Aborting.If(r.Return.Failed)
 	}
 	own := map[string]cycle.Facts{}
+	for _, topic := range r.Unwritten {
+		own[topic] = cycle.Untouched
+	}
 	for _, f := range r.Findings {
+		shared |= cycle.SourceInUse.If(f.Kind == KindOldSourceWrites || f.Kind == KindOldSourceCommits)
 		for _, topic := range f.Topics {
 			own[topic] |= factsOfKinds[f.Kind]
 		}

@@ -128,8 +128,8 @@ type Report struct {
 	// Cycle says where the writes of each topic belong.
 	Cycle cycle.Positions `json:",omitempty"`
 	// Unwritten has the sorted topics whose move can be undone. They are known to have taken no writes since, and the
-	// source still serves them.
-	Unwritten []string `json:",omitempty"`
+	// source still serves them. Clients learn that from Cycle.
+	Unwritten []string `json:"-"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.

@@ -175,6 +175,12 @@ func (t *Topic) IsWriteFenced() bool {
 	return !t.Move.IsZero() || t.Configs[config.MirrorWriteFence] != ""
 }
 
+// HasSwitchedAway reports whether a topic has the write fence of a switchover to another Kagami cluster.
+func (t *Topic) HasSwitchedAway() bool {
+	fence := t.Configs[config.MirrorWriteFence]
+	return fence != "" && fence != messages.UndoFence
+}
+
 // TargetRecord returns the record that stores t.
 func TargetRecord(t messages.Target) *wire.TargetRecord {
 	return &wire.TargetRecord{MirrorName: t.Mirror, Return: t.Return != nil, Target: encodeJSON(t)}

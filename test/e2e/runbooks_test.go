@@ -207,9 +207,12 @@ func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
 	steps = append(steps, step{`
 		touch done; wait $producer; cat unprotected; wait $watcher
 		echo "$(kagami topic consume orders -b b:9094 | wc -l) records on B."
-		kagami failover -b b:9094
-		echo mistake | kagami topic produce orders -b b:9094`, "100 records on B."})
+		kagami failover -b b:9094`, "100 records on B."})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Undo a failover")...)
+	steps = append(steps, step{commands: `
+		kagami failover -b b:9094
+		echo mistake | kagami topic produce orders -b b:9094`})
+	steps = append(steps, readSteps(t, "how-to/failover.md", "Give up the writes since a failover")...)
 	steps = append(steps, readSteps(t, "how-to/migrate.md")...)
 	steps = append(steps, groupContinues(), step{commands: `
 		echo new | kagami topic produce orders -b b:9094

@@ -87,6 +87,9 @@ func (r *Report) check(request messages.TargetRequest) error {
 	case r.IsReversal(messages.ReversalFailback):
 		return errors.New("nothing was changed, because the source is a Kagami cluster; see docs/how-to/failback.md")
 	case len(r.Refusals) <= len(r.Replaceable): // only consent is missing
+	case r.Writers && r.Reversal != nil:
+		return errors.New("nothing was changed, because clients still use the former source; stop them, " +
+			"or run kagami failover --undo if the applications have never left it")
 	case len(r.Refusals) > 0 && r.cannotReachFormerSource():
 		return errors.New("the former source cannot be inspected, and nothing was changed; while it is down, " +
 			"repeat the command with --no-target in place of --target or --target-config, which makes Kagami the standby")

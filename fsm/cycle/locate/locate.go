@@ -4,7 +4,6 @@ package locate
 
 import (
 	"kagami/fsm/cycle"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -35,8 +34,26 @@ func Mirror(image *metadata.Image, mirror string, observe func(topic string) cyc
 			}
 		}
 	}
+	limitUntouched(positions)
 	positions.Relate()
 	return positions
+}
+
+// limitUntouched removes [cycle.Untouched] if another topic that has moved may have taken writes. The applications have
+// then moved too, and a topic is merely idle. Switchovers and failovers say nothing about each other.
+func limitUntouched(positions cycle.Positions) {
+	inUse := map[bool]bool{} // by whether the move was planned
+	for _, name := range positions.In(cycle.OnTarget, cycle.OnKagami) {
+		if p := positions[name]; !p.Has(cycle.Untouched) && !p.Has(cycle.Retired) {
+			inUse[p.Has(cycle.Planned)] = true
+		}
+	}
+	for name, p := range positions {
+		if inUse[p.Has(cycle.Planned)] {
+			p.Facts &^= cycle.Untouched
+			positions[name] = p
+		}
+	}
 }
 
 // Topic returns the position of t for a mirror, to which it need not belong. It adds the stored facts to the given
@@ -70,7 +87,7 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 		p.State = cycle.Returned
 	case !t.Move.IsZero():
 		p.State = cycle.Elsewhere
-	case t.Configs[config.MirrorWriteFence] != "" && !facts.Has(cycle.CopiedBack):
+	case t.HasSwitchedAway() && !facts.Has(cycle.CopiedBack):
 		p.State = cycle.FailedBack
 	case isPromoted:
 		p.State = cycle.Split
