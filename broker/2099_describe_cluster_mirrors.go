@@ -12,10 +12,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"time"
 
+	"kagami/fsm/cycle"
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -111,6 +113,7 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 			returning.Problem = "kagami target status has the details, and requires DESCRIBE on the cluster"
 		}
 	}
+	maps.DeleteFunc(report.Cycle, func(topic string, _ cycle.Position) bool { return isHidden(topic) })
 	all := report.Findings
 	report.Findings = nil
 	for _, f := range all {

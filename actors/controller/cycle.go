@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -25,23 +26,27 @@ func CheckStart(image *metadata.Image, c messages.StartMirrorTopics, topic strin
 	return cycle.Decide(locate.Topic(image, c.Mirror, t, observed), command).Err(topic)
 }
 
-// resumeTarget feeds a finished target again if new topics have been started while the others are on it. The new ones
-// could otherwise not follow them, which the reversal requires.
-func (p *plan) resumeTarget(mirror string, started map[string]messages.Desired) {
+// CheckAddTarget returns an error unless a mirror may get a new standing target.
+func CheckAddTarget(image *metadata.Image, mirror string) error {
+	row, topics := locate.Mirror(image, mirror, nil).Refused(cycle.AddTarget)
+	return cmp.Or(CheckNoTarget(image, mirror), row.Err(topics...))
+}
+
+// check returns the cycle's refusal of a command for a topic of a mirror, or nil.
+func (p *plan) check(c cycle.Command, t *metadata.Topic) error {
+	return cycle.Decide(locate.Topic(p.img, t.Mirror, t, 0), c).Err(t.Name)
+}
+
+// resumedTarget returns a mirror's standing target as it is once topics start, or nil. A target that has finished is
+// fed again while topics are on it. The others could otherwise not follow them, which a reversal requires.
+func (p *plan) resumedTarget(mirror string) *metadata.Target {
 	target := p.img.Target(mirror)
-	if target == nil || target.Phase != messages.TargetFinished || len(started) == 0 {
-		return
+	hasFinished := target != nil && target.Phase == messages.TargetFinished
+	if hasFinished && slices.ContainsFunc(p.img.TopicsOfMirror(mirror), target.Moves) {
+		target = &metadata.Target{Target: target.Target}
+		target.Phase = messages.TargetFeeding
 	}
-	hasMoved := false
-	for _, t := range p.img.TopicsOfMirror(mirror) {
-		if _, restarts := started[t.Name]; (restarts || t.IsMirrored()) && target.Topic(t).Stage.Ended() {
-			return // a forced start has given that cluster up
-		}
-		hasMoved = hasMoved || target.Moves(t)
-	}
-	if hasMoved {
-		p.addRecords(metadata.TargetRecord(changedTarget(target.Target, messages.ChangeTarget{Phase: messages.TargetFeeding})))
-	}
+	return target
 }
 
 // noteFirstSource must precede the records that replace the source, because those change the mirror's state too.

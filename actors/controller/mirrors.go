@@ -162,8 +162,7 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		item.Name, item.Err = t.Name, err
 		p.items = append(p.items, item)
 	}
-	p.forgetMoved(c.Mirror, restarted)
-	p.resumeTarget(c.Mirror, desired.changed)
+	p.forgetMoved(c.Mirror, slices.Collect(maps.Keys(desired.changed)))
 	return p.storePatterns(m, patterns.Restart(restarted))
 }
 

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"time"
 
+	"kagami/fsm/cycle"
+	"kagami/fsm/cycle/locate"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -57,11 +59,8 @@ func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) e
 	if c.Principal == "" && (t.Desired != messages.DesiredActive || p.img.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted) {
 		return fmt.Errorf("%w: topic %s is no longer being mirrored", messages.ErrInvalidMirrorStates, t.Name)
 	}
-	if !t.IsMirrored() && !t.Stop.Retired {
-		return fmt.Errorf("%w: topic %s has failed over, so applications may use it here", messages.ErrInvalidMirrorStates, t.Name)
-	}
-	if t.Returning != "" || t.Fed && !t.IsMirrored() {
-		return checkNotFed(t)
+	if row := cycle.Decide(locate.Topic(p.img, t.Mirror, t, 0), cycle.Quarantine); row.Refuses() {
+		return fmt.Errorf("%w: topic %s: %s", messages.ErrInvalidMirrorStates, t.Name, row.Refusal)
 	}
 	if _, noted := p.img.Quarantined(t.Key(0)); !noted {
 		p.addRecords(metadata.QuarantinedTopic{Name: t.Name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal}.Record())

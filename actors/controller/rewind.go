@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/fsm/cycle"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -13,12 +14,12 @@ import (
 // rewindTopics completes a stop that is a rewind. The configs of the restore point are part of the stop's metadata batch, so no
 // node cleans a topic under the mistaken ones. Unlike a failover, a rewind that does not fit into one batch is refused.
 func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]messages.Desired) error {
-	if len(changed) > 0 && p.img.Target(c.Mirror).Feeds() && !c.ToKagami {
-		return fmt.Errorf("%w: the mirror's target has the later records already; add --to kagami", messages.ErrInvalidRequest)
-	}
 	jumps := p.img.Mirror(c.Mirror).JumpRules()
 	for _, name := range slices.Sorted(maps.Keys(changed)) {
 		t := p.img.Topic(name)
+		if err := p.check(cycle.Rewind, t); err != nil && !c.ToKagami {
+			return err
+		}
 		planned, ok := c.Rewind.Topics[name]
 		if !ok {
 			return fmt.Errorf("%w: topic %s has joined the mirror since the rewind was planned; repeat the command", messages.ErrInvalidRequest, name)

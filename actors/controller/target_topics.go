@@ -17,10 +17,10 @@ import (
 // targetTopicChange returns what a target is to store about a topic. The zero value makes it forget the topic.
 type targetTopicChange func(messages.TargetTopic) messages.TargetTopic
 
-// changeTargetTopics stores target with a change of the named topics, unless it is nil or is not being fed.
+// changeTargetTopics stores target with a change of the named topics, unless it is nil.
 // The new revision rejects whatever the feed has decided before.
 func (p *plan) changeTargetTopics(target *metadata.Target, names []string, change targetTopicChange) {
-	if !target.Feeds() || len(names) == 0 {
+	if target == nil || len(names) == 0 {
 		return
 	}
 	names = slices.Sorted(slices.Values(names))
@@ -88,10 +88,14 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 	return nil
 }
 
-// forgetMoved is for stopped topics that are mirrored again. Those that may accept writes on the target count as its own
+// forgetMoved is for topics whose mirroring starts. Those that may accept writes on the target count as its own
 // from now on, so that no later failover takes them for complete copies, and only an operator can have them replaced.
 func (p *plan) forgetMoved(mirror string, names []string) {
-	p.changeTargetTopics(p.img.Target(mirror), names, func(t messages.TargetTopic) messages.TargetTopic {
+	target := p.resumedTarget(mirror)
+	if target == p.img.Target(mirror) { // new topics alone are no reason to store it again
+		names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return p.img.Topic(name) == nil })
+	}
+	p.changeTargetTopics(target, names, func(t messages.TargetTopic) messages.TargetTopic {
 		if t.Stage != messages.TargetFed {
 			return messages.TargetTopic{}
 		}

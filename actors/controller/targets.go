@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 
+	"kagami/fsm/cycle"
+	"kagami/fsm/cycle/locate"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -21,7 +23,7 @@ func (p *plan) startTarget(c messages.StartTarget) error {
 	if t.Return != nil {
 		return p.startReturn(c)
 	}
-	if err := CheckNoTarget(p.img, t.Mirror); err != nil {
+	if err := CheckAddTarget(p.img, t.Mirror); err != nil {
 		return err
 	}
 	for _, local := range p.img.TopicsOfMirror(t.Mirror) { // a handover justifies only one adoption
@@ -63,7 +65,11 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 		return err
 	}
 	names, desired := slices.Sorted(maps.Keys(c.SourceIDs)), desiredStates{plan: p, mirror: c.Mirror}
+	positions := locate.Excluding(p.img, c.Mirror, c.Exclude)
 	for _, name := range names {
+		if err := cycle.Decide(positions[name], cycle.Reverse).Err(name); err != nil {
+			return err
+		}
 		t := p.img.Topic(name)
 		if t == nil || t.Mirror != c.Mirror || !former.HasHandedOver(t) {
 			return fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
@@ -84,7 +90,9 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	}
 	exclude := slices.Clone(c.Exclude)
 	for _, t := range p.img.TopicsOfMirror(c.Mirror) { // a topic of that name on the new source is not theirs
-		if _, isReversed := c.SourceIDs[t.Name]; !isReversed && !slices.Contains(c.Deleted, t.Name) {
+		_, isReversed := c.SourceIDs[t.Name]
+		mayReturn := positions[t.Name].State.Writes() == cycle.Kagami && !positions[t.Name].Has(cycle.Retired)
+		if !isReversed && !mayReturn && !slices.Contains(c.Deleted, t.Name) {
 			exclude = append(exclude, regexp.QuoteMeta(t.Name))
 		}
 	}

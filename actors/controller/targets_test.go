@@ -93,6 +93,7 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	both.SourceIDs = map[string]messages.TopicID{"a": onC, "b": {1}}
 	require.ErrorContains(t, f.run(both).Err, "topic b has not moved")
 
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "b"}}, Retire: true})
 	f.mustRun(reverse)
 	a, m := f.img.Topic("a"), f.img.Mirror("m")
 	require.True(t, a.IsMirrored() && a.Move.IsZero() && a.IsCopyOf(onC))

@@ -76,6 +76,7 @@ func (n *Node) Report(name string) *protection.Report {
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Unwritten = n.config.Targets.Unwritten(topics)
 	r.Cycle = locate.Mirror(image, name, r.Observer())
+	r.AddFixes(m.Configs[config.BootstrapServers])
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
 	return r
 }

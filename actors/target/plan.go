@@ -122,7 +122,7 @@ func keepDedicated(settings map[string]string, ids []string) {
 // add plans a new target, and stores it if the request and the plan allow that.
 func (s *Service) add(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
-	if err := controller.CheckNoTarget(image, req.Mirror); err != nil {
+	if err := controller.CheckAddTarget(image, req.Mirror); err != nil {
 		return none, err
 	}
 	if len(image.TopicsOfMirror(req.Mirror)) == 0 {
@@ -161,7 +161,7 @@ func (p *planner) check(ctx context.Context) {
 	if !connected {
 		return
 	}
-	if p.isRehearsal() { // the running guest may have the ports
+	if p.reversal != nil && p.reversal.former.Runs() { // the running guest may have the ports
 		p.Settings.Listener = withFreePorts(p.Settings.Listener, true)
 	}
 	p.PlanGuest(ctx)

@@ -11,6 +11,8 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/kraft"
+	"kagami/fsm/cycle"
+	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
 	"kagami/fsm/plan"
 	"kagami/internal/config"
@@ -39,18 +41,9 @@ type reversal struct {
 	survey   *plan.Survey
 }
 
-// isGivenUp reports whether an operator has retired a topic. A switchover also marks its topics as retired, but only so
-// that they do not count as a risk.
-func isGivenUp(t *metadata.Topic) bool { return t.Stop.Retired && !t.Stop.Switchover }
-
-// isReversed reports whether a mirror copies topics from its former target, and none of its topics has moved to its
-// present target.
-func isReversed(image *metadata.Image, mirror string) bool {
-	topics, target := image.TopicsOfMirror(mirror), image.Target(mirror)
-	return slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Start.Reversal != nil && t.IsMirrored() }) &&
-		(target == nil || !slices.ContainsFunc(topics, func(t *metadata.Topic) bool {
-			return target.Moves(t) && !isGivenUp(t) || target.Topic(t).Stage == messages.TargetPromoted
-		}))
+// hasSwapped reports whether a mirror has exchanged its source, and no topic has moved to its present target since.
+func hasSwapped(all cycle.Positions) bool {
+	return len(all.Where(func(p cycle.Position) bool { return p.Has(cycle.Reversed) && !p.Has(cycle.SomeMoved) })) > 0
 }
 
 // isReversedSource reports whether the settings of a request lead to a cluster that a reversal has made the source.
@@ -68,9 +61,10 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	if err != nil {
 		return none, err
 	}
-	isDone, kept := isReversed(image, req.Mirror) && (!former.Feeds() || req.Action == messages.TargetAdd), kraft.Kept(stored, kraft.KeptTarget)
-	if isDone {
-		kept = kraft.WithKept(stored, nil, nil)
+	isDone := hasSwapped(locate.Mirror(image, req.Mirror, nil)) && !former.Feeds()
+	kept, err := s.settingsOfFollower(m, stored, isDone)
+	if err != nil {
+		return none, err
 	}
 	namesOnlyKept := maps.Equal(req.Config, map[string]string{config.BootstrapServers: kept[config.BootstrapServers]})
 	if len(req.Config) == 0 || namesOnlyKept {
@@ -89,7 +83,15 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	defer r.source.Close()
 	r.cmd.Principal = who.Principal
 	r.check(ctx, req.Action == messages.TargetAdd)
-	if req.Reverse.NoTarget || len(req.Config) == 0 || len(r.topics)+len(r.cmd.Deleted) == 0 {
+	if promoted := r.survey.Reversal.Promoted; len(promoted) > 0 {
+		if verdict, _ := plan.Report(r.survey); mayProceed(req, verdict) {
+			if err := s.finishPromotion(ctx, who, former, promoted); err != nil {
+				return none, err
+			}
+			return s.reverse(ctx, who, req)
+		}
+	}
+	if req.Reverse.NoTarget || len(r.topics)+len(r.cmd.Deleted) == 0 {
 		return r.withoutTarget(ctx, who, req)
 	}
 	p, err := s.newPlanner(ctx, req, r.survey)
@@ -107,6 +109,19 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 		return none, err
 	}
 	return s.finishReversal(ctx, who, req, s.node.Store.Image().Mirror(req.Mirror))
+}
+
+// settingsOfFollower returns the default settings for the cluster that a reversal makes the target: those with which it
+// was last fed, or else those with which the mirror has read it.
+func (s *Service) settingsOfFollower(m *metadata.Mirror, stored map[string]string, isDone bool) (map[string]string, error) {
+	if isDone {
+		return kraft.WithKept(stored, nil, nil), nil
+	}
+	if kept := kraft.Kept(stored, kraft.KeptTarget); len(kept) > 0 {
+		return kept, nil
+	}
+	configs, err := metadata.OpenConfigs(s.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
+	return connectionOf(configs), err
 }
 
 // finishReversal handles a mirror that has its new source. It adds the target if an earlier request has left that out.
@@ -161,8 +176,7 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 	r.survey = s.node.NewSurvey(plan.Reverse, req.Mirror)
 	r.survey.SourceID = r.former.ClusterID
 	r.survey.Reversal = &plan.Reversal{
-		Source: r.Source, FormerSource: r.mirror.Configs[config.BootstrapServers],
-		GuestPresent: !r.former.Phase.Ended(), LacksTarget: !req.Reverse.NoTarget && len(req.Config) == 0,
+		Source: r.Source, FormerSource: r.mirror.Configs[config.BootstrapServers], GuestPresent: r.former.Runs(),
 	}
 	r.source, err = kraft.NewCluster(ctx, r.cmd.Source, s.node.Log)
 	return r, err
@@ -198,22 +212,18 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 
 // checkLocal returns the topics to reverse.
 func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*metadata.Topic) {
-	selector, _ := r.mirror.Patterns().Retire(r.cmd.Exclude).Compile() // the controller and newReversal have checked them
-	found := r.survey.Reversal
-	var requests []messages.TopicPartition
-	for _, t := range r.node.Store.Image().TopicsOfMirror(r.mirror.Name) {
-		switch {
-		case isGivenUp(t), t.Stop.Retired && !r.former.Moves(t), !t.IsMirrored() && selector.Exclude.Match(t.Name):
+	image, found := r.node.Store.Image(), r.survey.Reversal
+	positions := locate.Excluding(image, r.mirror.Name, r.cmd.Exclude)
+	for _, t := range image.TopicsOfMirror(r.mirror.Name) {
+		switch p := positions[t.Name]; {
+		case p.NeedsSource():
+			found.Remaining = append(found.Remaining, t.Name)
+		case p.Has(cycle.Retired), p.State.Writes() != cycle.Target:
 			continue
-		case r.former.HasHandedOver(t):
-			found.Moved = append(found.Moved, t.Name)
-			for n := range int32(len(t.Partitions)) {
-				requests = append(requests, messages.TopicPartition{Topic: t.Name, Partition: n})
-			}
-		case r.former.Topic(t).Stage == messages.TargetPromoted && t.IsMirrored():
+		case p.State == cycle.Promoted:
 			found.Promoted = append(found.Promoted, t.Name)
 		default:
-			found.Remaining = append(found.Remaining, t.Name)
+			found.Moved = append(found.Moved, t.Name)
 		}
 		topics = append(topics, t)
 	}
@@ -223,11 +233,7 @@ func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*met
 		return nil
 	}
 	found.HasPromoted = slices.ContainsFunc(topics, r.isPromoted)
-	for i, res := range ReadLogs(ctx, r.node, requests) {
-		if res.Err != nil || !res.Value.Writable {
-			found.Stopping = append(found.Stopping, requests[i])
-		}
-	}
+	found.Stopping = findStopping(ctx, r.node, found.Moved)
 	return topics
 }
 

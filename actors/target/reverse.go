@@ -106,6 +106,7 @@ func choose(all, selected cycle.Positions, isExplicit bool) (messages.ReversalKi
 func (s *Service) chooseReversal(
 	ctx context.Context, who messages.Requester, req messages.TargetRequest,
 ) (report messages.TargetReport, _ error) {
+	s.notePromotions(ctx, req.Mirror)
 	image := s.node.Store.Image()
 	m, standing := image.Mirror(req.Mirror), image.Target(req.Mirror)
 	if m == nil {
@@ -126,7 +127,7 @@ func (s *Service) chooseReversal(
 	rehearses := req.Reverse.Rehearse && req.Action == messages.TargetPlan
 	switch {
 	case kind != messages.ReversalNone || !topics[0].IsMirrored():
-	case standing.Feeds() && rehearses, !standing.Feeds() && isReversed(image, req.Mirror):
+	case standing.Feeds() && rehearses, !standing.Feeds() && hasSwapped(all):
 		kind = messages.ReversalSwap
 	case rehearses:
 		kind = messages.ReversalReturn

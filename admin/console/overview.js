@@ -59,7 +59,7 @@ export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unkno
 // A source that is back needs attention, but the applications are running, so its card is not red.
 export function situationOf({level, situation: {name}}) {
   if (isStale()) return levelOf(level);
-  const calm = name === 'source is back' ? 'warn' : name === 'handing back' && 'info';
+  const calm = name === 'source is back' ? 'warn' : ['returning', 'ready to switch over'].includes(name) && 'info';
   return {label: name[0].toUpperCase() + name.slice(1), tone: calm || levelOf(level).tone};
 }
 

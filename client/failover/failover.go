@@ -232,7 +232,7 @@ func (op *operation) isRepeated(m client.MirrorStatus) bool {
 
 // confirmAndStop makes the changes of a failover. rewind may be nil.
 func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) (client.TopicResults, error) {
-	if err := op.checkToKagami(ctx, m); err != nil {
+	if err := op.checkToKagami(m); err != nil {
 		return nil, err
 	}
 	if !op.isRepeated(m) {
@@ -265,7 +265,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if err := op.checkUsableCopy(m); err != nil {
 		return nil, m, err
 	}
-	if err := op.checkToKagami(ctx, m); err != nil {
+	if err := op.checkToKagami(m); err != nil {
 		return nil, m, err
 	}
 	rewind, err := op.planRewind(ctx, m)

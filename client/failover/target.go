@@ -3,14 +3,10 @@ package failover
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
 	"kagami/fsm/cycle"
@@ -23,41 +19,19 @@ import (
 // error.
 const reasonInterval = 20 * time.Second
 
-// checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been accepted.
-func (op *operation) checkToKagami(ctx context.Context, m client.MirrorStatus) error {
-	if !op.ToKagami {
+// checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been
+// accepted. Topics that have moved earlier do not delay the others, and the stop leaves them read-only.
+func (op *operation) checkToKagami(m client.MirrorStatus) error {
+	acceptsLoss := op.AcceptDataLoss && op.At == nil
+	if !op.ToKagami || acceptsLoss {
 		return nil
 	}
-	report, err := op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: op.Mirror})
-	if errors.Is(err, kerr.ResourceNotFound) {
-		return nil
-	} else if err != nil {
-		return fmt.Errorf("describe the target: %w", err)
-	}
-	moved, names := op.findMoves(ctx, topicNames(op.selected)), topicNames(op.selected)
-	promoted, hasPromoted := protection.Find(m.Findings, protection.KindTargetPromoted)
-	var taken []string // the topics that may accept writes there
-	for _, t := range report.Topics {
-		if _, selected := slices.BinarySearch(names, t.Name); selected && t.Stage != messages.TargetFed && (moved[t.Name] != "" || promoted.Names(t.Name)) {
-			taken = append(taken, t.Name)
-		}
-	}
-	if len(taken) > 0 && (!op.AcceptDataLoss || op.At != nil) && (len(taken) == len(names) || hasPromoted) {
-		return newError(ErrMovedAway, taken, "nothing was changed, because %s. %s:%s",
-			explainTaken(report.Topics, taken), reclaimAdvice, bulletList(taken))
+	row, taken := m.Cycle.Refused(cycle.ToKagami)
+	others := m.Cycle.Where(func(p cycle.Position) bool { return !cycle.Decide(p, cycle.ToKagami).Refuses() })
+	if row.Refuses() && (len(others) == 0 || len(m.Cycle.In(cycle.Promoted)) > 0) {
+		return newError(ErrMovedAway, taken, "nothing was changed, because %s:%s", row.Refusal, bulletList(taken))
 	}
 	return nil
-}
-
-// explainTaken says why the topics in taken cannot simply become writable on this cluster.
-func explainTaken(topics []messages.TargetTopic, taken []string) string {
-	for _, t := range topics {
-		if t.Stage == messages.TargetReleasing && slices.Contains(taken, t.Name) {
-			return "the handover may already have unlocked these topics on the target. " +
-				"To finish it, repair what kagami status names, and repeat kagami failover"
-		}
-	}
-	return "the target accepts writes to these topics"
 }
 
 // checkUsableCopy fails if the usable copy is the target's earlier one, unless the operator has chosen this cluster.

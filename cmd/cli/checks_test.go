@@ -171,12 +171,12 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 
 		_, err := a.adm.DeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		await(protection.TopicDeleted, "a topic was deleted on the source.", "kagami failover"+here+" --topics orders\n")
+		await(protection.TopicDeleted, "a topic was deleted on the source.", "kagami failover"+here+" --topics orders --latest --to kagami\n")
 		b.kagami(exitFailed, "n\n", "retire --topics orders", "the health check", "nothing was changed")
 		b.retireAsAdvised(b.kagami(exitFailed, "", "status"))
 
 		nodetest.Stop(t, a.node)
-		await(protection.SourceIsDown, "is at risk: the source is down.", "fail over:\n  kagami failover"+here+"\n")
+		await(protection.SourceIsDown, "is at risk: the source is down.", "copied:\n  kagami failover"+here+" --to kagami\n")
 		rebuilt := &site{t: t, dir: t.TempDir(), address: a.address}
 		rebuilt.start()
 		await(protection.SourceIsReplaced, "the source has been replaced.", "kagami check"+here+"\n")

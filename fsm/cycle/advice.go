@@ -91,7 +91,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(Returning), Due, Step{Wait, Always, "Wait until the topics are ready to switch over"}, abort},
 	{from(Mirrored, Fed, Adopting).with(Recreated), Due, replace, retire},
 	{from().with(Recreated | Retired), Due, replace, retire},
-	{from().with(Recreated | Planned), Due, replace, retire},
+	{from(OnKagami).with(Recreated | Planned).without(Reversed), Due, replace, retire},
 	{from(Mirrored, Fed, Adopting).with(Deleted), Due, restore, retire},
 	{
 		from(Fed).with(Conflict), Due,
@@ -108,11 +108,12 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 
 	{from(OnKagami).with(SourceDown), Due, none, none},
 	{from(OnKagami).with(KagamiSource | Untouched).without(Planned | Rewound), Due, failBack, undo},
-	{from(OnKagami).with(KagamiSource).without(Planned), Due, failBack, none},
+	{from(OnKagami).with(KagamiSource).without(Planned), Due, failBack, retire},
 	{from(FailingBack), Due, Step{SwitchBack, ClientsPaused, "Stop the applications here, and move them back"}, none},
 	{from(FailedBack), Due, Step{Start, Always, "Mirror the topics again"}, retire},
 	{from(OnKagami).with(Untouched).without(Planned | Rewound), Due, reverse, undo},
 	{from(OnKagami).without(Planned), Due, reverse, retire},
+	{from(OnKagami).with(Reversed), Due, reverse, none},
 
 	{
 		from(Fed, Mirrored).with(SomeMoved), Due,

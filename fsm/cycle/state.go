@@ -99,6 +99,8 @@ const (
 	Rewound
 	// Incomplete means that the topic was stopped while the target still had its earlier copy.
 	Incomplete
+	// Unlocked means that the topic was promoted on the target.
+	Unlocked
 	// HasTarget means that the mirror feeds a standing target.
 	HasTarget
 	// Reversed means that the mirror has exchanged its source and its target at least once.
@@ -159,21 +161,33 @@ type Position struct {
 // Positions has the positions of a mirror's topics, by name.
 type Positions map[string]Position
 
+// NeedsSource reports whether the topic keeps its mirror from exchanging the source and the target.
+func (p Position) NeedsSource() bool {
+	switch {
+	case slices.Contains(returning, p.State):
+		return true
+	case p.Has(Retired), p.hasMoved(), p.State == Elsewhere:
+		return false
+	case p.State == OnKagami, p.State == Split: // a target that is fed waits for the topic to rejoin it
+		return p.Has(HasTarget)
+	}
+	return true
+}
+
+// IsOnWayBack reports whether the topic is in a return, or waits to be mirrored again after one.
+func (p Position) IsOnWayBack() bool {
+	return slices.Contains(returning, p.State) || (p.State == Returned && !p.Has(Retired))
+}
+
+func (p Position) hasMoved() bool { return p.State == OnTarget || p.State == Promoted }
+
 // Relate adds the facts that follow from the mirror's other topics. ps must have all of them.
 func (ps Positions) Relate() {
 	var shared Facts
 	for _, p := range ps {
-		inReturn := slices.Contains(returning, p.State)
-		shared |= SomeReturning.If(inReturn)
-		switch {
-		case p.Has(Retired) && !inReturn:
-		case p.State == OnTarget, p.State == Promoted:
-			shared |= SomeMoved
-		case p.State == OnKagami, p.State == Split: // a target that is fed waits for the topic to rejoin it
-			shared |= SomeBehind.If(p.Has(HasTarget))
-		case p.State != Elsewhere:
-			shared |= SomeBehind
-		}
+		shared |= SomeReturning.If(slices.Contains(returning, p.State))
+		shared |= SomeMoved.If(p.hasMoved() && !p.Has(Retired))
+		shared |= SomeBehind.If(p.NeedsSource())
 	}
 	for name, p := range ps {
 		p.Facts |= shared

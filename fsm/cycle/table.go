@@ -119,6 +119,7 @@ var moveRows = []Row{
 		Refusal: "the target accepts writes; " + reclaiming,
 	},
 	{On: on{Reclaim}, Guard: from(Promoted), To: Split, GivesUp: laterWrites},
+	{On: on{Reclaim}, Guard: from(OnTarget).with(Unlocked), To: Split, GivesUp: laterWrites},
 	{On: on{Reclaim}, Guard: from(Releasing, Stranded, OnTarget, Returned, Elsewhere), To: OnKagami, GivesUp: laterWrites},
 }
 

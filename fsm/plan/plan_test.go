@@ -158,7 +158,7 @@ var cases = []struct {
 	{"needless decision", returning, "note unused-decision", func(s *Survey) { s.UnusedDecisions = names }},
 
 	{"all retired", reverse, "refusal no-topics", func(s *Survey) { s.Reversal.Moved = nil }},
-	{"promoted", reverse, "refusal not-ready", func(s *Survey) { s.Reversal.Promoted = names }},
+	{"promoted", reverse, "", func(s *Survey) { s.Reversal.Promoted = names }},
 	{"not moved", reverse, "refusal not-ready", func(s *Survey) { s.Reversal.Remaining = names }},
 	{"rehearsal", reverse, "", func(s *Survey) { s.Reversal = &Reversal{Rehearsal: true, Remaining: names} }},
 	{"guest has not left", reverse, "refusal not-ready", func(s *Survey) { s.Reversal.GuestPresent = true }},
@@ -174,7 +174,6 @@ var cases = []struct {
 	{"smaller on the source", reverse, "refusal source-lacks-topic", func(s *Survey) { s.Reversal.Shrunk = names }},
 	{"name taken", reverse, "refusal unrelated", func(s *Survey) { s.Reversal.Taken = names }},
 	{"deleted on the source", reverse, "note deleted-topics", func(s *Survey) { s.Reversal.Deleted = names }},
-	{"no settings", reverse, "refusal unreadable", func(s *Survey) { s.Reversal.LacksTarget = true }},
 
 	{"new topic", plans, "", created},
 	{"rejected", plans, "refusal topic-rejected", topic(func(t *Topic) { t.Err = "x" })},

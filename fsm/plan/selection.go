@@ -67,7 +67,6 @@ type Reversal struct {
 	HasPromoted                bool                      // one of all these was promoted
 	GuestPresent               bool                      // the guest has not left the new source
 	Stopping                   []messages.TopicPartition // the partitions of Moved whose stop has not finished
-	LacksTarget                bool                      // the operator has given neither settings nor --no-target
 
 	// FoundID is the cluster ID at Source, or empty if it has not responded.
 	FoundID string
@@ -81,7 +80,7 @@ type Reversal struct {
 
 // IsPremature reports whether the source is still in use, so that there is no adoption to plan.
 func (r *Reversal) IsPremature() bool {
-	return !r.Rehearsal && len(r.Promoted) == 0 && len(r.Remaining) > 0
+	return !r.Rehearsal && len(r.Remaining) > 0
 }
 
 func (j *judge) reversal() {
@@ -90,12 +89,10 @@ func (j *judge) reversal() {
 	case r == nil:
 		return
 	case r.Rehearsal:
-	case len(r.Promoted) > 0:
-		j.addf(KindNotReady, "these topics were promoted, but are still mirrored: %s; "+
-			"run kagami target remove, and then kagami failover", messages.ShortList(r.Promoted))
 	case len(r.Remaining) > 0:
 		j.addf(KindNotReady, "these topics do not accept writes on the target: %s; "+
-			"move them with kagami switchover or kagami failover, or retire them", messages.ShortList(r.Remaining))
+			"move them as kagami status says, or retire them", messages.ShortList(r.Remaining))
+	case len(r.Promoted) > 0: // the reversal stops them, and removes the guest
 	case len(r.Moved) == 0:
 		j.addf(KindNoTopics, "all topics of the mirror are retired or excluded")
 	case r.GuestPresent:
@@ -125,9 +122,5 @@ func (j *judge) reversal() {
 	for _, name := range r.Taken {
 		j.addf(KindUnrelated, "the mirror would also select topic %s, whose name is taken on the target; "+
 			"leave it out with --exclude, or %s", name, replaceAdvice(name))
-	}
-	if r.LacksTarget {
-		j.addf(KindUnreadable, "to feed the former source, add --target %s or its settings in --target-config; "+
-			"while it is down, add --no-target", r.FormerSource)
 	}
 }

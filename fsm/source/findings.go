@@ -241,10 +241,9 @@ const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConf
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; delete it there, or see docs/how-to/restore-a-deleted-topic.md"
 
-const stoppedText = "mirroring is stopped; records that the source accepts are not copied; if applications have moved here, return the topic or retire it, " +
-	"and otherwise run kagami mirror start --topics TOPICS"
+const stoppedText = "mirroring is stopped; records that the source accepts are not copied"
 
-const movedText = "there is no standby; reverse the mirror or use kagami retire, as in docs/how-to/return.md"
+const movedText = "there is no standby; see docs/how-to/return.md"
 
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
 // for each stop request. Topics that are retired, in a handback or exempt do not count.

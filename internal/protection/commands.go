@@ -27,6 +27,9 @@ func (c Connection) Command(command, mirror string, args ...string) string {
 	if mirror != "" {
 		args = append([]string{"--mirror", mirror}, args...)
 	}
+	if c == (Connection{}) { // for a message that [Connection.Complete] completes
+		return CommandLine(command, args...)
+	}
 	return CommandLine(command, append(c.options(), args...)...)
 }
 

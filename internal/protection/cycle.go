@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"regexp"
 	"slices"
+	"strings"
 
 	"kagami/fsm/cycle"
 	"kagami/messages"
@@ -14,10 +15,12 @@ import (
 
 // factsOfKinds has the kinds of findings that the cycle's advice resolves, with what each says about its topics.
 var factsOfKinds = map[Kind]cycle.Facts{
-	KindStopped:   0,
-	KindDeleted:   cycle.Deleted,
-	KindRecreated: cycle.Recreated,
-	KindReversed:  cycle.CopiedBack,
+	KindStopped:        0,
+	KindTargetConflict: cycle.Conflict,
+	KindTargetPromoted: 0,
+	KindDeleted:        cycle.Deleted,
+	KindRecreated:      cycle.Recreated,
+	KindReversed:       cycle.CopiedBack,
 }
 
 // Observer returns a function that returns what r has observed about a topic.
@@ -41,6 +44,42 @@ func (r *Report) Observer() func(topic string) cycle.Facts {
 	return func(topic string) cycle.Facts { return shared | own[topic] }
 }
 
+// AddFixes gives the risks that the cycle resolves its steps as their fixes, unless they have one. r.Cycle must be set,
+// and source has the source's bootstrap servers.
+func (r *Report) AddFixes(source string) {
+	a := adviser{View: View{Source: source, Report: r}}
+	for i, f := range r.Findings {
+		if _, isResolved := factsOfKinds[f.Kind]; !isResolved || !f.Risk || f.Fix != "" {
+			continue
+		}
+		concerned := cycle.Positions{}
+		for _, topic := range f.Topics {
+			concerned[topic] = r.Cycle[topic]
+		}
+		advice, topics := cycle.Advise(concerned)
+		var lines []string
+		for _, step := range []cycle.Step{advice.Next, advice.Otherwise} {
+			if s := a.render(advice, step, topics); s != nil && !runsOnSource(step.Command) {
+				lines = append(lines, s.Purpose+". Run: "+s.Command)
+			}
+		}
+		r.Findings[i].Fix = cmp.Or(strings.Join(lines, "\n"), "For the next step, run: kagami status")
+	}
+}
+
+func runsOnSource(c cycle.Command) bool { return c == cycle.FailBack || c == cycle.SwitchBack }
+
+// isOfCycle reports whether the advice for the given topics is also the answer to a risk, which may be nil.
+func (a adviser) isOfCycle(risk *Finding, advised []string) bool {
+	if risk == nil {
+		return false
+	}
+	_, isResolved := factsOfKinds[risk.Kind]
+	return isResolved || slices.ContainsFunc(advised, func(topic string) bool {
+		return risk.Names(topic) && a.Report.Cycle[topic].State.Writes() != cycle.Source
+	})
+}
+
 // follow returns s with the steps of the cycle's advice, and with the name and the sentence that the topics' state
 // calls for.
 func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situation {
@@ -50,6 +89,9 @@ func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situa
 	}
 	s.Next = a.render(advice, advice.Next, topics)
 	s.Otherwise = a.render(advice, advice.Otherwise, topics)
+	if s.Name == SourceIsBack && advice.Otherwise.Command == cycle.Retire { // it would hide that both accept writes
+		s.Otherwise = nil
+	}
 	return s
 }
 
@@ -150,8 +192,7 @@ func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *
 		}
 	}
 	out.Command = a.commandLine(advice, step.Command, topics)
-	runsElsewhere := step.Command == cycle.FailBack || step.Command == cycle.SwitchBack
-	if runsElsewhere && a.conn.isSecured() {
+	if runsOnSource(step.Command) && a.conn.isSecured() {
 		out.Purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
 	}
 	if step.Command == cycle.Promote {

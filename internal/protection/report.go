@@ -242,6 +242,9 @@ func (s *Summary) AddMirror(r *Report) {
 	if s.FailedOver == s.Partitions {
 		return
 	}
+	if len(r.Cycle.Where(cycle.Position.IsOnWayBack)) > 0 {
+		s.Delay = cmp.Or(s.Delay, "the topics of a return have no standby until they are mirrored again")
+	}
 	offsets, late := r.offsetsProblem()
 	if late {
 		s.Risk = cmp.Or(s.Risk, offsets)

@@ -78,15 +78,17 @@ func (v View) Situation(conn Connection) Situation {
 			Next:     a.step(cycle.Diagnosis, "Watch for the status to return", "status", "--watch"),
 		}
 	}
-	s, comesFirst := a.ofHealth()
-	if advice, topics := cycle.Advise(v.Report.Cycle); advice.Urgency >= comesFirst {
+	advice, topics := cycle.Advise(v.Report.Cycle)
+	s, comesFirst := a.ofHealth(topics)
+	if advice.Urgency >= comesFirst {
 		return a.follow(s, advice, topics)
 	}
 	return s
 }
 
 // ofHealth returns the situation without the cycle's advice, and the urgency with which that advice replaces its steps.
-func (a adviser) ofHealth() (Situation, cycle.Urgency) {
+// advised has the topics of that advice.
+func (a adviser) ofHealth(advised []string) (Situation, cycle.Urgency) {
 	if left := a.Summary.Partitions - a.States[messages.StateStopped.String()]; a.hasStopped() && left > 0 {
 		return Situation{
 			Name: FailingOver,
@@ -113,7 +115,7 @@ func (a adviser) ofHealth() (Situation, cycle.Urgency) {
 		return s, cycle.Due
 	case AtRisk:
 		lead := a.leadFinding(reason)
-		if _, isOfCycle := factsOfKinds[cmp.Or(lead, &Finding{}).Kind]; isOfCycle || a.hasStopped() {
+		if a.hasStopped() || a.isOfCycle(lead, advised) {
 			return a.atRisk(s, lead), cycle.Due
 		}
 		return a.atRisk(s, lead), cycle.Urgent

@@ -56,6 +56,14 @@ func limitUntouched(positions cycle.Positions) {
 	}
 }
 
+// Excluding is like [Mirror] without observations, for a command that is about to add valid exclude patterns.
+func Excluding(image *metadata.Image, mirror string, patterns []string) cycle.Positions {
+	excluded, _ := messages.CompilePatterns(patterns)
+	return Mirror(image, mirror, func(topic string) cycle.Facts {
+		return cycle.Retired.If(excluded.Match(topic) && !image.Topic(topic).IsMirrored())
+	})
+}
+
 // Topic returns the position of t for a mirror, to which it need not belong. It adds the stored facts to the given
 // ones, except for those that [Mirror] takes from the patterns and from other topics.
 func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.Facts) cycle.Position {
@@ -68,12 +76,12 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 	facts |= cycle.Planned.If(t.Stop.Switchover)
 	facts |= cycle.Rewound.If(t.IsRewound())
 	facts |= cycle.Incomplete.If(!t.IsMirrored() && target.KeepsEarlierCopy(t))
+	facts |= cycle.Unlocked.If(target.Topic(t).Stage == messages.TargetPromoted)
 	facts |= cycle.HasTarget.If(target.Feeds())
 	facts |= cycle.Reversed.If(m.State.FirstSource != "" || t.Start.Reversal != nil)
 	facts |= cycle.Away.If(target != nil && target.ClusterID == m.State.FirstSource)
 
 	p := cycle.Position{Facts: facts}
-	isPromoted := target.Topic(t).Stage == messages.TargetPromoted
 	switch {
 	case t.IsMirrored():
 		p.State = whileMirrored(target, t)
@@ -89,7 +97,7 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 		p.State = cycle.Elsewhere
 	case t.HasSwitchedAway() && !facts.Has(cycle.CopiedBack):
 		p.State = cycle.FailedBack
-	case isPromoted:
+	case facts.Has(cycle.Unlocked):
 		p.State = cycle.Split
 	case facts.Has(cycle.CopiedBack):
 		p.State = cycle.FailingBack

@@ -1,0 +1,86 @@
+//go:build integration
+
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/fsm/cycle"
+	"kagami/internal/config"
+	"kagami/test/kafka"
+	"kagami/test/testkit"
+)
+
+// takeNextStep waits until the status advises a command under a condition, and runs it as printed.
+func (w *fedTarget) takeNextStep(command string, when cycle.Condition) {
+	w.t.Helper()
+	var line string
+	testkit.Await(w.t, "the advice "+command, func() error {
+		res, err := Run(w.ctx, "kagami", "status", "--json", "--bootstrap-server", w.bootstrap())
+		var mirrors []client.MirrorStatus
+		if err = errors.Join(err, json.Unmarshal([]byte(res.Stdout), &mirrors)); err != nil {
+			return err
+		}
+		next := mirrors[0].Situation.Next
+		if next == nil || next.When != when || !strings.HasPrefix(next.Command, "kagami "+command) {
+			return errors.New(res.Stdout)
+		}
+		line = next.Command
+		return nil
+	})
+	w.t.Log(line)
+	res, err := Run(w.ctx, "kagami", append(strings.Fields(strings.ReplaceAll(line, "'", ""))[1:], "--yes")...)
+	require.NoError(w.t, err)
+	require.Zero(w.t, res.Code, res.Stdout+res.Stderr)
+}
+
+func TestAdviceLeadsHomeAfterARetirementARepeatedStartAndAPromotion(t *testing.T) {
+	t.Parallel()
+	const orders, retired, late = "home-orders", "home-retired", "home-late"
+	single := settings("broker.session.timeout.ms=9000", "auto.create.topics.enable=false")
+	a := kafka.Start(t, kafka.Options{Properties: single})
+	c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: single})
+	fix := newFixtureFor(t, a, NodeOptions{})
+	fix.createTopic(orders, 1, 1)
+	fix.createTopic(retired, 1, 1)
+	fix.produceToSource(orders, Records{Count: 100})
+	fix.createMirror("m")
+	toC := fix.addTarget(c, "home-")
+	toA := toC.reversed()
+	toC.kagami(0, "failover", "--yes")
+	toC.kagami(0, "retire", "--yes", "--topics", retired)
+	toA.produceToSource(orders, Records{Count: 500, From: 1000, Size: 10_000, Random: true})
+
+	// A repeated start gets only the new topic, which then follows the others to C.
+	fix.createTopic(late, 1, 1)
+	fix.produceToSource(late, Records{Count: 10})
+	require.Contains(t, toC.kagami(1, "mirror", "start", "--topics", "home-.*"), "has moved to the target")
+	toC.takeNextStep("switchover", cycle.ClientsPaused)
+
+	// C is lost before Kagami has copied its records.
+	fix.setBrokerConfig(config.MirrorThrottledRate, new("1"))
+	fix.alterTopic(fix.b, orders, map[string]*string{config.MirrorThrottledReplicas: new("*")})
+	toC.takeNextStep("reverse", cycle.ClientsMoved)
+	toA.awaitStatus("topic " + orders + ": not caught up here yet")
+	require.NoError(t, c.Kill(1))
+	toA.takeNextStep("target remove", cycle.SourceLost)
+	toA.takeNextStep("target promote", cycle.SourceLost)
+	fix.setBrokerConfig(config.MirrorThrottledRate, nil)
+	toA.takeNextStep("reverse --no-target", cycle.SourceLost)
+	fix.produceToSource(orders, Records{Count: 20, From: 2000})
+
+	require.NoError(t, c.Restart(fix.ctx, 1))
+	toC.takeNextStep("reverse", cycle.TargetRunning)
+	toC.awaitReversed(orders, late)
+	require.EqualValues(t, 120, fix.endOffset(fix.b, orders, 0))
+	res, err := Run(fix.ctx, "kagami", "quarantine", "export", "--topic", orders, "--bootstrap-server", fix.bootstrap())
+	require.NoError(t, err)
+	require.Equal(t, 500, strings.Count(res.Stdout, `"target-tail"`), "the records that only C had")
+	toC.kagami(0, "failover", "--yes") // despite the retired topic
+}
