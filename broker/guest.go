@@ -1,7 +1,7 @@
 package broker
 
 // This file has the server of a handback's guest, the temporary broker that Kagami runs inside an
-// Apache Kafka cluster. See docs/design/handback.md.
+// Apache Kafka cluster. See docs/design/return.md.
 //
 // The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that
 // their metadata version allows. The cluster's clients also reach the guest if they use the
