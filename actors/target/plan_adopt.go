@@ -118,7 +118,7 @@ func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *cand
 	}
 	for key, value := range c.own {
 		isThrottle := strings.HasSuffix(key, ".replication.throttled.replicas")
-		if !isThrottle && (config.StandbyDecides(p.image.Mirror(t.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
+		if !isThrottle && (config.StandbyDecides(p.image.Mirror(p.req.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
 			c.adopted.Kept[key] = value
 		}
 		if lock[key] != "" {
@@ -269,7 +269,7 @@ func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, g
 		return p.FindAborted(ctx, guest.Tail{Host: a.Host, DivergedAt: a.CopiedEnd(), WithOpen: true})
 	})
 	if err == nil && p.returning != nil {
-		err = c.completeForReturn(partition, read, host)
+		err = p.completeForReturn(c, partition, read, host)
 	}
 	return err
 }

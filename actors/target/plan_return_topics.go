@@ -60,7 +60,8 @@ func (m Mirrors) lastEpochsOf(ctx context.Context, topics []*metadata.Topic) (_ 
 // the target has stored about that. If neither cluster knows them, this cluster's configs take their place.
 func (p *planner) originalForReturn(t *metadata.Topic, onTarget kraft.Original) kraft.Original {
 	there, _ := p.View.Topic(t.Name)
-	if adopted := p.returning.removed.Adoption(t.Name, there.ID); adopted != nil {
+	isResumed := slices.Contains(p.Survey.Selection.Resumed, t.Name)
+	if adopted := p.returning.removed.Adoption(t.Name, there.ID); adopted != nil && isResumed {
 		return kraft.Original{Configs: adopted.Replaced, Retention: adopted.Retention}
 	}
 	if onTarget.Mirror != "" {
@@ -134,9 +135,14 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 }
 
 // completeForReturn corrects the comparison of a partition.
-func (c *candidate) completeForReturn(partition int32, local feed.LocalReader, host feed.HostLog) error {
+func (p *planner) completeForReturn(c *candidate, partition int32, local feed.LocalReader, host feed.HostLog) error {
 	a := c.found[partition]
 	c.counts[partition].Older = min(c.counts[partition].Older, olderAtRisk(c.surveyed, a, c.StartOffsets.At(partition)))
+	earlier := p.returning.removed.Partitions[a.Host.TopicPartition]
+	hasOnlyCopies := earlier.Touched() && !earlier.Unverified && a.End <= earlier.End
+	if hasOnlyCopies && c.adopted.WasLocked && p.continuesRemoved(c.adopted) { // its tail is in the quarantine already
+		c.counts[partition].Own, c.counts[partition].NewestAt = 0, 0
+	}
 	if a.Related || c.adopted.TargetID == c.SourceID {
 		return nil
 	}

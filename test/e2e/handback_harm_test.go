@@ -65,6 +65,9 @@ func TestHandbackNeverHarmsKafka(t *testing.T) {
 		retention, _ := w.topicConfig(w.a, shortLived, "retention.ms")
 		return retention == "60000"
 	}, "an abort restores the retention")
+	for _, adoption := range w.runJSON(0, "m", "reverse --dry-run", start...).Adoptions {
+		require.Zero(t, adoption.Quarantined, "%s has only Kagami's records now", adoption.Name)
+	}
 	guest := w.startReturn("m", start...).GuestAddress
 	w.checkAdminClients(w.source.Bootstrap(), guest, external)
 
