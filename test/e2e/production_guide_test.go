@@ -74,7 +74,9 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	steps := slices.Concat([]step{{commands: "cp " + dir + "/a-ca.pem ."}, guide[0], trust, {commands: prepare}}, guide[1:], []step{{commands: "lose-a"}})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps")...)
 	steps = append(steps, step{commands: "echo new | kagami topic produce orders --command-config shop.properties\nrestore-a"})
+	steps = append(steps, step{commands: "echo stray | kagami topic produce orders -b a:9092 --command-config shop.properties"})
 	steps = append(steps, readWayBack(t)...)
+	steps = append(steps, step{"cat orders.jsonl", `"value":"stray"`})
 	steps = append(steps, step{`echo "$(kagami topic consume orders -b a:9092 --group shop --command-config shop.properties | wc -l) records left."`, "61 records left."})
 	steps = append(steps, step{"kagami failover --yes\n! kagami switchover --to a:9092 --yes 2>&1", "cannot move these topics there\norders\nrehearsal"})
 	shell{

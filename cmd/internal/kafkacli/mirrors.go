@@ -13,6 +13,7 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/screen"
+	"kagami/fsm/cycle"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/protection"
@@ -272,9 +273,26 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 		t.outf("No matching topics found in mirror %s. Patterns moved to its exclude list.\n", *t.mirror)
 		return nil
 	}
+	t.noteWritable(m, results.Accepted())
 	t.printOffsetSyncAges(results)
 	t.warnIfNotCaughtUp(m, results.Accepted())
 	return t.printResultsAndWait(ctx, results, "Stopped mirroring for %d %s", messages.StateStopped)
+}
+
+// noteWritable names those of the topics that accepted writes on this cluster before the stop.
+func (t *mirrorsTool) noteWritable(before *client.DescribedMirror, topics []string) {
+	if before.Report == nil {
+		return
+	}
+	note := protection.Finding{Text: "already writable on this cluster, which the stop does not change"}
+	for _, topic := range topics {
+		if before.Report.Cycle[topic].State.Writes() == cycle.Kagami {
+			note.Topics = append(note.Topics, topic)
+		}
+	}
+	if len(note.Topics) > 0 {
+		t.errf("Note: %s.\n", note)
+	}
 }
 
 // warnIfNotCaughtUp prints a warning if any partition of the topics had a non-zero or unknown lag
