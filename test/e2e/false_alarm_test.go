@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
 
+	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
 )
@@ -68,7 +68,7 @@ func TestFalseAlarmIsUndoneWhileTheApplicationStaysOnTheSource(t *testing.T) {
 	w.awaitStatus("--undo")
 	w.undo()
 	w.awaitGroupOffset(alarmGroup, alarmEvents, w.committed)
-	require.ErrorIs(t, Produce(fix.ctx, c.Bootstrap(), alarmEvents, Records{Count: 1}), kerr.MessageTooLarge)
+	require.True(t, messages.IsWriteLock(w.configsOnTarget()[messages.LockSize]))
 
 	t.Log("one topic, while the target follows the other")
 	w.kagami(0, "failover", "--yes", "--topics", alarmEvents)
