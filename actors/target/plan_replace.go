@@ -57,17 +57,32 @@ func (p *planner) surveyReplaced(ctx context.Context, topics []*metadata.Topic) 
 		if !p.Survey.Admits(c.surveyed) {
 			continue
 		}
-		offsets, err := p.Offsets(ctx, c.leaders)
+		err := despitePurges(func() (err error) {
+			c.surveyed.Log.Own, err = p.countRecords(ctx, c.leaders)
+			return err
+		})
 		if err != nil {
 			return err
-		}
-		for _, o := range offsets {
-			c.surveyed.Log.Own += o.End - o.Start
 		}
 		p.replaced = append(p.replaced, c.adopted)
 		p.report.Replaced[t.Name] = c.adopted.TargetID
 	}
 	return nil
+}
+
+func (p *planner) countRecords(ctx context.Context, leaders []kraft.Replica) (sum int64, _ error) {
+	for _, offsets := range p.Cluster.Readable(ctx, leaders) {
+		host, err := hostLog(ctx, p.Cluster, offsets)
+		if err != nil {
+			return 0, err
+		}
+		records, err := host.Records()
+		if err != nil {
+			return 0, err
+		}
+		sum += records
+	}
+	return sum, nil
 }
 
 // comingTopics returns stand-ins for the topics that a reversal will discover, and that are to replace the target's.

@@ -75,6 +75,12 @@ type contents struct {
 	committers map[int64]bool // the producers of the COMMIT markers that were read, as in [Uncommitted]
 }
 
+// Records returns an upper bound of the number of records in the log.
+func (host HostLog) Records() (int64, error) {
+	all, err := host.count(host.Start, host.End)
+	return all.records, err
+}
+
 // count counts the records in the offsets [from, to). It reads on until it has met a record, so that markers and offset
 // jumps alone count as none. In the rest, it counts the offsets outside the jumps that it finds.
 func (host HostLog) count(from, to int64) (contents, error) {

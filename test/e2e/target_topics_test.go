@@ -119,15 +119,16 @@ func TestSingleTopicsFindTheirWayHome(t *testing.T) {
 		"rewound":  mishap.rewindRecreated,
 		"retired":  mishap.retireRecreated,
 		"alone":    mishap.returnFromCAlone,
-		"early":    func(w mishap) { w.recreateOnC(true) },
-		"late":     func(w mishap) { w.recreateOnC(false) },
+		"purged":   mishap.rewindPurged,
+		"together": mishap.returnFromCTogether,
+		"down":     mishap.returnWhileCIsDown,
+		"early":    mishap.recreateBeforeReversal,
+		"late":     mishap.recreateAfterReversal,
+		"agreed":   mishap.replaceInReversal,
 	} {
-		t.Run(topic, func(t *testing.T) {
-			t.Parallel()
-			run(newMishap(t, a, c, topic))
-		})
+		// They run in turn, because Kafka could assign the topics of one to the guest of another.
+		t.Run(topic, func(t *testing.T) { run(newMishap(t, a, c, topic)) })
 	}
-	t.Run("down", func(t *testing.T) { newMishap(t, a, c, "down").returnWhileCIsDown() }) // ends before the others begin
 }
 
 func (w mishap) restoreDeleted() {
@@ -169,6 +170,24 @@ func (w mishap) rewindRecreated() {
 	require.EqualValues(w.t, 15, w.committedOffset(w.onTarget.a, w.topic, w.topic))
 }
 
+func (w mishap) rewindPurged() {
+	w.feedC()
+	want := w.read(w.a)
+	at := w.awaitRestorePoint(w.topic)
+	w.deleteRecords(w.topic, 0, 10)
+	testkit.Eventually(w.t, func() bool {
+		ends, _ := w.onTarget.a.TopicEnds(w.ctx, w.topic)
+		return ends[0].Start == 10
+	})
+	w.produceToSource(w.topic, Records{Count: 3, From: 20})
+	w.commitOffset(w.a, w.topic, w.topic, 23)
+	w.awaitGroupOffset(w.topic, w.topic, 23)
+	w.kagami(0, "failover", "--to", "kagami", "--topics", w.topic, "--at", at, "--yes")
+	w.follow("reverse", "switchover", "reverse")
+	w.requireCIsStandby(want)
+	require.EqualValues(w.t, 15, w.committedOffset(w.onTarget.a, w.topic, w.topic))
+}
+
 func (w mishap) retireRecreated() {
 	w.deleteOn(w.fixture)
 	w.createOn(w.fixture, 1, 7)
@@ -192,20 +211,49 @@ func (w mishap) returnFromCAlone() {
 	require.EqualValues(w.t, 4, w.quarantined(w.topic, messages.RemovalTargetTail))
 }
 
-func (w mishap) recreateOnC(beforeReversal bool) {
+func (w mishap) returnFromCTogether() {
+	w.feedC()
+	w.deleteOn(w.fixture)
+	w.kagami(0, "failover", "--topics", w.topic, "--yes")
+	w.onTarget.produceToSource(w.topic, Records{Count: 4, From: 1000})
+	want := w.read(w.onTarget.a)
+	w.follow("switchover", "reverse", "switchover", "reverse")
+	w.requireCIsStandby(want)
+}
+
+func (w mishap) deleteOnC() {
 	w.feedC()
 	w.kagami(0, "failover", "--yes")
 	w.deleteOn(w.onTarget)
-	if beforeReversal {
-		w.createOn(w.onTarget, 2, 30)
-	}
+}
+
+func (w mishap) recreateBeforeReversal() {
+	w.deleteOnC()
+	w.createOn(w.onTarget, 2, 30)
+	w.follow("reverse", "target add")
+	w.requireReplacedOnA()
+}
+
+func (w mishap) recreateAfterReversal() {
+	w.deleteOnC()
 	w.follow("reverse")
-	if !beforeReversal {
-		w.awaitProtected()
-		w.createOn(w.onTarget, 2, 30)
-	}
-	want := w.read(w.onTarget.a)
+	w.awaitProtected()
+	w.createOn(w.onTarget, 2, 30)
 	w.follow("target add")
+	w.requireReplacedOnA()
+}
+
+func (w mishap) replaceInReversal() {
+	w.deleteOnC()
+	w.createOn(w.onTarget, 2, 30)
+	reverse := append(w.awaitStep("reverse"), "--replace", w.topic)
+	require.Contains(w.t, w.kagami(0, reverse...), "up to 20 records")
+	w.kagami(0, reverse...)
+	w.requireReplacedOnA()
+}
+
+func (w mishap) requireReplacedOnA() {
+	want := w.read(w.onTarget.a)
 	w.awaitProtected()
 	w.switchOver()
 	require.ElementsMatch(w.t, want, w.read(w.a))
