@@ -290,7 +290,7 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 	}
 }
 
-// checkWriteFence returns an error if a switchover or a handback has fenced the topic, or it has moved to a target.
+// checkWriteFence returns an error if a switchover has fenced the topic, or it has moved to a target.
 func checkWriteFence(t *metadata.Topic) error {
 	switch {
 	case !t.Move.IsZero():

@@ -1,6 +1,6 @@
 package broker
 
-// This file has the server of a handback's guest, the temporary broker that Kagami runs inside an
+// This file has the server of a target's guest, the temporary broker that Kagami runs inside an
 // Apache Kafka cluster. See docs/design/return.md.
 //
 // The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that
@@ -62,7 +62,7 @@ func (g *guest) reject(reason error) {
 
 var errOtherBroker = errors.New("the request is for another broker")
 
-// NewGuest returns the server of a handback's temporary broker. It lets the principals in brokers
+// NewGuest returns the server of a target's temporary broker. It lets the principals in brokers
 // fetch from logs through the first listener, and exposes none of this cluster's other topics or
 // metadata. The listeners must have the names that they have in the Apache Kafka cluster.
 func NewGuest(listeners []Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger) (*Server, error) {
@@ -257,7 +257,7 @@ func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (d
 	return due || total > 0
 }
 
-// handleGuestTxnMarkers acknowledges markers without writing them. During a handback, a producer on
+// handleGuestTxnMarkers acknowledges markers without writing them. During the copy, a producer on
 // the target can add a partition to its transaction, but cannot write records to it. If the marker
 // were refused, the coordinator would send it to the next leader. That leader would reject it like
 // any other write, and the transaction would never complete.

@@ -1,6 +1,6 @@
 package broker
 
-// This file passes the requests of the target's clients from a handback's guest to one of the target's
+// This file passes the requests of the target's clients from a target's guest to one of the target's
 // own brokers, the host. A KRaft cluster names a random broker as its controller, and several client
 // libraries neither retry a request there nor choose another broker.
 //

@@ -225,7 +225,7 @@ func (c *Client) MirrorPatterns(ctx context.Context, mirror string, configs map[
 type ListedTopic struct {
 	Retired    bool // the topic is stopped and no longer expected to follow the source
 	Lossless   bool // a switchover has retired it, and found nothing missing
-	InHandback bool // a running handback or a target includes the topic
+	InHandback bool // a running return or a target includes the topic
 	// MovedTo is the cluster ID of the target to which a stop has moved the topic, which is read-only here. It is empty otherwise.
 	MovedTo string
 	// SourceID is the topic's ID on the source. It is zero if the source has not reported one yet.

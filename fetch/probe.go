@@ -152,7 +152,7 @@ func (s *Source) LogSizes(ctx context.Context, brokers []Broker) (map[messages.T
 			}
 		}
 	}
-	if len(refusals) > 0 && len(refusals) == len(brokers) { // the guest broker of a handback has no logs either
+	if len(refusals) > 0 && len(refusals) == len(brokers) { // the guest broker of a target has no logs either
 		return nil, refusals[0]
 	}
 	return sizes, nil

@@ -34,7 +34,7 @@ const (
 	// RemovalRecopy removes the whole log so that it is copied again. It applies when the log must
 	// be truncated to an offset inside a range that has already been compacted.
 	RemovalRecopy RemovalReason = "recopy"
-	// RemovalHandback removes the records that a finished handback has copied to the source. They are
+	// RemovalHandback removes the records that a finished return has copied to the source. They are
 	// mirrored again, with the leader epoch and producer IDs that they have there.
 	RemovalHandback RemovalReason = "handback"
 	// RemovalReversal removes a log whose records the target has, once that has become the source. They are mirrored again, with
@@ -46,7 +46,7 @@ const (
 	RemovalTopicDeleted RemovalReason = "topic-deleted"
 	// RemovalTopicRetired removes the copy of a deleted or recreated topic at an operator's request.
 	RemovalTopicRetired RemovalReason = "topic-retired"
-	// RemovalTargetTail labels the records that a handback or an adoption removed from a target, and that the
+	// RemovalTargetTail labels the records that a return or an adoption removed from a target, and that the
 	// cluster that took over never got.
 	RemovalTargetTail RemovalReason = "target-tail"
 	// RemovalTargetRecopy labels the other records that were removed from a target whose log was replaced as a whole. The

@@ -2,7 +2,7 @@ package messages
 
 import "slices"
 
-// Verdict is what the plan of a target, a reversal or a handback has found, apart from its notes. Only the responses to
+// Verdict is what the plan of a target, a reversal or a return has found, apart from its notes. Only the responses to
 // a plan and to a start have one. A start that it prevents changes nothing.
 type Verdict struct {
 	// Refusals prevent the start. Risks and Losses do so unless the request accepts them.

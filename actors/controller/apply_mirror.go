@@ -192,7 +192,7 @@ func (d *declarationMerge) notef(format string, args ...any) {
 }
 
 // keepMovedSource keeps the connection of a mirror that an operator has pointed elsewhere, as after
-// a handback to a new cluster, while the declaration still names the former source.
+// a return to a new cluster, while the declaration still names the former source.
 func (d *declarationMerge) keepMovedSource() {
 	declared, stored := messages.ParseList(d.wanted[config.BootstrapServers]), messages.ParseList(d.stored[config.BootstrapServers])
 	if len(declared) == 0 || !slices.Equal(declared, d.last.Source) || slices.ContainsFunc(declared, func(a string) bool { return slices.Contains(stored, a) }) {

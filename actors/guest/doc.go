@@ -1,4 +1,4 @@
-// Package guest lets Kagami join an unmodified Apache Kafka cluster as a broker, the guest. A handback and a mirror's target
+// Package guest lets Kagami join an unmodified Apache Kafka cluster as a broker, the guest. A return and a mirror's target
 // both use it. See package messages for the terms target, guest and host.
 //
 // Every node has a [Service], which reads this cluster's logs and group offsets for a guest on any node. A [Broker] is

@@ -266,7 +266,7 @@ func (s *Service) isCancelled(req Tail) bool {
 }
 
 // tailFilter finds the target's batches that the local log lacks. Beyond the point of divergence, the target can also
-// have batches that the local log has, if an aborted handback copied them. Those are not quarantined, because restoring
+// have batches that the local log has, if an aborted return copied them. Those are not quarantined, because restoring
 // them would duplicate records.
 type tailFilter struct {
 	Tail

@@ -195,7 +195,7 @@ func isLogBeforeGap(end int64) func(messages.QuarantineEntry) bool {
 }
 
 // restorePlain appends the plain records that a rollback has removed, if any. They follow MIRROR_PID_RESET,
-// because a handback takes everything before that for the end of the source's transactions. They also follow the offset
+// because a return takes everything before that for the end of the source's transactions. They also follow the offset
 // jump, so that no consumer skips them.
 func (w worker) restorePlain(ctx context.Context) error {
 	r, err := w.rollbackFor(ctx)

@@ -27,7 +27,7 @@ type StartFacts struct {
 	// Unknown is set if it could not be checked whether the source is itself mirroring the topic (a
 	// mirror loop), and gives the reason. Only partitions with an empty log may then start.
 	Unknown string
-	// HandedBackFrom is set if a handback has just copied the partition to the source, starting at
+	// HandedBackFrom is set if a return has just copied the partition to the source, starting at
 	// this offset. The source has those records with another leader epoch and other producer IDs.
 	HandedBackFrom *int64 `json:",omitempty"`
 	// Rewound means that the source has rewound its copy, and so may have records that this log has deleted.

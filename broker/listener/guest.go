@@ -23,7 +23,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Host is the node on which a handback's temporary broker, the guest, runs.
+// Host is the node on which a target's temporary broker, the guest, runs.
 type Host struct {
 	Node       messages.NodeID
 	Listeners  []broker.Listener
@@ -37,7 +37,7 @@ type Guest struct {
 	Close     func()
 }
 
-// ListenAsGuest starts the server through which the brokers of a handback's target fetch.
+// ListenAsGuest starts the server through which the brokers of a target fetch.
 func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, logs broker.GuestLogs) (Guest, error) {
 	at := slices.IndexFunc(h.Listeners, func(l broker.Listener) bool { return settings.HostOf == "" || l.Name == settings.HostOf })
 	if at < 0 {
@@ -182,7 +182,7 @@ func (ls *Security) admitBrokers(mechanismName, text string) error {
 	return nil
 }
 
-// guestConfigs returns the node's settings, plus those for the listener of a handback's temporary
+// guestConfigs returns the node's settings, plus those for the listener of a target's temporary
 // broker. The node's unprefixed ssl.* and sasl.* settings serve as that listener's defaults.
 func guestConfigs(static map[string]string, guest messages.Guest, settings kraft.ListenerSettings) map[string]string {
 	const prefix = "listener.name.guest."

@@ -1,5 +1,5 @@
 // Package listener builds the Kafka server's listeners from a node's settings. [Parse] reads their
-// addresses, and [Security] adds TLS and SASL. A [Host] opens the listeners of a handback's temporary
+// addresses, and [Security] adds TLS and SASL. A [Host] opens the listeners of a target's temporary
 // broker.
 package listener
 

@@ -17,7 +17,7 @@ import (
 // [Method.Route] and [Bus.Handle], and send it with [Method.Call]. The name is part of the wire format.
 //
 // Request and Response are generated protobuf messages. A call that carries another component's Go
-// type, such as a controller command or a handback's report, sends that type as JSON, so that it is not
+// type, such as a controller command or a target's report, sends that type as JSON, so that it is not
 // defined twice. JSON alters strings that are not valid UTF-8.
 type Method[Request, Response any] string
 

@@ -230,7 +230,7 @@ func missingOperations(authorized int32, kind messages.ACLResourceType) (missing
 	return missing
 }
 
-// DeniedOnTopics returns, for each operation that a handback needs on an existing topic, the topics on which
+// DeniedOnTopics returns, for each operation that a target needs on an existing topic, the topics on which
 // the user lacks it.
 func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[Operation][]string, error) {
 	req := kmsg.NewPtrMetadataRequest()

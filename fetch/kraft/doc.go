@@ -1,5 +1,5 @@
 // Package kraft is the client of an Apache Kafka cluster into which Kagami copies topics, as a mirror's target or in a
-// handback. It sends the requests of an administrator and those of a broker: registration, heartbeats, ISR changes and
+// return. It sends the requests of an administrator and those of a broker: registration, heartbeats, ISR changes and
 // replica fetches.
 //
 // Start with [Cluster], which talks to the brokers, and [Controller], which talks to the active KRaft

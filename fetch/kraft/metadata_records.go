@@ -150,7 +150,7 @@ func (r *recordReader) tags(visit func(tag uint32, field *recordReader)) {
 	}
 }
 
-// apply applies one record and ignores the types that a handback does not need.
+// apply applies one record and ignores the types that a target does not need.
 func (i *image) apply(value []byte) error {
 	r := &recordReader{Reader: kbin.Reader{Src: value}}
 	r.Uvarint() // the frame version

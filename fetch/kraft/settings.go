@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-// The keys that the settings of a target or a handback have besides Kafka's client configs.
+// The keys that the settings of a target have besides Kafka's client configs.
 const (
 	// ControllerPrefix marks client configs that apply only to the controller listener.
 	ControllerPrefix = config.ControllerPrefix
@@ -76,7 +76,7 @@ func DefaultGuestID(name string) int32 {
 // IsDefaultGuestID reports whether [DefaultGuestID] can return a broker ID.
 func IsDefaultGuestID(id int32) bool { return guestIDMin <= id && id < guestIDMin+guestIDs }
 
-// Settings are the parsed settings of a target or a handback. They contain secrets and must not be logged.
+// Settings are the parsed settings of a target. They contain secrets and must not be logged.
 type Settings struct {
 	// Brokers and Controller hold Kafka client configs for the two kinds of listener.
 	Brokers, Controller map[string]string

@@ -246,7 +246,7 @@ const stoppedText = "mirroring is stopped; records that the source accepts are n
 const movedText = "there is no standby; see docs/how-to/return.md"
 
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
-// for each stop request. Topics that are retired, in a handback or exempt do not count.
+// for each stop request. Topics that are retired, in a return or exempt do not count.
 func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) []protection.Finding {
 	moved, here := map[int64][]string{}, map[int64][]string{}
 	for _, t := range topics {

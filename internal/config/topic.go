@@ -157,7 +157,7 @@ func topicMirrorDefs() []Def {
 		{Name: MirrorConfigsPending, Type: TypeBoolean, Default: new("false"),
 			Doc: "Suspends retention and compaction. It is set from the start of mirroring until the source's topic configs have been copied. If it remains after a failover, set cleanup.policy and the retention limits, then delete it."},
 		{Name: MirrorWriteFence, Type: TypeString,
-			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source, and kagami handback finish on this cluster. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
+			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
 	}
 }
 

@@ -36,7 +36,7 @@ func (c Connection) Command(command, mirror string, args ...string) string {
 // The commands that connect to a cluster and that messages recommend, as regular expressions.
 const (
 	mirrorCommands = `check|status|failover|switchover|reverse|retire|waive|verify|audit|drill|target (?:add|status|wait|remove)|` +
-		`handback (?:plan|start|status|finish|abort)|mirror (?:alter|describe|start|pause|resume|recover|delete)`
+		`mirror (?:alter|describe|start|pause|resume|recover|delete)`
 	otherCommands = `kafka-configs|(?:acl|user|quota|group|topic|quarantine) [a-z]+`
 )
 

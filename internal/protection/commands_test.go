@@ -10,7 +10,7 @@ func TestCompleteMakesCommandsWorkAsPrinted(t *testing.T) {
 	const here = "-b b:9094 --command-config 'my ops'"
 	conn := Connection{Bootstrap: "b:9094", CommandConfig: "my ops"}
 	for message, want := range map[string]string{
-		"run kagami handback abort":                                 "run kagami handback abort " + here + " --mirror m",
+		"run kagami target remove":                                  "run kagami target remove " + here + " --mirror m",
 		"with: kagami user create NAME. Or kagami audit --events":   "with: kagami user create " + here + " NAME. Or kagami audit " + here + " --mirror m --events",
 		"by kagami failover --mirror old":                           "by kagami failover " + here + " --mirror old",
 		"kagami kafka-configs --alter":                              "kagami kafka-configs --bootstrap-server b:9094 --command-config 'my ops' --alter",

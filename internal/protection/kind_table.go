@@ -8,7 +8,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindStopped, check: CheckTopics, severity: risk, traits: notCopied | retirable,
 		meaning: "Mirroring of a topic was stopped. The topic no longer counts once it is switched over, " +
-			"[retired](commands.md#kagami-retire) or excluded, and it does not count during a failback or a handback.",
+			"[retired](commands.md#kagami-retire) or excluded, and it does not count during a failback or a return.",
 	},
 	{
 		kind: KindOldSourceWrites, check: CheckTopics, severity: risk, waivable: true,

@@ -110,7 +110,7 @@ type SourceKind string
 
 // The kinds of sources.
 const (
-	SourceKafka  SourceKind = "kafka"  // it lacks KIP-1279, so it needs a handback
+	SourceKafka  SourceKind = "kafka"  // it lacks KIP-1279, so it needs a return
 	SourceKagami SourceKind = "kagami" // it implements KIP-1279, so it can mirror the topics back
 )
 

@@ -1,5 +1,5 @@
 // Package roles lists the ACLs of the users that a mirror needs. kagami acl grant creates them. A mirror's checks name the
-// missing ones of the mirror, and the plan of a handback or a target those of the guest.
+// missing ones of the mirror, and the plan of a target those of the guest.
 package roles
 
 import (

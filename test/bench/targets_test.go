@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,target,reverse,estate,share,rounds,consistent,rewind"
+	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,return,target,reverse,estate,share,rounds,consistent,rewind"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -43,10 +43,10 @@ type targets struct {
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
 //	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
-//	                              latency,kill,wan,handback,target,reverse,estate,share,rounds,consistent,rewind);
+//	                              latency,kill,wan,return,target,reverse,estate,share,rounds,consistent,rewind);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
-//	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024), and per reversal (2048)
+//	KAGAMI_BENCH_MB               MiB per produce run, per return and over the simulated link (1024), and per reversal (2048)
 //	KAGAMI_BENCH_RUNS             runs after the warm-up (3, and 5 for "failover" and "rewind")
 //	KAGAMI_BENCH_BACKLOG_MB       MiB in the backlog (5120)
 //	KAGAMI_BENCH_SECONDS          duration of the latency measurements, and of each run of "defaults" and "consistent" (10)
@@ -93,8 +93,8 @@ func TestTargets(t *testing.T) {
 	if b.selected("kill") {
 		t.Run("kill", b.measureKills)
 	}
-	if b.withKafka && b.selected("handback") {
-		t.Run("handback", b.compareHandback)
+	if b.withKafka && b.selected("return") {
+		t.Run("return", b.compareReturn)
 	}
 	if b.withKafka && b.selected("target") {
 		t.Run("target", b.measureTarget)

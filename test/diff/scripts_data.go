@@ -102,7 +102,7 @@ func produceSteps() []step {
 		to("unknown producer, sequence 5", "t", 0, func() []byte {
 			return batch.Append(nil, batch.Props{ProducerID: 1 << 40, ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
 		}),
-		// A rollback stores such batches, and a handback copies them. Each version repeats the batch, which is never a duplicate.
+		// A rollback stores such batches, and a return copies them. Each version repeats the batch, which is never a duplicate.
 		to("retired producer ID", "compacted", 0, func() []byte {
 			return batch.Append(nil, batch.Props{ProducerID: batch.RetiredID(5), ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
 		}),

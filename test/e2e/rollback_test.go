@@ -164,7 +164,7 @@ func TestFailbackAfterRollback(t *testing.T) {
 	require.Equal(t, w.snapshotLogs(w.b, topics...), old.snapshotLogs(old.b, topics...))
 }
 
-// The COMMIT marker that a stop has written keeps its producer ID in a handback, so it ends the
+// The COMMIT marker that a stop has written keeps its producer ID in a return, so it ends the
 // transaction whose records Kafka already has.
 func TestHandbackAfterRollback(t *testing.T) {
 	t.Parallel()

@@ -107,7 +107,7 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 	awaitOutput("writable on this cluster", "kagami", "failover", "--yes")
 	require.NoError(t, app.ProduceSync(w.ctx, &kgo.Record{Topic: "orders"}).FirstErr())
 
-	// A handback lists the users that Kafka lacks.
+	// A return lists the users that Kafka lacks.
 	_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{password("newcomer", "newcomer-4711")})
 	require.NoError(t, err)
 	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationAll, allow}))

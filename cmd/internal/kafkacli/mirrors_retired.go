@@ -39,7 +39,7 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 	return skipped, nil
 }
 
-// findRetiredWritable returns those of topics that are retired, have no write fence and are in no handback.
+// findRetiredWritable returns those of topics that are retired, have no write fence and are in no return.
 func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) (map[string]bool, error) {
 	found := map[string]bool{}
 	if len(topics) == 0 {

@@ -19,24 +19,24 @@ import (
 	"kagami/test/testkit"
 )
 
-const handbackPartitions = 100
+const returnPartitions = 100
 
-// compareHandback alternates between a handback from three nodes into three Kafka brokers and a
+// compareReturn alternates between a return from three nodes into three Kafka brokers and a
 // reassignment among those brokers. Both create two new replicas of the same amount of data.
-func (b *targets) compareHandback(t *testing.T) {
+func (b *targets) compareReturn(t *testing.T) {
 	target, kagami := startKafka(t, 3), startKagami(t, 3, nil)
 	adm, err := kagami.nodes[0].Admin()
 	require.NoError(t, err)
 	defer adm.Close()
 	require.NoError(t, adm.CreateClusterMirror(b.ctx, "m", map[string]*string{"bootstrap.servers": &target.bootstrap}))
-	var reassigned, handedBack []float64
+	var reassigned, returned []float64
 	var longestPause time.Duration
 	for run := range 1 + e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 		reference := b.measureReassignment(t, target, fmt.Sprint("reassigned-", run))
-		took, pause := b.measureHandback(t, kagami, target, adm, fmt.Sprint("handed-back-", run))
+		took, pause := b.measureReturn(t, kagami, target, adm, fmt.Sprint("returned-", run))
 		longestPause = max(longestPause, pause)
 		if run > 0 { // the first run warms up the JVMs
-			reassigned, handedBack = append(reassigned, float64(b.bytes)/1e6/reference.Seconds()), append(handedBack, float64(b.bytes)/1e6/took.Seconds())
+			reassigned, returned = append(reassigned, float64(b.bytes)/1e6/reference.Seconds()), append(returned, float64(b.bytes)/1e6/took.Seconds())
 		}
 	}
 	median := func(name string, rates []float64) float64 {
@@ -44,13 +44,13 @@ func (b *targets) compareHandback(t *testing.T) {
 		b.add(name+", MB/s", rates[len(rates)/2], noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
 		return rates[len(rates)/2]
 	}
-	b.add("Handback relative to a reassignment", median("Handback", handedBack)/median("Kafka reassignment", reassigned), atLeast(0.7), "")
-	b.add("Longest write pause of a handback, s", longestPause.Seconds(), atMost(10), fmt.Sprint(handbackPartitions, " partitions"))
+	b.add("Return relative to a reassignment", median("Return", returned)/median("Kafka reassignment", reassigned), atLeast(0.7), "")
+	b.add("Longest write pause of a return, s", longestPause.Seconds(), atMost(10), fmt.Sprint(returnPartitions, " partitions"))
 }
 
 func (b *targets) fillTopic(t *testing.T, s *system, topic string, replicas int16) {
 	t.Helper()
-	_, err := s.side.Admin.CreateTopic(b.ctx, handbackPartitions, replicas, nil, topic)
+	_, err := s.side.Admin.CreateTopic(b.ctx, returnPartitions, replicas, nil, topic)
 	require.NoError(t, err)
 	s.awaitRecords(b.ctx, t, topic, 0)
 	require.NoError(t, ProduceBulk(b.ctx, s.bootstrap, topic, b.bytes))
@@ -62,7 +62,7 @@ func (b *targets) measureReassignment(t *testing.T, target *system, topic string
 	b.fillTopic(t, target, topic, 1)
 	var assignment kadm.AlterPartitionAssignmentsReq
 	partitions := kadm.TopicsSet{}
-	for p := range int32(handbackPartitions) {
+	for p := range int32(returnPartitions) {
 		assignment.Assign(topic, p, []int32{1, 2, 3})
 		partitions.Add(topic, p)
 	}
@@ -82,16 +82,16 @@ func (b *targets) measureReassignment(t *testing.T, target *system, topic string
 	return took
 }
 
-// measureHandback returns the time from the stored start of a handback until the target has caught
-// up. It also returns the time from the last acknowledged write on Kagami to the end of the handback.
-func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *client.Client, topic string) (copied, paused time.Duration) {
+// measureReturn returns the time from the stored start of a return until the target has caught
+// up. It also returns the time from the last acknowledged write on Kagami to the end of the return.
+func (b *targets) measureReturn(t *testing.T, kagami, target *system, adm *client.Client, topic string) (copied, paused time.Duration) {
 	t.Helper()
 	b.fillTopic(t, kagami, topic, 3)
 	await := func(done func(messages.TargetReport) bool) {
 		require.NoError(t, testkit.Poll(b.ctx, func() error {
 			report, err := adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: "m"})
 			if err == nil && !done(report) {
-				err = fmt.Errorf("the handback is %s: %s", report.Phase, report.Problem)
+				err = fmt.Errorf("the return is %s: %s", report.Phase, report.Problem)
 			}
 			return err
 		}))
@@ -99,7 +99,7 @@ func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *cli
 	plan, err := adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetAdd, Mirror: "m", Reverse: &messages.ReverseOptions{Topics: []string{topic}}, ReplicationFactor: 2})
 	require.NoError(t, err)
 	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))
-	stop := profileNodes(t, "handback", kagami.nodes)
+	stop := profileNodes(t, "return", kagami.nodes)
 	start := time.Now()
 	await(func(r messages.TargetReport) bool {
 		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.LocalEnd < 0 || p.Copied < p.LocalEnd })
