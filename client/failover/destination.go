@@ -100,6 +100,9 @@ func isFenced(phase messages.TargetPhase, step messages.ReturnStep) bool {
 // sets op.unchanged or fails with [ErrWrongDestination]. See planRoute for takes.
 func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 	m, to := op.selected, op.destination()
+	if len(m.Topics) == 0 { // the patterns match only topics of a return that belong to no mirror
+		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed", m.Name)
+	}
 	r := planRoute(m, to, takes)
 	uncounted := m.Uncounted()
 	stranded := slices.DeleteFunc(slices.Clone(r.stay), func(t string) bool { return slices.Contains(uncounted, t) })

@@ -37,7 +37,8 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 	file := fs.String("mirror-config", "", "properties `FILE` with the mirror's connection to its new source "+
 		"(default: the one that it had before, or the guest's)")
 	fs.BoolVar(&options.CopyACLs, "acls", false, "if the topics are writable on Kagami, also copy its ACLs")
-	fs.StringSliceVar(&options.Exclude, "exclude", nil, "do not mirror the new source's topics that match these `PATTERNS`")
+	fs.StringSliceVar(&options.Exclude, "exclude", nil,
+		"do not mirror the new source's topics that match these `PATTERNS`")
 	fs.BoolVar(&options.NoTarget, "no-target", false,
 		"only mirror, with Kagami as the standby, e.g. while the former source is down")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
@@ -68,8 +69,10 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 
 // addDecisionFlags defines --keep-kagami and --keep-target. The returned function combines them.
 func addDecisionFlags(cmd *cobra.Command) func() (messages.Decisions, error) {
-	kagami := cmd.Flags().StringSlice("keep-kagami", nil, "give the target Kagami's side of the differences with these `NAMES` in the plan")
-	target := cmd.Flags().StringSlice("keep-target", nil, "keep the target's side of the differences with these `NAMES` in the plan")
+	kagami := cmd.Flags().StringSlice("keep-kagami", nil,
+		"give the target Kagami's side of the differences with these `NAMES` in the plan")
+	target := cmd.Flags().StringSlice("keep-target", nil,
+		"keep the target's side of the differences with these `NAMES` in the plan")
 	return func() (messages.Decisions, error) {
 		if len(*kagami)+len(*target) == 0 {
 			return nil, nil
