@@ -80,7 +80,8 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 			s.Confirm = func(Plan) error { return map[string]error{"declined": errors.New("declined")}[tc.states] }
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 			defer cancel()
-			if report, err := s.run(ctx); tc.wantErr == "" {
+			report, err := s.run(ctx)
+			if tc.wantErr == "" {
 				require.NoError(t, err, tc.states)
 				require.Equal(t, tc.pausedMillis, report.Return.PausedMillis, tc.states)
 			} else {

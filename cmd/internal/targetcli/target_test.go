@@ -98,7 +98,7 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		risky    = inPhase("", func(r *response) { r.Risks = []messages.PlanRisk{{Kind: "r"}} })
 		refused  = inPhase("", func(r *response) { r.Refusals = []string{"r"} })
 		failback = inPhase("", func(r *response) { r.Reversal.Kind = messages.ReversalFailback })
-		already  = inPhase(feeding, func(r *response) { r.Reversal = &messages.ReversalReport{Kind: messages.ReversalNone} })
+		already  = inPhase(feeding, func(r *response) { r.Reversal = &messages.ReversalReport{Kind: messages.ReversalNone, Done: true} })
 		copying  = inPhase(feeding)
 		fed      = inPhase(feeding, standing)
 		failed   = inPhase(feeding, func(r *response) { r.Partitions[0].Failed = true })
@@ -141,7 +141,8 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			c := Command{Cluster: s, Log: io.Discard, Clock: clock.Wall{}, Confirm: func(string) error { return nil }}
-			if _, err := tc.run(c, ctx); tc.wantErr == "" {
+			_, err := tc.run(c, ctx)
+			if tc.wantErr == "" {
 				require.NoError(t, err, name)
 			} else {
 				require.ErrorContains(t, err, tc.wantErr, name)
