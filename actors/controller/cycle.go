@@ -57,8 +57,8 @@ func (p *plan) noteFirstSource(m *metadata.Mirror) {
 	}
 }
 
-// notePromoted stores that topics were unlocked on a target that has ended.
-func (p *plan) notePromoted(c messages.ChangeTarget) error {
+// changeEndedTarget stores that topics were unlocked on a target after its end, or that this cluster has caught up.
+func (p *plan) changeEndedTarget(c messages.ChangeTarget) error {
 	stored := p.img.Target(c.Mirror)
 	if stored == nil || stored.ID != c.ID || stored.Runs() {
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
@@ -69,6 +69,7 @@ func (p *plan) notePromoted(c messages.ChangeTarget) error {
 			topics[i].Stage = messages.TargetPromoted
 		}
 	}
-	p.addRecords(metadata.TargetRecord(changedTarget(stored.Target, messages.ChangeTarget{Topics: topics})))
+	next := changedTarget(stored.Target, messages.ChangeTarget{Topics: topics, CaughtUp: c.CaughtUp})
+	p.addRecords(metadata.TargetRecord(next))
 	return nil
 }

@@ -189,3 +189,13 @@ func TestMirrorRemembersItsFirstSource(t *testing.T) {
 	f.performAll(cycle.Remove, cycle.Promote, cycle.Failover, cycle.Reverse)
 	require.False(t, f.positions()["a"].Has(cycle.Away))
 }
+
+func TestTargetThatIsRemovedEarlyInAReversalHasTheUsableCopyUntilThisClusterHasCaughtUp(t *testing.T) {
+	f := movedToTarget(t)
+	f.performAll(cycle.Reverse, cycle.Remove)
+	copied := messages.StartUpdate{Topic: "a", OffsetsCopied: f.img.Topic("a").Start.OffsetsPending}
+	f.mustRun(messages.UpdateTopicStarts{Topics: []messages.StartUpdate{copied}})
+	require.Equal(t, cycle.Unadopted, f.positions()["a"].State, "without groups, the offsets are copied at once")
+	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: f.img.Target("m").ID, CaughtUp: true})
+	require.Equal(t, cycle.Mirrored, f.positions()["a"].State)
+}

@@ -127,8 +127,8 @@ func (p *plan) replaceSource(m *metadata.Mirror, settings map[string]string, clu
 
 // changeTarget updates a running target.
 func (p *plan) changeTarget(c messages.ChangeTarget) error {
-	if len(c.Promoted) > 0 {
-		return p.notePromoted(c)
+	if len(c.Promoted) > 0 || (c.CaughtUp && !p.img.TargetByID(c.Mirror, c.ID).Runs()) {
+		return p.changeEndedTarget(c)
 	}
 	stored := p.img.TargetByID(c.Mirror, c.ID)
 	switch {

@@ -34,6 +34,7 @@ func (s *Service) watchPromotions(ctx context.Context) {
 		}
 		for _, m := range s.node.Store.Image().Mirrors() {
 			s.notePromotions(ctx, m.Name)
+			s.noteCaughtUp(ctx, m.Name)
 		}
 	}
 }
@@ -69,7 +70,8 @@ func (s *Service) notePromotions(ctx context.Context, mirror string) {
 	t := image.Target(mirror)
 	unlocked, err := s.findUnlocked(ctx, t, names)
 	if len(unlocked) > 0 {
-		err = s.node.Apply(ctx, messages.Requester{}, messages.ChangeTarget{Mirror: mirror, ID: t.ID, Promoted: unlocked}).Err
+		change := messages.ChangeTarget{Mirror: mirror, ID: t.ID, Promoted: unlocked}
+		err = s.node.Apply(ctx, messages.Requester{}, change).Err
 	}
 	if err != nil {
 		s.node.Log.Debug("cannot check the removed target", zap.String(messages.FieldMirror, mirror), zap.Error(err))
@@ -94,6 +96,39 @@ func (s *Service) findUnlocked(ctx context.Context, t *metadata.Target, names []
 		isSameTopic := found.Topics[name].ID == t.Named(name).TargetID
 		return !isSameTopic || configs[name].Err != nil || messages.IsWriteLock(configs[name].Overrides[messages.LockSize])
 	}), nil
+}
+
+// noteCaughtUp stores that a target that was removed during an adoption no longer has the only usable copy.
+func (s *Service) noteCaughtUp(ctx context.Context, mirror string) {
+	image := s.node.Store.Image()
+	t := image.Target(mirror)
+	if t == nil || t.Runs() || t.CaughtUp {
+		return
+	}
+	topics := topicsNamed(image, locate.Mirror(image, mirror, nil).In(cycle.Unadopted))
+	lacksOffsets := func(t *metadata.Topic) bool { return t.Start.OffsetsPending != 0 }
+	if len(topics) == 0 || slices.ContainsFunc(topics, lacksOffsets) {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, promotionTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for _, res := range ReadLogs(ctx, s.node, partitionsOf(topics)) {
+		if res.Err != nil || res.Value.CompleteAt == 0 {
+			return
+		}
+	}
+	// After a failure, the next round repeats this.
+	s.node.Apply(ctx, messages.Requester{}, messages.ChangeTarget{Mirror: mirror, ID: t.ID, CaughtUp: true})
+}
+
+// topicsNamed leaves out the topics that do not exist.
+func topicsNamed(image *metadata.Image, names []string) (topics []*metadata.Topic) {
+	for _, name := range names {
+		if t := image.Topic(name); t != nil {
+			topics = append(topics, t)
+		}
+	}
+	return topics
 }
 
 // finishPromotion removes the target and stops its promoted topics, which stay read-only here. It returns once both
@@ -124,14 +159,7 @@ func (s *Service) finishPromotion(ctx context.Context, who messages.Requester, t
 
 // findStopping returns the partitions of the topics that have not finished their stop.
 func findStopping(ctx context.Context, node *guest.Service, topics []string) (stopping []messages.TopicPartition) {
-	var partitions []messages.TopicPartition
-	for _, name := range topics {
-		if t := node.Store.Image().Topic(name); t != nil {
-			for n := range int32(len(t.Partitions)) {
-				partitions = append(partitions, messages.TopicPartition{Topic: name, Partition: n})
-			}
-		}
-	}
+	partitions := partitionsOf(topicsNamed(node.Store.Image(), topics))
 	for i, res := range ReadLogs(ctx, node, partitions) {
 		if res.Err != nil || !res.Value.Writable {
 			stopping = append(stopping, partitions[i])

@@ -82,5 +82,13 @@ func TestAdviceLeadsHomeAfterARetirementARepeatedStartAndAPromotion(t *testing.T
 	res, err := Run(fix.ctx, "kagami", "quarantine", "export", "--topic", orders, "--bootstrap-server", fix.bootstrap())
 	require.NoError(t, err)
 	require.Equal(t, 500, strings.Count(res.Stdout, `"target-tail"`), "the records that only C had")
-	toC.kagami(0, "failover", "--yes") // despite the retired topic
+
+	// A promotion that the feed notices also needs only the reversal.
+	require.NoError(t, fix.node.Kill9())
+	toC.promote(0, "--accept-data-loss")
+	require.NoError(t, fix.node.Start(fix.ctx))
+	toC.takeNextStep("reverse", cycle.ClientsMoved)
+	toA.awaitReversed(orders, late)
+	toA.awaitStatus("To go back to the first source")
+	toA.kagami(0, "failover", "--yes") // despite the retired topic
 }

@@ -119,8 +119,7 @@ func whileMirrored(target *metadata.Target, t *metadata.Topic) cycle.State {
 		return cycle.Fed
 	}
 	wasToAdopt := !target.CaughtUp && target.Adoption(t.Name, target.Topic(t).TargetID) != nil
-	isCatchingUp := t.Start.ByReversal() && t.Start.OffsetsPending != 0
-	if wasToAdopt && isCatchingUp {
+	if wasToAdopt && t.Start.ByReversal() {
 		return cycle.Unadopted
 	}
 	return cycle.Mirrored
