@@ -59,7 +59,7 @@ func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kraf
 	if err == nil {
 		err = a.With(localReader(bounded, r.node, a.Comparison), host, groups)
 	}
-	if err != nil || a.SaveFrom == a.End {
+	if err != nil || a.SaveFrom == a.End || host.HasOnlyStop(a.SaveFrom) {
 		return err
 	}
 	r.log.Info("quarantining the records that only the target has", zap.String(messages.FieldTopic, a.Host.Topic), zap.Int32(messages.FieldPartition, a.Host.Partition),

@@ -69,6 +69,23 @@ func (a *Adoption) countOwn(host HostLog, uncommitted Uncommitted) (int64, error
 	return tail.records + committed.records, err
 }
 
+// HasOnlyStop reports whether the log ends, from an offset on, with nothing but the markers of a stop, as it does after
+// an undo. Those need no quarantine. It returns false if the log cannot be read.
+func (host HostLog) HasOnlyStop(from int64) bool {
+	const stopBytes = 16 << 10
+	batches, _ := host.Read(from, stopBytes)
+	for h, b, rest, end := batch.Next(batches); end == nil; h, b, rest, end = batch.Next(rest) {
+		if !h.IsControl() && h.Records > 0 {
+			return false
+		}
+		if h.LastOffset() == host.End-1 {
+			control, err := batch.ParseControl(b)
+			return err == nil && control.Type == batch.ControlMirrorPIDReset
+		}
+	}
+	return false
+}
+
 // contents says what a range of a host's log holds.
 type contents struct {
 	records    int64          // data records, including aborted ones; an upper bound if the range is long

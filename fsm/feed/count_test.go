@@ -77,3 +77,9 @@ func TestCountEndsWithinAJump(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, got.records)
 }
+
+func TestOnlyTheMarkersOfAStopNeedNoQuarantine(t *testing.T) {
+	for letters, want := range map[string]bool{"rJ": true, "rAJ": true, "rC": false, "rrJ": false, "rJr": false} {
+		require.Equal(t, want, spelledLog(letters).HasOnlyStop(1), letters)
+	}
+}

@@ -68,6 +68,7 @@ func TestFalseAlarmIsUndoneWhileTheApplicationStaysOnTheSource(t *testing.T) {
 	w.awaitStatus("--undo")
 	w.undo()
 	w.awaitGroupOffset(alarmGroup, alarmEvents, w.committed)
+	require.Zero(t, w.quarantined(alarmEvents, messages.RemovalTargetTail), "the offset jump is no record")
 	require.True(t, messages.IsWriteLock(w.configsOnTarget()[messages.LockSize]))
 
 	t.Log("one topic, while the target follows the other")
