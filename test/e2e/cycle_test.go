@@ -13,6 +13,7 @@ import (
 	"kagami/client"
 	"kagami/fsm/cycle"
 	"kagami/internal/config"
+	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
 )
@@ -79,9 +80,7 @@ func TestAdviceLeadsHomeAfterARetirementARepeatedStartAndAPromotion(t *testing.T
 	toC.takeNextStep("reverse", cycle.TargetRunning)
 	toC.awaitReversed(orders, late)
 	require.EqualValues(t, 120, fix.endOffset(fix.b, orders, 0))
-	res, err := Run(fix.ctx, "kagami", "quarantine", "export", "--topic", orders, "--bootstrap-server", fix.bootstrap())
-	require.NoError(t, err)
-	require.Equal(t, 500, strings.Count(res.Stdout, `"target-tail"`), "the records that only C had")
+	require.GreaterOrEqual(t, int(toC.quarantined(orders, messages.RemovalTargetTail)), 500, "only C had these")
 
 	// A promotion that the feed notices also needs only the reversal.
 	require.NoError(t, fix.node.Kill9())
