@@ -112,7 +112,9 @@ func withAdopted(adopted, added []messages.AdoptedTopic) []messages.AdoptedTopic
 
 // quarantineDeleted removes the copies of the topics that have been deleted on the new source of a reversal. It returns
 // patterns that select new topics with their names.
-func (p *plan) quarantineDeleted(c messages.ReverseMirror, patterns messages.TopicPatterns) (messages.TopicPatterns, error) {
+func (p *plan) quarantineDeleted(
+	c messages.ReverseMirror, patterns messages.TopicPatterns,
+) (messages.TopicPatterns, error) {
 	patterns = patterns.Restart(c.Deleted)
 	selector, err := patterns.Compile()
 	if err != nil {

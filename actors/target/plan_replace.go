@@ -15,7 +15,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// planReplacements adds those of the topics to the plan whose namesakes on the target are replaced, and returns the others.
+// planReplacements adds those of the topics to the plan whose namesakes on the target are replaced, and returns the
+// others.
 func (p *planner) planReplacements(ctx context.Context, topics []*metadata.Topic) (others []*metadata.Topic) {
 	var replaced []*metadata.Topic
 	for _, t := range topics {
@@ -111,7 +112,8 @@ func findBlocked(image *metadata.Image, req messages.TargetRequest) []*metadata.
 	})
 }
 
-// replaceBlocked plans the replacement of topics on the fed target t, and stores it if the request and the plan allow that.
+// replaceBlocked plans the replacement of topics on the fed target t, and stores it if the request and the plan allow
+// that.
 func (s *Service) replaceBlocked(
 	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
 ) (none messages.TargetReport, _ error) {

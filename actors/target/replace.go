@@ -44,6 +44,6 @@ func (r *run) savePartition(ctx context.Context, host kraft.Range) error {
 		Client: r.conn.Settings.Brokers, Host: host.Replica, HostStart: host.Start, From: host.Start, To: host.End,
 		LocalStart: local.Start, LocalEnd: local.End,
 		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
-		Detail: fmt.Sprintf("cluster %s had these records in a topic of the same name, which was replaced", r.first.ClusterID),
+		Detail: fmt.Sprintf("cluster %s had these records in a topic that was replaced", r.first.ClusterID),
 	})
 }

@@ -14,8 +14,8 @@ import (
 	"kagami/messages"
 )
 
-// awaitRelock keeps the feed from using a view that is older than the lock of a topic whose handover has been undone. The
-// topic would count as promoted.
+// awaitRelock keeps the feed from using a view that is older than the lock of a topic whose handover has been undone.
+// The topic would count as promoted.
 func (p *pass) awaitRelock() {
 	isLockedAgain := func(t topic) bool {
 		now := p.Stored.Named(t.Name)

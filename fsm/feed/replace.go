@@ -1,8 +1,8 @@
 package feed
 
-// With an operator's consent, a topic of the target that has only its name in common with the mirror's is quarantined and
-// deleted, and the mirror's is then created like any other. Nothing of the old topic's partitions, configs, producers and
-// group offsets remains. The consent names the topic's ID, so it never applies to a later topic.
+// With an operator's consent, a topic of the target that has only its name in common with the mirror's is quarantined
+// and deleted, and the mirror's is then created like any other. Nothing of the old topic's partitions, configs,
+// producers and group offsets remains. The consent names the topic's ID, so it never applies to a later topic.
 
 import (
 	"errors"
@@ -26,8 +26,8 @@ func (p *pass) hasConsent(t topic) bool {
 	return t.isLocked() && p.Stored.Replaced[t.Name] == t.there.ID
 }
 
-// replaceTopics takes the next step for each topic that is being replaced. While an adoption leaves the target's earlier
-// copy usable, these topics are part of that copy.
+// replaceTopics takes the next step for each topic that is being replaced. While an adoption leaves the target's
+// earlier copy usable, these topics are part of that copy.
 func (p *pass) replaceTopics() {
 	isReplaced := func(t topic) bool { return t.state == TopicAwaited && p.hasConsent(t) }
 	maps.DeleteFunc(p.saved, func(id messages.TopicID, _ bool) bool { return !isReplaced(p.topic(p.View.Names[id])) })
@@ -59,7 +59,7 @@ func (p *pass) replaceTopics() {
 		p.start(laneDelete, deletion, func(time.Time) {
 			for name, err := range deletion.ByTopic {
 				if errors.Is(err, kraft.ErrTopicDenied) {
-					deletion.ByTopic[name] = errors.New("replacing it needs DELETE on the topic there; grant that to the guest's user")
+					deletion.ByTopic[name] = errors.New("to replace it, grant the guest's user DELETE on it there")
 				}
 			}
 		})
