@@ -66,7 +66,8 @@ func hasEnded(r messages.TargetReport) bool { return r.Phase.Ended() }
 // startReturn runs `kagami reverse`, and waits until the target has caught up.
 func (fix *fixture) startReturn(mirror string, args ...string) messages.TargetReport {
 	fix.t.Helper()
-	fix.runJSON(0, mirror, "reverse --yes", args...)
+	// Without the option, the plan would wait for the writer of a tail to stay silent.
+	fix.runJSON(0, mirror, "reverse --yes --lock-out-writers", args...)
 	return fix.awaitReturn(mirror, func(r messages.TargetReport) bool { return r.Ready })
 }
 
