@@ -127,10 +127,10 @@ func (p *plan) replaceSource(m *metadata.Mirror, settings map[string]string, clu
 
 // changeTarget updates a running target.
 func (p *plan) changeTarget(c messages.ChangeTarget) error {
-	if len(c.Promoted) > 0 || (c.CaughtUp && !p.img.TargetByID(c.Mirror, c.ID).Runs()) {
+	if len(c.Promoted) > 0 || (c.CaughtUp && !metadata.FindTarget(p.img, c.Mirror, c.ID).Runs()) {
 		return p.changeEndedTarget(c)
 	}
-	stored := p.img.TargetByID(c.Mirror, c.ID)
+	stored := metadata.FindTarget(p.img, c.Mirror, c.ID)
 	switch {
 	case !stored.Runs():
 		return fmt.Errorf("%w: mirror %s has no running target with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)

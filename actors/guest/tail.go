@@ -18,6 +18,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
 )
 
@@ -261,7 +262,7 @@ func (s *Service) fetchTail(ctx context.Context, filter *tailFilter, log persist
 }
 
 func (s *Service) isCancelled(req Tail) bool {
-	t := s.Store.Image().TargetByID(req.Mirror, req.ID)
+	t := metadata.FindTarget(s.Store.Image(), req.Mirror, req.ID)
 	return t != nil && !t.Feeds()
 }
 

@@ -50,7 +50,7 @@ func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[s
 // called concurrently.
 func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {
 	first := j.run.first
-	if t := image.TargetByID(first.Mirror, first.ID); t != nil {
+	if t := metadata.FindTarget(image, first.Mirror, first.ID); t != nil {
 		return t
 	}
 	ended := *first
@@ -171,7 +171,8 @@ func (j *mirrorJob) readWritableLogs(ctx context.Context, earlier *feed.Logs) *f
 	partitions := partitionsOf(node.Store.Image().TopicsOf(j.run.stored()))
 	for i, res := range ReadLogs(ctx, node, partitions) {
 		log, known := earlier.Of[partitions[i]]
-		if log.Err = res.Err; res.Err == nil {
+		log.Err = res.Err
+		if res.Err == nil {
 			log = feed.Log{LocalLog: res.Value, Limit: res.Value.End}
 			log.CompleteAt = now.Began.UnixMilli()
 		}

@@ -227,7 +227,8 @@ func (p *planner) planPartitions(ctx context.Context) error {
 func (p *planner) planPartition(c *candidate, a *feed.Adoption) messages.TargetPartition {
 	part := messages.TargetPartition{Divergence: a.Summary(), Replicas: c.surveyed.There[a.Host.Partition].Hosts}
 	part.Partial = c.adopted.WasLocked
-	if earlier := p.returning.removed.Partitions[a.Host.TopicPartition]; p.continuesRemoved(c.adopted) {
+	earlier := p.returning.removed.Partitions[a.Host.TopicPartition]
+	if p.continuesRemoved(c.adopted) {
 		part.EarlierEpochs = earlier.EarlierEpochs
 		if earlier.Touched() {
 			part.EarlierEpochs = slices.Concat(earlier.EarlierEpochs, earlier.GuestEpochs())

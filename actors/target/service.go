@@ -276,7 +276,7 @@ func (s *Service) report(ctx context.Context, mirror string) messages.TargetRepo
 func (s *Service) reportOf(ctx context.Context, target messages.Target) messages.TargetReport {
 	const leftoversShown = 1000
 	image := s.node.Store.Image()
-	t := cmp.Or(image.TargetByID(target.Mirror, target.ID), &metadata.Target{Target: target})
+	t := cmp.Or(metadata.FindTarget(image, target.Mirror, target.ID), &metadata.Target{Target: target})
 	report := messages.TargetReport{Node: messages.NoNode}
 	if !t.Phase.Ended() {
 		bounded, cancel := context.WithTimeoutCause(ctx, guest.StatusTimeout, messages.ErrTimedOut)

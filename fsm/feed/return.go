@@ -115,7 +115,8 @@ func (p *pass) checkReturn() {
 			return
 		}
 	}
-	if revision := p.Stored.Revision; p.isIdle(laneCheck) {
+	revision := p.Stored.Revision
+	if p.isIdle(laneCheck) {
 		p.start(laneCheck, a, func(now time.Time) {
 			r.checked = a
 			r.checkedAt = now
@@ -170,7 +171,8 @@ func (p *pass) drain() {
 	case r.groups == nil:
 		p.copyGroups()
 	case !r.confirmed:
-		if a := (&SettleLogs{Partitions: p.sortedPartitions(), Earlier: r.ends}); p.isFree(laneGroups) {
+		a := &SettleLogs{Partitions: p.sortedPartitions(), Earlier: r.ends}
+		if p.isFree(laneGroups) {
 			p.start(laneGroups, a, func(time.Time) { r.confirmed = a.Err == nil })
 		}
 	default:

@@ -126,7 +126,8 @@ func (p *pass) inspect() {
 			}
 		}
 	}
-	if r := &p.returning; p.isFree(laneCompare) {
+	r := &p.returning
+	if p.isFree(laneCompare) {
 		p.start(laneCompare, a, func(time.Time) {
 			if a.Err == nil {
 				r.inspected = a
@@ -210,7 +211,8 @@ func (p *pass) restoreConfigs() {
 			}
 		}
 	}
-	if r := &p.returning; p.isFree(laneUnlock) {
+	r := &p.returning
+	if p.isFree(laneUnlock) {
 		p.start(laneUnlock, a, func(time.Time) { r.restored = a.Err == nil && len(a.ByTopic) == 0 })
 	}
 }

@@ -70,7 +70,8 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	part := p.partition(now)
 	r := &part.readBack
 	r.next = max(min(r.next, end), log.Start)
-	if stored := p.Stored.Partitions[tp]; p.isReturn() {
+	stored := p.Stored.Partitions[tp]
+	if p.isReturn() {
 		r.next = max(r.next, min(max(stored.CopyFrom, stored.VerifiedTo), part.servedFrom))
 	}
 	if r.next >= end {

@@ -37,8 +37,8 @@ func (i *Image) Targets(mirror string) []*Target {
 	return slices.DeleteFunc([]*Target{i.Target(mirror), i.Return(mirror)}, func(t *Target) bool { return t == nil })
 }
 
-// TargetByID returns the one of [Image.Targets] that has an ID, or nil.
-func (i *Image) TargetByID(mirror, id string) *Target {
+// FindTarget returns the one of [Image.Targets] that has an ID, or nil.
+func FindTarget(i *Image, mirror, id string) *Target {
 	for _, t := range [...]*Target{i.Target(mirror), i.Return(mirror)} {
 		if t != nil && t.ID == id {
 			return t
