@@ -234,6 +234,18 @@ func TestStraysAreGivenBack(t *testing.T) {
 	}
 }
 
+func TestNewTopicOfAnotherMirrorIsGivenBack(t *testing.T) {
+	s := fed(t)
+	require.NoError(t, s.kafka.createTopic(tenant.Topic, messages.TargetLock(), []int32{guestID}))
+	other := int32(guestID + 1)
+	view := &kraft.Snapshot{Brokers: map[int32]kraft.Broker{guestID: s.kafka.brokers[guestID]}}
+	require.ErrorContains(t, checkJoin(view, s.kafka.partitions[tenant], other, ""), "another mirror")
+
+	s.run(5 * time.Second)
+	require.Len(t, s.kafka.partitions[tenant].ISR, 1)
+	require.NotContains(t, s.kafka.partitions[tenant].Replicas, int32(guestID))
+}
+
 func TestHostsDoNotEnterTheISROfAStrayThatMayHaveRecords(t *testing.T) {
 	s := fed(t)
 	require.NoError(t, s.kafka.createTopic(tenant.Topic, nil, []int32{1, guestID}))

@@ -31,6 +31,11 @@ func checkJoin(view *kraft.Snapshot, now kraft.Partition, guest int32, address s
 		return fmt.Errorf("the guest cannot join it while broker %d is cordoned; "+
 			"move the replica to another broker, or remove cordoned.log.dirs there", cordoned[0])
 	}
+	for _, id := range without(now.Replicas, guest) {
+		if other := view.Brokers[id]; other.Guest && other.Live() { // it gives the stray back, and must not count as a host
+			return fmt.Errorf("the target has assigned it to broker %d, which is the guest of another mirror", id)
+		}
+	}
 	addsGuest := !slices.Contains(now.Replicas, guest) || slices.Contains(now.Adding, guest)
 	removesCopy := slices.ContainsFunc(without(now.Removing, guest), view.IsRegistered)
 	if (addsGuest && removesCopy) || len(view.HostsOf(now, guest)) == 0 {

@@ -43,10 +43,11 @@ func (p *pass) giveBackStrays(r *requests) {
 	for _, now := range p.strays() {
 		switch wanted := now.Intended(); {
 		case slices.Contains(wanted, p.guestID):
-			hosts := p.View.HostsOf(now, p.guestID)
-			if !hasWriteLock(p.View.Topics[now.Topic]) { // in a fed topic, the guest is an extra replica
-				hosts = addHosts(p.View, p.guestID, now, len(wanted))
+			count := len(wanted)
+			if hasWriteLock(p.View.Topics[now.Topic]) { // the guest was an extra replica, or another feed adds hosts
+				count = 1
 			}
+			hosts := addHosts(p.View, p.guestID, now, count)
 			if len(hosts) > 0 {
 				r.steer.Reassign = append(r.steer.Reassign, kraft.Assignment{TopicPartition: now.TopicPartition, Replicas: hosts})
 			}
