@@ -89,13 +89,14 @@ func (s *reversalSeed) run() {
 		s.hold(step)
 	}
 	// The applications still run on A, so the plan can name their open transactions as a risk.
+	options := []string{"--yes", "--lock-out-writers", acceptAnyRisk, w.settings}
 	if w.random.IntN(3) == 0 {
 		w.t.Log("reverse without a target, and add one")
 		s.command([]string{"reverse", "--yes", "--no-target"}, afterSwap, duringRefill)
-		s.command([]string{"target", "add", "--yes", acceptAnyRisk, w.settings}, afterLock)
+		s.command(append([]string{"target", "add"}, options...), afterLock)
 	} else {
 		w.t.Log("reverse")
-		s.command([]string{"reverse", "--yes", acceptAnyRisk, w.settings}, afterLock, afterSwap, duringRefill)
+		s.command(append([]string{"reverse"}, options...), afterLock, afterSwap, duringRefill)
 	}
 	stopOnA()
 	s.disturbIn(duringQuarantine, beforeTruncation, duringCopy)
