@@ -73,7 +73,7 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	toC, settingsOfA := fix.addTarget(c, "turn-"), "--target-config="+fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap())
 	toA := toC.reversed()
 	require.Contains(t, toC.kagami(0, "reverse", "--dry-run", settingsOfA), "A reversal would be possible")
-	require.Contains(t, toC.kagami(1, "reverse", "--yes", settingsOfA), "do not accept writes on the target")
+	require.Contains(t, toC.kagami(0, "reverse", "--yes", settingsOfA), "and feeds "+c.Bootstrap(), "nothing has moved")
 
 	// The failover aborts a transaction that A goes on to commit, and A takes more records.
 	open := fix.beginTransaction(a.Bootstrap(), events)
@@ -131,9 +131,6 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	toA.produceToSource(events, Records{Count: 20, From: 8000})
 	require.NoError(t, fix.node.Start(fix.ctx))
 	toC.awaitStatus("unlocked on the target without this cluster")
-	require.Contains(t, toC.kagami(1, "reverse", "--yes", "--no-target"), "kagami target remove")
-	toC.kagami(0, "target", "remove", "--yes")
-	toC.kagami(0, "failover", "--yes")
 	toC.kagami(0, "reverse", "--yes", "--no-target")
 	toA.awaitProtected()
 	toA.awaitSameBytes(events)
