@@ -23,7 +23,7 @@ ifeq ($(DEBUG),)
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
 endif
 
-.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
+.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults operator-seeds exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
 
 all: build
 
@@ -222,6 +222,12 @@ handback-faults:
 target-faults:
 	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|IsAdministered|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e
+
+## operator-seeds: SEEDS runs, from SEED on, in which an operator meets disasters and mistakes, and only follows the status.
+##                 Eight run at a time, with up to 13 Kafka brokers.
+operator-seeds:
+	KAGAMI_OPERATOR_SEEDS=$(or $(SEEDS),30) KAGAMI_OPERATOR_SEED=$(or $(SEED),1) \
+	  $(GO) test -vet=off -tags integration -count=1 -parallel 8 -timeout 80m -v -run '^TestOperatorSeeds$$' ./test/e2e
 
 EXACTLY_ONCE_RUNS := streams=20,streams39=10,lag=5,pipeline=5,connect=5
 

@@ -1,0 +1,272 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/kafka"
+	"kagami/test/kafka/proxy"
+	"kagami/test/testkit"
+)
+
+// TestOperatorSeeds shows that the status leads home. Each seed causes up to three [incidents] while applications run,
+// and its [operator] otherwise only runs the steps that "kagami status --json" prints. operator_oracle_test.go has the
+// rules. KAGAMI_OPERATOR_SEEDS is the number of seeds, and KAGAMI_OPERATOR_SEED the first.
+func TestOperatorSeeds(t *testing.T) {
+	seeds := EnvInt(t, "KAGAMI_OPERATOR_SEEDS", 0)
+	if seeds == 0 {
+		t.Skip("set KAGAMI_OPERATOR_SEEDS, or run make operator-seeds")
+	}
+	first := EnvInt(t, "KAGAMI_OPERATOR_SEED", 1)
+	queues := map[standbyMode]chan int{kagamiStandby: make(chan int, seeds), kafkaStandby: make(chan int, seeds)}
+	for seed := first; seed < first+seeds; seed++ {
+		queues[openingOf(seed).mode] <- seed
+	}
+	// A seed mostly waits for timers, so several lanes run side by side, each with its own Kafka clusters.
+	for mode, lanes := range map[standbyMode]int{kagamiStandby: 3, kafkaStandby: 5} {
+		close(queues[mode])
+		for lane := range min(lanes, len(queues[mode])) {
+			t.Run(fmt.Sprint(mode, "-", lane), func(t *testing.T) {
+				t.Parallel()
+				runOperatorLane(t, mode, queues[mode])
+			})
+		}
+	}
+}
+
+// standbyMode says which cluster is the standby of A: Kagami, or the Kafka cluster C.
+type standbyMode string
+
+const (
+	kagamiStandby standbyMode = "kagami"
+	kafkaStandby  standbyMode = "kafka"
+)
+
+// opening is what the number of a seed fixes. Everything else is random.
+type opening struct {
+	mode  standbyMode
+	first incident
+	nodes int // of Kagami
+}
+
+// openingOf takes each incident in each of its modes in turn.
+func openingOf(seed int) opening {
+	nodes := 1
+	if seed%7 == 0 {
+		nodes = 3
+	}
+	var all []opening
+	for _, i := range incidents {
+		all = append(all, opening{kafkaStandby, i, nodes})
+		if !i.needsTarget {
+			all = append(all, opening{kagamiStandby, i, nodes})
+		}
+	}
+	return all[(seed+len(all)-1)%len(all)]
+}
+
+func runOperatorLane(t *testing.T, mode standbyMode, seeds <-chan int) {
+	t.Helper()
+	var clusters []*site
+	for seed := range seeds {
+		if clusters == nil {
+			clusters = append(clusters, startKafkaSite(t, "A", ""))
+			if mode == kafkaStandby {
+				clusters = append(clusters, startKafkaSite(t, "C", kafka.OtherClusterID))
+			}
+		}
+		if t.Run(fmt.Sprint(seed), func(t *testing.T) { runOperatorSeed(t, seed, clusters) }) {
+			continue
+		}
+		t.Logf("to repeat the failure, run: make operator-seeds SEED=%d SEEDS=1", seed)
+		for _, s := range clusters { // they may be in any state
+			require.NoError(t, s.kafka.Close())
+		}
+		clusters = nil
+	}
+}
+
+func runOperatorSeed(t *testing.T, seed int, clusters []*site) {
+	t.Helper()
+	random := rand.New(rand.NewPCG(uint64(seed), 0))
+	start := openingOf(seed)
+	chosen := []incident{start.first}
+	count := 1 + random.IntN(3)
+	for _, i := range random.Perm(len(incidents)) {
+		applies := start.mode == kafkaStandby || !incidents[i].needsTarget
+		if applies && len(chosen) < count && incidents[i].name != start.first.name {
+			chosen = append(chosen, incidents[i])
+		}
+	}
+	o := newOperator(t, start.nodes, random, clusters)
+	o.protect(seed, slices.ContainsFunc(chosen, func(i incident) bool { return i.needsWindow }))
+	for n, i := range chosen {
+		// How often the operator draws a number depends on the timing, which must not change the next incident.
+		o.random = rand.New(rand.NewPCG(uint64(seed), uint64(1+n)))
+		earliest := o.steps + o.random.IntN(5) // so most incidents strike on the way home from the previous one
+		o.followUntil("the next incident", func() bool { return o.isHome() || (o.steps >= earliest && i.canStrike(o)) })
+		o.logf("INCIDENT: %s", i.name)
+		o.repeatable = nil
+		i.cause(o)
+	}
+	o.followUntil("protected topics on A", o.isHome)
+	o.requireOutcome()
+	for _, c := range o.effects {
+		t.Logf("took effect (certain: %t): %s", c.certain, c.line)
+	}
+	require.NoError(t, o.nodes.Close())
+	for _, s := range clusters {
+		s.empty(t)
+	}
+}
+
+// site is one of the clusters A, B (Kagami) and C.
+type site struct {
+	*Side
+	address string        // as Kagami and the operator know it
+	options []kgo.Opt     // of the applications, whose connections bypass the proxy
+	kafka   proxiedTarget // zero for B
+	cutOff  bool          // Kagami and the operator cannot reach it
+	dead    bool          // nobody can
+}
+
+func startKafkaSite(t *testing.T, name, clusterID string) *site {
+	t.Helper()
+	c := startProxiedTarget(t, 1, clusterID, func(_ int, all map[string]string) {
+		maps.Copy(all, settings("log.cleaner.backoff.ms=15000", "offsets.topic.num.partitions=1"))
+	})
+	s := &site{address: c.links[1][0].Addr(), kafka: c}
+	s.options = []kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+		if address == s.address {
+			address = c.Bootstrap()
+		}
+		return new(net.Dialer).DialContext(ctx, network, address)
+	})}
+	s.Side = connectSide(t, name, s.address, s.options...)
+	return s
+}
+
+// empty prepares a Kafka cluster for the next seed.
+func (s *site) empty(t *testing.T) {
+	t.Helper()
+	ctx := t.Context()
+	testkit.Await(t, "an empty cluster "+s.Name, func() error {
+		topics, topicsErr := s.Admin.ListTopics(ctx)
+		groups, groupsErr := s.Admin.ListGroups(ctx)
+		if err := errors.Join(topicsErr, groupsErr); err != nil || len(topics)+len(groups) == 0 {
+			return err
+		}
+		_, topicsErr = s.Admin.DeleteTopics(ctx, topics.Names()...)
+		_, groupsErr = s.Admin.DeleteGroups(ctx, groups.Groups()...)
+		return errors.Join(fmt.Errorf("it has %v and %v", topics.Names(), groups.Groups()), topicsErr, groupsErr)
+	})
+}
+
+func newOperator(t *testing.T, nodeCount int, random *rand.Rand, clusters []*site) *operator {
+	t.Helper()
+	nodes := StartCluster(t, ClusterOptions{Nodes: nodeCount, Direct: true, Alone: true})
+	if ids := nodes.IDs(); len(ids) > 1 {
+		for _, id := range ids {
+			require.NoError(t, nodes.Join(id, ids...))
+		}
+	}
+	o := &operator{
+		fixture: &fixture{t: t, nodes: nodes}, clusters: clusters, began: time.Now(),
+		random: random, whims: rand.New(rand.NewPCG(random.Uint64(), 0)),
+	}
+	o.connect(2 * testTimeout)
+	require.NoError(t, nodes.Start(o.ctx, nodes.IDs()...))
+	o.kagami = &site{Side: o.b, address: "kagami"}
+	o.home = clusters[0]
+	o.standby = o.kagami
+	if len(clusters) > 1 {
+		o.standby = clusters[1]
+	}
+	return o
+}
+
+// protect starts the applications on A, and gives them their standby.
+func (o *operator) protect(seed int, withWindow bool) {
+	for i, name := range []string{"orders", "payments", "visits"} {
+		s := &service{
+			topic: fmt.Sprint(name, seed), partitions: int32(1 + i%2), slow: o.random.IntN(2) == 0,
+			writer: o.home, mayBeUnlocked: map[*site]bool{}, processed: map[placedRecord]bool{},
+		}
+		o.services = append(o.services, s)
+		o.t.Cleanup(func() { s.stop(false) })
+		o.createTopicOf(s)
+	}
+	o.mustRun("mirror create", "--source", o.home.address)
+	if withWindow {
+		o.mustRun("mirror alter", "--set", "mirror.rewind.ms=3600000")
+	}
+	o.mustRun("mirror start", "--topics", ".*")
+	if o.standby != o.kagami {
+		o.mustRun("status", "--wait", testkit.Timeout.String())
+		o.mustRun("target add", "--target", o.standby.address)
+	}
+	o.followUntil("protected topics", o.isHome)
+}
+
+// cutOff lets only the applications reach a Kafka cluster, and returns once they have written more to it.
+func (o *operator) cutOff(c *site) {
+	o.logf("%s is cut off", c.Name)
+	c.cutOff = true
+	c.kafka.links[1][0].Set(proxy.Reset)
+	o.awaitWrites()
+}
+
+// kill ends a Kafka cluster and its applications, and leaves it with records that nobody has copied. A JVM is expensive
+// to start, so usually the broker only loses all connections, including that to its controller.
+func (o *operator) kill(c *site) {
+	o.cutOff(c)
+	o.logf("%s dies", c.Name)
+	c.dead = true
+	for _, s := range o.services {
+		if s.runsOn == c {
+			s.stop(false)
+		}
+	}
+	require.NoError(o.t, c.kafka.setLinks(1, proxy.Reset))
+	if o.random.IntN(5) == 0 {
+		require.NoError(o.t, c.kafka.Kill(1))
+	}
+}
+
+// revive ends the effect of cutOff or kill, and waits until the status has noticed that.
+func (o *operator) revive(c *site) {
+	require.NoError(o.t, c.kafka.setLinks(1, proxy.Open))
+	if !c.kafka.Process(1).Running() {
+		require.NoError(o.t, c.kafka.Restart(o.ctx, 1))
+	}
+	require.NoError(o.t, testkit.AwaitTopic(o.ctx, c.cl, "__consumer_offsets", 1))
+	c.cutOff = false
+	c.dead = false
+	o.logf("%s is back", c.Name)
+	o.watchUntil("a source that responds", func() bool { return !o.reportsOutage() })
+}
+
+// restartKagami kills one node or all of them, and starts them again.
+func (o *operator) restartKagami() {
+	ids := o.nodes.IDs()
+	if o.whims.IntN(2) == 0 {
+		ids = []int{ids[o.whims.IntN(len(ids))]}
+	}
+	o.logf("the nodes %v of %d restart", ids, len(o.nodes.IDs()))
+	for _, id := range ids {
+		require.NoError(o.t, o.nodes.Node(id).Kill9())
+	}
+	require.NoError(o.t, o.nodes.Start(o.ctx, ids...))
+}
