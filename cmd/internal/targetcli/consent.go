@@ -25,8 +25,15 @@ func (e *ConsentError) Error() string {
 	return reason + ", so nothing was changed; to start anyway, use " + strings.Join(e.Options, " ")
 }
 
+// consentSuffices reports whether a plan has no refusal that remains once its topics may be replaced.
+func consentSuffices(v messages.Verdict) bool { return len(v.Refusals) <= len(v.Replaceable) }
+
 // ConsentOptions returns the arguments that accept exactly the risks and losses of a plan.
+// It returns none if the plan would still be refused.
 func ConsentOptions(v messages.Verdict) (options []string) {
+	if !consentSuffices(v) {
+		return nil
+	}
 	if len(v.Risks) > 0 {
 		options = append(options, "--accept-risks", strings.Join(v.RiskKinds(), ","))
 	}

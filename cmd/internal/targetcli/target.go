@@ -86,7 +86,7 @@ func (r *Report) check(request messages.TargetRequest) error {
 		return errors.New("the settings lead to the mirror's source, because it has been reversed; give those of the other cluster")
 	case r.IsReversal(messages.ReversalFailback):
 		return errors.New("nothing was changed, because the source is a Kagami cluster; see docs/how-to/failback.md")
-	case len(r.Refusals) <= len(r.Replaceable): // only consent is missing
+	case consentSuffices(r.Verdict):
 	case r.Writers && r.Reversal != nil:
 		return errors.New("nothing was changed, because clients still use the former source; stop them, " +
 			"or run kagami failover --undo if the applications have never left it")
