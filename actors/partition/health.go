@@ -149,7 +149,9 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		return h // the actor has not started yet
 	}
 	p, mirroring := lag.Progress, st.State == messages.StateMirroring
-	h.state, h.desired, h.coveredAt, h.fetchFailed = st.State, st.Desired, p.CoveredAt, mirroring && lag.LastError != nil
+	h.state, h.desired, h.coveredAt = st.State, st.Desired, p.CoveredAt
+	// The error that led to a failover says nothing about the source from which the partition is mirrored again.
+	h.fetchFailed = mirroring && lag.LastError != nil && !lag.LastError.At.Before(st.DesiredSince)
 	h.CompactionRisk, h.shortfall = p.CompactionRiskAt != 0, lag.ISRShortfall
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))

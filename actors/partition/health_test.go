@@ -60,7 +60,7 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 				SourceOffset: tc.source, SeenAt: now.Add(-tc.seen).UnixMilli(), End: 10, CoveredAt: now.Add(-tc.advanced).UnixMilli(),
 			}}
 			if tc.err != nil {
-				lag.LastError = &fetch.LagError{Err: tc.err}
+				lag.LastError = &fetch.LagError{At: now, Err: tc.err}
 			}
 			h := assessHealth(st, lag, 10, now)
 			require.Equal(t, []any{tc.wantLag, tc.wantStale, tc.wantStalled, tc.wantCause}, []any{h.Lag, h.Stale, h.Stalled, h.Cause})
@@ -108,4 +108,15 @@ func TestDamagedPartitionIsAtRisk(t *testing.T) {
 	require.Equal(t, protection.AtRisk, p.Level)
 	require.Negative(t, p.RPO)
 	require.Negative(t, p.Lag)
+}
+
+func TestFetchErrorFromBeforeTheStartIsNoRisk(t *testing.T) {
+	now := time.Unix(1_000_000, 0)
+	st := Status{DesiredSince: now}
+	st.State = messages.StateMirroring
+	st.Desired = messages.DesiredActive
+	lag := fetch.LagSnapshot{Lag: -1, LastError: &fetch.LagError{At: now.Add(-time.Hour), Err: errors.New("reset")}}
+	require.Equal(t, protection.CatchingUp, assessHealth(st, lag, 0, now).Protection(protection.Limits{}).Level)
+	lag.LastError.At = now
+	require.Equal(t, protection.AtRisk, assessHealth(st, lag, 0, now).Protection(protection.Limits{}).Level)
 }
