@@ -34,7 +34,8 @@ type OldSourceUpdate struct {
 	OldSource OldSource
 }
 
-// UndoFence is the value of mirror.write.fence while an undo checks that a topic has taken no writes on this cluster.
+// UndoFence is the value of mirror.write.fence while an undo checks that a topic has taken no writes. On a topic that
+// has moved to the target, it records that the undo may have locked it there.
 const UndoFence = "kagami failover --undo has not finished"
 
 // UndoFailover mirrors stopped topics from their source again, either all of them or none. The caller must have locked

@@ -64,10 +64,12 @@ func (ds destinations) lockUnwritten(ctx context.Context, checkSource func() err
 	}
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), guest.CallTimeout, messages.ErrTimedOut)
 	defer cancel()
-	for _, d := range ds {
-		err = errors.Join(err, d.unlock(ctx))
+	for _, d := range slices.Backward(ds) { // the first lock stands for the others
+		if err := d.unlock(ctx); err != nil {
+			return refusal, err
+		}
 	}
-	return refusal, err
+	return refusal, nil
 }
 
 // undo handles [messages.TargetUndo] and [messages.TargetPlanUndo]. It finishes even if the client goes away.
@@ -135,7 +137,7 @@ func (s *Service) undoTopics(
 	if refusal != nil {
 		return refusal, nil
 	}
-	ds := destinations{&localDestination{node: s.node, who: who, moves: here}}
+	ds := destinations{&localDestination{node: s.node, who: who, moves: here, fenced: moves{topics: topics}}}
 	if len(moved.topics) > 0 {
 		there, refusal := s.openTargetDestination(ctx, req.Mirror, moved)
 		if refusal != nil {

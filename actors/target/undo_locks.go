@@ -27,8 +27,10 @@ const (
 // localDestination is the [destination] of the topics that are writable on this cluster. Its lock is the write fence.
 type localDestination struct {
 	moves
-	node *guest.Service
-	who  messages.Requester
+	// fenced also has the topics on the target, whose fence tells the status about an interrupted undo.
+	fenced moves
+	node   *guest.Service
+	who    messages.Requester
 }
 
 func (d *localDestination) findWritten(ctx context.Context, locked bool) ([]string, error) {
@@ -47,7 +49,7 @@ func (d *localDestination) unlock(ctx context.Context) error {
 func (d *localDestination) changeFences(ctx context.Context, from string, change messages.ConfigChange) error {
 	change.Name = config.MirrorWriteFence
 	var cmd messages.AlterConfigs
-	for _, t := range d.unchanged(d.node.Store.Image()) {
+	for _, t := range d.fenced.unchanged(d.node.Store.Image()) {
 		if t.Configs[config.MirrorWriteFence] == from {
 			cmd.Resources = append(cmd.Resources, messages.ResourceChange{
 				Type: messages.ResourceTopic, Name: t.Name, Changes: []messages.ConfigChange{change},

@@ -65,7 +65,8 @@ func Advise(ps Positions) (Advice, []string) {
 }
 
 func (a *Advice) appliesTo(p Position) bool {
-	counts := !p.Has(Retired) || a.If.Has(Retired) || slices.Contains(returning, p.State)
+	isMidway := p.Has(Undoing) || slices.Contains(returning, p.State)
+	counts := !p.Has(Retired) || a.If.Has(Retired) || isMidway
 	return counts && a.admits(p)
 }
 
@@ -78,6 +79,7 @@ var (
 	retire   = Step{Retire, NotNeeded, "If the topics no longer need protection, retire them"}
 	abort    = Step{Remove, TargetLost, "If that cluster is lost, end the return"}
 	undo     = Step{Undo, ClientsStayed, "If the applications have stayed on the source, undo the failover"}
+	endUndo  = Step{Undo, Always, "Repeat it, which unlocks the topics if it cannot succeed"}
 	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
 	failBack = Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}
 	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
@@ -145,6 +147,8 @@ var urgentAdvice = []Advice{
 		Step{Retire, Intended, "Once they run on one cluster, and you have copied what only the other has, retire them"},
 		none,
 	},
+	{from(OnTarget).with(Undoing), Urgent, endUndo, reclaim},
+	{from(OnKagami).with(Undoing), Urgent, endUndo, none},
 	{from(Stranded), Urgent, Step{Promote, TargetRunning, "Unlock the topics on the target"}, reclaim},
 	{from(Promoted).with(SourceDown).without(SomeBehind), Urgent, withoutTarget, none},
 	{from(Promoted).without(SomeBehind), Urgent, reverse, none},

@@ -101,6 +101,8 @@ const (
 	Incomplete
 	// Unlocked means that the topic was promoted on the target.
 	Unlocked
+	// Undoing means that an undo has begun to lock the topic where it was writable, and has not ended.
+	Undoing
 	// HasTarget means that the mirror feeds a standing target.
 	HasTarget
 	// Reversed means that the mirror has exchanged its source and its target at least once.

@@ -84,6 +84,10 @@ var startRows = []Row{
 }
 
 var moveRows = []Row{
+	{
+		On: on{Failover, Reverse, NoTarget}, Guard: from(OnKagami, OnTarget).with(Undoing),
+		Refusal: "an undo has not finished; repeat kagami failover --undo, which unlocks the topics if it cannot succeed",
+	},
 	{On: on{Failover, Rewind}, Guard: from(Mirrored), To: OnKagami, GivesUp: uncopied},
 	{On: on{Failover}, Guard: from(Fed), To: Moving, GivesUp: uncopied},
 	{On: on{Switchover}, Guard: from(Mirrored), To: OnKagami},

@@ -126,6 +126,9 @@ func (w world) accidents() (next []world) {
 		become(s, Deleted, Recreated, Conflict, TargetStuck)
 	case OnKagami, OnTarget:
 		become(s, Untouched, Written, SourceInUse, SourceInUse|Untouched, Recreated)
+		if Decide(w.topics[0], Undo).Accepts() {
+			become(s, Undoing|Untouched)
+		}
 	case Promoted:
 		become(s, SourceInUse)
 	case Adopting: // the KIP's --stop is never refused

@@ -99,6 +99,9 @@ func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situa
 func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, string) {
 	subject, p := Finding{Topics: topics}.subject(), a.Report.Cycle[topics[0]]
 	switch {
+	case advice.If.Has(cycle.Undoing):
+		return Undoing, "An undo of the failover has not finished, so the standby may reject writes to " +
+			subject + ", and nothing is copied."
 	case advice.If.Has(cycle.Deleted):
 		return TopicDeleted, "The source no longer has " + subject + ", and the copy here is kept read-only."
 	case advice.If.Has(cycle.Recreated):

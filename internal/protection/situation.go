@@ -32,6 +32,7 @@ const (
 	ReadyToSwitch    SituationName = "ready to switch over"
 	NoStandby        SituationName = "no standby"
 	MovedToTarget    SituationName = "moved to target"
+	Undoing          SituationName = "undoing"
 	BothWritable     SituationName = "both writable"
 	FailingBack      SituationName = "failing back"
 	StatusUnknown    SituationName = "status unknown"

@@ -33,6 +33,7 @@ var headlines = map[protection.SituationName]string{
 	protection.NoStandby:        "there is no standby",
 	protection.MovedToTarget:    "topics have moved to the target",
 	protection.BothWritable:     "this cluster and the target both accept writes",
+	protection.Undoing:          "an undo has not finished",
 	protection.FailingBack:      "a failback is in progress",
 	protection.StatusUnknown:    "its status is unknown",
 }

@@ -4,6 +4,7 @@ package locate
 
 import (
 	"kagami/fsm/cycle"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -77,6 +78,7 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 	facts |= cycle.Rewound.If(t.IsRewound())
 	facts |= cycle.Incomplete.If(!t.IsMirrored() && target.KeepsEarlierCopy(t))
 	facts |= cycle.Unlocked.If(target.Topic(t).Stage == messages.TargetPromoted)
+	facts |= cycle.Undoing.If(t.Configs[config.MirrorWriteFence] == messages.UndoFence)
 	facts |= cycle.HasTarget.If(target.Feeds())
 	facts |= cycle.Reversed.If(m.State.FirstSource != "" || t.Start.Reversal != nil)
 	facts |= cycle.Away.If(target != nil && target.ClusterID == m.State.FirstSource)
