@@ -33,7 +33,7 @@ func TestUndoOfAFalseAlarmEndsProtected(t *testing.T) {
 		b.kagami(exitOK, "", "failover --undo --dry-run", "would mirror 2 topics")
 		b.interruptUndo()
 		b.awaitStatusText("An undo of the failover has not finished")
-		b.kagami(exitFailed, "", "failover --yes", "repeat kagami failover --undo")
+		b.kagami(exitFailed, "", "failover --yes", "an undo has not finished")
 		b.kagami(exitOK, "", "failover --undo --yes", "The failover is undone")
 		b.kagami(exitOK, "", "failover --undo", "nothing was changed")
 		nodetest.CreateTopic(t, a.cl, "new", 1, 1, nil)
