@@ -96,9 +96,12 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
 	// Once a topic has moved, a new pattern could match that topic, or topics that were created on the target since.
 	whole := s.Dedicated && (len(s.Moved) == 0 || s.Copies[messages.TargetCopy{ACL: acl}] != "")
+	isPattern := acl.Pattern == messages.ACLPrefixed || isWildcard(acl)
 	switch {
 	case acl.Type == messages.ACLTopic && whole && !s.isPrivileged(acl) && !slices.Contains(internalTopics, acl.Name):
 		return []messages.ACL{acl}
+	case acl.Type == messages.ACLTopic && isPattern && s.hadGrant(acl): // literal copies would outlast its revocation
+		return nil
 	case acl.Type == messages.ACLTopic:
 		for _, name := range acl.CoveredIn(s.Fed) {
 			acl.Pattern, acl.Name = messages.ACLLiteral, name
@@ -115,6 +118,13 @@ func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
 		return nil
 	}
 	return []messages.ACL{acl}
+}
+
+// hadGrant reports whether the target has a grant that this mirror has not created.
+func (s *selection) hadGrant(acl messages.ACL) bool {
+	state := s.Copies[messages.TargetCopy{ACL: acl}]
+	isOwn := state == "" || state == messages.CopyAdopted
+	return isOwn && acl.Permission == messages.ACLAllow && slices.Contains(s.There.ACLs, acl)
 }
 
 // whyShared returns why a grant on groups or transactional IDs would also cover those of the target's other users, or

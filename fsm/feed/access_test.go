@@ -165,3 +165,14 @@ func TestNothingIsAddedToAPromotedTarget(t *testing.T) {
 	a.sync()
 	require.Empty(t, a.There.ACLs)
 }
+
+func TestPatternThatTheTargetHasItselfIsNotNarrowed(t *testing.T) {
+	a := accessTo("allow shop write topic ord*")
+	a.There.ACLs = slices.Clone(a.Source.ACLs)
+	require.False(t, hasRisk(a.sync()))
+	require.Equal(t, a.Source.ACLs, a.There.ACLs)
+
+	a.There.ACLs = nil
+	a.sync()
+	require.Equal(t, parseACLs("allow shop write topic orders"), a.There.ACLs)
+}
