@@ -13,6 +13,8 @@ import (
 type Return struct {
 	CopyACLs  bool      `json:"copyAcls"`
 	Decisions Decisions `json:"decisions,omitempty"`
+	// PlannedAt is the metadata offset of the plan, which has not seen the topics that were created later.
+	PlannedAt int64 `json:"plannedAt,omitempty"`
 	// SwitchesOver means that an operator has asked for the switchover.
 	SwitchesOver bool `json:"switchesOver,omitempty"`
 	// Fenced means that the switchover has given the topics their [TopicMove]. A removal may have taken it away again.

@@ -49,6 +49,7 @@ func (s *Service) startReturn(
 	}
 	defer p.Close()
 	p.report.Return = &messages.Return{CopyACLs: req.Reverse.CopyACLs, Decisions: req.Decisions}
+	p.report.Return.PlannedAt = p.image.Offset()
 	p.selectReturned(topics)
 	p.run(ctx, p.check)
 	summary := &messages.ReversalReport{

@@ -202,6 +202,7 @@ func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Findi
 // than ageMax behind this cluster is a risk.
 func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirror string, now time.Time, ageMax time.Duration) {
 	r.Return = ts.describeReturn(image, mirror, now)
+	r.Findings = append(r.Findings, findLateTopics(image, mirror, r.Return)...)
 	t := image.Target(mirror)
 	if t == nil {
 		return

@@ -84,3 +84,29 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 	}
 	return r
 }
+
+// findLateTopics reports the topics that clients have created here since the plan of the return r, which may be nil.
+// Their applications would move to a cluster that lacks them.
+func findLateTopics(image *metadata.Image, mirror string, r *protection.Return) []protection.Finding {
+	t := image.Return(mirror)
+	if r == nil || (!t.Feeds() && !t.IsFenced()) {
+		return nil
+	}
+	var late []string
+	isExcluded := excludedBy(image.Mirror(mirror))
+	for _, local := range image.Topics() {
+		staysHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
+		isWanted := !messages.IsInternalTopic(local.Name) && local.CreatedAt > t.Return.PlannedAt
+		if staysHere && isWanted && !isExcluded(local) {
+			late = append(late, local.Name)
+		}
+	}
+	if len(late) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindLateTopics, Risk: true, Topics: late, For: r.Topics,
+		Text: "created here after the return began, and so not copied to " + r.Address +
+			"; see docs/how-to/return.md#topics-that-were-created-meanwhile",
+	}}
+}

@@ -96,3 +96,24 @@ func TestCheckOfUsersDescribesTheTarget(t *testing.T) {
 		})
 	}
 }
+
+func TestTopicThatIsCreatedDuringAReturnIsARisk(t *testing.T) {
+	topic := func(name string, createdAt int64) metadata.Record {
+		return &wire.TopicRecord{Name: name, TopicID: messages.NewTopicID(), CreatedAt: createdAt}
+	}
+	applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("a:1")),
+		topic("t", 1), topic("unselected", 2), topic("late", 3), topic(messages.ShareGroupStateTopic, 4),
+		metadata.TargetRecord(messages.Target{
+			Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Return: &messages.Return{PlannedAt: 2},
+			Topics: []messages.TargetTopic{{Name: "t", CreatedAt: 1}},
+		}),
+	})
+	require.NoError(t, err)
+	var r protection.Report
+	new(Targets).AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
+	selected := r.Select(func(name string) bool { return name == "t" })
+	found, _ := protection.Find(selected.Findings, protection.KindLateTopics)
+	require.True(t, found.Risk)
+	require.Equal(t, []string{"late"}, found.Topics)
+}

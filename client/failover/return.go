@@ -69,7 +69,18 @@ func (s *returnSwitchover) begin(ctx context.Context) (r messages.TargetReport, 
 	if r, err = s.send(ctx, messages.TargetStatus); err != nil {
 		return r, err
 	}
-	return r, s.check(r)
+	return r, cmp.Or(s.check(r), s.checkLateTopics(r))
+}
+
+// checkLateTopics fails if the switchover has not begun, and would leave topics behind that no plan has named.
+func (s *returnSwitchover) checkLateTopics(r messages.TargetReport) error {
+	for _, f := range s.status.Findings {
+		if f.Kind == protection.KindLateTopics && f.Risk && r.Step() == messages.ReturnCopying {
+			return newError(ErrWouldLose, f.Topics, "nothing was changed, because of %s.\nTo leave them here, run: %s",
+				escape.OneLine(f.String()), protection.CommandLine("waive", f.Waivers()...))
+		}
+	}
+	return nil
 }
 
 // check fails if waiting cannot finish the return.

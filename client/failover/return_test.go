@@ -65,6 +65,7 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		{states: "forbidden", wantErr: "may not move the topics"},
 		{states: "declined", actions: "status", wantErr: "declined"},
 		{states: "copying", actions: "status", wantErr: "keeps copying. The topics are writable on Kagami."},
+		{states: "late", actions: "status", wantErr: "kagami waive late-topics:new"},
 		{states: "undecided", actions: "status", wantErr: "t/undecided"},
 		{states: "copying failed", actions: "status", wantErr: "kagami target remove --target a:9092"},
 		{states: "ready down", actions: "status switchover", wantErr: "writes may be paused"},
@@ -76,6 +77,9 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 			script := &scriptedReturn{states: strings.Fields(tc.states)}
 			s := returnSwitchover{cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami}}
 			s.status.Return = &protection.Return{}
+			s.status.Findings = []protection.Finding{
+				{Kind: protection.KindLateTopics, Risk: tc.states == "late", Topics: []string{"new"}},
+			}
 			s.Progress = func(Event) {}
 			s.Confirm = func(Plan) error { return map[string]error{"declined": errors.New("declined")}[tc.states] }
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

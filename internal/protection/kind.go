@@ -44,6 +44,7 @@ const (
 	KindInexact                Kind = "inexact"
 	KindLeftOut                Kind = "left-out"
 	KindLiveGroup              Kind = "live-group"
+	KindLateTopics             Kind = "late-topics"
 	KindLoginFails             Kind = "login-fails"
 	KindMirrorsFile            Kind = "mirrors-file"
 	KindMissingPartitions      Kind = "missing-partitions"

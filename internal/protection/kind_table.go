@@ -122,6 +122,11 @@ var kindTable = []kindInfo{
 			"[replaced](../design/reversal.md#replacing-a-topic).",
 	},
 	{
+		kind: KindLateTopics, check: CheckTopics, severity: risk, waivable: true,
+		meaning: "Topics were [created on this cluster during a return](../how-to/return.md#topics-that-were-created-meanwhile), " +
+			"which does not copy them. This risk blocks the return's switchover.",
+	},
+	{
 		kind: KindTargetLeftOut, check: CheckTopics, severity: note, traits: ofTarget,
 		meaning: "Stopped topics accept writes on this cluster instead of the target, because they have failed over " +
 			"with `--to kagami`, or while Kagami was not feeding the target.",
