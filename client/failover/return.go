@@ -106,8 +106,12 @@ func (s *returnSwitchover) check(r messages.TargetReport) error {
 		return newError(ErrWouldLose, failed, "the return cannot finish, because partitions have failed:%s\n"+
 			"To abort it, run: %s", bulletList(failed), abortCommand(r))
 	case len(undecided) > 0 && !isFenced(r.Phase, r.Step()):
+		var pending string
+		if r.Step() == messages.ReturnVerifying {
+			pending = "\nThe request stays in effect, so Kagami also rejects writes as soon as these differences disappear."
+		}
 		return newError(ErrUndecided, undecided, "the clusters have changed since the plan; repeat the command with "+
-			"--keep-kagami or --keep-target for these differences:%s", bulletList(undecided))
+			"--keep-kagami or --keep-target for these differences:%s%s", bulletList(undecided), pending)
 	}
 	return nil
 }

@@ -181,7 +181,8 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 		}
 		if op.clock.Sleep(ctx, handoverPause(m)) != nil {
 			return newError(ErrStopPending, waiting, "%w; the handover continues on the cluster, so repeat the command to keep waiting. "+
-				"If the target is lost, kagami failover --to kagami makes the topics writable here.%s", context.Cause(ctx), bulletList(waiting))
+				"If the target is lost, kagami failover --to kagami makes the topics writable here, "+
+				"and kagami status says whether that needs --accept-data-loss.%s", context.Cause(ctx), bulletList(waiting))
 		}
 		if now, err := op.readStatus(ctx); err == nil { // a node may be restarting
 			m = now

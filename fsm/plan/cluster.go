@@ -106,7 +106,7 @@ func (j *judge) permissions() {
 		"run: kagami acl grant guest User:NAME -b " + j.Address + " --command-config FILE"
 	if denied := j.Cluster.Denied; len(denied) > 0 {
 		text := "the user lacks these permissions on the target's cluster: " + strings.Join(denied, ", ") +
-			"; grant them, give other credentials with --target-config, or " + j.wayOut()
+			"; give the login of the guest's user with --target-config, grant them, or " + j.wayOut()
 		j.add(Finding{Kind: KindDenied, Text: text, Fix: fix})
 	}
 	for _, d := range j.Cluster.DeniedTopics {

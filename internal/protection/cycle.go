@@ -119,11 +119,11 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 		pending, _ := Find(a.Report.Findings, KindTargetPending)
 		return FailingOver, sentence(pending.String())
 	case cycle.Returning:
-		return Returning, a.returnAddress() + " is catching up with " + subject + ". " + duringReturn
+		return Returning, a.returnAddress() + " is catching up with " + subject + ". " + a.duringReturn()
 	case cycle.ReturnReady:
-		return ReadyToSwitch, a.returnAddress() + " has caught up with " + subject + ". " + duringReturn
+		return ReadyToSwitch, a.returnAddress() + " has caught up with " + subject + ". " + a.duringReturn()
 	case cycle.SwitchingBack:
-		return Returning, "A switchover is moving " + subject + " to " + a.returnAddress() + "."
+		return Returning, "A switchover is moving " + subject + " to " + a.returnAddress() + "." + a.returnObstacles()
 	case cycle.Returned, cycle.FailedBack:
 		return NoStandby, "Run the applications of " + subject + " on " + a.Source + ". " + noStandby
 	case cycle.OnTarget, cycle.OnKagami, cycle.FailingBack, cycle.Elsewhere:
@@ -135,10 +135,24 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 	return "", ""
 }
 
-const (
-	noStandby    = "You have no standby: nothing copies what they write there."
-	duringReturn = "Applications write here until the switchover, and are not protected. Retention is paused meanwhile."
-)
+const noStandby = "You have no standby: nothing copies what they write there."
+
+func (a adviser) duringReturn() string {
+	return "Applications write here until the switchover, and are not protected. Retention is paused meanwhile." +
+		a.returnObstacles()
+}
+
+// returnObstacles returns further sentences, each after a space, about what a switchover would wait for.
+func (a adviser) returnObstacles() (text string) {
+	r := cmp.Or(a.Report.Return, &Return{})
+	if r.Problem != "" {
+		text = " The return is waiting: " + r.Problem + "."
+	}
+	if r.Undecided > 0 {
+		text += " The switchover needs decisions about the differences that kagami target status lists."
+	}
+	return text
+}
 
 // describeMove describes a mirror that copies nothing any more.
 func (a adviser) describeMove(p cycle.Position, subject string) (SituationName, string) {
