@@ -110,6 +110,7 @@ func (r *run) checkReturn(ctx context.Context, a *feed.CheckReturn) error {
 		if err == nil {
 			changes := compareACLs(r.node.Store.Image(), t, theirs, policy)
 			a.Undecided = append(a.Undecided, undecided(changes.differences)...)
+			r.observe(func(o *observations) { o.denials = changes.describeLockouts() })
 		} else if !errors.Is(err, fetch.ErrSecurityDisabled) {
 			return err
 		}

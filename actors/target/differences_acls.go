@@ -14,6 +14,7 @@ import (
 	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/internal/plural"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -42,6 +43,24 @@ type aclComparison struct {
 type aclChanges struct {
 	differences    []messages.Difference
 	create, delete []messages.ACL
+	// lockouts has the denials that stay on the target, and would refuse an application that works here.
+	lockouts []messages.ACL
+}
+
+// describeLockouts returns at most one risk. An operator keeps such a denial to fence the target, and may forget it.
+func (c aclChanges) describeLockouts() []protection.Finding {
+	if len(c.lockouts) == 0 {
+		return nil
+	}
+	var named []string
+	for _, a := range c.lockouts {
+		named = append(named, aclName(a)+" ("+a.String()+")")
+	}
+	const text = "the target has DENY ACLs that would refuse applications after the switchover; " +
+		"delete them there, or name them in --keep-kagami"
+	return []protection.Finding{{
+		Kind: protection.KindACLStandbyDenies, Risk: true, Text: text + ": " + messages.ShortList(named), GenericText: text,
+	}}
 }
 
 func compareACLs(image *metadata.Image, t *metadata.Target, theirs []messages.ACL, policy guest.Policy) aclChanges {
@@ -75,6 +94,9 @@ func (c aclComparison) compare() (out aclChanges) {
 				out.delete = append(out.delete, a)
 				continue
 			}
+			if d.Keep == messages.KeepTarget && c.locksOut(a) {
+				out.lockouts = append(out.lockouts, a)
+			}
 		}
 		guarded.add(a)
 	}
@@ -107,6 +129,16 @@ func (c aclComparison) compare() (out aclChanges) {
 	return out
 }
 
+// locksOut reports whether an ACL of the target denies what this cluster grants to an application of the return.
+func (c aclComparison) locksOut(a messages.ACL) bool {
+	if a.Permission != messages.ACLDeny || !c.servesApplications(a) {
+		return false
+	}
+	return slices.ContainsFunc(c.ours, func(ours metadata.StoredACL) bool {
+		return ours.Permission == messages.ACLAllow && feed.Limits(a, ours.ACL)
+	})
+}
+
 // harmOfTheirs says why an ACL that only the target has needs a decision, or returns "". The mirror has
 // copied the ACLs that the target had at the failover, so such an ACL was deleted here or added there.
 func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
@@ -116,7 +148,7 @@ func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
 	case a.Permission == messages.ACLAllow:
 		harm = "if it was revoked on Kagami, keeping it restores the grant on both clusters"
 	default:
-		harm = "if it was lifted on Kagami, keeping it denies access on both clusters"
+		harm = "keeping it denies access after the switchover, also if it only fences the target or was lifted on Kagami"
 	}
 	if c.mayAllowEveryone {
 		harm += "; deleting a resource's last ACL may open it to everyone"

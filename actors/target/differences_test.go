@@ -183,3 +183,27 @@ func TestLockHidesNoDifference(t *testing.T) {
 	require.Equal(t, configsOf("max.message.bytes=5 retention.ms=1"), own.Overrides)
 	require.Equal(t, "0", own.Defaults[config.MinCompactionLagMs])
 }
+
+func TestKeptDenialOfAnApplicationIsARisk(t *testing.T) {
+	grant := allow("t", "shop")
+	for _, tc := range []struct {
+		topic, user string
+		keep        messages.Side
+		risks       int
+	}{
+		{"t", "shop", messages.KeepTarget, 1},
+		{"*", "*", messages.KeepTarget, 1},
+		{"t", "shop", messages.KeepKagami, 0},
+		{"t", "eve", messages.KeepTarget, 0},
+		{"other", "shop", messages.KeepTarget, 0},
+	} {
+		denial := allow(tc.topic, tc.user)
+		denial.Permission = messages.ACLDeny
+		changes := aclComparison{
+			Return: messages.Return{Decisions: messages.Decisions{aclName(denial): tc.keep}},
+			topics: []messages.TargetTopic{{Name: "t"}}, mirrored: func(messages.ACL) bool { return true },
+			ours: []metadata.StoredACL{{ACL: grant}}, theirs: []messages.ACL{grant, denial},
+		}.compare()
+		require.Len(t, changes.describeLockouts(), tc.risks, tc)
+	}
+}

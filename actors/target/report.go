@@ -47,6 +47,10 @@ func (s *Service) localNews(_ context.Context, id string) (news, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := news{ID: r.first.ID, Status: r.seen.addTo(r.status, r.stored()), Resurveyed: r.seen.resurveyed, Doubt: r.seen.doubt}
+	if r.first.Return != nil {
+		n.Findings = slices.Concat(n.Findings, r.seen.denials)
+		return n, nil
+	}
 	n.Findings = slices.Concat(n.Findings, r.seen.users, r.early.findings(r.stored().Topics))
 	if r.seen.standby != nil {
 		n.Standby = standbyVersion{r.started.UnixNano(), r.seen.standbyVersion}
@@ -201,8 +205,7 @@ func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Findi
 // AddToReport adds a mirror's target, if it has one, to the report of its coordinator. A target that is more
 // than ageMax behind this cluster is a risk.
 func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirror string, now time.Time, ageMax time.Duration) {
-	r.Return = ts.describeReturn(image, mirror, now)
-	r.Findings = append(r.Findings, findLateTopics(image, mirror, r.Return)...)
+	ts.addReturn(r, image, mirror, now)
 	t := image.Target(mirror)
 	if t == nil {
 		return

@@ -55,6 +55,24 @@ func addStoredPartitions(report *messages.TargetReport, image *metadata.Image, t
 	}
 }
 
+// addReturn adds a mirror's return to a report, with what would stall its switchover or harm the applications.
+func (ts *Targets) addReturn(r *protection.Report, image *metadata.Image, mirror string, now time.Time) {
+	r.Return = ts.describeReturn(image, mirror, now)
+	if r.Return == nil {
+		return
+	}
+	t := image.Return(mirror)
+	r.Findings = append(r.Findings, findLateTopics(image, t, r.Return)...)
+	if h := ts.heardOf(t, now); t.Feeds() && h.err == nil {
+		for _, f := range h.Findings {
+			f.Topics = slices.Clone(f.Topics)
+			f.Groups = slices.Sorted(slices.Values(f.Groups))
+			f.For = slices.Clone(r.Return.Topics)
+			r.Findings = append(r.Findings, f)
+		}
+	}
+}
+
 // describeReturn returns [protection.Report].Return.
 func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time.Time) *protection.Return {
 	t := image.Return(mirror)
@@ -85,15 +103,14 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 	return r
 }
 
-// findLateTopics reports the topics that clients have created here since the plan of the return r, which may be nil.
+// findLateTopics reports the topics that clients have created here since the plan of the return t.
 // Their applications would move to a cluster that lacks them.
-func findLateTopics(image *metadata.Image, mirror string, r *protection.Return) []protection.Finding {
-	t := image.Return(mirror)
-	if r == nil || (!t.Feeds() && !t.IsFenced()) {
+func findLateTopics(image *metadata.Image, t *metadata.Target, r *protection.Return) []protection.Finding {
+	if !t.Feeds() && !t.IsFenced() {
 		return nil
 	}
 	var late []string
-	isExcluded := excludedBy(image.Mirror(mirror))
+	isExcluded := excludedBy(image.Mirror(t.Mirror))
 	for _, local := range image.Topics() {
 		staysHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
 		isWanted := !messages.IsInternalTopic(local.Name) && local.CreatedAt > t.Return.PlannedAt
@@ -105,7 +122,7 @@ func findLateTopics(image *metadata.Image, mirror string, r *protection.Return) 
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindLateTopics, Risk: true, Topics: late, For: r.Topics,
+		Kind: protection.KindLateTopics, Risk: true, Topics: late, For: slices.Clone(r.Topics),
 		Text: "created here after the return began, and so not copied to " + r.Address +
 			"; see docs/how-to/return.md#topics-that-were-created-meanwhile",
 	}}

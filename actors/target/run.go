@@ -60,7 +60,8 @@ type observations struct {
 	surveyed       bool
 	transactional  []string
 	users          []protection.Finding
-	acls           *protection.Standby // only the fields about ACLs are set; nil until they have been read
+	denials        []protection.Finding // of a return
+	acls           *protection.Standby  // only the fields about ACLs are set; nil until they have been read
 	standby        *protection.Standby
 	standbyVersion int // counts the changes of standby
 

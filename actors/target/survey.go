@@ -183,6 +183,7 @@ func (o *observations) addTo(status feed.Status, t *metadata.Target) feed.Status
 		problem += "; besides, " + status.Problem
 	}
 	status.Problem = problem
+	status.Return.Ready = false
 	status.Stuck = slices.Compact(slices.Sorted(slices.Values(slices.Concat(status.Stuck, stalled))))
 	return status
 }

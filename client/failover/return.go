@@ -69,15 +69,22 @@ func (s *returnSwitchover) begin(ctx context.Context) (r messages.TargetReport, 
 	if r, err = s.send(ctx, messages.TargetStatus); err != nil {
 		return r, err
 	}
-	return r, cmp.Or(s.check(r), s.checkLateTopics(r))
+	return r, cmp.Or(s.check(r), s.checkRisks(r))
 }
 
-// checkLateTopics fails if the switchover has not begun, and would leave topics behind that no plan has named.
-func (s *returnSwitchover) checkLateTopics(r messages.TargetReport) error {
+// checkRisks fails if the switchover has not begun, and applications would not find their topics or be refused.
+func (s *returnSwitchover) checkRisks(r messages.TargetReport) error {
+	if r.Step() != messages.ReturnCopying {
+		return nil
+	}
 	for _, f := range s.status.Findings {
-		if f.Kind == protection.KindLateTopics && f.Risk && r.Step() == messages.ReturnCopying {
-			return newError(ErrWouldLose, f.Topics, "nothing was changed, because of %s.\nTo leave them here, run: %s",
-				escape.OneLine(f.String()), protection.CommandLine("waive", f.Waivers()...))
+		// The standing target's denials concern other topics, and new decisions may remove those of the return.
+		isDenial := f.Kind == protection.KindACLStandbyDenies && slices.Equal(f.For, s.status.Return.Topics)
+		blocks := f.Kind == protection.KindLateTopics || (isDenial && len(s.decisions) == 0)
+		if f.Risk && blocks {
+			risks := []string{f.String()}
+			return newError(ErrNotReady, risks, "nothing was changed, because of this risk:%s\nTo accept it, run: %s",
+				bulletList(risks), protection.CommandLine("waive", f.Waivers()...))
 		}
 	}
 	return nil

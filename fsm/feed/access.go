@@ -300,7 +300,7 @@ func (u usage) includes(user string) bool {
 func (u usage) serves(item messages.TargetCopy) bool {
 	acl, setting := item.ACL, item.Setting
 	switch consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]; {
-	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, func(grant messages.ACL) bool { return limits(acl, grant) }):
+	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, func(grant messages.ACL) bool { return Limits(acl, grant) }):
 		return true
 	case acl.Type == messages.ACLTopic:
 		return len(acl.CoveredIn(u.topics)) > 0

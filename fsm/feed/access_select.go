@@ -158,7 +158,7 @@ func (s *selection) isHarmless(denial messages.ACL) bool {
 func (s *selection) addGrant(grant messages.ACL) {
 	var denials []messages.ACL
 	for _, denial := range s.denials {
-		if !limits(denial, grant) || s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated) { // see narrow
+		if !Limits(denial, grant) || s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated) { // see narrow
 			continue
 		}
 		if denial.Principal == everyone {
@@ -194,8 +194,8 @@ func isWildcard(a messages.ACL) bool {
 // overlap reports whether some name matches the resource patterns of both ACLs.
 func overlap(a, b messages.ACL) bool { return a.Covers(b.Name) || b.Covers(a.Name) }
 
-// limits reports whether a denial takes away something that a grant allows.
-func limits(denial, grant messages.ACL) bool {
+// Limits reports whether a denial takes away something that a grant allows.
+func Limits(denial, grant messages.ACL) bool {
 	implied := denial.Operation == messages.ACLDescribe || denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs
 	return denial.Type == grant.Type && overlap(denial, grant) && (denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || implied) &&
 		(denial.Principal == grant.Principal || denial.Principal == everyone || grant.Principal == everyone)

@@ -84,13 +84,17 @@ func (s *Survey) Doubt() string {
 }
 
 func (j *judge) listeners() {
-	const replaceSettings = "run: kagami target add --target-config FILE"
+	command := "kagami target add"
+	if j.Fed != nil && j.Fed.Return != nil {
+		command = "kagami reverse"
+	}
+	replaceSettings := "run: " + command + " --target-config FILE"
 	if at := slices.IndexFunc(j.Listeners, Listener.isRefused); at >= 0 {
 		l := j.Listeners[at]
 		j.add(Finding{
 			Kind: KindLoginFails,
 			Text: fmt.Sprintf("new logins to the target's %s %s fail, and a handover needs them; "+
-				"restore the login there, or give kagami target add the new settings: %.500s", l.Role, l.Address, l.Err),
+				"restore the login there, or give %s the new settings: %.500s", l.Role, l.Address, command, l.Err),
 			Fix: "Put the current password or certificates into the target's settings, and " + replaceSettings,
 		})
 	}
