@@ -37,6 +37,7 @@ func (s *syncer) noteDifferences(read map[string]fetch.TopicConfigs) {
 	if s.standbyConfigs == nil || mi == nil {
 		return
 	}
+	s.Findings.Set(string(protection.KindSourceLocked), findLocked(image.TopicsOfMirror(s.Mirror), read)...)
 	onStandby := s.standbyConfigs(image, s.Mirror)
 	where, remedy := "here", "on the topics here"
 	if image.Target(s.Mirror).Feeds() {
@@ -64,6 +65,25 @@ func (s *syncer) noteDifferences(read map[string]fetch.TopicConfigs) {
 		})
 	}
 	s.Findings.Set(string(protection.KindConfigsDiffer), notes[:min(len(notes), differenceNotesMax)]...)
+}
+
+// findLocked returns a risk if mirrored topics have the lock of a target on the source.
+func findLocked(topics []*metadata.Topic, read map[string]fetch.TopicConfigs) []protection.Finding {
+	var locked []string
+	lock := messages.TargetLock()[messages.LockSize]
+	for _, t := range topics {
+		if t.IsMirrored() && read[t.Name].Overrides[messages.LockSize] == lock {
+			locked = append(locked, t.Name)
+		}
+	}
+	if len(locked) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindSourceLocked, Risk: true, Topics: locked,
+		Text: "the source has the lock of a target, so it rejects writes and may be incomplete; " +
+			"see docs/how-to/return.md#abort",
+	}}
 }
 
 // uncopiedDifferences describes the configs of t that differ on the standby, except those that a sync is about to make

@@ -117,14 +117,9 @@ func selectUndone(image *metadata.Image, req messages.TargetRequest) (topics []*
 
 // findUndoObstacle says what in a topic's history rules out an undo, or returns "".
 func findUndoObstacle(image *metadata.Image, t *metadata.Topic) string {
-	back := image.Return(t.Mirror)
-	hadReturn := back != nil && t.Stop.OldSource != nil && t.Stop.OldSource.Rewritten
-	switch {
-	case image.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted:
+	if image.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted {
 		// The target has taken over with less, so the local log does not tell where its own records begin.
 		return "a promotion cannot be undone"
-	case hadReturn && slices.Contains(back.Return.LeftLocked, t.Name):
-		return "an aborted return has left it locked on the source"
 	}
 	return ""
 }

@@ -61,3 +61,13 @@ func TestUndoKeepsRecordsThatTheSourceLacks(t *testing.T) {
 		require.NotContains(t, status, "--undo", "the topic orders is merely idle")
 	})
 }
+
+func TestSourceWithTheLockOfATargetIsARisk(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := sitesMirroringAll(t)
+		lock := []kadm.AlterConfig{{Name: messages.LockSize, Value: new(messages.TargetLock()[messages.LockSize])}}
+		_, err := a.adm.AlterTopicConfigs(t.Context(), lock, "t")
+		require.NoError(t, err)
+		b.awaitStatusText("the source has the lock of a target")
+	})
+}

@@ -19,9 +19,10 @@ var factNames = map[Facts]string{
 	HasTarget: "target fed", Reversed: "reversed", Away: "target is the first source", SourceDown: "source down",
 	KagamiSource: "source is Kagami", TargetStuck: "target stuck", Deleted: "deleted on the source",
 	Recreated: "recreated on the source", Conflict: "name taken on the target", SourceInUse: "source in use",
-	Unlocked:  "was promoted",
-	Undoing:   "undo unfinished",
-	Untouched: "no writes since the move", Written: "writes since the move", SomeMoved: "topics on the target",
+	Unlocked:   "was promoted",
+	LeftLocked: "left locked on the source",
+	Undoing:    "undo unfinished",
+	Untouched:  "no writes since the move", Written: "writes since the move", SomeMoved: "topics on the target",
 	SomeBehind: "topics left behind", SomeReturning: "a return is running", Aborting: "return failed",
 }
 

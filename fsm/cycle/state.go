@@ -103,6 +103,8 @@ const (
 	Unlocked
 	// Undoing means that an undo has begun to lock the topic where it was writable, and has not ended.
 	Undoing
+	// LeftLocked means that an aborted return may have left the topic locked and incomplete on the source.
+	LeftLocked
 	// HasTarget means that the mirror feeds a standing target.
 	HasTarget
 	// Reversed means that the mirror has exchanged its source and its target at least once.

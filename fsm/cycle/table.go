@@ -56,6 +56,11 @@ var startRows = []Row{
 		Refusal: "clients have written here to topics of the same failover; return them all with kagami reverse, " +
 			"or start only those that they do not use",
 	},
+	{
+		On: on{Start, Undo}, Guard: from(OnKagami).with(LeftLocked),
+		Refusal: "an aborted return has left the source locked, so no cluster would accept writes; " +
+			"continue with kagami reverse",
+	},
 	{On: on{Start, ForceStart}, Guard: from(FailedBack), To: Mirrored},
 	{On: on{Start}, Guard: from(OnKagami), To: Mirrored},
 	{

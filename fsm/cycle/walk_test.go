@@ -275,3 +275,9 @@ func TestUnknownStateRefusesNothing(t *testing.T) {
 		require.NoError(t, Decide(Position{State: "of a later release"}, c).Err("t"))
 	}
 }
+
+func TestNoTopicStartsFromASourceThatAReturnHasLeftLocked(t *testing.T) {
+	for _, c := range (on{Start, Undo}) {
+		require.True(t, Decide(Position{OnKagami, LeftLocked}, c).Refuses(), c)
+	}
+}

@@ -78,6 +78,7 @@ const (
 	KindSingleBroker           Kind = "single-broker"
 	KindSkipped                Kind = "skipped"
 	KindSourceDown             Kind = "source-down"
+	KindSourceLocked           Kind = "source-locked"
 	KindSourceRefuses          Kind = "source-refuses"
 	KindSourceReplaced         Kind = "source-replaced"
 	KindSourceUnreadable       Kind = "source-unreadable"

@@ -122,6 +122,11 @@ var kindTable = []kindInfo{
 			"[replaced](../design/reversal.md#replacing-a-topic).",
 	},
 	{
+		kind: KindSourceLocked, check: CheckSettings, severity: risk, waivable: true,
+		meaning: "A mirrored topic has the [lock](../design/target.md#the-lock) of a target on the source, " +
+			"as after an aborted return. No cluster accepts its writes.",
+	},
+	{
 		kind: KindLateTopics, check: CheckTopics, severity: risk, waivable: true,
 		meaning: "Topics were [created on this cluster during a return](../how-to/return.md#topics-that-were-created-meanwhile), " +
 			"which does not copy them. This risk blocks the return's switchover.",

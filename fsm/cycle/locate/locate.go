@@ -3,6 +3,8 @@
 package locate
 
 import (
+	"slices"
+
 	"kagami/fsm/cycle"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -79,6 +81,7 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 	facts |= cycle.Incomplete.If(!t.IsMirrored() && target.KeepsEarlierCopy(t))
 	facts |= cycle.Unlocked.If(target.Topic(t).Stage == messages.TargetPromoted)
 	facts |= cycle.Undoing.If(t.Configs[config.MirrorWriteFence] == messages.UndoFence)
+	facts |= cycle.LeftLocked.If(isLeftLocked(m, back, t))
 	facts |= cycle.HasTarget.If(target.Feeds())
 	facts |= cycle.Reversed.If(m.State.FirstSource != "" || t.Start.Reversal != nil)
 	facts |= cycle.Away.If(target != nil && target.ClusterID == m.State.FirstSource)
@@ -107,6 +110,16 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 		p.State = cycle.OnKagami
 	}
 	return p
+}
+
+// isLeftLocked reports whether back, which may be nil, was aborted after the last start of t, and has kept its lock.
+func isLeftLocked(m *metadata.Mirror, back *metadata.Target, t *metadata.Topic) bool {
+	hadReturn := back != nil && t.Stop.OldSource != nil && t.Stop.OldSource.Rewritten
+	if !hadReturn || !back.IsSource(m) {
+		return false
+	}
+	_, isListed := slices.BinarySearch(back.Return.LeftLocked, t.Name)
+	return isListed
 }
 
 func whileMirrored(target *metadata.Target, t *metadata.Topic) cycle.State {
