@@ -340,7 +340,8 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 	case t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused:
 		return fmt.Errorf("%w: topic %s is %s in mirror %s", messages.ErrTopicInMirror, t.Name, t.Desired, t.Mirror)
 	case !t.IsCopyOf(source.ID):
-		return fmt.Errorf("%w: topic %s has id %s here and %s on the source; delete the topic here and start again",
+		return fmt.Errorf("%w: topic %s has id %s here and %s on the source; unless you need its records, "+
+			"delete the topic here and start again. To keep them instead of the source's, see kagami reverse --replace",
 			messages.ErrInconsistentTopicID, t.Name, t.SourceID(), source.ID)
 	case source.NumPartitions > 0 && len(t.Partitions) > int(source.NumPartitions):
 		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)

@@ -89,6 +89,9 @@ func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situa
 	}
 	s.Next = a.render(advice, advice.Next, topics)
 	s.Otherwise = a.render(advice, advice.Otherwise, topics)
+	if advice.If.Has(cycle.SomeMoved) { // the move may have been a test
+		s.Otherwise = a.retire()
+	}
 	if s.Name == SourceIsBack && advice.Otherwise.Command == cycle.Retire { // it would hide that both accept writes
 		s.Otherwise = nil
 	}

@@ -84,6 +84,12 @@ func (v View) Situation(conn Connection) Situation {
 	if advice.Urgency >= comesFirst {
 		return a.follow(s, advice, topics)
 	}
+	// The risk of a mirrored topic must not hide the way back of the others. kagami check has its own choices.
+	if s.Name == SituationName(AtRisk) && advice.Urgency == cycle.Due {
+		if p := v.Report.Cycle[topics[0]]; p.IsOnWayBack() || p.Has(cycle.LeftLocked) {
+			s.Otherwise = a.render(advice, advice.Next, topics)
+		}
+	}
 	return s
 }
 
