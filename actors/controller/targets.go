@@ -85,6 +85,9 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	}
 	if c.Next.Target.ID != "" {
 		p.addRecords(newTargetRecords(c.Next)...)
+		if !p.img.Return(c.Mirror).Runs() { // the new target's settings are more recent, and serve the next return too
+			p.addRecords(metadata.SettingsRecord(c.Mirror, true, nil))
+		}
 	} else {
 		p.addRecords(metadata.TargetSettingsRecord(c.Mirror, c.Next.Settings), metadata.RemoveTargetRecord(c.Mirror))
 	}

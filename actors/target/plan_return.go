@@ -89,7 +89,7 @@ func (s *Service) returnSettings(req messages.TargetRequest) map[string]string {
 	if previous != nil && (previous.Address == address || (toSource && previous.IsSource(m))) {
 		// If they cannot be decrypted, the plan says which ones are missing.
 		remembered, _ := s.node.StoredSettings(req.Mirror, true)
-		if toSource || remembered[config.BootstrapServers] != "" {
+		if (toSource && len(remembered) > 0) || remembered[config.BootstrapServers] != "" {
 			return remembered
 		}
 	}
