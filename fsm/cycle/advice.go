@@ -80,6 +80,7 @@ var (
 	abort    = Step{Remove, TargetLost, "If that cluster is lost, end the return"}
 	undo     = Step{Undo, ClientsStayed, "If the applications have stayed on the source, undo the failover"}
 	endUndo  = Step{Undo, Always, "Repeat it, which unlocks the topics if it cannot succeed"}
+	restart  = Step{ForceStart, ClientsStayed, "If the applications run on the source, mirror it again"}
 	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
 	failBack = Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}
 	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
@@ -105,6 +106,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound | KagamiSource), Due, undo, reverse},
 	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound), Due, undo, failBack},
 	{from(OnTarget).with(SourceDown).without(SomeBehind), Due, withoutTarget, retire},
+	{from(OnTarget).with(SourceInUse).without(SomeBehind), Due, reverse, restart},
 	{from(OnTarget).with(Untouched).without(SomeBehind | Planned), Due, reverse, undo},
 	{from(OnTarget).without(SomeBehind), Due, reverse, retire},
 
@@ -114,6 +116,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(FailingBack), Due, Step{SwitchBack, ClientsPaused, "Stop the applications here, and move them back"}, none},
 	{from(FailedBack), Due, Step{Start, Always, "Mirror the topics again"}, retire},
 	{from(OnKagami).with(Untouched).without(Planned | Rewound), Due, reverse, undo},
+	{from(OnKagami).with(SourceInUse).without(Planned | Rewound), Due, reverse, restart},
 	{from(OnKagami).without(Planned), Due, reverse, retire},
 	{from(OnKagami).with(Reversed), Due, reverse, none},
 
@@ -121,10 +124,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 		from(Fed, Mirrored).with(SomeMoved), Due,
 		Step{Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too"}, none,
 	},
-	{
-		from(Elsewhere), Due, retire,
-		Step{ForceStart, ClientsStayed, "If the applications run on the source, mirror it again"},
-	},
+	{from(Elsewhere), Due, retire, restart},
 	{
 		from(OnKagami).without(KagamiSource), Optional,
 		Step{Reverse, ClientsMoved, "Unless they have moved for good, make the former source follow them"}, none,
