@@ -23,7 +23,7 @@ ifeq ($(DEBUG),)
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
 endif
 
-.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage handback-faults target-faults operator-seeds exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
+.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage return-faults target-faults operator-seeds exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
 
 all: build
 
@@ -211,16 +211,16 @@ sick-nodes:
 damage:
 	KAGAMI_DAMAGE_ALL=1 $(GO) test -vet=off -tags integration -count=1 -p 1 -parallel 4 -timeout 0 -run '^TestDamage' ./test/damage ./test/e2e
 
-## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, abort in every state, and run SEEDS random faults from SEED on
-handback-faults:
-	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_HANDBACK_SEEDS=$(or $(SEEDS),30) KAGAMI_HANDBACK_SEED=$(or $(SEED),1) \
-	  $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 120m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
+## return-faults: kill Kagami, brokers and controllers during returns to Apache Kafka, abort in every state, and run SEEDS random faults from SEED on
+return-faults:
+	KAGAMI_TARGET_FAULTS=1 KAGAMI_RETURN_SEEDS=$(or $(SEEDS),30) KAGAMI_RETURN_SEED=$(or $(SEED),1) \
+	  $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 120m -v -run '^TestReturn(Faults|SurvivesKill)' ./test/e2e
 
 ## target-faults: SEEDS runs with random faults, from SEED on, each of a few minutes: odd ones of a standing target that is also
 ##                administered, and even ones in the steps of a reversal. Also each administrative change by itself, a
 ##                target of Kafka 3.9, and its upgrade.
 target-faults:
-	KAGAMI_HANDBACK_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
+	KAGAMI_TARGET_FAULTS=1 KAGAMI_TARGET_SEEDS=$(or $(SEEDS),30) KAGAMI_TARGET_SEED=$(or $(SEED),1) \
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|IsAdministered|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e
 
 ## operator-seeds: SEEDS runs, from SEED on, in which an operator meets disasters and mistakes, and only follows the status.

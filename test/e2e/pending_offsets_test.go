@@ -67,7 +67,7 @@ func newPendingOffsets(t *testing.T) (w *fedTarget, abort func()) {
 	return w, abort
 }
 
-func TestPendingOffsetsOnTheTargetAreARiskAndHoldAHandback(t *testing.T) {
+func TestPendingOffsetsOnTheTargetAreARiskAndHoldAReturn(t *testing.T) {
 	t.Parallel()
 	w, abort := newPendingOffsets(t)
 	abort()

@@ -166,7 +166,7 @@ func TestFailbackAfterRollback(t *testing.T) {
 
 // The COMMIT marker that a stop has written keeps its producer ID in a return, so it ends the
 // transaction whose records Kafka already has.
-func TestHandbackAfterRollback(t *testing.T) {
+func TestReturnAfterRollback(t *testing.T) {
 	t.Parallel()
 	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
 	topics := w.rollBack("m", w.source.Bootstrap())
@@ -176,5 +176,5 @@ func TestHandbackAfterRollback(t *testing.T) {
 	for _, topic := range topics {
 		testkit.Await(t, "all transactions to end", func() error { return w.a.checkNoOpenTransaction(w.ctx, topic) })
 	}
-	w.requireHandedBack(logs)
+	w.requireReturned(logs)
 }

@@ -24,7 +24,7 @@ import (
 
 // Each change is followed by a failover. Those that last are also followed by a promotion.
 func TestTargetIsAdministered(t *testing.T) {
-	requireHandbackFaults(t)
+	requireFaultSuite(t)
 	c := startAdministeredTarget(t)
 	for i, change := range targetChanges {
 		begin := func(t *testing.T, number int) *administration {

@@ -403,7 +403,7 @@ func runStandingSeed(s *administration) {
 	if exact {
 		s.t.Log("fail over")
 		s.failOver()
-		s.onTarget.requireHandedBack(s.snapshotLogs(s.b, s.topics...))
+		s.onTarget.requireReturned(s.snapshotLogs(s.b, s.topics...))
 		s.requireUsable(before, func() {})
 	} else {
 		s.t.Log("promote")

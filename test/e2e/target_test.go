@@ -229,7 +229,7 @@ func TestTargetMigration(t *testing.T) {
 
 // The target cannot cordon the guest, so it assigns it replicas of the topics that the feed creates.
 func TestTargetMigrationToKafka39(t *testing.T) {
-	requireHandbackFaults(t)
+	requireFaultSuite(t)
 	migrateToTarget(t, newFixture(t, NodeOptions{}), kafka.V39, "move39-", "--accept-risks=no-cordon")
 }
 
@@ -267,7 +267,7 @@ func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix s
 	offset, err := w.write(events)
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, offset, fix.endOffset(fix.a, events, 0))
-	w.onTarget.requireHandedBack(logs, events)
+	w.onTarget.requireReturned(logs, events)
 	require.EqualValues(t, 9, fix.committedOffset(w.onTarget.a, prefix+"group", events))
 	w.awaitOverride(table, "compression.type", "lz4")
 	w.awaitPartitions(late, "three replicas", func(p kadm.PartitionDetail) bool { return len(p.Replicas) == 3 })
@@ -346,7 +346,7 @@ func TestTargetFaults(t *testing.T) {
 		require.Contains(t, lag.Stderr, "have moved to a target")
 		require.Regexp(t, `-other +0 +7 +\d{5} +243\n`, w.onC(0, "group", "lag", topic))
 		require.Contains(t, w.kagami(1, "switchover", "--yes", "--to", w.source.Bootstrap()), "cannot move these topics there")
-		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
+		w.onTarget.requireReturned(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
 		w.requireNoTrace(topic, topic+"-other")
 	})
 
@@ -429,7 +429,7 @@ func TestTargetFaults(t *testing.T) {
 		w.kagami(0, "target", "add", "--throttle", "0")
 		w.awaitLogStart(topic, 450) // although the partition is idle
 		w.kagami(0, "failover", "--yes")
-		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic))
+		w.onTarget.requireReturned(w.snapshotLogs(w.b, topic))
 	})
 
 	t.Run("a replica differs", func(t *testing.T) {
@@ -576,7 +576,7 @@ func TestTargetFaults(t *testing.T) {
 		thaw()
 		w.awaitProtected()
 		w.kagami(0, "failover", "--yes")
-		w.onTarget.requireHandedBack(w.snapshotLogs(w.b, topic))
+		w.onTarget.requireReturned(w.snapshotLogs(w.b, topic))
 	})
 
 	t.Run("the target is lost", func(t *testing.T) {
@@ -731,7 +731,7 @@ func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
 }
 
 func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
-	requireHandbackFaults(t)
+	requireFaultSuite(t)
 	const topic = "upgraded"
 	fix, c := newFixture(t, NodeOptions{}), startTargetCluster(t, kafka.V39)
 	fix.createTopic(topic, 6, 1)

@@ -16,7 +16,7 @@ import (
 )
 
 // The offset jump lies between the ABORT marker of the target's open transaction and MIRROR_PID_RESET.
-func TestHandbackCopiesTheOffsetJump(t *testing.T) {
+func TestReturnCopiesTheOffsetJump(t *testing.T) {
 	t.Parallel()
 	const topic, copied, written = "orders", 20, 30
 	target := kafka.Start(t, kafka.Options{Properties: settings(patientController)})
@@ -46,7 +46,7 @@ func TestHandbackCopiesTheOffsetJump(t *testing.T) {
 	started := fix.startReturn("m", acceptAnyRisk)
 	require.EqualValues(t, copied+5, started.Partitions[0].Stored.CopyFrom, "the target keeps the records of the open transaction")
 	fix.finishReturn("m")
-	fix.requireHandedBack(logs)
+	fix.requireReturned(logs)
 	require.Len(t, logs[messages.TopicPartition{Topic: topic}].records[1], copied+written)
 	require.NoError(t, fix.a.checkNoOpenTransaction(fix.ctx, topic))
 

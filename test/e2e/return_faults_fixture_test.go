@@ -28,11 +28,11 @@ import (
 
 const (
 	bystanderTopic = "bystander"
-	// slowCopy is a throttle at which the copy of a faultyHandback takes several minutes.
+	// slowCopy is a throttle at which the copy of a faultyReturn takes several minutes.
 	slowCopy = 10_000
 )
 
-// startFaultTarget starts three brokers, and a producer with acks=all on a topic that no handback
+// startFaultTarget starts three brokers, and a producer with acks=all on a topic that no return
 // includes. The test fails if the target loses a record that it has acknowledged to that producer.
 func startFaultTarget(t *testing.T, properties ...string) *kafka.Cluster {
 	t.Helper()
@@ -90,9 +90,9 @@ func (fix *fixture) checkStored(topic string, load *Load) error {
 	return nil
 }
 
-// faultyHandback is a Kagami cluster that is ready to hand back two topics. One has an unmirrored
+// faultyReturn is a Kagami cluster that is ready to hand back two topics. One has an unmirrored
 // tail on the target, and the other exists only on Kagami.
-type faultyHandback struct {
+type faultyReturn struct {
 	*fixture
 	name    string // of the mirror and of the topic that the target has
 	topics  []string
@@ -100,16 +100,16 @@ type faultyHandback struct {
 	visits  string   // file that lists the fault points that the node has reached
 	fifo    string   // fault points that are held wait for this pipe
 	restore []string // the settings that the existing topic must have afterwards
-	// original holds the target's logs before the handback, and want those of Kagami.
+	// original holds the target's logs before the return, and want those of Kagami.
 	original, want map[messages.TopicPartition]logSnapshot
 	divergence     map[int32]Ends
 }
 
-// newFaultyHandback uses nodes, or a single node with fault points if nodes is nil.
-func newFaultyHandback(t *testing.T, target *kafka.Cluster, nodes *Cluster) *faultyHandback {
+// newFaultyReturn uses nodes, or a single node with fault points if nodes is nil.
+func newFaultyReturn(t *testing.T, target *kafka.Cluster, nodes *Cluster) *faultyReturn {
 	t.Helper()
 	name := strings.NewReplacer("/", "-", ".", "-", "_", "-").Replace(t.Name())
-	w := &faultyHandback{fixture: &fixture{t: t, source: target, nodes: nodes}, name: name, topics: []string{name, name + "-new"}}
+	w := &faultyReturn{fixture: &fixture{t: t, source: target, nodes: nodes}, name: name, topics: []string{name, name + "-new"}}
 	w.visits, w.fifo = filepath.Join(t.TempDir(), "visits"), filepath.Join(t.TempDir(), "fifo")
 	if nodes == nil {
 		program, err := FaultServer()
@@ -139,7 +139,7 @@ func newFaultyHandback(t *testing.T, target *kafka.Cluster, nodes *Cluster) *fau
 }
 
 // write produces to both topics on Kagami.
-func (w *faultyHandback) write(count int) {
+func (w *faultyReturn) write(count int) {
 	w.t.Helper()
 	for _, topic := range w.topics {
 		require.NoError(w.t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: count, From: 1000, Size: 400, PerFlush: 20}))
@@ -159,7 +159,7 @@ func (fix *fixture) checkInSync(topic string) error {
 
 // settings returns the assignment and configs of the existing topic. It fails while the guest is
 // registered. The guests of other tests may be.
-func (w *faultyHandback) settings() ([]string, error) {
+func (w *faultyReturn) settings() ([]string, error) {
 	lines, err := w.targetSettings(w.name)
 	if err != nil {
 		return nil, err
@@ -173,7 +173,7 @@ func (w *faultyHandback) settings() ([]string, error) {
 	return lines[:len(lines)-1], nil
 }
 
-func (w *faultyHandback) awaitSettings(want []string) {
+func (w *faultyReturn) awaitSettings(want []string) {
 	w.t.Helper()
 	testkit.Await(w.t, "the target's settings", func() error {
 		got, err := w.settings()
@@ -184,7 +184,7 @@ func (w *faultyHandback) awaitSettings(want []string) {
 	})
 }
 
-func (w *faultyHandback) send(req messages.TargetRequest) (messages.TargetReport, error) {
+func (w *faultyReturn) send(req messages.TargetRequest) (messages.TargetReport, error) {
 	req.Mirror = w.name
 	req.Return = req.Reverse == nil
 	report, err := w.adm.Target(w.ctx, req)
@@ -195,7 +195,7 @@ func (w *faultyHandback) send(req messages.TargetRequest) (messages.TargetReport
 }
 
 // request repeats a request until it succeeds, or until a fault point has killed the node.
-func (w *faultyHandback) request(req messages.TargetRequest) {
+func (w *faultyReturn) request(req messages.TargetRequest) {
 	w.t.Helper()
 	testkit.Await(w.t, string(req.Action), func() error {
 		report, err := w.send(req)
@@ -209,7 +209,7 @@ func (w *faultyHandback) request(req messages.TargetRequest) {
 	})
 }
 
-func (w *faultyHandback) begin(throttle int64) {
+func (w *faultyReturn) begin(throttle int64) {
 	w.t.Helper()
 	w.request(messages.TargetRequest{
 		Action: messages.TargetAdd, Reverse: &messages.ReverseOptions{Topics: w.topics}, Adopt: w.topics,
@@ -218,13 +218,13 @@ func (w *faultyHandback) begin(throttle int64) {
 	})
 }
 
-func (w *faultyHandback) unthrottle() {
+func (w *faultyReturn) unthrottle() {
 	w.t.Helper()
 	w.request(messages.TargetRequest{Action: messages.TargetThrottle})
 }
 
 // await waits for a status that satisfies done.
-func (w *faultyHandback) await(what string, done func(messages.TargetReport) bool) (report messages.TargetReport) {
+func (w *faultyReturn) await(what string, done func(messages.TargetReport) bool) (report messages.TargetReport) {
 	w.t.Helper()
 	testkit.Await(w.t, what, func() (err error) {
 		if report, err = w.send(messages.TargetRequest{Action: messages.TargetStatus}); err == nil && !done(report) {
@@ -236,7 +236,7 @@ func (w *faultyHandback) await(what string, done func(messages.TargetReport) boo
 }
 
 // awaitPartialCopy waits until all running hosts have truncated their logs and have part of the copy.
-func (w *faultyHandback) awaitPartialCopy() messages.TargetReport {
+func (w *faultyReturn) awaitPartialCopy() messages.TargetReport {
 	w.t.Helper()
 	return w.await("a partial copy", func(r messages.TargetReport) bool {
 		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.Copied < p.Stored.CopyFrom }) &&
@@ -244,17 +244,17 @@ func (w *faultyHandback) awaitPartialCopy() messages.TargetReport {
 	})
 }
 
-// finish completes the handback and checks the result.
-func (w *faultyHandback) finish() {
+// finish completes the return and checks the result.
+func (w *faultyReturn) finish() {
 	w.t.Helper()
 	w.finishReturn(w.name)
 	w.requireFinished()
 }
 
-func (w *faultyHandback) requireFinished() {
+func (w *faultyReturn) requireFinished() {
 	w.t.Helper()
 	w.awaitSettings(w.restore)
-	w.requireHandedBack(w.want)
+	w.requireReturned(w.want)
 	q, err := w.adm.ListQuarantine(w.ctx, w.name)
 	require.NoError(w.t, err)
 	saved := map[string]bool{}
@@ -276,7 +276,7 @@ func (w *faultyHandback) requireFinished() {
 
 // restart starts the node again. The node kills itself at the fault point kill, unless that is empty,
 // and blocks at the fault points hold until release is called. Both omit the prefix "return.".
-func (w *faultyHandback) restart(kill string, hold ...string) {
+func (w *faultyReturn) restart(kill string, hold ...string) {
 	w.t.Helper()
 	require.NoError(w.t, errors.Join(w.node.Kill9(), os.RemoveAll(w.fifo), syscall.Mkfifo(w.fifo, 0o600), os.WriteFile(w.visits, nil, 0o600)))
 	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=return."+kill, "KAGAMI_FAULT_HOLD=return."+strings.Join(hold, ",return.")+"="+w.fifo)
@@ -286,14 +286,14 @@ func (w *faultyHandback) restart(kill string, hold ...string) {
 	}
 }
 
-func (w *faultyHandback) release() {
+func (w *faultyReturn) release() {
 	w.t.Helper()
 	f, err := os.OpenFile(w.fifo, os.O_RDWR, 0)
 	require.NoError(w.t, err)
 	require.NoError(w.t, errors.Join(os.Remove(w.fifo), f.Close()))
 }
 
-func (w *faultyHandback) awaitPoint(point string) {
+func (w *faultyReturn) awaitPoint(point string) {
 	w.t.Helper()
 	testkit.Await(w.t, "fault point "+point, func() error {
 		if visits, err := os.ReadFile(w.visits); err == nil && bytes.Contains(visits, []byte("return."+point+":")) {
@@ -307,7 +307,7 @@ func (w *faultyHandback) awaitPoint(point string) {
 }
 
 // hostLog returns the segment files of a replica on the target.
-func (w *faultyHandback) hostLog(host int32, tp messages.TopicPartition) []byte {
+func (w *faultyReturn) hostLog(host int32, tp messages.TopicPartition) []byte {
 	w.t.Helper()
 	log, err := readLog(filepath.Join(w.source.LogDir(int(host)), tp.String()))
 	require.NoError(w.t, err)
@@ -315,7 +315,7 @@ func (w *faultyHandback) hostLog(host int32, tp messages.TopicPartition) []byte 
 }
 
 // checkCopy returns an error unless log has exactly Kagami's batches below end.
-func (w *faultyHandback) checkCopy(tp messages.TopicPartition, log []byte, end int64) error {
+func (w *faultyReturn) checkCopy(tp messages.TopicPartition, log []byte, end int64) error {
 	want, got := rawBatches(w.want[tp].batches, Ends{0, end}), rawBatches(log, Ends{0, 1 << 62})
 	if len(want) != len(got) {
 		return fmt.Errorf("%s has %d batches, but Kagami has %d below offset %d", tp, len(got), len(want), end)
@@ -329,8 +329,8 @@ func (w *faultyHandback) checkCopy(tp messages.TopicPartition, log []byte, end i
 }
 
 // awaitGuestFenced waits until the target has fenced the dead guest. It requires that each host which then leads has its original
-// records or a beginning of Kagami's, and that it rejects writes unless the handback has unlocked it.
-func (w *faultyHandback) awaitGuestFenced(locked bool) {
+// records or a beginning of Kagami's, and that it rejects writes unless the return has unlocked it.
+func (w *faultyReturn) awaitGuestFenced(locked bool) {
 	w.t.Helper()
 	testkit.Await(w.t, "the hosts to lead", func() error {
 		meta, err := w.a.Admin.Metadata(w.ctx, w.topics...)
@@ -358,7 +358,7 @@ func (w *faultyHandback) awaitGuestFenced(locked bool) {
 
 // requireAborted waits for the end of an abort, and checks its report against the hosts' files and
 // the state of both clusters.
-func (w *faultyHandback) requireAborted() messages.TargetReport {
+func (w *faultyReturn) requireAborted() messages.TargetReport {
 	w.t.Helper()
 	report := w.abortReturn(w.name)
 	require.Equal(w.t, messages.TargetRemoved, report.Phase)
@@ -400,7 +400,7 @@ func (w *faultyHandback) requireAborted() messages.TargetReport {
 }
 
 // cleanUpByHand follows steps 1 and 2 of "Clean up without Kagami" in docs/how-to/return.md.
-func (w *faultyHandback) cleanUpByHand(report messages.TargetReport) {
+func (w *faultyReturn) cleanUpByHand(report messages.TargetReport) {
 	w.t.Helper()
 	run := func(class string, args ...string) {
 		testkit.Await(w.t, class, func() error { // The tool may contact a broker whose metadata is behind.
@@ -422,7 +422,7 @@ func (w *faultyHandback) cleanUpByHand(report messages.TargetReport) {
 }
 
 // unlockByHand follows step 3 of the same procedure for the topic that the target already had.
-func (w *faultyHandback) unlockByHand() {
+func (w *faultyReturn) unlockByHand() {
 	w.t.Helper()
 	_, err := JavaTool(w.ctx, kafka.Configs, "--bootstrap-server", w.source.Bootstrap(), "--alter", "--topic", w.name,
 		"--delete-config", "max.message.bytes,compression.type,min.insync.replicas,unclean.leader.election.enable,"+

@@ -23,8 +23,8 @@ import (
 )
 
 // The controllers have deleted the start of the metadata log, so the guest must load a snapshot.
-func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
-	requireHandbackFaults(t)
+func TestReturnFaultsOnThreeBrokersOfKafka39(t *testing.T) {
+	requireFaultSuite(t)
 	target := startFaultTargetOf(t, kafka.V39, patientController, "metadata.log.segment.ms=2000", "metadata.max.retention.bytes=1")
 	t.Run("round trip", func(t *testing.T) {
 		w := newRoundTrip(newFixtureFor(t, target, NodeOptions{}), "m")
@@ -37,11 +37,11 @@ func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 				return nil
 			})
 		}
-		w.startHandback(acceptAnyRisk)
-		w.finishHandback()
+		w.beginWayBack(acceptAnyRisk)
+		w.endWayBack()
 	})
 	t.Run("throttle and rolling restart", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		// Each of the three hosts may get one response for three partitions before the throttle applies.
 		const throttle, burst, goal = 2 * slowCopy, 3 * 3 * 16384, 700_000
 		began, copied := time.Now(), 0
@@ -66,8 +66,8 @@ func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 	})
 }
 
-func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
-	requireHandbackFaults(t)
+func TestReturnFaultsOfUnusualTargets(t *testing.T) {
+	requireFaultSuite(t)
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
 	link, err := wan.NewLink(proc.Addr(ports[0]), 500*time.Millisecond, 0)
@@ -121,7 +121,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		logs := w.snapshotLogs(w.b, name)
 		w.startReturn(name, acceptAnyRisk)
 		w.finishReturn(name)
-		w.requireHandedBack(logs)
+		w.requireReturned(logs)
 	})
 
 	// Reading all partitions back once takes longer than a finish normally lets the verification lag.
@@ -136,7 +136,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 		t.Cleanup(func() { _ = load.Stop() })
 		w.startReturn(name, "--topics", name, "--replication-factor", "1", acceptAnyRisk, w.targetConfig("bootstrap.servers="+link.Addr()))
 		w.switchBack(name)
-		require.Error(t, load.Stop(), "Kagami must reject writes after the handback")
+		require.Error(t, load.Stop(), "Kagami must reject writes after the return")
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, name))
 	})
 }

@@ -26,16 +26,16 @@ import (
 // shortSession limits how long a restarted guest waits until it may register again.
 const shortSession = "broker.session.timeout.ms=3000"
 
-func requireHandbackFaults(t *testing.T) {
+func requireFaultSuite(t *testing.T) {
 	t.Helper()
-	if os.Getenv("KAGAMI_HANDBACK_FAULTS") == "" {
-		t.Skip("set KAGAMI_HANDBACK_FAULTS=1, or run make handback-faults")
+	if os.Getenv("KAGAMI_TARGET_FAULTS") == "" {
+		t.Skip("set KAGAMI_TARGET_FAULTS=1, or run make return-faults")
 	}
 }
 
 // killAround kills the node before and after each of the transitions, in order, and leaves it down.
 // trigger makes the first transition happen.
-func (w *faultyHandback) killAround(trigger func(), transitions ...string) {
+func (w *faultyReturn) killAround(trigger func(), transitions ...string) {
 	w.t.Helper()
 	var points []string
 	for _, name := range transitions {
@@ -57,11 +57,11 @@ func (w *faultyHandback) killAround(trigger func(), transitions ...string) {
 
 // The subtests are not parallel, because the target would keep running while they wait behind all
 // other parallel tests.
-func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
+func TestReturnSurvivesKillAtEveryTransition(t *testing.T) {
 	t.Parallel()
 	target := startFaultTarget(t, shortSession)
 	t.Run("start", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.killAround(func() { w.begin(slowCopy) }, "prepared", "lineage")
 		w.restart("")
 		w.awaitPartialCopy()
@@ -73,7 +73,7 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		w.finish()
 	})
 	t.Run("finish", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.begin(0)
 		w.await("the copy to start", func(r messages.TargetReport) bool { return r.Feeds() })
 		w.killAround(func() { w.request(messages.TargetRequest{Action: messages.TargetSwitchover}) }, "fence", "release", "unlock", "restored")
@@ -84,7 +84,7 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		}
 	})
 	t.Run("abort", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.begin(slowCopy)
 		w.awaitPartialCopy()
 		w.killAround(func() { w.request(messages.TargetRequest{Action: messages.TargetRemove}) }, "restored")
@@ -96,9 +96,9 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 	})
 }
 
-func TestHandbackFaultsGuestNodeIsLost(t *testing.T) {
-	requireHandbackFaults(t)
-	w := newFaultyHandback(t, startFaultTarget(t), StartCluster(t, ClusterOptions{Direct: true}))
+func TestReturnFaultsGuestNodeIsLost(t *testing.T) {
+	requireFaultSuite(t)
+	w := newFaultyReturn(t, startFaultTarget(t), StartCluster(t, ClusterOptions{Direct: true}))
 	w.begin(slowCopy)
 	lost := w.awaitPartialCopy().Node
 	require.NoError(t, w.nodes.Node(int(lost)).Kill9())
@@ -110,7 +110,7 @@ func TestHandbackFaultsGuestNodeIsLost(t *testing.T) {
 }
 
 // restartHosts restarts brokers concurrently, because each may need the others for a quorum.
-func (w *faultyHandback) restartHosts(ids ...int) {
+func (w *faultyReturn) restartHosts(ids ...int) {
 	w.t.Helper()
 	var g errgroup.Group
 	for _, id := range ids {
@@ -121,7 +121,7 @@ func (w *faultyHandback) restartHosts(ids ...int) {
 }
 
 // rollHosts does a rolling restart of the target while the copy is incomplete.
-func (w *faultyHandback) rollHosts() {
+func (w *faultyReturn) rollHosts() {
 	w.t.Helper()
 	for _, id := range w.source.IDs() {
 		w.awaitPartialCopy()
@@ -133,7 +133,7 @@ func (w *faultyHandback) rollHosts() {
 }
 
 // killHost kills the node with the active controller, or else another one, and returns its ID.
-func (w *faultyHandback) killHost(activeController bool) int {
+func (w *faultyReturn) killHost(activeController bool) int {
 	w.t.Helper()
 	id, err := w.source.ActiveController(w.ctx)
 	require.NoError(w.t, err)
@@ -145,17 +145,17 @@ func (w *faultyHandback) killHost(activeController bool) int {
 }
 
 // finishUntil requests the finish and waits until the node blocks at a fault point.
-func (w *faultyHandback) finishUntil(point string) {
+func (w *faultyReturn) finishUntil(point string) {
 	w.t.Helper()
 	w.request(messages.TargetRequest{Action: messages.TargetSwitchover})
 	w.awaitPoint(point)
 }
 
-func TestHandbackFaultsOfHosts(t *testing.T) {
-	requireHandbackFaults(t)
+func TestReturnFaultsOfHosts(t *testing.T) {
+	requireFaultSuite(t)
 	target := startFaultTarget(t)
 	t.Run("during the copy", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.begin(slowCopy)
 		for _, activeController := range []bool{false, true} {
 			w.awaitPartialCopy()
@@ -167,7 +167,7 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 		w.finish()
 	})
 	t.Run("broker stays down", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.restart("", "lineage.before") // The broker dies with its tail, before it has truncated.
 		w.begin(slowCopy)
 		w.awaitPoint("lineage.before")
@@ -180,7 +180,7 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 	})
 	for _, point := range []string{"fence.after", "release.before", "release.after", "unlock.before"} {
 		t.Run("controller at "+point, func(t *testing.T) {
-			w := newFaultyHandback(t, target, nil)
+			w := newFaultyReturn(t, target, nil)
 			w.restart("", point)
 			w.begin(0)
 			w.finishUntil(point)
@@ -193,8 +193,8 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 	}
 }
 
-func TestHandbackFaultsAbortInEveryState(t *testing.T) {
-	requireHandbackFaults(t)
+func TestReturnFaultsAbortInEveryState(t *testing.T) {
+	requireFaultSuite(t)
 	target := startFaultTarget(t)
 	for _, row := range []struct {
 		point           string
@@ -210,7 +210,7 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 	} {
 		t.Run(row.point, func(t *testing.T) {
 			t.Parallel()
-			w := newFaultyHandback(t, target, nil)
+			w := newFaultyReturn(t, target, nil)
 			w.restart("", row.point)
 			if row.finish {
 				w.begin(0)
@@ -242,12 +242,12 @@ func TestHandbackFaultsAbortInEveryState(t *testing.T) {
 	}
 }
 
-func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
-	requireHandbackFaults(t)
+func TestReturnFaultsAbortWhileTargetIsDown(t *testing.T) {
+	requireFaultSuite(t)
 	target := startFaultTarget(t)
 	for _, name := range []string{"target returns", "force"} {
 		t.Run(name, func(t *testing.T) {
-			w := newFaultyHandback(t, target, nil)
+			w := newFaultyReturn(t, target, nil)
 			w.restart("", "fence.after")
 			w.begin(0)
 			w.finishUntil("fence.after")
@@ -279,9 +279,9 @@ func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
 	}
 }
 
-func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
-	requireHandbackFaults(t)
-	w := newFaultyHandback(t, startFaultTarget(t), nil)
+func TestReturnFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
+	requireFaultSuite(t)
+	w := newFaultyReturn(t, startFaultTarget(t), nil)
 	w.begin(slowCopy)
 	report := w.awaitPartialCopy()
 	require.NoError(t, w.node.Kill9())
@@ -297,7 +297,7 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	w.await("all partitions to fail", func(r messages.TargetReport) bool {
 		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return !p.Failed })
 	})
-	require.NoError(t, write(), "the resumed handback must not lock the topic")
+	require.NoError(t, write(), "the resumed return must not lock the topic")
 	report = w.abortReturn(w.name)
 	w.awaitSettings(w.restore)
 	require.NoError(t, write(), "the abort must not lock the topic")
@@ -307,9 +307,9 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	}
 }
 
-func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
-	requireHandbackFaults(t)
-	w := newFaultyHandback(t, startFaultTarget(t, shortSession), nil)
+func TestReturnFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
+	requireFaultSuite(t)
+	w := newFaultyReturn(t, startFaultTarget(t, shortSession), nil)
 	w.restart("prepared.before", "prepared.before")
 	w.begin(0)
 	w.awaitPoint("prepared.before")
@@ -323,16 +323,16 @@ func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
 		return strings.Contains(r.Problem, "was unlocked") || r.Ready
 	})
 	require.False(t, report.Ready)
-	require.NoError(t, write(), "the resumed handback must not lock the topic")
+	require.NoError(t, write(), "the resumed return must not lock the topic")
 	w.original = w.snapshotLogs(w.a, w.name)
 	w.requireAborted()
 }
 
 // The target has one listener, so its clients see the guest as a broker. Each client runs repeatedly,
 // because Kafka names a random broker as the controller and clients pick random brokers.
-func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
-	requireHandbackFaults(t)
-	w := newFaultyHandback(t, startFaultTarget(t), nil)
+func TestReturnFaultsOtherClientsSeeTheGuest(t *testing.T) {
+	requireFaultSuite(t)
+	w := newFaultyReturn(t, startFaultTarget(t), nil)
 	w.guest = w.startReturn(w.name, "--topics", strings.Join(w.topics, ",")).Guest.BrokerID
 	var created []string
 	for i := range 30 {
@@ -380,11 +380,11 @@ func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
 }
 
 // An application that tries to write too early can end its transaction, whoever leads, and works afterwards.
-func TestHandbackFaultsEarlyTransactions(t *testing.T) {
-	requireHandbackFaults(t)
+func TestReturnFaultsEarlyTransactions(t *testing.T) {
+	requireFaultSuite(t)
 	target := startFaultTarget(t)
 	t.Run("before the copy", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.restart("", "prepared.before")
 		w.begin(0)
 		w.awaitPoint("prepared.before")
@@ -394,7 +394,7 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 		require.NoError(t, w.transactOnTarget())
 	})
 	t.Run("after an abort", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.begin(slowCopy)
 		w.awaitPartialCopy()
 		w.requireAborted()
@@ -404,7 +404,7 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 		require.NoError(t, w.transactOnTarget())
 	})
 	t.Run("just before the end", func(t *testing.T) {
-		w := newFaultyHandback(t, target, nil)
+		w := newFaultyReturn(t, target, nil)
 		w.restart("", "unlock.before")
 		w.begin(0)
 		w.finishUntil("unlock.before")
@@ -416,7 +416,7 @@ func TestHandbackFaultsEarlyTransactions(t *testing.T) {
 }
 
 // transactOnTarget runs one transaction of an application whose transactional ID is the topic's name.
-func (w *faultyHandback) transactOnTarget() error {
+func (w *faultyReturn) transactOnTarget() error {
 	ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
 	defer cancel()
 	cl := testkit.Client(w.t, w.source.Bootstrap(), kgo.TransactionalID(w.name), kgo.WithContext(ctx))

@@ -2,7 +2,7 @@
 
 package e2e
 
-// This file has the helpers of the handback tests. They hand topics back to the fixture's source
+// This file has the helpers of the return tests. They hand topics back to the fixture's source
 // cluster, so fix.source and fix.a are the target.
 
 import (
@@ -209,9 +209,9 @@ func compareCopy(original, copied []byte) error {
 	return nil
 }
 
-// requireHandedBack requires that the segment files of every replica on the target, and reads with
+// requireReturned requires that the segment files of every replica on the target, and reads with
 // both isolation levels, match a snapshot of Kagami. Only the topics in grown may have later records.
-func (fix *fixture) requireHandedBack(logs map[messages.TopicPartition]logSnapshot, grown ...string) {
+func (fix *fixture) requireReturned(logs map[messages.TopicPartition]logSnapshot, grown ...string) {
 	fix.t.Helper()
 	for tp, want := range logs {
 		var got logSnapshot
@@ -251,7 +251,7 @@ func (fix *fixture) requireHandedBack(logs map[messages.TopicPartition]logSnapsh
 	}
 }
 
-// targetSettings describes what a handback changes on the target and must restore: the topics' IDs,
+// targetSettings describes what a return changes on the target and must restore: the topics' IDs,
 // config overrides and assignments, and the registered brokers.
 func (fix *fixture) targetSettings(topics ...string) (lines []string, _ error) {
 	details, err := fix.a.Admin.ListTopics(fix.ctx, topics...)

@@ -29,7 +29,7 @@ import (
 // patientController keeps Kafka's controller from fencing a broker on a busy machine.
 const patientController = "broker.session.timeout.ms=60000"
 
-func TestHandbackToSecureKafka(t *testing.T) {
+func TestReturnToSecureKafka(t *testing.T) {
 	t.Parallel()
 	target := kafka.Start(t, kafka.Options{Brokers: 3, Secure: true, Properties: settings(
 		patientController, "controller.quorum.fetch.timeout.ms=30000", "controller.quorum.request.timeout.ms=10000", // no elections on a busy machine
@@ -38,12 +38,12 @@ func TestHandbackToSecureKafka(t *testing.T) {
 	w.checkRefusals()
 	w.diverge()
 	// The clients use the inter-broker listener, which is a risk.
-	started := w.startHandback(acceptAnyRisk)
+	started := w.beginWayBack(acceptAnyRisk)
 	w.checkGuestListener(started.GuestAddress)
 	w.checkGuestForwardsAsTheClient()
 	w.checkJavaAdmin()
 	w.checkNoSecrets()
-	w.finishHandback()
+	w.endWayBack()
 	w.checkNoSecrets()
 	w.repeat(acceptAnyRisk)
 	t.Run("one node", func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestHandbackToSecureKafka(t *testing.T) {
 	}
 }
 
-func TestHandbackToKafka39(t *testing.T) {
+func TestReturnToKafka39(t *testing.T) {
 	t.Parallel()
 	target := kafka.Start(t, kafka.Options{Version: kafka.V39, Properties: settings(patientController)})
 	t.Run("one node", func(t *testing.T) {
@@ -64,8 +64,8 @@ func TestHandbackToKafka39(t *testing.T) {
 		require.Empty(t, refused.Phase)
 		require.Contains(t, strings.Join(refused.RiskLines(), "\n"), "cannot be cordoned")
 		w.awaitRestored()
-		w.startHandback(acceptAnyRisk)
-		w.finishHandback()
+		w.beginWayBack(acceptAnyRisk)
+		w.endWayBack()
 		w.repeat(acceptAnyRisk)
 	})
 	if t.Failed() {
@@ -74,13 +74,13 @@ func TestHandbackToKafka39(t *testing.T) {
 	t.Run("three nodes", func(t *testing.T) {
 		w := newRoundTrip(newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true})), "three")
 		w.diverge()
-		w.startHandback(acceptAnyRisk)
-		w.finishHandback()
+		w.beginWayBack(acceptAnyRisk)
+		w.endWayBack()
 	})
 }
 
 // Kagami mirrors a cluster in ZooKeeper mode and hands the topics to a new, empty one.
-func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
+func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 	t.Parallel()
 	const orders, high, empty = "orders", "high", "empty"
 	topics := []string{orders, high, empty}
@@ -117,7 +117,7 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	require.Equal(t, []string{"later"}, created.Names(), "a plan changes nothing")
 	w.startReturn("m", target, "--acls", acceptAnyRisk)
 	w.switchBack("m")
-	w.requireHandedBack(logs)
+	w.requireReturned(logs)
 	require.Equal(t, highOffset+60, w.committedOffset(w.a, "app", high))
 	// The failover has added a marker to the log that had a producer, and none to the empty one.
 	require.Equal(t, highOffset+101, w.produceFirstBatch(w.a, high, producer))
@@ -197,7 +197,7 @@ func (fix *fixture) checkUnusualLogs() {
 	require.NoError(t, err)
 	fix.finishReturn("m")
 	awaitRestored()
-	fix.requireHandedBack(logs)
+	fix.requireReturned(logs)
 	require.EqualValues(t, 150, fix.committedOffset(fix.a, "app", large))
 	for topic, from := range map[string]int64{trimmedHere: 100, emptiedHere: 100, trimmedThere: 100, trimmedTail: 157} {
 		q, err := fix.adm.ListQuarantine(fix.ctx, topic)
@@ -241,7 +241,7 @@ func (fix *fixture) grantDocumentedACLs(topics []string, groups ...string) strin
 }
 
 // The brokers have a listener of their own, and the guest also has the clients', so the plan lists no risks.
-func TestHandbackAuthenticatesBrokers(t *testing.T) {
+func TestReturnAuthenticatesBrokers(t *testing.T) {
 	t.Parallel()
 	const topic, scramJAAS = "orders", `org.apache.kafka.common.security.scram.ScramLoginModule required username="broker" password="scram-secret";`
 	for protocol, principal := range map[string]string{"SSL": "User:CN=broker", "SASL_PLAINTEXT": "User:broker"} {
@@ -274,12 +274,12 @@ func TestHandbackAuthenticatesBrokers(t *testing.T) {
 			w.startReturn("m", trusting(principal))
 			w.checkGuestForwardsAsTheClient()
 			w.finishReturn("m")
-			w.requireHandedBack(logs)
+			w.requireReturned(logs)
 		})
 	}
 }
 
-// checkRejectedBrokersKeepTheirTopic starts a handback whose guest serves none of the brokers, and aborts it.
+// checkRejectedBrokersKeepTheirTopic starts a return whose guest serves none of the brokers, and aborts it.
 func (fix *fixture) checkRejectedBrokersKeepTheirTopic(topic, settings string) {
 	fix.produceToSource(topic, Records{Count: 10, From: 100})
 	awaitRestored, logs := fix.rememberTargetSettings(topic), fix.snapshotLogs(fix.a, topic)
@@ -391,7 +391,7 @@ func (w *roundTrip) checkRefusals() {
 }
 
 // checkGuestListener requires that the guest serves only the target's brokers, and only the topics of
-// the handback.
+// the return.
 func (w *roundTrip) checkGuestListener(address string) {
 	t, s := w.t, w.source.Security()
 	// read returns the results of ListOffsets and Fetch, sent in the name of broker 1.
@@ -423,7 +423,7 @@ func (w *roundTrip) checkGuestListener(address string) {
 	require.Equal(t, []error{kerr.NotLeaderForPartition, kerr.NotLeaderForPartition}, []error{listed, fetched})
 }
 
-// checkNoSecrets searches the logs and the responses that describe a handback for passwords.
+// checkNoSecrets searches the logs and the responses that describe a return for passwords.
 func (w *roundTrip) checkNoSecrets() {
 	t, s := w.t, w.source.Security()
 	outputs := map[string][]byte{}

@@ -21,7 +21,7 @@ import (
 	"kagami/test/testkit"
 )
 
-// harmTest is a handback to a Kafka cluster that allows everything for which it has no ACL.
+// harmTest is a return to a Kafka cluster that allows everything for which it has no ACL.
 type harmTest struct {
 	*fixture
 	// revoked was deleted on Kagami, harmless and cluster were added there, and shared is on both clusters.
@@ -35,7 +35,7 @@ const (
 	retried    = "retried"     // Kafka has 19 further records
 )
 
-func TestHandbackNeverHarmsKafka(t *testing.T) {
+func TestReturnNeverHarmsKafka(t *testing.T) {
 	t.Parallel()
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
@@ -81,7 +81,7 @@ func TestHandbackNeverHarmsKafka(t *testing.T) {
 	w.finishReturn("m", "--keep-kagami", retried+"/max.message.bytes")
 	w.awaitState("m", "MIRRORING", shortLived, expired, retried)
 	require.NoError(t, AwaitConverged(w.ctx, w.a, w.b, shortLived, expired, retried))
-	w.requireHandedBack(logs)
+	w.requireReturned(logs)
 	w.checkOutcome()
 	w.alterConfig(w.a, shortLived, "retention.ms", "60000") // Nothing else has changed.
 	awaitRestored()

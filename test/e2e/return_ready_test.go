@@ -14,7 +14,7 @@ import (
 	"kagami/test/testkit"
 )
 
-func TestHandbackPlanTellsReadinessBeforeAFailover(t *testing.T) {
+func TestReturnPlanTellsReadinessBeforeAFailover(t *testing.T) {
 	t.Parallel()
 	const mirror, busy, open = "m", "busy", "open"
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Secure: true, Properties: settings(patientController)}), NodeOptions{})

@@ -41,7 +41,7 @@ type roundTrip struct {
 	*fixture
 	mirror string
 	// These topics exist on Kafka first. grown gets another partition on Kagami, and live is written
-	// to during the whole handback.
+	// to during the whole return.
 	plain, compacted, txn, high, grown, live string
 	// created exists only on Kagami, with one replica per partition.
 	created string
@@ -175,8 +175,8 @@ func (w *roundTrip) writeToKagami() {
 	w.produceFirstBatch(w.b, w.high, w.newProducerIDOf(w.b))
 }
 
-// startHandback starts a throttled handback while a producer writes to Kagami.
-func (w *roundTrip) startHandback(args ...string) messages.TargetReport {
+// beginWayBack starts a throttled return while a producer writes to Kagami.
+func (w *roundTrip) beginWayBack(args ...string) messages.TargetReport {
 	var err error
 	w.load, err = StartLoad(w.bootstrap(), LoadOptions{Topics: []string{w.live}, Pause: loadPause, Burst: 1, KeepOffsets: true})
 	require.NoError(w.t, err)
@@ -193,18 +193,18 @@ func (w *roundTrip) startHandback(args ...string) messages.TargetReport {
 	return report
 }
 
-// finishHandback finishes the handback while a transaction is open on Kagami, and checks the result.
-func (w *roundTrip) finishHandback() {
+// endWayBack finishes the return while a transaction is open on Kagami, and checks the result.
+func (w *roundTrip) endWayBack() {
 	t := w.t
 	open := w.beginTransaction(w.bootstrap(), w.txn)
 	logs, timestamps := w.snapshotLogs(w.b, w.all()...), w.lookUpTimestamps(w.b)
 	report := w.finishReturn(w.mirror)
 	require.Equal(t, messages.TargetFinished, report.Phase)
-	require.Error(t, w.load.Stop(), "Kagami must reject writes after the handback")
+	require.Error(t, w.load.Stop(), "Kagami must reject writes after the return")
 	require.Error(t, open.EndTransaction(w.ctx, kgo.TryCommit))
 
 	w.awaitRestored()
-	w.requireHandedBack(logs, w.live, w.txn)
+	w.requireReturned(logs, w.live, w.txn)
 	require.Equal(t, timestamps, w.lookUpTimestamps(w.a))
 	require.True(t, w.hasCompactedRecord(w.a, "kept=1"))
 	txn := messages.TopicPartition{Topic: w.txn}
@@ -320,7 +320,7 @@ func (w *roundTrip) repeat(args ...string) {
 	logs := w.snapshotLogs(w.b, w.mirrored()...)
 	w.finishReturn(w.mirror)
 	w.awaitRestored()
-	w.requireHandedBack(logs)
+	w.requireReturned(logs)
 	w.awaitMirroring()
 }
 

@@ -13,22 +13,22 @@ import (
 	"kagami/messages"
 )
 
-// handbackSteps lists the fault points of a handback in order. partialCopy stands for a partial copy.
-var handbackSteps = []string{
+// returnSteps lists the fault points of a return in order. partialCopy stands for a partial copy.
+var returnSteps = []string{
 	"prepared.before", "lineage.before", "lineage.after", partialCopy, "fence.before", "fence.after", "release.before", "release.after", "unlock.before", "unlock.after",
 }
 
 const partialCopy = "copy"
 
-// TestHandbackFaultsSeeds holds each handback at one of its steps, which the seeds take in turn, and then causes two random faults.
-// KAGAMI_HANDBACK_SEEDS is the number of seeds, and KAGAMI_HANDBACK_SEED the first.
-func TestHandbackFaultsSeeds(t *testing.T) {
-	requireHandbackFaults(t)
-	seeds, first := EnvInt(t, "KAGAMI_HANDBACK_SEEDS", len(handbackSteps)), EnvInt(t, "KAGAMI_HANDBACK_SEED", 1)
+// TestReturnFaultsSeeds holds each return at one of its steps, which the seeds take in turn, and then causes two random faults.
+// KAGAMI_RETURN_SEEDS is the number of seeds, and KAGAMI_RETURN_SEED the first.
+func TestReturnFaultsSeeds(t *testing.T) {
+	requireFaultSuite(t)
+	seeds, first := EnvInt(t, "KAGAMI_RETURN_SEEDS", len(returnSteps)), EnvInt(t, "KAGAMI_RETURN_SEED", 1)
 	target := startFaultTarget(t, shortSession)
 	for seed := first; seed < first+seeds; seed++ {
 		passed := t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			newFaultyHandback(t, target, nil).disturb(handbackSteps[seed%len(handbackSteps)], rand.New(rand.NewPCG(uint64(seed), 0)))
+			newFaultyReturn(t, target, nil).disturb(returnSteps[seed%len(returnSteps)], rand.New(rand.NewPCG(uint64(seed), 0)))
 		})
 		if !passed {
 			return
@@ -36,10 +36,10 @@ func TestHandbackFaultsSeeds(t *testing.T) {
 	}
 }
 
-// holdAt starts a handback, and returns once it has reached a step.
-func (w *faultyHandback) holdAt(step string) {
+// holdAt starts a return, and returns once it has reached a step.
+func (w *faultyReturn) holdAt(step string) {
 	w.restart("", step)
-	switch at := slices.Index(handbackSteps, step) - slices.Index(handbackSteps, partialCopy); {
+	switch at := slices.Index(returnSteps, step) - slices.Index(returnSteps, partialCopy); {
 	case at < 0:
 		w.begin(0)
 		w.awaitPoint(step)
@@ -52,9 +52,9 @@ func (w *faultyHandback) holdAt(step string) {
 	}
 }
 
-func (w *faultyHandback) disturb(step string, random *rand.Rand) {
+func (w *faultyReturn) disturb(step string, random *rand.Rand) {
 	w.holdAt(step)
-	mayAbort := slices.Index(handbackSteps, step) < slices.Index(handbackSteps, "release.after")
+	mayAbort := slices.Index(returnSteps, step) < slices.Index(returnSteps, "release.after")
 	faults := []string{"kill Kagami", []string{"kill a broker", "kill the controller"}[random.IntN(2)], map[bool]string{true: "abort", false: "nothing"}[mayAbort]}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	faults = faults[:2]

@@ -17,8 +17,8 @@ import (
 )
 
 // Applications have processed 100 inputs on Kafka, but only the first 20 results reach Kagami. They stay stopped
-// from the failover until after the handback, which removes the other results.
-func TestHandbackLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
+// from the failover until after the return, which removes the other results.
+func TestReturnLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
 	t.Parallel()
 	const input, purged, output = "input", "purged", "output"
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
@@ -62,7 +62,7 @@ func TestHandbackLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
 	logs := fix.snapshotLogs(fix.b, input, purged, output)
 	fix.startReturn("m", acceptAnyRisk)
 	requireNamed(fix.finishReturn("m"))
-	fix.requireHandedBack(logs)
+	fix.requireReturned(logs)
 	require.Equal(t, []int64{20, 20, 60}, []int64{
 		fix.committedOffset(fix.a, "plain", input), fix.committedOffset(fix.a, "purging", purged), fix.committedOffset(fix.a, "newcomer", input),
 	})
