@@ -34,7 +34,8 @@ type operator struct {
 	status     client.MirrorStatus // the latest one
 	summary    string              // of that status
 	steps      int                 // the advised commands that have succeeded
-	failures   int                 // those that have failed since the last success
+	failedAt   time.Time           // of the first one that has failed since the last success, or zero
+	inDoubt    bool                // one was killed since then, and may still take effect
 	repeatable []commandLine       // since the latest incident
 	effects    []commandEffect     // in order
 }
@@ -42,8 +43,8 @@ type operator struct {
 const (
 	// stepsMax ends a seed whose advice leads in a circle.
 	stepsMax = 40
-	// failuresMax allows for a status that is a moment behind the clusters.
-	failuresMax = 2
+	// failingMax is how long advised commands may fail, because the status can be some seconds behind the clusters.
+	failingMax = 30 * time.Second
 )
 
 // logf replaces the addresses of the clusters with their names.
@@ -235,17 +236,20 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 	isExplained := slices.Contains([]cycle.Condition{cycle.SourceLost, cycle.TargetLost, cycle.Mistake}, step.When)
 	o.expectMove(line, isExplained && step.GivesUpRecords)
 	if limit < commandLimit {
+		o.inDoubt = true
 		o.run(line, limit)
 		return
 	}
+	began := time.Now()
 	if result := o.runWithConsent(line); result.code != 0 {
-		o.failures++
+		o.failedAt = cmp.Or(o.failedAt, time.Now())
 		require.NotEqual(o.t, killed, result.code, "the advised command does not end: %s", line)
-		require.LessOrEqual(o.t, o.failures, failuresMax, "the advised command fails: %s", line)
+		require.Less(o.t, began.Sub(o.failedAt), failingMax, "the advised command fails: %s", line)
 		o.runFor(3 * time.Second)
 		return
 	}
-	o.failures = 0
+	o.failedAt = time.Time{}
+	o.inDoubt = false
 	o.steps++
 	require.Less(o.t, o.steps, stepsMax, "the advice does not lead home")
 	if slices.Contains([]string{"failover", "switchover", "reverse", "retire"}, line.verb()) {
@@ -275,11 +279,11 @@ func (o *operator) repeatEarlierCommand() {
 	line := o.repeatable[o.whims.IntN(len(o.repeatable))]
 	to := o.destinationOf(line)
 	isRepetition := to == nil || everyService(o.selectedBy(line), func(s *service) bool {
-		hasNoStandby := o.statusOf(s).State.Standby() == cycle.None && !line.has("--undo")
+		hasNoStandby := o.statusOf(s).State.Standby() == cycle.None && !o.inDoubt && !line.has("--undo")
 		return s.heading == nil && (s.writer == to || hasNoStandby)
 	})
 	if isRepetition {
 		o.logf("a late repetition:")
-		o.run(line, commandLimit)
+		require.NotEqual(o.t, killed, o.run(line, commandLimit).code, "the repetition does not end: %s", line)
 	}
 }
