@@ -150,21 +150,21 @@ func (o *operator) deleteRetiredCopy() {
 	o.createTopicOf(s)
 	o.watchUntil("a recreated topic", func() bool { return o.status.Situation.Name == protection.TopicRecreated })
 	o.mustRun("retire", "--topics", s.topic)
+	s.retired = true // the status is about the old copy for now, which becomes writable on the standby
+	s.mayBeUnlocked[o.follower()] = true
+	o.watchUntil("the retirement", func() bool {
+		state := o.statusOf(s).State
+		return state == cycle.OnKagami || state == cycle.OnTarget
+	})
 	deletion := protection.CommandLine("topic delete", "-b", o.bootstrap(), s.topic)
-	if o.run(commandLine(deletion), commandLimit).code != 0 {
-		require.True(o.t, o.status.Target.Fed(), "only a target's copy may prevent the deletion")
-		s.retired = true // the status is about the old copy for now, which the retirement has made writable
-		s.mayBeUnlocked[o.follower()] = true
-		o.followUntil("a copy of the new topic", func() bool { return o.isProtected(s) })
-		s.retired = false
-		return
-	}
+	require.Zero(o.t, o.run(commandLine(deletion), commandLimit).code)
 	// The retirement has excluded the name. That may be intended, so the command is in a note and not in a step.
 	o.watchUntil("a note that says how to mirror the topic", func() bool {
 		note, _ := protection.Find(o.status.Findings, protection.KindExcluded)
 		return note.Names(s.topic) && strings.Contains(note.Text, "kagami mirror start --topics")
 	})
 	o.mustRun("mirror start", "--topics", s.topic)
+	s.retired = false
 }
 
 func (o *operator) rewindBadRecords() { o.rewind(func(*service) { o.awaitWrites() }) }
