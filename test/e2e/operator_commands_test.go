@@ -114,7 +114,7 @@ func (o *operator) run(line commandLine, limit time.Duration) commandResult {
 	case result.code == killed && limit < commandLimit:
 		o.logf("killed")
 	case result.code != 0:
-		o.logf("exit code %d: %s %s", result.code, strings.TrimSpace(result.stderr), strings.Join(result.Refusals, "; "))
+		o.logf("exit code %d: %s%s", result.code, result.stderr, strings.Join(result.Refusals, "; "))
 	default:
 		o.noteAnnouncedLoss(result)
 	}

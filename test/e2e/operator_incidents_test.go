@@ -25,7 +25,7 @@ type incident struct {
 var incidents = []incident{
 	{name: "a false alarm", cause: (*operator).falseAlarm, canStrike: allProtected},
 	{name: "a repeated start", cause: (*operator).repeatStart, canStrike: allProtected},
-	{name: "C dies in the reversal", cause: (*operator).loseNewSource, canStrike: (*operator).isHome, needsTarget: true},
+	{name: "C dies in a reversal", cause: (*operator).loseNewSource, canStrike: (*operator).isHome, needsTarget: true},
 	{name: "a deletion by mistake", cause: (*operator).deleteByMistake, canStrike: restProtected},
 	{name: "a new topic on C", cause: (*operator).recreateOnTarget, canStrike: (*operator).isHome, needsTarget: true},
 	{name: "a retired copy is deleted", cause: (*operator).deleteRetiredCopy, canStrike: allProtected},
@@ -44,7 +44,11 @@ func allProtected(o *operator) bool { return everyService(o.live(), o.isProtecte
 // restProtected reports whether the source still has topics, and all of those are protected.
 func restProtected(o *operator) bool {
 	rest := o.servicesOn(o.source())
-	return len(rest) > 0 && everyService(rest, o.isProtected) && everyService(o.live(), func(s *service) bool { return s.heading == nil })
+	return len(rest) > 0 && everyService(rest, o.isProtected) && o.nothingMoves()
+}
+
+func (o *operator) nothingMoves() bool {
+	return everyService(o.live(), func(s *service) bool { return s.heading == nil })
 }
 
 func (o *operator) pickOn(c *site) *service {
@@ -106,7 +110,7 @@ func (o *operator) falseAlarm() {
 	o.leave(source)
 	o.revive(source)
 	step := o.awaitOffer(cycle.ClientsMoved)
-	require.NotZero(o.t, o.runWithConsent(commandLine(step.Command)).code, "a reversal has locked out live applications")
+	require.NotZero(o.t, o.runWithConsent(commandLine(step.Command)).code, "a reversal has locked out live clients")
 	o.awaitWrites()
 	if movesLate := o.random.IntN(4) == 0; !movesLate {
 		o.followUntil("the undo", func() bool { return len(o.servicesOn(source)) == len(o.live()) })
@@ -241,7 +245,7 @@ func (o *operator) move(verb string, args ...string) {
 	o.expectMove(line, verb == "failover")
 	o.mustRun(verb, args...)
 	o.repeatable = append(o.repeatable, line)
-	o.watchUntil("the move", func() bool { return everyService(o.live(), func(s *service) bool { return s.heading == nil }) })
+	o.watchUntil("the move", o.nothingMoves)
 }
 
 func everyService(services []*service, holds func(*service) bool) bool {

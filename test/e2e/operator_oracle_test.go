@@ -74,7 +74,7 @@ func (o *operator) trackWrites(s *service) {
 	}
 	if writer != s.writer {
 		require.True(o.t, writer == s.heading,
-			"the writes of %s have moved from %s to %s, which no command has asked for", s.topic, s.writer.Name, writer.Name)
+			"the writes of %s have moved from %s to %s without a command", s.topic, s.writer.Name, writer.Name)
 		// After an interrupted command, the partitions may still be stopping.
 		if writer == o.kagami {
 			o.awaitState("dr", "STOPPED", s.topic)

@@ -125,7 +125,7 @@ func (s *service) produce(ctx context.Context, cl *kgo.Client) {
 		if err == nil {
 			s.acked = append(s.acked, &serviceRecord{record: place(s.topic, r), from: s.runsOn, at: time.Now()})
 		} else if ctx.Err() == nil && s.rejection == nil {
-			s.rejection = fmt.Errorf("%s has rejected a write of the application of %s: %w", s.runsOn.Name, s.topic, err)
+			s.rejection = fmt.Errorf("%s has rejected the application of %s: %w", s.runsOn.Name, s.topic, err)
 		}
 		s.mu.Unlock()
 		select {
