@@ -34,6 +34,7 @@ var kitExceptions = []struct{ where, violation, reason string }{
 	{"test/world", pollLoop, "its waits pass virtual time, during which faults end and an operator acts"},
 	{"test/chaos/fixture_test.go:poll", pollHelper, "writes to the fault trace, and gives each attempt a deadline"},
 	{"test/e2e/crash_node_test.go:retry", pollHelper, "accepts errors that show that an attempt before a crash took effect"},
+	{"test/e2e/operator_test.go:watchUntil", pollHelper, "checks each status that it reads, and moves applications"},
 	{"test/soak/verify_test.go:retry", pollHelper, "reports progress, and ends the run with a dump of the nodes"},
 }
 
