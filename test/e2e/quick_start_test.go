@@ -39,15 +39,13 @@ func TestQuickStartRunsAsWritten(t *testing.T) {
 		// A repetition must not drop the settings that a file has added since.
 		{`kagami target add --target c:9092 --target-config <(echo guest.listener=PLAINTEXT)`, "settings have been replaced"},
 		{commands[1], "nothing was changed"},
-		{`kagami status --wait 5m
-			kagami reverse --target a:9092 > refused 2>&1 # exits with 1
-			grep 'cannot be adopted' refused # exits with 1
-			cat refused`, "these topics do not accept writes on the target"},
+		// A reversal before the failover leaves both clusters in their roles.
+		{"kagami status --wait 5m\nkagami reverse --target a:9092", "copies a:9092 and feeds c:9092"},
 		{commands: "lose-a"},
 		{commands: commands[2]},
 		{`echo new | kagami topic produce orders -b c:9092
 			echo "$(kagami topic consume orders -b c:9092 --group orders-app | wc -l) records left."`, "61 records left."},
-		{"kagami status # exits with 1", "--mirror dr --target a:9092"},
+		{"kagami status # exits with 1", "kagami reverse --no-target"},
 		{"restore-a\nkagami reverse --target a:9092\nkagami status --wait 5m", "is protected"},
 	}
 	shell{
