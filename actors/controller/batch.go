@@ -45,7 +45,7 @@ func (b *commandBatch) decide(ctx context.Context) {
 			continue // skip the command, because its caller has stopped waiting for the result
 		default:
 		}
-		d, next := decideAndApply(img, s.cmd, b.env) //nolint:contextcheck // state machines must not get a context that can be cancelled
+		d, next := decideAndApply(img, s.cmd, b.env)
 		reply := pendingReply{to: s, outcome: d.outcome, change: -1}
 		if len(d.records) > 0 {
 			img, reply.change = next, len(b.changes)

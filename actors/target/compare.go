@@ -72,11 +72,6 @@ func hostLog(ctx context.Context, cluster *kraft.Cluster, r kraft.Range) (feed.H
 	return feed.HostLog{Start: r.Start, End: r.End, Read: cache.read}, r.Err
 }
 
-// openHostLog is like hostLog, but first asks for the range.
-func openHostLog(ctx context.Context, cluster *kraft.Cluster, host kraft.Replica) (feed.HostLog, error) {
-	return hostLog(ctx, cluster, cluster.Readable(ctx, []kraft.Replica{host})[host])
-}
-
 // probeCache remembers the last single batches that were read. The searches of a comparison keep returning to the same
 // few, near the end of the log.
 type probeCache struct {
