@@ -563,7 +563,9 @@ func TestTargetFaults(t *testing.T) {
 		const topic = "outrun"
 		var fs syscall.Statfs_t
 		require.NoError(t, syscall.Statfs(t.TempDir(), &fs))
-		fix := newFixture(t, NodeOptions{Properties: settings(fmt.Sprint("kagami.disk.mirror.reserve.bytes=", fs.Bavail*uint64(fs.Bsize)*7/10))})
+		room := min(fs.Bavail*3/10, fs.Blocks/20) // over a tenth of the disk would not count as nearly full
+		reserve := (fs.Bavail - room) * uint64(fs.Bsize)
+		fix := newFixture(t, NodeOptions{Properties: settings(fmt.Sprint("kagami.disk.mirror.reserve.bytes=", reserve))})
 		w := begin(t, fix, topic, fix.source.Bootstrap())
 		w.kagami(0, "mirror", "alter", "--set", "mirror.checks.waived=early-removal:"+topic)
 		thaw := freezeBrokers(t, c)
