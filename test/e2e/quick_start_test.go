@@ -45,7 +45,7 @@ func TestQuickStartRunsAsWritten(t *testing.T) {
 		{commands: commands[2]},
 		{`echo new | kagami topic produce orders -b c:9092
 			echo "$(kagami topic consume orders -b c:9092 --group orders-app | wc -l) records left."`, "61 records left."},
-		{"kagami status # exits with 1", "kagami reverse --no-target"},
+		{"kagami status # exits with 1", "You have no standby\nkagami reverse"},
 		{"restore-a\nkagami reverse --target a:9092\nkagami status --wait 5m", "is protected"},
 	}
 	shell{

@@ -181,7 +181,7 @@ func TestLossesNeedConsentAndDedicationIsRemembered(t *testing.T) {
 	toC.promote(0, "--accept-data-loss")
 	requireConsent(toC, "1 record of "+topic+" is only on the target", "target", "add", "--dedicated", toC.settings)
 	toC.kagami(0, "failover", "--yes")
-	requireConsent(toA, "the quarantine is disabled", "reverse", "--target", a.Bootstrap())
+	requireConsent(toA, "the quarantine is disabled", "reverse", "--target", a.Bootstrap(), "--lock-out-writers")
 	require.Contains(t, toA.kagami(0, "target", "status"), "shared with other users")
 
 	toA.kagami(0, "switchover", "--yes", "--quiet-period", "1s")
