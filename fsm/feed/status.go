@@ -200,7 +200,8 @@ func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
 	}
 	p.problemsSince.dropBrief(p.problems, p.Now)
 	topics := slices.Sorted(maps.Keys(p.problems))
-	if len(topics) == 0 || p.Now.Sub(p.stalledAt) < problemAfter {
+	mayPass := p.Now.Sub(p.stalledAt) < problemAfter && p.count(TopicBlocked) == 0
+	if len(topics) == 0 || mayPass {
 		return "", nil
 	}
 	problem = kraft.Explain(p.problems[topics[0]])
