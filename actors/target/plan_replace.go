@@ -37,6 +37,11 @@ func (p *planner) replaces(t *metadata.Topic) bool {
 	if !exists || !slices.Contains(p.req.Replace, t.Name) {
 		return false
 	}
+	fed := p.image.Target(p.req.Mirror)
+	hasConsent := fed.Feeds() && fed.Replaced[t.Name] == there.ID
+	if hasConsent && messages.IsWriteLock(there.Configs[messages.LockSize]) { // the feed may be deleting it
+		return false
+	}
 	hasHandedOver := t.Start.Reversal != nil && t.Start.Reversal.HandedOverBy == there.ID
 	isKnown := hasHandedOver || there.ID == t.SourceID()
 	return !isKnown || p.DescribeTopic(t).CannotBeAdopted()
