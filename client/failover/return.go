@@ -21,7 +21,11 @@ import (
 // choosesReturn reports whether a switchover to the cluster to, which may be empty, concerns the return of m. It fails
 // if that is ambiguous, or if only some of the return's topics are selected.
 func choosesReturn(m client.MirrorStatus, to string, isSelected func(topic string) bool) (bool, error) {
-	if m.Return == nil || (to != "" && !client.ShareAddress(to, m.Return.Address)) {
+	if m.Return == nil {
+		return false, nil
+	}
+	namesSource := m.Return.ToSource && client.ShareAddress(to, m.Source) // the guest may use another listener
+	if to != "" && !namesSource && !client.ShareAddress(to, m.Return.Address) {
 		return false, nil
 	}
 	address := escape.OneLine(m.Return.Address)

@@ -100,10 +100,12 @@ func TestSwitchoverNeverGuessesItsDirection(t *testing.T) {
 	for _, phase := range []messages.TargetPhase{messages.TargetFeeding, messages.TargetFinished} {
 		m := client.MirrorStatus{Topics: []client.TopicStatus{{Name: "mirrored"}}}
 		m.Return = &protection.Return{Address: "a:1,a:2", Phase: phase, Topics: []string{"t", "u"}}
+		m.Source = "a:3"
+		m.Return.ToSource = true
 		all := func(string) bool { return true }
 		_, err := choosesReturn(m, "", all)
 		require.ErrorContains(t, err, "ambiguous")
-		for to, want := range map[string]bool{"a:2": true, "c:1": false, thisCluster: false} {
+		for to, want := range map[string]bool{"a:2": true, "a:3": true, "c:1": false, thisCluster: false} {
 			returns, err := choosesReturn(m, to, all)
 			require.NoError(t, err)
 			require.Equal(t, want, returns, to)
