@@ -129,7 +129,8 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 		require.NoError(t, syscall.Mkfifo(filepath.Join(e.nodes.Node(id).dir, e.pipe), 0o600))
 	}
 	sh := shell{replace: []string{
-		"b:9094", e.nodes.Bootstrap(), "a:9092", e.source.Bootstrap(), "a.properties", e.admitGuest(e.source, e.a, e.onA),
+		"b:9094", e.nodes.Bootstrap(), "--to a:9092", "--to " + e.onA,
+		"a:9092", e.source.Bootstrap(), "a.properties", e.admitGuest(e.source, e.a, e.onA),
 		"a-admin.properties", e.writeMirrorConfig(propertyLines(e.login("shop"))...),
 	}}
 	e.kagami("mirror", "alter", "--set", "mirror.users.import=true", "--set", "mirror.users.exclude=guest")
