@@ -37,6 +37,21 @@ func (p *plan) check(c cycle.Command, t *metadata.Topic) error {
 	return cycle.Decide(locate.Topic(p.img, t.Mirror, t, 0), c).Err(t.Name)
 }
 
+// destination returns the cluster that takes the writes of a mirror's topic after a command.
+func (p *plan) destination(c cycle.Command, t *metadata.Topic) cycle.Cluster {
+	return cycle.Destination(locate.Topic(p.img, t.Mirror, t, 0), c)
+}
+
+// stopsToTarget reports whether the stop of a mirrored topic leaves it read-only here. A stop always succeeds, so a
+// topic that the table does not let this cluster take stays with the target.
+func (p *plan) stopsToTarget(t *metadata.Topic, toKagami bool) bool {
+	command := cycle.Stop
+	if toKagami {
+		command = cycle.ToKagami
+	}
+	return p.destination(command, t) == cycle.Target
+}
+
 // resumedTarget returns a mirror's standing target as it is once topics start, or nil. A target that has finished is
 // fed again while topics are on it. The others could otherwise not follow them, which a reversal requires.
 func (p *plan) resumedTarget(mirror string) *metadata.Target {

@@ -305,11 +305,8 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.plan.updateTopicConfig(topic, config.MirrorWriteFence, "")
 	t := s.plan.img.Topic(topic)
 	var move messages.TopicMove
-	target := s.plan.img.Target(s.mirror)
-	promoted := t != nil && target.Topic(t).Stage == messages.TargetPromoted // it stays writable there after the target's removal
-	moves := promoted || (target.Feeds() && !s.toKagami)
-	if d == messages.DesiredStopped && moves {
-		move = target.Move() // the stop makes only the target writable
+	if d == messages.DesiredStopped && s.plan.stopsToTarget(t, s.toKagami) {
+		move = s.plan.img.Target(s.mirror).Move()
 	}
 	if t != nil && t.Move != move {
 		s.plan.addRecords(metadata.TopicMoveRecord(t.ID, move))

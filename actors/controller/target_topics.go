@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 
+	"kagami/fsm/cycle"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -45,7 +46,7 @@ func (p *plan) takeFromTarget(c messages.StopMirrorTopics, stopped map[string]me
 	names := slices.Collect(maps.Keys(stopped))
 	for _, requested := range c.Topics {
 		t, err := p.findMirrorTopic(c.Mirror, requested)
-		if err == nil && target.Moves(t) && target.Topic(t).Stage == messages.TargetFed {
+		if err == nil && target.Moves(t) && p.destination(cycle.ToKagami, t) == cycle.Kagami {
 			p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
 			names = append(names, t.Name)
 		}

@@ -172,7 +172,8 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	p.addRecords(metadata.TargetRecord(next.Target))
 	// A removal makes the topics writable here even if the target is unreachable, unless they may accept writes there.
 	for _, t := range p.img.TopicsOfMirror(c.Mirror) {
-		if !next.Feeds() && next.Moves(t) && next.Topic(t).Stage == messages.TargetFed {
+		isInterrupted := !next.Feeds() && next.Moves(t) && next.Topic(t).Stage == stored.Topic(t).Stage
+		if isInterrupted && p.destination(cycle.Remove, t) == cycle.Kagami {
 			p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 
 	"kagami/actors/controller"
 	"kagami/actors/guest"
@@ -54,54 +53,6 @@ func selectForReversal(image *metadata.Image, mirror string, topics []string) (a
 	return all, selected, nil
 }
 
-// choose returns what a request does, and to which of the selected topics. isExplicit means that it has --topics.
-func choose(all, selected cycle.Positions, isExplicit bool) (messages.ReversalKind, []string, error) {
-	refuse := func(format string, lists ...[]string) (messages.ReversalKind, []string, error) {
-		args := []any{messages.ErrInvalidRequest}
-		for _, names := range lists {
-			args = append(args, messages.ShortList(names))
-		}
-		return "", nil, fmt.Errorf("%w: "+format, args...)
-	}
-	isSelected := func(name string) bool { return selected[name].State != "" }
-	isOnTarget := func(p cycle.Position) bool { return p.State == cycle.OnTarget || p.State == cycle.Promoted }
-	isLeftOut := func(name string) bool { return !isSelected(name) && !all[name].Has(cycle.Retired) }
-	onKagami, returned := selected.In(cycle.OnKagami, cycle.Split, cycle.FailingBack), selected.In(cycle.Returned)
-	onTarget := selected.Where(isOnTarget)
-	following := selected.In(cycle.Mirrored, cycle.Fed, cycle.Adopting, cycle.Unadopted)
-	returning := all.In(cycle.Returning, cycle.ReturnReady, cycle.SwitchingBack)
-	const ambiguous = "the topics take writes on different clusters, so select either %s or %s with --topics"
-	switch row, refused := selected.Refused(cycle.Reverse); {
-	case slices.ContainsFunc(returning, isSelected) && (!isExplicit || len(onKagami) == 0):
-		return messages.ReversalNone, returning, nil
-	case len(returned) > 0 && len(onKagami) > 0:
-		return refuse(ambiguous, returned, onKagami)
-	case len(onTarget) > 0 && len(returned)+len(onKagami) > 0:
-		return refuse(ambiguous, slices.Concat(returned, onKagami), onTarget)
-	case row.Refuses():
-		return "", nil, row.Err(refused...)
-	case len(returned) > 0:
-		return messages.ReversalMirror, returned, nil
-	case len(onKagami) > 0 && slices.ContainsFunc(all.In(cycle.Returned), isLeftOut):
-		return refuse("a new return would replace what is stored about the last one; "+
-			"first run kagami reverse with --topics for %s", all.In(cycle.Returned))
-	case len(onKagami) > 0:
-		return messages.ReversalReturn, onKagami, nil
-	case len(onTarget) > 0 && slices.ContainsFunc(all.Where(isOnTarget), isLeftOut):
-		return refuse("a mirror has one source, so %s must be reversed together; leave out --topics", all.Where(isOnTarget))
-	case len(onTarget) > 0:
-		return messages.ReversalSwap, onTarget, nil
-	case len(following) > 0:
-		return messages.ReversalNone, following, nil
-	case len(selected.In(cycle.Elsewhere)) > 0:
-		return refuse("these topics have moved to a cluster that is not the mirror's source: %s; after a return, "+
-			"give the mirror that cluster's address with kagami mirror alter, and repeat the command",
-			selected.In(cycle.Elsewhere))
-	}
-	return refuse("no selected topic can be reversed; --topics takes regular expressions, " +
-		"and defaults to the mirror's topics that are not retired")
-}
-
 // chooseReversal handles a request with Reverse.
 func (s *Service) chooseReversal(
 	ctx context.Context, who messages.Requester, req messages.TargetRequest,
@@ -116,7 +67,7 @@ func (s *Service) chooseReversal(
 	if err != nil {
 		return report, err
 	}
-	kind, names, err := choose(all, selected, len(req.Reverse.Topics) > 0)
+	kind, names, err := cycle.ChooseReversal(all, selected, len(req.Reverse.Topics) > 0)
 	if err != nil {
 		return report, err
 	}

@@ -106,22 +106,10 @@ func selectUndone(image *metadata.Image, req messages.TargetRequest) (topics []*
 		case row.Refuses():
 			return nil, row.Err(name)
 		case row.Accepts():
-			if obstacle := findUndoObstacle(image, image.Topic(name)); obstacle != "" {
-				return nil, fmt.Errorf("%w: topic %s: %s; continue with kagami reverse", messages.ErrInvalidRequest, name, obstacle)
-			}
 			topics = append(topics, image.Topic(name))
 		}
 	}
 	return topics, nil
-}
-
-// findUndoObstacle says what in a topic's history rules out an undo, or returns "".
-func findUndoObstacle(image *metadata.Image, t *metadata.Topic) string {
-	if image.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted {
-		// The target has taken over with less, so the local log does not tell where its own records begin.
-		return "a promotion cannot be undone"
-	}
-	return ""
 }
 
 // undoTopics returns an error only if topics may have been left locked.

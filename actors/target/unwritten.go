@@ -207,7 +207,7 @@ func (w *unwrittenWatch) candidates(image *metadata.Image) (topics []*metadata.T
 		if !onSource[t.Name] || w.written[stopID{t.Name, t.Stop.At}] {
 			continue
 		}
-		if cycle.Decide(locate.Topic(image, w.mirror, t, 0), cycle.Undo).Accepts() && findUndoObstacle(image, t) == "" {
+		if cycle.Decide(locate.Topic(image, w.mirror, t, 0), cycle.Undo).Accepts() {
 			topics = append(topics, t)
 		}
 	}

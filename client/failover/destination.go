@@ -37,19 +37,12 @@ func planRoute(m client.MirrorStatus, to string, takes bool) (r route) {
 	allows := func(cluster string) bool { return to == "" || takes || client.ShareAddress(to, cluster) }
 	for _, t := range m.Topics {
 		ofReturn := m.Return != nil && slices.Contains(m.Return.Topics, t.Name)
-		follows := t.Status != protection.FailedOver && t.State != cycle.Promoted
-		writer := addressOf(m, t.State.Writes())
-		goal := writer // of the stop that the topic has had, or would get
-		switch {
-		case ofReturn:
+		p := positionOf(m, t)
+		writer, goal := addressOf(m, p.State.Writes()), addressOf(m, cycle.Destination(p, cycle.Stop))
+		if ofReturn {
 			writer, goal = m.Return.Address, m.Return.Address
-		case follows, t.State == cycle.Moving:
-			goal = standbyOf(m)
 		}
-		if follows { // also if the state is unknown
-			writer = m.Source
-		}
-		isSettled := follows || ofReturn || t.State.Writes() == cycle.Source
+		isSettled := ofReturn || p.State.Writes() == cycle.Source
 		list := &r.stay
 		switch {
 		case ofReturn && m.Return.Runs():
@@ -58,16 +51,35 @@ func planRoute(m client.MirrorStatus, to string, takes bool) (r route) {
 			}
 		case isSettled && client.ShareAddress(to, writer):
 			list = &r.arrived
-		case allows(goal), m.Situation.Name == protection.StatusUnknown:
+		case allows(goal), m.Situation.Name == protection.StatusUnknown,
+			t.State == "" && !p.IsFollowing(): // it may have gone anywhere
 			list = &r.moves
-		case follows:
+		case p.IsFollowing():
 			list = &r.refused
-		case t.State == "", t.State.Writes() == cycle.Source && allows(standbyOf(m)):
-			list = &r.moves // the coordinator may not have seen its stop yet
+		case p.State.Writes() == cycle.Source && allows(standbyOf(m)):
+			list = &r.moves // the move explains why it is not writable here
 		}
 		*list = append(*list, t.Name)
 	}
 	return r
+}
+
+// positionOf returns the position of a topic. Its partitions decide whether it has been stopped, because the
+// coordinator may not have responded, or not have seen the latest start or stop yet.
+func positionOf(m client.MirrorStatus, t client.TopicStatus) cycle.Position {
+	p := cycle.Position{State: t.State, Facts: m.Cycle[t.Name].Facts}
+	isStopped := t.Status == protection.FailedOver
+	hasStarted := !isStopped && !p.IsFollowing() && p.State != cycle.Promoted
+	if p.State == "" || hasStarted {
+		p.State = cycle.Mirrored
+		if m.Target.Fed() {
+			p.State = cycle.Fed
+		}
+	}
+	if isStopped && p.IsFollowing() {
+		p.State = cycle.Decide(p, cycle.Stop).To
+	}
+	return p
 }
 
 // addressOf returns the bootstrap servers of the cluster that has a role in m, or "" if m does not name it.

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client"
+	"kagami/fsm/cycle"
 	"kagami/internal/clock"
 	"kagami/internal/protection"
 	"kagami/messages"
@@ -25,14 +26,11 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	}
 	var copies, others, excludes []string
 	for _, t := range m.Topics {
-		if t.Status == protection.FailedOver {
+		if cycle.Decide(positionOf(m, t), cycle.Retire).Accepts() {
 			copies = append(copies, t.Name)
 		}
 	}
 	for _, f := range m.Findings {
-		if f.Kind == protection.KindDeleted || f.Kind == protection.KindRecreated {
-			copies = append(copies, f.Topics...)
-		}
 		if f.Risk && f.Kind.Retirable() && f.Kind != protection.KindStopped && f.Kind != protection.KindDeleted {
 			others = append(others, f.Topics...)
 		}
@@ -49,7 +47,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	for _, topic := range others {
 		excludes = append(excludes, regexp.QuoteMeta(topic))
 	}
-	results, err := dst.RetireMirrorTopics(ctx, m.Name, slices.Compact(slices.Sorted(slices.Values(copies))), excludes...)
+	results, err := dst.RetireMirrorTopics(ctx, m.Name, copies, excludes...)
 	if err = errors.Join(err, results.Err()); err != nil {
 		return nil, fmt.Errorf("retire topics: %w", err)
 	}

@@ -64,6 +64,23 @@ func Advise(ps Positions) (Advice, []string) {
 	return Advice{}, nil
 }
 
+// Topics returns the sorted topics for which to run a step of a. advised is the result of [Advise]. The step does not
+// apply if there are none.
+func (a *Advice) Topics(s Step, ps Positions, advised []string) []string {
+	switch {
+	case s == none:
+		return nil
+	case slices.Contains(reversals, s.Command) && ps[advised[0]].hasMoved(): // an exchange of the source takes them all
+		return ps.Where(func(p Position) bool { return p.hasMoved() && !p.Has(Retired) })
+	case a.If.Has(SomeMoved) && s == a.Otherwise: // instead of moving the rest, deal with those that have moved
+		return ps.Where(func(p Position) bool {
+			isNoRisk := s.Command == Retire && p.Has(Planned)
+			return p.State == OnTarget && !p.Has(Retired) && !isNoRisk
+		})
+	}
+	return advised
+}
+
 func (a *Advice) appliesTo(p Position) bool {
 	isMidway := p.Has(Undoing) || slices.Contains(returning, p.State)
 	counts := !p.Has(Retired) || a.If.Has(Retired) || isMidway

@@ -1,6 +1,7 @@
 package cycle
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -14,7 +15,8 @@ type Command string
 const (
 	Start      Command = "mirror start" // also the KIP's --start
 	ForceStart Command = "mirror start --force"
-	Failover   Command = "failover" // to the topic's standby; also the KIP's --stop
+	Stop       Command = "kafka-cluster-mirrors --stop" // the request that begins every move; it is never refused
+	Failover   Command = "failover"                     // to the topic's standby
 	ToKagami   Command = "failover --to kagami"
 	Reclaim    Command = "failover --to kagami --accept-data-loss"
 	Rewind     Command = "failover --at"
@@ -90,6 +92,16 @@ func Decide(p Position, c Command) Row {
 		}
 	}
 	return Row{}
+}
+
+// Destination returns the cluster that takes a topic's writes once a command and the move under way have finished. It
+// is empty for an unknown state.
+func Destination(p Position, c Command) Cluster {
+	state := cmp.Or(Decide(p, c).To, p.State)
+	if state.Writes() == None {
+		return state.Standby()
+	}
+	return state.Writes()
 }
 
 // Refused returns the row that refuses a command for the first topic by name, and all topics that it refuses, in

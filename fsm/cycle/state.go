@@ -178,6 +178,9 @@ func (p Position) NeedsSource() bool {
 	return true
 }
 
+// IsFollowing reports whether the topic takes its writes on the source, and is mirrored from there.
+func (p Position) IsFollowing() bool { return slices.Contains(following, p.State) }
+
 // IsOnWayBack reports whether the topic is in a return, or waits to be mirrored again after one.
 func (p Position) IsOnWayBack() bool {
 	return slices.Contains(returning, p.State) || (p.State == Returned && !p.Has(Retired))

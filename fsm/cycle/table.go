@@ -83,12 +83,16 @@ var startRows = []Row{
 	},
 
 	{On: on{Undo}, Guard: from(following...)},
+	// The target has taken over with less, so the local log does not tell where its own records begin.
+	{On: on{Undo}, Guard: from().with(Unlocked), Refusal: "a promotion cannot be undone; continue with kagami reverse"},
 	{On: on{Undo}, Guard: from(OnKagami).without(Rewound), To: Mirrored},
 	{On: on{Undo}, Guard: from(OnTarget).without(Written), To: Fed},
 	{On: on{Undo}, Refusal: "the move can no longer be undone; continue with kagami reverse"},
 }
 
 var moveRows = []Row{
+	{On: on{Stop}, Guard: from(Mirrored, Unadopted), To: OnKagami, GivesUp: uncopied},
+	{On: on{Stop}, Guard: from(Fed, Adopting), To: Moving, GivesUp: uncopied},
 	{
 		On: on{Failover, Reverse, NoTarget}, Guard: from(OnKagami, OnTarget).with(Undoing),
 		Refusal: "an undo has not finished; repeat kagami failover --undo, which unlocks the topics if it cannot succeed",
@@ -99,7 +103,7 @@ var moveRows = []Row{
 	{On: on{Switchover}, Guard: from(Fed, Adopting), To: Moving},
 	{On: on{Switchover}, Guard: from(returning...), To: Returned},
 	{On: on{Failover, Switchover}, Guard: from(Moving, Releasing).without(Incomplete), To: OnTarget},
-	{On: on{Failover}, Guard: from(Promoted).without(HasTarget), To: OnTarget},
+	{On: on{Stop, Failover}, Guard: from(Promoted).without(HasTarget), To: OnTarget},
 	{
 		On: on{Failover}, Guard: from(Adopting),
 		Refusal: "the target cannot take over before this cluster has had a complete copy from the source. " +

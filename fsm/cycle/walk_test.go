@@ -181,9 +181,16 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 			used[slices.IndexFunc(advice, func(b Advice) bool {
 				return a.If == b.If && a.Unless == b.Unless && slices.Equal(a.From, b.From)
 			})] = true
-			for _, topic := range topics {
-				requireSafe(t, w, ps[topic], a.Next)
-				requireSafe(t, w, ps[topic], a.Otherwise)
+			for _, step := range []Step{a.Next, a.Otherwise} {
+				selected := Positions{}
+				for _, topic := range a.Topics(step, ps, topics) {
+					requireSafe(t, w, ps[topic], step)
+					selected[topic] = ps[topic]
+				}
+				if slices.Contains(reversals, step.Command) {
+					_, _, err := ChooseReversal(ps, selected, true)
+					require.NoError(t, err, "%s", w)
+				}
 			}
 			requireLeadsHome(t, w, proven)
 		}
@@ -196,9 +203,6 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 
 func requireSafe(t *testing.T, w world, p Position, s Step) {
 	t.Helper()
-	if s == none {
-		return
-	}
 	row := Decide(p, s.Command)
 	before, after := p.State.Writes(), row.To.Writes()
 	mayBeOnTarget := before == Target || p.State == Unadopted
@@ -280,4 +284,17 @@ func TestNoTopicStartsFromASourceThatAReturnHasLeftLocked(t *testing.T) {
 	for _, c := range (on{Start, Undo}) {
 		require.True(t, Decide(Position{OnKagami, LeftLocked}, c).Refuses(), c)
 	}
+}
+
+func TestStopIsNeverRefusedAndLeavesAPromotedTopicOnTheTarget(t *testing.T) {
+	for _, m := range meanings {
+		require.False(t, Decide(Position{m.state, ^Facts(0)}, Stop).Refuses(), m.state)
+	}
+	for _, c := range (on{Stop, ToKagami}) {
+		require.Equal(t, Target, Destination(Position{State: Promoted}, c))
+	}
+}
+
+func TestPromotionCannotBeUndone(t *testing.T) {
+	require.True(t, Decide(Position{OnTarget, Unlocked | Untouched}, Undo).Refuses())
 }
