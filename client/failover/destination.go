@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -137,6 +138,39 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 	}
 	return m, newError(ErrWrongDestination, r.stay, "nothing was changed, because this command cannot move these "+
 		"topics there at present:%s%s", bulletList(r.stay), describeNextStep(m))
+}
+
+// findLateRepetition returns the result of a failover whose topics are all on their way back from an earlier one, and
+// writable on one running cluster. Otherwise it returns nil, also if the options name another cluster: a success would
+// tell a script to start the applications there.
+func (op *operation) findLateRepetition() *Report {
+	if op.At != nil || op.AcceptDataLoss {
+		return nil
+	}
+	m := op.selected
+	report := &Report{Mirror: m.Name, Topics: []TopicReport{}}
+	writer := op.destination()
+	for _, t := range m.Topics {
+		p := positionOf(m, t)
+		if p.Has(cycle.Retired) && t.Status == protection.FailedOver {
+			continue
+		}
+		address := addressOf(m, p.State.Writes())
+		writer = cmp.Or(writer, address)
+		isLost := p.State.Writes() == cycle.Source && p.Has(cycle.SourceDown)
+		mayBeWritable := !isLost && !p.Has(cycle.Aborting)
+		if !p.IsOnWayBack() || !mayBeWritable || !client.ShareAddress(writer, address) {
+			return nil
+		}
+		report.Unchanged = append(report.Unchanged, t.Name)
+	}
+	if len(report.Unchanged) == 0 {
+		return nil
+	}
+	if writer != thisCluster {
+		report.Target = writer
+	}
+	return report
 }
 
 // describeNextStep returns further lines for an error. The status has the step itself, with the operator's connection.

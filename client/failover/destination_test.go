@@ -36,3 +36,22 @@ func TestTopicsMoveOnlyToTheNamedCluster(t *testing.T) {
 	m.Return.Step = messages.ReturnDraining
 	require.Equal(t, list("returning"), planRoute(m, "", false).stay, "it is no longer writable here")
 }
+
+func TestLateFailoverHasNothingToDoUnlessThatWouldMislead(t *testing.T) {
+	find := func(o Options, state cycle.State, facts cycle.Facts) *Report {
+		m := client.MirrorStatus{Source: "a:1", Cycle: cycle.Positions{
+			"t": {State: state, Facts: facts}, "old": {State: cycle.OnTarget, Facts: cycle.Retired},
+		}}
+		for name, p := range m.Cycle {
+			stopped := client.Exposure{Status: protection.FailedOver}
+			m.Topics = append(m.Topics, client.TopicStatus{Name: name, State: p.State, Exposure: stopped})
+		}
+		return (&operation{Options: o, selected: m}).findLateRepetition()
+	}
+	require.Equal(t, "a:1", find(Options{}, cycle.Returned, 0).Target)
+	require.Equal(t, []string{"t"}, find(Options{ToKagami: true}, cycle.ReturnReady, 0).Unchanged)
+	require.Nil(t, find(Options{}, cycle.Returned, cycle.SourceDown))
+	require.Nil(t, find(Options{ToKagami: true}, cycle.Returned, 0))
+	require.Nil(t, find(Options{}, cycle.SwitchingBack, 0))
+	require.Nil(t, find(Options{}, cycle.Moving, 0))
+}

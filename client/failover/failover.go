@@ -306,6 +306,9 @@ func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operati
 	if o.To != "" && !op.awaitCoordinator(waiting) {
 		op.logf("Warning: the mirror's coordinator does not respond, so %s may not be the standby.", o.To)
 	}
+	if op.unchanged = op.findLateRepetition(); op.unchanged != nil {
+		return op, op.selected, nil
+	}
 	m, err = op.checkDestination(o.ToKagami)
 	if err != nil || o.Latest || op.unchanged != nil {
 		return op, m, err
