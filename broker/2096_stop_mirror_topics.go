@@ -8,6 +8,7 @@ package broker
 
 import (
 	"context"
+	"sync"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -32,13 +33,20 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	var offsets map[string]messages.OffsetSync
 	var items []messages.Item
 	err := s.checkStop(r, req, topics)
+	var probe sync.WaitGroup
+	if err == nil && !req.ToKagami {
+		probe.Go(func() { s.deps.Targets.BeforeStop(ctx, req.MirrorName) })
+	}
 	switch {
 	case err != nil:
 	case req.RewindToMs != 0:
 		stop.Rewind, err = s.prepareRewind(ctx, r, req)
 	default:
 		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName, newerOffsets(req, before))
-		err = s.checkStop(r, req, topics) // the mirror may have gained topics during the sync
+	}
+	probe.Wait()
+	if err == nil {
+		err = s.checkStop(r, req, topics) // the mirror may have gained topics meanwhile
 	}
 	if err == nil {
 		items, err = s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, stop)

@@ -145,6 +145,8 @@ type Source interface {
 type Targets interface {
 	// Handle carries out an operator's request, which has been authorized.
 	Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (messages.TargetReport, error)
+	// BeforeStop looks for a promotion that a stop must respect. It gives up after two seconds.
+	BeforeStop(ctx context.Context, mirror string)
 }
 
 // Rewinds has the mirrors' restore points.

@@ -118,6 +118,8 @@ func TestDamagedQuarantineEntryNeedsDescribeOnTheNamedTopicOrTheCluster(t *testi
 // fakeTargets returns a report that echoes the request.
 type fakeTargets struct{}
 
+func (fakeTargets) BeforeStop(context.Context, string) {}
+
 func (fakeTargets) Handle(_ context.Context, who messages.Requester, req messages.TargetRequest) (r messages.TargetReport, _ error) {
 	r.Mirror, r.Principal = req.Mirror, who.Principal
 	return r, nil

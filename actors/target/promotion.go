@@ -23,6 +23,7 @@ import (
 const (
 	promotionInterval = 2 * time.Second
 	promotionTimeout  = 5 * time.Second
+	stopPatience      = 2 * time.Second // as long as the final sync of group offsets, which runs meanwhile
 	cleanupTimeout    = 30 * time.Second
 )
 
@@ -56,6 +57,15 @@ func mayBePromoted(image *metadata.Image, mirror string) []string {
 		unlockedByRemoval := adopted != nil && !adopted.HandedOver && len(t.Partitions) == 0
 		return stored.TargetID.IsZero() || stored.Stage.Ended() || unlockedByRemoval
 	})
+}
+
+// BeforeStop looks for a promotion of a mirror's removed target, so that a stop does not make this cluster writable
+// beside it. It gives up after two seconds, and returns at once unless there is such a target. A stop leaves the
+// topics of a target that is being fed read-only anyway.
+func (s *Service) BeforeStop(ctx context.Context, mirror string) {
+	ctx, cancel := context.WithTimeoutCause(ctx, stopPatience, messages.ErrTimedOut)
+	defer cancel()
+	s.notePromotions(ctx, mirror)
 }
 
 // notePromotions stores which topics have been unlocked on a mirror's removed target, if that responds.
