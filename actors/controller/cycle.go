@@ -64,12 +64,14 @@ func (p *plan) resumedTarget(mirror string) *metadata.Target {
 	return target
 }
 
-// noteFirstSource must precede the records that replace the source, because those change the mirror's state too.
-func (p *plan) noteFirstSource(m *metadata.Mirror) {
-	if state := m.State; state.FirstSource == "" {
-		state.FirstSource = m.Configs[config.MirrorSourceClusterID]
-		p.addRecords(metadata.MirrorStateRecord(m.Name, state))
-	}
+// leaveSource remembers the first source, and forgets what was observed on the present one. It must precede the records
+// that replace the source, because those change the mirror's state too.
+func (p *plan) leaveSource(m *metadata.Mirror) {
+	state := m.State
+	state.FirstSource = cmp.Or(state.FirstSource, m.Configs[config.MirrorSourceClusterID])
+	state.Outage = messages.SourceOutage{}
+	state.Risks = nil
+	p.addRecords(metadata.MirrorStateRecord(m.Name, state))
 }
 
 // changeEndedTarget stores that topics were unlocked on a target after its end, or that this cluster has caught up.

@@ -199,3 +199,19 @@ func TestTargetThatIsRemovedEarlyInAReversalHasTheUsableCopyUntilThisClusterHasC
 	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: f.img.Target("m").ID, CaughtUp: true})
 	require.Equal(t, cycle.Mirrored, f.positions()["a"].State)
 }
+
+func TestReversalForgetsWhatWasObservedOnTheFormerSource(t *testing.T) {
+	f := movedToTarget(t)
+	risks := &messages.KnownRisks{Items: []messages.KnownRisk{{Kind: "deleted"}}}
+	f.mustRun(messages.UpdateMirrorState{Mirror: "m", Outage: &messages.SourceOutage{Since: 1}, Risks: risks})
+	f.performAll(cycle.NoTarget)
+	require.Zero(t, f.img.Mirror("m").State.Outage)
+	require.Nil(t, f.img.Mirror("m").State.Risks)
+}
+
+func TestReversalForgetsTheSettingsOfAnEarlierReturn(t *testing.T) {
+	f := movedToTarget(t)
+	f.apply([]metadata.Record{metadata.SettingsRecord("m", true, map[string]string{"guest.port": "1"})})
+	f.performAll(cycle.Reverse)
+	require.Empty(t, f.img.Mirror("m").Settings(true))
+}

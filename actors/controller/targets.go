@@ -60,7 +60,7 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	if former == nil || former.ID != c.TargetID {
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
 	}
-	p.noteFirstSource(m)
+	p.leaveSource(m)
 	if err := cmp.Or(CheckNoGuest(p.img, c.Mirror), p.replaceSource(m, c.Source, former.ClusterID)); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"kagami/actors"
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -83,6 +84,7 @@ func (m *mirrorActor) connect(c actor.Context) {
 	if err == nil {
 		conn.config, conn.err = fetch.ParseConfig(opened)
 	}
+	address := mi.Configs[config.BootstrapServers]
 	current := m.currentConfig()
 	seeds := fetch.NewSeeds(current)
 	h.seeds.Store(seeds)
@@ -96,6 +98,7 @@ func (m *mirrorActor) connect(c actor.Context) {
 	root, self := c.ActorSystem().Root, c.Self()
 	rounds := &observer{
 		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, config: current, connErr: conn.err, view: &h.view, results: &h.shared.Results,
+		address: address,
 		refresh: func() { root.Send(self, mirrorRefreshNow{reason: "round"}) },
 	}
 	// Start the group offset sync even if connecting failed, so that it still reports how stale

@@ -49,6 +49,7 @@ type observer struct {
 	Config
 	*roundState
 	mirror  string
+	address string        // the bootstrap servers of the connection
 	source  *fetch.Source // nil if connErr is set
 	config  func() fetch.Config
 	connErr error
@@ -75,7 +76,7 @@ func (o *observer) run(ctx context.Context) {
 				o.state = source.State{}
 				o.listing.Store(nil)
 				o.results.Reset()
-				o.publish(o.state.Rounds)
+				o.publish(o.state.Rounds, o.address)
 			}
 			_ = clock.Tick(ctx, o.Clock, coordinatorPoll) // the loop ends if ctx does
 			continue
@@ -223,7 +224,7 @@ func (o *observer) cover(ctx context.Context, all bool) {
 	}
 	o.state.Cover(poll, o.askLeaders(ctx, poll.ByLeader))
 	if ctx.Err() == nil {
-		o.publish(o.state.Rounds)
+		o.publish(o.state.Rounds, o.address)
 	}
 }
 
@@ -257,7 +258,8 @@ func (o *observer) askLeaders(ctx context.Context, byLeader map[messages.NodeID]
 // storeOutage records that the source was lost or regained. It does not wait for the controller.
 func (o *observer) storeOutage(ctx context.Context, storing chan struct{}) {
 	mi := o.Host.Image().Mirror(o.mirror)
-	if mi == nil || ctx.Err() != nil || len(storing) > 0 || !o.Host.Coordinates(o.mirror) {
+	isCurrent := hasAddress(mi, o.address) && ctx.Err() == nil
+	if !isCurrent || len(storing) > 0 || !o.Host.Coordinates(o.mirror) {
 		return
 	}
 	outage, due := o.state.OutageToStore(mi.State.Outage, o.Clock.Now())

@@ -6,14 +6,16 @@ import (
 	"time"
 
 	"kagami/fsm/source"
+	"kagami/internal/config"
 	"kagami/internal/wakeup"
+	"kagami/persistence/metadata"
 )
 
 // Rounds returns the latest observations of a mirror's source. It returns nil if this node does not
-// coordinate the mirror, or has not finished a round since it became the coordinator.
+// coordinate the mirror, or has not finished a round since it became the coordinator or the address changed.
 func (ms *Manager) Rounds(mirror string) *source.Rounds {
 	if h := ms.findHandle(mirror); h != nil && ms.config.Host.Coordinates(mirror) {
-		return h.rounds.Latest()
+		return h.rounds.latestOf(ms.config.Host.Image().Mirror(mirror))
 	}
 	return nil
 }
@@ -39,6 +41,7 @@ type roundState struct {
 
 type publishedRounds struct {
 	source.Rounds
+	address  string        // the bootstrap servers of the connection
 	replaced chan struct{} // closed when newer rounds are published
 }
 
@@ -54,6 +57,19 @@ func (s *roundState) Latest() *source.Rounds {
 		return &r.Rounds
 	}
 	return nil
+}
+
+// latestOf is like Latest, but ignores the rounds of an earlier address of m, which may be nil. After a reversal, they
+// describe another cluster, whose outage would call for a failover.
+func (s *roundState) latestOf(m *metadata.Mirror) *source.Rounds {
+	if r := s.published.Load(); !r.IsEmpty() && hasAddress(m, r.address) {
+		return &r.Rounds
+	}
+	return nil
+}
+
+func hasAddress(m *metadata.Mirror, address string) bool {
+	return m != nil && m.Configs[config.BootstrapServers] == address
 }
 
 // Await starts the next round early, and reports whether the source has responded to a round that began after the given
@@ -73,8 +89,8 @@ func (s *roundState) Await(ctx context.Context, after time.Time) bool {
 	return true
 }
 
-func (s *roundState) publish(r source.Rounds) {
-	close(s.published.Swap(&publishedRounds{Rounds: r, replaced: make(chan struct{})}).replaced)
+func (s *roundState) publish(r source.Rounds, address string) {
+	close(s.published.Swap(&publishedRounds{Rounds: r, address: address, replaced: make(chan struct{})}).replaced)
 }
 
 // hurry makes the next round begin without waiting for the interval.
