@@ -341,7 +341,8 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 			"delete the topic here and start again. To keep them instead of the source's, see kagami reverse --replace",
 			messages.ErrInconsistentTopicID, t.Name, t.SourceID(), source.ID)
 	case source.NumPartitions > 0 && len(t.Partitions) > int(source.NumPartitions):
-		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)
+		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source; first add the missing ones there",
+			messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)
 	}
 	return checkNotFed(t)
 }

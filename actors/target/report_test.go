@@ -117,3 +117,13 @@ func TestTopicThatIsCreatedDuringAReturnIsARisk(t *testing.T) {
 	require.True(t, found.Risk)
 	require.Equal(t, []string{"late"}, found.Topics)
 }
+
+func TestUndoIsNotOfferedForATopicThatHasGrown(t *testing.T) {
+	var targets Targets
+	targets.unwritten.Store(&map[stopID]bool{{topic: "same"}: true, {topic: "grown"}: true})
+	stop := messages.TopicStop{Partitions: 1}
+	require.Equal(t, []string{"same"}, targets.Unwritten([]*metadata.Topic{
+		{Name: "same", Stop: stop, Partitions: make([]metadata.Partition, 1)},
+		{Name: "grown", Stop: stop, Partitions: make([]metadata.Partition, 2)},
+	}))
+}

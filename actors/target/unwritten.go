@@ -266,12 +266,14 @@ func (w *unwrittenWatch) disconnect() {
 	}
 }
 
-// Unwritten returns the names of those stopped topics that had taken no writes a moment ago, and that their source
-// still serves. It knows only the topics of the mirrors that this node coordinates.
+// Unwritten returns the names of those stopped topics that have gained no partitions, had taken no writes a moment ago,
+// and that their source still serves. It knows only the topics of the mirrors that this node coordinates.
 func (ts *Targets) Unwritten(topics []*metadata.Topic) (names []string) {
 	unwritten := ts.unwritten.Load()
 	for _, t := range topics {
-		if unwritten != nil && !t.IsMirrored() && (*unwritten)[stopID{t.Name, t.Stop.At}] {
+		hasGrown := len(t.Partitions) > int(t.Stop.Partitions) && t.Stop.Partitions > 0
+		mayBeUndone := !t.IsMirrored() && !hasGrown
+		if unwritten != nil && mayBeUndone && (*unwritten)[stopID{t.Name, t.Stop.At}] {
 			names = append(names, t.Name)
 		}
 	}
