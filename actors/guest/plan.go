@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"kagami/fetch"
 	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/internal/config"
@@ -55,7 +56,16 @@ func (s *Service) NewPlan(ctx context.Context, survey *plan.Survey, given map[st
 		return nil, err
 	}
 	survey.Address = p.Cluster.Address
+	if user := userOf(p.Settings.Brokers); user == userOf(p.Settings.Controller) {
+		survey.User = user
+	}
 	return p, nil
+}
+
+// userOf returns the SASL user in connection settings, or "" if they have none or are invalid.
+func userOf(settings map[string]string) string {
+	parsed, _ := fetch.ParseConfig(settings)
+	return parsed.Auth.User
 }
 
 // Close closes the connections to the target.
@@ -99,6 +109,9 @@ func (p *Plan) Inspect(ctx context.Context, topics []string) (reachable, connect
 	s := p.Survey
 	d, err := p.Cluster.Describe(ctx)
 	if err != nil {
+		if fetch.IsLoginFailure(err) && s.User != "" {
+			err = fmt.Errorf("the user %s cannot log in, so give other settings with --target-config: %w", s.User, err)
+		}
 		if errors.Is(err, kraft.ErrNotKRaft) {
 			s.Cluster = &plan.Cluster{NotKRaft: true}
 		} else {

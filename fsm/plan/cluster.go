@@ -104,13 +104,14 @@ func (j *judge) version() {
 func (j *judge) permissions() {
 	fix := "Delete any ACL on the target that denies this. Then, with an administrator's login in FILE, " +
 		"run: kagami acl grant guest User:NAME -b " + j.Address + " --command-config FILE"
+	user := strings.TrimSpace("the user " + j.User)
 	if denied := j.Cluster.Denied; len(denied) > 0 {
-		text := "the user lacks these permissions on the target's cluster: " + strings.Join(denied, ", ") +
+		text := user + " lacks these permissions on the target's cluster: " + strings.Join(denied, ", ") +
 			"; give the login of the guest's user with --target-config, grant them, or " + j.wayOut()
 		j.add(Finding{Kind: KindDenied, Text: text, Fix: fix})
 	}
 	for _, d := range j.Cluster.DeniedTopics {
-		text := "the user lacks " + d.Operation + " on these topics of the target"
+		text := user + " lacks " + d.Operation + " on these topics of the target"
 		j.add(Finding{Kind: KindDenied, Text: text, Topics: d.Topics, Fix: fix})
 	}
 }

@@ -12,6 +12,8 @@ type Survey struct {
 	Operation Operation
 	Mirror    string
 	Address   string // the target's bootstrap servers
+	// User is the SASL user of all connections to the target, or empty if that is unknown.
+	User string
 	// SourceID is the cluster ID that the mirror's source has after the operation, or empty if that is unknown.
 	SourceID string
 	// Fed is the stored target in [Reconnect] and [Feed].
