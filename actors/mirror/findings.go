@@ -27,6 +27,8 @@ type Checked struct {
 	// Earlier holds the stored risks. It is set only while checks are pending that may find those risks again.
 	Earlier []protection.Finding
 	Source  protection.SourceKind
+	// FailbackMirror is that of [protection.Report].
+	FailbackMirror string
 }
 
 // Checked returns the results for a mirror that this node coordinates.
@@ -60,6 +62,7 @@ func (h *mirrorHandle) checked(local source.Local) Checked {
 	}
 	if view != nil {
 		c.Source = view.kind
+		c.FailbackMirror = view.failbackMirror
 	}
 	return c
 }

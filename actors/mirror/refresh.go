@@ -80,7 +80,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		r.storeBrokers(ctx, view)
 		view.LeftOut = r.findLeftOut(ctx, after, view)
 		view.kind = r.findKind(ctx, view.Brokers)
-		outcome.Reversed = r.findReversed(ctx, local.MayBeReversed(in, plan))
+		outcome.Reversed, view.failbackMirror = r.findReversed(ctx, local.MayBeReversed(in, plan))
 		view.checks = local.Check(in, plan, outcome, after, r.previous.checked())
 		if conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool { return outcome.Reversed[name] }); len(conflicts) > 0 {
 			r.log.Warn("source topics are not mirrored because local topics have the same names",
@@ -109,10 +109,11 @@ func (r refresher) confirmDeletions(ctx context.Context, clusterID string) map[s
 // reverseLookupTimeout limits how long findReversed delays a refresh, for which other partitions may be waiting.
 const reverseLookupTimeout = 3 * time.Second
 
-// findReversed reports for each topic whether the source mirrors it from this cluster.
-func (r refresher) findReversed(ctx context.Context, topics []string) map[string]bool {
+// findReversed reports for each topic whether the source mirrors it from this cluster. It also returns the name of
+// such a mirror, even one without topics, or "".
+func (r refresher) findReversed(ctx context.Context, topics []string) (_ map[string]bool, mirror string) {
 	if len(topics) == 0 {
-		return nil
+		return nil, ""
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, reverseLookupTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -122,7 +123,12 @@ func (r refresher) findReversed(ctx context.Context, topics []string) map[string
 	for _, name := range topics {
 		reversed[name] = err == nil && errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
 	}
-	return reversed
+	for name, m := range mirrors.Mirrors {
+		if m.SourceClusterID == r.host.Image().ClusterID() {
+			mirror = max(mirror, name) // always the same one
+		}
+	}
+	return reversed, mirror
 }
 
 // findKind asks the source whether it implements KIP-1279, unless that is known.

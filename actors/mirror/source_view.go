@@ -24,6 +24,8 @@ type SourceView struct {
 
 	kind   protection.SourceKind // empty unless this node has been the coordinator
 	checks *source.Checks        // nil unless this node was the mirror's coordinator during the refresh
+	// failbackMirror is the source's mirror of this cluster. Only the coordinator of stopped topics looks for one.
+	failbackMirror string
 	// brokersAbsent is since when the coordinator has missed learned brokers in the source's list, or zero.
 	brokersAbsent time.Time
 }

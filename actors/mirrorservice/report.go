@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"kagami/actors/target"
 	"kagami/fsm/cycle/locate"
 	"kagami/fsm/oldsource"
 	"kagami/internal/config"
@@ -27,6 +28,7 @@ func (n *Node) Report(name string) *protection.Report {
 	topics := image.TopicsOfMirror(name)
 	failedOver, checked := image.HasFailedOver(name), n.Mirrors.Checked(image, name)
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
+	r.FailbackMirror = checked.FailbackMirror
 	rounds := n.Mirrors.Rounds(name)
 	outage := rounds.Outage(m.State.Outage)
 	if outage.Down() {
@@ -76,6 +78,7 @@ func (n *Node) Report(name string) *protection.Report {
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Unwritten = n.config.Targets.Unwritten(topics)
 	r.Cycle = locate.Mirror(image, name, r.Observer())
+	target.NoteMissingLogins(r.Cycle, image, m, n.config.Secrets)
 	r.AddFixes(m.Configs[config.BootstrapServers])
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
 	return r

@@ -71,6 +71,7 @@ func (s *Service) localStandby(_ context.Context, mirror string) (*protection.St
 type Targets struct {
 	byID      sync.Map // of *heard
 	unwritten atomic.Pointer[map[stopID]bool]
+	down      atomic.Pointer[map[string]bool] // by ID; see watchEnded
 }
 
 // heard is what a node has last heard about one target. It is never modified.
@@ -212,6 +213,9 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 	}
 	h := ts.heardOf(t, now)
 	r.Target = &protection.Target{Address: t.Address, ClusterID: t.ClusterID, Phase: t.Phase, Problem: h.Problem, Stuck: h.Stuck}
+	if down := ts.down.Load(); down != nil && !t.Runs() {
+		r.TargetDown = (*down)[t.ID]
+	}
 	if t.Feeds() {
 		r.Target.Remaining = h.Remaining
 		r.Target.Doubt = h.Doubt
@@ -265,7 +269,8 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	moved := protection.Finding{Kind: protection.KindTargetMoved, Text: "writable on the target " + t.Address + ", and read-only here"}
 	promoted := protection.Finding{
 		Kind: protection.KindTargetPromoted, Risk: true,
-		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, use kagami reverse, and otherwise delete all promoted topics there to have them copied again",
+		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, " +
+			"use kagami reverse, and otherwise see docs/reference/target.md#after-a-needless-promotion",
 	}
 	if t.Phase.Ended() {
 		promoted.Text = "unlocked on the target without this cluster, so a failover leaves each topic read-only here"

@@ -102,6 +102,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	workers.Go(func() { s.supervise(ctx) })
 	workers.Go(func() { s.watch(ctx) })
 	workers.Go(func() { s.watchUnwritten(ctx) })
+	workers.Go(func() { s.watchEnded(ctx) })
 	workers.Go(func() { s.watchPromotions(ctx) })
 	s.closers = []func(){stop, cancel, workers.Wait, s.node.Store.Subscribe(func(d metadata.Delta) {
 		if d.Targets || d.Old.Offset() < 0 {

@@ -189,6 +189,7 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 		await(protection.SourceIsBack, "the source is back.", "kagami mirror create -b "+a.address+" --mirror back --source "+b.address+"\n")
 		require.NotContains(t, b.kagami(exitFailed, "", "status"), "kagami retire")
 		a.createMirrorOf(b)
+		b.awaitStatus(exitFailed, "kagami mirror start -b "+a.address+" --mirror m --topics t\n")
 		a.mustRunTool("--start --topics t --wait")
 		await(protection.FailingBack, "a failback is in progress.", "kagami switchover -b "+a.address+" --reverse\n")
 	})

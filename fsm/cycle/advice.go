@@ -101,11 +101,17 @@ var (
 	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
 	failBack = Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}
 	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
+	moveRest = Step{Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too"}
 	restore  = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
 )
 
 // advice is in order of priority: doubt about the writable cluster, a disaster, the moves under way, and the way home.
 var advice = slices.Concat(urgentAdvice, []Advice{
+	{
+		from(Returned).with(SourceDown), Due,
+		Step{Reclaim, SourceLost, "If the source is lost, make the topics writable here"},
+		Step{Reverse, Always, "Otherwise, have the topics mirrored again once it is back"},
+	},
 	{from(Returned), Due, Step{Reverse, Always, "Mirror the topics again"}, retire},
 	{from(ReturnReady), Due, Step{Switchover, ClientsPaused, "Stop the applications here, and move them back"}, abort},
 	{from(Returning), Due, Step{Wait, Always, "Wait until the topics are ready to switch over"}, abort},
@@ -118,6 +124,8 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 		Step{Replace, Intended, "Unless applications use the target's topic of that name, replace it"}, none,
 	},
 
+	{from(OnTarget).with(TargetDown | SourceInUse), Due, restart, reclaim},
+	{from(OnTarget).with(TargetDown), Due, reclaim, none},
 	{from(OnTarget).with(SourceInUse | Untouched).without(SomeBehind), Due, undo, reverse},
 	{from(OnTarget).with(SourceInUse | Untouched), Due, undo, none},
 	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound | KagamiSource), Due, undo, reverse},
@@ -137,10 +145,8 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(OnKagami).without(Planned), Due, reverse, retire},
 	{from(OnKagami).with(Reversed), Due, reverse, none},
 
-	{
-		from(Fed, Mirrored).with(SomeMoved), Due,
-		Step{Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too"}, none,
-	},
+	{from(Fed, Mirrored).with(SomeMoved | SourceInUse), Due, moveRest, restart},
+	{from(Fed, Mirrored).with(SomeMoved), Due, moveRest, retire}, // the move may have been a test
 	{from(Elsewhere), Due, retire, restart},
 	{
 		from(OnKagami).without(KagamiSource), Optional,

@@ -21,6 +21,7 @@ var factNames = map[Facts]string{
 	Recreated: "recreated on the source", Conflict: "name taken on the target", SourceInUse: "source in use",
 	Unlocked:   "was promoted",
 	LeftLocked: "left locked on the source",
+	TargetDown: "target down",
 	Undoing:    "undo unfinished",
 	Untouched:  "no writes since the move", Written: "writes since the move", SomeMoved: "topics on the target",
 	SomeBehind: "topics left behind", SomeReturning: "a return is running", Aborting: "return failed",

@@ -143,6 +143,11 @@ const (
 	SomeBehind
 	// SomeReturning means that the mirror has a return.
 	SomeReturning
+
+	// TargetDown means that no broker responds of a target that is no longer fed.
+	TargetDown
+	// NeedsLogin means that a reversal would make the guest log in as the mirror's SASL user, who normally only reads.
+	NeedsLogin
 )
 
 // Has reports whether f includes all of the given facts.

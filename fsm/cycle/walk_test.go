@@ -29,8 +29,9 @@ func (w world) String() string {
 
 func (w world) positions() Positions {
 	ps := Positions{}
+	shared := w.mirror | w.topics[0].Facts&SourceInUse
 	for i, p := range w.topics {
-		ps[names[i]] = Position{p.State, p.Facts | w.mirror}
+		ps[names[i]] = Position{p.State, p.Facts | shared}
 	}
 	ps.Relate()
 	return ps
@@ -126,6 +127,9 @@ func (w world) accidents() (next []world) {
 		become(s, Deleted, Recreated, Conflict, TargetStuck)
 	case OnKagami, OnTarget:
 		become(s, Untouched, Written, SourceInUse, SourceInUse|Untouched, Recreated)
+		if s == OnTarget {
+			become(s, TargetDown, TargetDown|SourceInUse)
+		}
 		if Decide(w.topics[0], Undo).Accepts() {
 			become(s, Undoing|Untouched)
 		}

@@ -158,7 +158,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
 		topicFinding(protection.KindDenied, denied, DeniedText),
 		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
-		topicFinding(protection.KindExcluded, l.excludedByName(listing), excludedText),
+		l.describeExcluded(l.excludedByName(listing)),
 		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
 		topicFinding(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
 		l.describeSelection(listing, c.unmatched),
@@ -236,10 +236,21 @@ func topicNote(kind protection.Kind, topics []string, text string) []protection.
 	return found
 }
 
+// describeExcluded returns one note for the topics that can be started, which has a fix, and one for the others.
+func (l Local) describeExcluded(names []string) []protection.Finding {
+	isFree := func(name string) bool { return l.Image.Topic(name) == nil }
+	found := topicFinding(protection.KindExcluded, filter(names, isFree), excludedText)
+	for i := range found {
+		found[i].Fix = "To mirror them, run kagami mirror start --topics TOPICS."
+	}
+	return append(found, topicFinding(protection.KindExcluded, slices.DeleteFunc(names, isFree), excludedText)...)
+}
+
 const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConfig + " names it; to mirror it, " +
 	"delete any earlier copy here, and run kagami mirror start --topics TOPICS"
 
-const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; delete it there, or see docs/how-to/restore-a-deleted-topic.md"
+const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; " +
+	"move that to its quarantine by retiring it there with --quarantine, or see docs/how-to/restore-a-deleted-topic.md"
 
 const stoppedText = "mirroring is stopped; records that the source accepts are not copied"
 

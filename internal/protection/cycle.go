@@ -27,7 +27,7 @@ var factsOfKinds = map[Kind]cycle.Facts{
 func (r *Report) Observer() func(topic string) cycle.Facts {
 	_, isDown := Find(r.Findings, KindSourceDown)
 	shared := cycle.SourceDown.If(isDown) | cycle.KagamiSource.If(r.Source == SourceKagami)
-	shared |= cycle.TargetStuck.If(r.Target.IsStuck())
+	shared |= cycle.TargetStuck.If(r.Target.IsStuck()) | cycle.TargetDown.If(r.TargetDown)
 	if r.Return.Runs() {
 		shared |= cycle.CaughtUp.If(r.Return.Ready) | cycle.Aborting.If(r.Return.Failed)
 	}
@@ -36,13 +36,15 @@ func (r *Report) Observer() func(topic string) cycle.Facts {
 		own[topic] = cycle.Untouched
 	}
 	for _, f := range r.Findings {
-		shared |= cycle.SourceInUse.If(f.Kind == KindOldSourceWrites || f.Kind == KindOldSourceCommits)
+		shared |= cycle.SourceInUse.If(showsSourceInUse(f.Kind))
 		for _, topic := range f.Topics {
 			own[topic] |= factsOfKinds[f.Kind]
 		}
 	}
 	return func(topic string) cycle.Facts { return shared | own[topic] }
 }
+
+func showsSourceInUse(k Kind) bool { return k == KindOldSourceWrites || k == KindOldSourceCommits }
 
 // AddFixes gives the risks that the cycle resolves its steps as their fixes, unless they have one. r.Cycle must be set,
 // and source has the source's bootstrap servers.
@@ -75,7 +77,7 @@ func (a adviser) isOfCycle(risk *Finding, advised []string) bool {
 		return false
 	}
 	_, isResolved := factsOfKinds[risk.Kind]
-	return isResolved || slices.ContainsFunc(advised, func(topic string) bool {
+	return isResolved || showsSourceInUse(risk.Kind) || slices.ContainsFunc(advised, func(topic string) bool {
 		return risk.Names(topic) && a.Report.Cycle[topic].State.Writes() != cycle.Source
 	})
 }
@@ -89,9 +91,6 @@ func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situa
 	}
 	s.Next = a.render(advice, advice.Next, topics)
 	s.Otherwise = a.render(advice, advice.Otherwise, topics)
-	if advice.If.Has(cycle.SomeMoved) { // the move may have been a test
-		s.Otherwise = a.retire()
-	}
 	if s.Name == SourceIsBack && advice.Otherwise.Command == cycle.Retire { // it would hide that both accept writes
 		s.Otherwise = nil
 	}
@@ -105,6 +104,11 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 	case advice.If.Has(cycle.Undoing):
 		return Undoing, "An undo of the failover has not finished, so the standby may reject writes to " +
 			subject + ", and nothing is copied."
+	case advice.If.Has(cycle.TargetDown):
+		return MovedToTarget, describeLostWriter(a.target(), subject)
+	case advice.If.Has(cycle.Aborting):
+		return Returning, "The return of " + subject + " to " + a.returnAddress() + " has failed or is being removed." +
+			a.returnObstacles()
 	case advice.If.Has(cycle.Deleted):
 		return TopicDeleted, "The source no longer has " + subject + ", and the copy here is kept read-only."
 	case advice.If.Has(cycle.Recreated):
@@ -128,6 +132,9 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 	case cycle.SwitchingBack:
 		return Returning, "A switchover is moving " + subject + " to " + a.returnAddress() + "." + a.returnObstacles()
 	case cycle.Returned, cycle.FailedBack:
+		if p.Has(cycle.SourceDown) {
+			return NoStandby, describeLostWriter(a.Source, subject)
+		}
 		return NoStandby, "Run the applications of " + subject + " on " + a.Source + ". " + noStandby
 	case cycle.OnTarget, cycle.OnKagami, cycle.FailingBack, cycle.Elsewhere:
 		if a.hasStopped() {
@@ -139,6 +146,11 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 }
 
 const noStandby = "You have no standby: nothing copies what they write there."
+
+func describeLostWriter(address, subject string) string {
+	return "The writes to " + subject + " have moved to " + address + ", which does not respond. " +
+		"Nothing has copied what it has accepted since."
+}
 
 func (a adviser) duringReturn() string {
 	return "Applications write here until the switchover, and are not protected. Retention is paused meanwhile." +
@@ -201,7 +213,7 @@ func (a adviser) returnAddress() string {
 
 // render returns the command line of a step of the advice for the topics, or nil if there is no step.
 func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *Step {
-	if step.Command == "" {
+	if topics = advice.Topics(step, a.Report.Cycle, topics); len(topics) == 0 {
 		return nil
 	}
 	out := &Step{Purpose: step.Purpose, When: step.When}
@@ -215,10 +227,17 @@ func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *
 	if runsOnSource(step.Command) && a.conn.isSecured() {
 		out.Purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
 	}
+	if a.needsLogin(step.Command, topics) {
+		out.Purpose += "; FILE has the address and the login for the guest there (docs/how-to/production.md)"
+	}
 	if step.Command == cycle.Promote {
 		out.Purpose += "; use --target-config if it needs a login"
 	}
 	return out
+}
+
+func (a adviser) needsLogin(c cycle.Command, topics []string) bool {
+	return c == cycle.Reverse && a.Report.Cycle[topics[0]].Has(cycle.NeedsLogin)
 }
 
 func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []string) string {
@@ -236,10 +255,8 @@ func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []stri
 	case cycle.Reclaim:
 		return here("failover", append(optional, "--to", "kagami", "--accept-data-loss")...)
 	case cycle.Reverse, cycle.NoTarget:
-		if state.Writes() == cycle.Target { // an exchange of the source takes all of them
-			optional, _ = a.selectTopics(advice, a.Report.Cycle.Where(func(p cycle.Position) bool {
-				return p.State.Writes() == cycle.Target && !p.Has(cycle.Retired)
-			}))
+		if a.needsLogin(c, topics) {
+			optional = append(optional, "--target-config", "FILE")
 		}
 		return here(string(c), optional...)
 	case cycle.Quarantine:
@@ -255,12 +272,15 @@ func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []stri
 	case cycle.Wait:
 		return here("status", append(optional, "--wait", "24h")...)
 	case cycle.FailBack:
+		if back := a.Report.FailbackMirror; back != "" { // a pattern could select further topics of this cluster
+			return a.onSource("mirror start", append([]string{"--mirror", back}, nameTopics(topics)...))
+		}
 		return a.onSource("mirror create", []string{"--mirror", "back", "--source", a.conn.Bootstrap},
 			"--mirror-config", "HERE.properties")
 	case cycle.SwitchBack:
 		return a.onSource("switchover", append(optional, "--reverse"),
 			"--source-config", cmp.Or(a.conn.CommandConfig, "HERE.properties"), "--reverse-config", "MIRROR.properties")
-	case cycle.Undo, cycle.Rewind, cycle.AddTarget:
+	case cycle.Stop, cycle.Undo, cycle.Rewind, cycle.AddTarget:
 	}
 	return here(string(c), optional...)
 }
@@ -284,12 +304,16 @@ func (a adviser) selectTopics(advice cycle.Advice, topics []string) (optional, r
 	if slices.Equal(topics, counted) && !concernsSingleTopics {
 		return a.selected(), []string{"--topics", cmp.Or(a.Selection, ".*")}
 	}
+	named := nameTopics(topics)
+	return named, named
+}
+
+func nameTopics(topics []string) []string {
 	var patterns []string
 	for _, topic := range topics {
 		patterns = append(patterns, regexp.QuoteMeta(topic))
 	}
-	named := []string{"--topics", messages.FormatList(patterns)}
-	return named, named
+	return []string{"--topics", messages.FormatList(patterns)}
 }
 
 // onSource returns a command that runs against the source. If this cluster needs a login, the source is assumed to

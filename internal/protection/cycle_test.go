@@ -65,3 +65,105 @@ func TestFixOfAStoppedTopicComesFromTheCycle(t *testing.T) {
 	fix := Connection{Bootstrap: "b:1"}.Complete(report.Findings[0].Fix, "m")
 	require.Contains(t, fix, "kagami reverse -b b:1 --mirror m --topics x\n")
 }
+
+// advise returns the situation of a report as one line. Each topic has one partition.
+func advise(r Report) string {
+	r.Target = &Target{Address: "c:1"}
+	observe := r.Observer()
+	view := View{Source: "a:1", Report: &r, States: map[string]int{}}
+	for name, p := range r.Cycle {
+		p.Facts |= observe(name)
+		r.Cycle[name] = p
+		view.Summary.Partitions++
+		if !p.IsFollowing() {
+			view.Summary.FailedOver++
+			view.States["STOPPED"]++
+		}
+	}
+	r.Cycle.Relate()
+	view.Summary.AddMirror(&r)
+	s := view.Situation(Connection{})
+	line := s.Sentence
+	for _, step := range []*Step{s.Next, s.Otherwise} {
+		line += " |"
+		if step != nil {
+			line += strings.TrimPrefix(step.Command, "kagami")
+		}
+	}
+	return line
+}
+
+func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
+	only := func(s cycle.State, f cycle.Facts) cycle.Positions { return cycle.Positions{"x": {State: s, Facts: f}} }
+	beside := func(s cycle.State, f cycle.Facts) cycle.Positions {
+		return cycle.Positions{"x": {State: s, Facts: f}, "y": {State: cycle.Fed}}
+	}
+	risk := func(k Kind, topic string) []Finding {
+		return []Finding{{Kind: k, Risk: true, Topics: []string{topic}, Text: "risk"}}
+	}
+	excluded := func(fix string) []Finding { return []Finding{{Kind: KindExcluded, Topics: []string{"z"}, Fix: fix}} }
+	stopped, inUse, other := risk(KindStopped, "x"), risk(KindOldSourceWrites, "x"), risk(KindConflict, "z")
+	for name, row := range map[string]struct {
+		report Report
+		want   string
+	}{
+		"first reversal with SASL": {
+			Report{Cycle: only(cycle.OnTarget, cycle.NeedsLogin)},
+			`\| reverse --target-config FILE \|`,
+		},
+		"false alarm with writes on the target": {
+			Report{Cycle: only(cycle.OnTarget, 0), Findings: inUse},
+			`\| reverse \| mirror start --force`,
+		},
+		"false alarm with writes here": {
+			Report{Cycle: only(cycle.OnKagami, 0), Findings: inUse},
+			`\| reverse \| mirror start --force`,
+		},
+		"partial undo": {
+			Report{Cycle: beside(cycle.OnTarget, 0), Findings: inUse},
+			`\| switchover --topics y --to c:1 \| mirror start --force --topics x$`,
+		},
+		"test of the target": {
+			Report{Cycle: beside(cycle.OnTarget, 0), Findings: stopped},
+			`\| switchover --topics y --to c:1 \| retire --topics x$`,
+		},
+		"other risk after a failover": {
+			Report{Cycle: beside(cycle.OnKagami, 0), Findings: other},
+			`\| check \| reverse --topics x$`,
+		},
+		"other risk during a return": {
+			Report{Cycle: beside(cycle.ReturnReady, 0), Findings: other},
+			`\| check \| switchover --topics x --to a:1$`,
+		},
+		"other risk after an aborted return": {
+			Report{Cycle: beside(cycle.OnKagami, cycle.LeftLocked), Findings: other},
+			`\| check \| reverse --topics x$`,
+		},
+		"failed return": {
+			Report{Cycle: only(cycle.Returning, 0), Return: &Return{Failed: true, Problem: "why"}},
+			`has failed.*why.*\| target remove`,
+		},
+		"source lost before the last reversal": {
+			Report{Cycle: only(cycle.Returned, cycle.SourceDown)},
+			`a:1, which does not respond.*\| failover --to kagami --accept-data-loss \| reverse$`,
+		},
+		"both lost before a reversal": {
+			Report{Cycle: only(cycle.OnTarget, cycle.SourceDown), TargetDown: true},
+			`c:1, which does not respond.*\| failover --to kagami --accept-data-loss \|$`,
+		},
+		"failback whose mirror exists": {
+			Report{Cycle: only(cycle.OnKagami, 0), Source: SourceKagami, FailbackMirror: "home"},
+			`\| mirror start -b a:1 --mirror home --topics x \|`,
+		},
+		"exclusion that has outlasted its copy": {
+			Report{Cycle: only(cycle.Fed, 0), Findings: excluded("Start it.")},
+			`\| \| mirror start --topics z$`,
+		},
+		"exclusion with a local topic in the way": {
+			Report{Cycle: only(cycle.Fed, 0), Findings: excluded("")},
+			`\| \|$`,
+		},
+	} {
+		require.Regexp(t, row.want, advise(row.report), name)
+	}
+}

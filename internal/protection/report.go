@@ -122,6 +122,8 @@ type Report struct {
 	// Pending has the checks that the coordinator has not completed yet, so that findings may be missing.
 	Pending []Check    `json:",omitempty"`
 	Source  SourceKind `json:",omitempty"`
+	// FailbackMirror names the source's mirror of this cluster, if it is known to have one.
+	FailbackMirror string `json:",omitempty"`
 	// Target is set if the mirror has had a target.
 	Target *Target `json:",omitempty"`
 	Return *Return `json:",omitempty"`
@@ -130,6 +132,8 @@ type Report struct {
 	// Unwritten has the sorted topics whose move can be undone. They are known to have taken no writes since, and the
 	// source still serves them. Clients learn that from Cycle.
 	Unwritten []string `json:"-"`
+	// TargetDown is [cycle.TargetDown]. Clients learn that from Cycle too.
+	TargetDown bool `json:"-"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
 	// Points has the sets of topics that a failover rolls back.

@@ -86,7 +86,10 @@ func (v View) Situation(conn Connection) Situation {
 	}
 	// The risk of a mirrored topic must not hide the way back of the others. kagami check has its own choices.
 	if s.Name == SituationName(AtRisk) && advice.Urgency == cycle.Due {
-		if p := v.Report.Cycle[topics[0]]; p.IsOnWayBack() || p.Has(cycle.LeftLocked) {
+		p := v.Report.Cycle[topics[0]]
+		acknowledges := s.Otherwise != nil && s.Otherwise.When == cycle.Intended
+		beginsWayBack := advice.Next.Command == cycle.Reverse && !acknowledges
+		if beginsWayBack || p.IsOnWayBack() || p.Has(cycle.LeftLocked) {
 			s.Otherwise = a.render(advice, advice.Next, topics)
 		}
 	}
@@ -113,6 +116,7 @@ func (a adviser) ofHealth(advised []string) (Situation, cycle.Urgency) {
 	case Protected:
 		s.Sentence = fmt.Sprintf("If the source failed now, you would lose at most the last %s of writes.",
 			timefmt.Duration(a.Summary.RPO()))
+		s.Otherwise = a.startExcluded()
 	case FailedOver:
 		s.Sentence = "Mirroring has stopped, and the topics are no longer expected to follow the source."
 		if len(a.Report.Cycle.In(cycle.OnTarget)) > 0 {
@@ -176,6 +180,20 @@ func (a adviser) retire() *Step {
 	}
 	return a.step(cycle.NotNeeded,
 		"If the topics no longer need protection, retire them", "retire", "--topics", topics)
+}
+
+// startExcluded returns nil unless only an exclusion of their names keeps topics of the source from being mirrored.
+func (a adviser) startExcluded() *Step {
+	for _, f := range a.Report.Findings {
+		if f.Kind != KindExcluded || f.Fix == "" { // without a fix, a local topic is in the way
+			continue
+		}
+		if topics, named := topicPatterns(f.Topics); named {
+			return a.step(cycle.Mistake,
+				"If the excluded topics need protection, mirror them", "mirror start", "--topics", topics)
+		}
+	}
+	return nil
 }
 
 func (a adviser) duringOutage(f Finding) Situation {

@@ -91,3 +91,32 @@ func TestAdviceLeadsHomeAfterARetirementARepeatedStartAndAPromotion(t *testing.T
 	toA.awaitStatus("To go back to the first source")
 	toA.kagami(0, "failover", "--yes") // despite the retired topic
 }
+
+func TestAdviceAfterANeedlessPromotionAndAfterTheLossOfTheTarget(t *testing.T) {
+	t.Parallel()
+	const topic = "needless"
+	single := settings("broker.session.timeout.ms=9000", "auto.create.topics.enable=false")
+	a := kafka.Start(t, kafka.Options{Properties: single})
+	c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: single})
+	fix := newFixtureFor(t, a, NodeOptions{})
+	fix.createTopic(topic, 1, 1)
+	fix.produceToSource(topic, Records{Count: 100})
+	fix.createMirror("m")
+	toC := fix.addTarget(c, topic)
+	require.NoError(t, fix.node.Kill9())
+	toC.promote(0, "--accept-data-loss")
+	toC.reversed().produceToSource(topic, Records{Count: 7, From: 1000})
+	require.NoError(t, fix.node.Start(fix.ctx))
+	toC.awaitStatus("after-a-needless-promotion")
+
+	toC.kagami(0, "kafka-cluster-mirrors", "--stop", "--mirror", "m", "--topics", topic, "--wait")
+	toC.kagami(0, "mirror", "start", "--force", "--topics", topic)
+	toC.takeNextStep("target add", cycle.Intended)
+	toC.kagami(0, "status", "--wait", "1m")
+	require.GreaterOrEqual(t, int(toC.quarantined(topic, messages.RemovalTargetTail)), 7)
+
+	toC.kagami(0, "failover", "--yes")
+	require.NoError(t, c.Kill(1))
+	toC.takeNextStep("failover", cycle.TargetLost)
+	require.NoError(t, Produce(fix.ctx, toC.bootstrap(), topic, Records{Count: 1}))
+}
