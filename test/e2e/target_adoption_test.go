@@ -90,7 +90,9 @@ func (w *adoption) loseSourceEarly() {
 	require.Contains(t, toA.kagami(1, "failover", "--yes"), "may have been promoted")
 	require.Contains(t, toA.promote(1), "give up the source's later writes")
 	require.Contains(t, toA.promote(0, "--accept-data-loss"), "have their earlier records and group offsets")
+	toA.kagami(0, "kafka-cluster-mirrors", "--stop", "--topics", ".*", "--wait") // it must notice the promotion itself
 	toA.awaitStatus("  kagami reverse --no-target ")
+	require.ErrorContains(t, Produce(toA.ctx, toA.bootstrap(), w.out, Records{Count: 1}), "POLICY_VIOLATION")
 	require.EqualValues(t, onlyOnA, toA.committedOffset(a, w.group, w.in))
 	require.EqualValues(t, onlyOnA, toA.endOffset(a, w.out, 0))
 	require.EqualValues(t, 101, toA.endOffset(a, w.table, 0))
