@@ -45,13 +45,16 @@ func (l commandLine) option(name string) string {
 	return strings.Trim(value, "'")
 }
 
-// unattended returns the line with --yes and --json, if the command has those options.
+// unattended returns the line with --yes and --json, if the command has those options. It also accepts the one risk
+// that every plan has, because an interrupted reversal would otherwise never get beyond its plan.
 func (l commandLine) unattended() string {
 	switch verb := l.verb(); {
 	case verb == "status", strings.HasPrefix(verb, "mirror "):
 		return string(l) + " --json"
 	case verb == "retire":
 		return string(l) + " --yes"
+	case (verb == "reverse" || verb == "target add") && !l.has("--accept-risks"):
+		l += " --accept-risks missing-listeners"
 	}
 	return string(l) + " --yes --json"
 }

@@ -10,6 +10,7 @@ package e2e
 //   - An acknowledged record stays at its offset, unless a failover has announced its loss and no status has called it
 //     protected. It is then in the quarantine, unless an incident has deleted its only copy.
 //   - Records that were rewound, or deleted on purpose, do not come back.
+//   - All readers use read_committed, and none gets a record of a transaction that was aborted or left open.
 //   - No group has committed an offset beyond a record that it has not processed.
 //   - A last failover succeeds, and shows that the standby has A's records.
 
@@ -149,6 +150,11 @@ func (o *operator) requireOutcome() {
 	for _, s := range o.live() {
 		kept := o.requireNoSkippedWork(s, o.home)
 		require.Equal(o.t, kept, o.requireNoSkippedWork(s, o.standby), "the standby must have the records of A")
+		for _, r := range s.uncommitted {
+			require.False(o.t, kept[r], "%s is readable, but was never committed", r)
+			require.False(o.t, s.processed[r], "%s was processed, but never committed", r)
+			require.False(o.t, quarantined[r], "%s is exported from the quarantine, but was never committed", r)
+		}
 		var saved, lost int
 		for _, r := range s.acked {
 			switch {
@@ -179,7 +185,7 @@ func (o *operator) requireNoSkippedWork(s *service, c *site) map[placedRecord]bo
 		return errors.Join(err, offsets.Error())
 	})
 	records := map[placedRecord]bool{}
-	for _, r := range (&fixture{t: o.t, ctx: o.ctx, b: c.Side}).readAll(s.topic, kgo.ReadUncommitted()) {
+	for _, r := range (&fixture{t: o.t, ctx: o.ctx, b: c.Side}).readAll(s.topic, kgo.ReadCommitted()) {
 		record := place(s.topic, r)
 		records[record] = true
 		if committed, _ := offsets.Lookup(s.topic, r.Partition); r.Offset < committed.At {
@@ -197,7 +203,7 @@ func (o *operator) readQuarantine() map[placedRecord]bool {
 			return err
 		}
 		for _, e := range q.Entries {
-			err = errors.Join(err, o.adm.ExportQuarantine(o.ctx, e, client.ReadUncommitted, func(r *kgo.Record) error {
+			err = errors.Join(err, o.adm.ExportQuarantine(o.ctx, e, client.ReadCommitted, func(r *kgo.Record) error {
 				records[place(r.Topic, r)] = true
 				return nil
 			}))

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
+	"kagami/test/kafka/proc"
 	"kagami/test/kafka/proxy"
 	"kagami/test/testkit"
 )
@@ -56,9 +57,10 @@ const (
 
 // opening is what the number of a seed fixes. Everything else is random.
 type opening struct {
-	mode  standbyMode
-	first incident
-	nodes int // of Kagami
+	mode             standbyMode
+	first            incident
+	nodes            int // of Kagami
+	withTransactions bool
 }
 
 // openingOf takes each incident in each of its modes in turn.
@@ -67,11 +69,12 @@ func openingOf(seed int) opening {
 	if seed%7 == 0 {
 		nodes = 3
 	}
+	withTransactions := seed%4 >= 2
 	var all []opening
 	for _, i := range incidents {
-		all = append(all, opening{kafkaStandby, i, nodes})
+		all = append(all, opening{kafkaStandby, i, nodes, withTransactions})
 		if !i.needsTarget {
-			all = append(all, opening{kagamiStandby, i, nodes})
+			all = append(all, opening{kagamiStandby, i, nodes, withTransactions})
 		}
 	}
 	return all[(seed+len(all)-1)%len(all)]
@@ -111,6 +114,7 @@ func runOperatorSeed(t *testing.T, seed int, clusters []*site) {
 		}
 	}
 	o := newOperator(t, start.nodes, random, clusters)
+	o.withTransactions = start.withTransactions
 	o.protect(seed, slices.ContainsFunc(chosen, func(i incident) bool { return i.needsWindow }))
 	for n, i := range chosen {
 		// How often the operator draws a number depends on the timing, which must not change the next incident.
@@ -144,8 +148,15 @@ type site struct {
 
 func startKafkaSite(t *testing.T, name, clusterID string) *site {
 	t.Helper()
+	ports, err := proc.Ports(1)
+	require.NoError(t, err)
 	c := startProxiedTarget(t, 1, clusterID, func(_ int, all map[string]string) {
-		maps.Copy(all, settings("log.cleaner.backoff.ms=15000", "offsets.topic.num.partitions=1"))
+		// The broker sends transaction markers to itself, which must continue while it is cut off.
+		all["listeners"] += ",BROKERS://" + proc.Addr(ports[0])
+		all["listener.security.protocol.map"] += ",BROKERS:PLAINTEXT"
+		maps.Copy(all, settings(
+			"inter.broker.listener.name=BROKERS", "log.cleaner.backoff.ms=15000", "offsets.topic.num.partitions=1",
+		))
 	})
 	s := &site{address: c.links[1][0].Addr(), kafka: c}
 	s.options = []kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -199,14 +210,8 @@ func newOperator(t *testing.T, nodeCount int, random *rand.Rand, clusters []*sit
 
 // protect starts the applications on A, and gives them their standby.
 func (o *operator) protect(seed int, withWindow bool) {
-	for i, name := range []string{"orders", "payments", "visits"} {
-		s := &service{
-			topic: fmt.Sprint(name, seed), partitions: int32(1 + i%2), slow: o.random.IntN(2) == 0,
-			writer: o.home, mayBeUnlocked: map[*site]bool{}, processed: map[placedRecord]bool{},
-		}
-		o.services = append(o.services, s)
-		o.t.Cleanup(func() { s.stop(false) })
-		o.createTopicOf(s)
+	for _, name := range []string{"orders", "payments", "visits"} {
+		o.addService(o.home, fmt.Sprint(name, seed))
 	}
 	o.mustRun("mirror create", "--source", o.home.address)
 	if withWindow {
@@ -231,12 +236,18 @@ func (o *operator) cutOff(c *site) {
 // kill ends a Kafka cluster and its applications, and leaves it with records that nobody has copied. A JVM is expensive
 // to start, so usually the broker only loses all connections, including that to its controller.
 func (o *operator) kill(c *site) {
+	for _, s := range o.services {
+		if s.runsOn == c && s.transactional && o.random.IntN(3) == 0 { // the standby gets this open transaction
+			o.crash(s)
+			o.awaitWrites()
+		}
+	}
 	o.cutOff(c)
 	o.logf("%s dies", c.Name)
 	c.dead = true
 	for _, s := range o.services {
 		if s.runsOn == c {
-			s.stop(false)
+			o.crash(s)
 		}
 	}
 	require.NoError(o.t, c.kafka.setLinks(1, proxy.Reset))

@@ -24,9 +24,10 @@ const servicePace = 500 * time.Millisecond
 // service is a topic, its application, and what the [operator] knows about them. The application is a producer, and a
 // consumer in a group that has the name of the topic.
 type service struct {
-	topic      string
-	partitions int32
-	slow       bool // its consumer stays behind, so that an offset which is too high skips records
+	topic         string
+	partitions    int32
+	slow          bool // its consumer stays behind, so that an offset which is too high skips records
+	transactional bool
 
 	writer        *site           // where the writes belong
 	heading       *site           // where a command is moving them, or nil
@@ -39,8 +40,12 @@ type service struct {
 	safeUntil     time.Time       // a status has called the records before this time protected
 	lossFrom      time.Time       // the move under way may give up the records after this time; zero if none
 
-	end  func(leaveGroup bool) // stops the running application
-	sent int                   // only the producer uses it
+	end   func(leaveGroup bool) // stops the running application
+	stall chan struct{}         // makes the producer leave its transaction open
+
+	// While the producer runs, nothing else uses these.
+	sent        int
+	uncommitted []placedRecord // of the transactions that it has aborted or left open
 
 	mu        sync.Mutex // guards the rest, which the application changes
 	acked     []*serviceRecord
@@ -48,7 +53,8 @@ type service struct {
 	rejection error // the first write that failed
 }
 
-// serviceRecord is an acknowledged record, with the reasons for which it may be missing.
+// serviceRecord is an acknowledged record, with the reasons for which it may be missing. In a transaction, the
+// acknowledgement is that of the commit.
 type serviceRecord struct {
 	record    placedRecord
 	from      *site
@@ -84,12 +90,16 @@ func (o *operator) start(s *service) {
 	o.logf("%s starts on %s", s.topic, s.writer.Name)
 	life, crash := context.WithCancel(o.ctx)
 	cl := o.clientOf(s.writer, kgo.WithContext(life), kgo.ConsumerGroup(s.topic), kgo.ConsumeTopics(s.topic),
-		kgo.DisableAutoCommit(), kgo.SessionTimeout(10*time.Second),
+		kgo.DisableAutoCommit(), kgo.SessionTimeout(10*time.Second), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
 	ctx, cancel := context.WithCancel(life)
 	s.runsOn = s.writer
 	var running sync.WaitGroup
-	running.Go(func() { s.produce(ctx, cl) })
+	if s.transactional {
+		running.Go(func() { o.transact(ctx, life, s) })
+	} else {
+		running.Go(func() { s.produce(ctx, cl) })
+	}
 	running.Go(func() { s.consume(ctx, cl) })
 	s.end = func(leaveGroup bool) {
 		defer crash()
@@ -118,20 +128,44 @@ func (s *service) pause() {
 
 func (s *service) produce(ctx context.Context, cl *kgo.Client) {
 	for ctx.Err() == nil {
-		s.sent++
-		r := &kgo.Record{Topic: s.topic, Partition: int32(s.sent) % s.partitions, Value: fmt.Append(nil, s.sent)}
-		err := cl.ProduceSync(ctx, r).FirstErr()
-		s.mu.Lock()
-		if err == nil {
-			s.acked = append(s.acked, &serviceRecord{record: place(s.topic, r), from: s.runsOn, at: time.Now()})
-		} else if ctx.Err() == nil && s.rejection == nil {
-			s.rejection = fmt.Errorf("%s has rejected the application of %s: %w", s.runsOn.Name, s.topic, err)
+		if record, err := s.send(ctx, cl); err == nil {
+			s.acknowledge(record)
+		} else if ctx.Err() == nil {
+			s.reject(err)
 		}
-		s.mu.Unlock()
-		select {
-		case <-time.After(servicePace):
-		case <-ctx.Done():
-		}
+		paceService(ctx, servicePace)
+	}
+}
+
+// send writes a record to the next partition.
+func (s *service) send(ctx context.Context, cl *kgo.Client) (placedRecord, error) {
+	s.sent++
+	r := &kgo.Record{Topic: s.topic, Partition: int32(s.sent) % s.partitions, Value: fmt.Append(nil, s.sent)}
+	err := cl.ProduceSync(ctx, r).FirstErr()
+	return place(s.topic, r), err
+}
+
+func (s *service) acknowledge(records ...placedRecord) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range records {
+		s.acked = append(s.acked, &serviceRecord{record: r, from: s.runsOn, at: time.Now()})
+	}
+}
+
+func (s *service) reject(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.rejection == nil {
+		s.rejection = fmt.Errorf("%s has rejected the application of %s: %w", s.runsOn.Name, s.topic, err)
+	}
+}
+
+// paceService pauses an application until d has passed or ctx has ended.
+func paceService(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
 	}
 }
 
@@ -148,10 +182,7 @@ func (s *service) consume(ctx context.Context, cl *kgo.Client) {
 		}
 		s.mu.Unlock()
 		_ = cl.CommitRecords(ctx, records...) // a failure only repeats work
-		select {
-		case <-time.After(2 * servicePace):
-		case <-ctx.Done():
-		}
+		paceService(ctx, 2*servicePace)
 	}
 }
 
@@ -182,6 +213,20 @@ func (o *operator) moveApplications() {
 		}
 		o.start(s)
 	}
+}
+
+// addService creates a topic on c, and starts its application.
+func (o *operator) addService(c *site, topic string) *service {
+	n := len(o.services)
+	s := &service{
+		topic: topic, partitions: int32(1 + n%2), slow: o.random.IntN(2) == 0,
+		transactional: o.withTransactions && n != 2, stall: make(chan struct{}),
+		writer: c, mayBeUnlocked: map[*site]bool{}, processed: map[placedRecord]bool{},
+	}
+	o.services = append(o.services, s)
+	o.t.Cleanup(func() { s.stop(false) })
+	o.createTopicOf(s)
+	return s
 }
 
 // createTopicOf creates the topic where the writes belong, and starts its application.

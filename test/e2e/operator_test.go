@@ -26,6 +26,7 @@ type operator struct {
 	clusters              []*site // of Apache Kafka
 	home, kagami, standby *site
 	services              []*service
+	withTransactions      bool       // all applications but one use them
 	stayOn                *site      // set while the applications ignore a failover
 	random                *rand.Rand // for the incidents
 	whims                 *rand.Rand // for interruptions, repetitions and restarts
