@@ -16,18 +16,21 @@ import (
 // incident is a disaster or a mistake. It strikes the mirror's present source, which is C on a part of the way home.
 // When cause returns, all clusters are running.
 type incident struct {
-	name                     string
-	cause                    func(*operator)
-	canStrike                func(*operator) bool
-	needsTarget, needsWindow bool
+	name        string
+	cause       func(*operator)
+	canStrike   func(*operator) bool
+	only        standbyMode // empty for both
+	needsWindow bool
 }
+
+func (i incident) appliesTo(mode standbyMode) bool { return i.only == "" || i.only == mode }
 
 var incidents = []incident{
 	{name: "a false alarm", cause: (*operator).falseAlarm, canStrike: allProtected},
 	{name: "a repeated start", cause: (*operator).repeatStart, canStrike: allProtected},
-	{name: "C dies in a reversal", cause: (*operator).loseNewSource, canStrike: (*operator).isHome, needsTarget: true},
+	{name: "C dies in a reversal", cause: (*operator).loseNewSource, canStrike: (*operator).isHome, only: kafkaStandby},
 	{name: "a deletion by mistake", cause: (*operator).deleteByMistake, canStrike: restProtected},
-	{name: "a new topic on C", cause: (*operator).recreateOnTarget, canStrike: (*operator).isHome, needsTarget: true},
+	{name: "a new topic on C", cause: (*operator).recreateOnTarget, canStrike: (*operator).isHome, only: kafkaStandby},
 	{name: "a retired copy is deleted", cause: (*operator).deleteRetiredCopy, canStrike: allProtected},
 	{name: "a recreation is rewound", cause: (*operator).rewindRecreation, canStrike: restProtected, needsWindow: true},
 	{name: "bad records are rewound", cause: (*operator).rewindBadRecords, canStrike: restProtected, needsWindow: true},
@@ -37,6 +40,9 @@ var incidents = []incident{
 	{name: "a topic is recreated", cause: (*operator).recreateOnSource, canStrike: restProtected},
 	{name: "a partial move", cause: (*operator).moveOneTopic, canStrike: restProtected},
 	{name: "a switchover with restarts", cause: (*operator).switchOverWithRestarts, canStrike: allProtected},
+	{name: "a late topic", cause: (*operator).createDuringReturn, canStrike: (*operator).isHome},
+	{name: "a new topic on B", cause: (*operator).recreateOnKagami, canStrike: (*operator).isHome, only: kagamiStandby},
+	{name: "an aborted return", cause: (*operator).startAfterAbort, canStrike: (*operator).isHome, only: kagamiStandby},
 }
 
 func allProtected(o *operator) bool { return everyService(o.live(), o.isProtected) }
@@ -54,6 +60,15 @@ func (o *operator) nothingMoves() bool {
 func (o *operator) pickOn(c *site) *service {
 	candidates := o.servicesOn(c)
 	return candidates[o.random.IntN(len(candidates))]
+}
+
+// pickVictim returns a service on the source. If all are at home, the others must stay there.
+func (o *operator) pickVictim() *service {
+	victim := o.pickOn(o.source())
+	if o.isHome() {
+		o.bystanders = slices.DeleteFunc(o.live(), func(s *service) bool { return s == victim })
+	}
+	return victim
 }
 
 // leave follows the status until no writes belong on c.
@@ -125,7 +140,7 @@ func (o *operator) repeatStart() {
 	o.awaitWrites()
 }
 
-func (o *operator) deleteByMistake() { o.deleteTopicOf(o.pickOn(o.source()), cycle.Mistake) }
+func (o *operator) deleteByMistake() { o.deleteTopicOf(o.pickVictim(), cycle.Mistake) }
 
 func (o *operator) recreateOnSource() { o.recreate(o.pickOn(o.source()), cycle.Intended) }
 
@@ -144,6 +159,67 @@ func (o *operator) recreateOnTarget() {
 		o.awaitReversal(o.home)
 	}
 	o.createTopicOf(s)
+}
+
+// recreateOnKagami deletes a topic after its failover to Kagami, and creates it again.
+func (o *operator) recreateOnKagami() {
+	o.revive(o.survive())
+	s := o.pickOn(o.kagami)
+	o.recreate(s, cycle.Intended)
+	o.returnAll()
+}
+
+// createDuringReturn starts a new application on Kagami, which the switchover must not leave behind.
+func (o *operator) createDuringReturn() {
+	s := o.pickOn(o.home)
+	if o.standby == o.kagami {
+		o.revive(o.survive())
+	} else {
+		s.pause()
+		o.move("failover", "--topics", s.topic, "--to", "kagami")
+	}
+	o.awaitReadyReturn()
+	switchover := commandLine(o.awaitOffer(cycle.ClientsPaused).Command)
+	late := o.addService(o.kagami, "late-"+s.topic)
+	o.watchUntil("a risk that names the new topic", func() bool {
+		risk, _ := protection.Find(o.status.Findings, protection.KindLateTopics)
+		return risk.Names(late.topic)
+	})
+	require.Positive(o.t, o.run(switchover, commandLimit).code, "the switchover has left a topic behind")
+	o.mustRun("target remove", "--target", o.home.address)
+	o.returnAll()
+}
+
+// returnAll names the topics on Kagami in a reversal, as the runbook says for those that belong to no mirror.
+func (o *operator) returnAll() {
+	var topics []string
+	for _, s := range o.servicesOn(o.kagami) {
+		topics = append(topics, s.topic)
+	}
+	line := o.command("reverse", "--topics", strings.Join(topics, ","))
+	for taken := o.steps; o.steps == taken; {
+		o.take(&protection.Step{Command: string(line)}, commandLimit)
+	}
+}
+
+func (o *operator) awaitReadyReturn() {
+	o.followUntil("a return that has caught up", func() bool { return o.status.Return.Runs() && o.status.Return.Ready })
+}
+
+// startAfterAbort aborts a return, and tries to mirror the source again. That must move nothing even if Kagami has
+// taken no writes, because the source is still locked.
+func (o *operator) startAfterAbort() {
+	o.holdsStarts = o.random.IntN(2) == 0
+	o.revive(o.survive())
+	o.awaitReadyReturn()
+	o.mustRun("target remove", "--target", o.home.address)
+	o.run(o.command("mirror start", "--topics", ".*"), commandLimit)
+	require.Positive(o.t, o.run(o.command("failover", "--undo"), commandLimit).code, "an undo to a locked source")
+	o.holdsStarts = false
+	o.watchUntil("applications on Kagami", func() bool {
+		return everyService(o.live(), func(s *service) bool { return s.runsOn == o.kagami })
+	})
+	o.awaitWrites()
 }
 
 // deleteRetiredCopy retires and deletes the old copy of a recreated topic, instead of taking the advised step.
@@ -177,7 +253,7 @@ func (o *operator) rewindRecreation() { o.rewind(func(s *service) { o.recreate(s
 
 // rewind returns a topic to the time before a mistake.
 func (o *operator) rewind(mistake func(*service)) {
-	s := o.pickOn(o.source())
+	s := o.pickVictim()
 	var args []string
 	o.watchUntil("a restore point", func() bool {
 		args = []string{"--topics", s.topic, "--to", "kagami", "--at", time.Now().UTC().Format(time.RFC3339)}

@@ -7,6 +7,7 @@ package e2e
 //   - The advised commands succeed, and lead to topics that are writable on A and protected by their original standby.
 //   - Writes move only to the destination that a command names, and no running application has a write rejected.
 //   - Apart from a former source that has yet to be reversed, only the cluster to which the writes belong accepts them.
+//   - While one topic is restored to A or rewound, the others keep their standby.
 //   - An acknowledged record stays at its offset, unless a failover has announced its loss and no status has called it
 //     protected. It is then in the quarantine, unless an incident has deleted its only copy.
 //   - Records that were rewound, or deleted on purpose, do not come back.
@@ -88,6 +89,14 @@ func (o *operator) trackWrites(s *service) {
 	if o.isProtected(s) {
 		s.safeUntil = t.MissingAfter
 		s.deletion = ""
+	}
+}
+
+func (o *operator) requireBystandersStay() {
+	for _, s := range o.bystanders {
+		state := o.statusOf(s).State
+		hasStandby := state == cycle.Fed || (state == cycle.Mirrored && o.standby == o.kagami)
+		require.True(o.t, hasStandby, "%s is %s because of another topic", s.topic, state)
 	}
 }
 

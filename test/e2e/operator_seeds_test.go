@@ -72,9 +72,10 @@ func openingOf(seed int) opening {
 	withTransactions := seed%4 >= 2
 	var all []opening
 	for _, i := range incidents {
-		all = append(all, opening{kafkaStandby, i, nodes, withTransactions})
-		if !i.needsTarget {
-			all = append(all, opening{kagamiStandby, i, nodes, withTransactions})
+		for _, mode := range []standbyMode{kafkaStandby, kagamiStandby} {
+			if i.appliesTo(mode) {
+				all = append(all, opening{mode, i, nodes, withTransactions})
+			}
 		}
 	}
 	return all[(seed+len(all)-1)%len(all)]
@@ -108,8 +109,7 @@ func runOperatorSeed(t *testing.T, seed int, clusters []*site) {
 	chosen := []incident{start.first}
 	count := 1 + random.IntN(3)
 	for _, i := range random.Perm(len(incidents)) {
-		applies := start.mode == kafkaStandby || !incidents[i].needsTarget
-		if applies && len(chosen) < count && incidents[i].name != start.first.name {
+		if incidents[i].appliesTo(start.mode) && len(chosen) < count && incidents[i].name != start.first.name {
 			chosen = append(chosen, incidents[i])
 		}
 	}
@@ -123,6 +123,7 @@ func runOperatorSeed(t *testing.T, seed int, clusters []*site) {
 		o.followUntil("the next incident", func() bool { return o.isHome() || (o.steps >= earliest && i.canStrike(o)) })
 		o.logf("INCIDENT: %s", i.name)
 		o.repeatable = nil
+		o.bystanders = nil
 		i.cause(o)
 	}
 	o.followUntil("protected topics on A", o.isHome)

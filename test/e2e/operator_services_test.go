@@ -202,7 +202,7 @@ func (o *operator) awaitWrites() {
 // moveApplications starts each application where its writes belong.
 func (o *operator) moveApplications() {
 	for _, s := range o.live() {
-		mustWait := s.paused || s.writer.dead || o.stayOn != nil
+		mustWait := s.paused || s.writer.dead || o.stayOn != nil || o.holdsStarts
 		if mustWait || s.runsOn == s.writer {
 			continue
 		}

@@ -28,6 +28,8 @@ type operator struct {
 	services              []*service
 	withTransactions      bool       // all applications but one use them
 	stayOn                *site      // set while the applications ignore a failover
+	holdsStarts           bool       // no application starts for now
+	bystanders            []*service // the present incident must not take their standby
 	random                *rand.Rand // for the incidents
 	whims                 *rand.Rand // for interruptions, repetitions and restarts
 	began                 time.Time
@@ -135,6 +137,7 @@ func (o *operator) look() bool {
 		o.requireNoRejection(s)
 		o.trackWrites(s)
 	}
+	o.requireBystandersStay()
 	o.moveApplications()
 	return true
 }
