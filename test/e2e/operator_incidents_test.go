@@ -127,7 +127,8 @@ func (o *operator) falseAlarm() {
 	step := o.awaitOffer(cycle.ClientsMoved)
 	require.NotZero(o.t, o.runWithConsent(commandLine(step.Command)).code, "a reversal has locked out live clients")
 	o.awaitWrites()
-	if movesLate := o.random.IntN(4) == 0; !movesLate {
+	o.movedLate = o.random.IntN(4) == 0
+	if !o.movedLate {
 		o.followUntil("the undo", func() bool { return len(o.servicesOn(source)) == len(o.live()) })
 	}
 	o.stayOn = nil

@@ -28,6 +28,7 @@ type operator struct {
 	services              []*service
 	withTransactions      bool       // all applications but one use them
 	stayOn                *site      // set while the applications ignore a failover
+	movedLate             bool       // they have followed it after all
 	holdsStarts           bool       // no application starts for now
 	bystanders            []*service // the present incident must not take their standby
 	random                *rand.Rand // for the incidents
@@ -46,8 +47,8 @@ type operator struct {
 const (
 	// stepsMax ends a seed whose advice leads in a circle.
 	stepsMax = 40
-	// failingMax is how long advised commands may fail, because the status can be some seconds behind the clusters.
-	failingMax = 30 * time.Second
+	// failingMax is how long advised commands may fail with an [operator.excuse].
+	failingMax = testkit.Timeout
 )
 
 // logf replaces the addresses of the clusters with their names.
@@ -248,8 +249,13 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 	if result := o.runWithConsent(line); result.code != 0 {
 		o.failedAt = cmp.Or(o.failedAt, time.Now())
 		require.NotEqual(o.t, killed, result.code, "the advised command does not end: %s", line)
-		require.Less(o.t, began.Sub(o.failedAt), failingMax, "the advised command fails: %s", line)
+		require.Less(o.t, began.Sub(o.failedAt), failingMax, "the advised command keeps failing: %s", line)
 		o.runFor(3 * time.Second)
+		if excuse := o.excuse(step, result); excuse != "" {
+			o.logf("excused, because %s", excuse)
+		} else {
+			o.t.Errorf("the advised command fails: %s", line)
+		}
 		return
 	}
 	o.failedAt = time.Time{}
@@ -259,6 +265,26 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 	if slices.Contains([]string{"failover", "switchover", "reverse", "retire"}, line.verb()) {
 		o.repeatable = append(o.repeatable, line)
 	}
+}
+
+// excuse returns why an advised command was right to fail, or nothing. The operator has brought about each cause, and
+// each ends by itself.
+func (o *operator) excuse(step *protection.Step, result commandResult) (excuse string) {
+	isStep := func(s *protection.Step) bool { return s.Command == step.Command }
+	if o.inDoubt && o.look() && !slices.ContainsFunc(o.offers(), isStep) {
+		return "an interrupted command has taken effect since the status was read"
+	}
+	for _, refusal := range result.Refusals {
+		switch {
+		case o.withTransactions && strings.Contains(refusal, "have open transactions"):
+			excuse = "a transaction that a disaster has left open has yet to time out"
+		case o.movedLate && strings.Contains(refusal, "have recently written or committed"):
+			excuse = "the applications have only just left the former source"
+		default:
+			return ""
+		}
+	}
+	return excuse
 }
 
 // destinationOf returns the cluster to which a command says that it moves writes, or nil.
