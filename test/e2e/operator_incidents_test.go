@@ -239,12 +239,12 @@ func (o *operator) deleteRetiredCopy() {
 	})
 	deletion := protection.CommandLine("topic delete", "-b", o.bootstrap(), s.topic)
 	require.Zero(o.t, o.run(commandLine(deletion), commandLimit).code)
-	// The retirement has excluded the name. That may be intended, so the command is in a note and not in a step.
+	// The retirement has excluded the name. That may be intended, so the mirror is protected and has only a note.
 	o.watchUntil("a note that says how to mirror the topic", func() bool {
 		note, _ := protection.Find(o.status.Findings, protection.KindExcluded)
 		return note.Names(s.topic) && strings.Contains(note.Text, "kagami mirror start --topics")
 	})
-	o.mustRun("mirror start", "--topics", s.topic)
+	o.take(o.awaitOffer(cycle.Mistake), commandLimit)
 	s.retired = false
 }
 
