@@ -22,6 +22,12 @@ func (l Local) isCopyByOther(local *metadata.Topic, t fetch.SourceTopic) bool {
 	return l.sharesSource(local.Mirror) && local.IsCopyOf(t.ID)
 }
 
+// isCopyByReturn reports whether the mirror's return has created t from local, and is running or has finished.
+func (l Local) isCopyByReturn(local *metadata.Topic, t fetch.SourceTopic) bool {
+	back := l.Image.Return(l.Mirror)
+	return (back.Runs() || back.HasReturned(local)) && back.Topic(local).TargetID == t.ID
+}
+
 // takenNames describes the selected topics of a listing whose names are in use here, with one finding for
 // each owner and reason.
 func (l Local) takenNames(listing *Listing, topics []string) (found []protection.Finding) {
@@ -43,6 +49,10 @@ func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
 	f := protection.Finding{Kind: protection.KindConflict, Risk: true}
 	var format string // takes the name of the other mirror
 	switch {
+	case l.isCopyByReturn(local, t):
+		f.Text = "a return has created it on the source, and it is not mirrored from there " +
+			"until kagami reverse has run after the switchover"
+		return f
 	case local.Mirror == "" || local.Mirror == l.Mirror:
 		f.Text = "not mirrored, because a local topic has the same name; if applications use the local topic, exclude it, and if it is a stale copy, start it by name"
 		return f
