@@ -139,6 +139,10 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 			Report{Cycle: beside(cycle.OnKagami, cycle.LeftLocked), Findings: other},
 			`\| check \| reverse --topics x$`,
 		},
+		"topic created during a return": {
+			Report{Cycle: only(cycle.ReturnReady, 0), Findings: risk(KindLateTopics, "z")},
+			`\| check \| waive late-topics`,
+		},
 		"failed return": {
 			Report{Cycle: only(cycle.Returning, 0), Return: &Return{Failed: true, Problem: "why"}},
 			`has failed.*why.*\| target remove`,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -81,6 +82,10 @@ func (v View) Situation(conn Connection) Situation {
 	}
 	advice, topics := cycle.Advise(v.Report.Cycle)
 	s, comesFirst := a.ofHealth(topics)
+	late, _ := Find(v.Report.Findings, KindLateTopics)
+	if late.Risk && slices.Equal(advice.From, []cycle.State{cycle.ReturnReady}) { // the switchover would refuse
+		return a.atRisk(s, &late)
+	}
 	if advice.Urgency >= comesFirst {
 		return a.follow(s, advice, topics)
 	}
