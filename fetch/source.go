@@ -28,6 +28,8 @@ type SourceConfig struct {
 	Mirror string
 	Node   messages.NodeID // this node's id, used in the client id
 	Role   string          // if not empty, distinguishes the client id from those of the mirror's other clients
+	// ClientID, if not empty, takes the place of Mirror, Node and Role.
+	ClientID string
 	// RequestTimeout is replica.socket.timeout.ms; default 30 s. It bounds the wait for
 	// the next byte from a broker.
 	RequestTimeout time.Duration
@@ -65,10 +67,14 @@ func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
 	if cfg.Role != "" {
 		prefix += "-" + cfg.Role
 	}
+	if cfg.ClientID == "" {
+		cfg.ClientID = prefix + "-mirror-" + cfg.Mirror
+		cfg.Log = cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror))
+	}
 	received := &network.Progress{}
 	client, err := newClient(ctx, clientOptions{
-		config: cfg.Source, clientID: prefix + "-mirror-" + cfg.Mirror, seeds: cfg.Source.Bootstrap,
-		timeout: cfg.RequestTimeout, retries: sourceRetries, received: received, log: cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror)),
+		config: cfg.Source, clientID: cfg.ClientID, seeds: cfg.Source.Bootstrap,
+		timeout: cfg.RequestTimeout, retries: sourceRetries, received: received, log: cfg.Log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Source, err)

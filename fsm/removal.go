@@ -41,7 +41,7 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		truncate = RemoveLog
 	}
 	switch reason {
-	case messages.RemovalFailback, messages.RemovalStopMarkers, messages.RemovalHandback, messages.RemovalReversal:
+	case messages.RemovalFailback, messages.RemovalStopMarkers, messages.RemovalReturn, messages.RemovalReversal:
 		return truncate, ""
 	case messages.RemovalSourceGap:
 		return RemoveRecords, ""

@@ -30,7 +30,7 @@ type QuarantineEntry struct {
 
 // BecomesRedundant reports whether records are removed for this reason only to be mirrored again, from a source that is
 // known to have got all of them. It is false for an unknown reason.
-func (r RemovalReason) BecomesRedundant() bool { return r == RemovalReversal || r == RemovalHandback }
+func (r RemovalReason) BecomesRedundant() bool { return r == RemovalReversal || r == RemovalReturn }
 
 // QuarantineStats counts the data that one node has quarantined for one [RemovalReason].
 type QuarantineStats struct {

@@ -34,9 +34,9 @@ const (
 	// RemovalRecopy removes the whole log so that it is copied again. It applies when the log must
 	// be truncated to an offset inside a range that has already been compacted.
 	RemovalRecopy RemovalReason = "recopy"
-	// RemovalHandback removes the records that a finished return has copied to the source. They are
+	// RemovalReturn removes the records that a finished return has copied to the source. They are
 	// mirrored again, with the leader epoch and producer IDs that they have there.
-	RemovalHandback RemovalReason = "handback"
+	RemovalReturn RemovalReason = "handback"
 	// RemovalReversal removes a log whose records the target has, once that has become the source. They are mirrored again, with
 	// the leader epochs and producer IDs that they have there.
 	RemovalReversal RemovalReason = "reversal"

@@ -26,9 +26,9 @@ type AdoptedTopic struct {
 	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does not
 	// tell, because it may follow that of a new source only after the adoption.
 	KeepBelow StartOffsets `json:"keepBelow,omitempty"`
-	// HandedBack means that a return adopts it. FedEpochs then has the last leader epoch of each partition's mirrored
+	// ByReturn means that a return adopts it. FedEpochs then has the last leader epoch of each partition's mirrored
 	// records.
-	HandedBack bool `json:"handedBack,omitempty"`
+	ByReturn bool `json:"handedBack,omitempty"`
 	// Decided has this cluster's configs that it gets when a return releases it. It keeps its other ones.
 	Decided map[string]string `json:"decided,omitempty"`
 	// Interim has those of them that it needs to store the copy, and gets with the lock. Replaced has its own values.

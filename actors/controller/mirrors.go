@@ -175,7 +175,7 @@ func (p *plan) storeStart(id messages.TopicID, requested messages.MirrorTopic, c
 		start = t.Start
 		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
 	}
-	start.Forced, start.AfterHandback = c.Force, false
+	start.Forced, start.AfterReturn = c.Force, false
 	if start.Reversal != nil {
 		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
 	}

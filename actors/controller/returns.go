@@ -129,7 +129,7 @@ func (p *plan) mirrorReturned(c messages.MirrorReturned) error {
 		}
 		start := withLastEpochs(t.Start, c.LastEpochs[name])
 		start.Principal = c.Principal
-		start.Forced, start.AfterHandback = true, true
+		start.Forced, start.AfterReturn = true, true
 		start.Reversal = nil
 		start.SourceID = new(returned.Topic(t).TargetID)
 		start.OffsetsPending = p.img.Offset()

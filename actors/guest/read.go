@@ -118,7 +118,7 @@ func (s *Service) Read(ctx context.Context, req ReadRequest) (_ []byte, release 
 		if node == s.Node || node == messages.NoNode || !s.IsLive(node) {
 			continue
 		}
-		batches, err = s.Peers.Request(ctx, node, peer.Handback, payload, nil)
+		batches, err = s.Peers.Request(ctx, node, peer.GuestRead, payload, nil)
 		if err == nil {
 			return batches, func() {}, nil
 		}

@@ -103,7 +103,7 @@ func New(c Config) (*Service, error) {
 	stop, err := s.Bus.Handle(groupsCall.Route(WhenApplied(s, s.localGroups)), saveTailCall.Route(s.saveTail), findAbortedCall.Route(s.findAborted))
 	if err == nil && s.Peers != nil {
 		s.closers = append(s.closers, stop)
-		stop, err = s.Peers.Serve(peer.Handback, s.serveRead)
+		stop, err = s.Peers.Serve(peer.GuestRead, s.serveRead)
 	}
 	if err != nil {
 		s.Close()

@@ -139,7 +139,7 @@ func TestAcceptedSourceClusterIsComparedBeforeMirroringContinues(t *testing.T) {
 	}
 }
 
-func TestTopicsHandedBackToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.T) {
+func TestTopicsReturnedToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src, tp, newID := stubSource(t, 2, 1), actortest.TP("t", 0), messages.TopicID{9}
 		n := startNode(t, t.TempDir())

@@ -27,7 +27,7 @@ const unfinishedCopyDetail = "the unfinished copy"
 // isCopiedAgain reports whether the records of a removal are expected back from the source.
 func isCopiedAgain(reason messages.RemovalReason) bool {
 	return slices.Contains([]messages.RemovalReason{
-		messages.RemovalReversal, messages.RemovalHandback, messages.RemovalRecopy, messages.RemovalMissedCompaction,
+		messages.RemovalReversal, messages.RemovalReturn, messages.RemovalRecopy, messages.RemovalMissedCompaction,
 	}, reason)
 }
 
@@ -64,7 +64,7 @@ func (w worker) replacementAtStart() messages.Replacement {
 	case start.ByReversal():
 		r = w.replacementOf(0, math.MaxInt64)
 		r.Reversed = true
-	case start.AfterHandback:
+	case start.AfterReturn:
 		var from int64
 		if h := w.manager.image.Load().Return(w.mirror); h != nil {
 			from = h.Partitions[w.tp].CopyFrom

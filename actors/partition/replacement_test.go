@@ -121,7 +121,7 @@ func TestStopRestoresALogThatBecomesRedundant(t *testing.T) {
 		"compacted":             {reason: reversal, compacted: true, copied: ".B", want: "abcd"},
 		"compacted and longer":  {reason: reversal, compacted: true, copied: ".B...X", want: "abcd.X"},
 		"dropped":               {reason: reversal, dropped: true, copied: "A", want: "A", incomplete: true, jumps: true},
-		"handback":              {reason: messages.RemovalHandback, from: 1, copied: ".B", want: "abcd"},
+		"return":                {reason: messages.RemovalReturn, from: 1, copied: ".B", want: "abcd"},
 		"missed compaction":     {reason: messages.RemovalMissedCompaction, compacted: true, copied: "..C.X", want: "abcdX"},
 		"recopy": {
 			reason: messages.RemovalFailback, from: 3, compacted: true, copied: "A", want: "abc", incomplete: true, jumps: true,

@@ -48,9 +48,9 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	facts.Reached = mirrors.ReachedEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	facts.Rewound = mirrors.IsRewound(w.mirror, image.ClusterID(), t.Name)
-	if h := image.Return(w.mirror); h != nil && t.Start.AfterHandback {
+	if h := image.Return(w.mirror); h != nil && t.Start.AfterReturn {
 		if p, ok := h.Partitions[w.tp]; ok && h.Step() == messages.ReturnReleasing {
-			facts.HandedBackFrom = &p.CopyFrom
+			facts.ReturnedFrom = &p.CopyFrom
 		}
 	}
 	plan, err := w.planTruncation(ctx, facts)

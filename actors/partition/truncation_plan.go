@@ -27,9 +27,9 @@ type StartFacts struct {
 	// Unknown is set if it could not be checked whether the source is itself mirroring the topic (a
 	// mirror loop), and gives the reason. Only partitions with an empty log may then start.
 	Unknown string
-	// HandedBackFrom is set if a return has just copied the partition to the source, starting at
+	// ReturnedFrom is set if a return has just copied the partition to the source, starting at
 	// this offset. The source has those records with another leader epoch and other producer IDs.
-	HandedBackFrom *int64 `json:",omitempty"`
+	ReturnedFrom *int64 `json:"HandedBackFrom,omitempty"`
 	// Rewound means that the source has rewound its copy, and so may have records that this log has deleted.
 	Rewound bool `json:",omitempty"`
 	// KeepBelow is where the logs begin to be comparable, if a start position has left records out of either.
@@ -70,8 +70,8 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if failback && lastMirrorEpoch != messages.NoEpoch {
 		limit = epochEndOffset(log, lastMirrorEpoch)
 	}
-	if facts.HandedBackFrom != nil {
-		limit = min(limit, *facts.HandedBackFrom)
+	if facts.ReturnedFrom != nil {
+		limit = min(limit, *facts.ReturnedFrom)
 	}
 	if w.mayPrecedeReversal() {
 		limit = log.LogStart()
@@ -105,8 +105,8 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	switch {
 	case plan.onlyStopMarkers:
 		plan.why = messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "no data record is removed"}
-	case facts.HandedBackFrom != nil:
-		plan.why = messages.Removal{Reason: messages.RemovalHandback, Detail: "the records were handed back to the source and are mirrored from there"}
+	case facts.ReturnedFrom != nil:
+		plan.why = messages.Removal{Reason: messages.RemovalReturn, Detail: "the records were returned to the source and are mirrored from there"}
 	case failback:
 		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lastMirrorEpoch, lacks)}
 	case own == messages.NoEpoch:

@@ -87,7 +87,7 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 			local.Moves = stored.Moves(t)
 			if j.policy != nil {
 				local.PlannedTopic, local.MinISR = j.run.node.PlanTopic(t, stored.ReplicationFactor, j.policy.Defaults)
-				if adopted := stored.Adoption(t.Name, stored.Topic(t).TargetID); adopted != nil && adopted.HandedBack {
+				if adopted := stored.Adoption(t.Name, stored.Topic(t).TargetID); adopted != nil && adopted.ByReturn {
 					keepOwnConfigs(&local, *adopted, *j.policy)
 				}
 			}

@@ -29,7 +29,7 @@ type returnPlan struct {
 	// removed is the mirror's previous return if that was removed before its release, and otherwise empty.
 	removed    *metadata.Target
 	configs    map[string]fetch.TopicConfigs // on the target
-	epochs     map[string]messages.Epochs    // see [messages.AdoptedTopic].HandedBack
+	epochs     map[string]messages.Epochs    // see [messages.AdoptedTopic].ByReturn
 	copiedEnds map[string][]messages.CopiedEnd
 	candidates []*candidate
 	partitions partitionMap

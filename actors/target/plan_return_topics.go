@@ -93,7 +93,7 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 	r, s, adopted := p.returning, c.surveyed, &c.adopted
 	r.candidates = append(r.candidates, c)
 	p.partial[t.Name] = true
-	adopted.HandedBack = true
+	adopted.ByReturn = true
 	adopted.Kept = nil
 	adopted.Rewound = t.IsRewound()
 	adopted.Compacted = adopted.Compacted || guest.IsCompacted(c.Configs[config.CleanupPolicy])

@@ -152,7 +152,7 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 		if before == nil {
 			e.Detail = fmt.Sprintf("%s, id %s, partitions: %d", topicCreated, now.ID, len(now.Partitions))
 		}
-		if kind == KindStart && now.Start.AfterHandback {
+		if kind == KindStart && now.Start.AfterReturn {
 			e.Detail = "after a return"
 		} else if kind == KindStart && now.Start.ByReversal() {
 			e.Detail = "after a reversal"

@@ -239,7 +239,7 @@ func TestDiagramOfEachSituation(t *testing.T) {
 			"A[Not responding!] <Interrupted!/ B[Primary, Writes]"},
 		{"return drains", are{stopped("xy"), returning("A", messages.TargetFeeding), movesBack(messages.TargetFed)},
 			"A[Taking over?, Writes wait?] <Handing over?= B[Read-only copy]"},
-		{"handed back", are{returning("A", messages.TargetFinished)}, mirroring + standby},
+		{"after a return", are{returning("A", messages.TargetFinished)}, mirroring + standby},
 		{"return to another cluster", are{down, stopped("xy"), returning("D", messages.TargetFeeding)},
 			lost + "B[Primary, Writes] =Returning, caught up> D[Receives a copy]"},
 		{"handed to another cluster", are{down, stopped("xy"), returning("D", messages.TargetFinished), movesBack(messages.TargetReleased)},

@@ -36,7 +36,7 @@ func TestEntryGetsAsManyCopiesAsItsPartitionHasReplicas(t *testing.T) {
 		"a moved replica":    {messages.RemovalTargetTail, "cc-c", []string{waits}},
 		"moved and replaced": {messages.RemovalTargetTail, "c--c", []string{waits, "node 2 lacks"}},
 		"evictable":          {messages.RemovalReversal, "c---", []string{waits + ", or earlier"}},
-		"redundant":          {messages.RemovalHandback, "r--c", nil},
+		"redundant":          {messages.RemovalReturn, "r--c", nil},
 	} {
 		inventories := map[messages.NodeID]quarantine.Inventory{}
 		for i, state := range row.nodes {

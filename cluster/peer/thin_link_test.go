@@ -17,7 +17,7 @@ import (
 func TestRequestTimesOutOnlyIfItsResponseStopsArriving(t *testing.T) {
 	bus := newCluster(t)(1, nil).bus // only its size limit is used
 	const responseBytes, transferTime = 1_000_000, 80 * time.Second
-	for _, service := range []Service{Copy, Snapshot, Handback} {
+	for _, service := range []Service{Copy, Snapshot, GuestRead} {
 		synctest.Test(t, func(t *testing.T) {
 			// The transport sends requests to itself, over one connection in memory.
 			tr := &Transport{bus: bus, clock: clock.Wall{}, requests: 1, links: map[messages.NodeID]*link{}}

@@ -37,20 +37,20 @@ const (
 	Copy
 	// Snapshot reads a part of a metadata snapshot.
 	Snapshot
-	// Handback reads a part of a log for a handback.
-	Handback
+	// GuestRead reads a part of a log for a guest. Its name on the bus is "handback".
+	GuestRead
 
 	servicesEnd
 )
 
 // String returns the name of the service.
 func (s Service) String() string {
-	return [servicesEnd]string{Stage: "stage", Copy: "copy", Snapshot: "snapshot", Handback: "handback"}[s]
+	return [servicesEnd]string{Stage: "stage", Copy: "copy", Snapshot: "snapshot", GuestRead: "handback"}[s]
 }
 
 // timeout returns how long a request may go without progress. That includes the time that its handler takes.
 func (s Service) timeout() time.Duration {
-	return [servicesEnd]time.Duration{Stage: requestTimeout, Copy: 10 * time.Second, Snapshot: requestTimeout, Handback: 5 * time.Second}[s]
+	return [servicesEnd]time.Duration{Stage: requestTimeout, Copy: 10 * time.Second, Snapshot: requestTimeout, GuestRead: 5 * time.Second}[s]
 }
 
 // Handler serves one request. It owns header and body, and may return body to the buffer pool.

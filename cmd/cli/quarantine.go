@@ -209,7 +209,7 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 	selected := []client.QuarantineEntry{}
 	for _, e := range all {
 		switch {
-		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalHandback, messages.RemovalReversal, messages.RemovalTargetRecopy}, e.Reason):
+		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalReturn, messages.RemovalReversal, messages.RemovalTargetRecopy}, e.Reason):
 			why := "normally repeats records of the log or of other entries"
 			if e.Reason.BecomesRedundant() && !e.Redundant {
 				why = "may be the only copy, because the log has not been copied again"

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	clientID       = "kagami-handback"
+	clientID       = "kagami-guest"
 	requestTimeout = 30 * time.Second
 )
 
@@ -56,7 +56,7 @@ func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger)
 	cfg = cfg.Responding(ctx)
 	cfg.Gate = &fetch.Gate{}
 	cfg.SkipUntrusted = true // the guest is among the brokers, and may have a certificate from another CA
-	source, err := fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
+	source, err := fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg, ClientID: clientID, Log: log})
 	if err != nil {
 		return nil, err
 	}

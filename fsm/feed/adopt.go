@@ -88,7 +88,7 @@ func (a *Adoption) CopiedFrom() int64 {
 func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica, log Log, now time.Time) *Adoption {
 	stored := messages.TargetPartition{Topic: host.Topic, Partition: host.Partition, ProducerMask: messages.ProducerMask(t.SourceID, host.TopicID)}
 	a := &Adoption{Comparison: newComparison(t.Configs, stored, log, now), Host: host, FedEpoch: adopted.FedEpochs.At(host.Partition), leftOutBelow: messages.NoOffset, rewound: adopted.Rewound}
-	a.compacted, a.knowsFedEpoch = a.compacted || adopted.Compacted, a.FedEpoch != messages.NoEpoch || adopted.HandedBack
+	a.compacted, a.knowsFedEpoch = a.compacted || adopted.Compacted, a.FedEpoch != messages.NoEpoch || adopted.ByReturn
 	a.KeepBelow = adopted.KeepBelow.At(host.Partition)
 	if adopted.HandedOver && !adopted.SourceLacks {
 		a.leftOutBelow = t.StartOffsets.At(host.Partition)

@@ -246,7 +246,7 @@ func TestTargetThatHasGoneBackInTimeIsNoticed(t *testing.T) {
 
 func TestReturnKeepsNoCopyOfRecordsThatWereNotMirrored(t *testing.T) {
 	p := pairOf("abc", "abc", false)
-	a := NewAdoption(LocalTopic{}, messages.AdoptedTopic{HandedBack: true}, kraft.Replica{}, p.Log, began)
+	a := NewAdoption(LocalTopic{}, messages.AdoptedTopic{ByReturn: true}, kraft.Replica{}, p.Log, began)
 	require.NoError(t, a.With(p.local, p.host, nil))
 	require.Zero(t, a.Summary().CopyFrom)
 }

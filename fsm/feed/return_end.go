@@ -15,7 +15,7 @@ import (
 )
 
 // keepsOwnConfigs reports whether a return changes only the lock of a topic, and what the operator has decided.
-func (t topic) keepsOwnConfigs() bool { return t.adopted != nil && t.adopted.HandedBack }
+func (t topic) keepsOwnConfigs() bool { return t.adopted != nil && t.adopted.ByReturn }
 
 // ownConfigs returns the values that the lock of an adopted topic has replaced.
 func (t topic) ownConfigs() map[string]string {

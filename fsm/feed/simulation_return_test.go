@@ -31,7 +31,7 @@ func returningTo(t *testing.T, seed uint64) *simulation {
 	clear(s.copiedAt)
 	s.stored.Return = &messages.Return{}
 	for i := range s.stored.Adopted {
-		s.stored.Adopted[i].HandedOver, s.stored.Adopted[i].HandedBack = false, true
+		s.stored.Adopted[i].HandedOver, s.stored.Adopted[i].ByReturn = false, true
 	}
 	s.addTopic(created.Topic, 1)
 	s.append(created)

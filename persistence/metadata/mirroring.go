@@ -18,9 +18,9 @@ import (
 type TopicStart struct {
 	// Principal requested the latest start, and is named with any records that the start truncates. It is
 	// empty if that start created the topic.
-	Principal     string
-	Forced        bool // the latest start may truncate records that the source does not have
-	AfterHandback bool // the latest start followed a return
+	Principal   string
+	Forced      bool // the latest start may truncate records that the source does not have
+	AfterReturn bool // the latest start followed a return
 	// OffsetsPending is set from the start of an existing topic until its group offsets have been copied,
 	// and is otherwise 0. Its value is different for each start.
 	OffsetsPending int64
@@ -48,7 +48,7 @@ func (s TopicStart) IsZero() bool { return reflect.ValueOf(s).IsZero() }
 // TopicStartRecord returns the record that replaces a topic's [Topic.Start].
 func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartRecord {
 	r := &wire.TopicStartRecord{
-		TopicID: topic, Principal: s.Principal, Forced: s.Forced, AfterHandback: s.AfterHandback,
+		TopicID: topic, Principal: s.Principal, Forced: s.Forced, AfterHandback: s.AfterReturn,
 		OffsetsPending: s.OffsetsPending, LastEpochs: s.LastEpochs, StartOffsets: s.Offsets,
 	}
 	if s.SourceID != nil {
@@ -69,7 +69,7 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 		return fmt.Errorf("topic start: %w", err)
 	}
 	t.Start = TopicStart{
-		Principal: r.Principal, Forced: r.Forced, AfterHandback: r.AfterHandback,
+		Principal: r.Principal, Forced: r.Forced, AfterReturn: r.AfterHandback,
 		OffsetsPending: r.OffsetsPending, LastEpochs: nilIfEmpty(r.LastEpochs), Offsets: nilIfEmpty(r.StartOffsets),
 	}
 	if r.HasSourceTopicID {

@@ -37,7 +37,7 @@ func TestSnapshotKeepsATopicsStart(t *testing.T) {
 		{},
 		{SourceID: &messages.TopicID{}},
 		{Principal: "User:a", Forced: true, OffsetsPending: 9, LastEpochs: messages.Epochs{-1, 3}},
-		{AfterHandback: true, SourceID: &messages.TopicID{8}, Offsets: messages.StartOffsets{0, 70}},
+		{AfterReturn: true, SourceID: &messages.TopicID{8}, Offsets: messages.StartOffsets{0, 70}},
 	} {
 		image := restoreFromSnapshot(t, func(id messages.TopicID) []Record { return []Record{TopicStartRecord(id, start)} })
 		require.Equal(t, start, image.Topic("t").Start)

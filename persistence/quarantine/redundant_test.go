@@ -21,7 +21,7 @@ func TestEntryIsRedundantOnlyOnceItsLogHasBeenCopiedAgain(t *testing.T) {
 		"copied, and then stopped": {messages.RemovalReversal, []LogState{copying, copied, stopped}, true},
 		"stopped during the copy":  {messages.RemovalReversal, []LogState{copying, stopping, stopped, copied}, false},
 		"not caught up":            {messages.RemovalReversal, []LogState{{1, 9, messages.ModeMirroring, false}}, false},
-		"handed back":              {messages.RemovalHandback, []LogState{copied}, true},
+		"returned":                 {messages.RemovalReturn, []LogState{copied}, true},
 		"a tail":                   {messages.RemovalTargetTail, []LogState{copied}, false},
 		"an unknown reason":        {"new", []LogState{copied}, false},
 	} {

@@ -186,7 +186,7 @@ func (m *metered) counterOf(request []byte) *atomic.Int64 {
 	switch limit := fetch.Topics[0].Partitions[0].PartitionMaxBytes; {
 	case limit == 1:
 		return &m.probes
-	case limit == feed.VerifyBytes && clientID != nil && *clientID == "kagami-handback": // the guest's client, and not a follower or the mirror
+	case limit == feed.VerifyBytes && clientID != nil && *clientID == "kagami-guest": // the guest's client, and not a follower or the mirror
 		return &m.readBack
 	}
 	return &m.others

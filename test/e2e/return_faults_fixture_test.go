@@ -90,7 +90,7 @@ func (fix *fixture) checkStored(topic string, load *Load) error {
 	return nil
 }
 
-// faultyReturn is a Kagami cluster that is ready to hand back two topics. One has an unmirrored
+// faultyReturn is a Kagami cluster that is ready to return two topics. One has an unmirrored
 // tail on the target, and the other exists only on Kagami.
 type faultyReturn struct {
 	*fixture

@@ -50,7 +50,7 @@ func TestReturnCopiesTheOffsetJump(t *testing.T) {
 	require.Len(t, logs[messages.TopicPartition{Topic: topic}].records[1], copied+written)
 	require.NoError(t, fix.a.checkNoOpenTransaction(fix.ctx, topic))
 
-	// B mirrors the handed-back records again.
+	// B mirrors the returned records again.
 	fix.awaitState("m", "MIRRORING", topic)
 	require.NoError(t, AwaitConverged(fix.ctx, fix.a, fix.b, topic))
 	for _, side := range []*Side{fix.a, fix.b} {

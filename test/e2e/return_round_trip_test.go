@@ -294,7 +294,7 @@ func (w *roundTrip) checkQuarantine() {
 			byReason[e.Reason] = e
 		}
 	}
-	require.Contains(t, byReason, messages.RemovalHandback)
+	require.Contains(t, byReason, messages.RemovalReturn)
 	tail := byReason[messages.RemovalTargetTail]
 	require.Len(t, tail.Nodes, w.nodeCount())
 	restored := w.mirror + "-restored"

@@ -62,7 +62,7 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 	// A topic with an error either does not exist here, or this user may not start it.
 	for _, r := range resp.Resources {
 		fenced := slices.ContainsFunc(r.Configs, func(c kmsg.DescribeConfigsResponseResourceConfig) bool { return c.Value != nil && *c.Value != "" })
-		if topic := listed[r.ResourceName]; topic.Retired && !topic.InHandback && topic.MovedTo == "" && !fenced {
+		if topic := listed[r.ResourceName]; topic.Retired && !topic.Fed && topic.MovedTo == "" && !fenced {
 			found[r.ResourceName] = true
 		}
 	}

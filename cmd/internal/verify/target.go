@@ -29,7 +29,7 @@ func followToTarget(ctx context.Context, c *client.Client, o Options, topics []c
 		}
 	}
 	listed, err := c.ListMirrorTopics(ctx, copying)
-	if err != nil || !slices.ContainsFunc(copying, func(name string) bool { return listed[name].InHandback }) {
+	if err != nil || !slices.ContainsFunc(copying, func(name string) bool { return listed[name].Fed }) {
 		return err
 	}
 	wall, here := clock.Wall{}, slices.Clone(rows)
