@@ -42,7 +42,7 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	invariant.Reached("target.saveTails.after")
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
-	theirs, err := readTargetGroups(ctx, r.conn.Cluster)
+	theirs, err := readTargetGroups(ctx, r.conn.Cluster, false)
 	if err != nil {
 		return fmt.Errorf("read the target's groups: %w", err)
 	}
@@ -101,7 +101,7 @@ func (s *Service) describeSyncs(_ context.Context, mirror string) (feed.Syncs, e
 
 func (r *run) compareGroups(ctx context.Context, a *feed.CompareGroups) (err error) {
 	// In this order, an offset that the feed has copied is never mistaken for one of the target's own.
-	if a.Theirs, err = readTargetGroups(ctx, r.conn.Cluster); err != nil {
+	if a.Theirs, err = readTargetGroups(ctx, r.conn.Cluster, false); err != nil {
 		return err
 	}
 	a.Local, err = r.node.ReadGroups(ctx, a.Topics)
@@ -109,13 +109,14 @@ func (r *run) compareGroups(ctx context.Context, a *feed.CompareGroups) (err err
 }
 
 // readTargetGroups returns the target's groups with all their offsets. It fails while a coordinator does not respond,
-// because its groups would keep offsets whose results an adoption truncates.
-func readTargetGroups(ctx context.Context, cluster *kraft.Cluster) (found []kraft.Group, _ error) {
+// because its groups would keep offsets whose results an adoption truncates. For needsAll, see
+// [kraft.Cluster.ReadOffsets].
+func readTargetGroups(ctx context.Context, cluster *kraft.Cluster, needsAll bool) (found []kraft.Group, _ error) {
 	listed, err := cluster.Groups(ctx)
 	for _, g := range listed {
 		found = append(found, kraft.Group{Name: g.Name, Share: g.Type == groups.TypeShare, Active: hasMembers(g)})
 	}
-	offsets, readErr := cluster.ReadOffsets(ctx, found)
+	offsets, readErr := cluster.ReadOffsets(ctx, found, needsAll)
 	for i, g := range found {
 		found[i].Offsets = offsets[g.Name]
 	}

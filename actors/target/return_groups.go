@@ -14,53 +14,10 @@ import (
 	"kagami/fsm/feed"
 	"kagami/fsm/plan"
 	"kagami/messages"
-	"kagami/messages/groups"
 	"kagami/persistence/metadata"
 )
 
 type partitionMap = map[messages.TopicPartition]messages.TargetPartition
-
-// targetGroups returns all groups of the target by name, with their offsets in the given partitions. Unlike
-// readTargetGroups, it fails if any group cannot be read, because a return copies the offsets only once.
-func targetGroups(ctx context.Context, cluster *kraft.Cluster, partitions partitionMap) (map[string]kraft.Group, error) {
-	listed, err := cluster.Groups(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("list the target's groups: %w", err)
-	}
-	out := map[string]kraft.Group{}
-	names := map[bool][]string{}
-	for _, g := range listed {
-		share := g.Type == groups.TypeShare
-		out[g.Name] = kraft.Group{Name: g.Name, Share: share, Active: hasMembers(g)}
-		names[share] = append(names[share], g.Name)
-	}
-	add := func(group string, tp messages.TopicPartition, o fetch.CommittedOffset) {
-		if _, selected := partitions[tp]; selected && o.Offset >= 0 {
-			g := out[group]
-			g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: o.Offset, Metadata: o.Metadata})
-			out[group] = g
-		}
-	}
-	for group, found := range cluster.GroupsOffsets(ctx, names[false]) {
-		err = cmp.Or(err, found.Err)
-		for tp, o := range found.Offsets {
-			add(group, tp, o)
-		}
-	}
-	for group, found := range cluster.ShareGroupsOffsets(ctx, names[true]) {
-		err = cmp.Or(err, found.Err)
-		for tp, start := range found.Starts {
-			add(group, tp, fetch.CommittedOffset{Offset: start})
-		}
-	}
-	if fetch.IsDenied(err) {
-		err = fmt.Errorf("%w: grant DESCRIBE on all groups", err)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the target's group offsets: %w", err)
-	}
-	return out, nil
-}
 
 // readReturnGroups reads the groups that use the partitions of the return t from both clusters.
 func readReturnGroups(
@@ -73,8 +30,20 @@ func readReturnGroups(
 	for _, local := range topics {
 		b.Rewound[local.Name] = local.IsRewound()
 	}
-	if b.Theirs, err = targetGroups(ctx, cluster, t.Partitions); err != nil {
-		return b, err
+	theirs, err := readTargetGroups(ctx, cluster, true) // a return copies the offsets only once
+	if fetch.IsDenied(err) {
+		err = fmt.Errorf("%w: grant DESCRIBE on all groups", err)
+	}
+	if err != nil {
+		return b, fmt.Errorf("read the target's group offsets: %w", err)
+	}
+	b.Theirs = map[string]kraft.Group{}
+	for _, g := range theirs {
+		g.Offsets = slices.DeleteFunc(g.Offsets, func(o kraft.GroupOffset) bool {
+			_, isSelected := t.Partitions[o.TopicPartition]
+			return !isSelected
+		})
+		b.Theirs[g.Name] = g
 	}
 	b.Local, err = node.ReadGroups(ctx, guest.Names(topics))
 	return b, err

@@ -109,7 +109,12 @@ var (
 )
 
 // IsRetriable reports whether Kafka has responded with an error that normally passes by itself.
-func IsRetriable(err error) bool { return kerr.IsRetriable(err) }
+func IsRetriable(err error) bool {
+	if code, ok := errors.AsType[*fetch.CodeError](err); ok {
+		err = kerr.ErrorForCode(code.Code)
+	}
+	return kerr.IsRetriable(err)
+}
 
 // IsRefusal reports whether Kafka has responded with an error that does not pass by itself.
 func IsRefusal(err error) bool {

@@ -196,12 +196,15 @@ func (c *Cluster) Groups(ctx context.Context) (groups []fetch.SourceGroup, _ err
 
 // OffsetsOf returns the offsets that the groups have on the target, by name. It leaves out the groups that cannot be read.
 func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]GroupOffset {
-	offsets, _ := c.ReadOffsets(ctx, groups)
+	offsets, _ := c.ReadOffsets(ctx, groups, false)
 	return offsets
 }
 
 // ReadOffsets is like OffsetsOf, but also returns an error if it leaves out a consumer group that the user may read.
-func (c *Cluster) ReadOffsets(ctx context.Context, groups []Group) (_ map[string][]GroupOffset, err error) {
+// If needsAll is set, it does so for any group.
+func (c *Cluster) ReadOffsets(
+	ctx context.Context, groups []Group, needsAll bool,
+) (_ map[string][]GroupOffset, err error) {
 	names, out := map[bool][]string{}, map[string][]GroupOffset{}
 	for _, g := range groups {
 		names[g.Share] = append(names[g.Share], g.Name)
@@ -210,7 +213,7 @@ func (c *Cluster) ReadOffsets(ctx context.Context, groups []Group) (_ map[string
 		for name, found := range c.GroupsOffsets(ctx, chunk) {
 			if found.Err == nil || fetch.IsUnknownGroup(found.Err) {
 				out[name] = nil
-			} else if !fetch.IsDenied(found.Err) {
+			} else if needsAll || !fetch.IsDenied(found.Err) {
 				err = cmp.Or(err, found.Err)
 			}
 			for tp, o := range found.Offsets {
@@ -220,6 +223,9 @@ func (c *Cluster) ReadOffsets(ctx context.Context, groups []Group) (_ map[string
 	}
 	for chunk := range slices.Chunk(names[true], groupsAtOnce) {
 		for name, found := range c.ShareGroupsOffsets(ctx, chunk) {
+			if needsAll {
+				err = cmp.Or(err, found.Err)
+			}
 			for tp, start := range found.Starts {
 				out[name] = append(out[name], GroupOffset{TopicPartition: tp, Offset: start})
 			}
