@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"kagami/fetch"
@@ -84,9 +85,15 @@ func (p *Plan) Passed(check string, err error) bool {
 // after a restart or an election: a coordinator is still loading its groups, or a new leader's high watermark has not caught up.
 func (p *Plan) Retry(ctx context.Context, request func() error) error {
 	const patience = 30 * time.Second
+	return p.retryWhile(ctx, patience, kraft.IsRetriable, request)
+}
+
+func (p *Plan) retryWhile(
+	ctx context.Context, patience time.Duration, isTransient func(error) bool, request func() error,
+) error {
 	for deadline := p.Clock.Now().Add(patience); ; {
 		err := request()
-		if !kraft.IsRetriable(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
+		if !isTransient(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, time.Second) != nil {
 			return err
 		}
 	}
@@ -237,7 +244,13 @@ func (p *Plan) TryGuest(ctx context.Context) {
 		found.BrokerListeners = append(found.BrokerListeners, e.Listener)
 		found.BrokerHosts = append(found.BrokerHosts, e.Host)
 	}
-	listener, err := p.listen(ctx, p.Guest, settings, p.Hosts, p.NewBroker(BrokerConfig{}))
+	var listener Listener
+	// A guest that has just left may still have the port, if it ran on another node of this machine.
+	isInUse := func(err error) bool { return errors.Is(err, syscall.EADDRINUSE) }
+	err := p.retryWhile(ctx, lingerTime, isInUse, func() (err error) {
+		listener, err = p.listen(ctx, p.Guest, settings, p.Hosts, p.NewBroker(BrokerConfig{}))
+		return err
+	})
 	if err != nil {
 		found.ListenErr = err.Error()
 		return
