@@ -183,11 +183,7 @@ func (p *pass) decide() {
 	p.observeAdoption()
 	p.syncOriginals()
 	p.startGuest()
-	r := &requests{}
-	p.stepPartitions(r)
-	p.giveBackStrays(r)
-	p.placeTopics(r)
-	p.send(r)
+	p.arrangePartitions()
 	p.deleteTopics()
 	p.replaceTopics()
 	p.rejoinTopics()
@@ -199,6 +195,15 @@ func (p *pass) decide() {
 	p.syncAccess()
 	p.verify()
 	p.end()
+}
+
+// arrangePartitions creates the topics, and takes their partitions or gives them back.
+func (p *pass) arrangePartitions() {
+	r := &requests{}
+	p.stepPartitions(r)
+	p.giveBackStrays(r)
+	p.placeTopics(r)
+	p.send(r)
 }
 
 func (p *pass) observeView() {

@@ -69,11 +69,7 @@ func (p *pass) decideReturn() {
 	if p.registered || !slices.ContainsFunc(p.Stored.Topics, isMissing) {
 		p.startGuest()
 	}
-	r := &requests{}
-	p.stepPartitions(r)
-	p.giveBackStrays(r)
-	p.placeTopics(r)
-	p.send(r)
+	p.arrangePartitions()
 	p.replaceTopics()
 	p.syncConfigs()
 	p.unlockTopics()
