@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -25,8 +26,10 @@ func (planningRequest) SetTimeout(int32) {}
 // cluster, and every other action requires ALTER. If an action needs a target
 // and the mirror has none, the error matches kerr.ResourceNotFound.
 func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (report messages.TargetReport, _ error) {
-	undoes := request.Action == messages.TargetUndo || request.Action == messages.TargetPlanUndo
-	plans := request.Action == messages.TargetPlan || request.Action == messages.TargetAdd || undoes
+	plans := slices.Contains([]messages.TargetAction{
+		messages.TargetPlan, messages.TargetAdd, messages.TargetUndo, messages.TargetPlanUndo,
+		messages.TargetPlanSwitchover,
+	}, request.Action)
 	err := c.sendJSON(ctx, &wire.ManageTargetRequest{}, plans, request, &report)
 	return report, err
 }

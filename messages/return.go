@@ -96,6 +96,15 @@ type Difference struct {
 	Keep Side `json:"keep"`
 }
 
+// SwitchoverPlan says what stands in the way of a return's switchover, apart from the undecided differences.
+type SwitchoverPlan struct {
+	// Risks says why applications would fail on the target. Waivers has the entries that would accept those risks.
+	Risks   []string `json:"risks,omitempty"`
+	Waivers []string `json:"waivers,omitempty"`
+	// WaitsFor says why the group offsets could not be copied at present.
+	WaitsFor []string `json:"waitsFor,omitempty"`
+}
+
 // Holding is what a return has found out about the records of a partition on the target.
 type Holding struct {
 	// Partial is set if an earlier target had left the topic locked, perhaps with part of a copy.

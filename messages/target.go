@@ -290,6 +290,8 @@ const (
 	// TargetSwitchover adds decisions to a return, and has its topics moved as soon as the copy is verified. It does
 	// nothing once this cluster rejects writes to them.
 	TargetSwitchover TargetAction = "switchover"
+	// TargetPlanSwitchover compares the clusters of a return anew, as if it had the decisions. It changes nothing.
+	TargetPlanSwitchover TargetAction = "plan-switchover"
 )
 
 // TargetRequest is an operator's request. Config contains secrets and must not be logged.
@@ -344,6 +346,8 @@ type TargetReport struct {
 	Differences []Difference `json:"differences,omitempty"`
 	// Ready means that a return has caught up, so that a switchover would soon pause writes.
 	Ready bool `json:"ready,omitempty"`
+	// Switchover is set in the response to TargetPlanSwitchover.
+	Switchover SwitchoverPlan `json:"switchover,omitzero"`
 	// NewSettings is set if a plan or an addition has other settings than the target that the mirror has already. An
 	// addition without refusals has then replaced them.
 	NewSettings bool `json:"newSettings,omitempty"`

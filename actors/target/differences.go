@@ -13,10 +13,12 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fsm/feed"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -78,13 +80,34 @@ func undecided(differences []messages.Difference) []messages.Difference {
 	return slices.DeleteFunc(slices.Clone(differences), func(d messages.Difference) bool { return d.Keep != "" })
 }
 
-// checkReturn carries out a [feed.CheckReturn] action. The topics that the return has created need no comparison,
-// because their configs follow this cluster's.
+// comparison is the result of comparing the configs, ACLs and users of a return's two clusters.
+type comparison struct {
+	began     time.Time
+	revision  int                          // of the return whose decisions it has applied
+	decided   map[string]map[string]string // see [messages.ReturnChange]
+	undecided []messages.Difference
+	findings  []protection.Finding
+}
+
+// checkReturn carries out a [feed.CheckReturn] action.
 func (r *run) checkReturn(ctx context.Context, a *feed.CheckReturn) error {
-	t := r.stored()
+	c, err := r.compareClusters(ctx, nil)
+	a.Decided, a.Undecided = c.decided, c.undecided
+	if err == nil && a.Groups {
+		_, _, err = r.planGroups(ctx, nil)
+	}
+	return err
+}
+
+// compareClusters applies the stored decisions and the further ones. Without the latter, the status shows the result.
+// The topics that the return has created need no comparison, because their configs follow this cluster's.
+func (r *run) compareClusters(ctx context.Context, further messages.Decisions) (comparison, error) {
+	t := *r.stored()
+	t.Target = messages.ReturnChange{Decisions: further}.ApplyTo(t.Target)
+	c := comparison{began: r.node.Clock.Now(), revision: t.Revision, decided: map[string]map[string]string{}}
 	policy, err := r.readPolicy(ctx)
 	if err != nil {
-		return err
+		return c, err
 	}
 	var names []string
 	for _, adopted := range t.Adopted {
@@ -92,33 +115,35 @@ func (r *run) checkReturn(ctx context.Context, a *feed.CheckReturn) error {
 	}
 	configs, err := r.conn.Cluster.TopicConfigs(ctx, names)
 	if err != nil {
-		return err
+		return c, err
 	}
-	a.Decided = map[string]map[string]string{}
 	for _, adopted := range t.Adopted {
 		local := r.node.Store.Image().Topic(adopted.Name)
 		if err := configs[adopted.Name].Err; err != nil || local == nil {
-			return cmp.Or(err, messages.ErrUnknownTopicOrPartition)
+			return c, cmp.Or(err, messages.ErrUnknownTopicOrPartition)
 		}
 		theirs := withoutLock(configs[adopted.Name], adopted, policy)
 		differences := compareConfigs(&adopted, r.node.TopicValues(local), local.Configs, theirs, t.Return.Decisions)
-		a.Decided[adopted.Name] = adopted.Decided
-		a.Undecided = append(a.Undecided, undecided(differences)...)
+		c.decided[adopted.Name] = adopted.Decided
+		c.undecided = append(c.undecided, undecided(differences)...)
 	}
 	if r.node.HasAuthorizer() {
 		theirs, err := guest.ReadACLs(ctx, r.conn.Cluster)
 		if err == nil {
-			changes := compareACLs(r.node.Store.Image(), t, theirs, policy)
-			a.Undecided = append(a.Undecided, undecided(changes.differences)...)
-			r.observe(func(o *observations) { o.denials = changes.describeLockouts() })
+			changes := compareACLs(r.node.Store.Image(), &t, theirs, policy)
+			c.undecided = append(c.undecided, undecided(changes.differences)...)
+			c.findings = changes.describeLockouts()
 		} else if !errors.Is(err, fetch.ErrSecurityDisabled) {
-			return err
+			return c, err
 		}
 	}
-	if a.Groups {
-		_, _, err = r.planGroups(ctx, nil)
-	}
-	return err
+	c.findings = append(c.findings, r.compareReturningUsers(ctx)...)
+	r.observe(func(o *observations) {
+		if len(further) == 0 && !c.began.Before(o.compared.began) {
+			o.compared = c
+		}
+	})
+	return c, ctx.Err()
 }
 
 func (r *run) readPolicy(ctx context.Context) (guest.Policy, error) {

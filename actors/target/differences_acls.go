@@ -74,14 +74,21 @@ func compareACLs(image *metadata.Image, t *metadata.Target, theirs []messages.AC
 	}.compare()
 }
 
+func administratorsOf(acls []metadata.StoredACL) map[string]bool {
+	found := map[string]bool{}
+	for _, a := range acls {
+		if a.Type == messages.ACLCluster && a.Permission == messages.ACLAllow && grants(a.ACL, messages.ACLAlter) {
+			found[a.Principal] = true
+		}
+	}
+	return found
+}
+
 func (c aclComparison) compare() (out aclChanges) {
 	here, there, dec := map[messages.ACL]bool{}, map[messages.ACL]bool{}, newDecider(c.Decisions)
-	c.administrators = map[string]bool{}
+	c.administrators = administratorsOf(c.ours)
 	for _, a := range c.ours {
 		here[a.ACL] = true
-		if a.Type == messages.ACLCluster && a.Permission == messages.ACLAllow && grants(a.ACL, messages.ACLAlter) {
-			c.administrators[a.Principal] = true
-		}
 	}
 	guarded := resourceSet{} // by the ACLs that stay on the target
 	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {

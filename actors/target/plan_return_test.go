@@ -76,3 +76,27 @@ func TestOlderRecordsAreALossIfTheStandbyLackedThem(t *testing.T) {
 		require.Equal(t, tc.want, olderAtRisk(&tc.topic, a, tc.start), name)
 	}
 }
+
+func TestOnlyTheUsersOfApplicationsAreNeededAfterAReturn(t *testing.T) {
+	allow := func(user string, op messages.ACLOperation, kind messages.ACLResourceType, name string) metadata.StoredACL {
+		return metadata.StoredACL{ACL: messages.ACL{
+			Type: kind, Pattern: messages.ACLLiteral, Name: name,
+			Principal: "User:" + user, Operation: op, Permission: messages.ACLAllow,
+		}}
+	}
+	for writer, want := range map[string][]string{"app": {"app"}, "ops": {"ops"}, "*": {"app", "other"}} {
+		isApplication := applicationsOf([]messages.TargetTopic{{Name: "t"}}, []metadata.StoredACL{
+			allow("ops", messages.ACLAlter, messages.ACLCluster, messages.ACLClusterName),
+			allow("ops", messages.ACLRead, messages.ACLTopic, "t"),
+			allow("other", messages.ACLWrite, messages.ACLTopic, "stays"),
+			allow(writer, messages.ACLWrite, messages.ACLTopic, "t"),
+		}, []string{"User:root"})
+		var got []string
+		for _, user := range []string{"app", "ops", "other", "root"} {
+			if isApplication("User:" + user) {
+				got = append(got, user)
+			}
+		}
+		require.Equal(t, want, got, writer)
+	}
+}

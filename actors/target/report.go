@@ -32,6 +32,7 @@ type news struct {
 	Standby    standbyVersion
 	Resurveyed int    // see resurveyCall
 	Doubt      string // see [protection.Target]
+	Undecided  int    // see [protection.Return]
 }
 
 type standbyVersion struct {
@@ -48,7 +49,8 @@ func (s *Service) localNews(_ context.Context, id string) (news, error) {
 	defer r.mu.Unlock()
 	n := news{ID: r.first.ID, Status: r.seen.addTo(r.status, r.stored()), Resurveyed: r.seen.resurveyed, Doubt: r.seen.doubt}
 	if r.first.Return != nil {
-		n.Findings = slices.Concat(n.Findings, r.seen.denials)
+		n.Findings = slices.Concat(n.Findings, r.seen.compared.findings)
+		n.Undecided = len(r.seen.compared.undecided)
 		return n, nil
 	}
 	n.Findings = slices.Concat(n.Findings, r.seen.users, r.early.findings(r.stored().Topics))
@@ -243,7 +245,9 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: text})
 	case t.Feeds() && !image.HasFailedOver(mirror):
 		// The applications log in to the target instead.
-		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool { return f.Kind.Check() == protection.CheckUsers })
+		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool {
+			return f.Kind.Check() == protection.CheckUsers && f.Kind != protection.KindTargetUsers // that is a return's
+		})
 		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted && len(r.Target.Adopting) == 0 {
 			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: "a failover or switchover makes the topics writable on the target " + t.Address})
 		}

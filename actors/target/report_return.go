@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kagami/actors/guest"
 	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
 	"kagami/internal/protection"
@@ -14,10 +15,14 @@ import (
 )
 
 // addCopies adds what only the feed of the return t knows to a report.
-func addCopies(report *messages.TargetReport, status feed.ReturnStatus, t *metadata.Target) {
+func addCopies(report *messages.TargetReport, status feed.ReturnStatus, seen observations, t *metadata.Target) {
 	report.Ready = status.Ready
-	if status.Revision == t.Revision { // otherwise they may just have been decided
-		report.Differences = status.Undecided
+	if seen.doubt != "" && t.Feeds() && t.Step() == messages.ReturnCopying {
+		report.Ready = false
+		report.Problem = cmp.Or(report.Problem, seen.doubt)
+	}
+	if t.Feeds() && seen.compared.revision == t.Revision { // otherwise they may just have been decided
+		report.Differences = seen.compared.undecided
 	}
 	for i := range report.Partitions {
 		row := &report.Partitions[i]
@@ -62,7 +67,7 @@ func (ts *Targets) addReturn(r *protection.Report, image *metadata.Image, mirror
 		return
 	}
 	t := image.Return(mirror)
-	r.Findings = append(r.Findings, findLateTopics(image, t, r.Return)...)
+	r.Findings = append(r.Findings, findLateTopics(image, t)...)
 	if h := ts.heardOf(t, now); t.Feeds() && h.err == nil {
 		for _, f := range h.Findings {
 			f.Topics = slices.Clone(f.Topics)
@@ -96,7 +101,7 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 		r.Problem = h.Problem
 		r.Ready = h.Return.Ready && t.Feeds()
 		r.Failed = h.Return.Failed
-		r.Undecided = len(h.Return.Undecided)
+		r.Undecided = h.Undecided
 	case now.Sub(h.at) >= feed.StalledAfter:
 		r.Problem = h.err.Error()
 	}
@@ -105,7 +110,7 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 
 // findLateTopics reports the topics that clients have created here since the plan of the return t.
 // Their applications would move to a cluster that lacks them.
-func findLateTopics(image *metadata.Image, t *metadata.Target, r *protection.Return) []protection.Finding {
+func findLateTopics(image *metadata.Image, t *metadata.Target) []protection.Finding {
 	if !t.Feeds() && !t.IsFenced() {
 		return nil
 	}
@@ -122,8 +127,8 @@ func findLateTopics(image *metadata.Image, t *metadata.Target, r *protection.Ret
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindLateTopics, Risk: true, Topics: late, For: slices.Clone(r.Topics),
-		Text: "created here after the return began, and so not copied to " + r.Address +
+		Kind: protection.KindLateTopics, Risk: true, Topics: late, For: guest.Names(image.TopicsOf(t)),
+		Text: "created here after the return began, and so not copied to " + t.Address +
 			"; see docs/how-to/return.md#topics-that-were-created-meanwhile",
 	}}
 }

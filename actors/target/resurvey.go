@@ -5,6 +5,7 @@ package target
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"kagami/cluster/bus"
@@ -15,29 +16,36 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// resurveyCall returns the number of the request, which the news reports once a later survey has ended.
+// resurveyCall takes a target's ID. It returns the number of the request, which the news reports once a later survey
+// has ended.
 const resurveyCall bus.Method[string, int] = "target.resurvey"
 
 // resurveyPatience limits how long an address that does not respond delays a check.
 const resurveyPatience = 5 * time.Second
 
-// Resurvey has a mirror's target surveyed now, and waits a few seconds at most until this node has the results. It does
-// nothing if no target is being fed.
+// Resurvey has the targets that a mirror feeds surveyed now, and waits a few seconds at most until this node has the
+// results.
 func (ts *Targets) Resurvey(ctx context.Context, b *bus.Bus, clk clock.Clock, image *metadata.Image, mirror string) {
-	t := image.Target(mirror)
-	if !t.Feeds() {
-		return
+	var surveys sync.WaitGroup
+	for _, t := range image.Targets(mirror) {
+		if t.Feeds() {
+			surveys.Go(func() { ts.resurvey(ctx, b, clk, image.Controller(), t) })
+		}
 	}
+	surveys.Wait()
+}
+
+func (ts *Targets) resurvey(ctx context.Context, b *bus.Bus, clk clock.Clock, on messages.NodeID, t *metadata.Target) {
 	ctx, cancel := context.WithTimeoutCause(ctx, resurveyPatience, messages.ErrTimedOut)
 	defer cancel()
-	request, err := resurveyCall.Call(ctx, b, image.Controller(), mirror) // the status reports a feed that does not run
+	request, err := resurveyCall.Call(ctx, b, on, t.ID) // the status reports a feed that does not run
 	for err == nil && ts.heardOf(t, time.Time{}).Resurveyed < request {
 		err = clk.Sleep(ctx, decideDelay)
 	}
 }
 
-func (s *Service) requestSurvey(_ context.Context, mirror string) (request int, _ error) {
-	r, err := s.runOf(mirror)
+func (s *Service) requestSurvey(_ context.Context, id string) (request int, _ error) {
+	r, err := s.runByID(id)
 	if err != nil {
 		return 0, err
 	}
@@ -59,14 +67,19 @@ func (s *surveyor) awaitTurn(ctx context.Context, delay time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// takeRequests returns the number of the latest request. For a new one, it also reads the target's ACLs, which the
-// feed otherwise does on its own schedule.
+// takeRequests returns the number of the latest request. For a new one, it also reads the target's ACLs or compares
+// the clusters of a return, which the feed otherwise does on its own schedule.
 func (s *surveyor) takeRequests(ctx context.Context, topics []string) int {
 	seen := s.observations()
 	if seen.resurveyRequests > seen.resurveyed && s.view.CurrentAt(s.started) {
 		ctx, cancel := context.WithTimeoutCause(ctx, resurveyPatience/2, messages.ErrTimedOut)
 		defer cancel()
-		_ = s.readAccess(ctx, &feed.ReadAccess{Topics: topics}) // the feed's own reading reports the error
+		// The feed's own reading reports an error.
+		if s.first.Return != nil {
+			_, _ = s.compareClusters(ctx, nil)
+		} else {
+			_ = s.readAccess(ctx, &feed.ReadAccess{Topics: topics})
+		}
 	}
 	return seen.resurveyRequests
 }

@@ -60,8 +60,8 @@ type observations struct {
 	surveyed       bool
 	transactional  []string
 	users          []protection.Finding
-	denials        []protection.Finding // of a return
-	acls           *protection.Standby  // only the fields about ACLs are set; nil until they have been read
+	compared       comparison          // of a return
+	acls           *protection.Standby // only the fields about ACLs are set; nil until they have been read
 	standby        *protection.Standby
 	standbyVersion int // counts the changes of standby
 

@@ -93,6 +93,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
 		writtenCall.Route(guest.AsLeader(s.node, isWritten)),
 		hostStartsCall.Route(s.localHostStarts), resurveyCall.Route(s.requestSurvey),
+		planSwitchoverCall.Route(guest.WhenApplied(s.node, s.localSwitchoverPlan)),
 		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
 		return nil, err
@@ -203,7 +204,8 @@ func (s *Service) runByID(id string) (*run, error) {
 func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	t, plans := image.Target(req.Mirror), req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
-	isReturn := !plans && (req.Return || req.Action == messages.TargetSwitchover)
+	switchesOver := req.Action == messages.TargetSwitchover || req.Action == messages.TargetPlanSwitchover
+	isReturn := !plans && (req.Return || switchesOver)
 	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
 		t = image.Return(req.Mirror)
 	}
@@ -231,6 +233,8 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 		return none, fmt.Errorf("%w: mirror %s has no return", messages.ErrResourceNotFound, req.Mirror)
 	case t == nil:
 		return none, fmt.Errorf("%w: mirror %s has no target", messages.ErrResourceNotFound, req.Mirror)
+	case req.Action == messages.TargetPlanSwitchover:
+		return s.planSwitchover(ctx, t, req.Decisions), nil
 	}
 	cmd, err := commandFor(t, req)
 	if cmd != nil {
@@ -324,7 +328,7 @@ func (s *Service) localReport(ctx context.Context, id string) (messages.TargetRe
 	report.At = s.node.Clock.Now().UnixMilli()
 	report.Partitions = r.feed.Progress(r.first.Guest.BrokerID)
 	if t := r.stored(); t.Return != nil {
-		addCopies(&report, status.Return, t)
+		addCopies(&report, status.Return, r.seen, t)
 	}
 	return report, nil
 }

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,12 +13,14 @@ import (
 	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 // usersPerNote limits the user names in one finding.
 const usersPerNote = 100
 
-const missingUsersText = "the target lacks SCRAM users of the source, whose credentials Kafka cannot import; create them there"
+// mechanismsByUser has the SCRAM mechanisms of each user name.
+type mechanismsByUser = map[string][]messages.ScramMechanism
 
 // userCheck finds the source's SCRAM users that could not authenticate to the target.
 type userCheck struct {
@@ -29,11 +32,17 @@ func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *
 	if err != nil {
 		return []protection.Finding{describeUncompared(err)}
 	}
+	return describeMissing(missing, "the source")
+}
+
+func describeMissing(missing []string, origin string) []protection.Finding {
 	if len(missing) == 0 {
 		return nil
 	}
+	text := "the target lacks SCRAM users of " + origin + ", whose credentials Kafka cannot import; create them there"
 	return []protection.Finding{{
-		Kind: protection.KindTargetUsers, Risk: true, Text: missingUsersText + ": " + messages.ListAtMost(missing, usersPerNote), GenericText: missingUsersText,
+		Kind: protection.KindTargetUsers, Risk: true,
+		Text: text + ": " + messages.ListAtMost(missing, usersPerNote), GenericText: text,
 		Fix: "Create them with kafka-configs.sh. If a user is not needed there, add it to the mirror config " + config.MirrorUsersExclude + ".",
 	}}
 }
@@ -50,7 +59,7 @@ func describeUncompared(err error) protection.Finding {
 
 // findNeeded returns the mechanisms of the source's SCRAM users, except for the mirror's own user and the excluded
 // ones. If the mirror has copied ACLs that grant access to topics, it returns only the users of those ACLs.
-func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror string) (map[string][]messages.ScramMechanism, error) {
+func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror string) (mechanismsByUser, error) {
 	image := node.Store.Image()
 	settings, err := node.OpenSettings(mirror, map[string]string{}) // no overrides, so these are the source's settings
 	if err != nil {
@@ -81,7 +90,7 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 			granted[strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)] = true
 		}
 	}
-	needed, own := map[string][]messages.ScramMechanism{}, privilegedUsers(settings)
+	needed, own := mechanismsByUser{}, privilegedUsers(settings)
 	for u := range c.onSource {
 		if !slices.Contains(own, u.Name) && !excluded.Match(u.Name) && (len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]) {
 			needed[u.Name] = append(needed[u.Name], u.Mechanism)
@@ -93,8 +102,15 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 // findMissing returns the sorted names of the needed users that have none of their mechanisms on the target.
 func (c *userCheck) findMissing(ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string) (missing []string, _ error) {
 	needed, err := c.findNeeded(ctx, node, mirror)
-	if err != nil || len(needed) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	return missingOn(ctx, cluster, needed)
+}
+
+func missingOn(ctx context.Context, cluster *kraft.Cluster, needed mechanismsByUser) (missing []string, _ error) {
+	if len(needed) == 0 {
+		return nil, nil
 	}
 	theirs, err := cluster.ScramUsers(ctx)
 	if err != nil {
@@ -110,4 +126,43 @@ func (c *userCheck) findMissing(ctx context.Context, node *guest.Service, cluste
 	}
 	slices.Sort(missing)
 	return missing, nil
+}
+
+// compareReturningUsers reports the users of a return's applications that could not authenticate to the target.
+func (r *run) compareReturningUsers(ctx context.Context) []protection.Finding {
+	image := r.node.Store.Image()
+	configs := config.MirrorValues(cmp.Or(image.Mirror(r.first.Mirror), &metadata.Mirror{}).Configs)
+	excluded, _ := messages.CompilePatterns(configs.List(config.MirrorUsersExclude)) // the controller has validated them
+	superUsers := config.ParseSuperUsers(r.node.NodeSettings().String(config.SuperUsers))
+	isApplication := applicationsOf(r.first.Topics, image.ACLs(), superUsers)
+	own := privilegedUsers(r.conn.Settings)
+	needed := mechanismsByUser{}
+	for _, u := range image.ScramUsers() {
+		if isApplication(messages.ACLUserPrefix+u.Name) && !excluded.Match(u.Name) && !slices.Contains(own, u.Name) {
+			needed[u.Name] = append(needed[u.Name], u.Mechanism)
+		}
+	}
+	missing, err := missingOn(ctx, r.conn.Cluster, needed)
+	if err != nil {
+		text := "the SCRAM users of Kagami and the target cannot be compared: " + err.Error()
+		return []protection.Finding{{Kind: protection.KindUsersUnchecked, Text: text}}
+	}
+	return describeMissing(missing, "Kagami")
+}
+
+// applicationsOf returns a function that reports whether a principal may belong to an application of the topics. If the
+// ACLs do not tell, that is everyone but this cluster's administrators.
+func applicationsOf(topics []messages.TargetTopic, acls []metadata.StoredACL, superUsers []string) func(string) bool {
+	c := aclComparison{topics: topics, administrators: administratorsOf(acls)}
+	for _, principal := range superUsers {
+		c.administrators[principal] = true
+	}
+	granted := map[string]bool{}
+	for _, a := range acls {
+		if a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && c.servesApplications(a.ACL) {
+			granted[a.Principal] = true
+		}
+	}
+	isOpen := len(granted) == 0 || granted[messages.ACLUserPrefix+messages.ACLWildcard]
+	return func(principal string) bool { return granted[principal] || (isOpen && !c.administrators[principal]) }
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"kagami/client"
 	"kagami/internal/clock"
 	"kagami/internal/escape"
+	"kagami/internal/plural"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -59,43 +59,25 @@ type returnSwitchover struct {
 
 func (s *returnSwitchover) send(ctx context.Context, action messages.TargetAction) (messages.TargetReport, error) {
 	request := messages.TargetRequest{Action: action, Mirror: s.Mirror, Return: true}
-	if action == messages.TargetSwitchover {
+	if action != messages.TargetStatus {
 		request.Decisions = s.decisions
 	}
 	return s.cluster.Target(ctx, request)
 }
 
-// begin checks the user's permissions, and reads the return.
+// begin checks the user's permissions, and has the clusters compared.
 func (s *returnSwitchover) begin(ctx context.Context) (r messages.TargetReport, err error) {
 	if err := explainDenial(s.cluster.AuthorizeCluster(ctx, messages.ACLAlter)); err != nil {
 		return r, err
 	}
-	if r, err = s.send(ctx, messages.TargetStatus); err != nil {
+	if r, err = s.send(ctx, messages.TargetPlanSwitchover); err != nil {
 		return r, err
 	}
-	return r, cmp.Or(s.check(r), s.checkRisks(r))
+	return r, checkReturn(r)
 }
 
-// checkRisks fails if the switchover has not begun, and applications would not find their topics or be refused.
-func (s *returnSwitchover) checkRisks(r messages.TargetReport) error {
-	if r.Step() != messages.ReturnCopying {
-		return nil
-	}
-	for _, f := range s.status.Findings {
-		// The standing target's denials concern other topics, and new decisions may remove those of the return.
-		isDenial := f.Kind == protection.KindACLStandbyDenies && slices.Equal(f.For, s.status.Return.Topics)
-		blocks := f.Kind == protection.KindLateTopics || (isDenial && len(s.decisions) == 0)
-		if f.Risk && blocks {
-			risks := []string{f.String()}
-			return newError(ErrNotReady, risks, "nothing was changed, because of this risk:%s\nTo accept it, run: %s",
-				bulletList(risks), protection.CommandLine("waive", f.Waivers()...))
-		}
-	}
-	return nil
-}
-
-// check fails if waiting cannot finish the return.
-func (s *returnSwitchover) check(r messages.TargetReport) error {
+// checkReturn fails if waiting cannot finish the return, or if a switchover that has not begun would harm applications.
+func checkReturn(r messages.TargetReport) error {
 	var failed, undecided []string
 	for _, p := range r.Partitions {
 		if p.Failed {
@@ -103,7 +85,7 @@ func (s *returnSwitchover) check(r messages.TargetReport) error {
 		}
 	}
 	for _, d := range r.Differences {
-		if d.Keep == "" && !s.decides(d.Name) {
+		if d.Keep == "" {
 			undecided = append(undecided, fmt.Sprintf("%s: %s is %q on Kagami and %q on the target: %s",
 				d.Name, cmp.Or(d.ACL, "it"), d.Kagami, d.Target, d.Harm))
 		}
@@ -123,21 +105,17 @@ func (s *returnSwitchover) check(r messages.TargetReport) error {
 		}
 		return newError(ErrUndecided, undecided, "the clusters have changed since the plan; repeat the command with "+
 			"--keep-kagami or --keep-target for these differences:%s%s", bulletList(undecided), pending)
+	case len(r.Switchover.Risks) > 0 && r.Step() == messages.ReturnCopying:
+		risks := r.Switchover.Risks
+		return newError(ErrNotReady, risks, "nothing was changed, because of %s:%s\nTo accept %s, run: %s",
+			plural.Word(len(risks), "this risk", "these risks"), bulletList(risks), plural.Word(len(risks), "it", "them"),
+			protection.CommandLine("waive", r.Switchover.Waivers...))
 	}
 	return nil
 }
 
 func abortCommand(r messages.TargetReport) string {
 	return protection.CommandLine("target remove", "--target", escape.OneLine(r.Address))
-}
-
-func (s *returnSwitchover) decides(difference string) bool {
-	for pattern := range s.decisions {
-		if matches, _ := path.Match(pattern, difference); matches { // the cluster rejects an invalid pattern
-			return true
-		}
-	}
-	return false
 }
 
 func (s *returnSwitchover) preview(ctx context.Context) (*Rehearsal, error) {
@@ -155,6 +133,7 @@ func (s *returnSwitchover) preview(ctx context.Context) (*Rehearsal, error) {
 	case !r.Ready:
 		rehearsal.WaitsFor = []string{"the target has not caught up"}
 	}
+	rehearsal.WaitsFor = append(rehearsal.WaitsFor, r.Switchover.WaitsFor...)
 	rehearsal.Topics = s.status.Return.Topics
 	return rehearsal, nil
 }
@@ -190,9 +169,10 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 func (s *returnSwitchover) await(ctx context.Context, r messages.TargetReport) (messages.TargetReport, time.Time, error) {
 	var writableAt time.Time
 	var requested bool
+	isPlan := true    // r is the response to TargetPlanSwitchover
 	var failure error // of the latest request
 	for readAt := s.clock.Now(); r.Phase != messages.TargetFinished; {
-		if err := s.check(r); err != nil {
+		if err := checkReturn(r); err != nil {
 			return r, writableAt, err
 		}
 		if !isFenced(r.Phase, r.Step()) {
@@ -204,8 +184,12 @@ func (s *returnSwitchover) await(ctx context.Context, r messages.TargetReport) (
 		}
 		// A request before the target has caught up would stay pending, and pause writes at an unexpected time.
 		action := messages.TargetStatus
-		if !requested && (r.Ready || r.Step() == messages.ReturnVerifying) {
+		switch {
+		case requested:
+		case r.Step() == messages.ReturnVerifying, r.Ready && isPlan:
 			action = messages.TargetSwitchover
+		case r.Ready: // the clusters may have changed during the wait
+			action = messages.TargetPlanSwitchover
 		}
 		sentAt := s.clock.Now()
 		switch latest, err := s.send(ctx, action); {
@@ -213,10 +197,14 @@ func (s *returnSwitchover) await(ctx context.Context, r messages.TargetReport) (
 			r, readAt = latest, sentAt
 			failure = nil
 			requested = requested || action == messages.TargetSwitchover
+			isPlan = action == messages.TargetPlanSwitchover
+			if !requested && !isPlan { // the cluster has not applied s.decisions to them
+				r.Differences = nil
+			}
 		case err == nil && !latest.Phase.Ended():
 			return r, writableAt, errors.New("the return has ended, and another one has started; see kagami status")
 		case err == nil: // a node that is behind still reports the previous return
-		case ctx.Err() != nil && action == messages.TargetStatus:
+		case ctx.Err() != nil && action != messages.TargetSwitchover:
 		case client.IsTransient(err), errors.Is(err, kerr.ResourceNotFound):
 			failure = err
 		default:

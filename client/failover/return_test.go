@@ -32,7 +32,7 @@ func (s *scriptedReturn) AuthorizeCluster(context.Context, ...messages.ACLOperat
 
 func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (r messages.TargetReport, _ error) {
 	state := s.states[min(len(s.actions), len(s.states)-1)]
-	s.actions = append(s.actions, string(req.Action))
+	s.actions = append(s.actions, strings.TrimSuffix(string(req.Action), "-switchover"))
 	r.Target = messages.Target{ID: "1", Address: "a:9092", Phase: messages.TargetFeeding}
 	r.Return = &messages.Return{SwitchesOver: state == "verifying", Fenced: state == "draining"}
 	r.Partitions = []messages.TargetProgress{{Topic: "t", Failed: state == "failed"}}
@@ -41,7 +41,11 @@ func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (
 	case "down":
 		return r, io.EOF
 	case "decided", "undecided":
-		r.Differences = []messages.Difference{{Name: "t/" + state}}
+		if req.Decisions["*/"+state] == "" {
+			r.Differences = []messages.Difference{{Name: "t/" + state}}
+		}
+	case "late":
+		r.Switchover = messages.SwitchoverPlan{Risks: []string{"new is late"}, Waivers: []string{"late-topics:new"}}
 	case "aborted":
 		r.Phase = messages.TargetRemoved
 	case "previous":
@@ -59,27 +63,28 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		states, actions, wantErr string
 		pausedMillis             *int64
 	}{
-		{"copying ready down verifying draining previous finished", "status switchover status", "", new(int64(750))},
-		{"decided verifying finished", "status switchover status", "", new(int64(250))},
-		{states: "finished", actions: "status"},
+		{
+			"copying decided ready down verifying draining previous finished", "plan status plan switchover status",
+			"", new(int64(750)),
+		},
+		{"decided verifying finished", "plan switchover status", "", new(int64(250))},
+		{states: "finished", actions: "plan"},
 		{states: "forbidden", wantErr: "may not move the topics"},
-		{states: "declined", actions: "status", wantErr: "declined"},
-		{states: "copying", actions: "status", wantErr: "keeps copying. The topics are writable on Kagami."},
-		{states: "late", actions: "status", wantErr: "kagami waive late-topics:new"},
-		{states: "undecided", actions: "status", wantErr: "t/undecided"},
-		{states: "copying failed", actions: "status", wantErr: "kagami target remove --target a:9092"},
-		{states: "ready down", actions: "status switchover", wantErr: "writes may be paused"},
-		{states: "ready aborted", actions: "status switchover", wantErr: "was aborted"},
-		{states: "verifying", actions: "status switchover status", wantErr: "as soon as the copy is verified"},
-		{states: "draining", actions: "status switchover status", wantErr: "Writes are paused on both clusters."},
+		{states: "declined", actions: "plan", wantErr: "declined"},
+		{states: "copying", actions: "plan status", wantErr: "keeps copying. The topics are writable on Kagami."},
+		{states: "late", actions: "plan", wantErr: "kagami waive late-topics:new"},
+		{states: "copying ready late", actions: "plan status plan", wantErr: "new is late"},
+		{states: "undecided", actions: "plan", wantErr: "t/undecided"},
+		{states: "copying failed", actions: "plan status", wantErr: "kagami target remove --target a:9092"},
+		{states: "ready down", actions: "plan switchover", wantErr: "writes may be paused"},
+		{states: "ready aborted", actions: "plan switchover", wantErr: "was aborted"},
+		{states: "verifying", actions: "plan switchover status", wantErr: "as soon as the copy is verified"},
+		{states: "draining", actions: "plan switchover status", wantErr: "Writes are paused on both clusters."},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			script := &scriptedReturn{states: strings.Fields(tc.states)}
 			s := returnSwitchover{cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami}}
 			s.status.Return = &protection.Return{}
-			s.status.Findings = []protection.Finding{
-				{Kind: protection.KindLateTopics, Risk: tc.states == "late", Topics: []string{"new"}},
-			}
 			s.Progress = func(Event) {}
 			s.Confirm = func(Plan) error { return map[string]error{"declined": errors.New("declined")}[tc.states] }
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -50,9 +50,6 @@ type returning struct {
 type ReturnStatus struct {
 	// Ready means that the target has caught up. Failed means that the return cannot finish.
 	Ready, Failed bool
-	// Undecided has the differences that needed a decision at the stored state's Revision.
-	Undecided []messages.Difference
-	Revision  int
 	// Copies is nil while the target cannot be observed.
 	Copies map[messages.TopicPartition]Copy `json:"-"`
 }
@@ -238,10 +235,6 @@ func (p *pass) describeReturn() (s Status) {
 				return s
 			}
 		}
-	}
-	if last := p.lastCheck(); last != nil {
-		s.Return.Undecided = last.Undecided
-		s.Return.Revision = p.Stored.Revision
 	}
 	s.Return.Ready = p.Now.Sub(p.returning.caughtUpAt) <= readyWithin
 	for _, f := range p.describeGuest() {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -126,7 +127,7 @@ func TestReturnPausesWritesOnlyWhenItCanFinish(t *testing.T) {
 		s.switchOver()
 		s.run(20 * time.Second)
 		require.Equal(t, messages.ReturnVerifying, s.stored.Step(), name)
-		require.Equal(t, s.returning.undecided, s.decision.Status.Return.Undecided, name)
+		require.Equal(t, s.returning.undecided != nil, strings.Contains(s.decision.Status.Problem, "t/key"), name)
 		s.hasMembers = false
 		s.returning.undecided = nil
 		s.endReturn()

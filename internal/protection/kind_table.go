@@ -454,7 +454,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetUsers, check: CheckUsers, severity: risk, waivable: true, traits: ofTarget,
-		meaning: "The target lacks SCRAM users of the source, or the users of the two clusters cannot be compared.",
+		meaning: "The target lacks SCRAM users of the source, or of Kagami in a return, or the users of the two " +
+			"clusters cannot be compared.",
 	},
 
 	{
