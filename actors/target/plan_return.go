@@ -173,6 +173,28 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 			found.Unmirrored = append(found.Unmirrored, t.Name)
 		}
 	}
+	if toSource && !p.isRehearsal() {
+		p.findDeleted(m)
+	}
+}
+
+// findDeleted finds the topics of the mirror's source whose copies may have been deleted here since the failover.
+func (p *planner) findDeleted(m *metadata.Mirror) {
+	selector, err := m.Patterns().Compile()
+	if !p.Passed("the mirror's patterns", err) {
+		return
+	}
+	found := &p.Survey.Selection
+	view, _ := p.View.Snapshot()
+	for _, name := range ownTopics(view, p.returning.removed) {
+		switch {
+		case !selector.Discovers(name) && !selector.SkipsAfterStop(name):
+		case p.image.Topic(name) == nil:
+			found.Absent = append(found.Absent, name)
+		case slices.Contains(found.Unselected, name):
+			found.Recreated = append(found.Recreated, name)
+		}
+	}
 }
 
 // checkOtherTarget refuses what keeps the guests of a mirror's standing target and of its return from running at once.

@@ -17,6 +17,9 @@ type Selection struct {
 	Ineligible []string // why the controller would reject selected topics
 	Unselected []string // the topics that belong to no mirror, and are not selected
 	Staying    []string // the mirror's topics that are writable here, and are not selected
+	// Recreated has those of Unselected that the mirror would select on its source, which is the target. Absent has
+	// such topics of the target that this cluster lacks.
+	Recreated, Absent []string
 	// Unmirrored has the planned topics that are not mirrored from the target afterwards. MirrorsBack means that
 	// others are.
 	Unmirrored  []string
@@ -38,10 +41,15 @@ func (j *judge) selection() {
 	for _, reason := range s.Ineligible {
 		j.addf(KindNotReady, "%s", reason)
 	}
-	unselected := KindUnselectedTopics
+	unselected, recreated := KindUnselectedTopics, KindUnrelated
 	if s.Explicit {
-		unselected = KindLeftOut
+		unselected, recreated = KindLeftOut, KindLeftOut
 	}
+	j.addTopics(recreated, s.Recreated, "these topics were created on this cluster, and applications would find "+
+		"other topics under their names on the target; list all topics to return in --topics, "+
+		"and name these in --replace too if you include them")
+	j.addTopics(KindLeftOut, s.Absent, "the target keeps these topics, which this cluster has deleted or never "+
+		"copied; delete them there if applications must not find them")
 	j.addTopics(unselected, s.Unselected,
 		"these topics belong to no mirror and stay on this cluster unless --topics selects them")
 	j.addTopics(KindLeftOut, s.Staying, "these topics of the mirror stay on this cluster unless --topics selects them")

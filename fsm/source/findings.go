@@ -155,7 +155,8 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		l.describeRecreated(replaced),
 		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
-		topicFinding(protection.KindSkipped, listed[skipped], "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start"),
+		topicFinding(protection.KindSkipped, listed[skipped], skippedText),
+		topicFinding(protection.KindLocalNamesake, listed[shadowed], shadowedText),
 		topicFinding(protection.KindDenied, denied, DeniedText),
 		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
 		l.describeExcluded(l.excludedByName(listing)),
@@ -251,6 +252,12 @@ const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConf
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; " +
 	"move that to its quarantine by retiring it there with --quarantine, or see docs/how-to/restore-a-deleted-topic.md"
+
+const skippedText = "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start, " +
+	"unless its applications have deleted it here (docs/how-to/return.md#topics-that-were-deleted-meanwhile)"
+
+const shadowedText = "created on this cluster, while the source has another topic with its name; " +
+	"see docs/how-to/return.md#topics-that-were-deleted-meanwhile"
 
 const stoppedText = "mirroring is stopped; records that the source accepts are not copied"
 

@@ -123,6 +123,7 @@ const (
 	copiedByOther                       // another mirror of the same source copies it
 	recreated                           // see [Local.isRecreated]
 	skipped                             // the pattern of an earlier stop matches it
+	shadowed                            // like skipped, but a client has created a topic with its name here
 	defaultExcluded                     // only the default exclude pattern matches it
 )
 
@@ -144,6 +145,10 @@ func (l Local) classify(t fetch.SourceTopic) standing {
 			return conflicting // never started automatically, because clients may be using the local topic
 		}
 	case local != nil:
+		isOwn := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
+		if isOwn && !l.mayBeOwnCopy(t) && l.selector.SkipsAfterStop(t.Name) {
+			return shadowed
+		}
 	case l.selector.SkipsAfterStop(t.Name):
 		return skipped
 	case l.selector.ExcludesOnlyByDefault(t.Name):

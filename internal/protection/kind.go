@@ -44,6 +44,7 @@ const (
 	KindInexact                Kind = "inexact"
 	KindLeftOut                Kind = "left-out"
 	KindLiveGroup              Kind = "live-group"
+	KindLocalNamesake          Kind = "local-namesake"
 	KindLateTopics             Kind = "late-topics"
 	KindLoginFails             Kind = "login-fails"
 	KindMirrorsFile            Kind = "mirrors-file"

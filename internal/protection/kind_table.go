@@ -127,6 +127,11 @@ var kindTable = []kindInfo{
 			"as after an aborted return. No cluster accepts its writes.",
 	},
 	{
+		kind: KindLocalNamesake, check: CheckTopics, severity: note,
+		meaning: "A topic was created on this cluster with the name of a source topic that matches the pattern of an " +
+			"earlier stop. It may have been [deleted and created again](../how-to/return.md#topics-that-were-deleted-meanwhile).",
+	},
+	{
 		kind: KindLateTopics, check: CheckTopics, severity: risk, waivable: true,
 		meaning: "Topics were [created on this cluster during a return](../how-to/return.md#topics-that-were-created-meanwhile), " +
 			"which does not copy them. This risk blocks the return's switchover.",
