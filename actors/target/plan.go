@@ -263,7 +263,7 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	changes := access.Plan()
 	p.Survey.Access = plan.Access{
 		ACLs: views.There.ACLs, Enforced: !views.NoAuthorizer, MayAllowEveryone: p.Policy.MayAllowEveryone,
-		Dedicated: p.report.Dedicated, OwnTopics: ownTopics(view, reader.target), OwnGrants: access.OwnGrants(),
+		Dedicated: p.report.Dedicated, OwnTopics: tenantTopics(p.image, view, reader.target), OwnGrants: access.OwnGrants(),
 		HasCopies:   len(views.Source.ACLs)+len(views.Source.Settings) > 0,
 		CreatesACLs: len(changes.Create) > 0, Findings: changes.Findings,
 	}
@@ -279,6 +279,14 @@ func ownTopics(view *kraft.Snapshot, t *metadata.Target) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(view.Topics)), func(name string) bool { return strings.HasPrefix(name, "__") || t.Named(name).Name != "" })
 }
 
+// tenantTopics is like ownTopics, but leaves out the mirror's retired topics, such as one that has moved for a test.
+func tenantTopics(image *metadata.Image, view *kraft.Snapshot, t *metadata.Target) []string {
+	return slices.DeleteFunc(ownTopics(view, t), func(name string) bool {
+		local := image.Topic(name)
+		return local != nil && local.Mirror == t.Mirror && local.Stop.Retired
+	})
+}
+
 func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, error) {
 	r, err := s.runOf(mirror)
 	if err != nil {
@@ -288,7 +296,7 @@ func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, er
 		return nil, errors.New("the target's metadata has not been read yet; see kagami target status")
 	}
 	view, _ := r.view.Snapshot()
-	return ownTopics(view, r.stored()), nil
+	return tenantTopics(s.node.Store.Image(), view, r.stored()), nil
 }
 
 // replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings

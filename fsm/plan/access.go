@@ -151,7 +151,7 @@ func (j *judge) dedication() {
 			"add --dedicated to copy the ACLs and quotas whole instead of narrowing them to the mirrored topics")
 	default:
 		j.addf(KindAccessDiffers, "the target is shared, so wildcard and prefixed ACLs are narrowed to the mirrored "+
-			"topics, and do not let applications create further topics there")
+			"topics, and let applications create further topics there only if it has the same ACLs itself")
 	}
 }
 

@@ -90,7 +90,7 @@ func reviewNotes(image *metadata.Image, mirror string) []protection.Finding {
 	}
 	stopped, _ := image.FailedOver()
 	return slices.Concat(
-		aclNotes(reviews[messages.ACLKept], stopped, "is kept, although the source has revoked it, because applications that have moved here may need it; delete it here if they do not, or create it here to keep it for good"),
+		aclNotes(reviews[messages.ACLKept], stopped, "is kept, although the present source lacks it, because applications that have moved here may need it; delete it here if they do not, or create it here to keep it for good"),
 		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was granted on the source after the failover, and applies here too; delete it on both clusters if that is not intended, or create it here to confirm it"))
 }
 
