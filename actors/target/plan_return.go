@@ -186,11 +186,12 @@ func (p *planner) findDeleted(m *metadata.Mirror) {
 	}
 	found := &p.Survey.Selection
 	view, _ := p.View.Snapshot()
-	for _, name := range ownTopics(view, p.returning.removed) {
+	for _, name := range slices.Sorted(maps.Keys(view.Topics)) {
 		switch {
 		case !selector.Discovers(name) && !selector.SkipsAfterStop(name):
 		case p.image.Topic(name) == nil:
 			found.Absent = append(found.Absent, name)
+		case p.returning.removed.Topic(p.image.Topic(name)).Name != "": // the target has its copy
 		case slices.Contains(found.Unselected, name):
 			found.Recreated = append(found.Recreated, name)
 		}
