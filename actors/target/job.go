@@ -128,14 +128,11 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 		transactional := slices.Collect(maps.Keys(limiter.Point))
 		j.run.observe(func(o *observations) { o.transactional = transactional })
 	}
-	var partitions []messages.TopicPartition
 	image := node.Store.Image()
-	for _, t := range image.TopicsOfMirror(name) {
+	partitions := partitionsOf(slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(name)), func(t *metadata.Topic) bool {
 		stored := j.Stored(image).Topic(t)
-		for n := int32(0); int(n) < len(t.Partitions) && stored.Name != "" && !stored.Stage.Ended(); n++ {
-			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: n})
-		}
-	}
+		return stored.Name == "" || stored.Stage.Ended()
+	}))
 	results := ReadLogs(ctx, node, partitions)
 	image = node.Store.Image()
 	limiter.Stored = j.Stored(image)

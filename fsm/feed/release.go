@@ -202,19 +202,27 @@ func (p *pass) end() {
 		isMoving := t.Moves && t.state != TopicReleased
 		return t.Mirrored || isMoving || mayReturn
 	}
-	switch o := &p.originals; {
+	switch {
 	case !p.Stored.Feeds() && len(Leftovers(p.Stored)) > 0:
 		p.waiting = true
 		p.note("", p.access.err)
 	case !p.Stored.Feeds():
 		p.store(change)
 	case p.count(TopicReleased) == 0, slices.ContainsFunc(p.topics, remains): // the source may create other topics
-	case o.deleted:
+	case p.deleteOriginals():
 		change.Phase = messages.TargetFinished
 		p.store(change)
-	case p.isIdle(laneOriginals):
-		p.start(laneOriginals, &DeleteOriginals{}, func(time.Time) { o.deleted = true }) // after a failure, the group expires
 	}
+}
+
+// deleteOriginals tries once to delete [messages.OriginalsGroup], and reports whether that is over. After a failure,
+// the group expires.
+func (p *pass) deleteOriginals() bool {
+	o := &p.originals
+	if !o.deleted && p.isIdle(laneOriginals) {
+		p.start(laneOriginals, &DeleteOriginals{}, func(time.Time) { o.deleted = true })
+	}
+	return o.deleted
 }
 
 // stopGuest stops and unregisters the guest, and reports whether that is complete.

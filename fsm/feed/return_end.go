@@ -43,13 +43,8 @@ func (p *pass) hasGuestLeft() bool { return p.isReturn() && p.Stored.Return.Left
 
 // leaveReleased unregisters the guest once all topics are unlocked.
 func (p *pass) leaveReleased() {
-	switch o := &p.originals; {
-	case p.count(TopicReleasing) > 0 || !p.stopGuest():
-	case o.deleted:
+	if p.count(TopicReleasing) == 0 && p.stopGuest() && p.deleteOriginals() {
 		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Leave: true}, Notes: p.describeLeftovers()})
-	case p.isIdle(laneOriginals):
-		// After a failure, the group expires.
-		p.start(laneOriginals, &DeleteOriginals{}, func(time.Time) { o.deleted = true })
 	}
 }
 
