@@ -85,9 +85,19 @@ func (w obstacleTest) setPassword(side *Side, user, password string) {
 	w.awaitApplied()
 }
 
-// awaitApplied waits until Kafka's broker has applied all earlier changes.
+// awaitApplied waits until Kafka's broker has applied all earlier changes. Unlike createTopic, it does not ask the guest.
 func (w obstacleTest) awaitApplied() {
-	w.createTopic(fmt.Sprint("marker-", messages.NewTopicID()), 1, 1)
+	marker := fmt.Sprint("marker-", messages.NewTopicID())
+	create := kmsg.NewPtrCreateTopicsRequest()
+	create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: marker, NumPartitions: 1, ReplicationFactor: 1}}
+	_, err := create.RequestWith(w.ctx, w.a.cl.Broker(1))
+	require.NoError(w.t, err)
+	testkit.Eventually(w.t, func() bool {
+		list := kmsg.NewPtrMetadataRequest()
+		list.Topics = []kmsg.MetadataRequestTopic{{Topic: &marker}}
+		listed, err := list.RequestWith(w.ctx, w.a.cl.Broker(1))
+		return err == nil && listed.Topics[0].ErrorCode == 0
+	}, "the broker knows "+marker)
 }
 
 func (w obstacleTest) setGuestPassword(password string) {
