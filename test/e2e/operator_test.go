@@ -198,7 +198,9 @@ func (o *operator) followUntil(what string, done func() bool) {
 // choose returns the first step whose condition holds, or nil.
 func (o *operator) choose() *protection.Step {
 	for _, step := range o.offers() {
-		if o.holds(step.When, o.selectedBy(commandLine(step.Command))) {
+		line := commandLine(step.Command)
+		// No incident needs a forced start. It stands in for the undo until Kagami has found the standby unwritten.
+		if !line.has("--force") && o.holds(step.When, o.selectedBy(line)) {
 			return step
 		}
 	}
