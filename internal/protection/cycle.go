@@ -69,6 +69,13 @@ func (r *Report) AddFixes(source string) {
 	}
 }
 
+// blocksReturn reports whether the switchover of r's return would refuse because of f.
+func (r *Report) blocksReturn(f Finding) bool {
+	locksOut := f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers
+	isReturning := func(topic string) bool { return r.Cycle[topic].State == cycle.ReturnReady }
+	return f.Risk && (f.Kind == KindLateTopics || (locksOut && slices.ContainsFunc(f.For, isReturning)))
+}
+
 func runsOnSource(c cycle.Command) bool { return c == cycle.FailBack || c == cycle.SwitchBack }
 
 // isOfCycle reports whether the advice for the given topics is also the answer to a risk, which may be nil.

@@ -143,6 +143,13 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 			Report{Cycle: only(cycle.ReturnReady, 0), Findings: risk(KindLateTopics, "z")},
 			`\| check \| waive late-topics`,
 		},
+		"user that the target of a return lacks": {
+			Report{
+				Cycle:    only(cycle.ReturnReady, 0),
+				Findings: []Finding{{Kind: KindTargetUsers, Risk: true, Text: "lacks app", For: []string{"x"}}},
+			},
+			`\| check \| waive target-users`,
+		},
 		"failed return": {
 			Report{Cycle: only(cycle.Returning, 0), Return: &Return{Failed: true, Problem: "why"}},
 			`has failed.*why.*\| target remove`,

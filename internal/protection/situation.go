@@ -82,9 +82,9 @@ func (v View) Situation(conn Connection) Situation {
 	}
 	advice, topics := cycle.Advise(v.Report.Cycle)
 	s, comesFirst := a.ofHealth(topics)
-	late, _ := Find(v.Report.Findings, KindLateTopics)
-	if late.Risk && slices.Equal(advice.From, []cycle.State{cycle.ReturnReady}) { // the switchover would refuse
-		return a.atRisk(s, &late)
+	blocker := slices.IndexFunc(v.Report.Findings, v.Report.blocksReturn)
+	if blocker >= 0 && slices.Equal(advice.From, []cycle.State{cycle.ReturnReady}) {
+		return a.atRisk(s, &v.Report.Findings[blocker])
 	}
 	if advice.Urgency >= comesFirst {
 		return a.follow(s, advice, topics)
