@@ -282,6 +282,7 @@ func (o *operator) excuse(step *protection.Step, result commandResult) (excuse s
 			excuse = "a transaction that a disaster has left open has yet to time out"
 		case o.movedLate && strings.Contains(refusal, "have recently written or committed"):
 			excuse = "the applications have only just left the former source"
+		case strings.Contains(refusal, "add --replace"): // consent lifts it once the others have ended
 		default:
 			return ""
 		}
