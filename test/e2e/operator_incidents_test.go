@@ -167,6 +167,9 @@ func (o *operator) recreateOnKagami() {
 	o.revive(o.survive())
 	s := o.pickOn(o.kagami)
 	o.recreate(s, cycle.Intended)
+	refusals := o.run(o.command("reverse"), commandLimit).Refusals
+	namesTheWay := func(r string) bool { return strings.Contains(r, s.topic) && strings.Contains(r, "--topics") }
+	require.True(o.t, slices.ContainsFunc(refusals, namesTheWay), "a reversal must not leave the new topic behind")
 	o.returnAll()
 }
 
