@@ -80,10 +80,6 @@ func (p *plan) changeEndedTarget(c messages.ChangeTarget) error {
 	if stored == nil || stored.ID != c.ID || stored.Runs() {
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
 	}
-	// During an outage, the status has advised a promotion, which may be under way. It must not advise a failover next.
-	if len(c.Promoted) == 0 && p.img.Mirror(c.Mirror).State.Outage.Down() {
-		return nil
-	}
 	topics := slices.Clone(stored.Topics)
 	for i, t := range topics {
 		if slices.Contains(c.Promoted, t.Name) {

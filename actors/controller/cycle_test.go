@@ -200,14 +200,6 @@ func TestTargetThatIsRemovedEarlyInAReversalHasTheUsableCopyUntilThisClusterHasC
 	require.Equal(t, cycle.Mirrored, f.positions()["a"].State)
 }
 
-func TestRemovedTargetKeepsTheUsableCopyDuringAnOutage(t *testing.T) {
-	f := movedToTarget(t)
-	f.performAll(cycle.Reverse, cycle.Remove)
-	f.mustRun(messages.UpdateMirrorState{Mirror: "m", Outage: &messages.SourceOutage{Since: 1}})
-	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: f.img.Target("m").ID, CaughtUp: true})
-	require.Equal(t, cycle.Unadopted, f.positions()["a"].State)
-}
-
 func TestReversalForgetsWhatWasObservedOnTheFormerSource(t *testing.T) {
 	f := movedToTarget(t)
 	risks := &messages.KnownRisks{Items: []messages.KnownRisk{{Kind: "deleted"}}}

@@ -29,13 +29,14 @@ const (
 
 // watchPromotions looks for promotions of removed targets while this node is the controller, until ctx ends.
 func (s *Service) watchPromotions(ctx context.Context) {
+	removals := seenRemovals{}
 	for clock.Tick(ctx, s.node.Clock, promotionInterval) == nil {
 		if !s.node.IsController() {
 			continue
 		}
 		for _, m := range s.node.Store.Image().Mirrors() {
 			s.notePromotions(ctx, m.Name)
-			s.noteCaughtUp(ctx, m.Name)
+			s.noteCaughtUp(ctx, m.Name, removals)
 		}
 	}
 }
@@ -108,8 +109,20 @@ func (s *Service) findUnlocked(ctx context.Context, t *metadata.Target, names []
 	}), nil
 }
 
+// seenRemovals has the time at which each target that was removed during an adoption was first seen so, by its ID.
+type seenRemovals map[string]time.Time
+
+// isOutdated reports whether a local log has caught up with the source since a target was removed. An earlier time does
+// not count: the source may be lost, and the operator may be promoting the target, as the status has advised.
+func (r seenRemovals) isOutdated(id string, completeAtMillis int64, now time.Time) bool {
+	if r[id].IsZero() {
+		r[id] = now
+	}
+	return completeAtMillis > r[id].UnixMilli()
+}
+
 // noteCaughtUp stores that a target that was removed during an adoption no longer has the only usable copy.
-func (s *Service) noteCaughtUp(ctx context.Context, mirror string) {
+func (s *Service) noteCaughtUp(ctx context.Context, mirror string, removals seenRemovals) {
 	image := s.node.Store.Image()
 	t := image.Target(mirror)
 	if t == nil || t.Runs() || t.CaughtUp {
@@ -123,11 +136,12 @@ func (s *Service) noteCaughtUp(ctx context.Context, mirror string) {
 	ctx, cancel := context.WithTimeoutCause(ctx, promotionTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for _, res := range ReadLogs(ctx, s.node, partitionsOf(topics)) {
-		if res.Err != nil || res.Value.CompleteAt == 0 {
+		if res.Err != nil || !removals.isOutdated(t.ID, res.Value.CompleteAt, s.node.Clock.Now()) {
 			return
 		}
 	}
-	// After a failure, the next round repeats this.
+	delete(removals, t.ID)
+	// After a failure, a later round repeats this.
 	s.node.Apply(ctx, messages.Requester{}, messages.ChangeTarget{Mirror: mirror, ID: t.ID, CaughtUp: true})
 }
 

@@ -260,6 +260,11 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 		}
 		return
 	}
+	if line.verb() == "target promote" { // it no longer counts as a former source, so no other cluster may take over
+		for _, s := range o.live() {
+			s.mayBeUnlocked[o.destinationOf(line)] = false
+		}
+	}
 	o.failedAt = time.Time{}
 	o.inDoubt = false
 	o.steps++
