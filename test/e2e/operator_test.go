@@ -277,6 +277,9 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 // excuse returns why an advised command was right to fail, or nothing. The operator has brought about each cause, and
 // each ends by itself.
 func (o *operator) excuse(step *protection.Step, result commandResult) (excuse string) {
+	if strings.Contains(result.stderr, "has been promoted already") {
+		return "Kagami looks for the promotion of a removed target only every 2 s"
+	}
 	isStep := func(s *protection.Step) bool { return s.Command == step.Command }
 	if o.inDoubt && o.look() && !slices.ContainsFunc(o.offers(), isStep) {
 		return "an interrupted command has taken effect since the status was read"
