@@ -1,6 +1,6 @@
 // The audit view: a mirror's incidents and their events, and its partition states at a chosen moment.
 
-import {h} from './dom.js';
+import {h, reveal} from './dom.js';
 import * as fmt from './format.js';
 import {clearResults, link, load, redraw, setParams, state} from './state.js';
 import {command, commands, empty, mirrorOptions, paged, searchBox, select, stateName, table} from './widgets.js';
@@ -54,31 +54,42 @@ export function audit() {
 }
 
 const tones = {failure: 'bad', notable: 'info', routine: 'none'};
-const [laneHeight, lanesMax, characterWidth] = [20, 6, 7];
+const [laneHeight, lanesMax, labelWidthMax, gap, slopeHeight] = [20, 6, 280, 6, 16];
+const ruler = document.createElement('canvas').getContext('2d');
 
-// labels marks incidents above the timeline. Each label takes the lowest lane in which it fits, and the newest come first.
-// One that fits nowhere leaves only its line.
+// fit shortens a label to a width in pixels, and returns its text and its width. The font is that of `.labels text`.
+function fit(title, widthMax) {
+  ruler.font = `600 12.5px ${getComputedStyle(document.body).fontFamily}`;
+  const characters = [...reveal(title)].slice(0, labelWidthMax);
+  let text = characters.join('');
+  while (ruler.measureText(text).width > widthMax && characters.pop()) text = `${characters.join('')}…`;
+  return [text, ruler.measureText(text).width];
+}
+
+// labels marks incidents above the timeline, newest first. A label is like a flag whose pole stands to the left of all
+// newer ones, and it flies above those that it reaches, so no pole crosses a label. A slope joins the pole to the
+// incident's time. An incident for which no lane is left has only a tick.
 function labels(marks, fromMs, toMs) {
   const width = document.querySelector('.timeline')?.clientWidth ?? 300;
-  const lanes = [];
-  const placed = marks.map(mark => {
-    const text = mark.title.length > 40 ? `${mark.title.slice(0, 39)}…` : mark.title;
+  const flags = [];
+  const ticks = marks.map(mark => {
+    const [text, length] = fit(mark.title, Math.min(labelWidthMax, width - 2 * gap));
     const x = Math.min(width - 1, width * (mark.timeMs - fromMs) / Math.max(1, toMs - fromMs) + 1);
-    const length = text.length * characterWidth + 10;
-    const leftward = x + length > width && x > width / 2;
-    const [left, right] = leftward ? [x - length, x] : [x, x + length];
-    let lane = lanes.findIndex(taken => taken.every(([l, r]) => right < l || r < left));
-    if (lane < 0 && lanes.length < lanesMax) lane = lanes.push([]) - 1;
-    lanes[lane]?.push([left, right]);
-    return {...mark, text, x, leftward, lane};
+    const pole = Math.max(0, Math.min(x, width - length - 2 * gap, ...flags.map(newer => newer.pole - gap)));
+    const reached = flags.filter(newer => newer.pole < pole + length + 2 * gap);
+    const lane = Math.max(0, ...reached.map(newer => newer.lane + 1));
+    if (lane < lanesMax) flags.push({...mark, text, pole, lane});
+    return {...mark, x, pole: lane < lanesMax ? pole : x};
   });
-  const height = Math.max(1, lanes.length) * laneHeight + 6;
-  const top = ({lane}) => (lane < 0 ? height - 6 : height - 6 - (lane + 1) * laneHeight);
-  return h('svg.labels', {height},
-    placed.map(m => h(`line.${tones[m.severity]}`, {x1: m.x, x2: m.x, y1: top(m) + 2, y2: height + 40})),
-    placed.map(m => m.lane >= 0 && h(`text.${tones[m.severity]}`,
-      {x: m.x + (m.leftward ? -5 : 5), y: top(m) + 14, 'text-anchor': m.leftward && 'end', onclick: () => choose(m.timeMs)},
-      h('title', `${m.title} at ${fmt.time(m.timeMs)}`), m.text)));
+  const ground = Math.max(1, ...flags.map(m => m.lane + 1)) * laneHeight;
+  const top = ({lane}) => ground - (lane + 1) * laneHeight;
+  return h('svg.labels', {height: ground + slopeHeight},
+    ticks.map(m => h(`path.${tones[m.severity]}`, {d: `M${m.pole} ${ground} L${m.x} ${ground + slopeHeight} v40`})),
+    flags.map(m => [
+      h(`line.${tones[m.severity]}`, {x1: m.pole, x2: m.pole, y1: top(m) + 2, y2: ground}),
+      h(`text.${tones[m.severity]}`, {x: m.pole + gap, y: top(m) + 14, onclick: () => choose(m.timeMs)},
+        h('title', `${m.title} at ${fmt.time(m.timeMs)}`), m.text),
+    ]));
 }
 
 // timeline draws the incidents and the number of events per interval, with a slider that chooses the moment.

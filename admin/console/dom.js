@@ -5,7 +5,7 @@ const handlers = ['onclick', 'oninput', 'onchange', 'onpointermove', 'onpointerl
 
 // Control characters and bidirectional overrides could disguise a name, so they are shown as escapes.
 const invisible = /[\0-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
-const reveal = text => text.replace(invisible, c => '\\u' + c.charCodeAt(0).toString(16).padStart(4, '0'));
+export const reveal = text => text.replace(invisible, c => '\\u' + c.charCodeAt(0).toString(16).padStart(4, '0'));
 
 // In running text, the path of a documentation page becomes a link to this node's copy.
 const proseTags = new Set(['p', 'div', 'dd', 'span']);
