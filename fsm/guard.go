@@ -10,7 +10,7 @@ import (
 // Facts describes a partition, so that a [Guard] can decide whether a transition is allowed.
 type Facts struct {
 	Desired  messages.Desired
-	Previous messages.State // The state from which the partition entered FAILED, or StateUnknown.
+	Previous messages.State // In FAILED, the state from which the partition entered it.
 	// Attempts counts consecutive failures. Limit is mirror.failed.retry.max.attempts, where 0
 	// means unlimited.
 	Attempts int16

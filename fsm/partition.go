@@ -455,7 +455,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 			p.emit(RefreshSource{})
 		}
 	case messages.StateStopping:
-		if p.stored.Previous == messages.StateUnknown {
+		if ReplacesLastMirrorEpoch(p.stored) {
 			// A new stop begins. The coordinator deletes the previous stop's last mirror epoch at
 			// this point, so delete it from the cached state too.
 			p.stored.LastMirrorEpoch = messages.NoEpoch

@@ -250,12 +250,12 @@ func TestNewLeaderKeepsAttemptCount(t *testing.T) {
 func TestSuccessfulFetchClearsFailureHistory(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.sendInput(fsm.Healthy{Work: r.currentWork()})
-	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.storedSummary(), "nothing to clear, nothing written")
+	require.Equal(t, "MIRRORING prev=0 attempt=0 lme=-1", r.storedSummary(), "nothing to clear, nothing written")
 	r.failCurrentWork(fsm.CauseInternal)
 	r.fireRetryTimer()
-	require.Equal(t, "MIRRORING prev=2 attempt=1 lme=-1", r.storedSummary())
+	require.Equal(t, "MIRRORING prev=7 attempt=1 lme=-1", r.storedSummary())
 	r.sendInput(fsm.Healthy{Work: r.currentWork()})
-	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.storedSummary())
+	require.Equal(t, "MIRRORING prev=7 attempt=0 lme=-1", r.storedSummary())
 	require.Equal(t, []string{"FAILED", "MIRRORING"}, r.path, "the health write is no transition")
 }
 
@@ -270,7 +270,7 @@ func TestStopAndStartClearPermanentFailure(t *testing.T) {
 	r.setDesired(messages.DesiredActive)
 	r.completeTruncation()
 	require.Equal(t, []string{"STOPPING", "STOPPED", "LOG_TRUNCATION", "MIRRORING"}, r.path)
-	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=3", r.storedSummary())
+	require.Equal(t, "MIRRORING prev=0 attempt=0 lme=3", r.storedSummary())
 }
 
 func TestFailedPartitionStopsImmediately(t *testing.T) {
@@ -280,7 +280,7 @@ func TestFailedPartitionStopsImmediately(t *testing.T) {
 	require.Zero(t, r.timer.Delay, "the retry timer is cancelled")
 	r.completeStop(7)
 	require.Equal(t, []string{"FAILED", "STOPPING", "STOPPED"}, r.path)
-	require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.storedSummary())
+	require.Equal(t, "STOPPED prev=5 attempt=0 lme=7", r.storedSummary())
 	require.Equal(t, "OpenPartition", r.outputs[len(r.outputs)-1])
 }
 
@@ -350,7 +350,7 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			} else {
 				require.Equal(t, before, r.epoch, "no second bump")
 			}
-			require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.storedSummary())
+			require.Equal(t, "STOPPED prev=5 attempt=0 lme=7", r.storedSummary())
 		})
 	}
 }
@@ -448,7 +448,7 @@ func TestRecoverResetsAttempts(t *testing.T) {
 	r.sendInput(fsm.Recover{By: messages.Requester{Principal: "User:op"}})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 	require.Equal(t, []string{"Fetch"}, r.outputs)
-	require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.storedSummary())
+	require.Equal(t, "MIRRORING prev=7 attempt=0 lme=-1", r.storedSummary())
 	r.outputs = nil
 	r.sendInput(fsm.Recover{})
 	require.Empty(t, r.outputs)
@@ -505,7 +505,7 @@ func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
 		r.sendInput(fsm.Refreshed{OK: false})
 		require.Equal(t, messages.StateFailed, r.part.State())
 		r.sendInput(fsm.Refreshed{OK: true})
-		require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.storedSummary())
+		require.Equal(t, "MIRRORING prev=7 attempt=0 lme=-1", r.storedSummary())
 	})
 	t.Run("the coordinator moved in the outage", func(t *testing.T) {
 		r := permanent(t, fsm.CauseConnection)
@@ -565,7 +565,7 @@ func TestStopDuringTruncationKeepsLastMirrorEpoch(t *testing.T) {
 	require.Equal(t, messages.StateStopping, r.part.State())
 	r.restart()
 	r.completeStop(9)
-	require.Equal(t, "STOPPED prev=16 attempt=0 lme=4", r.storedSummary())
+	require.Equal(t, "STOPPED prev=5 attempt=0 lme=4", r.storedSummary())
 }
 
 // A later start compares the stored epoch with the source's. With the epoch from before the stop, it would take the records

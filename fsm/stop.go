@@ -80,3 +80,10 @@ func (p *Partition) onStepDone(in StepDone, env Env) {
 func (p *Partition) finishStop(env Env) {
 	p.fireEvent(EventStopDone, env, eventDetails{facts: func(f *Facts) { f.ResetAcked = true }})
 }
+
+// ReplacesLastMirrorEpoch reports whether s begins a stop that computes a new last mirror epoch. A stop keeps the
+// stored one if it has interrupted LOG_TRUNCATION, or if it continues a stop that failed.
+func ReplacesLastMirrorEpoch(s messages.PartitionState) bool {
+	keeps := s.Previous == messages.StateLogTruncation || s.Previous == messages.StateStopping
+	return s.State == messages.StateStopping && !keeps
+}

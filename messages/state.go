@@ -137,7 +137,7 @@ type ForcedRecovery struct {
 // mirror epoch, plus Kagami's diagnostics.
 type PartitionState struct {
 	State           State
-	Previous        State // state before FAILED, or StateUnknown
+	Previous        State // state before the last transition or the first of repeated failures, or StateUnknown
 	RetryAttempt    int16 // consecutive failures, starting at 1
 	LastMirrorEpoch int32 // leader epoch of the last batch copied from the source, used at failback; NoEpoch if none
 	Hold            Hold  // why a FAILED partition is not retried automatically; otherwise empty

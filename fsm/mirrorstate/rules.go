@@ -54,7 +54,7 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		// history after a successful fetch.
 		changed = newDiagnostics
 		if w.State == messages.StateMirroring && (cur.RetryAttempt != 0 || cur.Forced != next.Forced) {
-			next.Previous, next.RetryAttempt, next.Error = messages.StateUnknown, 0, ""
+			next.RetryAttempt, next.Error = 0, ""
 			changed = true
 		}
 	default:
@@ -127,22 +127,20 @@ func checkTransition(cur messages.PartitionState, to messages.State) error {
 // retry count updated accordingly. It also reports whether the last mirror epoch must be removed.
 func enterState(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
 	next.State, next.Hold, next.Unreachable = to, "", false
+	next.Previous = cur.State
 	switch to {
 	case messages.StateFailed:
-		switch {
-		case cur.State == messages.StateFailed:
-		case cur.State == messages.StateStopping && cur.Previous == messages.StateLogTruncation:
-			// A stop that interrupted LOG_TRUNCATION has failed. Keep LOG_TRUNCATION as the
-			// previous state. It tells the retried stop that nothing was mirrored, so that the stop
-			// stores no new last mirror epoch.
-		default:
-			next.Previous = cur.State
+		// A repeated failure keeps the state to retry. A failed stop that interrupted LOG_TRUNCATION keeps that state,
+		// which tells the retried stop that nothing was mirrored, so that it stores no new last mirror epoch.
+		stoppingUncopied := cur.State == messages.StateStopping && cur.Previous == messages.StateLogTruncation
+		if cur.State == messages.StateFailed || stoppingUncopied {
+			next.Previous = cur.Previous
 		}
 		if next.RetryAttempt < 1<<15-1 {
 			next.RetryAttempt++
 		}
 	case messages.StateStopped, messages.StatePaused:
-		next.Previous, next.RetryAttempt, next.Error = messages.StateUnknown, 0, ""
+		next.RetryAttempt, next.Error = 0, ""
 	case messages.StateStopping:
 		return enterStopping(next, cur)
 	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StateUnknown:
@@ -156,7 +154,7 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 //
 //	LOG_TRUNCATION  keep the existing last mirror epoch
 //	STOPPING        resume a stop that failed
-//	UNKNOWN         compute a new last mirror epoch
+//	any other       compute a new last mirror epoch
 func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
 	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
@@ -167,9 +165,10 @@ func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, 
 		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
 		return next, false
 	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:
+		next.Previous = messages.StateStopping
 		return next, false
 	default:
-		next.Previous, next.RetryAttempt = messages.StateUnknown, 0
+		next.RetryAttempt = 0
 		return next, true
 	}
 }

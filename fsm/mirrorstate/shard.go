@@ -248,7 +248,7 @@ func (s *Shard) applyState(r Record) error {
 	}
 	st.RetryAttempt = max(st.RetryAttempt, 0)
 	st.LastMirrorEpoch = messages.NoEpoch
-	if st.State == messages.StateStopping && st.Previous == messages.StateUnknown {
+	if fsm.ReplacesLastMirrorEpoch(st) {
 		delete(m.epochs, r.Partition)
 	}
 	m.states[r.Partition] = entry{state: st, created: r.Created}

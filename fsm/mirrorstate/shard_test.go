@@ -74,15 +74,15 @@ func TestWritesTrackPreviousStateAttemptsAndLastMirrorEpoch(t *testing.T) {
 		},
 		{
 			"a successful fetch clears the counter", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateMirroring)},
-			"MIRRORING prev=16 attempt=0 lme=-1", 1,
+			"MIRRORING prev=0 attempt=0 lme=-1", 1,
 		},
 		{"reset write", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed), write(0, stateUnknown)}, "FAILED prev=0 attempt=0 lme=-1", 1},
 		{"reset of a healthy one", []fsm.Write{write(0, stateTruncation), write(0, stateUnknown)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
 		{
 			"paused clears", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, statePausing), write(0, statePaused)},
-			"PAUSED prev=16 attempt=0 lme=-1", 1,
+			"PAUSED prev=3 attempt=0 lme=-1", 1,
 		},
-		{"stop from mirroring", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)}, "STOPPING prev=16 attempt=0 lme=-1", 1},
+		{"stop from mirroring", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)}, "STOPPING prev=2 attempt=0 lme=-1", 1},
 		{"stop from truncation", []fsm.Write{write(0, stateTruncation), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
 		{"stop from failed truncation", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
 		{"a failed stop from truncation keeps the previous state", []fsm.Write{write(0, stateTruncation), write(0, stateStopping), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
@@ -96,11 +96,11 @@ func TestWritesTrackPreviousStateAttemptsAndLastMirrorEpoch(t *testing.T) {
 		},
 		{
 			"a new stop drops the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
-			"STOPPING prev=16 attempt=0 lme=-1", 1,
+			"STOPPING prev=2 attempt=0 lme=-1", 1,
 		},
 		{
 			"a stop from truncation keeps the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
-			"STOPPED prev=16 attempt=0 lme=7", 1,
+			"STOPPED prev=5 attempt=0 lme=7", 1,
 		},
 		{"stopped directly", []fsm.Write{write(0, stateStopped)}, "STOPPED prev=16 attempt=0 lme=-1", 1},
 		{"LME only", []fsm.Write{epochWrite(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 1},
@@ -183,7 +183,7 @@ func TestStaleWritesAreRejectedAndDuplicatesIgnored(t *testing.T) {
 		require.ErrorIs(t, p.Results[0].Err, messages.ErrFencedLeaderEpoch)
 		require.ErrorIs(t, p.Results[1].Err, messages.ErrFencedLeaderEpoch)
 		require.Empty(t, p.Records)
-		require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", storedSummary(s, 0))
+		require.Equal(t, "STOPPING prev=7 attempt=0 lme=-1", storedSummary(s, 0))
 	})
 }
 
@@ -227,7 +227,7 @@ func TestLastMirrorEpochsShareOneRecord(t *testing.T) {
 	commitWrites(t, s, write(0, stateStopping), write(1, stateStopping))
 	p = commitWrites(t, s, epochWrite(0, 8))
 	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs, "the outdated epoch of partition 1 must be gone")
-	require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", storedSummary(s, 1))
+	require.Equal(t, "STOPPING prev=2 attempt=0 lme=-1", storedSummary(s, 1))
 }
 
 func TestNewDiagnosticsProduceRecord(t *testing.T) {
@@ -241,6 +241,16 @@ func TestNewDiagnosticsProduceRecord(t *testing.T) {
 	require.Equal(t, messages.StateMirroring, st.State)
 	require.Equal(t, int64(8), st.TruncatedFrom)
 	require.Equal(t, int64(2), st.TruncatedRecords)
+}
+
+func TestReplayedStopDropsTheLastMirrorEpochWithOrWithoutAPreviousState(t *testing.T) {
+	for _, previous := range []messages.State{stateUnknown, stateMirroring, statePaused, stateFailed} {
+		s := NewShard(1)
+		commitWrites(t, s, epochWrite(0, 7))
+		st := messages.PartitionState{State: stateStopping, Previous: previous}
+		require.NoError(t, s.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: st}))
+		require.Contains(t, storedSummary(s, 0), "lme=-1", previous)
+	}
 }
 
 func TestReplayRejectsCorruptRecords(t *testing.T) {

@@ -190,7 +190,7 @@ type ReadMirrorStatesResponsePartitionStateData struct {
 	State int8 `json:"state"`
 	// Error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// State before FAILED. Tag 0. Default 16.
+	// State before the last transition. Tag 0. Default 16.
 	PreviousState int8 `json:"previousState"`
 	// Number of consecutive failures. Tag 1.
 	RetryAttempt int16 `json:"retryAttempt"`

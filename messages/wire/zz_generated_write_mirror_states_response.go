@@ -188,7 +188,7 @@ type WriteMirrorStatesResponsePartitionResult struct {
 	ErrorCode int16 `json:"errorCode"`
 	// Why the write was rejected. Tag 2000.
 	ErrorMessage string `json:"errorMessage"`
-	// State before FAILED, as stored by the coordinator. Tag 2001. Default 16.
+	// State before the last transition, as stored by the coordinator. Tag 2001. Default 16.
 	PreviousState int8 `json:"previousState"`
 	// Retry counter, as stored by the coordinator. Tag 2002.
 	RetryAttempt int16 `json:"retryAttempt"`

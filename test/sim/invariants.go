@@ -277,7 +277,8 @@ func (c *cluster) checkLastMirrorEpochChange(p int, r mirrorstate.Record, isStat
 	a, rep := &c.audits[p], c.replicas[p]
 	c.w.recordEvent("%s %s: LME %d -> %d", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
 	if after.LastMirrorEpoch == messages.NoEpoch {
-		if !isStateRecord || r.State.State != messages.StateStopping || r.State.Previous != messages.StateUnknown {
+		keeps := r.State.Previous == messages.StateLogTruncation || r.State.Previous == messages.StateStopping
+		if !isStateRecord || r.State.State != messages.StateStopping || keeps {
 			c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LastMirrorEpoch, r.Kind)
 		}
 		return
