@@ -93,7 +93,7 @@ func (m *Manager) reconcile(ctx context.Context, c actor.Context, image *metadat
 			a := &pointActor{manager: m, session: &session{Config: m.config, mirror: mi.Name, handle: h, log: log}}
 			a.ctx, a.cancel = context.WithCancel(ctx)
 			return a
-		}), "point-"+mi.Name)
+		}), actors.Name("point", mi.Name))
 		m.handles.Store(mi.Name, h)
 	}
 }

@@ -75,7 +75,7 @@ func (cli Client) request(ctx context.Context, mirror string, request any) (any,
 // dropped, so ask sends from a temporary actor that also watches for the mirror actor's termination.
 func (cli Client) ask(ctx context.Context, to *actor.PID, mirror string, request any) (any, error) {
 	response := make(chan any, 1)
-	self := cli.System.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+	self := cli.System.Root.SpawnPrefix(actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
 		case *actor.Started:
 			c.Watch(to)
@@ -89,7 +89,7 @@ func (cli Client) ask(ctx context.Context, to *actor.PID, mirror string, request
 			default: // a response or termination notice has already arrived, so drop this message
 			}
 		}
-	}))
+	}), actors.Name("request", mirror))
 	defer cli.System.Root.Stop(self)
 	limit := make(chan struct{})
 	stop := cli.Clock.AfterFunc(responseTimeout, func() { close(limit) })

@@ -181,7 +181,8 @@ func (m *mirrorActor) spawnFetcher(c actor.Context, child *fetcherChild) *actor.
 	config.ClusterID = sourceClusterID(m.handle.view.Load(), m.Host.Image().Mirror(m.name))
 	config.Progress = m.handle.gate
 	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.Clock, m.baseLog
-	return c.SpawnPrefix(actors.Props(m.Clock, m.log, fetcher.Producer(m.ctx, child.id, config, m.workers, m.log)), "fetcher-"+child.key.String())
+	props := actors.Props(m.Clock, m.log, fetcher.Producer(m.ctx, child.id, config, m.workers, m.log))
+	return c.SpawnPrefix(props, actors.Name("fetcher", m.name, child.key.String()))
 }
 
 // sourceClusterID returns the source's cluster id, or "" if it is unknown. It falls back to the

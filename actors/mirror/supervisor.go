@@ -130,7 +130,7 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 		}
 		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m
-	}), "mirror-"+name)
+	}), actors.Name("mirror", name))
 	s.owner.handles.Store(name, h)
 	return h.pid
 }

@@ -339,12 +339,12 @@ func (n *testNode) requireNoPartitionFailed() {
 	}
 }
 
-// findActors returns the running actors whose last path element starts with name.
+// findActors returns the running actors whose own name starts with name.
 func (n *testNode) findActors(name string) []*actor.PID {
 	var out []*actor.PID
 	for _, shard := range n.system.ProcessRegistry.LocalPIDs.LocalPIDs {
 		for _, id := range shard.Keys() {
-			if last := id[strings.LastIndex(id, "/")+1:]; strings.HasPrefix(last, name) {
+			if _, rest, found := strings.Cut("/"+id, "/"+name); found && strings.Count(rest, "$") == 1 {
 				out = append(out, actor.NewPID(n.system.Address(), id))
 			}
 		}
@@ -355,7 +355,7 @@ func (n *testNode) findActors(name string) []*actor.PID {
 // restartActors restarts the named actors as a panic would, and waits for the old fetchers to stop.
 func (n *testNode) restartActors(name string) {
 	n.t.Helper()
-	fetchers, who := n.findActors("fetcher-"), n.findActors(name)
+	fetchers, who := n.findActors("fetcher/"), n.findActors(name)
 	require.NotEmpty(n.t, who, name)
 	for _, pid := range who {
 		if p, ok := n.system.ProcessRegistry.Get(pid); ok {
@@ -363,7 +363,7 @@ func (n *testNode) restartActors(name string) {
 		}
 	}
 	testkit.Await(n.t, "fetchers gone", func() error {
-		for _, now := range n.findActors("fetcher-") {
+		for _, now := range n.findActors("fetcher/") {
 			if slices.ContainsFunc(fetchers, func(old *actor.PID) bool { return old.Id == now.Id }) {
 				return fmt.Errorf("%s is still there", now.Id)
 			}

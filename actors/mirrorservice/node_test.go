@@ -175,10 +175,10 @@ func TestChangingBootstrapServersReconnects(t *testing.T) {
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
 		n.startTopics(src, "t")
-		old := n.findActors("fetcher-")
+		old := n.findActors("fetcher/")
 		n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, src.Broker(1).Address())
 		testkit.Await(t, "other fetchers", func() error {
-			now := n.findActors("fetcher-")
+			now := n.findActors("fetcher/")
 			if len(now) == 0 || slices.ContainsFunc(now, func(a *actor.PID) bool { return a.Id == old[0].Id }) {
 				return fmt.Errorf("fetchers %v", now)
 			}
@@ -392,7 +392,7 @@ func TestMirroringSurvivesActorRestarts(t *testing.T) {
 		n := startNode(t, t.TempDir(), config.MirrorNumReplicaFetchers+"=2")
 		n.createMirror(src)
 		n.startTopics(src, "t")
-		for _, who := range []string{"fetcher-", "mirror-m", "mirrors"} {
+		for _, who := range []string{"fetcher/", "mirror/m", "mirrors"} {
 			n.restartActors(who)
 			appendToSource(src, 5)
 			testkit.Await(t, "copied after restarting "+who, func() error { return n.matchesSource(src, "t") })

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"kagami/actors"
@@ -15,23 +14,6 @@ import (
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
-
-// Name prefixes and kinds of the actors that queries list.
-const (
-	mirrorActorPrefix  = "mirror/"
-	partActorPrefix    = "partition/"
-	kindPartition      = "partition"
-	kindMirror         = "mirror"
-	kindCoordinator    = "coordinator"
-	kindController     = "controller"
-	kindFetcher        = "fetcher"
-	coordinatorActorID = "coordinator/"
-	fetcherActorID     = "fetcher/"
-)
-
-func partitionActor(id messages.TopicID, index int32) string {
-	return partActorPrefix + id.String() + "/" + strconv.Itoa(int(index))
-}
 
 func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 	st, health := h.Status(), h.Health(n.config.Clock.Now())
@@ -109,42 +91,35 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 	return s, nil
 }
 
-// listActors returns this node's actors, sorted by name.
+// listActors returns this node's actors, sorted by name. If there are too many, it omits partitions first.
 func (n *Node) listActors(_ context.Context, q *pb.ActorListQuery) (*pb.ActorList, error) {
 	limit := actors.ListLimit
 	if l := int(q.GetLimit()); l > 0 && l < limit {
 		limit = l
 	}
-	out := &pb.ActorList{NodeId: int32(n.config.Node)}
-	add := func(name, kind, lastError string) {
-		if strings.HasPrefix(name, q.GetNamePrefix()) {
-			out.Actors = append(out.Actors, &pb.ActorInfo{Name: name, Kind: kind, Mailbox: -1, LastError: lastError})
-		}
-	}
-	image := n.config.Store.Image()
-	if image.Controller() == n.config.Node {
-		add(kindController, kindController, "")
-	}
-	if t := image.Topic(messages.MirrorStateTopic); t != nil {
-		for i, p := range t.Partitions {
-			if p.Leader == n.config.Node {
-				add(coordinatorActorID+strconv.Itoa(i), kindCoordinator, "")
-			}
-		}
-	}
-	for _, mi := range image.Mirrors() {
-		add(mirrorActorPrefix+mi.Name, kindMirror, "")
-		for _, f := range n.Mirrors.Fetchers(mi.Name) {
-			add(fetcherActorID+mi.Name+"/"+f, kindFetcher, "")
-		}
-	}
+	partitionErrors := map[string]string{}
 	n.Partitions.Range(func(h *partition.Handle) bool {
-		add(partitionActor(h.Key.TopicID, h.TopicPartition.Partition), kindPartition, h.Status().Error)
+		partitionErrors[h.ActorName()] = h.Status().Error
 		return true
 	})
-	slices.SortFunc(out.Actors, func(a, b *pb.ActorInfo) int { return cmp.Compare(a.Name, b.Name) })
-	if len(out.Actors) > limit {
-		out.Actors, out.Truncated = out.Actors[:limit], true
+	var others, partitions []string
+	for _, name := range slices.Sorted(slices.Values(actors.Running(n.config.System))) {
+		switch _, isPartition := partitionErrors[name]; {
+		case !strings.HasPrefix(name, q.GetNamePrefix()):
+		case isPartition:
+			partitions = append(partitions, name)
+		default:
+			others = append(others, name)
+		}
+	}
+	names := slices.Concat(others, partitions)
+	out := &pb.ActorList{NodeId: int32(n.config.Node), Truncated: len(names) > limit}
+	names = names[:min(limit, len(names))]
+	slices.Sort(names)
+	for _, name := range names {
+		kind, _ := actors.ParseName(name)
+		info := &pb.ActorInfo{Name: name, Kind: kind, Mailbox: -1, LastError: partitionErrors[name]}
+		out.Actors = append(out.Actors, info)
 	}
 	return out, nil
 }

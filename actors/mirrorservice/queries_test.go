@@ -3,13 +3,11 @@ package mirrorservice
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors"
-	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"
@@ -23,7 +21,6 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
 		n.startTopics(src, "t")
-		id := messages.TopicID{1, 2, 3}
 		testkit.Await(t, "lag is known", func() error {
 			res, err := actors.ListPartitions.Call(t.Context(), n.config.Bus, 1, &pb.PartitionListQuery{})
 			if err != nil || len(res.GetPartitions()) != 2 {
@@ -54,10 +51,12 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 		for _, a := range res.GetActors() {
 			names = append(names, a.GetName())
 		}
-		list := strings.Join(names, " ")
-		for _, want := range []string{"controller", "coordinator/2", "mirror/m", "fetcher/m/0-0", partitionActor(id, 0), partitionActor(id, 1)} {
-			require.Contains(t, list, want)
-		}
+		require.Subset(t, names, []string{
+			"controller", "coordinator-2", "mirror/m", "fetcher/m/0-0", "partition/m/t-0", "partition/m/t-1", "point/m",
+		})
+		res, err = actors.ListActors.Call(t.Context(), n.config.Bus, 1, &pb.ActorListQuery{NamePrefix: "p", Limit: 2})
+		require.NoError(t, err)
+		require.Equal(t, "point", res.GetActors()[1].GetKind(), "partitions are omitted first")
 		res, err = actors.ListActors.Call(t.Context(), n.config.Bus, 1, &pb.ActorListQuery{NamePrefix: "partition/", Limit: 1})
 		require.NoError(t, err)
 		require.Len(t, res.GetActors(), 1)

@@ -217,7 +217,12 @@ func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 		}
 		w.ctx, w.cancel = context.WithCancel(s.ctx)
 		return w
-	}), "partition-"+a.tp.String())
+	}), h.ActorName())
 	s.children[a.tp] = h
 	ps.handles.Store(a.tp, h)
+}
+
+// ActorName returns the name of the partition's actor, as [actors.Running] lists it.
+func (h *Handle) ActorName() string {
+	return actors.Name("partition", h.Mirror, h.TopicPartition.String())
 }

@@ -90,7 +90,12 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 		r.workers.Go(func() { work(ctx) })
 	}
 	execute := func(action feed.Action) { r.execute(ctx, action) }
-	pid := system.Root.SpawnPrefix(actors.Props(r.node.Clock, r.log, func() actor.Actor { return &feedActor{run: r, execute: execute} }), "feed")
+	kind := "target"
+	if t.Return != nil {
+		kind = "return"
+	}
+	props := actors.Props(r.node.Clock, r.log, func() actor.Actor { return &feedActor{run: r, execute: execute} })
+	pid := system.Root.SpawnPrefix(props, actors.Name(kind, t.Mirror))
 	r.stop = func() {
 		cancel()
 		_ = system.Root.StopFuture(pid).Wait() // the actor never blocks

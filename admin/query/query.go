@@ -396,22 +396,6 @@ func (q *Service) nodeRows() []Row {
 	return rows
 }
 
-func actorBelongsToMirror(image *metadata.Image, actor, mirror string) bool {
-	kind, rest, _ := strings.Cut(actor, "/")
-	switch kind {
-	case "mirror":
-		return rest == mirror
-	case "fetcher":
-		return strings.HasPrefix(rest, mirror+"/")
-	case "partition":
-		idText, _, _ := strings.Cut(rest, "/")
-		id, err := messages.ParseTopicID(idText)
-		t := image.TopicByID(id)
-		return err == nil && t != nil && t.Mirror == mirror
-	}
-	return false
-}
-
 func (q *Service) actorRows(ctx context.Context, args url.Values) (any, error) {
 	rows := []Row{}
 	var mu sync.Mutex
@@ -427,16 +411,15 @@ func (q *Service) actorRows(ctx context.Context, args url.Values) (any, error) {
 			rows = append(rows, Row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
 		}
 		for _, a := range res.GetActors() {
+			if _, mirror := actors.ParseName(a.GetName()); args.Get("mirror") != "" && mirror != args.Get("mirror") {
+				continue
+			}
 			rows = append(rows, Row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})
 		}
 	})
 	slices.SortStableFunc(rows, func(a, b Row) int {
 		return cmp.Or(cmp.Compare(fmt.Sprint(a["actor"]), fmt.Sprint(b["actor"])), cmp.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
 	})
-	if m := args.Get("mirror"); m != "" {
-		image := q.cfg.Store.Image()
-		rows = slices.DeleteFunc(rows, func(r Row) bool { return r["kind"] != "-" && !actorBelongsToMirror(image, fmt.Sprint(r["actor"]), m) })
-	}
 	return rows, nil
 }
 

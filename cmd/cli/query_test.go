@@ -36,7 +36,7 @@ func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 		{name: "mirrors", args: []string{"mirrors", "--admin", admin}, want: []string{p.Src.ClusterID(), p.Src.Kafka()}},
 		{name: "actors", args: []string{"actors", "--admin", admin}, want: []string{"controller", "mirror/m", "fetcher/m/", "partition/"}},
 		{name: "actors by name", args: []string{"actors", "--admin", admin, "--prefix", "mirror/"}, want: []string{"mirror/m"}, not: []string{"controller", "fetcher"}},
-		{name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"}, want: []string{"mirror/m", "partition/"}, not: []string{"controller"}},
+		{name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"}, want: []string{"mirror/m", "partition/", "point/m"}, not: []string{"controller"}},
 		{name: "unknown mirror", args: []string{"partitions", "--admin", admin, "--mirror", "x"}, code: exitFailed, want: []string{"unknown cluster mirror: x"}},
 		{name: "no such query", args: []string{"nothing", "--admin", admin}, code: exitFailed, want: []string{"unknown query"}},
 		{name: "unreachable node", args: []string{"mirrors", "--admin", "127.0.0.1:1"}, code: exitFailed, want: []string{"is the node running"}},

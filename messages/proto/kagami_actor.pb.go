@@ -3193,7 +3193,7 @@ func (x *ActorList) GetTruncated() bool {
 type ActorInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// controller, coordinator, mirror, partition, fetcher.
+	// The start of the name, such as controller, partition or target.
 	Kind string `protobuf:"bytes,2,opt,name=kind" json:"kind,omitempty"`
 	// Number of queued messages, or -1 if unknown.
 	Mailbox       int64  `protobuf:"varint,3,opt,name=mailbox" json:"mailbox,omitempty"`
