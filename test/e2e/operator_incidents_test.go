@@ -166,6 +166,8 @@ func (o *operator) recreateOnTarget() {
 func (o *operator) recreateOnKagami() {
 	o.revive(o.survive())
 	s := o.pickOn(o.kagami)
+	quarantined := o.readQuarantine() // a deletion on Kagami includes the topic's entries
+	s.mark(time.Time{}, func(r *serviceRecord) { r.destroyed = r.destroyed || quarantined[r.record] })
 	o.recreate(s, cycle.Intended)
 	refusals := o.run(o.command("reverse"), commandLimit).Refusals
 	namesTheWay := func(r string) bool { return strings.Contains(r, s.topic) && strings.Contains(r, "--topics") }
