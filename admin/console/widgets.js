@@ -54,7 +54,11 @@ async function copy(event, line) {
   try {
     await navigator.clipboard.writeText(line);
   } catch {
-    // The clipboard API needs HTTPS or localhost, so fall back to copying the selected text.
+    // The clipboard API needs HTTPS or localhost. The selected text may be shortened, so the event supplies the line.
+    document.addEventListener('copy', e => {
+      e.clipboardData.setData('text/plain', line);
+      e.preventDefault();
+    }, {once: true});
     if (!document.execCommand('copy')) return;
   }
   copied = line;
@@ -62,11 +66,19 @@ async function copy(event, line) {
   setTimeout(() => { copied = ''; }, 1500);
 }
 
+const argumentLengthMax = 300;
+
+// argument shortens a long list of topics until it is clicked.
+function argument(text) {
+  if (text.length <= argumentLengthMax || state.expanded.has(text)) return h('span', text);
+  return h('span', `${text.slice(0, argumentLengthMax)}… `, disclosure(text, 'Show all'));
+}
+
 // commands renders [purpose, command line] pairs, each with a button that copies the command. here says
 // whether they connect to this cluster.
 export const commands = (pairs, {here = true} = {}) => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
   h('span', purpose),
-  h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : h('span', part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))),
+  h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : argument(part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))),
   here && state.overview.secured && h('p.muted', 'This cluster needs TLS or SASL, so set KAGAMI_COMMAND_CONFIG to your client properties file, or add --command-config FILE.'));
 
 export const disclosure = (key, label, name) => h('button.disclosure',

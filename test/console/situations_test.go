@@ -37,7 +37,7 @@ func (b *browser) awaitSituation(name, command string) {
 		b.awaitText(last, command)
 	}
 	require.Less(b.t, evaluate[float64](b, `document.querySelector(%q).getBoundingClientRect().bottom + scrollY`, last), float64(height-browserBars), name)
-	require.NotContains(b.t, b.text("#view"), "--latest")
+	require.Equal(b.t, strings.Count(command, "--latest"), strings.Count(b.text("#view"), "--latest"), name)
 	if dir := os.Getenv("KAGAMI_SCREENSHOTS"); dir != "" {
 		png, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
 		require.NoError(b.t, err)
@@ -72,7 +72,7 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 
 	_, err := kadm.NewClient(producer).DeleteTopic(t.Context(), "payments")
 	require.NoError(t, err)
-	b.awaitSituation("Topic deleted", "kagami failover"+here+" --topics payments")
+	b.awaitSituation("Topic deleted", "kagami failover"+here+" --topics payments --latest")
 	b.awaitText(".next", "kagami retire")
 	_, err = mirrors.RetireMirrorTopics(t.Context(), "m", []string{"payments"})
 	require.NoError(t, err)
