@@ -48,7 +48,7 @@ func (s *Server) readMetadataLog(r *request, req *wire.ReadMetadataLogRequest) (
 		}
 		return page, err
 	}
-	if !s.allowedCluster(r, OpDescribe) || !s.allowedCluster(r, OpDescribeConfigs) {
+	if !s.mayReadHistory(r) {
 		return metadata.Page{}, messages.ErrClusterNotAuthorized
 	}
 	return s.deps.History.ReadPage(metadata.PageRequest{

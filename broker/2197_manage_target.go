@@ -8,9 +8,11 @@ package broker
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -36,7 +38,27 @@ func (s *Server) manageTarget(ctx context.Context, r *request) (none messages.Ta
 	if err := s.checkTargetRequest(r, req.Action == messages.TargetStatus, starts, err); err != nil {
 		return none, err
 	}
-	return s.deps.Targets.Handle(ctx, r.requester, req)
+	return s.deps.Targets.Handle(ctx, targetRequester(r.requester, req), req)
+}
+
+// targetRequester adds to the client's invocation what the audit trail cannot learn from the controller: that the changes
+// for one request belong together, and which risks it accepts.
+func targetRequester(who messages.Requester, req messages.TargetRequest) messages.Requester {
+	v := *cmp.Or(who.Invocation, &messages.Invocation{})
+	v.ID = cmp.Or(v.ID, who.RequestID)
+	if req.Reverse != nil {
+		v.Command = cmp.Or(v.Command, string(messages.ActionReverse))
+	}
+	var accepted []string
+	if req.AcceptDataLoss {
+		accepted = append(accepted, "accept-data-loss")
+	}
+	if req.LockOutWriters {
+		accepted = append(accepted, "lock-out-writers")
+	}
+	v.Accepted = slices.Concat(accepted, req.AcceptRisks, v.Accepted)
+	who.Invocation = new(v.Sanitized())
+	return who
 }
 
 // checkTargetRequest returns an error unless a request may be carried out. invalid is the error of decoding it.

@@ -14,10 +14,20 @@ func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name strin
 	if !ok && isPartOfStop(r, op) {
 		ok = s.deps.Authorizer.AllowedLocally(r.requester, op, kind, name)
 	}
+	readsAuditTrail := op == OpRead && kind == KindTopic && name == messages.MirrorStateTopic
+	if ok && readsAuditTrail {
+		return s.mayReadHistory(r)
+	}
 	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
 		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
 	}
 	return ok
+}
+
+// mayReadHistory reports whether the client may see who has changed which configs and ACLs. Both the metadata log and
+// __mirror_state reveal that.
+func (s *Server) mayReadHistory(r *request) bool {
+	return s.allowedCluster(r, OpDescribe) && s.allowedCluster(r, OpDescribeConfigs)
 }
 
 // isPartOfStop reports whether r needs op to stop topics, or to set their write fence on the source in a

@@ -21,6 +21,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 const (
@@ -483,6 +484,7 @@ func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, release
 		}
 	}
 	r.requester = messages.Requester{Principal: c.principal, ClientID: clientID, Host: c.host, RequestID: c.nextRequestID()}
+	r.requester.Invocation = wire.InvocationOf(r.body)
 	return r, release, nil
 }
 

@@ -53,7 +53,7 @@ func (c *Client) AlterMirrorConfigs(ctx context.Context, mirror string, configs 
 		}
 		resource.Configs = append(resource.Configs, change)
 	}
-	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	req := annotated(ctx, kmsg.NewPtrIncrementalAlterConfigsRequest())
 	req.Resources = append(req.Resources, resource)
 	resp, err := req.RequestWith(ctx, c.kgo)
 	switch {

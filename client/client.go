@@ -76,6 +76,7 @@ func (c *Client) Close() {
 // request sends req to any node, with retries. extractError returns a response's top-level error
 // code and message.
 func (c *Client) request(ctx context.Context, req kmsg.Request, extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+	req = annotated(ctx, req)
 	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, extractError)
 }
 

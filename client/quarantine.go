@@ -233,7 +233,8 @@ func eachRecord(batches []byte, visit func(*kgo.Record) error) error {
 func (c *Client) DropQuarantine(ctx context.Context, e QuarantineEntry) error {
 	var errs []error
 	for _, node := range e.Nodes {
-		resp, err := (&wire.DropQuarantineRequest{Topic: e.Topic, EntryID: e.ID}).RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
+		req := annotated(ctx, &wire.DropQuarantineRequest{Topic: e.Topic, EntryID: e.ID})
+		resp, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
 		if err == nil {
 			err = topLevelError(resp.ErrorCode, resp.ErrorMessage)
 		}

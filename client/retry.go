@@ -73,6 +73,7 @@ func (c *Client) clearErrorsCausedByResend(ctx context.Context, goal topicGoal, 
 }
 
 func (c *Client) changeTopicStates(ctx context.Context, goal topicGoal, req kmsg.Request) (TopicResults, error) {
+	req = annotated(ctx, req)
 	resent := false
 	raw, err := c.retry(ctx, req, func() (kmsg.Response, error) {
 		resp, repeated, err := c.sendToAnyNode(ctx, req)

@@ -30,7 +30,7 @@ func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (re
 		messages.TargetPlan, messages.TargetAdd, messages.TargetUndo, messages.TargetPlanUndo,
 		messages.TargetPlanSwitchover,
 	}, request.Action)
-	err := c.sendJSON(ctx, &wire.ManageTargetRequest{}, plans, request, &report)
+	err := c.sendJSON(ctx, annotated(ctx, &wire.ManageTargetRequest{}), plans, request, &report)
 	return report, err
 }
 

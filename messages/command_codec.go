@@ -49,6 +49,8 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"StartTarget":          decodeCommand[StartTarget],
 		"ChangeTarget":         decodeCommand[ChangeTarget],
 		"ReverseMirror":        decodeCommand[ReverseMirror],
+		"RecordAuditEvents":    decodeCommand[RecordAuditEvents],
+		"ReleaseAuditEvents":   decodeCommand[ReleaseAuditEvents],
 		"ReclaimTopics":        decodeCommand[ReclaimTopics],
 	}
 }

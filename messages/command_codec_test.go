@@ -45,6 +45,8 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		StartTarget{Target: Target{Mirror: "dr", ID: "1"}, Settings: map[string]string{"guest.port": "1"}},
 		ChangeTarget{Mirror: "dr", ID: "1", IfRevision: new(0), Topics: []TargetTopic{}, Copies: []CopyChange{{TargetCopy: TargetCopy{ACL: ACL{Name: "t"}}, State: CopyKept}}},
 		ReverseMirror{Mirror: "dr", TargetID: "1", SourceIDs: map[string]TopicID{"t": {1}}},
+		RecordAuditEvents{Mirror: "dr", Events: []AuditEvent{{Key: "k", Changes: []AuditChange{{Kind: AuditStop}}}}},
+		ReleaseAuditEvents{Mirror: "dr", Through: 7},
 		ReclaimTopics{Mirror: "dr", Topics: []string{"t"}},
 		MirrorReturned{Mirror: "dr", ReturnID: "1", Topics: []string{"t"}},
 		AlterScram{Changes: []ScramChange{{User: "u", Mechanism: ScramSHA512, Set: ScramCredential{Salt: []byte{1}, StoredKey: []byte{2}, ServerKey: []byte{3}, Iterations: 4096}}}, OnlyFirst: true},

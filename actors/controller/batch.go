@@ -45,6 +45,7 @@ func (b *commandBatch) decide(ctx context.Context) {
 			continue // skip the command, because its caller has stopped waiting for the result
 		default:
 		}
+		b.env.who = s.who
 		d, next := decideAndApply(img, s.cmd, b.env)
 		reply := pendingReply{to: s, outcome: d.outcome, change: -1}
 		if len(d.records) > 0 {
@@ -56,10 +57,10 @@ func (b *commandBatch) decide(ctx context.Context) {
 	}
 }
 
-// decideAndApply returns a command's decision, with its secrets encrypted, and the resulting image.
+// decideAndApply returns a command's decision, with its secrets encrypted and its audit events, and the resulting image.
 func decideAndApply(img *metadata.Image, cmd messages.Command, env environment) (decision, *metadata.Image) {
 	d := decide(img, cmd, env)
-	if len(d.records) == 0 {
+	if len(d.records) == 0 && len(d.audited) == 0 {
 		return d, img
 	}
 	var err error
@@ -78,6 +79,11 @@ func decideAndApply(img *metadata.Image, cmd messages.Command, env environment) 
 			return rejectCommand(err), img
 		}
 	}
+	events := auditRecords(cmd, d, delta, env)
+	if delta, err = delta.New.Apply(delta.New.Offset()+1, events); err != nil {
+		return rejectCommand(invariant.Violated("the audit events of command %T cannot be applied: %v", cmd, err)), img
+	}
+	d.records = append(d.records, events...)
 	return d, delta.New
 }
 
@@ -126,6 +132,7 @@ func (a *controllerActor) takeBatch(urgent bool) *commandBatch {
 		base: a.c.opts.Store.Image(), epoch: a.epoch,
 		env: environment{node: a.c.opts.Node, live: a.c.opts.Live(), static: a.c.opts.Static, newID: a.c.newID, secrets: a.c.opts.Secrets},
 	}
+	b.env.nowMillis = a.c.opts.Clock.Now().UnixMilli()
 	a.pending = slices.DeleteFunc(a.pending, func(s *submission) bool {
 		take := matches(s) && len(b.commands) < appendCommandsMax
 		if take {

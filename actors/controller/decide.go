@@ -20,6 +20,10 @@ type environment struct {
 	// secrets decrypts sensitive values in the metadata. New records are encrypted later, by
 	// encryptSecrets.
 	secrets *secrets.Ring
+
+	// These are only for the audit trail.
+	who       messages.Requester
+	nowMillis int64
 }
 
 // decision is the result of a command: the records to write as one atomic batch, if any, and the
@@ -27,6 +31,7 @@ type environment struct {
 type decision struct {
 	records []metadata.Record
 	outcome messages.Outcome
+	audited map[string][]messages.AuditChange // see [plan.audit]
 }
 
 // CommandRecordsMax limits the records of one command. They form one batch, which must fit into a
@@ -46,7 +51,7 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 	if p.err != nil {
 		return rejectCommand(p.err)
 	}
-	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}}
+	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}, audited: p.audited}
 }
 
 func (p *plan) run(cmd messages.Command) {
@@ -136,6 +141,18 @@ func (p *plan) runGuestCommand(cmd messages.Command) {
 	case messages.ReclaimTopics:
 		p.fail(p.reclaimTopics(c))
 	default:
+		p.runAuditCommand(cmd)
+	}
+}
+
+// runAuditCommand is the part of [plan.run] for the audit trail.
+func (p *plan) runAuditCommand(cmd messages.Command) {
+	switch c := cmd.(type) {
+	case messages.RecordAuditEvents:
+		p.fail(p.recordAuditEvents(c))
+	case messages.ReleaseAuditEvents:
+		p.addRecords(metadata.ReleaseEventsRecord(c.Mirror, c.Through))
+	default:
 		p.fail(invariant.Violated("controller got command %T", cmd))
 	}
 }
@@ -147,6 +164,7 @@ type plan struct {
 	records []metadata.Record
 	items   []messages.Item
 	err     error
+	audited map[string][]messages.AuditChange // by mirror
 
 	newTopics map[string]struct{}           // names of the topics that this command creates
 	newIDs    map[messages.TopicID]struct{} // ids of the topics that this command creates

@@ -30,6 +30,8 @@ type pointRequest struct {
 	mirror  string
 	ticket  int64
 	records []mirrorstate.Record
+	// unconditional records depend neither on an earlier read nor on the mirror.
+	unconditional bool
 }
 
 type pointResponse struct {
@@ -89,7 +91,7 @@ func (s *shardActor) servePoint(c actor.Context) {
 		call.Reply <- pointResponse{err: err}
 	case len(q.records) == 0:
 		call.Reply <- pointResponse{StoredPoint: StoredPoint{Value: s.Core.Point(q.mirror), Ticket: s.Core.Ticket()}, history: s.Core.History(q.mirror)}
-	case q.ticket != s.Core.Ticket() || s.Image().Mirror(q.mirror) == nil:
+	case !q.unconditional && (q.ticket != s.Core.Ticket() || s.Image().Mirror(q.mirror) == nil):
 		call.Reply <- pointResponse{err: fmt.Errorf("%w: the coordinator changed since the point was read", messages.ErrNotCoordinator)}
 	default:
 		s.storeWriteGroup(c, writeGroup{plan: mirrorstate.Plan{Records: q.records}, point: call.Reply})

@@ -64,6 +64,10 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 			value = (&wire.RestorePointValue{Point: r.Point}).AppendTo(nil)
 		}
 		return batch.Single(millis, key.AppendTo(nil), value), nil
+	case mirrorstate.RecordAudit:
+		key := wire.AuditEventKey{MirrorName: r.Mirror, EventID: r.At}
+		value := wire.AuditEventValue{Event: r.Event}
+		return batch.Single(millis, key.AppendTo(nil), value.AppendTo(nil)), nil
 	default:
 		return nil, fmt.Errorf("encode %s record of mirror %s: %w", r.Kind, r.Mirror, messages.ErrInvalidRequest)
 	}
@@ -167,6 +171,15 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 			err = value.ReadFrom(rec.Value)
 		}
 		out.Kind, out.Mirror, out.At, out.Point = mirrorstate.RecordHistory, key.MirrorName, key.AtMs, slices.Clone(value.Point)
+	case wire.RecordTypeAuditEvent:
+		var key wire.AuditEventKey
+		var value wire.AuditEventValue
+		if err = key.ReadFrom(rec.Key); err == nil {
+			err = value.ReadFrom(rec.Value)
+		}
+		out.Kind = mirrorstate.RecordAudit
+		out.Mirror, out.At = key.MirrorName, key.EventID
+		out.Event = value.Event
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}

@@ -140,6 +140,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	n.cancels = append(n.cancels,
 		stopSkipping,
 		n.trackProgress(ctx),
+		n.copyEvents(ctx),
 		n.watchOldSources(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)

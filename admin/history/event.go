@@ -8,43 +8,19 @@ import (
 )
 
 // Kind is the type of an event. Its values appear in the output of --json.
-type Kind string
+type Kind = messages.AuditKind
 
-// These are the event kinds. KindTransition through KindDamaged come from __mirror_state, and the
-// rest from the metadata log.
+// These are the kinds of events besides the changes in a [messages.AuditEvent].
 const (
-	KindTransition       Kind = "transition"      // a partition changed state, or failed again
-	KindNote             Kind = "note"            // a partition's state is unchanged, but new details such as a truncation were recorded
-	KindLastEpoch        Kind = "last-epoch"      // a failover recorded the last leader epoch mirrored from the source
-	KindLastEpochDeleted Kind = "no-last-epoch"   // the last mirror epoch was deleted with its topic
-	KindPoint            Kind = "point"           // topics gained or lost their consistent point, or a failover used it
-	KindTombstone        Kind = "forgotten"       // a tombstone deleted the mirror's states or epochs
-	KindDamaged          Kind = "damaged"         // a record cannot be decoded
-	KindCreated          Kind = "created"         // the mirror was created
-	KindConfigs          Kind = "configs"         // the mirror's configs were altered
-	KindDeleted          Kind = "deleted"         // the mirror was deleted
-	KindSourceLost       Kind = "source-lost"     // no broker of the source responds
-	KindSourceRegained   Kind = "source-regained" // the source responds again
-	KindRetired          Kind = "retired"         // a stopped topic was declared to no longer follow the source
-	KindStart            Kind = "start"           // a topic's mirroring was started
-	KindPause            Kind = "pause"           // a topic's mirroring was paused
-	KindResume           Kind = "resume"          // a topic's mirroring was resumed
-	KindStop             Kind = "stop"            // a topic's mirroring was stopped (failover)
-	KindLeft             Kind = "left"            // a topic no longer belongs to the mirror
-	KindTopicDeleted     Kind = "topic-deleted"   // a topic was deleted
-	KindTopicConfigs     Kind = "topic-configs"   // a topic's configs were altered
-	KindPartitionsAdded  Kind = "partitions"      // partitions were added to a topic
-	KindLeader           Kind = "leader-changed"  // a partition's leader or leader epoch changed
-	KindACLsCopied       Kind = "acls-copied"     // ACLs were copied from the source
-	KindACLsRemoved      Kind = "acls-removed"    // copied ACLs were removed
-	KindACLsReleased     Kind = "acls-left"       // copied ACLs remain, but this mirror no longer manages them
-	KindACLsKept         Kind = "acls-kept"       // grants that the source revoked remain for applications that moved here
-	KindSettingsCopied   Kind = "settings-copied" // quotas, group configs or SCRAM credentials were copied from the source
-	KindSettingsRemoved  Kind = "settings-gone"   // copied settings were removed
-	KindSettingsReleased Kind = "settings-left"   // copied settings remain, but this mirror no longer manages them
-	KindReturn           Kind = "return"          // a return or one of its partitions changed
-	// KindTarget is a change of the mirror's target. From and To are its phases.
-	KindTarget Kind = "target"
+	KindTransition       Kind = "transition"    // a partition changed state, or failed again
+	KindNote             Kind = "note"          // a partition's state is unchanged, but new details such as a truncation were recorded
+	KindLastEpoch        Kind = "last-epoch"    // a failover recorded the last leader epoch mirrored from the source
+	KindLastEpochDeleted Kind = "no-last-epoch" // the last mirror epoch was deleted with its topic
+	KindPoint            Kind = "point"         // topics gained or lost their consistent point, or a failover used it
+	KindTombstone        Kind = "forgotten"     // a tombstone deleted the mirror's states or epochs
+	KindDamaged          Kind = "damaged"       // a record cannot be decoded
+	KindCommand          Kind = "command"       // a request of an operator, whose changes follow
+	KindOmitted          Kind = "omitted"       // changes were not recorded
 )
 
 // These are the values of Event.Log.
@@ -60,7 +36,7 @@ const timeFormat = "2006-01-02T15:04:05.000Z"
 type Event struct {
 	Millis int64 // record timestamp in Unix milliseconds
 	Kind   Kind
-	Log    string // the log that the event came from: LogStates or LogMetadata
+	Log    string // the log to which the event was first written: LogStates or LogMetadata
 	Offset int64  // offset of the event's record in the log that Log names
 
 	Mirror    string
@@ -80,10 +56,11 @@ type Event struct {
 	Error           string
 	Configs         map[string]string // new values of the changed configs, with secrets hidden
 	Detail          string
+	Command         *Command // set for KindCommand, and for the transitions of a recovery
 
-	progress *messages.Progress // what Stop was computed from
-	stopping int                // the number of partitions of a KindStop
-	retiring bool               // the KindStop also retires the topic
+	progress *messages.Progress   // what Stop was computed from
+	origin   *messages.AuditEvent // nil if Log is LogStates
+	change   messages.AuditChange // the one of origin that the event shows
 }
 
 // Failed reports whether the event is a failure of a partition or a damaged record.
@@ -129,6 +106,10 @@ type requesterJSON struct {
 	RequestID string `json:"requestId,omitempty"`
 }
 
+func toRequesterJSON(r messages.Requester) *requesterJSON {
+	return &requesterJSON{Principal: r.Principal, ClientID: r.ClientID, Host: r.Host, RequestID: r.RequestID}
+}
+
 type eventJSON struct {
 	Time            string               `json:"time"`
 	Event           Kind                 `json:"event"`
@@ -149,8 +130,9 @@ type eventJSON struct {
 	Error           string               `json:"error,omitempty"`
 	Configs         map[string]string    `json:"configs,omitempty"`
 	Detail          string               `json:"detail,omitempty"`
-	Log             string               `json:"log"`
-	Offset          int64                `json:"offset"`
+	*Command
+	Log    string `json:"log"`
+	Offset int64  `json:"offset"`
 }
 
 // MarshalJSON encodes the event for --json, omitting fields that do not apply.
@@ -158,6 +140,7 @@ func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
 		Time: FormatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
 		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
+		Command: e.Command,
 	}
 	if e.Partition >= 0 {
 		out.Partition = &e.Partition
@@ -169,12 +152,10 @@ func (e Event) MarshalJSON() ([]byte, error) {
 		out.LeaderEpoch = &e.LeaderEpoch
 	}
 	if e.By != (messages.Requester{}) {
-		by := requesterJSON(e.By)
-		out.By = &by
+		out.By = toRequesterJSON(e.By)
 	}
 	if e.For != nil {
-		requester := requesterJSON(*e.For)
-		out.For = &requester
+		out.For = toRequesterJSON(*e.For)
 	}
 	return json.Marshal(out)
 }

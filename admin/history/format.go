@@ -49,18 +49,18 @@ func (e Event) Subject() string {
 
 // Summary says what happened, in a few words.
 func (e Event) Summary() string {
-	switch e.Kind {
+	switch e.Kind { //nolint:exhaustive // The names of the other kinds say enough.
 	case KindTransition:
 		return e.From + " -> " + e.To
 	case KindNote:
 		return e.To + " (unchanged)"
-	case KindReturn, KindTarget:
+	case messages.AuditReturn, messages.AuditTarget:
 		subject := string(e.Kind) + " "
 		if e.From == "" || e.From == e.To {
 			return subject + e.To
 		}
 		return subject + e.From + " -> " + e.To
-	case KindLeader:
+	case messages.AuditLeader:
 		if e.From != "" {
 			return "leader " + e.From + " -> " + e.To
 		}
@@ -73,10 +73,14 @@ func (e Event) Summary() string {
 		return "consistent point"
 	case KindDamaged:
 		return "DAMAGED RECORD"
-	case KindStart, KindPause, KindResume, KindStop:
+	case messages.AuditStart, messages.AuditPause, messages.AuditResume, messages.AuditStop:
 		return string(e.Kind) + " requested"
-	case KindTombstone, KindCreated, KindConfigs, KindDeleted, KindSourceLost, KindSourceRegained, KindRetired, KindLeft, KindTopicDeleted, KindTopicConfigs, KindPartitionsAdded, KindACLsCopied, KindACLsRemoved, KindACLsReleased,
-		KindACLsKept, KindSettingsCopied, KindSettingsRemoved, KindSettingsReleased:
+	case KindCommand:
+		return "command " + e.Command.Name
+	case messages.AuditHandover:
+		return e.To + " on the target"
+	case messages.AuditAdopted, messages.AuditReplaced:
+		return string(e.Kind) + " on the target"
 	}
 	return strings.ReplaceAll(string(e.Kind), "-", " ")
 }
@@ -87,6 +91,11 @@ func (e Event) Fields() []string {
 	add := func(name, value string) {
 		if value != "" {
 			out = append(out, name+"="+quoteIfNeeded(value))
+		}
+	}
+	if e.Kind == KindCommand {
+		for _, f := range e.Command.fields() {
+			add(f.name, f.value)
 		}
 	}
 	if e.Attempt != 0 {

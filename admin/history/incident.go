@@ -12,6 +12,7 @@ import (
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
 	"kagami/messages"
+	"kagami/persistence/metadata/changes"
 )
 
 // These limit the size of an incident, however many partitions it has.
@@ -47,6 +48,11 @@ type Incident struct {
 	Events  int            `json:"events"`
 	Loss    *Loss          `json:"loss,omitempty"` // only for a stop
 	Details []Detail       `json:"details"`
+
+	Topics []string `json:"topics,omitempty"` // sorted
+	// Command and Outcome are only set for an operator's command.
+	*Command
+	Outcome Outcome `json:"outcome,omitempty"`
 
 	Millis int64 `json:"-"` // Time in Unix milliseconds
 }
@@ -135,6 +141,11 @@ type folding struct {
 	omitted   int                                // events whose line did not fit
 	loss      Loss
 	truncated int64 // records
+
+	stopped     int      // topics that the request told to stop
+	lossless    int      // those of them for which a switchover has found nothing missing
+	goalsLeft   int      // see [goals]
+	continuedBy *folding // the later command that has reached one of the goals
 }
 
 // add folds an event in. It extends the incident's duration unless it is an aftereffect.
@@ -149,12 +160,18 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Failed() {
 		f.Severity = Failure
 	}
+	if e.Command != nil {
+		f.addCommand(e.Command)
+	}
+	if e.Kind == KindCommand || e.Kind == messages.AuditLossless {
+		return
+	}
 	if e.Partition < 0 {
 		f.note(e, f.describe(e))
 		return
 	}
 	tp := e.topicPartition()
-	if e.Kind == KindTransition || e.Kind == KindReturn {
+	if e.Kind == KindTransition || e.Kind == messages.AuditReturn {
 		f.states[tp] = e.To
 	} else if _, seen := f.states[tp]; !seen {
 		f.states[tp] = ""
@@ -173,11 +190,8 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Gap != nil {
 		f.note(e, "the source deleted records before they were copied")
 	}
-	if e.Kind == KindLeader && e.From != "" {
+	if e.Kind == messages.AuditLeader && e.From != "" {
 		f.note(e, e.Summary())
-	}
-	if e.Log == LogStates && isUser(e.By) {
-		f.note(e, "cause="+quoteIfNeeded(e.Cause)+" by="+quoteIfNeeded(e.By.Principal))
 	}
 }
 
@@ -196,15 +210,17 @@ func withoutPartition(text string, tp messages.TopicPartition) string {
 // describe returns the line for an event about a topic or the mirror. It leaves out what the title says.
 func (f *folding) describe(e Event) string {
 	var words []string
-	if name, _ := nameOf(e); name != f.Name && e.Kind != KindPoint || e.Kind == KindReturn || e.Kind == KindTarget {
+	name, _ := nameOf(e)
+	isInTitle := name == f.Name || e.Kind == KindPoint || desiredBy[e.Kind] != 0
+	if !isInTitle || e.Kind == messages.AuditReturn || e.Kind == messages.AuditTarget {
 		words = append(words, e.Summary())
 	}
-	if e.Kind == KindStart {
-		e.Detail, _, _ = strings.Cut(e.Detail, topicCreated) // the rest differs for each topic
+	if e.Kind == messages.AuditStart {
+		e.Detail, _, _ = strings.Cut(e.Detail, changes.TopicCreated) // the rest differs for each topic
 	}
 	words = append(words, strings.TrimSpace(e.Detail))
 	by := messages.Requester{}
-	if isUser(e.By) && e.By.Principal != f.by.Principal {
+	if e.By.IsUser() && e.By.Principal != f.by.Principal {
 		by.Principal = e.By.Principal
 	}
 	e.Detail, e.By = "", by
@@ -244,7 +260,9 @@ func (f *folding) finish() Incident {
 			in.Details = append(in.Details, Detail{byState[state].String(), cmp.Or(state, "state unchanged")})
 		}
 	}
-	if f.desired == messages.DesiredStopped {
+	if f.lossless > 0 && f.lossless == f.stopped {
+		in.Details = append(in.Details, Detail{Text: "lost: nothing"})
+	} else if f.desired == messages.DesiredStopped {
 		in.Loss = &f.loss
 		for i, line := range f.loss.Describe(max(f.requested, len(f.states))) {
 			if i == 0 {
@@ -253,6 +271,7 @@ func (f *folding) finish() Incident {
 			in.Details = append(in.Details, Detail{Text: line})
 		}
 	}
+	f.describeCommand(&in)
 	for _, line := range f.lines {
 		if line == "" { // these topics are named only if their partitions are not
 			maps.DeleteFunc(f.about[line], func(tp messages.TopicPartition, _ struct{}) bool { return reported[tp.Topic] })
@@ -264,6 +283,7 @@ func (f *folding) finish() Incident {
 	if f.omitted > 0 {
 		in.Details = append(in.Details, Detail{Text: "and " + plural.Count(f.omitted, "more event")})
 	}
+	in.Topics = slices.Sorted(maps.Keys(f.topics))
 	in.Summary = f.summary()
 	return in
 }

@@ -2,6 +2,7 @@ package history
 
 import (
 	"fmt"
+	"slices"
 
 	"kagami/actors/coordinator"
 	"kagami/fsm/mirrorstate"
@@ -19,20 +20,26 @@ type stateReplay struct {
 	unreadable      int // number of records whose key cannot be decoded
 	firstUnreadable error
 
-	frozen *stateReplay // the partition states at the time given with --at; nil until the replay passes that time
+	// mayLackRecords is set while records before the next batch may have expired. completeFrom is the Unix time in
+	// milliseconds from which the state of every partition is known nevertheless, or 0.
+	mayLackRecords bool
+	completeFrom   int64
+	recorded       map[messages.TopicPartition]bool
 }
 
-func newStateReplay(mirror string) *stateReplay {
+func newStateReplay(mirror string, seenMirrors map[string]struct{}) *stateReplay {
 	return &stateReplay{
-		mirror: mirror, shard: mirrorstate.NewShard(0), since: map[messages.TopicPartition]int64{}, seenMirrors: map[string]struct{}{},
+		mirror: mirror, shard: mirrorstate.NewShard(0), seenMirrors: seenMirrors,
+		since: map[messages.TopicPartition]int64{}, recorded: map[messages.TopicPartition]bool{},
 	}
 }
 
-// freeze saves the states replayed so far in s.frozen, as the result of --at. The replay continues
-// with empty states, so that later records cannot change that result.
-func (s *stateReplay) freeze() {
-	s.frozen = &stateReplay{mirror: s.mirror, shard: s.shard, since: s.since}
+// freeze returns the states replayed so far. The replay continues with empty states, so that later records cannot
+// change the result.
+func (s *stateReplay) freeze() *stateReplay {
+	frozen := &stateReplay{mirror: s.mirror, shard: s.shard, since: s.since}
 	s.shard, s.since = mirrorstate.NewShard(0), map[messages.TopicPartition]int64{}
+	return frozen
 }
 
 // apply replays one batch and returns its events for the mirror. Like the coordinator, it
@@ -59,7 +66,7 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 			out = append(out, s.applyStateRecord(r, template))
 		case mirrorstate.RecordEpochs:
 			out = append(out, s.applyEpochsRecord(r, template)...)
-		case mirrorstate.RecordHistory:
+		case mirrorstate.RecordHistory, mirrorstate.RecordAudit:
 		case mirrorstate.RecordPoint:
 			template.Kind, template.Detail, template.Cause = KindPoint, r.Cause, ""
 			if r.Cause != "" {
@@ -100,6 +107,12 @@ func (s *stateReplay) reportDamagedRecord(rec batch.Record, mirror string, err e
 func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	tp := r.Partition
 	e.Topic, e.Partition, e.LeaderEpoch = tp.Topic, tp.Partition, r.State.LeaderEpoch
+	e.Command = recoveryOf(e)
+	isFirstState := r.State.State == messages.StateLogTruncation && r.State.Previous == messages.StateUnknown
+	if s.mayLackRecords && !s.recorded[tp] && !isFirstState {
+		s.completeFrom = max(s.completeFrom, e.Millis)
+	}
+	s.recorded[tp] = true
 	before := s.shard.Get(s.mirror, tp, r.Created)
 	if err := s.shard.Apply(r); err != nil {
 		e.Kind, e.Error = KindDamaged, err.Error()
@@ -163,6 +176,6 @@ func (s *stateReplay) applyEpochsRecord(r mirrorstate.Record, template Event) []
 		e.Kind, e.Topic, e.Partition, e.Detail = KindLastEpochDeleted, tp.Topic, tp.Partition, fmt.Sprintf("was %d", old)
 		out = append(out, e)
 	}
-	sortByPartition(out)
+	slices.SortStableFunc(out, func(a, b Event) int { return a.topicPartition().Compare(b.topicPartition()) })
 	return out
 }

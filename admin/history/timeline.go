@@ -1,7 +1,6 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -30,12 +29,24 @@ func (h *History) Incidents(ctx context.Context, each func(e Event, incident str
 type timeline struct {
 	each      func(Event, string)
 	incidents []*folding
-	batch     []Event // of one metadata batch, which has a single requester
+	batch     []Event // of one audit event
 
 	byName     map[string]*folding // the latest incident of each name
 	request    *folding            // the latest start, pause, resume or stop
 	byTopic    map[string]*folding // the same for each topic
 	partitions map[messages.TopicPartition]membership
+
+	byCommand map[commandKey]*folding
+	// byRequest keeps a request for the partitions that carry it out only after the next one has arrived.
+	byRequest map[topicRequest]*folding
+	// byGuest has the latest incident that has given work to the target or the return, by the kind of their events.
+	byGuest map[Kind]*folding
+	goals   goals
+}
+
+type topicRequest struct {
+	topic   string
+	desired messages.Desired
 }
 
 // membership is the latest incident of a partition.
@@ -45,7 +56,12 @@ type membership struct {
 }
 
 func newTimeline(each func(Event, string)) *timeline {
-	return &timeline{each: each, byName: map[string]*folding{}, byTopic: map[string]*folding{}, partitions: map[messages.TopicPartition]membership{}}
+	return &timeline{
+		each: each, byName: map[string]*folding{}, byTopic: map[string]*folding{},
+		partitions: map[messages.TopicPartition]membership{}, byCommand: map[commandKey]*folding{},
+		byRequest: map[topicRequest]*folding{}, byGuest: map[Kind]*folding{},
+		goals: goals{open: map[goal]*folding{}, states: map[messages.TopicPartition]string{}},
+	}
 }
 
 func (t *timeline) add(e Event) {
@@ -75,15 +91,20 @@ func (t *timeline) finish() []Incident {
 
 func (t *timeline) put(f *folding, e Event, aftereffect bool) {
 	f.add(e, aftereffect)
+	t.goals.add(f, e)
 	if t.each != nil {
 		t.each(e, f.ID)
 	}
 }
 
 // leadingKinds are the events that name a batch of several kinds, by priority.
-var leadingKinds = []Kind{KindCreated, KindDeleted, KindStop, KindStart, KindPause, KindResume, KindReturn, KindRetired, KindTopicDeleted}
+var leadingKinds = []Kind{
+	KindCommand, messages.AuditCreated, messages.AuditDeleted, messages.AuditStop, messages.AuditStart, messages.AuditPause,
+	messages.AuditResume, messages.AuditRetired, messages.AuditTopicDeleted, messages.AuditReturn, messages.AuditTarget,
+}
 
-// addBatch adds the events of a metadata batch to the incident of its most significant event.
+// addBatch adds the changes of an audit event to the incident of its command, or else to the one whose work they
+// continue, or else to that of the most significant one.
 func (t *timeline) addBatch() {
 	events := t.batch
 	t.batch = nil
@@ -96,29 +117,80 @@ func (t *timeline) addBatch() {
 			lead = events[i]
 		}
 	}
-	var shared *folding
+	shared := t.commandFor(lead)
 	for _, e := range events {
-		switch {
-		case e.Kind == KindReturn, e.Kind == KindTarget:
-			t.put(t.incidentFor(e), e, false)
-		case e.Kind == KindLeader && lead.Kind == KindLeader:
+		if e.Kind == messages.AuditLeader && lead.Kind == messages.AuditLeader {
 			t.addPartitionEvent(e)
-		default:
-			if shared == nil {
-				shared = t.incidentFor(lead)
-			}
-			if desiredBy[e.Kind] != 0 || e.Kind == KindPartitionsAdded {
-				t.byTopic[e.Topic] = shared
-			}
-			shared.requested += e.stopping
-			t.put(shared, e, false)
+			continue
 		}
+		if f := t.continuedBy(e); f != nil {
+			t.put(f, e, false)
+			continue
+		}
+		if shared == nil {
+			shared = t.incidentFor(lead)
+		}
+		t.noteRequest(shared, e)
+		t.put(shared, e, false)
+	}
+}
+
+// commandFor returns the incident of the command that e comes from, or nil.
+func (t *timeline) commandFor(e Event) *folding {
+	key, ok := keyOf(e)
+	if ok && t.byCommand[key] == nil {
+		t.byCommand[key] = t.begin(e)
+	}
+	return t.byCommand[key]
+}
+
+// continuedBy returns the incident for which a node has changed the target or the return, or nil.
+func (t *timeline) continuedBy(e Event) *folding {
+	switch {
+	case e.By.IsOperator():
+		return nil
+	case isPromotion(e):
+		f := t.incidentFor(e)
+		t.byGuest[messages.AuditTarget] = f
+		return f
+	case e.change.OfReturn:
+		return t.byGuest[messages.AuditReturn]
+	case e.Kind == messages.AuditHandover:
+		return t.byRequest[topicRequest{e.Topic, messages.DesiredStopped}]
+	}
+	return t.byGuest[e.Kind]
+}
+
+// noteRequest remembers the work that an event of the incident f begins.
+func (t *timeline) noteRequest(f *folding, e Event) {
+	desired := desiredBy[e.Kind]
+	if desired != 0 {
+		f.desired = desired
+		t.request = f
+	} else if e.Kind == messages.AuditPartitionsAdded {
+		desired = messages.DesiredActive
+	}
+	if desired != 0 {
+		t.byTopic[e.Topic] = f
+		t.byRequest[topicRequest{e.Topic, desired}] = f
+	}
+	if e.Kind == messages.AuditStop {
+		f.requested += int(e.change.Partitions)
+		f.stopped++
+	}
+	if e.change.Moves {
+		t.byGuest[messages.AuditTarget] = f
+	}
+	isGuest := e.Kind == messages.AuditTarget || e.Kind == messages.AuditReturn
+	if isGuest && (e.From != e.To || f.Name == string(messages.ActionSwitchover)) {
+		t.byGuest[e.Kind] = f
 	}
 }
 
 // desiredBy has the state that each kind of request asks for. Other kinds yield 0.
 var desiredBy = map[Kind]messages.Desired{
-	KindStart: messages.DesiredActive, KindResume: messages.DesiredActive, KindPause: messages.DesiredPaused, KindStop: messages.DesiredStopped,
+	messages.AuditStart: messages.DesiredActive, messages.AuditResume: messages.DesiredActive,
+	messages.AuditPause: messages.DesiredPaused, messages.AuditStop: messages.DesiredStopped,
 }
 
 // requestBehind returns the kind of request that a transition carries out, or "" if it has another cause.
@@ -127,15 +199,15 @@ func requestBehind(e Event) Kind {
 	case e.Kind != KindTransition:
 		return ""
 	case e.To == messages.StateStopping.String(), e.To == messages.StateStopped.String():
-		return KindStop
+		return messages.AuditStop
 	case !strings.HasPrefix(e.Cause, "desired "):
 		return ""
 	case e.To == messages.StatePausing.String():
-		return KindPause
+		return messages.AuditPause
 	case e.To == messages.StateMirroring.String():
-		return KindResume
+		return messages.AuditResume
 	case e.To == messages.StateLogTruncation.String():
-		return KindStart
+		return messages.AuditStart
 	}
 	return ""
 }
@@ -143,18 +215,25 @@ func requestBehind(e Event) Kind {
 func (t *timeline) addPartitionEvent(e Event) {
 	m, aftereffect := t.partitions[e.topicPartition()], false
 	switch kind, f := requestBehind(e), t.byTopic[e.Topic]; {
+	case e.Command != nil:
+		m = membership{incident: t.commandFor(e)}
+		if stop := t.byRequest[topicRequest{e.Topic, messages.DesiredStopped}]; stop != nil && kind == messages.AuditStop {
+			t.put(m.incident, e, false) // the rest belongs to the stop that it retries
+			return
+		}
 	case kind != "":
-		if f == nil || cmp.Or(f.desired, messages.DesiredActive) != desiredBy[kind] { // the metadata log lacks the request
+		f = t.byRequest[topicRequest{e.Topic, desiredBy[kind]}]
+		if f == nil { // the request has expired, or an earlier build has not kept it
 			request := e
 			request.Kind, request.By = kind, messages.Requester{}
 			f = t.incidentFor(request)
-			t.byTopic[e.Topic] = f
+			t.noteRequest(f, request)
 		}
 		m = membership{incident: f}
 	case isUncleanElection(e):
 		t.put(t.incidentFor(e), e, false)
 		return
-	case e.Kind == KindLeader && f != nil && m.incident != f && e.Millis-f.end <= relatedMillis:
+	case e.Kind == messages.AuditLeader && f != nil && m.incident != f && e.Millis-f.end <= relatedMillis:
 		t.put(f, e, true) // a start raises the epochs of all partitions before some of them have moved
 		return
 	case m.incident != nil && m.settledAt == 0:
@@ -176,40 +255,48 @@ func (t *timeline) addPartitionEvent(e Event) {
 
 // incidentFor returns the recent incident that e continues, or else begins one.
 func (t *timeline) incidentFor(e Event) *folding {
-	name, severity := nameOf(e)
-	by, desired, f := messages.Requester{}, desiredBy[e.Kind], t.byName[name]
-	if isUser(e.By) {
-		by, by.RequestID = e.By, ""
-	} else if e.By.RequestID == messages.MirrorsFileRequest {
-		by.RequestID = e.By.RequestID
-	}
-	switch {
-	case f == nil, e.Kind == KindSourceLost, e.Kind == KindSourceRegained:
-	case e.Kind == KindReturn, e.Kind == KindTarget:
-		if begins := e.Partition < 0 && e.From == ""; !begins || f.Millis == e.Millis {
-			return f
-		}
-	case desired != 0 && f != t.request:
-	case f.by == by && e.Millis-f.end <= relatedMillis:
+	name, _ := nameOf(e)
+	switch f := t.byName[name]; {
+	case f == nil, e.Kind == messages.AuditSourceLost, e.Kind == messages.AuditSourceRegained:
+	case desiredBy[e.Kind] != 0 && f != t.request:
+	case f.by == senderOf(e) && e.Millis-f.end <= relatedMillis:
 		return f
 	}
-	f = &folding{
+	t.byName[name] = t.begin(e)
+	return t.byName[name]
+}
+
+// senderOf returns what the requests of one user have in common. It is the same for all nodes.
+func senderOf(e Event) messages.Requester {
+	if !e.By.IsUser() {
+		return messages.Requester{}
+	}
+	return messages.Requester{Principal: e.By.Principal, ClientID: e.By.ClientID, Host: e.By.Host}
+}
+
+// begin returns a new incident whose first event is to be e.
+func (t *timeline) begin(e Event) *folding {
+	name, severity := nameOf(e)
+	f := &folding{
 		Incident: Incident{
-			ID: fmt.Sprintf("%s-%d-%s", e.Log, e.Offset, e.Kind), Time: FormatTime(e.Millis), Millis: e.Millis, Name: name, Title: name, Severity: severity, Mirror: e.Mirror,
+			ID: fmt.Sprintf("%s-%d-%s", e.Log, e.Offset, e.Kind), Time: FormatTime(e.Millis), Millis: e.Millis,
+			Name: name, Title: name, Severity: severity, Mirror: e.Mirror,
 		},
-		by: by, desired: desired, end: e.Millis, topics: map[string]struct{}{}, states: map[messages.TopicPartition]string{}, about: map[string]subjects{},
+		by: senderOf(e), end: e.Millis,
+		topics: map[string]struct{}{}, states: map[messages.TopicPartition]string{}, about: map[string]subjects{},
 	}
-	if isUser(e.By) {
-		f.By, f.Title = new(requesterJSON(e.By)), name+" by "+quoteIfNeeded(e.By.Principal)
-	} else if desired != 0 && e.By.Principal == "" {
+	switch {
+	case isPromotion(e), desiredBy[e.Kind] != 0 && e.By.Principal == "":
 		f.Title += " by an unknown user"
-	} else if e.By.RequestID == messages.MirrorsFileRequest {
+	case e.By.IsUser():
+		f.By = toRequesterJSON(e.By)
+		f.Title += " by " + quoteIfNeeded(e.By.Principal)
+	case e.By.RequestID == messages.MirrorsFileRequest:
 		f.Title += " from the mirrors file"
+	case e.By.RequestID == messages.MirrorFromRequest:
+		f.Title += " for --mirror-from"
 	}
-	t.incidents, t.byName[name] = append(t.incidents, f), f
-	if desired != 0 {
-		t.request = f
-	}
+	t.incidents = append(t.incidents, f)
 	return f
 }
 
@@ -218,17 +305,17 @@ func nameOf(e Event) (string, Severity) {
 	switch {
 	case isUncleanElection(e):
 		return "unclean election", Failure
-	case e.Kind == KindStop && e.retiring:
-		return "retirement", Notable
-	case e.Kind == KindStop:
-		return "failover", Notable
-	case e.Kind == KindReturn, e.Kind == KindTarget, desiredBy[e.Kind] != 0:
+	case e.Command != nil:
+		return e.Command.Name, Notable
+	case isPromotion(e):
+		return "promotion", Notable
+	case e.Kind == messages.AuditReturn, e.Kind == messages.AuditTarget, desiredBy[e.Kind] != 0:
 		return string(e.Kind), Notable
-	case e.Kind == KindConfigs && !isUser(e.By):
+	case e.Kind == messages.AuditConfigs && !e.By.IsUser():
 		return "mirror configs", Routine
-	case e.Kind == KindCreated, e.Kind == KindDeleted, e.Kind == KindConfigs:
+	case e.Kind == messages.AuditCreated, e.Kind == messages.AuditDeleted, e.Kind == messages.AuditConfigs:
 		return "mirror " + e.Summary(), Notable
-	case e.Kind == KindSourceLost, e.Kind == KindDamaged:
+	case e.Kind == messages.AuditSourceLost, e.Kind == KindDamaged:
 		return e.Summary(), Failure
 	case e.Failed():
 		return "partition failure", Failure
@@ -236,21 +323,20 @@ func nameOf(e Event) (string, Severity) {
 		return "gap", Failure
 	case e.Truncation != nil:
 		return "truncation", Notable
-	case e.Kind == KindLeader:
+	case e.Kind == messages.AuditLeader:
 		return "leader change", Routine
 	case e.Partition >= 0:
 		return "partition update", Routine
-	case e.Kind == KindSourceRegained, isUser(e.By):
+	case e.Kind == messages.AuditSourceRegained, e.By.IsUser():
 		return e.Summary(), Notable
 	}
 	return e.Summary(), Routine
 }
 
 func isUncleanElection(e Event) bool {
-	return e.Kind == KindLeader && strings.HasPrefix(e.By.RequestID, "unclean-election")
+	return e.Kind == messages.AuditLeader && e.By.IsUncleanElection()
 }
 
-// isUser reports whether a requester is known, and is not a node that acts by itself.
-func isUser(by messages.Requester) bool {
-	return by.Principal != "" && (by.Host != "" || !strings.HasPrefix(by.Principal, "User:node-"))
+func isPromotion(e Event) bool {
+	return e.Kind == messages.AuditHandover && e.To == string(messages.TargetPromoted)
 }

@@ -40,7 +40,7 @@ func (s *script) move(topic string, partition int32, to messages.State, cause st
 // stop takes 10 ms to stop a partition that was last complete at 00:01:20.
 func (s *script) stop(topic string, partition int32, lag, pointAt int64) *Event {
 	s.move(topic, partition, messages.StateStopping, "desired stopped (stop)")
-	s.add(KindLeader, LogMetadata, topic, partition, node)
+	s.add(messages.AuditLeader, LogMetadata, topic, partition, node)
 	s.add(KindLastEpoch, LogStates, topic, partition, node)
 	s.millis += 10
 	e := s.move(topic, partition, messages.StateStopped, "stop done (finish-stop)")
@@ -55,9 +55,9 @@ func TestEventsAreFoldedIntoIncidents(t *testing.T) {
 		want  string
 	}{
 		{"a failover of 21 partitions", func(s *script) {
-			s.request(KindSourceLost, "", node).Error = "refused"
-			s.request(KindStop, "orders", ops).stopping = 20
-			s.request(KindStop, "pay", ops).stopping = 1
+			s.request(messages.AuditSourceLost, "", node).Error = "refused"
+			s.request(messages.AuditStop, "orders", ops).change.Partitions = 20
+			s.request(messages.AuditStop, "pay", ops).change.Partitions = 1
 			s.add(KindPoint, LogStates, "", -1, messages.Requester{}).Detail = "topic pay: the failover rolls back"
 			for p := range int32(20) {
 				s.stop("orders", p, 1, 0)
@@ -66,19 +66,19 @@ func TestEventsAreFoldedIntoIncidents(t *testing.T) {
 		}, `
 source lost
     error=refused
-failover by User:ops (2 topics, 21 partitions, 3 records truncated, 0.3s)
+stop by User:ops (2 topics, 21 partitions, 3 records truncated, 0.3s)
     orders-[0-19], pay-0: STOPPED
     lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10Z (30.3s before the stop)
     1 partition rolled back to the consistent point of 1970-01-01T00:01:10Z
     topic pay: the failover rolls back
     pay-0: truncated`},
 		{"a partition that does not stop", func(s *script) {
-			s.request(KindStop, "t", ops).stopping = 3
+			s.request(messages.AuditStop, "t", ops).change.Partitions = 3
 			s.stop("t", 0, 1, -1)
 			s.move("t", 1, messages.StateStopping, "desired stopped (stop)")
 			s.move("t", 1, messages.StateFailed, "error").Error = "disk\nfull"
 		}, `
-failover by User:ops (1 topic, 2 partitions, 0.1s)
+stop by User:ops (1 topic, 2 partitions, 0.1s)
     t-1: FAILED
     t-0: STOPPED
     lost: unknown, because 2 of 3 partitions did not report a completed stop; known to be missing: 1 record
@@ -87,12 +87,12 @@ failover by User:ops (1 topic, 2 partitions, 0.1s)
 		{"a stop during the first copy, whose request is not readable", func(s *script) {
 			s.stop("t", 0, 5, 0).progress.CoveredAt = 0
 		}, `
-failover by an unknown user (1 topic, 1 partition, 0.1s)
+stop by an unknown user (1 topic, 1 partition, 0.1s)
     t-0: STOPPED
     lost: unknown, because the copy of 1 partition was damaged or never known to be complete; known to be missing: 5 records`},
 		{"a later failure is not blamed on the last request", func(s *script) {
-			s.request(KindResume, "t", ops)
-			s.add(KindLeader, LogMetadata, "t", 0, node)
+			s.request(messages.AuditResume, "t", ops)
+			s.add(messages.AuditLeader, LogMetadata, "t", 0, node)
 			s.move("t", 0, messages.StateMirroring, "desired active (resume)")
 			for range 2 {
 				s.millis += 600_000
@@ -100,20 +100,23 @@ failover by an unknown user (1 topic, 1 partition, 0.1s)
 					s.move("t", p, messages.StateFailed, "error").Error = "broken"
 				}
 			}
-			s.move("t", 3, messages.StateMirroring, "recover --force").By = ops
+			e := s.move("t", 3, messages.StateMirroring, "recover --force")
+			e.By = ops
+			e.Command = recoveryOf(*e)
 		}, `
 resume by User:ops (1 topic, 1 partition)
     t-0: MIRRORING
 partition failure (1 topic, 3 partitions, 10m0s)
-    t-[0-1]: FAILED
-    t-3: MIRRORING
+    t-[0-1,3]: FAILED
     t-[0-1,3]: failed: broken
-    t-3: cause="recover --force" by=User:ops`},
+recover by User:ops (1 topic, 1 partition)
+    t-3: MIRRORING
+    accepted: force`},
 		{"requests of different users or with another one between them stay apart", func(s *script) {
-			s.request(KindPause, "a", ops)
-			s.request(KindPause, "b", messages.Requester{Principal: "User:eve\nx"})
-			s.request(KindResume, "a", ops)
-			s.request(KindPause, "c", messages.Requester{Principal: "User:eve\nx"})
+			s.request(messages.AuditPause, "a", ops)
+			s.request(messages.AuditPause, "b", messages.Requester{Principal: "User:eve\nx"})
+			s.request(messages.AuditResume, "a", ops)
+			s.request(messages.AuditPause, "c", messages.Requester{Principal: "User:eve\nx"})
 		}, `
 pause by User:ops (1 topic)
     a: pause

@@ -76,26 +76,25 @@ func (c *Console) metadataSnapshot() (*metadata.Image, error) {
 	}
 }
 
-// withHistory calls f with a mirror's history. The metadata log is local, and __mirror_state is read
-// from the mirror's coordinator.
-func (c *Console) withHistory(ctx context.Context, mirror string, f func(*history.History) error) error {
-	return c.withMetadataHistory(ctx, mirror, func(h *history.History) error {
-		if t := c.cfg.Metadata.Image().Topic(messages.MirrorStateTopic); t != nil {
-			shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
-			h.AddStateLog(readBatches(0, func(ctx context.Context, offset int64) ([]byte, error) {
-				batches, err := send(ctx, c, stateLogCall, t.Partitions[shard].Leader, stateLogRequest{shard, offset})
-				if err != nil {
-					return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
-				}
-				return batches, nil
-			}))
+// addStateLog adds the mirror's partition of __mirror_state, which is read from its leader.
+func (c *Console) addStateLog(h *history.History, mirror string) {
+	t := c.cfg.Metadata.Image().Topic(messages.MirrorStateTopic)
+	if t == nil {
+		return
+	}
+	shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
+	read := func(ctx context.Context, offset int64) ([]byte, error) {
+		batches, err := send(ctx, c, stateLogCall, t.Partitions[shard].Leader, stateLogRequest{shard, offset})
+		if err != nil {
+			return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
 		}
-		return f(h)
-	})
+		return batches, nil
+	}
+	h.AddStateLog(func() history.Batches { return readBatches(0, read) })
 }
 
-// withMetadataHistory calls f with the part of a mirror's history that is in the metadata log.
-func (c *Console) withMetadataHistory(ctx context.Context, mirror string, f func(*history.History) error) error {
+// withHistory calls f with a mirror's history.
+func (c *Console) withHistory(ctx context.Context, mirror string, f func(*history.History) error) error {
 	select {
 	case c.replays <- struct{}{}:
 		defer func() { <-c.replays }()
@@ -107,6 +106,7 @@ func (c *Console) withMetadataHistory(ctx context.Context, mirror string, f func
 		return fmt.Errorf("read snapshot of the metadata log: %w", err)
 	}
 	h := history.New(mirror)
+	c.addStateLog(h, mirror)
 	h.AddMetadataLog(base, readBatches(base.Offset()+1, func(_ context.Context, offset int64) ([]byte, error) {
 		p, err := c.cfg.Metadata.ReadPage(metadata.PageRequest{Offset: offset, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, BytesMax: ChunkBytes})
 		if err == nil && p.Snapshot.Offset >= 0 {
@@ -244,6 +244,9 @@ func (p *eventPage) addIncidents(all []history.Incident, end int) {
 	}
 	last := min(cmp.Or(end, len(all)), len(all))
 	p.Incidents = newestFirst(all[max(0, last-pageSize):last], len(all), end)
+	for i := range p.Incidents.Rows {
+		p.Incidents.Rows[i].Topics = nil // there may be thousands, and the details name the first ones
+	}
 }
 
 type replayedRow struct {

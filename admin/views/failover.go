@@ -79,17 +79,17 @@ func newFailoverRow(image *metadata.Image, mirror string, t failoverTally) *fail
 
 // stopRequest says who stopped topics.
 type stopRequest struct {
-	Principal string `json:"principal"` // empty if a snapshot has replaced the request
+	Principal string `json:"principal"` // empty if the request has expired
 	Host      string `json:"host"`
 }
 
-// stopRequests returns who requested a mirror's current failover. It replays the metadata log, so the page loads it
+// stopRequests returns who requested a mirror's current failover. It replays the history, so the page loads it
 // only once.
 func (c *Console) stopRequests(ctx context.Context, mirror string) ([]stopRequest, error) {
 	byTopic := map[string]stopRequest{}
-	err := c.withMetadataHistory(ctx, mirror, func(h *history.History) error {
+	err := c.withHistory(ctx, mirror, func(h *history.History) error {
 		err := h.EmitUnreadEvents(ctx, func(e history.Event) error {
-			if e.Kind == history.KindStop {
+			if e.Kind == messages.AuditStop {
 				byTopic[e.Topic] = stopRequest{e.By.Principal, e.By.Host}
 			}
 			return nil

@@ -136,6 +136,11 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 		}))
 		checkpoints = append(checkpoints, c.checkpoint(log, p.Node, epoch))
 	}
+	for _, m := range img.Mirrors() {
+		id := img.Offset() + 2 + int64(len(records)) // the controller's claim comes first
+		e := messages.AuditEvent{Mirror: m.Name, ID: id, AtMillis: nowMillis, By: by, Action: messages.ActionRebuild}
+		records = append(records, metadata.EncodeEvent(e).Record())
+	}
 	log, err := p.writeMetadata(ctx, logs, metadata.Change{Records: records, Requester: by}, nowMillis)
 	if err != nil {
 		return fmt.Errorf("write the metadata: %w", err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kagami/client"
 	"kagami/cmd/internal/deadline"
 )
 
@@ -24,7 +25,7 @@ func addTimeoutFlag(cmd *cobra.Command, timeout time.Duration) *time.Duration {
 }
 
 // enforceTimeouts gives --timeout to each command below cmd that connects to a cluster, and runs the
-// command under that deadline.
+// command under that deadline, as one invocation for the audit trail.
 func enforceTimeouts(cmd *cobra.Command) {
 	for _, child := range cmd.Commands() {
 		enforceTimeouts(child)
@@ -42,7 +43,7 @@ func enforceTimeouts(cmd *cobra.Command) {
 			return errors.New("--timeout must be positive")
 		}
 		return deadline.Run(cmd.Context(), timeout, func(ctx context.Context) error {
-			cmd.SetContext(ctx)
+			cmd.SetContext(client.WithInvocation(ctx, invocationOf(cmd)))
 			return run(cmd, args)
 		})
 	}

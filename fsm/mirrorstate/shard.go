@@ -26,6 +26,7 @@ const (
 	RecordEpochsTombstone                       // Deletes a mirror's last mirror epochs.
 	RecordPoint                                 // The consistent point of an entire mirror, or its tombstone. A Kagami extension.
 	RecordHistory                               // One record of a mirror's history of restore points, or its tombstone. A Kagami extension.
+	RecordAudit                                 // An event of the audit trail, which changes no state. A Kagami extension.
 )
 
 // String returns a short lowercase name.
@@ -43,6 +44,8 @@ func (k RecordKind) String() string {
 		return "point"
 	case RecordHistory:
 		return "restore point"
+	case RecordAudit:
+		return "audit event"
 	default:
 		return fmt.Sprintf("RecordKind(%d)", int8(k))
 	}
@@ -61,7 +64,8 @@ type Record struct {
 	Epochs map[messages.TopicPartition]int32 // The last mirror epochs in a RecordEpochs record. Must not be modified.
 
 	Point []byte // The encoded value of a RecordPoint or RecordHistory record, or nil for its tombstone.
-	At    int64  // The key of a RecordHistory record within its mirror.
+	At    int64  // The key of a RecordHistory or RecordAudit record within its mirror.
+	Event string // The value of a RecordAudit record, as JSON.
 
 	Cause, Principal, RequestID string
 }
@@ -226,6 +230,7 @@ func (s *Shard) Apply(r Record) error {
 			m.epochs = nil
 			s.removeMirrorIfEmpty(r.Mirror)
 		}
+	case RecordAudit:
 	default:
 		return fmt.Errorf("%w: record of kind %s", messages.ErrInvalidRequest, r.Kind)
 	}

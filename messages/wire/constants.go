@@ -132,6 +132,7 @@ const (
 const (
 	RecordTypeConsistentPoint int16 = 100
 	RecordTypeRestorePoint    int16 = 101
+	RecordTypeAuditEvent      int16 = 102
 )
 
 // TagCopied is a tagged field that marks what a mirror has copied: an ACL in a DescribeAcls response, a value in a

@@ -65,7 +65,8 @@ func ReadMetadataRecord(src []byte) (MetadataRecord, error) {
 func MetadataRecordName(key int16) string { return metadataRecordName(key) }
 
 // MirrorStateType returns the record type at the start of a __mirror_state key. The known types
-// are [RecordTypeLastMirrorEpochs], [RecordTypePartitionState], [RecordTypeConsistentPoint] and [RecordTypeRestorePoint].
+// are [RecordTypeLastMirrorEpochs], [RecordTypePartitionState], [RecordTypeConsistentPoint], [RecordTypeRestorePoint]
+// and [RecordTypeAuditEvent].
 func MirrorStateType(key []byte) (int16, error) {
 	if len(key) < 2 {
 		return 0, fmt.Errorf("decode __mirror_state key: %w: %d bytes", ErrMalformed, len(key))

@@ -115,6 +115,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 	switch key {
 	case 18:
 		return NewPtrAccessControlEntryRecord()
+	case 221:
+		return NewPtrAuditEventRecord()
 	case 14:
 		return NewPtrClientQuotaRecord()
 	case 201:
@@ -242,6 +244,7 @@ func allMessages() map[string]codec {
 		"ConsumerGroupCurrentMemberAssignmentValue":  NewPtrConsumerGroupCurrentMemberAssignmentValue(),
 		"MirrorPidReset":                             NewPtrMirrorPidReset(),
 		"AccessControlEntryRecord":                   NewPtrAccessControlEntryRecord(),
+		"AuditEventRecord":                           NewPtrAuditEventRecord(),
 		"ClientQuotaRecord":                          NewPtrClientQuotaRecord(),
 		"ClusterRecord":                              NewPtrClusterRecord(),
 		"ConfigRecord":                               NewPtrConfigRecord(),
@@ -275,6 +278,8 @@ func allMessages() map[string]codec {
 		"ConsistentPointValue":                       NewPtrConsistentPointValue(),
 		"RestorePointKey":                            NewPtrRestorePointKey(),
 		"RestorePointValue":                          NewPtrRestorePointValue(),
+		"AuditEventKey":                              NewPtrAuditEventKey(),
+		"AuditEventValue":                            NewPtrAuditEventValue(),
 		"MirrorPartitionStateKey":                    NewPtrMirrorPartitionStateKey(),
 		"MirrorPartitionStateValue":                  NewPtrMirrorPartitionStateValue(),
 		"ShareSnapshotKey":                           NewPtrShareSnapshotKey(),
@@ -287,6 +292,8 @@ func metadataRecordName(key int16) string {
 	switch key {
 	case 18:
 		return "AccessControlEntryRecord"
+	case 221:
+		return "AuditEventRecord"
 	case 14:
 		return "ClientQuotaRecord"
 	case 201:

@@ -88,7 +88,8 @@ func (p *Pass) Collect(h batch.Header, b []byte, firstDirtyOffset int64) (bool, 
 			if r.Offset < firstDirtyOffset {
 				continue
 			}
-			if id, _ := p.o.Rule.Identity(r); id != nil && !p.keys.Put(id, r.Offset) {
+			isTooRecent := p.o.Rule.Lasting != nil && p.o.Rule.Lasting(r) && p.tooRecentToRemove(r)
+			if id, _ := p.o.Rule.Identity(r); id != nil && !isTooRecent && !p.keys.Put(id, r.Offset) {
 				return false, nil
 			}
 			p.keys.newest = r.Offset
@@ -211,7 +212,7 @@ func (p *Pass) retainsRecord(r batch.Record, horizonPassed bool) bool {
 	}
 	keep := true
 	switch _, needed := p.parents[string(id)]; {
-	case superseded:
+	case superseded, p.o.Rule.Expiring != nil && p.o.Rule.Expiring(r):
 		keep = p.tooRecentToRemove(r)
 	case r.Value == nil && horizonPassed && !needed:
 		if keep = p.tooRecentToRemove(r); !keep {

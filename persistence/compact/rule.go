@@ -2,6 +2,7 @@ package compact
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"kagami/messages/batch"
 )
@@ -21,6 +22,11 @@ type Rule struct {
 	SupersededMillis int64
 	// Transient, if set, selects the records to which SupersededMillis does not apply.
 	Transient func(r batch.Record) bool
+	// Lasting, if set, selects the records that hold until they are superseded. Each supersedes others only once it is
+	// SupersededMillis old, so that the log has the value for every moment of that period.
+	Lasting func(r batch.Record) bool
+	// Expiring, if set, selects the records that count as superseded from the start.
+	Expiring func(r batch.Record) bool
 	// FromStart builds the offset map from the log start in every pass, rather than from the first
 	// dirty offset. That finds the superseded records that earlier passes kept because of
 	// SupersededMillis.
@@ -32,16 +38,31 @@ func ByKey() Rule {
 	return Rule{Identity: func(r batch.Record) (id, parent []byte) { return r.Key, nil }}
 }
 
-// The key types of partition states, consistent points and restore points in __mirror_state.
-const mirrorPartitionState, mirrorConsistentPoint, mirrorRestorePoint = 2, 100, 101
+// The key types of __mirror_state.
+const (
+	mirrorLastEpochs      = 1
+	mirrorPartitionState  = 2
+	mirrorConsistentPoint = 100
+	mirrorRestorePoint    = 101
+	mirrorAuditEvent      = 102
+)
 
 // MirrorState returns the compaction rule for __mirror_state. In KIP-1279, the key of a partition
 // state record is only the mirror name. So that different partitions do not supersede each other,
 // the rule extends the key with the topic and partition from the value. A tombstone deletes all
-// states of its mirror. Superseded records are kept as an audit trail for auditMillis, or forever
+// states of its mirror. Superseded records and audit events are kept for auditMillis, or forever
 // if it is -1.
 func MirrorState(auditMillis int64) Rule {
-	return Rule{Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, Transient: isRoutinePoint, FromStart: true}
+	return Rule{
+		Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, FromStart: true,
+		Transient: isRoutinePoint, Lasting: hasType(mirrorLastEpochs, mirrorPartitionState), Expiring: hasType(mirrorAuditEvent),
+	}
+}
+
+func hasType(types ...uint16) func(batch.Record) bool {
+	return func(r batch.Record) bool {
+		return len(r.Key) >= 2 && slices.Contains(types, binary.BigEndian.Uint16(r.Key))
+	}
 }
 
 // isRoutinePoint reports whether r is a restore point, or only advances a consistent point. Only a consistent point with a cause,

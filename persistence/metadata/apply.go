@@ -47,6 +47,7 @@ type builder struct {
 	copiedMetrics   copiedConfigs
 
 	copiedQuarantined bool
+	copiedEvents      bool
 
 	// The sorted lists of ACLs and quotas are rebuilt once, by finish. Until then, these maps hold the
 	// changed elements, with nil for a removed one.
@@ -92,6 +93,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.setPatternHistory(r)
 	case *wire.QuarantinedTopicRecord:
 		b.setQuarantined(r)
+	case *wire.AuditEventRecord:
+		b.setAuditEvent(r)
 	case *wire.InitialMirrorRecord:
 		b.addInitialMirror(r)
 	case *wire.RegisterNodeRecord:

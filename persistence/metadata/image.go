@@ -29,6 +29,7 @@ type Image struct {
 	// initialMirrors has the sorted names of the mirrors that nodes were started with, including deleted ones.
 	initialMirrors []string
 	quarantined    []QuarantinedTopic // in order of the topics' creation
+	events         []StoredEvent      // in order of their IDs
 
 	// brokers holds the dynamic broker configs by decimal node ID. The key "" holds the
 	// cluster-wide defaults.

@@ -45,6 +45,9 @@ func (i *Image) emitRecords(add func(Record)) {
 	for _, q := range i.quarantined {
 		add(q.Record())
 	}
+	for _, e := range i.events {
+		add(e.Record())
+	}
 	for _, name := range i.initialMirrors {
 		add(InitialMirrorRecord(name))
 	}

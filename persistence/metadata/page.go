@@ -241,7 +241,7 @@ func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil && !isPublicConfig(messages.ResourceType(c.ResourceType), c.Name) {
+		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil && !IsPublicConfig(messages.ResourceType(c.ResourceType), c.Name) {
 			text := HiddenValue
 			c.Value, changed = &text, true
 			raw[i].Value = appendFrame(nil, c)
@@ -263,8 +263,8 @@ func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 	return batch.Append(nil, batchProps(h.BaseOffset, h.LeaderEpoch, h.Attributes), raw...), nil
 }
 
-// isPublicConfig reports whether a config is known and not sensitive.
-func isPublicConfig(kind messages.ResourceType, name string) bool {
+// IsPublicConfig reports whether a config is known and not sensitive.
+func IsPublicConfig(kind messages.ResourceType, name string) bool {
 	set := configSet(kind)
 	if set == nil {
 		return false

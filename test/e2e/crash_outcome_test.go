@@ -146,8 +146,12 @@ func readMirrorStates(data string) (list []string, live int, err error) {
 			if err != nil {
 				return list, 0, err
 			}
+			kind, _ := wire.MirrorStateType(r.Key)
+			if kind == wire.RecordTypeAuditEvent { // these expire without a tombstone
+				continue
+			}
 			keys[string(r.Key)] = r.Value != nil
-			if kind, _ := wire.MirrorStateType(r.Key); kind == wire.RecordTypeRestorePoint { // these depend on the time
+			if kind == wire.RecordTypeRestorePoint { // these depend on the time
 				continue
 			}
 			text, err := stateText(r)

@@ -101,7 +101,7 @@ func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
 	if err != nil || seen {
 		return result, err
 	}
-	return result, n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), messages.NoteInitialMirror{Name: m.Name}).Failure()
+	return result, n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest), messages.NoteInitialMirror{Name: m.Name}).Failure()
 }
 
 func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
@@ -111,7 +111,7 @@ func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
 	for key, value := range m.configs {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 	}
-	out := n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), cmd)
+	out := n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest), cmd)
 	return fmt.Sprintf("was created for topics %s of %s", include, messages.FormatList(m.source)), out.Failure()
 }
 
@@ -180,6 +180,6 @@ func (n Node) alterConfigs(ctx context.Context, name string, changes []messages.
 	if len(changes) == 0 {
 		return nil
 	}
-	out := n.Submit(ctx, messages.NodeRequester(n.ID, "mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: name, Changes: changes}}})
+	out := n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: name, Changes: changes}}})
 	return out.Failure()
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kagami/admin/history"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/clock"
 	"kagami/internal/timefmt"
 	"kagami/messages/batch"
@@ -118,6 +119,8 @@ func (o Options) validate() (at int64, err error) {
 type source struct {
 	*history.History
 	readers []*segmentReader // empty when reading from a cluster
+	// reopenMetadata continues from the oldest snapshot of the metadata log.
+	reopenMetadata func(context.Context) error
 }
 
 // notes describes the missing parts of the history, including logs that end in a partial batch.
@@ -155,6 +158,9 @@ func (o Options) printNewEvents(ctx context.Context, h *source, p printer) error
 			pause = 0 // Reading from a cluster needs no pause, because its Fetch requests long-poll.
 		}
 		err := h.EmitUnreadEvents(ctx, p.printEvent)
+		if errors.Is(err, kafkacli.ErrMetadataReplaced) {
+			err = h.reopenMetadata(ctx)
+		}
 		switch {
 		case ctx.Err() != nil:
 		case err == nil:

@@ -25,7 +25,7 @@ const connectTimeout = 15 * time.Second
 type liveStateLog struct {
 	client *kgo.Client
 	mirror string
-	log    *kafkacli.StateLog // nil after a failed fetch, so that the next read looks up the partition leader again
+	log    *kafkacli.StateLog // nil at first and after a failed fetch, so that the next read looks up the partition leader again
 	next   int64
 }
 
@@ -35,15 +35,10 @@ type liveMetadataLog struct {
 	next int64
 }
 
-// openMetadataLog adds the cluster's metadata log to h. If the caller is not authorized to read
-// it, the audit continues without it and prints a note.
+// openMetadataLog adds the cluster's metadata log to h.
 func openMetadataLog(ctx context.Context, cl *kgo.Client, h *source) error {
 	r := &liveMetadataLog{log: kafkacli.NewMetadataLog(cl)}
 	snapshot, offset, err := r.log.Snapshot(ctx)
-	if errors.Is(err, kafkacli.ErrMetadataRefused) {
-		h.MetadataErr = err
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -107,13 +102,13 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		}
 		return nil, nil, err
 	}
-	r := &liveStateLog{client: cl, mirror: mirror}
 	h = &source{History: history.New(mirror)}
-	h.Known = known
-	r.log, err = kafkacli.OpenStateLog(ctx, cl, mirror)
+	h.reopenMetadata = func(ctx context.Context) error { return openMetadataLog(ctx, cl, h) }
+	_, err = kafkacli.OpenStateLog(ctx, cl, mirror)
 	switch {
 	case err == nil:
-		h.AddStateLog(r.batches)
+		// The readers look up the end of the log again, which must be later than the snapshot.
+		h.AddStateLog(func() history.Batches { return (&liveStateLog{client: cl, mirror: mirror}).batches })
 	case errors.Is(err, kerr.UnknownTopicOrPartition) && !slices.Contains(known, mirror):
 		err = nil
 	}

@@ -23,6 +23,8 @@ import (
 type segmentReader struct {
 	dir  string
 	next int64 // first unread offset
+	// isMetadata means that no batch may be skipped.
+	isMetadata bool
 
 	path     string // segment file in which the next read resumes, at byte position pos
 	pos      int64
@@ -70,6 +72,10 @@ func (r *segmentReader) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 		all, err := listSegments(r.dir)
 		if err != nil {
 			yield(nil, err)
+			return
+		}
+		if r.isMetadata && len(all) > 0 && all[0].base > r.next {
+			yield(nil, fmt.Errorf("read %s: %w; run the command again", r.dir, kafkacli.ErrMetadataReplaced))
 			return
 		}
 		for i, s := range all {
@@ -138,11 +144,15 @@ func (r *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 // mirror's partition of it.
 func openDataDir(ctx context.Context, data, mirror string) (*source, error) {
 	meta := &segmentReader{dir: filepath.Join(data, messages.ClusterMetadataTopic+"-0")}
-	start, err := meta.logStartOffset()
-	if err != nil {
+	if _, err := meta.logStartOffset(); err != nil {
 		return nil, fmt.Errorf("%s is not the data directory of a node: %w", data, err)
 	}
-	base, err := metadata.ImageBefore(persistence.OSFS{}, meta.dir, start)
+	h := &source{History: history.New(mirror), readers: []*segmentReader{meta}}
+	h.reopenMetadata = func(context.Context) error {
+		_, err := meta.addAsMetadata(h)
+		return err
+	}
+	base, err := meta.addAsMetadata(h)
 	if err != nil {
 		return nil, err
 	}
@@ -150,20 +160,34 @@ func openDataDir(ctx context.Context, data, mirror string) (*source, error) {
 	if err != nil {
 		return nil, err
 	}
-	meta.next = base.Offset() + 1
-	h := &source{History: history.New(mirror)}
-	h.AddMetadataLog(base, meta.batches)
-	h.readers = append(h.readers, meta)
 	if shards > 0 {
 		tp := messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: messages.CoordinatorShard(mirror, shards)}
 		states := &segmentReader{dir: filepath.Join(data, tp.String())}
 		if _, err := states.logStartOffset(); err != nil {
 			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this directory: %w", tp, mirror, err)
 		}
-		h.AddStateLog(states.batches)
-		h.readers = append(h.readers, states)
+		h.AddStateLog(func() history.Batches {
+			r := &segmentReader{dir: states.dir}
+			h.readers = append(h.readers, r)
+			return r.batches
+		})
 	}
 	return h, nil
+}
+
+// addAsMetadata adds the log to h as the metadata log, and returns the snapshot from which it is replayed.
+func (r *segmentReader) addAsMetadata(h *source) (*metadata.Image, error) {
+	start, err := r.logStartOffset()
+	if err != nil {
+		return nil, err
+	}
+	base, err := metadata.ImageBefore(persistence.OSFS{}, r.dir, start)
+	if err != nil {
+		return nil, err
+	}
+	*r = segmentReader{dir: r.dir, next: base.Offset() + 1, isMetadata: true}
+	h.AddMetadataLog(base, r.batches)
+	return base, nil
 }
 
 // statePartitionCount returns the number of partitions of __mirror_state, or 0 if it does not exist.

@@ -47,7 +47,7 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 		got = append(got, strings.Join(strings.Fields(line)[1:], " "))
 	}
 	require.Equal(t, []string{
-		`mirror m return PREPARING detail="id 6, target k:9092 (cluster K), guest broker 0" cause=start by=User:ops`,
+		`mirror m return PREPARING detail="id 6, target k:9092 (cluster K), guest broker 0" by=User:ops`,
 		`mirror m return COPYING detail="id 7, target k:9092 (cluster K), guest broker 9" by=User:ops`,
 		`mirror m return COPYING detail="throttle 1000 bytes/s" by=User:ops`,
 		`t-0 return detail="the copy begins at offset 10; the target's offsets 10 to 12 are in quarantine" by=User:node-1`,

@@ -162,6 +162,8 @@ func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
 		key, value = &wire.ConsistentPointKey{}, &wire.ConsistentPointValue{}
 	case wire.RecordTypeRestorePoint:
 		key, value = &wire.RestorePointKey{}, &wire.RestorePointValue{}
+	case wire.RecordTypeAuditEvent:
+		key, value = &wire.AuditEventKey{}, &wire.AuditEventValue{}
 	default:
 		return out, fmt.Errorf("%w: %d", wire.ErrUnknownType, typ)
 	}

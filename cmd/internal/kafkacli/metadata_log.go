@@ -18,6 +18,9 @@ const metadataPageBytes = 4 << 20
 // ErrMetadataRefused means that the caller is not authorized to read the metadata log.
 var ErrMetadataRefused = errors.New("not authorized to read the metadata log")
 
+// ErrMetadataReplaced means that a snapshot has replaced the part of the metadata log that was to be read next.
+var ErrMetadataReplaced = errors.New("a snapshot has since replaced the records")
+
 // MetadataLog reads the metadata log of a running cluster, with secrets redacted. Every node has a
 // replica of that log, so each request may go to a different node.
 type MetadataLog struct{ cl kmsg.Requestor }
@@ -54,7 +57,7 @@ func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64
 }
 
 // Read returns complete batches starting with the one that contains offset, or none at the end of
-// the log. It fails if a snapshot has replaced that offset.
+// the log. It fails with [ErrMetadataReplaced] if a snapshot has replaced that offset.
 func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 	req := wire.NewPtrReadMetadataLogRequest()
 	req.Offset = offset
@@ -63,7 +66,8 @@ func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 		return nil, err
 	}
 	if resp.SnapshotOffset >= 0 {
-		return nil, fmt.Errorf("read metadata log at %d: a snapshot has since replaced all records below %d; run the command again", offset, resp.SnapshotOffset)
+		return nil, fmt.Errorf("read metadata log at %d: %w below %d; run the command again",
+			offset, ErrMetadataReplaced, resp.SnapshotOffset)
 	}
 	return resp.Batches, nil
 }

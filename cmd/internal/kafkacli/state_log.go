@@ -27,7 +27,8 @@ type StateLog struct {
 // withACLHint extends an authorization error on __mirror_state with the name of the required ACL.
 func withACLHint(err error) error {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return fmt.Errorf("%w (READ on the topic %s is needed)", err, messages.MirrorStateTopic)
+		return fmt.Errorf("%w (READ on the topic %s is needed, and DESCRIBE and DESCRIBE_CONFIGS on the cluster)",
+			err, messages.MirrorStateTopic)
 	}
 	return err
 }

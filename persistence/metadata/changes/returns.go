@@ -1,4 +1,4 @@
-package history
+package changes
 
 import (
 	"encoding/json"
@@ -12,43 +12,44 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// returnEvents returns the changes that one metadata batch makes to the mirror's return and to its partitions.
-// template supplies each event's time, offset and requester.
-func (r *metadataReplay) returnEvents(step metadata.Step, template Event) (out []Event) {
-	before, now := step.Delta.Old.Return(r.mirror), step.Delta.New.Return(r.mirror)
+func (b Batch) ofReturn(mirror string) []change {
+	before, now := b.step.Delta.Old.Return(mirror), b.step.Delta.New.Return(mirror)
 	if now == nil || now == before {
 		return nil
 	}
-	template.Kind = KindReturn
-	e := template
-	details := describeTarget(step, before, now)
-	if before == nil || before.ID != now.ID {
-		before = &metadata.Target{Target: messages.Target{Return: &messages.Return{}}}
-	}
+	before = earlier(before, now)
+	details := b.describeTarget(before, now)
 	for _, name := range slices.Sorted(maps.Keys(now.Return.Decisions)) {
 		if side := now.Return.Decisions[name]; side != before.Return.Decisions[name] {
 			details = append(details, fmt.Sprintf("--keep-%s %s", side, name))
 		}
 	}
-	e.From, e.To = returnState(before), returnState(now)
-	e.Detail = strings.Join(details, "; ")
-	for _, record := range step.Records {
+	c := change{Kind: messages.AuditReturn, Detail: strings.Join(details, "; ")}
+	c.From, c.To = returnState(before), returnState(now)
+	for _, record := range b.step.Records {
 		// The image does not keep the phases that earlier builds have stored.
 		var stored struct{ Phase string }
 		old, ok := record.(*wire.HandbackRecord)
 		if ok && old.Handback != nil && json.Unmarshal([]byte(*old.Handback), &stored) == nil {
-			e.From, e.To = "", stored.Phase
-			e.Cause = old.Event
+			c.From, c.To = "", stored.Phase
 		}
 	}
-	if e.From != e.To || e.Detail != "" {
-		out = append(out, e)
+	out := ofTargetTopics(before, now)
+	if c.From != c.To || c.Detail != "" {
+		out = append(out, c)
 	}
+	return out
+}
+
+func (b Batch) ofReturnedPartitions(mirror string) (out []change) {
+	before, now := b.step.Delta.Old.Return(mirror), b.step.Delta.New.Return(mirror)
+	if now == nil || now == before {
+		return nil
+	}
+	before = earlier(before, now)
 	for _, tp := range slices.SortedFunc(maps.Keys(now.Partitions), messages.TopicPartition.Compare) {
-		e := template
-		e.Topic, e.Partition = tp.Topic, tp.Partition
-		if e.Detail = describeReturned(before, now, tp); e.Detail != "" {
-			out = append(out, e)
+		if detail := describeReturned(before, now, tp); detail != "" {
+			out = append(out, change{Kind: messages.AuditReturn, Topic: tp.Topic, Partition: &tp.Partition, Detail: detail})
 		}
 	}
 	return out
