@@ -55,7 +55,9 @@ func (c *Client) AlterMirrorConfigs(ctx context.Context, mirror string, configs 
 	}
 	req := annotated(ctx, kmsg.NewPtrIncrementalAlterConfigsRequest())
 	req.Resources = append(req.Resources, resource)
-	resp, err := req.RequestWith(ctx, c.kgo)
+	// kgo would rebuild a request whose type it knows, without the tagged fields.
+	raw, err := c.kgo.Request(ctx, struct{ kmsg.Request }{req})
+	resp, _ := raw.(*kmsg.IncrementalAlterConfigsResponse)
 	switch {
 	case err != nil:
 		return fmt.Errorf("alter configs of %s: %w", mirror, err)
