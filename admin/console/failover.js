@@ -35,7 +35,7 @@ function requesters({name, failover}) {
   const key = `requests of ${name}`;
   const {data, error} = load('console/stop-requests', {mirror: name, topics: failover.topics, at: failover.timeMs}, {once: !state.results.get(key)?.error, key});
   if (!data) return error ? `Unknown: ${error}` : 'Loading…';
-  return data.map(r => h('div', r.principal || 'Unknown: the metadata log no longer has the request', r.host && h('span.muted', ` from ${r.host}`)));
+  return data.map(r => h('div', r.principal || 'Unknown: the audit trail no longer has the request', r.host && h('span.muted', ` from ${r.host}`)));
 }
 
 export const resumption = g => badge(g.resumed ? {label: 'Resumed', tone: 'good'} : g.members > 0 ? {label: 'Joined', tone: 'info'} : {label: 'Not resumed', tone: 'warn'});

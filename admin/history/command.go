@@ -49,8 +49,10 @@ func recoveryOf(e Event) *Command {
 
 // union returns the distinct elements of both lists, in order.
 func union[T comparable](a, b []T) (out []T) {
+	seen := map[T]bool{}
 	for _, element := range slices.Concat(a, b) {
-		if !slices.Contains(out, element) {
+		if !seen[element] {
+			seen[element] = true
 			out = append(out, element)
 		}
 	}
@@ -120,6 +122,9 @@ func (f *folding) addCommand(c *Command) {
 		f.Command = &Command{Name: c.Name}
 		f.Title = c.Name + strings.TrimPrefix(f.Title, f.Name)
 		f.Name = c.Name
+	}
+	if f.Severity == Routine {
+		f.Severity = Notable
 	}
 	f.merge(c)
 }

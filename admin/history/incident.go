@@ -142,10 +142,11 @@ type folding struct {
 	loss      Loss
 	truncated int64 // records
 
-	stopped     int      // topics that the request told to stop
-	lossless    int      // those of them for which a switchover has found nothing missing
-	goalsLeft   int      // see [goals]
-	continuedBy *folding // the later command that has reached one of the goals
+	stopped      int      // topics that the request told to stop
+	lossless     int      // those of them for which a switchover has found nothing missing
+	goalsLeft    int      // see [goals]
+	lacksChanges bool     // some goals are unknown
+	continuedBy  *folding // the later command that has reached one of the goals
 }
 
 // add folds an event in. It extends the incident's duration unless it is an aftereffect.
@@ -207,11 +208,21 @@ func withoutPartition(text string, tp messages.TopicPartition) string {
 	})
 }
 
+// obviousChanges has the changes that go without saying for a command.
+var obviousChanges = map[messages.AuditAction]Kind{
+	messages.ActionCreate:      messages.AuditCreated,
+	messages.ActionDelete:      messages.AuditDeleted,
+	messages.ActionTopicDelete: messages.AuditTopicDeleted,
+}
+
 // describe returns the line for an event about a topic or the mirror. It leaves out what the title says.
 func (f *folding) describe(e Event) string {
 	var words []string
 	name, _ := nameOf(e)
 	isInTitle := name == f.Name || e.Kind == KindPoint || desiredBy[e.Kind] != 0
+	if f.Command != nil {
+		isInTitle = isInTitle || e.Kind == messages.AuditConfigs || e.Kind == obviousChanges[messages.AuditAction(f.Name)]
+	}
 	if !isInTitle || e.Kind == messages.AuditReturn || e.Kind == messages.AuditTarget {
 		words = append(words, e.Summary())
 	}

@@ -15,6 +15,7 @@ const (
 	Unfinished    Outcome = "unfinished"     // its work is still going on, has failed or was overtaken
 	Continued     Outcome = "continued"      // a later command has done its last step
 	PartlyRefused Outcome = "partly refused" // it is done, except for the topics that were refused
+	Unknown       Outcome = "unknown"        // some of its changes were not recorded
 )
 
 // goal is an event that a command needs in order to be done.
@@ -39,6 +40,7 @@ var lastingStates = map[messages.Desired]messages.State{
 
 // add takes note of an event of the incident f.
 func (g goals) add(f *folding, e Event) {
+	f.lacksChanges = f.lacksChanges || e.Kind == KindOmitted
 	subject := e.topicPartition()
 	reached := goal{e.Kind, subject, e.To}
 	if waiting := g.open[reached]; waiting != nil {
@@ -101,6 +103,8 @@ func (f *folding) outcome() (Outcome, string) {
 	switch {
 	case f.goalsLeft > 0:
 		return Unfinished, string(Unfinished)
+	case f.lacksChanges:
+		return Unknown, string(Unknown)
 	case f.continuedBy != nil:
 		return Continued, "finished by the " + f.continuedBy.Name + " of " + f.continuedBy.Time
 	case f.Refused > 0:

@@ -13,6 +13,10 @@ import (
 // links the two.
 const relatedMillis = 30_000
 
+// invocationPauseMillisMax is the longest time between the requests of one command. It keeps a client from hiding a
+// request in an old incident.
+const invocationPauseMillisMax = 3_600_000
+
 // Incidents reads both logs and returns the mirror's incidents, oldest first. Every event belongs to exactly
 // one. If each is not nil, it receives every event in order, with the ID of its incident.
 func (h *History) Incidents(ctx context.Context, each func(e Event, incident string)) ([]Incident, error) {
@@ -138,7 +142,10 @@ func (t *timeline) addBatch() {
 // commandFor returns the incident of the command that e comes from, or nil.
 func (t *timeline) commandFor(e Event) *folding {
 	key, ok := keyOf(e)
-	if ok && t.byCommand[key] == nil {
+	if !ok {
+		return nil
+	}
+	if f := t.byCommand[key]; f == nil || (e.Command != nil && e.Millis-f.end > invocationPauseMillisMax) {
 		t.byCommand[key] = t.begin(e)
 	}
 	return t.byCommand[key]

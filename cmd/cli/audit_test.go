@@ -386,11 +386,11 @@ func TestAuditShowsLagAndOffsetAtFailover(t *testing.T) {
 		end := endOffsets(t, p.DstClient)["t-0"]
 		nodetest.Produce(t, p.DstClient, "t", 3)
 		for want, args := range map[string][]string{
-			`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`:                           {"--events"},
-			`failover by User:ANONYMOUS .*\n.*t-\[0-1\]: STOPPED\n +lost: .*known to be missing`:                                nil,
-			`"incident":"failover".*"by":{"principal":"User:ANONYMOUS".*"loss":{"partitions":\d,"stoppedAtMs":\d+,"records":0,`: {"--json"},
-			`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:                                     {"--events", "--json"},
-			`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                                                 {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
+			`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`:                       {"--events"},
+			`stop by User:ANONYMOUS .*\n.*t-\[0-1\]: STOPPED\n +lost: .*known to be missing`:                                nil,
+			`"incident":"stop".*"by":{"principal":"User:ANONYMOUS".*"loss":{"partitions":\d,"stoppedAtMs":\d+,"records":0,`: {"--json"},
+			`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:                                 {"--events", "--json"},
+			`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                                             {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
 		} {
 			code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
 			require.Equal(t, exitOK, code, errs)
@@ -420,9 +420,16 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 			})
 		}
 		requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
-		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLDescribe))
-		requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
-		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead), nodetest.Allow("bob", messages.ACLClusterMirror, "m", messages.ACLDescribe))
+		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead))
+		for _, missing := range []messages.ACLOperation{messages.ACLDescribe, messages.ACLDescribeConfigs} {
+			requireOutput(exitFailed, "DESCRIBE and DESCRIBE_CONFIGS on the cluster")
+			awaitEventsCopied(t, n)
+			_, out, errs := runKagami(t, "kafka-dump-log", "--mirror-state-decoder",
+				"--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials)
+			require.NotContains(t, out, "User:admin")
+			require.Contains(t, errs, "DESCRIBE and DESCRIBE_CONFIGS on the cluster")
+			nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLCluster, messages.ACLClusterName, missing))
+		}
 		requireOutput(exitOK, "")
 	})
 }

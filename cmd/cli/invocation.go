@@ -35,6 +35,7 @@ func invocationOf(cmd *cobra.Command) messages.Invocation {
 		isOff := isSwitch && value != "true"
 		switch {
 		case slices.Contains(unauditedOptions, f.Name):
+		case f.Name == "accept-risks": // the node takes them from the request
 		case isOff || slices.Contains(publicOptions, f.Name):
 			v.Options = append(v.Options, "--"+f.Name+"="+value)
 		case slices.Contains(riskOptions, f.Name):
@@ -50,7 +51,7 @@ func invocationOf(cmd *cobra.Command) messages.Invocation {
 func auditName(cmd *cobra.Command) string {
 	name := strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
 	switch name {
-	case "mirror start", "mirror stop", "mirror pause", "mirror resume":
+	case "mirror start", "mirror pause", "mirror resume":
 		return ""
 	case "failover":
 		if undoes, _ := cmd.Flags().GetBool("undo"); undoes {

@@ -119,7 +119,8 @@ func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 		require.Contains(t, kagami(exitFailed, "switchover --topics t --yes --timeout 6s"), "timed out after 6s")
 		require.Contains(t, kagami(exitOK, "target remove --force --yes"), "Broker 1000 may still be registered")
 		require.Regexp(t, `return COPYING -> REMOVED .*by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
-		require.Regexp(t, `return by User:ops .*(\n .*)*return COPYING -> REMOVED .*by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m"))
+		require.Regexp(t, `(?s)reverse by User:ops .*target remove by User:ANONYMOUS.*accepted: force.*COPYING -> REMOVED`,
+			kagami(exitOK, "audit --mirror m"))
 
 		(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
 		require.Contains(t, kagami(exitFailed, "target status"), "needs DESCRIBE on the cluster")

@@ -295,11 +295,11 @@ func TestMirrorStatesAreCompactedAfterAuditRetention(t *testing.T) {
 	require.Zero(t, run(-1, 1000).NextDue())
 	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7, 8}, offsets(), "-1 keeps everything")
 	require.Equal(t, int64(1030), run(1000, 1029).NextDue())
-	require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 7, 8}, offsets())
+	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7, 8}, offsets(), "the first state still held 1000 ms ago")
 	run(1000, 1045)
-	require.Equal(t, []int64{1, 4, 5, 6, 7, 8}, offsets(), "the tombstone is too young")
+	require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 7, 8}, offsets())
 	run(1000, 1060)
-	require.Equal(t, []int64{1, 5, 6, 7, 8}, offsets())
+	require.Equal(t, []int64{1, 2, 3, 5, 6, 7, 8}, offsets(), "the tombstone is too young")
 	run(1000, 5000)
 	require.Equal(t, []int64{1, 5, 7, 8}, offsets(), "all states that the tombstone deletes are gone")
 }
@@ -315,4 +315,14 @@ func TestMirrorTombstoneOutlivesStatesWithNewerTimestamps(t *testing.T) {
 	require.Equal(t, 3, len(l.batches))
 	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 1000})
 	require.Equal(t, 1, len(l.batches))
+}
+
+func TestAuditEventsOutliveTheirMirrorUntilTheyExpire(t *testing.T) {
+	l := &testLog{}
+	l.add(batch.Plain(), batch.Record{Timestamp: 10, Key: mirrorKey(102, "m"), Value: []byte("event")})
+	l.add(batch.Plain(), batch.Record{Timestamp: 20, Key: mirrorKey(2, "m")})
+	require.EqualValues(t, 110, l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 109}).NextDue())
+	require.Len(t, l.batches, 2)
+	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 110})
+	require.Len(t, l.batches, 1)
 }

@@ -99,7 +99,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.open("Audit")
 	b.await(".events", "the outage", func(text string) bool {
 		b.click(".toolbar button", "Now")
-		b.awaitText(".events", "mirror created")
+		b.awaitText(".events", "mirror create by")
 		return strings.Contains(text, "source lost")
 	})
 	b.open("Overview")
@@ -128,7 +128,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.open("Audit")
 	b.awaitText(".replay .legend", "61 STOPPED")
 	b.awaitText(".incident.info", "orders-[0-59], payments.eu-0: STOPPED")
-	require.Contains(t, evaluate[string](b, `document.querySelector('.labels').textContent`), "failover by User:ANONYMOUS")
+	require.Contains(t, evaluate[string](b, `document.querySelector('.labels').textContent`), "stop by User:ANONYMOUS")
 	b.click(".incident.info a", "events")
 	b.awaitText(".events", "STOPPING → STOPPED")
 	require.NotContains(t, b.text(".events"), "start requested")

@@ -133,6 +133,13 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	toC.awaitStatus("unlocked on the target without this cluster")
 	toC.kagami(0, "reverse", "--yes", "--no-target")
 	toA.awaitProtected()
+	audit := toC.kagami(0, "audit")
+	t.Log(audit)
+	const details = `.*(\n .*)*`
+	require.Regexp(t, "failover by User"+details+"destination: "+c.Bootstrap()+details+"RELEASED on the target", audit)
+	require.Regexp(t, "switchover by User"+details+"lost: nothing"+details+"destination: "+a.Bootstrap(), audit)
+	require.Regexp(t, `(?s)reverse by User.*reverse by User.*promotion by an unknown user.*reverse by User`, audit)
+	require.NotContains(t, audit, "outcome:")
 	toA.awaitSameBytes(events)
 	require.GreaterOrEqual(t, toA.quarantined(events, messages.RemovalFailback), lacking)
 
