@@ -22,7 +22,8 @@ const (
 
 // RestoreQuarantine produces the committed records of entries from ListQuarantine into an
 // existing topic. Records keep their key, value, headers, timestamp and order. They go to
-// their original partition number, modulo the topic's partition count.
+// their original partition number, modulo the topic's partition count. A record that several entries have is
+// produced once.
 //
 // It returns the number of acknowledged records, even if it fails. The quarantine entries are not
 // deleted, so a second call produces the records again.
@@ -51,22 +52,20 @@ func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ..
 		}
 		return nil
 	}
-	for _, e := range entries {
-		err := c.ExportQuarantine(ctx, e, ReadCommitted, func(r *kgo.Record) (err error) {
-			size := recordOverheadBytes + len(r.Key) + len(r.Value)
-			for _, h := range r.Headers {
-				size += recordOverheadBytes + len(h.Key) + len(h.Value)
-			}
-			if chunkBytes+size > restoreChunkBytes {
-				err = flush()
-			}
-			r.Topic, r.Partition = topic, r.Partition%partitions
-			chunk, chunkBytes = append(chunk, r), chunkBytes+size
-			return err
-		})
-		if err != nil {
-			return restored, err
+	err = c.ExportDistinct(ctx, entries, ReadCommitted, func(_ QuarantineEntry, r *kgo.Record) (err error) {
+		size := recordOverheadBytes + len(r.Key) + len(r.Value)
+		for _, h := range r.Headers {
+			size += recordOverheadBytes + len(h.Key) + len(h.Value)
 		}
+		if chunkBytes+size > restoreChunkBytes {
+			err = flush()
+		}
+		r.Topic, r.Partition = topic, r.Partition%partitions
+		chunk, chunkBytes = append(chunk, r), chunkBytes+size
+		return err
+	})
+	if err != nil {
+		return restored, err
 	}
 	err = flush()
 	return restored, err

@@ -207,6 +207,7 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 	}
 	reads := o.action == "export" || o.action == "restore"
 	selected := []client.QuarantineEntry{}
+	var skipped []string
 	for _, e := range all {
 		switch {
 		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalReturn, messages.RemovalReversal, messages.RemovalTargetRecopy}, e.Reason):
@@ -214,10 +215,16 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 			if e.Reason.BecomesRedundant() && !e.Redundant {
 				why = "may be the only copy, because the log has not been copied again"
 			}
-			printf(stderr, "Skipping %s (%s), which %s; select it with --id\n", e.ID, e.Reason, why)
+			skipped = append(skipped, fmt.Sprintf("Skipping %s (%s), which %s; select it with --id\n", e.ID, e.Reason, why))
 		case len(o.ids) == 0 || slices.Contains(o.ids, e.ID):
 			selected = append(selected, e)
 		}
+	}
+	shown, more := screen.First(skipped, false)
+	printf(stderr, "%s", strings.Join(shown, ""))
+	if more > 0 {
+		printf(stderr, "Skipping %s; kagami quarantine list shows which may be the only copy\n",
+			plural.Count(more, "more entry"))
 	}
 	if reads && len(selected) == 0 {
 		return nil, fmt.Errorf("topic %s has no entries to %s", o.topic, o.action)
@@ -268,17 +275,12 @@ func (o quarantineOptions) export(ctx context.Context, c *client.Client, entries
 	w := bufio.NewWriter(stdout)
 	out := json.NewEncoder(w)
 	out.SetEscapeHTML(false)
-	for _, e := range entries {
-		err := c.ExportQuarantine(ctx, e, isolation, func(r *kgo.Record) error {
-			fields := recordJSON(r)
-			fields["entry"] = e.ID
-			return out.Encode(fields)
-		})
-		if err != nil {
-			return errors.Join(err, w.Flush())
-		}
-	}
-	return w.Flush()
+	err := c.ExportDistinct(ctx, entries, isolation, func(e client.QuarantineEntry, r *kgo.Record) error {
+		fields := recordJSON(r)
+		fields["entry"] = e.ID
+		return out.Encode(fields)
+	})
+	return errors.Join(err, w.Flush())
 }
 
 // jsonBytes represents bytes without loss: null, a string, or {"base64": "..."}.
