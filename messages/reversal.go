@@ -3,6 +3,8 @@ package messages
 // A reversal turns a mirror's target into its source, and lets the mirror adopt the former source's topics as its new target.
 // See docs/design/reversal.md.
 
+import "slices"
+
 // AdoptedTopic is what must be remembered about a topic that the target had before it was fed.
 type AdoptedTopic struct {
 	Name       string  `json:"name"`
@@ -21,6 +23,8 @@ type AdoptedTopic struct {
 	FedEpochs  Epochs `json:"fedEpochs,omitempty"`
 	// CopiedEnds says how much of each partition the source got before it took over. It is empty if that is unknown.
 	CopiedEnds []CopiedEnd `json:"copiedEnds,omitempty"`
+	// GuestEpochs has the result of [TargetPartition.GuestSpan] for each partition, if this cluster has fed it before.
+	GuestEpochs []EpochSpan `json:"guestEpochs,omitempty"`
 	// SourceLacks means that the source may lack older records of a handed over topic that no application has deleted.
 	SourceLacks bool `json:"sourceLacks,omitempty"`
 	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does not
@@ -47,6 +51,27 @@ type AdoptedTopic struct {
 type CopiedEnd struct {
 	Offset int64 `json:"offset"`
 	Epoch  int32 `json:"epoch"`
+}
+
+// EpochSpan has the leader epochs from its first element up to, but not including, its second.
+type EpochSpan [2]int32
+
+// GuestSpan returns the leader epochs in which the target has got copies from this cluster. All batches before such a
+// copy are copies too. It is empty if the target has kept older records of its own.
+func (p TargetPartition) GuestSpan() EpochSpan {
+	epochs := slices.Concat(p.EarlierEpochs, p.GuestEpochs())
+	if len(epochs) == 0 || p.KeepBelow > 0 {
+		return EpochSpan{}
+	}
+	return EpochSpan{slices.Min(epochs), slices.Max(epochs) + 1}
+}
+
+// GuestSpans returns [AdoptedTopic].GuestEpochs for t, from the partitions of the feed that has ended.
+func (t AdoptedTopic) GuestSpans(fed map[TopicPartition]TargetPartition) (spans []EpochSpan) {
+	for n := range t.Partitions {
+		spans = append(spans, fed[TopicPartition{Topic: t.Name, Partition: n}].GuestSpan())
+	}
+	return spans
 }
 
 // TopicOffsets holds the offsets of groups in one topic, by group and partition.

@@ -155,6 +155,9 @@ func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kraf
 	wasLeftFed := former.TargetID == c.adopted.TargetID && former.Stage == messages.TargetFed
 	s.WasFed = wasLeftFed && s.Locked && original.CompleteAt > 0
 	s.Known = s.Moved || s.WasFed
+	if fed := p.image.Target(t.Mirror); fed != nil && former.TargetID == c.adopted.TargetID {
+		c.adopted.GuestEpochs = c.adopted.GuestSpans(fed.Partitions)
+	}
 }
 
 // compareAll compares every partition of the candidates, and stores the results in them.

@@ -104,6 +104,9 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 	case reversal != nil && reversal.HandedOverBy == adopted.TargetID: // the source before the last one
 		adopted.CopiedEnds = reversal.CopiedEnds
 	}
+	if p.continuesRemoved(*adopted) {
+		adopted.GuestEpochs = adopted.GuestSpans(r.removed.Partitions)
+	}
 	s.Moved = !r.rehearsal
 	s.Known = adopted.TargetID == t.ID || adopted.TargetID == t.SourceID() || p.continuesRemoved(*adopted)
 	if cause := t.Start.Check.Missing.Cause; cause != messages.LossOnTarget {

@@ -35,6 +35,7 @@ type Adoption struct {
 	rewound      bool // see [messages.AdoptedTopic]
 	copied       messages.CopiedEnd
 	copiedFrom   int64 // the offset at which the part that copied describes begins
+	guestEpochs  messages.EpochSpan
 	move         move
 
 	Divergence
@@ -62,7 +63,9 @@ type Divergence struct {
 	// onceCopied is the end of the batches that the source got and may have removed since, or 0. It is only set if the
 	// host's log is replaced.
 	onceCopied int64
-	prefix     Prefix
+	// onceFed is the same for the batches that an earlier feed has put there, and that the local log has deleted since.
+	onceFed int64
+	prefix  Prefix
 }
 
 // Summary returns the part of d that is stored in the metadata.
@@ -73,11 +76,11 @@ func (d Divergence) Summary() messages.Divergence {
 }
 
 // CopiedEnd returns the offset at which the host's tail begins, which the source never got.
-func (d Divergence) CopiedEnd() int64 { return max(d.At, d.onceCopied) }
+func (d Divergence) CopiedEnd() int64 { return max(d.At, d.onceCopied, d.onceFed) }
 
 // CopiedFrom returns the offset from which the source got the host's records. a.Divergence must be set.
 func (a *Adoption) CopiedFrom() int64 {
-	if a.onceCopied > 0 && !a.move.happened { // a return
+	if max(a.onceCopied, a.onceFed) > 0 && !a.move.happened { // a return, or a target that is added again
 		return min(a.OlderEnd(), a.copiedFrom)
 	}
 	return a.OlderEnd()
@@ -95,8 +98,11 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica
 	}
 	if int(host.Partition) < len(adopted.CopiedEnds) {
 		a.copied = adopted.CopiedEnds[host.Partition]
-		a.copiedFrom = t.StartOffsets.At(host.Partition)
 	}
+	if int(host.Partition) < len(adopted.GuestEpochs) {
+		a.guestEpochs = adopted.GuestEpochs[host.Partition]
+	}
+	a.copiedFrom = t.StartOffsets.At(host.Partition)
 	a.move = move{happened: adopted.HandedOver, offsets: t.OffsetsAtMove}
 	return a
 }
@@ -107,6 +113,9 @@ func (a *Adoption) Diverge(local LocalReader, host HostLog, groups []kraft.Group
 		return err
 	}
 	if err := a.findOnceCopied(host); err != nil {
+		return err
+	}
+	if err := a.findOnceFed(host); err != nil {
 		return err
 	}
 	a.Behind, err = a.isBehind(local)
@@ -123,6 +132,21 @@ func (a *Adoption) findOnceCopied(host HostLog) error {
 	})
 	if found.last != nil {
 		a.onceCopied = found.end
+	}
+	return err
+}
+
+// findOnceFed recognizes the copies of an earlier feed by their leader epochs, where the local log no longer has them.
+func (a *Adoption) findOnceFed(host HostLog) error {
+	first, end := a.guestEpochs[0], a.guestEpochs[1]
+	if a.Replaced == "" || first == end {
+		return nil
+	}
+	found, err := host.search(min(host.End, a.Log.Start), func(h batch.Header) (bool, error) {
+		return h.BaseOffset < a.Log.Start && h.LeaderEpoch < end, nil
+	})
+	if found.last != nil && found.last.LeaderEpoch >= first {
+		a.onceFed = found.end
 	}
 	return err
 }

@@ -346,3 +346,22 @@ func TestACLsOfKagamiAreNotCopiedUnlessAnApplicationSharesItsUser(t *testing.T) 
 	require.Empty(t, a.sync())
 	require.ElementsMatch(t, parseACLs("allow etl read topic orders", "allow etl read group etl"), a.There.ACLs)
 }
+
+func TestTailOmitsTheExpiredCopiesOfAnEarlierFeed(t *testing.T) {
+	for _, row := range []struct {
+		name, host string
+		guestEpoch int32
+		want       int64
+	}{
+		{"an aborted return", "abCD", 2, 4},
+		{"clients have written since", "abCD", 1, 2},
+		{"the host has not truncated its own tail", "abxy", 2, 0},
+		{"the local log has other records there", "abCDEXY", 2, 5},
+	} {
+		a, p := adoptionOf("     FG", row.host, messages.NoEpoch)
+		a.guestEpochs = messages.TargetPartition{EarlierEpochs: []int32{row.guestEpoch}}.GuestSpan()
+		require.NoError(t, a.With(p.local, p.host, nil))
+		require.Equal(t, row.want, a.CopiedEnd(), row.name)
+		require.Zero(t, a.SaveFrom, "the copies are still saved, under another reason")
+	}
+}

@@ -93,6 +93,7 @@ func (p *pass) readopted(t topic) messages.AdoptedTopic {
 		Compacted:  slices.Contains(messages.ParseList(t.there.Configs[config.CleanupPolicy]), "compact"),
 		HandedOver: true, WasLocked: true, Rewound: t.stored.Rewound,
 	}
+	next.GuestEpochs = next.GuestSpans(p.Stored.Partitions)
 	if earlier := t.adopted; earlier != nil {
 		next.SourceLacks = earlier.SourceLacks || !earlier.HandedOver
 		next.KeepBelow = earlier.KeepBelow
