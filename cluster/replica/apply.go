@@ -190,7 +190,8 @@ func (d *applier) applyTruncation(next journal.State, op journal.Operation) (per
 	}
 	before := d.truncations
 	pending := d.checkpoint(next)
-	pending.Pending, pending.PendingOffset, pending.Truncations = op.Kind, op.Offset, before.Plus(d.planTruncation(op))
+	pending.Pending, pending.PendingOffset = op.Kind, op.Offset
+	pending.Truncations = addTruncation(before, op, d.planTruncation(op))
 	if d.replicated {
 		// Flush the records that the truncation keeps. After a crash, the journal is replayed only
 		// from this operation on, so it would not restore them.
@@ -235,7 +236,7 @@ func (d *applier) finishTruncation(next journal.State, op journal.Operation, bef
 		}
 		result = &truncation
 		d.faultPoint(op, "cut")
-		d.truncations = before.Plus(truncation)
+		d.truncations = addTruncation(before, op, truncation)
 	}
 	after := next
 	if !d.replicated {

@@ -30,6 +30,15 @@ func (d *applier) planTruncation(op journal.Operation) persistence.Truncation {
 	return plan
 }
 
+// addTruncation adds what op removes to the totals. Like the mirror, it leaves out the copy that a reversal replaces.
+// That would otherwise look like an unreported truncation after a restart.
+func addTruncation(totals checkpoint.Truncations, op journal.Operation, t persistence.Truncation) checkpoint.Truncations {
+	if decodeRemoval(op.Reason).Reason == messages.RemovalReversal {
+		return totals
+	}
+	return totals.Plus(t)
+}
+
 // truncationReport tells the mirror, without blocking, how much was truncated from the log.
 type truncationReport struct {
 	truncationsAtOpen  atomic.Pointer[checkpoint.Truncations] // totals from the checkpoint; nil if nothing had been truncated
