@@ -8,16 +8,21 @@ package broker
 import (
 	"context"
 
+	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/quarantine"
 )
 
-func (s *Server) handleReadQuarantine(_ context.Context, r *request) reply {
+func (s *Server) handleReadQuarantine(ctx context.Context, r *request) reply {
 	req, resp := r.body.(*wire.ReadQuarantineRequest), wire.NewPtrReadQuarantineResponse()
 	var page quarantine.Page
 	err := s.checkQuarantineAccess(r, OpRead, req.Topic)
 	if err == nil {
 		page, err = s.deps.Quarantine.Read(req.Topic, req.EntryID, quarantine.Cursor{Offset: req.Offset, Position: req.Position}, req.CommittedOnly)
+	}
+	// A restore happens in the client, so only its own word tells it from an export.
+	if v := r.requester.Invocation; err == nil && v != nil && v.Command == string(messages.ActionRestore) {
+		s.deps.Quarantine.NoteRestore(ctx, req.EntryID, page.Next.Offset, r.requester)
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	resp.Batches, resp.StartOffset, resp.EndOffset = page.Batches, page.From, page.To

@@ -11,11 +11,11 @@ import (
 	"kagami/messages/wire"
 )
 
-func (s *Server) handleDropQuarantine(_ context.Context, r *request) reply {
+func (s *Server) handleDropQuarantine(ctx context.Context, r *request) reply {
 	req, resp := r.body.(*wire.DropQuarantineRequest), wire.NewPtrDropQuarantineResponse()
 	err := s.checkQuarantineAccess(r, OpDelete, req.Topic)
 	if err == nil {
-		err = s.deps.Quarantine.Drop(req.Topic, req.EntryID, r.requester.Principal)
+		err = s.deps.Quarantine.Drop(ctx, req.Topic, req.EntryID, r.requester)
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	return respond(resp)

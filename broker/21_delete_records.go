@@ -74,7 +74,7 @@ func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, pa
 		return messages.NoOffset, fmt.Errorf("%w: %d, high watermark is %d", persistence.ErrOffsetOutOfRange, offset, state.HighWatermark)
 	}
 	if offset > state.LogStart {
-		if err := part.RaiseLogStart(ctx, offset); err != nil {
+		if err := part.DeleteRecords(ctx, offset, t.Mirror, r.requester); err != nil {
 			return messages.NoOffset, err
 		}
 	}

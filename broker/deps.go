@@ -56,8 +56,8 @@ type Partition interface {
 	// HoldsTxn reports whether p's transaction is open in this partition, or guard (from GuardTxn)
 	// has not been invalidated since, for example by a transaction marker.
 	HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool
-	// RaiseLogStart durably advances the log start offset.
-	RaiseLogStart(ctx context.Context, offset int64) error
+	// DeleteRecords durably advances the log start offset. mirror is that of the topic, or empty.
+	DeleteRecords(ctx context.Context, offset int64, mirror string, by messages.Requester) error
 	// Watch calls f whenever the high watermark, log start offset, leader epoch, append mode (see
 	// messages.Mode) or read-only flag changes, until cancel is called. f must not block.
 	Watch(f func()) (cancel func())
@@ -156,11 +156,12 @@ type Rewinds interface {
 }
 
 // Quarantine is this node's store of the records that mirroring removed from partitions.
-// *quarantine.Store implements it.
 type Quarantine interface {
 	List() []messages.QuarantineEntry
 	Read(topic, id string, at quarantine.Cursor, committedOnly bool) (quarantine.Page, error)
-	Drop(topic, id, principal string) error
+	Drop(ctx context.Context, topic, id string, by messages.Requester) error
+	// NoteRestore tells the audit that a restore has read an entry up to the offset next.
+	NoteRestore(ctx context.Context, id string, next int64, by messages.Requester)
 }
 
 // History reads the metadata log. *metadata.Store implements it.

@@ -107,7 +107,7 @@ func (p *fakePartition) notify() {
 	}
 }
 
-func (p *fakePartition) RaiseLogStart(_ context.Context, offset int64) error {
+func (p *fakePartition) DeleteRecords(_ context.Context, offset int64, _ string, _ messages.Requester) error {
 	if err := p.log.RaiseLogStart(offset); err != nil {
 		return err
 	}

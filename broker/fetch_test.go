@@ -246,7 +246,7 @@ func TestInvalidFetchReturnsPartitionErrorImmediately(t *testing.T) {
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool { return op == OpRead && on.Name == "denied" }
 	p := w.partition("t", 0)
 	p.appendMirrored(t, storedBatch(10, 2, "a"))
-	require.NoError(t, p.RaiseLogStart(t.Context(), 10))
+	require.NoError(t, p.DeleteRecords(t.Context(), 10, "", messages.Requester{}))
 	p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = 5 })
 	c := w.dial()
 	for _, row := range []struct {

@@ -161,6 +161,7 @@ func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolat
 		}
 		next = max(next, e.copies[i].StartOffset)
 		req := &wire.ReadQuarantineRequest{Topic: e.Topic, EntryID: e.ID, Offset: next, CommittedOnly: isolation != ReadUncommitted}
+		req = annotated(ctx, req)
 		for req.Offset < e.copies[i].EndOffset {
 			page, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(e.Nodes[i]))})
 			if err == nil {

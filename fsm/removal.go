@@ -70,7 +70,8 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 			return truncate, ""
 		}
 	case messages.QuarantineDamaged, messages.RemovalTargetTail, messages.RemovalTargetRecopy,
-		messages.RemovalTopicDeleted, messages.RemovalTopicRetired: // These reasons only label quarantine entries.
+		messages.RemovalTopicDeleted, messages.RemovalTopicRetired,
+		messages.RemovalDeleteRecords, messages.RemovalDeleteTopic: // These reasons only label entries and audit events.
 	}
 	return KeepRecords, messages.HoldLocalRecords
 }

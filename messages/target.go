@@ -80,6 +80,9 @@ type Target struct {
 	// SkippedGroups lists the groups that had members on the target before the unlock, or whose final offsets could not
 	// be stored there, in order.
 	SkippedGroups []string `json:"skippedGroups,omitempty"`
+	// DownSince is the Unix time in milliseconds at which a lasting outage of the target began, or 0. It does not count
+	// towards Revision.
+	DownSince int64 `json:"downSinceMs,omitempty"`
 	// Abandoned is set if a forced removal has ended the target without cleaning it up.
 	Abandoned bool `json:"abandoned"`
 	// Notes lists what the operator should know about a plan or the result.
@@ -453,6 +456,8 @@ type ChangeTarget struct {
 	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for each.
 	Partitions []TargetPartition `json:",omitempty"`
 	Copies     []CopyChange      `json:",omitempty"`
+	// DownSince sets that of the [Target]. It excludes all other changes.
+	DownSince *int64 `json:",omitempty"`
 	// Promoted names topics that were unlocked after the target had ended. It excludes all other changes.
 	Promoted []string `json:",omitempty"`
 }

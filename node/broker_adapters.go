@@ -8,6 +8,7 @@ import (
 	"kagami/actors/mirrorservice"
 	"kagami/actors/mirrorservice/check"
 	"kagami/broker"
+	"kagami/cluster/custody"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/internal/config"
@@ -86,7 +87,8 @@ func (n *Node) brokerDeps() broker.Deps {
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: n.mirroring, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Secrets: n.cfg.secrets, Bus: n.mirroring.States(), Groups: n.groups, Shares: n.shares, Transactions: n.txns,
-		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas}, Targets: n.feeds, Rewinds: n.mirroring.Rewinds,
+		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas, n.removals},
+		Targets: n.feeds, Rewinds: n.mirroring.Rewinds,
 	}
 }
 
@@ -111,13 +113,27 @@ func (n *Node) describeLogDir() broker.LogDir {
 }
 
 // resolvedQuarantine brings the outcomes of transactions up to date for an export, which begins with a list.
+// It also lets the audit show a drop or a restore by the time that the command ends.
 type resolvedQuarantine struct {
 	*quarantine.Store
 	replicas *replica.Replicas
+	removals *custody.Reporter
 }
 
 // List implements [broker.Quarantine].
 func (q resolvedQuarantine) List() []messages.QuarantineEntry {
 	_ = q.replicas.ResolveQuarantine() // the periodic cleanup retries, and logs the error
 	return q.Store.List()
+}
+
+// Drop implements [broker.Quarantine].
+func (q resolvedQuarantine) Drop(ctx context.Context, topic, id string, by messages.Requester) error {
+	defer q.removals.Flush(ctx)
+	return q.Store.Drop(topic, id, by)
+}
+
+// NoteRestore implements [broker.Quarantine].
+func (q resolvedQuarantine) NoteRestore(ctx context.Context, id string, next int64, by messages.Requester) {
+	q.Store.NoteRestore(id, next, by)
+	q.removals.Flush(ctx)
 }

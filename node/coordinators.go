@@ -97,7 +97,7 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 			l, err := host.ListenAsGuest(ctx, identity, settings, b)
 			return guest.Listener(l), err
 		},
-		Quarantine: n.quarantine, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
+		Quarantine: n.quarantine, ReportRemovals: n.removals.Flush, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
 		Groups: n.groups, Shares: n.shares, Clock: n.clock, Log: n.log,
 	})
 	if err != nil {

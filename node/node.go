@@ -76,6 +76,7 @@ type Node struct {
 	checkpoints *checkpoint.Store
 	quarantine  *quarantine.Store
 	custody     *custody.Keeper
+	removals    *custody.Reporter
 	disks       disk.Guard
 	meter       *health.Disks
 	health      *health.Monitor
@@ -171,6 +172,7 @@ func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"watch the quarantine", n.watchQuarantine},
 		{"start replicas", n.startReplicas},
 		{"start controller", n.startController},
+		{"report removals", n.reportRemovals},
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
@@ -305,6 +307,13 @@ func (n *Node) watchQuarantine(ctx context.Context) error {
 	})
 	n.custody = keeper
 	return n.serve(stop, err)
+}
+
+func (n *Node) reportRemovals(ctx context.Context) error {
+	reporter, stop := n.custody.StartReporter(ctx, n.controller.Submit)
+	n.removals = reporter
+	n.onStop(stop)
+	return nil
 }
 
 func (n *Node) openMetadata(ctx context.Context) error {

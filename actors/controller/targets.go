@@ -139,6 +139,11 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 		return fmt.Errorf("%w: mirror %s has no running target with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)
 	case c.IfRevision != nil && *c.IfRevision != stored.Revision, c.Phase == messages.TargetFinished && !stored.Feeds():
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
+	case c.DownSince != nil:
+		next := stored.Target
+		next.DownSince = *c.DownSince
+		p.addRecords(metadata.TargetRecord(next))
+		return nil
 	}
 	for _, part := range c.Partitions {
 		err := checkLaterLineage(stored.Partitions[part.TopicPartition()], part)

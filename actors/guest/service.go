@@ -54,6 +54,8 @@ type Config struct {
 	NodeConfigs func() map[string]string
 
 	Quarantine *quarantine.Store
+	// ReportRemovals tries for a moment to bring the quarantine's notices to the audit.
+	ReportRemovals func(context.Context)
 	// TempDir holds records fetched from the target until they are quarantined. It must be on the
 	// quarantine's file system. The service deletes its contents at startup.
 	TempDir string

@@ -57,6 +57,9 @@ type Tail struct {
 	Mirror, ID string
 	// Principal and Detail describe the quarantine entry.
 	Principal, Detail string
+	// Cluster and Namesake are those of [messages.RemovedRecords].
+	Cluster  string
+	Namesake bool
 }
 
 // SaveTail makes every live node with a replica of the partition quarantine the records
@@ -139,6 +142,7 @@ func (t Tail) isAbortedHere(h batch.Header) bool {
 
 // saveTail serves SaveTail on one node.
 func (s *Service) saveTail(ctx context.Context, req Tail) (struct{}, error) {
+	defer s.ReportRemovals(ctx) // before the audit learns that the logs have been compared
 	return struct{}{}, req.split(func(f *tailFilter, removal messages.Removal) error { return s.saveMissing(ctx, f, removal) })
 }
 
@@ -208,6 +212,7 @@ func (s *Service) saveMissing(ctx context.Context, filter *tailFilter, removal m
 	scope := fmt.Sprint("tail ", max(req.start(), log.LogStart()), " ", log.End(), " ", digest)
 	return s.Quarantine.Keep(log, quarantine.Request{
 		Info: info, From: req.start(), To: req.To, Scope: scope, Renew: true, Removal: removal,
+		Mirror: req.Mirror, Cluster: req.Cluster, Namesake: req.Namesake,
 	})
 }
 

@@ -107,7 +107,7 @@ func (l replacedLog) replace(t *testing.T) (*node, *replicaSink) {
 	sink.lag.Update(time.Now(), func(p *messages.Progress) { p.CopyStartedAt, p.Replacement.Reversed = 1, reversed })
 	appendLetters(t, sink, l.copied, 3)
 	if l.dropped {
-		require.NoError(t, n.quarantine.Drop("t", n.quarantine.List()[0].ID, "test"))
+		require.NoError(t, n.quarantine.Drop("t", n.quarantine.List()[0].ID, messages.Requester{}))
 	}
 	return n, sink
 }

@@ -93,6 +93,9 @@ func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int6
 	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
 	if action == fsm.RemoveLog {
 		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into a compacted range", offset, why.Reason)
+		if !isCopiedAgain(why.Reason) {
+			why.LostFrom = offset
+		}
 		offset, why.Reason = 0, messages.RemovalRecopy
 	}
 	return offset, why, err

@@ -67,7 +67,7 @@ func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kraf
 	return r.node.SaveTail(ctx, guest.Tail{
 		Client: r.conn.Settings.Brokers, Host: a.Host, From: a.SaveFrom, To: a.End, LocalStart: a.Log.Start, LocalEnd: a.Log.End, CompactedEpochs: a.Stored.EarlierEpochs,
 		HostStart: a.Start, CopiedFrom: a.CopiedFrom(), DivergedAt: a.CopiedEnd(),
-		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
+		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal, Cluster: r.first.ClusterID,
 		Detail: fmt.Sprintf("cluster %s had these records and this cluster did not, when it began to copy the topic from here", r.first.ClusterID),
 	})
 }

@@ -38,7 +38,7 @@ func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[s
 	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
 	r.surveyDue = make(chan struct{}, 1)
 	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
-	workers := []func(context.Context){r.watchPolicy, r.repeatSurvey}
+	workers := []func(context.Context){r.watchPolicy, r.repeatSurvey, r.watchOutages}
 	if t.Return == nil { // a return has feed.CheckReturn instead
 		workers = append(workers, r.watchMembers)
 	}

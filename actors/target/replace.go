@@ -43,7 +43,7 @@ func (r *run) savePartition(ctx context.Context, host kraft.Range) error {
 	return r.node.SaveTail(ctx, guest.Tail{
 		Client: r.conn.Settings.Brokers, Host: host.Replica, HostStart: host.Start, From: host.Start, To: host.End,
 		LocalStart: local.Start, LocalEnd: local.End,
-		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
+		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal, Cluster: r.first.ClusterID, Namesake: true,
 		Detail: fmt.Sprintf("cluster %s had these records in a topic that was replaced", r.first.ClusterID),
 	})
 }

@@ -1,6 +1,7 @@
 // Package custody looks after the quarantine entries that may be the only copy of their records. Each node's [Keeper]
 // keeps a list of all nodes' entries in memory, from which it makes the notes of the status. It also fetches the
-// entries that its node lacks, for example after its disk was replaced. It never deletes an entry.
+// entries that its node lacks, for example after its disk was replaced. It never deletes an entry. A [Reporter]
+// tells the audit about removals, and about the end of their entries.
 package custody
 
 import (

@@ -76,7 +76,11 @@ func (d *logDirectory) deleteTopicLog(ctx context.Context, info persistence.Info
 // quarantineLog saves a whole log if its topic is quarantined, and then closes it.
 func (d *logDirectory) quarantineLog(ctx context.Context, info persistence.Info, log persistence.Log) (err error) {
 	q, quarantined := d.image.Quarantined(info.Key)
-	if !quarantined || d.quarantine == nil {
+	if d.quarantine == nil {
+		return nil
+	}
+	if !quarantined {
+		d.noteDeletion(info, log)
 		return nil
 	}
 	if log == nil {
@@ -90,6 +94,15 @@ func (d *logDirectory) quarantineLog(ctx context.Context, info persistence.Info,
 	}
 	err = d.quarantine.Keep(log, quarantine.Request{Info: info, From: log.LogStart(), To: log.End(), Removal: why, Scope: "topic"})
 	return errors.Join(err, log.Close())
+}
+
+// noteDeletion tells the audit what the deletion of a mirror's topic removes, unless the log is not open.
+func (d *logDirectory) noteDeletion(info persistence.Info, log persistence.Log) {
+	if log != nil {
+		why := messages.Removal{Reason: messages.RemovalDeleteTopic}
+		request := quarantine.Request{Info: info, To: log.End(), Removal: why, Scope: "topic"}
+		d.quarantine.Note(d.quarantine.Describe(log, request))
+	}
 }
 
 // deleteStrayLogs runs once and deletes the logs of topics that were deleted while this node was

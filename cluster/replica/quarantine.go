@@ -234,6 +234,11 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 			q.ObservePolicy(name, t.Key(0), p)
 		}
 	}
+	for name := range topics {
+		if t := img.Topic(name); t != nil {
+			q.ObserveMirror(name, t.Mirror)
+		}
+	}
 	err := q.DropDeletedTopics(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
 		_, outlivesTopic := img.Quarantined(key)
@@ -262,7 +267,7 @@ func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 func (rs *Replicas) ResolveQuarantine() (err error) {
 	for key := range rs.quarantine.AwaitingCopy() {
 		if r, _, _ := rs.lookup(key); r != nil {
-			err = errors.Join(err, r.observeCopy(rs.opts.Recopied != nil && rs.opts.Recopied(r.tp)))
+			err = errors.Join(err, rs.quarantine.observeCopy(r, rs.opts.Recopied != nil && rs.opts.Recopied(r.tp)))
 		}
 	}
 	for key := range rs.quarantine.Undecided() {
@@ -275,11 +280,11 @@ func (rs *Replicas) ResolveQuarantine() (err error) {
 	return err
 }
 
-func (r *Replica) observeCopy(caughtUp bool) (err error) {
+func (q *nodeQuarantine) observeCopy(r *Replica, caughtUp bool) (err error) {
 	r.order.withLog(func(d *applier, complete bool) {
 		if complete && !r.closed.Load() {
 			log := quarantine.LogState{Lineage: d.state.TruncatedAt, End: d.state.LogEnd, Mode: d.state.Mode, CaughtUp: caughtUp}
-			err = d.quarantine.ObserveCopy(d.key, log)
+			err = q.ObserveCopy(d.key, log)
 		}
 	})
 	return err

@@ -7,6 +7,7 @@ import (
 	"math"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -22,13 +23,39 @@ import (
 // operation. The free-form detail comes last, because the journal cuts off the end of a long
 // Reason.
 func encodeRemoval(r messages.Removal) string {
-	return string(r.Reason) + "\x00" + r.Principal + "\x00" + r.Detail
+	reason := string(r.Reason)
+	if r.LostFrom != 0 {
+		reason += "@" + strconv.FormatInt(r.LostFrom, 10)
+	}
+	return reason + "\x00" + r.Principal + "\x00" + r.Detail
 }
 
 func decodeRemoval(s string) messages.Removal {
 	reason, rest, _ := strings.Cut(s, "\x00")
 	principal, detail, _ := strings.Cut(rest, "\x00")
-	return messages.Removal{Reason: messages.RemovalReason(reason), Principal: principal, Detail: detail}
+	reason, lostFrom, _ := strings.Cut(reason, "@")
+	r := messages.Removal{Reason: messages.RemovalReason(reason), Principal: principal, Detail: detail}
+	r.LostFrom, _ = strconv.ParseInt(lostFrom, 10, 64) // 0 if there is none
+	return r
+}
+
+// DeleteRecords raises the log start offset at a user's request. The audit of the topic's mirror records that, unless
+// the topic is purged routinely. mirror is empty if the topic has none.
+func (r *Replica) DeleteRecords(ctx context.Context, offset int64, mirror string, by messages.Requester) error {
+	if r.quarantine == nil || mirror == "" || purgedRoutinely(r.tp.Topic) {
+		return r.RaiseLogStart(ctx, offset)
+	}
+	notice := r.quarantine.Describe(r.log, quarantine.Request{
+		Info: persistence.Info{TopicPartition: r.tp, Key: r.key}, To: offset, Mirror: mirror,
+		Removal: messages.Removal{Reason: messages.RemovalDeleteRecords},
+		Scope:   fmt.Sprint("delete ", r.State().LeaderEpoch, offset),
+	})
+	notice.By = by
+	if err := r.RaiseLogStart(ctx, offset); err != nil {
+		return err
+	}
+	r.quarantine.Note(notice)
+	return nil
 }
 
 // RetainFrom returns [ReplicasOptions.RetainFrom] for this partition.

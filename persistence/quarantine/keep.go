@@ -35,6 +35,10 @@ type Request struct {
 	NextLineage int64
 	// Renew restarts the retention of an entry that already has the records.
 	Renew bool
+	// Mirror is the mirror whose audit records the removal. It defaults to that of the topic. For Cluster and Namesake,
+	// see [messages.RemovedRecords].
+	Mirror, Cluster string
+	Namesake        bool
 }
 
 func (r Request) entryID() string {
@@ -43,10 +47,11 @@ func (r Request) entryID() string {
 }
 
 // Keep durably adds the requested records to a quarantine entry. It skips offsets that the entry
-// already has, so it can be repeated after a crash. It does nothing if the quarantine is disabled
+// already has, so it can be repeated after a crash. It only notes the removal if the quarantine is disabled
 // (Limits.RetentionMillis is 0), except for a rollback. Errors wrap persistence.ErrStorage.
 func (s *Store) Keep(log persistence.Log, r Request) error {
 	if s.limits.Load().RetentionMillis == 0 && r.Removal.Reason != messages.RemovalRollback {
+		s.Note(s.Describe(log, r))
 		return nil
 	}
 	// If a damaged quarantine entry already has this ID, do not overwrite it. Changing r.Scope
@@ -63,6 +68,8 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 			Reason: r.Removal.Reason, Principal: r.Removal.Principal, Detail: r.Removal.Detail,
 			Redundant: r.Removal.Reason == messages.RemovalStopMarkers, // no record leaves the log
 		}}
+		m.Audit = s.Describe(log, r)
+		m.Audit.Quarantined = m.Audit.Mirror != ""
 	}
 	r.From, r.To = max(r.From, m.EndOffset, log.LogStart()), min(r.To, log.End())
 	dir := filepath.Join(s.dir, id)
@@ -87,6 +94,9 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	}
 	if err != nil {
 		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w", r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
+	}
+	if len(m.Segments) > 0 {
+		s.Note(m.Audit)
 	}
 	return nil
 }

@@ -94,6 +94,7 @@ func estimateSourceBytesFrom(log persistence.Log, from, sourceEnd int64) (int64,
 // like ordinary retention. The earlier settings reveal it, so that the records are quarantined.
 type policyHistory struct {
 	Key      messages.PartitionKey `json:"key"`
+	Mirror   string                `json:"mirror,omitempty"` // see [Store.ObserveMirror]
 	Current  Policy                `json:"current"`
 	Replaced []replacedPolicy      `json:"replaced,omitempty"`
 }

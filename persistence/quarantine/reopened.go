@@ -96,6 +96,7 @@ func (s *Store) resolveReopened(log persistence.Log, id string) error {
 		open[t.ProducerID] = t.FirstOffset
 	}
 	m.Aborted, m.Reopened = slices.Clip(m.Aborted), nil
+	var committed []transaction
 	for _, t := range before {
 		if first, isOpen := open[t.Producer]; isOpen && first < t.To {
 			m.Reopened = append(m.Reopened, t)
@@ -104,11 +105,17 @@ func (s *Store) resolveReopened(log persistence.Log, id string) error {
 		aborted, err := log.AbortedTxns(t.To, t.To+1)
 		isAborted := slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool { return a.ProducerID == t.Producer && a.FirstOffset < t.To })
 		if err == nil && !isAborted && log.LogStart() <= t.To && t.To < log.End() {
-			m.Aborted = append(m.Aborted, t)
+			committed = append(committed, t)
 		}
 	}
 	if len(before) == len(m.Reopened) {
 		return nil
+	}
+	m.Aborted = append(m.Aborted, committed...)
+	if len(committed) > 0 && m.Audit.Records > 0 {
+		regained, _ := s.countReopened(log, committed) // records that cannot be read still count as lost
+		m.Audit.Records = max(0, m.Audit.Records-regained)
+		s.Note(m.Audit)
 	}
 	return s.saveManifest(&m)
 }

@@ -58,8 +58,11 @@ type Store struct {
 	limits  atomic.Pointer[Limits]
 	// stripes are locks, selected by a hash of the entry ID, that serialize the file operations on
 	// an entry. Lock a stripe before mu.
-	stripes [64]sync.Mutex
-	saving  sync.Mutex // serializes SavePolicies
+	stripes stripes
+	// noticeLocks do the same for notices. Lock one after the stripe of an entry.
+	noticeLocks stripes
+	noticed     chan struct{}
+	saving      sync.Mutex // serializes SavePolicies
 
 	mu sync.Mutex
 	// entries maps the ID of each quarantine entry to its description. The slices in a description
@@ -69,7 +72,8 @@ type Store struct {
 	evicted       map[messages.RemovalReason]int64
 	policies      map[string]policyHistory
 	policiesDirty bool
-	version       int64 // see [Inventory]
+	notices       map[string]Notice // by file name
+	version       int64             // see [Inventory]
 }
 
 // manifest describes one quarantine entry: its partition, segments and uncommitted transactions.
@@ -88,6 +92,8 @@ type manifest struct {
 	NextLineage int64         `json:"nextLineage,omitempty"`
 	// Interrupted means that mirroring stopped before the log was seen to have the records again.
 	Interrupted bool `json:"interrupted,omitempty"`
+	// Audit describes the removal. It is zero if the audit does not record that.
+	Audit Notice `json:"audit,omitzero"`
 }
 
 // segment is the byte range of a quarantined file that holds the offsets [From, To).
@@ -103,7 +109,7 @@ func Open(opts Options) (*Store, error) {
 	s := &Store{
 		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{}, byKey: map[messages.PartitionKey][]string{},
 		damaged: map[string]bool{}, evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
-		version: opts.Clock.Now().UnixNano(),
+		version: opts.Clock.Now().UnixNano(), notices: map[string]Notice{}, noticed: make(chan struct{}, 1),
 	}
 	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
 	files, err := opts.FS.ReadDir(s.dir)
@@ -118,6 +124,8 @@ func Open(opts Options) (*Store, error) {
 			}
 		} else if f.Name == policiesFile {
 			err = s.readJSON(filepath.Join(s.dir, f.Name), &s.policies)
+		} else if filepath.Ext(f.Name) == noticeSuffix {
+			err = s.loadNotice(f.Name)
 		}
 		if err != nil {
 			opts.Logger.Error("quarantine data is unreadable; inspect and delete it by hand", zap.String("path", filepath.Join(s.dir, f.Name)), zap.Error(err))
@@ -152,6 +160,9 @@ func (s *Store) loadEntry(id string) error {
 		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; assuming that it was evicted just before a crash")
 		s.evicted[m.Reason] += m.Segments[0].Size
 		m.Segments = m.Segments[1:]
+		if len(m.Segments) == 0 {
+			s.noteFate(m, messages.EntryEvicted, messages.Requester{})
+		}
 	}
 	return s.removeDir(id)
 }
@@ -173,8 +184,12 @@ func (s *Store) ExpiresAt(e messages.QuarantineEntry) time.Time {
 	return e.Time.Add(retention)
 }
 
-func (s *Store) lockEntry(name string) (unlock func()) {
-	stripe := &s.stripes[crc32.ChecksumIEEE([]byte(name))%uint32(len(s.stripes))]
+func (s *Store) lockEntry(id string) (unlock func()) { return s.stripes.lock(id) }
+
+type stripes [64]sync.Mutex
+
+func (s *stripes) lock(id string) (unlock func()) {
+	stripe := &s[crc32.ChecksumIEEE([]byte(id))%uint32(len(s))]
 	stripe.Lock()
 	return stripe.Unlock
 }

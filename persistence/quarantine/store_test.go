@@ -180,7 +180,7 @@ func TestEntriesAreDeletedFromDisk(t *testing.T) {
 	for name, end := range map[string]func(g *fixture, id string) error{
 		"expired":  func(g *fixture, _ string) error { g.now = g.now.Add(time.Hour); return g.Sweep() },
 		"disabled": func(g *fixture, _ string) error { g.SetLimits(Limits{}); return g.Sweep() },
-		"dropped":  func(g *fixture, id string) error { return g.Drop("t", id, "User:ops") },
+		"dropped":  func(g *fixture, id string) error { return g.Drop("t", id, messages.Requester{}) },
 		"topic deleted": func(g *fixture, _ string) error {
 			return g.DropDeletedTopics(func(messages.PartitionKey) bool { return true })
 		},
@@ -201,8 +201,8 @@ func TestEntryIsReachableOnlyThroughItsTopic(t *testing.T) {
 	id := g.keep(messages.RemovalFailback, 0, 6)
 	_, err := g.Read("other", id, Cursor{}, true)
 	require.ErrorIs(t, err, messages.ErrResourceNotFound)
-	require.NoError(t, g.Drop("other", id, ""))
-	require.NoError(t, g.Drop("t", "..", ""))
+	require.NoError(t, g.Drop("other", id, messages.Requester{}))
+	require.NoError(t, g.Drop("t", "..", messages.Requester{}))
 	require.Equal(t, offsetRange(0, 6), g.committedOffsets(id))
 }
 
@@ -296,7 +296,7 @@ func TestInterruptedKeepOrDropIsNotReportedAsDamage(t *testing.T) {
 			return nil
 		}
 		r := Request{Info: info, To: 30, Removal: messages.Removal{Reason: messages.RemovalFailback}}
-		err := errors.Join(g.Keep(g.log, r), g.Drop("t", r.entryID(), ""))
+		err := errors.Join(g.Keep(g.log, r), g.Drop("t", r.entryID(), messages.Requester{}))
 		g.fs.Fault = nil
 		g.reopen()
 		for _, e := range g.List() {

@@ -27,9 +27,9 @@ var evictable = []messages.RemovalReason{messages.RemovalReversal, messages.Remo
 func Evictable(reason messages.RemovalReason) bool { return slices.Contains(evictable, reason) }
 
 // Drop durably deletes the quarantine entry with the given id, if it belongs to topic. It does
-// nothing if there is no such entry. principal names the requester in the log message.
-func (s *Store) Drop(topic, id, principal string) error {
-	return s.deleteWhere("dropped by "+principal, func(m manifest) bool { return m.ID == id && m.Topic == topic })
+// nothing if there is no such entry.
+func (s *Store) Drop(topic, id string, by messages.Requester) error {
+	return s.deleteWhere(messages.EntryDropped, by, func(m manifest) bool { return m.ID == id && m.Topic == topic })
 }
 
 // DropDeletedTopics deletes the entries and policies of topics for which deleted is true.
@@ -42,14 +42,14 @@ func (s *Store) DropDeletedTopics(deleted func(messages.PartitionKey) bool) erro
 		}
 	}
 	s.mu.Unlock()
-	return s.deleteWhere("topic deleted", func(m manifest) bool { return deleted(m.Key) })
+	return s.deleteWhere(messages.EntryDeleted, messages.Requester{}, func(m manifest) bool { return deleted(m.Key) })
 }
 
 // Sweep deletes expired entries. It then evicts the oldest segments while Limits.DeletedBytesMax
 // is exceeded or disk space is low. It never evicts records that were truncated from the end of a
 // log.
 func (s *Store) Sweep() error {
-	err := s.deleteWhere("expired", func(m manifest) bool {
+	err := s.deleteWhere(messages.EntryExpired, messages.Requester{}, func(m manifest) bool {
 		return !s.opts.Clock.Now().Before(s.ExpiresAt(m.QuarantineEntry))
 	})
 	if limit := s.limits.Load().DeletedBytesMax; limit >= 0 {
@@ -69,11 +69,13 @@ func (s *Store) Sweep() error {
 	return errors.Join(err, s.evict("low disk space", needed, evictable...))
 }
 
-func (s *Store) deleteWhere(cause string, match func(manifest) bool) (err error) {
+func (s *Store) deleteWhere(fate messages.EntryFate, by messages.Requester, match func(manifest) bool) (err error) {
 	for _, candidate := range s.matchingEntries(match) {
 		unlock := s.lockEntry(candidate.ID)
 		if m, ok := s.getEntry(candidate.ID); ok && match(m) {
-			s.logger(m).Info("deleting quarantine entry", zap.String("cause", cause))
+			s.logger(m).Info("deleting quarantine entry",
+				zap.String("cause", string(fate)), zap.String("principal", by.Principal))
+			s.noteFate(m, fate, by)
 			err = errors.Join(err, s.deleteLocked(m.ID))
 		}
 		unlock()
@@ -114,6 +116,7 @@ func (s *Store) deleteLocked(id string) error {
 	}
 	s.noteChangeLocked(s.entries[id])
 	delete(s.entries, id)
+	s.signalNotices()
 	return nil
 }
 
@@ -149,6 +152,7 @@ func (s *Store) shrinkEntry(id string, bytesToFree int64) (freed int64, _ error)
 		freed += m.Segments[0].Size
 	}
 	if len(m.Segments) == 0 {
+		s.noteFate(m, messages.EntryEvicted, messages.Requester{})
 		return freed, s.deleteLocked(id)
 	}
 	return freed, s.saveManifest(&m)

@@ -42,6 +42,6 @@ func TestInventoryIsSentOnlyAfterAChange(t *testing.T) {
 	require.Len(t, first.Items, 1)
 	f.keep(messages.RemovalSourceDeleted, 0, 4)
 	require.Equal(t, Inventory{Version: first.Version}, f.Inventory(InventoryRequest{Known: first.Version}))
-	require.NoError(t, f.Drop("t", id, ""))
+	require.NoError(t, f.Drop("t", id, messages.Requester{}))
 	require.NotEqual(t, first.Version, f.Inventory(InventoryRequest{Known: first.Version}).Version)
 }

@@ -99,6 +99,9 @@ func (b Batch) Mirrors() []string {
 // Describe returns the changes of a mirror that the audit trail keeps.
 func (b Batch) Describe(mirror string) []messages.AuditChange {
 	out := slices.Concat(b.ofMirror(mirror), b.ofReturn(mirror), b.ofTarget(mirror))
+	before, now := b.step.Delta.Old, b.step.Delta.New
+	out = append(out, ofFeed(before.Target(mirror), now.Target(mirror))...)
+	out = append(out, ofFeed(before.Return(mirror), now.Return(mirror))...)
 	for _, name := range b.topics[mirror] {
 		out = append(out, b.ofTopic(mirror, name)...)
 	}

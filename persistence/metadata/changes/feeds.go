@@ -1,0 +1,42 @@
+package changes
+
+import (
+	"fmt"
+
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// ofFeed returns what the feed of a standing target or a return has found out. Either state may be nil.
+func ofFeed(before, now *metadata.Target) (out []change) {
+	if now == nil || now == before {
+		return nil
+	}
+	before = earlier(before, now)
+	if now.DownSince != before.DownSince {
+		kind, since := messages.AuditTargetLost, now.DownSince
+		if since == 0 {
+			kind = messages.AuditTargetRegained
+			since = before.DownSince
+		}
+		detail := fmt.Sprintf("%s (cluster %s), %s", now.Address, now.ClusterID, downSince(messages.SourceOutage{Since: since}))
+		out = append(out, change{Kind: kind, Detail: detail})
+	}
+	for _, t := range now.Adopted {
+		isFormerSource := len(t.CopiedEnds) > 0
+		if isFormerSource && !isCompared(before, t) && isCompared(now, t) {
+			out = append(out, change{Kind: messages.AuditCompared, Topic: t.Name, From: now.ClusterID})
+		}
+	}
+	return out
+}
+
+// isCompared reports whether all adopted partitions have a lineage, which is stored only after their tail is saved.
+func isCompared(target *metadata.Target, t messages.AdoptedTopic) bool {
+	for n := range t.Partitions {
+		if len(target.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}].Lineage) == 0 {
+			return false
+		}
+	}
+	return true
+}
