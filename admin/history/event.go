@@ -51,6 +51,7 @@ type Event struct {
 	LastMirrorEpoch int32               // last leader epoch mirrored from the source; NoEpoch unless Kind is KindLastEpoch
 	LeaderEpoch     int32               // the partition's leader epoch, or NoEpoch if unknown
 	Truncation      *Truncation
+	Removed         *messages.RemovedRecords
 	Gap             *Gap
 	Stop            *messages.StopRecord
 	Error           string
@@ -111,25 +112,26 @@ func toRequesterJSON(r messages.Requester) *requesterJSON {
 }
 
 type eventJSON struct {
-	Time            string               `json:"time"`
-	Event           Kind                 `json:"event"`
-	Mirror          string               `json:"mirror"`
-	Topic           string               `json:"topic,omitempty"`
-	Partition       *int32               `json:"partition,omitempty"`
-	From            string               `json:"from,omitempty"`
-	To              string               `json:"to,omitempty"`
-	Cause           string               `json:"cause,omitempty"`
-	By              *requesterJSON       `json:"by,omitempty"`
-	For             *requesterJSON       `json:"for,omitempty"`
-	Attempt         int16                `json:"attempt,omitempty"`
-	LastMirrorEpoch *int32               `json:"lastMirrorEpoch,omitempty"`
-	LeaderEpoch     *int32               `json:"leaderEpoch,omitempty"`
-	Truncation      *Truncation          `json:"cut,omitempty"`
-	Gap             *Gap                 `json:"gap,omitempty"`
-	Stop            *messages.StopRecord `json:"stop,omitempty"`
-	Error           string               `json:"error,omitempty"`
-	Configs         map[string]string    `json:"configs,omitempty"`
-	Detail          string               `json:"detail,omitempty"`
+	Time            string                   `json:"time"`
+	Event           Kind                     `json:"event"`
+	Mirror          string                   `json:"mirror"`
+	Topic           string                   `json:"topic,omitempty"`
+	Partition       *int32                   `json:"partition,omitempty"`
+	From            string                   `json:"from,omitempty"`
+	To              string                   `json:"to,omitempty"`
+	Cause           string                   `json:"cause,omitempty"`
+	By              *requesterJSON           `json:"by,omitempty"`
+	For             *requesterJSON           `json:"for,omitempty"`
+	Attempt         int16                    `json:"attempt,omitempty"`
+	LastMirrorEpoch *int32                   `json:"lastMirrorEpoch,omitempty"`
+	LeaderEpoch     *int32                   `json:"leaderEpoch,omitempty"`
+	Truncation      *Truncation              `json:"cut,omitempty"`
+	Removed         *messages.RemovedRecords `json:"removed,omitempty"`
+	Gap             *Gap                     `json:"gap,omitempty"`
+	Stop            *messages.StopRecord     `json:"stop,omitempty"`
+	Error           string                   `json:"error,omitempty"`
+	Configs         map[string]string        `json:"configs,omitempty"`
+	Detail          string                   `json:"detail,omitempty"`
 	*Command
 	Log    string `json:"log"`
 	Offset int64  `json:"offset"`
@@ -140,7 +142,7 @@ func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
 		Time: FormatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
 		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
-		Command: e.Command,
+		Command: e.Command, Removed: e.Removed,
 	}
 	if e.Partition >= 0 {
 		out.Partition = &e.Partition

@@ -75,6 +75,10 @@ func (e Event) Summary() string {
 		return "DAMAGED RECORD"
 	case messages.AuditStart, messages.AuditPause, messages.AuditResume, messages.AuditStop:
 		return string(e.Kind) + " requested"
+	case messages.AuditRemoved:
+		if e.Removed != nil && e.Removed.Fate != "" {
+			return "quarantine entry " + string(e.Removed.Fate)
+		}
 	case KindCommand:
 		return "command " + e.Command.Name
 	case messages.AuditHandover:

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/admin/history/cost"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
@@ -21,6 +22,9 @@ const (
 	topicsNamedMax = 5  // in one line
 	rangesNamedMax = 5  // of one topic's partitions
 )
+
+// truncatedLine stands for a truncation that only a partition's state shows. That count includes markers and copies.
+const truncatedLine = "truncated"
 
 // Severity says how prominently to show an incident.
 type Severity string
@@ -46,7 +50,8 @@ type Incident struct {
 	By      *requesterJSON `json:"by,omitempty"` // nil if unknown, or if a node acted by itself
 	Summary string         `json:"summary"`      // such as "2 topics, 21 partitions, 240ms"
 	Events  int            `json:"events"`
-	Loss    *Loss          `json:"loss,omitempty"` // only for a stop
+	Loss    *Loss          `json:"loss,omitempty"` // what a stop knew at the time
+	Cost    *cost.Cost     `json:"cost,omitempty"` // nil if it has neither moved topics nor removed records
 	Details []Detail       `json:"details"`
 
 	Topics []string `json:"topics,omitempty"` // sorted
@@ -140,7 +145,8 @@ type folding struct {
 	about     map[string]subjects                // by line
 	omitted   int                                // events whose line did not fit
 	loss      Loss
-	truncated int64 // records
+	account   cost.Account
+	fates     []messages.RemovedRecords // of quarantine entries
 
 	stopped      int      // topics that the request told to stop
 	lossless     int      // those of them for which a switchover has found nothing missing
@@ -167,6 +173,9 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Kind == KindCommand || e.Kind == messages.AuditLossless {
 		return
 	}
+	if e.Removed != nil || e.Kind == messages.AuditCompared { // see describeCost
+		return
+	}
 	if e.Partition < 0 {
 		f.note(e, f.describe(e))
 		return
@@ -185,8 +194,7 @@ func (f *folding) add(e Event, aftereffect bool) {
 		f.note(e, "failed: "+quoteIfNeeded(withoutPartition(e.Error, tp)))
 	}
 	if e.Truncation != nil {
-		f.truncated += e.Truncation.Records
-		f.note(e, "truncated")
+		f.note(e, truncatedLine)
 	}
 	if e.Gap != nil {
 		f.note(e, "the source deleted records before they were copied")
@@ -271,19 +279,12 @@ func (f *folding) finish() Incident {
 			in.Details = append(in.Details, Detail{byState[state].String(), cmp.Or(state, "state unchanged")})
 		}
 	}
-	if f.lossless > 0 && f.lossless == f.stopped {
-		in.Details = append(in.Details, Detail{Text: "lost: nothing"})
-	} else if f.desired == messages.DesiredStopped {
-		in.Loss = &f.loss
-		for i, line := range f.loss.Describe(max(f.requested, len(f.states))) {
-			if i == 0 {
-				line = "lost: " + line
-			}
-			in.Details = append(in.Details, Detail{Text: line})
-		}
-	}
+	f.describeCost(&in)
 	f.describeCommand(&in)
 	for _, line := range f.lines {
+		if line == truncatedLine && len(f.account.Removals()) > 0 {
+			continue
+		}
 		if line == "" { // these topics are named only if their partitions are not
 			maps.DeleteFunc(f.about[line], func(tp messages.TopicPartition, _ struct{}) bool { return reported[tp.Topic] })
 		}
@@ -307,10 +308,8 @@ func (f *folding) summary() string {
 	if len(f.states) > 0 {
 		parts = append(parts, plural.Count(len(f.states), "partition"))
 	}
-	if f.loss.RolledBack > 0 { // the truncations also count markers, and miss the records that only lose theirs
-		parts = append(parts, plural.Count(f.loss.RolledBack, "record")+" rolled back")
-	} else if f.truncated > 0 {
-		parts = append(parts, plural.Count(f.truncated, "record")+" truncated")
+	if text := f.costSummary(); text != "" {
+		parts = append(parts, text)
 	}
 	if f.end > f.Millis {
 		parts = append(parts, timefmt.Millis(f.end-f.Millis))

@@ -44,8 +44,9 @@ type timeline struct {
 	// byRequest keeps a request for the partitions that carry it out only after the next one has arrived.
 	byRequest map[topicRequest]*folding
 	// byGuest has the latest incident that has given work to the target or the return, by the kind of their events.
-	byGuest map[Kind]*folding
-	goals   goals
+	byGuest  map[Kind]*folding
+	goals    goals
+	removals removals
 }
 
 type topicRequest struct {
@@ -63,7 +64,7 @@ func newTimeline(each func(Event, string)) *timeline {
 	return &timeline{
 		each: each, byName: map[string]*folding{}, byTopic: map[string]*folding{},
 		partitions: map[messages.TopicPartition]membership{}, byCommand: map[commandKey]*folding{},
-		byRequest: map[topicRequest]*folding{}, byGuest: map[Kind]*folding{},
+		byRequest: map[topicRequest]*folding{}, byGuest: map[Kind]*folding{}, removals: newRemovals(),
 		goals: goals{open: map[goal]*folding{}, states: map[messages.TopicPartition]string{}},
 	}
 }
@@ -96,6 +97,7 @@ func (t *timeline) finish() []Incident {
 func (t *timeline) put(f *folding, e Event, aftereffect bool) {
 	f.add(e, aftereffect)
 	t.goals.add(f, e)
+	t.removals.add(f, e)
 	if t.each != nil {
 		t.each(e, f.ID)
 	}
@@ -127,6 +129,10 @@ func (t *timeline) addBatch() {
 			t.addPartitionEvent(e)
 			continue
 		}
+		if shared == nil && (e.Removed != nil || e.Kind == messages.AuditCompared) {
+			t.addRemoval(e)
+			continue
+		}
 		if f := t.continuedBy(e); f != nil {
 			t.put(f, e, false)
 			continue
@@ -136,6 +142,15 @@ func (t *timeline) addBatch() {
 		}
 		t.noteRequest(shared, e)
 		t.put(shared, e, false)
+	}
+}
+
+// addRemoval adds a removal or a comparison to the incident that has caused it, or else to one of its own.
+func (t *timeline) addRemoval(e Event) {
+	if f := t.removals.incidentOf(e); f != nil {
+		t.put(f, e, true)
+	} else {
+		t.put(t.incidentFor(e), e, false)
 	}
 }
 
@@ -265,6 +280,7 @@ func (t *timeline) incidentFor(e Event) *folding {
 	name, _ := nameOf(e)
 	switch f := t.byName[name]; {
 	case f == nil, e.Kind == messages.AuditSourceLost, e.Kind == messages.AuditSourceRegained:
+	case e.Kind == messages.AuditTargetLost, e.Kind == messages.AuditTargetRegained:
 	case desiredBy[e.Kind] != 0 && f != t.request:
 	case f.by == senderOf(e) && e.Millis-f.end <= relatedMillis:
 		return f
@@ -316,13 +332,15 @@ func nameOf(e Event) (string, Severity) {
 		return e.Command.Name, Notable
 	case isPromotion(e):
 		return "promotion", Notable
+	case e.Removed != nil:
+		return nameOfRemoval(*e.Removed)
 	case e.Kind == messages.AuditReturn, e.Kind == messages.AuditTarget, desiredBy[e.Kind] != 0:
 		return string(e.Kind), Notable
 	case e.Kind == messages.AuditConfigs && !e.By.IsUser():
 		return "mirror configs", Routine
 	case e.Kind == messages.AuditCreated, e.Kind == messages.AuditDeleted, e.Kind == messages.AuditConfigs:
 		return "mirror " + e.Summary(), Notable
-	case e.Kind == messages.AuditSourceLost, e.Kind == KindDamaged:
+	case e.Kind == messages.AuditSourceLost, e.Kind == messages.AuditTargetLost, e.Kind == KindDamaged:
 		return e.Summary(), Failure
 	case e.Failed():
 		return "partition failure", Failure
@@ -334,7 +352,7 @@ func nameOf(e Event) (string, Severity) {
 		return "leader change", Routine
 	case e.Partition >= 0:
 		return "partition update", Routine
-	case e.Kind == messages.AuditSourceRegained, e.By.IsUser():
+	case e.Kind == messages.AuditSourceRegained, e.Kind == messages.AuditTargetRegained, e.By.IsUser():
 		return e.Summary(), Notable
 	}
 	return e.Summary(), Routine

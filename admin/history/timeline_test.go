@@ -66,7 +66,7 @@ func TestEventsAreFoldedIntoIncidents(t *testing.T) {
 		}, `
 source lost
     error=refused
-stop by User:ops (2 topics, 21 partitions, 3 records truncated, 0.3s)
+stop by User:ops (2 topics, 21 partitions, 0.3s)
     orders-[0-19], pay-0: STOPPED
     lost: 24 records known to be missing, and any that the source accepted after 1970-01-01T00:01:10Z (30.3s before the stop)
     1 partition rolled back to the consistent point of 1970-01-01T00:01:10Z

@@ -16,10 +16,11 @@ import (
 
 // trail collects a mirror's audit events, which can be in __mirror_state, in the metadata or in both.
 type trail struct {
-	mirror  string
-	unread  []*messages.AuditEvent
-	seen    map[identity]bool
-	mirrors map[string]struct{} // the names of all mirrors that have appeared
+	mirror   string
+	unread   []*messages.AuditEvent
+	seen     map[identity]bool
+	reported map[report]bool
+	mirrors  map[string]struct{} // the names of all mirrors that have appeared
 	// oldestCopy is the Unix time in milliseconds of the oldest event in __mirror_state. Nothing newer has expired.
 	oldestCopy int64
 
@@ -34,7 +35,10 @@ type identity struct {
 }
 
 func newTrail(mirror string) *trail {
-	return &trail{mirror: mirror, seen: map[identity]bool{}, mirrors: map[string]struct{}{}, oldestCopy: math.MaxInt64}
+	return &trail{
+		mirror: mirror, seen: map[identity]bool{}, reported: map[report]bool{},
+		mirrors: map[string]struct{}{}, oldestCopy: math.MaxInt64,
+	}
 }
 
 // add returns the event, or nil if it belongs to another mirror. storedAt dates one that cannot be decoded.
@@ -51,7 +55,7 @@ func (t *trail) add(stored metadata.StoredEvent, storedAt int64) *messages.Audit
 	} else if e.Key != "" {
 		id = identity{key: e.Key, part: e.Part}
 	}
-	if !t.seen[id] {
+	if !t.seen[id] && t.dropRepeats(&e) {
 		t.seen[id] = true
 		t.unread = append(t.unread, &e)
 	}
@@ -150,6 +154,11 @@ func expand(a *messages.AuditEvent) (out []Event) {
 		e.Configs = c.Configs
 		if c.Partition != nil {
 			e.Partition = *c.Partition
+		}
+		if c.Removed != nil {
+			e.Removed = c.Removed
+			e.Topic, e.Partition = c.Removed.Topic, c.Removed.Partition
+			e.Detail = describeGroup([]messages.RemovedRecords{*c.Removed}).Text
 		}
 		if c.LeaderEpoch != nil {
 			e.LeaderEpoch = *c.LeaderEpoch

@@ -343,7 +343,7 @@ func TestAuditShowsTruncations(t *testing.T) {
 		})
 		requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
 		_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
-		require.Regexp(t, `start by User:ANONYMOUS \(1 topic, 2 partitions, 7 records truncated|truncation \(1 topic, 1 partition, 7 records truncated`, out)
+		require.Regexp(t, `start by User:ANONYMOUS \(1 topic, 2 partitions, 7 records removed`, out)
 		_, out, _ = runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka(), "--events")
 		require.Contains(t, out, `truncated="7 records, `)
 	})

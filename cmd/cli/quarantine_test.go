@@ -62,6 +62,10 @@ func TestDropDeletesOnlyWhatWasListedAndConfirmed(t *testing.T) {
 		require.Contains(t, out.String(), "has grown since it was listed")
 		b.kagami(exitOK, "", drop+" --yes", "0-3", "Dropped 1 entry.")
 		b.kagami(exitOK, "", drop, "no entries")
+
+		id := listed.Entries[0].ID
+		audit := b.kagami(exitOK, "", "audit", "3 records removed", "this cluster: 3 records (local-records", id+" dropped")
+		require.Equal(t, 2, strings.Count(audit, "quarantine drop by User:ANONYMOUS"), audit)
 	})
 }
 

@@ -67,7 +67,7 @@ var mayImport = map[string]string{
 	"admin/query":   "actors admin/views cluster persistence",
 	"admin/sampler": "actors admin/views broker cluster fetch/kraft persistence",
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
-	"admin/history": "actors/coordinator fsm persistence",
+	"admin/history": "actors/coordinator admin/history fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
 	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch fsm/logstart fsm/plan internal node persistence",
 
