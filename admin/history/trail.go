@@ -25,6 +25,8 @@ type trail struct {
 	oldestCopy int64
 
 	image *metadata.Image // the metadata replayed so far
+	// replayed is the metadata offset below which batches have been added. Another node's snapshot may be older.
+	replayed int64
 }
 
 // identity is the same for all copies of an event. An ID alone is not enough, because a rebuilt cluster may use it again.
@@ -101,9 +103,10 @@ func (t *trail) addMetadataBatch(h batch.Header, b []byte) error {
 		return err
 	}
 	t.image = step.Delta.New
-	if step.Stale {
+	if step.Stale || h.BaseOffset < t.replayed {
 		return nil
 	}
+	t.replayed = h.LastOffset() + 1
 	for name := range step.Delta.Mirrors {
 		t.mirrors[name] = struct{}{}
 	}

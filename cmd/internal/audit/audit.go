@@ -53,6 +53,14 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+	err = o.print(ctx, at)
+	if errors.Is(err, kafkacli.ErrMetadataReplaced) { // nothing has been printed yet
+		err = o.print(ctx, at)
+	}
+	return err
+}
+
+func (o Options) print(ctx context.Context, at int64) error {
 	h, closeFn, err := o.openHistory(ctx)
 	if err != nil {
 		return err
@@ -158,7 +166,8 @@ func (o Options) printNewEvents(ctx context.Context, h *source, p printer) error
 			pause = 0 // Reading from a cluster needs no pause, because its Fetch requests long-poll.
 		}
 		err := h.EmitUnreadEvents(ctx, p.printEvent)
-		if errors.Is(err, kafkacli.ErrMetadataReplaced) {
+		mayHaveLostNode := waiting && err != nil && !isPermanent(err)
+		if mayHaveLostNode || errors.Is(err, kafkacli.ErrMetadataReplaced) {
 			err = h.reopenMetadata(ctx)
 		}
 		switch {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/admin/history"
 	"kagami/client"
@@ -35,9 +36,9 @@ type liveMetadataLog struct {
 	next int64
 }
 
-// openMetadataLog adds the cluster's metadata log to h.
-func openMetadataLog(ctx context.Context, cl *kgo.Client, h *source) error {
-	r := &liveMetadataLog{log: kafkacli.NewMetadataLog(cl)}
+// openMetadataLog adds a node's metadata log to h.
+func openMetadataLog(ctx context.Context, node kmsg.Requestor, h *source) error {
+	r := &liveMetadataLog{log: kafkacli.NewMetadataLog(node)}
 	snapshot, offset, err := r.log.Snapshot(ctx)
 	if err != nil {
 		return err
@@ -103,16 +104,18 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		return nil, nil, err
 	}
 	h = &source{History: history.New(mirror)}
-	h.reopenMetadata = func(ctx context.Context) error { return openMetadataLog(ctx, cl, h) }
-	_, err = kafkacli.OpenStateLog(ctx, cl, mirror)
-	switch {
+	h.reopenMetadata = func(ctx context.Context) error {
+		states, err := kafkacli.OpenStateLog(ctx, cl, mirror)
+		if err != nil {
+			return err
+		}
+		return openMetadataLog(ctx, states.Leader(), h)
+	}
+	switch err = h.reopenMetadata(ctx); {
 	case err == nil:
 		// The readers look up the end of the log again, which must be later than the snapshot.
 		h.AddStateLog(func() history.Batches { return (&liveStateLog{client: cl, mirror: mirror}).batches })
 	case errors.Is(err, kerr.UnknownTopicOrPartition) && !slices.Contains(known, mirror):
-		err = nil
-	}
-	if err == nil {
 		err = openMetadataLog(ctx, cl, h)
 	}
 	if err != nil {

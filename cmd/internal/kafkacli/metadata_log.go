@@ -21,11 +21,11 @@ var ErrMetadataRefused = errors.New("not authorized to read the metadata log")
 // ErrMetadataReplaced means that a snapshot has replaced the part of the metadata log that was to be read next.
 var ErrMetadataReplaced = errors.New("a snapshot has since replaced the records")
 
-// MetadataLog reads the metadata log of a running cluster, with secrets redacted. Every node has a
-// replica of that log, so each request may go to a different node.
+// MetadataLog reads the metadata log of a running cluster, with secrets redacted.
 type MetadataLog struct{ cl kmsg.Requestor }
 
-// NewMetadataLog returns a MetadataLog that sends its requests through cl.
+// NewMetadataLog returns a MetadataLog that sends its requests through cl. That should be one node, because each has
+// its own snapshots, and keeps a different part of the log.
 func NewMetadataLog(cl kmsg.Requestor) MetadataLog { return MetadataLog{cl} }
 
 // Snapshot returns the batches of the metadata snapshot, and the offset below which the snapshot

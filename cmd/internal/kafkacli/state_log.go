@@ -72,6 +72,9 @@ func OpenStateLog(ctx context.Context, cl *kgo.Client, mirror string) (*StateLog
 	return &StateLog{Start: start.Offset, End: end.Offset, broker: cl.Broker(int(leader)), id: topic.ID, partition: shard}, nil
 }
 
+// Leader returns the node from which the log is read.
+func (l *StateLog) Leader() *kgo.Broker { return l.broker }
+
 // Fetch returns batches starting with the one that contains offset. The last may be incomplete. At
 // the end of the log it waits up to 500 ms for new records.
 func (l *StateLog) Fetch(ctx context.Context, offset int64) ([]byte, error) {
