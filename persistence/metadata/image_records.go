@@ -41,7 +41,7 @@ func (i *Image) emitRecords(add func(Record)) {
 	for _, t := range i.sorted {
 		t.emitRecords(add)
 	}
-	i.emitMirrorAndBrokerRecords(add)
+	emitMirrorAndBrokerRecords(add, i)
 	for _, q := range i.quarantined {
 		add(q.Record())
 	}
@@ -79,7 +79,7 @@ func (i *Image) emitRecords(add func(Record)) {
 	}
 }
 
-func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
+func emitMirrorAndBrokerRecords(add func(Record), i *Image) {
 	for _, m := range i.mirrors {
 		emitConfigRecords(add, messages.ResourceClusterMirror, m.Name, m.Configs)
 		if m.State != (MirrorState{}) {
