@@ -41,7 +41,7 @@ func (i *Image) emitRecords(add func(Record)) {
 	for _, t := range i.sorted {
 		t.emitRecords(add)
 	}
-	emitMirrorAndBrokerRecords(add, i)
+	emitMirrorAndBrokerRecords(i, add)
 	for _, q := range i.quarantined {
 		add(q.Record())
 	}
@@ -79,7 +79,7 @@ func (i *Image) emitRecords(add func(Record)) {
 	}
 }
 
-func emitMirrorAndBrokerRecords(add func(Record), i *Image) {
+func emitMirrorAndBrokerRecords(i *Image, add func(Record)) {
 	for _, m := range i.mirrors {
 		emitConfigRecords(add, messages.ResourceClusterMirror, m.Name, m.Configs)
 		if m.State != (MirrorState{}) {

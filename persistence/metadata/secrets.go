@@ -199,7 +199,7 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 // secretRecords calls add with every record of the image that can contain a secret: all mirror
 // configs, target settings, broker configs and SCRAM credentials.
 func (i *Image) secretRecords(add func(Record)) {
-	i.emitMirrorAndBrokerRecords(add)
+	emitMirrorAndBrokerRecords(i, add)
 	for _, u := range i.ScramUsers() {
 		add(ScramRecord(u, i.scram[u]))
 	}
