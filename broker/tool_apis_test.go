@@ -87,7 +87,9 @@ func (fakeQuarantine) Read(string, string, quarantine.Cursor, bool) (quarantine.
 	return quarantine.Page{Batches: []byte("records")}, nil
 }
 
-func (fakeQuarantine) Drop(string, string, string) error { return nil }
+func (fakeQuarantine) NoteRestore(context.Context, string, int64, messages.Requester) {}
+
+func (fakeQuarantine) Drop(context.Context, string, string, messages.Requester) error { return nil }
 
 func TestQuarantineChecksTheTopicsACLs(t *testing.T) {
 	for _, denied := range []Operation{OpDescribe, OpRead, OpDelete} {

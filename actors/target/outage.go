@@ -19,8 +19,8 @@ func (r *run) watchOutages(ctx context.Context) {
 		now, stored := r.node.Clock.Now(), r.stored()
 		isUp := r.view.CurrentAt(now.Add(-feed.ViewAgeMax)) && hasLiveHost(r.view.Brokers())
 		if since := watch.observe(now, isUp, stored.DownSince); since != stored.DownSince && stored.Runs() {
-			// After a failure, the next round repeats this.
-			r.node.Apply(ctx, messages.Requester{}, messages.ChangeTarget{Mirror: stored.Mirror, ID: stored.ID, DownSince: &since})
+			change := messages.ChangeTarget{Mirror: stored.Mirror, ID: stored.ID, DownSince: &since}
+			r.node.Apply(ctx, messages.Requester{}, change) // after a failure, the next round repeats this
 		}
 	}
 }

@@ -32,7 +32,9 @@ func (d *applier) planTruncation(op journal.Operation) persistence.Truncation {
 
 // addTruncation adds what op removes to the totals. Like the mirror, it leaves out the copy that a reversal replaces.
 // That would otherwise look like an unreported truncation after a restart.
-func addTruncation(totals checkpoint.Truncations, op journal.Operation, t persistence.Truncation) checkpoint.Truncations {
+func addTruncation(
+	totals checkpoint.Truncations, op journal.Operation, t persistence.Truncation,
+) checkpoint.Truncations {
 	if decodeRemoval(op.Reason).Reason == messages.RemovalReversal {
 		return totals
 	}

@@ -82,7 +82,8 @@ func (s *Store) Describe(log persistence.Log, r Request) Notice {
 		return Notice{}
 	}
 	n := Notice{Mirror: mirror, AtMillis: s.opts.Clock.Now().UnixMilli(), RemovedRecords: messages.RemovedRecords{
-		ID: r.entryID(), Reason: reason, Requested: r.Removal.Principal != "", Cluster: r.Cluster, Namesake: r.Namesake,
+		ID: r.entryID(), Reason: reason, Requested: r.Removal.Principal != "",
+		Cluster: r.Cluster, Namesake: r.Namesake,
 		Topic: r.TopicPartition.Topic, Partition: r.TopicPartition.Partition, StartOffset: from, EndOffset: to,
 	}}
 	if slices.Contains(ofCopies, reason) && r.Removal.LostFrom == 0 {

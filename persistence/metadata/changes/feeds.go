@@ -19,7 +19,8 @@ func ofFeed(before, now *metadata.Target) (out []change) {
 			kind = messages.AuditTargetRegained
 			since = before.DownSince
 		}
-		detail := fmt.Sprintf("%s (cluster %s), %s", now.Address, now.ClusterID, downSince(messages.SourceOutage{Since: since}))
+		outage := messages.SourceOutage{Since: since}
+		detail := fmt.Sprintf("%s (cluster %s), %s", now.Address, now.ClusterID, downSince(outage))
 		out = append(out, change{Kind: kind, Detail: detail})
 	}
 	for _, t := range now.Adopted {

@@ -1,0 +1,61 @@
+package history
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+func TestRemovalsOfAllReplicasJoinTheirCauseOnce(t *testing.T) {
+	trail := newTrail("m")
+	var id int64
+	record := func(e messages.AuditEvent, c messages.AuditChange) {
+		id++
+		e.Mirror = "m"
+		e.ID = id
+		e.AtMillis = id
+		e.Changes = []messages.AuditChange{c}
+		trail.add(metadata.EncodeEvent(e), 0)
+	}
+	command := func(action messages.AuditAction, kind Kind) {
+		by := messages.Requester{Principal: "User:ops"}
+		record(messages.AuditEvent{Action: action, By: by}, messages.AuditChange{Kind: kind, Topic: "t"})
+	}
+	report := func(reason messages.RemovalReason, records int64, fate messages.EntryFate) {
+		r := messages.RemovedRecords{ID: string(reason), Topic: "t", Reason: reason, Records: records, Fate: fate}
+		for range 3 {
+			record(messages.AuditEvent{}, messages.AuditChange{Kind: messages.AuditRemoved, Removed: &r})
+		}
+	}
+	command(messages.ActionStart, messages.AuditStart)
+	report(messages.RemovalFailback, 9, "")
+	report(messages.RemovalSourceDiverged, 2, "")
+	command(messages.ActionTargetAdd, messages.AuditReplaced)
+	command(messages.ActionRetire, messages.AuditQuarantined)
+	report(messages.RemovalFailback, 1, "") // a correction
+	report(messages.RemovalTargetTail, 3, "")
+	report(messages.RemovalTopicRetired, 4, "")
+	report(messages.RemovalTopicRetired, 4, messages.EntryExpired)
+
+	line := newTimeline(nil)
+	for _, a := range trail.unread {
+		for _, e := range expand(a) {
+			line.add(e)
+		}
+	}
+	var got []string
+	for _, in := range line.finish() {
+		got = append(got, fmt.Sprintf("%s: %s, events=%d", in.Name, in.Summary, in.Events))
+	}
+	require.Equal(t, []string{
+		"start: 1 topic, 1 record removed, events=4",
+		"divergence: 1 topic, 2 records removed, events=1",
+		"target add: 1 topic, 3 records removed, events=3",
+		"retire: 1 topic, 4 records removed, events=3",
+		"quarantine entries expired: 1 topic, events=1",
+	}, got)
+}
