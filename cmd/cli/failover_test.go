@@ -212,6 +212,7 @@ func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 		b.mustRunTool("--recover --topics t --force")
 		b.awaitCopyOf(a)
 		b.requireAudit("recover --force")
+		require.Equal(t, []string{"recover 20 exact=true"}, b.auditedCosts())
 		require.Subset(t, auditedCommands(t, "-b", b.address), doneCommands("recover"))
 
 		// When the source loses data again, the earlier --force no longer applies, so the partition

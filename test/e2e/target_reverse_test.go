@@ -148,4 +148,7 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	toA.kagami(0, "reverse", "--yes")
 	toA.awaitReversed(events, table, "turn-new")
 	require.Equal(t, 16+lacking, toA.quarantined(events, messages.RemovalTargetTail))
+	removed := fmt.Sprint("reverse ", lacking) // from Kagami, and then from A
+	toA.awaitCosts("failover 18", "reverse 18", "switchover 0", "reverse 0",
+		fmt.Sprint("promotion ", lacking), removed, removed)
 }
