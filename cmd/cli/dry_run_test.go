@@ -130,6 +130,7 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 					}
 					return strings.Join(all, "\n")
 				}
+				awaitEventsCopied(t, p.Src)
 				before := changes()
 				planned := dryRun(t, p.Src)
 				require.Equal(t, planned, dryRun(t, p.Src))

@@ -140,7 +140,8 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 			stdout, _ := w.node.tool("kafka-dump-log", "--mirror-state-decoder")
 			last := ""
 			for line := range strings.Lines(stdout) {
-				if strings.Contains(line, `"`+w.mirror+`"`) {
+				isAuditEvent := strings.Contains(line, `"type":"102"`)
+				if strings.Contains(line, `"`+w.mirror+`"`) && !isAuditEvent {
 					last = line
 				}
 			}
