@@ -105,6 +105,7 @@ func TestAuditKeepsEachCommandOnceWithoutTheMetadataLog(t *testing.T) {
 		} {
 			b.kagami(exitOK, "", step.line)
 			time.Sleep(10 * time.Second)
+			awaitEventsCopied(t, b.node)
 			if step.name != "" {
 				want = append(want, step.name)
 			}
@@ -160,6 +161,7 @@ func TestCrashAroundTheCopyNeitherLosesNorDoublesAFailover(t *testing.T) {
 				b.requireCommands("mirror create", "start", "failover")
 				awaitEventsCopied(t, b.node)
 				b.requireCommands("mirror create", "start", "failover")
+				require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "audit --mirror m --events"), "command failover"))
 				require.Equal(t, copies+1, strings.Count(b.dumpStates(), `\"action\":\"failover\"`))
 			})
 		})
