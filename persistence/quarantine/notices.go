@@ -93,15 +93,20 @@ func (s *Store) Describe(log persistence.Log, r Request) Notice {
 	if slices.Contains(deletions, reason) {
 		batchesMax = deletedBatchesMax
 	}
+	var reopenedErr error
+	if r.Removal.LostFrom > from { // the new copy also lacks the COMMIT markers from there on
+		from = r.Removal.LostFrom
+		r.Reopened, reopenedErr = Reopened(log, from)
+	}
 	var reopened []transaction
 	for _, t := range r.Reopened {
 		reopened = append(reopened, transaction{t.ProducerID, t.FirstOffset, from})
 		n.StartOffset = min(n.StartOffset, max(t.FirstOffset, log.LogStart()))
 	}
-	removed, removedErr := s.countCommitted(log, max(from, r.Removal.LostFrom), to, batchesMax)
+	removed, removedErr := s.countCommitted(log, from, to, batchesMax)
 	hidden, hiddenErr := s.countReopened(log, reopened)
 	n.Records = removed + hidden
-	n.AtLeast = removedErr != nil || hiddenErr != nil
+	n.AtLeast = removedErr != nil || hiddenErr != nil || reopenedErr != nil
 	return n
 }
 

@@ -39,6 +39,7 @@ func TestNoticeCountsOnlyCommittedRecordsThatAreNoCopies(t *testing.T) {
 		{Reason: messages.RemovalFailback}:            4,
 		{Reason: messages.RemovalReversal}:            0,
 		{Reason: messages.RemovalRecopy, LostFrom: 2}: 2,
+		{Reason: messages.RemovalRecopy, LostFrom: 5}: 2, // they lose their COMMIT marker
 	} {
 		for _, retention := range []int64{hourMillis, 0} {
 			f := newMirroredFixture(t)
