@@ -26,11 +26,15 @@ const syncTime = 35 * time.Second
 // guestsMax is the number of users that can be given access to a team's input.
 const guestsMax = 40
 
-// plainUsers returns the JAAS configuration of all sites. It has a mirror and an administrator for each, and the guests.
+// plainUsers returns the JAAS configuration of all sites. It has a mirror and an administrator for each, the
+// operators and the guests.
 func plainUsers() string {
 	config := "org.apache.kafka.common.security.plain.PlainLoginModule required"
 	for _, name := range []string{"a", "b", "c"} {
 		config += fmt.Sprintf(` user_mirror-%s="secret" user_admin-%[1]s="secret"`, name)
+	}
+	for _, name := range operators {
+		config += fmt.Sprintf(` user_%s="secret"`, name)
 	}
 	for i := range guestsMax {
 		config += fmt.Sprintf(` user_guest%d="secret"`, i)

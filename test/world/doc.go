@@ -70,6 +70,9 @@
 //	              the applications run.
 //	agreement     kagami check, kagami status, the console, the health endpoint and the metrics have the same
 //	              level and the same kinds of risks and notes.
+//	audit         At the end of a generated scenario, kagami audit has each command that has changed a mirror once,
+//	              in order and with its user, and no other. A move costs what its report counts. Another command costs
+//	              the readable records that it has removed and that the source did not have.
 //
 // known_test.go lists the violations that are tolerated until the product is fixed.
 package world

@@ -74,6 +74,7 @@ func (w *world) generate(featured []step) {
 	if w.chance(30) || slices.ContainsFunc(featured, func(s step) bool { return s.rewinds }) {
 		w.window = pick(w, 5*time.Minute, day)
 	}
+	w.audited = true
 	w.setUp(featured[0].source)
 	// Leaving out some kinds of steps lets the others meet more often, and undisturbed.
 	share := 10 + w.rand.IntN(60)

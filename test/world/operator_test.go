@@ -361,6 +361,7 @@ func (m *move) checkOffsets(t *team) {
 // finish checks the result of a move, and starts the applications on their new home.
 func (m *move) finish() {
 	s := m.to
+	m.noteCost()
 	for _, t := range m.teams {
 		if m.producersRun {
 			t.leftRunning, t.producers = t.producers, nil
@@ -614,6 +615,7 @@ func (s *site) checkQuarantined(topic string) {
 func (w *world) abandon(sites ...*site) {
 	w.endFaults(everyFault)
 	for _, s := range sites {
+		s.checkAudit()
 		s.close()
 		s.hasMirror = false
 	}
@@ -651,6 +653,9 @@ func (w *world) finish() {
 	w.checkAccess()
 	for _, t := range w.teams {
 		t.checkWork(nil)
+	}
+	for _, s := range w.sites() {
+		s.checkAudit()
 	}
 }
 

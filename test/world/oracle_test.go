@@ -46,13 +46,14 @@ const (
 	ruleConnector    rule = "connector"
 	ruleRecovery     rule = "recovery"
 	ruleAgreement    rule = "agreement"
+	ruleAudit        rule = "audit"
 )
 
 func rules() []rule {
 	return []rule{
 		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleRewind, ruleCommit, ruleAtomicity, ruleProgress, rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
 		ruleOffsets, rulePosition, ruleMovedGroup, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint, ruleCommand, ruleRefusal,
-		ruleAccess, ruleKeptAccess, ruleReadOnly, ruleAccident, ruleRecovery, ruleAgreement,
+		ruleAccess, ruleKeptAccess, ruleReadOnly, ruleAccident, ruleRecovery, ruleAgreement, ruleAudit,
 	}
 }
 
@@ -113,6 +114,7 @@ func (s *site) checkRemovalsHere(prefix string) map[string]contents {
 		case !s.truncatable[topic]:
 			s.violate(v, "%s has lost %s without a request", topic, describe(gone))
 		default:
+			s.noteRemoved(topic, gone)
 			s.checkExport(v)
 		}
 		if s.hasReaders && topic == v.team.input() && len(now.end) > 0 {

@@ -34,7 +34,7 @@ import (
 var smallInternalTopics = []string{"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=8", "mirror.state.topic.num.partitions=2"}
 
 // site is a cluster of one node. Applications and mirrors log in on its SASL listener and are subject to
-// ACLs. The operator and the oracle use its plain listener as a super user, and no fault cuts them off.
+// ACLs. The operator and the oracle are super users, usually on its plain listener, and no fault cuts them off.
 type site struct {
 	*world
 	name           string
@@ -58,6 +58,7 @@ type site struct {
 	retired    map[string]bool    // topics that the operator no longer expects to follow the source
 	completeAt time.Time          // the latest time up to which a status has shown all topics to be copied
 	readers    map[string]*reader // by topic
+	deeds      []*deed            // in order; empty unless the world is audited
 
 	ledger
 }
@@ -79,7 +80,7 @@ func (w *world) newSiteIn(dir, name string, number int, settings []string) *site
 	s.settings = append([]string{
 		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login, "kagami.admin.listen=" + s.admin,
 		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + plainUsers(),
-		nodetest.EnableACLs, "super.users=User:ANONYMOUS",
+		nodetest.EnableACLs, "super.users=User:ANONYMOUS;User:" + strings.Join(operators, ";User:"),
 	}, settings...)
 	s.start()
 	s.mustRun("acl add --allow-principal User:mirror-a --allow-principal User:mirror-b --allow-principal User:mirror-c --operation All --cluster --topic * --group * --transactional-id * --cluster-mirror *")
@@ -180,16 +181,22 @@ var routineCommand = regexp.MustCompile(`^(acl|user|topic) `)
 
 func (s *site) runWithInput(input, command string) result {
 	s.logf("%s$ kagami %s", s, command)
-	r := s.runQuietly(input, command)
+	run := s.runQuietly
+	if s.audited && auditName(command) != "" && !s.isLikeKafka() {
+		run = s.runAudited
+	}
+	r := run(input, command)
 	if !r.ok() || !routineCommand.MatchString(command) {
 		s.logf("exit %d: %.3000s", r.code, strings.NewReplacer("\n\n", "\n            ", "\n", "\n            ").Replace(r.String()))
 	}
 	return r
 }
 
-func (s *site) runQuietly(input, command string) result {
+func (s *site) runQuietly(input, command string) result { return s.runOn(s.address, input, command) }
+
+func (s *site) runOn(address, input, command string) result {
 	var out, errs bytes.Buffer
-	code := cli.Run(s.t.Context(), append(strings.Fields(command), "--bootstrap-server", s.address), strings.NewReader(input), &out, &errs)
+	code := cli.Run(s.t.Context(), append(strings.Fields(command), "--bootstrap-server", address), strings.NewReader(input), &out, &errs)
 	return result{code, out.String(), errs.String()}
 }
 

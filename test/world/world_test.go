@@ -34,6 +34,7 @@ type world struct {
 	purges       []purge
 	deletedAt    map[string]time.Time // when a topic of each name was last deleted on any site
 	hasReaders   bool                 // each site has a [reader] for each team's input
+	audited      bool                 // the [operators] run the commands, and the audit is checked
 	waitsLong    bool                 // faults and waits can last for minutes
 	guests       int                  // how many have been given access
 	coverage     coverage
