@@ -112,12 +112,22 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 
 // TestCreateDataDirectories writes the archives of test/upgrade for a new format version. It never replaces one.
 func TestCreateDataDirectories(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
-		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
+	for name, contents := range map[string]struct {
+		nodes int
+		fill  func(*archiveFixture)
+	}{
+		"nodes-1":         {1, (*archiveFixture).fillMirrors},
+		"nodes-3":         {3, (*archiveFixture).fillMirrors},
+		"reversal-target": {1, (*archiveFixture).reverseWithTarget},
+		"reversal-return": {1, (*archiveFixture).reverseWithReturn},
+	} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			archive := fmt.Sprintf("../upgrade/testdata/format-%d-nodes-%d.zip", persistence.FormatVersion, nodes)
+			archive := fmt.Sprintf("../upgrade/testdata/format-%d-%s.zip", persistence.FormatVersion, name)
 			require.NoFileExists(t, archive)
-			dir := fillDataDirectories(t, nodes)
+			fix := newArchiveFixture(t, contents.nodes)
+			contents.fill(fix)
+			dir := fix.stopAndCopy()
 			file, err := os.Create(archive)
 			require.NoError(t, err)
 			w := zip.NewWriter(file)
@@ -126,17 +136,16 @@ func TestCreateDataDirectories(t *testing.T) {
 	}
 }
 
-// fillDataDirectories runs a cluster with two mirrors, and returns a directory with the contents of an archive.
-//
-//   - The mirror dr has a rewind window. Its topic orders has 150 records, of which the group shop has read 90. The topic ledger has
-//     transactions, and so a consistent point. The topic moved has failed over, and has one record that was written afterwards.
-//   - The mirror fed has a target, and the topics payments and purged. The first 30 records of purged are in the quarantine.
-//   - The user shop may read orders, and no other topic.
-func fillDataDirectories(t *testing.T, nodes int) (dir string) {
+// archiveFixture is a cluster whose data directories become an archive.
+type archiveFixture struct {
+	*fixture
+	facts upgrade.Facts
+}
+
+func newArchiveFixture(t *testing.T, nodes int) *archiveFixture {
 	t.Helper()
 	key, err := secrets.NewKey()
 	require.NoError(t, err)
-	facts := upgrade.Facts{Nodes: nodes, SecretsKey: key}
 	fix := newClusterFixtureFor(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{
 		Nodes: nodes, Alone: nodes == 1, Direct: true, DefaultTimers: true, Properties: settings(
 			"authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS", "mirror.state.topic.num.partitions=3", "offsets.topic.num.partitions=3",
@@ -145,10 +154,23 @@ func fillDataDirectories(t *testing.T, nodes int) (dir string) {
 	if nodes == 1 {
 		require.NoError(t, fix.nodes.Start(fix.ctx, 1))
 	}
-	sh := func(commands string) {
-		shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, []step{{commands: commands}})
-	}
-	sh(`for topic in orders ledger moved payments purged; do kagami topic create $topic -p 1 -c max.message.bytes=2000000 -b a:9092; done
+	return &archiveFixture{fix, upgrade.Facts{Nodes: nodes, SecretsKey: key}}
+}
+
+func (fix *archiveFixture) sh(commands string) {
+	addresses := []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}
+	shell{replace: addresses}.run(fix.fixture, []step{{commands: commands}})
+}
+
+// fillMirrors creates two mirrors.
+//
+//   - The mirror dr has a rewind window. Its topic orders has 150 records, of which the group shop has read 90. The topic ledger has
+//     transactions, and so a consistent point. The topic moved has failed over, and has one record that was written afterwards.
+//   - The mirror fed has a target, and the topics payments and purged. The first 30 records of purged are in the quarantine.
+//   - The user shop may read orders, and no other topic.
+func (fix *archiveFixture) fillMirrors() {
+	t := fix.t
+	fix.sh(`for topic in orders ledger moved payments purged; do kagami topic create $topic -p 1 -c max.message.bytes=2000000 -b a:9092; done
 		for topic in orders moved payments purged; do seq 100 | kagami topic produce $topic -b a:9092; done
 		kagami topic consume orders -b a:9092 --group shop --count 40 > /dev/null
 		echo shop-4711 | kagami user create shop -b b:9094
@@ -160,23 +182,73 @@ func fillDataDirectories(t *testing.T, nodes int) (dir string) {
 	w := fix.forTarget("fed", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID}))
 	fix.start("fed", "payments", "purged")
 	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
-	_, err = ProduceTransactions(fix.ctx, fix.source.Bootstrap(), "ledger", 5, false)
+	_, err := ProduceTransactions(fix.ctx, fix.source.Bootstrap(), "ledger", 5, false)
 	require.NoError(t, err)
 	fix.awaitEqual("purged")
 	fix.deleteRecords("purged", 0, 30)
-	sh(`kagami status -b b:9094 --wait 2m
+	fix.sh(`kagami status -b b:9094 --wait 2m
 		kagami failover -b b:9094 --mirror dr --topics moved --yes
 		echo written | kagami topic produce moved -b b:9094
 		until kagami failover -b b:9094 --mirror dr --topics orders --at 10s --dry-run; do sleep 5; done`)
-	facts.RewindTo, facts.WrittenAt = time.Now().UTC(), fix.endOffset(fix.b, "moved", 0)-1
-	sh(`sleep 2
+	fix.facts.RewindTo = time.Now().UTC()
+	fix.facts.WrittenAt = fix.endOffset(fix.b, "moved", 0) - 1
+	fix.sh(`sleep 2
 		seq 101 150 | kagami topic produce orders -b a:9092
 		kagami topic consume orders -b a:9092 --group shop --count 50 > /dev/null
 		sleep 70 # for another restore point
 		kagami status -b b:9094 --mirror dr --topics orders,ledger --wait 2m
 		kagami status -b b:9094 --mirror fed --wait 2m`)
-	report, err := fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: "fed"})
-	require.NoError(t, err)
+	fix.noteGuest(messages.TargetRequest{Action: messages.TargetStatus, Mirror: "fed"})
+}
+
+// reverseWithTarget fails over to a target, and then makes the first source the standby. See mirrorOrders.
+func (fix *archiveFixture) reverseWithTarget() {
+	fix.mirrorOrders()
+	c := kafka.Start(fix.t, kafka.Options{ClusterID: kafka.OtherClusterID})
+	w := fix.forTarget("dr", c)
+	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
+	fix.failOverAndReverse(c.Bootstrap(), "--target a:9092")
+	w.reversed().awaitReversed("orders")
+	fix.noteGuest(messages.TargetRequest{Action: messages.TargetStatus, Mirror: "dr"})
+}
+
+// reverseWithReturn fails over to Kagami, and leaves a return that is ready for its switchover. See mirrorOrders.
+func (fix *archiveFixture) reverseWithReturn() {
+	fix.mirrorOrders()
+	fix.failOverAndReverse(fix.bootstrap(), "")
+	fix.awaitReturn("dr", func(r messages.TargetReport) bool { return r.Ready })
+	fix.noteGuest(messages.TargetRequest{Action: messages.TargetStatus, Mirror: "dr", Return: true})
+}
+
+// mirrorOrders lets the mirror dr copy the values 1 to 100 of the topic orders, of which the group shop has read 40.
+func (fix *archiveFixture) mirrorOrders() {
+	fix.sh(`kagami topic create orders -p 1 -b a:9092
+		seq 100 | kagami topic produce orders -b a:9092
+		kagami topic consume orders -b a:9092 --group shop --count 40 > /dev/null
+		kagami acl add -b b:9094 --allow-principal User:app --producer --consumer --topic '*' --group '*'
+		kagami mirror create -b b:9094 --mirror dr --source a:9092
+		kagami mirror start -b b:9094 --topics orders --wait`)
+}
+
+// failOverAndReverse writes the values 101 to 120 to the new home of orders. The old source gets 1001 to 1037, which
+// the reversal moves to the quarantine.
+func (fix *archiveFixture) failOverAndReverse(home, options string) {
+	fix.sh(`kagami status -b b:9094 --wait 2m
+		kagami failover -b b:9094 --yes
+		seq 1001 1037 | kagami topic produce orders -b a:9092
+		seq 101 120 | kagami topic produce orders -b ` + home + `
+		kagami reverse -b b:9094 --yes --lock-out-writers --accept-risks plaintext-guest ` + options)
+}
+
+func (fix *archiveFixture) noteGuest(status messages.TargetRequest) {
+	report, err := fix.adm.Target(fix.ctx, status)
+	require.NoError(fix.t, err)
+	fix.facts.GuestID = report.Guest.BrokerID
+}
+
+// stopAndCopy returns a directory with the contents of the archive.
+func (fix *archiveFixture) stopAndCopy() (dir string) {
+	t := fix.t
 	cluster, err := fix.b.Admin.BrokerMetadata(fix.ctx)
 	require.NoError(t, err)
 	dir = t.TempDir()
@@ -184,8 +256,9 @@ func fillDataDirectories(t *testing.T, nodes int) (dir string) {
 		require.NoError(t, fix.nodes.Node(id).Stop())
 		require.NoError(t, os.CopyFS(filepath.Join(dir, fmt.Sprint("n", id)), os.DirFS(fix.nodes.Node(id).DataDir())))
 	}
-	facts.GuestID, facts.ClusterID, facts.StoppedAt = report.Guest.BrokerID, cluster.Cluster, time.Now().UTC()
-	text, err := json.MarshalIndent(facts, "", "  ")
+	fix.facts.ClusterID = cluster.Cluster
+	fix.facts.StoppedAt = time.Now().UTC()
+	text, err := json.MarshalIndent(fix.facts, "", "  ")
 	require.NoError(t, err)
 	nodetest.WriteFile(t, filepath.Join(dir, upgrade.FactsFile), string(text))
 	return dir

@@ -1,6 +1,7 @@
-// Package upgrade checks that this build opens the data directories of every released format. testdata has an archive of one
-// node and one of three for each format version. An archive is never changed or created again: if its test fails, then users could
-// not upgrade either. TestCreateDataDirectories in test/e2e has written them, and says what they contain.
+// Package upgrade checks that this build opens the data directories of every released format. For each format version,
+// testdata has archives of one node, of three, of a reversal with a standing target, and of a return. An archive is
+// never changed or created again: if its test fails, then users could not upgrade either. TestCreateDataDirectories in
+// test/e2e has written them, and says what they contain.
 package upgrade
 
 import "time"
@@ -15,7 +16,7 @@ type Facts struct {
 	RewindTo   time.Time // when the topic orders had 100 records, of which the group shop had read 40
 	ClusterID  string
 	SecretsKey string
-	GuestID    int32 // of the target of the mirror fed
+	GuestID    int32 // of the only target or return
 	// WrittenAt is the offset of the record that was written to the topic moved after its failover.
 	WrittenAt int64
 }

@@ -33,24 +33,32 @@ import (
 )
 
 func TestCurrentFormatHasArchives(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
-		require.FileExists(t, fmt.Sprintf("testdata/format-%d-nodes-%d.zip", persistence.FormatVersion, nodes))
+	for _, contents := range []string{"nodes-1", "nodes-3", "reversal-target", "reversal-return"} {
+		require.FileExists(t, fmt.Sprintf("testdata/format-%d-%s.zip", persistence.FormatVersion, contents))
 	}
 }
 
 func TestDataDirectoriesOfEveryFormatKeepTheirContents(t *testing.T) {
-	archives, err := filepath.Glob("testdata/*.zip")
+	openEach(t, "nodes-*", func(o opened) {
+		o.checkRecords()
+		o.checkAccess()
+		o.checkMirrors()
+		o.checkTarget()
+		o.checkFailovers()
+	})
+}
+
+// openEach checks the archives of every format whose names end with a pattern.
+func openEach(t *testing.T, contents string, check func(opened)) {
+	t.Helper()
+	t.Parallel()
+	archives, err := filepath.Glob("testdata/format-*-" + contents + ".zip")
 	require.NoError(t, err)
 	require.NotEmpty(t, archives)
 	for _, archive := range archives {
 		t.Run(filepath.Base(archive), func(t *testing.T) {
 			t.Parallel()
-			o := open(t, archive)
-			o.checkRecords()
-			o.checkAccess()
-			o.checkMirrors()
-			o.checkTarget()
-			o.checkFailovers()
+			check(open(t, archive))
 		})
 	}
 }
@@ -116,7 +124,7 @@ func (noSource) Dial(context.Context, string, string) (net.Conn, error) {
 // try runs a kagami command, whose arguments contain no spaces.
 func (o opened) try(command string) (output string, code int) {
 	args := strings.Fields(command)
-	if !strings.Contains(command, " -b ") {
+	if !strings.Contains(command, " -b ") && !strings.Contains(command, " --admin ") {
 		args = append(args, "-b", o.Cluster.Nodes[1].Kafka())
 	}
 	var stdout, stderr testkit.Output
