@@ -90,6 +90,23 @@ type MirrorStatus struct {
 // Advise sets m.Situation, with commands that use conn. [Client.Status] uses the client's seed brokers and no config file.
 func (m *MirrorStatus) Advise(conn protection.Connection) { m.Situation = m.view.Situation(conn) }
 
+// AddReturning adds the topics of no mirror that m's return has to m.Topics, which otherwise has only those that a
+// failover can move. Each has its state, the status "failed over", and no partitions.
+func (m *MirrorStatus) AddReturning() {
+	if m.Return == nil {
+		return
+	}
+	stopped := Exposure{Status: protection.FailedOver, Lag: -1, RPOMillis: -1}
+	for _, name := range m.Return.Topics {
+		i, isListed := slices.BinarySearchFunc(m.Topics, name, func(t TopicStatus, name string) int {
+			return strings.Compare(t.Name, name)
+		})
+		if p, isSelected := m.Cycle[name]; isSelected && !isListed {
+			m.Topics = slices.Insert(m.Topics, i, TopicStatus{Name: name, State: p.State, Exposure: stopped})
+		}
+	}
+}
+
 // HasPendingChecks reports whether findings may be missing, because the mirror's coordinator has not run all checks yet.
 func (m MirrorStatus) HasPendingChecks() bool {
 	return m.view.Report != nil && len(m.view.Report.Pending) > 0

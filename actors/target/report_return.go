@@ -8,7 +8,10 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch/kraft"
+	"kagami/fsm/cycle"
+	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -63,6 +66,7 @@ func addStoredPartitions(report *messages.TargetReport, image *metadata.Image, t
 // addReturn adds a mirror's return to a report, with what would stall its switchover or harm the applications.
 func (ts *Targets) addReturn(r *protection.Report, image *metadata.Image, mirror string, now time.Time) {
 	r.Return = ts.describeReturn(image, mirror, now)
+	r.Findings = append(r.Findings, findLeftByAbort(image, mirror)...)
 	if r.Return == nil {
 		return
 	}
@@ -114,15 +118,7 @@ func findLateTopics(image *metadata.Image, t *metadata.Target) []protection.Find
 	if !t.Feeds() && !t.IsFenced() {
 		return nil
 	}
-	var late []string
-	isExcluded := excludedBy(image.Mirror(t.Mirror))
-	for _, local := range image.Topics() {
-		staysHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
-		isWanted := !messages.IsInternalTopic(local.Name) && local.CreatedAt > t.Return.PlannedAt
-		if staysHere && isWanted && !isExcluded(local) {
-			late = append(late, local.Name)
-		}
-	}
+	late := lateTopics(image, t)
 	if len(late) == 0 {
 		return nil
 	}
@@ -131,4 +127,45 @@ func findLateTopics(image *metadata.Image, t *metadata.Target) []protection.Find
 		Text: "created here after the return began, and so not copied to " + t.Address +
 			"; see docs/how-to/return.md#topics-that-were-created-meanwhile",
 	}}
+}
+
+// findLeftByAbort notes the topics of no mirror that the next return must name, because a removed one had them or
+// has missed them.
+func findLeftByAbort(image *metadata.Image, mirror string) []protection.Finding {
+	m, t := image.Mirror(mirror), image.Return(mirror)
+	if t == nil || t.Runs() || t.IsFenced() {
+		return nil
+	}
+	waiting := slices.DeleteFunc(image.TopicsOf(t), func(local *metadata.Topic) bool {
+		p := locate.Topic(image, mirror, local, 0)
+		hadReturn := local.Stop.OldSource != nil && local.Stop.OldSource.Rewritten // since its last failover
+		return !hadReturn || p.State != cycle.OnKagami || p.Has(cycle.Retired)
+	})
+	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
+	left := slices.DeleteFunc(lateTopics(image, t), func(name string) bool {
+		isWaived := slices.Contains(waivers, string(protection.KindLateTopics)) ||
+			waivers.Covers(protection.KindLateTopics, name)
+		return isWaived && t.Named(name).Name == ""
+	})
+	if len(waiting) == 0 || len(left) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind: protection.KindLateTopics, Topics: left, For: guest.Names(waiting),
+		Text: "created on this cluster, so the next kagami reverse needs --topics",
+	}}
+}
+
+// lateTopics returns the writable topics of no mirror that are newer than the plan of t, or that its removal has left.
+func lateTopics(image *metadata.Image, t *metadata.Target) (names []string) {
+	isExcluded := excludedBy(image.Mirror(t.Mirror))
+	for _, local := range image.Topics() {
+		staysHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
+		isNew := !messages.IsInternalTopic(local.Name) && local.CreatedAt > t.Return.PlannedAt && !isExcluded(local)
+		wasAborted := !t.Runs() && !t.IsFenced() && t.Topic(local).Name != ""
+		if staysHere && (isNew || wasAborted) {
+			names = append(names, local.Name)
+		}
+	}
+	return names
 }

@@ -84,6 +84,7 @@ func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *
 	for i := range mirrors {
 		m := &mirrors[i]
 		m.Advise(conn.forAdvice())
+		m.AddReturning()
 		for j, f := range m.Findings {
 			m.Findings[j].Fix = conn.forAdvice().Complete(f.Fix, m.Name)
 		}

@@ -69,11 +69,45 @@ func (r *Report) AddFixes(source string) {
 	}
 }
 
-// blocksReturn reports whether the switchover of r's return would refuse because of f.
+// blocksReturn reports whether the switchover of r's return would refuse because f locks applications out.
 func (r *Report) blocksReturn(f Finding) bool {
 	locksOut := f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers
 	isReturning := func(topic string) bool { return r.Cycle[topic].State == cycle.ReturnReady }
-	return f.Risk && (f.Kind == KindLateTopics || (locksOut && slices.ContainsFunc(f.For, isReturning)))
+	return f.Risk && locksOut && slices.ContainsFunc(f.For, isReturning)
+}
+
+// restartReturn returns s with the steps for a return that lacks topics, or false if the advice is not about one.
+func (a adviser) restartReturn(s Situation, advice cycle.Advice) (Situation, bool) {
+	late, _ := Find(a.Report.Findings, KindLateTopics) // a waived part comes second
+	isCopying := len(advice.From) == 1 && (advice.From[0] == cycle.Returning || advice.From[0] == cycle.ReturnReady)
+	if !late.Risk || !isCopying {
+		return s, false
+	}
+	s = a.atRisk(s, &late)
+	s.Next = a.step(cycle.Always, "End the return, so that the next one includes "+late.subject(),
+		string(cycle.Remove), "--target", a.returnAddress())
+	return s, true
+}
+
+// createdHere returns the sorted topics of no mirror that belong into the next return.
+func (r *Report) createdHere() (topics []string) {
+	for _, f := range r.Findings {
+		if f.Kind == KindLocalNamesake || (f.Kind == KindLateTopics && !f.Waived) {
+			topics = append(topics, f.Topics...)
+		}
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics)
+}
+
+// returnCreated returns the step for such topics if the mirror has none of its own to return, or nil.
+func (a adviser) returnCreated() *Step {
+	topics := a.Report.createdHere()
+	if len(topics) == 0 || a.Report.Source != SourceKafka {
+		return nil
+	}
+	return a.step(cycle.ClientsMoved, "If the applications use the topics that were created here, return them",
+		string(cycle.Reverse), nameTopics(topics)...)
 }
 
 func runsOnSource(c cycle.Command) bool { return c == cycle.FailBack || c == cycle.SwitchBack }
@@ -262,6 +296,9 @@ func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []stri
 	case cycle.Reclaim:
 		return here("failover", append(optional, "--to", "kagami", "--accept-data-loss")...)
 	case cycle.Reverse, cycle.NoTarget:
+		if created := a.Report.createdHere(); state == cycle.OnKagami && len(created) > 0 {
+			optional = nameTopics(slices.Concat(topics, created))
+		}
 		if a.needsLogin(c, topics) {
 			optional = append(optional, "--target-config", "FILE")
 		}

@@ -102,6 +102,7 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 		return []Finding{{Kind: k, Risk: true, Topics: []string{topic}, Text: "risk"}}
 	}
 	excluded := func(fix string) []Finding { return []Finding{{Kind: KindExcluded, Topics: []string{"z"}, Fix: fix}} }
+	note := func(k Kind) []Finding { return []Finding{{Kind: k, Topics: []string{"z"}}} }
 	stopped, inUse, other := risk(KindStopped, "x"), risk(KindOldSourceWrites, "x"), risk(KindConflict, "z")
 	for name, row := range map[string]struct {
 		report Report
@@ -141,7 +142,23 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 		},
 		"topic created during a return": {
 			Report{Cycle: only(cycle.ReturnReady, 0), Findings: risk(KindLateTopics, "z")},
-			`\| check \| waive late-topics`,
+			`\| target remove --target a:1 \| waive late-topics`,
+		},
+		"topic created before a return has caught up": {
+			Report{Cycle: beside(cycle.Returning, 0), Findings: risk(KindLateTopics, "z")},
+			`\| target remove --target a:1 \| waive late-topics`,
+		},
+		"topic created during an aborted return": {
+			Report{Cycle: only(cycle.OnKagami, cycle.LeftLocked), Findings: note(KindLateTopics)},
+			`\| reverse --topics 'x,z' \|`,
+		},
+		"topic recreated here": {
+			Report{Cycle: only(cycle.OnKagami, 0), Findings: note(KindLocalNamesake)},
+			`\| reverse --topics 'x,z' \|`,
+		},
+		"the only topic that had failed over is recreated here": {
+			Report{Cycle: only(cycle.Mirrored, 0), Findings: note(KindLocalNamesake), Source: SourceKafka},
+			`\| \| reverse --topics z$`,
 		},
 		"user that the target of a return lacks": {
 			Report{

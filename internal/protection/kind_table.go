@@ -132,9 +132,9 @@ var kindTable = []kindInfo{
 			"earlier stop. It may have been [deleted and created again](../how-to/return.md#topics-that-were-deleted-meanwhile).",
 	},
 	{
-		kind: KindLateTopics, check: CheckTopics, severity: risk, waivable: true,
+		kind: KindLateTopics, check: CheckTopics, severity: riskOrNote, waivable: true,
 		meaning: "Topics were [created on this cluster during a return](../how-to/return.md#topics-that-were-created-meanwhile), " +
-			"which does not copy them. This risk blocks the return's switchover.",
+			"which does not copy them. This risk blocks the return's switchover. It is a note after an abort.",
 	},
 	{
 		kind: KindTargetLeftOut, check: CheckTopics, severity: note, traits: ofTarget,

@@ -82,6 +82,12 @@ func (v View) Situation(conn Connection) Situation {
 	}
 	advice, topics := cycle.Advise(v.Report.Cycle)
 	s, comesFirst := a.ofHealth(topics)
+	if restart, isDue := a.restartReturn(s, advice); isDue {
+		return restart
+	}
+	if len(topics) == 0 && s.Otherwise == nil {
+		s.Otherwise = a.returnCreated()
+	}
 	blocker := slices.IndexFunc(v.Report.Findings, v.Report.blocksReturn)
 	if blocker >= 0 && slices.Equal(advice.From, []cycle.State{cycle.ReturnReady}) {
 		return a.atRisk(s, &v.Report.Findings[blocker])

@@ -172,7 +172,6 @@ func (o *operator) recreateOnKagami() {
 	refusals := o.run(o.command("reverse"), commandLimit).Refusals
 	namesTheWay := func(r string) bool { return strings.Contains(r, s.topic) && strings.Contains(r, "--topics") }
 	require.True(o.t, slices.ContainsFunc(refusals, namesTheWay), "a reversal must not leave the new topic behind")
-	o.returnAll()
 }
 
 // createDuringReturn starts a new application on Kagami, which the switchover must not leave behind.
@@ -192,20 +191,6 @@ func (o *operator) createDuringReturn() {
 		return risk.Names(late.topic)
 	})
 	require.Positive(o.t, o.run(switchover, commandLimit).code, "the switchover has left a topic behind")
-	o.mustRun("target remove", "--target", o.home.address)
-	o.returnAll()
-}
-
-// returnAll names the topics on Kagami in a reversal, as the runbook says for those that belong to no mirror.
-func (o *operator) returnAll() {
-	var topics []string
-	for _, s := range o.servicesOn(o.kagami) {
-		topics = append(topics, s.topic)
-	}
-	line := o.command("reverse", "--topics", strings.Join(topics, ","))
-	for taken := o.steps; o.steps == taken; {
-		o.take(&protection.Step{Command: string(line)}, commandLimit)
-	}
 }
 
 func (o *operator) awaitReadyReturn() {

@@ -40,7 +40,12 @@ var headlines = map[protection.SituationName]string{
 
 // printSituation writes the first lines, and returns the reason if they state it.
 func printSituation(b *strings.Builder, m client.MirrorStatus, advise bool) (stated string) {
-	fmt.Fprintf(b, "Mirror %s of %s is %s", m.Name, m.Source, m.Status)
+	level := m.Status.String()
+	wayBack := []protection.SituationName{protection.Returning, protection.ReadyToSwitch, protection.NoStandby}
+	if m.Status == protection.CatchingUp && slices.Contains(wayBack, m.Situation.Name) { // waiting does not end that
+		level = "partly failed over"
+	}
+	fmt.Fprintf(b, "Mirror %s of %s is %s", m.Name, m.Source, level)
 	switch headline, special := headlines[m.Situation.Name]; {
 	case special:
 		fmt.Fprintf(b, ": %s.\n%s\n", headline, escape.OneLine(m.Situation.Sentence))
@@ -202,7 +207,11 @@ func printRow(table io.Writer, name string, e client.Exposure, status string) {
 	if e.Lag >= 0 {
 		lag = fmt.Sprint(e.Lag)
 	}
-	_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", name, e.Partitions, lag, timefmt.Millis(e.RPOMillis), status)
+	partitions := "-"
+	if e.Partitions > 0 {
+		partitions = fmt.Sprint(e.Partitions)
+	}
+	_, _ = fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", name, partitions, lag, timefmt.Millis(e.RPOMillis), status)
 }
 
 // Window describes the loss that an RPO in milliseconds allows. The text completes "you would lose".
