@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -49,7 +51,7 @@ func (l commandLine) option(name string) string {
 // that every plan has, because an interrupted reversal would otherwise never get beyond its plan.
 func (l commandLine) unattended() string {
 	switch verb := l.verb(); {
-	case verb == "status", strings.HasPrefix(verb, "mirror "):
+	case verb == "status", verb == "audit", strings.HasPrefix(verb, "mirror "):
 		return string(l) + " --json"
 	case verb == "retire":
 		return string(l) + " --yes"
@@ -59,9 +61,48 @@ func (l commandLine) unattended() string {
 	return string(l) + " --yes --json"
 }
 
-// commandEffect is a command that has changed the mirror.
+// auditName returns the name of the command's incident.
+func (l commandLine) auditName() string {
+	switch {
+	case l.has("--undo"):
+		return "undo"
+	case l.has("--at"):
+		return "rewind"
+	case l.verb() == "mirror start":
+		return "start"
+	}
+	return l.verb()
+}
+
+// operatorUsers can log in to Kagami, each with its name as the password.
+var operatorUsers = []string{"alice", "bob"}
+
+const plainLogin = "org.apache.kafka.common.security.plain.PlainLoginModule required"
+
+// commandLogin is how one command connects to Kagami. No other command has its client ID.
+type commandLogin struct{ user, clientID string }
+
+// logIn returns the line with the next login, if it connects to Kagami. A user runs several commands in a row.
+func (o *operator) logIn(line commandLine) (commandLine, commandLogin) {
+	secured := strings.Replace(string(line), o.bootstrap(), o.secured, 1)
+	if !strings.Contains(secured, o.secured) {
+		return line, commandLogin{}
+	}
+	o.logins++
+	login := commandLogin{operatorUsers[o.logins/3%len(operatorUsers)], fmt.Sprint("command-", o.logins)}
+	properties := fmt.Sprintf("client.id=%s\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"+
+		"sasl.jaas.config=%s username=%q password=%[3]q;\n", login.clientID, plainLogin, login.user)
+	require.NoError(o.t, os.WriteFile(o.loginFile, []byte(properties), 0o600))
+	if !line.has("--command-config") { // the command that gives consent has it
+		secured += " --command-config " + o.loginFile
+	}
+	return commandLine(secured), login
+}
+
+// commandEffect is a command that has changed the mirror through Kagami.
 type commandEffect struct {
-	line commandLine
+	line  commandLine
+	login commandLogin
 	// certain is false if the command was killed, or its output does not tell a change from a repetition.
 	certain bool
 }
@@ -111,8 +152,9 @@ func (o *operator) execute(line commandLine, limit time.Duration) commandResult 
 
 // run executes a command, and notes its effect and the loss that it announces.
 func (o *operator) run(line commandLine, limit time.Duration) commandResult {
-	o.logf("$ %s", line)
-	result := o.execute(line, limit)
+	secured, login := o.logIn(line)
+	o.logf("%s$ %s", login.clientID, line)
+	result := o.execute(secured, limit)
 	switch {
 	case result.code == killed && limit < commandLimit:
 		o.logf("killed")
@@ -122,10 +164,13 @@ func (o *operator) run(line commandLine, limit time.Duration) commandResult {
 		o.noteAnnouncedLoss(result)
 	}
 	didNothing := result.Repeated || len(result.Unchanged) > 0 || result.Reversal.Kind == messages.ReversalNone
-	if result.code <= 0 && !didNothing && line.verb() != "status" {
-		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool { return e.line == line })
+	mayChange := line.verb() != "status" && login != commandLogin{}
+	mayFinishAnother := o.inDoubt && line.verb() == "switchover"
+	if result.code <= 0 && mayChange && (!didNothing || mayFinishAnother) {
+		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool { return e.line == line && e.certain })
 		reportsRepetition := line.has("--to") || line.verb() == "reverse"
-		o.effects = append(o.effects, commandEffect{line, result.code == 0 && (reportsRepetition || !isRepetition)})
+		certain := result.code == 0 && !didNothing && (reportsRepetition || !isRepetition)
+		o.effects = append(o.effects, commandEffect{line, login, certain})
 	}
 	return result
 }

@@ -105,9 +105,16 @@ func (o *operator) loseSourceTwice() {
 	lost := o.survive()
 	o.revive(lost)
 	o.awaitReversal(lost)
+	before := time.Now()
 	o.kill(lost)
-	o.runFor(time.Duration(o.random.IntN(15)) * time.Second)
+	if o.random.IntN(3) == 0 {
+		o.runFor(time.Duration(o.random.IntN(15)) * time.Second)
+		o.revive(lost)
+		return
+	}
+	o.awaitAudited("target lost", before)
 	o.revive(lost)
+	o.awaitAudited("target regained", before)
 }
 
 // loseNewSource kills C right after the reversal, when A still has the usable copy.

@@ -15,6 +15,7 @@ package e2e
 //   - All readers use read_committed, and none gets a record of a transaction that was aborted or left open.
 //   - No group has committed an offset beyond a record that it has not processed.
 //   - A last failover succeeds, and shows that the standby has A's records.
+//   - The audit agrees with all of this; see operator_audit_test.go.
 
 import (
 	"errors"
@@ -157,6 +158,7 @@ func (o *operator) requireOutcome() {
 	o.watchUntil("the last records on the standby", o.isHome)
 	quarantined := o.readQuarantine()
 	o.mustRun("failover")
+	var allSaved []*serviceRecord
 	for _, s := range o.live() {
 		kept := o.requireNoSkippedWork(s, o.home)
 		require.Equal(o.t, kept, o.requireNoSkippedWork(s, o.standby), "the standby must have the records of A")
@@ -174,6 +176,7 @@ func (o *operator) requireOutcome() {
 				o.t.Fatalf("%s is missing, which %s acknowledged at %s", r.record, r.from.Name, r.at.Sub(o.began))
 			case quarantined[r.record]:
 				saved++
+				allSaved = append(allSaved, r)
 			default:
 				require.True(o.t, r.destroyed, "the quarantine lacks %s, which %s acknowledged", r.record, r.from.Name)
 				lost++
@@ -181,6 +184,7 @@ func (o *operator) requireOutcome() {
 		}
 		o.logf("%s: %d acknowledged, %d in the quarantine, %d deleted", s.topic, len(s.acked), saved, lost)
 	}
+	o.checkAudit(allSaved)
 	testkit.Eventually(o.t, func() bool {
 		brokers, err := o.clusters[len(o.clusters)-1].Admin.ListBrokers(o.ctx)
 		return err == nil && len(brokers) == 1

@@ -9,7 +9,9 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -128,9 +130,6 @@ func runOperatorSeed(t *testing.T, seed int, clusters []*site) {
 	}
 	o.followUntil("protected topics on A", o.isHome)
 	o.requireOutcome()
-	for _, c := range o.effects {
-		t.Logf("took effect (certain: %t): %s", c.certain, c.line)
-	}
 	require.NoError(t, o.nodes.Close())
 	for _, s := range clusters {
 		s.empty(t)
@@ -188,7 +187,21 @@ func (s *site) empty(t *testing.T) {
 
 func newOperator(t *testing.T, nodeCount int, random *rand.Rand, clusters []*site) *operator {
 	t.Helper()
-	nodes := StartCluster(t, ClusterOptions{Nodes: nodeCount, Direct: true, Alone: true})
+	ports, err := proc.Ports(nodeCount)
+	require.NoError(t, err)
+	var secured, users []string
+	for _, port := range ports {
+		secured = append(secured, proc.Addr(port))
+	}
+	for _, user := range operatorUsers {
+		users = append(users, fmt.Sprintf("user_%s=%[1]q", user))
+	}
+	nodes := StartCluster(t, ClusterOptions{
+		Nodes: nodeCount, Direct: true, Alone: true,
+		Listeners: func(id int) []string { return []string{"SASL_PLAINTEXT://" + secured[id-1]} },
+		Properties: settings("sasl.enabled.mechanisms=PLAIN",
+			"listener.name.sasl_plaintext.plain.sasl.jaas.config="+plainLogin+" "+strings.Join(users, " ")+";"),
+	})
 	if ids := nodes.IDs(); len(ids) > 1 {
 		for _, id := range ids {
 			require.NoError(t, nodes.Join(id, ids...))
@@ -196,6 +209,7 @@ func newOperator(t *testing.T, nodeCount int, random *rand.Rand, clusters []*sit
 	}
 	o := &operator{
 		fixture: &fixture{t: t, nodes: nodes}, clusters: clusters, began: time.Now(),
+		secured: strings.Join(secured, ","), loginFile: filepath.Join(t.TempDir(), "login.properties"),
 		random: random, whims: rand.New(rand.NewPCG(random.Uint64(), 0)),
 	}
 	o.connect(2 * testTimeout)

@@ -39,12 +39,15 @@ type service struct {
 	changedAt     time.Time       // of the last move or incident; a status that is complete only until then is outdated
 	safeUntil     time.Time       // a status has called the records before this time protected
 	lossFrom      time.Time       // the move under way may give up the records after this time; zero if none
+	arrivals      []*arrival      // the first is the creation of the topic
+	losses        int             // how often an acknowledged record has gone missing
 
 	end   func(leaveGroup bool) // stops the running application
 	stall chan struct{}         // makes the producer leave its transaction open
 
 	// While the producer runs, nothing else uses these.
 	sent        int
+	unanswered  int            // the records that may be committed, although they were not acknowledged
 	uncommitted []placedRecord // of the transactions that it has aborted or left open
 
 	mu        sync.Mutex // guards the rest, which the application changes
@@ -59,6 +62,7 @@ type serviceRecord struct {
 	record    placedRecord
 	from      *site
 	at        time.Time
+	missing   bool // the topic lacked it after the last move or intended deletion
 	givenUp   bool // it may be in the quarantine instead of the topic
 	unwanted  bool // it must not be in the topic
 	destroyed bool // an incident may have deleted its only copy
@@ -132,6 +136,8 @@ func (s *service) produce(ctx context.Context, cl *kgo.Client) {
 			s.acknowledge(record)
 		} else if ctx.Err() == nil {
 			s.reject(err)
+		} else {
+			s.unanswered++
 		}
 		paceService(ctx, servicePace)
 	}
@@ -211,6 +217,9 @@ func (o *operator) moveApplications() {
 			s.mark(s.lossFrom, func(r *serviceRecord) { r.givenUp = true })
 			s.lossFrom = time.Time{}
 		}
+		if s.lastArrival().on != s.writer {
+			o.noteArrival(s)
+		}
 		o.start(s)
 	}
 }
@@ -221,7 +230,8 @@ func (o *operator) addService(c *site, topic string) *service {
 	s := &service{
 		topic: topic, partitions: int32(1 + n%2), slow: o.random.IntN(2) == 0,
 		transactional: o.withTransactions && n != 2, stall: make(chan struct{}),
-		writer: c, mayBeUnlocked: map[*site]bool{}, processed: map[placedRecord]bool{},
+		arrivals: []*arrival{{on: c}},
+		writer:   c, mayBeUnlocked: map[*site]bool{}, processed: map[placedRecord]bool{},
 	}
 	o.services = append(o.services, s)
 	o.t.Cleanup(func() { s.stop(false) })
@@ -249,10 +259,19 @@ func (o *operator) deleteTopicOf(s *service, why cycle.Condition) {
 		return errors.Is(err, kerr.UnknownTopicOrPartition)
 	}, "the deletion of %s", s.topic)
 	s.deletion = why
+	if !o.isProtected(s) {
+		s.lastArrival().isUncomparable = true
+	}
 	s.changedAt = time.Now()
 	s.mark(s.safeUntil, func(r *serviceRecord) { r.destroyed = r.destroyed || r.from == s.writer })
 	if why == cycle.Intended {
 		s.discard(time.Time{})
+		s.mark(time.Time{}, func(r *serviceRecord) {
+			if !r.missing {
+				s.losses++
+			}
+			r.missing = true
+		})
 	}
 }
 

@@ -34,6 +34,9 @@ type operator struct {
 	random                *rand.Rand // for the incidents
 	whims                 *rand.Rand // for interruptions, repetitions and restarts
 	began                 time.Time
+	secured               string // the addresses at which Kagami demands a login
+	loginFile             string
+	logins                int
 
 	status     client.MirrorStatus // the latest one
 	summary    string              // of that status
@@ -241,6 +244,11 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 	}
 	// Only a disaster or a mistake explains a loss, and the step must announce it.
 	isExplained := slices.Contains([]cycle.Condition{cycle.SourceLost, cycle.TargetLost, cycle.Mistake}, step.When)
+	if line.verb() == "target promote" {
+		for _, s := range o.live() {
+			s.lastArrival().isUncomparable = true
+		}
+	}
 	o.expectMove(line, isExplained && step.GivesUpRecords)
 	if limit < commandLimit {
 		o.inDoubt = true

@@ -59,6 +59,7 @@ func (s *service) runTransaction(ctx context.Context, cl *kgo.Client, end kgo.Tr
 		return cl.EndTransaction(ctx, end)
 	}
 	if err := cl.EndTransaction(ctx, end); err != nil {
+		s.unanswered += len(records)
 		return err
 	}
 	s.acknowledge(records...)
