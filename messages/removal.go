@@ -69,8 +69,8 @@ type Removal struct {
 	Principal string
 	// Detail is one sentence for operators, with the offsets involved.
 	Detail string
-	// LostFrom is set for a [RemovalRecopy] that stands in for a truncation. The source lacks the records from this
-	// offset on.
+	// LostFrom is set if the source has the first of the removed records, as for a [RemovalRecopy] that stands in for a
+	// truncation. It lacks those from this offset on.
 	LostFrom int64
 	// SourceEnd is the source's high watermark, or 0 if unknown. Kagami uses it to estimate the
 	// size of the source's log, and from that whether retention.bytes made the source delete the

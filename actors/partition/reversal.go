@@ -88,8 +88,7 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 	var lost fetch.Truncation
 	err = w.withDiskSlot(ctx, func() (err error) {
 		if from := max(shared.End, state.LogStart); from < state.End { // as after a promotion
-			detail := fmt.Sprintf("the source lacks the records from offset %d, because it took over before it had got them", from)
-			lost, err = sink.Truncate(ctx, from, messages.Removal{Reason: messages.RemovalFailback, Detail: detail})
+			lost, err = sink.Truncate(ctx, from, unsentRemoval(fed, from, shared.SourceEnd))
 		}
 		if err == nil && w.replica.State().End > restartAt {
 			_, err = sink.Truncate(ctx, restartAt, messages.Removal{Reason: messages.RemovalReversal, Detail: reversalDetail(r, refills)})
@@ -100,6 +99,18 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 		return failureInput(work, "truncate", err)
 	}
 	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(lost)}
+}
+
+// unsentRemoval describes the removal of the records from an offset on, which were not found on a promoted target.
+// Without a lineage none can be found, although a former source still has those that were copied from it.
+func unsentRemoval(fed messages.TargetPartition, from, sourceEnd int64) messages.Removal {
+	r := messages.Removal{Reason: messages.RemovalFailback}
+	if len(fed.Lineage) == 0 {
+		r.LostFrom = min(fed.DivergedAt, sourceEnd)
+	}
+	r.Detail = fmt.Sprintf("the source lacks the records from offset %d, because it took over before it had got them",
+		max(from, r.LostFrom))
+	return r
 }
 
 // topicStart returns the zero value if the topic has been deleted.

@@ -94,7 +94,7 @@ func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int6
 	if action == fsm.RemoveLog {
 		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into a compacted range", offset, why.Reason)
 		if !isCopiedAgain(why.Reason) {
-			why.LostFrom = offset
+			why.LostFrom = max(why.LostFrom, offset)
 		}
 		offset, why.Reason = 0, messages.RemovalRecopy
 	}

@@ -161,8 +161,13 @@ func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover 
 	start.Reversal.Handover = handover
 	start.Reversal.HandedOverBy = local.SourceID()
 	start.Reversal.Lacked = t.Missing(local).Cause
-	for n := range int32(len(local.Partitions)) {
-		start.Reversal.Fed = append(start.Reversal.Fed, t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: n}])
+	adopted := t.Adoption(local.Name, id)
+	for n := range len(local.Partitions) {
+		fed := t.Partitions[messages.TopicPartition{Topic: local.Name, Partition: int32(n)}]
+		if len(fed.Lineage) == 0 && adopted != nil && n < len(adopted.CopiedEnds) { // promoted before its adoption
+			fed.DivergedAt = adopted.CopiedEnds[n].Offset
+		}
+		start.Reversal.Fed = append(start.Reversal.Fed, fed)
 	}
 	return start
 }
