@@ -37,7 +37,7 @@ func (f *folding) describeCost(in *Incident) {
 	}
 	in.Details = append(in.Details, describeRemovals(append(removed, f.fates...))...)
 	if in.Cost != nil && in.Cost.Repeated > 0 {
-		text := fmt.Sprintf("the loss of the earlier move includes %d of the removed records", in.Cost.Repeated)
+		text := fmt.Sprintf("the cost of an earlier incident includes %d of the removed records", in.Cost.Repeated)
 		in.Details = append(in.Details, Detail{Text: text})
 	}
 }

@@ -108,6 +108,7 @@ type Ledger struct {
 	moves    map[string]*move // the latest of each topic
 	removals map[string]*Removal
 	tails    map[tailKey]*Removal
+	copies   map[string]*deletedCopy // by topic, since its latest move
 }
 
 // tailKey identifies a tail that is saved again under another ID, because it has grown before it could be removed.
@@ -120,7 +121,10 @@ type tailKey struct {
 
 // NewLedger returns a ledger without history.
 func NewLedger() *Ledger {
-	return &Ledger{moves: map[string]*move{}, removals: map[string]*Removal{}, tails: map[tailKey]*Removal{}}
+	return &Ledger{
+		moves: map[string]*move{}, removals: map[string]*Removal{}, tails: map[tailKey]*Removal{},
+		copies: map[string]*deletedCopy{},
+	}
 }
 
 // Stop begins the move of a topic, unless the stop only cleans up after a promotion.
@@ -158,6 +162,7 @@ func (l *Ledger) moveFor(a *Account, topic string) *move {
 func (l *Ledger) begin(a *Account, topic string) *move {
 	m := &move{verdict: Open, partitions: map[int32]*partition{}}
 	l.moves[topic] = m
+	l.copies[topic] = &deletedCopy{move: m}
 	a.moves = append(a.moves, m)
 	return m
 }
@@ -166,6 +171,7 @@ func (l *Ledger) begin(a *Account, topic string) *move {
 func (l *Ledger) Start(topic string) {
 	if m := l.moves[topic]; m != nil {
 		m.isOver = true
+		delete(l.copies, topic)
 	}
 }
 
@@ -225,6 +231,7 @@ func (l *Ledger) Remove(a *Account, report messages.RemovedRecords) {
 		l.tails[key] = r
 	}
 	a.removals = append(a.removals, r)
+	l.relateToCopy(r)
 	if m := l.moveFor(a, r.Topic); m != nil && !r.Namesake {
 		m.partition(r.Partition).relate(r)
 	}

@@ -115,3 +115,21 @@ func TestComparisonDoesNotSettleAFailoverThatOvertookIt(t *testing.T) {
 	require.Equal(t, &Cost{Records: 37, Exact: true}, s.move.Total())
 	require.Equal(t, &Cost{}, second.Total())
 }
+
+func TestReplacedTopicRepeatsItsDeletedCopy(t *testing.T) {
+	s := newStory(0, 0)
+	var deletion Account
+	s.Forget("t")
+	s.report(&deletion, messages.RemovalDeleteTopic, "", 0, 110)
+	s.Start("t")
+	replace := func(a *Account) *Cost {
+		s.Remove(a, messages.RemovedRecords{
+			Reason: messages.RemovalTargetTail, Cluster: "A", Topic: "t", Namesake: true, EndOffset: 105, Records: 105,
+		})
+		return a.Total()
+	}
+	require.Equal(t, &Cost{105, true, 100}, replace(&Account{}))
+	require.Equal(t, &Cost{115, true, 0}, replace(&deletion), "one command does both")
+	s.Stop(&Account{}, "t")
+	require.Equal(t, &Cost{105, true, 0}, replace(&Account{}), "a later topic")
+}

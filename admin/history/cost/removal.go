@@ -6,7 +6,8 @@ import "kagami/messages"
 type Removal struct {
 	messages.RemovedRecords
 	account   *Account
-	partition *partition // nil if it has nothing to do with a move
+	partition *partition   // nil if it has nothing to do with a move
+	deleted   *deletedCopy // set for a namesake
 }
 
 // Lost counts the removed records, without those that a failover has appended again or that are such copies.
@@ -65,6 +66,8 @@ func (r *Removal) cost() Cost {
 	p := r.partition
 	c := Cost{Records: r.Lost(), Exact: !r.AtLeast}
 	switch {
+	case r.deleted != nil:
+		return r.deleted.costOf(r)
 	case p == nil:
 		return c
 	case r == p.unsent:
