@@ -68,6 +68,7 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	var sent []int
 	for n, i := range requested {
 		if items[i].Err = checks[n].Err; items[i].Err != nil {
+			cmd.Refused++
 			continue
 		}
 		cmd.LastEpochs[topics[i].Name], topics[i].StartOffsets = checks[n].LastEpochs, checks[n].StartOffsets

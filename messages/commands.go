@@ -150,6 +150,8 @@ type StartMirrorTopics struct {
 	// LastEpochs holds, by topic, the last leader epoch that this cluster mirrored into each
 	// partition before this start.
 	LastEpochs map[string]Epochs
+	// Refused counts, for the audit, the requested topics that Topics lacks because their check has failed.
+	Refused int `json:",omitempty"`
 }
 
 // StopMirrorTopics marks topics as stopped, which begins their failover. It moves Patterns from

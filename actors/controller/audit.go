@@ -51,7 +51,7 @@ func auditRecords(cmd messages.Command, d decision, delta metadata.Delta, env en
 		}
 		if env.who.IsOperator() {
 			describeCommand(&e, cmd, delta.New)
-			e.Refused = countRefused(d.outcome)
+			e.Refused += countRefused(d.outcome)
 		}
 		if waiting < waitingBytesMax || (e.Action != "" && waiting < 2*waitingBytesMax) {
 			w.add(e)

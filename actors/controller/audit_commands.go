@@ -26,6 +26,7 @@ func describeCommand(e *messages.AuditEvent, cmd messages.Command, image *metada
 		e.Action = messages.ActionTopicDelete
 	case messages.StartMirrorTopics:
 		e.Action = messages.ActionStart
+		e.Refused = c.Refused
 		e.Accepted = listIf(c.Force, "force")
 	case messages.PauseMirrorTopics:
 		e.Action = messages.ActionPause

@@ -5,7 +5,7 @@ package e2e
 // The rules of TestOperatorSeeds for "kagami audit --json":
 //
 //   - Each command that took effect is one incident, in order, with its name and its user. A killed one may be missing.
-//     No refused command and no mere repetition is one.
+//     No mere repetition is one, and no refused command but a start, which must say so.
 //   - Each move is an incident that names its destination, or a promotion by an unknown user.
 //   - A move costs the acknowledged records that its destination lacked. That is exact once the topics have come home,
 //     unless the former source could not be compared.
@@ -27,6 +27,7 @@ import (
 type auditedIncident struct {
 	Time              time.Time
 	Incident, Command string
+	Outcome           string
 	By                struct{ Principal, ClientID string }
 	Topics            []string
 	Destination       struct{ Address string }
@@ -120,6 +121,8 @@ func (o *operator) checkAuditedCommands(audit []auditedIncident) {
 		switch e := o.effects[i]; {
 		case shown[i]:
 			o.t.Errorf("%s repeats %s", in, e.login.clientID)
+		case e.refused != (in.Outcome == "partly refused"):
+			o.t.Errorf("%s has the wrong outcome %q", in, in.Outcome)
 		case i < latest && e.certain: // the request of a killed command can be overtaken
 			o.t.Errorf("%s is out of order", in)
 		case in.Incident != e.line.auditName(), in.By.Principal != "User:"+e.login.user:

@@ -105,6 +105,7 @@ type commandEffect struct {
 	login commandLogin
 	// certain is false if the command was killed, or its output does not tell a change from a repetition.
 	certain bool
+	refused bool // a start stores its patterns even then
 }
 
 // commandResult has the fields of the commands' JSON outputs that the operator reads.
@@ -166,11 +167,12 @@ func (o *operator) run(line commandLine, limit time.Duration) commandResult {
 	didNothing := result.Repeated || len(result.Unchanged) > 0 || result.Reversal.Kind == messages.ReversalNone
 	mayChange := line.verb() != "status" && login != commandLogin{}
 	mayFinishAnother := o.inDoubt && line.verb() == "switchover"
-	if result.code <= 0 && mayChange && (!didNothing || mayFinishAnother) {
+	refused := result.code > 0
+	if (!refused || line.verb() == "mirror start") && mayChange && (!didNothing || mayFinishAnother) {
 		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool { return e.line == line && e.certain })
 		reportsRepetition := line.has("--to") || line.verb() == "reverse"
 		certain := result.code == 0 && !didNothing && (reportsRepetition || !isRepetition)
-		o.effects = append(o.effects, commandEffect{line, login, certain})
+		o.effects = append(o.effects, commandEffect{line, login, certain, refused})
 	}
 	return result
 }
