@@ -152,6 +152,8 @@ func (s *site) noteStakes(d *deed) {
 			if same, shared := theirs.readable[value]; !shared || same.offset != r.offset || same.epoch != r.epoch {
 				d.atStake[value] = true
 				d.lostMax++
+			} else if d.name == "retire" { // it does not compare the copy with a topic that the source has recreated
+				d.lostMax++
 			}
 		}
 	}

@@ -344,6 +344,7 @@ func (m *move) checkLateClient(t *team) {
 	case !s.source.writePadded(t.input(), 0):
 		return
 	}
+	s.source.hadLateClient = true
 	s.checked(ruleRefusal)
 	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() || !m.producersRun && !strings.Contains(r.err, late) {
 		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m}, "a repeated switchover does not report %q: %s", late, r)
@@ -553,7 +554,8 @@ func (s *site) followAdvice() {
 			s.mustRun("waive %s:%s", f.Kind, pick(s.world, f.Event, f.Topics[0]))
 		case f.Kind == protection.KindRecordsMissing && s.startsAboveItsSource(f.Topics[0]):
 			s.mustRun("waive %s:%s", f.Kind, f.Topics[0])
-		case f.Kind == "acl-deleted" || f.Kind == protection.KindRewindShort:
+		case f.Kind == "acl-deleted" || f.Kind == protection.KindRewindShort,
+			f.Kind == protection.KindOldSourceWrites && s.source.hadLateClient:
 			s.mustRun("waive %s:%s", f.Kind, f.Event)
 		}
 	}

@@ -60,6 +60,8 @@ type site struct {
 	readers    map[string]*reader // by topic
 	deeds      []*deed            // in order; empty unless the world is audited
 
+	hadLateClient bool // see checkLateClient
+
 	ledger
 }
 
