@@ -37,14 +37,23 @@ func (p *planner) replaces(t *metadata.Topic) bool {
 	if !exists || !slices.Contains(p.req.Replace, t.Name) {
 		return false
 	}
-	fed := p.image.Target(p.req.Mirror)
-	hasConsent := fed.Feeds() && fed.Replaced[t.Name] == there.ID
-	if hasConsent && messages.IsWriteLock(there.Configs[messages.LockSize]) { // the feed may be deleting it
+	if p.Survey.Fed != nil && belongsToFeed(p.Store.Image().Target(p.req.Mirror), t, there) { // p.image may be behind
 		return false
 	}
 	hasHandedOver := t.Start.Reversal != nil && t.Start.Reversal.HandedOverBy == there.ID
 	isKnown := hasHandedOver || there.ID == t.SourceID()
 	return !isKnown || p.DescribeTopic(t).CannotBeAdopted()
+}
+
+// belongsToFeed reports whether the feed is deleting a topic of the target, or has created it for t.
+func belongsToFeed(fed *metadata.Target, t *metadata.Topic, there kraft.Topic) bool {
+	if !fed.Feeds() || !messages.IsWriteLock(there.Configs[messages.LockSize]) {
+		return false
+	}
+	stored := fed.Topic(t)
+	// The lock of an interrupted replacement has the retention hold.
+	isNew := stored.Name != "" && stored.TargetID.IsZero() && !messages.HasRetentionHold(there.Configs)
+	return fed.Replaced[t.Name] == there.ID || stored.TargetID == there.ID || isNew
 }
 
 func (p *planner) surveyReplaced(ctx context.Context, topics []*metadata.Topic) error {

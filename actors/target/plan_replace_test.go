@@ -1,0 +1,29 @@
+package target
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/fetch/kraft"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+func TestRepeatedReplacementSparesTheNewTopic(t *testing.T) {
+	old := kraft.Topic{ID: messages.NewTopicID(), Configs: messages.RetentionHold()}
+	old.Configs[messages.LockSize] = "78"
+	created := kraft.Topic{ID: messages.NewTopicID(), Configs: map[string]string{messages.LockSize: "78"}}
+	local := &metadata.Topic{Name: "t"}
+	fed := &metadata.Target{Target: messages.Target{Phase: messages.TargetFeeding}}
+	require.False(t, belongsToFeed(fed, local, old))
+	fed.Replaced = map[string]messages.TopicID{"t": old.ID}
+	require.True(t, belongsToFeed(fed, local, old))
+	require.False(t, belongsToFeed(fed, local, created), "someone else has created it")
+	fed.Replaced = nil
+	for _, stored := range []messages.TopicID{{}, created.ID} {
+		fed.Topics = []messages.TargetTopic{{Name: "t", TargetID: stored}}
+		require.True(t, belongsToFeed(fed, local, created))
+		require.False(t, belongsToFeed(fed, local, old), "an interrupted command has locked it")
+	}
+}
