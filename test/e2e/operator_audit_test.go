@@ -94,9 +94,9 @@ func (o *operator) awaitAudited(name string, after time.Time) {
 	})
 }
 
-// checkAudit compares the audit with what the operator has done. saved has the acknowledged records that are only in the
-// quarantine.
-func (o *operator) checkAudit(saved []*serviceRecord) {
+// checkAudit compares the audit with what the operator has done. saved counts the acknowledged records that are only in
+// the quarantine.
+func (o *operator) checkAudit(saved int) {
 	audit := o.readAudit()
 	o.checkAuditedCommands(audit)
 	o.checkAuditedMoves(audit)
@@ -207,16 +207,13 @@ func (o *operator) checkDestination(in auditedIncident, to *site) {
 	}
 }
 
-func (o *operator) checkAuditedTotal(audit []auditedIncident, saved []*serviceRecord) {
-	var most, distinct, exact, removed, truncated int
+func (o *operator) checkAuditedTotal(audit []auditedIncident, saved int) {
+	var most, distinct, exact, removed int
+	// A transaction that only loses its marker leaves its records in the log, and a deleted topic has none to remove.
+	isTruncated := !o.withTransactions
 	for _, s := range o.services {
+		isTruncated = isTruncated && !slices.ContainsFunc(s.arrivals, func(a *arrival) bool { return a.isUncomparable })
 		most += s.losses + s.unanswered
-	}
-	for _, r := range saved {
-		// A transaction that only loses its marker leaves its records in the log.
-		if !r.destroyed && !o.withTransactions {
-			truncated++
-		}
 	}
 	for _, in := range audit {
 		if in.Cost == nil {
@@ -230,11 +227,11 @@ func (o *operator) checkAuditedTotal(audit []auditedIncident, saved []*serviceRe
 			removed += in.Cost.Records
 		}
 	}
-	o.logf("the audit counts %d (%d exactly), and the operator %d to %d", distinct, exact, len(saved), most)
-	if distinct < len(saved) || exact > most {
+	o.logf("the audit counts %d (%d exactly), and the operator %d to %d", distinct, exact, saved, most)
+	if distinct < saved || exact > most {
 		o.t.Error("the audit has the wrong total")
 	}
-	if removed < truncated {
-		o.t.Errorf("the reversals and retirements have removed at least %d, but the audit counts %d", truncated, removed)
+	if isTruncated && removed < saved {
+		o.t.Errorf("the reversals and retirements have removed at least %d, but the audit counts %d", saved, removed)
 	}
 }

@@ -158,7 +158,7 @@ func (o *operator) requireOutcome() {
 	o.watchUntil("the last records on the standby", o.isHome)
 	quarantined := o.readQuarantine()
 	o.mustRun("failover")
-	var allSaved []*serviceRecord
+	var allSaved int
 	for _, s := range o.live() {
 		kept := o.requireNoSkippedWork(s, o.home)
 		require.Equal(o.t, kept, o.requireNoSkippedWork(s, o.standby), "the standby must have the records of A")
@@ -176,7 +176,7 @@ func (o *operator) requireOutcome() {
 				o.t.Fatalf("%s is missing, which %s acknowledged at %s", r.record, r.from.Name, r.at.Sub(o.began))
 			case quarantined[r.record]:
 				saved++
-				allSaved = append(allSaved, r)
+				allSaved++
 			default:
 				require.True(o.t, r.destroyed, "the quarantine lacks %s, which %s acknowledged", r.record, r.from.Name)
 				lost++
