@@ -14,7 +14,8 @@ func (l *Ledger) relateToCopy(r *Removal) {
 	if l.copies[r.Topic] == nil {
 		l.copies[r.Topic] = &deletedCopy{}
 	}
-	switch c := l.copies[r.Topic]; {
+	c := l.copies[r.Topic]
+	switch {
 	case r.Namesake:
 		r.deleted = c
 	case r.Reason == messages.RemovalDeleteTopic, r.Reason == messages.RemovalTopicRetired:
