@@ -61,6 +61,11 @@ func (l commandLine) unattended() string {
 	return string(l) + " --yes --json"
 }
 
+// repeats reports whether l asks for the same as an earlier line. A replacement may have needed further consent.
+func (l commandLine) repeats(earlier commandLine) bool {
+	return l == earlier || (l.has("--replace") && l.option("--replace") == earlier.option("--replace"))
+}
+
 // auditName returns the name of the command's incident.
 func (l commandLine) auditName() string {
 	switch {
@@ -169,7 +174,7 @@ func (o *operator) run(line commandLine, limit time.Duration) commandResult {
 	mayFinishAnother := o.inDoubt && line.verb() == "switchover"
 	refused := result.code > 0
 	if (!refused || line.verb() == "mirror start") && mayChange && (!didNothing || mayFinishAnother) {
-		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool { return e.line == line && e.certain })
+		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool { return e.certain && line.repeats(e.line) })
 		reportsRepetition := line.has("--to") || line.verb() == "reverse"
 		certain := result.code == 0 && !didNothing && (reportsRepetition || !isRepetition)
 		o.effects = append(o.effects, commandEffect{line, login, certain, refused})
