@@ -323,7 +323,7 @@ test-deploy:
 	HELM='$(HELM)' $(GO) test -vet=off -tags deploy -count=1 -timeout 60m -skip '^TestImage' ./test/deploy
 
 # UPGRADE_FROM is the last release before this commit or, until there is one, the first commit with the present formats.
-UPGRADE_FROM = $(or $(FROM),$(shell git describe --tags --match 'v[0-9]*' --abbrev=0 HEAD^ 2>/dev/null),b8c93bef)
+UPGRADE_FROM = $(or $(FROM),$(shell git describe --tags --match 'v[0-9]*' --abbrev=0 HEAD^ 2>/dev/null),72cb25c3)
 
 ## test-upgrade: three loaded nodes are upgraded one by one from the commit FROM, go back, and fail over as a mixed cluster.
 ##               FROM is the previous release by default. It needs a clone with that commit, a JDK 17 and Maven.
