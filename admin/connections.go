@@ -66,7 +66,7 @@ func (c *connections) track(nc net.Conn, state http.ConnState) {
 		delete(c.all, nc)
 		return
 	}
-	for c.silent.Len() > c.silentMax || len(c.all) > c.max && c.silent.Len() > 1 {
+	for c.silent.Len() > c.silentMax || (len(c.all) > c.max && c.silent.Len() > 1) {
 		c.closeOldestLocked(c.silent)
 	}
 	if len(c.all) > c.max && c.idle.Len() > 0 {

@@ -216,10 +216,10 @@ func (f *pendingFetch) readAllPartitions() (due bool) {
 		total += t.chunk.Len
 		// A follower that trails the client usually catches up within the wait time.
 		trails := t.code == kerr.OffsetNotAvailable.Code
-		due = due || !trails && (t.code != 0 || t.diverging != nil || t.preferred != nil)
+		due = due || (!trails && (t.code != 0 || t.diverging != nil || t.preferred != nil))
 		// A follower can apply an append before the leader does. A consumer that returns from it would
 		// reset its position on this error, so the whole response waits for the append.
-		ahead = ahead || t.code == kerr.OffsetOutOfRange.Code && t.offset > t.state.End && f.selectsByRack()
+		ahead = ahead || (t.code == kerr.OffsetOutOfRange.Code && t.offset > t.state.End && f.selectsByRack())
 	}
 	return !ahead && (due || total >= min(int(f.req.MinBytes), f.maxBytes))
 }
@@ -317,7 +317,7 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 		upTo = t.lso
 	}
 	limit = min(limit, int(t.maxBytes))
-	if t.offset >= upTo || limit <= 0 && !atLeastOneBatch {
+	if t.offset >= upTo || (limit <= 0 && !atLeastOneBatch) {
 		return nil
 	}
 	if t.chunk, err = readPastEmptyBatch(log, t.offset, max(limit, 0), upTo, atLeastOneBatch); err != nil {
@@ -393,7 +393,7 @@ func findDivergingEpoch(log persistence.Log, lastEpoch int32, offset int64) *per
 
 // addLeaderHint attaches the current leader to a leadership error (KIP-951).
 func (f *pendingFetch) addLeaderHint(img *metadata.Image, t *fetchTarget) {
-	if f.req.Version < fetchLeaderHints || t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code {
+	if f.req.Version < fetchLeaderHints || (t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code) {
 		return
 	}
 	if topic, err := lookUpTopic(img, t.key, true); err == nil {

@@ -31,7 +31,7 @@ const metadataByID = 12 // first version that can look up topics by ID
 func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.MetadataRequest)
 	img := s.image()
-	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
+	all := req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0)
 	if !all && (req.Version < 4 || req.AllowAutoTopicCreation) {
 		if created := s.autoCreateTopics(ctx, r, img, req); created {
 			img = s.image()
@@ -145,7 +145,7 @@ func (s *Server) requestedTopicMetadata(r *request, img *metadata.Image, req *km
 // requestedByID reports whether a Metadata request identifies topic t by ID instead of by name.
 // Such a topic has a null name, or an empty name if the Java client sent the request.
 func requestedByID(t *kmsg.MetadataRequestTopic) bool {
-	return t.Topic == nil || *t.Topic == "" && t.TopicID != messages.TopicID{}
+	return t.Topic == nil || (*t.Topic == "" && t.TopicID != messages.TopicID{})
 }
 
 func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topic, operations bool) kmsg.MetadataResponseTopic {

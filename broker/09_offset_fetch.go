@@ -136,7 +136,7 @@ func (s *Server) groupOffsetsByTopic(r *request, img *metadata.Image, positions 
 	out := []kmsg.OffsetFetchResponseGroupTopic{}
 	for _, p := range positions {
 		t := img.Topic(p.Topic)
-		if !s.allowed(r, OpDescribe, KindTopic, p.Topic) || byID && t == nil {
+		if !s.allowed(r, OpDescribe, KindTopic, p.Topic) || (byID && t == nil) {
 			continue
 		}
 		if n := len(out); n == 0 || out[n-1].Topic != p.Topic {

@@ -28,7 +28,7 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	all := s.allowedCluster(r, OpDescribe)
 	states, types := newNameFilter(req.StatesFilter), newNameFilter(req.TypesFilter)
 	for _, g := range listed {
-		if !states.matches(g.State) || !types.matches(g.Type) || !all && !s.allowed(r, OpDescribe, KindGroup, g.Group) {
+		if !states.matches(g.State) || !types.matches(g.Type) || (!all && !s.allowed(r, OpDescribe, KindGroup, g.Group)) {
 			continue
 		}
 		rg := kmsg.NewListGroupsResponseGroup()

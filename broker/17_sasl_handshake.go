@@ -23,7 +23,7 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrSASLHandshakeResponse()
 	resp.Version = req.Version
 	ses := r.conn.session
-	if ses == nil || ses.exchange != nil || ses.user != "" && (ses.expires.IsZero() || req.Version == 0) {
+	if ses == nil || ses.exchange != nil || (ses.user != "" && (ses.expires.IsZero() || req.Version == 0)) {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		return respond(resp)
 	}

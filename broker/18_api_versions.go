@@ -61,7 +61,7 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 // cluster.
 func (s *Server) checkExpectedNode(req *kmsg.ApiVersionsRequest) error {
 	switch {
-	case req.Version < apiVersionsNode || req.ClusterID == nil && req.NodeID < 0:
+	case req.Version < apiVersionsNode || (req.ClusterID == nil && req.NodeID < 0):
 		return nil
 	case req.ClusterID == nil || req.NodeID < 0:
 		return messages.ErrInvalidRequest

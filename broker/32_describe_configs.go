@@ -175,7 +175,7 @@ func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 			for _, syn := range all {
 				// As in Kafka, a default value is listed as a synonym only if it comes from a
 				// broker config.
-				if syn.Written != nil && (!r.noBrokerDefaults && len(r.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
+				if syn.Written != nil && ((!r.noBrokerDefaults && len(r.node) == 0) || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
 					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: redactIfSensitive(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
 				}
 			}

@@ -30,7 +30,7 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 		rt := kmsg.NewListPartitionReassignmentsResponseTopic()
 		rt.Topic = t.Name
 		for n, p := range t.Partitions {
-			if p.Target == nil || only != nil && !only[int32(n)] {
+			if p.Target == nil || (only != nil && !only[int32(n)]) {
 				continue
 			}
 			rp := kmsg.NewListPartitionReassignmentsResponseTopicPartition()

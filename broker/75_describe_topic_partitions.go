@@ -22,7 +22,7 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 	resp := kmsg.NewPtrDescribeTopicPartitionsResponse()
 	resp.Version = req.Version
 	left := min(describePartitionsMax, max(int(req.ResponsePartitionLimit), 1))
-	if c := req.Cursor; c != nil && (c.Partition < 0 || len(req.Topics) > 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == c.Topic })) {
+	if c := req.Cursor; c != nil && (c.Partition < 0 || (len(req.Topics) > 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == c.Topic }))) {
 		for _, t := range req.Topics {
 			rt := kmsg.NewDescribeTopicPartitionsResponseTopic()
 			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations, r.errorCode(messages.ErrInvalidRequest)

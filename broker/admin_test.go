@@ -42,7 +42,7 @@ func TestCreateAndDeleteTopicsReportErrorsPerTopic(t *testing.T) {
 	w.createTopic("old", 1, nil)
 	w.createTopic(messages.MirrorStateTopic, 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
-		return op == OpCreate && (on.Kind == KindCluster || strings.HasPrefix(on.Name, "denied")) || op == OpDelete && on.Name == "denied"
+		return (op == OpCreate && (on.Kind == KindCluster || strings.HasPrefix(on.Name, "denied"))) || (op == OpDelete && on.Name == "denied")
 	}
 	c := w.dial()
 	create := func(ts ...kmsg.CreateTopicsRequestTopic) (codes []int16) {

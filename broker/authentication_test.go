@@ -413,7 +413,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 				bare = r.ErrorCode == 0 && req.GetVersion() == 0
 			case *kmsg.SASLAuthenticateResponse:
 				switch {
-				case r.ErrorCode == 0 && (who == "" || user != "" && user != who):
+				case r.ErrorCode == 0 && (who == "" || (user != "" && user != who)):
 					t.Fatalf("%q became %q", user, who)
 				case r.ErrorCode == 0:
 					user = who

@@ -36,7 +36,7 @@ func isPartOfStop(r *request, op Operation) bool {
 	if dryRun, ok := r.body.(*wire.PlanMirrorStartRequest); ok {
 		return dryRun.AuthorizeKey == wire.KeyStopMirrorTopics
 	}
-	return r.api.key == wire.KeyStopMirrorTopics || r.api.key == wire.KeyRelayToSource && op == OpAlterConfigs
+	return r.api.key == wire.KeyStopMirrorTopics || (r.api.key == wire.KeyRelayToSource && op == OpAlterConfigs)
 }
 
 // denied returns the error for a client that lacks a permission. The message names the missing

@@ -146,7 +146,7 @@ func consumeInOrder(ctx context.Context, cl *kgo.Client, n int) error {
 			next[r.Partition]++
 			key := fmt.Sprintf("%d/%s", r.Partition, r.Key)
 			value, err := strconv.Atoi(string(r.Value))
-			if prev, ok := last[key]; err != nil || ok && value <= prev {
+			if prev, ok := last[key]; err != nil || (ok && value <= prev) {
 				return fmt.Errorf("producer and partition %s: %q after %d", key, r.Value, prev)
 			}
 			last[key] = value

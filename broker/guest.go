@@ -129,7 +129,7 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 	case *kmsg.DescribeConfigsRequest:
 		out := resp.(*kmsg.DescribeConfigsResponse)
 		for _, res := range req.Resources {
-			if res.ResourceType != kmsg.ConfigResourceTypeBroker && res.ResourceType != kmsg.ConfigResourceTypeBrokerLogger || res.ResourceName == "" {
+			if (res.ResourceType != kmsg.ConfigResourceTypeBroker && res.ResourceType != kmsg.ConfigResourceTypeBrokerLogger) || res.ResourceName == "" {
 				return reply{drop: errOtherBroker}
 			}
 			out.Resources = append(out.Resources, kmsg.DescribeConfigsResponseResource{ResourceType: res.ResourceType, ResourceName: res.ResourceName})

@@ -154,7 +154,7 @@ func (c *conn) connectToHost(ctx context.Context) bool {
 	switch {
 	case h.Conn != nil:
 		return true
-	case h.failed || c.listener.Protocol == ProtocolSSL || c.session != nil && h.token == nil:
+	case h.failed || c.listener.Protocol == ProtocolSSL || (c.session != nil && h.token == nil):
 		return false
 	}
 	err := c.dialHost(ctx)

@@ -121,7 +121,7 @@ func TestISRListsLiveCaughtUpReplicas(t *testing.T) {
 		c.InSync = func() func(messages.NodeID, messages.PartitionKey) bool {
 			calls++
 			return func(node messages.NodeID, key messages.PartitionKey) bool {
-				return node == 1 || node == 2 && key.Partition == 0
+				return node == 1 || (node == 2 && key.Partition == 0)
 			}
 		}
 	})

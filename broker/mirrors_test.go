@@ -199,7 +199,7 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	list = c.call(&wire.ListClusterMirrorsRequest{TopicNames: []string{"a", "missing", "a", "b"}}).(*wire.ListClusterMirrorsResponse)
 	require.Len(t, list.Topics, 2)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
-		return on.Name == "secret" || on.Name == "a" && op == OpDescribeConfigs
+		return on.Name == "secret" || (on.Name == "a" && op == OpDescribeConfigs)
 	}
 	list = c.call(&wire.ListClusterMirrorsRequest{TopicNames: []string{"a", "b"}}).(*wire.ListClusterMirrorsResponse)
 	require.Len(t, list.Topics, 1)

@@ -101,7 +101,7 @@ func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.Pr
 			add.Partitions = append(add.Partitions, messages.TopicPartition{Topic: topic.Name, Partition: p.Partition})
 		}
 	}
-	if len(places) == 0 || add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false" {
+	if len(places) == 0 || (add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false") {
 		return out
 	}
 	added := s.addToTxnWithRetry(ctx, add)

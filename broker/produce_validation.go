@@ -150,7 +150,7 @@ const invalidRecordsMax = 10_000
 
 // add names an invalid record. As in Kafka, an invalid timestamp decides the error code of the batch.
 func (e *recordError) add(index int32, err error) {
-	if e.err == nil || errorCode(err) == kerr.InvalidTimestamp.Code && errorCode(e.err) != kerr.InvalidTimestamp.Code {
+	if e.err == nil || (errorCode(err) == kerr.InvalidTimestamp.Code && errorCode(e.err) != kerr.InvalidTimestamp.Code) {
 		e.err = err
 	}
 	e.records = append(e.records, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: errorText(err)})

@@ -103,7 +103,7 @@ func millis(ms int32) time.Duration { return time.Duration(ms) * time.Millisecon
 // endpointOf returns a node's address on a listener. ok is false if the node is down or lacks that
 // listener.
 func (s *Server) endpointOf(n *messages.Node, listener string) (e messages.Endpoint, ok bool) {
-	if n == nil || s.cfg.Live != nil && !s.cfg.Live(n.ID) {
+	if n == nil || (s.cfg.Live != nil && !s.cfg.Live(n.ID)) {
 		return messages.Endpoint{}, false
 	}
 	for _, e := range n.Endpoints {

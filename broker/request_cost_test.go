@@ -210,7 +210,7 @@ func TestEveryAPIHasAnErrorResponseForOversizedRequests(t *testing.T) {
 			resp, failed := a.newRequest(version).ResponseKind(), false
 			require.NoError(t, resp.ReadFrom(tooLargeResponse(a.newRequest(version), errRequestTooLarge).AppendTo(nil)))
 			walkRequest(reflect.ValueOf(resp).Elem(), "", func(v reflect.Value, path string) {
-				failed = failed || strings.HasSuffix(path, ".ErrorCode") && v.Int() == int64(kerr.InvalidRequest.Code)
+				failed = failed || (strings.HasSuffix(path, ".ErrorCode") && v.Int() == int64(kerr.InvalidRequest.Code))
 			})
 			require.True(t, failed, "%s version %d", a.name, version)
 		}

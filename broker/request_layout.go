@@ -59,7 +59,7 @@ func (p layoutProbe) structFields(v reflect.Value) (out []fieldLayout) {
 		d.Default() // a tagged field is omitted only while it has its default
 	}
 	for i := range v.NumField() {
-		if f := v.Type().Field(i); f.Type == reflect.TypeFor[kmsg.Tags]() || root && f.Name == "Version" {
+		if f := v.Type().Field(i); f.Type == reflect.TypeFor[kmsg.Tags]() || (root && f.Name == "Version") {
 			continue
 		}
 		if l, inline := p.field(v.Field(i)); inline {

@@ -135,11 +135,11 @@ func shareError(err error) error {
 func checkAcks(acks []share.Ack, renew bool) error {
 	next := int64(0)
 	for _, a := range acks {
-		if a.First < next || a.Last < a.First || a.Last == math.MaxInt64 || len(a.Types) != 1 && int64(len(a.Types))-1 != a.Last-a.First {
+		if a.First < next || a.Last < a.First || a.Last == math.MaxInt64 || (len(a.Types) != 1 && int64(len(a.Types))-1 != a.Last-a.First) {
 			return fmt.Errorf("%w: acknowledgement batches must ascend, and have one type or one for each offset", messages.ErrInvalidRequest)
 		}
 		for _, t := range a.Types {
-			if t < share.AckGap || t > share.AckRenew || t == share.AckRenew && !renew {
+			if t < share.AckGap || t > share.AckRenew || (t == share.AckRenew && !renew) {
 				return fmt.Errorf("%w: acknowledgement type %d", messages.ErrInvalidRequest, t)
 			}
 		}

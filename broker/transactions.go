@@ -65,5 +65,5 @@ func txnErrorCode(r *request, err error, fencedSince, abortableSince int16) int1
 func isTransientTxnError(err error, v txns.Version) bool {
 	return errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
-		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()
+		(errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps())
 }

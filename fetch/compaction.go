@@ -109,7 +109,7 @@ func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []by
 	// two logs were last equal at that stop. So if the first fetched batch is from the stop, use its
 	// timestamp. Otherwise estimate the time from the last local batch.
 	h, _, _ := peekHeader(fetched, frameBytesMax)
-	if fromStop := h.BeginsJump() || h.IsControl() && (!h.IsTransactional() || h.BaseOffset <= local.End); !fromStop {
+	if fromStop := h.BeginsJump() || (h.IsControl() && (!h.IsTransactional() || h.BaseOffset <= local.End)); !fromStop {
 		last, err := p.sink.ReadBatches(local.End-1, 1)
 		if err != nil {
 			return 0, false, fmt.Errorf("read the last batch of %s: %w", p.tp, err)

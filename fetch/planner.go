@@ -148,7 +148,7 @@ func (pl *planner) requireComparisons() {
 // the partitions itself, so this is needed only after a slow response, whose topics may leave the session.
 func (pl *planner) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan, s *session, slow bool) {
 	pl.servedTopics = nil
-	if s.epoch != 0 && !slow || len(pl.order) < 2 {
+	if (s.epoch != 0 && !slow) || len(pl.order) < 2 {
 		return
 	}
 	served := make(map[*partition]bool)

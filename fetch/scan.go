@@ -144,7 +144,7 @@ func nextFetchPosition(b []byte, fetchOffset int64, batchBytesMax int) (next int
 		if err != nil || (n > 0 && h.BaseOffset < next) {
 			return next, epoch, false
 		}
-		if n <= 0 || next > fetchOffset && h.BeginsJump() { // as in Scan
+		if n <= 0 || (next > fetchOffset && h.BeginsJump()) { // as in Scan
 			break
 		}
 		next, epoch = h.LastOffset()+1, h.LeaderEpoch

@@ -59,7 +59,7 @@ func (m Mirrors) Leftovers(clusterID string) map[string]bool {
 				_, fromLeftover = slices.BinarySearch(sm.Upstream.Leftovers, tp.Topic)
 			}
 			follows := p.State != messages.StateStopped.String() && (sm.SourceClusterID == clusterID || fromLeftover)
-			if follows || sm.Orphaned[tp.Topic] && !sm.Written[tp.Topic] {
+			if follows || (sm.Orphaned[tp.Topic] && !sm.Written[tp.Topic]) {
 				found[tp.Topic] = true
 			}
 		}

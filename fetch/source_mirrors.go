@@ -95,7 +95,7 @@ func (m Mirrors) stoppedEpochs(mirror, ownID, topic string, partitions int, epoc
 // those of [Mirrors.LastMirrorEpochs].
 func (m Mirrors) Stopped(mirror, ownID string, tp messages.TopicPartition) MirroredPartition {
 	for name, sm := range m.Mirrors {
-		fromHere := sm.SourceClusterID == ownID || sm.SourceClusterID == "" && name == mirror
+		fromHere := sm.SourceClusterID == ownID || (sm.SourceClusterID == "" && name == mirror)
 		if p := sm.Partitions[tp]; fromHere && p.State == messages.StateStopped.String() {
 			return p
 		}
@@ -171,7 +171,7 @@ func (m Mirrors) checkLoopByTopicConfig(topic string) error {
 // cluster, and those of the clusters on whose behalf it asks.
 func (s *Source) AllMirrors(ctx context.Context, downstream ...string) (Mirrors, error) {
 	m, err := s.describeMirrors(ctx)
-	if err != nil || !m.Supported && !m.Disabled {
+	if err != nil || (!m.Supported && !m.Disabled) {
 		return m, err
 	}
 	c, err := s.requestMetadata(ctx, nil)
@@ -222,7 +222,7 @@ func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors, c Cluster) (
 			if u.Err == nil {
 				u.Mirror, u.Desired = messages.ParseMirrorName(configs[name].Overrides[messages.MirrorNameConfig])
 			}
-			if u.Mirror == "" && u.Err == nil || errors.Is(u.Err, kerr.UnknownTopicOrPartition) {
+			if (u.Mirror == "" && u.Err == nil) || errors.Is(u.Err, kerr.UnknownTopicOrPartition) {
 				continue
 			}
 			out[name] = u

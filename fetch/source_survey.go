@@ -31,7 +31,7 @@ func (s *Source) Survey(ctx context.Context, names []string) (c Cluster, confirm
 	if known != nil {
 		answers = s.askInTurn(ctx, *known, names)
 	}
-	if known == nil || len(answers) == 0 && len(known.Brokers) >= surveyAnswers {
+	if known == nil || (len(answers) == 0 && len(known.Brokers) >= surveyAnswers) {
 		s.cfg.Seeds.Update(ctx)
 	}
 	if len(answers) == 0 {

@@ -180,7 +180,7 @@ func (p *Partition) onNotification(in Input, env Env) {
 // Other causes of a failure are not stored, so they are unknown after a restart. If the first refresh
 // after the restart fails, the cause is assumed to be a source outage.
 func (p *Partition) onRefreshed(ok bool, env Env) {
-	outageEnded := ok && (p.refreshFailed && p.stored.Hold == "" || p.retry == retryExhausted)
+	outageEnded := ok && ((p.refreshFailed && p.stored.Hold == "") || p.retry == retryExhausted)
 	p.refreshFailed = !ok
 	if p.State() != messages.StateFailed {
 		return

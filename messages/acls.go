@@ -272,9 +272,9 @@ func (a ACL) LocksEveryoneOut() bool {
 		return false
 	}
 	all := a.Pattern == ACLLiteral && a.Name == ACLWildcard
-	reads := a.Includes(ACLRead) && (a.Type == ACLTopic || a.Type == ACLGroup && all)
-	writes := a.Includes(ACLWrite) && (a.Type == ACLTopic || a.Type == ACLTransactionalID && all)
-	describes := a.Includes(ACLDescribe) && (a.Type == ACLTopic || all && (a.Type == ACLGroup || a.Type == ACLTransactionalID))
+	reads := a.Includes(ACLRead) && (a.Type == ACLTopic || (a.Type == ACLGroup && all))
+	writes := a.Includes(ACLWrite) && (a.Type == ACLTopic || (a.Type == ACLTransactionalID && all))
+	describes := a.Includes(ACLDescribe) && (a.Type == ACLTopic || (all && (a.Type == ACLGroup || a.Type == ACLTransactionalID)))
 	return reads || writes || describes
 }
 

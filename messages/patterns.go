@@ -282,7 +282,7 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 	history := t.History
 	t.History = nil
 	for _, entry := range history {
-		effective := entry.Stop && slices.Contains(t.Exclude, entry.Pattern) || !entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern)
+		effective := (entry.Stop && slices.Contains(t.Exclude, entry.Pattern)) || (!entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern))
 		if effective && !slices.Contains(t.History, entry) {
 			t.History = append(t.History, entry)
 		}

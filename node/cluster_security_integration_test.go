@@ -126,7 +126,7 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 		line := fmt.Sprint(e.Message, e.ContextMap())
 		require.NotContains(t, line, "right-4711")
 		require.NotContains(t, line, "wrong-0815")
-		refused = refused || e.Message == "connection between nodes refused" && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), "cluster.user, cluster.password")
+		refused = refused || (e.Message == "connection between nodes refused" && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), "cluster.user, cluster.password"))
 	}
 	require.True(t, refused)
 	c.Start(4) // with the correct password and TLS settings, node 4 can join

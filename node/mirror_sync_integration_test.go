@@ -90,7 +90,7 @@ func (g *aclGuard) watch(n *nodetest.Node) {
 		defer g.mu.Unlock()
 		for a, kept := range g.kept {
 			now := d.New.ACL(a)
-			if d.New.Offset() >= kept.from && len(g.bad) < 10 && (now == nil || kept.owners != nil && !slices.Equal(now.Mirrors, kept.owners)) {
+			if d.New.Offset() >= kept.from && len(g.bad) < 10 && (now == nil || (kept.owners != nil && !slices.Equal(now.Mirrors, kept.owners))) {
 				g.bad = append(g.bad, fmt.Sprintf("node %d at %d: %s is %v", n.Config.NodeID, d.New.Offset(), a, now))
 			}
 		}

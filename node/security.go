@@ -45,7 +45,7 @@ func (n *Node) listenerSecurity() listener.Security {
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	ip := net.ParseIP(host)
-	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
+	return err == nil && (host == "localhost" || (ip != nil && ip.IsLoopback()))
 }
 
 const bootstrapTimeout = time.Minute

@@ -95,7 +95,7 @@ func TestClientsAreSentToANodeWithStaleDNSOnlyIfNoOtherCanLead(t *testing.T) {
 				err = fmt.Errorf("the brokers are %v", m.Brokers.NodeIDs())
 			}
 			for _, p := range m.Topics[topic].Partitions {
-				if len(p.ISR) != len(p.Replicas) || p.Leader < 0 || p.Leader == int32(restarted) && len(p.Replicas) > 1 {
+				if len(p.ISR) != len(p.Replicas) || p.Leader < 0 || (p.Leader == int32(restarted) && len(p.Replicas) > 1) {
 					err = fmt.Errorf("%+v", p)
 				}
 			}

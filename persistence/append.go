@@ -194,15 +194,15 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 	w.contents.mu.RUnlock()
 	limit := int64(min(cfg.SegmentBytes, math.MaxInt32))
 	// An append that fits into one segment is not split between two.
-	full = full || int64(total) <= limit && at.size+int64(total) > limit
+	full = full || (int64(total) <= limit && at.size+int64(total) > limit)
 	runs, pos := []segmentWrite{{seg: at.seg, pos: at.size}}, 0
 	for i, h := range hs {
 		size, last := int64(h.Size()), h.LastOffset()
 		if h.BeginsJump() && i+1 < len(hs) { // the marker must fit into the same segment
 			size, last = size+int64(hs[i+1].Size()), hs[i+1].LastOffset()
 		}
-		roll := i == 0 && full || at.size+size > limit || at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis
-		if roll && at.size > 0 || last-at.seg.base > math.MaxInt32 && at.seg.base < at.next {
+		roll := (i == 0 && full) || at.size+size > limit || (at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis)
+		if (roll && at.size > 0) || (last-at.seg.base > math.MaxInt32 && at.seg.base < at.next) {
 			at.seg, at.size = newEmptySegment(w.files.dir, at.next), 0
 			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos})
 		}
@@ -224,7 +224,7 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 // flusher.mu.
 func (w *logWriter) rollLocked(base int64) error {
 	afterGap := base > w.contents.end.Load()
-	if w.contents.activeSegment().size == 0 && !afterGap || len(w.staged) > 0 {
+	if (w.contents.activeSegment().size == 0 && !afterGap) || len(w.staged) > 0 {
 		return nil
 	}
 	if afterGap {

@@ -46,7 +46,7 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 		return nil, nil // the segment files hold uncommitted batches, so the next open must run crash recovery
 	}
 	// The summary vouches for all batches, so no power loss may take the record of their flush from the manifest.
-	if set := l.flusher.set; set.noted || set.unsynced && set.recoveryPoint > 0 {
+	if set := l.flusher.set; set.noted || (set.unsynced && set.recoveryPoint > 0) {
 		if err := set.commit(func(*manifest) {}); err != nil {
 			return nil, err
 		}

@@ -254,7 +254,7 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 	}
 	plan.decideIfDue(p, clean, dirty)
 	if p.Rule.FromStart {
-		plan.due = plan.due || p.Force && clean > 0
+		plan.due = plan.due || (p.Force && clean > 0)
 		plan.from, plan.dirty = start, 0
 	}
 	return plan, nil

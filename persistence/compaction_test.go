@@ -353,7 +353,7 @@ func TestRecoveryCompletesFailedSegmentSwap(t *testing.T) {
 				if committed && op.Kind == kind {
 					return syscall.EIO
 				}
-				committed = committed || op.Kind == "sync" && strings.HasSuffix(op.Name, ".manifest") && prepared
+				committed = committed || (op.Kind == "sync" && strings.HasSuffix(op.Name, ".manifest") && prepared)
 				prepared = prepared || strings.HasSuffix(op.Name, ".cleaned")
 				return nil
 			}

@@ -89,7 +89,7 @@ func (g *groupSync) sync(name string, fsync func() error) error {
 	g.mu.Lock()
 	// Call fsync directly if syncfs has failed before, or if few fsync calls and no syncfs call are
 	// in flight. Otherwise wait for the next syncfs call.
-	if g.failure != nil || g.directSyncs < directSyncsMax && g.running == nil {
+	if g.failure != nil || (g.directSyncs < directSyncsMax && g.running == nil) {
 		g.directSyncs++
 		g.mu.Unlock()
 		err := fsync()

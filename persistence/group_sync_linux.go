@@ -18,7 +18,7 @@ func canSyncAll() bool {
 	if n, _ := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor); n != 2 {
 		return false
 	}
-	return major > 5 || major == 5 && minor >= 8
+	return major > 5 || (major == 5 && minor >= 8)
 }
 
 // syncAll makes everything on the file system of f durable.

@@ -77,7 +77,7 @@ func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause err
 func (l *layout) neverFlushed() bool {
 	return l.recoveryPoint == 0 && len(l.sealed) == 0 && !slices.ContainsFunc(l.names, func(name string) bool {
 		offset, suffix, ok := parseSegmentFileName(name)
-		return name == epochFile || ok && (offset > 0 || suffix == snapshotSuffix)
+		return name == epochFile || (ok && (offset > 0 || suffix == snapshotSuffix))
 	})
 }
 

@@ -372,7 +372,7 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
 	e.log, e.summary = l, nil
-	e.unclean = e.unclean || encoded != nil && l.summary == nil
+	e.unclean = e.unclean || (encoded != nil && l.summary == nil)
 	return l, nil
 }
 

@@ -190,7 +190,7 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 			at = boundary{next: v.base}
 		}
 		_, found := r.reader.verifyBatches(v, at, v.size)
-		if found != nil || !v.dense() && (at.pos < v.size || at.next < v.next) {
+		if found != nil || (!v.dense() && (at.pos < v.size || at.next < v.next)) {
 			err = r.reader.verifyHeaders(v)
 		}
 		if v.seg.size < v.size {

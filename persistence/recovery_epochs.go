@@ -82,7 +82,7 @@ func (r *recovery) checkEpochs(entries []EpochEntry, replayOffset int64) error {
 		if i+1 < len(entries) {
 			next = entries[i+1].StartOffset
 		}
-		if ok && h.BaseOffset >= next || !ok && e.StartOffset < r.set.cleanedTo {
+		if (ok && h.BaseOffset >= next) || (!ok && e.StartOffset < r.set.cleanedTo) {
 			continue // compaction removed all batches of this epoch
 		}
 		if !ok && inside && len(entries) == 1 {

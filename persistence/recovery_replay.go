@@ -25,7 +25,7 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 		}
 		// A segment is rolled where it ends, so one that falls short has lost its unflushed end.
 		next := segs[i+1].base
-		if truncated || next > r.endMax || max(s.next, r.set.logStart) < next && !r.set.isComplete(r.set.find(s.base)) {
+		if truncated || next > r.endMax || (max(s.next, r.set.logStart) < next && !r.set.isComplete(r.set.find(s.base))) {
 			r.files.logger().Warn("deleting unflushed segments that follow lost or corrupt data", zap.Int("segments", len(segs)-i-1), zap.Int64("first_base_offset", next))
 			r.files.dropFiles(segs[i+1:]...)
 			r.log.mu.Lock()

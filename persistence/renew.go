@@ -19,7 +19,7 @@ func (l *segmentLog) Renew() error {
 	l.contents.mu.RLock()
 	failure, closed := l.contents.failure, l.contents.closed
 	l.contents.mu.RUnlock()
-	if failure == nil && !l.unloadable.Load() || closed {
+	if (failure == nil && !l.unloadable.Load()) || closed {
 		return nil
 	}
 	if !l.compactMu.TryLock() {

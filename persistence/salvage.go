@@ -202,7 +202,7 @@ func (s *offlineScan) expectedEpochs(want segmentRecord) (epochs epochCache) {
 func (s *offlineScan) readTail(name string) {
 	joined := false
 	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // ignore the error: the batches before any damage are still usable
-		if joined = joined || pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch; joined {
+		if joined = joined || (pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch); joined {
 			return s.accept(sc, h, pos, math.MaxInt64)
 		}
 		joined = h == s.last
@@ -242,7 +242,7 @@ func (s *offlineScan) accept(sc *scanner, h batch.Header, pos, nextSegment int64
 			bound = min(bound, s.log.Flushed)
 		}
 	}
-	if h.BaseOffset < s.end && s.end > s.from || h.LastOffset() >= bound {
+	if (h.BaseOffset < s.end && s.end > s.from) || h.LastOffset() >= bound {
 		return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
 	}
 	s.buffer = slices.Grow(s.buffer[:0], h.Size())[:h.Size()]

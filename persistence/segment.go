@@ -237,7 +237,7 @@ func (v segView) findBatch(f File, offset int64) (batch.Header, int64, error) {
 	for next := v.base; ; {
 		h, at, err := sc.next(false)
 		switch {
-		case !v.dense() || at == pos && pos > 0:
+		case !v.dense() || (at == pos && pos > 0):
 			// Do not check that this batch starts where the previous one ended. Either the segment may
 			// have offset gaps, or this is the batch that the index lookup has already validated.
 		case err == nil:

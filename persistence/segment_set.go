@@ -58,7 +58,7 @@ const (
 // retires reports whether the last edit allows the files at the given offset to be deleted.
 func (m *manifest) retires(offset int64) bool {
 	c := m.unfinished
-	return c.kind == cleanupRestart || c.from <= offset && offset < c.to && !m.lists(offset)
+	return c.kind == cleanupRestart || (c.from <= offset && offset < c.to && !m.lists(offset))
 }
 
 // commit durably applies edit to the manifest.
@@ -239,7 +239,7 @@ func (s *segmentSet) deleteRetired() error {
 	return s.files.removeWhere(func(name string) bool {
 		offset, suffix, ok := parseSegmentFileName(name)
 		// A truncation keeps the producer snapshots inside the part of the segment that remains.
-		if !ok || !s.retires(offset) || suffix == snapshotSuffix && s.unfinished.kind == cleanupTruncate && offset <= s.active.next {
+		if !ok || !s.retires(offset) || (suffix == snapshotSuffix && s.unfinished.kind == cleanupTruncate && offset <= s.active.next) {
 			return false
 		}
 		path := filepath.Join(s.files.dir, name)

@@ -76,7 +76,7 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 	if err := l.writer.unstageLocked(); err != nil {
 		return Truncation{}, err
 	}
-	if offset < 0 || restart && offset == math.MaxInt64 {
+	if offset < 0 || (restart && offset == math.MaxInt64) {
 		return Truncation{}, fmt.Errorf("restart %s at %d: %w", l.files.info.TopicPartition, offset, ErrOffsetOutOfRange)
 	}
 	l.flusher.mu.Lock()
@@ -86,7 +86,7 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 	}
 	t, err := l.planTruncationLocked(offset, restart)
 	switch {
-	case err != nil || !t.restart && t.seg == nil:
+	case err != nil || (!t.restart && t.seg == nil):
 		return t.result, err
 	case t.restart:
 		err = l.flusher.syncIdentity()

@@ -36,7 +36,7 @@ func (v segView) corrupt(pos, offset int64, reason string) error {
 // previous batch, which ends at the given boundary.
 func (v segView) checkOffsets(h batch.Header, at boundary) error {
 	gap := h.BaseOffset != at.next && firstCovered(h, v.base) != at.next
-	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || v.dense() && gap {
+	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || (v.dense() && gap) {
 		return v.corrupt(at.pos, at.next, fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
 	}
 	return nil
@@ -125,7 +125,7 @@ func (r *logReader) adoptDigest(v segView, found digest) {
 // A gap may come from compaction or from the source's log, but also from a corrupt base offset. The
 // check is skipped for unflushed batches and for a large segment that has already passed it.
 func (r *logReader) verifyGaps(v segView, offset int64) error {
-	if v.dense() || offset >= r.contents.recoveryPoint.Load() || v.size > rescanBytesMax && v.seg.headersVerified.Load() {
+	if v.dense() || offset >= r.contents.recoveryPoint.Load() || (v.size > rescanBytesMax && v.seg.headersVerified.Load()) {
 		return nil
 	}
 	return r.verifyHeaders(v)

@@ -180,7 +180,7 @@ func judgeSources(bySource map[string][]partition.WitnessReport, p txns.Producer
 		var witnesses []cut.Witness
 		lossy := false
 		for _, r := range bySource[source] {
-			witnesses, lossy = append(witnesses, r.Witness), lossy || r.Transactional && !r.Complete
+			witnesses, lossy = append(witnesses, r.Witness), lossy || (r.Transactional && !r.Complete)
 		}
 		v := cut.Judge(witnesses)
 		if v != cut.Confirmed && v != cut.Undecided && v != cut.NotCopied {

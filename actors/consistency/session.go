@@ -119,7 +119,7 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	began := s.Clock.Now()
 	s.image = s.Image()
 	mi := s.image.Mirror(s.mirror)
-	if mi == nil || !s.Coordinator.Coordinates(s.mirror) || !s.loaded && s.load(ctx) != nil {
+	if mi == nil || !s.Coordinator.Coordinates(s.mirror) || (!s.loaded && s.load(ctx) != nil) {
 		s.resign()
 		return clock.UntilTick(s.Clock, roleInterval)
 	}
@@ -227,7 +227,7 @@ func (s *session) limitProgress() {
 		// A partition keeps fetching until it learns of its stop. Its purges must wait meanwhile, because applications
 		// need the input of the results that are rolled back.
 		stopping := t.StoppedAt != 0 && s.Clock.Now().Sub(time.UnixMilli(t.StoppedAt)) < stopPatience
-		if stopping || t.Overtaken && t.StoppedAt == 0 {
+		if stopping || (t.Overtaken && t.StoppedAt == 0) {
 			unpurged = append(unpurged, name)
 		}
 	}
@@ -245,7 +245,7 @@ func (s *session) update(ctx context.Context, off bool) error {
 	for _, point := range []cut.Point{s.stored, s.computed} {
 		for name, entry := range point {
 			t := s.image.Topic(name)
-			if t == nil || t.Mirror != s.mirror || entry.StoppedAt == 0 && (off || s.isDeleted(name) && !s.rounds.Unconfirmed) {
+			if t == nil || t.Mirror != s.mirror || (entry.StoppedAt == 0 && (off || (s.isDeleted(name) && !s.rounds.Unconfirmed))) {
 				continue
 			}
 			facts.Topics[name] = cut.TopicFacts{Created: t.CreatedAt, Stopped: t.Desired == messages.DesiredStopped, StoppedAt: consistentStop(t), Copies: s.copies[name]}
@@ -360,7 +360,7 @@ func (s *session) track(ctx context.Context, off error, stopping bool) (result c
 		return cut.Result{}
 	}
 	var err error
-	if reachable && (!stopping || !s.tracking.unanswered && !s.sourceRefuses(ctx)) {
+	if reachable && (!stopping || (!s.tracking.unanswered && !s.sourceRefuses(ctx))) {
 		err = s.readSource(ctx)
 	}
 	if err == nil {

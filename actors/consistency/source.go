@@ -95,7 +95,7 @@ func (s *session) connect(ctx context.Context, probe bool) (connection, error) {
 func (s *session) sourceRefuses(ctx context.Context) bool {
 	source, err := s.Mirrors.Client().Source(ctx, s.mirror)
 	view := s.Mirrors.View(s.mirror)
-	return err != nil || view != nil && source.Refuses(ctx, view.Brokers)
+	return err != nil || (view != nil && source.Refuses(ctx, view.Brokers))
 }
 
 // open starts a tracker at the end of the source's internal topics.
@@ -140,7 +140,7 @@ func (s *session) readSource(ctx context.Context) error {
 		return err
 	}
 	defer func() {
-		t.unanswered = errors.Is(context.Cause(ctx), messages.ErrTimedOut) || err != nil && (t.unanswered || ctx.Err() == nil)
+		t.unanswered = errors.Is(context.Cause(ctx), messages.ErrTimedOut) || (err != nil && (t.unanswered || ctx.Err() == nil))
 	}()
 	if err != nil {
 		return nil // the next step tries again

@@ -317,7 +317,7 @@ func (s *session) explainUncomputed(topic string) string {
 		return "in a chain it comes from the source's mirror, which has none for these topics; see the status on the source"
 	case s.chained[topic]:
 		return "in a chain it comes from the source's mirror, and waits for that point or for this copy"
-	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]:
+	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || (s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]):
 		return "it waits until the records and group offsets have caught up"
 	}
 	return ""

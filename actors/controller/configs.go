@@ -222,7 +222,7 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 			// AlterConfigs replaces all configs except those that the cluster manages itself or that
 			// protect data. A client that does not know them must not remove them by omission.
 			protects := key == config.MirrorConfigsPending || key == config.MirrorWriteFence || key == config.MirrorSourceClusterID
-			if r.set.Settable(key) == nil && !protects || r.set.Lookup(key) == nil {
+			if (r.set.Settable(key) == nil && !protects) || r.set.Lookup(key) == nil {
 				delete(updated, key)
 			}
 		}

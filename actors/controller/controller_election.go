@@ -127,7 +127,7 @@ func (c Candidacy) mayBootstrap() bool {
 	case c.Origin != membership.OriginEmpty || slices.Contains(c.Live, c.BootstrapNode):
 		return false
 	}
-	return c.Silence > 3*c.DeadAfter && c.ranksFirst() || c.Silence > 6*c.DeadAfter
+	return (c.Silence > 3*c.DeadAfter && c.ranksFirst()) || c.Silence > 6*c.DeadAfter
 }
 
 func (c Candidacy) ranksFirst() bool {

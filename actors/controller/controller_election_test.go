@@ -81,7 +81,7 @@ func (v *sharedView) Image() *metadata.Image {
 func (v *sharedView) claim(_ context.Context, epoch int32) error {
 	v.log.mu.Lock()
 	defer v.log.mu.Unlock()
-	if epoch < v.log.epoch || epoch == v.log.epoch && v.node != v.log.node {
+	if epoch < v.log.epoch || (epoch == v.log.epoch && v.node != v.log.node) {
 		return fmt.Errorf("claim epoch %d: %w", epoch, messages.ErrFencedLeaderEpoch)
 	}
 	v.log.epoch, v.log.node = epoch, v.node

@@ -18,7 +18,7 @@ func (f *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
 	out := map[messages.NodeID]int{}
 	for _, t := range f.img.Topics() {
 		for _, p := range t.Partitions {
-			if topic == "" && !messages.IsInternalTopic(t.Name) || t.Name == topic {
+			if (topic == "" && !messages.IsInternalTopic(t.Name)) || t.Name == topic {
 				out[p.Replicas[0]]++
 			}
 		}

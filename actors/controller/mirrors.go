@@ -179,7 +179,7 @@ func (p *plan) storeStart(id messages.TopicID, requested messages.MirrorTopic, c
 	if start.Reversal != nil {
 		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
 	}
-	if requested.ID.IsZero() && (t == nil || t.Mirror == "" && len(t.Start.LastEpochs) == 0) {
+	if requested.ID.IsZero() && (t == nil || (t.Mirror == "" && len(t.Start.LastEpochs) == 0)) {
 		// The local ID is not the source's, which may have none until it is upgraded. A metadata refresh
 		// stores the first one that the source reports.
 		start.SourceID = &messages.TopicID{}
@@ -439,7 +439,7 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 				continue // a failover has moved it to the target, so retiring it would keep it out of a reversal
 			}
 			stop.Retired = true
-			stop.Lossless = stop.Lossless || c.Switchover && stop.Switchover // a failback can hide what a failover has lost
+			stop.Lossless = stop.Lossless || (c.Switchover && stop.Switchover) // a failback can hide what a failover has lost
 			stops[t.Name] = stop
 		}
 	}

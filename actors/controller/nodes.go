@@ -57,7 +57,7 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 func layoutOf(img *metadata.Image, live []messages.NodeID) racks.Layout {
 	hasRacks := slices.ContainsFunc(img.Nodes(), func(n messages.Node) bool { return n.Rack != "" })
 	return racks.Layout{Racks: img.Racks(), Eligible: slices.DeleteFunc(slices.Clone(live), func(n messages.NodeID) bool {
-		return img.Cordoned(n) || hasRacks && img.Node(n) == nil
+		return img.Cordoned(n) || (hasRacks && img.Node(n) == nil)
 	})}
 }
 

@@ -51,7 +51,7 @@ func (p *plan) alterQuota(entry messages.QuotaEntry) error {
 			return err
 		}
 		old, had := existing[v.Key]
-		if v.Value == nil && had || v.Value != nil && (!had || old != *v.Value) {
+		if (v.Value == nil && had) || (v.Value != nil && (!had || old != *v.Value)) {
 			p.addRecords(metadata.QuotaRecord(e, v.Key, v.Value))
 		}
 	}

@@ -53,7 +53,7 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	check := func(topic string) error {
 		image := co.topics.Load().image
-		if t := image.Topic(topic); t == nil || t.Mirror != q.GetMirror() || t.Desired != messages.DesiredActive && !q.GetFinal() {
+		if t := image.Topic(topic); t == nil || t.Mirror != q.GetMirror() || (t.Desired != messages.DesiredActive && !q.GetFinal()) {
 			return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, topic)
 		}
 		return actors.CheckCoordinatorEpoch(image, q.GetMirror(), q.GetCoordinatorEpoch())

@@ -55,7 +55,7 @@ func (t *groupTopics) withImage(image *metadata.Image, changed map[string]struct
 	}
 	for name := range changed {
 		before, current := t.image.Topic(name), image.Topic(name)
-		if (before == nil) != (current == nil) || before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions)) {
+		if (before == nil) != (current == nil) || (before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions))) {
 			out.version++
 			return out
 		}

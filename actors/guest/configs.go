@@ -54,7 +54,7 @@ func ReadPolicy(ctx context.Context, cluster *kraft.Cluster, controller *kraft.C
 // allow.everyone.if.no.acl.found is set, but not its value. The default of another authorizer is unknown.
 func mayAllowEveryone(configs map[string]string) bool {
 	value, set := configs["allow.everyone.if.no.acl.found"]
-	return set && !strings.EqualFold(value, "false") || configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+	return (set && !strings.EqualFold(value, "false")) || configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 }
 
 // ReadACLs returns all ACLs of the target.

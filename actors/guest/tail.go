@@ -328,7 +328,7 @@ func (f *tailFilter) has(theirs batch.Header, b []byte) (bool, error) {
 	switch {
 	case end != nil:
 		return false, nil //nolint:nilerr // the local log has no further batch
-	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) && (ours.BaseOffset > theirs.LastOffset() || sameOrigin(ours, theirs) && wasCleaned(ours, theirs)):
+	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) && (ours.BaseOffset > theirs.LastOffset() || (sameOrigin(ours, theirs) && wasCleaned(ours, theirs))):
 		return true, nil
 	}
 	return sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes && ours.BaseTimestamp == theirs.BaseTimestamp &&

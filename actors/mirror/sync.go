@@ -49,7 +49,7 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	m.handle.offsets.Refreshed(run, r.view.LeftOut)
 	now := m.Clock.Now()
-	if now.Sub(m.syncBegun) >= m.Settings().Refresh || len(r.healthy) > 0 && len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running() {
+	if now.Sub(m.syncBegun) >= m.Settings().Refresh || (len(r.healthy) > 0 && len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running()) {
 		m.syncState.request()
 	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {

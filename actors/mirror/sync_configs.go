@@ -190,7 +190,7 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		// A value that the topic already has, as after a failback, is set once more. Only then does it count as copied, so that
 		// it is part of the restore points and follows a removal on the source.
 		copied := has && slices.Contains(t.Sync.Copied, key)
-		if copied && current == value || config.CopyExcluded(mirror, key) {
+		if (copied && current == value) || config.CopyExcluded(mirror, key) {
 			continue
 		}
 		err := checkCopiedConfig(key, value)
@@ -300,7 +300,7 @@ func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {
 		compresses := key == config.CompressionType && value != "producer"
-		if config.ControlsCleanup(key) && !configsPending(read.Overrides) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || compresses {
+		if (config.ControlsCleanup(key) && !configsPending(read.Overrides)) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || compresses {
 			out[key] = value
 		}
 	}
@@ -337,7 +337,7 @@ func checkCopiedConfig(key, value string) error {
 		return err
 	}
 	limitsSize := key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || key == config.SegmentBytes
-	if limitsSize && configNumber(value) < copiedSizeLimitMin || key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin {
+	if (limitsSize && configNumber(value) < copiedSizeLimitMin) || (key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin) {
 		return fmt.Errorf("%s=%s would reject writes after a failover", key, value)
 	}
 	return nil

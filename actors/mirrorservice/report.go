@@ -70,7 +70,7 @@ func (n *Node) Report(name string) *protection.Report {
 		f := &r.Findings[i]
 		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))
 		// After a failover from a lost source, there is nothing left to protect.
-		f.Risk = f.Risk && (reachable || !failedOver || f.Kind == protection.KindStopped && mayTakeWrites)
+		f.Risk = f.Risk && (reachable || !failedOver || (f.Kind == protection.KindStopped && mayTakeWrites))
 	}
 	r.Findings = append(oldsource.Findings(m, topics), r.Findings...) // they are more urgent than the stop itself
 	n.config.Targets.AddToReport(r, image, name, n.config.Clock.Now(), n.ProtectionLimits().RPO)
@@ -157,7 +157,7 @@ func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*me
 	}
 	if t := image.Topic(messages.MirrorStateTopic); t != nil {
 		tp := messages.TopicPartition{Topic: t.Name, Partition: messages.CoordinatorShard(mirrorName, int32(len(t.Partitions)))}
-		if r, err := n.config.Replicas.Get(tp); persistence.IsDamage(err) || err == nil && r.Log().Damaged() {
+		if r, err := n.config.Replicas.Get(tp); persistence.IsDamage(err) || (err == nil && r.Log().Damaged()) {
 			slices.Sort(names)
 			add("the mirror's state log "+tp.String()+" is damaged, which can block mirroring and a failover", names...)
 		}

@@ -70,7 +70,7 @@ const fetchErrorGrace = 5 * time.Second
 // while the window is within its limit, because the source replaces one only after its session has timed out. If the whole
 // source is gone, the mirror's coordinator reports that.
 func (h Health) isInterrupted(limits protection.Limits) bool {
-	failing := h.Stale || h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace)
+	failing := h.Stale || (h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace))
 	mayPass := !h.fetchFailed || h.leaderChange
 	return failing && (!mayPass || h.coveredAt == 0 || h.RPO > limits.RPO)
 }

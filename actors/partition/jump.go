@@ -110,7 +110,7 @@ func (w worker) moveGroups(ctx context.Context) {
 func findMarker(log persistence.Log, sealed int64) (marker batch.Header, _ error) {
 	for offset := max(sealed, log.LogStart()); offset < log.End(); {
 		h, err := headerAt(log, offset)
-		if err != nil || !h.IsControl() && !h.BeginsJump() {
+		if err != nil || (!h.IsControl() && !h.BeginsJump()) {
 			return marker, err
 		}
 		if h.IsControl() && !h.IsTransactional() {
@@ -126,7 +126,7 @@ func findMarker(log persistence.Log, sealed int64) (marker batch.Header, _ error
 func endOfData(log persistence.Log, end int64) int64 {
 	for range trailingBatchesMax {
 		h, err := headerAt(log, end-1)
-		if err != nil || h.BaseOffset >= end || h.Records > 0 && !h.IsControl() {
+		if err != nil || h.BaseOffset >= end || (h.Records > 0 && !h.IsControl()) {
 			break
 		}
 		end = h.BaseOffset - h.Hole()

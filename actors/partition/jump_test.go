@@ -67,7 +67,7 @@ func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
 
 			var previous batch.Header
 			require.NoError(t, visitRange(log, 0, log.End(), func(h batch.Header, control []byte) error {
-				require.True(t, !previous.BeginsJump() || isPIDReset(h, control) && h.MaxTimestamp == previous.MaxTimestamp, "offset %d", h.BaseOffset)
+				require.True(t, !previous.BeginsJump() || (isPIDReset(h, control) && h.MaxTimestamp == previous.MaxTimestamp), "offset %d", h.BaseOffset)
 				previous = h
 				return nil
 			}))

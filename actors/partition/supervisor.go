@@ -173,7 +173,7 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 		}
 		s.stop(c, h)
 	case h != nil:
-		if *h.assigned.Load() != want || want.desired == messages.DesiredStopped && isBlocked(replica.State()) {
+		if *h.assigned.Load() != want || (want.desired == messages.DesiredStopped && isBlocked(replica.State())) {
 			h.assigned.Store(new(want))
 			c.Send(h.pid, assignmentChanged{})
 		}

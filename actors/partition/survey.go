@@ -202,7 +202,7 @@ func checkReachable(r Replica, p messages.RestorePartition) error {
 // stable or later, and the rest of the segment. It links the other segments.
 func bytesCopiedBy(r Replica, stable, offset int64) (copied int64, _ error) {
 	state := r.State()
-	if offset <= state.LogStart || offset >= state.End && stable >= state.End {
+	if offset <= state.LogStart || (offset >= state.End && stable >= state.End) {
 		return 0, nil
 	}
 	err := r.Log().WithExtents(max(stable, state.LogStart), state.End, func(extents []persistence.Extent) error {

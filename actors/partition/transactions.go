@@ -70,7 +70,7 @@ func (t *transactionWatch) mayHaveAny() bool { return !t.began.Load() || t.any()
 // isPlainFrom reports whether the log is known to have no transactional batch from an offset on.
 func (t *transactionWatch) isPlainFrom(offset int64) bool { return offset >= max(t.from, t.end.Load()) }
 
-func (t *transactionWatch) any() bool { return t.began.Load() && t.had || t.first.Load() != nil }
+func (t *transactionWatch) any() bool { return (t.began.Load() && t.had) || t.first.Load() != nil }
 
 // note must be called before the batches are appended to the log.
 func (t *transactionWatch) note(log persistence.Log, batches []byte, now time.Time) {
@@ -198,7 +198,7 @@ func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy
 			tail.Add(h, control)
 			return nil
 		})
-		if err != nil || next <= at || isLate() && next < state.End {
+		if err != nil || next <= at || (isLate() && next < state.End) {
 			return c
 		}
 		tail.Skip(next)
@@ -242,7 +242,7 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 		if errors.Is(err, errFull) {
 			break
 		}
-		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) || err == nil && next <= at {
+		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) || (err == nil && next <= at) {
 			err = errDiscontinuous
 		}
 		at = next

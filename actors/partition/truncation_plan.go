@@ -41,7 +41,7 @@ type StartFacts struct {
 // may not. A forced start may proceed if the source does not disclose its mirrors, but not after
 // any other error.
 func LoopCheckFailure(err error, force bool) string {
-	if err == nil || force && errors.Is(err, fetch.ErrLoopUnknown) {
+	if err == nil || (force && errors.Is(err, fetch.ErrLoopUnknown)) {
 		return ""
 	}
 	return err.Error()
@@ -87,7 +87,7 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		// mirrored.
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
-	if plan.offset <= log.LogStart() || failback && facts.Rewound && prefix.SourceStart < log.LogStart() {
+	if plan.offset <= log.LogStart() || (failback && facts.Rewound && prefix.SourceStart < log.LogStart()) {
 		// The truncation removes every local record, so plan.offset is where fetching restarts.
 		// Restart no later than the source's log start offset. Otherwise the copy would lack source
 		// records that local retention has already deleted.
@@ -151,7 +151,7 @@ func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, er
 				return nil
 			}
 			switch c, err := batch.ParseControl(control); {
-			case h.Records == 0 || err == nil && c.Type != batch.ControlCommit:
+			case h.Records == 0 || (err == nil && c.Type != batch.ControlCommit):
 			case lastMirrorEpoch == messages.NoEpoch || h.LeaderEpoch <= lastMirrorEpoch:
 				mirroredCommit = true
 			default:

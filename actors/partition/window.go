@@ -177,7 +177,7 @@ func (m *Manager) TakeRemoved(mirror string) (topics []string) {
 // so the ABORT markers are left out only if a failover will remove the older records.
 func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	follows, state := s.facts().FollowLogStart, s.replica.State()
-	if state.LogStart == state.End || follows && s.replica.WindowFrom() >= offset {
+	if state.LogStart == state.End || (follows && s.replica.WindowFrom() >= offset) {
 		return false, nil
 	}
 	// The source's first batch can begin below its log start, and so within the gap that was just skipped.
@@ -191,7 +191,7 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	}
 	log, gap, now := s.replica.Log(), messages.OffsetJump{From: state.End, To: offset}, s.manager.config.Clock.Now()
 	open := log.OpenTransactions()
-	if gap.Size() < 0 || gap.Size() > math.MaxInt32 || int64(len(open)) > min(gap.Size(), abortMarkersMax) && !follows && gap.Size() > 0 {
+	if gap.Size() < 0 || gap.Size() > math.MaxInt32 || (int64(len(open)) > min(gap.Size(), abortMarkersMax) && !follows && gap.Size() > 0) {
 		return false, nil
 	}
 	if gap.Size() == 0 {

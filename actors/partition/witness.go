@@ -111,7 +111,7 @@ func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 	p, log := h.lag.Snapshot().Progress, h.replica.Log()
 	r := WitnessReport{TopicPartition: h.TopicPartition, Witness: cut.Witness{
 		Stopped: true, Transactional: p.PointAt != 0, AtPoint: p.PointAt > 0, CoveredAt: p.CoveredAt,
-		Complete: t.Stop.Lossless || t.Stop.At > 0 && p.PointAt >= t.Stop.At,
+		Complete: t.Stop.Lossless || (t.Stop.At > 0 && p.PointAt >= t.Stop.At),
 	}}
 	if h.history == nil || h.history.stoppedAt != t.Stop.At {
 		fresh := &history{stoppedAt: t.Stop.At, from: min(p.End, log.End()), step: stepBatches}

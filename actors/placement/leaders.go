@@ -95,7 +95,7 @@ type assignmentTracker struct {
 // staleNodes returns the nodes that, according to their last heartbeat, have not yet opened the
 // replicas of the latest assignment change. It first checks img for a new change.
 func (t *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
-	if t.image == nil || img != t.image && replicasDiffer(t.image, img) {
+	if t.image == nil || (img != t.image && replicasDiffer(t.image, img)) {
 		t.changedAt = img.Offset()
 	}
 	t.image = img

@@ -69,7 +69,7 @@ type term struct {
 func (s *session) isLoaded(ctx context.Context) bool {
 	image := s.Image()
 	epoch := actors.MirrorCoordinator(image, s.mirror).LeaderEpoch
-	if image.Mirror(s.mirror) == nil || !s.Coordinator.Coordinates(s.mirror) || s.history != nil && s.epoch != epoch {
+	if image.Mirror(s.mirror) == nil || !s.Coordinator.Coordinates(s.mirror) || (s.history != nil && s.epoch != epoch) {
 		s.resign()
 		return false
 	}
@@ -143,7 +143,7 @@ func (s *session) step(ctx context.Context) time.Duration {
 	if !s.isLoaded(ctx) || s.publish() != nil {
 		return roleInterval
 	}
-	if s.watchRemovals(ctx) != nil || s.publish() != nil || s.isPointDue() && s.takePoint(ctx) != nil || s.publish() != nil {
+	if s.watchRemovals(ctx) != nil || s.publish() != nil || (s.isPointDue() && s.takePoint(ctx) != nil) || s.publish() != nil {
 		return roleInterval
 	}
 	return stepInterval

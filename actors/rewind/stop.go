@@ -164,7 +164,7 @@ func (m *Manager) Decision(ctx context.Context, mirror, topic string) (t message
 // AwaitSet implements [kagami/actors/partition.Rewinds].
 func (m *Manager) AwaitSet(ctx context.Context, mirror, topic string) error {
 	return m.withStop(ctx, mirror, topic, func(v *stopView, own messages.TopicStop) bool {
-		if own.AcceptsLoss || v.waiting != nil && !v.waiting[v.setOf(topic)] {
+		if own.AcceptsLoss || (v.waiting != nil && !v.waiting[v.setOf(topic)]) {
 			return true
 		}
 		if v.waiting == nil || m.config.Clock.Now().Sub(v.askedAt).Abs() >= pollMin {

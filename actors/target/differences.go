@@ -30,7 +30,7 @@ func isPattern(name string) bool { return strings.ContainsAny(name, "*?[") }
 func checkDecisions(decisions messages.Decisions) error {
 	patterns := 0
 	for name, side := range decisions {
-		if _, err := path.Match(name, ""); err != nil || len(name) > 512 || side != messages.KeepKagami && side != messages.KeepTarget {
+		if _, err := path.Match(name, ""); err != nil || len(name) > 512 || (side != messages.KeepKagami && side != messages.KeepTarget) {
 			return fmt.Errorf("%w: %.100q is not the name of a difference or a pattern such as */retention.ms", messages.ErrInvalidRequest, name)
 		}
 		if isPattern(name) {

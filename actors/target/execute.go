@@ -116,7 +116,7 @@ func (r *run) storeLineages(ctx context.Context, a *feed.StoreLineages) {
 		// The node that reads the partition may change only if the new node's log cleaner has not removed a tombstone
 		// that the rest of the copy needs.
 		local, err := r.node.Replicas.Get(p.TopicPartition())
-		if p.From == messages.NoOffset || err == nil && local.InSync() && local.Log().PurgedTo() <= p.From {
+		if p.From == messages.NoOffset || (err == nil && local.InSync() && local.Log().PurgedTo() <= p.From) {
 			p.Reader = r.node.ReaderOf(p.TopicPartition())
 		}
 		partitions = append(partitions, p.TargetPartition)

@@ -30,7 +30,7 @@ func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.Fo
 	switch read := resp.Read; {
 	case resp.OutOfRange:
 		return resp.FollowerRead, persistence.ErrOffsetOutOfRange
-	case read == nil || r.throttle.Delay(stored.Throttle(), now) > 0 && !read.Final:
+	case read == nil || (r.throttle.Delay(stored.Throttle(), now) > 0 && !read.Final):
 		return resp.FollowerRead, err
 	}
 	invariant.Reached("target.serve.before")

@@ -103,7 +103,7 @@ func (s *txnShard) routeMarkers(c actor.Context, marks []pendingMarker) {
 // local writes are truncated.
 func markerLeader(image *metadata.Image, tp messages.TopicPartition) (messages.NodeID, bool) {
 	t := image.Topic(tp.Topic)
-	if t == nil || t.Mirror != "" && t.Desired != messages.DesiredStopped {
+	if t == nil || (t.Mirror != "" && t.Desired != messages.DesiredStopped) {
 		return messages.NoNode, false
 	}
 	p, ok := t.Partition(tp.Partition)

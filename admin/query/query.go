@@ -125,7 +125,7 @@ func (q *Service) partitionRows(ctx context.Context, args url.Values) (any, erro
 	rows := []Row{}
 	byLeader := map[messages.NodeID]map[messages.TopicPartition]Row{}
 	for _, t := range image.Topics() {
-		if t.Mirror == "" || args.Get("mirror") != "" && t.Mirror != args.Get("mirror") || args.Get("topic") != "" && t.Name != args.Get("topic") {
+		if t.Mirror == "" || (args.Get("mirror") != "" && t.Mirror != args.Get("mirror")) || (args.Get("topic") != "" && t.Name != args.Get("topic")) {
 			continue
 		}
 		for i, p := range t.Partitions {

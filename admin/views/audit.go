@@ -196,7 +196,7 @@ func (c *Console) events(ctx context.Context, f filter, incident, after, inciden
 				out.FromMillis = e.Millis
 			}
 			out.ToMillis = max(out.ToMillis, e.Millis)
-			if incident != "" && id != incident || f.Search != "" && !f.matches(e.Line()) {
+			if (incident != "" && id != incident) || (f.Search != "" && !f.matches(e.Line())) {
 				return
 			}
 			times = append(times, e.Millis)

@@ -85,7 +85,7 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 		known := len(g.Positions) > 0
 		for _, p := range g.Positions {
 			end, ok := ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-			row.Lag, row.Resumed, known = row.Lag+max(0, end.Jumps.Distance(p.Offset, end.Offset)), row.Resumed || !p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic], known && ok
+			row.Lag, row.Resumed, known = row.Lag+max(0, end.Jumps.Distance(p.Offset, end.Offset)), row.Resumed || (!p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic]), known && ok
 		}
 		if !known {
 			row.Lag = -1

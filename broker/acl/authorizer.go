@@ -68,7 +68,7 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 // AllowedLocally reports whether the requester would be allowed if no ACL had been copied.
 func (a *Authorizer) AllowedLocally(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
 	valid := resourceType > 0 && resourceType <= messages.ACLClusterMirror
-	return a.super[requester.Principal] || valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored, scope{}})
+	return a.super[requester.Principal] || (valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored, scope{}}))
 }
 
 // AllowedThroughCluster reports whether the requester has op on the cluster, as a substitute for op on
@@ -135,7 +135,7 @@ func (a *Authorizer) allowedOnEveryMirror(x *index, q query) bool {
 		}
 		return a.decide(x, query{q.who, op, messages.ACLCluster, messages.ACLClusterName, copies, q.scope})
 	}
-	return onCluster(messages.ACLAlter) || q.op != messages.ACLCreate && onCluster(q.op)
+	return onCluster(messages.ACLAlter) || (q.op != messages.ACLCreate && onCluster(q.op))
 }
 
 // anyName is an arbitrary resource name. Like Kafka, AllowedAny first checks access to this name,

@@ -81,7 +81,7 @@ func Parse(v config.Values, invalid func(key, reason string)) (listeners []broke
 // isWildcardHost reports whether host binds to all interfaces, like "", 0.0.0.0 or ::.
 func isWildcardHost(host string) bool {
 	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
+	return host == "" || (ip != nil && ip.IsUnspecified())
 }
 
 // parseListener parses NAME://host:port. An IPv6 host must be in brackets.

@@ -208,7 +208,7 @@ func FuzzPlain(f *testing.F) {
 		e := m.Start()
 		_, done, err := e.Next(t.Context(), token)
 		good := string(token) == "\x00alice\x00alice-4711" || string(token) == "alice\x00alice\x00alice-4711"
-		if done != good || done != (err == nil) || done && e.Identity().User != "alice" {
+		if done != good || done != (err == nil) || (done && e.Identity().User != "alice") {
 			t.Fatalf("%q: %v %v", token, done, err)
 		}
 	})

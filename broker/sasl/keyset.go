@@ -83,8 +83,8 @@ func (k *KeySet) CheckFile() error {
 // cannot be tampered with in transit.
 func isSecureURL(u *url.URL) bool {
 	ip := net.ParseIP(u.Hostname())
-	local := u.Hostname() == "localhost" || ip != nil && ip.IsLoopback()
-	return u.Scheme == "https" && u.Host != "" || u.Scheme == "http" && local
+	local := u.Hostname() == "localhost" || (ip != nil && ip.IsLoopback())
+	return (u.Scheme == "https" && u.Host != "") || (u.Scheme == "http" && local)
 }
 
 // findKeys returns the keys with the given ID, or all keys if id is empty. It first reloads the key
@@ -93,7 +93,7 @@ func isSecureURL(u *url.URL) bool {
 func (k *KeySet) findKeys(ctx context.Context, id string) ([]jose.JSONWebKey, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	missing := k.lastSuccess.IsZero() || id != "" && len(k.set.Key(id)) == 0
+	missing := k.lastSuccess.IsZero() || (id != "" && len(k.set.Key(id)) == 0)
 	now := k.now()
 	switch {
 	case k.loading != nil && missing:

@@ -84,7 +84,7 @@ func (c groupComparison) wouldSkip(group string, tp messages.TopicPartition) boo
 func (c groupComparison) differs(group string, tp messages.TopicPartition) bool {
 	want := c.source.committed[group][tp]
 	got, ok := c.copied[group][tp]
-	return !ok || got != want && got != c.clamp(tp, want)
+	return !ok || (got != want && got != c.clamp(tp, want))
 }
 
 // isLower reports whether a group would process records here that it has processed on the source.

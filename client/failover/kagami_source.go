@@ -224,7 +224,7 @@ func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, 
 	// has no cluster ID. Match that one by name, because an earlier run gave it our mirror's name.
 	back := map[string]bool{}
 	for _, m := range mirrors {
-		if m.SourceClusterID == s.clusterID || m.SourceClusterID == "" && m.Name == s.Mirror {
+		if m.SourceClusterID == s.clusterID || (m.SourceClusterID == "" && m.Name == s.Mirror) {
 			back[m.Name], mirror = true, cmp.Or(mirror, m.Name)
 		}
 	}

@@ -297,7 +297,7 @@ func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bo
 		if f.Kind == protection.KindReplaced && !r.DryRun { // the stopped partitions have reported the outcome
 			continue
 		}
-		if f.Kind.NotCopied() && f.Kind != protection.KindStopped || f.Kind == protection.KindLeftOut {
+		if (f.Kind.NotCopied() && f.Kind != protection.KindStopped) || f.Kind == protection.KindLeftOut {
 			r.NotCopied = append(r.NotCopied, f)
 		}
 	}

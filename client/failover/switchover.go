@@ -298,7 +298,7 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 	for _, topic := range stopped {
 		local, id := here[topic], messages.TopicID(there[topic].ID)
 		switch {
-		case !there.Has(topic) || !id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID:
+		case !there.Has(topic) || (!id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID):
 			gone = append(gone, topic)
 			if !local.Retired && !s.leftAlone[topic] && s.isDeleted(ctx, topic) {
 				s.deleted = append(s.deleted, topic)

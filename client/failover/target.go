@@ -208,7 +208,7 @@ func (op *operation) findPromoted(m client.MirrorStatus) []string {
 // findMoving returns the topics of after that their stop moves to the mirror's target.
 func (op *operation) findMoving(ctx context.Context, before, after client.MirrorStatus) []string {
 	target := cmp.Or(after.Target, before.Target)
-	if op.ToKagami || target == nil && after.Situation.Name != protection.StatusUnknown {
+	if op.ToKagami || (target == nil && after.Situation.Name != protection.StatusUnknown) {
 		return nil
 	}
 	listed, _ := op.dst.ListMirrorTopics(ctx, topicNames(after))

@@ -18,7 +18,7 @@ func Waive(ctx context.Context, dst *client.Client, mirror string, entries []str
 	return changeWaivers(ctx, dst, mirror, func(m client.MirrorStatus, stored []string) ([]string, error) {
 		for _, entry := range entries {
 			waives := slices.ContainsFunc(protection.Waivers{entry}.Apply(withoutNotes(m.Findings)), func(f protection.Finding) bool { return f.Waived })
-			if strings.Contains(entry, ",") || !waives && !slices.Contains(stored, entry) {
+			if strings.Contains(entry, ",") || (!waives && !slices.Contains(stored, entry)) {
 				return nil, fmt.Errorf("mirror %s has no risk %q that can be waived, so nothing was changed; kagami check prints the names", m.Name, entry)
 			}
 		}

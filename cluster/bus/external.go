@@ -45,7 +45,7 @@ func (e External) Validate() error {
 	for i, text := range e.URLs {
 		u, err := url.Parse(text)
 		switch {
-		case err != nil || u.Host == "" || u.Scheme != "nats" && u.Scheme != "tls":
+		case err != nil || u.Host == "" || (u.Scheme != "nats" && u.Scheme != "tls"):
 			bad("NATS server %d isn't nats://host:port or tls://host:port", i+1) // omit the URL, which may contain a secret
 		case u.User != nil:
 			bad("the URL of NATS server %s has a user: configure credentials separately", u.Host)
@@ -134,7 +134,7 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if errors.Is(err, nats.ErrNoResponders) || err == nil && strings.Contains(string(response.Data), `"err_code":10039`) {
+	if errors.Is(err, nats.ErrNoResponders) || (err == nil && strings.Contains(string(response.Data), `"err_code":10039`)) {
 		return nil, fmt.Errorf("%w: JetStream isn't enabled for this account on NATS server %s", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
 	o.Logger.Info("using an external NATS cluster for the journal and bus", zap.String("server", conn.ConnectedUrlRedacted()), zap.String("cluster", conn.ConnectedClusterName()))

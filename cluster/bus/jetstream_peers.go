@@ -121,7 +121,7 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 		return nil
 	}
 	err := s.callSystemAPI(ctx, server.JSApiRemoveServer, map[string]string{"peer_id": PeerID(node)})
-	if refusal, ok := errors.AsType[*jetstream.APIError](err); err == nil || ok && refusal.ErrorCode == codeNotMember {
+	if refusal, ok := errors.AsType[*jetstream.APIError](err); err == nil || (ok && refusal.ErrorCode == codeNotMember) {
 		return nil
 	}
 	return fmt.Errorf("remove server of node %d from the journal: %w", node, err)

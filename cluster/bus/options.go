@@ -177,7 +177,7 @@ func checkAddress(bad func(string, ...any), what, address string, zeroPort bool)
 		return
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || n == 0 && !zeroPort {
+	if err != nil || (n == 0 && !zeroPort) {
 		bad("%s %q: port must be 1 to 65535", what, address)
 	}
 }
@@ -192,7 +192,7 @@ func isLoopback(address string) bool {
 		return true
 	}
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return host == "localhost" || (ip != nil && ip.IsLoopback())
 }
 
 // peerIDs returns the sorted IDs of the peers, excluding self.

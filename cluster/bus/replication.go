@@ -58,7 +58,7 @@ func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, e
 		reachable = append([]string{n.Listen}, reachable...)
 	}
 	n.Advertise = cmp.Or(o.ReplicationAdvertise, net.JoinHostPort(firstSpecificHost(reachable), "0"))
-	plaintextAllowed := !encrypted && (o.AllowClear || isLoopback(n.Listen) && isLoopback(n.Advertise))
+	plaintextAllowed := !encrypted && (o.AllowClear || (isLoopback(n.Listen) && isLoopback(n.Advertise)))
 	n.SelfSigned = o.External != nil && o.TLSCert == "" && !plaintextAllowed
 	return n
 }

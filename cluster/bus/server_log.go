@@ -74,7 +74,7 @@ func (l natsLogger) Errorf(format string, v ...any) {
 func (l natsLogger) Warnf(format string, v ...any) {
 	level := zap.WarnLevel
 	for _, known := range []string{"Maximum payloads over", "Waiting for routing to be established", "failed to be ready for connections after 1ms: server(", "TLS certificate chain and hostname of solicited routes"} {
-		if strings.HasPrefix(format, known) || len(v) == 1 && strings.HasPrefix(fmt.Sprint(v...), known) {
+		if strings.HasPrefix(format, known) || (len(v) == 1 && strings.HasPrefix(fmt.Sprint(v...), known)) {
 			level = zap.DebugLevel
 		}
 	}

@@ -23,7 +23,7 @@ func TestRouteErrorHintNamesSettingToCheck(t *testing.T) {
 		{"127.0.0.1:1 - rid:1 - Route Error 'Authorization Violation'", "cluster.password"},
 		{"JetStream out of resources", ""},
 	} {
-		if got := routeErrorHint(tc.text); tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
+		if got := routeErrorHint(tc.text); (tc.want == "" && got != "") || !strings.Contains(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.text, got, tc.want)
 		}
 	}

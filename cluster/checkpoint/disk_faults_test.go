@@ -72,7 +72,7 @@ func TestCheckpointRecoveryKeepsOnlySuccessfulPuts(t *testing.T) {
 		require.NoError(t, err)
 		opened := fsys.Effects()
 		fsys.Fault = func(op faultfs.Op) error {
-			if n := op.Number - opened; n == at || n == at+1 && at%2 == 0 {
+			if n := op.Number - opened; n == at || (n == at+1 && at%2 == 0) {
 				return syscall.EIO
 			}
 			return nil

@@ -204,7 +204,7 @@ func (a *account) overshoot(writers int64) int64 { return a.ProduceReserve / 2 /
 
 // fits reports whether the disk has room for a write, if there is no other.
 func (a *account) fits(bytes int64, r Reserve, writers int64) bool {
-	return a.Size <= 0 || !a.Reached(r) && bytes <= a.headroom(r)+a.overshoot(writers)
+	return a.Size <= 0 || (!a.Reached(r) && bytes <= a.headroom(r)+a.overshoot(writers))
 }
 
 // withinShare reports whether this node may add a write to those that it has admitted recently.

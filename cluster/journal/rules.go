@@ -187,7 +187,7 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 		return s, RefusedMalformed
 	}
 	if op.Kind == OpClaim || op.Kind == OpUncleanElection {
-		if op.Epoch < s.Epoch || op.Epoch == s.Epoch && (op.Node != s.Node || op.Kind != OpClaim) {
+		if op.Epoch < s.Epoch || (op.Epoch == s.Epoch && (op.Node != s.Node || op.Kind != OpClaim)) {
 			return s, RefusedEpoch
 		}
 	} else if op.Generation != s.Generation {

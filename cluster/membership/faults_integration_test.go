@@ -76,7 +76,7 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 					return
 				}
 				got[i] = id
-				if v, _, err := f.collectView(bustest.Context(t)); id != "" || err == nil && v.streamID != "" {
+				if v, _, err := f.collectView(bustest.Context(t)); id != "" || (err == nil && v.streamID != "") {
 					return
 				}
 			}

@@ -74,7 +74,7 @@ type period struct {
 func (t *livenessTable) notePasses(n *nodeLiveness, b *Heartbeat) {
 	previous := &n.heartbeat
 	for stage, passed := range b.Checks.Passed {
-		if passed > 0 && passed != previous.Checks.Passed[stage] || previous.Number == 0 || previous.Starting && !b.Starting {
+		if (passed > 0 && passed != previous.Checks.Passed[stage]) || previous.Number == 0 || (previous.Starting && !b.Starting) {
 			n.passedIn[stage] = t.periods[stage].number
 		}
 	}

@@ -96,7 +96,7 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 			return nil
 		}
 		took := clk.Now().Sub(began)
-		if took > probeTimeout || took > probeConnectTimeout && len(s.Connected()) == 0 {
+		if took > probeTimeout || (took > probeConnectTimeout && len(s.Connected()) == 0) {
 			return nil
 		}
 	}

@@ -69,7 +69,7 @@ func (t *Transport) listen(ctx context.Context) error {
 
 func (t *Transport) allowsPlaintext(a net.Addr) bool {
 	tcp, ok := a.(*net.TCPAddr)
-	return t.serverTLS == nil && (t.network.AllowClear || ok && tcp.IP.IsLoopback())
+	return t.serverTLS == nil && (t.network.AllowClear || (ok && tcp.IP.IsLoopback()))
 }
 
 const selfSignedName = "kagami-peer"

@@ -72,7 +72,7 @@ func (t *Transport) send(ctx context.Context, l *link, call *outbound) (response
 		if err == nil {
 			return r, nil
 		}
-		if ctx.Err() != nil || t.timeLeft(call) <= 0 && call.received.Bytes() == 0 {
+		if ctx.Err() != nil || (t.timeLeft(call) <= 0 && call.received.Bytes() == 0) {
 			// The peer can close the connection at the deadline slightly before ctx expires here.
 			// Wait for ctx, so that the caller also sees it as expired.
 			<-ctx.Done()

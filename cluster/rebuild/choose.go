@@ -153,7 +153,7 @@ func (c choice) start() int64 {
 // an earlier topic with the same name. A log that has lost its topic ID or creation offset is
 // accepted only if checkpointed is true, meaning that its node has a checkpoint for want.
 func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
-	return have == want || checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID)
+	return have == want || (checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID))
 }
 
 // verify scans the log and records in c where its intact prefix ends. The prefix also ends before

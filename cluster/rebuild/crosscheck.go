@@ -78,7 +78,7 @@ func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 		j, twins := c.jumps[from], all[from]
 		outvoted := len(twins) > 1 && twins[0].Header == twins[1].Header
 		refutes := func(t twin) bool {
-			return t.certain || j.gap && t.BaseOffset <= from || j.wildEpoch && t.LeaderEpoch < j.LeaderEpoch
+			return t.certain || (j.gap && t.BaseOffset <= from) || (j.wildEpoch && t.LeaderEpoch < j.LeaderEpoch)
 		}
 		if !j.confirmedBy(twins) && (outvoted || slices.ContainsFunc(twins, refutes)) {
 			return from, true

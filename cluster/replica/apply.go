@@ -182,7 +182,7 @@ func (d *applier) checkpoint(s journal.State) checkpoint.Record {
 // applyTruncation quarantines the records that op removes and truncates the log. It first
 // checkpoints the truncation as pending, so that recovery can finish it after a crash.
 func (d *applier) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
-	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
+	if (op.Kind == journal.OpTruncate && op.Offset >= d.log.End()) || (op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset) {
 		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
 	if err := d.quarantineTruncated(op, next); err != nil {

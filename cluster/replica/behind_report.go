@@ -85,7 +85,7 @@ func NewBehindSet(extension []byte) BehindSet {
 // Has reports whether the set includes the partition, either by its own key or by the key that
 // stands for all topics.
 func (b BehindSet) Has(key messages.PartitionKey) bool {
-	return b[key] || b[allTopics] && isTopicKey(key)
+	return b[key] || (b[allTopics] && isTopicKey(key))
 }
 
 // ExpandBehind replaces the key that stands for all topics with allPartitions.

@@ -151,7 +151,7 @@ func encodeChunk(p copyChunk) ([]byte, error) {
 
 // replica returns the local replica of a partition, or nil.
 func (rep *Replicator) replica(key messages.PartitionKey) *replicatedOrderer {
-	if meta, data := rep.attachedReplicas(); meta == nil || data == nil && key != meta.key {
+	if meta, data := rep.attachedReplicas(); meta == nil || (data == nil && key != meta.key) {
 		return nil // its shard has not started
 	}
 	return rep.routeOf(key)

@@ -263,7 +263,7 @@ func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, a
 	}
 	if s.Mode == messages.ModeSealed {
 		seal, err := g.r.SetMode(ctx, messages.ModeSealed)
-		if a, w := min(acked.seal, s.End), min(wanted.seal, s.End); err != nil || seal != a && seal != w {
+		if a, w := min(acked.seal, s.End), min(wanted.seal, s.End); err != nil || (seal != a && seal != w) {
 			return fmt.Errorf("sealed at %d, error %w", seal, err)
 		}
 	}

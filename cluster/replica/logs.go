@@ -140,7 +140,7 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 	d.mu.Unlock()
 	err := d.checkpoints.Forget(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
-		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() || t != nil && t.CreatedAt == key.CreatedAt
+		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() || (t != nil && t.CreatedAt == key.CreatedAt)
 	})
 	if err != nil {
 		d.log.Error("removing checkpoints of deleted topics failed", zap.Error(err))
@@ -176,11 +176,11 @@ func (d *logDirectory) deleteStaleLog(ctx context.Context, want persistence.Info
 // creation offset, because a recreated topic can reuse the ID. Deleting the log is safe there,
 // because a log without a checkpoint is copied from a peer anyway.
 func (d *logDirectory) belongsToOtherTopic(have, want messages.PartitionKey) bool {
-	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && d.replicated {
+	if have.TopicID.IsZero() || (have.TopicID == want.TopicID && have.CreatedAt == 0 && d.replicated) {
 		_, known := d.checkpoints.Peek(want)
 		return !known
 	}
-	return have.TopicID != want.TopicID || have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt
+	return have.TopicID != want.TopicID || (have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt)
 }
 
 func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {

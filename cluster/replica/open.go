@@ -70,7 +70,7 @@ func (o *opener) Prune(ctx context.Context, img *metadata.Image, topics map[stri
 	var gone []func()
 	for _, t := range o.topics.removeDeleted(img, topics) {
 		for p, r := range t.replicas {
-			if r != nil || t.failed != nil && t.failed[p] != nil {
+			if r != nil || (t.failed != nil && t.failed[p] != nil) {
 				gone = append(gone, func() { o.removeDeleted(ctx, infoOf(t.topic, int32(p)), r) })
 			}
 		}

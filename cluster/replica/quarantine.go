@@ -219,7 +219,7 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 	q.SetLimits(quarantine.Limits{RetentionMillis: v.Int64(config.QuarantineRetentionMs), DeletedBytesMax: v.Int64(config.QuarantineMaxBytes)})
 	for name := range topics {
 		t := img.Topic(name)
-		if t == nil || t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
+		if t == nil || (t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused) {
 			continue
 		}
 		// Tell the quarantine the topic's retention settings, so that it can keep records that

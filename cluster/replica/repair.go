@@ -214,7 +214,7 @@ func (o *replicatedOrderer) copyLog(ctx context.Context, peers copier) error {
 // The exception is a partition that was created while this process ran and has no other replica,
 // which the argument sole indicates.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
-	missedNothing := journal.StartsEmpty(o.local.key, o.shard().Covered(), o.mustCopy) || sole && o.created
+	missedNothing := journal.StartsEmpty(o.local.key, o.shard().Covered(), o.mustCopy) || (sole && o.created)
 	return o.update(func() error { return o.catchUp.AllBlank(missedNothing) }) == nil && !o.isBehind()
 }
 

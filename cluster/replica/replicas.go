@@ -123,7 +123,7 @@ func (rs *Replicas) awaitPartition(ctx context.Context, key messages.PartitionKe
 	}
 	return rs.Expedite(ctx, key, func(opened int64) bool {
 		_, t, ok := rs.lookup(key)
-		return ok || opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt)
+		return ok || (opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt))
 	})
 }
 

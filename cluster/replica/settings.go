@@ -49,7 +49,7 @@ func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 		deletes:         slices.Contains(v.List(config.CleanupPolicy), "delete"),
 		retentionMillis: v.Int64(config.RetentionMs),
 		pending:         v.Bool(config.MirrorConfigsPending),
-		handsOver:       t.Returning != "" || t.Fed && !t.IsMirrored(), // until the stop, a target pins compaction instead
+		handsOver:       t.Returning != "" || (t.Fed && !t.IsMirrored()), // until the stop, a target pins compaction instead
 		retentionBytes:  v.Int64(config.RetentionBytes),
 	}
 	s.setCompaction(t.Name, v, node)

@@ -89,7 +89,7 @@ func (o *replicatedOrderer) stageLocally(commit journal.Operation, release func(
 	o.mu.Unlock()
 	// Sync after a failed write too, to find out whether the log is still usable. The sync runs
 	// without the lock, so that it does not block the journal shard.
-	if err == nil && !o.rep.opts.NoSync || errors.Is(err, messages.ErrStorage) {
+	if (err == nil && !o.rep.opts.NoSync) || errors.Is(err, messages.ErrStorage) {
 		if failed := o.local.log.Sync(); failed != nil {
 			o.mu.Lock()
 			o.syncFailedLocked(failed)

@@ -101,7 +101,7 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) bool {
 	opts := &o.rep.opts
 	if op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
-		len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal || len(op.Batches) > opts.StageBytesMax {
+		(len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal) || len(op.Batches) > opts.StageBytesMax {
 		return false
 	}
 	_, verdict := journal.Decide(o.State(), 0, op)

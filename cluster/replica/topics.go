@@ -169,7 +169,7 @@ func (tt *topicTable) removeDeleted(img *metadata.Image, topics map[string]struc
 	defer tt.mu.Unlock()
 	for name := range topics {
 		have, now := tt.byName[name], img.Topic(name)
-		if have == nil || now != nil && now.Key(0) == have.topic.Key(0) {
+		if have == nil || (now != nil && now.Key(0) == have.topic.Key(0)) {
 			continue
 		}
 		delete(tt.byName, name)

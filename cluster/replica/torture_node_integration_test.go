@@ -43,7 +43,7 @@ type tortureWriter struct {
 }
 
 func (w tortureWriter) Write(b []byte) (int, error) {
-	if bytes.Contains(b, []byte("log end does not match its checkpoint")) || bytes.Contains(b, []byte("a different message is at")) && !w.x.rewound.Load() {
+	if bytes.Contains(b, []byte("log end does not match its checkpoint")) || (bytes.Contains(b, []byte("a different message is at")) && !w.x.rewound.Load()) {
 		w.x.errorf("node %d: %s", w.id, b)
 	}
 	if bytes.Contains(b, []byte("claiming partition leadership failed; will retry")) && w.x.quiet.Load() {
@@ -126,7 +126,7 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 // injects timeouts and delays, and sometimes crashes the peer.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	n.frozen.wait()
-	if n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != messages.MetadataTopicID {
+	if n.x.faultChance(5) || n.paused.Load() || (n.cutFromPeers.Load() && key.TopicID != messages.MetadataTopicID) {
 		return copyChunk{}, messages.ErrTimedOut
 	}
 	n.x.sleep(time.Duration(n.x.intn(20)) * time.Millisecond)

@@ -102,7 +102,7 @@ func (g *txnGuards) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool 
 func (g *txnGuards) EndTxnGuard(m txns.Marker) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if guard := g.byID[m.ID]; guard != nil && (guard.Epoch < m.Epoch || guard.Epoch == m.Epoch && !m.Version.Bumps()) {
+	if guard := g.byID[m.ID]; guard != nil && (guard.Epoch < m.Epoch || (guard.Epoch == m.Epoch && !m.Version.Bumps())) {
 		delete(g.byID, m.ID)
 	}
 }

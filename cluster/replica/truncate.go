@@ -73,7 +73,7 @@ func (t *truncationReport) ReconcileTruncations(mirror string, stored persistenc
 	hash := mirrorHash(mirror)
 	t.truncationsStored.Store(&checkpoint.Truncations{Mirror: hash, Truncation: stored})
 	c := t.truncationsAtOpen.Load()
-	if c == nil || c.Mirror != hash || c.Records <= stored.Records && c.Bytes <= stored.Bytes {
+	if c == nil || c.Mirror != hash || (c.Records <= stored.Records && c.Bytes <= stored.Bytes) {
 		return persistence.Truncation{}
 	}
 	return persistence.Truncation{From: c.From, To: c.To, Records: max(0, c.Records-stored.Records), Bytes: max(0, c.Bytes-stored.Bytes)}

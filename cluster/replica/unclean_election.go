@@ -36,7 +36,7 @@ func (c Candidate) BetterThan(other Candidate) bool {
 	// oldest is the lower of the two journal positions. It is 0 if either replica has lost its
 	// checkpoint, and the longer log then wins.
 	oldest := min(a.Sequence, b.Sequence)
-	if oldest > 0 && oldest < max(a.TruncatedAt, b.TruncatedAt) || a.LogEnd == b.LogEnd {
+	if (oldest > 0 && oldest < max(a.TruncatedAt, b.TruncatedAt)) || a.LogEnd == b.LogEnd {
 		return a.Sequence > b.Sequence
 	}
 	return a.LogEnd > b.LogEnd

@@ -50,5 +50,5 @@ func (g *writeGate) follow(key messages.PartitionKey, t *metadata.Topic) (change
 	gone := t == nil || t.Key(key.Partition) != key
 	changed = g.force(gone || t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused)
 	g.writeFenced.Store(!gone && t.IsWriteFenced())
-	return !gone && t.Desired == messages.DesiredNone && g.admit(true) || changed
+	return (!gone && t.Desired == messages.DesiredNone && g.admit(true)) || changed
 }

@@ -42,7 +42,7 @@ func addACLFilter(cmd *cobra.Command, required bool) func(*kgo.Client) ([]kafkac
 		}
 		acls, err := kafkacli.DescribeACLs(cmd.Context(), cl, kafkacli.AllACLs())
 		acls = slices.DeleteFunc(acls, func(a kafkacli.StoredACL) bool {
-			return !selects(a.ACL) || len(*principals) > 0 && !slices.Contains(*principals, a.Principal)
+			return !selects(a.ACL) || (len(*principals) > 0 && !slices.Contains(*principals, a.Principal))
 		})
 		slices.SortFunc(acls, func(a, b kafkacli.StoredACL) int { return a.Compare(b.ACL) })
 		return acls, err

@@ -88,7 +88,7 @@ func (r *groupReset) planAsOf(ctx context.Context, kagami *client.Client, cl *kg
 				c.New, c.metadata = o.Offset, o.Metadata
 			}
 		}
-		if c.Old < 0 && c.New < 0 || len(r.partitions) > 0 && !slices.Contains(r.partitions, c.Partition) {
+		if (c.Old < 0 && c.New < 0) || (len(r.partitions) > 0 && !slices.Contains(r.partitions, c.Partition)) {
 			continue
 		}
 		if end := ends[c.Topic][c.Partition].Offset; c.New > end {

@@ -183,7 +183,7 @@ func (s *siteTopic) checkRecords() {
 			if s.isPresentOrCompacted(rec, now.records) {
 				continue
 			}
-			if !s.isMirrorTopic() || !m.mayTruncate && !s.mayExpire && rec.offset >= m.deletedBelow {
+			if !s.isMirrorTopic() || (!m.mayTruncate && !s.mayExpire && rec.offset >= m.deletedBelow) {
 				s.t.Fatalf("invariant removal: %s lost %+v; its log now spans %d to %d", s, rec, now.start, now.end)
 			}
 			removed++
@@ -206,7 +206,7 @@ func (s *siteTopic) isPresentOrCompacted(rec loggedRecord, records []loggedRecor
 	supersedes := func(o loggedRecord) bool {
 		return o.partition == rec.partition && o.key == rec.key && o.offset > rec.offset
 	}
-	return slices.Contains(records, rec) || s.name == compactedTopic && (s.compactable[rec.value] || slices.ContainsFunc(records, supersedes))
+	return slices.Contains(records, rec) || (s.name == compactedTopic && (s.compactable[rec.value] || slices.ContainsFunc(records, supersedes)))
 }
 
 func (s *siteTopic) checkQuarantine() {
@@ -305,7 +305,7 @@ func (s *siteTopic) compareWithSource(p int32) error {
 		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records) })
 	}
 	sameTopic := s.site.image().Topic(s.name).ID == s.peer.site.image().Topic(s.name).ID
-	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start && !s.site.mayHoldPurges() || !covers(ours, theirs) || !covers(theirs, ours) {
+	if !sameTopic || ours.end != theirs.end || (ours.start < theirs.start && !s.site.mayHoldPurges()) || !covers(ours, theirs) || !covers(theirs, ours) {
 		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)", ours, theirs, sameTopic)
 	}
 	return nil

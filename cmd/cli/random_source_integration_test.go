@@ -67,7 +67,7 @@ func (f *falsification) checkDelivered() error {
 // apply falsifies an encoded response. A nil falsification changes nothing.
 func (f *falsification) apply(req proxy.RequestHeader, response []byte) []byte {
 	key := kmsg.Key(req.Key)
-	if f == nil || key != kmsg.Metadata && key != kmsg.Fetch && key != kmsg.ListOffsets && key != kmsg.OffsetForLeaderEpoch && key != kmsg.OffsetFetch {
+	if f == nil || (key != kmsg.Metadata && key != kmsg.Fetch && key != kmsg.ListOffsets && key != kmsg.OffsetForLeaderEpoch && key != kmsg.OffsetFetch) {
 		return response
 	}
 	if key == kmsg.Metadata && f.falsified.Load() {

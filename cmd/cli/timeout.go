@@ -30,7 +30,7 @@ func enforceTimeouts(cmd *cobra.Command) {
 	for _, child := range cmd.Commands() {
 		enforceTimeouts(child)
 	}
-	if cmd.HasSubCommands() || cmd.Flag("bootstrap-server") == nil && cmd.Flag("timeout") == nil {
+	if cmd.HasSubCommands() || (cmd.Flag("bootstrap-server") == nil && cmd.Flag("timeout") == nil) {
 		return
 	}
 	if cmd.Flag("timeout") == nil {
@@ -39,7 +39,7 @@ func enforceTimeouts(cmd *cobra.Command) {
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		timeout, err := cmd.Flags().GetDuration("timeout")
-		if err != nil || timeout <= 0 && cmd.Flags().Changed("timeout") {
+		if err != nil || (timeout <= 0 && cmd.Flags().Changed("timeout")) {
 			return errors.New("--timeout must be positive")
 		}
 		return deadline.Run(cmd.Context(), timeout, func(ctx context.Context) error {

@@ -124,7 +124,7 @@ func topicCreateCommand(conn *connection) *cobra.Command {
 			configs[key] = &value
 		}
 		created, err := kadm.NewClient(cl).CreateTopic(cmd.Context(), *partitions, *replicas, configs, args[0])
-		if *partitions == -1 && errors.Is(err, kerr.InvalidPartitions) || *replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor) {
+		if (*partitions == -1 && errors.Is(err, kerr.InvalidPartitions)) || (*replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor)) {
 			created.ErrMessage += " Give both --partitions and --replicas; Kafka before 2.4 has no defaults for them."
 		}
 		if err != nil {

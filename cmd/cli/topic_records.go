@@ -178,7 +178,7 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 	cl.AddConsumePartitions(map[string]map[int32]kgo.Offset{c.topic: starts})
 	printed, next := 0, kadm.Offsets{}
 	finished := func() bool {
-		return err != nil || c.limit > 0 && printed == c.limit || c.limit == 0 && !c.follow && len(pending) == 0
+		return err != nil || (c.limit > 0 && printed == c.limit) || (c.limit == 0 && !c.follow && len(pending) == 0)
 	}
 	for !finished() && ctx.Err() == nil {
 		var fetches kgo.Fetches

@@ -107,7 +107,7 @@ func (c *Config) parseOAuth(endpoint string, options map[string]string) []error 
 		if !is {
 			continue
 		}
-		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' && r != '\t' || r > '~' }) {
+		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool { return (r < ' ' && r != '\t') || r > '~' }) {
 			errs = append(errs, invalidConfigError(keyJAAS, "an extension name must consist of letters and must not be \"auth\", and its value must be printable ASCII"))
 			continue
 		}

@@ -110,7 +110,7 @@ func (t *Tracker) addGroup(input *topic, group string) {
 func (t *Tracker) Resume(stored Point, now int64) {
 	sets := map[string]*topic{}
 	for name, entry := range stored {
-		if entry.StoppedAt != 0 || t.topics[name] != nil && t.topics[name].resumed {
+		if entry.StoppedAt != 0 || (t.topics[name] != nil && t.topics[name].resumed) {
 			continue
 		}
 		l := t.logOf(messages.TopicPartition{Topic: name})
@@ -177,7 +177,7 @@ func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, u
 			if b.state == baselineAhead && b.sweep < setAt[set] {
 				c.applyBaseline(t, group, b)
 			}
-			if b.state == baselineUnread || b.state == baselineDenied && c.newest-b.sweep > deniedRetryMillis {
+			if b.state == baselineUnread || (b.state == baselineDenied && c.newest-b.sweep > deniedRetryMillis) {
 				unread = append(unread, group)
 			}
 			unknown[set] = unknown[set] || b.state == baselineUnread || b.state == baselineAhead

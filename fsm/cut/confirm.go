@@ -84,7 +84,7 @@ func Judge(witnesses []Witness) Verdict {
 		}
 		atomic, complete = atomic && (w.AtPoint || w.Complete), complete && w.Complete
 		offPoint = offPoint || !w.AtPoint
-		several = several || !w.Committed || w.Runs > 1 || !w.FromStart && !w.Unread
+		several = several || !w.Committed || w.Runs > 1 || (!w.FromStart && !w.Unread)
 		unfinished = unfinished || !w.FromStart
 	}
 	atomic = atomic && (!offPoint || !lossy) // only the point says which other partitions the transaction has

@@ -159,7 +159,7 @@ func (c *computation) limitStream(s *stream, limits map[*log]int64) {
 		if r != s.open && r.cause == nil {
 			continue
 		}
-		unknown := r == s.open && c.mayBeEarlier(s, r, s.log.covered()) || r != s.open && r.lo == earlier
+		unknown := (r == s.open && c.mayBeEarlier(s, r, s.log.covered())) || (r != s.open && r.lo == earlier)
 		for l := range c.touched(r) {
 			limit(l)
 			if unknown {

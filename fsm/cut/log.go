@@ -51,7 +51,7 @@ type sample struct{ first, last, end int64 }
 func (l *log) addSample(at, end int64) {
 	n := len(l.samples)
 	switch {
-	case end < l.end || n > 0 && end < l.samples[n-1].end:
+	case end < l.end || (n > 0 && end < l.samples[n-1].end):
 		return // a stale response from a former leader
 	case n > 0 && end == l.samples[n-1].end:
 		l.samples[n-1].last = at

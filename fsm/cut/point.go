@@ -121,10 +121,10 @@ func (p Point) Next(computed Point, f Facts) Point {
 	next := computed.usable(f, func(name string, t Topic) bool {
 		_, known := stored[name]
 		stopped := f.Topics[name].Stopped
-		return (known || t.ProgressAt() >= f.Released && !stopped) && !(stopped && t.Unsynced)
+		return (known || (t.ProgressAt() >= f.Released && !stopped)) && !(stopped && t.Unsynced)
 	})
 	overtaken := next.Sets(func(name string, t Topic) bool {
-		return t.Overtaken || stored[name].Overtaken && t.ProgressAt() < f.Released
+		return t.Overtaken || (stored[name].Overtaken && t.ProgressAt() < f.Released)
 	})
 	for name, t := range next {
 		t.Overtaken = overtaken[t.Set]
@@ -214,7 +214,7 @@ func (p Point) undoBySet(f Facts) map[string]Undo {
 func (p Point) withoutExpired(next Point, f Facts) Point {
 	out, undo, unobserved := maps.Clone(p), p.undoBySet(f), p.Unobserved()
 	out.DeleteSets(p.setsWithUnobserved(func(name string, t Topic) bool {
-		return undo[t.Set].isExcessive() || unobserved[t.Set] && next[name].At-t.At > UndoSpanMax.Milliseconds()
+		return undo[t.Set].isExcessive() || (unobserved[t.Set] && next[name].At-t.At > UndoSpanMax.Milliseconds())
 	}))
 	return out
 }

@@ -80,7 +80,7 @@ func (s *Scanner) Add(h batch.Header, raw []byte, commits []Commit) error {
 		return nil
 	}
 	control, err := batch.ParseControl(raw)
-	if err != nil || control.Type != batch.ControlCommit && control.Type != batch.ControlAbort {
+	if err != nil || (control.Type != batch.ControlCommit && control.Type != batch.ControlAbort) {
 		return err
 	}
 	r.Marker, r.Epoch, r.Committed = h.BaseOffset, h.ProducerEpoch, control.Type == batch.ControlCommit

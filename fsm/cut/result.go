@@ -289,7 +289,7 @@ func (c *computation) giveUp(d *decision) {
 // isFinal reports whether nothing can change about the decision, or about a run that may belong to it. The
 // earlier decisions of its producer must have been pruned.
 func (d *decision) isFinal() bool {
-	if len(d.streams) > 0 && (d.complete == messages.NoOffset || d.missing != nil) || d.cause != nil {
+	if (len(d.streams) > 0 && (d.complete == messages.NoOffset || d.missing != nil)) || d.cause != nil {
 		return false
 	}
 	return !slices.ContainsFunc(d.streams, func(s *stream) bool {

@@ -94,7 +94,7 @@ func (c checker) pointTime(partitions []*partition) (at int64, ok bool) {
 // removed reports whether a purge or compaction explains that a record is not in the copy.
 func (r *record) removed() bool {
 	return r.offset < min(r.partition.start, r.partition.replica.start) ||
-		(r.compacted || r.compactedOnCopy) && r.offset < r.partition.replica.mirrored
+		((r.compacted || r.compactedOnCopy) && r.offset < r.partition.replica.mirrored)
 }
 
 // superseded reports whether a later record with the same key is visible.
@@ -156,7 +156,7 @@ func (c checker) checkTransaction(t *transaction, firstAbsent map[*client]*trans
 	}
 	c.counts["transactions checked"]++
 	for _, r := range t.consumed {
-		if r.partition.replica != nil && (c.visible[r] == 0 && !r.removed() || r.offset >= r.partition.replica.mirrored) {
+		if r.partition.replica != nil && ((c.visible[r] == 0 && !r.removed()) || r.offset >= r.partition.replica.mirrored) {
 			return fmt.Errorf("causality: %s is visible, but its input %v is not, or has moved", t.name, r)
 		}
 	}

@@ -123,7 +123,7 @@ func (r *replica) append(batches []byte, mirrored bool) error {
 			h.BaseOffset = r.end
 			batch.SetOffsetAndEpoch(raw, r.end, 1)
 		}
-		if h.BaseOffset < r.end || mirrored && r.mirrored != r.end {
+		if h.BaseOffset < r.end || (mirrored && r.mirrored != r.end) {
 			return fmt.Errorf("append offset %d to a log that ends at %d and is mirrored up to %d", h.BaseOffset, r.end, r.mirrored)
 		}
 		r.entries, r.end, batches = append(r.entries, entry{h, raw}), h.LastOffset()+1, rest

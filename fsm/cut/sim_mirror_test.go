@@ -94,7 +94,7 @@ func (m *mirror) elapse(actions int) {
 
 func (m *mirror) fetch(p *partition) {
 	r, to := p.replica, p.end()
-	if !m.alive() || !m.calm && m.now < r.stalledUntil {
+	if !m.alive() || (!m.calm && m.now < r.stalledUntil) {
 		return
 	}
 	if r.end < p.start {
@@ -154,7 +154,7 @@ func (m *mirror) step() error {
 		}
 	}
 	m.unsynced++
-	if m.rng.IntN(m.syncSteps) == 0 || m.calm && m.unsynced > calmSteps/2 { // a first point needs a sync
+	if m.rng.IntN(m.syncSteps) == 0 || (m.calm && m.unsynced > calmSteps/2) { // a first point needs a sync
 		m.unsynced = 0
 		m.sync()
 	}
@@ -242,7 +242,7 @@ func (m *mirror) coordinate() error {
 func (m *mirror) readOffsets() {
 	read := map[string]map[messages.TopicPartition]cut.Offset{}
 	for _, g := range m.groups {
-		if !slices.Contains(m.coordinator.result.Unread, g.name) || !m.alive() || !m.calm && m.now%10 == 0 {
+		if !slices.Contains(m.coordinator.result.Unread, g.name) || !m.alive() || (!m.calm && m.now%10 == 0) {
 			continue
 		}
 		read[g.name] = map[messages.TopicPartition]cut.Offset{}
@@ -285,7 +285,7 @@ func (m *mirror) poll() map[*partition]int64 {
 	for _, p := range m.copies {
 		r := p.replica
 		m.elapse(1)
-		if !m.calm && m.now < r.silentUntil || m.trouble(2) {
+		if (!m.calm && m.now < r.silentUntil) || m.trouble(2) {
 			continue
 		}
 		if !m.isMirrored(p.tp) {

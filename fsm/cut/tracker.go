@@ -252,7 +252,7 @@ func (t *Tracker) addDecision(l *log, offset int64, r txns.Record) {
 // AddReport adds a report about a mirrored partition or a partition of __consumer_offsets.
 func (t *Tracker) AddReport(tp messages.TopicPartition, r Report) {
 	l := t.logOf(tp)
-	if l == nil || !l.joined && !r.Joined {
+	if l == nil || (!l.joined && !r.Joined) {
 		return
 	}
 	if r.Joined {
@@ -361,7 +361,7 @@ func (r Result) Usable(w Warmup, stored Point) Point {
 	out := Point{}
 	for name, t := range r.Point {
 		unsynced := r.Unknown[t.Set] > w.SyncedAt
-		if t.At >= w.Earliest && (!unsynced || continued[t.Set] && unobserved[t.Set]) {
+		if t.At >= w.Earliest && (!unsynced || (continued[t.Set] && unobserved[t.Set])) {
 			t.Unsynced = w.Unsynced || unsynced
 			out[name] = t
 		}

@@ -136,7 +136,7 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 		if c.Adds {
 			c.change(item, &value)
 		}
-	case state == messages.CopyAdopted && (!c.Adds || wanted && exists && now.Equal(value)):
+	case state == messages.CopyAdopted && (!c.Adds || (wanted && exists && now.Equal(value))):
 		return state
 	case !wanted && !exists:
 		return ""
@@ -233,7 +233,7 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 			if anyCovers(groups, g.Name) {
 				return false
 			}
-			needed = needed || acl.Covers(g.Name) && acl.Includes(messages.ACLRead)
+			needed = needed || (acl.Covers(g.Name) && acl.Includes(messages.ACLRead))
 		}
 	}
 	return needed
@@ -285,7 +285,7 @@ func (a Access) findMoved() usage {
 	u := a.usageOf(a.Moved, slices.Concat(a.Source.ACLs, a.There.ACLs))
 	for _, acl := range a.There.ACLs {
 		item := messages.TargetCopy{ACL: acl}
-		if state := a.Copies[item]; acl.Permission == messages.ACLAllow && (state == messages.CopyKept || state != "" && u.serves(item)) {
+		if state := a.Copies[item]; acl.Permission == messages.ACLAllow && (state == messages.CopyKept || (state != "" && u.serves(item))) {
 			u.grants = append(u.grants, acl)
 		}
 	}
@@ -293,7 +293,7 @@ func (a Access) findMoved() usage {
 }
 
 func (u usage) includes(user string) bool {
-	return u.users[user] || u.users[messages.ACLWildcard] || user == messages.ACLWildcard && len(u.users) > 0
+	return u.users[user] || u.users[messages.ACLWildcard] || (user == messages.ACLWildcard && len(u.users) > 0)
 }
 
 // serves reports whether the applications of the topics may depend on an ACL, quota or group config.
@@ -305,7 +305,7 @@ func (u usage) serves(item messages.TargetCopy) bool {
 	case acl.Type == messages.ACLTopic:
 		return len(acl.CoveredIn(u.topics)) > 0
 	case setting.Kind == messages.SettingGroupConfig, known && acl.Type == messages.ACLGroup && acl.Pattern == messages.ACLLiteral:
-		return consumes || !known && len(u.topics) > 0
+		return consumes || (!known && len(u.topics) > 0)
 	case item.IsACL():
 		return u.includes(userOf(acl))
 	}

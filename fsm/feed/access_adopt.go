@@ -62,7 +62,7 @@ func (a Access) OwnGrants() (grants []string) {
 		}
 		exceeds := func(op messages.ACLOperation) bool {
 			allowed := slices.DeleteFunc(slices.Clone(a.Source.ACLs), func(other messages.ACL) bool {
-				return !isGrant(other, messages.ACLTopic) || !other.Includes(op) || other.Principal != acl.Principal && other.Principal != everyone
+				return !isGrant(other, messages.ACLTopic) || !other.Includes(op) || (other.Principal != acl.Principal && other.Principal != everyone)
 			})
 			return acl.Includes(op) && slices.ContainsFunc(acl.CoveredIn(names), func(name string) bool { return !anyCovers(allowed, name) })
 		}

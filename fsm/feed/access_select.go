@@ -42,7 +42,7 @@ func (a Access) selectCopies() *selection {
 	}
 	kagami := a.usersOfKagami()
 	acls := slices.DeleteFunc(slices.SortedFunc(slices.Values(a.Source.ACLs), messages.ACL.Compare), func(acl messages.ACL) bool {
-		return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) || acl.Type != messages.ACLTopic && acl.Type != messages.ACLGroup && acl.Type != messages.ACLTransactionalID
+		return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) || (acl.Type != messages.ACLTopic && acl.Type != messages.ACLGroup && acl.Type != messages.ACLTransactionalID)
 	})
 	s.denials = slices.DeleteFunc(slices.Clone(acls), func(acl messages.ACL) bool { return acl.Permission != messages.ACLDeny })
 	for _, acl := range acls {
@@ -66,7 +66,7 @@ func (a Access) usersOfKagami() []string {
 	return slices.DeleteFunc(slices.Concat(a.Mirrors, a.Guests), func(user string) bool {
 		return slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool {
 			consumes := isGrant(acl, messages.ACLGroup) && acl.Includes(messages.ACLRead) && !slices.Contains(a.Guests, user)
-			return userOf(acl) == user && (consumes || isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite))
+			return userOf(acl) == user && (consumes || (isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite)))
 		})
 	})
 }
@@ -85,7 +85,7 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 	if s.Copies[item] == messages.CopyAdopted {
 		return
 	}
-	if _, exists := s.There.Settings[item.Setting]; item.IsACL() && slices.Contains(s.own, item.ACL) || exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "" {
+	if _, exists := s.There.Settings[item.Setting]; (item.IsACL() && slices.Contains(s.own, item.ACL)) || (exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "") {
 		return // the operator has already created it on the target
 	}
 	s.withheld = append(s.withheld, Withheld{item, reason})
@@ -150,7 +150,7 @@ func (s *selection) whyShared(acl messages.ACL) string {
 // isHarmless reports whether a denial cannot hinder the target's brokers and the guest. Neither produces records, so a
 // denial of WRITE on topics is always harmless.
 func (s *selection) isHarmless(denial messages.ACL) bool {
-	return denial.Principal != everyone && !s.isPrivileged(denial) || denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite
+	return (denial.Principal != everyone && !s.isPrivileged(denial)) || (denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite)
 }
 
 // addGrant selects a grant together with the denials that limit it. If one of those denials cannot be copied, the grant
@@ -158,13 +158,13 @@ func (s *selection) isHarmless(denial messages.ACL) bool {
 func (s *selection) addGrant(grant messages.ACL) {
 	var denials []messages.ACL
 	for _, denial := range s.denials {
-		if !Limits(denial, grant) || s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated) { // see narrow
+		if !Limits(denial, grant) || (s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated)) { // see narrow
 			continue
 		}
 		if denial.Principal == everyone {
 			denial.Principal = grant.Principal
 		}
-		if isWildcard(denial) || denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name) {
+		if isWildcard(denial) || (denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name)) {
 			denial.Pattern, denial.Name = grant.Pattern, grant.Name
 		}
 		if !s.isHarmless(denial) {
@@ -196,7 +196,7 @@ func overlap(a, b messages.ACL) bool { return a.Covers(b.Name) || b.Covers(a.Nam
 
 // Limits reports whether a denial takes away something that a grant allows.
 func Limits(denial, grant messages.ACL) bool {
-	implied := denial.Operation == messages.ACLDescribe || denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs
+	implied := denial.Operation == messages.ACLDescribe || (denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs)
 	return denial.Type == grant.Type && overlap(denial, grant) && (denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || implied) &&
 		(denial.Principal == grant.Principal || denial.Principal == everyone || grant.Principal == everyone)
 }

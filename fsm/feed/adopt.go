@@ -171,7 +171,7 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Gr
 	switch {
 	case a.compacted: // either cleaner may have removed a record in favor of one that the other log lacks
 		a.Replaced = "it is compacted"
-	case lost || a.rewound && host.Start > a.Log.Start || a.isNeededBelow(host.Start, groups):
+	case lost || (a.rewound && host.Start > a.Log.Start) || a.isNeededBelow(host.Start, groups):
 		a.Replaced = "the target has deleted records that are still needed"
 	default:
 		a.prefix.end, a.prefix.last = common.end, common.last
@@ -198,7 +198,7 @@ func (a *Adoption) With(local LocalReader, host HostLog, groups []kraft.Group) (
 // the host never had them.
 func (a *Adoption) isBehind(local LocalReader) (bool, error) {
 	next := max(a.End, a.Log.Start)
-	if !a.knowsFedEpoch || next >= a.Log.End || a.At < a.End && a.End > a.Log.Start {
+	if !a.knowsFedEpoch || next >= a.Log.End || (a.At < a.End && a.End > a.Log.Start) {
 		return false, nil
 	}
 	b, err := local(next)
@@ -258,7 +258,7 @@ func (a *Adoption) isIdentical(local LocalReader, theirs batch.Header) (bool, er
 	}
 	ours, err := batch.ParseHeader(b)
 	ours.LeaderEpoch = theirs.LeaderEpoch
-	return ours == theirs || a.compacted && ours.ProducerID >= 0 && fetch.SameBeforeCompaction(ours, theirs), err
+	return ours == theirs || (a.compacted && ours.ProducerID >= 0 && fetch.SameBeforeCompaction(ours, theirs)), err
 }
 
 func (a *Adoption) isNeededBelow(start int64, groups []kraft.Group) bool {

@@ -105,7 +105,7 @@ func (c Comparison) has(local LocalReader, theirs batch.Header) (bool, error) {
 	ours, err := batch.ParseHeader(b)
 	ours.LeaderEpoch = theirs.LeaderEpoch
 	same := ours.BaseOffset == theirs.BaseOffset && ours.CRC == theirs.CRC
-	return same || c.compacted && (ours.BaseOffset-ours.Hole() > theirs.LastOffset() || fetch.SameBeforeCompaction(ours, theirs)), err
+	return same || (c.compacted && (ours.BaseOffset-ours.Hole() > theirs.LastOffset() || fetch.SameBeforeCompaction(ours, theirs))), err
 }
 
 // StillHas reports whether the local log begins with p.
@@ -146,7 +146,7 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 	}
 	// A compacted log that has diverged is copied again in full, because the target's cleaner may have removed a record
 	// in favor of one that is now truncated.
-	if diverged := common.end < copied.end; diverged && (c.compacted || common.last == nil) || common.end > c.Log.End {
+	if diverged := common.end < copied.end; (diverged && (c.compacted || common.last == nil)) || common.end > c.Log.End {
 		common = Prefix{refills: common.last != nil}
 	}
 	common.generation = c.Log.Generation

@@ -160,7 +160,7 @@ func (p *pass) readGroups(r *cycle) {
 	r.unsynced = map[string]bool{}
 	for t := range p.topicsThat(r.includes) {
 		r.unsynced[t.Name] = t.OffsetsPending
-		a.AskSynced = a.AskSynced || r.final == nil && p.originals.known[t.there.ID].CompleteAt == 0
+		a.AskSynced = a.AskSynced || (r.final == nil && p.originals.known[t.there.ID].CompleteAt == 0)
 	}
 	shareGroups := p.View.ShareGroups
 	p.start(laneGroups, a, func(now time.Time) {
@@ -169,9 +169,9 @@ func (p *pass) readGroups(r *cycle) {
 			return
 		}
 		for name := range r.unsynced {
-			r.unsynced[name] = r.unsynced[name] || a.AskSynced && !a.Synced
+			r.unsynced[name] = r.unsynced[name] || (a.AskSynced && !a.Synced)
 		}
-		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool { return g.Share && !shareGroups || g.Name == messages.OriginalsGroup })
+		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool { return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup })
 		r.step, r.readAt = cycleSurveying, now
 		if len(r.groups) == 0 {
 			r.step, g.pending = cycleCopying, nil
@@ -291,7 +291,7 @@ func (p *pass) hasReached(r *cycle, progress bool) bool {
 	reached := true
 	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
 		committed, known := p.committed(tp)
-		reached = reached && (goal.Progress != progress || known && committed >= goal.Limit)
+		reached = reached && (goal.Progress != progress || (known && committed >= goal.Limit))
 	})
 	return reached
 }

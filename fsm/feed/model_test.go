@@ -303,7 +303,7 @@ func (k *kafkaModel) reassign(a kraft.Assignment) error {
 		return slices.DeleteFunc(slices.Clone(ids), func(id int32) bool { return slices.Contains(others, id) })
 	}
 	switch {
-	case !exists || a.Replicas == nil && len(notIn(p.ISR, p.Adding)) == 0:
+	case !exists || (a.Replicas == nil && len(notIn(p.ISR, p.Adding)) == 0):
 		return errRejected
 	case a.Replicas == nil:
 		p.Replicas, p.ISR, p.Adding, p.Removing = notIn(p.Replicas, p.Adding), notIn(p.ISR, p.Adding), nil, nil

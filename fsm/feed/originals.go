@@ -53,7 +53,7 @@ func (f *Feed) completeAt(t topic) int64 {
 func (p *pass) syncOriginals() {
 	o := &p.originals
 	topics := slices.Collect(p.topicsThat(topic.isManaged))
-	if !p.Stored.Feeds() || len(topics) == 0 || p.registered && !p.live && o.known != nil {
+	if !p.Stored.Feeds() || len(topics) == 0 || (p.registered && !p.live && o.known != nil) {
 		return
 	}
 	if o.known == nil || p.Now.Sub(o.readAt) >= originalsInterval {
@@ -69,7 +69,7 @@ func (p *pass) syncOriginals() {
 		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
 		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
 		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
-		if (differs || isOld) && len(a.IDs) < originalsAtOnce || isLater && len(a.IDs) < timesAtOnce {
+		if ((differs || isOld) && len(a.IDs) < originalsAtOnce) || (isLater && len(a.IDs) < timesAtOnce) {
 			a.Originals[t.Name], a.IDs[t.Name] = next, t.there.ID
 		}
 	}

@@ -188,7 +188,7 @@ func (p *pass) end() {
 		if t.state == TopicTaken {
 			return !p.hasLeft(t)
 		}
-		return t.state == TopicAwaited || p.isGivenBack(t) && t.isLocked() || t.isManaged() && (p.Stored.Feeds() || t.state == TopicReleasing && t.Moves || !p.hasLeft(t))
+		return t.state == TopicAwaited || (p.isGivenBack(t) && t.isLocked()) || (t.isManaged() && (p.Stored.Feeds() || (t.state == TopicReleasing && t.Moves) || !p.hasLeft(t)))
 	}
 	if slices.ContainsFunc(p.topics, unfinished) || !p.stopGuest() {
 		return

@@ -62,7 +62,7 @@ func (c *pace) endRead(a *Verify, now time.Time) {
 // isQuick reports whether the goal has needed little time, or at most one read. The second condition is for many
 // partitions on a slow link, where even one read for each takes long.
 func (c *pace) isQuick(copied int64, now time.Time) bool {
-	return now.Sub(c.goalAt) <= verifiedWithin || c.reads <= 1 && copied >= c.goal
+	return now.Sub(c.goalAt) <= verifiedWithin || (c.reads <= 1 && copied >= c.goal)
 }
 
 // passLogStarts passes the local log start offsets on to the target. A return needs no sync cycle for this, because
@@ -175,7 +175,7 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 	}
 	c.Verified, c.IsSafe = min(r.next, copied), isSafe && cmp.Or(part.problem, c.Failure) == nil
 	if c.Verified >= r.pace.goal {
-		r.pace.kept = c.Verified >= log.End || !r.pace.goalAt.IsZero() && r.pace.isQuick(copied, p.Now)
+		r.pace.kept = c.Verified >= log.End || (!r.pace.goalAt.IsZero() && r.pace.isQuick(copied, p.Now))
 		r.pace.goal, r.pace.goalAt, r.pace.reads = log.End, p.Now, 0
 	}
 	c.IsClose = r.pace.kept && r.pace.isQuick(copied, p.Now)

@@ -77,7 +77,7 @@ func (s *simulation) targetGroups() []kraft.Group {
 
 // store makes a change like the controller.
 func (s *simulation) store(c messages.ChangeTarget) error {
-	if s.stored.Phase.Ended() || c.IfRevision != nil && *c.IfRevision != s.stored.Revision {
+	if s.stored.Phase.Ended() || (c.IfRevision != nil && *c.IfRevision != s.stored.Revision) {
 		return errRejected
 	}
 	next := &metadata.Target{Target: s.stored.Target, Partitions: maps.Clone(s.stored.Partitions), Copies: maps.Clone(s.stored.Copies)}

@@ -216,7 +216,7 @@ func (s *simulation) stop(name string) {
 	if s.hasEarlierCopy() { // kagami failover refuses
 		return
 	}
-	s.changeTopic(name, func(t *LocalTopic) { t.Mirrored, t.Moves = false, t.Moves || t.Mirrored && s.stored.Feeds() })
+	s.changeTopic(name, func(t *LocalTopic) { t.Mirrored, t.Moves = false, t.Moves || (t.Mirrored && s.stored.Feeds()) })
 }
 
 func (s *simulation) crash() {
@@ -573,7 +573,7 @@ func (s *simulation) isSettled() bool {
 		}
 	}
 	for tp, p := range s.kafka.partitions {
-		if slices.Contains(p.Replicas, guestID) && (tp == tenant && !s.isReportedStray(p) || s.stored.Named(tp.Topic).Stage.Ended() || tp != tenant && !s.stored.Feeds()) {
+		if slices.Contains(p.Replicas, guestID) && ((tp == tenant && !s.isReportedStray(p)) || s.stored.Named(tp.Topic).Stage.Ended() || (tp != tenant && !s.stored.Feeds())) {
 			return false
 		}
 	}
@@ -677,7 +677,7 @@ func (s *simulation) moveUnderFaults() bool {
 		s.step()
 	}
 	s.settle()
-	if len(s.promoted) > 0 || !s.stored.Feeds() && s.stored.Phase != messages.TargetFinished {
+	if len(s.promoted) > 0 || (!s.stored.Feeds() && s.stored.Phase != messages.TargetFinished) {
 		return false
 	}
 	s.stop(input.Topic)

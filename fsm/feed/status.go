@@ -87,7 +87,7 @@ func (p *pass) describe() Status {
 		p.addUnderReplicated(&s)
 	}
 	for _, t := range p.Topics {
-		if short.Names(t.Name) || s.Problem != "" && cmp.Or(p.problems[""], p.problems[t.Name]) != nil {
+		if short.Names(t.Name) || (s.Problem != "" && cmp.Or(p.problems[""], p.problems[t.Name]) != nil) {
 			s.Stuck = append(s.Stuck, t.Name)
 		}
 	}
@@ -118,7 +118,7 @@ func (p *pass) lastCommitted(t topic) []int64 {
 		if part.committed.generation == log.Generation { // the local log cannot have been truncated since
 			offsets[tp.Partition] = part.committed.offset
 		}
-		p.cycles.outrun = p.cycles.outrun || part.cycle != nil && part.cycle.Generation == log.Generation && log.Start > part.committed.offset
+		p.cycles.outrun = p.cycles.outrun || (part.cycle != nil && part.cycle.Generation == log.Generation && log.Start > part.committed.offset)
 	}
 	return offsets
 }
@@ -195,7 +195,7 @@ func (since problemTimes) dropBrief(problems map[string]error, now time.Time) {
 
 // describeProblems returns [Status].Problem, and a risk if the problems have lasted.
 func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
-	if len(p.problems) == 0 && !p.waiting || p.stalledAt.IsZero() {
+	if (len(p.problems) == 0 && !p.waiting) || p.stalledAt.IsZero() {
 		p.stalledAt = p.Now
 	}
 	p.problemsSince.dropBrief(p.problems, p.Now)

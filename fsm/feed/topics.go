@@ -104,7 +104,7 @@ func (p *pass) sortTopics() {
 		if t.isOurs() && t.stored.Stage == messages.TargetFed && !p.isGivenBack(t) && p.wasPromoted(t) {
 			t.stored.Stage = messages.TargetPromoted
 		}
-		p.topics[i], p.promoted = t, p.promoted || t.isOurs() && t.stored.Stage == messages.TargetPromoted
+		p.topics[i], p.promoted = t, p.promoted || (t.isOurs() && t.stored.Stage == messages.TargetPromoted)
 	}
 	for i := range p.topics {
 		p.topics[i].state = p.classify(&p.topics[i])
@@ -135,7 +135,7 @@ func (p *pass) wasPromoted(t topic) bool {
 	}
 	for n := range t.there.Partitions {
 		now := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
-		if part := p.partition(now); part.hasOwnRecords || !t.isLocked() && !(p.live && part.leads(now)) {
+		if part := p.partition(now); part.hasOwnRecords || (!t.isLocked() && !(p.live && part.leads(now))) {
 			return true
 		}
 	}

@@ -148,7 +148,7 @@ func (c *Core) heartbeatClassicMember(now int64, g *group, r groups.Heartbeat) e
 	}
 	m.expires = c.wakeBy(now + int64(m.info.Classic.SessionMillis))
 	if m.epoch < con.epoch || c.topicsChanged(con) ||
-		m.stage == groups.StageUnrevoked || m.stage == groups.StageUnreleased && !con.awaitsRelease(m) {
+		m.stage == groups.StageUnrevoked || (m.stage == groups.StageUnreleased && !con.awaitsRelease(m)) {
 		c.startRejoinTimeout(now, m)
 		return messages.ErrRebalanceInProgress
 	}

@@ -159,7 +159,7 @@ func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, 
 	m.rejoinBy = 0
 	m.expires = c.wakeBy(now + c.config.consumerConfigFor(g.id).Session)
 	response := &groups.ConsumerHeartbeatResponse{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerConfigFor(g.id).Interval)}
-	full := r.Epoch == groups.EpochJoin || r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil)
+	full := r.Epoch == groups.EpochJoin || (r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil))
 	if full || !before.assigned.sameKeys(m.assigned) {
 		response.Assigned = topicPartitions(m.assigned.sorted())
 	}

@@ -219,7 +219,7 @@ func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []
 	}
 	for at, o := range g.offsets {
 		m, found := ranges[at]
-		if !found || o.Offset < m.From || o.Offset >= m.To || !o.Mirrored && o.CommitMillis >= m.StoppedAt || g.hasPendingTxnOffset(at) {
+		if !found || o.Offset < m.From || o.Offset >= m.To || (!o.Mirrored && o.CommitMillis >= m.StoppedAt) || g.hasPendingTxnOffset(at) {
 			continue
 		}
 		moved := o

@@ -255,7 +255,7 @@ func (c *Core) Expire(now int64) Effects {
 			continue
 		}
 		gone := slices.DeleteFunc(g.offsetKeys(), func(p offsetKey) bool { return !c.offsetExpired(now, g, p) })
-		if len(gone) > 0 || g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0 {
+		if len(gone) > 0 || (g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0) {
 			c.writeTombstones(g, gone, nil)
 		}
 	}

@@ -120,7 +120,7 @@ func (c *Core) notShareError(id string) error {
 // needed.
 func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 	g := c.groups[r.Group]
-	if g != nil && g.share == nil || g == nil && len(r.Add) == 0 {
+	if (g != nil && g.share == nil) || (g == nil && len(r.Add) == 0) {
 		c.reply(t, &groups.Done{Err: c.notShareError(r.Group)})
 		return
 	}

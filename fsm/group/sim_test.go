@@ -280,7 +280,7 @@ func (s *sim) checkReplayMatches() {
 	}
 	live, replayed := s.core.groups["g"], other.groups["g"]
 	if live == nil || replayed == nil {
-		if replayed != nil || live != nil && (live.consumer != nil || live.stored) {
+		if replayed != nil || (live != nil && (live.consumer != nil || live.stored)) {
 			s.fail("live %v, replayed %v", live, replayed)
 		}
 		return

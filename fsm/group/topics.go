@@ -74,7 +74,7 @@ func (con *consumer) subscription(m *consumerMember) []string {
 
 func (con *consumer) subscribesTo(topic string) bool {
 	for _, m := range con.members {
-		if slices.Contains(m.info.Topics, topic) || m.info.Regex != "" && slices.Contains(con.regexes[m.info.Regex].Topics, topic) {
+		if slices.Contains(m.info.Topics, topic) || (m.info.Regex != "" && slices.Contains(con.regexes[m.info.Regex].Topics, topic)) {
 			return true
 		}
 	}

@@ -151,7 +151,7 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	b, ok := s.barriers[k]
 	ok = ok && !topicWasRecreated(b.created, created)
 	switch {
-	case epoch == messages.NoEpoch || ok && epoch < b.epoch || epoch < out.LeaderEpoch:
+	case epoch == messages.NoEpoch || (ok && epoch < b.epoch) || epoch < out.LeaderEpoch:
 		// The reader is not the current partition leader, so its read must not cause the leader's
 		// writes to be rejected.
 		return out
@@ -246,7 +246,7 @@ func (s *Shard) removeMirrorIfEmpty(mirror string) {
 func (s *Shard) applyState(r Record) error {
 	m := s.getOrCreateMirror(r.Mirror)
 	st := r.State
-	if !st.State.Storable() || st.Previous != messages.StateUnknown && !st.Previous.Storable() {
+	if !st.State.Storable() || (st.Previous != messages.StateUnknown && !st.Previous.Storable()) {
 		delete(m.states, r.Partition)
 		s.removeMirrorIfEmpty(r.Mirror)
 		return fmt.Errorf("state record of %s in mirror %s has an invalid state code: state %d, previous %d", r.Partition, r.Mirror, int8(st.State), int8(st.Previous))

@@ -129,7 +129,7 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 				_, changed, _, err := nextState(cur, write(0, to))
 				ok := to == messages.StateUnknown || to == from
 				for _, tr := range fsm.Transitions() {
-					ok = ok || tr.Persist == fsm.PersistState && tr.To == to && slices.Contains(tr.From, from) && tr.If.Holds(permissiveFacts(tr, previous))
+					ok = ok || (tr.Persist == fsm.PersistState && tr.To == to && slices.Contains(tr.From, from) && tr.If.Holds(permissiveFacts(tr, previous)))
 				}
 				require.Equal(t, ok, err == nil, "%s (previous %s) -> %s: %v", from, previous, to, err)
 				if err != nil {

@@ -216,7 +216,7 @@ func (h *History) Thin(now int64, window time.Duration, inUse []int64) (records 
 	for i := len(h.times) - 2; i >= 0; i-- {
 		at, next := h.times[i], h.times[i+1]
 		step := spacing(time.Duration(now-at) * time.Millisecond).Milliseconds()
-		if kept[at] || at >= base && (at-1)/step != (next-1)/step {
+		if kept[at] || (at >= base && (at-1)/step != (next-1)/step) {
 			continue
 		}
 		removed, err := h.remove(i)

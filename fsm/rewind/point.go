@@ -162,7 +162,7 @@ func (r reading) entry(offsets map[string][]messages.PartitionOffset) Entry {
 		r.addPartition(&e, index, consistent)
 	}
 	// A topic that was mirrored from its creation has nothing to catch up with.
-	if e.Backfilled > 0 && (r.topic.Pending || r.topic.Unsynced && r.before.HeldFrom == 0 && r.before.Incomplete) {
+	if e.Backfilled > 0 && (r.topic.Pending || (r.topic.Unsynced && r.before.HeldFrom == 0 && r.before.Incomplete)) {
 		e.Incomplete = true
 	}
 	switch {

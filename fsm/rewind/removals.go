@@ -87,7 +87,7 @@ func (n *Notes) eventAt(at int64) int64 {
 func (n *Notes) Review(now int64, isMirrored, isWaived func(Removal) bool) (changed bool) {
 	count := len(n.Removals)
 	n.Removals = slices.DeleteFunc(n.Removals, func(r Removal) bool {
-		return !isMirrored(r) || r.WaivedAt != 0 && now-r.WaivedAt > RemovalSpan.Milliseconds()
+		return !isMirrored(r) || (r.WaivedAt != 0 && now-r.WaivedAt > RemovalSpan.Milliseconds())
 	})
 	for i, r := range n.Removals {
 		if r.WaivedAt == 0 && isWaived(r) {

@@ -42,7 +42,7 @@ func (s *State) Poll(image *metadata.Image, mirror string, all bool) (Poll, bool
 			}
 			c := s.coverageOf(tp)
 			poll.partitions[tp] = c
-			if p.Leader != messages.NoNode && (all || seen.Offset >= 0 && c.Round.Before(s.Newest)) {
+			if p.Leader != messages.NoNode && (all || (seen.Offset >= 0 && c.Round.Before(s.Newest))) {
 				poll.ByLeader[p.Leader] = append(poll.ByLeader[p.Leader], seen)
 			}
 		}

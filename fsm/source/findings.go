@@ -96,13 +96,13 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 // isPending reports whether the mirror still waits for its first plan. If the mirror discovers topics, only a plan that
 // had a listing of the current source counts.
 func (l Local) isPending(listing *Listing, c *Checks) bool {
-	return c == nil || l.discovers && (!c.listed || listing == nil || listing.ClusterID != c.clusterID)
+	return c == nil || (l.discovers && (!c.listed || listing == nil || listing.ClusterID != c.clusterID))
 }
 
 // isUnchecked reports whether only a further plan can tell what to report about a listed topic.
 func (l Local) isUnchecked(t fetch.SourceTopic, s standing, c *Checks) bool {
 	_, asked := c.outcome.Reversed[t.Name]
-	return s == startable && !c.notStarted[t.Name] || s == conflicting && !asked && l.mayBeOwnCopy(t)
+	return (s == startable && !c.notStarted[t.Name]) || (s == conflicting && !asked && l.mayBeOwnCopy(t))
 }
 
 // Findings describes the selected topics and partitions that are not being copied. pending means that findings may be
@@ -110,7 +110,7 @@ func (l Local) isUnchecked(t fetch.SourceTopic, s standing, c *Checks) bool {
 // caller may modify the result.
 func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding, pending bool) {
 	pending = l.isPending(listing, c)
-	if c == nil || listing != nil && listing.ClusterID != c.clusterID {
+	if c == nil || (listing != nil && listing.ClusterID != c.clusterID) {
 		listing = nil
 	}
 	c = cmp.Or(c, &Checks{})
@@ -136,7 +136,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	awaited = append(awaited, removing...)
 	conflicts := filter(listed[conflicting], func(name string) bool {
 		reversed, asked := c.outcome.Reversed[name]
-		return asked && !reversed || !l.mayBeOwnCopy(listing.Topics[name])
+		return (asked && !reversed) || !l.mayBeOwnCopy(listing.Topics[name])
 	})
 	deleted := filter(c.deleted, func(name string) bool {
 		return l.follows(l.Image.Topic(name)) && !slices.Contains(listed[recreated], name)

@@ -86,7 +86,7 @@ func (l Local) isRecreated(t fetch.SourceTopic) bool {
 	if local == nil || local.Mirror != l.Mirror || t.Err != nil || local.IsCopyOf(t.ID) {
 		return false
 	}
-	return l.follows(local) || local.Stop.Retired && l.selector.Discovers(t.Name)
+	return l.follows(local) || (local.Stop.Retired && l.selector.Discovers(t.Name))
 }
 
 // Listing is the newest list of all of the source's topics. It is immutable.

@@ -74,7 +74,7 @@ func (d Described) isDeleted(name string) bool {
 // isGone reports whether the source has deleted the original of t, whether or not it has used the name again.
 func (d Described) isGone(t *metadata.Topic) bool {
 	src, requested := d.Topics[t.Name]
-	return d.isDeleted(t.Name) || requested && src.Err == nil && !t.IsCopyOf(src.ID)
+	return d.isDeleted(t.Name) || (requested && src.Err == nil && !t.IsCopyOf(src.ID))
 }
 
 // Fault is a problem with a source topic, such as its deletion, that suspends the mirroring of its partitions.

@@ -148,10 +148,10 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 	for _, name := range slices.Sorted(maps.Keys(in.Listing.Topics)) {
 		local, id := l.Image.Topic(name), in.Listing.Topics[name].ID
 		switch {
-		case local == nil || !l.selector.Discovers(name) || local.Mirror != "" && local.Desired != messages.DesiredStopped:
+		case local == nil || !l.selector.Discovers(name) || (local.Mirror != "" && local.Desired != messages.DesiredStopped):
 		case reversed[name]:
 			loops = append(loops, name)
-		case local.ID == id || local.SourceID() != local.ID && local.IsCopyOf(id):
+		case local.ID == id || (local.SourceID() != local.ID && local.IsCopyOf(id)):
 			copies = append(copies, name)
 		}
 	}

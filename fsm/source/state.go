@@ -75,7 +75,7 @@ type Observation struct {
 // Query returns the topics that a round asks about, or nil for all topics. A mirror without include patterns needs all
 // topics only to report those that it skips, so it lists them only once per refresh interval.
 func (s *State) Query(l Local, r Round) []string {
-	if l.includes || l.discovers && (s.Listing == nil || r.Began.Sub(s.Listing.At).Abs() >= r.Refresh) {
+	if l.includes || (l.discovers && (s.Listing == nil || r.Began.Sub(s.Listing.At).Abs() >= r.Refresh)) {
 		return nil
 	}
 	names := []string{}
@@ -150,7 +150,7 @@ func (s *State) Interval(r Round, delay time.Duration) time.Duration {
 func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
 	gone := map[string]bool{}
 	for _, local := range l.topics() {
-		if t, ok := topics[local.Name]; ok && (fetch.IsUnknownTopic(t.Err) || t.Err == nil && !local.IsCopyOf(t.ID)) {
+		if t, ok := topics[local.Name]; ok && (fetch.IsUnknownTopic(t.Err) || (t.Err == nil && !local.IsCopyOf(t.ID))) {
 			gone[local.Name] = true
 		}
 	}
@@ -162,7 +162,7 @@ func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
 func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool {
 	for name := range gone {
 		t := l.Image.Topic(name)
-		if _, requested := l.Image.Quarantined(t.Key(0)); !s.Gone[name] || confirmed && !requested && l.isEphemeral(t) {
+		if _, requested := l.Image.Quarantined(t.Key(0)); !s.Gone[name] || (confirmed && !requested && l.isEphemeral(t)) {
 			return true
 		}
 	}

@@ -48,7 +48,7 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 func (c *Core) checkCommittable(t *txn) error {
 	for _, p := range t.Partitions {
 		mirrored, stoppedAt := c.mirroring(p.Topic)
-		if before, known := t.stoppedAt[p.Topic]; before != stopNotSeen && (mirrored || known && stoppedAt > before) {
+		if before, known := t.stoppedAt[p.Topic]; before != stopNotSeen && (mirrored || (known && stoppedAt > before)) {
 			return fmt.Errorf("%w: mirroring of topic %s has started since the transaction wrote to it", messages.ErrTransactionAbortable, p.Topic)
 		}
 	}
@@ -81,7 +81,7 @@ func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 		return false, fencedError(t, r.Producer)
 	case isRetry && r.Commit == (t.Status == txns.CompleteCommit):
 		return true, nil
-	case isRetry || r.Commit && t.Status != txns.Ongoing:
+	case isRetry || (r.Commit && t.Status != txns.Ongoing):
 		return false, t.invalidStateError(r)
 	default:
 		return false, nil // The request is valid. An abort is allowed even if no transaction is open.

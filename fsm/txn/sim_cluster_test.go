@@ -193,7 +193,7 @@ func (p *simPartition) applyMarker(m txns.Marker) bool {
 	case int32(m.Epoch) < k.epoch, m.Version.Bumps() && int32(m.Epoch) == k.epoch && k.open:
 		return true // Ignore the marker, because its transaction has already ended.
 	}
-	if g, ok := p.guards[m.ID]; ok && (g < m.Epoch || g == m.Epoch && !m.Version.Bumps()) {
+	if g, ok := p.guards[m.ID]; ok && (g < m.Epoch || (g == m.Epoch && !m.Version.Bumps())) {
 		delete(p.guards, m.ID)
 	}
 	for _, d := range p.data {

@@ -67,7 +67,7 @@ func (c *Core) Evict(now int64) Effects {
 	seen := map[string]int{}
 	for _, t := range newestFirst {
 		series := seriesOf(t.id)
-		if newer := seen[series]; t.isIdleFor(now, evictNewestIdleMillis) || newer > 0 && t.isIdleFor(now, evictIdleMillis) {
+		if newer := seen[series]; t.isIdleFor(now, evictNewestIdleMillis) || (newer > 0 && t.isIdleFor(now, evictIdleMillis)) {
 			candidates = append(candidates, candidate{t, newer})
 		}
 		seen[series]++

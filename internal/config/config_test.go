@@ -158,7 +158,7 @@ func TestOnlyDynamicConfigsAreSettable(t *testing.T) {
 		{Broker(), "log.retention.ms", true},
 	}
 	for _, tt := range tests {
-		if err := tt.set.Settable(tt.key); (err == nil) != tt.want || err != nil && !errors.Is(err, messages.ErrInvalidConfig) {
+		if err := tt.set.Settable(tt.key); (err == nil) != tt.want || (err != nil && !errors.Is(err, messages.ErrInvalidConfig)) {
 			t.Errorf("%s: %v", tt.key, err)
 		}
 	}

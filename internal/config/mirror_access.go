@@ -30,7 +30,7 @@ func CheckNoKeyFiles(unprivileged string, mirror map[string]string) error {
 		return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with the AWS credentials of the nodes (%s)",
 			messages.ErrClusterNotAuthorized, unprivileged, MechanismIAM)
 	}
-	if unprivileged == "" || mirror[SSLKeystoreLocation] == "" && login.Options["keyTab"] == "" && login.Options[SSLKeystoreLocation] == "" {
+	if unprivileged == "" || (mirror[SSLKeystoreLocation] == "" && login.Options["keyTab"] == "" && login.Options[SSLKeystoreLocation] == "") {
 		return nil
 	}
 	return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with a key file of the nodes (%s or keyTab)",

@@ -155,7 +155,7 @@ func (w *Watcher) pollTarget(ctx context.Context, m Mirror, exists bool) error {
 		return err
 	case request == nil || !exists:
 		return err
-	case !t.triedAt.IsZero() && (t.err == nil && (dryRun || !t.dryRun) || w.Clock.Now().Sub(t.triedAt) < targetRetry):
+	case !t.triedAt.IsZero() && ((t.err == nil && (dryRun || !t.dryRun)) || w.Clock.Now().Sub(t.triedAt) < targetRetry):
 		return t.err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, applyTimeout, messages.ErrTimedOut)

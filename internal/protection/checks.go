@@ -116,7 +116,7 @@ const DrillPrefix = "the last drill "
 
 // onlyInforms reports whether f is a note that names no problem.
 func (f Finding) onlyInforms() bool {
-	return f.Kind.has(informs) || f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed")
+	return f.Kind.has(informs) || (f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed"))
 }
 
 // Results returns the rows of [Results] for a mirror that exists. One of them has failed if and only if the mirror is AtRisk.

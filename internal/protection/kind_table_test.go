@@ -191,7 +191,7 @@ func judgeSeverity(info *types.Info, finding *ast.CompositeLit) string {
 			isRisk = types.ExprString(field.Value)
 		}
 	}
-	if kind == nil || isConversion(info, kind) && info.Types[kind].Value == nil {
+	if kind == nil || (isConversion(info, kind) && info.Types[kind].Value == nil) {
 		return ""
 	}
 	name, value := types.ExprString(kind), info.Types[kind].Value
@@ -202,7 +202,7 @@ func judgeSeverity(info *types.Info, finding *ast.CompositeLit) string {
 		return "a finding whose kind is a variable must take Risk from Kind.CanBeRisk, or from the finding that it copies"
 	}
 	want := Kind(constant.StringVal(value)).info().severity
-	if want == risk && isRisk != "true" || want == note && isRisk != "false" {
+	if (want == risk && isRisk != "true") || (want == note && isRisk != "false") {
 		return fmt.Sprintf("%s is always a %s in kindTable, but Risk is %s", value, want, isRisk)
 	}
 	return ""

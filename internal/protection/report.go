@@ -203,7 +203,7 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 			out.Findings = append(out.Findings, f)
 			continue
 		}
-		named := len(f.Topics) > 0 || f.Hidden > 0 && len(f.Groups) == 0
+		named := len(f.Topics) > 0 || (f.Hidden > 0 && len(f.Groups) == 0)
 		if named {
 			f.Topics, f.Hidden = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !match(topic) }), 0
 		}
@@ -344,7 +344,7 @@ func (s *Summary) addFinding(f Finding, reason string) {
 	if f.Risk {
 		s.Risk = cmp.Or(s.Risk, reason)
 	}
-	if f.Kind.NotCopied() || f.Risk && f.Kind.has(outage) {
+	if f.Kind.NotCopied() || (f.Risk && f.Kind.has(outage)) {
 		s.UnknownLags++
 	}
 	if f.Kind.NotCopied() {

@@ -118,7 +118,7 @@ func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Part
 		return p
 	}
 	worsen := func(level Level, reason string) {
-		if p.Level == Protected || p.Level == CatchingUp && level == AtRisk {
+		if p.Level == Protected || (p.Level == CatchingUp && level == AtRisk) {
 			p.Level, p.Reason = level, reason
 		}
 	}

@@ -12,7 +12,7 @@ func Closest(word string, candidates []string) string {
 		if len(word) > len(c)+limit {
 			continue // too different, and a very long word would be slow to compare
 		}
-		if d := levenshtein.ComputeDistance(word, c); d < limit || d == limit && (best == "" || c < best) {
+		if d := levenshtein.ComputeDistance(word, c); d < limit || (d == limit && (best == "" || c < best)) {
 			best, limit = c, d
 		}
 	}

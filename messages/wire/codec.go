@@ -179,7 +179,7 @@ func (r *reader) arrayLen(size int, flex bool) int {
 func (r *reader) nullableArrayLen(size int, null, flex bool) int {
 	n := r.readLength(4, flex)
 	switch {
-	case r.err != nil || n == -1 && null:
+	case r.err != nil || (n == -1 && null):
 		return -1
 	case n < 0 || n > len(r.src)/size:
 		r.fail("array of %d elements in %d bytes", n, len(r.src))

@@ -172,7 +172,7 @@ func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 			if !h.IsControl() && !p.retainsRecord(r, horizonPassed) {
 				continue
 			}
-			setHorizon = setHorizon || !h.IsControl() && r.Value == nil && r.Offset <= p.keys.newest
+			setHorizon = setHorizon || (!h.IsControl() && r.Value == nil && r.Offset <= p.keys.newest)
 			p.records = append(p.records, r)
 		}
 	}

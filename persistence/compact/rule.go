@@ -72,7 +72,7 @@ func isRoutinePoint(r batch.Record) bool {
 		return false
 	}
 	kind := binary.BigEndian.Uint16(r.Key)
-	return kind == mirrorRestorePoint || kind == mirrorConsistentPoint && len(r.Headers) == 0
+	return kind == mirrorRestorePoint || (kind == mirrorConsistentPoint && len(r.Headers) == 0)
 }
 
 func mirrorIdentity(r batch.Record) (id, parent []byte) {

@@ -172,7 +172,7 @@ func checkedRead(l persistence.Log, off int64, maxBytes int, upTo int64, minOne 
 		if err = errors.Join(err, batch.CheckCRC(rest)); err != nil {
 			return nil, 0, err
 		}
-		if h.LastOffset() >= upTo || len(rest) == len(b) && h.BaseOffset != c.FirstOffset {
+		if h.LastOffset() >= upTo || (len(rest) == len(b) && h.BaseOffset != c.FirstOffset) {
 			return nil, 0, fmt.Errorf("chunk for [%d, %d) holds batch %+v", c.FirstOffset, upTo, h)
 		}
 		next, rest = h.LastOffset()+1, tail
@@ -250,7 +250,7 @@ func compareReads(want, got persistence.Log, off int64, limit int, upTo int64, m
 
 func requireEqualSlices[T any](tb testing.TB, what string, want, got []T) {
 	tb.Helper()
-	if len(want) == 0 && len(got) == 0 || reflect.DeepEqual(want, got) {
+	if (len(want) == 0 && len(got) == 0) || reflect.DeepEqual(want, got) {
 		return
 	}
 	if d := cmp.Diff(want, got); d != "" {

@@ -229,7 +229,7 @@ func (i *Image) ExportCredentials(ring *secrets.Ring) ([]byte, error) {
 // if that mirror has since been deleted. The digest identifies the list, and is 0 if it is empty.
 func (i *Image) FailedOver() (names []string, digest uint64) {
 	for _, t := range i.sorted {
-		if t.Desired == messages.DesiredStopped || t.Mirror == "" && len(t.Start.LastEpochs) > 0 {
+		if t.Desired == messages.DesiredStopped || (t.Mirror == "" && len(t.Start.LastEpochs) > 0) {
 			names = append(names, t.Name)
 		}
 	}

@@ -128,7 +128,7 @@ func (s *Store) readSegmentFilePage(files []logFile, req PageRequest, upTo int64
 		if h.LastOffset() < req.Offset {
 			return true, nil
 		}
-		if h.BaseOffset >= upTo || len(page.Batches) > 0 && len(page.Batches)+h.Size() > req.BytesMax {
+		if h.BaseOffset >= upTo || (len(page.Batches) > 0 && len(page.Batches)+h.Size() > req.BytesMax) {
 			return false, nil
 		}
 		b, err := content()

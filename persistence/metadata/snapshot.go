@@ -73,7 +73,7 @@ func (s *snapshotter) wait() {
 // the last one, or if files with outdated secrets must be replaced.
 func (s *Store) snapshotIfDue(ctx context.Context) {
 	n, b := s.opts.SnapshotRecords, s.opts.SnapshotBytes
-	due := n > 0 && s.snap.records >= n || b > 0 && s.snap.bytes >= b
+	due := (n > 0 && s.snap.records >= n) || (b > 0 && s.snap.bytes >= b)
 	if !due && !s.snap.purge {
 		return
 	}
@@ -110,7 +110,7 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 		if purge && err == nil {
 			err = s.verifyPurge(img.Offset() + 1)
 		}
-		if again = err == nil || errors.Is(err, errPurgeIncomplete) && s.Image().Offset() > img.Offset(); again {
+		if again = err == nil || (errors.Is(err, errPurgeIncomplete) && s.Image().Offset() > img.Offset()); again {
 			// Newer records may need another snapshot. The deferred function wakes the replay loop, which
 			// checks that.
 			return

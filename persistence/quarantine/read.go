@@ -58,7 +58,7 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 		if next, failed := readHeader(section, page.Next.Position+int64(len(b))); err == nil && failed == nil && next.BaseOffset <= h.LastOffset() {
 			err = errors.New("offsets out of order")
 		}
-		if err == nil && (h.BaseOffset < 0 || h.BaseOffset >= seg.To && end < seg.To) {
+		if err == nil && (h.BaseOffset < 0 || (h.BaseOffset >= seg.To && end < seg.To)) {
 			err = errors.New("offset out of range")
 		}
 		if err != nil {

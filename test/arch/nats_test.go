@@ -76,7 +76,7 @@ func TestNATSServerInternalsAreUnchanged(t *testing.T) {
 	reported := map[string]bool{}
 	for _, line := range slices.Concat(lines, reviewed) {
 		name, _, _ := strings.Cut(line, " ")
-		if slices.Contains(lines, line) && slices.Contains(reviewed, line) || reported[name] {
+		if (slices.Contains(lines, line) && slices.Contains(reviewed, line)) || reported[name] {
 			continue
 		}
 		reported[name] = true
@@ -116,7 +116,7 @@ func natsDeclarations(t *testing.T) map[string][]string {
 						code[s.Name.Name] = tokens(s.Pos(), s.End())
 					case *ast.ValueSpec:
 						own := tokens(s.Pos(), s.End())
-						if len(s.Values) == 0 && d.Tok == token.CONST || slices.Contains(own, "iota") {
+						if (len(s.Values) == 0 && d.Tok == token.CONST) || slices.Contains(own, "iota") {
 							own = tokens(d.Pos(), s.End()) // the value depends on the constants before it
 						}
 						code[s.Names[0].Name] = own

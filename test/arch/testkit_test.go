@@ -42,7 +42,7 @@ func TestTestsUseTheKit(t *testing.T) {
 	used := make([]bool, len(kitExceptions))
 	for name, source := range readFiles(t, ".go") {
 		dir := path.Dir(name)
-		if dir == "test/testkit" || !strings.HasSuffix(name, "_test.go") && !isTestSupport(dir) {
+		if dir == "test/testkit" || (!strings.HasSuffix(name, "_test.go") && !isTestSupport(dir)) {
 			continue
 		}
 		fset := token.NewFileSet()
@@ -193,7 +193,7 @@ func endsOnCondition(loop ast.Node) bool {
 			return !matches(`(Err\(\)|err) != nil$`, n.Cond) && slices.ContainsFunc(n.Body.List, func(s ast.Stmt) bool {
 				_, returns := s.(*ast.ReturnStmt)
 				branch, branches := s.(*ast.BranchStmt)
-				return returns || branches && branch.Tok == token.BREAK
+				return returns || (branches && branch.Tok == token.BREAK)
 			})
 		}
 		return false

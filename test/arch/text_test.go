@@ -45,7 +45,7 @@ func TestDocumentationLinksResolve(t *testing.T) {
 			if m[1] != "" {
 				target = path.Join(path.Dir(name), m[1])
 			}
-			if _, err := fs.Stat(repository, target); err != nil || m[2] != "" && !hasAnchor(pages[target], m[2]) {
+			if _, err := fs.Stat(repository, target); err != nil || (m[2] != "" && !hasAnchor(pages[target], m[2])) {
 				t.Errorf("%s: broken link %s", name, m[0][1:])
 			}
 		}

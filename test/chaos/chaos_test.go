@@ -240,13 +240,13 @@ func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 			p := ps[name][n]
 			out[name][n] = p.LastMirrorEpoch
 			mirrored, reset := splitReset(batches, p.LastMirrorEpoch)
-			if p.LeaderEpoch <= p.LastMirrorEpoch || len(reset) > 0 && p.LeaderEpoch < reset[0].Epoch {
+			if p.LeaderEpoch <= p.LastMirrorEpoch || (len(reset) > 0 && p.LeaderEpoch < reset[0].Epoch) {
 				fix.t.Fatalf("%s-%d: last mirror epoch %d, leader epoch %d, MIRROR_PID_RESET %v", name, n, p.LastMirrorEpoch, p.LeaderEpoch, reset)
 			}
 			if len(mirrored) == 0 {
 				continue
 			}
-			if last := mirrored[len(mirrored)-1]; last.Epoch != p.LastMirrorEpoch || last.Producer >= 0 && len(reset) == 0 {
+			if last := mirrored[len(mirrored)-1]; last.Epoch != p.LastMirrorEpoch || (last.Producer >= 0 && len(reset) == 0) {
 				fix.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v, MIRROR_PID_RESET %v", name, n, p.LastMirrorEpoch, last, reset)
 			}
 		}

@@ -34,7 +34,7 @@ const sampleOneIn = 150
 func selector() func(name string, essential bool) bool {
 	pattern, all := regexp.MustCompile(*only), *only != "" || os.Getenv("KAGAMI_DAMAGE_ALL") != ""
 	return func(name string, essential bool) bool {
-		return all && pattern.MatchString(name) || !all && (essential || hash(name)%uint64(sampleOneIn*sample.Stride()) == 0)
+		return (all && pattern.MatchString(name)) || (!all && (essential || hash(name)%uint64(sampleOneIn*sample.Stride()) == 0))
 	}
 }
 
@@ -375,7 +375,7 @@ func TestDamageAfterCrashGivesRightDataOrClearError(t *testing.T) {
 					name := c.name + "/" + d.String()
 					if _, isSegment := d.segmentBase(); isSelected(name, isSegment && d.content == nil && c.isAtEnd()) {
 						// To save time, most cases end after the first recovery.
-						followUp := d.content == nil && !d.isHarmless() || d.file == "" || hash(name)%7 == 0 || *only != ""
+						followUp := (d.content == nil && !d.isHarmless()) || d.file == "" || hash(name)%7 == 0 || *only != ""
 						reported, err := trial{c, d, t.Context(), rand.New(rand.NewPCG(hash(name), 0)), c.expectations(d), followUp, scratch}.run()
 						results.add(name, d, reported, err)
 					}

@@ -87,7 +87,7 @@ func (n *node) judge(expected []expectation) (outcome, error) {
 		return outcome{reported: true}, nil
 	}
 	// A node deletes a log that seems to belong to another topic of the same name.
-	if got := n.manager.Infos()[0].Key; got.TopicID != key.TopicID || got.CreatedAt != key.CreatedAt && got.CreatedAt != 0 {
+	if got := n.manager.Infos()[0].Key; got.TopicID != key.TopicID || (got.CreatedAt != key.CreatedAt && got.CreatedAt != 0) {
 		return outcome{}, fmt.Errorf("wrong topic: %+v", got)
 	}
 	incomplete := n.replicated && len(n.manager.Damaged()) > 0
@@ -102,7 +102,7 @@ func (n *node) judge(expected []expectation) (outcome, error) {
 			return outcome{}, errors.New("unreported damage: reads fail, but the log is not listed as damaged")
 		}
 		err = n.scrub()
-		if err != nil && !errors.Is(err, persistence.ErrCorrupt) || err == nil && failures > 0 {
+		if (err != nil && !errors.Is(err, persistence.ErrCorrupt)) || (err == nil && failures > 0) {
 			return outcome{}, fmt.Errorf("the scrub disagrees with the readers: it returned %w after %d failed reads", err, failures)
 		}
 		return outcome{reported: incomplete || len(n.manager.Damaged()) > 0, matched: e}, nil
@@ -140,7 +140,7 @@ func (n *node) read(offset int64) ([]byte, error) {
 // mayCopy is set or nothing is left of it.
 func (n *node) repairFrom(peer *node, mayCopy bool) error {
 	err := n.manager.Repair(partition, peer.read)
-	if mayCopy && errors.Is(err, persistence.ErrDifferentBatches) || n.log.End() <= peer.log.LogStart() {
+	if (mayCopy && errors.Is(err, persistence.ErrDifferentBatches)) || n.log.End() <= peer.log.LogStart() {
 		first, _ := peer.log.Read(peer.log.LogStart(), 1, peer.log.End(), true) // its first batch may start below the log start
 		if err = n.manager.Preserve(partition); err == nil {
 			_, err = n.log.RestartAt(min(first.FirstOffset, peer.log.LogStart()))
@@ -203,7 +203,7 @@ func checkOfflineScan(all files, dir string, expected []expectation) error {
 				rest = rest[1:]
 				return false
 			}
-			return !r.abort && r.offset >= start && e.isNeeded(r, e.end()) && (len(rest) > 0 || stopped == nil && r.offset < e.endMin)
+			return !r.abort && r.offset >= start && e.isNeeded(r, e.end()) && (len(rest) > 0 || (stopped == nil && r.offset < e.endMin))
 		})
 		if !skipped && len(rest) == 0 && e.startMin <= start && start <= e.start {
 			return nil

@@ -66,9 +66,9 @@ func (c *contents) isAborted(r record, end int64) bool {
 // isNeeded reports whether a log that ends at end must contain r. Compaction may remove a record that
 // is aborted, or whose key has a later value outside a transaction.
 func (c *contents) isNeeded(r record, end int64) bool {
-	return !c.compacted || r.abort || !c.isAborted(r, end) && !slices.ContainsFunc(c.between(r.offset+1, end), func(later record) bool {
+	return !c.compacted || r.abort || (!c.isAborted(r, end) && !slices.ContainsFunc(c.between(r.offset+1, end), func(later record) bool {
 		return later.key == r.key && later.producer == batch.NoProducer
-	})
+	}))
 }
 
 func (c *contents) between(from, to int64) []record {

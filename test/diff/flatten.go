@@ -324,7 +324,7 @@ func compare(kafka, kagami flatResponse) []difference {
 	for _, path := range slices.Sorted(maps.Keys(all)) {
 		a, inA := kafka[path]
 		b, inB := kagami[path]
-		if a == b && inA == inB || slices.ContainsFunc(gone, func(p string) bool { return strings.HasPrefix(path, p+".") }) {
+		if (a == b && inA == inB) || slices.ContainsFunc(gone, func(p string) bool { return strings.HasPrefix(path, p+".") }) {
 			continue
 		}
 		if !inA {

@@ -78,7 +78,7 @@ func TestPartialPermissionsMatchKafka(t *testing.T) {
 	var found []difference
 	runSteps(t, root, newestOnly(slices.Concat(permissionFixtures(), coordinatorSteps())))
 	for i, set := range aclSets() {
-		if only == "" && !set.byDefault || only != "" && only != "all" && !slices.ContainsFunc(strings.Split(only, ","), func(begin string) bool { return strings.HasPrefix(set.name, begin) }) {
+		if (only == "" && !set.byDefault) || (only != "" && only != "all" && !slices.ContainsFunc(strings.Split(only, ","), func(begin string) bool { return strings.HasPrefix(set.name, begin) })) {
 			continue
 		}
 		t.Log(set.name)

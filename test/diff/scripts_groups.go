@@ -390,7 +390,7 @@ func consumerGroupSteps() []step {
 	}
 	given := func(resp kmsg.Response) bool {
 		r := resp.(*kmsg.ConsumerGroupHeartbeatResponse)
-		return r.ErrorCode != 0 || r.Assignment != nil && len(r.Assignment.Topics) > 0
+		return r.ErrorCode != 0 || (r.Assignment != nil && len(r.Assignment.Topics) > 0)
 	}
 	wait := func(st step) step { st.until = given; return st }
 	describe := func(n int) step {
@@ -488,7 +488,7 @@ func assignmentIntervalSteps() []step {
 	}
 	given := func(resp kmsg.Response) bool {
 		r := resp.(*kmsg.ConsumerGroupHeartbeatResponse)
-		return r.ErrorCode != 0 || r.Assignment != nil && len(r.Assignment.Topics) > 0
+		return r.ErrorCode != 0 || (r.Assignment != nil && len(r.Assignment.Topics) > 0)
 	}
 	wait := func(st step) step { st.until = given; return st }
 	none := []int32{}

@@ -125,7 +125,7 @@ func (s *side) authenticate() error {
 		if err != nil {
 			return err
 		}
-		if a, ok := o.resp.(*kmsg.SASLAuthenticateResponse); o.failure != "" || ok && a.ErrorCode != 0 {
+		if a, ok := o.resp.(*kmsg.SASLAuthenticateResponse); o.failure != "" || (ok && a.ErrorCode != 0) {
 			return fmt.Errorf("authenticate to %s: %s", s.name, o.failure)
 		}
 	}

@@ -427,7 +427,7 @@ func TestDamageToNodeFiles(t *testing.T) {
 			"__cluster_metadata-0/*.manifest", "__cluster_metadata-0", "__transaction_state-0/*.log",
 		} {
 			for _, name := range slices.Sorted(maps.Keys(journalFaults)) {
-				if strings.HasSuffix(pattern, "-0") && name != "deleted" || pattern == "kagami-clean-shutdown" && state == "killed" {
+				if (strings.HasSuffix(pattern, "-0") && name != "deleted") || (pattern == "kagami-clean-shutdown" && state == "killed") {
 					continue
 				}
 				t.Log(pattern, name)

@@ -198,7 +198,7 @@ func TestDamageToJetStreamFiles(t *testing.T) {
 	}
 	for kind, pattern := range kinds {
 		for name, fault := range journalFaults {
-			if strings.HasSuffix(kind, "-directory") && name != "deleted" || kind != "log-directory" && os.Getenv("KAGAMI_DAMAGE_ALL") != "1" {
+			if (strings.HasSuffix(kind, "-directory") && name != "deleted") || (kind != "log-directory" && os.Getenv("KAGAMI_DAMAGE_ALL") != "1") {
 				continue
 			}
 			t.Run(kind+"-"+name, func(t *testing.T) {

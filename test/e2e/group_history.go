@@ -175,7 +175,7 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 			h.addViolation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
 			return
 		}
-		if rec.Group == groupClassic || rec.Group == groupConsumer && !(h.compacted && rec.Kind == groups.KindCurrent) {
+		if rec.Group == groupClassic || (rec.Group == groupConsumer && !(h.compacted && rec.Kind == groups.KindCurrent)) {
 			j.checkRecord(rec)
 		}
 	}, messages.ConsumerOffsetsTopic)

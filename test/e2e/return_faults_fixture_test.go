@@ -366,7 +366,7 @@ func (w *faultyReturn) requireAborted() messages.TargetReport {
 	for _, progress := range report.Partitions {
 		p := progress.Stored
 		tp := p.TopicPartition()
-		locked[p.Topic] = locked[p.Topic] || p.Touched() && report.Step() != messages.ReturnReleasing
+		locked[p.Topic] = locked[p.Topic] || (p.Touched() && report.Step() != messages.ReturnReleasing)
 		if p.Touched() && p.Topic == w.name {
 			require.Contains(w.t, p.Holds(), fmt.Sprint("its original records below offset ", w.divergence[p.Partition].End))
 		}

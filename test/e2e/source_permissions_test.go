@@ -222,7 +222,7 @@ func (pf *permissionsFixture) awaitError(topic, want string) {
 			if p.Topic != topic {
 				continue
 			}
-			if p.State == "STOPPED" || want == "" && p.ErrorText != "" || !strings.Contains(p.ErrorText, want) {
+			if p.State == "STOPPED" || (want == "" && p.ErrorText != "") || !strings.Contains(p.ErrorText, want) {
 				return fmt.Errorf("%s: %q", p.State, p.ErrorText)
 			}
 			return nil

@@ -139,5 +139,5 @@ func (d described) wouldLoop() bool { return d.listed && d.state != messages.Sta
 // or the operator has stopped it and its stored state is STOPPED.
 func (c *cluster) writable(p int) bool {
 	d := c.image[p].desired
-	return d == messages.DesiredNone || d == messages.DesiredStopped && c.storedState(p).State == messages.StateStopped
+	return d == messages.DesiredNone || (d == messages.DesiredStopped && c.storedState(p).State == messages.StateStopped)
 }

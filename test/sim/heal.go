@@ -112,7 +112,7 @@ func (s *simulation) stopsDone() bool { return s.describeUnsettled(true) == "" }
 func (s *simulation) describeUnsettled(stopsOnly bool) string {
 	for _, c := range s.clusters {
 		for p := range simPartitions {
-			if c.image[p].desired == messages.DesiredNone || stopsOnly && c.image[p].desired != messages.DesiredStopped {
+			if c.image[p].desired == messages.DesiredNone || (stopsOnly && c.image[p].desired != messages.DesiredStopped) {
 				continue
 			}
 			if why := c.describeUnsettled(p); why != "" {

@@ -121,7 +121,7 @@ func (n *node) logAcceptsWrites(p int) bool {
 // is the case if the partition is STOPPED, or if the node does not know yet that the topic is
 // mirrored.
 func (n *node) mayWrite(p int, stored messages.State) bool {
-	return stored == messages.StateStopped || stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone
+	return stored == messages.StateStopped || (stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone)
 }
 
 // truncate removes the records from offset on. It reports a violation if the log is writable or the
@@ -253,7 +253,7 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 		c.w.fail(invStopped, "%s %s: the source's producer state remains", c.name, topics[p])
 	case reset == messages.NoEpoch && rep.claimed <= max(before.LastMirrorEpoch, a.stopEpoch):
 		c.w.fail(invStopped, "%s %s: leader epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], rep.claimed, before.LastMirrorEpoch, a.stopEpoch)
-	case reset != messages.NoEpoch && (reset <= before.LastMirrorEpoch || a.resets > 0 && reset <= a.stopEpoch):
+	case reset != messages.NoEpoch && (reset <= before.LastMirrorEpoch || (a.resets > 0 && reset <= a.stopEpoch)):
 		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], reset, before.LastMirrorEpoch, a.stopEpoch)
 	case before.Previous != messages.StateLogTruncation && before.LastMirrorEpoch != rep.epochBefore(rep.modeOffset):
 		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LastMirrorEpoch, rep.epochBefore(rep.modeOffset))

@@ -89,7 +89,7 @@ func (r *replica) end() int             { return r.start + len(r.log) }
 func (r *replica) at(offset int) record { return r.log[offset-r.start] }
 
 func (r *replica) claim(epoch int32, node int) bool {
-	if epoch < r.claimed || epoch == r.claimed && node != r.node {
+	if epoch < r.claimed || (epoch == r.claimed && node != r.node) {
 		return false
 	}
 	if epoch > r.claimed {

@@ -121,7 +121,7 @@ func (s *soak) runFaults() {
 	// If a slow machine has not reached 90% of the planned data volume in time, extend the run by
 	// up to 25%.
 	volume := 0.9 * float64(s.rateMiB<<20) * s.duration.Seconds()
-	s.injectFaults(0, func() bool { return after(100)() && s.comparedTotal() >= volume || after(125)() })
+	s.injectFaults(0, func() bool { return (after(100)() && s.comparedTotal() >= volume) || after(125)() })
 	s.drain()
 	if s.comparedTotal() < volume {
 		s.event("WARNING: the run did not sustain %d MiB/s", s.rateMiB)

@@ -145,7 +145,7 @@ func (w *workload) checkProgress(since time.Time, bulk bool) error {
 				idle = append(idle, p)
 			}
 		}
-		if !kind.bulk && len(idle) > 0 || bulk && len(idle) == len(w.partitions) {
+		if (!kind.bulk && len(idle) > 0) || (bulk && len(idle) == len(w.partitions)) {
 			return fmt.Errorf("no new record of producer %d %+v in partitions %v of %s; last client error: %v", producer, kind, idle, w.topic, w.lastError.Load())
 		}
 	}

@@ -68,7 +68,7 @@ func (s *site) findDisagreement() string {
 		return fmt.Sprintf("the metrics say %s, and the status %s", metrics, status)
 	}
 	health, healthy := s.adminPage("/healthz/mirrors"), status.level == protection.Protected || status.level == protection.FailedOver
-	if strings.Contains(health, "mirror m is ") == healthy || !healthy && !strings.Contains(health, "mirror m is "+status.level.String()) {
+	if strings.Contains(health, "mirror m is ") == healthy || (!healthy && !strings.Contains(health, "mirror m is "+status.level.String())) {
 		return fmt.Sprintf("the health endpoint says %q, and the status %s", health, status)
 	}
 	return ""

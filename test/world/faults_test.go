@@ -46,7 +46,7 @@ func (w *world) isActive(name string) bool {
 }
 
 func (w *world) endFault(f *fault) {
-	if f.ended || f.needs != nil && !f.needs.isUp() {
+	if f.ended || (f.needs != nil && !f.needs.isUp()) {
 		return
 	}
 	w.logf("fault ends: %s", f.name)
@@ -266,7 +266,7 @@ func (s *site) restoreAfter(d time.Duration) {
 	s.inject(untilRepaired, fault{name: s.String() + " has lost records", deletion: true})
 	for _, t := range s.teams {
 		t.pointAt = time.Time{}
-		t.restored = t.restored || t.home == s || s == s.b && s.c != nil
+		t.restored = t.restored || t.home == s || (s == s.b && s.c != nil)
 	}
 	for _, t := range residents {
 		t.log.beginEra()

@@ -81,7 +81,7 @@ func (w *world) generate(featured []step) {
 	enabled := slices.DeleteFunc(steps(), func(s step) bool { return s.weight < essentialWeight && !w.chance(share) })
 	for i := 0; time.Since(w.began) < scenarioLength; i++ {
 		featured = slices.DeleteFunc(featured, func(s step) bool { return w.coverage.Steps[s.name] > 0 })
-		if i == stepsMax || i >= stepsMin && len(featured) == 0 {
+		if i == stepsMax || (i >= stepsMin && len(featured) == 0) {
 			break
 		}
 		// Most featured steps that do not apply need the team to be mirrored again.
@@ -112,7 +112,7 @@ func (w *world) setUp(source sourceKind) {
 	if w.window > 0 { // so that a mistake takes effect soon
 		settings = slices.Concat(settings, actsSoon)
 	}
-	w.addSites(source == kafkaSource || source == anySource && w.chance(15), settings, settingsOfB)
+	w.addSites(source == kafkaSource || (source == anySource && w.chance(15)), settings, settingsOfB)
 	w.hasReaders, w.waitsLong = w.chance(80), w.chance(35)
 	w.a.addAdministrator()
 	w.b.addAdministrator()

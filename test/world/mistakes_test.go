@@ -288,7 +288,7 @@ func (m *move) checkRewound(v violation, now contents) {
 	}
 	s.checked(ruleRewind)
 	at, completeAt := time.UnixMilli(r.plan.At), time.UnixMilli(r.plan.Topics[i].CompleteAt)
-	if at.After(r.at) || r.mistaken != nil && !at.Equal(r.at) {
+	if at.After(r.at) || (r.mistaken != nil && !at.Equal(r.at)) {
 		s.violate(v, "the point of %s was chosen for %s", at, r.at)
 	}
 	for _, found := range now.readable {

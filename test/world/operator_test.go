@@ -346,7 +346,7 @@ func (m *move) checkLateClient(t *team) {
 	}
 	s.source.hadLateClient = true
 	s.checked(ruleRefusal)
-	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() || !m.producersRun && !strings.Contains(r.err, late) {
+	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() || (!m.producersRun && !strings.Contains(r.err, late)) {
 		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m}, "a repeated switchover does not report %q: %s", late, r)
 	}
 }
@@ -522,7 +522,7 @@ func (s *site) repair() {
 	for began, pause := time.Now(), 2*time.Second; time.Since(began) < repairTimeout; pause = min(2*pause, 30*time.Second) {
 		m = s.look()
 		s.checked(ruleRecovery)
-		if m.Status == protection.Protected && m.MissingAfter.After(began) || m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0 {
+		if (m.Status == protection.Protected && m.MissingAfter.After(began)) || (m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0) {
 			return
 		}
 		s.followAdvice()

@@ -196,7 +196,7 @@ func (w *world) checkAccess() {
 			if s == t.home && t.former != nil && isConflicting(topic.Topic) {
 				continue // a start of another team's topics lifts the stop's pattern, so the mirror may have discovered it
 			}
-			want := s == t.home || s == t.former && !t.fenced
+			want := s == t.home || (s == t.former && !t.fenced)
 			for _, p := range topic.Partitions {
 				if p.Leader >= 0 && !s.retired[topic.Topic] && s.acceptsWrites(topic, p.Partition) != want {
 					w.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic.Topic}, "%s-%d should have writable=%t", topic.Topic, p.Partition, want)
@@ -247,7 +247,7 @@ func (m *move) checkRecords(t *team) {
 	for _, topic := range slices.Compact(slices.Sorted(slices.Values(append(s.topicsOf(t.prefix()), s.source.knownTopics(t.prefix())...)))) {
 		now, gone := s.observe(topic)
 		topics[topic] = now
-		t.emptyAtMove[topic] = len(now.readable) == 0 || strings.HasSuffix(topic, "-connect-offsets") && windowOf(m.status, topic) < 0
+		t.emptyAtMove[topic] = len(now.readable) == 0 || (strings.HasSuffix(topic, "-connect-offsets") && windowOf(m.status, topic) < 0)
 		m.checkCommitsPrecedeDisaster(t, now)
 		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
 		report, reported := topicReport(m.report, topic)
@@ -343,7 +343,7 @@ func (m *move) checkCleanStart(v violation, now contents) {
 	require.NoError(s.t, err)
 	// The site's own coordinator may have ended a transaction from before the topic was mirrored, with only a marker.
 	producers := slices.DeleteFunc(described.SortedProducers(), func(p kadm.DescribedProducer) bool {
-		return p.LastSequence < 0 || m.switchover && p.CoordinatorEpoch < 0 && p.CurrentTxnStartOffset < 0
+		return p.LastSequence < 0 || (m.switchover && p.CoordinatorEpoch < 0 && p.CurrentTxnStartOffset < 0)
 	})
 	if len(producers) > 0 {
 		v.rule = ruleCommand
@@ -476,7 +476,7 @@ func (m *move) calledExact(t *team) bool {
 	inexact := slices.ContainsFunc(m.report.Inconsistent, isOwn) || slices.ContainsFunc(m.report.Warnings, func(f protection.Finding) bool {
 		return f.Kind != protection.KindProgressAhead && slices.ContainsFunc(slices.Concat(f.Topics, f.Groups), isOwn) // which is about skips
 	})
-	return t.copier == exactlyOnce && !t.restored && (m.planned || !inexact && slices.Contains(m.report.Consistent, t.output()))
+	return t.copier == exactlyOnce && !t.restored && (m.planned || (!inexact && slices.Contains(m.report.Consistent, t.output())))
 }
 
 // checkWork finds the inputs that the team's copier has skipped or repeated on its home, or will once it starts.
@@ -516,7 +516,7 @@ func (t *team) checkWork(m *move) {
 		v.records = skipped
 		t.violate(v, "%s skips %s without a warning", t.group(), describe(skipped))
 	}
-	if len(repeated) > 0 && (m == nil && t.copier == exactlyOnce || m != nil && m.calledExact(t)) {
+	if len(repeated) > 0 && ((m == nil && t.copier == exactlyOnce) || (m != nil && m.calledExact(t))) {
 		v.records = repeated
 		t.violate(v, "%s was called exact, but repeats %s", t.group(), describe(repeated))
 	}

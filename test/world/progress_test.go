@@ -260,7 +260,7 @@ func (l sighting) pointOf(t *team) (at time.Time, ok bool) {
 		return time.Time{}, false
 	}
 	p := l.status.Points[i]
-	return p.At, l.asked.Before(s.overdueFrom()) || t.copier == resultsInTransactions && p.RollsBack[t.output()] > 0
+	return p.At, l.asked.Before(s.overdueFrom()) || (t.copier == resultsInTransactions && p.RollsBack[t.output()] > 0)
 }
 
 // withoutGaps removes the records that a restart of the log has removed, because that waits for nothing.

@@ -114,7 +114,7 @@ func (t *team) transactionalTopics() []string {
 		if topic == t.output() {
 			return t.copier == atLeastOnce
 		}
-		return topic == t.positions() || t.copier != exactlyOnce && !t.transactions
+		return topic == t.positions() || (t.copier != exactlyOnce && !t.transactions)
 	})
 }
 

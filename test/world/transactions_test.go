@@ -204,7 +204,7 @@ func (w *world) mayBeGone(c contents, r record) bool {
 func (m *move) exactTopics(t *team, now map[string]contents) map[string]contents {
 	exact := maps.Clone(now)
 	maps.DeleteFunc(exact, func(topic string, _ contents) bool {
-		return t.restored || !m.planned && !slices.Contains(m.report.Consistent, topic)
+		return t.restored || (!m.planned && !slices.Contains(m.report.Consistent, topic))
 	})
 	return exact
 }
@@ -274,7 +274,7 @@ func (m *move) checkRepeatedCommits(t *team, now map[string]contents) {
 func (m *move) provesCommits(t *team) bool {
 	isInexact := func(topic string) bool { return !slices.Contains(m.report.Consistent, topic) }
 	isFirstMove := !slices.ContainsFunc(t.teams, func(other *team) bool { return other.moves > 0 })
-	return isFirstMove && (m.planned || len(m.report.Inconsistent) == 0 && !slices.ContainsFunc(t.transactionalTopics(), isInexact))
+	return isFirstMove && (m.planned || (len(m.report.Inconsistent) == 0 && !slices.ContainsFunc(t.transactionalTopics(), isInexact)))
 }
 
 // repeatCommit reports whether the site confirms the commit of another site's transaction.
@@ -324,7 +324,7 @@ func (t *team) checkRetries(acknowledged map[string][]record) {
 		now := t.home.read(topic)
 		for _, r := range records {
 			t.checked(ruleRetry)
-			if found, readable := now.readable[r.value]; readable && found.String() != r.String() || !readable && !t.mayBeGone(now, r) {
+			if found, readable := now.readable[r.value]; (readable && found.String() != r.String()) || (!readable && !t.mayBeGone(now, r)) {
 				t.violate(violation{rule: ruleRetry, site: t.home, team: t, topic: topic}, "%s was acknowledged, but %s has %s", r, topic, found)
 			}
 		}

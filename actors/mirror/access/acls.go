@@ -262,8 +262,8 @@ func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, 
 			plan.notes = append(plan.notes, fmt.Sprintf("%s: %v", a, err))
 			continue
 		}
-		if current := now[a]; current == nil || len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror) ||
-			current.Review == messages.ACLKept && len(current.Mirrors) == 1 { // the source has granted it again
+		if current := now[a]; current == nil || (len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror)) ||
+			(current.Review == messages.ACLKept && len(current.Mirrors) == 1) { // the source has granted it again
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a})
 		}
 	}

@@ -379,7 +379,7 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 	for _, l := range limits {
 		theirs, known := seen.limits[l.key]
 		ours := j.node.Int64(l.key)
-		if !known || theirs == ours || (theirs < ours) != l.isMinimum || l.key == config.TransactionMaxTimeout && len(tooLong) > 0 {
+		if !known || theirs == ours || (theirs < ours) != l.isMinimum || (l.key == config.TransactionMaxTimeout && len(tooLong) > 0) {
 			continue
 		}
 		note := protection.Finding{

@@ -120,7 +120,7 @@ func (m *moved) hasUser(name string) bool {
 // mayNeed reports whether an ACL is about a kind of resource that its principal needs along with one of
 // the topics. The cluster's IDEMPOTENT_WRITE is not, because WRITE on any topic implies it.
 func (m *moved) mayNeed(a messages.ACL) bool {
-	return a.Type == messages.ACLGroup && m.may(a.Principal, messages.ACLRead) || a.Type == messages.ACLTransactionalID && m.may(a.Principal, messages.ACLWrite)
+	return (a.Type == messages.ACLGroup && m.may(a.Principal, messages.ACLRead)) || (a.Type == messages.ACLTransactionalID && m.may(a.Principal, messages.ACLWrite))
 }
 
 // reached returns the moved resources that an ACL covers. If it covers no group or transactional ID that
@@ -158,7 +158,7 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 			// A restart or a second instance must not find the grant gone or narrowed.
 		case c.Gone && c.Type == messages.ACLTransactionalID && c.Pattern == messages.ACLPrefixed && m.mayNeed(c.ACL):
 			kept[c.ACL] = true // each new instance of Kafka Streams or Connect makes up an ID with the prefix
-		case c.Gone && (pending || slices.Equal(names, []string{c.Name}) && c.Pattern == messages.ACLLiteral):
+		case c.Gone && (pending || (slices.Equal(names, []string{c.Name}) && c.Pattern == messages.ACLLiteral)):
 			kept[c.ACL] = true
 		case c.Gone:
 			for _, name := range names {

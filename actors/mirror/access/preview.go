@@ -81,7 +81,7 @@ func (h *previewHost) start(mirror, source string, topics []string) error {
 		if t == nil {
 			records = append(records, &wire.TopicRecord{Name: name, TopicID: messages.NewTopicID(), CreatedAt: -1})
 		}
-		if t == nil || !t.IsMirrored() && t.Mirror != mirror {
+		if t == nil || (!t.IsMirrored() && t.Mirror != mirror) {
 			records = append(records, metadata.ConfigRecord(messages.ResourceTopic, name, messages.MirrorNameConfig, &member))
 		}
 	}

@@ -67,10 +67,10 @@ func (j *judgement) mayRefuse(kind messages.ACLResourceType) bool {
 		return a.Type == kind && a.Pattern == messages.ACLLiteral && a.Name == messages.ACLWildcard
 	}
 	grants, all := j.standbyACLs()
-	if slices.ContainsFunc(grants, coversAll) || len(all) == 0 && j.node.Bool(config.AllowEveryoneIfNoACL) {
+	if slices.ContainsFunc(grants, coversAll) || (len(all) == 0 && j.node.Bool(config.AllowEveryoneIfNoACL)) {
 		return false
 	}
-	return len(j.leftOut(kind)) > 0 || j.isOpenOnSource() && !slices.ContainsFunc(j.seen.acls.acls, coversAll)
+	return len(j.leftOut(kind)) > 0 || (j.isOpenOnSource() && !slices.ContainsFunc(j.seen.acls.acls, coversAll))
 }
 
 // refused returns the sorted names that applications can use on the source, and that only super users could use on the standby.
@@ -83,7 +83,7 @@ func (j *judgement) refused(kind messages.ACLResourceType, sorted []string) []st
 	grantedThere, guardedThere := covered(sorted, kind, j.leftOut(kind)), covered(sorted, kind, j.seen.acls.acls)
 	openHere, openThere := j.node.Bool(config.AllowEveryoneIfNoACL), j.isOpenOnSource()
 	return slices.DeleteFunc(slices.Clone(sorted), func(name string) bool {
-		usableHere, usableThere := granted[name] || openHere && !guarded[name], grantedThere[name] || openThere && !guardedThere[name]
+		usableHere, usableThere := granted[name] || (openHere && !guarded[name]), grantedThere[name] || (openThere && !guardedThere[name])
 		return usableHere || !usableThere
 	})
 }
@@ -165,7 +165,7 @@ func (j *judgement) lockouts(reported []messages.ACL) []protection.Finding {
 	}
 	var topics, onTopics, onOthers []string
 	for _, a := range j.image.ACLs() {
-		applies := j.image.HasSource(a.Mirrors, j.source) || len(a.Mirrors) == 0 && j.standby.target == nil
+		applies := j.image.HasSource(a.Mirrors, j.source) || (len(a.Mirrors) == 0 && j.standby.target == nil)
 		switch {
 		case !a.LocksEveryoneOut(), !applies, slices.Contains(reported, a.ACL):
 		case a.Type != messages.ACLTopic:

@@ -45,7 +45,7 @@ func (j *judgement) standbyACLs() (grants, all []messages.ACL) {
 	}
 	for _, a := range j.image.ACLs() {
 		all = append(all, a.ACL)
-		applies := len(a.Mirrors) == 0 || j.image.HasSource(a.Mirrors, j.source) && a.Principal != messages.ACLUserPrefix+j.seen.own
+		applies := len(a.Mirrors) == 0 || (j.image.HasSource(a.Mirrors, j.source) && a.Principal != messages.ACLUserPrefix+j.seen.own)
 		if applies && a.AllowsUse() {
 			grants = append(grants, a.ACL)
 		}

@@ -128,7 +128,7 @@ func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
 			granted[name] = true
 		}
 	}
-	return granted, granted[messages.ACLWildcard] || j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0
+	return granted, granted[messages.ACLWildcard] || (j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0)
 }
 
 const notNeededFix = "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
@@ -210,7 +210,7 @@ func (j *judgement) foreignUsers() map[string]bool {
 	for _, a := range j.image.ACLs() {
 		if a.Permission == messages.ACLAllow && slices.Contains(a.Mirrors, j.mirror) && j.image.IsForeignUser(a.Principal, j.source) {
 			name := strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)
-			out[name] = out[name] || a.Type == messages.ACLTopic && len(a.CoveredIn(topics)) > 0
+			out[name] = out[name] || (a.Type == messages.ACLTopic && len(a.CoveredIn(topics)) > 0)
 		}
 	}
 	return out

@@ -136,7 +136,7 @@ func (g *Gate) release(state *gateState) {
 		next = time.UnixMilli(state.limitMillis)
 	}
 	// released moves back only if the clock was set back.
-	if was := *g.released.Load(); state.limitMillis > 0 && next.After(was) || was.After(state.at) {
+	if was := *g.released.Load(); (state.limitMillis > 0 && next.After(was)) || was.After(state.at) {
 		g.released.Store(&next)
 	}
 }
@@ -233,7 +233,7 @@ func (g *Gate) update() bool {
 
 // describe returns what an operator must know about the horizon.
 func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
-	held := h.roundsBehind > 0 && holderPaused || h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter
+	held := (h.roundsBehind > 0 && holderPaused) || (h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter)
 	limit, repeated := "for up to five minutes", "the latest work"
 	heldSince, offsetsAt := h.heldSince, h.at
 	if r.Partitions[h.holder].Replaced {

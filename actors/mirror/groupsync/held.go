@@ -72,7 +72,7 @@ func (h *heldOffsets) add(r offsetRead) {
 	if len(reads) > 1 && len(r.groups) == 0 {
 		merge(len(reads) - 2)
 	}
-	for len(reads) > heldReadsMax || len(reads) > 2 && reads.size() > heldOffsetsMax {
+	for len(reads) > heldReadsMax || (len(reads) > 2 && reads.size() > heldOffsetsMax) {
 		closest := 1
 		for i := 2; i < len(reads)-1; i++ {
 			if reads[i+1].ended.Sub(reads[i-1].ended) < reads[closest+1].ended.Sub(reads[closest-1].ended) {

@@ -79,7 +79,7 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 		if known && c.Round.Before(h.at) {
 			overtaken[tp] = since
 		}
-		if c.Round.Before(oldest) || c.Round.Equal(oldest) && tp.Compare(h.holder) < 0 {
+		if c.Round.Before(oldest) || (c.Round.Equal(oldest) && tp.Compare(h.holder) < 0) {
 			oldest, h.holder = c.Round, tp
 		}
 	}

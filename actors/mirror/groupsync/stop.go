@@ -47,7 +47,7 @@ func (o *Sync) RoundTrip() time.Duration { return time.Duration(o.roundTrip.Load
 // unreachable during the last sync and still is.
 func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) {
 	s := o.template.Load()
-	if s == nil || s.Source.Refuses(ctx, s.Brokers) || o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout+o.RoundTrip()) != nil {
+	if s == nil || s.Source.Refuses(ctx, s.Brokers) || (o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout+o.RoundTrip()) != nil) {
 		return
 	}
 	done := make(chan struct{})

@@ -74,7 +74,7 @@ func (r *Results) Reset() {
 // Pending returns the checks that have not run, possibly with repetitions.
 func (r *Results) Pending() (checks []protection.Check) {
 	for _, t := range checkedTasks {
-		if last := r.byTask[t.task].Load(); last == nil || t.awaited && !last.succeeded && last.reported == nil {
+		if last := r.byTask[t.task].Load(); last == nil || (t.awaited && !last.succeeded && last.reported == nil) {
 			checks = append(checks, t.check)
 		}
 	}

@@ -164,7 +164,7 @@ func (m Mirror) differences(current map[string]string, stopped bool) (changes []
 		value, given := m.configs[key]
 		old, stored := current[key]
 		switch {
-		case strings.HasPrefix(key, "mirror.") && (!given || key == config.MirrorTopicsExclude && stopped):
+		case strings.HasPrefix(key, "mirror.") && (!given || (key == config.MirrorTopicsExclude && stopped)):
 			// Leave this key unchanged. Start and stop requests and the controller write some
 			// mirror.* keys, and the command line must not undo those changes.
 		case given && (!stored || old != value):

@@ -36,7 +36,7 @@ func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen
 		original, stored := originals[name]
 		for n := range t.Partitions {
 			for _, id := range view.Partitions[messages.TopicPartition{Topic: name, Partition: n}].Replicas {
-				if stored && id == original.Guest || !stored && (id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id)) {
+				if (stored && id == original.Guest) || (!stored && (id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id))) {
 					guest = id
 				}
 			}
@@ -59,7 +59,7 @@ func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen
 
 // lostGuests returns the sorted IDs of the feeds' guests that are not running, or only the chosen one.
 func lostGuests(view *kraft.Snapshot, feeds map[int32][]string, chosen int32) []int32 {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(feeds)), func(id int32) bool { return view.Brokers[id].Live() || chosen >= 0 && id != chosen })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(feeds)), func(id int32) bool { return view.Brokers[id].Live() || (chosen >= 0 && id != chosen) })
 }
 
 // awaitLoss waits until the target has noticed that a guest is gone. If other guests still seem to run and none was
@@ -72,7 +72,7 @@ func (p *promotion) awaitLoss(ctx context.Context) (view *kraft.Snapshot, feeds 
 		view, _ = p.view.Snapshot()
 		feeds = findFeeds(view, p.originals, p.Guest)
 		lost, waited := lostGuests(view, feeds, p.Guest), p.Clock.Now().Sub(p.began)
-		if len(lost) == len(feeds) || len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout) || waited >= guestPatience {
+		if len(lost) == len(feeds) || (len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout)) || waited >= guestPatience {
 			return view, feeds, nil
 		}
 		if !announced {

@@ -87,7 +87,7 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) (end uint6
 			zap.String("directory", dir), zap.String("stream", p.Stream), zap.Error(err))
 		return 0, g.resetGroup(dir, p, self, newVote)
 	}
-	if err == nil && !missing(dir) && (term < p.Term || term == p.Term && p.Vote != "" && string(vote) != p.Vote) {
+	if err == nil && !missing(dir) && (term < p.Term || (term == p.Term && p.Vote != "" && string(vote) != p.Vote)) {
 		g.opts.Logger.Warn("the journal's Raft term and vote file is damaged or outdated; continuing in a new Raft term", zap.String("directory", dir))
 		err = writeSynced(filepath.Join(dir, voteFile), newVote)
 	}
@@ -170,7 +170,7 @@ func (g *Guard) repairStream(dir string, needed messageRange) error {
 	next, gap, truncated := needed.first, false, false
 	err := forEachBlock(dir, func(b block) error {
 		for _, r := range b.records {
-			if gap = gap || !r.tombstone && r.sequence > next; !gap && !r.tombstone && r.sequence == next {
+			if gap = gap || (!r.tombstone && r.sequence > next); !gap && !r.tombstone && r.sequence == next {
 				next++
 			}
 		}

@@ -109,7 +109,7 @@ func (g *Guard) recordFound(ends map[string]uint64) {
 	defer g.mu.Unlock()
 	g.state.Lost = ends[metaGroup] == 0 || !missing(filepath.Join(g.opts.Dir, lostFile))
 	for name, p := range g.progress.Groups {
-		g.state.Used = g.state.Used || name != metaGroup && max(p.Commit, ends[name]) > 0
+		g.state.Used = g.state.Used || (name != metaGroup && max(p.Commit, ends[name]) > 0)
 	}
 	if !g.mayHaveLostWrites {
 		g.state.Found = ends
@@ -121,7 +121,7 @@ func (g *Guard) recordLogs(logs map[string]Log) {
 	defer g.mu.Unlock()
 	g.state.Logs = logs
 	for _, l := range logs {
-		g.state.Used = g.state.Used || l.Stream != "" && l.Index > 0
+		g.state.Used = g.state.Used || (l.Stream != "" && l.Index > 0)
 	}
 }
 

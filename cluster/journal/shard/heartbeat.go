@@ -50,7 +50,7 @@ func (s *Shard) Isolated() bool {
 		return true
 	}
 	at := s.heartbeatAt.Load() // zero until the shard starts
-	if at == 0 || s.set.clock.Now().UnixNano()-at <= int64(s.set.opts.IsolatedAfter) && !s.set.halted.Load() {
+	if at == 0 || (s.set.clock.Now().UnixNano()-at <= int64(s.set.opts.IsolatedAfter) && !s.set.halted.Load()) {
 		return false
 	}
 	s.lapsed.Store(true)

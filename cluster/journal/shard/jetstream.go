@@ -106,7 +106,7 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 	last, placedFor := set.clock.Now(), ""
 	for clock.Tick(ctx, set.clock, placementPoll) == nil {
 		v, due := view(), set.clock.Now().Sub(last) >= interval
-		if !v.IsController || !due && placedFor == fmt.Sprint(v) {
+		if !v.IsController || (!due && placedFor == fmt.Sprint(v)) {
 			continue
 		}
 		placed, err := set.balanceOnce(ctx, v, due && !v.Resting)

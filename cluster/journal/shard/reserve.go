@@ -49,11 +49,11 @@ func (s *Shard) admit(ctx context.Context, op journal.Operation) (release func()
 		free := limit*3/4 - stored - size
 		// A stream that is at most half full may not be trimmed for a long time, so it must accept
 		// even the largest append, which is half of the limit.
-		if free >= proposersMax*earlier || earlier == 0 && stored <= limit/2 {
+		if free >= proposersMax*earlier || (earlier == 0 && stored <= limit/2) {
 			return func() { u.pending.Add(-size) }, nil
 		}
 		u.pending.Add(-size)
-		if free < 0 && stored > limit/2 || s.set.clock.Sleep(ctx, reservePoll) != nil {
+		if (free < 0 && stored > limit/2) || s.set.clock.Sleep(ctx, reservePoll) != nil {
 			return nil, fmt.Errorf("%w: shard %d accepts no records until it is trimmed; consider raising kagami.journal.max.bytes: %w", journal.ErrJournalFull, s.id, messages.ErrNotLeader)
 		}
 	}

@@ -53,7 +53,7 @@ func (set *Set) lacksMajority() bool {
 	v := set.opts.Trim()
 	live := 0
 	for _, node := range v.Nodes {
-		if _, alive, ok := v.Progress(node); node == set.opts.Node || ok && alive {
+		if _, alive, ok := v.Progress(node); node == set.opts.Node || (ok && alive) {
 			live++
 		}
 	}

@@ -182,7 +182,7 @@ func (s *Shard) carryAndPurge(ctx context.Context, state journal.StreamState, la
 			return fmt.Errorf("prepare a trim of journal shard %d: %w", s.id, err)
 		}
 	}
-	if err := s.stream.Purge(ctx, last); err != nil || !canExpand || extra == 0 && mark.CarriedBytes == 0 {
+	if err := s.stream.Purge(ctx, last); err != nil || !canExpand || (extra == 0 && mark.CarriedBytes == 0) {
 		return err
 	}
 	return w.SetExtraCapacity(ctx, mark.CarriedBytes)

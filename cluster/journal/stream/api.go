@@ -237,7 +237,7 @@ func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 		if !ok || p.Offline || p.Pending {
 			continue
 		}
-		if p.Current || p.Active > 0 && p.Active < followingSilenceMax && p.Lag <= followingLagMax {
+		if p.Current || (p.Active > 0 && p.Active < followingSilenceMax && p.Lag <= followingLagMax) {
 			out.Following = append(out.Following, id)
 		}
 		if p.Current {

@@ -364,7 +364,7 @@ func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
 		// A new or updated stream can briefly lack a leader, so the loop retries publishes whose
 		// outcome is unknown. This context limits how long it retries.
 		ctx := bustest.Context(t)
-		for err == nil || errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil {
+		for err == nil || (errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil) {
 			err = publishAll(st, fmt.Sprint(time.Now().UnixNano(), strings.Repeat("x", 1000)))[0].err
 		}
 		return err

@@ -71,7 +71,7 @@ func (o *ACLOptions) Filter() (selects func(messages.ACL) bool, narrowed bool, _
 		if a.Permission == messages.ACLDeny {
 			principals, hosts = *o.deny, *o.denyHosts
 		}
-		if sides > 0 && len(principals)+len(hosts) == 0 || !within(principals, a.Principal) || !within(hosts, a.Host) {
+		if (sides > 0 && len(principals)+len(hosts) == 0) || !within(principals, a.Principal) || !within(hosts, a.Host) {
 			return false
 		}
 		if (len(o.ops) > 0 || *o.producer || *o.consumer) && !slices.Contains(o.operationsOn(a.Type), a.Operation) {
@@ -130,7 +130,7 @@ func (o *ACLOptions) checkRoles() error {
 		return nil
 	case len(*o.allow) == 0 || len(*o.deny)+len(o.ops) > 0:
 		return usagef("--producer and --consumer need --allow-principal, and cannot be combined with --deny-principal or --operation.")
-	case len(*o.named[messages.ACLTopic]) == 0 || *o.consumer && len(*o.named[messages.ACLGroup]) == 0:
+	case len(*o.named[messages.ACLTopic]) == 0 || (*o.consumer && len(*o.named[messages.ACLGroup]) == 0):
 		return usagef("--producer needs --topic, and --consumer needs --topic and --group.")
 	}
 	for _, r := range o.resources {

@@ -162,7 +162,7 @@ func (t *configsTool) checkEntity() error {
 			found = append(found, e)
 			t.name = *t.named[e.short]
 		}
-		if e.short == "broker" && *t.brokerDefaults || e.short == "client" && *t.clientDefaults || e.short == "user" && *t.userDefaults {
+		if (e.short == "broker" && *t.brokerDefaults) || (e.short == "client" && *t.clientDefaults) || (e.short == "user" && *t.userDefaults) {
 			found = append(found, e)
 			t.isDefault = true
 		}

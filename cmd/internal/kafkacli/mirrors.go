@@ -153,7 +153,7 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 		return a, usagef("--dry-run is only valid with --start and --stop")
 	case *t.consistent && (*t.dryRun || a.name != "stop"):
 		return a, usagef("--consistent is only valid with --stop, without --dry-run")
-	case *t.waits && (*t.dryRun || a.name != "start" && a.name != "stop"):
+	case *t.waits && (*t.dryRun || (a.name != "start" && a.name != "stop")):
 		return a, usagef("--wait is only valid with --start and --stop, without --dry-run")
 	}
 	return a, nil

@@ -100,7 +100,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	for name := range meta {
 		// If --topics names a topic exactly, request it even if the mirror's stored patterns
 		// exclude it. The user then sees the cluster's reason for rejecting the topic.
-		if selector.Discovers(name) || len(exclude) == 0 && slices.Contains(include, name) {
+		if selector.Discovers(name) || (len(exclude) == 0 && slices.Contains(include, name)) {
 			topics = append(topics, name)
 		} else if selector.Excludes(name) {
 			excluded = append(excluded, name)

@@ -160,7 +160,7 @@ func (o *output) remaining(d *deployment) {
 			continue
 		}
 		name, reason := d.explain(key)
-		if reason == "" && d.values[key] == "" || !settingName.MatchString(name) && !(reason != "" && plainName.MatchString(name)) {
+		if (reason == "" && d.values[key] == "") || (!settingName.MatchString(name) && !(reason != "" && plainName.MatchString(name))) {
 			hidden++
 		} else if !slices.Contains(byReason[reason], name) {
 			byReason[reason] = append(byReason[reason], name)

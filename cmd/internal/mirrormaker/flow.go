@@ -175,7 +175,7 @@ func (f *flow) convertConnection() {
 		if !config.ReachesSource(key) || config.ImportsUsers(key) {
 			continue
 		}
-		if s := f.client(key); s.value != "" || s.key != "" && key == keyIdentify {
+		if s := f.client(key); s.value != "" || (s.key != "" && key == keyIdentify) {
 			f.set(key, s)
 		}
 	}

@@ -58,7 +58,7 @@ func lastCopies(own, remaining []quarantineEntry) (last []quarantineEntry) {
 	for _, e := range own {
 		reason := messages.RemovalReason(e.Reason)
 		copied := slices.ContainsFunc(copies[e.EntryID], func(c quarantineEntry) bool {
-			return damaged(e) || c.StartOffset <= e.StartOffset && c.EndOffset >= e.EndOffset
+			return damaged(e) || (c.StartOffset <= e.StartOffset && c.EndOffset >= e.EndOffset)
 		})
 		if !copied && !quarantine.Evictable(reason) && reason != messages.RemovalStopMarkers {
 			last = append(last, e)

@@ -35,7 +35,7 @@ func followToTarget(ctx context.Context, c *client.Client, o Options, topics []c
 	wall, here := clock.Wall{}, slices.Clone(rows)
 	for deadline := wall.Now().Add(catchUpPatience); ; {
 		report, err := c.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: o.Mirror})
-		if errors.Is(err, kerr.ResourceNotFound) || err == nil && !report.Feeds() {
+		if errors.Is(err, kerr.ResourceNotFound) || (err == nil && !report.Feeds()) {
 			return nil
 		} else if err != nil {
 			return fmt.Errorf("ask what the mirror's target has, which needs DESCRIBE on the cluster: %w", err)

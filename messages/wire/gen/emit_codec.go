@@ -59,8 +59,8 @@ func (e *emitter) usesVersion(fields []*field) bool {
 		return true
 	}
 	for _, f := range fields {
-		if f.isStruct || f.vers.overlaps(e.m.valid) && !f.vers.covers(e.m.valid) ||
-			!f.nullable.empty() && !f.nullable.covers(e.m.valid) {
+		if f.isStruct || (f.vers.overlaps(e.m.valid) && !f.vers.covers(e.m.valid)) ||
+			(!f.nullable.empty() && !f.nullable.covers(e.m.valid)) {
 			return true
 		}
 	}

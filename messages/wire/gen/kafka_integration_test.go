@@ -58,7 +58,7 @@ func compareFields(t *testing.T, where string, theirs, ours []*field) {
 				t.Errorf("%s.%s: %s is %q in Kafka, %q here", where, f.Name, c.what, c.theirs, c.ours)
 			}
 		}
-		if (k.Tag == nil) != (f.Tag == nil) || k.Tag != nil && *k.Tag != *f.Tag {
+		if (k.Tag == nil) != (f.Tag == nil) || (k.Tag != nil && *k.Tag != *f.Tag) {
 			t.Errorf("%s.%s: the tag differs", where, f.Name)
 		}
 		compareFields(t, where+"."+f.Name, k.Fields, f.Fields)

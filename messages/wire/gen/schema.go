@@ -321,7 +321,7 @@ func goName(s string) string {
 			continue
 		}
 		rest := strings.TrimPrefix(s[i+2:], "s")
-		if rest == "" || rest[0] >= 'A' && rest[0] <= 'Z' {
+		if rest == "" || (rest[0] >= 'A' && rest[0] <= 'Z') {
 			s = s[:i] + "ID" + s[i+2:]
 		}
 	}

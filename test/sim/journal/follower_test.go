@@ -149,7 +149,7 @@ func TestFollowerReturnsEachMessageOnceInOrder(t *testing.T) {
 				}
 			}
 			buffered, size := f.Buffered()
-			if buffered > f.opts.MessagesMax || buffered > 1 && size > f.opts.BytesMax+58 {
+			if buffered > f.opts.MessagesMax || (buffered > 1 && size > f.opts.BytesMax+58) {
 				t.Fatalf("seed %d: keeps %d messages, %d bytes", seed, buffered, size)
 			}
 		}

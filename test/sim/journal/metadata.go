@@ -39,7 +39,7 @@ func (sim *simulation) imageOf(l *modelLog) image {
 			continue // The batch is not a partition record.
 		}
 		part := imagePart{leader: rec.leader, epoch: rec.epoch, replicas: rec.replicas}
-		if rec.part > len(img.parts) || rec.part == len(img.parts) && !rec.created {
+		if rec.part > len(img.parts) || (rec.part == len(img.parts) && !rec.created) {
 			// Skip a record of an unknown partition, which occurs only with a deliberately injected
 			// bug.
 			continue
@@ -165,7 +165,7 @@ func (n *node) claimMetadata() {
 	}
 	meta := n.replicas[metaKey]
 	bootstraps := n.id == 0 && !n.w.grown
-	if !meta.inSync() || meta.pending != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !bootstraps {
+	if !meta.inSync() || meta.pending != nil || n.shards[metaShard].stopped || (meta.log.end == 0 && !bootstraps) {
 		return
 	}
 	n.propose(meta, journal.Operation{Kind: journal.OpClaim, Epoch: meta.state.Epoch + 1, Node: n.id}, nil)
@@ -268,10 +268,10 @@ func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 // hasCompleteReplica reports whether the node has an in-sync replica of the partition. For a node
 // that is down, it checks the checkpoint on disk.
 func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
-	if l := n.disk.logs[key]; l != nil && l.damaged || slices.Contains(n.unopened, key) {
+	if l := n.disk.logs[key]; (l != nil && l.damaged) || slices.Contains(n.unopened, key) {
 		return false
 	}
-	began := len(n.w.oracleOf(key).positions) > 0 || n.w.grown && key == metaKey
+	began := len(n.w.oracleOf(key).positions) > 0 || (n.w.grown && key == metaKey)
 	if r := n.replicas[key]; n.up && r != nil {
 		return !n.shards[shardOf(key)].stopped && r.inSync() && (r.state.Generation > 0 || !began) && !n.hasLostStagedBatch(key, r.state)
 	}

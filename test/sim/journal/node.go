@@ -556,7 +556,7 @@ func (r *replica) pinsJournal() bool { return r.catchUp.PinsJournal() && !r.n.w.
 func (r *replica) finishCheckpoint(cp checkpoint) bool {
 	n := r.n
 	switch {
-	case n.replicas[r.key] != r || cp.behind && r.catchUp.CaughtUp():
+	case n.replicas[r.key] != r || (cp.behind && r.catchUp.CaughtUp()):
 		return true // The replica was removed or has caught up, and both write a newer checkpoint.
 	case r.pinsJournal():
 		return false

@@ -119,7 +119,7 @@ func (o *oracle) checkAccepted(w *simulation, x *proposal, before journal.State,
 	switch {
 	// An append must land on the log that its proposer saw: the same end offset and the same last
 	// batch. The batch IDs are not compared if either is 0, which means that the log was empty.
-	case op.Kind == journal.OpAppend && (x.end != o.log.end || x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0):
+	case op.Kind == journal.OpAppend && (x.end != o.log.end || (x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0)):
 		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d", o.key, author, x.end, x.last, o.log.end, o.log.lastBatchID())
 	case x.reportedRefused:
 		w.fail("%s: %s of node %d took effect after it was reported as refused", o.key, op.Kind, author)

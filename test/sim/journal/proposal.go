@@ -163,7 +163,7 @@ func (n *node) proposeRandom() bool {
 	rng, s := n.w.rng, r.state
 	op := journal.Operation{Generation: s.Generation}
 	switch p := rng.IntN(100); {
-	case p < 55 && s.Mode != messages.ModeSealed || p < 15:
+	case (p < 55 && s.Mode != messages.ModeSealed) || p < 15:
 		n.proposeAppend(r, nil)
 		return true
 	case p < 60 && s.LogEnd > 0:

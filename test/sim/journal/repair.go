@@ -183,7 +183,7 @@ func (r *replica) fetchChunk(only *node, offset int64) (chunk, bool) {
 	first := r.n.w.rng.IntN(len(nodes))
 	for i := range nodes {
 		n := nodes[(first+i)%len(nodes)]
-		if only != nil && n != only || !r.canCopyFrom(n) {
+		if (only != nil && n != only) || !r.canCopyFrom(n) {
 			continue
 		}
 		if p := n.replicas[r.key].readChunk(offset); p.Position >= r.catchUp.BufferAfter() {
@@ -312,7 +312,7 @@ func (n *node) disturbDisk() {
 		n.replaceDisk(newDisk())
 	case p < 90 && (!n.up || !n.current):
 		n.breakClosedLogs()
-	case r == nil || r.key == metaKey && !w.oneIn(5): // Little else happens while the metadata log is unavailable.
+	case r == nil || (r.key == metaKey && !w.oneIn(5)): // Little else happens while the metadata log is unavailable.
 	case p < 90:
 		w.tracef("node %d: the disk of %s breaks", n.id, r.key)
 		r.log.broken = true
@@ -357,5 +357,5 @@ func (n *node) isSpare(key messages.PartitionKey) bool {
 		return len(w.otherReplicas(key, n)) > 0
 	}
 	img := w.imageOf(&w.oracleOf(metaKey).log)
-	return img.isDeleted(key) || key.CreatedAt < img.end && w.canSpare(img.parts[key.TopicID[0]], n) && !w.metadataPending()
+	return img.isDeleted(key) || (key.CreatedAt < img.end && w.canSpare(img.parts[key.TopicID[0]], n) && !w.metadataPending())
 }

@@ -67,7 +67,7 @@ func (n *node) openReplica(key messages.PartitionKey, booting bool) {
 		if r.restore(cp) {
 			found.Facts = catchup.Complete
 		}
-	case n.w.fault.alwaysNew || !booting && n.isNewPartition(key):
+	case n.w.fault.alwaysNew || (!booting && n.isNewPartition(key)):
 		r.rollBack(0)
 		if !booting && key != metaKey {
 			n.maybeCrash()
@@ -161,7 +161,7 @@ func (r *replica) markMissed(sequence uint64, rewound bool) {
 // operation's proposal if this node proposed it and is still waiting, and nil otherwise.
 func (r *replica) apply(position int64, op journal.Operation, x *proposal) result {
 	w := r.n.w
-	if w.fault.dropOldOperations && position <= r.state.Sequence || r.catchUp.Buffer(position, op) || position <= r.state.Sequence {
+	if (w.fault.dropOldOperations && position <= r.state.Sequence) || r.catchUp.Buffer(position, op) || position <= r.state.Sequence {
 		return unknown
 	}
 	before := r.state.Generation
@@ -269,7 +269,7 @@ func (r *replica) adoptLogStart() {
 func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	w, n := r.n.w, r.n
 	behind := r.incomplete() && !w.fault.completeTooEarly
-	noOp := op.Kind == journal.OpTruncate && op.Offset >= r.log.end || op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset
+	noOp := (op.Kind == journal.OpTruncate && op.Offset >= r.log.end) || (op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset)
 	if noOp {
 		return
 	}

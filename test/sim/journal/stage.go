@@ -115,7 +115,7 @@ func (n *node) receiveTransfer(x *proposal) {
 		n.schedule("retries a transfer after waiting for the journal", func() { n.receiveTransfer(x) })
 		return
 	}
-	if t.base != r.state.LogEnd || t.generation != r.state.Generation && !w.fault.stageAnyGeneration || !r.stage(t) {
+	if t.base != r.state.LogEnd || (t.generation != r.state.Generation && !w.fault.stageAnyGeneration) || !r.stage(t) {
 		return
 	}
 	w.sendDirect(n, x.node, fmt.Sprintf("receives node %d's acknowledgement of transfer %d", n.id, x.id), func() { x.node.countAcknowledgement(x, n.id) })

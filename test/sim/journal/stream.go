@@ -159,7 +159,7 @@ func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uin
 func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 	n.schedule("gets a message", func() {
 		sh := n.shards[shard]
-		if sh.stopped || string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil {
+		if sh.stopped || (string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil) {
 			// Drop the message if the node is not reading the stream, or if the stream was restored
 			// from an older copy and now has a different message with this sequence number.
 			return
@@ -174,7 +174,7 @@ func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 // node, or one that pins the journal, has not applied.
 func (sim *simulation) trimStream(shard int) {
 	s := sim.streams[shard]
-	if !s.up || sim.carrying && sim.oracleOf(metaKey).log.end == 0 { // A journal.Mark needs the metadata.
+	if !s.up || (sim.carrying && sim.oracleOf(metaKey).log.end == 0) { // A journal.Mark needs the metadata.
 		return
 	}
 	var nodes []journal.Progress
@@ -277,7 +277,7 @@ func (sim *simulation) canSpare(p imagePart, n *node) bool {
 }
 
 func (sim *simulation) holdAll(p imagePart, others []*node) bool {
-	return !p.moved && journal.OverlapsEveryMajority(len(others), len(p.replicas)) ||
+	return (!p.moved && journal.OverlapsEveryMajority(len(others), len(p.replicas))) ||
 		slices.ContainsFunc(others, func(o *node) bool { return o.isEstablishedLeader(p) || sim.fault.abandonHolders })
 }
 
@@ -371,8 +371,8 @@ func (sim *simulation) rewindStream(shard int) {
 		ok := false
 		for _, n := range sim.nodes {
 			cp, has := n.disk.checkpoints[key]
-			ok = ok || has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && !n.disk.logs[key].damaged && n.survivesRewind(shard, to) &&
-				!slices.ContainsFunc(sim.oracles[key].commits, func(at int64) bool { return at > cp.state.Sequence && journal.SequenceOf(at) <= to })
+			ok = ok || (has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && !n.disk.logs[key].damaged && n.survivesRewind(shard, to) &&
+				!slices.ContainsFunc(sim.oracles[key].commits, func(at int64) bool { return at > cp.state.Sequence && journal.SequenceOf(at) <= to }))
 		}
 		if !ok {
 			return
