@@ -48,7 +48,8 @@ func ErrorForCode(code int16, text string) error {
 	for _, e := range errorCodes {
 		if e.code == code {
 			s := pb.NewStatus(e.err)
-			s.Message, s.KafkaCode = cmp.Or(text, s.GetMessage()), int32(code)
+			s.Message = cmp.Or(text, s.GetMessage())
+			s.KafkaCode = int32(code)
 			return s.Err()
 		}
 	}

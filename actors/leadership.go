@@ -26,7 +26,8 @@ func Leading(r Leadership) (term uint64, leads bool) {
 // WatchLeadership sends message to the calling actor whenever this node gains or loses
 // leadership of a replica. Spurious notifications are possible.
 func WatchLeadership(c actor.Context, r Leadership, message any) (cancel func()) {
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	var notified atomic.Uint64
 	notified.Store(r.LeadershipVersion())
 	return r.Watch(func() {

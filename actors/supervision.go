@@ -144,6 +144,7 @@ func (dispatcher) Schedule(run func()) {
 
 // SendAfter sends message to the calling actor after d, unless stop is called first.
 func SendAfter(c actor.Context, clk clock.Clock, d time.Duration, message any) (stop func() bool) {
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	return clk.AfterFunc(d, func() { root.Send(self, message) })
 }

@@ -86,7 +86,8 @@ func TestPanicIsLoggedAndRestarted(t *testing.T) {
 // because that child would never be stopped.
 func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		system, hold := NewSystem(zap.NewNop()), make(chan struct{})
+		system := NewSystem(zap.NewNop())
+		hold := make(chan struct{})
 		child := func() actor.Actor {
 			return actor.ReceiveFunc(func(c actor.Context) {
 				if _, ok := c.Message().(*actor.Stopping); ok {

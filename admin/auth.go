@@ -12,7 +12,8 @@ func authenticate(cfg Config, next http.Handler) http.Handler {
 	if cfg.User == "" && !cfg.ClientCertificate {
 		return next
 	}
-	user, password := sha256.Sum256([]byte(cfg.User)), sha256.Sum256([]byte(cfg.Password))
+	user := sha256.Sum256([]byte(cfg.User))
+	password := sha256.Sum256([]byte(cfg.Password))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isProbe(r) {
 			next.ServeHTTP(w, r)
@@ -27,7 +28,8 @@ func authenticate(cfg Config, next http.Handler) http.Handler {
 			return
 		}
 		u, p, _ := r.BasicAuth()
-		hu, hp := sha256.Sum256([]byte(u)), sha256.Sum256([]byte(p))
+		hu := sha256.Sum256([]byte(u))
+		hp := sha256.Sum256([]byte(p))
 		if subtle.ConstantTimeCompare(hu[:], user[:])&subtle.ConstantTimeCompare(hp[:], password[:]) != 1 {
 			w.Header().Set("WWW-Authenticate", `Basic realm="kagami", charset="UTF-8"`)
 			http.Error(w, "user and password are needed", http.StatusUnauthorized)

@@ -164,9 +164,11 @@ func mirrorMetrics() []metric {
 // maxLag returns the largest lag of the partitions. It returns NaN instead of 0 if any lag is
 // unknown, because 0 would claim that all partitions are caught up.
 func maxLag(partitions []PartitionSample) float64 {
-	largest, unknown := int64(0), false
+	largest := int64(0)
+	unknown := false
 	for _, p := range partitions {
-		largest, unknown = max(largest, p.Lag), unknown || p.Lag < 0
+		largest = max(largest, p.Lag)
+		unknown = unknown || p.Lag < 0
 	}
 	if largest == 0 && unknown {
 		return math.NaN()

@@ -10,7 +10,8 @@ import (
 )
 
 func TestRequestsOfOtherSitesAreRefused(t *testing.T) {
-	loopback, network := Config{LoopbackOnly: true, Hosts: []string{"b.example.com"}}, Config{}
+	loopback := Config{LoopbackOnly: true, Hosts: []string{"b.example.com"}}
+	network := Config{}
 	for _, tc := range []struct {
 		cfg               Config
 		method, url, site string
@@ -36,7 +37,8 @@ func TestRequestsOfOtherSitesAreRefused(t *testing.T) {
 		tc.cfg.Listen, tc.cfg.Metrics, tc.cfg.Level = "127.0.0.1:0", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), new(zap.NewAtomicLevel())
 		s, err := Start(t.Context(), tc.cfg, fakeQueries{}, zap.NewNop())
 		require.NoError(t, err)
-		req, resp := httptest.NewRequestWithContext(t.Context(), tc.method, tc.url, nil), httptest.NewRecorder()
+		req := httptest.NewRequestWithContext(t.Context(), tc.method, tc.url, nil)
+		resp := httptest.NewRecorder()
 		req.Header.Set("Sec-Fetch-Site", tc.site)
 		s.http.Handler.ServeHTTP(resp, req)
 		require.NoError(t, s.Close(t.Context()))

@@ -57,7 +57,8 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	group := append([]*call{first}, r.following...)
 	targets := make([][]*produceTarget, len(group))
 	for i, p := range group {
-		req, resp := p.body.(*kmsg.ProduceRequest), kmsg.NewPtrProduceResponse()
+		req := p.body.(*kmsg.ProduceRequest)
+		resp := kmsg.NewPtrProduceResponse()
 		resp.Version, p.reply = req.Version, respond(resp)
 		tx := s.prepareTxnProduce(ctx, p.request, req)
 		defer tx.releaseGuards()
@@ -115,17 +116,22 @@ type produceTarget struct {
 // produceTargets looks up the topic of each partition in req, and adds an entry for the partition
 // to resp. A target's err is set if the lookup or the transaction check in tx failed.
 func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, tx *txnProduce) []*produceTarget {
-	img, byID := s.image(), req.Version >= produceTopicIDs
+	img := s.image()
+	byID := req.Version >= produceTopicIDs
 	var targets []*produceTarget
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		rt := kmsg.NewProduceResponseTopic()
-		rt.Topic, rt.TopicID = t.Topic, t.TopicID
+		rt.Topic = t.Topic
+		rt.TopicID = t.TopicID
 		rt.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
 		for j := range t.Partitions {
-			p, rp, at := &t.Partitions[j], &rt.Partitions[j], [2]int{i, j}
+			p := &t.Partitions[j]
+			rp := &rt.Partitions[j]
+			at := [2]int{i, j}
 			rp.Default()
-			rp.Partition, rp.BaseOffset = p.Partition, messages.NoOffset
+			rp.Partition = p.Partition
+			rp.BaseOffset = messages.NoOffset
 			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, byID), byID)
 			switch {
 			case tx.unauthorized:
@@ -191,21 +197,28 @@ func (s *Server) producePartition(ctx context.Context, targets []*produceTarget)
 			}
 			var p Partition
 			if p, t.err = s.prepareAppend(ctx, t); t.err == nil {
-				part, valid, appends, size = p, append(valid, t), append(appends, &t.write), size+len(t.write.Batches)
+				part = p
+				valid = append(valid, t)
+				appends = append(appends, &t.write)
+				size = size + len(t.write.Batches)
 			}
 		}
 		if part != nil {
 			part.AppendClient(ctx, appends...)
 		}
 		for _, t := range valid {
-			t.err, t.write.Batches = s.finishAppend(t, part), nil
+			t.err = s.finishAppend(t, part)
+			t.write.Batches = nil
 		}
 	}
 }
 
 // prepareAppend validates a target's batch, fills in target.write and returns the replica to append it to.
 func (s *Server) prepareAppend(ctx context.Context, target *produceTarget) (Partition, error) {
-	r, t, p, a := target.from, target.topic, target.req, &target.write
+	r := target.from
+	t := target.topic
+	p := target.req
+	a := &target.write
 	req := r.body.(*kmsg.ProduceRequest)
 	part, err := s.writableReplica(ctx, r, req, t, p.Partition)
 	if err != nil {
@@ -228,13 +241,19 @@ func (s *Server) prepareAppend(ctx context.Context, target *produceTarget) (Part
 			return nil, kafkaError(kerr.NotEnoughReplicas, "")
 		}
 	}
-	a.Batches, a.LeaderEpoch, a.LogAppendTime, a.NowMillis = records, messages.NoEpoch, rules.logAppendTime, rules.now
+	a.Batches = records
+	a.LeaderEpoch = messages.NoEpoch
+	a.LogAppendTime = rules.logAppendTime
+	a.NowMillis = rules.now
 	return part, nil
 }
 
 // finishAppend puts the result of target.write into the response, or returns the error for the client.
 func (s *Server) finishAppend(target *produceTarget, part Partition) error {
-	t, partition, rp, a := target.topic, target.req.Partition, target.resp, &target.write
+	t := target.topic
+	partition := target.req.Partition
+	rp := target.resp
+	a := &target.write
 	appendTime := int64(-1)
 	if a.LogAppendTime {
 		appendTime = a.NowMillis
@@ -243,7 +262,8 @@ func (s *Server) finishAppend(target *produceTarget, part Partition) error {
 	switch err := a.Err; {
 	case errors.As(err, &dup):
 		// For a duplicate, Kafka returns the original timestamp regardless of message.timestamp.type.
-		a.FirstOffset, appendTime = dup.FirstOffset, dup.Timestamp
+		a.FirstOffset = dup.FirstOffset
+		appendTime = dup.Timestamp
 	case errors.Is(err, messages.ErrReadOnlyTopic) && s.leadershipMoving(t, partition):
 		return fmt.Errorf("leadership of %s partition %d is moving: %w", t.Name, partition, messages.ErrNotLeader)
 	case errors.Is(err, messages.ErrReadOnlyTopic):
@@ -359,7 +379,8 @@ func addProduceLeaderHint(rp *kmsg.ProduceResponseTopicPartition, t *metadata.To
 		return
 	}
 	if p, ok := t.Partition(rp.Partition); ok {
-		rp.CurrentLeader.LeaderID, rp.CurrentLeader.LeaderEpoch = int32(p.Leader), p.LeaderEpoch
+		rp.CurrentLeader.LeaderID = int32(p.Leader)
+		rp.CurrentLeader.LeaderEpoch = p.LeaderEpoch
 		hints[p.Leader] = true
 	}
 }

@@ -205,7 +205,8 @@ func (f *pendingFetch) anyPartitionChanged() bool {
 // readAllPartitions rereads every partition and reports whether the response is ready to send.
 func (f *pendingFetch) readAllPartitions() (due bool) {
 	img := f.s.image()
-	total, ahead := 0, false
+	total := 0
+	ahead := false
 	for _, t := range f.targets {
 		t.reset()
 		if err := f.readPartition(img, t, f.maxBytes-total, total == 0); err != nil {
@@ -236,9 +237,17 @@ func (f *pendingFetch) fromFollower() bool {
 
 func (t *fetchTarget) reset() {
 	t.chunk.Release()
-	t.chunk, t.mirrorEpoch = persistence.Chunk{}, nil
-	t.part, t.code, t.diverging, t.leader, t.preferred, t.aborted = nil, 0, nil, nil, nil, nil
-	t.hw, t.lso, t.logStart = messages.NoOffset, messages.NoOffset, messages.NoOffset
+	t.chunk = persistence.Chunk{}
+	t.mirrorEpoch = nil
+	t.part = nil
+	t.code = 0
+	t.diverging = nil
+	t.leader = nil
+	t.preferred = nil
+	t.aborted = nil
+	t.hw = messages.NoOffset
+	t.lso = messages.NoOffset
+	t.logStart = messages.NoOffset
 }
 
 func (t *fetchTarget) fail(r *request, err error) {
@@ -283,7 +292,8 @@ func (f *pendingFetch) readPartition(img *metadata.Image, t *fetchTarget, limit 
 	}
 	t.state = t.part.State()
 	if t.preferred = f.selectFollower(img, topic, t); t.preferred != nil {
-		limit, atLeastOneBatch = 0, false
+		limit = 0
+		atLeastOneBatch = false
 	}
 	return f.readLog(topic, t, limit, atLeastOneBatch)
 }
@@ -293,7 +303,9 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 	// The high watermark was read before the open transactions. In this order, a concurrent append
 	// can only make the last stable offset too low, which is safe.
 	log := t.part.Log()
-	t.hw, t.logStart, t.lso = t.state.HighWatermark, t.state.LogStart, t.state.HighWatermark
+	t.hw = t.state.HighWatermark
+	t.logStart = t.state.LogStart
+	t.lso = t.state.HighWatermark
 	if open, ok := log.FirstUnstable(); ok {
 		t.lso = min(t.lso, open)
 	}
@@ -383,7 +395,8 @@ func findDivergingEpoch(log persistence.Log, lastEpoch int32, offset int64) *per
 		if len(entries) == 0 {
 			return nil // no epoch history, so only the offset range check applies
 		}
-		epoch, end = lastEpoch, entries[0].StartOffset
+		epoch = lastEpoch
+		end = entries[0].StartOffset
 	}
 	if epoch < lastEpoch || end < offset {
 		return &persistence.EpochEntry{Epoch: epoch, StartOffset: end}

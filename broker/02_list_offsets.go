@@ -69,7 +69,9 @@ func serveListOffsets(r *request, lookUp func(topic string, p *kmsg.ListOffsetsR
 				rp.ErrorCode = r.errorCode(err)
 				found = noOffset
 			}
-			rp.Offset, rp.Timestamp, rp.LeaderEpoch = found.Offset, found.Timestamp, found.Epoch
+			rp.Offset = found.Offset
+			rp.Timestamp = found.Timestamp
+			rp.LeaderEpoch = found.Epoch
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -94,7 +96,8 @@ func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic stri
 	if err != nil {
 		return noOffset, err
 	}
-	state, log := part.State(), part.Log()
+	state := part.State()
+	log := part.Log()
 	end := state.HighWatermark
 	switch {
 	case req.ReplicaID == replicaDebug:

@@ -91,10 +91,14 @@ func usesUnsupportedTopicIDs(req *kmsg.MetadataRequest) bool {
 
 func invalidMetadataResponse(r *request, req *kmsg.MetadataRequest) reply {
 	resp := kmsg.NewPtrMetadataResponse()
-	resp.Version, resp.ControllerID, resp.AuthorizedOperations = req.Version, -1, noOperations
+	resp.Version = req.Version
+	resp.ControllerID = -1
+	resp.AuthorizedOperations = noOperations
 	for _, t := range req.Topics {
 		rt := kmsg.NewMetadataResponseTopic()
-		rt.Topic, rt.TopicID, rt.AuthorizedOperations = t.Topic, t.TopicID, noOperations
+		rt.Topic = t.Topic
+		rt.TopicID = t.TopicID
+		rt.AuthorizedOperations = noOperations
 		if rt.Topic == nil {
 			rt.Topic = new(string) // the topic name is not nullable before v12
 		}
@@ -117,7 +121,8 @@ func (s *Server) advertisedController(img *metadata.Image, listener string) mess
 // requestedTopicMetadata returns the metadata for one explicitly requested topic.
 func (s *Server) requestedTopicMetadata(r *request, img *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
-	out.Topic, out.TopicID = wanted.Topic, wanted.TopicID
+	out.Topic = wanted.Topic
+	out.TopicID = wanted.TopicID
 	out.AuthorizedOperations = noOperations
 	var t *metadata.Topic
 	var err error
@@ -150,7 +155,9 @@ func requestedByID(t *kmsg.MetadataRequestTopic) bool {
 
 func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topic, operations bool) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
-	out.Topic, out.TopicID, out.IsInternal = &t.Name, t.ID, messages.IsInternalTopic(t.Name)
+	out.Topic = &t.Name
+	out.TopicID = t.ID
+	out.IsInternal = messages.IsInternalTopic(t.Name)
 	out.AuthorizedOperations = noOperations
 	if operations {
 		out.AuthorizedOperations = s.authorizedOperations(r, KindTopic, t.Name)
@@ -160,11 +167,13 @@ func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topi
 	for n := range t.Partitions {
 		p := &t.Partitions[n]
 		mp := kmsg.NewMetadataResponseTopicPartition()
-		mp.Partition, mp.LeaderEpoch = int32(n), p.LeaderEpoch
+		mp.Partition = int32(n)
+		mp.LeaderEpoch = p.LeaderEpoch
 		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))), s.offlineReplicas(p.Replicas)
 		mp.Leader = int32(s.advertisedLeader(img, p, r.listener))
 		if mp.Leader == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, mp.ISR) {
-			mp.Leader, mp.ErrorCode = int32(messages.NoNode), kerr.LeaderNotAvailable.Code
+			mp.Leader = int32(messages.NoNode)
+			mp.ErrorCode = kerr.LeaderNotAvailable.Code
 		}
 		out.Partitions = append(out.Partitions, mp)
 	}

@@ -58,7 +58,11 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			rp := kmsg.NewOffsetFetchResponseTopicPartition()
-			rp.Partition, rp.Offset, rp.LeaderEpoch, rp.Metadata, rp.ErrorCode = p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode
+			rp.Partition = p.Partition
+			rp.Offset = p.Offset
+			rp.LeaderEpoch = p.LeaderEpoch
+			rp.Metadata = p.Metadata
+			rp.ErrorCode = p.ErrorCode
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -81,7 +85,8 @@ func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
 
 // fetchGroupOffsets builds the response for one group.
 func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.OffsetFetchRequestGroup, req *kmsg.OffsetFetchRequest) kmsg.OffsetFetchResponseGroup {
-	all, byID := g.Topics == nil, req.Version >= groupTopicIDSince
+	all := g.Topics == nil
+	byID := req.Version >= groupTopicIDSince
 	out := kmsg.NewOffsetFetchResponseGroup()
 	out.Group = g.Group
 	img := s.image()
@@ -116,7 +121,8 @@ func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.Offs
 	next := 0
 	for i, t := range g.Topics {
 		rt := kmsg.NewOffsetFetchResponseGroupTopic()
-		rt.Topic, rt.TopicID = t.Topic, t.TopicID
+		rt.Topic = t.Topic
+		rt.TopicID = t.TopicID
 		for _, n := range t.Partitions {
 			rp := noOffsetResult(n, r.errorCode(topics[i].err))
 			if topics[i].err == nil {
@@ -161,7 +167,10 @@ func (r *request) offsetResultWithError(p groups.Position) kmsg.OffsetFetchRespo
 
 func offsetResult(p groups.Position) kmsg.OffsetFetchResponseGroupTopicPartition {
 	rp := kmsg.NewOffsetFetchResponseGroupTopicPartition()
-	rp.Partition, rp.Offset, rp.LeaderEpoch, rp.Metadata = p.Partition, p.Offset, p.LeaderEpoch, &p.Metadata
+	rp.Partition = p.Partition
+	rp.Offset = p.Offset
+	rp.LeaderEpoch = p.LeaderEpoch
+	rp.Metadata = &p.Metadata
 	return rp
 }
 

@@ -38,18 +38,26 @@ func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 	}
 	for _, key := range keys {
 		c := kmsg.NewFindCoordinatorResponseCoordinator()
-		c.Key, c.NodeID, c.Port = key, int32(messages.NoNode), -1
+		c.Key = key
+		c.NodeID = int32(messages.NoNode)
+		c.Port = -1
 		node, err := s.findCoordinator(ctx, r, req, key)
 		if err != nil {
 			c.ErrorCode, c.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
 			e, _ := s.endpointOf(node, r.listener)
-			c.NodeID, c.Host, c.Port = int32(node.ID), e.Host, e.Port
+			c.NodeID = int32(node.ID)
+			c.Host = e.Host
+			c.Port = e.Port
 			c.ErrorMessage = new("") // Kafka sends an empty message on success
 		}
 		resp.Coordinators = append(resp.Coordinators, c)
 		// Before v4 there is a single key, and its result is in the top-level fields.
-		resp.ErrorCode, resp.ErrorMessage, resp.NodeID, resp.Host, resp.Port = c.ErrorCode, c.ErrorMessage, c.NodeID, c.Host, c.Port
+		resp.ErrorCode = c.ErrorCode
+		resp.ErrorMessage = c.ErrorMessage
+		resp.NodeID = c.NodeID
+		resp.Host = c.Host
+		resp.Port = c.Port
 	}
 	return respond(resp)
 }

@@ -45,7 +45,11 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	if err != nil {
 		a = &groups.Joined{Err: err, Generation: -1, Member: req.MemberID}
 	}
-	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID, resp.SkipAssignment = r.errorCode(a.Err), a.Generation, a.Leader, a.Member, a.SkipAssignment
+	resp.ErrorCode = r.errorCode(a.Err)
+	resp.Generation = a.Generation
+	resp.LeaderID = a.Leader
+	resp.MemberID = a.Member
+	resp.SkipAssignment = a.SkipAssignment
 	if errors.Is(a.Err, messages.ErrGroupNotAuthorized) {
 		resp.MemberID = "" // Kafka does not echo the member ID to an unauthorized client
 	}

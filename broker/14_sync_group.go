@@ -27,7 +27,8 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 		Assignments: make(map[string][]byte, len(req.GroupAssignment)),
 	}
 	if req.Version >= syncProtocolSince {
-		sync.ProtocolType, sync.Protocol = req.ProtocolType, req.Protocol
+		sync.ProtocolType = req.ProtocolType
+		sync.Protocol = req.Protocol
 	}
 	for _, a := range req.GroupAssignment {
 		sync.Assignments[a.MemberID] = slices.Clone(a.MemberAssignment) // a slice of the request would keep all of it in memory

@@ -24,11 +24,14 @@ func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	for _, id := range limitRepeats(req.Groups) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
-		g.Group, g.AuthorizedOperations = id, noOperations
+		g.Group = id
+		g.AuthorizedOperations = noOperations
 		a, err := callGroupCoordinator[*groups.Described](ctx, s, r, OpDescribe, groups.Describe{Group: id})
 		if err == nil {
 			err = a.Err
-			g.State, g.ProtocolType, g.Protocol = a.State, a.ProtocolType, a.Protocol
+			g.State = a.State
+			g.ProtocolType = a.ProtocolType
+			g.Protocol = a.Protocol
 		}
 		if errors.Is(err, messages.ErrUnknownGroup) && req.Version < describeNotFoundSince {
 			err = nil
@@ -44,7 +47,8 @@ func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 		for _, m := range a.Members {
 			gm := kmsg.NewDescribeGroupsResponseGroupMember()
 			gm.MemberID, gm.InstanceID, gm.ClientID, gm.ClientHost = m.Member, nilIfEmpty(m.Instance), m.ClientID, m.ClientHost
-			gm.ProtocolMetadata, gm.MemberAssignment = m.Metadata, m.Assignment
+			gm.ProtocolMetadata = m.Metadata
+			gm.MemberAssignment = m.Assignment
 			g.Members = append(g.Members, gm)
 		}
 		resp.Groups = append(resp.Groups, g)

@@ -26,13 +26,17 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	}
 	slices.SortFunc(listed, func(a, b groups.Listed) int { return strings.Compare(a.Group, b.Group) })
 	all := s.allowedCluster(r, OpDescribe)
-	states, types := newNameFilter(req.StatesFilter), newNameFilter(req.TypesFilter)
+	states := newNameFilter(req.StatesFilter)
+	types := newNameFilter(req.TypesFilter)
 	for _, g := range listed {
 		if !states.matches(g.State) || !types.matches(g.Type) || (!all && !s.allowed(r, OpDescribe, KindGroup, g.Group)) {
 			continue
 		}
 		rg := kmsg.NewListGroupsResponseGroup()
-		rg.Group, rg.ProtocolType, rg.GroupState, rg.GroupType = g.Group, g.ProtocolType, g.State, g.Type
+		rg.Group = g.Group
+		rg.ProtocolType = g.ProtocolType
+		rg.GroupState = g.State
+		rg.GroupType = g.Type
 		resp.Groups = append(resp.Groups, rg)
 	}
 	return respond(resp)

@@ -41,6 +41,7 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 		return reply{resp: resp, closeAfter: err}
 	}
 	ses.mechanism = ses.cfg.mechanismByName(req.Mechanism)
-	ses.exchange, ses.raw = ses.mechanism.Start(), req.Version == 0
+	ses.exchange = ses.mechanism.Start()
+	ses.raw = req.Version == 0
 	return respond(resp)
 }

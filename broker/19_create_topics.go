@@ -28,7 +28,9 @@ const createTopicsMirrorInfo = 8
 // byte -1, or the byte 1, a topic ID and tagged fields.
 func extractMirrorInfo(src []byte) ([]byte, map[int]messages.TopicID, error) {
 	ids := map[int]messages.TopicID{}
-	r, v7, copied := kbin.Reader{Src: src}, make([]byte, 0, len(src)), 0
+	r := kbin.Reader{Src: src}
+	v7 := make([]byte, 0, len(src))
+	copied := 0
 	for i := range int(r.CompactArrayLen()) {
 		r.CompactString() // name
 		r.Span(4 + 2)     // partition count and replication factor
@@ -97,9 +99,12 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		rt := kmsg.NewCreateTopicsResponseTopic()
 		rt.Topic = req.Topics[i].Topic
 		rt.ErrorCode, rt.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
-		rt.NumPartitions, rt.ReplicationFactor = -1, -1
+		rt.NumPartitions = -1
+		rt.ReplicationFactor = -1
 		if items[i].Err == nil {
-			rt.TopicID, rt.NumPartitions, rt.ReplicationFactor = items[i].TopicID, items[i].Partitions, items[i].Replication
+			rt.TopicID = items[i].TopicID
+			rt.NumPartitions = items[i].Partitions
+			rt.ReplicationFactor = items[i].Replication
 			s.addCreatedTopicConfigs(r, &req.Topics[i], &rt)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -165,7 +170,9 @@ func (s *Server) validateNewTopic(r *request, t *kmsg.CreateTopicsRequestTopic, 
 // partition and replica counts are hidden as well.
 func (s *Server) addCreatedTopicConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt *kmsg.CreateTopicsResponseTopic) {
 	if !s.allowed(r, OpDescribeConfigs, KindTopic, t.Topic) {
-		rt.ConfigErrorCode, rt.NumPartitions, rt.ReplicationFactor = kerr.TopicAuthorizationFailed.Code, -1, -1
+		rt.ConfigErrorCode = kerr.TopicAuthorizationFailed.Code
+		rt.NumPartitions = -1
+		rt.ReplicationFactor = -1
 		return
 	}
 	own := map[string]string{}

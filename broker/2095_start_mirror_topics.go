@@ -26,7 +26,10 @@ func (s *Server) handleStartMirrorTopics(ctx context.Context, r *request) reply 
 	items, err := s.startTopics(ctx, r, req, topics)
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStartMirrorTopicsResponse()
-	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName, resp.Topics = a.code, a.message, a.mirror, a.topics
+	resp.ErrorCode = a.code
+	resp.ErrorMessage = a.message
+	resp.MirrorName = a.mirror
+	resp.Topics = a.topics
 	return respond(resp)
 }
 
@@ -55,7 +58,8 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 			items[i].Err = fmt.Errorf("%w: the topic is in mirror %s", messages.ErrTopicInMirror, have.Mirror)
 			continue
 		}
-		wanted, requested = append(wanted, t), append(requested, i)
+		wanted = append(wanted, t)
+		requested = append(requested, i)
 	}
 	var checks []messages.StartCheck
 	if len(wanted) > 0 {
@@ -71,8 +75,10 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 			cmd.Refused++
 			continue
 		}
-		cmd.LastEpochs[topics[i].Name], topics[i].StartOffsets = checks[n].LastEpochs, checks[n].StartOffsets
-		cmd.Topics, sent = append(cmd.Topics, topics[i]), append(sent, i)
+		cmd.LastEpochs[topics[i].Name] = checks[n].LastEpochs
+		topics[i].StartOffsets = checks[n].StartOffsets
+		cmd.Topics = append(cmd.Topics, topics[i])
+		sent = append(sent, i)
 	}
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {
 		return items, nil

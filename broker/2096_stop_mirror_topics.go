@@ -53,13 +53,16 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	}
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()
-	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
+	resp.ErrorCode = a.code
+	resp.ErrorMessage = a.message
+	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
 		result := wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode}
 		if was := before.Topic(t.Name); t.ErrorCode == 0 && was != nil && was.Desired != messages.DesiredStopped {
 			result.OffsetsAgeMs = -1
 			if o, ok := offsets[t.Name]; ok {
-				result.FinalOffsetSync, result.OffsetsAgeMs = o.Final, max(1, o.Age.Milliseconds())
+				result.FinalOffsetSync = o.Final
+				result.OffsetsAgeMs = max(1, o.Age.Milliseconds())
 			}
 		}
 		resp.Topics = append(resp.Topics, result)
@@ -80,8 +83,11 @@ func (s *Server) quarantineTopics(ctx context.Context, r *request, mirror string
 		cmd := messages.QuarantineTopics{Mirror: mirror, Topics: topics, AtMillis: s.clock.Now().UnixMilli(), Principal: r.requester.Principal}
 		items, err = s.submitMirrorTopicChange(ctx, r, mirror, topics, cmd)
 	}
-	a, resp := newTopicsResponse(r, mirror, topics, items, err), wire.NewPtrStopMirrorTopicsResponse()
-	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
+	a := newTopicsResponse(r, mirror, topics, items, err)
+	resp := wire.NewPtrStopMirrorTopicsResponse()
+	resp.ErrorCode = a.code
+	resp.ErrorMessage = a.message
+	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
 		resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
 	}

@@ -99,7 +99,8 @@ func (s *Server) awaitStops(ctx context.Context, mirror string, deadline time.Ti
 // users and ACLs unless it may describe the cluster. A risk remains without them, so that every client
 // sees the same level, and so does a warning about the work of applications.
 func (s *Server) encodeReport(r *request, mirror string) []byte {
-	report, image := s.deps.Mirrors.Report(mirror), s.image()
+	report := s.deps.Mirrors.Report(mirror)
+	image := s.image()
 	if report == nil {
 		return nil
 	}
@@ -118,7 +119,8 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 	report.Findings = nil
 	for _, f := range all {
 		if f.GenericText != "" && !s.allowedCluster(r, OpDescribe) {
-			f.Text, f.TransactionalIDs = f.GenericText, nil
+			f.Text = f.GenericText
+			f.TransactionalIDs = nil
 		}
 		if f.Fix != "" && !s.allowed(r, OpAlter, KindClusterMirror, mirror) {
 			f.Fix = ""
@@ -165,25 +167,48 @@ func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.Desc
 func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsResponsePartitionDetail {
 	d := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
 	d.PartitionIndex = p.Partition
-	d.SourceOffset, d.DestinationOffset, d.Lag = p.SourceOffset, p.DestinationOffset, p.Lag
+	d.SourceOffset = p.SourceOffset
+	d.DestinationOffset = p.DestinationOffset
+	d.Lag = p.Lag
 	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LastMirrorEpoch
-	d.LeaderEpoch, d.OpenTransactions = p.LeaderEpoch, p.OpenTransactions
+	d.LeaderEpoch = p.LeaderEpoch
+	d.OpenTransactions = p.OpenTransactions
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, millisOrUnknown(p.SeenSourceAge)
 	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason, millisOrUnknown(p.Protection.RPO)
-	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
-	d.TargetLag, d.TargetDelayMs = p.Protection.TargetLag, p.Protection.TargetDelay.Milliseconds()
-	d.CompleteAtMs, d.Transactional = p.Protection.CompleteAt, p.Protection.Transactional
+	d.SeenLag = p.SeenLag
+	d.Stale = p.Stale
+	d.Stalled = p.Stalled
+	d.CompactionRisk = p.CompactionRisk
+	d.TargetLag = p.Protection.TargetLag
+	d.TargetDelayMs = p.Protection.TargetDelay.Milliseconds()
+	d.CompleteAtMs = p.Protection.CompleteAt
+	d.Transactional = p.Protection.Transactional
 	if stop := p.State.StopRecord(); stop != nil {
-		d.CompleteAtMs, d.NeverComplete, d.RolledBack = stop.CompleteAt, stop.NeverComplete, stop.RolledBack
-		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
-		d.Consistent, d.Inconsistent, d.GroupsUnmoved = stop.Consistent, stop.Inconsistent, stop.GroupsUnmoved
-		d.MirroredEnd, d.CompleteEpoch = p.State.Progress.End, p.State.Progress.CompleteEpoch
+		d.CompleteAtMs = stop.CompleteAt
+		d.NeverComplete = stop.NeverComplete
+		d.RolledBack = stop.RolledBack
+		d.StopLag = stop.Lag
+		d.StopLagAgeMs = stop.LagAgeMillis
+		d.LocalWritesFrom = stop.LocalWritesFrom
+		d.Consistent = stop.Consistent
+		d.Inconsistent = stop.Inconsistent
+		d.GroupsUnmoved = stop.GroupsUnmoved
+		d.MirroredEnd = p.State.Progress.End
+		d.CompleteEpoch = p.State.Progress.CompleteEpoch
 	}
-	d.JumpFrom, d.JumpTo = p.Jump.From, p.Jump.To
-	d.Hold, d.Damaged = string(p.State.Hold), p.Protection.Damaged
-	d.ErrorText, d.RetryAttempt = p.State.Error, p.State.RetryAttempt
-	d.CutRecords, d.CutBytes, d.CutFrom, d.CutTo = p.State.TruncatedRecords, p.State.TruncatedBytes, p.State.TruncatedFrom, p.State.TruncatedTo
-	d.GapFrom, d.GapTo, d.GapAtMs = p.State.GapFrom, p.State.GapTo, p.State.GapAtMillis
+	d.JumpFrom = p.Jump.From
+	d.JumpTo = p.Jump.To
+	d.Hold = string(p.State.Hold)
+	d.Damaged = p.Protection.Damaged
+	d.ErrorText = p.State.Error
+	d.RetryAttempt = p.State.RetryAttempt
+	d.CutRecords = p.State.TruncatedRecords
+	d.CutBytes = p.State.TruncatedBytes
+	d.CutFrom = p.State.TruncatedFrom
+	d.CutTo = p.State.TruncatedTo
+	d.GapFrom = p.State.GapFrom
+	d.GapTo = p.State.GapTo
+	d.GapAtMs = p.State.GapAtMillis
 	return d
 }
 

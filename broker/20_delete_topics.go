@@ -69,7 +69,8 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 			times[k] = 0
 		}
 		rt := kmsg.NewDeleteTopicsResponseTopic()
-		rt.Topic, rt.TopicID = wanted.Topic, wanted.TopicID
+		rt.Topic = wanted.Topic
+		rt.TopicID = wanted.TopicID
 		if t := img.TopicByID(wanted.TopicID); rt.Topic == nil && t != nil && s.allowed(r, OpDescribe, KindTopic, t.Name) {
 			rt.Topic = &t.Name
 		} else if wanted.Topic != nil && items[i].Err == nil {

@@ -21,7 +21,9 @@ func (s *Server) handleResumeMirrorTopics(ctx context.Context, r *request) reply
 	items, err := s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.ResumeMirrorTopics{Mirror: req.MirrorName, Topics: topics})
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrResumeMirrorTopicsResponse()
-	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
+	resp.ErrorCode = a.code
+	resp.ErrorMessage = a.message
+	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
 		resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
 	}

@@ -21,7 +21,9 @@ func (s *Server) handleRecoverMirrorTopics(ctx context.Context, r *request) repl
 	items, err := s.recoverTopics(ctx, r, req, topics)
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrRecoverMirrorTopicsResponse()
-	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
+	resp.ErrorCode = a.code
+	resp.ErrorMessage = a.message
+	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
 		resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
 	}
@@ -45,7 +47,8 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.Recove
 	var sent []int
 	for i, t := range topics {
 		if items[i].Err = checkTopicInMirror(img, mirror, t); items[i].Err == nil {
-			names, sent = append(names, t.Name), append(sent, i)
+			names = append(names, t.Name)
+			sent = append(sent, i)
 		}
 	}
 	if len(names) == 0 {

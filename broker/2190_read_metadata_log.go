@@ -30,9 +30,13 @@ func (s *Server) handleReadMetadataLog(_ context.Context, r *request) reply {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	resp.LogStart, resp.End, resp.Batches = page.LogStart, page.End, page.Batches
+	resp.LogStart = page.LogStart
+	resp.End = page.End
+	resp.Batches = page.Batches
 	if page.Snapshot.Offset >= 0 {
-		resp.SnapshotOffset, resp.SnapshotEpoch, resp.SnapshotPosition = page.Snapshot.Offset, page.Snapshot.Epoch, page.Snapshot.Position
+		resp.SnapshotOffset = page.Snapshot.Offset
+		resp.SnapshotEpoch = page.Snapshot.Epoch
+		resp.SnapshotPosition = page.Snapshot.Position
 	}
 	return respond(resp)
 }
@@ -42,7 +46,8 @@ func (s *Server) readMetadataLog(r *request, req *wire.ReadMetadataLogRequest) (
 		return metadata.Page{}, err
 	}
 	if req.Credentials {
-		page, err := metadata.Page{Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}}, s.checkACLAccess(r, OpClusterAction)
+		page := metadata.Page{Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}}
+		err := s.checkACLAccess(r, OpClusterAction)
 		if err == nil {
 			page.Batches, err = s.image().ExportCredentials(s.deps.Secrets)
 		}

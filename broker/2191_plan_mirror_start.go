@@ -92,8 +92,15 @@ func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirror
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		d := wire.NewPlanMirrorStartResponsePlannedPartition()
-		d.PartitionIndex, d.LogEnd, d.CutTo, d.Records, d.Bytes = p.Partition, p.LogEnd, p.TruncateTo, p.Records, p.Bytes
-		d.LastMirrorEpoch, d.Reason, d.Unknown, d.Refused = p.LastMirrorEpoch, p.Reason, p.Unknown, p.Refused
+		d.PartitionIndex = p.Partition
+		d.LogEnd = p.LogEnd
+		d.CutTo = p.TruncateTo
+		d.Records = p.Records
+		d.Bytes = p.Bytes
+		d.LastMirrorEpoch = p.LastMirrorEpoch
+		d.Reason = p.Reason
+		d.Unknown = p.Unknown
+		d.Refused = p.Refused
 		t.Partitions = append(t.Partitions, d)
 	}
 	return nil

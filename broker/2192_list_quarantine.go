@@ -19,7 +19,8 @@ import (
 )
 
 func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
-	req, resp := r.body.(*wire.ListQuarantineRequest), wire.NewPtrListQuarantineResponse()
+	req := r.body.(*wire.ListQuarantineRequest)
+	resp := wire.NewPtrListQuarantineResponse()
 	if req.Topic != "" {
 		if err := s.checkQuarantineAccess(r, OpDescribe, req.Topic); err != nil {
 			resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)

@@ -14,7 +14,8 @@ import (
 )
 
 func (s *Server) handleReadQuarantine(ctx context.Context, r *request) reply {
-	req, resp := r.body.(*wire.ReadQuarantineRequest), wire.NewPtrReadQuarantineResponse()
+	req := r.body.(*wire.ReadQuarantineRequest)
+	resp := wire.NewPtrReadQuarantineResponse()
 	var page quarantine.Page
 	err := s.checkQuarantineAccess(r, OpRead, req.Topic)
 	if err == nil {
@@ -25,7 +26,10 @@ func (s *Server) handleReadQuarantine(ctx context.Context, r *request) reply {
 		s.deps.Quarantine.NoteRestore(ctx, req.EntryID, page.Next.Offset, r.requester)
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
-	resp.Batches, resp.StartOffset, resp.EndOffset = page.Batches, page.From, page.To
-	resp.NextOffset, resp.NextPosition = page.Next.Offset, page.Next.Position
+	resp.Batches = page.Batches
+	resp.StartOffset = page.From
+	resp.EndOffset = page.To
+	resp.NextOffset = page.Next.Offset
+	resp.NextPosition = page.Next.Position
 	return respond(resp)
 }

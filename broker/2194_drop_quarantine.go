@@ -12,7 +12,8 @@ import (
 )
 
 func (s *Server) handleDropQuarantine(ctx context.Context, r *request) reply {
-	req, resp := r.body.(*wire.DropQuarantineRequest), wire.NewPtrDropQuarantineResponse()
+	req := r.body.(*wire.DropQuarantineRequest)
+	resp := wire.NewPtrDropQuarantineResponse()
 	err := s.checkQuarantineAccess(r, OpDelete, req.Topic)
 	if err == nil {
 		err = s.deps.Quarantine.Drop(ctx, req.Topic, req.EntryID, r.requester)

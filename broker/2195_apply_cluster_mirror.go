@@ -21,7 +21,8 @@ func (s *Server) handleApplyClusterMirror(ctx context.Context, r *request) reply
 	items, err := s.applyMirror(ctx, r, r.body.(*wire.ApplyClusterMirrorRequest))
 	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	if len(items) == 1 && items[0].Applied != nil {
-		resp.Created, resp.Notes = items[0].Applied.Created, items[0].Applied.Notes
+		resp.Created = items[0].Applied.Created
+		resp.Notes = items[0].Applied.Notes
 		for _, c := range items[0].Applied.Changes {
 			resp.Changes = append(resp.Changes, wire.ApplyClusterMirrorResponseChangedConfig{Name: c.Name, Old: c.Old, New: c.New})
 		}

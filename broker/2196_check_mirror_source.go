@@ -41,7 +41,8 @@ func (s *Server) checkSource(ctx context.Context, r *request, req *wire.CheckMir
 	check.MayDescribeCluster = s.allowedCluster(r, OpDescribe)
 	op := OpAlter
 	if len(req.Config) > 0 {
-		op, check.Configs = OpCreate, map[string]string{}
+		op = OpCreate
+		check.Configs = map[string]string{}
 	}
 	if !s.allowed(r, op, KindClusterMirror, req.MirrorName) {
 		return nil, r.denied(op, KindClusterMirror, req.MirrorName)

@@ -49,7 +49,8 @@ func (r *sourceRelay) close() {
 }
 
 func (s *Server) handleRelayToSource(ctx context.Context, r *request) reply {
-	req, resp := r.body.(*wire.RelayToSourceRequest), wire.NewPtrRelayToSourceResponse()
+	req := r.body.(*wire.RelayToSourceRequest)
+	resp := wire.NewPtrRelayToSourceResponse()
 	inner, err := s.prepareRelay(ctx, r, req)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
@@ -64,7 +65,8 @@ func (s *Server) handleRelayToSource(ctx context.Context, r *request) reply {
 	}
 	relayed, err := r.conn.relay.source.Relay(ctx, req.Address, inner)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = kerr.BrokerNotAvailable.Code, new(err.Error())
+		resp.ErrorCode = kerr.BrokerNotAvailable.Code
+		resp.ErrorMessage = new(err.Error())
 		return respond(resp)
 	}
 	relayed.SetVersion(req.RequestVersion)
@@ -180,8 +182,12 @@ func (c *relayCheck) request(req kmsg.Request) {
 		}
 	case *kmsg.FetchRequest:
 		// A session would give access to the topics of the mirror's own fetchers.
-		req.ReplicaID, req.SessionID, req.SessionEpoch, req.ForgottenTopics = -1, 0, -1, nil
-		req.MaxBytes, req.MinBytes = min(req.MaxBytes, relayFetchBytesMax), 0
+		req.ReplicaID = -1
+		req.SessionID = 0
+		req.SessionEpoch = -1
+		req.ForgottenTopics = nil
+		req.MaxBytes = min(req.MaxBytes, relayFetchBytesMax)
+		req.MinBytes = 0
 		for _, t := range req.Topics {
 			c.allowMirrorTopic(OpRead, t.Topic)
 		}

@@ -36,15 +36,20 @@ func (s *Server) handleInitProducerID(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	if req.TransactionalID != nil {
 		p, err := s.initTxn(ctx, r, req)
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = txnErrorCode(r, err, initProducerFenced, 0), p.ID, p.Epoch
+		resp.ErrorCode = txnErrorCode(r, err, initProducerFenced, 0)
+		resp.ProducerID = p.ID
+		resp.ProducerEpoch = p.Epoch
 		return respond(resp)
 	}
 	id, err := s.newProducerID(ctx, r)
 	if err != nil {
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = r.errorCode(err), -1, -1
+		resp.ErrorCode = r.errorCode(err)
+		resp.ProducerID = -1
+		resp.ProducerEpoch = -1
 		return respond(resp)
 	}
-	resp.ProducerID, resp.ProducerEpoch = id, 0
+	resp.ProducerID = id
+	resp.ProducerEpoch = 0
 	return respond(resp)
 }
 

@@ -35,7 +35,8 @@ func (s *Server) handleEndTxn(ctx context.Context, r *request) reply {
 	}
 	resp.ErrorCode = txnErrorCode(r, err, endTxnFenced, endTxnAbortable)
 	if err == nil {
-		resp.ProducerID, resp.ProducerEpoch = out.Producer.ID, out.Epoch
+		resp.ProducerID = out.Producer.ID
+		resp.ProducerEpoch = out.Epoch
 	}
 	return respond(resp)
 }

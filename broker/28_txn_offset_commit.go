@@ -55,7 +55,8 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		rt := kmsg.NewTxnOffsetCommitResponseTopic()
-		rt.Topic, rt.TopicID = t.Topic, t.TopicID
+		rt.Topic = t.Topic
+		rt.TopicID = t.TopicID
 		for n, p := range t.Partitions {
 			rejected, ok := errs[[2]int{i, n}]
 			switch {

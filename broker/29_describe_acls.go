@@ -42,7 +42,9 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		// changes.
 		if n := len(resp.Resources); n == 0 || !sameResource(&resp.Resources[n-1], a.ACL) {
 			rr := kmsg.NewDescribeACLsResponseResource()
-			rr.ResourceType, rr.ResourceName, rr.ResourcePatternType = kmsg.ACLResourceType(a.Type), a.Name, kmsg.ACLResourcePatternType(a.Pattern)
+			rr.ResourceType = kmsg.ACLResourceType(a.Type)
+			rr.ResourceName = a.Name
+			rr.ResourcePatternType = kmsg.ACLResourcePatternType(a.Pattern)
 			resp.Resources = append(resp.Resources, rr)
 		}
 		last := &resp.Resources[len(resp.Resources)-1]

@@ -36,8 +36,13 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 		rr.ErrorCode, rr.ErrorMessage = r.errorCode(item.Err), errorText(item.Err)
 		for _, a := range item.ACLs {
 			m := kmsg.NewDeleteACLsResponseResultMatchingACL()
-			m.ResourceType, m.ResourceName, m.ResourcePatternType = kmsg.ACLResourceType(a.Type), a.Name, kmsg.ACLResourcePatternType(a.Pattern)
-			m.Principal, m.Host, m.Operation, m.PermissionType = a.Principal, a.Host, kmsg.ACLOperation(a.Operation), kmsg.ACLPermissionType(a.Permission)
+			m.ResourceType = kmsg.ACLResourceType(a.Type)
+			m.ResourceName = a.Name
+			m.ResourcePatternType = kmsg.ACLResourcePatternType(a.Pattern)
+			m.Principal = a.Principal
+			m.Host = a.Host
+			m.Operation = kmsg.ACLOperation(a.Operation)
+			m.PermissionType = kmsg.ACLPermissionType(a.Permission)
 			rr.MatchingACLs = append(rr.MatchingACLs, m)
 		}
 		resp.Results = append(resp.Results, rr)

@@ -34,7 +34,8 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		kind kmsg.ConfigResourceType
 		name string
 	}
-	seen, img := repeats[resource]{}, s.image()
+	seen := repeats[resource]{}
+	img := s.image()
 	routes := sync.OnceValue(func() metadata.Routes { return metadata.NewRoutes(img) })
 	for i := range req.Resources {
 		res := &req.Resources[i]
@@ -42,7 +43,8 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 			continue
 		}
 		rr := kmsg.NewDescribeConfigsResponseResource()
-		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
+		rr.ResourceType = res.ResourceType
+		rr.ResourceName = res.ResourceName
 		d, err := s.lookUpResourceConfigs(r, img, res)
 		if err != nil {
 			rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)

@@ -33,7 +33,8 @@ func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
 	items := s.alterConfigs(ctx, r, messages.AlterConfigs{Resources: changes, Replace: true, ValidateOnly: req.ValidateOnly})
 	for i, res := range req.Resources {
 		rr := kmsg.NewAlterConfigsResponseResource()
-		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
+		rr.ResourceType = res.ResourceType
+		rr.ResourceName = res.ResourceName
 		rr.ErrorCode, rr.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		resp.Resources = append(resp.Resources, rr)
 	}

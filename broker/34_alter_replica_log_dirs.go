@@ -18,7 +18,8 @@ func (s *Server) handleAlterReplicaLogDirs(_ context.Context, r *request) reply 
 	req := r.body.(*kmsg.AlterReplicaLogDirsRequest)
 	resp := kmsg.NewPtrAlterReplicaLogDirsResponse()
 	resp.Version = req.Version
-	img, own := s.image(), s.logDir().Path
+	img := s.image()
+	own := s.logDir().Path
 	at := map[string]int{}
 	for _, d := range req.Dirs {
 		for _, t := range d.Topics {

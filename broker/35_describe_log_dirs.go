@@ -60,7 +60,9 @@ func (s *Server) handleDescribeLogDirs(ctx context.Context, r *request) reply {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	dir := kmsg.NewDescribeLogDirsResponseDir()
-	dir.Dir, dir.TotalBytes, dir.UsableBytes = have.Path, have.Total, have.Usable
+	dir.Dir = have.Path
+	dir.TotalBytes = have.Total
+	dir.UsableBytes = have.Usable
 	for _, l := range have.Logs {
 		if requested != nil && !requested[l.TopicPartition] {
 			continue

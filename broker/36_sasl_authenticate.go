@@ -23,7 +23,8 @@ func (s *Server) handleSASLAuthenticate(ctx context.Context, r *request) reply {
 	ses := r.conn.session
 	if ses == nil || ses.exchange == nil {
 		text := "SaslAuthenticate request received after successful authentication"
-		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, &text
+		resp.ErrorCode = kerr.IllegalSaslState.Code
+		resp.ErrorMessage = &text
 		if ses != nil && ses.user == "" {
 			return reply{resp: resp, closeAfter: fmt.Errorf("%w: SaslAuthenticate before SaslHandshake", errAuthentication)}
 		}
@@ -35,7 +36,8 @@ func (s *Server) handleSASLAuthenticate(ctx context.Context, r *request) reply {
 		if errors.Is(err, sasl.ErrAuthenticationFailed) {
 			text = err.Error()
 		}
-		resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, &text
+		resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
+		resp.ErrorMessage = &text
 		return reply{resp: resp, closeAfter: fmt.Errorf("%w: %w", errAuthentication, err)}
 	}
 	resp.SASLAuthBytes = token

@@ -15,21 +15,30 @@ import (
 )
 
 func (s *Server) handleDelegationTokens(_ context.Context, r *request) reply {
-	code, never := kerr.DelegationTokenAuthDisabled.Code, int64(0)
+	code := kerr.DelegationTokenAuthDisabled.Code
+	never := int64(0)
 	if r.conn.principal == anonymous {
-		code, never = kerr.DelegationTokenRequestNotAllowed.Code, -1
+		code = kerr.DelegationTokenRequestNotAllowed.Code
+		never = -1
 	}
 	resp := r.body.ResponseKind()
 	kind, name, _ := strings.Cut(r.requester.Principal, ":")
 	switch resp := resp.(type) {
 	case *kmsg.CreateDelegationTokenResponse:
-		resp.ErrorCode, resp.PrincipalType, resp.PrincipalName = code, kind, name
-		resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp = never, never, never
-		resp.TokenRequesterPrincipalType, resp.TokenRequesterPrincipalName = kind, name
+		resp.ErrorCode = code
+		resp.PrincipalType = kind
+		resp.PrincipalName = name
+		resp.IssueTimestamp = never
+		resp.ExpiryTimestamp = never
+		resp.MaxTimestamp = never
+		resp.TokenRequesterPrincipalType = kind
+		resp.TokenRequesterPrincipalName = name
 	case *kmsg.RenewDelegationTokenResponse:
-		resp.ErrorCode, resp.ExpiryTimestamp = code, never
+		resp.ErrorCode = code
+		resp.ExpiryTimestamp = never
 	case *kmsg.ExpireDelegationTokenResponse:
-		resp.ErrorCode, resp.ExpiryTimestamp = code, never
+		resp.ErrorCode = code
+		resp.ExpiryTimestamp = never
 	case *kmsg.DescribeDelegationTokenResponse:
 		resp.ErrorCode = code
 	}

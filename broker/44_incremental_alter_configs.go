@@ -27,7 +27,8 @@ func (s *Server) handleIncrementalAlterConfigs(ctx context.Context, r *request) 
 	items := s.alterConfigs(ctx, r, messages.AlterConfigs{Resources: changes, ValidateOnly: req.ValidateOnly})
 	for i, res := range req.Resources {
 		rr := kmsg.NewIncrementalAlterConfigsResponseResource()
-		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
+		rr.ResourceType = res.ResourceType
+		rr.ResourceName = res.ResourceName
 		rr.ErrorCode, rr.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		resp.Resources = append(resp.Resources, rr)
 	}

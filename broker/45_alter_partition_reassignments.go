@@ -20,13 +20,15 @@ import (
 func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterPartitionAssignmentsRequest)
 	resp := kmsg.NewPtrAlterPartitionAssignmentsResponse()
-	resp.Version, resp.AllowReplicationFactorChange = req.Version, req.AllowReplicationFactorChange
+	resp.Version = req.Version
+	resp.AllowReplicationFactorChange = req.AllowReplicationFactorChange
 	if !s.allowedCluster(r, OpAlter) {
 		err := r.deniedCluster(OpAlter)
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	img, isInSync := s.image(), s.inSyncChecker()
+	img := s.image()
+	isInSync := s.inSyncChecker()
 	mayResize := req.Version < 1 || req.AllowReplicationFactorChange
 	var items []messages.Item
 	var sent []int

@@ -23,7 +23,9 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		for _, u := range req.Users {
 			rr := kmsg.NewDescribeUserSCRAMCredentialsResponseResult()
-			rr.User, rr.ErrorCode, rr.ErrorMessage = u.Name, resp.ErrorCode, resp.ErrorMessage
+			rr.User = u.Name
+			rr.ErrorCode = resp.ErrorCode
+			rr.ErrorMessage = resp.ErrorMessage
 			resp.Results = append(resp.Results, rr)
 		}
 		return respond(resp)

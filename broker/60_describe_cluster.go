@@ -22,7 +22,8 @@ func (s *Server) handleDescribeCluster(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeClusterRequest)
 	resp := kmsg.NewPtrDescribeClusterResponse()
 	resp.Version = req.Version
-	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, noOperations
+	resp.ControllerID = -1
+	resp.ClusterAuthorizedOperations = noOperations
 	resp.EndpointType = endpointBrokers
 	if req.Version >= 1 && req.EndpointType != endpointBrokers {
 		err := kafkaError(kerr.UnsupportedEndpointType, fmt.Sprintf("endpoint type %d", req.EndpointType))

@@ -50,7 +50,8 @@ func (s *Server) activeProducers(r *request, t *metadata.Topic, name string, par
 	part, err := s.leaderReplica(t, partition, messages.NoEpoch)
 	if errors.Is(err, messages.ErrNotLeader) && !s.nodeFenced() {
 		if follower, ok := s.deps.Partitions.Follower(t.Key(partition)); ok {
-			part, err = follower, nil
+			part = follower
+			err = nil
 		}
 	}
 	if err != nil {
@@ -59,8 +60,12 @@ func (s *Server) activeProducers(r *request, t *metadata.Topic, name string, par
 	var out []kmsg.DescribeProducersResponseTopicPartitionActiveProducer
 	for _, e := range part.Log().Producers() {
 		p := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
-		p.ProducerID, p.ProducerEpoch, p.LastTimestamp = e.ProducerID, int32(e.ProducerEpoch), e.LastTimestamp
-		p.CoordinatorEpoch, p.CurrentTxnStartOffset, p.LastSequence = e.CoordinatorEpoch, e.TxnFirstOffset, -1
+		p.ProducerID = e.ProducerID
+		p.ProducerEpoch = int32(e.ProducerEpoch)
+		p.LastTimestamp = e.LastTimestamp
+		p.CoordinatorEpoch = e.CoordinatorEpoch
+		p.CurrentTxnStartOffset = e.TxnFirstOffset
+		p.LastSequence = -1
 		if n := len(e.Batches); n > 0 {
 			p.LastSequence = e.Batches[n-1].LastSequence
 		}

@@ -44,8 +44,11 @@ func (s *Server) lookUpTxn(ctx context.Context, r *request, id string) (*txns.De
 }
 
 func (s *Server) describeTxn(r *request, state *kmsg.DescribeTransactionsResponseTransactionState, out *txns.Described) {
-	state.State, state.TimeoutMillis, state.StartTimestamp = out.Status.String(), out.TimeoutMillis, out.StartedMillis
-	state.ProducerID, state.ProducerEpoch = out.Producer.ID, out.Epoch
+	state.State = out.Status.String()
+	state.TimeoutMillis = out.TimeoutMillis
+	state.StartTimestamp = out.StartedMillis
+	state.ProducerID = out.Producer.ID
+	state.ProducerEpoch = out.Epoch
 	for _, p := range out.Partitions {
 		if !s.allowed(r, OpDescribe, KindTopic, p.Topic) {
 			continue

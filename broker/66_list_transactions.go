@@ -24,7 +24,8 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ListTransactionsRequest)
 	resp := kmsg.NewPtrListTransactionsResponse()
 	resp.Version = req.Version
-	states, ids := map[txns.Status]bool{}, make(map[int64]bool)
+	states := map[txns.Status]bool{}
+	ids := make(map[int64]bool)
 	for _, name := range req.StateFilters {
 		if status, ok := txns.StatusOf(name); ok {
 			states[status] = true

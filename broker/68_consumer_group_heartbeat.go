@@ -62,12 +62,15 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = &a.Member, a.Epoch, a.IntervalMillis
+	resp.MemberID = &a.Member
+	resp.MemberEpoch = a.Epoch
+	resp.HeartbeatIntervalMillis = a.IntervalMillis
 	if a.Assigned != nil {
 		resp.Assignment = &kmsg.ConsumerGroupHeartbeatResponseAssignment{Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{}}
 		for _, t := range a.Assigned {
 			rt := kmsg.NewConsumerGroupHeartbeatResponseAssignmentTopic()
-			rt.TopicID, rt.Partitions = t.Topic, t.Partitions
+			rt.TopicID = t.Topic
+			rt.Partitions = t.Partitions
 			resp.Assignment.Topics = append(resp.Assignment.Topics, rt)
 		}
 	}

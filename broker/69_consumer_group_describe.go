@@ -40,7 +40,10 @@ func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) re
 			err = messages.ErrInvalidGroupID
 		}
 		if err == nil {
-			g.State, g.Epoch, g.AssignmentEpoch, g.AssignorName = a.State, a.Epoch, a.TargetEpoch, a.Assignor
+			g.State = a.State
+			g.Epoch = a.Epoch
+			g.AssignmentEpoch = a.TargetEpoch
+			g.AssignorName = a.Assignor
 			g.Members, err = s.describedMembers(r, img, a.Members)
 		}
 		if err != nil {
@@ -58,7 +61,10 @@ func (s *Server) describedMembers(r *request, img *metadata.Image, members []gro
 	for _, m := range members {
 		gm := kmsg.NewConsumerGroupDescribeResponseGroupMember()
 		gm.MemberID, gm.InstanceID, gm.RackID, gm.MemberEpoch = m.Member, nilIfEmpty(m.Instance), nilIfEmpty(m.Rack), m.Epoch
-		gm.ClientID, gm.ClientHost, gm.SubscribedTopics, gm.SubscribedTopicRegex = m.ClientID, m.ClientHost, m.Topics, &m.Regex
+		gm.ClientID = m.ClientID
+		gm.ClientHost = m.ClientHost
+		gm.SubscribedTopics = m.Topics
+		gm.SubscribedTopicRegex = &m.Regex
 		gm.Assignment, gm.TargetAssignment = assignmentWithTopicNames(img, m.Assigned), assignmentWithTopicNames(img, m.Target)
 		gm.MemberType = memberConsumer
 		if m.Classic != nil {
@@ -83,7 +89,9 @@ func assignmentWithTopicNames(img *metadata.Image, partitions []groups.TopicPart
 	for _, p := range partitions {
 		if t := img.TopicByID(p.Topic); t != nil {
 			tp := kmsg.NewAssignmentTopicPartition()
-			tp.TopicID, tp.Topic, tp.Partitions = p.Topic, t.Name, p.Partitions
+			tp.TopicID = p.Topic
+			tp.Topic = t.Name
+			tp.Partitions = p.Partitions
 			out.TopicPartitions = append(out.TopicPartitions, tp)
 		}
 	}

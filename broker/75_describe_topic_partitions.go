@@ -80,7 +80,9 @@ func (s *Server) namesToDescribe(r *request, req *kmsg.DescribeTopicPartitionsRe
 // the first partition that did not fit, or -1 if all did.
 func (s *Server) describeTopic(r *request, name string, from int32, limit int) (out kmsg.DescribeTopicPartitionsResponseTopic, next int32) {
 	out = kmsg.NewDescribeTopicPartitionsResponseTopic()
-	out.Topic, out.AuthorizedOperations, next = &name, noOperations, -1
+	out.Topic = &name
+	out.AuthorizedOperations = noOperations
+	next = -1
 	img := s.image()
 	t := img.Topic(name)
 	switch err := messages.CheckTopicName(name); {
@@ -94,7 +96,8 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 		out.ErrorCode = r.errorCode(messages.ErrUnknownTopicOrPartition)
 		return out, next
 	}
-	out.TopicID, out.IsInternal = t.ID, messages.IsInternalTopic(name)
+	out.TopicID = t.ID
+	out.IsInternal = messages.IsInternalTopic(name)
 	out.AuthorizedOperations = s.authorizedOperations(r, KindTopic, name)
 	inSync := s.isrLookup()
 	for n := int(from); n < len(t.Partitions); n++ {
@@ -103,13 +106,15 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 		}
 		p := &t.Partitions[n]
 		dp := kmsg.NewDescribeTopicPartitionsResponseTopicPartition()
-		dp.Partition, dp.LeaderEpoch = int32(n), p.LeaderEpoch
+		dp.Partition = int32(n)
+		dp.LeaderEpoch = p.LeaderEpoch
 		dp.Replicas, dp.ISR = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n)))
 		// Send empty lists, because the Java admin client fails if these fields are null.
 		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{}, s.offlineReplicas(p.Replicas)
 		dp.LeaderID = int32(s.advertisedLeader(img, p, r.listener))
 		if dp.LeaderID == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, dp.ISR) {
-			dp.LeaderID, dp.ErrorCode = int32(messages.NoNode), kerr.LeaderNotAvailable.Code
+			dp.LeaderID = int32(messages.NoNode)
+			dp.ErrorCode = kerr.LeaderNotAvailable.Code
 		}
 		out.Partitions = append(out.Partitions, dp)
 	}

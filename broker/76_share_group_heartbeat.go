@@ -35,7 +35,9 @@ func (s *Server) handleShareGroupHeartbeat(ctx context.Context, r *request) repl
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(a.Err), errorText(a.Err)
 		return respond(resp)
 	}
-	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = &req.MemberID, a.Epoch, a.IntervalMillis
+	resp.MemberID = &req.MemberID
+	resp.MemberEpoch = a.Epoch
+	resp.HeartbeatIntervalMillis = a.IntervalMillis
 	if a.Assigned != nil {
 		resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
 		for _, t := range a.Assigned {

@@ -36,7 +36,10 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 		if err != nil {
 			g.ErrorCode, g.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
-			g.GroupState, g.GroupEpoch, g.AssignmentEpoch, g.Assignor = a.State, a.Epoch, a.Epoch, shareAssignor
+			g.GroupState = a.State
+			g.GroupEpoch = a.Epoch
+			g.AssignmentEpoch = a.Epoch
+			g.Assignor = shareAssignor
 			if req.IncludeAuthorizedOperations {
 				g.AuthorizedOperations = s.authorizedOperations(r, KindGroup, id)
 			}

@@ -155,7 +155,8 @@ func (q *shareRequest) fetch(ctx context.Context, req *kmsg.ShareFetchRequest, r
 // a lock expires, or deadline if that is earlier. A failed partition does not make the response ready,
 // so that a client cannot spin on an error while its other partitions are idle.
 func (q *shareRequest) acquire(ctx context.Context, refs []share.Ref, limits share.Limits, deadline time.Time) (ready bool, retryAt time.Time) {
-	retryAt, loadBy := deadline, q.s.clock.Now().Add(shareLoadWait)
+	retryAt = deadline
+	loadBy := q.s.clock.Now().Add(shareLoadWait)
 	for _, ref := range refs {
 		if ready && (limits.Records <= 0 || limits.Bytes <= 0) {
 			break
@@ -174,8 +175,10 @@ func (q *shareRequest) acquire(ctx context.Context, refs []share.Ref, limits sha
 			retryAt = t.RetryAt
 		}
 		if t.Records > 0 {
-			ready, limits.AtLeastOne = true, false
-			limits.Records, limits.Bytes = limits.Records-t.Records, limits.Bytes-len(t.Batches)
+			ready = true
+			limits.AtLeastOne = false
+			limits.Records = limits.Records - t.Records
+			limits.Bytes = limits.Bytes - len(t.Batches)
 		}
 	}
 	return ready, retryAt

@@ -23,7 +23,8 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	for _, topic := range req.Topics {
 		partitions += len(topic.Partitions)
 	}
-	q, err := s.newShareRequest(r), share.ErrTooManyPartitions
+	q := s.newShareRequest(r)
+	err := share.ErrTooManyPartitions
 	if partitions <= share.PartitionsMax {
 		_, err = q.begin(ctx, req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch})
 	}

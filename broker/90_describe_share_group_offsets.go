@@ -45,7 +45,8 @@ func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img 
 	}
 	state, states, err := s.deps.Shares.DescribeOffsets(ctx, g.GroupID)
 	if errors.Is(err, messages.ErrUnknownGroup) {
-		state, err = &groups.LookupShareResponse{}, nil
+		state = &groups.LookupShareResponse{}
+		err = nil
 	}
 	if err != nil {
 		return nil, err
@@ -75,7 +76,8 @@ func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img 
 		}
 		for _, n := range t.Partitions {
 			rp := kmsg.NewDescribeShareGroupOffsetsResponseGroupTopicPartition()
-			rp.Partition, rp.StartOffset = n, messages.NoOffset
+			rp.Partition = n
+			rp.StartOffset = messages.NoOffset
 			st, ok := states[groups.ShareKey{Group: g.GroupID, Topic: rt.TopicID, Partition: n}]
 			switch err := topic.err; {
 			case err != nil && !errors.Is(err, messages.ErrUnknownTopicOrPartition):
@@ -84,7 +86,8 @@ func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img 
 					rt.TopicID = [16]byte{}
 				}
 			case ok && st.Start >= 0:
-				rp.StartOffset, rp.LeaderEpoch = st.Start, st.LeaderEpoch
+				rp.StartOffset = st.Start
+				rp.LeaderEpoch = st.LeaderEpoch
 				if end, known := ends[messages.TopicPartition{Topic: t.Topic, Partition: n}]; known {
 					rp.Lag = max(0, end-st.Start-groups.CountComplete(st.Ranges))
 				}

@@ -47,7 +47,8 @@ func TestCreateAndDeleteTopicsReportErrorsPerTopic(t *testing.T) {
 	c := w.dial()
 	create := func(ts ...kmsg.CreateTopicsRequestTopic) (codes []int16) {
 		req := kmsg.NewPtrCreateTopicsRequest()
-		req.Version, req.Topics = 7, ts
+		req.Version = 7
+		req.Topics = ts
 		for _, rt := range c.call(req).(*kmsg.CreateTopicsResponse).Topics {
 			codes = append(codes, rt.ErrorCode)
 			require.Equal(t, rt.ErrorCode == 0, rt.TopicID != [16]byte{})
@@ -129,7 +130,8 @@ func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
 
 func describeConfigs(c *rawConn, kind kmsg.ConfigResourceType, name string, keys ...string) (int16, map[string]kmsg.DescribeConfigsResponseResourceConfig) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
-	req.Version, req.IncludeSynonyms = 4, true
+	req.Version = 4
+	req.IncludeSynonyms = true
 	req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name, ConfigNames: keys}}
 	res := c.call(req).(*kmsg.DescribeConfigsResponse).Resources[0]
 	out := map[string]kmsg.DescribeConfigsResponseResourceConfig{}
@@ -256,7 +258,8 @@ func TestDescribeClusterServesOnlyBrokerEndpoints(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	req := kmsg.NewPtrDescribeClusterRequest()
-	req.Version, req.EndpointType = 1, 1
+	req.Version = 1
+	req.EndpointType = 1
 	got := c.call(req).(*kmsg.DescribeClusterResponse)
 	require.Equal(t, "cluster-of-tests-00000", got.ClusterID)
 	require.Len(t, got.Brokers, 1)
@@ -271,7 +274,10 @@ func TestFindCoordinatorCreatesInternalTopicOnFirstUse(t *testing.T) {
 	c := w.dial()
 	find := func(version int16, kind int8, key string) *kmsg.FindCoordinatorResponse {
 		req := kmsg.NewPtrFindCoordinatorRequest()
-		req.Version, req.CoordinatorType, req.CoordinatorKey, req.CoordinatorKeys = version, kind, key, []string{key}
+		req.Version = version
+		req.CoordinatorType = kind
+		req.CoordinatorKey = key
+		req.CoordinatorKeys = []string{key}
 		return c.call(req).(*kmsg.FindCoordinatorResponse)
 	}
 	require.Equal(t, int16(15), find(7, 3, "m").Coordinators[0].ErrorCode)

@@ -23,7 +23,9 @@ func oneBatch(values ...string) []byte {
 
 func produceRequest(version, acks int16, t string, id messages.TopicID, partition int32, records []byte) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
-	req.Version, req.Acks, req.TimeoutMillis = version, acks, 5000
+	req.Version = version
+	req.Acks = acks
+	req.TimeoutMillis = 5000
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: t, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: records}}}}
 	return req
 }
@@ -76,7 +78,9 @@ func TestUnsupportedAPIVersionsFallsBackToV0(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 127, "tests", "1"
+	req.Version = 127
+	req.ClientSoftwareName = "tests"
+	req.ClientSoftwareVersion = "1"
 	correlation := c.send(req)
 	old := kmsg.NewPtrApiVersionsRequest()
 	resp := c.receive(old, correlation).(*kmsg.ApiVersionsResponse)

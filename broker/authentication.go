@@ -78,7 +78,8 @@ func (c *conn) authenticate(ctx context.Context, r *bufio.Reader) (err error) {
 	defer func() {
 		// Also record a failure if the client skipped SASL, or disconnected after its token was
 		// rejected but before the exchange ended.
-		s, rejected := c.session, errors.Is(err, errRequestBeforeAuth)
+		s := c.session
+		rejected := errors.Is(err, errRequestBeforeAuth)
 		if err != nil && s.exchange != nil {
 			_, reason := s.exchange.Claim()
 			rejected = rejected || reason != nil
@@ -232,7 +233,11 @@ func (s *saslSession) advanceExchange(ctx context.Context, now func() time.Time,
 		return nil, errPrincipalChanged
 	}
 	at := now()
-	s.exchange, s.raw, s.user, s.since, s.expires = nil, false, who.User, at, who.Expires
+	s.exchange = nil
+	s.raw = false
+	s.user = who.User
+	s.since = at
+	s.expires = who.Expires
 	if d := s.mechanism.MaxReauth; d > 0 && (s.expires.IsZero() || at.Add(d).Before(s.expires)) {
 		s.expires = at.Add(d)
 	}

@@ -86,7 +86,8 @@ func (c *rateCounter) add(now time.Time) {
 	if i := second % rateSeconds; c.at[i] == second {
 		c.n[i]++
 	} else {
-		c.at[i], c.n[i] = second, 1
+		c.at[i] = second
+		c.n[i] = 1
 	}
 }
 
@@ -149,13 +150,15 @@ func (c *conn) failAuthentication(ctx context.Context, err error) {
 }
 
 func (c *conn) recordAuthFailure(err error) {
-	s, l := c.session, c.listener
+	s := c.session
+	l := c.listener
 	counter := &l.auth.failed
 	if s.user != "" {
 		counter = &l.auth.failedReauths
 	}
 	counter.add(c.s.clock.Now())
-	mechanism, user := "", ""
+	mechanism := ""
+	user := ""
 	if s.mechanism != nil {
 		mechanism = s.mechanism.Name()
 	}

@@ -35,7 +35,8 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	var logs *observer.ObservedLogs
 	w := newFakeNode(t, withSASL(time.Hour), withLogs(&logs))
 	clk := w.clk.(*stepClock)
-	c, idle := w.dial(), w.dial()
+	c := w.dial()
+	idle := w.dial()
 	c.authenticate("alice")
 	idle.authenticate("bob")
 	c.authenticate("alice")
@@ -135,7 +136,8 @@ func TestFailedTLSHandshakesAreCountedAndLogged(t *testing.T) {
 	var logs *observer.ObservedLogs
 	w := newFakeNode(t, withLogs(&logs), func(_ *fakeNode, c *Config) {
 		l := &c.Listeners[0]
-		l.Protocol, l.TLS = ProtocolSSL, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
+		l.Protocol = ProtocolSSL
+		l.TLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
 		l.Expires = func() time.Time { return time.Unix(1000, 0) }
 	})
 	pool := x509.NewCertPool()
@@ -193,7 +195,8 @@ func TestFailedAuthenticationIsDelayed(t *testing.T) {
 	const delay = 100 * time.Millisecond
 	clk := &delayClock{}
 	w := newFakeNode(t, withSASL(0), func(w *fakeNode, cfg *Config) {
-		w.clk, cfg.Listeners[0].SASL.FailureDelay = clk, delay
+		w.clk = clk
+		cfg.Listeners[0].SASL.FailureDelay = delay
 	})
 	w.dial().authenticate("alice")
 	require.NotContains(t, clk.takeDelays(), delay)
@@ -217,14 +220,16 @@ func TestDelayedConnectionsCanBeEvicted(t *testing.T) {
 	const limit = 8
 	w := newFakeNode(t, withSASL(0), func(w *fakeNode, cfg *Config) {
 		w.clk = clock.Wall{}
-		cfg.ConnectionsMax, cfg.Listeners[0].SASL.FailureDelay = limit, time.Hour
+		cfg.ConnectionsMax = limit
+		cfg.Listeners[0].SASL.FailureDelay = time.Hour
 	})
 	for range 5 * limit {
 		c := w.dial()
 		c.handshake(1, "PLAIN")
 		for range 5 { // the first request fails; the other four queue up during the failure delay
 			req := kmsg.NewPtrSASLAuthenticateRequest()
-			req.Version, req.SASLAuthBytes = 1, []byte("\x00alice\x00wrong")
+			req.Version = 1
+			req.SASLAuthBytes = []byte("\x00alice\x00wrong")
 			c.send(req)
 		}
 	}

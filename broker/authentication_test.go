@@ -77,14 +77,16 @@ func (u scramUsers) Credentials() (out []messages.ScramCredential) {
 func (c *rawConn) handshake(version int16, mechanism string) *kmsg.SASLHandshakeResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrSASLHandshakeRequest()
-	req.Version, req.Mechanism = version, mechanism
+	req.Version = version
+	req.Mechanism = mechanism
 	return c.call(req).(*kmsg.SASLHandshakeResponse)
 }
 
 func (c *rawConn) sendSASLToken(version int16, token string) *kmsg.SASLAuthenticateResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrSASLAuthenticateRequest()
-	req.Version, req.SASLAuthBytes = version, []byte(token)
+	req.Version = version
+	req.SASLAuthBytes = []byte(token)
 	return c.call(req).(*kmsg.SASLAuthenticateResponse)
 }
 
@@ -117,7 +119,8 @@ func TestSASLAcceptsWrappedAndRawTokens(t *testing.T) {
 		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode, "a session that never expires cannot re-authenticate")
 		require.Equal(t, kerr.IllegalSaslState.Code, c.sendSASLToken(1, plainToken("bob")).ErrorCode)
 		create := kmsg.NewPtrCreateTopicsRequest()
-		create.Version, create.Topics = 7, []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 1, ReplicationFactor: 1}}
+		create.Version = 7
+		create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 1, ReplicationFactor: 1}}
 		c.call(create)
 		require.Equal(t, "User:alice", w.lastRequester().Principal)
 	})
@@ -229,7 +232,9 @@ func TestSASLFailureClosesConnection(t *testing.T) {
 func TestExpiredSASLSessionRequiresReauthentication(t *testing.T) {
 	w := newFakeNode(t, withSASL(time.Hour))
 	clk := w.clk.(*stepClock)
-	c, idle, other := w.dial(), w.dial(), w.dial()
+	c := w.dial()
+	idle := w.dial()
+	other := w.dial()
 	require.Equal(t, time.Hour.Milliseconds(), c.authenticate("alice").SessionLifetimeMillis)
 	idle.authenticate("alice")
 	other.authenticate("alice")
@@ -256,12 +261,15 @@ func TestExpiredSASLSessionRequiresReauthentication(t *testing.T) {
 func FuzzSASL(f *testing.F) {
 	frame := func(req kmsg.Request) []byte { return encodeRequest(req, 1, "fuzz") }
 	hello := kmsg.NewPtrSASLHandshakeRequest()
-	hello.Version, hello.Mechanism = 1, "SCRAM-SHA-256"
+	hello.Version = 1
+	hello.Mechanism = "SCRAM-SHA-256"
 	token := kmsg.NewPtrSASLAuthenticateRequest()
-	token.Version, token.SASLAuthBytes = 2, []byte("n,,n=alice,r=abc")
+	token.Version = 2
+	token.SASLAuthBytes = []byte("n,,n=alice,r=abc")
 	f.Add(append(frame(hello), frame(token)...))
 	old := *hello
-	old.Version, old.Mechanism = 0, "PLAIN"
+	old.Version = 0
+	old.Mechanism = "PLAIN"
 	f.Add(append(frame(&old), 0, 0, 0, 3, 0, 0, 0))
 	f.Add(frame(kmsg.NewPtrApiVersionsRequest()))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
@@ -327,18 +335,21 @@ func FuzzAuthenticationOrder(f *testing.F) {
 	clk := w.clk.(*stepClock)
 	plain := func(mechanism string, version int16) kmsg.Request {
 		req := kmsg.NewPtrSASLHandshakeRequest()
-		req.Version, req.Mechanism = version, mechanism
+		req.Version = version
+		req.Mechanism = mechanism
 		return req
 	}
 	token := func(text string) kmsg.Request {
 		req := kmsg.NewPtrSASLAuthenticateRequest()
-		req.Version, req.SASLAuthBytes = 2, []byte(text)
+		req.Version = 2
+		req.SASLAuthBytes = []byte(text)
 		return req
 	}
 	f.Fuzz(func(t *testing.T, steps []byte) {
 		c := dialRaw(t, w.addr)
 		defer c.Close()
-		user, bare := "", false
+		user := ""
+		bare := false
 		for _, b := range steps[:min(len(steps), 40)] {
 			var req kmsg.Request
 			who := ""
@@ -350,9 +361,11 @@ func FuzzAuthenticationOrder(f *testing.F) {
 			case stepHandshakeBare:
 				req = plain("PLAIN", 0)
 			case stepAlice:
-				req, who = token(plainToken("alice")), "alice"
+				req = token(plainToken("alice"))
+				who = "alice"
 			case stepBob:
-				req, who = token(plainToken("bob")), "bob"
+				req = token(plainToken("bob"))
+				who = "bob"
 			case stepWrong:
 				req = token("\x00alice\x00bob-4711")
 			case stepBareAlice, stepBareBob:
@@ -378,7 +391,8 @@ func FuzzAuthenticationOrder(f *testing.F) {
 				req = kmsg.NewPtrApiVersionsRequest()
 			case stepCreate:
 				create := kmsg.NewPtrCreateTopicsRequest()
-				create.Version, create.Topics = 7, []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 1, ReplicationFactor: 1}}
+				create.Version = 7
+				create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 1, ReplicationFactor: 1}}
 				req = create
 			case stepWait:
 				clk.add(50 * time.Minute)

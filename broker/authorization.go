@@ -42,16 +42,21 @@ func isPartOfStop(r *request, op Operation) bool {
 // denied returns the error for a client that lacks a permission. The message names the missing
 // ACL, so the client must already know the resource's name.
 func (r *request) denied(op Operation, kind ResourceKind, name string) error {
-	err, resource := messages.ErrClusterNotAuthorized, "the cluster"
+	err := messages.ErrClusterNotAuthorized
+	resource := "the cluster"
 	switch kind { //nolint:exhaustive // The other kinds have no error message in any response.
 	case KindTopic:
-		err, resource = messages.ErrTopicNotAuthorized, fmt.Sprintf("topic %q", name)
+		err = messages.ErrTopicNotAuthorized
+		resource = fmt.Sprintf("topic %q", name)
 	case KindGroup:
-		err, resource = messages.ErrGroupNotAuthorized, fmt.Sprintf("group %q", name)
+		err = messages.ErrGroupNotAuthorized
+		resource = fmt.Sprintf("group %q", name)
 	case KindTxn:
-		err, resource = messages.ErrTxnNotAuthorized, fmt.Sprintf("transactional ID %q", name)
+		err = messages.ErrTxnNotAuthorized
+		resource = fmt.Sprintf("transactional ID %q", name)
 	case KindClusterMirror:
-		err, resource = messages.ErrMirrorNotAuthorized, fmt.Sprintf("mirror %q", name)
+		err = messages.ErrMirrorNotAuthorized
+		resource = fmt.Sprintf("mirror %q", name)
 	}
 	return fmt.Errorf("%w: %s needs %s on %s", err, r.requester.Principal, op, resource)
 }

@@ -132,7 +132,8 @@ func TestConcurrentConsumersReceiveEachRecordOnceInOrder(t *testing.T) {
 // consumeInOrder consumes n records and checks that offsets are contiguous and that each producer's
 // values are in order.
 func consumeInOrder(ctx context.Context, cl *kgo.Client, n int) error {
-	next, last := map[int32]int64{}, map[string]int{}
+	next := map[int32]int64{}
+	last := map[string]int{}
 	for got := 0; got < n; {
 		fs := cl.PollFetches(ctx)
 		if err := fs.Err(); err != nil {

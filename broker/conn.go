@@ -228,7 +228,9 @@ const (
 func (d *stallDetector) check(got int, reservedBytes int64) error {
 	now := d.c.s.clock.Now()
 	if d.since.IsZero() {
-		d.since, d.progress, d.got = now, now, got
+		d.since = now
+		d.progress = now
+		d.got = got
 	}
 	if now.Sub(d.since) >= stallInterval {
 		received := got - d.got
@@ -241,7 +243,8 @@ func (d *stallDetector) check(got int, reservedBytes int64) error {
 		if now.Sub(d.progress) >= d.c.s.cfg.FrameTimeout {
 			return os.ErrDeadlineExceeded
 		}
-		d.since, d.got = now, got
+		d.since = now
+		d.got = got
 	}
 	d.c.mu.Lock()
 	defer d.c.mu.Unlock()

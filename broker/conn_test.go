@@ -35,7 +35,10 @@ func requestHeader(key, version int16) []byte {
 }
 
 func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
-	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.RequestBytesMax, c.SmallRequestBytesMax = 1<<20, 64<<10 })
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
+		c.RequestBytesMax = 1 << 20
+		c.SmallRequestBytesMax = 64 << 10
+	})
 	w.createTopic("t", 1, nil)
 	good := w.dial()
 	big := kbin.AppendInt32(nil, 100<<10)

@@ -24,12 +24,14 @@ func TestUncleanElectionIsNotNeededWhileAnInSyncReplicaIsAlive(t *testing.T) {
 			return "lost records", nil
 		}
 	})
-	topic, replicas := w.createTopic("t", 2, nil), []messages.NodeID{2, 1}
+	topic := w.createTopic("t", 2, nil)
+	replicas := []messages.NodeID{2, 1}
 	for p := range int32(2) {
 		w.apply(metadata.PartitionRecord(topic.ID, p, metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: replicas, ISR: replicas}))
 	}
 	req := kmsg.NewPtrElectLeadersRequest()
-	req.Version, req.ElectionType = 2, electUnclean
+	req.Version = 2
+	req.ElectionType = electUnclean
 	req.Topics = []kmsg.ElectLeadersRequestTopic{{Topic: "t", Partitions: []int32{0, 1}}}
 	results := w.dial().call(req).(*kmsg.ElectLeadersResponse).Topics[0].Partitions
 	require.Equal(t, kerr.ElectionNotNeeded.Code, results[0].ErrorCode)

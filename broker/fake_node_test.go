@@ -104,11 +104,14 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	require.NoError(tb, err)
 	n, err := strconv.Atoi(port)
 	require.NoError(tb, err)
-	cluster, feature := wire.NewPtrClusterRecord(), wire.NewPtrFeatureLevelRecord()
+	cluster := wire.NewPtrClusterRecord()
+	feature := wire.NewPtrFeatureLevelRecord()
 	cluster.ClusterID = "cluster-of-tests-00000"
-	feature.Name, feature.FeatureLevel = metadata.MirrorVersionFeature, 1
+	feature.Name = metadata.MirrorVersionFeature
+	feature.FeatureLevel = 1
 	claim := wire.NewPtrControllerClaimRecord()
-	claim.NodeID, claim.Epoch = 1, 1
+	claim.NodeID = 1
+	claim.Epoch = 1
 	w.apply(cluster, feature, claim, metadata.NodeRecord(messages.Node{ID: 1, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: host, Port: int32(n)}}}))
 	ctx, cancel := context.WithCancel(context.WithoutCancel(tb.Context()))
 	done := make(chan error, 1)
@@ -158,7 +161,8 @@ func (fn *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions 
 		id = messages.NewTopicID()
 	}
 	t := wire.NewPtrTopicRecord()
-	t.Name, t.TopicID = name, id
+	t.Name = name
+	t.TopicID = id
 	records := []metadata.Record{t}
 	for n := range partitions {
 		records = append(records, metadata.PartitionRecord(id, n, metadata.Partition{Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
@@ -223,7 +227,9 @@ func (fn *fakeNode) WaitForStops(context.Context, int64) error { return nil }
 func (fn *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
 	fn.mu.Lock()
 	defer fn.mu.Unlock()
-	p, t, err := fn.parts[tp], fn.img.Topic(tp.Topic), fn.lookUpErr
+	p := fn.parts[tp]
+	t := fn.img.Topic(tp.Topic)
+	err := fn.lookUpErr
 	fn.lookUpErr = nil
 	switch {
 	case err != nil:
@@ -529,7 +535,8 @@ func (fn *fakeNode) ReadMirrorStates(_ context.Context, _ string, body []byte) (
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewReadMirrorStatesResponsePartitionStateData()
-			rp.PartitionIndex, rp.State = p.PartitionIndex, int8(messages.StateMirroring)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.State = int8(messages.StateMirroring)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -580,14 +587,17 @@ func (fn *fakeNode) applyAdminCommandLocked(cmd messages.Command) (items []messa
 	case messages.UpdateFeatures:
 		for _, u := range c.Updates {
 			r := wire.NewPtrFeatureLevelRecord()
-			r.Name, r.FeatureLevel = u.Name, u.Level
+			r.Name = u.Name
+			r.FeatureLevel = u.Level
 			fn.applyLocked(r)
 			items = append(items, messages.Item{})
 		}
 	case messages.ElectLeaders:
 		for _, e := range c.Elections {
 			r := wire.NewPtrPartitionChangeRecord()
-			r.TopicID, r.PartitionID, r.Leader = e.TopicID, e.Partition, int32(e.Node)
+			r.TopicID = e.TopicID
+			r.PartitionID = e.Partition
+			r.Leader = int32(e.Node)
 			fn.applyLocked(r)
 			items = append(items, messages.Item{})
 		}

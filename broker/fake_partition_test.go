@@ -42,7 +42,8 @@ func (p *fakePartition) AppendClient(_ context.Context, appends ...*persistence.
 	p.mu.Unlock()
 	for _, a := range appends {
 		info, err := p.appendOne(a.Batches, a)
-		a.FirstOffset, a.Err = info.FirstOffset, err
+		a.FirstOffset = info.FirstOffset
+		a.Err = err
 	}
 }
 

@@ -25,4 +25,7 @@ func (p *fetchPace) limit(now time.Time, requested int32) int32 {
 }
 
 // record notes the size of a response and the time at which its transfer began.
-func (p *fetchPace) record(began time.Time, bytes int) { p.began, p.bytes = began, bytes }
+func (p *fetchPace) record(began time.Time, bytes int) {
+	p.began = began
+	p.bytes = bytes
+}

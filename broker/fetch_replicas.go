@@ -39,7 +39,8 @@ func (r *redirects) add(key messages.PartitionKey, now time.Time) {
 	if r.partitions == nil {
 		r.partitions = map[messages.PartitionKey]struct{}{}
 	}
-	r.partitions[key], r.last = struct{}{}, now
+	r.partitions[key] = struct{}{}
+	r.last = now
 }
 
 func rackOf(img *metadata.Image, id messages.NodeID) string {
@@ -60,7 +61,8 @@ func (f *pendingFetch) selectFollower(img *metadata.Image, topic *metadata.Topic
 	if !f.selectsByRack() || f.req.Rack == rackOf(img, f.s.cfg.NodeID) || t.state.Mode == messages.ModeSealed {
 		return nil
 	}
-	key, now := topic.Key(t.key.partition), f.s.clock.Now()
+	key := topic.Key(t.key.partition)
+	now := f.s.clock.Now()
 	if t.offset < t.state.LogStart || t.offset > t.state.End || f.r.conn.redirects.recent(key, now) {
 		return nil
 	}
@@ -98,7 +100,8 @@ func (f *pendingFetch) readFollower(topic *metadata.Topic, t *fetchTarget, limit
 	if err := checkLeaderEpoch(t.currentEpoch, state.LeaderEpoch); err != nil {
 		return err
 	}
-	t.part, t.state = part, state
+	t.part = part
+	t.state = state
 	if t.offset > state.End {
 		return kafkaError(kerr.OffsetNotAvailable, "")
 	}

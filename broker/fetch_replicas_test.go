@@ -30,12 +30,17 @@ func rackNode(t *testing.T, leader messages.NodeID, selector string) (*fakeNode,
 	for id, rack := range map[messages.NodeID]string{1: "a", 2: "b", 3: "c"} {
 		w.apply(metadata.NodeRecord(messages.Node{ID: id, Rack: rack, Endpoints: w.Image().Node(1).Endpoints}))
 	}
-	topic, replicas := wire.NewPtrTopicRecord(), []messages.NodeID{1, 2, 3}
-	topic.Name, topic.TopicID = "t", messages.NewTopicID()
+	topic := wire.NewPtrTopicRecord()
+	replicas := []messages.NodeID{1, 2, 3}
+	topic.Name = "t"
+	topic.TopicID = messages.NewTopicID()
 	w.apply(topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{Leader: leader, LeaderEpoch: 5, Replicas: replicas, ISR: replicas}))
 	p := w.newPartition("t", 0)
 	p.appendMirrored(t, storedBatch(0, 0, "a"), storedBatch(1, 0, "b"), txnBatch(2, 7, batch.AttrTransactional))
-	p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch, s.LogStart = 5, 1 })
+	p.updateState(func(s *persistence.ReplicaState) {
+		s.LeaderEpoch = 5
+		s.LogStart = 1
+	})
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.parts[messages.TopicPartition{Topic: "t"}] = p
@@ -95,7 +100,8 @@ func TestFetchSelectsReplicaByRack(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, p, req := rackNode(t, row.leader, row.selector)
-			req.Rack, req.IsolationLevel = row.rack, isolationCommitted
+			req.Rack = row.rack
+			req.IsolationLevel = isolationCommitted
 			if row.change != nil {
 				w.mu.Lock()
 				row.change(p, &req.Topics[0].Partitions[0])
@@ -124,7 +130,8 @@ func TestLeaderServesConsumerThatReturnsFromFollower(t *testing.T) {
 	require.NotEmpty(t, onlyPartition(t, c.call(req)).RecordBatches)
 
 	var r redirects
-	key, now := messages.PartitionKey{}, time.Unix(1000, 0)
+	key := messages.PartitionKey{}
+	now := time.Unix(1000, 0)
 	r.add(key, now)
 	require.False(t, r.recent(key, now.Add(redirectInterval)))
 }
@@ -133,7 +140,10 @@ func TestLeaderServesConsumerThatReturnsFromFollower(t *testing.T) {
 func TestTrailingReplicaWaitsForTheOffset(t *testing.T) {
 	for _, leader := range []messages.NodeID{1, 2} {
 		w, p, req := rackNode(t, leader, "")
-		req.Rack, req.MinBytes, req.MaxWaitMillis, req.Topics[0].Partitions[0].FetchOffset = "a", 1, 300_000, 4
+		req.Rack = "a"
+		req.MinBytes = 1
+		req.MaxWaitMillis = 300_000
+		req.Topics[0].Partitions[0].FetchOffset = 4
 		c := w.dial()
 		correlation := c.send(req)
 		testkit.Eventually(t, func() bool { return p.watcherCount() == 1 })

@@ -60,7 +60,8 @@ func (f *fetchReply) dropRecords() {
 // encode appends the response body, without records, to dst and returns the positions where the
 // records belong.
 func (f *fetchReply) encode(dst []byte) ([]byte, []splice) {
-	v, flex := f.version, f.version >= fetchFlexible
+	v := f.version
+	flex := f.version >= fetchFlexible
 	dst = kbin.AppendInt32(dst, f.throttle)
 	if v >= fetchSessions {
 		dst = kbin.AppendInt16(dst, 0)

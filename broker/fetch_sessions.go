@@ -276,7 +276,10 @@ func (s *fetchSession) putLocked(t *fetchTarget) {
 		s.parts[t.key] = e
 	}
 	p := e.Value.(*sessionPartition)
-	p.offset, p.maxBytes, p.currentEpoch, p.lastEpoch = t.offset, t.maxBytes, t.currentEpoch, t.lastEpoch
+	p.offset = t.offset
+	p.maxBytes = t.maxBytes
+	p.currentEpoch = t.currentEpoch
+	p.lastEpoch = t.lastEpoch
 }
 
 func (s *fetchSession) forgetLocked(k partitionRef) {
@@ -316,7 +319,8 @@ func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 		if !must {
 			continue
 		}
-		sp.sentHW, sp.sentStart = t.hw, t.logStart
+		sp.sentHW = t.hw
+		sp.sentStart = t.logStart
 		if t.code != 0 {
 			sp.sentHW = -2 // no real high watermark is -2, so the partition is sent again once the error clears
 		}

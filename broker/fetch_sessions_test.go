@@ -17,13 +17,16 @@ import (
 // sessionRequest builds a Fetch for one topic. offsets maps partitions to fetch offsets.
 func sessionRequest(version int16, session, epoch int32, topic string, id messages.TopicID, offsets map[int32]int64) *kmsg.FetchRequest {
 	req := fetchRequest(version)
-	req.SessionID, req.SessionEpoch = session, epoch
+	req.SessionID = session
+	req.SessionEpoch = epoch
 	if len(offsets) > 0 {
 		t := kmsg.FetchRequestTopic{Topic: topic, TopicID: id}
 		for n := range int32(16) {
 			if o, ok := offsets[n]; ok {
 				p := kmsg.NewFetchRequestTopicPartition()
-				p.Partition, p.FetchOffset, p.PartitionMaxBytes = n, o, 1<<20
+				p.Partition = n
+				p.FetchOffset = o
+				p.PartitionMaxBytes = 1 << 20
 				t.Partitions = append(t.Partitions, p)
 			}
 		}
@@ -72,7 +75,11 @@ func TestFetchSessionReturnsOnlyChangedPartitions(t *testing.T) {
 			w.partition("t", 2).appendMirrored(t, storedBatch(0, 0, "a"))
 			require.Empty(t, partitionsOf(call(id, 5, nil, 2)), "forgotten")
 
-			w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.LogStart = 1; s.End, s.HighWatermark = 1, 1 })
+			w.partition("t", 0).updateState(func(s *persistence.ReplicaState) {
+				s.LogStart = 1
+				s.End = 1
+				s.HighWatermark = 1
+			})
 			r := call(id, 6, map[int32]int64{0: 1})
 			require.Equal(t, []int32{0}, partitionsOf(r), "log start moved")
 
@@ -137,7 +144,8 @@ func (c *stoppedClock) Now() time.Time { return c.now }
 func TestFullFetchSessionCacheEvictsOnlyIdleSessions(t *testing.T) {
 	clk := &stoppedClock{now: time.Unix(1000, 0)}
 	c := newSessionCache(2, time.Minute, clk)
-	a, b := c.add("u", false, 1), c.add("u", false, 1)
+	a := c.add("u", false, 1)
+	b := c.add("u", false, 1)
 	require.Nil(t, c.add("u", false, 1), "both are in use")
 	clk.now = clk.now.Add(2 * time.Minute)
 	require.Same(t, a, c.get(a.id, "u"))
@@ -161,7 +169,8 @@ func TestFullFetchSessionCacheEvictsOnlyIdleSessions(t *testing.T) {
 func TestFetchSessionBelongsToOneUser(t *testing.T) {
 	w := newFakeNode(t, withSASL(0))
 	w.createTopic("secret", 1, nil)
-	alice, bob := w.dial(), w.dial()
+	alice := w.dial()
+	bob := w.dial()
 	alice.authenticate("alice")
 	bob.authenticate("bob")
 	fetch := func(c *rawConn, session, epoch int32) *kmsg.FetchResponse {

@@ -26,10 +26,14 @@ type fetchPart struct {
 
 func fetchRequest(version int16, parts ...fetchPart) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.MaxBytes, req.SessionEpoch = version, 10<<20, -1
+	req.Version = version
+	req.MaxBytes = 10 << 20
+	req.SessionEpoch = -1
 	for _, p := range parts {
 		fp := kmsg.NewFetchRequestTopicPartition()
-		fp.Partition, fp.FetchOffset, fp.PartitionMaxBytes = p.partition, p.offset, 1<<20
+		fp.Partition = p.partition
+		fp.FetchOffset = p.offset
+		fp.PartitionMaxBytes = 1 << 20
 		req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: p.topic, TopicID: p.id, Partitions: []kmsg.FetchRequestTopicPartition{fp}})
 	}
 	return req
@@ -47,7 +51,8 @@ func onlyPartition(tb testing.TB, resp kmsg.Response) kmsg.FetchResponseTopicPar
 // storedBatch returns a batch with its offset and leader epoch already assigned.
 func storedBatch(base int64, epoch int32, values ...string) []byte {
 	props := batch.Plain()
-	props.BaseOffset, props.LeaderEpoch = base, epoch
+	props.BaseOffset = base
+	props.LeaderEpoch = epoch
 	var records []batch.Record
 	for _, v := range values {
 		records = append(records, batch.Record{Timestamp: 1000 + base, Value: []byte(v)})
@@ -57,7 +62,11 @@ func storedBatch(base int64, epoch int32, values ...string) []byte {
 
 func txnBatch(base, pid int64, attributes int16) []byte {
 	props := batch.Plain()
-	props.BaseOffset, props.ProducerID, props.ProducerEpoch, props.BaseSequence, props.Attributes = base, pid, 0, 0, attributes
+	props.BaseOffset = base
+	props.ProducerID = pid
+	props.ProducerEpoch = 0
+	props.BaseSequence = 0
+	props.Attributes = attributes
 	return batch.Append(nil, props, batch.Record{Value: []byte("v")})
 }
 
@@ -87,7 +96,11 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 			}
 			for _, tg := range targets {
 				p := kmsg.NewFetchResponseTopicPartition()
-				p.Partition, p.ErrorCode, p.HighWatermark, p.LastStableOffset, p.LogStartOffset = tg.key.partition, tg.code, tg.hw, tg.lso, tg.logStart
+				p.Partition = tg.key.partition
+				p.ErrorCode = tg.code
+				p.HighWatermark = tg.hw
+				p.LastStableOffset = tg.lso
+				p.LogStartOffset = tg.logStart
 				p.RecordBatches = append([]byte{}, tg.chunk.Bytes...)
 				if tg.aborted != nil {
 					p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 7, FirstOffset: 3}}
@@ -156,7 +169,8 @@ func lastOffset(tb testing.TB, b []byte) int64 {
 	for len(b) > 0 {
 		h, _, rest, err := batch.Next(b)
 		require.NoError(tb, err)
-		last, b = h.LastOffset(), rest
+		last = h.LastOffset()
+		b = rest
 	}
 	return last
 }
@@ -194,7 +208,8 @@ func TestFetchContinuesPastEmptyBatchAtSegmentEnd(t *testing.T) {
 	w := newFakeNode(t, onDisk)
 	w.createTopic("t", 1, nil)
 	p := w.partition("t", 0)
-	empty, next := batch.Filler(1, 4, 0, -1), storedBatch(5, 0, "b")
+	empty := batch.Filler(1, 4, 0, -1)
+	next := storedBatch(5, 0, "b")
 	p.appendMirrored(t, storedBatch(0, 0, "a"), empty)
 	require.NoError(t, p.log.Roll())
 	p.appendMirrored(t, next)
@@ -273,7 +288,8 @@ func TestInvalidFetchReturnsPartitionErrorImmediately(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			req := fetchRequest(row.version, row.part)
 			req.Topics[0].Partitions[0].CurrentLeaderEpoch = row.epoch
-			req.MaxWaitMillis, req.MinBytes = 30_000, 1
+			req.MaxWaitMillis = 30_000
+			req.MinBytes = 1
 			if row.want == 0 {
 				req.MaxWaitMillis = 0
 			}
@@ -370,14 +386,16 @@ func TestLongPollEndsOnDataTimeoutOrDisconnect(t *testing.T) {
 	}
 
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
-	req.MaxWaitMillis, req.MinBytes = 60_000, 1
+	req.MaxWaitMillis = 60_000
+	req.MinBytes = 1
 	correlation := c.send(req)
 	waitWatched(1)
 	p.appendMirrored(t, storedBatch(0, 0, "a"))
 	require.NotEmpty(t, onlyPartition(t, c.receive(req, correlation)).RecordBatches)
 	waitWatched(0)
 
-	req.Topics[0].Partitions[0].FetchOffset, req.MaxWaitMillis = 1, 20
+	req.Topics[0].Partitions[0].FetchOffset = 1
+	req.MaxWaitMillis = 20
 	require.Empty(t, onlyPartition(t, c.call(req)).RecordBatches)
 
 	req.MaxWaitMillis, req.MinBytes = 600_000, 1000 // longer than the test waits for the disconnect
@@ -408,7 +426,9 @@ func TestRevokedReadAppliesToPendingFetch(t *testing.T) {
 	}
 	c := w.dial()
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
-	req.MaxWaitMillis, req.MinBytes, req.SessionEpoch = 60_000, 1, 0
+	req.MaxWaitMillis = 60_000
+	req.MinBytes = 1
+	req.SessionEpoch = 0
 	correlation := c.send(req)
 	testkit.Eventually(t, func() bool { return p.watcherCount() == 1 })
 	forbid(true)
@@ -418,7 +438,8 @@ func TestRevokedReadAppliesToPendingFetch(t *testing.T) {
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, got.ErrorCode)
 	require.Empty(t, got.RecordBatches)
 	next := fetchRequest(11)
-	next.SessionID, next.SessionEpoch = resp.(*kmsg.FetchResponse).SessionID, 1
+	next.SessionID = resp.(*kmsg.FetchResponse).SessionID
+	next.SessionEpoch = 1
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, onlyPartition(t, c.call(next)).ErrorCode)
 	forbid(false)
 	next.SessionEpoch = 2

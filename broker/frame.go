@@ -168,9 +168,11 @@ func (f *frame) readBody(r io.Reader, size, previous int, hooks frameHooks) erro
 // growBody extends the body to n bytes. If the new buffer is larger than frameChunk, growBody first
 // reserves its capacity from the memory budget.
 func (f *frame) growBody(n int, hooks frameHooks) (err error) {
-	capacity, allocate := n, func(n int) []byte { return make([]byte, n) }
+	capacity := n
+	allocate := func(n int) []byte { return make([]byte, n) }
 	if f.pooled(n) {
-		capacity, allocate = 1<<bits.Len(uint(n-1)), pool.Get
+		capacity = 1 << bits.Len(uint(n-1))
+		allocate = pool.Get
 	}
 	if capacity > frameChunk {
 		if f.reservedBytes, err = hooks.grow(capacity, f.reservedBytes); err != nil {

@@ -19,8 +19,12 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	c := w.dial()
 	heartbeat := func(version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest)) *kmsg.ConsumerGroupHeartbeatResponse {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-		r.Version, r.Group, r.MemberID, r.RebalanceTimeoutMillis = version, "g", "m", 1000
-		r.SubscribedTopicNames, r.Topics = []string{"t"}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+		r.Version = version
+		r.Group = "g"
+		r.MemberID = "m"
+		r.RebalanceTimeoutMillis = 1000
+		r.SubscribedTopicNames = []string{"t"}
+		r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		if change != nil {
 			change(r)
 		}
@@ -33,7 +37,10 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	} {
 		require.Equal(t, kerr.InvalidRequest.Code, heartbeat(1, change).ErrorCode, name)
 	}
-	given := heartbeat(0, func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.MemberID, r.Group = "", "other" })
+	given := heartbeat(0, func(r *kmsg.ConsumerGroupHeartbeatRequest) {
+		r.MemberID = ""
+		r.Group = "other"
+	})
 	require.Zero(t, given.ErrorCode)
 	require.NotEmpty(t, *given.MemberID, "in v0 the coordinator assigns the member ID")
 
@@ -43,7 +50,8 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	require.Equal(t, []int32{0, 1}, joined.Assignment.Topics[0].Partitions)
 
 	describe := kmsg.NewPtrConsumerGroupDescribeRequest()
-	describe.Version, describe.Groups = 1, []string{"g", "", "nobody"}
+	describe.Version = 1
+	describe.Groups = []string{"g", "", "nobody"}
 	got := c.call(describe).(*kmsg.ConsumerGroupDescribeResponse).Groups
 	require.Equal(t, []any{"Stable", int32(2), memberConsumer}, []any{got[0].State, got[0].Epoch, got[0].Members[0].MemberType})
 	require.Equal(t, "t", got[0].Members[0].Assignment.TopicPartitions[0].Topic)
@@ -52,7 +60,10 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 
 	commit := func(version int16, group, member string, epoch, partition int32) int16 {
 		r := kmsg.NewPtrOffsetCommitRequest()
-		r.Version, r.Group, r.MemberID, r.Generation = version, group, member, epoch
+		r.Version = version
+		r.Group = group
+		r.MemberID = member
+		r.Generation = epoch
 		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: 3}}}}
 		return c.call(r).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 	}
@@ -86,7 +97,8 @@ func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 
 	offsets := func(group string, topics ...kmsg.DescribeShareGroupOffsetsRequestGroupTopic) kmsg.DescribeShareGroupOffsetsResponseGroup {
 		r := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
-		r.Version, r.Groups = 1, []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group, Topics: topics}}
+		r.Version = 1
+		r.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group, Topics: topics}}
 		return c.call(r).(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
 	}
 	all := offsets("s")
@@ -100,20 +112,23 @@ func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 	require.Zero(t, offsets("nobody").ErrorCode)
 
 	describe := kmsg.NewPtrShareGroupDescribeRequest()
-	describe.Version, describe.GroupIDs = 1, []string{"s", "nobody", ""}
+	describe.Version = 1
+	describe.GroupIDs = []string{"s", "nobody", ""}
 	d := c.call(describe).(*kmsg.ShareGroupDescribeResponse).Groups
 	require.Equal(t, "Empty", d[0].GroupState)
 	require.Equal(t, []int16{0, kerr.GroupIDNotFound.Code, kerr.InvalidGroupID.Code}, []int16{d[0].ErrorCode, d[1].ErrorCode, d[2].ErrorCode})
 
 	del := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
-	del.GroupID, del.Topics = "s", []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: "t"}, {Topic: "nowhere"}}
+	del.GroupID = "s"
+	del.Topics = []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: "t"}, {Topic: "nowhere"}}
 	got := c.call(del).(*kmsg.DeleteShareGroupOffsetsResponse)
 	require.Zero(t, got.ErrorCode)
 	require.Equal(t, []int16{0, unknown}, []int16{got.Topics[0].ErrorCode, got.Topics[1].ErrorCode})
 	require.Empty(t, offsets("s").Topics)
 
 	gone := kmsg.NewPtrDeleteGroupsRequest()
-	gone.Version, gone.Groups = 2, []string{"s"}
+	gone.Version = 2
+	gone.Groups = []string{"s"}
 	require.Zero(t, c.call(gone).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
 	require.Equal(t, kerr.GroupIDNotFound.Code, c.call(gone).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
 }

@@ -122,7 +122,8 @@ func guestHandler(a api) func(*Server, context.Context, *request) reply {
 
 // handleGuestClient serves the requests of the target's clients that were not forwarded.
 func (*Server) handleGuestClient(_ context.Context, r *request) reply {
-	resp, notController := r.body.ResponseKind(), kerr.NotController.Code
+	resp := r.body.ResponseKind()
+	notController := kerr.NotController.Code
 	switch req := r.body.(type) {
 	case *kmsg.ListGroupsRequest, *kmsg.ListTransactionsRequest, *kmsg.DescribeLogDirsRequest:
 		return respond(resp)
@@ -246,9 +247,12 @@ func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (d
 		case err != nil:
 			t.fail(f.r, messages.ErrNotLeader)
 		case read.Truncate:
-			t.diverging, due = &persistence.EpochEntry{Epoch: read.DivergingEpoch, StartOffset: read.TruncateTo}, true
+			t.diverging = &persistence.EpochEntry{Epoch: read.DivergingEpoch, StartOffset: read.TruncateTo}
+			due = true
 		default:
-			t.hw, t.lso, t.logStart = read.HighWatermark, read.HighWatermark, read.LogStart
+			t.hw = read.HighWatermark
+			t.lso = read.HighWatermark
+			t.logStart = read.LogStart
 			t.chunk = persistence.NewChunk(persistence.Chunk{Bytes: read.Batches, Len: len(read.Batches)}, read.Release)
 			total += t.chunk.Len
 		}
@@ -288,7 +292,8 @@ func (s *Server) handleGuestTxnMarkers(_ context.Context, r *request) reply {
 // has no end offset. The guest cannot search by time.
 func (s *Server) handleGuestListOffsets(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ListOffsetsRequest)
-	denied, isClient := func(string) error { return s.checkBroker(r, req.ReplicaID) }, req.ReplicaID < 0
+	denied := func(string) error { return s.checkBroker(r, req.ReplicaID) }
+	isClient := req.ReplicaID < 0
 	if isClient {
 		denied = r.conn.askHostAboutTopics(ctx, req.Topics)
 	}

@@ -100,7 +100,8 @@ func (c *conn) forward(ctx context.Context, f frame) (ok bool, _ error) {
 // authorizes the same kind of request before it finds that it is not the leader.
 func (c *conn) askHostAboutTopics(ctx context.Context, topics []kmsg.ListOffsetsRequestTopic) func(topic string) error {
 	const version = 4 // Kafka 4 still has it, and its header has no tagged fields
-	req, resp := &kmsg.ListOffsetsRequest{Version: version, ReplicaID: -1}, &kmsg.ListOffsetsResponse{Version: version}
+	req := &kmsg.ListOffsetsRequest{Version: version, ReplicaID: -1}
+	resp := &kmsg.ListOffsetsResponse{Version: version}
 	for _, t := range topics {
 		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: offsetLatest}}})
 	}
@@ -248,11 +249,14 @@ func (s *Server) handleGuestAPIVersions(ctx context.Context, r *request) reply {
 		resp.ApiKeys = guestAPIVersions()
 		return respond(resp)
 	}
-	resp.SupportedFeatures, resp.FinalizedFeatures, resp.FinalizedFeaturesEpoch = host.SupportedFeatures, host.FinalizedFeatures, host.FinalizedFeaturesEpoch
+	resp.SupportedFeatures = host.SupportedFeatures
+	resp.FinalizedFeatures = host.FinalizedFeatures
+	resp.FinalizedFeaturesEpoch = host.FinalizedFeaturesEpoch
 	for _, k := range host.ApiKeys {
 		a := s.byKey[k.ApiKey]
 		if guestDecodes(k.ApiKey) {
-			k.MinVersion, k.MaxVersion = max(k.MinVersion, a.min), min(k.MaxVersion, a.max)
+			k.MinVersion = max(k.MinVersion, a.min)
+			k.MaxVersion = min(k.MaxVersion, a.max)
 		}
 		if !isTelemetry(k.ApiKey) {
 			resp.ApiKeys = append(resp.ApiKeys, k)

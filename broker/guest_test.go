@@ -63,8 +63,11 @@ func startGuestOn(t *testing.T, l Listener, host, brokerPrincipal string) (addre
 
 func fetchFromGuest(t *testing.T, address string, replicaID int32, offset int64) kmsg.FetchResponseTopicPartition {
 	t.Helper()
-	req, p := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
-	req.Version, req.ReplicaState.ID, p.FetchOffset = 18, replicaID, offset
+	req := kmsg.NewPtrFetchRequest()
+	p := kmsg.NewFetchRequestTopicPartition()
+	req.Version = 18
+	req.ReplicaState.ID = replicaID
+	p.FetchOffset = offset
 	req.Topics = []kmsg.FetchRequestTopic{{Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	return dialRaw(t, address).call(req).(*kmsg.FetchResponse).Topics[0].Partitions[0]
 }
@@ -87,7 +90,8 @@ func TestGuestRespondsToOrDisconnectsEveryRequest(t *testing.T) {
 	address := startGuest(t, anonymous)
 	var responded []string
 	for _, a := range apis() {
-		req, c := a.newRequest(a.max), dialRaw(t, address)
+		req := a.newRequest(a.max)
+		c := dialRaw(t, address)
 		req.SetVersion(a.max)
 		c.send(req)
 		if _, err := c.readFrame(); err == nil {
@@ -140,7 +144,8 @@ func TestGuestLeavesClientsToTheHost(t *testing.T) {
 	} {
 		guest := testkit.Client(t, address, kgo.SASL(tc.auth)).SeedBrokers()[0]
 		list := kmsg.NewPtrListOffsetsRequest()
-		list.ReplicaID, list.Topics = 1, []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
+		list.ReplicaID = 1
+		list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
 		listed, err := list.RequestWith(t.Context(), guest)
 		require.Equal(t, tc.broker, err == nil && listed.Topics[0].Partitions[0].ErrorCode == 0, name)
 

@@ -13,7 +13,8 @@ import (
 
 func listOffsetsRequest(version int16, topic string, ts int64, isolation int8) *kmsg.ListOffsetsRequest {
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Version, req.IsolationLevel = version, isolation
+	req.Version = version
+	req.IsolationLevel = isolation
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Timestamp = ts
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
@@ -27,7 +28,9 @@ func listOffset(tb testing.TB, c *rawConn, topic string, ts int64, isolation int
 
 func timestampedBatch(base int64, attributes int16, maxTime int64, times ...int64) []byte {
 	props := batch.Plain()
-	props.BaseOffset, props.LeaderEpoch, props.Attributes = base, 7, attributes
+	props.BaseOffset = base
+	props.LeaderEpoch = 7
+	props.Attributes = attributes
 	var records []batch.Record
 	for _, ts := range times {
 		records = append(records, batch.Record{Timestamp: ts})
@@ -90,7 +93,8 @@ func queryEpochEndOffset(c *rawConn, topic string, current, epoch int32) kmsg.Of
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.Version = 4
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	p.CurrentLeaderEpoch, p.LeaderEpoch = current, epoch
+	p.CurrentLeaderEpoch = current
+	p.LeaderEpoch = epoch
 	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
 	return c.call(req).(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0]
 }

@@ -79,14 +79,16 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 	const many = 200_000
 	c := w.dial()
 	types := kmsg.NewPtrListConfigResourcesRequest()
-	types.Version, types.ResourceTypes = 1, make([]int8, 4*many)
+	types.Version = 1
+	types.ResourceTypes = make([]int8, 4*many)
 	for i := range types.ResourceTypes {
 		types.ResourceTypes[i] = int8(messages.ResourceTopic)
 	}
 	require.Len(t, c.call(types).(*kmsg.ListConfigResourcesResponse).ConfigResources, 200)
 
 	configs := kmsg.NewPtrDescribeConfigsRequest()
-	configs.Version, configs.IncludeDocumentation = 4, true
+	configs.Version = 4
+	configs.IncludeDocumentation = true
 	configs.Resources = make([]kmsg.DescribeConfigsRequestResource, many/10)
 	for i := range configs.Resources {
 		configs.Resources[i] = kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}
@@ -96,15 +98,19 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 	offsets := kmsg.NewPtrOffsetFetchRequest()
 	offsets.Version = 8
 	group := kmsg.NewOffsetFetchRequestGroup()
-	group.Group, group.Topics = "g", []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", Partitions: make([]int32, many)}}
+	group.Group = "g"
+	group.Topics = []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", Partitions: make([]int32, many)}}
 	offsets.Groups = append(offsets.Groups, group)
 	require.Len(t, c.call(offsets).(*kmsg.OffsetFetchResponse).Groups[0].Topics[0].Partitions, repeatsMax)
 
 	list := kmsg.NewPtrListTransactionsRequest()
-	list.Version, list.ProducerIDFilters, list.DurationFilterMillis = 2, make([]int64, many/2), -1
+	list.Version = 2
+	list.ProducerIDFilters = make([]int64, many/2)
+	list.DurationFilterMillis = -1
 	require.Zero(t, c.call(list).(*kmsg.ListTransactionsResponse).ErrorCode)
 	for _, pattern := range []string{strings.Repeat("a?", 3<<20), strings.Repeat("(a?){500}", 400), strings.Repeat("a{999}", 600)} {
-		list.ProducerIDFilters, list.TransactionalIDPattern = nil, &pattern
+		list.ProducerIDFilters = nil
+		list.TransactionalIDPattern = &pattern
 		resp := c.call(list).(*kmsg.ListTransactionsResponse)
 		require.Equal(t, kerr.InvalidRegularExpression.Code, resp.ErrorCode)
 	}
@@ -113,7 +119,8 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 // longPoll returns a Fetch that lists an empty partition n times and waits for five minutes.
 func longPoll(w *fakeNode, n int) *kmsg.FetchRequest {
 	req := fetchRequest(12, fetchPart{"t", w.Image().Topic("t").ID, 0, 0})
-	req.MaxWaitMillis, req.MinBytes = 300_000, 1
+	req.MaxWaitMillis = 300_000
+	req.MinBytes = 1
 	req.Topics[0].Partitions = slices.Repeat(req.Topics[0].Partitions, n)
 	return req
 }
@@ -130,7 +137,10 @@ func (b *memoryBudget) held() (total int64) {
 func TestLongPollKeepsItsMemoryUntilOthersNeedIt(t *testing.T) {
 	t.Parallel()
 	const budget = 4 << 20
-	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.RequestBytesMax, c.RequestBytesQueued = budget, budget })
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
+		c.RequestBytesMax = budget
+		c.RequestBytesQueued = budget
+	})
 	w.createTopic("t", 1, nil)
 	poll := w.dial()
 	poll.send(longPoll(w, budget/itemCost))
@@ -154,22 +164,27 @@ func TestIncrementalFetchIsChargedForItsSession(t *testing.T) {
 	for i := range req.Topics[0].Partitions {
 		req.Topics[0].Partitions[i].Partition = int32(i)
 	}
-	req.MaxWaitMillis, req.SessionEpoch = 0, sessionEpochInitial
+	req.MaxWaitMillis = 0
+	req.SessionEpoch = sessionEpochInitial
 	c := w.dial()
 	req.SessionID = c.call(req).(*kmsg.FetchResponse).SessionID
 	c.requireMetadataResponse() // the first fetch has now released its memory
-	req.Topics, req.MaxWaitMillis, req.SessionEpoch = nil, 300_000, 1
+	req.Topics = nil
+	req.MaxWaitMillis = 300_000
+	req.SessionEpoch = 1
 	c.send(req)
 	testkit.Eventually(t, func() bool { return w.srv.shared.requests.held() >= partitions*itemCost })
 
 	req = longPoll(w, 1)
-	req.Topics[0].Topic, req.SessionEpoch = strings.Repeat("x", 1000), sessionEpochInitial
+	req.Topics[0].Topic = strings.Repeat("x", 1000)
+	req.SessionEpoch = sessionEpochInitial
 	require.Zero(t, w.dial().call(req).(*kmsg.FetchResponse).SessionID, "a session keeps no long names")
 }
 
 func TestStopNeedsNoneOfTheSharedBudgets(t *testing.T) {
 	w := newFakeNode(t)
-	shared, hog := w.srv.shared, &conn{}
+	shared := w.srv.shared
+	hog := &conn{}
 	for _, b := range []*memoryBudget{shared.frames, shared.requests, shared.largeRequests, shared.responses} {
 		_, err := b.acquire(t.Context(), hog, math.MaxInt32)
 		require.NoError(t, err)
@@ -179,8 +194,10 @@ func TestStopNeedsNoneOfTheSharedBudgets(t *testing.T) {
 			slots <- struct{}{}
 		}
 	}
-	stop, metadata := wire.NewPtrStopMirrorTopicsRequest(), kmsg.NewPtrMetadataRequest()
-	stop.MirrorName, metadata.Version = "missing", 9
+	stop := wire.NewPtrStopMirrorTopicsRequest()
+	metadata := kmsg.NewPtrMetadataRequest()
+	stop.MirrorName = "missing"
+	metadata.Version = 9
 	for i := range 10_000 {
 		name := fmt.Sprint("topic-", i)
 		stop.Topics = append(stop.Topics, wire.StopMirrorTopicsRequestTopicData{TopicName: name})

@@ -24,7 +24,8 @@ func TestMetadataOmitsUnauthorizedTopicsAndUnreachableNodes(t *testing.T) {
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Name == "secret" }
 	c := w.dial()
 	req := kmsg.NewPtrMetadataRequest()
-	req.Version, req.IncludeTopicAuthorizedOperations = 12, true
+	req.Version = 12
+	req.IncludeTopicAuthorizedOperations = true
 	resp := c.call(req).(*kmsg.MetadataResponse)
 	require.Equal(t, "cluster-of-tests-00000", *resp.ClusterID)
 	require.Equal(t, int32(1), resp.ControllerID)
@@ -50,7 +51,8 @@ func TestMetadataOmitsUnauthorizedTopicsAndUnreachableNodes(t *testing.T) {
 	require.Nil(t, w.Image().Topic("nope"))
 
 	none := kmsg.NewPtrMetadataRequest()
-	none.Version, none.Topics = 1, []kmsg.MetadataRequestTopic{}
+	none.Version = 1
+	none.Topics = []kmsg.MetadataRequestTopic{}
 	require.Empty(t, c.call(none).(*kmsg.MetadataResponse).Topics)
 	none.Version = 0
 	require.Len(t, c.call(none).(*kmsg.MetadataResponse).Topics, 2, "v0: empty means all")
@@ -73,7 +75,8 @@ func TestDeadNodesAreNotAdvertised(t *testing.T) {
 	require.Equal(t, []int32{3}, dead.OfflineReplicas)
 	require.Empty(t, resp.Topics[0].Partitions[0].OfflineReplicas)
 	wanted := kmsg.NewPtrDescribeClusterRequest()
-	wanted.Version, wanted.EndpointType = 1, 1
+	wanted.Version = 1
+	wanted.EndpointType = 1
 	require.Len(t, c.call(wanted).(*kmsg.DescribeClusterResponse).Brokers, 1)
 }
 
@@ -81,7 +84,8 @@ func TestMetadataAutoCreatesTopicOnlyIfClientAllows(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.StaticConfigs["auto.create.topics.enable"] = "true" })
 	c := w.dial()
 	req := kmsg.NewPtrMetadataRequest()
-	req.Version, req.Topics = 9, []kmsg.MetadataRequestTopic{{Topic: new("made")}, {Topic: new(messages.ConsumerOffsetsTopic)}}
+	req.Version = 9
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new("made")}, {Topic: new(messages.ConsumerOffsetsTopic)}}
 	require.Equal(t, int16(3), c.call(req).(*kmsg.MetadataResponse).Topics[0].ErrorCode, "the client must allow it")
 	req.AllowAutoTopicCreation = true
 	resp := c.call(req).(*kmsg.MetadataResponse)
@@ -100,11 +104,13 @@ func TestMetadataLooksUpTopicsByID(t *testing.T) {
 		req.Version = 13
 		for _, topic := range []string{"a", "b"} {
 			rt := kmsg.NewMetadataRequestTopic()
-			rt.TopicID, rt.Topic = w.Image().Topic(topic).ID, name
+			rt.TopicID = w.Image().Topic(topic).ID
+			rt.Topic = name
 			req.Topics = append(req.Topics, rt)
 		}
 		unknown := kmsg.NewMetadataRequestTopic()
-		unknown.TopicID, unknown.Topic = [16]byte{1}, name
+		unknown.TopicID = [16]byte{1}
+		unknown.Topic = name
 		req.Topics = append(req.Topics, unknown)
 		resp := c.call(req).(*kmsg.MetadataResponse)
 		require.Len(t, resp.Topics, 3)

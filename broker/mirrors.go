@@ -91,7 +91,8 @@ func (s *Server) checkEphemeralPermission(r *request, mirror string, value *stri
 	if value == nil {
 		return nil
 	}
-	image, added := s.image(), messages.ParseList(*value)
+	image := s.image()
+	added := messages.ParseList(*value)
 	if m := image.Mirror(mirror); m != nil {
 		stored := messages.ParseList(m.Configs[config.MirrorTopicsEphemeral])
 		added = slices.DeleteFunc(added, func(pattern string) bool { return slices.Contains(stored, pattern) })

@@ -18,7 +18,8 @@ func startRequest(mirror string, topics ...string) *wire.StartMirrorTopicsReques
 	req.MirrorName = mirror
 	for _, t := range topics {
 		d := wire.NewStartMirrorTopicsRequestTopicData()
-		d.TopicName, d.NumPartitions = t, 2
+		d.TopicName = t
+		d.NumPartitions = 2
 		req.Topics = append(req.Topics, d)
 	}
 	return req
@@ -160,7 +161,8 @@ func TestRecoverRejectsTopicsOutsideTheMirror(t *testing.T) {
 func TestDescribeWaitsForStopsOnlyAsLongAsAsked(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
-	c, req := w.dial(), wire.NewPtrDescribeClusterMirrorsRequest()
+	c := w.dial()
+	req := wire.NewPtrDescribeClusterMirrorsRequest()
 	stillStopping := func(polls int64, waitMillis int32) bool {
 		w.stoppingPolls.Store(polls)
 		req.AwaitStopsMs = waitMillis
@@ -180,9 +182,15 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	w.createTopic("a", 2, map[string]string{"mirror.name": "m"})
 	w.createTopic("b", 1, map[string]string{"mirror.name": "m.stopped"})
 	failed := messages.UnknownPartitionState()
-	failed.State, failed.Error, failed.RetryAttempt, failed.GapFrom, failed.GapTo, failed.GapAtMillis = messages.StateFailed, "no such host", 3, 50, 100, 7
+	failed.State = messages.StateFailed
+	failed.Error = "no such host"
+	failed.RetryAttempt = 3
+	failed.GapFrom = 50
+	failed.GapTo = 100
+	failed.GapAtMillis = 7
 	stopped := messages.UnknownPartitionState()
-	stopped.State, stopped.LastMirrorEpoch = messages.StateStopped, 4
+	stopped.State = messages.StateStopped
+	stopped.LastMirrorEpoch = 4
 	w.described = []protection.MirrorPartition{
 		{Topic: "b", Partition: 0, SourceOffset: -1, DestinationOffset: -1, Lag: -1, State: stopped},
 		{Topic: "a", Partition: 1, SourceOffset: 10, DestinationOffset: 7, Lag: 3, State: failed},
@@ -216,7 +224,8 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	require.Equal(t, int32(4), m.Topics[1].Partitions[0].LastMirrorEpoch)
 
 	req := wire.NewPtrDescribeClusterMirrorsRequest()
-	req.MirrorNames, req.IncludeAuthorizedOperations = []string{"secret", "nope", "m"}, true
+	req.MirrorNames = []string{"secret", "nope", "m"}
+	req.IncludeAuthorizedOperations = true
 	named := c.call(req).(*wire.DescribeClusterMirrorsResponse)
 	require.Equal(t, []any{"m", int16(0), "nope", int16(2137), "secret", int16(2144)},
 		[]any{named.Mirrors[0].MirrorName, named.Mirrors[0].ErrorCode, named.Mirrors[1].MirrorName, named.Mirrors[1].ErrorCode, named.Mirrors[2].MirrorName, named.Mirrors[2].ErrorCode})

@@ -24,7 +24,9 @@ func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 		memBound = clients*perConn + 2*budget + slack
 	)
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, cfg *Config) {
-		cfg.RequestBytesMax, cfg.RequestBytesQueued, cfg.ResponseBytesQueued = 8<<20, budget, budget
+		cfg.RequestBytesMax = 8 << 20
+		cfg.RequestBytesQueued = budget
+		cfg.ResponseBytesQueued = budget
 	})
 	topic := w.createTopic("t", 1, nil)
 	good := w.dial()

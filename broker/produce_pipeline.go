@@ -42,7 +42,8 @@ func (c *conn) frames(yield func(frame) bool) {
 	for {
 		var f frame
 		if next, ok := c.pipeline.next, true; next != nil {
-			f, c.pipeline.next = *next, nil
+			f = *next
+			c.pipeline.next = nil
 		} else if f, ok = <-c.queue; !ok {
 			return
 		}
@@ -60,13 +61,15 @@ func (c *conn) serveProduces(ctx context.Context, first *call) error {
 	began := c.s.clock.Now()
 	first.reply = c.handle(ctx, first.request)
 	took := c.s.clock.Now().Sub(began)
-	c.pipeline.window, c.pipeline.took = int(c.pending.Load()), took
+	c.pipeline.window = int(c.pending.Load())
+	c.pipeline.took = took
 	var throttle time.Duration
 	var err error
 	for _, p := range append([]*call{first}, first.following...) {
 		if err == nil {
 			throttle = max(throttle, c.s.chargeQuotas(p.request, len(p.frame.body), &p.reply, took))
-			took, err = 0, c.writeReply(ctx, p.api, p.frame, p.reply, throttle, func() {})
+			took = 0
+			err = c.writeReply(ctx, p.api, p.frame, p.reply, throttle, func() {})
 		}
 		p.release()
 		if p != first {
@@ -95,7 +98,8 @@ func hasSmallBatches(p *call) bool {
 // A producer whose window is full sends one request for each response. Unless the connection waits for all
 // of them, a small and a large group alternate forever. It waits for at most half the time of a group.
 func (c *conn) gatherProduces(ctx context.Context, first *call) (following []*call) {
-	expired, expected := make(chan struct{}), 1
+	expired := make(chan struct{})
+	expected := 1
 	if wait := min(c.pipeline.took/2, produceWaitMax); wait > 0 && c.pipeline.window >= produceWindowMin {
 		expected = c.pipeline.window
 		defer c.s.clock.AfterFunc(wait, func() { close(expired) })()
@@ -120,7 +124,8 @@ func (c *conn) gatherProduces(ctx context.Context, first *call) (following []*ca
 				c.pipeline.next = &f
 				return following
 			}
-			following, size = append(following, next), size+len(f.body)
+			following = append(following, next)
+			size = size + len(f.body)
 		}
 	}
 	return following
@@ -146,7 +151,8 @@ func (c *conn) decodeFollowing(ctx context.Context, first *call, f frame) *call 
 		releaseExempt()
 	}
 	if err == nil {
-		a, b := first.body.(*kmsg.ProduceRequest), r.body.(*kmsg.ProduceRequest)
+		a := first.body.(*kmsg.ProduceRequest)
+		b := r.body.(*kmsg.ProduceRequest)
 		if a.Acks == b.Acks && a.TimeoutMillis == b.TimeoutMillis {
 			return &call{request: r, frame: f, release: release}
 		}

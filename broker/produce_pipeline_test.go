@@ -20,9 +20,12 @@ func sendBehindAppend(t *testing.T, w *fakeNode, reqs ...kmsg.Request) (*rawConn
 	t.Helper()
 	w.apply(metadata.NodeRecord(messages.Node{ID: 2}))
 	w.createTopic("t", 1, nil)
-	p, started, resume := w.partition("t", 0), make(chan struct{}), make(chan struct{})
+	p := w.partition("t", 0)
+	started := make(chan struct{})
+	resume := make(chan struct{})
 	p.onAppend = sync.OnceFunc(func() { close(started); <-resume })
-	c, first := w.dial(), pipelinedProduce(0)
+	c := w.dial()
+	first := pipelinedProduce(0)
 	id := c.send(first)
 	<-started
 	var ids []int32
@@ -73,8 +76,10 @@ func TestPipelinedProduceRequestsShareAnAppend(t *testing.T) {
 }
 
 func TestOtherRequestEndsAProduceGroup(t *testing.T) {
-	otherAcks, otherVersion := pipelinedProduce(2), pipelinedProduce(2)
-	otherAcks.Acks, otherVersion.Version = acksLeader, 8
+	otherAcks := pipelinedProduce(2)
+	otherVersion := pipelinedProduce(2)
+	otherAcks.Acks = acksLeader
+	otherVersion.Version = 8
 	for _, other := range []kmsg.Request{kmsg.NewPtrMetadataRequest(), otherAcks, otherVersion} {
 		reqs := []kmsg.Request{pipelinedProduce(1), other, pipelinedProduce(2)}
 		c, p, ids := sendBehindAppend(t, newFakeNode(t), reqs...)

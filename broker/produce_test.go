@@ -28,7 +28,10 @@ func produceOne(tb testing.TB, c *rawConn, req *kmsg.ProduceRequest) kmsg.Produc
 
 func idempotentBatch(pid int64, epoch int16, sequence int32, attributes int16, values ...string) []byte {
 	props := batch.Plain()
-	props.ProducerID, props.ProducerEpoch, props.BaseSequence, props.Attributes = pid, epoch, sequence, attributes
+	props.ProducerID = pid
+	props.ProducerEpoch = epoch
+	props.BaseSequence = sequence
+	props.Attributes = attributes
 	var records []batch.Record
 	for _, v := range values {
 		records = append(records, batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(v)})
@@ -133,7 +136,9 @@ func TestProduceNamesEveryInvalidRecord(t *testing.T) {
 		}
 		return got.ErrorCode, named
 	}
-	good, noKey, future := batch.Record{Key: []byte("k")}, batch.Record{}, batch.Record{Key: []byte("k"), Timestamp: 1 << 50}
+	good := batch.Record{Key: []byte("k")}
+	noKey := batch.Record{}
+	future := batch.Record{Key: []byte("k"), Timestamp: 1 << 50}
 	code, named := produce(good, noKey, good, noKey)
 	require.EqualValues(t, 87, code)
 	require.Equal(t, []int32{1, 3}, named)

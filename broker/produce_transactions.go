@@ -78,7 +78,8 @@ func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.Pr
 				out.fail(at, fmt.Errorf("%w: transactional batches of more than one producer", messages.ErrInvalidProducerIDMapping))
 				continue
 			}
-			add.Txn, add.Producer = txns.Txn(*req.TransactionID), producer
+			add.Txn = txns.Txn(*req.TransactionID)
+			add.Producer = producer
 			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
 			var part Partition
 			if err == nil {

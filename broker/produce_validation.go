@@ -191,7 +191,9 @@ func (p produceRules) checkHeader(h batch.Header) error {
 // checkRecords validates the records of a batch that decompresses to at most limit bytes, and adds
 // their size to total. The error for a larger batch wraps batch.ErrTooLarge.
 func (p produceRules) checkRecords(b []byte, h batch.Header, limit int, total *atomic.Int64) error {
-	index, size, valid := int32(0), 0, false
+	index := int32(0)
+	size := 0
+	valid := false
 	defer func() {
 		if !valid && h.Codec() != batch.CodecNone {
 			size = limit // how much was decompressed before the error is not known
@@ -212,7 +214,8 @@ func (p produceRules) checkRecords(b []byte, h batch.Header, limit int, total *a
 				break
 			}
 		}
-		index, size = index+1, size+rec.Size
+		index = index + 1
+		size = size + rec.Size
 	}
 	if invalid != nil {
 		return invalid

@@ -120,7 +120,8 @@ func (s *costScanner) scanArray(element *fieldLayout) {
 		n = int64(s.r.ArrayLen())
 	}
 	n = max(n, 0) // null
-	s.items, s.cost = s.items+n, s.cost+n*itemCost
+	s.items = s.items + n
+	s.cost = s.cost + n*itemCost
 	if s.depth == 0 {
 		s.cost += n * s.topLevelCost
 	}

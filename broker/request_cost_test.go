@@ -70,7 +70,8 @@ func TestLayoutMatchesEveryRequestVersion(t *testing.T) {
 				s := scanRequest(&a, version, "", body)
 				require.True(t, s.r.Ok() && len(s.r.Src) == 0, "%s version %d: %d bytes are left", a.name, version, len(s.r.Src))
 
-				decoded, elements := a.newRequest(version), 0
+				decoded := a.newRequest(version)
+				elements := 0
 				require.NoError(t, decoded.ReadFrom(body))
 				walkRequest(reflect.ValueOf(decoded).Elem(), "", func(v reflect.Value, _ string) {
 					if v.Kind() == reflect.Slice && v.Type().Elem().Size() > 1 {
@@ -89,7 +90,8 @@ func TestLayoutMatchesEveryRequestVersion(t *testing.T) {
 func hostileRequests(a *api, version int16, n int) map[string]kmsg.Request {
 	out := map[string]kmsg.Request{}
 	derive := func(name string, changes map[string]func(reflect.Value)) {
-		req, values := filledRequest(a, version, 1), map[string]reflect.Value{}
+		req := filledRequest(a, version, 1)
+		values := map[string]reflect.Value{}
 		walkRequest(reflect.ValueOf(req).Elem(), "", func(v reflect.Value, path string) { values[path] = v })
 		for path, change := range changes {
 			change(values[path])
@@ -207,7 +209,8 @@ func TestHostileRequestsAllocateInProportionToTheirCost(t *testing.T) {
 func TestEveryAPIHasAnErrorResponseForOversizedRequests(t *testing.T) {
 	for _, a := range apis() {
 		for version := a.min; version <= a.max; version++ {
-			resp, failed := a.newRequest(version).ResponseKind(), false
+			resp := a.newRequest(version).ResponseKind()
+			failed := false
 			require.NoError(t, resp.ReadFrom(tooLargeResponse(a.newRequest(version), errRequestTooLarge).AppendTo(nil)))
 			walkRequest(reflect.ValueOf(resp).Elem(), "", func(v reflect.Value, path string) {
 				failed = failed || (strings.HasSuffix(path, ".ErrorCode") && v.Int() == int64(kerr.InvalidRequest.Code))
@@ -219,18 +222,21 @@ func TestEveryAPIHasAnErrorResponseForOversizedRequests(t *testing.T) {
 
 func TestOversizedRequestsAreRejectedBeforeDecoding(t *testing.T) {
 	keys := kmsg.NewPtrFindCoordinatorRequest()
-	keys.Version, keys.CoordinatorKeys = 4, make([]string, 1<<20)
+	keys.Version = 4
+	keys.CoordinatorKeys = make([]string, 1<<20)
 	tags := fetchRequest(12)
 	for i := range requestCostMax/itemCost + 1 {
 		tags.UnknownTags.Set(uint32(100+i), nil)
 	}
 	commit := kmsg.NewPtrOffsetCommitRequest() // each offset's record would repeat the group ID
-	commit.Version, commit.Group = 8, strings.Repeat("g", 30_000)
+	commit.Version = 8
+	commit.Group = strings.Repeat("g", 30_000)
 	commit.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 10_000)}}
 
 	w := newFakeNode(t)
 	call := func(req kmsg.Request) kmsg.Response {
-		c, encoded := w.dial(), encodeRequest(req, 1, "hostile")
+		c := w.dial()
+		encoded := encodeRequest(req, 1, "hostile")
 		before := allocatedBytes()
 		_, err := c.Write(encoded)
 		require.NoError(t, err)
@@ -248,8 +254,11 @@ func TestOversizedRequestsAreRejectedBeforeDecoding(t *testing.T) {
 
 func TestLargeLegitimateRequestsAreWithinTheLimit(t *testing.T) {
 	const partitions, topics = 50_000, 20_000
-	fetch, produce, commit := fetchRequest(12), produceRequest(9, 1, "t", messages.TopicID{}, 0, nil), kmsg.NewPtrOffsetCommitRequest()
-	configs, stop := kmsg.NewPtrDescribeConfigsRequest(), wire.NewPtrStopMirrorTopicsRequest()
+	fetch := fetchRequest(12)
+	produce := produceRequest(9, 1, "t", messages.TopicID{}, 0, nil)
+	commit := kmsg.NewPtrOffsetCommitRequest()
+	configs := kmsg.NewPtrDescribeConfigsRequest()
+	stop := wire.NewPtrStopMirrorTopicsRequest()
 	commit.Version, commit.Group, commit.MemberID, configs.Version = 8, strings.Repeat("g", 100), strings.Repeat("m", 150), 4
 	for i := range partitions { // one partition per topic is the most expensive arrangement
 		name := fmt.Sprintf("%060d", i)

@@ -72,7 +72,8 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 	var pending net.Buffers
 	copies := w.takeCopyBuffer()
 	defer w.copies.Put(copies)
-	at, room := 0, *copies
+	at := 0
+	room := *copies
 	for _, c := range splices {
 		pending = append(pending, buf[at:c.at])
 		at = c.at
@@ -90,7 +91,8 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 		var err error
 		if small {
 			err = readChunkPart(c.chunk, room[:c.chunk.Len], c.chunk.Pos)
-			pending, room = append(pending, room[:c.chunk.Len]), room[c.chunk.Len:]
+			pending = append(pending, room[:c.chunk.Len])
+			room = room[c.chunk.Len:]
 		} else {
 			err = w.writeFile(c.chunk, *copies)
 		}
@@ -107,7 +109,8 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 func (w *frameWriter) flush(b *net.Buffers) error {
 	for rest := *b; len(rest) > 0; {
 		// Each piece gets its own deadline. Small buffers share a piece, which saves system calls.
-		count, size := 1, len(rest[0])
+		count := 1
+		size := len(rest[0])
 		for ; count < len(rest) && size+len(rest[count]) <= network.PieceBytes; count++ {
 			size += len(rest[count])
 		}

@@ -81,7 +81,9 @@ func TestStopThatRewindsNeedsDeleteAndAnAcceptedPlan(t *testing.T) {
 		w := newRewindNode(t)
 		w.deny = func(_ messages.Requester, op Operation, _ Resource) bool { return op == tc.denied }
 		req := wire.NewPtrStopMirrorTopicsRequest()
-		req.MirrorName, req.RewindToMs, req.KeepTopics = "m", tc.at, tc.keep
+		req.MirrorName = "m"
+		req.RewindToMs = tc.at
+		req.KeepTopics = tc.keep
 		req.Topics = append(req.Topics, wire.StopMirrorTopicsRequestTopicData{TopicName: "t"})
 		resp := w.dial().call(req).(*wire.StopMirrorTopicsResponse)
 		require.Equal(t, tc.want, kerr.TypedErrorForCode(resp.ErrorCode), name)

@@ -33,14 +33,18 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		return req
 	case 10:
 		req := kmsg.NewPtrFindCoordinatorRequest()
-		req.Version, req.CoordinatorKey, req.CoordinatorKeys = version, "m", []string{"m"}
+		req.Version = version
+		req.CoordinatorKey = "m"
+		req.CoordinatorKeys = []string{"m"}
 		req.CoordinatorType = 3
 		return req
 	case 8, 9, 11, 12, 13, 14, 15, 16, 42, 47, 68, 69:
 		return sampleGroupRequest(w, key, version, n)
 	case 18:
 		req := kmsg.NewPtrApiVersionsRequest()
-		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = version, "tests", "1.0"
+		req.Version = version
+		req.ClientSoftwareName = "tests"
+		req.ClientSoftwareVersion = "1.0"
 		return req
 	case 19:
 		req := kmsg.NewPtrCreateTopicsRequest()
@@ -50,7 +54,9 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 	case 20:
 		w.createTopic(name, 1, nil)
 		req := kmsg.NewPtrDeleteTopicsRequest()
-		req.Version, req.TopicNames, req.Topics = version, []string{name}, []kmsg.DeleteTopicsRequestTopic{{Topic: &name}}
+		req.Version = version
+		req.TopicNames = []string{name}
+		req.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: &name}}
 		return req
 	case 21:
 		req := kmsg.NewPtrDeleteRecordsRequest()
@@ -69,7 +75,9 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		return req
 	case 32:
 		req := kmsg.NewPtrDescribeConfigsRequest()
-		req.Version, req.IncludeSynonyms, req.IncludeDocumentation = version, true, true
+		req.Version = version
+		req.IncludeSynonyms = true
+		req.IncludeDocumentation = true
 		req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: 2, ResourceName: "t"}, {ResourceType: 4, ResourceName: "1"}, {ResourceType: 64, ResourceName: "m"}}
 		return req
 	case 33:
@@ -93,7 +101,8 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		return req
 	case 64:
 		req := kmsg.NewPtrUnregisterBrokerRequest()
-		req.Version, req.BrokerID = version, 99
+		req.Version = version
+		req.BrokerID = 99
 		return req
 	case 75:
 		req := kmsg.NewPtrDescribeTopicPartitionsRequest()
@@ -122,27 +131,36 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName = "m"
 		req.Topics = []wire.StartMirrorTopicsRequestTopicData{{TopicName: "copy", TopicID: messages.NewTopicID(), NumPartitions: 2}}
 	case *wire.StopMirrorTopicsRequest:
-		req.MirrorName, req.Topics = "m", []wire.StopMirrorTopicsRequestTopicData{{TopicName: "copy"}}
+		req.MirrorName = "m"
+		req.Topics = []wire.StopMirrorTopicsRequestTopicData{{TopicName: "copy"}}
 	case *wire.PauseMirrorTopicsRequest:
-		req.MirrorName, req.Topics = "m", []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "copy"}}
+		req.MirrorName = "m"
+		req.Topics = []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "copy"}}
 	case *wire.ResumeMirrorTopicsRequest:
-		req.MirrorName, req.Topics = "m", []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "copy"}}
+		req.MirrorName = "m"
+		req.Topics = []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "copy"}}
 	case *wire.RecoverMirrorTopicsRequest:
-		req.MirrorName, req.Topics = "m", []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "copy"}}
+		req.MirrorName = "m"
+		req.Topics = []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "copy"}}
 	case *wire.DeleteClusterMirrorRequest:
 		req.MirrorName = "m2"
 	case *wire.ApplyClusterMirrorRequest:
-		req.MirrorName, req.Config = "m", []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:9")}}
+		req.MirrorName = "m"
+		req.Config = []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:9")}}
 	case *wire.CheckMirrorSourceRequest:
 		req.MirrorName = "m"
 	case *wire.RelayToSourceRequest:
-		req.MirrorName, req.RequestKey, req.Request = "m", keyAPIVersions, []byte{0, 0}
+		req.MirrorName = "m"
+		req.RequestKey = keyAPIVersions
+		req.Request = []byte{0, 0}
 	case *wire.PlanRewindRequest:
-		req.MirrorName, req.Request = "m", []byte(`{"action":"offsets","group":"g"}`)
+		req.MirrorName = "m"
+		req.Request = []byte(`{"action":"offsets","group":"g"}`)
 	case *wire.ManageTargetRequest:
 		req.Request = []byte(`{"action":"plan","mirror":"m"}`)
 	case *wire.PlanMirrorStartRequest:
-		req.MirrorName, req.IncludePatterns = "m", []string{".*"}
+		req.MirrorName = "m"
+		req.IncludePatterns = []string{".*"}
 	case *wire.ReadMirrorStatesRequest:
 		req.MirrorName = "m"
 		req.Topics = []wire.ReadMirrorStatesRequestTopicStates{{Name: "copy", Partitions: []wire.ReadMirrorStatesRequestPartitionRef{{PartitionIndex: 0}}}}
@@ -163,17 +181,22 @@ func sampleGroupRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 	switch key {
 	case 8:
 		r := kmsg.NewPtrOffsetCommitRequest()
-		r.Group, r.Generation = name, -1
+		r.Group = name
+		r.Generation = -1
 		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}}}}
 		req = r
 	case 9:
 		r := kmsg.NewPtrOffsetFetchRequest()
-		r.Group, r.Topics = name, []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}
+		r.Group = name
+		r.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}
 		r.Groups = []kmsg.OffsetFetchRequestGroup{{Group: name, Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", TopicID: id, Partitions: []int32{0}}}}}
 		req = r
 	case 11:
 		r := kmsg.NewPtrJoinGroupRequest()
-		r.Group, r.SessionTimeoutMillis, r.RebalanceTimeoutMillis, r.ProtocolType = name, 10000, 10000, "consumer"
+		r.Group = name
+		r.SessionTimeoutMillis = 10000
+		r.RebalanceTimeoutMillis = 10000
+		r.ProtocolType = "consumer"
 		r.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte{0, 0, 0, 0, 0, 0}}}
 		req = r
 	case 12:
@@ -182,11 +205,14 @@ func sampleGroupRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req = r
 	case 13:
 		r := kmsg.NewPtrLeaveGroupRequest()
-		r.Group, r.Members = name, []kmsg.LeaveGroupRequestMember{{MemberID: "m"}}
+		r.Group = name
+		r.Members = []kmsg.LeaveGroupRequestMember{{MemberID: "m"}}
 		req = r
 	case 14:
 		r := kmsg.NewPtrSyncGroupRequest()
-		r.Group, r.ProtocolType, r.Protocol = name, new("consumer"), new("range")
+		r.Group = name
+		r.ProtocolType = new("consumer")
+		r.Protocol = new("range")
 		req = r
 	case 15:
 		r := kmsg.NewPtrDescribeGroupsRequest()
@@ -200,8 +226,11 @@ func sampleGroupRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req = r
 	case 68:
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-		r.Group, r.MemberID, r.RebalanceTimeoutMillis = name, "m", 10000
-		r.SubscribedTopicNames, r.Topics = []string{"t"}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+		r.Group = name
+		r.MemberID = "m"
+		r.RebalanceTimeoutMillis = 10000
+		r.SubscribedTopicNames = []string{"t"}
+		r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		req = r
 	case 69:
 		r := kmsg.NewPtrConsumerGroupDescribeRequest()
@@ -222,7 +251,8 @@ func sampleTxnRequest(key, version int16) kmsg.Request {
 	switch key {
 	case 24:
 		req := kmsg.NewPtrAddPartitionsToTxnRequest()
-		req.TransactionalID, req.ProducerID = "x", 1
+		req.TransactionalID = "x"
+		req.ProducerID = 1
 		req.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
 		req.Transactions = []kmsg.AddPartitionsToTxnRequestTransaction{{
 			TransactionalID: "x", ProducerID: 1, VerifyOnly: version%2 == 0,
@@ -231,11 +261,14 @@ func sampleTxnRequest(key, version int16) kmsg.Request {
 		return req
 	case 25:
 		req := kmsg.NewPtrAddOffsetsToTxnRequest()
-		req.TransactionalID, req.ProducerID, req.Group = "x", 1, "g"
+		req.TransactionalID = "x"
+		req.ProducerID = 1
+		req.Group = "g"
 		return req
 	case 26:
 		req := kmsg.NewPtrEndTxnRequest()
-		req.TransactionalID, req.ProducerID = "x", 1
+		req.TransactionalID = "x"
+		req.ProducerID = 1
 		return req
 	case 27:
 		req := kmsg.NewPtrWriteTxnMarkersRequest()
@@ -243,7 +276,9 @@ func sampleTxnRequest(key, version int16) kmsg.Request {
 		return req
 	case 28:
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
-		req.TransactionalID, req.ProducerID, req.Group = "x", 1, "g"
+		req.TransactionalID = "x"
+		req.ProducerID = 1
+		req.Group = "g"
 		req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1}}}}
 		return req
 	case 61:
@@ -317,7 +352,8 @@ func sampleAdminRequest(key int16) kmsg.Request {
 		return req
 	case 92:
 		req := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
-		req.GroupID, req.Topics = "s", []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: "t"}}
+		req.GroupID = "s"
+		req.Topics = []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: "t"}}
 		return req
 	default:
 		return nil
@@ -333,7 +369,10 @@ func sampleSecurityRequest(key int16) kmsg.Request {
 		return req
 	case 29:
 		req := kmsg.NewPtrDescribeACLsRequest()
-		req.ResourceType, req.ResourcePatternType, req.Operation, req.PermissionType = 1, 1, 1, 1
+		req.ResourceType = 1
+		req.ResourcePatternType = 1
+		req.Operation = 1
+		req.PermissionType = 1
 		return req
 	case 30:
 		req := kmsg.NewPtrCreateACLsRequest()

@@ -24,7 +24,8 @@ func (w *frameWriter) sendfile(c *persistence.Chunk) error {
 	if err != nil {
 		return fmt.Errorf("read %s: %w", c.File.Name(), err)
 	}
-	pos, end := c.Pos, c.Pos+int64(c.Len)
+	pos := c.Pos
+	end := c.Pos + int64(c.Len)
 	for pos < end {
 		w.resetDeadline()
 		var n int

@@ -109,8 +109,12 @@ func TestPipelinedResponsesKeepOrder(t *testing.T) {
 }
 
 func TestConnectionOverPerIPLimitIsClosed(t *testing.T) {
-	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.ConnectionsMax, c.ConnectionsPerIPMax = 3, 2 })
-	a, b := w.dial(), w.dial()
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
+		c.ConnectionsMax = 3
+		c.ConnectionsPerIPMax = 2
+	})
+	a := w.dial()
+	b := w.dial()
 	a.call(sampleRequest(w, keyAPIVersions, 3, 0))
 	b.call(sampleRequest(w, keyAPIVersions, 3, 0))
 	w.dial().requireClosed()
@@ -136,7 +140,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newUnstartedServer(t, zap.NewNop())
-				s.cfg.IdleTimeout, s.cfg.FetchWaitMax = idle, time.Hour
+				s.cfg.IdleTimeout = idle
+				s.cfg.FetchWaitMax = time.Hour
 				s.deps.Images.(*fakeNode).createTopic("t", 1, nil)
 				client, server := net.Pipe()
 				done := make(chan struct{})
@@ -162,7 +167,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 
 func encodeLongPollFetch(wait time.Duration) []byte {
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
-	req.MaxWaitMillis, req.MinBytes = int32(wait.Milliseconds()), 1
+	req.MaxWaitMillis = int32(wait.Milliseconds())
+	req.MinBytes = 1
 	return encodeRequest(req, 1, "poll")
 }
 
@@ -170,10 +176,12 @@ func encodeLongPollFetch(wait time.Duration) []byte {
 func TestCloseIsGraceful(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("t", 1, nil)
-	idle, polling := w.dial(), w.dial()
+	idle := w.dial()
+	polling := w.dial()
 	idle.call(sampleRequest(w, keyAPIVersions, 3, 0))
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
-	req.MaxWaitMillis, req.MinBytes = 200_000, 1
+	req.MaxWaitMillis = 200_000
+	req.MinBytes = 1
 	correlation := polling.send(req)
 	testkit.Eventually(t, func() bool { return w.partition("t", 0).watcherCount() == 1 })
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
@@ -393,11 +401,13 @@ func BenchmarkFetchIdle(b *testing.B) {
 			t := kmsg.FetchRequestTopic{TopicID: topic.ID}
 			for n := range int32(partitions) {
 				p := kmsg.NewFetchRequestTopicPartition()
-				p.Partition, p.PartitionMaxBytes = n, 1<<20
+				p.Partition = n
+				p.PartitionMaxBytes = 1 << 20
 				t.Partitions = append(t.Partitions, p)
 			}
 			req.Topics = []kmsg.FetchRequestTopic{t}
-			req.MaxWaitMillis, req.MinBytes = 1, 1
+			req.MaxWaitMillis = 1
+			req.MinBytes = 1
 			if session {
 				req.SessionEpoch = 0
 				req.SessionID = c.call(req).(*kmsg.FetchResponse).SessionID

@@ -59,7 +59,8 @@ func (q *shareRequest) target(ref share.Ref) *shareTarget {
 	t := q.byRef[ref]
 	if t == nil {
 		t = &shareTarget{Ref: ref}
-		q.byRef[ref], q.targets = t, append(q.targets, t)
+		q.byRef[ref] = t
+		q.targets = append(q.targets, t)
 	}
 	return t
 }
@@ -78,7 +79,8 @@ func (q *shareRequest) begin(ctx context.Context, group, member *string, session
 		return nil, fmt.Errorf("%w: only ShareFetch can open a session", share.ErrSessionEpoch)
 	}
 	q.settings = q.s.shareSettings(q.r.conn, session.Group)
-	session.DeliveryLimit, q.r.conn.hasShareSession = q.settings.DeliveryLimit, true
+	session.DeliveryLimit = q.settings.DeliveryLimit
+	q.r.conn.hasShareSession = true
 	q.session, fetch, err = q.s.shares.Begin(ctx, session)
 	return fetch, err
 }

@@ -44,8 +44,12 @@ func followGuest(t *testing.T, batchBytes, bytesPerSecond int) (fetch func(timeo
 	t.Cleanup(func() { _ = socket.Close() })
 	c := &rawConn{Conn: socket, t: t}
 	return func(timeout time.Duration) int {
-		req, p := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
-		req.Version, req.ReplicaState.ID, req.MaxBytes, p.PartitionMaxBytes = 18, 1, followerFetchBytes, followerFetchBytes
+		req := kmsg.NewPtrFetchRequest()
+		p := kmsg.NewFetchRequestTopicPartition()
+		req.Version = 18
+		req.ReplicaState.ID = 1
+		req.MaxBytes = followerFetchBytes
+		p.PartitionMaxBytes = followerFetchBytes
 		req.Topics = []kmsg.FetchRequestTopic{{Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 		correlation := c.send(req)
 		require.NoError(t, c.SetDeadline(time.Now().Add(timeout)))

@@ -30,7 +30,9 @@ func countsAsRequestTime(key int16) bool {
 // Unlike Kafka, a fetch that exceeds the remaining quota still returns its records, so a batch
 // larger than the quota cannot starve a consumer.
 func (s *Server) chargeQuotas(r *request, frameBytes int, rep *reply, took time.Duration) time.Duration {
-	img, now, out := s.image(), s.clock.Now(), r.throttle
+	img := s.image()
+	now := s.clock.Now()
+	out := r.throttle
 	if len(img.Quotas()) == 0 {
 		return out
 	}

@@ -100,7 +100,8 @@ func TestProduceOverQuotaMutesOnlyItsConnection(t *testing.T) {
 	w := newFakeNode(t, withClock(clk))
 	topic := w.createTopic("t", 1, nil)
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Name: "raw"}}, messages.QuotaProduceRate, new(1000.0)))
-	c, other := w.dial(), w.dial()
+	c := w.dial()
+	other := w.dial()
 	records := oneBatch(string(make([]byte, 12_000)))
 	resp := c.call(produceRequest(9, 1, "t", topic.ID, 0, records)).(*kmsg.ProduceResponse)
 	require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode, "a throttled batch is still stored")
@@ -124,7 +125,8 @@ func TestFetchQuotaIsSharedAcrossConnections(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	topic := w.createTopic("t", 1, nil)
-	c, other := w.dial(), w.dial()
+	c := w.dial()
+	other := w.dial()
 	c.call(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(string(make([]byte, 20_000)))))
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaFetchRate, new(1000.0)))
 	fetch := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
@@ -168,7 +170,8 @@ func TestRequestTimeQuotaExcludesLongPollWait(t *testing.T) {
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaRequests, new(1.0)))
 	c := w.dial()
 	poll := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
-	poll.MaxWaitMillis, poll.MinBytes = 60_000, 1
+	poll.MaxWaitMillis = 60_000
+	poll.MinBytes = 1
 	n := c.send(poll)
 	clk.awaitTimers(t, 1)
 	clk.advance(time.Minute)

@@ -22,7 +22,8 @@ func TestReadMetadataLogClampsPageSizeAndChecksACLs(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	req := wire.NewPtrReadMetadataLogRequest()
-	req.Offset, req.MaxBytes = 7, 1<<30
+	req.Offset = 7
+	req.MaxBytes = 1 << 30
 	w.page = metadata.Page{LogStart: 3, End: 9, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, Batches: []byte{1, 2}}
 	resp := c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Zero(t, resp.ErrorCode)
@@ -30,7 +31,11 @@ func TestReadMetadataLogClampsPageSizeAndChecksACLs(t *testing.T) {
 	require.Equal(t, []byte{1, 2}, resp.Batches)
 	require.Equal(t, metadata.PageRequest{Offset: 7, Snapshot: metadata.SnapshotCursor{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax}, w.pageRequest)
 
-	req.SnapshotOffset, req.SnapshotEpoch, req.SnapshotPosition, req.Offset, req.MaxBytes = 5, 2, 88, -4, -1
+	req.SnapshotOffset = 5
+	req.SnapshotEpoch = 2
+	req.SnapshotPosition = 88
+	req.Offset = -4
+	req.MaxBytes = -1
 	w.page.Snapshot = metadata.SnapshotCursor{Offset: 5, Epoch: 2, Position: 99}
 	resp = c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Equal(t, []int64{5, 2, 99}, []int64{resp.SnapshotOffset, int64(resp.SnapshotEpoch), resp.SnapshotPosition})
@@ -73,7 +78,8 @@ func TestPlanMirrorStartReturnsPlansForAuthorizedTopics(t *testing.T) {
 	w.deny = nil
 	req.MirrorName = "x"
 	require.Equal(t, wire.CodeUnknownClusterMirror, c.call(req).(*wire.PlanMirrorStartResponse).ErrorCode)
-	req.MirrorName, w.planErr = "m", errors.New("no")
+	req.MirrorName = "m"
+	w.planErr = errors.New("no")
 	require.Equal(t, int16(-1), c.call(req).(*wire.PlanMirrorStartResponse).ErrorCode)
 }
 
@@ -98,7 +104,8 @@ func TestQuarantineChecksTheTopicsACLs(t *testing.T) {
 		w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 			return op == denied && on == Resource{KindTopic, "t"}
 		}
-		c, want := w.dial(), map[Operation]int16{denied: kerr.TopicAuthorizationFailed.Code}
+		c := w.dial()
+		want := map[Operation]int16{denied: kerr.TopicAuthorizationFailed.Code}
 		require.Equal(t, want[OpDescribe], c.call(&wire.ListQuarantineRequest{Topic: "t"}).(*wire.ListQuarantineResponse).ErrorCode)
 		require.Equal(t, denied == OpDescribe, len(c.call(&wire.ListQuarantineRequest{}).(*wire.ListQuarantineResponse).Entries) == 1)
 		read := c.call(&wire.ReadQuarantineRequest{Topic: "t", EntryID: "1"}).(*wire.ReadQuarantineResponse)
@@ -123,13 +130,15 @@ type fakeTargets struct{}
 func (fakeTargets) BeforeStop(context.Context, string) {}
 
 func (fakeTargets) Handle(_ context.Context, who messages.Requester, req messages.TargetRequest) (r messages.TargetReport, _ error) {
-	r.Mirror, r.Principal = req.Mirror, who.Principal
+	r.Mirror = req.Mirror
+	r.Principal = who.Principal
 	return r, nil
 }
 
 func TestManageTargetChecksClusterACLsAndRejectsMalformedRequests(t *testing.T) {
 	const status = `{"action":"status","mirror":"m"}`
-	forbidden, invalid := kerr.ClusterAuthorizationFailed.Code, kerr.InvalidRequest.Code
+	forbidden := kerr.ClusterAuthorizationFailed.Code
+	invalid := kerr.InvalidRequest.Code
 	for name, tc := range map[string]struct {
 		payload string
 		denied  Operation

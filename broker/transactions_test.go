@@ -23,7 +23,9 @@ type txnClient struct {
 
 func (c *txnClient) initProducerID(version int16) int16 {
 	req := kmsg.NewPtrInitProducerIDRequest()
-	req.Version, req.TransactionalID, req.TransactionTimeoutMillis = version, &c.id, 60_000
+	req.Version = version
+	req.TransactionalID = &c.id
+	req.TransactionTimeoutMillis = 60_000
 	resp := c.c.call(req).(*kmsg.InitProducerIDResponse)
 	c.Producer = txns.Producer{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
 	return resp.ErrorCode
@@ -31,10 +33,14 @@ func (c *txnClient) initProducerID(version int16) int16 {
 
 func (c *txnClient) addPartitions(version int16, topics ...string) []int16 {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch = version, c.id, c.ID, c.Epoch
+	req.Version = version
+	req.TransactionalID = c.id
+	req.ProducerID = c.ID
+	req.ProducerEpoch = c.Epoch
 	for _, name := range topics {
 		t := kmsg.NewAddPartitionsToTxnRequestTopic()
-		t.Topic, t.Partitions = name, []int32{0}
+		t.Topic = name
+		t.Partitions = []int32{0}
 		req.Topics = append(req.Topics, t)
 	}
 	var codes []int16
@@ -54,7 +60,11 @@ func (c *txnClient) produce(version int16, topic string, sequence int32, value s
 
 func (c *txnClient) endTxn(version int16, commit bool) int16 {
 	req := kmsg.NewPtrEndTxnRequest()
-	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = version, c.id, c.ID, c.Epoch, commit
+	req.Version = version
+	req.TransactionalID = c.id
+	req.ProducerID = c.ID
+	req.ProducerEpoch = c.Epoch
+	req.Commit = commit
 	resp := c.c.call(req).(*kmsg.EndTxnResponse)
 	if version >= endTxnBumps && resp.ErrorCode == 0 {
 		c.Producer = txns.Producer{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
@@ -161,14 +171,23 @@ func TestTransactionErrorCodesMatchKafka(t *testing.T) {
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
 	require.Zero(t, p.initProducerID(4))
 	join := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-	join.Version, join.Group, join.MemberID, join.RebalanceTimeoutMillis = 1, "g", "m", 1000
-	join.SubscribedTopicNames, join.Topics = []string{"t"}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+	join.Version = 1
+	join.Group = "g"
+	join.MemberID = "m"
+	join.RebalanceTimeoutMillis = 1000
+	join.SubscribedTopicNames = []string{"t"}
+	join.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 	joined := p.c.call(join).(*kmsg.ConsumerGroupHeartbeatResponse)
 	require.Zero(t, joined.ErrorCode)
 	commit := func(group, member string, epoch int32) int16 {
 		r := kmsg.NewPtrTxnOffsetCommitRequest()
-		r.Version, r.TransactionalID, r.ProducerID, r.ProducerEpoch = 5, p.id, p.ID, p.Epoch
-		r.Group, r.MemberID, r.Generation = group, member, epoch
+		r.Version = 5
+		r.TransactionalID = p.id
+		r.ProducerID = p.ID
+		r.ProducerEpoch = p.Epoch
+		r.Group = group
+		r.MemberID = member
+		r.Generation = epoch
 		r.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 3}}}}
 		return p.c.call(r).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 	}

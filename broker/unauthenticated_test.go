@@ -23,7 +23,8 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 	const clients, tokenBytes = 600, 500 << 10
 	w := newFakeNode(t, withSASL(0), func(_ *fakeNode, cfg *Config) {
 		cfg.Listeners[0].SASL.ReceiveBytesMax = tokenBytes
-		cfg.RequestBytesMax, cfg.RequestBytesQueued = 8<<20, 8<<20
+		cfg.RequestBytesMax = 8 << 20
+		cfg.RequestBytesQueued = 8 << 20
 	})
 	topic := w.createTopic("t", 1, nil)
 	good := w.dial()
@@ -58,7 +59,8 @@ func TestConnectionLimitEvictsOnlyUnauthenticated(t *testing.T) {
 	w := newFakeNode(t, withSASL(0), func(_ *fakeNode, cfg *Config) { cfg.ConnectionsMax = 3 })
 	known := w.dial()
 	known.authenticate("alice")
-	first, second := w.dial(), w.dial()
+	first := w.dial()
+	second := w.dial()
 	testkit.Eventually(t, func() bool { return w.srv.Connections() == 3 })
 	bob := w.dial()
 	bob.authenticate("bob")

@@ -51,7 +51,8 @@ func TestFetchReturnsMirrorLeaderEpoch(t *testing.T) {
 	tags := func(topic string, version int16) map[uint32][]byte {
 		req := fetchRequest(version, fetchPart{id: w.Image().Topic(topic).ID})
 		req.Topics[0].Partitions[0].UnknownTags.Set(2, []byte{0, 0, 0, 0})
-		got, out := onlyPartition(t, w.dial().call(req)), map[uint32][]byte{}
+		got := onlyPartition(t, w.dial().call(req))
+		out := map[uint32][]byte{}
 		require.NotEmpty(t, got.RecordBatches)
 		got.UnknownTags.Each(func(tag uint32, value []byte) { out[tag] = value })
 		return out
@@ -90,7 +91,8 @@ func TestCreateTopicsTakesIDFromMirrorInfo(t *testing.T) {
 		Assignment: map[int32][]messages.NodeID{0: {1}}, Configs: map[string]*string{"retention.ms": new("5")},
 	}
 	random := want
-	random.Name, random.ID = "null", messages.TopicID{}
+	random.Name = "null"
+	random.ID = messages.TopicID{}
 	require.Equal(t, messages.CreateTopics{Topics: []messages.NewTopic{want, random}}, w.lastCommand())
 
 	for n := range body {

@@ -35,7 +35,8 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 		req.Config = append(req.Config, wire.CheckMirrorSourceRequestCheckedConfig{Name: key, Value: check.Configs[key]})
 	}
 	nodes := meta.Brokers.NodeIDs()
-	responses, errs := make([]*wire.CheckMirrorSourceResponse, len(nodes)), make([]error, len(nodes))
+	responses := make([]*wire.CheckMirrorSourceResponse, len(nodes))
+	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, node := range nodes {
 		wg.Go(func() {

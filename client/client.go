@@ -133,7 +133,8 @@ func (c *Client) CreateClusterMirror(ctx context.Context, name string, configs m
 	req.MirrorName = name
 	for key, value := range configs {
 		cfg := wire.NewCreateClusterMirrorRequestClusterMirrorConfig()
-		cfg.Name, cfg.Value = key, value
+		cfg.Name = key
+		cfg.Value = value
 		req.Config = append(req.Config, cfg)
 	}
 	sort.Slice(req.Config, func(i, j int) bool { return req.Config[i].Name < req.Config[j].Name })

@@ -140,7 +140,9 @@ func TestUnavailableCoordinatorIsRetried(t *testing.T) {
 
 func partitionDetail(partition int32, state string, epoch int32) wire.DescribeClusterMirrorsResponsePartitionDetail {
 	p := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
-	p.PartitionIndex, p.State, p.LeaderEpoch = partition, state, epoch
+	p.PartitionIndex = partition
+	p.State = state
+	p.LeaderEpoch = epoch
 	return p
 }
 
@@ -257,10 +259,12 @@ func serveMirrorNames(cluster *wiretest.Cluster, values map[string]string) {
 		resp := kmsg.NewPtrDescribeConfigsResponse()
 		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
 			res := kmsg.NewDescribeConfigsResponseResource()
-			res.ResourceType, res.ResourceName = r.ResourceType, r.ResourceName
+			res.ResourceType = r.ResourceType
+			res.ResourceName = r.ResourceName
 			if v, ok := values[r.ResourceName]; ok {
 				cfg := kmsg.NewDescribeConfigsResponseResourceConfig()
-				cfg.Name, cfg.Value = r.ConfigNames[0], &v
+				cfg.Name = r.ConfigNames[0]
+				cfg.Value = &v
 				res.Configs = append(res.Configs, cfg)
 			} else {
 				res.ErrorCode = 29

@@ -122,7 +122,8 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 		return nil, fmt.Errorf("list nodes: %w", err)
 	}
 	req := wire.NewPtrDescribeClusterMirrorsRequest()
-	req.MirrorNames, req.IncludeAuthorizedOperations = names, opts.IncludeAuthorizedOperations
+	req.MirrorNames = names
+	req.IncludeAuthorizedOperations = opts.IncludeAuthorizedOperations
 	req.AwaitStopsMs = int32(opts.AwaitStops.Milliseconds())
 	responses := c.describeNodes(ctx, meta.Brokers, req)
 
@@ -204,7 +205,8 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 			d.Mirrors[m.MirrorName] = existing
 		}
 		if err == nil { // A success overrides another node's error, because that node's metadata may be out of date.
-			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
+			existing.Err = nil
+			existing.AuthorizedOperations = m.AuthorizedOperations
 		}
 		if report := new(protection.Report); json.Unmarshal(m.Report, report) == nil {
 			existing.Report = report
@@ -262,13 +264,17 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 	out.Jump = messages.OffsetJump{From: p.JumpFrom, To: p.JumpTo}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
-		out.Stop.CompleteAt, out.Stop.RolledBack, out.Stop.GroupsUnmoved = p.CompleteAtMs, p.RolledBack, p.GroupsUnmoved
+		out.Stop.CompleteAt = p.CompleteAtMs
+		out.Stop.RolledBack = p.RolledBack
+		out.Stop.GroupsUnmoved = p.GroupsUnmoved
 		out.Stop.NeverComplete = p.NeverComplete
 	} else {
-		out.Protection.CompleteAt, out.Protection.Transactional = p.CompleteAtMs, p.Transactional
+		out.Protection.CompleteAt = p.CompleteAtMs
+		out.Protection.Transactional = p.Transactional
 	}
 	if p.Protection == "" {
-		out.Protection.Level, out.Protection.Reason = protection.AtRisk, "its leader does not report protection; upgrade that node"
+		out.Protection.Level = protection.AtRisk
+		out.Protection.Reason = "its leader does not report protection; upgrade that node"
 	}
 	if p.GapAtMs > 0 {
 		out.GapAt = time.UnixMilli(p.GapAtMs).UTC()

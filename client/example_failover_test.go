@@ -40,7 +40,8 @@ func Example_switchover() {
 	}
 
 	// A switchover can be repeated at any point.
-	o.Quiet, o.Progress = 0, nil
+	o.Quiet = 0
+	o.Progress = nil
 	o.Confirm = func(p failover.Plan) error {
 		fmt.Println("moving", p.Topics)
 		return nil

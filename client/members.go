@@ -38,7 +38,8 @@ func (c *Client) lookUpMemberships(ctx context.Context, topics kadm.TopicDetails
 			continue
 		}
 		res := kmsg.NewDescribeConfigsRequestResource()
-		res.ResourceType, res.ResourceName = kmsg.ConfigResourceTypeTopic, name
+		res.ResourceType = kmsg.ConfigResourceTypeTopic
+		res.ResourceName = name
 		res.ConfigNames = []string{messages.MirrorNameConfig}
 		req.Resources = append(req.Resources, res)
 	}

@@ -49,7 +49,10 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout, fmt.Errorf("no response within %s", planNodeTimeout))
 			defer cancel()
 			req := wire.NewPtrPlanMirrorStartRequest()
-			req.MirrorName, req.IncludePatterns, req.ExcludePatterns, req.Force = mirror, opts.IncludePatterns, opts.ExcludePatterns, opts.Force
+			req.MirrorName = mirror
+			req.IncludePatterns = opts.IncludePatterns
+			req.ExcludePatterns = opts.ExcludePatterns
+			req.Force = opts.Force
 			responses[i].resp, responses[i].err = req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(b.NodeID))})
 			if responses[i].err != nil && ctx.Err() != nil {
 				responses[i].err = context.Cause(ctx)
@@ -57,7 +60,8 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 		})
 	}
 	wg.Wait()
-	plan, rows := &Plan{}, map[messages.TopicPartition]messages.PlannedStart{}
+	plan := &Plan{}
+	rows := map[messages.TopicPartition]messages.PlannedStart{}
 	var refused error // A node's top-level error, which is returned only if no node reports any partition.
 	for i, a := range responses {
 		b := meta.Brokers[i]

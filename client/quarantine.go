@@ -74,13 +74,15 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	responses, errs := make([]*wire.ListQuarantineResponse, len(first.Nodes)), make([]error, len(first.Nodes))
+	responses := make([]*wire.ListQuarantineResponse, len(first.Nodes))
+	errs := make([]error, len(first.Nodes))
 	var wg sync.WaitGroup
 	for i, node := range first.Nodes {
 		wg.Go(func() { responses[i], errs[i] = list(ctx, retryingBroker{c.kgo.Broker(int(node))}) })
 	}
 	wg.Wait()
-	q, byID := &Quarantine{}, map[string]QuarantineEntry{}
+	q := &Quarantine{}
+	byID := map[string]QuarantineEntry{}
 	for i, node := range first.Nodes {
 		if errs[i] != nil {
 			q.Unreachable = append(q.Unreachable, NodeError{Node: node, Err: errs[i]})
@@ -125,10 +127,12 @@ func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) Quar
 	for i < len(e.copies) && e.copies[i].Bytes >= add.Bytes {
 		i++
 	}
-	e.Nodes, e.copies = slices.Insert(e.Nodes, i, node), slices.Insert(e.copies, i, add)
+	e.Nodes = slices.Insert(e.Nodes, i, node)
+	e.copies = slices.Insert(e.copies, i, add)
 	e.QuarantineEntry = e.copies[0]
 	for _, c := range e.copies {
-		e.StartOffset, e.EndOffset = min(e.StartOffset, c.StartOffset), max(e.EndOffset, c.EndOffset)
+		e.StartOffset = min(e.StartOffset, c.StartOffset)
+		e.EndOffset = max(e.EndOffset, c.EndOffset)
 		e.Redundant = e.Redundant || c.Redundant // only the partition's leader can tell
 		// Report the earliest time of all copies. A node that was down during the removal
 		// quarantined the records only when it came back.
@@ -175,13 +179,17 @@ func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolat
 				if r.Offset < max(next, page.StartOffset) || r.Offset >= min(page.EndOffset, e.EndOffset) {
 					return nil
 				}
-				r.Topic, r.Partition, next = e.Topic, e.Partition, r.Offset+1
+				r.Topic = e.Topic
+				r.Partition = e.Partition
+				next = r.Offset + 1
 				return visit(r)
 			})
 			if err != nil {
 				return fmt.Errorf("export quarantine entry %s: %w", e.ID, err)
 			}
-			req.Offset, req.Position, next = page.NextOffset, page.NextPosition, max(next, page.NextOffset)
+			req.Offset = page.NextOffset
+			req.Position = page.NextPosition
+			next = max(next, page.NextOffset)
 		}
 	}
 	return nil

@@ -46,7 +46,9 @@ func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ..
 	chunkBytes := 0
 	flush := func() error {
 		n, err := produceChunk(ctx, producer, chunk)
-		restored, chunk, chunkBytes = restored+n, nil, 0
+		restored = restored + n
+		chunk = nil
+		chunkBytes = 0
 		if err != nil {
 			return fmt.Errorf("produce to %s, which must be writable and accept the records' size and timestamps: %w", topic, err)
 		}
@@ -60,8 +62,10 @@ func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ..
 		if chunkBytes+size > restoreChunkBytes {
 			err = flush()
 		}
-		r.Topic, r.Partition = topic, r.Partition%partitions
-		chunk, chunkBytes = append(chunk, r), chunkBytes+size
+		r.Topic = topic
+		r.Partition = r.Partition % partitions
+		chunk = append(chunk, r)
+		chunkBytes = chunkBytes + size
 		return err
 	})
 	if err != nil {

@@ -137,7 +137,8 @@ func (m MirrorStatus) Uncounted() (names []string) {
 // RollsBack counts, by selected topic, the committed records that a failover would make unreadable. It omits the topics
 // with none, and is -1 for a topic whose count is not known.
 func (m MirrorStatus) RollsBack() map[string]int64 {
-	all, selected := map[string]int64{}, map[string]int64{}
+	all := map[string]int64{}
+	selected := map[string]int64{}
 	for _, p := range m.Points {
 		maps.Copy(all, p.RollsBack)
 	}
@@ -198,7 +199,8 @@ func (c *Client) StatusAfterStops(ctx context.Context, name string, topics *mess
 		m := &out[i]
 		if unused != "" && m.Status != protection.AtRisk {
 			m.view.Summary.Risk = fmt.Sprintf("no mirrored topic matches %q", unused)
-			m.Status, m.Reason = protection.AtRisk, m.view.Summary.Risk
+			m.Status = protection.AtRisk
+			m.Reason = m.view.Summary.Risk
 		}
 		m.Advise(protection.Connection{Bootstrap: messages.FormatList(seeds)})
 	}
@@ -247,11 +249,14 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	m.view = protection.View{Mirror: l.Name, Source: l.SourceBootstrap, States: map[string]int{}}
 	report := d.Report
 	if !slices.Contains(topics.Items(), ".*") { // a selection drops the risks whose topics are hidden from the user
-		report, m.view.Selection = report.Select(topics.Match), messages.FormatList(topics.Items())
+		report = report.Select(topics.Match)
+		m.view.Selection = messages.FormatList(topics.Items())
 	}
 	if report != nil {
-		m.OffsetsAgeMillis, m.Findings = millis(report.OffsetsAge), append(m.Findings, report.Findings...)
-		m.Points, m.Target = report.Points, report.Target
+		m.OffsetsAgeMillis = millis(report.OffsetsAge)
+		m.Findings = append(m.Findings, report.Findings...)
+		m.Points = report.Points
+		m.Target = report.Target
 		m.Cycle = report.Cycle
 		m.Return = report.Return
 	}
@@ -293,7 +298,8 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	total.AddMirror(report)
 	m.PointsUnknown = total.Transactional && (report == nil || report.PointsUnknown)
 	m.Exposure = exposure(total, lastKnownLag)
-	m.view.Summary, m.view.Report = total, report
+	m.view.Summary = total
+	m.view.Report = report
 	return m
 }
 

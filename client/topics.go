@@ -35,11 +35,15 @@ type StartOptions struct {
 // [messages.ErrTopicInMirror].
 func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []string, opts StartOptions) (TopicResults, error) {
 	req := wire.NewPtrStartMirrorTopicsRequest()
-	req.MirrorName, req.Force = mirror, opts.Force
-	req.IncludePatterns, req.ExcludePatterns = opts.IncludePatterns, opts.ExcludePatterns
+	req.MirrorName = mirror
+	req.Force = opts.Force
+	req.IncludePatterns = opts.IncludePatterns
+	req.ExcludePatterns = opts.ExcludePatterns
 	for _, topic := range topics {
 		d := wire.NewStartMirrorTopicsRequestTopicData()
-		d.TopicName, d.TopicID, d.NumPartitions = topic, opts.TopicMetadata[topic].ID, opts.TopicMetadata[topic].Partitions
+		d.TopicName = topic
+		d.TopicID = opts.TopicMetadata[topic].ID
+		d.NumPartitions = opts.TopicMetadata[topic].Partitions
 		req.Topics = append(req.Topics, d)
 	}
 	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrTopicInMirror}, req)
@@ -89,11 +93,17 @@ type StopOptions struct {
 // StopMirrorTopicsWith is like [Client.StopMirrorTopics], with Kagami's extensions.
 func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics []string, opts StopOptions) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
-	req.Consistent, req.LatestOffsets, req.OffsetJump = opts.Consistent, opts.LatestOffsets, opts.OffsetJump
-	req.Retire, req.Switchover = opts.Retire, opts.Switchover
+	req.Consistent = opts.Consistent
+	req.LatestOffsets = opts.LatestOffsets
+	req.OffsetJump = opts.OffsetJump
+	req.Retire = opts.Retire
+	req.Switchover = opts.Switchover
 	req.ToKagami = opts.ToKagami
-	req.RewindToMs, req.KeepTopics, req.AcceptLoss = opts.RewindTo, opts.Keep, opts.AcceptLoss
-	req.MirrorName, req.Patterns = mirror, opts.Patterns
+	req.RewindToMs = opts.RewindTo
+	req.KeepTopics = opts.Keep
+	req.AcceptLoss = opts.AcceptLoss
+	req.MirrorName = mirror
+	req.Patterns = opts.Patterns
 	for _, topic := range topics {
 		d := wire.NewStopMirrorTopicsRequestTopicData()
 		d.TopicName = topic
@@ -115,7 +125,8 @@ func (c *Client) RetireMirrorTopics(ctx context.Context, mirror string, topics [
 // deleted there first, which may end after the call. The call needs DELETE on the topics.
 func (c *Client) QuarantineMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
-	req.MirrorName, req.Quarantine = mirror, true
+	req.MirrorName = mirror
+	req.Quarantine = true
 	for _, topic := range topics {
 		req.Topics = append(req.Topics, wire.StopMirrorTopicsRequestTopicData{TopicName: topic})
 	}
@@ -164,7 +175,8 @@ func (c *Client) ForceRecoverMirrorTopics(ctx context.Context, mirror string, to
 
 func (c *Client) recoverTopics(ctx context.Context, mirror string, topics []string, force bool) (TopicResults, error) {
 	req := wire.NewPtrRecoverMirrorTopicsRequest()
-	req.MirrorName, req.Force = mirror, force
+	req.MirrorName = mirror
+	req.Force = force
 	for _, topic := range topics {
 		d := wire.NewRecoverMirrorTopicsRequestTopicData()
 		d.TopicName = topic
@@ -192,12 +204,14 @@ func toTopicResponse(r kmsg.Response) topicResponse {
 	add := func(name string, code int16) { a.topics = append(a.topics, topicCode{name: name, code: code}) }
 	switch r := r.(type) {
 	case *wire.StartMirrorTopicsResponse:
-		a.code, a.message = r.ErrorCode, r.ErrorMessage
+		a.code = r.ErrorCode
+		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
 			a.topics = append(a.topics, topicCode{name: t.Name, code: t.ErrorCode, removed: t.RemovedRecords})
 		}
 	case *wire.StopMirrorTopicsResponse:
-		a.code, a.message = r.ErrorCode, r.ErrorMessage
+		a.code = r.ErrorCode
+		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
 			add(t.Name, t.ErrorCode)
 			if t.OffsetsAgeMs != 0 {
@@ -205,17 +219,20 @@ func toTopicResponse(r kmsg.Response) topicResponse {
 			}
 		}
 	case *wire.PauseMirrorTopicsResponse:
-		a.code, a.message = r.ErrorCode, r.ErrorMessage
+		a.code = r.ErrorCode
+		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
 			add(t.Name, t.ErrorCode)
 		}
 	case *wire.ResumeMirrorTopicsResponse:
-		a.code, a.message = r.ErrorCode, r.ErrorMessage
+		a.code = r.ErrorCode
+		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
 			add(t.Name, t.ErrorCode)
 		}
 	case *wire.RecoverMirrorTopicsResponse:
-		a.code, a.message = r.ErrorCode, r.ErrorMessage
+		a.code = r.ErrorCode
+		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
 			add(t.Name, t.ErrorCode)
 		}

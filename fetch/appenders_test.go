@@ -70,7 +70,9 @@ func TestAppendConcurrencyDependsOnSize(t *testing.T) {
 				}
 			})
 			w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
-				cfg.Appenders, cfg.AppendersMax, cfg.MaxBytes = few, row.more, 1<<30
+				cfg.Appenders = few
+				cfg.AppendersMax = row.more
+				cfg.MaxBytes = 1 << 30
 			})
 			gate := &appendGate{open: make(chan struct{})}
 			var sinks []*memSink
@@ -187,8 +189,12 @@ func TestOnlyABusyWorkerGathers(t *testing.T) {
 					topic.Partitions[0].Fill(1)
 				}
 			})
-			stopped, s := &stoppedClock{}, newMemSink()
-			w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Clock, cfg.PartitionMaxBytes = stopped, row.maxBytes })
+			stopped := &stoppedClock{}
+			s := newMemSink()
+			w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
+				cfg.Clock = stopped
+				cfg.PartitionMaxBytes = row.maxBytes
+			})
 			require.NoError(t, w.Add(t.Context(), assignment(s, 0)))
 			s.waitEnd(t, int64(row.batches))
 			switch {
@@ -223,7 +229,8 @@ func TestFetchResumesAfterABackoffThatHasJustEnded(t *testing.T) {
 			topic.Partitions[0].Code = kerr.KafkaStorageError.Code
 		})
 		w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
-			cfg.Clock, cfg.Backoff = &racingClock{}, (20+extra)*time.Second+time.Second/2
+			cfg.Clock = &racingClock{}
+			cfg.Backoff = (20+extra)*time.Second + time.Second/2
 		})
 		s := newMemSink()
 		require.NoError(t, w.Add(t.Context(), assignment(s, 0)))
@@ -242,7 +249,11 @@ func TestFetchingWaitsForSaturatedAppenders(t *testing.T) {
 		}
 	})
 	budget := fetch.NewBudget(1 << 30)
-	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Appenders, cfg.MaxBytes, cfg.Budget = 1, int32(len(one)), budget })
+	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
+		cfg.Appenders = 1
+		cfg.MaxBytes = int32(len(one))
+		cfg.Budget = budget
+	})
 	gate := &appendGate{open: make(chan struct{})}
 	open := sync.OnceFunc(func() { close(gate.open) })
 	defer open()

@@ -21,7 +21,8 @@ func TestBatchesLargerThanFetchSizeAreMirrored(t *testing.T) {
 				stub.Build(stub.Spec{Base: 2, Records: recordOfSize(9000000)}))
 		}
 	})
-	a, b := newMemSink(), newMemSink()
+	a := newMemSink()
+	b := newMemSink()
 	w, _ := startMirroring(t, c, a, nil)
 	require.NoError(t, w.Add(t.Context(), assignment(b, 1)))
 	a.waitEnd(t, 3)
@@ -108,7 +109,9 @@ func TestCorruptBatchFailsOnlyItsPartition(t *testing.T) {
 		flipped[70] ^= 1
 		topic.Partitions[0].Put(good(0, 5), flipped)
 		topic.Partitions[1].Put(good(0, 5), good(5, 10))
-		long, short, many := good(0, 5), good(0, 5), stub.Build(stub.Spec{LastOffsetDelta: 999999, Count: 1000000, Payload: make([]byte, 19)})
+		long := good(0, 5)
+		short := good(0, 5)
+		many := stub.Build(stub.Spec{LastOffsetDelta: 999999, Count: 1000000, Payload: make([]byte, 19)})
 		copy(long[8:], []byte{0x7f, 0xff, 0xff, 0xff})
 		copy(short[8:], []byte{0xff, 0xff, 0xff, 0xff})
 		topic.Partitions[2].PutRaw(0, 4, 0, long)
@@ -156,7 +159,8 @@ func TestBatchAboveTheResponseLimitFailsOnlyItsPartition(t *testing.T) {
 		s.OversizedAboveBytes = 2 << 20
 		topic.Partitions[1].PutRaw(5, 5, 0, make([]byte, s.OversizedAboveBytes))
 	})
-	w, sinks := newWorker(t, c.Address(), nil), []*memSink{newMemSink(), newMemSink(), newMemSink()}
+	w := newWorker(t, c.Address(), nil)
+	sinks := []*memSink{newMemSink(), newMemSink(), newMemSink()}
 	for i, s := range sinks {
 		require.NoError(t, w.Add(t.Context(), assignment(s, int32(i))))
 	}

@@ -133,13 +133,19 @@ func bareFetch(b *testing.B, cl *kgo.Client, partitions int, goal int64) {
 	next := make([]int64, partitions)
 	for left := partitions; left > 0; {
 		req := kmsg.NewPtrFetchRequest()
-		req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = 500, 1, 10<<20, -1
+		req.MaxWaitMillis = 500
+		req.MinBytes = 1
+		req.MaxBytes = 10 << 20
+		req.SessionEpoch = -1
 		t := kmsg.NewFetchRequestTopic()
-		t.Topic, t.TopicID = "t", topicID
+		t.Topic = "t"
+		t.TopicID = topicID
 		for i, o := range next {
 			if o < goal {
 				p := kmsg.NewFetchRequestTopicPartition()
-				p.Partition, p.FetchOffset, p.PartitionMaxBytes = int32(i), o, 1<<20
+				p.Partition = int32(i)
+				p.FetchOffset = o
+				p.PartitionMaxBytes = 1 << 20
 				t.Partitions = append(t.Partitions, p)
 			}
 		}

@@ -95,7 +95,8 @@ func prefixEndByEpochs(ctx context.Context, source sourceLog, local LocalLog, st
 		}
 		if sourceEnd < 0 {
 			// The source has not reached this epoch. Continue with the local log's previous epoch.
-			sourceEpoch, sourceEnd = epoch-1, endOffset
+			sourceEpoch = epoch - 1
+			sourceEnd = endOffset
 		}
 		_, localEnd, ok := local.EpochEndOffset(sourceEpoch)
 		if !ok {

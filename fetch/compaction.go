@@ -43,14 +43,17 @@ func (pr *processor) appendUnlessCompacted(ctx context.Context, p *partition, lo
 		// The local log is empty, so it has no record that a missed tombstone or transaction marker
 		// would apply to. Record that a new copy starts now.
 		p.lag.Update(now, func(s *messages.Progress) {
-			s.CopyStartedAt, s.CompactionRiskAt, s.MissedRetentionMillis = queued.sent.UnixMilli(), 0, 0
+			s.CopyStartedAt = queued.sent.UnixMilli()
+			s.CompactionRiskAt = 0
+			s.MissedRetentionMillis = 0
 		})
 		pr.appendBatches(ctx, p, queued, d)
 		return
 	}
 	intact := uncompactedPrefix(d.Scan.Good, local.End)
 	since, initial, err := p.lastCaughtUpAt(now, local, d.Scan.Good)
-	missed, retentionMillis := false, int64(0)
+	missed := false
+	retentionMillis := int64(0)
 	if err == nil && len(intact) < len(d.Scan.Good) {
 		err = pr.refreshDeleteRetention(ctx, p)
 		retentionMillis = cmp.Or(p.lag.Snapshot().Progress.MissedRetentionMillis, p.deleteRetentionMillis)
@@ -74,7 +77,8 @@ func (pr *processor) appendUnlessCompacted(ctx context.Context, p *partition, lo
 		// Append only those now, and empty the log when the next response arrives. The order matters if
 		// an operator must approve emptying the log with --force: the approval expires at the first
 		// successful append, so no append may come between it and the emptying.
-		d.Scan, d.Fail = Scan(p.tp, intact, local.End, frameBytesMax), nil
+		d.Scan = Scan(p.tp, intact, local.End, frameBytesMax)
+		d.Fail = nil
 		pr.appendBatches(ctx, p, queued, d)
 		p.resumeAtLogEnd()
 	case pr.confirmTopic(ctx, p):
@@ -93,7 +97,8 @@ func uncompactedPrefix(batches []byte, nextOffset int64) []byte {
 		if size <= 0 || h.BaseOffset-h.Hole() > nextOffset || h.LacksRecords() {
 			return batches[:n]
 		}
-		n, nextOffset = n+size, h.LastOffset()+1
+		n = n + size
+		nextOffset = h.LastOffset() + 1
 	}
 }
 
@@ -154,6 +159,9 @@ func (pr *processor) recopyPartition(ctx context.Context, p *partition, sourceSt
 		pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, sourceStart, err))
 		return
 	}
-	p.lag.Update(pr.clock.Now(), func(s *messages.Progress) { s.End, s.CompleteAt = sourceStart, 0 })
+	p.lag.Update(pr.clock.Now(), func(s *messages.Progress) {
+		s.End = sourceStart
+		s.CompleteAt = 0
+	})
 	pr.reportTruncation(p, truncation, detail)
 }

@@ -15,7 +15,8 @@ import (
 )
 
 func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
-	recent, old := time.Now().Add(-time.Minute).UnixMilli(), time.Now().Add(-2*time.Hour).UnixMilli()
+	recent := time.Now().Add(-time.Minute).UnixMilli()
+	old := time.Now().Add(-2 * time.Hour).UnixMilli()
 	gap := sharedHistory(5).with(8, 10, 1, "new")
 	failedOver := func(at int64) history {
 		marker := batch.MirrorPIDReset(1, at, "cluster")
@@ -55,7 +56,8 @@ func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 					topic.Configs["delete.retention.ms"] = "-1"
 				}
 			})
-			s, lag := sharedHistory(5).toSink(t), fetch.NewLag()
+			s := sharedHistory(5).toSink(t)
+			lag := fetch.NewLag()
 			if tc.empty {
 				s = newMemSink()
 			}

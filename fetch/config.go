@@ -69,7 +69,8 @@ func checkNoProviderReferences(configs map[string]string) error {
 
 // WithLearned returns c with the learned brokers in a mirror's configs. It has none without the source's cluster ID.
 func (c Config) WithLearned(configs map[string]string) Config {
-	c.Learned, c.ClusterID = nil, configs[config.MirrorSourceClusterID]
+	c.Learned = nil
+	c.ClusterID = configs[config.MirrorSourceClusterID]
 	if c.ClusterID != "" {
 		c.Learned, _ = parseBootstrap(configs[config.MirrorSourceBrokers]) // the list may be empty
 	}

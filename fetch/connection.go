@@ -45,7 +45,8 @@ func newConnection(ctx context.Context, cfg WorkerConfig, log *zap.Logger) (*con
 		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: c.outage.Load,
 	}
 	measured := c.options
-	measured.latency, measured.received = &c.latency, &c.received
+	measured.latency = &c.latency
+	measured.received = &c.received
 	client, err := newClient(ctx, measured)
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Address, err)
@@ -72,7 +73,9 @@ func (c *connection) roundTrip(ctx context.Context, call *fetchCall) {
 func (c *connection) fetchOneBatch(ctx context.Context, entries []fetchEntry, byID bool) (hasData bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
 	new(session).fillRequest(req, entries, byID, 0)
-	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, 1, -1
+	req.ReplicaID = -1
+	req.MaxBytes = 1
+	req.SessionEpoch = -1
 	kresp, err := c.broker().Request(ctx, capFetchVersion(req, byID))
 	if resp, ok := kresp.(*kmsg.FetchResponse); ok && err == nil {
 		for _, t := range resp.Topics {

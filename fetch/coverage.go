@@ -53,14 +53,16 @@ func (l *Lag) Cover(now time.Time, end RoundEnd, shortfall *ISRShortfall) (reach
 
 // advanceCoverageLocked updates Progress.CoveredAt and reports whether it changed.
 func (l *Lag) advanceCoverageLocked() bool {
-	c, p := &l.coverage, &l.state.Progress
+	c := &l.coverage
+	p := &l.state.Progress
 	if l.processedHW < 0 || l.state.LastError != nil {
 		return false // no fetcher has shown that the local log agrees with the source's
 	}
 	for i, e := range slices.Backward(c.pending) {
 		// A former leader can have other records at the same offsets, so its responses do not count.
 		if e.Offset <= p.End && e.Epoch <= c.epoch {
-			c.reached, c.pending = e, c.pending[i+1:]
+			c.reached = e
+			c.pending = c.pending[i+1:]
 			break
 		}
 	}

@@ -131,7 +131,8 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		if start < v.Local.End {
 			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
 		}
-		d.Restart, d.LogStart = s.Below, start
+		d.Restart = s.Below
+		d.LogStart = start
 	}
 	// Adopt the source's log start offset. The caller caps it at the local high watermark.
 	if r.LogStart > v.Local.LogStart {

@@ -31,7 +31,10 @@ func TestDecideSelectsVerdictForEachFetchResponse(t *testing.T) {
 	none := fetch.PartitionResponse{HighWatermark: 10, LogStart: 0, DivergingEpoch: -1, DivergingEnd: -1, Leader: fetch.Leader{ID: -1, Epoch: -1}}
 	with := func(f func(*fetch.PartitionResponse)) fetch.PartitionResponse { r := none; f(&r); return r }
 	code := func(c int16, l fetch.Leader) fetch.PartitionResponse {
-		return with(func(r *fetch.PartitionResponse) { r.Code, r.Leader = c, l })
+		return with(func(r *fetch.PartitionResponse) {
+			r.Code = c
+			r.Leader = l
+		})
 	}
 	noLeader := fetch.Leader{ID: -1, Epoch: -1}
 	for name, row := range map[string]struct {
@@ -45,19 +48,32 @@ func TestDecideSelectsVerdictForEachFetchResponse(t *testing.T) {
 		"stale offset wins over error code": {code(6, noLeader), func(v *fetch.View) { v.FetchOffset = 8 }, short{Verdict: fetch.VerdictDrop}},
 		"error code":                        {code(75, noLeader), nil, short{Verdict: fetch.VerdictCode, Offset: 10}},
 		"error code wins over divergence": {
-			with(func(r *fetch.PartitionResponse) { r.Code, r.DivergingEpoch, r.DivergingEnd = 56, 1, 3 }), nil, short{Verdict: fetch.VerdictCode, Offset: 10},
+			with(func(r *fetch.PartitionResponse) {
+				r.Code = 56
+				r.DivergingEpoch = 1
+				r.DivergingEnd = 3
+			}), nil, short{Verdict: fetch.VerdictCode, Offset: 10},
 		},
-		"leader moved":                      {code(6, fetch.Leader{ID: 4, Epoch: 9}), nil, short{Verdict: fetch.VerdictMoved, Offset: 10}},
-		"leader unknown":                    {code(74, noLeader), nil, short{Verdict: fetch.VerdictLeaderUnknown, Offset: 10}},
-		"same leader with new epoch":        {code(74, fetch.Leader{ID: 1, Epoch: 9}), nil, short{Verdict: fetch.VerdictNewEpoch, Offset: 10}},
-		"same leader with same epoch":       {code(6, fetch.Leader{ID: 1, Epoch: 6}), nil, short{Verdict: fetch.VerdictCode, Offset: 10}},
-		"diverging epoch is longer locally": {with(func(r *fetch.PartitionResponse) { r.DivergingEpoch, r.DivergingEnd = 3, 4 }), nil, short{Verdict: fetch.VerdictTruncate, Offset: 4}},
+		"leader moved":                {code(6, fetch.Leader{ID: 4, Epoch: 9}), nil, short{Verdict: fetch.VerdictMoved, Offset: 10}},
+		"leader unknown":              {code(74, noLeader), nil, short{Verdict: fetch.VerdictLeaderUnknown, Offset: 10}},
+		"same leader with new epoch":  {code(74, fetch.Leader{ID: 1, Epoch: 9}), nil, short{Verdict: fetch.VerdictNewEpoch, Offset: 10}},
+		"same leader with same epoch": {code(6, fetch.Leader{ID: 1, Epoch: 6}), nil, short{Verdict: fetch.VerdictCode, Offset: 10}},
+		"diverging epoch is longer locally": {with(func(r *fetch.PartitionResponse) {
+			r.DivergingEpoch = 3
+			r.DivergingEnd = 4
+		}), nil, short{Verdict: fetch.VerdictTruncate, Offset: 4}},
 		"diverging epoch is shorter locally": {
-			with(func(r *fetch.PartitionResponse) { r.DivergingEpoch, r.DivergingEnd = 3, 9 }), nil, short{Verdict: fetch.VerdictTruncate, Offset: 7},
+			with(func(r *fetch.PartitionResponse) {
+				r.DivergingEpoch = 3
+				r.DivergingEnd = 9
+			}), nil, short{Verdict: fetch.VerdictTruncate, Offset: 7},
 		},
-		"diverging epoch predates local log": {with(func(r *fetch.PartitionResponse) { r.DivergingEpoch, r.DivergingEnd = 2, 9 }), nil, short{Verdict: fetch.VerdictTruncate}},
-		"empty response":                     {none, nil, short{Verdict: fetch.VerdictAppend, LogStart: -1}},
-		"offset gap is accepted":             {with(func(r *fetch.PartitionResponse) { r.Batches = batchOf(15, 5) }), nil, short{Verdict: fetch.VerdictAppend, Batches: 1, LogStart: -1}},
+		"diverging epoch predates local log": {with(func(r *fetch.PartitionResponse) {
+			r.DivergingEpoch = 2
+			r.DivergingEnd = 9
+		}), nil, short{Verdict: fetch.VerdictTruncate}},
+		"empty response":         {none, nil, short{Verdict: fetch.VerdictAppend, LogStart: -1}},
+		"offset gap is accepted": {with(func(r *fetch.PartitionResponse) { r.Batches = batchOf(15, 5) }), nil, short{Verdict: fetch.VerdictAppend, Batches: 1, LogStart: -1}},
 		"first batch spans the log end": {with(func(r *fetch.PartitionResponse) {
 			r.Batches = stub.Build(stub.Spec{Base: 8, LastOffsetDelta: 4, Epoch: 5, Records: recordOfSize(3)})
 		}), nil, short{Verdict: fetch.VerdictTruncate, Offset: 8}},

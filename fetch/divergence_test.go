@@ -61,7 +61,8 @@ func requireHold(t *testing.T, s *memSink, want messages.Hold, detail string) {
 	require.False(t, fetch.Retriable(err))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refuseRemoval, s.events = false, nil
+	s.refuseRemoval = false
+	s.events = nil
 }
 
 func anyEpoch(a *fetch.Assignment) { a.LeaderEpoch = messages.NoEpoch }
@@ -110,8 +111,10 @@ func TestCommonPrefixEndsWhereLogsDiverge(t *testing.T) {
 func TestCommonPrefixNeedsFewRequests(t *testing.T) {
 	const n = 1000
 	padding := string(make([]byte, 30_000))
-	ours, theirs := history{}.with(0, n, 1, "a"+padding), history{}.with(0, n, 1, "b"+padding)
-	c, local := startStubWithTopic(t, 1, nil), ours.toSink(t)
+	ours := history{}.with(0, n, 1, "a"+padding)
+	theirs := history{}.with(0, n, 1, "b"+padding)
+	c := startStubWithTopic(t, 1, nil)
+	local := ours.toSink(t)
 	source := newSource(t, c.Address())
 	for _, at := range append(rand.New(rand.NewPCG(1, 1)).Perm(n)[:20], 0, 1, n-1, n) {
 		c.Update(func(st *stub.State) { slices.Concat(ours[:at], theirs[at:]).replaceSourceLog(st) })
@@ -184,13 +187,16 @@ func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 		empty       bool
 		listOffsets int16
 	}{
-		"trailing high watermark":                      {change: func(p *stub.Partition) { p.HWLag = 5 }},
-		"OFFSET_NOT_AVAILABLE":                         {change: func(p *stub.Partition) { p.Code = kerr.OffsetNotAvailable.Code }},
-		"out of range while the high watermark trails": {change: func(p *stub.Partition) { p.Code, p.HWLag = kerr.OffsetOutOfRange.Code, 5 }},
-		"out of range and no offsets":                  {change: func(p *stub.Partition) { p.Code = kerr.OffsetOutOfRange.Code }, listOffsets: kerr.OffsetNotAvailable.Code},
-		"empty responses":                              {change: func(*stub.Partition) {}, empty: true},
-		"last batch expired":                           {change: func(p *stub.Partition) { p.Fill(1); p.Trim(25) }},
-		"last batch compacted":                         {change: func(p *stub.Partition) { p.Fill(1); p.Batches = slices.Delete(p.Batches, 20, 25) }},
+		"trailing high watermark": {change: func(p *stub.Partition) { p.HWLag = 5 }},
+		"OFFSET_NOT_AVAILABLE":    {change: func(p *stub.Partition) { p.Code = kerr.OffsetNotAvailable.Code }},
+		"out of range while the high watermark trails": {change: func(p *stub.Partition) {
+			p.Code = kerr.OffsetOutOfRange.Code
+			p.HWLag = 5
+		}},
+		"out of range and no offsets": {change: func(p *stub.Partition) { p.Code = kerr.OffsetOutOfRange.Code }, listOffsets: kerr.OffsetNotAvailable.Code},
+		"empty responses":             {change: func(*stub.Partition) {}, empty: true},
+		"last batch expired":          {change: func(p *stub.Partition) { p.Fill(1); p.Trim(25) }},
+		"last batch compacted":        {change: func(p *stub.Partition) { p.Fill(1); p.Batches = slices.Delete(p.Batches, 20, 25) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
@@ -215,7 +221,8 @@ func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 			healed.Store(true)
 			c.Update(func(st *stub.State) {
 				p := st.Topics["t"].Partitions[0]
-				p.Code, p.HWLag = 0, 0
+				p.Code = 0
+				p.HWLag = 0
 				p.Fill(int(30 - p.End()))
 			})
 			s.waitEnd(t, 30)

@@ -311,7 +311,8 @@ func (l *fetchLoop) handleResponseError(plan fetchPlan, now time.Time, code int1
 // queueResponse queues one partition's response and returns the size of its batches in bytes.
 func (l *fetchLoop) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
 	if err := checkFetchedPartition(kp); err != nil {
-		kp, queued.fail = &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.UnknownServerError.Code}, err
+		kp = &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.UnknownServerError.Code}
+		queued.fail = err
 	}
 	reply := PartitionResponse{
 		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset,
@@ -324,7 +325,8 @@ func (l *fetchLoop) queueResponse(ctx context.Context, m plannedPartition, kp *k
 		reply.LogStart = messages.NoOffset
 	}
 	if b, ok := brokers[kp.CurrentLeader.LeaderID]; ok {
-		reply.Leader.Host, reply.Leader.Port = b.Host, b.Port
+		reply.Leader.Host = b.Host
+		reply.Leader.Port = b.Port
 	}
 	n := int64(len(kp.RecordBatches))
 	if n > 0 { // Do not store an empty slice, which would keep the entire response buffer in memory.
@@ -333,7 +335,9 @@ func (l *fetchLoop) queueResponse(ctx context.Context, m plannedPartition, kp *k
 	if l.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
 		l.cfg.Throttle.Record(int(n))
 	}
-	queued.offset, queued.response, m.p.reportedHW = m.offset, reply, reply.HighWatermark
+	queued.offset = m.offset
+	queued.response = reply
+	m.p.reportedHW = reply.HighWatermark
 	if queued.refetchLast = m.refetchLast; queued.refetchLast {
 		queued.offset++
 	}

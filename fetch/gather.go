@@ -31,7 +31,8 @@ func (g *gathering) add(batches []byte, lagging bool) {
 		if err != nil || size <= 0 {
 			return
 		}
-		g.batches, batches = g.batches+1, batches[size:]
+		g.batches = g.batches + 1
+		batches = batches[size:]
 	}
 }
 

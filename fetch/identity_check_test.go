@@ -84,7 +84,10 @@ func TestClusterIDIsVerifiedOncePerConnection(t *testing.T) {
 		topic.Partitions[0].Fill(10)
 	})
 	sink := newMemSink()
-	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.ClusterID, cfg.MaxWait = "right", 10*time.Millisecond })
+	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
+		cfg.ClusterID = "right"
+		cfg.MaxWait = 10 * time.Millisecond
+	})
 	a := assignment(sink, 0)
 	a.TopicID = topicID
 	require.NoError(t, w.Add(t.Context(), a))
@@ -108,7 +111,8 @@ func TestRecreatedTopicFailsPartition(t *testing.T) {
 					st.Versions[keyFetch] = stub.Range{Min: 4, Max: max}
 					st.NewTopic("other", messages.TopicID{9}, 1)
 				})
-				s, other := newMemSink(), newMemSink()
+				s := newMemSink()
+				other := newMemSink()
 				w, _ := startMirroring(t, c, s, nil)
 				require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("other", 0), TopicID: messages.TopicID{9}, Sink: other, Notify: other.notify}))
 				s.waitEnd(t, 10)

@@ -182,7 +182,8 @@ func TestWorkerFollowsApacheKafkaLeaderChange(t *testing.T) {
 	src := newSource(t, c.Bootstrap())
 	topics, err := src.Topics(t.Context(), []string{"t"})
 	require.NoError(t, err)
-	leader, id := topics.Topics["t"].Partitions[0].Leader, topics.Topics["t"].ID
+	leader := topics.Topics["t"].Partitions[0].Leader
+	id := topics.Topics["t"].ID
 	s := newMemSink()
 	at := func(l fetch.Leader) {
 		w := newWorker(t, l.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = l.ID })
@@ -312,7 +313,9 @@ func createTopicOnReplicas(t *testing.T, cl *kgo.Client, topic string, replicas 
 	t.Helper()
 	req := kmsg.NewPtrCreateTopicsRequest()
 	kt := kmsg.NewCreateTopicsRequestTopic()
-	kt.Topic, kt.NumPartitions, kt.ReplicationFactor = topic, -1, -1
+	kt.Topic = topic
+	kt.NumPartitions = -1
+	kt.ReplicationFactor = -1
 	a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
 	a.Replicas = replicas
 	kt.ReplicaAssignment = append(kt.ReplicaAssignment, a)

@@ -103,7 +103,8 @@ func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 	defer l.mu.Unlock()
 	change(&l.state.Progress)
 	l.state.Progress.CoveredAt = min(l.state.Progress.CoveredAt, l.state.Progress.CompleteAt)
-	l.samples, l.coverage.reached = nil, RoundEnd{}
+	l.samples = nil
+	l.coverage.reached = RoundEnd{}
 	l.nextVersionLocked(now)
 }
 
@@ -144,7 +145,8 @@ func (l *Lag) nextVersionLocked(now time.Time) {
 func (l *Lag) reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.processedHW, l.state.Delay = messages.NoOffset, ""
+	l.processedHW = messages.NoOffset
+	l.state.Delay = ""
 	l.processing.Store(false)
 }
 
@@ -173,7 +175,8 @@ func (l *Lag) observeStart(sourceStart int64) {
 func (l *Lag) observeReceived(e fetchTiming, sourceHW int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state.Progress.SourceOffset, l.state.Progress.SeenAt = sourceHW, e.received.UnixMilli()
+	l.state.Progress.SourceOffset = sourceHW
+	l.state.Progress.SeenAt = e.received.UnixMilli()
 	l.nextVersionLocked(e.received)
 }
 
@@ -194,7 +197,9 @@ func (l *Lag) observeUnchanged(e fetchTiming, sourceHW int64) bool {
 func (l *Lag) observeProcessed(e fetchTiming, sourceHW, end int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.processedHW, l.state.Progress.End, l.state.LastError = sourceHW, end, nil
+	l.processedHW = sourceHW
+	l.state.Progress.End = end
+	l.state.LastError = nil
 	l.observeLocked(e, sourceHW)
 }
 
@@ -204,11 +209,13 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	}
 	l.coverage.epoch = e.epoch
 	defer l.advanceCoverageLocked()
-	p, sent := &l.state.Progress, e.sent.UnixMilli()
+	p := &l.state.Progress
+	sent := e.sent.UnixMilli()
 	// Record the source's high watermark, unless a newer response, which is still waiting to be
 	// appended, has already reported a higher one.
 	if received := e.received.UnixMilli(); received > p.SeenAt || sourceHW >= p.SourceOffset {
-		p.SourceOffset, p.SeenAt = sourceHW, received
+		p.SourceOffset = sourceHW
+		p.SeenAt = received
 		p.PeakRate = l.rate.observe(p.PeakRate, e, sourceHW)
 	}
 	l.state.Delay = ""
@@ -217,13 +224,17 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	}
 	l.nextVersionLocked(e.received)
 	if sourceHW <= p.End {
-		p.CompleteAt, l.state.AdvancedAt, l.samples = sent, e.received, nil
-		p.CopyStartedAt, p.CompleteEpoch = 0, max(e.epoch, 0)
+		p.CompleteAt = sent
+		l.state.AdvancedAt = e.received
+		l.samples = nil
+		p.CopyStartedAt = 0
+		p.CompleteEpoch = max(e.epoch, 0)
 		p.Replacement = messages.Replacement{}
 		return
 	}
 	for len(l.samples) > 0 && l.samples[0].offset <= p.End {
-		p.CompleteAt, l.samples = l.samples[0].at, l.samples[1:]
+		p.CompleteAt = l.samples[0].at
+		l.samples = l.samples[1:]
 	}
 	if p.CompleteAt >= max(p.CopyStartedAt, sent-StaleAfter.Milliseconds()) {
 		// Within the last StaleAfter, the source had no records beyond those that are now copied. Treat

@@ -70,8 +70,10 @@ func TestFormerLeaderDoesNotCoverARound(t *testing.T) {
 
 func TestReplacementEndsWhenTheCopyHasCaughtUp(t *testing.T) {
 	for name, lastHW := range map[string]int64{"idle source": 20, "busy source": 30} {
-		lag, now := NewLag(), time.Now()
-		timing, replacement := fetchTiming{sent: now, received: now}, messages.Replacement{Since: 1, End: 10}
+		lag := NewLag()
+		now := time.Now()
+		timing := fetchTiming{sent: now, received: now}
+		replacement := messages.Replacement{Since: 1, End: 10}
 		lag.Update(now, func(p *messages.Progress) { p.Replacement = replacement })
 		lag.observeProcessed(timing, 20, 15)
 		require.Equal(t, replacement, lag.Snapshot().Progress.Replacement, name)

@@ -81,7 +81,11 @@ func TestWorkerDetectsSourceLeaderChange(t *testing.T) {
 		event  func(*testing.T, *memSink, *stub.Cluster)
 	}{
 		"with a hint": {
-			func(st *stub.State) { p := st.Topics["t"].Partitions[0]; p.Leader, p.Epoch = 1, 4 },
+			func(st *stub.State) {
+				p := st.Topics["t"].Partitions[0]
+				p.Leader = 1
+				p.Epoch = 4
+			},
 			func(t *testing.T, s *memSink, c *stub.Cluster) {
 				t.Helper()
 				l := waitEvent[fetch.SourceLeaderMoved](t, s).Leader
@@ -91,7 +95,11 @@ func TestWorkerDetectsSourceLeaderChange(t *testing.T) {
 			},
 		},
 		"without a hint": {
-			func(st *stub.State) { p := st.Topics["t"].Partitions[0]; p.Leader, p.NoHint = 1, true },
+			func(st *stub.State) {
+				p := st.Topics["t"].Partitions[0]
+				p.Leader = 1
+				p.NoHint = true
+			},
 			func(t *testing.T, s *memSink, _ *stub.Cluster) {
 				t.Helper()
 				require.True(t, fetch.Retriable(waitEvent[fetch.LeaderUnknown](t, s).Err))

@@ -11,7 +11,8 @@ import (
 )
 
 func TestAppendDoesNotEndInsideAnOffsetJump(t *testing.T) {
-	record, jump := batch.Single(1, nil, nil), batch.OffsetJump(1, 500, 0, 1, "source")
+	record := batch.Single(1, nil, nil)
+	jump := batch.OffsetJump(1, 500, 0, 1, "source")
 	for name, tc := range map[string]struct {
 		response    []byte
 		from, until int64

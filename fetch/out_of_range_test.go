@@ -52,7 +52,9 @@ func TestEmptyLogForgetsAnEpochThatTheSourceDoesNotKnow(t *testing.T) {
 		topic.Partitions[0].Trim(20)
 	})
 	s := newMemSink()
-	s.start, s.end, s.expiredEpoch = 20, 20, 1000
+	s.start = 20
+	s.end = 20
+	s.expiredEpoch = 1000
 	startMirroring(t, c, s, nil)
 	s.waitEnd(t, 30)
 	require.Equal(t, sourceBytes(c, 0), s.bytes())

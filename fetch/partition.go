@@ -129,13 +129,16 @@ func isMergeable(b []byte, epoch int32) bool {
 // faster than appending. Merging copies the batches, which also frees the much larger buffers of
 // the Fetch responses that held them.
 func (q *queuedResponse) merge(later queuedResponse) bool {
-	a, b := &q.response, later.response
+	a := &q.response
+	b := later.response
 	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version || q.comparison != later.comparison ||
 		a.LogStart != b.LogStart || a.HighWatermark > b.HighWatermark || len(a.Batches) >= mergeBytesMax {
 		return false
 	}
-	a.Batches, a.HighWatermark = append(a.Batches, b.Batches...), b.HighWatermark
-	q.next, q.fetchTiming = later.next, later.fetchTiming
+	a.Batches = append(a.Batches, b.Batches...)
+	a.HighWatermark = b.HighWatermark
+	q.next = later.next
+	q.fetchTiming = later.fetchTiming
 	return true
 }
 
@@ -185,7 +188,8 @@ func (p *partition) resumeAtLogEnd() {
 	if p.state == stateSuspended {
 		p.state = stateFetching
 	}
-	p.next, p.lastEpoch = local.End, local.LatestEpoch
+	p.next = local.End
+	p.lastEpoch = local.LatestEpoch
 	p.empty = local.LogStart == local.End
 	p.epochRejected = p.epochRejected && p.empty
 	if p.epochRejected {
@@ -302,9 +306,11 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	case p.needsComparisonLocked():
 		return false, false
 	case len(queued.response.Batches) > 0:
-		p.comparisonsDone, p.empty = p.comparisonsRequested, false
+		p.comparisonsDone = p.comparisonsRequested
+		p.empty = false
 		if next, epoch, ok := nextFetchPosition(queued.response.Batches, queued.offset, batchBytesMax); ok {
-			p.next, p.lastEpoch = next, epoch
+			p.next = next
+			p.lastEpoch = epoch
 		} else {
 			p.state = stateSuspended
 		}
@@ -312,7 +318,8 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
 		p.lag.observeReceived(queued.fetchTiming, queued.response.HighWatermark)
 	}
-	queued.next, queued.epoch = p.next, p.sourceLeaderEpoch
+	queued.next = p.next
+	queued.epoch = p.sourceLeaderEpoch
 	queued.mergeable = p.state == stateFetching && !queued.refetchLast && isMergeable(queued.response.Batches, epochBefore)
 	if n := len(p.queue); n == 0 || !p.queue[n-1].merge(queued) {
 		p.queue = append(p.queue, queued)
@@ -404,7 +411,8 @@ func (p *partition) setSourceEpoch(epoch int32) {
 
 func (p *partition) setMaxSize(n int32) {
 	p.mu.Lock()
-	p.maxSize, p.partialBytes = n, 0
+	p.maxSize = n
+	p.partialBytes = 0
 	p.mu.Unlock()
 }
 

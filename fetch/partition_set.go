@@ -105,7 +105,8 @@ func (s *partitionSet) takeChanges(order []*partition) (updated []*partition, re
 		return order, nil, false
 	}
 	removed = s.removed
-	s.changed, s.removed = false, nil
+	s.changed = false
+	s.removed = nil
 	updated = order[:0]
 	seen := make(map[*partition]bool, len(s.members))
 	for _, p := range order {

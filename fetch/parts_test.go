@@ -17,7 +17,9 @@ func idlePartition(n int32) *partition {
 func TestPartitionSetReportsEachChangeOnce(t *testing.T) {
 	wake := newWakeup()
 	set := newPartitionSet(NewBudget(1), wake)
-	first, second, third := idlePartition(0), idlePartition(1), idlePartition(2)
+	first := idlePartition(0)
+	second := idlePartition(1)
+	third := idlePartition(2)
 	require.NoError(t, set.add(first))
 	require.NoError(t, set.add(second))
 	order, _, _ := set.takeChanges(nil)
@@ -47,7 +49,8 @@ func TestAppenderPoolLimitsItsGoroutinesAndReleasesMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions, size = 5, 100
 		budget := NewBudget(1 << 20)
-		started, finish := make(chan struct{}, partitions), make(chan struct{})
+		started := make(chan struct{}, partitions)
+		finish := make(chan struct{})
 		pool := newAppenderPool(WorkerConfig{Appenders: 1, AppendersMax: 2, Budget: budget}, newWakeup(), func(context.Context, *partition, queuedResponse) {
 			started <- struct{}{}
 			<-finish

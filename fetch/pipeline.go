@@ -48,7 +48,8 @@ func (l *fetchLoop) fetchPipelined(ctx context.Context) (sent bool) {
 		if call == first {
 			// A long wait for a response normally raises the fetch size. The first request overlapped no
 			// other, so its long wait is expected. Report a wait of zero for it.
-			call.wait, first = 0, nil
+			call.wait = 0
+			first = nil
 		}
 		l.finishPipelinedCall(ctx, call)
 	}
@@ -105,7 +106,8 @@ func (pl *planner) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 			}
 			taken++
 		}
-		plan.entries, plan.partitions = append(plan.entries, all.entries[i]), append(plan.partitions, p)
+		plan.entries = append(plan.entries, all.entries[i])
+		plan.partitions = append(plan.partitions, p)
 		plan.members[p.tp] = all.members[p.tp]
 	}
 	return plan, taken > 0

@@ -61,9 +61,12 @@ func newPlanner(cfg WorkerConfig, partitions *partitionSet) *planner {
 func (pl *planner) planFetch(now time.Time, s *session, win *window) fetchPlan {
 	orderChanged := pl.refreshOrder(s)
 	plan := fetchPlan{entries: pl.spareEntries[:0], partitions: pl.sparePartitions[:0]}
-	quotaExceeded, remaining, throttled := false, Unlimited, 0
+	quotaExceeded := false
+	remaining := Unlimited
+	throttled := 0
 	if pl.throttle != nil {
-		quotaExceeded, remaining = pl.throttle.Exceeded(), pl.throttle.Remaining()
+		quotaExceeded = pl.throttle.Exceeded()
+		remaining = pl.throttle.Remaining()
 	}
 	for _, p := range pl.order {
 		if p.inFlight {
@@ -88,7 +91,8 @@ func (pl *planner) planFetch(now time.Time, s *session, win *window) fetchPlan {
 				throttled++
 				remaining -= int64(pl.partitionMaxBytes)
 			}
-			plan.entries, plan.partitions = append(plan.entries, entry), append(plan.partitions, p)
+			plan.entries = append(plan.entries, entry)
+			plan.partitions = append(plan.partitions, p)
 		case skipBusy:
 			plan.busy = true
 		case skipBackoff:
@@ -109,12 +113,20 @@ func (pl *planner) planFetch(now time.Time, s *session, win *window) fetchPlan {
 func (pl *planner) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 	last := &pl.lastPlan
 	if !orderChanged && len(plan.entries) > 0 && slices.Equal(plan.entries, last.entries) {
-		pl.spareEntries, pl.sparePartitions = plan.entries, plan.partitions
-		plan.entries, plan.partitions, plan.members, plan.names, plan.byID, plan.serial = last.entries, last.partitions, last.members, last.names, last.byID, last.serial
+		pl.spareEntries = plan.entries
+		pl.sparePartitions = plan.partitions
+		plan.entries = last.entries
+		plan.partitions = last.partitions
+		plan.members = last.members
+		plan.names = last.names
+		plan.byID = last.byID
+		plan.serial = last.serial
 		return plan
 	}
-	plan.serial, plan.byID = last.serial+1, true
-	plan.members, plan.names = make(map[messages.TopicPartition]plannedPartition, len(plan.entries)), make(map[messages.TopicID]string)
+	plan.serial = last.serial + 1
+	plan.byID = true
+	plan.members = make(map[messages.TopicPartition]plannedPartition, len(plan.entries))
+	plan.names = make(map[messages.TopicID]string)
 	for i, p := range plan.partitions {
 		plan.members[p.tp] = plannedPartition{p: p, offset: plan.entries[i].position.offset, maxBytes: plan.entries[i].position.maxBytes, refetchLast: plan.entries[i].refetchLast}
 		plan.byID = plan.byID && !p.id.IsZero()

@@ -85,7 +85,8 @@ func TestReusedFetchPlanDoesNotHidePartitionChanges(t *testing.T) {
 	require.Zero(t, named(w.idleFetch()))
 
 	p.mu.Lock()
-	p.next, p.comparisonsDone = 5, p.comparisonsRequested
+	p.next = 5
+	p.comparisonsDone = p.comparisonsRequested
 	p.mu.Unlock()
 	req := w.idleFetch()
 	require.Equal(t, 1, named(req))
@@ -94,7 +95,8 @@ func TestReusedFetchPlanDoesNotHidePartitionChanges(t *testing.T) {
 
 	// A partition that is added again starts a new session, even at the same offset.
 	again := newPartition(Assignment{TopicPartition: tp, TopicID: p.id, Sink: idleSink{}}, 1<<20)
-	again.next, again.comparisonsDone = 5, again.comparisonsRequested
+	again.next = 5
+	again.comparisonsDone = again.comparisonsRequested
 	require.NoError(t, w.partitions.remove(t.Context(), tp))
 	require.NoError(t, w.partitions.add(again))
 	require.Equal(t, partitions, named(w.idleFetch()))
@@ -121,7 +123,8 @@ func TestIdleFetchRequestsAllocateLittle(t *testing.T) {
 		w.order = append(w.order, newPartition(a, w.partitionMaxBytes))
 	}
 	nextRequest := func() *kmsg.FetchRequest {
-		r, req := w.plan(), kmsg.NewPtrFetchRequest()
+		r := w.plan()
+		req := kmsg.NewPtrFetchRequest()
 		require.Len(t, r.entries, len(w.order))
 		require.Len(t, r.members, len(w.order))
 		w.session.fillRequest(req, r.entries, r.byID, r.serial)

@@ -133,7 +133,8 @@ func (pr *processor) appendBatches(ctx context.Context, p *partition, queued que
 		}
 		end = got.End
 		p.lag.recordAppend(pr.clock.Now(), len(head))
-		p.partialResponses, p.rangeTries = 0, 0
+		p.partialResponses = 0
+		p.rangeTries = 0
 		p.setMaxSize(p.baseBytes)
 	}
 	if err := pr.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
@@ -146,7 +147,8 @@ func (pr *processor) appendBatches(ctx context.Context, p *partition, queued que
 		p.resumeAtLogEnd()
 	}
 	p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, end)
-	p.errorCount, p.refreshSent = 0, false
+	p.errorCount = 0
+	p.refreshSent = false
 	if d.Near && d.Scan.MaxEpoch != p.nearEpoch {
 		p.nearEpoch = d.Scan.MaxEpoch
 		p.notify(NearEpoch{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: messages.NoEpoch, LeaderEpoch: p.sink.State().LeaderEpoch})

@@ -115,9 +115,12 @@ func (pr *processor) holdRecords(p *partition, queued queuedResponse, d *Decisio
 		return false
 	}
 	p.recordsWait.Store(&recordsWait{seenAt: end.waiting[0].at, refetchAt: pr.clock.Now().Add(heldRefetch)})
-	d.Scan, d.Fail, d.Near = Scan(p.tp, allowed, queued.offset, frameBytesMax), nil, false
+	d.Scan = Scan(p.tp, allowed, queued.offset, frameBytesMax)
+	d.Fail = nil
+	d.Near = false
 	if len(allowed) == 0 && d.Restart >= 0 {
-		d.Restart, d.LogStart = messages.NoOffset, messages.NoOffset
+		d.Restart = messages.NoOffset
+		d.LogStart = messages.NoOffset
 	}
 	return true
 }

@@ -27,7 +27,8 @@ func mirrorBehindGate(t *testing.T, c *stub.Cluster, s *memSink, progressTopics 
 	t.Helper()
 	topics, err := messages.CompilePatterns(progressTopics)
 	require.NoError(t, err)
-	g, a := &manualGate{topics: topics}, assignment(s, 0)
+	g := &manualGate{topics: topics}
+	a := assignment(s, 0)
 	g.at.Store(&time.Time{})
 	require.NoError(t, newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Progress = g }).Add(t.Context(), a))
 	return g, a.Lag
@@ -35,7 +36,8 @@ func mirrorBehindGate(t *testing.T, c *stub.Cluster, s *memSink, progressTopics 
 
 func TestProgressTopicIsCopiedOnlyAsFarAsItWasSeenAtTheHorizon(t *testing.T) {
 	t.Parallel()
-	c, s := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) }), newMemSink()
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
+	s := newMemSink()
 	gate, lag := mirrorBehindGate(t, c, s, "t")
 	testkit.Eventually(t, func() bool { return lag.Snapshot().Lag == 5 })
 	seen := time.Now()
@@ -51,7 +53,8 @@ func TestProgressTopicIsCopiedOnlyAsFarAsItWasSeenAtTheHorizon(t *testing.T) {
 
 func TestPurgeWaitsForTheHorizonButRetentionDoesNot(t *testing.T) {
 	t.Parallel()
-	c, s := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(10) }), newMemSink()
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(10) })
+	s := newMemSink()
 	s.expired = 3
 	gate, _ := mirrorBehindGate(t, c, s)
 	s.waitEnd(t, 10)

@@ -138,7 +138,8 @@ func peekHeader(b []byte, batchBytesMax int) (batch.Header, int, error) {
 // checking CRCs. ok is false if there is no such batch or a header is invalid. The worker must
 // then not fetch ahead.
 func nextFetchPosition(b []byte, fetchOffset int64, batchBytesMax int) (next int64, epoch int32, ok bool) {
-	next, epoch = fetchOffset, messages.NoEpoch
+	next = fetchOffset
+	epoch = messages.NoEpoch
 	for len(b) > 0 {
 		h, n, err := peekHeader(b, batchBytesMax)
 		if err != nil || (n > 0 && h.BaseOffset < next) {
@@ -147,7 +148,8 @@ func nextFetchPosition(b []byte, fetchOffset int64, batchBytesMax int) (next int
 		if n <= 0 || (next > fetchOffset && h.BeginsJump()) { // as in Scan
 			break
 		}
-		next, epoch = h.LastOffset()+1, h.LeaderEpoch
+		next = h.LastOffset() + 1
+		epoch = h.LeaderEpoch
 		b = b[n:]
 	}
 	return next, epoch, next > fetchOffset

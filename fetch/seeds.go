@@ -144,7 +144,8 @@ func (c Config) identify(ctx context.Context, address string) (string, error) {
 func tryAll(ctx context.Context, addresses []string, try func(context.Context, string) error) (string, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	errs, done := make([]error, len(addresses)), make(chan int, len(addresses))
+	errs := make([]error, len(addresses))
+	done := make(chan int, len(addresses))
 	for i, address := range addresses {
 		go func() { // the goroutine ends with ctx
 			errs[i] = try(ctx, address)
@@ -190,7 +191,8 @@ func (s *Seeds) Update(ctx context.Context) {
 	if ctx.Err() != nil || broker == s.substitute {
 		return
 	}
-	s.substitute, s.silence = broker, silence
+	s.substitute = broker
+	s.silence = silence
 	addresses := config.Bootstrap
 	if broker != "" {
 		addresses = []string{broker}

@@ -100,7 +100,8 @@ func TestLearnedBrokersReplaceOnlySilentBootstrapServers(t *testing.T) {
 	metadata := func(reply stub.Reply) peer {
 		return source(func(c *stub.Cluster) { c.Intercept(3, func(*stub.Request) stub.Reply { return reply }) })
 	}
-	live, otherCluster := source(func(*stub.Cluster) {}), stubPeer(stub.Options{ClusterID: "other"}, func(*stub.Cluster) {})
+	live := source(func(*stub.Cluster) {})
+	otherCluster := stubPeer(stub.Options{ClusterID: "other"}, func(*stub.Cluster) {})
 	refusing := source(func(c *stub.Cluster) { c.Broker(0).Down() })
 	mute := source(func(c *stub.Cluster) { c.Broker(0).BlackHole(true) })
 	for name, row := range map[string]struct {

@@ -56,14 +56,16 @@ func (s *session) restart(keepID bool) {
 		s.id = 0
 	}
 	s.epoch = 0
-	s.known, s.removed = nil, nil
+	s.known = nil
+	s.removed = nil
 }
 
 // fillRequest sets the topics, forgotten topics, session id and session epoch of req. byID must be
 // true only if every entry has a topic id. serial must change whenever the entries do.
 func (s *session) fillRequest(req *kmsg.FetchRequest, entries []fetchEntry, byID bool, serial uint64) {
 	if s.epoch != 0 && serial == s.serial {
-		req.SessionID, req.SessionEpoch = s.id, s.epoch
+		req.SessionID = s.id
+		req.SessionEpoch = s.epoch
 		return
 	}
 	s.serial = serial
@@ -71,7 +73,8 @@ func (s *session) fillRequest(req *kmsg.FetchRequest, entries []fetchEntry, byID
 		s.restart(true)
 	}
 	s.byID = byID
-	req.SessionID, req.SessionEpoch = s.id, s.epoch
+	req.SessionID = s.id
+	req.SessionEpoch = s.epoch
 	full := s.epoch == 0
 	if full {
 		s.known = make(map[messages.TopicPartition]fetchEntry, len(entries))
@@ -94,7 +97,8 @@ func (s *session) fillRequest(req *kmsg.FetchRequest, entries []fetchEntry, byID
 			i = len(req.Topics)
 			index[w.tp.Topic] = i
 			t := kmsg.NewFetchRequestTopic()
-			t.Topic, t.TopicID = w.tp.Topic, w.id
+			t.Topic = w.tp.Topic
+			t.TopicID = w.id
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewFetchRequestTopicPartition()
@@ -145,7 +149,8 @@ func (s *session) addForgottenTopics(req *kmsg.FetchRequest, wanted map[messages
 			i = len(req.ForgottenTopics)
 			index[tp.Topic] = i
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = tp.Topic, previous.id
+			t.Topic = tp.Topic
+			t.TopicID = previous.id
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		req.ForgottenTopics[i].Partitions = append(req.ForgottenTopics[i].Partitions, tp.Partition)
@@ -160,7 +165,8 @@ func (s *session) handleResponse(version int16, id int32) (usable bool) {
 		s.restart(false) // The source did not create a session.
 		return true
 	case s.epoch == 0:
-		s.id, s.epoch = id, 1
+		s.id = id
+		s.epoch = 1
 		return true
 	case id != s.id:
 		s.restart(true)

@@ -66,10 +66,14 @@ func (s *memSink) stateLocked() fetch.LocalState {
 func (s *memSink) EpochEndOffset(epoch int32) (int32, int64, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	found, e, end := false, int32(-1), int64(-1)
+	found := false
+	e := int32(-1)
+	end := int64(-1)
 	for _, b := range s.batches {
 		if b.h.LeaderEpoch <= epoch {
-			found, e, end = true, b.h.LeaderEpoch, s.end
+			found = true
+			e = b.h.LeaderEpoch
+			end = s.end
 			continue
 		}
 		if found {
@@ -165,7 +169,8 @@ func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal
 		truncation.Bytes += int64(len(last.b))
 		s.end = min(s.end, max(last.h.BaseOffset, s.start))
 	}
-	s.start, s.end = min(s.start, offset), min(s.end, offset)
+	s.start = min(s.start, offset)
+	s.end = min(s.end, offset)
 	truncation.From = s.end
 	s.signalChangeLocked()
 	return truncation, nil
@@ -178,7 +183,10 @@ func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Remova
 		return fetch.Truncation{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
 	truncation := fetch.Truncation{From: offset, To: s.end}
-	s.batches, s.start, s.end, s.expiredEpoch = nil, offset, offset, 0
+	s.batches = nil
+	s.start = offset
+	s.end = offset
+	s.expiredEpoch = 0
 	s.signalChangeLocked()
 	return truncation, nil
 }

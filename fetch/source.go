@@ -232,7 +232,8 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 				sp.Err = codeError("Metadata of "+*t.Topic+"-"+strconv.Itoa(int(p.Partition)), p.ErrorCode, nil)
 			}
 			if b, ok := byID[p.Leader]; ok {
-				sp.Leader.Host, sp.Leader.Port = b.Host, b.Port
+				sp.Leader.Host = b.Host
+				sp.Leader.Port = b.Port
 			}
 			if err := checkEpoch("leader epoch", p.LeaderEpoch); err != nil {
 				sp = SourcePartition{Leader: Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}, Err: err}

@@ -33,7 +33,8 @@ func (s *Source) settingsOf(ctx context.Context, b Broker, names []string) (map[
 	if len(resp.Resources) != 1 {
 		return nil, errors.New("the source's response to DescribeConfigs does not describe the broker")
 	}
-	r, values := resp.Resources[0], map[string]*string{}
+	r := resp.Resources[0]
+	values := map[string]*string{}
 	for _, c := range r.Configs {
 		if slices.Contains(names, c.Name) {
 			values[c.Name] = c.Value

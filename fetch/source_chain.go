@@ -77,7 +77,8 @@ func (s *Source) upstreams(ctx context.Context, req wire.DescribeClusterMirrorsR
 	if err != nil {
 		return nil, s.connectionError("DescribeClusterMirrors", err)
 	}
-	out, err := map[string]messages.Upstream{}, codeError("DescribeClusterMirrors", resp.ErrorCode, resp.ErrorMessage)
+	out := map[string]messages.Upstream{}
+	err = codeError("DescribeClusterMirrors", resp.ErrorCode, resp.ErrorMessage)
 	for _, m := range resp.Mirrors {
 		var u messages.Upstream
 		if len(m.Upstream) > 0 {

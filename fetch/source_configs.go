@@ -57,7 +57,8 @@ func describeTopicConfigs(ctx context.Context, to kmsg.Requestor, address string
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, n := range names {
 		r := kmsg.NewDescribeConfigsRequestResource()
-		r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, n
+		r.ResourceType = kmsg.ConfigResourceTypeTopic
+		r.ResourceName = n
 		r.ConfigNames = keys
 		req.Resources = append(req.Resources, r)
 		out[n] = TopicConfigs{Err: codeError("DescribeConfigs of "+n, codeUnknownTopic, nil)}

@@ -76,7 +76,9 @@ func TestSourceFindsTheNextCoordinatorAfterOneIsLost(t *testing.T) {
 		live := *brokers.Load()
 		last := live[len(live)-1]
 		found := &resp.(*kmsg.FindCoordinatorResponse).Coordinators[0]
-		found.NodeID, found.Host, found.Port = last.NodeID, last.Host, last.Port
+		found.NodeID = last.NodeID
+		found.Host = last.Host
+		found.Port = last.Port
 	})
 	s := newSource(t, c.Address())
 	_, err := s.Brokers(t.Context())

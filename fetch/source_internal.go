@@ -57,8 +57,12 @@ func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[me
 			if len(req.Topics) == 0 || req.Topics[len(req.Topics)-1].Topic != t.Name {
 				req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: t.Name})
 			}
-			part, last := kmsg.NewFetchRequestTopicPartition(), &req.Topics[len(req.Topics)-1]
-			part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = int32(i), p.Leader.Epoch, offset, readPartitionBytesMax
+			part := kmsg.NewFetchRequestTopicPartition()
+			last := &req.Topics[len(req.Topics)-1]
+			part.Partition = int32(i)
+			part.CurrentLeaderEpoch = p.Leader.Epoch
+			part.FetchOffset = offset
+			part.PartitionMaxBytes = readPartitionBytesMax
 			if epoch, known := lastEpochs[tp]; known {
 				part.LastFetchedEpoch = epoch
 			}

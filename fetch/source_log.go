@@ -132,7 +132,9 @@ func (l sourceLog) listOffset(ctx context.Context, timestamp int64) (int64, erro
 // at which it ends. The offset is negative if the source does not know the epoch.
 func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, error) {
 	part := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	part.Partition, part.CurrentLeaderEpoch, part.LeaderEpoch = l.tp.Partition, l.epoch, epoch
+	part.Partition = l.tp.Partition
+	part.CurrentLeaderEpoch = l.epoch
+	part.LeaderEpoch = epoch
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: l.tp.Topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{part}}}
@@ -158,9 +160,14 @@ func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 // incomplete.
 func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
 	part := kmsg.NewFetchRequestTopicPartition()
-	part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = l.tp.Partition, l.epoch, offset, int32(maxBytes)
+	part.Partition = l.tp.Partition
+	part.CurrentLeaderEpoch = l.epoch
+	part.FetchOffset = offset
+	part.PartitionMaxBytes = int32(maxBytes)
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MinBytes, req.MaxWaitMillis = -1, 1, readWaitMillis
+	req.ReplicaID = -1
+	req.MinBytes = 1
+	req.MaxWaitMillis = readWaitMillis
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: l.tp.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
 	kresp, err := l.request(ctx, cappedFetch{FetchRequest: req, highest: fetchVersionByName})
 	if err != nil {
@@ -177,7 +184,10 @@ func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) 
 
 func listOffsetsRequest(tp messages.TopicPartition, timestamp int64, epoch int32) *kmsg.ListOffsetsRequest {
 	kp := kmsg.NewListOffsetsRequestTopicPartition()
-	kp.Partition, kp.Timestamp, kp.CurrentLeaderEpoch, kp.MaxNumOffsets = tp.Partition, timestamp, epoch, 1
+	kp.Partition = tp.Partition
+	kp.Timestamp = timestamp
+	kp.CurrentLeaderEpoch = epoch
+	kp.MaxNumOffsets = 1
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic = tp.Topic
 	t.Partitions = append(t.Partitions, kp)

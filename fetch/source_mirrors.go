@@ -240,7 +240,8 @@ func (s *Source) describeMirrors(ctx context.Context) (Mirrors, error) {
 		return out, err
 	}
 	var unreachable []error
-	supporting, lacking := 0, 0
+	supporting := 0
+	lacking := 0
 	for _, b := range brokers {
 		known, err := s.describeMirrorsOnBroker(ctx, b, &out)
 		switch {
@@ -312,7 +313,8 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	sm, ok := into[m.MirrorName]
 	if !ok {
 		sm = SourceMirror{SourceClusterID: m.SourceClusterID, Partitions: make(map[messages.TopicPartition]MirroredPartition), StartOffsets: map[string]messages.StartOffsets{}}
-		sm.Orphaned, sm.Written = map[string]bool{}, map[string]bool{}
+		sm.Orphaned = map[string]bool{}
+		sm.Written = map[string]bool{}
 		into[m.MirrorName] = sm
 	}
 	for _, t := range m.Topics {
@@ -332,7 +334,8 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			}
 			mirrored := MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch, Rewound: t.Rewound}
 			if p.StopLagAgeMs >= 0 && p.MirroredEnd >= 0 {
-				mirrored.StoppedAt, mirrored.MirroredEnd = p.CompleteAtMs+p.StopLagAgeMs, p.MirroredEnd
+				mirrored.StoppedAt = p.CompleteAtMs + p.StopLagAgeMs
+				mirrored.MirroredEnd = p.MirroredEnd
 			}
 			sm.Partitions[tp] = mirrored
 		}
@@ -348,7 +351,8 @@ func (s *Source) SupportsMirroring(ctx context.Context, b Broker) (bool, error) 
 // unsupported request is not exported, so it cannot be used for this.
 func (s *Source) supportsAPI(ctx context.Context, broker kmsg.Requestor, b Broker, key int16) (bool, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = softwareName, softwareVersion
+	req.ClientSoftwareName = softwareName
+	req.ClientSoftwareVersion = softwareVersion
 	kresp, err := broker.Request(ctx, req)
 	if err != nil {
 		return false, &ConnectionError{Address: b.Address(), Request: "ApiVersions", Err: err}

@@ -106,7 +106,8 @@ const groupConfigsChunk = 500
 // GroupConfigs returns the configs that are set on the named groups, and the groups whose configs the
 // source did not return. It requires DESCRIBE_CONFIGS on each group.
 func (s *Source) GroupConfigs(ctx context.Context, names []string) (_ Settings, unread map[string]bool, _ error) {
-	out, unread := Settings{}, map[string]bool{}
+	out := Settings{}
+	unread = map[string]bool{}
 	for chunk := range slices.Chunk(names, groupConfigsChunk) {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		for _, name := range chunk {

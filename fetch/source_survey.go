@@ -63,7 +63,9 @@ func (s *Source) askInTurn(ctx context.Context, known Cluster, names []string) (
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan *Cluster, brokers) // nil for a failure
-	first, asked, failed := int(s.surveys.Add(1)%int64(brokers)), 0, 0
+	first := int(s.surveys.Add(1) % int64(brokers))
+	asked := 0
+	failed := 0
 	askNext := func() {
 		if asked == brokers {
 			return
@@ -188,7 +190,10 @@ func (s *Source) listOffsets(ctx context.Context, topics []SourceTopic, timestam
 				continue
 			}
 			one := kmsg.NewListOffsetsRequestTopicPartition()
-			one.Partition, one.Timestamp, one.CurrentLeaderEpoch, one.MaxNumOffsets = int32(i), timestamp, p.Leader.Epoch, 1
+			one.Partition = int32(i)
+			one.Timestamp = timestamp
+			one.CurrentLeaderEpoch = p.Leader.Epoch
+			one.MaxNumOffsets = 1
 			req := requests[p.Leader.ID]
 			if req == nil {
 				req = kmsg.NewPtrListOffsetsRequest()

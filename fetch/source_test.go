@@ -29,7 +29,8 @@ func TestSourceDescribesBrokersTopicsAndLeaders(t *testing.T) {
 	c.Update(func(st *stub.State) {
 		topic := st.NewTopic("t", topicID, 3)
 		for i, p := range topic.Partitions {
-			p.Leader, p.Epoch = int32(i), int32(10+i)
+			p.Leader = int32(i)
+			p.Epoch = int32(10 + i)
 			p.Fill(5 + i)
 		}
 		topic.Partitions[2].Leader = -1
@@ -112,9 +113,14 @@ func TestSourceListsACLsOrReportsSecurityDisabled(t *testing.T) {
 	s := newSource(t, c.Address())
 	c.Update(func(st *stub.State) {
 		r := kmsg.NewDescribeACLsResponseResource()
-		r.ResourceType, r.ResourceName, r.ResourcePatternType = kmsg.ACLResourceTypeTopic, "pay", kmsg.ACLResourcePatternTypePrefixed
+		r.ResourceType = kmsg.ACLResourceTypeTopic
+		r.ResourceName = "pay"
+		r.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
 		a := kmsg.NewDescribeACLsResponseResourceACL()
-		a.Principal, a.Host, a.Operation, a.PermissionType = "User:alice", "10.0.0.5", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
+		a.Principal = "User:alice"
+		a.Host = "10.0.0.5"
+		a.Operation = kmsg.ACLOperationRead
+		a.PermissionType = kmsg.ACLPermissionTypeAllow
 		r.ACLs = append(r.ACLs, a)
 		st.ACLs = append(st.ACLs, r)
 	})

@@ -40,11 +40,14 @@ func (pl *planner) withoutServedTopics(plan fetchPlan) fetchPlan {
 	if len(pl.servedTopics) == 0 {
 		return plan
 	}
-	others, lagging := plan, false
-	others.entries, others.partitions = nil, nil
+	others := plan
+	lagging := false
+	others.entries = nil
+	others.partitions = nil
 	for i, p := range plan.partitions {
 		if !pl.servedTopics[p.tp.Topic] || !p.isLagging() {
-			others.entries, others.partitions = append(others.entries, plan.entries[i]), append(others.partitions, p)
+			others.entries = append(others.entries, plan.entries[i])
+			others.partitions = append(others.partitions, p)
 			lagging = lagging || p.isLagging()
 		}
 	}

@@ -29,7 +29,8 @@ func TestSourceThrottleTimeIsHonoured(t *testing.T) {
 		}
 		left--
 		resp := kmsg.NewPtrFetchResponse()
-		resp.Version, resp.ThrottleMillis = req.Version, int32(pause.Milliseconds())
+		resp.Version = req.Version
+		resp.ThrottleMillis = int32(pause.Milliseconds())
 		return stub.Reply{Response: resp}
 	})
 	s := newMemSink()
@@ -51,7 +52,8 @@ func TestThrottleDelaysOnlyThrottledPartitions(t *testing.T) {
 	c := startStubWithTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Put(stub.Build(stub.Spec{Records: recordOfSize(50000)}))
 	})
-	s, free := newMemSink(), newMemSink()
+	s := newMemSink()
+	free := newMemSink()
 	meter := fetch.NewMeter(clock.Wall{}, 1000)
 	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Throttle = meter })
 	a := assignment(s, 0)
@@ -75,7 +77,10 @@ func TestThrottledPartitionsShareTheQuota(t *testing.T) {
 		}
 	})
 	meter := fetch.NewMeter(clock.Wall{}, rate)
-	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Throttle, cfg.MaxBytes = meter, 100<<20 })
+	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
+		cfg.Throttle = meter
+		cfg.MaxBytes = 100 << 20
+	})
 	sinks := make([]*memSink, parts)
 	for i := range sinks {
 		sinks[i] = newMemSink()
@@ -103,7 +108,8 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	c.Edit(keyFetch, func(_ *stub.Request, r kmsg.Response) {
 		resp := r.(*kmsg.FetchResponse)
 		if throttling.Load() {
-			resp.ThrottleMillis, resp.Topics = 1, nil
+			resp.ThrottleMillis = 1
+			resp.Topics = nil
 		}
 	})
 	_, lag := startMirroring(t, c, newMemSink(), nil)
@@ -116,7 +122,8 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 
 	throttling.Store(true)
 	testkit.Eventually(t, func() bool { return strings.Contains(lag.Snapshot().Delay, "quota") })
-	before, requests := lag.Snapshot().Progress, len(c.Seen(keyFetch))
+	before := lag.Snapshot().Progress
+	requests := len(c.Seen(keyFetch))
 	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= requests+3 }))
 	require.Equal(t, before, lag.Snapshot().Progress)
 

@@ -39,7 +39,8 @@ func writeJavaStores(t *testing.T, ca *authority, typ string) (key, trust string
 	leaf, err := x509.ParseCertificate(pair.Certificate[0])
 	require.NoError(t, err)
 	dir := t.TempDir()
-	key, trust = filepath.Join(dir, "key"), filepath.Join(dir, "trust")
+	key = filepath.Join(dir, "key")
+	trust = filepath.Join(dir, "trust")
 	if typ == "PKCS12" {
 		b, err := pkcs12.Modern.Encode(pair.PrivateKey, leaf, []*x509.Certificate{ca.cert}, "store-4711")
 		require.NoError(t, err)
@@ -182,7 +183,8 @@ func tryConnect(t *testing.T, configs map[string]string) error {
 
 func TestTLSVerifiesCertificatesAndHostName(t *testing.T) {
 	t.Parallel()
-	ca, otherCA := newAuthority(t), newAuthority(t)
+	ca := newAuthority(t)
+	otherCA := newAuthority(t)
 	right := tlsStub(t, ca, false, "127.0.0.1")
 	misnamed := tlsStub(t, ca, false, "other.example")
 	mutual := tlsStub(t, ca, true, "127.0.0.1")
@@ -221,7 +223,8 @@ func TestTLSVerifiesCertificatesAndHostName(t *testing.T) {
 }
 
 func TestTrustStoreIsReloaded(t *testing.T) {
-	old, renewed := newAuthority(t), newAuthority(t)
+	old := newAuthority(t)
+	renewed := newAuthority(t)
 	c := tlsStub(t, renewed, false, "127.0.0.1")
 	file := filepath.Join(t.TempDir(), "trust.pem")
 	cfg, err := fetch.ParseConfig(map[string]string{

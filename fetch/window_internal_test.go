@@ -9,7 +9,8 @@ import (
 
 func TestFetchWindowAdaptsToLatencyWithinLimits(t *testing.T) {
 	const base, limit = 1 << 20, 32 << 20
-	far, near := 100*time.Millisecond, time.Millisecond
+	far := 100 * time.Millisecond
+	near := time.Millisecond
 	w := window{limit: limit, scale: 1}
 	require.EqualValues(t, base, w.size(base))
 	w.adjust(windowSample{bounded: true, wait: near, elapsed: 2 * near})

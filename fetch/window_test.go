@@ -97,7 +97,9 @@ func TestLaggingPartitionsArePipelinedOnHighLatencyLink(t *testing.T) {
 			t.Cleanup(link.Close)
 			budget := fetch.NewBudget(1 << 30)
 			w := newWorker(t, link.Addr(), func(cfg *fetch.WorkerConfig) {
-				cfg.PartitionMaxBytes, cfg.WindowMaxBytes, cfg.Budget = 1<<10, row.window, budget
+				cfg.PartitionMaxBytes = 1 << 10
+				cfg.WindowMaxBytes = row.window
+				cfg.Budget = budget
 			})
 			var sinks []*memSink
 			for p := range int32(partitions) {

@@ -46,7 +46,8 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	if err != nil {
 		return nil, err
 	}
-	wake, stats := newWakeup(), cfg.Stats.registerWorker(cfg)
+	wake := newWakeup()
+	stats := cfg.Stats.registerWorker(cfg)
 	partitions := newPartitionSet(cfg.Budget, wake)
 	responses := &processor{
 		log: log, clock: cfg.Clock, conn: conn, partitions: partitions, gate: cfg.Progress,

@@ -83,7 +83,9 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	// Cap the fetch sizes, so that a response stays well below the largest size that the client
 	// accepts (frameBytesMax) and leaves most of the shared memory budget to other workers.
 	sizeLimit := int32(min(frameBytesMax/2, max(c.Budget.limit/4, 1<<20)))
-	c.MaxBytes, c.PartitionMaxBytes, c.WindowMaxBytes = min(c.MaxBytes, sizeLimit), min(c.PartitionMaxBytes, sizeLimit), min(c.WindowMaxBytes, sizeLimit)
+	c.MaxBytes = min(c.MaxBytes, sizeLimit)
+	c.PartitionMaxBytes = min(c.PartitionMaxBytes, sizeLimit)
+	c.WindowMaxBytes = min(c.WindowMaxBytes, sizeLimit)
 	if c.AppendBytesMax == 0 {
 		c.AppendBytesMax = frameBytesMax
 	}

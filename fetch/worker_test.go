@@ -59,7 +59,8 @@ func TestUnreachableBrokerAffectsOnlyItsPartitions(t *testing.T) {
 	require.NoError(t, err)
 	leader := topics.Topics["t"].Partitions[1].Leader
 	require.Equal(t, "internal.invalid:9092", leader.Address())
-	good, bad := newMemSink(), newMemSink()
+	good := newMemSink()
+	bad := newMemSink()
 	startMirroring(t, c, good, nil)
 	w := newWorker(t, leader.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = 1 })
 	a := assignment(bad, 1)
@@ -179,12 +180,15 @@ func TestSlowPartitionDoesNotBlockOthers(t *testing.T) {
 			topic.Partitions[0].Put(stub.Build(stub.Spec{Base: topic.Partitions[0].End(), Records: recordOfSize(10000)}))
 		}
 	})
-	slow, fast := newMemSink(), newMemSink()
+	slow := newMemSink()
+	fast := newMemSink()
 	gate := make(chan struct{})
 	slow.gate = gate
 	budget := fetch.NewBudget(1 << 20)
 	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
-		cfg.PartitionMaxBytes, cfg.Credit, cfg.Budget = 50000, 100000, budget
+		cfg.PartitionMaxBytes = 50000
+		cfg.Credit = 100000
+		cfg.Budget = budget
 	})
 	require.NoError(t, w.Add(t.Context(), assignment(slow, 0)))
 	require.NoError(t, w.Add(t.Context(), assignment(fast, 1)))

@@ -116,7 +116,8 @@ func (p *Partition) onWorkResult(in Input, env Env) {
 	case Healthy:
 		if p.State() == messages.StateMirroring && (p.stored.RetryAttempt != 0 || p.stored.Forced.Hold != "") {
 			w := NewWrite(p.mirror, p.tp)
-			w.State, w.Cause = messages.StateMirroring, "healthy"
+			w.State = messages.StateMirroring
+			w.Cause = "healthy"
 			p.sendWrite(pendingWrite{kind: writeHealth}, w)
 		}
 	case EpochAhead:
@@ -219,7 +220,9 @@ func (p *Partition) placeHold(in Fault, env Env) {
 func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 	p.addTruncation(truncation)
 	if gap.To > gap.From {
-		p.stored.GapFrom, p.stored.GapTo, p.stored.GapAtMillis = gap.From, gap.To, gap.AtMillis
+		p.stored.GapFrom = gap.From
+		p.stored.GapTo = gap.To
+		p.stored.GapAtMillis = gap.AtMillis
 		p.unreported = true
 	}
 	if p.unreported && p.cache == cacheValid && p.pending == nil && p.State() != messages.StateFailed {
@@ -233,7 +236,8 @@ func (p *Partition) addTruncation(c Truncation) {
 	}
 	p.stored.TruncatedRecords += c.Records
 	p.stored.TruncatedBytes += c.Bytes
-	p.stored.TruncatedFrom, p.stored.TruncatedTo = c.From, c.To
+	p.stored.TruncatedFrom = c.From
+	p.stored.TruncatedTo = c.To
 	p.unreported = true
 }
 
@@ -246,10 +250,13 @@ func (p *Partition) addTruncation(c Truncation) {
 // read as the leader, the state machine has counted from zero, so that read adds its count to the
 // larger of the other two.
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
-	s, local := in.State, p.stored
+	s := in.State
+	local := p.stored
 	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {
-		s.TruncatedRecords, s.TruncatedBytes = max(s.TruncatedRecords, in.Truncations.Records), max(s.TruncatedBytes, in.Truncations.Bytes)
-		s.TruncatedFrom, s.TruncatedTo = in.Truncations.From, in.Truncations.To
+		s.TruncatedRecords = max(s.TruncatedRecords, in.Truncations.Records)
+		s.TruncatedBytes = max(s.TruncatedBytes, in.Truncations.Bytes)
+		s.TruncatedFrom = in.Truncations.From
+		s.TruncatedTo = in.Truncations.To
 		p.unreported = true
 	}
 	if p.cache == cacheEmpty {
@@ -257,12 +264,16 @@ func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 		local.TruncatedBytes += s.TruncatedBytes
 	}
 	if local.TruncatedRecords > s.TruncatedRecords || local.TruncatedBytes > s.TruncatedBytes {
-		s.TruncatedRecords, s.TruncatedBytes = max(s.TruncatedRecords, local.TruncatedRecords), max(s.TruncatedBytes, local.TruncatedBytes)
-		s.TruncatedFrom, s.TruncatedTo = local.TruncatedFrom, local.TruncatedTo
+		s.TruncatedRecords = max(s.TruncatedRecords, local.TruncatedRecords)
+		s.TruncatedBytes = max(s.TruncatedBytes, local.TruncatedBytes)
+		s.TruncatedFrom = local.TruncatedFrom
+		s.TruncatedTo = local.TruncatedTo
 		p.unreported = true
 	}
 	if local.GapTo > local.GapFrom && local.GapAtMillis > s.GapAtMillis {
-		s.GapFrom, s.GapTo, s.GapAtMillis = local.GapFrom, local.GapTo, local.GapAtMillis
+		s.GapFrom = local.GapFrom
+		s.GapTo = local.GapTo
+		s.GapAtMillis = local.GapAtMillis
 		p.unreported = true
 	}
 	return s
@@ -277,6 +288,7 @@ func (p *Partition) sendDiagnostics() {
 		return
 	}
 	w := NewWrite(p.mirror, p.tp)
-	w.Cause, w.Forced = "cut or gap", p.stored.Forced
+	w.Cause = "cut or gap"
+	w.Forced = p.stored.Forced
 	p.sendWrite(pendingWrite{kind: writeDiagnostics}, w)
 }

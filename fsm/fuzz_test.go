@@ -17,7 +17,8 @@ func FuzzTable(f *testing.F) {
 	f.Add([]byte{0, 2, 3, 22, 8, 9, 21, 8, 4, 20, 8})
 	f.Add([]byte{0, 2, 3, 24, 10, 12, 8, 13, 8, 14, 15, 8})
 	f.Fuzz(func(t *testing.T, script []byte) {
-		p, s := fsm.NewPartition("m", testPartition, messages.NoOffset), mirrorstate.NewShard(1)
+		p := fsm.NewPartition("m", testPartition, messages.NoOffset)
+		s := mirrorstate.NewShard(1)
 		env := fsm.Env{Policy: fsm.RetryPolicy{MaxAttempts: 3}, Random: 0.5}
 		var inFlight []fsm.Write
 		var timer uint32
@@ -61,7 +62,8 @@ func FuzzTable(f *testing.F) {
 				continue
 			case b%32 == 0 || b%32 == 1:
 				take(p.Step(in, env), false)
-				state, inFlight = p.State(), nil
+				state = p.State()
+				inFlight = nil
 				take(p.Step(fsm.Loaded{State: s.Read("m", testPartition, messages.NoOffset, p.View().LeaderEpoch, p.LastWriteNumber()), Ticket: 1}, env), false)
 				continue
 			}

@@ -206,7 +206,8 @@ func (p *Partition) step(in Input, env Env) {
 
 func (p *Partition) onLead(in Lead, env Env) {
 	if p.epoch == messages.NoEpoch {
-		p.epoch, p.desired = in.Epoch, in.Desired
+		p.epoch = in.Epoch
+		p.desired = in.Desired
 		// Derive the write sequence numbers from the clock. A write from before a restart may still be
 		// in flight with the same leader epoch, and new writes must have higher numbers.
 		p.writeNumber = max(p.writeNumber+1, in.NowMillis<<16)
@@ -234,10 +235,19 @@ func (p *Partition) setDesired(d messages.Desired, env Env) {
 // result that arrives late is still recognized as stale.
 func (p *Partition) resign() {
 	wasLeader := p.epoch != messages.NoEpoch
-	work, timer, stale, number := p.work+1, p.timer+1, p.staleInputs, p.writeNumber
-	desired, out := p.desired, p.out
+	work := p.work + 1
+	timer := p.timer + 1
+	stale := p.staleInputs
+	number := p.writeNumber
+	desired := p.desired
+	out := p.out
 	*p = *NewPartition(p.mirror, p.tp, p.created)
-	p.work, p.timer, p.staleInputs, p.writeNumber, p.desired, p.out = work, timer, stale, number, desired, out
+	p.work = work
+	p.timer = timer
+	p.staleInputs = stale
+	p.writeNumber = number
+	p.desired = desired
+	p.out = out
 	if wasLeader {
 		p.emit(Cancel{})
 		p.emit(StopTimer{})
@@ -251,7 +261,8 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.staleInputs++
 		return
 	}
-	p.stored, p.logEmpty = p.mergeDiagnostics(in), in.LogEmpty
+	p.stored = p.mergeDiagnostics(in)
+	p.logEmpty = in.LogEmpty
 	p.cache = cacheValid
 	p.machine = NewMachine(in.State.State)
 	p.ticket = in.Ticket
@@ -263,7 +274,8 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.cause = 0
 	case in.State.Unreachable:
 		// The outage may have ended before this leader saw a refresh fail.
-		p.cause, p.refreshFailed = CauseConnection, true
+		p.cause = CauseConnection
+		p.refreshFailed = true
 	case p.cause != CauseConnection:
 		p.cause = CauseUnknown
 	}
@@ -279,9 +291,12 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 // reloadState stops all work and reads the state again, because the cached state no longer matches the
 // coordinator's.
 func (p *Partition) reloadState() {
-	p.pending, p.deferred, p.cache = nil, nil, cacheStale
+	p.pending = nil
+	p.deferred = nil
+	p.cache = cacheStale
 	p.machine = NewMachine(messages.StateUnknown)
-	p.retry, p.stopFailed = retryNone, false
+	p.retry = retryNone
+	p.stopFailed = false
 	p.work++
 	p.timer++
 	p.emit(Cancel{})
@@ -357,21 +372,26 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 		return
 	}
 	if d.hold != "" {
-		d.cause, d.auditName = CauseHeld, "hold "+string(d.hold)
+		d.cause = CauseHeld
+		d.auditName = "hold " + string(d.hold)
 	}
 	pw := pendingWrite{kind: writeState, change: change, cause: d.cause, hold: d.hold}
 	w := NewWrite(p.mirror, p.tp)
-	w.State, w.Hold, w.Unreachable = change.To, d.hold, d.cause == CauseConnection
+	w.State = change.To
+	w.Hold = d.hold
+	w.Unreachable = d.cause == CauseConnection
 	w.Forced = p.forcedAfter(change.To, d)
 	if change.Transition.Persist == PersistReset {
-		pw.kind, w.State = writeReset, messages.StateUnknown
+		pw.kind = writeReset
+		w.State = messages.StateUnknown
 	}
 	what := d.auditName
 	if what == "" {
 		what = on.String()
 	}
 	w.Cause = fmt.Sprintf("%s (%s)", what, change.Transition.Name)
-	w.Principal, w.RequestID = d.by.Principal, d.by.RequestID
+	w.Principal = d.by.Principal
+	w.RequestID = d.by.RequestID
 	w.Diagnostics.Error = d.text
 	p.sendWrite(pw, w)
 }
@@ -392,8 +412,13 @@ func (p *Partition) forcedAfter(to messages.State, d eventDetails) messages.Forc
 // offsets to w, and emits w as a write to the coordinator. pw is kept until the response arrives.
 func (p *Partition) sendWrite(pw pendingWrite, w Write) {
 	p.writeNumber++
-	pw.number, pw.epoch, pw.forced = p.writeNumber, p.epoch, w.Forced
-	w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.epoch, p.writeNumber, p.ticket, p.created
+	pw.number = p.writeNumber
+	pw.epoch = p.epoch
+	pw.forced = w.Forced
+	w.LeaderEpoch = p.epoch
+	w.Number = p.writeNumber
+	w.Ticket = p.ticket
+	w.Created = p.created
 	text := w.Diagnostics.Error
 	w.Diagnostics = Diagnostics{
 		Error: text, TruncatedRecords: p.stored.TruncatedRecords, TruncatedBytes: p.stored.TruncatedBytes, TruncatedFrom: p.stored.TruncatedFrom, TruncatedTo: p.stored.TruncatedTo,
@@ -415,13 +440,17 @@ func (p *Partition) onWritten(in Written, env Env) {
 	}
 	pw := *p.pending
 	p.pending = nil
-	p.stored.Previous, p.stored.RetryAttempt, p.stored.Forced = in.Previous, in.Attempt, pw.forced
-	p.stored.LeaderEpoch, p.stored.WriteNumber = p.epoch, in.Number
+	p.stored.Previous = in.Previous
+	p.stored.RetryAttempt = in.Attempt
+	p.stored.Forced = pw.forced
+	p.stored.LeaderEpoch = p.epoch
+	p.stored.WriteNumber = in.Number
 	switch pw.kind {
 	case writeState:
 		p.completeTransition(pw, env)
 	case writeReset:
-		p.stopFailures, p.retry = 0, retryNone
+		p.stopFailures = 0
+		p.retry = retryNone
 		p.emitEffects(pw.change.Transition.Then, env)
 	case writeHealth:
 		p.stored.Error = ""
@@ -437,16 +466,19 @@ func (p *Partition) onWritten(in Written, env Env) {
 func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 	change := pw.change
 	p.machine.Commit(change)
-	p.stored.State, p.stored.Hold = change.To, pw.hold
+	p.stored.State = change.To
+	p.stored.Hold = pw.hold
 	p.stored.Unreachable = pw.cause == CauseConnection
 	p.emit(Moved(change))
 	if change.From == messages.StateFailed && change.To != messages.StateFailed {
-		p.cause, p.retry = 0, retryNone
+		p.cause = 0
+		p.retry = retryNone
 		p.stopFailed = false
 	}
 	switch change.To {
 	case messages.StateFailed:
-		p.cause, p.retry = pw.cause, retryNone
+		p.cause = pw.cause
+		p.retry = retryNone
 		if change.From == messages.StateStopping {
 			p.stopFailed = true
 			p.stopFailures++
@@ -464,7 +496,8 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 			p.stopFailures = 0
 		}
 	case messages.StateStopped, messages.StatePaused:
-		p.stopFailures, p.stored.Error = 0, ""
+		p.stopFailures = 0
+		p.stored.Error = ""
 	case messages.StateUnknown, messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing:
 	}
 	p.emitEffects(change.Transition.Then, env)

@@ -44,7 +44,9 @@ func newFixture(t *testing.T, desired messages.Desired) *fixture {
 // is kept.
 func (f *fixture) restart() {
 	f.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
-	f.outputs, f.deferred, f.timer = nil, nil, fsm.SetTimer{}
+	f.outputs = nil
+	f.deferred = nil
+	f.timer = fsm.SetTimer{}
 	f.millis++
 	f.sendInput(fsm.Lead{Epoch: f.epoch, Desired: f.desired, NowMillis: f.millis})
 }
@@ -143,7 +145,9 @@ func (f *fixture) storedSummary() string {
 // storeAsOtherLeader stores a state at the coordinator without the partition's knowledge.
 func (f *fixture) storeAsOtherLeader(state messages.State, epoch int32) {
 	w := fsm.NewWrite("m", testPartition)
-	w.State, w.LeaderEpoch, w.Number = state, epoch, 1
+	w.State = state
+	w.LeaderEpoch = epoch
+	w.Number = 1
 	plan := f.shard.Plan([]fsm.Write{w})
 	require.Len(f.t, plan.Results, 1)
 	f.shard.Commit(plan)
@@ -156,7 +160,8 @@ func newMirroringFixture(t *testing.T) *fixture {
 	r := newFixture(t, messages.DesiredActive)
 	r.completeTruncation()
 	require.Equal(t, messages.StateMirroring, r.part.State())
-	r.path, r.outputs = nil, nil
+	r.path = nil
+	r.outputs = nil
 	return r
 }
 
@@ -403,7 +408,8 @@ func TestClientWritesAreAdmittedOnlyWhenStopped(t *testing.T) {
 	require.NotContains(t, r.outputs, "OpenPartition")
 	r.completeStop(3)
 	require.Equal(t, "OpenPartition", r.outputs[len(r.outputs)-1])
-	r.outputs, r.deferWrites = nil, true
+	r.outputs = nil
+	r.deferWrites = true
 	r.setDesired(messages.DesiredActive)
 	require.Equal(t, []string{"ClosePartition", "Cancel"}, r.outputs)
 	require.Equal(t, messages.StateStopped, r.part.State())
@@ -674,7 +680,9 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 
 	w := fsm.NewWrite("m", testPartition) // Even if the coordinator receives diagnostics in STOPPING, it must keep the epoch.
-	w.Diagnostics.TruncatedRecords, w.Diagnostics.TruncatedFrom, w.Diagnostics.TruncatedTo = 9, 0, 9
+	w.Diagnostics.TruncatedRecords = 9
+	w.Diagnostics.TruncatedFrom = 0
+	w.Diagnostics.TruncatedTo = 9
 	for _, state := range []messages.State{messages.StateUnknown, messages.StateStopping} {
 		w.State = state
 		r.shard.Commit(r.shard.Plan([]fsm.Write{w}))
@@ -698,7 +706,8 @@ func TestStaleResultsAreDropped(t *testing.T) {
 	r.setDesired(messages.DesiredPaused)
 	r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
 	r.setDesired(messages.DesiredActive)
-	r.path, r.outputs = nil, nil
+	r.path = nil
+	r.outputs = nil
 	r.sendInput(fsm.Failed{Work: old, Cause: fsm.CauseInternal})
 	r.sendInput(fsm.EpochAhead{Work: old, BatchEpoch: 99})
 	r.sendInput(fsm.FetcherGone{Work: old})

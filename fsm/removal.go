@@ -99,7 +99,8 @@ func (l Lineage) IsFailback(partition int32) bool {
 	}
 	newer := false
 	for p := range int32(len(l.Source)) {
-		source, own := l.sourceEpoch(p), l.Own.At(p)
+		source := l.sourceEpoch(p)
+		own := l.Own.At(p)
 		if source != messages.NoEpoch && source < own {
 			return false
 		}

@@ -23,7 +23,8 @@ func DefaultRetryPolicy() RetryPolicy {
 // Delay returns the backoff after the given number of consecutive failures: min(Max, Initial *
 // 2^attempt) with 20% jitter. random must be in [0, 1).
 func (p RetryPolicy) Delay(attempt int16, random float64) time.Duration {
-	initial, limit := p.Initial, p.Max
+	initial := p.Initial
+	limit := p.Max
 	if initial <= 0 {
 		initial = time.Second
 	}

@@ -44,7 +44,8 @@ func (p *Partition) onSealed(in Sealed, env Env) {
 		p.bumpEpochForStop(messages.NoEpoch)
 	default:
 		w := NewWrite(p.mirror, p.tp)
-		w.LastMirrorEpoch, w.Cause = in.LastEpoch, "stop step 2: last mirror epoch"
+		w.LastMirrorEpoch = in.LastEpoch
+		w.Cause = "stop step 2: last mirror epoch"
 		p.sendWrite(pendingWrite{kind: writeLastMirrorEpoch, lastMirrorEpoch: in.LastEpoch}, w)
 	}
 }

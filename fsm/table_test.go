@@ -47,7 +47,10 @@ func TestMalformedTransitionsFailValidation(t *testing.T) {
 		"act too early":        {func(r *Transition) { r.Before = effects{StartTruncation} }, "before the record"},
 		"not stored":           {func(r *Transition) { r.Persist = PersistNothing }, "stores nothing"},
 		"paused to truncation": {func(r *Transition) { r.From = states{sPaused} }, "PAUSED never"},
-		"stopped to fetch":     {func(r *Transition) { r.From, r.To = states{sStopped}, sMirroring }, "STOPPED never"},
+		"stopped to fetch": {func(r *Transition) {
+			r.From = states{sStopped}
+			r.To = sMirroring
+		}, "STOPPED never"},
 		"unknown to stop":      {func(r *Transition) { r.To = sStopping }, "UNKNOWN never"},
 		"duplicate transition": {func(r *Transition) { r.From = states{sUnknown, sUnknown} }, "duplicates"},
 	}
@@ -68,8 +71,12 @@ func allFacts() []Facts {
 		for _, p := range messages.States() {
 			for bits := range 1 << 7 {
 				f := Facts{Desired: d, Previous: p, Attempts: 3, Limit: 10}
-				f.LogEmpty, f.Converged, f.EpochRaised = bits&1 != 0, bits&2 != 0, bits&4 != 0
-				f.ResetAcked, f.StopFailed, f.AllStopped = bits&8 != 0, bits&16 != 0, bits&32 != 0
+				f.LogEmpty = bits&1 != 0
+				f.Converged = bits&2 != 0
+				f.EpochRaised = bits&4 != 0
+				f.ResetAcked = bits&8 != 0
+				f.StopFailed = bits&16 != 0
+				f.AllStopped = bits&32 != 0
 				if bits&64 != 0 {
 					f.Attempts = 10
 				}
@@ -141,7 +148,9 @@ func TestMachineMovesOnlyOnCommit(t *testing.T) {
 }
 
 func TestEventsSelectExpectedTransitions(t *testing.T) {
-	active, paused, stopped := messages.DesiredActive, messages.DesiredPaused, messages.DesiredStopped
+	active := messages.DesiredActive
+	paused := messages.DesiredPaused
+	stopped := messages.DesiredStopped
 	tests := []struct {
 		from       messages.State
 		on         Event

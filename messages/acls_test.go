@@ -22,7 +22,8 @@ func FuzzACL(f *testing.F) {
 		}
 		every := ACLFilter{Type: ACLAnyResource, Pattern: ACLPatternAny, Operation: ACLAny, Permission: ACLPermissionAny}
 		match := every
-		match.Pattern, match.Name = ACLPatternMatch, &name
+		match.Pattern = ACLPatternMatch
+		match.Name = &name
 		for i, find := range []ACLFilter{filter, every, match} {
 			if !find.Matches(a) {
 				t.Fatalf("%s isn't found by filter %d", a, i)

@@ -48,7 +48,8 @@ func CheckPatternsSize(items []string) error {
 	if len(items) > patternListItemsMax {
 		return fmt.Errorf("%w: there are more than %d patterns", ErrInvalidConfig, patternListItemsMax)
 	}
-	bytes, size := 0, 0
+	bytes := 0
+	size := 0
 	for _, item := range items {
 		if bytes += len(item); bytes > patternListBytesMax {
 			return fmt.Errorf("%w: the patterns have more than %d bytes", ErrInvalidConfig, patternListBytesMax)

@@ -25,7 +25,8 @@ func ParseList(value string) []string {
 	seen := map[string]bool{}
 	for item := range strings.SplitSeq(value, ",") {
 		if item = strings.TrimSpace(item); item != "" && !seen[item] {
-			out, seen[item] = append(out, item), true
+			out = append(out, item)
+			seen[item] = true
 		}
 	}
 	return out
@@ -197,7 +198,8 @@ func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, 
 // Stop returns t as updated by a stop request. It moves the given patterns from Include to Exclude,
 // so that the periodic search for new source topics does not start the matching topics again.
 func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
-	out, configured := t.movePatterns(patterns, false), t.configuredExcludes()
+	out := t.movePatterns(patterns, false)
+	configured := t.configuredExcludes()
 	for _, p := range patterns {
 		if !slices.Contains(configured, p) {
 			included := slices.Contains(t.Include, p) || slices.Contains(t.History, PatternRequest{Pattern: p, Stop: true, WasIncluded: true})
@@ -293,7 +295,8 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 func (t TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatterns {
 	out := TopicPatterns{Include: slices.Clone(t.Include), Exclude: slices.Clone(t.Exclude)}
 	out.History = slices.DeleteFunc(slices.Clone(t.History), func(entry PatternRequest) bool { return slices.Contains(patterns, entry.Pattern) })
-	to, from := &out.Exclude, &out.Include
+	to := &out.Exclude
+	from := &out.Include
 	if toInclude {
 		to, from = from, to
 	}

@@ -77,7 +77,8 @@ type Replacement struct {
 func (r Replacement) Below(offset int64) Replacement {
 	r.End = min(r.End, offset)
 	if r.End <= r.Start {
-		r.Start, r.End = 0, 0
+		r.Start = 0
+		r.End = 0
 	}
 	return r
 }
@@ -87,7 +88,10 @@ const CompactionRiskWarning = "the initial copy took longer than the source's de
 
 // ClearStop removes what describes the stop, except for its rollback.
 func (p *Progress) ClearStop() {
-	p.StoppedAt, p.LocalWritesFrom, p.Jump, p.GroupsUnmoved = 0, 0, OffsetJump{}, false
+	p.StoppedAt = 0
+	p.LocalWritesFrom = 0
+	p.Jump = OffsetJump{}
+	p.GroupsUnmoved = false
 }
 
 // Lag returns the last known lag in offsets, or -1 if the source never responded. A rollback does not add to it.

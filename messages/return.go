@@ -178,7 +178,8 @@ func (c ReturnChange) ApplyTo(t Target) Target {
 		}
 	}
 	if c.Leave {
-		r.Left, r.LeftLocked = true, c.LeftLocked
+		r.Left = true
+		r.LeftLocked = c.LeftLocked
 	}
 	t.Return = &r
 	return t

@@ -72,7 +72,8 @@ type SettingValue struct {
 
 // Equal reports whether two values are the same.
 func (v SettingValue) Equal(o SettingValue) bool {
-	a, b := v.Credential, o.Credential
+	a := v.Credential
+	b := o.Credential
 	return v.Limit == o.Limit && v.Text == o.Text && a.Iterations == b.Iterations &&
 		bytes.Equal(a.Salt, b.Salt) && bytes.Equal(a.StoredKey, b.StoredKey) && bytes.Equal(a.ServerKey, b.ServerKey)
 }

@@ -133,7 +133,9 @@ func TestUsersOfOneSourceGetNoAccessToAnothersTopics(t *testing.T) {
 	for name, second := range map[string]string{"both import": "true", "only the first imports": "false"} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				a, b, dst := startSecured(t), startSecured(t), startSecured(t)
+				a := startSecured(t)
+				b := startSecured(t)
+				dst := startSecured(t)
 				a.addApplication("app", "of-a", "a", "*")
 				b.addApplication("app", "of-b", "b", "*")
 				nodetest.CreateACLs(t, b.admin, nodetest.Allow("*", messages.ACLTopic, "b", messages.ACLWrite), nodetest.Allow("app", messages.ACLTopic, "b", messages.ACLWrite),
@@ -168,7 +170,9 @@ func TestUsersOfOneSourceGetNoAccessToAnothersTopics(t *testing.T) {
 
 func TestSharedCredentialIsNoConflictUntilItDiffers(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b, dst := startSecured(t), startSecured(t), startSecured(t)
+		a := startSecured(t)
+		b := startSecured(t)
+		dst := startSecured(t)
 		a.addApplication("app", "shared", "a", "a")
 		b.addApplication("app", "other", "b", "b")
 		user := metadata.ScramUser{Name: "app", Mechanism: messages.ScramSHA256}
@@ -197,7 +201,8 @@ func TestSharedCredentialIsNoConflictUntilItDiffers(t *testing.T) {
 
 func TestMirrorsOfOneSourceShareItsUsers(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, dst := startSecured(t), startSecured(t)
+		a := startSecured(t)
+		dst := startSecured(t)
 		a.addApplication("app", "secret", "t", "*")
 		nodetest.CreateTopic(t, a.admin, "u", 1, 1, nil)
 		dst.mirror("mt", a, importUsers, config.MirrorTopicsInclude+"=t")
@@ -222,7 +227,8 @@ func (n *securedNode) useWithoutACLs(timeout time.Duration) {
 	})
 	testkit.Await(n.t, "a producer ID", func() error {
 		req := kmsg.NewPtrInitProducerIDRequest()
-		req.TransactionalID, req.TransactionTimeoutMillis = new("x"), int32(timeout.Milliseconds())
+		req.TransactionalID = new("x")
+		req.TransactionTimeoutMillis = int32(timeout.Milliseconds())
 		resp, err := req.RequestWith(n.t.Context(), n.admin)
 		if err != nil {
 			return err
@@ -251,7 +257,8 @@ func TestResourcesThatNobodyMayUseHereAreARisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				src, dst := startSecured(t, tc.source...), startSecured(t)
+				src := startSecured(t, tc.source...)
+				dst := startSecured(t)
 				src.useWithoutACLs(time.Minute)
 				if tc.granted {
 					nodetest.CreateACLs(t, src.admin, grantsOfAlice()...)
@@ -272,7 +279,8 @@ func TestResourcesThatNobodyMayUseHereAreARisk(t *testing.T) {
 
 func TestClosedSourceWithUnusedResourcesHasNoFindings(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dst := startSecured(t), startSecured(t)
+		src := startSecured(t)
+		dst := startSecured(t)
 		src.useWithoutACLs(time.Minute)
 		dst.mirror("m", src)
 		time.Sleep(accessSyncTime)
@@ -282,7 +290,8 @@ func TestClosedSourceWithUnusedResourcesHasNoFindings(t *testing.T) {
 
 func TestLongTransactionsAreANoteUntilAProducerUsesThem(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dst := startSecured(t, config.TransactionMaxTimeout+"=3600000", config.GroupMinSessionTimeout+"=1000", config.GroupMaxSessionTimeout+"=60000"), startSecured(t)
+		src := startSecured(t, config.TransactionMaxTimeout+"=3600000", config.GroupMinSessionTimeout+"=1000", config.GroupMaxSessionTimeout+"=60000")
+		dst := startSecured(t)
 		nodetest.CreateTopic(t, src.admin, "first", 1, 1, nil)
 		dst.mirror("m", src)
 		require.Empty(t, dst.risksAfterSync("m"))
@@ -300,7 +309,8 @@ func TestLongTransactionsAreANoteUntilAProducerUsesThem(t *testing.T) {
 
 func TestMassDeletionIsReportedUntilItIsAcknowledged(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dst := startSecured(t), startSecured(t)
+		src := startSecured(t)
+		dst := startSecured(t)
 		for _, name := range []string{"a", "b", "c"} {
 			src.addApplication(name, "secret", name, name)
 		}
@@ -333,7 +343,9 @@ func TestMassDeletionIsReportedUntilItIsAcknowledged(t *testing.T) {
 
 func TestPreviewHasTheFindingsOfTheLaterMirror(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b, dst := startSecured(t), startSecured(t, config.AllowEveryoneIfNoACL+"=true", config.TransactionMaxTimeout+"=3600000"), startSecured(t)
+		a := startSecured(t)
+		b := startSecured(t, config.AllowEveryoneIfNoACL+"=true", config.TransactionMaxTimeout+"=3600000")
+		dst := startSecured(t)
 		a.addApplication("app", "of-a", "a", "a")
 		b.addApplication("app", "of-b", "b", "b")
 		b.addApplication("imported", "secret", "c", "c")

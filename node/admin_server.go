@@ -101,7 +101,8 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 	if err != nil {
 		return adminSecurity{}, fmt.Errorf("admin server (%s=SSL): %w", config.AdminProtocol, err)
 	}
-	out.config, out.expires = server.Config(), server.Expires
+	out.config = server.Config()
+	out.expires = server.Expires
 	return out, nil
 }
 

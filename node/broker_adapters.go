@@ -56,7 +56,8 @@ type brokerPlanner struct {
 }
 
 func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceCheck, dir broker.LogDir) ([]messages.Finding, error) {
-	cfg, image := p.node.cfg, p.node.store.Image()
+	cfg := p.node.cfg
+	image := p.node.store.Image()
 	self := check.Node{
 		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
 		Static: cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},

@@ -69,7 +69,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.clusterID, n.formed = formed.ClusterID, formed
+	n.clusterID = formed.ClusterID
+	n.formed = formed
 	if err := n.serve(membership.ServeProbes(n.streams, n.log, n.clusterID, n.isUnregistered)); err != nil {
 		return err
 	}
@@ -215,10 +216,14 @@ func (n *Node) openJournal(ctx context.Context) error {
 		n.journal.Close()
 		return n.journal.Finish()
 	})
-	n.health.Journal, n.health.Copying = n.journal, n.guard.CatchingUp
+	n.health.Journal = n.journal
+	n.health.Copying = n.guard.CatchingUp
 	n.upkeep = &upkeep.Keeper{Monitor: n.health, Replicas: n.journalReplicas(), Log: n.log}
-	checker.Interval, checker.JetStream, checker.Journal = membership.CheckInterval(n.cfg.cluster.DeadAfter), n.tendJetStream, n.health.CheckJournal
-	checker.Dispensable, checker.GiveUp = n.health.Dispensable, n.fail
+	checker.Interval = membership.CheckInterval(n.cfg.cluster.DeadAfter)
+	checker.JetStream = n.tendJetStream
+	checker.Journal = n.health.CheckJournal
+	checker.Dispensable = n.health.Dispensable
+	checker.GiveUp = n.fail
 	n.runInBackground(ctx, checker.Run)
 	n.members.SetSource(n.health.Heartbeat)
 	n.runInBackground(ctx, func(ctx context.Context) { n.journal.RepairDamage(ctx, n.manager, peers) })
@@ -320,7 +325,10 @@ func (n *Node) connectBroker(cfg *broker.Config) error {
 	elector := placement.Elector{
 		Members: n.members, Local: n.journal, Bus: n.bus, Store: n.store, Controller: n.controller, ClampOffsets: n.mirroring.ClampOffsets, Log: n.log,
 	}
-	cfg.Live, cfg.InSync, cfg.OutOfSync, cfg.ElectUnclean = n.health.Advertised, n.health.InSync, n.health.OutOfSync, elector.Elect
+	cfg.Live = n.health.Advertised
+	cfg.InSync = n.health.InSync
+	cfg.OutOfSync = n.health.OutOfSync
+	cfg.ElectUnclean = elector.Elect
 	cfg.NodeFence = n.health
 	if n.holdsJournal() {
 		cfg.JournalUse = n.upkeep.Use

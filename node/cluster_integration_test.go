@@ -214,7 +214,8 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		slow = 2
 	}
 	n := c.Nodes[slow]
-	hold, held := make(chan struct{}), make(chan struct{}, 1)
+	hold := make(chan struct{})
+	held := make(chan struct{}, 1)
 	release := sync.OnceFunc(func() { close(hold) })
 	defer release()
 	has := n.Store.Image().Offset()

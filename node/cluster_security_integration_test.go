@@ -29,7 +29,8 @@ import (
 // node's settings for the CA, certificate and key files, in that order.
 func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID) []string {
 	t.Helper()
-	ca, settings := nodetest.NewAuthority(t), map[messages.NodeID][]string{}
+	ca := nodetest.NewAuthority(t)
+	settings := map[messages.NodeID][]string{}
 	write := func(text string) string { return nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.pem"), text) }
 	for _, id := range ids {
 		pair := ca.Issue(pkix.Name{CommonName: fmt.Sprint("node-", id)})
@@ -111,7 +112,8 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			before, ended := waits(), make(chan error, 1)
+			before := waits()
+			ended := make(chan error, 1)
 			go func() { ended <- c.TryStartContext(ctx, 4, foreign...) }()
 			testkit.Eventually(t, func() bool { return waits() > before }, "node 4 tries to join")
 			defer time.AfterFunc(3*time.Second, cancel).Stop()
@@ -171,7 +173,8 @@ func TestACLsApplyOnAllNodes(t *testing.T) {
 func TestNodeRejoinsAfterTheCAWasReplacedOnDisk(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	caFile, nodeFile := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "node.pem")
+	caFile := filepath.Join(dir, "ca.pem")
+	nodeFile := filepath.Join(dir, "node.pem")
 	replace := func(nodeExpiry time.Time) time.Time {
 		ca := pki.NewAuthority(t)
 		pki.Put(t, caFile, ca.CA())

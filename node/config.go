@@ -228,14 +228,16 @@ func parseConfig(static map[string]string) (Config, error) {
 func (c *Config) parseCluster(v config.Values, invalid func(key, reason string)) error {
 	c.clusterID = v.String(config.ClusterID)
 	c.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
-	peers, external := messages.ParseList(v.String(config.ClusterPeers)), messages.ParseList(v.String(config.NATSURL))
+	peers := messages.ParseList(v.String(config.ClusterPeers))
+	external := messages.ParseList(v.String(config.NATSURL))
 	if len(peers) == 0 && len(external) == 0 {
 		return nil
 	}
 	if _, set := c.static["log.flush.interval.ms"]; !set {
 		// The journal has every append since the last checkpoint, which flushes the logs. The background flush only
 		// has to keep the indexes of busy logs from falling behind.
-		c.flushInterval, c.flushBytesMin = c.checkpointInterval, 16<<20
+		c.flushInterval = c.checkpointInterval
+		c.flushBytesMin = 16 << 20
 	}
 	if _, set := c.static[config.DefaultReplicationFactor]; !set {
 		c.static[config.DefaultReplicationFactor] = "3" // so that topics survive the loss of a node, as the journal does
@@ -261,7 +263,8 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 			CredentialsFile: v.String(config.NATSCredentials),
 			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey), TLSCA: v.String(config.NATSTLSCA),
 		}
-		c.natsReplicas, c.cluster = v.Int(config.NATSReplicas), &o
+		c.natsReplicas = v.Int(config.NATSReplicas)
+		c.cluster = &o
 		return o.Validate(c.NodeID)
 	}
 	for _, peer := range peers {

@@ -39,7 +39,8 @@ func (n *Node) warnCertificate(l broker.Listener, host string) {
 	if err != nil || len(c.Certificates) == 0 || c.Certificates[0].Leaf == nil {
 		return
 	}
-	leaf, now := c.Certificates[0].Leaf, n.clock.Now()
+	leaf := c.Certificates[0].Leaf
+	now := n.clock.Now()
 	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		n.log.Warn("listener certificate is expired or not yet valid; clients will reject it",
 			zap.String("listener", l.Name), zap.Time("valid_from", leaf.NotBefore), zap.Time("valid_until", leaf.NotAfter))

@@ -41,7 +41,8 @@ func startSecuredPair(t *testing.T, allowIfNone bool) *securedPair {
 			"listener.name.sasl_plaintext.plain.sasl.jaas.config="+nodetest.PlainUsers, nodetest.EnableACLs, "super.users=User:admin",
 			fmt.Sprint("allow.everyone.if.no.acl.found=", allowIfNone))
 	}
-	src, dst := start(), start()
+	src := start()
+	dst := start()
 	p := &securedPair{t, dst, src.DialAs(t, "admin"), dst.DialAs(t, "admin")}
 	nodetest.CreateTopic(t, p.src, "t", 1, 1, nil)
 	nodetest.CreateTopic(t, p.src, "u", 1, 1, nil)
@@ -77,7 +78,8 @@ func TestSourceUserCannotAdministerTheStandby(t *testing.T) {
 	for _, allowIfNone := range []bool{false, true} {
 		t.Run(fmt.Sprint("allowIfNone=", allowIfNone), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				p, onCluster := startSecuredPair(t, allowIfNone), nodetest.Allow("eve", messages.ACLCluster, messages.ACLClusterName, messages.ACLAll)
+				p := startSecuredPair(t, allowIfNone)
+				onCluster := nodetest.Allow("eve", messages.ACLCluster, messages.ACLClusterName, messages.ACLAll)
 				nodetest.SetSCRAM(t, p.src, "eve", "eve-4711")
 				nodetest.CreateACLs(t, p.src, onCluster, nodetest.Allow("eve", messages.ACLTopic, "*", messages.ACLAll))
 				time.Sleep(accessSyncTime)
@@ -122,7 +124,8 @@ func TestCopiedDenialBlocksNeitherFailoverNorSwitchover(t *testing.T) {
 		nodetest.CreateACLs(t, p.own, denial("bob", messages.ACLTopic, "t"),
 			nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribeConfigs), nodetest.Allow("alice", messages.ACLTopic, "*", messages.ACLDescribe))
 		time.Sleep(accessSyncTime)
-		alice, bob := p.dst.DialAs(t, "alice"), p.dst.DialAs(t, "bob")
+		alice := p.dst.DialAs(t, "alice")
+		bob := p.dst.DialAs(t, "bob")
 		status := p.status(bob)
 		require.Equal(t, protection.AtRisk, status.Status)
 		require.Contains(t, status.Reason, "an ACL denies everyone")
@@ -155,7 +158,8 @@ func TestCopiedGrantsDoNotCloseAnOpenMirror(t *testing.T) {
 func TestSwitchoverTakesTheLatestRevocations(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		open := []string{nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=3600000"}
-		src, dst := nodetest.Start(t, t.TempDir(), open...), nodetest.Start(t, t.TempDir(), open...)
+		src := nodetest.Start(t, t.TempDir(), open...)
+		dst := nodetest.Start(t, t.TempDir(), open...)
 		_, admin, _ := nodetest.Connect(t, src.Kafka())
 		mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
 		leak := nodetest.Allow("leak", messages.ACLTopic, "t", messages.ACLRead)

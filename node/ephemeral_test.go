@@ -16,10 +16,13 @@ import (
 func TestEphemeralPatternsNeedDeleteOnAllThatTheyCanMatch(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		n := nodetest.StartWithUsers(t, t.TempDir())
-		admin, alice := n.DialAs(t, "admin"), n.DialAs(t, "alice")
+		admin := n.DialAs(t, "admin")
+		alice := n.DialAs(t, "alice")
 		nodetest.CreateTopic(t, admin, "ci-kept", 1, 0, nil)
-		prefixed, denied := nodetest.Allow("alice", messages.ACLTopic, "ci-", messages.ACLDelete), nodetest.Allow("alice", messages.ACLTopic, "ci-kept", messages.ACLDelete)
-		prefixed.ResourcePatternType, denied.PermissionType = kmsg.ACLResourcePatternTypePrefixed, kmsg.ACLPermissionTypeDeny
+		prefixed := nodetest.Allow("alice", messages.ACLTopic, "ci-", messages.ACLDelete)
+		denied := nodetest.Allow("alice", messages.ACLTopic, "ci-kept", messages.ACLDelete)
+		prefixed.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
+		denied.PermissionType = kmsg.ACLPermissionTypeDeny
 		nodetest.CreateACLs(t, admin, prefixed, denied, nodetest.Allow("alice", messages.ACLTopic, "one", messages.ACLDelete),
 			nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLAll))
 		configs := func(patterns string) map[string]*string {

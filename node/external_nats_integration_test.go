@@ -193,7 +193,8 @@ func runNATS(t *testing.T, file string) *server.Server {
 	require.NoError(t, bus.SetElectionTimeout(time.Second))
 	o, err := server.ProcessConfigFile(file)
 	require.NoError(t, err)
-	o.NoSigs, o.NoLog = true, true
+	o.NoSigs = true
+	o.NoLog = true
 	s, err := server.NewServer(o)
 	require.NoError(t, err)
 	s.Start()
@@ -206,7 +207,8 @@ func runNATS(t *testing.T, file string) *server.Server {
 // again.
 func TestNodeSurvivesNATSAuthenticationOutage(t *testing.T) {
 	t.Parallel()
-	dir, right := t.TempDir(), `authorization { token: "right-4711" }`
+	dir := t.TempDir()
+	right := `authorization { token: "right-4711" }`
 	s := startNATS(t, dir, nodetest.FreeAddr(t), right)
 	address := s.Addr().String()
 	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+address, "nats.token=right-4711", "nats.journal.replicas=1", "default.replication.factor=1",
@@ -280,7 +282,8 @@ func natsJWT(t *testing.T) (config, right, wrong string) {
 // yield an error with the server's address and the reason.
 func TestNodeAuthenticatesToExternalNATSWithEachMethod(t *testing.T) {
 	t.Parallel()
-	certificates, untrusted := testCertificates(t, 1, 2), testCertificates(t, 3)
+	certificates := testCertificates(t, 1, 2)
+	untrusted := testCertificates(t, 3)
 	file := func(of func(messages.NodeID) []string, id messages.NodeID, n int) string {
 		_, path, _ := strings.Cut(of(id)[n], "=")
 		return path

@@ -22,7 +22,8 @@ func TestFailoverThatLosesTheQuorumSaysSoAndContinuesOnceItReturns(t *testing.T)
 			t.Parallel()
 			c, _ := startMirroringCluster(t, 1)
 			survivor := (c.Nodes[1].Store.Image().Controller()-1+distance)%3 + 1
-			first, second := survivor%3+1, (survivor+1)%3+1
+			first := survivor%3 + 1
+			second := (survivor+1)%3 + 1
 			dst, err := client.New(kgo.SeedBrokers(c.Nodes[survivor].Kafka()))
 			require.NoError(t, err)
 			defer dst.Close()

@@ -75,7 +75,8 @@ func TestConsumerReadsFromFollowerInItsRack(t *testing.T) {
 	third := follower%3 + 1
 	_, cl, _ := c.Connect(third)
 	direct := cl.SeedBrokers()[0]
-	req, p := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
+	req := kmsg.NewPtrFetchRequest()
+	p := kmsg.NewFetchRequestTopicPartition()
 	p.PartitionMaxBytes = 1 << 20
 	req.Rack, req.Topics = fmt.Sprint("r", third), []kmsg.FetchRequestTopic{{TopicID: r.Key().TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	awaitResponse := func(want error, highWatermark int64) {

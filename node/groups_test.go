@@ -109,7 +109,8 @@ func TestGroupRebalancesWhenMembersJoinDisconnectOrLeave(t *testing.T) {
 		_, cl, adm := nodetest.Connect(t, n.Kafka())
 		nodetest.CreateTopic(t, cl, "t", 4, 4, nil)
 		cooperative := kgo.Balancers(kgo.CooperativeStickyBalancer())
-		a, b := groupClient(t, n.Kafka(), "g", "t", cooperative), groupClient(t, n.Kafka(), "g", "t", cooperative)
+		a := groupClient(t, n.Kafka(), "g", "t", cooperative)
+		b := groupClient(t, n.Kafka(), "g", "t", cooperative)
 		awaitBalanced(t, 4, a, b)
 		ownHost, setCut := isolatable()
 		c := groupClient(t, n.Kafka(), "g", "t", cooperative, ownHost)
@@ -255,9 +256,14 @@ func TestShutdownTellsJoiningMemberToFindItsCoordinator(t *testing.T) {
 		}
 		awaitState("Dead") // the coordinator has loaded
 		req := kmsg.NewPtrJoinGroupRequest()
-		req.Group, req.InstanceID, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis = "g", new("i"), 600000, 600000
-		req.ProtocolType, req.Protocols = "any", []kmsg.JoinGroupRequestProtocol{{Name: "any"}}
-		broker, joined := nodetest.Dial(t, n.Kafka()).SeedBrokers()[0], make(chan error, 1)
+		req.Group = "g"
+		req.InstanceID = new("i")
+		req.SessionTimeoutMillis = 600000
+		req.RebalanceTimeoutMillis = 600000
+		req.ProtocolType = "any"
+		req.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "any"}}
+		broker := nodetest.Dial(t, n.Kafka()).SeedBrokers()[0]
+		joined := make(chan error, 1)
 		go func() {
 			resp, err := req.RequestWith(t.Context(), broker)
 			if err == nil {

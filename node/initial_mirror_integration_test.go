@@ -18,7 +18,8 @@ import (
 
 func TestThreeNodesCreateAndCheckOneMirror(t *testing.T) {
 	t.Parallel()
-	src, c := nodetest.Start(t, t.TempDir()), nodetest.StartCluster(t)
+	src := nodetest.Start(t, t.TempDir())
+	c := nodetest.StartCluster(t)
 	_, cl, _ := nodetest.Connect(t, src.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 3, 10, nil)
 	m, err := initial.New("m", map[string]string{"bootstrap.servers": src.Kafka()}, []string{"t"})

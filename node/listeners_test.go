@@ -109,9 +109,11 @@ func TestNodeServesAllSecurityProtocolsAtOnce(t *testing.T) {
 // Listeners reload changed certificate files without a restart and ignore invalid ones.
 func TestListenerReloadsCertificates(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := nodetest.NewAuthority(t), nodetest.NewAuthority(t)
+		a := nodetest.NewAuthority(t)
+		b := nodetest.NewAuthority(t)
 		dir := t.TempDir()
-		pair, trust := filepath.Join(dir, "node.pem"), filepath.Join(dir, "ca.pem")
+		pair := filepath.Join(dir, "node.pem")
+		trust := filepath.Join(dir, "ca.pem")
 		nodetest.WriteFile(t, pair, a.Issue(pkix.Name{CommonName: "node"}))
 		nodetest.WriteFile(t, trust, a.PEM())
 		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0", "listener.name.ssl.ssl.client.auth=required",
@@ -237,7 +239,8 @@ func TestTLSSettingsApplyPerListener(t *testing.T) {
 			"listener.name.both.ssl.client.auth=required",
 			"sasl.enabled.mechanisms=PLAIN", "listener.name.users.plain.sasl.jaas.config="+nodetest.PlainUsers, "listener.name.both.plain.sasl.jaas.config="+nodetest.PlainUsers,
 			nodetest.EnableACLs, "super.users=User:admin")
-		known, untrusted := a.Issue(pkix.Name{CommonName: "admin"}), nodetest.NewAuthority(t).Issue(pkix.Name{CommonName: "admin"})
+		known := a.Issue(pkix.Name{CommonName: "admin"})
+		untrusted := nodetest.NewAuthority(t).Issue(pkix.Name{CommonName: "admin"})
 		client := func(certificate string, change func(*tls.Config)) kgo.Opt {
 			c := a.ClientTLS("")
 			if certificate != "" {
@@ -251,7 +254,11 @@ func TestTLSSettingsApplyPerListener(t *testing.T) {
 			return testkit.TLS(c)
 		}
 		only := func(version uint16, suites ...uint16) func(*tls.Config) {
-			return func(c *tls.Config) { c.MinVersion, c.MaxVersion, c.CipherSuites = version, version, suites }
+			return func(c *tls.Config) {
+				c.MinVersion = version
+				c.MaxVersion = version
+				c.CipherSuites = suites
+			}
 		}
 		const refused, anonymous, admin = 0, 1, 2
 		for i, tc := range []struct {

@@ -39,8 +39,10 @@ func setMirrorConfigs(t *testing.T, cl *kgo.Client, configs map[string]*string) 
 
 func TestMirrorPermissionsGiveNeitherSecretsNorKeyFilesNorACLs(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dst := nodetest.StartWithUsers(t, t.TempDir()), nodetest.StartWithUsers(t, t.TempDir())
-		admin, bob := dst.DialAs(t, "admin"), dst.DialAs(t, "bob")
+		src := nodetest.StartWithUsers(t, t.TempDir())
+		dst := nodetest.StartWithUsers(t, t.TempDir())
+		admin := dst.DialAs(t, "admin")
+		bob := dst.DialAs(t, "bob")
 		nodetest.CreateTopic(t, src.DialAs(t, "admin"), "t", 1, 1, nil)
 		nodetest.CreateACLs(t, src.DialAs(t, "admin"), nodetest.Allow("bob", messages.ACLTopic, "locked", messages.ACLRead))
 		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLClusterMirror, "*", messages.ACLAll))
@@ -93,8 +95,10 @@ func TestMirrorPermissionsGiveNeitherSecretsNorKeyFilesNorACLs(t *testing.T) {
 
 func TestPatternsRequireTheSameTopicPermissionsAsNames(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dst := nodetest.Start(t, t.TempDir()), nodetest.StartWithUsers(t, t.TempDir())
-		admin, bob := dst.DialAs(t, "admin"), client.Wrap(dst.DialAs(t, "bob"))
+		src := nodetest.Start(t, t.TempDir())
+		dst := nodetest.StartWithUsers(t, t.TempDir())
+		admin := dst.DialAs(t, "admin")
+		bob := client.Wrap(dst.DialAs(t, "bob"))
 		for _, topic := range []string{"mine", "payments", "unmirrored"} {
 			nodetest.CreateTopic(t, nodetest.Dial(t, src.Kafka()), topic, 1, 0, nil)
 		}

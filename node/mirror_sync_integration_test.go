@@ -48,7 +48,8 @@ func numberedACL(i int) messages.ACL {
 		a.Type = messages.ACLGroup
 	}
 	if i%3 == 0 {
-		a.Pattern, a.Permission = messages.ACLPrefixed, messages.ACLDeny
+		a.Pattern = messages.ACLPrefixed
+		a.Permission = messages.ACLDeny
 	}
 	return a
 }
@@ -120,7 +121,9 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	c := nodetest.StartCluster(t, nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=1000")
 	adm, dstCl, _ := c.Connect(1)
 
-	stay, first, second := numberedACLs(0, count/2), numberedACLs(count/2, count), numberedACLs(count, count+count/2)
+	stay := numberedACLs(0, count/2)
+	first := numberedACLs(count/2, count)
+	second := numberedACLs(count, count+count/2)
 	own := []messages.ACL{numberedACL(0), first[1], {Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "here", Principal: "User:op", Host: "*", Operation: messages.ACLWrite, Permission: messages.ACLDeny}}
 	nodetest.CreateACLs(t, dstCl, aclCreations(own)...)
 	guard := &aclGuard{kept: map[messages.ACL]keptACL{}}

@@ -15,7 +15,8 @@ import (
 
 func TestMirroringWorksAfterRecreatingMirrorAndTopic(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		p, ctx := nodetest.StartPair(t), t.Context()
+		p := nodetest.StartPair(t)
+		ctx := t.Context()
 		_, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t", "c"})
 		require.NoError(t, err)
 		testkit.Await(t, "STOPPED", func() error { _, err := p.Dst.Mirroring.CheckDelete(ctx, "m"); return err })
@@ -32,7 +33,8 @@ func TestMirroringWorksAfterRecreatingMirrorAndTopic(t *testing.T) {
 
 func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		p, ctx := nodetest.StartPair(t), t.Context()
+		p := nodetest.StartPair(t)
+		ctx := t.Context()
 		update := func(u messages.FeatureUpdate) {
 			u.Name = messages.MirrorVersionFeature
 			out := p.Dst.Controller.Submit(ctx, messages.Requester{}, messages.UpdateFeatures{Updates: []messages.FeatureUpdate{u}})

@@ -217,7 +217,8 @@ func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, erro
 
 func (n *Node) watchMirrorsFile(ctx context.Context) error {
 	if path := n.cfg.mirrorsFile; path != "" {
-		w, who := &n.mirrorsFile, messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest)
+		w := &n.mirrorsFile
+		who := messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest)
 		w.Path, w.IsController, w.Clock, w.Log = path, n.guests.IsController, n.clock, n.log.Named("mirrors-file")
 		w.Submit = func(ctx context.Context, cmd messages.Command) messages.Outcome {
 			return n.controller.Submit(ctx, who, cmd)
@@ -424,7 +425,8 @@ func (n *Node) startMirroring(ctx context.Context) error {
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	}
 	if n.journal != nil {
-		cfg.AppendBytesMax, cfg.Report = n.streams.AppendBytesMax(), n.health.Report
+		cfg.AppendBytesMax = n.streams.AppendBytesMax()
+		cfg.Report = n.health.Report
 	}
 	n.mirroring = mirrorservice.NewNode(ctx, cfg)
 	n.partitions.Store(n.mirroring.Partitions)

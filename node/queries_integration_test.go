@@ -66,7 +66,8 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 			}
 			nodes := one(id, "nodes")
 			require.Len(t, nodes, 3)
-			controllers, leaders := 0, 0
+			controllers := 0
+			leaders := 0
 			for _, n := range nodes {
 				// A node applies the metadata shard and one data shard.
 				if applied, _ := n["applied"].(map[string]uint64); n["live"] != true || len(applied) != 2 {

@@ -78,7 +78,8 @@ func TestNodeWithIncompleteReplicaServesClientsButIsNotReady(t *testing.T) {
 	nodetest.Produce(t, cl, "pair", 10)
 	testkit.Eventually(t, func() bool { return c.Nodes[1].Store.Image().Topic("pair") != nil })
 	holders := c.Nodes[1].Store.Image().Topic("pair").Partitions[0].Replicas
-	damaged, complete := holders[0], holders[1]
+	damaged := holders[0]
+	complete := holders[1]
 	bystander := messages.NodesExcept([]messages.NodeID{1, 2, 3}, holders)[0]
 	c.AwaitEqualReplicas("pair", 1, damaged, complete)
 	c.Stop(damaged)

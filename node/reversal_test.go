@@ -68,7 +68,9 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				core, logs := observer.New(zap.InfoLevel)
-				source, target, b := startWithLetters(t, "abcd", row.configs), startWithLetters(t, row.onTarget, row.configs), nodetest.StartWithLogger(t, zap.New(core), t.TempDir())
+				source := startWithLetters(t, "abcd", row.configs)
+				target := startWithLetters(t, row.onTarget, row.configs)
+				b := nodetest.StartWithLogger(t, zap.New(core), t.TempDir())
 				mirrors, cl, _ := nodetest.Connect(t, b.Kafka())
 				awaitEnd := func(end int) {
 					testkit.Eventually(t, func() bool { return nodetest.EndOffset(t, kadm.NewClient(cl), "t") == int64(end) }, fmt.Sprint(end, " records"))
@@ -85,7 +87,8 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 					consumer.PollFetches(t.Context()).EachRecord(func(r *kgo.Record) { keys += string(r.Key) })
 				}
 				require.Equal(t, row.onTarget, keys)
-				refilled, keptFrom := int64(0), int64(4)
+				refilled := int64(0)
+				keptFrom := int64(4)
 				for _, e := range logs.FilterMessage("refilled the log from the quarantine").All() {
 					refilled, _ = e.ContextMap()["to"].(int64)
 				}
@@ -107,7 +110,8 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 // mirrorLetters returns a node that has mirrored the letters, and its client.
 func mirrorLetters(t *testing.T, letters string, configs map[string]*string, settings ...string) (*nodetest.Node, *client.Client, *kadm.Client) {
 	t.Helper()
-	source, b := startWithLetters(t, letters, configs), nodetest.Start(t, t.TempDir(), settings...)
+	source := startWithLetters(t, letters, configs)
+	b := nodetest.Start(t, t.TempDir(), settings...)
 	mirrors, _, adm := nodetest.Connect(t, b.Kafka())
 	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(source.Kafka())})
 	nodetest.StartTopics(t, mirrors, source, "m", "t")

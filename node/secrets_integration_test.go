@@ -40,7 +40,8 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	writeSecrets(t, c.Nodes[1].Kafka(), "m")
 	adm, _, _ := nodetest.Connect(t, c.Nodes[1].Kafka())
 	nodetest.CreateMirror(t, adm, "fill", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")})
-	first, second := newSecretsKey(t), newSecretsKey(t)
+	first := newSecretsKey(t)
+	second := newSecretsKey(t)
 	scanner := secretScanner(t, c.Nodes[1], map[string]string{"first key": first, "second key": second})
 	require.NotEmpty(t, scanner.ScanDir(t, c.Dir), "the scanner must find unencrypted secrets")
 
@@ -63,7 +64,8 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 		}
 		return found
 	}
-	fills, filling := 0, 0
+	fills := 0
+	filling := 0
 	if long {
 		filling = 8
 	}
@@ -145,7 +147,8 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	}
 	acl("before")
 	scanner := secretScanner(t, c.Nodes[1], nil)
-	first, second := newSecretsKey(t), newSecretsKey(t)
+	first := newSecretsKey(t)
+	second := newSecretsKey(t)
 	testkit.Await(t, "node 3 to know the ACL", func() error {
 		if len(c.Nodes[3].Store.Image().ACLs()) == 0 {
 			return errors.New("none")
@@ -181,7 +184,8 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	c.Start(3)
 	awaitPurged(3)
 	testkit.Await(t, "the same image", func() error {
-		a, b := c.Nodes[1].Store.Image(), c.Nodes[3].Store.Image()
+		a := c.Nodes[1].Store.Image()
+		b := c.Nodes[3].Store.Image()
 		if len(a.ACLs()) != 2 || fmt.Sprint(a.ACLs()) != fmt.Sprint(b.ACLs()) || b.Topic("before") == nil || len(b.Topic("before").Partitions) != 2 {
 			return fmt.Errorf("ACLs %v and %v, topic %v", a.ACLs(), b.ACLs(), b.Topic("before"))
 		}

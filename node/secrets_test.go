@@ -151,7 +151,8 @@ func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
 		requireAuthentication(t, n.Addr("SCRAM"), true)
 		nodetest.Stop(t, n)
 
-		first, second := newSecretsKey(t), newSecretsKey(t)
+		first := newSecretsKey(t)
+		second := newSecretsKey(t)
 		awaitClean := func(n *nodetest.Node, scanner *leak.Scanner) {
 			t.Helper()
 			testkit.Await(t, "the secrets disappear from disk", func() error {

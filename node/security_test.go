@@ -55,7 +55,8 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 		config := func(f func(*kmsg.IncrementalAlterConfigsRequestResource)) kmsg.Request {
 			req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 			res := kmsg.NewIncrementalAlterConfigsRequestResource()
-			res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), "m"
+			res.ResourceType = kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+			res.ResourceName = "m"
 			f(&res)
 			req.Resources = append(req.Resources, res)
 			return req
@@ -84,7 +85,8 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 			{"replace configs", func() kmsg.Request {
 				req := kmsg.NewPtrAlterConfigsRequest()
 				res := kmsg.NewAlterConfigsRequestResource()
-				res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), "m"
+				res.ResourceType = kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+				res.ResourceName = "m"
 				res.Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "bootstrap.servers", Value: &bootstrap}}
 				req.Resources = append(req.Resources, res)
 				return req
@@ -149,7 +151,8 @@ func TestACLsPersistAndFilterListings(t *testing.T) {
 		require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "hidden", Value: []byte("v")}).FirstErr(), kerr.TopicAuthorizationFailed)
 		require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "nothing", Value: []byte("v")}).FirstErr(), kerr.TopicAuthorizationFailed)
 		req := kmsg.NewPtrMetadataRequest()
-		req.IncludeTopicAuthorizedOperations, req.Topics = true, []kmsg.MetadataRequestTopic{{Topic: new("seen")}}
+		req.IncludeTopicAuthorizedOperations = true
+		req.Topics = []kmsg.MetadataRequestTopic{{Topic: new("seen")}}
 		meta, err := req.RequestWith(t.Context(), alice)
 		require.NoError(t, err)
 		require.EqualValues(t, 1<<messages.ACLWrite|1<<messages.ACLDescribe, meta.Topics[0].AuthorizedOperations)

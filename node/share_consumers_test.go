@@ -140,7 +140,8 @@ func TestShareFetchNeedsReadOnTheTopicAndCountsItsBytes(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const bytesOut = "kafka_server_broker_topic_metrics_bytes_out_total"
 		n := nodetest.StartWithUsers(t, t.TempDir())
-		admin, alice := n.DialAs(t, "admin"), n.DialAs(t, "alice")
+		admin := n.DialAs(t, "admin")
+		alice := n.DialAs(t, "alice")
 		nodetest.CreateTopic(t, admin, "t", 1, 10, nil)
 		require.Zero(t, setShareStart(t, admin, 0))
 		topics, err := kadm.NewClient(admin).ListTopics(t.Context(), "t")

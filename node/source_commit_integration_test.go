@@ -22,7 +22,8 @@ func TestKafkaCommitIsConfirmedOnThreeNodes(t *testing.T) {
 	for version := 1; version <= 2; version++ {
 		t.Run(fmt.Sprint("version ", version), func(t *testing.T) {
 			t.Parallel()
-			source, c := kafka.Start(t, kafka.Options{}), nodetest.StartCluster(t)
+			source := kafka.Start(t, kafka.Options{})
+			c := nodetest.StartCluster(t)
 			cl := testkit.Client(t, source.Bootstrap())
 			testkit.CreateTopic(t, cl, "t", 3, 1)
 			testkit.CreateTopic(t, cl, "c", 3, 1)
@@ -44,7 +45,8 @@ func TestKafkaCommitIsConfirmedOnThreeNodes(t *testing.T) {
 
 func TestCommitThatIsOpenOnKafkaIsRefusedOnThreeNodes(t *testing.T) {
 	t.Parallel()
-	source, c := kafka.Start(t, kafka.Options{}), nodetest.StartCluster(t)
+	source := kafka.Start(t, kafka.Options{})
+	c := nodetest.StartCluster(t)
 	cl := testkit.Client(t, source.Bootstrap())
 	testkit.CreateTopic(t, cl, "t", 1, 1)
 	testkit.CreateTopic(t, cl, "unmirrored", 1, 1)
@@ -54,10 +56,12 @@ func TestCommitThatIsOpenOnKafkaIsRefusedOnThreeNodes(t *testing.T) {
 	require.NoError(t, errors.Join(err, results.Err()))
 	var confirmed, refused []committable
 	for i := range 4 { // their coordinators are on different nodes
-		done, open := newSourceProducer(t, source.Bootstrap(), fmt.Sprint("done-", i), 1), newSourceProducer(t, source.Bootstrap(), fmt.Sprint("open-", i), 1)
+		done := newSourceProducer(t, source.Bootstrap(), fmt.Sprint("done-", i), 1)
+		open := newSourceProducer(t, source.Bootstrap(), fmt.Sprint("open-", i), 1)
 		done.commit("t")
 		open.commit("t")
-		confirmed, refused = append(confirmed, done.commit("t")), append(refused, open.write("unmirrored"))
+		confirmed = append(confirmed, done.commit("t"))
+		refused = append(refused, open.write("unmirrored"))
 	}
 	testkit.Await(t, "the topic", func() error {
 		_, _, err := failover.Preview(t.Context(), dst, failover.Options{Topics: []string{"t"}})

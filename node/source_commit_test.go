@@ -82,7 +82,10 @@ func (p sourceProducer) abort(topics ...string) committable {
 func (c committable) endTxn(t *testing.T, cl *kgo.Client, commit bool) (result error) {
 	t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = c.id, c.pid, c.epoch, commit
+	req.TransactionalID = c.id
+	req.ProducerID = c.pid
+	req.ProducerEpoch = c.epoch
+	req.Commit = commit
 	testkit.Await(t, "an answer to EndTxn", func() error {
 		resp, err := req.RequestWith(t.Context(), cl)
 		if err != nil {
@@ -147,7 +150,8 @@ func TestSourceCommitIsConfirmedAfterSwitchover(t *testing.T) {
 		for range 600 { // more batches than the first search reads
 			nodetest.Produce(t, p.SrcClient, "t", 1)
 		}
-		busy, quitter := producer("busy"), producer("quitter")
+		busy := producer("busy")
+		quitter := producer("quitter")
 		busy.abort("c")
 		busy.commit("t")
 		quitter.commit("t")

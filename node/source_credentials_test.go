@@ -118,7 +118,8 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 		nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
 		nodetest.SetSCRAM(t, w.SrcClient, "app", "app-4711")
 		w.startMirror(scramConfigs("mirror", "mirror-4711"))
-		before, began := w.relay.connections(), time.Now()
+		before := w.relay.connections()
+		began := time.Now()
 		app := func(opts ...kgo.Opt) *kgo.Client {
 			return nodetest.Dial(t, w.Src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
 				kgo.Dialer(func(ctx context.Context, protocol, _ string) (net.Conn, error) { // connect directly, so that the proxy counts only the mirror's connections
@@ -131,7 +132,8 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 		producer := app(kgo.DefaultProduceTopic("t"))
 		consumer := app(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 		const first = 10 // records that newRelayedPair produced
-		sent, seen := 0, map[int64]int{}
+		sent := 0
+		seen := map[int64]int{}
 		for until := began.Add(5 * session); time.Now().Before(until); sent++ {
 			require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Value: []byte(strconv.Itoa(sent))}).FirstErr())
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)

@@ -49,9 +49,11 @@ func TestNodeWithDeadlockedJetStreamLosesItsRolesAndGivesUp(t *testing.T) {
 	require.NoError(t, err)
 	id, err := stream.Leader(t.Context())
 	require.NoError(t, err)
-	stuck, other := c.Nodes[id], c.Nodes[id%3+1]
+	stuck := c.Nodes[id]
+	other := c.Nodes[id%3+1]
 
-	lock, began := storeLock(stuck, "KAGAMI-0"), time.Now()
+	lock := storeLock(stuck, "KAGAMI-0")
+	began := time.Now()
 	lock.Lock()
 	defer lock.Unlock()
 	produce()

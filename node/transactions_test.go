@@ -166,7 +166,9 @@ func TestTxnOffsetsAreInvisibleUntilCommit(t *testing.T) {
 			req.RequireStable = stable
 			g := kmsg.NewOffsetFetchRequestGroup()
 			rt := kmsg.NewOffsetFetchRequestGroupTopic()
-			g.Group, rt.Topic, rt.Partitions = "g", "t", []int32{0}
+			g.Group = "g"
+			rt.Topic = "t"
+			rt.Partitions = []int32{0}
 			g.Topics = append(g.Topics, rt)
 			req.Groups = append(req.Groups, g)
 			resp, err := req.RequestWith(t.Context(), cl)
@@ -212,13 +214,15 @@ func newRawTxn(t *testing.T, cl *kgo.Client, id string) *rawTxn {
 	t.Helper()
 	p := &rawTxn{t: t, cl: cl, id: id}
 	req := kmsg.NewPtrInitProducerIDRequest()
-	req.TransactionalID, req.TransactionTimeoutMillis = &id, 60_000
+	req.TransactionalID = &id
+	req.TransactionTimeoutMillis = 60_000
 	testkit.Await(t, "a producer id", func() error {
 		resp, err := req.RequestWith(t.Context(), cl)
 		if err != nil {
 			return err
 		}
-		p.pid, p.epoch = resp.ProducerID, resp.ProducerEpoch
+		p.pid = resp.ProducerID
+		p.epoch = resp.ProducerEpoch
 		return kerr.ErrorForCode(resp.ErrorCode)
 	})
 	return p
@@ -227,11 +231,16 @@ func newRawTxn(t *testing.T, cl *kgo.Client, id string) *rawTxn {
 func (r *rawTxn) commitOffset(group, topic string, offset int64) {
 	r.t.Helper()
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch, req.Generation = r.id, group, r.pid, r.epoch, -1
+	req.TransactionalID = r.id
+	req.Group = group
+	req.ProducerID = r.pid
+	req.ProducerEpoch = r.epoch
+	req.Generation = -1
 	t := kmsg.NewTxnOffsetCommitRequestTopic()
 	part := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 	part.Offset = offset
-	t.Topic, t.Partitions = topic, append(t.Partitions, part)
+	t.Topic = topic
+	t.Partitions = append(t.Partitions, part)
 	if img, err := kadm.NewClient(r.cl).ListTopics(r.t.Context(), topic); err == nil {
 		t.TopicID = img[topic].ID
 	}
@@ -248,12 +257,16 @@ func (r *rawTxn) commitOffset(group, topic string, offset int64) {
 func (r *rawTxn) end(commit bool) {
 	r.t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = r.id, r.pid, r.epoch, commit
+	req.TransactionalID = r.id
+	req.ProducerID = r.pid
+	req.ProducerEpoch = r.epoch
+	req.Commit = commit
 	testkit.Await(r.t, "end of transaction", func() error {
 		resp, err := req.RequestWith(r.t.Context(), r.cl)
 		if err == nil {
 			if err = kerr.ErrorForCode(resp.ErrorCode); err == nil {
-				r.pid, r.epoch = resp.ProducerID, resp.ProducerEpoch
+				r.pid = resp.ProducerID
+				r.epoch = resp.ProducerEpoch
 			}
 		}
 		return err
@@ -312,7 +325,9 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 		raw := newRawTxn(t, p.DstClient, "raw")
 		add := kmsg.NewPtrAddPartitionsToTxnRequest()
 		add.Version = 3
-		add.TransactionalID, add.ProducerID, add.ProducerEpoch = raw.id, raw.pid, raw.epoch
+		add.TransactionalID = raw.id
+		add.ProducerID = raw.pid
+		add.ProducerEpoch = raw.epoch
 		add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
 		old := testkit.Client(t, p.Dst.Kafka(), kgo.MaxVersions(kversion.V3_0_0()))
 		added, err := add.RequestWith(ctx, old)
@@ -431,7 +446,9 @@ func setFeature(ctx context.Context, t *testing.T, n *nodetest.Node, cl *kgo.Cli
 	}
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	u := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-	u.Feature, u.MaxVersionLevel, u.UpgradeType = name, level, int8(messages.FeatureUpgrade)
+	u.Feature = name
+	u.MaxVersionLevel = level
+	u.UpgradeType = int8(messages.FeatureUpgrade)
 	if level < now {
 		u.UpgradeType = int8(messages.FeatureSafeDowngrade)
 	}
@@ -497,7 +514,8 @@ func TestAddOffsetsToTxnCreatesTheOffsetsTopic(t *testing.T) {
 		n := nodetest.Start(t, t.TempDir())
 		p := txnClient(t, "id", time.Minute, n.Kafka())
 		req := kmsg.NewPtrAddOffsetsToTxnRequest()
-		req.TransactionalID, req.Group = "id", "g"
+		req.TransactionalID = "id"
+		req.Group = "g"
 		var err error
 		req.ProducerID, req.ProducerEpoch, err = p.ProducerID(t.Context())
 		require.NoError(t, err)
@@ -524,7 +542,8 @@ func TestIdleTransactionalIDsExpire(t *testing.T) {
 		nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		defer cancel()
-		idle, open := txnClient(t, "idle", time.Minute, n.Kafka()), txnClient(t, "open", time.Minute, n.Kafka())
+		idle := txnClient(t, "idle", time.Minute, n.Kafka())
+		open := txnClient(t, "open", time.Minute, n.Kafka())
 		require.NoError(t, writeTxn(ctx, idle, "t", 1, "a", true))
 		require.NoError(t, open.BeginTransaction())
 		require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("b")}).FirstErr())

@@ -82,14 +82,18 @@ func (w *logWriter) append(batches []byte, opts AppendOptions) (AppendInfo, erro
 	// the previous batch therefore needs a new segment. Split the append at such a batch, although
 	// the append is then not atomic. Rejecting it is not an option, because a mirror must be able to
 	// copy any source log.
-	hs, first, from, pos := w.headers, 0, 0, 0
+	hs := w.headers
+	first := 0
+	from := 0
+	pos := 0
 	for i, h := range hs {
 		pos += h.Size()
 		if i+1 == len(hs) || hs[i+1].LastOffset()-h.LastOffset() > math.MaxInt32 {
 			if err := w.appendParsed(batches[from:pos], hs[first:i+1]); err != nil {
 				return AppendInfo{}, err
 			}
-			first, from = i+1, pos
+			first = i + 1
+			from = pos
 		}
 	}
 	return info, nil
@@ -195,15 +199,19 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 	limit := int64(min(cfg.SegmentBytes, math.MaxInt32))
 	// An append that fits into one segment is not split between two.
 	full = full || (int64(total) <= limit && at.size+int64(total) > limit)
-	runs, pos := []segmentWrite{{seg: at.seg, pos: at.size}}, 0
+	runs := []segmentWrite{{seg: at.seg, pos: at.size}}
+	pos := 0
 	for i, h := range hs {
-		size, last := int64(h.Size()), h.LastOffset()
+		size := int64(h.Size())
+		last := h.LastOffset()
 		if h.BeginsJump() && i+1 < len(hs) { // the marker must fit into the same segment
-			size, last = size+int64(hs[i+1].Size()), hs[i+1].LastOffset()
+			size = size + int64(hs[i+1].Size())
+			last = hs[i+1].LastOffset()
 		}
 		roll := (i == 0 && full) || at.size+size > limit || (at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis)
 		if (roll && at.size > 0) || (last-at.seg.base > math.MaxInt32 && at.seg.base < at.next) {
-			at.seg, at.size = newEmptySegment(w.files.dir, at.next), 0
+			at.seg = newEmptySegment(w.files.dir, at.next)
+			at.size = 0
 			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos})
 		}
 		if at.size == 0 || at.firstTS < 0 {
@@ -211,7 +219,8 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 		}
 		at.size, at.next, pos = at.size+int64(h.Size()), h.LastOffset()+1, pos+h.Size()
 		r := &runs[len(runs)-1]
-		r.to, r.batches = pos, r.batches+1
+		r.to = pos
+		r.batches = r.batches + 1
 	}
 	if runs[0].to == 0 {
 		runs = runs[1:]

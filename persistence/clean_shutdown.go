@@ -53,7 +53,8 @@ func (s *logSummary) encode() []byte {
 
 // decodeSummary returns nil if b is empty or malformed.
 func decodeSummary(b []byte) *logSummary {
-	r, s := entryReader{b: b}, new(logSummary)
+	r := entryReader{b: b}
+	s := new(logSummary)
 	topic := string(r.readSized())
 	copy(s.Key.TopicID[:], r.readBytes(uint64(len(s.Key.TopicID))))
 	s.Key.Partition = int32(r.readVarint())
@@ -87,7 +88,8 @@ type entryReader struct {
 func (r *entryReader) readVarint() int64 {
 	v, n := binary.Varint(r.b)
 	if n <= 0 {
-		r.bad, r.b = true, nil
+		r.bad = true
+		r.b = nil
 		return 0
 	}
 	r.b = r.b[n:]
@@ -96,7 +98,8 @@ func (r *entryReader) readVarint() int64 {
 
 func (r *entryReader) readBytes(n uint64) []byte {
 	if n > uint64(len(r.b)) {
-		r.bad, r.b = true, nil
+		r.bad = true
+		r.b = nil
 		return nil
 	}
 	out := r.b[:n:n]
@@ -108,7 +111,8 @@ func (r *entryReader) readBytes(n uint64) []byte {
 func (r *entryReader) readSized() []byte {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
-		r.bad, r.b = true, nil
+		r.bad = true
+		r.b = nil
 		return nil
 	}
 	r.b = r.b[n:]

@@ -22,7 +22,8 @@ func (l *segmentLog) Close() error {
 // next opened.
 func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.contents.mu.RLock()
-	failure, encoded := l.contents.failure, l.summary
+	failure := l.contents.failure
+	encoded := l.summary
 	l.contents.mu.RUnlock()
 	switch {
 	case failure != nil:

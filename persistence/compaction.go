@@ -112,12 +112,14 @@ func (c *cleaner) run() (Compaction, error) {
 	var total Compaction
 	for {
 		plan, err := c.planCompaction()
-		done, more := plan.result, false
+		done := plan.result
+		more := false
 		if err == nil && (plan.due || total.Passes > 0) && plan.from < plan.bound {
 			done, more, err = c.compactOnce(plan)
 		}
 		if err != nil && c.changedSince(plan) {
-			done.NextDue, err = c.policy.NowMillis, nil
+			done.NextDue = c.policy.NowMillis
+			err = nil
 		}
 		total.Segments += done.Segments
 		total.Stats = total.Stats.Plus(done.Stats)
@@ -125,7 +127,8 @@ func (c *cleaner) run() (Compaction, error) {
 			total.DirtyRatio = done.DirtyRatio
 		}
 		total.Passes += done.Passes
-		total.CleanedTo, total.NextDue = done.CleanedTo, done.NextDue
+		total.CleanedTo = done.CleanedTo
+		total.NextDue = done.NextDue
 		if err != nil {
 			return total, fmt.Errorf("compact %s: %w", c.files.info.TopicPartition, err)
 		}
@@ -210,7 +213,8 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 	c.flusher.mu.Unlock()
 	c.contents.mu.RLock()
 	plan := compactionPlan{truncations: c.contents.truncations, earliest: noTimestamp}
-	segs, active := c.contents.segs[:len(c.contents.segs)-1], c.contents.activeSegment().base
+	segs := c.contents.segs[:len(c.contents.segs)-1]
+	active := c.contents.activeSegment().base
 	bound := min(active, p.HighWatermark)
 	if unstable, ok := c.contents.producers.firstUnstable(c.contents.start.Load()); ok {
 		bound = min(bound, unstable)
@@ -221,7 +225,8 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 	plan.from = max(cleaned, start)
 	plan.result.CleanedTo = max(cleaned, start)
 	plan.bound = messages.NoOffset
-	clean, dirty := int64(0), int64(0)
+	clean := int64(0)
+	dirty := int64(0)
 	for i, s := range segs {
 		v, err := c.contents.view(s)
 		if err != nil {
@@ -249,13 +254,15 @@ func (c *cleaner) planCompaction() (compactionPlan, error) {
 			}
 			dirty += v.size
 		}
-		plan.segs, plan.bound = segs[:i+1], next
+		plan.segs = segs[:i+1]
+		plan.bound = next
 		plan.summaries = append(plan.summaries, segmentRecord{base: v.base, next: next, size: v.size})
 	}
 	plan.decideIfDue(p, clean, dirty)
 	if p.Rule.FromStart {
 		plan.due = plan.due || (p.Force && clean > 0)
-		plan.from, plan.dirty = start, 0
+		plan.from = start
+		plan.dirty = 0
 	}
 	return plan, nil
 }
@@ -315,7 +322,8 @@ func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
 	}
 	l.freeze()
 	defer l.thaw()
-	start, firstDirtyOffset := l.LogStart(), l.flusher.set.compactedTo()
+	start := l.LogStart()
+	firstDirtyOffset := l.flusher.set.compactedTo()
 	if offset <= start || offset >= l.End() || firstDirtyOffset <= start {
 		return false, nil
 	}

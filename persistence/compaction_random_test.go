@@ -154,7 +154,8 @@ func TestCompactedLogSurvivesLossOfOneMetadataFile(t *testing.T) {
 	for _, lost := range []string{"partition.manifest", "*.snapshot"} {
 		for seed := range sample.Count(24 * *compactSeeds) {
 			t.Run(fmt.Sprint(lost, "/seed=", seed), func(t *testing.T) {
-				dir, rng := t.TempDir(), rand.New(rand.NewPCG(seed, 7))
+				dir := t.TempDir()
+				rng := rand.New(rand.NewPCG(seed, 7))
 				m := openStore(t, dir, options(nil))
 				l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, compactConfig)
 				require.NoError(t, err)
@@ -167,7 +168,9 @@ func TestCompactedLogSurvivesLossOfOneMetadataFile(t *testing.T) {
 					_, err = l.Truncate(h.cleaned) // the lowest offset to which a replica truncates a compacted log
 					require.NoError(t, err)
 				}
-				want, end, epochs := logtest.Contents(t, l, 1<<20), l.End(), l.Epochs()
+				want := logtest.Contents(t, l, 1<<20)
+				end := l.End()
+				epochs := l.Epochs()
 				require.NoError(t, m.Close())
 				names, err := filepath.Glob(filepath.Join(dir, crashTP.String(), lost))
 				require.NoError(t, err)

@@ -29,11 +29,13 @@ func (plan *compactionPlan) groupSegments(cfg Config) (out []segmentGroup) {
 	for i, sum := range plan.summaries {
 		n := len(out) - 1
 		if n < 0 || size+sum.size > limit || sum.next-out[n].base > math.MaxInt32 {
-			out, size = append(out, segmentGroup{first: i, base: sum.base}), 0
+			out = append(out, segmentGroup{first: i, base: sum.base})
+			size = 0
 			n++
 		}
 		g := &out[n]
-		g.segs, g.next = plan.segs[g.first:i+1], sum.next
+		g.segs = plan.segs[g.first : i+1]
+		g.next = sum.next
 		size += sum.size
 	}
 	return out
@@ -62,7 +64,8 @@ func (c *cleaner) buildOffsetMap(plan compactionPlan, pass *compact.Pass) (full 
 
 // forEachBatch reads segment i of the plan. It verifies the CRCs and applies the I/O throttle.
 func (c *cleaner) forEachBatch(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
-	s, sum := plan.segs[i], plan.summaries[i]
+	s := plan.segs[i]
+	sum := plan.summaries[i]
 	if err := context.Cause(c.ctx); err != nil {
 		return err
 	}
@@ -225,7 +228,8 @@ func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
 	if err := w.out.Flush(); err != nil {
 		return storageError("write", w.path(logSuffix), err)
 	}
-	s, c := w.fresh, w.cleaner
+	s := w.fresh
+	c := w.cleaner
 	s.indexMaxTimestamp()
 	for _, t := range pass.TakeAborted() {
 		s.trackAborted(t)

@@ -19,7 +19,8 @@ func (d *logFiles) removeCleanedFiles() error {
 func (c *cleaner) swapSegments(truncations uint64, w *cleanWriter, purged int64) error {
 	c.flusher.mu.Lock()
 	defer c.flusher.mu.Unlock()
-	g, fresh := w.group, w.fresh
+	g := w.group
+	fresh := w.fresh
 	if err := c.contents.checkNotTruncated(truncations); err != nil {
 		return err
 	}
@@ -28,7 +29,8 @@ func (c *cleaner) swapSegments(truncations uint64, w *cleanWriter, purged int64)
 	if at < 0 || !slices.Equal(segs[at:min(at+len(g.segs), len(segs)-1)], g.segs) {
 		return errSegmentsChanged
 	}
-	fresh.next, fresh.synced = g.next, true
+	fresh.next = g.next
+	fresh.synced = true
 	err := c.flusher.set.swap(fresh.segmentRecord, purged)
 	if isRetriableWrite(err) {
 		return err
@@ -48,7 +50,8 @@ func (c *cleaner) swapSegments(truncations uint64, w *cleanWriter, purged int64)
 	}
 	c.contents.mu.Lock()
 	for _, ix := range fresh.indexes() {
-		ix.count, ix.pending = ix.entryCount(), nil
+		ix.count = ix.entryCount()
+		ix.pending = nil
 	}
 	c.contents.mu.Unlock()
 	c.files.cache.release(fresh.log, false)

@@ -85,7 +85,8 @@ func TestCompactionPreservesSegmentEndOffset(t *testing.T) {
 func TestCompactionLeavesNoEmptyBatchesBetweenSegments(t *testing.T) {
 	for name, earlier := range map[string][]byte{"new log": nil, "log with an empty batch": batch.Filler(1, 5, 0, 1000)} {
 		t.Run(name, func(t *testing.T) {
-			fsys, cfg := faultfs.New(), persistence.Config{SegmentBytes: 1 << 20}
+			fsys := faultfs.New()
+			cfg := persistence.Config{SegmentBytes: 1 << 20}
 			m, l, err := openOrCreate(t, fsys, cfg)
 			require.NoError(t, err)
 			_, err = l.Append(append(keyedBatch(0, 1000, "once", "v"), earlier...), persistence.AppendOptions{})
@@ -296,7 +297,8 @@ func readRepeatedly(ctx context.Context, l persistence.Log) error {
 				if err != nil || h.LastOffset() < off {
 					return fmt.Errorf("batch at %d for %d: %w", h.BaseOffset, off, err)
 				}
-				off, b = h.LastOffset()+1, rest
+				off = h.LastOffset() + 1
+				b = rest
 			}
 		}
 	}
@@ -348,7 +350,8 @@ func TestRecoveryCompletesFailedSegmentSwap(t *testing.T) {
 				fillKeyed(t, l, 20, 3, 10)
 			}
 			require.NoError(t, l.Flush())
-			prepared, committed := false, false
+			prepared := false
+			committed := false
 			fsys.Fault = func(op faultfs.Op) error {
 				if committed && op.Kind == kind {
 					return syscall.EIO

@@ -185,7 +185,8 @@ func (c *logContents) config() Config {
 // offset of s.
 func (c *logContents) addSegmentLocked(s *segment) []byte {
 	c.activeSegment().indexMaxTimestamp()
-	c.segs, c.dirDirty = append(slices.Clip(c.segs), s), true
+	c.segs = append(slices.Clip(c.segs), s)
+	c.dirDirty = true
 	return c.producers.encode()
 }
 

@@ -77,7 +77,8 @@ type history struct {
 
 // step runs one operation and reports whether it succeeded.
 func (h *history) step(kind int) bool {
-	h.before, h.redo = h.now, nil
+	h.before = h.now
+	h.redo = nil
 	end := h.now.end()
 	var err error
 	switch kind {
@@ -104,7 +105,8 @@ func (h *history) step(kind int) bool {
 		h.redo = func() error { _, err := h.log.RestartAt(end + 5); return err }
 		err = h.redo()
 		if err == nil {
-			h.durable, h.written = end+5, end+5
+			h.durable = end + 5
+			h.written = end + 5
 		}
 	case 2:
 		to := h.now.start + h.rng.Int64N(end-h.now.start+1)
@@ -123,7 +125,8 @@ func (h *history) step(kind int) bool {
 		h.what = "flush"
 		do := h.log.Flush
 		if h.rng.IntN(2) == 0 {
-			h.what, do = "sync", h.log.Sync
+			h.what = "sync"
+			do = h.log.Sync
 		}
 		if err = do(); err == nil {
 			h.durable = end
@@ -211,7 +214,8 @@ func (h *history) check(got persistence.Log, loss faultfs.Loss) {
 }
 
 func (l expectedLog) matches(got persistence.Log, content []byte, floor int64) error {
-	start, end := got.LogStart(), got.End()
+	start := got.LogStart()
+	end := got.End()
 	switch {
 	case start < l.base || start > l.start:
 		return fmt.Errorf("log start %d, want %d to %d", start, l.base, l.start)
@@ -302,7 +306,9 @@ func runCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recover
 		return effects
 	}
 	// The recovered log must accept writes and survive another power loss.
-	h.log, h.durable, h.written = l, 0, 0
+	h.log = l
+	h.durable = 0
+	h.written = 0
 	for range 6 {
 		require.True(t, h.step(5))
 	}

@@ -105,7 +105,8 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition) (Info, error) {
 	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return info, err
 	}
-	info.Key.TopicID, info.Key.CreatedAt = m.key.TopicID, m.key.CreatedAt
+	info.Key.TopicID = m.key.TopicID
+	info.Key.CreatedAt = m.key.CreatedAt
 	if info.Key.TopicID.IsZero() {
 		b, err := fsys.ReadFile(filepath.Join(logDir, partitionFile))
 		if err != nil && !isNotExist(err) {

@@ -133,7 +133,8 @@ func decodeEpochs(name string, data []byte) ([]EpochEntry, error) {
 		if !ok || err1 != nil || err2 != nil || epoch < 0 || start < 0 {
 			return bad("malformed line")
 		}
-		e.Epoch, e.StartOffset = int32(epoch), start
+		e.Epoch = int32(epoch)
+		e.StartOffset = start
 		if k := len(out); k > 0 && (out[k-1].Epoch >= e.Epoch || out[k-1].StartOffset >= e.StartOffset) {
 			return bad("epochs out of order")
 		}

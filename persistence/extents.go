@@ -22,10 +22,12 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 	if err := l.contents.checkWritable(); err != nil {
 		return err
 	}
-	from, to = max(from, l.LogStart()), min(to, l.End())
+	from = max(from, l.LogStart())
+	to = min(to, l.End())
 	var extents []Extent
 	for i := segmentIndexFor(l.contents.segs, from); from < to; i++ {
-		s, next := l.contents.segs[i], l.End()
+		s := l.contents.segs[i]
+		next := l.End()
 		if i+1 < len(l.contents.segs) {
 			next = l.contents.segs[i+1].base
 		}
@@ -38,7 +40,8 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 				return err
 			}
 		}
-		extents, from = append(extents, e), next
+		extents = append(extents, e)
+		from = next
 	}
 	return use(extents)
 }
@@ -65,6 +68,7 @@ func (r *logReader) narrowExtent(s *segment, e *Extent) error {
 	if err == nil && last.BaseOffset < e.To {
 		end += int64(last.Size())
 	}
-	e.Pos, e.Size = start, end-start
+	e.Pos = start
+	e.Size = end - start
 	return nil
 }

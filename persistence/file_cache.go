@@ -92,7 +92,8 @@ func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
 		c.mu.Unlock()
 		return cf.f, f.Close()
 	}
-	cf.f, cf.refs = f, 1
+	cf.f = f
+	cf.refs = 1
 	c.open++
 	victims := c.evictExcessLocked()
 	c.mu.Unlock()
@@ -110,7 +111,8 @@ func (c *fileCache) refLocked(cf *cachedFile) {
 // temporary name.
 func (c *fileCache) adopt(cf *cachedFile, f File) {
 	c.mu.Lock()
-	cf.f, cf.refs = f, 1
+	cf.f = f
+	cf.refs = 1
 	c.open++
 	c.mu.Unlock()
 }
@@ -125,7 +127,8 @@ func (c *fileCache) release(cf *cachedFile, wrote bool) {
 		if cf.dropped {
 			victims = append(victims, c.detachLocked(cf))
 		} else {
-			cf.prev, cf.nextIdle = &c.idle, c.idle.nextIdle
+			cf.prev = &c.idle
+			cf.nextIdle = c.idle.nextIdle
 			cf.prev.nextIdle, cf.nextIdle.prev = cf, cf
 			victims = c.evictExcessLocked()
 		}
@@ -189,7 +192,8 @@ func (c *fileCache) closeInBackground(files []File) {
 func (c *fileCache) syncAcquired(cf *cachedFile, f File) error {
 	c.mu.Lock()
 	late := cf.syncfsNumber
-	cf.dirty, cf.syncfsNumber = false, 0
+	cf.dirty = false
+	cf.syncfsNumber = 0
 	c.mu.Unlock()
 	if late > 0 {
 		if now, err := c.group.waitForSyncfs(late); now || err != nil {
@@ -226,9 +230,12 @@ func (c *fileCache) evictExcessLocked() (out []victim) {
 		cf := c.idle.prev
 		v := c.detachLocked(cf)
 		if cf.dirty {
-			v.wrote, v.sync, cf.dirty = true, true, false
+			v.wrote = true
+			v.sync = true
+			cf.dirty = false
 			if number, ok := c.group.canDeferSync(cf.path()); ok {
-				v.sync, cf.syncfsNumber = false, number
+				v.sync = false
+				cf.syncfsNumber = number
 			}
 		}
 		out = append(out, v)
@@ -259,5 +266,6 @@ func unlinkIdle(cf *cachedFile) {
 		return
 	}
 	cf.prev.nextIdle, cf.nextIdle.prev = cf.nextIdle, cf.prev
-	cf.prev, cf.nextIdle = nil, nil
+	cf.prev = nil
+	cf.nextIdle = nil
 }

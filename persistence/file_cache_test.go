@@ -53,7 +53,8 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 			if c.none {
 				group = nil
 			}
-			cache, dir := newFileCache(fsys, 1, group), t.TempDir()
+			cache := newFileCache(fsys, 1, group)
+			dir := t.TempDir()
 			var files []*cachedFile
 			for base := range int64(3) {
 				cf := &cachedFile{dir: dir, base: base, suffix: logSuffix}

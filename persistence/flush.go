@@ -55,7 +55,8 @@ func (fl *logFlusher) sync(staged bool) error {
 	fl.contents.mu.RLock()
 	n := len(fl.contents.segs)
 	active := fl.contents.segs[n-1]
-	dirDirty, pending := fl.contents.dirDirty, active.size > 0 && fl.contents.end.Load() > fl.contents.recoveryPoint.Load()
+	dirDirty := fl.contents.dirDirty
+	pending := active.size > 0 && fl.contents.end.Load() > fl.contents.recoveryPoint.Load()
 	rolled := n > 1 && !fl.contents.segs[n-2].synced
 	fl.contents.mu.RUnlock()
 	// Syncing the active segment is not enough if the log's directory, its metadata files or an older
@@ -96,7 +97,9 @@ func (fl *logFlusher) flush(checkpoint *indexCheckpoint) error {
 // flushLocked is like flush, but the caller holds flusher.mu.
 func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) error {
 	fl.contents.mu.RLock()
-	segs, end, version := fl.contents.segs, fl.contents.end.Load(), fl.contents.version
+	segs := fl.contents.segs
+	end := fl.contents.end.Load()
+	version := fl.contents.version
 	active := segs[len(segs)-1]
 	flushed := active.segmentRecord
 	fl.contents.mu.RUnlock()
@@ -133,7 +136,8 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 	saved := fl.set.indexCheckpoint
 	indexed := max(saved, active.base)
 	if checkpoint != nil {
-		indexed, fl.checkpointPos = checkpoint.end, checkpoint.size
+		indexed = checkpoint.end
+		fl.checkpointPos = checkpoint.size
 	}
 	if indexed != saved && !fl.set.lists(saved) { // a newer producer snapshot has replaced this one
 		if err := fl.files.remove(segmentName(saved, snapshotSuffix)); err != nil {
@@ -145,7 +149,8 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 	}
 	return fl.contents.failUnlessRetriable(fl.set.note(func(m *manifest) {
 		fl.contents.recordFlushed(m, segs, flushed)
-		m.recoveryPoint, m.indexCheckpoint = max(end, rp), indexed
+		m.recoveryPoint = max(end, rp)
+		m.indexCheckpoint = indexed
 	}))
 }
 
@@ -166,7 +171,8 @@ func (c *logContents) recordFlushed(m *manifest, segs []*segment, last segmentRe
 			m.active = r
 		case m.sealed[i] != r:
 			if !copied {
-				m.sealed, copied = slices.Clone(m.sealed), true
+				m.sealed = slices.Clone(m.sealed)
+				copied = true
 			}
 			m.sealed[i] = r
 		}
@@ -251,7 +257,9 @@ func (fl *logFlusher) syncCheckpoint(checkpoint *indexCheckpoint) error {
 // durable. It leaves out later epochs, because their batches may be unsynced.
 func (c *logContents) syncDirAndEpochs(endOffset int64) error {
 	c.mu.Lock()
-	dirDirty, dirty, epochs := c.dirDirty, c.epochsDirty, epochCache{entries: c.epochs.clone()}
+	dirDirty := c.dirDirty
+	dirty := c.epochsDirty
+	epochs := epochCache{entries: c.epochs.clone()}
 	c.dirDirty = false
 	c.epochsDirty = epochs.truncateEnd(max(endOffset, c.start.Load()+1))
 	c.mu.Unlock()
@@ -259,7 +267,8 @@ func (c *logContents) syncDirAndEpochs(endOffset int64) error {
 		err := c.files.writeEpochs(epochs.entries)
 		if err != nil {
 			c.mu.Lock()
-			c.epochsDirty, c.dirDirty = true, c.dirDirty || dirDirty
+			c.epochsDirty = true
+			c.dirDirty = c.dirDirty || dirDirty
 			c.mu.Unlock()
 		}
 		return err

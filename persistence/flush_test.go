@@ -66,7 +66,10 @@ func TestFlushDiscardsStaleIndexCheckpoint(t *testing.T) {
 			require.NoError(t, l.flusher.flush(at))
 			require.Equal(t, row.kept, l.flusher.set.indexCheckpoint == at.end)
 			require.Equal(t, l.End(), l.RecoveryPoint())
-			start, end, want, producers := l.LogStart(), l.End(), readAll(t, l), l.Producers()
+			start := l.LogStart()
+			end := l.End()
+			want := readAll(t, l)
+			producers := l.Producers()
 			require.NoError(t, m.lock.Close()) // simulate a process crash
 
 			m = openTestManager(t, dir, nil)

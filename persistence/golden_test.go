@@ -20,7 +20,10 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 	id := messages.TopicID{0x75, 0x98, 0xd2, 0x4e, 0x6f, 0x8b, 0x45, 0x4a, 0x93, 0x1c, 0x88, 0x67, 0x9c, 0x4c, 0xab, 0x37}
 	var prod producerState
 	p := prod.getOrCreate(7)
-	p.ProducerEpoch, p.CoordinatorEpoch, p.LastTimestamp, p.TxnFirstOffset = 2, 3, 0x0102030405, 40
+	p.ProducerEpoch = 2
+	p.CoordinatorEpoch = 3
+	p.LastTimestamp = 0x0102030405
+	p.TxnFirstOffset = 40
 	p.Batches = []ProducerBatch{{FirstSequence: 5, LastSequence: 9, FirstOffset: 41, LastOffset: 45, Timestamp: 0x0102030405}}
 	prod.getOrCreate(8)
 	m := manifest{

@@ -119,7 +119,8 @@ func (g *groupSync) canDeferSync(name string) (number uint64, ok bool) {
 		return 0, false
 	}
 	g.mu.Lock()
-	next, broken := g.lastStarted+1, g.failure != nil
+	next := g.lastStarted + 1
+	broken := g.failure != nil
 	g.mu.Unlock()
 	return next, !broken && g.sameFS(name)
 }

@@ -106,7 +106,8 @@ const indexBlock = 512
 // search returns the number of leading entries for which less is true, using binary search.
 func (v indexView) search(less func(entry []byte) bool) (int64, error) {
 	size := v.ix.entrySize
-	lo, hi := int64(0), v.entryCount()
+	lo := int64(0)
+	hi := v.entryCount()
 	if k := v.count; k < hi && len(v.pending) > 0 {
 		if less(v.pending[:size]) {
 			lo = k
@@ -189,7 +190,8 @@ func decodeTxnEntry(b []byte) (AbortedTxn, error) {
 // producer state at the segment's base offset, it replaces the transaction index, and otherwise the
 // offset and time indexes. The caller holds writer.mu and flusher.mu.
 func (c *logContents) reindex(s *segment, producers *producerState) error {
-	fresh, interval := newEmptySegment(c.files.dir, s.base), c.config().IndexIntervalBytes
+	fresh := newEmptySegment(c.files.dir, s.base)
+	interval := c.config().IndexIntervalBytes
 	err := c.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		fresh.trackBatch(h, interval)
 		if producers == nil {
@@ -207,7 +209,8 @@ func (c *logContents) reindex(s *segment, producers *producerState) error {
 	if s != c.activeSegment() {
 		fresh.indexMaxTimestamp()
 	}
-	old, rebuilt := []*indexFile{s.off, s.time}, []*indexFile{fresh.off, fresh.time}
+	old := []*indexFile{s.off, s.time}
+	rebuilt := []*indexFile{fresh.off, fresh.time}
 	if producers != nil {
 		old, rebuilt = []*indexFile{s.txn}, []*indexFile{fresh.txn}
 	}
@@ -215,14 +218,22 @@ func (c *logContents) reindex(s *segment, producers *producerState) error {
 		if err := writeFileAtomic(c.files.fs, ix.cf.path(), ix.pending, true); err != nil {
 			return c.failUnlessRetriable(err)
 		}
-		ix.count, ix.pending = ix.entryCount(), nil
+		ix.count = ix.entryCount()
+		ix.pending = nil
 	}
 	c.mu.Lock()
 	if producers != nil {
-		s.txn, s.digest.aborted = fresh.txn, fresh.digest.aborted
+		s.txn = fresh.txn
+		s.digest.aborted = fresh.digest.aborted
 	} else {
-		s.off, s.time, s.sinceIndex, s.lastIndexedTS = fresh.off, fresh.time, fresh.sinceIndex, fresh.lastIndexedTS
-		s.maxTS, s.maxTSOffset, s.firstTS, s.tsKnown = fresh.maxTS, fresh.maxTSOffset, fresh.firstTS, true
+		s.off = fresh.off
+		s.time = fresh.time
+		s.sinceIndex = fresh.sinceIndex
+		s.lastIndexedTS = fresh.lastIndexedTS
+		s.maxTS = fresh.maxTS
+		s.maxTSOffset = fresh.maxTSOffset
+		s.firstTS = fresh.firstTS
+		s.tsKnown = true
 	}
 	c.mu.Unlock()
 	for _, ix := range old {

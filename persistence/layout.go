@@ -61,7 +61,10 @@ func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause err
 	l.setSegments(flushed)
 	switch {
 	case clean != nil && clean.describes(&l.manifest):
-		l.adopted, l.logStart, l.recoveryPoint, l.active.next = true, clean.start, clean.end, clean.end
+		l.adopted = true
+		l.logStart = clean.start
+		l.recoveryPoint = clean.end
+		l.active.next = clean.end
 	case l.adopted:
 		l.recoveryPoint, l.active = l.active.base, unflushedRecord(l.active.base)
 	default:

@@ -108,7 +108,8 @@ func Open(ctx context.Context, dir string, opts Options) (*Manager, error) {
 	}
 	if _, isOS := opts.FS.(OSFS); isOS {
 		if group := newGroupFS(dir); group != nil {
-			m.fs, m.group = group, group.g
+			m.fs = group
+			m.group = group.g
 		}
 	}
 	m.cache = newFileCache(m.fs, opts.OpenFilesMax, m.group)
@@ -306,7 +307,8 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 		delete(m.entries, tp)
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
-	e.key, e.log = info.Key, l
+	e.key = info.Key
+	e.log = l
 	return l, nil
 }
 
@@ -331,7 +333,8 @@ func (m *Manager) create(l *segmentLog) error {
 		return errors.Join(err, m.fs.RemoveAll(dir))
 	}
 	l.contents.segs = []*segment{newEmptySegment(l.files.dir, 0)}
-	l.contents.dirDirty, l.contents.epochsDirty = true, true
+	l.contents.dirDirty = true
+	l.contents.epochsDirty = true
 	l.flusher.creationNumber = m.dirSync.created.Add(1)
 	l.loaded.Store(true)
 	return nil
@@ -356,7 +359,9 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
 	m.mu.Lock()
-	isOpen, encoded, key := e.log != nil, e.summary, e.key
+	isOpen := e.log != nil
+	encoded := e.summary
+	key := e.key
 	m.mu.Unlock()
 	var l *segmentLog
 	if isOpen {
@@ -371,7 +376,8 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
-	e.log, e.summary = l, nil
+	e.log = l
+	e.summary = nil
 	e.unclean = e.unclean || (encoded != nil && l.summary == nil)
 	return l, nil
 }
@@ -425,7 +431,9 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 		err = m.fs.SyncDir(m.dir)
 	}
 	m.mu.Lock()
-	e.busy, e.log, e.summary = false, nil, nil
+	e.busy = false
+	e.log = nil
+	e.summary = nil
 	if err == nil {
 		delete(m.entries, tp)
 	}
@@ -503,6 +511,7 @@ func (m *Manager) recordClosedLog(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e := m.entries[l.files.info.TopicPartition]; e != nil && e.log == l {
-		e.log, e.summary = nil, encoded
+		e.log = nil
+		e.summary = encoded
 	}
 }

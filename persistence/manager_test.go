@@ -426,13 +426,15 @@ func TestLogSurvivesFullDiskWhileWritingAuxiliaryFiles(t *testing.T) {
 				for range 3 {
 					_ = row.step(l)
 				}
-				start, end := l.LogStart(), l.End()
+				start := l.LogStart()
+				end := l.End()
 				content := logtest.Contents(t, l, 1000)
 				fsys.SpaceLeft = -1
 				if left%2 == 0 {
 					require.NoError(t, row.step(l), "left %d", left)
 					require.NoError(t, put(l, 6, 3))
-					start, end = l.LogStart(), l.End()
+					start = l.LogStart()
+					end = l.End()
 					content = logtest.Contents(t, l, 1000)
 				}
 				if left%3 == 0 {

@@ -37,7 +37,8 @@ func newManifest(key messages.PartitionKey, start int64) manifest {
 func (m *manifest) segments() []segmentRecord { return append(slices.Clip(m.sealed), m.active) }
 
 func (m *manifest) setSegments(list []segmentRecord) {
-	m.sealed, m.active = list[:len(list)-1], list[len(list)-1]
+	m.sealed = list[:len(list)-1]
+	m.active = list[len(list)-1]
 }
 
 // countBelow returns the number of segments that start below offset.
@@ -131,7 +132,8 @@ func decodeManifest(file []byte, pos int) (m manifest, f manifestFile, ok bool) 
 	if len(file) < pos+manifestHeaderSize {
 		return manifest{}, manifestFile{}, false
 	}
-	b, sum := file[pos:pos+manifestHeaderSize-4], be.Uint32(file[pos+manifestHeaderSize-4:])
+	b := file[pos : pos+manifestHeaderSize-4]
+	sum := be.Uint32(file[pos+manifestHeaderSize-4:])
 	if !bytes.HasPrefix(b, []byte(manifestMagic)) || crc32.Checksum(b, castagnoli) != sum {
 		return manifest{}, manifestFile{}, false
 	}
@@ -160,7 +162,9 @@ func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
 	m, f, ok := decodeManifest(b, 0)
 	switch m2, f2, ok2 := decodeManifest(b, manifestHeaderSize); {
 	case f2.sequence > f.sequence:
-		m, f, ok = m2, f2, ok2
+		m = m2
+		f = f2
+		ok = ok2
 		f.badHeader = 1
 	case f2.sequence < f.sequence:
 		f.badHeader = 2
@@ -190,7 +194,10 @@ func (f *manifestFile) write(out File, old, m *manifest, sync bool) (synced bool
 	}
 	stored := old.sealed
 	if f.listLen == 0 || size < f.listPos+f.listLen { // the second means that the file was lost while the log was open
-		stored, next.listPos, next.listLen, next.listCRC = nil, manifestListStart, 0, 0
+		stored = nil
+		next.listPos = manifestListStart
+		next.listLen = 0
+		next.listCRC = 0
 	}
 	if !slices.Equal(stored, m.sealed) {
 		if err := next.storeList(out, stored, m.sealed); err != nil {

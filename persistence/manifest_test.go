@@ -99,7 +99,8 @@ func TestDamagedManifestNeverPassesForAnEarlierOne(t *testing.T) {
 	require.NoError(t, err)
 	refused := 0
 	for pos := 0; pos < len(intact); pos += 8 * sample.Stride() {
-		flipped, zeroed := slices.Clone(intact), slices.Clone(intact)
+		flipped := slices.Clone(intact)
+		zeroed := slices.Clone(intact)
 		flipped[pos] ^= 1
 		clear(zeroed[pos:min(pos+512, len(zeroed))])
 		for _, damaged := range [][]byte{flipped, zeroed, intact[:pos]} {

@@ -129,7 +129,10 @@ func (l *modelLog) truncate(offset int64) Truncation {
 	result := Truncation{To: l.end}
 	old := l.batches
 	epochs := l.epochs
-	l.batches, l.end, l.prod, l.aborted = nil, l.segBases[0], producerState{}, nil
+	l.batches = nil
+	l.end = l.segBases[0]
+	l.prod = producerState{}
+	l.aborted = nil
 	for _, b := range old {
 		if b.h.LastOffset() >= offset {
 			result.Records += int64(b.h.Records)
@@ -163,9 +166,13 @@ func (l *modelLog) restart(offset int64) (Truncation, error) {
 			result.Bytes += int64(b.h.Size())
 		}
 	}
-	l.batches, l.prod, l.aborted, l.epochs = nil, producerState{}, nil, epochCache{}
+	l.batches = nil
+	l.prod = producerState{}
+	l.aborted = nil
+	l.epochs = epochCache{}
 	l.segBases = []int64{offset}
-	l.start, l.end = offset, offset
+	l.start = offset
+	l.end = offset
 	return result, nil
 }
 

@@ -27,7 +27,8 @@ func logWith(t *testing.T, fsys *faultfs.FS, cfg persistence.Config, appends ...
 }
 
 func TestLogThatBeginsWithAnOffsetJumpRollsAndExpires(t *testing.T) {
-	fsys, cfg := faultfs.New(), persistence.Config{SegmentMillis: 1000}
+	fsys := faultfs.New()
+	cfg := persistence.Config{SegmentMillis: 1000}
 	m, _ := logWith(t, fsys, cfg, batch.OffsetJump(0, largestJump, 0, 500, "source"), keyedBatch(largestJump, 1000, "k", "old"), keyedBatch(largestJump+1, 5000, "k", "new"))
 	require.NoError(t, m.Close())
 	_, l := logWith(t, fsys, cfg)
@@ -71,7 +72,8 @@ func TestNoSegmentEndsInsideAnOffsetJump(t *testing.T) {
 // In a segment with gaps, a damaged header would make all offsets doubtful.
 func TestDamageBehindAnOffsetJumpCostsOnlyLaterBatches(t *testing.T) {
 	const segment = "/data/t-0/00000000000000000000.log"
-	fsys, last := faultfs.New(), keyedBatch(501, 1000, "k", "lost")
+	fsys := faultfs.New()
+	last := keyedBatch(501, 1000, "k", "lost")
 	intact := slices.Concat(keyedBatch(0, 1000, "k", "old"), batch.OffsetJump(1, 500, 0, 1000, "source"), keyedBatch(500, 1000, "k", "new"))
 	m, l := logWith(t, fsys, persistence.Config{}, intact, last)
 	inHole, err := persistence.ReadBatches(l, 200, 1, l.End())

@@ -71,7 +71,8 @@ func decodeProducers(name string, b []byte) (producerState, error) {
 	for b = b[snapshotHeader:]; len(b) > 0; b = b[snapshotEntrySize:] {
 		p := s.getOrCreate(int64(be.Uint64(b)))
 		p.ProducerEpoch = int16(be.Uint16(b[8:]))
-		lastSeq, lastOffset := int32(be.Uint32(b[10:])), int64(be.Uint64(b[14:]))
+		lastSeq := int32(be.Uint32(b[10:]))
+		lastOffset := int64(be.Uint64(b[14:]))
 		delta := int32(be.Uint32(b[22:]))
 		p.LastTimestamp = int64(be.Uint64(b[26:]))
 		p.CoordinatorEpoch = int32(be.Uint32(b[34:]))

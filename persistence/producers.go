@@ -111,14 +111,16 @@ func (p *ProducerEntry) remember(b ProducerBatch) {
 
 func (p *ProducerEntry) setEpoch(epoch int16) {
 	if p.ProducerEpoch != epoch {
-		p.ProducerEpoch, p.Batches = epoch, nil
+		p.ProducerEpoch = epoch
+		p.Batches = nil
 	}
 }
 
 func (s *producerState) endTxn(h batch.Header, c batch.Control) []AbortedTxn {
 	p := s.getOrCreate(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
-	p.CoordinatorEpoch, p.LastTimestamp = c.CoordinatorEpoch, h.MaxTimestamp
+	p.CoordinatorEpoch = c.CoordinatorEpoch
+	p.LastTimestamp = h.MaxTimestamp
 	if p.TxnFirstOffset < 0 {
 		return nil
 	}
@@ -169,7 +171,8 @@ func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 			retired[p.ProducerID] = p
 		}
 	}
-	s.entries, s.open = retired, nil
+	s.entries = retired
+	s.open = nil
 	return aborted
 }
 

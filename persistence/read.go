@@ -85,7 +85,8 @@ func (r *logReader) readSegment(v segView, offset int64, maxBytes int, upTo int6
 		return Chunk{}, err
 	}
 	var first batch.Header
-	pos, hit := int64(0), false
+	pos := int64(0)
+	hit := false
 	if h := r.hints[offset%hintSlots].Load(); h != nil && h.seg == v.seg && h.version == v.version && h.offset == offset {
 		pos = h.pos
 		first, err = headerAt(f, v.log.path(), pos, v.size)
@@ -100,12 +101,14 @@ func (r *logReader) readSegment(v segView, offset int64, maxBytes int, upTo int6
 	if first.LastOffset() >= upTo || (first.Size() > maxBytes && !minOne) {
 		return empty, nil
 	}
-	endPos, next := pos+int64(first.Size()), first.LastOffset()+1
+	endPos := pos + int64(first.Size())
+	next := first.LastOffset() + 1
 	if limit := min(pos+int64(maxBytes), v.size); limit > endPos {
 		// Add the following batches to the read, up to maxBytes. If they are damaged, return only the
 		// first batch instead of failing.
 		if p, n, err := v.extendRead(f, endPos, next, limit, upTo); err == nil {
-			endPos, next = p, n
+			endPos = p
+			next = n
 		} else if !IsDamage(err) && !v.seg.damaged.Load() {
 			return Chunk{}, err
 		}
@@ -149,7 +152,8 @@ func (v segView) extendRead(f File, endPos, nextOffset, maxPos, offsetLimit int6
 		if pos += int64(h.Size()); pos > maxPos || h.LastOffset() >= offsetLimit {
 			return errStopScan
 		}
-		endPos, nextOffset = pos, h.LastOffset()+1
+		endPos = pos
+		nextOffset = h.LastOffset() + 1
 		return nil
 	})
 	return endPos, nextOffset, err

@@ -94,7 +94,9 @@ func (r *recovery) resume(clean *logSummary) error {
 		segs = append(segs, rec.segment(r.files.dir))
 	}
 	a := segs[len(segs)-1]
-	a.firstTS, a.lastIndexedTS, a.synced = clean.firstTS, clean.lastIndexedTS, false
+	a.firstTS = clean.firstTS
+	a.lastIndexedTS = clean.lastIndexedTS
+	a.synced = false
 	if err := r.loadActiveSegment(a); err != nil {
 		return err
 	}
@@ -108,7 +110,9 @@ func (r *recovery) resume(clean *logSummary) error {
 	r.set.unsynced = clean.flags&summaryDurable == 0
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
-	r.log.segs, r.log.producers, r.log.epochs = segs, producers, epochCache{entries: clean.epochs}
+	r.log.segs = segs
+	r.log.producers = producers
+	r.log.epochs = epochCache{entries: clean.epochs}
 	r.log.epochsDirty = !r.found.has(epochFile)
 	return nil
 }
@@ -203,7 +207,8 @@ func (r *recovery) openSegments() error {
 		if err != nil {
 			return err
 		}
-		s.size, s.synced = st.Size, true
+		s.size = st.Size
+		s.synced = true
 		if r.set.isComplete(rec) {
 			s = rec.segment(r.files.dir)
 			if st.Size < rec.size {
@@ -278,8 +283,10 @@ func (r *recovery) finish(from int64) error {
 		return err
 	}
 	return r.set.note(func(m *manifest) {
-		m.recoveryPoint, m.indexCheckpoint = flushed, min(from, end)
-		m.cleanedTo, m.purgedTo = min(m.cleanedTo, end), min(m.purgedTo, end)
+		m.recoveryPoint = flushed
+		m.indexCheckpoint = min(from, end)
+		m.cleanedTo = min(m.cleanedTo, end)
+		m.purgedTo = min(m.purgedTo, end)
 	})
 }
 

@@ -71,7 +71,8 @@ func (r *recovery) inspectAdoptedSegments() error {
 	m := &r.set.manifest
 	var givenUp []OffsetRange
 	for _, rec := range m.segments() {
-		s, records := newEmptySegment(r.files.dir, rec.base), int64(0)
+		s := newEmptySegment(r.files.dir, rec.base)
+		records := int64(0)
 		st, _ := r.files.fs.Stat(s.log.path()) // ignore the error: the scan reports it
 		err := r.files.scanFile(s.log, 0, st.Size, false, func(h batch.Header, _ int64, _ *scanner) error {
 			if h.BaseOffset < s.next {
@@ -85,9 +86,11 @@ func (r *recovery) inspectAdoptedSegments() error {
 			return err
 		}
 		if rec.base == m.active.base && rec.size == 0 {
-			m.active, m.recoveryPoint = segmentRecord{base: s.base, size: s.size, next: s.next}, s.next
+			m.active = segmentRecord{base: s.base, size: s.size, next: s.next}
+			m.recoveryPoint = s.next
 		} else if rec.base < m.active.base && records < rec.next-rec.base {
-			m.cleaningTo, m.purgedTo = m.active.base, m.active.base
+			m.cleaningTo = m.active.base
+			m.purgedTo = m.active.base
 		}
 		if r.found.has(acceptLossFile) && rec.base < m.active.base && s.next < rec.next { // a segment may be missing
 			givenUp = append(givenUp, OffsetRange{s.next, rec.next})
@@ -134,7 +137,8 @@ func (r *recovery) preserveReplacedIfDamaged() error {
 // setAside moves a segment that the manifest does not list to unlistedDir, with its indexes. An empty one
 // is deleted, because a roll creates the file before it lists it.
 func (r *recovery) setAside(base int64) error {
-	d, name := r.files, segmentName(base, logSuffix)
+	d := r.files
+	name := segmentName(base, logSuffix)
 	if st, err := d.fs.Stat(d.path(base, logSuffix)); err == nil && st.Size == 0 {
 		return d.remove(name)
 	}
@@ -168,7 +172,9 @@ func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 		v := r.log.viewLocked(s)
 		v.epochs = epochCache{entries: epochs}
 		rec := r.set.find(s.base)
-		v.size, v.next, v.digest = rec.size, rec.next, rec.digest
+		v.size = rec.size
+		v.next = rec.next
+		v.digest = rec.digest
 		views = append(views, v)
 	}
 	return views, nil
@@ -260,7 +266,8 @@ func (r *recovery) skipDamagedBatches() error {
 	if err != nil {
 		return err
 	}
-	records, checkpoint := slices.Clone(r.set.segments()), r.set.indexCheckpoint
+	records := slices.Clone(r.set.segments())
+	checkpoint := r.set.indexCheckpoint
 	for i, v := range views {
 		if r.files.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
 			break
@@ -298,7 +305,8 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 	if err != nil {
 		return segmentRecord{}, storageError("create", name+truncateSuffix, err)
 	}
-	w, fresh := bufio.NewWriter(io.NewOffsetWriter(out, 0)), newEmptySegment(r.files.dir, v.base)
+	w := bufio.NewWriter(io.NewOffsetWriter(out, 0))
+	fresh := newEmptySegment(r.files.dir, v.base)
 	write := func(b []byte) {
 		h, _ := batch.ParseHeader(b)
 		fresh.trackBatch(h, math.MaxInt)
@@ -315,7 +323,8 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 	// trusted says whether the base offsets, which the CRC does not cover, can be relied on. It is
 	// false if the segment has offset gaps and its batch headers fail verification. No flushed batch
 	// is kept in that case.
-	next, trusted := v.base, v.dense() || !v.digest.known || r.reader.verifyHeaders(v) == nil
+	next := v.base
+	trusted := v.dense() || !v.digest.known || r.reader.verifyHeaders(v) == nil
 	err = r.files.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {

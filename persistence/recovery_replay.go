@@ -29,7 +29,8 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 			r.files.logger().Warn("deleting unflushed segments that follow lost or corrupt data", zap.Int("segments", len(segs)-i-1), zap.Int64("first_base_offset", next))
 			r.files.dropFiles(segs[i+1:]...)
 			r.log.mu.Lock()
-			r.log.segs, r.changed = slices.Clip(segs[:i+1]), true
+			r.log.segs = slices.Clip(segs[:i+1])
+			r.changed = true
 			r.log.mu.Unlock()
 			return r.set.discardFrom(next)
 		}
@@ -112,14 +113,21 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (truncated
 // onwards. If the offset index is corrupt, it rebuilds the offset and time indexes up to that
 // position.
 func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
-	s.synced, s.digest.known = false, false
+	s.synced = false
+	s.digest.known = false
 	if err := r.log.statIndexes(s); err != nil {
 		return err
 	}
 	if at.pos == 0 || at.badIndex {
 		r.log.mu.Lock()
-		s.size, s.next, s.firstTS, s.maxTS, s.maxTSOffset, s.tsKnown = 0, s.base, noTimestamp, noTimestamp, s.base, true
-		s.lastIndexedTS, s.sinceIndex = noTimestamp, 0
+		s.size = 0
+		s.next = s.base
+		s.firstTS = noTimestamp
+		s.maxTS = noTimestamp
+		s.maxTSOffset = s.base
+		s.tsKnown = true
+		s.lastIndexedTS = noTimestamp
+		s.sinceIndex = 0
 		r.log.mu.Unlock()
 		for _, ix := range []*indexFile{s.off, s.time} {
 			if err := r.clearIndex(ix); err != nil {
@@ -137,7 +145,8 @@ func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 		})
 	}
 	r.log.mu.Lock()
-	s.size, s.next = at.pos, at.next
+	s.size = at.pos
+	s.next = at.next
 	r.log.mu.Unlock()
 	return r.log.truncateIndexes(s, at)
 }
@@ -156,7 +165,8 @@ func (r *recovery) clearIndex(ix *indexFile) error {
 	if err != nil {
 		return storageError("truncate", ix.cf.path(), err)
 	}
-	ix.count, ix.pending = 0, nil
+	ix.count = 0
+	ix.pending = nil
 	return nil
 }
 

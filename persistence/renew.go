@@ -17,7 +17,8 @@ var errCleaning = errors.New("the log is being compacted")
 // page cache, but no later fsync writes them.
 func (l *segmentLog) Renew() error {
 	l.contents.mu.RLock()
-	failure, closed := l.contents.failure, l.contents.closed
+	failure := l.contents.failure
+	closed := l.contents.closed
 	l.contents.mu.RUnlock()
 	if (failure == nil && !l.unloadable.Load()) || closed {
 		return nil
@@ -43,13 +44,16 @@ func (l *segmentLog) renewLocked() error {
 	l.writer.forgetStagedLocked()
 	l.contents.mu.Lock()
 	l.contents.version++ // make concurrent reads retry
-	old, before, failure := l.contents.segs, l.contents.end.Load(), l.contents.failure
+	old := l.contents.segs
+	before := l.contents.end.Load()
+	failure := l.contents.failure
 	l.contents.mu.Unlock()
 	if l.contents.config().Replicated && !exists(l.files.fs, l.files.dir) { // recreate a deleted directory; its batches are then copied from a peer
 		if err := l.files.fs.MkdirAll(l.files.dir); err != nil {
 			return storageError("create", l.files.dir, err)
 		}
-		l.flusher.identitySynced, l.flusher.creationNumber = false, 0
+		l.flusher.identitySynced = false
+		l.flusher.creationNumber = 0
 	}
 	if !l.flusher.identitySynced {
 		if err := createFile(l.files.fs, filepath.Join(l.files.dir, partitionFile), encodePartitionMetadata(l.files.info.Key.TopicID)); err != nil {
@@ -68,7 +72,8 @@ func (l *segmentLog) renewLocked() error {
 		l.files.dropFiles(fresh.segs...)
 		return err
 	}
-	l.flusher.set, l.flusher.checkpointPos = r.set, 0
+	l.flusher.set = r.set
+	l.flusher.checkpointPos = 0
 	l.contents.replaceWith(fresh)
 	l.loaded.Store(true)
 	l.unloadable.Store(false)
@@ -84,8 +89,12 @@ func (l *segmentLog) renewLocked() error {
 func (c *logContents) replaceWith(fresh *logContents) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.segs, c.epochs, c.producers = fresh.segs, fresh.epochs, fresh.producers
-	c.epochsDirty, c.dirDirty, c.failure = true, true, nil
+	c.segs = fresh.segs
+	c.epochs = fresh.epochs
+	c.producers = fresh.producers
+	c.epochsDirty = true
+	c.dirDirty = true
+	c.failure = nil
 	c.version++
 	if fresh.end.Load() < c.end.Load() {
 		c.truncations++

@@ -81,7 +81,8 @@ type patch struct {
 
 func (p *patch) repair(s *segment, source BatchSource) (err error) {
 	p.contents.mu.RLock()
-	p.v, p.at = p.contents.viewLocked(s), boundary{next: s.base}
+	p.v = p.contents.viewLocked(s)
+	p.at = boundary{next: s.base}
 	truncations := p.contents.truncations
 	p.contents.mu.RUnlock()
 	if !p.v.digest.known {

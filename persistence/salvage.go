@@ -75,7 +75,9 @@ func (l *OfflineLog) read(clean *logSummary) (err error) {
 	if l.layout, err = readLayout(OSFS{}, l.Dir, l.Key, clean); err != nil {
 		return err
 	}
-	l.LogStart, l.Flushed, l.HasManifest = l.layout.logStart, l.layout.recoveryPoint, l.layout.lost == nil
+	l.LogStart = l.layout.logStart
+	l.Flushed = l.layout.recoveryPoint
+	l.HasManifest = l.layout.lost == nil
 	for _, base := range l.layout.unlisted() {
 		if st, err := os.Stat(filepath.Join(l.Dir, segmentName(base, logSuffix))); err == nil && st.Size() > 0 {
 			l.Unlisted = append(l.Unlisted, st.Name())
@@ -84,7 +86,8 @@ func (l *OfflineLog) read(clean *logSummary) (err error) {
 	for _, name := range l.layout.names {
 		if strings.HasSuffix(name, TailSuffix) && l.layout.unfinished.kind != cleanupRestart {
 			info, failed := OSFS{}.Stat(filepath.Join(l.Dir, name))
-			l.tails, err = append(l.tails, info), errors.Join(err, failed)
+			l.tails = append(l.tails, info)
+			err = errors.Join(err, failed)
 		}
 	}
 	slices.SortFunc(l.tails, func(a, b FileInfo) int { return cmp.Compare(b.ModMillis, a.ModMillis) })
@@ -143,11 +146,14 @@ func (s *offlineScan) readSegments() error {
 }
 
 func (s *offlineScan) readSegment(rec segmentRecord) error {
-	m, next := s.log.layout, int64(math.MaxInt64)
+	m := s.log.layout
+	next := int64(math.MaxInt64)
 	if rec.base < m.active.base {
 		next = m.find(rec.base + 1).base
 	}
-	name, epochs, size := m.fileName(rec.base), s.expectedEpochs(rec), int64(0)
+	name := m.fileName(rec.base)
+	epochs := s.expectedEpochs(rec)
+	size := int64(0)
 	err := s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error {
 		if m.unfinished.kind == cleanupTruncate && rec.base == m.active.base && pos >= rec.size {
 			return errStopScan

@@ -44,7 +44,8 @@ func newLookupScanner(f io.ReaderAt, name string, pos, end int64) *scanner {
 func (s *scanner) close() {
 	if s.space != nil {
 		scanBuffers.Put(s.space)
-		s.space, s.buf = nil, nil
+		s.space = nil
+		s.buf = nil
 	}
 }
 
@@ -116,7 +117,8 @@ func (s *scanner) peek(pos int64, n int) ([]byte, error) {
 		want = scanHopBytes
 	}
 	want = int(min(int64(want), s.end-pos))
-	s.buf, s.bufPos = s.space[:want], pos
+	s.buf = s.space[:want]
+	s.bufPos = pos
 	m, err := s.f.ReadAt(s.buf, pos)
 	if m < n {
 		s.buf = nil
@@ -132,8 +134,10 @@ func (s *scanner) peek(pos int64, n int) ([]byte, error) {
 func (s *scanner) checkCRC(h batch.Header) error {
 	const skip = 21 // the CRC covers the bytes from the attributes field to the end
 	sum := uint32(0)
-	pos, left := s.pos+skip, int64(h.Size()-skip)
-	s.last, s.ahead = 0, scanBufferBytes
+	pos := s.pos + skip
+	left := int64(h.Size() - skip)
+	s.last = 0
+	s.ahead = scanBufferBytes
 	for left > 0 {
 		n := min(left, scanBufferBytes/2)
 		b, err := s.peek(pos, int(n))
@@ -141,7 +145,8 @@ func (s *scanner) checkCRC(h batch.Header) error {
 			return err
 		}
 		sum = crc32.Update(sum, castagnoli, b)
-		pos, left = pos+n, left-n
+		pos = pos + n
+		left = left - n
 	}
 	if sum != h.CRC {
 		return s.corruptError(h.BaseOffset, "CRC mismatch")

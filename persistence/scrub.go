@@ -210,7 +210,8 @@ func (l *segmentLog) restoreUnlinked(s *segment) error {
 	}
 	// Make the next flush sync the log's directory, which may have been deleted along with the
 	// segment file.
-	l.flusher.identitySynced, l.flusher.creationNumber = false, 0
+	l.flusher.identitySynced = false
+	l.flusher.creationNumber = 0
 	l.writer.markModified()
 	return cmp.Or(l.contents.copyPrefix(s, size), l.files.syncDir())
 }

@@ -52,7 +52,8 @@ func TestScrubKeepsToItsRateLimit(t *testing.T) {
 		"many small logs": {logs: 12, batches: 1, valueBytes: 1, wantPauses: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			clk, opts := &scrubClock{}, options(faultfs.New())
+			clk := &scrubClock{}
+			opts := options(faultfs.New())
 			opts.Clock = clk
 			m, err := persistence.Open(t.Context(), "/data", opts)
 			require.NoError(t, err)
@@ -85,7 +86,8 @@ func TestKnownDamageSurvivesRestartUntilItIsResolved(t *testing.T) {
 	const segment = "/data/t-0/00000000000000000000"
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{9}}}
 	for _, crash := range []bool{false, true} {
-		fsys, cfg := faultfs.New(), persistence.Config{SegmentBytes: 1500}
+		fsys := faultfs.New()
+		cfg := persistence.Config{SegmentBytes: 1500}
 		m, err := persistence.Open(t.Context(), "/data", options(fsys))
 		require.NoError(t, err)
 		l, err := m.Create(t.Context(), info, cfg)

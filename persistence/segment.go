@@ -55,7 +55,8 @@ func newSegment(dir string, base int64) *segment {
 // newEmptySegment returns a segment whose files don't exist yet.
 func newEmptySegment(dir string, base int64) *segment {
 	s := newSegment(dir, base)
-	s.tsKnown, s.digest.known = true, true
+	s.tsKnown = true
+	s.digest.known = true
 	s.off.count, s.time.count, s.txn.count = 0, 0, 0
 	return s
 }
@@ -163,7 +164,9 @@ func (s *segment) loadStats(c *fileCache) error {
 	// Only batches after the last time index entry can have a larger timestamp.
 	if n := v.time.entryCount(); n > 0 {
 		if e, pos, ok := v.timeEntryAt(f, n-1); ok {
-			s.maxTS, s.maxTSOffset, from = e.ts, e.offset, pos
+			s.maxTS = e.ts
+			s.maxTSOffset = e.offset
+			from = pos
 		}
 	}
 	err = newScanner(f, s.log.path(), from, s.size).each(false, func(h batch.Header, _ int64) error {

@@ -13,7 +13,8 @@ import (
 // buildBatch builds a batch of n records with the given offsets and epoch.
 func buildBatch(base int64, n int, epoch int32, ts int64, value string) []byte {
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch = base, epoch
+	p.BaseOffset = base
+	p.LeaderEpoch = epoch
 	recs := make([]batch.Record, n)
 	for i := range recs {
 		recs[i] = batch.Record{Timestamp: ts + int64(i), Key: []byte("k"), Value: []byte(value)}

@@ -80,9 +80,14 @@ func unflushedRecord(base int64) segmentRecord {
 // segment returns a segment that consists of the flushed part.
 func (r segmentRecord) segment(dir string) *segment {
 	s := newSegment(dir, r.base)
-	s.size, s.next, s.digest, s.synced = r.size, r.next, r.digest, true
+	s.size = r.size
+	s.next = r.next
+	s.digest = r.digest
+	s.synced = true
 	if r.tsKnown {
-		s.tsKnown, s.maxTS, s.maxTSOffset = true, r.maxTS, r.maxTSOffset
+		s.tsKnown = true
+		s.maxTS = r.maxTS
+		s.maxTSOffset = r.maxTSOffset
 	}
 	return s
 }

@@ -90,7 +90,9 @@ func (s *segmentSet) save(edit func(*manifest), sync bool) error {
 	}
 	synced, err := s.file.save(s.files.fs, s.files.dir, &s.manifest, &next, sync)
 	if err == nil {
-		s.manifest, s.unsynced, s.noted = next, s.unsynced && !synced, !synced
+		s.manifest = next
+		s.unsynced = s.unsynced && !synced
+		s.noted = !synced
 	} else if !isRetriableWrite(err) {
 		s.failure = err
 	}
@@ -121,7 +123,8 @@ func (s *segmentSet) roll(seg *segment, afterGap bool) error {
 	if err = cmp.Or(err, s.files.syncDir()); err == nil {
 		err = s.commit(func(m *manifest) {
 			if afterGap {
-				m.active.next, m.recoveryPoint = seg.base, seg.base
+				m.active.next = seg.base
+				m.recoveryPoint = seg.base
 			}
 			m.sealed, m.active = m.segments(), unflushedRecord(seg.base)
 		})
@@ -148,7 +151,8 @@ func (s *segmentSet) swap(r segmentRecord, purgedTo int64) error {
 // producer snapshot at or below that end.
 func (s *segmentSet) truncate(r segmentRecord, indexCheckpoint int64) error {
 	return s.commitEdit(cleanup{cleanupTruncate, r.base + 1, math.MaxInt64}, func(m *manifest) {
-		m.sealed, m.active = m.sealed[:m.countBelow(r.base)], r
+		m.sealed = m.sealed[:m.countBelow(r.base)]
+		m.active = r
 		m.indexCheckpoint = min(m.indexCheckpoint, indexCheckpoint)
 		for _, offset := range []*int64{&m.logStart, &m.recoveryPoint, &m.cleanedTo, &m.purgedTo, &m.cleaningTo} {
 			*offset = min(*offset, r.next)
@@ -258,7 +262,8 @@ func (s *segmentSet) deleteRetired() error {
 func (s *segmentSet) installCleaned(base int64) error {
 	d := s.files
 	for _, suffix := range []string{indexSuffix, timeSuffix, txnSuffix, logSuffix} {
-		cleaned, final := d.path(base, suffix+cleanedSuffix), d.path(base, suffix)
+		cleaned := d.path(base, suffix+cleanedSuffix)
+		final := d.path(base, suffix)
 		if !exists(d.fs, cleaned) || d.fs.SameFile(cleaned, final) {
 			continue
 		}

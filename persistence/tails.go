@@ -51,7 +51,8 @@ const tailCopyBytes = 1 << 20
 
 // SaveFrom durably saves the log's batches from offset on, up to the first corrupt one.
 func (t *Tails) SaveFrom(offset int64) error {
-	offset, end := max(offset, t.log.LogStart()), t.log.End()
+	offset = max(offset, t.log.LogStart())
+	end := t.log.End()
 	return t.save(end, func(w io.Writer) error {
 		for offset < end {
 			chunk, err := t.log.Read(offset, tailCopyBytes, end, true)
@@ -81,8 +82,10 @@ func (t *Tails) Save(batches []byte, end int64) error {
 }
 
 func (t *Tails) save(end int64, write func(io.Writer) error) error {
-	fsys, dir := t.files.fs, t.files.dir
-	tmp, sum := filepath.Join(dir, "tail.tmp"), crc32.New(castagnoli)
+	fsys := t.files.fs
+	dir := t.files.dir
+	tmp := filepath.Join(dir, "tail.tmp")
+	sum := crc32.New(castagnoli)
 	err := writeFile(fsys, tmp, true, func(w io.Writer) error { return write(io.MultiWriter(w, sum)) })
 	if err == nil {
 		err = fsys.Rename(tmp, filepath.Join(dir, segmentName(end, fmt.Sprintf("-%08x%s", sum.Sum32(), TailSuffix))))
@@ -102,7 +105,8 @@ func (t *Tails) list() error {
 	if err != nil {
 		return storageError("list", t.files.dir, err)
 	}
-	t.saved, t.listed = nil, true
+	t.saved = nil
+	t.listed = true
 	for _, e := range entries {
 		digits, _, _ := strings.Cut(e.Name, "-")
 		if end, ok := parseSegmentName(digits, ""); ok && strings.HasSuffix(e.Name, TailSuffix) {
@@ -151,7 +155,8 @@ func (t *tailFile) read(fsys FS, offset int64, size int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		t.searched, t.pos = offset, pos
+		t.searched = offset
+		t.pos = pos
 		if h.BaseOffset >= offset {
 			b := make([]byte, size)
 			_, err := f.ReadAt(b, pos)

@@ -36,7 +36,8 @@ func (r *logReader) maxTimestamp(log logView) (best TimestampOffset, found bool,
 		}
 		t, ok, err := r.firstRecordSince(v, ts, log.start)
 		if ok && (!found || t.Timestamp > best.Timestamp) {
-			best, found = t, true
+			best = t
+			found = true
 		}
 		return err
 	})
@@ -72,7 +73,8 @@ func (r *logReader) firstRecordSince(v segView, ts, logStart int64) (t Timestamp
 	if err = cmp.Or(r.verifyGaps(v, v.base), err); err != nil {
 		return t, false, err
 	}
-	next, sc := v.base, newScanner(f, v.log.path(), from, v.size)
+	next := v.base
+	sc := newScanner(f, v.log.path(), from, v.size)
 	err = sc.each(true, func(h batch.Header, pos int64) error {
 		// Check the batch's offsets against the previous batch. If the scan started in the middle of
 		// the segment, skip its first batch, which the index lookup has already validated.
@@ -94,7 +96,8 @@ func (r *logReader) firstRecordSince(v segView, ts, logStart int64) (t Timestamp
 				record = batch.Record{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, logStart)}
 			}
 			if record.Offset >= logStart && record.Timestamp >= ts {
-				t, found = TimestampOffset{Timestamp: record.Timestamp, Offset: record.Offset, Epoch: h.LeaderEpoch}, true
+				t = TimestampOffset{Timestamp: record.Timestamp, Offset: record.Offset, Epoch: h.LeaderEpoch}
+				found = true
 				return errStopScan
 			}
 		}

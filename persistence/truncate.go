@@ -124,7 +124,9 @@ func (l *segmentLog) finishTruncationLocked(t *truncation) error {
 // corrupt data counts as bytes only.
 func (t *truncation) plan() error {
 	c := t.contents
-	segs, start, end := c.segments(), c.start.Load(), c.end.Load()
+	segs := c.segments()
+	start := c.start.Load()
+	end := c.end.Load()
 	t.result.To = end
 	switch {
 	case t.restart:
@@ -172,12 +174,14 @@ func (t *truncation) locate(s *segment) error {
 	defer t.files.cache.release(v.log, false)
 	from, err := v.floorPosition(f, t.offset-1)
 	if errors.Is(err, errBadIndex) {
-		from, err = 0, nil
+		from = 0
+		err = nil
 	}
 	if err != nil {
 		return err
 	}
-	t.seg, t.at = s, boundary{pos: from, next: s.base}
+	t.seg = s
+	t.at = boundary{pos: from, next: s.base}
 	err = newScanner(f, v.log.path(), from, v.size).each(false, func(h batch.Header, pos int64) error {
 		if err := v.checkOffsets(h, t.at); err != nil && (pos > from || pos == 0) {
 			return err
@@ -208,14 +212,16 @@ func (t *truncation) remainder() (segmentRecord, error) {
 	})
 	r.digest = v.digest.minus(removed)
 	if IsDamage(err) {
-		r.digest.known, err = false, nil
+		r.digest.known = false
+		err = nil
 	}
 	return r, err
 }
 
 // commit makes the truncation durable, and hides the removed batches from readers.
 func (t *truncation) commit() (err error) {
-	c, keep := t.contents, 0
+	c := t.contents
+	keep := 0
 	if t.restart {
 		err = t.set.restart(t.offset)
 	} else {
@@ -226,7 +232,8 @@ func (t *truncation) commit() (err error) {
 		if err != nil {
 			return err
 		}
-		keep, err = slices.Index(c.segs, t.seg)+1, t.set.truncate(r, t.snapshot)
+		keep = slices.Index(c.segs, t.seg) + 1
+		err = t.set.truncate(r, t.snapshot)
 	}
 	if err != nil {
 		return c.failUnlessRetriable(err)
@@ -238,11 +245,18 @@ func (t *truncation) commit() (err error) {
 	c.truncations++
 	if t.restart {
 		c.segs = []*segment{newEmptySegment(t.files.dir, t.offset)}
-		c.producers, c.epochs, c.epochsDirty, c.dirDirty = producerState{}, epochCache{}, false, true
+		c.producers = producerState{}
+		c.epochs = epochCache{}
+		c.epochsDirty = false
+		c.dirDirty = true
 		c.start.Store(t.offset)
 	} else {
 		c.segs = slices.Clone(c.segs[:keep])
-		t.seg.size, t.seg.next, t.seg.digest, t.seg.tsKnown, t.seg.synced = t.at.pos, t.at.next, t.set.active.digest, false, false
+		t.seg.size = t.at.pos
+		t.seg.next = t.at.next
+		t.seg.digest = t.set.active.digest
+		t.seg.tsKnown = false
+		t.seg.synced = false
 		c.epochsDirty = c.epochs.truncateEnd(t.at.next) || c.epochsDirty
 	}
 	c.end.Store(t.result.From)

@@ -80,7 +80,8 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 	} {
 		for _, reopen := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/reopen=%t", c.name, reopen), func(t *testing.T) {
-				refused, unfinished := 0, 0
+				refused := 0
+				unfinished := 0
 				for writes := 0; ; writes++ { // each iteration lets one more write succeed before the disk is full
 					g := newTruncationFixture(t, 24)
 					failed, hidden := g.runWithWriteLimit(t, c, writes, reopen)

@@ -60,7 +60,9 @@ func (c *logContents) findBatchBoundary(s *segment, offset int64) (boundary, err
 	c.mu.RUnlock()
 	b.pos, err = v.floorPosition(f, offset-1)
 	if errors.Is(err, errBadIndex) || (v.off.entryCount() == 0 && s.size > scanBufferBytes) {
-		b.pos, b.badIndex, err = 0, true, nil
+		b.pos = 0
+		b.badIndex = true
+		err = nil
 	}
 	if err != nil {
 		return b, err
@@ -134,7 +136,11 @@ func (c *logContents) truncateIndex(ix *indexFile, keep func(b []byte) bool) err
 // reloadTimestamps recomputes the timestamp fields of the active segment from disk. The caller holds
 // mu.
 func (c *logContents) reloadTimestamps(s *segment) error {
-	s.maxTS, s.maxTSOffset, s.firstTS, s.lastIndexedTS, s.tsKnown = noTimestamp, s.base, noTimestamp, noTimestamp, false
+	s.maxTS = noTimestamp
+	s.maxTSOffset = s.base
+	s.firstTS = noTimestamp
+	s.lastIndexedTS = noTimestamp
+	s.tsKnown = false
 	if err := s.loadStats(c.files.cache); err != nil {
 		return err
 	}

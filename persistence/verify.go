@@ -84,7 +84,8 @@ func (r *logReader) verifyHeaders(v segView) error { return r.verifySegment(v, n
 // digest if there is none. If pace is not nil, it also checks every CRC and calls pace with the
 // size of each batch.
 func (r *logReader) verifySegment(v segView, pace func(bytes int) error) error {
-	found, next := digest{known: true}, v.base
+	found := digest{known: true}
+	next := v.base
 	err := r.files.scanFile(v.log, 0, v.size, pace != nil, func(h batch.Header, pos int64, sc *scanner) error {
 		if err := v.checkOffsets(h, boundary{pos: pos, next: next}); err != nil {
 			return err
@@ -140,7 +141,9 @@ func (r *logReader) verifyChunk(v segView, c Chunk) (Chunk, error) {
 	}
 	valid, err := r.verifyBatches(v, boundary{pos: c.Pos, next: c.FirstOffset}, c.Pos+int64(c.Len))
 	if err != nil && valid.pos > c.Pos {
-		c.Len, c.NextOffset, err = int(valid.pos-c.Pos), valid.next, nil
+		c.Len = int(valid.pos - c.Pos)
+		c.NextOffset = valid.next
+		err = nil
 	}
 	return c, err
 }

@@ -19,7 +19,8 @@ func MirrorImage(tb testing.TB, mirror string, desired messages.Desired, epoch i
 	var recs []metadata.Record
 	for _, topic := range []string{messages.MirrorStateTopic, "t"} {
 		rec := wire.NewTopicRecord()
-		rec.Name, rec.TopicID = topic, messages.TopicID{byte(len(topic))}
+		rec.Name = topic
+		rec.TopicID = messages.TopicID{byte(len(topic))}
 		recs = append(recs, &rec)
 		n := partitions
 		if topic == messages.MirrorStateTopic {
@@ -42,7 +43,8 @@ func MirrorImage(tb testing.TB, mirror string, desired messages.Desired, epoch i
 
 func mirroringEnabled() metadata.Record {
 	rec := wire.NewFeatureLevelRecord()
-	rec.Name, rec.FeatureLevel = metadata.MirrorVersionFeature, 1
+	rec.Name = metadata.MirrorVersionFeature
+	rec.FeatureLevel = 1
 	return &rec
 }
 
@@ -54,7 +56,8 @@ func ReadACL(name string) messages.ACL {
 // MirrorACL returns an ACL that allows User:a to alter a mirror.
 func MirrorACL(name string) messages.ACL {
 	a := ReadACL(name)
-	a.Type, a.Operation = messages.ACLClusterMirror, messages.ACLAlter
+	a.Type = messages.ACLClusterMirror
+	a.Operation = messages.ACLAlter
 	return a
 }
 

@@ -145,10 +145,12 @@ func (l *StateLog) Appends() int {
 // CopyFrom replaces the log's contents with those of other, as replication would, and returns l.
 func (l *StateLog) CopyFrom(other *StateLog) *StateLog {
 	other.mu.Lock()
-	data, end := slices.Clone(other.bytes), other.end
+	data := slices.Clone(other.bytes)
+	end := other.end
 	other.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.bytes, l.end = data, end
+	l.bytes = data
+	l.end = end
 	return l
 }

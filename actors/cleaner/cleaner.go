@@ -172,7 +172,9 @@ func (c *Cleaner) compactDueLogs(ctx context.Context, pass uint64) {
 		c.compactLog(ctx, d)
 	}
 	c.updateCounts(func(n *Counts) {
-		n.LastMillis, n.DirtyRatioMax, n.Uncleanable = c.config.Clock.Now().UnixMilli(), 0, 0
+		n.LastMillis = c.config.Clock.Now().UnixMilli()
+		n.DirtyRatioMax = 0
+		n.Uncleanable = 0
 		for _, state := range c.logs {
 			n.DirtyRatioMax = max(n.DirtyRatioMax, state.dirtyRatio)
 			if state.failures > 0 {
@@ -189,7 +191,8 @@ func (c *Cleaner) updateCounts(f func(n *Counts)) {
 }
 
 func (c *Cleaner) selectDueLogs(pass uint64) (due []dueLog) {
-	now, firstChecks := c.config.Clock.Now().UnixMilli(), 0
+	now := c.config.Clock.Now().UnixMilli()
+	firstChecks := 0
 	c.config.Each(func(l Replica, s replica.CompactionSettings) bool {
 		state := c.logs[l.Key()]
 		if state == nil {
@@ -197,7 +200,8 @@ func (c *Cleaner) selectDueLogs(pass uint64) (due []dueLog) {
 			c.logs[l.Key()] = state
 		}
 		state.pass = pass
-		end, byTime := l.Log().End(), state.dueMillis > 0 && now >= state.dueMillis
+		end := l.Log().End()
+		byTime := state.dueMillis > 0 && now >= state.dueMillis
 		changed := state.settings != s
 		state.settings = s
 		switch {
@@ -221,10 +225,14 @@ func (c *Cleaner) selectDueLogs(pass uint64) (due []dueLog) {
 }
 
 func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
-	now, settings := c.config.Clock.Now(), c.current.Load()
+	now := c.config.Clock.Now()
+	settings := c.current.Load()
 	end := d.log.Log().End()
 	p := d.state.settings.Policy()
-	p.NowMillis, p.MapBytes, p.Force, p.Pace = now.UnixMilli(), settings.mapBytes, d.force, c.throttle
+	p.NowMillis = now.UnixMilli()
+	p.MapBytes = settings.mapBytes
+	p.Force = d.force
+	p.Pace = c.throttle
 	if c.config.Pin != nil {
 		p.Pin = func(ctx context.Context) int64 { return c.config.Pin(ctx, d.log.TopicPartition()) }
 	}
@@ -233,13 +241,17 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 	}
 	done, err := c.compactWithinWindow(ctx, d, p)
 	state := d.state
-	state.checked, state.end, state.dueMillis = true, end, done.NextDue
+	state.checked = true
+	state.end = end
+	state.dueMillis = done.NextDue
 	c.updateCounts(func(n *Counts) {
-		n.BytesIn, n.BytesOut = n.BytesIn+done.Stats.Bytes, n.BytesOut+done.Stats.BytesKept
+		n.BytesIn = n.BytesIn + done.Stats.Bytes
+		n.BytesOut = n.BytesOut + done.Stats.BytesKept
 	})
 	switch {
 	case err == nil:
-		state.failures, state.dirtyRatio = 0, done.DirtyRatio
+		state.failures = 0
+		state.dirtyRatio = done.DirtyRatio
 		if done.Passes > 0 {
 			state.dirtyRatio = 0
 			c.updateCounts(func(n *Counts) { n.Cleaned++ })

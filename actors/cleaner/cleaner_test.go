@@ -48,7 +48,8 @@ func (l *fakeLog) calls() []persistence.CompactionPolicy {
 func (l *fakeLog) setResult(c persistence.Compaction, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.result, l.err = c, err
+	l.result = c
+	l.err = err
 }
 
 func newFakeLog(tb testing.TB, id byte) *fakeLog {
@@ -80,7 +81,8 @@ func (c cleanable) Log() persistence.Log { return c.fakeLog.Log }
 func (l *fakeLog) Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error) {
 	l.mu.Lock()
 	l.seen = append(l.seen, p)
-	response, err := l.result, l.err
+	response := l.result
+	err := l.err
 	l.mu.Unlock()
 	if l.work > 0 {
 		if err := p.Pace(ctx, l.work); err != nil {
@@ -111,7 +113,8 @@ func newTestCleaner(t *testing.T, static map[string]string, logs ...*fakeLog) *t
 
 func (c *testCleaner) each(f func(Replica, replica.CompactionSettings) bool) {
 	c.mu.Lock()
-	logs, s := slices.Clone(c.logs), c.settings
+	logs := slices.Clone(c.logs)
+	s := c.settings
 	c.mu.Unlock()
 	for _, l := range logs {
 		if !f(l, s) {
@@ -124,7 +127,8 @@ func (c *testCleaner) each(f func(Replica, replica.CompactionSettings) bool) {
 // deadline passes.
 func TestCleanerChecksOnlyChangedOrDueLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b := newFakeLog(t, 1), newFakeLog(t, 2)
+		a := newFakeLog(t, 1)
+		b := newFakeLog(t, 2)
 		w := newTestCleaner(t, nil, a, b)
 		awaitPass := func() { time.Sleep(15 * time.Second); synctest.Wait() }
 		counts := func() []int { return []int{len(a.calls()), len(b.calls())} }
@@ -163,7 +167,8 @@ func TestCleanerChecksOnlyChangedOrDueLogs(t *testing.T) {
 // A failing log is retried with growing delays and does not affect the other logs.
 func TestCleanerBacksOffAfterFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		bad, good := newFakeLog(t, 1), newFakeLog(t, 2)
+		bad := newFakeLog(t, 1)
+		good := newFakeLog(t, 2)
 		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
 		newTestCleaner(t, nil, bad, good)
 		for range 40 { // 40 cleaner passes, 15 seconds apart, cover ten minutes
@@ -179,7 +184,9 @@ func TestCleanerBacksOffAfterFailures(t *testing.T) {
 
 func TestCleanerReportsCompactionMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		bad, dirty, good := newFakeLog(t, 1), newFakeLog(t, 2), newFakeLog(t, 3)
+		bad := newFakeLog(t, 1)
+		dirty := newFakeLog(t, 2)
+		good := newFakeLog(t, 3)
 		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
 		dirty.setResult(persistence.Compaction{DirtyRatio: 0.25}, nil)
 		good.setResult(persistence.Compaction{Passes: 1, DirtyRatio: 0.75, Stats: compact.Stats{Bytes: 100, BytesKept: 30}}, nil)
@@ -197,7 +204,8 @@ func TestCleanerReportsCompactionMetrics(t *testing.T) {
 func TestCleanerIsThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newFakeLog(t, 1)
-		l.work, l.worked = 10<<20, make(chan time.Time, 2)
+		l.work = 10 << 20
+		l.worked = make(chan time.Time, 2)
 		w := newTestCleaner(t, map[string]string{config.CleanerRate: "1048576"}, l)
 		began := time.Now()
 		require.Equal(t, 10*time.Second, (<-l.worked).Sub(began))
@@ -243,8 +251,10 @@ func TestCleanerLimitsLogsLoadedPerPass(t *testing.T) {
 func TestCompactionEndsWhenTheDiskRunsOutAndIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newFakeLog(t, 1)
-		l.work, l.worked = 1, make(chan time.Time, 2)
-		w, roomAt := &testCleaner{}, time.Now().Add(30*time.Second)
+		l.work = 1
+		l.worked = make(chan time.Time, 2)
+		w := &testCleaner{}
+		roomAt := time.Now().Add(30 * time.Second)
 		w.logs = append(w.logs, cleanable{l})
 		w.Cleaner = New(t.Context(), Config{Node: 1, Each: w.each, Clock: clock.Wall{}, Log: zap.NewNop(), CheckSpace: func() error {
 			if time.Now().Before(roomAt) {

@@ -60,7 +60,8 @@ func (a *pointActor) Receive(c actor.Context) {
 		for _, r := range a.serving {
 			close(r.done)
 		}
-		a.serving, a.interrupt = nil, nil
+		a.serving = nil
+		a.interrupt = nil
 		if len(a.waiting) > 0 {
 			a.startStep(c)
 		} else {
@@ -71,12 +72,16 @@ func (a *pointActor) Receive(c actor.Context) {
 
 func (a *pointActor) startStep(c actor.Context) {
 	reading, interrupt := context.WithCancelCause(a.ctx)
-	a.ticks, a.interrupt, a.serving, a.waiting = a.ticks+1, interrupt, a.waiting, nil
+	a.ticks = a.ticks + 1
+	a.interrupt = interrupt
+	a.serving = a.waiting
+	a.waiting = nil
 	stops := map[int64]bool{}
 	for _, r := range a.serving {
 		stops[r.at] = true
 	}
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	a.manager.workers.Go(func() {
 		defer interrupt(nil)
 		root.Send(self, stepDone{a.session.step(a.ctx, reading, stops)})

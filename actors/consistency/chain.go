@@ -62,7 +62,8 @@ func (s *session) recheckChain() {
 // inherit returns the source's latest sets that the copy has reached. If ask is set, it also requests the source's
 // current point.
 func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
-	in, now := &s.inherited, s.Clock.Now()
+	in := &s.inherited
+	now := s.Clock.Now()
 	if len(s.chained) == 0 || in.reached == nil {
 		*in = inheritance{reached: cut.Point{}, pending: cut.Point{}}
 	}
@@ -86,7 +87,8 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 	}
 	// The source offers a set in which it has seen no transaction only after its own offset sync has caught up. This
 	// cluster's offset sync must catch up too before the set is used.
-	usable, syncedAt := maps.Clone(in.reached), s.Mirrors.Progress(s.mirror).InEffect.UnixMilli()
+	usable := maps.Clone(in.reached)
+	syncedAt := s.Mirrors.Progress(s.mirror).InEffect.UnixMilli()
 	unobserved := usable.Unobserved()
 	usable.DeleteSets(usable.Sets(func(name string, t cut.Topic) bool {
 		return unobserved[t.Set] && s.stored[name].Partitions == nil && syncedAt < in.offeredSince[name]
@@ -110,7 +112,9 @@ func (in *inheritance) advance(isBehind func(name string, t cut.Topic) bool) boo
 func (s *session) readOffer(ctx context.Context, in *inheritance) {
 	ctx, cancel := context.WithTimeoutCause(ctx, sourceTimeout, messages.ErrTimedOut)
 	defer cancel()
-	client, name, asked := s.Mirrors.Client(), s.mirror, s.Clock.Now()
+	client := s.Mirrors.Client()
+	name := s.mirror
+	asked := s.Clock.Now()
 	answers, err := await(ctx, func() (map[string]messages.Upstream, error) {
 		source, err := client.Source(ctx, name)
 		if err != nil {
@@ -121,7 +125,8 @@ func (s *session) readOffer(ctx context.Context, in *inheritance) {
 	if err != nil {
 		return // the next step tries again
 	}
-	offered, since := cut.Point{}, map[string]int64{}
+	offered := cut.Point{}
+	since := map[string]int64{}
 	for _, u := range answers {
 		maps.Copy(offered, s.usablePart(u, asked.UnixMilli()))
 	}
@@ -136,7 +141,8 @@ func (s *session) readOffer(ctx context.Context, in *inheritance) {
 	in.pending.DeleteSets(in.pending.Sets(isWithdrawn))
 	offered.DeleteSets(offered.Sets(func(name string, _ cut.Topic) bool { return in.pending[name].Partitions != nil }))
 	maps.Copy(in.pending, offered)
-	in.askedAt, in.offeredSince = asked, since
+	in.askedAt = asked
+	in.offeredSince = since
 }
 
 // usablePart decodes a point of the source, and keeps the mirrored topics of the sets that are valid and have
@@ -146,7 +152,8 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 	if json.Unmarshal(u.Point, &offered) != nil {
 		return nil
 	}
-	point, unmirrored := cut.Point{}, map[string][]string{}
+	point := cut.Point{}
+	unmirrored := map[string][]string{}
 	for name, t := range offered {
 		if !s.isMirrored(messages.TopicPartition{Topic: name}) {
 			unmirrored[t.Set] = append(unmirrored[t.Set], name)

@@ -62,7 +62,8 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 		}
 		verdict, reason := judgeSources(bySource, end.Producer)
 		if verdict == cut.Confirmed && m.isDeniedBySource(ctx, sources, bySource, end) {
-			verdict, reason = cut.Uncommitted, "the source reports it as open or aborted"
+			verdict = cut.Uncommitted
+			reason = "the source reports it as open or aborted"
 		}
 		switch {
 		case verdict == cut.Confirmed:
@@ -103,7 +104,8 @@ func (m *Manager) isDeniedBySource(ctx context.Context, sources map[string]strin
 // stoppedSources maps mirrors to their source clusters. It includes only the sources of which some topic has been
 // stopped.
 func stoppedSources(image *metadata.Image) map[string]string {
-	sources, stopped := map[string]string{}, map[string]bool{}
+	sources := map[string]string{}
+	stopped := map[string]bool{}
 	for _, mirror := range image.Mirrors() {
 		source := image.SourceOf(mirror.Name)
 		sources[mirror.Name] = source
@@ -139,7 +141,8 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 	}
 	delete(leaders, messages.NoNode)
 	nodes := slices.Sorted(maps.Keys(leaders))
-	responses, errs := make([][]partition.WitnessReport, len(nodes)), make([]error, len(nodes))
+	responses := make([][]partition.WitnessReport, len(nodes))
+	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, node := range nodes {
 		calls.Go(func() { responses[i], errs[i] = readWitnesses.Call(ctx, m.config.Bus, node, q) })
@@ -175,12 +178,14 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 // judgeSources returns the verdict and its reason. A request does not say which cluster its producer ID is from, so a
 // commit is confirmed only if no other source can have lost a transaction with that ID.
 func judgeSources(bySource map[string][]partition.WitnessReport, p txns.Producer) (cut.Verdict, string) {
-	verdict, rivals := cut.NotCopied, 0
+	verdict := cut.NotCopied
+	rivals := 0
 	for _, source := range slices.Sorted(maps.Keys(bySource)) {
 		var witnesses []cut.Witness
 		lossy := false
 		for _, r := range bySource[source] {
-			witnesses, lossy = append(witnesses, r.Witness), lossy || (r.Transactional && !r.Complete)
+			witnesses = append(witnesses, r.Witness)
+			lossy = lossy || (r.Transactional && !r.Complete)
 		}
 		v := cut.Judge(witnesses)
 		if v != cut.Confirmed && v != cut.Undecided && v != cut.NotCopied {

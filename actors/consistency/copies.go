@@ -164,14 +164,16 @@ func (s *session) readCopies(ctx context.Context) (wanted bool) {
 	s.askedAt = s.Clock.Now().UnixMilli()
 	ctx, cancel := context.WithTimeoutCause(ctx, reportTimeout, messages.ErrTimedOut)
 	defer cancel()
-	responses, errs := make([][]partition.TransactionsReport, len(nodes)), make([]error, len(nodes))
+	responses := make([][]partition.TransactionsReport, len(nodes))
+	errs := make([]error, len(nodes))
 	parallel.For(len(nodes), len(nodes), func(i int) {
 		responses[i], errs[i] = readTransactions.Call(ctx, s.Bus, nodes[i], *requests[nodes[i]])
 	})
 	if s.tracking != nil {
 		s.notePartitions()
 	}
-	s.copies, s.shortened = map[string]map[int32]cut.Copy{}, map[string]bool{}
+	s.copies = map[string]map[int32]cut.Copy{}
+	s.shortened = map[string]bool{}
 	answered := map[messages.NodeID]bool{}
 	for i, reports := range responses {
 		answered[nodes[i]] = errs[i] == nil
@@ -212,13 +214,15 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 				continue
 			}
 			if requests[p.Leader] == nil {
-				requests[p.Leader], nodes = &partition.TransactionsRequest{Mirror: s.mirror}, append(nodes, p.Leader)
+				requests[p.Leader] = &partition.TransactionsRequest{Mirror: s.mirror}
+				nodes = append(nodes, p.Leader)
 			}
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
 			position := partition.Position{TopicPartition: tp, Offset: messages.NoOffset}
 			offset, tracked := positions[tp]
 			if tracked {
-				position.Offset, position.Epoch = offset, s.tracking.epochs[tp]
+				position.Offset = offset
+				position.Epoch = s.tracking.epochs[tp]
 			}
 			if entry, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
 				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Start: entry.Start, Commit: entry.Commit}
@@ -268,7 +272,8 @@ func (s *session) trackWholeTopics() {
 
 // notePartitions records since when each partition is mirrored.
 func (s *session) notePartitions() {
-	t, now := s.tracking, s.Clock.Now().UnixMilli()
+	t := s.tracking
+	now := s.Clock.Now().UnixMilli()
 	current := make(map[messages.TopicPartition]untracked, len(t.partitions))
 	for _, topic := range s.image.TopicsOfMirror(s.mirror) {
 		for i := range topic.Partitions {
@@ -295,7 +300,8 @@ func (s *session) notePartitions() {
 // checkUntracked notes the partitions that have covered a round without showing a transaction, and updates the earliest
 // time of a usable point.
 func (s *session) checkUntracked(answered map[messages.NodeID]bool) {
-	t, checked := s.tracking, true
+	t := s.tracking
+	checked := true
 	for tp, p := range t.partitions {
 		if _, tracked := t.epochs[tp]; tracked {
 			continue

@@ -23,7 +23,9 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	if len(stops) == 0 {
 		return
 	}
-	decided, stopped, groups := map[string]outcome{}, cut.Point{}, map[string]*pb.GroupOffsets{}
+	decided := map[string]outcome{}
+	stopped := cut.Point{}
+	groups := map[string]*pb.GroupOffsets{}
 	removals := removalsMax
 	for _, t := range s.image.TopicsOfMirror(s.mirror) {
 		at := consistentStop(t)

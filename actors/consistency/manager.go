@@ -193,7 +193,8 @@ func (m *Manager) snapshot(mirror string) *snapshot {
 // decide returns the decision for a stop. If there is none yet, it makes the mirror's actor take a step and waits for
 // it.
 func (m *Manager) decide(ctx context.Context, q stop) (decision, error) {
-	h, done := m.handle(q.Mirror), make(chan struct{})
+	h := m.handle(q.Mirror)
+	done := make(chan struct{})
 	if h == nil {
 		return decision{}, notCoordinator(q.Mirror)
 	}

@@ -130,11 +130,14 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	s.findUndecided()
 	off := s.whyOff(mi)
 	if off != nil {
-		s.tracking, s.inherited, s.problem = nil, inheritance{}, off
+		s.tracking = nil
+		s.inherited = inheritance{}
+		s.problem = off
 	}
 	stopping := len(stops) > 0 || len(s.undecided) > 0
 	s.swept = false
-	s.result, s.computed = s.track(reading, off, stopping), cut.Point{}
+	s.result = s.track(reading, off, stopping)
+	s.computed = cut.Point{}
 	if s.tracking != nil {
 		s.computed = s.result.Usable(s.tracking.Warmup, s.stored)
 		s.computed.DeleteSets(s.computed.Sets(s.isOverrun))
@@ -189,7 +192,8 @@ func (s *session) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.loaded, s.ticket = true, stored.Ticket
+	s.loaded = true
+	s.ticket = stored.Ticket
 	if len(stored.Value) > 0 {
 		var decoded record
 		r, err := gzip.NewReader(bytes.NewReader(stored.Value))
@@ -197,7 +201,8 @@ func (s *session) load(ctx context.Context) error {
 			err = json.NewDecoder(r).Decode(&decoded)
 		}
 		if err == nil {
-			s.stored, s.ahead = decoded.Point, decoded.Ahead
+			s.stored = decoded.Point
+			s.ahead = decoded.Ahead
 		} else {
 			s.log.Error("the stored consistent point is damaged; computing a new one", zap.Error(err))
 		}
@@ -348,7 +353,8 @@ func (s *session) track(ctx context.Context, off error, stopping bool) (result c
 	if s.tracking != nil {
 		s.tracking.Resume(s.stored, s.Clock.Now().UnixMilli())
 	}
-	wanted, reachable := s.readCopies(ctx), s.isReachable()
+	wanted := s.readCopies(ctx)
+	reachable := s.isReachable()
 	if s.tracking == nil {
 		if off == nil && wanted && reachable && !stopping && !s.Clock.Now().Before(s.reopenAt) {
 			s.open(ctx)

@@ -65,7 +65,8 @@ type connection struct {
 
 // connect finds the leaders of the internal topics. With probe, it first checks that they can be read.
 func (s *session) connect(ctx context.Context, probe bool) (connection, error) {
-	client, name := s.Mirrors.Client(), s.mirror
+	client := s.Mirrors.Client()
+	name := s.mirror
 	return await(ctx, func() (c connection, err error) {
 		if c.Source, err = client.Source(ctx, name); err == nil && probe {
 			err = c.ProbeInternalTopics(ctx)
@@ -214,7 +215,8 @@ func (s *session) readOffsets(ctx context.Context, c connection) {
 func (s *session) takeSweep(ctx context.Context, c connection, partitions []messages.TopicPartition) map[messages.TopicPartition]int64 {
 	selected := map[string]fetch.SourceTopic{}
 	for _, tp := range partitions {
-		known, t := s.rounds.Topics[tp.Topic], selected[tp.Topic]
+		known := s.rounds.Topics[tp.Topic]
+		t := selected[tp.Topic]
 		if messages.IsInternalTopic(tp.Topic) || tp.Partition < 0 || int(tp.Partition) >= len(known.Partitions) {
 			continue
 		}
@@ -248,7 +250,8 @@ func (s *session) takeSweep(ctx context.Context, c connection, partitions []mess
 
 // addChunk passes batches of an internal topic to the tracker, until ctx ends or the budget is spent.
 func (s *session) addChunk(ctx context.Context, tp messages.TopicPartition, from int64, chunk fetch.LogChunk, budget *int) error {
-	scanner, err := cut.NewScanner(from), chunk.Err
+	scanner := cut.NewScanner(from)
+	err := chunk.Err
 	for rest := chunk.Batches; err == nil && len(rest) > 0 && *budget > 0 && ctx.Err() == nil; {
 		var h batch.Header
 		var b []byte

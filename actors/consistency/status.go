@@ -88,7 +88,8 @@ func topicsBySet(p cut.Point) (sets [][]string) {
 	for _, name := range slices.Sorted(maps.Keys(p)) {
 		i, known := index[p[name].Set]
 		if !known {
-			i, sets = len(sets), append(sets, nil)
+			i = len(sets)
+			sets = append(sets, nil)
 			index[p[name].Set] = i
 		}
 		sets[i] = append(sets[i], name)
@@ -196,7 +197,8 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 	for _, topics := range topicsBySet(p) {
 		var groups, unmirrored []string
 		for _, name := range topics {
-			groups, unmirrored = append(groups, p[name].AllGroups()...), append(unmirrored, p[name].Unmirrored...)
+			groups = append(groups, p[name].AllGroups()...)
+			unmirrored = append(unmirrored, p[name].Unmirrored...)
 		}
 		groups = slices.DeleteFunc(groups, func(group string) bool { return isSelected()(group) })
 		for _, name := range topics {
@@ -227,7 +229,8 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 }
 
 func (s *session) describeMissing() (findings []protection.Finding) {
-	names, byCause := slices.Collect(maps.Keys(s.copies)), map[cause][]string{}
+	names := slices.Collect(maps.Keys(s.copies))
+	byCause := map[cause][]string{}
 	for tp := range s.result.Stable {
 		names = append(names, tp.Topic)
 	}
@@ -360,7 +363,8 @@ func (s *session) describeChange(next cut.Point) string {
 func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.Duration) {
 	s := m.snapshot(mirror)
 	if s == nil {
-		r.Pending, r.PointsUnknown = append(r.Pending, protection.CheckTransactions), true
+		r.Pending = append(r.Pending, protection.CheckTransactions)
+		r.PointsUnknown = true
 		return
 	}
 	if i := slices.IndexFunc(r.Findings, func(f protection.Finding) bool { return f.Kind == protection.KindFirstOffsets }); i >= 0 {
@@ -369,7 +373,8 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 			r.Findings = slices.Delete(r.Findings, i, i+1)
 		}
 	}
-	now, current := m.config.Clock.Now(), set{rollsBack: map[string]int64{}}
+	now := m.config.Clock.Now()
+	current := set{rollsBack: map[string]int64{}}
 	for _, one := range s.sets {
 		age := max(0, now.Sub(one.at))
 		r.Points = append(r.Points, protection.Point{Topics: one.topics, At: one.at.UTC(), Age: age, Late: age > ageMax, RollsBack: one.rollsBack})

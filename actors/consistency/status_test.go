@@ -9,7 +9,8 @@ import (
 )
 
 func TestRollbackIsInexactWhileAConnectedTopicHasNoPoint(t *testing.T) {
-	alone, connected := cut.Point{"out": {}}, map[string]string{"in": "in", "out": "in"}
+	alone := cut.Point{"out": {}}
+	connected := map[string]string{"in": "in", "out": "in"}
 	undoing := set{topics: []string{"out"}, rollsBack: map[string]int64{"out": 4}}
 	require.NotEmpty(t, describeOutgrown(undoing, alone, connected))
 	require.Empty(t, describeOutgrown(set{topics: undoing.topics}, alone, connected), "nothing is undone")

@@ -132,9 +132,11 @@ func (a *controllerActor) Receive(c actor.Context) {
 }
 
 func (a *controllerActor) start(c actor.Context) {
-	a.self, a.state = c.Self(), stateStandby
+	a.self = c.Self()
+	a.state = stateStandby
 	ctx, stop := context.WithCancel(a.base())
-	a.running, a.stop = func() context.Context { return ctx }, stop
+	a.running = func() context.Context { return ctx }
+	a.stop = stop
 	a.jobs = make(chan appendJob, 1)
 	w := appendWorker{
 		store: a.c.opts.Store, claim: a.c.opts.Claim, timeout: a.c.opts.AppendTimeout,
@@ -167,7 +169,9 @@ func (a *controllerActor) shutdown() {
 	for _, p := range a.pending {
 		p.reply <- messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
 	}
-	a.inFlight, a.deciding, a.pending = nil, nil, nil
+	a.inFlight = nil
+	a.deciding = nil
+	a.pending = nil
 }
 
 func (a *controllerActor) startAppend(j appendJob) {
@@ -184,7 +188,8 @@ func (a *controllerActor) tryBecomeController() {
 	}
 	img := a.c.opts.Store.Image()
 	epoch := max(img.ControllerEpoch(), a.fencedEpoch) + 1
-	a.state, a.epoch = stateClaiming, epoch
+	a.state = stateClaiming
+	a.epoch = epoch
 	a.startAppend(appendJob{claim: epoch, changes: []metadata.Change{{
 		Records: claimRecords(img, a.c.opts.Node, a.c.opts.ClusterID, epoch), Claim: epoch,
 		Requester: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node)},

@@ -163,7 +163,8 @@ func diffMirrorConfigs(old, updated map[string]string) (diffs []messages.ConfigD
 			continue
 		}
 		if isMirrorSecret(key) {
-			before, after = messages.HiddenSecret, messages.HiddenSecret
+			before = messages.HiddenSecret
+			after = messages.HiddenSecret
 		}
 		d := messages.ConfigDiff{Name: key}
 		if had {
@@ -194,7 +195,8 @@ func (d *declarationMerge) notef(format string, args ...any) {
 // keepMovedSource keeps the connection of a mirror that an operator has pointed elsewhere, as after
 // a return to a new cluster, while the declaration still names the former source.
 func (d *declarationMerge) keepMovedSource() {
-	declared, stored := messages.ParseList(d.wanted[config.BootstrapServers]), messages.ParseList(d.stored[config.BootstrapServers])
+	declared := messages.ParseList(d.wanted[config.BootstrapServers])
+	stored := messages.ParseList(d.stored[config.BootstrapServers])
 	if len(declared) == 0 || !slices.Equal(declared, d.last.Source) || slices.ContainsFunc(declared, func(a string) bool { return slices.Contains(stored, a) }) {
 		return
 	}

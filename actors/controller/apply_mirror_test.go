@@ -102,7 +102,8 @@ func TestApplyComparesSecretsWithoutRevealingThem(t *testing.T) {
 	before := maps.Clone(w.img.Mirror("m").Configs)
 	require.Empty(t, w.mustApply(keep).Changes)
 
-	guess, hidden := withPassword("two"), messages.HiddenSecret
+	guess := withPassword("two")
+	hidden := messages.HiddenSecret
 	guess.DryRun = true
 	require.Equal(t, []messages.ConfigDiff{{Name: key, Old: &hidden, New: &hidden}}, w.mustApply(guess).Changes)
 	guess.Unprivileged = "User:eve"
@@ -120,10 +121,12 @@ func TestApplyComparesSecretsWithoutRevealingThem(t *testing.T) {
 }
 
 func TestNodeDoesNotRecreateADeletedMirror(t *testing.T) {
-	w, c := newFixture(t), declare()
+	w := newFixture(t)
+	c := declare()
 	c.MustExist = true
 	require.ErrorIs(t, w.run(c).Err, messages.ErrUnknownMirror)
-	c.MustExist, c.CreateOnce = false, true
+	c.MustExist = false
+	c.CreateOnce = true
 	require.True(t, w.mustApply(c).Created)
 	w.mustRun(messages.DeleteMirror{Name: "m"})
 	require.Contains(t, w.mustApply(c).Notes[0], "was deleted")

@@ -34,7 +34,8 @@ type commandBatch struct {
 
 // decide turns the commands into replies and metadata changes. It touches no state of the actor.
 func (b *commandBatch) decide(ctx context.Context) {
-	img, records := b.base, 0
+	img := b.base
+	records := 0
 	for i, s := range b.commands {
 		if records >= appendRecordsMax || ctx.Err() != nil {
 			b.left = b.commands[i:]
@@ -49,7 +50,8 @@ func (b *commandBatch) decide(ctx context.Context) {
 		d, next := decideAndApply(img, s.cmd, b.env)
 		reply := pendingReply{to: s, outcome: d.outcome, change: -1}
 		if len(d.records) > 0 {
-			img, reply.change = next, len(b.changes)
+			img = next
+			reply.change = len(b.changes)
 			records += len(d.records)
 			b.changes = append(b.changes, metadata.Change{Records: d.records, Requester: s.who, Claim: b.epoch})
 		}
@@ -109,7 +111,9 @@ func (a *controllerActor) processPending() {
 		return
 	}
 	a.deciding = b
-	ctx, root, self := a.running(), a.c.root, a.self
+	ctx := a.running()
+	root := a.c.root
+	self := a.self
 	a.workers.Go(func() {
 		defer func() {
 			if p := recover(); p != nil {
@@ -165,7 +169,8 @@ func (a *controllerActor) commitBatch(b *commandBatch) {
 	case a.state != stateActive || a.c.opts.Store.Image().Offset() != b.base.Offset():
 		b.left = b.commands
 	default:
-		a.state, a.inFlight = stateAppending, b.replies
+		a.state = stateAppending
+		a.inFlight = b.replies
 		a.startAppend(appendJob{changes: b.changes})
 	}
 	a.pending = slices.Concat(b.left, a.pending)

@@ -116,13 +116,15 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 		if cmd.Internal && t.Desired != messages.DesiredActive {
 			return r, fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, t.Name)
 		}
-		r.set, r.old = config.Topic(), t.Configs
+		r.set = config.Topic()
+		r.old = t.Configs
 	case messages.ResourceBroker:
 		old, err := p.brokerConfigs(c.Name)
 		if err != nil {
 			return r, err
 		}
-		r.set, r.old = config.Broker(), old
+		r.set = config.Broker()
+		r.old = old
 	case messages.ResourceClientMetrics:
 		if c.Name == "" {
 			return r, fmt.Errorf("%w: a client metrics subscription needs a name", messages.ErrInvalidRequest)
@@ -301,7 +303,8 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 	if !ok && d.Default != nil {
 		value = *d.Default
 	}
-	items, given := messages.ParseList(value), messages.ParseList(*ch.Value)
+	items := messages.ParseList(value)
+	given := messages.ParseList(*ch.Value)
 	if ch.Op == messages.ConfigAppend {
 		items = messages.ParseList(messages.FormatList(append(items, given...)))
 	} else {

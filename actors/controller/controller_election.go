@@ -147,10 +147,12 @@ func claimRecords(img *metadata.Image, node messages.NodeID, clusterID string, e
 		cluster := wire.NewPtrClusterRecord()
 		cluster.ClusterID = clusterID
 		feature := wire.NewPtrFeatureLevelRecord()
-		feature.Name, feature.FeatureLevel = metadata.MirrorVersionFeature, 1
+		feature.Name = metadata.MirrorVersionFeature
+		feature.FeatureLevel = 1
 		out = append(out, cluster, feature)
 	}
 	claim := wire.NewPtrControllerClaimRecord()
-	claim.NodeID, claim.Epoch = int32(node), epoch
+	claim.NodeID = int32(node)
+	claim.Epoch = epoch
 	return append(out, claim)
 }

@@ -84,7 +84,8 @@ func (v *sharedView) claim(_ context.Context, epoch int32) error {
 	if epoch < v.log.epoch || (epoch == v.log.epoch && v.node != v.log.node) {
 		return fmt.Errorf("claim epoch %d: %w", epoch, messages.ErrFencedLeaderEpoch)
 	}
-	v.log.epoch, v.log.node = epoch, v.node
+	v.log.epoch = epoch
+	v.log.node = v.node
 	return nil
 }
 
@@ -105,7 +106,8 @@ func (v *sharedView) AppendAll(ctx context.Context, changes []metadata.Change) (
 			}
 		}
 		if claim < l.tip.ControllerEpoch() {
-			l.entries, stale = append(l.entries, sharedEntry{}), true
+			l.entries = append(l.entries, sharedEntry{})
+			stale = true
 			continue
 		}
 		d, err := l.tip.Apply(l.tip.Offset()+1, c.Records)
@@ -184,7 +186,12 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 		v := cs.log.view(id)
 		cs.views[id] = v
 		cs.nodes[id] = startController(t, nil, func(o *Options) {
-			o.Node, o.Store, o.Claim, o.RetryDelay, o.AppendTimeout, o.SubmitTimeout = id, v, v.claim, 100*time.Millisecond, 5*time.Second, 10*time.Second
+			o.Node = id
+			o.Store = v
+			o.Claim = v.claim
+			o.RetryDelay = 100 * time.Millisecond
+			o.AppendTimeout = 5 * time.Second
+			o.SubmitTimeout = 10 * time.Second
 			o.Live = func() []messages.NodeID { return ids }
 			o.Peers = &Peers{
 				Candidate: func() bool { return cs.isCandidate(id) }, WaitFor: v.WaitFor, Interval: 50 * time.Millisecond,
@@ -219,7 +226,8 @@ func (cs *controllers) elect(id messages.NodeID) {
 func (cs *controllers) forward(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
 	cs.mu.Lock()
 	cs.forwards++
-	change, silent := cs.remote, cs.silent == to
+	change := cs.remote
+	silent := cs.silent == to
 	cs.mu.Unlock()
 	var out messages.Outcome
 	if silent {
@@ -521,7 +529,8 @@ func countLeaders(img *metadata.Image) map[messages.NodeID]int {
 func imageWithController(t *testing.T, node messages.NodeID, epoch int32) *metadata.Image {
 	t.Helper()
 	r := wire.NewPtrControllerClaimRecord()
-	r.NodeID, r.Epoch = int32(node), epoch
+	r.NodeID = int32(node)
+	r.Epoch = epoch
 	d, err := metadata.EmptyImage().Apply(1, []metadata.Record{r})
 	require.NoError(t, err)
 	return d.New

@@ -33,7 +33,8 @@ func (s *memoryStore) Image() *metadata.Image { s.mu.Lock(); defer s.mu.Unlock()
 
 func (s *memoryStore) AppendAll(ctx context.Context, changes []metadata.Change) ([]int64, error) {
 	s.mu.Lock()
-	block, fail := s.block, s.fail
+	block := s.block
+	fail := s.fail
 	s.mu.Unlock()
 	if block != nil {
 		select {
@@ -234,7 +235,9 @@ func TestTimedOutCommandsAreDroppedUnlessInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, func(o *Options) {
-			o.CommandsMax, o.SubmitTimeout, o.AppendTimeout = 2, 3*time.Second, time.Minute
+			o.CommandsMax = 2
+			o.SubmitTimeout = 3 * time.Second
+			o.AppendTimeout = time.Minute
 		})
 		require.NoError(t, c.WaitClaimed(t.Context()))
 		block := make(chan struct{})

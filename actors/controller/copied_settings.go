@@ -33,7 +33,8 @@ func (p *plan) applySettingSync(c messages.FollowSettings) error {
 	local := p.img.LocalUsers(c.Mirror, p.env.static)
 	seen := make(map[messages.Setting]bool, len(c.Changes))
 	for _, ch := range c.Changes {
-		s, err := ch.Setting, ch.Check()
+		s := ch.Setting
+		err := ch.Check()
 		if err == nil && s.Kind == messages.SettingCredential && !ch.Gone {
 			err = checkImport(ch.Value.Credential, local[s.Name])
 		}
@@ -86,9 +87,12 @@ func (p *plan) followSetting(mirror string, ch messages.SettingChange) error {
 }
 
 func (p *plan) writeSetting(ch messages.SettingChange) error {
-	s, limit, text := ch.Setting, &ch.Value.Limit, &ch.Value.Text
+	s := ch.Setting
+	limit := &ch.Value.Limit
+	text := &ch.Value.Text
 	if ch.Gone {
-		limit, text = nil, nil
+		limit = nil
+		text = nil
 	}
 	user := (metadata.ScramUser{Name: s.Name, Mechanism: s.Mechanism})
 	switch {

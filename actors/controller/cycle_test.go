@@ -39,9 +39,11 @@ func oneTopic(t *testing.T) *fixture {
 // perform sends the controller what an operator's command sends for topic a, and what the feed then stores. It
 // returns false if the command would not reach the controller.
 func (f *fixture) perform(c cycle.Command) (bool, error) {
-	state, target := f.positions()["a"].State, f.img.Target("m")
+	state := f.positions()["a"].State
+	target := f.img.Target("m")
 	topics := []messages.MirrorTopic{{Name: "a"}}
-	id, source := fmt.Sprint(f.img.Offset()), f.img.Mirror("m").Configs[config.MirrorSourceClusterID]
+	id := fmt.Sprint(f.img.Offset())
+	source := f.img.Mirror("m").Configs[config.MirrorSourceClusterID]
 	other := map[string]string{"A": "C", "C": "A"}[source]
 	send := func(cmd messages.Command) (bool, error) { return true, f.run(cmd).Failure() }
 	stage := func(s messages.TargetStage, phase messages.TargetPhase) (bool, error) {
@@ -113,7 +115,8 @@ func TestControllerDoesWhatTheCycleSays(t *testing.T) {
 		cycle.Start, cycle.ForceStart, cycle.Failover, cycle.ToKagami, cycle.Reclaim, cycle.AddTarget, cycle.Wait,
 		cycle.Promote, cycle.Remove, cycle.Switchover, cycle.Reverse, cycle.NoTarget,
 	}
-	seen, states := map[cycle.Position]bool{}, map[cycle.State]bool{}
+	seen := map[cycle.Position]bool{}
+	states := map[cycle.State]bool{}
 	for queue := []fixture{*oneTopic(t)}; len(queue) > 0; queue = queue[1:] {
 		before := queue[0].positions()["a"]
 		states[before.State] = true
@@ -123,7 +126,8 @@ func TestControllerDoesWhatTheCycleSays(t *testing.T) {
 			if !sent {
 				continue
 			}
-			row, after := cycle.Decide(before, c), f.positions()["a"]
+			row := cycle.Decide(before, c)
+			after := f.positions()["a"]
 			want := cmp.Or(row.To, before.State)
 			if want == cycle.Mirrored && after.Has(cycle.HasTarget) { // the target follows by itself
 				want = cycle.Fed

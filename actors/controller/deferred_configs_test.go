@@ -64,7 +64,8 @@ func stopManyTopics(t *testing.T, topics, nameLength int) (*fixture, []string) {
 	deferred := map[string]string{config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5", config.MessageTimestampAfter: "6"}
 	var records []metadata.Record
 	for i := range topics {
-		name, id := fmt.Sprintf("%0*d", nameLength, i), messages.TopicID{1, byte(i >> 8), byte(i)}
+		name := fmt.Sprintf("%0*d", nameLength, i)
+		id := messages.TopicID{1, byte(i >> 8), byte(i)}
 		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
 			metadata.ConfigSyncRecord(id, metadata.ConfigSync{Deferred: deferred}))

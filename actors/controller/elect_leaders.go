@@ -28,7 +28,9 @@ func (p *plan) electLeaders(c messages.ElectLeaders) {
 
 func leaderChangeRecord(id messages.TopicID, partition int32, to messages.NodeID) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Leader = id, partition, int32(to)
+	r.TopicID = id
+	r.PartitionID = partition
+	r.Leader = int32(to)
 	return r
 }
 

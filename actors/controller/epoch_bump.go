@@ -99,7 +99,8 @@ func requestBumps(ctx context.Context, request func(ctx context.Context, payload
 		t := wire.NewBumpLeaderEpochsRequestTopicBump()
 		t.TopicID = b.TopicID
 		p := wire.NewBumpLeaderEpochsRequestPartitionBump()
-		p.PartitionIndex, p.MinLeaderEpoch = b.Partition, b.MinLeaderEpoch
+		p.PartitionIndex = b.Partition
+		p.MinLeaderEpoch = b.MinLeaderEpoch
 		t.Partitions = append(t.Partitions, p)
 		req.Topics = append(req.Topics, t)
 	}
@@ -150,7 +151,9 @@ func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 			item.Err = fmt.Errorf("%w: too few leader epochs are left above %d", messages.ErrInvalidRequest, lowest)
 		default:
 			r := wire.NewPtrPartitionChangeRecord()
-			r.TopicID, r.PartitionID, r.MinLeaderEpoch = t.ID, b.Partition, lowest
+			r.TopicID = t.ID
+			r.PartitionID = b.Partition
+			r.MinLeaderEpoch = lowest
 			p.addRecords(r)
 		}
 		p.items = append(p.items, item)

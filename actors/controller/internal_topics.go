@@ -20,7 +20,8 @@ var internalTopics = map[string]struct{ partitionsKey, replicasKey, segmentBytes
 // internalTopic returns the definition of one of the internalTopics. The replication factor is
 // capped at the number of live nodes; the controller adds the missing replicas as nodes join.
 func (p *plan) internalTopic(name string) messages.NewTopic {
-	v, spec := p.settings(), internalTopics[name]
+	v := p.settings()
+	spec := internalTopics[name]
 	configs := map[string]*string{config.CleanupPolicy: new("compact"), config.CompressionType: &spec.compression}
 	if name == messages.MirrorStateTopic {
 		configs[config.RetentionMs] = new("-1")

@@ -70,10 +70,12 @@ func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replic
 	if p.loads == nil {
 		p.loads = countLeaderLoads(p.img)
 	}
-	class, layout := loadClass(topic), rankedFor(p.layout(), id, n)
+	class := loadClass(topic)
+	layout := rankedFor(p.layout(), id, n)
 	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int { return p.loads.compareNodes(class, id, a, b) })
 	p.loads.add(class, id, leader, 1)
-	followers, ranked := p.followerCounts(topic), slices.Clone(layout.Eligible)
+	followers := p.followerCounts(topic)
+	ranked := slices.Clone(layout.Eligible)
 	slices.SortStableFunc(layout.Eligible, func(a, b messages.NodeID) int { return cmp.Compare(followers[a], followers[b]) })
 	// The hash orders the chosen followers, so that they share the partitions of a leader that fails.
 	followersAndLeader := layout.Fill([]messages.NodeID{leader}, replicas)
@@ -120,8 +122,11 @@ func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partiti
 	if pl.loads == nil || pl.rebalancesLeft <= 0 || part.Leader != part.Replicas[0] {
 		return nil
 	}
-	class, from, to := loadClass(t.Name), part.Leader, messages.NoNode
-	topic, all := pl.loads.topic[t.ID], pl.loads.class[class]
+	class := loadClass(t.Name)
+	from := part.Leader
+	to := messages.NoNode
+	topic := pl.loads.topic[t.ID]
+	all := pl.loads.class[class]
 	tooMany := all[from]*len(pl.live)*100 > pl.loads.total[class]*(100+imbalancePercent)
 	for _, node := range part.Replicas[1:] {
 		if !pl.live[node] || pl.lagging[node] || pl.behind[node][t.Key(n)] {
@@ -140,7 +145,9 @@ func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partiti
 	pl.loads.add(class, t.ID, from, -1)
 	pl.loads.add(class, t.ID, to, 1)
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Leader = t.ID, n, int32(to)
+	r.TopicID = t.ID
+	r.PartitionID = n
+	r.Leader = int32(to)
 	r.Replicas = []int32{int32(to)}
 	for _, node := range part.Replicas {
 		if node != to {

@@ -101,7 +101,8 @@ func TestLeadersAreRebalancedAfterClusterExpansion(t *testing.T) {
 			}
 		}
 	}
-	cmd.Lagging, cmd.Behind = nil, behind
+	cmd.Lagging = nil
+	cmd.Behind = behind
 	require.Zero(t, w.placeUntilStable(t, cmd), "the new replicas are still incomplete")
 	cmd.Behind = nil
 	require.Positive(t, w.placeUntilStable(t, cmd))

@@ -105,7 +105,8 @@ func TestMetadataCannotGrowBeyondItsLimits(t *testing.T) {
 
 func TestStopDoesNotWaitForOtherCommands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, slow := &memoryStore{img: metadata.EmptyImage()}, make(chan struct{})
+		s := &memoryStore{img: metadata.EmptyImage()}
+		slow := make(chan struct{})
 		c := startController(t, s, func(o *Options) { o.CommandsMax = 3 })
 		for _, cmd := range []messages.Command{
 			messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:9092")},

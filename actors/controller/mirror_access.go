@@ -33,7 +33,8 @@ func (r resource) restrictMirrorChange(unprivileged string, updated map[string]s
 	// Every connection setting other than the client's own credentials decides who receives the
 	// secrets or can read them on the network.
 	var redirecting, kept []string
-	credentials, changes := map[string]string{}, map[string]string{}
+	credentials := map[string]string{}
+	changes := map[string]string{}
 	for _, key := range r.set.Names() {
 		if changed(key) {
 			changes[key] = updated[key]

@@ -159,7 +159,8 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 				restarted = append(restarted, t.Name)
 			}
 		}
-		item.Name, item.Err = t.Name, err
+		item.Name = t.Name
+		item.Err = err
 		p.items = append(p.items, item)
 	}
 	p.forgetMoved(c.Mirror, slices.Collect(maps.Keys(desired.changed)))
@@ -175,7 +176,8 @@ func (p *plan) storeStart(id messages.TopicID, requested messages.MirrorTopic, c
 		start = t.Start
 		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
 	}
-	start.Forced, start.AfterReturn = c.Force, false
+	start.Forced = c.Force
+	start.AfterReturn = false
 	if start.Reversal != nil {
 		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
 	}
@@ -372,7 +374,8 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 	case w.changed[requested.Name] != 0:
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	default:
-		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
+		item.TopicID = t.ID
+		item.Partitions = int32(len(t.Partitions))
 	}
 	p.setConfig(messages.ResourceTopic, requested.Name, config.MirrorConfigsPending, new("true"))
 	w.set(requested.Name, messages.DesiredActive)

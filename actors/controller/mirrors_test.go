@@ -119,7 +119,8 @@ func TestStartCreatesTopics(t *testing.T) {
 	w.createMirror("m")
 	id := messages.TopicID{7}
 	out := w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1}}})
-	a, b := w.img.Topic("a"), w.img.Topic("b")
+	a := w.img.Topic("a")
+	b := w.img.Topic("b")
 	if a.ID != id || len(a.Partitions) != 3 || a.Partitions[2].LeaderEpoch != 0 || a.Partitions[2].Leader != 1 ||
 		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}) || a.Desired != messages.DesiredActive {
 		t.Fatalf("a %+v", a)
@@ -451,7 +452,8 @@ func TestStartUpdatesNeverOverwriteNewerFacts(t *testing.T) {
 		require.NotZero(t, w.img.Topic("t").Start.OffsetsPending)
 		return w.img.Topic("t").Start.OffsetsPending
 	}
-	first, second := restart(), restart()
+	first := restart()
+	second := restart()
 	requireItemErrors(t, update(messages.StartUpdate{OffsetsCopied: first}), nil)
 	require.Equal(t, second, w.img.Topic("t").Start.OffsetsPending)
 	requireItemErrors(t, update(messages.StartUpdate{OffsetsCopied: second}), nil)

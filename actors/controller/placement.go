@@ -98,7 +98,8 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 	complete := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
 	eligible := func(node messages.NodeID) bool { return complete(node) && !slices.Contains(pl.unfit, node) }
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID = t.ID, n
+	r.TopicID = t.ID
+	r.PartitionID = n
 	if !eligible(part.Leader) {
 		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool { return eligible(node) && !pl.lagging[node] })
 		if i < 0 {
@@ -170,7 +171,8 @@ func (pl *placement) nextReplicaChange(t *metadata.Topic, n int32, part metadata
 
 func replicaChangeRecord(id messages.TopicID, n int32, replicas []messages.NodeID) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID = id, n
+	r.TopicID = id
+	r.PartitionID = n
 	for _, node := range replicas {
 		r.Replicas = append(r.Replicas, int32(node))
 	}

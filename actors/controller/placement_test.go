@@ -20,12 +20,14 @@ func partitionLedBy(leader messages.NodeID, replicas ...messages.NodeID) metadat
 
 func partitionChange(leader messages.NodeID, replicas ...int32) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID = messages.TopicID{7}, 0
+	r.TopicID = messages.TopicID{7}
+	r.PartitionID = 0
 	if leader >= 0 {
 		r.Leader = int32(leader)
 	}
 	if len(replicas) > 0 {
-		r.Replicas, r.Isr = replicas, replicas
+		r.Replicas = replicas
+		r.Isr = replicas
 	}
 	return r
 }
@@ -178,7 +180,8 @@ func TestReplicasAreAddedAsNodesJoin(t *testing.T) {
 
 func TestNodeRankingIsEvenAndStable(t *testing.T) {
 	nodes := []messages.NodeID{1, 2, 3, 4}
-	led, moved := map[messages.NodeID]int{}, 0
+	led := map[messages.NodeID]int{}
+	moved := 0
 	for topic := range 100 {
 		id := messages.TopicID{byte(topic), 15: byte(topic * 7)}
 		for p := range int32(100) {

@@ -25,7 +25,8 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 		return fmt.Errorf("%w: no producer ids are left", messages.ErrInvalidRequest)
 	}
 	r := wire.NewPtrProducerIdsRecord()
-	r.BrokerID, r.NextProducerID = int32(p.env.node), first+int64(count)
+	r.BrokerID = int32(p.env.node)
+	r.NextProducerID = first + int64(count)
 	p.addRecords(r)
 	p.items = []messages.Item{{FirstProducerID: first, Count: count}}
 	return nil

@@ -40,7 +40,8 @@ func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
 			err = p.quarantineTopic(t, c)
 		}
 		if err == nil {
-			names, seen[t.Name] = append(names, t.Name), true
+			names = append(names, t.Name)
+			seen[t.Name] = true
 		}
 		p.addResult(requested.Name, err)
 	}

@@ -91,7 +91,8 @@ func (p *plan) updateFeature(u messages.FeatureUpdate) error {
 		return fmt.Errorf("%w: %s is %d: %d is a downgrade, which must be requested explicitly", messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
 	}
 	r := wire.NewPtrFeatureLevelRecord()
-	r.Name, r.FeatureLevel = f.Name, u.Level
+	r.Name = f.Name
+	r.FeatureLevel = u.Level
 	p.addRecords(r)
 	return nil
 }

@@ -78,7 +78,9 @@ func startReassignment(id messages.TopicID, n int32, part metadata.Partition, ta
 	if part.Target == nil && len(added) == 0 && len(target) == len(part.Replicas) {
 		part.Replicas = target
 	} else {
-		part.Replicas, part.Adding, part.Target = slices.Concat(part.Replicas, added), slices.Concat(part.Adding, added), target
+		part.Replicas = slices.Concat(part.Replicas, added)
+		part.Adding = slices.Concat(part.Adding, added)
+		part.Target = target
 	}
 	return metadata.ReassignmentRecord(id, n, part)
 }
@@ -94,7 +96,8 @@ func awaitsSwitch(part metadata.Partition) bool {
 // names the leader even if the leader is unchanged, in order to bump the leader epoch.
 func switchReplicas(id messages.TopicID, n int32, part metadata.Partition, keep []messages.NodeID) metadata.Record {
 	part.Former = messages.NodesExcept(part.Holders(), keep)
-	part.Replicas, part.Adding = keep, nil
+	part.Replicas = keep
+	part.Adding = nil
 	r := metadata.ReassignmentRecord(id, n, part)
 	r.Leader = int32(part.Leader)
 	return r
@@ -133,7 +136,8 @@ func (p *plan) advanceReassignments(c messages.AdvanceReassignments) {
 			part.Leader = part.Target[0]
 			p.addRecords(switchReplicas(t.ID, n, part, part.Target))
 		default:
-			part.Target, part.Former = nil, nil
+			part.Target = nil
+			part.Former = nil
 			p.addRecords(metadata.ReassignmentRecord(t.ID, n, part))
 		}
 	}

@@ -122,10 +122,12 @@ func TestControllerKeepsManualAssignmentOfMirrorTopic(t *testing.T) {
 
 func TestEveryPlacementSpreadsReplicasOverRacks(t *testing.T) {
 	w := newFixture(t, 1)
-	w.env.live, w.env.static = nil, map[string]string{config.DefaultReplicationFactor: "3"}
+	w.env.live = nil
+	w.env.static = map[string]string{config.DefaultReplicationFactor: "3"}
 	for i, rack := range "aabbcc" {
 		node := *w.img.Node(1)
-		node.ID, node.Rack = messages.NodeID(i+1), string(rack)
+		node.ID = messages.NodeID(i + 1)
+		node.Rack = string(rack)
 		w.mustRun(messages.RegisterNode{Node: node})
 		w.env.live = append(w.env.live, node.ID)
 		if i == 1 {

@@ -129,7 +129,8 @@ func (p *plan) mirrorReturned(c messages.MirrorReturned) error {
 		}
 		start := withLastEpochs(t.Start, c.LastEpochs[name])
 		start.Principal = c.Principal
-		start.Forced, start.AfterReturn = true, true
+		start.Forced = true
+		start.AfterReturn = true
 		start.Reversal = nil
 		start.SourceID = new(returned.Topic(t).TargetID)
 		start.OffsetsPending = p.img.Offset()

@@ -48,7 +48,8 @@ func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]mess
 // restoreConfigs returns a copy of t with the configs that it has set.
 func (p *plan) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *metadata.Topic {
 	restored := *t
-	restored.Configs, restored.Sync.Copied = maps.Clone(t.Configs), slices.Clone(t.Sync.Copied)
+	restored.Configs = maps.Clone(t.Configs)
+	restored.Sync.Copied = slices.Clone(t.Sync.Copied)
 	for _, key := range slices.Sorted(maps.Keys(planned.Configs)) {
 		value := planned.Configs[key]
 		isSet := value != "" || key == config.CleanupPolicy // an empty policy keeps all records, unlike the default
@@ -60,7 +61,8 @@ func (p *plan) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *
 		delete(restored.Configs, key)
 		restored.Sync.Copied = slices.DeleteFunc(restored.Sync.Copied, func(copied string) bool { return copied == key })
 		if isSet {
-			restored.Configs[key], restored.Sync.Copied = value, append(restored.Sync.Copied, key)
+			restored.Configs[key] = value
+			restored.Sync.Copied = append(restored.Sync.Copied, key)
 		}
 	}
 	slices.Sort(restored.Sync.Copied)

@@ -30,7 +30,8 @@ func encryptSecrets(img *metadata.Image, records []metadata.Record, env environm
 // command handles a limited number of secrets, so the actor repeats the command until all are
 // re-encrypted.
 func (a *controllerActor) queueReencryption() {
-	img, ring := a.c.opts.Store.Image(), a.c.opts.Secrets
+	img := a.c.opts.Store.Image()
+	ring := a.c.opts.Secrets
 	due := len(img.Reseal(ring))
 	if due == 0 {
 		return

@@ -132,7 +132,8 @@ func decryptedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[s
 // gone from the disk once the node logs that it has purged them, and after a restart.
 func TestSecretEncryptionSurvivesCrashes(t *testing.T) {
 	clear := plaintextDisk(t)
-	first, second := secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)
+	first := secretstest.Ring(t, 1)
+	second := secretstest.Ring(t, 2, 1)
 	texts := []string{crashPassword, "0123456789stored", "0123456789server"}
 	require.NotEmpty(t, filesContaining(t, clear, "/", texts...), "the secrets must be in plaintext initially")
 	leavePartialSnapshot(t, clear)

@@ -26,7 +26,8 @@ func encryptedFixture(t *testing.T, ring *secrets.Ring) *fixture {
 	require.Len(t, records, 1)
 	d, err := w.img.Apply(w.img.Offset()+1, records)
 	require.NoError(t, err)
-	w.img, w.env.secrets = d.New, ring
+	w.img = d.New
+	w.env.secrets = ring
 	return w
 }
 

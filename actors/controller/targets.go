@@ -64,7 +64,8 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 	if err := cmp.Or(CheckNoGuest(p.img, c.Mirror), p.replaceSource(m, c.Source, former.ClusterID)); err != nil {
 		return err
 	}
-	names, desired := slices.Sorted(maps.Keys(c.SourceIDs)), desiredStates{plan: p, mirror: c.Mirror}
+	names := slices.Sorted(maps.Keys(c.SourceIDs))
+	desired := desiredStates{plan: p, mirror: c.Mirror}
 	positions := locate.Excluding(p.img, c.Mirror, c.Exclude)
 	for _, name := range names {
 		if err := cycle.Decide(positions[name], cycle.Reverse).Err(name); err != nil {
@@ -211,7 +212,8 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 	t.Notes = slices.Concat(t.Notes, c.Notes)
 	t.SkippedGroups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.SkippedGroups, c.SkippedGroups))))
 	if c.Phase != "" {
-		t.Phase, t.Abandoned = c.Phase, c.Abandon
+		t.Phase = c.Phase
+		t.Abandoned = c.Abandon
 	}
 	if c.Topics != nil {
 		t.Topics = c.Topics
@@ -228,7 +230,8 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 		t.Dedicated = *c.Dedicated
 	}
 	if c.Connection != nil {
-		t.Address, t.Controllers = c.Connection.Address, c.Connection.Controllers
+		t.Address = c.Connection.Address
+		t.Controllers = c.Connection.Controllers
 	}
 	return t
 }

@@ -78,7 +78,8 @@ func TestLineageIsStoredOnlyWithALaterEpoch(t *testing.T) {
 
 func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	f := withTarget(t)
-	onA, onC := f.img.Topic("a").SourceID(), messages.NewTopicID()
+	onA := f.img.Topic("a").SourceID()
+	onC := messages.NewTopicID()
 	reverse := messages.ReverseMirror{
 		Mirror: "m", TargetID: "1", Source: map[string]string{config.BootstrapServers: "c:9092"}, SourceIDs: map[string]messages.TopicID{"a": onC},
 		Next: messages.StartTarget{Settings: map[string]string{"kept": "value"}},
@@ -95,7 +96,8 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "b"}}, Retire: true})
 	f.mustRun(reverse)
-	a, m := f.img.Topic("a"), f.img.Mirror("m")
+	a := f.img.Topic("a")
+	m := f.img.Mirror("m")
 	require.True(t, a.IsMirrored() && a.Move.IsZero() && a.IsCopyOf(onC))
 	require.Equal(t, onA, a.Start.Reversal.HandedOverBy)
 	require.Equal(t, [2]string{"c:9092", "c"}, [2]string{m.Configs[config.BootstrapServers], m.Configs[config.MirrorSourceClusterID]})

@@ -123,7 +123,8 @@ func (p *plan) reserveTopicNameAndID(name string, id messages.TopicID) {
 
 func (p *plan) addTopic(t messages.NewTopic, assignment [][]messages.NodeID) {
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = t.Name, t.ID
+	r.Name = t.Name
+	r.TopicID = t.ID
 	p.addRecords(r)
 	for n, replicas := range assignment {
 		p.addPartition(t.ID, int32(n), replicas, len(t.Assignment) > 0)
@@ -141,7 +142,8 @@ func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) 
 	if len(t.Assignment) > 0 {
 		return p.assignManually(t)
 	}
-	count, factor := t.Partitions, int(t.ReplicationFactor)
+	count := t.Partitions
+	factor := int(t.ReplicationFactor)
 	if count == -1 {
 		count = int32(p.settings().Int(config.NumPartitions))
 	}
@@ -255,12 +257,14 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 		case t == nil || removed[t.ID]:
 			item.Err = missing
 		case messages.IsInternalTopic(t.Name):
-			item.TopicID, item.Err = t.ID, fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
+			item.TopicID = t.ID
+			item.Err = fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
 		case checkNotFed(t) != nil && !p.mayLeaveAdoption(t):
 			item.TopicID, item.Err = t.ID, checkNotFed(t)
 		default:
 			removed[t.ID] = true
-			item.Name, item.TopicID = t.Name, t.ID
+			item.Name = t.Name
+			item.TopicID = t.ID
 			p.removeTopic(t)
 		}
 		p.items = append(p.items, item)
@@ -288,7 +292,8 @@ func (p *plan) createPartitions(c messages.CreatePartitions) {
 		done[want.Topic] = true
 		item := messages.Item{Name: want.Topic, Err: err}
 		if t != nil {
-			item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
+			item.TopicID = t.ID
+			item.Partitions = int32(len(t.Partitions))
 			if err == nil {
 				item.Partitions = want.Count
 			}

@@ -64,7 +64,8 @@ func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 				}
 				return
 			}
-			created, item := w.img.Topic("n"), out.Items[0]
+			created := w.img.Topic("n")
+			item := out.Items[0]
 			if int(item.Partitions) != len(created.Partitions) || int(item.Replication) != len(created.Partitions[0].Replicas) || item.TopicID != created.ID {
 				t.Fatalf("item %+v, topic %+v", item, created)
 			}

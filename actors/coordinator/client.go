@@ -126,7 +126,8 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 // [fsm.Written], [fsm.WriteRefused], or nil if the write must be retried. In the last case the
 // error says why.
 func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm.Write) ([]fsm.Input, error) {
-	outcomes, resp := make([]fsm.Input, len(writes)), wire.NewPtrWriteMirrorStatesResponse()
+	outcomes := make([]fsm.Input, len(writes))
+	resp := wire.NewPtrWriteMirrorStatesResponse()
 	body, err := client.WriteMirrorStates(ctx, mirror, encodeWriteRequest(mirror, writes))
 	if err == nil {
 		err = resp.ReadFrom(body)
@@ -159,11 +160,14 @@ func encodeReadRequest(mirror string, reads []Read) []byte {
 			i = len(req.Topics)
 			topics[r.Partition.Topic] = i
 			t := wire.NewReadMirrorStatesRequestTopicStates()
-			t.Name, t.CreatedAt = r.Partition.Topic, r.Created
+			t.Name = r.Partition.Topic
+			t.CreatedAt = r.Created
 			req.Topics = append(req.Topics, t)
 		}
 		p := wire.NewReadMirrorStatesRequestPartitionRef()
-		p.PartitionIndex, p.LeaderEpoch, p.WriteNumber = r.Partition.Partition, r.Epoch, r.Number
+		p.PartitionIndex = r.Partition.Partition
+		p.LeaderEpoch = r.Epoch
+		p.WriteNumber = r.Number
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	return req.AppendTo(nil)
@@ -181,19 +185,34 @@ func encodeWriteRequest(mirror string, writes []fsm.Write) []byte {
 			i = len(req.Topics)
 			topics[w.Partition.Topic] = i
 			t := wire.NewWriteMirrorStatesRequestTopicStates()
-			t.Name, t.CreatedAt = w.Partition.Topic, w.Created
+			t.Name = w.Partition.Topic
+			t.CreatedAt = w.Created
 			req.Topics = append(req.Topics, t)
 		}
 		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
-		p.PartitionIndex, p.State, p.LastMirrorEpoch = w.Partition.Partition, int8(w.State), w.LastMirrorEpoch
-		p.LeaderEpoch, p.WriteNumber, p.Ticket = w.LeaderEpoch, w.Number, w.Ticket
+		p.PartitionIndex = w.Partition.Partition
+		p.State = int8(w.State)
+		p.LastMirrorEpoch = w.LastMirrorEpoch
+		p.LeaderEpoch = w.LeaderEpoch
+		p.WriteNumber = w.Number
+		p.Ticket = w.Ticket
 		p.Progress = formatProgress(w.Progress)
-		p.Cause, p.Principal, p.RequestID = w.Cause, w.Principal, w.RequestID
-		p.Hold, p.Unreachable = string(w.Hold), w.Unreachable
-		p.ForcedHold, p.ForcedBy = string(w.Forced.Hold), w.Forced.Principal
+		p.Cause = w.Cause
+		p.Principal = w.Principal
+		p.RequestID = w.RequestID
+		p.Hold = string(w.Hold)
+		p.Unreachable = w.Unreachable
+		p.ForcedHold = string(w.Forced.Hold)
+		p.ForcedBy = w.Forced.Principal
 		n := w.Diagnostics
-		p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = n.Error, n.TruncatedRecords, n.TruncatedBytes, n.TruncatedFrom, n.TruncatedTo
-		p.GapFrom, p.GapTo, p.GapAtMs = n.GapFrom, n.GapTo, n.GapAtMillis
+		p.ErrorText = n.Error
+		p.CutRecords = n.TruncatedRecords
+		p.CutBytes = n.TruncatedBytes
+		p.CutFrom = n.TruncatedFrom
+		p.CutTo = n.TruncatedTo
+		p.GapFrom = n.GapFrom
+		p.GapTo = n.GapTo
+		p.GapAtMs = n.GapAtMillis
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	return req.AppendTo(nil)

@@ -61,7 +61,8 @@ func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}
 		return true
 	}
 	for name := range topics {
-		before, current := old.Topic(name), image.Topic(name)
+		before := old.Topic(name)
+		current := image.Topic(name)
 		if before != nil && (current == nil || current.CreatedAt != before.CreatedAt) {
 			return true
 		}

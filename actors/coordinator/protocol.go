@@ -22,10 +22,18 @@ func decodeWrites(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLo
 		}
 		for _, p := range t.Partitions {
 			w := fsm.NewWrite(req.MirrorName, messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex})
-			w.State, w.LastMirrorEpoch, w.Hold = messages.State(p.State), p.LastMirrorEpoch, messages.Hold(p.Hold)
-			w.Unreachable, w.Forced = p.Unreachable, messages.ForcedRecovery{Hold: messages.Hold(p.ForcedHold), Principal: p.ForcedBy}
-			w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.LeaderEpoch, p.WriteNumber, p.Ticket, created
-			w.Cause, w.Principal, w.RequestID = p.Cause, p.Principal, p.RequestID
+			w.State = messages.State(p.State)
+			w.LastMirrorEpoch = p.LastMirrorEpoch
+			w.Hold = messages.Hold(p.Hold)
+			w.Unreachable = p.Unreachable
+			w.Forced = messages.ForcedRecovery{Hold: messages.Hold(p.ForcedHold), Principal: p.ForcedBy}
+			w.LeaderEpoch = p.LeaderEpoch
+			w.Number = p.WriteNumber
+			w.Ticket = p.Ticket
+			w.Created = created
+			w.Cause = p.Cause
+			w.Principal = p.Principal
+			w.RequestID = p.RequestID
 			w.Diagnostics = fsm.Diagnostics{
 				Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 				GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs,
@@ -50,7 +58,8 @@ func encodeWriteResponse(req *wire.WriteMirrorStatesRequest, responses []mirrors
 			n++
 			rp := wire.NewWriteMirrorStatesResponsePartitionResult()
 			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, errorCode(a.Err)
-			rp.PreviousState, rp.RetryAttempt = int8(a.Previous), a.Attempt
+			rp.PreviousState = int8(a.Previous)
+			rp.RetryAttempt = a.Attempt
 			if a.Err != nil {
 				rp.ErrorMessage = a.Err.Error()
 			}
@@ -91,12 +100,24 @@ func encodeReadResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages
 }
 
 func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.PartitionState) {
-	p.LastMirrorEpoch, p.State, p.PreviousState, p.RetryAttempt = s.LastMirrorEpoch, int8(s.State), int8(s.Previous), s.RetryAttempt
-	p.Hold, p.Unreachable = string(s.Hold), s.Unreachable
-	p.ForcedHold, p.ForcedBy = string(s.Forced.Hold), s.Forced.Principal
-	p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = s.Error, s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo
-	p.GapFrom, p.GapTo, p.GapAtMs = s.GapFrom, s.GapTo, s.GapAtMillis
-	p.LeaderEpoch, p.WriteNumber = s.LeaderEpoch, s.WriteNumber
+	p.LastMirrorEpoch = s.LastMirrorEpoch
+	p.State = int8(s.State)
+	p.PreviousState = int8(s.Previous)
+	p.RetryAttempt = s.RetryAttempt
+	p.Hold = string(s.Hold)
+	p.Unreachable = s.Unreachable
+	p.ForcedHold = string(s.Forced.Hold)
+	p.ForcedBy = s.Forced.Principal
+	p.ErrorText = s.Error
+	p.CutRecords = s.TruncatedRecords
+	p.CutBytes = s.TruncatedBytes
+	p.CutFrom = s.TruncatedFrom
+	p.CutTo = s.TruncatedTo
+	p.GapFrom = s.GapFrom
+	p.GapTo = s.GapTo
+	p.GapAtMs = s.GapAtMillis
+	p.LeaderEpoch = s.LeaderEpoch
+	p.WriteNumber = s.WriteNumber
 	p.Progress = formatProgress(s.Progress)
 }
 

@@ -37,7 +37,8 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 		key := wire.NewMirrorPartitionStateKey()
 		key.MirrorName = r.Mirror
 		v := wire.NewMirrorPartitionStateValue()
-		v.TopicName, v.Partition = r.Partition.Topic, r.Partition.Partition
+		v.TopicName = r.Partition.Topic
+		v.Partition = r.Partition.Partition
 		v.State, v.PreviousState, v.RetryAttempt = int8(r.State.State), int8(r.State.Previous), r.State.RetryAttempt
 		return batch.Single(millis, key.AppendTo(nil), v.AppendTo(nil), append(headers, stateHeaders(r)...)...), nil
 	case mirrorstate.RecordEpochs:
@@ -53,13 +54,15 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 		key.MirrorName = r.Mirror
 		return batch.Single(millis, key.AppendTo(nil), nil, headers...), nil
 	case mirrorstate.RecordPoint:
-		key, value := wire.ConsistentPointKey{MirrorName: r.Mirror}, []byte(nil)
+		key := wire.ConsistentPointKey{MirrorName: r.Mirror}
+		value := []byte(nil)
 		if r.Point != nil {
 			value = (&wire.ConsistentPointValue{Point: r.Point}).AppendTo(nil)
 		}
 		return batch.Single(millis, key.AppendTo(nil), value, headers...), nil
 	case mirrorstate.RecordHistory:
-		key, value := wire.RestorePointKey{MirrorName: r.Mirror, AtMs: r.At}, []byte(nil)
+		key := wire.RestorePointKey{MirrorName: r.Mirror, AtMs: r.At}
+		value := []byte(nil)
 		if r.Point != nil {
 			value = (&wire.RestorePointValue{Point: r.Point}).AppendTo(nil)
 		}
@@ -77,13 +80,15 @@ func encodeLastMirrorEpochs(epochs map[messages.TopicPartition]int32) []byte {
 	byTopic := map[string][]wire.LastMirrorEpochsValuePartitionEpoch{}
 	for tp, epoch := range epochs {
 		p := wire.NewLastMirrorEpochsValuePartitionEpoch()
-		p.PartitionIndex, p.LastMirrorEpoch = tp.Partition, epoch
+		p.PartitionIndex = tp.Partition
+		p.LastMirrorEpoch = epoch
 		byTopic[tp.Topic] = append(byTopic[tp.Topic], p)
 	}
 	v := wire.NewLastMirrorEpochsValue()
 	for _, name := range slices.Sorted(maps.Keys(byTopic)) {
 		t := wire.NewLastMirrorEpochsValueTopicEpochs()
-		t.Name, t.Partitions = name, byTopic[name]
+		t.Name = name
+		t.Partitions = byTopic[name]
 		slices.SortFunc(t.Partitions, func(a, b wire.LastMirrorEpochsValuePartitionEpoch) int {
 			return int(a.PartitionIndex) - int(b.PartitionIndex)
 		})
@@ -163,14 +168,19 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 		if err = key.ReadFrom(rec.Key); err == nil && rec.Value != nil {
 			err = value.ReadFrom(rec.Value)
 		}
-		out.Kind, out.Mirror, out.Point = mirrorstate.RecordPoint, key.MirrorName, slices.Clone(value.Point)
+		out.Kind = mirrorstate.RecordPoint
+		out.Mirror = key.MirrorName
+		out.Point = slices.Clone(value.Point)
 	case wire.RecordTypeRestorePoint:
 		var key wire.RestorePointKey
 		var value wire.RestorePointValue
 		if err = key.ReadFrom(rec.Key); err == nil && rec.Value != nil {
 			err = value.ReadFrom(rec.Value)
 		}
-		out.Kind, out.Mirror, out.At, out.Point = mirrorstate.RecordHistory, key.MirrorName, key.AtMs, slices.Clone(value.Point)
+		out.Kind = mirrorstate.RecordHistory
+		out.Mirror = key.MirrorName
+		out.At = key.AtMs
+		out.Point = slices.Clone(value.Point)
 	case wire.RecordTypeAuditEvent:
 		var key wire.AuditEventKey
 		var value wire.AuditEventValue
@@ -178,7 +188,8 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 			err = value.ReadFrom(rec.Value)
 		}
 		out.Kind = mirrorstate.RecordAudit
-		out.Mirror, out.At = key.MirrorName, key.EventID
+		out.Mirror = key.MirrorName
+		out.At = key.EventID
 		out.Event = value.Event
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
@@ -192,7 +203,8 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	if err := key.ReadFrom(rec.Key); err != nil {
 		return err
 	}
-	out.Mirror, out.Kind = key.MirrorName, mirrorstate.RecordStatesTombstone
+	out.Mirror = key.MirrorName
+	out.Kind = mirrorstate.RecordStatesTombstone
 	if rec.Value == nil {
 		return nil
 	}
@@ -208,13 +220,19 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	s.Unreachable = headerValue(rec, headerUnreachable) == "true"
 	s.Forced = messages.ForcedRecovery{Hold: messages.Hold(headerValue(rec, headerForcedHold)), Principal: headerValue(rec, headerForcedBy)}
 	if n := parseNumbers(headerValue(rec, wire.HeaderTruncation)); n != nil {
-		s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo = n["records"], n["bytes"], n["from"], n["to"]
+		s.TruncatedRecords = n["records"]
+		s.TruncatedBytes = n["bytes"]
+		s.TruncatedFrom = n["from"]
+		s.TruncatedTo = n["to"]
 	}
 	if n := parseNumbers(headerValue(rec, wire.HeaderGap)); n != nil {
-		s.GapFrom, s.GapTo, s.GapAtMillis = n["from"], n["to"], n["at"]
+		s.GapFrom = n["from"]
+		s.GapTo = n["to"]
+		s.GapAtMillis = n["at"]
 	}
 	if n := parseNumbers(headerValue(rec, headerWriter)); n != nil {
-		s.LeaderEpoch, s.WriteNumber = int32(n["epoch"]), n["number"]
+		s.LeaderEpoch = int32(n["epoch"])
+		s.WriteNumber = n["number"]
 	}
 	if created, err := strconv.ParseInt(headerValue(rec, headerCreated), 10, 64); err == nil {
 		out.Created = created
@@ -229,7 +247,8 @@ func decodeEpochs(rec batch.Record, out *mirrorstate.Record) error {
 	if err := key.ReadFrom(rec.Key); err != nil {
 		return err
 	}
-	out.Mirror, out.Kind = key.MirrorName, mirrorstate.RecordEpochsTombstone
+	out.Mirror = key.MirrorName
+	out.Kind = mirrorstate.RecordEpochsTombstone
 	if rec.Value == nil {
 		return nil
 	}
@@ -237,7 +256,8 @@ func decodeEpochs(rec batch.Record, out *mirrorstate.Record) error {
 	if err := v.ReadFrom(rec.Value); err != nil {
 		return err
 	}
-	out.Kind, out.Epochs = mirrorstate.RecordEpochs, map[messages.TopicPartition]int32{}
+	out.Kind = mirrorstate.RecordEpochs
+	out.Epochs = map[messages.TopicPartition]int32{}
 	for _, t := range v.Topics {
 		for _, p := range t.Partitions {
 			out.Epochs[messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}] = p.LastMirrorEpoch

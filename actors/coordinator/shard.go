@@ -118,14 +118,16 @@ func (s *shardActor) failPendingRequests(err error) {
 	for _, p := range s.points {
 		p.Reply <- pointResponse{err: err}
 	}
-	s.queue, s.points = nil, nil
+	s.queue = nil
+	s.points = nil
 	s.servePendingReads()
 }
 
 // serve subscribes to the bus subjects of this __mirror_state partition until the actor stops.
 // Requests that arrive while the log is being replayed get COORDINATOR_LOAD_IN_PROGRESS.
 func (s *shardActor) serve(c actor.Context) {
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	handler := func(stopped <-chan struct{}, write bool) func(context.Context, []byte) []byte {
 		return func(reqCtx context.Context, body []byte) []byte {
 			reply := make(chan []byte, 1)
@@ -163,11 +165,13 @@ func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 		req := wire.NewPtrWriteMirrorStatesRequest()
 		if err := req.ReadFrom(m.body); err != nil {
 			resp := wire.NewWriteMirrorStatesResponse()
-			resp.ErrorCode, resp.ErrorMessage = kafkaInvalidRequest, new(err.Error())
+			resp.ErrorCode = kafkaInvalidRequest
+			resp.ErrorMessage = new(err.Error())
 			m.reply <- resp.AppendTo(nil)
 			return
 		}
-		lookup, err := s.topicLookup(), s.checkAccepting()
+		lookup := s.topicLookup()
+		err := s.checkAccepting()
 		for _, t := range req.Topics {
 			err = cmp.Or(err, checkTopicCreation(lookup, t.Name, t.CreatedAt))
 		}
@@ -183,7 +187,8 @@ func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 	req := wire.NewPtrReadMirrorStatesRequest()
 	if err := req.ReadFrom(m.body); err != nil {
 		resp := wire.NewReadMirrorStatesResponse()
-		resp.ErrorCode, resp.ErrorMessage = kafkaInvalidRequest, new(err.Error())
+		resp.ErrorCode = kafkaInvalidRequest
+		resp.ErrorMessage = new(err.Error())
 		m.reply <- resp.AppendTo(nil)
 		return
 	}
@@ -197,7 +202,8 @@ func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 }
 
 func (s *shardActor) serveRead(req *wire.ReadMirrorStatesRequest, reply chan<- []byte) {
-	lookup, err := s.topicLookup(), s.checkAccepting()
+	lookup := s.topicLookup()
+	err := s.checkAccepting()
 	for _, t := range req.Topics {
 		err = cmp.Or(err, checkTopicCreation(lookup, t.Name, t.CreatedAt))
 	}

@@ -38,7 +38,8 @@ type testShard struct {
 
 func newTestShard(t *testing.T, log *actortest.StateLog) *testShard {
 	t.Helper()
-	s, system := &testShard{t: t, bus: &actortest.LocalBus{}, epoch: 5}, actors.NewSystem(zap.NewNop())
+	s := &testShard{t: t, bus: &actortest.LocalBus{}, epoch: 5}
+	system := actors.NewSystem(zap.NewNop())
 	s.Coordinator = New(t.Context(), Config{
 		System: system, Node: 1, Server: s.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
 		Replica: func(messages.TopicPartition) (lifecycle.Replica, error) { return log, nil },
@@ -73,7 +74,10 @@ func (s *testShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
 	topic.Name = "t"
 	for n, st := range states {
 		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
-		p.PartitionIndex, p.State, p.Cause, p.ErrorText = int32(n), st, "test", "why"
+		p.PartitionIndex = int32(n)
+		p.State = st
+		p.Cause = "test"
+		p.ErrorText = "why"
 		topic.Partitions = append(topic.Partitions, p)
 	}
 	req.Topics = append(req.Topics, topic)
@@ -216,7 +220,10 @@ func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 	created := s.shards.Image().Topic("t").CreatedAt
 	write := func(created int64, epoch int32) int16 {
 		w := fsm.NewWrite("m", messages.TopicPartition{Topic: "t"})
-		w.State, w.Created, w.LeaderEpoch, w.Number = messages.StateLogTruncation, created, epoch, 1
+		w.State = messages.StateLogTruncation
+		w.Created = created
+		w.LeaderEpoch = epoch
+		w.Number = 1
 		resp := wire.NewWriteMirrorStatesResponse()
 		require.NoError(t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), encodeWriteRequest("m", []fsm.Write{w}))))
 		return resp.Topics[0].Partitions[0].ErrorCode
@@ -252,7 +259,9 @@ func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 
 	// After an epoch change, the coordinator no longer listens on the old epoch's bus subject.
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.MinLeaderEpoch = image.Topic(messages.MirrorStateTopic).ID, 0, 8
+	r.TopicID = image.Topic(messages.MirrorStateTopic).ID
+	r.PartitionID = 0
+	r.MinLeaderEpoch = 8
 	d, err := image.Apply(image.Offset()+1, []metadata.Record{r})
 	require.NoError(t, err)
 	s.Apply(d.New, d.Topics)

@@ -131,7 +131,11 @@ func (f *fetcher) enqueue(c actor.Context, tp messages.TopicPartition, s operati
 
 // runNext runs the partition's first queued operation in a goroutine.
 func (f *fetcher) runNext(c actor.Context, tp messages.TopicPartition) {
-	s, w, ctx, root, self := f.queues[tp][0], f.worker, f.ctx, c.ActorSystem().Root, c.Self()
+	s := f.queues[tp][0]
+	w := f.worker
+	ctx := f.ctx
+	root := c.ActorSystem().Root
+	self := c.Self()
 	if w == nil {
 		f.onOperationDone(c, Done{Partition: tp, Number: s.number, Err: f.workerErr})
 		return
@@ -158,11 +162,15 @@ func (f *fetcher) onOperationDone(c actor.Context, m Done) {
 // close shuts the worker down in the background and then sends Stopped to the parent.
 func (f *fetcher) close(c actor.Context) {
 	f.cancel()
-	w, id, root, parent := f.worker, f.id, c.ActorSystem().Root, c.Parent()
+	w := f.worker
+	id := f.id
+	root := c.ActorSystem().Root
+	parent := c.Parent()
 	if w == nil && f.workerErr != nil && !errors.Is(f.workerErr, fetch.ErrClosed) {
 		f.config.Stats.CountDead(-1)
 	}
-	f.worker, f.workerErr = nil, fetch.ErrClosed
+	f.worker = nil
+	f.workerErr = fetch.ErrClosed
 	f.workers.Go(func() {
 		if w != nil {
 			if err := w.Close(); err != nil {

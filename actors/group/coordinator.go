@@ -74,7 +74,8 @@ func (co *Coordinator) ApplySettings(image *metadata.Image) {
 		s := config.ShareValues(own, v)
 		return group.ConsumerConfig{Session: s.SessionMillis, Interval: s.HeartbeatMillis}
 	}
-	of, shareOf := map[string]group.ConsumerConfig{}, map[string]group.ConsumerConfig{}
+	of := map[string]group.ConsumerConfig{}
+	shareOf := map[string]group.ConsumerConfig{}
 	for name, own := range image.GroupConfigs() {
 		shareOf[name] = shareConfig(own)
 		own := config.GroupValues(own, v)

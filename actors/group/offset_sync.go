@@ -95,7 +95,8 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 	errs := append([]error{a.Err}, a.Positions...)
 	for i, e := range errs {
 		if errors.Is(e, messages.ErrNonEmptyGroup) || errors.Is(e, messages.ErrSettingsChanged) || errors.Is(e, messages.ErrUnstableOffset) {
-			conflict, errs[i] = true, nil
+			conflict = true
+			errs[i] = nil
 		}
 	}
 	return conflict, errors.Join(errs...)

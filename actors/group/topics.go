@@ -54,7 +54,8 @@ func (t *groupTopics) withImage(image *metadata.Image, changed map[string]struct
 		return out
 	}
 	for name := range changed {
-		before, current := t.image.Topic(name), image.Topic(name)
+		before := t.image.Topic(name)
+		current := image.Topic(name)
 		if (before == nil) != (current == nil) || (before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions))) {
 			out.version++
 			return out

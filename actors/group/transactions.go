@@ -78,7 +78,9 @@ func groupBatchProps(w group.Write) batch.Props {
 	props := batch.Plain()
 	if w.Txn != nil {
 		props.Attributes = batch.AttrTransactional
-		props.ProducerID, props.ProducerEpoch, props.BaseSequence = w.Txn.ID, w.Txn.Epoch, 0
+		props.ProducerID = w.Txn.ID
+		props.ProducerEpoch = w.Txn.Epoch
+		props.BaseSequence = 0
 	}
 	return props
 }

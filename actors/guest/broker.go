@@ -163,7 +163,8 @@ func (b *Broker) Stop(leaving bool) {
 	b.stop = nil
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.state, b.unfenced = b.stopped(), false
+	b.state = b.stopped()
+	b.unfenced = false
 }
 
 // keepAlive registers the guest and sends heartbeats until ctx ends.
@@ -173,7 +174,8 @@ func (b *Broker) keepAlive(ctx context.Context, a kraft.Applicant) {
 		var registerErr error
 		due := b.State().Registration.Epoch < 0 || clk.Now().Sub(featuresAt) >= featuresInterval
 		if due && (b.config.MayRegister == nil || b.config.MayRegister()) {
-			featuresAt, registerErr = clk.Now(), b.register(ctx, &a)
+			featuresAt = clk.Now()
+			registerErr = b.register(ctx, &a)
 		}
 		err := b.heartbeat(ctx, false)
 		b.update(func(s *State) {
@@ -196,7 +198,8 @@ func (b *Broker) register(ctx context.Context, a *kraft.Applicant) (err error) {
 	// unregistered, and register it again.
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), heartbeatTimeout, messages.ErrTimedOut)
 	defer cancel()
-	next, controller := *a, b.config.Connection.Controller
+	next := *a
+	controller := b.config.Connection.Controller
 	if next.Features, err = controller.Features(ctx); err != nil {
 		return fmt.Errorf("register the guest: %w", err)
 	}
@@ -249,7 +252,8 @@ func (b *Broker) heartbeat(ctx context.Context, last bool) error {
 }
 
 func (b *Broker) nextHeartbeat(last bool) kraft.Heartbeat {
-	view, now := b.config.View, b.service.Clock.Now()
+	view := b.config.View
+	now := b.service.Clock.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	h := kraft.Heartbeat{Registration: b.state.Registration, Fenced: last || !b.unfenced || !view.CurrentAt(now.Add(-ViewAgeMax))}

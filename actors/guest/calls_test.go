@@ -31,7 +31,8 @@ func imageAfterStart(t *testing.T, node messages.NodeID) *metadata.Image {
 
 func TestCallEndsWhenItsNodeRestartsWithoutCountingAsDown(t *testing.T) {
 	const lost bus.Method[struct{}, struct{}] = "guest.lost"
-	buses, store := bustest.OpenNodes(t, 2, nil), &replaceableImage{}
+	buses := bustest.OpenNodes(t, 2, nil)
+	store := &replaceableImage{}
 	store.current.Store(imageAfterStart(t, 2))
 	restarted := imageAfterStart(t, 2)
 	bustest.Handle(t, buses[2], lost.Route(func(context.Context, struct{}) (struct{}, error) {

@@ -43,7 +43,9 @@ func ReadPolicy(ctx context.Context, cluster *kraft.Cluster, controller *kraft.C
 		configs, failed := cluster.BrokerConfigs(ctx, host.BrokerID)
 		policy.MayAllowEveryone = policy.MayAllowEveryone || failed != nil || mayAllowEveryone(configs)
 		if err != nil {
-			policy.Defaults, policy.Configs, err = config.TopicValues(nil, configs), configs, failed
+			policy.Defaults = config.TopicValues(nil, configs)
+			policy.Configs = configs
+			err = failed
 		}
 	}
 	policy.MayAllowEveryone = policy.MayAllowEveryone || err != nil
@@ -83,7 +85,8 @@ func ConfigHarm(key string, local config.Values, theirs string) string {
 	case config.SegmentBytes: // a batch must fit into a segment
 		harm, harmful = RejectsWrites, limit(theirs) < min(limit(ours), local.Int64(config.MaxMessageBytes))
 	case config.MessageTimestampType: // retention and the timestamp limits would apply to the producers' timestamps
-		harm, harmful = "the target may reject or delete records because of their producers' timestamps", ours == "LogAppendTime" && theirs != ours
+		harm = "the target may reject or delete records because of their producers' timestamps"
+		harmful = ours == "LogAppendTime" && theirs != ours
 	}
 	if !harmful {
 		return ""
@@ -155,9 +158,11 @@ func PlanTopic(t *metadata.Topic, node map[string]string, replicas int16, defaul
 	minISR = defaults.Int(config.MinInsyncReplicas)
 	switch here, onSource := local.Int(config.MinInsyncReplicas), SourceMinISR(t); {
 	case t.Configs[config.MinInsyncReplicas] != "" && here <= int(replicas):
-		configs[config.MinInsyncReplicas], minISR = strconv.Itoa(here), here
+		configs[config.MinInsyncReplicas] = strconv.Itoa(here)
+		minISR = here
 	case onSource > minISR && onSource < int(replicas): // writes must survive the loss of a broker
-		configs[config.MinInsyncReplicas], minISR = strconv.Itoa(onSource), onSource
+		configs[config.MinInsyncReplicas] = strconv.Itoa(onSource)
+		minISR = onSource
 	}
 	return messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), ReplicationFactor: replicas, Configs: configs}, minISR
 }

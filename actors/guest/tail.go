@@ -150,7 +150,8 @@ func (s *Service) saveTail(ctx context.Context, req Tail) (struct{}, error) {
 // entries, because restoring a record that compaction has replaced would revert its key.
 func (t Tail) split(save func(*tailFilter, messages.Removal) error) error {
 	copied := &tailFilter{Tail: t, open: map[int64]int64{}}
-	copied.From, copied.To = max(t.From, t.CopiedFrom), min(t.To, t.DivergedAt)
+	copied.From = max(t.From, t.CopiedFrom)
+	copied.To = min(t.To, t.DivergedAt)
 	copied.DivergedAt = 0
 	copied.Aborted = nil
 	if copied.From < copied.To {

@@ -27,7 +27,8 @@ func TestTailHasOnlyBatchesThatThisClusterLacks(t *testing.T) {
 	}
 	// Retention has removed offset 9 here, and compaction offset 12.
 	local := map[int64][]byte{10: record(10, localEpoch, "a"), 11: place(batch.CommitMarker(producer, 0, 0, 0), 11, localEpoch), 13: record(13, localEpoch, "b")}
-	expired, compacted := copied(record(9, localEpoch, "old")), copied(record(12, localEpoch, "old"))
+	expired := copied(record(9, localEpoch, "old"))
+	compacted := copied(record(12, localEpoch, "old"))
 	for _, tc := range []struct {
 		name         string
 		theirs, want [][]byte
@@ -71,7 +72,8 @@ func TestTailHasTheWholeTransactionThatOnlyTheTargetCommitted(t *testing.T) {
 
 // The local log has deleted everything. It began at offset 1, and the failover was at offset 4, inside a transaction.
 func TestTailOmitsWhatWasCopiedAndRemovedSince(t *testing.T) {
-	plain, transactional := batch.Props{ProducerID: -1}, batch.Props{ProducerID: 5, Attributes: batch.AttrTransactional}
+	plain := batch.Props{ProducerID: -1}
+	transactional := batch.Props{ProducerID: 5, Attributes: batch.AttrTransactional}
 	var theirs [][]byte
 	for _, props := range []batch.Props{plain, plain, transactional, plain, plain} {
 		theirs = append(theirs, batch.Append(nil, props, batch.Record{Value: []byte("v")}))

@@ -18,7 +18,8 @@ func (t *Throttle) Delay(rate int64, now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if rate != t.rate {
-		t.rate, t.until = rate, time.Time{}
+		t.rate = rate
+		t.until = time.Time{}
 	}
 	return max(0, t.until.Sub(now))
 }

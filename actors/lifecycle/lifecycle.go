@@ -125,7 +125,9 @@ func (l *Lifecycle[Core]) Next(c actor.Context) any {
 			l.After(c, reloadDelay, reload{})
 			return nil
 		}
-		l.Core, l.end, l.state = m.core, m.end, stateIdle
+		l.Core = m.core
+		l.end = m.end
+		l.state = stateIdle
 		l.Log.Debug("coordinator state loaded", zap.Int64("log_end", m.end))
 		return Loaded{Millis: l.NowMillis() - l.attempt.startMillis}
 	case appended:
@@ -133,7 +135,8 @@ func (l *Lifecycle[Core]) Next(c actor.Context) any {
 			l.reloadAfterError(c, m.err)
 			return nil
 		}
-		l.end, l.state = m.end, stateIdle
+		l.end = m.end
+		l.state = stateIdle
 		return Appended{}
 	case inspect[Core]:
 		m(l.Core, l.CheckAvailable())
@@ -157,7 +160,9 @@ func (l *Lifecycle[Core]) load(c actor.Context) {
 }
 
 func (l *Lifecycle[Core]) unload(err error) {
-	l.Core, l.state, l.attempt = nil, stateLoading, &loadAttempt{}
+	l.Core = nil
+	l.state = stateLoading
+	l.attempt = &loadAttempt{}
 	l.hooks.Unloaded(err)
 }
 
@@ -205,7 +210,9 @@ func (l *Lifecycle[Core]) Image() *metadata.Image { return l.set.Image() }
 // Go runs work in a goroutine whose context ends with the actor. The actor receives the result
 // through [Lifecycle.Next], unless Core has been discarded in the meantime.
 func (l *Lifecycle[Core]) Go(c actor.Context, work func(context.Context) any) {
-	root, self, attempt := c.ActorSystem().Root, c.Self(), l.attempt
+	root := c.ActorSystem().Root
+	self := c.Self()
+	attempt := l.attempt
 	l.set.workers.Go(func() {
 		result := work(l.ctx)
 		if l.ctx.Err() == nil {
@@ -242,7 +249,8 @@ func (l *Lifecycle[Core]) appendAt(ctx context.Context, expectedOffset int64, ba
 		if l.Replica.Log().End() != expectedOffset {
 			return appended{err: errLogAhead}
 		}
-		head, rest := batches, []byte(nil)
+		head := batches
+		rest := []byte(nil)
 		if l.hooks.AppendBytesMax > 0 {
 			head, rest = batch.Split(batches, l.hooks.AppendBytesMax)
 		}
@@ -253,7 +261,8 @@ func (l *Lifecycle[Core]) appendAt(ctx context.Context, expectedOffset int64, ba
 		if info.FirstOffset != expectedOffset {
 			return appended{err: errLogAhead}
 		}
-		expectedOffset, batches = info.LastOffset+1, rest
+		expectedOffset = info.LastOffset + 1
+		batches = rest
 	}
 	return appended{end: expectedOffset}
 }

@@ -118,7 +118,8 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 		s.pending[s.lastTicket] = m
 		return Request[Req]{Ticket: s.lastTicket, Body: m.Request}
 	case Appended:
-		message, s.inFlight = Stored[Write](s.inFlight), nil
+		message = Stored[Write](s.inFlight)
+		s.inFlight = nil
 		s.scheduleMeasure(c)
 	case Tick:
 		s.tickMillis = 0
@@ -151,7 +152,8 @@ func (s *Server[Core, Req, Resp, Write]) Flush(c actor.Context) {
 		return
 	}
 	n, batches, effect := s.hooks.Encode(s.queue, s.NowMillis())
-	s.inFlight, s.queue = s.queue[:n], append([]Write(nil), s.queue[n:]...)
+	s.inFlight = s.queue[:n]
+	s.queue = append([]Write(nil), s.queue[n:]...)
 	s.Append(c, batches, effect)
 }
 
@@ -177,7 +179,9 @@ func (s *Server[Core, Req, Resp, Write]) onUnloaded(err error) {
 	}
 	s.stopTick()
 	s.measure()
-	s.queue, s.inFlight, s.tickMillis = nil, nil, 0
+	s.queue = nil
+	s.inFlight = nil
+	s.tickMillis = 0
 	if s.hooks.Unloaded != nil {
 		s.hooks.Unloaded()
 	}

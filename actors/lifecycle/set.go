@@ -134,7 +134,8 @@ func (s *Set) shardError(n int32, err error) error {
 // Each calls f concurrently for the shards with the given partition numbers and returns the first
 // error. A shard that is not running on this node fails with [messages.ErrCoordinatorLoading].
 func (s *Set) Each(ctx context.Context, numbers []int32, f func(context.Context, *Ref) error) error {
-	running, errs := s.Running(), make([]error, len(numbers))
+	running := s.Running()
+	errs := make([]error, len(numbers))
 	FanOut(ctx, len(numbers), func(ctx context.Context, i int) {
 		errs[i] = messages.ErrCoordinatorLoading
 		if ref := running[numbers[i]]; ref != nil {

@@ -100,7 +100,8 @@ func (s *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
 		}
 		a.replica, a.unwatch = local, actors.WatchLeadership(c, local, leadershipChanged{number: n})
 	}
-	a.key, a.epoch = t.Key(n), t.Partitions[n].LeaderEpoch
+	a.key = t.Key(n)
+	a.epoch = t.Partitions[n].LeaderEpoch
 	s.assigned[n] = a
 	return true
 }

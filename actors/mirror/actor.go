@@ -257,7 +257,8 @@ func (m *mirrorActor) close(c actor.Context) {
 	closed := fmt.Errorf("mirror %s is stopped: %w", m.name, fetch.ErrClosed)
 	m.refreshWait = append(m.refreshWait, m.refreshNext...)
 	m.lookupWait = append(m.lookupWait, m.lookupNext...)
-	m.refreshNext, m.lookupNext = nil, nil
+	m.refreshNext = nil
+	m.lookupNext = nil
 	m.replyRefresh(c, refreshResponse{err: closed})
 	m.replySourceMirrors(c, sourceMirrorsResponse{err: closed})
 	for tp := range m.waiting {

@@ -39,9 +39,11 @@ func (s *syncer) noteDifferences(read map[string]fetch.TopicConfigs) {
 	}
 	s.Findings.Set(string(protection.KindSourceLocked), findLocked(image.TopicsOfMirror(s.Mirror), read)...)
 	onStandby := s.standbyConfigs(image, s.Mirror)
-	where, remedy := "here", "on the topics here"
+	where := "here"
+	remedy := "on the topics here"
 	if image.Target(s.Mirror).Feeds() {
-		where, remedy = "on the target", "on this cluster's copy of the topics, from which the target gets it"
+		where = "on the target"
+		remedy = "on this cluster's copy of the topics, from which the target gets it"
 	}
 	excluded := slices.DeleteFunc(slices.Clone(behaviorConfigs), func(key string) bool {
 		return !config.CopyExcluded(mi.Configs, key)

@@ -59,12 +59,15 @@ func (c *connection) close(workers *sync.WaitGroup, log *zap.Logger) {
 			}
 		})
 	}
-	c.source, c.syncSource, c.clients = nil, nil, nil
+	c.source = nil
+	c.syncSource = nil
+	c.clients = nil
 }
 
 // connect creates the source clients from the mirror's current configs, and starts the loops that use them.
 func (m *mirrorActor) connect(c actor.Context) {
-	h, conn := m.handle, &m.conn
+	h := m.handle
+	conn := &m.conn
 	conn.close(m.workers, m.log)
 	ctx, cancel := context.WithCancel(m.ctx)
 	*conn = connection{id: h.sequence.Add(1), ctx: ctx, cancel: cancel}
@@ -95,7 +98,8 @@ func (m *mirrorActor) connect(c actor.Context) {
 	config.Role, config.Log = "rounds", zap.NewNop() // the client would log an outage once per round
 	roundSource := conn.open(m.ctx, config)
 	h.clients.Store(new(conn.clients))
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	rounds := &observer{
 		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, config: current, connErr: conn.err, view: &h.view, results: &h.shared.Results,
 		address: address,

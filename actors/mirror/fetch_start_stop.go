@@ -87,7 +87,8 @@ func (m *mirrorActor) resolveTarget(req fetchRequest, to *actor.PID) (fetchTarge
 		if l.Host == "" { // a fetch response may name the new leader without its address
 			l.Host, l.Port = view.brokerAddress(l.ID)
 		}
-		leader, ok = l, l.Host != ""
+		leader = l
+		ok = l.Host != ""
 	}
 	return fetchTarget{req: req, leader: leader, id: id, replyTo: to}, ok
 }
@@ -176,11 +177,17 @@ func reply(c actor.Context, to *actor.PID, err error) {
 func (m *mirrorActor) spawnFetcher(c actor.Context, child *fetcherChild) *actor.PID {
 	settings := m.Settings()
 	config := settings.Worker
-	config.Source, config.Mirror, config.Node = m.conn.config, m.name, m.Node
-	config.SourceBroker, config.Address, config.Number = child.key.Broker, child.address, child.key.Number
+	config.Source = m.conn.config
+	config.Mirror = m.name
+	config.Node = m.Node
+	config.SourceBroker = child.key.Broker
+	config.Address = child.address
+	config.Number = child.key.Number
 	config.ClusterID = sourceClusterID(m.handle.view.Load(), m.Host.Image().Mirror(m.name))
 	config.Progress = m.handle.gate
-	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.Clock, m.baseLog
+	config.RequestTimeout = settings.RequestTimeout
+	config.Clock = m.Clock
+	config.Log = m.baseLog
 	props := actors.Props(m.Clock, m.log, fetcher.Producer(m.ctx, child.id, config, m.workers, m.log))
 	return c.SpawnPrefix(props, actors.Name("fetcher", m.name, child.key.String()))
 }

@@ -130,7 +130,8 @@ func (f *fetcherPool) assignToFetcher(c actor.Context, w fetchTarget) {
 // source topic was recreated, the callback also tells the mirror's actor, because a fetcher can see the new
 // topic before a metadata refresh does.
 func (f *fetcherPool) wrapNotify(c actor.Context, topic string, notify func(fetch.Event)) func(fetch.Event) {
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	return func(e fetch.Event) {
 		if failed, ok := e.(fetch.Failed); ok && errors.Is(failed.Err, fetch.ErrTopicRecreated) {
 			root.Send(self, suspectTopic{topic: topic})
@@ -218,7 +219,8 @@ func (f *fetcherPool) fetcherFor(c actor.Context, tp messages.TopicPartition, le
 	if child == nil {
 		child = &fetcherChild{id: f.sequence.Add(1), key: key, address: leader.Address()}
 		child.pid = f.spawn(c, child)
-		f.fetchers[key], f.children[child.id] = child, child
+		f.fetchers[key] = child
+		f.children[child.id] = child
 		f.publishFetcherNames()
 	}
 	return child
@@ -236,7 +238,8 @@ func (f *fetcherPool) retireFetcher(c actor.Context, child *fetcherChild, reassi
 		if reassign {
 			// Move the request to p.next without replying. The caller gets its reply once the
 			// partition has been added to a new fetcher.
-			p.target.replyTo, p.next = nil, &w
+			p.target.replyTo = nil
+			p.next = &w
 		} else {
 			reply(c, w.replyTo, errSuperseded)
 			p.target.replyTo = nil
@@ -251,7 +254,8 @@ func (f *fetcherPool) moveFetcherToNewAddress(c actor.Context, child *fetcherChi
 	f.retireFetcher(c, child, true)
 	for _, p := range f.assignments {
 		if p.child == child && p.next != nil && p.next.leader.ID == leader.ID {
-			p.next.leader.Host, p.next.leader.Port = leader.Host, leader.Port
+			p.next.leader.Host = leader.Host
+			p.next.leader.Port = leader.Port
 		}
 	}
 }
@@ -319,7 +323,9 @@ func (f *fetcherPool) rebalanceFetchers(c actor.Context, view *SourceView) {
 		// than the one in use, the metadata may be stale, so switch only after the source has
 		// reported a lower epoch for a whole refresh interval.
 		if l, id, known := view.Leader(tp); known && (l.Epoch >= w.leader.Epoch || f.epochRegressed(p, view.At)) {
-			w.leader, w.id, p.regressedSince = l, id, time.Time{}
+			w.leader = l
+			w.id = id
+			p.regressedSince = time.Time{}
 		}
 		key := fetcher.Key{Broker: w.leader.ID, Number: messages.FetcherNumber(tp, n)}
 		if key != p.child.key || w.leader != p.target.leader || w.id != p.target.id {

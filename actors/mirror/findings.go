@@ -50,7 +50,8 @@ func (ms *Manager) Checked(image *metadata.Image, mirror string) Checked {
 }
 
 func (h *mirrorHandle) checked(local source.Local) Checked {
-	view, inspected := h.view.Load(), h.inspected.Load()
+	view := h.view.Load()
+	inspected := h.inspected.Load()
 	topics, pending := local.Findings(h.rounds.listing.Load(), view.checked())
 	c := Checked{
 		Topics: inspected.Findings(local, topics), Pending: h.shared.Results.Pending(),

@@ -29,7 +29,10 @@ const (
 // currentConfig returns a function that adds the brokers learned so far to the connection's settings. It adds none
 // once the settings have changed, because the brokers may then be those of another source.
 func (m *mirrorActor) currentConfig() func() fetch.Config {
-	host, name, parsed, configs := m.Host, m.name, m.conn.config, m.conn.configs
+	host := m.Host
+	name := m.name
+	parsed := m.conn.config
+	configs := m.conn.configs
 	return func() fetch.Config {
 		if mi := host.Image().Mirror(name); mi != nil && maps.Equal(actors.ConnectionConfigs(mi.Configs), configs) {
 			return parsed.WithLearned(mi.Configs)
@@ -68,7 +71,8 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 	if id := mi.Configs[config.MirrorSourceClusterID]; id != "" && id != view.ClusterID {
 		return // an operator has named another source during the refresh
 	}
-	stored, live := r.config.WithLearned(mi.Configs).Learned, r.config.Learn(view.Brokers)
+	stored := r.config.WithLearned(mi.Configs).Learned
+	live := r.config.Learn(view.Brokers)
 	isNew := func(address string) bool { return !slices.Contains(stored, address) }
 	if !slices.ContainsFunc(live, isNew) {
 		if len(live) == len(stored) {

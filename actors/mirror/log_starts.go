@@ -131,7 +131,8 @@ func (w *startWatch) check(ctx context.Context, run *syncrun.Run, topics []*meta
 		in := inputs[t.Name]
 		in.Now = run.Clock.Now()
 		in.Stored, in.LeftOut = t.Start.Check, t.StartOffsets()
-		in.Source, in.SourceStarts = sourceReader(reading, run.Source, t.Name), starts[t.Name]
+		in.Source = sourceReader(reading, run.Source, t.Name)
+		in.SourceStarts = starts[t.Name]
 		results[i], errs[i] = w.checkers[t.Key(0)].Check(in)
 	})
 	return errors.Join(errors.Join(errs...), storeStartChecks(ctx, run, topics, results))
@@ -181,7 +182,8 @@ func sourceReader(ctx context.Context, source *fetch.Source, topic string) logst
 func storeStartChecks(ctx context.Context, run *syncrun.Run, topics []*metadata.Topic, results []messages.LogStartCheck) (err error) {
 	var updates []messages.StartUpdate
 	for i, t := range topics {
-		now, before := results[i], t.Start.Check
+		now := results[i]
+		before := t.Start.Check
 		if now.Missing == before.Missing && maps.Equal(now.ExpiredBelow, before.ExpiredBelow) {
 			continue
 		}

@@ -145,7 +145,8 @@ func (o *observer) survey(ctx context.Context, image *metadata.Image, names []st
 	if o.connErr != nil {
 		return source.Observation{}, fmt.Errorf("%w: %w", errUnusableSettings, o.connErr)
 	}
-	configs, asked := image.Mirror(o.mirror).Configs, o.Clock.Now()
+	configs := image.Mirror(o.mirror).Configs
+	asked := o.Clock.Now()
 	c, confirmed, err := o.surveyOrDiagnose(ctx, names)
 	if err == nil {
 		err = checkSourceIdentity(o.mirror, configs[config.MirrorSourceClusterID], c.ID, image.ClusterID())

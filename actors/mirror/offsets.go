@@ -37,10 +37,12 @@ func (ms *Manager) FinalSyncLimit(mirror string) (time.Duration, error) {
 // awaitUnlessSilent returns when ctx ends, or the source has sent nothing for FinalSyncPatience.
 func (ms *Manager) awaitUnlessSilent(ctx context.Context, h *mirrorHandle) {
 	clock := ms.config.Clock
-	received, heard := h.receivedBytes(), clock.Now()
+	received := h.receivedBytes()
+	heard := clock.Now()
 	for clock.Now().Sub(heard) < FinalSyncPatience && clock.Sleep(ctx, silencePoll) == nil {
 		if now := h.receivedBytes(); now != received {
-			received, heard = now, clock.Now()
+			received = now
+			heard = clock.Now()
 		}
 	}
 }

@@ -39,7 +39,8 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 	if m.conn.source == nil {
 		m.connect(c) // creating the source clients failed earlier, so try again
 	}
-	m.refreshWait, m.refreshNext = append(m.refreshWait, m.refreshNext...), nil
+	m.refreshWait = append(m.refreshWait, m.refreshNext...)
+	m.refreshNext = nil
 	m.cycle++
 	if m.conn.source == nil {
 		m.lastError = m.conn.err
@@ -50,7 +51,11 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 	}
 	m.refreshState = taskRunning
 	r := m.newRefresher(reason)
-	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.conn.id, m.cycle, m.conn.ctx
+	root := c.ActorSystem().Root
+	self := c.Self()
+	connection := m.conn.id
+	cycle := m.cycle
+	ctx := m.conn.ctx
 	m.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
@@ -88,7 +93,9 @@ func (m *mirrorActor) refreshAfter(c actor.Context, d time.Duration) {
 	if m.stopTimer != nil {
 		m.stopTimer()
 	}
-	root, self, epoch := c.ActorSystem().Root, c.Self(), m.timerEpoch
+	root := c.ActorSystem().Root
+	self := c.Self()
+	epoch := m.timerEpoch
 	m.stopTimer = m.Clock.AfterFunc(d, func() { root.Send(self, refreshTick{epoch: epoch}) })
 }
 
@@ -164,13 +171,19 @@ func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
 	if len(m.lookupWait) > 0 || len(m.lookupNext) == 0 {
 		return
 	}
-	m.lookupWait, m.lookupNext = m.lookupNext, nil
+	m.lookupWait = m.lookupNext
+	m.lookupNext = nil
 	if m.conn.source == nil {
 		m.replySourceMirrors(c, sourceMirrorsResponse{err: m.conn.err})
 		return
 	}
-	source, root, self, connection, ctx := m.conn.source, c.ActorSystem().Root, c.Self(), m.conn.id, m.conn.ctx
-	host, name := m.Host, m.name
+	source := m.conn.source
+	root := c.ActorSystem().Root
+	self := c.Self()
+	connection := m.conn.id
+	ctx := m.conn.ctx
+	host := m.Host
+	name := m.name
 	m.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()

@@ -53,7 +53,8 @@ func ApplyStartPosition(ctx context.Context, source *fetch.Source, image *metada
 		}
 	}
 	// No position lies beyond the last stable offset, so that open transactions are copied completely.
-	first, offsets := source.LogStarts(ctx, partial), source.StableOffsets(ctx, partial)
+	first := source.LogStarts(ctx, partial)
+	offsets := source.StableOffsets(ctx, partial)
 	at, byTime := config.StartTime(image.Mirror(mirror).Configs[config.MirrorStartPosition])
 	limits := offsets
 	if byTime {
@@ -82,7 +83,8 @@ func (r refresher) closeStartPosition(ctx context.Context, image *metadata.Image
 
 // findLeftOut returns the start offsets below which the source still has records, and describes them in the status.
 func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view *SourceView) map[messages.TopicPartition]int64 {
-	starts, described := map[string][]int64{}, []fetch.SourceTopic{}
+	starts := map[string][]int64{}
+	described := []fetch.SourceTopic{}
 	for _, t := range image.TopicsOfMirror(r.mirror) {
 		if offsets := t.StartOffsets(); len(offsets) > 0 && t.Desired != messages.DesiredStopped {
 			starts[t.Name] = offsets.All(len(t.Partitions))
@@ -93,7 +95,10 @@ func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view 
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience, messages.ErrTimedOut)
 	defer cancel()
-	first, leftOut, topics, records := r.source.LogStarts(ctx, described), map[messages.TopicPartition]int64{}, map[string]bool{}, int64(0)
+	first := r.source.LogStarts(ctx, described)
+	leftOut := map[messages.TopicPartition]int64{}
+	topics := map[string]bool{}
+	records := int64(0)
 	for name, offsets := range starts {
 		for i, start := range offsets {
 			from := int64(0)
@@ -101,7 +106,9 @@ func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view 
 				from = max(0, first[name][i])
 			}
 			if from < start {
-				leftOut[messages.TopicPartition{Topic: name, Partition: int32(i)}], topics[name], records = start, true, records+start-from
+				leftOut[messages.TopicPartition{Topic: name, Partition: int32(i)}] = start
+				topics[name] = true
+				records = records + start - from
 			}
 		}
 	}

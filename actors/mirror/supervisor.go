@@ -81,7 +81,8 @@ func (s *supervisor) notifyThrottleChanges(c actor.Context, old *metadata.Image,
 		return
 	}
 	for name := range m.topics {
-		current, before := m.image.Topic(name), old.Topic(name)
+		current := m.image.Topic(name)
+		before := old.Topic(name)
 		if current == nil || before == nil || current.Configs[config.MirrorThrottledReplicas] == before.Configs[config.MirrorThrottledReplicas] {
 			continue
 		}
@@ -111,7 +112,8 @@ func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 }
 
 func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
-	config, h := s.owner.config, &mirrorHandle{rounds: newRoundState(), shared: s.owner.newShared(name)}
+	config := s.owner.config
+	h := &mirrorHandle{rounds: newRoundState(), shared: s.owner.newShared(name)}
 	h.gate = groupsync.NewGate(h.shared, config.Bus, h.rounds)
 	h.offsets = groupsync.NewSync(h.gate)
 	h.access = access.NewSync(config.Static, config.Secrets, config.InUse)

@@ -55,7 +55,8 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {
 		return
 	}
-	m.syncState, m.syncBegun = taskRunning, now
+	m.syncState = taskRunning
+	m.syncBegun = now
 	if m.refreshState == taskDue {
 		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
 	}
@@ -67,9 +68,13 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	s.starts = m.conn.starts
 	s.standbyConfigs = m.StandbyConfigs
 	pass := m.handle.access.Begin(s.Run, m.Settings().Authorizes)
-	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.conn.ctx
+	root := c.ActorSystem().Root
+	self := c.Self()
+	cycle := m.cycle
+	ctx := m.conn.ctx
 	m.syncCycle = cycle
-	number, handle := s.Results.Begun.Add(1), m.handle
+	number := s.Results.Begun.Add(1)
+	handle := m.handle
 	m.workers.Go(func() {
 		failed := s.run(ctx, pass)
 		s.storeRisks(ctx, handle)

@@ -22,7 +22,8 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 	})
 	slices.SortFunc(handles, func(a, b *partition.Handle) int { return a.TopicPartition.Compare(b.TopicPartition) })
 	out := make([]protection.MirrorPartition, 0, len(handles))
-	limits, image := n.ProtectionLimits(), n.config.Store.Image()
+	limits := n.ProtectionLimits()
+	image := n.config.Store.Image()
 	jumps := image.Mirror(mirror).JumpRules()
 	for _, h := range handles {
 		health := h.Health(n.config.Clock.Now())
@@ -76,7 +77,8 @@ func (n *Node) IsStopping(mirror string) bool {
 // RatePartition returns the protection of a partition on the cluster where its applications would start.
 func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
 	p := rateLog(image, tp, health, limits)
-	t, now := image.Topic(tp.Topic), n.config.Clock.Now()
+	t := image.Topic(tp.Topic)
+	now := n.config.Clock.Now()
 	if t == nil {
 		return p
 	}
@@ -92,13 +94,15 @@ func (n *Node) RateLocalCopy(image *metadata.Image, tp messages.TopicPartition, 
 }
 
 func rateLog(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
-	p, t := health.Protection(limits), image.Topic(tp.Topic)
+	p := health.Protection(limits)
+	t := image.Topic(tp.Topic)
 	if t == nil { // it has just been deleted
 		return p
 	}
 	if t.Desired == messages.DesiredActive && p.Level == protection.FailedOver {
 		// The topic has been started again, and the partition's actor has not been notified yet.
-		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
+		p.Level = protection.CatchingUp
+		p.Reason = "mirroring is starting"
 	}
 	return p
 }

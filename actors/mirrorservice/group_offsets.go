@@ -85,7 +85,8 @@ func (n *Node) onShards(ctx context.Context, stateTopic string, f func(node mess
 		for i, p := range t.Partitions {
 			shards[p.Leader] = append(shards[p.Leader], int32(i))
 		}
-		nodes, errs := slices.Collect(maps.Keys(shards)), make([]error, len(shards))
+		nodes := slices.Collect(maps.Keys(shards))
+		errs := make([]error, len(shards))
 		parallel.For(len(nodes), len(nodes), func(i int) {
 			if err := f(nodes[i], shards[nodes[i]]); err != nil {
 				errs[i] = fmt.Errorf("%s on node %d: %w", stateTopic, nodes[i], err)
@@ -109,7 +110,8 @@ const (
 // requests, because each request visits all groups.
 func (n *Node) startSkipping(ctx context.Context) (skip func(context.Context, groups.MarkerRange) error, stop func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	batcher, done := make(parallel.Batcher[groups.MarkerRange, error]), make(chan struct{})
+	batcher := make(parallel.Batcher[groups.MarkerRange, error])
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		batcher.Run(ctx, skipRangesMax, n.skipMarkers)
@@ -136,7 +138,9 @@ func (n *Node) skipMarkers(ctx context.Context, ranges []groups.MarkerRange) []e
 // leads. The offset sync limits the group offsets that it copies to these ranges. Partitions that
 // may still be truncated are omitted, because a copied offset could end up beyond the new log end.
 func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*pb.PartitionRanges, error) {
-	out, now, limits := &pb.PartitionRanges{}, n.config.Clock.Now(), n.ProtectionLimits()
+	out := &pb.PartitionRanges{}
+	now := n.config.Clock.Now()
+	limits := n.ProtectionLimits()
 	image := n.config.Store.Image()
 	for _, name := range q.GetTopics() {
 		t := image.Topic(name)
@@ -160,10 +164,12 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 			health.Damaged = false // waiting does not bring damaged records back
 			behind := health.Protection(limits).Level != protection.Protected
 			log := r.Log()
-			start, endOffset := log.LogStart(), log.End()
+			start := log.LogStart()
+			endOffset := log.End()
 			endEpoch := log.EpochForOffset(endOffset)
 			if replaced := h.Lag().Snapshot().Progress.Replacement; replaced.End > endOffset { // a stop would restore them
-				endOffset, endEpoch = replaced.End, messages.NoEpoch
+				endOffset = replaced.End
+				endEpoch = messages.NoEpoch
 			}
 			onlyOnSource := int64(-1)
 			if sourceStart := h.SourceStart(); sourceStart >= 0 {

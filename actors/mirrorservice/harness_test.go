@@ -72,7 +72,9 @@ func startNode(t *testing.T, dir string, static ...string) *testNode {
 }
 
 func (n *testNode) start(log *zap.Logger) {
-	t, ctx, clk := n.t, n.t.Context(), clock.Wall{}
+	t := n.t
+	ctx := n.t.Context()
+	clk := clock.Wall{}
 	t.Helper()
 	onStop := func(f func() error) { n.closers = append(n.closers, f) }
 	manager, err := persistence.Open(ctx, n.dir, persistence.Options{ClusterID: "dest", NodeID: 1, Clock: clk, Logger: log})
@@ -120,7 +122,9 @@ func (n *testNode) start(log *zap.Logger) {
 }
 
 func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(func() error)) {
-	t, ctx, clk := n.t, n.t.Context(), clock.Wall{}
+	t := n.t
+	ctx := n.t.Context()
+	clk := clock.Wall{}
 	t.Helper()
 	local := func(tp messages.TopicPartition) (lifecycle.Replica, error) {
 		r, err := n.replicas.Get(tp)
@@ -141,7 +145,8 @@ func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(fu
 		n.shares.Apply(a.Image, a.Topics)
 	})
 	onStop(func() error { applied(); return nil })
-	groups, shares := n.groups.Routes(), n.shares.Routes()
+	groups := n.groups.Routes()
+	shares := n.shares.Routes()
 	intercept(groups, func() error {
 		if hook := n.beforeGroupQuery.Swap(nil); hook != nil {
 			(*hook)()
@@ -355,7 +360,8 @@ func (n *testNode) findActors(name string) []*actor.PID {
 // restartActors restarts the named actors as a panic would, and waits for the old fetchers to stop.
 func (n *testNode) restartActors(name string) {
 	n.t.Helper()
-	fetchers, who := n.findActors("fetcher/"), n.findActors(name)
+	fetchers := n.findActors("fetcher/")
+	who := n.findActors(name)
 	require.NotEmpty(n.t, who, name)
 	for _, pid := range who {
 		if p, ok := n.system.ProcessRegistry.Get(pid); ok {

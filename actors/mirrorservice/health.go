@@ -48,14 +48,17 @@ func (n *Node) MirrorHealth() map[string]MirrorHealth {
 	now := n.config.Clock.Now()
 	out := map[string]MirrorHealth{}
 	n.Partitions.Range(func(p *partition.Handle) bool {
-		m, h := out[p.Mirror], p.Health(now)
+		m := out[p.Mirror]
+		h := p.Health(now)
 		if h.Lag >= 0 {
-			m.Current, m.Lag = m.Current+1, m.Lag+h.Lag
+			m.Current = m.Current + 1
+			m.Lag = m.Lag + h.Lag
 		} else if p.Status().Desired == messages.DesiredActive {
 			m.Unknown++
 		}
 		if h.Stalled {
-			m.Stalled, m.Example = m.Stalled+1, fmt.Sprintf("%s is stalled: %s", p.TopicPartition, h.Cause)
+			m.Stalled = m.Stalled + 1
+			m.Example = fmt.Sprintf("%s is stalled: %s", p.TopicPartition, h.Cause)
 		}
 		out[p.Mirror] = m
 		return true

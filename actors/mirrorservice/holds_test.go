@@ -79,7 +79,8 @@ func TestHoldSurvivesRestart(t *testing.T) {
 		n := startNode(t, dir)
 		n.createMirror(src)
 		n.startTopics(src, "t")
-		old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
+		old := messages.TopicID{1, 2, 3}
+		recreated := messages.TopicID{9, 9}
 		src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
 		held := func() error { return n.checkOnHold(actortest.TP("t", 0), recreated.String()) }
 		testkit.Await(t, "held", held)

@@ -33,7 +33,8 @@ func (n *Node) inUse(ctx context.Context, patterns []messages.ACL) (all access.I
 	stateTopics := []string{messages.ConsumerOffsetsTopic, messages.TransactionStateTopic}
 	responses, failures := runOnLeaders(ctx, n, namesInUse, n.config.Store.Image(), stateTopics, patterns)
 	for _, r := range responses {
-		all.Groups, all.MirroredGroups = append(all.Groups, r.Groups...), append(all.MirroredGroups, r.MirroredGroups...)
+		all.Groups = append(all.Groups, r.Groups...)
+		all.MirroredGroups = append(all.MirroredGroups, r.MirroredGroups...)
 		all.TransactionalIDs = append(all.TransactionalIDs, r.TransactionalIDs...)
 	}
 	slices.Sort(all.Groups)
@@ -81,7 +82,8 @@ func (n *Node) localInUse(ctx context.Context, patterns []messages.ACL) (out acc
 
 // matching returns, by name, the items that one of the patterns for a resource type covers.
 func matching[T any](items []T, name func(T) string, kind messages.ACLResourceType, patterns []messages.ACL) map[string]T {
-	byName, out := map[string]T{}, map[string]T{}
+	byName := map[string]T{}
+	out := map[string]T{}
 	for _, item := range items {
 		byName[name(item)] = item
 	}

@@ -62,7 +62,8 @@ func TestMirroringContinuesThroughLearnedBrokers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				src, dir := sourceLedByLastBroker(t), t.TempDir()
+				src := sourceLedByLastBroker(t)
+				dir := t.TempDir()
 				n := startNode(t, dir)
 				n.createMirror(src)
 				n.startTopics(src, "t")

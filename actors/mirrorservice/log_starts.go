@@ -106,7 +106,8 @@ func (n *Node) suspectsOf(t *metadata.Topic, partition int32, query suspectsQuer
 	if h := n.Partitions.Get(tp); h != nil && isPastLogTruncation(h.Status()) {
 		leads = true
 		floor = max(floor, h.SourceStart())
-		start, host := n.Partitions.TargetStart(tp, r.State()), query.Hosts.Latest[partition]
+		start := n.Partitions.TargetStart(tp, r.State())
+		host := query.Hosts.Latest[partition]
 		ranges = append(ranges, messages.MissingRange{Cause: messages.LossHere, To: start}, messages.MissingRange{
 			Cause: messages.LossOnTarget, From: start, To: host.Offset, Broker: host.Broker, TargetID: query.Hosts.TargetID,
 		})
@@ -135,7 +136,8 @@ func findGivenUp(log persistence.Log, partition int32, stored messages.MissingRa
 		listed = append(slices.Clip(listed), persistence.OffsetRange{From: stored.From, To: stored.To})
 	}
 	for _, r := range listed {
-		from, to := max(r.From, log.LogStart()), min(r.To, log.End())
+		from := max(r.From, log.LogStart())
+		to := min(r.To, log.End())
 		if from >= to {
 			continue
 		}

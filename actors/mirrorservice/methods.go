@@ -66,7 +66,8 @@ func runOnLeaders[Request, Response any](ctx context.Context, n *Node, method bu
 			led[p.Leader] = append(led[p.Leader], name)
 		}
 	}
-	responses, errs := make([]Response, len(nodes)), make([]error, len(nodes))
+	responses := make([]Response, len(nodes))
+	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, node := range nodes {
 		calls.Go(func() { responses[i], errs[i] = method.Call(ctx, n.config.Bus, node, request) })

@@ -104,7 +104,8 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 			return r, nil
 		},
 	})
-	listener, rewinds := &lateListener{}, &lateRewinds{}
+	listener := &lateListener{}
+	rewinds := &lateRewinds{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
 		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 		Static: cfg.Static, InUse: n.inUse, Suspects: n.findSuspects, FindTarget: n.config.Targets.Standby,

@@ -90,7 +90,8 @@ func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
 		n.startTopics(src, "t")
-		old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
+		old := messages.TopicID{1, 2, 3}
+		recreated := messages.TopicID{9, 9}
 		src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
 		testkit.Await(t, "fault with both ids", func() error {
 			if err := n.inState(messages.StateFailed, actortest.TP("t", 0)); err != nil {
@@ -250,7 +251,9 @@ func TestMirroringContinuesAfterSourceLeaderChange(t *testing.T) {
 				for iteration := range 4 {
 					src.Update(func(s *stub.State) {
 						for _, p := range s.Topics["t"].Partitions {
-							p.Leader, p.Epoch, p.NoHint = 1-p.Leader, p.Epoch+1, noHint
+							p.Leader = 1 - p.Leader
+							p.Epoch = p.Epoch + 1
+							p.NoHint = noHint
 							p.Fill(4)
 						}
 					})

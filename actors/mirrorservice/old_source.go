@@ -178,7 +178,8 @@ func (n *Node) localOldSourceClients(_ context.Context, mirror string) (map[stri
 // ID. If the coordinator does not respond, they count as not watched yet.
 func (n *Node) OldSourceClients(ctx context.Context, mirror, clusterID string) map[string]plan.Clients {
 	image := n.config.Store.Image()
-	m, states := image.Mirror(mirror), image.Topic(messages.MirrorStateTopic)
+	m := image.Mirror(mirror)
+	states := image.Topic(messages.MirrorStateTopic)
 	if m == nil || states == nil || m.Configs[config.MirrorSourceClusterID] != clusterID {
 		return nil
 	}

@@ -43,7 +43,8 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 // collectPeerProgress requests the mirror progress tables of the other nodes and merges those that
 // arrive within the timeout.
 func (n *Node) collectPeerProgress(ctx context.Context, timeout time.Duration) partition.ProgressTable {
-	t, image := partition.ProgressTable{}, n.config.Store.Image()
+	t := partition.ProgressTable{}
+	image := n.config.Store.Image()
 	for _, peer := range image.Nodes() {
 		if peer.ID == n.config.Node || len(image.Mirrors()) == 0 || ctx.Err() != nil {
 			continue

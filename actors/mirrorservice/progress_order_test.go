@@ -18,7 +18,8 @@ import (
 // Consumer and share groups have processed 10 more records, whose results are in a paused topic.
 func TestOffsetsWaitForResultsUntilTheTopicResumes(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, in := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		in := actortest.TP("t", 0)
 		process := func(upTo int64) {
 			src.Update(func(s *stub.State) { out := s.Topics["out"].Partitions[0]; out.Fill(int(upTo - out.End())) })
 			commitOnSource(src, "g", in, upTo)
@@ -60,7 +61,8 @@ func TestOffsetsWaitForResultsUntilTheTopicResumes(t *testing.T) {
 func TestGroupThatCommitsAmongAbandonedOnes(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const abandoned = 4000
-		src, at := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		at := actortest.TP("t", 0)
 		var shards []*stub.Partition
 		src.Update(func(s *stub.State) {
 			shards = s.NewTopic(messages.ConsumerOffsetsTopic, messages.TopicID{50}, 50).Partitions

@@ -16,7 +16,8 @@ import (
 )
 
 func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
-	st, health := h.Status(), h.Health(n.config.Clock.Now())
+	st := h.Status()
+	health := h.Health(n.config.Clock.Now())
 	s := &pb.PartitionState{
 		Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition, TopicId: h.Key.TopicID[:],
 		State: st.State.String(), PreviousState: st.Previous.String(), Desired: st.Desired.String(),
@@ -35,7 +36,10 @@ func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 	}
 	if r, err := n.config.Replicas.Get(h.TopicPartition); err == nil {
 		rs := r.State()
-		s.LeaderEpoch, s.LogStart, s.LogEnd, s.HighWatermark = rs.LeaderEpoch, rs.LogStart, rs.End, rs.HighWatermark
+		s.LeaderEpoch = rs.LeaderEpoch
+		s.LogStart = rs.LogStart
+		s.LogEnd = rs.End
+		s.HighWatermark = rs.HighWatermark
 		s.Mode, s.Generation, s.ReadOnly, s.LatestLogEpoch = rs.Mode.String(), rs.Generation, rs.ReadOnly, r.Log().LatestEpoch()
 	}
 	leader, _, known := n.Mirrors.View(h.Mirror).Leader(h.TopicPartition)
@@ -46,7 +50,9 @@ func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 		ls := h.Lag().Snapshot()
 		f := &pb.Fetcher{FetchedBytes: ls.Bytes, LastFetchMillis: ls.Progress.SeenAt}
 		if known {
-			f.SourceBroker, f.SourceHost, f.SourcePort = int32(leader.ID), leader.Host, leader.Port
+			f.SourceBroker = int32(leader.ID)
+			f.SourceHost = leader.Host
+			f.SourcePort = leader.Port
 		}
 		s.Fetcher = f
 	}
@@ -164,7 +170,8 @@ func (n *Node) listPartitions(_ context.Context, q *pb.PartitionListQuery) (*pb.
 // listMirrors summarizes the named mirror, or all mirrors if the name is empty. States and lag
 // cover only the partitions that this node leads.
 func (n *Node) listMirrors(ctx context.Context, q *pb.MirrorListQuery) (*pb.MirrorList, error) {
-	out, health := &pb.MirrorList{}, n.MirrorHealth()
+	out := &pb.MirrorList{}
+	health := n.MirrorHealth()
 	for _, m := range n.config.Store.Image().Mirrors() {
 		if q.GetMirror() != "" && m.Name != q.GetMirror() {
 			continue

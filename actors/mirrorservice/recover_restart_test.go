@@ -37,7 +37,8 @@ func (n *testNode) logEnd() int64 {
 
 func TestForcedRecoveryOutlastsTheLeaderButNotItsHold(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dir := stubSource(t, 1, 1), t.TempDir()
+		src := stubSource(t, 1, 1)
+		dir := t.TempDir()
 		n := startNode(t, dir)
 		n.createMirror(src)
 		n.startTopics(src, "t")
@@ -78,7 +79,8 @@ func TestForcedRecoveryDoesNotCoverAnotherHold(t *testing.T) {
 
 func TestExhaustedPartitionRecoversIfTheSourceReturnsDuringARestart(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dir := stubSource(t, 1, 1), t.TempDir()
+		src := stubSource(t, 1, 1)
+		dir := t.TempDir()
 		const limit = config.MirrorFailedRetryAttempts + "=2"
 		n := startNode(t, dir, limit)
 		n.createMirror(src)

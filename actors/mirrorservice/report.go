@@ -26,7 +26,8 @@ func (n *Node) Report(name string) *protection.Report {
 		return nil
 	}
 	topics := image.TopicsOfMirror(name)
-	failedOver, checked := image.HasFailedOver(name), n.Mirrors.Checked(image, name)
+	failedOver := image.HasFailedOver(name)
+	checked := n.Mirrors.Checked(image, name)
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
 	r.FailbackMirror = checked.FailbackMirror
 	rounds := n.Mirrors.Rounds(name)
@@ -68,7 +69,8 @@ func (n *Node) Report(name string) *protection.Report {
 	mayTakeWrites := outage.Cause == messages.OutageRefused || outage.Cause == messages.OutageUnreadable
 	for i := range r.Findings {
 		f := &r.Findings[i]
-		f.Topics, f.Groups = slices.Sorted(slices.Values(f.Topics)), slices.Sorted(slices.Values(f.Groups))
+		f.Topics = slices.Sorted(slices.Values(f.Topics))
+		f.Groups = slices.Sorted(slices.Values(f.Groups))
 		// After a failover from a lost source, there is nothing left to protect.
 		f.Risk = f.Risk && (reachable || !failedOver || (f.Kind == protection.KindStopped && mayTakeWrites))
 	}

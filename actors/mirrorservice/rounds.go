@@ -16,9 +16,11 @@ func (n *Node) coverOn(ctx context.Context, node messages.NodeID, request mirror
 // cover passes a round to this node's partitions. If the round knows a newer source leader than this
 // node does, it requests a metadata refresh, because a former leader may never reject a fetch.
 func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.CoverResponse, error) {
-	now, view := n.config.Clock.Now(), n.Mirrors.View(request.Mirror)
+	now := n.config.Clock.Now()
+	view := n.Mirrors.View(request.Mirror)
 	ahead := max(0, request.SentAt-now.UnixMilli()) // a coordinator's clock must not shrink the window
-	response, outdated := make(mirror.CoverResponse, len(request.Partitions)), false
+	response := make(mirror.CoverResponse, len(request.Partitions))
+	outdated := false
 	for i, p := range request.Partitions {
 		h := n.Partitions.Get(p.TopicPartition)
 		if h == nil || h.Mirror != request.Mirror {
@@ -30,8 +32,10 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 		}
 		p.ValidAt = max(0, p.ValidAt-ahead)
 		reached := h.Lag().Cover(now, p.RoundEnd, p.ISRShortfall)
-		lag, state := h.Lag().Snapshot(), h.Status().State
-		progress, halted := lag.Progress, state == messages.StatePaused || state == messages.StateFailed || lag.LastError != nil
+		lag := h.Lag().Snapshot()
+		state := h.Status().State
+		progress := lag.Progress
+		halted := state == messages.StatePaused || state == messages.StateFailed || lag.LastError != nil
 		if halted && ((progress.SeenAt != 0 && progress.End == p.Offset) || p.Offset == 0) {
 			reached = p.Round // nothing is fetched, but the source has no new records either
 		}

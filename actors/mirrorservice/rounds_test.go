@@ -83,7 +83,8 @@ func TestRoundsDiscoverNewPartitionsAndTopics(t *testing.T) {
 func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		// Each broker is served by its own stub, so that their metadata can differ.
-		stale, current := stubSource(t, 2, 1), stubSource(t, 2, 1)
+		stale := stubSource(t, 2, 1)
+		current := stubSource(t, 2, 1)
 		stale.Broker(1).Advertise(current.Broker(1).Address())
 		current.Broker(0).Advertise(stale.Broker(0).Address())
 		n := startNode(t, t.TempDir(), noPeriodicRefresh)
@@ -94,7 +95,8 @@ func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {
 		current.Broker(1).Down()
 		current.Update(func(s *stub.State) {
 			p := s.Topics["t"].Partitions[0]
-			p.Leader, p.Epoch = 1, 1
+			p.Leader = 1
+			p.Epoch = 1
 			p.Fill(100)
 		})
 		elected := time.Now()
@@ -168,7 +170,8 @@ func TestSourceISRBelowMinimumIsARisk(t *testing.T) {
 			src.Update(func(s *stub.State) { s.Topics["t"].Configs["min.insync.replicas"] = tc.minimum })
 			inSync.Store(tc.inSync)
 			denied.Store(tc.denied)
-			shortfall, p := n.awaitNextRound().Partitions[actortest.TP("t", 0)].ISRShortfall, n.protection()
+			shortfall := n.awaitNextRound().Partitions[actortest.TP("t", 0)].ISRShortfall
+			p := n.protection()
 			atRisk := tc.want != ""
 			require.Equal(t, atRisk, shortfall != nil, "%s: the shortfall is %v", tc.name, shortfall)
 			require.Equal(t, atRisk, p.Level == protection.AtRisk, "%s: the protection is %+v", tc.name, p)
@@ -179,7 +182,8 @@ func TestSourceISRBelowMinimumIsARisk(t *testing.T) {
 
 func TestWindowAndOutageSurviveARestartWithoutTheSource(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dir := stubSource(t, 1, 1), t.TempDir()
+		src := stubSource(t, 1, 1)
+		dir := t.TempDir()
 		n := startNode(t, dir)
 		n.createMirror(src)
 		n.startTopics(src, "t")

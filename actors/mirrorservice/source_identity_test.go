@@ -44,7 +44,10 @@ func restartSource(src *stub.Cluster, change func(*stub.State)) {
 	setDown(false)
 }
 
-func upgrade(s *stub.State) { s.Versions, s.Topics["t"].ID = stub.NewestVersions(), upgradedID }
+func upgrade(s *stub.State) {
+	s.Versions = stub.NewestVersions()
+	s.Topics["t"].ID = upgradedID
+}
 
 func (n *testNode) awaitSourceTopicID(id messages.TopicID) {
 	n.t.Helper()
@@ -141,7 +144,9 @@ func TestAcceptedSourceClusterIsComparedBeforeMirroringContinues(t *testing.T) {
 
 func TestTopicsReturnedToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, tp, newID := stubSource(t, 2, 1), actortest.TP("t", 0), messages.TopicID{9}
+		src := stubSource(t, 2, 1)
+		tp := actortest.TP("t", 0)
+		newID := messages.TopicID{9}
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
 		n.startTopics(src, "t")

@@ -107,7 +107,8 @@ func TestInvalidSourceValueHoldsOnlyItsPartition(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				src, tp := stubSource(t, 1, 2), actortest.TP("t", 0)
+				src := stubSource(t, 1, 2)
+				tp := actortest.TP("t", 0)
 				n := startNode(t, t.TempDir())
 				n.createMirror(src)
 				n.startTopics(src, "t")
@@ -126,7 +127,8 @@ func TestInvalidSourceValueHoldsOnlyItsPartition(t *testing.T) {
 
 func TestPartitionWithInvalidEpochRecoversOnceTheSourceIsValid(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, tp := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		tp := actortest.TP("t", 0)
 		src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = math.MaxInt32 })
 		n := startNode(t, t.TempDir())
 		n.createMirror(src, config.MirrorTopicsInclude+"=t")
@@ -143,7 +145,8 @@ func TestLargestValidSourceValuesAllowAFailover(t *testing.T) {
 		const transactions = 1200
 		src := stubSource(t, 1, 1)
 		src.Update(func(s *stub.State) {
-			p, records := s.Topics["t"].Partitions[0], []stub.Record{{}}
+			p := s.Topics["t"].Partitions[0]
+			records := []stub.Record{{}}
 			p.Epoch = messages.SourceEpochMax
 			p.Put(stub.Build(stub.Spec{Base: 21, Epoch: p.Epoch, Records: records, LastOffsetDelta: math.MaxInt32}))
 			for i := range int64(transactions) {

@@ -123,10 +123,13 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 	defer cancel()
 	mirrors, sourceErr := n.Mirrors.Client().SourceMirrors(lookup, cmd.Mirror)
 	request := planRequest{Mirror: cmd.Mirror, MetadataOffset: image.Offset(), Topics: map[string]partition.StartFacts{}}
-	checks, newPartitions := make([]messages.StartCheck, len(cmd.Topics)), 0
+	checks := make([]messages.StartCheck, len(cmd.Topics))
+	newPartitions := 0
 	topics, positionErr := n.applyStartPosition(ctx, image, cmd)
 	for i, source := range topics {
-		t, check, loop := image.Topic(source.Name), &checks[i], sourceErr
+		t := image.Topic(source.Name)
+		check := &checks[i]
+		loop := sourceErr
 		if loop == nil {
 			loop = mirrors.CheckLoop(source.Name)
 		}
@@ -147,7 +150,8 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 				continue
 			}
 			newPartitions += partitions
-			check.StartOffsets, check.Err = source.StartOffsets, positionErr
+			check.StartOffsets = source.StartOffsets
+			check.Err = positionErr
 			check.LastEpochs = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), source.Name, partitions)
 			continue
 		}
@@ -291,7 +295,10 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 			if row.Refused = checks[i].Err != nil; row.Refused {
 				row.Reason = checks[i].Err.Error()
 			} else {
-				row.TruncateTo, row.Records, row.Bytes, row.Reason = 0, 0, 0, "new partition"
+				row.TruncateTo = 0
+				row.Records = 0
+				row.Bytes = 0
+				row.Reason = "new partition"
 			}
 			rows = append(rows, row)
 		}

@@ -26,9 +26,14 @@ func setACLs(src *stub.Cluster, acls ...messages.ACL) {
 		s.ACLs = nil
 		for _, a := range acls {
 			r := kmsg.NewDescribeACLsResponseResource()
-			r.ResourceType, r.ResourceName, r.ResourcePatternType = kmsg.ACLResourceType(a.Type), a.Name, kmsg.ACLResourcePatternType(a.Pattern)
+			r.ResourceType = kmsg.ACLResourceType(a.Type)
+			r.ResourceName = a.Name
+			r.ResourcePatternType = kmsg.ACLResourcePatternType(a.Pattern)
 			e := kmsg.NewDescribeACLsResponseResourceACL()
-			e.Principal, e.Host, e.Operation, e.PermissionType = a.Principal, a.Host, kmsg.ACLOperation(a.Operation), kmsg.ACLPermissionType(a.Permission)
+			e.Principal = a.Principal
+			e.Host = a.Host
+			e.Operation = kmsg.ACLOperation(a.Operation)
+			e.PermissionType = kmsg.ACLPermissionType(a.Permission)
 			r.ACLs = append(r.ACLs, e)
 			s.ACLs = append(s.ACLs, r)
 		}
@@ -59,7 +64,9 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 		src := stubSource(t, 2, 1)
 		dir := t.TempDir()
 		n := startNode(t, dir, withAuthorizer)
-		own, copied, later := actortest.ReadACL("own"), actortest.ReadACL("copied"), actortest.Denied(actortest.ReadACL("later"))
+		own := actortest.ReadACL("own")
+		copied := actortest.ReadACL("copied")
+		later := actortest.Denied(actortest.ReadACL("later"))
 		n.submit(messages.CreateACLs{Entries: []messages.ACL{own, actortest.MirrorACL("m")}})
 		setACLs(src, copied, actortest.MirrorACL("of the source"))
 		n.createMirror(src)
@@ -123,7 +130,8 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 		src := stubSource(t, 2, 1)
 		// A sync may ask either broker first, so the test needs many of them.
 		n := startNode(t, t.TempDir(), withAuthorizer, config.MirrorRefreshInterval+"=1000")
-		first, second := actortest.Denied(actortest.ReadACL("t")), actortest.Denied(actortest.ReadACL("u"))
+		first := actortest.Denied(actortest.ReadACL("t"))
+		second := actortest.Denied(actortest.ReadACL("u"))
 		setACLs(src, first)
 		n.createMirror(src)
 		n.startTopics(src, "t")
@@ -136,7 +144,8 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 			case mode.Load() == 0 && r.Broker == 0:
 				a.Resources = nil
 			case mode.Load() == 1 && r.Broker == 1:
-				a.ErrorCode, a.Resources = 41, nil
+				a.ErrorCode = 41
+				a.Resources = nil
 			}
 		})
 		requested := func(broker int32, more int) func() error {

@@ -136,7 +136,8 @@ func TestConfigSyncContinuesPastUnreadableTopic(t *testing.T) {
 		src.Edit(32, func(_ *stub.Request, resp kmsg.Response) {
 			for i := range resp.(*kmsg.DescribeConfigsResponse).Resources {
 				if r := &resp.(*kmsg.DescribeConfigsResponse).Resources[i]; r.ResourceName == "t" {
-					r.ErrorCode, r.Configs = 29, nil
+					r.ErrorCode = 29
+					r.Configs = nil
 				}
 			}
 		})
@@ -188,7 +189,8 @@ func (n *testNode) runRetention() (start int64, compacted bool) {
 // finite retention time in these tests has passed.
 func expiredSource(t *testing.T) *stub.Cluster {
 	t.Helper()
-	src, old := stubSource(t, 1, 1), time.Now().AddDate(-1, 0, 0).UnixMilli()
+	src := stubSource(t, 1, 1)
+	old := time.Now().AddDate(-1, 0, 0).UnixMilli()
 	src.Update(func(s *stub.State) {
 		p := s.Topics["t"].Partitions[0]
 		p.Truncate(0)
@@ -267,7 +269,9 @@ func TestLocalRetentionStopsAtSourceLogStart(t *testing.T) {
 
 func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dir, at := expiredSource(t), t.TempDir(), actortest.TP("t", 0)
+		src := expiredSource(t)
+		dir := t.TempDir()
+		at := actortest.TP("t", 0)
 		src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
 		commitOnSource(src, "synced", at, 18)
 		setSourceShareOffsets(src, "share", map[messages.TopicPartition]int64{at: 18})

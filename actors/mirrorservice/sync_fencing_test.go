@@ -23,7 +23,8 @@ import (
 // release lets it continue, and returns when the node has nothing left to do at this time.
 func holdQuery(t *testing.T, hook *atomic.Pointer[func()], skip int, cause func()) (release func()) {
 	t.Helper()
-	arrived, released := make(chan struct{}), make(chan struct{})
+	arrived := make(chan struct{})
+	released := make(chan struct{})
 	var block func()
 	block = func() {
 		if skip > 0 {
@@ -52,7 +53,9 @@ func (n *testNode) electCoordinator() int32 {
 	n.t.Helper()
 	states := n.store.Image().Topic(messages.MirrorStateTopic)
 	change := wire.NewPtrPartitionChangeRecord()
-	change.TopicID, change.PartitionID, change.Leader = states.ID, messages.CoordinatorShard("m", int32(len(states.Partitions))), 1
+	change.TopicID = states.ID
+	change.PartitionID = messages.CoordinatorShard("m", int32(len(states.Partitions)))
+	change.Leader = 1
 	_, err := n.store.Append(n.t.Context(), []metadata.Record{change}, messages.Requester{})
 	require.NoError(n.t, err)
 	synctest.Wait()
@@ -75,7 +78,8 @@ func (n *testNode) follow(method bus.Method[*pb.FollowGroups, *pb.FollowedGroups
 // The held sync looks up the group's offset only after the successor has written it, so comparing them does not help.
 func TestFormerCoordinatorCannotChangeGroupOffset(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, tp := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		tp := actortest.TP("t", 0)
 		commitOnSource(src, "g", tp, 5)
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
@@ -95,7 +99,8 @@ func TestFormerCoordinatorCannotChangeGroupOffset(t *testing.T) {
 
 func TestFormerCoordinatorCannotChangeShareStartOffset(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, tp := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		tp := actortest.TP("t", 0)
 		setSourceShareOffsets(src, "g", map[messages.TopicPartition]int64{tp: 5})
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
@@ -114,7 +119,8 @@ func TestFormerCoordinatorCannotChangeShareStartOffset(t *testing.T) {
 
 func TestFormerCoordinatorCannotCommitFinalOffsets(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, tp := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		tp := actortest.TP("t", 0)
 		commitOnSource(src, "g", tp, 5)
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)

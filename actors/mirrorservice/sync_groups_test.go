@@ -76,7 +76,8 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 			p.Trim(10)
 			s.Groups["a-share"] = &stub.Group{Type: "share", State: "Stable", Offsets: map[messages.TopicPartition]stub.GroupOffset{actortest.TP("t", 0): {Offset: 12}}}
 		})
-		at, other := actortest.TP("t", 0), actortest.TP("t", 1)
+		at := actortest.TP("t", 0)
+		other := actortest.TP("t", 1)
 		commitOnSource(src, "a-in", at, 15)
 		commitOnSource(src, "a-ahead", at, 90)
 		commitOnSource(src, "a-behind", at, 3)
@@ -146,7 +147,8 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 		heartbeat := func(n *testNode, member string, epoch int32) *groups.ConsumerHeartbeatResponse {
 			b := groups.ConsumerHeartbeat{Group: "live", Member: member, Epoch: epoch, RebalanceMillis: 60_000, ClientID: "c", ClientHost: "/h"}
 			if epoch == groups.EpochJoin {
-				b.Topics, b.Owned = []string{"t"}, []groups.TopicPartitions{}
+				b.Topics = []string{"t"}
+				b.Owned = []groups.TopicPartitions{}
 			}
 			a, ok := n.groups.Handle(t.Context(), nil, b).(*groups.ConsumerHeartbeatResponse)
 			require.True(t, ok)
@@ -184,7 +186,10 @@ func TestOffsetSyncRemovesOffsetsOfADrill(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 1, 3)
 		src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{20}, 1).Partitions[0].Fill(20) })
-		shared, drilled, copied, other := actortest.TP("t", 0), actortest.TP("t", 1), actortest.TP("t", 2), actortest.TP("u", 0)
+		shared := actortest.TP("t", 0)
+		drilled := actortest.TP("t", 1)
+		copied := actortest.TP("t", 2)
+		other := actortest.TP("u", 0)
 		commitOnSource(src, "app", shared, 3)
 		commitOnSource(src, "app", copied, 4)
 		commitOnSource(src, "neighbor", other, 5)
@@ -238,7 +243,8 @@ func TestOffsetSyncContinuesPastUnreadableGroup(t *testing.T) {
 		src.Edit(9, func(_ *stub.Request, resp kmsg.Response) {
 			for i := range resp.(*kmsg.OffsetFetchResponse).Groups {
 				if g := &resp.(*kmsg.OffsetFetchResponse).Groups[i]; g.Group == "g2" {
-					g.ErrorCode, g.Topics = 30, nil
+					g.ErrorCode = 30
+					g.Topics = nil
 				}
 			}
 		})
@@ -304,7 +310,8 @@ func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 			return err
 		})
 		t.Logf("%d groups, %d requests for their offsets", count, len(src.Seen(9)))
-		requests, reads := len(src.Seen(9)), 0
+		requests := len(src.Seen(9))
+		reads := 0
 		for _, times := range groupReads(src) {
 			reads += times
 		}
@@ -315,7 +322,8 @@ func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 
 func TestGroupNamesThatAreNotUTF8AreSynced(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, at := stubSource(t, 1, 1), actortest.TP("t", 0)
+		src := stubSource(t, 1, 1)
+		at := actortest.TP("t", 0)
 		commitOnSource(src, "bad\xff", at, 2)
 		commitOnSource(src, "good", at, 3)
 		n := startNode(t, t.TempDir())

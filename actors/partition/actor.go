@@ -242,7 +242,8 @@ func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 	}
 	v := p.core.View()
 	if v.State != p.state || p.since.IsZero() {
-		p.state, p.since = v.State, p.manager.config.Clock.Now()
+		p.state = v.State
+		p.since = p.manager.config.Clock.Now()
 	}
 	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
 		p.enqueueJob(c, job{run: p.worker.sealHeldLog})
@@ -264,7 +265,8 @@ func (p *partitionActor) answerRecoveries(c actor.Context, v fsm.View) {
 		for _, m := range append(p.recovering, p.recoverAgain...) {
 			close(m.reply)
 		}
-		p.recovering, p.recoverAgain = nil, nil
+		p.recovering = nil
+		p.recoverAgain = nil
 	}
 	if v.State != messages.StateFailed || !v.Writing {
 		for _, m := range p.recovering {
@@ -284,7 +286,8 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 	outputFaultPoint(o, "before")
 	switch o := o.(type) {
 	case fsm.ReadState:
-		p.recoverAgain, p.recovering = append(p.recoverAgain, p.recovering...), nil
+		p.recoverAgain = append(p.recoverAgain, p.recovering...)
+		p.recovering = nil
 		if o.Again {
 			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{incarnation: p.incarnation, read: o})
 			return
@@ -306,7 +309,8 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 		}
 		p.nextRetry = time.Time{}
 	case fsm.ClosePartition:
-		p.openWork, p.open = 0, false
+		p.openWork = 0
+		p.open = false
 		if p.handle.assigned.Load().desired != messages.DesiredNone {
 			p.worker.replica.SetAdmit(false)
 		}
@@ -437,7 +441,10 @@ func (p *partitionActor) startNextJob(c actor.Context) {
 	p.jobNumber++
 	var ctx context.Context
 	ctx, p.cancelJob = context.WithCancel(p.ctx)
-	root, self, incarnation, number := c.ActorSystem().Root, c.Self(), p.incarnation, p.jobNumber
+	root := c.ActorSystem().Root
+	self := c.Self()
+	incarnation := p.incarnation
+	number := p.jobNumber
 	p.manager.workers.Go(func() {
 		parallel.GrowStack()
 		outputFaultPoint(j.output, "begun")
@@ -457,7 +464,8 @@ func (p *partitionActor) onJobDone(c actor.Context, m jobResult) {
 	}
 	stale := p.running.readNumber != 0 && p.running.readNumber != p.readNumber
 	p.cancelJob()
-	p.running, p.cancelJob = nil, nil
+	p.running = nil
+	p.cancelJob = nil
 	if m.opened != 0 && m.opened == p.openWork {
 		p.open = true
 		p.allowWritesIfStopped()

@@ -45,7 +45,9 @@ type fakeSource struct {
 
 func (f *fakeSource) respond(ctx context.Context, get func() int32) (int32, error) {
 	f.mu.Lock()
-	hang, err, v := f.hang, f.err, get()
+	hang := f.hang
+	err := f.err
+	v := get()
 	f.mu.Unlock()
 	if hang {
 		<-ctx.Done()
@@ -241,7 +243,9 @@ func (n *node) setDesired(d messages.Desired) {
 func (n *node) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
 	for _, b := range bumps {
 		rec := wire.NewPartitionChangeRecord()
-		rec.TopicID, rec.PartitionID, rec.MinLeaderEpoch = b.TopicID, b.Partition, max(0, b.MinLeaderEpoch)
+		rec.TopicID = b.TopicID
+		rec.PartitionID = b.Partition
+		rec.MinLeaderEpoch = max(0, b.MinLeaderEpoch)
 		n.applyRecords(&rec)
 	}
 	return make([]error, len(bumps)), nil
@@ -283,9 +287,13 @@ func (n *node) replica() *replica.Replica {
 // sourceBatch returns a single-record batch with the given offset and leader epoch.
 func sourceBatch(base int64, epoch int32, txn bool) []byte {
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch = base, epoch
+	p.BaseOffset = base
+	p.LeaderEpoch = epoch
 	if txn {
-		p.Attributes, p.ProducerID, p.ProducerEpoch, p.BaseSequence = batch.AttrTransactional, 7, 0, 0
+		p.Attributes = batch.AttrTransactional
+		p.ProducerID = 7
+		p.ProducerEpoch = 0
+		p.BaseSequence = 0
 	}
 	return batch.Append(nil, p, batch.Record{Timestamp: 1, Value: []byte("v")})
 }
@@ -347,7 +355,8 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 }
 
 func TestStopAppendsResetOnlyForProducerState(t *testing.T) {
-	plain, idempotent := logtest.Spec{Count: 1, Epoch: 3}, logtest.Spec{Count: 1, Epoch: 3, Producer: 7}
+	plain := logtest.Spec{Count: 1, Epoch: 3}
+	idempotent := logtest.Spec{Count: 1, Epoch: 3, Producer: 7}
 	for name, tc := range map[string]struct {
 		mirrored []logtest.Spec
 		expire   bool

@@ -187,7 +187,9 @@ func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 		return
 	}
 	q.writing = true
-	root, self, ctx := c.ActorSystem().Root, c.Self(), bt.ctx
+	root := c.ActorSystem().Root
+	self := c.Self()
+	ctx := bt.ctx
 	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
@@ -221,7 +223,8 @@ func (bt *batcher) onWritesDone(c actor.Context, m writesDone) {
 		c.ActorSystem().Root.Send(s.to, ownInput{incarnation: s.incarnation, in: in})
 	}
 	if len(retries) == 0 {
-		q.writing, q.writeDelay = false, 0
+		q.writing = false
+		q.writeDelay = 0
 		bt.sendQueuedWrites(c, m.mirror)
 		return
 	}
@@ -265,7 +268,9 @@ func (bt *batcher) sendQueuedReads(c actor.Context, mirror string) {
 		return
 	}
 	q.reading = true
-	root, self, ctx := c.ActorSystem().Root, c.Self(), bt.ctx
+	root := c.ActorSystem().Root
+	self := c.Self()
+	ctx := bt.ctx
 	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
@@ -290,7 +295,8 @@ func (bt *batcher) onReadsDone(c actor.Context, m readsDone) {
 		c.ActorSystem().Root.Send(s.to, stateRead{incarnation: s.incarnation, number: s.read.Number, state: response.State, ticket: response.Ticket})
 	}
 	if len(retries) == 0 {
-		q.reading, q.readDelay = false, 0
+		q.reading = false
+		q.readDelay = 0
 		bt.sendQueuedReads(c, m.mirror)
 		return
 	}
@@ -328,7 +334,9 @@ func (bt *batcher) sendQueuedBumps(c actor.Context) {
 	for i, b := range sent {
 		bumps[i] = b.bump
 	}
-	root, self, ctx := c.ActorSystem().Root, c.Self(), bt.ctx
+	root := c.ActorSystem().Root
+	self := c.Self()
+	ctx := bt.ctx
 	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, bumpRequestTimeout, messages.ErrTimedOut)
 		defer cancel()

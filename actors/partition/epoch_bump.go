@@ -91,7 +91,12 @@ func (p *partitionActor) startProactiveBump(c actor.Context, sourceEpoch int32) 
 		return
 	}
 	p.bumping = true
-	root, self, incarnation, ctx, w, log := c.ActorSystem().Root, c.Self(), p.incarnation, p.ctx, p.worker, p.log
+	root := c.ActorSystem().Root
+	self := c.Self()
+	incarnation := p.incarnation
+	ctx := p.ctx
+	w := p.worker
+	log := p.log
 	p.manager.workers.Go(func() {
 		bump := w.bumpIfSourceIsClose
 		if sourceEpoch != messages.NoEpoch {

@@ -98,7 +98,8 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	case h.desired == messages.DesiredStopped:
 		p.Level = protection.FailedOver
 	case h.Damaged:
-		p.Reason, p.Lag = protection.DamagedLog, -1
+		p.Reason = protection.DamagedLog
+		p.Lag = -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
 	case h.Stalled, h.diskLow, h.isInterrupted(limits):
@@ -109,9 +110,11 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	case h.shortfall != nil:
 		p.Reason = h.shortfall.String()
 	case h.state != messages.StateMirroring && h.state != messages.StateEpochFencing, h.Lag < 0 && h.coveredAt == 0:
-		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
+		p.Level = protection.CatchingUp
+		p.Reason = "mirroring is starting"
 	case h.coveredAt == 0:
-		p.Level, p.Reason = protection.CatchingUp, "the initial copy is in progress"
+		p.Level = protection.CatchingUp
+		p.Reason = "the initial copy is in progress"
 	case h.SeenLag > limits.Lag || h.RPO > limits.RPO: // Lag is unknown after each leader change, but these two are not
 		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("up to %s and %s behind",
 			plural.Count(max(0, h.SeenLag), "record"), timefmt.Duration(h.RPO))
@@ -148,11 +151,15 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	if st.DesiredSince.IsZero() {
 		return h // the actor has not started yet
 	}
-	p, mirroring := lag.Progress, st.State == messages.StateMirroring
-	h.state, h.desired, h.coveredAt = st.State, st.Desired, p.CoveredAt
+	p := lag.Progress
+	mirroring := st.State == messages.StateMirroring
+	h.state = st.State
+	h.desired = st.Desired
+	h.coveredAt = p.CoveredAt
 	// The error that led to a failover says nothing about the source from which the partition is mirrored again.
 	h.fetchFailed = mirroring && lag.LastError != nil && !lag.LastError.At.Before(st.DesiredSince)
-	h.CompactionRisk, h.shortfall = p.CompactionRiskAt != 0, lag.ISRShortfall
+	h.CompactionRisk = p.CompactionRiskAt != 0
+	h.shortfall = lag.ISRShortfall
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))
 	}
@@ -166,7 +173,9 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		h.End = end
 	}
 	if mirroring && !h.Stale && lag.Lag >= 0 {
-		h.SourceOffset, h.End, h.Lag = h.SeenOffset, end, h.SeenLag
+		h.SourceOffset = h.SeenOffset
+		h.End = end
+		h.Lag = h.SeenLag
 	}
 	if st.Desired != messages.DesiredStopped {
 		h.RPO = age(cmp.Or(p.CoveredAt, p.CopyStartedAt))

@@ -19,7 +19,8 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	refused := &fetch.ConnectionError{Err: &net.OpError{Op: "dial", Err: errors.New("refused")}}
 	alert := &fetch.ConnectionError{Err: &net.OpError{Op: "remote error", Err: errors.New("tls: bad certificate")}}
-	denied, moved := &fetch.CodeError{Code: 29}, &fetch.CodeError{Code: 6}
+	denied := &fetch.CodeError{Code: 29}
+	moved := &fetch.CodeError{Code: 6}
 	for _, tc := range []struct {
 		name                  string
 		state                 messages.State
@@ -55,7 +56,8 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			st := Status{DesiredSince: now.Add(-tc.since)}
-			st.State, st.Desired = tc.state, tc.desired
+			st.State = tc.state
+			st.Desired = tc.desired
 			lag := fetch.LagSnapshot{AdvancedAt: now.Add(-tc.advanced), Progress: messages.Progress{
 				SourceOffset: tc.source, SeenAt: now.Add(-tc.seen).UnixMilli(), End: 10, CoveredAt: now.Add(-tc.advanced).UnixMilli(),
 			}}
@@ -92,7 +94,8 @@ func TestRestoredProgressIsCheckedAgainstTheLog(t *testing.T) {
 		"failback":      {messages.Progress{End: 10, StoppedAt: later, LocalWritesFrom: 11}, 0},
 	} {
 		w := worker{manager: &Manager{config: Config{Clock: clock.Wall{}}}, replica: replica, lag: fetch.NewLag()}
-		tc.stored.Version, tc.stored.CompleteAt = 1, later
+		tc.stored.Version = 1
+		tc.stored.CompleteAt = later
 		w.lag.Restore(tc.stored)
 		require.Zero(t, w.progressFor(messages.StateMirroring).StoppedAt, name)
 		w.reconcileProgress(20)

@@ -72,7 +72,10 @@ func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 }
 
 func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Leader) job {
-	w, incarnation, root, self := p.worker, p.incarnation, c.ActorSystem().Root, c.Self()
+	w := p.worker
+	incarnation := p.incarnation
+	root := c.ActorSystem().Root
+	self := c.Self()
 	a := fetch.Assignment{
 		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.newSink(p.grant),
 		Lag:    w.lag,

@@ -47,14 +47,16 @@ func (w worker) keepsProducers() bool {
 
 // appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed and an earlier attempt has not.
 func (w worker) appendJumpAndReset(ctx context.Context) error {
-	log, sourceID := w.replica.Log(), w.manager.config.Source.SourceClusterID(w.mirror)
+	log := w.replica.Log()
+	sourceID := w.manager.config.Source.SourceClusterID(w.mirror)
 	// The empty batch of a jump lacks its marker after a torn write, or if the source was lost between the two.
 	if last, _ := headerAt(log, log.End()-1); last.BeginsJump() {
 		if err := w.appendControlBatch(ctx, batch.MirrorPIDReset(last.LeaderEpoch, last.MaxTimestamp, sourceID)); err != nil {
 			return err
 		}
 	}
-	state, now := w.replica.State(), w.manager.config.Clock.Now()
+	state := w.replica.State()
+	now := w.manager.config.Clock.Now()
 	if !w.wantsJump() {
 		if w.keepsProducers() || !mayHaveProducerState(log) {
 			return nil
@@ -89,7 +91,9 @@ func (h *Handle) PlanJump(now time.Time) messages.OffsetJump {
 // moveGroups moves the groups that have no record left to read past a failover's MIRROR_PID_RESET. They would otherwise show
 // the jump as lag, and some clients would deliver the marker as a record. A failure is only recorded.
 func (w worker) moveGroups(ctx context.Context) {
-	stop, log, sealed := w.currentStop(), w.replica.Log(), w.replica.State().ModeOffset
+	stop := w.currentStop()
+	log := w.replica.Log()
+	sealed := w.replica.State().ModeOffset
 	if !stop.Failover || w.manager.config.SkipMarkers == nil {
 		return
 	}

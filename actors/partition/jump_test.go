@@ -39,7 +39,8 @@ func producedBatch(attributes int16) []byte {
 
 func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
 	const size = 500
-	record, jump := batch.Single(1, nil, nil), batch.OffsetJump(0, size, 0, 1, "source")
+	record := batch.Single(1, nil, nil)
+	jump := batch.OffsetJump(0, size, 0, 1, "source")
 	for name, tc := range map[string]struct {
 		mirrored, earlier []byte // earlier is from an interrupted attempt
 		want              messages.OffsetJump
@@ -76,7 +77,8 @@ func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
 }
 
 func TestFailoverMovesTheGroupsBehindTheLastDataRecord(t *testing.T) {
-	record, transactional := batch.Single(1, nil, nil), producedBatch(batch.AttrTransactional)
+	record := batch.Single(1, nil, nil)
+	transactional := producedBatch(batch.AttrTransactional)
 	failover := messages.TopicStop{Failover: true, OffsetJump: true}
 	for name, tc := range map[string]struct {
 		mirrored [][]byte
@@ -119,7 +121,10 @@ func TestSwitchoverMarksOnlyLogsWithTransactionsOrLag(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := mirrorBatches(t, tc.mirrored)
 			end := n.replica().Log().End()
-			n.awaitFetching().Lag.Update(time.Now(), func(p *messages.Progress) { p.SourceOffset, p.SeenAt = tc.sourceOffset, 1 })
+			n.awaitFetching().Lag.Update(time.Now(), func(p *messages.Progress) {
+				p.SourceOffset = tc.sourceOffset
+				p.SeenAt = 1
+			})
 			n.stopWith(messages.TopicStop{Switchover: true})
 			require.Equal(t, end+tc.markers, n.replica().Log().End())
 			require.Nil(t, n.skipped.Load())

@@ -137,7 +137,8 @@ func (w worker) restoreProgress(stored messages.PartitionState) {
 // change to the given state. For STOPPED it first adds the time of the stop and the offset at which
 // client writes begin. It clears both when mirroring starts again.
 func (w worker) progressFor(state messages.State) messages.Progress {
-	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
+	now := w.manager.config.Clock.Now()
+	endOffset := w.replica.State().End
 	if state == messages.StateLogTruncation {
 		w.setReplacement(w.replacementAtStart())
 	}
@@ -150,20 +151,29 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 		t := image.Topic(w.tp.Topic)
 		// The applications of a promoted topic continue with what the target had.
 		promoted := t != nil && !t.Move.IsZero() && image.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted
-		damaged, added := w.replica.Log().Damaged(), t != nil && !t.Stop.Covers(w.tp.Partition)
+		damaged := w.replica.Log().Damaged()
+		added := t != nil && !t.Stop.Covers(w.tp.Partition)
 		w.lag.Update(now, func(p *messages.Progress) {
-			p.StoppedAt, p.LocalWritesFrom, p.DueStart = now.UnixMilli(), endOffset, 0
+			p.StoppedAt = now.UnixMilli()
+			p.LocalWritesFrom = endOffset
+			p.DueStart = 0
 			if damaged || promoted || p.Replacement.Incomplete {
 				p.CoveredAt = 0 // no round bounds the loss
 			}
 			if added { // it lacks nothing
-				p.SeenAt, p.CompleteAt, p.CoveredAt = p.StoppedAt, p.StoppedAt, p.StoppedAt
+				p.SeenAt = p.StoppedAt
+				p.CompleteAt = p.StoppedAt
+				p.CoveredAt = p.StoppedAt
 			}
 		})
 	case state == messages.StateLogTruncation && w.topicStart().ByReversal(): // nothing is known about the new source yet
 		w.lag.Update(now, func(p *messages.Progress) { *p = messages.Progress{Version: p.Version, Replacement: p.Replacement} })
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
-		w.lag.Update(now, func(p *messages.Progress) { p.PointAt, p.CopiedEnd, p.RolledBack = 0, 0, 0 })
+		w.lag.Update(now, func(p *messages.Progress) {
+			p.PointAt = 0
+			p.CopiedEnd = 0
+			p.RolledBack = 0
+		})
 	case state == messages.StateMirroring && stopped:
 		w.lag.Update(now, func(p *messages.Progress) {
 			if endOffset >= p.LocalWritesFrom {
@@ -207,7 +217,8 @@ func (w worker) reconcileProgress(endOffset int64) {
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
-		p.End, p.CompleteAt = endOffset, known.CompleteAt
+		p.End = endOffset
+		p.CompleteAt = known.CompleteAt
 		p.ClearStop()
 	})
 }

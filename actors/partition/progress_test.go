@@ -26,7 +26,8 @@ func TestDamageToProgressTableIsDetected(t *testing.T) {
 }
 
 func TestProgressTableOfThePreviousFormatIsRead(t *testing.T) {
-	want, got := ProgressTable{}, ProgressTable{}
+	want := ProgressTable{}
+	got := ProgressTable{}
 	b := []byte(previousProgressFormat)
 	for partition := range int32(2) {
 		row := progressRow{messages.PartitionKey{Partition: partition}, messages.Progress{Version: 1, Gap: messages.OffsetJump{To: 7}}}

@@ -33,7 +33,8 @@ func isCopiedAgain(reason messages.RemovalReason) bool {
 
 // replacementOf describes the replacement of those of the offsets [from, to) that the log has.
 func (w worker) replacementOf(from, to int64) messages.Replacement {
-	state, before := w.replica.State(), w.lag.Snapshot().Progress.Replacement
+	state := w.replica.State()
+	before := w.lag.Snapshot().Progress.Replacement
 	r := messages.Replacement{
 		Compacted: w.isCompacted(), HeldEnd: max(before.HeldEnd, state.End),
 		Since: w.manager.config.Clock.Now().UnixMilli(),
@@ -58,7 +59,8 @@ func (w worker) replacementAfter(reason messages.RemovalReason, from, validEnd i
 
 // replacementAtStart returns the replacement that is stored with LOG_TRUNCATION, and so before any record is removed.
 func (w worker) replacementAtStart() messages.Replacement {
-	start, r := w.topicStart(), w.lag.Snapshot().Progress.Replacement
+	start := w.topicStart()
+	r := w.lag.Snapshot().Progress.Replacement
 	switch {
 	case r.Since != 0: // the state is being retried
 	case start.ByReversal():
@@ -91,7 +93,8 @@ type restoration struct {
 }
 
 func planRestoration(replica Replica, p messages.Progress) restoration {
-	r, state := p.Replacement, replica.State()
+	r := p.Replacement
+	state := replica.State()
 	// An unfinished copy of a compacted log lacks the keys whose latest record is still to come, whatever its end.
 	lacksKeys := r.Compacted && p.CopyStartedAt != 0
 	if state.LogStart >= r.End || (state.End >= r.End && !lacksKeys) {
@@ -146,7 +149,8 @@ func (h *Handle) assessReplacement(health *Health, p messages.Progress) {
 // then end. It can be repeated. A failover must complete, so an error that retries cannot resolve is only recorded.
 func (w worker) restoreReplaced(ctx context.Context, sealed int64) (int64, error) {
 	p := w.lag.Snapshot().Progress
-	plan, r := planRestoration(w.replica, p), p.Replacement
+	plan := planRestoration(w.replica, p)
+	r := p.Replacement
 	if !plan.needed || w.replica.State().End > sealed { // an earlier attempt has gone on to append markers
 		return sealed, nil
 	}
@@ -162,7 +166,8 @@ func (w worker) restoreReplaced(ctx context.Context, sealed int64) (int64, error
 	if err != nil {
 		return sealed, err
 	}
-	now, incomplete := w.manager.config.Clock.Now(), failure != nil || !plan.complete
+	now := w.manager.config.Clock.Now()
+	incomplete := failure != nil || !plan.complete
 	w.lag.Update(now, func(p *messages.Progress) {
 		p.End = sealed
 		p.Replacement = messages.Replacement{HeldEnd: r.HeldEnd, Incomplete: incomplete}
@@ -239,7 +244,8 @@ func (w worker) setCopyAside(ctx context.Context, plan restoration) (func(messag
 // abortBefore ends the open transactions if the log continues at a later offset, because the gap may hide their markers.
 func (w worker) abortBefore(ctx context.Context, offset int64) error {
 	log := w.replica.Log()
-	gap, open := messages.OffsetJump{From: log.End(), To: min(offset, log.End()+math.MaxInt32)}, log.OpenTransactions()
+	gap := messages.OffsetJump{From: log.End(), To: min(offset, log.End()+math.MaxInt32)}
+	open := log.OpenTransactions()
 	if gap.Size() <= 0 || len(open) == 0 {
 		return nil
 	}

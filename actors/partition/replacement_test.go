@@ -104,7 +104,10 @@ func (l replacedLog) replace(t *testing.T) (*node, *replicaSink) {
 		n.applyRecords(metadata.TopicStartRecord(n.image.Topic("t").ID, metadata.TopicStart{Reversal: reversal}))
 		testkit.Eventually(t, func() bool { return sink.topicStart().ByReversal() })
 	}
-	sink.lag.Update(time.Now(), func(p *messages.Progress) { p.CopyStartedAt, p.Replacement.Reversed = 1, reversed })
+	sink.lag.Update(time.Now(), func(p *messages.Progress) {
+		p.CopyStartedAt = 1
+		p.Replacement.Reversed = reversed
+	})
 	appendLetters(t, sink, l.copied, 3)
 	if l.dropped {
 		require.NoError(t, n.quarantine.Drop("t", n.quarantine.List()[0].ID, messages.Requester{}))
@@ -129,9 +132,11 @@ func TestStopRestoresALogThatBecomesRedundant(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _ := l.replace(t)
-			before, after := protection.RecopiedLog, ""
+			before := protection.RecopiedLog
+			after := ""
 			if l.incomplete {
-				before, after = protection.ReplacedLog, protection.ReplacedLog
+				before = protection.ReplacedLog
+				after = protection.ReplacedLog
 			}
 			health := n.partitions.Get(tp0).Health(time.Now())
 			require.Equal(t, []any{before, l.jumps}, []any{health.Replacement, health.MustJump})

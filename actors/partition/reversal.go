@@ -39,7 +39,8 @@ func (l fedLog) EpochEndOffset(epoch int32) (found int32, end int64, ok bool) {
 		if e.Epoch > epoch {
 			return found, min(end, e.Start), ok
 		}
-		found, ok = e.Epoch, true
+		found = e.Epoch
+		ok = true
 	}
 	return found, end, ok
 }
@@ -70,11 +71,14 @@ func reversalDetail(r messages.TopicReversal, refills bool) string {
 
 // replaceLog performs LOG_TRUNCATION after a reversal. It can be repeated, because it appends nothing.
 func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicReversal, grant *removalGrant) fsm.Input {
-	source, sink, state := w.manager.config.Source, w.newSink(grant), w.replica.State()
+	source := w.manager.config.Source
+	sink := w.newSink(grant)
+	state := w.replica.State()
 	if _, err := source.SourceEpoch(ctx, w.mirror, w.tp); err != nil { // it also checks the topic ID
 		return failureInput(work, "find the topic on the source", err)
 	}
-	fed, limit := w.fedPartition(r), state.End
+	fed := w.fedPartition(r)
+	limit := state.End
 	if len(fed.Lineage) == 0 {
 		limit = state.LogStart
 	}
@@ -83,7 +87,8 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 		return failureInput(work, "compare the log with the source", err)
 	}
 	// A refill must not leave out records that the source has, or bring back those that its cleaner has removed.
-	refills, restartAt := shared.Proven && state.LogStart <= shared.SourceStart && !w.isCompacted(), min(state.LogStart, shared.SourceStart)
+	refills := shared.Proven && state.LogStart <= shared.SourceStart && !w.isCompacted()
+	restartAt := min(state.LogStart, shared.SourceStart)
 	invariant.Reached("partition.replaceLog.before")
 	var lost fetch.Truncation
 	err = w.withDiskSlot(ctx, func() (err error) {
@@ -139,7 +144,8 @@ func (w worker) refill(ctx context.Context) {
 	if !start.ByReversal() || !w.lag.Snapshot().Progress.Replacement.Reversed {
 		return
 	}
-	sink, detail := w.newSink(nil), reversalDetail(*start.Reversal, true)
+	sink := w.newSink(nil)
+	detail := reversalDetail(*start.Reversal, true)
 	end := sink.State().End
 	entry, batches := w.replica.Quarantined(end, func(e messages.QuarantineEntry) bool {
 		return e.Reason == messages.RemovalReversal && e.Detail == detail

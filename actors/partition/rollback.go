@@ -156,9 +156,11 @@ func (r *rollback) truncate() error {
 		undone = r.countUndone()
 	}
 	r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) {
-		p.End, p.CoveredAt = min(p.End, mirrored), min(p.CoveredAt, r.at)
+		p.End = min(p.End, mirrored)
+		p.CoveredAt = min(p.CoveredAt, r.at)
 		if entry, _ := r.replica.Quarantined(0, r.isOwnEntry); entry.ID != "" {
-			p.CopiedEnd, p.RolledBack = entry.EndOffset, undone
+			p.CopiedEnd = entry.EndOffset
+			p.RolledBack = undone
 		}
 	})
 	return err

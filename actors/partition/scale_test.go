@@ -133,7 +133,8 @@ type memoryNode struct {
 
 func (m *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) (Replica, error)) *fakeFetchers {
 	t.Helper()
-	system, fetchers := actors.NewSystem(zap.NewNop()), &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}}
+	system := actors.NewSystem(zap.NewNop())
+	fetchers := &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}}
 	m.bus = &actortest.LocalBus{}
 	states := coordinator.New(t.Context(), coordinator.Config{
 		System: system, Node: 1, Server: m.bus, Clock: clock.Wall{}, Log: zap.NewNop(),

@@ -76,7 +76,8 @@ func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.
 	facts.Compacted = compacted
 	action, hold := fsm.DecideRemoval(why.Reason, facts)
 	if s.grant != nil && !s.grant.expired.Load() {
-		why.Principal, facts.Force = s.grant.principal, hold != "" && hold == s.grant.hold
+		why.Principal = s.grant.principal
+		facts.Force = hold != "" && hold == s.grant.hold
 		action, hold = fsm.DecideRemoval(why.Reason, facts)
 	}
 	if hold != "" {
@@ -96,7 +97,8 @@ func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int6
 		if !isCopiedAgain(why.Reason) {
 			why.LostFrom = max(why.LostFrom, offset)
 		}
-		offset, why.Reason = 0, messages.RemovalRecopy
+		offset = 0
+		why.Reason = messages.RemovalRecopy
 	}
 	return offset, why, err
 }
@@ -110,7 +112,8 @@ func (s *replicaSink) State() fetch.LocalState {
 		LeaderEpoch: st.LeaderEpoch, LatestEpoch: s.replica.Log().LatestEpoch(),
 	}
 	if s.lag != nil && st.End > st.LogStart && s.lag.GapEnd() == st.End { // the source has none of the batches, not even the last
-		local.LogStart, local.LatestEpoch = st.End, messages.NoEpoch
+		local.LogStart = st.End
+		local.LatestEpoch = messages.NoEpoch
 	}
 	return local
 }
@@ -190,7 +193,8 @@ func (s *replicaSink) clampAndRemove(
 		// The replacement is set again, because a fetch may have found the former log caught up meanwhile.
 		s.lag.Update(s.manager.config.Clock.Now(), func(p *messages.Progress) {
 			p.Replacement = replaced
-			p.End, p.CompleteAt = end, 0
+			p.End = end
+			p.CompleteAt = 0
 		})
 	}
 	if shortens && err == nil {

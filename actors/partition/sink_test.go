@@ -21,7 +21,8 @@ import (
 // newMirroringSink returns a sink for an empty replica of tp0 that is in mirroring mode.
 func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 	t.Helper()
-	ctx, dir := t.Context(), t.TempDir()
+	ctx := t.Context()
+	dir := t.TempDir()
 	logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = logs.Close() })

@@ -55,7 +55,8 @@ func (m *Manager) Logs(mirror string) Reported[rewind.Log] {
 		}
 		if h.transactions.mayHaveAny() && l.Stable > 0 {
 			for _, txn := range h.replica.Log().OpenTransactions() {
-				l.Stable, l.Transactional = min(l.Stable, txn.FirstOffset), true
+				l.Stable = min(l.Stable, txn.FirstOffset)
+				l.Transactional = true
 			}
 		}
 		state := h.replica.State()
@@ -89,7 +90,8 @@ func (m *Manager) Remains(q RemainsRequest) Reported[rewind.Remains] {
 		r.Left = countOffsets(h.replica, max(dueStart(h.replica, h.lag, state), h.lag.GapEnd()), max(state.End, h.lag.Snapshot().Progress.SourceOffset))
 		offsets, expireAt := h.replica.QuarantinedRemovals(time.UnixMilli(since))
 		if offsets > 0 {
-			r.Quarantined, r.ExpireAt = offsets, expireAt.UnixMilli()
+			r.Quarantined = offsets
+			r.ExpireAt = expireAt.UnixMilli()
 		}
 		h.rewinds.mu.Lock()
 		defer h.rewinds.mu.Unlock()
@@ -129,7 +131,9 @@ func (m *Manager) Count(q CountRequest) Reported[rewind.Count] {
 			return c, true
 		}
 		tally, err := h.rewinds.count(h.replica, p, func() bool { return m.config.Clock.Now().Sub(began) >= countDuration })
-		c.Records, c.Writers, c.Uncounted = tally.Records, tally.Writers, tally.Uncounted
+		c.Records = tally.Records
+		c.Writers = tally.Writers
+		c.Uncounted = tally.Uncounted
 		var copyErr error
 		c.CopyBytes, copyErr = bytesCopiedBy(h.replica, p.Stable, p.Until)
 		if kept {
@@ -144,7 +148,8 @@ func (m *Manager) Count(q CountRequest) Reported[rewind.Count] {
 
 // latestProducers returns the IDs of the producers whose last batches are about as new as the newest.
 func latestProducers(log persistence.Log) (ids []int64) {
-	producers, newest := log.Producers(), int64(0)
+	producers := log.Producers()
+	newest := int64(0)
 	for _, p := range producers {
 		newest = max(newest, p.LastTimestamp)
 	}
@@ -158,7 +163,8 @@ func latestProducers(log persistence.Log) (ids []int64) {
 
 // count continues the tally of a log up to the end of its mirrored batches, or until isLate.
 func (w *rewindWatch) count(r Replica, p messages.RestorePartition, isLate func() bool) (c rewind.Count, err error) {
-	state, t := r.State(), w.tally.Swap(nil)
+	state := r.State()
+	t := w.tally.Swap(nil)
 	if t == nil || t.lineage != state.Lineage || t.Point.Until != p.Until || t.Point.End != p.End || !slices.Equal(t.Point.Commit, p.Commit) {
 		t = &watchedTally{rewind.NewTally(p), state.Lineage}
 	}

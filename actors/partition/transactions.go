@@ -131,7 +131,8 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 	for _, p := range q.Positions {
 		positions[p.TopicPartition] = p
 	}
-	runsLeft, now := reportRunsMax, m.config.Clock.Now()
+	runsLeft := reportRunsMax
+	now := m.config.Clock.Now()
 	isFull := func(s *cut.Scanner) bool {
 		return s.Runs() >= max(reportRunsMin, runsLeft/reportShares) || m.config.Clock.Now().Sub(now) >= reportDuration
 	}
@@ -144,7 +145,8 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 		if !requested && !h.transactions.any() {
 			return true
 		}
-		r, err := TransactionsReport{}, errDiscontinuous
+		r := TransactionsReport{}
+		err := errDiscontinuous
 		if requested && p.Offset != messages.NoOffset {
 			r, err = h.reportFrom(p, isFull)
 		}
@@ -159,7 +161,8 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 			if p.Point != nil && p.Point.End > 0 && p.Lineage != nil {
 				r.Copy.Truncated = !log.Keeps(*p.Lineage, p.Point.End)
 			}
-			reports, runsLeft = append(reports, r), runsLeft-len(r.Runs)
+			reports = append(reports, r)
+			runsLeft = runsLeft - len(r.Runs)
 		}
 		return true
 	})
@@ -175,7 +178,8 @@ type watchedTail struct {
 
 // describeCopy measures what a rollback to the point, if any, would undo. If it runs out of time, the next call continues.
 func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy {
-	state, tail := h.replica.State(), h.transactions.tail.Swap(nil)
+	state := h.replica.State()
+	tail := h.transactions.tail.Swap(nil)
 	c := cut.Copy{Start: dueStart(h.replica, h.lag, state), End: state.End}
 	if point == nil {
 		return c
@@ -223,7 +227,8 @@ var (
 )
 
 func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (TransactionsReport, error) {
-	log, state := h.replica.Log(), h.replica.State()
+	log := h.replica.Log()
+	state := h.replica.State()
 	switch {
 	case p.Offset < max(state.LogStart, h.lag.GapEnd()), p.Offset > state.End,
 		p.Offset > state.LogStart && p.Epoch != messages.NoEpoch && p.Epoch != log.EpochForOffset(p.Offset-1):
@@ -260,11 +265,13 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 // firstReport begins at the log's first transactional batch if that is recent and whole is set, and otherwise
 // at the log end.
 func (h *Handle) firstReport(now time.Time, whole bool, isFull func(*cut.Scanner) bool) (TransactionsReport, error) {
-	log, t := h.replica.Log(), &h.transactions
+	log := h.replica.Log()
+	t := &h.transactions
 	whole = whole && now.Sub(time.UnixMilli(t.skippedAt.Load())) > firstTransactionAge // the skipped batches may have been transactional
 	if first := t.first.Load(); whole && !t.had && first != nil && now.Sub(first.at) < firstTransactionAge {
 		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch}, isFull); err == nil {
-			r.Joined, r.Whole = true, true
+			r.Joined = true
+			r.Whole = true
 			return r, nil
 		}
 	}

@@ -19,7 +19,8 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err := w.withDiskSlot(ctx, func() error { return w.sealAtLogEnd(ctx) }); err != nil {
 		return failureInput(work, "seal", err)
 	}
-	source, image := w.manager.config.Source, w.manager.image.Load()
+	source := w.manager.config.Source
+	image := w.manager.image.Load()
 	t := image.Topic(w.tp.Topic)
 	if t == nil {
 		return nil // the topic was deleted and the actor is stopping
@@ -101,9 +102,11 @@ func (w worker) sealAtLogEnd(ctx context.Context) error {
 
 // awaitReplicas polls until enough replicas have applied the truncation.
 func (w worker) awaitReplicas(ctx context.Context, work uint32) fsm.Input {
-	began, logged := w.manager.config.Clock.Now(), fsm.Convergence{}
+	began := w.manager.config.Clock.Now()
+	logged := fsm.Convergence{}
 	for {
-		state, waited := fsm.Convergence{Assigned: w.replicas}, w.manager.config.Clock.Now().Sub(began)
+		state := fsm.Convergence{Assigned: w.replicas}
+		waited := w.manager.config.Clock.Now().Sub(began)
 		if w.manager.config.Convergence != nil {
 			state = w.manager.config.Convergence(w.tp, waited)
 		}

@@ -59,14 +59,16 @@ type truncationPlan struct {
 // amount of data above that offset, and the reason why the source lacks it. It is used by the dry
 // run of a start, by the safety check before a start and by LOG_TRUNCATION.
 func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncationPlan, error) {
-	log, limit := w.replica.Log(), w.replica.State().End
+	log := w.replica.Log()
+	limit := w.replica.State().End
 	if limit == 0 {
 		return truncationPlan{why: messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "the log is empty"}}, nil
 	}
 	if facts.Unknown != "" {
 		return truncationPlan{}, errors.New(facts.Unknown)
 	}
-	failback, lastMirrorEpoch := facts.IsFailback(w.tp.Partition), facts.Source.At(w.tp.Partition)
+	failback := facts.IsFailback(w.tp.Partition)
+	lastMirrorEpoch := facts.Source.At(w.tp.Partition)
 	if failback && lastMirrorEpoch != messages.NoEpoch {
 		limit = epochEndOffset(log, lastMirrorEpoch)
 	}
@@ -80,7 +82,8 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if err != nil {
 		return truncationPlan{}, err
 	}
-	plan, own := truncationPlan{offset: prefix.End}, facts.Own.At(w.tp.Partition)
+	plan := truncationPlan{offset: prefix.End}
+	own := facts.Own.At(w.tp.Partition)
 	if !prefix.Proven {
 		// The common prefix is based only on leader epochs, not on record contents, and unrelated logs
 		// can have the same epochs. Keep only the records of epochs that are known to have been
@@ -140,7 +143,9 @@ type logTail struct {
 // scanTail summarizes the log from offset on. A COMMIT marker with a leader epoch above lastMirrorEpoch was not
 // mirrored. If no data precedes it in the range, a stop wrote it, unless it commits records that clients wrote here.
 func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, error) {
-	tail, mirroredCommit, log := logTail{}, false, replica.Log()
+	tail := logTail{}
+	mirroredCommit := false
+	log := replica.Log()
 	committers := map[int64]bool{} // the producers with a COMMIT marker that was not mirrored
 	for at, end := max(offset, log.LogStart()), log.End(); at < end; {
 		next, err := visitHeaders(log, at, end, scanChunkBytes, func(h batch.Header, control []byte) error {
@@ -241,7 +246,11 @@ func (m *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts
 			return err
 		}
 	}
-	row.TruncateTo, row.Records, row.Bytes, row.DataRecords = offset, plan.records, plan.bytes, plan.dataRecords
-	row.Reason, row.Refused = why.Detail, refusal != nil
+	row.TruncateTo = offset
+	row.Records = plan.records
+	row.Bytes = plan.bytes
+	row.DataRecords = plan.dataRecords
+	row.Reason = why.Detail
+	row.Refused = refusal != nil
 	return nil
 }

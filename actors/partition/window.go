@@ -47,7 +47,8 @@ func dueStart(r Replica, lag *fetch.Lag, state persistence.ReplicaState) int64 {
 // TargetStart returns the offset from which a target gets a log that this node leads. It gets neither what only the
 // window keeps, nor the markers of a gap.
 func (m *Manager) TargetStart(tp messages.TopicPartition, state persistence.ReplicaState) int64 {
-	h, t := m.Get(tp), m.image.Load().Topic(tp.Topic)
+	h := m.Get(tp)
+	t := m.image.Load().Topic(tp.Topic)
 	if h == nil || t == nil {
 		return state.LogStart
 	}
@@ -87,7 +88,8 @@ func (m *Manager) ReleaseWindow(ctx context.Context, mirror string) {
 		return true
 	})
 	parallel.For(len(due), releasesAtOnce, func(i int) {
-		h, why := due[i], messages.Removal{Reason: messages.RemovalSourceDeleted}
+		h := due[i]
+		why := messages.Removal{Reason: messages.RemovalSourceDeleted}
 		if err := h.replica.FollowLogStart(ctx, min(until(h), h.replica.WindowFrom()), why); err != nil && ctx.Err() == nil {
 			m.config.Log.Debug("cannot remove the records that have left the rewind window; retrying", zap.Stringer("partition", h.TopicPartition), zap.Error(err))
 		}
@@ -110,7 +112,8 @@ func (w worker) leaveWindow(ctx context.Context, offset int64) {
 
 // findEarly returns what the source removes before it has expired, if its log start rises to an offset.
 func (w worker) findEarly(offset, sourceEnd int64) (none rewind.Early) {
-	state, t := w.replica.State(), w.manager.image.Load().Topic(w.tp.Topic)
+	state := w.replica.State()
+	t := w.manager.image.Load().Topic(w.tp.Topic)
 	from := max(dueStart(w.replica, w.lag, state), w.rewinds.firstStart.Load())
 	// An empty log does not tell how old the records were.
 	if offset <= from || state.LogStart == state.End || t == nil || t.Configs[config.MirrorConfigsPending] == "true" {
@@ -176,7 +179,8 @@ func (m *Manager) TakeRemoved(mirror string) (topics []string) {
 // Kagami ends a fetch response there, so that consumers do not skip later transactions of those producers. Kafka would not,
 // so the ABORT markers are left out only if a failover will remove the older records.
 func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
-	follows, state := s.facts().FollowLogStart, s.replica.State()
+	follows := s.facts().FollowLogStart
+	state := s.replica.State()
 	if state.LogStart == state.End || (follows && s.replica.WindowFrom() >= offset) {
 		return false, nil
 	}
@@ -189,7 +193,9 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 		state = s.replica.State()
 		s.generation.Store(state.Generation)
 	}
-	log, gap, now := s.replica.Log(), messages.OffsetJump{From: state.End, To: offset}, s.manager.config.Clock.Now()
+	log := s.replica.Log()
+	gap := messages.OffsetJump{From: state.End, To: offset}
+	now := s.manager.config.Clock.Now()
 	open := log.OpenTransactions()
 	if gap.Size() < 0 || gap.Size() > math.MaxInt32 || (int64(len(open)) > min(gap.Size(), abortMarkersMax) && !follows && gap.Size() > 0) {
 		return false, nil
@@ -210,14 +216,16 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 }
 
 func gapMarkers(log persistence.Log, open []persistence.OpenTransaction, gap messages.OffsetJump, now time.Time) (markers []byte) {
-	next, epoch := gap.From, log.LatestEpoch()
+	next := gap.From
+	epoch := log.LatestEpoch()
 	if int64(len(open)) > min(gap.Size(), abortMarkersMax) {
 		open = nil
 	}
 	for _, txn := range open {
 		marker := batch.AbortMarker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn), now.UnixMilli())
 		batch.SetOffsetAndEpoch(marker, next, epoch)
-		markers, next = append(markers, marker...), next+1
+		markers = append(markers, marker...)
+		next = next + 1
 	}
 	if next < gap.To {
 		markers = append(markers, batch.GapEnd(next, gap.To, epoch, now.UnixMilli())...)
@@ -228,7 +236,8 @@ func gapMarkers(log persistence.Log, open []persistence.OpenTransaction, gap mes
 // noteTruncation forgets a due start and a gap that the log no longer reaches.
 func (w worker) noteTruncation() {
 	w.rewinds.firstStart.Store(0)
-	p, end := w.lag.Snapshot().Progress, w.replica.State().End
+	p := w.lag.Snapshot().Progress
+	end := w.replica.State().End
 	if p.DueStart <= end && p.Gap.To <= end {
 		return
 	}

@@ -72,7 +72,8 @@ func (m *Manager) Witnesses(ctx context.Context, q WitnessRequest) (reports []Wi
 		}
 		return true
 	})
-	image, deadline := m.image.Load(), m.config.Clock.Now().Add(searchDuration)
+	image := m.image.Load()
+	deadline := m.config.Clock.Now().Add(searchDuration)
 	s := search{WitnessRequest: q, sizeMax: historySizeMax / max(1, len(handles)), isLate: func() bool { return m.config.Clock.Now().After(deadline) }}
 	for _, h := range handles {
 		t := image.Topic(h.TopicPartition.Topic)
@@ -108,7 +109,8 @@ type search struct {
 }
 
 func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
-	p, log := h.lag.Snapshot().Progress, h.replica.Log()
+	p := h.lag.Snapshot().Progress
+	log := h.replica.Log()
 	r := WitnessReport{TopicPartition: h.TopicPartition, Witness: cut.Witness{
 		Stopped: true, Transactional: p.PointAt != 0, AtPoint: p.PointAt > 0, CoveredAt: p.CoveredAt,
 		Complete: t.Stop.Lossless || (t.Stop.At > 0 && p.PointAt >= t.Stop.At),
@@ -155,13 +157,16 @@ func (h *history) readStopMarkers(log persistence.Log) error {
 // readStep reads the batches before those that have been read.
 func (h *history) readStep(log persistence.Log) error {
 	var entries []cut.Entry
-	from, batches := max(log.LogStart(), h.from-h.step), 0
+	from := max(log.LogStart(), h.from-h.step)
+	batches := 0
 	err := visitRange(log, from, h.from, func(header batch.Header, control []byte) error {
-		from, batches = min(from, header.BaseOffset), batches+1
+		from = min(from, header.BaseOffset)
+		batches = batches + 1
 		if e, ok := cut.EntryOf(header, control); ok {
 			entries = append(entries, e)
 		} else if isPIDReset(header, control) {
-			entries, h.ended = nil, true
+			entries = nil
+			h.ended = true
 		}
 		return nil
 	})
@@ -171,7 +176,8 @@ func (h *history) readStep(log persistence.Log) error {
 	for _, e := range slices.Backward(entries) {
 		h.Prepend(e)
 	}
-	h.from, h.batches = from, h.batches+max(1, batches)
+	h.from = from
+	h.batches = h.batches + max(1, batches)
 	if batches < stepBatches {
 		h.step = min(2*h.step, stepOffsetsMax)
 	} else {

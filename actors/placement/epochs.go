@@ -44,7 +44,8 @@ func (c Restart) BumpEpochs(ctx context.Context) error {
 	defer cancel()
 	var bumps []messages.EpochBump
 	c.Replicas.Range(func(r *replica.Replica) bool {
-		tp, s := r.TopicPartition(), r.State()
+		tp := r.TopicPartition()
+		s := r.State()
 		mayBeCopied := !messages.IsInternalTopic(tp.Topic) || tp.Topic == messages.TransactionStateTopic || tp.Topic == messages.ConsumerOffsetsTopic
 		if r.Leads() && s.Mode == messages.ModeWritable && mayBeCopied && c.Recovered(tp) {
 			bumps = append(bumps, messages.EpochBump{TopicID: r.Key().TopicID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch})

@@ -15,7 +15,8 @@ func TestLeadershipIsTransferableOnlyToLiveInSyncReplica(t *testing.T) {
 	var records []metadata.Record
 	for i, replicas := range [][]messages.NodeID{{1, 2, 3}, {1}, {1, 3}, {1, 4}, {2, 1}} {
 		r := wire.NewPtrTopicRecord()
-		r.Name, r.TopicID = fmt.Sprint("t", i), messages.TopicID{byte(i + 1)}
+		r.Name = fmt.Sprint("t", i)
+		r.TopicID = messages.TopicID{byte(i + 1)}
 		records = append(records, r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 	}
 	d, err := metadata.EmptyImage().Apply(7, records)

@@ -146,13 +146,18 @@ func (p *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.No
 	ends := health.ShardEnds(heartbeats)
 	switch {
 	case p.latest == nil:
-		p.previous, p.latest, p.sampledAt = ends, ends, now
+		p.previous = ends
+		p.latest = ends
+		p.sampledAt = now
 	case now.Sub(p.sampledAt) >= leaderLagMax:
-		p.previous, p.latest, p.sampledAt = p.latest, ends, now
+		p.previous = p.latest
+		p.latest = ends
+		p.sampledAt = now
 	}
 	var out []messages.NodeID
 	for _, id := range slices.Sorted(maps.Keys(heartbeats)) {
-		b, reached := heartbeats[id], 0
+		b := heartbeats[id]
+		reached := 0
 		for _, s := range b.Shards {
 			if s.Applied >= p.previous[s.Shard] {
 				reached++

@@ -51,11 +51,14 @@ func TestHeartbeatOlderThanAssignmentIsStale(t *testing.T) {
 	part := func(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
 		return metadata.Partition{Leader: leader, Replicas: replicas, ISR: replicas}
 	}
-	id, offset := messages.NewTopicID(), int64(0)
+	id := messages.NewTopicID()
+	offset := int64(0)
 	image := func(parts ...metadata.Partition) *metadata.Image {
 		t.Helper()
 		topic := wire.NewPtrTopicRecord()
-		topic.Name, topic.TopicID, topic.CreatedAt = "t", id, 1
+		topic.Name = "t"
+		topic.TopicID = id
+		topic.CreatedAt = 1
 		records := []metadata.Record{topic}
 		for i, p := range parts {
 			records = append(records, metadata.PartitionRecord(id, int32(i), p))

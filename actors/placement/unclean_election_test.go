@@ -23,7 +23,9 @@ import (
 // openMetadataStore returns an empty, writable metadata store.
 func openMetadataStore(t *testing.T) *metadata.Store {
 	t.Helper()
-	ctx, dir, log := t.Context(), t.TempDir(), zap.NewNop()
+	ctx := t.Context()
+	dir := t.TempDir()
+	log := zap.NewNop()
 	logs, err := persistence.Open(ctx, dir, persistence.Options{NodeID: 1, Logger: log})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = logs.Close() })
@@ -75,8 +77,11 @@ func TestUncleanElectionConsidersFormerReplicas(t *testing.T) {
 		{name: "down", replica: 1, former: 3, wantLoss: "node 1 continues at offset 5, without any later records; node 3 is down and may have them"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			ctx, topic, replicas := bustest.Context(t), wire.NewPtrTopicRecord(), []messages.NodeID{row.replica}
-			topic.Name, topic.TopicID = row.name, messages.NewTopicID()
+			ctx := bustest.Context(t)
+			topic := wire.NewPtrTopicRecord()
+			replicas := []messages.NodeID{row.replica}
+			topic.Name = row.name
+			topic.TopicID = messages.NewTopicID()
 			part := metadata.Partition{Leader: row.replica, Replicas: replicas, ISR: replicas, Former: []messages.NodeID{row.former}}
 			offset, err := n.Store.Append(ctx, []metadata.Record{topic, metadata.PartitionRecord(topic.TopicID, 0, part)}, messages.Requester{})
 			require.NoError(t, err)

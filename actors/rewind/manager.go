@@ -236,7 +236,8 @@ func (m *Manager) Routes() []bus.Route {
 }
 
 func (m *Manager) serveHolds(_ context.Context, q holdsRequest) (holds, error) {
-	h, s := m.handle(q.Mirror), m.status(q.Mirror)
+	h := m.handle(q.Mirror)
+	s := m.status(q.Mirror)
 	if h == nil || s == nil {
 		return holds{}, notCoordinator(q.Mirror)
 	}
@@ -298,7 +299,8 @@ func callCoordinator[Request, Response any](ctx context.Context, c Config, metho
 
 // askLeaders calls the nodes that lead partitions of a mirror. The result omits the partitions of those that fail.
 func askLeaders[Request, T any](ctx context.Context, c Config, method bus.Method[Request, partition.Reported[T]], mirror string, request Request) map[messages.TopicPartition]T {
-	image, leaders := c.Image(), map[messages.NodeID]bool{}
+	image := c.Image()
+	leaders := map[messages.NodeID]bool{}
 	for _, t := range image.TopicsOfMirror(mirror) {
 		for _, p := range t.Partitions {
 			leaders[p.Leader] = true
@@ -307,7 +309,8 @@ func askLeaders[Request, T any](ctx context.Context, c Config, method bus.Method
 	delete(leaders, messages.NoNode)
 	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, messages.ErrTimedOut)
 	defer cancel()
-	nodes, responses := slices.Collect(maps.Keys(leaders)), make([]partition.Reported[T], len(leaders))
+	nodes := slices.Collect(maps.Keys(leaders))
+	responses := make([]partition.Reported[T], len(leaders))
 	parallel.For(len(nodes), len(nodes), func(i int) { responses[i], _ = method.Call(ctx, c.Bus, nodes[i], request) })
 	out := map[messages.TopicPartition]T{}
 	for i, reported := range responses {

@@ -47,7 +47,8 @@ func (s *session) plan(ctx context.Context, q messages.RewindRequest) (plan mess
 // checkTopics validates and sorts the topics of q. If they have already been stopped for the point that q selects, it
 // returns a plan with Began set.
 func (s *session) checkTopics(image *metadata.Image, q *messages.RewindRequest) (none messages.RewindPlan, _ error) {
-	q.Topics, q.Keep = slices.Compact(slices.Sorted(slices.Values(q.Topics))), slices.Compact(slices.Sorted(slices.Values(q.Keep)))
+	q.Topics = slices.Compact(slices.Sorted(slices.Values(q.Topics)))
+	q.Keep = slices.Compact(slices.Sorted(slices.Values(q.Keep)))
 	var stopped []string
 	var stop messages.TopicStop
 	times := map[int64]bool{}
@@ -57,7 +58,9 @@ func (s *session) checkTopics(image *metadata.Image, q *messages.RewindRequest) 
 			return none, fmt.Errorf("%w: topic %.249q is not in mirror %s", messages.ErrInvalidRequest, name, s.mirror)
 		}
 		if !t.IsMirrored() {
-			stopped, times[t.Stop.RewindTo], stop = append(stopped, name), true, t.Stop
+			stopped = append(stopped, name)
+			times[t.Stop.RewindTo] = true
+			stop = t.Stop
 		}
 	}
 	isUnselected := func(name string) bool {
@@ -103,7 +106,8 @@ func (s *session) planRewind(ctx context.Context, at int64, q messages.RewindReq
 // checkSpace says which disk has no room for the quarantine, or returns "". A node needs room only for its largest
 // partition, because a replica frees the records right after copying them.
 func (s *session) checkSpace(counts map[messages.TopicPartition]rewind.Count) string {
-	image, needed := s.Image(), map[messages.NodeID]int64{}
+	image := s.Image()
+	needed := map[messages.NodeID]int64{}
 	for tp, c := range counts {
 		if t := image.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) {
 			for _, node := range t.Partitions[tp.Partition].Replicas {

@@ -150,7 +150,8 @@ func (s *session) step(ctx context.Context) time.Duration {
 }
 
 func (s *session) isPointDue() bool {
-	now, mi := s.Clock.Now(), s.Image().Mirror(s.mirror)
+	now := s.Clock.Now()
+	mi := s.Image().Mirror(s.mirror)
 	switch {
 	case s.imported || now.Sub(s.triedAt).Abs() < retryInterval:
 		return false
@@ -210,7 +211,9 @@ func (s *session) takePoint(ctx context.Context) error {
 			return err
 		}
 	}
-	now, mi, inUse := s.Clock.Now().UnixMilli(), s.Image().Mirror(s.mirror), s.pointsInUse()
+	now := s.Clock.Now().UnixMilli()
+	mi := s.Image().Mirror(s.mirror)
+	inUse := s.pointsInUse()
 	s.awaited = s.countAwaited(mi)
 	if s.history.Advance(now, mi.Window(), slices.Collect(maps.Keys(s.leases)), s.space()) {
 		if err := s.storeNotes(ctx); err != nil {
@@ -232,7 +235,8 @@ func (s *session) add(ctx context.Context, o rewind.Observation) error {
 	if problem != nil && s.problem == nil {
 		s.log.Warn("cannot take a restore point", zap.Error(problem))
 	}
-	s.problem, s.published = problem, nil
+	s.problem = problem
+	s.published = nil
 	if problem == nil {
 		return s.store(ctx, record)
 	}
@@ -263,7 +267,8 @@ func (s *session) readGroups(ctx context.Context) (map[string]rewind.Group, erro
 
 // observe reads the mirror in the order that [rewind.Observation] requires.
 func (s *session) observe(ctx context.Context) (o rewind.Observation, err error) {
-	before, unsynced := s.Image(), map[string]bool{}
+	before := s.Image()
+	unsynced := map[string]bool{}
 	for _, t := range before.TopicsOfMirror(s.mirror) {
 		unsynced[t.Name] = s.Mirrors.TopicOffsetSyncAge(s.mirror, t.Name) < 0
 	}
@@ -341,7 +346,8 @@ func localConfigs(t *metadata.Topic, copied, node map[string]string) map[string]
 
 // findAppeared returns [rewind.Topic].Appeared for the partitions that have one.
 func (s *session) findAppeared(image *metadata.Image) map[messages.TopicPartition]int64 {
-	appeared, rounds := map[messages.TopicPartition]int64{}, s.Mirrors.Rounds(s.mirror)
+	appeared := map[messages.TopicPartition]int64{}
+	rounds := s.Mirrors.Rounds(s.mirror)
 	if rounds == nil {
 		return appeared
 	}

@@ -96,7 +96,8 @@ func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (fi
 			return t == nil || !t.IsMirrored() || !mi.Holds(name)
 		})
 		if len(f.Topics) > 0 && from != 0 {
-			f.Text, reachesTo = "can be rewound only as far as "+format(from), max(reachesTo, from)
+			f.Text = "can be rewound only as far as " + format(from)
+			reachesTo = max(reachesTo, from)
 		}
 		if len(f.Topics) > 0 && (from == 0 || len(reach.Shorter)-i <= shorterMax) {
 			findings = append(findings, f)
@@ -108,7 +109,8 @@ func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (fi
 // watchRemovals examines the topics in which the leaders have seen early removals. It returns an error only if the
 // session has resigned.
 func (s *session) watchRemovals(ctx context.Context) error {
-	image, now := s.Image(), s.Clock.Now()
+	image := s.Image()
+	now := s.Clock.Now()
 	q := partition.RemainsRequest{Mirror: s.mirror, Topics: map[string]int64{}}
 	var waivers protection.Waivers
 	if mi := image.Mirror(s.mirror); mi != nil {
@@ -147,7 +149,9 @@ func (s *session) watchRemovals(ctx context.Context) error {
 // have changed.
 func (s *session) readRemains(ctx context.Context, image *metadata.Image, q partition.RemainsRequest) (changed bool) {
 	reported := askLeaders(ctx, s.Config, readRemains, s.mirror, q)
-	s.remains, s.remainsAt, s.published = map[string]rewind.Remains{}, s.Clock.Now(), nil
+	s.remains = map[string]rewind.Remains{}
+	s.remainsAt = s.Clock.Now()
+	s.published = nil
 	for _, name := range slices.Sorted(maps.Keys(q.Topics)) {
 		t := image.Topic(name)
 		var partitions []rewind.Remains
@@ -193,10 +197,13 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		for _, r := range byKey[k] {
 			remains, reported := s.remains[r.Topic]
 			f.Topics, at, before, removed = append(f.Topics, r.Topic), protection.Earliest(at, r.At), protection.Earliest(before, r.Before), removed+r.Offsets
-			kept, expireAt, known = kept+min(remains.Quarantined, r.Offsets), protection.Earliest(expireAt, remains.ExpireAt), known && reported
+			kept = kept + min(remains.Quarantined, r.Offsets)
+			expireAt = protection.Earliest(expireAt, remains.ExpireAt)
+			known = known && reported
 		}
 		f.Fix = "If an application purges the topic on purpose, run kagami waive " + string(f.Kind) + ":" + f.Topics[0]
-		f.Since, f.Text = time.UnixMilli(at), "the source has removed more than half of its records before they had expired; "
+		f.Since = time.UnixMilli(at)
+		f.Text = "the source has removed more than half of its records before they had expired; "
 		point := max(s.history.Find(before), s.history.HeldFrom)
 		switch {
 		case k.covered:

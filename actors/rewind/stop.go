@@ -46,7 +46,8 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	created := map[string]int64{}
 	for _, t := range s.Image().TopicsOfMirror(s.mirror) {
 		if t.Stop.At == stoppedAt && t.Stop.RewindTo != 0 {
-			at, created[t.Name] = t.Stop.RewindTo, t.CreatedAt
+			at = t.Stop.RewindTo
+			created[t.Name] = t.CreatedAt
 		}
 	}
 	if at == 0 { // this node's metadata does not have the stop yet
@@ -83,7 +84,8 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 			Text: "offsets may not have returned, because members ran here during the rewind; stop them, and run kagami group reset --as-of " + format(at),
 		})
 	}
-	s.decided[stoppedAt], s.published = d, nil
+	s.decided[stoppedAt] = d
+	s.published = nil
 	return d, s.publish()
 }
 
@@ -183,7 +185,8 @@ func (v *stopView) setOf(topic string) string {
 }
 
 func (m *Manager) findWaiting(ctx context.Context, mirror string, v *stopView) map[string]bool {
-	reached, waiting := askLeaders(ctx, m.config, readRewound, mirror, stop{mirror, v.at}), map[string]bool{}
+	reached := askLeaders(ctx, m.config, readRewound, mirror, stop{mirror, v.at})
+	waiting := map[string]bool{}
 	for _, t := range m.config.Image().TopicsOfMirror(mirror) {
 		for i := int32(0); t.Stop.At == v.at && int(i) < len(t.Partitions) && t.Stop.Covers(i); i++ {
 			if !reached[messages.TopicPartition{Topic: t.Name, Partition: i}] {

@@ -181,7 +181,8 @@ func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []
 	if err != nil {
 		return nil, err
 	}
-	had, keys := map[messages.TopicID]bool{}, []groups.ShareKey(nil)
+	had := map[messages.TopicID]bool{}
+	keys := []groups.ShareKey(nil)
 	for _, id := range topics {
 		had[id] = false
 	}

@@ -138,7 +138,8 @@ func loginNames(clients ...map[string]string) (names []string) {
 
 // summarizeACLs returns the part of a [protection.Standby] that describes the target's ACLs.
 func summarizeACLs(v feed.AccessViews, copies map[messages.TargetCopy]messages.CopyState) *protection.Standby {
-	granted, guarded := map[messages.ACL]bool{}, map[messages.ACL]bool{}
+	granted := map[messages.ACL]bool{}
+	guarded := map[messages.ACL]bool{}
 	var denials []messages.ACL
 	for _, a := range v.There.ACLs {
 		state := copies[messages.TargetCopy{ACL: a}]
@@ -165,7 +166,8 @@ func (o *observations) updateStandby() {
 		return
 	}
 	next := *o.acls
-	next.Configs, next.MayAllowEveryone = map[string]string{}, o.policy.MayAllowEveryone
+	next.Configs = map[string]string{}
+	next.MayAllowEveryone = o.policy.MayAllowEveryone
 	for key, value := range o.policy.Configs {
 		if config.Broker().Lookup(key) != nil && value != kraft.Hidden {
 			next.Configs[key] = value

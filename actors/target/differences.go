@@ -92,7 +92,8 @@ type comparison struct {
 // checkReturn carries out a [feed.CheckReturn] action.
 func (r *run) checkReturn(ctx context.Context, a *feed.CheckReturn) error {
 	c, err := r.compareClusters(ctx, nil)
-	a.Decided, a.Undecided = c.decided, c.undecided
+	a.Decided = c.decided
+	a.Undecided = c.undecided
 	if err == nil && a.Groups {
 		_, _, err = r.planGroups(ctx, nil)
 	}

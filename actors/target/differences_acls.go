@@ -85,7 +85,9 @@ func administratorsOf(acls []metadata.StoredACL) map[string]bool {
 }
 
 func (c aclComparison) compare() (out aclChanges) {
-	here, there, dec := map[messages.ACL]bool{}, map[messages.ACL]bool{}, newDecider(c.Decisions)
+	here := map[messages.ACL]bool{}
+	there := map[messages.ACL]bool{}
+	dec := newDecider(c.Decisions)
 	c.administrators = administratorsOf(c.ours)
 	for _, a := range c.ours {
 		here[a.ACL] = true

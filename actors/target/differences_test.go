@@ -56,7 +56,8 @@ func TestConfigsThatDeleteOrRejectRecordsNeedADecision(t *testing.T) {
 		{"message.timestamp.type", "LogAppendTime", "CreateTime", true, "", false},
 		{"min.insync.replicas", "1", "2", false, "", false},
 	} {
-		ours, theirs := tc.key+"="+tc.ours, tc.key+"="+tc.theirs
+		ours := tc.key + "=" + tc.ours
+		theirs := tc.key + "=" + tc.theirs
 		t.Run(ours+" "+tc.theirs, func(t *testing.T) {
 			topic, differences := compareTopic(ours, theirs, nil)
 			require.Len(t, differences, 1)
@@ -89,7 +90,9 @@ func allow(name, user string) messages.ACL {
 }
 
 func TestNoACLTakesAccessAwayUnlessAcceptedByName(t *testing.T) {
-	cluster, deny, group := allow(messages.ACLClusterName, "ops"), allow("a-b", "eve"), allow("*", "old")
+	cluster := allow(messages.ACLClusterName, "ops")
+	deny := allow("a-b", "eve")
+	group := allow("*", "old")
 	cluster.Type, deny.Permission, group.Type = messages.ACLCluster, messages.ACLDeny, messages.ACLGroup
 	for _, tc := range []struct {
 		name         string
@@ -128,7 +131,10 @@ func TestNoACLTakesAccessAwayUnlessAcceptedByName(t *testing.T) {
 }
 
 func TestRevokedGrantNeedsADecision(t *testing.T) {
-	revokedHere, revokedThere, unmirrored, writer := allow("t", "here"), allow("t", "there"), allow("t", "unmirrored"), allow("t", "writer")
+	revokedHere := allow("t", "here")
+	revokedThere := allow("t", "there")
+	unmirrored := allow("t", "unmirrored")
+	writer := allow("t", "writer")
 	writer.Operation = messages.ACLWrite
 	c := aclComparison{
 		mirror: "m", topics: []messages.TargetTopic{{Name: "t"}}, mirrored: func(a messages.ACL) bool { return a != unmirrored },
@@ -157,7 +163,8 @@ func TestRevokedGrantNeedsADecision(t *testing.T) {
 func TestGrantToAnApplicationOnKagamiNeedsADecision(t *testing.T) {
 	acl := func(kind messages.ACLResourceType, name, user string, operation messages.ACLOperation) messages.ACL {
 		a := allow(name, user)
-		a.Type, a.Operation = kind, operation
+		a.Type = kind
+		a.Operation = operation
 		return a
 	}
 	administrator := metadata.StoredACL{ACL: acl(messages.ACLCluster, messages.ACLClusterName, "oncall", messages.ACLAlter)}

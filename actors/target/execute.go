@@ -310,7 +310,8 @@ func (r *run) readAccess(ctx context.Context, a *feed.ReadAccess) (err error) {
 	}
 	acls := summarizeACLs(a.AccessViews, reader.target.Copies)
 	r.observe(func(o *observations) {
-		a.Transactional, o.acls = o.transactional, acls
+		a.Transactional = o.transactional
+		o.acls = acls
 		o.updateStandby()
 	})
 	return nil

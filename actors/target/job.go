@@ -60,8 +60,10 @@ func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {
 
 // Store changes the stored state, and waits until this node has applied the change.
 func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages.Outcome {
-	r, before := j.run, j.run.stored()
-	c.Mirror, c.ID = r.first.Mirror, r.first.ID
+	r := j.run
+	before := j.run.stored()
+	c.Mirror = r.first.Mirror
+	c.ID = r.first.ID
 	c.SkippedGroups = slices.Concat(c.SkippedGroups, r.early.ofHandedOver(c.Topics))
 	out := r.node.Apply(ctx, messages.NodeRequester(r.node.Node, "target"), c)
 	for _, t := range c.Topics {
@@ -74,10 +76,12 @@ func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages
 
 // Topics returns [feed.Input].Topics. With an error, which says what is not known yet, their configs are not used.
 func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
-	stored, seen := j.Stored(image), j.run.observations()
+	stored := j.Stored(image)
+	seen := j.run.observations()
 	topics := image.TopicsOf(stored)
 	if j.topics == nil || seen.policy != j.policy || len(j.topics) > 2*len(topics) {
-		j.topics, j.policy = map[*metadata.Topic]feed.LocalTopic{}, seen.policy
+		j.topics = map[*metadata.Topic]feed.LocalTopic{}
+		j.policy = seen.policy
 	}
 	out := make([]feed.LocalTopic, len(topics))
 	for i, t := range topics {
@@ -121,7 +125,8 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 	if j.run.first.Return != nil {
 		return j.readWritableLogs(ctx, earlier)
 	}
-	node, name := j.run.node, j.run.first.Mirror
+	node := j.run.node
+	name := j.run.first.Mirror
 	now := &feed.Logs{Began: node.Clock.Now(), Of: make(map[messages.TopicPartition]feed.Log, len(earlier.Of))}
 	limiter := feed.Limiter{Earlier: earlier}
 	if limiter.Point, limiter.PointErr = j.mirrors.PointEnds(ctx, name); limiter.PointErr == nil {
@@ -221,9 +226,11 @@ func (r *run) watchPolicy(ctx context.Context) {
 		cancel()
 		current := r.node.NodeConfigs()
 		r.observe(func(o *observations) {
-			o.policyErr, o.users = err, findings
+			o.policyErr = err
+			o.users = findings
 			if err == nil && (o.policy == nil || !maps.Equal(o.policy.Configs, policy.Configs) || !maps.Equal(current, nodeConfigs)) {
-				o.policy, nodeConfigs = &policy, current
+				o.policy = &policy
+				nodeConfigs = current
 				o.updateStandby()
 			}
 		})

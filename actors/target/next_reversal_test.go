@@ -13,7 +13,9 @@ func TestOnlyTheFirstReversalToASecuredSourceNeedsALogin(t *testing.T) {
 	login := func(user string) map[string]string {
 		return map[string]string{"security.protocol": "SASL_SSL", "sasl.jaas.config": user}
 	}
-	mirror, onA, onC := login("mirror"), login("guest-a"), login("guest-c")
+	mirror := login("mirror")
+	onA := login("guest-a")
+	onC := login("guest-c")
 	require.False(t, findMissingLogins(nil, onC, false)[cycle.Target], "without SASL")
 	require.True(t, findMissingLogins(mirror, onC, false)[cycle.Target])
 	require.False(t, findMissingLogins(onC, kraft.WithKept(onA, mirror, onC), false)[cycle.Target])

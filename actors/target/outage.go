@@ -16,7 +16,8 @@ const outageInterval = time.Second
 func (r *run) watchOutages(ctx context.Context) {
 	watch := outageWatch{upAt: r.started}
 	for clock.Tick(ctx, r.node.Clock, outageInterval) == nil {
-		now, stored := r.node.Clock.Now(), r.stored()
+		now := r.node.Clock.Now()
+		stored := r.stored()
 		isUp := r.view.CurrentAt(now.Add(-feed.ViewAgeMax)) && hasLiveHost(r.view.Brokers())
 		if since := watch.observe(now, isUp, stored.DownSince); since != stored.DownSince && stored.Runs() {
 			change := messages.ChangeTarget{Mirror: stored.Mirror, ID: stored.ID, DownSince: &since}

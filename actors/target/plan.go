@@ -58,7 +58,9 @@ func (p *planner) run(ctx context.Context, check func(context.Context)) {
 	defer cancel()
 	check(ctx)
 	p.checkOtherTarget()
-	p.report.ClusterID, p.report.Controllers, p.report.Guest = p.Description.ClusterID, p.Settings.Controllers, p.Guest
+	p.report.ClusterID = p.Description.ClusterID
+	p.report.Controllers = p.Settings.Controllers
+	p.report.Guest = p.Guest
 	p.report.Guest.Forwards = p.Survey.Access.MayForward()
 	p.report.Verdict, p.report.Notes = plan.Report(p.Survey)
 }
@@ -71,7 +73,9 @@ func mayProceed(req messages.TargetRequest, found messages.Verdict) bool {
 // start locks the topics that are adopted, and stores the target with the command that wrap returns.
 func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(messages.StartTarget) messages.Command) error {
 	cmd := messages.StartTarget{Target: p.report.Target, Settings: p.Given, Copies: p.copies}
-	cmd.Target.ID, cmd.Target.Principal, cmd.Target.Notes = messages.NewTopicID().String(), who.Principal, nil
+	cmd.Target.ID = messages.NewTopicID().String()
+	cmd.Target.Principal = who.Principal
+	cmd.Target.Notes = nil
 	err := p.lockAdopted(ctx)
 	if err == nil {
 		invariant.Reached("target.lock.after")

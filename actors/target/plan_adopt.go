@@ -310,7 +310,8 @@ func SurveyLog(log *plan.Log, a *feed.Adoption, counts feed.Counts) {
 
 // compareConfigs adds the topic configs that change on the target to the survey.
 func (p *planner) compareConfigs(c *candidate) {
-	before, after := config.TopicValues(c.own, p.Policy.Configs), config.TopicValues(c.finalConfigs(), p.Policy.Configs)
+	before := config.TopicValues(c.own, p.Policy.Configs)
+	after := config.TopicValues(c.finalConfigs(), p.Policy.Configs)
 	var changes []string
 	for _, key := range config.Topic().Names() {
 		if before.String(key) == after.String(key) || strings.HasSuffix(key, ".replication.throttled.replicas") {

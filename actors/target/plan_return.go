@@ -80,7 +80,8 @@ func (s *Service) startReturn(
 // mirror's source, they are those with which the mirror has last fed that cluster. Without any, the mirror's own apply.
 func (s *Service) returnSettings(req messages.TargetRequest) map[string]string {
 	image := s.node.Store.Image()
-	m, previous := image.Mirror(req.Mirror), image.Return(req.Mirror)
+	m := image.Mirror(req.Mirror)
+	previous := image.Return(req.Mirror)
 	address := req.Config[config.BootstrapServers]
 	if m == nil || !hasOnlyAddress(req.Config) {
 		return req.Config
@@ -165,7 +166,8 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 	p.checkDecided()
 	found := &p.Survey.Selection
 	m := p.image.Mirror(p.req.Mirror)
-	toSource, isExcluded := p.plannedReturn().IsSource(m), excludedBy(m)
+	toSource := p.plannedReturn().IsSource(m)
+	isExcluded := excludedBy(m)
 	for _, t := range topics {
 		if toSource && !isExcluded(t) {
 			found.MirrorsBack = true
@@ -230,7 +232,8 @@ func portsOf(l kraft.ListenerSettings) []int {
 // checkLeftLocked finds the topics that a removed return may have left locked. The new one replaces what is stored
 // about them, including their own configs.
 func (p *planner) checkLeftLocked() {
-	removed, found := p.returning.removed, &p.Survey.Selection
+	removed := p.returning.removed
+	found := &p.Survey.Selection
 	found.AbortedTarget = removed.Address
 	names := guest.Names(p.returning.topics)
 	for _, t := range removed.Topics {

@@ -90,7 +90,9 @@ func (p *planner) continuesRemoved(adopted messages.AdoptedTopic) bool {
 
 // surveyReturned completes c with the history of t, and compares their configs.
 func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
-	r, s, adopted := p.returning, c.surveyed, &c.adopted
+	r := p.returning
+	s := c.surveyed
+	adopted := &c.adopted
 	r.candidates = append(r.candidates, c)
 	p.partial[t.Name] = true
 	adopted.ByReturn = true

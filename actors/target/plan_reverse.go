@@ -56,7 +56,8 @@ func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
 // reverse plans a reversal, and stores it if the request and the plan allow that.
 func (s *Service) reverse(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
-	m, former := image.Mirror(req.Mirror), image.Target(req.Mirror)
+	m := image.Mirror(req.Mirror)
+	former := image.Target(req.Mirror)
 	stored, err := metadata.OpenTargetSettings(s.node.Secrets, m)
 	if err != nil {
 		return none, err
@@ -212,7 +213,8 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 
 // checkLocal returns the topics to reverse.
 func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*metadata.Topic) {
-	image, found := r.node.Store.Image(), r.survey.Reversal
+	image := r.node.Store.Image()
+	found := r.survey.Reversal
 	positions := locate.Excluding(image, r.mirror.Name, r.cmd.Exclude)
 	for _, t := range image.TopicsOfMirror(r.mirror.Name) {
 		switch p := positions[t.Name]; {
@@ -254,7 +256,8 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 	if err != nil {
 		return err
 	}
-	r.onSource, r.configs = cluster.Topics, configs
+	r.onSource = cluster.Topics
+	r.configs = configs
 	if err := r.findDeleted(ctx, topics); err != nil {
 		return err
 	}
@@ -267,7 +270,8 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 			found.Shrunk = append(found.Shrunk, t.Name)
 		default:
 			r.limitToPromotion(ctx, t)
-			r.topics, r.cmd.SourceIDs[t.Name] = append(r.topics, r.reversed(t, there, configs[t.Name])), there.ID
+			r.topics = append(r.topics, r.reversed(t, there, configs[t.Name]))
+			r.cmd.SourceIDs[t.Name] = there.ID
 		}
 	}
 	selector, err := r.mirror.Patterns().Restart(guest.Names(topics)).Retire(r.cmd.Exclude).Compile()
@@ -305,7 +309,8 @@ func (r *reversal) findDeleted(ctx context.Context, topics []*metadata.Topic) er
 // reversed returns a topic as the mirror will have it.
 func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, configs fetch.TopicConfigs) *metadata.Topic {
 	t := *local
-	t.Start, t.Partitions = r.former.StartAfterReversal(local, there.ID, r.cmd.Handovers[local.Name]), make([]metadata.Partition, len(there.Partitions))
+	t.Start = r.former.StartAfterReversal(local, there.ID, r.cmd.Handovers[local.Name])
+	t.Partitions = make([]metadata.Partition, len(there.Partitions))
 	if !r.Rehearsal { // in a rehearsal, the topic's configs on the new source still include the lock
 		t.Configs = maps.Collect(maps.All(configs.Overrides))
 		maps.DeleteFunc(t.Configs, func(key, _ string) bool {
@@ -356,7 +361,8 @@ func (r *reversal) readRanges(ctx context.Context, partitions []messages.TopicPa
 // that log.
 func (r *reversal) openLog(ctx context.Context, a *feed.Adoption, offsets kraft.Range) (feed.LocalReader, error) {
 	log, err := hostLog(ctx, r.source, offsets)
-	a.Log.Start, a.Log.End = log.Start, log.End
+	a.Log.Start = log.Start
+	a.Log.End = log.End
 	return func(offset int64) ([]byte, error) {
 		read, err := log.Read(offset, 1)
 		_, first, _, invalid := batch.Next(read)

@@ -44,7 +44,8 @@ func (s *Service) planSwitchover(ctx context.Context, t *metadata.Target, d mess
 		report.Ready = false
 		report.Problem = "cannot compare the clusters: " + kraft.Explain(err)
 	}
-	report.Differences, report.Switchover = found.Differences, found.Switchover
+	report.Differences = found.Differences
+	report.Switchover = found.Switchover
 	return report
 }
 

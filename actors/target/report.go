@@ -125,7 +125,8 @@ func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metada
 	}
 	h.err = err
 	if err == nil && n.ID == t.ID {
-		h.news, h.at = n, s.node.Clock.Now()
+		h.news = n
+		h.at = s.node.Clock.Now()
 	}
 	return &h
 }
@@ -196,10 +197,12 @@ func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Findi
 	stalled := protection.Finding{Kind: protection.KindTargetStalled, Risk: true}
 	switch {
 	case h.err != nil && now.Sub(h.at) >= feed.StalledAfter:
-		stalled.Since, stalled.Text = h.at, "the target is not being fed: "+h.err.Error()
+		stalled.Since = h.at
+		stalled.Text = "the target is not being fed: " + h.err.Error()
 		return []protection.Finding{stalled}
 	case !h.CycleAt.IsZero() && now.Sub(h.CycleAt) > ageMax:
-		stalled.Since, stalled.Text = h.CycleAt, "the target has not caught up with this cluster"
+		stalled.Since = h.CycleAt
+		stalled.Text = "the target has not caught up with this cluster"
 		return append(slices.Clip(h.Findings), stalled)
 	}
 	return h.Findings
@@ -255,7 +258,8 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 			r.Pending = append(r.Pending, protection.CheckRecords, protection.CheckOffsets, protection.CheckUsers, protection.CheckACLs)
 		}
 		for _, f := range h.findings(now, ageMax) {
-			f.Topics, f.Groups = slices.Clone(f.Topics), slices.Sorted(slices.Values(f.Groups))
+			f.Topics = slices.Clone(f.Topics)
+			f.Groups = slices.Sorted(slices.Values(f.Groups))
 			r.Findings = append(r.Findings, f)
 		}
 	}

@@ -132,7 +132,8 @@ func findLateTopics(image *metadata.Image, t *metadata.Target) []protection.Find
 // findLeftByAbort notes the topics of no mirror that the next return must name, because a removed one had them or
 // has missed them.
 func findLeftByAbort(image *metadata.Image, mirror string) []protection.Finding {
-	m, t := image.Mirror(mirror), image.Return(mirror)
+	m := image.Mirror(mirror)
+	t := image.Return(mirror)
 	if t == nil || t.Runs() || t.IsFenced() {
 		return nil
 	}

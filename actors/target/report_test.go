@@ -18,7 +18,8 @@ import (
 
 func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
 	const nothing, reserve = math.MaxInt64, 100
-	tp, id := messages.TopicPartition{Topic: "t"}, messages.NewTopicID()
+	tp := messages.TopicPartition{Topic: "t"}
+	id := messages.NewTopicID()
 	for name, row := range map[string]struct {
 		phase           messages.TargetPhase
 		heardOf         string // the ID of the target whose status this node has

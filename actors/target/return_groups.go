@@ -73,7 +73,8 @@ func (r *run) planGroups(
 	partitions := maps.Clone(t.Partitions)
 	for tp, end := range ends {
 		p := partitions[tp]
-		p.End, p.HasEnd = end, true
+		p.End = end
+		p.HasEnd = true
 		partitions[tp] = p
 	}
 	commits, kept := both.Merge(partitions)

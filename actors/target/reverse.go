@@ -59,7 +59,8 @@ func (s *Service) chooseReversal(
 ) (report messages.TargetReport, _ error) {
 	s.notePromotions(ctx, req.Mirror)
 	image := s.node.Store.Image()
-	m, standing := image.Mirror(req.Mirror), image.Target(req.Mirror)
+	m := image.Mirror(req.Mirror)
+	standing := image.Target(req.Mirror)
 	if m == nil {
 		return report, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	}
@@ -96,14 +97,18 @@ type choice struct {
 func (s *Service) reverseAs(
 	ctx context.Context, who messages.Requester, req messages.TargetRequest, c choice,
 ) (report messages.TargetReport, err error) {
-	m, standing, back := c.image.Mirror(req.Mirror), c.image.Target(req.Mirror), c.image.Return(req.Mirror)
-	kind, topics := c.kind, c.topics
+	m := c.image.Mirror(req.Mirror)
+	standing := c.image.Target(req.Mirror)
+	back := c.image.Return(req.Mirror)
+	kind := c.kind
+	topics := c.topics
 	summary := messages.ReversalReport{Kind: kind, Source: m.Configs[config.BootstrapServers], Topics: guest.Names(topics)}
 	report = messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode}
 	switch {
 	case kind == messages.ReversalSwap:
 		if report, err = s.reverse(ctx, who, req); err == nil {
-			report.Reversal.Kind, report.Reversal.Topics = kind, summary.Topics
+			report.Reversal.Kind = kind
+			report.Reversal.Topics = summary.Topics
 			report.Reversal.Follower = report.Address
 		}
 		return report, err
@@ -123,7 +128,8 @@ func (s *Service) reverseAs(
 		err = controller.CheckNoReturn(c.image, m.Name)
 	case !topics[0].IsMirrored():
 		report, err = s.applyOptions(ctx, who, back, req)
-		summary.Source, summary.Follower = "", report.Address
+		summary.Source = ""
+		summary.Follower = report.Address
 	case standing.Feeds():
 		if namesSource(m, req.Config) { // they are meant for a return that has ended
 			req.Config = nil

@@ -73,7 +73,8 @@ type observations struct {
 // start connects to the target and runs the feed until r.stop is called. It sets r.broken instead if the settings are unusable.
 func (r *run) start(ctx context.Context, system *actors.System, workers ...func(context.Context)) {
 	t := r.first
-	r.started, r.stop = r.node.Clock.Now(), func() {}
+	r.started = r.node.Clock.Now()
+	r.stop = func() {}
 	if r.conn, r.broken = r.node.Connect(ctx, t.Target); r.broken != nil {
 		r.log.Error("cannot feed the target", zap.Error(r.broken))
 		return
@@ -182,7 +183,8 @@ func (a *feedActor) decide(c actor.Context) {
 	if f, stalled := protection.Find(d.Status.Findings, protection.KindTargetStalled); stalled && !slices.ContainsFunc(before.Findings, func(old protection.Finding) bool { return old.Kind == f.Kind }) {
 		r.log.Warn("the target is not being fed", zap.Stringer("reason", f))
 	}
-	root, self := c.ActorSystem().Root, c.Self()
+	root := c.ActorSystem().Root
+	self := c.Self()
 	for _, action := range d.Actions {
 		r.workers.Go(func() {
 			a.execute(action)
@@ -195,13 +197,15 @@ func (a *feedActor) decide(c actor.Context) {
 func (r *run) decide(in feed.Input) (d feed.Decision, before feed.Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	d, before = r.feed.Decide(in), r.status
+	d = r.feed.Decide(in)
+	before = r.status
 	r.status = d.Status
 	return d, before
 }
 
 func (r *run) input() feed.Input {
-	image, state := r.node.Store.Image(), r.broker.State()
+	image := r.node.Store.Image()
+	state := r.broker.State()
 	in := feed.Input{Now: r.node.Clock.Now(), Stored: r.job.Stored(image), Guest: feed.Guest{
 		Running: state.Running, Address: state.Address, Registration: state.Registration, RemovedAt: state.RemovedAt, Problem: state.Problem, Rejection: state.Rejection,
 	}}

@@ -23,7 +23,8 @@ func (r *run) Offsets(tp messages.TopicPartition) (messages.GuestOffsets, error)
 // Read implements [guest.Partitions].
 func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.FollowerRead, error) {
 	view, _ := r.view.Snapshot()
-	stored, now := r.stored(), r.node.Clock.Now()
+	stored := r.stored()
+	now := r.node.Clock.Now()
 	r.mu.Lock()
 	resp, err := r.feed.Fetch(req, view, stored, now)
 	r.mu.Unlock()
@@ -45,7 +46,8 @@ func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.Fo
 	if current {
 		r.pace.noteActivity(now)
 		r.throttle.Charge(len(c.batches), now)
-		resp.Batches, resp.Release = c.batches, c.release
+		resp.Batches = c.batches
+		resp.Release = c.release
 	} else if err == nil {
 		c.release()
 	}

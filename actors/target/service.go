@@ -203,7 +203,8 @@ func (s *Service) runByID(id string) (*run, error) {
 // or ErrInvalidConfig.
 func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
-	t, plans := image.Target(req.Mirror), req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
+	t := image.Target(req.Mirror)
+	plans := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
 	switchesOver := req.Action == messages.TargetSwitchover || req.Action == messages.TargetPlanSwitchover
 	isReturn := !plans && (req.Return || switchesOver)
 	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
@@ -261,7 +262,8 @@ func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Comman
 	case req.Action == messages.TargetThrottle:
 		change.ThrottleBytes = &req.ThrottleBytes
 	case remove && req.Force && !t.Phase.Ended():
-		change.Phase, change.Abandon = messages.TargetRemoved, true
+		change.Phase = messages.TargetRemoved
+		change.Abandon = true
 	case remove && t.Feeds():
 		change.Phase = messages.TargetRemoving
 	case remove, req.Action == messages.TargetStatus:

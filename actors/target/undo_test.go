@@ -23,7 +23,8 @@ func (d *fakeDestination) findWritten(context.Context, bool) ([]string, error) {
 
 func (d *fakeDestination) lock(context.Context) error {
 	d.written = d.written || d.writesBeforeLock
-	d.locked, d.wasLocked = true, true
+	d.locked = true
+	d.wasLocked = true
 	return d.lockErr
 }
 

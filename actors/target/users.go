@@ -90,7 +90,8 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 			granted[strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)] = true
 		}
 	}
-	needed, own := mechanismsByUser{}, privilegedUsers(settings)
+	needed := mechanismsByUser{}
+	own := privilegedUsers(settings)
 	for u := range c.onSource {
 		if !slices.Contains(own, u.Name) && !excluded.Match(u.Name) && (len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]) {
 			needed[u.Name] = append(needed[u.Name], u.Mechanism)

@@ -53,12 +53,14 @@ func newFixture(t *testing.T, log *actortest.StateLog) *fixture {
 				for range m.Partitions {
 					var err error
 					if len(w.markerErrs) > 0 {
-						err, w.markerErrs = w.markerErrs[0], w.markerErrs[1:]
+						err = w.markerErrs[0]
+						w.markerErrs = w.markerErrs[1:]
 					}
 					errs = append(errs, err)
 				}
 			}
-			w.markers, w.nodes = append(w.markers, markers...), append(w.nodes, node)
+			w.markers = append(w.markers, markers...)
+			w.nodes = append(w.nodes, node)
 			return errs, nil
 		},
 	})
@@ -77,7 +79,8 @@ func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 	var recs []metadata.Record
 	for _, topic := range []string{messages.TransactionStateTopic, "t"} {
 		rec := wire.NewTopicRecord()
-		rec.Name, rec.TopicID = topic, messages.TopicID{byte(len(topic))}
+		rec.Name = topic
+		rec.TopicID = messages.TopicID{byte(len(topic))}
 		recs = append(recs, &rec)
 		for p := range int32(2) {
 			leader := messages.NodeID(1)
@@ -192,7 +195,8 @@ func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	log.ToggleLeadership(1) // this node loses leadership of the __transaction_state partition
 	testkit.Eventually(t, func() bool { return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0 })
 	w.mu.Lock()
-	w.markerErrs, w.markers = nil, nil
+	w.markerErrs = nil
+	w.markers = nil
 	w.mu.Unlock()
 	w.coordinator.Apply(txnImage(t, 4, ""))
 	log.ToggleLeadership(1)
@@ -239,7 +243,8 @@ func lastTxn(t *testing.T, log *actortest.StateLog) (out txns.Record, ok bool) {
 	err := lifecycle.Env{Replica: log}.ReplayRecords(t.Context(), log.End(), func(rec batch.Record) error {
 		r, err := txns.Decode(rec.Key, rec.Value)
 		require.NoError(t, err)
-		out, ok = r, true
+		out = r
+		ok = true
 		return nil
 	})
 	require.NoError(t, err)

@@ -70,7 +70,8 @@ func (s *txnShard) trackMarkers(list []txn.Marking) []pendingMarker {
 func (s *txnShard) routeMarkers(c actor.Context, marks []pendingMarker) {
 	q := &s.markers
 	if q.queue == nil {
-		q.queue, q.inFlight = map[messages.NodeID][]pendingMarker{}, map[messages.NodeID]bool{}
+		q.queue = map[messages.NodeID][]pendingMarker{}
+		q.inFlight = map[messages.NodeID]bool{}
 	}
 	image := s.Image()
 	var skipped []pendingMarker
@@ -211,6 +212,7 @@ func (s *txnShard) scheduleRetry(c actor.Context) {
 func (s *txnShard) retryMarkers(c actor.Context) {
 	q := &s.markers
 	marks := q.retries
-	q.retryScheduled, q.retries = false, nil
+	q.retryScheduled = false
+	q.retries = nil
 	s.routeMarkers(c, marks)
 }

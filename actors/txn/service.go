@@ -38,7 +38,8 @@ type Service struct {
 func NewService(ctx context.Context, config Config, cluster Cluster) *Service {
 	s := &Service{cluster: cluster, ids: make(chan idBlock, 1)}
 	s.ids <- idBlock{}
-	config.ProducerIDs, config.WriteMarkers = s.allocateIDs, s.sendMarkers
+	config.ProducerIDs = s.allocateIDs
+	config.WriteMarkers = s.sendMarkers
 	s.Coordinator = New(ctx, config)
 	return s
 }

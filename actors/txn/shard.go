@@ -43,7 +43,8 @@ func (co *Coordinator) newShard(env lifecycle.Env) actor.Actor {
 		},
 		Unloaded: func() {
 			co.counts.pending.Add(-int64(s.markers.pending))
-			s.allocating, s.markers = false, markerQueue{}
+			s.allocating = false
+			s.markers = markerQueue{}
 		},
 	})
 	return s
@@ -117,8 +118,11 @@ func (s *txnShard) onStored(c actor.Context, writes []txn.Write) {
 	var all txn.Effects
 	for _, w := range writes {
 		e := s.Core.Stored(s.NowMillis(), w.ID)
-		all.Replies, all.Writes, all.Markers = append(all.Replies, e.Replies...), append(all.Writes, e.Writes...), append(all.Markers, e.Markers...)
-		all.NeedID, all.TimedOut = all.NeedID || e.NeedID, all.TimedOut+e.TimedOut
+		all.Replies = append(all.Replies, e.Replies...)
+		all.Writes = append(all.Writes, e.Writes...)
+		all.Markers = append(all.Markers, e.Markers...)
+		all.NeedID = all.NeedID || e.NeedID
+		all.TimedOut = all.TimedOut + e.TimedOut
 	}
 	s.applyEffects(c, all)
 }

@@ -53,7 +53,8 @@ func (f *folding) hasSwitchedBack() bool {
 
 // describeLoss returns nothing unless the incident has moved topics.
 func (f *folding) describeLoss() []string {
-	verdicts, loss := f.account.Verdicts(), f.account.Loss()
+	verdicts := f.account.Verdicts()
+	loss := f.account.Loss()
 	unknown := verdicts[cost.Open] + verdicts[cost.Restarted]
 	known := verdicts[cost.Compared] + verdicts[cost.Lossless] + verdicts[cost.Undone]
 	amount := countRecords(loss.Records, !loss.Exact)
@@ -88,7 +89,8 @@ func (f *folding) describeLoss() []string {
 
 // costSummary returns the part of the heading that has the cost, or "".
 func (f *folding) costSummary() string {
-	total, loss := f.account.Total(), f.account.Loss()
+	total := f.account.Total()
+	loss := f.account.Loss()
 	switch {
 	case !loss.Exact && f.loss.RolledBack > 0:
 		return plural.Count(f.loss.RolledBack, "record") + " rolled back"
@@ -134,7 +136,8 @@ func describeRemovals(all []messages.RemovedRecords) (lines []Detail) {
 
 // describeGroup describes removals that differ only in their partitions and offsets.
 func describeGroup(group []messages.RemovedRecords) Detail {
-	first, about := group[0], subjects{}
+	first := group[0]
+	about := subjects{}
 	var records int64
 	var atLeast bool
 	for _, r := range group {

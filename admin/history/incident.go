@@ -124,7 +124,8 @@ func partitionRanges(partitions []int32) string {
 		if n > 1 {
 			text += fmt.Sprint("-", partitions[n-1])
 		}
-		ranges, partitions = append(ranges, text), partitions[n:]
+		ranges = append(ranges, text)
+		partitions = partitions[n:]
 	}
 	if len(partitions) > 0 {
 		ranges = append(ranges, fmt.Sprintf(" and %d more", len(partitions)))
@@ -242,7 +243,8 @@ func (f *folding) describe(e Event) string {
 	if e.By.IsUser() && e.By.Principal != f.by.Principal {
 		by.Principal = e.By.Principal
 	}
-	e.Detail, e.By = "", by
+	e.Detail = ""
+	e.By = by
 	return strings.Join(slices.DeleteFunc(append(words, e.Fields()...), func(w string) bool { return w == "" }), " ")
 }
 
@@ -256,7 +258,8 @@ func (f *folding) note(e Event, line string) {
 			f.omitted++
 			return
 		}
-		f.lines, f.about[line] = append(f.lines, line), subjects{}
+		f.lines = append(f.lines, line)
+		f.about[line] = subjects{}
 	}
 	if e.Topic != "" {
 		f.about[line][e.topicPartition()] = struct{}{}
@@ -266,13 +269,16 @@ func (f *folding) note(e Event, line string) {
 // finish returns the incident after its last event.
 func (f *folding) finish() Incident {
 	in := f.Incident
-	in.End, in.Details = FormatTime(f.end), []Detail{}
-	byState, reported := map[string]subjects{}, map[string]bool{}
+	in.End = FormatTime(f.end)
+	in.Details = []Detail{}
+	byState := map[string]subjects{}
+	reported := map[string]bool{}
 	for tp, state := range f.states {
 		if byState[state] == nil {
 			byState[state] = subjects{}
 		}
-		byState[state][tp], reported[tp.Topic] = struct{}{}, true
+		byState[state][tp] = struct{}{}
+		reported[tp.Topic] = true
 	}
 	for _, state := range slices.Sorted(maps.Keys(byState)) {
 		if state != "" || len(f.lines) == 0 {

@@ -50,10 +50,14 @@ func (l *Loss) Add(p messages.Progress) {
 
 // Merge adds the partitions of other.
 func (l *Loss) Merge(other Loss) {
-	l.Partitions, l.Records, l.Unbounded = l.Partitions+other.Partitions, l.Records+other.Records, l.Unbounded+other.Unbounded
+	l.Partitions = l.Partitions + other.Partitions
+	l.Records = l.Records + other.Records
+	l.Unbounded = l.Unbounded + other.Unbounded
 	l.RolledBack += other.RolledBack
-	l.Consistent, l.Inconsistent = l.Consistent+other.Consistent, l.Inconsistent+other.Inconsistent
-	l.StoppedAt, l.WindowMillis = max(l.StoppedAt, other.StoppedAt), max(l.WindowMillis, other.WindowMillis)
+	l.Consistent = l.Consistent + other.Consistent
+	l.Inconsistent = l.Inconsistent + other.Inconsistent
+	l.StoppedAt = max(l.StoppedAt, other.StoppedAt)
+	l.WindowMillis = max(l.WindowMillis, other.WindowMillis)
 	l.CompleteAt, l.PointAt = protection.Earliest(l.CompleteAt, other.CompleteAt), protection.Earliest(l.PointAt, other.PointAt)
 }
 

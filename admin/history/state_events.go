@@ -38,7 +38,8 @@ func newStateReplay(mirror string, seenMirrors map[string]struct{}) *stateReplay
 // change the result.
 func (s *stateReplay) freeze() *stateReplay {
 	frozen := &stateReplay{mirror: s.mirror, shard: s.shard, since: s.since}
-	s.shard, s.since = mirrorstate.NewShard(0), map[messages.TopicPartition]int64{}
+	s.shard = mirrorstate.NewShard(0)
+	s.since = map[messages.TopicPartition]int64{}
 	return frozen
 }
 
@@ -60,7 +61,9 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 			continue
 		}
 		template := newEvent("", LogStates, s.mirror, rec.Timestamp, rec.Offset)
-		template.Cause, template.By.Principal, template.By.RequestID = r.Cause, r.Principal, r.RequestID
+		template.Cause = r.Cause
+		template.By.Principal = r.Principal
+		template.By.RequestID = r.RequestID
 		switch r.Kind {
 		case mirrorstate.RecordState:
 			out = append(out, s.applyStateRecord(r, template))
@@ -68,12 +71,15 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 			out = append(out, s.applyEpochsRecord(r, template)...)
 		case mirrorstate.RecordHistory, mirrorstate.RecordAudit:
 		case mirrorstate.RecordPoint:
-			template.Kind, template.Detail, template.Cause = KindPoint, r.Cause, ""
+			template.Kind = KindPoint
+			template.Detail = r.Cause
+			template.Cause = ""
 			if r.Cause != "" {
 				out = append(out, template)
 			}
 		case mirrorstate.RecordStatesTombstone, mirrorstate.RecordEpochsTombstone:
-			template.Kind, template.Detail = KindTombstone, "all states"
+			template.Kind = KindTombstone
+			template.Detail = "all states"
 			if r.Kind == mirrorstate.RecordEpochsTombstone {
 				template.Detail = "all last mirror epochs"
 			} else {
@@ -106,7 +112,9 @@ func (s *stateReplay) reportDamagedRecord(rec batch.Record, mirror string, err e
 
 func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	tp := r.Partition
-	e.Topic, e.Partition, e.LeaderEpoch = tp.Topic, tp.Partition, r.State.LeaderEpoch
+	e.Topic = tp.Topic
+	e.Partition = tp.Partition
+	e.LeaderEpoch = r.State.LeaderEpoch
 	e.Command = recoveryOf(e)
 	isFirstState := r.State.State == messages.StateLogTruncation && r.State.Previous == messages.StateUnknown
 	if s.mayLackRecords && !s.recorded[tp] && !isFirstState {
@@ -115,7 +123,8 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	s.recorded[tp] = true
 	before := s.shard.Get(s.mirror, tp, r.Created)
 	if err := s.shard.Apply(r); err != nil {
-		e.Kind, e.Error = KindDamaged, err.Error()
+		e.Kind = KindDamaged
+		e.Error = err.Error()
 		delete(s.since, tp)
 		return e
 	}
@@ -159,7 +168,9 @@ func (s *stateReplay) applyEpochsRecord(r mirrorstate.Record, template Event) []
 	var out []Event
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		e := template
-		e.Kind, e.Topic, e.Partition = KindLastEpoch, tp.Topic, tp.Partition
+		e.Kind = KindLastEpoch
+		e.Topic = tp.Topic
+		e.Partition = tp.Partition
 		e.LastMirrorEpoch = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
 		old, known := before[tp]
 		delete(before, tp)
@@ -167,13 +178,17 @@ func (s *stateReplay) applyEpochsRecord(r mirrorstate.Record, template Event) []
 		case known && old == e.LastMirrorEpoch, !known && e.LastMirrorEpoch == messages.NoEpoch:
 			continue
 		case e.LastMirrorEpoch == messages.NoEpoch:
-			e.Kind, e.Detail = KindLastEpochDeleted, fmt.Sprintf("was %d", old)
+			e.Kind = KindLastEpochDeleted
+			e.Detail = fmt.Sprintf("was %d", old)
 		}
 		out = append(out, e)
 	}
 	for tp, old := range before { // The partitions left in before had a last mirror epoch that the new record omits.
 		e := template
-		e.Kind, e.Topic, e.Partition, e.Detail = KindLastEpochDeleted, tp.Topic, tp.Partition, fmt.Sprintf("was %d", old)
+		e.Kind = KindLastEpochDeleted
+		e.Topic = tp.Topic
+		e.Partition = tp.Partition
+		e.Detail = fmt.Sprintf("was %d", old)
 		out = append(out, e)
 	}
 	slices.SortStableFunc(out, func(a, b Event) int { return a.topicPartition().Compare(b.topicPartition()) })

@@ -235,7 +235,8 @@ func requestBehind(e Event) Kind {
 }
 
 func (t *timeline) addPartitionEvent(e Event) {
-	m, aftereffect := t.partitions[e.topicPartition()], false
+	m := t.partitions[e.topicPartition()]
+	aftereffect := false
 	switch kind, f := requestBehind(e), t.byTopic[e.Topic]; {
 	case e.Command != nil:
 		m = membership{incident: t.commandFor(e)}
@@ -247,7 +248,8 @@ func (t *timeline) addPartitionEvent(e Event) {
 		f = t.byRequest[topicRequest{e.Topic, desiredBy[kind]}]
 		if f == nil { // the request has expired, or an earlier build has not kept it
 			request := e
-			request.Kind, request.By = kind, messages.Requester{}
+			request.Kind = kind
+			request.By = messages.Requester{}
 			f = t.incidentFor(request)
 			t.noteRequest(f, request)
 		}

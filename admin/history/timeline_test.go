@@ -22,7 +22,9 @@ type script struct {
 
 func (s *script) add(kind Kind, log, topic string, partition int32, by messages.Requester) *Event {
 	e := newEvent(kind, log, "m", 100_000+s.millis, int64(len(s.events)))
-	e.Topic, e.Partition, e.By = topic, partition, by
+	e.Topic = topic
+	e.Partition = partition
+	e.By = by
 	s.events = append(s.events, e)
 	return &s.events[len(s.events)-1]
 }
@@ -33,7 +35,8 @@ func (s *script) request(kind Kind, topic string, by messages.Requester) *Event 
 
 func (s *script) move(topic string, partition int32, to messages.State, cause string) *Event {
 	e := s.add(KindTransition, LogStates, topic, partition, node)
-	e.To, e.Cause = to.String(), cause
+	e.To = to.String()
+	e.Cause = cause
 	return e
 }
 
@@ -135,9 +138,11 @@ pause by "User:eve\nx" (1 topic)
 			for _, e := range s.events {
 				tl.add(e)
 			}
-			got, events := "", 0
+			got := ""
+			events := 0
 			for _, in := range tl.finish() {
-				got, events = got+"\n"+strings.TrimPrefix(in.String(), in.Time+"  "), events+in.Events
+				got = got + "\n" + strings.TrimPrefix(in.String(), in.Time+"  ")
+				events = events + in.Events
 				require.Equal(t, in.Events, byID[in.ID])
 			}
 			require.Equal(t, tc.want, got)

@@ -151,7 +151,8 @@ func expand(a *messages.AuditEvent) (out []Event) {
 		e.change = c
 		e.Kind = c.Kind
 		e.Topic = c.Topic
-		e.From, e.To = c.From, c.To
+		e.From = c.From
+		e.To = c.To
 		e.Detail = c.Detail
 		e.Error = c.Error
 		e.Configs = c.Configs
@@ -160,7 +161,8 @@ func expand(a *messages.AuditEvent) (out []Event) {
 		}
 		if c.Removed != nil {
 			e.Removed = c.Removed
-			e.Topic, e.Partition = c.Removed.Topic, c.Removed.Partition
+			e.Topic = c.Removed.Topic
+			e.Partition = c.Removed.Partition
 			e.Detail = describeGroup([]messages.RemovedRecords{*c.Removed}).Text
 		}
 		if c.LeaderEpoch != nil {

@@ -59,7 +59,8 @@ func Handler(pages fs.FS) http.Handler {
 		status := http.StatusOK
 		source, err := fs.ReadFile(pages, name)
 		if err != nil {
-			status, source = http.StatusNotFound, []byte(notFound)
+			status = http.StatusNotFound
+			source = []byte(notFound)
 		}
 		page, err := render(name, source)
 		if err != nil {

@@ -24,14 +24,18 @@ func newConsole(c Config) *views.Console {
 type consoleLocal struct{ cfg Config }
 
 func (l consoleLocal) Partitions() func(messages.TopicPartition) (views.Partition, bool) {
-	limits, now, image := l.cfg.Mirroring.ProtectionLimits(), l.cfg.Clock.Now(), l.cfg.Store.Image()
+	limits := l.cfg.Mirroring.ProtectionLimits()
+	now := l.cfg.Clock.Now()
+	image := l.cfg.Store.Image()
 	return func(tp messages.TopicPartition) (views.Partition, bool) {
 		h := l.cfg.Mirroring.Partitions.Get(tp)
 		r, err := l.cfg.Replicas.Get(tp)
 		if h == nil || err != nil {
 			return views.Partition{}, false
 		}
-		status, health, log := h.Status(), h.Health(now), r.State()
+		status := h.Status()
+		health := h.Health(now)
+		log := r.State()
 		p := views.Partition{
 			Protection: l.cfg.Mirroring.RatePartition(image, tp, health, limits), Bytes: h.Lag().Snapshot().Bytes,
 			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause, NeedsForce: status.Hold.NeedsOperator(),
@@ -102,7 +106,8 @@ func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
-	log, end := r.Log(), r.State().HighWatermark
+	log := r.Log()
+	end := r.State().HighWatermark
 	if offset = max(offset, log.LogStart()); offset >= end {
 		return nil, nil
 	}

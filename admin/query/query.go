@@ -215,7 +215,8 @@ func (q *Service) listPartitions(ctx context.Context, node messages.NodeID, quer
 // fillPartitionState copies a partition's state into the row, or marks the row unreachable if err is set.
 func (r Row) fillPartitionState(s *pb.PartitionState, err error) {
 	if err != nil {
-		r["error"], r["unreachable"] = err.Error(), true
+		r["error"] = err.Error()
+		r["unreachable"] = true
 		return
 	}
 	r["state"], r["desired"], r["previous"], r["error"] = s.GetState(), s.GetDesired(), s.GetPreviousState(), s.GetLastError()
@@ -239,7 +240,9 @@ func (r Row) fillPartitionState(s *pb.PartitionState, err error) {
 }
 
 func (q *Service) mirrorRows(ctx context.Context, args url.Values) ([]Row, error) {
-	rows, image, want := []Row{}, q.cfg.Store.Image(), args.Get("mirror")
+	rows := []Row{}
+	image := q.cfg.Store.Image()
+	want := args.Get("mirror")
 	if want != "" && image.Mirror(want) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, want)
 	}
@@ -283,7 +286,8 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		"mirror": m.Name, "bootstrap": m.Configs[config.BootstrapServers], "sourceClusterId": m.Configs[config.MirrorSourceClusterID],
 		"coordinator": shard, "node": coordinator, "states": states, "error": "", "reachable": false,
 	}
-	topics, partitions := 0, 0
+	topics := 0
+	partitions := 0
 	for _, t := range image.TopicsOfMirror(m.Name) {
 		topics++
 		for _, p := range t.Partitions {
@@ -321,7 +325,8 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 // fillProtection sets the row's status, problem, lag and recovery point (RPO). Unknown values are -1.
 func (r Row) fillProtection(s protection.Summary) {
 	r["status"], r["problem"] = s.Level()
-	r["lag"], r["rpoMs"] = s.Lag(), int64(-1)
+	r["lag"] = s.Lag()
+	r["rpoMs"] = int64(-1)
 	if rpo := s.RPO(); rpo >= 0 {
 		r["rpoMs"] = rpo.Milliseconds()
 	}
@@ -346,8 +351,10 @@ func (q *Service) nodeRowsWithQuarantine(ctx context.Context) ([]Row, error) {
 
 // nodeRows describes all nodes from local metadata and heartbeats, without contacting them.
 func (q *Service) nodeRows() []Row {
-	image, rows := q.cfg.Store.Image(), []Row{}
-	leaders, coordinators := map[messages.NodeID]int{}, map[messages.NodeID]int{}
+	image := q.cfg.Store.Image()
+	rows := []Row{}
+	leaders := map[messages.NodeID]int{}
+	coordinators := map[messages.NodeID]int{}
 	for _, t := range image.Topics() {
 		for _, p := range t.Partitions {
 			leaders[p.Leader]++
@@ -364,7 +371,8 @@ func (q *Service) nodeRows() []Row {
 			}
 		}
 	}
-	disks, sick := q.cfg.Disks.Usages(), q.cfg.Sick()
+	disks := q.cfg.Disks.Usages()
+	sick := q.cfg.Sick()
 	for _, id := range q.nodeIDs() {
 		r := Row{
 			"node": id, "live": q.cfg.Members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
@@ -373,17 +381,21 @@ func (q *Service) nodeRows() []Row {
 		rows = append(rows, r)
 		for _, u := range disks {
 			if u.Node == id && u.Size > 0 {
-				r["diskBytes"], r["diskFreeBytes"], r["diskReserveBytes"] = u.Size, u.Free, u.MirrorReserve
+				r["diskBytes"] = u.Size
+				r["diskFreeBytes"] = u.Free
+				r["diskReserveBytes"] = u.MirrorReserve
 			}
 		}
 		if n := image.Node(id); n != nil {
-			r["rack"], r["endpoints"] = n.Rack, n.Endpoints
+			r["rack"] = n.Rack
+			r["endpoints"] = n.Endpoints
 		}
 		b, age, ok := q.cfg.Members.LastHeartbeat(id)
 		if !ok {
 			continue
 		}
-		applied, lag := map[string]uint64{}, uint64(0)
+		applied := map[string]uint64{}
+		lag := uint64(0)
 		for _, s := range b.Shards {
 			applied[journal.ShardName(s.Shard)] = s.Applied
 			lag += newest[s.Shard] - s.Applied
@@ -457,10 +469,14 @@ func (q *Service) journalRows(ctx context.Context) []Row {
 		r := Row{"shard": s.Name, "node": q.cfg.Members.Self(), "applied": s.Applied, "needs": s.Stable, "isolated": s.Isolated}
 		rows = append(rows, r)
 		if s.Err != nil {
-			r["streamLeader"], r["error"] = messages.NoNode, s.Err.Error()
+			r["streamLeader"] = messages.NoNode
+			r["error"] = s.Err.Error()
 			continue
 		}
-		r["streamLeader"], r["first"], r["last"], r["bytes"] = s.Leader, s.First, s.Last, s.Bytes
+		r["streamLeader"] = s.Leader
+		r["first"] = s.First
+		r["last"] = s.Last
+		r["bytes"] = s.Bytes
 		r["behind"] = max(s.Last, s.Applied) - s.Applied
 		r["copies"] = s.Replicas
 		r["current"] = slices.DeleteFunc(s.Current, func(id messages.NodeID) bool {

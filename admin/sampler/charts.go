@@ -42,7 +42,8 @@ func (c Charts) Load() {
 
 // Run takes samples and saves the charts until ctx ends.
 func (c Charts) Run(ctx context.Context) {
-	savedAt, failing := c.Clock.Now(), false
+	savedAt := c.Clock.Now()
+	failing := false
 	for last := false; !last; {
 		if last = c.Clock.Sleep(ctx, c.Console.SampleInterval()) != nil; !last {
 			mirrors := c.Console.Sample(ctx)
@@ -58,6 +59,7 @@ func (c Charts) Run(ctx context.Context) {
 		if err != nil && !failing {
 			c.Log.Warn("cannot save the console's charts; a restart will shorten them", zap.String("file", c.File), zap.Error(err))
 		}
-		savedAt, failing = c.Clock.Now(), err != nil
+		savedAt = c.Clock.Now()
+		failing = err != nil
 	}
 }

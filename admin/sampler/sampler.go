@@ -103,7 +103,8 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 
 // sampleHealth returns the protection of every mirror, which is the same on all nodes.
 func (sp *Sampler) sampleHealth(ctx context.Context) (out []admin.HealthSample) {
-	image, local := sp.Store.Image(), sp.Mirroring.MirrorHealth()
+	image := sp.Store.Image()
+	local := sp.Mirroring.MirrorHealth()
 	for name, status := range sp.Console.Statuses(ctx, image) {
 		h := admin.HealthSample{Mirror: name, RPO: status.Summary.RPO(), Stalled: local[name].Stalled}
 		h.Level, _ = status.Summary.Level()
@@ -120,10 +121,15 @@ func (sp *Sampler) sampleHealth(ctx context.Context) (out []admin.HealthSample) 
 }
 
 func (sp *Sampler) sampleCluster() admin.ClusterSample {
-	s, image := admin.ClusterSample{MirrorPartitions: map[string]int{}}, sp.Store.Image()
+	s := admin.ClusterSample{MirrorPartitions: map[string]int{}}
+	image := sp.Store.Image()
 	u := sp.Disks.Measure()
-	s.DiskBytes, s.DiskFreeBytes, s.MirrorReserveBytes, s.ProduceReserveBytes = u.Size, u.Free, u.MirrorReserve, u.ProduceReserve
-	s.Node, s.DataDir = fmt.Sprint(u.Node), u.Dir
+	s.DiskBytes = u.Size
+	s.DiskFreeBytes = u.Free
+	s.MirrorReserveBytes = u.MirrorReserve
+	s.ProduceReserveBytes = u.ProduceReserve
+	s.Node = fmt.Sprint(u.Node)
+	s.DataDir = u.Dir
 	sick := sp.Health.Sick()
 	s.Sick = map[string]string{}
 	for id, fault := range sick {

@@ -80,16 +80,19 @@ func rate(before, now, millis int64) float64 {
 func (c *charts) record(now int64, mirrors []mirrorRow, interval time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	points, previous := map[string][]point{}, map[string]counters{}
+	points := map[string][]point{}
+	previous := map[string]counters{}
 	for _, m := range mirrors {
 		before, sampled := c.previous[m.Name]
-		points[m.Name], previous[m.Name] = c.points[m.Name], before
+		points[m.Name] = c.points[m.Name]
+		previous[m.Name] = before
 		elapsed := now - before.timeMillis
 		// A slow overview can finish after a later one. A larger step back is a change of the clock.
 		if sampled && elapsed < sampleSpacing.Milliseconds() && elapsed > -sampleIntervalMin.Milliseconds() {
 			continue
 		}
-		p, totals := point{now, now, m.RPOMillis, m.Lag, -1, -1}, counters{now, m.Bytes, -1}
+		p := point{now, now, m.RPOMillis, m.Lag, -1, -1}
+		totals := counters{now, m.Bytes, -1}
 		if m.Failover != nil {
 			totals.written = m.Failover.Written
 		}
@@ -97,9 +100,11 @@ func (c *charts) record(now int64, mirrors []mirrorRow, interval time.Duration) 
 			p.FromMillis, p.Throughput, p.Writes = before.timeMillis, int64(rate(before.bytes, totals.bytes, elapsed)), rate(before.written, totals.written, elapsed)
 		}
 		kept := slices.DeleteFunc(points[m.Name], func(p point) bool { return p.TimeMillis >= now || p.TimeMillis < now-chartSpan.Milliseconds() })
-		points[m.Name], previous[m.Name] = append(coarsen(kept, func(p point) int64 { return now - p.TimeMillis }), p), totals
+		points[m.Name] = append(coarsen(kept, func(p point) int64 { return now - p.TimeMillis }), p)
+		previous[m.Name] = totals
 	}
-	c.points, c.previous = points, previous
+	c.points = points
+	c.previous = previous
 }
 
 // since returns a mirror's points from a time on, merged for one chart. The latest sample stays separate, because the

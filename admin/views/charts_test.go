@@ -41,7 +41,8 @@ func TestChartsKeepADayWithItsPeaksInBoundedMemory(t *testing.T) {
 }
 
 func TestChartsSurviveARestartAndShowItAsAGap(t *testing.T) {
-	before, after := New(Config{}), New(Config{})
+	before := New(Config{})
+	after := New(Config{})
 	for _, at := range []int64{10_000, 20_000, 20_500} { // the last one is too soon
 		before.charts.record(at, sampleOf(7, at), sampleIntervalMin)
 	}

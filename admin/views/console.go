@@ -94,7 +94,8 @@ func New(cfg Config) *Console { return &Console{cfg: cfg, replays: make(chan str
 // Query returns a view, to be encoded as JSON. args are the URL parameters of the view.
 func (c *Console) Query(ctx context.Context, view string, args url.Values) (any, error) {
 	f := filter{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Search: strings.ToLower(strings.TrimSpace(args.Get("search")))}
-	sort, after := args.Get("sort"), args.Get("after")
+	sort := args.Get("sort")
+	after := args.Get("after")
 	switch view {
 	case "overview":
 		return c.overview(ctx, args.Get("range"))
@@ -165,7 +166,8 @@ type gathered[Response any] struct {
 // gather sends a request to all nodes concurrently.
 func gather[Request, Response any](ctx context.Context, c *Console, method bus.Method[Request, Response], image *metadata.Image, r Request) gathered[Response] {
 	nodes := image.Nodes()
-	responses, errs := make([]Response, len(nodes)), make([]error, len(nodes))
+	responses := make([]Response, len(nodes))
+	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
 		wg.Go(func() { responses[i], errs[i] = send(ctx, c, method, n.ID, r) })
@@ -174,7 +176,8 @@ func gather[Request, Response any](ctx context.Context, c *Console, method bus.M
 	g := gathered[Response]{unreachable: []messages.NodeID{}}
 	for i, n := range nodes {
 		if errs[i] == nil {
-			g.responses, g.nodes = append(g.responses, responses[i]), append(g.nodes, n.ID)
+			g.responses = append(g.responses, responses[i])
+			g.nodes = append(g.nodes, n.ID)
 			continue
 		}
 		g.unreachable = append(g.unreachable, n.ID)

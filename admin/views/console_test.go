@@ -100,7 +100,8 @@ func newImage(tb testing.TB, topics, partitions, firstLeader int) *metadata.Imag
 func newCluster(tb testing.TB, image *metadata.Image) (*Console, map[messages.NodeID]*fakeNode) {
 	tb.Helper()
 	buses := bustest.OpenNodes(tb, 3, func(c *bus.Config) { c.MessageBytesMax = 64 << 10 }) // responses must stay small
-	nodes, consoles := map[messages.NodeID]*fakeNode{}, map[messages.NodeID]*Console{}
+	nodes := map[messages.NodeID]*fakeNode{}
+	consoles := map[messages.NodeID]*Console{}
 	for _, n := range image.Nodes() {
 		nodes[n.ID] = &fakeNode{image: image}
 		consoles[n.ID] = New(Config{
@@ -209,12 +210,14 @@ func TestGroupsAndQuarantineAreMergedAcrossNodes(t *testing.T) {
 	var want []groupRow
 	for i := range 160 {
 		g := Group{Name: fmt.Sprintf("g/%03d", i), Node: messages.NodeID(i%2 + 1)}
-		want, nodes[g.Node].groups = append(want, groupRow{Group: g, Lag: -1}), append(nodes[g.Node].groups, g)
+		want = append(want, groupRow{Group: g, Lag: -1})
+		nodes[g.Node].groups = append(nodes[g.Node].groups, g)
 	}
 	require.Equal(t, want, allPages[groupRow](t, c, "groups", ""))
 	require.Equal(t, want[150:], allPages[groupRow](t, c, "groups", "search=G/15"))
 
-	complete, damaged := messages.QuarantineEntry{ID: "a", Topic: "t", Bytes: 9}, messages.QuarantineEntry{ID: "b", Reason: messages.QuarantineDamaged}
+	complete := messages.QuarantineEntry{ID: "a", Topic: "t", Bytes: 9}
+	damaged := messages.QuarantineEntry{ID: "b", Reason: messages.QuarantineDamaged}
 	nodes[1].quarantine = []messages.QuarantineEntry{{ID: "a", Topic: "t", Bytes: 4}, {ID: "c", Topic: "other-x"}}
 	nodes[2].quarantine, nodes[3].down = []messages.QuarantineEntry{complete, damaged}, true
 	p := query[page[quarantineRow]](t, c, "quarantine", "")

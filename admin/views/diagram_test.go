@@ -135,7 +135,10 @@ func moves(names string, stage messages.TargetStage) change {
 }
 
 func stuck(problem string, topics ...string) change {
-	return func(s *scene) { s.report.Target.Problem, s.report.Target.Stuck = problem, topics }
+	return func(s *scene) {
+		s.report.Target.Problem = problem
+		s.report.Target.Stuck = topics
+	}
 }
 
 func returning(to string, phase messages.TargetPhase) change {
@@ -166,7 +169,8 @@ func TestDiagramOfEachSituation(t *testing.T) {
 		left      = "A[Former primary] /Stopped> "
 		half      = "[Primary, Writes to 1 topic]"
 	)
-	down, fed := found(protection.KindSourceDown), target(messages.TargetFeeding)
+	down := found(protection.KindSourceDown)
+	fed := target(messages.TargetFeeding)
 	silent := func(s *scene) { s.report = nil }
 	late := func(s *scene) { s.copied = protection.Copy{End: 1000, CompleteAt: 1} }
 	type are = []change

@@ -28,7 +28,8 @@ func failedOverTopics(image *metadata.Image, mirror string) []*metadata.Topic {
 		case !stop.Retired:
 			stopped = append(stopped, t)
 		case stop.At > lastAt:
-			last, lastAt = []*metadata.Topic{t}, stop.At
+			last = []*metadata.Topic{t}
+			lastAt = stop.At
 		case stop.At == lastAt:
 			last = append(last, t)
 		}
@@ -72,7 +73,8 @@ func newFailoverRow(image *metadata.Image, mirror string, t failoverTally) *fail
 	}
 	row := &failoverRow{Topics: len(topics), Pattern: messages.FormatList(patterns), Lost: t.Loss.Describe(partitions), RolledBack: t.Loss.RolledBack > 0, Written: -1}
 	if t.Loss.Partitions == partitions {
-		row.TimeMillis, row.Written = t.Loss.StoppedAt, t.Written
+		row.TimeMillis = t.Loss.StoppedAt
+		row.Written = t.Written
 	}
 	return row
 }

@@ -62,20 +62,23 @@ type groupPage struct {
 }
 
 func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPage, _ error) {
-	image, names := c.cfg.Metadata.Image(), map[string]struct{}{}
+	image := c.cfg.Metadata.Image()
+	names := map[string]struct{}{}
 	topics := image.Topics()
 	if r.Filter.Mirror != "" {
 		topics = failedOverTopics(image, r.Filter.Mirror)
 	}
 	stoppedAt := map[string]int64{}
 	for _, t := range topics {
-		names[t.Name], stoppedAt[t.Name] = struct{}{}, t.Stop.At
+		names[t.Name] = struct{}{}
+		stoppedAt[t.Name] = t.Stop.At
 	}
 	all, err := c.cfg.Local.Groups(ctx, r.Filter.matches, names)
 	if err != nil {
 		return out, err
 	}
-	ends, pager := c.endOffsets(ctx, image, all), groupList.pager(r.Order)
+	ends := c.endOffsets(ctx, image, all)
+	pager := groupList.pager(r.Order)
 	for _, g := range all {
 		share := g.Type == groups.TypeShare
 		if r.Filter.Mirror != "" && len(g.Positions) == 0 && !share {
@@ -85,7 +88,9 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 		known := len(g.Positions) > 0
 		for _, p := range g.Positions {
 			end, ok := ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-			row.Lag, row.Resumed, known = row.Lag+max(0, end.Jumps.Distance(p.Offset, end.Offset)), row.Resumed || (!p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic]), known && ok
+			row.Lag = row.Lag + max(0, end.Jumps.Distance(p.Offset, end.Offset))
+			row.Resumed = row.Resumed || (!p.Mirrored && p.CommitMillis >= stoppedAt[p.Topic])
+			known = known && ok
 		}
 		if !known {
 			row.Lag = -1
@@ -157,7 +162,8 @@ func (ps positions) add(p groups.Position) {
 func (c *Console) localEnds(ctx context.Context, wanted positions) topicEnds {
 	searching, cancel := context.WithTimeoutCause(ctx, endsTimeout/4, messages.ErrTimedOut)
 	defer cancel()
-	out, describe := topicEnds{}, c.cfg.Local.Partitions()
+	out := topicEnds{}
+	describe := c.cfg.Local.Partitions()
 	for topic, lowest := range wanted {
 		out[topic] = map[int32]logEnd{}
 		for index, from := range lowest {
@@ -185,7 +191,8 @@ func (c *Console) groups(ctx context.Context, f filter, sort, after string) (out
 	g := gather(ctx, c, groupsCall, c.cfg.Metadata.Image(), groupRequest{f, o})
 	var pages []page[groupRow]
 	for _, response := range g.responses {
-		pages, out.Resumed = append(pages, response.page), out.Resumed+response.Resumed
+		pages = append(pages, response.page)
+		out.Resumed = out.Resumed + response.Resumed
 	}
 	out.page = groupList.merge(o, pages)
 	out.Warnings = g.warnings

@@ -140,7 +140,9 @@ func (l list[Row]) page(o order, rows []Row) page[Row] {
 func (l list[Row]) merge(o order, pages []page[Row]) page[Row] {
 	p := l.pager(o)
 	for _, one := range pages {
-		p.out.Rows, p.out.Start, p.out.Total = append(p.out.Rows, one.Rows...), p.out.Start+one.Start, p.out.Total+one.Total
+		p.out.Rows = append(p.out.Rows, one.Rows...)
+		p.out.Start = p.out.Start + one.Start
+		p.out.Total = p.out.Total + one.Total
 	}
 	return p.page()
 }

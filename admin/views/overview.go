@@ -50,11 +50,14 @@ func (ts tallies) merge(other tallies) {
 		for state, n := range o.States {
 			t.States[state] += n
 		}
-		t.Records, t.Bytes, t.Size = t.Records+o.Records, t.Bytes+o.Bytes, t.Size+o.Size
+		t.Records = t.Records + o.Records
+		t.Bytes = t.Bytes + o.Bytes
+		t.Size = t.Size + o.Size
 		t.Links.merge(o.Links)
 		t.Failover.Loss.Merge(o.Failover.Loss)
 		t.Failover.Written += o.Failover.Written
-		t.Report, t.OffsetsAge = cmp.Or(o.Report, t.Report), max(t.OffsetsAge, o.OffsetsAge)
+		t.Report = cmp.Or(o.Report, t.Report)
+		t.OffsetsAge = max(t.OffsetsAge, o.OffsetsAge)
 	}
 }
 
@@ -106,7 +109,8 @@ func (s share) tallies(r tallyRequest) tallies {
 			if p.Protection.Level != protection.FailedOver {
 				t.Records += p.EndOffset - p.StartOffset
 			}
-			t.Bytes, t.Size = t.Bytes+p.Bytes, t.Size+p.Size
+			t.Bytes = t.Bytes + p.Bytes
+			t.Size = t.Size + p.Size
 			if p.Progress.StoppedAt != 0 && failedOver[topic] {
 				t.Failover.Loss.Add(p.Progress)
 				t.Failover.Written += max(0, p.EndOffset-p.Progress.LocalWritesFrom)
@@ -188,7 +192,8 @@ func (row *mirrorRow) addFindings(r *protection.Report) {
 	for _, f := range r.Findings {
 		row.Findings = append(row.Findings, findingRow{f.Kind, f.Risk, f.String()})
 	}
-	row.Retire, row.SourceKind = protection.RetirePatterns(r.Findings), r.Source
+	row.Retire = protection.RetirePatterns(r.Findings)
+	row.SourceKind = r.Source
 	row.Target = newTargetRow(r.Target)
 }
 
@@ -297,7 +302,8 @@ func (c *Console) overview(ctx context.Context, chartRange string) (overview, er
 	image := c.cfg.Metadata.Image()
 	o := overview{ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version}
 	conn := c.connection(image)
-	o.Bootstrap, o.Secured = conn.Bootstrap, conn.Secured
+	o.Bootstrap = conn.Bootstrap
+	o.Secured = conn.Secured
 	if err := c.cfg.Ready(ctx); err != nil {
 		o.NotReady = err.Error()
 	}
@@ -328,13 +334,15 @@ func (c *Console) connection(image *metadata.Image) (conn protection.Connection)
 		return conn
 	}
 	e := n.Endpoints[0]
-	conn.Bootstrap, conn.Secured = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))), e.Protocol != "PLAINTEXT"
+	conn.Bootstrap = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+	conn.Secured = e.Protocol != "PLAINTEXT"
 	return conn
 }
 
 // sampleMirrors returns the status of all mirrors and the nodes that did not respond, and adds a sample to the charts.
 func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]mirrorRow, []messages.NodeID) {
-	now, rows := c.cfg.Clock.Now().UnixMilli(), []mirrorRow{}
+	now := c.cfg.Clock.Now().UnixMilli()
+	rows := []mirrorRow{}
 	all, unreachable := c.mirrorTallies(ctx, image)
 	for _, m := range image.Mirrors() {
 		t := all.get(m.Name)

@@ -113,7 +113,8 @@ func (s share) fill(row *partitionRow) {
 }
 
 func (s share) page(r partitionRequest) page[partitionRow] {
-	pager, namesSuffice := partitionList.pager(r.Order), r.Level == "" && r.Order.Column == byName
+	pager := partitionList.pager(r.Order)
+	namesSuffice := r.Level == "" && r.Order.Column == byName
 	for _, t := range s.image.Topics() {
 		if !r.Filter.selects(t) {
 			continue
@@ -143,7 +144,8 @@ func (c *Console) partitions(ctx context.Context, f filter, level, sort, after s
 	if err != nil {
 		return page[partitionRow]{}, err
 	}
-	r, image := partitionRequest{f, protection.Level(level), o}, c.cfg.Metadata.Image()
+	r := partitionRequest{f, protection.Level(level), o}
+	image := c.cfg.Metadata.Image()
 	g := gather(ctx, c, partitionsCall, image, r)
 	return partitionList.merge(o, append(g.responses, unreportedShare(image, g.nodes).page(r))), nil
 }

@@ -57,7 +57,8 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 		return false
 	}
 	image := a.image()
-	x, q := a.indexOf(image), query{requester, op, resourceType, name, ruleFor(image, op, resourceType, name), scopeFor(image, resourceType, name)}
+	x := a.indexOf(image)
+	q := query{requester, op, resourceType, name, ruleFor(image, op, resourceType, name), scopeFor(image, resourceType, name)}
 	if a.decide(x, q) {
 		return true
 	}

@@ -19,7 +19,9 @@ func TestListenerLoadsKeytoolStores(t *testing.T) {
 	kafka.RequireProgram(t, "keytool")
 	for _, typ := range []string{"JKS", "PKCS12"} {
 		dir := t.TempDir()
-		store, trust, cert := filepath.Join(dir, "s"), filepath.Join(dir, "t"), filepath.Join(dir, "c")
+		store := filepath.Join(dir, "s")
+		trust := filepath.Join(dir, "t")
+		cert := filepath.Join(dir, "c")
 		for _, args := range [][]string{
 			{"-genkeypair", "-keystore", store, "-storetype", typ, "-alias", "a", "-keyalg", "EC", "-dname", "CN=node", "-storepass", "storepass"},
 			{"-exportcert", "-keystore", store, "-alias", "a", "-file", cert, "-storepass", "storepass"},

@@ -20,9 +20,11 @@ import (
 // sessions.
 func TestUntrustedCACannotResumeSession(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		old, next := pki.NewAuthority(t), pki.NewAuthority(t)
+		old := pki.NewAuthority(t)
+		next := pki.NewAuthority(t)
 		dir := t.TempDir()
-		key, trust := filepath.Join(dir, "key.pem"), filepath.Join(dir, "trust.pem")
+		key := filepath.Join(dir, "key.pem")
+		trust := filepath.Join(dir, "trust.pem")
 		pki.Put(t, key, old.Issue(t, "node", time.Now().Add(time.Hour)).PEM(t))
 		pki.Put(t, trust, old.CA())
 		s, err := NewServer(Settings{ClientAuth: "required", Key: keystore.Store{Type: "PEM", File: key}, Trust: keystore.Store{Type: "PEM", File: trust}}, zap.NewNop())

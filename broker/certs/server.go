@@ -176,7 +176,8 @@ func (s *Server) currentConfig() *tls.Config {
 		return s.config
 	}
 	s.log.Info("reloaded TLS key store and trust store", zap.Time("valid_until", next.Certificates[0].Leaf.NotAfter))
-	s.config, s.loadErr = next, ""
+	s.config = next
+	s.loadErr = ""
 	return s.config
 }
 

@@ -166,7 +166,9 @@ func (ls *Security) admitBrokers(mechanismName, text string) error {
 	for key, value := range entry.Options {
 		user, isUser := strings.CutPrefix(key, "user_")
 		if key == "username" {
-			user, value, isUser = value, entry.Options["password"], true
+			user = value
+			value = entry.Options["password"]
+			isUser = true
 		}
 		if !isUser {
 			continue

@@ -76,7 +76,9 @@ func (ls Security) configureTLS(l *broker.Listener, v config.Values) error {
 	if err != nil {
 		return err
 	}
-	l.TLS, l.User, l.Expires = server.Config(), rules.User, server.Expires
+	l.TLS = server.Config()
+	l.User = rules.User
+	l.Expires = server.Expires
 	return nil
 }
 
@@ -173,7 +175,8 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.cachedImage != img {
-		u.cachedImage, u.cached = img, nil
+		u.cachedImage = img
+		u.cached = nil
 		for _, user := range img.ScramUsers() {
 			c, ok := img.ScramCredential(user)
 			if !ok || user.Mechanism != u.mechanism {

@@ -121,7 +121,8 @@ func (l *Limiter) bucketLocked(now time.Time, s Quota) *bucket {
 		l.buckets[s.key] = b
 	}
 	if passed := now.Sub(b.at).Seconds(); passed > 0 {
-		b.tokens, b.at = min(full, b.tokens+passed*s.Rate), now
+		b.tokens = min(full, b.tokens+passed*s.Rate)
+		b.at = now
 	}
 	b.tokens = min(b.tokens, full) // the quota may have been lowered
 	return b

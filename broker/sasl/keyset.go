@@ -132,7 +132,8 @@ func (k *KeySet) loadLocked(ctx context.Context) {
 		k.log.Error("cannot load the OAuth key set; any previously loaded keys stay in use", zap.String("address", k.url.Redacted()), zap.Error(err))
 		return
 	}
-	k.set, k.lastSuccess = set, k.lastAttempt
+	k.set = set
+	k.lastSuccess = k.lastAttempt
 }
 
 func (k *KeySet) fetch(ctx context.Context) (jose.JSONWebKeySet, error) {

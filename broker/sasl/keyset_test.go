@@ -120,7 +120,8 @@ func TestKeySetRejectsInsecureRedirects(t *testing.T) {
 
 func TestSlowReloadDoesNotBlockCachedKeys(t *testing.T) {
 	const good = `{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}]}`
-	requests, unblock := make(chan struct{}, 10), make(chan struct{})
+	requests := make(chan struct{}, 10)
+	unblock := make(chan struct{})
 	var slow atomic.Bool
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		requests <- struct{}{}

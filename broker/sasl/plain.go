@@ -42,7 +42,9 @@ func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	if len(parts) != 3 || !utf8.Valid(token) || len(parts[1]) == 0 || len(parts[2]) == 0 {
 		return nil, false, malformedMessageError(Plain)
 	}
-	authzID, user, password := string(parts[0]), string(parts[1]), sha256.Sum256(parts[2])
+	authzID := string(parts[0])
+	user := string(parts[1])
+	password := sha256.Sum256(parts[2])
 	e.claim = user
 	want, known := e.users[user] // compare even for unknown users, so that timing reveals nothing
 	same := subtle.ConstantTimeCompare(want[:], password[:]) == 1

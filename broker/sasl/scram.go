@@ -86,7 +86,8 @@ const saltText = "0123456789abcdefghijklmnopqrstuvwxyz"
 // count of a real credential. The salt is derived from the user name and a stored server key, so
 // that, like a real salt, it is the same on all nodes and across restarts.
 func (m *scramMechanism) decoyCredential(user string) messages.ScramCredential {
-	secret, shapes := m.secret[:], []visibleParams(nil)
+	secret := m.secret[:]
+	shapes := []visibleParams(nil)
 	for i, c := range m.users.Credentials() {
 		if i == 0 {
 			secret = c.ServerKey

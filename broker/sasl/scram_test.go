@@ -60,7 +60,8 @@ func TestScramPreventsUserEnumeration(t *testing.T) {
 		for _, c := range all {
 			shapes[visibleParamsOf(c)] = true
 		}
-		seen, salts := map[visibleParams]bool{}, map[string]bool{}
+		seen := map[visibleParams]bool{}
+		salts := map[string]bool{}
 		for i := range 200 {
 			user := fmt.Sprint("nobody", i)
 			salt, iterations := challengeFor(t, nodes[0], user)

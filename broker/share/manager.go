@@ -128,9 +128,12 @@ func (m *Manager) Begin(ctx context.Context, r Request) (_ *Session, fetch []Ref
 		}
 	}
 	if r.Epoch == EpochOpen {
-		m.sessions[key], s.connection = s, r.Connection
+		m.sessions[key] = s
+		s.connection = r.Connection
 	}
-	s.fetched, s.epoch, s.deliveryLimit = fetch, r.Epoch%math.MaxInt32+1, r.DeliveryLimit
+	s.fetched = fetch
+	s.epoch = r.Epoch%math.MaxInt32 + 1
+	s.deliveryLimit = r.DeliveryLimit
 	return s, fetch, nil
 }
 

@@ -147,7 +147,11 @@ func (p *Partition) load(ctx context.Context, a Access, generation int64) error 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.loaded || p.generation < generation || state.Version() != p.stored.Version() {
-		p.window, p.stored, p.storedVersion, p.generation, p.loaded = restoreWindow(state), state, 0, max(generation, p.generation), true
+		p.window = restoreWindow(state)
+		p.stored = state
+		p.storedVersion = 0
+		p.generation = max(generation, p.generation)
+		p.loaded = true
 		p.loads++
 		p.wakeLocked()
 	}
@@ -185,12 +189,15 @@ func (p *Partition) Acknowledge(ctx context.Context, a Access, acks []Ack) (stor
 // storeFuncLocked returns a function that makes the window's current version durable. Concurrent
 // calls share one write.
 func (p *Partition) storeFuncLocked() func(context.Context) error {
-	loads, version := p.loads, p.window.version
+	loads := p.loads
+	version := p.window.version
 	return func(ctx context.Context) error {
 		p.storeMu.Lock()
 		defer p.storeMu.Unlock()
 		p.mu.Lock()
-		lost, durable, writing := p.loads != loads || !p.loaded, p.storedVersion >= version, p.window.version
+		lost := p.loads != loads || !p.loaded
+		durable := p.storedVersion >= version
+		writing := p.window.version
 		update := groups.ShareUpdate{Key: p.key, Previous: p.stored.Version()}
 		if !lost && !durable {
 			update.Start, update.Ranges = p.window.snapshot()
@@ -207,7 +214,8 @@ func (p *Partition) storeFuncLocked() func(context.Context) error {
 		defer p.mu.Unlock()
 		// After a failed write, only the Store knows the state. The next request loads it.
 		if p.loaded = err == nil; p.loaded {
-			p.stored, p.storedVersion = state, writing
+			p.stored = state
+			p.storedVersion = writing
 		}
 		return err
 	}
@@ -218,7 +226,8 @@ func (p *Partition) releaseMember(ctx context.Context, member string, deliveryLi
 	p.mu.Lock()
 	p.window.releaseIf(deliveryLimit, func(s span) bool { return s.member == member })
 	p.wakeLocked()
-	store, changed := p.storeFuncLocked(), p.loaded && p.window.version != p.storedVersion
+	store := p.storeFuncLocked()
+	changed := p.loaded && p.window.version != p.storedVersion
 	p.mu.Unlock()
 	if changed {
 		_ = store(ctx) // without this write the records are also available, but their delivery is not counted
@@ -314,7 +323,8 @@ func (p *Partition) Acquire(ctx context.Context, a Access, limits Limits) (d Del
 // acquireFromLocked acquires records from one read of the log, and returns the offset up to which it has
 // examined the log.
 func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offset, end int64) (int64, error) {
-	log, w := a.Replica.Log(), &p.window
+	log := a.Replica.Log()
+	w := &p.window
 	chunk, err := log.Read(offset, max(0, limits.Bytes), end, limits.AtLeastOne)
 	if err != nil {
 		return offset, err
@@ -327,7 +337,8 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 		}
 	}
 	lock := span{member: a.Session.key.member, expires: p.manager.clock.Now().Add(a.Settings.LockDuration)}
-	reader, keepFrom := chunkReader{chunk: &chunk}, 0
+	reader := chunkReader{chunk: &chunk}
+	keepFrom := 0
 	for position := 0; position < chunk.Len && d.Records < limits.Records; {
 		h, err := reader.header(position)
 		if err != nil {
@@ -335,7 +346,8 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 		}
 		w.skip(offset, h.BaseOffset-1) // compaction has removed these offsets
 		first, ok := w.nextAvailable(max(offset, h.BaseOffset), a.Settings.RecordLocksMax)
-		last, overflows := h.LastOffset(), h.LastOffset() >= max(w.next, w.start()+a.Settings.RecordLocksMax)
+		last := h.LastOffset()
+		overflows := h.LastOffset() >= max(w.next, w.start()+a.Settings.RecordLocksMax)
 		// A record's last attempt is made alone, so that a record that crashes its consumers does not exhaust
 		// the attempts of the records around it.
 		final, hasFinal := w.firstFinalAttempt(first, last, a.Settings.DeliveryLimit)
@@ -367,7 +379,8 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 				return offset, nil
 			}
 		}
-		offset, position = last+1, position+h.Size()
+		offset = last + 1
+		position = position + h.Size()
 	}
 	return offset, nil
 }

@@ -110,7 +110,8 @@ func (f *fixture) acquire(member string, records int64, exact bool) []Acquired {
 			last, _, rest, err = batch.Next(rest)
 		}
 		require.NoError(f.t, err)
-		from, to := d.Acquired[0].First, d.Acquired[len(d.Acquired)-1].Last
+		from := d.Acquired[0].First
+		to := d.Acquired[len(d.Acquired)-1].Last
 		require.True(f.t, first.BaseOffset <= from && from <= first.LastOffset() && last.BaseOffset <= to && to <= last.LastOffset())
 	}
 	return d.Acquired
@@ -227,7 +228,10 @@ func TestOffsetsWithoutRecordsAreNeverDelivered(t *testing.T) {
 	f.settings.ReadCommitted = true
 	inTxn := func(producer int64) []byte {
 		props := batch.Plain()
-		props.Attributes, props.ProducerID, props.ProducerEpoch, props.BaseSequence = batch.AttrTransactional, producer, 0, 0
+		props.Attributes = batch.AttrTransactional
+		props.ProducerID = producer
+		props.ProducerEpoch = 0
+		props.BaseSequence = 0
 		return batch.Append(nil, props, batch.Record{})
 	}
 	const far = 1_000_000_000_000
@@ -263,7 +267,8 @@ func TestStateFollowsChangesMadeElsewhere(t *testing.T) {
 
 func TestEveryRecordIsAcceptedExactlyOnce(t *testing.T) {
 	for seed := range sample.Count[uint64](20) {
-		f, random := newFixture(t), rand.New(rand.NewPCG(seed, 0))
+		f := newFixture(t)
+		random := rand.New(rand.NewPCG(seed, 0))
 		f.settings.DeliveryLimit = 1000
 		for range 60 {
 			f.append(1 + random.IntN(30))
@@ -295,7 +300,8 @@ func TestEveryRecordIsAcceptedExactlyOnce(t *testing.T) {
 
 func TestSessionsCheckEpochsAndAreBounded(t *testing.T) {
 	m := NewManager(nil, clock.Wall{}, 1)
-	one, two := Ref{Partition: 1}, Ref{Partition: 2}
+	one := Ref{Partition: 1}
+	two := Ref{Partition: 2}
 	for _, step := range []struct {
 		Request
 		want    []Ref

@@ -119,7 +119,8 @@ func (w *window) update(first, last int64, change func(*span) (keep bool)) {
 		return
 	}
 	from := w.splitAt(first)
-	to, kept := w.splitAt(last+1), from
+	to := w.splitAt(last + 1)
+	kept := from
 	for i := from; i < to; i++ {
 		if change(&w.spans[i]) {
 			w.spans[kept] = w.spans[i]
@@ -148,7 +149,8 @@ func (w *window) releaseIf(deliveryLimit int, match func(span) bool) {
 func (w *window) nextExpiry() (first time.Time, ok bool) {
 	for _, s := range w.spans {
 		if s.member != "" && (!ok || s.expires.Before(first)) {
-			first, ok = s.expires, true
+			first = s.expires
+			ok = true
 		}
 	}
 	return first, ok
@@ -205,7 +207,8 @@ func (w *window) acquire(out []Acquired, first, last int64, lock span, locksMax 
 		if s.member != "" {
 			return true
 		}
-		s.member, s.expires = lock.member, lock.expires
+		s.member = lock.member
+		s.expires = lock.expires
 		s.deliveries++
 		if n := len(out); n > 0 && out[n-1].Last+1 == s.first && out[n-1].Deliveries == s.deliveries {
 			out[n-1].Last = s.last

@@ -70,17 +70,21 @@ type activity struct {
 // less than quiet ago.
 func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration) (recent []string) {
 	if a.since.IsZero() {
-		a.last, a.since, a.changed = state, now, map[string]time.Time{}
+		a.last = state
+		a.since = now
+		a.changed = map[string]time.Time{}
 	}
 	for tp, end := range state.ends {
 		if before, known := a.last.ends[tp]; !known {
 			a.since = now
 		} else if end != before {
-			a.changed["a producer is writing to topic "+tp.Topic], a.since = now, now
+			a.changed["a producer is writing to topic "+tp.Topic] = now
+			a.since = now
 		}
 	}
 	for _, group := range state.groupsChangedSince(a.last) {
-		a.changed["group "+group+" is committing offsets"], a.since = now, now
+		a.changed["group "+group+" is committing offsets"] = now
+		a.since = now
 	}
 	// Measure the idle time only up to the start of the read. The end offsets are read first, so
 	// they may have changed unnoticed during the rest of a slow read.
@@ -272,7 +276,8 @@ func (s *switchover) findUndiscovered(ctx context.Context, m client.MirrorStatus
 
 // readSource reads the offsets and groups of the sorted topics from the source.
 func (s *switchover) readSource(ctx context.Context, topics []string) (state sourceState, err error) {
-	state.topics, state.readAt = topics, s.clock.Now()
+	state.topics = topics
+	state.readAt = s.clock.Now()
 	if len(topics) == 0 {
 		return state, nil
 	}

@@ -32,8 +32,10 @@ func (op *operation) reviewACLs(ctx context.Context, r *Report) *Report {
 	ctx, cancel := context.WithTimeoutCause(ctx, aclTimeout, messages.ErrTimedOut)
 	defer cancel()
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeAny
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	req.ResourceType = kmsg.ACLResourceTypeTopic
+	req.ResourcePatternType = kmsg.ACLResourcePatternTypeAny
+	req.Operation = kmsg.ACLOperationAny
+	req.PermissionType = kmsg.ACLPermissionTypeAny
 	resp, err := req.RequestWith(ctx, op.dst.Kgo())
 	if err == nil && resp.ErrorCode != kerr.SecurityDisabled.Code {
 		err = kerr.ErrorForCode(resp.ErrorCode)

@@ -39,9 +39,11 @@ func planRoute(m client.MirrorStatus, to string, takes bool) (r route) {
 	for _, t := range m.Topics {
 		ofReturn := m.Return != nil && slices.Contains(m.Return.Topics, t.Name)
 		p := positionOf(m, t)
-		writer, goal := addressOf(m, p.State.Writes()), addressOf(m, cycle.Destination(p, cycle.Stop))
+		writer := addressOf(m, p.State.Writes())
+		goal := addressOf(m, cycle.Destination(p, cycle.Stop))
 		if ofReturn {
-			writer, goal = m.Return.Address, m.Return.Address
+			writer = m.Return.Address
+			goal = m.Return.Address
 		}
 		isSettled := ofReturn || p.State.Writes() == cycle.Source
 		list := &r.stay
@@ -112,7 +114,8 @@ func isFenced(phase messages.TargetPhase, step messages.ReturnStep) bool {
 // checkDestination limits the operation to the topics that it moves, and returns their status. If there are none, it
 // sets op.unchanged or fails with [ErrWrongDestination]. See planRoute for takes.
 func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
-	m, to := op.selected, op.destination()
+	m := op.selected
+	to := op.destination()
 	if len(m.Topics) == 0 { // the patterns match only topics of a return that belong to no mirror
 		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed", m.Name)
 	}

@@ -341,7 +341,8 @@ func UnselectedPeers(m client.MirrorStatus) (missing []string) {
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
 // switchover moved them to another cluster. The keys are their names.
 func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (map[string]string, error) {
-	found, stopped := map[string]string{}, stoppedTopics(m)
+	found := map[string]string{}
+	stopped := stoppedTopics(m)
 	if len(stopped) == 0 {
 		return found, nil
 	}
@@ -404,7 +405,8 @@ func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error
 // op.Topics, so that new source topics that match those patterns are not mirrored either.
 func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop client.StopOptions) (client.TopicResults, error) {
 	op.Progress(Event{Blocked, "Requesting the stop", -1})
-	stop.Patterns, stop.LatestOffsets = op.Topics, op.Latest
+	stop.Patterns = op.Topics
+	stop.LatestOffsets = op.Latest
 	stop.ToKagami = op.ToKagami
 	results, err := op.dst.StopMirrorTopicsWith(ctx, op.Mirror, topicNames(m), stop)
 	// A stop can be repeated.
@@ -453,7 +455,8 @@ func (op *operation) announceNodes(ctx context.Context, announced []string) []st
 // the status from before the stop.
 func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStatus) (client.MirrorStatus, error) {
 	before = op.leaveAlone(before)
-	pending, damage := notWritable(before, before), op.announceDamage(before, nil)
+	pending := notWritable(before, before)
+	damage := op.announceDamage(before, nil)
 	if len(pending) > 0 {
 		op.showStopping(len(pending))
 	}

@@ -150,7 +150,8 @@ func (s *switchover) findGroupBlockers(ctx context.Context, m client.MirrorStatu
 	if err != nil {
 		return nil, err
 	}
-	blockers, differing := s.describeSkips(m, c), c.groupsWhere(c.differs)
+	blockers := s.describeSkips(m, c)
+	differing := c.groupsWhere(c.differs)
 	if i := slices.IndexFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.HoldsMirror() }); i >= 0 && len(differing) > 0 {
 		return append(blockers, "group offsets have not been copied because of "+m.Findings[i].String()), nil
 	}

@@ -38,7 +38,8 @@ const (
 // PlanMirrorStart request.
 func supportsWriteFence(ctx context.Context, cl *kgo.Client) (bool, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "kagami", "1"
+	req.ClientSoftwareName = "kagami"
+	req.ClientSoftwareVersion = "1"
 	versions, err := req.RequestWith(ctx, cl)
 	if err != nil {
 		return false, fmt.Errorf("read the source's API versions: %w", err)
@@ -163,7 +164,8 @@ func (s *switchover) liftWriteFence(ctx context.Context) error {
 		// The destination is unreachable, so only the source can accept writes. Unfence the topics
 		// that this run fenced. That is safe, because this run has not stopped mirroring any of
 		// them.
-		topics, members = slices.Clone(s.writeFenced), nil
+		topics = slices.Clone(s.writeFenced)
+		members = nil
 	}
 	for topic, m := range members {
 		if m.Mirror == s.Mirror && m.Desired != messages.DesiredStopped && s.patterns.Match(topic) {
@@ -225,7 +227,8 @@ func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, 
 	back := map[string]bool{}
 	for _, m := range mirrors {
 		if m.SourceClusterID == s.clusterID || (m.SourceClusterID == "" && m.Name == s.Mirror) {
-			back[m.Name], mirror = true, cmp.Or(mirror, m.Name)
+			back[m.Name] = true
+			mirror = cmp.Or(mirror, m.Name)
 		}
 	}
 	if mirror == "" {
@@ -332,7 +335,8 @@ func (s *switchover) reverseSelection(moved []string, local kadm.TopicDetails) (
 	for _, topic := range local.Names() {
 		if selector.Discovers(topic) && !slices.Contains(moved, topic) && !s.leftAlone[topic] {
 			s.logf("The reverse mirror will not discover new topics, because its patterns would also select the unrelated topic %s.", topic)
-			start.IncludePatterns, start.ExcludePatterns = nil, nil
+			start.IncludePatterns = nil
+			start.ExcludePatterns = nil
 			break
 		}
 	}

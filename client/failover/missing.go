@@ -133,7 +133,8 @@ func (s *switchover) hasOnlyAborts(ctx context.Context, topic kadm.TopicDetail, 
 		} else {
 			return false
 		}
-		batches, r.from = rest, h.LastOffset()+1
+		batches = rest
+		r.from = h.LastOffset() + 1
 	}
 	return len(open) == 0
 }
@@ -145,9 +146,12 @@ func (s *switchover) readBatches(ctx context.Context, topic kadm.TopicDetail, r 
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	partition := kmsg.NewFetchRequestTopicPartition()
-	partition.Partition, partition.FetchOffset, partition.PartitionMaxBytes = r.partition, r.from, uncopiedFetchBytes
+	partition.Partition = r.partition
+	partition.FetchOffset = r.from
+	partition.PartitionMaxBytes = uncopiedFetchBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MaxBytes = -1, uncopiedFetchBytes
+	req.ReplicaID = -1
+	req.MaxBytes = uncopiedFetchBytes
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic.Topic, TopicID: topic.ID, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
 	resp, err := req.RequestWith(ctx, s.src.Broker(int(listed.Leader)))
 	if err != nil {

@@ -144,7 +144,8 @@ func (t *TopicReport) addPartition(p client.DescribedPartition) {
 		t.RolledBack += p.Stop.RolledBack
 	}
 	if p.Stop == nil || p.Stop.Lag < 0 || p.Protection.Damaged || t.Missing < 0 {
-		t.Missing, t.MissingAfter = -1, time.Time{}
+		t.Missing = -1
+		t.MissingAfter = time.Time{}
 		return
 	}
 	t.Missing += p.Stop.Lag
@@ -155,8 +156,10 @@ func (t *TopicReport) addPartition(p client.DescribedPartition) {
 
 // newPreview returns the report that a failover would give if nothing changed in the meantime.
 func newPreview(m client.MirrorStatus, latest bool) *Report {
-	r, rollsBack := &Report{Mirror: m.Name, DryRun: true}, m.RollsBack()
-	copiedAt, unbounded := map[string]int64{}, map[string]bool{}
+	r := &Report{Mirror: m.Name, DryRun: true}
+	rollsBack := m.RollsBack()
+	copiedAt := map[string]int64{}
+	unbounded := map[string]bool{}
 	for _, p := range m.Details {
 		copiedAt[p.Topic] = protection.Earliest(copiedAt[p.Topic], p.Protection.CompleteAt)
 	}
@@ -267,7 +270,8 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 // findUnbounded returns the topics whose loss a failover has not bounded. It relies on what the stop has stored, and not on the
 // window before the stop, which is also unknown while a leader or a coordinator is being replaced. rewind may be nil.
 func findUnbounded(before, stopped client.MirrorStatus, rewind *messages.RewindPlan) map[string]bool {
-	unbounded, rewound := map[string]bool{}, rewoundTopics(rewind)
+	unbounded := map[string]bool{}
+	rewound := rewoundTopics(rewind)
 	for _, p := range stopped.Details {
 		if p.Stop != nil && p.Stop.NeverComplete {
 			unbounded[p.Topic] = true
@@ -290,7 +294,8 @@ func findUnbounded(before, stopped client.MirrorStatus, rewind *messages.RewindP
 func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bool) {
 	for i := range r.Topics {
 		if t := &r.Topics[i]; unbounded[t.Name] {
-			t.Missing, t.MissingAfter = cmp.Or(t.Missing, -1), time.Time{}
+			t.Missing = cmp.Or(t.Missing, -1)
+			t.MissingAfter = time.Time{}
 		}
 	}
 	for _, f := range before.Findings {
@@ -324,10 +329,12 @@ func ofOtherMirrors(m client.MirrorStatus) []protection.Finding {
 
 // addPoints notes which topics have reached the consistent point.
 func (r *Report) addPoints(after client.MirrorStatus) {
-	reached, missed := map[string]bool{}, map[string]bool{}
+	reached := map[string]bool{}
+	missed := map[string]bool{}
 	for _, p := range after.Details {
 		if p.Stop != nil {
-			reached[p.Topic], missed[p.Topic] = reached[p.Topic] || p.Stop.Consistent, missed[p.Topic] || p.Stop.Inconsistent
+			reached[p.Topic] = reached[p.Topic] || p.Stop.Consistent
+			missed[p.Topic] = missed[p.Topic] || p.Stop.Inconsistent
 		}
 	}
 	for _, t := range r.Topics {

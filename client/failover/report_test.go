@@ -12,7 +12,8 @@ import (
 )
 
 func TestReportNamesTheTopicsWhoseGroupsWereNotMoved(t *testing.T) {
-	moved, unmoved := &messages.StopRecord{}, &messages.StopRecord{GroupsUnmoved: true}
+	moved := &messages.StopRecord{}
+	unmoved := &messages.StopRecord{GroupsUnmoved: true}
 	r := newReport(client.MirrorStatus{Details: []client.DescribedPartition{
 		{Topic: "a", Stop: moved}, {Topic: "b", Stop: unmoved}, {Topic: "b", Partition: 1, Stop: moved}, {Topic: "b", Partition: 2, Stop: unmoved},
 	}}, nil)

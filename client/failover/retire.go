@@ -92,7 +92,8 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 			return nil, err
 		}
 	}
-	adm, uncached := kadm.NewClient(dst.Kgo()), kadm.WithAuthorizedOps(ctx)
+	adm := kadm.NewClient(dst.Kgo())
+	uncached := kadm.WithAuthorizedOps(ctx)
 	old, err := adm.ListTopics(uncached, topics...)
 	if err != nil {
 		return nil, fmt.Errorf("describe the topics: %w", err)

@@ -194,7 +194,8 @@ func (s *returnSwitchover) await(ctx context.Context, r messages.TargetReport) (
 		sentAt := s.clock.Now()
 		switch latest, err := s.send(ctx, action); {
 		case err == nil && latest.ID == r.ID:
-			r, readAt = latest, sentAt
+			r = latest
+			readAt = sentAt
 			failure = nil
 			requested = requested || action == messages.TargetSwitchover
 			isPlan = action == messages.TargetPlanSwitchover

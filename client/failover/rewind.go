@@ -140,13 +140,15 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 		lasts := f.Kind == protection.KindLeftOut || f.Kind == protection.KindDamaged
 		return !lasts && len(topics) > 0 && !slices.ContainsFunc(topics, func(name string) bool { return rewound[name].Name == "" })
 	}
-	r.Warnings, r.NotCopied = slices.DeleteFunc(r.Warnings, isAboutNow), slices.DeleteFunc(r.NotCopied, isAboutNow)
+	r.Warnings = slices.DeleteFunc(r.Warnings, isAboutNow)
+	r.NotCopied = slices.DeleteFunc(r.NotCopied, isAboutNow)
 	for i := range r.Topics {
 		t := &r.Topics[i]
 		planned, ok := rewound[t.Name]
 		// A repeated command has no plan that tells why a topic has missed its point.
 		if planned.Incomplete || (plan.Began && slices.Contains(r.Inconsistent, t.Name)) {
-			t.Missing, t.MissingAfter = -1, time.Time{}
+			t.Missing = -1
+			t.MissingAfter = time.Time{}
 		} else if ok && (r.DryRun || slices.Contains(r.Consistent, t.Name)) {
 			t.Missing, t.MissingAfter = 0, time.UnixMilli(planned.CompleteAt).UTC()
 		}
@@ -155,7 +157,8 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 		}
 	}
 	if r.DryRun {
-		r.Consistent, r.Inconsistent = nil, nil
+		r.Consistent = nil
+		r.Inconsistent = nil
 	}
 	r.CheckpointsSafeBefore = safeCheckpointTime(r.Topics)
 }

@@ -296,7 +296,8 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 	}
 	var gone, accepted []string
 	for _, topic := range stopped {
-		local, id := here[topic], messages.TopicID(there[topic].ID)
+		local := here[topic]
+		id := messages.TopicID(there[topic].ID)
 		switch {
 		case !there.Has(topic) || (!id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID):
 			gone = append(gone, topic)
@@ -395,7 +396,8 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		// one too.
 		behind := isBehind(m, waived) || len(standbyBlockers(m)) > 0
 		if topics := mirroredTopics(m); err == nil && s.canWriteFence && !behind && !slices.Equal(topics, s.writeFenced) {
-			s.writeFenced, watch = topics, activity{}
+			s.writeFenced = topics
+			watch = activity{}
 			if _, err := s.setWriteFence(ctx, topics); err != nil {
 				return m, idle, errors.Join(context.Cause(ctx), err)
 			}
@@ -509,7 +511,9 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	stoppedBefore := stoppedTopics(s.selected)
 	for i := range report.Topics {
 		t := &report.Topics[i]
-		t.Missing, t.Final, t.MissingAfter = missing[t.Name], true, time.Time{}
+		t.Missing = missing[t.Name]
+		t.Final = true
+		t.MissingAfter = time.Time{}
 		switch {
 		case t.Missing > 0 && t.RolledBack > 0:
 			late = append(late, fmt.Sprintf("topic %s lacks %s that a failover has rolled back, or that %s written to the source too late",

@@ -172,7 +172,8 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			waiting = []string{pending.String()}
 			left := len(m.Details) - len(without(m, pending.Topics).Details)
 			if now := op.clock.Now(); now.Sub(shownAt) >= reasonInterval {
-				shown, shownAt = escape.OneLine(pending.Clause()), now
+				shown = escape.OneLine(pending.Clause())
+				shownAt = now
 			}
 			op.Progress(Event{Stopping, "Waiting: " + shown, int64(left)})
 		}

@@ -94,7 +94,8 @@ type Bus struct {
 func Open(ctx context.Context, o Config) (*Bus, error) {
 	o = o.withDefaults()
 	log := o.Logger.Named("bus")
-	srv, owned := o.Server, (*Server)(nil)
+	srv := o.Server
+	owned := (*Server)(nil)
 	if srv == nil {
 		var err error
 		owned, err = OpenServer(ctx, ServerOptions{Node: o.Node, MessageBytesMax: o.MessageBytesMax, Clock: o.Clock, Logger: log})

@@ -71,7 +71,8 @@ func TestBusLargestMessagesPass(t *testing.T) {
 func TestBusStopCompletesReceivedRequests(t *testing.T) {
 	b := bustest.Open(t, func(o *bus.Config) { o.HandlersMax = 2 })
 	const n = 20
-	arrived, release := make(chan struct{}, n), make(chan struct{})
+	arrived := make(chan struct{}, n)
+	release := make(chan struct{})
 	stop := bustest.Serve(t, b, "s", func(context.Context, []byte) []byte {
 		arrived <- struct{}{}
 		<-release

@@ -54,7 +54,9 @@ func SetElectionTimeout(timeout time.Duration) error {
 		t.known = natsElectionMin == electionMinDefault && natsElectionMax == electionMaxDefault && natsHeartbeat == heartbeatDefault
 		t.set = timeout
 		if t.known && timeout > 0 {
-			natsElectionMin, natsElectionMax, natsHeartbeat = timeout, 2*timeout, timeout/4
+			natsElectionMin = timeout
+			natsElectionMax = 2 * timeout
+			natsHeartbeat = timeout / 4
 		}
 	}
 	switch {

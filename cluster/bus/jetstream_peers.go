@@ -44,7 +44,8 @@ func configureSystemUsers(options *server.Options) (nkeys.KeyPair, error) {
 		return nil, fmt.Errorf("create key of the system user: %w", err)
 	}
 	system := server.NewAccount(server.DEFAULT_SYSTEM_ACCOUNT)
-	options.Accounts, options.SystemAccount = []*server.Account{system}, system.Name
+	options.Accounts = []*server.Account{system}
+	options.SystemAccount = system.Name
 	options.Nkeys = []*server.NkeyUser{{Nkey: nodeID}, {Nkey: keyID, Account: system}}
 	options.NoAuthUser = nodeID
 	return key, nil

@@ -138,7 +138,8 @@ func decode[T any](b []byte) (none T, err error) {
 	var v T
 	if m, ok := any(v).(proto.Message); ok {
 		m = m.ProtoReflect().Type().New().Interface()
-		v, err = m.(T), proto.Unmarshal(b, m)
+		v = m.(T)
+		err = proto.Unmarshal(b, m)
 	} else {
 		err = json.Unmarshal(b, &v)
 	}

@@ -20,7 +20,8 @@ const (
 )
 
 func TestMethodReturnsTheSameFromAnyNode(t *testing.T) {
-	nodes, ctx := bustest.OpenNodes(t, 2, nil), bustest.Context(t)
+	nodes := bustest.OpenNodes(t, 2, nil)
+	ctx := bustest.Context(t)
 	failure := fmt.Errorf("group \xff: %w: %w", messages.ErrNotCoordinator, persistence.ErrInvalidProducerEpoch)
 	bustest.Handle(t, nodes[1],
 		length.Route(func(_ context.Context, items []string) (int, error) { return len(items), nil }),
@@ -69,7 +70,8 @@ func TestMethodReturnsTheSameFromAnyNode(t *testing.T) {
 }
 
 func TestMethodIsServedUntilStopped(t *testing.T) {
-	nodes, ctx := bustest.OpenNodes(t, 2, nil), bustest.Context(t)
+	nodes := bustest.OpenNodes(t, 2, nil)
+	ctx := bustest.Context(t)
 	route := length.Route(func(context.Context, []string) (int, error) { return 0, nil })
 	stop, err := nodes[1].Handle(route)
 	require.NoError(t, err)

@@ -47,9 +47,11 @@ func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
 // replicationNetwork returns the settings without the TLS field. local and encrypted describe this
 // node's connection to an external NATS cluster: its local address and whether it uses TLS.
 func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, encrypted bool) ReplicationNetwork {
-	bound, reachable := o.Listen, []string{o.Advertise, o.Peers[self], o.Listen}
+	bound := o.Listen
+	reachable := []string{o.Advertise, o.Peers[self], o.Listen}
 	if o.External != nil {
-		bound, reachable = local, []string{local}
+		bound = local
+		reachable = []string{local}
 	}
 	n := ReplicationNetwork{Listen: cmp.Or(o.ReplicationListen, net.JoinHostPort(hostOf(bound), "0")), AllowClear: o.AllowClear}
 	if hostOf(n.Listen) != hostOf(bound) {

@@ -9,7 +9,8 @@ import (
 )
 
 func TestReplicationNetworkFollowsTheBus(t *testing.T) {
-	peers, external := map[messages.NodeID]string{1: "one:7094"}, &External{}
+	peers := map[messages.NodeID]string{1: "one:7094"}
+	external := &External{}
 	for name, tc := range map[string]struct {
 		options           ClusterOptions
 		local             string

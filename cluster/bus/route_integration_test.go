@@ -81,7 +81,8 @@ func TestSilentRouteIsReplaced(t *testing.T) {
 	proxies := map[messages.NodeID]*silentProxy{}
 	peers := map[messages.NodeID]string{}
 	c := bustest.NewCluster(t, 2, func(o *bus.ServerOptions) {
-		o.Cluster.Peers, o.Cluster.Advertise = peers, peers[o.Node]
+		o.Cluster.Peers = peers
+		o.Cluster.Advertise = peers[o.Node]
 		o.Cluster.DeadAfter = time.Second
 	})
 	for id, target := range c.Peers {

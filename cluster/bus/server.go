@@ -187,7 +187,9 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	if err != nil {
 		return nil, err
 	}
-	options.DontListen, options.Host, options.Port = false, "127.0.0.1", natsNoPort
+	options.DontListen = false
+	options.Host = "127.0.0.1"
+	options.Port = natsNoPort
 	options.Cluster = server.ClusterOpts{
 		Name: c.Name, Host: host, Port: port, Advertise: c.Advertise,
 		Username: c.User, Password: c.Password, TLSConfig: tlsConfig, TLSTimeout: 5, AuthTimeout: 5,
@@ -201,9 +203,11 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	}
 	options.Routes = c.routes(o.Node)
 	options.Tags = []string{ServerName(o.Node)}
-	options.JetStream, options.DisableJetStreamBanner = true, true
+	options.JetStream = true
+	options.DisableJetStreamBanner = true
 	options.StoreDir = c.StoreDir
-	options.JetStreamMaxStore, options.JetStreamMaxMemory = natsStoreMax, natsMemoryMax
+	options.JetStreamMaxStore = natsStoreMax
+	options.JetStreamMaxMemory = natsMemoryMax
 	options.SyncInterval, options.SyncAlways = c.SyncInterval, c.SyncInterval == 0
 	return options, nil
 }
@@ -216,7 +220,8 @@ type routeLogin struct {
 
 // Check implements server.Authentication.
 func (l routeLogin) Check(c server.ClientAuthentication) bool {
-	given, matches := c.GetOpts(), 0
+	given := c.GetOpts()
+	matches := 0
 	for _, password := range l.passwords {
 		matches += subtle.ConstantTimeCompare([]byte(given.Password), []byte(password))
 	}

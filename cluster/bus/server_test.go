@@ -47,7 +47,8 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
 		o.Logger = zap.New(core)
-		o.Cluster.User, o.Cluster.Password = "between", "geheim-4711"
+		o.Cluster.User = "between"
+		o.Cluster.Password = "geheim-4711"
 	})
 	for id, s := range c.Servers {
 		require.Nil(t, s.NATS().Addr(), "node %d listens for clients", id)
@@ -56,7 +57,8 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 		testkit.Eventually(t, func() bool { return len(s.Connected()) == 2 }, "routes")
 	}
 	require.Equal(t, []messages.NodeID{1, 3}, c.Servers[2].Connected())
-	from, to := c.Bus(1), c.Bus(3)
+	from := c.Bus(1)
+	to := c.Bus(3)
 	bustest.Serve(t, to, "echo", func(_ context.Context, p []byte) []byte { return p })
 	want := bytes.Repeat([]byte("k"), 20<<20)
 	var got []byte
@@ -77,17 +79,25 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 }
 
 func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
-	ca, other := newTestCA(t), newTestCA(t)
+	ca := newTestCA(t)
+	other := newTestCA(t)
 	for _, tc := range []struct {
 		name          string
 		right, change func(o *bus.ClusterOptions, id messages.NodeID)
 	}{
-		{"password", func(o *bus.ClusterOptions, _ messages.NodeID) { o.User, o.Password = "u", "right" },
+		{"password", func(o *bus.ClusterOptions, _ messages.NodeID) {
+			o.User = "u"
+			o.Password = "right"
+		},
 			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Password = "wrong" }},
 		{"cluster name", func(*bus.ClusterOptions, messages.NodeID) {},
 			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Name = "other" }},
 		{"TLS CA", ca.issue, other.issue},
-		{"no TLS", ca.issue, func(o *bus.ClusterOptions, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
+		{"no TLS", ca.issue, func(o *bus.ClusterOptions, _ messages.NodeID) {
+			o.TLSCert = ""
+			o.TLSKey = ""
+			o.TLSCA = ""
+		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
@@ -96,7 +106,9 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 					tc.change(o.Cluster, o.Node)
 				}
 			})
-			right, both, outsider := c.Bus(1), c.Bus(2), c.Bus(3)
+			right := c.Bus(1)
+			both := c.Bus(2)
+			outsider := c.Bus(3)
 			for id, link := range map[string]*bus.Bus{"right": right, "outsider": outsider} {
 				bustest.Serve(t, link, id, func(context.Context, []byte) []byte { return nil })
 			}
@@ -166,9 +178,16 @@ func TestInvalidClusterOptionsAreRejected(t *testing.T) {
 		{"same address", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
 		{"half TLS", func(o *bus.ClusterOptions) { o.TLSCert = "c" }, []string{"1 of these 3"}},
 		{"user alone", func(o *bus.ClusterOptions) { o.User = "u" }, []string{"together"}},
-		{"bcrypt", func(o *bus.ClusterOptions) { o.User, o.Password = "u", "$2a$11$x" }, []string{"bcrypt"}},
+		{"bcrypt", func(o *bus.ClusterOptions) {
+			o.User = "u"
+			o.Password = "$2a$11$x"
+		}, []string{"bcrypt"}},
 		{"open to the world", func(o *bus.ClusterOptions) { o.Listen = "0.0.0.0:7000" }, []string{"neither TLS nor credentials", "cluster.allow.clear=true"}},
-		{"a password in the clear", func(o *bus.ClusterOptions) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
+		{"a password in the clear", func(o *bus.ClusterOptions) {
+			o.Listen = "[fe80::1]:7000"
+			o.User = "u"
+			o.Password = "p"
+		}, []string{"have no TLS"}},
 		{"a peer elsewhere", func(o *bus.ClusterOptions) {
 			o.Peers = map[messages.NodeID]string{2: "node2:7000"}
 			o.AllowClear = true
@@ -193,7 +212,8 @@ func TestInvalidClusterOptionsAreRejected(t *testing.T) {
 // Without TLS, the listener may bind only to a loopback address unless AllowClear is set. The
 // server applies this check to the bound address, in case "localhost" does not resolve to loopback.
 func TestPlaintextListenerNeedsLoopbackOrOptIn(t *testing.T) {
-	here, there := net.IPv6loopback, net.IPv4zero
+	here := net.IPv6loopback
+	there := net.IPv4zero
 	require.True(t, bus.MayListen(bus.ClusterOptions{}, here))
 	require.False(t, bus.MayListen(bus.ClusterOptions{}, there))
 	require.True(t, bus.MayListen(bus.ClusterOptions{AllowClear: true}, there))
@@ -228,7 +248,8 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 	}
 	signer := ca.key
 	if parent == nil {
-		parent, signer = template, key
+		parent = template
+		signer = key
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
 	require.NoError(ca.tb, err)
@@ -245,5 +266,7 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 func (ca *testCA) issue(o *bus.ClusterOptions, id messages.NodeID) {
 	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // the timestamp keeps parallel tests from using the same file
 	ca.sign(name, ca.cert)
-	o.TLSCert, o.TLSKey, o.TLSCA = filepath.Join(ca.dir, name+".pem"), filepath.Join(ca.dir, name+".key"), filepath.Join(ca.dir, "ca.pem")
+	o.TLSCert = filepath.Join(ca.dir, name+".pem")
+	o.TLSKey = filepath.Join(ca.dir, name+".key")
+	o.TLSCA = filepath.Join(ca.dir, "ca.pem")
 }

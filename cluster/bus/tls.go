@@ -66,7 +66,8 @@ func (o ClusterOptions) routeTLSConfig(log *zap.Logger) (*tls.Config, error) {
 // crypto/tls does not reveal the name if it is an IP address. The certificate must then be valid for
 // the IP address of some peer, which is as strict because nodes trust each other completely.
 func (o ClusterOptions) verifyRoute(s tls.ConnectionState, roots *x509.CertPool) error {
-	leaf, intermediates := s.PeerCertificates[0], x509.NewCertPool()
+	leaf := s.PeerCertificates[0]
+	intermediates := x509.NewCertPool()
 	for _, c := range s.PeerCertificates[1:] {
 		intermediates.AddCert(c)
 	}
@@ -140,7 +141,8 @@ func (r *reloading[T]) load() (err error) {
 	}
 	value, err := r.parse(contents)
 	if err == nil {
-		r.contents, r.value = contents, value
+		r.contents = contents
+		r.value = value
 	}
 	return err
 }

@@ -42,7 +42,8 @@ func (ca *testCA) issueUntil(name string, until time.Time) (certFile, keyFile st
 	require.NoError(ca.tb, err)
 	secret, err := x509.MarshalPKCS8PrivateKey(key)
 	require.NoError(ca.tb, err)
-	certFile, keyFile = filepath.Join(ca.dir, name+".pem"), filepath.Join(ca.dir, name+".key")
+	certFile = filepath.Join(ca.dir, name+".pem")
+	keyFile = filepath.Join(ca.dir, name+".key")
 	require.NoError(ca.tb, os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
 	require.NoError(ca.tb, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
 	return certFile, keyFile
@@ -50,7 +51,8 @@ func (ca *testCA) issueUntil(name string, until time.Time) (certFile, keyFile st
 
 // Both sides log why a connection was rejected, and the log contains no secrets.
 func TestServerLogsWhyPeerWasRejected(t *testing.T) {
-	ca, other := newTestCA(t), newTestCA(t)
+	ca := newTestCA(t)
+	other := newTestCA(t)
 	const secret, wrong = "right-4711", "wrong-0815"
 	for _, tc := range []struct {
 		name, want string
@@ -61,13 +63,18 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 		{"expired", "cluster.tls", func(o *bus.ClusterOptions, _ messages.NodeID) {
 			o.TLSCert, o.TLSKey = ca.issueUntil("expired", time.Now().Add(-time.Hour))
 		}},
-		{"no TLS", "TLS itself", func(o *bus.ClusterOptions, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
+		{"no TLS", "TLS itself", func(o *bus.ClusterOptions, _ messages.NodeID) {
+			o.TLSCert = ""
+			o.TLSKey = ""
+			o.TLSCA = ""
+		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			core, logs := observer.New(zap.DebugLevel)
 			c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
 				o.Logger = zap.New(core).With(zap.Int32("at", int32(o.Node)))
-				o.Cluster.User, o.Cluster.Password = "between", secret
+				o.Cluster.User = "between"
+				o.Cluster.Password = secret
 				ca.issue(o.Cluster, o.Node)
 				if o.Node == 3 {
 					tc.change(o.Cluster, o.Node)
@@ -99,7 +106,9 @@ func TestAlternatePasswordIsAcceptedAndNoOther(t *testing.T) {
 	passwords := map[messages.NodeID][2]string{1: {"old", "new"}, 2: {"new", "old"}, 3: {"other", "another"}}
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
 		o.Logger = zap.New(core).With(zap.Int32("at", int32(o.Node)))
-		o.Cluster.User, o.Cluster.Password, o.Cluster.AlternatePassword = "between", passwords[o.Node][0], passwords[o.Node][1]
+		o.Cluster.User = "between"
+		o.Cluster.Password = passwords[o.Node][0]
+		o.Cluster.AlternatePassword = passwords[o.Node][1]
 	})
 	first, err := c.Servers[1].Connect("first", zap.NewNop())
 	require.NoError(t, err)
@@ -172,7 +181,9 @@ func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
 		o.Logger = zap.New(core).With(zap.Int32("at", int32(o.Node)))
 		file := filepath.Join(ca.dir, name(o.Node))
-		o.Cluster.TLSCA, o.Cluster.TLSCert, o.Cluster.TLSKey = filepath.Join(ca.dir, "ca.pem"), file+".pem", file+".key"
+		o.Cluster.TLSCA = filepath.Join(ca.dir, "ca.pem")
+		o.Cluster.TLSCert = file + ".pem"
+		o.Cluster.TLSKey = file + ".key"
 	})
 	for id := range c.Peers {
 		testkit.Eventually(t, func() bool { return len(c.Servers[id].Connected()) == 2 }, "routes")
@@ -202,7 +213,8 @@ func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 
 // Routes are verified by verifyRoute instead of crypto/tls, against the current CA file.
 func TestOutgoingRoutesVerifyNameAndCurrentCA(t *testing.T) {
-	ca, other := newTestCA(t), newTestCA(t)
+	ca := newTestCA(t)
+	other := newTestCA(t)
 	o := bus.ClusterOptions{Peers: map[messages.NodeID]string{2: "127.0.0.1:1"}}
 	ca.issue(&o, 1)
 	config, err := bus.TLSConfig(o, zap.NewNop())

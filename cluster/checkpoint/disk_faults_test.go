@@ -67,7 +67,8 @@ func TestCheckpointDeletionOnFullDiskIsRepeated(t *testing.T) {
 func TestCheckpointRecoveryKeepsOnlySuccessfulPuts(t *testing.T) {
 	renewed := 0
 	run := func(at int) (effects int) {
-		fsys, rng := newFaultFS(t), rand.New(rand.NewPCG(3, 4))
+		fsys := newFaultFS(t)
+		rng := rand.New(rand.NewPCG(3, 4))
 		c, err := Open(fsys, faultDir, zap.NewNop())
 		require.NoError(t, err)
 		opened := fsys.Effects()

@@ -63,7 +63,8 @@ func checkHeader(b []byte) error {
 }
 
 func appendRecord(dst []byte, kind byte, c Record) []byte {
-	s, t := c.State, c.Truncations
+	s := c.State
+	t := c.Truncations
 	r := storedRecord{
 		Kind: kind, Key: c.Key, Pending: c.Pending, PendingOffset: c.PendingOffset,
 		Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Sequence: s.Sequence, Generation: s.Generation,
@@ -143,7 +144,8 @@ func replay(b []byte) (live map[messages.PartitionKey]Record, records, damaged i
 func dropPending(live map[messages.PartitionKey]Record) {
 	for k, c := range live {
 		if c.Pending != 0 {
-			c.Pending, c.PendingOffset = 0, 0
+			c.Pending = 0
+			c.PendingOffset = 0
 			live[k] = c
 		}
 	}

@@ -32,7 +32,10 @@ type Record struct {
 // checkpoint file can store it.
 func positionRecord(id int32, r journal.ShardRecord) Record {
 	cp := Record{Key: journal.ShardKey(id), State: journal.NewState(), Replicated: true}
-	cp.State.Sequence, cp.State.Generation, cp.State.LogStart, cp.State.TruncatedAt = int64(r.Sequence), int64(r.Fingerprint), r.Covered, int64(r.SplitAt)
+	cp.State.Sequence = int64(r.Sequence)
+	cp.State.Generation = int64(r.Fingerprint)
+	cp.State.LogStart = r.Covered
+	cp.State.TruncatedAt = int64(r.SplitAt)
 	return cp
 }
 
@@ -59,7 +62,8 @@ func (c Truncations) Plus(truncation persistence.Truncation) Truncations {
 	case truncation.To == truncation.From, truncation.To == 0:
 		return c
 	case truncation.To < truncation.From:
-		c.From, c.To = truncation.From, truncation.To
+		c.From = truncation.From
+		c.To = truncation.To
 		return c
 	case c.From > c.To && truncation.Records == 0:
 		// c records offsets that RestartAt skipped, and this truncation only moved the empty log

@@ -320,7 +320,8 @@ func (c *Store) syncLocked(upTo uint64) error {
 			return fmt.Errorf("sync checkpoint file %s: %w", c.path, cluster.ErrClosed)
 		}
 		c.syncing = true
-		target, file := c.written, c.file
+		target := c.written
+		file := c.file
 		c.mu.Unlock()
 		err := file.Sync()
 		c.mu.Lock()
@@ -436,7 +437,8 @@ func (c *Store) reopenLocked() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("open checkpoint file %s: %w", c.path, err), f.Close())
 	}
-	c.file, c.size = f, size
+	c.file = f
+	c.size = size
 	c.compactAt = max(compactBytes, 4*c.size)
 	return nil
 }
@@ -466,7 +468,9 @@ func (c *Store) Renew() error {
 		return fmt.Errorf("renew checkpoint file %s: %w: %w", c.path, messages.ErrStorage, err)
 	}
 	c.log.Warn("checkpoint file recovered from a disk failure", zap.NamedError("failure", c.failed))
-	c.failed, c.failedPuts, c.replaced = nil, nil, false
+	c.failed = nil
+	c.failedPuts = nil
+	c.replaced = false
 	return nil
 }
 

@@ -45,7 +45,8 @@ func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 	for n := range 40 {
 		cp := checkpointAt(n)
 		if n == 17 {
-			cp.Pending, cp.PendingOffset = journal.OpTruncate, 12
+			cp.Pending = journal.OpTruncate
+			cp.PendingOffset = 12
 		}
 		require.NoError(t, c.Put(n%5 == 4, cp))
 		want[cp.Key] = cp
@@ -90,7 +91,8 @@ func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
 	pending := checkpointAt(0)
-	pending.Pending, pending.PendingOffset = journal.OpTruncate, 7
+	pending.Pending = journal.OpTruncate
+	pending.PendingOffset = 7
 	require.NoError(t, c.Put(false, pending, checkpointAt(1), checkpointAt(2)))
 	require.NoError(t, c.Close())
 	path := filepath.Join(dataDir, FileName)

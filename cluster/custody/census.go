@@ -31,7 +31,8 @@ func (c census) with(inventories map[messages.NodeID]quarantine.Inventory) censu
 	if maps.EqualFunc(c.inventories, inventories, func(a, b quarantine.Inventory) bool { return a.Version == b.Version }) {
 		return c
 	}
-	entries, redundant := map[string]entry{}, map[string]bool{}
+	entries := map[string]entry{}
+	redundant := map[string]bool{}
 	for _, node := range slices.Sorted(maps.Keys(inventories)) {
 		for _, item := range inventories[node].Items {
 			e, known := entries[item.ID]

@@ -98,7 +98,8 @@ func (k *Keeper) Findings(image *metadata.Image, mirror string) []protection.Fin
 // CountMissing asks all nodes, and returns how many entries each has yet to fetch. It fails if a live node does not respond.
 func (k *Keeper) CountMissing(ctx context.Context) (map[messages.NodeID]int, error) {
 	c, err := k.survey(ctx)
-	image, counts := k.cfg.Image(), map[messages.NodeID]int{}
+	image := k.cfg.Image()
+	counts := map[messages.NodeID]int{}
 	for _, e := range c.entries {
 		for _, node := range c.lacking(image, e) {
 			counts[node]++
@@ -118,8 +119,10 @@ func (k *Keeper) watch(ctx context.Context) {
 
 // survey returns the entries of the nodes that respond, even together with an error.
 func (k *Keeper) survey(ctx context.Context) (census, error) {
-	before, nodes := k.census(), k.cfg.Image().Nodes()
-	found, errs := make([]quarantine.Inventory, len(nodes)), make([]error, len(nodes))
+	before := k.census()
+	nodes := k.cfg.Image().Nodes()
+	found := make([]quarantine.Inventory, len(nodes))
+	errs := make([]error, len(nodes))
 	parallel.For(len(nodes), len(nodes), func(i int) {
 		found[i], errs[i] = k.readInventory(ctx, nodes[i].ID, before.inventories[nodes[i].ID])
 	})
@@ -161,7 +164,8 @@ func (k *Keeper) readInventory(ctx context.Context, node messages.NodeID, known 
 func (k *Keeper) replenish(ctx context.Context) {
 	var missedBefore map[string]bool
 	for delay := copyDelay; k.cfg.Clock.Sleep(ctx, delay) == nil; {
-		c, missed := k.census(), map[string]bool{}
+		c := k.census()
+		missed := map[string]bool{}
 		var failure error
 		for _, e := range c.entries {
 			if ctx.Err() != nil || !slices.Contains(c.lacking(k.cfg.Image(), e), k.cfg.Bus.Node()) {

@@ -61,7 +61,9 @@ func (g *Guard) Update(self Sample, others ...Sample) {
 	if g.updated != nil {
 		close(g.updated)
 	}
-	g.self, g.disks, g.updated = self.Node, disks, make(chan struct{})
+	g.self = self.Node
+	g.disks = disks
+	g.updated = make(chan struct{})
 }
 
 // Local returns the latest measurement of this node's disk.

@@ -78,7 +78,8 @@ func TestWritesNeedRoomOnTheLeaderAndAMajority(t *testing.T) {
 func TestFastWritersReachTheReserveWithoutExhaustingIt(t *testing.T) {
 	t.Parallel()
 	var guards [3]Guard
-	free, measured := int64(39*mib), int64(39*mib)
+	free := int64(39 * mib)
+	measured := int64(39 * mib)
 	for iteration := range uint64(20) {
 		before := free
 		for i := range guards {

@@ -48,7 +48,8 @@ func (u Usage) WithReserves(produce, mirror int64) Usage {
 	if mirror < 0 {
 		mirror = min(u.Size/50+128<<20, u.Size/100*45)
 	}
-	u.ProduceReserve, u.MirrorReserve = produce, max(mirror, produce)
+	u.ProduceReserve = produce
+	u.MirrorReserve = max(mirror, produce)
 	return u
 }
 

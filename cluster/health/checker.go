@@ -63,7 +63,8 @@ type Checker struct {
 func (c *Checker) Result() membership.Checks {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	result, now := c.result, c.Clock.Now()
+	result := c.result
+	now := c.Clock.Now()
 	if !c.failingSince.IsZero() {
 		result.FailingFor = now.Sub(c.failingSince)
 	}
@@ -85,7 +86,8 @@ func (c *Checker) check(ctx context.Context) {
 	diskErr := c.write()
 	var serverErr, journalErr error
 	if c.JetStream != nil {
-		serverErr, journalErr = c.callJetStream(ctx), c.Journal()
+		serverErr = c.callJetStream(ctx)
+		journalErr = c.Journal()
 		c.countBroken(serverErr, diskErr)
 	}
 	switch {

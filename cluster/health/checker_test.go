@@ -72,7 +72,8 @@ func TestCheckerNamesFaultsAndGivesUpOnlyIfARestartHelps(t *testing.T) {
 }
 
 func TestRolesReturnLaterAfterEachRelapse(t *testing.T) {
-	rests, now := restTracker{}, time.Unix(1e9, 0)
+	rests := restTracker{}
+	now := time.Unix(1e9, 0)
 	live := map[messages.NodeID]membership.Heartbeat{1: {Incarnation: messages.TopicID{1}}}
 	sick := map[messages.NodeID]membership.Fault{1: {Cause: membership.CauseDisk}}
 	failAndRest := func(silent bool) (rested time.Duration) {
@@ -83,7 +84,8 @@ func TestRolesReturnLaterAfterEachRelapse(t *testing.T) {
 			require.Len(t, rests.update(now, live, sick), 1)
 		}
 		for len(rests.update(now, live, nil)) > 0 {
-			now, rested = now.Add(time.Second), rested+time.Second
+			now = now.Add(time.Second)
+			rested = rested + time.Second
 		}
 		return rested
 	}

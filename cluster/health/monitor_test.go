@@ -15,7 +15,8 @@ import (
 func imageWithTwoPartitions(t *testing.T) *metadata.Image {
 	t.Helper()
 	topic := wire.NewPtrTopicRecord()
-	topic.Name, topic.TopicID = "t", messages.TopicID{1}
+	topic.Name = "t"
+	topic.TopicID = messages.TopicID{1}
 	records := []metadata.Record{topic}
 	for i, replicas := range [][]messages.NodeID{{1}, {1, 2}} {
 		records = append(records, metadata.PartitionRecord(topic.TopicID, int32(i), metadata.Partition{Leader: 1, Replicas: replicas, ISR: replicas}))
@@ -27,7 +28,8 @@ func imageWithTwoPartitions(t *testing.T) *metadata.Image {
 
 // A blank replica starts empty if it is the only one, and waits if the assignment is unknown.
 func TestPeersDistinguishesOnlyReplicaFromUnknownPartition(t *testing.T) {
-	img, members := imageWithTwoPartitions(t), membership.NewSingleNode(1)
+	img := imageWithTwoPartitions(t)
+	members := membership.NewSingleNode(1)
 	topic := img.Topic("t")
 	require.Equal(t, []messages.NodeID{}, Peers(members, img, topic.Key(0)))
 	require.Equal(t, []messages.NodeID{2}, Peers(members, img, topic.Key(1)))

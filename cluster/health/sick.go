@@ -55,7 +55,9 @@ func isSickness(f membership.Fault) bool {
 func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func()) {
 	rests := restTracker{}
 	for clock.Tick(ctx, m.Clock, fenceInterval) == nil {
-		before, unfit, live := m.fences().fenced, m.Members.Unfit(), m.Members.Heartbeats()
+		before := m.fences().fenced
+		unfit := m.Members.Unfit()
+		live := m.Members.Heartbeats()
 		now := nodeFences{fenced: map[messages.NodeID]fencedNode{}, resting: rests.update(m.Clock.Now(), live, unfit)}
 		now.unlisted = slices.DeleteFunc(StaleDNS(live), func(id messages.NodeID) bool { return RankRoles(m.Image(), id) > 0 })
 		for id, fault := range unfit {
@@ -92,7 +94,8 @@ func logFencedNodes(log *zap.Logger, before, now map[messages.NodeID]fencedNode)
 
 // lastReplicas returns the partitions that a node leads and that no fit node is known to be able to lead.
 func (m *Monitor) lastReplicas(leader messages.NodeID, unfit map[messages.NodeID]membership.Fault) map[messages.TopicPartition]bool {
-	last, behind := map[messages.TopicPartition]bool{}, m.Behind(m.Members.Heartbeats())
+	last := map[messages.TopicPartition]bool{}
+	behind := m.Behind(m.Members.Heartbeats())
 	for _, t := range m.Image().Topics() {
 		for i, p := range t.Partitions {
 			canLead := func(id messages.NodeID) bool {
@@ -134,7 +137,8 @@ func (m *Monitor) Resting() []messages.NodeID { return m.fences().resting }
 
 // Sick returns the fault of each sick node, whether or not it is fenced.
 func (m *Monitor) Sick() map[messages.NodeID]membership.Fault {
-	sick, checks := map[messages.NodeID]membership.Fault{}, map[messages.NodeID]membership.Checks{}
+	sick := map[messages.NodeID]membership.Fault{}
+	checks := map[messages.NodeID]membership.Checks{}
 	for id, b := range m.Members.Heartbeats() {
 		checks[id] = b.Checks
 	}
@@ -155,7 +159,8 @@ func (m *Monitor) Sick() map[messages.NodeID]membership.Fault {
 // Warnings describes the nodes that are sick or down, apart from those that are down after they were drained.
 // It also says so if too few nodes are left.
 func (m *Monitor) Warnings() (warnings []string) {
-	img, sick := m.Image(), m.Sick()
+	img := m.Image()
+	sick := m.Sick()
 	for _, node := range img.Nodes() {
 		if fault, ok := sick[node.ID]; ok {
 			warnings = append(warnings, fmt.Sprintf("node %d is sick: %s", node.ID, fault.Text))
@@ -232,7 +237,8 @@ func (t restTracker) update(now time.Time, live map[messages.NodeID]membership.H
 	}
 	for _, id := range slices.Sorted(maps.Keys(t)) {
 		_, isLive := live[id]
-		r, failed := t[id], !isLive || isSickness(unfit[id])
+		r := t[id]
+		failed := !isLive || isSickness(unfit[id])
 		switch {
 		case !failed && r.failed:
 			r.recoveredAt = now

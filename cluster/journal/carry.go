@@ -89,7 +89,9 @@ func (c *Carried) NextSplit(l Layout, last uint64) (next Split, ok bool) {
 	for _, m := range c.marks {
 		for _, s := range m.Splits {
 			if !l.Has(s.Shard) && 0 < s.At && s.At <= last {
-				next, last, ok = s, s.At, true
+				next = s
+				last = s.At
+				ok = true
 			}
 		}
 	}
@@ -124,7 +126,8 @@ func (c *Carried) addRange(key messages.PartitionKey, first, last uint64) {
 	p.ranges = slices.DeleteFunc(p.ranges, func(r sequenceRange) bool {
 		touches := r.first <= last+1 && first <= r.last+1
 		if touches {
-			first, last = min(first, r.first), max(last, r.last)
+			first = min(first, r.first)
+			last = max(last, r.last)
 		}
 		return touches
 	})
@@ -159,7 +162,8 @@ func (c *Carried) Messages(author Author) (out []Message) {
 	size := 0
 	add := func(e Entry) {
 		if n := len(out); n == 0 || size+e.size() > GatherBytesMax || len(out[n-1].Entries) == MessageEntriesMax {
-			out, size = append(out, Message{Author: author}), 0
+			out = append(out, Message{Author: author})
+			size = 0
 		}
 		m := &out[len(out)-1]
 		m.Entries, size = append(m.Entries, e), size+e.size()

@@ -11,7 +11,9 @@ import (
 // The Mark follows the carried messages of its trim, so the next trim can end between the sequence that it names and itself.
 func TestMarkOutlivesItsTrimIfAnEarlierTrimEndedJustBeforeIt(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 3}
-	first, second, reader := &Carried{}, &Carried{}, &Carried{}
+	first := &Carried{}
+	second := &Carried{}
+	reader := &Carried{}
 	first.Complete(key, 19, 23)
 	second.AddMark(Mark{Sequence: 22, Below: 2}.Message(Author{}))
 	second.Complete(key, 24, 38)

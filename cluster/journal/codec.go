@@ -137,7 +137,8 @@ func (e *Entry) appendTo(b []byte) []byte {
 	be := binary.BigEndian
 	op := e.Op
 	if op.Kind == OpCommit {
-		op.Offset, op.Epoch = int64(op.Digest), op.Size
+		op.Offset = int64(op.Digest)
+		op.Epoch = op.Size
 	}
 	reason := op.Reason
 	if len(reason) > ReasonBytesMax {
@@ -205,7 +206,8 @@ func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 	if len(b) < entryHeaderSize || b[31]|b[74]|b[75] != 0 {
 		return nil, false
 	}
-	reason, batches := int(be.Uint16(b[72:])), int64(be.Uint32(b[76:]))
+	reason := int(be.Uint16(b[72:]))
+	batches := int64(be.Uint32(b[76:]))
 	if reason > ReasonBytesMax || int64(len(b)-entryHeaderSize) < int64(reason)+batches {
 		return nil, false
 	}
@@ -224,7 +226,10 @@ func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 		Node:       messages.NodeID(be.Uint32(b[68:])),
 	}
 	if op := &e.Op; op.Kind == OpCommit {
-		op.Digest, op.Size, op.Offset, op.Epoch = uint64(op.Offset), op.Epoch, 0, 0
+		op.Digest = uint64(op.Offset)
+		op.Size = op.Epoch
+		op.Offset = 0
+		op.Epoch = 0
 	}
 	b = b[entryHeaderSize:]
 	e.Op.Reason = string(b[:reason])

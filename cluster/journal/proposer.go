@@ -186,7 +186,8 @@ func (p *Proposer) compactQueue() {
 		}
 	}
 	clear(p.waiting[len(kept):])
-	p.waiting, p.waitingHead = kept, 0
+	p.waiting = kept
+	p.waitingHead = 0
 }
 
 func (p *Proposer) popWaiting() {
@@ -199,7 +200,8 @@ func (p *Proposer) popWaiting() {
 // reached. The caller must not modify the payload.
 func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	for len(p.lost) > 0 {
-		number, p.lost = p.lost[0], p.lost[1:]
+		number = p.lost[0]
+		p.lost = p.lost[1:]
 		if m := p.findSent(number); m != nil && m.state == sentLost {
 			m.state = sentInFlight
 			return number, m.payload, true
@@ -245,7 +247,9 @@ func (p *Proposer) addInFlight(bytes int) {
 func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 	clear(p.taken)
 	m := &p.scratch
-	m.Author, m.Number, m.Entries = p.author, p.firstSent+uint64(len(p.sent)-p.sentHead), m.Entries[:0]
+	m.Author = p.author
+	m.Number = p.firstSent + uint64(len(p.sent)-p.sentHead)
+	m.Entries = m.Entries[:0]
 	size := messageHeaderSize
 	tickets := make([]Ticket, 0, min(p.live, MessageEntriesMax))
 	for ; p.waitingHead < len(p.waiting); p.popWaiting() {
@@ -305,7 +309,9 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 		return nil
 	}
 	p.addInFlight(-m.size)
-	m.payload, m.sequence, m.state = nil, sequence, sentAcked
+	m.payload = nil
+	m.sequence = sequence
+	m.state = sentAcked
 	if sequence <= p.skippedTo {
 		unknown = p.completeMessage(m)
 		p.dropCompleted()
@@ -418,7 +424,8 @@ func (p *Proposer) dropCompleted() {
 	if p.sentHead > 32 && p.sentHead*2 > len(p.sent) {
 		n := copy(p.sent, p.sent[p.sentHead:])
 		clear(p.sent[n:])
-		p.sent, p.sentHead = p.sent[:n], 0
+		p.sent = p.sent[:n]
+		p.sentHead = 0
 	}
 }
 

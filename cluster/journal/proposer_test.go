@@ -163,13 +163,15 @@ func TestProposerResendsLostMessagesInOrder(t *testing.T) {
 
 func TestProposerDropsAbandonedEntries(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{SmallInFlightMax: 4})
-	a, b := p.Add(appendEntry(0, 10)), p.Add(appendEntry(1, 10))
+	a := p.Add(appendEntry(0, 10))
+	b := p.Add(appendEntry(1, 10))
 	p.Abandon(a)
 	p.Abandon(a)
 	entries, _ := p.Len()
 	require.Equal(t, 1, entries)
 	m := mustNext(t, p, 1, 1)
-	c, d := p.Add(appendEntry(2, 10)), p.Add(appendEntry(3, 10))
+	c := p.Add(appendEntry(2, 10))
+	d := p.Add(appendEntry(3, 10))
 	m2 := mustNext(t, p, 2, 2, 3)
 	p.Abandon(d)
 	got, ok := p.Applied(m2)
@@ -308,7 +310,8 @@ func runRandomProposerEvents(t *testing.T, rnd *rand.Rand) {
 		case 0, 1, 2:
 			part := rnd.Int32N(6)
 			ticket := p.Add(appendEntry(part, rnd.IntN(300)))
-			open[ticket], partition[ticket] = true, part
+			open[ticket] = true
+			partition[ticket] = part
 		case 3:
 			for ticket := range open { // pick an arbitrary ticket
 				p.Abandon(ticket)
@@ -362,7 +365,8 @@ func runRandomProposerEvents(t *testing.T, rnd *rand.Rand) {
 		for _, number := range append(stream, flying...) {
 			apply(number)
 		}
-		flying, stream = nil, nil
+		flying = nil
+		stream = nil
 	}
 	entries, waiting := p.Len()
 	messages, flight := p.InFlight()

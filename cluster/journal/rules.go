@@ -219,7 +219,8 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.LogStart = max(s.LogStart, min(op.Offset, s.LogEnd))
 		return s
 	case OpClaim:
-		s.Epoch, s.Node = op.Epoch, op.Node
+		s.Epoch = op.Epoch
+		s.Node = op.Node
 	case OpTruncate:
 		if op.Offset < s.LogEnd {
 			s.TruncatedAt = seq
@@ -228,7 +229,9 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.LogStart = min(s.LogStart, s.LogEnd)
 		s.ModeOffset = min(s.ModeOffset, s.LogEnd)
 	case OpRestartAt:
-		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.Offset, op.Offset
+		s.LogStart = op.Offset
+		s.LogEnd = op.Offset
+		s.ModeOffset = op.Offset
 		s.TruncatedAt = seq
 	case OpMode:
 		if op.Mode != s.Mode {
@@ -236,11 +239,16 @@ func stateAfter(s State, seq int64, op Operation) State {
 			// second time, possibly after it has appended control records. ModeOffset must stay
 			// before those records, because the last mirror epoch is read from the records below
 			// it.
-			s.Mode, s.ModeOffset = op.Mode, s.LogEnd
+			s.Mode = op.Mode
+			s.ModeOffset = s.LogEnd
 		}
 	case OpBaseline, OpUncleanElection:
-		s.Mode, s.Epoch, s.Node = op.Mode, op.Epoch, op.Node
-		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.End, op.End
+		s.Mode = op.Mode
+		s.Epoch = op.Epoch
+		s.Node = op.Node
+		s.LogStart = op.Offset
+		s.LogEnd = op.End
+		s.ModeOffset = op.End
 		s.TruncatedAt = seq
 	case opMark: // unreachable, because Decide refuses this kind as malformed
 	}

@@ -60,7 +60,8 @@ func (m *model) step() {
 	switch p := m.rnd.IntN(100); {
 	case p < 20: // the node catches up with the journal
 		if a.state.Generation != m.state.Generation {
-			a.state, a.log = m.state, append([]modelRecord(nil), m.log...)
+			a.state = m.state
+			a.log = append([]modelRecord(nil), m.log...)
 		}
 	case p < 60:
 		m.propose(a)

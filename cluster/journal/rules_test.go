@@ -32,15 +32,29 @@ func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 		change func(*State) // expected state change, apart from the sequence
 	}{
 		{"claim, first ever", empty, Operation{Kind: OpClaim, Epoch: 0, Node: 1}, Accepted,
-			func(s *State) { s.Generation, s.Epoch, s.Node = 21, 0, 1 }},
+			func(s *State) {
+				s.Generation = 21
+				s.Epoch = 0
+				s.Node = 1
+			}},
 		{"claim, higher epoch, same node", base, Operation{Kind: OpClaim, Epoch: 6, Node: 1}, Accepted,
-			func(s *State) { s.Generation, s.Epoch = 21, 6 }},
+			func(s *State) {
+				s.Generation = 21
+				s.Epoch = 6
+			}},
 		{"claim, higher epoch, other node", base, Operation{Kind: OpClaim, Epoch: 9, Node: 2}, Accepted,
-			func(s *State) { s.Generation, s.Epoch, s.Node = 21, 9, 2 }},
+			func(s *State) {
+				s.Generation = 21
+				s.Epoch = 9
+				s.Node = 2
+			}},
 		{"claim, equal epoch, same node", base, Operation{Kind: OpClaim, Epoch: 5, Node: 1}, Accepted,
 			func(s *State) { s.Generation = 21 }},
 		{"claim ignores the generation", base, Operation{Kind: OpClaim, Epoch: 6, Node: 1, Generation: 3}, Accepted,
-			func(s *State) { s.Generation, s.Epoch = 21, 6 }},
+			func(s *State) {
+				s.Generation = 21
+				s.Epoch = 6
+			}},
 		{"claim, equal epoch, other node", base, Operation{Kind: OpClaim, Epoch: 5, Node: 2}, RefusedEpoch, nil},
 		{"claim, lower epoch", base, Operation{Kind: OpClaim, Epoch: 4, Node: 1}, RefusedEpoch, nil},
 		{"claim without epoch", base, Operation{Kind: OpClaim, Epoch: -1, Node: 1}, RefusedMalformed, nil},
@@ -76,23 +90,42 @@ func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 		{"commit of a negative size", base, Operation{Kind: OpCommit, Class: messages.ClassClient, Generation: 10, Base: 200, End: 203, Size: -1}, RefusedMalformed, nil},
 
 		{"truncate", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: 160}, Accepted,
-			func(s *State) { s.Generation, s.LogEnd, s.TruncatedAt = 21, 160, 21 }},
+			func(s *State) {
+				s.Generation = 21
+				s.LogEnd = 160
+				s.TruncatedAt = 21
+			}},
 		{"truncate a log that was longer", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 210, Offset: 160}, RefusedBase, nil},
 		{"truncate a log that has grown since", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 190, Offset: 160}, RefusedBase, nil},
 		{"truncate below the seal", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: 120}, Accepted,
-			func(s *State) { s.Generation, s.LogEnd, s.ModeOffset, s.TruncatedAt = 21, 120, 120, 21 }},
+			func(s *State) {
+				s.Generation = 21
+				s.LogEnd = 120
+				s.ModeOffset = 120
+				s.TruncatedAt = 21
+			}},
 		{"truncate at the end", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: 200}, Accepted,
 			func(s *State) { s.Generation = 21 }},
 		{"truncate above the end", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: 300}, Accepted,
 			func(s *State) { s.Generation = 21 }},
 		{"truncate below the start", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: 50}, Accepted,
-			func(s *State) { s.Generation, s.LogStart, s.LogEnd, s.ModeOffset, s.TruncatedAt = 21, 50, 50, 50, 21 }},
+			func(s *State) {
+				s.Generation = 21
+				s.LogStart = 50
+				s.LogEnd = 50
+				s.ModeOffset = 50
+				s.TruncatedAt = 21
+			}},
 		{"truncate, stale", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 8, Base: 200, Offset: 160}, RefusedGeneration, nil},
 		{"truncate to a negative offset", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: -1}, RefusedMalformed, nil},
 
 		{"restart", in(messages.ModeMirroring), Operation{Kind: OpRestartAt, Generation: 10, Base: 200, Offset: 5000}, Accepted,
 			func(s *State) {
-				s.Generation, s.LogStart, s.LogEnd, s.ModeOffset, s.TruncatedAt = 21, 5000, 5000, 5000, 21
+				s.Generation = 21
+				s.LogStart = 5000
+				s.LogEnd = 5000
+				s.ModeOffset = 5000
+				s.TruncatedAt = 21
 			}},
 		{"restart a log that has grown since", in(messages.ModeMirroring), Operation{Kind: OpRestartAt, Generation: 10, Base: 190, Offset: 5000}, RefusedBase, nil},
 		{"restart, stale", in(messages.ModeMirroring), Operation{Kind: OpRestartAt, Generation: 0, Base: 200, Offset: 5000}, RefusedGeneration, nil},
@@ -105,11 +138,19 @@ func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 		{"raise log start, negative", base, Operation{Kind: OpRaiseLogStart, Generation: 10, Offset: -1}, RefusedMalformed, nil},
 
 		{"seal", base, Operation{Kind: OpMode, Generation: 10, Mode: messages.ModeSealed}, Accepted,
-			func(s *State) { s.Generation, s.Mode, s.ModeOffset = 21, messages.ModeSealed, 200 }},
+			func(s *State) {
+				s.Generation = 21
+				s.Mode = messages.ModeSealed
+				s.ModeOffset = 200
+			}},
 		{"seal again keeps the offset of the seal", in(messages.ModeSealed), Operation{Kind: OpMode, Generation: 10, Mode: messages.ModeSealed}, Accepted,
 			func(s *State) { s.Generation = 21 }},
 		{"mirroring", in(messages.ModeSealed), Operation{Kind: OpMode, Generation: 10, Mode: messages.ModeMirroring}, Accepted,
-			func(s *State) { s.Generation, s.Mode, s.ModeOffset = 21, messages.ModeMirroring, 200 }},
+			func(s *State) {
+				s.Generation = 21
+				s.Mode = messages.ModeMirroring
+				s.ModeOffset = 200
+			}},
 		{"mode, stale", base, Operation{Kind: OpMode, Generation: 7, Mode: messages.ModeSealed}, RefusedGeneration, nil},
 		{"no such mode", base, Operation{Kind: OpMode, Generation: 10, Mode: 4}, RefusedMalformed, nil},
 

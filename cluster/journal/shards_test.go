@@ -11,7 +11,9 @@ import (
 // A new shard takes about half of its parent's partitions, and no other partition moves.
 func TestSplitMovesHalfOfOneShard(t *testing.T) {
 	for before := Layout(1); before.Next() < ShardsMax; before = before.With(before.Next()) {
-		child, moved, stayed := before.Next(), 0, 0
+		child := before.Next()
+		moved := 0
+		stayed := 0
 		for partition := range int32(20_000) {
 			key := messages.PartitionKey{TopicID: messages.TopicID{7}, Partition: partition}
 			switch from, to := before.ShardOf(key), before.With(child).ShardOf(key); {

@@ -49,7 +49,8 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 			// The messages that this node needs are already trimmed, so it does not limit the trim.
 			continue
 		case !n.Live && !n.Sole && size > limit && (abandonedAt == 0 || n.Needs == abandonedAt) && !unnoticedGap:
-			abandoned, abandonedAt = append(abandoned, n.Node), n.Needs
+			abandoned = append(abandoned, n.Node)
+			abandonedAt = n.Needs
 		default:
 			return max(first, n.Needs), abandoned
 		}

@@ -23,7 +23,8 @@ func TestProposersShareInFlightLimit(t *testing.T) {
 		return number, ok
 	}
 	options := ProposerOptions{GatherBytesMax: 1, Window: w}
-	stuck, other := NewProposer(Author{Node: 1}, options), NewProposer(Author{Node: 1}, options)
+	stuck := NewProposer(Author{Node: 1}, options)
+	other := NewProposer(Author{Node: 1}, options)
 	add(stuck, 10)
 	add(other, 10)
 	sent := 0

@@ -125,16 +125,20 @@ func (w *Witness) consultPeers(ctx context.Context, probe *bus.Server) error {
 
 func (w *Witness) awaitAdmission(ctx context.Context, peers []messages.NodeID) error {
 	rules := admission{peers: peers, targets: map[string]guard.Log{}}
-	began, logged, loggedAt := w.clock.Now(), "", time.Time{}
+	began := w.clock.Now()
+	logged := ""
+	loggedAt := time.Time{}
 	for {
-		all, now := w.reports(), w.clock.Now()
+		all := w.reports()
+		now := w.clock.Now()
 		reason := rules.refusal(all)
 		if reason == "" {
 			w.setRefused("")
 			return w.guard.Admit()
 		}
 		if now.Sub(began) >= refusalLogDelay && (reason != logged || now.Sub(loggedAt) >= refusalLogRepeat) {
-			logged, loggedAt = reason, now
+			logged = reason
+			loggedAt = now
 			if all.used() {
 				w.log.Error(refusedMessage, zap.String("reason", reason))
 				w.setRefused(reason)
@@ -227,7 +231,8 @@ func (w *Witness) receive(m *nats.Msg) {
 
 // reports returns this node's current report and the recent ones of the others.
 func (w *Witness) reports() journalReports {
-	state, now := w.guard.State(), w.clock.Now()
+	state := w.guard.State()
+	now := w.clock.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	all := journalReports{w.node: {Node: w.node, Process: w.process, Refused: w.refused, State: state}}

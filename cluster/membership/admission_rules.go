@@ -83,7 +83,8 @@ func (all journalReports) lost() []messages.NodeID {
 // intactLogs returns the logs of the nodes that have not lost their state, by stream and node. It has an
 // entry for every stream that is known to exist, and one with an empty name for the meta group.
 func (all journalReports) intactLogs() map[string]map[messages.NodeID]guard.Log {
-	logs, lost := map[string]map[messages.NodeID]guard.Log{"": {}}, all.lost()
+	logs := map[string]map[messages.NodeID]guard.Log{"": {}}
+	lost := all.lost()
 	for _, r := range all {
 		for _, shard := range r.Shards {
 			logs[stream.JetStreamName(shard)] = map[messages.NodeID]guard.Log{}
@@ -124,7 +125,8 @@ func (a *admission) refusal(all journalReports) string {
 		}
 		return "this node has no journal and waits for all peers, because one of them may have the only copy; no status received from " + nodeList(silent)
 	}
-	logs, reason := all.intactLogs(), ""
+	logs := all.intactLogs()
+	reason := ""
 	for _, name := range slices.Sorted(maps.Keys(logs)) {
 		// A stream's name tells the operator more than the meta group, which sorts first.
 		reason = cmp.Or(a.groupRefusal(name, logs[name]), reason)

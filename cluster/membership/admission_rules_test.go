@@ -42,8 +42,10 @@ func reportsOf(reports ...journalReport) journalReports {
 func TestNodeWithoutStateIsAdmittedOnlyIfNoQuorumNeedsIt(t *testing.T) {
 	t.Parallel()
 	shard := func(term, index uint64) guard.Log { return raftLog("KAGAMI-0", term, index, 1, 2, 3) }
-	meta, metaOfFive := raftLog("", 1, 9, 1, 2, 3), raftLog("", 1, 9, 1, 2, 3, 4, 5)
-	restored, witness := runningNode(3, meta, shard(1, 50)), runningNode(1, meta, shard(1, 50))
+	meta := raftLog("", 1, 9, 1, 2, 3)
+	metaOfFive := raftLog("", 1, 9, 1, 2, 3, 4, 5)
+	restored := runningNode(3, meta, shard(1, 50))
+	witness := runningNode(1, meta, shard(1, 50))
 	restored.Found = map[string]uint64{"group of KAGAMI-0": 20}
 	witness.Peers = map[messages.NodeID]guard.Sighting{3: {Process: "old", Commits: map[string]uint64{"group of KAGAMI-0": 50}}}
 	damaged := journalReport{Node: 1, State: guard.State{Lost: true, Used: true}}
@@ -88,7 +90,8 @@ func TestNodeWithoutStateIsAdmittedOnlyIfNoQuorumNeedsIt(t *testing.T) {
 
 func TestAdmissionDoesNotWaitForABusyJournalToPause(t *testing.T) {
 	t.Parallel()
-	a, meta := admission{peers: []messages.NodeID{1, 3}, targets: map[string]guard.Log{}}, raftLog("", 1, 9, 1, 2, 3)
+	a := admission{peers: []messages.NodeID{1, 3}, targets: map[string]guard.Log{}}
+	meta := raftLog("", 1, 9, 1, 2, 3)
 	refusal := func(leader, follower uint64) string {
 		return a.refusal(reportsOf(runningNode(1, meta, raftLog("KAGAMI-0", 1, leader, 1, 2, 3)), emptyNode(2), runningNode(3, meta, raftLog("KAGAMI-0", 1, follower, 1, 2, 3))))
 	}

@@ -271,7 +271,8 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 		if existing, err = parseCluster(stored); err != nil {
 			return v, existing, err
 		}
-		v.streamKnown, v.streamID = true, existing.ClusterID
+		v.streamKnown = true
+		v.streamID = existing.ClusterID
 	case errors.Is(err, stream.ErrNoStream):
 		v.streamKnown = true
 	case !stream.Retriable(err):
@@ -282,7 +283,9 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 	if b.duplicates >= duplicateStatusesMin {
 		return v, existing, fmt.Errorf("node %d: %w", b.status.Node, cluster.ErrNodeIDTaken)
 	}
-	v.self, v.peers, v.statuses = b.status, b.peers, maps.Clone(b.statuses)
+	v.self = b.status
+	v.peers = b.peers
+	v.statuses = maps.Clone(b.statuses)
 	return v, existing, nil
 }
 

@@ -113,7 +113,8 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 // cluster does not exist yet. The node waits until every peer has reported, because an unreachable
 // peer may have the only copy of the data. missing lists the peers that have not reported.
 func decideForEmptyNode(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
-	creator, configured := v.self.Node, v.self.Configured
+	creator := v.self.Node
+	configured := v.self.Configured
 	var withData []messages.NodeID
 	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
 		peer := v.statuses[id]

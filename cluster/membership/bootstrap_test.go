@@ -187,7 +187,8 @@ func TestBootstrapStopsWhenCancelled(t *testing.T) {
 
 func TestBootstrapDetectsDuplicateNodeID(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
-	n, other := startBootstrap(t, c.Servers[1], "", ""), startBootstrap(t, c.Servers[1], "", "")
+	n := startBootstrap(t, c.Servers[1], "", "")
+	other := startBootstrap(t, c.Servers[1], "", "")
 	select {
 	case <-n.ended:
 	case <-other.ended:

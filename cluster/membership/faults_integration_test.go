@@ -100,7 +100,8 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 	t.Run("before", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
-		second, third := startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", "")
+		second := startBootstrap(t, c.Servers[2], "", "")
+		third := startBootstrap(t, c.Servers[3], "", "")
 		second.waitsFor(t, "no status received from node 1")
 		c.Stop(1) // node 1 has not published a status yet
 		first := startBootstrap(t, c.Start(1), "", "")

@@ -83,7 +83,9 @@ func (t *livenessTable) notePasses(n *nodeLiveness, b *Heartbeat) {
 // endPeriods starts the next check period of each stage that enough nodes have passed.
 func (t *livenessTable) endPeriods(now time.Time) {
 	for stage := range t.periods {
-		r, fit, passed := &t.periods[stage], 0, 0
+		r := &t.periods[stage]
+		fit := 0
+		passed := 0
 		for id, n := range t.nodes {
 			if _, unfit := t.unfit[id]; unfit || !n.live {
 				continue
@@ -94,7 +96,8 @@ func (t *livenessTable) endPeriods(now time.Time) {
 			}
 		}
 		if passed > 0 && 2*passed >= fit && now.Sub(r.began) >= CheckInterval(t.deadAfter) {
-			r.number, r.began = r.number+1, now
+			r.number = r.number + 1
+			r.began = now
 		}
 	}
 }

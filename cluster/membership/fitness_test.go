@@ -160,7 +160,9 @@ func TestSharedFaultMakesNoNodeUnfit(t *testing.T) {
 			c.run(10 * time.Minute)
 			for id := range messages.NodeID(3) {
 				n := c.nodes[id+1]
-				n.CheckEvery, n.LocalOnly, n.Paused = time.Second, false, false
+				n.CheckEvery = time.Second
+				n.LocalOnly = false
+				n.Paused = false
 				c.run(time.Second)
 			}
 			c.run(time.Minute)

@@ -202,7 +202,8 @@ type heartbeatReader struct {
 
 func (r *heartbeatReader) skip(n int) {
 	if n <= 0 {
-		r.short, r.rest = true, nil
+		r.short = true
+		r.rest = nil
 		return
 	}
 	r.rest = r.rest[n:]
@@ -222,7 +223,8 @@ func (r *heartbeatReader) readUvarint() uint64 {
 
 func (r *heartbeatReader) bytes(n uint64) []byte {
 	if uint64(len(r.rest)) < n {
-		r.short, r.rest = true, nil
+		r.short = true
+		r.rest = nil
 		return nil
 	}
 	b := r.rest[:n:n]

@@ -33,7 +33,9 @@ func TestHeartbeatEncodingIsStable(t *testing.T) {
 	b.Disk = disk.Usage{Dir: "/data", Size: 1 << 40, Free: 3, ProduceReserve: 4, MirrorReserve: 5}
 	b.Checks = Checks{Passed: [stages]uint64{6, 7}, Fault: Fault{CauseDisk, "its disk hangs"}, FailingFor: time.Second}
 	b.StaleDNS = true
-	b.Hears, b.Unreachable, b.Yields = []messages.NodeID{1, 2}, []messages.NodeID{4}, true
+	b.Hears = []messages.NodeID{1, 2}
+	b.Unreachable = []messages.NodeID{4}
+	b.Yields = true
 	got, err = decodeHeartbeat(b.encode())
 	require.NoError(t, err)
 	require.Empty(t, cmp.Diff(b, got, cmp.AllowUnexported(Heartbeat{})))
@@ -78,8 +80,11 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 	final.final = true
 	duplicateFinal := testHeartbeat(1, 9, 3)
 	duplicateFinal.final = true
-	none, two, twoThree := []messages.NodeID{}, []messages.NodeID{2}, []messages.NodeID{2, 3}
-	changed, taken := heartbeatOutcome{changed: true}, heartbeatOutcome{duplicateID: true}
+	none := []messages.NodeID{}
+	two := []messages.NodeID{2}
+	twoThree := []messages.NodeID{2, 3}
+	changed := heartbeatOutcome{changed: true}
+	taken := heartbeatOutcome{duplicateID: true}
 	for _, tc := range []struct {
 		name  string
 		steps []step

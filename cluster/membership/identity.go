@@ -42,7 +42,8 @@ func (i Identity) Expected(ownJournal bool) (string, error) {
 			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", origin, id, found.origin, found.id, ErrForeignCluster)
 		}
 		if found.id != "" && id == "" {
-			id, origin = found.id, found.origin
+			id = found.id
+			origin = found.origin
 		}
 	}
 	return id, nil

@@ -72,7 +72,10 @@ func (t *livenessTable) entry(id messages.NodeID) *nodeLiveness {
 func (t *livenessTable) record(now time.Time, n *nodeLiveness, b *Heartbeat) (changed bool) {
 	t.notePasses(n, b)
 	changed = n.live == b.final
-	n.heartbeat, n.at, n.live, n.brokenSince = *b, now, !b.final, time.Time{}
+	n.heartbeat = *b
+	n.at = now
+	n.live = !b.final
+	n.brokenSince = time.Time{}
 	if _, unfit := t.unfit[b.Node]; unfit {
 		t.judge()
 	}
@@ -120,7 +123,8 @@ func (t *livenessTable) recordOwnHeartbeat(now time.Time, b *Heartbeat) (changed
 func (t *livenessTable) sweep(now time.Time) (changed bool) {
 	for id, n := range t.nodes {
 		if id != t.self && n.live && now.Sub(n.at) >= t.deadAfter {
-			n.live, changed = false, true
+			n.live = false
+			changed = true
 		}
 	}
 	t.noteBrokenLinks(now)

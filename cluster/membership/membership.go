@@ -277,7 +277,8 @@ func (m *Membership) LastHeartbeat(node messages.NodeID) (heartbeat Heartbeat, a
 		return Heartbeat{}, 0, false
 	}
 	heartbeat = n.heartbeat
-	heartbeat.Shards, heartbeat.Extension = slices.Clone(heartbeat.Shards), slices.Clone(heartbeat.Extension)
+	heartbeat.Shards = slices.Clone(heartbeat.Shards)
+	heartbeat.Extension = slices.Clone(heartbeat.Extension)
 	return heartbeat, m.opts.Clock.Now().Sub(n.at), true
 }
 
@@ -332,10 +333,13 @@ func (m *Membership) sendHeartbeat(final bool) {
 	if source != nil && !final {
 		b = source()
 	}
-	b.Node, b.Incarnation, b.final = m.self, m.opts.Incarnation, final
+	b.Node = m.self
+	b.Incarnation = m.opts.Incarnation
+	b.final = final
 	if len(b.Extension) > extensionBytesMax || len(b.Shards) > shardsMax {
 		m.log.Error("membership heartbeat is too large; sending it without the details of this node's replicas", zap.Int("extension_bytes", len(b.Extension)), zap.Int("shards", len(b.Shards)))
-		b.Extension, b.Shards = nil, nil
+		b.Extension = nil
+		b.Shards = nil
 	}
 	m.mu.Lock()
 	if own := m.table.nodes[m.self]; own != nil && own.heartbeat.final {
@@ -345,7 +349,9 @@ func (m *Membership) sendHeartbeat(final bool) {
 		return
 	}
 	m.number++
-	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
+	b.Number = m.number
+	b.Starting = m.starting
+	b.Leaving = m.leaving || final
 	now := m.opts.Clock.Now()
 	b.Hears, b.Unreachable = m.table.recentlyHeard(now), m.table.unreachable(now)
 	b.Yields = m.table.yields

@@ -22,9 +22,11 @@ func PublicClusterID(id string) string {
 // conflictsWith reports whether two nodes require different cluster IDs. If either node has no
 // data, the suffix that a rebuild adds to the ID is ignored.
 func (s nodeStatus) conflictsWith(other nodeStatus) bool {
-	a, b := s.requiredID(), other.requiredID()
+	a := s.requiredID()
+	b := other.requiredID()
 	if s.Stored == "" || other.Stored == "" {
-		a, b = PublicClusterID(a), PublicClusterID(b)
+		a = PublicClusterID(a)
+		b = PublicClusterID(b)
 	}
 	return a != "" && b != "" && a != b
 }

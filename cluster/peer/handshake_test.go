@@ -38,8 +38,11 @@ func mutualTLS(t *testing.T, issuer, trusted pki.Authority) func(*Options) {
 }
 
 func TestHandshakeAuthenticatesBothSidesWithoutLoggingTokens(t *testing.T) {
-	ca, other := pki.NewAuthority(t), pki.NewAuthority(t)
-	member, foreign, plaintext := mutualTLS(t, ca, ca), mutualTLS(t, other, ca), func(*Options) {}
+	ca := pki.NewAuthority(t)
+	other := pki.NewAuthority(t)
+	member := mutualTLS(t, ca, ca)
+	foreign := mutualTLS(t, other, ca)
+	plaintext := func(*Options) {}
 	impostor, err := selfSign()
 	require.NoError(t, err)
 	for name, tc := range map[string]struct {
@@ -96,10 +99,12 @@ func TestPlaintextListenerMustBeOnLoopback(t *testing.T) {
 
 func TestMalformedInputClosesOnlyItsConnection(t *testing.T) {
 	open := newCluster(t)
-	from, to := open(1, nil), open(2, nil)
+	from := open(1, nil)
+	to := open(2, nil)
 	serve(t, to, Stage, swap)
 	serve(t, to, Copy, func(context.Context, []byte, []byte) ([]byte, error) { return []byte("data"), nil })
-	token, welcome := string(to.self.ClientToken[:]), string(to.self.ServerToken[:])
+	token := string(to.self.ClientToken[:])
+	welcome := string(to.self.ServerToken[:])
 	const node, long, zero, huge = "\x00\x00\x00\x01", "\x00\x00\x75\x30", "\x00\x00\x00\x00", "\xff\xff\xff\xff"
 	greeting := "kagami-peer/1\n" + node + token
 	for name, tc := range map[string]struct{ input, want string }{

@@ -88,7 +88,8 @@ func (t *Transport) route(ctx context.Context, l *link) (*endpoint, error) {
 func (t *Transport) probeLocked(l *link) *probe {
 	if l.probe == nil {
 		p := &probe{ready: make(chan struct{})}
-		l.probe, l.suspect = p, false
+		l.probe = p
+		l.suspect = false
 		t.spawn(func(ctx context.Context) { t.runProbe(ctx, l, p) })
 	}
 	return l.probe
@@ -116,7 +117,9 @@ func (t *Transport) runProbe(ctx context.Context, l *link, p *probe) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	wasRelayed := l.relayed
-	l.probe, p.err, l.relayed = nil, err, err == nil && c == nil
+	l.probe = nil
+	p.err = err
+	l.relayed = err == nil && c == nil
 	if c != nil {
 		if !t.closed {
 			l.setDirectLocked(to)
@@ -171,7 +174,8 @@ func (l *link) setDirectLocked(e *endpoint) {
 	for _, c := range l.idle {
 		c.abort()
 	}
-	l.direct, l.idle = e, nil
+	l.direct = e
+	l.idle = nil
 }
 
 // keepLocked saves a connection for reuse. If to is no longer the peer's current endpoint, it
@@ -190,7 +194,8 @@ func (t *Transport) takeIdle(l *link) (c *conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if last := len(l.idle) - 1; last >= 0 {
-		c, l.idle = l.idle[last], l.idle[:last]
+		c = l.idle[last]
+		l.idle = l.idle[:last]
 	}
 	return c
 }

@@ -104,7 +104,8 @@ func (t *Transport) serveRelayed(ctx context.Context, s Service, payload []byte)
 	if len(payload) < relayPrefixSize {
 		return nil
 	}
-	size, rest := int64(binary.BigEndian.Uint32(payload)), payload[relayPrefixSize:]
+	size := int64(binary.BigEndian.Uint32(payload))
+	rest := payload[relayPrefixSize:]
 	if size > int64(len(rest)) {
 		return nil
 	}
@@ -120,7 +121,8 @@ const acceptRetry = 100 * time.Millisecond
 // accept serves inbound connections. While the limit on open connections or on concurrent
 // handshakes is reached, new connections wait in the listen backlog.
 func (t *Transport) accept(ctx context.Context) {
-	handshakes, connections := semaphore.NewWeighted(2*t.requests), semaphore.NewWeighted(connectionsMax)
+	handshakes := semaphore.NewWeighted(2 * t.requests)
+	connections := semaphore.NewWeighted(connectionsMax)
 	for ctx.Err() == nil {
 		socket, err := t.listener.Accept()
 		if err != nil {
@@ -159,7 +161,8 @@ func (t *Transport) serveRequest(ctx context.Context, c *conn, from *link) error
 	c.setDeadline(t.clock.Now().Add(p.timeout))
 	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, messages.ErrTimedOut)
 	defer cancel()
-	memory, size := from.lanes[p.service].receivedBytes, min(p.headerSize+p.bodySize, receivedBytesMax)
+	memory := from.lanes[p.service].receivedBytes
+	size := min(p.headerSize+p.bodySize, receivedBytesMax)
 	if err := memory.Acquire(ctx, size); err != nil {
 		return fmt.Errorf("wait for memory: %w", err)
 	}

@@ -33,7 +33,8 @@ func TestRequestTimesOutOnlyIfItsResponseStopsArriving(t *testing.T) {
 			require.NoError(t, err)
 			far, err := listener.Accept()
 			require.NoError(t, err)
-			l, served := tr.link(2), newConn(far, nil, nil)
+			l := tr.link(2)
+			served := newConn(far, nil, nil)
 			l.direct, l.idle = &endpoint{}, []*conn{newConn(near, nil, nil)}
 			var serving sync.WaitGroup
 			defer serving.Wait()

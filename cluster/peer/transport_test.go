@@ -41,7 +41,11 @@ func newCluster(t *testing.T) opener {
 	t.Cleanup(server.Close)
 	return func(id messages.NodeID, change func(*Options)) *Transport {
 		o := Options{
-			Bus:     bustest.Open(t, func(c *bus.Config) { c.Node, c.Server, c.MessageBytesMax = id, server, 1<<20 }),
+			Bus: bustest.Open(t, func(c *bus.Config) {
+				c.Node = id
+				c.Server = server
+				c.MessageBytesMax = 1 << 20
+			}),
 			Network: bus.ReplicationNetwork{Listen: anyPort, Advertise: anyPort}, Clock: clock.Wall{}, Logger: zap.NewNop(),
 		}
 		if change != nil {

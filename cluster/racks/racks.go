@@ -120,7 +120,8 @@ func (p *Plan) bestMove(s Set, replicas ...messages.NodeID) (best move, ok bool)
 	for _, to := range messages.NodesExcept(p.layout.Eligible, s.Replicas) {
 		for _, from := range slices.Backward(replicas) {
 			if m := p.rate(s, from, to); !ok || m.betterThan(best) {
-				best, ok = m, true
+				best = m
+				ok = true
 			}
 		}
 	}
@@ -179,7 +180,8 @@ func (p *Plan) moveBetween(from, to messages.NodeID) (ok bool) {
 			continue
 		}
 		if m := p.rate(s, from, to); m.rackGain >= 0 && (!ok || m.betterThan(best)) {
-			best, ok = m, true
+			best = m
+			ok = true
 		}
 	}
 	if ok {

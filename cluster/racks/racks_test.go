@@ -27,7 +27,8 @@ func TestPlanMovesFewestReplicas(t *testing.T) {
 			layout := Layout{Racks: map[messages.NodeID]string{}}
 			for i, rack := range racks {
 				id := messages.NodeID(i + 1)
-				layout.Racks[id], layout.Eligible = string(rack), append(layout.Eligible, id)
+				layout.Racks[id] = string(rack)
+				layout.Eligible = append(layout.Eligible, id)
 			}
 			var sets []Set
 			for i := range 24 {

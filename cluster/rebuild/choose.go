@@ -71,7 +71,9 @@ func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*log
 		}
 	}
 	verifyTo := func(from *logCopy, limit int64) {
-		from.start, from.limit, from.image = max(from.log.LogStart, from.checkpoint.State.LogStart), limit, nil
+		from.start = max(from.log.LogStart, from.checkpoint.State.LogStart)
+		from.limit = limit
+		from.image = nil
 		verify(from)
 	}
 	var copies []*logCopy
@@ -128,7 +130,9 @@ func (c *choice) chooseHead(copies []*logCopy) {
 			end = min(end, o.checkpoint.State.LogEnd)
 		}
 		if offsets := min(end, c.best.start) - max(o.start, c.deletedTo); offsets > most {
-			c.head, c.headReaches, most = o, end, offsets
+			c.head = o
+			c.headReaches = end
+			most = offsets
 		}
 	}
 }
@@ -169,7 +173,10 @@ func (c *logCopy) verify(check func([]byte) error) {
 		}
 	}
 	var rejected error
-	c.end, c.bytes, c.last, c.jumps = c.start, 0, batch.Header{}, map[int64]jump{}
+	c.end = c.start
+	c.bytes = 0
+	c.last = batch.Header{}
+	c.jumps = map[int64]jump{}
 	c.damage = c.log.Scan(c.start, func(h batch.Header, b []byte) bool {
 		if h.LastOffset() >= limit {
 			return false

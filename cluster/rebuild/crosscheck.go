@@ -48,7 +48,8 @@ type twin struct {
 // twins looks up each of c's batches with a suspicious offset or epoch (c.jumps) in the other
 // copies, and returns their versions of it. The result is keyed like c.jumps.
 func (c *logCopy) twins(copies []*logCopy) map[int64][]twin {
-	found, offsets := map[int64][]twin{}, slices.Sorted(maps.Keys(c.jumps))
+	found := map[int64][]twin{}
+	offsets := slices.Sorted(maps.Keys(c.jumps))
 	for _, other := range copies {
 		if other == c || len(offsets) == 0 || other.outdated != c.outdated {
 			continue
@@ -75,7 +76,8 @@ func (j jump) confirmedBy(twins []twin) bool {
 func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 	all := c.twins(copies)
 	for _, from := range slices.Sorted(maps.Keys(all)) {
-		j, twins := c.jumps[from], all[from]
+		j := c.jumps[from]
+		twins := all[from]
 		outvoted := len(twins) > 1 && twins[0].Header == twins[1].Header
 		refutes := func(t twin) bool {
 			return t.certain || (j.gap && t.BaseOffset <= from) || (j.wildEpoch && t.LeaderEpoch < j.LeaderEpoch)
@@ -93,7 +95,8 @@ func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
 	all := c.twins(copies)
 	for _, from := range slices.Sorted(maps.Keys(c.jumps)) {
-		j, twins := c.jumps[from], all[from]
+		j := c.jumps[from]
+		twins := all[from]
 		unbounded := j.gap && from == c.lastFrom && c.end != committedEnd
 		if !j.confirmedBy(twins) && (len(twins) > 0 || unbounded || j.wildEpoch) {
 			return fmt.Sprintf("no other copy confirms offset %d and leader epoch %d for the batch expected at offset %d", j.BaseOffset, j.LeaderEpoch, from)

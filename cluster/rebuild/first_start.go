@@ -81,7 +81,8 @@ func (f FirstStart) Finish(ctx context.Context) error {
 // coordinator would ever end. Left open, they would block read_committed consumers. A transaction
 // is committed if its coordinator's state proves that it was committed, and aborted otherwise.
 func (f FirstStart) endOrphanedTransactions(ctx context.Context, r *replica.Replica) error {
-	tp, open := r.TopicPartition(), r.Log().OpenTransactions()
+	tp := r.TopicPartition()
+	open := r.Log().OpenTransactions()
 	if t := f.Image().Topic(tp.Topic); len(open) > 0 && t != nil && t.Desired == messages.DesiredStopped {
 		// The topic has been failed over. Wait for the partition's actor, which runs in the
 		// background, to make the partition writable.

@@ -116,7 +116,8 @@ func (c *logCopy) replayMetadata() {
 		snapshot, err := metadata.ImageBefore(persistence.OSFS{}, c.log.Dir, from)
 		if err != nil {
 			if c.image == nil {
-				c.end, c.damage = 0, err
+				c.end = 0
+				c.damage = err
 			}
 			return
 		}
@@ -141,12 +142,15 @@ func (p *Plan) String() string {
 	_, _ = fmt.Fprintln(table, "PARTITION\tFROM-NODE\tSTART\tEND\tBYTES\tSTATUS")
 	var bytes, affected int64
 	for _, c := range append([]choice{p.metadata}, p.partitions...) {
-		from, size, loss := "-", c.best.bytes, c.loss()
+		from := "-"
+		size := c.best.bytes
+		loss := c.loss()
 		if c.best.log != nil {
 			from = fmt.Sprint(c.best.node)
 		}
 		if c.head != nil {
-			from, size = fmt.Sprintf("%d,%s", c.head.node, from), size+c.head.bytes
+			from = fmt.Sprintf("%d,%s", c.head.node, from)
+			size = size + c.head.bytes
 		}
 		bytes += size
 		if loss != "" {

@@ -118,7 +118,8 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 	// none was ever issued, no record is needed: the controller then starts at a random ID.
 	if next := img.NextProducerID(); next > 0 {
 		r := wire.NewPtrProducerIdsRecord()
-		r.BrokerID, r.NextProducerID = int32(p.Node), next+producerIDsSkipped
+		r.BrokerID = int32(p.Node)
+		r.NextProducerID = next + producerIDsSkipped
 		records = append(records, r)
 	}
 	for _, c := range p.partitions {
@@ -128,7 +129,8 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 		if err != nil {
 			return fmt.Errorf("copy %s: %w", c.TopicPartition, err)
 		}
-		old, only := t.Partitions[c.Key.Partition], []messages.NodeID{p.Node}
+		old := t.Partitions[c.Key.Partition]
+		only := []messages.NodeID{p.Node}
 		epoch := max(old.LeaderEpoch, c.newest.State.Epoch, log.LatestEpoch())
 		epoch += min(epochsSkipped, math.MaxInt32-epoch)
 		records = append(records, metadata.PartitionRecord(t.ID, c.Key.Partition, metadata.Partition{
@@ -216,7 +218,8 @@ func (c *logCopy) appendTo(ctx context.Context, log persistence.Log) (err error)
 		last := h.LastOffset()+1 >= c.end
 		if pending = append(pending, b...); err == nil && (last || len(pending) >= appendBytes) {
 			_, err = log.Append(pending, persistence.AppendOptions{})
-			pending, err = pending[:0], errors.Join(err, context.Cause(ctx))
+			pending = pending[:0]
+			err = errors.Join(err, context.Cause(ctx))
 		}
 		return err == nil && !last
 	})

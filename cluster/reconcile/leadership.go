@@ -48,7 +48,9 @@ func (q *claimQueue) add(img *metadata.Image, topics map[string]struct{}) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	maps.Copy(q.topics, topics)
-	q.img, q.pending, q.notify = cmp.Or(img, q.img), q.pending || img != nil, true
+	q.img = cmp.Or(img, q.img)
+	q.pending = q.pending || img != nil
+	q.notify = true
 	wakeup.Send(q.wake)
 }
 
@@ -59,8 +61,11 @@ func (q *claimQueue) take() (img *metadata.Image, topics map[string]struct{}, no
 	if q.pending {
 		img = q.img
 	}
-	topics, notify = q.topics, q.notify
-	q.topics, q.pending, q.notify = make(map[string]struct{}), false, false
+	topics = q.topics
+	notify = q.notify
+	q.topics = make(map[string]struct{})
+	q.pending = false
+	q.notify = false
 	return img, topics, notify
 }
 
@@ -103,7 +108,8 @@ func (q *claimQueue) retry(id messages.TopicID) {
 func (q *claimQueue) retryLocked(topic string) {
 	if _, ok := q.failed[topic]; ok {
 		delete(q.failed, topic)
-		q.topics[topic], q.pending = struct{}{}, true
+		q.topics[topic] = struct{}{}
+		q.pending = true
 		wakeup.Send(q.wake)
 	}
 }

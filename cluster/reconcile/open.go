@@ -75,7 +75,9 @@ func (q *imageQueue) add(img *metadata.Image, topics map[string]struct{}, all bo
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	maps.Copy(q.topics, topics)
-	q.newest, q.pending, q.all = cmp.Or(img, q.newest), true, q.all || all
+	q.newest = cmp.Or(img, q.newest)
+	q.pending = true
+	q.all = q.all || all
 	wakeup.Send(q.wake)
 }
 
@@ -91,7 +93,10 @@ func (q *imageQueue) take() (img *metadata.Image, topics map[string]struct{}) {
 			q.topics[t.Name] = struct{}{}
 		}
 	}
-	topics, q.topics, q.pending, q.all = q.topics, make(map[string]struct{}), false, false
+	topics = q.topics
+	q.topics = make(map[string]struct{})
+	q.pending = false
+	q.all = false
 	return q.newest, topics
 }
 
@@ -113,7 +118,8 @@ func (q *imageQueue) want(id messages.TopicID) {
 func (q *imageQueue) nextTopics(pending map[messages.TopicID]*metadata.Topic, queue []*metadata.Topic) (out, rest []*metadata.Topic) {
 	partitions := 0
 	take := func(t *metadata.Topic) {
-		out, partitions = append(out, t), partitions+len(t.Partitions)
+		out = append(out, t)
+		partitions = partitions + len(t.Partitions)
 		delete(pending, t.ID)
 	}
 	q.mu.Lock()

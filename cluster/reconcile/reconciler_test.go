@@ -75,7 +75,8 @@ func (f *fixture) apply(records ...metadata.Record) {
 // topic returns the records of a topic with one partition, whose first replica is the leader.
 func topic(name string, id byte, replicas ...messages.NodeID) []metadata.Record {
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, messages.TopicID{id}
+	r.Name = name
+	r.TopicID = messages.TopicID{id}
 	return []metadata.Record{r, partition(id, 0, replicas...)}
 }
 

@@ -23,7 +23,8 @@ func (a *announcements) changedStoppedTopics(img *metadata.Image) (topics map[st
 	if known == nil || known.Offset() >= img.Offset() {
 		return nil, false
 	}
-	topics, all = make(map[string]struct{}), true
+	topics = make(map[string]struct{})
+	all = true
 	for _, t := range img.Topics() {
 		if t.Desired != messages.DesiredStopped {
 			continue

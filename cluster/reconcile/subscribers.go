@@ -47,7 +47,8 @@ type topicVersion struct {
 // assigned to it. f must not block or call WaitApplied or Close. A call of f may still be running
 // when cancel returns.
 func (r *Reconciler) Subscribe(f func(AppliedImage)) (cancel func()) {
-	a, s := &r.announced, &subscriber{f: f}
+	a := &r.announced
+	s := &subscriber{f: f}
 	a.subsMu.Lock()
 	defer a.subsMu.Unlock()
 	a.subs = append(a.subs, s)

@@ -124,12 +124,14 @@ func (r *Replica) checkWritable(s journal.State, epoch int32) error {
 // generation is the value of State().Generation from when fetching began. The error wraps
 // messages.ErrNotLeader if there has been a leadership claim, truncation or mode change since.
 func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
-	end, top := base, messages.NoEpoch
+	end := base
+	top := messages.NoEpoch
 	err := eachBatch(batches, func(h batch.Header, _ []byte) error {
 		if h.BaseOffset < end {
 			return fmt.Errorf("batch at offset %d, expected %d or more: %w", h.BaseOffset, end, batch.ErrCorrupt)
 		}
-		end, top = h.LastOffset()+1, max(top, h.LeaderEpoch)
+		end = h.LastOffset() + 1
+		top = max(top, h.LeaderEpoch)
 		return nil
 	})
 	if err != nil {

@@ -50,7 +50,10 @@ type applier struct {
 // end offsets from the log. The log can be longer than the checkpoint says because of later
 // appends, or shorter after a power failure.
 func openDirect(o Options) (*directOrderer, error) {
-	log, checkpoints, key, logger := o.Log, o.Checkpoints, o.Key, o.Logger
+	log := o.Log
+	checkpoints := o.Checkpoints
+	key := o.Key
+	logger := o.Logger
 	direct := &directOrderer{local: applier{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}}
 	d := &direct.local
 	cp, ok := checkpoints.Take(key)
@@ -65,7 +68,9 @@ func openDirect(o Options) (*directOrderer, error) {
 	if !journal.KnownMode(cp.State.Mode) {
 		return nil, fmt.Errorf("checkpoint of %s: %w: mode %d", key, checkpoint.ErrDamaged, cp.State.Mode)
 	}
-	d.state, d.durable, d.truncations = cp.State, cp.State, cp.Truncations
+	d.state = cp.State
+	d.durable = cp.State
+	d.truncations = cp.Truncations
 	if cp.Pending != 0 {
 		again := journal.Operation{Kind: cp.Pending, Offset: cp.PendingOffset}
 		d.faultPoint(again, "repeated")
@@ -190,7 +195,8 @@ func (d *applier) applyTruncation(next journal.State, op journal.Operation) (per
 	}
 	before := d.truncations
 	pending := d.checkpoint(next)
-	pending.Pending, pending.PendingOffset = op.Kind, op.Offset
+	pending.Pending = op.Kind
+	pending.PendingOffset = op.Offset
 	pending.Truncations = addTruncation(before, op, d.planTruncation(op))
 	if d.replicated {
 		// Flush the records that the truncation keeps. After a crash, the journal is replayed only
@@ -210,12 +216,15 @@ func (d *applier) applyTruncation(next journal.State, op journal.Operation) (per
 	// The checkpoint already announces the truncation, so it cannot be cancelled. The truncation is
 	// retried before the next operation and when the replica is reopened. Nothing can be appended
 	// until it succeeds.
-	d.failed, d.pendingCheckpoint = fmt.Errorf("%s to %d is not finished: %w", op.Kind, op.Offset, err), pending
+	d.failed = fmt.Errorf("%s to %d is not finished: %w", op.Kind, op.Offset, err)
+	d.pendingCheckpoint = pending
 	d.retry = func() error {
 		if result, err = d.finishTruncation(next, op, before, result); err != nil {
 			return err
 		}
-		d.state, d.failed, d.retry = next, nil, nil
+		d.state = next
+		d.failed = nil
+		d.retry = nil
 		if !d.replicated {
 			d.retried = checkpoint.Truncations{Truncation: d.retried}.Plus(*result).Truncation
 		}

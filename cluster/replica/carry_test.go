@@ -43,7 +43,8 @@ func TestReplicasOnDeadNodesRecoverCarriedOperations(t *testing.T) {
 			n.append("t", "last")
 			_, err := n.get("t").SetMode(t.Context(), messages.ModeSealed)
 			require.NoError(t, err)
-			key, want := n.get("t").Key(), n.logBytes("t")
+			key := n.get("t").Key()
+			want := n.logBytes("t")
 			n.kill()
 			s.nodes[3].kill()
 			complete := true
@@ -83,7 +84,8 @@ func TestReplicaOnFailingDiskRecoversCarriedOperations(t *testing.T) {
 	n.append("t", "checkpointed")
 	n.advanceAndCheckpoint()
 	n.append("t", "acknowledged")
-	key, want := n.get("t").Key(), n.logBytes("t")
+	key := n.get("t").Key()
+	want := n.logBytes("t")
 	n.kill()
 	n.broken.unopened.Store(new("t"))
 	n.start()
@@ -107,7 +109,10 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 	n.advanceAndCheckpoint()
 	s.noCopies.Store(true)
 	grow := wire.NewPtrPartitionChangeRecord()
-	grow.TopicID, grow.PartitionID, grow.Replicas, grow.Isr = messages.TopicID{7}, 0, []int32{1, 2}, []int32{1, 2}
+	grow.TopicID = messages.TopicID{7}
+	grow.PartitionID = 0
+	grow.Replicas = []int32{1, 2}
+	grow.Isr = []int32{1, 2}
 	n.broken.unopened.Store(new("t")) // the retry must still know that the replica was added
 	n.writeMetadata(grow)
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
@@ -138,7 +143,8 @@ func TestReplicaThatWasAddedWhileItsNodeWasDownNeverStartsEmpty(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
 			s.createTopic("t", 7, 1)
-			leader, n := s.nodes[1], s.nodes[2]
+			leader := s.nodes[1]
+			n := s.nodes[2]
 			leader.append("t", "acknowledged")
 			key := leader.get("t").Key()
 			n.advanceAndCheckpoint()
@@ -166,7 +172,8 @@ func TestReplicaThatHasLostItsBufferNeverStartsEmpty(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
-			leader, n := s.nodes[1], s.nodes[2]
+			leader := s.nodes[1]
+			n := s.nodes[2]
 			n.stop()
 			s.noCopies.Store(true)
 			leader.createTopic("t", 7, 1, 2)
@@ -228,7 +235,8 @@ func TestPartitionCreatedAfterTrimSurvivesGap(t *testing.T) {
 			if row.checkpointed {
 				n.advanceAndCheckpoint()
 			}
-			key, want := n.get("t").Key(), n.logBytes("t")
+			key := n.get("t").Key()
+			want := n.logBytes("t")
 			n.kill()
 			if row.trimmedAgain {
 				s.nodes[1].trimPast(key)

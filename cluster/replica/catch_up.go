@@ -42,8 +42,12 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 			return nil, err
 		}
 		found.Facts = catchup.SingleNode
-		s.local.state, s.local.durable, s.local.truncations = d.local.state, d.local.durable, d.local.truncations
-		s.local.state.Sequence, s.local.state.Generation, s.local.state.TruncatedAt = 0, 0, 0
+		s.local.state = d.local.state
+		s.local.durable = d.local.durable
+		s.local.truncations = d.local.truncations
+		s.local.state.Sequence = 0
+		s.local.state.Generation = 0
+		s.local.state.TruncatedAt = 0
 	default:
 		retained := true
 		if o.shardStarted {
@@ -68,8 +72,11 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 // is true if the journal may lack operations after the checkpoint. complete is true if the journal
 // suffices to catch up.
 func (o *replicatedOrderer) restore(cp checkpoint.Record, behind bool, logger *zap.Logger) (complete bool, err error) {
-	log, key := o.local.log, o.local.key
-	o.local.state, o.local.durable, o.local.truncations = cp.State, cp.State, cp.Truncations
+	log := o.local.log
+	key := o.local.key
+	o.local.state = cp.State
+	o.local.durable = cp.State
+	o.local.truncations = cp.Truncations
 	if cp.Pending != 0 {
 		o.local.incomplete = behind
 		defer func() { o.local.incomplete = false }()
@@ -117,7 +124,8 @@ func (o *replicatedOrderer) restore(cp checkpoint.Record, behind bool, logger *z
 // checkpoint must not be written again.
 func (o *replicatedOrderer) update(f func() error) error {
 	o.mu.Lock()
-	before, err := o.catchUp.CaughtUp(), cluster.ErrClosed
+	before := o.catchUp.CaughtUp()
+	err := cluster.ErrClosed
 	if !o.closed {
 		err = f()
 	}

@@ -33,7 +33,9 @@ func (rep *Replicator) Checkpoint() error { return rep.checkpoint(atOnce) }
 func (rep *Replicator) checkpoint(p pace) error {
 	rep.dirtyMu.Lock()
 	// The layout is read last, so that it includes every shard in records.
-	records, layout, dirty := rep.advancedPositionsLocked(), rep.Layout(), make(map[int32][]*replicatedOrderer)
+	records := rep.advancedPositionsLocked()
+	layout := rep.Layout()
+	dirty := make(map[int32][]*replicatedOrderer)
 	for o := range rep.dirty {
 		if id := layout.ShardOf(o.local.key); records[id].Sequence > 0 {
 			dirty[id] = append(dirty[id], o)

@@ -111,7 +111,8 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	appending := r.log.End() > p.HighWatermark // the high watermark advances just after the log end, and a pin later
 	done, err := r.log.Compact(ctx, p)
 	if errors.Is(err, errSealed) || (err == nil && appending) {
-		done.NextDue, err = p.NowMillis, nil
+		done.NextDue = p.NowMillis
+		err = nil
 	}
 	return done, err
 }

@@ -49,7 +49,8 @@ func TestCompactionSettingsComeFromTopicConfigs(t *testing.T) {
 func (c *testCluster) createCompactedTopic(name string, id byte, replicas ...messages.NodeID) {
 	c.t.Helper()
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, messages.TopicID{id}
+	r.Name = name
+	r.TopicID = messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
 	c.nodes[replicas[0]].writeMetadata(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
 }
@@ -92,7 +93,9 @@ func (n *clusterNode) compact(topic string, now int64) persistence.Compaction {
 			return true
 		}
 		p := s.Policy()
-		p.NowMillis, p.Force, p.DeleteRetentionMillis = now, true, 100
+		p.NowMillis = now
+		p.Force = true
+		p.DeleteRetentionMillis = 100
 		var err error
 		out, err = r.Compact(n.s.t.Context(), p)
 		require.NoError(n.s.t, err)
@@ -313,7 +316,9 @@ func TestRepairCopiesCompactedLog(t *testing.T) {
 	require.Equal(t, records, n)
 
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Replicas = messages.TopicID{7}, 0, []int32{1, 2, 3}
+	r.TopicID = messages.TopicID{7}
+	r.PartitionID = 0
+	r.Replicas = []int32{1, 2, 3}
 	s.nodes[2].writeMetadata(r)
 	s.awaitEnds(1, "t")
 	got, _ = s.nodes[3].latestValues("t")

@@ -49,12 +49,14 @@ func (c *copyThrottle) charge(now time.Time, rates map[copyLimit]int64, bytes in
 	}
 	seconds := 0.0
 	for limit, rate := range rates {
-		perSecond, debt := float64(max(rate, 1)), c.debts[limit]
+		perSecond := float64(max(rate, 1))
+		debt := c.debts[limit]
 		// Allow up to 100 ms of unused rate to carry over. Otherwise the time spent fetching chunks
 		// would push the actual rate below the limit.
 		credit := perSecond / 10
 		debt = copyDebt{max(debt.bytes-perSecond*now.Sub(debt.at).Seconds(), -credit) + float64(bytes), now}
-		c.debts[limit], seconds = debt, max(seconds, debt.bytes/perSecond)
+		c.debts[limit] = debt
+		seconds = max(seconds, debt.bytes/perSecond)
 	}
 	return time.Duration(min(seconds, copyDelayMax.Seconds()) * float64(time.Second))
 }

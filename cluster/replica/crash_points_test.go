@@ -125,7 +125,8 @@ func stepAppend(class messages.Class, n int) faultStep {
 func stepMode(mode messages.Mode) faultStep {
 	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		if m.mode != mode {
-			m.mode, m.seal = mode, -1
+			m.mode = mode
+			m.seal = -1
 			if mode == messages.ModeSealed {
 				m.seal, m.synced = m.end(), m.end()
 			}
@@ -145,14 +146,17 @@ func stepTruncate(to int64) faultStep {
 	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		m.truncated += m.end() - to
 		m.values = m.values[:to:to]
-		m.synced, m.seal = min(m.synced, to), min(m.seal, to)
+		m.synced = min(m.synced, to)
+		m.seal = min(m.seal, to)
 		return m, func() error { _, err := g.r.Truncate(ctx, to, testRemoval); return err }
 	}
 }
 
 func stepRestartAt(to int64) faultStep {
 	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
-		m.values, m.start, m.synced = make([]string, to), to, to
+		m.values = make([]string, to)
+		m.start = to
+		m.synced = to
 		if m.seal >= 0 {
 			m.seal = to
 		}

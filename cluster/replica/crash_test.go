@@ -61,7 +61,8 @@ func (f *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
 			m.seal = -1
 		case m.seal < 0:
 			// Switching to ModeSealed flushes the log, so all current records must survive a crash.
-			m.seal, m.kept = offset, m.end
+			m.seal = offset
+			m.kept = m.end
 			require.Equal(f.t, m.end, offset)
 		default:
 			require.Equal(f.t, m.seal, offset)
@@ -116,7 +117,8 @@ func (f *replicaFixture) truncate(rnd *rand.Rand, m *crashModel) {
 }
 
 func (f *replicaFixture) truncateModel(m *crashModel, end int64) {
-	m.end, m.kept = end, min(m.kept, end)
+	m.end = end
+	m.kept = min(m.kept, end)
 	if m.seal >= 0 {
 		m.seal = min(m.seal, end)
 	}

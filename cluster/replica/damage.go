@@ -84,7 +84,9 @@ func (d damageRepair) run(ctx context.Context, slots chan struct{}) {
 // that the peer can lead. The caller sets yield only on the first attempt, because irreparable
 // damage would otherwise move the leadership on every retry.
 func (d damageRepair) attempt(ctx context.Context, yield bool) error {
-	o, key, tp := d.replica, d.replica.local.key, d.replica.local.tp
+	o := d.replica
+	key := d.replica.local.key
+	tp := d.replica.local.tp
 	if o.isCopying() {
 		return nil
 	}
@@ -110,7 +112,8 @@ func (d damageRepair) attempt(ctx context.Context, yield bool) error {
 // of the peer's log is readable. Replacing only the damaged part could bring deleted keys back,
 // because the replicas may have been compacted differently.
 func (d damageRepair) copyWholeLog(ctx context.Context) error {
-	o, err := d.replica, ErrNoReplica
+	o := d.replica
+	err := ErrNoReplica
 	for _, node := range d.peers.holders(o.local.key) {
 		peer := NewPeerClient(d.peers.link, func(messages.PartitionKey) []messages.NodeID { return []messages.NodeID{node} }, d.peers.live)
 		if failed := o.readWholeLog(ctx, peer); failed != nil {

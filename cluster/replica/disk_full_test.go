@@ -16,7 +16,8 @@ import (
 // replica continues without being reopened, and a restart finds the same state.
 func TestReplicaContinuesAfterDiskWasFull(t *testing.T) {
 	for left := int64(0); left < 1200; left += 11 {
-		fsys, ctx := newFaultFS(t), t.Context()
+		fsys := newFaultFS(t)
+		ctx := t.Context()
 		g, err := openFaultFixture(ctx, fsys)
 		require.NoError(t, err)
 		require.NoError(t, g.r.Claim(ctx, 1))
@@ -75,7 +76,8 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 	for name, do := range truncations {
 		taken := 0
 		for writes := 0; ; writes++ {
-			fsys, ctx := newFaultFS(t), t.Context()
+			fsys := newFaultFS(t)
+			ctx := t.Context()
 			g, err := openFaultFixture(ctx, fsys)
 			require.NoError(t, err)
 			require.NoError(t, g.r.Claim(ctx, 1))

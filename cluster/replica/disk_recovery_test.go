@@ -20,7 +20,8 @@ import (
 
 // A single-node replica keeps all acknowledged records when its disk fails and recovers.
 func TestSingleNodeReplicaRecoversFromFailedFsync(t *testing.T) {
-	fsys, ctx := newFaultFS(t), t.Context()
+	fsys := newFaultFS(t)
+	ctx := t.Context()
 	g, err := openFaultFixture(ctx, fsys)
 	require.NoError(t, err)
 	require.NoError(t, g.r.Claim(ctx, 1))

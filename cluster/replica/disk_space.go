@@ -38,13 +38,15 @@ func (r *Replica) ReserveDisk(ctx context.Context, bytes int64, mirrored bool) (
 }
 
 func (o *replicatedOrderer) diskWrite(bytes int) disk.Write {
-	rep, w := o.rep, disk.Write{Bytes: int64(bytes), Quorum: 1}
+	rep := o.rep
+	w := disk.Write{Bytes: int64(bytes), Quorum: 1}
 	if bytes < rep.opts.stageBytesMin {
 		w.Bytes *= journalWrites
 	}
 	// If the topic has been deleted, the append itself fails.
 	if followers, majority, err := rep.followers(o.local.key); err == nil {
-		w.Followers, w.Quorum = followers, majority
+		w.Followers = followers
+		w.Quorum = majority
 	}
 	return w
 }

@@ -59,11 +59,15 @@ func (l *fakeLog) Append(batches []byte, _ persistence.AppendOptions) (persisten
 		if info.FirstOffset < 0 {
 			info.FirstOffset = h.BaseOffset
 		}
-		info.LastOffset, info.MaxEpoch = h.LastOffset(), max(info.MaxEpoch, h.LeaderEpoch)
+		info.LastOffset = h.LastOffset()
+		info.MaxEpoch = max(info.MaxEpoch, h.LeaderEpoch)
 		added = append(added, fakeBatch{h: h, b: append([]byte(nil), b[:h.Size()]...)})
-		end, b = h.LastOffset()+1, b[h.Size():]
+		end = h.LastOffset() + 1
+		b = b[h.Size():]
 	}
-	l.batches, l.end, info.End = append(l.batches, added...), end, end
+	l.batches = append(l.batches, added...)
+	l.end = end
+	info.End = end
 	l.appended += len(batches)
 	return info, nil
 }
@@ -102,7 +106,10 @@ func (l *fakeLog) Truncate(offset int64) (persistence.Truncation, error) {
 		truncation.Records += int64(b.h.Records)
 		truncation.Bytes += int64(len(b.b))
 	}
-	l.batches, l.end, l.start, l.synced = kept, end, min(l.start, end), min(l.synced, end)
+	l.batches = kept
+	l.end = end
+	l.start = min(l.start, end)
+	l.synced = min(l.synced, end)
 	truncation.From = end
 	return truncation, nil
 }
@@ -130,7 +137,10 @@ func (l *fakeLog) RestartAt(offset int64) (persistence.Truncation, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	truncation := persistence.Truncation{From: offset, To: l.end, Records: int64(len(l.batches))}
-	l.batches, l.start, l.end, l.synced = nil, offset, offset, offset
+	l.batches = nil
+	l.start = offset
+	l.end = offset
+	l.synced = offset
 	return truncation, nil
 }
 

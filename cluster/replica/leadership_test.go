@@ -20,7 +20,8 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t, 1, 2)
 	s.createTopic("t", 7, 1, 2)
-	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
+	one := s.nodes[1].get("t")
+	two := s.nodes[2].get("t")
 	testkit.Eventually(t, one.Leads)
 	testkit.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() })
 	require.Equal(t, uint64(1), one.LeadershipVersion())
@@ -136,7 +137,9 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	require.True(t, sh.Isolated())
 
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{7}, 0, 2
+	r.TopicID = messages.TopicID{7}
+	r.PartitionID = 0
+	r.Leader = 2
 	s.nodes[1].writeMetadata(r) // returns after node 2 has tried to take over as leader
 	require.False(t, two.Leads())
 

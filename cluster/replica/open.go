@@ -47,7 +47,10 @@ type openError struct {
 func (e openError) Unwrap() error { return e.error }
 
 func (k *openTask) fail(err error) {
-	k.next.replicas[k.Index], k.next.failed[k.Index], k.opened, k.order = nil, openError{err, k.created, k.Added}, nil, nil
+	k.next.replicas[k.Index] = nil
+	k.next.failed[k.Index] = openError{err, k.created, k.Added}
+	k.opened = nil
+	k.order = nil
 }
 
 func (o *opener) Replica(key messages.PartitionKey) reconcile.Replica {
@@ -236,7 +239,8 @@ func (o *opener) removeDeleted(ctx context.Context, info persistence.Info, r *Re
 // removeUnassigned deletes any local log of a partition that has moved to other nodes, including
 // one that moved while this node was down. After a failure, the next start tries again.
 func (o *opener) removeUnassigned(ctx context.Context, k *openTask) {
-	key, tp := k.info.Key, k.info.TopicPartition
+	key := k.info.Key
+	tp := k.info.TopicPartition
 	o.releaseUnopened(ctx, k)
 	found, onDisk := o.logs.leftover(tp)
 	cp, checkpointed := o.opts.Checkpoints.Peek(key)

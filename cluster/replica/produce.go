@@ -63,7 +63,8 @@ func (r *Replica) AppendClient(ctx context.Context, appends ...*persistence.Clie
 func (r *Replica) appendGroup(ctx context.Context, group []*persistence.ClientAppend) (n int) {
 	size := 0
 	for _, a := range group {
-		size, a.Err = size+len(a.Batches), nil
+		size = size + len(a.Batches)
+		a.Err = nil
 	}
 	var buf []byte
 	if n = len(group); n > 1 {
@@ -102,7 +103,8 @@ func (r *Replica) buildGroup(s journal.State, group []*persistence.ClientAppend,
 		if err != nil {
 			continue
 		}
-		a.FirstOffset, op.End = one.Base, one.End
+		a.FirstOffset = one.Base
+		op.End = one.End
 		if len(group) == 1 {
 			op.Batches = a.Batches
 		} else {
@@ -199,7 +201,8 @@ func (q *produceQueue) enter(call *produceCall) {
 func (q *produceQueue) nextGroup(ctx context.Context) (group []*persistence.ClientAppend, _ context.Context, cancel func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	size, deadline := 0, time.Time{}
+	size := 0
+	deadline := time.Time{}
 calls:
 	for _, call := range q.calls {
 		for _, a := range call.pending {
@@ -215,7 +218,8 @@ calls:
 	if len(group) <= len(q.calls[0].pending) {
 		return group, ctx, func() {}
 	}
-	ctx, cancel = context.WithoutCancel(ctx), func() {}
+	ctx = context.WithoutCancel(ctx)
+	cancel = func() {}
 	if !deadline.IsZero() {
 		ctx, cancel = context.WithDeadlineCause(ctx, deadline, messages.ErrTimedOut)
 	}
@@ -230,7 +234,8 @@ func (q *produceQueue) complete(n int) {
 	done := 0
 	for _, call := range q.calls {
 		taken := min(n, len(call.pending))
-		call.pending, n = call.pending[taken:], n-taken
+		call.pending = call.pending[taken:]
+		n = n - taken
 		if done > 0 {
 			close(call.wake)
 		}

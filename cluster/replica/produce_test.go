@@ -28,12 +28,15 @@ func TestGroupHasTheResultsOfSingleAppends(t *testing.T) {
 	defer n.stop()
 	n.writeMetadata(topicRecords("t", 1, 2)...)
 	replicas := []*Replica{n.get("t", 0), n.get("t", 1)}
-	rng, accepted := rand.New(rand.NewPCG(1, 2)), 0
+	rng := rand.New(rand.NewPCG(1, 2))
+	accepted := 0
 	for range 1000 {
 		var groups [2][]*persistence.ClientAppend
 		id := rng.Int64N(4) - 1
 		e, _ := replicas[0].log.Producer(id)
-		p, sequence, attributes := txns.Producer{ID: id, Epoch: max(e.ProducerEpoch, 0)}, int32(0), int16(rng.IntN(2))*batch.AttrTransactional
+		p := txns.Producer{ID: id, Epoch: max(e.ProducerEpoch, 0)}
+		sequence := int32(0)
+		attributes := int16(rng.IntN(2)) * batch.AttrTransactional
 		if len(e.Batches) > 0 {
 			sequence = e.Batches[len(e.Batches)-1].LastSequence + 1
 		}
@@ -44,7 +47,8 @@ func TestGroupHasTheResultsOfSingleAppends(t *testing.T) {
 			case 1:
 				sequence += 2
 			case 2:
-				p.Epoch, sequence = p.Epoch+1, 0
+				p.Epoch = p.Epoch + 1
+				sequence = 0
 			case 3:
 				p.Epoch = max(p.Epoch-1, 0)
 			case 4:
@@ -149,7 +153,8 @@ func TestGroupThatTimedOutIsNotAppendedTwice(t *testing.T) {
 	}
 	var calls sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
-	first, retry := window(3), window(5)
+	first := window(3)
+	retry := window(5)
 	startAppend(ctx, t, r, &calls, first...)
 	awaitInFlight(t, r)
 	testkit.Eventually(t, func() bool { return stream.Holds(first[2].Batches) })

@@ -106,7 +106,8 @@ func (o *replicatedOrderer) abort(cause error) { o.proposals.fail(cause, 0) }
 // submit implements orderer. A log from a single-node cluster is first announced with a Baseline.
 func (o *replicatedOrderer) submit(ctx context.Context, op journal.Operation) submitted {
 	o.mu.Lock()
-	baseline, s := o.catchUp.State() == catchup.Unannounced, o.local.state
+	baseline := o.catchUp.State() == catchup.Unannounced
+	s := o.local.state
 	o.mu.Unlock()
 	if baseline {
 		done, err := o.enqueue(ctx, journal.Operation{Kind: journal.OpBaseline, Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Offset: s.LogStart, End: s.LogEnd}).wait(ctx)

@@ -50,7 +50,8 @@ func (d *applier) quarantineRange(r quarantine.Request) error {
 	}
 	err := d.quarantine.Resolve(d.log, d.key, d.state.TruncatedAt)
 	if err == nil && r.From < r.To {
-		r.Info, r.Lineage = persistence.Info{TopicPartition: d.tp, Key: d.key}, d.state.TruncatedAt
+		r.Info = persistence.Info{TopicPartition: d.tp, Key: d.key}
+		r.Lineage = d.state.TruncatedAt
 		if err = d.checkpointLogEnd(); err == nil {
 			err = d.quarantine.Keep(d.log, r)
 		}
@@ -86,7 +87,10 @@ func (d *applier) quarantineTruncated(op journal.Operation, next journal.State) 
 		if err != nil && !errors.Is(err, persistence.ErrCorrupt) { // a truncation may be what removes the damage
 			return err
 		}
-		r.From, r.InPlace, r.Reopened, r.NextLineage = op.Offset, true, reopened, next.TruncatedAt
+		r.From = op.Offset
+		r.InPlace = true
+		r.Reopened = reopened
+		r.NextLineage = next.TruncatedAt
 	}
 	// The control records that a failover wrote need not be quarantined, unless they commit records. Do not rely
 	// on the operation's reason alone: also verify that the range contains no data records.
@@ -229,7 +233,8 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 		if s := o.settings(t, node); !s.pending || t.Start.Principal != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {
-				p.RetentionMillis, p.RetentionBytes = max(s.retentionMillis, -1), max(s.retentionBytes, -1)
+				p.RetentionMillis = max(s.retentionMillis, -1)
+				p.RetentionBytes = max(s.retentionBytes, -1)
 			}
 			q.ObservePolicy(name, t.Key(0), p)
 		}

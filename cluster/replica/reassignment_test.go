@@ -26,7 +26,8 @@ import (
 func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 	type nodes = []messages.NodeID
 	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
-	old, next := s.nodes[1], s.nodes[2]
+	old := s.nodes[1]
+	next := s.nodes[2]
 	s.createTopic("t", 7, 1)
 	key := old.get("t").Key()
 	assign := func(p metadata.Partition) { next.writeMetadata(metadata.PartitionRecord(key.TopicID, 0, p)) }
@@ -69,13 +70,16 @@ func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 func TestReplicaReturnsAfterCrashDuringRemoval(t *testing.T) {
 	type nodes = []messages.NodeID
 	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
-	leader, n := s.nodes[1], s.nodes[2]
+	leader := s.nodes[1]
+	n := s.nodes[2]
 	s.createTopic("t", 7, 1, 2)
 	leader.append("t", "a")
 	s.awaitEqual(1, "t")
 	n.advanceAndCheckpoint()
 
-	r, closed, crashed := n.get("t"), make(chan struct{}), make(chan struct{})
+	r := n.get("t")
+	closed := make(chan struct{})
+	crashed := make(chan struct{})
 	resume := sync.OnceFunc(func() { close(crashed) })
 	defer resume()
 	var paused atomic.Bool
@@ -166,7 +170,8 @@ func TestThrottleConfigsLimitCopyRate(t *testing.T) {
 		{config.LeaderThrottledRate, "1", config.LeaderThrottledReplicas, "*", 20},
 	} {
 		topic := wire.NewPtrTopicRecord()
-		topic.Name, topic.TopicID = "t", messages.TopicID{7}
+		topic.Name = "t"
+		topic.TopicID = messages.TopicID{7}
 		all := []messages.NodeID{1, 2, 3}
 		d, err := metadata.EmptyImage().Apply(0, []metadata.Record{
 			topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{Leader: 1, Replicas: all, Target: all, Adding: all[1:]}),
@@ -175,7 +180,8 @@ func TestThrottleConfigsLimitCopyRate(t *testing.T) {
 		})
 		require.NoError(t, err)
 		var throttle copyThrottle
-		rates, now := copyRates(d.New, d.New.Topic("t"), 0, 2), time.Unix(0, 0)
+		rates := copyRates(d.New, d.New.Topic("t"), 0, 2)
+		now := time.Unix(0, 0)
 		for range 10 {
 			for delay := throttle.charge(now, rates, 1<<20); delay > 0; delay = throttle.charge(now, rates, 0) {
 				now = now.Add(delay)

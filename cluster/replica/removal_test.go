@@ -49,7 +49,8 @@ func quarantinedBatches(t *testing.T, q *quarantine.Store) (batches []byte) {
 		for at := (quarantine.Cursor{Offset: e.StartOffset}); at.Offset < e.EndOffset; {
 			page, err := q.Read(e.Topic, e.ID, at, false)
 			require.NoError(t, err)
-			batches, at = append(batches, page.Batches...), page.Next
+			batches = append(batches, page.Batches...)
+			at = page.Next
 		}
 	}
 	return batches
@@ -239,7 +240,8 @@ func TestEveryReplicaQuarantinesRemovedRecords(t *testing.T) {
 			require.Equal(t, want, quarantinedBatches(t, s.nodes[1].quarantine))
 			require.Equal(t, want, quarantinedBatches(t, s.nodes[2].quarantine))
 			require.True(t, bytes.Contains(quarantinedBatches(t, s.nodes[3].quarantine), want))
-			leader, follower := s.nodes[1].quarantine.List()[0], s.nodes[2].quarantine.List()[0]
+			leader := s.nodes[1].quarantine.List()[0]
+			follower := s.nodes[2].quarantine.List()[0]
 			follower.Time = leader.Time
 			require.Equal(t, leader, follower)
 
@@ -317,7 +319,8 @@ func TestPostponedCompactionIsDueAgain(t *testing.T) {
 	require.EqualValues(t, 2000, nextDue(), "cleanup is suspended")
 	resume()
 	stale := r.State()
-	stale.End, stale.HighWatermark = 0, 0
+	stale.End = 0
+	stale.HighWatermark = 0
 	published := r.published.Swap(&stale)
 	require.EqualValues(t, 2000, nextDue(), "the high watermark trails the log")
 	r.published.Store(published)
@@ -330,7 +333,8 @@ func TestLogOfAQuarantinedTopicOutlivesIt(t *testing.T) {
 		down, recreated bool
 	}{{name: "running"}, {name: "running and recreated", recreated: true}, {name: "down", down: true}, {name: "down and recreated", down: true, recreated: true}} {
 		t.Run(tc.name, func(t *testing.T) {
-			dir, img := t.TempDir(), metadata.EmptyImage()
+			dir := t.TempDir()
+			img := metadata.EmptyImage()
 			change := func(records ...metadata.Record) {
 				d, err := img.Apply(img.Offset()+1, records)
 				require.NoError(t, err)

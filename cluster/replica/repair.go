@@ -168,11 +168,13 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 
 // copyLog copies a peer's log for as long as the replica needs one.
 func (o *replicatedOrderer) copyLog(ctx context.Context, peers copier) error {
-	rep, key := o.rep, o.local.key
+	rep := o.rep
+	key := o.local.key
 	postponed := rep.paceCopy(key, 0)
 	for at := o.local.log.End(); ; {
 		o.mu.Lock()
-		needed, after := o.catchUp.NeedsPeer(), o.catchUp.BufferAfter()
+		needed := o.catchUp.NeedsPeer()
+		after := o.catchUp.BufferAfter()
 		if o.catchUp.State() == catchup.Replacing {
 			peers = o.intactPeer
 		}
@@ -251,19 +253,24 @@ func (w chunkWriter) Empty(s journal.State) error {
 		return err
 	}
 	cp := d.checkpoint(s)
-	cp.Behind, cp.Pending, cp.PendingOffset = true, journal.OpRestartAt, s.LogStart
+	cp.Behind = true
+	cp.Pending = journal.OpRestartAt
+	cp.PendingOffset = s.LogStart
 	if err := d.checkpoints.Put(true, cp); err != nil {
 		return err
 	}
 	if _, err := d.log.RestartAt(s.LogStart); err != nil {
 		return fmt.Errorf("empty the log: %w", err)
 	}
-	d.state, d.failed, d.retry = s, nil, nil
+	d.state = s
+	d.failed = nil
+	d.retry = nil
 	return d.checkpoints.Put(false, w.o.checkpointLocked())
 }
 
 func (w chunkWriter) Append() error {
-	log, had := w.o.local.log, w.o.local.log.End()
+	log := w.o.local.log
+	had := w.o.local.log.End()
 	w.o.copy.notePeer(log, w.copyChunk)
 	if len(w.batches) > 0 && w.noRoom == nil {
 		if _, err := log.Append(w.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
@@ -287,7 +294,8 @@ func (w chunkWriter) Append() error {
 }
 
 func (w chunkWriter) Adopt(s journal.State) {
-	w.o.local.state, w.o.local.truncations = s, w.truncations
+	w.o.local.state = s
+	w.o.local.truncations = w.truncations
 }
 
 // readChunk serves a peer's copy request. It waits until this node has applied the journal up to

@@ -49,7 +49,8 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 				replicator: &Replicator{routing: newRouting(), log: zap.NewNop()},
 			})
 			require.NoError(t, err)
-			s.applied, s.shard = func() {}, func() journalShard { return coveredShard{from: row.covered} }
+			s.applied = func() {}
+			s.shard = func() journalShard { return coveredShard{from: row.covered} }
 			if row.overflowed {
 				s.catchUp.Buffer(1, journal.Operation{Batches: make([]byte, bufferBytesMax)})
 			}
@@ -129,7 +130,8 @@ func (n *clusterNode) trimAll(sole ...messages.PartitionKey) {
 func (n *clusterNode) createTopic(name string, id byte, replicas ...messages.NodeID) {
 	n.s.t.Helper()
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, messages.TopicID{id}
+	r.Name = name
+	r.TopicID = messages.TopicID{id}
 	n.writeMetadata(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 }
 

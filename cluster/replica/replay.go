@@ -48,7 +48,8 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) error {
 // and a peer has the records that it lacks.
 func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copier) {
 	o.mu.Lock()
-	due, at := o.catchUp.PinnedLong() && !o.closed, o.catchUp.BufferAfter()
+	due := o.catchUp.PinnedLong() && !o.closed
+	at := o.catchUp.BufferAfter()
 	o.mu.Unlock()
 	if !due {
 		return

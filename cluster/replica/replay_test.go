@@ -84,7 +84,8 @@ func (n *clusterNode) advanceAndCheckpoint() {
 // pauseCheckpoint starts a periodic checkpoint and pauses it after it has collected the changed
 // replicas of a partition's journal shard. finish resumes the checkpoint and waits for it.
 func (n *clusterNode) pauseCheckpoint(key messages.PartitionKey) (finish func()) {
-	t, s := n.s.t, n.journal.ShardOf(key)
+	t := n.s.t
+	s := n.journal.ShardOf(key)
 	t.Helper()
 	_, checkpointed := s.Records()
 	require.NoError(t, s.WaitApplied(t.Context(), max(s.Applied(), checkpointed.Sequence)+2))
@@ -166,7 +167,8 @@ func TestReplicaThatOpensDuringCheckpointKeepsJournalPosition(t *testing.T) {
 	n.append("t", "checkpointed")
 	n.advanceAndCheckpoint()
 	n.append("t", "acknowledged")
-	want, key := n.logBytes("t"), n.get("t").Key()
+	want := n.logBytes("t")
+	key := n.get("t").Key()
 	acknowledged := n.journal.ShardOf(key).Applied() + 1
 
 	n.kill()

@@ -105,7 +105,9 @@ func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
 	if o.replicator == nil {
 		r.order, err = openDirect(o)
 	} else if replicated, err = openReplicated(o); err == nil {
-		r.order, r.replicated, replicated.watchers = replicated, true, &r.watchList
+		r.order = replicated
+		r.replicated = true
+		replicated.watchers = &r.watchList
 		replicated.applied = func() {
 			r.publishState()
 			r.notifyWatchers()
@@ -322,7 +324,8 @@ func closeReplicas(checkpoints *checkpoint.Store, durable bool, replicas ...*Rep
 			r.order.holdPosition()
 			errs = append(errs, fmt.Errorf("close %s: %w", r.tp, err))
 		} else if cp, ok := r.order.finalCheckpoint(); ok {
-			changed, records = append(changed, r), append(records, cp)
+			changed = append(changed, r)
+			records = append(records, cp)
 		}
 	})
 	if len(records) == 0 {

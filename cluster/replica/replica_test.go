@@ -100,7 +100,8 @@ func (r *Replica) produce(ctx context.Context, batches []byte, a persistence.Cli
 	info.FirstOffset = a.FirstOffset
 	err = eachBatch(batches, func(h batch.Header, _ []byte) error {
 		info.LastOffset, info.End, info.MaxEpoch = h.LastOffset(), h.LastOffset()+1, h.LeaderEpoch
-		info.Bytes, info.Batches = info.Bytes+h.Size(), info.Batches+1
+		info.Bytes = info.Bytes + h.Size()
+		info.Batches = info.Batches + 1
 		return nil
 	})
 	return info, err

@@ -132,7 +132,8 @@ func (rs *Replicas) awaitPartition(ctx context.Context, key messages.PartitionKe
 func (rs *Replicas) Apply(d metadata.Delta) {
 	rs.setLatest(d.New, d.Topics)
 	for name := range d.Topics {
-		old, t := d.Old.Topic(name), d.New.Topic(name)
+		old := d.Old.Topic(name)
+		t := d.New.Topic(name)
 		if rs.opts.Replicator != nil && old != nil && t != nil && old.Desired != t.Desired {
 			rs.opts.Replicator.noteRoleChange()
 		}

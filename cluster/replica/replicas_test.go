@@ -80,7 +80,9 @@ func (s *fakeStore) Create(_ context.Context, info persistence.Info, cfg persist
 		defer s.mu.Unlock()
 		s.configs[info.TopicPartition] = c
 	}}
-	s.logs[info.TopicPartition], s.infos[info.TopicPartition], s.configs[info.TopicPartition] = l, info, cfg
+	s.logs[info.TopicPartition] = l
+	s.infos[info.TopicPartition] = info
+	s.configs[info.TopicPartition] = cfg
 	return l, nil
 }
 
@@ -167,7 +169,8 @@ func (f *replicasFixture) get(topic string, partition int32) *Replica {
 
 func topicRecords(name string, id byte, partitions int, configs ...string) []metadata.Record {
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, messages.TopicID{id, byte(partitions)}
+	r.Name = name
+	r.TopicID = messages.TopicID{id, byte(partitions)}
 	out := []metadata.Record{r}
 	for n := range partitions {
 		out = append(out, metadata.PartitionRecord(r.TopicID, int32(n), metadata.Partition{
@@ -215,7 +218,9 @@ func TestReplicasReflectMetadataChanges(t *testing.T) {
 	require.ErrorIs(t, err, messages.ErrUnknownTopicOrPartition)
 
 	bump := wire.NewPtrPartitionChangeRecord()
-	bump.TopicID, bump.PartitionID, bump.MinLeaderEpoch = id, 1, 9
+	bump.TopicID = id
+	bump.PartitionID = 1
+	bump.MinLeaderEpoch = 9
 	w.apply(bump)
 	require.Equal(t, int32(10), r.State().LeaderEpoch)
 	require.Equal(t, int32(0), w.get("a", 0).State().LeaderEpoch)
@@ -231,7 +236,9 @@ func TestReplicasReflectMetadataChanges(t *testing.T) {
 	require.Same(t, r, w.get("a", 1), "existing replicas are kept")
 
 	away := wire.NewPtrPartitionChangeRecord()
-	away.TopicID, away.PartitionID, away.Leader = id, 2, 5
+	away.TopicID = id
+	away.PartitionID = 2
+	away.Leader = 5
 	w.apply(away)
 	_, err = w.rs.Leading(messages.TopicPartition{Topic: "a", Partition: 2}, messages.TopicID{})
 	require.ErrorIs(t, err, messages.ErrNotLeader)
@@ -506,7 +513,9 @@ func TestAppendsSurviveConcurrentMetadataChanges(t *testing.T) {
 	id := w.img.Topic("steady").ID
 	for i := range 60 {
 		bump := wire.NewPtrPartitionChangeRecord()
-		bump.TopicID, bump.PartitionID, bump.MinLeaderEpoch = id, int32(i%4), int32(i)
+		bump.TopicID = id
+		bump.PartitionID = int32(i % 4)
+		bump.MinLeaderEpoch = int32(i)
 		w.applyAsync(topicRecords("comes and goes", 9, 1)...)
 		w.applyAsync(bump, topicConfig("steady", "segment.bytes", fmt.Sprint(1000+i)))
 		if i%3 == 0 {
@@ -585,7 +594,8 @@ func BenchmarkReplicaAppend(b *testing.B) {
 // The metadata log is itself stored in a Replica. After a restart, the topics that it lists are
 // reopened with their records.
 func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
-	store, dataDir := newFakeStore(), t.TempDir()
+	store := newFakeStore()
+	dataDir := t.TempDir()
 	var offset int64
 	for iteration := range 2 {
 		checkpoints, err := checkpoint.Open(persistence.OSFS{}, dataDir, zap.NewNop())
@@ -621,7 +631,8 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 // In a multi-node cluster the journal provides durability, so appends are not synced.
 func TestReplicatedLogsSkipFsync(t *testing.T) {
 	internal := &metadata.Topic{Name: messages.MirrorStateTopic}
-	single, several := &ReplicasOptions{}, &ReplicasOptions{Replicator: &Replicator{}}
+	single := &ReplicasOptions{}
+	several := &ReplicasOptions{Replicator: &Replicator{}}
 	require.True(t, single.settings(internal, nil).log.FlushAlways)
 	require.False(t, several.settings(internal, nil).log.FlushAlways)
 }

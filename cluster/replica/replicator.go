@@ -85,7 +85,8 @@ func NewReplicator(ctx context.Context, o ReplicatorOptions) (*Replicator, error
 	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, 5*time.Second)
 	o.RepairRetry = cmp.Or(o.RepairRetry, 500*time.Millisecond)
 	o.copyBytes = cmp.Or(o.copyBytes, copyBytesMax)
-	o.stageBytesMin, o.StageBytesMax = cmp.Or(o.stageBytesMin, stageBytesMin), cmp.Or(o.StageBytesMax, 20<<20)
+	o.stageBytesMin = cmp.Or(o.stageBytesMin, stageBytesMin)
+	o.StageBytesMax = cmp.Or(o.StageBytesMax, 20<<20)
 	rep := &Replicator{
 		opts: o, log: o.Logger.Named("journal"), clock: o.Clock, checkpoints: o.Checkpoints,
 		routing: newRouting(), repairs: make(map[*replicatedOrderer]*repairJob), repairWake: make(chan struct{}, 1),

@@ -115,7 +115,8 @@ func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	if n.s.noCopies.Load() && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, ErrNoReplica
 	}
-	blank, others := 0, 0
+	blank := 0
+	others := 0
 	for _, other := range n.s.nodes {
 		if other == n || !n.isAssigned(other.id, key) {
 			continue
@@ -166,16 +167,21 @@ func (n *clusterNode) isAssigned(id messages.NodeID, key messages.PartitionKey) 
 }
 
 func (n *clusterNode) start() {
-	t, ctx, log := n.s.t, n.s.t.Context(), zap.NewNop()
+	t := n.s.t
+	ctx := n.s.t.Context()
+	log := zap.NewNop()
 	t.Helper()
-	heartbeat, retry := 20*time.Millisecond, 10*time.Millisecond
+	heartbeat := 20 * time.Millisecond
+	retry := 10 * time.Millisecond
 	if n.s.noTimers {
-		heartbeat, retry = time.Hour, time.Hour
+		heartbeat = time.Hour
+		retry = time.Hour
 	}
 	var err error
 	o := persistence.Options{NodeID: n.id, Logger: log}
 	if n.s.unsynced != nil {
-		o.FS, o.FlushInterval = failingFS{unsynced: n.s.unsynced}, -1
+		o.FS = failingFS{unsynced: n.s.unsynced}
+		o.FlushInterval = -1
 	}
 	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(t, err)
@@ -249,7 +255,8 @@ func (n *clusterNode) writeMetadata(records ...metadata.Record) {
 func (c *testCluster) createTopic(name string, id byte, replicas ...messages.NodeID) {
 	c.t.Helper()
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, messages.TopicID{id}
+	r.Name = name
+	r.TopicID = messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
 	c.nodes[replicas[0]].writeMetadata(r, p)
 }
@@ -259,7 +266,9 @@ func (c *testCluster) createTopic(name string, id byte, replicas ...messages.Nod
 func (c *testCluster) moveLeader(by messages.NodeID, id byte, leader messages.NodeID) {
 	c.t.Helper()
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{id}, 0, int32(leader)
+	r.TopicID = messages.TopicID{id}
+	r.PartitionID = 0
+	r.Leader = int32(leader)
 	c.nodes[by].writeMetadata(r)
 }
 
@@ -421,7 +430,9 @@ func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 		}
 	})
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Replicas = messages.TopicID{7}, 0, []int32{1, 2, 3}
+	r.TopicID = messages.TopicID{7}
+	r.PartitionID = 0
+	r.Replicas = []int32{1, 2, 3}
 	s.nodes[2].writeMetadata(r)
 	testkit.Eventually(t, func() bool { return s.nodes[2].get("t").order.ready() && s.nodes[3].get("t").order.ready() })
 	close(stop)
@@ -502,7 +513,9 @@ func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 	s.nodes[2] = &clusterNode{s: s, id: 2, dir: t.TempDir()}
 	s.nodes[2].start()
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.Replicas = s.nodes[1].get("t").Key().TopicID, 0, []int32{1, 2}
+	r.TopicID = s.nodes[1].get("t").Key().TopicID
+	r.PartitionID = 0
+	r.Replicas = []int32{1, 2}
 	s.nodes[1].writeMetadata(r)
 	s.awaitEqual(1, "t")
 	require.EqualValues(t, 21, s.nodes[2].get("t").Log().End())

@@ -47,14 +47,17 @@ func startNode(tb testing.TB, dataDir string) *singleNode {
 
 func (n *singleNode) start() {
 	n.tb.Helper()
-	ctx, log := n.tb.Context(), zap.NewNop()
+	ctx := n.tb.Context()
+	log := zap.NewNop()
 	var err error
 	o := persistence.Options{NodeID: 1, FS: persistence.OSFS{}, Logger: log}
 	if n.unsynced != nil {
-		o.FS, o.FlushInterval = failingFS{unsynced: n.unsynced}, -1
+		o.FS = failingFS{unsynced: n.unsynced}
+		o.FlushInterval = -1
 	}
 	if n.disk != nil {
-		o.FS, o.FlushInterval = n.disk, -1
+		o.FS = n.disk
+		o.FlushInterval = -1
 	}
 	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(n.tb, err)
@@ -107,7 +110,8 @@ func TestLostDirectoryKeepsPartitionOfflineUntilItIsRecreated(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.writeMetadata(topicRecords("t", 1, 1)...)
 	n.get("t", 0)
-	tp, dir := messages.TopicPartition{Topic: "t"}, filepath.Join(n.dir, "t-0")
+	tp := messages.TopicPartition{Topic: "t"}
+	dir := filepath.Join(n.dir, "t-0")
 	n.stop()
 	require.NoError(t, os.RemoveAll(dir))
 	for range 2 {
@@ -196,7 +200,9 @@ func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 		return out
 	}
 	bump := wire.NewPtrPartitionChangeRecord()
-	bump.TopicID, bump.PartitionID, bump.MinLeaderEpoch = r.Key().TopicID, 0, 8
+	bump.TopicID = r.Key().TopicID
+	bump.PartitionID = 0
+	bump.MinLeaderEpoch = 8
 	n.writeMetadata(bump)
 	mode(messages.ModeSealed)
 	mode(messages.ModeMirroring)
@@ -273,7 +279,12 @@ func BenchmarkNodeStart(b *testing.B) {
 				n.writeMetadata(topicRecords(fmt.Sprintf("t%d", i), byte(i), 100)...)
 			}
 			n.stop()
-			n.manager, n.checkpoints, n.meta, n.store, n.replicas, n.cancel = nil, nil, nil, nil, nil, nil
+			n.manager = nil
+			n.checkpoints = nil
+			n.meta = nil
+			n.store = nil
+			n.replicas = nil
+			n.cancel = nil
 			before := heapBytes()
 			n.start()
 			per := float64(heapBytes()-before) / float64(partitions)
@@ -294,7 +305,8 @@ func BenchmarkSegmentsAppend(b *testing.B) {
 		raw := batch.Append(nil, batch.Plain(), batch.Record{Value: make([]byte, size-100)})
 		n := startNode(b, b.TempDir())
 		n.writeMetadata(topicRecords("t", 1, 2)...)
-		client, mirror := n.get("t", 0), n.get("t", 1)
+		client := n.get("t", 0)
+		mirror := n.get("t", 1)
 		if _, err := mirror.SetMode(b.Context(), messages.ModeMirroring); err != nil {
 			b.Fatal(err)
 		}

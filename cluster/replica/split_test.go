@@ -42,11 +42,13 @@ func TestReplicasFollowSplits(t *testing.T) {
 			t.Parallel()
 			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2, 3)
 			s.createTopic("t", movingTopicID, 1, 2, 3)
-			leader, absent := s.nodes[1], s.nodes[3]
+			leader := s.nodes[1]
+			absent := s.nodes[3]
 			leader.awaitLeader("t")
 			leader.append("t", "before")
 			absent.kill()
-			key, shard := leader.get("t").Key(), int32(0)
+			key := leader.get("t").Key()
+			shard := int32(0)
 			for range 2 {
 				shard = leader.splitOff(key)
 				leader.append("t", "inline")
@@ -88,7 +90,9 @@ func TestOperationAfterSplitHasNoEffect(t *testing.T) {
 			n.awaitLeader("t")
 			n.advanceAndCheckpoint()
 			n.append("t", "only in the journal")
-			key, want, state := n.get("t").Key(), n.logBytes("t"), n.get("t").order.State()
+			key := n.get("t").Key()
+			want := n.logBytes("t")
+			state := n.get("t").order.State()
 			old := s.streams[n.journal.ShardOf(key).ID()]
 			n.kill()
 			shard := s.nodes[1].splitOff(key)
@@ -119,7 +123,8 @@ func TestSplitWaitsForReplicaThatNeedsOldShard(t *testing.T) {
 	n.awaitLeader("t")
 	n.advanceAndCheckpoint()
 	n.append("t", "only in the journal")
-	key, want := n.get("t").Key(), n.logBytes("t")
+	key := n.get("t").Key()
+	want := n.logBytes("t")
 	n.kill()
 	shard := s.nodes[1].splitOff(key)
 	n.broken.unopened.Store(new("t"))

@@ -63,7 +63,8 @@ func (o *replicatedOrderer) awaitBase(ctx context.Context, commit journal.Operat
 	defer cancel()
 	for {
 		o.mu.Lock()
-		s, err := o.local.state, o.checkUsableLocked()
+		s := o.local.state
+		err := o.checkUsableLocked()
 		o.mu.Unlock()
 		limit := ctx
 		switch {

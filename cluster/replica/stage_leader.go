@@ -74,7 +74,8 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 		_, err := o.submit(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: s.Epoch, Node: rep.opts.Node}).wait(ctx)
 		return op, nil, cmp.Or(err, ErrNotLogEnd)
 	}
-	o.history.generation, o.history.base = op.Generation, op.Base
+	o.history.generation = op.Generation
+	o.history.base = op.Base
 	commit := op
 	commit.Kind, commit.Size, commit.Digest = journal.OpCommit, int32(len(op.Batches)), batch.Digest(op.Batches)
 	err := o.stageOnQuorum(ctx, commit, c.replicasMin, c.route.Skip)
@@ -120,7 +121,8 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 	if err != nil {
 		return err
 	}
-	needed, now := max(majority, minReplicas), rep.clock.Now()
+	needed := max(majority, minReplicas)
+	now := rep.clock.Now()
 	followers = slices.DeleteFunc(followers, func(id messages.NodeID) bool { return slices.Contains(skip, id) || now.Before(o.history.skipUntil[id]) })
 
 	ctx, cancel := context.WithTimeoutCause(ctx, stageTimeout, errStageTimeout)

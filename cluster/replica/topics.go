@@ -159,7 +159,8 @@ func (tt *topicTable) publish(topics map[string]*topicReplicas, opened []*Replic
 		r.gate.follow(r.key, tt.latest.Topic(r.tp.Topic))
 	}
 	for name, t := range topics {
-		tt.byName[name], tt.byID[t.topic.ID] = t, t
+		tt.byName[name] = t
+		tt.byID[t.topic.ID] = t
 	}
 }
 
@@ -168,7 +169,8 @@ func (tt *topicTable) removeDeleted(img *metadata.Image, topics map[string]struc
 	tt.mu.Lock()
 	defer tt.mu.Unlock()
 	for name := range topics {
-		have, now := tt.byName[name], img.Topic(name)
+		have := tt.byName[name]
+		now := img.Topic(name)
 		if have == nil || (now != nil && now.Key(0) == have.topic.Key(0)) {
 			continue
 		}

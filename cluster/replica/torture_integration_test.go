@@ -89,7 +89,8 @@ func (tor *torture) errorf(format string, args ...any) {
 // KAGAMI_TORTURE_FIRST, or only KAGAMI_TORTURE_SEED. A seed does not fix goroutine scheduling, so
 // reproducing a failure may take several runs.
 func TestReplicasSurviveRandomFaults(t *testing.T) {
-	first, n := uint64(1), 16
+	first := uint64(1)
+	n := 16
 	if s := os.Getenv("KAGAMI_TORTURE_SEEDS"); s != "" {
 		n, _ = strconv.Atoi(s)
 	}
@@ -285,14 +286,17 @@ func (tor *torture) heal() {
 	tor.sleep(6 * time.Second) // let delayed messages arrive
 	var why, last string
 	began := time.Now()
-	since, applied := began, tor.lowestAppliedSequence()
+	since := began
+	applied := tor.lowestAppliedSequence()
 	for time.Since(began) < healMax {
 		if why = tor.firstMismatch(); why == "" {
 			tor.checkAllLogBytes()
 			return
 		}
 		if why != last {
-			since, applied, last = time.Now(), tor.lowestAppliedSequence(), why
+			since = time.Now()
+			applied = tor.lowestAppliedSequence()
+			last = why
 		} else if time.Since(since) > stuckFor && tor.lowestAppliedSequence() > applied+stuckMessages {
 			break
 		}
@@ -420,7 +424,8 @@ func (tor *torture) checkAllLogBytes() {
 
 func (tor *torture) checkLogBytes(n *tortureNode, r *Replica) {
 	log := r.Log()
-	start, end := log.LogStart(), log.End()
+	start := log.LogStart()
+	end := log.End()
 	var got []byte
 	for at := start; at < end; {
 		c, err := log.Read(at, 1<<20, end, true)
@@ -453,7 +458,9 @@ func (tor *torture) checkReplicaStates() {
 		run.forEachReplica(func(r *Replica) {
 			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
-			got, end, skip := o.local.state, o.local.log.End(), !o.catchUp.CaughtUp() || o.closed
+			got := o.local.state
+			end := o.local.log.End()
+			skip := !o.catchUp.CaughtUp() || o.closed
 			o.mu.Unlock()
 			if skip {
 				return

@@ -143,7 +143,8 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	if holders == nil { // the node is starting or ending, or the topic was deleted
 		return copyChunk{}, ErrNoReplica
 	}
-	blank, others := 0, 0
+	blank := 0
+	others := 0
 	err := ErrNoReplica
 	for _, id := range holders {
 		if id == n.id {
@@ -191,7 +192,8 @@ const tortureStageBytesMin = 180
 // Stage sends the batches of a large append to a follower by calling it directly. It randomly
 // loses, delays, repeats and corrupts requests, and loses responses.
 func (n *tortureNode) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
-	x, other := n.x, n.x.nodes[node-1]
+	x := n.x
+	other := n.x.nodes[node-1]
 	n.frozen.wait()
 	if n.paused.Load() || n.cutFromPeers.Load() || other.cutFromPeers.Load() || x.faultChance(5) {
 		return errTorture
@@ -250,7 +252,8 @@ func (n *tortureNode) start() bool {
 	}
 	// Another node's Copy may still be crashing this node, and will then replace its disk.
 	testkit.Eventually(n.x.t, func() bool { return n.crashing.Load() == 0 })
-	x, log := n.x, n.x.tortureLog(n.id)
+	x := n.x
+	log := n.x.tortureLog(n.id)
 	ctx, cancel := x.withTimeout(x.t.Context(), 10*time.Minute)
 	defer cancel()
 	run := &tortureRun{}
@@ -399,7 +402,8 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	if err != nil {
 		return // the node crashed before it created the file
 	}
-	img, layout := tor.image(), journal.Layout(1<<testShards-1)
+	img := tor.image()
+	layout := journal.Layout(1<<testShards - 1)
 	for key := range live {
 		if journal.IsShardKey(key) {
 			layout = layout.With(key.Partition)
@@ -415,7 +419,8 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 			continue
 		}
 		record := live[journal.ShardKey(layout.ShardOf(key))].Position()
-		want, stored := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1), cp.State
+		want := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1)
+		stored := cp.State
 		// Ignore a difference in Sequence. A refused operation changes only that field, and need
 		// not be checkpointed.
 		stored.Sequence = want.Sequence
@@ -435,7 +440,8 @@ func (n *tortureNode) pause(on bool) {
 		n.resumed = make(chan struct{})
 	} else if was && !on {
 		close(n.resumed)
-		held, n.held = n.held, nil
+		held = n.held
+		n.held = nil
 	}
 	n.holdMu.Unlock()
 	for _, f := range held {
@@ -484,7 +490,8 @@ func (tor *torture) image() *metadata.Image {
 func (tor *torture) soleCopies(_ context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) (sole []messages.PartitionKey) {
 	for _, t := range tor.image().Topics() {
 		for i, p := range t.Partitions {
-			key, affected := t.Key(int32(i)), len(messages.NodesExcept(p.Replicas, nodes)) < len(p.Replicas)
+			key := t.Key(int32(i))
+			affected := len(messages.NodesExcept(p.Replicas, nodes)) < len(p.Replicas)
 			if inShard(key) && affected && (slices.Contains(nodes, p.Leader) || !tor.leaderEstablished(key, p)) {
 				sole = append(sole, key)
 			}
@@ -525,7 +532,8 @@ func (n *tortureNode) freeze(on bool) {
 	defer n.frozen.mu.Unlock()
 	switch {
 	case on && n.frozen.thaw == nil && n.run.Load() != nil:
-		n.frozen.thaw, n.frozen.since = make(chan struct{}), n.x.clock.Now()
+		n.frozen.thaw = make(chan struct{})
+		n.frozen.since = n.x.clock.Now()
 	case !on && n.frozen.thaw != nil:
 		if run := n.run.Load(); run != nil && n.x.clock.Now().Sub(n.frozen.since) > tortureIsolatedAfter+time.Second {
 			run.replicas.Range(func(r *Replica) bool {

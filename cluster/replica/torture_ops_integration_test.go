@@ -137,7 +137,8 @@ func (tor *torture) changeReplicas() {
 			}
 		}
 		r := wire.NewPtrPartitionChangeRecord()
-		r.TopicID, r.PartitionID = t.ID, int32(i)
+		r.TopicID = t.ID
+		r.PartitionID = int32(i)
 		for _, o := range replicas {
 			r.Replicas = append(r.Replicas, int32(o))
 		}
@@ -256,7 +257,8 @@ func (tor *torture) append(ctx context.Context, r *Replica, s persistence.Replic
 
 // produce appends up to three copies of b as one group of a client.
 func (tor *torture) produce(ctx context.Context, r *Replica, b []byte) {
-	appends, replicasMin := make([]*persistence.ClientAppend, 1+tor.intn(3)), []int{0, 0, 0, 0, 2, 3}[tor.intn(6)]
+	appends := make([]*persistence.ClientAppend, 1+tor.intn(3))
+	replicasMin := []int{0, 0, 0, 0, 2, 3}[tor.intn(6)]
 	for i := range appends {
 		appends[i] = &persistence.ClientAppend{Batches: slices.Clone(b), LeaderEpoch: messages.NoEpoch, MinReplicas: replicasMin}
 	}
@@ -330,7 +332,8 @@ func (tor *torture) rewindStream() {
 	id := int32(tor.intn(testShards))
 	st := tor.shared[id]
 	st.mu.Lock()
-	first, last := st.first, st.first+uint64(len(st.stored))
+	first := st.first
+	last := st.first + uint64(len(st.stored))
 	st.mu.Unlock()
 	for _, n := range tor.nodes {
 		last = min(last, n.run.Load().journal.Shard(id).Applied())

@@ -59,7 +59,8 @@ func (s *tortureStream) Stall(on bool) {
 	s.stalled = on
 	var held []func()
 	if !on {
-		held, s.held = s.held, nil
+		held = s.held
+		s.held = nil
 	}
 	s.mu.Unlock()
 	for _, f := range held {
@@ -98,7 +99,8 @@ func (n *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	payload = slices.Clone(payload)
 	n.n.frozen.wait()
 	// Like the real client, report one result, even if a message is stored after its publish has failed.
-	report, once := done, new(sync.Once)
+	report := done
+	once := new(sync.Once)
 	done = func(sequence uint64, err error) {
 		n.n.frozen.wait()
 		once.Do(func() { report(sequence, err) })
@@ -141,10 +143,12 @@ func (n *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 }
 
 func (n *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
-	s, x := n.s, n.s.x
+	s := n.s
+	x := n.s.x
 	for {
 		n.n.holdMu.Lock()
-		paused, resumed := n.n.paused.Load(), n.n.resumed
+		paused := n.n.paused.Load()
+		resumed := n.n.resumed
 		n.n.holdMu.Unlock()
 		if paused {
 			select {
@@ -154,7 +158,8 @@ func (n *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 			}
 		}
 		s.mu.Lock()
-		first, moved := s.first, s.moved
+		first := s.first
+		moved := s.moved
 		var b []byte
 		if i := from - first; from >= first && i < uint64(len(s.stored)) {
 			b = slices.Clone(s.stored[i])
@@ -200,7 +205,8 @@ func (n *nodeStream) Purge(_ context.Context, upTo uint64) error {
 	defer s.mu.Unlock()
 	for len(s.stored) > 0 && s.first <= upTo {
 		s.bytes -= len(s.stored[0])
-		s.stored, s.first = s.stored[1:], s.first+1
+		s.stored = s.stored[1:]
+		s.first = s.first + 1
 	}
 	return nil
 }

@@ -201,7 +201,8 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				c.batches = append([]modelBatch(nil), m.batches...)
 				at[id] = c
 			}
-			history, ends = append(history, at), append(ends, part.State().End)
+			history = append(history, at)
+			ends = append(ends, part.State().End)
 		}
 		remember()
 		for step := range 250 {
@@ -213,7 +214,8 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				part, err = n.replicas.Get(messages.TopicPartition{Topic: "t"})
 				require.NoError(t, err)
 				require.NoError(t, part.Claim(t.Context(), part.State().LeaderEpoch+1))
-				history, ends = nil, nil
+				history = nil
+				ends = nil
 				remember()
 			case k < 6 && len(history) > 1: // truncate, as a failback would
 				i := r.IntN(len(history))
@@ -227,7 +229,8 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				for id, e := range history[i] {
 					models[id] = &e
 				}
-				history, ends = history[:i+1], ends[:i+1]
+				history = history[:i+1]
+				ends = ends[:i+1]
 			case k < 8:
 				require.NoError(t, part.Claim(t.Context(), part.State().LeaderEpoch+1))
 			default:
@@ -237,7 +240,9 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 					m = &producerModel{}
 					models[id] = m
 				}
-				epoch, first, count := m.epoch, int32(0), 1+r.IntN(3)
+				epoch := m.epoch
+				first := int32(0)
+				count := 1 + r.IntN(3)
 				if k := len(m.batches); k > 0 {
 					first = addSequence(m.batches[k-1].last, 1)
 				}
@@ -247,7 +252,8 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				case 1:
 					if k := len(m.batches); k > 0 { // resend an earlier batch
 						b := m.batches[r.IntN(k)]
-						first, count = b.first, int(addSequence(b.last, 1)-b.first)
+						first = b.first
+						count = int(addSequence(b.last, 1) - b.first)
 						if count <= 0 {
 							count = 1
 						}

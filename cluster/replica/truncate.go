@@ -95,7 +95,10 @@ func (t *truncationReport) GapAtOpen(mirror string) (from, to int64, ok bool) {
 func (r *Replica) TakeRetriedTruncations() (retried persistence.Truncation) {
 	r.lock()
 	defer r.mu.Unlock()
-	r.order.withLog(func(d *applier, _ bool) { retried, d.retried = d.retried, persistence.Truncation{} })
+	r.order.withLog(func(d *applier, _ bool) {
+		retried = d.retried
+		d.retried = persistence.Truncation{}
+	})
 	return retried
 }
 
@@ -132,9 +135,11 @@ func (d *applier) mergeTruncations(stored checkpoint.Truncations) {
 		return
 	}
 	if d.truncations.To == 0 {
-		d.truncations.From, d.truncations.To = stored.From, stored.To
+		d.truncations.From = stored.From
+		d.truncations.To = stored.To
 	}
-	d.truncations.Records, d.truncations.Bytes = max(d.truncations.Records, stored.Records), max(d.truncations.Bytes, stored.Bytes)
+	d.truncations.Records = max(d.truncations.Records, stored.Records)
+	d.truncations.Bytes = max(d.truncations.Bytes, stored.Bytes)
 }
 
 // Truncate durably removes the records at and above the given offset. It removes whole batches, so

@@ -32,7 +32,8 @@ type Candidate struct {
 // BetterThan reports whether c should be elected instead of other. The longer log wins, unless that
 // log has missed a truncation that the shorter one has applied.
 func (c Candidate) BetterThan(other Candidate) bool {
-	a, b := c.State, other.State
+	a := c.State
+	b := other.State
 	// oldest is the lower of the two journal positions. It is 0 if either replica has lost its
 	// checkpoint, and the longer log then wins.
 	oldest := min(a.Sequence, b.Sequence)
@@ -82,7 +83,8 @@ func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
 	case o.closed || o.catchUp.State() != catchup.Copying || o.local.failed != nil || o.staged != nil:
 		return Candidate{}, errors.New("the replica may still recover without loss; repair its disk or stop its node")
 	}
-	s, log := o.local.state, o.local.log
+	s := o.local.state
+	log := o.local.log
 	known := max(s.LogEnd, o.journalEnd)
 	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch, log.LatestEpoch())
 	return Candidate{Node: o.rep.opts.Node, State: s, KnownEnd: known, BufferAfter: o.catchUp.BufferAfter(), Buffered: len(o.catchUp.Buffered())}, nil

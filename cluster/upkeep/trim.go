@@ -48,7 +48,8 @@ func (k *Keeper) TrimView() shard.TrimView {
 func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) (sole []messages.PartitionKey) {
 	behind := k.Behind(k.Members.Heartbeats())
 	given := func(id messages.NodeID) bool { return slices.Contains(nodes, id) }
-	img, checks := k.Image(), map[messages.NodeID][]messages.PartitionKey{}
+	img := k.Image()
+	checks := map[messages.NodeID][]messages.PartitionKey{}
 	for _, t := range img.Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))

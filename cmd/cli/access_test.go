@@ -75,7 +75,8 @@ func denied(a kmsg.CreateACLsRequestCreation) kmsg.CreateACLsRequestCreation {
 
 func TestStagedMigrationKeepsTheAccessOfMovedApplications(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSecuredSite(t), newSecuredSite(t)
+		a := newSecuredSite(t)
+		b := newSecuredSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 5, nil)
 		nodetest.CreateTopic(t, a.cl, "t-later", 1, 5, nil)
 		for group, topic := range map[string]string{"g-moved": "t", "g-later": "t-later"} {
@@ -140,7 +141,8 @@ func TestStagedMigrationKeepsTheAccessOfMovedApplications(t *testing.T) {
 
 func TestUsersQuotasAndGroupConfigsFollowTheSource(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSecuredSite(t), newSecuredSite(t)
+		a := newSecuredSite(t)
+		b := newSecuredSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
 		for _, user := range []string{"app", "mirror", "unrelated", "root", "bob", "ops"} {
 			nodetest.SetSCRAM(t, a.cl, user, user+"-4711")

@@ -55,7 +55,8 @@ func aclListCommand(conn *connection) *cobra.Command {
 		Example: `  kagami acl list --principal User:app
   kagami acl list --topic orders --resource-pattern-type match   # also prefixed and wildcard ACLs`,
 	}
-	asJSON, selected := addJSONFlag(cmd), addACLFilter(cmd, false)
+	asJSON := addJSONFlag(cmd)
+	selected := addACLFilter(cmd, false)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
 		acls, err := selected(cl)
 		if err != nil {
@@ -72,7 +73,8 @@ func aclAddCommand(conn *connection) *cobra.Command {
 		Example: `  kagami acl add --allow-principal User:app --producer --consumer --topic orders --group app
   kagami acl add --allow-principal User:ops --operation Alter --cluster-mirror dr`,
 	}
-	asJSON, options := addJSONFlag(cmd), kafkacli.AddACLOptions(cmd.Flags())
+	asJSON := addJSONFlag(cmd)
+	options := kafkacli.AddACLOptions(cmd.Flags())
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
 		acls, err := options.Bindings()
 		if err != nil {
@@ -106,7 +108,8 @@ oncall runs the runbooks on Kagami, and is an administrator there.`,
 		Example: `  kagami acl grant mirror User:mirror -b a:9092
   kagami acl grant guest User:guest --dry-run`,
 	}
-	asJSON, dryRun := addJSONFlag(cmd), cmd.Flags().Bool("dry-run", false, "print the ACLs, and connect to no cluster")
+	asJSON := addJSONFlag(cmd)
+	dryRun := cmd.Flags().Bool("dry-run", false, "print the ACLs, and connect to no cluster")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		role, known := map[string]roles.Role{"mirror": roles.Mirror(), "guest": roles.Guest(), "oncall": roles.OnCall()}[args[0]]
 		switch {
@@ -130,7 +133,9 @@ func aclRemoveCommand(conn *connection) *cobra.Command {
 		Example: `  kagami acl remove --allow-principal User:app --operation Write --topic orders
   kagami acl remove --principal User:app   # all of the user's ACLs`,
 	}
-	asJSON, confirm, selected := addJSONFlag(cmd), addConfirmation(cmd), addACLFilter(cmd, true)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
+	selected := addACLFilter(cmd, true)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
 		acls, err := selected(cl)
 		if err != nil {
@@ -176,13 +181,16 @@ func printACLs(w io.Writer, asJSON bool, title string, acls []kafkacli.StoredACL
 		Host         string `json:"host"`
 		Copied       bool   `json:"copied"`
 	}
-	rows, table := []row{}, [][]any{}
+	rows := []row{}
+	table := [][]any{}
 	for _, a := range acls {
-		r, origin := row{a.Principal, a.Permission.String(), a.Operation.String(), a.Type.String(), a.Name, a.Pattern.String(), a.Host, a.Copied}, "local"
+		r := row{a.Principal, a.Permission.String(), a.Operation.String(), a.Type.String(), a.Name, a.Pattern.String(), a.Host, a.Copied}
+		origin := "local"
 		if a.Copied {
 			origin = "copied"
 		}
-		rows, table = append(rows, r), append(table, []any{r.Principal, r.Permission, r.Operation, r.ResourceType, r.Name, r.PatternType, r.Host, origin})
+		rows = append(rows, r)
+		table = append(table, []any{r.Principal, r.Permission, r.Operation, r.ResourceType, r.Name, r.PatternType, r.Host, origin})
 	}
 	if asJSON {
 		return printJSON(w, rows)

@@ -148,7 +148,9 @@ func (o adminOptions) keyStore() (keystore.Store, error) {
 	if err != nil {
 		return store, fmt.Errorf("read --key: %w", err)
 	}
-	store.File, store.Key, store.Chain = "", string(key), string(chain)
+	store.File = ""
+	store.Key = string(key)
+	store.Chain = string(chain)
 	return store, nil
 }
 

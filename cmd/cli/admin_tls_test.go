@@ -187,7 +187,8 @@ func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 				"ssl.keystore.type": new("PEM"), "ssl.key.password": new("key-4711"),
 			}
 			if i == 0 {
-				settings["ssl.keystore.key"], settings["ssl.keystore.certificate.chain"] = new(string(key)), new(string(chain))
+				settings["ssl.keystore.key"] = new(string(key))
+				settings["ssl.keystore.certificate.chain"] = new(string(chain))
 			} else {
 				settings["ssl.keystore.location"] = &both
 			}

@@ -15,7 +15,8 @@ import (
 )
 
 func TestEveryNodeUsesLearnedBrokers(t *testing.T) {
-	c, source := nodetest.StartCluster(t), newSite(t)
+	c := nodetest.StartCluster(t)
+	source := newSite(t)
 	nodetest.CreateTopic(t, source.cl, "t", 6, 1, nil)
 	bootstrap, decommission := forwardTo(t, source.address)
 	mirrors, _, _ := c.Connect(1)

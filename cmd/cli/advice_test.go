@@ -62,7 +62,9 @@ func TestFailingTokenEndpointIsNotAnOutage(t *testing.T) {
 				})}
 				go func() { _ = server.Serve(l) }()
 				t.Cleanup(func() { _ = server.Close() })
-				src, b, endpoint := sourceWithAnyLogin(t), newSite(t), "http://"+l.Addr().String()+"/token"
+				src := sourceWithAnyLogin(t)
+				b := newSite(t)
+				endpoint := "http://" + l.Addr().String() + "/token"
 				nodetest.CreateMirror(t, b.mirrors, "m", map[string]*string{
 					config.BootstrapServers: new(src.Address()), config.MirrorTopicsInclude: new("t"), "security.protocol": new("SASL_PLAINTEXT"),
 					"sasl.mechanism": new("OAUTHBEARER"), "sasl.oauthbearer.token.endpoint.url": &endpoint,
@@ -155,7 +157,8 @@ func TestCommandsUseLearnedBrokers(t *testing.T) {
 	for name, secret := range map[string]*string{"directly": nil, "relayed": new("unused-4711")} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				a, b := newSite(t), newSite(t)
+				a := newSite(t)
+				b := newSite(t)
 				nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
 				nodetest.CreateTopic(t, a.cl, "later", 1, 1, nil)
 				bootstrap, decommission := forwardTo(t, a.address)

@@ -36,7 +36,8 @@ The command is safe to repeat at any time. It starts only topics that do not exi
 and never stops, resumes, truncates or deletes one. Mirrors that the file omits are not changed.`,
 		Example: "  kagami apply -f mirrors.yaml --dry-run\n  kagami apply -f mirrors.yaml",
 	}
-	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
 	path := cmd.Flags().StringP("file", "f", "", "YAML `FILE` with the mirrors, or - for standard input (required)")
 	dryRun := cmd.Flags().Bool("dry-run", false, "change nothing, and show what would change")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -163,7 +164,8 @@ func readMirrorsFile(cmd *cobra.Command, path string) (declared []declaredMirror
 	for _, m := range mirrors {
 		configs, configsErr := m.Resolve()
 		target, targetErr := m.ResolveTarget()
-		declared, err = append(declared, declaredMirror{m.Name, configs, target}), errors.Join(err, configsErr, targetErr)
+		declared = append(declared, declaredMirror{m.Name, configs, target})
+		err = errors.Join(err, configsErr, targetErr)
 	}
 	return declared, err
 }

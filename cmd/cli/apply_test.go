@@ -19,13 +19,15 @@ import (
 // The source needs a password, which only the declaration has.
 func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		source, dir := nodetest.StartWithUsers(t, t.TempDir()), t.TempDir()
+		source := nodetest.StartWithUsers(t, t.TempDir())
+		dir := t.TempDir()
 		admin := source.DialAs(t, "admin")
 		nodetest.CreateTopic(t, admin, "t", 1, 20, nil)
 		nodetest.CreateTopic(t, admin, "u", 1, 0, nil)
 		settings := nodetest.PlainMirrorConfig(source, "admin", "wrong")
 		jaas := *settings[config.SASLJAAS]
-		secret, file := nodetest.WriteFile(t, filepath.Join(dir, "jaas"), jaas+"\n"), filepath.Join(dir, "mirrors.yaml")
+		secret := nodetest.WriteFile(t, filepath.Join(dir, "jaas"), jaas+"\n")
+		file := filepath.Join(dir, "mirrors.yaml")
 		declare := func(topics string) {
 			nodetest.WriteFile(t, file, fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n"+
 				"      security.protocol: SASL_PLAINTEXT\n      sasl.jaas.config: {file: jaas}\n", topics, *settings[config.BootstrapServers]))
@@ -85,7 +87,9 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 
 func TestMirrorThatIsRenamedInTheFile(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b, file := newSite(t), newSite(t), filepath.Join(t.TempDir(), "mirrors.yaml")
+		a := newSite(t)
+		b := newSite(t)
+		file := filepath.Join(t.TempDir(), "mirrors.yaml")
 		nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
 		apply := func(name, topics string) string {
 			nodetest.WriteFile(t, file, fmt.Sprintf("mirrors:\n  %s:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n", name, topics, a.address))

@@ -13,7 +13,9 @@ func auditCommand() *cobra.Command {
 		Example: "  kagami audit\n  kagami audit --mirror dr --events --json\n  kagami audit --mirror dr --at 2026-03-01T12:00:00Z",
 	}
 	o := audit.Options{Clock: clock.Wall{}}
-	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required with --data, or unless the cluster has exactly one")
 	fs.StringVar(&o.Data, "data", "", "read this data directory (a node's log.dirs) instead of a cluster; safe while the node runs")
 	fs.StringVar(&o.At, "at", "", "instead of the history, print the state at "+timeUsage)

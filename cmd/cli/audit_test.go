@@ -227,7 +227,8 @@ func TestAuditMatchesLiveState(t *testing.T) {
 func TestAuditRejectsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
-	dir, future := p.Dst.Config.DataDir, fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
+	dir := p.Dst.Config.DataDir
+	future := fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
 	for _, tc := range []struct {
 		name string
 		args []string
@@ -261,7 +262,8 @@ func TestAuditShowsNoSecrets(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		n := nodetest.Start(t, t.TempDir())
 		adm, _, _ := nodetest.Connect(t, n.Kafka())
-		bootstrap, jaas := "127.0.0.1:1", `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
+		bootstrap := "127.0.0.1:1"
+		jaas := `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
 		require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
 		for _, more := range [][]string{nil, {"--json"}, {"--events"}, {"--events", "--json"}} {
 			var out, errs bytes.Buffer
@@ -303,7 +305,8 @@ func TestAuditFollowPrintsNewTransitions(t *testing.T) {
 		t.Run(place[0], func(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer interrupt()
-			lines, ended := make(lineWriter, 1000), make(chan int, 1)
+			lines := make(lineWriter, 1000)
+			ended := make(chan int, 1)
 			go func() {
 				ended <- run(ctx, append([]string{"audit", "--mirror", "m", "--follow"}, place...), lines, &bytes.Buffer{})
 			}()
@@ -352,10 +355,13 @@ func TestAuditShowsTruncations(t *testing.T) {
 func TestAuditFollowsAcrossRestart(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := nodetest.StartPair(t)
-		addr, dir := p.Dst.Kafka(), p.Dst.Config.DataDir
+		addr := p.Dst.Kafka()
+		dir := p.Dst.Config.DataDir
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
-		lines, notes, ended := make(lineWriter, 1000), make(lineWriter, 1000), make(chan int, 1)
+		lines := make(lineWriter, 1000)
+		notes := make(lineWriter, 1000)
+		ended := make(chan int, 1)
 		go func() {
 			ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
 		}()

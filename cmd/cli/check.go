@@ -33,7 +33,8 @@ type mirrorOptions struct {
 // addMirrorOptions defines the flags that describe a mirror. sourceFlag and sourceUsage are the
 // name and help text of the flag for the source's address.
 func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirrorOptions {
-	o, fs := &mirrorOptions{sourceFlag: sourceFlag}, cmd.Flags()
+	o := &mirrorOptions{sourceFlag: sourceFlag}
+	fs := cmd.Flags()
 	fs.StringVar(&o.source, sourceFlag, "", sourceUsage)
 	fs.StringVar(&o.name, "mirror", defaultMirrorName, "`NAME` of the mirror")
 	fs.StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
@@ -77,7 +78,8 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
   kagami check --mirror-config dr.properties
   kagami check`,
 	}
-	conn, asJSON := addConnectionFlags(cmd), addJSONFlag(cmd)
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
 	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
 	cmd.Flag("mirror").Usage, cmd.Flag("mirror").DefValue, o.name = "`NAME` of the mirror; required if the cluster has several and no source is given", "", ""
 	fromEnvironment(cmd, "mirror")
@@ -141,7 +143,8 @@ func mirrorToCheck(ctx context.Context, c *client.Client, name string, configs m
 // printFindings prints the results of the source check. A finding that only some nodes reported is
 // printed with the IDs of those nodes.
 func printFindings(w io.Writer, findings []client.Finding, all bool) {
-	nodes, counts := map[int32]bool{}, map[messages.CheckStatus]int{}
+	nodes := map[int32]bool{}
+	counts := map[messages.CheckStatus]int{}
 	for _, f := range findings {
 		counts[f.Status]++
 		for _, n := range f.Nodes {
@@ -150,7 +153,8 @@ func printFindings(w io.Writer, findings []client.Finding, all bool) {
 	}
 	kind := func(f client.Finding) string { return fmt.Sprint(f.Status, f.Check, cmp.Or(f.Kind, f.Message)) }
 	summarize := func(rest []client.Finding) (f client.Finding) {
-		f.Status, f.Check = rest[0].Status, rest[0].Check
+		f.Status = rest[0].Status
+		f.Check = rest[0].Check
 		f.Message = screen.More(len(rest), "such finding")
 		return f
 	}

@@ -60,7 +60,8 @@ func writeMirrorConfig(t *testing.T, configs map[string]*string) string {
 
 func TestCheckNamesEachMissingACL(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src, dst := nodetest.StartWithUsers(t, t.TempDir()), nodetest.Start(t, t.TempDir(), nodetest.EnableACLs, "super.users=User:ANONYMOUS")
+		src := nodetest.StartWithUsers(t, t.TempDir())
+		dst := nodetest.Start(t, t.TempDir(), nodetest.EnableACLs, "super.users=User:ANONYMOUS")
 		admin := src.DialAs(t, "admin")
 		testkit.CreateTopic(t, admin, "t", 1, 1)
 		mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
@@ -92,7 +93,8 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 func TestCheckExplainsConnectionFailures(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		ca := nodetest.NewAuthority(t)
-		src, dst := nodetest.Start(t, t.TempDir(), nodetest.AllListeners(t, ca)...), nodetest.Start(t, t.TempDir())
+		src := nodetest.Start(t, t.TempDir(), nodetest.AllListeners(t, ca)...)
+		dst := nodetest.Start(t, t.TempDir())
 		dead := nodetest.FreeAddr(t)
 		misadvertised := nodetest.Start(t, t.TempDir(), "advertised.listeners=PLAINTEXT://"+dead)
 		good := map[string]*string{
@@ -272,7 +274,8 @@ func awaitDesired(t *testing.T, c *client.Client, topic string, want messages.De
 
 func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}
+		a := newSite(t)
+		b := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}
 		nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
 		nodetest.CreateTopic(t, a.cl, "other", 1, 0, nil)
 		mirrorsTool := func(args string) {

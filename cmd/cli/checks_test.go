@@ -30,7 +30,8 @@ func (s *site) awaitAgreement(level protection.Level, reason string) (check stri
 
 func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		for _, topic := range []string{"t", "payments", "orders-eu", "_schemas"} {
 			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
 		}
@@ -56,7 +57,8 @@ func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
 
 func TestWaiverCoversOnlyWhatItNames(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
 		nodetest.CreateTopic(t, a.cl, "unselected", 1, 1, nil)
 		file := "mirrors:\n  m:\n    topics: [t, planned, later]\n    config:\n      bootstrap.servers: " + a.address
@@ -82,7 +84,8 @@ func TestWaiverCoversOnlyWhatItNames(t *testing.T) {
 
 func TestTopicsAndGroupsThatTheSourceHidesAreRisks(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		source, b := nodetest.StartWithUsers(t, t.TempDir()), newSite(t)
+		source := nodetest.StartWithUsers(t, t.TempDir())
+		b := newSite(t)
 		admin := source.DialAs(t, "admin")
 		nodetest.CreateTopic(t, admin, "orders.eu", 1, 1, nil)
 		nodetest.CreateTopic(t, admin, "orders.us", 1, 1, nil)
@@ -111,7 +114,8 @@ func TestTopicsAndGroupsThatTheSourceHidesAreRisks(t *testing.T) {
 
 func TestCheckAsksForExactlyTheACLsOfTheMirrorRole(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		source, b := nodetest.StartWithUsers(t, t.TempDir()), newSite(t)
+		source := nodetest.StartWithUsers(t, t.TempDir())
+		b := newSite(t)
 		admin := source.DialAs(t, "admin")
 		nodetest.CreateTopic(t, admin, "orders", 1, 1, nil)
 		var offsets kadm.Offsets
@@ -198,7 +202,8 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 func TestChangedPasswordIsNotAnOutage(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		login := nodetest.FreeAddr(t)
-		a, b := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}, newSite(t)
+		a := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}
+		b := newSite(t)
 		a.options = []string{"listeners=PLAINTEXT://" + a.address + ",SASL_PLAINTEXT://" + login, "sasl.enabled.mechanisms=SCRAM-SHA-256"}
 		a.start()
 		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
@@ -231,7 +236,8 @@ func TestChangedPasswordIsNotAnOutage(t *testing.T) {
 
 func TestRisksOutlastTheSourceAndTheCoordinator(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		for _, topic := range []string{"t", "both", "payments"} {
 			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
 		}
@@ -255,7 +261,8 @@ func TestRisksOutlastTheSourceAndTheCoordinator(t *testing.T) {
 
 func TestFailoverNamesTopicsWhoseConfigsWereNeverCopied(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		source, b := nodetest.StartWithUsers(t, t.TempDir()), newSite(t)
+		source := nodetest.StartWithUsers(t, t.TempDir())
+		b := newSite(t)
 		admin := source.DialAs(t, "admin")
 		nodetest.CreateTopic(t, admin, "t", 1, 1, nil)
 		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead))

@@ -29,7 +29,8 @@ func clusterCommand() *cobra.Command {
 // share, and returns cmd. A positional argument, if present, is the ID of the node to drain.
 func movingReplicas(cmd *cobra.Command) *cobra.Command {
 	o := rebalance.Options{Drain: messages.NoNode}
-	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	fs := cmd.Flags()
 	fs.Int64Var(&o.Throttle, "throttle", 0, "bytes per second that each node may copy")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "print the moves without starting them")
 	addTimeoutFlag(cmd, noTimeout)

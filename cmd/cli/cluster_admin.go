@@ -25,7 +25,9 @@ func unregisterCommand() *cobra.Command {
 		Use: "unregister NODE", Short: "Remove a stopped node from the cluster for good", Args: oneArg("the node's ID"),
 		Example: "  kagami cluster unregister 4",
 	}
-	conn, asJSON, confirm := addConnectionFlags(cmd), addJSONFlag(cmd), addConfirmation(cmd)
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		id, err := strconv.ParseUint(args[0], 10, 31)
 		if err != nil {
@@ -51,7 +53,9 @@ func moveCommand() *cobra.Command {
 		Use: "move TOPIC --partition N --replicas NODES", Short: "Start or cancel the move of one partition to other nodes", Args: oneArg("the topic's name"),
 		Example: "  kagami cluster move orders --partition 0 --replicas 2,3,4\n  kagami cluster move orders --partition 0 --cancel",
 	}
-	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	partition := fs.Int32("partition", 0, "the partition (required)")
 	replicas := fs.Int32Slice("replicas", nil, "IDs of the target `NODES`, the leader first")
 	cancel := fs.Bool("cancel", false, "return to the original replicas")
@@ -60,7 +64,8 @@ func moveCommand() *cobra.Command {
 		if *cancel == (len(*replicas) > 0) {
 			return errors.New("specify either --replicas or --cancel")
 		}
-		req, name := kmsg.NewPtrAlterPartitionAssignmentsRequest(), fmt.Sprint(args[0], "-", *partition)
+		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+		name := fmt.Sprint(args[0], "-", *partition)
 		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{ // nil replicas cancel the move
 			Topic: args[0], Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: *partition, Replicas: *replicas}},
 		}}
@@ -86,15 +91,20 @@ func mirroringCommand() *cobra.Command {
 		Use: "mirroring disable|enable", Short: "Suspend or continue all mirroring, through the feature mirror.version", Args: oneArg("disable or enable"),
 		Example: "  kagami cluster mirroring disable", ValidArgs: []string{"disable", "enable"},
 	}
-	conn, asJSON, confirm := addConnectionFlags(cmd), addJSONFlag(cmd), addConfirmation(cmd)
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		const upgrade, safeDowngrade = 1, 2
-		update, done := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "mirror.version", MaxVersionLevel: 1, UpgradeType: upgrade}, "Enabled"
+		update := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "mirror.version", MaxVersionLevel: 1, UpgradeType: upgrade}
+		done := "Enabled"
 		if args[0] == "disable" {
 			if err := confirm("Disable all mirroring? A failover is impossible until you enable it again."); err != nil {
 				return err
 			}
-			update.MaxVersionLevel, update.UpgradeType, done = 0, safeDowngrade, "Disabled"
+			update.MaxVersionLevel = 0
+			update.UpgradeType = safeDowngrade
+			done = "Disabled"
 		} else if args[0] != "enable" {
 			return unknownName(cmd, "action", args[0], cmd.ValidArgs)
 		}

@@ -17,7 +17,8 @@ import (
 func TestDrainRefusesToLoseTheLastCopyOfAQuarantineEntry(t *testing.T) {
 	t.Parallel()
 	ids := []messages.NodeID{1, 2, 3, 4, 5}
-	c, source := nodetest.NewCluster(t, ids, "default.replication.factor=2"), newSite(t)
+	c := nodetest.NewCluster(t, ids, "default.replication.factor=2")
+	source := newSite(t)
 	c.Start(ids...)
 	mirrors, cl, _ := c.Connect(1)
 	b := &site{t: t, node: c.Nodes[1], address: c.Nodes[1].Kafka()}

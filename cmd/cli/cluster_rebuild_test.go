@@ -112,7 +112,9 @@ func (s survivingLog) write(t *testing.T, dir string, key messages.PartitionKey)
 	}
 	file, err := checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
-	s.checkpoint.Key, s.checkpoint.Replicated, s.checkpoint.State.Mode = key, true, messages.ModeWritable
+	s.checkpoint.Key = key
+	s.checkpoint.Replicated = true
+	s.checkpoint.State.Mode = messages.ModeWritable
 	require.NoError(t, errors.Join(file.Put(false, s.checkpoint), file.Close()))
 }
 
@@ -146,8 +148,11 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 	at := func(sequence, truncatedAt, end int64) checkpoint.Record {
 		return checkpoint.Record{State: journal.State{Sequence: sequence, TruncatedAt: truncatedAt, LogEnd: end}}
 	}
-	pending, behind := at(9, 9, 1), at(9, 0, 1)
-	pending.Pending, pending.PendingOffset, behind.Behind = journal.OpTruncate, 1, true
+	pending := at(9, 9, 1)
+	behind := at(9, 0, 1)
+	pending.Pending = journal.OpTruncate
+	pending.PendingOffset = 1
+	behind.Behind = true
 	for name, row := range map[string]struct {
 		logs         []survivingLog
 		want, status string
@@ -203,7 +208,8 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 		segments files
 		damage   damage
 	}
-	abc, gap := files{0: "abc"}, flip(2, 7, 8)
+	abc := files{0: "abc"}
+	gap := flip(2, 7, 8)
 	for name, row := range map[string]struct {
 		logs       []log
 		logStart   int64
@@ -252,7 +258,8 @@ func TestDamagedQuarantineEntryIsReportedAlsoAfterARebuild(t *testing.T) {
 		s := newSite(t)
 		nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
 		nodetest.Stop(t, s.node)
-		entry, from := filepath.Join("quarantine", "0123"), s.dir
+		entry := filepath.Join("quarantine", "0123")
+		from := s.dir
 		require.NoError(t, os.MkdirAll(filepath.Join(from, entry), 0o700))
 		nodetest.WriteFile(t, filepath.Join(from, entry, "0.log"), "records")
 		s.dir = t.TempDir()
@@ -282,7 +289,9 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte(key)}).FirstErr())
 			return cl
 		}
-		aborted, committed, open := begin("a"), begin("c"), begin("o")
+		aborted := begin("a")
+		committed := begin("c")
+		open := begin("o")
 		segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
 		before, err := os.Stat(segment)
 		require.NoError(t, errors.Join(err, aborted.EndTransaction(t.Context(), kgo.TryAbort), committed.EndTransaction(t.Context(), kgo.TryCommit)))
@@ -292,7 +301,9 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 		nodetest.Stop(t, s.node)
 		require.NoError(t, os.Truncate(segment, before.Size()))
 
-		from, files, to := s.dir, filesIn(t, s.dir), filepath.Join(t.TempDir(), "new")
+		from := s.dir
+		files := filesIn(t, s.dir)
+		to := filepath.Join(t.TempDir(), "new")
 		require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", from, "--to", to), "MISSING offsets 3 to 14")
 		require.NoDirExists(t, to)
 		execute := []string{"rebuild", "--from", from, "--execute", "--to", to}

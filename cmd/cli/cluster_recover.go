@@ -19,7 +19,8 @@ func recoverCommand() *cobra.Command {
 		Use: "recover", Short: "Accept data loss in partitions that have no complete replica", Args: noArgs,
 		Example: "  kagami cluster recover\n  kagami cluster recover --topic orders --execute",
 	}
-	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	fs := cmd.Flags()
 	topic := fs.String("topic", "", "select only this topic")
 	partition := fs.Int32("partition", 0, "select only this partition of the topic")
 	execute := fs.Bool("execute", false, "accept the loss and make the partitions available")

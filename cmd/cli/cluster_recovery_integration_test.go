@@ -41,7 +41,8 @@ func produceStaged(t *testing.T, addr, topic, keys string) {
 // replica of both has the records a and b.
 func startMirroringCluster(t *testing.T, settings ...string) (c *nodetest.Cluster, source *site) {
 	t.Helper()
-	c, source = nodetest.StartCluster(t, settings...), newSite(t)
+	c = nodetest.StartCluster(t, settings...)
+	source = newSite(t)
 	mirrors, cl, adm := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 1, 3)
 	nodetest.CreateTopic(t, source.cl, "u", 1, 0, nil)
@@ -96,14 +97,16 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	require.NoError(t, downstream.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(c.Nodes[3].Kafka())}))
 	nodetest.StartTopics(t, downstream.mirrors, c.Nodes[3], "m", "t")
 	committedKeys(t, downstream.address, "t", "d")
-	lost, stale := c.Nodes[1].Store.Image(), c.DataDir(1)
+	lost := c.Nodes[1].Store.Image()
+	stale := c.DataDir(1)
 	stopTogether(c, 1, 2, 3)
 	require.Regexp(t, ` t-0 1 0 4 \d+ intact`, runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--from", stale))
 
 	c.Dir = t.TempDir()
 	runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--to", c.DataDir(3), "--execute")
 	require.NoError(t, c.TryStart(3, "cluster.peers="))
-	img, addr := c.Nodes[3].Store.Image(), c.Nodes[3].Kafka()
+	img := c.Nodes[3].Store.Image()
+	addr := c.Nodes[3].Kafka()
 	require.Equal(t, id, img.ClusterID())
 	require.Greater(t, img.NextProducerID(), lost.NextProducerID())
 	require.Greater(t, img.Topic("t").Partitions[0].LeaderEpoch, lost.Topic("t").Partitions[0].LeaderEpoch)
@@ -198,7 +201,8 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 
 func TestOneFullDiskOfThreeKeepsTheConsistentPoint(t *testing.T) {
 	t.Parallel()
-	a, c := newSite(t), nodetest.StartCluster(t)
+	a := newSite(t)
+	c := nodetest.StartCluster(t)
 	b := &site{t: t, node: c.Nodes[1], address: c.Nodes[1].Kafka()}
 	b.mirrors, b.cl, b.adm = c.Connect(1)
 	nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)

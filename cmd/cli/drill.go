@@ -53,7 +53,8 @@ It then writes a report, and deletes the copy.`,
 		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h\n  kagami drill --at 14:05",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
-	d, fs := &drillRun{conn: addConnectionFlags(cmd)}, cmd.Flags()
+	d := &drillRun{conn: addConnectionFlags(cmd)}
+	fs := cmd.Flags()
 	fs.StringVar(&d.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	fs.StringVar(&d.topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.DurationVar(&d.Since, "since", 0, "leave out older records, except in compacted topics (default: copy all)")
@@ -131,7 +132,8 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 			return err
 		}
 	}
-	d.Topics, d.Connection = messages.ParseList(d.topics), map[string]string{}
+	d.Topics = messages.ParseList(d.topics)
+	d.Connection = map[string]string{}
 	if d.At, err = parseRewindTime(cmd.Flag("at"), time.Now()); err != nil {
 		return err
 	}
@@ -206,7 +208,8 @@ func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, 
 		_ = signalGroup(syscall.SIGKILL)
 	}
 	code := child.ProcessState.ExitCode()
-	c.Report.Command, c.Report.ExitCode = args, &code
+	c.Report.Command = args
+	c.Report.ExitCode = &code
 	switch {
 	case isInterrupted(ctx):
 		return drill.Ended, errors.New("the command was interrupted")

@@ -21,7 +21,8 @@ import (
 func TestKilledDrillLeavesNeitherProcessesNorFiles(t *testing.T) {
 	t.Parallel()
 	_, b := mirroredSites(t)
-	dir, started := t.TempDir(), filepath.Join(t.TempDir(), "started")
+	dir := t.TempDir()
+	started := filepath.Join(t.TempDir(), "started")
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "drill", "-b", b.address, "--dir", dir, "--report", filepath.Join(t.TempDir(), "report"), "--",
 		"sh", "-c", `exec 3<&0; (trap '' TERM HUP; touch "$0"; exec sleep 150) & wait`, started)
 	cmd.Env = append(os.Environ(), childEnv+"=1")
@@ -53,7 +54,8 @@ func TestKilledDrillLeavesNeitherProcessesNorFiles(t *testing.T) {
 // After a power failure, nothing is left to delete the files.
 func TestDrillNeverWritesTheOperatorsPassword(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSecuredSite(t)
+	a := newSite(t)
+	b := newSecuredSite(t)
 	nodetest.CreateTopic(t, a.cl, "t", 1, 5, nil)
 	b.createMirrorOf(a)
 	b.mustRunTool("--start --topics t")

@@ -32,7 +32,9 @@ func (s *site) drill(exercise func(address string), options ...string) (report d
 	s.t.Helper()
 	ctx, interrupt := context.WithTimeout(s.t.Context(), testkit.Timeout)
 	defer interrupt()
-	address, dir, file := nodetest.FreeAddr(s.t), s.t.TempDir(), filepath.Join(s.t.TempDir(), "report")
+	address := nodetest.FreeAddr(s.t)
+	dir := s.t.TempDir()
+	file := filepath.Join(s.t.TempDir(), "report")
 	out := &triggerWriter{text: "Press Ctrl+C", f: func() { defer interrupt(); exercise(address) }}
 	w := struct{ io.Writer }{out}
 	code := run(ctx, append([]string{"drill", "-b", s.address, "--listen", address, "--dir", dir, "--report", file}, options...), w, w)
@@ -122,11 +124,15 @@ func TestDrillLeavesNothingBehindAfterSignals(t *testing.T) {
 	_, b := mirroredSites(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
-	dir, out := t.TempDir(), &testkit.Output{}
+	dir := t.TempDir()
+	out := &testkit.Output{}
 	// The script outlasts SIGTERM until its input ends, and starts a process that ignores it.
 	cmd := exec.CommandContext(ctx, os.Args[0], "drill", "-b", b.address, "--dir", dir, "--report", filepath.Join(t.TempDir(), "report"), "--",
 		"sh", "-c", `trap 'echo terminated; read line' TERM; (trap '' TERM; echo started; exec sleep 600) & wait`)
-	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = append(os.Environ(), childEnv+"=1"), out, out, testkit.Timeout
+	cmd.Env = append(os.Environ(), childEnv+"=1")
+	cmd.Stdout = out
+	cmd.Stderr = out
+	cmd.WaitDelay = testkit.Timeout
 	input, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -146,7 +152,8 @@ func TestDrillLeavesNothingBehindAfterSignals(t *testing.T) {
 
 func TestDrillKeepsTheStandbysAccessRules(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSecuredSite(t)
+	a := newSite(t)
+	b := newSecuredSite(t)
 	nodetest.CreateTopic(t, a.cl, "t", 1, 5, nil)
 	nodetest.CreateTopic(t, a.cl, "payroll", 1, 5, nil)
 	b.createMirrorOf(a)

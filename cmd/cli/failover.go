@@ -128,7 +128,8 @@ func destination(m client.MirrorStatus, preposition string) string {
 // they differ.
 func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error {
 	var page strings.Builder
-	yes, dryRun := isSet(cmd, "yes"), isSet(cmd, "dry-run")
+	yes := isSet(cmd, "yes")
+	dryRun := isSet(cmd, "dry-run")
 	o := status.Options{All: showsAll(cmd), BeforeReport: yes || dryRun, OmitLoss: yes && !dryRun}
 	if err := status.Print(&page, m, o); err != nil {
 		return err
@@ -139,7 +140,8 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 		printStates(w, m, latest)
 	}
 	if newer, differ := protection.Find(m.Findings, protection.KindNewerOffsets); differ {
-		inEffect, chosen := "The safe offsets", map[bool]string{latest: " (chosen)"}
+		inEffect := "The safe offsets"
+		chosen := map[bool]string{latest: " (chosen)"}
 		if !newer.Since.IsZero() {
 			inEffect += ", as of " + timefmt.Time(newer.Since)
 		}
@@ -173,7 +175,8 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 	for _, p := range m.Details {
 		copiedAt = protection.Earliest(copiedAt, p.Protection.CompleteAt)
 	}
-	pointLoss, copiedLoss := "", ""
+	pointLoss := ""
+	copiedLoss := ""
 	if !m.MissingAfter.IsZero() {
 		format := " Writes after %s may be missing."
 		if m.IsHealthy() {
@@ -206,7 +209,8 @@ records and the group offsets, and unlocks the topics there. That continues afte
 		Example: "  kagami switchover --dry-run\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
 	}
 	var o failover.SwitchoverOptions
-	fs, timeout := cmd.Flags(), addTimeoutFlag(cmd, failoverTimeout)
+	fs := cmd.Flags()
+	timeout := addTimeoutFlag(cmd, failoverTimeout)
 	sourceConfig := fs.String("source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
 	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
@@ -262,7 +266,8 @@ func confirmSwitchover(cmd *cobra.Command, p failover.Plan, confirm func(string)
 	if p.FenceSource {
 		question = "Block writes to %[1]s on %[2]s and move %[4]s %[3]s?"
 	}
-	topics, them := plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them")
+	topics := plural.Count(len(p.Topics), "topic")
+	them := plural.Word(len(p.Topics), "it", "them")
 	if p.Return {
 		return confirm(fmt.Sprintf("Reject writes to %s on Kagami and make %s writable on %s?",
 			topics, them, escape.OneLine(p.Status.Return.Address)))
@@ -339,7 +344,8 @@ risk records-missing is copied again in the same way.`,
 		Example: "  kagami retire --mirror dr --topics orders",
 	}
 	var o failover.Options
-	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	fs := cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
 	quarantine := fs.Bool("quarantine", false, "move the copies of deleted, recreated or incomplete topics to the quarantine, and mirror new topics with their names")
@@ -355,9 +361,11 @@ risk records-missing is copied again in the same way.`,
 			return err
 		}
 		defer cl.Close()
-		retire, question := failover.Retire, retireQuestion
+		retire := failover.Retire
+		question := retireQuestion
 		if *quarantine {
-			retire, question = failover.Quarantine, quarantineQuestion
+			retire = failover.Quarantine
+			question = quarantineQuestion
 		}
 		o.Confirm = func(p failover.Plan) error {
 			return confirm(screen.Describe(protection.Finding{Topics: p.Topics, Text: question}, showsAll(cmd)))
@@ -379,7 +387,9 @@ risk records-missing is copied again in the same way.`,
 // addFailoverFlags defines the options that failover and switchover share, and makes cmd call run.
 func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.Client, _ failover.Options, confirm func(string) error) (*failover.Report, error)) {
 	var o failover.Options
-	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
 	fs.StringVar(&o.To, "to", "", "the `CLUSTER` on which the topics must become writable: kagami, or HOST:PORT as in "+
@@ -388,7 +398,8 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 	addShowAllFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.To == toKagami {
-			o.To, o.ToKagami = "", true
+			o.To = ""
+			o.ToKagami = true
 		} else if fs.Changed("to") && !strings.Contains(o.To, ":") {
 			return errors.New("--to accepts kagami, or the HOST:PORT of a cluster as kagami status prints it")
 		}

@@ -119,7 +119,8 @@ func (r reportPage) printLosses(w io.Writer) error {
 		return table.Flush()
 	}
 	sum, unbounded := sumLosses(r.Topics)
-	rolledBack, missing := fmt.Sprint(sum.RolledBack), describeMissing(sum)
+	rolledBack := fmt.Sprint(sum.RolledBack)
+	missing := describeMissing(sum)
 	if slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack < 0 }) {
 		rolledBack = "at least " + rolledBack
 	}
@@ -320,9 +321,11 @@ func (r reportPage) steps() []string {
 
 // stateAdvice returns the line for applications that keep state outside Kafka, or "" if they need nothing more.
 func (r reportPage) stateAdvice() string {
-	page, checkpoint := "docs/how-to/failover.md#exactly-once-applications", "a checkpoint"
+	page := "docs/how-to/failover.md#exactly-once-applications"
+	checkpoint := "a checkpoint"
 	if r.Target != "" {
-		page, checkpoint = "docs/how-to/kafka-standby.md#applications", "the second newest checkpoint"
+		page = "docs/how-to/kafka-standby.md#applications"
+		checkpoint = "the second newest checkpoint"
 	}
 	var needs []string
 	if len(r.Consistent) > 0 && r.Rewind == nil {

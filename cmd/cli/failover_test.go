@@ -80,7 +80,8 @@ func TestRestartAfterDrillRemovesOnlyStopMarkers(t *testing.T) {
 // sends seconds as timestamps.
 func TestTopicBehavesAsOnTheSourceAfterFailover(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"log.message.timestamp.type=LogAppendTime"}}, newSite(t)
+		a := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"log.message.timestamp.type=LogAppendTime"}}
+		b := newSite(t)
 		a.start()
 		nodetest.CreateTopic(t, a.cl, "t", 1, 0, nil)
 		began := time.Now().Truncate(time.Millisecond)
@@ -109,7 +110,8 @@ func TestTopicBehavesAsOnTheSourceAfterFailover(t *testing.T) {
 // Without writes, only the first stop appends a marker, so the logs do not show who took over last.
 func TestFailbackOfIdleTopicNeedsNoForce(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		active, standby := newSite(t), newSite(t)
+		active := newSite(t)
+		standby := newSite(t)
 		nodetest.CreateTopic(t, active.cl, "t", 1, 20, nil)
 		standby.createMirrorOf(active)
 		active.createMirrorOf(standby)
@@ -133,7 +135,8 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 	t.Parallel()
 	nodes := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3})
 	nodes.Start(1, 2, 3)
-	active, standby := newSite(t), &site{t: t, node: nodes.Nodes[2], address: nodes.Nodes[2].Kafka()}
+	active := newSite(t)
+	standby := &site{t: t, node: nodes.Nodes[2], address: nodes.Nodes[2].Kafka()}
 	standby.mirrors, standby.cl, standby.adm = nodes.Connect(2)
 	nodetest.CreateTopic(t, active.cl, "t", 3, 20, nil)
 	standby.createMirrorOf(active)
@@ -314,7 +317,8 @@ func TestOffsetsReusedAfterLocalDataLossAreQuarantinedAgain(t *testing.T) {
 
 func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 0, map[string]*string{"retention.ms": new("-1")})
 		require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("history"), Timestamp: time.Now().AddDate(0, -1, 0)}).FirstErr())
 		a.produce(1)

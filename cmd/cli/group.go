@@ -32,7 +32,8 @@ func groupDeleteCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete GROUP", Short: "Delete a group that has no members, with its offsets", Example: "  kagami group delete orders-app", Args: oneArg("the group's name"),
 	}
-	asJSON, confirm := addJSONFlag(cmd), addConfirmation(cmd)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		group := args[0]
 		if err := confirm("Delete group " + group + " and its offsets in all topics?"); err != nil {
@@ -74,9 +75,11 @@ func groupListCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		rows, table := []row{}, [][]any{}
+		rows := []row{}
+		table := [][]any{}
 		for _, g := range listed.Sorted() {
-			rows, table = append(rows, row{g.Group, g.GroupType, g.State}), append(table, []any{g.Group, g.GroupType, g.State})
+			rows = append(rows, row{g.Group, g.GroupType, g.State})
+			table = append(table, []any{g.Group, g.GroupType, g.State})
 		}
 		if *asJSON {
 			return printJSON(cmd.OutOrStdout(), rows)
@@ -231,7 +234,8 @@ func readLastJumps(ctx context.Context, cl *kgo.Client) map[messages.TopicPartit
 
 // readLags returns the lags, in offsets, of the groups whose offsets it could read, and the first error of the others.
 func readLags(ctx context.Context, cl *kgo.Client, listed []kadm.ListedGroup) ([]groupLag, error) {
-	lags, adm := []groupLag{}, kadm.NewClient(cl)
+	lags := []groupLag{}
+	adm := kadm.NewClient(cl)
 	fetched, err := client.FetchGroupOffsets(ctx, adm, listed)
 	if err != nil {
 		return lags, err
@@ -250,7 +254,8 @@ func readLags(ctx context.Context, cl *kgo.Client, listed []kadm.ListedGroup) ([
 		for _, o := range offsets.Fetched.Sorted() {
 			p := partitionLag{Topic: o.Topic, Partition: o.Partition, Offset: o.At, End: messages.NoOffset, Lag: -1}
 			if end, ok := ends.Lookup(o.Topic, o.Partition); ok && end.Err == nil {
-				p.End, p.Lag = end.Offset, max(end.Offset-o.At, -1)
+				p.End = end.Offset
+				p.Lag = max(end.Offset-o.At, -1)
 			}
 			if o.At >= 0 {
 				lag.Partitions = append(lag.Partitions, p)

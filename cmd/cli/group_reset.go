@@ -52,7 +52,8 @@ func groupResetCommand(conn *connection) *cobra.Command {
   kagami group reset app --as-of 14:05 --on-source --execute`,
 	}
 	var r groupReset
-	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	fs.StringVar(&r.to, "to", "", "the new `POSITION`: earliest, latest, an offset, or the first record since a time such as 14:05 or 20m (ago)")
 	fs.String("as-of", "", "use the offsets that the group had in a mirror's topics at "+timeUsage)
 	fs.StringSliceVar(&r.topics, "topic", nil, "`NAMES` of the topics (default: those in which the group has offsets)")
@@ -63,7 +64,8 @@ func groupResetCommand(conn *connection) *cobra.Command {
 	execute := fs.Bool("execute", false, "change the offsets instead of only showing them")
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, kagami *kgo.Client, args []string) (err error) {
 		r.group = args[0]
-		ctx, cl := cmd.Context(), kagami
+		ctx := cmd.Context()
+		cl := kagami
 		at, err := parseRewindTime(cmd.Flag("as-of"), time.Now())
 		switch {
 		case err != nil:
@@ -152,7 +154,8 @@ func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offset
 	adm := kadm.NewClient(cl)
 	starts, startErr := adm.ListStartOffsets(ctx, topics...)
 	ends, endErr := adm.ListEndOffsets(ctx, topics...)
-	targets, targetErr := starts, error(nil)
+	targets := starts
+	targetErr := error(nil)
 	if r.to == "latest" {
 		targets = ends
 	} else if timeErr == nil && offsetErr != nil { // a number is an offset

@@ -69,7 +69,8 @@ func (r *groupReset) planAsOf(ctx context.Context, kagami *client.Client, cl *kg
 	if notes, err = r.selectTopics(&plan, old); err != nil {
 		return nil, nil, err
 	}
-	topics, adm := slices.Sorted(maps.Keys(plan.Point.Topics)), kadm.NewClient(cl)
+	topics := slices.Sorted(maps.Keys(plan.Point.Topics))
+	adm := kadm.NewClient(cl)
 	if err := r.checkSameTopics(ctx, kagami, topics); err != nil {
 		return nil, nil, err
 	}
@@ -85,7 +86,8 @@ func (r *groupReset) planAsOf(ctx context.Context, kagami *client.Client, cl *kg
 		}
 		for _, o := range plan.Point.Topics[c.Topic].Groups[r.group] {
 			if o.Partition == c.Partition {
-				c.New, c.metadata = o.Offset, o.Metadata
+				c.New = o.Offset
+				c.metadata = o.Metadata
 			}
 		}
 		if (c.Old < 0 && c.New < 0) || (len(r.partitions) > 0 && !slices.Contains(r.partitions, c.Partition)) {

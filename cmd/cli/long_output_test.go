@@ -21,7 +21,8 @@ const screenLines = 24
 
 func TestCommandsListEveryTopicOnlyOnRequest(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		for i := range 12 {
 			nodetest.CreateTopic(t, a.cl, fmt.Sprint("topic-", i), 1, 1, nil)
 		}

@@ -105,7 +105,10 @@ address of the console, as in http://localhost:9644/docs/how-to/failover.md`
   kagami status                            # what would be lost if the source failed now?
   kagami switchover                        # planned move, without loss
   kagami failover                          # the source is gone: make the copy writable`
-	root.Version, root.SilenceErrors, root.SilenceUsage, root.DisableAutoGenTag = node.Version(), true, true, true
+	root.Version = node.Version()
+	root.SilenceErrors = true
+	root.SilenceUsage = true
+	root.DisableAutoGenTag = true
 	root.SetVersionTemplate("kagami {{.Version}}\n")
 	root.SetFlagErrorFunc(suggestFlag)
 	root.SetUsageFunc(withPlainSwitches(root.UsageFunc()))

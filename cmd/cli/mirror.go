@@ -246,14 +246,16 @@ Comments in the output name each setting that has no equivalent. The command con
 		if cmd.Flag("json").Changed {
 			return errors.New("--json is not supported, because JSON cannot hold the comments")
 		}
-		name, in := "stdin", cmd.InOrStdin()
+		name := "stdin"
+		in := cmd.InOrStdin()
 		if args[0] != "-" {
 			f, err := os.Open(args[0])
 			if err != nil {
 				return err
 			}
 			defer func() { _ = f.Close() }()
-			name, in = args[0], f
+			name = args[0]
+			in = f
 		}
 		text, err := mirrormaker.Convert(in, *destination)
 		if err != nil {

@@ -26,7 +26,8 @@ func TestGuideConvertsMirrorMakerConfigAsWritten(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		page, err := os.ReadFile("../../docs/how-to/replace-mirrormaker.md")
 		require.NoError(t, err)
-		dir, input := t.TempDir(), firstBlock(t, string(page), "properties")
+		dir := t.TempDir()
+		input := firstBlock(t, string(page), "properties")
 		command, output, _ := strings.Cut(strings.TrimSpace(firstBlock(t, string(page), "sh")), " > ")
 		args := strings.Fields(command)[1:]
 		args[2] = nodetest.WriteFile(t, filepath.Join(dir, args[2]), input)
@@ -43,7 +44,8 @@ func TestGuideConvertsMirrorMakerConfigAsWritten(t *testing.T) {
 
 func TestConvertedResourceMirrorsItsTopics(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		for _, topic := range []string{"t", "tmp-1", "heartbeats", "mm2-offset-syncs.c.internal"} {
 			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
 		}

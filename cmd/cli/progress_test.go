@@ -69,7 +69,8 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 func TestProgressTopicsAndPurgesWaitForResultsOnEveryNode(t *testing.T) {
 	sample.Skip(t, "TestTransactionsWithAProgressTopicGetAConsistentPoint")
 	t.Parallel()
-	a, c := newSite(t), nodetest.StartCluster(t)
+	a := newSite(t)
+	c := nodetest.StartCluster(t)
 	b := &site{t: t, node: c.Nodes[1], address: c.Nodes[1].Kafka()}
 	b.mirrors, b.cl, b.adm = c.Connect(1)
 	nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)

@@ -39,7 +39,8 @@ const (
 // With odd seeds, the destination has three nodes.
 func TestWindowIsAPromiseAboutTheSource(t *testing.T) {
 	t.Parallel()
-	source, first := startPromiseSource(t), numberFromEnv(t, "KAGAMI_PROMISE_SEED", 1)
+	source := startPromiseSource(t)
+	first := numberFromEnv(t, "KAGAMI_PROMISE_SEED", 1)
 	for i := range numberFromEnv(t, "KAGAMI_PROMISE_SEEDS", promiseSeeds) {
 		seed := first + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -174,7 +175,8 @@ func (r *promiseRun) denyRead() (undo func()) {
 }
 
 func (r *promiseRun) breakLink() (undo func()) {
-	broker, fault := 1+r.rand.IntN(2), []proxy.Fault{proxy.BlackHole, proxy.Reset, proxy.HalfResponse}[r.rand.IntN(3)]
+	broker := 1 + r.rand.IntN(2)
+	fault := []proxy.Fault{proxy.BlackHole, proxy.Reset, proxy.HalfResponse}[r.rand.IntN(3)]
 	r.t.Logf("%s on the link to broker %d", fault, broker)
 	r.source.links[broker].Set(fault)
 	return func() { r.source.setLinks(proxy.Open) }
@@ -237,7 +239,8 @@ func (r *promiseRun) failOver() {
 	require.Equal(r.t, exitOK, code, out+errs)
 	var report failover.Report
 	require.NoError(r.t, json.Unmarshal([]byte(out), &report))
-	found, unexplained := r.consume(), map[string]int64{}
+	found := r.consume()
+	unexplained := map[string]int64{}
 	for _, a := range r.acked {
 		if found[a.tp][a.offset] == a.value {
 			continue
@@ -262,7 +265,8 @@ func (r *promiseRun) failOver() {
 
 // consume returns the values of all records of the destination, by offset.
 func (r *promiseRun) consume() map[messages.TopicPartition]map[int64]string {
-	found, left := map[messages.TopicPartition]map[int64]string{}, map[messages.TopicPartition]int64{}
+	found := map[messages.TopicPartition]map[int64]string{}
+	left := map[messages.TopicPartition]int64{}
 	starts := map[string]map[int32]kgo.Offset{}
 	r.copiedEnds().Each(func(o kadm.ListedOffset) {
 		tp := (messages.TopicPartition{Topic: o.Topic, Partition: o.Partition})

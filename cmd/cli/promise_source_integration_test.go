@@ -117,8 +117,10 @@ type ackedRecord struct {
 func (s *promiseSource) produce(ctx context.Context, prefix, value string) (acked []ackedRecord) {
 	topics, _ := s.describe(ctx, prefix) // after an error, nothing is acknowledged
 	for id, cl := range s.direct {
-		req, names := kmsg.NewPtrProduceRequest(), map[[16]byte]string{}
-		req.Acks, req.TimeoutMillis = -1, 300
+		req := kmsg.NewPtrProduceRequest()
+		names := map[[16]byte]string{}
+		req.Acks = -1
+		req.TimeoutMillis = 300
 		for _, topic := range topics {
 			led := kmsg.ProduceRequestTopic{Topic: *topic.Topic, TopicID: topic.TopicID}
 			for _, p := range topic.Partitions {
@@ -167,7 +169,8 @@ func (s *promiseSource) create(ctx context.Context, topic string, leader int32, 
 
 // denyRead denies or allows reading a topic, which only the mirror does.
 func (s *promiseSource) denyRead(ctx context.Context, topic string, denied bool) (err error) {
-	adm, anyone := kadm.NewClient(s.direct[1]), "User:*"
+	adm := kadm.NewClient(s.direct[1])
+	anyone := "User:*"
 	deny := kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Deny(anyone).DenyHosts("*").Operations(kadm.OpRead)
 	if !denied {
 		_, err = adm.DeleteACLs(ctx, deny)

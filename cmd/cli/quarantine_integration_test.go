@@ -17,7 +17,8 @@ import (
 
 func TestQuarantineEntrySurvivesTheReplacementOfEveryDisk(t *testing.T) {
 	t.Parallel()
-	c, source := nodetest.StartCluster(t, "default.replication.factor=3"), newSite(t)
+	c := nodetest.StartCluster(t, "default.replication.factor=3")
+	source := newSite(t)
 	at := func(id messages.NodeID) *site { return &site{t: t, node: c.Nodes[id], address: c.Nodes[id].Kafka()} }
 	await := func(id messages.NodeID, line, want string) {
 		testkit.Eventually(t, func() bool {

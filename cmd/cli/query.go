@@ -32,7 +32,8 @@ func queryCommand() *cobra.Command {
 		Example: "  kagami query nodes\n  kagami query partitions --mirror dr --admin node1:9644",
 	}
 	var at adminOptions
-	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	at.registerFlags(cmd, "admin address of any node (the journal query shows that node's view)")
 	filters := map[string]*string{
 		"mirror": fs.String("mirror", "", "show only this mirror"),
@@ -42,7 +43,8 @@ func queryCommand() *cobra.Command {
 	}
 	addTimeoutFlag(cmd, 15*time.Second)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		what, params := args[0], url.Values{}
+		what := args[0]
+		params := url.Values{}
 		if queryColumns[what] == nil {
 			return unknownName(cmd, "query", what, cmd.ValidArgs)
 		}

@@ -30,7 +30,8 @@ func quotaCommand() *cobra.Command {
 // addQuotaEntity defines the options that name a quota's entity. The result returns that entity, which
 // may be empty unless required is set.
 func addQuotaEntity(cmd *cobra.Command, required bool) func() (kadm.ClientQuotaEntity, error) {
-	types, fs := []string{"user", "client-id", "ip"}, cmd.Flags()
+	types := []string{"user", "client-id", "ip"}
+	fs := cmd.Flags()
 	names := []*string{fs.String("user", "", "the user's `NAME`"), fs.String("client-id", "", "the client's `ID`"), fs.String("ip", "", "the client's IP `ADDRESS`")}
 	defaults := fs.StringSlice("default", nil, "the default of a `TYPE` instead of a name: user, client-id or ip")
 	return func() (entity kadm.ClientQuotaEntity, _ error) {
@@ -130,7 +131,8 @@ func printQuotas(cmd *cobra.Command, asJSON bool, title string, quotas []quota) 
 
 func quotaListCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{Use: "list", Short: "List all quotas, or those of a user, client ID or address", Example: "  kagami quota list --user app", Args: noArgs}
-	asJSON, selected := addJSONFlag(cmd), addQuotaEntity(cmd, false)
+	asJSON := addJSONFlag(cmd)
+	selected := addQuotaEntity(cmd, false)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
 		entity, err := selected()
 		if err != nil {
@@ -153,7 +155,8 @@ controller_mutation_rate. Addresses have connection_creation_rate. A byte rate m
 		Example: `  kagami quota set --user app producer_byte_rate=10MiB consumer_byte_rate=20MiB
   kagami quota set --default user --client-id batch request_percentage=50`,
 	}
-	asJSON, selected := addJSONFlag(cmd), addQuotaEntity(cmd, true)
+	asJSON := addJSONFlag(cmd)
+	selected := addQuotaEntity(cmd, true)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		entity, err := selected()
 		if err != nil || len(args) == 0 {
@@ -183,7 +186,9 @@ controller_mutation_rate. Addresses have connection_creation_rate. A byte rate m
 
 func quotaDeleteCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{Use: "delete [KEY...]", Short: "Delete the named quotas of an entity, or all of them", Example: "  kagami quota delete --user app producer_byte_rate"}
-	asJSON, confirm, selected := addJSONFlag(cmd), addConfirmation(cmd), addQuotaEntity(cmd, true)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
+	selected := addQuotaEntity(cmd, true)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, keys []string) error {
 		entity, err := selected()
 		if err != nil {

@@ -303,7 +303,8 @@ func (s *siteTopic) setConfig(kind messages.ResourceType, name, key, value strin
 func (s *siteTopic) createTopic() {
 	settings := map[string]*string{"segment.bytes": new("250")} // roll a segment every two or three batches
 	if s.name == compactedTopic {
-		settings["cleanup.policy"], settings["min.cleanable.dirty.ratio"] = new("compact"), new("0.01")
+		settings["cleanup.policy"] = new("compact")
+		settings["min.cleanable.dirty.ratio"] = new("0.01")
 	}
 	_, err := s.site.adm.CreateTopic(s.t.Context(), randomPartitions, int16(len(s.site.ids)), settings, s.name)
 	if errors.Is(err, kerr.TopicAlreadyExists) {
@@ -369,7 +370,8 @@ func (s *siteTopic) produceBatch(p int32, records []byte) (base int64, err error
 		var resp *kmsg.ProduceResponse
 		if resp, err = req.RequestWith(s.t.Context(), s.site.cl.Broker(int(t.Partitions[p].Leader))); err == nil {
 			result := resp.Topics[0].Partitions[0]
-			base, err = result.BaseOffset, kerr.ErrorForCode(result.ErrorCode)
+			base = result.BaseOffset
+			err = kerr.ErrorForCode(result.ErrorCode)
 		}
 		if s.site.replicated() && (resp == nil || errors.Is(err, kerr.NotLeaderForPartition)) {
 			return err // the leadership is moving
@@ -473,7 +475,8 @@ func (s *siteTopic) loseRecords() {
 		dir := filepath.Join(s.site.dir, fmt.Sprintf("%s-%d", s.name, p))
 		segments, err := filepath.Glob(filepath.Join(dir, "*.log"))
 		require.NoError(s.t, err)
-		lost, partly := []string{dir}, len(segments) > 1 && s.chance(60)
+		lost := []string{dir}
+		partly := len(segments) > 1 && s.chance(60)
 		if partly {
 			// The manifest goes too. Otherwise the node would not reuse the lost offsets.
 			lost = append(segments[1+s.rand.IntN(len(segments)-1):], filepath.Join(dir, "partition.manifest"))
@@ -564,7 +567,8 @@ func (s *siteTopic) denyMirrorUser() {
 		nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribe),
 		nodetest.Allow("alice", messages.ACLTopic, s.name, pickOne(s.randomRun, messages.ACLRead, messages.ACLDescribe, messages.ACLDescribeConfigs)))
 	allowed := denied
-	allowed.Operation, denied.PermissionType = kmsg.ACLOperationAll, kmsg.ACLPermissionTypeDeny
+	allowed.Operation = kmsg.ACLOperationAll
+	denied.PermissionType = kmsg.ACLPermissionTypeDeny
 	s.logf("deny the mirror's user %s on %s", denied.Operation, denied.ResourceName)
 	nodetest.CreateACLs(s.t, s.site.cl, allowed, denied)
 	s.site.awaitMetadata()
@@ -583,5 +587,6 @@ func (s *siteTopic) clearInjectedFaults() {
 	s.site.setMirrorVersion(1)
 	nodetest.DeleteAllACLs(s.site.t, s.site.cl)
 	s.site.awaitMetadata()
-	s.site.disabled, s.site.denies = false, false
+	s.site.disabled = false
+	s.site.denies = false
 }

@@ -63,10 +63,12 @@ func (r *randomRun) run() {
 	defer func() {
 		r.t.Logf("commands:\n%s\nrepeat with: make random SEED=%d", strings.Join(r.trace, "\n"), r.seed)
 	}()
-	a, b := newRandomSite(r.t, "A", 1), newRandomSite(r.t, "B", 3)
+	a := newRandomSite(r.t, "A", 1)
+	b := newRandomSite(r.t, "B", 3)
 	a.peer, b.peer = b, a
 	for _, name := range []string{"t1", "t2", compactedTopic} {
-		x, y := &siteTopic{randomRun: r, site: a, name: name}, &siteTopic{randomRun: r, site: b, name: name}
+		x := &siteTopic{randomRun: r, site: a, name: name}
+		y := &siteTopic{randomRun: r, site: b, name: name}
 		x.peer, y.peer = y, x
 		a.topics, b.topics, r.topics = append(a.topics, x), append(b.topics, y), append(r.topics, x, y)
 	}

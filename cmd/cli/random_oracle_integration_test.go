@@ -115,7 +115,8 @@ func (s *siteTopic) markSourceDamaged() {
 // Such older records are marked as allowed to be missing, even if the other cluster still has them.
 func (s *siteTopic) updateModelAfterDataLoss(p int32) {
 	left := s.readLog(p)
-	s.partitions[p].log, s.peer.partitions[p].sourceDamaged = left, true
+	s.partitions[p].log = left
+	s.peer.partitions[p].sourceDamaged = true
 	s.peer.updateModelIfDiscovered()
 	if s.peer.absent() {
 		return
@@ -177,7 +178,8 @@ func (s *siteTopic) checkRecords() {
 	}
 	removed := 0
 	for p := range int32(randomPartitions) {
-		m, now := &s.partitions[p], s.readLog(p)
+		m := &s.partitions[p]
+		now := s.readLog(p)
 		m.deletedBelow = max(m.deletedBelow, s.peer.partitions[p].log.start)
 		for _, rec := range m.log.records {
 			if s.isPresentOrCompacted(rec, now.records) {
@@ -300,7 +302,8 @@ func (s *siteTopic) checkConverged(p int32) (messages.Hold, error) {
 }
 
 func (s *siteTopic) compareWithSource(p int32) error {
-	ours, theirs := s.readLog(p), s.peer.readLog(p)
+	ours := s.readLog(p)
+	theirs := s.peer.readLog(p)
 	covers := func(a, b logContents) bool {
 		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records) })
 	}
@@ -345,7 +348,8 @@ func (s *siteTopic) readLog(p int32) (c logContents) {
 				return err
 			}
 			b, err := chunk.ReadAll()
-			batches, at = append(batches, b...), max(at+1, chunk.NextOffset)
+			batches = append(batches, b...)
+			at = max(at+1, chunk.NextOffset)
 			chunk.Release()
 			if err != nil {
 				return err

@@ -61,7 +61,8 @@ func newRandomSite(t *testing.T, name string, nodes int) *randomSite {
 	listeners := map[messages.NodeID][]string{}
 	var bootstrap string
 	for _, id := range s.ids {
-		plain, sasl := nodetest.FreeAddr(t), nodetest.FreeAddr(t)
+		plain := nodetest.FreeAddr(t)
+		sasl := nodetest.FreeAddr(t)
 		front, err := proxy.Listen(proxy.AnyPort)
 		require.NoError(t, err)
 		t.Cleanup(front.Close)

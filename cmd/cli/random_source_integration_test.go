@@ -112,7 +112,8 @@ func (f *falsification) replaceInBatches(batches []byte) {
 		if err != nil {
 			return
 		}
-		base, epoch := h.BaseOffset, h.LeaderEpoch
+		base := h.BaseOffset
+		epoch := h.LeaderEpoch
 		f.replace(batchOffset, reflect.ValueOf(&base).Elem())
 		f.replace(batchEpoch, reflect.ValueOf(&epoch).Elem())
 		batch.SetOffsetAndEpoch(first, base, epoch)

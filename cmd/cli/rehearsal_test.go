@@ -24,7 +24,8 @@ func (s *site) kagamiAsBob(wantCode int, line string, want ...string) {
 
 func TestDryRunsCheckTheCallersPermissions(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSecuredSite(t), newSecuredSite(t)
+		a := newSecuredSite(t)
+		b := newSecuredSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
 		nodetest.CreateTopic(t, a.cl, "u", 1, 1, nil)
 		// No copied ACL can prevent a stop, so it must not fail a dry run either.

@@ -22,7 +22,9 @@ import (
 // The mirror's user is a super user of the source, so only the destination limits what is relayed.
 func TestVerifyAndSwitchoverUseTheStoredCredentialsWithinTheCallersACLs(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b, ctx := newSecuredSite(t), newSite(t), t.Context()
+		a := newSecuredSite(t)
+		b := newSite(t)
+		ctx := t.Context()
 		a.kagami(exitOK, "root-4711\n", "user create root --mechanism SCRAM-SHA-256")
 		a.awaitLogin("root", "root-4711")
 		nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)

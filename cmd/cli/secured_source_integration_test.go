@@ -65,7 +65,8 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 		return nodetest.WriteFile(t, filepath.Join(t.TempDir(), user), fmt.Sprintf("security.protocol=SASL_SSL\nsasl.mechanism=%s\nssl.truststore.type=PEM\nssl.truststore.location=%s\n"+
 			"sasl.jaas.config=%s required username=\"%s\" password=\"%s-4711\";\n", mechanism, ca, module, user, user))
 	}
-	scram, plain := secret("org.apache.kafka.common.security.scram.ScramLoginModule", "SCRAM-SHA-256", "mirror"), secret("org.apache.kafka.common.security.plain.PlainLoginModule", "PLAIN", "admin")
+	scram := secret("org.apache.kafka.common.security.scram.ScramLoginModule", "SCRAM-SHA-256", "mirror")
+	plain := secret("org.apache.kafka.common.security.plain.PlainLoginModule", "PLAIN", "admin")
 	code, out, errs := runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m", "--source-config", scram)
 	require.Equal(t, exitOK, code, out+errs)
 	require.Contains(t, out, "equal")

@@ -65,7 +65,8 @@ func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64, 
 func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	dir, addr := filepath.Join(t.TempDir(), "data"), nodetest.FreeAddr(t)
+	dir := filepath.Join(t.TempDir(), "data")
+	addr := nodetest.FreeAddr(t)
 	start := func() *child {
 		return startChild(t, dir, nodetest.NoRebalanceDelay, "transaction.state.log.num.partitions=3", "listeners=PLAINTEXT://"+addr)
 	}

@@ -106,7 +106,8 @@ func TestCrashBumpsLeaderEpochs(t *testing.T) {
 	for iteration, crash := range []bool{true, false, true, true, false} {
 		sig := syscall.SIGTERM
 		if crash {
-			sig, want = syscall.SIGKILL, want+1
+			sig = syscall.SIGKILL
+			want = want + 1
 		}
 		require.NoError(t, c.cmd.Process.Signal(sig))
 		c.exited <- <-c.exited

@@ -105,7 +105,8 @@ func (s *site) setMirrorVersion(level int16) {
 	s.t.Helper()
 	update := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "mirror.version", MaxVersionLevel: level, UpgradeType: 1}
 	if level == 0 {
-		update.AllowDowngrade, update.UpgradeType = true, 3
+		update.AllowDowngrade = true
+		update.UpgradeType = 3
 	}
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	req.FeatureUpdates = append(req.FeatureUpdates, update)
@@ -159,7 +160,8 @@ func newSite(t *testing.T) *site {
 // destination cluster that has mirrored them.
 func mirroredSites(t *testing.T) (a, b *site) {
 	t.Helper()
-	a, b = newSite(t), newSite(t)
+	a = newSite(t)
+	b = newSite(t)
 	nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
 	b.createMirrorOf(a)
 	b.mustRunTool("--start --topics t")

@@ -36,7 +36,8 @@ func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				a, b := newSite(t), newSite(t)
+				a := newSite(t)
+				b := newSite(t)
 				nodetest.CreateTopic(t, a.cl, "t", 1, 0, nil)
 				for range 20 {
 					require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Timestamp: time.Now().Add(-time.Hour)}).FirstErr())

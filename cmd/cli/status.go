@@ -37,7 +37,9 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch\n  kagami status --wait 10m",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
-	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	mirror := fs.String("mirror", "", "show only this mirror")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
 	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
@@ -138,7 +140,10 @@ func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context
 			// The deadline usually interrupts a reading. The previous one stands if it is recent.
 			m, err := show(ctx, &next)
 			if ctx.Err() == nil || time.Since(readAt) > statusFreshFor {
-				mirrors, page, failure, readAt = m, next, err, time.Now()
+				mirrors = m
+				page = next
+				failure = err
+				readAt = time.Now()
 			}
 			if failure == nil && haveCaughtUp(mirrors) {
 				break
@@ -174,8 +179,10 @@ func showBacklog(meter *progress.Meter, mirrors []client.MirrorStatus) {
 // last complete reading. On a terminal, each reading replaces the previous one.
 func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) error {
 	const clearScreen = "\x1b[H\x1b[2J"
-	ctx, out := cmd.Context(), cmd.OutOrStdout()
-	redraw, meter := progress.IsTerminal(out) && !asJSON, progress.New(out)
+	ctx := cmd.Context()
+	out := cmd.OutOrStdout()
+	redraw := progress.IsTerminal(out) && !asJSON
+	meter := progress.New(out)
 	defer meter.Clear()
 	var result error = exitError(exitInconclusive)
 	for {

@@ -57,7 +57,8 @@ func (s *site) retireAsAdvised(status string) {
 // every topic. options are settings of the destination.
 func sitesMirroringAll(t *testing.T, options ...string) (a, b *site) {
 	t.Helper()
-	a, b = newSite(t), &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: options}
+	a = newSite(t)
+	b = &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: options}
 	b.start()
 	nodetest.CreateTopic(t, a.cl, "t", 1, 3, nil)
 	nodetest.CreateTopic(t, a.cl, "orders", 1, 3, nil)

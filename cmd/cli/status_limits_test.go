@@ -52,7 +52,8 @@ func TestStatusNamesTheLimitThatKeepsAMirrorIncomplete(t *testing.T) {
 
 func TestStatusReportsBlockedACLsUntilTheFailover(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
 		nodetest.CreateACLs(t, a.cl, nodetest.Allow("bob", messages.ACLTopic, "locked", messages.ACLRead))
 		nodetest.CreateACLs(t, b.cl, nodetest.Allow("ANONYMOUS", messages.ACLClusterMirror, "*", messages.ACLAll))

@@ -128,7 +128,8 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 // sync usually runs while the copy is still empty, and so clamps the copied offsets to 0.
 func TestProtectedIncludesGroupOffsets(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
 		a.kagami(exitOK, "", "topic consume t --group g --count 19")
 		b.createMirrorOf(a)
@@ -336,7 +337,8 @@ func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
 // initTransactionalProducer returns the producer ID and epoch of the transactional ID "app".
 func (s *site) initTransactionalProducer() *kmsg.InitProducerIDResponse {
 	req := kmsg.NewPtrInitProducerIDRequest()
-	req.TransactionalID, req.TransactionTimeoutMillis = new("app"), 600_000
+	req.TransactionalID = new("app")
+	req.TransactionTimeoutMillis = 600_000
 	producer, err := req.RequestWith(s.t.Context(), s.cl)
 	require.NoError(s.t, err)
 	require.Zero(s.t, producer.ErrorCode)
@@ -346,10 +348,13 @@ func (s *site) initTransactionalProducer() *kmsg.InitProducerIDResponse {
 // beginEmptyTransaction adds t-0 to a transaction and writes nothing. The returned function ends the
 // transaction, and waits for its marker.
 func (s *site) beginEmptyTransaction() (end func(commit bool)) {
-	ctx, id := s.t.Context(), "app"
+	ctx := s.t.Context()
+	id := "app"
 	producer := s.initTransactionalProducer()
 	add := kmsg.NewPtrAddPartitionsToTxnRequest()
-	add.TransactionalID, add.ProducerID, add.ProducerEpoch = id, producer.ProducerID, producer.ProducerEpoch
+	add.TransactionalID = id
+	add.ProducerID = producer.ProducerID
+	add.ProducerEpoch = producer.ProducerEpoch
 	add.Topics = []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "t", Partitions: []int32{0}}}
 	added, err := add.RequestWith(ctx, s.cl)
 	require.NoError(s.t, err)
@@ -362,7 +367,10 @@ func (s *site) beginEmptyTransaction() (end func(commit bool)) {
 	return func(commit bool) {
 		before := logEnd()
 		req := kmsg.NewPtrEndTxnRequest()
-		req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = id, producer.ProducerID, producer.ProducerEpoch, commit
+		req.TransactionalID = id
+		req.ProducerID = producer.ProducerID
+		req.ProducerEpoch = producer.ProducerEpoch
+		req.Commit = commit
 		ended, err := req.RequestWith(ctx, s.cl)
 		require.NoError(s.t, err)
 		require.Zero(s.t, ended.ErrorCode)
@@ -483,11 +491,18 @@ func TestSwitchoverAfterFailoverAwaitsOffsetsInAnOpenTransaction(t *testing.T) {
 		b.awaitStatus(exitOK, "is protected")
 		producer := a.initTransactionalProducer()
 		add := kmsg.NewPtrAddOffsetsToTxnRequest()
-		add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = "app", producer.ProducerID, producer.ProducerEpoch, "g"
+		add.TransactionalID = "app"
+		add.ProducerID = producer.ProducerID
+		add.ProducerEpoch = producer.ProducerEpoch
+		add.Group = "g"
 		_, err := add.RequestWith(t.Context(), a.cl)
 		require.NoError(t, err)
-		commit, partition := kmsg.NewPtrTxnOffsetCommitRequest(), kmsg.NewTxnOffsetCommitRequestTopicPartition()
-		commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = "app", producer.ProducerID, producer.ProducerEpoch, "g"
+		commit := kmsg.NewPtrTxnOffsetCommitRequest()
+		partition := kmsg.NewTxnOffsetCommitRequestTopicPartition()
+		commit.TransactionalID = "app"
+		commit.ProducerID = producer.ProducerID
+		commit.ProducerEpoch = producer.ProducerEpoch
+		commit.Group = "g"
 		partition.Offset = 5
 		topics, err := a.adm.ListTopics(t.Context(), "t")
 		require.NoError(t, err)
@@ -664,7 +679,8 @@ func TestSwitchoverWarnsAboutHiddenGroups(t *testing.T) {
 // for Kafka Streams repartition topics.
 func TestSwitchoverMovesTopicsWhoseRecordsWereAllDeleted(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a, b := newSite(t), newSite(t)
+		a := newSite(t)
+		b := newSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
 		a.deleteRecordsBelow(20)
 		b.createMirrorOf(a)

@@ -214,7 +214,8 @@ func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run target
 }
 
 func printTarget(cmd *cobra.Command, r *targetcli.Report, advice protection.Connection) error {
-	w, failback := cmd.OutOrStdout(), failbackSteps(r, advice)
+	w := cmd.OutOrStdout()
+	failback := failbackSteps(r, advice)
 	if isSet(cmd, "json") {
 		out := r.Output()
 		if options := targetcli.ConsentOptions(r.Verdict); len(options) > 0 {

@@ -86,10 +86,12 @@ func topicListCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		rows, table := []row{}, tabwriter.NewWriter(cmd.OutOrStdout(), 0, 4, 2, ' ', 0)
+		rows := []row{}
+		table := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 4, 2, ' ', 0)
 		printf(table, "TOPIC\tPARTITIONS\tREPLICAS\tMIRROR\n")
 		for _, t := range topics.Sorted() {
-			r, mirror := row{Topic: t.Topic, Partitions: len(t.Partitions), Replicas: t.Partitions.NumReplicas()}, "-"
+			r := row{Topic: t.Topic, Partitions: len(t.Partitions), Replicas: t.Partitions.NumReplicas()}
+			mirror := "-"
 			if m, ok := members[t.Topic]; ok {
 				r.Mirror, r.Desired = m.Mirror, m.Desired.String()
 				mirror = fmt.Sprintf("%s (%s)", r.Mirror, r.Desired)
@@ -110,7 +112,8 @@ func topicCreateCommand(conn *connection) *cobra.Command {
 		Use: "create TOPIC", Short: "Create a topic", Args: oneArg("the topic's name"),
 		Example: "  kagami topic create orders --partitions 6 --config retention.ms=86400000",
 	}
-	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	partitions := fs.Int32P("partitions", "p", -1, "number of partitions; -1 selects the cluster's default")
 	replicas := fs.Int16P("replicas", "r", -1, "replication factor; -1 selects the cluster's default")
 	settings := fs.StringArrayP("config", "c", nil, "topic config as `KEY=VALUE`; may be repeated")
@@ -156,7 +159,8 @@ func awaitTopic(ctx context.Context, cl *kgo.Client, topic string) {
 
 func topicDeleteCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{Use: "delete TOPIC", Short: "Delete a topic and its records", Example: "  kagami topic delete orders", Args: oneArg("the topic's name")}
-	asJSON, confirm := addJSONFlag(cmd), addConfirmation(cmd)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		if _, err := lookUpTopic(cmd.Context(), cl, args[0]); err != nil {
 			return err
@@ -246,7 +250,8 @@ func describeTopic(ctx context.Context, cl *kgo.Client, topic string) (topicDesc
 	if err != nil {
 		return topicDescription{}, err
 	}
-	adm, d := kadm.NewClient(cl), topicDescription{Topic: topic, ID: messages.TopicID(detail.ID).String()}
+	adm := kadm.NewClient(cl)
+	d := topicDescription{Topic: topic, ID: messages.TopicID(detail.ID).String()}
 	if d.Configs, err = readTopicConfigs(ctx, cl, topic); err != nil {
 		return d, err
 	}

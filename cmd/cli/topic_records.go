@@ -37,7 +37,8 @@ func produceCommand(conn *connection) *cobra.Command {
 	separator := cmd.Flags().String("key-separator", "", "split each line into key and value at the first occurrence of this text")
 	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		ctx, topic := cmd.Context(), args[0]
+		ctx := cmd.Context()
+		topic := args[0]
 		cl, err := conn.open(ctx, kgo.DefaultProduceTopic(topic), kgo.RecordDeliveryTimeout(deliveryTimeout), kgo.AllowIdempotentProduceCancellation())
 		if err != nil {
 			return err
@@ -93,7 +94,8 @@ func produceLines(ctx context.Context, cl *kgo.Client, in io.Reader, separator [
 			if len(line) > 0 {
 				r := &kgo.Record{Value: bytes.TrimSuffix(line, []byte("\n"))}
 				if key, value, ok := bytes.Cut(r.Value, separator); ok && len(separator) > 0 {
-					r.Key, r.Value = key, value
+					r.Key = key
+					r.Value = value
 				}
 				inFlight.Add(1)
 				cl.Produce(ctx, r, func(_ *kgo.Record, err error) {
@@ -141,7 +143,8 @@ group's offsets. The command ends at the current end of the topic, unless --foll
 		Example: "  kagami topic consume orders\n  kagami topic consume orders --group billing --count 2",
 	}
 	var c consumer
-	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	fs.StringVarP(&c.group, "group", "g", "", "start at this group's offsets, and commit the offsets of the printed records; the group must have no members")
 	fs.IntVarP(&c.limit, "count", "n", 0, "wait for this many records, then stop")
 	fs.BoolVarP(&c.follow, "follow", "f", false, "keep waiting for new records until interrupted")
@@ -176,7 +179,8 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 		return err
 	}
 	cl.AddConsumePartitions(map[string]map[int32]kgo.Offset{c.topic: starts})
-	printed, next := 0, kadm.Offsets{}
+	printed := 0
+	next := kadm.Offsets{}
 	finished := func() bool {
 		return err != nil || (c.limit > 0 && printed == c.limit) || (c.limit == 0 && !c.follow && len(pending) == 0)
 	}
@@ -245,9 +249,11 @@ func (c consumer) findRange(ctx context.Context, cl *kgo.Client) (starts map[int
 	if err != nil {
 		return nil, nil, err
 	}
-	starts, ends = map[int32]kgo.Offset{}, map[int32]int64{}
+	starts = map[int32]kgo.Offset{}
+	ends = map[int32]int64{}
 	for partition, o := range first[c.topic] {
-		start, end := max(o.Offset, committed[c.topic][partition].At), last[c.topic][partition].Offset
+		start := max(o.Offset, committed[c.topic][partition].At)
+		end := last[c.topic][partition].Offset
 		starts[partition] = kgo.NewOffset().At(start)
 		if start < end {
 			ends[partition] = end

@@ -84,7 +84,8 @@ func askCoordinators(ctx context.Context, adm *kadm.Client, p kadm.DescribedProd
 		case d.Err != nil:
 			err = cmp.Or(err, d.Err)
 		case d.Topics.Lookup(p.Topic, p.Partition):
-			id, state = d.TxnID, d.State
+			id = d.TxnID
+			state = d.State
 		default:
 			id = d.TxnID
 		}
@@ -117,7 +118,8 @@ func transactionAbortCommand(conn *connection) *cobra.Command {
 		Use: "abort TOPIC --partition N --start-offset OFFSET", Short: "Abort a hanging transaction in one partition", Args: oneArg("the topic's name"),
 		Example: "  kagami transaction abort orders --partition 0 --start-offset 1500",
 	}
-	asJSON, confirm := addJSONFlag(cmd), addConfirmation(cmd)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
 	partition := cmd.Flags().Int32("partition", 0, "the partition (required)")
 	start := cmd.Flags().Int64("start-offset", 0, "the transaction's first offset (required)")
 	cmd.MarkFlagsRequiredTogether("partition", "start-offset")

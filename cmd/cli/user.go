@@ -41,10 +41,12 @@ func userListCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		rows, table := []row{}, [][]any{}
+		rows := []row{}
+		table := [][]any{}
 		for _, u := range users {
 			for _, c := range u.CredInfos {
-				rows, table = append(rows, row{u.User, c.Mechanism.String(), c.Iterations}), append(table, []any{u.User, c.Mechanism, c.Iterations})
+				rows = append(rows, row{u.User, c.Mechanism.String(), c.Iterations})
+				table = append(table, []any{u.User, c.Mechanism, c.Iterations})
 			}
 		}
 		if *asJSON {
@@ -165,7 +167,8 @@ func askTwice(w io.Writer, terminal int) (string, error) {
 
 func userDeleteCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{Use: "delete USER", Short: "Delete a user's credentials", Example: "  kagami user delete app", Args: oneArg("the user's name")}
-	asJSON, confirm := addJSONFlag(cmd), addConfirmation(cmd)
+	asJSON := addJSONFlag(cmd)
+	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		existing, err := kafkacli.DescribeUsers(cmd.Context(), cl, args[0])
 		if err != nil || len(existing) == 0 {

@@ -19,7 +19,9 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	var o verify.Options
-	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	asJSON := addJSONFlag(cmd)
+	fs := cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")

@@ -21,7 +21,8 @@ and 'groups-streams:app-*' those with that prefix.
 A waived risk stays in kagami status as a note. The names are stored in the mirror config mirror.checks.waived.`,
 		Example: "  kagami waive --mirror dr groups-streams:app\n  kagami waive --mirror dr --revoke groups-streams:app",
 	}
-	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	conn := addConnectionFlags(cmd)
+	fs := cmd.Flags()
 	mirror := fs.String("mirror", "", "the mirror; required if the cluster has several")
 	revoke := fs.Bool("revoke", false, "remove the waivers instead")
 	addTimeoutFlag(cmd, time.Minute)
@@ -31,9 +32,11 @@ A waived risk stays in kagami status as a note. The names are stored in the mirr
 			return err
 		}
 		defer cl.Close()
-		change, done := failover.Waive, "Waived"
+		change := failover.Waive
+		done := "Waived"
 		if *revoke {
-			change, done = failover.RevokeWaivers, "No longer waived"
+			change = failover.RevokeWaivers
+			done = "No longer waived"
 		}
 		if err := change(cmd.Context(), client.Wrap(cl), *mirror, names); err != nil {
 			return err

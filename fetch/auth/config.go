@@ -83,7 +83,8 @@ func (c Config) GoString() string { return "auth.Config{" + c.String() + "}" }
 func Parse(configs map[string]string) (Config, error) {
 	c := Config{Protocol: valueOr(configs, keyProtocol, "PLAINTEXT")}
 	var errs []error
-	useTLS, useSASL := false, false
+	useTLS := false
+	useSASL := false
 	switch c.Protocol {
 	case "PLAINTEXT":
 	case "SSL":
@@ -91,7 +92,8 @@ func Parse(configs map[string]string) (Config, error) {
 	case "SASL_PLAINTEXT":
 		useSASL = true
 	case "SASL_SSL":
-		useTLS, useSASL = true, true
+		useTLS = true
+		useSASL = true
 	default:
 		errs = append(errs, invalidConfigError(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
 	}

@@ -74,7 +74,8 @@ func (k *kerberosCredentials) newSessionAuth(context.Context) (kerberos.Auth, er
 	if err != nil {
 		return kerberos.Auth{}, &KerberosError{What: keyJAAS + ": keyTab", File: k.keytab, Err: err}
 	}
-	name, realm := k.principal, realms.LibDefaults.DefaultRealm
+	name := k.principal
+	realm := realms.LibDefaults.DefaultRealm
 	if i := strings.LastIndexByte(name, '@'); i >= 0 {
 		name, realm = name[:i], name[i+1:]
 	}
@@ -92,7 +93,8 @@ func loadKeytab(path string) (kt *keytab.Keytab, err error) {
 	}
 	defer func() {
 		if recover() != nil { // The parser panics on corrupt length fields.
-			kt, err = nil, errKeytab
+			kt = nil
+			err = errKeytab
 		}
 	}()
 	kt = new(keytab.Keytab)

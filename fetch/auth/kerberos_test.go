@@ -17,7 +17,8 @@ import (
 // The error names each missing file. Once all files exist, the client contacts the KDC.
 func TestKerberosErrorNamesMissingFile(t *testing.T) {
 	dir := t.TempDir()
-	realms, keys := filepath.Join(dir, "krb5.conf"), filepath.Join(dir, "mirror.keytab")
+	realms := filepath.Join(dir, "krb5.conf")
+	keys := filepath.Join(dir, "mirror.keytab")
 	t.Setenv("KRB5_CONFIG", realms)
 	c, err := Parse(map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka",

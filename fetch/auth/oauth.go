@@ -244,7 +244,8 @@ func (t *tokenSource) redactError(err error) error {
 		return out
 	}
 	if network, ok := errors.AsType[*url.Error](err); ok {
-		out.Reason, out.Err = network.Err.Error(), network.Err
+		out.Reason = network.Err.Error()
+		out.Err = network.Err
 		if network.Timeout() {
 			out.Reason = fmt.Sprintf("no response within %s", tokenTimeout)
 		}

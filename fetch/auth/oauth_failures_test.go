@@ -29,7 +29,8 @@ type hangingEndpoint struct {
 func (h *hangingEndpoint) RoundTrip(r *http.Request) (*http.Response, error) {
 	h.mu.Lock()
 	h.requests++
-	hangs, body := h.hangs, fmt.Sprintf(`{"access_token":"token-%d","token_type":"Bearer","expires_in":600}`, h.requests)
+	hangs := h.hangs
+	body := fmt.Sprintf(`{"access_token":"token-%d","token_type":"Bearer","expires_in":600}`, h.requests)
 	h.mu.Unlock()
 	if hangs {
 		<-r.Context().Done()
@@ -121,7 +122,8 @@ func TestCanceledTokenRequestDoesNotFailOthers(t *testing.T) {
 		tokens := oauthConfig(t, "https://idp:1", "app-4711", "").tokens
 		tokens.http.Transport = h
 		ctx, cancel := context.WithCancel(t.Context())
-		first, second := make(chan error, 1), make(chan error, 1)
+		first := make(chan error, 1)
+		second := make(chan error, 1)
 		go func() { _, err := tokens.currentToken(ctx); first <- err }()
 		synctest.Wait()
 		go func() { _, err := tokens.currentToken(t.Context()); second <- err }()

@@ -78,7 +78,9 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 	case entry.Options["username"] == "" || entry.Options["password"] == "":
 		return append(errs, invalidConfigError(keyJAAS, "username and password are required"))
 	}
-	c.Mechanism, c.User, c.password = mechanism, entry.Options["username"], entry.Options["password"]
+	c.Mechanism = mechanism
+	c.User = entry.Options["username"]
+	c.password = entry.Options["password"]
 	return errs
 }
 

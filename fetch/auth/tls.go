@@ -84,7 +84,8 @@ func (t *tlsSettings) parseKeyStore(configs map[string]string) error {
 		Type: valueOr(configs, keyKeyStoreType, "JKS"), File: configs[keyKeyStoreFile], Password: configs[keyKeyStorePassword],
 		KeyPassword: configs[keyKeyPassword], Key: configs[keyKey], Chain: configs[keyCertChain],
 	}
-	k, isPEM := t.key, t.key.Type == "PEM"
+	k := t.key
+	isPEM := t.key.Type == "PEM"
 	text := k.Key != "" || k.Chain != ""
 	switch {
 	case !slices.Contains(keystore.Types(), k.Type):

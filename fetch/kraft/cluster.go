@@ -219,7 +219,8 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 		return d, err
 	}
 	d.Brokers = cluster.Brokers
-	d.ClusterID, d.Unsure = cluster.ID, resp.ClusterAuthorizedOperations == 0
+	d.ClusterID = cluster.ID
+	d.Unsure = resp.ClusterAuthorizedOperations == 0
 	d.Denied = append(d.Denied, missingOperations(resp.ClusterAuthorizedOperations, messages.ACLCluster)...)
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
 }
@@ -239,7 +240,8 @@ func missingOperations(authorized int32, kind messages.ACLResourceType) (missing
 // the user lacks it.
 func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[Operation][]string, error) {
 	req := kmsg.NewPtrMetadataRequest()
-	req.IncludeTopicAuthorizedOperations, req.Topics = true, []kmsg.MetadataRequestTopic{}
+	req.IncludeTopicAuthorizedOperations = true
+	req.Topics = []kmsg.MetadataRequestTopic{}
 	for _, name := range topics {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
@@ -269,7 +271,8 @@ func (c *Cluster) DeniedOnTopics(ctx context.Context, topics []string) (map[Oper
 
 func apiVersions(ctx context.Context, to kmsg.Requestor) (*kmsg.ApiVersionsResponse, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "kagami", "1"
+	req.ClientSoftwareName = "kagami"
+	req.ClientSoftwareVersion = "1"
 	resp, err := request[*kmsg.ApiVersionsResponse](ctx, to, req)
 	if err != nil {
 		return nil, err
@@ -476,10 +479,12 @@ func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32,
 	var failed topicErrors
 	byBroker(replicas, func(broker int32, indexes []int) {
 		req := kmsg.NewPtrListOffsetsRequest()
-		req.ReplicaID, req.IsolationLevel = as, isolation
+		req.ReplicaID = as
+		req.IsolationLevel = isolation
 		for _, i := range indexes {
 			p := kmsg.NewListOffsetsRequestTopicPartition()
-			p.Partition, p.Timestamp = replicas[i].Partition, timestamp
+			p.Partition = replicas[i].Partition
+			p.Timestamp = timestamp
 			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: replicas[i].Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}})
 		}
 		resp, err := request[*kmsg.ListOffsetsResponse](ctx, c.broker(broker), req)
@@ -533,13 +538,15 @@ var ErrLogEndMoved = errors.New("the log end offset has changed")
 // Follow fetches from leaders at their log ends, as the follower with the given registration. Each
 // leader then adds that follower to the ISR. Follow returns one error per partition.
 func (c *Cluster) Follow(ctx context.Context, as Registration, ends []LogEnd) []error {
-	errs, replicas := make([]error, len(ends)), make([]Replica, len(ends))
+	errs := make([]error, len(ends))
+	replicas := make([]Replica, len(ends))
 	for i, e := range ends {
 		replicas[i] = e.Replica
 	}
 	byBroker(replicas, func(broker int32, indexes []int) {
 		req := kmsg.NewPtrFetchRequest()
-		req.ReplicaState.ID, req.ReplicaState.Epoch = as.BrokerID, as.Epoch
+		req.ReplicaState.ID = as.BrokerID
+		req.ReplicaState.Epoch = as.Epoch
 		for _, i := range indexes {
 			req.Topics = append(req.Topics, fetchTopic(ends[i].Replica, ends[i].Offset, 1<<10))
 		}
@@ -566,7 +573,9 @@ type partitionKey struct {
 
 func fetchTopic(r Replica, offset int64, maxBytes int32) kmsg.FetchRequestTopic {
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes = r.Partition, offset, maxBytes
+	p.Partition = r.Partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = maxBytes
 	return kmsg.FetchRequestTopic{Topic: r.Topic, TopicID: r.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}
 }
 

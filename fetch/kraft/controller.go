@@ -258,7 +258,8 @@ func (c *Controller) CreatePartitionsOn(ctx context.Context, topic string, count
 
 func (c *Controller) createPartitions(ctx context.Context, change kmsg.CreatePartitionsRequestTopic, validateOnly bool) error {
 	req := kmsg.NewPtrCreatePartitionsRequest()
-	req.ValidateOnly, req.Topics = validateOnly, []kmsg.CreatePartitionsRequestTopic{change}
+	req.ValidateOnly = validateOnly
+	req.Topics = []kmsg.CreatePartitionsRequestTopic{change}
 	resp, err := request[*kmsg.CreatePartitionsResponse](ctx, c, req)
 	if err != nil {
 		return err
@@ -350,7 +351,8 @@ func (c *Controller) DeleteACLs(ctx context.Context, acls []messages.ACL) error 
 
 // Set changes limits of client quotas and configs of groups. A nil value deletes the setting.
 func (c *Controller) Set(ctx context.Context, settings map[messages.Setting]*messages.SettingValue) error {
-	quotas, groups := map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp{}, map[string]map[string]*string{}
+	quotas := map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp{}
+	groups := map[string]map[string]*string{}
 	for s, value := range settings {
 		if s.Kind == messages.SettingQuota {
 			op := kmsg.AlterClientQuotasRequestEntryOp{Key: s.Key, Value: cmp.Or(value, &messages.SettingValue{}).Limit, Remove: value == nil}

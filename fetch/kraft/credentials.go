@@ -117,7 +117,8 @@ func sourceController(ctx context.Context, source *fetch.Source, brokers []fetch
 		return nil, fmt.Errorf("find the source's controllers, which %s can name instead: %w", ControllerServers, err)
 	}
 	if mirror[ControllerPrefix+protocol] == "" {
-		ours, theirs := cmp.Or(mirror[protocol], "PLAINTEXT"), d.ControllerProtocol
+		ours := cmp.Or(mirror[protocol], "PLAINTEXT")
+		theirs := d.ControllerProtocol
 		if !strings.HasSuffix(theirs, "SSL") && theirs != ours && (theirs != "PLAINTEXT" || strings.HasSuffix(ours, "SSL")) {
 			return nil, fmt.Errorf("credentials would travel to and from the source's controllers without TLS, unlike %s=%s; set %s%s=%s to allow that", protocol, ours, ControllerPrefix, protocol, theirs)
 		}

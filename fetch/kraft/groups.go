@@ -61,7 +61,9 @@ func commitRequest(group string, offsets []GroupOffset) *kmsg.OffsetCommitReques
 	req.Group = group
 	for _, o := range offsets {
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
-		p.Partition, p.Offset, p.Metadata = o.Partition, o.Offset, &o.Metadata
+		p.Partition = o.Partition
+		p.Offset = o.Offset
+		p.Metadata = &o.Metadata
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != o.Topic {
 			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: o.Topic, TopicID: o.TopicID})
 		}
@@ -205,7 +207,8 @@ func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]Gr
 func (c *Cluster) ReadOffsets(
 	ctx context.Context, groups []Group, needsAll bool,
 ) (_ map[string][]GroupOffset, err error) {
-	names, out := map[bool][]string{}, map[string][]GroupOffset{}
+	names := map[bool][]string{}
+	out := map[string][]GroupOffset{}
 	for _, g := range groups {
 		names[g.Share] = append(names[g.Share], g.Name)
 	}
@@ -285,7 +288,8 @@ func askHosts[Response any](ctx context.Context, c *Cluster, ask func(kmsg.Reque
 	if len(hosts) == 0 {
 		return nil, errors.New("the target lists none of its own brokers")
 	}
-	responses, errs := make([]Response, len(hosts)), make([]error, len(hosts))
+	responses := make([]Response, len(hosts))
+	errs := make([]error, len(hosts))
 	parallel.For(len(hosts), parallelHosts, func(i int) {
 		responses[i], errs[i] = ask(c.broker(hosts[i].NodeID))
 	})

@@ -115,7 +115,9 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 	topic := fetchTopic(Replica{TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, TopicID: messages.TopicID{15: 1}}, m.next, metadataFetchBytes)
 	topic.Partitions[0].CurrentLeaderEpoch, topic.Partitions[0].LastFetchedEpoch = m.leaderEpoch, m.lastEpoch
 	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis, req.MaxBytes, req.Topics = waitMillis, metadataFetchBytes, []kmsg.FetchRequestTopic{topic}
+	req.MaxWaitMillis = waitMillis
+	req.MaxBytes = metadataFetchBytes
+	req.Topics = []kmsg.FetchRequestTopic{topic}
 	req.ClusterID = m.clusterID
 	sent := m.clock.Now()
 	resp, err := m.fetch(ctx, req)
@@ -197,7 +199,9 @@ func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) err
 		loaded = credentialImage()
 	}
 	part := kmsg.NewFetchSnapshotRequestTopicPartition()
-	part.CurrentLeaderEpoch, part.SnapshotID.EndOffset, part.SnapshotID.Epoch = m.leaderEpoch, end, epoch
+	part.CurrentLeaderEpoch = m.leaderEpoch
+	part.SnapshotID.EndOffset = end
+	part.SnapshotID.Epoch = epoch
 	var pending []byte
 	for size := int64(1); part.Position < size && len(pending) < snapshotBatchMax; {
 		req := kmsg.NewPtrFetchSnapshotRequest()
@@ -214,7 +218,9 @@ func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) err
 		if p.ErrorCode != 0 || len(p.Bytes) == 0 {
 			return cmp.Or(codeError("FetchSnapshot", p.ErrorCode, nil), errNotInResponse)
 		}
-		size, part.Position, pending = p.Size, part.Position+int64(len(p.Bytes)), append(pending, p.Bytes...)
+		size = p.Size
+		part.Position = part.Position + int64(len(p.Bytes))
+		pending = append(pending, p.Bytes...)
 		for h, first, rest, err := batch.Next(pending); err == nil; h, first, rest, err = batch.Next(pending) {
 			if err := loaded.applyBatch(h, first); err != nil {
 				return err
@@ -227,7 +233,10 @@ func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.image, m.offset, m.next, m.lastEpoch = loaded, end-1, end, epoch
+	m.image = loaded
+	m.offset = end - 1
+	m.next = end
+	m.lastEpoch = epoch
 	return nil
 }
 

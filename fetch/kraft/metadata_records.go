@@ -163,17 +163,20 @@ func (i *image) apply(value []byte) error {
 	var read func(*recordReader)
 	switch kind {
 	case 0: // RegisterBrokerRecord
-		versionMax, read = 4, i.registerBroker
+		versionMax = 4
+		read = i.registerBroker
 	case 1: // UnregisterBrokerRecord
 		read = func(r *recordReader) { i.brokers = maps.Clone(i.brokers); delete(i.brokers, r.Int32()) }
 	case 2: // TopicRecord
 		read = i.addTopic
 	case 3: // PartitionRecord
-		versionMax, read = 2, i.addPartition
+		versionMax = 2
+		read = i.addPartition
 	case 4: // ConfigRecord
 		read = i.setConfig
 	case 5: // PartitionChangeRecord
-		versionMax, read = 2, i.changePartition
+		versionMax = 2
+		read = i.changePartition
 	case 7, 8: // FenceBrokerRecord, UnfenceBrokerRecord
 		read = func(r *recordReader) { i.updateBroker(r.Int32(), func(b *Broker) { b.Fenced = kind == 7 }) }
 	case 9: // RemoveTopicRecord
@@ -181,7 +184,8 @@ func (i *image) apply(value []byte) error {
 	case 12: // FeatureLevelRecord
 		read = i.setFeature
 	case 17: // BrokerRegistrationChangeRecord
-		versionMax, read = 3, i.changeBroker
+		versionMax = 3
+		read = i.changeBroker
 	case 28: // ClearElrRecord
 		read = i.clearEligible
 	default:
@@ -267,7 +271,8 @@ func (i *image) changeBroker(r *recordReader) {
 }
 
 func (i *image) addTopic(r *recordReader) {
-	name, id := r.CompactString(), messages.TopicID(r.Uuid())
+	name := r.CompactString()
+	id := messages.TopicID(r.Uuid())
 	i.names[id] = name
 	i.topics[name] = Topic{ID: id, Configs: i.topics[name].Configs}
 }
@@ -280,7 +285,10 @@ func (i *image) removeTopic(r *recordReader) {
 }
 
 func (i *image) setConfig(r *recordReader) {
-	kind, name, key, value := r.Int8(), r.CompactString(), r.CompactString(), r.CompactNullableString()
+	kind := r.Int8()
+	name := r.CompactString()
+	key := r.CompactString()
+	value := r.CompactNullableString()
 	if messages.ResourceType(kind) == messages.ResourceGroup {
 		delete(i.groupConfigs, messages.GroupSetting(name, key))
 		if value != nil {
@@ -325,7 +333,9 @@ func (i *image) addPartition(r *recordReader) {
 func (i *image) changePartition(r *recordReader) {
 	key := partitionKey{partition: r.Int32(), topic: r.Uuid()}
 	p := i.partitions[key]
-	p.Topic, p.TopicID, p.Partition = i.names[key.topic], key.topic, key.partition
+	p.Topic = i.names[key.topic]
+	p.TopicID = key.topic
+	p.Partition = key.partition
 	lists := map[uint32]*[]int32{0: &p.ISR, 2: &p.Replicas, 3: &p.Removing, 4: &p.Adding, 6: &p.Eligible, 7: &p.LastKnown}
 	r.tags(func(tag uint32, field *recordReader) { // a field that does not change is absent
 		if list := lists[tag]; list != nil {
@@ -351,7 +361,8 @@ func (i *image) clearEligible(r *recordReader) {
 	for _, t := range topics {
 		for n := range t.Partitions {
 			if p := i.partitions[partitionKey{t.ID, n}]; len(p.Eligible)+len(p.LastKnown) > 0 {
-				p.Eligible, p.LastKnown = nil, nil
+				p.Eligible = nil
+				p.LastKnown = nil
 				p.PartitionEpoch++
 				i.store(p)
 			}

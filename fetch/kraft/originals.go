@@ -111,7 +111,8 @@ func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica, locked 
 	if len(described.Topics) != 1 || len(described.Topics[0].Partitions) != 1 {
 		return 0, fmt.Errorf("DescribeProducers: %w", errNotInResponse)
 	}
-	p, abort := described.Topics[0].Partitions[0], kmsg.NewPtrWriteTxnMarkersRequest()
+	p := described.Topics[0].Partitions[0]
+	abort := kmsg.NewPtrWriteTxnMarkersRequest()
 	for _, producer := range p.ActiveProducers {
 		if producer.CurrentTxnStartOffset >= 0 && (locked || producer.ProducerID&messages.ProducerMaskBits != 0) {
 			abort.Markers = append(abort.Markers, kmsg.WriteTxnMarkersRequestMarker{

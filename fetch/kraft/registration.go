@@ -98,7 +98,10 @@ func (c *Controller) Features(ctx context.Context) (features []Feature, _ error)
 // incarnation has expired.
 func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, error) {
 	req := kmsg.NewPtrBrokerRegistrationRequest()
-	req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = a.BrokerID, a.ClusterID, a.Incarnation, a.PreviousEpoch
+	req.BrokerID = a.BrokerID
+	req.ClusterID = a.ClusterID
+	req.IncarnationID = a.Incarnation
+	req.PreviousBrokerEpoch = a.PreviousEpoch
 	req.LogDirs = [][16]byte{a.Directory}
 	for _, e := range a.Endpoints {
 		req.Listeners = append(req.Listeners, kmsg.BrokerRegistrationRequestListener{
@@ -140,7 +143,10 @@ var ErrNotRegistered = errors.New("the guest's registration was removed or repla
 // Heartbeat keeps a registration alive.
 func (c *Controller) Heartbeat(ctx context.Context, h Heartbeat) error {
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
-	req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantFence = h.BrokerID, h.Epoch, h.MetadataOffset, h.Fenced
+	req.BrokerID = h.BrokerID
+	req.BrokerEpoch = h.Epoch
+	req.CurrentMetadataOffset = h.MetadataOffset
+	req.WantFence = h.Fenced
 	// Send an empty list. Null would mean "not known yet", and the controller would then assign no
 	// replicas to the broker.
 	req.CordonedLogDirs = [][16]byte{}
@@ -179,7 +185,8 @@ type ISRChange struct {
 // AlterISR changes the ISRs of partitions that leader leads, and returns one error per partition.
 func (c *Controller) AlterISR(ctx context.Context, leader Registration, changes []ISRChange) []error {
 	req := kmsg.NewPtrAlterPartitionRequest()
-	req.BrokerID, req.BrokerEpoch = leader.BrokerID, leader.Epoch
+	req.BrokerID = leader.BrokerID
+	req.BrokerEpoch = leader.Epoch
 	keys := make([]partitionKey, len(changes))
 	for i, change := range changes {
 		now := change.Current

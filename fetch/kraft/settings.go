@@ -175,7 +175,8 @@ func (s *Settings) Complete(given map[string]string, d Description) error {
 	if d.ControllerProtocol == "SASL_PLAINTEXT" && s.Brokers[protocol] != d.ControllerProtocol {
 		return fmt.Errorf("the controller listener would receive the credentials without TLS; set %s=%s with --target-config to allow that", ControllerPrefix+protocol, d.ControllerProtocol)
 	}
-	given[ControllerPrefix+protocol], s.Controller[protocol] = d.ControllerProtocol, d.ControllerProtocol
+	given[ControllerPrefix+protocol] = d.ControllerProtocol
+	s.Controller[protocol] = d.ControllerProtocol
 	return nil
 }
 

@@ -23,7 +23,8 @@ func startSlowTarget(t *testing.T) string {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	c.Intercept(kmsg.Fetch.Int16(), func(r *stub.Request) stub.Reply {
-		resp, p := r.Body.ResponseKind().(*kmsg.FetchResponse), kmsg.NewFetchResponseTopicPartition()
+		resp := r.Body.ResponseKind().(*kmsg.FetchResponse)
+		p := kmsg.NewFetchResponseTopicPartition()
 		p.RecordBatches = make([]byte, slowResponseBytes)
 		resp.Topics = []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{p}}}
 		return stub.Reply{Response: resp}

@@ -44,7 +44,8 @@ func TestVanishedControllerCostsOneTimeout(t *testing.T) {
 		servers.Broker(0).BlackHole(true)
 		electedAt := time.Now().Add(metadataTimeout + time.Second)
 		servers.Intercept(kmsg.Fetch.Int16(), func(r *stub.Request) stub.Reply {
-			resp, p := r.Body.ResponseKind().(*kmsg.FetchResponse), kmsg.NewFetchResponseTopicPartition()
+			resp := r.Body.ResponseKind().(*kmsg.FetchResponse)
+			p := kmsg.NewFetchResponseTopicPartition()
 			p.HighWatermark = 1
 			if r.Broker != 2 || time.Now().Before(electedAt) {
 				p.ErrorCode = kerr.NotLeaderForPartition.Code
@@ -80,7 +81,8 @@ func TestVanishedBootstrapServerIsPassedOver(t *testing.T) {
 func TestFencedBrokerDelaysNoRequest(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		servers, addresses := startThreeServers(t)
-		c, brokers := connect(t, addresses[:1]), map[int32]Broker{}
+		c := connect(t, addresses[:1])
+		brokers := map[int32]Broker{}
 		for id, address := range addresses {
 			at := netip.MustParseAddrPort(address)
 			e := Endpoint{Listener: "CLIENTS", Host: at.Addr().String(), Port: int(at.Port())}

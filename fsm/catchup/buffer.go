@@ -48,7 +48,8 @@ func (m *Machine) LacksOperations() bool { return m.buffer.partial || len(m.buff
 // An operation is buffered even if the state includes it, because a copy may replace the state with
 // an older one.
 func (m *Machine) Buffer(position int64, op journal.Operation) bool {
-	b, size := &m.buffer, len(op.Batches)+operationOverhead
+	b := &m.buffer
+	size := len(op.Batches) + operationOverhead
 	if m.CaughtUp() {
 		return false
 	}
@@ -62,7 +63,8 @@ func (m *Machine) Buffer(position int64, op journal.Operation) bool {
 		m.notify(input{event: Overflowed, position: position})
 	default:
 		op.Batches = slices.Clone(op.Batches)
-		b.operations, b.bytes = append(b.operations, journal.CarriedOperation{Position: position, Op: op}), b.bytes+size
+		b.operations = append(b.operations, journal.CarriedOperation{Position: position, Op: op})
+		b.bytes = b.bytes + size
 	}
 	return true
 }

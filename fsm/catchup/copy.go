@@ -34,7 +34,8 @@ type ChunkWriter interface {
 // buffer. While NeedsPeer is true and there is no error, the caller requests another chunk at the offset
 // next, from a peer that has applied the journal up to BufferAfter. After an error it calls CopyFailed.
 func (m *Machine) Copy(c Chunk, w ChunkWriter) (next int64, err error) {
-	l, peer := m.replica.Local(), c.State
+	l := m.replica.Local()
+	peer := c.State
 	peer.Sequence = max(peer.Sequence, c.Position)
 	switch {
 	case !m.NeedsPeer():
@@ -46,7 +47,9 @@ func (m *Machine) Copy(c Chunk, w ChunkWriter) (next int64, err error) {
 		// Give the emptied log the journal position of the peer's last truncation. Later chunks then
 		// find that the log has missed no truncation, and continue the copy.
 		s := l.State
-		s.Sequence, s.LogStart, s.LogEnd = max(peer.TruncatedAt, 1), c.Start, c.Start
+		s.Sequence = max(peer.TruncatedAt, 1)
+		s.LogStart = c.Start
+		s.LogEnd = c.Start
 		if err := w.Empty(s); err != nil {
 			return 0, err
 		}

@@ -116,7 +116,8 @@ func (m *Machine) forgetObsolete(cause error) {
 		m.cause = cause
 	}
 	if !m.PinsJournal() {
-		m.replayNext, m.pinnedCheckpoints = 0, 0
+		m.replayNext = 0
+		m.pinnedCheckpoints = 0
 	}
 	if m.CaughtUp() {
 		m.buffer = buffer{bytesMax: m.buffer.bytesMax}

@@ -38,7 +38,8 @@ func (r *fakeReplica) Perform(e Effect) error {
 	case r.broken && (e == RollBack || e == StoreCheckpoint):
 		return errDisk
 	case e == RollBack:
-		r.local.State, r.local.LogEnd = r.local.Checkpointed, r.local.Checkpointed.LogEnd
+		r.local.State = r.local.Checkpointed
+		r.local.LogEnd = r.local.Checkpointed.LogEnd
 	case e == StoreCheckpoint:
 		r.local.Checkpointed = r.local.State
 	case e == MarkChanged:
@@ -111,7 +112,8 @@ func TestLogThatLosesRecordsAfterAnOverflowIsRolledBack(t *testing.T) {
 	f := newFixture()
 	f.deliver(6, 7, 8, 9)
 	require.Equal(t, Replaying, f.State())
-	f.broken, f.local.LogEnd = false, 3
+	f.broken = false
+	f.local.LogEnd = 3
 	require.NoError(t, f.Renewed(storedAt3))
 	f.replay(t, 100)
 	f.requireInSync(t, 9)
@@ -131,7 +133,8 @@ func TestFailedRollbackKeepsThePin(t *testing.T) {
 
 func TestLossBelowCheckpointNeedsCopy(t *testing.T) {
 	f := newFixture()
-	f.broken, f.local.LogEnd = false, 1
+	f.broken = false
+	f.local.LogEnd = 1
 	require.NoError(t, f.Renewed(storedAt3))
 	require.Equal(t, Copying, f.State())
 	require.EqualValues(t, 4, f.local.State.LogEnd)

@@ -63,7 +63,8 @@ func TestRowsKeepTheRulesOfTheTable(t *testing.T) {
 		require.NotContains(t, row.Then, RollBack, "%s ignores an error", row.Name)
 		require.NotContains(t, row.Then, StoreCheckpoint, "%s ignores an error", row.Name)
 		for _, s := range row.From {
-			from, to := Machine{state: s}, Machine{state: row.To}
+			from := Machine{state: s}
+			to := Machine{state: row.To}
 			switch {
 			case s == Opening || row.To == 0:
 			case from.CaughtUp() && !to.CaughtUp():

@@ -117,7 +117,8 @@ func (t *Tracker) Resume(stored Point, now int64) {
 		if l == nil {
 			continue
 		}
-		l.topic.resumed, l.topic.observed = true, l.topic.observed || entry.Observed
+		l.topic.resumed = true
+		l.topic.observed = l.topic.observed || entry.Observed
 		sets[entry.Set] = sets[entry.Set].connect(l.topic)
 		for _, group := range entry.AllGroups() {
 			t.addGroup(l.topic, group)
@@ -146,9 +147,11 @@ func (t *Tracker) AddOffsets(groups map[string]map[messages.TopicPartition]Offse
 			switch offsets, read := groups[group]; {
 			case !read || !b.isMissing():
 			case offsets == nil:
-				b.state, b.sweep = baselineDenied, t.newest
+				b.state = baselineDenied
+				b.sweep = t.newest
 			default:
-				b.state, b.sweep = baselineAhead, t.newest
+				b.state = baselineAhead
+				b.sweep = t.newest
 			}
 		}
 	}
@@ -169,7 +172,8 @@ func (b *baseline) add(partition int32, offset Offset) {
 // applyBaselines applies the baselines that were read before the time of their set's cut. It returns the groups whose
 // offsets must still be read, and the sets that lack a baseline or in which no commit has been observed.
 func (c *computation) applyBaselines(setAt map[*topic]int64) (unread []string, unknown map[*topic]bool) {
-	observed, unknown := map[*topic]bool{}, map[*topic]bool{}
+	observed := map[*topic]bool{}
+	unknown = map[*topic]bool{}
 	for _, t := range c.topics {
 		set := t.root()
 		observed[set] = observed[set] || t.observed
@@ -200,14 +204,16 @@ func (c *computation) applyBaseline(t *topic, group string, b *baseline) {
 			l.offsets[group] = Commit{Group: group, Input: l.tp, Offset: offset}
 		}
 	}
-	b.state, b.offsets = baselineApplied, nil
+	b.state = baselineApplied
+	b.offsets = nil
 }
 
 // describeApplications adds the groups, inputs and unmirrored topics to a topic's entry. The entry must already have
 // its offsets.
 func (c *computation) describeApplications(name string, entry Topic) Topic {
 	t := c.topics[name]
-	entry.Observed, entry.Inputs = t.observed, slices.Sorted(maps.Keys(t.inputs))
+	entry.Observed = t.observed
+	entry.Inputs = slices.Sorted(maps.Keys(t.inputs))
 	for _, group := range entry.AllGroups() {
 		switch b := t.groups[group]; {
 		case b == nil:

@@ -72,17 +72,21 @@ func Judge(witnesses []Witness) Verdict {
 		// This partition may have lost all of its records of the transaction, or of a later one.
 		if w.Stopped && !w.Complete {
 			lossy = true
-			atomic, complete = atomic && (w.AtPoint || !w.Transactional), complete && !w.Transactional
+			atomic = atomic && (w.AtPoint || !w.Transactional)
+			complete = complete && !w.Transactional
 		}
 		if w.Runs == 0 {
 			continue
 		}
 		if w.Committed {
-			found, bumped, committedAt = found || w.Stopped, bumped || w.Bumped, max(committedAt, w.EndedAt)
+			found = found || w.Stopped
+			bumped = bumped || w.Bumped
+			committedAt = max(committedAt, w.EndedAt)
 		} else {
 			abortedAt = max(abortedAt, w.abortedAt())
 		}
-		atomic, complete = atomic && (w.AtPoint || w.Complete), complete && w.Complete
+		atomic = atomic && (w.AtPoint || w.Complete)
+		complete = complete && w.Complete
 		offPoint = offPoint || !w.AtPoint
 		several = several || !w.Committed || w.Runs > 1 || (!w.FromStart && !w.Unread)
 		unfinished = unfinished || !w.FromStart

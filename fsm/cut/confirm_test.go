@@ -7,7 +7,8 @@ import (
 )
 
 func TestJudge(t *testing.T) {
-	single, later := Trace{Runs: 1, FromStart: true, Committed: true, EndedAt: 50_000}, Trace{Runs: 1, Committed: true, EndedAt: 50_000}
+	single := Trace{Runs: 1, FromStart: true, Committed: true, EndedAt: 50_000}
+	later := Trace{Runs: 1, Committed: true, EndedAt: 50_000}
 	atPoint := func(t Trace) Witness { return Witness{Trace: t, Stopped: true, AtPoint: true} }
 	complete := func(t Trace) Witness { return Witness{Trace: t, Stopped: true, Complete: true} }
 	covered := func(t Trace, at int64) Witness { return Witness{Trace: t, Stopped: true, CoveredAt: at} }

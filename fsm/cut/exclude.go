@@ -32,7 +32,10 @@ type groupEnd struct {
 // exclude starts with everything that has been copied, and excludes transactions until no rule applies.
 func (c *computation) exclude() error {
 	for _, l := range c.logs {
-		l.cutEnd, l.stable, l.holder, l.unsure = l.end, l.end, nil, false
+		l.cutEnd = l.end
+		l.stable = l.end
+		l.holder = nil
+		l.unsure = false
 		for _, s := range l.streams {
 			if s.open != nil {
 				l.stable = min(l.stable, s.open.First)
@@ -98,11 +101,15 @@ func (c *computation) excludeRun(r *run) {
 		c.blame(&d.cause, r.cause)
 	}
 	if l := r.log; l.topic != nil && (r.Marker < l.cutEnd || r.First < l.stable) {
-		l.cutEnd, l.stable, l.holder, c.changed = min(l.cutEnd, r.Marker), min(l.stable, r.First), r.cause, true
+		l.cutEnd = min(l.cutEnd, r.Marker)
+		l.stable = min(l.stable, r.First)
+		l.holder = r.cause
+		c.changed = true
 	}
 	for _, commit := range r.Commits {
 		if end, ok := c.groupEnds[commit.Group]; !ok || r.Marker < end.offset {
-			c.groupEnds[commit.Group], c.changed = groupEnd{r.Marker, r.cause}, true
+			c.groupEnds[commit.Group] = groupEnd{r.Marker, r.cause}
+			c.changed = true
 		}
 	}
 }
@@ -124,7 +131,8 @@ func (c *computation) touched(r *run) func(func(*log) bool) {
 // date advances the time of each mirrored partition. The new time is that of the last sweep before which the cut has
 // all of the partition's records, and every transaction that wrote to the partition or committed an offset on it.
 func (c *computation) date() {
-	internalAt, limits := c.readAt, map[*log]int64{}
+	internalAt := c.readAt
+	limits := map[*log]int64{}
 	for _, l := range c.logs {
 		if l.topic == nil {
 			internalAt = min(internalAt, l.covered())
@@ -151,7 +159,8 @@ func (c *computation) limitStream(s *stream, limits map[*log]int64) {
 	first := slices.IndexFunc(s.decisions, func(d *decision) bool { return d.cause != nil })
 	limit := func(l *log) {
 		if known, ok := limits[l]; first >= 0 && (!ok || s.decisions[first].after < known) {
-			limits[l], l.holder = s.decisions[first].after, s.decisions[first].cause
+			limits[l] = s.decisions[first].after
+			l.holder = s.decisions[first].cause
 		}
 	}
 	limit(s.log)
@@ -163,7 +172,8 @@ func (c *computation) limitStream(s *stream, limits map[*log]int64) {
 		for l := range c.touched(r) {
 			limit(l)
 			if unknown {
-				l.unsure, l.holder = true, cmp.Or(r.cause, s.log)
+				l.unsure = true
+				l.holder = cmp.Or(r.cause, s.log)
 			}
 		}
 	}

@@ -74,7 +74,9 @@ func (s *script) transaction() txns.Record {
 // play feeds a script to a tracker, which it replaces after an error.
 func play(t *testing.T, s script) {
 	t.Helper()
-	now, txnLogs, dropped := int64(0), s.next(3), map[messages.TopicPartition]bool{}
+	now := int64(0)
+	txnLogs := s.next(3)
+	dropped := map[messages.TopicPartition]bool{}
 	start := func() *cut.Tracker {
 		return cut.NewTracker(make([]int64, txnLogs), []int64{0}, func(tp messages.TopicPartition) bool { return !dropped[tp] })
 	}

@@ -45,7 +45,9 @@ func EntryOf(h batch.Header, raw []byte) (Entry, bool) {
 	}
 	// A marker that compaction has emptied still ends its transaction, and does not count as a commit.
 	control, err := batch.ParseControl(raw)
-	e.marker, e.committed, e.time = true, err == nil && control.Type == batch.ControlCommit, max(1, h.MaxTimestamp)
+	e.marker = true
+	e.committed = err == nil && control.Type == batch.ControlCommit
+	e.time = max(1, h.MaxTimestamp)
 	return e, true
 }
 
@@ -86,12 +88,16 @@ func (h *History) Prepend(e Entry) {
 	}
 	t := h.traces[e.producer]
 	if t.Runs == 0 {
-		t.Committed, t.EndedAt, t.Bumped = end.committed, end.time, end.producer.Epoch > e.producer.Epoch
+		t.Committed = end.committed
+		t.EndedAt = end.time
+		t.Bumped = end.producer.Epoch > e.producer.Epoch
 	}
 	if !end.counted || end.epoch != e.producer.Epoch {
 		t.Runs++
 	}
-	end.counted, end.epoch, t.FromStart = true, e.producer.Epoch, e.sequence == 0
+	end.counted = true
+	end.epoch = e.producer.Epoch
+	t.FromStart = e.sequence == 0
 	h.traces[e.producer] = t
 }
 

@@ -118,7 +118,8 @@ func (t *topic) connect(other *topic) *topic {
 	if t == nil {
 		return other.root()
 	}
-	a, b := t.root(), other.root()
+	a := t.root()
+	b := other.root()
 	if a.name > b.name {
 		a, b = b, a
 	}

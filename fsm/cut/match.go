@@ -76,7 +76,8 @@ type computation struct {
 
 func (c *computation) matchAll() error {
 	for _, d := range c.decisions {
-		d.missing, d.cause = nil, nil
+		d.missing = nil
+		d.cause = nil
 		if d.complete != messages.NoOffset {
 			d.completeIn = min(d.completeIn, d.log.firstWith(d.complete))
 		}
@@ -89,7 +90,8 @@ func (c *computation) matchAll() error {
 		for _, s := range l.streams {
 			s.requireData()
 			for _, r := range s.runs {
-				r.owners, r.cause = nil, nil
+				r.owners = nil
+				r.cause = nil
 				if r.matters() {
 					c.addRun(s, r)
 					ambiguous = ambiguous || len(r.owners) > 1
@@ -111,7 +113,9 @@ func (c *computation) matchLog(l *log) error {
 		case l.topic == nil:
 			return fmt.Errorf("%w: producer %d in %s", ErrContradiction, s.producer, l.tp)
 		default:
-			l.joined, l.forgotten, l.waitFor = false, true, c.newest+distrustMillis
+			l.joined = false
+			l.forgotten = true
+			l.waitFor = c.newest + distrustMillis
 			l.dropRuns()
 			c.contradicted = append(c.contradicted, l.tp)
 			return nil
@@ -141,7 +145,9 @@ func (c *computation) addRun(s *stream, r *run) {
 // the epoch identifies the decision. With version 1, the markers are counted. A marker that closes data belongs to the
 // decision after that of the previous marker. A marker without data may also repeat the previous marker's decision.
 func (c *computation) match(s *stream) bool {
-	n, before, complete := len(s.decisions), s.before, 0
+	n := len(s.decisions)
+	before := s.before
+	complete := 0
 	// A last decision without a Complete record may be void. It then has no marker, and counting skips it.
 	certain := n
 	if n > 0 && s.decisions[n-1].complete == messages.NoOffset {
@@ -155,7 +161,8 @@ func (c *computation) match(s *stream) bool {
 		before.hi = n
 	}
 	for i, r := range s.runs {
-		r.lo, r.hi = max(r.lo, before.lo), min(r.hi, n)
+		r.lo = max(r.lo, before.lo)
+		r.hi = min(r.hi, n)
 		if before.hi+1 < certain {
 			r.hi = min(r.hi, before.hi+1)
 		}
@@ -178,8 +185,10 @@ func (c *computation) match(s *stream) bool {
 		before = r.bounds
 	}
 	for i := len(s.runs) - 1; i > 0; i-- {
-		r, previous := s.runs[i], s.runs[i-1]
-		previous.lo, previous.hi = max(previous.lo, min(r.lo, certain)-1), min(previous.hi, r.hi)
+		r := s.runs[i]
+		previous := s.runs[i-1]
+		previous.lo = max(previous.lo, min(r.lo, certain)-1)
+		previous.hi = min(previous.hi, r.hi)
 		if r.hasData() && r.hi < n {
 			previous.hi = min(previous.hi, max(r.hi-1, earlier))
 		}
@@ -240,7 +249,8 @@ func (s *stream) requireData() {
 // has the decision's marker or a later marker of the producer, or if it has reached a sweep that is later than the
 // Complete record.
 func (s *stream) mayLack(i int) bool {
-	proven, d := s.before.lo, s.decisions[i]
+	proven := s.before.lo
+	d := s.decisions[i]
 	if len(s.runs) > 0 {
 		proven = s.runs[len(s.runs)-1].lo
 	}

@@ -133,7 +133,8 @@ func (p Point) Next(computed Point, f Facts) Point {
 	next.keepUnreplaced(stored.withoutExpired(next, f))
 	for name, t := range next {
 		facts := f.Topics[name]
-		t.Created, t.StoppedAt = facts.Created, facts.StoppedAt
+		t.Created = facts.Created
+		t.StoppedAt = facts.StoppedAt
 		t.Overtaken = t.Overtaken || t.ProgressAt() < f.Overdue
 		next[name] = t
 	}
@@ -212,7 +213,9 @@ func (p Point) undoBySet(f Facts) map[string]Undo {
 // withoutExpired returns the sets of a stored point that may stay in force if next does not replace them. A set expires
 // if it undoes too much. Unobserved sets also expire once they have kept one of them from advancing for [UndoSpanMax].
 func (p Point) withoutExpired(next Point, f Facts) Point {
-	out, undo, unobserved := maps.Clone(p), p.undoBySet(f), p.Unobserved()
+	out := maps.Clone(p)
+	undo := p.undoBySet(f)
+	unobserved := p.Unobserved()
 	out.DeleteSets(p.setsWithUnobserved(func(name string, t Topic) bool {
 		return undo[t.Set].isExcessive() || (unobserved[t.Set] && next[name].At-t.At > UndoSpanMax.Milliseconds())
 	}))
@@ -228,7 +231,8 @@ func (p Point) Unobserved() map[string]bool {
 // setsWithUnobserved is like [Point.Sets], but returns all unobserved sets if one of them matches. A transaction that
 // no tracker has seen may have written to several of them, and must be in the points of all or none.
 func (p Point) setsWithUnobserved(match func(name string, t Topic) bool) map[string]bool {
-	sets, unobserved := p.Sets(match), p.Unobserved()
+	sets := p.Sets(match)
+	unobserved := p.Unobserved()
 	for set := range unobserved {
 		if sets[set] {
 			maps.Copy(sets, unobserved)
@@ -273,7 +277,8 @@ func (p Point) keepUnreplaced(stored Point) {
 func (p Point) Oldest() (at int64, ok bool) {
 	for _, t := range p {
 		if t.StoppedAt == 0 && !t.Overtaken && (!ok || t.ProgressAt() < at) {
-			at, ok = t.ProgressAt(), true
+			at = t.ProgressAt()
+			ok = true
 		}
 	}
 	return at, ok
@@ -282,7 +287,8 @@ func (p Point) Oldest() (at int64, ok bool) {
 // SameState reports whether two points differ at most in their times.
 func (p Point) SameState(other Point) bool {
 	return maps.EqualFunc(p, other, func(a, b Topic) bool {
-		a.At, a.AskedAt = b.At, b.AskedAt
+		a.At = b.At
+		a.AskedAt = b.AskedAt
 		return reflect.DeepEqual(a, b)
 	})
 }

@@ -34,8 +34,12 @@ func copyOfA(c cut.Copy) cut.TopicFacts {
 }
 
 func TestNextChoosesThePointToStore(t *testing.T) {
-	old, fresh, oldOther, other := topicAt("a", 10), topicAt("a", 20), topicAt("c", 10), topicAt("c", 20)
-	stored, computed := cut.Point{"a": old, "b": old}, cut.Point{"a": fresh, "b": fresh}
+	old := topicAt("a", 10)
+	fresh := topicAt("a", 20)
+	oldOther := topicAt("c", 10)
+	other := topicAt("c", 20)
+	stored := cut.Point{"a": old, "b": old}
+	computed := cut.Point{"a": fresh, "b": fresh}
 	late := cut.Point{"a": overtaken(old), "b": overtaken(old)}
 	stop := cut.TopicFacts{Created: 1, Stopped: true, StoppedAt: 30}
 	spanning := func(millis int64) cut.TopicFacts {

@@ -75,7 +75,8 @@ func (s *Scanner) Add(h batch.Header, raw []byte, commits []Commit) error {
 		r = Run{Producer: h.ProducerID, First: h.BaseOffset, End: h.BaseOffset, Marker: messages.NoOffset}
 	}
 	if !h.IsControl() {
-		r.End, r.Commits = s.report.End, append(r.Commits, commits...)
+		r.End = s.report.End
+		r.Commits = append(r.Commits, commits...)
 		s.open[h.ProducerID] = r
 		return nil
 	}
@@ -83,7 +84,9 @@ func (s *Scanner) Add(h batch.Header, raw []byte, commits []Commit) error {
 	if err != nil || (control.Type != batch.ControlCommit && control.Type != batch.ControlAbort) {
 		return err
 	}
-	r.Marker, r.Epoch, r.Committed = h.BaseOffset, h.ProducerEpoch, control.Type == batch.ControlCommit
+	r.Marker = h.BaseOffset
+	r.Epoch = h.ProducerEpoch
+	r.Committed = control.Type == batch.ControlCommit
 	r.Time = h.MaxTimestamp
 	s.report.Runs = append(s.report.Runs, r)
 	delete(s.open, h.ProducerID)

@@ -14,7 +14,8 @@ func (c *computation) result() Result {
 		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous, Contradicted: c.contradicted,
 	}
 	c.connectTopics()
-	setAt, waiting := map[*topic]int64{}, c.findExcessiveSets()
+	setAt := map[*topic]int64{}
+	waiting := c.findExcessiveSets()
 	knownFrom := map[*topic]int64{} // a transaction in one log's unknown history may have written to any other of its set
 	for _, tp := range slices.SortedFunc(maps.Keys(c.logs), messages.TopicPartition.Compare) {
 		l := c.logs[tp]
@@ -40,8 +41,10 @@ func (c *computation) result() Result {
 		if l.topic == nil {
 			continue
 		}
-		set, p := l.topic.root(), l.partition()
-		out.Stable[tp], out.Sets[tp.Topic] = p.Stable, set.name
+		set := l.topic.root()
+		p := l.partition()
+		out.Stable[tp] = p.Stable
+		out.Sets[tp.Topic] = set.name
 		if unmatched[set] {
 			out.Unmatched[tp.Topic] = true
 		}
@@ -68,7 +71,8 @@ func (c *computation) result() Result {
 
 // findExcessiveSets returns the sets whose cut undoes too much.
 func (c *computation) findExcessiveSets() map[*topic]bool {
-	undo, excessive := map[*topic]Undo{}, map[*topic]bool{}
+	undo := map[*topic]Undo{}
+	excessive := map[*topic]bool{}
 	for _, r := range c.runs {
 		if r.cause != nil && r.log.topic != nil {
 			set := r.log.topic.root()
@@ -230,12 +234,14 @@ func (c *computation) prune(overdue int64) {
 			s.pruned++
 		}
 		if p := c.producers[d.producer.ID]; p != nil && len(d.streams) > 0 {
-			p.since, p.sinceEpoch = d.complete, d.producer.Epoch
+			p.since = d.complete
+			p.sinceEpoch = d.producer.Epoch
 		}
 		if id := c.ids[d.id]; id != nil && id.pending == nil && (id.lastCommit == nil || id.lastCommit == d || id.lastCommit.streams == nil) {
 			delete(c.ids, d.id)
 		}
-		d.streams, d.previous = nil, nil
+		d.streams = nil
+		d.previous = nil
 		return true
 	})
 	oldest := c.newest
@@ -277,10 +283,13 @@ func (c *computation) giveUp(d *decision) {
 			for i := 0; r.Committed && i < len(r.Commits); i++ {
 				c.storeCommit(r.Commits[i])
 			}
-			s.runs, s.before = s.runs[1:], r.bounds
+			s.runs = s.runs[1:]
+			s.before = r.bounds
 		}
 		if s.log.topic != nil || pending {
-			s.log.forgotten, s.log.unknownBelow, s.log.waitFor = true, never, c.newest+1
+			s.log.forgotten = true
+			s.log.unknownBelow = never
+			s.log.waitFor = c.newest + 1
 		}
 	}
 	d.cause = nil
@@ -313,7 +322,9 @@ func (s *stream) isFinal(r *run) bool {
 func (s *stream) resolveRuns(i int) {
 	for len(s.runs) > 0 && s.runs[0].lo <= i && s.isFinal(s.runs[0]) {
 		r := s.runs[0]
-		s.runs, s.before, r.owners = s.runs[1:], r.bounds, nil
+		s.runs = s.runs[1:]
+		s.before = r.bounds
+		r.owners = nil
 		if s.log.topic != nil {
 			s.log.resolved = append(s.log.resolved, r)
 		}
@@ -333,7 +344,8 @@ func (s *stream) compact() {
 		}
 	}
 	s.before = shift(s.before)
-	s.decisions, s.pruned = slices.Delete(s.decisions, 0, s.pruned), 0
+	s.decisions = slices.Delete(s.decisions, 0, s.pruned)
+	s.pruned = 0
 }
 
 // pruneSweeps drops the sweeps before the time oldest, except the last such sweep of each log. The tracker only loses

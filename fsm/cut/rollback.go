@@ -84,11 +84,13 @@ func (r Rollback) Truncate() error {
 // or whose first commit is not part of the point.
 func (r Rollback) undoGap() (bool, error) {
 	start, mirrored, _ := r.Log.Bounds()
-	from, restart := int64(0), start > r.End
+	from := int64(0)
+	restart := start > r.End
 	if !restart {
 		from = mirrored // an earlier attempt was interrupted
 	}
-	found, out := false, collector{flush: r.Log.AppendMirrored}
+	found := false
+	out := collector{flush: r.Log.AppendMirrored}
 	for b, err := range r.Log.BeforeGap(from, r.End) {
 		h, _ := batch.ParseHeader(b)
 		if err == nil && restart && !found {

@@ -190,7 +190,8 @@ func (c checker) checkPartition(p *partition) error {
 }
 
 func (c checker) checkPosition(at *position) error {
-	offset, p := c.synced[at], at.input
+	offset := c.synced[at]
+	p := at.input
 	committed := offset == 0
 	for _, t := range c.txns {
 		if t.client.group != at.group || !t.committed {

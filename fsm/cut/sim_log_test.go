@@ -98,13 +98,16 @@ func (r *replica) BeforeGap(from, end int64) cut.Batches {
 func (r *replica) Truncate(offset int64) error {
 	i := r.search(offset)
 	r.rolledBack = append(r.rolledBack, r.entries[i:]...)
-	r.entries, r.mirrored, r.end = r.entries[:i:i], offset, offset
+	r.entries = r.entries[:i:i]
+	r.mirrored = offset
+	r.end = offset
 	return r.changed()
 }
 
 func (r *replica) RestartAt(offset int64) error {
 	r.rolledBack = append(r.rolledBack, r.entries...)
-	r.segment, r.mirrored = segment{start: offset, end: offset}, offset
+	r.segment = segment{start: offset, end: offset}
+	r.mirrored = offset
 	return r.changed()
 }
 

@@ -71,7 +71,8 @@ func newMirror(s *source, without string) *mirror {
 	}
 	for _, p := range s.data {
 		if p.replica != nil {
-			m.copies, m.byName[p.tp] = append(m.copies, p), p
+			m.copies = append(m.copies, p)
+			m.byName[p.tp] = p
 		}
 	}
 	return m
@@ -93,14 +94,17 @@ func (m *mirror) elapse(actions int) {
 }
 
 func (m *mirror) fetch(p *partition) {
-	r, to := p.replica, p.end()
+	r := p.replica
+	to := p.end()
 	if !m.alive() || (!m.calm && m.now < r.stalledUntil) {
 		return
 	}
 	if r.end < p.start {
 		m.tracef("gap in %s from %d to %d", p.tp, r.end, p.start)
 		r.beforeGaps = append(r.beforeGaps, r.segment)
-		r.segment, r.mirrored, r.holeAt = segment{start: p.start, end: p.start}, p.start, m.now
+		r.segment = segment{start: p.start, end: p.start}
+		r.mirrored = p.start
+		r.holeAt = m.now
 	}
 	if m.trouble(15) {
 		to = r.end + m.rng.Int64N(to-r.end+1)
@@ -127,7 +131,8 @@ func (m *mirror) cover() int64 {
 			if end, ok := m.sweeps[i].ends[p.tp]; ok && end > r.end {
 				break
 			} else if ok {
-				r.covered, r.coveredAt = i+1, m.sweeps[i].at
+				r.covered = i + 1
+				r.coveredAt = m.sweeps[i].at
 			}
 		}
 		horizon = min(horizon, r.coveredAt)
@@ -161,7 +166,8 @@ func (m *mirror) step() error {
 	m.release()
 	if m.trouble(1) {
 		m.tracef("the coordinator crashes")
-		m.coordinator, m.snapshots = nil, nil
+		m.coordinator = nil
+		m.snapshots = nil
 	}
 	if m.coordinator == nil {
 		m.start()
@@ -279,7 +285,8 @@ func (m *mirror) facts(ends map[*partition]int64) cut.Facts {
 
 // poll adds the reports of the leaders, and returns their log ends.
 func (m *mirror) poll() map[*partition]int64 {
-	c, ends := m.coordinator, map[*partition]int64{}
+	c := m.coordinator
+	ends := map[*partition]int64{}
 	positions := c.Positions()
 	m.cover()
 	for _, p := range m.copies {
@@ -308,7 +315,9 @@ func (m *mirror) poll() map[*partition]int64 {
 		if !tracked || from == messages.NoOffset {
 			// A log that has skipped offsets since the start may have skipped transactional batches.
 			report, ok = r.scan(clean.end)
-			report.Joined, report.CleanAt, ok = true, clean.at, ok && known && r.holeAt < c.startedAt
+			report.Joined = true
+			report.CleanAt = clean.at
+			ok = ok && known && r.holeAt < c.startedAt
 		}
 		if !ok {
 			report = cut.Report{Joined: true, End: r.end}
@@ -338,7 +347,8 @@ func (r *replica) scan(from int64) (report cut.Report, complete bool) {
 // sweep samples each end offset at a different instant.
 func (m *mirror) sweep() {
 	m.now++
-	next, logs := sweep{m.now, map[messages.TopicPartition]int64{}}, slices.Concat(m.txnLogs, m.offsets, m.copies)
+	next := sweep{m.now, map[messages.TopicPartition]int64{}}
+	logs := slices.Concat(m.txnLogs, m.offsets, m.copies)
 	for _, i := range m.rng.Perm(len(logs)) {
 		if m.chance(m.actions) {
 			m.elapse(1)
@@ -404,7 +414,8 @@ func (m *mirror) sync() {
 
 // release applies the syncs that both the horizon and the stored point have passed.
 func (m *mirror) release() {
-	horizon, c := m.cover(), m.coordinator
+	horizon := m.cover()
+	c := m.coordinator
 	limit := horizon
 	if oldest, ok := m.stored.Oldest(); ok {
 		limit = min(limit, oldest)
@@ -423,7 +434,8 @@ func (m *mirror) applySyncs(limit int64) {
 			return false
 		}
 		m.tracef("the sync from %d to %d takes effect", s.begunAt, s.readAt)
-		m.released, m.syncedAt = max(m.released, s.readAt), max(m.syncedAt, s.begunAt)
+		m.released = max(m.released, s.readAt)
+		m.syncedAt = max(m.syncedAt, s.begunAt)
 		maps.Copy(m.synced, s.offsets)
 		for p, start := range s.starts {
 			if r := p.replica; start > r.start {

@@ -132,14 +132,19 @@ func newSource(rng *rand.Rand, versions []txns.Version, tracef func(string, ...a
 	}
 	for i := range 2 + rng.IntN(3) {
 		topic := newPartitions(string(rune('a'+i)), 1+rng.IntN(3))
-		kind, plain, mirrored := rng.IntN(4), i == 0 || s.chance(30), i == 1 || s.chance(90)
+		kind := rng.IntN(4)
+		plain := i == 0 || s.chance(30)
+		mirrored := i == 1 || s.chance(90)
 		for _, p := range topic {
-			p.compact, p.purge, p.plain = kind == 0, kind == 1, plain
+			p.compact = kind == 0
+			p.purge = kind == 1
+			p.plain = plain
 			if mirrored {
 				p.replica = &replica{}
 			}
 		}
-		s.topics, s.data = append(s.topics, topic), append(s.data, topic...)
+		s.topics = append(s.topics, topic)
+		s.data = append(s.data, topic...)
 	}
 	for range rng.IntN(3) {
 		s.addClient(pick(rng, versions), nil, s.someTopics(s.topics))
@@ -149,7 +154,8 @@ func newSource(rng *rand.Rand, versions []txns.Version, tracef func(string, ...a
 		g := &group{name: fmt.Sprint("g", i), log: pick(rng, s.offsets)}
 		for _, p := range s.someTopics(s.topics[:split]) {
 			at := &position{group: g, input: p}
-			g.positions, p.readers = append(g.positions, at), append(p.readers, at)
+			g.positions = append(g.positions, at)
+			p.readers = append(p.readers, at)
 		}
 		s.groups = append(s.groups, g)
 		outputs := s.someTopics(s.topics[split:])
@@ -161,7 +167,8 @@ func newSource(rng *rand.Rand, versions []txns.Version, tracef func(string, ...a
 }
 
 func (s *source) someTopics(from [][]*partition) []*partition {
-	i, j := s.rng.IntN(len(from)), s.rng.IntN(len(from))
+	i := s.rng.IntN(len(from))
+	j := s.rng.IntN(len(from))
 	if i == j {
 		return from[i]
 	}
@@ -199,10 +206,13 @@ func (s *source) append(p *partition, r *record) *record {
 
 // produce writes a batch of one record, whose value is the record's ID.
 func (s *source) produce(p *partition, t *transaction) *record {
-	r, props := s.append(p, &record{txn: t, key: s.rng.IntN(4)}), batch.Plain()
+	r := s.append(p, &record{txn: t, key: s.rng.IntN(4)})
+	props := batch.Plain()
 	props.BaseOffset = r.offset
 	if t != nil {
-		props.Attributes, props.ProducerID, props.ProducerEpoch = batch.AttrTransactional, t.client.ID, t.client.Epoch
+		props.Attributes = batch.AttrTransactional
+		props.ProducerID = t.client.ID
+		props.ProducerEpoch = t.client.Epoch
 		if _, ok := p.open[t.client.ID]; !ok {
 			p.open[t.client.ID] = r.offset
 		}
@@ -326,7 +336,8 @@ func (s *source) writeState(c *client, producer txns.Producer, status txns.Statu
 
 // decide writes a Prepare record. It is void if the coordinator believes that the append has failed.
 func (s *source) decide(t *transaction, commit, fence bool) {
-	c, status := t.client, txns.PrepareAbort
+	c := t.client
+	status := txns.PrepareAbort
 	if commit {
 		status = txns.PrepareCommit
 	}
@@ -339,7 +350,11 @@ func (s *source) decide(t *transaction, commit, fence bool) {
 		s.tracef("  is void")
 		return
 	}
-	t.decided, t.committed, t.fenced, t.decidedAt, t.unmarked = true, commit, fence, s.now, slices.Clone(t.listed)
+	t.decided = true
+	t.committed = commit
+	t.fenced = fence
+	t.decidedAt = s.now
+	t.unmarked = slices.Clone(t.listed)
 	if !t.sentOffsets {
 		t.release()
 	}
@@ -385,7 +400,8 @@ func (s *source) finish(t *transaction) {
 			s.rollOver(c)
 			s.writeState(c, c.Producer, txns.Empty, nil)
 		}
-		c.txn, c.last = nil, t
+		c.txn = nil
+		c.last = t
 	}
 }
 
@@ -397,7 +413,8 @@ func (s *source) rollOver(c *client) {
 }
 
 func (s *source) writeMarker(t *transaction, p *partition) {
-	r, build := s.append(p, &record{txn: t, marker: true}), batch.AbortMarker
+	r := s.append(p, &record{txn: t, marker: true})
+	build := batch.AbortMarker
 	if t.committed {
 		build = batch.CommitMarker
 	}
@@ -468,7 +485,8 @@ func (s *source) compact(p *partition) {
 		}
 	}
 	for _, r := range p.obsolete(below, func(r *record) bool { return r.raw != nil }) {
-		r.raw, r.compacted = nil, r.offset >= p.replica.mirrored
+		r.raw = nil
+		r.compacted = r.offset >= p.replica.mirrored
 	}
 	s.tracef("compact %s below %d", p.tp, below)
 }

@@ -182,7 +182,8 @@ func TestTopicCanJoinARunningTracker(t *testing.T) {
 	from, to := seedRange(t, 100)
 	for seed := from; seed < to; seed++ {
 		m := newSimulation(seed, "", nil)
-		m.lateTopic, m.lateUntil = pick(m.rng, m.copies).tp.Topic, m.now+10*stepMillis
+		m.lateTopic = pick(m.rng, m.copies).tp.Topic
+		m.lateUntil = m.now + 10*stepMillis
 		require.NoError(t, m.steps(15), "seed %d", seed)
 		require.NoError(t, m.heal(), "seed %d", seed)
 		require.NoError(t, m.run(), "seed %d", seed)
@@ -237,7 +238,8 @@ func TestTrackerMemoryIsFlatInSteadyState(t *testing.T) {
 
 func TestSeedRepeatsExactly(t *testing.T) {
 	for seed := range uint64(5) {
-		a, b := newSimulation(seed, "", nil), newSimulation(seed, "", nil)
+		a := newSimulation(seed, "", nil)
+		b := newSimulation(seed, "", nil)
 		require.Equal(t, a.run(), b.run())
 		require.Equal(t, a.stored, b.stored)
 		require.Equal(t, a.now, b.now)

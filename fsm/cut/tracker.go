@@ -167,7 +167,8 @@ func (t *Tracker) AddSweep(at int64, ends map[messages.TopicPartition]int64) {
 
 // AddTransaction adds the record at the given offset of a partition of __transaction_state.
 func (t *Tracker) AddTransaction(partition int32, offset int64, r txns.Record) {
-	l, id := t.txnLogs[partition], t.ids[r.ID]
+	l := t.txnLogs[partition]
+	id := t.ids[r.ID]
 	l.end = offset + 1
 	completes := r.State != nil && (r.State.Status == txns.CompleteCommit || r.State.Status == txns.CompleteAbort)
 	if id != nil && id.pending != nil {
@@ -265,13 +266,15 @@ func (t *Tracker) AddReport(tp messages.TopicPartition, r Report) {
 			if next.First == next.End {
 				next.End = open.End
 			}
-			next.First, next.Commits = open.First, append(open.Commits, next.Commits...)
+			next.First = open.First
+			next.Commits = append(open.Commits, next.Commits...)
 		}
 		next.Commits = t.mirroredCommits(next.Producer, next.Commits)
 		s.open = (&run{Run: next, log: l, bounds: bounds{earlier, unbounded}})
 		if next.Marker != messages.NoOffset {
 			s.open.after = l.lastWithout(next.Marker)
-			s.runs, s.open = append(s.runs, s.open), nil
+			s.runs = append(s.runs, s.open)
+			s.open = nil
 		}
 	}
 	for _, c := range r.Commits {
@@ -299,18 +302,23 @@ func (t *Tracker) mirroredCommits(producer int64, commits []Commit) (kept []Comm
 // join makes a log start over, without the runs of earlier reports.
 func (t *Tracker) join(l *log, cleanAt int64) {
 	if l.joined || cleanAt == 0 {
-		l.joinedAt, l.unknownBelow = t.newest+1, never
+		l.joinedAt = t.newest + 1
+		l.unknownBelow = never
 	} else {
 		l.cleanAt = cleanAt
 	}
-	l.joined, l.since = true, cmp.Or(l.since, t.newest+1)
+	l.joined = true
+	l.since = cmp.Or(l.since, t.newest+1)
 	l.dropRuns()
 }
 
 func (l *log) dropRuns() {
-	l.samples, l.resolved = nil, nil
+	l.samples = nil
+	l.resolved = nil
 	for _, s := range l.streams {
-		s.runs, s.open, s.before = nil, nil, bounds{earlier, earlier}
+		s.runs = nil
+		s.open = nil
+		s.before = bounds{earlier, earlier}
 		for i, d := range s.decisions {
 			if d.copied { // so data that arrives later cannot belong to this decision
 				s.before = bounds{i, i}
@@ -375,7 +383,8 @@ func (t *Tracker) Advance() (Result, error) { return t.advance(0) }
 
 func (t *Tracker) advance(disabled rule) (Result, error) {
 	t.removeUnmirrored()
-	size, patience := t.size(), t.patience
+	size := t.size()
+	patience := t.patience
 	if size > sizeMax {
 		return Result{}, fmt.Errorf("%w: more than %d records about them", ErrTooLarge, sizeMax)
 	} else if size > sizeMax/2 {
@@ -401,8 +410,10 @@ func (t *Tracker) removeUnmirrored() {
 	removed := false
 	for tp, l := range t.logs {
 		if l.topic != nil && !t.mirrored(tp) {
-			l.removed, removed = true, true
-			t.ignored[tp.Topic], l.topic.applications = true, applications{}
+			l.removed = true
+			removed = true
+			t.ignored[tp.Topic] = true
+			l.topic.applications = applications{}
 			delete(t.logs, tp)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 
 // The transactions that a partition forgets when it starts over may have written to any partition of its set.
 func TestSetWaitsUntilAllOfItHasPassedTheUnknownHistoryOfOnePartition(t *testing.T) {
-	fast, slow := messages.TopicPartition{Topic: "t"}, messages.TopicPartition{Topic: "t", Partition: 1}
+	fast := messages.TopicPartition{Topic: "t"}
+	slow := messages.TopicPartition{Topic: "t", Partition: 1}
 	tracker := NewTracker(nil, nil, func(messages.TopicPartition) bool { return true })
 	advance := func(at, end int64) Result {
 		tracker.AddSweep(at, map[messages.TopicPartition]int64{fast: end, slow: end})

@@ -20,7 +20,8 @@ func ChooseReversal(all, selected Positions, isExplicit bool) (messages.Reversal
 	}
 	isSelected := func(name string) bool { return selected[name].State != "" }
 	isLeftOut := func(name string) bool { return !isSelected(name) && !all[name].Has(Retired) }
-	onKagami, returned := selected.In(OnKagami, Split, FailingBack), selected.In(Returned)
+	onKagami := selected.In(OnKagami, Split, FailingBack)
+	returned := selected.In(Returned)
 	onTarget := selected.Where(Position.hasMoved)
 	allOnTarget := all.Where(Position.hasMoved)
 	mirrored := selected.In(following...)

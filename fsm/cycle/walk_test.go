@@ -23,7 +23,8 @@ var (
 )
 
 func (w world) String() string {
-	a, b := w.topics[0], w.topics[1]
+	a := w.topics[0]
+	b := w.topics[1]
 	return fmt.Sprint(a.State, describe(a.Facts), " ", b.State, describe(b.Facts), " in ", describe(w.mirror))
 }
 
@@ -157,7 +158,8 @@ func reachable() []world {
 		if w.topics[0].Facts >= SourceDown { // observations open no further paths
 			continue
 		}
-		ps, next := w.positions(), w.accidents()
+		ps := w.positions()
+		next := w.accidents()
 		for _, c := range commands {
 			if c != AddTarget || !w.mirror.Has(KagamiSource) { // a reversal needs two Apache Kafka clusters
 				next = append(next, w.run(ps, c, "a"), w.run(ps, c, "b"), w.run(ps, c, "a", "b"))
@@ -174,7 +176,8 @@ func reachable() []world {
 }
 
 func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
-	reached, used := map[State]bool{}, map[int]bool{}
+	reached := map[State]bool{}
+	used := map[int]bool{}
 	proven := map[world]bool{}
 	for _, w := range reachable() {
 		reached[w.topics[0].State] = true
@@ -208,7 +211,8 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 func requireSafe(t *testing.T, w world, p Position, s Step) {
 	t.Helper()
 	row := Decide(p, s.Command)
-	before, after := p.State.Writes(), row.To.Writes()
+	before := p.State.Writes()
+	after := row.To.Writes()
 	mayBeOnTarget := before == Target || p.State == Unadopted
 	sourceHasNothing := p.Facts&(Deleted|Recreated) != 0
 	isVerified := slices.Contains(on{Switchover, SwitchBack, Undo}, s.Command)

@@ -66,7 +66,8 @@ type AccessPlan struct {
 // Plan returns the changes that give the target the access that its fed topics need. It changes and deletes only what
 // this mirror has copied, and no copy on which the applications of a moved topic depend.
 func (a Access) Plan() AccessPlan {
-	want, moved := a.selectCopies(), a.findMoved()
+	want := a.selectCopies()
+	moved := a.findMoved()
 	c := reconciliation{Access: a, plan: AccessPlan{Settings: map[messages.Setting]*messages.SettingValue{}}, want: want, moved: moved, present: a.There.copies(), source: a.Source.copies()}
 	all := maps.Collect(maps.All(a.Copies))
 	for item := range want.copies {
@@ -112,7 +113,8 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 	value, wanted := c.want.copies[item]
 	// An adopted item follows the source even if it would not be selected for copying.
 	if onSource, has := c.source[item]; has && state == messages.CopyAdopted {
-		value, wanted = onSource, true
+		value = onSource
+		wanted = true
 	}
 	now, exists := c.present[item]
 	isGrant := item.ACL.Permission == messages.ACLAllow
@@ -227,7 +229,9 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 		return acl.Includes(messages.ACLWrite) && len(allowed(acl.Type, messages.ACLWrite)) == 0 &&
 			slices.ContainsFunc(c.Transactional, func(topic string) bool { return contains(c.Fed, topic) && anyCovers(writes, topic) })
 	}
-	reads, groups, needed := allowed(messages.ACLTopic, messages.ACLRead), allowed(acl.Type, messages.ACLRead), false
+	reads := allowed(messages.ACLTopic, messages.ACLRead)
+	groups := allowed(acl.Type, messages.ACLRead)
+	needed := false
 	for _, g := range c.Groups {
 		if slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool { return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic) }) {
 			if anyCovers(groups, g.Name) {
@@ -298,7 +302,8 @@ func (u usage) includes(user string) bool {
 
 // serves reports whether the applications of the topics may depend on an ACL, quota or group config.
 func (u usage) serves(item messages.TargetCopy) bool {
-	acl, setting := item.ACL, item.Setting
+	acl := item.ACL
+	setting := item.Setting
 	switch consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]; {
 	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, func(grant messages.ACL) bool { return Limits(acl, grant) }):
 		return true

@@ -25,9 +25,12 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	if len(names) == 0 {
 		return nil
 	}
-	want, onSource, present := a.selectCopies(), a.Source.copies(), a.There.copies()
+	want := a.selectCopies()
+	onSource := a.Source.copies()
+	present := a.There.copies()
 	maps.Copy(onSource, want.copies)
-	ours, others := a.usageOf(names, a.Source.ACLs), a.usageOf(otherTopics, a.There.ACLs)
+	ours := a.usageOf(names, a.Source.ACLs)
+	others := a.usageOf(otherTopics, a.There.ACLs)
 	for _, item := range slices.SortedFunc(maps.Keys(present), messages.TargetCopy.Compare) {
 		value, has := onSource[item]
 		if has && value.Equal(present[item]) && a.servesApplications(item) && ours.serves(item) && (a.Dedicated || !others.serves(item)) {
@@ -41,7 +44,8 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 // target, or that applies to the target's brokers or to Kagami.
 func (a Access) servesApplications(item messages.TargetCopy) bool {
 	isKagami := func(user string) bool { return slices.Contains(a.Privileged, user) || slices.Contains(a.Mirrors, user) }
-	acl, user := item.ACL, item.Setting.Entity.User
+	acl := item.ACL
+	user := item.Setting.Entity.User
 	switch {
 	case item.IsACL():
 		return !isKagami(userOf(acl)) && slices.Contains([]messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID}, acl.Type)

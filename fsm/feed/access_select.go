@@ -77,7 +77,8 @@ func (s *selection) isPrivileged(acl messages.ACL) bool {
 
 func (s *selection) add(acl messages.ACL) {
 	if _, added := s.copies[messages.TargetCopy{ACL: acl}]; !added {
-		s.copies[messages.TargetCopy{ACL: acl}], s.acls = messages.SettingValue{}, append(s.acls, acl)
+		s.copies[messages.TargetCopy{ACL: acl}] = messages.SettingValue{}
+		s.acls = append(s.acls, acl)
 	}
 }
 
@@ -104,7 +105,8 @@ func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
 		return nil
 	case acl.Type == messages.ACLTopic:
 		for _, name := range acl.CoveredIn(s.Fed) {
-			acl.Pattern, acl.Name = messages.ACLLiteral, name
+			acl.Pattern = messages.ACLLiteral
+			acl.Name = name
 			parts = append(parts, acl)
 		}
 		return parts
@@ -165,7 +167,8 @@ func (s *selection) addGrant(grant messages.ACL) {
 			denial.Principal = grant.Principal
 		}
 		if isWildcard(denial) || (denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name)) {
-			denial.Pattern, denial.Name = grant.Pattern, grant.Name
+			denial.Pattern = grant.Pattern
+			denial.Name = grant.Name
 		}
 		if !s.isHarmless(denial) {
 			s.withhold(messages.TargetCopy{ACL: grant}, "the denial that limits it would also apply to the target's brokers or the guest")
@@ -177,7 +180,10 @@ func (s *selection) addGrant(grant messages.ACL) {
 		for _, op := range []messages.ACLOperation{messages.ACLWrite, messages.ACLCreate, messages.ACLDelete, messages.ACLAlter, messages.ACLAlterConfigs} {
 			if grant.Type == messages.ACLTopic && grant.Covers(name) && grant.Includes(op) {
 				denial := grant
-				denial.Pattern, denial.Name, denial.Operation, denial.Permission = messages.ACLLiteral, name, op, messages.ACLDeny
+				denial.Pattern = messages.ACLLiteral
+				denial.Name = name
+				denial.Operation = op
+				denial.Permission = messages.ACLDeny
 				denials = append(denials, denial)
 			}
 		}
@@ -202,7 +208,8 @@ func Limits(denial, grant messages.ACL) bool {
 }
 
 func (s *selection) addSetting(setting messages.Setting) {
-	item, user := messages.TargetCopy{Setting: setting}, setting.Entity.User
+	item := messages.TargetCopy{Setting: setting}
+	user := setting.Entity.User
 	switch {
 	case setting.Kind == messages.SettingGroupConfig:
 		if s.Dedicated || s.fed.groups[setting.Name] {

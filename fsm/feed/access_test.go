@@ -25,7 +25,8 @@ func parseACLs(lines ...string) (acls []messages.ACL) {
 			Type: types[f[3]], Name: f[4], Pattern: messages.ACLLiteral,
 		}
 		if prefix, isPrefix := strings.CutSuffix(acl.Name, "*"); isPrefix && prefix != "" {
-			acl.Name, acl.Pattern = prefix, messages.ACLPrefixed
+			acl.Name = prefix
+			acl.Pattern = messages.ACLPrefixed
 		}
 		acls = append(acls, acl)
 	}
@@ -35,8 +36,10 @@ func parseACLs(lines ...string) (acls []messages.ACL) {
 // accessTo returns a shared target that is fed with orders, which the group etl consumes.
 func accessTo(source ...string) Access {
 	a := Access{Target: messages.Target{Phase: messages.TargetFeeding}, Copies: map[messages.TargetCopy]messages.CopyState{}, Fed: []string{"orders"}, Adds: true}
-	a.Source, a.There = Grants{ACLs: parseACLs(source...), Settings: fetch.Settings{}}, Grants{Settings: fetch.Settings{}}
-	a.Privileged, a.OwnGroups = []string{"broker"}, []string{"payroll-run"}
+	a.Source = Grants{ACLs: parseACLs(source...), Settings: fetch.Settings{}}
+	a.There = Grants{Settings: fetch.Settings{}}
+	a.Privileged = []string{"broker"}
+	a.OwnGroups = []string{"payroll-run"}
 	a.Groups = []kraft.Group{{Name: "etl", Offsets: []kraft.GroupOffset{{TopicPartition: input}}}}
 	return a
 }
@@ -99,7 +102,9 @@ func TestACLsOnASharedTargetReachOnlyTheFedTopics(t *testing.T) {
 			require.Equal(t, row.risk, hasRisk(a.sync()))
 			require.ElementsMatch(t, parseACLs(slices.Concat(row.own, row.want)...), a.There.ACLs)
 
-			a.Phase, a.Fed, a.Adds = messages.TargetRemoving, nil, false
+			a.Phase = messages.TargetRemoving
+			a.Fed = nil
+			a.Adds = false
 			a.sync()
 			require.ElementsMatch(t, parseACLs(row.own...), a.There.ACLs)
 		})
@@ -151,7 +156,8 @@ func TestAccessToMovedTopicsBelongsToTheTarget(t *testing.T) {
 	a := accessTo("allow etl read topic *", "allow etl read group etl", "allow leak read topic orders")
 	a.Fed, a.Source.Settings[quotaOf("etl")] = []string{"orders", "sums"}, messages.SettingValue{Limit: 1}
 	a.sync()
-	a.Fed, a.Moved = []string{"sums"}, []string{"orders"}
+	a.Fed = []string{"sums"}
+	a.Moved = []string{"orders"}
 	want := Grants{ACLs: parseACLs("allow etl read topic orders", "allow etl read topic sums", "allow etl read group etl"), Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}}}
 	a.There = Grants{ACLs: slices.Clone(want.ACLs), Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}}}
 	a.Source.ACLs = parseACLs("allow etl read topic sums", "allow leak read topic orders", "allow new read topic orders")

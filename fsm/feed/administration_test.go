@@ -165,7 +165,8 @@ func TestNewPartitionsAreSpreadOverBrokersAndRacks(t *testing.T) {
 		s.startHost(id)
 		s.kafka.changeBroker(id, func(b *kraft.Broker) { b.Rack = rack })
 	}
-	leaders, replicas := map[int32]int{}, map[int32]int{}
+	leaders := map[int32]int{}
+	replicas := map[int32]int{}
 	for _, hosts := range s.grow(12) {
 		var used []string
 		for _, id := range hosts {

@@ -91,7 +91,8 @@ func (a *Adoption) CopiedFrom() int64 {
 func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica, log Log, now time.Time) *Adoption {
 	stored := messages.TargetPartition{Topic: host.Topic, Partition: host.Partition, ProducerMask: messages.ProducerMask(t.SourceID, host.TopicID)}
 	a := &Adoption{Comparison: newComparison(t.Configs, stored, log, now), Host: host, FedEpoch: adopted.FedEpochs.At(host.Partition), leftOutBelow: messages.NoOffset, rewound: adopted.Rewound}
-	a.compacted, a.knowsFedEpoch = a.compacted || adopted.Compacted, a.FedEpoch != messages.NoEpoch || adopted.ByReturn
+	a.compacted = a.compacted || adopted.Compacted
+	a.knowsFedEpoch = a.FedEpoch != messages.NoEpoch || adopted.ByReturn
 	a.KeepBelow = adopted.KeepBelow.At(host.Partition)
 	if adopted.HandedOver && !adopted.SourceLacks {
 		a.leftOutBelow = t.StartOffsets.At(host.Partition)
@@ -138,7 +139,8 @@ func (a *Adoption) findOnceCopied(host HostLog) error {
 
 // findOnceFed recognizes the copies of an earlier feed by their leader epochs, where the local log no longer has them.
 func (a *Adoption) findOnceFed(host HostLog) error {
-	first, end := a.guestEpochs[0], a.guestEpochs[1]
+	first := a.guestEpochs[0]
+	end := a.guestEpochs[1]
 	if a.Replaced == "" || first == end {
 		return nil
 	}
@@ -166,7 +168,8 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Gr
 		a.Replaced = "no batch in common is left"
 		return err
 	}
-	a.At, a.Related = common.end, true
+	a.At = common.end
+	a.Related = true
 	lost, err := a.hasLost(local, host)
 	switch {
 	case a.compacted: // either cleaner may have removed a record in favor of one that the other log lacks
@@ -174,7 +177,8 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Gr
 	case lost || (a.rewound && host.Start > a.Log.Start) || a.isNeededBelow(host.Start, groups):
 		a.Replaced = "the target has deleted records that are still needed"
 	default:
-		a.prefix.end, a.prefix.last = common.end, common.last
+		a.prefix.end = common.end
+		a.prefix.last = common.last
 	}
 	if a.Replaced == "" || host.Start >= a.OlderEnd() {
 		a.SaveFrom = a.At
@@ -283,7 +287,8 @@ func (host HostLog) epochs() (epochs []messages.EpochStart, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		epochs, host.Start = append(epochs, messages.EpochStart{Epoch: first.LeaderEpoch, Start: host.Start}), same.end
+		epochs = append(epochs, messages.EpochStart{Epoch: first.LeaderEpoch, Start: host.Start})
+		host.Start = same.end
 	}
 	return epochs, nil
 }
@@ -317,10 +322,12 @@ func (p *pass) adopt(a *Adopt) {
 	if len(a.Partitions) == 0 || !p.isFree(laneAdopt) {
 		return
 	}
-	parts, epochs := make([]*partition, len(a.Partitions)), make([]int32, len(a.Partitions))
+	parts := make([]*partition, len(a.Partitions))
+	epochs := make([]int32, len(a.Partitions))
 	for i, found := range a.Partitions {
 		now := p.View.Partitions[found.Host.TopicPartition]
-		parts[i], epochs[i] = p.partition(now), now.LeaderEpoch
+		parts[i] = p.partition(now)
+		epochs[i] = now.LeaderEpoch
 	}
 	p.start(laneAdopt, a, func(time.Time) {
 		for i, found := range a.Partitions {
@@ -328,8 +335,12 @@ func (p *pass) adopt(a *Adopt) {
 			part.compareErr = cmp.Or(found.Err, a.Err)
 			a.Fail(found.Host.Topic, found.Err)
 			if part.compareErr == nil {
-				part.adopted, part.prefix, part.hostEnd = found, &found.prefix, found.End
-				part.comparedIn, part.leader, part.leaderEpoch = epochs[i], nil, messages.NoEpoch
+				part.adopted = found
+				part.prefix = &found.prefix
+				part.hostEnd = found.End
+				part.comparedIn = epochs[i]
+				part.leader = nil
+				part.leaderEpoch = messages.NoEpoch
 			}
 		}
 	})

@@ -161,7 +161,8 @@ func (p *pass) readSyncs() {
 		if a.Err != nil {
 			return
 		}
-		c.syncs, c.syncsAt = a.Syncs, now
+		c.syncs = a.Syncs
+		c.syncsAt = now
 		c.groups = nil
 		for _, g := range a.Groups {
 			c.groups = append(c.groups, g.Name)

@@ -159,7 +159,8 @@ func TestNothingChangesUntilTheTargetIsToldThatItIsIncomplete(t *testing.T) {
 func TestOfflinePartitionHoldsBackTruncationsButNotAFailover(t *testing.T) {
 	s := reversed(t, asPlanned)
 	offline := s.kafka.partitions[input]
-	offline.Replicas, offline.ISR = []int32{1}, []int32{1}
+	offline.Replicas = []int32{1}
+	offline.ISR = []int32{1}
 	s.kafka.partitions[input] = offline
 	s.kafka.setFenced(1, true)
 	s.awaitRisk(protection.KindTargetStalled)

@@ -12,7 +12,8 @@ import (
 func TestAdoptionDoesNotReadASourceThatHasPurgedAllOfTheHostsOffsets(t *testing.T) {
 	for _, fedEpoch := range []int32{messages.NoEpoch, 3} {
 		a := &Adoption{FedEpoch: fedEpoch}
-		a.Log.Start, a.Log.End = 100, 200
+		a.Log.Start = 100
+		a.Log.End = 200
 		purged := func(int64) ([]byte, error) { return nil, kraft.ErrOutOfRange }
 		require.NoError(t, a.Diverge(purged, HostLog{Start: 10, End: 100}, nil))
 		require.Equal(t, "no batch in common is left", a.Replaced)
@@ -34,7 +35,8 @@ func TestHandedOverPartitionKeepsWhatItsStandbyHadLost(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, p := adoptionOf(row.local, "abcx", 1)
-			row.adopted.HandedOver, row.adopted.FedEpochs = true, messages.Epochs{1}
+			row.adopted.HandedOver = true
+			row.adopted.FedEpochs = messages.Epochs{1}
 			a := NewAdoption(LocalTopic{}, row.adopted, kraft.Replica{}, p.Log, began)
 			require.NoError(t, a.With(p.local, p.host, nil))
 			require.Equal(t, row.want, a.KeepBelow)

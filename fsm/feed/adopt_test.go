@@ -23,7 +23,8 @@ func (s *simulation) reverse() {
 	for _, t := range s.topics {
 		s.copiedAt[t.Name] = s.now.Add(time.Duration(s.rand.IntN(100)) * tick)
 		s.changeTopic(t.Name, func(t *LocalTopic) {
-			t.Mirrored, t.Moves = true, false
+			t.Mirrored = true
+			t.Moves = false
 			t.OffsetsAtMove = messages.TopicOffsets{group: {input.Partition: s.earlier.offsetAtMove}}
 		})
 		s.lock(t)
@@ -143,7 +144,9 @@ func TestRemovalUnlocksOnlyWhatTheAdoptionHasMerelyLocked(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := reversed(t, func(a *messages.AdoptedTopic) {
-				a.HandedOver, a.WasLocked, a.Replaced = row.handedOver, row.wasLocked, map[string]string{"compression.type": "lz4"}
+				a.HandedOver = row.handedOver
+				a.WasLocked = row.wasLocked
+				a.Replaced = map[string]string{"compression.type": "lz4"}
 			})
 			s.run(10 * time.Second)
 			if row.fed {
@@ -307,7 +310,9 @@ func TestOffsetsMoveBackIntoRecordsThatTheTargetGetsAgain(t *testing.T) {
 }
 
 func TestProducerIDsReturnToTheirOrigin(t *testing.T) {
-	a, c, sameMask := messages.NewTopicID(), messages.NewTopicID(), messages.TopicID{15: 1}
+	a := messages.NewTopicID()
+	c := messages.NewTopicID()
+	sameMask := messages.TopicID{15: 1}
 	copyOf := func(id int64, from, to messages.TopicID) int64 {
 		b, last, err := Rewrite(messages.TargetPartition{ProducerMask: messages.ProducerMask(from, to)}, batch.Append(nil, batch.Props{ProducerID: id}, batch.Record{}))
 		require.NoError(t, err)
@@ -335,14 +340,18 @@ func TestAdoptedAccessFollowsTheSourceAndOutlastsTheTarget(t *testing.T) {
 	a.Source.ACLs = parseACLs(shared[1:]...)
 	a.sync()
 	require.NotContains(t, a.There.ACLs, parseACLs(shared[0])[0])
-	a.Phase, a.Fed, a.Adds, a.Source.ACLs = messages.TargetRemoving, nil, false, nil
+	a.Phase = messages.TargetRemoving
+	a.Fed = nil
+	a.Adds = false
+	a.Source.ACLs = nil
 	a.sync()
 	require.ElementsMatch(t, parseACLs(append(shared[1:], "allow leak read topic orders")...), a.There.ACLs)
 }
 
 func TestACLsOfKagamiAreNotCopiedUnlessAnApplicationSharesItsUser(t *testing.T) {
 	a := accessTo("allow mirror read topic *", "allow guest read topic *", "allow guest read group *", "allow etl read topic orders", "allow etl read group etl")
-	a.Mirrors, a.Guests = []string{"mirror", "etl"}, []string{"guest"}
+	a.Mirrors = []string{"mirror", "etl"}
+	a.Guests = []string{"guest"}
 	require.Empty(t, a.sync())
 	require.ElementsMatch(t, parseACLs("allow etl read topic orders", "allow etl read group etl"), a.There.ACLs)
 }

@@ -156,7 +156,8 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 // search returns the longest prefix of the broker's batches below end that match. Each read costs a whole batch, and
 // logs usually differ near their ends, so it goes back from end in growing steps before it bisects.
 func (host HostLog) search(end int64, match func(batch.Header) (bool, error)) (Prefix, error) {
-	found, top := Prefix{end: host.Start}, end
+	found := Prefix{end: host.Start}
+	top := end
 	for reads := int64(0); found.end < end; reads++ {
 		probe := max(end-max(1, (top-end)*reads), found.end+(end-found.end)/2)
 		h, err := host.header(probe)

@@ -17,7 +17,8 @@ import (
 // epoch 2. A space is an offset that compaction has removed.
 func logOf(text string) (batches [][]byte) {
 	for offset, letter := range []byte(text) {
-		b, epoch := batch.Append(nil, batch.Plain(), batch.Record{Value: []byte{letter}}), int32(1)
+		b := batch.Append(nil, batch.Plain(), batch.Record{Value: []byte{letter}})
+		epoch := int32(1)
 		if letter >= '0' && letter <= '9' {
 			b = batch.AbortMarker(7, 0, 0, 0)
 		}
@@ -134,7 +135,8 @@ func TestBatchesThatTheLineageHasReplacedAreNotKept(t *testing.T) {
 
 func TestReadBackStaysWithTheBrokerThatDiffers(t *testing.T) {
 	const none = -1
-	r, all := readBack{turns: 1}, []int32{1, 2, 3}
+	r := readBack{turns: 1}
+	all := []int32{1, 2, 3}
 	choose := func(replicas, inSync []int32, differs bool) int32 {
 		if host, ok := r.chooseHost(replicas, inSync, differs); ok {
 			return host

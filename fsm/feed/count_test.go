@@ -62,7 +62,8 @@ func TestAdoptionCountsRecordsButNoJumpsOrMarkers(t *testing.T) {
 		"a commit that the source lacks": {tail: "CJ", uncommitted: map[int64]int64{1: 1, 2: 0}, want: 2},
 		"an abort on both clusters":      {tail: "AJ", uncommitted: map[int64]int64{1: 1}},
 	} {
-		host, local := spelledLog("rrr"+c.tail), spelledLog("rrrrJrJr")
+		host := spelledLog("rrr" + c.tail)
+		local := spelledLog("rrrrJrJr")
 		a := Adoption{Divergence: Divergence{End: host.End, At: 3, Related: true}}
 		a.Log.End = local.End
 		read := func(offset int64) ([]byte, error) { return local.Read(offset, 1) }

@@ -93,7 +93,8 @@ func (g *cycles) noteCut(tp messages.TopicPartition, offset int64) {
 	if earlier, known := g.cuts[tp]; known {
 		offset = min(offset, earlier)
 	}
-	g.cuts[tp], g.mustLower = offset, true
+	g.cuts[tp] = offset
+	g.mustLower = true
 }
 
 // topic returns the topic with a name, or the zero value.
@@ -151,12 +152,14 @@ func (p *pass) stepCycle() {
 // abandon ends a sync cycle that has failed, unless another has replaced it.
 func (g *cycles) abandon(r *cycle, err error) {
 	if g.current == r {
-		g.current, g.err = nil, err
+		g.current = nil
+		g.err = err
 	}
 }
 
 func (p *pass) readGroups(r *cycle) {
-	g, a := &p.cycles, &ReadGroups{Topics: namesOf(p.topicsThat(r.includes))}
+	g := &p.cycles
+	a := &ReadGroups{Topics: namesOf(p.topicsThat(r.includes))}
 	r.unsynced = map[string]bool{}
 	for t := range p.topicsThat(r.includes) {
 		r.unsynced[t.Name] = t.OffsetsPending
@@ -172,20 +175,24 @@ func (p *pass) readGroups(r *cycle) {
 			r.unsynced[name] = r.unsynced[name] || (a.AskSynced && !a.Synced)
 		}
 		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool { return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup })
-		r.step, r.readAt = cycleSurveying, now
+		r.step = cycleSurveying
+		r.readAt = now
 		if len(r.groups) == 0 {
-			r.step, g.pending = cycleCopying, nil
+			r.step = cycleCopying
+			g.pending = nil
 		}
 	})
 }
 
 func (p *pass) surveyGroups(r *cycle) {
-	g, a := &p.cycles, &SurveyGroups{}
+	g := &p.cycles
+	a := &SurveyGroups{}
 	if r.final != nil || p.Now.Sub(g.readBackAt) >= readBackInterval {
 		a.ReadBack = r.groups
 	}
 	p.start(laneGroups, a, func(now time.Time) {
-		r.step, r.active = cycleCopying, a.Active
+		r.step = cycleCopying
+		r.active = a.Active
 		if a.Err != nil {
 			r.err = fmt.Errorf("list the target's groups: %w", a.Err)
 			g.err = r.err
@@ -194,7 +201,9 @@ func (p *pass) surveyGroups(r *cycle) {
 		if a.ReadBack == nil {
 			return
 		}
-		g.onTarget, g.readBackAt, g.mustLower = map[string]kraft.Group{}, now, len(g.cuts) > 0
+		g.onTarget = map[string]kraft.Group{}
+		g.readBackAt = now
+		g.mustLower = len(g.cuts) > 0
 		g.pending = slices.DeleteFunc(a.Pending, func(name string) bool { return a.Active[name] })
 		for _, group := range a.ReadBack {
 			if offsets, read := a.Offsets[group.Name]; read {
@@ -261,7 +270,8 @@ func (p *pass) awaitCopy(r *cycle) {
 // release allows a partition of a progress topic to be served up to log.Limit.
 func (f *Feed) release(part *partition, log Log) {
 	if part.released.generation != log.Generation || part.released.offset < log.Limit {
-		part.released, f.serves = mark{log.Limit, log.Generation}, true
+		part.released = mark{log.Limit, log.Generation}
+		f.serves = true
 	}
 }
 
@@ -322,7 +332,8 @@ func (p *pass) planCommits(r *cycle) {
 // wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ
 // from them. In the topics that a consumer group consumes, the offsets that exist only on the target are deleted.
 func (p *pass) wantedOffsets(r *cycle, local kraft.Group) (wanted kraft.Group, differs bool) {
-	there, consumed := map[messages.TopicPartition]kraft.GroupOffset{}, map[string]bool{}
+	there := map[messages.TopicPartition]kraft.GroupOffset{}
+	consumed := map[string]bool{}
 	for _, o := range p.cycles.onTarget[local.Name].Offsets {
 		there[o.TopicPartition] = o
 	}
@@ -331,13 +342,16 @@ func (p *pass) wantedOffsets(r *cycle, local kraft.Group) (wanted kraft.Group, d
 		theirs, known := there[o.TopicPartition]
 		delete(there, o.TopicPartition)
 		if goal, included := r.goal.Of[o.TopicPartition]; included && r.includes(p.topic(o.Topic)) {
-			o.Offset, consumed[o.Topic] = min(o.Offset, goal.Limit), true
-			wanted.Offsets, differs = append(wanted.Offsets, o), differs || !known || theirs.Offset != o.Offset || theirs.Metadata != o.Metadata
+			o.Offset = min(o.Offset, goal.Limit)
+			consumed[o.Topic] = true
+			wanted.Offsets = append(wanted.Offsets, o)
+			differs = differs || !known || theirs.Offset != o.Offset || theirs.Metadata != o.Metadata
 		}
 	}
 	for tp, o := range there {
 		if consumed[tp.Topic] && o.Offset >= 0 && !local.Share {
-			wanted.Offsets, differs = append(wanted.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset}), true
+			wanted.Offsets = append(wanted.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset})
+			differs = true
 		}
 	}
 	slices.SortFunc(wanted.Offsets, func(a, b kraft.GroupOffset) int { return a.Compare(b.TopicPartition) })
@@ -357,13 +371,17 @@ func (p *pass) commitGroups(r *cycle) {
 			if errors.Is(err, kraft.ErrGroupDenied) {
 				r.skipped.denied = append(r.skipped.denied, group)
 			} else {
-				r.skipped.failed, r.err = append(r.skipped.failed, group), cmp.Or(r.err, err)
+				r.skipped.failed = append(r.skipped.failed, group)
+				r.err = cmp.Or(r.err, err)
 			}
 		})
 	case r.final != nil:
-		r.step, g.err = cycleComplete, r.err
+		r.step = cycleComplete
+		g.err = r.err
 	default:
-		g.current, g.skipped, g.err = nil, r.skipped, r.err
+		g.current = nil
+		g.skipped = r.skipped
+		g.err = r.err
 		if r.err == nil {
 			p.completeCycle(r)
 		}
@@ -372,7 +390,8 @@ func (p *pass) commitGroups(r *cycle) {
 
 // commit stores the groups' offsets on the target, but only for the topics that are still fed.
 func (p *pass) commit(groups []kraft.Group, failed func(group string, err error)) {
-	g, a := &p.cycles, &Commit{}
+	g := &p.cycles
+	a := &Commit{}
 	for _, group := range groups {
 		var offsets []kraft.GroupOffset
 		for _, o := range group.Offsets {
@@ -408,7 +427,8 @@ func (g *cycles) noteCommitted(group kraft.Group) {
 		offsets[o.TopicPartition] = o
 	}
 	group.Offsets = slices.Collect(maps.Values(offsets))
-	g.onTarget[group.Name], g.mustLower = group, len(g.cuts) > 0
+	g.onTarget[group.Name] = group
+	g.mustLower = len(g.cuts) > 0
 }
 
 func (p *pass) completeCycle(r *cycle) {
@@ -425,9 +445,11 @@ func (p *pass) completeCycle(r *cycle) {
 		if unsynced, read := r.unsynced[tp.Topic]; unsynced || !read {
 			goal.CompleteAt = min(goal.CompleteAt, p.originals.known[now.TopicID].CompleteAt)
 		}
-		part.cycle, part.logStart = &goal, goal.Start
+		part.cycle = &goal
+		part.logStart = goal.Start
 	})
-	g.completeAt, g.outrun = r.goal.Began, false
+	g.completeAt = r.goal.Began
+	g.outrun = false
 }
 
 // lowerTruncated lowers the group offsets on the target that lie beyond the offset at which a log was truncated. This

@@ -118,7 +118,8 @@ func TestHandoverWaitsForMinInSyncReplicas(t *testing.T) {
 }
 
 func TestTopicThatLacksRecordsStaysLockedAndLetsTheOthersMove(t *testing.T) {
-	s, sums := fed(t), messages.TopicPartition{Topic: "sums"}
+	s := fed(t)
+	sums := messages.TopicPartition{Topic: "sums"}
 	s.addTopic(sums.Topic, 1)
 	s.settle()
 	s.slowDown(sums, hostIDs...)

@@ -108,7 +108,8 @@ func (l *Leader) NextISR(isr ISR, localEnd int64, now time.Time) (members []int3
 			joining = append(joining, broker)
 		}
 	}
-	l.joining, l.joiningEpoch = joining, isr.PartitionEpoch
+	l.joining = joining
+	l.joiningEpoch = isr.PartitionEpoch
 	changed = len(members) < len(isr.Members) || len(joining) > 0
 	members = append(members, joining...)
 	slices.Sort(members)

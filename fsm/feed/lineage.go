@@ -67,6 +67,7 @@ func Diverges(lineage []messages.EpochStart, host Position, localStart int64) (e
 	case next == 0:
 		return host.LastEpoch, lineage[0].Start, host.Offset > lineage[0].Start
 	}
-	epoch, end = lineage[next-1].Epoch, lineage[next].Start
+	epoch = lineage[next-1].Epoch
+	end = lineage[next].Start
 	return epoch, end, epoch != host.LastEpoch || host.Offset > end
 }

@@ -63,7 +63,8 @@ func TestDiverges(t *testing.T) {
 func allLive() map[int32]int64 { return map[int32]int64{1: 0, 2: 0, 3: 0} }
 
 func TestNoBrokerThatLacksCommittedRecordsCanBeElected(t *testing.T) {
-	now, isr := time.Unix(1000, 0), ISR{Members: []int32{1, 2}, Live: allLive()}
+	now := time.Unix(1000, 0)
+	isr := ISR{Members: []int32{1, 2}, Live: allLive()}
 	l := NewLeader(10, 10, now)
 	l.Fetched(1, 50, isr, now)
 	require.EqualValues(t, 10, l.HighWatermark(), "broker 2 has not fetched")
@@ -87,7 +88,8 @@ func TestNoBrokerThatLacksCommittedRecordsCanBeElected(t *testing.T) {
 }
 
 func TestLaggingBrokersLeaveTheISRExceptTheLast(t *testing.T) {
-	now, isr := time.Unix(1000, 0), ISR{Members: []int32{1, 2, 3}, Live: allLive()}
+	now := time.Unix(1000, 0)
+	isr := ISR{Members: []int32{1, 2, 3}, Live: allLive()}
 	l := NewLeader(0, 0, now)
 	for second := range int64(LagMax/time.Second) + 2 {
 		now = now.Add(time.Second)
@@ -108,7 +110,8 @@ func TestLaggingBrokersLeaveTheISRExceptTheLast(t *testing.T) {
 }
 
 func TestBrokerJoinsAnEmptyISROnlyWithEverythingThatWasServed(t *testing.T) {
-	now, isr := time.Unix(1000, 0), ISR{Live: allLive()}
+	now := time.Unix(1000, 0)
+	isr := ISR{Live: allLive()}
 	l := NewLeader(10, 90, now)
 	l.Fetched(1, 89, isr, now)
 	_, changed := l.NextISR(isr, math.MaxInt64, now)

@@ -69,7 +69,9 @@ func (l *replicaLog) lastEpoch() int32 {
 }
 
 func (l *replicaLog) truncate(end int64) {
-	l.records, l.highWatermark, l.ledIn = l.records[:end:end], min(l.highWatermark, end), 0
+	l.records = l.records[:end:end]
+	l.highWatermark = min(l.highWatermark, end)
+	l.ledIn = 0
 }
 
 // truncateTo reacts to a diverging epoch (KIP-595).
@@ -91,7 +93,8 @@ func (l *replicaLog) follow(leader *replicaLog) {
 		end--
 	}
 	l.truncate(end)
-	l.records, l.highWatermark = append(l.records, leader.records[end:]...), leader.highWatermark
+	l.records = append(l.records, leader.records[end:]...)
+	l.highWatermark = leader.highWatermark
 }
 
 type kafkaModel struct {
@@ -203,11 +206,15 @@ func (k *kafkaModel) setFenced(id int32, fenced bool) {
 
 // update completes a partition's reassignment if it can, elects a leader if it needs one, and stores it.
 func (k *kafkaModel) update(p kraft.Partition) {
-	old, wanted := k.partitions[p.TopicPartition], p.Intended()
+	old := k.partitions[p.TopicPartition]
+	wanted := p.Intended()
 	isr := slices.DeleteFunc(slices.Clone(p.ISR), func(id int32) bool { return !slices.Contains(wanted, id) })
 	added := !slices.ContainsFunc(p.Adding, func(id int32) bool { return !slices.Contains(isr, id) })
 	if added && len(isr) > 0 && (len(p.Removing) <= len(p.Adding) || len(isr) == len(wanted)) {
-		p.Replicas, p.ISR, p.Adding, p.Removing = wanted, isr, nil, nil
+		p.Replicas = wanted
+		p.ISR = isr
+		p.Adding = nil
+		p.Removing = nil
 	}
 	canLead := func(id int32) bool { return slices.Contains(p.ISR, id) && k.brokers[id].Live() }
 	if !canLead(p.Leader) {
@@ -374,7 +381,8 @@ func (k *kafkaModel) produce(tp messages.TopicPartition, value string) (offset i
 		return 0, false
 	}
 	leader := k.log(p.LeaderReplica())
-	leader.records, leader.ledIn = append(leader.records, record{value, p.LeaderEpoch}), 0
+	leader.records = append(leader.records, record{value, p.LeaderEpoch})
+	leader.ledIn = 0
 	leader.highWatermark = leader.end()
 	for _, l := range k.inSync(tp) {
 		l.follow(leader)

@@ -63,14 +63,16 @@ func (p *pass) syncOriginals() {
 	a := &StoreOriginals{Originals: map[string]kraft.Original{}, IDs: map[string]messages.TopicID{}}
 	slices.SortStableFunc(topics, func(a, b topic) int { return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt) })
 	for _, t := range topics {
-		stored, next := o.known[t.there.ID], p.original(t)
+		stored := o.known[t.there.ID]
+		next := p.original(t)
 		hasOtherConfigs := !maps.Equal(stored.Configs, next.Configs) || !maps.Equal(stored.Retention, next.Retention)
 		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0) != (next.CompleteAt == 0)
 		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
 		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
 		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
 		if ((differs || isOld) && len(a.IDs) < originalsAtOnce) || (isLater && len(a.IDs) < timesAtOnce) {
-			a.Originals[t.Name], a.IDs[t.Name] = next, t.there.ID
+			a.Originals[t.Name] = next
+			a.IDs[t.Name] = t.there.ID
 		}
 	}
 	if len(a.IDs) == 0 || !p.isFree(laneOriginals) {
@@ -95,7 +97,8 @@ func (p *pass) syncOriginals() {
 func (p *pass) original(t topic) kraft.Original {
 	o := kraft.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
 	if t.adopted != nil && p.adoption.catchesUp {
-		o.Configs, o.Retention = t.adopted.Replaced, t.adopted.Retention
+		o.Configs = t.adopted.Replaced
+		o.Retention = t.adopted.Retention
 		o.Unchanged = p.originals.known[t.there.ID].Unchanged
 		return o
 	}
@@ -118,7 +121,9 @@ func (p *pass) readOriginals(topics []topic) {
 	if !p.isFree(laneOriginals) {
 		return
 	}
-	o, a, guest := &p.originals, &ReadOriginals{}, p.guestID
+	o := &p.originals
+	a := &ReadOriginals{}
+	guest := p.guestID
 	p.start(laneOriginals, a, func(now time.Time) {
 		if a.Err != nil {
 			return
@@ -129,6 +134,7 @@ func (p *pass) readOriginals(topics []topic) {
 				known[t.there.ID] = original{read, o.known[t.there.ID].storedAt}
 			}
 		}
-		o.known, o.readAt = known, now
+		o.known = known
+		o.readAt = now
 	})
 }

@@ -97,7 +97,10 @@ func (part *partition) isIntact(log Log) bool {
 }
 
 // forget discards the result of the last comparison, so that the logs are compared again.
-func (part *partition) forget() { part.prefix, part.comparedIn = nil, messages.NoEpoch }
+func (part *partition) forget() {
+	part.prefix = nil
+	part.comparedIn = messages.NoEpoch
+}
 
 func without(brokers []int32, id int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(brokers), func(other int32) bool { return other == id })
@@ -106,7 +109,8 @@ func without(brokers []int32, id int32) []int32 {
 // isrOf returns the controller's state of a partition that the guest leads.
 func (part *partition) isrOf(now kraft.Partition, view *kraft.Snapshot) ISR {
 	if part.isrView != view {
-		part.isr, part.isrView = ISR{PartitionEpoch: now.PartitionEpoch, Members: without(now.ISR, now.Leader), Live: map[int32]int64{}}, view
+		part.isr = ISR{PartitionEpoch: now.PartitionEpoch, Members: without(now.ISR, now.Leader), Live: map[int32]int64{}}
+		part.isrView = view
 		for _, id := range without(now.Replicas, now.Leader) {
 			if b := view.Brokers[id]; b.Live() {
 				part.isr.Live[id] = b.Epoch
@@ -247,7 +251,8 @@ func (s step) join() (PartitionState, error) {
 
 func (s step) stored() messages.TargetPartition {
 	stored := s.Stored.Partitions[s.now.TopicPartition]
-	stored.Topic, stored.Partition = s.now.Topic, s.now.Partition
+	stored.Topic = s.now.Topic
+	stored.Partition = s.now.Partition
 	if len(stored.Lineage) == 0 {
 		stored.ProducerMask = messages.ProducerMask(s.topic.SourceID, s.now.TopicID)
 	}
@@ -294,9 +299,12 @@ func (s step) takeOver(log Log) (PartitionState, error) {
 
 // open stores the guest's new leader epoch in the lineage, and then starts to serve.
 func (s step) open(log Log) (PartitionState, error) {
-	part, stored, epoch := s.part, s.stored(), s.now.LeaderEpoch
+	part := s.part
+	stored := s.stored()
+	epoch := s.now.LeaderEpoch
 	// The comparison is valid only if no other leader epoch came between it and the guest's.
-	compared, isStored := part.comparedIn != messages.NoEpoch && part.comparedIn >= epoch-1, stored.Epoch() >= epoch
+	compared := part.comparedIn != messages.NoEpoch && part.comparedIn >= epoch-1
+	isStored := stored.Epoch() >= epoch
 	switch {
 	case compared && isStored && part.leaderEpoch == epoch:
 		s.startServing(log)
@@ -309,7 +317,8 @@ func (s step) open(log Log) (PartitionState, error) {
 		s.steer.ISR = append(s.steer.ISR, kraft.ISRChange{Current: s.now})
 		return PartitionOpening, nil
 	}
-	part.leader, part.leaderEpoch = nil, epoch
+	part.leader = nil
+	part.leaderEpoch = epoch
 	next := Lineage{TargetPartition: stored, From: part.prefix.end}
 	if len(stored.Lineage) == 0 || next.From <= log.Start {
 		next.From = messages.NoOffset
@@ -331,7 +340,8 @@ func (s step) open(log Log) (PartitionState, error) {
 // startServing begins the guest's leader epoch at the end of the common prefix. If the guest is alone in the ISR, the
 // previous high watermark is unknown, so a broker joins only once it has everything that may have been served.
 func (s step) startServing(log Log) {
-	cut, joinAt := s.part.prefix.end, s.part.prefix.end
+	cut := s.part.prefix.end
+	joinAt := s.part.prefix.end
 	if s.isAlone() {
 		if log.Frozen && s.Stored.Feeds() && !s.topic.stored.Taken {
 			return
@@ -339,7 +349,9 @@ func (s step) startServing(log Log) {
 		joinAt = log.Limit
 		s.part.released = mark{log.Limit, log.Generation} // no sync cycle could complete before a broker has joined
 	}
-	s.part.leader, s.part.comparedIn, s.part.servedFrom = NewLeader(cut, joinAt, s.Now), messages.NoEpoch, cut
+	s.part.leader = NewLeader(cut, joinAt, s.Now)
+	s.part.comparedIn = messages.NoEpoch
+	s.part.servedFrom = cut
 	s.part.readBack.next = min(s.part.readBack.next, cut)
 	s.serves = true
 	s.cycles.noteCut(s.now.TopicPartition, cut)
@@ -361,7 +373,8 @@ func (s step) lead(log Log) (PartitionState, error) {
 		for _, id := range members {
 			change.Followers = append(change.Followers, kraft.Registration{BrokerID: id, Epoch: isr.Live[id]})
 		}
-		s.steer.ISR, s.waiting = append(s.steer.ISR, change), true
+		s.steer.ISR = append(s.steer.ISR, change)
+		s.waiting = true
 	case s.part.leader.Silent(s.Now):
 		return PartitionServing, fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
 	}

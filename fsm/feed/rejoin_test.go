@@ -25,7 +25,10 @@ func (s *simulation) take(name string) {
 	t.Stage = messages.TargetFed
 	t.Taken = true
 	require.NoError(s.t, s.store(messages.ChangeTarget{Topics: topics}))
-	s.changeTopic(name, func(t *LocalTopic) { t.Mirrored, t.Moves = false, false })
+	s.changeTopic(name, func(t *LocalTopic) {
+		t.Mirrored = false
+		t.Moves = false
+	})
 	clear(s.offsetNeeds)
 	clear(s.progressNeeds)
 }

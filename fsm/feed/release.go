@@ -40,7 +40,8 @@ func (p *pass) beginRelease() {
 		p.readyAt = p.Now
 	}
 	p.waiting = true
-	waited, names := p.Now.Sub(p.readyAt), slices.Sorted(maps.Keys(ready))
+	waited := p.Now.Sub(p.readyAt)
+	names := slices.Sorted(maps.Keys(ready))
 	// The wait for ACLs and quotas is limited, because they must not block a failover. The status reports those that
 	// cannot be copied.
 	copiesAccess := !p.access.syncedSince(p.readyAt)
@@ -67,13 +68,15 @@ func (p *pass) beginRelease() {
 // other stopped topics are still incomplete. Once no topic with results is incomplete, or after releasePatience, it
 // also allows the rest of the stopped progress topics to be served.
 func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
-	ready, resultsMissing := map[string]bool{}, false
+	ready = map[string]bool{}
+	resultsMissing := false
 	for t := range p.topicsThat(func(t topic) bool { return t.Moves }) {
 		switch {
 		case t.state == TopicDraining && p.isComplete(t):
 			ready[t.Name] = true
 		case t.state == TopicDraining, t.state == TopicAwaited, t.state == TopicBlocked, t.state == TopicTaken:
-			incomplete, p.waiting = true, true
+			incomplete = true
+			p.waiting = true
 			resultsMissing = resultsMissing || !p.logs.Of[messages.TopicPartition{Topic: t.Name}].Progress
 		}
 	}

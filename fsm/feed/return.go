@@ -96,7 +96,8 @@ func (p *pass) lastCheck() *CheckReturn {
 
 // checkReturn looks for what would stall the switchover, while applications can still write.
 func (p *pass) checkReturn() {
-	r, last := &p.returning, p.lastCheck()
+	r := &p.returning
+	last := p.lastCheck()
 	a := &CheckReturn{Groups: p.Stored.Return.SwitchesOver}
 	if last != nil {
 		p.note("", last.Err)
@@ -169,7 +170,10 @@ func (p *pass) drain() {
 			p.start(laneGroups, a, func(time.Time) { r.confirmed = a.Err == nil })
 		}
 	default:
-		holdings := p.holdings(func(h *messages.PartitionHolding) { h.End, h.HasEnd = r.ends[h.TopicPartition], true })
+		holdings := p.holdings(func(h *messages.PartitionHolding) {
+			h.End = r.ends[h.TopicPartition]
+			h.HasEnd = true
+		})
 		p.store(messages.ChangeTarget{
 			Topics: p.storedTopics(namesOf(slices.Values(p.topics)), messages.TargetReleasing),
 			Notes:  r.groups.Notes, Return: &messages.ReturnChange{Holdings: holdings},
@@ -214,7 +218,8 @@ func (p *pass) copyGroups() {
 	a := &CopyGroups{Ends: r.ends}
 	p.start(laneGroups, a, func(now time.Time) {
 		if a.Err == nil {
-			r.groups, r.groupsAt = a, now
+			r.groups = a
+			r.groupsAt = now
 			r.confirmed = false
 		}
 	})

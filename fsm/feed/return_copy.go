@@ -51,7 +51,8 @@ type pace struct {
 }
 
 func (c *pace) endRead(a *Verify, now time.Time) {
-	c.reading, c.err = false, a.Err
+	c.reading = false
+	c.err = a.Err
 	if a.Next > a.From && a.Difference == nil {
 		c.reads++
 	} else {
@@ -71,7 +72,8 @@ func (p *pass) passLogStarts() {
 	for t := range p.topicsThat(topic.isFollowed) {
 		for tp := range t.partitions {
 			if part, log := p.partition(p.View.Partitions[tp]), p.logs.Of[tp]; part.isIntact(log) && log.Start > part.logStart {
-				part.logStart, p.cycles.raisedAt = log.Start, p.Now
+				part.logStart = log.Start
+				p.cycles.raisedAt = p.Now
 			}
 		}
 	}
@@ -82,7 +84,8 @@ func (p *pass) verifyAll() {
 	if !p.Stored.Return.SwitchesOver {
 		return
 	}
-	v, reading := &p.verifier, 0
+	v := &p.verifier
+	reading := 0
 	for _, part := range p.partitions {
 		if part.readBack.pace.reading {
 			reading++
@@ -140,7 +143,8 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 	c := Copy{State: PartitionLeft, LocalStart: messages.NoOffset, LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Verified: messages.NoOffset}
 	log, read := p.logs.Of[tp]
 	if read {
-		c.LocalStart, c.LocalEnd = log.Start, log.End
+		c.LocalStart = log.Start
+		c.LocalEnd = log.End
 	}
 	switch {
 	case t.state == TopicReleased:
@@ -160,7 +164,9 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 	}
 	part := p.partition(p.View.Partitions[tp])
 	r := &part.readBack
-	c.State, c.Problem, c.Failure = part.state, cmp.Or(part.problem, r.pace.err), part.difference
+	c.State = part.state
+	c.Problem = cmp.Or(part.problem, r.pace.err)
+	c.Failure = part.difference
 	copied, known := p.copied(tp)
 	if part.state != PartitionServing {
 		return c
@@ -173,10 +179,13 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 	if !p.Stored.Return.SwitchesOver {
 		return c
 	}
-	c.Verified, c.IsSafe = min(r.next, copied), isSafe && cmp.Or(part.problem, c.Failure) == nil
+	c.Verified = min(r.next, copied)
+	c.IsSafe = isSafe && cmp.Or(part.problem, c.Failure) == nil
 	if c.Verified >= r.pace.goal {
 		r.pace.kept = c.Verified >= log.End || (!r.pace.goalAt.IsZero() && r.pace.isQuick(copied, p.Now))
-		r.pace.goal, r.pace.goalAt, r.pace.reads = log.End, p.Now, 0
+		r.pace.goal = log.End
+		r.pace.goalAt = p.Now
+		r.pace.reads = 0
 	}
 	c.IsClose = r.pace.kept && r.pace.isQuick(copied, p.Now)
 	return c

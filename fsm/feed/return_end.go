@@ -145,7 +145,8 @@ func (i *Inspection) With(host HostLog) error {
 		endsWithCopy = slices.Contains(p.GuestEpochs(), last.LeaderEpoch)
 	}
 	wasEmptied := host.Start == host.End && p.TargetStart < p.TargetEnd
-	p.End, p.HasEnd = host.End, true
+	p.End = host.End
+	p.HasEnd = true
 	p.Unchanged = !endsWithCopy && host.End == p.TargetEnd && !wasEmptied
 	p.Unverified = hasLater && !endsWithCopy
 	return nil

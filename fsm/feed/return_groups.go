@@ -37,10 +37,12 @@ func (b ReturnGroups) Merge(
 	maps.Copy(all, local)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		g := kraft.Group{Name: name, Share: all[name].Share, Active: b.Theirs[name].Active}
-		replaced, consumed := map[messages.TopicPartition]bool{}, map[string]bool{}
+		replaced := map[messages.TopicPartition]bool{}
+		consumed := map[string]bool{}
 		for _, o := range local[name].Offsets {
 			if p, ok := partitions[o.TopicPartition]; ok {
-				replaced[o.TopicPartition], consumed[o.Topic] = true, true
+				replaced[o.TopicPartition] = true
+				consumed[o.Topic] = true
 				if p.HasEnd {
 					o.Offset = min(o.Offset, p.End)
 				}

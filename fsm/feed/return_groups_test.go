@@ -10,7 +10,8 @@ import (
 )
 
 func TestNoGroupSkipsCopiedRecords(t *testing.T) {
-	kept, whole := messages.TopicPartition{Topic: "kept"}, messages.TopicPartition{Topic: "whole"}
+	kept := messages.TopicPartition{Topic: "kept"}
+	whole := messages.TopicPartition{Topic: "whole"}
 	partitions := map[messages.TopicPartition]messages.TargetPartition{
 		kept:  {Holding: messages.Holding{End: 200, HasEnd: true}, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100}},
 		whole: {Holding: messages.Holding{End: 200, HasEnd: true}, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}},
@@ -33,7 +34,9 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 }
 
 func TestOffsetsOnKagamiWin(t *testing.T) {
-	first, second, other := messages.TopicPartition{Topic: "t"}, messages.TopicPartition{Topic: "t", Partition: 1}, messages.TopicPartition{Topic: "u"}
+	first := messages.TopicPartition{Topic: "t"}
+	second := messages.TopicPartition{Topic: "t", Partition: 1}
+	other := messages.TopicPartition{Topic: "u"}
 	// The logs diverge at 100, and the target's have expired up to 150.
 	p := messages.TargetPartition{Holding: messages.Holding{End: 300, HasEnd: true}, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}}
 	partitions := map[messages.TopicPartition]messages.TargetPartition{first: p, second: p, other: p}

@@ -67,7 +67,8 @@ func TestReturnKeepsItsInvariantsUnderFaults(t *testing.T) {
 			s := returningTo(t, seed)
 			faults := append(s.faults()[:6], // a local log is not truncated, and nobody else ends the return
 				func() { s.truncate(input, 0) }, func() { s.failureRate = s.rand.Float64() / 3 }, s.endTransaction)
-			switchAt, removeIn := s.rand.IntN(400), steps[s.rand.IntN(len(steps))]
+			switchAt := s.rand.IntN(400)
+			removeIn := steps[s.rand.IntN(len(steps))]
 			for n := 0; n < 1000 && s.stored.Runs(); n++ {
 				if n == switchAt && s.stored.Feeds() {
 					s.switchOver()
@@ -231,9 +232,13 @@ func TestReturnFailsWhenTheTargetIsUsedWithoutIt(t *testing.T) {
 
 func TestHostWithoutTheOlderRecordsIsNotRefilledByAReturn(t *testing.T) {
 	s := readyReturn(t)
-	now, stored, log := s.kafka.partitions[input], s.stored.Partitions[input], s.feed.logs.Of[input]
-	stored.KeepBelow, log.Start = 5, 5
-	s.stored.Partitions[input], s.feed.logs.Of[input] = stored, log
+	now := s.kafka.partitions[input]
+	stored := s.stored.Partitions[input]
+	log := s.feed.logs.Of[input]
+	stored.KeepBelow = 5
+	log.Start = 5
+	s.stored.Partitions[input] = stored
+	s.feed.logs.Of[input] = log
 	r, err := s.feed.Fetch(messages.FollowerFetch{
 		Broker: 1, BrokerEpoch: s.kafka.brokers[1].Epoch, TopicID: now.TopicID, LeaderEpoch: now.LeaderEpoch, LastEpoch: messages.NoEpoch, MaxBytes: 1,
 	}, s.view, s.stored, s.now)

@@ -37,7 +37,8 @@ func Rewrite(p messages.TargetPartition, batches []byte) (_ []byte, last *batch.
 			batch.SetProducerID(b, h.ProducerID^p.ProducerMask)
 		}
 		header, _ = batch.ParseHeader(b)
-		last, rest = &header, after
+		last = &header
+		rest = after
 	}
 	return batches, last, nil
 }

@@ -13,7 +13,9 @@ import (
 
 func producedBatch(offset int64, epoch int32, producer int64) []byte {
 	props := batch.Plain()
-	props.BaseOffset, props.LeaderEpoch, props.ProducerID = offset, epoch, producer
+	props.BaseOffset = offset
+	props.LeaderEpoch = epoch
+	props.ProducerID = producer
 	return batch.Append(nil, props, batch.Record{Value: []byte("value")})
 }
 

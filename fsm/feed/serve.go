@@ -59,9 +59,11 @@ func (l Limiter) Limit(t *metadata.Topic, partition int32, local LocalLog) Log {
 	case l.Stored.Moves(t) && log.Writable:
 		log.Final = true
 	case !t.IsMirrored() || log.Writable || !l.Stored.Feeds() || l.PointErr != nil: // a stop may be under way
-		log.Limit, log.Frozen = l.Earlier.Of[messages.TopicPartition{Topic: t.Name, Partition: partition}].Limit, true
+		log.Limit = l.Earlier.Of[messages.TopicPartition{Topic: t.Name, Partition: partition}].Limit
+		log.Frozen = true
 	case hasPoint:
-		log.Limit, log.CompleteAt = end, min(log.CompleteAt, l.Point[t.Name].At)
+		log.Limit = end
+		log.CompleteAt = min(log.CompleteAt, l.Point[t.Name].At)
 	}
 	log.Limit = max(log.Start, min(log.Limit, log.End))
 	return log
@@ -109,7 +111,9 @@ type Read struct {
 // Fetch notes how far a broker's log reaches, and decides the response. It fails with [messages.ErrNotLeader].
 func (f *Feed) Fetch(req messages.FollowerFetch, view *kraft.Snapshot, target *metadata.Target, at time.Time) (Response, error) {
 	tp := messages.TopicPartition{Topic: view.Names[req.TopicID], Partition: req.Partition}
-	now, stored, part := view.Partitions[tp], target.Partitions[tp], f.partitions[partitionKey{req.TopicID, req.Partition}]
+	now := view.Partitions[tp]
+	stored := target.Partitions[tp]
+	part := f.partitions[partitionKey{req.TopicID, req.Partition}]
 	log, known := f.logs.Of[tp]
 	if !known || part == nil || now.TopicID != req.TopicID || now.LeaderEpoch != req.LeaderEpoch || stored.Epoch() != req.LeaderEpoch || !part.leads(now) ||
 		!slices.Contains(now.Replicas, req.Broker) || view.Brokers[req.Broker].Epoch != req.BrokerEpoch {

@@ -99,7 +99,8 @@ func (s *simulation) store(c messages.ChangeTarget) error {
 	next.Adopted = withAdopted(next.Adopted, c.Adopted)
 	next.CaughtUp = next.CaughtUp || c.CaughtUp
 	if c.Topics != nil || c.Phase != "" || c.CaughtUp {
-		next.Phase, next.Revision = cmp.Or(c.Phase, next.Phase), next.Revision+1
+		next.Phase = cmp.Or(c.Phase, next.Phase)
+		next.Revision = next.Revision + 1
 	}
 	maps.DeleteFunc(next.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
 		return metadata.EndsLineages(s.stored.Named(tp.Topic), next.Named(tp.Topic))

@@ -206,7 +206,8 @@ func (s *simulation) truncate(tp messages.TopicPartition, n int) {
 		return
 	}
 	log.values = slices.Clip(log.values[:max(0, len(log.values)-n)])
-	log.ownFrom, s.unseenCut = min(log.ownFrom, int64(len(log.values))), true
+	log.ownFrom = min(log.ownFrom, int64(len(log.values)))
+	s.unseenCut = true
 	s.offset = min(s.offset, int64(len(s.logs[input].values)))
 	clear(s.offsetNeeds)
 	clear(s.progressNeeds)
@@ -225,11 +226,16 @@ func (s *simulation) crash() {
 			_ = s.execute(a.Action)
 		}
 	}
-	s.feed, s.pending, s.decision = nil, nil, Decision{}
+	s.feed = nil
+	s.pending = nil
+	s.decision = Decision{}
 }
 
 func (s *simulation) restart() {
-	s.feed, s.guest, s.view, s.viewAt = New(), Guest{Registration: kraft.Registration{BrokerID: guestID, Epoch: -1}}, nil, time.Time{}
+	s.feed = New()
+	s.guest = Guest{Registration: kraft.Registration{BrokerID: guestID, Epoch: -1}}
+	s.view = nil
+	s.viewAt = time.Time{}
 }
 
 // promote does what kagami target promote does, and reports whether the guest has been gone for long enough.
@@ -327,14 +333,16 @@ func (s *simulation) checkRetention() {
 
 func (s *simulation) observe() {
 	if !s.cutOff && !s.now.Before(s.staleUntil) && s.rand.IntN(3) > 0 {
-		s.view, s.viewAt = s.kafka.snapshot(), s.now
+		s.view = s.kafka.snapshot()
+		s.viewAt = s.now
 	}
 	if s.rand.IntN(2) == 0 {
 		return
 	}
 	logs := &Logs{Began: s.now, Of: map[messages.TopicPartition]Log{}}
 	for tp, log := range s.logs {
-		t, end := s.topic(tp.Topic), int64(len(log.values))
+		t := s.topic(tp.Topic)
+		end := int64(len(log.values))
 		if !s.isCopied(tp.Topic) {
 			logs.Of[tp] = Log{LocalLog: LocalLog{Generation: log.generation}}
 			continue
@@ -351,7 +359,8 @@ func (s *simulation) observe() {
 func (s *simulation) decide() {
 	in := Input{Now: s.now, Stored: s.stored, Topics: s.topics, View: s.view, ViewAt: s.viewAt, Guest: s.guest}
 	if s.view == nil {
-		in.View, in.Unready = &kraft.Snapshot{}, errUnreachable
+		in.View = &kraft.Snapshot{}
+		in.Unready = errUnreachable
 	}
 	s.decision = s.feed.Decide(in)
 	for _, a := range s.decision.Actions {
@@ -431,7 +440,8 @@ func (s *simulation) finishActions() {
 			later = append(later, a)
 			continue
 		}
-		fails, err := s.rand.Float64() < s.failureRate, errUnreachable
+		fails := s.rand.Float64() < s.failureRate
+		err := errUnreachable
 		if !fails || s.rand.IntN(2) == 0 { // a request that has timed out may have had its effect
 			err = s.execute(a.Action)
 		}
@@ -512,7 +522,8 @@ func (s *simulation) fetchFromGuest(p kraft.Partition, host int32) {
 		} else if s.topic(progress.Topic).Mirrored && !s.isReturn() {
 			s.requireRecords(results, s.progressNeeds[value], "the progress topic")
 		}
-		l.records, l.ledIn = append(l.records, record{value, last.LeaderEpoch}), 0
+		l.records = append(l.records, record{value, last.LeaderEpoch})
+		l.ledIn = 0
 	}
 	l.highWatermark = min(r.HighWatermark, l.end())
 }
@@ -543,8 +554,10 @@ func (s *simulation) touch(a Action, name string) {
 
 // heal ends all faults.
 func (s *simulation) heal() {
-	s.cutOff, s.failureRate = false, 0
-	s.rejectsConfigs, s.rejectsOriginals = false, false
+	s.cutOff = false
+	s.failureRate = 0
+	s.rejectsConfigs = false
+	s.rejectsOriginals = false
 	clear(s.slow)
 	if s.feed == nil {
 		s.restart()

@@ -129,7 +129,9 @@ func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 		for tp := range t.partitions {
 			row := messages.TargetProgress{Topic: t.Name, Partition: tp.Partition, State: string(t.state), LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Limit: messages.NoOffset}
 			if log, read := f.logs.Of[tp]; read {
-				row.LocalStart, row.LocalEnd, row.Limit = log.Start, log.End, log.Limit
+				row.LocalStart = log.Start
+				row.LocalEnd = log.End
+				row.Limit = log.Limit
 			}
 			if now, exists := f.view.Partitions[tp]; exists && t.isOurs() {
 				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1, min(t.MinISR, len(without(now.Replicas, guest))))
@@ -141,7 +143,9 @@ func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 				f.addHosts(&row, f.view.Partitions[tp], guest)
 			}
 			if f.blind && t.isManaged() {
-				row.State, row.InSync, row.MinISR = string(PartitionWaiting), nil, 0
+				row.State = string(PartitionWaiting)
+				row.InSync = nil
+				row.MinISR = 0
 			}
 			out = append(out, row)
 		}

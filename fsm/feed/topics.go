@@ -144,7 +144,8 @@ func (p *pass) wasPromoted(t topic) bool {
 
 // classify returns the state of a topic, and updates what must be stored about it.
 func (p *pass) classify(t *topic) TopicState {
-	exists, wanted := !t.there.ID.IsZero(), p.Stored.Feeds() && (t.Mirrored || t.Moves)
+	exists := !t.there.ID.IsZero()
+	wanted := p.Stored.Feeds() && (t.Mirrored || t.Moves)
 	if p.isReturn() { // it creates a topic only once
 		wanted = p.Stored.Feeds() && t.stored.TargetID.IsZero()
 	}

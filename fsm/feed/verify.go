@@ -66,7 +66,8 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	if !known {
 		return false
 	}
-	now, log := p.View.Partitions[tp], p.logs.Of[tp]
+	now := p.View.Partitions[tp]
+	log := p.logs.Of[tp]
 	part := p.partition(now)
 	r := &part.readBack
 	r.next = max(min(r.next, end), log.Start)
@@ -85,7 +86,8 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	a := &Verify{Comparison: p.comparison(p.topic(tp.Topic), p.Stored.Partitions[tp], log), Host: now.ReplicaOn(host), From: r.next, End: end, Patient: p.isReturn()}
 	// Old batches of a target may have been compacted, whatever the present policy.
 	a.compacted = a.compacted || (a.From < part.servedFrom && !p.isReturn())
-	p.verifier.nextAt, r.pace.reading = p.Now.Add(verifyInterval), true
+	p.verifier.nextAt = p.Now.Add(verifyInterval)
+	r.pace.reading = true
 	p.start(l, a, func(doneAt time.Time) {
 		r.pace.endRead(a, doneAt)
 		switch {
@@ -93,9 +95,13 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 		case a.Difference != nil:
 			part.difference = fmt.Errorf("partition %d on broker %d: %w", tp.Partition, host, a.Difference)
 		case a.Next > a.From && a.Patient:
-			r.next, r.turns, part.difference = a.Next, r.turns+1, nil
+			r.next = a.Next
+			r.turns = r.turns + 1
+			part.difference = nil
 		case a.Next > a.From:
-			r.next, r.turns, part.difference = end, r.turns+1, nil
+			r.next = end
+			r.turns = r.turns + 1
+			part.difference = nil
 		case part.difference == nil: // the host may not have heard of the high watermark yet
 			r.turns++
 		}
@@ -111,7 +117,8 @@ func (a *Verify) Check(ours, theirs []byte) {
 			difference = fmt.Errorf("the batch at offset %d is corrupt", h.BaseOffset)
 		}
 	}
-	a.Next, a.Difference = next, difference
+	a.Next = next
+	a.Difference = difference
 }
 
 // CompareBatches compares two sequences of batches until one of them ends, and returns the offset
@@ -125,11 +132,15 @@ func CompareBatches(ours, theirs []byte, compacted bool) (next int64, _ error) {
 		case ourErr != nil || theirErr != nil:
 			return next, nil //nolint:nilerr // a sequence ends with an incomplete batch or with none
 		case bytes.Equal(ourBatch, theirBatch), compacted && fetch.SameBeforeCompaction(a, b):
-			next, ours, theirs = a.LastOffset()+1, ourRest, theirRest
+			next = a.LastOffset() + 1
+			ours = ourRest
+			theirs = theirRest
 		case compacted && a.LastOffset() < b.BaseOffset:
-			next, ours = a.LastOffset()+1, ourRest
+			next = a.LastOffset() + 1
+			ours = ourRest
 		case compacted && b.LastOffset() < a.BaseOffset:
-			next, theirs = b.LastOffset()+1, theirRest
+			next = b.LastOffset() + 1
+			theirs = theirRest
 		default:
 			return next, fmt.Errorf("the batch at offset %d is not the same", min(a.BaseOffset, b.BaseOffset))
 		}

@@ -75,13 +75,15 @@ func (s assignmentSpec) assignRange() [][]partition {
 	for _, topic := range s.sortedTopics() {
 		members := subscribers[topic]
 		slices.SortFunc(members, func(a, b int) int {
-			x, y := s.members[a], s.members[b]
+			x := s.members[a]
+			y := s.members[b]
 			if (x.instance == "") != (y.instance == "") {
 				return cmp.Compare(y.instance, x.instance) // Static members sort before members without an instance ID.
 			}
 			return cmp.Or(cmp.Compare(x.instance, y.instance), cmp.Compare(x.id, y.id))
 		})
-		next, left := int32(0), s.topics[topic]
+		next := int32(0)
+		left := s.topics[topic]
 		for i, m := range members {
 			n := left / int32(len(members)-i)
 			if left%int32(len(members)-i) > 0 {
@@ -105,7 +107,8 @@ func (s assignmentSpec) assignUniformHomogeneous() [][]partition {
 	for _, ps := range out {
 		total += len(ps)
 	}
-	least, bigger := total/len(s.members), total%len(s.members)
+	least := total / len(s.members)
+	bigger := total % len(s.members)
 	for i, ps := range out {
 		quota := least
 		if len(ps) > least && bigger > 0 {
@@ -192,7 +195,9 @@ func (s assignmentSpec) assignUniformHeterogeneous() [][]partition {
 // moveOnePartition transfers one partition of a topic from its most loaded owner to its least loaded
 // subscriber. It returns false if that would not improve the balance.
 func (s assignmentSpec) moveOnePartition(out [][]partition, topic messages.TopicID, members []int) bool {
-	from, to, at := -1, -1, -1
+	from := -1
+	to := -1
+	at := -1
 	for _, m := range members {
 		if to < 0 || len(out[m]) < len(out[to]) {
 			to = m
@@ -201,7 +206,8 @@ func (s assignmentSpec) moveOnePartition(out [][]partition, topic messages.Topic
 			continue
 		}
 		if i := slices.IndexFunc(out[m], func(p partition) bool { return p.topic == topic }); i >= 0 {
-			from, at = m, i
+			from = m
+			at = i
 		}
 	}
 	if from < 0 || len(out[from])-len(out[to]) < 2 {

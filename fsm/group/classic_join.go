@@ -125,8 +125,12 @@ func (c *Core) addMember(now int64, g *group, t Ticket, id string, r groups.Join
 // awaitJoin updates a member and delays its JoinGroup response until the next generation starts.
 func (c *Core) awaitJoin(now int64, g *group, m *member, t Ticket, r groups.Join) {
 	c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id}) // Fail any earlier JoinGroup.
-	m.clientID, m.host, m.protocols = r.ClientID, r.ClientHost, r.Protocols
-	m.sessionTimeout, m.rebalanceTimeout, m.join = int64(r.SessionMillis), int64(r.RebalanceMillis), t
+	m.clientID = r.ClientID
+	m.host = r.ClientHost
+	m.protocols = r.Protocols
+	m.sessionTimeout = int64(r.SessionMillis)
+	m.rebalanceTimeout = int64(r.RebalanceMillis)
+	m.join = t
 	c.renewSession(now, m)
 	if g.members[g.leader] == nil {
 		g.leader = m.id
@@ -201,14 +205,16 @@ func (c *Core) replyToSync(m *member, a *groups.Synced) {
 // replaceStaticMember gives a restarted static member a new member ID and fences the old one. A stable
 // group does not rebalance unless its protocol changes (KIP-345).
 func (c *Core) replaceStaticMember(now int64, g *group, t Ticket, old, id string, r groups.Join) {
-	leader, previous := g.leader, g.members[old]
+	leader := g.leader
+	previous := g.members[old]
 	fenced := fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, r.Instance)
 	c.replyToJoin(previous, &groups.Joined{Err: fenced, Generation: -1, Member: old})
 	c.replyToSync(previous, &groups.Synced{Err: fenced})
 	m := *previous
 	m.id = id
 	delete(g.members, old)
-	g.members[id], g.statics[r.Instance] = &m, id
+	g.members[id] = &m
+	g.statics[r.Instance] = id
 	if leader == old {
 		g.leader = id
 	}
@@ -239,7 +245,8 @@ func (g *group) staticRejoinResponse(m *member, leaderBefore string, maySkip boo
 		out.SkipAssignment = m.id == g.leader
 		return out
 	}
-	out.Leader, out.Members = leaderBefore, nil
+	out.Leader = leaderBefore
+	out.Members = nil
 	return out
 }
 
@@ -256,10 +263,13 @@ func (c *Core) prepareRebalance(now int64, g *group) {
 		}
 	case Empty, Stable, Dead:
 	}
-	g.syncBy, g.assigning, g.delay = 0, false, delayNone
+	g.syncBy = 0
+	g.assigning = false
+	g.delay = delayNone
 	wait := g.rebalanceTimeout()
 	if g.state == Empty {
-		g.delay, g.delayLeft = delayRunning, max(0, wait-c.config.InitialDelay)
+		g.delay = delayRunning
+		g.delayLeft = max(0, wait-c.config.InitialDelay)
 		wait = c.config.InitialDelay
 	}
 	g.joinBy = c.wakeBy(now + wait)
@@ -286,7 +296,8 @@ func (c *Core) maybeCompleteJoin(now int64, g *group) {
 func (c *Core) onJoinTimeout(now int64, g *group) {
 	if g.delay == delayExtend && g.delayLeft > 0 {
 		wait := min(c.config.InitialDelay, g.delayLeft)
-		g.delay, g.delayLeft = delayRunning, g.delayLeft-wait
+		g.delay = delayRunning
+		g.delayLeft = g.delayLeft - wait
 		g.joinBy = c.wakeBy(now + wait)
 		return
 	}
@@ -308,7 +319,8 @@ func (c *Core) startGeneration(now int64, g *group) {
 	g.generation++
 	g.delay = delayNone
 	if len(g.members) == 0 {
-		g.protocol, g.leader = "", ""
+		g.protocol = ""
+		g.leader = ""
 		g.setState(Empty, now)
 		c.emitWrite(write{records: []groups.Record{g.toRecord(nil)}, groups: []*group{g}})
 		return
@@ -326,7 +338,8 @@ func (c *Core) startGeneration(now int64, g *group) {
 	g.assigning = false
 	for _, m := range g.sortedMembers() {
 		c.replyToJoin(m, g.joinResponse(m))
-		m.isNew, m.synced = false, false
+		m.isNew = false
+		m.synced = false
 		c.renewSession(now, m)
 	}
 	g.syncBy = c.wakeBy(now + g.rebalanceTimeout())

@@ -61,7 +61,8 @@ func (c *Core) handleSyncGroup(now int64, t Ticket, r groups.Sync) {
 		return
 	case g.state == CompletingRebalance:
 		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress}) // Fail any earlier SyncGroup.
-		m.sync, m.synced = t, true
+		m.sync = t
+		m.synced = true
 		c.renewSession(now, m)
 		if m.id == g.leader && !g.assigning {
 			c.storeAssignment(g, r.Assignments)
@@ -84,7 +85,8 @@ func (c *Core) storeAssignment(g *group, assignments map[string][]byte) {
 		given[id] = assignments[id]
 	}
 	g.assigning = true
-	generation, since := g.generation, g.since
+	generation := g.generation
+	since := g.since
 	c.emitWrite(write{records: []groups.Record{g.toRecord(given)}, groups: []*group{g}, then: func(now int64) {
 		if g.state != CompletingRebalance || g.generation != generation || g.since != since || !g.assigning {
 			return // Another rebalance began during the write.

@@ -18,7 +18,8 @@ func TestNewMembersExtendInitialRebalanceDelay(t *testing.T) {
 	w.advance(delay)
 	require.NotContains(t, w.responses, a, "a new member extends the delay")
 	w.advance(delay)
-	ja, jb := responseTo[*groups.Joined](w, a), responseTo[*groups.Joined](w, b)
+	ja := responseTo[*groups.Joined](w, a)
+	jb := responseTo[*groups.Joined](w, b)
 	require.Equal(t, int32(1), ja.Generation)
 	require.Equal(t, ja.Member, jb.Leader)
 	require.Len(t, ja.Members, 2)
@@ -26,7 +27,10 @@ func TestNewMembersExtendInitialRebalanceDelay(t *testing.T) {
 }
 
 func TestInvalidJoinGroupIsRejected(t *testing.T) {
-	short, long, none, other := joinRequest("", ""), joinRequest("", ""), joinRequest("", ""), joinRequest("", "")
+	short := joinRequest("", "")
+	long := joinRequest("", "")
+	none := joinRequest("", "")
+	other := joinRequest("", "")
 	short.SessionMillis, long.SessionMillis, none.Protocols, other.ProtocolType = 5_999, 1_800_001, nil, "connect"
 	nameless := joinRequest("", "")
 	nameless.Group = ""
@@ -113,9 +117,11 @@ func TestSessionTimeoutRemovesClassicMember(t *testing.T) {
 
 func TestMemberThatNeverSyncsIsRemoved(t *testing.T) {
 	w := newFixture(t)
-	a, b := w.send(joinRequest("", "")), w.send(joinRequest("", ""))
+	a := w.send(joinRequest("", ""))
+	b := w.send(joinRequest("", ""))
 	w.advance(2 * delay)
-	ja, jb := responseTo[*groups.Joined](w, a), responseTo[*groups.Joined](w, b)
+	ja := responseTo[*groups.Joined](w, a)
+	jb := responseTo[*groups.Joined](w, b)
 	w.send(groups.Sync{Sender: senderOf(ja)})
 	require.Equal(t, "Stable", w.state())
 	for range 4 {
@@ -182,7 +188,8 @@ func TestLeaveGroupTriggersRebalance(t *testing.T) {
 // change survives a coordinator restart (KIP-345, KIP-814).
 func TestStaticMemberRejoinsWithoutRebalance(t *testing.T) {
 	w := newFixture(t)
-	a, b := w.send(joinRequest("", "one")), w.send(joinRequest("", "two"))
+	a := w.send(joinRequest("", "one"))
+	b := w.send(joinRequest("", "two"))
 	w.advance(2 * delay)
 	m := w.syncMembers(a, b)
 	back := responseTo[*groups.Joined](w, w.send(joinRequest("", "one")))

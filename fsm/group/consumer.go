@@ -172,7 +172,8 @@ func (con *consumer) state() string {
 func (con *consumer) apply(r groups.Record) {
 	switch r.Kind {
 	case groups.KindConsumer:
-		con.epoch, con.hash = r.Consumer.Epoch, r.Consumer.Hash
+		con.epoch = r.Consumer.Epoch
+		con.hash = r.Consumer.Hash
 	case groups.KindConsumerMember:
 		if r.Tombstone {
 			con.deleteMember(r.Member)
@@ -184,9 +185,11 @@ func (con *consumer) apply(r groups.Record) {
 			con.statics[m.info.Instance] = m.id
 		}
 	case groups.KindTargetEpoch:
-		con.targetEpoch, con.targetAt = 0, 0
+		con.targetEpoch = 0
+		con.targetAt = 0
 		if !r.Tombstone {
-			con.targetEpoch, con.targetAt = r.TargetEpoch.Epoch, r.TargetEpoch.Millis
+			con.targetEpoch = r.TargetEpoch.Epoch
+			con.targetAt = r.TargetEpoch.Millis
 		}
 	case groups.KindTarget:
 		delete(con.targets, r.Member)

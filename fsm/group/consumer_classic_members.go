@@ -17,7 +17,8 @@ import (
 // ConsumerGroupHeartbeat, the request updates the member's subscription and assignment.
 func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r groups.Join) {
 	con := g.consumer
-	sub, ok := wire.Subscription{}, false
+	sub := wire.Subscription{}
+	ok := false
 	if r.ProtocolType == consumerType && len(r.Protocols) > 0 {
 		sub, ok = wire.DecodeSubscription(r.Protocols[0].Metadata)
 	}

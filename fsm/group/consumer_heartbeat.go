@@ -174,8 +174,10 @@ func mergeMemberInfo(m *consumerMember, r groups.ConsumerHeartbeat) groups.Consu
 		info = m.info
 	}
 	info.Classic = nil
-	info.ClientID, info.ClientHost = r.ClientID, r.ClientHost
-	info.Instance, info.Rack = cmp.Or(r.Instance, info.Instance), cmp.Or(r.Rack, info.Rack)
+	info.ClientID = r.ClientID
+	info.ClientHost = r.ClientHost
+	info.Instance = cmp.Or(r.Instance, info.Instance)
+	info.Rack = cmp.Or(r.Rack, info.Rack)
 	if r.RebalanceMillis >= 0 {
 		info.RebalanceMillis = r.RebalanceMillis
 	}
@@ -201,7 +203,8 @@ func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.
 		}
 		return false
 	}
-	subscribed, assignor := true, con.preferredAssignor(c.config.Assignors)
+	subscribed := true
+	assignor := con.preferredAssignor(c.config.Assignors)
 	if m != nil {
 		subscribed = m.info.Regex != info.Regex || !slices.Equal(m.info.Topics, info.Topics)
 	}
@@ -300,5 +303,6 @@ func (c *Core) flushRecords(g *group) {
 		return
 	}
 	c.emitWrite(write{records: g.queuedRecords, groups: []*group{g}, applied: true})
-	g.queuedRecords, g.lastFlush = nil, c.lastWriteID
+	g.queuedRecords = nil
+	g.lastFlush = c.lastWriteID
 }

@@ -80,7 +80,8 @@ func (con *consumer) tombstones(group string) []groups.Record {
 // (KIP-848, "Static membership").
 func (c *Core) replaceMember(g *group, previous *consumerMember, id string) *consumerMember {
 	con := g.consumer
-	info, target := previous.info, con.targets[previous.id]
+	info := previous.info
+	target := con.targets[previous.id]
 	s := assignmentState{stage: groups.StageStable, assigned: previous.assigned}
 	c.applyAndQueue(g, memberTombstones(g.id, previous.id)...)
 	c.applyAndQueue(g,

@@ -30,7 +30,9 @@ func (s assignmentState) reconcile(g goal, owned partitionEpochs, known bool) as
 		}
 	case groups.StageUnreleased:
 	}
-	keep, revoke, waits := partitionEpochs{}, partitionEpochs{}, false
+	keep := partitionEpochs{}
+	revoke := partitionEpochs{}
+	waits := false
 	var more []partition
 	wanted := make(map[partition]struct{}, len(g.target))
 	for _, p := range g.target {

@@ -84,7 +84,8 @@ func (c *testConsumer) join() *groups.ConsumerHeartbeatResponse {
 	c.w.t.Helper()
 	r := c.joinRequest
 	r.Owned = []groups.TopicPartitions{}
-	c.epoch, c.assigned = 0, nil
+	c.epoch = 0
+	c.assigned = nil
 	return c.receive(c.w.send(r))
 }
 
@@ -142,7 +143,8 @@ func (f *fixture) describeGroup() *groups.ConsumerDescribed {
 
 func TestPartitionMovesOnlyAfterOldOwnerRevokesIt(t *testing.T) {
 	w := newConsumerFixture(t, 4)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	require.NoError(t, a.join().Err)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 	require.Equal(t, int32(2), a.epoch)
@@ -183,7 +185,8 @@ func TestNewTargetWaitsForAssignmentInterval(t *testing.T) {
 	config := testConfig()
 	config.Consumer.Assignment = 2000
 	w.core.SetConfig(config)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	require.NoError(t, a.join().Err)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 	w.advance(1000)
@@ -213,7 +216,8 @@ func TestNewTargetWaitsForAssignmentInterval(t *testing.T) {
 
 func TestMemberThatDoesNotRevokeInTimeIsRemoved(t *testing.T) {
 	w := newConsumerFixture(t, 2)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	a.join()
 	b.join()
 	kept := a.assigned
@@ -230,7 +234,8 @@ func TestMemberThatDoesNotRevokeInTimeIsRemoved(t *testing.T) {
 
 func TestSessionTimeoutRemovesConsumerMember(t *testing.T) {
 	w := newConsumerFixture(t, 2)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	a.join()
 	b.join()
 	heartbeatUntilStable(a, b)
@@ -263,7 +268,10 @@ func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 		want error
 	}{
 		{"no group", join(func(b *groups.ConsumerHeartbeat) { b.Group = "" }), messages.ErrInvalidRequest},
-		{"no member", join(func(b *groups.ConsumerHeartbeat) { b.Member, b.Epoch = "", 1 }), messages.ErrInvalidRequest},
+		{"no member", join(func(b *groups.ConsumerHeartbeat) {
+			b.Member = ""
+			b.Epoch = 1
+		}), messages.ErrInvalidRequest},
 		{"epoch -3", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = -3 }), messages.ErrInvalidRequest},
 		{"static leave without an instance", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = groups.EpochStaticLeave }), messages.ErrInvalidRequest},
 		{"no rebalance timeout", join(func(b *groups.ConsumerHeartbeat) { b.RebalanceMillis = -1 }), messages.ErrInvalidRequest},
@@ -273,15 +281,34 @@ func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 		{"bad regular expression", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text("(") }), messages.ErrInvalidRegex},
 		{"not in RE2", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text(`(?=a)`) }), messages.ErrInvalidRegex},
 		{"assignor", join(func(b *groups.ConsumerHeartbeat) { b.Assignor = text("none") }), messages.ErrUnsupportedAssignor},
-		{"another group", join(func(b *groups.ConsumerHeartbeat) { b.Group, b.Epoch = "other", 1 }), messages.ErrUnknownGroup},
-		{"leaves another group", join(func(b *groups.ConsumerHeartbeat) { b.Group, b.Epoch = "other", -1 }), messages.ErrUnknownGroup},
+		{"another group", join(func(b *groups.ConsumerHeartbeat) {
+			b.Group = "other"
+			b.Epoch = 1
+		}), messages.ErrUnknownGroup},
+		{"leaves another group", join(func(b *groups.ConsumerHeartbeat) {
+			b.Group = "other"
+			b.Epoch = -1
+		}), messages.ErrUnknownGroup},
 		{"unknown member", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = 1 }), messages.ErrUnknownMember},
 		{"unknown member leaves", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = -1 }), messages.ErrUnknownMember},
-		{"unknown instance", join(func(b *groups.ConsumerHeartbeat) { b.Epoch, b.Instance = 1, "j" }), messages.ErrUnknownMember},
+		{"unknown instance", join(func(b *groups.ConsumerHeartbeat) {
+			b.Epoch = 1
+			b.Instance = "j"
+		}), messages.ErrUnknownMember},
 		{"instance of another", join(func(b *groups.ConsumerHeartbeat) { b.Instance = "i" }), messages.ErrUnreleasedInstance},
-		{"instance of another, later", join(func(b *groups.ConsumerHeartbeat) { b.Epoch, b.Instance = 1, "i" }), messages.ErrFencedInstance},
-		{"leaves for another", join(func(b *groups.ConsumerHeartbeat) { b.Epoch, b.Instance = -1, "i" }), messages.ErrFencedInstance},
-		{"epoch too new", join(func(b *groups.ConsumerHeartbeat) { b.Member, b.Instance, b.Epoch = "a", "i", 9 }), messages.ErrFencedMemberEpoch},
+		{"instance of another, later", join(func(b *groups.ConsumerHeartbeat) {
+			b.Epoch = 1
+			b.Instance = "i"
+		}), messages.ErrFencedInstance},
+		{"leaves for another", join(func(b *groups.ConsumerHeartbeat) {
+			b.Epoch = -1
+			b.Instance = "i"
+		}), messages.ErrFencedInstance},
+		{"epoch too new", join(func(b *groups.ConsumerHeartbeat) {
+			b.Member = "a"
+			b.Instance = "i"
+			b.Epoch = 9
+		}), messages.ErrFencedMemberEpoch},
 		{"full", join(func(*groups.ConsumerHeartbeat) {}), messages.ErrGroupFull},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -306,7 +333,8 @@ func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 // unless it claims partitions that are no longer assigned to it.
 func TestPreviousMemberEpochIsAcceptedAfterLostResponse(t *testing.T) {
 	w := newConsumerFixture(t, 2)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	a.join()
 	b.join()
 	a.heartbeat()
@@ -326,7 +354,8 @@ func TestPreviousMemberEpochIsAcceptedAfterLostResponse(t *testing.T) {
 // process can take it over.
 func TestStaticConsumerKeepsAssignmentAcrossRestart(t *testing.T) {
 	w := newConsumerFixture(t, 2)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	a.joinRequest.Instance = "i"
 	a.join()
 	b.join()
@@ -355,24 +384,31 @@ func TestRegexSubscriptionTracksMatchingTopics(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a := w.newClient("a")
 	pattern := "t.*"
-	a.joinRequest.Topics, a.joinRequest.Regex = nil, &pattern
+	a.joinRequest.Topics = nil
+	a.joinRequest.Regex = &pattern
 	a.joinRequest.Visible = func(name string) bool { return name != "t-secret" }
 	a.join()
 	require.Equal(t, []int32{0, 1}, a.partitions("t"))
 	w.setTopics(w.topics.withTopic("t-secret", 1).withTopic("not-t", 1))
 	r := a.joinRequest
-	r.Epoch, r.Owned = a.epoch, a.assigned
+	r.Epoch = a.epoch
+	r.Owned = a.assigned
 	a.receive(w.send(r))
 	require.Equal(t, []string{"t"}, w.core.groups["g"].consumer.regexes[pattern].Topics)
 	w.setTopics(w.topics.withTopic("t2", 1))
 	a.receive(w.send(r))
 	require.Equal(t, []int32{0}, a.partitions("t2"))
 	w.setTopics(w.topics.withTopic("t", 3))
-	r.Epoch, r.Owned = a.epoch, a.assigned
+	r.Epoch = a.epoch
+	r.Owned = a.assigned
 	a.receive(w.send(r))
 	require.Equal(t, []int32{0, 1, 2}, a.partitions("t"), "more partitions")
-	none, topics := "", []string{"t"}
-	r.Regex, r.Topics, r.Epoch, r.Owned = &none, topics, a.epoch, a.assigned
+	none := ""
+	topics := []string{"t"}
+	r.Regex = &none
+	r.Topics = topics
+	r.Epoch = a.epoch
+	r.Owned = a.assigned
 	a.receive(w.send(r))
 	require.Empty(t, w.core.groups["g"].consumer.regexes, "an unused pattern is removed")
 	require.Empty(t, a.partitions("t2"))
@@ -382,7 +418,8 @@ func TestRegexSubscriptionTracksMatchingTopics(t *testing.T) {
 // since that epoch (KIP-1251).
 func TestOffsetRequestsValidateMemberEpoch(t *testing.T) {
 	w := newConsumerFixture(t, 2)
-	a, b := w.newClient("a"), w.newClient("b")
+	a := w.newClient("a")
+	b := w.newClient("b")
 	a.join()
 	commit := func(member string, epoch, partition int32) error {
 		c := commitRequest(groups.Sender{Group: "g", Member: member, Generation: epoch}, "t", 5)
@@ -427,12 +464,16 @@ func TestOffsetRequestsValidateMemberEpoch(t *testing.T) {
 func TestConsumerResponsesWaitForWrite(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	w.deferWrites = true
-	a, b := w.newClient("a"), w.newClient("b")
-	ra, rb := a.joinRequest, b.joinRequest
+	a := w.newClient("a")
+	b := w.newClient("b")
+	ra := a.joinRequest
+	rb := b.joinRequest
 	ra.Owned, rb.Owned = []groups.TopicPartitions{}, []groups.TopicPartitions{}
-	ta, tb := w.send(ra), w.send(rb)
+	ta := w.send(ra)
+	tb := w.send(rb)
 	again := groups.ConsumerHeartbeat{Group: "g", Member: "a", Epoch: 2, RebalanceMillis: -1}
-	tc, td := w.send(again), w.send(groups.DescribeConsumer{Group: "g"})
+	tc := w.send(again)
+	td := w.send(groups.DescribeConsumer{Group: "g"})
 	require.Empty(t, w.responses)
 	w.storeWrites()
 	require.Equal(t, int32(2), a.receive(ta).Epoch)

@@ -162,7 +162,8 @@ func (c *Core) Apply(r groups.Record) {
 		if g != nil {
 			g.stored = false
 			if g.state == Empty {
-				g.generation, g.protocolType = 0, ""
+				g.generation = 0
+				g.protocolType = ""
 			}
 			c.removeIfUnused(g)
 		}
@@ -386,7 +387,8 @@ func (c *Core) List() []groups.Listed {
 		g := c.groups[id]
 		l := groups.Listed{Group: id, ProtocolType: g.protocolType, State: g.state.String(), Type: groups.TypeClassic, Members: len(g.members), Offsets: len(g.offsets), Epoch: g.generation}
 		if g.consumer != nil {
-			l.Members, l.Epoch = len(g.consumer.members), g.consumer.epoch
+			l.Members = len(g.consumer.members)
+			l.Epoch = g.consumer.epoch
 			l.ProtocolType, l.State, l.Type = consumerType, g.consumer.state(), groups.TypeConsumer
 		}
 		if g.share != nil {

@@ -87,7 +87,8 @@ func (f *fixture) advance(millis int64) {
 
 // replay replaces the Core with one rebuilt from the log.
 func (f *fixture) replay() {
-	f.core, f.out = New(testConfig()), nil
+	f.core = New(testConfig())
+	f.out = nil
 	if f.topics != nil {
 		f.core.SetTopics(f.topics)
 	}

@@ -150,11 +150,18 @@ func (g *group) isEmpty() bool {
 // Connect whose metadata is opaque.
 func (g *group) hasSubscriptions() bool { return g.consumer != nil || g.protocolType == consumerType }
 
-func (g *group) setState(s State, now int64) { g.state, g.since = s, now }
+func (g *group) setState(s State, now int64) {
+	g.state = s
+	g.since = now
+}
 
 // load restores a classic group from its record.
 func (g *group) load(s *groups.State) {
-	g.protocolType, g.protocol, g.generation, g.leader, g.since = s.ProtocolType, s.Protocol, s.Generation, s.Leader, s.SinceMillis
+	g.protocolType = s.ProtocolType
+	g.protocol = s.Protocol
+	g.generation = s.Generation
+	g.leader = s.Leader
+	g.since = s.SinceMillis
 	g.state = Empty
 	clear(g.members)
 	clear(g.statics)

@@ -70,8 +70,16 @@ func (g *group) resetClassic() {
 	clear(g.members)
 	clear(g.statics)
 	clear(g.pending)
-	g.state, g.since, g.protocolType, g.protocol, g.generation, g.leader = Empty, -1, "", "", 0, ""
-	g.joinBy, g.syncBy, g.delay, g.assigning = 0, 0, delayNone, false
+	g.state = Empty
+	g.since = -1
+	g.protocolType = ""
+	g.protocol = ""
+	g.generation = 0
+	g.leader = ""
+	g.joinBy = 0
+	g.syncBy = 0
+	g.delay = delayNone
+	g.assigning = false
 }
 
 func (c *Core) validateUpgrade(g *group) error {
@@ -98,7 +106,8 @@ func (c *Core) validateUpgrade(g *group) error {
 // members keep their assignments and continue to send classic requests.
 func (c *Core) upgradeToConsumerProtocol(now int64, g *group) {
 	con := newConsumer()
-	generation, members := g.generation, g.sortedMembers()
+	generation := g.generation
+	members := g.sortedMembers()
 	for _, m := range members {
 		c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id})
 		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress})
@@ -128,7 +137,8 @@ func (c *Core) upgradeToConsumerProtocol(now int64, g *group) {
 // decodeAssignments returns each member's partitions. If the leader assigned a partition twice,
 // the older member keeps it.
 func (g *group) decodeAssignments(topics Topics) map[string][]partition {
-	out, taken := map[string][]partition{}, map[partition]struct{}{}
+	out := map[string][]partition{}
+	taken := map[partition]struct{}{}
 	for _, m := range g.sortedMembers() {
 		assigned, ok := wire.DecodeAssignment(m.assignment)
 		if !ok {
@@ -203,7 +213,10 @@ func (c *Core) downgradeToClassicProtocol(now int64, g *group) bool {
 	}
 	epoch := con.epoch
 	c.applyAndQueue(g, con.tombstones(g.id)...)
-	g.members, g.protocolType, g.protocol, g.generation = next.members, consumerType, protocol, epoch
+	g.members = next.members
+	g.protocolType = consumerType
+	g.protocol = protocol
+	g.generation = epoch
 	for _, m := range g.sortedMembers() {
 		if m.instance != "" {
 			g.statics[m.instance] = m.id

@@ -132,7 +132,8 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 // offset.
 func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 	at := offsetKey{r.Topic, r.Partition}
-	committed, changed := map[string]*groups.Offset{}, map[string]struct{}{}
+	committed := map[string]*groups.Offset{}
+	changed := map[string]struct{}{}
 	note := func(id string, o *groups.Offset, pending bool) {
 		if !pending {
 			committed[id] = o
@@ -223,7 +224,8 @@ func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []
 			continue
 		}
 		moved := o
-		moved.Offset, moved.LeaderEpoch = m.To, m.LeaderEpoch
+		moved.Offset = m.To
+		moved.LeaderEpoch = m.LeaderEpoch
 		records = append(records, groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: at.topic, Partition: at.partition, Offset: &moved})
 	}
 	slices.SortFunc(records, func(a, b groups.Record) int {

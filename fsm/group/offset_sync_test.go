@@ -117,7 +117,8 @@ func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 				r := offsetSyncRequest("t", previous, rng.Int64N(100))
 				r.Positions[0].Metadata = fmt.Sprint("f", previous)
 				g := w.core.groups["g"]
-				active, queued := g != nil && !g.isEmpty(), len(w.out)
+				active := g != nil && !g.isEmpty()
+				queued := len(w.out)
 				w.send(r)
 				if active && len(w.out) > queued {
 					t.Fatalf("seed %d: offsets were synced into a group with members", seed)
@@ -153,7 +154,8 @@ func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 		}
 		w.deferWrites = false
 		w.storeWrites()
-		at, followed := messages.NoOffset, 0
+		at := messages.NoOffset
+		followed := 0
 		for i, r := range w.log {
 			if r.Kind != groups.KindOffset {
 				continue
@@ -282,7 +284,8 @@ func TestSourceMembersRejoinMirroredGroup(t *testing.T) {
 		require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Member: id, Generation: 7}, "t", 90), messages.ErrUnknownMember)
 		require.ErrorIs(t, c.sendEpoch(7).Err, messages.ErrUnknownMember)
 		require.NoError(t, c.join().Err)
-		fetch.Member, fetch.Epoch = id, c.epoch
+		fetch.Member = id
+		fetch.Epoch = c.epoch
 		require.Equal(t, int64(50), responseTo[*groups.Fetched](w, w.send(fetch)).Positions[0].Offset)
 	}
 }

@@ -43,7 +43,8 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	if err := c.validateTxnCommit(r.Txn); err != nil {
 		return err
 	}
-	g, w := c.groups[r.Group], r.Sender
+	g := c.groups[r.Group]
+	w := r.Sender
 	if g != nil && g.consumer != nil {
 		if r.Txn != nil && w.Generation < 0 && w.Member == "" && w.Instance == "" {
 			return nil // Producers older than KIP-447 send no member information.
@@ -328,7 +329,8 @@ func (c *Core) describeClassicGroup(r groups.Describe) *groups.Described {
 	for _, m := range g.sortedMembers() {
 		d := groups.DescribedMember{Member: m.id, Instance: m.instance, ClientID: m.clientID, ClientHost: m.host}
 		if g.state == Stable {
-			d.Metadata, d.Assignment = m.metadata(g.protocol), m.assignment
+			d.Metadata = m.metadata(g.protocol)
+			d.Assignment = m.assignment
 		}
 		out.Members = append(out.Members, d)
 	}

@@ -47,7 +47,8 @@ func (c *Core) applyShare(r groups.Record) {
 	s := g.share
 	switch {
 	case r.Share != nil:
-		s.epoch, s.hash = r.Share.Epoch, r.Share.Hash
+		s.epoch = r.Share.Epoch
+		s.hash = r.Share.Hash
 	case r.Kind == groups.KindShare:
 		g.share = nil
 		c.removeIfUnused(g)

@@ -46,7 +46,8 @@ func (s *share) checkEmpty(id string) error {
 }
 
 func validateShareHeartbeat(r groups.ShareHeartbeat) error {
-	problem, size := "", len(r.Rack)
+	problem := ""
+	size := len(r.Rack)
 	for _, name := range r.Topics {
 		size += len(name) + 1
 	}
@@ -71,7 +72,8 @@ func validateShareHeartbeat(r groups.ShareHeartbeat) error {
 
 // shareHeartbeat handles ShareGroupHeartbeat (KIP-932). The first member creates the group.
 func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
-	g, err := c.groups[r.Group], validateShareHeartbeat(r)
+	g := c.groups[r.Group]
+	err := validateShareHeartbeat(r)
 	if err == nil && g == nil && r.Epoch == groups.EpochJoin {
 		g = c.getOrCreate(r.Group)
 		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: 1}})
@@ -92,7 +94,9 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 		c.replyWhenStored(g, t, &groups.ShareHeartbeatResponse{Epoch: groups.EpochLeave})
 		return
 	}
-	s, config, m := g.share, c.config.shareConfigFor(g.id), c.updateShareMember(g, r)
+	s := g.share
+	config := c.config.shareConfigFor(g.id)
+	m := c.updateShareMember(g, r)
 	m.expires = c.wakeBy(now + config.Session)
 	c.assignShares(g)
 	response := &groups.ShareHeartbeatResponse{Epoch: s.epoch, IntervalMillis: int32(config.Interval), Uninitialized: s.uninitialized}
@@ -111,7 +115,8 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	}
 	m.Assigned = m.target
 	if m.Epoch != s.epoch {
-		m.previous, m.Epoch = r.Epoch, s.epoch
+		m.previous = r.Epoch
+		m.Epoch = s.epoch
 	}
 	c.replyWhenStored(g, t, response)
 }
@@ -160,7 +165,8 @@ func (c *Core) assignShares(g *group) {
 	subscribers := map[string][]*shareMember{}
 	previous := map[*shareMember][]groups.TopicPartitions{}
 	for _, m := range s.sortedMembers() {
-		previous[m], m.target = m.target, []groups.TopicPartitions{}
+		previous[m] = m.target
+		m.target = []groups.TopicPartitions{}
 		for _, name := range m.Topics {
 			subscribers[name] = append(subscribers[name], m)
 		}
@@ -169,7 +175,8 @@ func (c *Core) assignShares(g *group) {
 	turn := 0 // continues across topics, so that small topics go to different members
 	for _, name := range sortedKeys(subscribers) {
 		id, count, _ := c.topics.Topic(name)
-		ready, members := s.topics[id].Partitions, subscribers[name]
+		ready := s.topics[id].Partitions
+		members := subscribers[name]
 		missing := groups.ShareTopic{ID: id, Name: name}
 		for p := range count {
 			if _, found := slices.BinarySearch(ready, p); !found {

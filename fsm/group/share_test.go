@@ -25,7 +25,8 @@ func (f *fixture) lookupShareGroup() *groups.LookupShareResponse {
 
 func TestShareGroupPersistsAndRejectsOtherGroupRequests(t *testing.T) {
 	w := newFixture(t)
-	one, two := messages.TopicID{1}, messages.TopicID{2}
+	one := messages.TopicID{1}
+	two := messages.TopicID{2}
 	require.ErrorIs(t, w.lookupShareGroup().Err, messages.ErrUnknownGroup)
 	require.ErrorIs(t, w.alterShare(groups.AlterShare{Remove: []messages.TopicID{one}}), messages.ErrUnknownGroup)
 	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: two, Name: "u", Partitions: []int32{1}}, {ID: one, Name: "t", Partitions: []int32{2, 0}}}}))
@@ -78,7 +79,8 @@ func TestShareMembersCoverAllPartitions(t *testing.T) {
 	topic := messages.TopicID{1}
 	w.core.SetTopics(oneTopic{topic})
 	config := w.core.config
-	config.Share, config.ShareSizeMax = ConsumerConfig{Session: 1000, Interval: 100}, 3
+	config.Share = ConsumerConfig{Session: 1000, Interval: 100}
+	config.ShareSizeMax = 3
 	w.core.SetConfig(config)
 	epochs := map[string]int32{}
 	heartbeat := func(member string) *groups.ShareHeartbeatResponse {
@@ -114,7 +116,8 @@ func TestShareMembersSurviveACoordinatorChange(t *testing.T) {
 	w := newFixture(t)
 	move := func() {
 		config := testConfig()
-		config.Share, config.ShareSizeMax = ConsumerConfig{Session: 1000, Interval: 100}, 3
+		config.Share = ConsumerConfig{Session: 1000, Interval: 100}
+		config.ShareSizeMax = 3
 		w.replay()
 		w.core.SetTopics(oneTopic{messages.TopicID{1}})
 		w.core.SetConfig(config)

@@ -60,7 +60,11 @@ func (c *simConsumer) name() string { return c.id + "/" + c.instance }
 
 // reset clears the state of a client that was fenced or crashed.
 func (c *simConsumer) reset() {
-	c.assigned, c.received, c.joined, c.epoch, c.joinResponse = map[partition]struct{}{}, nil, false, 0, nil
+	c.assigned = map[partition]struct{}{}
+	c.received = nil
+	c.joined = false
+	c.epoch = 0
+	c.joinResponse = nil
 }
 
 func (c *simConsumer) owned() []groups.TopicPartitions {
@@ -94,7 +98,9 @@ func (s *sim) sendNext(p *simConsumer) {
 	default:
 		b := groups.ConsumerHeartbeat{Group: "g", Member: p.id, Instance: p.instance, Epoch: p.epoch, RebalanceMillis: -1}
 		if !p.joined {
-			b.Epoch, b.RebalanceMillis, b.Owned = 0, rebalance, []groups.TopicPartitions{}
+			b.Epoch = 0
+			b.RebalanceMillis = rebalance
+			b.Owned = []groups.TopicPartitions{}
 			p.subscribe(&b)
 			p.assigned = map[partition]struct{}{}
 		} else if p.full { // Send all fields after a lost response.
@@ -113,7 +119,8 @@ func (c *simConsumer) subscribe(b *groups.ConsumerHeartbeat) {
 	b.Topics = []string{"t"}
 	if c.regex {
 		pattern := "[tu].*"
-		b.Topics, b.Regex = nil, &pattern
+		b.Topics = nil
+		b.Regex = &pattern
 	}
 }
 
@@ -185,7 +192,8 @@ func (s *sim) receive() {
 			}
 			assigned, ok := wire.DecodeAssignment(a.Assignment)
 			require.True(s.t, ok)
-			p.joined, p.assigned = true, map[partition]struct{}{}
+			p.joined = true
+			p.assigned = map[partition]struct{}{}
 			for q := range partitionsOf(assigned, s.topics) {
 				p.assigned[q] = struct{}{}
 			}
@@ -218,7 +226,9 @@ func (s *sim) onJoinResponse(p *simConsumer, a *groups.Joined) {
 	case a.Err != nil:
 		s.resetAfterError(p, a.Err)
 	default:
-		p.id, p.epoch, p.joinResponse = a.Member, a.Generation, a
+		p.id = a.Member
+		p.epoch = a.Generation
+		p.joinResponse = a
 	}
 }
 
@@ -230,7 +240,8 @@ func (s *sim) onHeartbeatResponse(p *simConsumer, a *groups.ConsumerHeartbeatRes
 	if p.joined && a.Epoch < p.epoch {
 		s.fail("%s: epoch %d after %d", p.name(), a.Epoch, p.epoch)
 	}
-	p.joined, p.epoch = true, a.Epoch
+	p.joined = true
+	p.epoch = a.Epoch
 	if a.Assigned != nil {
 		s.tracef("%s is assigned %v in epoch %d", p.name(), a.Assigned, a.Epoch)
 		p.received = a.Assigned
@@ -278,7 +289,8 @@ func (s *sim) checkReplayMatches() {
 	for _, r := range s.log {
 		other.ApplyLoaded(r)
 	}
-	live, replayed := s.core.groups["g"], other.groups["g"]
+	live := s.core.groups["g"]
+	replayed := other.groups["g"]
 	if live == nil || replayed == nil {
 		if replayed != nil || (live != nil && (live.consumer != nil || live.stored)) {
 			s.fail("live %v, replayed %v", live, replayed)
@@ -302,8 +314,15 @@ func (s *sim) checkReplayMatches() {
 		if con == nil {
 			return out
 		}
-		out.Epoch, out.Target, out.Hash, out.Statics, out.Regexes = con.epoch, con.targetEpoch, con.hash, con.statics, con.regexes
-		out.Members, out.Current, out.Targets, out.Owners = map[string]groups.ConsumerMember{}, map[string]groups.Record{}, map[string][]groups.TopicPartitions{}, map[string]string{}
+		out.Epoch = con.epoch
+		out.Target = con.targetEpoch
+		out.Hash = con.hash
+		out.Statics = con.statics
+		out.Regexes = con.regexes
+		out.Members = map[string]groups.ConsumerMember{}
+		out.Current = map[string]groups.Record{}
+		out.Targets = map[string][]groups.TopicPartitions{}
+		out.Owners = map[string]string{}
 		for id, m := range con.members {
 			out.Members[id], out.Current[id] = m.info, m.toRecord("g", id)
 		}
@@ -387,7 +406,8 @@ func (s *sim) converge() {
 	}
 	s.checkSingleOwner()
 	s.checkReplayMatches()
-	owned, reads := 0, map[string]bool{}
+	owned := 0
+	reads := map[string]bool{}
 	for _, p := range s.peers {
 		if p.alive {
 			reads["t"] = true

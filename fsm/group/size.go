@@ -27,9 +27,11 @@ func (c *Core) Bytes() int {
 // Growth returns about how many bytes handling req adds to [Core.Bytes]. The result is 0 or less for a
 // request that only replaces state, such as a commit of existing offsets or the rejoin of a member.
 func (c *Core) Growth(req groups.Request) int {
-	g, overhead := c.groups[req.GroupID()], 0
+	g := c.groups[req.GroupID()]
+	overhead := 0
 	if g == nil {
-		g, overhead = &group{}, groupBytes+len(req.GroupID())
+		g = &group{}
+		overhead = groupBytes + len(req.GroupID())
 	}
 	if growth := g.growth(req); growth > 0 {
 		return overhead + growth

@@ -21,7 +21,8 @@ func TestOnlyRequestsThatAddStateCountAsGrowth(t *testing.T) {
 		groups.ConsumerHeartbeat{Group: "consumer", Member: "m", RebalanceMillis: rebalance, Topics: []string{strings.Repeat("t", 200)}, Owned: []groups.TopicPartitions{}},
 		groups.AlterShare{Group: "share", Add: []groups.ShareTopic{{ID: messages.TopicID{1}, Name: "t", Partitions: make([]int32, 1)}}},
 	} {
-		before, growth := f.core.Bytes(), f.core.Growth(req)
+		before := f.core.Bytes()
+		growth := f.core.Growth(req)
 		f.send(req)
 		require.Positive(t, growth, "%T", req)
 		require.InEpsilon(t, growth, f.core.Bytes()-before, 0.1, "%T", req)

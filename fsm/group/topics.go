@@ -90,7 +90,8 @@ func (c *Core) topicsHash(con *consumer) int64 {
 			names[name] = struct{}{}
 		}
 	}
-	h, found := fnv.New64a(), false
+	h := fnv.New64a()
+	found := false
 	for _, name := range sortedKeys(names) {
 		id, partitions, ok := c.topics.Topic(name)
 		if !ok {

@@ -158,7 +158,8 @@ func TestReplayReproducesTxnOffsets(t *testing.T) {
 				w.commitTxn(producer, int64(step))
 			}
 			again := w.replayedCore()
-			g, o := w.core.groups["g"], again.groups["g"]
+			g := w.core.groups["g"]
+			o := again.groups["g"]
 			require.Equal(t, g == nil, o == nil, "seed %d step %d", seed, step)
 			if g != nil {
 				require.Equal(t, o.offsets, g.offsets, "seed %d step %d", seed, step)

@@ -109,7 +109,8 @@ func TestOnlyRecordsThatTheSourceKeepsAreMissing(t *testing.T) {
 
 func TestRaisedRetentionExcusesOnlyWhatHadExpired(t *testing.T) {
 	for _, before := range []string{hour, "retention.bytes=100"} {
-		c, in := NewChecker(retention(before)), lacking("oooon")
+		c := NewChecker(retention(before))
+		in := lacking("oooon")
 		c.SetRetention(Retention{}, now)
 		in.Now = now.Add(configDelay)
 		require.False(t, isAtRisk(t, c, &in))
@@ -128,16 +129,23 @@ func TestRiskStaysUntilItIsKnownToBeOver(t *testing.T) {
 		"expired since":         {change: func(in *Input) { in.Now = now.Add(time.Hour) }},
 		"deleted on the source": {change: func(in *Input) { in.SourceStarts[0] = 3 }},
 		"more is lost":          {change: func(in *Input) { in.Suspects[0].To++ }, stays: true},
-		"a host is silent":      {change: func(in *Input) { in.Suspects, in.HeardTarget = nil, false }, stays: true},
-		"a leader is silent":    {change: func(in *Input) { in.Suspects, in.HeardHere = nil, false }, stays: true},
-		"the source is silent":  {change: func(in *Input) { in.SourceStarts = nil }, stays: true},
+		"a host is silent": {change: func(in *Input) {
+			in.Suspects = nil
+			in.HeardTarget = false
+		}, stays: true},
+		"a leader is silent": {change: func(in *Input) {
+			in.Suspects = nil
+			in.HeardHere = false
+		}, stays: true},
+		"the source is silent": {change: func(in *Input) { in.SourceStarts = nil }, stays: true},
 		"the source cannot read": {stays: true, change: func(in *Input) {
 			in.Now = now.Add(evidenceAgeMax)
 			in.Source.Read = func(int32, int64) ([]byte, error) { return nil, errors.New("down") }
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, in := NewChecker(retention(hour)), lacking("nnnn")
+			c := NewChecker(retention(hour))
+			in := lacking("nnnn")
 			require.True(t, isAtRisk(t, c, &in))
 			row.change(&in)
 			var want messages.MissingRange
@@ -151,7 +159,8 @@ func TestRiskStaysUntilItIsKnownToBeOver(t *testing.T) {
 }
 
 func TestLossHereIsReportedBeforeOneOnTheTarget(t *testing.T) {
-	c, in := NewChecker(Retention{}), lacking("nnnn")
+	c := NewChecker(Retention{})
+	in := lacking("nnnn")
 	require.True(t, isAtRisk(t, c, &in))
 	in.Suspects = append(in.Suspects, Suspect{MissingRange: messages.MissingRange{Cause: messages.LossHere, To: 1}})
 	require.True(t, isAtRisk(t, c, &in))

@@ -12,12 +12,16 @@ func applyDiagnostics(s messages.PartitionState, n fsm.Diagnostics) messages.Par
 	if n.Error != "" {
 		s.Error = n.Error
 	}
-	s.TruncatedRecords, s.TruncatedBytes = max(s.TruncatedRecords, n.TruncatedRecords), max(s.TruncatedBytes, n.TruncatedBytes)
+	s.TruncatedRecords = max(s.TruncatedRecords, n.TruncatedRecords)
+	s.TruncatedBytes = max(s.TruncatedBytes, n.TruncatedBytes)
 	if n.TruncatedFrom != messages.NoOffset {
-		s.TruncatedFrom, s.TruncatedTo = n.TruncatedFrom, n.TruncatedTo
+		s.TruncatedFrom = n.TruncatedFrom
+		s.TruncatedTo = n.TruncatedTo
 	}
 	if n.GapFrom != messages.NoOffset {
-		s.GapFrom, s.GapTo, s.GapAtMillis = n.GapFrom, n.GapTo, n.GapAtMillis
+		s.GapFrom = n.GapFrom
+		s.GapTo = n.GapTo
+		s.GapAtMillis = n.GapAtMillis
 	}
 	return s
 }
@@ -54,7 +58,8 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		// history after a successful fetch.
 		changed = newDiagnostics
 		if w.State == messages.StateMirroring && (cur.RetryAttempt != 0 || cur.Forced != next.Forced) {
-			next.RetryAttempt, next.Error = 0, ""
+			next.RetryAttempt = 0
+			next.Error = ""
 			changed = true
 		}
 	default:
@@ -63,7 +68,8 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		}
 		next, dropLastMirrorEpoch = enterState(next, cur, w.State)
 		if w.State == messages.StateFailed {
-			next.Hold, next.Unreachable = w.Hold, w.Unreachable
+			next.Hold = w.Hold
+			next.Unreachable = w.Unreachable
 		}
 		changed = true
 	}
@@ -74,7 +80,8 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		next.Progress = w.Progress
 	}
 	if w.LeaderEpoch != messages.NoEpoch {
-		next.LeaderEpoch, next.WriteNumber = w.LeaderEpoch, w.Number
+		next.LeaderEpoch = w.LeaderEpoch
+		next.WriteNumber = w.Number
 	}
 	return next, true, dropLastMirrorEpoch, nil
 }
@@ -126,7 +133,9 @@ func checkTransition(cur messages.PartitionState, to messages.State) error {
 // enterState returns next with its state set to the given target, and with the previous state and
 // retry count updated accordingly. It also reports whether the last mirror epoch must be removed.
 func enterState(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
-	next.State, next.Hold, next.Unreachable = to, "", false
+	next.State = to
+	next.Hold = ""
+	next.Unreachable = false
 	next.Previous = cur.State
 	switch to {
 	case messages.StateFailed:
@@ -140,7 +149,8 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 			next.RetryAttempt++
 		}
 	case messages.StateStopped, messages.StatePaused:
-		next.RetryAttempt, next.Error = 0, ""
+		next.RetryAttempt = 0
+		next.Error = ""
 	case messages.StateStopping:
 		return enterStopping(next, cur)
 	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StateUnknown:
@@ -162,7 +172,8 @@ func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, 
 		// written its last batch. Set Previous to LOG_TRUNCATION, so that the stop does not store
 		// that batch's epoch as the last mirror epoch. Otherwise a failback would wrongly assume
 		// that both clusters have the same records in that epoch.
-		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
+		next.Previous = messages.StateLogTruncation
+		next.RetryAttempt = 0
 		return next, false
 	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:
 		next.Previous = messages.StateStopping

@@ -125,7 +125,8 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 		for _, to := range messages.States() {
 			for _, previous := range messages.States() {
 				cur := messages.UnknownPartitionState()
-				cur.State, cur.Previous = from, previous
+				cur.State = from
+				cur.Previous = previous
 				_, changed, _, err := nextState(cur, write(0, to))
 				ok := to == messages.StateUnknown || to == from
 				for _, tr := range fsm.Transitions() {
@@ -160,7 +161,8 @@ func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
 
 func TestStaleWritesAreRejectedAndDuplicatesIgnored(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number int64) fsm.Write {
-		w.LeaderEpoch, w.Number = epoch, number
+		w.LeaderEpoch = epoch
+		w.Number = number
 		return w
 	}
 	s := NewShard(1)
@@ -189,7 +191,9 @@ func TestStaleWritesAreRejectedAndDuplicatesIgnored(t *testing.T) {
 
 func TestReadBlocksEarlierWrites(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number, ticket int64) fsm.Write {
-		w.LeaderEpoch, w.Number, w.Ticket = epoch, number, ticket
+		w.LeaderEpoch = epoch
+		w.Number = number
+		w.Ticket = ticket
 		return w
 	}
 	s := NewShard(7)
@@ -234,7 +238,9 @@ func TestNewDiagnosticsProduceRecord(t *testing.T) {
 	s := NewShard(1)
 	commitWrites(t, s, write(0, stateTruncation), write(0, stateMirroring))
 	w := fsm.NewWrite("m", tp(0))
-	w.Diagnostics.TruncatedRecords, w.Diagnostics.TruncatedFrom, w.Diagnostics.TruncatedTo = 2, 8, 10
+	w.Diagnostics.TruncatedRecords = 2
+	w.Diagnostics.TruncatedFrom = 8
+	w.Diagnostics.TruncatedTo = 10
 	require.Len(t, commitWrites(t, s, w).Records, 1)
 	require.Empty(t, commitWrites(t, s, w).Records, "nothing new")
 	st := s.Get("m", tp(0), messages.NoOffset)
@@ -257,7 +263,8 @@ func TestReplayRejectsCorruptRecords(t *testing.T) {
 	s := NewShard(1)
 	rec := func(state, previous messages.State) Record {
 		st := messages.UnknownPartitionState()
-		st.State, st.Previous = state, previous
+		st.State = state
+		st.Previous = previous
 		return Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: st, Created: messages.NoOffset}
 	}
 	require.NoError(t, s.Apply(rec(stateMirroring, stateUnknown)))
@@ -276,9 +283,11 @@ func TestDeletedTopicsAndMirrorsLoseTheirState(t *testing.T) {
 	a := write(0, stateStopped)
 	a.Created = 10
 	b := write(1, stateStopped)
-	b.Partition.Topic, b.Created = "u", 11
+	b.Partition.Topic = "u"
+	b.Created = 11
 	commitWrites(t, s, a, b)
-	la, lb := epochWrite(0, 3), epochWrite(1, 4)
+	la := epochWrite(0, 3)
+	lb := epochWrite(1, 4)
 	lb.Partition.Topic = "u"
 	commitWrites(t, s, la, lb)
 
@@ -376,11 +385,17 @@ func dumpStates(s *Shard) map[string]string {
 func TestPartlyStoredWriteIsRetried(t *testing.T) {
 	s := NewShard(1)
 	state := messages.UnknownPartitionState()
-	state.State, state.LeaderEpoch, state.WriteNumber = messages.StateStopping, 5, 1
+	state.State = messages.StateStopping
+	state.LeaderEpoch = 5
+	state.WriteNumber = 1
 	require.NoError(t, s.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
 	w := fsm.NewWrite("m", tp(0))
-	w.LastMirrorEpoch, w.LeaderEpoch, w.Number = 7, 5, 2
-	w.Diagnostics.GapFrom, w.Diagnostics.GapTo, w.Diagnostics.GapAtMillis = 1, 3, 1
+	w.LastMirrorEpoch = 7
+	w.LeaderEpoch = 5
+	w.Number = 2
+	w.Diagnostics.GapFrom = 1
+	w.Diagnostics.GapTo = 3
+	w.Diagnostics.GapAtMillis = 1
 	for stored := range len(s.Plan([]fsm.Write{w}).Records) + 1 {
 		again := NewShard(2)
 		require.NoError(t, again.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))

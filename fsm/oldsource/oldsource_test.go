@@ -150,11 +150,14 @@ func TestRisksLastWhileNoClientBelongsOnTheOldSource(t *testing.T) {
 	}{
 		"writable here":          {func(*metadata.Topic) {}, 2},
 		"writable on the target": {func(t *metadata.Topic) { t.Move.ClusterID = "C" }, 2},
-		"switched over":          {func(t *metadata.Topic) { t.Stop.Retired, t.Stop.Switchover = true, true }, 2},
-		"retired":                {func(t *metadata.Topic) { t.Stop.Retired = true }, 0},
-		"returning":              {func(t *metadata.Topic) { t.Returning = "m" }, 0},
-		"returned":               {func(t *metadata.Topic) { t.Move.ClusterID = "A" }, 0},
-		"switched back":          {func(t *metadata.Topic) { t.Configs[config.MirrorWriteFence] = "switchover" }, 0},
+		"switched over": {func(t *metadata.Topic) {
+			t.Stop.Retired = true
+			t.Stop.Switchover = true
+		}, 2},
+		"retired":       {func(t *metadata.Topic) { t.Stop.Retired = true }, 0},
+		"returning":     {func(t *metadata.Topic) { t.Returning = "m" }, 0},
+		"returned":      {func(t *metadata.Topic) { t.Move.ClusterID = "A" }, 0},
+		"switched back": {func(t *metadata.Topic) { t.Configs[config.MirrorWriteFence] = "switchover" }, 0},
 	} {
 		topic := &metadata.Topic{Name: "t", Desired: messages.DesiredStopped, Configs: map[string]string{}}
 		topic.Stop.OldSource = &messages.OldSource{Written: true, Committers: []string{"g"}}

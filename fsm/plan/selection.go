@@ -41,9 +41,11 @@ func (j *judge) selection() {
 	for _, reason := range s.Ineligible {
 		j.addf(KindNotReady, "%s", reason)
 	}
-	unselected, recreated := KindUnselectedTopics, KindUnrelated
+	unselected := KindUnselectedTopics
+	recreated := KindUnrelated
 	if s.Explicit {
-		unselected, recreated = KindLeftOut, KindLeftOut
+		unselected = KindLeftOut
+		recreated = KindLeftOut
 	}
 	j.addTopics(recreated, s.Recreated, "these topics were created on this cluster, and applications would find "+
 		"other topics under their names on the target; list all topics to return in --topics, "+

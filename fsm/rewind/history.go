@@ -61,9 +61,11 @@ func Load(records map[int64][]byte) (*History, error) {
 }
 
 func (h *History) append(at int64, d delta, value []byte) {
-	h.times, h.encoded[at] = append(h.times, at), value
+	h.times = append(h.times, at)
+	h.encoded[at] = value
 	for name, e := range d.Topics {
-		h.versions[name], h.latest[name] = append(h.versions[name], at), e
+		h.versions[name] = append(h.versions[name], at)
+		h.latest[name] = e
 		h.noteCompaction(name, at, e.RestoreTopic)
 	}
 }
@@ -155,7 +157,8 @@ func (h *History) Point(at int64) (Point, error) {
 			continue
 		}
 		e.CompleteAt = cmp.Or(e.CompleteAt, head.CompleteAt)
-		topics[name], head.Versions = e, head.Versions-e.Taken
+		topics[name] = e
+		head.Versions = head.Versions - e.Taken
 	}
 	if err == nil && head.Versions != 0 {
 		err = ErrDamaged
@@ -214,7 +217,8 @@ func (h *History) Thin(now int64, window time.Duration, inUse []int64) (records 
 		kept[at] = kept[at] || at >= base
 	}
 	for i := len(h.times) - 2; i >= 0; i-- {
-		at, next := h.times[i], h.times[i+1]
+		at := h.times[i]
+		next := h.times[i+1]
 		step := spacing(time.Duration(now-at) * time.Millisecond).Milliseconds()
 		if kept[at] || (at >= base && (at-1)/step != (next-1)/step) {
 			continue
@@ -231,7 +235,8 @@ func (h *History) Thin(now int64, window time.Duration, inUse []int64) (records 
 // remove deletes the point with index i. The topic versions that the next point still uses move into that point's
 // delta.
 func (h *History) remove(i int) (records []Record, _ error) {
-	at, next := h.times[i], h.times[i+1]
+	at := h.times[i]
+	next := h.times[i+1]
 	var passed []string
 	for name, times := range h.versions {
 		if lastUntil(times, next) == at {
@@ -243,7 +248,8 @@ func (h *History) remove(i int) (records []Record, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		h.encoded[next], records = value, []Record{{next, value}}
+		h.encoded[next] = value
+		records = []Record{{next, value}}
 	}
 	for name, times := range h.versions {
 		if j, found := slices.BinarySearch(times, at); found {

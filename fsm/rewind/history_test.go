@@ -172,8 +172,10 @@ func TestIdleTopicsAreNotStoredAgain(t *testing.T) {
 
 // After any thinning and reloading, each remaining point is as it was taken.
 func TestThinningNeverChangesAPoint(t *testing.T) {
-	random, names := rand.New(rand.NewPCG(1, 1)), []string{"a", "b", "c", "d"}
-	f, taken := newFixture(t, names...), map[int64]Point{}
+	random := rand.New(rand.NewPCG(1, 1))
+	names := []string{"a", "b", "c", "d"}
+	f := newFixture(t, names...)
+	taken := map[int64]Point{}
 	for i := range 600 {
 		name := names[random.IntN(len(names))]
 		switch _, mirrored := f.now.Topics[name]; {
@@ -228,7 +230,10 @@ func TestWindowHoldsWhatItsOldestPointNeeds(t *testing.T) {
 	var times []int64
 	for i := range int64(10) {
 		f.write("t", 10)
-		f.change("t", func(l *Log) { l.DueStart, l.Stable = 10*i, l.End-1 })
+		f.change("t", func(l *Log) {
+			l.DueStart = 10 * i
+			l.Stable = l.End - 1
+		})
 		times = append(times, f.take())
 	}
 	require.Equal(t, Hold{Stable: 19}, f.holdOf("t"))
@@ -267,8 +272,14 @@ func TestPointsAreVoidOnceTheirRecordsAreGone(t *testing.T) {
 		change func(*Log)
 		void   bool
 	}{
-		"truncated above":           {func(l *Log) { l.Lineage, l.Cuts = 1, []Cut{{After: 1, Offset: 10}} }, false},
-		"truncated below and grown": {func(l *Log) { l.Lineage, l.Cuts = 1, []Cut{{After: 1, Offset: 9}} }, true},
+		"truncated above": {func(l *Log) {
+			l.Lineage = 1
+			l.Cuts = []Cut{{After: 1, Offset: 10}}
+		}, false},
+		"truncated below and grown": {func(l *Log) {
+			l.Lineage = 1
+			l.Cuts = []Cut{{After: 1, Offset: 9}}
+		}, true},
 		"truncated by other leader": {func(l *Log) { l.Lineage = 1 }, true},
 		"removed despite the hold":  {func(l *Log) { l.Start = 1 }, true},
 	} {

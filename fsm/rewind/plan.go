@@ -46,9 +46,12 @@ type Planner struct {
 // Resolve returns the time of the point that a request selects. If windowed is set, the point must be in the rewind
 // window. The error wraps messages.ErrInvalidRequest, and says which times are available.
 func (h *History) Resolve(t messages.RewindTime, now int64, windowed bool) (int64, error) {
-	asked, oldest, name := cmp.Or(t.At, now-t.AgoMillis), h.Oldest(), "history"
+	asked := cmp.Or(t.At, now-t.AgoMillis)
+	oldest := h.Oldest()
+	name := "history"
 	if windowed {
-		oldest, name = h.Reach().Oldest, "rewind window"
+		oldest = h.Reach().Oldest
+		name = "rewind window"
 	}
 	if t == (messages.RewindTime{}) { // the time of a point that has just been taken can be the next whole second
 		asked = max(asked, oldest)
@@ -106,10 +109,13 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 		Point: messages.RestorePoint{At: at, Topics: map[string]messages.RestoreTopic{}}, request: request, now: now,
 		kept: setOf(request.Keep), isNew: map[string]bool{}, plan: messages.RewindPlan{At: at},
 	}
-	next, selected, sets := h.Next(now).Topics, setOf(request.Topics), map[string]bool{}
+	next := h.Next(now).Topics
+	selected := setOf(request.Topics)
+	sets := map[string]bool{}
 	for _, name := range request.Topics {
 		then, known := point.Topics[name]
-		problem, from := h.findProblem(at, then, known, next[name]), h.reachOf(next[name])
+		problem := h.findProblem(at, then, known, next[name])
+		from := h.reachOf(next[name])
 		known = known && then.Created == next[name].Created
 		switch {
 		case problem == "" && known && !p.kept[name] && (from == 0 || at < from):
@@ -126,7 +132,8 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 			p.Point.Topics[name] = then.RestoreTopic
 			sets[then.Set] = sets[then.Set] || !p.kept[name]
 		default:
-			p.Point.Topics[name], p.isNew[name] = messages.RestoreTopic{CompleteAt: at}, true
+			p.Point.Topics[name] = messages.RestoreTopic{CompleteAt: at}
+			p.isNew[name] = true
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(point.Topics)) {
@@ -149,7 +156,8 @@ func (h *History) Stopped(at int64, created map[string]int64) (messages.RestoreP
 	for name := range created {
 		then, known := point.Topics[name]
 		current := h.latest[name]
-		current.Ended, current.Created = false, created[name]
+		current.Ended = false
+		current.Created = created[name]
 		switch {
 		case h.findProblem(at, then, known, current) != "":
 		case known && then.Created == created[name]:
@@ -218,8 +226,10 @@ func (p *Planner) Finish(counts map[messages.TopicPartition]Count) messages.Rewi
 }
 
 func (p *Planner) addPartition(t *messages.RewindTopic, tp messages.TopicPartition, c Count) {
-	then, log := p.Point.Topics[tp.Topic].Partition(tp.Partition), p.now.Logs[tp]
-	t.Written, t.Producers = t.Written || c.Written, append(t.Producers, c.Producers...)
+	then := p.Point.Topics[tp.Topic].Partition(tp.Partition)
+	log := p.now.Logs[tp]
+	t.Written = t.Written || c.Written
+	t.Producers = append(t.Producers, c.Producers...)
 	p.plan.Uncounted += c.Uncounted
 	if t.Kept {
 		t.Restored += max(0, log.DueStart-max(then.Start, log.Start))
@@ -228,11 +238,13 @@ func (p *Planner) addPartition(t *messages.RewindTopic, tp messages.TopicPartiti
 		}
 		return
 	}
-	t.Removed, t.Restored = t.Removed+c.Records, t.Restored+max(0, min(log.DueStart, then.Until)-then.Start)
+	t.Removed = t.Removed + c.Records
+	t.Restored = t.Restored + max(0, min(log.DueStart, then.Until)-then.Start)
 	if c.Problem == "" {
 		return
 	}
-	t.Incomplete, t.CompleteAt = true, 0
+	t.Incomplete = true
+	t.CompleteAt = 0
 	problem := fmt.Sprintf("partition %d %s", tp.Partition, c.Problem)
 	if p.request.AcceptLoss {
 		addNote(&p.plan.Warnings, t.Name, problem+", so it may lack records of that time or keep later ones")
@@ -248,7 +260,8 @@ func (p *Planner) checkKept(writers map[string][]int64) {
 		set      string
 		producer int64
 	}
-	rewound, undone := map[string]bool{}, map[writer]bool{}
+	rewound := map[string]bool{}
+	undone := map[writer]bool{}
 	for name := range p.Point.Topics {
 		rewound[name] = !p.kept[name]
 		for i := 0; rewound[name] && i < len(writers[name]); i++ {
@@ -269,7 +282,8 @@ func (p *Planner) addGroups() {
 	var live []string
 	moves := Moves(p.Point, p.now.Groups)
 	for _, name := range slices.Sorted(maps.Keys(moves)) {
-		g, now := messages.RewindGroup{Name: name}, p.now.Groups[name]
+		g := messages.RewindGroup{Name: name}
+		now := p.now.Groups[name]
 		for topic, offsets := range moves[name] {
 			current := map[int32]int64{}
 			for _, o := range now.Offsets[topic] {

@@ -38,7 +38,9 @@ func TestTimeOutsideTheWindowIsRefusedWithItsRange(t *testing.T) {
 	f := newFixture(t, "t")
 	_, err := f.Resolve(messages.RewindTime{}, f.now.EndedAt, true)
 	require.ErrorContains(t, err, "no restore point yet")
-	old, held, newest := f.take(), f.take(), f.take()
+	old := f.take()
+	held := f.take()
+	newest := f.take()
 	now := newest + 5000
 	f.Advance(now, time.Minute, nil, SpaceEnough)
 
@@ -75,7 +77,8 @@ func TestOnlyATopicThatTheSourceHasCreatedSinceBecomesEmpty(t *testing.T) {
 	f.addTopic("created", at+1000)
 	grown := f.now.Topics["grown"]
 	grown.Appeared = []int64{0, 0}
-	f.now.Topics["grown"], f.now.Logs[messages.TopicPartition{Topic: "grown", Partition: 1}] = grown, Log{}
+	f.now.Topics["grown"] = grown
+	f.now.Logs[messages.TopicPartition{Topic: "grown", Partition: 1}] = Log{}
 	f.take()
 
 	q := messages.RewindRequest{Topics: []string{"copying", "created", "grown", "old", "started"}}
@@ -91,7 +94,8 @@ func TestSetRewindsAsAWholeAndKeepsOnlyItsInputs(t *testing.T) {
 	for name := range f.now.Topics {
 		f.now.Consistent[name] = cut.Topic{At: f.now.EndedAt, Set: "s", Inputs: []string{"in"}}
 	}
-	at, all := f.take(), []string{"in", "out", "state"}
+	at := f.take()
+	all := []string{"in", "out", "state"}
 	require.Equal(t, []string{"state"}, refused(f.plan(at, "in", "out")))
 
 	counts := map[string]Count{"in": {Writers: []int64{1}}, "out": {Writers: []int64{2}}, "state": {Writers: []int64{2}}}
@@ -129,7 +133,9 @@ func TestPlanSaysWhatReturns(t *testing.T) {
 func TestLiveGroupsAndDamagedLogsRefuseARewind(t *testing.T) {
 	f := newFixture(t, "t")
 	f.commit("g", "t", 4)
-	at, q, damaged := f.take(), messages.RewindRequest{Topics: []string{"t"}}, map[string]Count{"t": {Problem: "has a damaged log"}}
+	at := f.take()
+	q := messages.RewindRequest{Topics: []string{"t"}}
+	damaged := map[string]Count{"t": {Problem: "has a damaged log"}}
 	require.Contains(t, f.planWith(at, q, damaged).Refusals[0].Text, "partition 0 has a damaged log")
 	q.AcceptLoss = true
 	accepted := f.planWith(at, q, damaged)

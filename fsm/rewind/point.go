@@ -155,9 +155,13 @@ type reading struct {
 func (r reading) entry(offsets map[string][]messages.PartitionOffset) Entry {
 	consistent := r.Consistent[r.name]
 	e := Entry{Created: r.topic.Created, ValidFrom: r.before.ValidFrom, HeldFrom: r.before.HeldFrom, Backfilled: r.before.Backfilled}
-	e.Configs, e.Deferred, e.Set, e.CompleteAt = r.topic.Configs, r.topic.Deferred, consistent.Set, cmp.Or(consistent.At, math.MaxInt64)
+	e.Configs = r.topic.Configs
+	e.Deferred = r.topic.Deferred
+	e.Set = consistent.Set
+	e.CompleteAt = cmp.Or(consistent.At, math.MaxInt64)
 	e.Local = r.topic.Local
-	e.Groups, e.Inexact = withOffsetsOf(consistent, offsets), consistent.Overtaken || consistent.Unsynced || r.topic.Overtaken
+	e.Groups = withOffsetsOf(consistent, offsets)
+	e.Inexact = consistent.Overtaken || consistent.Unsynced || r.topic.Overtaken
 	for index := range int32(len(r.topic.Appeared)) {
 		r.addPartition(&e, index, consistent)
 	}
@@ -175,17 +179,21 @@ func (r reading) entry(offsets map[string][]messages.PartitionOffset) Entry {
 }
 
 func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
-	tp, before := messages.TopicPartition{Topic: r.name, Partition: index}, r.before.Partition(index)
+	tp := messages.TopicPartition{Topic: r.name, Partition: index}
+	before := r.before.Partition(index)
 	earlier, reportedEarlier := r.Earlier[tp]
 	log, reported := r.Logs[tp]
-	isKnown, lineage := int(index) < len(r.before.Lineages), log.Lineage
+	isKnown := int(index) < len(r.before.Lineages)
+	lineage := log.Lineage
 	if isKnown {
 		lineage = r.before.Lineages[index]
 	} else if r.topic.Appeared[index] == 0 {
 		e.Backfilled = index + 1
 	}
 	if reported && before.Until > 0 && !log.Keeps(lineage, before.Until) {
-		e.ValidFrom, e.HeldFrom, before = r.at, 0, messages.RestorePartition{}
+		e.ValidFrom = r.at
+		e.HeldFrom = 0
+		before = messages.RestorePartition{}
 	}
 	if reported && int(index) < len(r.holds) && log.Start > r.holds[index].Start && !r.holds[index].Empty {
 		e.HeldFrom = 0
@@ -194,16 +202,22 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 		lineage = log.Lineage
 	}
 	e.Lineages = append(e.Lineages, lineage)
-	p, completeAt := messages.RestorePartition{Start: max(earlier.DueStart, log.Start), Until: log.End}, log.CompleteAt
+	p := messages.RestorePartition{Start: max(earlier.DueStart, log.Start), Until: log.End}
+	completeAt := log.CompleteAt
 	if r.topic.Progress {
-		p.Until, completeAt = earlier.End, earlier.CompleteAt
+		p.Until = earlier.End
+		completeAt = earlier.CompleteAt
 	}
-	p.End, p.Stable = p.Until, min(p.Until, log.Stable)
+	p.End = p.Until
+	p.Stable = min(p.Until, log.Stable)
 	if r.topic.Progress {
 		p.Stable = min(p.Stable, earlier.Stable)
 	}
 	if entry, ok := consistent.Partitions[index]; ok {
-		p.Until, p.End, p.Stable, p.Commit = max(p.Until, entry.End), entry.End, entry.Stable, entry.Commit
+		p.Until = max(p.Until, entry.End)
+		p.End = entry.End
+		p.Stable = entry.Stable
+		p.Commit = entry.Commit
 		if p.Start > entry.End { // a gap, which the rollback undoes
 			p.Start = max(entry.Start, log.Start)
 		}
@@ -217,10 +231,14 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 	isEmptyAndNew := appeared != 0 && before.Until == 0 && log.End == 0
 	// After a power failure, a single node lacks the end of a log until it has copied that again.
 	if !isEmptyAndNew && (!reported || !reportedEarlier || log.Starting || log.End < max(before.Until, p.Until) || p.Start > p.End) {
-		p, completeAt, e.Incomplete = before, 0, true
+		p = before
+		completeAt = 0
+		e.Incomplete = true
 	}
 	completeAt = cmp.Or(completeAt, appeared)
-	e.Partitions, e.CompleteAt, e.Incomplete = append(e.Partitions, p), min(e.CompleteAt, completeAt), e.Incomplete || completeAt == 0
+	e.Partitions = append(e.Partitions, p)
+	e.CompleteAt = min(e.CompleteAt, completeAt)
+	e.Incomplete = e.Incomplete || completeAt == 0
 }
 
 // withOffsetsOf returns offsets with those replaced that a failover would take from the consistent point.

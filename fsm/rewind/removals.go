@@ -44,12 +44,15 @@ func (n *Notes) NoteRemoval(now int64, topic string, created int64, partitions [
 	if i >= 0 {
 		since = max(since, n.Removals[i].WaivedAt)
 	}
-	found, left := Removal{Topic: topic, Created: created, At: now, Before: now}, int64(0)
+	found := Removal{Topic: topic, Created: created, At: now, Before: now}
+	left := int64(0)
 	for _, p := range partitions {
 		left += p.Left
 		for _, e := range p.Early {
 			if e.At > since {
-				found.At, found.Before, found.Offsets = min(found.At, e.At), min(found.Before, e.Before), found.Offsets+e.Offsets
+				found.At = min(found.At, e.At)
+				found.Before = min(found.Before, e.Before)
+				found.Offsets = found.Offsets + e.Offsets
 			}
 		}
 	}
@@ -91,7 +94,8 @@ func (n *Notes) Review(now int64, isMirrored, isWaived func(Removal) bool) (chan
 	})
 	for i, r := range n.Removals {
 		if r.WaivedAt == 0 && isWaived(r) {
-			n.Removals[i].WaivedAt, changed = now, true
+			n.Removals[i].WaivedAt = now
+			changed = true
 		}
 	}
 	return changed || len(n.Removals) < count

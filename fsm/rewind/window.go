@@ -103,7 +103,8 @@ func (h *History) reachOf(e Entry) int64 {
 // Holds returns which records the window needs, and whether that has changed since the last call. The notes and the
 // points must have been stored first, because records that the holds release are deleted for good.
 func (h *History) Holds() (_ Holds, changed bool, _ error) {
-	next, wanted := Holds{}, map[string]int64{}
+	next := Holds{}
+	wanted := map[string]int64{}
 	for name, e := range h.latest {
 		switch version := lastUntil(h.versions[name], h.reachOf(e)); {
 		case e.Ended:

@@ -98,7 +98,8 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 			records = append(records, groups.ShareRecord{Key: k})
 		}
 	}
-	effects, reply := c.emitWrite(records), Reply{Ticket: t, Response: c.readStates(r.Get)}
+	effects := c.emitWrite(records)
+	reply := Reply{Ticket: t, Response: c.readStates(r.Get)}
 	if waiting, ok := c.inFlight[c.lastWriteID]; ok {
 		c.inFlight[c.lastWriteID] = append(waiting, reply)
 	} else {
@@ -112,7 +113,9 @@ func (c *Core) write(now int64, key groups.ShareKey, start int64, ranges []group
 	state := groups.ShareState{LeaderEpoch: c.epoch, Start: start, Ranges: ranges, CreatedMillis: now, WrittenMillis: now}
 	state.Complete = int32(min(groups.CountComplete(ranges), math.MaxInt32))
 	if previous, ok := c.states[key]; ok {
-		state.SnapshotEpoch, state.StateEpoch, state.CreatedMillis = previous.SnapshotEpoch+1, previous.StateEpoch, previous.CreatedMillis
+		state.SnapshotEpoch = previous.SnapshotEpoch + 1
+		state.StateEpoch = previous.StateEpoch
+		state.CreatedMillis = previous.CreatedMillis
 		if reset {
 			state.StateEpoch++
 		}

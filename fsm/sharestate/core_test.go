@@ -51,7 +51,8 @@ func TestStatesAreStoredReplayedAndDeleted(t *testing.T) {
 }
 
 func TestProgressIsFencedByResetsThatAreStillInFlight(t *testing.T) {
-	c, key := New(3), keyOf(1, 0)
+	c := New(3)
+	key := keyOf(1, 0)
 	c.Stored(c.Handle(10, 1, groups.ShareStates{Create: []groups.ShareKey{key}}).Writes[0].ID)
 	update := groups.ShareUpdate{Key: key, Previous: c.States()[key].Version(), Start: 5, Ranges: []groups.ShareRange{{First: 5, Last: 5}, {First: 6, Last: 20, Complete: true}}}
 	progress := c.Handle(20, 2, groups.ShareStates{Update: []groups.ShareUpdate{update}})

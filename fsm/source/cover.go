@@ -59,7 +59,8 @@ func (s *State) Cover(poll Poll, answers map[messages.TopicPartition]CoveredPart
 		if reached := time.UnixMilli(answer.Round); !reached.Before(s.since) && !reached.After(s.Newest) {
 			c.Round = reached
 		}
-		c.FirstCopy, lastSeen = answer.FirstCopy && !c.Appeared, max(lastSeen, answer.SeenAt)
+		c.FirstCopy = answer.FirstCopy && !c.Appeared
+		lastSeen = max(lastSeen, answer.SeenAt)
 		c.Replaced = answer.Replaced
 		poll.partitions[tp] = c
 	}

@@ -266,7 +266,8 @@ const movedText = "there is no standby; see docs/how-to/return.md"
 // stoppedTopics returns a risk for the stopped topics that are still expected to follow the source, one
 // for each stop request. Topics that are retired, in a return or exempt do not count.
 func stoppedTopics(topics []*metadata.Topic, exempt func(topic string) bool) []protection.Finding {
-	moved, here := map[int64][]string{}, map[int64][]string{}
+	moved := map[int64][]string{}
+	here := map[int64][]string{}
 	for _, t := range topics {
 		if t.Desired != messages.DesiredStopped {
 			continue

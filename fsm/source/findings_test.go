@@ -35,7 +35,8 @@ func check(l Local, listing *Listing, byNameOnly map[string]fetch.SourceTopic, r
 			}
 		}
 	}
-	plan, outcome := l.Plan(in), Outcome{Reversed: map[string]bool{}}
+	plan := l.Plan(in)
+	outcome := Outcome{Reversed: map[string]bool{}}
 	for _, name := range l.MayBeReversed(in, plan) {
 		outcome.Reversed[name] = reversed
 	}
@@ -46,7 +47,8 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 	topic := func(mirror string) []imageTopic {
 		return []imageTopic{{name: "a", id: idA, mirror: mirror, epochs: []int32{20}}}
 	}
-	same, other := byName(newSourceTopic("a", idA, 0)), byName(newSourceTopic("a", idB, 0))
+	same := byName(newSourceTopic("a", idA, 0))
+	other := byName(newSourceTopic("a", idB, 0))
 	denied := byName(fetch.SourceTopic{Name: "a", Err: &fetch.CodeError{Code: kerr.TopicAuthorizationFailed.Code}})
 	only := func(kind protection.Kind) findings { return findings{kind: {"a"}} }
 	for _, tc := range []struct {
@@ -76,7 +78,8 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			l, listing := localOf(t, "a", "", tc.local...), &Listing{Topics: tc.listed}
+			l := localOf(t, "a", "", tc.local...)
+			listing := &Listing{Topics: tc.listed}
 			checks := check(l, listing, tc.byName, tc.reversed)
 			got, pending := findingsOf(l, listing, checks)
 			require.Equal(t, tc.want, got)
@@ -97,7 +100,8 @@ func TestOldTopicThatBecomesSelectedIsReportedUntilItIsStarted(t *testing.T) {
 		"excluded": localOf(t, ".*", "old"),
 		"stopped":  localOf(t, ".*", "", imageTopic{name: "old", id: idA, mirror: "m.stopped", epochs: []int32{0}}),
 	}
-	old, added := newSourceTopic("old", idA, 0), newSourceTopic("new", messages.TopicID{9}, 0)
+	old := newSourceTopic("old", idA, 0)
+	added := newSourceTopic("new", messages.TopicID{9}, 0)
 	for name, l := range before {
 		var s State
 		s.Observe(l, roundAt(1), listed(byName()), nil)
@@ -114,7 +118,9 @@ func TestOldTopicThatBecomesSelectedIsReportedUntilItIsStarted(t *testing.T) {
 }
 
 func TestRiskOutlastsAChangeOfPermissionsUntilTheNextPlan(t *testing.T) {
-	l, hidden, visible := localOf(t, "a", ""), &Listing{Topics: byName()}, &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
+	l := localOf(t, "a", "")
+	hidden := &Listing{Topics: byName()}
+	visible := &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
 	denied := byName(fetch.SourceTopic{Name: "a", Err: &fetch.CodeError{Code: kerr.TopicAuthorizationFailed.Code}})
 	got, _ := findingsOf(l, visible, check(l, hidden, denied, false))
 	require.Equal(t, findings{protection.KindDenied: {"a"}}, got)
@@ -150,7 +156,8 @@ func TestDeletionIsStillReportedIfItCannotBeConfirmedAgain(t *testing.T) {
 }
 
 func TestListedTopicThatIsGoneByNowIsNotStarted(t *testing.T) {
-	l, listing := localOf(t, ".*", ""), &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
+	l := localOf(t, ".*", "")
+	listing := &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
 	require.Equal(t, []string{"a"}, l.Names(listing))
 	require.Empty(t, l.Plan(Described{Topics: byName(unknownTopic("a")), Listing: listing, Coordinator: true}).Discovered)
 }

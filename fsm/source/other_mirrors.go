@@ -61,13 +61,15 @@ func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
 	case !local.IsCopyOf(t.ID):
 		format = "not mirrored, because mirror %s has the copy of an earlier topic of the same name; exclude it, or delete that copy"
 	case local.IsMirrored():
-		f.Kind, f.Risk = protection.KindOtherMirror, false
+		f.Kind = protection.KindOtherMirror
+		f.Risk = false
 		format = "copied by mirror %[1]s, which has the same source; it fails over only with that mirror, by kagami failover --mirror %[1]s"
 	default:
 		f.Kind = protection.KindOtherMirror
 		format = "stopped in mirror %[1]s, which has the same source, so it is writable here and no longer copied; exclude it from this mirror, or copy it again with kagami mirror start --mirror %[1]s --topics TOPICS"
 	}
 	// The reader may not be allowed to describe the other mirror.
-	f.Text, f.GenericText = fmt.Sprintf(format, local.Mirror), fmt.Sprintf(format, "(hidden)")
+	f.Text = fmt.Sprintf(format, local.Mirror)
+	f.GenericText = fmt.Sprintf(format, "(hidden)")
 	return f
 }

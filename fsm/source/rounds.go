@@ -70,7 +70,8 @@ func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
 	case !stored.Down():
 		stored.Since = r.UnreachableSince.UnixMilli()
 	}
-	stored.Cause, stored.Error = causeOf(r.Err), fmt.Sprintf("%.1000v", r.Err)
+	stored.Cause = causeOf(r.Err)
+	stored.Error = fmt.Sprintf("%.1000v", r.Err)
 	return stored
 }
 

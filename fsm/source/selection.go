@@ -146,7 +146,8 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 	}
 	var copies, loops []string
 	for _, name := range slices.Sorted(maps.Keys(in.Listing.Topics)) {
-		local, id := l.Image.Topic(name), in.Listing.Topics[name].ID
+		local := l.Image.Topic(name)
+		id := in.Listing.Topics[name].ID
 		switch {
 		case local == nil || !l.selector.Discovers(name) || (local.Mirror != "" && local.Desired != messages.DesiredStopped):
 		case reversed[name]:

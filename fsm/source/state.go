@@ -119,7 +119,11 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 	s.Gone = gone
 	s.findAppeared(topics, o.Listed && l.includes)
 	s.since = cmp.Or(s.since, r.Began)
-	s.Newest, s.Topics, s.Unconfirmed, s.Err, s.UnreachableSince = r.Began, topics, !o.Confirmed, nil, time.Time{}
+	s.Newest = r.Began
+	s.Topics = topics
+	s.Unconfirmed = !o.Confirmed
+	s.Err = nil
+	s.UnreachableSince = time.Time{}
 	checks = cmp.Or(checks, &Checks{})
 	due := s.findMissing(l, checks)
 	return s.currentTopics(l, r.Refresh), act || due || s.contradicts(checks)

@@ -65,7 +65,9 @@ func TestRoundAcceptsALowerLeaderEpochOnlyIfItLasts(t *testing.T) {
 func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 	l := localOf(t, "a,new,own,other", "", imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{20}},
 		imageTopic{name: "own", id: idB, epochs: []int32{0}}, imageTopic{name: "other", id: messages.TopicID{3}, epochs: []int32{0}})
-	a, added, own := newSourceTopic("a", idA, 0), newSourceTopic("new", messages.TopicID{9}, 0), newSourceTopic("own", idB, 0)
+	a := newSourceTopic("a", idA, 0)
+	added := newSourceTopic("new", messages.TopicID{9}, 0)
+	own := newSourceTopic("own", idB, 0)
 	done := &Checks{listed: true}
 	var s State
 	for _, step := range []struct {
@@ -116,7 +118,8 @@ func TestMirrorWithoutIncludePatternsListsOnlyToReportSkippedTopics(t *testing.T
 }
 
 func TestOnlyALastingOutageAndItsEndAreStored(t *testing.T) {
-	down, stored := &Rounds{Err: messages.ErrTimedOut, UnreachableSince: time.Unix(10, 0)}, messages.SourceOutage{Since: 10_000, Error: "down"}
+	down := &Rounds{Err: messages.ErrTimedOut, UnreachableSince: time.Unix(10, 0)}
+	stored := messages.SourceOutage{Since: 10_000, Error: "down"}
 	for _, tc := range []struct {
 		name   string
 		rounds *Rounds

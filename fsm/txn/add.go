@@ -57,7 +57,9 @@ func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 	if t.Status == txns.Ongoing {
 		next.Partitions = slices.Clone(t.Partitions)
 	} else {
-		next.Partitions, next.StartedMillis, t.stoppedAt = nil, now, nil
+		next.Partitions = nil
+		next.StartedMillis = now
+		t.stoppedAt = nil
 	}
 	c.noteStops(t, r.Partitions)
 	for _, p := range r.Partitions {
@@ -69,7 +71,9 @@ func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 		c.reply(ticket, &txns.Added{})
 		return
 	}
-	next.Status, next.UpdatedMillis, next.Version = txns.Ongoing, now, r.Version
+	next.Status = txns.Ongoing
+	next.UpdatedMillis = now
+	next.Version = r.Version
 	c.storeState(t, &next, func(int64) {
 		c.wakeBy(t.deadline())
 		c.reply(ticket, &txns.Added{})

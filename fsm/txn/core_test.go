@@ -122,7 +122,9 @@ func TestEndTxnInEveryState(t *testing.T) {
 		err   error
 		epoch int16
 	}
-	fenced, concurrent, wrong := outcome{messages.ErrProducerFenced, -1}, outcome{messages.ErrConcurrentTransactions, -1}, outcome{messages.ErrInvalidTxnState, -1}
+	fenced := outcome{messages.ErrProducerFenced, -1}
+	concurrent := outcome{messages.ErrConcurrentTransactions, -1}
+	wrong := outcome{messages.ErrInvalidTxnState, -1}
 	for _, row := range []struct {
 		name   string
 		status txns.Status
@@ -267,7 +269,8 @@ func TestCommitIsRefusedIfMirroringHasStartedSinceTheWrite(t *testing.T) {
 		"the failover is seen late": {topic{mirrored: true}, topic{stoppedAt: 5}, nil},
 		"the failover is not seen":  {topic{mirrored: true}, topic{mirrored: true}, nil},
 	} {
-		f, now := newFixture(t), row.atWrite
+		f := newFixture(t)
+		now := row.atWrite
 		f.c.SetConfig(Config{TimeoutMax: 1000, Mirroring: func(string) (bool, int64) { return now.mirrored, now.stoppedAt }})
 		p := f.init(txns.None()).Producer
 		require.NoError(t, f.request(txns.Add{Txn: "x", Producer: p, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)

@@ -136,7 +136,8 @@ func (c *Core) prepareEnd(now int64, t *txn, commit bool, v txns.Version, w idWa
 // yet, it queues w for a retry and returns false.
 func (c *Core) prepareEndFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) bool {
 	if next.Status != txns.Ongoing { // This is the abort of an empty transaction.
-		next.StartedMillis, next.Partitions = now, nil
+		next.StartedMillis = now
+		next.Partitions = nil
 	}
 	if v.Bumps() && isEpochExhausted(t.Epoch) {
 		id, ok := c.takeProducerID(w)
@@ -157,7 +158,8 @@ func (c *Core) prepareEndFrom(now int64, t *txn, next txns.State, commit bool, v
 	if commit {
 		next.Status = txns.PrepareCommit
 	}
-	next.UpdatedMillis, next.Version = now, v
+	next.UpdatedMillis = now
+	next.Version = v
 	c.storeState(t, &next, func(now int64) {
 		t.lastEpoch = last
 		if then != nil {
@@ -207,9 +209,12 @@ func (c *Core) completeTxn(now int64, t *txn) {
 		next.Status = txns.CompleteCommit
 	}
 	if t.Version.Bumps() && t.NextID != txns.NoProducer {
-		next.Producer, next.PreviousID = txns.Producer{ID: t.NextID}, t.ID
+		next.Producer = txns.Producer{ID: t.NextID}
+		next.PreviousID = t.ID
 	}
-	next.NextID, next.Partitions, next.UpdatedMillis = txns.NoProducer, nil, now
+	next.NextID = txns.NoProducer
+	next.Partitions = nil
+	next.UpdatedMillis = now
 	t.stoppedAt = nil
 	c.storeState(t, &next, nil)
 }

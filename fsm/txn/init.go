@@ -55,15 +55,21 @@ func (t *txn) acceptsProducer(p txns.Producer) bool {
 
 // bumpEpoch assigns the next epoch, or a new producer ID if the epochs are exhausted.
 func (c *Core) bumpEpoch(now int64, ticket Ticket, t *txn, r txns.Init, known bool) {
-	next, last := t.State, txns.NoEpoch
-	next.Status, next.Partitions, next.TimeoutMillis, next.StartedMillis, next.UpdatedMillis = txns.Empty, nil, r.TimeoutMillis, -1, now
+	next := t.State
+	last := txns.NoEpoch
+	next.Status = txns.Empty
+	next.Partitions = nil
+	next.TimeoutMillis = r.TimeoutMillis
+	next.StartedMillis = -1
+	next.UpdatedMillis = now
 	switch {
 	case isEpochExhausted(t.Epoch) && (!known || r.Epoch == t.Epoch):
 		id, ok := c.takeProducerID(idWaiter{ticket: ticket, req: r})
 		if !ok {
 			return
 		}
-		next.Producer, next.PreviousID = txns.Producer{ID: id}, t.ID
+		next.Producer = txns.Producer{ID: id}
+		next.PreviousID = t.ID
 		if known {
 			last = t.Epoch
 		}

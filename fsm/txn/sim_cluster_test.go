@@ -74,7 +74,9 @@ func (s *simCluster) replay() *Core {
 // startCoordinator starts a new coordinator from the log.
 func (s *simCluster) startCoordinator() {
 	s.epoch++
-	s.core, s.writes, s.marks = s.replay(), nil, nil
+	s.core = s.replay()
+	s.writes = nil
+	s.marks = nil
 	s.applyEffects(s.core.Loaded(s.now))
 }
 
@@ -218,7 +220,8 @@ func (p *simPartition) write(txn int, producer txns.Producer) bool {
 		return false
 	}
 	p.data = append(p.data, &simRecord{txn: txn, p: producer, state: 'o'})
-	k.epoch, k.open = int32(producer.Epoch), true
+	k.epoch = int32(producer.Epoch)
+	k.open = true
 	return true
 }
 

@@ -121,7 +121,8 @@ func (s *sim) initProducer(p *producer) {
 		if in.Err != nil {
 			return
 		}
-		p.p, p.ready = in.Producer, true
+		p.p = in.Producer
+		p.ready = true
 		s.tracef("%s is %v", p.id, in.Producer)
 		for _, o := range s.instances {
 			if o != p && o.id == p.id && o.ready {
@@ -137,7 +138,9 @@ func (s *sim) write(p *producer) {
 		s.txns++
 		p.txn = s.txns
 	}
-	to, txn, me := s.parts[s.r.IntN(len(s.parts))], p.txn, p.p
+	to := s.parts[s.r.IntN(len(s.parts))]
+	txn := p.txn
+	me := p.p
 	p.busy = true
 	if s.r.IntN(2) == 0 || p.v.Bumps() {
 		to.guards[me.ID] = me.Epoch
@@ -160,7 +163,9 @@ func (s *sim) write(p *producer) {
 // restartIfFatal restarts a producer after a fatal error.
 func (s *sim) restartIfFatal(p *producer, err error) {
 	if !errors.Is(err, messages.ErrConcurrentTransactions) && !errors.Is(err, messages.ErrCoordinatorNotAvailable) {
-		p.ready, p.txn, p.ending = false, 0, false
+		p.ready = false
+		p.txn = 0
+		p.ending = false
 		p.p = txns.None()
 		// A restarted producer counts as a new instance, which has not been fenced.
 		if p.fenced {
@@ -170,7 +175,8 @@ func (s *sim) restartIfFatal(p *producer, err error) {
 }
 
 func (s *sim) endTxn(p *producer) {
-	txn, commit := p.txn, p.commit
+	txn := p.txn
+	commit := p.commit
 	p.busy = true
 	s.request(txns.End{Txn: txns.Txn(p.id), Producer: p.p, Version: p.v, Commit: commit}, func(a txns.Response) {
 		p.busy = false
@@ -186,7 +192,8 @@ func (s *sim) endTxn(p *producer) {
 		if txn != 0 {
 			s.acknowledged[txn] = commit
 		}
-		p.txn, p.ending = 0, false
+		p.txn = 0
+		p.ending = false
 		if p.v.Bumps() {
 			p.p = out.Producer
 		}

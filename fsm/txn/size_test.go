@@ -14,7 +14,8 @@ import (
 func TestEvictTakesTheOldestIDsOfTheLongestSeries(t *testing.T) {
 	record := func(id string, status txns.Status, updated int64) txns.Record {
 		r := stateRecord(status, txns.V2, 0)
-		r.ID, r.State.UpdatedMillis = id, updated
+		r.ID = id
+		r.State.UpdatedMillis = updated
 		return r
 	}
 	records := []txns.Record{

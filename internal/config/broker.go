@@ -284,7 +284,8 @@ func ValidateFile(static map[string]string) (unknown []string, err error) {
 		switch d := brokerSet.Lookup(name); {
 		case handled[name]:
 		case d == nil:
-			unknown, errs = append(unknown, name), append(errs, checkUnknownKey(name))
+			unknown = append(unknown, name)
+			errs = append(errs, checkUnknownKey(name))
 		case d.Change == ChangeDynamicOnly:
 			errs = append(errs, d.errorf("it can only be set at run time, not in the properties file"))
 		default:

@@ -40,7 +40,8 @@ func atLeast(least float64) check {
 }
 
 func between(least, most float64) check {
-	a, b := strconv.FormatFloat(least, 'f', -1, 64), strconv.FormatFloat(most, 'f', -1, 64)
+	a := strconv.FormatFloat(least, 'f', -1, 64)
+	b := strconv.FormatFloat(most, 'f', -1, 64)
 	return check{a + " to " + b, func(v string) string {
 		if n := parseNumber(v); n < least || n > most {
 			return fmt.Sprintf("is not from %s to %s", a, b)

@@ -84,9 +84,12 @@ func (s *Set) Candidates(name string, resourceLayers, nodeLayers []Layer) []Cand
 			out = append(out, Candidate{name, &v, l.Source, &v})
 		}
 	}
-	last, scaled, ofNode := name, false, false
+	last := name
+	scaled := false
+	ofNode := false
 	for _, syn := range d.Synonyms {
-		last, scaled = syn.Name, syn.Factor > 1
+		last = syn.Name
+		scaled = syn.Factor > 1
 		for _, l := range nodeLayers {
 			if v, ok := l.Values[syn.Name]; ok {
 				value := multiply(v, syn.Factor)
@@ -138,7 +141,8 @@ type Values struct {
 // [BrokerMap]), which override the defaults.
 func TopicValues(topic, node map[string]string) Values {
 	out := make(map[string]string, len(topicSet.names))
-	own, broker := []Layer{{SourceTopic, topic}}, []Layer{{SourceStatic, node}}
+	own := []Layer{{SourceTopic, topic}}
+	broker := []Layer{{SourceStatic, node}}
 	for _, name := range topicSet.names {
 		if c := topicSet.Candidates(name, own, broker)[0]; c.Value != nil {
 			out[name] = *c.Value

@@ -78,7 +78,8 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 			// without its intended authentication settings.
 			errs = append(errs, fmt.Errorf("%w: %s is not a setting of any listener in %s: correct the name or unset the variable", messages.ErrInvalidConfig, name, listeners))
 		default:
-			unknown, errs = append(unknown, name), append(errs, checkUnknownVariable(name))
+			unknown = append(unknown, name)
+			errs = append(errs, checkUnknownVariable(name))
 		}
 	}
 	slices.Sort(unknown)

@@ -23,7 +23,8 @@ const FaultPoints = true
 var points = sync.OnceValue(func() *pointTable {
 	t := newPointTable(os.Getenv("KAGAMI_FAULT_POINT"), os.Getenv("KAGAMI_FAULT_LIST"))
 	hold, fifo, _ := strings.Cut(os.Getenv("KAGAMI_FAULT_HOLD"), "=")
-	t.hold, t.fifo = strings.Split(hold, ","), fifo
+	t.hold = strings.Split(hold, ",")
+	t.fifo = fifo
 	return t
 })
 
@@ -47,7 +48,8 @@ func newPointTable(point, list string) *pointTable {
 		if err != nil || at < 1 {
 			panic(fmt.Sprintf("KAGAMI_FAULT_POINT=%q: want name or name:n", point))
 		}
-		t.killPoint, t.killVisit = name, at
+		t.killPoint = name
+		t.killVisit = at
 	}
 	return t
 }

@@ -72,7 +72,8 @@ func (c *Core) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.Ch
 
 // Write implements [zapcore.Core].
 func (c *Core) Write(e zapcore.Entry, fields []zap.Field) error {
-	key, t := causeKey(e, slices.Concat(c.context, fields)), c.table
+	key := causeKey(e, slices.Concat(c.context, fields))
+	t := c.table
 	frozen := make([]zap.Field, 0, len(fields)) // copy the values, because the caller may change them before a repeat is logged
 	for _, f := range fields {
 		if f.Interface != nil {
@@ -83,7 +84,9 @@ func (c *Core) Write(e zapcore.Entry, fields []zap.Field) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if known := t.causes[key]; known != nil {
-		known.core, known.entry, known.fields = c.Core, e, frozen
+		known.core = c.Core
+		known.entry = e
+		known.fields = frozen
 		known.repeats++
 		return nil
 	}

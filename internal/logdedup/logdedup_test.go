@@ -48,7 +48,8 @@ func TestDistinctCausesAreAllLogged(t *testing.T) {
 	out, logs := observer.New(level)
 	core := New(out, clock.Wall{})
 	defer core.Close()
-	log, refused := zap.New(core), zap.Error(errors.New("refused"))
+	log := zap.New(core)
+	refused := zap.Error(errors.New("refused"))
 	log.Warn("retrying", refused)
 	log.Warn("retrying", zap.Error(errors.New("disk full")))
 	for i := range 2 {

@@ -81,7 +81,8 @@ func Schema() map[string]any {
 		mirror["properties"].(object)[own] = object{"description": config.Mirror().Lookup(key).Doc, "allOf": []object{texts}}
 	}
 	schema := closedObject(object{keyMirrors: object{"type": "object", "description": "The mirrors, by name.", "additionalProperties": mirror}}, keyMirrors)
-	schema["$schema"], schema["title"] = "http://json-schema.org/draft-07/schema#", "Kagami mirrors"
+	schema["$schema"] = "http://json-schema.org/draft-07/schema#"
+	schema["title"] = "Kagami mirrors"
 	schema["definitions"] = object{
 		"secret": object{"anyOf": []object{
 			closedObject(object{keyFile: object{"type": "string", "description": "File with the value. A relative path starts at this file's directory."}}, keyFile),

@@ -13,7 +13,8 @@ import (
 
 func TestEndlessAndOversizedFilesAreRejected(t *testing.T) {
 	dir := t.TempDir()
-	pipe, large := filepath.Join(dir, "pipe"), filepath.Join(dir, "large")
+	pipe := filepath.Join(dir, "pipe")
+	large := filepath.Join(dir, "large")
 	require.NoError(t, syscall.Mkfifo(pipe, 0o600))
 	require.NoError(t, os.WriteFile(large, []byte(strings.Repeat("hunter2", fileBytesMax/4)), 0o600))
 	for path, want := range map[string]string{"/dev/zero": " is not a regular file", pipe: " is not a regular file", large: " has more than"} {

@@ -191,7 +191,8 @@ func (p *parser) fields(n *yaml.Node, what string, known ...string) map[string]*
 }
 
 func (p *parser) mirror(name, body *yaml.Node) Mirror {
-	m, before := Mirror{Name: name.Value, values: map[string]value{}}, len(p.errs)
+	m := Mirror{Name: name.Value, values: map[string]value{}}
+	before := len(p.errs)
 	p.check(name, messages.CheckMirrorName(m.Name))
 	fields := p.fields(body, "mirror "+m.Name, keyTopics, keyExclude, keyConfig, keyTarget)
 	if fields[keyTarget] != nil {
@@ -241,7 +242,8 @@ func (p *parser) reference(n *yaml.Node) value {
 	v := value{position: p.position(n)}
 	var kind, arg string
 	if n.Kind == yaml.MappingNode && len(n.Content) == 2 && isText(followAlias(n.Content[1])) {
-		kind, arg = n.Content[0].Value, followAlias(n.Content[1]).Value
+		kind = n.Content[0].Value
+		arg = followAlias(n.Content[1]).Value
 	}
 	switch {
 	case kind == keyFile && p.secretFiles == secretFilesMax:
@@ -262,7 +264,8 @@ func (p *parser) reference(n *yaml.Node) value {
 
 // literal parses a scalar or, for a list config, a sequence of scalars.
 func (p *parser) literal(key string, n *yaml.Node) value {
-	def, v := config.Mirror().Lookup(key), value{position: p.position(n), text: n.Value}
+	def := config.Mirror().Lookup(key)
+	v := value{position: p.position(n), text: n.Value}
 	switch {
 	case n.Kind == yaml.SequenceNode && def.Type == config.TypeList:
 		var items []string

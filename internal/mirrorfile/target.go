@@ -29,7 +29,8 @@ type declaredTarget struct {
 }
 
 func (p *parser) target(mirror string, n *yaml.Node) *declaredTarget {
-	t, before := &declaredTarget{request: messages.TargetRequest{Mirror: mirror}}, len(p.errs)
+	t := &declaredTarget{request: messages.TargetRequest{Mirror: mirror}}
+	before := len(p.errs)
 	fields := p.fields(n, "the target of mirror "+mirror, keyConfig, keyReplicationFactor, keyDedicated, keyAcceptRisks)
 	if settings := fields[keyConfig]; settings != nil {
 		t.settings = p.reference(settings)

@@ -65,7 +65,9 @@ func (w *Watcher) Run(ctx context.Context) {
 }
 
 func (w *Watcher) poll(ctx context.Context) {
-	read, applied, problems := declarations{}, declarations{}, map[string]string{}
+	read := declarations{}
+	applied := declarations{}
+	problems := map[string]string{}
 	report := func(mirror string, err error) {
 		if problems[mirror] = err.Error(); problems[mirror] != w.problems[mirror] && ctx.Err() == nil {
 			w.Log.Error("cannot apply the mirrors file; the stored settings remain in effect", zap.String(messages.FieldMirror, mirror), zap.Error(err))
@@ -101,7 +103,9 @@ func (w *Watcher) poll(ctx context.Context) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.read, w.applied, w.problems = read, applied, problems
+	w.read = read
+	w.applied = applied
+	w.problems = problems
 	if err == nil {
 		w.mirrors = mirrors
 	}
@@ -129,7 +133,8 @@ func (w *Watcher) apply(ctx context.Context, name string, configs map[string]*st
 	if err := out.Failure(); err != nil {
 		return err
 	}
-	result, log := out.Items[0].Applied, w.Log.With(zap.String(messages.FieldMirror, name))
+	result := out.Items[0].Applied
+	log := w.Log.With(zap.String(messages.FieldMirror, name))
 	var keys []string
 	for _, c := range result.Changes {
 		keys = append(keys, c.Name)

@@ -36,7 +36,8 @@ func TestSlidingDeadlineFollowsDataUnlessInterrupted(t *testing.T) {
 		interruptAfter, want time.Duration
 	}{{readStepBytes, time.Hour, time.Minute + timeout}, {readStepBytes, 20 * time.Second, 20 * time.Second}, {1, time.Hour, timeout}} {
 		synctest.Test(t, func(t *testing.T) {
-			c, began := WithSlidingDeadlines(drip(t, tc.size)), time.Now()
+			c := WithSlidingDeadlines(drip(t, tc.size))
+			began := time.Now()
 			require.NoError(t, c.SetReadDeadline(began.Add(timeout)))
 			defer time.AfterFunc(tc.interruptAfter, func() { _ = c.SetDeadline(time.Now()) }).Stop()
 			_, err := io.ReadAll(c)
@@ -51,7 +52,9 @@ func TestTimeoutFollowsProgressButNotSingleBytes(t *testing.T) {
 	for size, want := range map[int]time.Duration{progressBytes: time.Minute + timeout, 1: timeout} {
 		synctest.Test(t, func(t *testing.T) {
 			var p Progress
-			c, began, cause := p.Watch(drip(t, size)), time.Now(), errors.New("silent")
+			c := p.Watch(drip(t, size))
+			began := time.Now()
+			cause := errors.New("silent")
 			go func() { _, _ = io.Copy(io.Discard, c) }()
 			ctx, cancel := p.WithTimeout(t.Context(), timeout, cause)
 			defer cancel()

@@ -37,7 +37,8 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 	}
 	k.tick(now)
 	collect := func(after time.Duration) {
-		now, cycles = now.Add(after), cycles+1
+		now = now.Add(after)
+		cycles = cycles + 1
 		k.tick(now)
 	}
 	collect(0)
@@ -58,11 +59,14 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 }
 
 func TestGCTunerKeepsTheGoalWhileTheLiveHeapVaries(t *testing.T) {
-	now, percent := time.Unix(1000, 0), 0
+	now := time.Unix(1000, 0)
+	percent := 0
 	var cycles, live uint64
 	k := &gcTuner{read: func() (uint64, uint64, uint64) { return cycles, live, 0 }, set: func(p int) { percent = p }}
 	goalMiB := func(liveMiB uint64) uint64 {
-		now, cycles, live = now.Add(heapTick), cycles+1, liveMiB<<20
+		now = now.Add(heapTick)
+		cycles = cycles + 1
+		live = liveMiB << 20
 		k.tick(now)
 		return liveMiB * uint64(100+percent) / 100
 	}

@@ -44,7 +44,8 @@ func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 }
 
 func TestFetchBudgetFollowsFetchSizesAndMemory(t *testing.T) {
-	large, small := Limits{memoryBytes: 16 << 30}, Limits{memoryBytes: 512 << 20}
+	large := Limits{memoryBytes: 16 << 30}
+	small := Limits{memoryBytes: 512 << 20}
 	raised := map[string]string{"kagami.fetch.window.max.bytes": "67108864"}
 	require.EqualValues(t, 128<<20, large.FetchBytes(nil))
 	require.EqualValues(t, 256<<20, large.FetchBytes(raised))

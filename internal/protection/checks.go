@@ -125,7 +125,8 @@ func (v View) Results() []messages.Finding {
 	if v.Report == nil {
 		return Results([]Finding{{Risk: true, Text: reason}}, checksExceptRecords())
 	}
-	findings, notRun := slices.Clone(v.Report.Findings), v.Report.Pending
+	findings := slices.Clone(v.Report.Findings)
+	notRun := v.Report.Pending
 	if _, lost := FindOutage(findings); lost {
 		notRun = checksExceptRecords()
 	}

@@ -56,7 +56,9 @@ func (c Connection) Complete(message, mirror string) string {
 		if at == nil {
 			return b.String() + message
 		}
-		before, command, rest := message[:at[0]], message[at[0]:at[1]], message[at[1]:]
+		before := message[:at[0]]
+		command := message[at[0]:at[1]]
+		rest := message[at[1]:]
 		arguments, _, _ := strings.Cut(rest, "\n")
 		if next := mentionedCommand.FindStringIndex(arguments); next != nil {
 			arguments = arguments[:next[0]]

@@ -140,7 +140,8 @@ func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situa
 
 // describe returns nothing if the mirror's level says enough.
 func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, string) {
-	subject, p := Finding{Topics: topics}.subject(), a.Report.Cycle[topics[0]]
+	subject := Finding{Topics: topics}.subject()
+	p := a.Report.Cycle[topics[0]]
 	switch {
 	case advice.If.Has(cycle.Undoing):
 		return Undoing, "An undo of the failover has not finished, so the standby may reject writes to " +

@@ -11,7 +11,8 @@ import (
 
 func TestStepsNameTheirDestinationAndTheirTopics(t *testing.T) {
 	at := func(s cycle.State, f cycle.Facts) cycle.Position { return cycle.Position{State: s, Facts: f} }
-	fed, retired := at(cycle.Fed, 0), at(cycle.OnTarget, cycle.Retired)
+	fed := at(cycle.Fed, 0)
+	retired := at(cycle.OnTarget, cycle.Retired)
 	for name, row := range map[string]struct {
 		x, y    cycle.Position
 		want    string
@@ -103,7 +104,9 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 	}
 	excluded := func(fix string) []Finding { return []Finding{{Kind: KindExcluded, Topics: []string{"z"}, Fix: fix}} }
 	note := func(k Kind) []Finding { return []Finding{{Kind: k, Topics: []string{"z"}}} }
-	stopped, inUse, other := risk(KindStopped, "x"), risk(KindOldSourceWrites, "x"), risk(KindConflict, "z")
+	stopped := risk(KindStopped, "x")
+	inUse := risk(KindOldSourceWrites, "x")
+	other := risk(KindConflict, "z")
 	for name, row := range map[string]struct {
 		report Report
 		want   string

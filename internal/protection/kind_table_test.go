@@ -194,7 +194,8 @@ func judgeSeverity(info *types.Info, finding *ast.CompositeLit) string {
 	if kind == nil || (isConversion(info, kind) && info.Types[kind].Value == nil) {
 		return ""
 	}
-	name, value := types.ExprString(kind), info.Types[kind].Value
+	name := types.ExprString(kind)
+	value := info.Types[kind].Value
 	if isRisk == name+".CanBeRisk()" || isRisk == strings.TrimSuffix(name, "Kind")+"Risk" {
 		return ""
 	}

@@ -111,8 +111,10 @@ func (s *Summary) Add(name fmt.Stringer, p Partition) {
 			s.Risk = name.String() + ": " + p.Reason
 		}
 	}
-	s.KnownLag, s.KnownRPO = s.KnownLag+max(0, p.Lag), max(s.KnownRPO, p.RPO)
-	s.CompleteAt, s.Transactional = Earliest(s.CompleteAt, p.CompleteAt), s.Transactional || p.Transactional
+	s.KnownLag = s.KnownLag + max(0, p.Lag)
+	s.KnownRPO = max(s.KnownRPO, p.RPO)
+	s.CompleteAt = Earliest(s.CompleteAt, p.CompleteAt)
+	s.Transactional = s.Transactional || p.Transactional
 	if p.Lag < 0 {
 		s.UnknownLags++
 	}
@@ -127,10 +129,15 @@ func (s *Summary) Merge(other Summary) {
 	s.CatchingUp += other.CatchingUp
 	s.AtRisk += other.AtRisk
 	s.FailedOver += other.FailedOver
-	s.KnownLag, s.KnownRPO = s.KnownLag+other.KnownLag, max(s.KnownRPO, other.KnownRPO)
-	s.CompleteAt, s.Transactional = Earliest(s.CompleteAt, other.CompleteAt), s.Transactional || other.Transactional
-	s.UnknownLags, s.UnknownRPOs = s.UnknownLags+other.UnknownLags, s.UnknownRPOs+other.UnknownRPOs
-	s.Risk, s.Delay, s.Damage = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay), cmp.Or(s.Damage, other.Damage)
+	s.KnownLag = s.KnownLag + other.KnownLag
+	s.KnownRPO = max(s.KnownRPO, other.KnownRPO)
+	s.CompleteAt = Earliest(s.CompleteAt, other.CompleteAt)
+	s.Transactional = s.Transactional || other.Transactional
+	s.UnknownLags = s.UnknownLags + other.UnknownLags
+	s.UnknownRPOs = s.UnknownRPOs + other.UnknownRPOs
+	s.Risk = cmp.Or(s.Risk, other.Risk)
+	s.Delay = cmp.Or(s.Delay, other.Delay)
+	s.Damage = cmp.Or(s.Damage, other.Damage)
 }
 
 // Level returns the combined level, and a reason if that is CatchingUp or AtRisk, or if a log is damaged.

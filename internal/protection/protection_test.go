@@ -11,7 +11,8 @@ import (
 
 func TestSummaryReportsTheWorstPartition(t *testing.T) {
 	const s = time.Second
-	good, slow := Partition{Level: Protected, Lag: 2, RPO: s}, Partition{Level: CatchingUp, Reason: "lags", Lag: 50, RPO: 40 * s}
+	good := Partition{Level: Protected, Lag: 2, RPO: s}
+	slow := Partition{Level: CatchingUp, Reason: "lags", Lag: 50, RPO: 40 * s}
 	stopped := Partition{Level: FailedOver, Lag: -1, RPO: -1}
 	drill := Finding{Kind: KindStopped, Risk: true, Topics: []string{"x"}, Since: time.Unix(60, 0), Text: "stopped; start it"}
 	for name, tc := range map[string]struct {

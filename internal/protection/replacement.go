@@ -20,9 +20,11 @@ func (p Partition) WithReplacement(text string) Partition {
 	case p.Level == FailedOver:
 		p.Reason = text
 	case text == ReplacedLog:
-		p.Level, p.Reason = AtRisk, text
+		p.Level = AtRisk
+		p.Reason = text
 	default:
-		p.Level, p.Reason = CatchingUp, text
+		p.Level = CatchingUp
+		p.Reason = text
 	}
 	return p
 }

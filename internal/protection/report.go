@@ -67,12 +67,15 @@ func (f Finding) Describe(namesMax int) string {
 func (f Finding) subject() string { return f.subjectWith(namesShown) }
 
 func (f Finding) subjectWith(namesMax int) string {
-	noun, names := "topic", f.Topics
+	noun := "topic"
+	names := f.Topics
 	if len(names) == 0 {
-		noun, names = "group", f.Groups
+		noun = "group"
+		names = f.Groups
 	}
 	shown := names[:min(len(names), namesMax)]
-	list, more := strings.Join(shown, ", "), len(names)-len(shown)+f.Hidden
+	list := strings.Join(shown, ", ")
+	more := len(names) - len(shown) + f.Hidden
 	switch {
 	case len(names) == 0 && more == 0:
 		return ""
@@ -205,7 +208,8 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 		}
 		named := len(f.Topics) > 0 || (f.Hidden > 0 && len(f.Groups) == 0)
 		if named {
-			f.Topics, f.Hidden = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !match(topic) }), 0
+			f.Topics = slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !match(topic) })
+			f.Hidden = 0
 		}
 		if !named || len(f.Topics) > 0 {
 			out.Findings = append(out.Findings, f)
@@ -315,11 +319,14 @@ func OutageFinding(o messages.SourceOutage) Finding {
 	f := Finding{Kind: KindSourceDown, Risk: true, Since: time.UnixMilli(o.Since), Text: "the source is down or unreachable"}
 	switch o.Cause {
 	case messages.OutageRefused:
-		f.Kind, f.Text = KindSourceRefuses, "this cluster cannot log in to the source"
+		f.Kind = KindSourceRefuses
+		f.Text = "this cluster cannot log in to the source"
 	case messages.OutageReplaced:
-		f.Kind, f.Text = KindSourceReplaced, "another cluster answers at the source's address"
+		f.Kind = KindSourceReplaced
+		f.Text = "another cluster answers at the source's address"
 	case messages.OutageUnreadable:
-		f.Kind, f.Text = KindSourceUnreadable, "this cluster cannot read the source"
+		f.Kind = KindSourceUnreadable
+		f.Text = "this cluster cannot read the source"
 	case messages.OutageDown:
 	}
 	f.Text += ": " + o.Error

@@ -119,7 +119,8 @@ func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Part
 	}
 	worsen := func(level Level, reason string) {
 		if p.Level == Protected || (p.Level == CatchingUp && level == AtRisk) {
-			p.Level, p.Reason = level, reason
+			p.Level = level
+			p.Reason = reason
 		}
 	}
 	p.TargetLag = max(0, end-c.End)
@@ -132,7 +133,8 @@ func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Part
 	}
 	if c.CompleteAt == 0 || p.RPO < 0 {
 		worsen(CatchingUp, "the target is catching up")
-		p.RPO, p.CompleteAt = -1, 0
+		p.RPO = -1
+		p.CompleteAt = 0
 		return p
 	}
 	p.TargetDelay = max(0, now.Sub(time.UnixMilli(c.CompleteAt))-p.RPO)

@@ -52,7 +52,8 @@ func (w Waivers) Apply(findings []Finding) (out []Finding) {
 		isWaived := func(name string) bool { return w.Covers(f.Kind, name) }
 		isOpen := func(name string) bool { return !isWaived(name) }
 		waived := f
-		waived.Risk, waived.Waived = false, true
+		waived.Risk = false
+		waived.Waived = true
 		names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
 		switch {
 		case f.Event != "" && w.Has(f.Kind, f.Event):
@@ -62,8 +63,10 @@ func (w Waivers) Apply(findings []Finding) (out []Finding) {
 		case slices.Contains(w, string(f.Kind)), len(names) > 0 && !slices.ContainsFunc(names, isOpen):
 			out = append(out, waived)
 		case slices.ContainsFunc(names, isWaived):
-			waived.Topics, waived.Groups = slices.DeleteFunc(slices.Clone(f.Topics), isOpen), slices.DeleteFunc(slices.Clone(f.Groups), isOpen)
-			f.Topics, f.Groups = slices.DeleteFunc(slices.Clone(f.Topics), isWaived), slices.DeleteFunc(slices.Clone(f.Groups), isWaived)
+			waived.Topics = slices.DeleteFunc(slices.Clone(f.Topics), isOpen)
+			waived.Groups = slices.DeleteFunc(slices.Clone(f.Groups), isOpen)
+			f.Topics = slices.DeleteFunc(slices.Clone(f.Topics), isWaived)
+			f.Groups = slices.DeleteFunc(slices.Clone(f.Groups), isWaived)
 			out = append(out, f, waived)
 		default:
 			out = append(out, f)

@@ -7,13 +7,15 @@ import "github.com/agnivade/levenshtein"
 // candidate needs more than two edits, or for a long word, more than one edit per four characters.
 // Ties go to the candidate that sorts first.
 func Closest(word string, candidates []string) string {
-	best, limit := "", max(2, len(word)/4)
+	best := ""
+	limit := max(2, len(word)/4)
 	for _, c := range candidates {
 		if len(word) > len(c)+limit {
 			continue // too different, and a very long word would be slow to compare
 		}
 		if d := levenshtein.ComputeDistance(word, c); d < limit || (d == limit && (best == "" || c < best)) {
-			best, limit = c, d
+			best = c
+			limit = d
 		}
 	}
 	return best

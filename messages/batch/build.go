@@ -32,7 +32,8 @@ func Single(millis int64, key, value []byte, headers ...RecordHeader) []byte {
 func Append(dst []byte, props Props, records ...Record) []byte {
 	start := len(dst)
 	dst = append(dst, make([]byte, HeaderSize)...)
-	base, latest := records[0].Timestamp, records[0].Timestamp
+	base := records[0].Timestamp
+	latest := records[0].Timestamp
 	var body []byte
 	for i, r := range records {
 		latest = max(latest, r.Timestamp)
@@ -40,7 +41,8 @@ func Append(dst []byte, props Props, records ...Record) []byte {
 		dst = binary.AppendVarint(dst, int64(len(body)))
 		dst = append(dst, body...)
 	}
-	b, be := dst[start:], binary.BigEndian
+	b := dst[start:]
+	be := binary.BigEndian
 	be.PutUint64(b, uint64(props.BaseOffset))
 	be.PutUint32(b[8:], uint32(len(b)-Overhead))
 	be.PutUint32(b[12:], uint32(props.LeaderEpoch))

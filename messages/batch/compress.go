@@ -45,7 +45,8 @@ func assembleBatch(header, plain []byte, codec Codec, level int) ([]byte, error)
 	if err := compressInto(out, plain, codec, level); err != nil {
 		return nil, fmt.Errorf("compress with %s: %w", codec, err)
 	}
-	b, be := out.Bytes(), binary.BigEndian
+	b := out.Bytes()
+	be := binary.BigEndian
 	be.PutUint32(b[8:], uint32(len(b)-Overhead))
 	be.PutUint16(b[21:], be.Uint16(b[21:])&^AttrCompressionMask|uint16(codec))
 	be.PutUint32(b[17:], crc32.Checksum(b[21:], castagnoli))

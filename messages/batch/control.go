@@ -64,7 +64,8 @@ func CommitMarker(producerID int64, producerEpoch int16, coordinatorEpoch int32,
 func endMarker(kind ControlType, producerID int64, producerEpoch int16, coordinatorEpoch int32, millis int64) []byte {
 	props := Plain()
 	props.Attributes = AttrControl | AttrTransactional
-	props.ProducerID, props.ProducerEpoch = producerID, producerEpoch
+	props.ProducerID = producerID
+	props.ProducerEpoch = producerEpoch
 	value := binary.BigEndian.AppendUint32([]byte{0, 0}, uint32(coordinatorEpoch))
 	return Append(nil, props, Record{Timestamp: millis, Key: controlKey(kind), Value: value})
 }

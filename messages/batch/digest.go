@@ -16,7 +16,8 @@ func Digest(batches []byte) (digest uint64) {
 		if err != nil {
 			return digest
 		}
-		digest, batches = crc64.Update(digest, digestTable, b[:HeaderSize]), rest
+		digest = crc64.Update(digest, digestTable, b[:HeaderSize])
+		batches = rest
 	}
 }
 

@@ -19,7 +19,9 @@ func OffsetJump(from, to int64, leaderEpoch int32, millis int64, sourceClusterID
 		BaseOffset: from, LeaderEpoch: leaderEpoch, Magic: 2, MaxTimestamp: millis, ProducerID: NoProducer, ProducerEpoch: -1, BaseSequence: jumpSequence,
 	})
 	marker := Plain()
-	marker.BaseOffset, marker.LeaderEpoch, marker.BaseSequence = to-1, leaderEpoch, int32(to-from-2)
+	marker.BaseOffset = to - 1
+	marker.LeaderEpoch = leaderEpoch
+	marker.BaseSequence = int32(to - from - 2)
 	return appendPIDReset(empty, marker, millis, sourceClusterID)
 }
 
@@ -27,7 +29,9 @@ func OffsetJump(from, to int64, leaderEpoch int32, millis int64, sourceClusterID
 // Like the marker of a jump, it is the last of them and has the size of the hole before it.
 func GapEnd(from, to int64, leaderEpoch int32, millis int64) []byte {
 	marker := Plain()
-	marker.BaseOffset, marker.LeaderEpoch, marker.BaseSequence = to-1, leaderEpoch, int32(to-from-1)
+	marker.BaseOffset = to - 1
+	marker.LeaderEpoch = leaderEpoch
+	marker.BaseSequence = int32(to - from - 1)
 	return appendPIDReset(nil, marker, millis, "")
 }
 

@@ -22,7 +22,8 @@ func (h Header) DeleteHorizon() (millis int64, ok bool) {
 // unless that is NoHorizon. As in Kafka, the max timestamp is recomputed unless the batch uses
 // LogAppendTime.
 func Rebuild(h Header, records []Record, horizon int64) ([]byte, error) {
-	base, latest := records[0].Timestamp, records[0].Timestamp
+	base := records[0].Timestamp
+	latest := records[0].Timestamp
 	if horizon != NoHorizon {
 		base = horizon
 	}
@@ -40,7 +41,9 @@ func Rebuild(h Header, records []Record, horizon int64) ([]byte, error) {
 	if horizon != NoHorizon {
 		h.Attributes |= AttrDeleteHorizon
 	}
-	h.BaseTimestamp, h.MaxTimestamp, h.Records = base, latest, int32(len(records))
+	h.BaseTimestamp = base
+	h.MaxTimestamp = latest
+	h.Records = int32(len(records))
 	return assembleBatch(h.encode(), plain, h.Codec(), DefaultLevel(h.Codec()))
 }
 
@@ -48,7 +51,9 @@ func Rebuild(h Header, records []Record, horizon int64) ([]byte, error) {
 // timestamp of h.
 func Emptied(h Header) []byte {
 	h.Attributes &^= AttrDeleteHorizon | AttrCompressionMask
-	h.BaseTimestamp, h.Records, h.Length = h.MaxTimestamp, 0, HeaderSize-Overhead
+	h.BaseTimestamp = h.MaxTimestamp
+	h.Records = 0
+	h.Length = HeaderSize - Overhead
 	b := h.encode()
 	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], castagnoli))
 	return b
@@ -67,7 +72,8 @@ func (h Header) LacksRecords() bool { return h.Records <= h.LastOffsetDelta && !
 
 // encode serializes the header without recomputing its length or CRC.
 func (h Header) encode() []byte {
-	b, be := make([]byte, HeaderSize), binary.BigEndian
+	b := make([]byte, HeaderSize)
+	be := binary.BigEndian
 	be.PutUint64(b, uint64(h.BaseOffset))
 	be.PutUint32(b[8:], uint32(h.Length))
 	be.PutUint32(b[12:], uint32(h.LeaderEpoch))

@@ -12,8 +12,12 @@ import (
 // without a delete horizon.
 func TestRebuildPreservesRecordsAndOffsetRange(t *testing.T) {
 	props := Plain()
-	props.BaseOffset, props.LeaderEpoch, props.Attributes = 100, 7, AttrTransactional
-	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 40
+	props.BaseOffset = 100
+	props.LeaderEpoch = 7
+	props.Attributes = AttrTransactional
+	props.ProducerID = 9
+	props.ProducerEpoch = 1
+	props.BaseSequence = 40
 	plain := Append(nil, props, sampleRecords()...)
 	all := decodeAllRecords(t, plain)
 	for name, codec := range map[string]Codec{"none": CodecNone, "gzip": CodecGzip, "snappy": CodecSnappy, "lz4": CodecLZ4, "zstd": CodecZstd} {
@@ -38,7 +42,11 @@ func TestRebuildPreservesRecordsAndOffsetRange(t *testing.T) {
 				require.Equal(t, horizon, at)
 				require.Equal(t, horizon != NoHorizon, ok)
 				want := h
-				want.Length, want.CRC, want.Records, want.BaseTimestamp, want.MaxTimestamp = g.Length, g.CRC, 1, g.BaseTimestamp, 4000
+				want.Length = g.Length
+				want.CRC = g.CRC
+				want.Records = 1
+				want.BaseTimestamp = g.BaseTimestamp
+				want.MaxTimestamp = 4000
 				if ok {
 					want.Attributes |= AttrDeleteHorizon
 				}
@@ -62,8 +70,11 @@ func TestRebuildKeepsLogAppendTime(t *testing.T) {
 
 func TestEmptiedKeepsOffsetsAndSequence(t *testing.T) {
 	props := Plain()
-	props.BaseOffset, props.LeaderEpoch = 100, 7
-	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 40
+	props.BaseOffset = 100
+	props.LeaderEpoch = 7
+	props.ProducerID = 9
+	props.ProducerEpoch = 1
+	props.BaseSequence = 40
 	h, err := ParseHeader(Append(nil, props, sampleRecords()...))
 	require.NoError(t, err)
 	h.Attributes |= int16(CodecZstd) | AttrDeleteHorizon

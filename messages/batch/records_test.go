@@ -38,7 +38,8 @@ func sampleRecords() []Record {
 
 func TestRecordsRoundTrip(t *testing.T) {
 	props := Plain()
-	props.BaseOffset, props.LeaderEpoch = 100, 7
+	props.BaseOffset = 100
+	props.LeaderEpoch = 7
 	b := Append([]byte("before"), props, sampleRecords()...)[6:]
 	require.NoError(t, CheckCRC(b))
 	h, first, rest, err := Next(append(b, 1, 2))
@@ -59,7 +60,9 @@ func TestRecordsRoundTrip(t *testing.T) {
 
 func TestRecordsGetLogAppendTimeAndWrappedSequences(t *testing.T) {
 	props := Plain()
-	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 1<<31-2
+	props.ProducerID = 9
+	props.ProducerEpoch = 1
+	props.BaseSequence = 1<<31 - 2
 	b := Append(nil, props, sampleRecords()...)
 	SetLogAppendTime(b, 77)
 	rs := decodeAllRecords(t, b)

@@ -34,7 +34,8 @@ func NewStatus(err error) *Status {
 		s.KafkaCode = int32(e.Code)
 	}
 	if e, ok := errors.AsType[*messages.HoldError](err); ok {
-		s.Hold, s.HoldDetail = string(e.Hold), e.Detail
+		s.Hold = string(e.Hold)
+		s.HoldDetail = e.Detail
 	}
 	return s
 }

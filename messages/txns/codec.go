@@ -30,9 +30,16 @@ func Encode(r Record) (key, value []byte) {
 	}
 	s := r.State
 	v := kmsg.NewTxnMetadataValue()
-	v.Version, v.ProducerID, v.ProducerEpoch, v.TimeoutMillis = valueVersion, s.Producer.ID, s.Epoch, s.TimeoutMillis
-	v.State, v.LastUpdateTimestamp, v.StartTimestamp = kmsg.TransactionState(s.Status), s.UpdatedMillis, s.StartedMillis
-	v.PreviousProducerID, v.NextProducerID, v.ClientTransactionVersion = s.PreviousID, s.NextID, int16(s.Version)
+	v.Version = valueVersion
+	v.ProducerID = s.Producer.ID
+	v.ProducerEpoch = s.Epoch
+	v.TimeoutMillis = s.TimeoutMillis
+	v.State = kmsg.TransactionState(s.Status)
+	v.LastUpdateTimestamp = s.UpdatedMillis
+	v.StartTimestamp = s.StartedMillis
+	v.PreviousProducerID = s.PreviousID
+	v.NextProducerID = s.NextID
+	v.ClientTransactionVersion = int16(s.Version)
 	if s.Status != Empty {
 		v.Topics = groupByTopic(s.Partitions)
 	}

@@ -221,7 +221,8 @@ func (it *tagIter) done(r *reader) {
 		it.value.fail("%d bytes left over in tag %d", len(it.value.src), it.tag)
 	}
 	if it.value.err != nil && r.err == nil {
-		r.err, r.src = it.value.err, nil
+		r.err = it.value.err
+		r.src = nil
 	}
 }
 
@@ -260,7 +261,8 @@ func (t *tagWriter) append(dst []byte, unknown *kmsg.Tags) []byte {
 		}
 		return dst
 	}
-	count, i := len(t.tags), 0
+	count := len(t.tags)
+	i := 0
 	var body []byte
 	unknown.Each(func(tag uint32, value []byte) {
 		for ; i < len(t.tags) && t.tags[i].tag < tag; i++ {

@@ -51,30 +51,37 @@ func encodeConsumerValue(r groups.Record) []byte {
 	switch {
 	case r.Consumer != nil:
 		v := NewConsumerGroupMetadataValue()
-		v.Epoch, v.MetadataHash = r.Consumer.Epoch, r.Consumer.Hash
+		v.Epoch = r.Consumer.Epoch
+		v.MetadataHash = r.Consumer.Hash
 		return v.AppendTo(nil)
 	case r.ConsumerMember != nil:
 		return encodeConsumerMember(r.ConsumerMember)
 	case r.TargetEpoch != nil:
 		v := NewConsumerGroupTargetAssignmentMetadataValue()
-		v.AssignmentEpoch, v.AssignmentTimestamp = r.TargetEpoch.Epoch, r.TargetEpoch.Millis
+		v.AssignmentEpoch = r.TargetEpoch.Epoch
+		v.AssignmentTimestamp = r.TargetEpoch.Millis
 		return v.AppendTo(nil)
 	case r.Target != nil:
 		v := NewConsumerGroupTargetAssignmentMemberValue()
 		for _, t := range r.Target.Partitions {
 			vt := NewConsumerGroupTargetAssignmentMemberValueTopicPartition()
-			vt.TopicID, vt.Partitions = t.Topic, t.Partitions
+			vt.TopicID = t.Topic
+			vt.Partitions = t.Partitions
 			v.TopicPartitions = append(v.TopicPartitions, vt)
 		}
 		return v.AppendTo(nil)
 	case r.Current != nil:
 		v := NewConsumerGroupCurrentMemberAssignmentValue()
-		v.MemberEpoch, v.PreviousMemberEpoch, v.State = r.Current.Epoch, r.Current.Previous, int8(r.Current.State)
+		v.MemberEpoch = r.Current.Epoch
+		v.PreviousMemberEpoch = r.Current.Previous
+		v.State = int8(r.Current.State)
 		v.AssignedPartitions, v.PartitionsPendingRevocation = encodeCurrentAssignment(r.Current.Assigned), encodeCurrentAssignment(r.Current.Revoking)
 		return v.AppendTo(nil)
 	case r.Regex != nil:
 		v := NewConsumerGroupRegularExpressionValue()
-		v.Topics, v.MetadataVersion, v.Timestamp = r.Regex.Topics, r.Regex.Version, r.Regex.Millis
+		v.Topics = r.Regex.Topics
+		v.MetadataVersion = r.Regex.Version
+		v.Timestamp = r.Regex.Millis
 		return v.AppendTo(nil)
 	default:
 		return nil
@@ -91,7 +98,8 @@ func encodeConsumerMember(m *groups.ConsumerMember) []byte {
 		c.SessionTimeoutMs = m.Classic.SessionMillis
 		for _, p := range m.Classic.Protocols {
 			cp := NewConsumerGroupMemberMetadataValueClassicProtocol()
-			cp.Name, cp.Metadata = p.Name, p.Metadata
+			cp.Name = p.Name
+			cp.Metadata = p.Metadata
 			c.SupportedProtocols = append(c.SupportedProtocols, cp)
 		}
 		v.ClassicMemberMetadata = &c
@@ -103,7 +111,9 @@ func encodeCurrentAssignment(partitions []groups.TopicPartitions) []ConsumerGrou
 	var out []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions
 	for _, t := range partitions {
 		vt := NewConsumerGroupCurrentMemberAssignmentValueTopicPartitions()
-		vt.TopicID, vt.Partitions, vt.AssignmentEpochs = t.Topic, t.Partitions, t.Epochs
+		vt.TopicID = t.Topic
+		vt.Partitions = t.Partitions
+		vt.AssignmentEpochs = t.Epochs
 		out = append(out, vt)
 	}
 	return out
@@ -117,31 +127,42 @@ func decodeConsumerRecord(version int16, key, value []byte) (out groups.Record, 
 	case consumerKeyVersion:
 		k := NewConsumerGroupMetadataKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group = groups.KindConsumer, k.GroupID
+		out.Kind = groups.KindConsumer
+		out.Group = k.GroupID
 	case consumerPartitionsKeyVersion:
 		k := NewConsumerGroupPartitionMetadataKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group = groups.KindConsumerPartitions, k.GroupID
+		out.Kind = groups.KindConsumerPartitions
+		out.Group = k.GroupID
 	case consumerMemberKeyVersion:
 		k := NewConsumerGroupMemberMetadataKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group, out.Member = groups.KindConsumerMember, k.GroupID, k.MemberID
+		out.Kind = groups.KindConsumerMember
+		out.Group = k.GroupID
+		out.Member = k.MemberID
 	case targetEpochKeyVersion:
 		k := NewConsumerGroupTargetAssignmentMetadataKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group = groups.KindTargetEpoch, k.GroupID
+		out.Kind = groups.KindTargetEpoch
+		out.Group = k.GroupID
 	case targetKeyVersion:
 		k := NewConsumerGroupTargetAssignmentMemberKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group, out.Member = groups.KindTarget, k.GroupID, k.MemberID
+		out.Kind = groups.KindTarget
+		out.Group = k.GroupID
+		out.Member = k.MemberID
 	case currentKeyVersion:
 		k := NewConsumerGroupCurrentMemberAssignmentKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group, out.Member = groups.KindCurrent, k.GroupID, k.MemberID
+		out.Kind = groups.KindCurrent
+		out.Group = k.GroupID
+		out.Member = k.MemberID
 	case regexKeyVersion:
 		k := NewConsumerGroupRegularExpressionKey()
 		err = k.ReadFrom(key)
-		out.Kind, out.Group, out.Pattern = groups.KindRegex, k.GroupID, k.RegularExpression
+		out.Kind = groups.KindRegex
+		out.Group = k.GroupID
+		out.Pattern = k.RegularExpression
 	default:
 		return out, false, nil
 	}

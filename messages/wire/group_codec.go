@@ -59,7 +59,12 @@ func EncodeGroupRecord(r groups.Record) (key, value []byte) {
 
 func encodeOffset(o *groups.Offset) []byte {
 	v := kmsg.NewOffsetCommitValue()
-	v.Version, v.Offset, v.LeaderEpoch, v.Metadata, v.CommitTimestamp, v.ExpireTimestamp = offsetValueVersion, o.Offset, o.LeaderEpoch, o.Metadata, o.CommitMillis, o.ExpireMillis
+	v.Version = offsetValueVersion
+	v.Offset = o.Offset
+	v.LeaderEpoch = o.LeaderEpoch
+	v.Metadata = o.Metadata
+	v.CommitTimestamp = o.CommitMillis
+	v.ExpireTimestamp = o.ExpireMillis
 	if o.ExpireMillis != -1 {
 		v.Version = offsetValueExpires
 	} else if o.Mirrored {
@@ -71,7 +76,10 @@ func encodeOffset(o *groups.Offset) []byte {
 
 func encodeGroup(s *groups.State) []byte {
 	v := kmsg.NewGroupMetadataValue()
-	v.Version, v.ProtocolType, v.Generation, v.CurrentStateTimestamp = groupValueVersion, s.ProtocolType, s.Generation, s.SinceMillis
+	v.Version = groupValueVersion
+	v.ProtocolType = s.ProtocolType
+	v.Generation = s.Generation
+	v.CurrentStateTimestamp = s.SinceMillis
 	if s.Protocol != "" {
 		v.Protocol = &s.Protocol
 	}
@@ -80,8 +88,11 @@ func encodeGroup(s *groups.State) []byte {
 	}
 	for _, m := range s.Members {
 		vm := kmsg.NewGroupMetadataValueMember()
-		vm.MemberID, vm.ClientID, vm.ClientHost = m.Member, m.ClientID, m.ClientHost
-		vm.RebalanceTimeoutMillis, vm.SessionTimeoutMillis = m.RebalanceMillis, m.SessionMillis
+		vm.MemberID = m.Member
+		vm.ClientID = m.ClientID
+		vm.ClientHost = m.ClientHost
+		vm.RebalanceTimeoutMillis = m.RebalanceMillis
+		vm.SessionTimeoutMillis = m.SessionMillis
 		vm.Subscription, vm.Assignment = emptyIfNil(m.Metadata), emptyIfNil(m.Assignment)
 		if m.Instance != "" {
 			vm.InstanceID = &m.Instance
@@ -111,7 +122,10 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 		if err = k.ReadFrom(key); err != nil {
 			return out, fmt.Errorf("read offset key: %w", err)
 		}
-		out.Kind, out.Group, out.Topic, out.Partition = groups.KindOffset, k.Group, k.Topic, k.Partition
+		out.Kind = groups.KindOffset
+		out.Group = k.Group
+		out.Topic = k.Topic
+		out.Partition = k.Partition
 		if value != nil {
 			out.Offset, err = decodeOffset(value)
 		}
@@ -120,7 +134,8 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 		if err = k.ReadFrom(key); err != nil {
 			return out, fmt.Errorf("read group key: %w", err)
 		}
-		out.Kind, out.Group = groups.KindGroup, k.Group
+		out.Kind = groups.KindGroup
+		out.Group = k.Group
 		if value != nil {
 			out.State, err = decodeGroup(value)
 		}

@@ -133,7 +133,9 @@ func TestSubscriptionsAndAssignmentsDecodeInEveryVersion(t *testing.T) {
 	rack := "r"
 	for version := int16(0); version <= subscriptionMax; version++ {
 		m := kmsg.NewConsumerMemberMetadata()
-		m.Version, m.Topics, m.Rack = version, []string{"a"}, &rack
+		m.Version = version
+		m.Topics = []string{"a"}
+		m.Rack = &rack
 		m.OwnedPartitions = []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "a", Partitions: []int32{1}}}
 		want := Subscription{Version: version, Topics: []string{"a"}}
 		if version >= 1 {

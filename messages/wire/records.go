@@ -38,7 +38,9 @@ func AppendMetadataRecord(dst []byte, rec MetadataRecord) []byte {
 // version.
 func ReadMetadataRecord(src []byte) (MetadataRecord, error) {
 	r := reader{src: src}
-	frame, key, version := r.uvarint(), r.uvarint(), r.uvarint()
+	frame := r.uvarint()
+	key := r.uvarint()
+	version := r.uvarint()
 	switch {
 	case r.err != nil:
 		return nil, fmt.Errorf("decode metadata record: %w", r.err)

@@ -22,8 +22,12 @@ func encodeShareGroupRecord(r groups.Record) (key, value []byte) {
 		if r.Tombstone {
 			return k.AppendTo(nil), nil
 		}
-		m, v := r.ShareMember, NewShareGroupMemberMetadataValue()
-		v.RackID, v.ClientID, v.ClientHost, v.SubscribedTopicNames = nilIfEmpty(m.Rack), m.ClientID, m.ClientHost, m.Topics
+		m := r.ShareMember
+		v := NewShareGroupMemberMetadataValue()
+		v.RackID = nilIfEmpty(m.Rack)
+		v.ClientID = m.ClientID
+		v.ClientHost = m.ClientHost
+		v.SubscribedTopicNames = m.Topics
 		return k.AppendTo(nil), v.AppendTo(nil)
 	}
 	if r.Kind == groups.KindShare {
@@ -32,7 +36,8 @@ func encodeShareGroupRecord(r groups.Record) (key, value []byte) {
 			return k.AppendTo(nil), nil
 		}
 		v := NewShareGroupMetadataValue()
-		v.Epoch, v.MetadataHash = r.Share.Epoch, r.Share.Hash
+		v.Epoch = r.Share.Epoch
+		v.MetadataHash = r.Share.Hash
 		return k.AppendTo(nil), v.AppendTo(nil)
 	}
 	k := ShareGroupStatePartitionMetadataKey{GroupID: r.Group}
@@ -42,14 +47,17 @@ func encodeShareGroupRecord(r groups.Record) (key, value []byte) {
 	v := NewShareGroupStatePartitionMetadataValue()
 	for _, t := range r.SharePartitions.Topics {
 		vt := NewShareGroupStatePartitionMetadataValueTopicPartitionsInfo()
-		vt.TopicID, vt.TopicName, vt.Partitions = t.ID, t.Name, t.Partitions
+		vt.TopicID = t.ID
+		vt.TopicName = t.Name
+		vt.Partitions = t.Partitions
 		v.InitializedTopics = append(v.InitializedTopics, vt)
 	}
 	return k.AppendTo(nil), v.AppendTo(nil)
 }
 
 func decodeShareMember(key, value []byte) (groups.Record, error) {
-	k, v := NewShareGroupMemberMetadataKey(), NewShareGroupMemberMetadataValue()
+	k := NewShareGroupMemberMetadataKey()
+	v := NewShareGroupMemberMetadataValue()
 	err := k.ReadFrom(key)
 	out := groups.Record{Kind: groups.KindShareMember, Group: k.GroupID, Member: k.MemberID, Tombstone: value == nil}
 	if err == nil && value != nil {
@@ -62,16 +70,19 @@ func decodeShareMember(key, value []byte) (groups.Record, error) {
 func decodeShareGroupRecord(version int16, key, value []byte) (groups.Record, error) {
 	out := groups.Record{Tombstone: value == nil}
 	if version == shareKeyVersion {
-		k, v := NewShareGroupMetadataKey(), NewShareGroupMetadataValue()
+		k := NewShareGroupMetadataKey()
+		v := NewShareGroupMetadataValue()
 		err := k.ReadFrom(key)
 		if err == nil && value != nil {
 			err = v.ReadFrom(value)
 			out.Share = &groups.ShareGroup{Epoch: v.Epoch, Hash: v.MetadataHash}
 		}
-		out.Kind, out.Group = groups.KindShare, k.GroupID
+		out.Kind = groups.KindShare
+		out.Group = k.GroupID
 		return out, shareError("share group", err)
 	}
-	k, v := NewShareGroupStatePartitionMetadataKey(), NewShareGroupStatePartitionMetadataValue()
+	k := NewShareGroupStatePartitionMetadataKey()
+	v := NewShareGroupStatePartitionMetadataValue()
 	err := k.ReadFrom(key)
 	if err == nil && value != nil {
 		err = v.ReadFrom(value)
@@ -80,7 +91,8 @@ func decodeShareGroupRecord(version int16, key, value []byte) (groups.Record, er
 			out.SharePartitions.Topics = append(out.SharePartitions.Topics, groups.ShareTopic{ID: t.TopicID, Name: t.TopicName, Partitions: t.Partitions})
 		}
 	}
-	out.Kind, out.Group = groups.KindSharePartitions, k.GroupID
+	out.Kind = groups.KindSharePartitions
+	out.Group = k.GroupID
 	return out, shareError("partitions of a share group", err)
 }
 
@@ -99,9 +111,13 @@ func EncodeShareRecord(r groups.ShareRecord) (key, value []byte) {
 		return k.AppendTo(nil), nil
 	}
 	v := NewShareSnapshotValue()
-	v.SnapshotEpoch, v.StateEpoch, v.LeaderEpoch = r.State.SnapshotEpoch, r.State.StateEpoch, r.State.LeaderEpoch
-	v.StartOffset, v.DeliveryCompleteCount = r.State.Start, r.State.Complete
-	v.CreateTimestamp, v.WriteTimestamp = r.State.CreatedMillis, r.State.WrittenMillis
+	v.SnapshotEpoch = r.State.SnapshotEpoch
+	v.StateEpoch = r.State.StateEpoch
+	v.LeaderEpoch = r.State.LeaderEpoch
+	v.StartOffset = r.State.Start
+	v.DeliveryCompleteCount = r.State.Complete
+	v.CreateTimestamp = r.State.CreatedMillis
+	v.WriteTimestamp = r.State.WrittenMillis
 	for _, s := range r.State.Ranges {
 		b := ShareSnapshotValueStateBatch{FirstOffset: s.First, LastOffset: s.Last, DeliveryCount: s.Deliveries}
 		if s.Complete {
@@ -120,7 +136,8 @@ func DecodeShareRecord(key, value []byte) (groups.ShareRecord, error) {
 	if len(key) < 2 || binary.BigEndian.Uint16(key) != shareSnapshotKeyVersion {
 		return groups.ShareRecord{}, fmt.Errorf("share state record: %w", ErrUnknownGroupRecord)
 	}
-	k, v := NewShareSnapshotKey(), NewShareSnapshotValue()
+	k := NewShareSnapshotKey()
+	v := NewShareSnapshotValue()
 	if err := k.ReadFrom(key); err != nil {
 		return groups.ShareRecord{}, shareError("share state key", err)
 	}

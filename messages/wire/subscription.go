@@ -61,7 +61,8 @@ func EncodeAssignment(version int16, topics []groups.Partitions) []byte {
 	v.Version = max(0, min(version, subscriptionMax))
 	for _, t := range topics {
 		vt := kmsg.NewConsumerMemberAssignmentTopic()
-		vt.Topic, vt.Partitions = t.Topic, t.Partitions
+		vt.Topic = t.Topic
+		vt.Partitions = t.Partitions
 		v.Topics = append(v.Topics, vt)
 	}
 	return v.AppendTo(nil)

@@ -242,7 +242,9 @@ func TestBytesFieldsDistinguishNullFromEmpty(t *testing.T) {
 func TestUnknownTagsAreKept(t *testing.T) {
 	m := NewPtrReadMirrorStatesResponse()
 	p := NewReadMirrorStatesResponsePartitionStateData()
-	p.PreviousState, p.RetryAttempt, p.WriteNumber = 2, 3, 9
+	p.PreviousState = 2
+	p.RetryAttempt = 3
+	p.WriteNumber = 9
 	p.UnknownTags.Set(1, []byte("a known number: dropped"))
 	p.UnknownTags.Set(500, []byte("between"))
 	p.UnknownTags.Set(90000, []byte("after"))
@@ -275,7 +277,10 @@ func TestMirrorRecordEncodings(t *testing.T) {
 	}}}
 	state := func(s, previous int8, retry int16) *MirrorPartitionStateValue {
 		v := NewPtrMirrorPartitionStateValue()
-		v.TopicName, v.State, v.PreviousState, v.RetryAttempt = "my-topic", s, previous, retry
+		v.TopicName = "my-topic"
+		v.State = s
+		v.PreviousState = previous
+		v.RetryAttempt = retry
 		return v
 	}
 	for name, tc := range map[string]struct {
@@ -329,7 +334,9 @@ func TestMessagesMatchHandWrittenBytes(t *testing.T) {
 
 	write := NewPtrWriteMirrorStatesRequest()
 	p := NewWriteMirrorStatesRequestPartitionStateData()
-	p.State, p.LeaderEpoch, p.WriteNumber = 2, 5, 6
+	p.State = 2
+	p.LeaderEpoch = 5
+	p.WriteNumber = 6
 	write.MirrorName = "m"
 	write.Topics = []WriteMirrorStatesRequestTopicStates{{Name: "t", Partitions: []WriteMirrorStatesRequestPartitionStateData{p}}}
 	require.Equal(t, "026d"+"02"+"0274"+"02"+"00000000"+"ffffffff"+"02"+
@@ -381,7 +388,8 @@ func TestEveryAPIKeyIsRegisteredAndUnusedByKafka(t *testing.T) {
 	RaiseMaxVersions(table)
 	require.Len(t, table, 22)
 	for _, key := range Keys() {
-		req, resp := RequestForKey(key), ResponseForKey(key)
+		req := RequestForKey(key)
+		resp := ResponseForKey(key)
 		require.NotEmpty(t, KeyName(key))
 		require.Equal(t, "*wire."+KeyName(key)+"Request", fmt.Sprintf("%T", req))
 		require.Equal(t, key, req.Key())

@@ -149,7 +149,8 @@ func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 	horizon, hasHorizon := h.DeleteHorizon()
 	horizonPassed := hasHorizon && p.o.NowMillis-p.o.DelayMillis >= horizon &&
 		(p.o.KeepDeletesFrom == nil || h.LastOffset() < *p.o.KeepDeletesFrom)
-	txnIsEmpty, discard := false, false
+	txnIsEmpty := false
+	discard := false
 	if h.IsControl() {
 		txnIsEmpty = p.txns.onControl(h, b)
 		if discard = txnIsEmpty && (horizonPassed || h.Records == 0); discard && h.Records > 0 {

@@ -50,7 +50,9 @@ func rec(key, value string) batch.Record {
 
 func producer(id int64, seq int32, txn bool) batch.Props {
 	p := batch.Plain()
-	p.ProducerID, p.ProducerEpoch, p.BaseSequence = id, 0, seq
+	p.ProducerID = id
+	p.ProducerEpoch = 0
+	p.BaseSequence = seq
 	if txn {
 		p.Attributes |= batch.AttrTransactional
 	}

@@ -50,7 +50,8 @@ func (m *Map) Put(id []byte, offset int64) bool {
 		}
 		m.used++
 	}
-	s.hash, s.offset = h, offset+1
+	s.hash = h
+	s.offset = offset + 1
 	return true
 }
 

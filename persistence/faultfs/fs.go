@@ -164,7 +164,8 @@ func (f *FS) OpenFile(name string, create bool) (persistence.File, error) {
 		if err := f.countAndInjectFault("create", name); err != nil {
 			return nil, err
 		}
-		n, err = &node{}, nil
+		n = &node{}
+		err = nil
 		dir.setEntry(base, n)
 	}
 	if err != nil {
@@ -416,7 +417,8 @@ func (f *file) WriteAt(b []byte, pos int64) (int, error) {
 	if grow := pos + int64(len(b)) - int64(len(f.n.data)); f.fs.SpaceLeft >= 0 && grow > 0 {
 		if grow > f.fs.SpaceLeft {
 			b = b[:max(int64(len(b))-(grow-f.fs.SpaceLeft), 0)]
-			grow, short = f.fs.SpaceLeft, syscall.ENOSPC
+			grow = f.fs.SpaceLeft
+			short = syscall.ENOSPC
 		}
 		f.fs.SpaceLeft -= grow
 	}

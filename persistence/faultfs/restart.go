@@ -59,7 +59,8 @@ func copyAfterCrash(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *n
 		c.names, c.durableName = make(map[string]*node), make(map[string]*node)
 		for _, name := range sortedNames(names) {
 			s := copyAfterCrash(names[name], loss, rng, seen)
-			c.names[name], c.durableName[name] = s, s
+			c.names[name] = s
+			c.durableName[name] = s
 		}
 		if loss == LoseNothing {
 			c.copyUnsyncedEntries(n, seen)
@@ -182,6 +183,7 @@ func (f *FS) modifyDurably(name string, do func(*node)) error {
 		return &fs.PathError{Op: "change", Path: name, Err: errors.New("is a directory")}
 	}
 	do(n)
-	n.durable, n.writes = append([]byte(nil), n.data...), nil
+	n.durable = append([]byte(nil), n.data...)
+	n.writes = nil
 	return nil
 }

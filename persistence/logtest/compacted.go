@@ -38,7 +38,8 @@ func readCommittedView(tb testing.TB, batches [][]byte, aborted []persistence.Ab
 		for r, err := range batch.DecompressRecords(b, 1<<20) {
 			require.NoError(tb, err)
 			r.Size = 0
-			r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+			r.Key = bytes.Clone(r.Key)
+			r.Value = bytes.Clone(r.Value)
 			switch {
 			case gone:
 				v.aborted = append(v.aborted, r)
@@ -67,14 +68,17 @@ func (c Compacted) Check(tb testing.TB, want, got persistence.Log) {
 	require.Equal(tb, want.LogStart(), got.LogStart(), "log start")
 	requireEqualSlices(tb, "epochs", want.Epochs(), got.Epochs())
 	requireEqualSlices(tb, "open transactions", want.OpenTransactions(), got.OpenTransactions())
-	all, left := Split(Contents(tb, want, 1<<20)), Split(Contents(tb, got, 300))
+	all := Split(Contents(tb, want, 1<<20))
+	left := Split(Contents(tb, got, 300))
 	c.checkUncompactedTail(tb, all, left)
-	start, end := want.LogStart(), want.End()
+	start := want.LogStart()
+	end := want.End()
 	wa, err := want.AbortedTxns(start, end)
 	require.NoError(tb, err)
 	ga, err := got.AbortedTxns(start, end)
 	require.NoError(tb, err)
-	w, g := readCommittedView(tb, all, wa, want.OpenTransactions()), readCommittedView(tb, left, ga, got.OpenTransactions())
+	w := readCommittedView(tb, all, wa, want.OpenTransactions())
+	g := readCommittedView(tb, left, ga, got.OpenTransactions())
 	c.checkRecordsUnchanged(tb, w, g)
 	c.checkLatestRecordPerKey(tb, w, g)
 	c.checkFullyCompacted(tb, g)
@@ -171,7 +175,8 @@ func Split(b []byte) (out [][]byte) {
 		if err != nil {
 			panic(err)
 		}
-		out, b = append(out, encoded), rest
+		out = append(out, encoded)
+		b = rest
 	}
 	return out
 }

@@ -113,9 +113,12 @@ type Spec struct {
 // Build encodes the batch that s describes.
 func Build(s Spec) []byte {
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch = s.Base, s.Epoch
+	p.BaseOffset = s.Base
+	p.LeaderEpoch = s.Epoch
 	if s.Producer != 0 {
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = s.Producer, s.ProducerEpoch, s.Seq
+		p.ProducerID = s.Producer
+		p.ProducerEpoch = s.ProducerEpoch
+		p.BaseSequence = s.Seq
 	}
 	if s.Txn {
 		p.Attributes |= batch.AttrTransactional
@@ -142,7 +145,8 @@ func Contents(tb testing.TB, l persistence.Log, maxBytes int) []byte {
 			break
 		}
 		require.Greater(tb, next, off)
-		out, off = append(out, b...), next
+		out = append(out, b...)
+		off = next
 	}
 	return out
 }
@@ -175,7 +179,8 @@ func checkedRead(l persistence.Log, off int64, maxBytes int, upTo int64, minOne 
 		if h.LastOffset() >= upTo || (len(rest) == len(b) && h.BaseOffset != c.FirstOffset) {
 			return nil, 0, fmt.Errorf("chunk for [%d, %d) holds batch %+v", c.FirstOffset, upTo, h)
 		}
-		next, rest = h.LastOffset()+1, tail
+		next = h.LastOffset() + 1
+		rest = tail
 	}
 	if len(b) != c.Len || c.NextOffset < next {
 		return nil, 0, fmt.Errorf("chunk has Len %d and NextOffset %d, but holds %d bytes up to %d", c.Len, c.NextOffset, len(b), next)
@@ -197,7 +202,8 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	gu, gok := got.FirstUnstable()
 	require.Equal(tb, wok, gok)
 	require.Equal(tb, wu, gu, "first unstable")
-	start, end := want.LogStart(), want.End()
+	start := want.LogStart()
+	end := want.End()
 	step := max((end-start)/40, 1)
 	for off := start; off <= end; off += step {
 		for _, limit := range []int{1, 400, 1 << 20} {

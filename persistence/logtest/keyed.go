@@ -42,7 +42,8 @@ func (k *Keyed) Batch(logEnd int64) []byte {
 		return withOffsetAndEpoch(batch.MirrorPIDReset(k.epoch, k.Now, "source"), logEnd, k.epoch)
 	}
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch = logEnd, k.epoch
+	p.BaseOffset = logEnd
+	p.LeaderEpoch = k.epoch
 	n := 1 + k.rng.IntN(4)
 	switch k.rng.IntN(3) {
 	case 0:

@@ -35,7 +35,8 @@ func (s *Script) Batches(logEnd int64) []byte {
 		if err != nil {
 			panic(err)
 		}
-		out, logEnd = append(out, b...), h.LastOffset()+1
+		out = append(out, b...)
+		logEnd = h.LastOffset() + 1
 	}
 	return out
 }
@@ -64,12 +65,15 @@ func (s *Script) randomBatch(end int64) []byte {
 	spec := Spec{Base: end, Count: 1 + s.rng.IntN(5), Epoch: s.epoch, Time: s.now, Value: fmt.Sprint(s.rng.Int64())}
 	switch s.rng.IntN(3) {
 	case 0:
-		spec.Producer, spec.Seq, spec.Txn = pid, s.seq[pid], true
+		spec.Producer = pid
+		spec.Seq = s.seq[pid]
+		spec.Txn = true
 		s.open[pid] = true
 		s.seq[pid] += int32(spec.Count)
 	case 1:
 		pid += 10
-		spec.Producer, spec.Seq = pid, s.seq[pid]
+		spec.Producer = pid
+		spec.Seq = s.seq[pid]
 		s.seq[pid] += int32(spec.Count)
 	}
 	if s.rng.IntN(8) == 0 {
@@ -82,7 +86,8 @@ func (s *Script) randomBatch(end int64) []byte {
 func (s *Script) Step(tb testing.TB, logs ...persistence.Log) string {
 	tb.Helper()
 	l := logs[0]
-	start, end := l.LogStart(), l.End()
+	start := l.LogStart()
+	end := l.End()
 	within := start + s.rng.Int64N(end-start+1)
 	what, do := s.pickOperation(tb, start, end, within)
 	for _, l := range logs {

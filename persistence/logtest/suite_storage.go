@@ -230,7 +230,9 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			case "restart below", "truncate below start":
 				want.From = 3
 			default:
-				want.From, want.Records, want.Bytes = 24, 3, int64(len(gap))
+				want.From = 24
+				want.Records = 3
+				want.Bytes = int64(len(gap))
 			}
 			plan, err := b.log.PlanTruncation(want.From)
 			require.NoError(t, err)

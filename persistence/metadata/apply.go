@@ -135,7 +135,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		if r.Epoch <= b.img.controllerEpoch {
 			return fmt.Errorf("%w: controller claim with epoch %d after epoch %d", ErrBadRecord, r.Epoch, b.img.controllerEpoch)
 		}
-		b.img.controller, b.img.controllerEpoch = messages.NodeID(r.NodeID), r.Epoch
+		b.img.controller = messages.NodeID(r.NodeID)
+		b.img.controllerEpoch = r.Epoch
 	default:
 		return fmt.Errorf("%w: %T", ErrUnknownRecord, r)
 	}
@@ -234,13 +235,16 @@ func (b *builder) setConfig(r *wire.ConfigRecord) error {
 	case messages.ResourceTopic:
 		return b.setTopicConfig(r)
 	case messages.ResourceBroker:
-		b.img.brokers, b.delta.Brokers = b.copiedBrokers.apply(b.img.brokers, r), true
+		b.img.brokers = b.copiedBrokers.apply(b.img.brokers, r)
+		b.delta.Brokers = true
 	case messages.ResourceClusterMirror:
 		b.setMirrorConfig(r)
 	case messages.ResourceGroup:
-		b.img.groups, b.delta.Groups = b.copiedGroups.apply(b.img.groups, r), true
+		b.img.groups = b.copiedGroups.apply(b.img.groups, r)
+		b.delta.Groups = true
 	case messages.ResourceClientMetrics:
-		b.img.metrics, b.delta.ClientMetrics = b.copiedMetrics.apply(b.img.metrics, r), true
+		b.img.metrics = b.copiedMetrics.apply(b.img.metrics, r)
+		b.delta.ClientMetrics = true
 	case messages.ResourceBrokerLogger:
 		return fmt.Errorf("%w: logger levels are not stored in the metadata log", ErrUnknownRecord)
 	default:
@@ -343,7 +347,8 @@ func (b *builder) registerNode(r *wire.RegisterNodeRecord) {
 		n.Endpoints = append(n.Endpoints, messages.Endpoint{Listener: e.Listener, Protocol: e.Protocol, Host: e.Host, Port: e.Port})
 	}
 	if !b.copiedNodes {
-		b.img.nodes, b.copiedNodes = slices.Clone(b.img.nodes), true
+		b.img.nodes = slices.Clone(b.img.nodes)
+		b.copiedNodes = true
 	}
 	at, found := slices.BinarySearchFunc(b.img.nodes, n.ID, compareNode)
 	if found {
@@ -367,7 +372,8 @@ func (b *builder) unregisterNode(id messages.NodeID) {
 		return
 	}
 	if !b.copiedNodes {
-		b.img.nodes, b.copiedNodes = slices.Clone(b.img.nodes), true
+		b.img.nodes = slices.Clone(b.img.nodes)
+		b.copiedNodes = true
 	}
 	b.img.nodes = slices.Delete(b.img.nodes, at, at+1)
 	b.delta.Brokers = true
@@ -406,11 +412,13 @@ func (b *builder) copyTopicMaps() {
 		b.img.byID = make(map[messages.TopicID]*Topic)
 		return
 	}
-	b.img.topics, b.img.byID = maps.Clone(b.img.topics), maps.Clone(b.img.byID)
+	b.img.topics = maps.Clone(b.img.topics)
+	b.img.byID = maps.Clone(b.img.byID)
 }
 
 func (b *builder) putTopic(t *Topic) {
-	b.img.topics[t.Name], b.img.byID[t.ID] = t, t
+	b.img.topics[t.Name] = t
+	b.img.byID[t.ID] = t
 	b.markTopicChanged(t.Name)
 }
 
@@ -477,7 +485,8 @@ func mergeChanges[K comparable, T any](old []T, changes map[K]*T, compareKeys fu
 	out := make([]T, 0, len(old)+len(changes))
 	for _, key := range slices.SortedFunc(maps.Keys(changes), compareKeys) {
 		at, found := slices.BinarySearchFunc(old, key, compare)
-		out, old = append(out, old[:at]...), old[at:]
+		out = append(out, old[:at]...)
+		old = old[at:]
 		if found {
 			old = old[1:]
 		}

@@ -37,7 +37,10 @@ func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 			}
 			done := !fsys.Crashed()
 			after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(crashAt), 1)))
-			s := openStore(t, p, func(o *Options) { o.FS, o.Dir = after, "/d" })
+			s := openStore(t, p, func(o *Options) {
+				o.FS = after
+				o.Dir = "/d"
+			})
 			if !bytes.Equal(encodeImage(t, s.Image()), want) {
 				t.Fatalf("loss %v, crash at effect %d: the reloaded image differs", loss, crashAt)
 			}

@@ -79,7 +79,8 @@ func (p *fakePartition) AppendInternal(_ context.Context, batches []byte) (persi
 		info.Batches++
 		b = b[h.Size():]
 	}
-	info.LastOffset, info.End = p.end-1, p.end
+	info.LastOffset = p.end - 1
+	info.End = p.end
 	p.appends++
 	for _, f := range p.watchers {
 		f()

@@ -21,7 +21,8 @@ func replayBatches(t *testing.T, base *Image, log []byte) *Image {
 		step, err := base.Replay(content)
 		require.NoError(t, err)
 		require.Same(t, base, step.Delta.Old)
-		base, log = step.Delta.New, rest
+		base = step.Delta.New
+		log = rest
 	}
 	return base
 }

@@ -241,9 +241,12 @@ func (i *Image) WithTopics(topics []*Topic) *Image {
 		return i
 	}
 	out := *i
-	out.topics, out.byID, out.sorted = maps.Clone(i.topics), maps.Clone(i.byID), slices.Clone(i.sorted)
+	out.topics = maps.Clone(i.topics)
+	out.byID = maps.Clone(i.byID)
+	out.sorted = slices.Clone(i.sorted)
 	for _, t := range topics {
-		out.topics[t.Name], out.byID[t.ID] = t, t
+		out.topics[t.Name] = t
+		out.byID[t.ID] = t
 	}
 	for n, t := range out.sorted {
 		out.sorted[n] = out.topics[t.Name]

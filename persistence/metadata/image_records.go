@@ -17,17 +17,20 @@ func (i *Image) emitRecords(add func(Record)) {
 	}
 	if i.controllerEpoch > 0 {
 		r := wire.NewPtrControllerClaimRecord()
-		r.NodeID, r.Epoch = int32(i.controller), i.controllerEpoch
+		r.NodeID = int32(i.controller)
+		r.Epoch = i.controllerEpoch
 		add(r)
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.features)) {
 		r := wire.NewPtrFeatureLevelRecord()
-		r.Name, r.FeatureLevel = name, i.features[name]
+		r.Name = name
+		r.FeatureLevel = i.features[name]
 		add(r)
 	}
 	if i.nextProducerID > 0 {
 		r := wire.NewPtrProducerIdsRecord()
-		r.BrokerID, r.NextProducerID = int32(messages.NoNode), i.nextProducerID
+		r.BrokerID = int32(messages.NoNode)
+		r.NextProducerID = i.nextProducerID
 		add(r)
 	}
 	for _, n := range i.nodes {
@@ -102,7 +105,9 @@ func emitMirrorAndBrokerRecords(i *Image, add func(Record)) {
 
 func (t *Topic) emitRecords(add func(Record)) {
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID, r.CreatedAt = t.Name, t.ID, t.CreatedAt
+	r.Name = t.Name
+	r.TopicID = t.ID
+	r.CreatedAt = t.CreatedAt
 	add(r)
 	for n, p := range t.Partitions {
 		add(PartitionRecord(t.ID, int32(n), p))
@@ -132,10 +137,15 @@ func emitConfigRecords(add func(Record), typ messages.ResourceType, name string,
 // NodeRecord returns the record that registers n.
 func NodeRecord(n messages.Node) *wire.RegisterNodeRecord {
 	r := wire.NewPtrRegisterNodeRecord()
-	r.NodeID, r.Rack, r.Incarnation = int32(n.ID), n.Rack, n.Incarnation
+	r.NodeID = int32(n.ID)
+	r.Rack = n.Rack
+	r.Incarnation = n.Incarnation
 	for _, e := range n.Endpoints {
 		w := wire.NewRegisterNodeRecordNodeEndpoint()
-		w.Listener, w.Protocol, w.Host, w.Port = e.Listener, e.Protocol, e.Host, e.Port
+		w.Listener = e.Listener
+		w.Protocol = e.Protocol
+		w.Host = e.Host
+		w.Port = e.Port
 		r.Endpoints = append(r.Endpoints, w)
 	}
 	return r
@@ -144,8 +154,11 @@ func NodeRecord(n messages.Node) *wire.RegisterNodeRecord {
 // PartitionRecord returns the record that creates or replaces partition n.
 func PartitionRecord(topic messages.TopicID, n int32, p Partition) *wire.PartitionRecord {
 	r := wire.NewPtrPartitionRecord()
-	r.TopicID, r.PartitionID = topic, n
-	r.Leader, r.LeaderEpoch, r.PartitionEpoch = int32(p.Leader), p.LeaderEpoch, p.PartitionEpoch
+	r.TopicID = topic
+	r.PartitionID = n
+	r.Leader = int32(p.Leader)
+	r.LeaderEpoch = p.LeaderEpoch
+	r.PartitionEpoch = p.PartitionEpoch
 	r.Replicas, r.Isr = int32s(p.Replicas), int32s(p.ISR)
 	r.ManualPlacement = p.Manual
 	if p.Joined != nil {
@@ -161,7 +174,9 @@ func PartitionRecord(topic messages.TopicID, n int32, p Partition) *wire.Partiti
 // state of p. It leaves the leader unchanged.
 func ReassignmentRecord(topic messages.TopicID, n int32, p Partition) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.ManualPlacement = topic, n, p.Manual
+	r.TopicID = topic
+	r.PartitionID = n
+	r.ManualPlacement = p.Manual
 	r.Replicas, r.Isr = int32s(p.Replicas), int32s(p.Established())
 	r.TargetReplicas, r.AddingReplicas, r.FormerReplicas = int32s(p.Target), int32s(p.Adding), int32s(p.Former)
 	return r
@@ -170,7 +185,10 @@ func ReassignmentRecord(topic messages.TopicID, n int32, p Partition) *wire.Part
 // ConfigRecord returns the record that sets a config; a nil value removes it.
 func ConfigRecord(typ messages.ResourceType, name, key string, value *string) *wire.ConfigRecord {
 	r := wire.NewPtrConfigRecord()
-	r.ResourceType, r.ResourceName, r.Name, r.Value = int8(typ), name, key, value
+	r.ResourceType = int8(typ)
+	r.ResourceName = name
+	r.Name = key
+	r.Value = value
 	return r
 }
 

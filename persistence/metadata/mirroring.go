@@ -205,13 +205,17 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 	if s.Declared != nil {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
-	r.FormerSource, r.SourceSince, r.SourceAutoCreates = s.FormerSource, s.SourceSince, s.SourceAutoCreates
+	r.FormerSource = s.FormerSource
+	r.SourceSince = s.SourceSince
+	r.SourceAutoCreates = s.SourceAutoCreates
 	r.FirstSource = s.FirstSource
 	for _, k := range s.Risks.List() {
 		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: k.Topics, Groups: k.Groups})
 	}
 	if d := s.Deletions; d != nil {
-		r.MassDeletionAtMs, r.MassDeletionOfAcls, r.MassDeletionOfUsers = d.Mass.At, d.Mass.ACLs, d.Mass.Users
+		r.MassDeletionAtMs = d.Mass.At
+		r.MassDeletionOfAcls = d.Mass.ACLs
+		r.MassDeletionOfUsers = d.Mass.Users
 		for _, recent := range d.Recent {
 			r.RecentDeletions = append(r.RecentDeletions, wire.MirrorStateRecordDeletion{NameHash: recent.NameHash, Credential: recent.Credential, AtMs: recent.At})
 		}

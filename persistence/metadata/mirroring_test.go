@@ -14,7 +14,8 @@ func restoreFromSnapshot(t *testing.T, records func(topic messages.TopicID) []Re
 	t.Helper()
 	base, err := EmptyImage().Apply(0, append(topicRecords("t", 7, 1), ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("h:1"))))
 	require.NoError(t, err)
-	topic, mirror := *base.New.Topic("t"), *base.New.Mirror("m")
+	topic := *base.New.Topic("t")
+	mirror := *base.New.Mirror("m")
 	applied, err := base.New.Apply(10, records(topic.ID))
 	require.NoError(t, err)
 	require.Equal(t, []any{topic, mirror}, []any{*base.New.Topic("t"), *base.New.Mirror("m")}, "an image is immutable")
@@ -66,7 +67,8 @@ func TestTopicIsInAReturnUntilThatEnds(t *testing.T) {
 			Mirror: mirror, Phase: phase, Return: &messages.Return{}, Topics: []messages.TargetTopic{{Name: "t"}},
 		})
 	}
-	started, finished := returnOf("m", messages.TargetFeeding), returnOf("m", messages.TargetFinished)
+	started := returnOf("m", messages.TargetFeeding)
+	finished := returnOf("m", messages.TargetFinished)
 	for want, records := range map[string][]Record{
 		"m": {started},
 		"":  {started, finished},
@@ -111,7 +113,8 @@ func TestSnapshotKeepsInitialMirrorsThatDoNotExist(t *testing.T) {
 }
 
 func TestSnapshotKeepsTheNotesAboutQuarantinedTopics(t *testing.T) {
-	kept, forgotten := QuarantinedTopic{Name: "a", ID: messages.TopicID{7}, CreatedAt: 9, AtMillis: 1, Principal: "User:u"}, QuarantinedTopic{Name: "b", CreatedAt: 3, AtMillis: 2}
+	kept := QuarantinedTopic{Name: "a", ID: messages.TopicID{7}, CreatedAt: 9, AtMillis: 1, Principal: "User:u"}
+	forgotten := QuarantinedTopic{Name: "b", CreatedAt: 3, AtMillis: 2}
 	image := restoreFromSnapshot(t, func(messages.TopicID) []Record {
 		return []Record{kept.Record(), forgotten.Record(), forgotten.RemovalRecord()}
 	})

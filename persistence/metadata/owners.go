@@ -34,7 +34,8 @@ func Follow(owners []string, exists bool, mirror string, gone bool) (after []str
 
 // FollowACL applies [Follow] to an ACL. It returns the record that makes the change, or nil if there is none.
 func (i *Image) FollowACL(mirror string, c messages.ACLChange, newID func() messages.TopicID) Record {
-	stored, existing := StoredACL{ACL: c.ACL}, i.ACL(c.ACL)
+	stored := StoredACL{ACL: c.ACL}
+	existing := i.ACL(c.ACL)
 	if existing != nil {
 		stored = *existing
 	}
@@ -43,7 +44,8 @@ func (i *Image) FollowACL(mirror string, c messages.ACLChange, newID func() mess
 	owners, stored.Via = followRoute(i, before, owners, mirror, c.Gone, c.Via)
 	// A mirror that merely joins the owners does not end a review.
 	if !c.Gone && len(owners) > 0 && stored.Review != c.Review && (!changed || c.Review != 0) {
-		stored.Review, changed = c.Review, true
+		stored.Review = c.Review
+		changed = true
 	}
 	switch {
 	case !changed && stored.Via == before.Via:
@@ -86,7 +88,8 @@ func (i *Image) FollowSetting(ring *secrets.Ring, mirror string, c messages.Sett
 func followValue(i *Image, ring *secrets.Ring, mirror string, c messages.SettingChange) (owners []string, write bool) {
 	value, exists := i.Setting(ring, c.Setting)
 	before := i.Owners(c.Setting).Mirrors
-	differs, isCredential := !exists || !value.Equal(c.Value), c.Setting.Kind == messages.SettingCredential
+	differs := !exists || !value.Equal(c.Value)
+	isCredential := c.Setting.Kind == messages.SettingCredential
 	if isCredential && differs && i.isImportedElsewhere(c.Setting.Name, mirror) {
 		if slices.Equal(before, []string{mirror}) {
 			return before, false // without owners, the credential would be the operator's
@@ -143,7 +146,10 @@ func (i *Image) SettingsOf(mirror string) (out []messages.Setting) {
 func OwnersRecord(s messages.Setting, o Ownership) *wire.SettingOwnersRecord {
 	text, _ := json.Marshal(s) // a Setting has only strings, booleans and integers
 	r := wire.NewPtrSettingOwnersRecord()
-	r.Setting, r.Mirrors, r.Via, r.Kept = string(text), o.Mirrors, string(o.Via), o.Kept
+	r.Setting = string(text)
+	r.Mirrors = o.Mirrors
+	r.Via = string(o.Via)
+	r.Kept = o.Kept
 	return r
 }
 
@@ -161,7 +167,8 @@ func (b *builder) setOwners(r *wire.SettingOwnersRecord) error {
 		return err
 	}
 	if !b.copiedOwners {
-		b.img.owners, b.copiedOwners = maps.Collect(maps.All(b.img.owners)), true
+		b.img.owners = maps.Collect(maps.All(b.img.owners))
+		b.copiedOwners = true
 	}
 	b.img.owners[s] = Ownership{Mirrors: r.Mirrors, Via: messages.Route(r.Via), Kept: r.Kept}
 	if len(r.Mirrors) == 0 {

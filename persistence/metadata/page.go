@@ -222,7 +222,8 @@ func redactSecrets(b []byte) ([]byte, error) {
 		if content, err = redactSecretsInBatch(h, content); err != nil {
 			return nil, fmt.Errorf("hide secrets of the batch at offset %d: %w", h.BaseOffset, err)
 		}
-		out, b = append(out, content...), rest
+		out = append(out, content...)
+		b = rest
 	}
 	return out, nil
 }
@@ -243,17 +244,22 @@ func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 		}
 		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil && !IsPublicConfig(messages.ResourceType(c.ResourceType), c.Name) {
 			text := HiddenValue
-			c.Value, changed = &text, true
+			c.Value = &text
+			changed = true
 			raw[i].Value = appendFrame(nil, c)
 		}
 		if c, ok := rec.(*wire.TargetSettingsRecord); ok {
 			for n := range c.Settings {
 				c.Settings[n].Value = HiddenValue
 			}
-			raw[i].Value, changed = appendFrame(nil, c), true
+			raw[i].Value = appendFrame(nil, c)
+			changed = true
 		}
 		if c, ok := rec.(*wire.UserScramCredentialRecord); ok {
-			c.Salt, c.StoredKey, c.ServerKey, changed = nil, nil, nil, true
+			c.Salt = nil
+			c.StoredKey = nil
+			c.ServerKey = nil
+			changed = true
 			raw[i].Value = appendFrame(nil, c)
 		}
 	}

@@ -48,9 +48,14 @@ func readPages(t *testing.T, s *Store, bytesMax int) (img *Image, log, all []byt
 func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 	for _, every := range []int64{-1, 10} {
 		t.Run(fmt.Sprintf("snapshot every %d", every), func(t *testing.T) {
-			p, dir := newFakePartition(), t.TempDir()
-			s := openStore(t, p, func(o *Options) { o.Dir, o.SnapshotRecords = dir, every })
-			secret, plain := "password=\"s3cret\"", "h:1"
+			p := newFakePartition()
+			dir := t.TempDir()
+			s := openStore(t, p, func(o *Options) {
+				o.Dir = dir
+				o.SnapshotRecords = every
+			})
+			secret := "password=\"s3cret\""
+			plain := "h:1"
 			mustAppend(t, s, controllerClaimRecord(1, 1))
 			for i := range byte(30) {
 				mustAppend(t, s, topicRecords(fmt.Sprintf("t%d", i), i+1, 2)...)
@@ -63,7 +68,10 @@ func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 			}
 			// The files must not change between two pages.
 			closeAndAwaitSnapshot(t, s)
-			s = openStore(t, p, func(o *Options) { o.Dir, o.SnapshotRecords = dir, -1 })
+			s = openStore(t, p, func(o *Options) {
+				o.Dir = dir
+				o.SnapshotRecords = -1
+			})
 			for _, bytesMax := range []int{1, 1000, 1 << 20} {
 				img, log, all, pages := readPages(t, s, bytesMax)
 				require.Equal(t, s.Image().Offset(), img.Offset())

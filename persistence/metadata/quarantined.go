@@ -53,7 +53,8 @@ func (q QuarantinedTopic) RemovalRecord() *wire.QuarantinedTopicRecord {
 
 func (b *builder) setQuarantined(r *wire.QuarantinedTopicRecord) {
 	if !b.copiedQuarantined {
-		b.img.quarantined, b.copiedQuarantined = slices.Clone(b.img.quarantined), true
+		b.img.quarantined = slices.Clone(b.img.quarantined)
+		b.copiedQuarantined = true
 	}
 	at, found := findQuarantined(b.img.quarantined, r.TopicID, r.CreatedAt)
 	if found {

@@ -46,7 +46,8 @@ func QuotaRecord(e messages.QuotaEntity, key string, limit *float64) *wire.Clien
 		}
 		r.Entity = append(r.Entity, d)
 	}
-	r.Limited, r.Remove = key, limit == nil
+	r.Limited = key
+	r.Remove = limit == nil
 	if limit != nil {
 		r.Value = *limit
 	}

@@ -72,7 +72,9 @@ func appendBatch(dst []byte, c Change, nowMillis int64) ([]byte, error) {
 
 func batchProps(base int64, epoch int32, attributes int16) batch.Props {
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch, p.Attributes = base, epoch, attributes
+	p.BaseOffset = base
+	p.LeaderEpoch = epoch
+	p.Attributes = attributes
 	return p
 }
 

@@ -142,7 +142,8 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	s.skippedFrom, s.skippedTo = old.Offset(), img.Offset()
 	s.mu.Unlock()
 	s.snap.wait()
-	s.snap.records, s.snap.bytes = 0, 0
+	s.snap.records = 0
+	s.snap.bytes = 0
 	// The records that the snapshot replaced may have changed the key that encrypts secrets. So
 	// schedule the deletion of old segments and snapshots, which may hold secrets under an old key.
 	s.snap.requestPurge(img.Offset() + 1)

@@ -143,14 +143,16 @@ func secretsInRecord(r Record) []string {
 // but returns that same map if nothing is encrypted. Secrets that cannot be decrypted are omitted
 // and named in the error, which wraps [secrets.ErrNoKey] or [secrets.ErrCorrupt].
 func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string, values map[string]string) (map[string]string, error) {
-	out, own := values, false
+	out := values
+	own := false
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if _, sealed := secrets.Sealed(values[name]); !sealed || !isSecretConfig(kind, name) {
 			continue
 		}
 		if !own {
-			out, own = maps.Clone(values), true
+			out = maps.Clone(values)
+			own = true
 		}
 		opened, err := ring.Open(values[name], configBinding(kind, resource, name))
 		if err != nil {
@@ -192,7 +194,8 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 	if err != nil {
 		return messages.ScramCredential{}, fmt.Errorf("%s keys of user %s: %w", u.Mechanism, u.Name, err)
 	}
-	c.StoredKey, c.ServerKey = []byte(stored), []byte(server)
+	c.StoredKey = []byte(stored)
+	c.ServerKey = []byte(server)
 	return c, nil
 }
 

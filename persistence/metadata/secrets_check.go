@@ -28,7 +28,8 @@ func (i *Image) CheckDecryptable(ring *secrets.Ring, static map[string]string) e
 	}
 	more := ""
 	if len(problems) > unreadableListedMax {
-		more, problems = fmt.Sprintf(", and %d more", len(problems)-unreadableListedMax), problems[:unreadableListedMax]
+		more = fmt.Sprintf(", and %d more", len(problems)-unreadableListedMax)
+		problems = problems[:unreadableListedMax]
 	}
 	texts := make([]string, len(problems))
 	for at, f := range problems {
@@ -41,7 +42,8 @@ func (i *Image) CheckDecryptable(ring *secrets.Ring, static map[string]string) e
 // LogSecrets returns a subscriber for a [Store]. It logs which secrets cannot be decrypted and which
 // keys are in use, at first and after every change.
 func LogSecrets(ring *secrets.Ring, log *zap.Logger) func(Delta) {
-	loggedErrors, loggedCounts := "", ""
+	loggedErrors := ""
+	loggedCounts := ""
 	return func(d Delta) {
 		if !d.Secrets && loggedErrors+loggedCounts != "" {
 			return

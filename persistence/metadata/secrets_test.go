@@ -25,7 +25,8 @@ import (
 const jaasText = `Login required password="hunter-two-4711";`
 
 func secretRecords() []Record {
-	jaas, plain := jaasText, "h:1"
+	jaas := jaasText
+	plain := "h:1"
 	return []Record{
 		ConfigRecord(messages.ResourceClusterMirror, "m", "sasl.jaas.config", &jaas),
 		ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", &plain),
@@ -44,7 +45,8 @@ func mustApply(t *testing.T, img *Image, records []Record) Delta {
 }
 
 func TestSealEncryptsOnlySecretsAndKeepsItsInput(t *testing.T) {
-	ring, given := secretstest.Ring(t, 1, 2), secretRecords()
+	ring := secretstest.Ring(t, 1, 2)
+	given := secretRecords()
 	sealed, err := Seal(ring, given)
 	require.NoError(t, err)
 	require.Equal(t, secretRecords(), given)
@@ -74,7 +76,8 @@ func TestMovedCiphertextCannotBeDecrypted(t *testing.T) {
 	ring := secretstest.Ring(t, 1)
 	sealed, err := Seal(ring, secretRecords())
 	require.NoError(t, err)
-	config, scram := *sealed[0].(*wire.ConfigRecord), *sealed[3].(*wire.UserScramCredentialRecord)
+	config := *sealed[0].(*wire.ConfigRecord)
+	scram := *sealed[3].(*wire.UserScramCredentialRecord)
 	for name, move := range map[string]func(c *wire.ConfigRecord, s *wire.UserScramCredentialRecord){
 		"mirror":     func(c *wire.ConfigRecord, _ *wire.UserScramCredentialRecord) { c.ResourceName = "other" },
 		"setting":    func(c *wire.ConfigRecord, _ *wire.UserScramCredentialRecord) { c.Name = "ssl.keystore.key" },
@@ -86,7 +89,8 @@ func TestMovedCiphertextCannotBeDecrypted(t *testing.T) {
 			s.StoredKey, s.ServerKey = s.ServerKey, s.StoredKey
 		},
 	} {
-		c, s := config, scram
+		c := config
+		s := scram
 		move(&c, &s)
 		errs := mustApply(t, EmptyImage(), []Record{&c, &s}).New.Undecryptable(ring)
 		require.Len(t, errs, 1, name)
@@ -120,7 +124,8 @@ func TestResealEncryptsSecretsWithPrimaryKey(t *testing.T) {
 // After encryption is enabled, the store must delete every file that contains a secret in
 // plaintext. If a crash interrupts that purge, it resumes after the restart.
 func TestOutdatedSecretsArePurged(t *testing.T) {
-	ring, dir := secretstest.Ring(t, 1), t.TempDir()
+	ring := secretstest.Ring(t, 1)
+	dir := t.TempDir()
 	p := newFakePartition()
 	core, observed := observer.New(zapcore.InfoLevel)
 	waitPurged := func(times int) {

@@ -58,9 +58,17 @@ func (i *Image) ScramUsers() []ScramUser {
 // ACLRecord returns the record that creates an ACL or updates its list of mirrors.
 func ACLRecord(s StoredACL) *wire.AccessControlEntryRecord {
 	r := wire.NewPtrAccessControlEntryRecord()
-	r.ID, r.ResourceType, r.ResourceName, r.PatternType = s.ID, int8(s.Type), s.Name, int8(s.Pattern)
-	r.Principal, r.Host, r.Operation, r.PermissionType = s.Principal, s.Host, int8(s.Operation), int8(s.Permission)
-	r.Mirrors, r.Review, r.Via = s.Mirrors, int8(s.Review), string(s.Via)
+	r.ID = s.ID
+	r.ResourceType = int8(s.Type)
+	r.ResourceName = s.Name
+	r.PatternType = int8(s.Pattern)
+	r.Principal = s.Principal
+	r.Host = s.Host
+	r.Operation = int8(s.Operation)
+	r.PermissionType = int8(s.Permission)
+	r.Mirrors = s.Mirrors
+	r.Review = int8(s.Review)
+	r.Via = string(s.Via)
 	return r
 }
 
@@ -74,15 +82,20 @@ func RemoveACLRecord(id messages.TopicID) *wire.RemoveAccessControlEntryRecord {
 // ScramRecord returns the record that sets the credentials of a user.
 func ScramRecord(u ScramUser, c messages.ScramCredential) *wire.UserScramCredentialRecord {
 	r := wire.NewPtrUserScramCredentialRecord()
-	r.Name, r.Mechanism = u.Name, int8(u.Mechanism)
-	r.Salt, r.StoredKey, r.ServerKey, r.Iterations = c.Salt, c.StoredKey, c.ServerKey, c.Iterations
+	r.Name = u.Name
+	r.Mechanism = int8(u.Mechanism)
+	r.Salt = c.Salt
+	r.StoredKey = c.StoredKey
+	r.ServerKey = c.ServerKey
+	r.Iterations = c.Iterations
 	return r
 }
 
 // RemoveScramRecord returns the record that deletes a SCRAM credential.
 func RemoveScramRecord(u ScramUser) *wire.RemoveUserScramCredentialRecord {
 	r := wire.NewPtrRemoveUserScramCredentialRecord()
-	r.Name, r.Mechanism = u.Name, int8(u.Mechanism)
+	r.Name = u.Name
+	r.Mechanism = int8(u.Mechanism)
 	return r
 }
 
@@ -99,7 +112,8 @@ func (b *builder) changeACL(a messages.ACL, to *StoredACL) {
 	if b.acls == nil {
 		b.acls = make(map[messages.ACL]*StoredACL)
 	}
-	b.acls[a], b.delta.ACLs = to, true
+	b.acls[a] = to
+	b.delta.ACLs = true
 }
 
 func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
@@ -142,7 +156,8 @@ func (b *builder) removeACL(r *wire.RemoveAccessControlEntryRecord) error {
 
 func (b *builder) copyScram() {
 	if !b.copiedScram {
-		b.img.scram, b.copiedScram = maps.Clone(b.img.scram), true
+		b.img.scram = maps.Clone(b.img.scram)
+		b.copiedScram = true
 	}
 	if b.img.scram == nil {
 		b.img.scram = make(map[ScramUser]messages.ScramCredential)

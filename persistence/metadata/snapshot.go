@@ -60,7 +60,10 @@ type snapshotter struct {
 
 // requestPurge schedules the deletion of the snapshots and segments below endOffset, which may
 // contain secrets in plaintext or under an old key.
-func (s *snapshotter) requestPurge(endOffset int64) { s.purge, s.rekeyed = true, endOffset }
+func (s *snapshotter) requestPurge(endOffset int64) {
+	s.purge = true
+	s.rekeyed = endOffset
+}
 
 // wait blocks until no snapshot is being written.
 func (s *snapshotter) wait() {
@@ -72,7 +75,8 @@ func (s *snapshotter) wait() {
 // snapshotIfDue writes a snapshot in the background if enough records or bytes were applied since
 // the last one, or if files with outdated secrets must be replaced.
 func (s *Store) snapshotIfDue(ctx context.Context) {
-	n, b := s.opts.SnapshotRecords, s.opts.SnapshotBytes
+	n := s.opts.SnapshotRecords
+	b := s.opts.SnapshotBytes
 	due := (n > 0 && s.snap.records >= n) || (b > 0 && s.snap.bytes >= b)
 	if !due && !s.snap.purge {
 		return
@@ -92,8 +96,11 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 			return
 		}
 	}
-	img, epoch, purge := s.Image(), s.snap.epoch, s.snap.purge
-	s.snap.records, s.snap.bytes = 0, 0
+	img := s.Image()
+	epoch := s.snap.epoch
+	purge := s.snap.purge
+	s.snap.records = 0
+	s.snap.bytes = 0
 	running := make(chan struct{})
 	s.snap.running = running
 	go func() {

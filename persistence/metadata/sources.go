@@ -55,7 +55,8 @@ func (i *Image) IsForeignUser(principal, source string) bool {
 // UsersSeparatedBy returns the sorted principals that copied ACLs name in vain only as long as the mirror exists, because
 // either the ACL or the credential came from it alone. What a deleted mirror leaves behind has no source.
 func (i *Image) UsersSeparatedBy(mirror string) []string {
-	alone, found := []string{mirror}, map[string]bool{}
+	alone := []string{mirror}
+	found := map[string]bool{}
 	for _, a := range i.acls {
 		applies := slices.ContainsFunc(a.Mirrors, func(m string) bool { return !i.IsForeignUser(a.Principal, i.SourceOf(m)) })
 		if a.Permission != messages.ACLAllow || len(a.Mirrors) == 0 || applies {

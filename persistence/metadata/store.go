@@ -182,7 +182,8 @@ func (s *Store) Append(ctx context.Context, records []Record, by messages.Reques
 func (s *Store) AppendAll(ctx context.Context, changes []Change) ([]int64, error) {
 	var batches []byte
 	offsets := make([]int64, len(changes))
-	claim, now := s.Image().ControllerEpoch(), s.opts.Now()
+	claim := s.Image().ControllerEpoch()
+	now := s.opts.Now()
 	next := int64(0)
 	for i, c := range changes {
 		var err error
@@ -244,7 +245,9 @@ func (s *Store) Subscribe(f func(Delta)) (cancel func()) {
 func (s *Store) WaitFor(ctx context.Context, offset int64) error {
 	for {
 		s.mu.Lock()
-		applied, changed, failed := s.applied, s.changed, s.failed
+		applied := s.applied
+		changed := s.changed
+		failed := s.failed
 		s.mu.Unlock()
 		if applied >= offset {
 			return nil

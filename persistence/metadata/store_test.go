@@ -21,7 +21,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func topicRecords(name string, id byte, partitions int) []Record {
 	r := wire.NewPtrTopicRecord()
-	r.Name, r.TopicID = name, messages.TopicID{id}
+	r.Name = name
+	r.TopicID = messages.TopicID{id}
 	out := []Record{r}
 	for n := range partitions {
 		out = append(out, PartitionRecord(r.TopicID, int32(n), Partition{
@@ -37,13 +38,16 @@ func topicConfig(name, key, value string) Record {
 
 func epochBumpRecord(id byte, partition, minEpoch int32) Record {
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.MinLeaderEpoch = messages.TopicID{id}, partition, minEpoch
+	r.TopicID = messages.TopicID{id}
+	r.PartitionID = partition
+	r.MinLeaderEpoch = minEpoch
 	return r
 }
 
 func controllerClaimRecord(node messages.NodeID, epoch int32) Record {
 	r := wire.NewPtrControllerClaimRecord()
-	r.NodeID, r.Epoch = int32(node), epoch
+	r.NodeID = int32(node)
+	r.Epoch = epoch
 	return r
 }
 
@@ -67,7 +71,8 @@ func encodeImage(t *testing.T, i *Image) []byte {
 }
 
 func TestStoreAppendsAndReplays(t *testing.T) {
-	p, dir := newFakePartition(), t.TempDir()
+	p := newFakePartition()
+	dir := t.TempDir()
 	s := openStore(t, p, func(o *Options) { o.Dir = dir })
 	mustAppend(t, s, append(topicRecords("a", 1, 3), topicConfig("a", "mirror.name", "m.paused"))...)
 	last := mustAppend(t, s, epochBumpRecord(1, 2, 7), epochBumpRecord(1, 0, -1+1))
@@ -270,8 +275,12 @@ func closeAndAwaitSnapshot(t *testing.T, s *Store) {
 }
 
 func TestStoreTrimsLogAndFallsBackToOlderSnapshot(t *testing.T) {
-	p, dir := newFakePartition(), t.TempDir()
-	opt := func(o *Options) { o.Dir, o.SnapshotRecords = dir, 10 }
+	p := newFakePartition()
+	dir := t.TempDir()
+	opt := func(o *Options) {
+		o.Dir = dir
+		o.SnapshotRecords = 10
+	}
 	var want []byte
 	for iteration := range 5 { // each iteration opens a store and writes at least one snapshot
 		s := openStore(t, p, opt)
@@ -326,7 +335,8 @@ func TestStoreTrimsLogAndFallsBackToOlderSnapshot(t *testing.T) {
 }
 
 func TestStoreIgnoresPartialSnapshots(t *testing.T) {
-	p, dir := newFakePartition(), t.TempDir()
+	p := newFakePartition()
+	dir := t.TempDir()
 	s := openStore(t, p, func(o *Options) { o.Dir = dir })
 	appendTopics(t, s, 0, 2)
 	want := encodeImage(t, s.Image())

@@ -76,7 +76,8 @@ func (t *Target) IsSource(m *Mirror) bool {
 // Partition returns what is stored about a partition. The result has its topic and number even if nothing is stored.
 func (t *Target) Partition(tp messages.TopicPartition) messages.TargetPartition {
 	p := t.Partitions[tp]
-	p.Topic, p.Partition = tp.Topic, tp.Partition
+	p.Topic = tp.Topic
+	p.Partition = tp.Partition
 	return p
 }
 
@@ -271,7 +272,8 @@ func (b *builder) setTopicMove(r *wire.TopicMoveRecord) error {
 
 func (b *builder) setTarget(r *wire.TargetRecord) error {
 	if !b.delta.Targets {
-		b.img.targets, b.delta.Targets = maps.Collect(maps.All(b.img.targets)), true
+		b.img.targets = maps.Collect(maps.All(b.img.targets))
+		b.delta.Targets = true
 	}
 	key := targetKey{r.MirrorName, r.Return}
 	t := b.img.targets[key]
@@ -323,7 +325,8 @@ func (t *Target) apply(r *wire.TargetRecord) error {
 			return err
 		}
 		if t.Partitions == nil || t.ID != before.ID {
-			t.Partitions, t.Copies = map[messages.TopicPartition]messages.TargetPartition{}, map[messages.TargetCopy]messages.CopyState{}
+			t.Partitions = map[messages.TopicPartition]messages.TargetPartition{}
+			t.Copies = map[messages.TargetCopy]messages.CopyState{}
 		}
 		maps.DeleteFunc(t.Partitions, func(tp messages.TopicPartition, _ messages.TargetPartition) bool {
 			return EndsLineages(before.Named(tp.Topic), t.Named(tp.Topic))
@@ -341,7 +344,8 @@ func EndsLineages(before, after messages.TargetTopic) bool {
 // markFedTopics derives [Topic].Fed from t. The removal of a lost target never ends, and must not suspend retention meanwhile.
 func (b *builder) markFedTopics(t *Target) error {
 	for _, stored := range t.Topics {
-		local, fed := b.img.topics[stored.Name], t.Feeds() && !stored.Stage.Ended() && !stored.Taken
+		local := b.img.topics[stored.Name]
+		fed := t.Feeds() && !stored.Stage.Ended() && !stored.Taken
 		if local == nil || local.CreatedAt != stored.CreatedAt || local.Fed == fed {
 			continue
 		}
@@ -357,7 +361,8 @@ func (b *builder) markFedTopics(t *Target) error {
 // markReturningTopics derives [Topic].Returning from t. A return keeps its topics, and is replaced only once it has
 // ended.
 func (b *builder) markReturningTopics(t *Target) error {
-	from, to := "", t.Mirror
+	from := ""
+	to := t.Mirror
 	if t.Phase.Ended() {
 		from, to = to, from
 	}

@@ -21,19 +21,27 @@ func TestReplayStopsWhenUnappliedRecordsAreGone(t *testing.T) {
 	p := newFakePartition()
 	failed := make(chan error, 2)
 	own := t.TempDir()
-	s := openStore(t, p, func(o *Options) { o.Dir, o.Failed = own, func(err error) { failed <- err } })
+	s := openStore(t, p, func(o *Options) {
+		o.Dir = own
+		o.Failed = func(err error) { failed <- err }
+	})
 	appendTopics(t, s, 0, 2)
 	at := s.Image().Offset()
 	var other *Store
 	for i := range 4 {
-		other = openStore(t, from, func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
+		other = openStore(t, from, func(o *Options) {
+			o.Dir = dir
+			o.SnapshotRecords = 5
+		})
 		appendTopics(t, other, 10*i, 10*i+10)
 		closeAndAwaitSnapshot(t, other)
 	}
 
 	from.mu.Lock()
 	p.mu.Lock()
-	p.bytes, p.start, p.end = bytes.Clone(from.bytes), from.start, from.end
+	p.bytes = bytes.Clone(from.bytes)
+	p.start = from.start
+	p.end = from.end
 	watchers := p.watchers
 	p.mu.Unlock()
 	from.mu.Unlock()
@@ -67,10 +75,12 @@ func TestReplayStopsWhenUnappliedRecordsAreGone(t *testing.T) {
 // skipped.
 func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	from := newFakePartition()
-	dir, own := t.TempDir(), t.TempDir()
+	dir := t.TempDir()
+	own := t.TempDir()
 	p := newFakePartition()
 	s := openStore(t, p, func(o *Options) {
-		o.Dir, o.Failed = own, func(err error) { t.Error(err) }
+		o.Dir = own
+		o.Failed = func(err error) { t.Error(err) }
 		o.Missed = func(context.Context) error {
 			name, content, err := newestSnapshot(persistence.OSFS{}, dir)
 			if err == nil {
@@ -86,7 +96,10 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	require.Equal(t, int64(-1), (<-deltas).Old.Offset())
 	var other *Store
 	for i := range 4 {
-		other = openStore(t, from, func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
+		other = openStore(t, from, func(o *Options) {
+			o.Dir = dir
+			o.SnapshotRecords = 5
+		})
 		appendTopics(t, other, 10*i, 10*i+10)
 		closeAndAwaitSnapshot(t, other)
 	}
@@ -114,7 +127,9 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 func copyPartition(src, dst *fakePartition) {
 	src.mu.Lock()
 	dst.mu.Lock()
-	dst.bytes, dst.start, dst.end = bytes.Clone(src.bytes), src.start, src.end
+	dst.bytes = bytes.Clone(src.bytes)
+	dst.start = src.start
+	dst.end = src.end
 	watchers := dst.watchers
 	dst.mu.Unlock()
 	src.mu.Unlock()
@@ -125,7 +140,10 @@ func copyPartition(src, dst *fakePartition) {
 
 func TestPutSnapshotRejectsInvalidSnapshots(t *testing.T) {
 	dir := t.TempDir()
-	s := openStore(t, newFakePartition(), func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
+	s := openStore(t, newFakePartition(), func(o *Options) {
+		o.Dir = dir
+		o.SnapshotRecords = 5
+	})
 	appendTopics(t, s, 0, 10)
 	closeAndAwaitSnapshot(t, s)
 	fsys := persistence.OSFS{}

@@ -160,14 +160,16 @@ func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 	if last.To != e.From || !s.opts.FS.SameFile(e.Path, s.segmentPath(m.ID, *last)) {
 		return false
 	}
-	last.To, last.Size = e.To, e.Pos+e.Size-last.Pos
+	last.To = e.To
+	last.Size = e.Pos + e.Size - last.Pos
 	return true
 }
 
 // addSegment hard-links the log segment that contains e into a quarantine entry's directory. It
 // copies the bytes of e instead if mustCopy is set or the link fails.
 func (s *Store) addSegment(id string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
-	fsys, seg := s.opts.FS, segment{From: e.From, To: e.To, Size: e.Size}
+	fsys := s.opts.FS
+	seg := segment{From: e.From, To: e.To, Size: e.Size}
 	path := s.segmentPath(id, seg)
 	// An interrupted attempt may have left a hard link to the log's segment at this path. Remove
 	// the link, because writing through it would damage the log.

@@ -76,7 +76,8 @@ func (s *Store) mirrorOf(topic string, key messages.PartitionKey) string {
 // zero value if the audit does not record that removal.
 func (s *Store) Describe(log persistence.Log, r Request) Notice {
 	mirror := cmp.Or(r.Mirror, s.mirrorOf(r.TopicPartition.Topic, r.Key))
-	from, to := max(r.From, log.LogStart()), min(r.To, log.End())
+	from := max(r.From, log.LogStart())
+	to := min(r.To, log.End())
 	reason := r.Removal.Reason
 	if mirror == "" || from >= to || slices.Contains(unaudited, reason) {
 		return Notice{}

@@ -70,7 +70,8 @@ func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now
 // estimateSourceBytesFrom returns the size of the source's log from an offset on. The part that is not
 // mirrored yet is estimated from the average record size.
 func estimateSourceBytesFrom(log persistence.Log, from, sourceEnd int64) (int64, error) {
-	start, end := log.LogStart(), log.End()
+	start := log.LogStart()
+	end := log.End()
 	size := func(from int64) (bytes int64, err error) {
 		err = log.WithExtents(from, end, func(extents []persistence.Extent) error {
 			for _, e := range extents {
@@ -127,7 +128,8 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 		h.Replaced = slices.DeleteFunc(h.Replaced, func(r replacedPolicy) bool { return s.expired(r.At) })
 	}
 	h.Current = p
-	s.policies[topic], s.policiesDirty = h, true
+	s.policies[topic] = h
+	s.policiesDirty = true
 }
 
 // Policies returns a topic's last observed cleanup settings. It also returns earlier settings that
@@ -156,7 +158,8 @@ func (s *Store) PoliciesSince(topic string, since time.Time) (policies []Policy,
 	defer s.mu.Unlock()
 	for _, r := range s.policies[topic].Replaced {
 		if r.At.After(since) && r.keepsMoreThan(current) {
-			policies, replacedAt = append(policies, r.Policy), cmp.Or(replacedAt, r.At)
+			policies = append(policies, r.Policy)
+			replacedAt = cmp.Or(replacedAt, r.At)
 		}
 	}
 	return append(policies, current), replacedAt

@@ -49,7 +49,8 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 		return Page{}, fmt.Errorf("read quarantine entry %s: %w: %w", id, persistence.ErrStorage, err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	page, section := Page{From: max(seg.From, at.Offset), To: seg.To, Next: at}, io.NewSectionReader(f, seg.Pos, seg.Size)
+	page := Page{From: max(seg.From, at.Offset), To: seg.To, Next: at}
+	section := io.NewSectionReader(f, seg.Pos, seg.Size)
 	end := seg.From // end offset of the previous batch
 	for page.Next.Position < min(seg.Size, at.Position+pageBytes) {
 		h, b, err := readBatch(section, page.Next.Position)

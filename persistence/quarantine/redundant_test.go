@@ -9,8 +9,10 @@ import (
 )
 
 func TestEntryIsRedundantOnlyOnceItsLogHasBeenCopiedAgain(t *testing.T) {
-	copying, copied := LogState{1, 3, messages.ModeMirroring, true}, LogState{1, 4, messages.ModeMirroring, true}
-	stopping, stopped := LogState{1, 10_000, messages.ModeSealed, true}, LogState{1, 10_000, messages.ModeWritable, true}
+	copying := LogState{1, 3, messages.ModeMirroring, true}
+	copied := LogState{1, 4, messages.ModeMirroring, true}
+	stopping := LogState{1, 10_000, messages.ModeSealed, true}
+	stopped := LogState{1, 10_000, messages.ModeWritable, true}
 	for name, row := range map[string]struct {
 		reason messages.RemovalReason
 		states []LogState

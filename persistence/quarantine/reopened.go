@@ -33,9 +33,11 @@ func Reopened(log persistence.Log, offset int64) ([]persistence.OpenTransaction,
 // addReopened copies the batches of r.Reopened into the first segment of a new entry. Damaged batches end the copy,
 // because they must not prevent the truncation.
 func (s *Store) addReopened(m *manifest, log persistence.Log, r Request) (err error) {
-	seg, first := segment{From: r.From, To: r.From}, map[int64]int64{}
+	seg := segment{From: r.From, To: r.From}
+	first := map[int64]int64{}
 	for _, t := range r.Reopened {
-		seg.From, first[t.ProducerID] = min(seg.From, max(t.FirstOffset, log.LogStart())), t.FirstOffset
+		seg.From = min(seg.From, max(t.FirstOffset, log.LogStart()))
+		first[t.ProducerID] = t.FirstOffset
 		m.Reopened = append(m.Reopened, transaction{t.ProducerID, t.FirstOffset, r.From})
 	}
 	m.NextLineage = r.NextLineage
@@ -91,11 +93,13 @@ func readBatchesOf(log persistence.Log, from, to int64, first map[int64]int64) (
 func (s *Store) resolveReopened(log persistence.Log, id string) error {
 	defer s.lockEntry(id)()
 	m, _ := s.getEntry(id)
-	before, open := m.Reopened, map[int64]int64{}
+	before := m.Reopened
+	open := map[int64]int64{}
 	for _, t := range log.OpenTransactions() {
 		open[t.ProducerID] = t.FirstOffset
 	}
-	m.Aborted, m.Reopened = slices.Clip(m.Aborted), nil
+	m.Aborted = slices.Clip(m.Aborted)
+	m.Reopened = nil
 	var committed []transaction
 	for _, t := range before {
 		if first, isOpen := open[t.Producer]; isOpen && first < t.To {

@@ -261,7 +261,8 @@ func (s *Store) Removals(key messages.PartitionKey, since time.Time) (offsets in
 	for _, m := range s.entriesOf(key, func(m manifest) bool {
 		return !m.Time.Before(since) && (m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalSourceGap)
 	}) {
-		offsets, expireAt = offsets+m.EndOffset-m.StartOffset, cmp.Or(expireAt, s.ExpiresAt(m.QuarantineEntry))
+		offsets = offsets + m.EndOffset - m.StartOffset
+		expireAt = cmp.Or(expireAt, s.ExpiresAt(m.QuarantineEntry))
 	}
 	return offsets, expireAt
 }
@@ -289,7 +290,9 @@ func (s *Store) segmentPath(id string, seg segment) string {
 }
 
 func (m manifest) withTotals() manifest {
-	m.StartOffset, m.EndOffset, m.Bytes = m.Segments[0].From, m.Segments[len(m.Segments)-1].To, 0
+	m.StartOffset = m.Segments[0].From
+	m.EndOffset = m.Segments[len(m.Segments)-1].To
+	m.Bytes = 0
 	for _, seg := range m.Segments {
 		m.Bytes += seg.Size
 	}

@@ -94,7 +94,8 @@ func (f *fixture) readOffsets(id string) (offsets []int64, _ error) {
 		for b := page.Batches; len(b) > 0; {
 			h, _, rest, err := batch.Next(b)
 			require.NoError(f.t, err)
-			offsets, b = append(offsets, offsetRange(max(h.BaseOffset, page.From), min(h.LastOffset()+1, page.To))...), rest
+			offsets = append(offsets, offsetRange(max(h.BaseOffset, page.From), min(h.LastOffset()+1, page.To))...)
+			b = rest
 		}
 		at = page.Next
 	}
@@ -153,7 +154,8 @@ func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
 
 func TestEvictionSparesTruncatedTails(t *testing.T) {
 	g := newFixture(t, 20)
-	tail, gap := g.keep(messages.RemovalFailback, 30, 40), g.keep(messages.RemovalSourceGap, 0, 40)
+	tail := g.keep(messages.RemovalFailback, 30, 40)
+	gap := g.keep(messages.RemovalSourceGap, 0, 40)
 	deleted := g.keep(messages.RemovalSourceDeleted, 0, 30)
 	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: 1000})
 	require.NoError(t, g.Sweep())
@@ -332,7 +334,8 @@ func TestPolicyDistinguishesEarlyRemovalFromRetention(t *testing.T) {
 
 func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
 	g := newFixture(t, 0)
-	generous, strict := Policy{RetentionMillis: -1}, Policy{RetentionMillis: 5000}
+	generous := Policy{RetentionMillis: -1}
+	strict := Policy{RetentionMillis: 5000}
 	for _, p := range []Policy{strict, generous, strict} {
 		g.ObservePolicy("t", info.Key, p)
 		require.NoError(t, g.SavePolicies())

@@ -86,7 +86,8 @@ func (s *Store) deleteWhere(fate messages.EntryFate, by messages.Requester, matc
 // removeDir deletes an entry's directory, if it exists. It renames the directory first, so that Open
 // can tell an interrupted deletion from lost files.
 func (s *Store) removeDir(id string) error {
-	fsys, dir := s.opts.FS, filepath.Join(s.dir, id)
+	fsys := s.opts.FS
+	dir := filepath.Join(s.dir, id)
 	if _, err := fsys.ReadDir(dir); !errors.Is(err, fs.ErrNotExist) {
 		if err := fsys.RemoveAll(dir + deletedSuffix); err != nil {
 			return err

@@ -33,12 +33,14 @@ func (m *manifest) isCommittedData(h batch.Header) bool {
 // They cannot be derived from the quarantined batches later, because a transaction's marker may
 // lie outside that range.
 func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
-	m.Aborted, m.Open = slices.Clip(m.Aborted), slices.Clip(m.Open)
+	m.Aborted = slices.Clip(m.Aborted)
+	m.Open = slices.Clip(m.Open)
 	aborted, err := log.AbortedTxns(from, to)
 	if errors.Is(err, persistence.ErrCorrupt) {
 		// The transaction index is corrupt, so it is unknown which transactions were aborted. Treat
 		// every transaction in the range as aborted.
-		m.Aborted, err = append(m.Aborted, transaction{batch.NoProducer, from, to}), nil
+		m.Aborted = append(m.Aborted, transaction{batch.NoProducer, from, to})
+		err = nil
 	}
 	for _, t := range aborted {
 		m.Aborted = append(m.Aborted, transaction{t.ProducerID, t.FirstOffset, t.LastOffset})
@@ -82,7 +84,8 @@ func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
 	defer s.lockEntry(id)()
 	m, _ := s.getEntry(id)
 	before := m.Open
-	m.Aborted, m.Open = slices.Clip(m.Aborted), nil
+	m.Aborted = slices.Clip(m.Aborted)
+	m.Open = nil
 	for _, t := range before {
 		if t.To < log.LogStart() || t.To >= log.End() {
 			// The transaction's outcome cannot be determined, so keep it listed as open. Either its

@@ -62,7 +62,8 @@ func (s *Store) Inventory(req InventoryRequest) Inventory {
 	var items []Item
 	for id, m := range s.entries {
 		if id > req.After && !m.isRoutine() {
-			m.Principal, m.Detail = "", ""
+			m.Principal = ""
+			m.Detail = ""
 			items = append(items, Item{m.QuarantineEntry, m.Key})
 		}
 	}
@@ -85,7 +86,9 @@ func (s *Store) ReadChunk(c Chunk) (_ []byte, err error) {
 	if !ok || c.Part < 0 || c.Part > len(m.Segments) || c.Position < 0 {
 		return nil, fmt.Errorf("%w: part %d of quarantine entry %q", messages.ErrResourceNotFound, c.Part, c.ID)
 	}
-	path, start, size := filepath.Join(s.dir, m.ID, manifestFile), c.Position, int64(chunkBytes)
+	path := filepath.Join(s.dir, m.ID, manifestFile)
+	start := c.Position
+	size := int64(chunkBytes)
 	if c.Part > 0 {
 		seg := m.Segments[c.Part-1]
 		path = s.segmentPath(m.ID, seg)

@@ -12,7 +12,8 @@ import (
 )
 
 func TestImportedEntryHasTheSameRecordsAndExpiry(t *testing.T) {
-	from, to := newFixture(t, 20), newFixture(t, 0)
+	from := newFixture(t, 20)
+	to := newFixture(t, 0)
 	from.append(batch.Single(1, nil, make([]byte, 2*chunkBytes)))
 	from.append(batch.Append(nil, batch.Props{Attributes: batch.AttrTransactional}, batch.Record{}), batch.AbortMarker(0, 0, 0, 1))
 	id := from.keep(messages.RemovalFailback, 3, from.log.End())

@@ -93,7 +93,8 @@ func natsDeclarations(t *testing.T) map[string][]string {
 	t.Helper()
 	listed, err := exec.CommandContext(t.Context(), "go", "list", "-f", `{{.Dir}}{{range .GoFiles}}{{"\n"}}{{.}}{{end}}`, "github.com/nats-io/nats-server/v2/server").Output()
 	require.NoError(t, err)
-	files, code := strings.Split(strings.TrimSpace(string(listed)), "\n"), map[string][]string{}
+	files := strings.Split(strings.TrimSpace(string(listed)), "\n")
+	code := map[string][]string{}
 	for _, name := range files[1:] {
 		source, err := os.ReadFile(filepath.Join(files[0], name))
 		require.NoError(t, err)

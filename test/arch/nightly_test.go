@@ -49,8 +49,10 @@ func TestNightlyRunEnablesEveryOptionalTest(t *testing.T) {
 // optionalTests returns the variable that enables each optional test, by directory and name.
 func optionalTests(t *testing.T) map[string]string {
 	t.Helper()
-	skip, name := regexp.MustCompile(`\.Skipf?\("set ([A-Z_]+)`), regexp.MustCompile(`^(?:\([^)]*\) )?(\w*)`)
-	bodies, variables := map[string]string{}, map[string]string{}
+	skip := regexp.MustCompile(`\.Skipf?\("set ([A-Z_]+)`)
+	name := regexp.MustCompile(`^(?:\([^)]*\) )?(\w*)`)
+	bodies := map[string]string{}
+	variables := map[string]string{}
 	for file, text := range readFiles(t, "_test.go") {
 		for _, body := range strings.Split(text, "\nfunc ")[1:] {
 			function := path.Join(path.Dir(file), name.FindStringSubmatch(body)[1])

@@ -125,7 +125,8 @@ func TestNoMutexInActorsOrStateMachines(t *testing.T) {
 		if !within(p.path(), "actors fsm") || isTestSupport(p.path()) {
 			continue
 		}
-		isActor, hasMutex := map[string]bool{}, map[string]bool{}
+		isActor := map[string]bool{}
+		hasMutex := map[string]bool{}
 		for _, f := range p.GoFiles {
 			file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, 0)
 			if err != nil {

@@ -52,7 +52,8 @@ func isPacked(node ast.Node) bool {
 	var conditions, results []ast.Expr
 	switch n := node.(type) {
 	case *ast.IfStmt:
-		init, conditions = n.Init, []ast.Expr{n.Cond}
+		init = n.Init
+		conditions = []ast.Expr{n.Cond}
 	case *ast.SwitchStmt:
 		init = n.Init
 		if n.Tag != nil {

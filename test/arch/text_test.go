@@ -65,7 +65,8 @@ func hasAnchor(page, anchor string) bool {
 
 func TestDocumentationNamesExistingTests(t *testing.T) {
 	tests := map[string]bool{}
-	declaration, mention := regexp.MustCompile(`\nfunc (Test\w+)`), regexp.MustCompile(`\bTest[A-Z]\w+`)
+	declaration := regexp.MustCompile(`\nfunc (Test\w+)`)
+	mention := regexp.MustCompile(`\bTest[A-Z]\w+`)
 	for _, text := range readFiles(t, "_test.go") {
 		for _, m := range declaration.FindAllStringSubmatch(text, -1) {
 			tests[m[1]] = true
@@ -99,7 +100,8 @@ func TestCodeCitesOnlyPagesOfThisRepository(t *testing.T) {
 }
 
 func TestLogFieldKeysAreSnakeCase(t *testing.T) {
-	field, snakeCase := regexp.MustCompile(`zap\.[A-Z]\w*\("([^"]*)",`), regexp.MustCompile(`^[a-z][a-z0-9_]*$`)
+	field := regexp.MustCompile(`zap\.[A-Z]\w*\("([^"]*)",`)
+	snakeCase := regexp.MustCompile(`^[a-z][a-z0-9_]*$`)
 	for name, text := range readFiles(t, ".go") {
 		for _, m := range field.FindAllStringSubmatch(text, -1) {
 			if !snakeCase.MatchString(m[1]) {
@@ -132,7 +134,8 @@ func TestAlertsHaveRunbooksTestsAndExistingMetrics(t *testing.T) {
 	files := readFiles(t, ".md", ".yml")
 	alerts := strings.Split(files["deploy/prometheus/alerts.yml"], "- alert: ")[1:]
 	require.NotEmpty(t, alerts)
-	runbook, metric := regexp.MustCompile(`runbook_url: (\S+)#(\S+)`), regexp.MustCompile(`\b(kagami|kafka)_\w+`)
+	runbook := regexp.MustCompile(`runbook_url: (\S+)#(\S+)`)
+	metric := regexp.MustCompile(`\b(kagami|kafka)_\w+`)
 	for _, alert := range alerts {
 		name, _, _ := strings.Cut(alert, "\n")
 		if m := runbook.FindStringSubmatch(alert); m == nil || !hasAnchor(files[m[1]], m[2]) {

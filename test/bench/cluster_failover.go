@@ -137,10 +137,12 @@ func (w *recoveryWatcher) awaitEndOffsets(ctx context.Context) error {
 		topic string
 		n     int32
 	}
-	unserved, behind := map[partition]bool{}, map[partition]bool{}
+	unserved := map[partition]bool{}
+	behind := map[partition]bool{}
 	for topic, ps := range w.want {
 		for n := range ps {
-			unserved[partition{topic, n}], behind[partition{topic, n}] = true, true
+			unserved[partition{topic, n}] = true
+			behind[partition{topic, n}] = true
 		}
 	}
 	for len(behind) > 0 {
@@ -188,7 +190,9 @@ func listEndOffsets(ctx context.Context, cl *kgo.Client, requested map[string][]
 		t.Topic = topic
 		for _, n := range ps {
 			p := kmsg.NewListOffsetsRequestTopicPartition()
-			p.Partition, p.Timestamp, p.CurrentLeaderEpoch = n, -1, -1
+			p.Partition = n
+			p.Timestamp = -1
+			p.CurrentLeaderEpoch = -1
 			t.Partitions = append(t.Partitions, p)
 		}
 		req.Topics = append(req.Topics, t)
@@ -244,7 +248,8 @@ func sourceEndOffsets(ctx context.Context, source *e2e.Node, topics []kadm.Topic
 		return nil, fmt.Errorf("create client: %w", err)
 	}
 	defer cl.Close()
-	want, requested := map[string]map[int32]int64{}, map[string][]int32{}
+	want := map[string]map[int32]int64{}
+	requested := map[string][]int32{}
 	for _, t := range topics {
 		want[t.Topic], requested[t.Topic] = map[int32]int64{}, t.Partitions.Numbers()
 	}

@@ -44,10 +44,14 @@ func writeClusterIdle(w io.Writer, all []ClusterIdle) {
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
 	for _, i := range all {
 		var before, after, heap int64
-		cpuBefore, cpu := make([]string, 3), make([]string, 3)
+		cpuBefore := make([]string, 3)
+		cpu := make([]string, 3)
 		for n := range 3 {
-			before, after, heap = before+i.Before[n], after+i.After[n], heap+i.Heap[n]
-			cpuBefore[n], cpu[n] = fmt.Sprintf("%.1f", 100*i.CPUBefore[n]), fmt.Sprintf("%.1f", 100*i.CPU[n])
+			before = before + i.Before[n]
+			after = after + i.After[n]
+			heap = heap + i.Heap[n]
+			cpuBefore[n] = fmt.Sprintf("%.1f", 100*i.CPUBefore[n])
+			cpu[n] = fmt.Sprintf("%.1f", 100*i.CPU[n])
 		}
 		fmt.Fprintf(w, "| %d | %d | %s | %s | %.1f | %d | %d | %d | %s | %s | %s | %s | %s | %s |\n", i.Partitions, i.Replicas,
 			formatSeconds(i.StartLatency), formatSeconds(i.Mirroring), float64(after-before)/1024/float64(i.Replicas*i.Partitions),
@@ -164,7 +168,8 @@ func sampleUsage(ctx context.Context, t *testing.T, c *e2e.Cluster, period time.
 	for at, id := range c.IDs() {
 		cpu, err := c.Node(id).Process().CPU()
 		require.NoError(t, err)
-		before[at], memory[at] = cpu, 1<<62
+		before[at] = cpu
+		memory[at] = 1 << 62
 	}
 	start := time.Now()
 	for time.Since(start) < period {
@@ -201,7 +206,8 @@ func newIdleSource(t *testing.T, n, perTopic int) *idleSource {
 	t.Cleanup(func() { require.NoError(t, s.brokers.Close()) })
 	s.brokers.Update(func(state *stub.State) {
 		for created := 0; created < n; created += perTopic {
-			name, size := fmt.Sprintf("idle-%05d", created/perTopic), min(perTopic, n-created)
+			name := fmt.Sprintf("idle-%05d", created/perTopic)
+			size := min(perTopic, n-created)
 			topic := state.NewTopic(name, messages.NewTopicID(), size)
 			for p, partition := range topic.Partitions {
 				partition.Leader = int32((created + p) % brokers)
@@ -258,13 +264,16 @@ func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *cli
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the partitions"))
 	defer cancel()
 	const stuck = 90 * time.Second
-	lastLogged, best, bestAt := start, 0, start
+	lastLogged := start
+	best := 0
+	bestAt := start
 	for {
 		requested := time.Now()
 		partitions, err := e2e.Partitions(ctx, adm, failoverMirror)
 		since := time.Since(start)
 		require.NoError(t, context.Cause(ctx))
-		good, states := 0, map[string]int{}
+		good := 0
+		states := map[string]int{}
 		for _, p := range partitions {
 			states[p.State]++
 			if ok(p) {
@@ -272,7 +281,8 @@ func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *cli
 			}
 		}
 		if good > best {
-			best, bestAt = good, time.Now()
+			best = good
+			bestAt = time.Now()
 		}
 		require.Less(t, time.Since(bestAt), stuck, "no progress: %d of %d, %v, %v", good, s.n, states, err)
 		if err == nil && good == s.n {

@@ -74,7 +74,8 @@ func (b *targets) measurePointCost(t *testing.T, source *system, transactions bo
 			}))
 		}))
 	}
-	with, without := median(runs[true], Run.CPUPerGB), median(runs[false], Run.CPUPerGB)
+	with := median(runs[true], Run.CPUPerGB)
+	without := median(runs[false], Run.CPUPerGB)
 	costs := fmt.Sprintf("%.1f and %.1f CPU s/GB", with, without)
 	if !transactions {
 		b.add("The same without transactions", with/without, atMost(1.05), costs)
@@ -153,7 +154,8 @@ func (b *targets) mirrorLoad(t *testing.T, source *system, load pointLoad) *load
 		if load.transactions { // Each run fences the producers of the previous one, which aborts their open transactions.
 			id = fmt.Sprint("load-", i)
 		}
-		cl, ctx := pointProducer(t, source, load.topic, id), t.Context()
+		cl := pointProducer(t, source, load.topic, id)
+		ctx := t.Context()
 		running.Go(func() {
 			for n, pace := i, time.Tick(load.interval); ; n += pointProducers {
 				if err := load.write(ctx, cl, n*pointRecords); err != nil {
@@ -204,7 +206,8 @@ func pointProducer(t *testing.T, source *system, topic, id string) *kgo.Client {
 
 // produceInTurn writes count records to the partitions in turn, from first on.
 func produceInTurn(ctx context.Context, cl *kgo.Client, first, count, partitions int) error {
-	value, records := make([]byte, recordBytes), make([]*kgo.Record, count)
+	value := make([]byte, recordBytes)
+	records := make([]*kgo.Record, count)
 	rand.Read(value)
 	for i := range records {
 		records[i] = &kgo.Record{Partition: int32((first + i) % partitions), Value: value}

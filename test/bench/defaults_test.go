@@ -132,13 +132,18 @@ func (b *targets) runProducerPerformance(t *testing.T, s *system, topic string, 
 // pace produces records at a steady rate, and returns the median time until one is acknowledged.
 func (b *targets) pace(t *testing.T, s *system, topic string, perSecond int, d time.Duration) time.Duration {
 	t.Helper()
-	cl, record, start := defaultProducer(t, s, topic, recordBytes), keyedRecords(recordBytes), time.Now()
+	cl := defaultProducer(t, s, topic, recordBytes)
+	record := keyedRecords(recordBytes)
+	start := time.Now()
 	took := make([]time.Duration, perSecond*int(d.Seconds()))
 	errs := make([]error, len(took))
 	for i := range took {
 		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / time.Duration(perSecond))))
 		sent := time.Now()
-		cl.Produce(b.ctx, record(i), func(_ *kgo.Record, err error) { took[i], errs[i] = time.Since(sent), err })
+		cl.Produce(b.ctx, record(i), func(_ *kgo.Record, err error) {
+			took[i] = time.Since(sent)
+			errs[i] = err
+		})
 	}
 	require.NoError(t, cl.Flush(b.ctx))
 	require.Equal(t, []error{nil}, slices.Compact(errs))
@@ -154,7 +159,8 @@ func (b *targets) transact(t *testing.T, s *system, topic string, d time.Duratio
 	cl, err := testkit.NewClient(s.bootstrap, kgo.TransactionalID("bench"), kgo.DefaultProduceTopic(topic), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	defer cl.Close()
-	record, records := keyedRecords(recordBytes), make([]*kgo.Record, transactionRecords)
+	record := keyedRecords(recordBytes)
+	records := make([]*kgo.Record, transactionRecords)
 	commit := func() {
 		require.NoError(t, cl.BeginTransaction())
 		for i := range records {
@@ -183,7 +189,10 @@ func (b *targets) consume(t *testing.T, s *system, topic string) Run {
 		for left > 0 {
 			fetches := cl.PollFetches(b.ctx)
 			require.NoError(t, fetches.Err())
-			fetches.EachRecord(func(r *kgo.Record) { left, bytes = left-1, bytes+int64(len(r.Value)) })
+			fetches.EachRecord(func(r *kgo.Record) {
+				left = left - 1
+				bytes = bytes + int64(len(r.Value))
+			})
 		}
 		return bytes
 	})
@@ -192,10 +201,13 @@ func (b *targets) consume(t *testing.T, s *system, topic string) Run {
 // compareDefaults runs each load against three nodes and three Kafka brokers in turn, so that a change
 // in the machine's speed affects both.
 func (b *targets) compareDefaults(t *testing.T) {
-	selected, d := regexp.MustCompile(os.Getenv("KAGAMI_BENCH_LOADS")), benchSeconds(t)
-	names, systems := []string{"Kagami"}, []*system{startKagami(t, 3, nil)}
+	selected := regexp.MustCompile(os.Getenv("KAGAMI_BENCH_LOADS"))
+	d := benchSeconds(t)
+	names := []string{"Kagami"}
+	systems := []*system{startKagami(t, 3, nil)}
 	if b.withKafka {
-		names, systems = append(names, "Kafka"), append(systems, startKafka(t, 3))
+		names = append(names, "Kafka")
+		systems = append(systems, startKafka(t, 3))
 	}
 	saturate := func(s *system, topic string, l load, d time.Duration) Run {
 		run := b.saturate(t, s, topic, l, d)
@@ -207,7 +219,8 @@ func (b *targets) compareDefaults(t *testing.T) {
 	// compare returns each system's best run, and reports the ratio of their results. Even after the warm-up,
 	// some of Kafka's runs are half as fast as others, so the median would flatter Kagami.
 	compare := func(name string, measure func(s *system, iteration int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
-		runs, results := make([]Run, len(systems)), make([][]float64, len(systems))
+		runs := make([]Run, len(systems))
+		results := make([][]float64, len(systems))
 		for iteration := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 			for i, s := range systems {
 				run := measure(s, iteration)

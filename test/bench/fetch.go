@@ -56,14 +56,22 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 	var total int64
 	for len(next) > 0 {
 		req := kmsg.NewPtrFetchRequest()
-		req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 500, 1, responseBytesMax, -1
+		req.ReplicaID = -1
+		req.MaxWaitMillis = 500
+		req.MinBytes = 1
+		req.MaxBytes = responseBytesMax
+		req.SessionEpoch = -1
 		t := kmsg.NewFetchRequestTopic()
-		t.Topic, t.TopicID = topic, detail.ID
+		t.Topic = topic
+		t.TopicID = detail.ID
 		// Map iteration puts the partitions in a random order in each request, so the response size
 		// limit does not always cut off the same ones.
 		for p, offset := range next {
 			part := kmsg.NewFetchRequestTopicPartition()
-			part.Partition, part.FetchOffset, part.PartitionMaxBytes, part.CurrentLeaderEpoch = p, offset, partitionBytesMax, -1
+			part.Partition = p
+			part.FetchOffset = offset
+			part.PartitionMaxBytes = partitionBytesMax
+			part.CurrentLeaderEpoch = -1
 			t.Partitions = append(t.Partitions, part)
 		}
 		req.Topics = append(req.Topics, t)

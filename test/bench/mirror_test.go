@@ -49,7 +49,8 @@ func TestMirrorThroughputAndIdleMemory(t *testing.T) {
 	t.Setenv(javaOptions, productionJVM)
 	b := &bench{t: t, ctx: ctx}
 	defer func() { b.report.Write(os.Stdout) }()
-	sizes, idle := envInts(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64"), envInts(t, "KAGAMI_BENCH_IDLE", "1000,10000")
+	sizes := envInts(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64")
+	idle := envInts(t, "KAGAMI_BENCH_IDLE", "1000,10000")
 	if len(sizes) > 0 {
 		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).measureThroughput(sizes, e2e.EnvInt(t, "KAGAMI_BENCH_MB", 1024)) })
 	}

@@ -80,12 +80,15 @@ func probeTopic(ctx context.Context, cl *kgo.Client, topic kadm.TopicDetail, par
 	}
 	batch := stub.Build(stub.Spec{Timestamp: time.Now().UnixMilli(), Records: []stub.Record{{Value: []byte("probe")}}})
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, math.MaxInt16
+	req.Acks = -1
+	req.TimeoutMillis = math.MaxInt16
 	t := kmsg.NewProduceRequestTopic()
-	t.Topic, t.TopicID = topic.Topic, topic.ID
+	t.Topic = topic.Topic
+	t.TopicID = topic.ID
 	for _, n := range partitions {
 		p := kmsg.NewProduceRequestTopicPartition()
-		p.Partition, p.Records = n, batch
+		p.Partition = n
+		p.Records = batch
 		t.Partitions = append(t.Partitions, p)
 	}
 	req.Topics = append(req.Topics, t)

@@ -43,7 +43,8 @@ func ProduceSmall(ctx context.Context, bootstrap, topic string, cpu func() time.
 	var stored atomic.Int64
 	var failed atomic.Pointer[error]
 	value := make([]byte, smallRecordBytes)
-	before, start := cpu(), time.Now()
+	before := cpu()
+	start := time.Now()
 	for time.Since(start) < throughputDuration {
 		cl.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) {
 			if err != nil {

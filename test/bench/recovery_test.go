@@ -26,12 +26,15 @@ func (b *targets) compareFailovers(t *testing.T) {
 	baseline := os.Getenv("KAGAMI_BENCH_BASELINE")
 	for _, n := range envInts(t, "KAGAMI_BENCH_FAILOVER", "1000,10000") {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			source, name := newFailoverSource(b.ctx, t, n), fmt.Sprintf("Failover of %d partitions on three nodes", n)
+			source := newFailoverSource(b.ctx, t, n)
+			name := fmt.Sprintf("Failover of %d partitions on three nodes", n)
 			var seconds, baselineSeconds, cpu, written, retries []float64
 			for range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 5) {
 				run, retried := b.measureFailover(t, source, "")
-				seconds, cpu = append(seconds, run.Time.Seconds()), append(cpu, run.CPU.Seconds())
-				written, retries = append(written, float64(run.Written>>20)), append(retries, float64(retried))
+				seconds = append(seconds, run.Time.Seconds())
+				cpu = append(cpu, run.CPU.Seconds())
+				written = append(written, float64(run.Written>>20))
+				retries = append(retries, float64(retried))
 				if baseline != "" {
 					run, _ = b.measureFailover(t, source, baseline)
 					baselineSeconds = append(baselineSeconds, run.Time.Seconds())
@@ -105,7 +108,8 @@ func countRetries(t *testing.T, nodes []*e2e.Node, since time.Time) (count int) 
 func (s *failoverSource) produceToAll(ctx context.Context, t *testing.T) {
 	t.Helper()
 	cl := testkit.Client(t, s.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	records, record := make([]*kgo.Record, s.n), keyedRecords(recordBytes)
+	records := make([]*kgo.Record, s.n)
+	record := keyedRecords(recordBytes)
 	for i := range records {
 		records[i] = record(i)
 		records[i].Topic, records[i].Partition = s.topics[i/failoverPerTopic], int32(i%failoverPerTopic)

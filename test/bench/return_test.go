@@ -24,7 +24,8 @@ const returnPartitions = 100
 // compareReturn alternates between a return from three nodes into three Kafka brokers and a
 // reassignment among those brokers. Both create two new replicas of the same amount of data.
 func (b *targets) compareReturn(t *testing.T) {
-	target, kagami := startKafka(t, 3), startKagami(t, 3, nil)
+	target := startKafka(t, 3)
+	kagami := startKagami(t, 3, nil)
 	adm, err := kagami.nodes[0].Admin()
 	require.NoError(t, err)
 	defer adm.Close()
@@ -36,7 +37,8 @@ func (b *targets) compareReturn(t *testing.T) {
 		took, pause := b.measureReturn(t, kagami, target, adm, fmt.Sprint("returned-", run))
 		longestPause = max(longestPause, pause)
 		if run > 0 { // the first run warms up the JVMs
-			reassigned, returned = append(reassigned, float64(b.bytes)/1e6/reference.Seconds()), append(returned, float64(b.bytes)/1e6/took.Seconds())
+			reassigned = append(reassigned, float64(b.bytes)/1e6/reference.Seconds())
+			returned = append(returned, float64(b.bytes)/1e6/took.Seconds())
 		}
 	}
 	median := func(name string, rates []float64) float64 {

@@ -46,7 +46,9 @@ func (b *targets) measureReversal(t *testing.T) {
 func (b *targets) reverse(t *testing.T, batchBytes int32) {
 	t.Helper()
 	size := int64(e2e.EnvInt(t, "KAGAMI_BENCH_MB", fedBacklogBytes>>20)) << 20
-	a, c, nodes := startMetered(t, ""), startMetered(t, kafka.OtherClusterID), startWithGuestListener(t)
+	a := startMetered(t, "")
+	c := startMetered(t, kafka.OtherClusterID)
+	nodes := startWithGuestListener(t)
 	kagami := func(args ...string) {
 		res, err := e2e.Run(b.ctx, "kagami", append(args, "--bootstrap-server", nodes.bootstrap, "--mirror", "m")...)
 		require.NoError(t, err)
@@ -171,7 +173,8 @@ const frameSizeBytes = 4
 // counterOf tells the fetches of single partitions apart by their size limit.
 func (m *metered) counterOf(request []byte) *atomic.Int64 {
 	r := kbin.Reader{Src: request}
-	key, fetch := kmsg.Key(r.Int16()), kmsg.FetchRequest{Version: r.Int16()}
+	key := kmsg.Key(r.Int16())
+	fetch := kmsg.FetchRequest{Version: r.Int16()}
 	if key != kmsg.Fetch {
 		return &m.others
 	}

@@ -40,7 +40,9 @@ func buildWithoutHistory(t *testing.T) string {
 	require.NoError(t, err)
 	require.Contains(t, string(code), start)
 	dir := t.TempDir()
-	changed, overlay, program := filepath.Join(dir, "manager.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "kagami")
+	changed := filepath.Join(dir, "manager.go")
+	overlay := filepath.Join(dir, "overlay.json")
+	program := filepath.Join(dir, "kagami")
 	replacements, err := json.Marshal(map[string]map[string]string{"Replace": {original: changed}})
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(changed, bytes.Replace(code, []byte(start), []byte("_ = mi"), 1), 0o600))
@@ -54,7 +56,9 @@ func buildWithoutHistory(t *testing.T) string {
 func (b *targets) measureHistoryCPU(t *testing.T) {
 	const topic, partitions, groups = "history", 100, 100
 	nodes := allNodes(e2e.StartCluster(t, e2e.ClusterOptions{Program: buildWithoutHistory(t), Properties: clusterProperties(nil), Direct: true, DefaultTimers: true}))
-	source, with, without := b.startSource(t), startKagami(t, 3, nil), connect(t, nodes[0].Bootstrap(), 3).measuring(nodes)
+	source := b.startSource(t)
+	with := startKagami(t, 3, nil)
+	without := connect(t, nodes[0].Bootstrap(), 3).measuring(nodes)
 	created := source.createPartitions(b.ctx, t, topic, partitions, nil)
 	var offsets kadm.Offsets
 	for p := range int32(partitions) {
@@ -70,7 +74,8 @@ func (b *targets) measureHistoryCPU(t *testing.T) {
 	b.pace(t, source, topic, steadyPerSecond, 10*time.Second)
 	var ratios []float64
 	for range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 5) {
-		withBefore, withoutBefore := cpuOf(t, with.nodes), cpuOf(t, without.nodes)
+		withBefore := cpuOf(t, with.nodes)
+		withoutBefore := cpuOf(t, without.nodes)
 		b.pace(t, source, topic, steadyPerSecond, time.Minute)
 		ratios = append(ratios, float64(cpuOf(t, with.nodes)-withBefore)/float64(cpuOf(t, without.nodes)-withoutBefore))
 	}
@@ -142,7 +147,8 @@ func (b *targets) measureRestoration(t *testing.T) {
 			producer.Produce(b.ctx, &kgo.Record{Key: fmt.Append(nil, "key-", i%keys), Value: fmt.Appendf(nil, "%0100d", i)}, nil)
 		}
 		require.NoError(t, producer.Flush(b.ctx))
-		began, state := time.Now(), map[string][]byte{}
+		began := time.Now()
+		state := map[string][]byte{}
 		for consumer, read := testkit.Client(t, dest.bootstrap, kgo.ConsumeTopics(topic)), 0; read < records; {
 			fetches := consumer.PollFetches(b.ctx)
 			require.NoError(t, fetches.Err())

@@ -24,7 +24,8 @@ const (
 // measureRounds measures the window of a mirror of 1,000 busy partitions, and the cost of observing
 // 10,000 idle ones.
 func (b *targets) measureRounds(t *testing.T) {
-	source, dest := b.startSource(t), startKagami(t, 3, nil)
+	source := b.startSource(t)
+	dest := startKagami(t, 3, nil)
 	adm, err := dest.nodes[0].Admin()
 	require.NoError(t, err)
 	defer adm.Close()

@@ -69,7 +69,8 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 		testkit.CreateTopic(t, side.Client(), name, int32(partitions), 1)
 	}
 	megabytes := e2e.EnvInt(t, "KAGAMI_BENCH_SERVER_MB", 512)
-	before, start := s.cpu(t), time.Now()
+	before := s.cpu(t)
+	start := time.Now()
 	records := e2e.Records{Count: megabytes << 20 / recordBytes, Size: recordBytes, PerFlush: 20_000}
 	require.NoError(t, e2e.Produce(ctx, s.bootstrap, topic, records, kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))
 	bytes := float64(megabytes << 20)
@@ -77,7 +78,8 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 	put("produce, server's CPU s/GB", (s.cpu(t)-before).Seconds()/(bytes/1e9))
 
 	for range 2 { // The first run warms the page cache.
-		before, start = s.cpu(t), time.Now()
+		before = s.cpu(t)
+		start = time.Now()
 		child, err := proc.Start(proc.Spec{Name: "fetch", Path: os.Args[0], Log: t.TempDir() + "/fetch.log", Env: []string{childTopic + "=" + topic, childBootstrap + "=" + s.bootstrap, childDir + "="}})
 		require.NoError(t, err)
 		<-child.Done()
@@ -142,7 +144,8 @@ type serverTable struct {
 
 func (s *serverTable) put(row, setup string, v float64) {
 	if s.values[row] == nil {
-		s.rows, s.values[row] = append(s.rows, row), map[string]float64{}
+		s.rows = append(s.rows, row)
+		s.values[row] = map[string]float64{}
 	}
 	if !slices.Contains(s.servers, setup) {
 		s.servers = append(s.servers, setup)

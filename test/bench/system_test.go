@@ -61,7 +61,9 @@ func startKagami(t *testing.T, count int, props map[string]string) *system {
 // startKagamiWithTLS starts three nodes that use TLS for clients and among themselves.
 func startKagamiWithTLS(t *testing.T) *system {
 	t.Helper()
-	ca, caFile, keyFile := pki.NewAuthority(t), filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "node.pem")
+	ca := pki.NewAuthority(t)
+	caFile := filepath.Join(t.TempDir(), "ca.pem")
+	keyFile := filepath.Join(t.TempDir(), "node.pem")
 	pki.Put(t, caFile, ca.CA())
 	pki.Put(t, keyFile, ca.Issue(t, "node", ca.Cert.NotAfter).PEM(t))
 	ports, err := proc.Ports(3)
@@ -171,7 +173,8 @@ func (s *system) usage(t *testing.T) (cpu time.Duration, written int64) {
 		require.NoError(t, err)
 		w, err := p.Written()
 		require.NoError(t, err)
-		cpu, written = cpu+c, written+w
+		cpu = cpu + c
+		written = written + w
 	}
 	return cpu, written
 }

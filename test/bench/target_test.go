@@ -29,7 +29,8 @@ const fedBacklogBytes = 2 << 30
 // measureTarget lets Kagami copy topics from one Kafka broker to a target of three, and MirrorMaker 2 between the same clusters.
 // Kagami has three nodes, as for a standby, or one, as for a migration.
 func (b *targets) measureTarget(t *testing.T) {
-	source, standby := startKafka(t, 1), startBrokersWith(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID})
+	source := startKafka(t, 1)
+	standby := startBrokersWith(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID})
 	for _, count := range []int{3, 1} {
 		t.Run(fmt.Sprint("steady-", count), func(t *testing.T) { b.compareSteadyTarget(t, source, standby, count) })
 	}
@@ -71,7 +72,8 @@ func (b *targets) compareTargetBacklog(t *testing.T, source, standby *system) {
 			for range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
 				t.Run("run", func(t *testing.T) {
 					run := b.feedBacklog(t, count, source, standby, from)
-					rates, costs = append(rates, run.MBps()), append(costs, run.CPUPerGB())
+					rates = append(rates, run.MBps())
+					costs = append(costs, run.CPUPerGB())
 				})
 			}
 			name := fmt.Sprintf("Backlog of 2 GiB into a target, Kagami with %d nodes: ", count)
@@ -163,10 +165,13 @@ func (b *targets) pollFollower(t *testing.T, standby *system, topic string) func
 	detail, err := standby.side.Topic(b.ctx, topic)
 	require.NoError(t, err)
 	req := kmsg.NewPtrFetchRequest()
-	req.MinBytes, req.MaxWaitMillis, req.Topics = 1, 500, []kmsg.FetchRequestTopic{{Topic: topic, TopicID: detail.ID}}
+	req.MinBytes = 1
+	req.MaxWaitMillis = 500
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: detail.ID}}
 	for n := range int32(len(detail.Partitions)) {
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.PartitionMaxBytes = n, 1<<20
+		p.Partition = n
+		p.PartitionMaxBytes = 1 << 20
 		req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
 	}
 	return func(ctx context.Context) (records []*kgo.Record, _ error) {

@@ -350,7 +350,8 @@ func (b *targets) appendToRead(t *testing.T, source, dest *system, topic string)
 	var producing sync.WaitGroup
 	defer producing.Wait()
 	producing.Go(func() {
-		value, start := make([]byte, recordBytes), time.Now()
+		value := make([]byte, recordBytes)
+		start := time.Now()
 		rand.Read(value)
 		for i := range count {
 			time.Sleep(time.Until(start.Add(time.Duration(i) * time.Millisecond)))

@@ -93,12 +93,15 @@ func measureThrottle(ctx context.Context, t *testing.T, rate, partitions, window
 	defer tick.Stop()
 	// Do not measure the first window, because the throttle allows a burst when copying starts.
 	<-tick.C
-	before, start := copied(), time.Now()
+	before := copied()
+	start := time.Now()
 	for range windows {
 		<-tick.C
-		now, at := copied(), time.Now()
+		now := copied()
+		at := time.Now()
 		shares += fmt.Sprintf("%.3f ", (now-before)/(float64(rate)*at.Sub(start).Seconds()))
-		before, start = now, at
+		before = now
+		start = at
 	}
 	return shares
 }

@@ -22,8 +22,10 @@ import (
 // rounds of KAGAMI_CHAOS_OPS operations.
 func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	t.Parallel()
-	seeds, first := e2e.EnvInt(t, "KAGAMI_CHAOS_SEEDS", 1), e2e.EnvInt(t, "KAGAMI_CHAOS_SEED", 1)
-	rounds, steps := e2e.EnvInt(t, "KAGAMI_CHAOS_ROUNDS", 2), e2e.EnvInt(t, "KAGAMI_CHAOS_OPS", 5)
+	seeds := e2e.EnvInt(t, "KAGAMI_CHAOS_SEEDS", 1)
+	first := e2e.EnvInt(t, "KAGAMI_CHAOS_SEED", 1)
+	rounds := e2e.EnvInt(t, "KAGAMI_CHAOS_ROUNDS", 2)
+	steps := e2e.EnvInt(t, "KAGAMI_CHAOS_OPS", 5)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -tags integration -count=1 -run TestInvariantsHoldUnderRandomFaults ./test/chaos", seed, rounds, steps)
@@ -71,7 +73,8 @@ func (fix *fixture) runRound(steps int) {
 func (fix *fixture) checkRestartKeepsStates() {
 	fix.t.Helper()
 	names := fix.topicNames("t")
-	paused, stopped := names[fix.rng.IntN(len(names))], ""
+	paused := names[fix.rng.IntN(len(names))]
+	stopped := ""
 	want := map[string]string{}
 	for _, name := range names {
 		want[name] = "MIRRORING"
@@ -261,7 +264,8 @@ func (fix *fixture) checkPrefix(names []string, lastMirrorEpochs map[string]map[
 	out := map[string]map[int32]int64{}
 	for _, name := range names {
 		out[name] = map[int32]int64{}
-		from, to := fix.fetchBatches(fix.source(), name), fix.fetchBatches(fix.dest(), name)
+		from := fix.fetchBatches(fix.source(), name)
+		to := fix.fetchBatches(fix.dest(), name)
 		ctx, cancel := fix.requestContext()
 		ends, err := fix.dest().side.TopicEnds(ctx, name)
 		cancel()

@@ -96,7 +96,8 @@ func (fix *fixture) checkDisposableState(ctx context.Context, name string) error
 	if err != nil {
 		return err
 	}
-	there, here := theirs[name], ours[name]
+	there := theirs[name]
+	here := ours[name]
 	want := []string{"MIRRORING"}
 	switch {
 	case m.Desired == messages.DesiredStopped:

@@ -80,7 +80,8 @@ func startClusterIn(t *testing.T, name, dir string, props map[string]string) *cl
 	t.Helper()
 	ports, err := proc.Ports(2)
 	require.NoError(t, err)
-	peers, front := proc.Addr(ports[0]), proc.Addr(ports[1])
+	peers := proc.Addr(ports[0])
+	front := proc.Addr(ports[1])
 	all := map[string]string{
 		"kagami.pprof.enable":                "true",
 		"mirror.failed.retry.max.backoff.ms": "2000",
@@ -325,7 +326,8 @@ func (fix *fixture) kill(c *cluster) {
 	fix.t.Helper()
 	fix.tracef("kill -9 %s", c.name)
 	require.NoError(fix.t, c.node.Kill9())
-	c.up, c.frozen = false, false
+	c.up = false
+	c.frozen = false
 	fix.checkLog(c)
 }
 

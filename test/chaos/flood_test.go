@@ -21,7 +21,8 @@ import (
 // Slow consumers with huge fetches and 200 connections that send garbage do not interrupt
 // mirroring. Memory stays bounded and resources are released afterwards.
 func TestMirroringSurvivesSlowConsumersAndMalformedRequests(t *testing.T) {
-	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
+	a := startCluster(t, "A", nil)
+	b := startCluster(t, "B", nil)
 	w := newFixtureFor(t, b, a)
 	require.NoError(t, w.newTopic("t", 2))
 	require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: 3000, Size: 10_000}, batchFitsSegment))
@@ -96,11 +97,18 @@ func readSlowly(conn net.Conn, partition int32, stop <-chan struct{}) {
 // largeFetchRequest returns a framed Fetch request for 50 MiB of topic t-0.
 func largeFetchRequest(correlation, partition int32) []byte {
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = 11, -1, 100, 1, 50<<20, -1
+	req.Version = 11
+	req.ReplicaID = -1
+	req.MaxWaitMillis = 100
+	req.MinBytes = 1
+	req.MaxBytes = 50 << 20
+	req.SessionEpoch = -1
 	topic := kmsg.NewFetchRequestTopic()
 	topic.Topic = "t-0"
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.PartitionMaxBytes, p.CurrentLeaderEpoch = partition, 50<<20, -1
+	p.Partition = partition
+	p.PartitionMaxBytes = 50 << 20
+	p.CurrentLeaderEpoch = -1
 	topic.Partitions = append(topic.Partitions, p)
 	req.Topics = append(req.Topics, topic)
 	b := binary.BigEndian.AppendUint16(make([]byte, 4), 1)

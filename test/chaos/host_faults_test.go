@@ -193,8 +193,10 @@ func TestCrashesLoseNoRecordsOfConcurrentProducers(t *testing.T) {
 
 // All partitions reach their desired state after a crash during a large start or stop.
 func TestLargeStartAndStopCompleteAfterCrash(t *testing.T) {
-	topics, partitions := e2e.EnvInt(t, "KAGAMI_CHAOS_TOPICS", 30), e2e.EnvInt(t, "KAGAMI_CHAOS_PARTITIONS", 5)
-	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
+	topics := e2e.EnvInt(t, "KAGAMI_CHAOS_TOPICS", 30)
+	partitions := e2e.EnvInt(t, "KAGAMI_CHAOS_PARTITIONS", 5)
+	a := startCluster(t, "A", nil)
+	b := startCluster(t, "B", nil)
 	w := newFixtureFor(t, b, a)
 	for range topics {
 		require.NoError(t, w.newTopic("t", int32(partitions)))

@@ -105,7 +105,8 @@ func (fix *fixture) freezeBriefly(c *cluster) {
 func (fix *fixture) sendRequest(ctx context.Context, what, name string) error {
 	var res client.TopicResults
 	var err error
-	adm, list := fix.dest().adm, []string{name}
+	adm := fix.dest().adm
+	list := []string{name}
 	switch what {
 	case "pause":
 		res, err = adm.PauseMirrorTopics(ctx, mirror, list)
@@ -352,9 +353,11 @@ func (fix *fixture) alterBootstrap(ctx context.Context, direct bool) error {
 	const clusterMirror = 64
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = clusterMirror, mirror
+	res.ResourceType = clusterMirror
+	res.ResourceName = mirror
 	c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-	c.Name, c.Value = "bootstrap.servers", &value
+	c.Name = "bootstrap.servers"
+	c.Value = &value
 	res.Configs = append(res.Configs, c)
 	req.Resources = append(req.Resources, res)
 	resp, err := req.RequestWith(ctx, fix.dest().adm.Kgo())

@@ -25,7 +25,8 @@ func TestSourcePowerLossNeedsForcedRecovery(t *testing.T) {
 	t.Parallel()
 	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {
 		t.Run(name, func(t *testing.T) {
-			a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
+			a := startCluster(t, "A", nil)
+			b := startCluster(t, "B", nil)
 			w := newFixtureFor(t, b, a)
 			require.NoError(t, w.newTopic("t", 1))
 			put := func(from, count int) {

@@ -34,7 +34,8 @@ func (fix *fixture) heapBytes(c *cluster) int64 {
 func TestMirrorLifecycleLeaksNothing(t *testing.T) {
 	const heapSlack = 8 << 20                                   // bytes of heap growth that are tolerated for caches, pools and __mirror_state records
 	big := map[string]string{"log.segment.bytes": "1073741824"} // Large segments keep the number of files constant.
-	a, b := startCluster(t, "A", big), startCluster(t, "B", big)
+	a := startCluster(t, "A", big)
+	b := startCluster(t, "B", big)
 	w := newFixtureFor(t, b, a)
 	for range 4 {
 		require.NoError(t, w.newTopic("t", 5))

@@ -43,7 +43,8 @@ func (tp *topic) startProducer(bootstrap string, pause time.Duration) error {
 		return err
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	tp.stop, tp.done = stop, make(chan struct{})
+	tp.stop = stop
+	tp.done = make(chan struct{})
 	tp.generation++
 	generation := tp.generation
 	go func() {

@@ -34,7 +34,8 @@ func commitOffset(t *testing.T, cl *kgo.Client, group, topic string) {
 
 func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	t.Parallel()
-	src, dst := nodetest.Start(t, t.TempDir()), nodetest.Start(t, t.TempDir(), "kagami.admin.user=ops", "kagami.admin.password=secret-4711")
+	src := nodetest.Start(t, t.TempDir())
+	dst := nodetest.Start(t, t.TempDir(), "kagami.admin.user=ops", "kagami.admin.password=secret-4711")
 	b := openBrowser(t, strings.Replace(dst.AdminURL(), "//", "//ops:secret-4711@", 1))
 	b.awaitText("#view", "No mirrors yet")
 	b.awaitText("#view", "kagami server --mirror-from HOST:9092")
@@ -155,7 +156,8 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 }
 
 func TestConsoleStaysShortWithAThousandTopics(t *testing.T) {
-	src, dst := nodetest.Start(t, t.TempDir()), nodetest.Start(t, t.TempDir())
+	src := nodetest.Start(t, t.TempDir())
+	dst := nodetest.Start(t, t.TempDir())
 	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
 	var names []string
 	for i := range 1000 {
@@ -191,7 +193,8 @@ func TestConsoleStaysShortWithAThousandTopics(t *testing.T) {
 
 func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
 	t.Parallel()
-	src, dst := nodetest.Start(t, t.TempDir()), nodetest.Start(t, t.TempDir(), "replica.fetch.max.bytes=1000", "kagami.fetch.window.max.bytes=0")
+	src := nodetest.Start(t, t.TempDir())
+	dst := nodetest.Start(t, t.TempDir(), "replica.fetch.max.bytes=1000", "kagami.fetch.window.max.bytes=0")
 	_, producer, _ := nodetest.Connect(t, src.Kafka())
 	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
 	nodetest.CreateTopic(t, producer, "t", 1, 1000, nil)

@@ -47,9 +47,11 @@ func (b *browser) awaitSituation(name, command string) {
 
 func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	t.Parallel()
-	dir, address := t.TempDir(), nodetest.FreeAddr(t)
+	dir := t.TempDir()
+	address := nodetest.FreeAddr(t)
 	startSource := func(dir string) *nodetest.Node { return nodetest.Start(t, dir, "listeners=PLAINTEXT://"+address) }
-	src, dst := startSource(dir), nodetest.Start(t, t.TempDir())
+	src := startSource(dir)
+	dst := nodetest.Start(t, t.TempDir())
 	back, producer, _ := nodetest.Connect(t, address)
 	mirrors, cl, _ := nodetest.Connect(t, dst.Kafka())
 	nodetest.CreateTopic(t, producer, "orders", 3, 30, nil)
@@ -57,7 +59,8 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	nodetest.CreateTopic(t, producer, "refunds", 1, 0, nil)
 	commitOffset(t, producer, "billing", "orders")
 	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &address, "mirror.topics.include": new("orders,payments")}))
-	b, here := openBrowser(t, dst.AdminURL()), " -b "+dst.Kafka()+" --mirror m"
+	b := openBrowser(t, dst.AdminURL())
+	here := " -b " + dst.Kafka() + " --mirror m"
 	b.awaitSituation("Protected", "")
 
 	alter := func(configs map[string]*string) {
@@ -114,7 +117,8 @@ func TestConsoleShowsBriefSituations(t *testing.T) {
 		if err := json.NewDecoder(resp.Body).Decode(&overview); err != nil {
 			return err
 		}
-		m, v := overview["mirrors"].([]any)[0].(map[string]any), view.Load()
+		m := overview["mirrors"].([]any)[0].(map[string]any)
+		v := view.Load()
 		m["level"], _ = v.Summary.Level()
 		m["situation"] = v.Situation(protection.Connection{Bootstrap: p.Dst.Kafka()})
 		body, err := json.Marshal(overview)

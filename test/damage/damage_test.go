@@ -32,7 +32,8 @@ const sampleOneIn = 150
 // selector returns a function that decides whether a case runs. The default is every essential case
 // and a fixed sample of the others.
 func selector() func(name string, essential bool) bool {
-	pattern, all := regexp.MustCompile(*only), *only != "" || os.Getenv("KAGAMI_DAMAGE_ALL") != ""
+	pattern := regexp.MustCompile(*only)
+	all := *only != "" || os.Getenv("KAGAMI_DAMAGE_ALL") != ""
 	return func(name string, essential bool) bool {
 		return (all && pattern.MatchString(name)) || (!all && (essential || hash(name)%uint64(sampleOneIn*sample.Stride()) == 0))
 	}
@@ -78,7 +79,8 @@ type crash struct {
 // each file has had.
 func (s scenario) crashes(t *testing.T) (all []crash, sizes map[string][]int) {
 	t.Helper()
-	sizes, seen := map[string][]int{}, map[string]bool{}
+	sizes = map[string][]int{}
+	seen := map[string]bool{}
 	noteSizes := func(f files) {
 		for name, content := range f {
 			if !slices.Contains(sizes[name], len(content)) {
@@ -89,7 +91,8 @@ func (s scenario) crashes(t *testing.T) (all []crash, sizes map[string][]int) {
 	s.play(t, 0, func(disk *faultfs.FS) { noteSizes(listFiles(disk, dataDir)) })
 	for at, crashed := 1, true; crashed; at++ {
 		w := s.play(t, at, nil)
-		point, possible := "end", []contents{w.want}
+		point := "end"
+		possible := []contents{w.want}
 		if crashed = w.node.disk.Crashed(); crashed {
 			point = fmt.Sprint("operation ", at)
 		}
@@ -102,7 +105,8 @@ func (s scenario) crashes(t *testing.T) (all []crash, sizes map[string][]int) {
 			c.files = listFiles(c.disk, dataDir)
 			if id := c.identity(); !seen[id] || !crashed {
 				c.abandoned = c.findAbandoned(t.Context())
-				seen[id], all = true, append(all, c)
+				seen[id] = true
+				all = append(all, c)
 				noteSizes(c.files)
 			}
 		}
@@ -150,7 +154,8 @@ func (c crash) expectations(d damage) (all []expectation) {
 	for _, p := range c.possible {
 		e := exactly(p)
 		if c.loss != faultfs.LoseNothing {
-			e.startMin, e.endMin = p.durableStart, p.flushed
+			e.startMin = p.durableStart
+			e.endMin = p.flushed
 		}
 		if base, ok := d.segmentBase(); ok && base >= p.sealed {
 			e.endMin = c.verifiedTo(p)
@@ -209,7 +214,8 @@ func (tr trial) run() (reported bool, err error) {
 // point of the recovery. It returns the first of the two nodes.
 func (tr trial) recover(replicated bool) (*node, outcome, error) {
 	disk := tr.damagedDisk()
-	before, effects := listFiles(disk, dataDir), disk.Effects()
+	before := listFiles(disk, dataDir)
+	effects := disk.Effects()
 	maps.DeleteFunc(before, func(name string, _ []byte) bool { return slices.Contains(tr.abandoned, name) })
 	judge := func(n *node) (outcome, error) {
 		judge := n.judge
@@ -368,7 +374,9 @@ func TestDamageAfterCrashGivesRightDataOrClearError(t *testing.T) {
 	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			results, isSelected, scratch := newTally(t), selector(), t.TempDir()
+			results := newTally(t)
+			isSelected := selector()
+			scratch := t.TempDir()
 			crashes, sizes := s.crashes(t)
 			for _, c := range crashes {
 				for _, d := range c.damages(sizes, s.everyByte && c.isAtEnd() && c.loss == faultfs.LoseNothing) {

@@ -104,7 +104,9 @@ func damagesOf(name string, content []byte, v variations) []damage {
 		return all
 	}
 	all = append(all, damage{name, "zeroed", make([]byte, n)})
-	sizes, flips, unprotected := []int{0, n / 2}, []int{n / 2, n - 2}, map[int]bool{}
+	sizes := []int{0, n / 2}
+	flips := []int{n / 2, n - 2}
+	unprotected := map[int]bool{}
 	_, isSegment := all[0].segmentBase()
 	if !all[0].isHarmless() {
 		all = append(all, damage{name, "second half zeroed", slices.Concat(content[:n/2], make([]byte, n-n/2))})

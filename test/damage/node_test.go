@@ -38,7 +38,8 @@ type node struct {
 
 // startNode opens the log, or creates it if there is none, as a node does for its partitions.
 func startNode(ctx context.Context, disk *faultfs.FS, replicated bool) *node {
-	n, cfg := &node{disk: disk, replicated: replicated}, logConfig
+	n := &node{disk: disk, replicated: replicated}
+	cfg := logConfig
 	cfg.Replicated = replicated
 	n.manager, n.err = persistence.Open(ctx, dataDir, persistence.Options{ClusterID: "c", NodeID: 1, FS: orderedFS{disk}, FlushInterval: -1})
 	if n.err != nil {
@@ -59,7 +60,8 @@ func startNode(ctx context.Context, disk *faultfs.FS, replicated bool) *node {
 func (n *node) restart(ctx context.Context, clean bool) *node {
 	loss := faultfs.LoseNothing
 	if n.err == nil {
-		_, loss = n.log.Flush(), faultfs.LoseUnsynced
+		_ = n.log.Flush()
+		loss = faultfs.LoseUnsynced
 	}
 	if clean && n.manager != nil {
 		_ = n.manager.Close()
@@ -197,7 +199,8 @@ func checkOfflineScan(all files, dir string, expected []expectation) error {
 		return true
 	})
 	for _, e := range expected {
-		rest, start := values, logs[0].LogStart
+		rest := values
+		start := logs[0].LogStart
 		skipped := slices.ContainsFunc(e.records, func(r record) bool {
 			if len(rest) > 0 && rest[0] == r.value {
 				rest = rest[1:]

@@ -42,13 +42,16 @@ func (c *contents) end() int64 { return c.first + int64(len(c.records)) }
 func (c *contents) roll() { c.bases = append(slices.Clip(c.bases), c.end()) }
 
 func (c *contents) flush() {
-	c.flushed, c.sealed, c.durableStart = c.end(), c.bases[len(c.bases)-1], c.start
+	c.flushed = c.end()
+	c.sealed = c.bases[len(c.bases)-1]
+	c.durableStart = c.start
 }
 
 func (c *contents) truncate(offset int64) {
 	c.records = c.records[:offset-c.first]
 	c.bases = slices.DeleteFunc(slices.Clone(c.bases), func(base int64) bool { return base > offset })
-	c.flushed, c.sealed = min(c.flushed, offset), min(c.sealed, c.bases[len(c.bases)-1])
+	c.flushed = min(c.flushed, offset)
+	c.sealed = min(c.sealed, c.bases[len(c.bases)-1])
 }
 
 func (c *contents) raiseStart(offset int64) {
@@ -98,7 +101,8 @@ type checker struct {
 // check returns the number of queries that reported damage, or an error for the first wrong result.
 // With incomplete, the log may start and end too early, because it is going to be copied from a peer.
 func (e expectation) check(log persistence.Log, incomplete bool) (failures int, err error) {
-	start, end := log.LogStart(), log.End()
+	start := log.LogStart()
+	end := log.End()
 	switch {
 	case start > e.start:
 		return 0, fmt.Errorf("lost records: the log starts at %d instead of %d", start, e.start)
@@ -172,7 +176,8 @@ func readRecords(log persistence.Log, offset int64) (records []record, next int6
 		for r := range batch.Records(b) {
 			got := record{offset: r.Offset, epoch: h.LeaderEpoch, producer: h.ProducerID, abort: h.IsControl()}
 			if !got.abort {
-				got.key, got.value = string(r.Key), string(r.Value)
+				got.key = string(r.Key)
+				got.value = string(r.Value)
 			}
 			records = append(records, got)
 		}

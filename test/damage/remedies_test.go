@@ -43,7 +43,8 @@ func (w *writer) requireIntact(t *testing.T, n *node) {
 // A running node must notice damage when it reads or scrubs a file, and repair it in place.
 func TestDamageToRunningLogIsRepaired(t *testing.T) {
 	t.Parallel()
-	results, isSelected := newTally(t), selector()
+	results := newTally(t)
+	isSelected := selector()
 	for _, s := range []scenario{flushedLog, compactedLog} {
 		peer := s.play(t, 0, nil)
 		expected := []expectation{exactly(peer.want)}
@@ -70,7 +71,8 @@ func TestDamageToRunningLogIsRepaired(t *testing.T) {
 }
 
 func TestDamagedReplicasRepairEachOther(t *testing.T) {
-	a, b := flushedLog.play(t, 0, nil), flushedLog.play(t, 0, nil)
+	a := flushedLog.play(t, 0, nil)
+	b := flushedLog.play(t, 0, nil)
 	require.NoError(t, errors.Join(a.node.disk.Flip(segmentPath(0), 70, 1), b.node.disk.Flip(segmentPath(0), 200, 1)))
 	a.node = a.node.restart(t.Context(), true)
 	require.ErrorIs(t, a.node.scrub(), persistence.ErrCorrupt)
@@ -84,7 +86,8 @@ func TestDamagedReplicasRepairEachOther(t *testing.T) {
 
 func TestDamageToSegmentIsFoundWithoutManifest(t *testing.T) {
 	w := flushedLog.play(t, 0, nil)
-	peer, expected := w.killAndStart(t, true), []expectation{exactly(w.want)}
+	peer := w.killAndStart(t, true)
+	expected := []expectation{exactly(w.want)}
 	for _, base := range w.want.bases[:2] {
 		content, err := peer.disk.ReadFile(segmentPath(base))
 		require.NoError(t, err)

@@ -78,7 +78,8 @@ func (w *writer) fill() {
 // append writes the next batch of a fixed pattern. It has a new leader epoch every five batches,
 // aborted transactions within and across segments, and both repeated and unique keys.
 func (w *writer) append() {
-	i, base := w.batches, w.want.end()
+	i := w.batches
+	base := w.want.end()
 	w.batches++
 	r := record{offset: base, epoch: int32(i / 5), producer: batch.NoProducer}
 	if i%4 == 1 {
@@ -92,7 +93,8 @@ func (w *writer) append() {
 		records[0].key = fmt.Sprint("unique key ", i)
 	}
 	if i%4 == 3 {
-		r.producer, r.abort = int64(i-2), true
+		r.producer = int64(i - 2)
+		r.abort = true
 		records = []record{r}
 	}
 	w.write(records...)
@@ -106,9 +108,13 @@ func (w *writer) write(records ...record) {
 }
 
 func encode(records []record) []byte {
-	first, props := records[0], batch.Plain()
+	first := records[0]
+	props := batch.Plain()
 	if first.producer != batch.NoProducer {
-		props.ProducerID, props.ProducerEpoch, props.BaseSequence, props.Attributes = first.producer, 0, 0, batch.AttrTransactional
+		props.ProducerID = first.producer
+		props.ProducerEpoch = 0
+		props.BaseSequence = 0
+		props.Attributes = batch.AttrTransactional
 	}
 	var list []batch.Record
 	for _, r := range records {

@@ -160,7 +160,8 @@ func upgradeOf(t *testing.T, responses map[string]string) []string {
 	responses["/api"] = `{"kind": "APIVersions", "versions": ["v1"]}`
 	var groups []string
 	for group, kinds := range map[string]string{"": "Secret ConfigMap Service Pod", "apps": "StatefulSet", "batch": "Job", "policy": "PodDisruptionBudget", "networking.k8s.io": "NetworkPolicy"} {
-		at, version := "/api/v1", path.Join(group, "v1")
+		at := "/api/v1"
+		version := path.Join(group, "v1")
 		if group != "" {
 			at = "/apis/" + version
 			groups = append(groups, fmt.Sprintf(`{"name": %q, "versions": [{"groupVersion": %q, "version": "v1"}]}`, group, version))

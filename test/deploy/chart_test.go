@@ -257,7 +257,9 @@ func render(t *testing.T, values ...string) *release {
 	}
 	r.set = r.objects["StatefulSet/dr-kagami"]
 	r.container = r.set.Spec.Template.Spec.Containers[0]
-	serverCA, clusterCA, expiry := pki.NewAuthority(t), pki.NewAuthority(t), time.Now().Add(time.Hour)
+	serverCA := pki.NewAuthority(t)
+	clusterCA := pki.NewAuthority(t)
+	expiry := time.Now().Add(time.Hour)
 	r.clientTLS.RootCAs.AddCert(serverCA.Cert)
 	r.objects["Secret/cluster"] = object{Data: map[string]string{"tls-combined.pem": string(clusterCA.Issue(t, "node", expiry).PEM(t)), "ca.crt": string(clusterCA.CA())}}
 	r.objects["Secret/server"] = object{Data: map[string]string{"tls-combined.pem": string(serverCA.Issue(t, "server", expiry).PEM(t))}}
@@ -364,7 +366,8 @@ func (p *pod) start(t *testing.T) {
 	require.NoError(t, err)
 	process, err := proc.Start(proc.Spec{Name: p.name, Path: program, Args: args, Env: env, Log: filepath.Join(p.root, "log")})
 	require.NoError(t, err)
-	p.process, p.env = process, env
+	p.process = process
+	p.env = env
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("--- %s:\n%s", p.name, process.Tail(20))

@@ -139,7 +139,8 @@ func (p podman) run(t *testing.T, input string, args ...string) (string, error) 
 	defer cancel()
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, "podman", slices.Concat(p.options, args)...)
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &stderr
+	cmd.Stdin = strings.NewReader(input)
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("podman %s: %w: %s%s", strings.Join(args, " "), err, out, &stderr)

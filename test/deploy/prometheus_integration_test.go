@@ -83,7 +83,8 @@ func dashboardQueries(t *testing.T) (queries []string) {
 // startPrometheus runs Prometheus with the alert rules and one target, and returns its address.
 func startPrometheus(t *testing.T, target string) string {
 	t.Helper()
-	dir, address := t.TempDir(), nodetest.FreeAddr(t)
+	dir := t.TempDir()
+	address := nodetest.FreeAddr(t)
 	rules, err := filepath.Abs("../../deploy/prometheus/alerts.yml")
 	require.NoError(t, err)
 	file := nodetest.WriteFile(t, filepath.Join(dir, "prometheus.yml"), fmt.Sprintf(`

@@ -40,7 +40,8 @@ func TestResponsesMatchKafka(t *testing.T) {
 func startKafkaAndKagami(t *testing.T) [2]*side {
 	t.Helper()
 	prefix := "d" + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
-	kafkaAddr, kagamiAddr := os.Getenv(kafkaEnv), os.Getenv(kagamiEnv)
+	kafkaAddr := os.Getenv(kafkaEnv)
+	kagamiAddr := os.Getenv(kagamiEnv)
 	if kafkaAddr == "" {
 		settings := sharedSettings()
 		settings["broker.session.timeout.ms"] = "60000" // fencing would change the leader epochs
@@ -81,7 +82,9 @@ func sharedSettings() map[string]string {
 func supportedVersions(t *testing.T, s *side) map[int16][2]int16 {
 	t.Helper()
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 4, "diff", "1"
+	req.Version = 4
+	req.ClientSoftwareName = "diff"
+	req.ClientSoftwareVersion = "1"
 	o, err := s.call(req, nil)
 	require.NoError(t, err)
 	require.Empty(t, o.failure, s.name)
@@ -104,7 +107,8 @@ func versionsOf(st step, supported [2]map[int16][2]int16) []int16 {
 	if !inA || !inB {
 		return nil
 	}
-	lo, hi := max(a[0], b[0], st.minVersion), min(a[1], b[1], requestOf(k).MaxVersion())
+	lo := max(a[0], b[0], st.minVersion)
+	hi := min(a[1], b[1], requestOf(k).MaxVersion())
 	if st.maxVersion > 0 {
 		hi = min(hi, st.maxVersion)
 	}
@@ -213,7 +217,8 @@ func joinSteps(all []string) string {
 	span := map[string][2]string{}
 	for _, s := range all {
 		at := strings.LastIndex(s, " v")
-		name, v := s[:at], s[at+2:]
+		name := s[:at]
+		v := s[at+2:]
 		have, seen := span[name]
 		if !seen {
 			names = append(names, name)

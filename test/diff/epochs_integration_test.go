@@ -127,7 +127,8 @@ func leaderEpochSteps() []step {
 		for _, timestamp := range []int64{-1, -2, -3, 5} {
 			steps = append(steps, step{name: fmt.Sprintf("offset of time %d, epoch %s", timestamp, name), minVersion: 4, req: func(s *side, _ int16) kmsg.Request {
 				r := kmsg.NewPtrListOffsetsRequest()
-				r.ReplicaID, r.TimeoutMillis = -1, 5000
+				r.ReplicaID = -1
+				r.TimeoutMillis = 5000
 				lt := kmsg.NewListOffsetsRequestTopic()
 				lt.Topic = s.scopedName("epochs")
 				p := kmsg.NewListOffsetsRequestTopicPartition()

@@ -290,7 +290,8 @@ func summarizeBatches(b []byte) string {
 			out = append(out, fmt.Sprintf("%d bytes of a batch at %d, magic %d", len(b), binary.BigEndian.Uint64(b), b[16]))
 			break
 		}
-		attributes, crc := binary.BigEndian.Uint16(b[21:]), fmt.Sprintf("%08x", binary.BigEndian.Uint32(b[17:]))
+		attributes := binary.BigEndian.Uint16(b[21:])
+		crc := fmt.Sprintf("%08x", binary.BigEndian.Uint32(b[17:]))
 		switch {
 		case attributes&batch.AttrLogAppendTime != 0:
 			crc = "ignored (log append time)"

@@ -28,11 +28,16 @@ type aclSet struct {
 // replaceACLs fills in the prefix.
 func allowAll(kind messages.ACLResourceType, op messages.ACLOperation) kmsg.CreateACLsRequestCreation {
 	c := kmsg.NewCreateACLsRequestCreation()
-	c.ResourceType, c.ResourcePatternType, c.Operation = kmsg.ACLResourceType(kind), kmsg.ACLResourcePatternTypePrefixed, kmsg.ACLOperation(op)
+	c.ResourceType = kmsg.ACLResourceType(kind)
+	c.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
+	c.Operation = kmsg.ACLOperation(op)
 	if kind == messages.ACLCluster {
-		c.ResourcePatternType, c.ResourceName = kmsg.ACLResourcePatternTypeLiteral, messages.ACLClusterName
+		c.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral
+		c.ResourceName = messages.ACLClusterName
 	}
-	c.Principal, c.Host, c.PermissionType = "User:nobody", "*", kmsg.ACLPermissionTypeAllow
+	c.Principal = "User:nobody"
+	c.Host = "*"
+	c.PermissionType = kmsg.ACLPermissionTypeAllow
 	return c
 }
 
@@ -59,8 +64,11 @@ func aclSets() []aclSet {
 			out = append(out, aclSet{name: kind.String() + " " + op.String(), byDefault: kind == messages.ACLTopic && op == messages.ACLDescribe, acls: []kmsg.CreateACLsRequestCreation{allowAll(kind, op)}})
 		}
 	}
-	read, write, all := allowAll(messages.ACLTopic, messages.ACLRead), allowAll(messages.ACLTopic, messages.ACLWrite), allowAll(messages.ACLTopic, messages.ACLAll)
-	group, txn := allowAll(messages.ACLGroup, messages.ACLRead), allowAll(messages.ACLTransactionalID, messages.ACLWrite)
+	read := allowAll(messages.ACLTopic, messages.ACLRead)
+	write := allowAll(messages.ACLTopic, messages.ACLWrite)
+	all := allowAll(messages.ACLTopic, messages.ACLAll)
+	group := allowAll(messages.ACLGroup, messages.ACLRead)
+	txn := allowAll(messages.ACLTransactionalID, messages.ACLWrite)
 	return append(out,
 		aclSet{name: "denied over allowed", acls: []kmsg.CreateACLsRequestCreation{all, asDeny(read), asDeny(allowAll(messages.ACLTopic, messages.ACLDescribe))}},
 		aclSet{name: "denied to everybody", acls: []kmsg.CreateACLsRequestCreation{all, group, forUser("User:*", asDeny(write))}},

@@ -56,7 +56,8 @@ func (d denials) add(key, version int16, responses [2]flatResponse) {
 		one = &denial{from: version, to: version, codes: [2]map[string]bool{{}, {}}}
 		d[key] = one
 	}
-	one.from, one.to = min(one.from, version), max(one.to, version)
+	one.from = min(one.from, version)
+	one.to = max(one.to, version)
 	for i, response := range responses {
 		for path, value := range response {
 			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, func(c int16) bool { return formatErrorCode(c) == value }) {

@@ -20,7 +20,8 @@ func renderCompatibilityPage(table []knownDifference) string {
 	out.WriteString(compatibilityHeader)
 	for i := 0; i < len(table); i++ {
 		k := table[i]
-		steps, paths := []string{k.step}, []string{k.path}
+		steps := []string{k.step}
+		paths := []string{k.path}
 		for ; i+1 < len(table) && sameRow(k, table[i+1]); i++ {
 			next := table[i+1]
 			if next.step != steps[len(steps)-1] {

@@ -8,9 +8,12 @@ import (
 // configs.
 func describeConfigsRequest(typ kmsg.ConfigResourceType, name string, names ...string) *kmsg.DescribeConfigsRequest {
 	r := kmsg.NewPtrDescribeConfigsRequest()
-	r.IncludeSynonyms, r.IncludeDocumentation = true, true
+	r.IncludeSynonyms = true
+	r.IncludeDocumentation = true
 	res := kmsg.NewDescribeConfigsRequestResource()
-	res.ResourceType, res.ResourceName, res.ConfigNames = typ, name, names
+	res.ResourceType = typ
+	res.ResourceName = name
+	res.ConfigNames = names
 	r.Resources = append(r.Resources, res)
 	return r
 }
@@ -49,7 +52,8 @@ func describeConfigsSteps() []step {
 		}},
 		{name: "without synonyms", req: func(s *side, _ int16) kmsg.Request {
 			r := describeConfigsRequest(2, s.scopedName("t"), "retention.ms")
-			r.IncludeSynonyms, r.IncludeDocumentation = false, false
+			r.IncludeSynonyms = false
+			r.IncludeDocumentation = false
 			return r
 		}},
 		{name: "a resource twice", req: func(s *side, _ int16) kmsg.Request {
@@ -69,10 +73,13 @@ type configChange struct {
 func alterConfigsRequest(typ kmsg.ConfigResourceType, name string, changes ...configChange) *kmsg.IncrementalAlterConfigsRequest {
 	r := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = typ, name
+	res.ResourceType = typ
+	res.ResourceName = name
 	for _, c := range changes {
 		rc := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-		rc.Name, rc.Op, rc.Value = c.name, c.op, c.value
+		rc.Name = c.name
+		rc.Op = c.op
+		rc.Value = c.value
 		res.Configs = append(res.Configs, rc)
 	}
 	r.Resources = append(r.Resources, res)
@@ -98,13 +105,15 @@ func alterConfigsSteps() []step {
 		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrAlterConfigsRequest()
 			res := kmsg.NewAlterConfigsRequestResource()
-			res.ResourceType, res.ResourceName = typ, name
+			res.ResourceType = typ
+			res.ResourceName = name
 			if typ == 2 && name != "" {
 				res.ResourceName = s.scopedName(name)
 			}
 			for i := 0; i < len(pairs); i += 2 {
 				c := kmsg.NewAlterConfigsRequestResourceConfig()
-				c.Name, c.Value = pairs[i], new(pairs[i+1])
+				c.Name = pairs[i]
+				c.Value = new(pairs[i+1])
 				res.Configs = append(res.Configs, c)
 			}
 			r.Resources = append(r.Resources, res)
@@ -211,7 +220,8 @@ func partitionSteps() []step {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewCreatePartitionsRequestTopic()
-			t.Topic, t.Count = topic(s, v), count
+			t.Topic = topic(s, v)
+			t.Count = count
 			for _, a := range assignment {
 				ta := kmsg.NewCreatePartitionsRequestTopicAssignment()
 				ta.Replicas = a
@@ -243,7 +253,8 @@ func partitionSteps() []step {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			for _, n := range []int32{3, 4} {
 				t := kmsg.NewCreatePartitionsRequestTopic()
-				t.Topic, t.Count = s.scopedName("t"), n
+				t.Topic = s.scopedName("t")
+				t.Count = n
 				r.Topics = append(r.Topics, t)
 			}
 			return r
@@ -251,8 +262,10 @@ func partitionSteps() []step {
 		{name: "validate only", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			t := kmsg.NewCreatePartitionsRequestTopic()
-			t.Topic, t.Count = s.scopedName("t"), 9
-			r.Topics, r.ValidateOnly = append(r.Topics, t), true
+			t.Topic = s.scopedName("t")
+			t.Count = 9
+			r.Topics = append(r.Topics, t)
+			r.ValidateOnly = true
 			return r
 		}},
 		{name: "no topics", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrCreatePartitionsRequest() })},
@@ -295,7 +308,8 @@ func deleteRecordsSteps() []step {
 			t := kmsg.NewDeleteRecordsRequestTopic()
 			t.Topic = s.scopedName(topic)
 			p := kmsg.NewDeleteRecordsRequestTopicPartition()
-			p.Partition, p.Offset = partition, offset
+			p.Partition = partition
+			p.Offset = offset
 			t.Partitions = append(t.Partitions, p)
 			r.Topics = append(r.Topics, t)
 			return r
@@ -334,7 +348,9 @@ func epochSteps() []step {
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
 			t.Topic = s.scopedName(topic)
 			p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-			p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = partition, current, epoch
+			p.Partition = partition
+			p.CurrentLeaderEpoch = current
+			p.LeaderEpoch = epoch
 			t.Partitions = append(t.Partitions, p)
 			r.Topics = append(r.Topics, t)
 			return r
@@ -383,7 +399,8 @@ func describeTopicSteps() []step {
 	}
 	at := func(topic string, partition int32) *kmsg.DescribeTopicPartitionsRequestCursor {
 		c := kmsg.NewDescribeTopicPartitionsRequestCursor()
-		c.Topic, c.Partition = topic, partition
+		c.Topic = topic
+		c.Partition = partition
 		return &c
 	}
 	return []step{
@@ -410,7 +427,9 @@ func producerIDSteps() []step {
 	init := func(label string, from int16, change func(r *kmsg.InitProducerIDRequest)) step {
 		return step{name: label, minVersion: from, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrInitProducerIDRequest()
-			r.TransactionTimeoutMillis, r.ProducerID, r.ProducerEpoch = -1, -1, -1
+			r.TransactionTimeoutMillis = -1
+			r.ProducerID = -1
+			r.ProducerEpoch = -1
 			change(r)
 			return r
 		})}
@@ -422,7 +441,10 @@ func producerIDSteps() []step {
 		init("an id", 0, func(*kmsg.InitProducerIDRequest) {}),
 		init("id without epoch", 3, func(r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }),
 		init("epoch without id", 3, func(r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }),
-		init("id and epoch", 3, func(r *kmsg.InitProducerIDRequest) { r.ProducerID, r.ProducerEpoch = 5, 5 }),
+		init("id and epoch", 3, func(r *kmsg.InitProducerIDRequest) {
+			r.ProducerID = 5
+			r.ProducerEpoch = 5
+		}),
 	}
 }
 
@@ -445,8 +467,10 @@ func deleteTopicsSteps() []step {
 		return step{name: label, minVersion: 6, req: func(s *side, v int16) kmsg.Request {
 			r := kmsg.NewPtrDeleteTopicsRequest()
 			t := kmsg.NewDeleteTopicsRequestTopic()
-			t.TopicID, t.Topic = id(s), name
-			r.Topics, r.TimeoutMillis = append(r.Topics, t), 15000
+			t.TopicID = id(s)
+			t.Topic = name
+			r.Topics = append(r.Topics, t)
+			r.TimeoutMillis = 15000
 			return r
 		}}
 	}

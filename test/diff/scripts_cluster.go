@@ -46,7 +46,8 @@ func quotaSteps() []step {
 	describe := func(label string, strict bool, parts ...kmsg.DescribeClientQuotasRequestComponent) step {
 		return step{name: label, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrDescribeClientQuotasRequest()
-			r.Strict, r.Components = strict, parts
+			r.Strict = strict
+			r.Components = parts
 			return r
 		})}
 	}
@@ -151,7 +152,8 @@ func assignmentSteps() []step {
 	elect := func(label string, from int16, kind int8, topic string, partition int32) step {
 		return step{name: label, minVersion: from, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrElectLeadersRequest()
-			r.ElectionType, r.TimeoutMillis = kind, 10000
+			r.ElectionType = kind
+			r.TimeoutMillis = 10000
 			r.Topics = append(r.Topics, kmsg.ElectLeadersRequestTopic{Topic: s.scopedName(topic), Partitions: []int32{partition}})
 			return r
 		}}
@@ -186,12 +188,14 @@ func assignmentSteps() []step {
 		elect("unknown partition", 0, 0, "t", 99),
 		{name: "all partitions", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrElectLeadersRequest()
-			r.Topics, r.TimeoutMillis = nil, 10000
+			r.Topics = nil
+			r.TimeoutMillis = 10000
 			return r
 		})},
 		{name: "no topics", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrElectLeadersRequest()
-			r.Topics, r.TimeoutMillis = []kmsg.ElectLeadersRequestTopic{}, 10000
+			r.Topics = []kmsg.ElectLeadersRequestTopic{}
+			r.TimeoutMillis = 10000
 			return r
 		})},
 		assign("unchanged", "t", 0, []int32{1}),
@@ -205,7 +209,8 @@ func assignmentSteps() []step {
 		assign("unknown partition", "t", 99, []int32{1}),
 		{name: "replication factor change disallowed", minVersion: 1, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-			r.TimeoutMillis, r.AllowReplicationFactorChange = 10000, false
+			r.TimeoutMillis = 10000
+			r.AllowReplicationFactorChange = false
 			t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
 			t.Topic = s.scopedName("t")
 			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Replicas: []int32{1, 77}})
@@ -254,7 +259,8 @@ func featureSteps() []step {
 		inNewestVersion(update("transaction.version 1", "transaction.version", 1, 2)),
 		{name: "with transaction.version 1", once: true, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
-			r.ClientSoftwareName, r.ClientSoftwareVersion = "diff", "1"
+			r.ClientSoftwareName = "diff"
+			r.ClientSoftwareVersion = "1"
 			return r
 		}), until: func(resp kmsg.Response) bool {
 			return slices.ContainsFunc(resp.(*kmsg.ApiVersionsResponse).FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {

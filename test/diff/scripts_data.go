@@ -33,14 +33,16 @@ func modifyBatchAndCRC(b []byte, change func(b []byte)) []byte {
 
 func produceRequest(s *side, v int16, topic string, partition int32, b []byte) *kmsg.ProduceRequest {
 	r := kmsg.NewPtrProduceRequest()
-	r.Acks, r.TimeoutMillis = -1, 10000
+	r.Acks = -1
+	r.TimeoutMillis = 10000
 	t := kmsg.NewProduceRequestTopic()
 	t.Topic = s.scopedName(topic)
 	if v >= 13 {
 		t.TopicID = s.topicID(s.scopedName(topic))
 	}
 	p := kmsg.NewProduceRequestTopicPartition()
-	p.Partition, p.Records = partition, b
+	p.Partition = partition
+	p.Records = b
 	t.Partitions = append(t.Partitions, p)
 	r.Topics = append(r.Topics, t)
 	return r
@@ -148,7 +150,9 @@ func produceSteps() []step {
 
 func fetchRequest(s *side, v int16, topic string, partition int32, offset int64) *kmsg.FetchRequest {
 	r := kmsg.NewPtrFetchRequest()
-	r.MaxBytes, r.MinBytes, r.MaxWaitMillis = 1<<20, 1, 0
+	r.MaxBytes = 1 << 20
+	r.MinBytes = 1
+	r.MaxWaitMillis = 0
 	r.SessionEpoch = -1
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic = s.scopedName(topic)
@@ -156,8 +160,12 @@ func fetchRequest(s *side, v int16, topic string, partition int32, offset int64)
 		t.TopicID = s.topicID(s.scopedName(topic))
 	}
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, 1<<20
-	p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = -1, -1, -1
+	p.Partition = partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = 1 << 20
+	p.CurrentLeaderEpoch = -1
+	p.LastFetchedEpoch = -1
+	p.LogStartOffset = -1
 	t.Partitions = append(t.Partitions, p)
 	r.Topics = append(r.Topics, t)
 	return r
@@ -196,7 +204,10 @@ func fetchSteps() []step {
 		since(9, from("negative leader epoch", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) { p.CurrentLeaderEpoch = -2 }))),
 		since(9, from("future leader epoch", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) { p.CurrentLeaderEpoch = 1000 }))),
 		since(12, from("diverged epoch", "data", 0, 2, part(func(p *kmsg.FetchRequestTopicPartition) { p.LastFetchedEpoch = 5 }))),
-		since(7, from("unknown session", "data", 0, 0, func(r *kmsg.FetchRequest) { r.SessionID, r.SessionEpoch = 12345, 1 })),
+		since(7, from("unknown session", "data", 0, 0, func(r *kmsg.FetchRequest) {
+			r.SessionID = 12345
+			r.SessionEpoch = 1
+		})),
 		since(7, from("session epoch without session", "data", 0, 0, func(r *kmsg.FetchRequest) { r.SessionEpoch = 1 })),
 		since(7, from("a session", "data", 0, 33, func(r *kmsg.FetchRequest) { r.SessionEpoch = 0 })),
 		from("no topics", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics = nil }),
@@ -207,7 +218,8 @@ func fetchSteps() []step {
 		since(13, from("zero id", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics[0].TopicID = [16]byte{} })),
 		{name: "as a replica, using ReplicaState", minVersion: 15, req: func(s *side, v int16) kmsg.Request {
 			r := fetchRequest(s, v, "data", 0, 0)
-			r.ReplicaState.ID, r.ReplicaState.Epoch = 5, 1
+			r.ReplicaState.ID = 5
+			r.ReplicaState.Epoch = 1
 			return r
 		}},
 		from("as a replica", "data", 0, 0, func(r *kmsg.FetchRequest) { r.ReplicaID = 5 }),
@@ -218,11 +230,14 @@ func offsetSteps() []step {
 	at := func(label, topic string, partition int32, timestamp int64, change ...func(r *kmsg.ListOffsetsRequest)) step {
 		return step{name: label, req: func(s *side, v int16) kmsg.Request {
 			r := kmsg.NewPtrListOffsetsRequest()
-			r.ReplicaID, r.TimeoutMillis = -1, 5000
+			r.ReplicaID = -1
+			r.TimeoutMillis = 5000
 			t := kmsg.NewListOffsetsRequestTopic()
 			t.Topic = s.scopedName(topic)
 			p := kmsg.NewListOffsetsRequestTopicPartition()
-			p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, timestamp, -1
+			p.Partition = partition
+			p.Timestamp = timestamp
+			p.CurrentLeaderEpoch = -1
 			t.Partitions = append(t.Partitions, p)
 			r.Topics = append(r.Topics, t)
 			for _, f := range change {

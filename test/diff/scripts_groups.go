@@ -72,7 +72,10 @@ func groupOffset(s *side, topic string, partition int32, offset int64, metadata 
 		t.TopicID = [16]byte{9}
 	}
 	p := kmsg.NewOffsetCommitRequestTopicPartition()
-	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = partition, offset, -1, &metadata
+	p.Partition = partition
+	p.Offset = offset
+	p.LeaderEpoch = -1
+	p.Metadata = &metadata
 	t.Partitions = append(t.Partitions, p)
 	return t
 }
@@ -121,7 +124,8 @@ func offsetFetch(group, member string, epoch int32, topics ...string) func(*side
 		r := kmsg.NewPtrOffsetFetchRequest()
 		r.Group = scopedOrEmpty(s, group)
 		g := kmsg.NewOffsetFetchRequestGroup()
-		g.Group, g.MemberEpoch = r.Group, epoch
+		g.Group = r.Group
+		g.MemberEpoch = epoch
 		if member != "" {
 			g.MemberID = new(savedMemberID(s, member))
 		}
@@ -161,7 +165,8 @@ func groupOffsetSteps() []step {
 
 func subscription(topics ...string) []byte {
 	m := kmsg.NewConsumerMemberMetadata()
-	m.Version, m.Topics = 1, topics
+	m.Version = 1
+	m.Topics = topics
 	return m.AppendTo(nil)
 }
 
@@ -170,7 +175,8 @@ func joinGroup(group, member string, change func(s *side, r *kmsg.JoinGroupReque
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrJoinGroupRequest()
 		r.Group, r.MemberID, r.ProtocolType = scopedOrEmpty(s, group), savedMemberID(s, member), "consumer"
-		r.SessionTimeoutMillis, r.RebalanceTimeoutMillis = 30000, 30000
+		r.SessionTimeoutMillis = 30000
+		r.RebalanceTimeoutMillis = 30000
 		r.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription(s.scopedName(groupTopic))}}
 		if change != nil {
 			change(s, r)
@@ -195,7 +201,8 @@ func syncGroup(group string, generation int32, member string, assignment ...byte
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrSyncGroupRequest()
 		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, savedMemberID(s, member)
-		r.ProtocolType, r.Protocol = new("consumer"), new("range")
+		r.ProtocolType = new("consumer")
+		r.Protocol = new("range")
 		if assignment != nil {
 			r.GroupAssignment = []kmsg.SyncGroupRequestGroupAssignment{{MemberID: r.MemberID, MemberAssignment: assignment}}
 		}
@@ -256,7 +263,8 @@ func deleteGroups(groups ...string) func(*side, int16) kmsg.Request {
 func listGroups(states, types []string) func(*side, int16) kmsg.Request {
 	return fixedRequest(func() kmsg.Request {
 		r := kmsg.NewPtrListGroupsRequest()
-		r.StatesFilter, r.TypesFilter = states, types
+		r.StatesFilter = states
+		r.TypesFilter = types
 		return r
 	})
 }
@@ -289,7 +297,8 @@ func classicErrorSteps() []step {
 // classicGroupSteps takes a classic-protocol group from its first join until it is empty.
 func classicGroupSteps() []step {
 	assigned := kmsg.NewConsumerMemberAssignment()
-	assigned.Version, assigned.Topics = 1, []kmsg.ConsumerMemberAssignmentTopic{{Topic: groupTopic, Partitions: []int32{0, 1}}}
+	assigned.Version = 1
+	assigned.Topics = []kmsg.ConsumerMemberAssignmentTopic{{Topic: groupTopic, Partitions: []int32{0, 1}}}
 	return []step{
 		{name: "receives its member ID", once: true, req: joinGroup("c", "", nil), save: saveMember("c")},
 		{name: "leads", once: true, req: joinGroup("c", "c", nil), save: saveMember("c")},
@@ -323,10 +332,14 @@ func classicGroupSteps() []step {
 func consumerHeartbeat(member string, epoch int32, change func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest)) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-		r.Group, r.MemberID, r.MemberEpoch, r.RebalanceTimeoutMillis = s.scopedName("k"), member, epoch, -1
+		r.Group = s.scopedName("k")
+		r.MemberID = member
+		r.MemberEpoch = epoch
+		r.RebalanceTimeoutMillis = -1
 		if epoch == 0 {
 			r.RebalanceTimeoutMillis = 30000
-			r.SubscribedTopicNames, r.Topics = []string{s.scopedName(groupTopic)}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+			r.SubscribedTopicNames = []string{s.scopedName(groupTopic)}
+			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		}
 		if change != nil {
 			change(s, r)
@@ -353,7 +366,11 @@ func consumerErrorSteps() []step {
 	return []step{
 		bad("without a group", 0, func(_ *side, r *heartbeatRequest) { r.Group = "" }),
 		bad("without a member", 1, func(_ *side, r *heartbeatRequest) { r.MemberID = "" }),
-		bad("without a member ID", 0, func(_ *side, r *heartbeatRequest) { r.Group, r.MemberID, r.SubscribedTopicNames = "", "", nil }),
+		bad("without a member ID", 0, func(_ *side, r *heartbeatRequest) {
+			r.Group = ""
+			r.MemberID = ""
+			r.SubscribedTopicNames = nil
+		}),
 		bad("an unknown epoch", -3, nil),
 		bad("temporary leave without an instance ID", -2, nil),
 		bad("an empty instance", 0, func(_ *side, r *heartbeatRequest) { r.InstanceID = new("") }),
@@ -463,9 +480,11 @@ func assignmentIntervalSteps() []step {
 			rr := kmsg.NewIncrementalAlterConfigsRequestResource()
 			rr.ResourceType, rr.ResourceName = 32, s.scopedName("ki")
 			c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-			c.Name, c.Value = "consumer.assignment.interval.ms", new(millis)
+			c.Name = "consumer.assignment.interval.ms"
+			c.Value = new(millis)
 			if millis == "" {
-				c.Op, c.Value = kmsg.IncrementalAlterConfigOpDelete, nil
+				c.Op = kmsg.IncrementalAlterConfigOpDelete
+				c.Value = nil
 			}
 			rr.Configs = append(rr.Configs, c)
 			r.Resources = append(r.Resources, rr)

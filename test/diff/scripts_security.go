@@ -14,7 +14,10 @@ func securitySteps() []step {
 	return []step{
 		{name: "all ACLs", req: fixedRequest(func() kmsg.Request {
 			req := kmsg.NewPtrDescribeACLsRequest()
-			req.ResourceType, req.ResourcePatternType, req.Operation, req.PermissionType = 1, 1, 1, 1
+			req.ResourceType = 1
+			req.ResourcePatternType = 1
+			req.Operation = 1
+			req.PermissionType = 1
 			return req
 		})},
 		made("ACL for a topic", 2), made("ACL for a group", 3), made("ACL for a transactional id", 5),

@@ -94,9 +94,15 @@ func (c shareConsumer) sessionStep(name string, build func(s *side, epoch int32)
 func (c shareConsumer) fetch(name string, records int32, acks []shareAck, changes ...func(*kmsg.ShareFetchRequest)) step {
 	return c.sessionStep(name, func(s *side, epoch int32) (kmsg.Request, int32) {
 		r := kmsg.NewPtrShareFetchRequest()
-		r.GroupID, r.MemberID, r.ShareSessionEpoch = new(scopedOrEmpty(s, c.group)), &c.member, epoch
+		r.GroupID = new(scopedOrEmpty(s, c.group))
+		r.MemberID = &c.member
+		r.ShareSessionEpoch = epoch
 		// The wait is long because Kafka loads the share-partition during the first fetch.
-		r.MaxWaitMillis, r.MinBytes, r.MaxBytes, r.MaxRecords, r.BatchSize = 10000, 1, 1<<20, records, records
+		r.MaxWaitMillis = 10000
+		r.MinBytes = 1
+		r.MaxBytes = 1 << 20
+		r.MaxRecords = records
+		r.BatchSize = records
 		p := kmsg.ShareFetchRequestTopicPartition{Partition: c.partition}
 		for _, a := range acks {
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
@@ -112,7 +118,10 @@ func (c shareConsumer) fetch(name string, records int32, acks []shareAck, change
 func shortWait(r *kmsg.ShareFetchRequest) { r.MaxWaitMillis = 50 }
 
 func fetchEpoch(epoch int32) func(*kmsg.ShareFetchRequest) {
-	return func(r *kmsg.ShareFetchRequest) { r.ShareSessionEpoch, r.MaxWaitMillis = epoch, 50 }
+	return func(r *kmsg.ShareFetchRequest) {
+		r.ShareSessionEpoch = epoch
+		r.MaxWaitMillis = 50
+	}
 }
 
 func (c shareConsumer) acknowledge(name string, acks ...shareAck) step {
@@ -122,7 +131,9 @@ func (c shareConsumer) acknowledge(name string, acks ...shareAck) step {
 func (c shareConsumer) acknowledgeWith(name string, change func(*kmsg.ShareAcknowledgeRequest), acks ...shareAck) step {
 	return c.sessionStep(name, func(s *side, epoch int32) (kmsg.Request, int32) {
 		r := kmsg.NewPtrShareAcknowledgeRequest()
-		r.GroupID, r.MemberID, r.ShareSessionEpoch = new(scopedOrEmpty(s, c.group)), &c.member, epoch
+		r.GroupID = new(scopedOrEmpty(s, c.group))
+		r.MemberID = &c.member
+		r.ShareSessionEpoch = epoch
 		r.Topics = []kmsg.ShareAcknowledgeRequestTopic{{
 			TopicID: c.topicID(s), Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{Partition: c.partition, AcknowledgementBatches: acks}},
 		}}
@@ -195,8 +206,10 @@ func shareDeliverySteps(a, b shareConsumer) []step {
 
 // shareErrorSteps sends invalid acknowledgements, and then valid ones for the offsets 10 to 14.
 func shareErrorSteps(c shareConsumer) (out []step) {
-	noTopic, noPartition := c, c
-	noTopic.topic, noPartition.partition = "nowhere", 9
+	noTopic := c
+	noPartition := c
+	noTopic.topic = "nowhere"
+	noPartition.partition = 9
 	forget := func(r *kmsg.ShareFetchRequest) {
 		t := r.Topics[0]
 		r.ForgottenTopicsData = []kmsg.ShareFetchRequestForgottenTopicsData{{TopicID: t.TopicID, Partitions: []int32{t.Partitions[0].Partition}}}
@@ -228,7 +241,12 @@ func shareErrorSteps(c shareConsumer) (out []step) {
 	renew := []shareAck{ackOf(10, 14, ackRenew)}
 	return append(out,
 		c.acknowledgeWith("renew", func(r *kmsg.ShareAcknowledgeRequest) { r.IsRenewAck = true }, renew...),
-		c.fetch("renew", 0, renew, func(r *kmsg.ShareFetchRequest) { r.IsRenewAck, r.MaxWaitMillis, r.MinBytes, r.MaxBytes = true, 0, 0, 0 }),
+		c.fetch("renew", 0, renew, func(r *kmsg.ShareFetchRequest) {
+			r.IsRenewAck = true
+			r.MaxWaitMillis = 0
+			r.MinBytes = 0
+			r.MaxBytes = 0
+		}),
 		c.fetch("renew and fetch", 5, renew, shortWait, func(r *kmsg.ShareFetchRequest) { r.IsRenewAck = true }),
 		c.acknowledge("release", ackOf(10, 14, ackRelease)),
 		c.fetch("a strict record limit", 1, nil, func(r *kmsg.ShareFetchRequest) { r.ShareAcquireMode = 1 }),
@@ -238,7 +256,9 @@ func shareErrorSteps(c shareConsumer) (out []step) {
 
 // shareSessionSteps expects that open has a share session and that closed has none.
 func shareSessionSteps(open, closed shareConsumer) []step {
-	noGroup, noMember, longMember := closed, closed, closed
+	noGroup := closed
+	noMember := closed
+	longMember := closed
 	noGroup.group, noMember.member, longMember.member = "", "", fmt.Sprintf("%0300d", 1)
 	accept := ackOf(0, 0, ackAccept)
 	return []step{
@@ -268,7 +288,10 @@ func shareMemberSteps(c shareConsumer) []step {
 	epoch := func(epoch int32) func(*request) { return func(r *request) { r.MemberEpoch = epoch } }
 	unknownMember := c
 	unknownMember.member = "AAAAAAAAAAAAAAAAAAAAAw"
-	noGroup, unknownGroup, consumerGroup, noMember := unknownMember, unknownMember, unknownMember, unknownMember
+	noGroup := unknownMember
+	unknownGroup := unknownMember
+	consumerGroup := unknownMember
+	noMember := unknownMember
 	noGroup.group, unknownGroup.group, consumerGroup.group, noMember.member = "", "nowhere", "not-shared", ""
 	return []step{
 		{name: "a share group with a member", req: describeShareGroups(c.group)},

@@ -11,7 +11,8 @@ func alterShareOffsets(group string, offset int64, topics ...string) func(*side,
 			t.Topic = s.scopedName(name)
 			for _, p := range []int32{0, 1} {
 				rp := kmsg.NewAlterShareGroupOffsetsRequestTopicPartition()
-				rp.Partition, rp.StartOffset = p, offset
+				rp.Partition = p
+				rp.StartOffset = offset
 				t.Partitions = append(t.Partitions, rp)
 			}
 			r.Topics = append(r.Topics, t)

@@ -11,7 +11,9 @@ func versionSteps() []step {
 	versions := func(name, version string) func(*side, int16) kmsg.Request {
 		return fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
-			r.ClientSoftwareName, r.ClientSoftwareVersion, r.NodeID = name, version, -1
+			r.ClientSoftwareName = name
+			r.ClientSoftwareVersion = version
+			r.NodeID = -1
 			return r
 		})
 	}
@@ -21,13 +23,16 @@ func versionSteps() []step {
 		{name: "no software name", req: versions("", ""), minVersion: 3},
 		{name: "another cluster", minVersion: 5, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
-			r.ClientSoftwareName, r.ClientSoftwareVersion = "diff", "1.0"
-			r.ClusterID, r.NodeID = new("another"), 1
+			r.ClientSoftwareName = "diff"
+			r.ClientSoftwareVersion = "1.0"
+			r.ClusterID = new("another")
+			r.NodeID = 1
 			return r
 		})},
 		{name: "a node without a cluster", minVersion: 5, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
-			r.ClientSoftwareName, r.ClientSoftwareVersion = "diff", "1.0"
+			r.ClientSoftwareName = "diff"
+			r.ClientSoftwareVersion = "1.0"
 			r.NodeID = 1
 			return r
 		})},
@@ -38,10 +43,13 @@ func versionSteps() []step {
 // newTopic builds a CreateTopics entry. configs holds alternating names and values.
 func newTopic(name string, partitions int32, replicas int16, configs ...string) kmsg.CreateTopicsRequestTopic {
 	t := kmsg.NewCreateTopicsRequestTopic()
-	t.Topic, t.NumPartitions, t.ReplicationFactor = name, partitions, replicas
+	t.Topic = name
+	t.NumPartitions = partitions
+	t.ReplicationFactor = replicas
 	for i := 0; i < len(configs); i += 2 {
 		c := kmsg.NewCreateTopicsRequestTopicConfig()
-		c.Name, c.Value = configs[i], new(configs[i+1])
+		c.Name = configs[i]
+		c.Value = new(configs[i+1])
 		t.Configs = append(t.Configs, c)
 	}
 	return t
@@ -51,7 +59,8 @@ func topicWithAssignment(name string, replicas ...[]int32) kmsg.CreateTopicsRequ
 	t := newTopic(name, -1, -1)
 	for i, r := range replicas {
 		a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
-		a.Partition, a.Replicas = int32(i), r
+		a.Partition = int32(i)
+		a.Replicas = r
 		t.ReplicaAssignment = append(t.ReplicaAssignment, a)
 	}
 	return t
@@ -59,7 +68,8 @@ func topicWithAssignment(name string, replicas ...[]int32) kmsg.CreateTopicsRequ
 
 func createTopicsRequest(topics ...kmsg.CreateTopicsRequestTopic) kmsg.Request {
 	r := kmsg.NewPtrCreateTopicsRequest()
-	r.Topics, r.TimeoutMillis = topics, 15000
+	r.Topics = topics
+	r.TimeoutMillis = 15000
 	return r
 }
 
@@ -99,7 +109,8 @@ func topicSteps() []step {
 		}),
 		simple("counts and assigned", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
 			t := topicWithAssignment(s.versionedName("assigned-counts", v), []int32{1})
-			t.NumPartitions, t.ReplicationFactor = 1, 1
+			t.NumPartitions = 1
+			t.ReplicationFactor = 1
 			return t
 		}),
 		simple("assigned unequally", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
@@ -247,7 +258,8 @@ func metadataSteps() []step {
 		{name: "no topics", req: describe(), minVersion: 1},
 		{name: "with operations", minVersion: 8, maxVersion: 10, req: func(s *side, v int16) kmsg.Request {
 			r := describe("t")(s, v).(*kmsg.MetadataRequest)
-			r.IncludeTopicAuthorizedOperations, r.IncludeClusterAuthorizedOperations = true, true
+			r.IncludeTopicAuthorizedOperations = true
+			r.IncludeClusterAuthorizedOperations = true
 			return r
 		}},
 		{name: "with topic operations", minVersion: 11, req: func(s *side, v int16) kmsg.Request {

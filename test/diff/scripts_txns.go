@@ -134,7 +134,10 @@ func coordinatorReady(resp kmsg.Response) bool {
 func initTxn(txn string, change func(s *side, r *kmsg.InitProducerIDRequest)) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrInitProducerIDRequest()
-		r.TransactionalID, r.TransactionTimeoutMillis, r.ProducerID, r.ProducerEpoch = new(scopedOrEmpty(s, txn)), 60000, -1, -1
+		r.TransactionalID = new(scopedOrEmpty(s, txn))
+		r.TransactionTimeoutMillis = 60000
+		r.ProducerID = -1
+		r.ProducerEpoch = -1
 		if change != nil {
 			change(s, r)
 		}
@@ -245,7 +248,8 @@ func addPartitions(txn string, epochs int16, ids int64, topics ...string) func(*
 		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			t := kmsg.NewAddPartitionsToTxnRequestTopic()
-			t.Topic, t.Partitions = s.scopedName(topic), []int32{0}
+			t.Topic = s.scopedName(topic)
+			t.Partitions = []int32{0}
 			r.Topics = append(r.Topics, t)
 		}
 		return r
@@ -258,11 +262,13 @@ func verifyPartitions(txn string, epochs int16, ids int64, topics ...string) fun
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAddPartitionsToTxnRequest()
 		t := kmsg.NewAddPartitionsToTxnRequestTransaction()
-		t.TransactionalID, t.VerifyOnly = scopedOrEmpty(s, txn), true
+		t.TransactionalID = scopedOrEmpty(s, txn)
+		t.VerifyOnly = true
 		t.ProducerID, t.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			rt := kmsg.NewAddPartitionsToTxnRequestTransactionTopic()
-			rt.Topic, rt.Partitions = s.scopedName(topic), []int32{0, 1}
+			rt.Topic = s.scopedName(topic)
+			rt.Partitions = []int32{0, 1}
 			t.Topics = append(t.Topics, rt)
 		}
 		r.Transactions = append(r.Transactions, t)
@@ -273,7 +279,8 @@ func verifyPartitions(txn string, epochs int16, ids int64, topics ...string) fun
 func endTxn(txn string, commit bool, epochs int16, ids int64) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrEndTxnRequest()
-		r.TransactionalID, r.Commit = scopedOrEmpty(s, txn), commit
+		r.TransactionalID = scopedOrEmpty(s, txn)
+		r.Commit = commit
 		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		return r
 	}
@@ -354,11 +361,14 @@ func (c txnClient) produceStep(name, txn string, partition int32, epochs int16, 
 func (c txnClient) readCommittedSteps(name string, partition int32, settled bool) []step {
 	ends := step{name: c.name + ": last stable offset " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrListOffsetsRequest()
-		r.ReplicaID, r.IsolationLevel = -1, 1
+		r.ReplicaID = -1
+		r.IsolationLevel = 1
 		t := kmsg.NewListOffsetsRequestTopic()
 		t.Topic = s.scopedName(txnTopic)
 		p := kmsg.NewListOffsetsRequestTopicPartition()
-		p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, -1, -1
+		p.Partition = partition
+		p.Timestamp = -1
+		p.CurrentLeaderEpoch = -1
 		t.Partitions = append(t.Partitions, p)
 		r.Topics = append(r.Topics, t)
 		return r
@@ -371,7 +381,8 @@ func (c txnClient) readCommittedSteps(name string, partition int32, settled bool
 	producers := step{name: c.name + ": producers " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDescribeProducersRequest()
 		t := kmsg.NewDescribeProducersRequestTopic()
-		t.Topic, t.Partitions = s.scopedName(txnTopic), []int32{partition, 9}
+		t.Topic = s.scopedName(txnTopic)
+		t.Partitions = []int32{partition, 9}
 		r.Topics = append(r.Topics, t)
 		return r
 	}}
@@ -488,7 +499,9 @@ func txnOffsetCommit(txn, group, member string, generation int32, epochs int16, 
 			t := kmsg.NewTxnOffsetCommitRequestTopic()
 			t.Topic = s.scopedName(topic)
 			p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-			p.Offset, p.LeaderEpoch, p.Metadata = 3, -1, new("m")
+			p.Offset = 3
+			p.LeaderEpoch = -1
+			p.Metadata = new("m")
 			t.Partitions = append(t.Partitions, p)
 			r.Topics = append(r.Topics, t)
 		}
@@ -499,7 +512,9 @@ func txnOffsetCommit(txn, group, member string, generation int32, epochs int16, 
 // offsetCommitSteps commits transactional offsets for classic, consumer and memberless groups.
 func (c txnClient) offsetCommitSteps() []step {
 	id := c.txnID("o")
-	classic, consumer, none := c.txnID("tc"), c.txnID("tk"), c.txnID("tn")
+	classic := c.txnID("tc")
+	consumer := c.txnID("tk")
+	none := c.txnID("tn")
 	commit := func(name, group, member string, generation int32, epochs int16, ids int64, topics ...string) step {
 		if topics == nil {
 			topics = []string{txnTopic}
@@ -609,10 +624,13 @@ func txnMarkerSteps() []step {
 			r := kmsg.NewPtrWriteTxnMarkersRequest()
 			m := kmsg.NewWriteTxnMarkersRequestMarker()
 			t := kmsg.NewWriteTxnMarkersRequestMarkerTopic()
-			t.Topic, t.Partitions = s.scopedName(txnTopic), []int32{0}
+			t.Topic = s.scopedName(txnTopic)
+			t.Partitions = []int32{0}
 			m.Topics = append(m.Topics, t)
 			p := s.producer("late-o")
-			m.ProducerID, m.ProducerEpoch, m.CoordinatorEpoch = p.id, p.epoch, 1<<20
+			m.ProducerID = p.id
+			m.ProducerEpoch = p.epoch
+			m.CoordinatorEpoch = 1 << 20
 			change(s, &m)
 			r.Markers = append(r.Markers, m)
 			return r

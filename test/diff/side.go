@@ -58,7 +58,8 @@ func (s *side) topicID(topic string) [16]byte { return s.ids[topic] }
 
 func (s *side) saveTopicID(topic string, id [16]byte) {
 	if topic != "" && id != [16]byte{} {
-		s.ids[topic], s.names[id] = id, topic
+		s.ids[topic] = id
+		s.names[id] = topic
 	}
 }
 
@@ -117,9 +118,12 @@ func (s *side) authenticate() error {
 	if s.saslToken == "" {
 		return nil
 	}
-	hello, token := kmsg.NewPtrSASLHandshakeRequest(), kmsg.NewPtrSASLAuthenticateRequest()
-	hello.Version, hello.Mechanism = 1, "PLAIN"
-	token.Version, token.SASLAuthBytes = 1, []byte(s.saslToken)
+	hello := kmsg.NewPtrSASLHandshakeRequest()
+	token := kmsg.NewPtrSASLAuthenticateRequest()
+	hello.Version = 1
+	hello.Mechanism = "PLAIN"
+	token.Version = 1
+	token.SASLAuthBytes = []byte(s.saslToken)
 	for _, req := range []kmsg.Request{hello, token} {
 		o, err := s.call(req, nil)
 		if err != nil {

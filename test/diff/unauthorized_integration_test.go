@@ -64,7 +64,8 @@ func clusterState(t *testing.T, s *side) string {
 		topic.Partitions = append(topic.Partitions, p)
 		offsets.Topics = append(offsets.Topics, topic)
 	}
-	groups, txns := kmsg.NewPtrListGroupsRequest(), kmsg.NewPtrListTransactionsRequest()
+	groups := kmsg.NewPtrListGroupsRequest()
+	txns := kmsg.NewPtrListTransactionsRequest()
 	groups.Version = 4
 	for _, req := range []kmsg.Request{log, offsets, groups, txns} {
 		o, err := s.call(req, nil)
@@ -86,9 +87,11 @@ func TestUnauthorizedRequestsMatchKafka(t *testing.T) {
 	runSteps(t, root, permissionFixtures())
 	before := clusterState(t, root[1])
 	var found []difference
-	requests, refused := 0, denials{}
+	requests := 0
+	refused := denials{}
 	for _, st := range slices.Concat(script(), unauthorizedShareSteps()) {
-		st.until, st.save = nil, nil
+		st.until = nil
+		st.save = nil
 		for _, version := range versionsOf(st, supported) {
 			responses, err := sendToBoth(nobody, st, version)
 			require.NoError(t, err, "%s v%d, %s", apiName(apiKeyOf(st)), version, st.name)

@@ -75,7 +75,10 @@ func deleteACL(ctx context.Context, s *Side, b aclBinding) error {
 // listACLs returns a cluster's ACLs as sorted strings.
 func listACLs(ctx context.Context, s *Side) ([]string, error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType, req.Operation, req.PermissionType = 1, 1, 1, 1
+	req.ResourceType = 1
+	req.ResourcePatternType = 1
+	req.Operation = 1
+	req.PermissionType = 1
 	resp, err := req.RequestWith(ctx, s.cl)
 	if err != nil {
 		return nil, err

@@ -38,12 +38,14 @@ type auditedState struct {
 // states as the running node. The audit runs both on the node's files and over the Kafka protocol.
 func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	t.Parallel()
-	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
+	n := EnvInt(t, "KAGAMI_KILLS", 5)
+	seed := killSeed(t)
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAuditMatchesStateAfterCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 2))
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	source, node := StartNode(t, NodeOptions{}), StartNode(t, NodeOptions{})
+	source := StartNode(t, NodeOptions{})
+	node := StartNode(t, NodeOptions{})
 	side, err := source.Side()
 	require.NoError(t, err)
 	t.Cleanup(side.Close)

@@ -167,8 +167,10 @@ func (l *tlsLoad) consumedCount() int {
 // records.
 func (f *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
 	f.t.Helper()
-	acked, read := l.acked.Load(), l.consumedCount()
-	javaAcked, javaRead := len(j.Events("p", "acked")), len(j.Events("c", "record"))
+	acked := l.acked.Load()
+	read := l.consumedCount()
+	javaAcked := len(j.Events("p", "acked"))
+	javaRead := len(j.Events("c", "record"))
 	testkit.Eventually(f.t, func() bool {
 		return l.acked.Load() > acked+20 && l.consumedCount() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 && len(j.Events("c", "record")) > javaRead+20
 	}, "%v", j.Tail(10))

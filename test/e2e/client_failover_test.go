@@ -69,9 +69,11 @@ func (f *clientFailover) runOnSource(t *testing.T) []string {
 	require.NoError(t, err)
 	defer cl.Close()
 	for i := range 100 {
-		topic, partition := input, 0
+		topic := input
+		partition := 0
 		if i >= 20 {
-			topic, partition = group, i%groupParts
+			topic = group
+			partition = i % groupParts
 		}
 		require.NoError(t, cl.ProduceSync(f.ctx, &kgo.Record{Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i)}).FirstErr())
 	}

@@ -118,7 +118,8 @@ func (c clientRun) checkProduced(t *testing.T, topic string, count int, acks map
 	t.Helper()
 	stored := c.readBack(t, topic, uncommitted)
 	require.Len(t, stored, count)
-	keys, last := map[string]int32{}, map[int32]int{}
+	keys := map[string]int32{}
+	last := map[int32]int{}
 	for _, r := range stored {
 		i, err := strconv.Atoi(strings.TrimPrefix(r.value, "v"))
 		require.NoError(t, err)
@@ -186,7 +187,9 @@ func (c clientRun) testIdempotentProduce(t *testing.T) string {
 
 func (c clientRun) testTransactions(t *testing.T) string {
 	t.Helper()
-	topic, input, group := c.prefix+"-transact", c.prefix+"-input", c.prefix+"-copy"
+	topic := c.prefix + "-transact"
+	input := c.prefix + "-input"
+	group := c.prefix + "-copy"
 	c.createTopic(c.ctx, t, topic, 1)
 	c.createTopic(c.ctx, t, input, 1)
 	c.fillTopic(c.ctx, t, input, 20)
@@ -235,9 +238,12 @@ const endTxnKey = int16(26)
 
 func (c clientRun) testAdmin(t *testing.T) string {
 	t.Helper()
-	topic, records, group := c.prefix+"-admin", c.prefix+"-produce", c.prefix+"-classic"
+	topic := c.prefix + "-admin"
+	records := c.prefix + "-produce"
+	group := c.prefix + "-classic"
 	settings := c.jobArgs("topic="+topic, "records="+records, "group="+group)
-	did, lacks := map[string]string{}, []string{}
+	did := map[string]string{}
+	lacks := []string{}
 	for _, line := range c.c.job(c.ctx, t, "admin", append(settings, "phase=make")...) {
 		f := strings.SplitN(line, " ", 3)
 		switch f[0] {

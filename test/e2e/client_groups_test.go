@@ -102,7 +102,8 @@ func startMemberProcess(t *testing.T, command ...string) *membership {
 	m := &membership{left: map[string]bool{}}
 	cmd := exec.Command(command[0], command[1:]...)
 	var errs strings.Builder
-	cmd.Stdout, cmd.Stderr = &lineWriter{each: m.parseLine}, &errs
+	cmd.Stdout = &lineWriter{each: m.parseLine}
+	cmd.Stderr = &errs
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -146,7 +147,8 @@ func (c clientRun) testConsumerProtocolGroup(t *testing.T) string {
 func (c clientRun) testGroup(t *testing.T, protocol string) string {
 	t.Helper()
 	const partitions = 4
-	topic, group := c.prefix+"-group-"+protocol, c.prefix+"-"+protocol
+	topic := c.prefix + "-group-" + protocol
+	group := c.prefix + "-" + protocol
 	c.createTopic(c.ctx, t, topic, partitions)
 	m, ends := c.joinAndLeave(t, topic, group, protocol, partitions)
 	c.checkAllConsumed(t, m, ends)
@@ -235,9 +237,12 @@ func (c clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]
 		member    string
 		partition int32
 	}
-	read, at, back := map[place]string{}, map[reader]int64{}, 0
+	read := map[place]string{}
+	at := map[reader]int64{}
+	back := 0
 	for _, r := range records {
-		p, who := place{r.partition, r.offset}, reader{r.member, r.partition}
+		p := place{r.partition, r.offset}
+		who := reader{r.member, r.partition}
 		if before, ok := read[p]; ok {
 			require.Equal(t, before, r.value, "%v", p)
 		}

@@ -113,7 +113,8 @@ func (j *jumpRun) failOver(toTarget bool) {
 		}
 	}
 	j.createMirror("m")
-	w, logDirs := &fedTarget{fixture: j.fixture, mirror: "m"}, ""
+	w := &fedTarget{fixture: j.fixture, mirror: "m"}
+	logDirs := ""
 	if toTarget {
 		c := startTargetCluster(j.t, kafka.Latest)
 		w = j.addTarget(c, j.topic)
@@ -131,7 +132,8 @@ func (j *jumpRun) failOver(toTarget bool) {
 	committed, err := j.home.Admin.FetchOffsets(j.ctx, j.group(j.clients[0], jumpPhases[0]))
 	require.NoError(j.t, err)
 	for p := range int32(jumpProbe) {
-		o, want := committed[j.topic][p], starts[p]
+		o := committed[j.topic][p]
+		want := starts[p]
 		if want == jumpCopied {
 			want = ends[p].End
 			require.Equal(j.t, toTarget, o.LeaderEpoch < 0, "only a commit on Kagami has the marker's epoch")
@@ -193,7 +195,8 @@ func (j *jumpRun) awaitValue(m *membership, value string, partitions ...int32) {
 func (j *jumpRun) resume() (table string) {
 	const probes, newRecords = 2, 2
 	all := []int32{jumpCaughtUp, jumpBehind, jumpRolledCaughtUp, jumpRolledBehind}
-	members, shares := map[string][]*membership{}, map[string]*kafka.Java{}
+	members := map[string][]*membership{}
+	shares := map[string]*kafka.Java{}
 	start := func(phase string) {
 		for _, c := range j.clients {
 			members[phase] = append(members[phase], j.join(c, j.address, j.group(c, phase)))

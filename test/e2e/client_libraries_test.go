@@ -182,7 +182,8 @@ func kcatJob(ctx context.Context, t *testing.T, job string, args ...string) []st
 	t.Helper()
 	require.Equal(t, "produce", job)
 	s := settings(args...)
-	from, count := 0, 0
+	from := 0
+	count := 0
 	_, err := fmt.Sscan(s["count"], &count)
 	require.NoError(t, err)
 	_, _ = fmt.Sscan(s["from"], &from) // If the "from" setting is missing, the records start at index 0.

@@ -217,7 +217,8 @@ func runIn(ctx context.Context, t *testing.T, dir, name string, args ...string) 
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = dir
 	var out, errs strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	require.NoError(t, cmd.Run(), "%s %v: %s%s", name, args, out.String(), errs.String())
 	return out.String()
 }

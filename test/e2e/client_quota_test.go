@@ -18,7 +18,8 @@ func (c clientRun) testQuota(t *testing.T) string {
 	t.Helper()
 	// The quota lets these 25 records of 10,000 bytes through in about five seconds.
 	const count, size = 25, 10_000
-	topic, name := c.prefix+"-throttled", c.prefix+"-slow"
+	topic := c.prefix + "-throttled"
+	name := c.prefix + "-slow"
 	c.createTopic(c.ctx, t, topic, 1)
 	res, err := c.side.Admin.AlterClientQuotas(c.ctx, []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: &name}},
@@ -36,7 +37,8 @@ func (c clientRun) testQuota(t *testing.T) string {
 	}
 	for _, what := range []string{"produce", "fetch"} {
 		require.Contains(t, output, what)
-		millis, longest := output[what][0], output[what][1]
+		millis := output[what][0]
+		longest := output[what][1]
 		rate := int64(count*size) * 1000 / max(1, millis)
 		t.Logf("%s: %d bytes a second, throttled for up to %d ms", what, rate, longest)
 		require.Positive(t, longest, "%s: the client's metrics show that it was throttled", what)

@@ -171,7 +171,8 @@ func diffClientRows(page, seen []clientRow, complete bool) []string {
 		did[cells[1]+cells[2]] = true
 	}
 	var out []string
-	have, want := same(seen), same(page)
+	have := same(seen)
+	want := same(page)
 	for _, r := range have {
 		if !slices.Contains(want, r) {
 			out = append(out, "missing from the page: "+r)

@@ -34,7 +34,8 @@ func TestClientsReadEveryLogShape(t *testing.T) {
 	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(settings("log.cleaner.backoff.ms=200"))})
 	const topic = "log-shapes"
 	w.createTopic(topic, shapeCount, 1, "cleanup.policy=compact,delete", "retention.ms=-1", "segment.bytes=1048576", "min.cleanable.dirty.ratio=0")
-	a, b := newShapeWriter(w, w.source.Bootstrap(), topic), newShapeWriter(w, w.node.Bootstrap(), topic)
+	a := newShapeWriter(w, w.source.Bootstrap(), topic)
+	b := newShapeWriter(w, w.node.Bootstrap(), topic)
 
 	idle := newShapeWriter(w, w.source.Bootstrap(), topic)
 	a.write(shapeCompactedBySource, 0, "first", "k0", "middle", "k1")
@@ -82,7 +83,8 @@ func TestClientsReadEveryLogShape(t *testing.T) {
 	for _, c := range clients {
 		t.Run(sanitizedName(c), func(t *testing.T) {
 			t.Parallel()
-			theirs, ours := a.consume(t, c), b.consume(t, c)
+			theirs := a.consume(t, c)
+			ours := b.consume(t, c)
 			require.Equal(t, theirs, ours)
 			for p, want := range [shapeCount][]string{
 				{"first", "middle", "after-empty", "k0", "k1", "k2", "roll", "end"}, {"first", "k0", "k1", "k2", "roll", "end"},

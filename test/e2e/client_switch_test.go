@@ -241,7 +241,8 @@ func newWithholdingProxy(t *testing.T, broker string) *withholdingProxy {
 		require.NoError(t, err)
 		return binary.BigEndian.AppendUint32([]byte(host), uint32(port))
 	}
-	direct, proxied := endpoint(broker), endpoint(p.Addr())
+	direct := endpoint(broker)
+	proxied := endpoint(p.Addr())
 	p.ServeKafka(broker, func(req proxy.RequestHeader, response []byte) []byte {
 		if req.Key == produceKey && p.withhold.Load() {
 			<-open.Done()

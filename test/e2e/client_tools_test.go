@@ -102,12 +102,14 @@ func (tr toolsRun) testConsoleProducer(t *testing.T) string {
 	var in strings.Builder
 	want := map[string][]string{}
 	for i := range consoleRecords {
-		key, value := fmt.Sprint("k", i%7), fmt.Sprint("line ", i)
+		key := fmt.Sprint("k", i%7)
+		value := fmt.Sprint("line ", i)
 		fmt.Fprintf(&in, "%s:%s\n", key, value)
 		want[key] = append(want[key], value)
 	}
 	tr.runAgainstNode(t, in.String(), kafka.ConsoleProducer, "--topic", tr.topic, property, "parse.key=true", property, "key.separator=:")
-	got, partitions := map[string][]string{}, map[string]int32{}
+	got := map[string][]string{}
+	partitions := map[string]int32{}
 	for _, r := range tr.readBack(t, tr.topic, uncommitted) {
 		got[r.key] = append(got[r.key], r.value)
 		if p, ok := partitions[r.key]; ok {

@@ -70,7 +70,8 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 	targets := map[string]int{}
 	for i := range opts.Nodes {
 		id := i + 1
-		c.routes[id], c.bulk[id] = ports[2*i], ports[2*i+1]
+		c.routes[id] = ports[2*i]
+		c.bulk[id] = ports[2*i+1]
 		targets[proc.Addr(c.routes[id])], targets[proc.Addr(c.bulk[id])] = id, id
 	}
 	if c.net == nil && !opts.Direct {
@@ -334,12 +335,14 @@ func (c *Cluster) Side() (*Side, error) { return NewSide("B", c.Bootstrap()) }
 // shard of the journal.
 func (n *Node) CheckJournalSpread(ctx context.Context, nodes int) error {
 	rows, err := n.Query(ctx, "journal")
-	copies, holders := 0, map[any]bool{}
+	copies := 0
+	holders := map[any]bool{}
 	for _, row := range rows {
 		current, _ := row["current"].([]any)
 		if row["shard"] != "meta" {
 			for _, id := range current {
-				copies, holders[id] = copies+1, true
+				copies = copies + 1
+				holders[id] = true
 			}
 		}
 	}

@@ -219,7 +219,8 @@ func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestClusterSurvivesNodeFaultsUnderLoad ./test/e2e", first, rounds, seed)
 	rng := rand.New(rand.NewPCG(seed, 9))
 	w := newClusterFixture(t, ClusterOptions{})
-	mirrored, written := []string{"cf-a", "cf-b"}, []string{"cf-stopped"}
+	mirrored := []string{"cf-a", "cf-b"}
+	written := []string{"cf-stopped"}
 	for _, topic := range slices.Concat(mirrored, written) {
 		w.createTopic(topic, 3, 2, "segment.bytes=1048576")
 	}
@@ -243,7 +244,8 @@ func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 		}
 		w.awaitFetching("m", mirrored...)
 		w.runFor(time.Duration(rng.IntN(500)) * time.Millisecond)
-		role, fault := clusterRoles[i%len(clusterRoles)], clusterFaults[(i+i/len(clusterRoles))%len(clusterFaults)]
+		role := clusterRoles[i%len(clusterRoles)]
+		fault := clusterFaults[(i+i/len(clusterRoles))%len(clusterFaults)]
 		id := w.nodeWithRole(role, "m", mirrored[0])
 		t.Logf("round %d: %s of the %s, node %d", i+1, fault, role, id)
 		history.TakeLongestStall()

@@ -152,8 +152,11 @@ func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 	want := fix.committed[topic]
 	lastMarker := want[len(want)-1].Offset + 1
 	for offset := int64(0); offset <= lastMarker; {
-		p, req := kmsg.NewFetchRequestTopicPartition(), kmsg.NewPtrFetchRequest()
-		p.FetchOffset, p.PartitionMaxBytes, req.IsolationLevel = offset, 1<<20, 1
+		p := kmsg.NewFetchRequestTopicPartition()
+		req := kmsg.NewPtrFetchRequest()
+		p.FetchOffset = offset
+		p.PartitionMaxBytes = 1 << 20
+		req.IsolationLevel = 1
 		req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 		resp, err := req.RequestWith(ctx, fix.b.cl.Broker(int(detail.Partitions[0].Leader)))
 		if err == nil {
@@ -431,7 +434,9 @@ func TestDamageToNodeFiles(t *testing.T) {
 					continue
 				}
 				t.Log(pattern, name)
-				n, backup, logged := w.nodes.Node(1), t.TempDir(), 0
+				n := w.nodes.Node(1)
+				backup := t.TempDir()
+				logged := 0
 				err := w.whileNodeIs(state, 1, func(dir string) {
 					require.NoError(t, os.CopyFS(backup, os.DirFS(dir)))
 					require.True(t, fileDamage{pattern, 2, journalFaults[name]}.apply(t, dir))

@@ -262,13 +262,16 @@ func TestOneDiskRestoredFromASnapshotNeedsNoOperator(t *testing.T) {
 func (fix *fixture) holdersOfDataShard() (holders []int) {
 	testkit.Await(fix.t, "an even spread of the journal", func() error {
 		rows, err := fix.nodes.Node(1).Query(fix.ctx, "journal")
-		copies, nodes := 0, map[any]bool{}
+		copies := 0
+		nodes := map[any]bool{}
 		for _, row := range rows {
 			current, _ := row["current"].([]any)
 			var ids []int
 			for _, id := range current {
 				number, _ := id.(float64)
-				copies, nodes[id], ids = copies+1, true, append(ids, int(number))
+				copies = copies + 1
+				nodes[id] = true
+				ids = append(ids, int(number))
 			}
 			if row["shard"] == "0" {
 				holders = ids
@@ -288,7 +291,8 @@ func TestTwoLostHoldersOfAShardStopFiveNodes(t *testing.T) {
 	w := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{Nodes: 5, Direct: true}))
 	testkit.CreateTopic(t, w.b.cl, damagedTopic, 1, 3)
 	holders := w.holdersOfDataShard()
-	survivor, lost := holders[0], holders[1:]
+	survivor := holders[0]
+	lost := holders[1:]
 	w.freeze(survivor).produceNumbered(0, 10)
 	disks := w.replaceDisks(nil, lost...)
 	w.launch(lost...)

@@ -27,7 +27,8 @@ func TestClusterSurvivesNetworkIsolation(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, network.Close()) })
 	nodes := StartCluster(t, ClusterOptions{Net: network})
 	s := withStubSource(t, nodes, network.Host())
-	mirrored, written := []string{"ns-a", "ns-b"}, []string{"ns-stopped"}
+	mirrored := []string{"ns-a", "ns-b"}
+	written := []string{"ns-stopped"}
 	s.createStubTopics(5, map[string]int{"ns-a": 3, "ns-b": 3})
 	s.createStubTopics(0, map[string]int{"ns-stopped": 3}) // ProduceHistory, which writes to this topic below, expects it to start empty.
 	s.createStubMirror(scriptMirror)
@@ -60,7 +61,8 @@ func TestClusterSurvivesNetworkIsolation(t *testing.T) {
 
 // startSourceLoad appends records to source topics until stop is called.
 func (s *stubFixture) startSourceLoad(topics ...string) (stop func()) {
-	end, ended := make(chan struct{}), make(chan struct{})
+	end := make(chan struct{})
+	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		tick := time.NewTicker(20 * time.Millisecond)

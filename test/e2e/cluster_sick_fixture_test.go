@@ -126,7 +126,8 @@ func (s *sickFixture) startSource() {
 // awaitApplications waits until the running clients have written to every partition and committed more transactions.
 func (s *sickFixture) awaitApplications() {
 	s.t.Helper()
-	since, committed := time.Now(), s.transactions.Committed()
+	since := time.Now()
+	committed := s.transactions.Committed()
 	testkit.Await(s.t, "the running applications", func() error {
 		if s.transactions.Committed() < committed+10 {
 			return fmt.Errorf("transactions: %s; previously %d committed", s.transactions.Counts(), committed)

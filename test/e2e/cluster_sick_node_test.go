@@ -177,7 +177,9 @@ func (s *sickFixture) surviveCut(a, b int) {
 func TestSickSingleNodeOutlastsHangingDisk(t *testing.T) {
 	t.Parallel()
 	opts := diskCluster(t)
-	opts.Nodes, opts.Alone, opts.DefaultTimers = 1, true, true
+	opts.Nodes = 1
+	opts.Alone = true
+	opts.DefaultTimers = true
 	nodes := StartCluster(t, opts)
 	w := newClusterFixtureFor(t, nil, nodes)
 	require.NoError(t, nodes.Start(w.ctx, 1))

@@ -101,7 +101,8 @@ func TestLiveDemoMirrorsUntilInterrupted(t *testing.T) {
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
-	console, found := "", false
+	console := ""
+	found := false
 	for lines := bufio.NewScanner(stdout); !found && lines.Scan(); {
 		_, console, found = strings.Cut(lines.Text(), "Console: ")
 	}

@@ -28,7 +28,8 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	for _, side := range []*Side{w.a, w.b} {
 		testkit.CreateTopic(t, side.cl, topic, 1, 1, compactionConfigs...)
 	}
-	a, b := newCompactionWriter(t, w.source.Bootstrap(), topic), newCompactionWriter(t, w.node.Bootstrap(), topic)
+	a := newCompactionWriter(t, w.source.Bootstrap(), topic)
+	b := newCompactionWriter(t, w.node.Bootstrap(), topic)
 	require.NoError(t, a.write(w.ctx, 400))
 	require.NoError(t, b.write(w.ctx, 400))
 	require.Equal(t, a.want, b.want)

@@ -83,7 +83,8 @@ func runPair(t *testing.T, envsA, envsB [][]string) (p *crashPair, err error) {
 }
 
 func (p *crashPair) run() error {
-	a, b := p.a, p.b
+	a := p.a
+	b := p.b
 	id, err := a.createTopic()
 	if err != nil {
 		return err
@@ -122,7 +123,9 @@ func (n *crashNode) createTopic() (id messages.TopicID, err error) {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		req.TimeoutMillis = int32(crashTryTimeout.Milliseconds())
 		t := kmsg.NewCreateTopicsRequestTopic()
-		t.Topic, t.NumPartitions, t.ReplicationFactor = crashTopic, 1, 1
+		t.Topic = crashTopic
+		t.NumPartitions = 1
+		t.ReplicationFactor = 1
 		req.Topics = append(req.Topics, t)
 		resp, err := req.RequestWith(ctx, n.cl)
 		if err != nil {
@@ -225,10 +228,13 @@ func (p *crashPair) compareWithBaseline(base *crashPair) error {
 	crashes := int32(p.a.crashes + p.b.crashes)
 	check(len(p.snapshots) == len(base.snapshots), "%d snapshots, want %d", len(p.snapshots), len(base.snapshots))
 	for i := range min(len(p.snapshots), len(base.snapshots)) {
-		want, got := base.snapshots[i], p.snapshots[i]
-		low, high := want.LastMirrorEpoch, want.LastMirrorEpoch
+		want := base.snapshots[i]
+		got := p.snapshots[i]
+		low := want.LastMirrorEpoch
+		high := want.LastMirrorEpoch
 		if low >= 0 {
-			low, high = low-1, high+(2+stopEpochGap)*crashes+20
+			low = low - 1
+			high = high + (2+stopEpochGap)*crashes + 20
 		}
 		check(got.LastMirrorEpoch >= low && got.LastMirrorEpoch <= high, "snapshot %d: last mirror epoch %d, baseline %d", i, got.LastMirrorEpoch, want.LastMirrorEpoch)
 		want.LastMirrorEpoch, got.LastMirrorEpoch = 0, 0
@@ -236,7 +242,8 @@ func (p *crashPair) compareWithBaseline(base *crashPair) error {
 	}
 	var logs [2][]byte
 	for i, n := range []*crashNode{p.a, p.b} {
-		name, lastMirrorEpochs := [...]string{"A", "B"}[i], [...][]int{{1}, {1}}[i]
+		name := [...]string{"A", "B"}[i]
+		lastMirrorEpochs := [...][]int{{1}, {1}}[i]
 		states, _, err := readMirrorStates(n.node.DataDir())
 		check(err == nil && slices.Equal(lastMirrorEpochs, epochRecordsPerStop(states)), "last mirror epoch records per stop of %s: %v, states %v, %v", name, epochRecordsPerStop(states), states, err)
 		if logs[i], err = readLog(filepath.Join(n.node.DataDir(), crashTopic+"-0")); err != nil {

@@ -121,7 +121,8 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 func (n *crashNode) setNextEnv() {
 	env := n.baseEnv
 	if len(n.envs) > 0 {
-		env, n.envs = append(slices.Clone(env), n.envs[0]...), n.envs[1:]
+		env = append(slices.Clone(env), n.envs[0]...)
+		n.envs = n.envs[1:]
 	}
 	n.node.SetEnv(env...)
 	n.baseEnv = n.restartEnv
@@ -338,7 +339,8 @@ func (n *crashNode) awaitEndOffset(endOffset int64) (client.DescribedPartition, 
 // produceOnce sends one record and returns its offset.
 func (n *crashNode) produceOnce(ctx context.Context, spec stub.Spec) (int64, error) {
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, int32(crashTryTimeout.Milliseconds())
+	req.Acks = -1
+	req.TimeoutMillis = int32(crashTryTimeout.Milliseconds())
 	t := kmsg.NewProduceRequestTopic()
 	t.Topic = crashTopic
 	p := kmsg.NewProduceRequestTopicPartition()
@@ -384,7 +386,8 @@ func (n *crashNode) listOffset(ctx context.Context, timestamp int64) (int64, err
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic = crashTopic
 	p := kmsg.NewListOffsetsRequestTopicPartition()
-	p.Timestamp, p.CurrentLeaderEpoch = timestamp, -1
+	p.Timestamp = timestamp
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	resp, err := req.RequestWith(ctx, n.cl)

@@ -72,11 +72,19 @@ func (r *crashRun) failback() error {
 // failure.
 func (r *crashRun) failAndRecover() error {
 	const notLeader = 6
-	r.updateSource(func(p *stub.Partition) { p.Leader, p.Code, p.NoHint = -1, notLeader, true; p.Fill(1) })
+	r.updateSource(func(p *stub.Partition) {
+		p.Leader = -1
+		p.Code = notLeader
+		p.NoHint = true
+		p.Fill(1)
+	})
 	if _, err := r.awaitState("FAILED"); err != nil {
 		return err
 	}
-	r.updateSource(func(p *stub.Partition) { p.Leader, p.Code = 0, 0 })
+	r.updateSource(func(p *stub.Partition) {
+		p.Leader = 0
+		p.Code = 0
+	})
 	// The partition may already have left FAILED through a retry or a restart.
 	err := r.retryTopicRequest("recover", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
 		res, err := r.adm.RecoverMirrorTopics(ctx, m, t)

@@ -144,10 +144,12 @@ func TestNodeSurvivesSecondCrashDuringRecovery(t *testing.T) {
 	const reached = 40 // The second crash happens at one of the first 40 fault points after the restart.
 	s := &scenarioFiles
 	base, points := runBaseline(t, s)
-	firsts, seconds := 2, 5
+	firsts := 2
+	seconds := 5
 	which := os.Getenv("KAGAMI_CRASHPOINTS")
 	if which != "" {
-		firsts, seconds = 16, reached
+		firsts = 16
+		seconds = reached
 	}
 	points = slices.DeleteFunc(points, func(p string) bool { return !strings.HasPrefix(p, "file.") && !strings.HasPrefix(p, "journal.") })
 	var cases []crashCase

@@ -46,7 +46,8 @@ func (f *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
 	cl := testkit.Client(f.t, f.nodes.Bootstrap(), client.MaxVersions())
 	defer cl.Close()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), "live"
+	res.ResourceType = kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+	res.ResourceName = "live"
 	for k, v := range configs {
 		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Value: &v})
 	}

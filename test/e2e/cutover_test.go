@@ -86,7 +86,8 @@ func (g *migratingGroup) resumeOnDestination(ctx context.Context, bootstrap stri
 	at := map[int32]int64{}
 	committed.Each(func(o kadm.OffsetResponse) {
 		if o.At >= ends[o.Partition] {
-			first[o.Partition], at[o.Partition] = o.At, o.At
+			first[o.Partition] = o.At
+			at[o.Partition] = o.At
 		}
 	})
 	done := func() bool {
@@ -166,12 +167,14 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	w.stop("m", "cutover")
 	topicEnds, err := w.b.TopicEnds(w.ctx, "cutover")
 	require.NoError(t, err)
-	ends, written := map[int32]int64{}, int64(0)
+	ends := map[int32]int64{}
+	written := int64(0)
 	for p, e := range topicEnds {
 		ends[p] = e.End
 		written += e.End
 	}
-	total, most := 0, 0
+	total := 0
+	most := 0
 	for _, g := range all {
 		require.NoError(t, g.err)
 		first, repeated, err := g.resumeOnDestination(w.ctx, w.node.Bootstrap(), ends)
@@ -185,7 +188,8 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 				require.True(t, g.seen[p][o], "group %s never read %d of partition %d", g.name, o, p)
 			}
 		}
-		total, most = total+repeated, max(most, repeated)
+		total = total + repeated
+		most = max(most, repeated)
 	}
 	t.Logf("%d offsets on B; %d groups read %d records a second time, one at most %d", written, len(all), total, most)
 }

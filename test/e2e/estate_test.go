@@ -58,7 +58,9 @@ func (e *estate) login(user string) map[string]string {
 		"sasl.jaas.config": fmt.Sprintf(`org.apache.kafka.common.security.scram.ScramLoginModule required username="%s" password="%[1]s-secret";`, user),
 	}
 	if e.ca != nil {
-		configs["security.protocol"], configs["ssl.truststore.type"], configs["ssl.truststore.location"] = "SASL_SSL", "PEM", e.caFile
+		configs["security.protocol"] = "SASL_SSL"
+		configs["ssl.truststore.type"] = "PEM"
+		configs["ssl.truststore.location"] = e.caFile
 	}
 	return configs
 }
@@ -339,7 +341,8 @@ func (e *estate) requireShopContinues(audited []*kgo.Record, exact bool) {
 	// Records are processed in order, so all other counts are final once these words have been counted.
 	producer := &wordProducer{fix: e.fixture, topic: estateInput, counts: map[string]int64{}}
 	require.NoError(e.t, producer.produce(e.dialAsShop(e.onB), "last-"))
-	want, got := e.values(estateInput), e.awaitCounts(e.bootstrap(), estateOutput, "last-", wordPartitions)
+	want := e.values(estateInput)
+	got := e.awaitCounts(e.bootstrap(), estateOutput, "last-", wordPartitions)
 	if exact {
 		require.Equal(e.t, want, got)
 	}

@@ -135,7 +135,8 @@ func (d *disaster) checkWordCount(disturb func(), configs ...string) {
 		return kafka.WordCount(d.t, append(configs, "bootstrap.servers="+bootstrap, "application.id=shop",
 			"processing.guarantee=exactly_once_v2", "statestore.cache.max.bytes=0")...)
 	}
-	old, stopInput := start(d.source.Bootstrap()), d.feedWordCount()
+	old := start(d.source.Bootstrap())
+	stopInput := d.feedWordCount()
 	d.awaitProgress(wordCountTopics...)
 	if disturb != nil {
 		disturb()
@@ -166,9 +167,11 @@ func (d *disaster) checkWordCount(disturb func(), configs ...string) {
 // In odd runs it is one or two random topics.
 func (d *disaster) checkUnevenLag() {
 	const rate = "mirror.replication.throttled.rate"
-	lagging, configs := []string{estateRepartition}, []string{"repartition.purge.interval.ms=200"}
+	lagging := []string{estateRepartition}
+	configs := []string{"repartition.purge.interval.ms=200"}
 	if d.run%2 == 1 {
-		lagging, configs = []string{wordCountTopics[d.rng.IntN(len(wordCountTopics))], wordCountTopics[d.rng.IntN(len(wordCountTopics))]}, nil
+		lagging = []string{wordCountTopics[d.rng.IntN(len(wordCountTopics))], wordCountTopics[d.rng.IntN(len(wordCountTopics))]}
+		configs = nil
 	}
 	holdBack := func() {
 		d.setBrokerConfig(rate, new("1"))
@@ -210,7 +213,8 @@ func (d *disaster) checkPipeline() {
 	read := func(topic string, isolation kgo.IsolationLevel, plain bool) []string {
 		return slices.DeleteFunc(valuesOf(d.readAll(topic, isolation)), func(v string) bool { return strings.HasPrefix(v, plainPrefix) != plain })
 	}
-	stopInput, producer := d.startShop(), d.dial(d.source.Bootstrap())
+	stopInput := d.startShop()
+	producer := d.dial(d.source.Bootstrap())
 	running, ctx, stopOld := start(d.source.Bootstrap())
 	running.Go(func() {
 		for i, pace := 0, time.Tick(5*time.Millisecond); ctx.Err() == nil; i++ {

@@ -36,7 +36,8 @@ jetstream { store_dir: "%s", max_file_store: 1TB }
 `, i, address, strings.Join(addresses, `", "nats-route://`), filepath.Join(dir, fmt.Sprint("js", i))), 0o600))
 		o, err := server.ProcessConfigFile(file)
 		require.NoError(t, err)
-		o.NoSigs, o.NoLog = true, true
+		o.NoSigs = true
+		o.NoLog = true
 		s, err := server.NewServer(o)
 		require.NoError(t, err)
 		s.Start()

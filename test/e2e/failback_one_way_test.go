@@ -52,7 +52,8 @@ func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, ps, 2)
 	for _, p := range ps {
-		from, to := shared[p.Partition].End, had[p.Partition].End
+		from := shared[p.Partition].End
+		to := had[p.Partition].End
 		const drillMarker = 1
 		require.Equal(t, []int64{drillMarker + to - from, from, to}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo}, "partition %d", p.Partition)
 	}

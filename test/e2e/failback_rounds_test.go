@@ -56,7 +56,8 @@ func TestRepeatedFailbacksConvergeAndReportTruncations(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	f := &failback{t: t, ctx: ctx, created: map[*cluster]bool{}}
-	source, dest := f.startCluster("A"), f.startCluster("B")
+	source := f.startCluster("A")
+	dest := f.startCluster("B")
 	f.seedTopic(source)
 	f.expectKept(f.write(source, 30))
 	f.startMirroring(source, dest)
@@ -228,7 +229,8 @@ func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 		rt.TopicID = messages.TopicID(f.describeTopic(c).ID)
 		for p := range int32(roundsPartitions) {
 			rp := wire.NewBumpLeaderEpochsRequestPartitionBump()
-			rp.PartitionIndex, rp.MinLeaderEpoch = p, highest+4
+			rp.PartitionIndex = p
+			rp.MinLeaderEpoch = highest + 4
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		req.Topics = append(req.Topics, rt)
@@ -268,7 +270,9 @@ func (f *failback) describeTopic(c *cluster) kadm.TopicDetail {
 func (f *failback) measureDivergentSuffix(c *cluster, common map[int32]Ends, epoch int32) map[int32]truncation {
 	f.t.Helper()
 	out := map[int32]truncation{}
-	ends, detail, some := f.offsetRanges(c), f.describeTopic(c), false
+	ends := f.offsetRanges(c)
+	detail := f.describeTopic(c)
+	some := false
 	for p, e := range ends {
 		batches, err := c.side.Batches(f.ctx, detail, p, common[p].End, e.End)
 		require.NoError(f.t, err)
@@ -335,7 +339,8 @@ func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m", "--events", "--json")
 	require.NoError(f.t, err)
 	require.Zero(f.t, res.Code, res.Stderr)
-	out, n := map[int32][]truncation{}, 0
+	out := map[int32][]truncation{}
+	n := 0
 	for dec := json.NewDecoder(strings.NewReader(res.Stdout)); dec.More(); n++ {
 		var row struct {
 			Partition int32
@@ -373,7 +378,9 @@ func (f *failback) checkReportedTruncations(round int, c *cluster, before map[in
 			} else {
 				require.Equal(f.t, reported[p][i-1].From, x.To, "truncations must be contiguous")
 			}
-			got.Records, got.Bytes, got.From = got.Records+x.Records, got.Bytes+x.Bytes, x.From
+			got.Records = got.Records + x.Records
+			got.Bytes = got.Bytes + x.Bytes
+			got.From = x.From
 		}
 		require.Equal(f.t, w, got, "round %d: audit of %s-%d", round, c.side.Name, p)
 		f.t.Logf("round %d: %s-%d lost %d records, %d bytes, offsets %d to %d, in %d truncations", round, c.side.Name, p, w.Records, w.Bytes, w.From, w.To, len(reported[p]))

@@ -190,7 +190,8 @@ func (f *flinkCopy) requireNoLoss(job string) {
 
 // streamInput writes distinct values to the source until stop is called. It ignores errors, because the source dies.
 func (f *flinkCopy) streamInput() (stop func()) {
-	cl, done := f.dial(f.source.Bootstrap()), make(chan struct{})
+	cl := f.dial(f.source.Bootstrap())
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for i, pace := 0, time.Tick(10*time.Millisecond); cl.Context().Err() == nil; i++ {
@@ -246,7 +247,8 @@ func TestFlinkContinuesOnTarget(t *testing.T) {
 			w.awaitProtected()
 			w.kagami(0, "target", "add", "--yes", w.settings)
 			w.awaitProtected()
-			checkpoint, onA := "", f.source.Bootstrap()
+			checkpoint := ""
+			onA := f.source.Bootstrap()
 			if how == "switchover" {
 				require.NoError(t, f.startCopy("old", onA))
 				f.feed("old", onA, "savepoint-")
@@ -257,7 +259,8 @@ func TestFlinkContinuesOnTarget(t *testing.T) {
 				safe := f.crashUnderLoad()
 				checkpoint = slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool { return !c.completed.Before(safe) })[1].path
 			}
-			f.movedTo, f.b = c, w.onTarget.a
+			f.movedTo = c
+			f.b = w.onTarget.a
 			require.ErrorContains(t, f.restore("unchanged", checkpoint), flinkRefusal)
 			require.NoError(t, f.startCopy("new", f.bootstrap(), "restore="+checkpoint, "sinkUid=new"))
 			if how == "failover" {

@@ -179,7 +179,8 @@ func (r *engineRun) checkReaders(readers []checkpointedReader) {
 }
 
 func (r *engineRun) checkRestoredReader(reader checkpointedReader, checkpoint string) error {
-	job, began := reader.name+"-restored", time.Now()
+	job := reader.name + "-restored"
+	began := time.Now()
 	var want []string
 	if !reader.early {
 		want = r.write(r.bootstrap(), reader.name, "new-", 500, 1)

@@ -229,7 +229,8 @@ func (fix *fixture) checkReusedProducerID() {
 func (fix *fixture) checkCrashesWhileProducing() {
 	fix.t.Helper()
 	const count = 6000
-	at, from := fix.node.Bootstrap(), fix.endOffset(fix.b, "payments", 0)
+	at := fix.node.Bootstrap()
+	from := fix.endOffset(fix.b, "payments", 0)
 	j := fix.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "payments", Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none")},

@@ -23,7 +23,8 @@ func killSeed(t *testing.T) uint64 {
 // visible to consumers, must keep its partition states, and must end up identical to the source.
 func TestMirroringSurvivesCrashes(t *testing.T) {
 	t.Parallel()
-	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
+	n := EnvInt(t, "KAGAMI_KILLS", 5)
+	seed := killSeed(t)
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestMirroringSurvivesCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newFixture(t, NodeOptions{})
@@ -70,7 +71,8 @@ func TestMirroringSurvivesCrashes(t *testing.T) {
 // lost, moved or duplicated.
 func TestAcknowledgedWritesSurviveCrashes(t *testing.T) {
 	t.Parallel()
-	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
+	n := EnvInt(t, "KAGAMI_KILLS", 5)
+	seed := killSeed(t)
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAcknowledgedWritesSurviveCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	w := newFixture(t, NodeOptions{})

@@ -55,7 +55,9 @@ func newKubernetes(t *testing.T) *kubernetes {
 	k.sh(fmt.Sprintf("mkdir fixture; javac --release 17 -proc:none -cp %s -d fixture %s/test/kafka/java/Steady.java", jars, repository))
 	updated := k.image + ",podAnnotations.updated=yes" // there is only one image
 	if k.own {
-		k.image, updated, k.kafkaImage = "kagami.test/kagami:v1", "kagami.test/kagami:v2", "kagami.test/kafka:v1"
+		k.image = "kagami.test/kagami:v1"
+		updated = "kagami.test/kagami:v2"
+		k.kafkaImage = "kagami.test/kafka:v1"
 		k.importImages(repository, jars)
 	}
 	k.replace = []string{
@@ -93,7 +95,9 @@ func (k *kubernetes) try(ctx context.Context, commands string) (output string, _
 		args = slices.Insert(args, 0, os.Getenv("KAGAMI_KUBE_RUN"))
 	}
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Dir, cmd.Stdin, cmd.SysProcAttr = k.dir, strings.NewReader("y\n"), &syscall.SysProcAttr{Setpgid: true}
+	cmd.Dir = k.dir
+	cmd.Stdin = strings.NewReader("y\n")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	text, err := cmd.CombinedOutput()
 	return string(text), err
@@ -223,7 +227,8 @@ func (k *kubernetes) writeFixture() {
 func (k *kubernetes) startKafka() {
 	k.writeFixture()
 	for name, id := range map[string]string{"a": "kagamiTestCluster0000w", "c": kafka.OtherClusterID} {
-		file, prefix := "/fixture/"+name+".properties", strings.ToUpper(name)
+		file := "/fixture/" + name + ".properties"
+		prefix := strings.ToUpper(name)
 		format := []string{"kafka.tools.StorageTool", "format", "--cluster-id", id, "--config", file}
 		for user, password := range map[string]string{"kafka": prefix + "_BROKER", "kagami": prefix + "_KAGAMI", "admin": "ADMIN", "shop": "SHOP"} {
 			format = append(format, "--add-scram", fmt.Sprintf("SCRAM-SHA-512=[name=%s,password=%s_PASSWORD]", user, password))

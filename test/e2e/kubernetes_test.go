@@ -221,7 +221,8 @@ func (a application) steps() (steps []applicationStep) {
 			errorLines = append(errorLines, line)
 			continue
 		}
-		s.took, s.at = time.Duration(took)*time.Millisecond, time.UnixMilli(at)
+		s.took = time.Duration(took) * time.Millisecond
+		s.at = time.UnixMilli(at)
 		steps = append(steps, s)
 	}
 	require.Equal(a.t, "Running", a.sh("kubectl -n standby get pod "+a.pod+" -o 'jsonpath={.status.phase}'"), errorLines[max(0, len(errorLines)-40):])

@@ -162,7 +162,8 @@ func (n *Node) CheckLeadership() (int, error) {
 		key   messages.PartitionKey
 		epoch int32
 	}
-	owners, last := map[leadership]messages.NodeID{}, map[messages.PartitionKey]int32{}
+	owners := map[leadership]messages.NodeID{}
+	last := map[messages.PartitionKey]int32{}
 	img := metadata.EmptyImage()
 	claim := int32(-1)
 	err := n.eachBatch(metadataDir, func(b Batch, raw []byte) error {
@@ -214,7 +215,8 @@ func (c *Cluster) CompareMetadata(ids ...int) error {
 			return fmt.Errorf("nodes %d and %d have %d and %d batches of metadata", ids[0], id, len(first), len(log))
 		}
 		start := max(first[0].Base, log[0].Base)
-		a, b := batchesFrom(first, start), batchesFrom(log, start)
+		a := batchesFrom(first, start)
+		b := batchesFrom(log, start)
 		short := min(len(a), len(b))
 		if err := sameBatches(a[:short], b[:short]); err != nil {
 			return fmt.Errorf("metadata of nodes %d and %d: %w", ids[0], id, err)

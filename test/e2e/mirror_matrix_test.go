@@ -141,7 +141,8 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 	require.NoError(t, err)
 	w.createTopic("mx-late", 2, 1)
 	w.produceToSource("mx-late", Records{Count: 100})
-	rows, topics = append(rows, topicKind{name: "late"}), append(topics, "mx-late")
+	rows = append(rows, topicKind{name: "late"})
+	topics = append(topics, "mx-late")
 	w.awaitState("m", "MIRRORING", "mx-late")
 	require.NoError(t, testkit.Poll(w.ctx, func() error {
 		if n := load.Acked(); n < 2000 {

@@ -34,7 +34,8 @@ func NewNamespaces(dir string, ids ...int) (*Namespaces, error) {
 		"link set " + n.name + " up",
 	}
 	for _, id := range ids {
-		ns, end := n.namespaceName(id), n.linkName(id)
+		ns := n.namespaceName(id)
+		end := n.linkName(id)
 		commands = append(commands,
 			"netns add "+ns,
 			"link add "+end+" type veth peer name eth0 netns "+ns,

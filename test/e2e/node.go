@@ -232,9 +232,11 @@ func (n *Node) Close() error {
 
 // Get returns the body of an admin endpoint. Any status other than 200 is an error.
 func (n *Node) Get(ctx context.Context, path string) ([]byte, error) {
-	scheme, client := "http", http.DefaultClient
+	scheme := "http"
+	client := http.DefaultClient
 	if n.adminTLS != nil {
-		scheme, client = "https", &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: n.adminTLS}}
+		scheme = "https"
+		client = &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: n.adminTLS}}
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+"://"+n.AdminAddr()+path, nil)
 	if err != nil {

@@ -172,7 +172,8 @@ func (o *operator) checkAuditedMoves(audit []auditedIncident) {
 		}
 	}
 	for i, in := range moves {
-		want, got := expected[i], in.Cost
+		want := expected[i]
+		got := in.Cost
 		isLast := i == len(moves)-1
 		countsOffsets := !got.Exact && o.withTransactions // a lag includes markers and aborted records
 		o.logf("%s costs %+v, and the operator expects %+v", in, *got, want)

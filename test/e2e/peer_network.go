@@ -104,7 +104,8 @@ func (pn *PeerNetwork) Close() {
 func (pn *PeerNetwork) awaitLink(a, b int) {
 	for {
 		pn.mu.Lock()
-		blocked, changed := pn.isolated[a] || pn.isolated[b] || pn.cut[linkBetween(a, b)], pn.changed
+		blocked := pn.isolated[a] || pn.isolated[b] || pn.cut[linkBetween(a, b)]
+		changed := pn.changed
 		pn.mu.Unlock()
 		if !blocked {
 			return

@@ -24,7 +24,8 @@ func (fix *fixture) beginOffsetCommit(side *Side, group, topic string) (abort fu
 	fix.t.Helper()
 	initProducer := func() (producer *kmsg.InitProducerIDResponse) {
 		req := kmsg.NewPtrInitProducerIDRequest()
-		req.TransactionalID, req.TransactionTimeoutMillis = &group, 600_000
+		req.TransactionalID = &group
+		req.TransactionTimeoutMillis = 600_000
 		testkit.Eventually(fix.t, func() bool {
 			var err error
 			producer, err = req.RequestWith(fix.ctx, side.cl)
@@ -34,13 +35,19 @@ func (fix *fixture) beginOffsetCommit(side *Side, group, topic string) (abort fu
 	}
 	producer := initProducer()
 	add := kmsg.NewPtrAddOffsetsToTxnRequest()
-	add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = group, producer.ProducerID, producer.ProducerEpoch, group
+	add.TransactionalID = group
+	add.ProducerID = producer.ProducerID
+	add.ProducerEpoch = producer.ProducerEpoch
+	add.Group = group
 	_, err := add.RequestWith(fix.ctx, side.cl)
 	require.NoError(fix.t, err)
 	topics, err := side.Admin.ListTopics(fix.ctx, topic)
 	require.NoError(fix.t, err)
 	commit := kmsg.NewPtrTxnOffsetCommitRequest()
-	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = group, producer.ProducerID, producer.ProducerEpoch, group
+	commit.TransactionalID = group
+	commit.ProducerID = producer.ProducerID
+	commit.ProducerEpoch = producer.ProducerEpoch
+	commit.Group = group
 	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
 		Topic: topic, TopicID: topics[topic].ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{kmsg.NewTxnOffsetCommitRequestTopicPartition()},
 	}}

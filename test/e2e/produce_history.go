@@ -243,8 +243,10 @@ func (h *ProduceHistory) produceToNode(ctx context.Context, id int) {
 
 func (h *ProduceHistory) produceRaw(ctx context.Context, b *kgo.Broker, partition int32, value string) (int64, error) {
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, 3000
-	t, p := kmsg.NewProduceRequestTopic(), kmsg.NewProduceRequestTopicPartition()
+	req.Acks = -1
+	req.TimeoutMillis = 3000
+	t := kmsg.NewProduceRequestTopic()
+	p := kmsg.NewProduceRequestTopicPartition()
 	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // Set both the topic name and its id, because the negotiated version decides which is sent.
 	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Timestamp: testkit.Timestamp(), Key: historyKey(value), Value: []byte(value)})
 	t.Partitions = append(t.Partitions, p)

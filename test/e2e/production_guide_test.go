@@ -44,9 +44,11 @@ func TestProductionGuideRunsAsWritten(t *testing.T) {
 	defer cancel()
 	ports, err := proc.Ports(11)
 	require.NoError(t, err)
-	dir, onA := t.TempDir(), proc.Addr(ports[9])
+	dir := t.TempDir()
+	onA := proc.Addr(ports[9])
 	source := startGuideSource(t, dir, onA)
-	files, guide := readProperties(t, page), readSteps(t, page)
+	files := readProperties(t, page)
+	guide := readSteps(t, page)
 	require.Len(t, files, 4)
 	require.Len(t, guide, 11)
 

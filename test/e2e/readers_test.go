@@ -111,9 +111,11 @@ func (fix *fixture) checkConsumersAgree(topic string, java bool, isolations ...s
 		if isolation == "read_committed" {
 			level = kgo.ReadCommitted()
 		}
-		ga, gb := fix.readWithKgo(fix.source.Bootstrap(), topic, level), fix.readWithKgo(fix.node.Bootstrap(), topic, level)
+		ga := fix.readWithKgo(fix.source.Bootstrap(), topic, level)
+		gb := fix.readWithKgo(fix.node.Bootstrap(), topic, level)
 		fix.checkSame("kgo "+isolation, ga, gb)
-		ka, kb := fix.readWithKcat(fix.source.Bootstrap(), topic, isolation), fix.readWithKcat(fix.node.Bootstrap(), topic, isolation)
+		ka := fix.readWithKcat(fix.source.Bootstrap(), topic, isolation)
+		kb := fix.readWithKcat(fix.node.Bootstrap(), topic, isolation)
 		fix.checkSame("kcat "+isolation, ka, kb)
 		if total := len(slices.Concat(slices.Collect(maps.Values(ga))...)); total != len(ka) {
 			fix.t.Errorf("%s: kgo sees %d records, kcat %d", isolation, total, len(ka))
@@ -141,14 +143,16 @@ func (fix *fixture) checkOffsetsAgree(topics string) {
 		require.NoError(fix.t, err)
 		b, err := fix.node.JavaTool(fix.ctx, kafka.GetOffsets, args...)
 		require.NoError(fix.t, err)
-		la, lb := a.Lines(), b.Lines()
+		la := a.Lines()
+		lb := b.Lines()
 		require.NotEmpty(fix.t, la)
 		if at == "max-timestamp" {
 			// Skip the topic whose records were all deleted. Kafka's max-timestamp lookup still
 			// finds records below the log start offset while their segment exists, but the mirror
 			// never received them.
 			below := func(line string) bool { return strings.HasPrefix(line, "mx-all-deleted:") }
-			la, lb = slices.DeleteFunc(la, below), slices.DeleteFunc(lb, below)
+			la = slices.DeleteFunc(la, below)
+			lb = slices.DeleteFunc(lb, below)
 		}
 		slices.Sort(la)
 		slices.Sort(lb)

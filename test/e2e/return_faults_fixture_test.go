@@ -316,7 +316,8 @@ func (w *faultyReturn) hostLog(host int32, tp messages.TopicPartition) []byte {
 
 // checkCopy returns an error unless log has exactly Kagami's batches below end.
 func (w *faultyReturn) checkCopy(tp messages.TopicPartition, log []byte, end int64) error {
-	want, got := rawBatches(w.want[tp].batches, Ends{0, end}), rawBatches(log, Ends{0, 1 << 62})
+	want := rawBatches(w.want[tp].batches, Ends{0, end})
+	got := rawBatches(log, Ends{0, 1 << 62})
 	if len(want) != len(got) {
 		return fmt.Errorf("%s has %d batches, but Kagami has %d below offset %d", tp, len(got), len(want), end)
 	}

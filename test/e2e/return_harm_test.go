@@ -39,7 +39,8 @@ func TestReturnNeverHarmsKafka(t *testing.T) {
 	t.Parallel()
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
-	authorizer, external := "authorizer.class.name="+standardAuthorizer, proc.Addr(ports[0])
+	authorizer := "authorizer.class.name=" + standardAuthorizer
+	external := proc.Addr(ports[0])
 	w := harmTest{fixture: &fixture{t: t, node: StartNode(t, NodeOptions{Properties: settings(authorizer, "super.users=User:ANONYMOUS")})}}
 	w.source = kafka.Start(t, kafka.Options{Listeners: []string{"EXTERNAL://" + external}, Properties: settings(
 		patientController, authorizer, "allow.everyone.if.no.acl.found=true", "log.retention.check.interval.ms=200", "log.initial.task.delay.ms=0",
@@ -107,12 +108,15 @@ func (w *harmTest) alterConfig(side *Side, topic, key, value string) {
 }
 
 func (w *harmTest) diverge() {
-	t, topics := w.t, []string{shortLived, expired, retried}
+	t := w.t
+	topics := []string{shortLived, expired, retried}
 	read := func(user string) aclBinding {
 		return aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "secret", "User:" + user, "*", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow}
 	}
 	w.revoked, w.harmless, w.shared, w.cluster = read("fired"), read("hired"), read("staying"), read("ops")
-	w.cluster.kind, w.cluster.name, w.cluster.op = kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAlter
+	w.cluster.kind = kmsg.ACLResourceTypeCluster
+	w.cluster.name = "kafka-cluster"
+	w.cluster.op = kmsg.ACLOperationAlter
 	require.NoError(t, addACLs(w.ctx, w.a, w.revoked, w.shared))
 	w.createTopic(shortLived, 1, 1, "retention.ms=60000")
 	w.createTopic(expired, 1, 1)

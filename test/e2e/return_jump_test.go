@@ -32,7 +32,8 @@ func TestReturnCopiesTheOffsetJump(t *testing.T) {
 	require.Contains(t, res.Stdout, "topic orders: offsets jump by", res.Stderr)
 	ends, err := fix.b.TopicEnds(fix.ctx, topic)
 	require.NoError(t, err)
-	firstNew, failedOver := ends[0].End, time.Now().Add(time.Second)
+	firstNew := ends[0].End
+	failedOver := time.Now().Add(time.Second)
 	require.Greater(t, firstNew, int64(10_000))
 
 	require.NoError(t, open.EndTransaction(fix.ctx, kgo.TryCommit))
@@ -60,7 +61,8 @@ func TestReturnCopiesTheOffsetJump(t *testing.T) {
 	}
 
 	fix.configureShareGroups(fix.a, topic, "share.auto.offset.reset=earliest", "share.isolation.level=read_committed")
-	share, delivered := fix.newShareClient(target.Bootstrap(), shareGroupsOf(topic)[1], topic), map[int64]bool{}
+	share := fix.newShareClient(target.Bootstrap(), shareGroupsOf(topic)[1], topic)
+	delivered := map[int64]bool{}
 	for len(delivered) < copied+written {
 		for r := range share.PollFetches(fix.ctx).RecordsAll() {
 			delivered[r.Offset] = true

@@ -33,7 +33,8 @@ func TestReturnReportsItsObstaclesBeforeTheSwitchover(t *testing.T) {
 	ports, err := proc.Ports(2)
 	require.NoError(t, err)
 	w := obstacleTest{secured: proc.Addr(ports[0]), guestPort: ports[1]}
-	authorizer, superUsers := "authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS"
+	authorizer := "authorizer.class.name=" + standardAuthorizer
+	superUsers := "super.users=User:ANONYMOUS"
 	a := kafka.Start(t, kafka.Options{Listeners: []string{"SASL_PLAINTEXT://" + w.secured}, Properties: settings(
 		patientController, authorizer, superUsers, "sasl.enabled.mechanisms=SCRAM-SHA-512",
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",

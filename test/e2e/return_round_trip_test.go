@@ -73,7 +73,8 @@ func (w *roundTrip) write(side *Side, topic string, records Records, opts ...kgo
 	w.t.Helper()
 	bootstrap := w.bootstrap()
 	if side == w.a {
-		bootstrap, opts = w.source.Bootstrap(), w.sourceOptions(opts...)
+		bootstrap = w.source.Bootstrap()
+		opts = w.sourceOptions(opts...)
 	}
 	require.NoError(w.t, Produce(w.ctx, bootstrap, topic, records, append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...))
 }
@@ -113,7 +114,8 @@ func (w *roundTrip) hasCompactedRecord(side *Side, record string) bool {
 
 // diverge mirrors the topics, fails over, and then writes different records to the two clusters.
 func (w *roundTrip) diverge() {
-	t, replicas := w.t, int16(len(w.source.IDs()))
+	t := w.t
+	replicas := int16(len(w.source.IDs()))
 	minISR := fmt.Sprint("min.insync.replicas=", min(2, replicas))
 	w.createTopic(w.plain, 2, replicas, minISR, "max.message.bytes=2000000", "unclean.leader.election.enable=true")
 	w.createTopic(w.compacted, 1, replicas, minISR, "cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0", "min.compaction.lag.ms="+noCompaction)
@@ -197,7 +199,8 @@ func (w *roundTrip) beginWayBack(args ...string) messages.TargetReport {
 func (w *roundTrip) endWayBack() {
 	t := w.t
 	open := w.beginTransaction(w.bootstrap(), w.txn)
-	logs, timestamps := w.snapshotLogs(w.b, w.all()...), w.lookUpTimestamps(w.b)
+	logs := w.snapshotLogs(w.b, w.all()...)
+	timestamps := w.lookUpTimestamps(w.b)
 	report := w.finishReturn(w.mirror)
 	require.Equal(t, messages.TargetFinished, report.Phase)
 	require.Error(t, w.load.Stop(), "Kagami must reject writes after the return")

@@ -24,7 +24,8 @@ const partialCopy = "copy"
 // KAGAMI_RETURN_SEEDS is the number of seeds, and KAGAMI_RETURN_SEED the first.
 func TestReturnFaultsSeeds(t *testing.T) {
 	requireFaultSuite(t)
-	seeds, first := EnvInt(t, "KAGAMI_RETURN_SEEDS", len(returnSteps)), EnvInt(t, "KAGAMI_RETURN_SEED", 1)
+	seeds := EnvInt(t, "KAGAMI_RETURN_SEEDS", len(returnSteps))
+	first := EnvInt(t, "KAGAMI_RETURN_SEED", 1)
 	target := startFaultTarget(t, shortSession)
 	for seed := first; seed < first+seeds; seed++ {
 		passed := t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -44,7 +44,8 @@ func TestReturnFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 		w := newFaultyReturn(t, target, nil)
 		// Each of the three hosts may get one response for three partitions before the throttle applies.
 		const throttle, burst, goal = 2 * slowCopy, 3 * 3 * 16384, 700_000
-		began, copied := time.Now(), 0
+		began := time.Now()
+		copied := 0
 		w.begin(throttle)
 		w.awaitPartialCopy()
 		testkit.Await(t, "part of the copy", func() error {

@@ -106,7 +106,8 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 
 	w := &fixture{t: t, node: old.node, source: kafka.Start(t, kafka.Options{Properties: authorizer})}
 	w.connect(testTimeout)
-	logs, producer := w.snapshotLogs(w.b, topics...), w.newProducerID()
+	logs := w.snapshotLogs(w.b, topics...)
+	producer := w.newProducerID()
 	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches), "both clusters begin with the same producer ID")
 	target := w.targetConfig("bootstrap.servers=" + w.source.Bootstrap())
 	w.runJSON(0, "m", "reverse --dry-run", target, "--acls")
@@ -145,7 +146,8 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 func (fix *fixture) checkUnusualLogs() {
 	const trimmedHere, emptiedHere, trimmedThere, trimmedTail, emptiedThere = "trimmed-here", "emptied-here", "trimmed-there", "trimmed-tail", "emptied-there"
 	const cleaned, large, created = "cleaned-here", "large", "empty"
-	t, topics := fix.t, []string{trimmedHere, emptiedHere, trimmedThere, trimmedTail, emptiedThere, cleaned, large}
+	t := fix.t
+	topics := []string{trimmedHere, emptiedHere, trimmedThere, trimmedTail, emptiedThere, cleaned, large}
 	for _, topic := range topics {
 		fix.createTopic(topic, 1, 3, "min.insync.replicas=2")
 		fix.produceToSource(topic, Records{Count: 100, Keys: 10})
@@ -182,7 +184,8 @@ func (fix *fixture) checkUnusualLogs() {
 	deleted, err := fix.b.Admin.DeleteRecords(fix.ctx, before)
 	require.NoError(t, errors.Join(err, deleted.Error()))
 	share := kmsg.NewPtrAlterShareGroupOffsetsRequest()
-	share.GroupID, share.Topics = "share", []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: large, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 222}}}}
+	share.GroupID = "share"
+	share.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: large, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 222}}}}
 	altered, err := share.RequestWith(fix.ctx, fix.b.cl)
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(altered.ErrorCode))
@@ -192,7 +195,8 @@ func (fix *fixture) checkUnusualLogs() {
 	fix.commitOffset(fix.b, "app", large, 150)
 	all := append(topics, created)
 	fix.startReturn("m", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk, "--topics", strings.Join(all, ","), "--keep-target", "*/*")
-	logs, kept := fix.snapshotLogs(fix.b, all...), messages.TopicPartition{Topic: trimmedThere}
+	logs := fix.snapshotLogs(fix.b, all...)
+	kept := messages.TopicPartition{Topic: trimmedThere}
 	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
 	require.NoError(t, err)
 	fix.finishReturn("m")
@@ -261,7 +265,8 @@ func TestReturnAuthenticatesBrokers(t *testing.T) {
 			w.start("m", topic)
 			w.failOver("m", topic)
 			require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 100, From: 1000}))
-			logs, s := w.snapshotLogs(w.b, topic), w.source.Security()
+			logs := w.snapshotLogs(w.b, topic)
+			s := w.source.Security()
 			trusting := func(principal string) string {
 				return "--target-config=" + w.writeMirrorConfig("guest.principals="+principal, "guest.client.listeners=SASL_SSL",
 					"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile, "guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile)
@@ -282,7 +287,8 @@ func TestReturnAuthenticatesBrokers(t *testing.T) {
 // checkRejectedBrokersKeepTheirTopic starts a return whose guest serves none of the brokers, and aborts it.
 func (fix *fixture) checkRejectedBrokersKeepTheirTopic(topic, settings string) {
 	fix.produceToSource(topic, Records{Count: 10, From: 100})
-	awaitRestored, logs := fix.rememberTargetSettings(topic), fix.snapshotLogs(fix.a, topic)
+	awaitRestored := fix.rememberTargetSettings(topic)
+	logs := fix.snapshotLogs(fix.a, topic)
 	fix.runJSON(0, "m", "reverse --yes", settings)
 	testkit.Await(fix.t, "the reason in the status", func() error {
 		report, err := fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: "m"})
@@ -298,7 +304,8 @@ func (fix *fixture) checkRejectedBrokersKeepTheirTopic(topic, settings string) {
 
 // checkGuestForwardsAsTheClient requires that a request to the guest has the permissions of its sender.
 func (fix *fixture) checkGuestForwardsAsTheClient() {
-	t, s := fix.t, fix.source.Security()
+	t := fix.t
+	s := fix.source.Security()
 	var guest kadm.BrokerDetail
 	testkit.Await(t, "the guest among the brokers", func() error {
 		brokers, err := fix.a.Admin.ListBrokers(fix.ctx)
@@ -311,7 +318,8 @@ func (fix *fixture) checkGuestForwardsAsTheClient() {
 	for user, want := range map[kafka.User]error{s.Broker: nil, s.Other: kerr.TopicAuthorizationFailed} {
 		cl := testkit.Client(t, fmt.Sprint(guest.Host, ":", guest.Port), s.ClientOptions(user)...)
 		req := kmsg.NewPtrCreateTopicsRequest()
-		req.ValidateOnly, req.Topics = true, []kmsg.CreateTopicsRequestTopic{{Topic: "forwarded", NumPartitions: 1, ReplicationFactor: 1}}
+		req.ValidateOnly = true
+		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "forwarded", NumPartitions: 1, ReplicationFactor: 1}}
 		resp, err := req.RequestWith(fix.ctx, cl.SeedBrokers()[0])
 		require.NoError(t, err, user.Name)
 		require.Equal(t, want, kerr.ErrorForCode(resp.Topics[0].ErrorCode), user.Name)
@@ -349,7 +357,8 @@ func (fix *fixture) requireRefusals(plan messages.TargetReport, patterns ...stri
 // checkRefusals requires that unsuitable topics and settings prevent a start and change nothing.
 func (w *roundTrip) checkRefusals() {
 	const mirror, busy, open, unrelated = "refused", "busy", "open", "unrelated"
-	t, topics := w.t, []string{busy, open, unrelated}
+	t := w.t
+	topics := []string{busy, open, unrelated}
 	for _, topic := range topics {
 		w.createTopic(topic, 1, 3)
 		w.produceToSource(topic, Records{Count: 10})
@@ -363,7 +372,8 @@ func (w *roundTrip) checkRefusals() {
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{busy}, Pause: loadPause, Client: w.sourceOptions()})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, load.Stop()) }()
-	awaitRestored, logs := w.rememberTargetSettings(topics...), w.snapshotLogs(w.a, open, unrelated)
+	awaitRestored := w.rememberTargetSettings(topics...)
+	logs := w.snapshotLogs(w.a, open, unrelated)
 
 	var refused messages.TargetReport
 	testkit.Eventually(t, func() bool {
@@ -393,7 +403,8 @@ func (w *roundTrip) checkRefusals() {
 // checkGuestListener requires that the guest serves only the target's brokers, and only the topics of
 // the return.
 func (w *roundTrip) checkGuestListener(address string) {
-	t, s := w.t, w.source.Security()
+	t := w.t
+	s := w.source.Security()
 	// read returns the results of ListOffsets and Fetch, sent in the name of broker 1.
 	read := func(user kafka.User, side *Side, topic string) (listed, fetched error) {
 		detail, err := side.Topic(w.ctx, topic)
@@ -401,7 +412,8 @@ func (w *roundTrip) checkGuestListener(address string) {
 		cl := testkit.Client(t, address, s.ClientOptions(user)...)
 		defer cl.Close()
 		list := kmsg.NewPtrListOffsetsRequest()
-		list.ReplicaID, list.Topics = 1, []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
+		list.ReplicaID = 1
+		list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
 		offsets, err := list.RequestWith(w.ctx, cl.SeedBrokers()[0])
 		if err != nil {
 			return err, err
@@ -425,7 +437,8 @@ func (w *roundTrip) checkGuestListener(address string) {
 
 // checkNoSecrets searches the logs and the responses that describe a return for passwords.
 func (w *roundTrip) checkNoSecrets() {
-	t, s := w.t, w.source.Security()
+	t := w.t
+	s := w.source.Security()
 	outputs := map[string][]byte{}
 	for _, command := range []string{"target status --show-all", "target status --json", "audit --events", "status --show-all"} {
 		res, err := Run(w.ctx, "kagami", append(strings.Fields(command), "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
@@ -434,7 +447,8 @@ func (w *roundTrip) checkNoSecrets() {
 		outputs[command] = []byte(res.Stdout + res.Stderr)
 	}
 	req := kmsg.NewPtrDescribeConfigsRequest()
-	req.IncludeSynonyms, req.Resources = true, []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: w.mirror}}
+	req.IncludeSynonyms = true
+	req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: w.mirror}}
 	resp, err := req.RequestWith(w.ctx, w.b.cl)
 	require.NoError(t, err)
 	outputs["DescribeConfigs"] = resp.AppendTo(nil)

@@ -62,7 +62,8 @@ func (e *rewindEstate) on(bootstrap string) *fixture {
 func (e *rewindEstate) checkCounts(bootstrap string) (counts map[string]uint64, _ error) {
 	counts = map[string]uint64{}
 	for _, r := range e.on(bootstrap).readAll(estateOutput, kgo.ReadCommitted()) {
-		word, count := string(r.Key), binary.BigEndian.Uint64(r.Value)
+		word := string(r.Key)
+		count := binary.BigEndian.Uint64(r.Value)
 		if count != counts[word]+1 {
 			return nil, fmt.Errorf("the count of %s goes from %d to %d", word, counts[word], count)
 		}
@@ -81,7 +82,8 @@ func (e *rewindEstate) corrupt() (at string) {
 		good[r.Partition] = r.Offset
 	}
 	e.alterTopic(e.a, estateChangelog, map[string]*string{"segment.ms": new("1000"), "min.cleanable.dirty.ratio": new("0.01")})
-	bad, onA := e.startCount(100), e.on(e.source.Bootstrap())
+	bad := e.startCount(100)
+	onA := e.on(e.source.Bootstrap())
 	testkit.AwaitWithin(e.t, 3*time.Minute, "the compaction of the changelog on A", func() error {
 		e.runFor(time.Second)
 		for _, r := range onA.readAll(estateChangelog, kgo.ReadCommitted()) {
@@ -136,7 +138,8 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 	e.kagami("mirror", "alter", "--set", "mirror.users.import=true", "--set", "mirror.users.exclude=guest")
 	sh.run(e.fixture, readSteps(t, page, "Set the window"))
 
-	good, stopInput := e.startCount(1), e.feedWordCount()
+	good := e.startCount(1)
+	stopInput := e.feedWordCount()
 	e.commitOffset(e.a, estateGroup, estateInput, 1)
 	e.awaitPoint("dr", time.Now(), wordCountTopics...)
 	goodAt := e.awaitRestorePoint(wordCountTopics...)
@@ -160,7 +163,8 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 		},
 		"restart_coordinator": func([]string) (string, error) { return "", e.nodes.Node(killed).Start(e.ctx) },
 	}
-	group, rewind := readSteps(t, page, "Return a group"), readSteps(t, page, "Rewind the topics")
+	group := readSteps(t, page, "Return a group")
+	rewind := readSteps(t, page, "Rewind the topics")
 	group[0].output = "shop-input 0 0 1"
 	sh.run(e.fixture, slices.Concat(
 		group, []step{{commands: "export -f check_counts\nprintf '#!/bin/bash\\ncheck_counts $KAGAMI_BOOTSTRAP_SERVER || exit 1' > check-counts.sh\nchmod +x check-counts.sh"}},
@@ -172,7 +176,8 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 	e.awaitCounts(e.source.Bootstrap(), estateOutput, "last-", wordPartitions)
 	counts, err := e.checkCounts(e.source.Bootstrap())
 	require.NoError(t, err)
-	want, kept := map[string]uint64{}, valuesOf(e.on(e.source.Bootstrap()).readAll(estateInput, kgo.ReadCommitted()))
+	want := map[string]uint64{}
+	kept := valuesOf(e.on(e.source.Bootstrap()).readAll(estateInput, kgo.ReadCommitted()))
 	for _, word := range kept {
 		want[word]++
 	}

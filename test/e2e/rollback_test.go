@@ -49,9 +49,11 @@ func (fix *fixture) awaitPoint(mirror string, after time.Time, topics ...string)
 // readAll returns the records of a topic on the destination that are now visible with an isolation level.
 func (fix *fixture) readAll(topic string, isolation kgo.IsolationLevel) (records []*kgo.Record) {
 	fix.t.Helper()
-	list, level := fix.b.Admin.ListEndOffsets, int8(0)
+	list := fix.b.Admin.ListEndOffsets
+	level := int8(0)
 	if isolation == kgo.ReadCommitted() {
-		list, level = fix.b.Admin.ListCommittedOffsets, 1
+		list = fix.b.Admin.ListCommittedOffsets
+		level = 1
 	}
 	testkit.Await(fix.t, "the records of "+topic, func() error {
 		records = nil
@@ -70,7 +72,8 @@ func (fix *fixture) readAll(topic string, isolation kgo.IsolationLevel) (records
 				if fetched.Err != nil || next <= opts.Offset {
 					return errors.Join(fetched.Err, fmt.Errorf("partition %d ends at %d of %d", partition, opts.Offset, end.Offset))
 				}
-				records, opts.Offset = append(records, fetched.Records...), next
+				records = append(records, fetched.Records...)
+				opts.Offset = next
 			}
 		}
 		return nil
@@ -93,7 +96,8 @@ func valuesOf(records []*kgo.Record) (values []string) {
 // The transaction "lost" also writes to a topic that is paused, so the log is truncated at its marker.
 func (fix *fixture) rollBack(mirror, source string) []string {
 	const shared, paused, unrelated = "shared", "paused", "unrelated"
-	t, topics := fix.t, []string{shared, paused, unrelated}
+	t := fix.t
+	topics := []string{shared, paused, unrelated}
 	for _, topic := range topics {
 		fix.createTopic(topic, 1, 1)
 	}
@@ -152,7 +156,8 @@ func (fix *fixture) rollBack(mirror, source string) []string {
 // To a failback, a rollback looks like lag: the old source truncates what was rolled back, without --force.
 func TestFailbackAfterRollback(t *testing.T) {
 	t.Parallel()
-	old, w := &fixture{t: t, node: StartNode(t, NodeOptions{})}, &fixture{t: t, node: StartNode(t, NodeOptions{})}
+	old := &fixture{t: t, node: StartNode(t, NodeOptions{})}
+	w := &fixture{t: t, node: StartNode(t, NodeOptions{})}
 	old.connect(testTimeout)
 	w.connect(testTimeout)
 	old.a, w.a = w.b, old.b

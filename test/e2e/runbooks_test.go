@@ -94,7 +94,9 @@ var (
 // Every command must succeed, unless it is marked "# exits with 1". Each step must print its
 // documented output lines in order.
 func (s shell) run(fix *fixture, steps []step) {
-	t, dir, actual := fix.t, fix.t.TempDir(), strings.NewReplacer(s.replace...)
+	t := fix.t
+	dir := fix.t.TempDir()
+	actual := strings.NewReplacer(s.replace...)
 	t.Helper()
 	script := "set -e\n" + s.defineFunctions(t)
 	for i, st := range steps {
@@ -108,7 +110,8 @@ func (s shell) run(fix *fixture, steps []step) {
 	tool, err := Program("kafka-cluster-mirrors")
 	require.NoError(t, err)
 	cmd := exec.CommandContext(fix.ctx, "bash", "-c", script)
-	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Setpgid: true}
+	cmd.Dir = dir
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = append(append(os.Environ(), "TMPDIR="+dir, "PATH="+filepath.Dir(tool)+":"+os.Getenv("PATH")), s.env...)
 	require.NoError(t, cmd.Start())
 	failure := cmd.Wait()
@@ -129,7 +132,8 @@ func (s shell) requireOutput(t *testing.T, st step, output string) {
 	normalize := func(text string) string {
 		return strings.Join(strings.Fields(volatile.ReplaceAllString(text, "_")), " ")
 	}
-	rest, found := strings.NewReplacer(s.alternatives...).Replace(normalize(output)), true
+	rest := strings.NewReplacer(s.alternatives...).Replace(normalize(output))
+	found := true
 	for line := range strings.Lines(strings.NewReplacer(s.replace...).Replace(st.output)) {
 		if line = normalize(line); line != "..." {
 			_, rest, found = strings.Cut(rest, line)
@@ -164,7 +168,8 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 	defer cancel()
 	ports, err := proc.Ports(4)
 	require.NoError(t, err)
-	a, b := proc.Addr(ports[0]), proc.Addr(ports[1])
+	a := proc.Addr(ports[0])
+	b := proc.Addr(ports[1])
 	shell{
 		replace: []string{"make build", "", "localhost:9092", a, "localhost:9094", b, "localhost:9645", proc.Addr(ports[2]), "--wait 1m", "--wait 3m"},
 		env:     []string{"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b, "KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[3])},
@@ -224,7 +229,8 @@ func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
 func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
-	a, fix := StartNode(t, NodeOptions{}), newFixtureFor(t, nil, NodeOptions{})
+	a := StartNode(t, NodeOptions{})
+	fix := newFixtureFor(t, nil, NodeOptions{})
 	steps := append(mirrorOrders("kagami topic create orders -b a:9092 -p 3"), step{commands: "lose-a"})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps", "Special cases")...)
 	steps = append(steps, groupContinues(), step{commands: "echo new | kagami topic produce orders -b b:9094\nrestore-a"})
@@ -391,7 +397,8 @@ func TestRollingUpgradeRunbookRunsAsWritten(t *testing.T) {
 	a := StartNode(t, NodeOptions{})
 	fix := &fixture{t: t, nodes: StartCluster(t, ClusterOptions{Direct: true, Properties: settings()})}
 	fix.connect(testTimeout)
-	runbook, steps := readSteps(t, "how-to/upgrade.md"), mirrorOrders("kagami topic create orders -b a:9092 -p 3")
+	runbook := readSteps(t, "how-to/upgrade.md")
+	steps := mirrorOrders("kagami topic create orders -b a:9092 -p 3")
 	for _, id := range fix.nodes.IDs() {
 		steps = append(steps, step{commands: fmt.Sprintf("NODE=%d; export KAGAMI_ADMIN=%s; seq 10 | kagami topic produce orders -b a:9092", id, fix.nodes.Node(id).AdminAddr())}, runbook[0])
 	}

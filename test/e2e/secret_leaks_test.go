@@ -179,7 +179,8 @@ func (f *leakFixture) checkNoLeaks() {
 	f.t.Helper()
 	everywhere := maps.Clone(f.secrets)
 	maps.Copy(everywhere, f.misplaced)
-	scanner, own := leak.New(f.t, everywhere), leak.New(f.t, f.secrets)
+	scanner := leak.New(f.t, everywhere)
+	own := leak.New(f.t, f.secrets)
 	output := f.capturedOutput()
 	require.Subset(f.t, slices.Collect(maps.Keys(output)), []string{"responses", "pages", "tools", "log of src", "log of dst"})
 	for who, b := range output {
@@ -206,12 +207,15 @@ func (f *leakFixture) checkNoLeaks() {
 func (f *leakFixture) authenticate() {
 	f.t.Helper()
 	wrong := f.newSecret("a wrong password")
-	good, ended := f.sign("svc", time.Hour), f.sign("svc", -time.Hour)
+	good := f.sign("svc", time.Hour)
+	ended := f.sign("svc", -time.Hour)
 	forged := good[:len(good)-12] + "AAAAAAAAAAAA"
-	f.secrets["token"], f.secrets["expired token"] = good[len(good)-40:], ended[len(ended)-40:]
+	f.secrets["token"] = good[len(good)-40:]
+	f.secrets["expired token"] = ended[len(ended)-40:]
 	f.secrets["forged token"] = forged[len(forged)-40:]
 	junk := f.newSecret("malformed token")
-	admin, first := f.secrets["password of admin"], f.secrets["password of first"]
+	admin := f.secrets["password of admin"]
+	first := f.secrets["password of first"]
 	token := func(t string) kgo.Opt { return kgo.SASL(oauth.Auth{Token: t}.AsMechanism()) }
 	for name, c := range map[string]struct {
 		opt kgo.Opt
@@ -347,7 +351,8 @@ func (f *leakFixture) createMirrors() {
 func (f *leakFixture) alterConfigs() {
 	f.t.Helper()
 	cl := f.client(f.secure, f.tls, kgo.SASL(plain.Auth{User: "admin", Pass: f.secrets["password of admin"]}.AsMechanism()))
-	secret, misplaced := f.newSecret("password of a change"), "misplaced-s3cret/4711"
+	secret := f.newSecret("password of a change")
+	misplaced := "misplaced-s3cret/4711"
 	f.misplaced["misplaced secret"] = misplaced
 	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 	for _, c := range []struct {
@@ -367,7 +372,8 @@ func (f *leakFixture) alterConfigs() {
 	} {
 		one := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		r := kmsg.NewIncrementalAlterConfigsRequestResource()
-		r.ResourceType, r.ResourceName = c.kind, c.name
+		r.ResourceType = c.kind
+		r.ResourceName = c.name
 		for op := range kmsg.IncrementalAlterConfigOp(4) { // Try all four operations: SET, DELETE, APPEND and SUBTRACT.
 			r.Configs = []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: c.key, Op: op, Value: &c.value}}
 			one.Resources = []kmsg.IncrementalAlterConfigsRequestResource{r}
@@ -382,7 +388,8 @@ func (f *leakFixture) alterConfigs() {
 	}
 	for _, kind := range []kmsg.ConfigResourceType{mirror, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeTopic} {
 		req := kmsg.NewPtrDescribeConfigsRequest()
-		req.IncludeSynonyms, req.IncludeDocumentation = true, true
+		req.IncludeSynonyms = true
+		req.IncludeDocumentation = true
 		for _, name := range []string{leakMarker, "store", "certificate", "oauth", "1", ""} {
 			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
 		}
@@ -395,7 +402,8 @@ func (f *leakFixture) alterConfigs() {
 func (f *leakFixture) createSCRAMUsers() {
 	f.t.Helper()
 	cl := f.client(f.clear, nil, kgo.SASL(scram.Auth{User: "first", Pass: f.secrets["password of first"]}.AsSha512Mechanism()))
-	password, salt := f.newSecret("password of a scram user"), []byte("salt-for-the-test")
+	password := f.newSecret("password of a scram user")
+	salt := []byte("salt-for-the-test")
 	for mechanism, h := range map[int8]func() hash.Hash{1: sha256.New, 2: sha512.New} {
 		salted, err := pbkdf2.Key(h, password, salt, 4096, h().Size())
 		require.NoError(f.t, err)
@@ -435,7 +443,8 @@ func (f *leakFixture) runTools() {
 	plainConfig := func(name, password string) string {
 		return f.writeFile(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
 	}
-	config, wrong := plainConfig("admin.properties", f.secrets["password of admin"]), plainConfig("wrong.properties", f.secrets["a wrong password"])
+	config := plainConfig("admin.properties", f.secrets["password of admin"])
+	wrong := plainConfig("wrong.properties", f.secrets["a wrong password"])
 	broken := f.writeFile("broken.properties", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+f.secrets["a wrong password"]+"\n")
 	for _, c := range []string{config, wrong, broken} {
 		at := []string{"--bootstrap-server", f.clear, "--command-config", c}

@@ -39,7 +39,9 @@ type secureNode struct {
 func startSecureNode(ctx context.Context, t *testing.T, more map[string]string) *secureNode {
 	t.Helper()
 	n := &secureNode{t: t, ctx: ctx, dir: t.TempDir()}
-	store, trust, cert := n.path("server.jks"), n.path("trust.jks"), n.path("server.pem")
+	store := n.path("server.jks")
+	trust := n.path("trust.jks")
+	cert := n.path("server.pem")
 	for _, args := range [][]string{
 		{"-genkeypair", "-keystore", store, "-storetype", "JKS", "-alias", "a", "-keyalg", "EC", "-dname", "CN=node", "-ext", "SAN=ip:127.0.0.1", "-storepass", "store-4711", "-keypass", "key-4711"},
 		{"-exportcert", "-rfc", "-keystore", store, "-alias", "a", "-file", cert, "-storepass", "store-4711"},
@@ -140,7 +142,8 @@ func TestKafkaToolsWorkOverSASLAndTLS(t *testing.T) {
 	require.Contains(t, n.mustRun(kafka.Configs, "--command-config", admin, "--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=sam-4711]", "--entity-type", "users", "--entity-name", "sam"), "Completed updating config for user sam")
 	reported := n.mustRun(kafka.Configs, "--command-config", admin, "--describe", "--entity-type", "users", "--entity-name", "sam")
 	require.Contains(t, reported, "SCRAM-SHA-512=iterations=8192")
-	sam, pat := n.scramConfig("sam", "sam-4711"), n.plainConfig("pat", "pat-4711")
+	sam := n.scramConfig("sam", "sam-4711")
+	pat := n.plainConfig("pat", "pat-4711")
 	refused, err := n.run(kafka.Topics, "--command-config", sam, "--create", "--topic", "t", "--partitions", "1")
 	require.Error(t, err)
 	require.Contains(t, refused.Stdout+refused.Stderr, "TopicAuthorizationException")

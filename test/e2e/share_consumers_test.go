@@ -234,8 +234,12 @@ func (fix *fixture) acquireOneRecord(group, topic string) (offset int64) {
 			return err
 		}
 		req := kmsg.NewPtrShareFetchRequest()
-		req.GroupID, req.MemberID = &group, new("AAAAAAAAAAAAAAAAAAAAAg")
-		req.MaxWaitMillis, req.MinBytes, req.MaxRecords, req.BatchSize = 200, 1, 1, 1
+		req.GroupID = &group
+		req.MemberID = new("AAAAAAAAAAAAAAAAAAAAAg")
+		req.MaxWaitMillis = 200
+		req.MinBytes = 1
+		req.MaxRecords = 1
+		req.BatchSize = 1
 		req.ShareAcquireMode = 1 // MaxRecords is strict
 		req.Topics = []kmsg.ShareFetchRequestTopic{{TopicID: topics[topic].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}}
 		resp, err := req.RequestWith(fix.ctx, cl.Broker(int(topics[topic].Partitions[0].Leader)))
@@ -254,7 +258,8 @@ func (fix *fixture) acquireOneRecord(group, topic string) (offset int64) {
 // continueShares fails the topic over and consumes it. unconsumed lists the expected deliveries of the
 // records that nobody has consumed on Kafka.
 func (fix *fixture) continueShares(topic string, starts map[string]int64, unconsumed []shareDelivery, crashLeader func()) {
-	t, slow := fix.t, topic+"-slow"
+	t := fix.t
+	slow := topic + "-slow"
 	fix.configureShareGroups(fix.b, slow, "share.auto.offset.reset=earliest", fmt.Sprint("share.record.lock.duration.ms=", shareShortLock.Milliseconds()))
 	testkit.CreateTopic(t, fix.b.cl, slow, 1, -1)
 	fix.createMirror("m", "mirror.groups.include="+topic+"-.*")

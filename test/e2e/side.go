@@ -157,7 +157,9 @@ func (s *Side) Batches(ctx context.Context, topic kadm.TopicDetail, partition in
 			if b.Last < from { // A response may begin before the requested offset.
 				continue
 			}
-			all, from, progress = append(all, b), b.Last+1, true
+			all = append(all, b)
+			from = b.Last + 1
+			progress = true
 		}
 		if !progress {
 			return all, fmt.Errorf("%s: %s-%d at %d of %d: no batch in %d bytes", s.Name, topic.Topic, partition, from, end, len(raw))
@@ -178,12 +180,19 @@ func (s *Side) fetchIsolated(ctx context.Context, topic kadm.TopicDetail, partit
 	const most = 8 << 20
 	req := kmsg.NewPtrFetchRequest()
 	req.IsolationLevel = isolation
-	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, 1000, 1, most
+	req.ReplicaID = -1
+	req.MaxWaitMillis = 1000
+	req.MinBytes = 1
+	req.MaxBytes = most
 	req.SessionEpoch = -1 // Do not create a fetch session.
 	t := kmsg.NewFetchRequestTopic()
-	t.Topic, t.TopicID = topic.Topic, topic.ID
+	t.Topic = topic.Topic
+	t.TopicID = topic.ID
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes, p.CurrentLeaderEpoch = partition, offset, most, -1
+	p.Partition = partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = most
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	raw, err := s.cl.Broker(int(leader)).RetriableRequest(ctx, req)

@@ -46,7 +46,8 @@ func createKeyStore(t *testing.T, typ, dname string) string {
 func createKeyAndTrustStores(t *testing.T, typ, dname string) (key, trust string) {
 	t.Helper()
 	key = createKeyStore(t, typ, dname)
-	trust, cert := key+"-trust", key+"-cert"
+	trust = key + "-trust"
+	cert := key + "-cert"
 	keytool(t, "-exportcert", "-rfc", "-keystore", key, "-alias", "a", "-file", cert, "-storepass", "store-4711")
 	keytool(t, "-importcert", "-keystore", trust, "-storetype", typ, "-alias", "ca", "-file", cert, "-noprompt", "-storepass", "store-4711")
 	return key, trust
@@ -194,7 +195,8 @@ func (fix *fixture) alterMirror(mirror string, configs map[string]string) {
 	defer cl.Close()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), mirror
+	res.ResourceType = kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+	res.ResourceName = mirror
 	for k, v := range configs {
 		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Value: &v})
 	}

@@ -334,7 +334,8 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 			continue
 		}
 		w.revoke(row.right)
-		missed, others := change(), w.changeAllExcept(row.part)
+		missed := change()
+		others := w.changeAllExcept(row.part)
 		w.awaitSyncError(row.counter)
 		others()
 		require.Error(t, missed(), row.part)
@@ -345,7 +346,9 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	// Without DESCRIBE on the cluster, ACL sync stops. The source also stops listing the groups
 	// that the mirror may not describe, so those groups do not count as sync errors.
 	w.revoke(cluster, group)
-	missed, missedGroup, others := w.changeACLs(), w.changeGroupOffset(), w.changeAllExcept("ACLs", "group")
+	missed = w.changeACLs()
+	missedGroup := w.changeGroupOffset()
+	others = w.changeAllExcept("ACLs", "group")
 	before, err := listACLs(w.ctx, w.b)
 	require.NoError(t, err)
 	w.awaitACLsUnreadable()

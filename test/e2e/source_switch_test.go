@@ -74,7 +74,8 @@ func testSourceSwitch(t *testing.T, version kafka.Version) {
 	w.awaitEqualFor(version, "switched", "switched-paused")
 	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "switched-paused")
 	w.awaitState("m", "PAUSED", "switched-paused")
-	ends, pausedEnds := w.destinationEnds("switched"), w.destinationEnds("switched-paused")
+	ends := w.destinationEnds("switched")
+	pausedEnds := w.destinationEnds("switched-paused")
 
 	s.SetTarget(otherAddr)
 	var offsets kadm.Offsets

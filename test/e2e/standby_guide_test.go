@@ -89,7 +89,9 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 	defer cancel()
 	ports, err := proc.Ports(17)
 	require.NoError(t, err)
-	dir, ca, at := t.TempDir(), pki.NewAuthority(t), func(i int) string { return proc.Addr(ports[i]) }
+	dir := t.TempDir()
+	ca := pki.NewAuthority(t)
+	at := func(i int) string { return proc.Addr(ports[i]) }
 	pki.Put(t, filepath.Join(dir, "kafka-ca.pem"), ca.CA())
 	for _, name := range []string{"broker", "server"} {
 		pki.Put(t, filepath.Join(dir, name+".pem"), ca.Issue(t, name, ca.Cert.NotAfter).PEM(t))

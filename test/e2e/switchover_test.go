@@ -56,7 +56,8 @@ func (p *wordProducer) awaitFirstCounts(output string) {
 // start keeps producing to the source until stop is called.
 func (p *wordProducer) start() (stop func()) {
 	cl := p.fix.dial(p.fix.source.Bootstrap())
-	stopping, result := make(chan struct{}), make(chan error, 1)
+	stopping := make(chan struct{})
+	result := make(chan error, 1)
 	go func() {
 		var err error
 		for pace := time.Tick(50 * time.Millisecond); err == nil; {
@@ -125,7 +126,8 @@ func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) ma
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
-	counts, reached := map[string]int64{}, map[string]bool{}
+	counts := map[string]int64{}
+	reached := map[string]bool{}
 	for len(reached) < 10 {
 		fetches := cl.PollFetches(ctx)
 		require.NoError(fix.t, fetches.Err(), "counts so far: %v", counts)

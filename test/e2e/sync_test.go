@@ -225,8 +225,13 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 // streamsJoin returns the first heartbeat of a member of a streams group that reads a topic.
 func streamsJoin(group, topic string) *kmsg.StreamsGroupHeartbeatRequest {
 	join := kmsg.NewPtrStreamsGroupHeartbeatRequest()
-	join.Group, join.MemberID, join.ProcessID, join.RebalanceTimeoutMillis = group, "member", new("process"), 60_000
-	join.ActiveTasks, join.StandbyTasks, join.WarmupTasks = []kmsg.TaskIDs{}, []kmsg.TaskIDs{}, []kmsg.TaskIDs{}
+	join.Group = group
+	join.MemberID = "member"
+	join.ProcessID = new("process")
+	join.RebalanceTimeoutMillis = 60_000
+	join.ActiveTasks = []kmsg.TaskIDs{}
+	join.StandbyTasks = []kmsg.TaskIDs{}
+	join.WarmupTasks = []kmsg.TaskIDs{}
 	join.Topology = &kmsg.StreamsGroupHeartbeatRequestTopology{
 		Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{SubtopologyID: "0", SourceTopics: []string{topic}}},
 	}
@@ -238,7 +243,9 @@ func (fix *fixture) createStreamsGroup(group, topic string) {
 	fix.t.Helper()
 	join := streamsJoin(group, topic)
 	leave := kmsg.NewPtrStreamsGroupHeartbeatRequest()
-	leave.Group, leave.MemberID, leave.MemberEpoch = group, "member", -1
+	leave.Group = group
+	leave.MemberID = "member"
+	leave.MemberEpoch = -1
 	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
 	for _, req := range []*kmsg.StreamsGroupHeartbeatRequest{join, leave} {
@@ -264,7 +271,8 @@ func (fix *fixture) createStreamsGroup(group, topic string) {
 func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 	t.Parallel()
 	w := newClusterFixture(t, ClusterOptions{})
-	topics, groups := []string{"final-0", "final-1", "final-2"}, []string{"final-streams", "final-a", "final-b", "final-c"}
+	topics := []string{"final-0", "final-1", "final-2"}
+	groups := []string{"final-streams", "final-a", "final-b", "final-c"}
 	for _, topic := range topics {
 		w.createTopic(topic, 1, 1)
 		w.produceToSource(topic, Records{Count: 20})

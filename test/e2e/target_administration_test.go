@@ -193,7 +193,8 @@ func (a *administration) apply(change targetChange) {
 	if effect.fix != nil {
 		deadline := time.Now().Add(noticeTime)
 		for {
-			isLate, status := time.Now().After(deadline), a.status()
+			isLate := time.Now().After(deadline)
+			status := a.status()
 			if strings.Contains(status, effect.advice) && isAtRisk(status) {
 				break
 			}

@@ -81,7 +81,9 @@ func (w *adoption) killSource() {
 }
 
 func (w *adoption) loseSourceEarly() {
-	toA, t, a := w.toA, w.toA.t, w.toC.a
+	toA := w.toA
+	t := w.toA.t
+	a := w.toC.a
 	w.reverseWithSlowInput()
 	w.killSource()
 	require.Contains(t, toA.kagami(1, "failover", "--yes"), "gives up the source's later writes")
@@ -103,7 +105,9 @@ func (w *adoption) loseSourceEarly() {
 
 // loseSourceLate also lets C keep more of one topic than A would, and less of the others.
 func (w *adoption) loseSourceLate() {
-	toA, t, a := w.toA, w.toA.t, w.toC.a
+	toA := w.toA
+	t := w.toA.t
+	a := w.toC.a
 	w.toC.deleteRecords(w.in, 0, onlyOnA)
 	toA.alterTopic(a, w.in, map[string]*string{config.RetentionMs: new("1000")})
 	toA.deleteRecords(w.out, 0, toA.endOffset(toA.a, w.out, 0))
@@ -139,7 +143,9 @@ func (w *adoption) readAll(side *Side, topic string) []*kgo.Record {
 // leaveSlowTopicOut continues with a target that is added again, and has offsets and records that the source lacks, as
 // after a rewind.
 func (w *adoption) leaveSlowTopicOut() {
-	toA, t, a := w.toA, w.toA.t, w.toC.a
+	toA := w.toA
+	t := w.toA.t
+	a := w.toC.a
 	w.reverseWithSlowInput()
 	toA.awaitOutput("without their offsets in it: "+w.group, 1, "check")
 	toA.alterMirror("m", map[string]string{config.MirrorTopicsExclude: "__.*," + w.in})

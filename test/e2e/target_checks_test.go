@@ -29,7 +29,8 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 	fix.produceToSource(topic, Records{Count: 5})
 	fix.createMirror("m")
 	c := open()
-	c["auto.create.topics.enable"], c["super.users"] = "false", "User:ANONYMOUS"
+	c["auto.create.topics.enable"] = "false"
+	c["super.users"] = "User:ANONYMOUS"
 	w := fix.forTarget("m", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: c}))
 	w.kagami(0, "mirror", "start", "--topics", topic)
 	w.awaitProtected()

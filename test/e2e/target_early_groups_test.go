@@ -26,7 +26,8 @@ func (w *fedTarget) joinEveryGroupType(prefix, topic string) string {
 		described, _ := w.onTarget.a.Admin.DescribeGroups(w.ctx, prefix+"classic")
 		return described[prefix+"classic"].State == "Stable"
 	}, "a classic group")
-	member, topics := messages.NewTopicID().String(), []string{topic}
+	member := messages.NewTopicID().String()
+	topics := []string{topic}
 	for _, join := range []kmsg.Request{
 		&kmsg.ConsumerGroupHeartbeatRequest{
 			Group: prefix + "consumer", MemberID: member, RebalanceTimeoutMillis: 600_000, SubscribedTopicNames: topics,
@@ -66,7 +67,8 @@ func TestEarlyGroupsAndOnlyCopiesAreNamed(t *testing.T) {
 	toA := toC.reversed()
 	toA.createTopic("own", 1, 1)
 	toC.joinEveryGroupType("unrelated-", "own")
-	onFirst, onSecond := toC.joinEveryGroupType("one-", first), toC.joinEveryGroupType("two-", second)
+	onFirst := toC.joinEveryGroupType("one-", first)
+	onSecond := toC.joinEveryGroupType("two-", second)
 	toC.awaitOutput("Warning: groups "+onSecond+": members are running", 0, "failover", "--dry-run")
 	require.NotContains(t, toC.kagami(0, "failover", "--dry-run", "--topics", first), "two-")
 	require.Contains(t, toC.kagami(0, "switchover", "--yes", "--quiet-period", "1s", "--topics", first), "groups "+onFirst+": members ran")

@@ -68,7 +68,9 @@ func newSecuredEstate(t *testing.T, versionOfA kafka.Version, nodes ClusterOptio
 		}
 	}
 	source := kafka.Start(t, kafka.Options{Version: versionOfA, Properties: secured, EditProperties: listenOn(ports[:1])})
-	nodes.Properties, nodes.Direct, nodes.DefaultTimers = estateSecurity, true, true
+	nodes.Properties = estateSecurity
+	nodes.Direct = true
+	nodes.DefaultTimers = true
 	e.fixture = newClusterFixtureFor(t, source, StartCluster(t, nodes))
 	e.populate()
 	return e, func() {
@@ -94,7 +96,8 @@ func (e *estateWithTarget) admitGuest(cluster *kafka.Cluster, side *Side, addres
 
 // addTarget creates the applications' users once the status has named them.
 func (e *estateWithTarget) addTarget(args ...string) {
-	w, file := e.asTarget(), e.admitGuest(e.c, e.onC, e.onB)
+	w := e.asTarget()
+	file := e.admitGuest(e.c, e.onC, e.onB)
 	w.awaitOutput("Plan for the target", 0, "target", "add", "--dry-run", "--target-config", file) // the brokers learn of the ACLs
 	e.kagami(append([]string{"target", "add", "--yes", acceptAnyRisk, "--target-config", file}, args...)...)
 	w.awaitStatus("create them there: connect, debezium, shop")
@@ -114,7 +117,9 @@ func TestEstateMovesToTarget(t *testing.T) {
 			e := newEstateWithTarget(t, kafka.Latest)
 			var movedAt time.Time
 			e.move(how, "exactly_once_v2", func() { e.addTarget("--dedicated") }, func() {
-				movedAt, e.movedTo, e.b = time.Now(), e.c, e.onC
+				movedAt = time.Now()
+				e.movedTo = e.c
+				e.b = e.onC
 			})
 			quotas, err := e.onC.Admin.DescribeClientQuotas(e.ctx, false, nil)
 			require.NoError(t, err)

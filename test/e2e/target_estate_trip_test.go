@@ -147,8 +147,12 @@ func (r *estateTrip) killApplications() {
 // continueOn starts the applications on a cluster. It requires that none skips work, and that Kafka Streams repeats none.
 func (r *estateTrip) continueOn(site estateSite) {
 	kagami := r.b
-	r.movedTo, r.b = site.cluster, site.side
-	defer func() { r.movedTo, r.b = nil, kagami }()
+	r.movedTo = site.cluster
+	r.b = site.side
+	defer func() {
+		r.movedTo = nil
+		r.b = kagami
+	}()
 	r.moves++
 	r.requireNoOpenTransaction(site)
 	r.worker, _ = kafka.ConnectWorker(r.t, site.address, r.login("connect"))
@@ -164,7 +168,8 @@ func (r *estateTrip) continueOn(site estateSite) {
 	require.Equal(r.t, r.values(estateInput), r.awaitCounts(site.cluster.Bootstrap(), estateOutput, prefix, wordPartitions))
 	r.requireConnectContinues(r.rows, r.worker)
 
-	input, committed := r.input(site), maps.Clone(r.audited)
+	input := r.input(site)
+	committed := maps.Clone(r.audited)
 	for partition, first := range r.auditOn(site) {
 		next := slices.IndexFunc(input, func(c receipt) bool { return c.partition == partition && c.offset >= committed[partition] })
 		require.Equal(r.t, input[next].offset, first, "the group's position in partition %d", partition)
@@ -214,7 +219,8 @@ func (r *estateTrip) input(site estateSite) (records []receipt) {
 
 // requireNothingLost requires that every record that either cluster has acknowledged is at its offset on the site, or in the quarantine.
 func (r *estateTrip) requireNothingLost(site estateSite) {
-	acknowledged, kept := r.acknowledged.soFar(), map[receipt]bool{}
+	acknowledged := r.acknowledged.soFar()
+	kept := map[receipt]bool{}
 	for _, record := range r.input(site) {
 		kept[record] = true
 	}
@@ -237,7 +243,8 @@ func (r *estateTrip) requireNothingLost(site estateSite) {
 
 // goThereAndBack kills A, fails over, reverses the mirror, switches over and reverses it again, as often as there are rounds.
 func (r *estateTrip) goThereAndBack(rounds int) {
-	t, w := r.t, r.asTarget()
+	t := r.t
+	w := r.asTarget()
 	const leak = "ALLOW LITERAL " + estateOutput
 	r.grant(r.a, "leak", literalACLs().Topics(estateOutput).Operations(kadm.OpRead))
 	testkit.Eventually(t, func() bool { return slices.Contains(r.aclsOf("leak"), leak) }, "the grant on C")

@@ -205,7 +205,8 @@ func (s *reversalSeed) hold(step reversalStep) {
 
 // awaitHeld returns a node that waits in a step, and a function that lets all nodes pass it from then on.
 func (s *reversalSeed) awaitHeld(step reversalStep) (node int, release func()) {
-	t, ids := s.toA.t, s.toA.nodes.IDs()
+	t := s.toA.t
+	ids := s.toA.nodes.IDs()
 	var held *os.File
 	testkit.Await(t, "a node at "+step, func() (err error) {
 		for _, node = range ids {
@@ -256,9 +257,11 @@ func (s *reversalSeed) disturb(node int) (heals []func() error) {
 	if len(heals) > 0 && w.random.IntN(4) > 0 {
 		return heals
 	}
-	name, c := "A", w.c
+	name := "A"
+	c := w.c
 	if w.random.IntN(3) == 0 {
-		name, c = "C", s.toC.c
+		name = "C"
+		c = s.toC.c
 	}
 	w.t.Logf("disturb %s", name)
 	return append(heals, w.disturbKafka(c))

@@ -19,7 +19,8 @@ import (
 
 // reversed returns the fixture for the mirror once it has exchanged its source and its target.
 func (w *fedTarget) reversed() *fedTarget {
-	forward, back := *w.fixture, *w.onTarget
+	forward := *w.fixture
+	back := *w.onTarget
 	forward.source, forward.a, back.source, back.a = w.onTarget.source, w.onTarget.a, w.source, w.a
 	return &fedTarget{fixture: &forward, mirror: w.mirror, onTarget: &back}
 }
@@ -70,7 +71,8 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	fix.commitOffset(fix.a, "turn-app", events, 7)
 	fix.createMirror("m")
 	fix.alterMirror("m", map[string]string{"mirror.consistent.point": "false"})
-	toC, settingsOfA := fix.addTarget(c, "turn-"), "--target-config="+fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap())
+	toC := fix.addTarget(c, "turn-")
+	settingsOfA := "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap())
 	toA := toC.reversed()
 	require.Contains(t, toC.kagami(0, "reverse", "--dry-run", settingsOfA), "A reversal would be possible")
 	require.Contains(t, toC.kagami(0, "reverse", "--yes", settingsOfA), "and feeds "+c.Bootstrap(), "nothing has moved")

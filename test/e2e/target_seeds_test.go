@@ -33,7 +33,8 @@ import (
 // kills the source, and fails over or promotes. An even one is a [reversalSeed].
 // KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
 func TestTargetSeeds(t *testing.T) {
-	seeds, first := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0), EnvInt(t, "KAGAMI_TARGET_SEED", 1)
+	seeds := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0)
+	first := EnvInt(t, "KAGAMI_TARGET_SEED", 1)
 	if seeds == 0 {
 		t.Skip("set KAGAMI_TARGET_SEEDS, or run make target-faults")
 	}
@@ -61,7 +62,8 @@ func TestTargetSeeds(t *testing.T) {
 	}
 	if even := byParity[0]; len(even) > 0 {
 		t.Run("reversal", func(t *testing.T) {
-			large, small := startProxiedTarget(t, 3, kafka.OtherClusterID, nil), startProxiedTarget(t, 1, "", nil)
+			large := startProxiedTarget(t, 3, kafka.OtherClusterID, nil)
+			small := startProxiedTarget(t, 1, "", nil)
 			runSeeds(t, even, func(t *testing.T, seed int) {
 				t.Helper()
 				newReversalSeed(t, large, small, seed).run()
@@ -350,7 +352,10 @@ func (s *targetSeed) disturbKafka(c proxiedTarget) (heal func() error) {
 
 // loseRecords restores the source from a copy, after the target has got later records. A broker of the target misses that.
 func (s *targetSeed) loseRecords() {
-	a, backup, topic, missing := s.sourceNode, filepath.Join(s.t.TempDir(), "data"), s.topics[0], 1+s.random.IntN(3)
+	a := s.sourceNode
+	backup := filepath.Join(s.t.TempDir(), "data")
+	topic := s.topics[0]
+	missing := 1 + s.random.IntN(3)
 	s.t.Logf("truncate the source while broker %d is down", missing)
 	require.NoError(s.t, errors.Join(a.Stop(), os.CopyFS(backup, os.DirFS(a.DataDir())), a.Start(s.ctx)))
 	require.NoError(s.t, Produce(s.ctx, a.Bootstrap(), topic, Records{Count: 300}))

@@ -131,7 +131,8 @@ func (w *fedTarget) awaitCopies(brokers []int, topics ...string) {
 		for _, id := range brokers {
 			testkit.Await(w.t, fmt.Sprintf("%s on broker %d", tp, id), func() error {
 				files, err := readLog(filepath.Join(w.onTarget.source.LogDir(id), tp.String()))
-				originals, copies := rawBatches(want.batches, all), rawBatches(files, all)
+				originals := rawBatches(want.batches, all)
+				copies := rawBatches(files, all)
 				if err == nil && len(originals) != len(copies) {
 					err = fmt.Errorf("%d of %d batches", len(copies), len(originals))
 				}
@@ -235,7 +236,9 @@ func TestTargetMigrationToKafka39(t *testing.T) {
 
 func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix string, args ...string) {
 	t.Helper()
-	events, table, late := prefix+"events", prefix+"table", prefix+"late"
+	events := prefix + "events"
+	table := prefix + "table"
+	late := prefix + "late"
 	fix.createTopic(events, 3, 1, "retention.ms=777000000")
 	fix.createTopic(table, 1, 1, "cleanup.policy=compact", "compression.type=lz4")
 	fix.produceToSource(events, Records{Count: 600})
@@ -377,7 +380,8 @@ func TestTargetFaults(t *testing.T) {
 
 	t.Run("the source loses records", func(t *testing.T) {
 		const topic = "restored"
-		a, backup := StartNode(t, NodeOptions{}), filepath.Join(t.TempDir(), "data")
+		a := StartNode(t, NodeOptions{})
+		backup := filepath.Join(t.TempDir(), "data")
 		fix := newFixtureFor(t, nil, NodeOptions{})
 		fix.a = connectSide(t, "A", a.Bootstrap())
 		w := begin(t, fix, topic, a.Bootstrap())
@@ -522,7 +526,8 @@ func TestTargetFaults(t *testing.T) {
 
 	t.Run("promotion of one feed during a first copy", func(t *testing.T) {
 		const topic, late = "halfway", "halfway-late"
-		w, other := fromKafka(t, topic), fromKafka(t, "neighbor")
+		w := fromKafka(t, topic)
+		other := fromKafka(t, "neighbor")
 		w.kagami(0, "target", "add", "--throttle", "1")
 		for i := range 3 { // the throttle lets the first read pass
 			w.produceToSource(topic, Records{Count: 100, From: 200 + 100*i})
@@ -735,7 +740,8 @@ func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
 func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
 	requireFaultSuite(t)
 	const topic = "upgraded"
-	fix, c := newFixture(t, NodeOptions{}), startTargetCluster(t, kafka.V39)
+	fix := newFixture(t, NodeOptions{})
+	c := startTargetCluster(t, kafka.V39)
 	fix.createTopic(topic, 6, 1)
 	fix.createMirror("m")
 	w := fix.addTarget(c, topic, "--accept-risks=no-cordon")

@@ -235,7 +235,8 @@ func TestToolOutputMatchesKafka(t *testing.T) {
 	}
 	for _, c := range toolScript {
 		name := c.class[strings.LastIndex(c.class, ".")+1:] + " " + c.args
-		theirs, ours := run(real.Bootstrap(), c), run(n.Bootstrap(), c)
+		theirs := run(real.Bootstrap(), c)
+		ours := run(n.Bootstrap(), c)
 		if readOnlyCall.MatchString(name) {
 			// Retry on a mismatch, because Kafka's broker may not have applied the previous
 			// command yet.

@@ -23,7 +23,8 @@ func Run(ctx context.Context, name string, args ...string) (kafka.Result, error)
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	err = cmd.Run()
 	if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) {
 		return kafka.Result{}, fmt.Errorf("run %s: %w", name, err)

@@ -115,7 +115,8 @@ func (fix *fixture) createTopics(partitions int32, topics ...string) {
 // awaitProgress waits until more transactions and offsets are committed.
 func (f *txnFixture) awaitProgress() {
 	f.t.Helper()
-	at, acked := f.history.Committed(), f.groups.Acked()
+	at := f.history.Committed()
+	acked := f.groups.Acked()
 	testkit.Await(f.t, "more transactions", func() error {
 		if n := f.history.Committed(); n < at+10 {
 			return fmt.Errorf("%d transactions committed, previously %d: %s", n, at, f.history.Counts())
@@ -192,12 +193,15 @@ func (fix *fixture) injectFault(fault string, id int) (undo func()) {
 // 0.
 func (f *txnFixture) nodeWithTxnRole(role string) int {
 	f.t.Helper()
-	topic, partition := txnOut, int32(0)
+	topic := txnOut
+	partition := int32(0)
 	switch role {
 	case "coordinator":
-		topic, partition = messages.TransactionStateTopic, messages.CoordinatorShard("transformer-0", 3)
+		topic = messages.TransactionStateTopic
+		partition = messages.CoordinatorShard("transformer-0", 3)
 	case "group's coordinator":
-		topic, partition = messages.ConsumerOffsetsTopic, messages.CoordinatorShard(txnGroup, 3)
+		topic = messages.ConsumerOffsetsTopic
+		partition = messages.CoordinatorShard(txnGroup, 3)
 	}
 	var leader int
 	testkit.Await(f.t, "the coordinator", func() error {

@@ -26,7 +26,8 @@ var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal."
 // A single node crashes at random fault points under transactional and consumer group workloads.
 // KAGAMI_TXN_CRASHES sets the number of crashes.
 func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
-	seed, crashes := killSeed(t), EnvInt(t, "KAGAMI_TXN_CRASHES", 3)
+	seed := killSeed(t)
+	crashes := EnvInt(t, "KAGAMI_TXN_CRASHES", 3)
 	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTransactionsStayAtomicAcrossNodeCrashes ./test/e2e", crashes, seed)
 	rng := rand.New(rand.NewPCG(seed, 12))
 	program, err := FaultServer()

@@ -100,7 +100,8 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 	h := &TxnHistory{bootstrap: bootstrap, opts: opts, fed: map[int32]int64{}, attempts: map[string]*txnAttempt{}}
 	feeding, stopFeed := context.WithCancel(context.Background())
 	working, stopWork := context.WithCancel(context.Background())
-	h.stopFeed, h.stopWork = stopFeed, stopWork
+	h.stopFeed = stopFeed
+	h.stopWork = stopWork
 	feeder, err := newProducer(bootstrap, append(slices.Clone(historyClient), kgo.RecordRetries(1<<20))...)
 	if err != nil {
 		return nil, err
@@ -219,7 +220,8 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 	if err := s.Begin(); err != nil {
 		return false
 	}
-	a, written := h.recordBegin(id), kgo.AbortingFirstErrPromise(s.Client())
+	a := h.recordBegin(id)
+	written := kgo.AbortingFirstErrPromise(s.Client())
 	all := context.WithoutCancel(ctx)
 	fetches.EachRecord(func(r *kgo.Record) {
 		a.records++
@@ -263,7 +265,8 @@ func (h *TxnHistory) writeOnce(ctx context.Context, cl *kgo.Client, id string, n
 	if cl.BeginTransaction() != nil {
 		return false
 	}
-	a, written := h.recordBegin(id), kgo.AbortingFirstErrPromise(cl)
+	a := h.recordBegin(id)
+	written := kgo.AbortingFirstErrPromise(cl)
 	all, cancel := context.WithTimeout(context.WithoutCancel(ctx), 40*time.Second)
 	defer cancel()
 	for i := range 1 + n%7 {
@@ -343,7 +346,8 @@ func (h *TxnHistory) Stop() {
 // consumer must have seen a prefix of the log.
 func checkTxns(attempts map[string]*txnAttempt, log map[txnPosition]string, reads []map[txnPosition]string) []string {
 	var violations []string
-	found, times := map[string]int{}, map[string]int{}
+	found := map[string]int{}
+	times := map[string]int{}
 	for _, at := range slices.SortedFunc(maps.Keys(log), compareTxnPositions) {
 		value := log[at]
 		i := strings.LastIndex(value, "|")
@@ -356,7 +360,8 @@ func checkTxns(attempts map[string]*txnAttempt, log map[txnPosition]string, read
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(attempts)) {
-		a, n := attempts[name], found[name]
+		a := attempts[name]
+		n := found[name]
 		switch {
 		case n == a.records && a.outcome != txnAborted, n == 0 && a.outcome != txnCommitted:
 		default:

@@ -11,7 +11,8 @@ import (
 )
 
 func TestTxnHistoryDetectsViolations(t *testing.T) {
-	out, wide := func(o int64) txnPosition { return txnPosition{txnOut, 0, o} }, func(o int64) txnPosition { return txnPosition{txnWide, 0, o} }
+	out := func(o int64) txnPosition { return txnPosition{txnOut, 0, o} }
+	wide := func(o int64) txnPosition { return txnPosition{txnWide, 0, o} }
 	type history struct {
 		attempts map[string]*txnAttempt
 		log      map[txnPosition]string

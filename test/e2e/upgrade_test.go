@@ -62,7 +62,8 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 	active := []string{"m", "dr"}
 	replace := func(program string, ids ...int) {
 		for _, id := range ids {
-			n, committed := fix.nodes.Node(id), transactions.Committed()
+			n := fix.nodes.Node(id)
+			committed := transactions.Committed()
 			n.SetProgram(program)
 			require.NoError(t, n.Restart(fix.ctx))
 			restarted := time.Now()

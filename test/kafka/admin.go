@@ -44,7 +44,8 @@ func (c *Cluster) ActiveController(ctx context.Context) (id int, err error) {
 			if err == nil {
 				// Only the leader responds without an error.
 				p := resp.Topics[0].Partitions[0]
-				id, err = int(p.LeaderID), kerr.ErrorForCode(p.ErrorCode)
+				id = int(p.LeaderID)
+				err = kerr.ErrorForCode(p.ErrorCode)
 			}
 			if err == nil {
 				return nil

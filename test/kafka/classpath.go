@@ -88,13 +88,15 @@ func resolveClassPath(ctx context.Context, dir, file string, v Version, pom []by
 		return "", fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
-	pomFile, out := filepath.Join(tmp, "pom.xml"), filepath.Join(tmp, "classpath")
+	pomFile := filepath.Join(tmp, "pom.xml")
+	out := filepath.Join(tmp, "classpath")
 	if err := os.WriteFile(pomFile, pom, 0o644); err != nil {
 		return "", fmt.Errorf("write pom: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, "mvn", "-B", "-q", "-f", pomFile, "dependency:build-classpath", "-Dmdep.outputFile="+out)
 	var output bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout = &output
+	cmd.Stderr = &output
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("resolve Kafka %s: %w\n%s", v, err, output.String())
 	}

@@ -189,7 +189,8 @@ func TestMirrorMakerCopies(t *testing.T) {
 		t.Skip("three JVMs")
 	}
 	ctx := contextWithDeadline(t)
-	a, b := Start(t, Options{}), Start(t, Options{})
+	a := Start(t, Options{})
+	b := Start(t, Options{})
 	createTopic(ctx, t, a, 1, 1, "orders")
 	roundTrip(ctx, t, a, "orders")
 	MirrorMaker(t, MirrorMakerOptions{Source: a.Bootstrap(), Destination: b.Bootstrap(), Topics: "orders"})

@@ -30,7 +30,8 @@ type Security struct {
 
 func newSecurity(tb testing.TB) *Security {
 	tb.Helper()
-	dir, ca := tb.TempDir(), pki.NewAuthority(tb)
+	dir := tb.TempDir()
+	ca := pki.NewAuthority(tb)
 	s := &Security{
 		CAFile: filepath.Join(dir, "ca.pem"), KeyStoreFile: filepath.Join(dir, "broker.pem"),
 		Broker: User{"broker", "broker-secret"}, Other: User{"alice", "alice-secret"}, roots: x509.NewCertPool(),

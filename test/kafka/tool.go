@@ -79,7 +79,9 @@ func Kcat(ctx context.Context, in io.Reader, args ...string) (Result, error) {
 
 func run(cmd *exec.Cmd, in io.Reader, name string, args []string) (Result, error) {
 	var out, errs bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, &out, &errs
+	cmd.Stdin = in
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	err := cmd.Run()
 	res := Result{Stdout: out.String(), Stderr: errs.String(), Code: cmd.ProcessState.ExitCode()}
 	if err != nil {

@@ -140,7 +140,8 @@ func (c *conn) Close() error {
 }
 
 func (c *conn) closeLocked() {
-	c.closed, c.inbox = true, nil
+	c.closed = true
+	c.inbox = nil
 	delete(c.host.network.conns, c)
 	c.changed.Broadcast()
 	c.peer.changed.Broadcast()

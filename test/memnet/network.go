@@ -117,7 +117,8 @@ func (h *Host) Listen(_ context.Context, network, address string) (net.Listener,
 		addr.Port = n.ephemeralPortLocked()
 	}
 	l := &listener{host: h, addr: addr, changed: sync.NewCond(&n.mu)}
-	n.listeners[addr.Port], n.owners[addr.Port] = l, h
+	n.listeners[addr.Port] = l
+	n.owners[addr.Port] = h
 	return l, nil
 }
 

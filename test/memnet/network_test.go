@@ -72,7 +72,8 @@ func TestCutLinkHoldsBytesAndDials(t *testing.T) {
 func TestCrashedHostIsSilentAndFreesItsPorts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New()
-		a, b := n.Host("a"), n.Host("b")
+		a := n.Host("a")
+		b := n.Host("b")
 		client, server := connect(t, a, b)
 		b.Crash()
 		_, err := server.Write([]byte("goodbye"))

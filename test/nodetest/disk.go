@@ -28,9 +28,11 @@ func (d *Disk) Resize(bytes int64) { d.size.Store(bytes) }
 
 // Space implements node.Config.DiskSpace.
 func (d *Disk) Space(dir string) (total, usable int64) {
-	total, usable = defaultDiskBytes, defaultDiskBytes
+	total = defaultDiskBytes
+	usable = defaultDiskBytes
 	if size := d.size.Load(); size > 0 {
-		total, usable = size, max(0, size-fileBytes(dir))
+		total = size
+		usable = max(0, size-fileBytes(dir))
 	}
 	if d.full.Load() {
 		usable = 0

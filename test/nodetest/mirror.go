@@ -137,10 +137,12 @@ func AlterMirror(t *testing.T, cl *kgo.Client, mirror string, values map[string]
 	t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), mirror
+	res.ResourceType = kmsg.ConfigResourceType(messages.ResourceClusterMirror)
+	res.ResourceName = mirror
 	for k, v := range values {
 		c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-		c.Name, c.Value = k, v
+		c.Name = k
+		c.Value = v
 		if v == nil {
 			c.Op = kmsg.IncrementalAlterConfigOpDelete
 		}

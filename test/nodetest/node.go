@@ -75,7 +75,8 @@ func launch(ctx context.Context, settings []string, disk *Disk, clk clock.Clock,
 	if err != nil {
 		return nil, err
 	}
-	cfg.DiskSpace, cfg.Clock = disk.Space, clk
+	cfg.DiskSpace = disk.Space
+	cfg.Clock = clk
 	n, err := node.Start(ctx, cfg, log, zap.NewAtomicLevel())
 	if err != nil {
 		return nil, err

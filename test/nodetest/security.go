@@ -138,8 +138,13 @@ func DeleteACLs(t *testing.T, admin *kgo.Client, acls ...kmsg.CreateACLsRequestC
 	req := kmsg.NewPtrDeleteACLsRequest()
 	for _, r := range acls {
 		f := kmsg.NewDeleteACLsRequestFilter()
-		f.ResourceType, f.ResourceName, f.ResourcePatternType = r.ResourceType, &r.ResourceName, r.ResourcePatternType
-		f.Principal, f.Host, f.Operation, f.PermissionType = &r.Principal, &r.Host, r.Operation, r.PermissionType
+		f.ResourceType = r.ResourceType
+		f.ResourceName = &r.ResourceName
+		f.ResourcePatternType = r.ResourcePatternType
+		f.Principal = &r.Principal
+		f.Host = &r.Host
+		f.Operation = r.Operation
+		f.PermissionType = r.PermissionType
 		req.Filters = append(req.Filters, f)
 	}
 	resp, err := req.RequestWith(t.Context(), admin)

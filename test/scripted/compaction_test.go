@@ -32,7 +32,8 @@ func compactionProperties(more ...string) []string {
 // and whether a later record supersedes it.
 func (fix *fixture) stateRecords() (times map[int64]time.Time, superseded map[int64]bool) {
 	fix.t.Helper()
-	times, superseded = map[int64]time.Time{}, map[int64]bool{}
+	times = map[int64]time.Time{}
+	superseded = map[int64]bool{}
 	last := map[string]int64{}
 	for b := fix.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
 		_, raw, rest, err := batch.Next(b)

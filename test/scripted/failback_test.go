@@ -129,7 +129,8 @@ func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 				w.mirrorAndAwait(topic)
 				w.updateSource(topic, 0, func(p *stub.Partition) {
 					p.Truncate(int64(25 - row.lost))
-					p.Leader, p.Epoch = 1, 2
+					p.Leader = 1
+					p.Epoch = 2
 					for range row.more {
 						p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}}}))
 					}

@@ -241,11 +241,14 @@ func (fix *fixture) queryPartition(topic string, partition int32) map[string]any
 func (fix *fixture) listOffset(topic string, partition int32, timestamp int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
 	fix.t.Helper()
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.ReplicaID, req.IsolationLevel = -1, isolation
+	req.ReplicaID = -1
+	req.IsolationLevel = isolation
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewListOffsetsRequestTopicPartition()
-	p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, timestamp, -1
+	p.Partition = partition
+	p.Timestamp = timestamp
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	resp := roundTrip[*kmsg.ListOffsetsResponse](fix, req, 7)
@@ -366,7 +369,8 @@ func (fix *fixture) compareWithSource(topic string, partition int32) error {
 	var start, end int64
 	fix.src.Read(func(s *stub.State) {
 		p := s.Topics[topic].Partitions[partition]
-		start, end = p.LogStart, p.End()
+		start = p.LogStart
+		end = p.End()
 	})
 	for ts, o := range map[int64]int64{earliest: start, latest: end} {
 		if p := fix.listOffset(topic, partition, ts, 0); p.ErrorCode != 0 || p.Offset != o {

@@ -227,7 +227,9 @@ func (fix *fixture) epochEnd(topic string, partition, epoch int32) (int32, int64
 	t := kmsg.NewOffsetForLeaderEpochRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	p.Partition, p.LeaderEpoch, p.CurrentLeaderEpoch = partition, epoch, -1
+	p.Partition = partition
+	p.LeaderEpoch = epoch
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	a := roundTrip[*kmsg.OffsetForLeaderEpochResponse](fix, req, 4).Topics[0].Partitions[0]
@@ -338,9 +340,12 @@ func (fix *fixture) alterConfig(kind kmsg.ConfigResourceType, name, key, value s
 	fix.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	r := kmsg.NewIncrementalAlterConfigsRequestResource()
-	r.ResourceType, r.ResourceName = kind, name
+	r.ResourceType = kind
+	r.ResourceName = name
 	c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-	c.Name, c.Op, c.Value = key, kmsg.IncrementalAlterConfigOpSet, &value
+	c.Name = key
+	c.Op = kmsg.IncrementalAlterConfigOpSet
+	c.Value = &value
 	r.Configs = append(r.Configs, c)
 	req.Resources = append(req.Resources, r)
 	resp := roundTrip[*kmsg.IncrementalAlterConfigsResponse](fix, req, 1)
@@ -416,7 +421,9 @@ func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
 		for _, bad := range []string{".", "..", strings.Repeat("n", 250)} {
 			req := kmsg.NewPtrCreateTopicsRequest()
 			ct := kmsg.NewCreateTopicsRequestTopic()
-			ct.Topic, ct.NumPartitions, ct.ReplicationFactor = bad, 1, 1
+			ct.Topic = bad
+			ct.NumPartitions = 1
+			ct.ReplicationFactor = 1
 			req.Topics = append(req.Topics, ct)
 			require.Equal(t, codeInvalidTopic, roundTrip[*kmsg.CreateTopicsResponse](w, req, 5).Topics[0].ErrorCode, bad)
 			res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{bad}, client.StartOptions{
@@ -444,7 +451,8 @@ func TestBatchesAreMirroredVerbatim(t *testing.T) {
 			p := tp.Partitions[0]
 			p.Epoch = 9
 			add := func(s stub.Spec) {
-				s.Base, s.Epoch = p.End(), 9
+				s.Base = p.End()
+				s.Epoch = 9
 				p.Put(stub.Build(s))
 			}
 			add(stub.Spec{Records: nulls})

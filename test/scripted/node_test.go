@@ -58,7 +58,8 @@ func (n *node) start() {
 	}
 	n.host = &host{Host: virtual.Network().Host(nodeHost), open: map[string]int{}}
 	ctx, cancel := context.WithCancel(network.With(context.Background(), n.host))
-	n.cancel, n.exited = cancel, make(chan int, 1)
+	n.cancel = cancel
+	n.exited = make(chan int, 1)
 	var stdout testkit.Output
 	go func() { n.exited <- cli.Run(ctx, args, nil, &stdout, &n.log) }()
 	testkit.Eventually(n.t, func() bool { return stdout.String() != "" || len(n.exited) > 0 }, "the node's start")

@@ -93,7 +93,11 @@ func roundTrip[R kmsg.Response](w *fixture, req kmsg.Request, version int16) R {
 func fetchRequest(topic string, partition int32, offset int64) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version = 12
-	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 100, 1, 64<<20, -1
+	req.ReplicaID = -1
+	req.MaxWaitMillis = 100
+	req.MinBytes = 1
+	req.MaxBytes = 64 << 20
+	req.SessionEpoch = -1
 	req.Topics = []kmsg.FetchRequestTopic{fetchTopic(topic, partition, offset)}
 	return req
 }
@@ -102,14 +106,19 @@ func fetchTopic(topic string, partition int32, offset int64) kmsg.FetchRequestTo
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes, p.CurrentLeaderEpoch = partition, offset, 64<<20, -1
+	p.Partition = partition
+	p.FetchOffset = offset
+	p.PartitionMaxBytes = 64 << 20
+	p.CurrentLeaderEpoch = -1
 	t.Partitions = append(t.Partitions, p)
 	return t
 }
 
 func produceRequest(acks int16, batches map[string][]byte) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
-	req.Version, req.Acks, req.TimeoutMillis = 9, acks, 10_000
+	req.Version = 9
+	req.Acks = acks
+	req.TimeoutMillis = 10_000
 	for topic, b := range batches {
 		t := kmsg.NewProduceRequestTopic()
 		t.Topic = topic

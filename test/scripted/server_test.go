@@ -185,13 +185,16 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	dt := kmsg.NewDeleteRecordsRequestTopic()
 	dt.Topic = topic
 	dt.Partitions = []kmsg.DeleteRecordsRequestTopicPartition{{Partition: 0, Offset: 5}}
-	del.Topics, del.TimeoutMillis = append(del.Topics, dt), 5000
+	del.Topics = append(del.Topics, dt)
+	del.TimeoutMillis = 5000
 	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.DeleteRecordsResponse](fix, del, 2).Topics[0].Partitions[0].ErrorCode)
 
 	grow := kmsg.NewPtrCreatePartitionsRequest()
 	gt := kmsg.NewCreatePartitionsRequestTopic()
-	gt.Topic, gt.Count = topic, 3
-	grow.Topics, grow.TimeoutMillis = append(grow.Topics, gt), 5000
+	gt.Topic = topic
+	gt.Count = 3
+	grow.Topics = append(grow.Topics, gt)
+	grow.TimeoutMillis = 5000
 	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.CreatePartitionsResponse](fix, grow, 3).Topics[0].ErrorCode)
 
 	name, _ := fix.topicConfig(topic, "mirror.name")
@@ -202,7 +205,9 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	}
 	made := kmsg.NewPtrCreateTopicsRequest()
 	ct := kmsg.NewCreateTopicsRequestTopic()
-	ct.Topic, ct.NumPartitions, ct.ReplicationFactor = topic+"-made", 1, 1
+	ct.Topic = topic + "-made"
+	ct.NumPartitions = 1
+	ct.ReplicationFactor = 1
 	ct.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "mirror.name", Value: &fix.mirror}}
 	made.Topics = append(made.Topics, ct)
 	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.CreateTopicsResponse](fix, made, 5).Topics[0].ErrorCode)
@@ -211,7 +216,8 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	// mirror.name unchanged.
 	replace := kmsg.NewPtrAlterConfigsRequest()
 	r := kmsg.NewAlterConfigsRequestResource()
-	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
+	r.ResourceType = kmsg.ConfigResourceTypeTopic
+	r.ResourceName = topic
 	r.Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("987654321")}}
 	replace.Resources = append(replace.Resources, r)
 	require.Zero(t, roundTrip[*kmsg.AlterConfigsResponse](fix, replace, 2).Resources[0].ErrorCode)
@@ -244,7 +250,10 @@ func TestNodeServesIncrementalFetches(t *testing.T) {
 		fetch := func(id, epoch int32, change func(*kmsg.FetchRequest)) (*kmsg.FetchResponse, []string) {
 			t.Helper()
 			req := fetchRequest("", 0, 0)
-			req.Topics, req.SessionID, req.SessionEpoch, req.MinBytes = nil, id, epoch, 0
+			req.Topics = nil
+			req.SessionID = id
+			req.SessionEpoch = epoch
+			req.MinBytes = 0
 			if change != nil {
 				change(req)
 			}
@@ -277,7 +286,8 @@ func TestNodeServesIncrementalFetches(t *testing.T) {
 		_, names = fetch(id, 3, func(req *kmsg.FetchRequest) {
 			req.Topics = append(req.Topics, fetchTopic(topics[1], 0, 2))
 			f := kmsg.NewFetchRequestForgottenTopic()
-			f.Topic, f.Partitions = topics[2], []int32{0}
+			f.Topic = topics[2]
+			f.Partitions = []int32{0}
 			req.ForgottenTopics = append(req.ForgottenTopics, f)
 		})
 		require.NotContains(t, names, topics[2])
@@ -298,7 +308,9 @@ func TestNodeRejectsTooNewAPIVersions(t *testing.T) {
 		w := newFixture(t)
 		c := dial(t, w.node.kafka)
 		req := kmsg.NewPtrApiVersionsRequest()
-		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 127, "x", "1"
+		req.Version = 127
+		req.ClientSoftwareName = "x"
+		req.ClientSoftwareVersion = "1"
 		require.NoError(t, c.send(req))
 		b, err := c.receive()
 		require.NoError(t, err)

@@ -107,7 +107,8 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 				for _, fp := range ft.Partitions {
 					if fp.Partition == 0 && len(fp.RecordBatches) > 0 {
 						mu.Lock()
-						gap, last = max(gap, time.Since(last)), time.Now()
+						gap = max(gap, time.Since(last))
+						last = time.Now()
 						mu.Unlock()
 					}
 				}
@@ -260,7 +261,9 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 		w.src.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
 			once.Do(func() {
 				r := resp.(*kmsg.FetchResponse)
-				r.ErrorCode, r.Topics, r.SessionID = 71, nil, 0
+				r.ErrorCode = 71
+				r.Topics = nil
+				r.SessionID = 0
 			})
 		})
 		w.updateSource(two, 0, func(p *stub.Partition) { p.Fill(1) })
@@ -342,7 +345,8 @@ func TestSourceThrottleDelaysFetches(t *testing.T) {
 			}
 			throttled++
 			resp := kmsg.NewPtrFetchResponse()
-			resp.Version, resp.ThrottleMillis = r.Version, 500
+			resp.Version = r.Version
+			resp.ThrottleMillis = 500
 			return stub.Reply{Response: resp}
 		})
 		w.createMirror()

@@ -304,7 +304,8 @@ func (fix *fixture) mirrorConfig(key string) string {
 	fix.t.Helper()
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	r := kmsg.NewDescribeConfigsRequestResource()
-	r.ResourceType, r.ResourceName = resourceMirror, fix.mirror
+	r.ResourceType = resourceMirror
+	r.ResourceName = fix.mirror
 	req.Resources = append(req.Resources, r)
 	resp := roundTrip[*kmsg.DescribeConfigsResponse](fix, req, 4)
 	require.Zero(fix.t, resp.Resources[0].ErrorCode)
@@ -369,7 +370,9 @@ func TestEarlyPauseWaitsForTruncation(t *testing.T) {
 func TestListCountsTopicsInAllStates(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
-		a, b, c := w.createSourceTopic("a", 1, nil), w.createSourceTopic("b", 2, nil), w.createSourceTopic("c", 3, nil)
+		a := w.createSourceTopic("a", 1, nil)
+		b := w.createSourceTopic("b", 2, nil)
+		c := w.createSourceTopic("c", 3, nil)
 		w.mirrorAndAwait(a, b, c)
 		w.pause(b)
 		w.stop(c)

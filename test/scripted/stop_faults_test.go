@@ -54,7 +54,8 @@ type hangSwitch struct {
 func (h *hangSwitch) hangAfter(pass int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.on, h.pass = true, pass
+	h.on = true
+	h.pass = pass
 }
 
 func (h *hangSwitch) reply(*stub.Request) stub.Reply {

@@ -73,7 +73,8 @@ func newCluster(w *simulation, name string) *cluster {
 // publishMetadata sends the current metadata image to every node.
 func (c *cluster) publishMetadata() {
 	c.version++
-	version, image := c.version, slices.Clone(c.image)
+	version := c.version
+	image := slices.Clone(c.image)
 	for _, n := range c.nodes {
 		n.scheduleLocal("image", func(bool) { n.applyImage(version, image) })
 	}
@@ -121,7 +122,9 @@ func (c *cluster) describeMirror(p int) described {
 	for _, n := range c.nodes {
 		pt := n.parts[p]
 		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LastMirrorEpoch >= d.lastMirrorEpoch) {
-			d.known, d.state, d.lastMirrorEpoch = true, v.State, v.LastMirrorEpoch
+			d.known = true
+			d.state = v.State
+			d.lastMirrorEpoch = v.LastMirrorEpoch
 			if v.State == messages.StateStopped && !n.gates[p].isOpen() {
 				// Report STOPPING, because clients cannot write yet even though STOPPED is stored.
 				d.state = messages.StateStopping

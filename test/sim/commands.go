@@ -149,7 +149,8 @@ func (c *cluster) produce(p int, k kind) int {
 }
 
 func (c *cluster) writeMany(p int, arg string) bool {
-	first, last := -1, -1
+	first := -1
+	last := -1
 	for range max(1, atoiOrZero(arg)) {
 		if last = c.produce(p, kindData); last < 0 {
 			return false
@@ -217,7 +218,8 @@ func (c *cluster) deleteOldestRecords(p int, arg string) bool {
 // UNKNOWN or STOPPED, and a source that is not itself mirroring the topic.
 func (c *cluster) setDesired(p int, arg string) bool {
 	t := &c.image[p]
-	from, stored := t.desired, c.storedState(p).State
+	from := t.desired
+	stored := c.storedState(p).State
 	to := map[string]messages.Desired{"active": messages.DesiredActive, "paused": messages.DesiredPaused, "stopped": messages.DesiredStopped}[arg]
 	ok := false
 	switch {
@@ -324,10 +326,12 @@ func (c *cluster) truncateFollower(p int) {
 func (c *cluster) countTruncatedReplicas(p int) fsm.Convergence {
 	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: c.uncleanSupport}
 	if c.behind[p] {
-		out.InSyncTruncated, out.AssignedTruncated = 1, 1
+		out.InSyncTruncated = 1
+		out.AssignedTruncated = 1
 	}
 	if c.follower == followerDown {
-		out.InSync, out.InSyncTruncated = 1, 1
+		out.InSync = 1
+		out.InSyncTruncated = 1
 	}
 	return out
 }

@@ -19,7 +19,8 @@ type waitingWrite struct {
 }
 
 func (coord *coordinator) crash(c *cluster) {
-	coord.shard, coord.queue = nil, nil
+	coord.shard = nil
+	coord.queue = nil
 	coord.incarnation++
 	c.w.schedule(&action{name: c.name + ":load", run: func(bool) {
 		if coord.shard == nil {
@@ -82,7 +83,8 @@ func (coord *coordinator) storeQueuedWrites(c *cluster, fault bool) {
 
 func (coord *coordinator) checkReplayMatches(c *cluster) {
 	for p := range simPartitions {
-		live, again := coord.shard.Get(simMirror, topicOf(p), -1), c.storedState(p)
+		live := coord.shard.Get(simMirror, topicOf(p), -1)
+		again := c.storedState(p)
 		if live != again {
 			c.w.fail(invReplay, "%s %s: live %+v, replayed %+v", c.name, topics[p], live, again)
 		}

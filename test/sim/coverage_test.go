@@ -33,7 +33,8 @@ func (cov *coverage) add(w *simulation) {
 // collectSituations reads a partition's __mirror_state records and marks in reached each situation
 // that the partition went through, such as a state transition.
 func (cov *coverage) collectSituations(c *cluster, p int, reached map[string]bool) {
-	was, stops := messages.StateUnknown, 0
+	was := messages.StateUnknown
+	stops := 0
 	for _, r := range c.log {
 		if r.Kind != mirrorstate.RecordState || r.Partition != topicOf(p) {
 			continue

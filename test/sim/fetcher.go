@@ -77,7 +77,8 @@ func (n *node) sendFetch(p int) bool {
 
 // serveFetch handles a fetch request as a source broker would.
 func (c *cluster) serveFetch(p int, f *fetcher, offset int, lastEpoch int32) fetchResponse {
-	rep, t := c.replicas[p], c.image[p]
+	rep := c.replicas[p]
+	t := c.image[p]
 	got := fetchResponse{offset: offset, reply: fetch.PartitionResponse{
 		HighWatermark: int64(rep.end()), LogStart: int64(rep.start), DivergingEpoch: -1, DivergingEnd: -1, Leader: fetch.Leader{ID: messages.NoNode},
 	}}
@@ -97,7 +98,8 @@ func (c *cluster) serveFetch(p int, f *fetcher, offset int, lastEpoch int32) fet
 		return got
 	}
 	if epoch, end, differs := rep.findDivergingEpoch(lastEpoch, offset); differs {
-		r.DivergingEpoch, r.DivergingEnd = epoch, end
+		r.DivergingEpoch = epoch
+		r.DivergingEnd = end
 		return got
 	}
 	if offset < rep.start || offset > rep.end() {
@@ -107,7 +109,8 @@ func (c *cluster) serveFetch(p int, f *fetcher, offset int, lastEpoch int32) fet
 	for i := offset; i < min(rep.end(), offset+fetchMax); i++ {
 		b := rep.at(i)
 		props := batch.Plain()
-		props.BaseOffset, props.LeaderEpoch = int64(i), b.epoch
+		props.BaseOffset = int64(i)
+		props.LeaderEpoch = b.epoch
 		r.Batches = batch.Append(r.Batches, props, batch.Record{})
 		got.records = append(got.records, b)
 	}
@@ -122,7 +125,8 @@ func (r *replica) findDivergingEpoch(lastEpoch int32, offset int) (epoch int32, 
 	}
 	epoch, end, found := r.epochEnd(lastEpoch)
 	if !found {
-		epoch, end = lastEpoch, int64(r.start)
+		epoch = lastEpoch
+		end = int64(r.start)
 	}
 	return epoch, end, epoch < lastEpoch || end < int64(offset)
 }
@@ -237,7 +241,8 @@ func (n *node) truncate(p, offset int) {
 // onFetchError handles OFFSET_OUT_OF_RANGE by skipping ahead to the source's log start or
 // truncating to the source's log end. It ignores other errors, so the fetch is retried.
 func (n *node) onFetchError(p int, f *fetcher, got fetchResponse) {
-	rep, src := n.c.replicas[p], n.c.source.replicas[p]
+	rep := n.c.replicas[p]
+	src := n.c.source.replicas[p]
 	if got.reply.Code != codeOffsetOutOfRange || n.c.link != linkUp || got.offset != rep.end() {
 		return
 	}

@@ -92,7 +92,10 @@ func newGenerator(w *simulation, seed uint64) *generator {
 	g.twice = []int{0, 30, 10}[g.rng.IntN(3)]
 	g.inOrder = []int{0, 50, 90}[g.rng.IntN(3)]
 	if stormy {
-		g.partitions, g.lose, g.twice, g.inOrder = 1, 8, 6, 20
+		g.partitions = 1
+		g.lose = 8
+		g.twice = 6
+		g.inOrder = 20
 	}
 	return g
 }
@@ -137,7 +140,8 @@ func (g *generator) randomOnOff() string { return []string{"on", "on", "off"}[g.
 
 // randomPartition returns "CLUSTER TOPIC", preferring a cluster for which fits is true.
 func (g *generator) randomPartition(fits func(c *cluster, p int) bool) string {
-	p, i := g.rng.IntN(g.partitions), g.rng.IntN(2)
+	p := g.rng.IntN(g.partitions)
+	i := g.rng.IntN(2)
 	if fits != nil && !fits(g.w.clusters[i], p) {
 		i = 1 - i
 	}
@@ -152,7 +156,8 @@ func (g *generator) isProduceTarget(c *cluster, p int) bool {
 
 // randomLeader returns "NODE TOPIC" for a partition leader, preferring one with a fetcher.
 func (g *generator) randomLeader() string {
-	p, c := g.rng.IntN(g.partitions), g.randomCluster()
+	p := g.rng.IntN(g.partitions)
+	c := g.randomCluster()
 	i := c.image[p].leader
 	if at := slices.IndexFunc(c.nodes, func(n *node) bool { return n.parts[p].fetcher != nil }); at >= 0 {
 		i = at
@@ -163,10 +168,12 @@ func (g *generator) randomLeader() string {
 // desiredStateCommand returns a command that starts, pauses or stops a topic. The first such
 // command for a topic always starts mirroring it from cluster "a" to cluster "b".
 func (g *generator) desiredStateCommand() string {
-	p, c := g.rng.IntN(g.partitions), g.randomCluster()
+	p := g.rng.IntN(g.partitions)
+	c := g.randomCluster()
 	to := []string{"active", "active", "paused", "stopped", "stopped"}[g.rng.IntN(5)]
 	if c.name == "a" && c.image[p].desired == messages.DesiredNone && g.w.clusters[1].image[p].desired == messages.DesiredNone {
-		c, to = g.w.clusters[1], "active"
+		c = g.w.clusters[1]
+		to = "active"
 	}
 	return "want " + c.name + " " + topics[p] + " " + to
 }

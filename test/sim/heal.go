@@ -51,7 +51,8 @@ func (s *simulation) heal() {
 		if c.link == linkUp {
 			c.link = linkDown
 		}
-		c.follower, c.lookup = followerUp, lookupOK
+		c.follower = followerUp
+		c.lookup = lookupOK
 		clear(c.behind)
 	}
 	if !s.runUntil(s.stopsDone) {
@@ -59,7 +60,8 @@ func (s *simulation) heal() {
 		return
 	}
 	for p := range simPartitions {
-		a, b := s.clusters[0], s.clusters[1]
+		a := s.clusters[0]
+		b := s.clusters[1]
 		// If the clusters mirror each other, break the loop as an operator would.
 		if a.isMirroring(p) && b.isMirroring(p) {
 			a.setDesired(p, "stopped")
@@ -130,7 +132,8 @@ func (c *cluster) describeUnsettled(p int) string {
 	want := map[messages.Desired]messages.State{
 		messages.DesiredActive: messages.StateMirroring, messages.DesiredPaused: messages.StatePaused, messages.DesiredStopped: messages.StateStopped,
 	}[c.image[p].desired]
-	pt, stored := c.nodes[c.image[p].leader].parts[p], c.storedState(p)
+	pt := c.nodes[c.image[p].leader].parts[p]
+	stored := c.storedState(p)
 	switch {
 	case stored.State != want:
 		return fmt.Sprintf("%s is stored, wanted %s", stored.State, want)
@@ -152,7 +155,8 @@ func (c *cluster) describeUnsettled(p int) string {
 
 // diffAgainstSource describes how a mirror differs from its source, or returns "".
 func (c *cluster) diffAgainstSource(p int) string {
-	rep, src := c.replicas[p], c.source.replicas[p]
+	rep := c.replicas[p]
+	src := c.source.replicas[p]
 	if rep.end() != src.end() {
 		return fmt.Sprintf("the log ends at %d, the source's at %d", rep.end(), src.end())
 	}

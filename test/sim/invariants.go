@@ -91,7 +91,8 @@ func (s *simulation) checkNode(n *node, p int, stored messages.State) {
 }
 
 func (s *simulation) checkLog(c *cluster, p int, r *replica) {
-	top, seen := int32(-1), map[uint32]bool{}
+	top := int32(-1)
+	seen := map[uint32]bool{}
 	for i, b := range r.log {
 		switch {
 		case b.epoch < top:
@@ -99,7 +100,8 @@ func (s *simulation) checkLog(c *cluster, p int, r *replica) {
 		case seen[b.id]:
 			s.fail(invOnce, "%s %s: record %d is stored again at %d", c.name, topics[p], b.id, r.start+i)
 		}
-		top, seen[b.id] = b.epoch, true
+		top = b.epoch
+		seen[b.id] = true
 	}
 	if top > r.claimed {
 		s.fail(invLeaderEpoch, "%s %s: batch epoch %d above leader epoch %d", c.name, topics[p], top, r.claimed)
@@ -127,7 +129,8 @@ func (n *node) mayWrite(p int, stored messages.State) bool {
 // truncate removes the records from offset on. It reports a violation if the log is writable or the
 // partition is STOPPED, PAUSED or UNKNOWN.
 func (c *cluster) truncate(p, offset int) fsm.Truncation {
-	rep, a := c.replicas[p], &c.audits[p]
+	rep := c.replicas[p]
+	a := &c.audits[p]
 	if offset >= rep.end() {
 		return fsm.Truncation{}
 	}
@@ -161,7 +164,8 @@ func (c *cluster) checkAppend(n *node, p int) {
 // checkLogsMatch verifies that the mirror and its source have the same records below the fetch
 // offset. It checks only fetch responses that report neither an error nor a diverging epoch.
 func (c *cluster) checkLogsMatch(n *node, p int, got fetchResponse) {
-	rep, src := c.replicas[p], c.source.replicas[p]
+	rep := c.replicas[p]
+	src := c.source.replicas[p]
 	if got.reply.Code != 0 || got.reply.DivergingEpoch >= 0 || !n.holdsClaim(p) || rep.mode != messages.ModeMirroring {
 		return
 	}
@@ -212,7 +216,8 @@ func (c *cluster) checkRecord(p int, r mirrorstate.Record, before, after message
 }
 
 func (c *cluster) checkTransition(p int, before messages.PartitionState, to messages.State) {
-	a, rep := &c.audits[p], c.replicas[p]
+	a := &c.audits[p]
+	rep := c.replicas[p]
 	switch to {
 	case messages.StateStopping:
 		if !a.stopping {
@@ -228,7 +233,8 @@ func (c *cluster) checkTransition(p int, before messages.PartitionState, to mess
 		c.checkStopped(p, before)
 		a.stopping = false
 	case messages.StateLogTruncation:
-		a.converged, a.stopping = false, false
+		a.converged = false
+		a.stopping = false
 	case messages.StateMirroring:
 		if before.State == messages.StateLogTruncation && !a.converged {
 			c.w.fail(invConverge, "%s %s", c.name, topics[p])
@@ -242,7 +248,8 @@ func (c *cluster) checkTransition(p int, before messages.PartitionState, to mess
 // batches, has neither open transactions nor producer state, and continues in a newer leader epoch. A
 // MIRROR_PID_RESET may be from the previous stop, if mirroring was restarted but changed nothing.
 func (c *cluster) checkStopped(p int, before messages.PartitionState) {
-	a, rep := &c.audits[p], c.replicas[p]
+	a := &c.audits[p]
+	rep := c.replicas[p]
 	reset := rep.resetEpoch(rep.modeOffset)
 	switch {
 	case rep.mode != messages.ModeSealed:
@@ -274,7 +281,8 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 }
 
 func (c *cluster) checkLastMirrorEpochChange(p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState) {
-	a, rep := &c.audits[p], c.replicas[p]
+	a := &c.audits[p]
+	rep := c.replicas[p]
 	c.w.recordEvent("%s %s: LME %d -> %d", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
 	if after.LastMirrorEpoch == messages.NoEpoch {
 		keeps := r.State.Previous == messages.StateLogTruncation || r.State.Previous == messages.StateStopping

@@ -30,7 +30,8 @@ func (n *node) startNextJob(p int) {
 	if pt.running != nil || len(pt.jobs) == 0 {
 		return
 	}
-	pt.running, pt.jobs = pt.jobs[0], pt.jobs[1:]
+	pt.running = pt.jobs[0]
+	pt.jobs = pt.jobs[1:]
 	n.runLater(p, pt.running)
 }
 
@@ -107,7 +108,8 @@ func inputName(in fsm.Input) string {
 
 // advanceJob runs one part of a job. again is true if the job must run once more.
 func (n *node) advanceJob(p int, j *job, fault bool) (in fsm.Input, again bool) {
-	pt, rep := n.parts[p], n.c.replicas[p]
+	pt := n.parts[p]
+	rep := n.c.replicas[p]
 	switch o := j.out.(type) {
 	case fsm.Unfetch:
 		n.removeFetcher(p)
@@ -150,7 +152,8 @@ func jobFailure(work uint32, cause fsm.Cause, text string) (fsm.Input, bool) {
 // call blocks appends and asks the source for the last mirror epoch, the last leader epoch that
 // both logs share. The second call truncates the log to the end of that epoch.
 func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
-	rep, src := n.c.replicas[p], n.c.source
+	rep := n.c.replicas[p]
+	src := n.c.source
 	if !n.holdsClaim(p) {
 		return jobFailure(o.Work, fsm.CauseInternal, "not leader")
 	}
@@ -175,7 +178,8 @@ func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool
 		case d.wouldLoop():
 			return fsm.Failed{Work: o.Work, Hold: messages.HoldMirrorLoop, Text: "a loop"}, false
 		}
-		j.requested, j.lastMirrorEpoch = true, d.lastMirrorEpoch
+		j.requested = true
+		j.lastMirrorEpoch = d.lastMirrorEpoch
 		if n.c.lookup == lookupEmpty {
 			j.lastMirrorEpoch = messages.NoEpoch
 		}
@@ -209,7 +213,8 @@ func (n *node) runEpochBump(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.In
 			return jobFailure(o.Work, fsm.CauseInternal, err.Error())
 		}
 		n.c.bumpLeaderEpoch(p, minEpoch)
-		j.requested, j.minEpoch = true, minEpoch
+		j.requested = true
+		j.minEpoch = minEpoch
 		return nil, true
 	}
 	switch {
@@ -224,7 +229,8 @@ func (n *node) runEpochBump(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.In
 // runStopStep runs one step of a failover: remove the fetcher, bump the leader epoch, abort open
 // transactions, or append MIRROR_PID_RESET. It returns true if it must be called again.
 func (n *node) runStopStep(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) {
-	pt, rep := n.parts[p], n.c.replicas[p]
+	pt := n.parts[p]
+	rep := n.c.replicas[p]
 	if !n.holdsClaim(p) && !(o.Step == fsm.StepBump && j.requested) {
 		return jobFailure(o.Work, fsm.CauseInternal, "not leader")
 	}
@@ -238,7 +244,8 @@ func (n *node) runStopStep(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input,
 		return fsm.Sealed{Work: o.Work, LastEpoch: rep.epochBefore(seal), ResetEpoch: rep.resetEpoch(seal)}, false
 	case fsm.StepBump:
 		if !j.requested {
-			j.requested, j.minEpoch = true, max(o.Min, pt.epoch)
+			j.requested = true
+			j.minEpoch = max(o.Min, pt.epoch)
 			n.c.bumpLeaderEpoch(p, o.Min)
 			return nil, true
 		}

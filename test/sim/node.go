@@ -50,7 +50,9 @@ func newNode(c *cluster, id int) *node {
 }
 
 func (n *node) reset() {
-	n.parts, n.image, n.version = nil, nil, 0
+	n.parts = nil
+	n.image = nil
+	n.version = 0
 	n.gates = make([]gate, simPartitions)
 	for p := range simPartitions {
 		n.parts = append(n.parts, &partitionActor{core: fsm.NewPartition(simMirror, topicOf(p), messages.NoOffset), epoch: -1})
@@ -67,7 +69,8 @@ func (n *node) restart() {
 		}
 	}
 	n.reset()
-	version, image := n.c.version, append([]topicImage(nil), n.c.image...)
+	version := n.c.version
+	image := append([]topicImage(nil), n.c.image...)
 	n.scheduleLocal("image", func(bool) { n.applyImage(version, image) })
 }
 
@@ -81,14 +84,17 @@ func (n *node) applyImage(version int, image []topicImage) {
 	if version <= n.version {
 		return
 	}
-	n.version, n.image = version, image
+	n.version = version
+	n.image = image
 	for p, t := range image {
 		n.updateLeadership(p, t)
 	}
 }
 
 func (n *node) updateLeadership(p int, t topicImage) {
-	pt, rep, g := n.parts[p], n.c.replicas[p], &n.gates[p]
+	pt := n.parts[p]
+	rep := n.c.replicas[p]
+	g := &n.gates[p]
 	g.forcedClosed = t.desired != messages.DesiredStopped && t.desired != messages.DesiredNone
 	if g.forcedClosed {
 		g.admit = false
@@ -139,7 +145,8 @@ func (n *node) admitWritesIfStopped(p int) {
 const opened = ^uint32(0)
 
 func (n *node) notify(p int, in fsm.Input) {
-	pt, term := n.parts[p], n.parts[p].term
+	pt := n.parts[p]
+	term := n.parts[p].term
 	n.scheduleLocal("notify:"+topics[p]+":"+inputName(in), func(bool) {
 		if pt.term == term {
 			n.stepPartition(p, in)
@@ -158,18 +165,21 @@ func (n *node) handleOutput(p int, o fsm.Output) {
 	pt := n.parts[p]
 	switch o := o.(type) {
 	case fsm.ReadState:
-		pt.reading, pt.write = &o, nil
+		pt.reading = &o
+		pt.write = nil
 		n.sendRead(p, o)
 	case fsm.PersistWrite:
 		w := o.Write
 		pt.write = &w
 		n.sendWrite(p, w)
 	case fsm.ClosePartition:
-		n.gates[p].admit, pt.opening = false, 0
+		n.gates[p].admit = false
+		pt.opening = 0
 	case fsm.Cancel:
 		n.cancelJobs(p)
 	case fsm.SetTimer:
-		pt.timer, pt.timerSet = o.Timer, true
+		pt.timer = o.Timer
+		pt.timerSet = true
 	case fsm.StopTimer:
 		pt.timerSet = false
 	case fsm.OpenPartition:
@@ -212,7 +222,8 @@ func (n *node) resend() {
 }
 
 func (n *node) sendWrite(p int, w fsm.Write) {
-	incarnation, c := n.incarnation, n.c
+	incarnation := n.incarnation
+	c := n.c
 	name := n.name + ":write:" + topics[p] + ":" + strings.ToLower(w.State.String())
 	c.w.schedule(&action{name: name, net: true, run: func(bool) {
 		c.coord.queueWrite(c, waitingWrite{write: w, respond: func(a mirrorstate.Result) {
@@ -237,13 +248,16 @@ func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Result) {
 }
 
 func (n *node) sendRead(p int, r fsm.ReadState) {
-	incarnation, c, name := n.incarnation, n.c, n.name+":read:"+topics[p]
+	incarnation := n.incarnation
+	c := n.c
+	name := n.name + ":read:" + topics[p]
 	c.w.schedule(&action{name: name, net: true, run: func(bool) {
 		shard := c.coord.shard
 		if shard == nil {
 			return
 		}
-		state, ticket := shard.Read(simMirror, topicOf(p), messages.NoOffset, r.Epoch, r.Number), shard.Ticket()
+		state := shard.Read(simMirror, topicOf(p), messages.NoOffset, r.Epoch, r.Number)
+		ticket := shard.Ticket()
 		c.w.schedule(&action{name: name + ":response", net: true, run: func(bool) {
 			pt := n.parts[p]
 			if n.incarnation == incarnation && pt.reading != nil && *pt.reading == r {
@@ -258,7 +272,8 @@ func (n *node) sendRead(p int, r fsm.ReadState) {
 // log counts more truncated records than that state, an earlier leader failed to report a
 // truncation, so the log's counts are passed as well.
 func (n *node) onStateLoaded(p int, state messages.PartitionState, ticket int64) {
-	pt, rep := n.parts[p], n.c.replicas[p]
+	pt := n.parts[p]
+	rep := n.c.replicas[p]
 	in := fsm.Loaded{State: state, LogEmpty: rep.end() == 0, Ticket: ticket}
 	if pt.priorTruncations.Records > state.TruncatedRecords {
 		in.Truncations = pt.priorTruncations

@@ -95,7 +95,9 @@ func (r *replica) claim(epoch int32, node int) bool {
 	if epoch > r.claimed {
 		r.generation++
 	}
-	r.claimed, r.node, r.dirty = epoch, node, true
+	r.claimed = epoch
+	r.node = node
+	r.dirty = true
 	return true
 }
 
@@ -135,7 +137,8 @@ func (r *replica) dropFrom(offset int) {
 		delete(r.acked, r.at(i).id)
 	}
 	if offset < r.start {
-		r.start, r.log = offset, nil
+		r.start = offset
+		r.log = nil
 	} else {
 		r.log = r.log[:offset-r.start]
 	}
@@ -147,7 +150,8 @@ func (r *replica) dropFrom(offset int) {
 // deleted records that were not mirrored yet.
 func (r *replica) restartAt(offset int) {
 	r.dropFrom(r.start)
-	r.start, r.modeOffset = offset, offset
+	r.start = offset
+	r.modeOffset = offset
 	r.generation++
 }
 
@@ -160,7 +164,8 @@ func (r *replica) raiseStart(offset int) {
 		delete(r.acked, r.at(i).id)
 	}
 	r.log = slices.Clone(r.log[offset-r.start:])
-	r.start, r.dirty = offset, true
+	r.start = offset
+	r.dirty = true
 }
 
 // epochEnd returns the largest epoch in the log that is at most epoch, and its end offset.
@@ -169,7 +174,9 @@ func (r *replica) epochEnd(epoch int32) (e int32, end int64, found bool) {
 		if b.epoch > epoch {
 			break
 		}
-		e, end, found = b.epoch, int64(r.start+i+1), true
+		e = b.epoch
+		end = int64(r.start + i + 1)
+		found = true
 	}
 	return e, end, found
 }

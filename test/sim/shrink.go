@@ -48,13 +48,15 @@ func shrink(commands []string, tries int, fails func([]string) ([]string, bool))
 	for size := max(1, len(best)/2); tries > 0; {
 		smaller := false
 		for at := len(best) - size; at > -size && tries > 0; at -= size {
-			from, to := max(0, at), min(len(best), at+size)
+			from := max(0, at)
+			to := min(len(best), at+size)
 			if from >= to {
 				continue
 			}
 			tries--
 			if done, failed := fails(slices.Concat(best[:from], best[to:])); failed {
-				best, smaller = done, true
+				best = done
+				smaller = true
 			}
 		}
 		switch {

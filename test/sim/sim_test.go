@@ -105,7 +105,8 @@ func TestShrinkKeepsOnlyNecessaryCommands(t *testing.T) {
 	_, commands := runSeed(1, 200)
 	commands[40], commands[150] = "first", "second"
 	fails := func(list []string) ([]string, bool) {
-		a, b := slices.Index(list, "first"), slices.Index(list, "second")
+		a := slices.Index(list, "first")
+		b := slices.Index(list, "second")
 		return list, a >= 0 && b > a
 	}
 	if short := shrink(commands, 4000, fails); !slices.Equal(short, []string{"first", "second"}) {
@@ -130,7 +131,9 @@ func (s *simulation) formatState() string {
 }
 
 func (c *cluster) formatState(p int) string {
-	t, s, rep := c.image[p], c.storedState(p), c.replicas[p]
+	t := c.image[p]
+	s := c.storedState(p)
+	rep := c.replicas[p]
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s: leader %s epoch %d", c.name, topics[p], c.nodes[t.leader].name, t.epoch)
 	if t.desired != messages.DesiredNone {

@@ -31,7 +31,8 @@ func TestLedgerDetectsViolations(t *testing.T) {
 		"move commit a":           errMoved,
 		"commit a move":           errMoved,
 	} {
-		l, w := newLedger(), &write{}
+		l := newLedger()
+		w := &write{}
 		records := map[string]*entry{"a": l.send(w, lane{}), "b": l.send(w, lane{}), "c": l.send(w, lane{partition: 1})}
 		var err error
 		for step := range strings.FieldsSeq(history) {
@@ -56,7 +57,8 @@ func TestLedgerDetectsViolations(t *testing.T) {
 // Each letter is a batch with one record, and a slash starts a new segment.
 func TestCompareLogsFindsTheFirstDifference(t *testing.T) {
 	create := func(log string) string {
-		dir, offset := t.TempDir(), int64(0)
+		dir := t.TempDir()
+		offset := int64(0)
 		for segment := range strings.SplitSeq(log, "/") {
 			name := filepath.Join(dir, fmt.Sprintf("%020d.log", offset))
 			var content []byte

@@ -119,7 +119,8 @@ func (s *soak) awaitRecovery(ended time.Time) {
 
 // addNodes adds the remaining nodes to the running cluster, and waits until the journal has spread over them.
 func (s *soak) addNodes() {
-	added, began := s.nodes.IDs()[len(s.members):], time.Now()
+	added := s.nodes.IDs()[len(s.members):]
+	began := time.Now()
 	s.event("add the nodes %v", added)
 	s.startNodes(added...)
 	s.members = s.nodes.IDs()

@@ -9,6 +9,7 @@ import "slices"
 // least four samples.
 func growth(samples []float64, slack float64) (early, late float64, flat bool) {
 	n := len(samples) / 4
-	second, last := slices.Sorted(slices.Values(samples[n:2*n])), slices.Sorted(slices.Values(samples[len(samples)-n:]))
+	second := slices.Sorted(slices.Values(samples[n : 2*n]))
+	last := slices.Sorted(slices.Values(samples[len(samples)-n:]))
 	return second[n/2], last[n/2], last[n/4] <= second[n/2]*1.2+slack
 }

@@ -95,7 +95,8 @@ func (l *ledger) read(from lane, number uint64, offset int64) error {
 		return fmt.Errorf("%w: %s", errUnexpected, &entry{lane: from, number: number, offset: offset})
 	}
 	e := unread[0]
-	l.unread[from], e.write.required = unread[1:], true
+	l.unread[from] = unread[1:]
+	e.write.required = true
 	if !e.write.allowed {
 		return fmt.Errorf("%w: %s", errUncommitted, e)
 	}
@@ -118,7 +119,8 @@ func (l *ledger) finish() error {
 func (l *ledger) skipLocked(from lane, below uint64) error {
 	for len(l.unread[from]) > 0 && l.unread[from][0].number < below {
 		e := l.unread[from][0]
-		l.unread[from], e.write.missing = l.unread[from][1:], e
+		l.unread[from] = l.unread[from][1:]
+		e.write.missing = e
 		if err := e.write.check(); err != nil {
 			return err
 		}

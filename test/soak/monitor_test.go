@@ -82,7 +82,8 @@ func (s *soak) sampleNodes() string {
 			if value /= r.unit; value > r.limit {
 				s.fail(fmt.Errorf("node %d has %.0f %s", id, value, r.name))
 			}
-			values[i][at], s.usage.peaks[i] = value, max(s.usage.peaks[i], value)
+			values[i][at] = value
+			s.usage.peaks[i] = max(s.usage.peaks[i], value)
 			if int64(id) == s.longLived.Load() {
 				s.usage.samples[i] = append(s.usage.samples[i], value)
 			}

@@ -104,7 +104,8 @@ func (s *soak) restartExited() {
 // keepData copies the nodes' data from their disks, which are deleted when the run ends.
 func (s *soak) keepData() {
 	for _, id := range s.members {
-		node, disk := s.nodes.Node(id), s.nodes.Disk(id)
+		node := s.nodes.Node(id)
+		disk := s.nodes.Disk(id)
 		if disk == nil {
 			continue
 		}

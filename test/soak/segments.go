@@ -31,7 +31,8 @@ func compareLogs(dirs []string, from, to int64) (next, size int64, err error) {
 				return next, size, fmt.Errorf("offset %d differs: %s has %+v, and %s has %+v", next, first.dir, first.header, r.dir, r.header)
 			}
 		}
-		next, size = first.header.LastOffset()+1, size+int64(len(first.batch))
+		next = first.header.LastOffset() + 1
+		size = size + int64(len(first.batch))
 	}
 	return next, size, nil
 }
@@ -93,5 +94,6 @@ func (r *logReader) close() {
 	if r.segment != nil {
 		r.segment.Close()
 	}
-	r.segment, r.position = nil, 0
+	r.segment = nil
+	r.position = 0
 }

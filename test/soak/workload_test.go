@@ -125,7 +125,8 @@ func (w *workload) checkRecord(r *kgo.Record) error {
 	if len(r.Key) != 9 || int(r.Key[0]) >= len(producerKinds) {
 		return fmt.Errorf("partition %d has the unknown key %x at offset %d", r.Partition, r.Key, r.Offset)
 	}
-	producer, number := int(r.Key[0]), binary.BigEndian.Uint64(r.Key[1:])
+	producer := int(r.Key[0])
+	number := binary.BigEndian.Uint64(r.Key[1:])
 	if !bytes.Equal(r.Value, w.value(producer, number)) {
 		return fmt.Errorf("partition %d has a wrong value at offset %d", r.Partition, r.Offset)
 	}
@@ -283,7 +284,8 @@ func (p *producer) transact(cl *kgo.Client) error {
 // plan chooses the partitions and the number of records per partition for one write, and schedules
 // the following write. After a delay, the producer catches up at twice its normal rate.
 func (p *producer) plan() (partitions []int, records int) {
-	partitions, records = p.random.Perm(len(p.partitions)), 1+p.random.IntN(2)
+	partitions = p.random.Perm(len(p.partitions))
+	records = 1 + p.random.IntN(2)
 	interval := smallInterval
 	if p.bulk {
 		partitions, records = partitions[:3], 16+p.random.IntN(224) // A partition gets between 64 KiB and 1 MB.

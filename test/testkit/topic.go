@@ -126,7 +126,8 @@ func probeLeaders(ctx context.Context, cl *kgo.Client, topic string, leaders map
 	byNode := map[int32][]kmsg.ListOffsetsRequestTopicPartition{}
 	for partition, l := range leaders {
 		p := kmsg.NewListOffsetsRequestTopicPartition()
-		p.Partition, p.Timestamp = partition, -1
+		p.Partition = partition
+		p.Timestamp = -1
 		byNode[l.node] = append(byNode[l.node], p)
 	}
 	for node, partitions := range byNode {

@@ -63,7 +63,9 @@ type grant struct {
 
 func (t *team) changeGrant(g *grant, command, effect string) {
 	t.home.mustRun("acl %s --%s-principal User:%s --operation Read --topic %s", command, effect, g.guest, t.input())
-	g.allowed, g.at, g.copiedTo = command == "add" && effect == "allow", time.Now(), nil
+	g.allowed = command == "add" && effect == "allow"
+	g.at = time.Now()
+	g.copiedTo = nil
 	g.mayReturn = command != "add" && t.standby == nil
 }
 
@@ -160,10 +162,13 @@ func (t *team) writeDenial() string {
 
 // retireOnFormerHome takes the team's access away on the site that it has left. That must not affect its new home.
 func (t *team) retireOnFormerHome() {
-	former, began := t.former, time.Now()
-	change, undo := "add "+t.writeDenial(), "remove --yes "+t.writeDenial()
+	former := t.former
+	began := time.Now()
+	change := "add " + t.writeDenial()
+	undo := "remove --yes " + t.writeDenial()
 	if t.chance(50) {
-		change, undo = "remove --yes "+t.ownACLs(), "add "+t.ownACLs()
+		change = "remove --yes " + t.ownACLs()
+		undo = "add " + t.ownACLs()
 	}
 	former.mustRun("acl %s", change)
 	changesPassword := t.userCreator[former] && t.chance(50)
@@ -199,7 +204,9 @@ func (s *site) addAdministrator() {
 // tamperWithCopy requires that nobody can write, purge or grow the copy of the team's input, and that the source's
 // administrator cannot administer it.
 func (t *team) tamperWithCopy() {
-	s, topic, ctx := t.standby, t.input(), t.t.Context()
+	s := t.standby
+	topic := t.input()
+	ctx := t.t.Context()
 	admin := s.as("admin-" + s.source.name)
 	defer admin.cl.Close()
 	attempts := map[string]error{}

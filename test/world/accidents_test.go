@@ -17,7 +17,8 @@ import (
 
 // createConflict gives the source a topic with the name of one that the standby has for itself.
 func (t *team) createConflict() {
-	s, topic := t.standby, fmt.Sprint(t.prefix(), "local", t.serial.Add(1))
+	s := t.standby
+	topic := fmt.Sprint(t.prefix(), "local", t.serial.Add(1))
 	s.mustRun("topic create %s --config retention.ms=-1", topic)
 	s.writePadded(topic, 0)
 	t.createTopic(topic)
@@ -41,7 +42,8 @@ const doomedKey = "doomed"
 // missTombstone deletes a key while a topic is not copied, for so long that the source also removes the tombstone.
 func (t *team) missTombstone() {
 	t.repairAll()
-	s, topic := t.standby, fmt.Sprint(t.prefix(), "extra", t.serial.Add(1), "-changelog")
+	s := t.standby
+	topic := fmt.Sprint(t.prefix(), "extra", t.serial.Add(1), "-changelog")
 	t.restart(func() {
 		t.home.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config segment.ms=2000 --config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms=10000", topic)
 	})
@@ -68,7 +70,8 @@ func (t *team) missTombstone() {
 
 // replaceSource lets another cluster with the same topics respond at the address of the team's home for a while.
 func (t *team) replaceSource() {
-	s, home := t.standby, t.home
+	s := t.standby
+	home := t.home
 	s.checkRemovalsHere("")
 	canLogIn := t.logIn(s) == nil
 	down := home.crashFor(untilRepaired)

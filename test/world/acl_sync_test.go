@@ -16,7 +16,8 @@ func TestRevokedGrantStaysRevokedWhileSitesMirrorEachOther(t *testing.T) {
 	for _, pause := range sample.Values([]time.Duration{0, 15 * time.Second}) {
 		t.Run(pause.String(), func(t *testing.T) {
 			script(t, func(w *world) {
-				red, blue := w.addTeam("red", workload{}), w.addTeam("blue", workload{})
+				red := w.addTeam("red", workload{})
+				blue := w.addTeam("blue", workload{})
 				w.protectAndSettle()
 				(&move{to: w.b, teams: []*team{blue}}).failOver(nil)
 				w.wait(15 * time.Second)

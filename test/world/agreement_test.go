@@ -67,7 +67,8 @@ func (s *site) findDisagreement() string {
 	if metrics := s.readMetrics(); metrics.level != status.level || !maps.Equal(metrics.kinds, status.kinds) {
 		return fmt.Sprintf("the metrics say %s, and the status %s", metrics, status)
 	}
-	health, healthy := s.adminPage("/healthz/mirrors"), status.level == protection.Protected || status.level == protection.FailedOver
+	health := s.adminPage("/healthz/mirrors")
+	healthy := status.level == protection.Protected || status.level == protection.FailedOver
 	if strings.Contains(health, "mirror m is ") == healthy || (!healthy && !strings.Contains(health, "mirror m is "+status.level.String())) {
 		return fmt.Sprintf("the health endpoint says %q, and the status %s", health, status)
 	}

@@ -52,7 +52,8 @@ type purge struct {
 }
 
 func (w *world) notePurge(id partitionID, below int64) {
-	w.purgedBelow[id], w.purges = max(w.purgedBelow[id], below), append(w.purges, purge{id, below, time.Now()})
+	w.purgedBelow[id] = max(w.purgedBelow[id], below)
+	w.purges = append(w.purges, purge{id, below, time.Now()})
 }
 
 func (t *team) purgeBelow(now contents, below map[int32]int64) {

@@ -36,7 +36,8 @@ func (w *world) mirrorTopics(topics ...string) {
 // createsAutomatically reports whether a client's request for a missing topic creates it.
 func (s *site) createsAutomatically(topic string) bool {
 	req := kmsg.NewPtrMetadataRequest()
-	req.Topics, req.AllowAutoTopicCreation = []kmsg.MetadataRequestTopic{{Topic: &topic}}, true
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
+	req.AllowAutoTopicCreation = true
 	_, err := req.RequestWith(s.t.Context(), s.cl)
 	require.NoError(s.t, err)
 	_, exists := s.topic(topic)

@@ -64,7 +64,8 @@ func (t *team) addArchives(mistakes []cleanupMistake) (archives []archive) {
 		for i, r := range records {
 			r.Key = fmt.Append(nil, "k", i%mistake.keys)
 			if i == 0 {
-				r.Key, r.Value = []byte(doomedKey), nil
+				r.Key = []byte(doomedKey)
+				r.Value = nil
 			}
 			require.NoError(t.t, cl.ProduceSync(t.t.Context(), r).FirstErr())
 		}
@@ -146,7 +147,8 @@ func TestRewindUndoesACleanupPolicyThatWasSetOnTheCopy(t *testing.T) {
 	sample.Skip(t, "TestRewindReturnsOldRecordsDespiteAnyCleanupConfig")
 	excluded := []string{"mirror.topic.properties.exclude=cleanup.policy"}
 	withArchives(t, cleanupMistakes()[:1], excluded, func(red *team, archives []archive) {
-		m, topic := red.beginMistakesNow(), archives[0].topic
+		m := red.beginMistakesNow()
+		topic := archives[0].topic
 		compact := []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}
 		altered, err := red.b.adm.AlterTopicConfigs(red.t.Context(), compact, topic)
 		require.NoError(red.t, err)
@@ -162,7 +164,8 @@ func TestRewindUndoesACleanupPolicyThatWasSetOnTheCopy(t *testing.T) {
 func TestCompactionResumesOnlyOnceThePointsAreGivenUp(t *testing.T) {
 	sample.Skip(t, "TestRewindReturnsOldRecordsDespiteAnyCleanupConfig")
 	withArchives(t, cleanupMistakes()[:1], nil, func(red *team, archives []archive) {
-		b, topic := red.b, archives[0].topic
+		b := red.b
+		topic := archives[0].topic
 		red.spoilArchives(&rewind{}, archives)
 		red.wait(time.Until(time.Now().Add(cleanupTime + time.Minute).Truncate(time.Minute))) // a point has just been taken
 		b.apply([]string{".*"}, "mirror.rewind.ms=0")

@@ -96,7 +96,8 @@ func (w *world) runHour(hour int) {
 
 // runOneOffJob uses a transactional ID and a group that are never used again.
 func (t *team) runOneOffJob() {
-	ctx, name := t.t.Context(), fmt.Sprint(t.prefix(), "job", t.serial.Add(1))
+	ctx := t.t.Context()
+	name := fmt.Sprint(t.prefix(), "job", t.serial.Add(1))
 	cl, err := testkit.NewClient(t.home.address, kgo.TransactionalID(name))
 	require.NoError(t.t, err)
 	defer cl.Close()

@@ -45,7 +45,8 @@ func (s *site) ordersLog() (values []string, end kadm.Offset) {
 	epoch := s.ordersEpoch()
 	for _, r := range records {
 		require.LessOrEqual(s.t, r.LeaderEpoch, epoch, "offset %d on %s", r.Offset, s)
-		values, end = append(values, string(r.Value)), kadm.Offset{At: r.Offset + 1, LeaderEpoch: r.LeaderEpoch}
+		values = append(values, string(r.Value))
+		end = kadm.Offset{At: r.Offset + 1, LeaderEpoch: r.LeaderEpoch}
 	}
 	return values, end
 }

@@ -145,7 +145,9 @@ func (s *site) setLeader(id partitionID, available bool) {
 		return
 	}
 	change := wire.NewPtrPartitionChangeRecord()
-	change.TopicID, change.PartitionID, change.Leader = messages.TopicID(id.topic), id.partition, int32(messages.NoNode)
+	change.TopicID = messages.TopicID(id.topic)
+	change.PartitionID = id.partition
+	change.Leader = int32(messages.NoNode)
 	if available {
 		change.Leader = int32(store.Image().Nodes()[0].ID)
 	}
@@ -250,7 +252,8 @@ func (s *site) writePadded(topic string, padding int) bool {
 // applications and the mirrors changes anything in between.
 func (s *site) restoreAfter(d time.Duration) {
 	s.logf("the files of %s are saved for %s", s, d)
-	backup, savedAt := s.copyFiles(), time.Now()
+	backup := s.copyFiles()
+	savedAt := time.Now()
 	time.Sleep(d)
 	s.checkRemovals("")
 	residents := slices.DeleteFunc(slices.Clone(s.teams), func(t *team) bool { return t.home != s })

@@ -50,7 +50,9 @@ func TestGeneratedScenarios(t *testing.T) {
 
 // featuredSteps returns the steps that a seed takes whenever it can.
 func featuredSteps(seed uint64) (featured []step) {
-	all, block, place := steps(), (seed-1)/seedsPerBlock, (seed-1)%seedsPerBlock
+	all := steps()
+	block := (seed - 1) / seedsPerBlock
+	place := (seed - 1) % seedsPerBlock
 	rand.New(rand.NewPCG(block, 1)).Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	// These two need different sources, so they come first and go to different seeds.
 	slices.SortStableFunc(all, func(a, b step) int { return cmp.Compare(b.source, a.source) })

@@ -171,7 +171,8 @@ func (s *site) read(topic string) contents {
 			if first, twice := c.readable[string(r.Value)]; twice {
 				s.violate(violation{rule: ruleDuplicate, site: s, topic: topic}, "%s has %s and %s", topic, first, newRecord(r))
 			}
-			c.readable[string(r.Value)], c.latest[keyInPartition{string(r.Key), p}] = newRecord(r), r.Offset
+			c.readable[string(r.Value)] = newRecord(r)
+			c.latest[keyInPartition{string(r.Key), p}] = r.Offset
 		}
 		for _, r := range pending {
 			c.pending[string(r.Value)] = newRecord(r)
@@ -185,7 +186,8 @@ func (s *site) readPartition(c *contents, t kadm.TopicDetail, p int32) (committe
 	// A fetch below the log start does not say where that is.
 	list := kmsg.NewPtrListOffsetsRequest()
 	earliest := kmsg.NewListOffsetsRequestTopicPartition()
-	earliest.Partition, earliest.Timestamp = p, -2
+	earliest.Partition = p
+	earliest.Timestamp = -2
 	list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{earliest}}}
 	listed, err := list.RequestWith(s.t.Context(), s.cl.SeedBrokers()[0])
 	if err != nil {
@@ -206,8 +208,11 @@ func (s *site) readPartition(c *contents, t kadm.TopicDetail, p int32) (committe
 // fetch returns the records from an offset to the end, and the offset after them.
 func (s *site) fetch(t kadm.TopicDetail, p int32, offset int64, onlyCommitted bool) (records []*kgo.Record, next int64, _ error) {
 	for {
-		req, wanted := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
-		wanted.Partition, wanted.FetchOffset, wanted.PartitionMaxBytes = p, offset, 8<<20
+		req := kmsg.NewPtrFetchRequest()
+		wanted := kmsg.NewFetchRequestTopicPartition()
+		wanted.Partition = p
+		wanted.FetchOffset = offset
+		wanted.PartitionMaxBytes = 8 << 20
 		req.Topics = []kmsg.FetchRequestTopic{{Topic: t.Topic, TopicID: t.ID, Partitions: []kmsg.FetchRequestTopicPartition{wanted}}}
 		options := kgo.ProcessFetchPartitionOpts{Offset: offset, Topic: t.Topic, Partition: p}
 		if onlyCommitted {
@@ -221,7 +226,8 @@ func (s *site) fetch(t kadm.TopicDetail, p int32, offset int64, onlyCommitted bo
 		if got.Err != nil || next <= offset {
 			return records, offset, got.Err
 		}
-		records, offset = append(records, got.Records...), next
+		records = append(records, got.Records...)
+		offset = next
 	}
 }
 
@@ -274,7 +280,8 @@ func (s *site) notExported(topic string, records []record, options string) []rec
 		}
 		require.NoError(s.t, json.Unmarshal([]byte(line), &r))
 		key := keyInPartition{r.Key, r.Partition}
-		exported.readable[r.Value], exported.latest[key] = record{partition: r.Partition, offset: r.Offset}, max(exported.latest[key], r.Offset)
+		exported.readable[r.Value] = record{partition: r.Partition, offset: r.Offset}
+		exported.latest[key] = max(exported.latest[key], r.Offset)
 	}
 	return slices.DeleteFunc(slices.Clone(records), exported.has)
 }

@@ -199,7 +199,9 @@ func TestRetiredCopyInUseIsNotQuarantined(t *testing.T) {
 func TestEphemeralTopicsComeAndGoWhileTheMirrorIsProtected(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		red, topic := withExtraTopic(t)
-		b, paused, stopped := red.b, red.addExtraTopic(), red.addExtraTopic()
+		b := red.b
+		paused := red.addExtraTopic()
+		stopped := red.addExtraTopic()
 		red.protect("mirror.topics.ephemeral=red-extra.*")
 		red.wait(settleTime)
 		red.stop()

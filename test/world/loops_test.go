@@ -47,7 +47,8 @@ type relay struct {
 }
 
 func (r *relay) takeRandomStep() {
-	x, y := pick(r.world, r.sites()...), pick(r.world, r.sites()...)
+	x := pick(r.world, r.sites()...)
+	y := pick(r.world, r.sites()...)
 	switch choice := r.rand.IntN(10); {
 	case choice == 0:
 		r.endFault(x.crashFor(0))
@@ -86,7 +87,8 @@ func (r *relay) start(s, source *site) {
 		require.Contains(r.t, started.err, "on the source")
 		return
 	}
-	r.mirroring[s], s.truncatable[r.topic] = true, true
+	r.mirroring[s] = true
+	s.truncatable[r.topic] = true
 	r.converge(s)
 }
 

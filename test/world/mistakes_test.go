@@ -132,7 +132,8 @@ func (t *team) makeMistakesAndRewind() {
 func (t *team) beginMistakes(at time.Time) *move {
 	t.checkRemovals(t.prefix())
 	m := t.newRewind(at)
-	m.rewind.mistaken, m.rewind.configs = t, map[string]map[string]string{}
+	m.rewind.mistaken = t
+	m.rewind.configs = map[string]map[string]string{}
 	for _, topic := range namesOf(t.home.topics(t.prefix())) {
 		m.rewind.configs[topic] = t.home.configsOf(topic)
 	}
@@ -156,7 +157,8 @@ func (s *site) configsOf(topic string) map[string]string {
 
 // misconfigure changes configs of a topic on the team's home, until the mirrors are repaired.
 func (t *team) misconfigure(topic string, changes map[string]string, then func()) {
-	s, before := t.home, t.home.configsOf(topic)
+	s := t.home
+	before := t.home.configsOf(topic)
 	set := func(values map[string]string) {
 		var alters []kadm.AlterConfig
 		for key := range changes {
@@ -281,13 +283,15 @@ func (r *rewind) warnsOf(t *team) bool {
 
 // checkRewound judges a topic that has just been rewound.
 func (m *move) checkRewound(v violation, now contents) {
-	s, r := m.to, m.rewind
+	s := m.to
+	r := m.rewind
 	i := slices.IndexFunc(r.plan.Topics, func(t messages.RewindTopic) bool { return t.Name == v.topic })
 	if i < 0 {
 		return
 	}
 	s.checked(ruleRewind)
-	at, completeAt := time.UnixMilli(r.plan.At), time.UnixMilli(r.plan.Topics[i].CompleteAt)
+	at := time.UnixMilli(r.plan.At)
+	completeAt := time.UnixMilli(r.plan.Topics[i].CompleteAt)
 	if at.After(r.at) || (r.mistaken != nil && !at.Equal(r.at)) {
 		s.violate(v, "the point of %s was chosen for %s", at, r.at)
 	}

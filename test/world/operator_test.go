@@ -96,7 +96,8 @@ func (t *team) pause(d time.Duration, topic string) {
 		return
 	}
 	t.wait(time.Second / 2)
-	before, moves := s.read(topic), t.moves
+	before := s.read(topic)
+	moves := t.moves
 	t.inject(d, fault{name: name, team: t, needs: s, end: func() {
 		if t.moves == moves && len(s.read(topic).readable) > len(before.readable) {
 			t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "%s has grown while it was paused", topic)
@@ -200,9 +201,12 @@ func (w *world) loseAndFailOver(to *site) *move {
 
 // switchOver moves the teams without loss. It reports whether they have moved.
 func (m *move) switchOver(reverse bool) bool {
-	s, from := m.to, m.to.source
-	m.planned, m.switchover = true, true
-	mustSucceed, members := m.stopApplications() && !s.hasLatePoint(), m.members()
+	s := m.to
+	from := m.to.source
+	m.planned = true
+	m.switchover = true
+	mustSucceed := m.stopApplications() && !s.hasLatePoint()
+	members := m.members()
 	m.prepare()
 	command := "switchover --yes --json --topics " + m.selection()
 	if reverse {
@@ -332,7 +336,8 @@ func (m *move) checkRefusal(r result, members []string) {
 // checkLateClient requires that a repeated switchover notices a record or a commit that a source without a fence has
 // accepted since.
 func (m *move) checkLateClient(t *team) {
-	s, late := m.to, "lacks 1 record"
+	s := m.to
+	late := "lacks 1 record"
 	group := fmt.Sprint(t.prefix(), "late", t.serial.Add(1))
 	switch {
 	case !s.source.isUp() || !s.wasHealthy(nil, time.Now().Add(settleTime), nil):
@@ -353,7 +358,8 @@ func (m *move) checkLateClient(t *team) {
 
 // checkOffsets requires that a switchover lets the team's copier continue where it stopped.
 func (m *move) checkOffsets(t *team) {
-	here, there := m.to.offsets(t.group(), t.input()), m.to.source.offsets(t.group(), t.input())
+	here := m.to.offsets(t.group(), t.input())
+	there := m.to.source.offsets(t.group(), t.input())
 	if !maps.Equal(here, there) {
 		t.violate(violation{rule: ruleCommand, site: m.to, team: t, move: m}, "%s has the offsets %v after the switchover, and had %v", t.group(), here, there)
 	}
@@ -365,7 +371,8 @@ func (m *move) finish() {
 	m.noteCost()
 	for _, t := range m.teams {
 		if m.producersRun {
-			t.leftRunning, t.producers = t.producers, nil
+			t.leftRunning = t.producers
+			t.producers = nil
 		}
 		t.kill()
 	}
@@ -376,9 +383,14 @@ func (m *move) finish() {
 		s.checkGrants(t, m.lostAt(), m.disaster)
 		// A copy that was held may have seen inputs that the team has given up since.
 		s.forget(t.input(), func(r record) bool { return r.purged && !t.home.knows(t.input(), r.value) })
-		t.former, t.home, t.standby, t.fenced = t.home, s, nil, m.report.SourceFenced
+		t.former = t.home
+		t.home = s
+		t.standby = nil
+		t.fenced = m.report.SourceFenced
 		t.checkWork(m)
-		t.moves, t.movedAt, t.switchedOver = t.moves+1, time.Now(), m.planned
+		t.moves = t.moves + 1
+		t.movedAt = time.Now()
+		t.switchedOver = m.planned
 		t.leftMistake = m.rewind != nil && m.rewind.mistaken == t
 		t.log.beginEra()
 		if m.report.ReverseMirror != "" {
@@ -428,7 +440,9 @@ func (t *team) logIn(s *site) error {
 
 // followedBy records that s has begun to mirror the team's home, for which it may truncate its topics.
 func (t *team) followedBy(s *site) {
-	t.standby, t.former, t.fenced = s, nil, false
+	t.standby = s
+	t.former = nil
+	t.fenced = false
 	for _, topic := range s.topicsOf(t.prefix()) {
 		s.truncatable[topic] = true
 	}
@@ -607,7 +621,8 @@ func (s *site) replaceTopics(topics ...string) {
 
 // checkQuarantined requires that the quarantine has the records of a copy that has just been removed.
 func (s *site) checkQuarantined(topic string) {
-	s.deletedAt[topic], s.truncatable[topic] = time.Now(), true
+	s.deletedAt[topic] = time.Now()
+	s.truncatable[topic] = true
 	delete(s.retired, topic)
 	s.checkRemovalsHere(topic)
 	s.forget(topic, func(r record) bool { return r.purged })

@@ -485,7 +485,8 @@ func (t *team) checkWork(m *move) {
 	if t.copier == noCopier {
 		return
 	}
-	offsets, results := t.home.offsets(t.group(), t.input()), map[string]int{}
+	offsets := t.home.offsets(t.group(), t.input())
+	results := map[string]int{}
 	for value := range t.home.read(t.output()).readable {
 		input, _, _ := strings.Cut(value, resultSeparator)
 		results[input]++
@@ -499,9 +500,11 @@ func (t *team) checkWork(m *move) {
 		switch {
 		case t.hasExpired(r):
 		case count == 0 && !t.maySkip[r.value] && r.written.After(t.selectedFrom):
-			skipped, t.maySkip[r.value] = append(skipped, r), true
+			skipped = append(skipped, r)
+			t.maySkip[r.value] = true
 		case count > 1 && !t.mayRepeat[r.value]:
-			repeated, t.mayRepeat[r.value] = append(repeated, r), true
+			repeated = append(repeated, r)
+			t.mayRepeat[r.value] = true
 		}
 	}
 	for input := range results {

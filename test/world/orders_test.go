@@ -50,7 +50,8 @@ func (s *site) writeOrders(count int) (values []string) {
 	var records []*kgo.Record
 	for range count {
 		value := fmt.Sprint(s.name, s.serial.Add(1))
-		values, records = append(values, value), append(records, &kgo.Record{Topic: ordersTopic, Value: []byte(value)})
+		values = append(values, value)
+		records = append(records, &kgo.Record{Topic: ordersTopic, Value: []byte(value)})
 	}
 	require.NoError(s.t, cl.ProduceSync(s.t.Context(), records...).FirstErr())
 	return values

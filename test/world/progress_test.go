@@ -148,7 +148,8 @@ func (l sighting) checkConnector(t *team) {
 		return
 	}
 	positions := l.topics[t.positions()] // it was read before the input
-	input, inputs := l.topics[t.input()], map[string]record{}
+	input := l.topics[t.input()]
+	inputs := map[string]record{}
 	for _, r := range t.home.recordsOf(t.input()) {
 		inputs[r.value] = r
 	}
@@ -202,7 +203,9 @@ func resultsOf(records []record) map[string]time.Time {
 // checkProgress requires that neither the copier's offsets nor the log start of its input have passed work whose
 // results a failover would lack, unless the status says so.
 func (l sighting) checkProgress(t *team, offsets map[int32]int64) {
-	s, input, output := l.site, l.topics[t.input()], l.topics[t.output()]
+	s := l.site
+	input := l.topics[t.input()]
+	output := l.topics[t.output()]
 	for p, offset := range offsets {
 		if end, known := input.end[p]; known && offset > end {
 			s.violate(violation{rule: ruleOffsets, site: s, team: t, topic: t.input()}, "%s is at %d in partition %d, which ends at %d", t.group(), offset, p, end)

@@ -213,7 +213,8 @@ func TestGroupReturnsToItsOffsetsOnTheSource(t *testing.T) {
 	withWindow(t, 0, workload{plain: true, copier: atLeastOnce, interval: time.Second}, func(red *team) {
 		red.stop()
 		red.wait(70 * time.Second)
-		before, at := red.a.offsets(red.group(), red.input()), time.Now().UTC().Format(time.RFC3339)
+		before := red.a.offsets(red.group(), red.input())
+		at := time.Now().UTC().Format(time.RFC3339)
 		red.a.mustRun("group reset %s --topic %s --to earliest --execute", red.group(), red.input())
 		red.wait(2 * time.Minute)
 		red.endFault(red.b.crashFor(0))
@@ -254,7 +255,8 @@ func TestGapKeepsTheLogIfTheLogStartIsNotFollowed(t *testing.T) {
 // The gap is one offset long, so it has no room for the ABORT markers of two open transactions.
 func TestShortGapHidesNoLaterTransaction(t *testing.T) {
 	withWindow(t, time.Hour, workload{plain: true, interval: time.Second}, func(red *team) {
-		ctx, topic := red.t.Context(), red.input()
+		ctx := red.t.Context()
+		topic := red.input()
 		begin := func(producer *kgo.Client, value string) {
 			require.NoError(red.t, producer.BeginTransaction())
 			require.NoError(red.t, producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
@@ -300,7 +302,8 @@ func TestFailoverWithoutATimeGivesUpTheWindow(t *testing.T) {
 func TestWindowMovesOnAndEndsForAnExcludedTopic(t *testing.T) {
 	sample.Skip(t, "TestWindowShrinksOnAFullDisk")
 	withWindow(t, 3*time.Minute, writesTransactions, func(red *team) {
-		b, old := red.b, time.Now().UTC().Format(time.RFC3339)
+		b := red.b
+		old := time.Now().UTC().Format(time.RFC3339)
 		red.purge(red.input())
 		red.purge(red.audit())
 		red.stop()
@@ -343,7 +346,8 @@ func TestCheckEstimatesTheSpaceOfTheWindow(t *testing.T) {
 // The stop bypasses the plan, as if the log had lost its records just after that.
 func TestRewindWaitsForALogThatCannotReachItsPoint(t *testing.T) {
 	withWindow(t, time.Hour, copiesExactlyOnce, func(red *team) {
-		b, m := red.b, red.beginMistakesNow()
+		b := red.b
+		m := red.beginMistakesNow()
 		red.purge(red.input())
 		b.apply([]string{".*"}, "mirror.rewind.exclude="+red.input())
 		red.keepBusy(2 * busyTime)

@@ -135,7 +135,8 @@ func TestTroubleOfOneTeamLeavesThePointOfAnotherAlone(t *testing.T) {
 	}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
-				red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", copiesExactlyOnce)
+				red := w.addTeam("red", copiesExactlyOnce)
+				blue := w.addTeam("blue", copiesExactlyOnce)
 				w.protectAndSettle()
 				trouble(red)
 				m := w.failOverLater(w.b, busyTime)
@@ -261,7 +262,8 @@ func TestIdleTopicIsAtThePointAfterAnUndoneFailover(t *testing.T) {
 // The undo removes the results of what the copier has done on B, and A is lost before its offsets replace B's.
 func TestFailoverRightAfterAnUndoWarnsOfLocalOffsets(t *testing.T) {
 	script(t, func(w *world) {
-		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", writesTransactions)
+		red := w.addTeam("red", copiesExactlyOnce)
+		blue := w.addTeam("blue", writesTransactions)
 		w.protectAndSettle()
 		(&move{to: w.b, teams: []*team{red}}).failOver(nil)
 		w.wait(busyTime)
@@ -306,7 +308,8 @@ func TestFailoverNamesAGroupWhoseOffsetsAreNotCopied(t *testing.T) {
 
 func TestWindowOfAChainIncludesTheAgeOfThePoint(t *testing.T) {
 	script(t, func(w *world) {
-		red, blue := w.addTeam("red", writesTransactions), w.addTeam("blue", copiesExactlyOnce)
+		red := w.addTeam("red", writesTransactions)
+		blue := w.addTeam("blue", copiesExactlyOnce)
 		w.addChain()
 		w.protectAndSettle()
 		red.pause(untilRepaired, red.audit())
@@ -326,7 +329,8 @@ func TestWindowOfAChainIncludesTheAgeOfThePoint(t *testing.T) {
 func TestChainAndLocalTransactionsBothGetAPoint(t *testing.T) {
 	sample.Skip(t, "TestWindowOfAChainIncludesTheAgeOfThePoint")
 	script(t, func(w *world) {
-		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", copiesExactlyOnce)
+		red := w.addTeam("red", copiesExactlyOnce)
+		blue := w.addTeam("blue", copiesExactlyOnce)
 		w.addChain()
 		w.protectAndSettle()
 		red.stop()
@@ -396,7 +400,8 @@ func TestPointRecoversFromAReplacedTopic(t *testing.T) {
 // Blue holds the offsets back, so red's group still has the offsets that it committed on B before the undo.
 func TestFailoverReplacesLocalOffsetsFromBeforeTheStop(t *testing.T) {
 	script(t, func(w *world) {
-		red, blue := w.addTeam("red", copiesExactlyOnce), w.addTeam("blue", writesTransactions)
+		red := w.addTeam("red", copiesExactlyOnce)
+		blue := w.addTeam("blue", writesTransactions)
 		w.protectAndSettle()
 		red.stop()
 		(&move{to: w.b, teams: []*team{red}}).failOver(nil)

@@ -74,7 +74,8 @@ func (w *world) newSite(name string, number int, settings []string) *site {
 
 func (w *world) newSiteIn(dir, name string, number int, settings []string) *site {
 	s := &site{world: w, name: name, number: number, dir: dir, retired: map[string]bool{}, readers: map[string]*reader{}, completeAt: time.Now(), ledger: newLedger()}
-	s.address, s.login = fmt.Sprintf("%s:%d092", name, number), fmt.Sprintf("%s:%d093", name, number)
+	s.address = fmt.Sprintf("%s:%d092", name, number)
+	s.login = fmt.Sprintf("%s:%d093", name, number)
 	s.admin = fmt.Sprintf("127.0.0.1:%d644", number)
 	if testing.Short() {
 		settings = slices.Concat(smallInternalTopics, settings)
@@ -114,7 +115,8 @@ func (s *site) start() {
 	require.NoError(s.t, err, "start %s", s)
 	s.cl, err = testkit.NewClient(s.address, client.MaxVersions())
 	require.NoError(s.t, err)
-	s.adm, s.startedAt = kadm.NewClient(s.cl), time.Now()
+	s.adm = kadm.NewClient(s.cl)
+	s.startedAt = time.Now()
 }
 
 // The trace leaves out these log messages.

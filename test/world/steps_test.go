@@ -380,7 +380,8 @@ func (s *site) sometimesCrash(percent int) func() {
 
 // failOverAfterTrouble lets one team's trouble last for a while, and then fails over all teams that have its standby.
 func (t *team) failOverAfterTrouble() {
-	s, d := t.standby, pick(t.world, t.between(10*time.Second, 50*time.Second), t.between(65*time.Second, 100*time.Second), t.randomDuration())
+	s := t.standby
+	d := pick(t.world, t.between(10*time.Second, 50*time.Second), t.between(65*time.Second, 100*time.Second), t.randomDuration())
 	if t.chance(50) {
 		t.repairAll()
 		t.wait(settleTime + time.Second)

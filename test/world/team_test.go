@@ -141,7 +141,8 @@ func (t *team) ownACLs() string {
 func (t *team) grantAccess() { t.home.mustRun("acl add %s", t.ownACLs()) }
 
 func (t *team) setPassword() {
-	t.password, t.passwordSet = fmt.Sprint("password", t.serial.Add(1)), time.Now()
+	t.password = fmt.Sprint("password", t.serial.Add(1))
+	t.passwordSet = time.Now()
 	t.setPasswordOn(t.home)
 }
 
@@ -170,8 +171,10 @@ func (t *team) createTopic(name string) {
 func (t *team) start() {
 	t.kill()
 	t.logf("team %s starts on %s", t, t.home)
-	p, c := t.deploy(), t.deploy()
-	t.producers, t.consumers = p, c
+	p := t.deploy()
+	c := t.deploy()
+	t.producers = p
+	t.consumers = c
 	if t.plain {
 		p.supervise("producer", p.produce)
 	}
@@ -198,7 +201,8 @@ func (t *team) stop() (clean bool) {
 	t.consumers.askToStop()
 	clean = t.producers.stop()
 	clean = t.consumers.stop() && clean
-	t.producers, t.consumers = nil, nil
+	t.producers = nil
+	t.consumers = nil
 	return clean
 }
 
@@ -206,7 +210,8 @@ func (t *team) stop() (clean bool) {
 func (t *team) kill() {
 	t.producers.kill()
 	t.consumers.kill()
-	t.producers, t.consumers = nil, nil
+	t.producers = nil
+	t.consumers = nil
 }
 
 // restart makes a change while the applications are down.

@@ -60,7 +60,8 @@ func TestBacklogOnAThinLinkIsCopiedAndStarvesNoOtherTopic(t *testing.T) {
 	for _, batchBytes := range sample.Values([]int{20_000, 930_000}) {
 		t.Run(fmt.Sprint("batches of ", batchBytes), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
-				w, batches := newBulkWorld(t), burstBytes/batchBytes
+				w := newBulkWorld(t)
+				batches := burstBytes / batchBytes
 				w.b.setBandwidth(bandwidth)
 				w.a.writeBulk(bulkPartitions, batches, batchBytes)
 				var written []int // by second

@@ -111,7 +111,9 @@ func TestRetriesAreCountedOneByOneAcrossACrash(t *testing.T) {
 		history := w.b.transitions(ordersTopic)[2:]
 		require.Len(t, history, 9)
 		for i := 0; i < 8; i += 2 {
-			failed, retried, next := history[i], history[i+1], history[i+2]
+			failed := history[i]
+			retried := history[i+1]
+			next := history[i+2]
 			require.Equal(t, i/2+1, failed.Attempt)
 			if failed.Attempt == 4 {
 				failed.Time = restarted // a new leader waits for the whole backoff

@@ -78,7 +78,8 @@ func (txn *transaction) produce(ctx context.Context, cl *kgo.Client, records []*
 	txn.log.mu.Lock()
 	defer txn.log.mu.Unlock()
 	txn.sent = append(txn.sent, records...)
-	txn.producerID, txn.producerEpoch = records[0].ProducerID, records[0].ProducerEpoch
+	txn.producerID = records[0].ProducerID
+	txn.producerEpoch = records[0].ProducerEpoch
 	return nil
 }
 
@@ -213,7 +214,8 @@ func (m *move) exactTopics(t *team, now map[string]contents) map[string]contents
 // only together with the earlier ones of its transactional ID.
 func (m *move) checkAtomicity(t *team, now map[string]contents) {
 	v := violation{rule: ruleAtomicity, site: m.to, team: t, move: m}
-	exact, undone := m.exactTopics(t, now), map[string]transaction{}
+	exact := m.exactTopics(t, now)
+	undone := map[string]transaction{}
 	for _, txn := range t.log.withRecords() {
 		readable, lost := t.split(txn, exact)
 		if len(readable) > 0 && !m.planned {
@@ -282,7 +284,10 @@ func (s *site) repeatCommit(txn transaction) (confirmed bool) {
 	var err error
 	testkit.Await(s.t, fmt.Sprintf("a response to the commit of %s", txn), func() error {
 		req := kmsg.NewPtrEndTxnRequest()
-		req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = txn.id, txn.producerID, txn.producerEpoch, true
+		req.TransactionalID = txn.id
+		req.ProducerID = txn.producerID
+		req.ProducerEpoch = txn.producerEpoch
+		req.Commit = true
 		var resp *kmsg.EndTxnResponse
 		if resp, err = req.RequestWith(s.t.Context(), s.cl); err != nil {
 			return err

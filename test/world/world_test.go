@@ -168,7 +168,8 @@ func (tr *trace) add(step bool, text string) {
 	defer tr.mu.Unlock()
 	list := &tr.steps
 	if !step {
-		list, text = &tr.lines, "      | "+text
+		list = &tr.lines
+		text = "      | " + text
 	}
 	*list = append((*list)[max(0, len(*list)-traceEntriesMax):], traceEntry{time.Now(), strings.TrimSpace(text + " ")})
 }
@@ -176,7 +177,8 @@ func (tr *trace) add(step bool, text string) {
 func (tr *trace) clear() {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	tr.steps, tr.lines = nil, nil
+	tr.steps = nil
+	tr.lines = nil
 }
 
 func (tr *trace) print(t *testing.T, began time.Time) {

@@ -140,7 +140,8 @@ func (s *Pass) copyACLs(ctx context.Context, mi *metadata.Mirror, rules config.A
 // submitACLs completes cmd, and submits it in parts.
 func (s *Pass) submitACLs(ctx context.Context, cmd messages.FollowACLs) error {
 	var errs []error
-	cmd.Mirror, cmd.Expect = s.Mirror, s.Connection
+	cmd.Mirror = s.Mirror
+	cmd.Expect = s.Connection
 	for part := range syncrun.Chunks(cmd.Changes, aclChunkSize, aclWeight) {
 		cmd.Changes = part
 		if err := s.Host.Submit(ctx, s.Who, cmd).Failure(); err != nil {
@@ -221,7 +222,9 @@ const echoPatience = 2 * time.Minute
 // reportEchoes reports the echoes that the source still has after echoPatience. The source's own mirror of this cluster is
 // then not working. That mirror would either delete them, or keep them for the applications that have moved there.
 func (s *Pass) reportEchoes(echoes []messages.ACL) {
-	now, before, since := s.Clock.Now(), s.state.seen.Load().echoedSince, map[messages.ACL]time.Time{}
+	now := s.Clock.Now()
+	before := s.state.seen.Load().echoedSince
+	since := map[messages.ACL]time.Time{}
 	var risks []protection.Finding
 	for _, a := range echoes {
 		since[a] = cmp.Or(before[a], now)

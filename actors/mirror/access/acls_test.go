@@ -77,7 +77,9 @@ func aclUniverse() []messages.ACL {
 			for _, pattern := range []messages.ACLPattern{messages.ACLLiteral, messages.ACLPrefixed} {
 				for _, permission := range []messages.ACLPermission{messages.ACLAllow, messages.ACLDeny} {
 					a := actortest.ReadACL(name)
-					a.Type, a.Pattern, a.Permission = kind, pattern, permission
+					a.Type = kind
+					a.Pattern = pattern
+					a.Permission = permission
 					if kind == messages.ACLClusterMirror {
 						a.Operation = messages.ACLAlter
 					}
@@ -97,7 +99,8 @@ func TestACLSyncMatchesModel(t *testing.T) {
 	ruleTexts := []string{"*", "TOPIC", "TOPIC;a", "GROUP;*;*;DENY", "*;b;READ"}
 	for seed := range sample.Count[uint64](60) {
 		r := rand.New(rand.NewPCG(seed, 1))
-		w, model := mirrortest.NewCluster(t, "m1", "m2"), aclModel{}
+		w := mirrortest.NewCluster(t, "m1", "m2")
+		model := aclModel{}
 		sources := map[string]map[messages.ACL]bool{"m1": {}, "m2": {}}
 		pick := func() messages.ACL { return universe[r.IntN(len(universe))] }
 		for step := range 60 {
@@ -180,8 +183,10 @@ func TestACLPlanRespectsOwnershipAndRules(t *testing.T) {
 	of := func(a messages.ACL, mirrors ...string) metadata.StoredACL {
 		return metadata.StoredACL{ACL: a, Mirrors: mirrors}
 	}
-	odd, group := actortest.ReadACL("odd"), actortest.ReadACL("g")
-	odd.Operation, group.Type = 99, messages.ACLGroup
+	odd := actortest.ReadACL("odd")
+	group := actortest.ReadACL("g")
+	odd.Operation = 99
+	group.Type = messages.ACLGroup
 	for _, tc := range []struct {
 		name   string
 		rules  string // the mirror's ACL include rules; "*" if empty

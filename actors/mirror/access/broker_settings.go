@@ -78,7 +78,8 @@ func (s *sourceSettings) consumingGroups() []string {
 // CheckSettings reads the settings of the source's brokers that decide which clients they accept. Where this cluster is
 // stricter, it looks for clients that depend on the difference. It must follow [Pass.SyncACLs].
 func (s *Pass) CheckSettings(ctx context.Context) error {
-	image, seen := s.Host.Image(), s.state.seen.Load()
+	image := s.Host.Image()
+	seen := s.state.seen.Load()
 	if image.Mirror(s.Mirror) == nil {
 		return nil
 	}
@@ -235,10 +236,12 @@ func (j *judgement) autoCreation() []protection.Finding {
 		maps.Copy(dynamic, j.image.BrokerOwnConfig(n.ID))
 		return !config.BrokerValues(dynamic, j.static).Bool(config.AutoCreateTopics)
 	}
-	off, fix := slices.ContainsFunc(j.image.Nodes(), isOff), "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers --entity-default --add-config "+config.AutoCreateTopics+"=true. "+
+	off := slices.ContainsFunc(j.image.Nodes(), isOff)
+	fix := "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers --entity-default --add-config " + config.AutoCreateTopics + "=true. " +
 		"That needs no restart, and creates no name that a mirror still selects."
 	if j.standby.target != nil {
-		off, fix = !j.node.Bool(config.AutoCreateTopics), "Create such topics on the source in advance, or enable it on the target's brokers."
+		off = !j.node.Bool(config.AutoCreateTopics)
+		fix = "Create such topics on the source in advance, or enable it on the target's brokers."
 	}
 	if !j.image.Mirror(j.mirror).State.SourceAutoCreates || !j.standby.known || !off {
 		return nil
@@ -287,7 +290,8 @@ func (s *Pass) inspectGroups(ctx context.Context, j *judgement, into *sourceSett
 	shared := map[string]bool{}
 	for _, g := range listed {
 		if include.Match(g.Name) && !exclude.Match(g.Name) {
-			names, shared[g.Name] = append(names, g.Name), g.Type == groups.TypeShare
+			names = append(names, g.Name)
+			shared[g.Name] = g.Type == groups.TypeShare
 		}
 	}
 	slices.Sort(names)
@@ -334,7 +338,8 @@ func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sour
 	theirs, known := into.limits[config.TransactionMaxTimeout]
 	mayBeLonger := !known || theirs > j.node.Int64(config.TransactionMaxTimeout)
 	if !mayBeLonger && !j.mayRefuse(messages.ACLTransactionalID) && len(j.ownDenials(messages.ACLTransactionalID)) == 0 {
-		into.ids, into.timeouts = nil, nil
+		into.ids = nil
+		into.timeouts = nil
 		return nil
 	}
 	ids, err := s.Source.TransactionalIDs(ctx)
@@ -355,7 +360,8 @@ func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sour
 			timeouts[id] = millis
 		}
 	}
-	into.ids, into.timeouts = ids, timeouts
+	into.ids = ids
+	into.timeouts = timeouts
 	return nil
 }
 
@@ -370,7 +376,8 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 	allowed := j.node.Int64(config.TransactionMaxTimeout)
 	for id, millis := range seen.timeouts {
 		if millis > allowed {
-			tooLong, longest = append(tooLong, id), max(longest, millis)
+			tooLong = append(tooLong, id)
+			longest = max(longest, millis)
 		}
 	}
 	out = j.transactionalIDRisk(protection.Finding{Kind: protection.KindTransactionTimeout, Risk: true}, tooLong,

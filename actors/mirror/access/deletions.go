@@ -130,7 +130,8 @@ func addDeletions(mi *metadata.Mirror, h holders, now time.Time) *messages.Acces
 	// A waiver identifies a mass deletion by its time in seconds, so two of them must not have the same second.
 	mass := messages.MassDeletion{At: max(now.UnixMilli(), stored.Mass.At+time.Second.Milliseconds()), ACLs: !h.credential, Users: h.credential}
 	if len(massDeletion(mi)) > 0 {
-		mass.ACLs, mass.Users = mass.ACLs || stored.Mass.ACLs, mass.Users || stored.Mass.Users
+		mass.ACLs = mass.ACLs || stored.Mass.ACLs
+		mass.Users = mass.Users || stored.Mass.Users
 	}
 	return &messages.AccessDeletions{Recent: others, Mass: mass}
 }
@@ -146,7 +147,8 @@ func massDeletion(mi *metadata.Mirror) []protection.Finding {
 	if !mass.Users {
 		what = "ACLs"
 	} else if !mass.ACLs {
-		f.Kind, what = protection.KindUsersDeleted, "users"
+		f.Kind = protection.KindUsersDeleted
+		what = "users"
 	}
 	if protection.Waivers(config.MirrorValues(mi.Configs).List(config.MirrorChecksWaived)).Has(f.Kind, f.Event) {
 		return nil

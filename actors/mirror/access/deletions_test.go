@@ -40,7 +40,8 @@ func TestOnlyMassDeletionsAreReported(t *testing.T) {
 		"the same one, repeatedly":  {principals: []int{2, 1, 2, 1, 2, 1}, pause: time.Minute},
 		"a minority of a large set": {principals: []int{1000, 940, 880}, pause: time.Minute, want: true},
 	} {
-		mi, now := &metadata.Mirror{}, time.Unix(1e9, 0)
+		mi := &metadata.Mirror{}
+		now := time.Unix(1e9, 0)
 		for i := 1; i < len(tc.principals); i++ {
 			now = now.Add(tc.pause)
 			shrink(mi, tc.principals[i-1], tc.principals[i], now)
@@ -50,7 +51,8 @@ func TestOnlyMassDeletionsAreReported(t *testing.T) {
 }
 
 func TestWaiverCoversOnlyOneMassDeletion(t *testing.T) {
-	mi, now := &metadata.Mirror{Configs: map[string]string{config.MirrorChecksWaived: string(protection.KindACLDeleted)}}, time.Unix(1e9, 0)
+	mi := &metadata.Mirror{Configs: map[string]string{config.MirrorChecksWaived: string(protection.KindACLDeleted)}}
+	now := time.Unix(1e9, 0)
 	shrink(mi, 10, 4, now)
 	require.Len(t, massDeletion(mi), 1, "a waiver must name the event")
 	mi.Configs[config.MirrorChecksWaived] += ":" + massDeletion(mi)[0].Event

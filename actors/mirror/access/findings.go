@@ -54,7 +54,8 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 	if mi == nil {
 		return nil
 	}
-	j, seen := s.judged.Load(), s.seen.Load()
+	j := s.judged.Load()
+	seen := s.seen.Load()
 	if j == nil || j.image != image || j.seen != seen || j.standby != s.findStandby(image, mirror) { // every report asks, and the work grows with the number of ACLs
 		j = s.newJudgement(image, mirror, seen)
 		denied, ownDenials := j.denialFindings()
@@ -97,7 +98,9 @@ func reviewNotes(image *metadata.Image, mirror string) []protection.Finding {
 // withheldGrants returns the notes about the principals to which a mirror's ACLs grant less than on the
 // source. See [messages.AdministrativeOperations]. It leaves out the users that are not needed here.
 func (j *judgement) withheldGrants() []protection.Finding {
-	onCluster, onTopics, isNeeded := map[string]bool{}, map[string]bool{}, j.neededUsers()
+	onCluster := map[string]bool{}
+	onTopics := map[string]bool{}
+	isNeeded := j.neededUsers()
 	for _, a := range j.image.ACLs() {
 		switch {
 		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, j.mirror), !isNeeded(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
@@ -107,9 +110,11 @@ func (j *judgement) withheldGrants() []protection.Finding {
 			onTopics[a.Principal] = true
 		}
 	}
-	onTopicsText, onTopicsAdvice := "copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics", "they apply in full after a failover"
+	onTopicsText := "copied ACLs do not grant DELETE or ALTER_CONFIGS on mirrored topics"
+	onTopicsAdvice := "they apply in full after a failover"
 	if j.standby.target != nil { // it must have them for a promotion
-		onTopicsText, onTopicsAdvice = "copied ACLs allow deleting or unlocking mirrored topics on the target", "keep the tools of these users away from it until a failover"
+		onTopicsText = "copied ACLs allow deleting or unlocking mirrored topics on the target"
+		onTopicsAdvice = "keep the tools of these users away from it until a failover"
 	}
 	return slices.Concat(
 		userFinding(protection.Finding{Kind: protection.KindACLWithheld, AfterFailover: true, Fix: notNeededFix}, slices.Sorted(maps.Keys(onCluster)),
@@ -136,7 +141,8 @@ func (j *judgement) otherSources() []protection.Finding {
 			theirs[a.Type] = append(theirs[a.Type], a.Name)
 		}
 	}
-	onTopics, onOthers := map[string]bool{}, map[string]bool{}
+	onTopics := map[string]bool{}
+	onOthers := map[string]bool{}
 	for _, a := range j.image.ACLs() {
 		switch {
 		case !a.ACL.AllowsUse(), !slices.Contains(a.Mirrors, j.mirror), len(a.CoveredIn(theirs[a.Type])) == 0:
@@ -166,7 +172,8 @@ func sharedUsers(image *metadata.Image, mirror string, static map[string]string)
 		return nil
 	}
 	var super, other []string
-	local, superUsers := image.LocalUsers(mirror, static), config.ParseSuperUsers(static[config.SuperUsers])
+	local := image.LocalUsers(mirror, static)
+	superUsers := config.ParseSuperUsers(static[config.SuperUsers])
 	for _, name := range slices.Compact(imported) {
 		if slices.Contains(superUsers, messages.ACLUserPrefix+name) {
 			super = append(super, name)
@@ -194,8 +201,10 @@ func userFinding(f protection.Finding, users []string, problem, advice string) [
 
 // transactionalIDRisk is like userFinding for the risk f. The IDs that are waived get a note of their own.
 func (j *judgement) transactionalIDRisk(f protection.Finding, ids []string, problem, advice string) []protection.Finding {
-	risk, note := f, f
-	note.Risk, note.Waived = false, true
+	risk := f
+	note := f
+	note.Risk = false
+	note.Waived = true
 	waivers := protection.Waivers(j.configs.List(config.MirrorChecksWaived))
 	var waived []string
 	for _, id := range slices.Sorted(slices.Values(ids)) {
@@ -229,10 +238,12 @@ func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protect
 		if a.Type == messages.ACLTopic && len(a.CoveredIn(stopped)) == 0 {
 			continue
 		}
-		key, subject := a, a.String()
+		key := a
+		subject := a.String()
 		literal := a.Pattern == messages.ACLLiteral && a.Name != messages.ACLWildcard && a.Type != messages.ACLTransactionalID
 		if literal {
-			key.Name, subject = "", fmt.Sprintf("%s %s %s from %s", a.Permission, a.Principal, a.Operation, a.Host)
+			key.Name = ""
+			subject = fmt.Sprintf("%s %s %s from %s", a.Permission, a.Principal, a.Operation, a.Host)
 		}
 		if notes[key] == nil {
 			notes[key] = &protection.Finding{
@@ -277,9 +288,11 @@ func (s *Pass) reportHeldACLs(held []messages.ACL, stopped []string) {
 // settingNotes returns a note for each of the source's settings that this cluster does not follow.
 func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding) {
 	for _, k := range slices.SortedFunc(maps.Keys(skipped), messages.Setting.Compare) {
-		note, subject := protection.Finding{Kind: protection.KindSettingsNotCopied}, k.String()
+		note := protection.Finding{Kind: protection.KindSettingsNotCopied}
+		subject := k.String()
 		if k.Kind == messages.SettingGroupConfig {
-			note.Groups, subject = []string{k.Name}, "config "+k.Key
+			note.Groups = []string{k.Name}
+			subject = "config " + k.Key
 		} else {
 			note.GenericText = "a quota or credential does not follow the source" + detailsHidden
 		}

@@ -16,7 +16,8 @@ import (
 )
 
 func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T) {
-	c, key := mirrortest.NewCluster(t, "m"), make([]byte, 32)
+	c := mirrortest.NewCluster(t, "m")
+	key := make([]byte, 32)
 	for _, user := range []string{"alice", "bob", "carol"} {
 		c.MustSubmit(messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{{
 			Setting: messages.CredentialSetting(user, messages.ScramSHA256),

@@ -131,7 +131,8 @@ func (m *moved) reached(a messages.ACL) (names []string, pending bool) {
 	case messages.ACLTopic:
 		names = a.CoveredIn(m.topics)
 	case messages.ACLGroup:
-		names, known = a.CoveredIn(m.inUse.Groups), len(a.CoveredIn(m.inUse.MirroredGroups)) > 0
+		names = a.CoveredIn(m.inUse.Groups)
+		known = len(a.CoveredIn(m.inUse.MirroredGroups)) > 0
 	case messages.ACLTransactionalID:
 		names = a.CoveredIn(m.inUse.TransactionalIDs)
 	}
@@ -147,7 +148,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 	}
 	kept := map[messages.ACL]bool{}
 	for _, c := range changes {
-		existing, allows := m.image.ACL(c.ACL), c.Permission == messages.ACLAllow
+		existing := m.image.ACL(c.ACL)
+		allows := c.Permission == messages.ACLAllow
 		names, pending := m.reached(c.ACL)
 		switch {
 		case c.Gone && !allows, !c.Gone && existing != nil:
@@ -163,7 +165,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 		case c.Gone:
 			for _, name := range names {
 				literal := c.ACL
-				literal.Pattern, literal.Name = messages.ACLLiteral, name
+				literal.Pattern = messages.ACLLiteral
+				literal.Name = name
 				if name != messages.ACLWildcard && literal.Check() == nil && !m.stays(mirror, literal) {
 					kept[literal] = true
 				}

@@ -69,7 +69,8 @@ func (c *stagedCluster) plan(mirror, source string) (messages.FollowACLs, []mess
 	rules, err := config.CompileACLRules([]string{"*"})
 	require.NoError(c.t, err)
 	m := newMoved(c.Image(), c.static)
-	m.inUse, m.inUseErr = c.inUse, c.inUseErr
+	m.inUse = c.inUse
+	m.inUseErr = c.inUseErr
 	keep, rest, held := m.protectACLs(mirror, planACLs(mirror, rules, c.Image().ACLs(), parseACLs(c.t, source)).changes)
 	return messages.FollowACLs{Mirror: mirror, Changes: append(keep, rest...), FailedOver: m.digest}, held
 }
@@ -138,7 +139,8 @@ func TestACLSyncTakesNoAccessFromMovedApplications(t *testing.T) {
 			c.stop()
 			c.inUse = inUse
 			if tc.unknown {
-				c.inUse, c.inUseErr = InUse{}, errors.New("no response")
+				c.inUse = InUse{}
+				c.inUseErr = errors.New("no response")
 			}
 			require.ElementsMatch(t, parseACLs(t, tc.held), c.sync("m", tc.after))
 			c.requireACLs(tc.plain, tc.kept, tc.granted)
@@ -214,7 +216,8 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 				require.True(t, want == nil || got.Equal(*want))
 				require.Equal(t, owners, c.Image().Owners(tc.setting).Mirrors)
 			}
-			first, second := &tc.first, &tc.second
+			first := &tc.first
+			second := &tc.second
 			step("m1", second, second, "m1")
 			step("m1", first, first, "m1")
 			step("m2", second, first, "m1", "m2")

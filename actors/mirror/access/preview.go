@@ -118,7 +118,8 @@ func (h *previewHost) credentialRecords(mirror string, c messages.SettingChange)
 	if c.Setting.Kind != messages.SettingCredential || record == nil {
 		return nil
 	}
-	user, records := metadata.ScramUser{Name: c.Setting.Name, Mechanism: c.Setting.Mechanism}, []metadata.Record{record}
+	user := metadata.ScramUser{Name: c.Setting.Name, Mechanism: c.Setting.Mechanism}
+	records := []metadata.Record{record}
 	switch {
 	case !write:
 		return records

@@ -17,7 +17,8 @@ func uncovered(sorted []string, kind messages.ACLResourceType, acls []messages.A
 }
 
 func covered(sorted []string, kind messages.ACLResourceType, acls []messages.ACL) map[string]bool {
-	found, tried := map[string]bool{}, map[messages.ACL]bool{}
+	found := map[string]bool{}
+	tried := map[messages.ACL]bool{}
 	for _, a := range acls {
 		if a.Type != kind || tried[patternOf(a)] {
 			continue
@@ -79,11 +80,15 @@ func (j *judgement) refused(kind messages.ACLResourceType, sorted []string) []st
 		return nil
 	}
 	grants, all := j.standbyACLs()
-	granted, guarded := covered(sorted, kind, grants), covered(sorted, kind, all)
-	grantedThere, guardedThere := covered(sorted, kind, j.leftOut(kind)), covered(sorted, kind, j.seen.acls.acls)
-	openHere, openThere := j.node.Bool(config.AllowEveryoneIfNoACL), j.isOpenOnSource()
+	granted := covered(sorted, kind, grants)
+	guarded := covered(sorted, kind, all)
+	grantedThere := covered(sorted, kind, j.leftOut(kind))
+	guardedThere := covered(sorted, kind, j.seen.acls.acls)
+	openHere := j.node.Bool(config.AllowEveryoneIfNoACL)
+	openThere := j.isOpenOnSource()
 	return slices.DeleteFunc(slices.Clone(sorted), func(name string) bool {
-		usableHere, usableThere := granted[name] || (openHere && !guarded[name]), grantedThere[name] || (openThere && !guardedThere[name])
+		usableHere := granted[name] || (openHere && !guarded[name])
+		usableThere := grantedThere[name] || (openThere && !guardedThere[name])
 		return usableHere || !usableThere
 	})
 }
@@ -119,7 +124,8 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	topics := slices.DeleteFunc(slices.Clone(j.seen.acls.topics), func(name string) bool { return !isMirroredBy(j.image.Topic(name), j.mirror) })
 	groups := settings.consumingGroups()
 	where := j.standby.where
-	advice, mayBeOpen := "create ACLs for them "+where, j.standby.target != nil && j.standby.target.MayAllowEveryone
+	advice := "create ACLs for them " + where
+	mayBeOpen := j.standby.target != nil && j.standby.target.MayAllowEveryone
 	if mayBeOpen {
 		advice += ", or waive this if " + config.AllowEveryoneIfNoACL + " is true there, which Kafka does not reveal"
 	}
@@ -171,7 +177,8 @@ func (j *judgement) lockouts(reported []messages.ACL) []protection.Finding {
 		case a.Type != messages.ACLTopic:
 			onOthers = append(onOthers, a.String())
 		case len(a.CoveredIn(j.topics)) > 0:
-			topics, onTopics = append(topics, a.CoveredIn(j.topics)...), append(onTopics, a.String())
+			topics = append(topics, a.CoveredIn(j.topics)...)
+			onTopics = append(onTopics, a.String())
 		}
 	}
 	consequence := ", so applications would be refused " + j.standby.where

@@ -40,7 +40,8 @@ func (s *Pass) SyncQuotas(ctx context.Context) error {
 	case errors.Is(err, fetch.ErrUnsupported):
 		err = nil
 	case err != nil:
-		notes, err = s.unreadable(protection.KindSettingsUnreadable, "client quotas are not copied", err, roles.Settings, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false."), nil
+		notes = s.unreadable(protection.KindSettingsUnreadable, "client quotas are not copied", err, roles.Settings, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false.")
+		err = nil
 	default:
 		var skipped map[messages.Setting]error
 		skipped, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
@@ -185,7 +186,8 @@ func (s *Pass) submitSettings(ctx context.Context, cmd messages.FollowSettings, 
 		return err
 	}
 	var errs []error
-	cmd.Mirror, cmd.Expect = s.Mirror, s.Connection
+	cmd.Mirror = s.Mirror
+	cmd.Expect = s.Connection
 	for part := range slices.Chunk(cmd.Changes, settingChunkSize) {
 		cmd.Changes = part
 		out := s.Host.Submit(ctx, s.Who, cmd)

@@ -78,7 +78,8 @@ func (s *Sync) Begin(run syncrun.Run, authorizes bool) *Pass {
 // observe replaces the observation with a copy that change has updated.
 func (s *Pass) observe(change func(*observation)) {
 	next := *s.state.seen.Load()
-	next.own, next.authorizes = s.Login.Auth.User, s.authorizes
+	next.own = s.Login.Auth.User
+	next.authorizes = s.authorizes
 	change(&next)
 	s.state.seen.Store(&next)
 }

@@ -148,7 +148,8 @@ func (j *judgement) neededUsers() func(name string) bool {
 func (j *judgement) userFindings() []protection.Finding {
 	isNeeded := j.neededUsers()
 	granted, anyone := j.topicUsers()
-	withheld, plain := j.foreignUsers(), config.PlainUsers(j.static)
+	withheld := j.foreignUsers()
+	plain := config.PlainUsers(j.static)
 	conflicts, missing := map[string]bool{}, map[string][]string{} // the latter by advice
 	var doubtful []string
 	for name, onTopics := range withheld {

@@ -74,7 +74,8 @@ func (st *offsetStore) findUnplaced(ctx context.Context, s *syncer, waiting map[
 	}
 	// If the query for a group fails, the group is checked again when its offsets change.
 	lacking, _ := forEachChunk(ctx, unchecked, func(names []string, errs *groupErrors) map[string]bool {
-		topics, out := map[string]bool{}, map[string]bool{}
+		topics := map[string]bool{}
+		out := map[string]bool{}
 		for _, name := range names {
 			for tp := range waiting[name].offsets {
 				topics[tp.Topic] = true
@@ -101,7 +102,8 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 	if len(st.unplaced) == 0 {
 		return nil
 	}
-	names, oldest := slices.Sorted(maps.Keys(st.unplaced)), slices.MinFunc(slices.Collect(maps.Values(st.unplaced)), time.Time.Compare)
+	names := slices.Sorted(maps.Keys(st.unplaced))
+	oldest := slices.MinFunc(slices.Collect(maps.Values(st.unplaced)), time.Time.Compare)
 	return []protection.Finding{{
 		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience, Groups: names[:min(len(names), heldGroupsShown)],
 		Text: "may skip work after a failover, because there is no offset here yet in some partitions, where consumers would start as auto.offset.reset says; " +
@@ -123,7 +125,8 @@ type sourceOffsets struct {
 // read reads from the source the offsets of the groups that the schedule picks. scale multiplies the schedule's
 // budgets.
 func (r *offsetReader) read(ctx context.Context, s *syncer, o *Sync, topics topicSet, scale int) (out sourceOffsets) {
-	began, ok := o.clock.Now(), true
+	began := o.clock.Now()
+	ok := true
 	if !began.Before(r.schedule.relistAt) {
 		ok = s.Do(ctx, syncrun.Groups, func(ctx context.Context) error { return s.listGroups(ctx, r.schedule) })
 	}
@@ -131,12 +134,15 @@ func (r *offsetReader) read(ctx context.Context, s *syncer, o *Sync, topics topi
 	r.noteRestartedTopics(topics)
 	picked, complete := r.schedule.pick(began, shardEnds, scale)
 	found, synced, readOK := s.readPicked(ctx, picked, topics)
-	ended, horizon := o.clock.Now(), o.gate.Horizon()
-	out.waiting, out.ready = offsetRead{ended: ended, groups: map[string]groupOffsets{}}, map[string]groupOffsets{}
+	ended := o.clock.Now()
+	horizon := o.gate.Horizon()
+	out.waiting = offsetRead{ended: ended, groups: map[string]groupOffsets{}}
+	out.ready = map[string]groupOffsets{}
 	for _, g := range picked {
 		offsets, wasRead := found[g.name]
 		if !g.unread || g.retry {
-			out.rereadGroups, out.rereadOffsets = out.rereadGroups+1, out.rereadOffsets+len(offsets)
+			out.rereadGroups = out.rereadGroups + 1
+			out.rereadOffsets = out.rereadOffsets + len(offsets)
 		}
 		if !wasRead {
 			g.retry = true
@@ -229,7 +235,8 @@ func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topic
 func (st *offsetStore) store(ctx context.Context, template *syncer, read map[string]groupOffsets) bool {
 	s := new(*template)
 	s.epoch = st.epoch
-	image, active := s.Host.Image(), s.activeTopicSet()
+	image := s.Host.Image()
+	active := s.activeTopicSet()
 	include, exclude, patternErr := image.Mirror(s.Mirror).GroupPatterns()
 	byKind := map[bool]map[string]committedOffsets{false: {}, true: {}}
 	for name, g := range read {

@@ -178,7 +178,8 @@ func (g *Gate) Halt() Released {
 
 // ProgressTopics implements fetch.ProgressGate.
 func (g *Gate) ProgressTopics() *messages.Patterns {
-	mi, cached := g.shared.Host.Image().Mirror(g.shared.Mirror), g.patterns.Load()
+	mi := g.shared.Host.Image().Mirror(g.shared.Mirror)
+	cached := g.patterns.Load()
 	if mi == nil {
 		return nil
 	}
@@ -204,7 +205,8 @@ func (g *Gate) Run(ctx context.Context) {
 func (g *Gate) update() bool {
 	state := <-g.state
 	defer func() { g.state <- state }()
-	r, coordinates := g.rounds.Latest(), g.shared.Host.Coordinates(g.shared.Mirror)
+	r := g.rounds.Latest()
+	coordinates := g.shared.Host.Coordinates(g.shared.Mirror)
 	if r == nil || !coordinates {
 		if state.from != nil {
 			*state = gateState{}
@@ -214,7 +216,8 @@ func (g *Gate) update() bool {
 	}
 	image := g.shared.Host.Image()
 	if r != state.from {
-		progressTopics, known := g.ProgressTopics(), map[string]bool{}
+		progressTopics := g.ProgressTopics()
+		known := map[string]bool{}
 		state.from = r
 		state.advance(r, func(topic string) bool {
 			if _, ok := known[topic]; !ok {
@@ -234,8 +237,10 @@ func (g *Gate) update() bool {
 // describe returns what an operator must know about the horizon.
 func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
 	held := (h.roundsBehind > 0 && holderPaused) || (h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter)
-	limit, repeated := "for up to five minutes", "the latest work"
-	heldSince, offsetsAt := h.heldSince, h.at
+	limit := "for up to five minutes"
+	repeated := "the latest work"
+	heldSince := h.heldSince
+	offsetsAt := h.at
 	if r.Partitions[h.holder].Replaced {
 		limit = "until it has been copied again"
 		repeated = "all work since the offsets that are stored here"
@@ -280,7 +285,8 @@ func (g *Gate) askCoordinator(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, horizonTimeout, messages.ErrTimedOut)
 	defer cancel()
-	coordinator, asked := t.Partitions[messages.CoordinatorShard(g.shared.Mirror, int32(len(t.Partitions)))].Leader, g.shared.Clock.Now()
+	coordinator := t.Partitions[messages.CoordinatorShard(g.shared.Mirror, int32(len(t.Partitions)))].Leader
+	asked := g.shared.Clock.Now()
 	res, err := actors.Horizon.Call(ctx, g.bus, coordinator, &pb.HorizonQuery{Mirror: g.shared.Mirror})
 	if err == nil {
 		g.overtaken.Store(new(res.GetOvertakenTopics()))

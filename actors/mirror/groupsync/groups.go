@@ -78,7 +78,8 @@ func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error 
 // forEachChunk calls f concurrently for chunks of names and merges the results and the errors.
 func forEachChunk[V any](ctx context.Context, names []string, f func(part []string, errs *groupErrors) map[string]V) (map[string]V, error) {
 	count := (len(names) + groupChunkSize - 1) / groupChunkSize
-	results, failures := make([]map[string]V, count), make([]groupErrors, count)
+	results := make([]map[string]V, count)
+	failures := make([]groupErrors, count)
 	parallel.For(count, groupChunkParallelism, func(i int) {
 		failures[i].add(context.Cause(ctx))
 		if ctx.Err() == nil {

@@ -63,7 +63,8 @@ func planGroupOffsets(group string, source committedOffsets, ranges map[messages
 		if !committed {
 			before = messages.NoOffset
 		}
-		c, consumed[tp.Topic] = r.clamp(c), true
+		c = r.clamp(c)
+		consumed[tp.Topic] = true
 		out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: c.Offset, LeaderEpoch: c.LeaderEpoch, Metadata: c.Metadata, Was: before})
 	}
 	for tp, before := range local.offsets {

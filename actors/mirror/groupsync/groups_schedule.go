@@ -70,10 +70,12 @@ func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete b
 		g := s.byName[l.Name]
 		if g == nil {
 			g = &scheduledGroup{name: l.Name, unread: true}
-			s.byName[l.Name], added = g, append(added, g)
+			s.byName[l.Name] = g
+			added = append(added, g)
 		}
 		// Every type except share groups commits ordinary offsets, including streams groups (KIP-1071).
-		g.share, g.members = l.Type == groups.TypeShare, l.State != "" && l.State != "Empty" && l.State != "Dead"
+		g.share = l.Type == groups.TypeShare
+		g.members = l.State != "" && l.State != "Empty" && l.State != "Dead"
 		listed[l.Name] = g
 		if g.members {
 			g.activeUntil = now.Add(activeFor)
@@ -111,7 +113,8 @@ func (s *groupSchedule) restart(topics map[string]bool) {
 		if slices.ContainsFunc(g.topics, func(topic string) bool { return topics[topic] }) {
 			// The horizon has advanced without waiting for these topics, so it does not prove that the results of the
 			// group's earlier commits have been copied.
-			g.unread, g.seenAt = true, time.Time{}
+			g.unread = true
+			g.seenAt = time.Time{}
 		}
 	}
 }
@@ -142,12 +145,15 @@ func shardEnd(shardEnds []int64, group string) int64 {
 // offsets of the source's __consumer_offsets. An idle group is suspected of such a commit only if its partition of that
 // topic has grown. If shardEnds is nil, every idle group is suspected.
 func (s *groupSchedule) pick(now time.Time, shardEnds []int64, scale int) (picked []*scheduledGroup, complete bool) {
-	due, suspect, sweep := dueBudget*scale, suspectBudget*scale, sweepBudget*scale
+	due := dueBudget * scale
+	suspect := suspectBudget * scale
+	sweep := sweepBudget * scale
 	isSuspect := func(g *scheduledGroup) bool {
 		end := shardEnd(shardEnds, g.name)
 		return end < 0 || end != g.shardEnd
 	}
-	rest, complete := s.order[:0], true
+	rest := s.order[:0]
+	complete = true
 	for _, g := range s.order {
 		switch {
 		case g.members || now.Before(g.activeUntil):
@@ -158,7 +164,8 @@ func (s *groupSchedule) pick(now time.Time, shardEnds []int64, scale int) (picke
 		case sweep > 0:
 			sweep -= g.cost()
 		default:
-			rest, complete = append(rest, g), complete && !g.unread
+			rest = append(rest, g)
+			complete = complete && !g.unread
 			continue
 		}
 		picked = append(picked, g)
@@ -186,7 +193,10 @@ func (s *groupSchedule) observe(g *scheduledGroup, offsets committedOffsets, sha
 			g.activeUntil = now.Add(activeFor)
 		}
 		slices.Sort(topics)
-		g.digest, g.seenAt, g.topics, changed = digest, now, slices.Clone(slices.Compact(topics)), true
+		g.digest = digest
+		g.seenAt = now
+		g.topics = slices.Clone(slices.Compact(topics))
+		changed = true
 	}
 	g.unread, g.retry, g.offsets, g.shardEnd = false, false, len(offsets), shardEnd(shardEnds, g.name)
 	return changed

@@ -21,9 +21,11 @@ func TestOffsetsAreClampedToLocalLog(t *testing.T) {
 		want := fetch.CommittedOffset{Offset: row.want, LeaderEpoch: 2, Metadata: "m"}
 		switch {
 		case row.source > row.end:
-			want.LeaderEpoch, want.Metadata = 2, ""
+			want.LeaderEpoch = 2
+			want.Metadata = ""
 		case row.source < row.start:
-			want.LeaderEpoch, want.Metadata = 1, ""
+			want.LeaderEpoch = 1
+			want.Metadata = ""
 		}
 		require.Equal(t, want, got, "%+v", row)
 	}

@@ -56,13 +56,15 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 	}
 	h.mark(r.Newest)
 	if h.roundsBehind > 0 && !ordinary(h.holder.Topic) {
-		h.pausedUntil, h.roundsBehind = r.Newest.Add(stopGrace), 0
+		h.pausedUntil = r.Newest.Add(stopGrace)
+		h.roundsBehind = 0
 	}
 	if r.Newest.Before(h.pausedUntil) {
 		return
 	}
 	overdue := h.isOverdue()
-	oldest, overtaken := r.Newest, map[messages.TopicPartition]time.Time{}
+	oldest := r.Newest
+	overtaken := map[messages.TopicPartition]time.Time{}
 	counted := make(map[messages.TopicPartition]time.Time, len(h.counted))
 	for tp, c := range r.Partitions {
 		// Nothing more can be copied from a topic that the source has deleted, so waiting is of no use.
@@ -80,13 +82,17 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 			overtaken[tp] = since
 		}
 		if c.Round.Before(oldest) || (c.Round.Equal(oldest) && tp.Compare(h.holder) < 0) {
-			oldest, h.holder = c.Round, tp
+			oldest = c.Round
+			h.holder = tp
 		}
 	}
 	if oldest.After(h.at) || h.at.After(r.Newest) { // the latter if the clock was set back
 		h.at = oldest
 	}
-	h.counted, h.overtaken, h.heldSince, h.roundsBehind = counted, overtaken, time.Time{}, 0
+	h.counted = counted
+	h.overtaken = overtaken
+	h.heldSince = time.Time{}
+	h.roundsBehind = 0
 	for _, m := range h.marks {
 		if m.began.After(oldest) && !m.began.Before(counted[h.holder]) {
 			h.heldSince = cmp.Or(h.heldSince, m.began)
@@ -113,7 +119,8 @@ func (h *horizon) mark(began time.Time) {
 			mark.reachable += max(0, began.Sub(last.began))
 		}
 	}
-	h.marks, h.outage = append(h.marks, mark), false
+	h.marks = append(h.marks, mark)
+	h.outage = false
 	for len(h.marks) > 1 && mark.reachable-h.marks[1].reachable >= holdMax {
 		h.marks = slices.Delete(h.marks, 0, 1)
 	}

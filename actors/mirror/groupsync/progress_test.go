@@ -46,7 +46,8 @@ func TestHorizonIsTheOldestCoveredRoundOfTheOrdinaryPartitions(t *testing.T) {
 		"deleted":        {change: func(r *source.Rounds) { r.Gone = map[string]bool{"slow": true} }, want: second(9)},
 		"progress topic": {change: func(*source.Rounds) {}, excepted: "slow", want: second(9)},
 	} {
-		r, h := roundAt(10, map[string]int{"fast": 9, "slow": 4}), horizon{}
+		r := roundAt(10, map[string]int{"fast": 9, "slow": 4})
+		h := horizon{}
 		row.change(r)
 		h.advance(r, except(row.excepted))
 		require.Equal(t, row.want, h.at, name)
@@ -106,7 +107,8 @@ func TestStopOfALaggingTopicDoesNotReleaseProgressAtOnce(t *testing.T) {
 func TestHeldOffsetsAreBoundedAndNeverEarly(t *testing.T) {
 	const lag = 100
 	var held heldOffsets
-	at, inEffect := actortest.TP("t", 0), 0
+	at := actortest.TP("t", 0)
+	inEffect := 0
 	for now := 1; now <= 1000; now++ {
 		held.add(offsetRead{ended: second(now), groups: map[string]groupOffsets{"g": {offsets: committedOffsets{at: {Offset: int64(now)}}}}})
 		if g, ok := held.release(second(now - lag)).groups["g"]; ok {

@@ -151,7 +151,9 @@ func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 	tick := make(chan struct{}, 1)
 	for ctx.Err() == nil {
 		mi := o.host.Image().Mirror(o.mirror)
-		wait, due, interval := clock.UntilTick(o.clock, offsetSyncTick), false, time.Duration(0)
+		wait := clock.UntilTick(o.clock, offsetSyncTick)
+		due := false
+		interval := time.Duration(0)
 		if mi != nil {
 			interval = time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
 			if left := ended.Add(max(interval, pauseMin)).Sub(o.clock.Now()); left <= wait {
@@ -168,16 +170,19 @@ func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 			due = false
 		case <-tick:
 		case done := <-o.requests:
-			due, waiting = true, append(o.drainRequests(), done)
+			due = true
+			waiting = append(o.drainRequests(), done)
 		}
 		stop()
 		scale := int(max(1, min(interval, time.Hour)/time.Second))
 		if len(waiting) > 0 {
-			scale, reader.schedule.relistAt = finalSyncScale, time.Time{}
+			scale = finalSyncScale
+			reader.schedule.relistAt = time.Time{}
 		}
 		if due {
 			if pause, ran := o.syncOnce(ctx, source, &reader, scale); ran {
-				ended, pauseMin = o.clock.Now(), pause
+				ended = o.clock.Now()
+				pauseMin = pause
 			}
 		}
 		o.release(ctx)
@@ -312,7 +317,8 @@ func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duratio
 
 // recordSync records that the offsets of a sync have taken effect. mirror is the new value of offsetFreshness.mirror.
 func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
-	skipped, behind := map[string]bool{}, map[string]bool{}
+	skipped := map[string]bool{}
+	behind := map[string]bool{}
 	for _, short := range st.shortfalls {
 		for _, topic := range short.skipped {
 			skipped[topic] = true
@@ -327,7 +333,8 @@ func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
 			live[topic] = true
 		}
 	}
-	previous, next := o.freshness.Load(), &offsetFreshness{mirror: mirror, topics: map[string]topicSync{}}
+	previous := o.freshness.Load()
+	next := &offsetFreshness{mirror: mirror, topics: map[string]topicSync{}}
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
 		last, ok := previous.lastSync(t)
 		if synced := sync.topics[t.Name]; synced != nil && !skipped[t.Name] && (!ok || !last.began.After(sync.began)) {

@@ -152,7 +152,8 @@ func (in *inspector) findHiddenTopics(ctx context.Context) (hidden, doubtful []s
 	mayBeHidden := func(name string) bool {
 		return !known[name] && in.local.Lacks(name) && messages.CheckTopicName(name) == nil
 	}
-	probes, suspects := map[string][]string{}, []string{}
+	probes := map[string][]string{}
+	suspects := []string{}
 	for _, pattern := range in.local.Included().Items() {
 		if !known[strings.ReplaceAll(pattern, `\.`, ".")] {
 			probes[pattern] = madeUpNames(pattern, mayBeHidden)

@@ -27,7 +27,8 @@ type Cluster struct {
 // NewCluster returns a cluster that has the mirrors, and no topics.
 func NewCluster(t *testing.T, mirrors ...string) *Cluster {
 	t.Helper()
-	c, system := &Cluster{t: t}, actors.NewSystem(zap.NewNop())
+	c := &Cluster{t: t}
+	system := actors.NewSystem(zap.NewNop())
 	c.image.Store(metadata.EmptyImage())
 	var err error
 	c.controller, err = controller.New(t.Context(), system, controller.Options{

@@ -8,7 +8,8 @@ const recordsMax = 50_000
 // that exceeds the maximum by itself gets its own slice.
 func Chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T) bool) {
 	return func(yield func([]T) bool) {
-		from, sum := 0, 0
+		from := 0
+		sum := 0
 		for i, it := range items {
 			w := 1
 			if weight != nil {
@@ -18,7 +19,8 @@ func Chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T
 				if !yield(items[from:i]) {
 					return
 				}
-				from, sum = i, 0
+				from = i
+				sum = 0
 			}
 			sum += w
 		}

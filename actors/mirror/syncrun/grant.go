@@ -17,9 +17,11 @@ const grantNamesMax = 5
 // Grant returns advice with the command that allows the user of a connection the operations of a grant on the
 // source. Without names, it applies to the grant's own resource.
 func Grant(conn fetch.Config, grant roles.Grant, names ...string) string {
-	user, login := conn.Auth.User, " --command-config ADMIN.properties"
+	user := conn.Auth.User
+	login := " --command-config ADMIN.properties"
 	if conn.Auth.Protocol == "PLAINTEXT" {
-		user, login = "ANONYMOUS", ""
+		user = "ANONYMOUS"
+		login = ""
 	}
 	switch {
 	case grant.Type == messages.ACLCluster:

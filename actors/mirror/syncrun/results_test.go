@@ -12,7 +12,8 @@ import (
 
 func TestCheckThatKeepsFailingNeverPasses(t *testing.T) {
 	var r Results
-	began, broken := time.Unix(1000, 0), errors.New("broken")
+	began := time.Unix(1000, 0)
+	broken := errors.New("broken")
 	record := func(after time.Duration, err error) {
 		for task := range Task(taskCount) {
 			r.Record(task, err, began.Add(after))

@@ -132,7 +132,8 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 
 // selectTopics sets c.local. running means that the request is about what an existing mirror copies now.
 func (c *checker) selectTopics() (running bool, err error) {
-	image, name := c.node.Image, c.request.Mirror
+	image := c.node.Image
+	name := c.request.Mirror
 	if c.request.Configs != nil {
 		image = image.WithMirrorConfigs(name, c.request.Configs)
 	}

@@ -69,7 +69,8 @@ func (c *checker) findMarkers(ctx context.Context, names []string) (marked, exem
 	}
 	described, _ := c.source.Topics(ctx, names)
 	configs, _ := c.source.TopicConfigs(ctx, names, config.CleanupPolicy, config.RetentionMs, config.RetentionBytes)
-	plain, rules := c.source.TopicsWithoutProducers(ctx, names), c.local.Image.Mirror(c.request.Mirror).JumpRules()
+	plain := c.source.TopicsWithoutProducers(ctx, names)
+	rules := c.local.Image.Mirror(c.request.Mirror).JumpRules()
 	for _, name := range names {
 		values := map[string]string{}
 		maps.Copy(values, configs[name].Defaults)

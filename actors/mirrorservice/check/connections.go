@@ -40,7 +40,8 @@ func (c *checker) checkConnections(ctx context.Context) {
 	if first < 0 {
 		if address := c.conn.Reachable(ctx).Bootstrap[0]; address != c.conn.Bootstrap[0] {
 			if learned := c.probe(ctx, address); learned.err == nil {
-				first, seeds = len(seeds), append(seeds, learned)
+				first = len(seeds)
+				seeds = append(seeds, learned)
 			}
 		}
 	}

@@ -78,7 +78,8 @@ func (c *checker) previewTopics(ctx context.Context) (topics []string, found []p
 		return nil, nil, err
 	}
 	in := source.Described{ClusterID: all.ID, Topics: named.Topics, All: all.Topics, Listing: listing, Coordinator: true}
-	plan, reversed := c.local.Plan(in), map[string]bool{}
+	plan := c.local.Plan(in)
+	reversed := map[string]bool{}
 	for _, name := range c.local.MayBeReversed(in, plan) {
 		reversed[name] = errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
 	}

@@ -57,13 +57,17 @@ func (c *checker) addTieredSizes(ctx context.Context, wanted func(topic string) 
 			tiers.unknown = append(tiers.unknown, name)
 		}
 	}
-	starts, localStarts, ends := c.source.LogStarts(ctx, topics), c.source.LocalStarts(ctx, topics), c.source.EndOffsets(ctx, topics)
+	starts := c.source.LogStarts(ctx, topics)
+	localStarts := c.source.LocalStarts(ctx, topics)
+	ends := c.source.EndOffsets(ctx, topics)
 	for _, t := range topics {
 		var estimated, unknown bool
 		for i := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
 			size, known := logRange{starts[t.Name][i], localStarts[t.Name][i], ends[t.Name][i]}.fullSize(sizes[tp])
-			estimated, unknown, sizes[tp] = estimated || size > sizes[tp], unknown || !known, size
+			estimated = estimated || size > sizes[tp]
+			unknown = unknown || !known
+			sizes[tp] = size
 		}
 		if unknown && configs[t.Name].Err == nil { // another check reports hidden configs
 			tiers.unknown = append(tiers.unknown, t.Name)

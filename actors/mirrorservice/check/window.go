@@ -29,7 +29,8 @@ const (
 // checkWindow estimates the disk space that the rewind window takes on this node, if the mirror has one.
 func (c *checker) checkWindow(ctx context.Context, wanted func(topic string) bool) {
 	values := config.MirrorValues(c.configs)
-	window, excluded := time.Duration(values.Int64(config.MirrorRewind))*time.Millisecond, values.List(config.MirrorRewindExclude)
+	window := time.Duration(values.Int64(config.MirrorRewind)) * time.Millisecond
+	excluded := values.List(config.MirrorRewindExclude)
 	if window == 0 {
 		return
 	}
@@ -51,8 +52,10 @@ func (c *checker) checkWindow(ctx context.Context, wanted func(topic string) boo
 
 // recentBytes estimates how much was written to the topics within rateSpan. It reads the last records of one partition of each.
 func (c *checker) recentBytes(ctx context.Context, topics []fetch.SourceTopic) (total float64) {
-	ends, since := c.source.EndOffsets(ctx, topics), c.source.OffsetsAt(ctx, topics, c.node.Clock.Now().Add(-rateSpan))
-	written, samples := map[string]int64{}, map[messages.TopicPartition]int64{}
+	ends := c.source.EndOffsets(ctx, topics)
+	since := c.source.OffsetsAt(ctx, topics, c.node.Clock.Now().Add(-rateSpan))
+	written := map[string]int64{}
+	samples := map[messages.TopicPartition]int64{}
 	for _, t := range topics {
 		for i, from := range since[t.Name] {
 			end := ends[t.Name][i]
@@ -88,7 +91,8 @@ func bytesPerOffset(batches []byte) float64 {
 		if err != nil {
 			break
 		}
-		offsets, rest = offsets+h.LastOffset()-h.BaseOffset+1, next
+		offsets = offsets + h.LastOffset() - h.BaseOffset + 1
+		rest = next
 	}
 	return float64(len(batches)) / float64(max(1, offsets))
 }

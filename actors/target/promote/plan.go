@@ -30,9 +30,11 @@ const (
 
 // findFeeds returns the sorted names of the topics that are fed, by the broker ID of their guest.
 func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen int32) map[int32][]string {
-	feeds, lock := map[int32][]string{}, messages.TargetLock()[messages.LockSize]
+	feeds := map[int32][]string{}
+	lock := messages.TargetLock()[messages.LockSize]
 	for _, name := range slices.Sorted(maps.Keys(view.Topics)) {
-		t, guest := view.Topics[name], unknownGuest
+		t := view.Topics[name]
+		guest := unknownGuest
 		original, stored := originals[name]
 		for n := range t.Partitions {
 			for _, id := range view.Partitions[messages.TopicPartition{Topic: name, Partition: n}].Replicas {
@@ -71,7 +73,8 @@ func (p *promotion) awaitLoss(ctx context.Context) (view *kraft.Snapshot, feeds 
 		}
 		view, _ = p.view.Snapshot()
 		feeds = findFeeds(view, p.originals, p.Guest)
-		lost, waited := lostGuests(view, feeds, p.Guest), p.Clock.Now().Sub(p.began)
+		lost := lostGuests(view, feeds, p.Guest)
+		waited := p.Clock.Now().Sub(p.began)
 		if len(lost) == len(feeds) || (len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout)) || waited >= guestPatience {
 			return view, feeds, nil
 		}
@@ -186,7 +189,8 @@ func (p *promotion) selectTopics(view *kraft.Snapshot, topics []string) error {
 		} else if at == 0 {
 			p.result.Incomplete = append(p.result.Incomplete, name)
 		}
-		p.topics[name], p.result.CompleteAt[name] = true, at
+		p.topics[name] = true
+		p.result.CompleteAt[name] = at
 		for n := range view.Topics[name].Partitions {
 			if part := view.Partitions[messages.TopicPartition{Topic: name, Partition: n}]; p.lacksCompleteReplica(part) {
 				unclean = append(unclean, part.TopicPartition.String())

@@ -127,7 +127,8 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		return nil, fmt.Errorf("connect to the target %s: %w", p.cluster.Address, err)
 	}
 	defer p.controller.Close()
-	p.view, p.result.Target = kraft.NewClusterMetadata(p.controller, o.Clock, described.ClusterID), p.cluster.Address
+	p.view = kraft.NewClusterMetadata(p.controller, o.Clock, described.ClusterID)
+	p.result.Target = p.cluster.Address
 	if err := p.plan(ctx, settings); err != nil {
 		return nil, err
 	}

@@ -106,7 +106,10 @@ func (c *Cluster) Stop(id messages.NodeID) {
 
 // Bus opens a bus on a running node. Test cleanup closes the bus before the servers.
 func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
-	return Open(c.tb, func(o *bus.Config) { o.Node, o.Server = id, c.Servers[id] })
+	return Open(c.tb, func(o *bus.Config) {
+		o.Node = id
+		o.Server = c.Servers[id]
+	})
 }
 
 // Context returns a context that expires after testkit.Timeout. Unlike tb.Context, it is still valid when
@@ -151,7 +154,8 @@ func OpenNodes(tb testing.TB, n messages.NodeID, change func(*bus.Config)) map[m
 	buses := map[messages.NodeID]*bus.Bus{}
 	for id := range n {
 		buses[id+1] = Open(tb, func(c *bus.Config) {
-			c.Node, c.Server = id+1, server
+			c.Node = id + 1
+			c.Server = server
 			if change != nil {
 				change(c)
 			}

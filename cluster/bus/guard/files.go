@@ -131,7 +131,9 @@ func forEachBlock(dir string, f func(block) error) error {
 			if !ok {
 				break
 			}
-			b.records, b.validBytes, b.rest = append(b.records, r), b.validBytes+len(raw), b.rest[len(raw):]
+			b.records = append(b.records, r)
+			b.validBytes = b.validBytes + len(raw)
+			b.rest = b.rest[len(raw):]
 		}
 		if err := f(b); err != nil {
 			return err
@@ -153,12 +155,14 @@ func nextRecord(b []byte) []byte {
 }
 
 func parseRecord(raw []byte, hash func(...[]byte) []byte) (r record, ok bool) {
-	body, sum := raw[recordHeaderBytes:len(raw)-hashBytes], raw[len(raw)-hashBytes:]
+	body := raw[recordHeaderBytes : len(raw)-hashBytes]
+	sum := raw[len(raw)-hashBytes:]
 	subjectBytes := int(le.Uint16(raw[20:]))
 	if subjectBytes > len(body) {
 		return r, false
 	}
-	subject, body := body[:subjectBytes], body[subjectBytes:]
+	subject := body[:subjectBytes]
+	body = body[subjectBytes:]
 	if le.Uint32(raw)&hasHeadersBit != 0 {
 		// The record's hash is computed without the 4-byte length of the headers. Detect a corrupt
 		// length by checking that it points just past the empty line that ends the headers.
@@ -188,7 +192,8 @@ func readSnapshot(dir string) (index uint64, state []byte, err error) {
 		var term, at uint64
 		_, invalid := fmt.Sscanf(file.Name(), "snap.%d.%d", &term, &at)
 		if invalid == nil && at > index && file.Name() == fmt.Sprintf("snap.%d.%d", term, at) {
-			index, path = at, filepath.Join(dir, snapshotsDir, file.Name())
+			index = at
+			path = filepath.Join(dir, snapshotsDir, file.Name())
 		}
 	}
 	if err != nil || path == "" {

@@ -125,7 +125,8 @@ func Open(o Options) (*Guard, error) {
 		clear(p.Delivered)
 		clear(p.Peers)
 	}
-	p.Boot, p.Unsynced = string(boot), o.Unsynced
+	p.Boot = string(boot)
+	p.Unsynced = o.Unsynced
 	g.progress = p
 	return g, nil
 }
@@ -222,21 +223,28 @@ func (g *Guard) save(srv Server) {
 	if err != nil && !g.failing {
 		g.opts.Logger.Warn("writing the journal progress file failed; will retry", zap.Error(err))
 	}
-	g.saved, g.failing = body, err != nil
+	g.saved = body
+	g.failing = err != nil
 }
 
 // observeGroups reads the state of the server's Raft groups into g.catchingUp, g.state and
 // g.progress.Groups. The last needs no lock, because no other goroutine uses it after Start.
 func (g *Guard) observeGroups(srv Server) {
-	running, logs, catchingUp := map[string]bool{}, map[string]Log{}, false
+	running := map[string]bool{}
+	logs := map[string]Log{}
+	catchingUp := false
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
 		for name, now := range (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account] {
 			p := g.progress.Groups[name]
 			if p.Stream == "" && name != metaGroup {
 				p.Stream, _ = readStoreMeta(g.groupDir(name))
 			}
-			p.Size, p.Term, p.Vote, p.Commit = now.Size, now.Term, now.Vote, max(p.Commit, min(now.Committed, now.PIndex))
-			g.progress.Groups[name], running[name] = p, true
+			p.Size = now.Size
+			p.Term = now.Term
+			p.Vote = now.Vote
+			p.Commit = max(p.Commit, min(now.Committed, now.PIndex))
+			g.progress.Groups[name] = p
+			running[name] = true
 			catchingUp = catchingUp || !now.EverHadLeader || now.CatchingUp || now.Paused
 			if p.Stream != "" || name == metaGroup {
 				logs[name] = describeLog(p.Stream, now)

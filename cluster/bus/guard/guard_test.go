@@ -43,7 +43,8 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 	c := bustest.StartCluster(t, 2, func(o *bus.ServerOptions) {
 		o.Cluster.ElectionTimeout = bus.ElectionTimeoutMin
 		if o.Node == 1 {
-			o.Cluster.StoreDir, o.Cluster.SyncInterval = filepath.Join(live, "j"), 0
+			o.Cluster.StoreDir = filepath.Join(live, "j")
+			o.Cluster.SyncInterval = 0
 			g = open(t, o.Cluster.StoreDir, zap.NewNop())
 			o.Guard = g
 		}
@@ -53,7 +54,8 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 	st, err := client.Open(bustest.Context(t), "0", 2)
 	require.NoError(t, err)
 	for i := 1; i <= 40; i++ {
-		text, stored := fmt.Sprintf("message-%02d", i), make(chan error, 1)
+		text := fmt.Sprintf("message-%02d", i)
+		stored := make(chan error, 1)
 		payload := []byte(text)
 		if i <= 10 {
 			payload = bytes.Repeat(payload, 22_000)

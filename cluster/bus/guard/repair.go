@@ -75,7 +75,8 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) (end uint6
 	}
 	var term uint64
 	if len(vote) >= 8 {
-		term, vote = le.Uint64(vote), vote[8:]
+		term = le.Uint64(vote)
+		vote = vote[8:]
 	}
 	// newVote is written to the Raft vote file if the stored vote may have been lost. It is a vote
 	// for this server in a new term, so the server can neither vote twice in an earlier term nor
@@ -119,7 +120,8 @@ func (g *Guard) verifyLog(dir string, commit uint64) (last uint64, needed messag
 			switch {
 			case r.sequence <= snapshot:
 			case !r.tombstone && r.sequence <= last+1:
-				last, needed.first = max(last, r.sequence), max(needed.first, purgedBelow(r.payload))
+				last = max(last, r.sequence)
+				needed.first = max(needed.first, purgedBelow(r.payload))
 			case !g.mayHaveLostWrites:
 				return fmt.Errorf("%w: entries between the snapshot at %d and entry %d are missing", errDamaged, snapshot, r.sequence)
 			}
@@ -167,7 +169,9 @@ func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte
 // at the end of a stream from the Raft log or the leader, but would assume that messages missing
 // from the middle were deleted on purpose.
 func (g *Guard) repairStream(dir string, needed messageRange) error {
-	next, gap, truncated := needed.first, false, false
+	next := needed.first
+	gap := false
+	truncated := false
 	err := forEachBlock(dir, func(b block) error {
 		for _, r := range b.records {
 			if gap = gap || (!r.tombstone && r.sequence > next); !gap && !r.tombstone && r.sequence == next {

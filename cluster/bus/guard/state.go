@@ -57,7 +57,8 @@ func (g *Guard) State() State {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := g.state
-	s.Shards, s.Peers = slices.Sorted(maps.Keys(g.progress.Delivered)), maps.Clone(g.progress.Peers)
+	s.Shards = slices.Sorted(maps.Keys(g.progress.Delivered))
+	s.Peers = maps.Clone(g.progress.Peers)
 	s.Used = s.Used || len(s.Shards) > 0
 	return s
 }
@@ -99,7 +100,8 @@ func (g *Guard) Admit() error {
 		p.Commit = min(p.Commit, g.state.Found[name]) // or the next start would find a log that was reset damaged again
 		g.progress.Groups[name] = p
 	}
-	g.state.Lost, g.state.Found = false, nil
+	g.state.Lost = false
+	g.state.Found = nil
 	return nil
 }
 

@@ -81,7 +81,8 @@ func (s *Stream) Holds(part []byte) bool {
 func (s *Stream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
 	for {
 		s.mu.Lock()
-		first, moved := s.first, s.moved
+		first := s.first
+		moved := s.moved
 		var b []byte
 		if i := from - first; from >= first && i < uint64(len(s.messages)) {
 			b = s.messages[i]
@@ -130,7 +131,8 @@ func (s *Stream) Drop(upTo uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if n := upTo + 1 - s.first; upTo >= s.first && n <= uint64(len(s.messages)) {
-		s.messages, s.first = s.messages[n:], upTo+1
+		s.messages = s.messages[n:]
+		s.first = upTo + 1
 	}
 }
 

@@ -87,13 +87,15 @@ func (s *Shard) publish(ctx context.Context, m journal.Message) error {
 // first applies the operations that were carried over, and records durably that its other replicas
 // are out of sync.
 func (s *Shard) skipGap(ctx context.Context, gap *journal.GapError) error {
-	carried, sequence := &journal.Carried{}, gap.First-1
+	carried := &journal.Carried{}
+	sequence := gap.First - 1
 	if s.id != journal.MetadataShard {
 		found, trimmed, err := s.readCarried(ctx)
 		if err != nil {
 			return err
 		}
-		carried, sequence = found, max(sequence, trimmed)
+		carried = found
+		sequence = max(sequence, trimmed)
 	}
 	// Skip only as far as a split. The rest of the gap does not concern the partitions that have moved.
 	if split, ok := carried.NextSplit(s.set.Layout(), sequence); ok {

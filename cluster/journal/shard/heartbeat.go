@@ -235,7 +235,8 @@ func (set *Set) checkIsolation(s *Shard) {
 // heartbeats: with many partitions, the call can take longer than a heartbeat interval.
 func (set *Set) notifyLoop(ctx context.Context) {
 	for wakeup.Receive(ctx, set.notifyWake) {
-		changed, recovered := map[int32]bool{}, false
+		changed := map[int32]bool{}
+		recovered := false
 		for s := range set.All() {
 			if s.notifyDue.Swap(false) {
 				changed[s.id] = true

@@ -48,7 +48,8 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 	leads := map[messages.NodeID]int{}
 	for _, shard := range slices.Sorted(maps.Keys(streams)) {
 		if s := streams[shard]; s.Healthy() {
-			shards, sets = append(shards, shard), append(sets, racks.Set{Replicas: s.Following})
+			shards = append(shards, shard)
+			sets = append(sets, racks.Set{Replicas: s.Following})
 			leads[s.Leader]++
 		}
 	}
@@ -76,7 +77,8 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 	}
 	if len(shards) > 2 && shards[0] == journal.MetadataShard {
 		// The metadata stream has little traffic. Counting it could leave two data shards on one node.
-		shards, sets = shards[1:], sets[1:]
+		shards = shards[1:]
+		sets = sets[1:]
 		plan = racks.NewPlan(layout, sets...)
 	}
 	if plan.BalanceOnce() {
@@ -103,9 +105,11 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 	if set.opts.Streams == nil || !set.opts.Streams.Server().Embedded() {
 		return
 	}
-	last, placedFor := set.clock.Now(), ""
+	last := set.clock.Now()
+	placedFor := ""
 	for clock.Tick(ctx, set.clock, placementPoll) == nil {
-		v, due := view(), set.clock.Now().Sub(last) >= interval
+		v := view()
+		due := set.clock.Now().Sub(last) >= interval
 		if !v.IsController || (!due && placedFor == fmt.Sprint(v)) {
 			continue
 		}
@@ -151,7 +155,8 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 	if !v.Complete() {
 		return false, nil
 	}
-	states, next := set.streamStates(ctx), set.Layout().Next()
+	states := set.streamStates(ctx)
+	next := set.Layout().Next()
 	// The stream of a new shard is created empty, and is spread over the racks before it gets partitions.
 	growing := next < journal.ShardsFor(len(messages.NodesExcept(v.Live, v.Cordoned))) && v.Settled && !set.halted.Load()
 	if growing {

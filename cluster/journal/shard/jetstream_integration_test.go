@@ -32,7 +32,8 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 	v := PeersView{IsController: true}
 	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
 		t.Helper()
-		v.Racks, v.Live = map[messages.NodeID]string{}, nodes
+		v.Racks = map[messages.NodeID]string{}
+		v.Live = nodes
 		for _, id := range nodes {
 			v.Racks[id] = ""
 		}
@@ -40,7 +41,8 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 			if _, err := set.balanceOnce(bustest.Context(t), v, true); err != nil {
 				t.Log(err) // errors are expected while a new server is still joining
 			}
-			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
+			copies = map[messages.NodeID]int{}
+			leads = map[messages.NodeID]int{}
 			for sh := range set.All() {
 				state, err := sh.stream.State(bustest.Context(t))
 				if err != nil || state.Moving || len(state.Current) != 3 {
@@ -51,9 +53,15 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 					copies[id]++
 				}
 			}
-			low, high, fewest, most := 99, 0, 99, 0
+			low := 99
+			high := 0
+			fewest := 99
+			most := 0
 			for _, id := range nodes {
-				low, high, fewest, most = min(low, copies[id]), max(high, copies[id]), min(fewest, leads[id]), max(most, leads[id])
+				low = min(low, copies[id])
+				high = max(high, copies[id])
+				fewest = min(fewest, leads[id])
+				most = max(most, leads[id])
 			}
 			return len(copies) == len(nodes) && high-low <= 2 && most-fewest <= 2
 		}, fmt.Sprint("balanced replicas on ", nodes))

@@ -20,7 +20,8 @@ func TestRebalancingChoosesNextStep(t *testing.T) {
 	even := streams{0: on(1, 1, 2, 3), 1: on(2, 1, 2, 3)}
 	moving := on(3, 1, 2, 3)
 	moving.Moving = true
-	three, four := nodes{1, 2, 3}, nodes{1, 2, 3, 4}
+	three := nodes{1, 2, 3}
+	four := nodes{1, 2, 3, 4}
 	rackOf := map[messages.NodeID]string{1: "a", 2: "a", 3: "b", 4: "c"}
 	for name, row := range map[string]struct {
 		v       PeersView

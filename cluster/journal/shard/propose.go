@@ -129,7 +129,9 @@ func (s *Shard) publishLoop(ctx context.Context) {
 			s.mu.Lock()
 			queued, _ := s.proposer.Len()
 			number, payload, ok := s.proposer.Next()
-			author, wait, starved := s.proposer.Author(), s.backoff, s.proposer.Starved()
+			author := s.proposer.Author()
+			wait := s.backoff
+			starved := s.proposer.Starved()
 			s.sending = number
 			if number > s.latest.number {
 				s.latest = sentMessage{number, s.set.clock.Now().UnixNano()}

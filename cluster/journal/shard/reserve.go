@@ -40,12 +40,15 @@ func (u *usage) stored() int64 { return u.offset.Load() + u.delivered.Load() - u
 // because a failover waits for the append in flight. The error wraps messages.ErrNotLeader, on which
 // producers and fetchers retry.
 func (s *Shard) admit(ctx context.Context, op journal.Operation) (release func(), err error) {
-	limit, size, u := s.set.opts.BytesMax, int64(len(op.Batches)), &s.usage
+	limit := s.set.opts.BytesMax
+	size := int64(len(op.Batches))
+	u := &s.usage
 	if limit == 0 || size == 0 || op.Class == messages.ClassInternal {
 		return func() {}, nil
 	}
 	for {
-		stored, earlier := u.stored(), u.pending.Add(size)-size
+		stored := u.stored()
+		earlier := u.pending.Add(size) - size
 		free := limit*3/4 - stored - size
 		// A stream that is at most half full may not be trimmed for a long time, so it must accept
 		// even the largest append, which is half of the limit.

@@ -250,7 +250,8 @@ func (set *Set) Start(id int32, applier Applier) {
 }
 
 func (s *Shard) startLocked(applier Applier) {
-	s.started, s.applier = true, applier
+	s.started = true
+	s.applier = applier
 	now := s.set.clock.Now().UnixNano()
 	s.heartbeatAt.Store(now)
 	s.startedAt.Store(now)

@@ -121,7 +121,8 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 	}
 	now := s.set.clock.Now().UnixNano()
 	s.mu.Lock()
-	s.lastSeen[m.Author.Node], s.received = now, true
+	s.lastSeen[m.Author.Node] = now
+	s.received = true
 	s.mu.Unlock()
 	s.usage.delivered.Add(int64(len(payload)) + messageOverhead)
 	var own []*Proposal

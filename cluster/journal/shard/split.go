@@ -140,7 +140,8 @@ func (o offsetStream) Purge(ctx context.Context, upTo uint64) error {
 
 func (o offsetStream) State(ctx context.Context) (state journal.StreamState, err error) {
 	if state, err = o.inner.State(ctx); err == nil {
-		state.First, state.Last = state.First+o.base, state.Last+o.base
+		state.First = state.First + o.base
+		state.Last = state.Last + o.base
 	}
 	return state, err
 }

@@ -82,7 +82,8 @@ func (st *Stream) Scale(ctx context.Context, replicas int) error {
 		return nil
 	}
 	c := info.Config
-	c.Replicas, c.Placement = replicas, nil
+	c.Replicas = replicas
+	c.Placement = nil
 	if err := st.update(ctx, c); err != nil {
 		return fmt.Errorf("scale journal %s to %d replicas: %w", st.name, replicas, err)
 	}

@@ -61,7 +61,8 @@ const (
 // retry calls f until it succeeds or fails permanently. If ctx is cancelled, the error wraps both
 // its cause and the last failure.
 func (c *Client) retry(ctx context.Context, f func(ctx context.Context) error) error {
-	began, warned := c.opts.Clock.Now(), false
+	began := c.opts.Clock.Now()
+	warned := false
 	for wait := retryWaitMin; ; wait = min(2*wait, retryWaitMax) {
 		err := f(ctx)
 		if err == nil || !Retriable(err) {
@@ -201,7 +202,8 @@ func isFromLeader(info *jetstream.StreamInfo) bool {
 // recently that they cannot have elected another leader.
 func hasQuorum(info *jetstream.StreamInfo, electionTimeout time.Duration) bool {
 	quorumAge := electionTimeout * 7 / 8
-	heard, peers := 1, len(info.Cluster.Replicas)+1
+	heard := 1
+	peers := len(info.Cluster.Replicas) + 1
 	for _, p := range info.Cluster.Replicas {
 		if !p.Offline && p.Active < quorumAge {
 			heard++
@@ -230,7 +232,8 @@ func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 		out.Leader = messages.NoNode // the leader is an external NATS server, which has no Kagami node ID
 	}
 	if isNode {
-		out.Current, out.Following = []messages.NodeID{out.Leader}, []messages.NodeID{out.Leader}
+		out.Current = []messages.NodeID{out.Leader}
+		out.Following = []messages.NodeID{out.Leader}
 	}
 	for _, p := range info.Cluster.Replicas {
 		id, ok := bus.NodeOfServer(p.Name)

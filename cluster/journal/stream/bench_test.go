@@ -96,7 +96,8 @@ func BenchmarkStreamsIdle(b *testing.B) {
 		}
 	}
 	time.Sleep(3 * time.Second)
-	start, cpu := time.Now(), cpuTime()
+	start := time.Now()
+	cpu := cpuTime()
 	for b.Loop() {
 		time.Sleep(5 * time.Second)
 	}
@@ -157,7 +158,8 @@ func BenchmarkStreamChunks(b *testing.B) {
 	for range 5 {
 		send(1)
 	}
-	took, cpu := map[int][]time.Duration{}, map[int]time.Duration{}
+	took := map[int][]time.Duration{}
+	cpu := map[int]time.Duration{}
 	for b.Loop() {
 		for _, chunks := range []int{1, 4, 16} {
 			before := cpuTime()

@@ -231,7 +231,9 @@ func replaceDir(tb testing.TB, src, dst string) {
 // replaced in an election.
 func TestStreamSurvivesKills(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
-	srv, second, third := c.Start(1), c.StartChild(2), c.StartChild(3)
+	srv := c.Start(1)
+	second := c.StartChild(2)
+	third := c.StartChild(3)
 	s := openTestStreams(t, srv, func(o *ClientOptions) { o.PublishTimeout = 3 * time.Second })
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)

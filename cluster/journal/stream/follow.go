@@ -173,7 +173,9 @@ func (r *reader) deliver(sequence uint64, payload []byte) error {
 	if err := r.apply(sequence, payload); err != nil {
 		return err
 	}
-	r.next, r.rewinds, r.delivered = sequence+1, 0, true
+	r.next = sequence + 1
+	r.rewinds = 0
+	r.delivered = true
 	r.checkAt = r.streams.opts.Clock.Now().Add(r.streams.opts.CheckInterval)
 	return nil
 }
@@ -236,7 +238,8 @@ func (r *reader) catchUp(ctx context.Context, upTo uint64) error {
 			return err
 		}
 		if r.next > before {
-			emptyReads, wait = 0, retryWaitMin
+			emptyReads = 0
+			wait = retryWaitMin
 			continue
 		}
 		first, last, err := r.stream.Bounds(ctx)

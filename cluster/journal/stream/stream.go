@@ -240,7 +240,8 @@ func (st *Stream) create(ctx context.Context, o Options) error {
 
 // adoptExisting verifies that an existing stream is configured as a journal and updates its limits.
 func (st *Stream) adoptExisting(ctx context.Context, info *jetstream.StreamInfo) error {
-	c, want := info.Config, st.config(Options{})
+	c := info.Config
+	want := st.config(Options{})
 	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil || c.RePublish.Destination != st.follow ||
 		c.Discard != jetstream.DiscardNew || c.MaxAge != 0 || !c.AllowDirect {
 		return fmt.Errorf("%w: stream %s was not created by Kagami", cluster.ErrBadOption, st.stream)
@@ -248,7 +249,8 @@ func (st *Stream) adoptExisting(ctx context.Context, info *jetstream.StreamInfo)
 	if c.MaxBytes == want.MaxBytes && c.Duplicates == want.Duplicates {
 		return nil
 	}
-	c.MaxBytes, c.Duplicates = want.MaxBytes, want.Duplicates
+	c.MaxBytes = want.MaxBytes
+	c.Duplicates = want.Duplicates
 	return st.update(ctx, c)
 }
 

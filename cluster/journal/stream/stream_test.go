@@ -278,7 +278,8 @@ func TestSlowReaderRefetchesDroppedMessages(t *testing.T) {
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) { o.MessageBytesMax = 64 << 10 })
 	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) {
 		patient(o)
-		o.FollowBytesMax, o.CheckInterval = 1, time.Hour
+		o.FollowBytesMax = 1
+		o.CheckInterval = time.Hour
 	})
 	require.Equal(t, 128<<10, s.opts.FollowBytesMax)
 	st, err := s.Open(bustest.Context(t), "slow", 3)

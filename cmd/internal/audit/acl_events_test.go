@@ -19,7 +19,8 @@ func TestHistoryShowsOnlyThisMirrorsACLChanges(t *testing.T) {
 	}
 	f := newTestDataDir(t)
 	f.writeLifecycle()
-	node, ops := messages.Requester{Principal: "User:node-1", ClientID: "mirror-m"}, messages.Requester{Principal: "User:ops"}
+	node := messages.Requester{Principal: "User:node-1", ClientID: "mirror-m"}
+	ops := messages.Requester{Principal: "User:ops"}
 	f.writeMetadata(node, metadata.ACLRecord(entry(1, "pay", "m")), metadata.ACLRecord(entry(2, "pick", "m")), metadata.ACLRecord(entry(3, "other", "another")))
 	f.writeMetadata(ops, metadata.ACLRecord(entry(4, "own")), metadata.ACLRecord(entry(1, "pay")))
 	f.writeMetadata(node, metadata.RemoveACLRecord(messages.TopicID{15: 2}))

@@ -180,7 +180,8 @@ func (o Options) printNewEvents(ctx context.Context, h *source, p printer) error
 			if !waiting {
 				o.printNotes([]string{fmt.Sprintf("waiting for the cluster: %v", err)})
 			}
-			waiting, pause = true, retryInterval
+			waiting = true
+			pause = retryInterval
 		}
 		if pause > 0 {
 			_ = o.Clock.Sleep(ctx, pause) // Sleep fails only when ctx ends, which also ends the loop.

@@ -40,7 +40,10 @@ func run(t *testing.T, dir string, o Options) (out, notes string, err error) {
 	if o.Mirror == "" {
 		o.Mirror = "m"
 	}
-	o.Data, o.Out, o.Err, o.Clock = dir, &o1, &o2, clock.Wall{}
+	o.Data = dir
+	o.Out = &o1
+	o.Err = &o2
+	o.Clock = clock.Wall{}
 	err = Run(t.Context(), o)
 	return o1.String(), o2.String(), err
 }
@@ -113,7 +116,8 @@ func TestUnknownMirrorOrTimeOutsideHistoryFails(t *testing.T) {
 }
 
 func TestOutputIsIndependentOfSegmentBoundaries(t *testing.T) {
-	one, many := newTestDataDir(t), newTestDataDir(t)
+	one := newTestDataDir(t)
+	many := newTestDataDir(t)
 	many.rollAlways = true
 	for _, f := range []*testDataDir{one, many} {
 		f.writeLifecycle()
@@ -293,7 +297,8 @@ func TestFollowPrintsRecordsAppendedToDataDirectory(t *testing.T) {
 	require.NoError(t, err)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
-	g, ended := &lineWriter{lines: make(chan string, 100)}, make(chan error, 1)
+	g := &lineWriter{lines: make(chan string, 100)}
+	ended := make(chan error, 1)
 	go func() {
 		ended <- Run(ctx, Options{Mirror: "m", Data: f.dir, Follow: true, Out: g, Err: &bytes.Buffer{}, Clock: clock.Wall{}})
 	}()

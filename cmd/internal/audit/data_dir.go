@@ -108,7 +108,8 @@ func (r *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 		return false, fmt.Errorf("stat %s: %w", s.path, err)
 	}
 	if r.path != s.path || r.pos > info.Size() {
-		r.path, r.pos = s.path, 0
+		r.path = s.path
+		r.pos = 0
 	}
 	r.tailNote = ""
 	for r.pos < info.Size() {

@@ -104,7 +104,10 @@ func headers(pairs ...string) []batch.RecordHeader {
 
 func configRecord(kind messages.ResourceType, name, key, value string) *wire.ConfigRecord {
 	r := wire.NewPtrConfigRecord()
-	r.ResourceType, r.ResourceName, r.Name, r.Value = int8(kind), name, key, &value
+	r.ResourceType = int8(kind)
+	r.ResourceName = name
+	r.Name = key
+	r.Value = &value
 	return r
 }
 
@@ -119,12 +122,18 @@ func mirrorConfig(key, value string) *wire.ConfigRecord {
 
 func topicRecords(name string, id byte, partitions int32) []metadata.Record {
 	t := wire.NewPtrTopicRecord()
-	t.Name, t.TopicID = name, messages.TopicID{15: id}
+	t.Name = name
+	t.TopicID = messages.TopicID{15: id}
 	out := []metadata.Record{t}
 	for i := range partitions {
 		p := wire.NewPtrPartitionRecord()
-		p.TopicID, p.PartitionID, p.Leader, p.LeaderEpoch, p.PartitionEpoch = t.TopicID, i, 1, 0, 0
-		p.Replicas, p.Isr = []int32{1}, []int32{1}
+		p.TopicID = t.TopicID
+		p.PartitionID = i
+		p.Leader = 1
+		p.LeaderEpoch = 0
+		p.PartitionEpoch = 0
+		p.Replicas = []int32{1}
+		p.Isr = []int32{1}
 		out = append(out, p)
 	}
 	return out
@@ -132,7 +141,9 @@ func topicRecords(name string, id byte, partitions int32) []metadata.Record {
 
 func epochBumpRecord(id byte, partition, epoch int32) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID, r.PartitionID, r.MinLeaderEpoch = messages.TopicID{15: id}, partition, epoch
+	r.TopicID = messages.TopicID{15: id}
+	r.PartitionID = partition
+	r.MinLeaderEpoch = epoch
 	return r
 }
 
@@ -158,7 +169,11 @@ func epochsKey(mirror string) []byte {
 func (d *testDataDir) writeState(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
 	d.t.Helper()
 	v := wire.NewMirrorPartitionStateValue()
-	v.TopicName, v.Partition, v.State, v.PreviousState, v.RetryAttempt = topic, partition, int8(state), int8(previous), attempt
+	v.TopicName = topic
+	v.Partition = partition
+	v.State = int8(state)
+	v.PreviousState = int8(previous)
+	v.RetryAttempt = attempt
 	d.append(stateDir, batch.Record{Key: stateKey(mirror), Value: v.AppendTo(nil), Headers: headers(pairs...)})
 }
 
@@ -170,7 +185,8 @@ func (d *testDataDir) writeLastMirrorEpochs(mirror, topic string, epochs ...int3
 	t.Name = topic
 	for i, e := range epochs {
 		p := wire.NewLastMirrorEpochsValuePartitionEpoch()
-		p.PartitionIndex, p.LastMirrorEpoch = int32(i), e
+		p.PartitionIndex = int32(i)
+		p.LastMirrorEpoch = e
 		t.Partitions = append(t.Partitions, p)
 	}
 	if len(epochs) > 0 {

@@ -107,10 +107,14 @@ func (p printer) printStates(mirror string, millis int64, rows []history.Row) er
 			j.Desired = r.Desired.String()
 		}
 		if r.TruncatedRecords > 0 || r.TruncatedBytes > 0 || r.TruncatedFrom >= 0 {
-			j.TruncatedRecords, j.TruncatedBytes, j.TruncatedFrom, j.TruncatedTo = &r.TruncatedRecords, &r.TruncatedBytes, &r.TruncatedFrom, &r.TruncatedTo
+			j.TruncatedRecords = &r.TruncatedRecords
+			j.TruncatedBytes = &r.TruncatedBytes
+			j.TruncatedFrom = &r.TruncatedFrom
+			j.TruncatedTo = &r.TruncatedTo
 		}
 		if r.GapFrom >= 0 {
-			j.GapFrom, j.GapTo = &r.GapFrom, &r.GapTo
+			j.GapFrom = &r.GapFrom
+			j.GapTo = &r.GapTo
 			if r.GapAtMillis > 0 {
 				j.GapTime = history.FormatTime(r.GapAtMillis)
 			}

@@ -16,7 +16,8 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 	f.writeLifecycle()
 	before, _, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
-	node, ops := messages.Requester{Principal: "User:node-1"}, messages.Requester{Principal: "User:ops"}
+	node := messages.Requester{Principal: "User:node-1"}
+	ops := messages.Requester{Principal: "User:ops"}
 	r := messages.Target{
 		Mirror: "m", ID: "7", Phase: messages.TargetFeeding, Address: "k:9092", ClusterID: "K",
 		Guest: messages.Guest{BrokerID: 9}, Return: &messages.Return{},
@@ -36,7 +37,8 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 		p.Lineage = append(p.Lineage, messages.EpochStart{Epoch: epoch, Start: 10})
 		f.writeMetadata(node, metadata.TargetPartitionRecord(r, p))
 	}
-	p.End, p.HasEnd = 10, true
+	p.End = 10
+	p.HasEnd = true
 	r.Phase = messages.TargetRemoved
 	f.writeMetadata(node, metadata.TargetRecord(r), metadata.TargetPartitionRecord(r, p))
 

@@ -67,7 +67,8 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 	names := make([]string, len(topics))
 	var left int64
 	for i, t := range topics {
-		names[i], left = t.Name, left+int64(t.Partitions)
+		names[i] = t.Name
+		left = left + int64(t.Partitions)
 	}
 	for _, s := range []*Side{source, dest} {
 		if err := s.loadMetadata(ctx, names); err != nil {
@@ -130,7 +131,8 @@ func awaitCatchUp(ctx context.Context, source, dest *Side, topics []Topic, patie
 				return nil, err
 			}
 			tp := messages.TopicPartition{Topic: t.Name, Partition: p}
-			targets[tp], behind[tp] = b.end, messages.NoOffset
+			targets[tp] = b.end
+			behind[tp] = messages.NoOffset
 		}
 	}
 	for progressed := time.Now(); ; {
@@ -173,8 +175,12 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	if err != nil {
 		return row, err
 	}
-	row.SourceStart, row.SourceEnd, row.DestStart, row.DestEnd = sb.start, sb.end, db.start, db.end
-	from, to := max(sb.start, db.start), min(sb.end, db.end)
+	row.SourceStart = sb.start
+	row.SourceEnd = sb.end
+	row.DestStart = db.start
+	row.DestEnd = db.end
+	from := max(sb.start, db.start)
+	to := min(sb.end, db.end)
 	below := &reader{side: source, topic: topic, partition: p, offset: max(sb.start, t.StartOffsets.At(p)), end: min(db.start, sb.end)}
 	first, _, found, err := below.next(ctx)
 	for err == nil && found && !t.Retention.Keeps(first, time.Now()) {

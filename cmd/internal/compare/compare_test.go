@@ -140,7 +140,8 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 			var differences []string
 			var batches, removed int64
 			for _, r := range rows {
-				batches, removed = batches+r.Batches, removed+r.Compacted
+				batches = batches + r.Batches
+				removed = removed + r.Compacted
 				if !r.Equal() {
 					differences = append(differences, r.Difference)
 				}
@@ -220,7 +221,8 @@ func TestCopyMayTrailASourceThatIsInUse(t *testing.T) {
 				})
 				return &Side{Name: name, Client: testkit.Client(t, c.Address())}
 			}
-			source, dest := growing("source", 4, 3), growing("destination", 2, tc.step)
+			source := growing("source", 4, 3)
+			dest := growing("destination", 2, tc.step)
 			rows, err := Run(t.Context(), source, dest, []Topic{{Name: "t", Partitions: 1, Copying: true}}, Options{Patience: tc.patience})
 			require.NoError(t, err)
 			require.Equal(t, tc.want == "", rows[0].Equal(), rows[0].Difference)

@@ -18,7 +18,8 @@ const decompressedMax = 1 << 30
 // the same value for every key.
 func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	keys := maphash.MakeSeed()
-	left, right := newRecordIterator(a, keys), newRecordIterator(b, keys)
+	left := newRecordIterator(a, keys)
+	right := newRecordIterator(b, keys)
 	if err := left.advance(ctx); err != nil {
 		return err
 	}
@@ -96,13 +97,16 @@ func (i *recordIterator) advance(ctx context.Context) error {
 			}
 		}
 	}
-	i.rec, i.queue, i.ok = i.queue[0], i.queue[1:], true
+	i.rec = i.queue[0]
+	i.queue = i.queue[1:]
+	i.ok = true
 	i.view.applyRecord(i.head, i.rec)
 	return nil
 }
 
 func recordDiff(a, b *recordIterator) string {
-	x, y := a.rec, b.rec
+	x := a.rec
+	y := b.rec
 	switch {
 	case !sameBytes(x.Key, y.Key):
 		return "key"

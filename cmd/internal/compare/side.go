@@ -86,7 +86,9 @@ func (s *Side) listOffsets(ctx context.Context, topic string, partition int32) (
 		rt := kmsg.NewListOffsetsRequestTopic()
 		rt.Topic = topic
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
-		rp.Partition, rp.Timestamp, rp.CurrentLeaderEpoch = partition, q.timestamp, -1
+		rp.Partition = partition
+		rp.Timestamp = q.timestamp
+		rp.CurrentLeaderEpoch = -1
 		rt.Partitions = append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
 		kresp, err := br.RetriableRequest(ctx, req)
@@ -113,13 +115,21 @@ func (s *Side) fetch(ctx context.Context, topic string, partition int32, offset 
 		return nil, err
 	}
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, 100, 1, fetchBytesMax
+	req.ReplicaID = -1
+	req.MaxWaitMillis = 100
+	req.MinBytes = 1
+	req.MaxBytes = fetchBytesMax
 	req.SessionEpoch = -1
 	rt := kmsg.NewFetchRequestTopic()
-	rt.Topic, rt.TopicID = topic, s.topics[topic].id
+	rt.Topic = topic
+	rt.TopicID = s.topics[topic].id
 	rp := kmsg.NewFetchRequestTopicPartition()
-	rp.Partition, rp.FetchOffset, rp.CurrentLeaderEpoch, rp.PartitionMaxBytes = partition, offset, -1, fetchBytesMax
-	rp.LastFetchedEpoch, rp.LogStartOffset = -1, -1
+	rp.Partition = partition
+	rp.FetchOffset = offset
+	rp.CurrentLeaderEpoch = -1
+	rp.PartitionMaxBytes = fetchBytesMax
+	rp.LastFetchedEpoch = -1
+	rp.LogStartOffset = -1
 	rt.Partitions = append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
 	kresp, err := br.RetriableRequest(ctx, req)
@@ -190,7 +200,8 @@ func (r *reader) next(ctx context.Context) (h batch.Header, raw []byte, ok bool,
 			r.buf = nil // Fetch the partial batch again.
 			continue
 		}
-		raw, r.buf = r.buf[:h.Size()], r.buf[h.Size():]
+		raw = r.buf[:h.Size()]
+		r.buf = r.buf[h.Size():]
 		if h.LastOffset() < r.offset {
 			continue
 		}

@@ -36,7 +36,8 @@ func newCommittedView(seed maphash.Seed) *committedView {
 func (v *committedView) applyRecord(h batch.Header, r batch.Record) {
 	var w write
 	if r.Key != nil {
-		w.key, w.live = maphash.Bytes(v.seed, r.Key), r.Value != nil
+		w.key = maphash.Bytes(v.seed, r.Key)
+		w.live = r.Value != nil
 	}
 	w.offset = r.Offset
 	switch {

@@ -91,7 +91,9 @@ type exceededError struct{ cause, err error }
 // Error mentions the cause once. Libraries report only that the context was canceled, so the cause
 // takes the place of those words.
 func (e *exceededError) Error() string {
-	text, cause, canceled := e.err.Error(), e.cause.Error(), context.Canceled.Error()
+	text := e.err.Error()
+	cause := e.cause.Error()
+	canceled := context.Canceled.Error()
 	switch {
 	case strings.Contains(text, cause):
 		return strings.ReplaceAll(text, canceled, "no response")

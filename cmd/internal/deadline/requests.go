@@ -35,7 +35,8 @@ const (
 func ClientOptions(ctx context.Context, bootstrap []string, dial func(ctx context.Context, network, address string) (net.Conn, error)) []kgo.Opt {
 	r := requestsOf(ctx)
 	return []kgo.Opt{kgo.WithHooks(r), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
-		attempt, greeting := request{address, "a connection attempt"}, request{address, kmsg.ApiVersions.Name()}
+		attempt := request{address, "a connection attempt"}
+		greeting := request{address, kmsg.ApiVersions.Name()}
 		timeout := greetingTimeout
 		if silent := max(r.age(attempt), r.age(greeting)); silent >= greetingTimeout/2 && silent < suspectFor {
 			timeout = suspectTimeout

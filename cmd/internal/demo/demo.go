@@ -120,7 +120,8 @@ func (d *demo) startClusters(ctx context.Context) error {
 			return err
 		}
 		if d.SourceCommand != "" {
-			d.a.kafka, d.a.command = d.SourceBootstrap, d.SourceCommand
+			d.a.kafka = d.SourceBootstrap
+			d.a.command = d.SourceCommand
 		}
 		if err = d.a.start(ctx); err != nil {
 			return err
@@ -220,7 +221,9 @@ func (d *demo) printProgress(ctx context.Context, duration time.Duration) {
 		var src, dst, lag int64
 		states := map[string]int{}
 		for _, p := range desc.Mirrors[mirrorName].Partitions {
-			src, dst, lag = src+max(0, p.SourceOffset), dst+max(0, p.DestinationOffset), lag+max(0, p.Lag)
+			src = src + max(0, p.SourceOffset)
+			dst = dst + max(0, p.DestinationOffset)
+			lag = lag + max(0, p.Lag)
 			states[p.State]++
 		}
 		now := time.Now()
@@ -229,7 +232,8 @@ func (d *demo) printProgress(ctx context.Context, duration time.Duration) {
 		}
 		d.logf("   source %8d  destination %8d  lag %6d  %6.1f MB/s  %s", src, dst, lag,
 			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), formatStateCounts(states))
-		last, lastAt = dst, now
+		last = dst
+		lastAt = now
 	}
 }
 

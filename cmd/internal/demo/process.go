@@ -74,7 +74,8 @@ func (n *nodeProcess) start(ctx context.Context) error {
 		settings, _, err := config.FromEnvironment([]string{entry}, "")
 		return len(settings) > 0 || err != nil
 	})
-	n.cmd.Stdout, n.cmd.Stderr = out, out
+	n.cmd.Stdout = out
+	n.cmd.Stderr = out
 	n.cmd.SysProcAttr = ChildAttr()
 	if err := n.cmd.Start(); err != nil {
 		return fmt.Errorf("start node %s: %w", n.name, err)

@@ -134,7 +134,8 @@ func (d *demo) returnFromTarget(ctx context.Context) error {
 
 // reverse does what `kagami reverse` does, and waits until the new target has caught up. settings is nil if the mirror has kept them.
 func (d *demo) reverse(ctx context.Context, name string, settings map[string]string) error {
-	c, request := d.targetCommand(), messages.TargetRequest{Config: settings, Reverse: &messages.ReverseOptions{}}
+	c := d.targetCommand()
+	request := messages.TargetRequest{Config: settings, Reverse: &messages.ReverseOptions{}}
 	plan, err := c.Plan(ctx, request)
 	if err == nil {
 		for _, a := range plan.Adoptions {

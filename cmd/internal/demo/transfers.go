@@ -114,15 +114,20 @@ func (d *demo) checkTotalOn(ctx context.Context, name string, cluster *clusterCl
 		return err
 	}
 	defer cl.Close()
-	total, changes, next := accounts*openingBalance, 0, [accounts]int64{}
+	total := accounts * openingBalance
+	changes := 0
+	next := [accounts]int64{}
 	for unread > 0 {
 		fetches := cl.PollFetches(ctx)
 		err := fetches.Err()
 		for _, r := range fetches.Records() {
-			unread, next[r.Partition] = unread-(r.Offset+1-next[r.Partition]), r.Offset+1
+			unread = unread - (r.Offset + 1 - next[r.Partition])
+			next[r.Partition] = r.Offset + 1
 			if !r.Attrs.IsControl() {
 				amount, invalid := strconv.Atoi(string(r.Value))
-				total, changes, err = total+amount, changes+1, errors.Join(err, invalid)
+				total = total + amount
+				changes = changes + 1
+				err = errors.Join(err, invalid)
 			}
 		}
 		if err != nil {

@@ -149,7 +149,9 @@ func (c *Copy) startMirror(ctx context.Context, configs map[string]string, topic
 // awaitCopy waits until the copy has everything that a failover of the standby would leave.
 func (c *Copy) awaitCopy(ctx context.Context, topics int, users bool) error {
 	all, _ := messages.CompilePatterns(allTopics)
-	progressed, renewed, copied := time.Now(), time.Now(), int64(0)
+	progressed := time.Now()
+	renewed := time.Now()
+	copied := int64(0)
 	for tick := time.Tick(pollInterval); ; {
 		mirrors, err := c.admin.Status(ctx, mirrorName, all)
 		if err != nil {
@@ -161,7 +163,8 @@ func (c *Copy) awaitCopy(ctx context.Context, topics int, users bool) error {
 				return err
 			}
 		}
-		m, ends := mirrors[0], int64(0)
+		m := mirrors[0]
+		ends := int64(0)
 		if len(m.DiskWarnings) > 0 {
 			return fmt.Errorf("the copy does not fit: %s; choose another --dir or fewer --topics, or use --since", m.DiskWarnings[0])
 		}
@@ -172,7 +175,8 @@ func (c *Copy) awaitCopy(ctx context.Context, topics int, users bool) error {
 		if missing != "" {
 			c.options.Progress("Copying the standby", m.LastKnownLag)
 			if ends != copied {
-				progressed, copied = time.Now(), ends
+				progressed = time.Now()
+				copied = ends
 			}
 		} else if missing, err = c.missingMetadata(ctx, m, users); missing == "" || err != nil {
 			return err
@@ -255,8 +259,10 @@ func (c *Copy) hasAll(ctx context.Context, list func(context.Context, *kgo.Clien
 // listACLs leaves out the ACLs on mirrors, which are never copied.
 func listACLs(ctx context.Context, cl *kgo.Client) (map[string]bool, error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	req.ResourceType = kmsg.ACLResourceTypeAny
+	req.ResourcePatternType = kmsg.ACLResourcePatternTypeAny
+	req.Operation = kmsg.ACLOperationAny
+	req.PermissionType = kmsg.ACLPermissionTypeAny
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
 		return nil, err

@@ -168,7 +168,8 @@ func (c *Copy) readStandby(ctx context.Context) error {
 	if unused := client.UnusedPattern(mirrors, topics); unused != "" || len(mirrors[0].Topics) == 0 {
 		return fmt.Errorf("mirror %s has no topic that matches %q", mirrors[0].Name, unused)
 	}
-	c.Report.Standby, c.Report.RecoveryPointMillis = mirrors[0], mirrors[0].RPOMillis
+	c.Report.Standby = mirrors[0]
+	c.Report.RecoveryPointMillis = mirrors[0].RPOMillis
 	return nil
 }
 
@@ -194,7 +195,8 @@ func (c *Copy) stop(ctx context.Context) error {
 		c.admin.Close()
 	}
 	stopping := c.node
-	c.node, c.admin = nil, nil
+	c.node = nil
+	c.admin = nil
 	if stopping == nil {
 		return nil
 	}
@@ -218,7 +220,8 @@ func (c *Copy) Finish(ctx context.Context, result string, elapsed time.Duration)
 	r := &c.Report
 	r.Result, r.Ended, r.RecoveryTimeMillis = result, time.Now().UTC().Truncate(time.Second), -1
 	traffic := c.node.Traffic() // the node has been restarted since the drill itself used it
-	r.RecordsProduced, r.BytesFetched = traffic.MessagesIn, traffic.BytesOut
+	r.RecordsProduced = traffic.MessagesIn
+	r.BytesFetched = traffic.BytesOut
 	r.Groups, r.Users = []string{}, append([]string{}, c.node.Principals(c.settings.listener)...)
 	offsets, err := c.readOffsets(ctx)
 	for _, group := range slices.Sorted(maps.Keys(offsets)) {

@@ -52,7 +52,8 @@ func startGuard(ctx context.Context, args ...string) *Guard {
 		return nil
 	}
 	process := exec.CommandContext(context.WithoutCancel(ctx), program, args...)
-	process.Args[0], process.SysProcAttr = guardName, &syscall.SysProcAttr{Setpgid: true}
+	process.Args[0] = guardName
+	process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	pipe, err := process.StdinPipe()
 	if err != nil || process.Start() != nil {
 		return nil

@@ -52,7 +52,8 @@ func (c *Copy) failOver(ctx context.Context) (*failover.Report, error) {
 	if err := c.node.ImportRestorePoint(ctx, mirrorName, *c.point); err != nil {
 		return nil, fmt.Errorf("copy the restore point: %w", err)
 	}
-	o.At, o.Keep = &messages.RewindTime{At: c.point.At}, c.options.Keep
+	o.At = &messages.RewindTime{At: c.point.At}
+	o.Keep = c.options.Keep
 	return failover.Failover(ctx, c.admin, o)
 }
 

@@ -62,9 +62,11 @@ func newSettings(ctx context.Context, o Options, password string) (settings, err
 // chooseListener sets up the applications' listener. It must authenticate its clients if the operator had to.
 func (s *settings) chooseListener(o Options) error {
 	own := strings.ToUpper(cmp.Or(o.Connection["security.protocol"], "PLAINTEXT"))
-	s.listener, s.hostPort = own, o.Listen
+	s.listener = own
+	s.hostPort = o.Listen
 	if name, hostPort, named := strings.Cut(o.Listen, "://"); named {
-		s.listener, s.hostPort = strings.ToUpper(name), hostPort
+		s.listener = strings.ToUpper(name)
+		s.hostPort = hostPort
 	}
 	if host, _, err := net.SplitHostPort(s.hostPort); err != nil || host == "" || net.ParseIP(host).IsUnspecified() {
 		return fmt.Errorf("--listen %s: want a HOST:PORT at which the applications reach this machine", o.Listen)
@@ -130,7 +132,8 @@ func readNodeSettings(ctx context.Context, adm *kadm.Client) (map[string]string,
 // private returns the settings for making the copy. They lack the standby's super users, because the
 // credentials of a super user are not imported.
 func (s *settings) private() map[string]string {
-	values, prefix := maps.Clone(s.inherited), listenerPrefix(privateListener)
+	values := maps.Clone(s.inherited)
+	prefix := listenerPrefix(privateListener)
 	maps.Copy(values, map[string]string{
 		"log.dirs": s.dir, "listeners": privateListener + "://127.0.0.1:0", protocolMapKey: privateListener + ":SASL_PLAINTEXT",
 		prefix + mechanismsKey: "PLAIN", superUsersKey: "User:" + privateUser,

@@ -67,7 +67,8 @@ func (o *ACLOptions) Filter() (selects func(messages.ACL) bool, narrowed bool, _
 	sides := len(*o.allow) + len(*o.allowHosts) + len(*o.deny) + len(*o.denyHosts)
 	within := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
 	return func(a messages.ACL) bool {
-		principals, hosts := *o.allow, *o.allowHosts
+		principals := *o.allow
+		hosts := *o.allowHosts
 		if a.Permission == messages.ACLDeny {
 			principals, hosts = *o.deny, *o.denyHosts
 		}
@@ -211,7 +212,10 @@ func (o *ACLOptions) aclsForResource(r messages.ACL) []messages.ACL {
 			for _, host := range hosts {
 				for _, op := range ops {
 					e := r
-					e.Principal, e.Host, e.Operation, e.Permission = who, host, op, p
+					e.Principal = who
+					e.Host = host
+					e.Operation = op
+					e.Permission = p
 					out = append(out, e)
 				}
 			}

@@ -91,8 +91,13 @@ func DeleteACLs(ctx context.Context, cl *kgo.Client, filters []messages.ACLFilte
 // DescribeACLs returns the ACLs that f selects, in the order of the cluster's response.
 func DescribeACLs(ctx context.Context, cl *kgo.Client, f messages.ACLFilter) (acls []StoredACL, _ error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourceName, req.ResourcePatternType = kmsg.ACLResourceType(f.Type), f.Name, kmsg.ACLResourcePatternType(f.Pattern)
-	req.Principal, req.Host, req.Operation, req.PermissionType = f.Principal, f.Host, kmsg.ACLOperation(f.Operation), kmsg.ACLPermissionType(f.Permission)
+	req.ResourceType = kmsg.ACLResourceType(f.Type)
+	req.ResourceName = f.Name
+	req.ResourcePatternType = kmsg.ACLResourcePatternType(f.Pattern)
+	req.Principal = f.Principal
+	req.Host = f.Host
+	req.Operation = kmsg.ACLOperation(f.Operation)
+	req.PermissionType = kmsg.ACLPermissionType(f.Permission)
 	resp, err := req.RequestWith(ctx, cl)
 	if err == nil {
 		err = aclError(resp.ErrorCode, resp.ErrorMessage)

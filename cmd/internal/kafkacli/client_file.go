@@ -54,11 +54,13 @@ func LoadConnection(file string) (map[string]string, error) {
 // keys for a user name and password, which Confluent Cloud hands out to all but Java users.
 func loadClientProperties(file string) (map[string]string, error) {
 	props, err := LoadConnection(file)
-	user, password := props["sasl.username"], props["sasl.password"]
+	user := props["sasl.username"]
+	password := props["sasl.password"]
 	if err != nil || user == "" || password == "" || props[config.SASLJAAS] != "" {
 		return props, err
 	}
-	mechanism, module := cmp.Or(props["sasl.mechanism"], props["sasl.mechanisms"], "PLAIN"), "plain.PlainLoginModule"
+	mechanism := cmp.Or(props["sasl.mechanism"], props["sasl.mechanisms"], "PLAIN")
+	module := "plain.PlainLoginModule"
 	if strings.HasPrefix(mechanism, "SCRAM") {
 		module = "scram.ScramLoginModule"
 	}

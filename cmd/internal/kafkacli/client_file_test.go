@@ -17,7 +17,8 @@ import (
 
 func TestClientFileWorksAsMirrorConfig(t *testing.T) {
 	load := func(text string) (map[string]string, string) {
-		file, notes := filepath.Join(t.TempDir(), "client.properties"), &strings.Builder{}
+		file := filepath.Join(t.TempDir(), "client.properties")
+		notes := &strings.Builder{}
 		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 		props, err := LoadMirrorConfig(file, notes)
 		require.NoError(t, err)

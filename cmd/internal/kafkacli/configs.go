@@ -73,7 +73,8 @@ func Configs(ctx context.Context, args []string, s Streams) int {
 	t := &configsTool{Streams: s, flags: f, named: map[string]*string{}}
 	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
 	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs.")
-	t.entityTypes, f.args["entity-type"] = f.StringArray("entity-type", nil, "Type of entity ("+entityTypes()+")."), "String"
+	t.entityTypes = f.StringArray("entity-type", nil, "Type of entity ("+entityTypes()+").")
+	f.args["entity-type"] = "String"
 	t.entityName = f.stringOption("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id, user name).")
 	t.entityDefault = f.Bool("entity-default", false, "Default entity for brokers, clients and users.")
 	t.addConfig = f.stringOption("add-config", "String", "Key Value pairs of configs to add. Square brackets can be used to group values which contain commas: 'k1=v1,k2=[v1,v2,v2],k3=v3'.")
@@ -101,7 +102,8 @@ func (t *configsTool) run(ctx context.Context) error {
 	}
 	defer cl.Close()
 	t.client = cl
-	isClient, isUser := t.entity.typ == "clients", t.entity.typ == "users"
+	isClient := t.entity.typ == "clients"
+	isUser := t.entity.typ == "users"
 	switch {
 	case *t.describe && isUser:
 		err = t.describeUsers(ctx)
@@ -210,7 +212,8 @@ func (t *configsTool) configsToAdd() (map[string]string, error) {
 
 func splitOutsideBrackets(s string) []string {
 	var out []string
-	depth, start := 0, 0
+	depth := 0
+	start := 0
 	for i, r := range s {
 		switch {
 		case r == '[':
@@ -235,7 +238,8 @@ func (t *configsTool) alterResource(ctx context.Context) error {
 	}
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(t.entity.resource), t.name
+	res.ResourceType = kmsg.ConfigResourceType(t.entity.resource)
+	res.ResourceName = t.name
 	for _, key := range slices.Sorted(maps.Keys(add)) {
 		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
 			Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: new(add[key]),

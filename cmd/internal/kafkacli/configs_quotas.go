@@ -92,9 +92,11 @@ func (t *configsTool) describeClientQuotas(ctx context.Context) error {
 	case t.isDefault:
 		c.MatchType = kmsg.QuotasMatchTypeDefault
 	case t.name != "":
-		c.MatchType, c.Match = kmsg.QuotasMatchTypeExact, &t.name
+		c.MatchType = kmsg.QuotasMatchTypeExact
+		c.Match = &t.name
 	}
-	req.Components, req.Strict = append(req.Components, c), true
+	req.Components = append(req.Components, c)
+	req.Strict = true
 	if err := t.checkQuotasSupported(ctx, req.Key()); err != nil {
 		return err
 	}

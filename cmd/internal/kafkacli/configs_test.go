@@ -76,9 +76,11 @@ func startFakeConfigBroker(t *testing.T) *wiretest.Cluster {
 		resp := kmsg.NewPtrIncrementalAlterConfigsResponse()
 		for _, r := range req.(*kmsg.IncrementalAlterConfigsRequest).Resources {
 			res := kmsg.NewIncrementalAlterConfigsResponseResource()
-			res.ResourceType, res.ResourceName = r.ResourceType, r.ResourceName
+			res.ResourceType = r.ResourceType
+			res.ResourceName = r.ResourceName
 			if r.Configs[0].Name == "mirror.name" {
-				res.ErrorCode, res.ErrorMessage = 40, new("mirror.name is set by the controller only")
+				res.ErrorCode = 40
+				res.ErrorMessage = new("mirror.name is set by the controller only")
 			}
 			resp.Resources = append(resp.Resources, res)
 		}
@@ -88,16 +90,24 @@ func startFakeConfigBroker(t *testing.T) *wiretest.Cluster {
 		resp := kmsg.NewPtrDescribeConfigsResponse()
 		r := req.(*kmsg.DescribeConfigsRequest).Resources[0]
 		res := kmsg.NewDescribeConfigsResponseResource()
-		res.ResourceType, res.ResourceName = r.ResourceType, r.ResourceName
+		res.ResourceType = r.ResourceType
+		res.ResourceName = r.ResourceName
 		set := kmsg.NewDescribeConfigsResponseResourceConfig()
-		set.Name, set.Value, set.Source = "bootstrap.servers", new("localhost:9092"), 0
+		set.Name = "bootstrap.servers"
+		set.Value = new("localhost:9092")
+		set.Source = 0
 		syn := kmsg.NewDescribeConfigsResponseResourceConfigConfigSynonym()
-		syn.Name, syn.Value, syn.Source = set.Name, set.Value, kmsg.ConfigSourceDynamicTopicConfig
+		syn.Name = set.Name
+		syn.Value = set.Value
+		syn.Source = kmsg.ConfigSourceDynamicTopicConfig
 		set.ConfigSynonyms = append(set.ConfigSynonyms, syn)
 		secret := kmsg.NewDescribeConfigsResponseResourceConfig()
-		secret.Name, secret.IsSensitive = "sasl.jaas.config", true
+		secret.Name = "sasl.jaas.config"
+		secret.IsSensitive = true
 		def := kmsg.NewDescribeConfigsResponseResourceConfig()
-		def.Name, def.Value, def.Source = "a.default", new("x"), kmsg.ConfigSourceDefaultConfig
+		def.Name = "a.default"
+		def.Value = new("x")
+		def.Source = kmsg.ConfigSourceDefaultConfig
 		res.Configs = append(res.Configs, secret, set, def)
 		resp.Resources = append(resp.Resources, res)
 		return resp

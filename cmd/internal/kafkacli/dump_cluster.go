@@ -92,12 +92,18 @@ func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.To
 
 func fetchStateBatches(ctx context.Context, broker *kgo.Broker, id kadm.TopicID, partition int32, offset int64) ([]byte, error) {
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, 500, 1, fetchBytes
+	req.ReplicaID = -1
+	req.MaxWaitMillis = 500
+	req.MinBytes = 1
+	req.MaxBytes = fetchBytes
 	req.SessionEpoch = -1
 	rt := kmsg.NewFetchRequestTopic()
-	rt.Topic, rt.TopicID = messages.MirrorStateTopic, id
+	rt.Topic = messages.MirrorStateTopic
+	rt.TopicID = id
 	rp := kmsg.NewFetchRequestTopicPartition()
-	rp.Partition, rp.FetchOffset, rp.PartitionMaxBytes = partition, offset, fetchBytes
+	rp.Partition = partition
+	rp.FetchOffset = offset
+	rp.PartitionMaxBytes = fetchBytes
 	rt.Partitions = append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
 	resp, err := req.RequestWith(ctx, broker)

@@ -80,7 +80,8 @@ func (t *dumpTool) dumpIndex(file string) error {
 		return nil
 	}
 	for i, e := range list {
-		offset, position := base+int64(binary.BigEndian.Uint32(e)), binary.BigEndian.Uint32(e[4:])
+		offset := base + int64(binary.BigEndian.Uint32(e))
+		position := binary.BigEndian.Uint32(e[4:])
 		if offset == base && i > 0 {
 			return nil // The rest of the file is preallocated space.
 		}
@@ -122,7 +123,8 @@ func (t *dumpTool) dumpTimeIndex(file string) error {
 		return nil
 	}
 	for i, e := range list {
-		timestamp, offset := int64(binary.BigEndian.Uint64(e)), base+int64(binary.BigEndian.Uint32(e[8:]))
+		timestamp := int64(binary.BigEndian.Uint64(e))
+		offset := base + int64(binary.BigEndian.Uint32(e[8:]))
 		if timestamp == 0 && i > 0 {
 			return nil
 		}
@@ -173,7 +175,9 @@ func (t *dumpTool) dumpProducers(file string) error {
 		if first := int64(be.Uint64(e[38:])); first >= 0 {
 			open = fmt.Sprintf("OptionalLong[%d]", first)
 		}
-		sequence, offset, delta := int32(be.Uint32(e[10:])), int64(be.Uint64(e[14:])), int32(be.Uint32(e[22:]))
+		sequence := int32(be.Uint32(e[10:]))
+		offset := int64(be.Uint64(e[14:]))
+		delta := int32(be.Uint32(e[22:]))
 		t.outf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s lastTimestamp: %d",
 			int64(be.Uint64(e)), int16(be.Uint16(e[8:])), int32(be.Uint32(e[34:])), open, int64(be.Uint64(e[26:])))
 		if offset >= 0 { // The offset is negative if the producer has no data batch.

@@ -186,7 +186,8 @@ func (t *dumpTool) dumpSegment(file string) error {
 		return fmt.Errorf("stat %s: %w", file, err)
 	}
 	p := &printer{tool: t}
-	pos, end := int64(0), min(info.Size(), int64(*t.maxBytes))
+	pos := int64(0)
+	end := min(info.Size(), int64(*t.maxBytes))
 	for pos < end {
 		b, err := ReadBatch(f, pos, info.Size())
 		if err != nil {

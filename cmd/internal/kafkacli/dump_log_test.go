@@ -25,7 +25,10 @@ func withOffsetAndEpoch(b []byte, base int64, epoch int32) []byte {
 
 func stateRecord(state, previous int8, retry int16) []byte {
 	v := wire.NewPtrMirrorPartitionStateValue()
-	v.TopicName, v.State, v.PreviousState, v.RetryAttempt = "my-topic", state, previous, retry
+	v.TopicName = "my-topic"
+	v.State = state
+	v.PreviousState = previous
+	v.RetryAttempt = retry
 	return v.AppendTo(nil)
 }
 

@@ -155,15 +155,20 @@ func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
 	var key, value codec
 	switch typ {
 	case wire.RecordTypeLastMirrorEpochs:
-		key, value = &wire.LastMirrorEpochsKey{}, &wire.LastMirrorEpochsValue{}
+		key = &wire.LastMirrorEpochsKey{}
+		value = &wire.LastMirrorEpochsValue{}
 	case wire.RecordTypePartitionState:
-		key, value = &wire.MirrorPartitionStateKey{}, &wire.MirrorPartitionStateValue{}
+		key = &wire.MirrorPartitionStateKey{}
+		value = &wire.MirrorPartitionStateValue{}
 	case wire.RecordTypeConsistentPoint:
-		key, value = &wire.ConsistentPointKey{}, &wire.ConsistentPointValue{}
+		key = &wire.ConsistentPointKey{}
+		value = &wire.ConsistentPointValue{}
 	case wire.RecordTypeRestorePoint:
-		key, value = &wire.RestorePointKey{}, &wire.RestorePointValue{}
+		key = &wire.RestorePointKey{}
+		value = &wire.RestorePointValue{}
 	case wire.RecordTypeAuditEvent:
-		key, value = &wire.AuditEventKey{}, &wire.AuditEventValue{}
+		key = &wire.AuditEventKey{}
+		value = &wire.AuditEventValue{}
 	default:
 		return out, fmt.Errorf("%w: %d", wire.ErrUnknownType, typ)
 	}

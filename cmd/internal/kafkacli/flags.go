@@ -76,7 +76,8 @@ func newFlags(name, purpose string) *flags {
 	f.help = f.Bool("help", false, "Print usage information.")
 	f.version = f.Bool("version", false, "Display the version.")
 	f.timeout = f.Duration("timeout", 0, "Give up after this long in total, such as 30s.")
-	f.args["timeout"], f.defaultTimeout = "duration", func() time.Duration { return toolTimeout }
+	f.args["timeout"] = "duration"
+	f.defaultTimeout = func() time.Duration { return toolTimeout }
 	return f
 }
 

@@ -174,7 +174,9 @@ func dataSegment() []byte {
 		{Timestamp: 1500, Key: []byte("no value")},
 	}
 	producer := batch.Plain()
-	producer.ProducerID, producer.ProducerEpoch, producer.BaseSequence = 4000, 2, 7
+	producer.ProducerID = 4000
+	producer.ProducerEpoch = 2
+	producer.BaseSequence = 7
 	producer.Attributes = batch.AttrTransactional
 	appendTime := batch.Append(nil, batch.Plain(), records...)
 	batch.SetLogAppendTime(appendTime, 12345)

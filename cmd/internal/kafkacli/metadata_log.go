@@ -39,7 +39,8 @@ func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64
 		if e, ok := errors.AsType[*wire.Error](err); ok && e.Code == snapshotGone && tries < 3 {
 			// A newer snapshot has replaced the one being read, so start over.
 			tries++
-			req, batches = wire.NewPtrReadMetadataLogRequest(), nil
+			req = wire.NewPtrReadMetadataLogRequest()
+			batches = nil
 			continue
 		}
 		if err != nil {
@@ -52,7 +53,9 @@ func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64
 		if resp.SnapshotPosition < 0 {
 			return batches, resp.SnapshotOffset, nil
 		}
-		req.SnapshotOffset, req.SnapshotEpoch, req.SnapshotPosition = resp.SnapshotOffset, resp.SnapshotEpoch, resp.SnapshotPosition
+		req.SnapshotOffset = resp.SnapshotOffset
+		req.SnapshotEpoch = resp.SnapshotEpoch
+		req.SnapshotPosition = resp.SnapshotPosition
 	}
 }
 

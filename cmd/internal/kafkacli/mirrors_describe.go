@@ -142,17 +142,22 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 		}
 		p.Hold, p.Resolution = r.Hold, t.connection().Complete(r.Hold.Resolution(r.mirror, r.Topic), r.mirror)
 		if *t.failed {
-			p.Retry, p.Error = &r.RetryAttempt, &r.ErrorText
+			p.Retry = &r.RetryAttempt
+			p.Error = &r.ErrorText
 		}
 		p.healthJSON = r.health()
 		if r.Stale || r.Stalled {
 			p.Error = &r.ErrorText
 		}
 		if r.TruncatedRecords > 0 || r.TruncatedBytes > 0 || r.TruncatedFrom >= 0 {
-			p.TruncatedRecords, p.TruncatedBytes, p.TruncatedFrom, p.TruncatedTo = &r.TruncatedRecords, &r.TruncatedBytes, &r.TruncatedFrom, &r.TruncatedTo
+			p.TruncatedRecords = &r.TruncatedRecords
+			p.TruncatedBytes = &r.TruncatedBytes
+			p.TruncatedFrom = &r.TruncatedFrom
+			p.TruncatedTo = &r.TruncatedTo
 		}
 		if r.GapFrom >= 0 {
-			p.GapFrom, p.GapTo = &r.GapFrom, &r.GapTo
+			p.GapFrom = &r.GapFrom
+			p.GapTo = &r.GapTo
 			if !r.GapAt.IsZero() {
 				p.GapTime = r.GapAt.Format(time.RFC3339)
 			}

@@ -37,7 +37,8 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 	var cells [][]string
 	var lost int64
 	var oldest time.Duration
-	unknown, stale := 0, 0
+	unknown := 0
+	stale := 0
 	for _, p := range m.Partitions {
 		txns := formatNumber(p.OpenTransactions)
 		if p.OpenTransactions < 0 {
@@ -52,7 +53,8 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		}
 		switch {
 		case lag >= 0:
-			lost, oldest = lost+lag, max(oldest, age)
+			lost = lost + lag
+			oldest = max(oldest, age)
 		case p.State != messages.StateStopped.String():
 			unknown++
 		}

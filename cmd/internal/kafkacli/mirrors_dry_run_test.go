@@ -30,7 +30,8 @@ func (d *fakeDestination) serveLogs(logs map[string][]destLog) {
 			for _, p := range t.Partitions {
 				l := logs[t.Topic][p.Partition]
 				rp := kmsg.NewListOffsetsResponseTopicPartition()
-				rp.Partition, rp.Offset = p.Partition, l.end
+				rp.Partition = p.Partition
+				rp.Offset = l.end
 				if p.Timestamp == -2 {
 					rp.Offset = l.start
 				} else if req.IsolationLevel == 1 {
@@ -109,9 +110,14 @@ func TestDryRunStopPrintsLagAndOpenTransactions(t *testing.T) {
 	known := describedPartition(0, 7, 5, 2, "LOG_TRUNCATION")
 	known.OpenTransactions = 4
 	failed := describedPartition(1, -1, -1, -1, "FAILED") // The source has been down for two hours.
-	failed.OpenTransactions, failed.LogEnd, failed.SeenSourceOffset, failed.SeenSourceAgeMs = 0, 100, 130, 7_200_400
+	failed.OpenTransactions = 0
+	failed.LogEnd = 100
+	failed.SeenSourceOffset = 130
+	failed.SeenSourceAgeMs = 7_200_400
 	stopped := describedPartition(2, -1, -1, -1, "STOPPED")
-	stopped.LogEnd, stopped.SeenSourceOffset, stopped.SeenSourceAgeMs = 10, 20, 5
+	stopped.LogEnd = 10
+	stopped.SeenSourceOffset = 20
+	stopped.SeenSourceAgeMs = 5
 	paused := describedPartition(3, -1, -1, -1, "PAUSED") // This partition has no last known source offset, so its lag is unknown.
 	paused.LogEnd = 10
 	mirrors := map[string]map[string][]part{"my-mirror": {"foo": sampleMirrors["my-mirror"]["foo"], "bar": {known, failed, stopped, paused}}}

@@ -61,7 +61,9 @@ type healthJSON struct {
 func (r partitionRow) health() healthJSON {
 	h := healthJSON{Stale: r.Stale, Stalled: r.Stalled, CompactionRisk: r.CompactionRisk, Stop: r.Stop}
 	if r.Lag < 0 && r.SeenLag >= 0 && r.Stop == nil {
-		h.LastKnownSourceOffset, h.LastKnownLag, h.LastKnownAgeMillis = &r.SeenSourceOffset, &r.SeenLag, new(r.SeenSourceAge.Milliseconds())
+		h.LastKnownSourceOffset = &r.SeenSourceOffset
+		h.LastKnownLag = &r.SeenLag
+		h.LastKnownAgeMillis = new(r.SeenSourceAge.Milliseconds())
 	}
 	return h
 }

@@ -24,11 +24,20 @@ type MirrorOptions struct {
 // for kagami mirror. It never connects to the source. The caller validates the options.
 func RunMirrorAction(ctx context.Context, c *client.Client, name string, o MirrorOptions, s Streams) error {
 	t := newMirrorsTool(s)
-	t.client, t.source, t.native = c, nil, true
+	t.client = c
+	t.source = nil
+	t.native = true
 	t.all = o.All
-	t.bootstrap, t.commandConfig = &o.Connection.Bootstrap, &o.Connection.CommandConfig
-	t.mirror, t.topics, t.exclude = &o.Mirror, &o.Topics, &o.Exclude
-	t.asJSON, t.failed, t.dryRun, t.waits, t.force = &o.JSON, &o.Failed, &o.DryRun, &o.Wait, &o.Force
+	t.bootstrap = &o.Connection.Bootstrap
+	t.commandConfig = &o.Connection.CommandConfig
+	t.mirror = &o.Mirror
+	t.topics = &o.Topics
+	t.exclude = &o.Exclude
+	t.asJSON = &o.JSON
+	t.failed = &o.Failed
+	t.dryRun = &o.DryRun
+	t.waits = &o.Wait
+	t.force = &o.Force
 	actions := mirrorActions()
 	err := actions[slices.IndexFunc(actions, func(a action) bool { return a.name == name })].run(t, ctx)
 	if errors.Is(err, errPrinted) {

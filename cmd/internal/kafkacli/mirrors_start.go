@@ -80,7 +80,8 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	include, exclude := messages.ParseList(*t.topics), messages.ParseList(*t.exclude)
+	include := messages.ParseList(*t.topics)
+	exclude := messages.ParseList(*t.exclude)
 	if *t.dryRun {
 		return t.dryRunStart(ctx, include, exclude)
 	}
@@ -245,7 +246,8 @@ func (t *mirrorsTool) sourceTopics(ctx context.Context, stored map[string]string
 func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(typ), name
+	res.ResourceType = kmsg.ConfigResourceType(typ)
+	res.ResourceName = name
 	res.ConfigNames = keys
 	req.Resources = append(req.Resources, res)
 	req.IncludeSynonyms = synonyms

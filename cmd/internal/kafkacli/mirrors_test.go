@@ -118,7 +118,11 @@ type part = wire.DescribeClusterMirrorsResponsePartitionDetail
 
 func describedPartition(partition int32, source, dest, lag int64, state string) part {
 	p := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
-	p.PartitionIndex, p.SourceOffset, p.DestinationOffset, p.Lag, p.State = partition, source, dest, lag, state
+	p.PartitionIndex = partition
+	p.SourceOffset = source
+	p.DestinationOffset = dest
+	p.Lag = lag
+	p.State = state
 	return p
 }
 
@@ -154,13 +158,16 @@ func (d *fakeDestination) serveConfigs(configs map[string]*string) {
 		resp := kmsg.NewPtrDescribeConfigsResponse()
 		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
 			res := kmsg.NewDescribeConfigsResponseResource()
-			res.ResourceType, res.ResourceName = r.ResourceType, r.ResourceName
+			res.ResourceType = r.ResourceType
+			res.ResourceName = r.ResourceName
 			if configs == nil {
 				res.ErrorCode = wire.CodeUnknownClusterMirror
 			}
 			for name, value := range configs {
 				cfg := kmsg.NewDescribeConfigsResponseResourceConfig()
-				cfg.Name, cfg.Value, cfg.IsSensitive = name, value, value == nil
+				cfg.Name = name
+				cfg.Value = value
+				cfg.IsSensitive = value == nil
 				res.Configs = append(res.Configs, cfg)
 			}
 			resp.Resources = append(resp.Resources, res)
@@ -340,8 +347,13 @@ func TestDescribeJSONIncludesTruncatedAndSkippedOffsets(t *testing.T) {
 	b := newFakeDestination(t)
 	p := describedPartition(0, 10, 4, 6, "MIRRORING")
 	p.LastMirrorEpoch = 5
-	p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = 3, 200, 7, 10
-	p.GapFrom, p.GapTo, p.GapAtMs = 0, 4, 1771239071191
+	p.CutRecords = 3
+	p.CutBytes = 200
+	p.CutFrom = 7
+	p.CutTo = 10
+	p.GapFrom = 0
+	p.GapTo = 4
+	p.GapAtMs = 1771239071191
 	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p}, "b": {describedPartition(0, -1, -1, -1, "PAUSED")}}})
 	code, out, errs := b.runMirrors(t, "--describe", "--json")
 	require.Zero(t, code, errs)
@@ -353,7 +365,8 @@ func TestDescribeJSONIncludesTruncatedAndSkippedOffsets(t *testing.T) {
 func TestDescribeFailedShowsOnlyFailedPartitionsWithErrors(t *testing.T) {
 	b := newFakeDestination(t)
 	p := describedPartition(1, 10, 4, 6, "FAILED")
-	p.RetryAttempt, p.ErrorText = 3, "connect to source: refused\nagain"
+	p.RetryAttempt = 3
+	p.ErrorText = "connect to source: refused\nagain"
 	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p, describedPartition(0, 5, 5, 0, "MIRRORING")}}})
 	code, out, errs := b.runMirrors(t, "--describe", "--failed")
 	require.Zero(t, code, errs)

@@ -18,9 +18,11 @@ type column struct {
 
 // printTable prints a header and the rows. It ignores values beyond the last column.
 func printTable(w io.Writer, columns []column, rows [][]string) {
-	titles, widths := make([]string, len(columns)), make([]int, len(columns))
+	titles := make([]string, len(columns))
+	widths := make([]int, len(columns))
 	for i, c := range columns {
-		titles[i], widths[i] = c.title, cmp.Or(c.width, len(c.title))
+		titles[i] = c.title
+		widths[i] = cmp.Or(c.width, len(c.title))
 		for _, row := range rows {
 			if !c.overflow {
 				widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))

@@ -154,7 +154,8 @@ var settingName = regexp.MustCompile(`^[\w>\[\]-]+(\.[\w>\[\]-]+)*\.[a-z][\w\[\]
 
 // remaining names the settings that no flow has taken, grouped by the reason.
 func (o *output) remaining(d *deployment) {
-	byReason, hidden := map[string][]string{}, 0
+	byReason := map[string][]string{}
+	hidden := 0
 	for _, key := range slices.Sorted(maps.Keys(d.values)) {
 		if d.taken[key] {
 			continue

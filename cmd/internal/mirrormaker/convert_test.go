@@ -47,7 +47,8 @@ func TestWholeFilesConvertAsExpected(t *testing.T) {
 // requireAccepted writes the secrets to which a mirrors file refers, and validates its mirrors as the controller does.
 func requireAccepted(t *testing.T, text string) {
 	t.Helper()
-	dir, pair := t.TempDir(), string(pki.SelfSigned(t, pkix.Name{CommonName: "mm2"}).PEM(t))
+	dir := t.TempDir()
+	pair := string(pki.SelfSigned(t, pkix.Name{CommonName: "mm2"}).PEM(t))
 	text = strings.ReplaceAll(text, secretsDir, "secrets/")
 	for _, reference := range regexp.MustCompile(`\{file: (secrets/([^/]+)/(\S+))\}`).FindAllStringSubmatch(text, -1) {
 		content := pair

@@ -35,7 +35,8 @@ type setting struct{ key, value string }
 func (d *deployment) take(keys ...string) (found setting) {
 	for _, key := range keys {
 		if value, ok := d.values[key]; ok {
-			found, d.taken[key] = setting{key, strings.TrimSpace(value)}, true
+			found = setting{key, strings.TrimSpace(value)}
+			d.taken[key] = true
 		}
 	}
 	return found
@@ -108,7 +109,8 @@ var plainSeparator = regexp.MustCompile(`^[._-]+$`)
 
 // convertPolicy comments on the names of the copies. It returns the pattern of the topics that the flow skips to avoid a cycle, if that is known.
 func (f *flow) convertPolicy() string {
-	class, separator := f.option("replication.policy.class"), f.option("replication.policy.separator")
+	class := f.option("replication.policy.class")
+	separator := f.option("replication.policy.separator")
 	if separator.key == "" {
 		separator.value = "."
 	}
@@ -140,7 +142,9 @@ func (f *flow) convertGroups() {
 
 // selection converts the filter for a kind of name, "topic" or "group".
 func (f *flow) selection(kind string, defaultExclude ...string) selection {
-	include, exclude, old := f.option(kind+"s"), f.option(kind+"s.exclude"), f.option(kind+"s.blacklist")
+	include := f.option(kind + "s")
+	exclude := f.option(kind + "s.exclude")
+	old := f.option(kind + "s.blacklist")
 	if class := f.option(kind + ".filter.class"); class.value != "" && !strings.HasPrefix(class.value, "org.apache.kafka.connect.mirror.Default") {
 		f.notef("Review: the filter in %s has no equivalent, so the mirror selects all %ss.", class.key, kind)
 		return selection{include: []string{matchAll}}

@@ -77,7 +77,8 @@ func cutLookaheads(pattern string) (rest string, excluded []string) {
 // alternatives splits a list into its patterns. MirrorMaker 2 joins the items with bars and compiles them as one
 // expression. So a comma within a group is a bar too, and a flag such as (?i) applies to all later items.
 func alternatives(list string) (patterns []string) {
-	rest, flags := listComma.ReplaceAllString(list, "|"), ""
+	rest := listComma.ReplaceAllString(list, "|")
+	flags := ""
 	for rest != "" {
 		end := indexOutside(rest, '|')
 		if end < 0 {
@@ -108,7 +109,8 @@ func indexOutside(pattern string, c byte) int {
 // outside yields the positions in a pattern that are neither escaped nor within a group, a class or a count.
 func outside(pattern string) iter.Seq[int] {
 	return func(yield func(int) bool) {
-		groups, classes := 0, 0
+		groups := 0
+		classes := 0
 		for i := 0; i < len(pattern); i++ {
 			if groups == 0 && classes == 0 && !yield(i) {
 				return

@@ -45,7 +45,9 @@ func New(w io.Writer) *Meter { return &Meter{w: w, terminal: IsTerminal(w), cloc
 func (m *Meter) Show(task string, left int64, unit string) {
 	if task != m.task {
 		m.Clear()
-		m.task, m.done, m.left = task, 0, left
+		m.task = task
+		m.done = 0
+		m.left = left
 		if !m.terminal {
 			m.printedAt = m.clock.Now()
 			_, _ = fmt.Fprintln(m.w, task)
@@ -56,13 +58,15 @@ func (m *Meter) Show(task string, left int64, unit string) {
 	}
 	if !m.terminal {
 		if now := m.clock.Now(); left >= 0 && left != m.left && now.Sub(m.printedAt) >= lineInterval {
-			m.printedAt, m.left = now, left
+			m.printedAt = now
+			m.left = left
 			_, _ = fmt.Fprintln(m.w, describe(task, left, unit))
 		}
 		return
 	}
 	if left > 0 {
-		m.done, m.left = m.done+max(0, m.left-left), left
+		m.done = m.done + max(0, m.left-left)
+		m.left = left
 		m.bar.ChangeMax64(m.done + left)
 		m.bar.Describe(describe(task, left, unit))
 	}
@@ -79,5 +83,6 @@ func (m *Meter) Clear() {
 	if m.bar != nil {
 		_ = m.bar.Clear()
 	}
-	m.task, m.bar = "", nil
+	m.task = ""
+	m.bar = nil
 }

@@ -13,7 +13,8 @@ func TestDrainProtectsTheLastCompleteCopyOfAQuarantineEntry(t *testing.T) {
 	entry := func(id string, reason messages.RemovalReason, start, end int64) []quarantineEntry {
 		return []quarantineEntry{{EntryID: id, Reason: string(reason), StartOffset: start, EndOffset: end}}
 	}
-	tail, unreadable := entry("a", messages.RemovalFailback, 10, 20), entry("a", messages.QuarantineDamaged, 0, 0)
+	tail := entry("a", messages.RemovalFailback, 10, 20)
+	unreadable := entry("a", messages.QuarantineDamaged, 0, 0)
 	for name, row := range map[string]struct {
 		own, remaining []quarantineEntry
 		want           bool

@@ -188,10 +188,12 @@ func (r *runner) alterConfig(ctx context.Context, change kadm.AlterConfig, node 
 }
 
 func (r *runner) reportProgress(s *snapshot) {
-	moving, bytes := 0, int64(0)
+	moving := 0
+	bytes := int64(0)
 	for _, p := range s.partitions {
 		if p.moving {
-			moving, bytes = moving+1, bytes+s.bytesLeft(p)
+			moving = moving + 1
+			bytes = bytes + s.bytesLeft(p)
 		}
 	}
 	for _, m := range r.queued {

@@ -95,7 +95,8 @@ func (r *Report) writeDifferences(b *page) {
 		if d.Harm != "" {
 			kept["with possible harm"]++
 		}
-		keep, harm := cmp.Or(d.Keep, "UNDECIDED"), cmp.Or(d.Harm, "-")
+		keep := cmp.Or(d.Keep, "UNDECIDED")
+		harm := cmp.Or(d.Harm, "-")
 		if d.ACL == "" {
 			configs = append(configs, []any{d.Name, cmp.Or(d.Kagami, `""`), cmp.Or(d.Target, `""`), keep, harm})
 		} else {
@@ -173,7 +174,8 @@ func (r *Report) originalConfigs(topics []string) (rows [][]any) {
 		adopted[t.Name] = t
 	}
 	for _, name := range topics {
-		t, configs := adopted[name], messages.AdoptionLock()
+		t := adopted[name]
+		configs := messages.AdoptionLock()
 		maps.Copy(configs, t.Interim)
 		for key := range configs {
 			configs[key] = cmp.Or(t.Replaced[key], t.Retention[key], "(unset)")

@@ -61,7 +61,8 @@ func (c Command) logf(format string, args ...any) {
 }
 
 func (c Command) send(ctx context.Context, action messages.TargetAction, request messages.TargetRequest) (*Report, error) {
-	request.Action, request.Mirror = action, c.Mirror
+	request.Action = action
+	request.Mirror = c.Mirror
 	report, err := c.Cluster.Target(ctx, request)
 	if err != nil {
 		return nil, err
@@ -447,7 +448,8 @@ func (r *Report) writeAdoptions(b *page) {
 		sum.Kept += a.Kept
 		sum.Quarantined += a.Quarantined
 		sum.ToSend += a.ToSend
-		kept, quarantined := fmt.Sprint(a.Kept), fmt.Sprint(a.Quarantined)
+		kept := fmt.Sprint(a.Kept)
+		quarantined := fmt.Sprint(a.Quarantined)
 		if a.Replaced != "" && a.Kept == 0 {
 			kept = "nothing: " + a.Replaced
 		}

@@ -35,8 +35,11 @@ func TestWaitEndsOnlyOnFreshEvidenceFromEveryHost(t *testing.T) {
 		change  changedTarget
 		wantErr string
 	}{
-		"in sync":  {change: func(*messages.TargetReport, time.Time) {}},
-		"finished": {change: func(r *messages.TargetReport, _ time.Time) { r.Phase, r.Partitions = messages.TargetFinished, nil }},
+		"in sync": {change: func(*messages.TargetReport, time.Time) {}},
+		"finished": {change: func(r *messages.TargetReport, _ time.Time) {
+			r.Phase = messages.TargetFinished
+			r.Partitions = nil
+		}},
 		"behind":   {func(r *messages.TargetReport, _ time.Time) { r.Partitions[0].InSync = []int32{1} }, "out of sync on broker 2"},
 		"new feed": {func(r *messages.TargetReport, _ time.Time) { r.Partitions = nil }, "no partition yet"},
 		"killed, but still in the ISR": {func(r *messages.TargetReport, began time.Time) {

@@ -32,7 +32,8 @@ func followToTarget(ctx context.Context, c *client.Client, o Options, topics []c
 	if err != nil || !slices.ContainsFunc(copying, func(name string) bool { return listed[name].Fed }) {
 		return err
 	}
-	wall, here := clock.Wall{}, slices.Clone(rows)
+	wall := clock.Wall{}
+	here := slices.Clone(rows)
 	for deadline := wall.Now().Add(catchUpPatience); ; {
 		report, err := c.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: o.Mirror})
 		if errors.Is(err, kerr.ResourceNotFound) || (err == nil && !report.Feeds()) {
@@ -51,14 +52,16 @@ func followToTarget(ctx context.Context, c *client.Client, o Options, topics []c
 
 // describeTarget returns the rows with the target in place of this cluster, and whether it adds no difference.
 func describeTarget(report messages.TargetReport, topics []string, rows []compare.Row) (_ []compare.Row, equal bool) {
-	partitions, fed := map[messages.TopicPartition]messages.TargetProgress{}, map[string]bool{}
+	partitions := map[messages.TopicPartition]messages.TargetProgress{}
+	fed := map[string]bool{}
 	for _, p := range report.Partitions {
 		partitions[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = p
 	}
 	for _, name := range topics {
 		fed[name] = true
 	}
-	rows, equal = slices.Clone(rows), true
+	rows = slices.Clone(rows)
+	equal = true
 	for i, row := range rows {
 		if !row.Equal() || !fed[row.Topic] {
 			continue

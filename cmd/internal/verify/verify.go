@@ -97,7 +97,8 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 // mirrorTopics returns the mirror's topics that match o.Topics, and the set of compacted topics.
 // It skips the retired topics that it does not name exactly, and lists them in o.Notes.
 func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Topic, map[string]bool, error) {
-	mirror, patterns := o.Mirror, o.Topics
+	mirror := o.Mirror
+	patterns := o.Topics
 	want, err := messages.CompilePatterns(messages.ParseList(patterns))
 	if err != nil {
 		return nil, nil, err
@@ -233,7 +234,8 @@ func printTable(w io.Writer, rows []compare.Row, all bool) error {
 }
 
 func summarize(rows []compare.Row) string {
-	topics, different := map[string]bool{}, map[string]bool{}
+	topics := map[string]bool{}
+	different := map[string]bool{}
 	for _, r := range rows {
 		topics[r.Topic] = true
 		if !r.Equal() {

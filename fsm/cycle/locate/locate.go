@@ -70,7 +70,9 @@ func Excluding(image *metadata.Image, mirror string, patterns []string) cycle.Po
 // Topic returns the position of t for a mirror, to which it need not belong. It adds the stored facts to the given
 // ones, except for those that [Mirror] takes from the patterns and from other topics.
 func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.Facts) cycle.Position {
-	m, target, back := image.Mirror(mirror), image.Target(mirror), image.Return(mirror)
+	m := image.Mirror(mirror)
+	target := image.Target(mirror)
+	back := image.Return(mirror)
 	if m == nil {
 		m = &metadata.Mirror{}
 	}

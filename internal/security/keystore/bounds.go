@@ -148,7 +148,8 @@ func checkIterations(der []byte, depth int) error {
 				return err
 			}
 		}
-		before, der = v, rest
+		before = v
+		der = rest
 	}
 	return nil
 }

@@ -22,7 +22,8 @@ import (
 // A config that names a device, pipe or huge file must not block the node.
 func TestSpecialFilesAreRejected(t *testing.T) {
 	dir := t.TempDir()
-	pipe, large := filepath.Join(dir, "pipe"), filepath.Join(dir, "large")
+	pipe := filepath.Join(dir, "pipe")
+	large := filepath.Join(dir, "large")
 	require.NoError(t, syscall.Mkfifo(pipe, 0o600))
 	require.NoError(t, os.WriteFile(large, nil, 0o600))
 	require.NoError(t, os.Truncate(large, 1<<40))

@@ -57,9 +57,11 @@ func TestStoresLoadInEachFormatOrExplainFailure(t *testing.T) {
 	require.NoError(t, err)
 	jks := jksFile(t, p, "storepass", "keypass")
 	pemFile := writeTempFile(t, "node.pem", p.PEM(t))
-	p12File, p12TrustFile := writeTempFile(t, "node.p12", p12), writeTempFile(t, "trust.p12", p12Trust)
+	p12File := writeTempFile(t, "node.p12", p12)
+	p12TrustFile := writeTempFile(t, "trust.p12", p12Trust)
 	other := pki.SelfSigned(t, pkix.Name{CommonName: "other"})
-	keyOnly, certOnly := pemBlocks(p.PEM(t), "PRIVATE KEY"), pemBlocks(p.PEM(t), "CERTIFICATE")
+	keyOnly := pemBlocks(p.PEM(t), "PRIVATE KEY")
+	certOnly := pemBlocks(p.PEM(t), "CERTIFICATE")
 	for name, tc := range map[string]struct {
 		store, trust Store
 		wantErr      error

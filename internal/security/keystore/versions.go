@@ -33,7 +33,8 @@ func ParseVersions(newest string, protocols, suites []string) (Versions, []Setti
 	}
 	out := Versions{Min: tls.VersionTLS12, Max: tls.VersionTLS13}
 	if len(protocols) > 0 {
-		out.Min, out.Max = tls.VersionTLS13, tls.VersionTLS12
+		out.Min = tls.VersionTLS13
+		out.Max = tls.VersionTLS12
 	}
 	for _, p := range protocols {
 		v, ok := versionNames[p]
@@ -41,7 +42,8 @@ func ParseVersions(newest string, protocols, suites []string) (Versions, []Setti
 			bad("ssl.enabled.protocols", "%q is neither TLSv1.2 nor TLSv1.3", p)
 			continue
 		}
-		out.Min, out.Max = min(out.Min, v), max(out.Max, v)
+		out.Min = min(out.Min, v)
+		out.Max = max(out.Max, v)
 	}
 	switch newest {
 	case "", "TLS", "TLSv1.3":

@@ -35,9 +35,11 @@ func TestSealedValuesOpenAfterKeysAreReordered(t *testing.T) {
 		}
 		return string(b)
 	}
-	a, turned := newTestRing(t, 1, 2), newTestRing(t, 2, 1)
+	a := newTestRing(t, 1, 2)
+	turned := newTestRing(t, 2, 1)
 	for range 2000 {
-		value, at := random(200), Binding{random(20), random(20), random(5)}
+		value := random(200)
+		at := Binding{random(20), random(20), random(5)}
 		sealed, err := a.Seal(value, at)
 		require.NoError(t, err)
 		again, err := a.Seal(value, at)
@@ -56,7 +58,8 @@ func TestSealedValuesOpenAfterKeysAreReordered(t *testing.T) {
 }
 
 func TestOpenRejectsTampering(t *testing.T) {
-	r, at := newTestRing(t, 1), Binding{"config", "8", "m", "sasl.jaas.config"}
+	r := newTestRing(t, 1)
+	at := Binding{"config", "8", "m", "sasl.jaas.config"}
 	sealed, err := r.Seal("hunter2", at)
 	require.NoError(t, err)
 	for name, other := range map[string]Binding{

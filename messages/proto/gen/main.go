@@ -61,7 +61,8 @@ func generate(ctx context.Context, dir string) (map[string][]byte, error) {
 		return nil, fmt.Errorf("read descriptors: %w", err)
 	}
 	plugin.SupportedFeatures = internal_gengo.SupportedFeatures
-	plugin.SupportedEditionsMinimum, plugin.SupportedEditionsMaximum = internal_gengo.SupportedEditionsMinimum, internal_gengo.SupportedEditionsMaximum
+	plugin.SupportedEditionsMinimum = internal_gengo.SupportedEditionsMinimum
+	plugin.SupportedEditionsMaximum = internal_gengo.SupportedEditionsMaximum
 	for _, f := range plugin.Files {
 		if f.Generate {
 			internal_gengo.GenerateFile(plugin, f)

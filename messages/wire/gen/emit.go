@@ -158,7 +158,8 @@ func lowerFirst(s string) string {
 }
 
 func (e *emitter) emitMessageType() {
-	m, first := e.m, ""
+	m := e.m
+	first := ""
 	if e.hasVersionField() {
 		first = fmt.Sprintf("// Version is the encoding version, %d to %d. The constructors set the newest.\nVersion int16 `json:\"-\"`", m.valid.lo, m.valid.hi)
 	}
@@ -267,7 +268,8 @@ func (e *emitter) emitStructFuncs(name string, fields []*field) {
 // emitVersionGuard calls body to emit the code for field f. If f exists only in some versions of
 // the message, that code is wrapped in a version check. If f exists in none, nothing is emitted.
 func (e *emitter) emitVersionGuard(f *field, body func()) {
-	lo, hi := f.vers.lo, f.vers.hi
+	lo := f.vers.lo
+	hi := f.vers.hi
 	switch v := e.m.valid; {
 	case !f.vers.overlaps(v):
 		return

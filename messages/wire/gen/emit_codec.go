@@ -29,9 +29,11 @@ func (e *emitter) emitStructEncoder(name string, fields []*field) {
 		}
 	}
 	if !e.m.flexible.empty() {
-		open, end := "", ""
+		open := ""
+		end := ""
 		if e.flexibleExpr() != "true" {
-			open, end = "if "+e.flexibleExpr()+" {", "}"
+			open = "if " + e.flexibleExpr() + " {"
+			end = "}"
 		}
 		e.linef("%s", open)
 		if ts := taggedFields(fields); len(ts) == 0 {
@@ -101,7 +103,9 @@ func (e *emitter) nullableExpr(f *field) string {
 }
 
 func (e *emitter) appendField(f *field, dst string) {
-	n, flex, null := "m."+goName(f.Name), e.flexibleExpr(), e.nullableExpr(f)
+	n := "m." + goName(f.Name)
+	flex := e.flexibleExpr()
+	null := e.nullableExpr(f)
 	if f.array {
 		if null == "" {
 			e.linef("%s = appendArrayLen(%s, len(%s), %s)", dst, dst, n, flex)
@@ -150,9 +154,11 @@ func (e *emitter) emitStructDecoder(name string, fields []*field) {
 		}
 	}
 	if !e.m.flexible.empty() {
-		open, end := "", ""
+		open := ""
+		end := ""
 		if e.flexibleExpr() != "true" {
-			open, end = "if "+e.flexibleExpr()+" {", "}"
+			open = "if " + e.flexibleExpr() + " {"
+			end = "}"
 		}
 		e.linef("%s", open)
 		if ts := taggedFields(fields); len(ts) == 0 {
@@ -172,7 +178,9 @@ func (e *emitter) emitStructDecoder(name string, fields []*field) {
 }
 
 func (e *emitter) readField(f *field, r string) {
-	n, flex, null := "m."+goName(f.Name), e.flexibleExpr(), e.nullableExpr(f)
+	n := "m." + goName(f.Name)
+	flex := e.flexibleExpr()
+	null := e.nullableExpr(f)
 	if !f.array {
 		e.readValue(f, r, n, null)
 		return

@@ -179,7 +179,8 @@ var errFrame = errors.New("unsupported request")
 
 func parseRequest(frame []byte) (correlation int32, req kmsg.Request, err error) {
 	r := kbin.Reader{Src: frame}
-	key, version := r.Int16(), r.Int16()
+	key := r.Int16()
+	version := r.Int16()
 	correlation = r.Int32()
 	r.NullableString()
 	req = wire.RequestForKey(key)
@@ -244,7 +245,9 @@ func (c *Cluster) metadata(req *kmsg.MetadataRequest) kmsg.Response {
 	for _, nd := range c.nodes {
 		addr := nd.l.Addr().(*net.TCPAddr)
 		b := kmsg.NewMetadataResponseBroker()
-		b.NodeID, b.Host, b.Port = nd.id, "127.0.0.1", int32(addr.Port)
+		b.NodeID = nd.id
+		b.Host = "127.0.0.1"
+		b.Port = int32(addr.Port)
 		resp.Brokers = append(resp.Brokers, b)
 	}
 	for name, t := range c.topics {
@@ -256,7 +259,8 @@ func (c *Cluster) metadata(req *kmsg.MetadataRequest) kmsg.Response {
 		if t.Topic != nil {
 			if _, ok := c.topics[*t.Topic]; !ok {
 				mt := kmsg.NewMetadataResponseTopic()
-				mt.Topic, mt.ErrorCode = t.Topic, 3
+				mt.Topic = t.Topic
+				mt.ErrorCode = 3
 				resp.Topics = append(resp.Topics, mt)
 			}
 		}
@@ -275,10 +279,14 @@ func requestsTopic(req *kmsg.MetadataRequest, name string) bool {
 
 func metadataTopic(name string, t Topic) kmsg.MetadataResponseTopic {
 	mt := kmsg.NewMetadataResponseTopic()
-	mt.Topic, mt.TopicID = &name, t.ID
+	mt.Topic = &name
+	mt.TopicID = t.ID
 	for i, leader := range t.Leaders {
 		p := kmsg.NewMetadataResponseTopicPartition()
-		p.Partition, p.Leader, p.Replicas, p.ISR = int32(i), leader, []int32{max(leader, 0)}, []int32{max(leader, 0)}
+		p.Partition = int32(i)
+		p.Leader = leader
+		p.Replicas = []int32{max(leader, 0)}
+		p.ISR = []int32{max(leader, 0)}
 		if leader < 0 {
 			p.ErrorCode = 5 // LEADER_NOT_AVAILABLE
 		}

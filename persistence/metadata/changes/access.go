@@ -18,7 +18,8 @@ func (b Batch) ofACLs(mirror string) []change {
 	if !b.step.Delta.ACLs {
 		return nil
 	}
-	before, now := mirroredACLs(mirror, b.step.Delta.Old), mirroredACLs(mirror, b.step.Delta.New)
+	before := mirroredACLs(mirror, b.step.Delta.Old)
+	now := mirroredACLs(mirror, b.step.Delta.New)
 	var added, kept, removed, released []messages.ACL
 	for _, a := range now {
 		old := b.step.Delta.Old.ACL(a)
@@ -51,7 +52,8 @@ func (b Batch) ofSettings(mirror string) []change {
 		}
 		s, _ := metadata.OwnedSetting(rec) // the replay has decoded it before
 		before := b.step.Delta.Old.Owners(s)
-		had, has := slices.Contains(before.Mirrors, mirror), slices.Contains(rec.Mirrors, mirror)
+		had := slices.Contains(before.Mirrors, mirror)
+		has := slices.Contains(rec.Mirrors, mirror)
 		newValue := slices.Equal(before.Mirrors, rec.Mirrors) && string(before.Via) == rec.Via && !rec.Kept
 		switch _, exists := b.step.Delta.New.Setting(nil, s); {
 		case has && (!had || (rec.Mirrors[0] == mirror && newValue)):

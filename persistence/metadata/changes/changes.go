@@ -99,7 +99,8 @@ func (b Batch) Mirrors() []string {
 // Describe returns the changes of a mirror that the audit trail keeps.
 func (b Batch) Describe(mirror string) []messages.AuditChange {
 	out := slices.Concat(b.ofMirror(mirror), b.ofReturn(mirror), b.ofTarget(mirror))
-	before, now := b.step.Delta.Old, b.step.Delta.New
+	before := b.step.Delta.Old
+	now := b.step.Delta.New
 	out = append(out, ofFeed(before.Target(mirror), now.Target(mirror))...)
 	out = append(out, ofFeed(before.Return(mirror), now.Return(mirror))...)
 	for _, name := range b.topics[mirror] {
@@ -120,7 +121,8 @@ func (b Batch) Routine(mirror string) []messages.AuditChange {
 }
 
 func (b Batch) ofMirror(mirror string) []change {
-	before, now := b.step.Delta.Old.Mirror(mirror), b.step.Delta.New.Mirror(mirror)
+	before := b.step.Delta.Old.Mirror(mirror)
+	now := b.step.Delta.New.Mirror(mirror)
 	c := change{Kind: messages.AuditConfigs, Configs: b.configs[resource{messages.ResourceClusterMirror, mirror}]}
 	switch {
 	case before == now:

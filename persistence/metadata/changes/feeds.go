@@ -14,7 +14,8 @@ func ofFeed(before, now *metadata.Target) (out []change) {
 	}
 	before = earlier(before, now)
 	if now.DownSince != before.DownSince {
-		kind, since := messages.AuditTargetLost, now.DownSince
+		kind := messages.AuditTargetLost
+		since := now.DownSince
 		if since == 0 {
 			kind = messages.AuditTargetRegained
 			since = before.DownSince

@@ -13,7 +13,8 @@ import (
 )
 
 func (b Batch) ofReturn(mirror string) []change {
-	before, now := b.step.Delta.Old.Return(mirror), b.step.Delta.New.Return(mirror)
+	before := b.step.Delta.Old.Return(mirror)
+	now := b.step.Delta.New.Return(mirror)
 	if now == nil || now == before {
 		return nil
 	}
@@ -31,7 +32,8 @@ func (b Batch) ofReturn(mirror string) []change {
 		var stored struct{ Phase string }
 		old, ok := record.(*wire.HandbackRecord)
 		if ok && old.Handback != nil && json.Unmarshal([]byte(*old.Handback), &stored) == nil {
-			c.From, c.To = "", stored.Phase
+			c.From = ""
+			c.To = stored.Phase
 		}
 	}
 	out := ofTargetTopics(before, now)
@@ -42,7 +44,8 @@ func (b Batch) ofReturn(mirror string) []change {
 }
 
 func (b Batch) ofReturnedPartitions(mirror string) (out []change) {
-	before, now := b.step.Delta.Old.Return(mirror), b.step.Delta.New.Return(mirror)
+	before := b.step.Delta.Old.Return(mirror)
+	now := b.step.Delta.New.Return(mirror)
 	if now == nil || now == before {
 		return nil
 	}

@@ -12,7 +12,8 @@ import (
 )
 
 func (b Batch) ofTarget(mirror string) []change {
-	before, now := b.step.Delta.Old.Target(mirror), b.step.Delta.New.Target(mirror)
+	before := b.step.Delta.Old.Target(mirror)
+	now := b.step.Delta.New.Target(mirror)
 	if now == nil || now == before {
 		return nil
 	}

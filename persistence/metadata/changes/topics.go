@@ -21,8 +21,10 @@ func MembershipOf(t *metadata.Topic, mirror string) messages.Membership {
 
 // ofTopic describes a topic that belongs to the mirror before or after the batch.
 func (b Batch) ofTopic(mirror, name string) (out []change) {
-	before, now := b.step.Delta.Old.Topic(name), b.step.Delta.New.Topic(name)
-	was, is := MembershipOf(before, mirror), MembershipOf(now, mirror)
+	before := b.step.Delta.Old.Topic(name)
+	now := b.step.Delta.New.Topic(name)
+	was := MembershipOf(before, mirror)
+	is := MembershipOf(now, mirror)
 	if before != nil && isQuarantined(b.step.Delta.New, before) && !isQuarantined(b.step.Delta.Old, before) {
 		out = append(out, change{Kind: messages.AuditQuarantined})
 	}
@@ -108,7 +110,8 @@ func (b Batch) ofMember(before, now *metadata.Topic) (out []change) {
 
 func (b Batch) ofLeaders(mirror string) (out []change) {
 	for _, name := range b.topics[mirror] {
-		before, now := b.step.Delta.Old.Topic(name), b.step.Delta.New.Topic(name)
+		before := b.step.Delta.Old.Topic(name)
+		now := b.step.Delta.New.Topic(name)
 		if mirrorOf(before) != mirrorOf(now) || before.CreatedAt != now.CreatedAt {
 			continue
 		}
@@ -122,7 +125,8 @@ func (b Batch) ofLeaders(mirror string) (out []change) {
 				Detail: fmt.Sprintf("epoch was %d", old.LeaderEpoch),
 			}
 			if p.Leader != old.Leader {
-				c.From, c.To = fmt.Sprintf("node %d", old.Leader), fmt.Sprintf("node %d", p.Leader)
+				c.From = fmt.Sprintf("node %d", old.Leader)
+				c.To = fmt.Sprintf("node %d", p.Leader)
 			}
 			out = append(out, c)
 		}

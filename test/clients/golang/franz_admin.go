@@ -12,7 +12,10 @@ func franzAdmin(ctx context.Context, j *job) error {
 		return err
 	}
 	defer cl.Close()
-	adm, topic, records, group := kadm.NewClient(cl), j.text("topic"), j.text("records"), j.text("group")
+	adm := kadm.NewClient(cl)
+	topic := j.text("topic")
+	records := j.text("records")
+	group := j.text("group")
 	if j.text("phase") == "remove" {
 		_, err := adm.DeleteGroup(ctx, group)
 		if err := j.step("delete-group", err); err != nil {
@@ -21,7 +24,8 @@ func franzAdmin(ctx context.Context, j *job) error {
 		_, err = adm.DeleteTopic(ctx, topic)
 		return j.step("delete-topic", err)
 	}
-	hour, two := "3600000", "7200000"
+	hour := "3600000"
+	two := "7200000"
 	_, err = adm.CreateTopic(ctx, 2, 1, map[string]*string{"retention.ms": &hour}, topic)
 	if err := j.step("create-topic", err); err != nil {
 		return err

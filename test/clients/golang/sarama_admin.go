@@ -17,14 +17,17 @@ func saramaAdmin(_ context.Context, j *job) error {
 		return err
 	}
 	defer adm.Close()
-	topic, records, group := j.text("topic"), j.text("records"), j.text("group")
+	topic := j.text("topic")
+	records := j.text("records")
+	group := j.text("group")
 	if j.text("phase") == "remove" {
 		if err := j.step("delete-group", adm.DeleteConsumerGroup(group)); err != nil {
 			return err
 		}
 		return j.step("delete-topic", adm.DeleteTopic(topic))
 	}
-	hour, two := "3600000", "7200000"
+	hour := "3600000"
+	two := "7200000"
 	if err := j.step("create-topic", adm.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: 2, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": &hour}}, false)); err != nil {
 		return err
 	}

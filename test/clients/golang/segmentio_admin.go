@@ -10,7 +10,9 @@ import (
 
 func segmentioAdmin(ctx context.Context, j *job) error {
 	c := &kafka.Client{Addr: kafka.TCP(j.bootstrap()...), Transport: &kafka.Transport{ClientID: j.text("name")}}
-	topic, records, group := j.text("topic"), j.text("records"), j.text("group")
+	topic := j.text("topic")
+	records := j.text("records")
+	group := j.text("group")
 	if j.text("phase") == "remove" {
 		deleted, err := c.DeleteGroups(ctx, &kafka.DeleteGroupsRequest{GroupIDs: []string{group}})
 		if err == nil {

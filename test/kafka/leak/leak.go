@@ -68,9 +68,11 @@ func encodings(secret string) map[string][]byte {
 	}
 	var le, be []byte
 	for _, u := range utf16.Encode([]rune(secret)) {
-		le, be = binary.LittleEndian.AppendUint16(le, u), binary.BigEndian.AppendUint16(be, u)
+		le = binary.LittleEndian.AppendUint16(le, u)
+		be = binary.BigEndian.AppendUint16(be, u)
 	}
-	out["UTF-16LE"], out["UTF-16BE"] = le, be
+	out["UTF-16LE"] = le
+	out["UTF-16BE"] = be
 	return out
 }
 

@@ -100,7 +100,8 @@ func (p *Faulty) waitWhileBlackHole() Fault { return p.waitWhile(BlackHole) }
 func (p *Faulty) waitWhile(blocking Fault) Fault {
 	for {
 		p.mu.Lock()
-		f, changed := p.fault, p.changed
+		f := p.fault
+		changed := p.changed
 		p.mu.Unlock()
 		if f != blocking {
 			return f

@@ -43,7 +43,9 @@ type Spec struct {
 
 // Build encodes a batch with a valid CRC, without using the encoder under test.
 func Build(s Spec) []byte {
-	payload, count, last := s.Payload, s.Count, s.LastOffsetDelta
+	payload := s.Payload
+	count := s.Count
+	last := s.LastOffsetDelta
 	if payload == nil {
 		count = int32(len(s.Records))
 		numbered := false
@@ -69,9 +71,13 @@ func Build(s Spec) []byte {
 	set(s.LogAppendTime, batch.AttrLogAppendTime)
 	set(s.Transactional, batch.AttrTransactional)
 	set(s.Control, batch.AttrControl)
-	pid, pepoch, seq := int64(-1), int16(-1), int32(-1)
+	pid := int64(-1)
+	pepoch := int16(-1)
+	seq := int32(-1)
 	if s.Producer {
-		pid, pepoch, seq = s.ProducerID, s.ProducerEpoch, s.BaseSequence
+		pid = s.ProducerID
+		pepoch = s.ProducerEpoch
+		seq = s.BaseSequence
 	}
 	timestamp := cmp.Or(s.Timestamp, testkit.Timestamp())
 	be := binary.BigEndian

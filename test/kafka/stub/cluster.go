@@ -203,7 +203,8 @@ func (c *Cluster) Wait(ctx context.Context, ok func(*State, []Seen) bool) error 
 	for {
 		c.mu.Lock()
 		done := ok(&c.state, c.seen)
-		wake, requested := c.changed, c.requested
+		wake := c.changed
+		requested := c.requested
 		c.mu.Unlock()
 		if done {
 			return nil
@@ -322,7 +323,8 @@ func (b *Broker) listen(address string) error {
 		return fmt.Errorf("listen at %s: %w", address, err)
 	}
 	b.mu.Lock()
-	b.address, b.listener = l.Addr().String(), l
+	b.address = l.Addr().String()
+	b.listener = l
 	b.mu.Unlock()
 	if b.c.tls != nil {
 		l = tls.NewListener(l, b.c.tls)

@@ -74,7 +74,8 @@ func (b *Broker) fetch(req *Request) kmsg.Response {
 	session, incremental, code := b.openSession(body)
 	if code != 0 {
 		resp := kmsg.NewPtrFetchResponse()
-		resp.Version, resp.ErrorCode = body.Version, code
+		resp.Version = body.Version
+		resp.ErrorCode = code
 		return resp
 	}
 	over := make(chan struct{})
@@ -83,7 +84,8 @@ func (b *Broker) fetch(req *Request) kmsg.Response {
 	for last := false; ; {
 		b.c.mu.Lock()
 		resp, ready := b.buildFetchResponseLocked(body, session, incremental, last)
-		wake, closed := b.c.changed, b.c.closed
+		wake := b.c.changed
+		closed := b.c.closed
 		b.c.mu.Unlock()
 		if ready || last || closed {
 			return resp
@@ -99,7 +101,10 @@ func (b *Broker) fetch(req *Request) kmsg.Response {
 // openSession finds or creates the request's fetch session and updates its partitions.
 func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, incremental bool, code int16) {
 	var none, sticky bool
-	b.c.Read(func(st *State) { none, sticky = st.NoSessions, st.StickySessions })
+	b.c.Read(func(st *State) {
+		none = st.NoSessions
+		sticky = st.StickySessions
+	})
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if req.Version < 7 || req.SessionEpoch <= 0 {
@@ -107,7 +112,8 @@ func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, increment
 		s = &fetchSession{partitions: make(map[fetchKey]*sessionPartition)}
 		if req.Version >= 7 && req.SessionEpoch == 0 && !none {
 			b.lastID++
-			s.id, s.epoch = b.lastID, 1
+			s.id = b.lastID
+			s.epoch = 1
 			b.sessions[s.id] = s
 		}
 	} else {
@@ -149,8 +155,11 @@ func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, increment
 // waiting for more data.
 func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSession, incremental, last bool) (*kmsg.FetchResponse, bool) {
 	resp := kmsg.NewPtrFetchResponse()
-	resp.Version, resp.SessionID = req.Version, s.id
-	room, total, ready := int(req.MaxBytes), 0, false
+	resp.Version = req.Version
+	resp.SessionID = s.id
+	room := int(req.MaxBytes)
+	total := 0
+	ready := false
 	index := make(map[fetchKey]int)
 	type update struct {
 		sp        *sessionPartition
@@ -179,7 +188,8 @@ func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSessio
 			i = len(resp.Topics)
 			index[tk] = i
 			t := kmsg.NewFetchResponseTopic()
-			t.Topic, t.TopicID = k.topic, k.id
+			t.Topic = k.topic
+			t.TopicID = k.id
 			resp.Topics = append(resp.Topics, t)
 		}
 		resp.Topics[i].Partitions = append(resp.Topics[i].Partitions, kp)
@@ -187,7 +197,9 @@ func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSessio
 	ready = ready || total >= int(req.MinBytes)
 	if ready || last {
 		for _, u := range updates {
-			u.sp.sent, u.sp.sentHW, u.sp.sentStart = true, u.hw, u.start
+			u.sp.sent = true
+			u.sp.sentHW = u.hw
+			u.sp.sentStart = u.start
 		}
 		// Like Kafka, move the partitions that returned data to the end of the session's order, so
 		// that the other partitions are served first next time.
@@ -209,7 +221,9 @@ func fairnessRank(hasData bool) int {
 // immediately.
 func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.FetchRequestTopicPartition, room int, first bool) (kp kmsg.FetchResponseTopicPartition, urgent bool) {
 	kp = kmsg.NewFetchResponseTopicPartition()
-	kp.Partition, kp.HighWatermark, kp.LastStableOffset = k.partition, -1, -1
+	kp.Partition = k.partition
+	kp.HighWatermark = -1
+	kp.LastStableOffset = -1
 	refuse := func(code int16) (kmsg.FetchResponseTopicPartition, bool) {
 		kp.ErrorCode = code
 		return kp, true
@@ -217,7 +231,8 @@ func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req 
 	t := b.c.state.Topics[k.topic]
 	unknown := codeUnknownTopic
 	if resp.Version >= 13 {
-		t, unknown = b.c.state.byID(k.id), codeUnknownTopicID
+		t = b.c.state.byID(k.id)
+		unknown = codeUnknownTopicID
 	}
 	if t == nil || k.partition < 0 || int(k.partition) >= len(t.Partitions) {
 		return refuse(unknown)
@@ -227,7 +242,8 @@ func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req 
 		if resp.Version < 16 || p.NoHint {
 			return
 		}
-		kp.CurrentLeader.LeaderID, kp.CurrentLeader.LeaderEpoch = p.Leader, p.Epoch
+		kp.CurrentLeader.LeaderID = p.Leader
+		kp.CurrentLeader.LeaderEpoch = p.Epoch
 		if p.Leader >= 0 && int(p.Leader) < len(b.c.brokers) {
 			n := kmsg.NewFetchResponseBroker()
 			n.NodeID = p.Leader
@@ -260,7 +276,8 @@ func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req 
 			return refuse(codeOffsetOutOfRange)
 		}
 		if e < req.LastFetchedEpoch || end < req.FetchOffset {
-			kp.DivergingEpoch.Epoch, kp.DivergingEpoch.EndOffset = e, end
+			kp.DivergingEpoch.Epoch = e
+			kp.DivergingEpoch.EndOffset = end
 			return kp, true
 		}
 	}

@@ -56,7 +56,9 @@ func (b *Broker) apiVersions(req *Request) kmsg.Response {
 				continue
 			}
 			k := kmsg.NewApiVersionsResponseApiKey()
-			k.ApiKey, k.MinVersion, k.MaxVersion = key, r.Min, r.Max
+			k.ApiKey = key
+			k.MinVersion = r.Min
+			k.MaxVersion = r.Max
 			resp.ApiKeys = append(resp.ApiKeys, k)
 		}
 	})
@@ -90,7 +92,9 @@ func (b *Broker) metadata(req *kmsg.MetadataRequest) kmsg.Response {
 			}
 			if t == nil {
 				m := kmsg.NewMetadataResponseTopic()
-				m.Topic, m.TopicID, m.ErrorCode = rt.Topic, rt.TopicID, codeUnknownTopic
+				m.Topic = rt.Topic
+				m.TopicID = rt.TopicID
+				m.ErrorCode = codeUnknownTopic
 				resp.Topics = append(resp.Topics, m)
 				continue
 			}
@@ -102,14 +106,19 @@ func (b *Broker) metadata(req *kmsg.MetadataRequest) kmsg.Response {
 
 func metadataTopic(t *Topic, version int16) kmsg.MetadataResponseTopic {
 	m := kmsg.NewMetadataResponseTopic()
-	m.Topic, m.IsInternal, m.ErrorCode = new(t.Name), t.Internal, t.Code
+	m.Topic = new(t.Name)
+	m.IsInternal = t.Internal
+	m.ErrorCode = t.Code
 	if version >= 10 {
 		m.TopicID = t.ID
 	}
 	for i, p := range t.Partitions {
 		mp := kmsg.NewMetadataResponseTopicPartition()
-		mp.Partition, mp.Leader, mp.LeaderEpoch = int32(i), p.Leader, p.Epoch
-		mp.Replicas, mp.ISR = []int32{max(0, p.Leader)}, []int32{max(0, p.Leader)}
+		mp.Partition = int32(i)
+		mp.Leader = p.Leader
+		mp.LeaderEpoch = p.Epoch
+		mp.Replicas = []int32{max(0, p.Leader)}
+		mp.ISR = []int32{max(0, p.Leader)}
 		if p.Leader < 0 {
 			const leaderNotAvailable = 5
 			mp.ErrorCode = leaderNotAvailable
@@ -137,7 +146,9 @@ func (b *Broker) listOffsets(req *kmsg.ListOffsetsRequest) kmsg.Response {
 
 func (b *Broker) listOffset(t *Topic, req kmsg.ListOffsetsRequestTopicPartition) kmsg.ListOffsetsResponseTopicPartition {
 	kp := kmsg.NewListOffsetsResponseTopicPartition()
-	kp.Partition, kp.Offset, kp.Timestamp = req.Partition, -1, -1
+	kp.Partition = req.Partition
+	kp.Offset = -1
+	kp.Timestamp = -1
 	if t == nil || int(req.Partition) >= len(t.Partitions) {
 		kp.ErrorCode = codeUnknownTopic
 		return kp
@@ -151,9 +162,11 @@ func (b *Broker) listOffset(t *Topic, req kmsg.ListOffsetsRequestTopicPartition)
 	case req.CurrentLeaderEpoch > p.Epoch:
 		kp.ErrorCode = codeUnknownLeaderEpoch
 	case req.Timestamp == -2:
-		kp.Offset, kp.LeaderEpoch = p.LogStart, p.Epoch
+		kp.Offset = p.LogStart
+		kp.LeaderEpoch = p.Epoch
 	default:
-		kp.Offset, kp.LeaderEpoch = p.HighWatermark(), p.Epoch
+		kp.Offset = p.HighWatermark()
+		kp.LeaderEpoch = p.Epoch
 	}
 	return kp
 }
@@ -167,7 +180,9 @@ func (b *Broker) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest) kms
 			t.Topic = rt.Topic
 			for _, rp := range rt.Partitions {
 				kp := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
-				kp.Partition, kp.LeaderEpoch, kp.EndOffset = rp.Partition, -1, -1
+				kp.Partition = rp.Partition
+				kp.LeaderEpoch = -1
+				kp.EndOffset = -1
 				if st := s.Topics[rt.Topic]; st == nil || int(rp.Partition) >= len(st.Partitions) {
 					kp.ErrorCode = codeUnknownTopic
 				} else {
@@ -184,11 +199,15 @@ func (b *Broker) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest) kms
 // findCoordinator reports this broker as the coordinator of every group.
 func (b *Broker) findCoordinator(req *kmsg.FindCoordinatorRequest) kmsg.Response {
 	resp := kmsg.NewPtrFindCoordinatorResponse()
-	resp.Version, resp.NodeID = req.Version, b.ID
+	resp.Version = req.Version
+	resp.NodeID = b.ID
 	resp.Host, resp.Port = b.hostPort()
 	for _, key := range req.CoordinatorKeys {
 		c := kmsg.NewFindCoordinatorResponseCoordinator()
-		c.Key, c.NodeID, c.Host, c.Port = key, b.ID, resp.Host, resp.Port
+		c.Key = key
+		c.NodeID = b.ID
+		c.Host = resp.Host
+		c.Port = resp.Port
 		resp.Coordinators = append(resp.Coordinators, c)
 	}
 	return resp
@@ -206,7 +225,10 @@ func (b *Broker) offsetFetch(req *kmsg.OffsetFetchRequest) kmsg.Response {
 				t.Topic = topic
 				for p, o := range parts {
 					kp := kmsg.NewOffsetFetchResponseGroupTopicPartition()
-					kp.Partition, kp.Offset, kp.LeaderEpoch, kp.Metadata = p, o.Offset, o.Epoch, new(o.Metadata)
+					kp.Partition = p
+					kp.Offset = o.Offset
+					kp.LeaderEpoch = o.Epoch
+					kp.Metadata = new(o.Metadata)
 					t.Partitions = append(t.Partitions, kp)
 				}
 				g.Topics = append(g.Topics, t)
@@ -221,7 +243,10 @@ func (b *Broker) offsetFetch(req *kmsg.OffsetFetchRequest) kmsg.Response {
 			t.Topic = topic
 			for p, o := range parts {
 				kp := kmsg.NewOffsetFetchResponseTopicPartition()
-				kp.Partition, kp.Offset, kp.LeaderEpoch, kp.Metadata = p, o.Offset, o.Epoch, new(o.Metadata)
+				kp.Partition = p
+				kp.Offset = o.Offset
+				kp.LeaderEpoch = o.Epoch
+				kp.Metadata = new(o.Metadata)
 				t.Partitions = append(t.Partitions, kp)
 			}
 			resp.Topics = append(resp.Topics, t)
@@ -258,7 +283,8 @@ func (b *Broker) describeShares(req *kmsg.DescribeShareGroupOffsetsRequest) kmsg
 				t.Topic = topic
 				for p, o := range parts {
 					kp := kmsg.NewDescribeShareGroupOffsetsResponseGroupTopicPartition()
-					kp.Partition, kp.StartOffset = p, o.Offset
+					kp.Partition = p
+					kp.StartOffset = o.Offset
 					t.Partitions = append(t.Partitions, kp)
 				}
 				g.Topics = append(g.Topics, t)
@@ -280,7 +306,10 @@ func (b *Broker) listGroups(req *kmsg.ListGroupsRequest) kmsg.Response {
 				continue
 			}
 			kg := kmsg.NewListGroupsResponseGroup()
-			kg.Group, kg.ProtocolType, kg.GroupState, kg.GroupType = name, "consumer", g.State, g.Type
+			kg.Group = name
+			kg.ProtocolType = "consumer"
+			kg.GroupState = g.State
+			kg.GroupType = g.Type
 			resp.Groups = append(resp.Groups, kg)
 		}
 	})
@@ -293,7 +322,8 @@ func (b *Broker) describeConfigs(req *kmsg.DescribeConfigsRequest) kmsg.Response
 	b.c.Read(func(s *State) {
 		for _, rr := range req.Resources {
 			r := kmsg.NewDescribeConfigsResponseResource()
-			r.ResourceType, r.ResourceName = rr.ResourceType, rr.ResourceName
+			r.ResourceType = rr.ResourceType
+			r.ResourceName = rr.ResourceName
 			t := s.Topics[rr.ResourceName]
 			switch {
 			case rr.ResourceType != kmsg.ConfigResourceTypeTopic:
@@ -320,7 +350,9 @@ func (b *Broker) describeConfigs(req *kmsg.DescribeConfigsRequest) kmsg.Response
 
 func configEntry(name, value string, source kmsg.ConfigSource) kmsg.DescribeConfigsResponseResourceConfig {
 	c := kmsg.NewDescribeConfigsResponseResourceConfig()
-	c.Name, c.Value, c.Source = name, new(value), source
+	c.Name = name
+	c.Value = new(value)
+	c.Source = source
 	c.IsDefault = source == kmsg.ConfigSourceDefaultConfig
 	return c
 }
@@ -359,7 +391,8 @@ func (b *Broker) describeMirrors(req *wire.DescribeClusterMirrorsRequest) kmsg.R
 			known := slices.ContainsFunc(s.Mirrors[b.ID], func(m wire.DescribeClusterMirrorsResponseDescribedMirror) bool { return m.MirrorName == name })
 			if !known {
 				m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
-				m.MirrorName, m.ErrorCode = name, wire.CodeUnknownClusterMirror
+				m.MirrorName = name
+				m.ErrorCode = wire.CodeUnknownClusterMirror
 				resp.Mirrors = append(resp.Mirrors, m)
 			}
 		}

@@ -120,7 +120,9 @@ func (b *Broker) readRequest(conn net.Conn) (*Request, int32, error) {
 		return nil, 0, err
 	}
 	r := kbin.Reader{Src: frame}
-	key, version, corr := r.Int16(), r.Int16(), r.Int32()
+	key := r.Int16()
+	version := r.Int16()
+	corr := r.Int32()
 	client := r.NullableString()
 	offered, ok := b.supportedVersions(key)
 	if key == keyAPIVersions && ok && (version < offered.Min || version > offered.Max) {

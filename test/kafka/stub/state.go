@@ -146,7 +146,8 @@ func (p *Partition) Truncate(offset int64) {
 // its end offset. If the requested epoch is older than the whole log, epochEnd returns the
 // requested epoch and the first offset, like Kafka.
 func (p *Partition) epochEnd(epoch int32) (e int32, end int64) {
-	e, end = -1, -1
+	e = -1
+	end = -1
 	for _, b := range p.Batches {
 		if b.Epoch > epoch {
 			if e < 0 {
@@ -154,7 +155,8 @@ func (p *Partition) epochEnd(epoch int32) (e int32, end int64) {
 			}
 			return e, b.Base
 		}
-		e, end = b.Epoch, p.End()
+		e = b.Epoch
+		end = p.End()
 	}
 	return e, end
 }

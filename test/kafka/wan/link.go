@@ -49,7 +49,8 @@ func NewLink(target string, roundTrip time.Duration, rate int64) (*Link, error) 
 	if err != nil {
 		return nil, err
 	}
-	up, down := &pipe{rate: rate, delay: roundTrip / 2}, &pipe{rate: rate, delay: roundTrip / 2}
+	up := &pipe{rate: rate, delay: roundTrip / 2}
+	down := &pipe{rate: rate, delay: roundTrip / 2}
 	s.Serve(func(client net.Conn) {
 		time.Sleep(roundTrip) // Simulate the TCP handshake.
 		s.Forward(client, target, up.forward, down.forward)

@@ -47,8 +47,12 @@ func NewFollower(next uint64, o FollowerOptions) *Follower {
 // Resume discards the buffer and continues at the given sequence number.
 func (f *Follower) Resume(next uint64) {
 	next = max(next, 1)
-	f.next, f.top, f.buffered, f.bytes = next, next, 0, 0
-	f.ring, f.rewound = nil, false
+	f.next = next
+	f.top = next
+	f.buffered = 0
+	f.bytes = 0
+	f.ring = nil
+	f.rewound = false
 	f.last = max(f.last, next-1)
 }
 
@@ -58,7 +62,8 @@ func (f *Follower) Expected() uint64 { return f.next }
 // SetBounds records the stream's first and last sequence numbers. An empty stream has first =
 // last+1. Bounds may arrive late or out of order.
 func (f *Follower) SetBounds(first, last uint64) {
-	f.first, f.last = max(f.first, first), max(f.last, last)
+	f.first = max(f.first, first)
+	f.last = max(f.last, last)
 	f.rewound = last+1 < f.next
 }
 

@@ -116,7 +116,8 @@ func TestFollowerReturnsEachMessageOnceInOrder(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 9))
 		const last = 200
 		f := NewFollower(1, FollowerOptions{MessagesMax: 1 + rnd.IntN(20), BytesMax: 8 + rnd.IntN(400)})
-		live, want := uint64(0), uint64(1)
+		live := uint64(0)
+		want := uint64(1)
 		for steps := 0; want <= last; steps++ {
 			require.Less(t, steps, 20_000, "seed %d doesn't end", seed)
 			switch rnd.IntN(4) {

@@ -41,12 +41,15 @@ func (l *modelLog) writable() bool { return !l.broken && !l.failed }
 func (l *modelLog) crash(power bool, rng *rand.Rand) {
 	if power && l.discarded != (batch{}) {
 		l.truncate(l.discarded.base)
-		l.staged, l.stagedSynced = l.discarded, true
+		l.staged = l.discarded
+		l.stagedSynced = true
 	}
 	if l.staged != (batch{}) && l.append(l.staged) == nil && l.stagedSynced {
 		l.synced = l.end
 	}
-	l.staged, l.stagedSynced, l.discarded = batch{}, false, batch{}
+	l.staged = batch{}
+	l.stagedSynced = false
+	l.discarded = batch{}
 	if power || l.failed {
 		l.loseUnsynced(rng)
 	}
@@ -89,7 +92,8 @@ func (l *modelLog) truncate(offset int64) {
 	}
 	l.batches = slices.Clip(l.batches[:n]) // Clip keeps later appends from overwriting batches that snapshots share.
 	l.end = offset
-	l.start, l.synced = min(l.start, offset), min(l.synced, offset)
+	l.start = min(l.start, offset)
+	l.synced = min(l.synced, offset)
 }
 
 func (l *modelLog) restartAt(offset int64) {
@@ -124,7 +128,8 @@ func (l *modelLog) batchesFrom(offset int64, n int) []batch {
 func (l *modelLog) clone() *modelLog {
 	c := *l
 	c.batches = slices.Clip(c.batches)
-	c.tails, c.promises = slices.Clone(c.tails), slices.Clip(c.promises)
+	c.tails = slices.Clone(c.tails)
+	c.promises = slices.Clip(c.promises)
 	return &c
 }
 

@@ -51,7 +51,8 @@ func (sim *simulation) imageOf(l *modelLog) image {
 			}
 		} else {
 			old := img.parts[rec.part]
-			part.key, part.moved = old.key, old.moved || !slices.Equal(old.replicas, rec.replicas)
+			part.key = old.key
+			part.moved = old.moved || !slices.Equal(old.replicas, rec.replicas)
 		}
 		img.parts[rec.part] = part
 	}
@@ -180,7 +181,8 @@ func (n *node) changeMetadata() {
 	if !meta.canPropose() {
 		return
 	}
-	w, img := n.w, n.w.imageOf(meta.log)
+	w := n.w
+	img := n.w.imageOf(meta.log)
 	rec := record{part: w.rng.IntN(5)}
 	switch {
 	case rec.part >= len(img.parts):
@@ -201,7 +203,8 @@ func (n *node) changeMetadata() {
 }
 
 func (n *node) proposeRecord(rec record) {
-	w, meta := n.w, n.replicas[metaKey]
+	w := n.w
+	meta := n.replicas[metaKey]
 	id := uint64(len(w.proposals) + 1)
 	w.records[id] = rec
 	w.tracef("controller %d: record %d: %+v", n.id, id, rec)
@@ -295,10 +298,14 @@ func (sim *simulation) seedSingleNode() {
 	d := sim.nodes[0].disk
 	var id uint64 = 1 << 40
 	put := func(key messages.PartitionKey, l *modelLog, s journal.State) {
-		s.Epoch, s.Node, s.LogStart, s.LogEnd = 0, 0, l.start, l.end
+		s.Epoch = 0
+		s.Node = 0
+		s.LogStart = l.start
+		s.LogEnd = l.end
 		s.ModeOffset = min(s.ModeOffset, l.end)
 		l.synced = l.end
-		d.logs[key], d.checkpoints[key] = l, checkpoint{state: s, direct: true}
+		d.logs[key] = l
+		d.checkpoints[key] = checkpoint{state: s, direct: true}
 	}
 	meta := &modelLog{}
 	for part := range 1 + sim.rng.IntN(3) {

@@ -47,7 +47,9 @@ func (d *disk) markSkipped(key messages.PartitionKey) {
 	if !known {
 		cp = absentReplica
 	}
-	cp.behind, cp.mustCopy, cp.pending = true, true, 0
+	cp.behind = true
+	cp.mustCopy = true
+	cp.pending = 0
 	d.checkpoints[key] = cp
 }
 
@@ -125,7 +127,8 @@ func (n *node) maybeCrash() {
 func (n *node) crash(power bool) {
 	n.w.tracef("node %d crashes (power: %v)", n.id, power)
 	n.w.count.crashes++
-	n.up, n.paused = false, false
+	n.up = false
+	n.paused = false
 	n.incarnation++
 	for _, r := range n.list {
 		if x := r.pending; x != nil {
@@ -133,7 +136,10 @@ func (n *node) crash(power bool) {
 		}
 		r.log.crash(power, n.w.rng)
 	}
-	n.list, n.replicas, n.shards, n.unopened = nil, nil, nil, nil
+	n.list = nil
+	n.replicas = nil
+	n.shards = nil
+	n.unopened = nil
 }
 
 // backUpDisk saves a copy of the disk for replaceDisk.
@@ -160,7 +166,9 @@ func (n *node) replaceDisk(d *disk) {
 		}
 	}
 	n.w.tracef("disk of node %d is replaced (backup: %v)", n.id, d == n.backup)
-	n.disk, n.backup, n.unreported = d, nil, true
+	n.disk = d
+	n.backup = nil
+	n.unreported = true
 	for shard, s := range n.w.streams {
 		n.holeExpected[shard] = n.disk.records[shard].Needs() < s.first
 	}
@@ -169,10 +177,15 @@ func (n *node) replaceDisk(d *disk) {
 // start boots a new process from the node's disk.
 func (n *node) start() {
 	n.w.tracef("node %d starts", n.id)
-	n.up, n.incarnation, n.heartbeat, n.current = true, n.incarnation+1, 0, false
+	n.up = true
+	n.incarnation = n.incarnation + 1
+	n.heartbeat = 0
+	n.current = false
 	n.author = journal.Author{Node: n.id}
 	binary.BigEndian.PutUint64(n.author.Incarnation[:], uint64(n.id)<<32|uint64(n.incarnation))
-	n.replicas, n.list, n.image = make(map[messages.PartitionKey]*replica), nil, image{}
+	n.replicas = make(map[messages.PartitionKey]*replica)
+	n.list = nil
+	n.image = image{}
 	n.shards = nil
 	for shard := range shards {
 		record := n.disk.records[shard]
@@ -196,7 +209,8 @@ func (n *node) start() {
 // was trimmed past the checkpoint or restored from an older copy, the node instead skips to the
 // stream's first message and must copy its replicas from peers.
 func (n *node) resumeShard(shard int) {
-	s, sh := n.w.streams[shard], n.shards[shard]
+	s := n.w.streams[shard]
+	sh := n.shards[shard]
 	if !sh.stopped {
 		return
 	}
@@ -230,7 +244,8 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) bool {
 	if !rewound && !n.holeExpected[shard] {
 		n.w.fail("node %d finds a hole in shard %d above %d, but was not abandoned", n.id, shard, n.disk.records[shard].Sequence)
 	}
-	sh.applied.Covered, sh.skipHeartbeat = math.MaxInt64, n.heartbeat+1
+	sh.applied.Covered = math.MaxInt64
+	sh.skipHeartbeat = n.heartbeat + 1
 	if !n.applyCarried(shard, sequence, rewound) {
 		return false
 	}
@@ -241,7 +256,8 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) bool {
 	// skipped messages too.
 	for key, cp := range n.disk.checkpoints {
 		if shardOf(key) == shard && n.replicas[key] == nil {
-			cp.behind, cp.pending = true, 0
+			cp.behind = true
+			cp.pending = 0
 			if rewound {
 				cp.state.Sequence = 0
 			}
@@ -251,7 +267,8 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) bool {
 	record := journal.AfterGap(sequence)
 	n.unreported = true
 	n.schedule("reports", func() { n.w.reportProgress(n) })
-	n.disk.records[shard], sh.applied = record, record
+	n.disk.records[shard] = record
+	sh.applied = record
 	if rewound {
 		n.disk.highest[shard] = journal.ShardRecord{}
 	}
@@ -269,7 +286,8 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) bool {
 // applyCarried delivers the operations up to sequence that were carried over, and marks the shard's other
 // replicas as behind. It returns false if a replica is not open or cannot store its operations.
 func (n *node) applyCarried(shard int, sequence uint64, rewound bool) (done bool) {
-	carried, next := n.w.streams[shard].carried(), n.shards[shard].applied.Needs()
+	carried := n.w.streams[shard].carried()
+	next := n.shards[shard].applied.Needs()
 	if n.w.carrying && shard != metaShard && !n.current {
 		return false
 	}
@@ -324,8 +342,10 @@ func (n *node) tick() {
 	if !n.running() {
 		return
 	}
-	w, shard := n.w, n.w.rng.IntN(shards)
-	sh, s := n.shards[shard], n.w.streams[shard]
+	w := n.w
+	shard := n.w.rng.IntN(shards)
+	sh := n.shards[shard]
+	s := n.w.streams[shard]
 	n.publish(shard)
 	if s.up {
 		n.resumeShard(shard)
@@ -353,7 +373,8 @@ func (n *node) fetchMissing(shard int) {
 	if n.cutFromJournal {
 		return
 	}
-	sh, s := n.shards[shard], n.w.streams[shard]
+	sh := n.shards[shard]
+	s := n.w.streams[shard]
 	sh.follower.SetBounds(s.first, s.lastSequence())
 	if sh.follower.NeedCopy() {
 		n.skipMessages(shard, s.first-1, false)
@@ -440,7 +461,8 @@ func (n *node) applyMessage(shard int, sequence uint64, payload []byte) {
 			x = sh.waiting[tickets[i]]
 			delete(sh.waiting, tickets[i])
 		}
-		r, a := n.replicas[e.Key], unknown
+		r := n.replicas[e.Key]
+		a := unknown
 		if r != nil {
 			a = r.apply(journal.At(sequence, i), e.Op, x)
 		} else if !n.image.isDeleted(e.Key) && !slices.Contains(n.unopened, e.Key) {
@@ -503,7 +525,8 @@ func (n *node) beginCheckpoint(shard int) {
 		return
 	}
 	sh.checkpointing = true
-	record, skipped := sh.applied, maps.Clone(sh.skipped)
+	record := sh.applied
+	skipped := maps.Clone(sh.skipped)
 	n.schedule("flushes for a checkpoint", func() {
 		var taken []*replica
 		var cps []checkpoint
@@ -523,7 +546,8 @@ func (n *node) beginCheckpoint(shard int) {
 				continue
 			}
 			r.dirty = false
-			taken, cps = append(taken, r), append(cps, r.checkpoint())
+			taken = append(taken, r)
+			cps = append(cps, r.checkpoint())
 			n.maybeCrash()
 		}
 		n.schedule("writes a checkpoint", func() {

@@ -170,13 +170,15 @@ func (sim *simulation) compareWithOracle(n *node, r *replica) {
 	want := sim.oracleOf(r.key).snapshotAt(r.state.Sequence)
 	got := r.state
 	got.Sequence = want.state.Sequence
-	sum, start := want.log.sum, want.log.start
+	sum := want.log.sum
+	start := want.log.start
 	if r.log.start > start && r.log.start <= sim.oracles[r.key].maxStart && got.LogStart == r.log.start {
 		// The replica raised its log start before a crash and has not replayed that operation yet.
 		// Raise the expected log start too.
 		raised := want.log
 		raised.raiseStart(r.log.start)
-		sum, start = raised.sum, raised.start
+		sum = raised.sum
+		start = raised.start
 		want.state.LogStart = start
 		if r.log.end < r.log.start {
 			sim.fail("node %d: log of %s ends below its start", n.id, r.key)

@@ -86,7 +86,9 @@ func (n *node) newProposal(r *replica, op journal.Operation, then func(result)) 
 
 // submit hands a proposal to the journal.
 func (n *node) submit(x *proposal) {
-	w, op, shard := n.w, x.op, shardOf(x.key)
+	w := n.w
+	op := x.op
+	shard := shardOf(x.key)
 	sh := n.shards[shard]
 	x.ticket = sh.proposer.Add(journal.Entry{Key: x.key, Op: op})
 	sh.waiting[x.ticket] = x
@@ -160,7 +162,8 @@ func (n *node) proposeRandom() bool {
 	if !n.running() || r == nil {
 		return false
 	}
-	rng, s := n.w.rng, r.state
+	rng := n.w.rng
+	s := r.state
 	op := journal.Operation{Generation: s.Generation}
 	switch p := rng.IntN(100); {
 	case (p < 55 && s.Mode != messages.ModeSealed) || p < 15:
@@ -206,7 +209,8 @@ func (n *node) randomLedReplica() *replica {
 // proposeAppend proposes a client, mirrored or internal append, whichever kind the replica's mode
 // accepts. One time in ten it proposes an internal append regardless of the mode.
 func (n *node) proposeAppend(r *replica, then func(result)) {
-	rng, s := n.w.rng, r.state
+	rng := n.w.rng
+	s := r.state
 	class := map[messages.Mode]messages.Class{
 		messages.ModeWritable: messages.ClassClient, messages.ModeSealed: messages.ClassInternal, messages.ModeMirroring: messages.ClassMirror,
 	}[s.Mode]

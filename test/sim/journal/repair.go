@@ -78,7 +78,8 @@ func (n *node) retryRepairs() {
 
 // repair makes one attempt to bring the replica in sync, in the same steps as package replica.
 func (r *replica) repair() {
-	n, shard := r.n, shardOf(r.key)
+	n := r.n
+	shard := shardOf(r.key)
 	if r.repairing = n.replicas[r.key] == r && !r.catchUp.CaughtUp(); !r.repairing {
 		return
 	}
@@ -114,14 +115,17 @@ func (r *replica) repair() {
 // recoverLog makes the log writable after a failed sync, which may have lost unsynced batches. If another
 // node has the records, it may also find that synced batches are gone.
 func (r *replica) recoverLog() error {
-	l, w := r.log, r.n.w
+	l := r.log
+	w := r.n.w
 	if l.broken {
 		return errDisk
 	}
 	r.saveStaged()
 	if l.failed {
 		if w.oneIn(3) && r.n.isSpare(r.key) {
-			l.synced, l.promises, l.damaged = l.start, nil, true
+			l.synced = l.start
+			l.promises = nil
+			l.damaged = true
 		}
 		l.loseUnsynced(w.rng)
 		l.failed = false
@@ -134,14 +138,16 @@ func (r *replica) recoverLog() error {
 
 // replay rereads the journal for a replica that is Replaying. It may time out after any message.
 func (r *replica) replay() (err error) {
-	n, s := r.n, r.n.w.streams[shardOf(r.key)]
+	n := r.n
+	s := r.n.w.streams[shardOf(r.key)]
 	next, last, ok := r.catchUp.ReplayRange()
 	if !ok || !s.up || n.cutFromJournal {
 		return nil
 	}
 	trimmed := false
 	for err == nil && !trimmed && next <= min(last, s.lastSequence()) && !n.w.oneIn(30) {
-		operations, through := []journal.CarriedOperation(nil), next
+		operations := []journal.CarriedOperation(nil)
+		through := next
 		if next < s.first {
 			through = min(s.first-1, last)
 			operations, ok = s.carried().Between(r.key, next, through)
@@ -271,7 +277,8 @@ func (p chunk) Empty(s journal.State) error {
 	r.n.writeCheckpoint(r.key, checkpoint{state: s, behind: true, pending: journal.OpRestartAt, pendingOffset: s.LogStart})
 	r.n.maybeCrash()
 	r.log.restartAt(s.LogStart)
-	r.state, r.log.damaged = s, false
+	r.state = s
+	r.log.damaged = false
 	r.n.writeCheckpoint(r.key, r.checkpoint())
 	r.n.maybeCrash()
 	return nil
@@ -284,7 +291,8 @@ func (p chunk) Append() error {
 		if err := r.log.append(b); err != nil {
 			r.n.w.fail("node %d copies %s: %v", r.n.id, r.key, err)
 		}
-		r.state.LogEnd, r.dirty = r.log.end, true
+		r.state.LogEnd = r.log.end
+		r.dirty = true
 	}
 	r.log.raiseStart(p.State.LogStart)
 	r.n.maybeCrash()
@@ -301,7 +309,8 @@ func (p chunk) Adopt(s journal.State) {
 
 // disturbDisk breaks, mends or damages one of the node's logs, or replaces the node's whole disk.
 func (n *node) disturbDisk() {
-	w, r := n.w, n.randomLedReplica()
+	w := n.w
+	r := n.randomLedReplica()
 	if r == nil || w.oneIn(2) {
 		r = n.randomReplica()
 	}

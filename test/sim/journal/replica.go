@@ -58,11 +58,13 @@ func (n *node) openReplica(key messages.PartitionKey, booting bool) {
 	}
 	r := &replica{n: n, key: key, log: log, state: journal.NewState(), changed: true, mustCopy: cp.mustCopy}
 	r.catchUp = catchup.New(r, bufferBytesMax)
-	n.replicas[key], n.list = r, append(n.list, r)
+	n.replicas[key] = r
+	n.list = append(n.list, r)
 	found := catchup.Found{Stored: n.disk.records[shardOf(key)].Needs()}
 	switch {
 	case cp.direct:
-		r.state, found.Facts = cp.state, catchup.SingleNode
+		r.state = cp.state
+		found.Facts = catchup.SingleNode
 	case known:
 		if r.restore(cp) {
 			found.Facts = catchup.Complete
@@ -121,7 +123,8 @@ func (r *replica) restore(cp checkpoint) bool {
 
 func (r *replica) truncate(kind journal.OpKind, offset int64) {
 	r.discardStaged()
-	r.log.tails, r.log.discarded = nil, batch{}
+	r.log.tails = nil
+	r.log.discarded = batch{}
 	if kind == journal.OpRestartAt {
 		r.log.restartAt(offset)
 	} else {
@@ -190,7 +193,8 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 func (r *replica) Execute(position int64, op journal.Operation) (catchup.Outcome, error) {
 	w := r.n.w
 	next, verdict := w.decide(r.state, position, op)
-	r.dirty, r.changed = true, true
+	r.dirty = true
+	r.changed = true
 	if verdict != journal.Accepted {
 		if r.catchUp.State() == catchup.Unannounced {
 			w.fail("node %d: %s of %s before its baseline: %s", r.n.id, op.Kind, r.key, verdict)
@@ -267,7 +271,8 @@ func (r *replica) adoptLogStart() {
 // then finish an interrupted truncation, and never pairs the truncated log with an older
 // checkpoint.
 func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
-	w, n := r.n.w, r.n
+	w := r.n.w
+	n := r.n
 	behind := r.incomplete() && !w.fault.completeTooEarly
 	noOp := (op.Kind == journal.OpTruncate && op.Offset >= r.log.end) || (op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset)
 	if noOp {

@@ -71,7 +71,8 @@ func runSeeds(t *testing.T, count uint64) {
 		return
 	}
 	var sum counters
-	taken, failures := make(map[string]int), 0
+	taken := make(map[string]int)
+	failures := 0
 	for seed := first; seed < first+count; seed++ {
 		w := runSeed(seed, faults{}, simSteps, false)
 		if w.violation != "" {
@@ -96,7 +97,8 @@ func runSeeds(t *testing.T, count uint64) {
 // A seed must always produce the same trace, so that failures can be reproduced.
 func TestSameSeedProducesSameTrace(t *testing.T) {
 	for seed := range sample.Count[uint64](20) {
-		a, b := runSeed(seed, faults{}, simSteps, true).trace, runSeed(seed, faults{}, simSteps, true).trace
+		a := runSeed(seed, faults{}, simSteps, true).trace
+		b := runSeed(seed, faults{}, simSteps, true).trace
 		for i := range min(len(a), len(b)) {
 			if a[i] != b[i] {
 				t.Fatalf("seed %d, line %d:\n%s\n%s", seed, i, a[i], b[i])

@@ -276,7 +276,8 @@ func (sim *simulation) disturb(n *node) {
 
 func (sim *simulation) reconnect() {
 	for _, n := range sim.nodes {
-		n.cutFromPeers, n.cutFromJournal = false, false
+		n.cutFromPeers = false
+		n.cutFromJournal = false
 	}
 }
 

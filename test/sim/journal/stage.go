@@ -40,13 +40,15 @@ type promise struct {
 // which may be outdated. Once a majority has the batch, the leader proposes a Commit. After a
 // timeout, it sends the batch through the journal instead.
 func (n *node) proposeStaged(r *replica, op journal.Operation, then func(result)) {
-	w, replicas := n.w, n.image.parts[r.key.TopicID[0]].replicas
+	w := n.w
+	replicas := n.image.parts[r.key.TopicID[0]].replicas
 	x := n.newProposal(r, op, then)
 	t := &transfer{
 		slot: r.nextSlot(), batch: batch{base: op.Base, end: op.End, id: x.id}, quorum: len(replicas)/2 + 1,
 		acknowledged: make(map[messages.NodeID]bool), stored: make(map[messages.NodeID]bool),
 	}
-	x.transfer, r.lastSent = t, t.slot
+	x.transfer = t
+	r.lastSent = t.slot
 	for _, id := range replicas {
 		if id != n.id {
 			follower := w.nodes[id]
@@ -106,7 +108,9 @@ func (sim *simulation) releaseDelayed() {
 // offset and generation equal the follower's log end and generation. Otherwise the
 // follower either waits for the journal and retries, or drops the batch.
 func (n *node) receiveTransfer(x *proposal) {
-	w, r, t := n.w, n.replicas[x.key], x.transfer
+	w := n.w
+	r := n.replicas[x.key]
+	t := x.transfer
 	if r == nil || !r.inSync() {
 		return
 	}
@@ -134,7 +138,10 @@ func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
 		return
 	}
 	t.finished = true
-	x.op.Kind, x.op.Size, x.op.Digest, x.op.Batches = journal.OpCommit, int32(len(x.op.Batches)), x.id, nil
+	x.op.Kind = journal.OpCommit
+	x.op.Size = int32(len(x.op.Batches))
+	x.op.Digest = x.id
+	x.op.Batches = nil
 	n.submit(x)
 }
 
@@ -142,7 +149,8 @@ func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
 // deliberate bug acknowledgeUnsynced skips the sync. The result is false after a disk failure.
 func (r *replica) stage(t *transfer) bool {
 	if r.log.staged != t.batch {
-		r.log.staged, r.log.stagedSynced = t.batch, false
+		r.log.staged = t.batch
+		r.log.stagedSynced = false
 	}
 	r.stagedFor = r.nextSlot()
 	r.n.maybeCrash()
@@ -186,14 +194,17 @@ func (r *replica) discardStaged() {
 	if r.n.w.fault.discardUnsynced && r.log.stagedSynced {
 		r.log.discarded = r.log.staged
 	}
-	r.log.staged, r.log.stagedSynced = batch{}, false
+	r.log.staged = batch{}
+	r.log.stagedSynced = false
 }
 
 // flush syncs the log. It also deletes the batches that crash recovery set aside (l.tails), once
 // the log has grown back past them. The deliberate bug deleteTailEarly deletes them regardless.
 func (r *replica) flush() {
 	l := r.log
-	l.synced, l.stagedSynced, l.discarded = l.end, l.staged != batch{}, batch{}
+	l.synced = l.end
+	l.stagedSynced = l.staged != batch{}
+	l.discarded = batch{}
 	l.tails = slices.DeleteFunc(l.tails, func(tail []batch) bool { return tail[len(tail)-1].end <= l.end || r.n.w.fault.deleteTailEarly })
 }
 
@@ -202,7 +213,8 @@ func (r *replica) flush() {
 // not contain batches that the leader sent directly. The deliberate bugs noTail and overwriteTail
 // lose the saved batches.
 func (r *replica) rollBack(end int64) {
-	l, fault := r.log, r.n.w.fault
+	l := r.log
+	fault := r.n.w.fault
 	if tail := l.batchesFrom(end, len(l.batches)); len(tail) > 0 && !fault.noTail {
 		if fault.overwriteTail {
 			l.tails = nil
@@ -216,7 +228,8 @@ func (r *replica) rollBack(end int64) {
 // at the uncommitted batch that the leader last sent and at the batches that crash recovery set
 // aside. It returns false if the replica does not have the batch.
 func (r *replica) commit(position int64, op journal.Operation) bool {
-	w, l := r.n.w, r.log
+	w := r.n.w
+	l := r.log
 	candidates := append([]batch{l.staged}, slices.Concat(l.tails...)...)
 	i := slices.IndexFunc(candidates, func(b batch) bool {
 		return b.base == op.Base && b.end == op.End && (b.id == op.Digest || w.fault.noDigest)
@@ -238,7 +251,8 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 	if l.stagedSynced {
 		l.synced = l.end
 	}
-	l.staged, l.stagedSynced = batch{}, false
+	l.staged = batch{}
+	l.stagedSynced = false
 	return true
 }
 

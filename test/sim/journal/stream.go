@@ -72,7 +72,8 @@ func (s *stream) purge(keep uint64) {
 // send publishes a message from n to a journal stream over an unreliable network. The message may
 // be lost, duplicated or delayed, and its acknowledgement may be lost.
 func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
-	id, incarnation := "", n.incarnation
+	id := ""
+	incarnation := n.incarnation
 	if number > 0 {
 		id = n.author.MessageID(number)
 	}
@@ -142,7 +143,8 @@ func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uin
 		return sequence, true
 	}
 	if preparesTrim(m) {
-		s.carriedAt, m.Entries = append(s.carriedAt, sequence), nil
+		s.carriedAt = append(s.carriedAt, sequence)
+		m.Entries = nil
 	}
 	for i, e := range m.Entries {
 		sim.oracleOf(e.Key).apply(sim, journal.At(sequence, i), e.Op, m.Author.Node)
@@ -220,7 +222,8 @@ func (n *node) hasBrokenDisk() bool {
 // carry publishes the operations below the sequence keep again, for each partition that depends on a node
 // which has not checkpointed them. It then announces the trim.
 func (sim *simulation) carry(shard int, keep uint64) {
-	s, c := sim.streams[shard], &journal.Carried{}
+	s := sim.streams[shard]
+	c := &journal.Carried{}
 	passed := func(id messages.NodeID) bool { return sim.reports[id][shard] < keep }
 	var keys []messages.PartitionKey
 	for _, p := range sim.imageOf(&sim.oracleOf(metaKey).log).parts {
