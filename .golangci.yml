@@ -41,9 +41,9 @@ linters:
         - name: exported
         - name: package-comments
         - name: function-length
-          arguments: [0, 70]
+          arguments: [0, 100]
         - name: file-length-limit
-          arguments: [{max: 800, skipComments: false, skipBlankLines: false}]
+          arguments: [{max: 1000, skipComments: false, skipBlankLines: false}]
         - name: unused-parameter
     forbidigo:
       analyze-types: true

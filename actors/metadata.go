@@ -39,9 +39,11 @@ func CheckCoordinatorEpoch(image *metadata.Image, mirror string, epoch int32) er
 	current := MirrorCoordinator(image, mirror).LeaderEpoch
 	switch {
 	case epoch < current:
-		return fmt.Errorf("the coordinator of mirror %s has epoch %d, not %d: %w", mirror, current, epoch, messages.ErrFencedLeaderEpoch)
+		return fmt.Errorf("the coordinator of mirror %s has epoch %d, not %d: %w",
+			mirror, current, epoch, messages.ErrFencedLeaderEpoch)
 	case epoch > current:
-		return fmt.Errorf("epoch %d of the coordinator of mirror %s is not in the local metadata yet: %w", epoch, mirror, bus.ErrNotReady)
+		return fmt.Errorf("epoch %d of the coordinator of mirror %s is not in the local metadata yet: %w",
+			epoch, mirror, bus.ErrNotReady)
 	}
 	return nil
 }
@@ -59,7 +61,9 @@ func (it InternalTopics) Ensure(ctx context.Context, who messages.Requester, nam
 	if t := it.Image().Topic(name); t != nil {
 		return t, nil
 	}
-	err := it.Submit(ctx, who, messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: -1, ReplicationFactor: -1}}}).Failure()
+	err := it.Submit(ctx, who, messages.CreateTopics{
+		Topics: []messages.NewTopic{{Name: name, Partitions: -1, ReplicationFactor: -1}},
+	}).Failure()
 	if err != nil && !errors.Is(err, messages.ErrTopicExists) {
 		return nil, fmt.Errorf("create %s: %w", name, err)
 	}

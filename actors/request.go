@@ -19,7 +19,10 @@ const RoleCheckInterval = 100 * time.Millisecond
 // as stillInRole reports that the target node has lost that role. Without this, a request to a
 // frozen or unreachable node would wait for its full deadline, even after a successor has been
 // elected.
-func RequestWhile[T any](ctx context.Context, c clock.Clock, stillInRole func() bool, errMoved error, request func(ctx context.Context) (T, error)) (T, error) {
+func RequestWhile[T any](
+	ctx context.Context, c clock.Clock, stillInRole func() bool, errMoved error,
+	request func(ctx context.Context) (T, error),
+) (T, error) {
 	ctx, end := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()

@@ -47,7 +47,9 @@ var _ actor.SupervisorStrategy = backoffStrategy{}
 
 // HandleFailure implements [actor.SupervisorStrategy]. The child's mailbox stays suspended until
 // the restart.
-func (s backoffStrategy) HandleFailure(_ *actor.ActorSystem, sup actor.Supervisor, child *actor.PID, rs *actor.RestartStatistics, _, _ any) {
+func (s backoffStrategy) HandleFailure(
+	_ *actor.ActorSystem, sup actor.Supervisor, child *actor.PID, rs *actor.RestartStatistics, _, _ any,
+) {
 	if rs.NumberOfFailures(restartWindow) == 0 {
 		rs.Reset()
 	}
@@ -83,7 +85,8 @@ func logPanics(log *zap.Logger) actor.ReceiverMiddleware {
 						zap.Any("reason", reason),
 						zap.ByteString("stack", debug.Stack()))
 					if env.Sender != nil {
-						c.ActorSystem().Root.Send(env.Sender, RequestFailed{Err: fmt.Errorf("%w on %T", errPanicked, env.Message)})
+						c.ActorSystem().Root.Send(env.Sender,
+							RequestFailed{Err: fmt.Errorf("%w on %T", errPanicked, env.Message)})
 					}
 					panic(reason)
 				}

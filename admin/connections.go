@@ -41,7 +41,13 @@ type connections struct {
 }
 
 func newConnections() *connections {
-	return &connections{silentMax: silentMax, max: connectionsMax, all: map[net.Conn]*list.Element{}, silent: list.New(), idle: list.New()}
+	return &connections{
+		silentMax: silentMax,
+		max:       connectionsMax,
+		all:       map[net.Conn]*list.Element{},
+		silent:    list.New(),
+		idle:      list.New(),
+	}
 }
 
 // track is the http.Server.ConnState callback.

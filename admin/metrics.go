@@ -20,8 +20,10 @@ import (
 // Sample is a snapshot of a node's metric values. Counters start at zero when the node starts.
 // Only partitions that the node leads are included, so values can be summed across nodes.
 type Sample struct {
-	OffsetSyncAges map[string]time.Duration // time since group offsets were last synced, for each mirror that this node coordinates
-	RewindReaches  map[string]time.Duration // how far back each mirror with a rewind window can be rewound, for those that this node coordinates
+	// Time since group offsets were last synced, for each mirror that this node coordinates.
+	OffsetSyncAges map[string]time.Duration
+	// How far back each mirror with a rewind window can be rewound, for those that this node coordinates.
+	RewindReaches map[string]time.Duration
 
 	States        map[messages.State]int // partitions by state
 	RefreshErrors int64                  // failed refreshes of source metadata
@@ -94,13 +96,16 @@ const (
 // stateMetric counts the partitions in one state.
 func stateMetric(name string, state messages.State) metric {
 	return metric{
-		name: manager + name, help: "Mirror partitions led by this node in state " + state.String() + ".", kind: prometheus.GaugeValue,
+		name: manager + name, help: "Mirror partitions led by this node in state " + state.String() + ".",
+		kind:   prometheus.GaugeValue,
 		values: func(s *Sample, add func(float64, ...string)) { add(float64(s.States[state])) },
 	}
 }
 
 func allMetrics() []metric {
-	return slices.Concat(mirrorMetrics(), healthMetrics(), clusterMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), scrubMetrics(), secretMetrics(), quarantineMetrics())
+	return slices.Concat(mirrorMetrics(), healthMetrics(), clusterMetrics(), fetcherMetrics(), trafficMetrics(),
+		authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), scrubMetrics(), secretMetrics(),
+		quarantineMetrics())
 }
 
 func mirrorMetrics() []metric {
@@ -113,15 +118,20 @@ func mirrorMetrics() []metric {
 		stateMetric("stopping_partition_state", messages.StateStopping),
 		stateMetric("stopped_partition_state", messages.StateStopped),
 		stateMetric("failed_partition_state", messages.StateFailed),
-		unlabeledMetric(manager+"topic_metadata_refresh_error_total", "Failed refreshes of source topic metadata.", prometheus.CounterValue,
+		unlabeledMetric(manager+"topic_metadata_refresh_error_total", "Failed refreshes of source topic metadata.",
+			prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.RefreshErrors) }),
-		unlabeledMetric(manager+"topic_config_sync_error_total", "Failed syncs of topic configs.", prometheus.CounterValue,
+		unlabeledMetric(manager+"topic_config_sync_error_total", "Failed syncs of topic configs.",
+			prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.ConfigErrors) }),
-		unlabeledMetric(manager+"consumer_group_offset_sync_error_total", "Syncs of consumer group offsets that failed for at least one group.", prometheus.CounterValue,
+		unlabeledMetric(manager+"consumer_group_offset_sync_error_total",
+			"Syncs of consumer group offsets that failed for at least one group.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.GroupErrors) }),
 		{
-			name: "kagami_mirror_group_offset_sync_age_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
-			help: "Time since group offsets were last copied without errors, or else since this node began to coordinate the mirror. Only the coordinator reports it.",
+			name: "kagami_mirror_group_offset_sync_age_seconds", kind: prometheus.GaugeValue,
+			labels: []string{"mirror"},
+			help: "Time since group offsets were last copied without errors, or else since this node began to " +
+				"coordinate the mirror. Only the coordinator reports it.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for mirror, age := range s.OffsetSyncAges {
 					add(age.Seconds(), mirror)
@@ -130,25 +140,31 @@ func mirrorMetrics() []metric {
 		},
 		{
 			name: "kagami_mirror_rewind_reach_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
-			help: "How far back kagami failover --at can return all topics that have a restore point in the rewind window. Only the coordinator of a mirror with a window reports it.",
+			help: "How far back kagami failover --at can return all topics that have a restore point in the rewind " +
+				"window. Only the coordinator of a mirror with a window reports it.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for mirror, reach := range s.RewindReaches {
 					add(reach.Seconds(), mirror)
 				}
 			},
 		},
-		unlabeledMetric(manager+"share_group_offset_sync_error_total", "Syncs of share group offsets that failed for at least one group.", prometheus.CounterValue,
+		unlabeledMetric(manager+"share_group_offset_sync_error_total",
+			"Syncs of share group offsets that failed for at least one group.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.ShareErrors) }),
 		unlabeledMetric(manager+"acl_sync_error_total", "Failed syncs of ACLs.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.ACLErrors) }),
-		unlabeledMetric(fetcher+"max_lag", "Largest lag of any MIRRORING partition, in records. NaN instead of 0 if the lag of any partition is unknown.", prometheus.GaugeValue,
+		unlabeledMetric(fetcher+"max_lag", "Largest lag of any MIRRORING partition, in records. "+
+			"NaN instead of 0 if the lag of any partition is unknown.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return maxLag(s.Partitions) }),
 		unlabeledMetric(fetcher+"failed_partitions_count", "Mirror partitions in state FAILED.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.States[messages.StateFailed]) }),
-		unlabeledMetric(fetcher+"fetchers", "Running fetchers. There is one per mirror, source broker and fetcher ID.", prometheus.GaugeValue,
+		unlabeledMetric(fetcher+"fetchers", "Running fetchers. There is one per mirror, source broker and fetcher ID.",
+			prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.Fetchers) }),
 		{
-			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag of a MIRRORING partition, in records. Absent while it is unknown or stale.", kind: prometheus.GaugeValue,
+			name:   "kafka_server_fetcher_lag_metrics_consumer_lag",
+			help:   "Lag of a MIRRORING partition, in records. Absent while it is unknown or stale.",
+			kind:   prometheus.GaugeValue,
 			labels: []string{"mirror", "topic", "partition"},
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, p := range s.Partitions {
@@ -179,7 +195,8 @@ func maxLag(partitions []PartitionSample) float64 {
 func groupMetrics() []metric {
 	return []metric{
 		{
-			name: groupCoordinator + "group_count", help: "Groups that this node coordinates, by protocol and state.", kind: prometheus.GaugeValue,
+			name: groupCoordinator + "group_count", help: "Groups that this node coordinates, by protocol and state.",
+			kind:   prometheus.GaugeValue,
 			labels: []string{"protocol", "state"},
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, g := range s.Groups {
@@ -188,7 +205,8 @@ func groupMetrics() []metric {
 			},
 		},
 		{
-			name: groupCoordinator + "members", help: "Members of the groups that this node coordinates.", kind: prometheus.GaugeValue,
+			name: groupCoordinator + "members", help: "Members of the groups that this node coordinates.",
+			kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) {
 				n := 0
 				for _, g := range s.Groups {
@@ -198,7 +216,8 @@ func groupMetrics() []metric {
 			},
 		},
 		{
-			name: groupCoordinator + "num_offsets", help: "Committed offsets of the groups that this node coordinates.", kind: prometheus.GaugeValue,
+			name: groupCoordinator + "num_offsets", help: "Committed offsets of the groups that this node coordinates.",
+			kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) {
 				n := 0
 				for _, g := range s.Groups {
@@ -214,7 +233,8 @@ func groupMetrics() []metric {
 // once per scrape.
 func MetricsHandler(sample func() Sample) http.Handler {
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(newCollector(sample), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	reg.MustRegister(newCollector(sample), collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(reg, promhttp.HandlerOpts{})
 }
 
@@ -252,5 +272,10 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 
 // unlabeledMetric defines a metric without labels.
 func unlabeledMetric(name, help string, kind prometheus.ValueType, value func(s *Sample) float64) metric {
-	return metric{name: name, help: help, kind: kind, values: func(s *Sample, add func(float64, ...string)) { add(value(s)) }}
+	return metric{
+		name:   name,
+		help:   help,
+		kind:   kind,
+		values: func(s *Sample, add func(float64, ...string)) { add(value(s)) },
+	}
 }

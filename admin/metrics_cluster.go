@@ -15,11 +15,12 @@ type ClusterSample struct {
 
 func clusterMetrics() []metric {
 	disk := func(name, help string, value func(ClusterSample) int64) metric {
-		return metric{name: name, help: help + " Only on Linux.", kind: prometheus.GaugeValue, values: func(s *Sample, add func(float64, ...string)) {
-			if s.Cluster.DiskBytes > 0 {
-				add(float64(value(s.Cluster)))
-			}
-		}}
+		return metric{name: name, help: help + " Only on Linux.", kind: prometheus.GaugeValue,
+			values: func(s *Sample, add func(float64, ...string)) {
+				if s.Cluster.DiskBytes > 0 {
+					add(float64(value(s.Cluster)))
+				}
+			}}
 	}
 	return []metric{
 		{
@@ -31,21 +32,29 @@ func clusterMetrics() []metric {
 				}
 			},
 		},
-		unlabeledMetric("kagami_cluster_offline_partitions", "Partitions whose leader is dead, or fenced because of its disk. The mirror metrics omit them. Every node reports the whole cluster.",
+		unlabeledMetric("kagami_cluster_offline_partitions",
+			"Partitions whose leader is dead, or fenced because of its disk. The mirror metrics omit them. "+
+				"Every node reports the whole cluster.",
 			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.Offline) }),
-		unlabeledMetric("kagami_cluster_under_replicated_partitions", "Partitions with a replica that is out of sync, or on a node that is dead or fenced because of its disk. Every node reports the whole cluster.",
+		unlabeledMetric("kagami_cluster_under_replicated_partitions",
+			"Partitions with a replica that is out of sync, or on a node that is dead or fenced because of its disk. "+
+				"Every node reports the whole cluster.",
 			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.UnderReplicated) }),
 		{
 			name: "kagami_node_sick", kind: prometheus.GaugeValue, labels: []string{"node", "reason"},
-			help: "1 for each node that runs but cannot work. The reason is disk, journal or network. Every node reports the whole cluster.",
+			help: "1 for each node that runs but cannot work. The reason is disk, journal or network. " +
+				"Every node reports the whole cluster.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for node, reason := range s.Cluster.Sick {
 					add(1, node, reason)
 				}
 			},
 		},
-		disk("kagami_disk_size_bytes", "Size of the file system that holds log.dirs.", func(c ClusterSample) int64 { return c.DiskBytes }),
-		disk("kagami_disk_free_bytes", "Usable space on the file system that holds log.dirs.", func(c ClusterSample) int64 { return c.DiskFreeBytes }),
+		disk("kagami_disk_size_bytes", "Size of the file system that holds log.dirs.", func(c ClusterSample) int64 {
+			return c.DiskBytes
+		}),
+		disk("kagami_disk_free_bytes", "Usable space on the file system that holds log.dirs.",
+			func(c ClusterSample) int64 { return c.DiskFreeBytes }),
 		{
 			name: "kagami_disk_reserve_bytes", kind: prometheus.GaugeValue, labels: []string{"node", "dir", "stops"},
 			help: "Free space at which mirroring or producing to this node's disk stops. Only on Linux.",

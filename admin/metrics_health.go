@@ -24,7 +24,9 @@ type HealthSample struct {
 
 func statusValues(s *Sample, add func(float64, ...string)) {
 	for _, h := range s.Health {
-		for _, level := range []protection.Level{protection.Protected, protection.CatchingUp, protection.AtRisk, protection.FailedOver} {
+		for _, level := range []protection.Level{
+			protection.Protected, protection.CatchingUp, protection.AtRisk, protection.FailedOver,
+		} {
 			value := 0.0
 			if level == h.Level {
 				value = 1
@@ -71,16 +73,21 @@ func underReplicatedValues(s *Sample, add func(float64, ...string)) {
 func healthMetrics() []metric {
 	return []metric{
 		{
-			name: "kagami_mirror_status", kind: prometheus.GaugeValue, labels: []string{"mirror", "status"}, values: statusValues,
-			help: "1 for the status that kagami status shows (protected, catching up, at risk or failed over), else 0. Every node reports the whole cluster.",
+			name: "kagami_mirror_status", kind: prometheus.GaugeValue, labels: []string{"mirror", "status"},
+			values: statusValues,
+			help: "1 for the status that kagami status shows (protected, catching up, at risk or failed over), " +
+				"else 0. Every node reports the whole cluster.",
 		},
 		{
-			name: "kagami_mirror_findings", kind: prometheus.GaugeValue, labels: []string{"mirror", "kind", "severity"}, values: findingValues,
-			help: "Topics or groups with a risk or a note in kagami status, or 1 if it concerns the whole mirror. Absent if there is none.",
+			name: "kagami_mirror_findings", kind: prometheus.GaugeValue, labels: []string{"mirror", "kind", "severity"},
+			values: findingValues,
+			help: "Topics or groups with a risk or a note in kagami status, or 1 if it concerns the whole mirror. " +
+				"Absent if there is none.",
 		},
 		{
 			name: "kagami_mirror_source_up", kind: prometheus.GaugeValue, labels: []string{"mirror"},
-			help: "0 if no broker of the source responds, else 1. Absent if all topics are paused or stopped, or the mirror's coordinator does not respond.",
+			help: "0 if no broker of the source responds, else 1. Absent if all topics are paused or stopped, " +
+				"or the mirror's coordinator does not respond.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, h := range s.Health {
 					if _, down := protection.Find(h.Findings, protection.KindSourceDown); h.Active && down {
@@ -92,13 +99,15 @@ func healthMetrics() []metric {
 			},
 		},
 		{
-			name: "kagami_mirror_target_up", kind: prometheus.GaugeValue, labels: []string{"mirror"}, values: targetUpValues,
+			name: "kagami_mirror_target_up", kind: prometheus.GaugeValue, labels: []string{"mirror"},
+			values: targetUpValues,
 			help: "0 if no broker of the target has responded for 30 s, else 1. " +
 				"Absent if no target is fed, or the mirror's coordinator does not respond.",
 		},
 		{
 			name: "kagami_mirror_rpo_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
-			help: "Period of writes that a failover could lose, as in kagami status. +Inf if unknown, such as during an initial copy, and 0 after a failover.",
+			help: "Period of writes that a failover could lose, as in kagami status. " +
+				"+Inf if unknown, such as during an initial copy, and 0 after a failover.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, h := range s.Health {
 					switch {
@@ -113,14 +122,16 @@ func healthMetrics() []metric {
 			},
 		},
 		{
-			name: "kagami_mirror_target_under_replicated_partitions", kind: prometheus.GaugeValue, labels: []string{"mirror"},
+			name: "kagami_mirror_target_under_replicated_partitions", kind: prometheus.GaugeValue,
+			labels: []string{"mirror"},
 			help: "Mirrored partitions with a replica that is out of sync on a broker of the target, whose own " +
 				"UnderReplicatedPartitions omits them. Absent without a target, or while its state is unknown.",
 			values: underReplicatedValues,
 		},
 		{
 			name: "kagami_mirror_stalled_partitions", kind: prometheus.GaugeValue, labels: []string{"mirror"},
-			help: "Partitions that this node leads and that should be mirroring, are not known to be caught up, and have made no progress for 60 s.",
+			help: "Partitions that this node leads and that should be mirroring, are not known to be caught up, " +
+				"and have made no progress for 60 s.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, h := range s.Health {
 					add(float64(h.Stalled), h.Mirror)

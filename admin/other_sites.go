@@ -23,7 +23,8 @@ func refuseOtherSites(cfg Config, next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !cfg.acceptsHost(r) {
-			http.Error(w, "the Host header is not a name of this node: use an IP address, or add the name to "+config.AdminAllowedHosts, http.StatusForbidden)
+			http.Error(w, "the Host header is not a name of this node: use an IP address, or add the name to "+
+				config.AdminAllowedHosts, http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -44,7 +45,8 @@ func (c Config) acceptsHost(r *http.Request) bool {
 	// Monitoring uses names that a node cannot know. Service names, as in Compose and Kubernetes, are
 	// safe for all paths, because nobody can register them in the public DNS.
 	dot := strings.LastIndexByte(host, '.')
-	return r.URL.Path == "/metrics" || r.URL.Path == "/healthz/mirrors" || dot < 0 || slices.Contains([]string{"svc", "local", "internal"}, host[dot+1:])
+	return r.URL.Path == "/metrics" || r.URL.Path == "/healthz/mirrors" || dot < 0 ||
+		slices.Contains([]string{"svc", "local", "internal"}, host[dot+1:])
 }
 
 // isProbe reports whether r is a liveness or readiness check.

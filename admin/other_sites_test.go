@@ -34,7 +34,8 @@ func TestRequestsOfOtherSitesAreRefused(t *testing.T) {
 		{network, "GET", "http://kagami.dr:9644/metrics", "", 200},
 		{Config{User: "ops"}, "GET", "http://proxy.example/api/mirrors", "", 401},
 	} {
-		tc.cfg.Listen, tc.cfg.Metrics, tc.cfg.Level = "127.0.0.1:0", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), new(zap.NewAtomicLevel())
+		tc.cfg.Listen, tc.cfg.Metrics, tc.cfg.Level = "127.0.0.1:0",
+			http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), new(zap.NewAtomicLevel())
 		s, err := Start(t.Context(), tc.cfg, fakeQueries{}, zap.NewNop())
 		require.NoError(t, err)
 		req := httptest.NewRequestWithContext(t.Context(), tc.method, tc.url, nil)

@@ -91,11 +91,13 @@ func Start(ctx context.Context, cfg Config, q Queries, log *zap.Logger) (*Server
 		return nil, fmt.Errorf("listen for admin requests on %s: %w", cfg.Listen, err)
 	}
 	if at, ok := ln.Addr().(*net.TCPAddr); cfg.LoopbackOnly && (!ok || !at.IP.IsLoopback()) {
-		return nil, errors.Join(fmt.Errorf("listen for admin requests on %s: %w: it resolves to %s", cfg.Listen, ErrNotLoopback, ln.Addr()), ln.Close())
+		return nil, errors.Join(fmt.Errorf("listen for admin requests on %s: %w: it resolves to %s",
+			cfg.Listen, ErrNotLoopback, ln.Addr()), ln.Close())
 	}
 	s := &Server{ln: ln, conns: newConnections(), done: make(chan struct{}), log: log}
 	s.http = &http.Server{
-		Handler:           http.MaxBytesHandler(withBrowserHeaders(refuseOtherSites(cfg, authenticate(cfg, s.routes(cfg, q)))), bodyBytes),
+		Handler: http.MaxBytesHandler(withBrowserHeaders(refuseOtherSites(cfg,
+			authenticate(cfg, s.routes(cfg, q)))), bodyBytes),
 		ReadHeaderTimeout: cfg.HeaderTimeout,
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,

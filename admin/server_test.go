@@ -38,7 +38,8 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 
 func TestRoutesServeHealthQueriesAndConsole(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
+	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0"},
+		fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
 	require.NoError(t, err)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for _, tc := range []struct {
@@ -90,12 +91,15 @@ func (q blockedQueries) Query(context.Context, string, url.Values) (any, error) 
 
 func TestConcurrentQueriesAndRequestBodiesAreLimited(t *testing.T) {
 	q := blockedQueries{started: make(chan struct{}), resume: make(chan struct{})}
-	s, err := Start(t.Context(), Config{Listen: "127.0.0.1:0", QueryTimeout: 500 * time.Millisecond, Level: new(zap.NewAtomicLevel())}, q, zap.NewNop())
+	s, err := Start(t.Context(), Config{
+		Listen: "127.0.0.1:0", QueryTimeout: 500 * time.Millisecond, Level: new(zap.NewAtomicLevel()),
+	}, q, zap.NewNop())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close(t.Context())) }()
 	status := func(method, path, body string) int {
 		w := httptest.NewRecorder()
-		s.http.Handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, "http://"+s.Addr()+path, strings.NewReader(body)))
+		s.http.Handler.ServeHTTP(w,
+			httptest.NewRequestWithContext(t.Context(), method, "http://"+s.Addr()+path, strings.NewReader(body)))
 		return w.Code
 	}
 	var running sync.WaitGroup
@@ -108,5 +112,6 @@ func TestConcurrentQueriesAndRequestBodiesAreLimited(t *testing.T) {
 	require.Equal(t, http.StatusTooManyRequests, status(http.MethodGet, "/api/mirrors", ""))
 	require.Equal(t, http.StatusOK, status(http.MethodGet, "/readyz", ""))
 	require.Equal(t, http.StatusOK, status(http.MethodPut, "/loglevel", `{"level":"debug"}`))
-	require.Equal(t, http.StatusBadRequest, status(http.MethodPut, "/loglevel", strings.Repeat(" ", bodyBytes)+`{"level":"debug"}`))
+	require.Equal(t, http.StatusBadRequest,
+		status(http.MethodPut, "/loglevel", strings.Repeat(" ", bodyBytes)+`{"level":"debug"}`))
 }

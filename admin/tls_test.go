@@ -26,13 +26,18 @@ func startTLS(t *testing.T, cfg Config, log *zap.Logger) (*Server, *http.Client)
 	ca := pki.NewAuthority(t)
 	node := ca.Issue(t, "node", time.Now().Add(time.Hour))
 	cfg.Listen = "127.0.0.1:0"
-	cfg.TLS = &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}}}
+	cfg.TLS = &tls.Config{
+		MinVersion:   tls.VersionTLS12,
+		Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}},
+	}
 	s, err := Start(t.Context(), cfg, fakeQueries{}, log)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close(context.Background())) })
 	pool := x509.NewCertPool()
 	pool.AddCert(ca.Cert)
-	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: pool}}}
+	return s, &http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: pool},
+	}}
 }
 
 func checkLive(s *Server, c *http.Client) error {
@@ -75,7 +80,10 @@ func TestStalledAndInvalidConnectionsAreClosed(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	s, c := startTLS(t, Config{HeaderTimeout: 2 * time.Second}, zap.New(core))
 	var slow []net.Conn
-	for _, bytes := range []string{"", "\x16", "\x16\x03\x01\x02\x00\x01", "s3cret garbage that is no TLS at all", "GET / HTTP/1.1\r\nHost: x\r\n\r\n"} {
+	for _, bytes := range []string{
+		"", "\x16", "\x16\x03\x01\x02\x00\x01", "s3cret garbage that is no TLS at all",
+		"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
+	} {
 		slow = append(slow, dialAndSend(t, s, bytes))
 	}
 	for _, nc := range slow {
@@ -113,7 +121,8 @@ func TestConnectionFloodDoesNotBlockHealthProbes(t *testing.T) {
 		nc := dialAndSend(t, s, "garbage garbage")
 		awaitClosed(t, nc)
 	}
-	require.LessOrEqual(t, logs.Len(), 2*logLinesPerMinute) // doubled because the test may span two of the log's one-minute rate limit windows
+	// Doubled because the test may span two of the log's one-minute rate limit windows.
+	require.LessOrEqual(t, logs.Len(), 2*logLinesPerMinute)
 	requireLive(t, s, c)
 }
 

@@ -51,7 +51,8 @@ const (
 
 // handleProduce handles r and the requests that follow it in its group.
 func (s *Server) handleProduce(ctx context.Context, r *request) reply {
-	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(r.body.(*kmsg.ProduceRequest).TimeoutMillis)), messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(r.body.(*kmsg.ProduceRequest).TimeoutMillis)),
+		messages.ErrTimedOut)
 	defer cancel()
 	first := &call{request: r}
 	group := append([]*call{first}, r.following...)
@@ -115,7 +116,9 @@ type produceTarget struct {
 
 // produceTargets looks up the topic of each partition in req, and adds an entry for the partition
 // to resp. A target's err is set if the lookup or the transaction check in tx failed.
-func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, tx *txnProduce) []*produceTarget {
+func (s *Server) produceTargets(
+	r *request, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, tx *txnProduce,
+) []*produceTarget {
 	img := s.image()
 	byID := req.Version >= produceTopicIDs
 	var targets []*produceTarget
@@ -141,7 +144,15 @@ func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg
 			default:
 				err = tx.errs[at]
 			}
-			targets = append(targets, &produceTarget{from: r, name: t.Topic, topic: topic, req: p, resp: rp, write: persistence.ClientAppend{Txn: tx.guards[at]}, err: err})
+			targets = append(targets, &produceTarget{
+				from:  r,
+				name:  t.Topic,
+				topic: topic,
+				req:   p,
+				resp:  rp,
+				write: persistence.ClientAppend{Txn: tx.guards[at]},
+				err:   err,
+			})
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
@@ -233,7 +244,8 @@ func (s *Server) prepareAppend(ctx context.Context, target *produceTarget) (Part
 		return nil, err
 	}
 	if limit := s.topicConfigInt(t, config.SegmentBytes); len(records) > limit {
-		return nil, kafkaError(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), limit))
+		return nil, kafkaError(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d",
+			len(records), limit))
 	}
 	if req.Acks == acksAll {
 		a.MinReplicas = s.topicConfigInt(t, config.MinInsyncReplicas)
@@ -268,7 +280,8 @@ func (s *Server) finishAppend(target *produceTarget, part Partition) error {
 		return fmt.Errorf("leadership of %s partition %d is moving: %w", t.Name, partition, messages.ErrNotLeader)
 	case errors.Is(err, messages.ErrReadOnlyTopic):
 		return s.readOnlyError(t, partition)
-	case errors.Is(err, persistence.ErrOutOfOrderSequence), errors.Is(err, persistence.ErrInvalidProducerEpoch), errors.Is(err, persistence.ErrInvalidTxnState):
+	case errors.Is(err, persistence.ErrOutOfOrderSequence), errors.Is(err, persistence.ErrInvalidProducerEpoch),
+		errors.Is(err, persistence.ErrInvalidTxnState):
 		rp.LogStartOffset = part.State().LogStart
 		return err
 	case err != nil:
@@ -279,7 +292,9 @@ func (s *Server) finishAppend(target *produceTarget, part Partition) error {
 }
 
 // writableReplica returns the leader replica of a partition if the client may write to it.
-func (s *Server) writableReplica(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, partition int32) (Partition, error) {
+func (s *Server) writableReplica(
+	ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, partition int32,
+) (Partition, error) {
 	if err := s.checkProduce(r, req, t); err != nil {
 		return nil, err
 	}
@@ -302,7 +317,8 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 	case req.Acks < acksAll || req.Acks > acksLeader:
 		return kafkaError(kerr.InvalidRequiredAcks, "")
 	case req.Version < produceBatchV2:
-		return kafkaError(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
+		return kafkaError(kerr.UnsupportedForMessageFormat,
+			"Produce version 3 or later with record batch magic 2 is required")
 	case messages.IsInternalTopic(t.Name):
 		return kafkaError(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
 	default:
@@ -314,9 +330,11 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 func checkWriteFence(t *metadata.Topic) error {
 	switch {
 	case !t.Move.IsZero():
-		return fmt.Errorf("%w: topic %s has moved to the target cluster %s; write to it there", messages.ErrReadOnlyTopic, t.Name, t.Move.ClusterID)
+		return fmt.Errorf("%w: topic %s has moved to the target cluster %s; write to it there",
+			messages.ErrReadOnlyTopic, t.Name, t.Move.ClusterID)
 	case t.IsWriteFenced():
-		return fmt.Errorf("%w: topic %s is fenced (%s); deleting its config %s allows writes, but this cluster lacks what was written elsewhere meanwhile",
+		return fmt.Errorf("%w: topic %s is fenced (%s); deleting its config %s allows writes, but this cluster lacks "+
+			"what was written elsewhere meanwhile",
 			messages.ErrReadOnlyTopic, t.Name, t.Configs[config.MirrorWriteFence], config.MirrorWriteFence)
 	default:
 		return nil
@@ -350,7 +368,8 @@ func (s *Server) awaitWritable(ctx context.Context, t *metadata.Topic, partition
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("the state of %s partition %d in mirror %s has not been loaded yet: %w", t.Name, partition, t.Mirror, context.Cause(ctx))
+			return fmt.Errorf("the state of %s partition %d in mirror %s has not been loaded yet: %w",
+				t.Name, partition, t.Mirror, context.Cause(ctx))
 		}
 	}
 	return nil
@@ -370,7 +389,8 @@ func (s *Server) leadershipMoving(t *metadata.Topic, partition int32) bool {
 // readOnlyError returns the error for a client's attempt to modify a mirror partition.
 func (s *Server) readOnlyError(t *metadata.Topic, partition int32) error {
 	state := s.deps.Mirrors.State(messages.TopicPartition{Topic: t.Name, Partition: partition})
-	return fmt.Errorf("%w: topic %s partition %d belongs to mirror %s and is %s; write to the mirror's source, or fail over and wait until it is %s",
+	return fmt.Errorf("%w: topic %s partition %d belongs to mirror %s and is %s; write to the mirror's source, "+
+		"or fail over and wait until it is %s",
 		messages.ErrReadOnlyTopic, t.Name, partition, t.Mirror, state, messages.StateStopped)
 }
 
@@ -392,7 +412,12 @@ func (s *Server) addLeaderHintNodes(r *request, resp *kmsg.ProduceResponse, hint
 	for id := range hints {
 		n := s.image().Node(id)
 		if e, ok := s.endpointOf(n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker{NodeID: int32(id), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
+			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker{
+				NodeID: int32(id),
+				Host:   e.Host,
+				Port:   e.Port,
+				Rack:   nilIfEmpty(n.Rack),
+			})
 		}
 	}
 }

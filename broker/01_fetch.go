@@ -68,7 +68,8 @@ type fetchTarget struct {
 	diverging *persistence.EpochEntry // set if the client's log has diverged; StartOffset is the offset to truncate to
 	leader    *metadata.Partition     // the partition's current leader, sent to the client along with an error
 	preferred *messages.NodeID        // the replica from which the client should fetch next (KIP-392)
-	committed bool                    // true for read_committed, whose list of aborted transactions is never encoded as null
+	// True for read_committed, whose list of aborted transactions is never encoded as null.
+	committed bool
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
 
@@ -84,7 +85,8 @@ func requestedFetchTargets(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
 			target := &fetchTarget{
-				key: newPartitionRef(t.Topic, t.TopicID, p.Partition, useIDs), offset: p.FetchOffset, maxBytes: p.PartitionMaxBytes,
+				key: newPartitionRef(t.Topic, t.TopicID, p.Partition, useIDs), offset: p.FetchOffset,
+				maxBytes:     p.PartitionMaxBytes,
 				currentEpoch: p.CurrentLeaderEpoch, lastEpoch: p.LastFetchedEpoch,
 			}
 			if n, again := at[target.key]; again {
@@ -345,9 +347,9 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 	return err
 }
 
-// findUnmarkedAborts returns the offset after the first batch that has aborted several transactions at once. That is the
-// MIRROR_PID_RESET of a gap which was too short for their ABORT markers. A response must end there, because a consumer
-// skips a producer's transactions until it reads an ABORT marker or the next response.
+// findUnmarkedAborts returns the offset after the first batch that has aborted several transactions at once. That is
+// the MIRROR_PID_RESET of a gap which was too short for their ABORT markers. A response must end there, because a
+// consumer skips a producer's transactions until it reads an ABORT marker or the next response.
 func findUnmarkedAborts(aborted []persistence.AbortedTxn) (end int64, found bool) {
 	for i := 1; i < len(aborted); i++ {
 		if aborted[i].LastOffset == aborted[i-1].LastOffset {
@@ -360,7 +362,9 @@ func findUnmarkedAborts(aborted []persistence.AbortedTxn) (end int64, found bool
 // readPastEmptyBatch is like log.Read, but continues into the next segment if a segment ends with a
 // single empty batch. segmentio/kafka-go would otherwise fetch that batch forever. Compaction,
 // mirroring and the repair of a damaged log can all put an empty batch there.
-func readPastEmptyBatch(log persistence.Log, offset int64, maxBytes int, upTo int64, minOne bool) (persistence.Chunk, error) {
+func readPastEmptyBatch(
+	log persistence.Log, offset int64, maxBytes int, upTo int64, minOne bool,
+) (persistence.Chunk, error) {
 	first, err := log.Read(offset, maxBytes, upTo, minOne)
 	if err != nil || first.Len != batch.HeaderSize || first.NextOffset >= upTo {
 		return first, err
@@ -376,7 +380,12 @@ func readPastEmptyBatch(log persistence.Log, offset int64, maxBytes int, upTo in
 	if err := errors.Join(errHead, errTail); err != nil {
 		return persistence.Chunk{}, err
 	}
-	return persistence.Chunk{Bytes: slices.Concat(head, tail), Len: first.Len + next.Len, FirstOffset: first.FirstOffset, NextOffset: next.NextOffset}, nil
+	return persistence.Chunk{
+		Bytes:       slices.Concat(head, tail),
+		Len:         first.Len + next.Len,
+		FirstOffset: first.FirstOffset,
+		NextOffset:  next.NextOffset,
+	}, nil
 }
 
 // findDivergingEpoch returns the epoch and offset to which the client must truncate, or nil if the
@@ -406,7 +415,8 @@ func findDivergingEpoch(log persistence.Log, lastEpoch int32, offset int64) *per
 
 // addLeaderHint attaches the current leader to a leadership error (KIP-951).
 func (f *pendingFetch) addLeaderHint(img *metadata.Image, t *fetchTarget) {
-	if f.req.Version < fetchLeaderHints || (t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code) {
+	if f.req.Version < fetchLeaderHints ||
+		(t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code) {
 		return
 	}
 	if topic, err := lookUpTopic(img, t.key, true); err == nil {

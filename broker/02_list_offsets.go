@@ -31,13 +31,18 @@ const (
 )
 
 func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
-	return serveListOffsets(r, func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
-		return s.listOffset(r, r.body.(*kmsg.ListOffsetsRequest), topic, p)
-	})
+	return serveListOffsets(r,
+		func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
+			return s.listOffset(r, r.body.(*kmsg.ListOffsetsRequest), topic, p)
+		})
 }
 
 // serveListOffsets builds the response from the results of lookUp for each partition.
-func serveListOffsets(r *request, lookUp func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error)) reply {
+func serveListOffsets(
+	r *request, lookUp func(
+		topic string, p *kmsg.ListOffsetsRequestTopicPartition,
+	) (persistence.TimestampOffset, error),
+) reply {
 	req := r.body.(*kmsg.ListOffsetsRequest)
 	resp := kmsg.NewPtrListOffsetsResponse()
 	resp.Version = req.Version
@@ -81,7 +86,9 @@ func serveListOffsets(r *request, lookUp func(topic string, p *kmsg.ListOffsetsR
 
 var noOffset = persistence.TimestampOffset{Offset: messages.NoOffset, Timestamp: -1, Epoch: messages.NoEpoch}
 
-func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
+func (s *Server) listOffset(
+	r *request, req *kmsg.ListOffsetsRequest, topic string, p *kmsg.ListOffsetsRequestTopicPartition,
+) (persistence.TimestampOffset, error) {
 	t := s.image().Topic(topic)
 	if !s.allowed(r, OpDescribe, KindTopic, topic) {
 		return noOffset, messages.ErrTopicNotAuthorized
@@ -111,7 +118,11 @@ func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic stri
 	case offsetLatest:
 		return persistence.TimestampOffset{Offset: end, Timestamp: -1, Epoch: log.LatestEpoch()}, nil
 	case offsetEarliest, offsetEarliestLocal:
-		return persistence.TimestampOffset{Offset: state.LogStart, Timestamp: -1, Epoch: log.EpochForOffset(state.LogStart)}, nil
+		return persistence.TimestampOffset{
+			Offset:    state.LogStart,
+			Timestamp: -1,
+			Epoch:     log.EpochForOffset(state.LogStart),
+		}, nil
 	case offsetLatestTiered, offsetPendingUpload:
 		return noOffset, nil
 	}

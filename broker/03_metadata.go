@@ -51,7 +51,12 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	}
 	for _, n := range img.Nodes() {
 		if e, ok := s.endpointOf(&n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
+			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{
+				NodeID: int32(n.ID),
+				Host:   e.Host,
+				Port:   e.Port,
+				Rack:   nilIfEmpty(n.Rack),
+			})
 		}
 	}
 	if all {
@@ -119,7 +124,9 @@ func (s *Server) advertisedController(img *metadata.Image, listener string) mess
 }
 
 // requestedTopicMetadata returns the metadata for one explicitly requested topic.
-func (s *Server) requestedTopicMetadata(r *request, img *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
+func (s *Server) requestedTopicMetadata(
+	r *request, img *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic,
+) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic = wanted.Topic
 	out.TopicID = wanted.TopicID
@@ -153,7 +160,9 @@ func requestedByID(t *kmsg.MetadataRequestTopic) bool {
 	return t.Topic == nil || (*t.Topic == "" && t.TopicID != messages.TopicID{})
 }
 
-func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topic, operations bool) kmsg.MetadataResponseTopic {
+func (s *Server) topicMetadata(
+	r *request, img *metadata.Image, t *metadata.Topic, operations bool,
+) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic = &t.Name
 	out.TopicID = t.ID
@@ -169,7 +178,8 @@ func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topi
 		mp := kmsg.NewMetadataResponseTopicPartition()
 		mp.Partition = int32(n)
 		mp.LeaderEpoch = p.LeaderEpoch
-		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))), s.offlineReplicas(p.Replicas)
+		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))),
+			s.offlineReplicas(p.Replicas)
 		mp.Leader = int32(s.advertisedLeader(img, p, r.listener))
 		if mp.Leader == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, mp.ISR) {
 			mp.Leader = int32(messages.NoNode)
@@ -192,7 +202,8 @@ func (s *Server) advertisedLeader(img *metadata.Image, p *metadata.Partition, li
 // hasNoCompleteReplica reports whether a partition's leader lacks committed records and the ISR is
 // empty, so that no other replica can take over.
 func (s *Server) hasNoCompleteReplica(t *metadata.Topic, partition int, isr []int32) bool {
-	return len(isr) == 0 && s.cfg.OutOfSync != nil && s.cfg.OutOfSync(t.Partitions[partition].Leader, t.Key(int32(partition)))
+	return len(isr) == 0 && s.cfg.OutOfSync != nil &&
+		s.cfg.OutOfSync(t.Partitions[partition].Leader, t.Key(int32(partition)))
 }
 
 // offlineReplicas returns the nodes among ids that are down. The result is never nil, which would be
@@ -240,14 +251,17 @@ func nodeIDs(ids []messages.NodeID) []int32 {
 // autoCreateTopics creates the requested topics that do not exist, if auto.create.topics.enable and
 // the ACLs allow it. It returns true if the controller processed a creation command, even if some
 // topics in it failed. The client sees a failed creation as an unknown topic.
-func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
+func (s *Server) autoCreateTopics(
+	ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest,
+) bool {
 	if s.brokerConfig(config.AutoCreateTopics) != "true" || s.nodeFenced() {
 		return false
 	}
 	var cmd messages.CreateTopics
 	seen := map[string]bool{}
 	for _, t := range req.Topics {
-		if t.Topic == nil || seen[*t.Topic] || img.Topic(*t.Topic) != nil || messages.CheckTopicName(*t.Topic) != nil || messages.IsInternalTopic(*t.Topic) {
+		if t.Topic == nil || seen[*t.Topic] || img.Topic(*t.Topic) != nil || messages.CheckTopicName(*t.Topic) != nil ||
+			messages.IsInternalTopic(*t.Topic) {
 			continue
 		}
 		if !s.allowedCluster(r, OpCreate) && !s.allowed(r, OpCreate, KindTopic, *t.Topic) {
@@ -277,7 +291,9 @@ func withoutSelected(img *metadata.Image, topics []messages.NewTopic) []messages
 			continue
 		}
 		selector, err := m.Patterns().Compile()
-		topics = slices.DeleteFunc(topics, func(t messages.NewTopic) bool { return err != nil || selector.Discovers(t.Name) })
+		topics = slices.DeleteFunc(topics, func(t messages.NewTopic) bool {
+			return err != nil || selector.Discovers(t.Name)
+		})
 	}
 	return topics
 }

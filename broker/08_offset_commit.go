@@ -31,7 +31,12 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrOffsetCommitResponse()
 	resp.Version = req.Version
 	commit := groups.Commit{
-		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID)},
+		Sender: groups.Sender{
+			Group:      req.Group,
+			Generation: req.Generation,
+			Member:     req.MemberID,
+			Instance:   stringOrEmpty(req.InstanceID),
+		},
 		RetentionMillis: -1, PreMemberEpoch: req.Version < commitMemberEpochSince,
 	}
 	if req.Version <= commitRetentionVersion {
@@ -48,7 +53,8 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 				continue
 			}
 			commit.Positions = append(commit.Positions, groups.Position{
-				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: stringOrEmpty(p.Metadata),
+				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch,
+				Metadata: stringOrEmpty(p.Metadata),
 			})
 		}
 	}

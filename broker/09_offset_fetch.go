@@ -84,13 +84,21 @@ func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
 }
 
 // fetchGroupOffsets builds the response for one group.
-func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.OffsetFetchRequestGroup, req *kmsg.OffsetFetchRequest) kmsg.OffsetFetchResponseGroup {
+func (s *Server) fetchGroupOffsets(
+	ctx context.Context, r *request, g *kmsg.OffsetFetchRequestGroup, req *kmsg.OffsetFetchRequest,
+) kmsg.OffsetFetchResponseGroup {
 	all := g.Topics == nil
 	byID := req.Version >= groupTopicIDSince
 	out := kmsg.NewOffsetFetchResponseGroup()
 	out.Group = g.Group
 	img := s.image()
-	fetch := groups.Fetch{Group: g.Group, All: all, Member: stringOrEmpty(g.MemberID), Epoch: g.MemberEpoch, RequireStable: req.RequireStable}
+	fetch := groups.Fetch{
+		Group:         g.Group,
+		All:           all,
+		Member:        stringOrEmpty(g.MemberID),
+		Epoch:         g.MemberEpoch,
+		RequireStable: req.RequireStable,
+	}
 	topics := make([]resolvedTopic, len(g.Topics))
 	limitPartitionRepeats(g)
 	for i, t := range g.Topics {
@@ -107,7 +115,8 @@ func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.Offs
 		err = a.Err
 	}
 	if errors.Is(err, messages.ErrCoordinatorNotAvailable) {
-		// As in Kafka, the consumer looks for its coordinator. Before 3.9, the Java consumer fails on the original error.
+		// As in Kafka, the consumer looks for its coordinator. Before 3.9, the Java consumer fails on the original
+		// error.
 		err = messages.ErrNotCoordinator
 	}
 	if err != nil {
@@ -138,7 +147,9 @@ func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.Offs
 
 // groupOffsetsByTopic converts committed offsets to response topics, omitting topics that the
 // client may not describe. If byID is true, it also omits deleted topics, which have no ID.
-func (s *Server) groupOffsetsByTopic(r *request, img *metadata.Image, positions []groups.Position, byID bool) []kmsg.OffsetFetchResponseGroupTopic {
+func (s *Server) groupOffsetsByTopic(
+	r *request, img *metadata.Image, positions []groups.Position, byID bool,
+) []kmsg.OffsetFetchResponseGroupTopic {
 	out := []kmsg.OffsetFetchResponseGroupTopic{}
 	for _, p := range positions {
 		t := img.Topic(p.Topic)

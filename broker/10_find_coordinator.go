@@ -62,7 +62,9 @@ func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.FindCoordinatorRequest, key string) (*messages.Node, error) {
+func (s *Server) findCoordinator(
+	ctx context.Context, r *request, req *kmsg.FindCoordinatorRequest, key string,
+) (*messages.Node, error) {
 	switch {
 	case req.CoordinatorType == coordinatorGroup:
 		if !s.allowed(r, OpDescribe, KindGroup, key) {
@@ -77,7 +79,8 @@ func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.Find
 	case req.CoordinatorType != wire.CoordinatorTypeClusterMirror:
 		return nil, fmt.Errorf("%w: coordinator type %d", messages.ErrInvalidRequest, req.CoordinatorType)
 	case req.Version < coordinatorMirrorSince:
-		return nil, fmt.Errorf("%w: coordinator type %d needs version %d", messages.ErrInvalidRequest, req.CoordinatorType, coordinatorMirrorSince)
+		return nil, fmt.Errorf("%w: coordinator type %d needs version %d",
+			messages.ErrInvalidRequest, req.CoordinatorType, coordinatorMirrorSince)
 	case !s.allowedCluster(r, OpClusterAction):
 		return nil, r.deniedCluster(OpClusterAction)
 	}
@@ -90,7 +93,9 @@ func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.Find
 // coordinatorForKey returns the key's coordinator, which is the leader of the key's partition in an
 // internal topic. If the topic does not exist, coordinatorForKey creates it and returns
 // ErrCoordinatorNotAvailable, so that the client retries.
-func (s *Server) coordinatorForKey(ctx context.Context, r *request, topic, partitionCountConfig, key string) (*messages.Node, error) {
+func (s *Server) coordinatorForKey(
+	ctx context.Context, r *request, topic, partitionCountConfig, key string,
+) (*messages.Node, error) {
 	img := s.image()
 	t := img.Topic(topic)
 	if t == nil || len(t.Partitions) == 0 {
@@ -112,7 +117,9 @@ func (s *Server) createInternalTopic(ctx context.Context, r *request, topic, par
 	if n, err := strconv.ParseInt(s.brokerConfig(partitionCountConfig), 10, 32); err == nil {
 		partitionCount = int32(n)
 	}
-	out := s.submitToController(ctx, r, 0, messages.CreateTopics{Topics: []messages.NewTopic{{Name: topic, Partitions: partitionCount, ReplicationFactor: -1}}})
+	out := s.submitToController(ctx, r, 0, messages.CreateTopics{
+		Topics: []messages.NewTopic{{Name: topic, Partitions: partitionCount, ReplicationFactor: -1}},
+	})
 	if out.Err != nil {
 		r.errorCode(out.Err)
 	}

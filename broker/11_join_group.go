@@ -39,7 +39,8 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 		join.RebalanceMillis = req.SessionTimeoutMillis
 	}
 	for _, p := range req.Protocols {
-		join.Protocols = append(join.Protocols, groups.Protocol{Name: p.Name, Metadata: slices.Clone(p.Metadata)}) // a slice of the request would keep all of it in memory
+		// A slice of the request would keep all of it in memory.
+		join.Protocols = append(join.Protocols, groups.Protocol{Name: p.Name, Metadata: slices.Clone(p.Metadata)})
 	}
 	a, err := callGroupCoordinator[*groups.Joined](ctx, s, r, OpRead, join)
 	if err != nil {

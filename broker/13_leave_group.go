@@ -24,7 +24,10 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 		leave.Members = []groups.LeavingMember{{Member: req.MemberID}}
 	}
 	for _, m := range req.Members {
-		leave.Members = append(leave.Members, groups.LeavingMember{Member: m.MemberID, Instance: stringOrEmpty(m.InstanceID)})
+		leave.Members = append(leave.Members, groups.LeavingMember{
+			Member:   m.MemberID,
+			Instance: stringOrEmpty(m.InstanceID),
+		})
 	}
 	a, err := callGroupCoordinator[*groups.Left](ctx, s, r, OpRead, leave)
 	if err == nil {

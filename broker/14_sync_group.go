@@ -23,7 +23,12 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	resp.Version = req.Version
 	sync := groups.Sync{
-		Sender:      groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID)},
+		Sender: groups.Sender{
+			Group:      req.Group,
+			Generation: req.Generation,
+			Member:     req.MemberID,
+			Instance:   stringOrEmpty(req.InstanceID),
+		},
 		Assignments: make(map[string][]byte, len(req.GroupAssignment)),
 	}
 	if req.Version >= syncProtocolSince {
@@ -31,7 +36,8 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 		sync.Protocol = req.Protocol
 	}
 	for _, a := range req.GroupAssignment {
-		sync.Assignments[a.MemberID] = slices.Clone(a.MemberAssignment) // a slice of the request would keep all of it in memory
+		// A slice of the request would keep all of it in memory.
+		sync.Assignments[a.MemberID] = slices.Clone(a.MemberAssignment)
 	}
 	a, err := callGroupCoordinator[*groups.Synced](ctx, s, r, OpRead, sync)
 	if err == nil {
@@ -45,6 +51,7 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
-	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = nilIfEmpty(a.ProtocolType), nilIfEmpty(a.Protocol), a.Assignment
+	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = nilIfEmpty(a.ProtocolType),
+		nilIfEmpty(a.Protocol), a.Assignment
 	return respond(resp)
 }

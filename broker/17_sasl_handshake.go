@@ -36,7 +36,8 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 	}
 	if ses.user != "" && ses.mechanism.Name() != req.Mechanism {
 		resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
-		err := fmt.Errorf("%w: SASL mechanism %s changed to %s on re-authentication", errAuthentication, ses.mechanism.Name(), req.Mechanism)
+		err := fmt.Errorf("%w: SASL mechanism %s changed to %s on re-authentication",
+			errAuthentication, ses.mechanism.Name(), req.Mechanism)
 		r.conn.failAuthentication(ctx, err)
 		return reply{resp: resp, closeAfter: err}
 	}

@@ -31,7 +31,8 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.ApiVersionsRequest)
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.Version = req.Version
-	if req.Version >= apiVersionsSoftware && !(softwareName.MatchString(req.ClientSoftwareName) && softwareName.MatchString(req.ClientSoftwareVersion)) {
+	if req.Version >= apiVersionsSoftware &&
+		!(softwareName.MatchString(req.ClientSoftwareName) && softwareName.MatchString(req.ClientSoftwareVersion)) {
 		resp.ErrorCode = r.errorCode(messages.ErrInvalidRequest)
 		return respond(resp)
 	}
@@ -49,9 +50,17 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	}
 	resp.FinalizedFeaturesEpoch = img.Offset()
 	for _, f := range messages.Features() {
-		resp.SupportedFeatures = append(resp.SupportedFeatures, kmsg.ApiVersionsResponseSupportedFeature{Name: f.Name, MinVersion: max(f.Min, lowest), MaxVersion: f.Max})
+		resp.SupportedFeatures = append(resp.SupportedFeatures, kmsg.ApiVersionsResponseSupportedFeature{
+			Name:       f.Name,
+			MinVersion: max(f.Min, lowest),
+			MaxVersion: f.Max,
+		})
 		if level := img.FeatureLevel(f); level > 0 {
-			resp.FinalizedFeatures = append(resp.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: f.Name, MinVersionLevel: level, MaxVersionLevel: level})
+			resp.FinalizedFeatures = append(resp.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{
+				Name:            f.Name,
+				MinVersionLevel: level,
+				MaxVersionLevel: level,
+			})
 		}
 	}
 	return respond(resp)

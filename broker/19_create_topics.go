@@ -75,7 +75,8 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		if id, set := r.mirrorIDs[i]; set && err == nil {
 			nt.ID = id
 			if id.IsZero() {
-				err = fmt.Errorf("%w: MirrorInfo has no topic id; use the id of the source topic", messages.ErrInvalidRequest)
+				err = fmt.Errorf("%w: MirrorInfo has no topic id; use the id of the source topic",
+					messages.ErrInvalidRequest)
 			}
 		}
 		if err == nil && !req.ValidateOnly {
@@ -149,7 +150,8 @@ func (s *Server) validateNewTopic(r *request, t *kmsg.CreateTopicsRequestTopic, 
 		if _, twice := nt.Assignment[a.Partition]; twice {
 			return nt, fmt.Errorf("%w: partition %d is assigned twice", messages.ErrInvalidAssignment, a.Partition)
 		}
-		nt.Assignment[a.Partition] = make([]messages.NodeID, 0, len(a.Replicas)) // keep empty assignments so that the controller rejects them
+		// Keep empty assignments so that the controller rejects them.
+		nt.Assignment[a.Partition] = make([]messages.NodeID, 0, len(a.Replicas))
 		for _, n := range a.Replicas {
 			nt.Assignment[a.Partition] = append(nt.Assignment[a.Partition], messages.NodeID(n))
 		}
@@ -168,7 +170,9 @@ func (s *Server) validateNewTopic(r *request, t *kmsg.CreateTopicsRequestTopic, 
 
 // addCreatedTopicConfigs adds the new topic's configs to the response. Without DESCRIBE_CONFIGS, the
 // partition and replica counts are hidden as well.
-func (s *Server) addCreatedTopicConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt *kmsg.CreateTopicsResponseTopic) {
+func (s *Server) addCreatedTopicConfigs(
+	r *request, t *kmsg.CreateTopicsRequestTopic, rt *kmsg.CreateTopicsResponseTopic,
+) {
 	if !s.allowed(r, OpDescribeConfigs, KindTopic, t.Topic) {
 		rt.ConfigErrorCode = kerr.TopicAuthorizationFailed.Code
 		rt.NumPartitions = -1
@@ -181,13 +185,24 @@ func (s *Server) addCreatedTopicConfigs(r *request, t *kmsg.CreateTopicsRequestT
 			own[c.Name] = *c.Value
 		}
 	}
-	d := resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.brokerConfigLayers(s.image())}
+	d := resourceConfigs{
+		set:  config.Topic(),
+		own:  []config.Layer{{Source: config.SourceTopic, Values: own}},
+		node: s.brokerConfigLayers(s.image()),
+	}
 	rt.Configs = make([]kmsg.CreateTopicsResponseTopicConfig, 0, len(d.set.Names()))
 	for _, c := range d.describe(&kmsg.DescribeConfigsRequest{}, nil) {
-		rt.Configs = append(rt.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: c.Name, Value: c.Value, ReadOnly: c.ReadOnly, Source: int8(c.Source), IsSensitive: c.IsSensitive})
+		rt.Configs = append(rt.Configs, kmsg.CreateTopicsResponseTopicConfig{
+			Name:        c.Name,
+			Value:       c.Value,
+			ReadOnly:    c.ReadOnly,
+			Source:      int8(c.Source),
+			IsSensitive: c.IsSensitive,
+		})
 	}
 }
 
 func mirrorNameError() error {
-	return fmt.Errorf("%w: %s can only be set through the mirror APIs", messages.ErrInvalidConfig, messages.MirrorNameConfig)
+	return fmt.Errorf("%w: %s can only be set through the mirror APIs",
+		messages.ErrInvalidConfig, messages.MirrorNameConfig)
 }

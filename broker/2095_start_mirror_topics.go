@@ -33,7 +33,9 @@ func (s *Server) handleStartMirrorTopics(ctx context.Context, r *request) reply 
 	return respond(resp)
 }
 
-func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMirrorTopicsRequest, topics []messages.MirrorTopic) ([]messages.Item, error) {
+func (s *Server) startTopics(
+	ctx context.Context, r *request, req *wire.StartMirrorTopicsRequest, topics []messages.MirrorTopic,
+) ([]messages.Item, error) {
 	if err := s.checkMirrorChange(r, req.MirrorName, topics); err != nil {
 		return nil, err
 	}
@@ -45,7 +47,11 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
-	patterns := messages.StartMirrorTopics{Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns}
+	patterns := messages.StartMirrorTopics{
+		Mirror:  req.MirrorName,
+		Include: req.IncludePatterns,
+		Exclude: req.ExcludePatterns,
+	}
 	if err := s.checkStartPatterns(ctx, r, patterns, len(topics)); err != nil {
 		return nil, err
 	}
@@ -54,7 +60,8 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	var wanted []messages.MirrorTopic
 	var requested []int
 	for i, t := range topics {
-		if have := img.Topic(t.Name); have != nil && (have.Desired == messages.DesiredActive || have.Desired == messages.DesiredPaused) {
+		if have := img.Topic(t.Name); have != nil &&
+			(have.Desired == messages.DesiredActive || have.Desired == messages.DesiredPaused) {
 			items[i].Err = fmt.Errorf("%w: the topic is in mirror %s", messages.ErrTopicInMirror, have.Mirror)
 			continue
 		}
@@ -63,7 +70,11 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	}
 	var checks []messages.StartCheck
 	if len(wanted) > 0 {
-		checks = s.deps.Mirrors.CheckStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Topics: wanted, Force: req.Force})
+		checks = s.deps.Mirrors.CheckStart(ctx, messages.StartMirrorTopics{
+			Mirror: req.MirrorName,
+			Topics: wanted,
+			Force:  req.Force,
+		})
 	}
 	cmd := messages.StartMirrorTopics{
 		Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns,
@@ -99,7 +110,9 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 // checkStartPatterns requires ALTER_CONFIGS on the topics that the request's patterns select. That
 // includes the source's topics which the request does not name, because discovery starts them.
 // named counts the topics that it names.
-func (s *Server) checkStartPatterns(ctx context.Context, r *request, start messages.StartMirrorTopics, named int) error {
+func (s *Server) checkStartPatterns(
+	ctx context.Context, r *request, start messages.StartMirrorTopics, named int,
+) error {
 	selected := named
 	// A client with ALTER on the cluster need not wait for the source.
 	if len(start.Include) > 0 && s.unprivileged(r) != "" {

@@ -80,7 +80,12 @@ func (s *Server) quarantineTopics(ctx context.Context, r *request, mirror string
 		}
 	}
 	if err == nil {
-		cmd := messages.QuarantineTopics{Mirror: mirror, Topics: topics, AtMillis: s.clock.Now().UnixMilli(), Principal: r.requester.Principal}
+		cmd := messages.QuarantineTopics{
+			Mirror:    mirror,
+			Topics:    topics,
+			AtMillis:  s.clock.Now().UnixMilli(),
+			Principal: r.requester.Principal,
+		}
 		items, err = s.submitMirrorTopicChange(ctx, r, mirror, topics, cmd)
 	}
 	a := newTopicsResponse(r, mirror, topics, items, err)
@@ -89,7 +94,10 @@ func (s *Server) quarantineTopics(ctx context.Context, r *request, mirror string
 	resp.ErrorMessage = a.message
 	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
-		resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
+		resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{
+			Name:      t.Name,
+			ErrorCode: t.ErrorCode,
+		})
 	}
 	return respond(resp)
 }

@@ -21,7 +21,8 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 	resp.Mirrors = []wire.ListClusterMirrorsResponseListedMirror{}
 	img := s.image()
 	// A downstream cluster needs the deferred configs even while mirroring is suspended here.
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(r.body.(*wire.ListClusterMirrorsRequest).TopicNames))) {
+	for _, name := range slices.Compact(
+		slices.Sorted(slices.Values(r.body.(*wire.ListClusterMirrorsRequest).TopicNames))) {
 		if t := img.Topic(name); t != nil && s.allowed(r, OpDescribeConfigs, KindTopic, name) {
 			resp.Topics = append(resp.Topics, listedTopic(t))
 		}
@@ -46,7 +47,11 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 		}
 		if len(m.History) > 0 && s.allowed(r, OpDescribeConfigs, KindClusterMirror, m.Name) {
 			for _, h := range m.History {
-				listed.PatternHistory = append(listed.PatternHistory, wire.ListClusterMirrorsResponsePatternRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+				listed.PatternHistory = append(listed.PatternHistory, wire.ListClusterMirrorsResponsePatternRequest{
+					Pattern:     h.Pattern,
+					Stop:        h.Stop,
+					WasIncluded: h.WasIncluded,
+				})
 			}
 		}
 		resp.Mirrors = append(resp.Mirrors, listed)
@@ -56,12 +61,16 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 
 func listedTopic(t *metadata.Topic) wire.ListClusterMirrorsResponseListedTopic {
 	out := wire.ListClusterMirrorsResponseListedTopic{
-		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Returning != "" || t.Fed, MovedTo: t.Move.ClusterID,
+		TopicName: t.Name, Retired: t.Stop.Retired, Lossless: t.Stop.Lossless, InHandback: t.Returning != "" || t.Fed,
+		MovedTo:       t.Move.ClusterID,
 		SourceTopicID: t.SourceID(), StartOffsets: t.Start.Offsets,
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.Sync.Deferred)) {
 		if slices.Contains(config.Deferred(), name) {
-			out.DeferredConfigs = append(out.DeferredConfigs, wire.ListClusterMirrorsResponseDeferredConfig{Name: name, Value: t.Sync.Deferred[name]})
+			out.DeferredConfigs = append(out.DeferredConfigs, wire.ListClusterMirrorsResponseDeferredConfig{
+				Name:  name,
+				Value: t.Sync.Deferred[name],
+			})
 		}
 	}
 	return out

@@ -84,8 +84,8 @@ const (
 	awaitStopsPoll = 20 * time.Millisecond
 )
 
-// awaitStops waits, at most until deadline, while partitions of the mirror that this node leads are being stopped. A client
-// that polled the status of thousands of partitions instead would slow the stop down.
+// awaitStops waits, at most until deadline, while partitions of the mirror that this node leads are being stopped. A
+// client that polled the status of thousands of partitions instead would slow the stop down.
 func (s *Server) awaitStops(ctx context.Context, mirror string, deadline time.Time) {
 	for s.clock.Now().Before(deadline) && s.deps.Mirrors.IsStopping(mirror) {
 		if s.clock.Sleep(ctx, awaitStopsPoll) != nil {
@@ -127,20 +127,25 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 		}
 		named := len(f.Topics) + len(f.Groups)
 		f.Topics = slices.DeleteFunc(f.Topics, isHidden)
-		f.Groups = slices.DeleteFunc(f.Groups, func(group string) bool { return !s.allowed(r, OpDescribe, KindGroup, group) })
+		f.Groups = slices.DeleteFunc(f.Groups, func(group string) bool {
+			return !s.allowed(r, OpDescribe, KindGroup, group)
+		})
 		f.Hidden = named - len(f.Topics) - len(f.Groups)
 		if f.Risk || f.Kind.AffectsWork() || f.Hidden < named || named == 0 {
 			report.Findings = append(report.Findings, f)
 		}
 	}
 	report.Findings = slices.CompactFunc(report.Findings, func(a, b protection.Finding) bool {
-		return a.GenericText != "" && a.Text == b.Text && slices.Equal(a.Topics, b.Topics) && slices.Equal(a.Groups, b.Groups)
+		return a.GenericText != "" && a.Text == b.Text && slices.Equal(a.Topics, b.Topics) &&
+			slices.Equal(a.Groups, b.Groups)
 	})
 	encoded, _ := json.Marshal(report) // if encoding fails, the client reports the mirror as at risk
 	return encoded
 }
 
-func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.DescribeClusterMirrorsResponseTopicPartitions, error) {
+func (s *Server) describeMirror(
+	ctx context.Context, mirror string,
+) ([]wire.DescribeClusterMirrorsResponseTopicPartitions, error) {
 	parts, err := s.deps.Mirrors.Describe(ctx, mirror)
 	out := []wire.DescribeClusterMirrorsResponseTopicPartitions{}
 	if err != nil {
@@ -174,7 +179,8 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.LeaderEpoch = p.LeaderEpoch
 	d.OpenTransactions = p.OpenTransactions
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, millisOrUnknown(p.SeenSourceAge)
-	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason, millisOrUnknown(p.Protection.RPO)
+	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason,
+		millisOrUnknown(p.Protection.RPO)
 	d.SeenLag = p.SeenLag
 	d.Stale = p.Stale
 	d.Stalled = p.Stalled

@@ -71,7 +71,8 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 		rt := kmsg.NewDeleteTopicsResponseTopic()
 		rt.Topic = wanted.Topic
 		rt.TopicID = wanted.TopicID
-		if t := img.TopicByID(wanted.TopicID); rt.Topic == nil && t != nil && s.allowed(r, OpDescribe, KindTopic, t.Name) {
+		if t := img.TopicByID(wanted.TopicID); rt.Topic == nil && t != nil &&
+			s.allowed(r, OpDescribe, KindTopic, t.Name) {
 			rt.Topic = &t.Name
 		} else if wanted.Topic != nil && items[i].Err == nil {
 			rt.TopicID = img.Topic(*wanted.Topic).ID
@@ -82,7 +83,9 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) topicToDelete(r *request, img *metadata.Image, wanted *kmsg.DeleteTopicsRequestTopic) (*metadata.Topic, error) {
+func (s *Server) topicToDelete(
+	r *request, img *metadata.Image, wanted *kmsg.DeleteTopicsRequestTopic,
+) (*metadata.Topic, error) {
 	var t *metadata.Topic
 	switch {
 	case wanted.Topic != nil && !messages.TopicID(wanted.TopicID).IsZero():
@@ -102,7 +105,8 @@ func (s *Server) topicToDelete(r *request, img *metadata.Image, wanted *kmsg.Del
 	} else {
 		name = *wanted.Topic
 	}
-	all := s.deps.Authorizer.AllowedThroughCluster(r.requester, OpDelete, name) // as in Kafka, DELETE on the cluster permits deleting any topic
+	// As in Kafka, DELETE on the cluster permits deleting any topic.
+	all := s.deps.Authorizer.AllowedThroughCluster(r.requester, OpDelete, name)
 	switch {
 	case !all && !s.allowed(r, OpDescribe, KindTopic, name):
 		// The client sent only a topic ID, and is not authorized to learn the topic's name.

@@ -18,14 +18,20 @@ func (s *Server) handleResumeMirrorTopics(ctx context.Context, r *request) reply
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
-	items, err := s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.ResumeMirrorTopics{Mirror: req.MirrorName, Topics: topics})
+	items, err := s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.ResumeMirrorTopics{
+		Mirror: req.MirrorName,
+		Topics: topics,
+	})
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrResumeMirrorTopicsResponse()
 	resp.ErrorCode = a.code
 	resp.ErrorMessage = a.message
 	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
-		resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
+		resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{
+			Name:      t.Name,
+			ErrorCode: t.ErrorCode,
+		})
 	}
 	return respond(resp)
 }

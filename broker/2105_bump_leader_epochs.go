@@ -23,7 +23,11 @@ func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 	var cmd messages.BumpLeaderEpochs
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{TopicID: t.TopicID, Partition: p.PartitionIndex, MinLeaderEpoch: p.MinLeaderEpoch})
+			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{
+				TopicID:        t.TopicID,
+				Partition:      p.PartitionIndex,
+				MinLeaderEpoch: p.MinLeaderEpoch,
+			})
 		}
 	}
 	sent := make([]int, len(cmd.Bumps))

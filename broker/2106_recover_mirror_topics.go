@@ -25,12 +25,17 @@ func (s *Server) handleRecoverMirrorTopics(ctx context.Context, r *request) repl
 	resp.ErrorMessage = a.message
 	resp.MirrorName = a.mirror
 	for _, t := range a.topics {
-		resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
+		resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{
+			Name:      t.Name,
+			ErrorCode: t.ErrorCode,
+		})
 	}
 	return respond(resp)
 }
 
-func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.RecoverMirrorTopicsRequest, topics []messages.MirrorTopic) ([]messages.Item, error) {
+func (s *Server) recoverTopics(
+	ctx context.Context, r *request, req *wire.RecoverMirrorTopicsRequest, topics []messages.MirrorTopic,
+) ([]messages.Item, error) {
 	mirror := req.MirrorName
 	if err := s.checkMirrorChange(r, mirror, topics); err != nil {
 		return nil, err
@@ -56,6 +61,13 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.Recove
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
-	mergeResults(items, sent, messages.Outcome{Items: s.deps.Mirrors.Recover(ctx, messages.RecoverMirrorTopics{By: r.requester, Mirror: mirror, Topics: names, Force: req.Force})})
+	mergeResults(items, sent, messages.Outcome{
+		Items: s.deps.Mirrors.Recover(ctx, messages.RecoverMirrorTopics{
+			By:     r.requester,
+			Mirror: mirror,
+			Topics: names,
+			Force:  req.Force,
+		}),
+	})
 	return items, nil
 }

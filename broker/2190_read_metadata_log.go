@@ -57,8 +57,12 @@ func (s *Server) readMetadataLog(r *request, req *wire.ReadMetadataLogRequest) (
 		return metadata.Page{}, messages.ErrClusterNotAuthorized
 	}
 	return s.deps.History.ReadPage(metadata.PageRequest{
-		Offset:   max(0, req.Offset),
-		Snapshot: metadata.SnapshotCursor{Offset: req.SnapshotOffset, Epoch: req.SnapshotEpoch, Position: max(0, req.SnapshotPosition)},
+		Offset: max(0, req.Offset),
+		Snapshot: metadata.SnapshotCursor{
+			Offset:   req.SnapshotOffset,
+			Epoch:    req.SnapshotEpoch,
+			Position: max(0, req.SnapshotPosition),
+		},
 		BytesMax: int(min(max(req.MaxBytes, 1), metadataPageMax)),
 	})
 }

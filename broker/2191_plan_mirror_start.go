@@ -66,18 +66,31 @@ func (s *Server) authorizeMirrorChange(ctx context.Context, r *request, req *wir
 	return fmt.Errorf("%w: API key %d has no dry run", messages.ErrInvalidRequest, req.AuthorizeKey)
 }
 
-func (s *Server) listSourceTopics(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse) error {
+func (s *Server) listSourceTopics(
+	ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse,
+) error {
 	topics, err := s.deps.Planner.SourceTopics(ctx, req.MirrorName, req.IncludePatterns)
 	for _, t := range topics {
 		if s.allowed(r, OpDescribe, KindTopic, t.Name) {
-			resp.Topics = append(resp.Topics, wire.PlanMirrorStartResponsePlannedTopic{TopicName: t.Name, SourceTopicID: t.ID, SourcePartitions: t.NumPartitions})
+			resp.Topics = append(resp.Topics, wire.PlanMirrorStartResponsePlannedTopic{
+				TopicName:        t.Name,
+				SourceTopicID:    t.ID,
+				SourcePartitions: t.NumPartitions,
+			})
 		}
 	}
 	return err
 }
 
-func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse) error {
-	plans, err := s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Force: req.Force, Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
+func (s *Server) planStart(
+	ctx context.Context, r *request, req *wire.PlanMirrorStartRequest, resp *wire.PlanMirrorStartResponse,
+) error {
+	plans, err := s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{
+		Mirror:  req.MirrorName,
+		Force:   req.Force,
+		Include: req.IncludePatterns,
+		Exclude: req.ExcludePatterns,
+	})
 	if err != nil {
 		return err
 	}

@@ -42,8 +42,10 @@ func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
 		}
 		if visible {
 			resp.Entries = append(resp.Entries, wire.ListQuarantineResponseEntry{
-				EntryID: e.ID, Topic: e.Topic, PartitionIndex: e.Partition, StartOffset: e.StartOffset, EndOffset: e.EndOffset,
-				Bytes: e.Bytes, Timestamp: e.Time.UnixMilli(), Reason: string(e.Reason), Principal: e.Principal, Detail: e.Detail,
+				EntryID: e.ID, Topic: e.Topic, PartitionIndex: e.Partition, StartOffset: e.StartOffset,
+				EndOffset: e.EndOffset,
+				Bytes:     e.Bytes, Timestamp: e.Time.UnixMilli(), Reason: string(e.Reason),
+				Principal: e.Principal, Detail: e.Detail,
 				Redundant: e.Redundant,
 			})
 		}

@@ -19,7 +19,10 @@ func (s *Server) handleReadQuarantine(ctx context.Context, r *request) reply {
 	var page quarantine.Page
 	err := s.checkQuarantineAccess(r, OpRead, req.Topic)
 	if err == nil {
-		page, err = s.deps.Quarantine.Read(req.Topic, req.EntryID, quarantine.Cursor{Offset: req.Offset, Position: req.Position}, req.CommittedOnly)
+		page, err = s.deps.Quarantine.Read(req.Topic, req.EntryID, quarantine.Cursor{
+			Offset:   req.Offset,
+			Position: req.Position,
+		}, req.CommittedOnly)
 	}
 	// A restore happens in the client, so only its own word tells it from an export.
 	if v := r.requester.Invocation; err == nil && v != nil && v.Command == string(messages.ActionRestore) {

@@ -24,13 +24,19 @@ func (s *Server) handleApplyClusterMirror(ctx context.Context, r *request) reply
 		resp.Created = items[0].Applied.Created
 		resp.Notes = items[0].Applied.Notes
 		for _, c := range items[0].Applied.Changes {
-			resp.Changes = append(resp.Changes, wire.ApplyClusterMirrorResponseChangedConfig{Name: c.Name, Old: c.Old, New: c.New})
+			resp.Changes = append(resp.Changes, wire.ApplyClusterMirrorResponseChangedConfig{
+				Name: c.Name,
+				Old:  c.Old,
+				New:  c.New,
+			})
 		}
 	}
 	return respond(resp)
 }
 
-func (s *Server) applyMirror(ctx context.Context, r *request, req *wire.ApplyClusterMirrorRequest) ([]messages.Item, error) {
+func (s *Server) applyMirror(
+	ctx context.Context, r *request, req *wire.ApplyClusterMirrorRequest,
+) ([]messages.Item, error) {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return nil, err
 	}

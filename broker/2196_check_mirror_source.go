@@ -28,16 +28,29 @@ func (s *Server) handleCheckMirrorSource(ctx context.Context, r *request) reply 
 		resp.Nodes = append(resp.Nodes, int32(n.ID))
 	}
 	for _, f := range findings {
-		resp.Findings = append(resp.Findings, wire.CheckMirrorSourceResponseFinding{Check: f.Check, Status: string(f.Status), Message: f.Message, Fix: f.Fix, Kind: f.Kind, Waiver: f.Waiver})
+		resp.Findings = append(resp.Findings, wire.CheckMirrorSourceResponseFinding{
+			Check:   f.Check,
+			Status:  string(f.Status),
+			Message: f.Message,
+			Fix:     f.Fix,
+			Kind:    f.Kind,
+			Waiver:  f.Waiver,
+		})
 	}
 	return respond(resp)
 }
 
-func (s *Server) checkSource(ctx context.Context, r *request, req *wire.CheckMirrorSourceRequest) ([]messages.Finding, error) {
+func (s *Server) checkSource(
+	ctx context.Context, r *request, req *wire.CheckMirrorSourceRequest,
+) ([]messages.Finding, error) {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return nil, err
 	}
-	check := messages.SourceCheck{Mirror: req.MirrorName, Topics: req.IncludePatterns, ConnectionOnly: req.ConnectionOnly}
+	check := messages.SourceCheck{
+		Mirror:         req.MirrorName,
+		Topics:         req.IncludePatterns,
+		ConnectionOnly: req.ConnectionOnly,
+	}
 	check.MayDescribeCluster = s.allowedCluster(r, OpDescribe)
 	op := OpAlter
 	if len(req.Config) > 0 {
@@ -48,7 +61,8 @@ func (s *Server) checkSource(ctx context.Context, r *request, req *wire.CheckMir
 		return nil, r.denied(op, KindClusterMirror, req.MirrorName)
 	}
 	// A full check of an existing mirror reveals its topic names, also to the supplied address.
-	if op == OpCreate && !req.ConnectionOnly && s.image().Mirror(req.MirrorName) != nil && !s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {
+	if op == OpCreate && !req.ConnectionOnly && s.image().Mirror(req.MirrorName) != nil &&
+		!s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {
 		return nil, r.denied(OpDescribe, KindClusterMirror, req.MirrorName)
 	}
 	if err := messages.CheckMirrorName(req.MirrorName); err != nil {

@@ -41,8 +41,8 @@ func (s *Server) manageTarget(ctx context.Context, r *request) (none messages.Ta
 	return s.deps.Targets.Handle(ctx, targetRequester(r.requester, req), req)
 }
 
-// targetRequester adds to the client's invocation what the audit trail cannot learn from the controller: that the changes
-// for one request belong together, and which risks it accepts.
+// targetRequester adds to the client's invocation what the audit trail cannot learn from the controller: that the
+// changes for one request belong together, and which risks it accepts.
 func targetRequester(who messages.Requester, req messages.TargetRequest) messages.Requester {
 	v := *cmp.Or(who.Invocation, &messages.Invocation{})
 	v.ID = cmp.Or(v.ID, who.RequestID)

@@ -2,9 +2,9 @@ package broker
 
 // PlanRewind: served version 0, specific to Kagami.
 //
-// It carries the questions of `kagami failover --at`, `kagami drill --at` and `kagami group reset --as-of` as JSON, and changes
-// nothing. It requires DESCRIBE on the mirror and on the topics or the group that it names, and an export also DESCRIBE_CONFIGS on
-// the topics. The response leaves out the other topics and groups that the client may not describe.
+// It carries the questions of `kagami failover --at`, `kagami drill --at` and `kagami group reset --as-of` as JSON, and
+// changes nothing. It requires DESCRIBE on the mirror and on the topics or the group that it names, and an export also
+// DESCRIBE_CONFIGS on the topics. The response leaves out the other topics and groups that the client may not describe.
 
 import (
 	"context"
@@ -58,7 +58,9 @@ func (s *Server) checkRewindRequest(r *request, q messages.RewindRequest) error 
 	switch {
 	case s.image().Mirror(q.Mirror) == nil:
 		return fmt.Errorf("%w: %q", messages.ErrUnknownMirror, q.Mirror)
-	case !slices.Contains([]messages.RewindAction{messages.RewindOffsets, messages.RewindPreview, messages.RewindExport}, q.Action), q.At < 0, q.AgoMillis < 0:
+	case !slices.Contains([]messages.RewindAction{
+		messages.RewindOffsets, messages.RewindPreview, messages.RewindExport,
+	}, q.Action), q.At < 0, q.AgoMillis < 0:
 		return fmt.Errorf("%w: the action is unknown, or the time is negative", messages.ErrInvalidRequest)
 	case q.Action == messages.RewindOffsets && !s.allowed(r, OpDescribe, KindGroup, q.Group):
 		return r.denied(OpDescribe, KindGroup, q.Group)
@@ -81,7 +83,8 @@ func (s *Server) hideFromPlan(r *request, plan *messages.RewindPlan) {
 	plan.Groups = slices.DeleteFunc(plan.Groups, func(g messages.RewindGroup) bool { return isHiddenGroup(g.Name) })
 	for _, notes := range [][]messages.RewindNote{plan.Refusals, plan.Warnings} {
 		for i, n := range notes {
-			notes[i].Topics, notes[i].Groups = slices.DeleteFunc(n.Topics, isHiddenTopic), slices.DeleteFunc(n.Groups, isHiddenGroup)
+			notes[i].Topics, notes[i].Groups = slices.DeleteFunc(n.Topics, isHiddenTopic),
+				slices.DeleteFunc(n.Groups, isHiddenGroup)
 		}
 	}
 	for i, t := range plan.Topics {
@@ -111,8 +114,15 @@ func (s *Server) checkRewindPermission(r *request, topics []string) error {
 }
 
 // prepareRewind returns the rewind of a stop, unless its plan refuses it.
-func (s *Server) prepareRewind(ctx context.Context, r *request, req *wire.StopMirrorTopicsRequest) (*messages.Rewind, error) {
-	q := messages.RewindRequest{Action: messages.RewindPreview, Mirror: req.MirrorName, Keep: req.KeepTopics, AcceptLoss: req.AcceptLoss}
+func (s *Server) prepareRewind(
+	ctx context.Context, r *request, req *wire.StopMirrorTopicsRequest,
+) (*messages.Rewind, error) {
+	q := messages.RewindRequest{
+		Action:     messages.RewindPreview,
+		Mirror:     req.MirrorName,
+		Keep:       req.KeepTopics,
+		AcceptLoss: req.AcceptLoss,
+	}
 	q.At = req.RewindToMs
 	for _, t := range req.Topics {
 		q.Topics = append(q.Topics, t.TopicName)
@@ -135,9 +145,11 @@ func (s *Server) prepareRewind(ctx context.Context, r *request, req *wire.StopMi
 	}
 	switch {
 	case plan.At != req.RewindToMs:
-		return nil, fmt.Errorf("%w: the history no longer has that restore point; repeat the command", messages.ErrInvalidRequest)
+		return nil, fmt.Errorf("%w: the history no longer has that restore point; repeat the command",
+			messages.ErrInvalidRequest)
 	case len(reasons) > 0:
-		return nil, fmt.Errorf("%w: the topics cannot be rewound: %s", messages.ErrInvalidRequest, strings.Join(reasons, ". "))
+		return nil, fmt.Errorf("%w: the topics cannot be rewound: %s",
+			messages.ErrInvalidRequest, strings.Join(reasons, ". "))
 	}
 	return rewind, nil
 }

@@ -194,13 +194,15 @@ func (c *relayCheck) request(req kmsg.Request) {
 	case *kmsg.DescribeConfigsRequest:
 		for _, res := range req.Resources {
 			c.require(res.ResourceType == kmsg.ConfigResourceTypeTopic)
-			if !slices.Equal(res.ConfigNames, []string{messages.MirrorNameConfig}) { // which topics the source mirrors itself
+			// Which topics the source mirrors itself.
+			if !slices.Equal(res.ConfigNames, []string{messages.MirrorNameConfig}) {
 				c.allowMirrorTopic(OpDescribeConfigs, res.ResourceName)
 			}
 		}
 	case *kmsg.IncrementalAlterConfigsRequest:
 		for _, res := range req.Resources {
-			c.require(res.ResourceType == kmsg.ConfigResourceTypeTopic && len(res.Configs) == 1 && res.Configs[0].Name == config.MirrorWriteFence)
+			c.require(res.ResourceType == kmsg.ConfigResourceTypeTopic && len(res.Configs) == 1 &&
+				res.Configs[0].Name == config.MirrorWriteFence)
 			c.allowMirrorTopic(OpAlterConfigs, res.ResourceName)
 		}
 	case *kmsg.OffsetFetchRequest:

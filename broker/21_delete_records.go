@@ -46,7 +46,9 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, partition int32, offset int64) (int64, error) {
+func (s *Server) deleteRecords(
+	ctx context.Context, r *request, topic string, partition int32, offset int64,
+) (int64, error) {
 	t := s.image().Topic(topic)
 	switch {
 	case !s.allowed(r, OpDelete, KindTopic, topic):
@@ -65,13 +67,15 @@ func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, pa
 		return messages.NoOffset, s.readOnlyError(t, partition)
 	}
 	if !strings.Contains(s.topicConfig(t, config.CleanupPolicy), "delete") {
-		return messages.NoOffset, fmt.Errorf("%w: cleanup.policy of %s does not include delete", messages.ErrPolicyViolation, topic)
+		return messages.NoOffset, fmt.Errorf("%w: cleanup.policy of %s does not include delete",
+			messages.ErrPolicyViolation, topic)
 	}
 	if offset == messages.NoOffset {
 		offset = state.HighWatermark
 	}
 	if offset < 0 || offset > state.HighWatermark {
-		return messages.NoOffset, fmt.Errorf("%w: %d, high watermark is %d", persistence.ErrOffsetOutOfRange, offset, state.HighWatermark)
+		return messages.NoOffset, fmt.Errorf("%w: %d, high watermark is %d",
+			persistence.ErrOffsetOutOfRange, offset, state.HighWatermark)
 	}
 	if offset > state.LogStart {
 		if err := part.DeleteRecords(ctx, offset, t.Mirror, r.requester); err != nil {

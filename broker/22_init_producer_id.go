@@ -63,7 +63,11 @@ func (s *Server) initTxn(ctx context.Context, r *request, req *kmsg.InitProducer
 	case (p.ID == txns.NoProducer) != (p.Epoch == txns.NoEpoch):
 		return txns.None(), fmt.Errorf("%w: producer %d with epoch %d", messages.ErrInvalidRequest, p.ID, p.Epoch)
 	}
-	out, err := callTxnCoordinator[*txns.Initialized](ctx, s, r, OpWrite, txns.Init{Txn: txns.Txn(*req.TransactionalID), TimeoutMillis: req.TransactionTimeoutMillis, Producer: p})
+	out, err := callTxnCoordinator[*txns.Initialized](ctx, s, r, OpWrite, txns.Init{
+		Txn:           txns.Txn(*req.TransactionalID),
+		TimeoutMillis: req.TransactionTimeoutMillis,
+		Producer:      p,
+	})
 	if err == nil {
 		err = out.Err
 	}

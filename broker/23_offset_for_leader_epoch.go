@@ -37,7 +37,9 @@ func (s *Server) handleOffsetForLeaderEpoch(_ context.Context, r *request) reply
 	return respond(resp)
 }
 
-func (s *Server) epochEndOffset(r *request, topic string, wanted kmsg.OffsetForLeaderEpochRequestTopicPartition) (epoch int32, end int64, err error) {
+func (s *Server) epochEndOffset(
+	r *request, topic string, wanted kmsg.OffsetForLeaderEpochRequestTopicPartition,
+) (epoch int32, end int64, err error) {
 	t := s.image().Topic(topic)
 	if !s.allowed(r, OpDescribe, KindTopic, topic) {
 		return messages.NoEpoch, messages.NoOffset, messages.ErrTopicNotAuthorized

@@ -38,7 +38,12 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 		for _, t := range req.Transactions {
 			rt := kmsg.NewAddPartitionsToTxnResponseTransaction()
 			rt.TransactionalID = t.TransactionalID
-			add := txns.Add{Txn: txns.Txn(t.TransactionalID), Producer: txns.Producer{ID: t.ProducerID, Epoch: t.ProducerEpoch}, Version: txns.V2, VerifyOnly: t.VerifyOnly}
+			add := txns.Add{
+				Txn:        txns.Txn(t.TransactionalID),
+				Producer:   txns.Producer{ID: t.ProducerID, Epoch: t.ProducerEpoch},
+				Version:    txns.V2,
+				VerifyOnly: t.VerifyOnly,
+			}
 			for i := range t.Topics {
 				add.Partitions = appendPartitions(add.Partitions, t.Topics[i].Topic, t.Topics[i].Partitions)
 			}
@@ -47,7 +52,10 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 				out := kmsg.NewAddPartitionsToTxnResponseTransactionTopic()
 				out.Topic = t.Topics[i].Topic
 				for n, p := range t.Topics[i].Partitions {
-					out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTransactionTopicPartition{Partition: p, ErrorCode: codes[n]})
+					out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTransactionTopicPartition{
+						Partition: p,
+						ErrorCode: codes[n],
+					})
 				}
 				codes = codes[len(t.Topics[i].Partitions):]
 				rt.Topics = append(rt.Topics, out)
@@ -56,7 +64,10 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 		}
 		return respond(resp)
 	}
-	add := txns.Add{Txn: txns.Txn(req.TransactionalID), Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}}
+	add := txns.Add{
+		Txn:      txns.Txn(req.TransactionalID),
+		Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch},
+	}
 	for i := range req.Topics {
 		add.Partitions = appendPartitions(add.Partitions, req.Topics[i].Topic, req.Topics[i].Partitions)
 	}
@@ -65,7 +76,10 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 		out := kmsg.NewAddPartitionsToTxnResponseTopic()
 		out.Topic = req.Topics[i].Topic
 		for n, p := range req.Topics[i].Partitions {
-			out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p, ErrorCode: codes[n]})
+			out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{
+				Partition: p,
+				ErrorCode: codes[n],
+			})
 		}
 		codes = codes[len(req.Topics[i].Partitions):]
 		resp.Topics = append(resp.Topics, out)

@@ -44,7 +44,8 @@ func (s *Server) addOffsetsToTxn(ctx context.Context, r *request, req *kmsg.AddO
 		return err
 	}
 	out, err := callTxnCoordinator[*txns.Added](ctx, s, r, OpWrite, txns.Add{
-		Txn: txns.Txn(req.TransactionalID), Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}, Partitions: []messages.TopicPartition{tp},
+		Txn: txns.Txn(req.TransactionalID), Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch},
+		Partitions: []messages.TopicPartition{tp},
 	})
 	if err != nil {
 		return err
@@ -56,7 +57,11 @@ func (s *Server) addOffsetsToTxn(ctx context.Context, r *request, req *kmsg.AddO
 func offsetsPartition(img *metadata.Image, group string) (messages.TopicPartition, error) {
 	t := img.Topic(messages.ConsumerOffsetsTopic)
 	if t == nil || len(t.Partitions) == 0 {
-		return messages.TopicPartition{}, fmt.Errorf("%w: %s doesn't exist yet", messages.ErrCoordinatorNotAvailable, messages.ConsumerOffsetsTopic)
+		return messages.TopicPartition{}, fmt.Errorf("%w: %s doesn't exist yet",
+			messages.ErrCoordinatorNotAvailable, messages.ConsumerOffsetsTopic)
 	}
-	return messages.TopicPartition{Topic: t.Name, Partition: messages.CoordinatorShard(group, int32(len(t.Partitions)))}, nil
+	return messages.TopicPartition{
+		Topic:     t.Name,
+		Partition: messages.CoordinatorShard(group, int32(len(t.Partitions))),
+	}, nil
 }

@@ -25,7 +25,11 @@ func (s *Server) handleEndTxn(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.EndTxnRequest)
 	resp := kmsg.NewPtrEndTxnResponse()
 	resp.Version = req.Version
-	end := txns.End{Txn: txns.Txn(req.TransactionalID), Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}, Commit: req.Commit}
+	end := txns.End{
+		Txn:      txns.Txn(req.TransactionalID),
+		Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch},
+		Commit:   req.Commit,
+	}
 	if req.Version >= endTxnBumps {
 		end.Version = txns.V2
 	}

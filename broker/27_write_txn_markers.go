@@ -49,7 +49,10 @@ func (s *Server) handleWriteTxnMarkers(ctx context.Context, r *request) reply {
 			rt := kmsg.NewWriteTxnMarkersResponseMarkerTopic()
 			rt.Topic = t.Topic
 			for n, p := range t.Partitions {
-				rt.Partitions = append(rt.Partitions, kmsg.WriteTxnMarkersResponseMarkerTopicPartition{Partition: p, ErrorCode: r.errorCode(errs[n])})
+				rt.Partitions = append(rt.Partitions, kmsg.WriteTxnMarkersResponseMarkerTopicPartition{
+					Partition: p,
+					ErrorCode: r.errorCode(errs[n]),
+				})
 			}
 			errs = errs[len(t.Partitions):]
 			rm.Topics = append(rm.Topics, rt)

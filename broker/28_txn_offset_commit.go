@@ -32,7 +32,12 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	producer := txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}
 	commit := groups.Commit{
-		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID)},
+		Sender: groups.Sender{
+			Group:      req.Group,
+			Generation: req.Generation,
+			Member:     req.MemberID,
+			Instance:   stringOrEmpty(req.InstanceID),
+		},
 		RetentionMillis: -1, Txn: &producer,
 	}
 	img := s.image()
@@ -46,7 +51,8 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 				continue
 			}
 			commit.Positions = append(commit.Positions, groups.Position{
-				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: stringOrEmpty(p.Metadata),
+				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch,
+				Metadata: stringOrEmpty(p.Metadata),
 			})
 		}
 	}
@@ -82,7 +88,9 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 
 // commitTxnOffsets confirms with the transaction coordinator that the group's offsets partition is in the
 // transaction, and then passes the commit to the group coordinator.
-func (s *Server) commitTxnOffsets(ctx context.Context, r *request, req *kmsg.TxnOffsetCommitRequest, commit groups.Commit) (*groups.Committed, error) {
+func (s *Server) commitTxnOffsets(
+	ctx context.Context, r *request, req *kmsg.TxnOffsetCommitRequest, commit groups.Commit,
+) (*groups.Committed, error) {
 	if !s.allowed(r, OpWrite, KindTxn, req.TransactionalID) {
 		return nil, messages.ErrTxnNotAuthorized
 	}
@@ -104,7 +112,12 @@ func (s *Server) commitTxnOffsets(ctx context.Context, r *request, req *kmsg.Txn
 	if err != nil {
 		return nil, messages.ErrNotCoordinator
 	}
-	add := txns.Add{Txn: txns.Txn(req.TransactionalID), Producer: *commit.Txn, Version: txns.V2, Partitions: []messages.TopicPartition{tp}}
+	add := txns.Add{
+		Txn:        txns.Txn(req.TransactionalID),
+		Producer:   *commit.Txn,
+		Version:    txns.V2,
+		Partitions: []messages.TopicPartition{tp},
+	}
 	if add.VerifyOnly = req.Version < txnCommitJoins; add.VerifyOnly {
 		add.Version = txns.V0
 	}

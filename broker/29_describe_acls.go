@@ -20,8 +20,10 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 	resp := kmsg.NewPtrDescribeACLsResponse()
 	resp.Version = req.Version
 	filter := messages.ACLFilter{
-		Type: messages.ACLResourceType(req.ResourceType), Pattern: messages.ACLPattern(req.ResourcePatternType), Name: req.ResourceName,
-		Principal: req.Principal, Host: req.Host, Operation: messages.ACLOperation(req.Operation), Permission: messages.ACLPermission(req.PermissionType),
+		Type: messages.ACLResourceType(req.ResourceType), Pattern: messages.ACLPattern(req.ResourcePatternType),
+		Name:      req.ResourceName,
+		Principal: req.Principal, Host: req.Host, Operation: messages.ACLOperation(req.Operation),
+		Permission: messages.ACLPermission(req.PermissionType),
 	}
 	err := filter.Check()
 	if rejected := s.checkACLAccess(r, OpDescribe); rejected != nil {
@@ -49,7 +51,8 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		}
 		last := &resp.Resources[len(resp.Resources)-1]
 		last.ACLs = append(last.ACLs, kmsg.DescribeACLsResponseResourceACL{
-			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
+			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation),
+			PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 		if a.IsCopied() {
 			last.ACLs[len(last.ACLs)-1].UnknownTags.Set(wire.TagCopied, []byte(routes.OfACL(a)))
@@ -59,7 +62,8 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 }
 
 func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {
-	return r.ResourceName == a.Name && int8(r.ResourceType) == int8(a.Type) && int8(r.ResourcePatternType) == int8(a.Pattern)
+	return r.ResourceName == a.Name && int8(r.ResourceType) == int8(a.Type) &&
+		int8(r.ResourcePatternType) == int8(a.Pattern)
 }
 
 // checkACLAccess returns an error unless an authorizer is configured and the client may perform op

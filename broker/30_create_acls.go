@@ -25,14 +25,19 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 		for i, c := range req.Creations {
 			sent = append(sent, i)
 			cmd.Entries = append(cmd.Entries, messages.ACL{
-				Type: messages.ACLResourceType(c.ResourceType), Pattern: messages.ACLPattern(c.ResourcePatternType), Name: c.ResourceName,
-				Principal: c.Principal, Host: c.Host, Operation: messages.ACLOperation(c.Operation), Permission: messages.ACLPermission(c.PermissionType),
+				Type: messages.ACLResourceType(c.ResourceType), Pattern: messages.ACLPattern(c.ResourcePatternType),
+				Name:      c.ResourceName,
+				Principal: c.Principal, Host: c.Host, Operation: messages.ACLOperation(c.Operation),
+				Permission: messages.ACLPermission(c.PermissionType),
 			})
 		}
 		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
-		resp.Results = append(resp.Results, kmsg.CreateACLsResponseResult{ErrorCode: r.errorCode(item.Err), ErrorMessage: errorText(item.Err)})
+		resp.Results = append(resp.Results, kmsg.CreateACLsResponseResult{
+			ErrorCode:    r.errorCode(item.Err),
+			ErrorMessage: errorText(item.Err),
+		})
 	}
 	return respond(resp)
 }

@@ -25,8 +25,10 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 		for i, f := range req.Filters {
 			sent = append(sent, i)
 			cmd.Filters = append(cmd.Filters, messages.ACLFilter{
-				Type: messages.ACLResourceType(f.ResourceType), Pattern: messages.ACLPattern(f.ResourcePatternType), Name: f.ResourceName,
-				Principal: f.Principal, Host: f.Host, Operation: messages.ACLOperation(f.Operation), Permission: messages.ACLPermission(f.PermissionType),
+				Type: messages.ACLResourceType(f.ResourceType), Pattern: messages.ACLPattern(f.ResourcePatternType),
+				Name:      f.ResourceName,
+				Principal: f.Principal, Host: f.Host, Operation: messages.ACLOperation(f.Operation),
+				Permission: messages.ACLPermission(f.PermissionType),
 			})
 		}
 		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))

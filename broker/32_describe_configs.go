@@ -49,7 +49,8 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		if err != nil {
 			rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
-			rr.Configs, rr.ErrorMessage = d.describe(req, res.ConfigNames), new(string) // Kafka sends an empty message on success
+			// Kafka sends an empty message on success.
+			rr.Configs, rr.ErrorMessage = d.describe(req, res.ConfigNames), new(string)
 		}
 		if messages.ResourceType(res.ResourceType) == messages.ResourceGroup {
 			tagCopiedConfigs(img, routes, &rr)
@@ -75,7 +76,9 @@ type resourceConfigs struct {
 	noBrokerDefaults bool // this resource type inherits no defaults from broker configs
 }
 
-func (s *Server) lookUpResourceConfigs(r *request, img *metadata.Image, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
+func (s *Server) lookUpResourceConfigs(
+	r *request, img *metadata.Image, res *kmsg.DescribeConfigsRequestResource,
+) (resourceConfigs, error) {
 	switch messages.ResourceType(res.ResourceType) {
 	case messages.ResourceTopic:
 		if !s.allowed(r, OpDescribeConfigs, KindTopic, res.ResourceName) {
@@ -88,18 +91,27 @@ func (s *Server) lookUpResourceConfigs(r *request, img *metadata.Image, res *kms
 		if t == nil {
 			return resourceConfigs{}, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, res.ResourceName)
 		}
-		return resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.brokerConfigLayers(img)}, nil
+		return resourceConfigs{
+			set:  config.Topic(),
+			own:  []config.Layer{{Source: config.SourceTopic, Values: t.Configs}},
+			node: s.brokerConfigLayers(img),
+		}, nil
 	case messages.ResourceBroker:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
 			return resourceConfigs{}, r.deniedCluster(OpDescribeConfigs)
 		}
 		switch res.ResourceName {
 		case "":
-			return resourceConfigs{set: config.Broker(), own: []config.Layer{{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}}, setOnly: true}, nil
+			return resourceConfigs{
+				set:     config.Broker(),
+				own:     []config.Layer{{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}},
+				setOnly: true,
+			}, nil
 		case strconv.Itoa(int(s.cfg.NodeID)):
 			return resourceConfigs{set: config.Broker(), own: s.brokerConfigLayers(img)}, nil
 		default:
-			return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the configs of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
+			return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the configs of node %q",
+				messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
 		}
 	case messages.ResourceClusterMirror:
 		if !s.allowed(r, OpDescribeConfigs, KindClusterMirror, res.ResourceName) {
@@ -112,7 +124,10 @@ func (s *Server) lookUpResourceConfigs(r *request, img *metadata.Image, res *kms
 		if m == nil {
 			return resourceConfigs{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, res.ResourceName)
 		}
-		return resourceConfigs{set: config.Mirror(), own: []config.Layer{{Source: config.SourceMirror, Values: m.Configs}}}, nil
+		return resourceConfigs{
+			set: config.Mirror(),
+			own: []config.Layer{{Source: config.SourceMirror, Values: m.Configs}},
+		}, nil
 	case messages.ResourceBrokerLogger:
 		return s.loggerConfigs(r, res.ResourceName)
 	case messages.ResourceGroup:
@@ -122,17 +137,29 @@ func (s *Server) lookUpResourceConfigs(r *request, img *metadata.Image, res *kms
 		if res.ResourceName == "" {
 			return resourceConfigs{}, fmt.Errorf("%w: empty group name", messages.ErrInvalidRequest)
 		}
-		return resourceConfigs{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.brokerConfigLayers(img)}, nil
+		return resourceConfigs{
+			set:  config.Group(),
+			own:  []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}},
+			node: s.brokerConfigLayers(img),
+		}, nil
 	case messages.ResourceClientMetrics:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
 			return resourceConfigs{}, r.deniedCluster(OpDescribeConfigs)
 		}
 		if res.ResourceName == "" {
-			return resourceConfigs{}, fmt.Errorf("%w: empty client metrics subscription name", messages.ErrInvalidRequest)
+			return resourceConfigs{}, fmt.Errorf("%w: empty client metrics subscription name",
+				messages.ErrInvalidRequest)
 		}
-		return resourceConfigs{set: config.ClientMetrics(), own: []config.Layer{{Source: config.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName]}}, noBrokerDefaults: true}, nil
+		return resourceConfigs{
+			set: config.ClientMetrics(),
+			own: []config.Layer{{
+				Source: config.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName],
+			}},
+			noBrokerDefaults: true,
+		}, nil
 	default:
-		return resourceConfigs{}, fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, res.ResourceType)
+		return resourceConfigs{}, fmt.Errorf("%w: configs of resource type %d",
+			messages.ErrInvalidRequest, res.ResourceType)
 	}
 }
 
@@ -142,17 +169,29 @@ func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error)
 	case !s.allowedCluster(r, OpDescribeConfigs):
 		return resourceConfigs{}, r.deniedCluster(OpDescribeConfigs)
 	case name != strconv.Itoa(int(s.cfg.NodeID)):
-		return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, name)
+		return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q",
+			messages.ErrInvalidRequest, s.cfg.NodeID, name)
 	case s.cfg.LogLevel == nil:
-		return resourceConfigs{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger}}, setOnly: true}, nil
+		return resourceConfigs{
+			set:     config.Logger(),
+			own:     []config.Layer{{Source: config.SourceLogger}},
+			setOnly: true,
+		}, nil
 	}
 	level := strings.ToUpper(s.cfg.LogLevel.String())
-	return resourceConfigs{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}}, setOnly: true}, nil
+	return resourceConfigs{
+		set:     config.Logger(),
+		own:     []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}},
+		setOnly: true,
+	}, nil
 }
 
 // describe describes the named configs, or all configs if names is empty.
-func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
-	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, min(cmp.Or(len(names), math.MaxInt), len(r.set.Names())))
+func (r resourceConfigs) describe(
+	req *kmsg.DescribeConfigsRequest, names []string,
+) []kmsg.DescribeConfigsResponseResourceConfig {
+	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0,
+		min(cmp.Or(len(names), math.MaxInt), len(r.set.Names())))
 	wanted := make(map[string]bool, len(names))
 	for _, name := range names {
 		wanted[name] = true
@@ -177,8 +216,13 @@ func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 			for _, syn := range all {
 				// As in Kafka, a default value is listed as a synonym only if it comes from a
 				// broker config.
-				if syn.Written != nil && ((!r.noBrokerDefaults && len(r.node) == 0) || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
-					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: redactIfSensitive(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
+				if syn.Written != nil && ((!r.noBrokerDefaults && len(r.node) == 0) || len(def.Synonyms) > 0 ||
+					syn.Source != config.SourceDefault) {
+					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{
+						Name:   syn.Name,
+						Value:  redactIfSensitive(def, syn.Written),
+						Source: kmsg.ConfigSource(syn.Source),
+					})
 				}
 			}
 		}

@@ -27,10 +27,18 @@ func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
 	for i, res := range req.Resources {
 		changes[i] = messages.ResourceChange{Type: messages.ResourceType(res.ResourceType), Name: res.ResourceName}
 		for _, c := range res.Configs {
-			changes[i].Changes = append(changes[i].Changes, messages.ConfigChange{Name: c.Name, Op: messages.ConfigSet, Value: c.Value})
+			changes[i].Changes = append(changes[i].Changes, messages.ConfigChange{
+				Name:  c.Name,
+				Op:    messages.ConfigSet,
+				Value: c.Value,
+			})
 		}
 	}
-	items := s.alterConfigs(ctx, r, messages.AlterConfigs{Resources: changes, Replace: true, ValidateOnly: req.ValidateOnly})
+	items := s.alterConfigs(ctx, r, messages.AlterConfigs{
+		Resources:    changes,
+		Replace:      true,
+		ValidateOnly: req.ValidateOnly,
+	})
 	for i, res := range req.Resources {
 		rr := kmsg.NewAlterConfigsResponseResource()
 		rr.ResourceType = res.ResourceType
@@ -78,13 +86,15 @@ func (s *Server) alterLogger(r *request, c messages.ResourceChange, validateOnly
 	case !s.allowedCluster(r, OpAlterConfigs):
 		return r.deniedCluster(OpAlterConfigs)
 	case c.Name != strconv.Itoa(int(s.cfg.NodeID)):
-		return fmt.Errorf("%w: node %d cannot alter the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, c.Name)
+		return fmt.Errorf("%w: node %d cannot alter the loggers of node %q",
+			messages.ErrInvalidRequest, s.cfg.NodeID, c.Name)
 	}
 	level := zap.NewAtomicLevel()
 	for _, change := range c.Changes {
 		switch {
 		case config.Logger().Lookup(change.Name) == nil:
-			return fmt.Errorf("%w: there is no logger %q, only %s", messages.ErrInvalidConfig, change.Name, config.RootLogger)
+			return fmt.Errorf("%w: there is no logger %q, only %s",
+				messages.ErrInvalidConfig, change.Name, config.RootLogger)
 		case change.Op != messages.ConfigSet || change.Value == nil:
 			return fmt.Errorf("%w: logger %s supports only the SET operation", messages.ErrInvalidRequest, change.Name)
 		}
@@ -108,7 +118,8 @@ func (s *Server) checkAlterConfigs(r *request, c messages.ResourceChange) error 
 			return r.denied(OpAlterConfigs, KindTopic, c.Name)
 		}
 		if c.Name == "" {
-			return fmt.Errorf("%w: empty topic name; use broker configs to change topic defaults", messages.ErrInvalidRequest)
+			return fmt.Errorf("%w: empty topic name; use broker configs to change topic defaults",
+				messages.ErrInvalidRequest)
 		}
 		if s.image().Topic(c.Name) == nil {
 			return fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, c.Name)

@@ -73,7 +73,10 @@ func (s *Server) handleDescribeLogDirs(ctx context.Context, r *request) reply {
 			dir.Topics = append(dir.Topics, t)
 		}
 		t := &dir.Topics[len(dir.Topics)-1]
-		t.Partitions = append(t.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: l.Partition, Size: l.Bytes})
+		t.Partitions = append(t.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{
+			Partition: l.Partition,
+			Size:      l.Bytes,
+		})
 	}
 	dir.IsCordoned = s.image().Cordoned(s.cfg.NodeID)
 	if s.cfg.JournalUse != nil && hasTag(&req.UnknownTags, messages.TagJournalUse) {

@@ -26,7 +26,10 @@ func (s *Server) handleSASLAuthenticate(ctx context.Context, r *request) reply {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		resp.ErrorMessage = &text
 		if ses != nil && ses.user == "" {
-			return reply{resp: resp, closeAfter: fmt.Errorf("%w: SaslAuthenticate before SaslHandshake", errAuthentication)}
+			return reply{
+				resp:       resp,
+				closeAfter: fmt.Errorf("%w: SaslAuthenticate before SaslHandshake", errAuthentication),
+			}
 		}
 		return respond(resp)
 	}

@@ -32,7 +32,8 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 		t := &req.Topics[i]
 		switch {
 		case times[t.Topic] > 1:
-			items[i].Err = fmt.Errorf("%w: topic %q is named %d times", messages.ErrInvalidRequest, t.Topic, times[t.Topic])
+			items[i].Err = fmt.Errorf("%w: topic %q is named %d times",
+				messages.ErrInvalidRequest, t.Topic, times[t.Topic])
 		case !s.allowed(r, OpAlter, KindTopic, t.Topic):
 			items[i].Err = r.denied(OpAlter, KindTopic, t.Topic)
 		case img.Topic(t.Topic) == nil:
@@ -49,7 +50,8 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 				pc.Assignment = append(pc.Assignment, nodes)
 			}
 			if more := int(t.Count) - len(img.Topic(t.Topic).Partitions); more > 0 && !req.ValidateOnly {
-				if items[i].Err = s.chargeMutations(r, more, req.Version >= createPartitionsThrottled); items[i].Err != nil {
+				if items[i].Err = s.chargeMutations(r, more,
+					req.Version >= createPartitionsThrottled); items[i].Err != nil {
 					continue
 				}
 			}

@@ -40,7 +40,8 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 		resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 		return respond(resp)
 	}
-	if req.ElectionType != electPreferred && req.ElectionType != electUnclean && req.ElectionType != messages.ElectionTypeUncleanDryRun {
+	if req.ElectionType != electPreferred && req.ElectionType != electUnclean &&
+		req.ElectionType != messages.ElectionTypeUncleanDryRun {
 		return invalidElectionResponse(r, req)
 	}
 	img := s.image()
@@ -72,7 +73,8 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 		for _, p := range t.Partitions {
 			err := e.items[n].Err
 			rp := kmsg.NewElectLeadersResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.errorCode(err), cmp.Or(errorText(err), nilIfEmpty(e.losses[n]))
+			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.errorCode(err), cmp.Or(errorText(err),
+				nilIfEmpty(e.losses[n]))
 			n++
 			if !all || rp.ErrorCode != kerr.ElectionNotNeeded.Code {
 				rt.Partitions = append(rt.Partitions, rp)
@@ -92,7 +94,11 @@ func invalidElectionResponse(r *request, req *kmsg.ElectLeadersRequest) reply {
 		rt := kmsg.NewElectLeadersResponseTopic()
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
-			rt.Partitions = append(rt.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: p, ErrorCode: r.errorCode(err), ErrorMessage: errorText(err)})
+			rt.Partitions = append(rt.Partitions, kmsg.ElectLeadersResponseTopicPartition{
+				Partition:    p,
+				ErrorCode:    r.errorCode(err),
+				ErrorMessage: errorText(err),
+			})
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
@@ -131,7 +137,9 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 	case !ok:
 		item.Err = fmt.Errorf("%w: %s has %s",
 			messages.ErrUnknownTopicOrPartition, topic, plural.Count(len(t.Partitions), "partition"))
-	case !e.preferred && e.s.cfg.ElectUnclean != nil && !slices.ContainsFunc(p.Replicas, func(n messages.NodeID) bool { return e.inSync(n, t.Key(partition)) }):
+	case !e.preferred && e.s.cfg.ElectUnclean != nil && !slices.ContainsFunc(p.Replicas, func(n messages.NodeID) bool {
+		return e.inSync(n, t.Key(partition))
+	}):
 		e.unclean = append(e.unclean, len(e.items)-1)
 	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader),
 		!e.preferred && e.s.cfg.ElectUnclean != nil: // an in-sync replica is alive, and the controller will elect it
@@ -167,7 +175,8 @@ func (e *leaderElections) runUnclean(ctx context.Context, r *request, req *kmsg.
 			elections.Go(func() (err error) {
 				defer r.recoverPanic(&item.Err)
 				key := e.img.Topic(item.Name).Key(item.Partition)
-				if e.losses[i], err = e.s.cfg.ElectUnclean(ctx, r.requester, key, req.ElectionType != electUnclean); err != nil {
+				if e.losses[i], err = e.s.cfg.ElectUnclean(ctx, r.requester, key,
+					req.ElectionType != electUnclean); err != nil {
 					item.Err = kafkaError(kerr.EligibleLeadersNotAvailable, err.Error())
 				}
 				return err

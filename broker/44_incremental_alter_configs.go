@@ -21,7 +21,11 @@ func (s *Server) handleIncrementalAlterConfigs(ctx context.Context, r *request) 
 	for i, res := range req.Resources {
 		changes[i] = messages.ResourceChange{Type: messages.ResourceType(res.ResourceType), Name: res.ResourceName}
 		for _, c := range res.Configs {
-			changes[i].Changes = append(changes[i].Changes, messages.ConfigChange{Name: c.Name, Op: messages.ConfigOp(c.Op), Value: c.Value})
+			changes[i].Changes = append(changes[i].Changes, messages.ConfigChange{
+				Name:  c.Name,
+				Op:    messages.ConfigOp(c.Op),
+				Value: c.Value,
+			})
 		}
 	}
 	items := s.alterConfigs(ctx, r, messages.AlterConfigs{Resources: changes, ValidateOnly: req.ValidateOnly})

@@ -42,7 +42,12 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 			case topic == nil || p.Partition < 0 || int(p.Partition) >= len(topic.Partitions):
 				err = fmt.Errorf("%w: %.249s-%d", messages.ErrUnknownTopicOrPartition, t.Topic, p.Partition)
 			default:
-				change = messages.Reassignment{TopicID: topic.ID, Partition: p.Partition, Resize: mayResize, Cancel: p.Replicas == nil}
+				change = messages.Reassignment{
+					TopicID:   topic.ID,
+					Partition: p.Partition,
+					Resize:    mayResize,
+					Cancel:    p.Replicas == nil,
+				}
 				for _, n := range p.Replicas {
 					change.Replicas = append(change.Replicas, messages.NodeID(n))
 				}
@@ -66,7 +71,8 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			rp := kmsg.NewAlterPartitionAssignmentsResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p.Partition, r.errorCode(items[n].Err), errorText(items[n].Err)
+			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p.Partition, r.errorCode(items[n].Err),
+				errorText(items[n].Err)
 			n++
 			rt.Partitions = append(rt.Partitions, rp)
 		}

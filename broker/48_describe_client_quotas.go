@@ -80,7 +80,8 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) error {
 		seen[c.EntityType] = true
 	}
 	if seen[messages.QuotaIP] && len(seen) > 1 {
-		return fmt.Errorf("%w: an IP filter cannot be combined with user or client ID filters", messages.ErrInvalidRequest)
+		return fmt.Errorf("%w: an IP filter cannot be combined with user or client ID filters",
+			messages.ErrInvalidRequest)
 	}
 	return nil
 }

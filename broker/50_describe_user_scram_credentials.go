@@ -54,15 +54,21 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 		var err error
 		switch {
 		case requested[name] > 1:
-			err = fmt.Errorf("%w: Cannot describe SCRAM credentials for the same user twice in a single request: %s", messages.ErrDuplicateResource, name)
+			err = fmt.Errorf("%w: Cannot describe SCRAM credentials for the same user twice in a single request: %s",
+				messages.ErrDuplicateResource, name)
 		case len(has[name]) == 0:
-			err = fmt.Errorf("%w: Attempt to describe a user credential that does not exist: %s", messages.ErrResourceNotFound, name)
+			err = fmt.Errorf("%w: Attempt to describe a user credential that does not exist: %s",
+				messages.ErrResourceNotFound, name)
 		}
 		rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)
 		if err == nil {
 			for _, u := range has[name] {
 				c, _ := img.ScramCredential(u)
-				rr.CredentialInfos = append(rr.CredentialInfos, kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{Mechanism: int8(u.Mechanism), Iterations: c.Iterations})
+				rr.CredentialInfos = append(rr.CredentialInfos,
+					kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{
+						Mechanism:  int8(u.Mechanism),
+						Iterations: c.Iterations,
+					})
 			}
 		}
 		resp.Results = append(resp.Results, rr)

@@ -23,7 +23,11 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	resp.Version = req.Version
 	var cmd messages.AlterScram
 	for _, d := range req.Deletions {
-		cmd.Changes = append(cmd.Changes, messages.ScramChange{User: d.Name, Mechanism: messages.ScramMechanism(d.Mechanism), Delete: true})
+		cmd.Changes = append(cmd.Changes, messages.ScramChange{
+			User:      d.Name,
+			Mechanism: messages.ScramMechanism(d.Mechanism),
+			Delete:    true,
+		})
 	}
 	for _, u := range req.Upsertions {
 		c := messages.ScramChange{User: u.Name, Mechanism: messages.ScramMechanism(u.Mechanism)}

@@ -41,7 +41,12 @@ func (s *Server) handleDescribeCluster(_ context.Context, r *request) reply {
 	}
 	for _, n := range img.Nodes() {
 		if e, ok := s.endpointOf(&n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
+			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{
+				NodeID: int32(n.ID),
+				Host:   e.Host,
+				Port:   e.Port,
+				Rack:   nilIfEmpty(n.Rack),
+			})
 		}
 	}
 	return respond(resp)

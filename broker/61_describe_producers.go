@@ -40,7 +40,9 @@ func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) activeProducers(r *request, t *metadata.Topic, name string, partition int32) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {
+func (s *Server) activeProducers(
+	r *request, t *metadata.Topic, name string, partition int32,
+) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {
 	if !s.allowed(r, OpRead, KindTopic, name) {
 		return nil, messages.ErrTopicNotAuthorized
 	}

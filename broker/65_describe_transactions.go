@@ -43,7 +43,9 @@ func (s *Server) lookUpTxn(ctx context.Context, r *request, id string) (*txns.De
 	return out, err
 }
 
-func (s *Server) describeTxn(r *request, state *kmsg.DescribeTransactionsResponseTransactionState, out *txns.Described) {
+func (s *Server) describeTxn(
+	r *request, state *kmsg.DescribeTransactionsResponseTransactionState, out *txns.Described,
+) {
 	state.State = out.Status.String()
 	state.TimeoutMillis = out.TimeoutMillis
 	state.StartTimestamp = out.StartedMillis

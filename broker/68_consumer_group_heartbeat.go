@@ -26,8 +26,10 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	resp := kmsg.NewPtrConsumerGroupHeartbeatResponse()
 	resp.Version = req.Version
 	heartbeat := groups.ConsumerHeartbeat{
-		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: stringOrEmpty(req.InstanceID), Rack: stringOrEmpty(req.RackID),
-		RebalanceMillis: req.RebalanceTimeoutMillis, Topics: req.SubscribedTopicNames, Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor,
+		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: stringOrEmpty(req.InstanceID),
+		Rack:            stringOrEmpty(req.RackID),
+		RebalanceMillis: req.RebalanceTimeoutMillis, Topics: req.SubscribedTopicNames, Regex: req.SubscribedTopicRegex,
+		Assignor: req.ServerAssignor,
 		ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
 	}
 	if !s.noAuthorizer {
@@ -66,7 +68,9 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	resp.MemberEpoch = a.Epoch
 	resp.HeartbeatIntervalMillis = a.IntervalMillis
 	if a.Assigned != nil {
-		resp.Assignment = &kmsg.ConsumerGroupHeartbeatResponseAssignment{Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{}}
+		resp.Assignment = &kmsg.ConsumerGroupHeartbeatResponseAssignment{
+			Topics: []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{},
+		}
 		for _, t := range a.Assigned {
 			rt := kmsg.NewConsumerGroupHeartbeatResponseAssignmentTopic()
 			rt.TopicID = t.Topic

@@ -32,7 +32,8 @@ func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) re
 	for _, id := range limitRepeats(req.Groups) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = id
-		a, err := callGroupCoordinator[*groups.ConsumerDescribed](ctx, s, r, OpDescribe, groups.DescribeConsumer{Group: id})
+		a, err := callGroupCoordinator[*groups.ConsumerDescribed](ctx, s, r, OpDescribe,
+			groups.DescribeConsumer{Group: id})
 		if err == nil {
 			err = a.Err
 		}
@@ -56,16 +57,20 @@ func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) re
 	return respond(resp)
 }
 
-func (s *Server) describedMembers(r *request, img *metadata.Image, members []groups.ConsumerDescribedMember) ([]kmsg.ConsumerGroupDescribeResponseGroupMember, error) {
+func (s *Server) describedMembers(
+	r *request, img *metadata.Image, members []groups.ConsumerDescribedMember,
+) ([]kmsg.ConsumerGroupDescribeResponseGroupMember, error) {
 	var out []kmsg.ConsumerGroupDescribeResponseGroupMember
 	for _, m := range members {
 		gm := kmsg.NewConsumerGroupDescribeResponseGroupMember()
-		gm.MemberID, gm.InstanceID, gm.RackID, gm.MemberEpoch = m.Member, nilIfEmpty(m.Instance), nilIfEmpty(m.Rack), m.Epoch
+		gm.MemberID, gm.InstanceID, gm.RackID, gm.MemberEpoch = m.Member, nilIfEmpty(m.Instance),
+			nilIfEmpty(m.Rack), m.Epoch
 		gm.ClientID = m.ClientID
 		gm.ClientHost = m.ClientHost
 		gm.SubscribedTopics = m.Topics
 		gm.SubscribedTopicRegex = &m.Regex
-		gm.Assignment, gm.TargetAssignment = assignmentWithTopicNames(img, m.Assigned), assignmentWithTopicNames(img, m.Target)
+		gm.Assignment, gm.TargetAssignment = assignmentWithTopicNames(img, m.Assigned),
+			assignmentWithTopicNames(img, m.Target)
 		gm.MemberType = memberConsumer
 		if m.Classic != nil {
 			gm.MemberType = memberClassic

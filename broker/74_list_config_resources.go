@@ -25,7 +25,10 @@ func (s *Server) handleListConfigResources(_ context.Context, r *request) reply 
 	case req.Version == 0:
 		types = []int8{int8(messages.ResourceClientMetrics)}
 	case len(types) == 0:
-		types = []int8{int8(messages.ResourceTopic), int8(messages.ResourceBroker), int8(messages.ResourceBrokerLogger), int8(messages.ResourceClientMetrics), int8(messages.ResourceGroup)}
+		types = []int8{
+			int8(messages.ResourceTopic), int8(messages.ResourceBroker), int8(messages.ResourceBrokerLogger),
+			int8(messages.ResourceClientMetrics), int8(messages.ResourceGroup),
+		}
 	}
 	var err error
 	if !s.allowedCluster(r, OpDescribeConfigs) {
@@ -46,7 +49,8 @@ func (s *Server) handleListConfigResources(_ context.Context, r *request) reply 
 			err = fmt.Errorf("%w: configs of resource type %d", messages.ErrUnsupportedVersion, typ)
 		}
 		for _, n := range names {
-			resp.ConfigResources = append(resp.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: n, Type: typ})
+			resp.ConfigResources = append(resp.ConfigResources,
+				kmsg.ListConfigResourcesResponseConfigResource{Name: n, Type: typ})
 		}
 	}
 	resp.ErrorCode = r.errorCode(err)

@@ -22,10 +22,14 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 	resp := kmsg.NewPtrDescribeTopicPartitionsResponse()
 	resp.Version = req.Version
 	left := min(describePartitionsMax, max(int(req.ResponsePartitionLimit), 1))
-	if c := req.Cursor; c != nil && (c.Partition < 0 || (len(req.Topics) > 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == c.Topic }))) {
+	if c := req.Cursor; c != nil && (c.Partition < 0 ||
+		(len(req.Topics) > 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
+			return t.Topic == c.Topic
+		}))) {
 		for _, t := range req.Topics {
 			rt := kmsg.NewDescribeTopicPartitionsResponseTopic()
-			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations, r.errorCode(messages.ErrInvalidRequest)
+			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations,
+				r.errorCode(messages.ErrInvalidRequest)
 			resp.Topics = append(resp.Topics, rt)
 		}
 		return respond(resp)
@@ -78,7 +82,9 @@ func (s *Server) namesToDescribe(r *request, req *kmsg.DescribeTopicPartitionsRe
 
 // describeTopic describes at most limit partitions of a topic, starting at partition from. next is
 // the first partition that did not fit, or -1 if all did.
-func (s *Server) describeTopic(r *request, name string, from int32, limit int) (out kmsg.DescribeTopicPartitionsResponseTopic, next int32) {
+func (s *Server) describeTopic(
+	r *request, name string, from int32, limit int,
+) (out kmsg.DescribeTopicPartitionsResponseTopic, next int32) {
 	out = kmsg.NewDescribeTopicPartitionsResponseTopic()
 	out.Topic = &name
 	out.AuthorizedOperations = noOperations
@@ -110,7 +116,8 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 		dp.LeaderEpoch = p.LeaderEpoch
 		dp.Replicas, dp.ISR = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n)))
 		// Send empty lists, because the Java admin client fails if these fields are null.
-		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{}, s.offlineReplicas(p.Replicas)
+		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{},
+			s.offlineReplicas(p.Replicas)
 		dp.LeaderID = int32(s.advertisedLeader(img, p, r.listener))
 		if dp.LeaderID == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, dp.ISR) {
 			dp.LeaderID = int32(messages.NoNode)

@@ -27,7 +27,8 @@ func (s *Server) handleShareGroupHeartbeat(ctx context.Context, r *request) repl
 		a.Err = fmt.Errorf("%w: RackId can't be empty", messages.ErrInvalidRequest)
 	case a.Err == nil:
 		a = s.deps.Shares.Heartbeat(ctx, groups.ShareHeartbeat{
-			Group: req.GroupID, Member: req.MemberID, Epoch: req.MemberEpoch, Rack: stringOrEmpty(req.RackID), Topics: req.SubscribedTopicNames,
+			Group: req.GroupID, Member: req.MemberID, Epoch: req.MemberEpoch, Rack: stringOrEmpty(req.RackID),
+			Topics:   req.SubscribedTopicNames,
 			ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
 		})
 	}
@@ -41,7 +42,8 @@ func (s *Server) handleShareGroupHeartbeat(ctx context.Context, r *request) repl
 	if a.Assigned != nil {
 		resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
 		for _, t := range a.Assigned {
-			resp.Assignment.TopicPartitions = append(resp.Assignment.TopicPartitions, kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition{TopicID: t.Topic, Partitions: t.Partitions})
+			resp.Assignment.TopicPartitions = append(resp.Assignment.TopicPartitions,
+				kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition{TopicID: t.Topic, Partitions: t.Partitions})
 		}
 	}
 	return respond(resp)

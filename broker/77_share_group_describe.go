@@ -23,7 +23,8 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 	for _, id := range limitRepeats(req.GroupIDs) {
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID = id
-		a, err := callGroupCoordinator[*groups.LookupShareResponse](ctx, s, r, OpDescribe, groups.LookupShare{Group: id})
+		a, err := callGroupCoordinator[*groups.LookupShareResponse](ctx, s, r, OpDescribe,
+			groups.LookupShare{Group: id})
 		if err == nil {
 			err = a.Err
 		}
@@ -49,11 +50,14 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 	return respond(resp)
 }
 
-func (s *Server) describeShareMembers(r *request, members []groups.ShareMember) (out []kmsg.ShareGroupDescribeResponseGroupMember, _ error) {
+func (s *Server) describeShareMembers(
+	r *request, members []groups.ShareMember,
+) (out []kmsg.ShareGroupDescribeResponseGroupMember, _ error) {
 	img := s.image()
 	for _, m := range members {
 		described := kmsg.ShareGroupDescribeResponseGroupMember{
-			MemberID: m.ID, RackID: nilIfEmpty(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost, SubscribedTopicNames: m.Topics,
+			MemberID: m.ID, RackID: nilIfEmpty(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID,
+			ClientHost: m.ClientHost, SubscribedTopicNames: m.Topics,
 		}
 		for _, assigned := range m.Assigned {
 			t := img.TopicByID(assigned.Topic)
@@ -64,7 +68,11 @@ func (s *Server) describeShareMembers(r *request, members []groups.ShareMember) 
 				return nil, messages.ErrTopicNotAuthorized
 			}
 			described.Assignment.TopicPartitions = append(described.Assignment.TopicPartitions,
-				kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{TopicID: t.ID, Topic: t.Name, Partitions: assigned.Partitions})
+				kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{
+					TopicID:    t.ID,
+					Topic:      t.Name,
+					Partitions: assigned.Partitions,
+				})
 		}
 		out = append(out, described)
 	}

@@ -51,14 +51,19 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 		}
 		p := kmsg.ShareFetchResponseTopicPartition{
 			Partition: t.Partition, ErrorCode: r.errorCode(t.err), ErrorMessage: errorText(t.err),
-			AcknowledgeErrorCode: r.errorCode(t.ackErr), AcknowledgeErrorMessage: errorText(t.ackErr), Records: t.Batches,
+			AcknowledgeErrorCode: r.errorCode(t.ackErr), AcknowledgeErrorMessage: errorText(t.ackErr),
+			Records: t.Batches,
 		}
 		if p.Records == nil {
 			p.Records = []byte{} // the field is not nullable
 		}
 		p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = q.currentLeader(t, nodes)
 		for _, a := range t.Acquired {
-			p.AcquiredRecords = append(p.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: a.First, LastOffset: a.Last, DeliveryCount: a.Deliveries})
+			p.AcquiredRecords = append(p.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{
+				FirstOffset:   a.First,
+				LastOffset:    a.Last,
+				DeliveryCount: a.Deliveries,
+			})
 		}
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].TopicID != t.Topic {
 			resp.Topics = append(resp.Topics, kmsg.ShareFetchResponseTopic{TopicID: t.Topic})
@@ -67,7 +72,12 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 		last.Partitions = append(last.Partitions, p)
 	}
 	for _, n := range nodes {
-		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint{NodeID: int32(n.id), Host: n.host, Port: n.port, Rack: n.rack})
+		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint{
+			NodeID: int32(n.id),
+			Host:   n.host,
+			Port:   n.port,
+			Rack:   n.rack,
+		})
 	}
 	s.traffic.bytesOut.Add(int64(shareRecordBytes(resp)))
 	return respond(resp)
@@ -84,7 +94,8 @@ func shareRecordBytes(resp *kmsg.ShareFetchResponse) (n int) {
 
 func (q *shareRequest) beginFetch(ctx context.Context, req *kmsg.ShareFetchRequest) ([]share.Ref, error) {
 	if req.IsRenewAck && req.MaxRecords|req.MaxBytes|req.MinBytes|req.MaxWaitMillis != 0 {
-		return nil, fmt.Errorf("%w: a request that renews locks must set MaxRecords, MaxBytes, MinBytes and MaxWaitMs to 0", messages.ErrInvalidRequest)
+		return nil, fmt.Errorf("%w: a request that renews locks must set MaxRecords, MaxBytes, "+
+			"MinBytes and MaxWaitMs to 0", messages.ErrInvalidRequest)
 	}
 	session := share.Request{Epoch: req.ShareSessionEpoch}
 	for _, topic := range req.Topics {
@@ -98,7 +109,8 @@ func (q *shareRequest) beginFetch(ctx context.Context, req *kmsg.ShareFetchReque
 				t.acks = append(t.acks, share.Ack{First: a.FirstOffset, Last: a.LastOffset, Types: a.AcknowledgeTypes})
 			}
 			if len(t.acks) > 0 && session.Epoch == share.EpochOpen {
-				return nil, fmt.Errorf("%w: a request that opens a share session cannot acknowledge records", messages.ErrInvalidRequest)
+				return nil, fmt.Errorf("%w: a request that opens a share session cannot acknowledge records",
+					messages.ErrInvalidRequest)
 			}
 		}
 	}
@@ -154,7 +166,9 @@ func (q *shareRequest) fetch(ctx context.Context, req *kmsg.ShareFetchRequest, r
 // acquire tries each partition once, until the limits are reached. If it acquires nothing, it returns when
 // a lock expires, or deadline if that is earlier. A failed partition does not make the response ready,
 // so that a client cannot spin on an error while its other partitions are idle.
-func (q *shareRequest) acquire(ctx context.Context, refs []share.Ref, limits share.Limits, deadline time.Time) (ready bool, retryAt time.Time) {
+func (q *shareRequest) acquire(
+	ctx context.Context, refs []share.Ref, limits share.Limits, deadline time.Time,
+) (ready bool, retryAt time.Time) {
 	retryAt = deadline
 	loadBy := q.s.clock.Now().Add(shareLoadWait)
 	for _, ref := range refs {

@@ -46,7 +46,11 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	resp.AcquisitionLockTimeoutMillis = int32(q.settings.LockDuration.Milliseconds())
 	nodes := map[messages.NodeID]hintNode{}
 	for _, t := range q.targets {
-		p := kmsg.ShareAcknowledgeResponseTopicPartition{Partition: t.Partition, ErrorCode: r.errorCode(t.ackErr), ErrorMessage: errorText(t.ackErr)}
+		p := kmsg.ShareAcknowledgeResponseTopicPartition{
+			Partition:    t.Partition,
+			ErrorCode:    r.errorCode(t.ackErr),
+			ErrorMessage: errorText(t.ackErr),
+		}
 		p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = q.currentLeader(t, nodes)
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].TopicID != t.Topic {
 			resp.Topics = append(resp.Topics, kmsg.ShareAcknowledgeResponseTopic{TopicID: t.Topic})
@@ -55,7 +59,12 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 		last.Partitions = append(last.Partitions, p)
 	}
 	for _, n := range nodes {
-		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint{NodeID: int32(n.id), Host: n.host, Port: n.port, Rack: n.rack})
+		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint{
+			NodeID: int32(n.id),
+			Host:   n.host,
+			Port:   n.port,
+			Rack:   n.rack,
+		})
 	}
 	return respond(resp)
 }

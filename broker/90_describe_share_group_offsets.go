@@ -39,7 +39,9 @@ func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request
 	return respond(resp)
 }
 
-func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img *metadata.Image, g *kmsg.DescribeShareGroupOffsetsRequestGroup) ([]kmsg.DescribeShareGroupOffsetsResponseGroupTopic, error) {
+func (s *Server) describeShareGroupOffsets(
+	ctx context.Context, r *request, img *metadata.Image, g *kmsg.DescribeShareGroupOffsetsRequestGroup,
+) ([]kmsg.DescribeShareGroupOffsetsResponseGroupTopic, error) {
 	if !s.allowed(r, OpDescribe, KindGroup, g.GroupID) {
 		return nil, messages.ErrGroupNotAuthorized
 	}
@@ -55,7 +57,10 @@ func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img 
 	if requested == nil {
 		for _, t := range state.Topics {
 			if local := img.TopicByID(t.ID); local != nil && s.allowed(r, OpDescribe, KindTopic, local.Name) {
-				requested = append(requested, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: local.Name, Partitions: t.Partitions})
+				requested = append(requested, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{
+					Topic:      local.Name,
+					Partitions: t.Partitions,
+				})
 			}
 		}
 	}

@@ -34,7 +34,10 @@ func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) r
 			if err := topic.checkPartition(p.Partition); err != nil {
 				rp.ErrorCode, rp.ErrorMessage = r.errorCode(err), errorText(err)
 			} else {
-				set = append(set, groups.ShareSet{Key: groups.ShareKey{Group: req.GroupID, Topic: rt.TopicID, Partition: p.Partition}, Start: p.StartOffset})
+				set = append(set, groups.ShareSet{
+					Key:   groups.ShareKey{Group: req.GroupID, Topic: rt.TopicID, Partition: p.Partition},
+					Start: p.StartOffset,
+				})
 			}
 			rt.Partitions = append(rt.Partitions, rp)
 		}

@@ -44,7 +44,8 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 			if id := img.Topic(t.Topic).ID; had[id] {
 				rt.TopicID = id
 			} else {
-				rejected = fmt.Errorf("%w: group %s has no offsets for topic %s", messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
+				rejected = fmt.Errorf("%w: group %s has no offsets for topic %s",
+					messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
 			}
 		}
 		rt.ErrorCode, rt.ErrorMessage = r.errorCode(rejected), errorText(rejected)

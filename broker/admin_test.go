@@ -42,7 +42,8 @@ func TestCreateAndDeleteTopicsReportErrorsPerTopic(t *testing.T) {
 	w.createTopic("old", 1, nil)
 	w.createTopic(messages.MirrorStateTopic, 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
-		return (op == OpCreate && (on.Kind == KindCluster || strings.HasPrefix(on.Name, "denied"))) || (op == OpDelete && on.Name == "denied")
+		return (op == OpCreate && (on.Kind == KindCluster || strings.HasPrefix(on.Name, "denied"))) ||
+			(op == OpDelete && on.Name == "denied")
 	}
 	c := w.dial()
 	create := func(ts ...kmsg.CreateTopicsRequestTopic) (codes []int16) {
@@ -60,7 +61,8 @@ func TestCreateAndDeleteTopicsReportErrorsPerTopic(t *testing.T) {
 	}
 	mirrorName := kmsg.CreateTopicsRequestTopicConfig{Name: "mirror.name", Value: new("m")}
 	require.Equal(t, []int16{0, 36, 40, 29, 17, 42},
-		create(topic("new"), topic("old"), topic("m", mirrorName), topic("denied"), topic(messages.ConsumerOffsetsTopic), topic("twice"), topic("twice")))
+		create(topic("new"), topic("old"), topic("m", mirrorName), topic("denied"),
+			topic(messages.ConsumerOffsetsTopic), topic("twice"), topic("twice")))
 	require.Len(t, w.Image().Topic("new").Partitions, 2)
 	require.Nil(t, w.Image().Topic("twice"))
 
@@ -112,7 +114,10 @@ func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
 	} {
 		req := kmsg.NewPtrDeleteRecordsRequest()
 		req.Version = 2
-		req.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: row.topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: row.partition, Offset: row.offset}}}}
+		req.Topics = []kmsg.DeleteRecordsRequestTopic{{
+			Topic:      row.topic,
+			Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: row.partition, Offset: row.offset}},
+		}}
 		got := c.call(req).(*kmsg.DeleteRecordsResponse).Topics[0].Partitions[0]
 		require.Equal(t, []int64{int64(row.code), row.low}, []int64{int64(got.ErrorCode), got.LowWatermark}, "%+v", row)
 	}
@@ -120,15 +125,21 @@ func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
 
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.Version = 3
-	req.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "t", Count: 3}, {Topic: "u", Count: 3}, {Topic: "nope", Count: 3}}
+	req.Topics = []kmsg.CreatePartitionsRequestTopic{
+		{Topic: "t", Count: 3}, {Topic: "u", Count: 3}, {Topic: "nope", Count: 3},
+	}
 	resp := c.call(req).(*kmsg.CreatePartitionsResponse)
-	require.Equal(t, []int16{44, 0, 3}, []int16{resp.Topics[0].ErrorCode, resp.Topics[1].ErrorCode, resp.Topics[2].ErrorCode})
+	require.Equal(t, []int16{44, 0, 3}, []int16{
+		resp.Topics[0].ErrorCode, resp.Topics[1].ErrorCode, resp.Topics[2].ErrorCode,
+	})
 	require.Regexp(t, "^READ_ONLY_TOPIC: ", *resp.Topics[0].ErrorMessage)
 	require.Len(t, w.Image().Topic("t").Partitions, 1)
 	require.Len(t, w.Image().Topic("u").Partitions, 3)
 }
 
-func describeConfigs(c *rawConn, kind kmsg.ConfigResourceType, name string, keys ...string) (int16, map[string]kmsg.DescribeConfigsResponseResourceConfig) {
+func describeConfigs(
+	c *rawConn, kind kmsg.ConfigResourceType, name string, keys ...string,
+) (int16, map[string]kmsg.DescribeConfigsResponseResourceConfig) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.Version = 4
 	req.IncludeSynonyms = true
@@ -161,8 +172,10 @@ func TestDescribeConfigsReportsSourcesAndHidesSecrets(t *testing.T) {
 	require.Equal(t, "7200000", *got["retention.ms"].Value, "log.retention.hours is converted to milliseconds")
 	require.Equal(t, kmsg.ConfigSourceStaticBrokerConfig, got["retention.ms"].Source)
 	require.Len(t, got["retention.ms"].ConfigSynonyms, 2)
-	require.Equal(t, "log.retention.hours=2", got["retention.ms"].ConfigSynonyms[0].Name+"="+*got["retention.ms"].ConfigSynonyms[0].Value, "synonyms keep their original unit")
-	require.Equal(t, "log.retention.hours=168", got["retention.ms"].ConfigSynonyms[1].Name+"="+*got["retention.ms"].ConfigSynonyms[1].Value)
+	require.Equal(t, "log.retention.hours=2", got["retention.ms"].ConfigSynonyms[0].Name+"="+
+		*got["retention.ms"].ConfigSynonyms[0].Value, "synonyms keep their original unit")
+	require.Equal(t, "log.retention.hours=168",
+		got["retention.ms"].ConfigSynonyms[1].Name+"="+*got["retention.ms"].ConfigSynonyms[1].Value)
 	require.Equal(t, kmsg.ConfigSourceDefaultConfig, got["cleanup.policy"].Source)
 
 	code, got = describeConfigs(c, 2, "u", "mirror.name", "cleanup.policy", "no.such.key")
@@ -214,11 +227,18 @@ func TestAlterConfigsRejectsMirrorNameAndUnknownResources(t *testing.T) {
 	} {
 		inc := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		inc.Version = 1
-		inc.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: row.kind, ResourceName: row.name, Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: row.key, Op: 0, Value: new("5")}}}}
-		require.Equal(t, row.want, c.call(inc).(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode, "%+v", row)
+		inc.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
+			ResourceType: row.kind, ResourceName: row.name,
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: row.key, Op: 0, Value: new("5")}},
+		}}
+		require.Equal(t, row.want, c.call(inc).(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode, "%+v",
+			row)
 		full := kmsg.NewPtrAlterConfigsRequest()
 		full.Version = 2
-		full.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: row.kind, ResourceName: row.name, Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: row.key, Value: new("5")}}}}
+		full.Resources = []kmsg.AlterConfigsRequestResource{{
+			ResourceType: row.kind, ResourceName: row.name,
+			Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: row.key, Value: new("5")}},
+		}}
 		require.Equal(t, row.want, c.call(full).(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode, "%+v", row)
 	}
 	require.Equal(t, "m", w.Image().Topic("t").Mirror)
@@ -248,7 +268,9 @@ func TestDescribeTopicPartitionsPaginatesWithCursor(t *testing.T) {
 		if resp.NextCursor == nil {
 			break
 		}
-		req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: resp.NextCursor.Topic, Partition: resp.NextCursor.Partition}
+		req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{
+			Topic: resp.NextCursor.Topic, Partition: resp.NextCursor.Partition,
+		}
 	}
 	require.Equal(t, []string{"a-0", "a-1", "a-2", "b-0", "b-1", "b-2", "c-0", "c-1", "c-2"}, seen)
 	require.Equal(t, 3, pages)

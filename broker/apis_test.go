@@ -21,12 +21,17 @@ func oneBatch(values ...string) []byte {
 	return batch.Append(nil, batch.Plain(), records...)
 }
 
-func produceRequest(version, acks int16, t string, id messages.TopicID, partition int32, records []byte) *kmsg.ProduceRequest {
+func produceRequest(
+	version, acks int16, t string, id messages.TopicID, partition int32, records []byte,
+) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version = version
 	req.Acks = acks
 	req.TimeoutMillis = 5000
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: t, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: records}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{{
+		Topic: t, TopicID: id,
+		Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: records}},
+	}}
 	return req
 }
 
@@ -85,6 +90,7 @@ func TestUnsupportedAPIVersionsFallsBackToV0(t *testing.T) {
 	old := kmsg.NewPtrApiVersionsRequest()
 	resp := c.receive(old, correlation).(*kmsg.ApiVersionsResponse)
 	require.Equal(t, int16(35), resp.ErrorCode)
-	require.Equal(t, []kmsg.ApiVersionsResponseApiKey{{ApiKey: 18, MinVersion: 0, MaxVersion: apiVersionsMax}}, resp.ApiKeys)
+	require.Equal(t, []kmsg.ApiVersionsResponseApiKey{{ApiKey: 18, MinVersion: 0, MaxVersion: apiVersionsMax}},
+		resp.ApiKeys)
 	require.Zero(t, c.call(old).(*kmsg.ApiVersionsResponse).ErrorCode)
 }

@@ -55,7 +55,8 @@ type saslSession struct {
 func (c *conn) authenticate(ctx context.Context, r *bufio.Reader) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.log.Error("authentication panicked; closing the connection", zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+			c.log.Error("authentication panicked; closing the connection", zap.Any("panic", p),
+				zap.ByteString("stack", debug.Stack()))
 			err = fmt.Errorf("%w: %v", errHandlerPanic, p)
 		}
 	}()
@@ -158,7 +159,8 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline t
 	case keyAPIVersions, keySASLHandshake, keySASLAuthenticate:
 		return c.serveRequest(ctx, f)
 	default:
-		return fmt.Errorf("%w: API key %d; check that the client's security.protocol uses SASL", errRequestBeforeAuth, f.key)
+		return fmt.Errorf("%w: API key %d; check that the client's security.protocol uses SASL",
+			errRequestBeforeAuth, f.key)
 	}
 }
 
@@ -219,7 +221,8 @@ func (c *conn) handleSASLToken(ctx context.Context, token []byte) ([]byte, error
 	return response, nil
 }
 
-var errPrincipalChanged = fmt.Errorf("%w: Cannot change principals during re-authentication", sasl.ErrAuthenticationFailed)
+var errPrincipalChanged = fmt.Errorf("%w: Cannot change principals during re-authentication",
+	sasl.ErrAuthenticationFailed)
 
 // advanceExchange passes a client token to the SASL mechanism and returns its response. When
 // authentication completes, it sets the user and the session's expiry time.
@@ -255,5 +258,6 @@ func (s *saslSession) lifetime() time.Duration {
 // expired reports whether a request with the given API key must be rejected because the session has
 // expired. SASL requests remain allowed, so that the client can re-authenticate.
 func (s *saslSession) expired(key int16, now time.Time) bool {
-	return s != nil && s.user != "" && !s.expires.IsZero() && now.After(s.expires) && key != keySASLHandshake && key != keySASLAuthenticate
+	return s != nil && s.user != "" && !s.expires.IsZero() && now.After(s.expires) && key != keySASLHandshake &&
+		key != keySASLAuthenticate
 }

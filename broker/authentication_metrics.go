@@ -56,8 +56,9 @@ func (s *Server) AuthStats() []AuthStats {
 	for _, l := range listeners {
 		one := AuthStats{
 			Listener: l.Name, Successful: l.auth.successful.totalAndRate(now), Failed: l.auth.failed.totalAndRate(now),
-			Reauthenticated: l.auth.reauthenticated.totalAndRate(now), FailedReauths: l.auth.failedReauths.totalAndRate(now),
-			ExpiredKilled: l.auth.expiredKilled.Load(), HandshakeFailures: l.auth.handshakeFailures.Load(),
+			Reauthenticated: l.auth.reauthenticated.totalAndRate(now),
+			FailedReauths:   l.auth.failedReauths.totalAndRate(now),
+			ExpiredKilled:   l.auth.expiredKilled.Load(), HandshakeFailures: l.auth.handshakeFailures.Load(),
 		}
 		if l.Expires != nil {
 			one.Expires = l.Expires()
@@ -170,8 +171,10 @@ func (c *conn) recordAuthFailure(err error) {
 	}
 	s.failed = true
 	c.s.guest.reject(fmt.Errorf("SASL authentication of user %.100q failed", user))
-	l.auth.log.warn("authentication failed", c.clientLogField(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
-		zap.String("user", user[:min(len(user), loggedUserBytesMax)]), zap.Bool("reauthentication", s.user != ""), zap.Error(err))
+	l.auth.log.warn("authentication failed", c.clientLogField(), zap.String("listener", l.Name),
+		zap.String("mechanism", mechanism),
+		zap.String("user", user[:min(len(user), loggedUserBytesMax)]),
+		zap.Bool("reauthentication", s.user != ""), zap.Error(err))
 }
 
 func (c *conn) clientLogField() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
@@ -221,7 +224,8 @@ func (c *conn) recordHandshakeFailure(err error) {
 	c.s.guest.reject(fmt.Errorf("the TLS handshake failed: %w", err))
 	l := c.listener
 	l.auth.handshakeFailures.Add(1)
-	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, net.ErrClosed) ||
+		errors.Is(err, os.ErrDeadlineExceeded) {
 		c.log.Debug("TLS handshake aborted", zap.Error(err))
 		return
 	}

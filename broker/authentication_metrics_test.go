@@ -57,8 +57,12 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	clk.add(2 * time.Hour)
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
-	testkit.Eventually(t, func() bool { return w.srv.AuthStats()[0].ExpiredKilled == 1 && w.srv.AuthStats()[0].Failed.Total == 4 }, "counts")
-	testkit.Eventually(t, func() bool { return logs.FilterMessage("closed client connection because of an error").Len() == 1 }, "the expired session is logged")
+	testkit.Eventually(t, func() bool {
+		return w.srv.AuthStats()[0].ExpiredKilled == 1 && w.srv.AuthStats()[0].Failed.Total == 4
+	}, "counts")
+	testkit.Eventually(t, func() bool {
+		return logs.FilterMessage("closed client connection because of an error").Len() == 1
+	}, "the expired session is logged")
 	got := w.srv.AuthStats()[0]
 	require.Equal(t, "PLAINTEXT", got.Listener)
 	require.EqualValues(t, 2, got.Successful.Total)
@@ -104,7 +108,8 @@ func TestAuthenticationFailureLogIsSampled(t *testing.T) {
 	}
 	require.EqualValues(t, flood, w.srv.AuthStats()[0].Failed.Total)
 	require.Positive(t, w.srv.AuthStats()[0].Failed.Rate)
-	require.LessOrEqual(t, logs.Len(), 3*2*logLinesPerMinute) // the limit is per message and minute, and the test may span two minutes
+	// The limit is per message and minute, and the test may span two minutes.
+	require.LessOrEqual(t, logs.Len(), 3*2*logLinesPerMinute)
 }
 
 func TestSampledLoggerReportsSuppressedLines(t *testing.T) {
@@ -159,7 +164,9 @@ func TestFailedTLSHandshakesAreCountedAndLogged(t *testing.T) {
 			require.NoError(t, nc.Close())
 		}
 	}
-	testkit.Eventually(t, func() bool { return w.srv.AuthStats()[0].Failed.Total == 2 && w.srv.Connections() == 0 }, "counts")
+	testkit.Eventually(t, func() bool {
+		return w.srv.AuthStats()[0].Failed.Total == 2 && w.srv.Connections() == 0
+	}, "counts")
 	got := w.srv.AuthStats()[0]
 	require.EqualValues(t, 1, got.Successful.Total)
 	require.EqualValues(t, 2, got.HandshakeFailures)

@@ -55,7 +55,8 @@ func withSASL(reauth time.Duration) nodeOption {
 		l := &cfg.Listeners[0]
 		l.Protocol = ProtocolSASLPlaintext
 		l.SASL = &SASL{ReceiveBytesMax: 4096, Mechanisms: []Mechanism{
-			{Mechanism: sasl.NewPlain(map[string]string{"alice": "alice-4711", "bob": "bob-4711"}), MaxReauth: reauth}, {Mechanism: s256, MaxReauth: reauth},
+			{Mechanism: sasl.NewPlain(map[string]string{"alice": "alice-4711", "bob": "bob-4711"}), MaxReauth: reauth},
+			{Mechanism: s256, MaxReauth: reauth},
 		}}
 	}
 }
@@ -116,7 +117,8 @@ func TestSASLAcceptsWrappedAndRawTokens(t *testing.T) {
 		resp := c.authenticate("alice")
 		require.Zero(t, resp.SessionLifetimeMillis)
 		c.requireMetadataResponse()
-		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode, "a session that never expires cannot re-authenticate")
+		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode,
+			"a session that never expires cannot re-authenticate")
 		require.Equal(t, kerr.IllegalSaslState.Code, c.sendSASLToken(1, plainToken("bob")).ErrorCode)
 		create := kmsg.NewPtrCreateTopicsRequest()
 		create.Version = 7
@@ -169,7 +171,8 @@ func TestSASLFailureClosesConnection(t *testing.T) {
 		},
 		"authorization ID of another user": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
-			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "bob"+plainToken("alice")).ErrorCode)
+			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code,
+				c.sendSASLToken(1, "bob"+plainToken("alice")).ErrorCode)
 		},
 		"garbage for PLAIN": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
@@ -184,7 +187,8 @@ func TestSASLFailureClosesConnection(t *testing.T) {
 			first := c.sendSASLToken(1, "n,,n=alice,r=abc")
 			require.Zero(c.t, first.ErrorCode)
 			nonce, _, _ := strings.Cut(string(first.SASLAuthBytes), ",")
-			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
+			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code,
+				c.sendSASLToken(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
 		},
 		"handshake during an exchange": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
@@ -238,7 +242,8 @@ func TestExpiredSASLSessionRequiresReauthentication(t *testing.T) {
 	require.Equal(t, time.Hour.Milliseconds(), c.authenticate("alice").SessionLifetimeMillis)
 	idle.authenticate("alice")
 	other.authenticate("alice")
-	require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(0, "PLAIN").ErrorCode, "re-authentication requires handshake v1")
+	require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(0, "PLAIN").ErrorCode,
+		"re-authentication requires handshake v1")
 	c.authenticate("alice")
 	clk.add(50 * time.Minute)
 	c.authenticate("alice")
@@ -252,7 +257,8 @@ func TestExpiredSASLSessionRequiresReauthentication(t *testing.T) {
 	require.Contains(t, *resp.ErrorMessage, "Cannot change principals")
 	other.requireClosed()
 	clk.add(2 * time.Second)
-	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.handshake(1, "SCRAM-SHA-256").ErrorCode, "the mechanism must not change")
+	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.handshake(1, "SCRAM-SHA-256").ErrorCode,
+		"the mechanism must not change")
 	c.requireClosed()
 }
 

@@ -19,7 +19,9 @@ func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name strin
 		return s.mayReadHistory(r)
 	}
 	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
-		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
+		r.log.Debug("authorization denied", zap.String("api", r.api.name),
+			zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op),
+			zap.Stringer("resource_type", kind), zap.String("resource", name))
 	}
 	return ok
 }

@@ -33,7 +33,8 @@ func TestKcatProducesAndConsumesWithEveryCodec(t *testing.T) {
 			lines := strings.Repeat("key:the same words again and again\n", 500)
 			kcat(t, w, lines, "-P", "-t", topic, "-p", "0", "-K", ":", "-z", codec, "-X", "enable.idempotence=true")
 			require.Equal(t, int64(500), w.partition(topic, 0).log.End())
-			require.Equal(t, lines, kcat(t, w, "", "-C", "-t", topic, "-p", "0", "-o", "beginning", "-e", "-K", ":", "-q"))
+			require.Equal(t, lines, kcat(t, w, "", "-C", "-t", topic, "-p", "0", "-o", "beginning",
+				"-e", "-K", ":", "-q"))
 			if codec != "none" {
 				require.Less(t, w.partition(topic, 0).log.SizeBytes(), int64(len(lines)/2), "the log is compressed")
 			}
@@ -57,7 +58,8 @@ func TestJavaToolsManageProduceAndConsumeTopics(t *testing.T) {
 	defer cancel()
 	tool := func(class, stdin string, args ...string) string {
 		t.Helper()
-		res, err := kafka.ToolInput(ctx, strings.NewReader(stdin), class, append([]string{"--bootstrap-server", w.addr}, args...)...)
+		res, err := kafka.ToolInput(ctx, strings.NewReader(stdin), class,
+			append([]string{"--bootstrap-server", w.addr}, args...)...)
 		require.NoError(t, err)
 		return res.Stdout
 	}
@@ -71,16 +73,21 @@ func TestJavaToolsManageProduceAndConsumeTopics(t *testing.T) {
 	if w.partition("orders", 0).log.End() == 0 {
 		partition = "1"
 	}
-	require.Equal(t, "a\nb\nc\n", tool(kafka.ConsoleConsumer, "", "--topic", "orders", "--partition", partition, "--offset", "0", "--max-messages", "3", "--timeout-ms", "60000"))
+	require.Equal(t, "a\nb\nc\n", tool(kafka.ConsoleConsumer, "", "--topic", "orders", "--partition", partition,
+		"--offset", "0", "--max-messages", "3", "--timeout-ms", "60000"))
 	require.Contains(t, tool(kafka.GetOffsets, "", "--topic", "orders"), "orders:"+partition+":3")
-	tool(kafka.Configs, "", "--entity-type", "topics", "--entity-name", "orders", "--alter", "--add-config", "max.message.bytes=2000000")
-	require.Contains(t, tool(kafka.Configs, "", "--entity-type", "topics", "--entity-name", "orders", "--describe"), "max.message.bytes=2000000")
-	require.Contains(t, tool(kafka.Configs, "", "--entity-type", "brokers", "--entity-name", "1", "--describe", "--all"), "node.id=")
+	tool(kafka.Configs, "", "--entity-type", "topics", "--entity-name", "orders",
+		"--alter", "--add-config", "max.message.bytes=2000000")
+	require.Contains(t, tool(kafka.Configs, "", "--entity-type", "topics", "--entity-name", "orders", "--describe"),
+		"max.message.bytes=2000000")
+	require.Contains(t, tool(kafka.Configs, "", "--entity-type", "brokers", "--entity-name", "1",
+		"--describe", "--all"), "node.id=")
 	require.Contains(t, tool(kafka.BrokerAPIVersions, ""), "Fetch(1): 4 to 18")
 	for _, codec := range []string{"snappy", "lz4", "zstd", "gzip"} {
 		w.createTopic("to-"+codec, 1, map[string]string{"compression.type": codec})
 		tool(kafka.ConsoleProducer, "a\nb\n", "--topic", "to-"+codec)
-		require.Equal(t, "a\nb\n", tool(kafka.ConsoleConsumer, "", "--topic", "to-"+codec, "--partition", "0", "--offset", "0", "--max-messages", "2", "--timeout-ms", "60000"))
+		require.Equal(t, "a\nb\n", tool(kafka.ConsoleConsumer, "", "--topic", "to-"+codec, "--partition", "0",
+			"--offset", "0", "--max-messages", "2", "--timeout-ms", "60000"))
 	}
 	tool(kafka.Topics, "", "--alter", "--topic", "orders", "--partitions", "3")
 	require.Len(t, w.Image().Topic("orders").Partitions, 3)
@@ -92,13 +99,16 @@ func TestKcatAndJavaHonorIsolationLevelAfterFailover(t *testing.T) {
 	w := failedOverNode(t)
 	for isolation, want := range map[string]string{"read_committed": "1 2 8 ", "read_uncommitted": "0 1 2 5 8 "} {
 		t.Run("kcat "+isolation, func(t *testing.T) {
-			require.Equal(t, want, kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "beginning", "-e", "-q", "-f", "%o ", "-X", "isolation.level="+isolation))
+			require.Equal(t, want, kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "beginning",
+				"-e", "-q", "-f", "%o ", "-X", "isolation.level="+isolation))
 		})
 		t.Run("java "+isolation, func(t *testing.T) {
 			kafka.Require(t)
 			n := len(strings.Fields(want))
-			res, err := kafka.Tool(t.Context(), kafka.ConsoleConsumer, "--bootstrap-server", w.addr, "--topic", "t", "--partition", "0", "--offset", "earliest",
-				"--isolation-level", isolation, "--max-messages", fmt.Sprint(n), "--timeout-ms", "30000", "--formatter-property", "print.offset=true", "--formatter-property", "print.value=false")
+			res, err := kafka.Tool(t.Context(), kafka.ConsoleConsumer, "--bootstrap-server", w.addr, "--topic", "t",
+				"--partition", "0", "--offset", "earliest",
+				"--isolation-level", isolation, "--max-messages", fmt.Sprint(n), "--timeout-ms", "30000",
+				"--formatter-property", "print.offset=true", "--formatter-property", "print.value=false")
 			require.NoError(t, err)
 			require.Equal(t, strings.Fields(want), strings.Fields(strings.ReplaceAll(res.Stdout, "Offset:", "")))
 		})
@@ -107,5 +117,6 @@ func TestKcatAndJavaHonorIsolationLevelAfterFailover(t *testing.T) {
 
 func TestKcatReadsAcrossSourceEpochs(t *testing.T) {
 	w := consumeAcrossSourceEpochs(t)
-	require.True(t, strings.HasPrefix(kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "40", "-e", "-q", "-f", "%o "), "40 41 "))
+	require.True(t,
+		strings.HasPrefix(kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "40", "-e", "-q", "-f", "%o "), "40 41 "))
 }

@@ -42,8 +42,10 @@ func failedOverNode(t *testing.T) *fakeNode {
 	w.createTopic("t", 1, nil)
 	w.partition("t", 0).appendMirrored(t,
 		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
-		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional),
-		atOffset(batch.AbortMarker(3, 0, 0, 1), 6), atOffset(batch.MirrorPIDReset(1, 1, "source"), 7), storedBatch(8, 1, "after"))
+		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4),
+		txnBatch(5, 3, batch.AttrTransactional),
+		atOffset(batch.AbortMarker(3, 0, 0, 1), 6), atOffset(batch.MirrorPIDReset(1, 1, "source"), 7),
+		storedBatch(8, 1, "after"))
 	return w
 }
 
@@ -75,14 +77,18 @@ func consumeAcrossSourceEpochs(t *testing.T) *fakeNode {
 	topic := w.createTopic("t", 1, nil)
 	p := w.partition("t", 0)
 	lead := func(epoch int32) {
-		w.apply(metadata.PartitionRecord(topic.ID, 0, metadata.Partition{Leader: 1, LeaderEpoch: epoch, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
+		w.apply(metadata.PartitionRecord(topic.ID, 0, metadata.Partition{
+			Leader: 1, LeaderEpoch: epoch, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1},
+		}))
 		p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = epoch })
 	}
 	lead(22)
 	for i := range int64(50) {
 		p.appendMirrored(t, storedBatch(i, 12, "v"))
 	}
-	cl := w.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
+	cl := w.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
+		"t": {0: kgo.NewOffset().At(40).WithEpoch(12)},
+	}))
 	require.Equal(t, int64(40), consumeOffsets(t, cl, 10)[0])
 	for epoch := int32(13); epoch <= 25; epoch++ {
 		if epoch > 22 {
@@ -103,11 +109,14 @@ func TestConcurrentConsumersReceiveEachRecordOnceInOrder(t *testing.T) {
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	for id := range producers {
-		cl := w.client(kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(time.Millisecond))
+		cl := w.client(kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			kgo.ProducerLinger(time.Millisecond))
 		g.Go(func() error {
 			var failed atomic.Pointer[error]
 			for i := range perProducer {
-				cl.Produce(ctx, &kgo.Record{Partition: int32(i % partitions), Key: fmt.Append(nil, id), Value: fmt.Append(nil, i)}, func(_ *kgo.Record, err error) {
+				cl.Produce(ctx, &kgo.Record{
+					Partition: int32(i % partitions), Key: fmt.Append(nil, id), Value: fmt.Append(nil, i),
+				}, func(_ *kgo.Record, err error) {
 					if err != nil {
 						failed.Store(&err)
 					}
@@ -123,7 +132,8 @@ func TestConcurrentConsumersReceiveEachRecordOnceInOrder(t *testing.T) {
 		})
 	}
 	for range consumers {
-		cl := w.client(kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(64<<10), kgo.FetchMaxPartitionBytes(16<<10))
+		cl := w.client(kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+			kgo.FetchMaxBytes(64<<10), kgo.FetchMaxPartitionBytes(16<<10))
 		g.Go(func() error { return consumeInOrder(ctx, cl, producers*perProducer) })
 	}
 	require.NoError(t, g.Wait())

@@ -27,20 +27,24 @@ type Config struct {
 	NodeID    messages.NodeID
 	Listeners []Listener
 
-	RequestBytesMax      int           // largest Produce request; default 100 MiB (socket.request.max.bytes)
-	SmallRequestBytesMax int           // largest request of any other API; default 8 MiB
-	RequestBytesQueued   int           // total for buffered requests, at least RequestBytesMax; default 256 MiB, negative for unlimited (queued.max.request.bytes)
-	ResponseBytesQueued  int           // total for buffered responses; default 256 MiB, negative for unlimited (kagami.queued.max.answer.bytes)
-	ConnectionsMax       int           // open connections on all listeners; default 10000
-	ConnectionsPerIPMax  int           // open connections per client address; 0 = no limit
-	IdleTimeout          time.Duration // closes idle connections; default 10m (connections.max.idle.ms)
-	FrameTimeout         time.Duration // closes connections that stall in the middle of a request; default 60s
-	WriteTimeout         time.Duration // closes connections that stop reading responses; default 60s
-	FetchBytesMax        int           // largest Fetch response; default 55 MiB (fetch.max.bytes)
-	FetchSessionsMax     int           // incremental fetch sessions kept; default 1000 (max.incremental.fetch.session.cache.slots)
-	FetchSessionMinAge   time.Duration // idle time before a fetch session may be evicted; default 2m
-	FetchWaitMax         time.Duration // cap on a Fetch request's MaxWait; default 5m
-	QuotaWindow          time.Duration // how long unused quota accumulates for bursts; default 10s
+	RequestBytesMax      int // largest Produce request; default 100 MiB (socket.request.max.bytes)
+	SmallRequestBytesMax int // largest request of any other API; default 8 MiB
+	// Total for buffered requests, at least RequestBytesMax; default 256 MiB, negative for unlimited
+	// (queued.max.request.bytes).
+	RequestBytesQueued int
+	// Total for buffered responses; default 256 MiB, negative for unlimited (kagami.queued.max.answer.bytes).
+	ResponseBytesQueued int
+	ConnectionsMax      int           // open connections on all listeners; default 10000
+	ConnectionsPerIPMax int           // open connections per client address; 0 = no limit
+	IdleTimeout         time.Duration // closes idle connections; default 10m (connections.max.idle.ms)
+	FrameTimeout        time.Duration // closes connections that stall in the middle of a request; default 60s
+	WriteTimeout        time.Duration // closes connections that stop reading responses; default 60s
+	FetchBytesMax       int           // largest Fetch response; default 55 MiB (fetch.max.bytes)
+	// Incremental fetch sessions kept; default 1000 (max.incremental.fetch.session.cache.slots).
+	FetchSessionsMax   int
+	FetchSessionMinAge time.Duration // idle time before a fetch session may be evicted; default 2m
+	FetchWaitMax       time.Duration // cap on a Fetch request's MaxWait; default 5m
+	QuotaWindow        time.Duration // how long unused quota accumulates for bursts; default 10s
 
 	// StaticConfigs holds the settings from the node's config file, by Kafka name. Dynamic broker
 	// configs override them.
@@ -56,7 +60,9 @@ type Config struct {
 	OutOfSync func(messages.NodeID, messages.PartitionKey) bool
 	// ElectUnclean, if set, elects the replica with the longest surviving log for a partition that has
 	// no in-sync replica. It returns a description of the lost records.
-	ElectUnclean func(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error)
+	ElectUnclean func(
+		ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool,
+	) (string, error)
 
 	// NodeFence is nil in a single-node cluster.
 	NodeFence NodeFence
@@ -144,7 +150,8 @@ func (c Config) Validate() error {
 		}
 	}
 	if q := c.RequestBytesQueued; q > 0 && q < c.withDefaults().RequestBytesMax {
-		errs = append(errs, fmt.Errorf("%w: RequestBytesQueued is %d, less than the largest request (%d)", ErrBadLimit, q, c.withDefaults().RequestBytesMax))
+		errs = append(errs, fmt.Errorf("%w: RequestBytesQueued is %d, less than the largest request (%d)",
+			ErrBadLimit, q, c.withDefaults().RequestBytesMax))
 	}
 	for _, limit := range []struct {
 		name  string

@@ -42,7 +42,8 @@ func (s *Server) topicConfig(t *metadata.Topic, name string) string {
 func (s *Server) topicConfigInt(t *metadata.Topic, name string) int {
 	n, err := strconv.Atoi(strings.TrimSpace(s.topicConfig(t, name)))
 	if err != nil {
-		s.log.Error("topic config is not a valid integer; set it again with kafka-configs", zap.String(messages.FieldTopic, t.Name), zap.String("config", name))
+		s.log.Error("topic config is not a valid integer; set it again with kafka-configs",
+			zap.String(messages.FieldTopic, t.Name), zap.String("config", name))
 	}
 	return n
 }

@@ -136,16 +136,19 @@ func (c *conn) run(ctx context.Context) {
 // or exit.
 func (c *conn) logClose(err error) {
 	switch {
-	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed), errors.Is(err, errOtherBroker), errors.Is(err, errNodeFenced):
+	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed),
+		errors.Is(err, ErrServerClosed), errors.Is(err, errOtherBroker), errors.Is(err, errNodeFenced):
 		c.log.Debug("connection closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.log.Debug("closed client connection after a read or write timeout", zap.Error(err))
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, syscall.ECONNRESET):
 		c.log.Debug("connection closed by client", zap.Error(err))
 	case errors.Is(err, errHandshake), errors.Is(err, errAuthentication), errors.Is(err, errRequestBeforeAuth):
-		c.log.Debug("closed client connection that failed to authenticate", zap.Error(err)) // already logged as an authentication failure
+		// Already logged as an authentication failure.
+		c.log.Debug("closed client connection that failed to authenticate", zap.Error(err))
 	default:
-		c.s.connLog.warn("closed client connection because of an error", c.clientLogField(), zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
+		c.s.connLog.warn("closed client connection because of an error", c.clientLogField(),
+			zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
 	}
 }
 
@@ -341,7 +344,8 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 		if f.key == keyAPIVersions {
 			return c.w.writeResponse(unsupportedAPIVersionsResponse(), f.correlation, false)
 		}
-		return fmt.Errorf("%w: %s version %d, supported versions are %d to %d", errAPIVersion, a.name, f.version, a.min, a.max)
+		return fmt.Errorf("%w: %s version %d, supported versions are %d to %d",
+			errAPIVersion, a.name, f.version, a.min, a.max)
 	}
 	began := c.s.clock.Now()
 	if c.session.expired(f.key, began) {
@@ -395,7 +399,9 @@ func (c *conn) beginIdle() { c.idleSince.Store(c.s.clock.Now().UnixNano()) }
 
 // writeReply writes the response with its throttle time. It calls onEncoded after a response other
 // than Fetch has been encoded and charged to the memory budget.
-func (c *conn) writeReply(ctx context.Context, a *api, f frame, rep reply, throttle time.Duration, onEncoded func()) error {
+func (c *conn) writeReply(
+	ctx context.Context, a *api, f frame, rep reply, throttle time.Duration, onEncoded func(),
+) error {
 	ms := int32((throttle + time.Millisecond - 1) / time.Millisecond)
 	switch {
 	case rep.drop != nil:
@@ -456,7 +462,15 @@ func waitsForOtherClients(key int16) bool {
 // caller must call release, which is idempotent, once it has finished with the request.
 func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, release func(), err error) {
 	release = func() {}
-	r = &request{api: a, version: f.version, body: a.newRequest(f.version), listener: c.listener.Name, conn: c, disconnected: c.disconnected, log: c.log}
+	r = &request{
+		api:          a,
+		version:      f.version,
+		body:         a.newRequest(f.version),
+		listener:     c.listener.Name,
+		conn:         c,
+		disconnected: c.disconnected,
+		log:          c.log,
+	}
 	failed := func(err error) (*request, func(), error) {
 		return nil, release, fmt.Errorf("decode %s version %d: %w", a.name, f.version, err)
 	}
@@ -482,11 +496,17 @@ func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, release
 	// An incremental fetch also works on the partitions that only its session lists.
 	if fetch, ok := r.body.(*kmsg.FetchRequest); ok && fetch.SessionEpoch > sessionEpochInitial {
 		release()
-		if release, err = f.budgets.reserveRequest(ctx, c, cost+itemCost*c.s.sessions.partitionCount(fetch.SessionID)); err != nil {
+		if release, err = f.budgets.reserveRequest(ctx, c,
+			cost+itemCost*c.s.sessions.partitionCount(fetch.SessionID)); err != nil {
 			return failed(err)
 		}
 	}
-	r.requester = messages.Requester{Principal: c.principal, ClientID: clientID, Host: c.host, RequestID: c.nextRequestID()}
+	r.requester = messages.Requester{
+		Principal: c.principal,
+		ClientID:  clientID,
+		Host:      c.host,
+		RequestID: c.nextRequestID(),
+	}
 	r.requester.Invocation = wire.InvocationOf(r.body)
 	return r, release, nil
 }
@@ -505,7 +525,8 @@ const anonymous = "User:ANONYMOUS"
 func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 	defer r.recoverPanic(&rep.drop)
 	if c.log.Core().Enabled(zap.DebugLevel) {
-		c.log.Debug("handling request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.requester.ClientID))
+		c.log.Debug("handling request", zap.String("api", r.api.name), zap.Int16("version", r.version),
+			zap.String("client_id", r.requester.ClientID))
 	}
 	if c.s.nodeFenced() {
 		return c.s.handleOnFencedNode(ctx, r)
@@ -517,7 +538,8 @@ func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 // must defer recoverPanic.
 func (r *request) recoverPanic(err *error) {
 	if p := recover(); p != nil {
-		r.log.Error("request handler panicked; closing the connection", zap.String("api", r.api.name), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+		r.log.Error("request handler panicked; closing the connection", zap.String("api", r.api.name),
+			zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
 		*err = fmt.Errorf("%w: %v", errHandlerPanic, p)
 	}
 }

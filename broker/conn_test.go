@@ -65,7 +65,11 @@ func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
 		{"huge tag count", withSizePrefix(append(requestHeader(3, 9), 0xff, 0xff, 0xff, 0xff, 0x0f))},
 		{"empty body", withSizePrefix(requestHeader(19, 5))},
 		{"array of 2 billion", withSizePrefix(append(requestHeader(3, 1), 0x7f, 0xff, 0xff, 0xff))},
-		{"produce with a million topics", withSizePrefix(append(append(requestHeader(0, 3), 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0x0f, 0, 0), make([]byte, 700_000)...))},
+		{
+			"produce with a million topics",
+			withSizePrefix(append(append(requestHeader(0, 3), 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0x0f, 0, 0),
+				make([]byte, 700_000)...)),
+		},
 		{"garbage body", withSizePrefix(append(requestHeader(44, 1), bytes.Repeat([]byte{0xff}, 1000)...))},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -74,7 +78,8 @@ func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
 			_, err := c.Write(row.bytes)
 			require.NoError(t, err)
 			c.requireClosed()
-			require.Zero(t, good.call(sampleRequest(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode, "other connections are unaffected")
+			require.Zero(t, good.call(sampleRequest(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode,
+				"other connections are unaffected")
 		})
 	}
 }
@@ -120,9 +125,19 @@ func TestMalformedFramesAreLogged(t *testing.T) {
 // newUnstartedServer returns a server that does not listen. Tests create its connections directly.
 func newUnstartedServer(tb testing.TB, log *zap.Logger) *Server {
 	tb.Helper()
-	w := &fakeNode{t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1, groups: newFakeGroups()}
-	cfg := Config{NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext}}, RequestBytesMax: 1 << 20, SmallRequestBytesMax: 256 << 10, FetchWaitMax: time.Millisecond}
-	s, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{}, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: newFakeTxns(w), Authorizer: w}, clock.Wall{}, log)
+	w := &fakeNode{
+		t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1,
+		groups: newFakeGroups(),
+	}
+	cfg := Config{
+		NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext}}, RequestBytesMax: 1 << 20,
+		SmallRequestBytesMax: 256 << 10, FetchWaitMax: time.Millisecond,
+	}
+	s, err := New(cfg, Deps{
+		Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{},
+		History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w},
+		Transactions: newFakeTxns(w), Authorizer: w,
+	}, clock.Wall{}, log)
 	require.NoError(tb, err)
 	return s
 }
@@ -155,7 +170,8 @@ func FuzzFrame(f *testing.F) {
 	limits := frameLimits{largest: 100 << 20, small: 8 << 20}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fr, err := readFrame(bytes.NewReader(b), limits, frameHooks{
-			beforeHeaderRead: func(bool) {}, beforeBodyRead: func(int, int64) error { return nil }, grow: func(int, int64) (int64, error) { return 0, nil },
+			beforeHeaderRead: func(bool) {}, beforeBodyRead: func(int, int64) error { return nil },
+			grow: func(int, int64) (int64, error) { return 0, nil },
 		})
 		if err != nil {
 			return
@@ -246,8 +262,14 @@ func TestOnlyAbnormalDisconnectsAreLoggedAsWarnings(t *testing.T) {
 		{"end of input", io.EOF, zap.DebugLevel},
 		{"closed by the server", net.ErrClosed, zap.DebugLevel},
 		{"idle", os.ErrDeadlineExceeded, zap.DebugLevel},
-		{"disconnect during a response", fmt.Errorf("write response: %w", &net.OpError{Err: os.NewSyscallError("write", syscall.EPIPE)}), zap.DebugLevel},
-		{"reset", fmt.Errorf("send log: %w", &net.OpError{Err: os.NewSyscallError("sendfile", syscall.ECONNRESET)}), zap.DebugLevel},
+		{
+			"disconnect during a response", fmt.Errorf("write response: %w",
+				&net.OpError{Err: os.NewSyscallError("write", syscall.EPIPE)}), zap.DebugLevel,
+		},
+		{
+			"reset", fmt.Errorf("send log: %w", &net.OpError{Err: os.NewSyscallError("sendfile", syscall.ECONNRESET)}),
+			zap.DebugLevel,
+		},
 		{"disconnect during a request", fmt.Errorf("%w: %w", errFrameTruncated, io.EOF), zap.WarnLevel},
 		{"nonsense", errors.New("frame of 3 GB"), zap.WarnLevel},
 	} {
@@ -255,7 +277,9 @@ func TestOnlyAbnormalDisconnectsAreLoggedAsWarnings(t *testing.T) {
 			core, logs := observer.New(zap.DebugLevel)
 			nc, _ := net.Pipe()
 			log := zap.New(core)
-			(&conn{log: log, nc: nc, listener: &listener{}, s: &Server{connLog: newSampledLogger(log)}}).logClose(row.err)
+			(&conn{
+				log: log, nc: nc, listener: &listener{}, s: &Server{connLog: newSampledLogger(log)},
+			}).logClose(row.err)
 			require.Len(t, logs.All(), 1)
 			require.Equal(t, row.want, logs.All()[0].Level)
 		})
@@ -263,7 +287,8 @@ func TestOnlyAbnormalDisconnectsAreLoggedAsWarnings(t *testing.T) {
 }
 
 func TestFrameBufferGrowsWithReceivedData(t *testing.T) {
-	whole := encodeRequest(produceRequest(9, acksAll, "t", messages.TopicID{}, 0, bytes.Repeat([]byte("abc"), 1<<20)), 1, "client")
+	whole := encodeRequest(produceRequest(9, acksAll, "t", messages.TopicID{}, 0, bytes.Repeat([]byte("abc"), 1<<20)),
+		1, "client")
 	for _, row := range []struct {
 		name           string
 		previous, sent int
@@ -275,7 +300,9 @@ func TestFrameBufferGrowsWithReceivedData(t *testing.T) {
 		{"forged size after a large frame", 1 << 20, 100, nil},
 	} {
 		var reserved []int
-		f, err := readFrame(bytes.NewReader(whole[:row.sent]), frameLimits{largest: len(whole), previous: row.previous}, frameHooks{
+		f, err := readFrame(bytes.NewReader(whole[:row.sent]), frameLimits{
+			largest: len(whole), previous: row.previous,
+		}, frameHooks{
 			beforeHeaderRead: func(bool) {}, beforeBodyRead: func(int, int64) error { return nil },
 			grow: func(n int, _ int64) (int64, error) { reserved = append(reserved, n); return int64(n), nil },
 		})

@@ -195,7 +195,9 @@ type Shares interface {
 	Heartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse
 	// LogEnds returns the log end offsets of partitions on any node, and omits those that are unknown.
 	LogEnds(ctx context.Context, tps []messages.TopicPartition) map[messages.TopicPartition]int64
-	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
+	DescribeOffsets(
+		ctx context.Context, group string,
+	) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
 	// Alter resets the start offsets of partitions, creating the group if necessary.
 	Alter(ctx context.Context, group string, set []groups.ShareSet) error
 	// DeleteOffsets deletes the group's state for the topics and reports which of them had any.

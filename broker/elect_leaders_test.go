@@ -27,7 +27,9 @@ func TestUncleanElectionIsNotNeededWhileAnInSyncReplicaIsAlive(t *testing.T) {
 	topic := w.createTopic("t", 2, nil)
 	replicas := []messages.NodeID{2, 1}
 	for p := range int32(2) {
-		w.apply(metadata.PartitionRecord(topic.ID, p, metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: replicas, ISR: replicas}))
+		w.apply(metadata.PartitionRecord(topic.ID, p, metadata.Partition{
+			Leader: 2, LeaderEpoch: 1, Replicas: replicas, ISR: replicas,
+		}))
 	}
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.Version = 2

@@ -72,7 +72,8 @@ var codes = []struct {
 	{messages.ErrStorage, kerr.KafkaStorageError.Code},
 	{messages.ErrLowDiskSpace, kerr.KafkaStorageError.Code},
 	{messages.ErrThrottled, kerr.ThrottlingQuotaExceeded.Code},
-	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // existing clients do not know KIP-1279's READ_ONLY_TOPIC code
+	// Existing clients do not know KIP-1279's READ_ONLY_TOPIC code.
+	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code},
 	{messages.ErrInvalidMirrorName, wire.CodeInvalidClusterMirrorName},
 	{messages.ErrMirrorExists, wire.CodeClusterMirrorAlreadyExists},
 	{messages.ErrUnknownMirror, wire.CodeUnknownClusterMirror},

@@ -57,7 +57,8 @@ func (t fakeTopics) Names() iter.Seq[string] {
 func newFakeGroups() *fakeGroups {
 	return &fakeGroups{waiting: map[group.Ticket]chan groups.Response{}, core: group.New(group.Config{
 		SessionMin: 1, SessionMax: 1_800_000, SizeMax: 100, MetadataMax: 4096, Retention: 1_000_000,
-		Consumer: group.ConsumerConfig{Session: 45_000, Interval: 5_000}, ConsumerSizeMax: 100, Assignors: []string{group.AssignorUniform, group.AssignorRange}, Migration: group.MigrateBoth,
+		Consumer: group.ConsumerConfig{Session: 45_000, Interval: 5_000}, ConsumerSizeMax: 100,
+		Assignors: []string{group.AssignorUniform, group.AssignorRange}, Migration: group.MigrateBoth,
 	})}
 }
 
@@ -88,7 +89,8 @@ func (f *fakeGroups) submit(req groups.Request, reply chan groups.Response) erro
 	f.waiting[f.ticket] = reply
 	now := time.Now().UnixMilli()
 	f.applyEffects(now, f.core.Handle(now, f.ticket, fmt.Sprintf("id-%d", f.ticket), req))
-	if at, ok := f.core.Wake(); ok && at <= now { // no initial rebalance delay is set, so the first rebalance completes now
+	// No initial rebalance delay is set, so the first rebalance completes now.
+	if at, ok := f.core.Wake(); ok && at <= now {
 		f.applyEffects(now, f.core.Tick(now))
 	}
 	return nil
@@ -113,7 +115,9 @@ func (f *fakeGroups) List(context.Context) ([]groups.Listed, error) {
 // fakeShares stores share groups in fakeGroups. Every start offset is 0.
 type fakeShares struct{ w *fakeNode }
 
-func (f fakeShares) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
+func (f fakeShares) DescribeOffsets(
+	ctx context.Context, group string,
+) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
 	a := f.w.groups.Handle(ctx, nil, groups.LookupShare{Group: group}).(*groups.LookupShareResponse)
 	states := map[groups.ShareKey]groups.ShareState{}
 	for _, t := range a.Topics {
@@ -127,12 +131,16 @@ func (f fakeShares) DescribeOffsets(ctx context.Context, group string) (*groups.
 func (f fakeShares) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
 	r := groups.AlterShare{Group: group}
 	for _, s := range set {
-		r.Add = append(r.Add, groups.ShareTopic{ID: s.Key.Topic, Name: f.w.Image().TopicByID(s.Key.Topic).Name, Partitions: []int32{s.Key.Partition}})
+		r.Add = append(r.Add, groups.ShareTopic{
+			ID: s.Key.Topic, Name: f.w.Image().TopicByID(s.Key.Topic).Name, Partitions: []int32{s.Key.Partition},
+		})
 	}
 	return f.w.groups.Handle(ctx, nil, r).(*groups.Done).Err
 }
 
-func (f fakeShares) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
+func (f fakeShares) DeleteOffsets(
+	ctx context.Context, group string, topics []messages.TopicID,
+) (map[messages.TopicID]bool, error) {
 	state, _, err := f.DescribeOffsets(ctx, group)
 	had := map[messages.TopicID]bool{}
 	if err != nil {

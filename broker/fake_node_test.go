@@ -84,7 +84,10 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	}
 	w.txns = newFakeTxns(w)
 	w.clk = clock.Wall{}
-	cfg := Config{NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}}, StaticConfigs: map[string]string{}}
+	cfg := Config{
+		NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}},
+		StaticConfigs: map[string]string{},
+	}
 	for _, o := range opts {
 		o(w, &cfg)
 	}
@@ -95,7 +98,11 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	if w.log != nil {
 		log = w.log
 	}
-	srv, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{}, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: w.txns, Authorizer: w}, w.clk, log)
+	srv, err := New(cfg, Deps{
+		Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{},
+		History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w},
+		Transactions: w.txns, Authorizer: w,
+	}, w.clk, log)
 	require.NoError(tb, err)
 	w.srv = srv
 	require.NoError(tb, srv.Listen(tb.Context()))
@@ -112,7 +119,11 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	claim := wire.NewPtrControllerClaimRecord()
 	claim.NodeID = 1
 	claim.Epoch = 1
-	w.apply(cluster, feature, claim, metadata.NodeRecord(messages.Node{ID: 1, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: host, Port: int32(n)}}}))
+	w.apply(cluster, feature, claim, metadata.NodeRecord(messages.Node{
+		ID: 1, Endpoints: []messages.Endpoint{{
+			Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: host, Port: int32(n),
+		}},
+	}))
 	ctx, cancel := context.WithCancel(context.WithoutCancel(tb.Context()))
 	done := make(chan error, 1)
 	go func() { done <- srv.Serve(ctx) }()
@@ -156,7 +167,9 @@ func (fn *fakeNode) createTopic(name string, partitions int32, configs map[strin
 	return fn.addTopicLocked(name, messages.TopicID{}, partitions, configs)
 }
 
-func (fn *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
+func (fn *fakeNode) addTopicLocked(
+	name string, id messages.TopicID, partitions int32, configs map[string]string,
+) *metadata.Topic {
 	if id.IsZero() {
 		id = messages.NewTopicID()
 	}
@@ -165,7 +178,9 @@ func (fn *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions 
 	t.TopicID = id
 	records := []metadata.Record{t}
 	for n := range partitions {
-		records = append(records, metadata.PartitionRecord(id, n, metadata.Partition{Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
+		records = append(records, metadata.PartitionRecord(id, n, metadata.Partition{
+			Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1},
+		}))
 		fn.parts[messages.TopicPartition{Topic: name, Partition: n}] = fn.newPartition(name, n)
 	}
 	for k, v := range configs {
@@ -177,7 +192,9 @@ func (fn *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions 
 
 func (fn *fakeNode) newPartition(topic string, n int32) *fakePartition {
 	tp := messages.TopicPartition{Topic: topic, Partition: n}
-	info := persistence.Info{TopicPartition: tp, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), Partition: n}}
+	info := persistence.Info{
+		TopicPartition: tp, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), Partition: n},
+	}
 	if fn.disk == nil {
 		return newFakePartition(logtest.NewLog(fn.t))
 	}
@@ -377,7 +394,9 @@ func (fn *fakeNode) addPartitionsLocked(c messages.PartitionCount) error {
 		return messages.ErrInvalidPartitions
 	}
 	for n := int32(len(t.Partitions)); n < c.Count; n++ {
-		fn.applyLocked(metadata.PartitionRecord(t.ID, n, metadata.Partition{Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
+		fn.applyLocked(metadata.PartitionRecord(t.ID, n, metadata.Partition{
+			Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1},
+		}))
 		fn.parts[messages.TopicPartition{Topic: c.Topic, Partition: n}] = fn.newPartition(c.Topic, n)
 	}
 	return nil

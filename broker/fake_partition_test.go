@@ -25,7 +25,9 @@ type fakePartition struct {
 }
 
 func newFakePartition(log persistence.Log) *fakePartition {
-	return &fakePartition{log: log, state: persistence.ReplicaState{Mode: messages.ModeWritable}, watchers: map[int]func(){}}
+	return &fakePartition{
+		log: log, state: persistence.ReplicaState{Mode: messages.ModeWritable}, watchers: map[int]func(){},
+	}
 }
 
 func (p *fakePartition) Log() persistence.Log { return p.log }

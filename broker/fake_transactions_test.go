@@ -27,7 +27,10 @@ type fakeTxns struct {
 }
 
 func newFakeTxns(w *fakeNode) *fakeTxns {
-	return &fakeTxns{w: w, responses: map[txn.Ticket]txns.Response{}, next: 7000, core: txn.New(txn.Config{TimeoutMax: 900_000, Expiration: 1 << 40}, 3)}
+	return &fakeTxns{
+		w: w, responses: map[txn.Ticket]txns.Response{}, next: 7000,
+		core: txn.New(txn.Config{TimeoutMax: 900_000, Expiration: 1 << 40}, 3),
+	}
 }
 
 func (f *fakeTxns) Handle(_ context.Context, req txns.Request) txns.Response {
@@ -128,7 +131,8 @@ func (p *fakePartition) appendMarker(m txns.Marker) error {
 // GuardTxn returns a verification guard (KIP-890), or nil if the producer's transaction is already
 // open in this partition. The fake never invalidates guards.
 func (p *fakePartition) GuardTxn(producer txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
-	if e, ok := p.log.Producer(producer.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == producer.Epoch {
+	if e, ok := p.log.Producer(producer.ID); ok && e.TxnFirstOffset != messages.NoOffset &&
+		e.ProducerEpoch == producer.Epoch {
 		return nil
 	}
 	return &persistence.TxnGuard{Epoch: producer.Epoch, Version: v, LowestSequence: sequence}

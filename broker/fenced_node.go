@@ -51,7 +51,8 @@ func servedOnFencedNode(req kmsg.Request) bool {
 		return req.TransactionalID != nil
 	case *kmsg.ApiVersionsRequest, *kmsg.SASLHandshakeRequest, *kmsg.SASLAuthenticateRequest, *kmsg.MetadataRequest,
 		*kmsg.ProduceRequest, *kmsg.FetchRequest, *kmsg.ListOffsetsRequest, *kmsg.OffsetForLeaderEpochRequest,
-		*kmsg.ShareFetchRequest, *kmsg.ShareAcknowledgeRequest, *kmsg.DescribeProducersRequest, *kmsg.DeleteRecordsRequest,
+		*kmsg.ShareFetchRequest, *kmsg.ShareAcknowledgeRequest, *kmsg.DescribeProducersRequest,
+		*kmsg.DeleteRecordsRequest,
 		kmsg.GroupCoordinatorRequest, kmsg.TxnCoordinatorRequest, *kmsg.DescribeTransactionsRequest,
 		*kmsg.ListGroupsRequest, *kmsg.ListTransactionsRequest, *wire.DescribeClusterMirrorsRequest:
 		return true

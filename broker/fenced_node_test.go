@@ -30,7 +30,9 @@ func TestFencedNodeServesOnlyWhatNoOtherNodeCan(t *testing.T) {
 	list := kmsg.NewPtrListOffsetsRequest()
 	list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t"}}
 	for p := range int32(2) {
-		list.Topics[0].Partitions = append(list.Topics[0].Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, Timestamp: -1})
+		list.Topics[0].Partitions = append(list.Topics[0].Partitions, kmsg.ListOffsetsRequestTopicPartition{
+			Partition: p, CurrentLeaderEpoch: -1, Timestamp: -1,
+		})
 	}
 	listed, err := list.RequestWith(t.Context(), node)
 	require.NoError(t, err)
@@ -46,7 +48,9 @@ func TestFencedNodeServesOnlyWhatNoOtherNodeCan(t *testing.T) {
 
 	_, err = kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), node)
 	require.Error(t, err, "any node can serve it")
-	meta, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("newer")}}, AllowAutoTopicCreation: true}).RequestWith(t.Context(), node)
+	meta, err := (&kmsg.MetadataRequest{
+		Topics: []kmsg.MetadataRequestTopic{{Topic: new("newer")}}, AllowAutoTopicCreation: true,
+	}).RequestWith(t.Context(), node)
 	require.NoError(t, err)
 	require.Equal(t, kerr.LeaderNotAvailable.Code, meta.Topics[0].ErrorCode)
 	require.Nil(t, w.Image().Topic("newer"))

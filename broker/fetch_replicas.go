@@ -52,7 +52,8 @@ func rackOf(img *metadata.Image, id messages.NodeID) string {
 
 // selectsByRack reports whether the client is a consumer that may read from a follower.
 func (f *pendingFetch) selectsByRack() bool {
-	return f.req.Rack != "" && !f.fromFollower() && f.s.cfg.StaticConfigs[config.ReplicaSelectorClass] != config.LeaderSelector
+	return f.req.Rack != "" && !f.fromFollower() &&
+		f.s.cfg.StaticConfigs[config.ReplicaSelectorClass] != config.LeaderSelector
 }
 
 // selectFollower returns an in-sync follower in the client's rack, or nil if this node, the leader,
@@ -75,7 +76,8 @@ func (f *pendingFetch) selectFollower(img *metadata.Image, topic *metadata.Topic
 			f.isr = f.s.isrLookup()
 		}
 		_, reachable := f.s.endpointOf(img.Node(id), f.r.listener)
-		if reachable && slices.Contains(f.isr(&p, key), int32(id)) && findDivergingEpoch(t.part.Log(), t.lastEpoch, t.offset) == nil {
+		if reachable && slices.Contains(f.isr(&p, key), int32(id)) &&
+			findDivergingEpoch(t.part.Log(), t.lastEpoch, t.offset) == nil {
 			f.r.conn.redirects.add(key, now)
 			return new(id)
 		}
@@ -108,7 +110,8 @@ func (f *pendingFetch) readFollower(topic *metadata.Topic, t *fetchTarget, limit
 	err := f.readLog(topic, t, limit, atLeastOneBatch)
 	// If the log was truncated or replaced during the read, the result may have uncommitted records.
 	// Divergence is left to the leader, because this log may only be shorter than the leader's.
-	if _, ok := f.s.deps.Partitions.Follower(key); !ok || part.State().Generation != state.Generation || t.diverging != nil {
+	if _, ok := f.s.deps.Partitions.Follower(key); !ok || part.State().Generation != state.Generation ||
+		t.diverging != nil {
 		return messages.ErrNotLeader
 	}
 	return err
@@ -119,7 +122,8 @@ func (f *pendingFetch) readFollower(topic *metadata.Topic, t *fetchTarget, limit
 // unchanged.
 func (f *pendingFetch) returnToLeader(img *metadata.Image, t *fetchTarget) {
 	switch t.code {
-	case kerr.NotLeaderForPartition.Code, kerr.OffsetNotAvailable.Code, kerr.OffsetOutOfRange.Code, kerr.KafkaStorageError.Code:
+	case kerr.NotLeaderForPartition.Code, kerr.OffsetNotAvailable.Code, kerr.OffsetOutOfRange.Code,
+		kerr.KafkaStorageError.Code:
 	default:
 		return
 	}

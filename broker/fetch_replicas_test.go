@@ -34,7 +34,9 @@ func rackNode(t *testing.T, leader messages.NodeID, selector string) (*fakeNode,
 	replicas := []messages.NodeID{1, 2, 3}
 	topic.Name = "t"
 	topic.TopicID = messages.NewTopicID()
-	w.apply(topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{Leader: leader, LeaderEpoch: 5, Replicas: replicas, ISR: replicas}))
+	w.apply(topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{
+		Leader: leader, LeaderEpoch: 5, Replicas: replicas, ISR: replicas,
+	}))
 	p := w.newPartition("t", 0)
 	p.appendMirrored(t, storedBatch(0, 0, "a"), storedBatch(1, 0, "b"), txnBatch(2, 7, batch.AttrTransactional))
 	p.updateState(func(s *persistence.ReplicaState) {
@@ -70,33 +72,52 @@ func TestFetchSelectsReplicaByRack(t *testing.T) {
 		"leader is in the rack":            {leader: 1, rack: "a", wantPreferred: -1, wantRecords: true},
 		"leader skips out-of-sync replica": {leader: 1, rack: "c", wantPreferred: -1, wantRecords: true},
 		"leader knows no such rack":        {leader: 1, rack: "z", wantPreferred: -1, wantRecords: true},
-		"leader with LeaderSelector":       {leader: 1, rack: "b", selector: config.LeaderSelector, wantPreferred: -1, wantRecords: true},
-		"leader is sealed":                 {leader: 1, rack: "b", change: sealed, wantPreferred: -1, wantRecords: true},
-		"leader reports divergence":        {leader: 1, rack: "b", change: diverged, wantPreferred: -1},
-		"leader reports out of range":      {leader: 1, rack: "b", change: offset(4), wantErr: kerr.OffsetOutOfRange, wantPreferred: -1},
+		"leader with LeaderSelector": {
+			leader: 1, rack: "b", selector: config.LeaderSelector, wantPreferred: -1, wantRecords: true,
+		},
+		"leader is sealed": {
+			leader: 1, rack: "b", change: sealed, wantPreferred: -1, wantRecords: true,
+		},
+		"leader reports divergence": {leader: 1, rack: "b", change: diverged, wantPreferred: -1},
+		"leader reports out of range": {
+			leader: 1, rack: "b", change: offset(4), wantErr: kerr.OffsetOutOfRange, wantPreferred: -1,
+		},
 
-		"follower serves":               {leader: 2, rack: "a", change: epoch(5), wantPreferred: -1, wantRecords: true},
-		"follower without client rack":  {leader: 2, wantErr: notLeader, wantPreferred: -1},
-		"follower in another rack":      {leader: 2, rack: "c", wantErr: notLeader, wantPreferred: 2},
-		"follower with LeaderSelector":  {leader: 2, rack: "a", selector: config.LeaderSelector, wantErr: notLeader, wantPreferred: 2},
-		"follower trails":               {leader: 2, rack: "a", change: offset(4), wantErr: kerr.OffsetNotAvailable, wantPreferred: 2},
-		"follower starts later":         {leader: 2, rack: "a", change: offset(0), wantErr: kerr.OffsetOutOfRange, wantPreferred: 2},
-		"follower fences an old epoch":  {leader: 2, rack: "a", change: epoch(4), wantErr: kerr.FencedLeaderEpoch, wantPreferred: -1},
-		"follower lacks client's epoch": {leader: 2, rack: "a", change: epoch(6), wantErr: kerr.UnknownLeaderEpoch, wantPreferred: -1},
-		"follower is sealed":            {leader: 2, rack: "a", change: sealed, wantErr: notLeader, wantPreferred: 2},
-		"follower finds divergence":     {leader: 2, rack: "a", change: diverged, wantErr: notLeader, wantPreferred: 2},
-		"follower missed an election": {leader: 2, rack: "a", wantErr: notLeader, wantPreferred: 2, change: func(p *fakePartition, _ *wanted) {
-			p.state.LeaderEpoch = 4
-		}},
-		"follower is out of sync": {leader: 2, rack: "a", wantErr: notLeader, wantPreferred: 2, change: func(p *fakePartition, _ *wanted) {
-			p.readable = func() bool { return false }
-		}},
-		"follower is truncated during the read": {leader: 2, rack: "a", wantErr: notLeader, wantPreferred: 2, change: func(p *fakePartition, _ *wanted) {
-			p.readable = func() bool {
-				p.updateState(func(s *persistence.ReplicaState) { s.Generation++ })
-				return true
-			}
-		}},
+		"follower serves":              {leader: 2, rack: "a", change: epoch(5), wantPreferred: -1, wantRecords: true},
+		"follower without client rack": {leader: 2, wantErr: notLeader, wantPreferred: -1},
+		"follower in another rack":     {leader: 2, rack: "c", wantErr: notLeader, wantPreferred: 2},
+		"follower with LeaderSelector": {
+			leader: 2, rack: "a", selector: config.LeaderSelector, wantErr: notLeader, wantPreferred: 2,
+		},
+		"follower trails": {
+			leader: 2, rack: "a", change: offset(4), wantErr: kerr.OffsetNotAvailable, wantPreferred: 2,
+		},
+		"follower starts later": {
+			leader: 2, rack: "a", change: offset(0), wantErr: kerr.OffsetOutOfRange, wantPreferred: 2,
+		},
+		"follower fences an old epoch": {
+			leader: 2, rack: "a", change: epoch(4), wantErr: kerr.FencedLeaderEpoch, wantPreferred: -1,
+		},
+		"follower lacks client's epoch": {
+			leader: 2, rack: "a", change: epoch(6), wantErr: kerr.UnknownLeaderEpoch, wantPreferred: -1,
+		},
+		"follower is sealed":        {leader: 2, rack: "a", change: sealed, wantErr: notLeader, wantPreferred: 2},
+		"follower finds divergence": {leader: 2, rack: "a", change: diverged, wantErr: notLeader, wantPreferred: 2},
+		"follower missed an election": {leader: 2, rack: "a", wantErr: notLeader, wantPreferred: 2,
+			change: func(p *fakePartition, _ *wanted) {
+				p.state.LeaderEpoch = 4
+			}},
+		"follower is out of sync": {leader: 2, rack: "a", wantErr: notLeader, wantPreferred: 2,
+			change: func(p *fakePartition, _ *wanted) {
+				p.readable = func() bool { return false }
+			}},
+		"follower is truncated during the read": {leader: 2, rack: "a", wantErr: notLeader, wantPreferred: 2,
+			change: func(p *fakePartition, _ *wanted) {
+				p.readable = func() bool {
+					p.updateState(func(s *persistence.ReplicaState) { s.Generation++ })
+					return true
+				}
+			}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, p, req := rackNode(t, row.leader, row.selector)

@@ -197,7 +197,9 @@ type fetchPlan struct {
 // planFetch opens, updates or closes the request's session. An error fails the whole request.
 func (c *sessionCache) planFetch(req *kmsg.FetchRequest, owner string) (fetchPlan, error) {
 	useIDs := req.Version >= fetchTopicIDs
-	if slices.ContainsFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return len(t.Topic) > sessionTopicBytesMax }) && req.SessionEpoch != sessionEpochFinal && req.Version >= fetchSessions {
+	if slices.ContainsFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool {
+		return len(t.Topic) > sessionTopicBytesMax
+	}) && req.SessionEpoch != sessionEpochFinal && req.Version >= fetchSessions {
 		if req.SessionEpoch != sessionEpochInitial {
 			return fetchPlan{}, kafkaError(kerr.FetchSessionIDNotFound, "") // the client falls back to a full fetch
 		}
@@ -293,7 +295,13 @@ func (s *fetchSession) targetsLocked() []*fetchTarget {
 	out := make([]*fetchTarget, 0, s.order.Len())
 	for e := s.order.Front(); e != nil; e = e.Next() {
 		p := e.Value.(*sessionPartition)
-		out = append(out, &fetchTarget{key: p.key, offset: p.offset, maxBytes: p.maxBytes, currentEpoch: p.currentEpoch, lastEpoch: p.lastEpoch})
+		out = append(out, &fetchTarget{
+			key:          p.key,
+			offset:       p.offset,
+			maxBytes:     p.maxBytes,
+			currentEpoch: p.currentEpoch,
+			lastEpoch:    p.lastEpoch,
+		})
 	}
 	return out
 }
@@ -315,7 +323,8 @@ func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 			continue
 		}
 		sp := e.Value.(*sessionPartition)
-		must := !p.incremental || t.chunk.Len > 0 || t.code != 0 || t.diverging != nil || t.preferred != nil || t.hw != sp.sentHW || t.logStart != sp.sentStart
+		must := !p.incremental || t.chunk.Len > 0 || t.code != 0 || t.diverging != nil || t.preferred != nil ||
+			t.hw != sp.sentHW || t.logStart != sp.sentStart
 		if !must {
 			continue
 		}

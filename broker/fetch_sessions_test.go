@@ -15,7 +15,9 @@ import (
 )
 
 // sessionRequest builds a Fetch for one topic. offsets maps partitions to fetch offsets.
-func sessionRequest(version int16, session, epoch int32, topic string, id messages.TopicID, offsets map[int32]int64) *kmsg.FetchRequest {
+func sessionRequest(
+	version int16, session, epoch int32, topic string, id messages.TopicID, offsets map[int32]int64,
+) *kmsg.FetchRequest {
 	req := fetchRequest(version)
 	req.SessionID = session
 	req.SessionEpoch = epoch
@@ -54,7 +56,9 @@ func TestFetchSessionReturnsOnlyChangedPartitions(t *testing.T) {
 			call := func(session, epoch int32, offsets map[int32]int64, forget ...int32) *kmsg.FetchResponse {
 				req := sessionRequest(version, session, epoch, "t", topic.ID, offsets)
 				if len(forget) > 0 {
-					req.ForgottenTopics = []kmsg.FetchRequestForgottenTopic{{Topic: "t", TopicID: topic.ID, Partitions: forget}}
+					req.ForgottenTopics = []kmsg.FetchRequestForgottenTopic{{
+						Topic: "t", TopicID: topic.ID, Partitions: forget,
+					}}
 				}
 				return c.call(req).(*kmsg.FetchResponse)
 			}
@@ -69,8 +73,10 @@ func TestFetchSessionReturnsOnlyChangedPartitions(t *testing.T) {
 
 			w.partition("t", 1).appendMirrored(t, storedBatch(0, 0, "a"))
 			require.Equal(t, []int32{1}, partitionsOf(call(id, 2, nil)))
-			require.Equal(t, []int32{1}, partitionsOf(call(id, 3, nil)), "data that the client hasn't moved past is sent again")
-			require.Empty(t, partitionsOf(call(id, 4, map[int32]int64{1: 1})), "moved past, and the high watermark is known")
+			require.Equal(t, []int32{1}, partitionsOf(call(id, 3, nil)),
+				"data that the client hasn't moved past is sent again")
+			require.Empty(t, partitionsOf(call(id, 4, map[int32]int64{1: 1})),
+				"moved past, and the high watermark is known")
 
 			w.partition("t", 2).appendMirrored(t, storedBatch(0, 0, "a"))
 			require.Empty(t, partitionsOf(call(id, 5, nil, 2)), "forgotten")
@@ -87,7 +93,8 @@ func TestFetchSessionReturnsOnlyChangedPartitions(t *testing.T) {
 			require.Equal(t, int16(71), call(id, 9, nil).ErrorCode, "epoch from the future")
 			require.Equal(t, int16(70), call(id+1000, 1, nil).ErrorCode, "unknown session")
 			if version >= fetchTopicIDs {
-				require.Equal(t, int16(106), c.call(sessionRequest(12, id, 7, "", topic.ID, nil)).(*kmsg.FetchResponse).ErrorCode, "ids and names don't mix")
+				require.Equal(t, int16(106), c.call(sessionRequest(12, id, 7, "", topic.ID,
+					nil)).(*kmsg.FetchResponse).ErrorCode, "ids and names don't mix")
 			}
 
 			second := call(id, 0, map[int32]int64{0: 1})
@@ -106,7 +113,8 @@ func TestFetchSessionRepeatsErrors(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("t", 1, nil)
 	c := w.dial()
-	first := c.call(sessionRequest(12, 0, 0, "t", messages.TopicID{}, map[int32]int64{0: 0, 1: 0})).(*kmsg.FetchResponse)
+	first := c.call(sessionRequest(12, 0, 0, "t", messages.TopicID{},
+		map[int32]int64{0: 0, 1: 0})).(*kmsg.FetchResponse)
 	require.Equal(t, []int32{0, 1}, partitionsOf(first))
 	require.Equal(t, int16(3), first.Topics[0].Partitions[1].ErrorCode)
 	again := c.call(sessionRequest(12, first.SessionID, 1, "t", messages.TopicID{}, nil)).(*kmsg.FetchResponse)

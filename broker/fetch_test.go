@@ -34,7 +34,9 @@ func fetchRequest(version int16, parts ...fetchPart) *kmsg.FetchRequest {
 		fp.Partition = p.partition
 		fp.FetchOffset = p.offset
 		fp.PartitionMaxBytes = 1 << 20
-		req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: p.topic, TopicID: p.id, Partitions: []kmsg.FetchRequestTopicPartition{fp}})
+		req.Topics = append(req.Topics, kmsg.FetchRequestTopic{
+			Topic: p.topic, TopicID: p.id, Partitions: []kmsg.FetchRequestTopicPartition{fp},
+		})
 	}
 	return req
 }
@@ -79,7 +81,11 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 			id := messages.TopicID{1}
 			key := func(topic string, p int32) partitionRef { return newPartitionRef(topic, id, p, v >= fetchTopicIDs) }
 			targets := []*fetchTarget{
-				{key: key("a", 0), hw: 10, lso: 9, logStart: 2, committed: true, aborted: []persistence.AbortedTxn{{ProducerID: 7, FirstOffset: 3}}, chunk: persistence.Chunk{Bytes: []byte("records"), Len: 7}},
+				{
+					key: key("a", 0), hw: 10, lso: 9, logStart: 2, committed: true,
+					aborted: []persistence.AbortedTxn{{ProducerID: 7, FirstOffset: 3}},
+					chunk:   persistence.Chunk{Bytes: []byte("records"), Len: 7},
+				},
 				{key: key("a", 1), code: 6, hw: -1, lso: -1, logStart: -1, committed: true},
 				{key: key("a", 2), hw: 5, lso: 5},
 			}
@@ -103,7 +109,9 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 				p.LogStartOffset = tg.logStart
 				p.RecordBatches = append([]byte{}, tg.chunk.Bytes...)
 				if tg.aborted != nil {
-					p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 7, FirstOffset: 3}}
+					p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{
+						{ProducerID: 7, FirstOffset: 3},
+					}
 				}
 				wt.Partitions = append(wt.Partitions, p)
 			}
@@ -112,9 +120,13 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 				targets[2].diverging = &persistence.EpochEntry{Epoch: 3, StartOffset: 4}
 				wt.Partitions[2].DivergingEpoch = kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 4}
 				targets[1].leader = &metadata.Partition{Leader: 4, LeaderEpoch: 9}
-				wt.Partitions[1].CurrentLeader = kmsg.FetchResponseTopicPartitionCurrentLeader{LeaderID: 4, LeaderEpoch: 9}
+				wt.Partitions[1].CurrentLeader = kmsg.FetchResponseTopicPartitionCurrentLeader{
+					LeaderID: 4, LeaderEpoch: 9,
+				}
 				f.nodes = []hintNode{{id: 4, host: "h", port: 9, rack: &rack}, {id: 5, host: "::1", port: 10}}
-				want.Brokers = []kmsg.FetchResponseBroker{{NodeID: 4, Host: "h", Port: 9, Rack: &rack}, {NodeID: 5, Host: "::1", Port: 10}}
+				want.Brokers = []kmsg.FetchResponseBroker{
+					{NodeID: 4, Host: "h", Port: 9, Rack: &rack}, {NodeID: 5, Host: "::1", Port: 10},
+				}
 			}
 			want.Topics = []kmsg.FetchResponseTopic{wt}
 			buf, splices := f.encode(nil)
@@ -135,7 +147,8 @@ func TestReadCommittedFetchStopsAtLastStableOffset(t *testing.T) {
 	p := w.partition("t", 0)
 	p.appendMirrored(t,
 		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
-		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional))
+		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4),
+		txnBatch(5, 3, batch.AttrTransactional))
 	c := w.dial()
 	for _, row := range []struct {
 		name      string
@@ -144,8 +157,14 @@ func TestReadCommittedFetchStopsAtLastStableOffset(t *testing.T) {
 		aborted   []kmsg.FetchResponseTopicPartitionAbortedTransaction
 		last      int64
 	}{
-		{"committed at 0", 0, 1, []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 1, FirstOffset: 0}}, 4},
-		{"committed at 1", 1, 1, []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 1, FirstOffset: 0}}, 4},
+		{
+			"committed at 0", 0, 1,
+			[]kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 1, FirstOffset: 0}}, 4,
+		},
+		{
+			"committed at 1", 1, 1,
+			[]kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 1, FirstOffset: 0}}, 4,
+		},
 		{"uncommitted", 0, 0, nil, 5},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -256,7 +275,9 @@ func TestInvalidFetchReturnsPartitionErrorImmediately(t *testing.T) {
 	topic := w.createTopic("t", 1, nil)
 	w.createTopic("moved", 1, nil)
 	moved := w.Image().Topic("moved")
-	w.apply(metadata.PartitionRecord(moved.ID, 0, metadata.Partition{Leader: 2, LeaderEpoch: 3, Replicas: []messages.NodeID{2}}))
+	w.apply(metadata.PartitionRecord(moved.ID, 0, metadata.Partition{
+		Leader: 2, LeaderEpoch: 3, Replicas: []messages.NodeID{2},
+	}))
 	w.createTopic("denied", 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool { return op == OpRead && on.Name == "denied" }
 	p := w.partition("t", 0)
@@ -296,7 +317,8 @@ func TestInvalidFetchReturnsPartitionErrorImmediately(t *testing.T) {
 			got := onlyPartition(t, c.call(req))
 			require.Equal(t, row.want, got.ErrorCode)
 			if row.want == 6 {
-				require.Equal(t, kmsg.FetchResponseTopicPartitionCurrentLeader{LeaderID: 2, LeaderEpoch: 3}, got.CurrentLeader)
+				require.Equal(t, kmsg.FetchResponseTopicPartitionCurrentLeader{LeaderID: 2, LeaderEpoch: 3},
+					got.CurrentLeader)
 			}
 		})
 	}
@@ -324,12 +346,21 @@ func TestFetchReportsDivergingEpoch(t *testing.T) {
 		last   int32
 		want   kmsg.FetchResponseTopicPartitionDivergingEpoch
 	}{
-		{"epoch missing from the log", "t", 25, 2, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18}},
+		{
+			"epoch missing from the log", "t", 25, 2,
+			kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18},
+		},
 		{"same history", "t", 25, 3, none},
 		{"at the end of an old epoch", "t", 18, 1, none},
-		{"beyond the end of an old epoch", "t", 20, 1, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18}},
+		{
+			"beyond the end of an old epoch", "t", 20, 1,
+			kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18},
+		},
 		{"beyond our end", "t", 35, 3, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 30}},
-		{"epoch newer than the log", "t", 30, 9, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 30}},
+		{
+			"epoch newer than the log", "t", 30, 9,
+			kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 30},
+		},
 		{"epoch older than the log", "t", 5, 0, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 0, EndOffset: 0}},
 		{"not sent", "t", 5, -1, none},
 		{"no history", "empty", 0, 4, none},

@@ -11,7 +11,9 @@ import (
 
 // callGroupCoordinator authorizes op on the group and sends req to its coordinator. A is the
 // response type that matches req.
-func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
+func callGroupCoordinator[A groups.Response](
+	ctx context.Context, s *Server, r *request, op Operation, req groups.Request,
+) (A, error) {
 	var a groups.Response
 	switch {
 	case !s.allowed(r, op, KindGroup, req.GroupID()):
@@ -50,7 +52,9 @@ func (t resolvedTopic) checkPartition(partition int32) error {
 }
 
 // resolveTopic looks up a topic by name or ID and authorizes op on it.
-func (s *Server) resolveTopic(r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool) resolvedTopic {
+func (s *Server) resolveTopic(
+	r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool,
+) resolvedTopic {
 	t := img.Topic(name)
 	if byID {
 		if t = img.TopicByID(id); t == nil {

@@ -17,7 +17,9 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	w.groups.image = w.Image
 	id := w.createTopic("t", 2, nil).ID
 	c := w.dial()
-	heartbeat := func(version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest)) *kmsg.ConsumerGroupHeartbeatResponse {
+	heartbeat := func(
+		version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest),
+	) *kmsg.ConsumerGroupHeartbeatResponse {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 		r.Version = version
 		r.Group = "g"
@@ -53,9 +55,13 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	describe.Version = 1
 	describe.Groups = []string{"g", "", "nobody"}
 	got := c.call(describe).(*kmsg.ConsumerGroupDescribeResponse).Groups
-	require.Equal(t, []any{"Stable", int32(2), memberConsumer}, []any{got[0].State, got[0].Epoch, got[0].Members[0].MemberType})
+	require.Equal(t, []any{"Stable", int32(2), memberConsumer}, []any{
+		got[0].State, got[0].Epoch, got[0].Members[0].MemberType,
+	})
 	require.Equal(t, "t", got[0].Members[0].Assignment.TopicPartitions[0].Topic)
-	require.Equal(t, []int16{kerr.InvalidGroupID.Code, kerr.GroupIDNotFound.Code}, []int16{got[1].ErrorCode, got[2].ErrorCode})
+	require.Equal(t, []int16{kerr.InvalidGroupID.Code, kerr.GroupIDNotFound.Code}, []int16{
+		got[1].ErrorCode, got[2].ErrorCode,
+	})
 	require.Empty(t, got[2].State)
 
 	commit := func(version int16, group, member string, epoch, partition int32) int16 {
@@ -64,7 +70,10 @@ func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 		r.Group = group
 		r.MemberID = member
 		r.Generation = epoch
-		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: 3}}}}
+		r.Topics = []kmsg.OffsetCommitRequestTopic{{
+			Topic: "t", TopicID: id,
+			Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: 3}},
+		}}
 		return c.call(r).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 	}
 	require.Zero(t, commit(10, "g", "m", 2, 0))
@@ -83,19 +92,26 @@ func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 	alter := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	alter.GroupID = "s"
 	for _, topic := range []string{"t", "nowhere"} {
-		alter.Topics = append(alter.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}, {Partition: 9}}})
+		alter.Topics = append(alter.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{
+			Topic: topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{
+				{Partition: 0}, {Partition: 9},
+			},
+		})
 	}
 	a := c.call(alter).(*kmsg.AlterShareGroupOffsetsResponse)
 	require.Zero(t, a.ErrorCode)
 	require.Equal(t, [16]byte(id), a.Topics[0].TopicID)
 	unknown := kerr.UnknownTopicOrPartition.Code
 	require.Equal(t, []int16{0, unknown, unknown, unknown}, []int16{
-		a.Topics[0].Partitions[0].ErrorCode, a.Topics[0].Partitions[1].ErrorCode, a.Topics[1].Partitions[0].ErrorCode, a.Topics[1].Partitions[1].ErrorCode,
+		a.Topics[0].Partitions[0].ErrorCode, a.Topics[0].Partitions[1].ErrorCode, a.Topics[1].Partitions[0].ErrorCode,
+		a.Topics[1].Partitions[1].ErrorCode,
 	})
 	alter.GroupID = ""
 	require.Equal(t, kerr.InvalidGroupID.Code, c.call(alter).(*kmsg.AlterShareGroupOffsetsResponse).ErrorCode)
 
-	offsets := func(group string, topics ...kmsg.DescribeShareGroupOffsetsRequestGroupTopic) kmsg.DescribeShareGroupOffsetsResponseGroup {
+	offsets := func(
+		group string, topics ...kmsg.DescribeShareGroupOffsetsRequestGroupTopic,
+	) kmsg.DescribeShareGroupOffsetsResponseGroup {
 		r := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		r.Version = 1
 		r.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group, Topics: topics}}
@@ -105,8 +121,11 @@ func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 	require.Len(t, all.Topics, 1)
 	require.Len(t, all.Topics[0].Partitions, 1)
 	require.Zero(t, all.Topics[0].Partitions[0].StartOffset)
-	some := offsets("s", kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "t", Partitions: []int32{1, 0}}, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "nowhere", Partitions: []int32{0}})
-	require.Equal(t, []int64{-1, 0}, []int64{some.Topics[0].Partitions[0].StartOffset, some.Topics[0].Partitions[1].StartOffset})
+	some := offsets("s", kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "t", Partitions: []int32{1, 0}},
+		kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "nowhere", Partitions: []int32{0}})
+	require.Equal(t, []int64{-1, 0}, []int64{
+		some.Topics[0].Partitions[0].StartOffset, some.Topics[0].Partitions[1].StartOffset,
+	})
 	require.Zero(t, some.Topics[1].Partitions[0].ErrorCode, "an unknown topic has no offsets and no error")
 	require.Equal(t, int64(-1), some.Topics[1].Partitions[0].StartOffset)
 	require.Zero(t, offsets("nobody").ErrorCode)
@@ -116,7 +135,9 @@ func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 	describe.GroupIDs = []string{"s", "nobody", ""}
 	d := c.call(describe).(*kmsg.ShareGroupDescribeResponse).Groups
 	require.Equal(t, "Empty", d[0].GroupState)
-	require.Equal(t, []int16{0, kerr.GroupIDNotFound.Code, kerr.InvalidGroupID.Code}, []int16{d[0].ErrorCode, d[1].ErrorCode, d[2].ErrorCode})
+	require.Equal(t, []int16{0, kerr.GroupIDNotFound.Code, kerr.InvalidGroupID.Code}, []int16{
+		d[0].ErrorCode, d[1].ErrorCode, d[2].ErrorCode,
+	})
 
 	del := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
 	del.GroupID = "s"
@@ -144,7 +165,10 @@ func TestUnavailableCoordinatorSendsErrorsThatConsumersExpect(t *testing.T) {
 		return c.call(sampleRequest(w, key.Int16(), 4, 0))
 	}
 	require.Zero(t, call(kmsg.Heartbeat, messages.ErrCoordinatorLoading).(*kmsg.HeartbeatResponse).ErrorCode)
-	require.Equal(t, kerr.NotCoordinator.Code, call(kmsg.Heartbeat, messages.ErrNotCoordinator).(*kmsg.HeartbeatResponse).ErrorCode)
-	require.Equal(t, kerr.RebalanceInProgress.Code, call(kmsg.SyncGroup, messages.ErrCoordinatorLoading).(*kmsg.SyncGroupResponse).ErrorCode)
-	require.Equal(t, kerr.NotCoordinator.Code, call(kmsg.OffsetFetch, messages.ErrCoordinatorNotAvailable).(*kmsg.OffsetFetchResponse).ErrorCode)
+	require.Equal(t, kerr.NotCoordinator.Code,
+		call(kmsg.Heartbeat, messages.ErrNotCoordinator).(*kmsg.HeartbeatResponse).ErrorCode)
+	require.Equal(t, kerr.RebalanceInProgress.Code,
+		call(kmsg.SyncGroup, messages.ErrCoordinatorLoading).(*kmsg.SyncGroupResponse).ErrorCode)
+	require.Equal(t, kerr.NotCoordinator.Code,
+		call(kmsg.OffsetFetch, messages.ErrCoordinatorNotAvailable).(*kmsg.OffsetFetchResponse).ErrorCode)
 }

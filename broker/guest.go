@@ -65,7 +65,9 @@ var errOtherBroker = errors.New("the request is for another broker")
 // NewGuest returns the server of a target's temporary broker. It lets the principals in brokers
 // fetch from logs through the first listener, and exposes none of this cluster's other topics or
 // metadata. The listeners must have the names that they have in the Apache Kafka cluster.
-func NewGuest(listeners []Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger) (*Server, error) {
+func NewGuest(
+	listeners []Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger,
+) (*Server, error) {
 	cfg := Config{RequestBytesMax: 8 << 20, ConnectionsMax: 2000}
 	for _, l := range listeners {
 		cfg.Listeners = append(cfg.Listeners, withHostMechanisms(l))
@@ -130,10 +132,14 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 	case *kmsg.DescribeConfigsRequest:
 		out := resp.(*kmsg.DescribeConfigsResponse)
 		for _, res := range req.Resources {
-			if (res.ResourceType != kmsg.ConfigResourceTypeBroker && res.ResourceType != kmsg.ConfigResourceTypeBrokerLogger) || res.ResourceName == "" {
+			if (res.ResourceType != kmsg.ConfigResourceTypeBroker &&
+				res.ResourceType != kmsg.ConfigResourceTypeBrokerLogger) || res.ResourceName == "" {
 				return reply{drop: errOtherBroker}
 			}
-			out.Resources = append(out.Resources, kmsg.DescribeConfigsResponseResource{ResourceType: res.ResourceType, ResourceName: res.ResourceName})
+			out.Resources = append(out.Resources, kmsg.DescribeConfigsResponseResource{
+				ResourceType: res.ResourceType,
+				ResourceName: res.ResourceName,
+			})
 		}
 		return respond(resp)
 	// A KRaft cluster tells clients that a random broker is its controller, and may pick this one.
@@ -146,7 +152,10 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 	case *kmsg.CreatePartitionsRequest:
 		out := resp.(*kmsg.CreatePartitionsResponse)
 		for _, t := range req.Topics {
-			out.Topics = append(out.Topics, kmsg.CreatePartitionsResponseTopic{Topic: t.Topic, ErrorCode: notController})
+			out.Topics = append(out.Topics, kmsg.CreatePartitionsResponseTopic{
+				Topic:     t.Topic,
+				ErrorCode: notController,
+			})
 		}
 	case *kmsg.DeleteTopicsRequest:
 		out := resp.(*kmsg.DeleteTopicsResponse)
@@ -154,15 +163,25 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 			out.Topics = append(out.Topics, kmsg.DeleteTopicsResponseTopic{Topic: &name, ErrorCode: notController})
 		}
 		for _, t := range req.Topics {
-			out.Topics = append(out.Topics, kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: notController})
+			out.Topics = append(out.Topics, kmsg.DeleteTopicsResponseTopic{
+				Topic:     t.Topic,
+				TopicID:   t.TopicID,
+				ErrorCode: notController,
+			})
 		}
 	case *kmsg.AlterUserSCRAMCredentialsRequest:
 		out := resp.(*kmsg.AlterUserSCRAMCredentialsResponse)
 		for _, user := range req.Deletions {
-			out.Results = append(out.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user.Name, ErrorCode: notController})
+			out.Results = append(out.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{
+				User:      user.Name,
+				ErrorCode: notController,
+			})
 		}
 		for _, user := range req.Upsertions {
-			out.Results = append(out.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user.Name, ErrorCode: notController})
+			out.Results = append(out.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{
+				User:      user.Name,
+				ErrorCode: notController,
+			})
 		}
 	case *kmsg.AlterPartitionAssignmentsRequest:
 		resp.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode = notController
@@ -203,7 +222,8 @@ func (s *Server) checkBroker(r *request, replicaID int32) error {
 		return messages.ErrNotLeader
 	}
 	if !slices.Contains(s.guest.brokers, r.requester.Principal) {
-		s.connLog.warn("rejected a follower whose principal is not in guest.principals", r.conn.clientLogField(), zap.String(messages.FieldPrincipal, r.requester.Principal))
+		s.connLog.warn("rejected a follower whose principal is not in guest.principals", r.conn.clientLogField(),
+			zap.String(messages.FieldPrincipal, r.requester.Principal))
 		s.guest.logs.Rejected(fmt.Errorf("%.200q is not in guest.principals", r.requester.Principal))
 		return messages.ErrTopicNotAuthorized
 	}
@@ -237,8 +257,10 @@ func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (d
 			continue
 		}
 		read, err := f.s.guest.logs.Read(ctx, messages.FollowerFetch{
-			Broker: f.req.ReplicaState.ID, BrokerEpoch: f.req.ReplicaState.Epoch, TopicID: t.key.id, Partition: t.key.partition,
-			LeaderEpoch: t.currentEpoch, Offset: t.offset, LastEpoch: t.lastEpoch, MaxBytes: min(f.maxBytes-total, int(t.maxBytes)), AtLeastOne: total == 0,
+			Broker: f.req.ReplicaState.ID, BrokerEpoch: f.req.ReplicaState.Epoch, TopicID: t.key.id,
+			Partition:   t.key.partition,
+			LeaderEpoch: t.currentEpoch, Offset: t.offset, LastEpoch: t.lastEpoch,
+			MaxBytes: min(f.maxBytes-total, int(t.maxBytes)), AtLeastOne: total == 0,
 		})
 		switch {
 		case errors.Is(err, persistence.ErrOffsetOutOfRange):
@@ -297,26 +319,27 @@ func (s *Server) handleGuestListOffsets(ctx context.Context, r *request) reply {
 	if isClient {
 		denied = r.conn.askHostAboutTopics(ctx, req.Topics)
 	}
-	return serveListOffsets(r, func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
-		if err := denied(topic); err != nil {
-			return noOffset, err
-		}
-		offsets, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: topic, Partition: p.Partition})
-		found := persistence.TimestampOffset{Offset: offsets.Start, Timestamp: -1, Epoch: offsets.LeaderEpoch}
-		switch {
-		case p.Timestamp == offsetLatest && isClient:
-			found.Offset = offsets.HighWatermark
-		case p.Timestamp == offsetLatest:
-			found.Offset = offsets.End
-		case isClient && p.Timestamp != offsetEarliest && err == nil:
-			return noOffset, nil
-		}
-		return found, err
-	})
+	return serveListOffsets(r,
+		func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
+			if err := denied(topic); err != nil {
+				return noOffset, err
+			}
+			offsets, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: topic, Partition: p.Partition})
+			found := persistence.TimestampOffset{Offset: offsets.Start, Timestamp: -1, Epoch: offsets.LeaderEpoch}
+			switch {
+			case p.Timestamp == offsetLatest && isClient:
+				found.Offset = offsets.HighWatermark
+			case p.Timestamp == offsetLatest:
+				found.Offset = offsets.End
+			case isClient && p.Timestamp != offsetEarliest && err == nil:
+				return noOffset, nil
+			}
+			return found, err
+		})
 }
 
-// handleGuestAlterConfigs accepts changes of the guest's own broker configs, and ignores them. Tools make them on every broker,
-// for example to remove a throttle.
+// handleGuestAlterConfigs accepts changes of the guest's own broker configs, and ignores them. Tools make them on every
+// broker, for example to remove a throttle.
 func (*Server) handleGuestAlterConfigs(ctx context.Context, r *request) reply {
 	if !r.conn.isAboutGuest(r.body) {
 		return reply{drop: errOtherBroker}
@@ -330,12 +353,20 @@ func (*Server) handleGuestAlterConfigs(ctx context.Context, r *request) reply {
 	case *kmsg.IncrementalAlterConfigsRequest:
 		out := resp.(*kmsg.IncrementalAlterConfigsResponse)
 		for _, res := range req.Resources {
-			out.Resources = append(out.Resources, kmsg.IncrementalAlterConfigsResponseResource{ErrorCode: code, ResourceType: res.ResourceType, ResourceName: res.ResourceName})
+			out.Resources = append(out.Resources, kmsg.IncrementalAlterConfigsResponseResource{
+				ErrorCode:    code,
+				ResourceType: res.ResourceType,
+				ResourceName: res.ResourceName,
+			})
 		}
 	case *kmsg.AlterConfigsRequest:
 		out := resp.(*kmsg.AlterConfigsResponse)
 		for _, res := range req.Resources {
-			out.Resources = append(out.Resources, kmsg.AlterConfigsResponseResource{ErrorCode: code, ResourceType: res.ResourceType, ResourceName: res.ResourceName})
+			out.Resources = append(out.Resources, kmsg.AlterConfigsResponseResource{
+				ErrorCode:    code,
+				ResourceType: res.ResourceType,
+				ResourceName: res.ResourceName,
+			})
 		}
 	}
 	return respond(resp)

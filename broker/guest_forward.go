@@ -55,8 +55,10 @@ func (h *hostConn) close() {
 // guestDecodes reports whether a request depends on which broker receives it.
 func guestDecodes(key int16) bool {
 	switch kmsg.Key(key) { //nolint:exhaustive // all other requests are forwarded
-	case kmsg.Produce, kmsg.Fetch, kmsg.ListOffsets, kmsg.WriteTxnMarkers, kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate,
-		kmsg.ListGroups, kmsg.ListTransactions, kmsg.DescribeLogDirs, kmsg.DescribeConfigs, kmsg.AlterConfigs, kmsg.IncrementalAlterConfigs:
+	case kmsg.Produce, kmsg.Fetch, kmsg.ListOffsets, kmsg.WriteTxnMarkers, kmsg.ApiVersions, kmsg.SASLHandshake,
+		kmsg.SASLAuthenticate,
+		kmsg.ListGroups, kmsg.ListTransactions, kmsg.DescribeLogDirs, kmsg.DescribeConfigs, kmsg.AlterConfigs,
+		kmsg.IncrementalAlterConfigs:
 		return true
 	}
 	return false
@@ -103,7 +105,10 @@ func (c *conn) askHostAboutTopics(ctx context.Context, topics []kmsg.ListOffsets
 	req := &kmsg.ListOffsetsRequest{Version: version, ReplicaID: -1}
 	resp := &kmsg.ListOffsetsResponse{Version: version}
 	for _, t := range topics {
-		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: offsetLatest}}})
+		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{
+			Topic:      t.Topic,
+			Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: offsetLatest}},
+		})
 	}
 	results := map[string]error{}
 	if c.askHost(ctx, req, resp) {
@@ -126,7 +131,10 @@ func (c *conn) askHostAboutTopics(ctx context.Context, topics []kmsg.ListOffsets
 
 // askHostAboutConfigs returns the error code with which the host refuses to let the client change broker configs, or 0.
 func (c *conn) askHostAboutConfigs(ctx context.Context) (code int16, ok bool) {
-	req := &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: true, Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}}
+	req := &kmsg.IncrementalAlterConfigsRequest{
+		ValidateOnly: true,
+		Resources:    []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}},
+	}
 	resp := &kmsg.IncrementalAlterConfigsResponse{}
 	if !c.askHost(ctx, req, resp) || len(resp.Resources) != 1 {
 		return 0, false
@@ -177,7 +185,8 @@ func (c *conn) dialHost(ctx context.Context) (err error) {
 		return err
 	}
 	resp := &kmsg.SASLHandshakeResponse{Version: 1}
-	if err := c.s.callHost(c.toHost, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.session.mechanism.Name()}, resp); err != nil {
+	if err := c.s.callHost(c.toHost, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.session.mechanism.Name()},
+		resp); err != nil {
 		return err
 	}
 	return kerr.ErrorForCode(resp.ErrorCode)
@@ -185,7 +194,8 @@ func (c *conn) dialHost(ctx context.Context) (err error) {
 
 func (c *conn) authenticateToHost(token []byte) (*kmsg.SASLAuthenticateResponse, error) {
 	resp := &kmsg.SASLAuthenticateResponse{Version: 1}
-	if err := c.s.callHost(c.toHost, &kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: token}, resp); err != nil {
+	if err := c.s.callHost(c.toHost, &kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: token},
+		resp); err != nil {
 		return nil, err
 	}
 	return resp, kerr.ErrorForCode(resp.ErrorCode)
@@ -194,7 +204,8 @@ func (c *conn) authenticateToHost(token []byte) (*kmsg.SASLAuthenticateResponse,
 // callHost sends one of the guest's own requests. The response's header must have no tagged fields.
 func (s *Server) callHost(host net.Conn, req kmsg.Request, resp kmsg.Response) error {
 	_ = host.SetDeadline(s.clock.Now().Add(hostTimeout))
-	if _, err := host.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("kagami-guest")).AppendRequest(nil, req, 0)); err != nil {
+	if _, err := host.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("kagami-guest")).AppendRequest(nil,
+		req, 0)); err != nil {
 		return err
 	}
 	var header [8]byte // the size and the correlation ID
@@ -220,7 +231,8 @@ type hostVersions struct {
 
 // readHostVersions returns the host's ApiVersions response, or nil. The caller must not modify it.
 func (s *Server) readHostVersions(ctx context.Context, listener string) *kmsg.ApiVersionsResponse {
-	if cached, ok := s.guest.versions.Load(listener); ok && s.clock.Now().Sub(cached.(hostVersions).at) < hostVersionsAge {
+	if cached, ok := s.guest.versions.Load(listener); ok &&
+		s.clock.Now().Sub(cached.(hostVersions).at) < hostVersionsAge {
 		return cached.(hostVersions).resp
 	}
 	bounded, cancel := context.WithTimeout(ctx, hostTimeout)
@@ -228,7 +240,11 @@ func (s *Server) readHostVersions(ctx context.Context, listener string) *kmsg.Ap
 	resp := &kmsg.ApiVersionsResponse{Version: apiVersionsSoftware}
 	host, err := s.guest.logs.DialHost(bounded, listener)
 	if err == nil {
-		err = s.callHost(host, &kmsg.ApiVersionsRequest{Version: apiVersionsSoftware, ClientSoftwareName: "kagami", ClientSoftwareVersion: "1"}, resp)
+		err = s.callHost(host, &kmsg.ApiVersionsRequest{
+			Version:               apiVersionsSoftware,
+			ClientSoftwareName:    "kagami",
+			ClientSoftwareVersion: "1",
+		}, resp)
 		_ = host.Close()
 	}
 	if err != nil || resp.ErrorCode != 0 {

@@ -47,7 +47,8 @@ func (fakeGuestLogs) Changed() <-chan struct{} { return nil }
 
 func startGuest(t *testing.T, brokerPrincipal string) (address string) {
 	t.Helper()
-	return startGuestOn(t, Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}, "", brokerPrincipal)
+	return startGuestOn(t, Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"},
+		"", brokerPrincipal)
 }
 
 func startGuestOn(t *testing.T, l Listener, host, brokerPrincipal string) (address string) {
@@ -103,7 +104,8 @@ func TestGuestRespondsToOrDisconnectsEveryRequest(t *testing.T) {
 	require.ElementsMatch(t, []string{
 		"Fetch", "ListOffsets", "WriteTxnMarkers", "ApiVersions", "SaslHandshake", "SaslAuthenticate",
 		"ListGroups", "ListTransactions", "DescribeLogDirs", "DescribeConfigs",
-		"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterPartitionReassignments", "ListPartitionReassignments", "AlterUserScramCredentials",
+		"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterPartitionReassignments", "ListPartitionReassignments",
+		"AlterUserScramCredentials",
 	}, responded)
 }
 
@@ -111,7 +113,11 @@ func TestGuestAcceptsOnlyChangesOfItsOwnConfigs(t *testing.T) {
 	address := startGuest(t, anonymous)
 	for broker, accepted := range map[string]bool{"100": true, "1": false, "": false} {
 		c := dialRaw(t, address)
-		c.send(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: broker}}})
+		c.send(&kmsg.IncrementalAlterConfigsRequest{
+			Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
+				ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: broker,
+			}},
+		})
 		_, err := c.readFrame()
 		require.Equal(t, accepted, err == nil, broker)
 	}
@@ -126,11 +132,14 @@ func TestGuestResetsTheConnectionForAnAPIThatOnlyKafkaHas(t *testing.T) {
 
 func TestGuestLeavesClientsToTheHost(t *testing.T) {
 	host, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(),
-		kfake.Superuser(sasl.Plain, "broker", "b"), kfake.Superuser(sasl.Plain, "alice", "a"), kfake.Superuser(sasl.ScramSHA256, "bob", "b"), kfake.Superuser(sasl.ScramSHA512, "broker", "b"))
+		kfake.Superuser(sasl.Plain, "broker", "b"), kfake.Superuser(sasl.Plain, "alice", "a"),
+		kfake.Superuser(sasl.ScramSHA256, "bob", "b"), kfake.Superuser(sasl.ScramSHA512, "broker", "b"))
 	require.NoError(t, err)
 	t.Cleanup(host.Close)
 	own := &SASL{Mechanisms: []Mechanism{{Mechanism: sasl.NewPlain(map[string]string{"broker": "b", "local": "l"})}}}
-	address := startGuestOn(t, Listener{Name: "GUEST", Protocol: ProtocolSASLPlaintext, Address: "127.0.0.1:0", SASL: own}, host.ListenAddrs()[0], "User:broker")
+	address := startGuestOn(t, Listener{
+		Name: "GUEST", Protocol: ProtocolSASLPlaintext, Address: "127.0.0.1:0", SASL: own,
+	}, host.ListenAddrs()[0], "User:broker")
 	for name, tc := range map[string]struct {
 		auth              kgosasl.Mechanism
 		forwarded, broker bool
@@ -145,7 +154,9 @@ func TestGuestLeavesClientsToTheHost(t *testing.T) {
 		guest := testkit.Client(t, address, kgo.SASL(tc.auth)).SeedBrokers()[0]
 		list := kmsg.NewPtrListOffsetsRequest()
 		list.ReplicaID = 1
-		list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
+		list.Topics = []kmsg.ListOffsetsRequestTopic{{
+			Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}},
+		}}
 		listed, err := list.RequestWith(t.Context(), guest)
 		require.Equal(t, tc.broker, err == nil && listed.Topics[0].Partitions[0].ErrorCode == 0, name)
 
@@ -155,7 +166,9 @@ func TestGuestLeavesClientsToTheHost(t *testing.T) {
 		require.Equal(t, tc.forwarded, err == nil && created.Topics[0].ErrorCode == 0, "%s: %v", name, err)
 
 		describe := kmsg.NewPtrDescribeConfigsRequest()
-		describe.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name}}
+		describe.Resources = []kmsg.DescribeConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name,
+		}}
 		described, err := describe.RequestWith(t.Context(), guest)
 		require.Equal(t, tc.forwarded, err == nil && len(described.Resources[0].Configs) > 0, "%s: %v", name, err)
 	}

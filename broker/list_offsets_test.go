@@ -21,7 +21,9 @@ func listOffsetsRequest(version int16, topic string, ts int64, isolation int8) *
 	return req
 }
 
-func listOffset(tb testing.TB, c *rawConn, topic string, ts int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
+func listOffset(
+	tb testing.TB, c *rawConn, topic string, ts int64, isolation int8,
+) kmsg.ListOffsetsResponseTopicPartition {
 	tb.Helper()
 	return c.call(listOffsetsRequest(11, topic, ts, isolation)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
 }
@@ -75,7 +77,9 @@ func TestListOffsetsByTimestamp(t *testing.T) {
 		t.Run(fmt.Sprintf("%s %d", row.topic, row.ts), func(t *testing.T) {
 			got := listOffset(t, c, row.topic, row.ts, 0)
 			require.Zero(t, got.ErrorCode)
-			require.Equal(t, []int64{row.offset, row.found, int64(row.epoch)}, []int64{got.Offset, got.Timestamp, int64(got.LeaderEpoch)})
+			require.Equal(t, []int64{row.offset, row.found, int64(row.epoch)}, []int64{
+				got.Offset, got.Timestamp, int64(got.LeaderEpoch),
+			})
 		})
 	}
 	for _, row := range []struct {
@@ -84,18 +88,24 @@ func TestListOffsetsByTimestamp(t *testing.T) {
 		code    int16
 	}{{6, -3, 35}, {7, -3, 0}, {7, -4, 35}, {8, -5, 35}, {10, -6, 35}, {11, -7, 35}} {
 		t.Run(fmt.Sprintf("v%d %d", row.version, row.ts), func(t *testing.T) {
-			require.Equal(t, row.code, c.call(listOffsetsRequest(row.version, "t", row.ts, 0)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode)
+			require.Equal(t, row.code,
+				c.call(listOffsetsRequest(row.version, "t", row.ts,
+					0)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode)
 		})
 	}
 }
 
-func queryEpochEndOffset(c *rawConn, topic string, current, epoch int32) kmsg.OffsetForLeaderEpochResponseTopicPartition {
+func queryEpochEndOffset(
+	c *rawConn, topic string, current, epoch int32,
+) kmsg.OffsetForLeaderEpochResponseTopicPartition {
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.Version = 4
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 	p.CurrentLeaderEpoch = current
 	p.LeaderEpoch = epoch
-	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
+	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{
+		Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p},
+	}}
 	return c.call(req).(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0]
 }
 
@@ -133,7 +143,9 @@ func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			got := queryEpochEndOffset(c, row.topic, row.current, row.epoch)
-			require.Equal(t, []int64{int64(row.code), int64(row.wantEpoch), row.wantEnd}, []int64{int64(got.ErrorCode), int64(got.LeaderEpoch), got.EndOffset})
+			require.Equal(t, []int64{int64(row.code), int64(row.wantEpoch), row.wantEnd}, []int64{
+				int64(got.ErrorCode), int64(got.LeaderEpoch), got.EndOffset,
+			})
 		})
 	}
 }

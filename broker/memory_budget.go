@@ -50,7 +50,8 @@ func largeResponseKeys() []int16 {
 	return []int16{
 		keyMetadata, 9, 15, 16, 29, 31, 32, 35, 43, 46, 48, 50, 60, 61, 65, 66, 69, 74, 75, 77, 90,
 		wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog, wire.KeyPlanMirrorStart,
-		wire.KeyListQuarantine, wire.KeyReadQuarantine, wire.KeyCheckMirrorSource, wire.KeyPlanRewind, wire.KeyRelayToSource,
+		wire.KeyListQuarantine, wire.KeyReadQuarantine, wire.KeyCheckMirrorSource, wire.KeyPlanRewind,
+		wire.KeyRelayToSource,
 	}
 }
 
@@ -190,7 +191,8 @@ func (b *memoryBudget) evictIdleHolders() {
 	b.lastEvict = now
 	for c, held := range b.holders {
 		if since := c.idleSince.Load(); since != 0 && now.Sub(time.Unix(0, since)) >= stallInterval {
-			c.s.connLog.warn("closed an idle client connection because others wait for its memory", c.clientLogField(), zap.String("budget", b.name), zap.Int64("bytes", held))
+			c.s.connLog.warn("closed an idle client connection because others wait for its memory", c.clientLogField(),
+				zap.String("budget", b.name), zap.Int64("bytes", held))
 			c.evict()
 		}
 	}

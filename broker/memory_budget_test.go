@@ -91,7 +91,9 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 	configs.IncludeDocumentation = true
 	configs.Resources = make([]kmsg.DescribeConfigsRequestResource, many/10)
 	for i := range configs.Resources {
-		configs.Resources[i] = kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}
+		configs.Resources[i] = kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t",
+		}
 	}
 	require.Len(t, c.call(configs).(*kmsg.DescribeConfigsResponse).Resources, repeatsMax)
 
@@ -108,7 +110,9 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 	list.ProducerIDFilters = make([]int64, many/2)
 	list.DurationFilterMillis = -1
 	require.Zero(t, c.call(list).(*kmsg.ListTransactionsResponse).ErrorCode)
-	for _, pattern := range []string{strings.Repeat("a?", 3<<20), strings.Repeat("(a?){500}", 400), strings.Repeat("a{999}", 600)} {
+	for _, pattern := range []string{
+		strings.Repeat("a?", 3<<20), strings.Repeat("(a?){500}", 400), strings.Repeat("a{999}", 600),
+	} {
 		list.ProducerIDFilters = nil
 		list.TransactionalIDPattern = &pattern
 		resp := c.call(list).(*kmsg.ListTransactionsResponse)
@@ -211,11 +215,15 @@ func TestStopNeedsNoneOfTheSharedBudgets(t *testing.T) {
 	w.mu.Lock()
 	w.deny = func(_ messages.Requester, op Operation, _ Resource) bool { return op == OpAlter }
 	w.mu.Unlock()
-	require.Same(t, shared, (&conn{s: w.srv}).budgetsFor(messages.Requester{}, wire.KeyStopMirrorTopics), "a client that may not stop a mirror")
+	require.Same(t, shared, (&conn{s: w.srv}).budgetsFor(messages.Requester{}, wire.KeyStopMirrorTopics),
+		"a client that may not stop a mirror")
 }
 
 func TestDecompressionIsLimitedPerBatchAndRequest(t *testing.T) {
-	rules := produceRules{version: 9, maxBytes: 1 << 20, recordBytesMax: math.MaxInt32, logAppendTime: true, invalidRecords: new(atomic.Int64)}
+	rules := produceRules{
+		version: 9, maxBytes: 1 << 20, recordBytesMax: math.MaxInt32, logAppendTime: true,
+		invalidRecords: new(atomic.Int64),
+	}
 	plain := oneBatch(string(make([]byte, decompressedBytesSmall)))
 	h, err := batch.ParseHeader(plain)
 	require.NoError(t, err)

@@ -17,9 +17,16 @@ func TestMetadataOmitsUnauthorizedTopicsAndUnreachableNodes(t *testing.T) {
 	w.createTopic("secret", 1, nil)
 	w.createTopic(messages.MirrorStateTopic, 1, nil)
 	w.apply(
-		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{Leader: 9, LeaderEpoch: 4, Replicas: []messages.NodeID{9}, ISR: []messages.NodeID{9}}),
-		metadata.NodeRecord(messages.Node{ID: 3, Rack: "r", Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}}}),
-		metadata.NodeRecord(messages.Node{ID: 4, Endpoints: []messages.Endpoint{{Listener: "OTHER", Protocol: "PLAINTEXT", Host: "x", Port: 9}}}),
+		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{
+			Leader: 9, LeaderEpoch: 4, Replicas: []messages.NodeID{9}, ISR: []messages.NodeID{9},
+		}),
+		metadata.NodeRecord(messages.Node{
+			ID: 3, Rack: "r",
+			Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}},
+		}),
+		metadata.NodeRecord(messages.Node{
+			ID: 4, Endpoints: []messages.Endpoint{{Listener: "OTHER", Protocol: "PLAINTEXT", Host: "x", Port: 9}},
+		}),
 	)
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Name == "secret" }
 	c := w.dial()
@@ -36,7 +43,9 @@ func TestMetadataOmitsUnauthorizedTopicsAndUnreachableNodes(t *testing.T) {
 	got := resp.Topics[1]
 	require.Equal(t, topic.ID, messages.TopicID(got.TopicID))
 	require.Equal(t, int32(1), got.Partitions[0].Leader)
-	require.Equal(t, []int64{-1, 4, int64(kerr.LeaderNotAvailable.Code)}, []int64{int64(got.Partitions[1].Leader), int64(got.Partitions[1].LeaderEpoch), int64(got.Partitions[1].ErrorCode)})
+	require.Equal(t, []int64{-1, 4, int64(kerr.LeaderNotAvailable.Code)}, []int64{
+		int64(got.Partitions[1].Leader), int64(got.Partitions[1].LeaderEpoch), int64(got.Partitions[1].ErrorCode),
+	})
 	require.Equal(t, int32(1<<3|1<<4|1<<5|1<<6|1<<7|1<<8|1<<10|1<<11), got.AuthorizedOperations)
 
 	req.Topics = []kmsg.MetadataRequestTopic{
@@ -62,8 +71,12 @@ func TestDeadNodesAreNotAdvertised(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.Live = func(id messages.NodeID) bool { return id != 3 } })
 	topic := w.createTopic("t", 2, nil)
 	w.apply(
-		metadata.NodeRecord(messages.Node{ID: 3, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "x", Port: 9}}}),
-		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{Leader: 3, LeaderEpoch: 4, Replicas: []messages.NodeID{3, 1}, ISR: []messages.NodeID{3, 1}}),
+		metadata.NodeRecord(messages.Node{
+			ID: 3, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "x", Port: 9}},
+		}),
+		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{
+			Leader: 3, LeaderEpoch: 4, Replicas: []messages.NodeID{3, 1}, ISR: []messages.NodeID{3, 1},
+		}),
 	)
 	c := w.dial()
 	req := kmsg.NewPtrMetadataRequest()
@@ -71,7 +84,9 @@ func TestDeadNodesAreNotAdvertised(t *testing.T) {
 	resp := c.call(req).(*kmsg.MetadataResponse)
 	require.Len(t, resp.Brokers, 1)
 	dead := resp.Topics[0].Partitions[1]
-	require.Equal(t, []int32{-1, 4, int32(kerr.LeaderNotAvailable.Code)}, []int32{dead.Leader, dead.LeaderEpoch, int32(dead.ErrorCode)})
+	require.Equal(t, []int32{-1, 4, int32(kerr.LeaderNotAvailable.Code)}, []int32{
+		dead.Leader, dead.LeaderEpoch, int32(dead.ErrorCode),
+	})
 	require.Equal(t, []int32{3}, dead.OfflineReplicas)
 	require.Empty(t, resp.Topics[0].Partitions[0].OfflineReplicas)
 	wanted := kmsg.NewPtrDescribeClusterRequest()
@@ -134,7 +149,9 @@ func TestISRListsLiveCaughtUpReplicas(t *testing.T) {
 	topic := w.createTopic("t", 2, nil)
 	all := []messages.NodeID{1, 2, 3}
 	for n := range int32(2) {
-		w.apply(metadata.PartitionRecord(topic.ID, n, metadata.Partition{Leader: 1, LeaderEpoch: 4, Replicas: all, ISR: all}))
+		w.apply(metadata.PartitionRecord(topic.ID, n, metadata.Partition{
+			Leader: 1, LeaderEpoch: 4, Replicas: all, ISR: all,
+		}))
 	}
 	c := w.dial()
 	req := kmsg.NewPtrMetadataRequest()
@@ -143,6 +160,7 @@ func TestISRListsLiveCaughtUpReplicas(t *testing.T) {
 	require.Equal(t, [][]int32{{1, 2}, {1}}, [][]int32{parts[0].ISR, parts[1].ISR})
 	require.Equal(t, []int32{1, 2, 3}, parts[0].Replicas)
 	require.Equal(t, 1, calls, "InSync is called once per topic, not per partition")
-	described := c.call(kmsg.NewPtrDescribeTopicPartitionsRequest()).(*kmsg.DescribeTopicPartitionsResponse).Topics[0].Partitions
+	described := c.call(
+		kmsg.NewPtrDescribeTopicPartitionsRequest()).(*kmsg.DescribeTopicPartitionsResponse).Topics[0].Partitions
 	require.Equal(t, [][]int32{{1, 2}, {1}}, [][]int32{described[0].ISR, described[1].ISR})
 }

@@ -117,7 +117,8 @@ func (s *Server) checkEphemeralPermission(r *request, mirror string, value *stri
 	}
 	mayDeleteAll := s.deps.Authorizer.AllowedLocally(r.requester, OpDelete, KindCluster, ClusterResourceName)
 	for _, name := range names {
-		if !mayDeleteAll && !s.deps.Authorizer.AllowedLocally(r.requester, OpDelete, KindTopic, name) { // copied ACLs never grant it on a copy
+		// Copied ACLs never grant it on a copy.
+		if !mayDeleteAll && !s.deps.Authorizer.AllowedLocally(r.requester, OpDelete, KindTopic, name) {
 			return fmt.Errorf("%w to set %s", r.denied(OpDelete, KindTopic, name), config.MirrorTopicsEphemeral)
 		}
 	}
@@ -146,7 +147,9 @@ type topicsResponse struct {
 
 // newTopicsResponse builds the response from per-topic results. The wire format has no per-topic
 // error message, so the top-level message gets a "<topic>: <error>" line for each failure.
-func newTopicsResponse(r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error) topicsResponse {
+func newTopicsResponse(
+	r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error,
+) topicsResponse {
 	a := topicsResponse{mirror: mirror, topics: []wire.StartMirrorTopicsResponseTopicResult{}}
 	if err != nil {
 		a.code, a.message = r.errorCode(err), errorText(err)
@@ -154,7 +157,11 @@ func newTopicsResponse(r *request, mirror string, topics []messages.MirrorTopic,
 	}
 	var lines []string
 	for i, t := range topics {
-		res := wire.StartMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: r.errorCode(items[i].Err), RemovedRecords: items[i].RemovedRecords}
+		res := wire.StartMirrorTopicsResponseTopicResult{
+			Name:           t.Name,
+			ErrorCode:      r.errorCode(items[i].Err),
+			RemovedRecords: items[i].RemovedRecords,
+		}
 		if items[i].Err != nil {
 			lines = append(lines, t.Name+": "+*errorText(items[i].Err))
 		}
@@ -169,7 +176,9 @@ func newTopicsResponse(r *request, mirror string, topics []messages.MirrorTopic,
 
 // submitMirrorTopicChange validates and submits a command for a mirror's topics. An error fails the whole
 // request.
-func (s *Server) submitMirrorTopicChange(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic, cmd messages.Command) ([]messages.Item, error) {
+func (s *Server) submitMirrorTopicChange(
+	ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic, cmd messages.Command,
+) ([]messages.Item, error) {
 	if err := s.checkMirrorChange(r, mirror, topics); err != nil {
 		return nil, err
 	}

@@ -33,10 +33,15 @@ func TestCreateMirrorRejectsInvalidAndDuplicateNames(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		want int16
-	}{{"new", 0}, {"new", 2136}, {"there", 2136}, {"x.stopped", 2135}, {"x.paused", 2135}, {"..", 2135}, {"a b", 2135}, {"denied", 2144}} {
+	}{
+		{"new", 0}, {"new", 2136}, {"there", 2136}, {"x.stopped", 2135}, {"x.paused", 2135}, {"..", 2135},
+		{"a b", 2135}, {"denied", 2144},
+	} {
 		req := wire.NewPtrCreateClusterMirrorRequest()
 		req.MirrorName = row.name
-		req.Config = []wire.CreateClusterMirrorRequestClusterMirrorConfig{{Name: "bootstrap.servers", Value: new("h:1")}}
+		req.Config = []wire.CreateClusterMirrorRequestClusterMirrorConfig{{
+			Name: "bootstrap.servers", Value: new("h:1"),
+		}}
 		require.Equal(t, row.want, c.call(req).(*wire.CreateClusterMirrorResponse).ErrorCode, row.name)
 	}
 	require.Equal(t, "h:1", w.Image().Mirror("new").Configs["bootstrap.servers"])
@@ -65,7 +70,9 @@ func TestStartMirrorTopicsReportsErrorsPerTopic(t *testing.T) {
 	for _, rt := range resp.Topics {
 		got[rt.Name] = rt.ErrorCode
 	}
-	require.Equal(t, map[string]int16{"active": 2138, "paused": 2138, "stopped": 0, "busy": 2145, "loop": 42, "fresh": 0}, got)
+	require.Equal(t, map[string]int16{
+		"active": 2138, "paused": 2138, "stopped": 0, "busy": 2145, "loop": 42, "fresh": 0,
+	}, got)
 	require.Contains(t, *resp.ErrorMessage, "busy: invalid cluster mirror states: partition 0 is STOPPING\nloop: ")
 	cmd := w.lastCommand().(messages.StartMirrorTopics)
 	require.Equal(t, []string{"fresh.*"}, cmd.Include)
@@ -93,12 +100,28 @@ func TestStopPauseAndResumeSetDesiredState(t *testing.T) {
 		req  kmsg.Request
 		want messages.Desired
 	}{
-		{&wire.PauseMirrorTopicsRequest{MirrorName: "m", Topics: []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}}}, messages.DesiredPaused},
-		{&wire.ResumeMirrorTopicsRequest{MirrorName: "m", Topics: []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}}}, messages.DesiredActive},
-		{&wire.StopMirrorTopicsRequest{MirrorName: "m", Patterns: []string{".*"}, Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}}}, messages.DesiredStopped},
+		{
+			&wire.PauseMirrorTopicsRequest{
+				MirrorName: "m",
+				Topics:     []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}},
+			}, messages.DesiredPaused,
+		},
+		{
+			&wire.ResumeMirrorTopicsRequest{
+				MirrorName: "m",
+				Topics:     []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}},
+			}, messages.DesiredActive,
+		},
+		{
+			&wire.StopMirrorTopicsRequest{
+				MirrorName: "m", Patterns: []string{".*"},
+				Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}},
+			}, messages.DesiredStopped,
+		},
 	} {
 		body := c.call(row.req).(interface{ AppendTo([]byte) []byte }).AppendTo(nil)
-		same := wire.NewStartMirrorTopicsResponse() // pause, resume and stop responses can all be decoded as a start response
+		// Pause, resume and stop responses can all be decoded as a start response.
+		same := wire.NewStartMirrorTopicsResponse()
 		require.NoError(t, same.ReadFrom(body))
 		require.Zero(t, same.ErrorCode)
 		require.Equal(t, []int16{0, 3}, []int16{same.Topics[0].ErrorCode, same.Topics[1].ErrorCode})
@@ -194,7 +217,10 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	w.described = []protection.MirrorPartition{
 		{Topic: "b", Partition: 0, SourceOffset: -1, DestinationOffset: -1, Lag: -1, State: stopped},
 		{Topic: "a", Partition: 1, SourceOffset: 10, DestinationOffset: 7, Lag: 3, State: failed},
-		{Topic: "a", Partition: 0, SourceOffset: 9, DestinationOffset: 9, State: messages.PartitionState{State: messages.StateMirroring, LastMirrorEpoch: -1}},
+		{
+			Topic: "a", Partition: 0, SourceOffset: 9, DestinationOffset: 9,
+			State: messages.PartitionState{State: messages.StateMirroring, LastMirrorEpoch: -1},
+		},
 	}
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Name == "secret" }
 	c := w.dial()
@@ -204,7 +230,9 @@ func TestListAndDescribeMirrors(t *testing.T) {
 		{MirrorName: "m", SourceBootstrap: "h:1,h:2", SourceClusterID: "src", TopicCount: 2},
 	}, list.Mirrors)
 	require.Empty(t, list.Topics)
-	list = c.call(&wire.ListClusterMirrorsRequest{TopicNames: []string{"a", "missing", "a", "b"}}).(*wire.ListClusterMirrorsResponse)
+	list = c.call(&wire.ListClusterMirrorsRequest{TopicNames: []string{
+		"a", "missing", "a", "b",
+	}}).(*wire.ListClusterMirrorsResponse)
 	require.Len(t, list.Topics, 2)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 		return on.Name == "secret" || (on.Name == "a" && op == OpDescribeConfigs)
@@ -219,8 +247,12 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	require.Equal(t, int32(noOperations), m.AuthorizedOperations)
 	require.Equal(t, []string{"a", "b"}, []string{m.Topics[0].TopicName, m.Topics[1].TopicName})
 	p := m.Topics[0].Partitions[1]
-	require.Equal(t, []int64{10, 7, 3, -1}, []int64{p.SourceOffset, p.DestinationOffset, p.Lag, int64(p.LastMirrorEpoch)})
-	require.Equal(t, []any{"FAILED", "no such host", int16(3), int64(50), int64(100), int64(7)}, []any{p.State, p.ErrorText, p.RetryAttempt, p.GapFrom, p.GapTo, p.GapAtMs})
+	require.Equal(t, []int64{10, 7, 3, -1}, []int64{
+		p.SourceOffset, p.DestinationOffset, p.Lag, int64(p.LastMirrorEpoch),
+	})
+	require.Equal(t, []any{"FAILED", "no such host", int16(3), int64(50), int64(100), int64(7)}, []any{
+		p.State, p.ErrorText, p.RetryAttempt, p.GapFrom, p.GapTo, p.GapAtMs,
+	})
 	require.Equal(t, int32(4), m.Topics[1].Partitions[0].LastMirrorEpoch)
 
 	req := wire.NewPtrDescribeClusterMirrorsRequest()
@@ -228,7 +260,10 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	req.IncludeAuthorizedOperations = true
 	named := c.call(req).(*wire.DescribeClusterMirrorsResponse)
 	require.Equal(t, []any{"m", int16(0), "nope", int16(2137), "secret", int16(2144)},
-		[]any{named.Mirrors[0].MirrorName, named.Mirrors[0].ErrorCode, named.Mirrors[1].MirrorName, named.Mirrors[1].ErrorCode, named.Mirrors[2].MirrorName, named.Mirrors[2].ErrorCode})
+		[]any{
+			named.Mirrors[0].MirrorName, named.Mirrors[0].ErrorCode, named.Mirrors[1].MirrorName,
+			named.Mirrors[1].ErrorCode, named.Mirrors[2].MirrorName, named.Mirrors[2].ErrorCode,
+		})
 	require.Positive(t, named.Mirrors[0].AuthorizedOperations)
 }
 
@@ -239,21 +274,33 @@ func TestInterBrokerMirrorRequestsAreAuthorizedAndForwarded(t *testing.T) {
 	c := w.dial()
 	read := sampleMirrorRequest(wire.KeyReadMirrorStates).(*wire.ReadMirrorStatesRequest)
 	write := sampleMirrorRequest(wire.KeyWriteMirrorStates).(*wire.WriteMirrorStatesRequest)
-	require.Equal(t, int8(messages.StateMirroring), c.call(read).(*wire.ReadMirrorStatesResponse).Topics[0].Partitions[0].State)
+	require.Equal(t, int8(messages.StateMirroring),
+		c.call(read).(*wire.ReadMirrorStatesResponse).Topics[0].Partitions[0].State)
 	require.Zero(t, c.call(write).(*wire.WriteMirrorStatesResponse).Topics[0].Partitions[0].ErrorCode)
 	w.busErr = messages.ErrCoordinatorNotAvailable
 	got := c.call(read).(*wire.ReadMirrorStatesResponse).Topics[0]
-	require.Equal(t, []any{"copy", int16(15), int8(16)}, []any{got.Name, got.Partitions[0].ErrorCode, got.Partitions[0].State})
+	require.Equal(t, []any{"copy", int16(15), int8(16)}, []any{
+		got.Name, got.Partitions[0].ErrorCode, got.Partitions[0].State,
+	})
 	require.Equal(t, int16(15), c.call(write).(*wire.WriteMirrorStatesResponse).Topics[0].Partitions[0].ErrorCode)
 
 	bump := wire.NewPtrBumpLeaderEpochsRequest()
 	bump.Topics = []wire.BumpLeaderEpochsRequestTopicBump{
-		{TopicID: messages.NewTopicID(), Partitions: []wire.BumpLeaderEpochsRequestPartitionBump{{PartitionIndex: 0, MinLeaderEpoch: 3}}},
-		{TopicID: topic.ID, Partitions: []wire.BumpLeaderEpochsRequestPartitionBump{{PartitionIndex: 1, MinLeaderEpoch: 40}, {PartitionIndex: 7, MinLeaderEpoch: -1}}},
+		{
+			TopicID:    messages.NewTopicID(),
+			Partitions: []wire.BumpLeaderEpochsRequestPartitionBump{{PartitionIndex: 0, MinLeaderEpoch: 3}},
+		},
+		{
+			TopicID: topic.ID, Partitions: []wire.BumpLeaderEpochsRequestPartitionBump{
+				{PartitionIndex: 1, MinLeaderEpoch: 40}, {PartitionIndex: 7, MinLeaderEpoch: -1},
+			},
+		},
 	}
 	resp := c.call(bump).(*wire.BumpLeaderEpochsResponse)
 	require.Equal(t, []any{"", int16(100)}, []any{resp.Topics[0].TopicName, resp.Topics[0].Partitions[0].ErrorCode})
-	require.Equal(t, []any{"t", int16(0), int16(3)}, []any{resp.Topics[1].TopicName, resp.Topics[1].Partitions[0].ErrorCode, resp.Topics[1].Partitions[1].ErrorCode})
+	require.Equal(t, []any{"t", int16(0), int16(3)}, []any{
+		resp.Topics[1].TopicName, resp.Topics[1].Partitions[0].ErrorCode, resp.Topics[1].Partitions[1].ErrorCode,
+	})
 	require.Equal(t, int32(41), w.Image().Topic("t").Partitions[1].LeaderEpoch)
 
 	w.deny = func(_ messages.Requester, op Operation, _ Resource) bool { return op == OpClusterAction }
@@ -306,7 +353,9 @@ func TestKgoClientCanSendMirrorRequests(t *testing.T) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	require.NotEmpty(t, w.who.RequestID)
-	require.Equal(t, []string{"User:ANONYMOUS", "kgo", "127.0.0.1"}, []string{w.who.Principal, w.who.ClientID, w.who.Host})
+	require.Equal(t, []string{"User:ANONYMOUS", "kgo", "127.0.0.1"}, []string{
+		w.who.Principal, w.who.ClientID, w.who.Host,
+	})
 }
 
 func TestPatternHistoryIsListedOnlyWithPermissionToDescribeTheConfigs(t *testing.T) {
@@ -319,6 +368,7 @@ func TestPatternHistoryIsListedOnlyWithPermissionToDescribeTheConfigs(t *testing
 		return on.Name == "b" && op == OpDescribeConfigs
 	}
 	list := w.dial().call(wire.NewPtrListClusterMirrorsRequest()).(*wire.ListClusterMirrorsResponse)
-	require.Equal(t, []wire.ListClusterMirrorsResponsePatternRequest{{Pattern: "t", Stop: true}}, list.Mirrors[0].PatternHistory)
+	require.Equal(t, []wire.ListClusterMirrorsResponsePatternRequest{{Pattern: "t", Stop: true}},
+		list.Mirrors[0].PatternHistory)
 	require.Empty(t, list.Mirrors[1].PatternHistory)
 }

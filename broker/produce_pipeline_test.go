@@ -62,7 +62,10 @@ func (p *fakePartition) groupSizes() []int {
 func TestPipelinedProduceRequestsShareAnAppend(t *testing.T) {
 	corrupt := pipelinedProduce(3)
 	corrupt.Topics[0].Partitions[0].Records[62]++
-	reqs := []kmsg.Request{pipelinedProduce(1), pipelinedProduce(2), corrupt, pipelinedProduce(4), pipelinedProduce(2), pipelinedProduce(3)}
+	reqs := []kmsg.Request{
+		pipelinedProduce(1), pipelinedProduce(2), corrupt, pipelinedProduce(4), pipelinedProduce(2),
+		pipelinedProduce(3),
+	}
 	c, p, ids := sendBehindAppend(t, newFakeNode(t), reqs...)
 	for i, want := range []struct {
 		code   int16

@@ -47,11 +47,17 @@ func TestProduceRejectsInvalidBatches(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("t", 1, nil)
 	w.createTopic("compact", 1, map[string]string{"cleanup.policy": "compact"})
-	w.createTopic("strict", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.after.max.ms": "1000"})
+	w.createTopic("strict", 1, map[string]string{
+		"message.timestamp.before.max.ms": "1000", "message.timestamp.after.max.ms": "1000",
+	})
 	w.createTopic("safe", 1, map[string]string{"min.insync.replicas": "2"})
-	w.createTopic("broker time", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.type": "LogAppendTime"})
+	w.createTopic("broker time", 1, map[string]string{
+		"message.timestamp.before.max.ms": "1000", "message.timestamp.type": "LogAppendTime",
+	})
 	w.createTopic("small", 1, map[string]string{"max.message.bytes": "2000"})
-	w.createTopic("small, opened", 1, map[string]string{"max.message.bytes": "2000", "compression.type": "uncompressed"})
+	w.createTopic("small, opened", 1, map[string]string{
+		"max.message.bytes": "2000", "compression.type": "uncompressed",
+	})
 	w.createTopic("both", 1, map[string]string{"cleanup.policy": "compact,delete"})
 	w.createTopic(messages.MirrorStateTopic, 1, nil)
 	w.createTopic("denied", 1, nil)
@@ -61,7 +67,9 @@ func TestProduceRejectsInvalidBatches(t *testing.T) {
 	c := w.dial()
 	noKey := batch.Append(nil, batch.Plain(), batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte("v")})
 	old := batch.Append(nil, batch.Plain(), batch.Record{Timestamp: 1, Value: []byte("v")})
-	early := batch.Append(nil, batch.Plain(), batch.Record{Timestamp: time.Now().Add(2 * time.Hour).UnixMilli(), Value: []byte("v")})
+	early := batch.Append(nil, batch.Plain(), batch.Record{
+		Timestamp: time.Now().Add(2 * time.Hour).UnixMilli(), Value: []byte("v"),
+	})
 	large := oneBatch(strings.Repeat("large ", 1000))
 	h, err := batch.ParseHeader(large)
 	require.NoError(t, err)
@@ -87,8 +95,16 @@ func TestProduceRejectsInvalidBatches(t *testing.T) {
 		{"magic 1", 9, 1, "t", modifyBatch(oneBatch("v"), func(b []byte) { b[16] = 1 }), 87},
 		{"two batches", 9, 1, "t", append(oneBatch("v"), oneBatch("w")...), 87},
 		{"negative length", 9, 1, "t", modifyBatch(oneBatch("v"), func(b []byte) { b[8] = 0x80 }), 2},
-		{"count is not delta + 1", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { setLastOffsetDelta(b, 5) }), 87},
-		{"more records than bytes", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { setLastOffsetDelta(b, 999); copy(b[57:], []byte{0, 0, 3, 0xe8}) }), 2},
+		{
+			"count is not delta + 1", 9, 1, "t",
+			modifyBatchAndCRC(oneBatch("v"), func(b []byte) { setLastOffsetDelta(b, 5) }), 87,
+		},
+		{
+			"more records than bytes", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) {
+				setLastOffsetDelta(b, 999)
+				copy(b[57:], []byte{0, 0, 3, 0xe8})
+			}), 2,
+		},
 		{"no records", 9, 1, "t", modifyBatch(oneBatch("v")[:61], func(b []byte) { makeBatchEmpty(b, 0) }), 87},
 		{"garbage records", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[61] = 0x7f }), 2},
 		{"invalid gzip data", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
@@ -97,7 +113,10 @@ func TestProduceRejectsInvalidBatches(t *testing.T) {
 		{"control batch", 9, 1, "t", batch.AbortMarker(1, 0, 0, 1), 87},
 		{"transactional batch without an id", 9, 1, "t", idempotentBatch(1, 0, 0, batch.AttrTransactional, "v"), 53},
 		{"producer without sequence", 9, 1, "t", idempotentBatch(1, 0, -1, 0, "v"), 87},
-		{"log append time by client", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32},
+		{
+			"log append time by client", 9, 1, "t",
+			modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32,
+		},
 		{"3 MB exceeds the default limit", 9, 1, "t", oneBatch(string(make([]byte, 3_000_000))), 10},
 		{"no key on compacted topic", 9, 1, "compact", noKey, 87},
 		{"key on compacted topic", 9, 1, "compact", oneBatch("v"), 0},
@@ -116,7 +135,8 @@ func TestProduceRejectsInvalidBatches(t *testing.T) {
 		{"unknown id", 13, 1, "t", oneBatch("v"), 100},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			got := produceOne(t, c, produceRequest(row.version, row.acks, row.topic, messages.NewTopicID(), 0, row.records))
+			got := produceOne(t, c,
+				produceRequest(row.version, row.acks, row.topic, messages.NewTopicID(), 0, row.records))
 			require.Equal(t, row.want, got.ErrorCode)
 			if row.want != 0 {
 				require.Equal(t, int64(-1), got.BaseOffset)
@@ -130,7 +150,8 @@ func TestProduceNamesEveryInvalidRecord(t *testing.T) {
 	w.createTopic("t", 1, map[string]string{"cleanup.policy": "compact"})
 	c := w.dial()
 	produce := func(records ...batch.Record) (code int16, named []int32) {
-		got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, batch.Append(nil, batch.Plain(), records...)))
+		got := produceOne(t, c,
+			produceRequest(9, -1, "t", messages.TopicID{}, 0, batch.Append(nil, batch.Plain(), records...)))
 		for _, r := range got.ErrorRecords {
 			named = append(named, r.RelativeOffset)
 		}
@@ -180,7 +201,8 @@ func TestIdempotentProduceDeduplicatesAndChecksSequence(t *testing.T) {
 		{"old epoch", -1, 4, []string{"e"}, 87, -1},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, idempotentBatch(77, row.epoch, row.sequence, 0, row.values...)))
+			got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0,
+				idempotentBatch(77, row.epoch, row.sequence, 0, row.values...)))
 			require.Equal(t, row.want, got.ErrorCode)
 			require.Equal(t, row.offset, got.BaseOffset)
 		})
@@ -225,14 +247,17 @@ func TestMirrorTopicRejectsProduce(t *testing.T) {
 	mixed := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	mixed.Topics = append(mixed.Topics, produceRequest(9, -1, "u", messages.TopicID{}, 0, oneBatch("v")).Topics...)
 	resp := c.call(mixed).(*kmsg.ProduceResponse)
-	require.Equal(t, []int16{44, 0}, []int16{resp.Topics[0].Partitions[0].ErrorCode, resp.Topics[1].Partitions[0].ErrorCode})
+	require.Equal(t, []int16{44, 0}, []int16{
+		resp.Topics[0].Partitions[0].ErrorCode, resp.Topics[1].Partitions[0].ErrorCode,
+	})
 	require.Equal(t, int64(1), w.partition("u", 0).log.End())
 
 	// The error must be the same if the partition becomes read-only between the broker's check and
 	// the append.
 	w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	w.partition("t", 0).appendErr = messages.ErrReadOnlyTopic
-	require.Equal(t, int16(44), produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode)
+	require.Equal(t, int16(44),
+		produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode)
 
 	c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
 	c.requireClosed()
@@ -244,7 +269,8 @@ func TestMirrorTopicRejectsProduce(t *testing.T) {
 	require.ErrorContains(t, err, "POLICY_VIOLATION")
 
 	w.partition("t", 0).appendErr = nil
-	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode, "a writable partition accepts records")
+	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode,
+		"a writable partition accepts records")
 }
 
 func TestProduceWithAcksZeroStoresRecordsWithoutResponding(t *testing.T) {
@@ -332,7 +358,9 @@ func TestProduceRecompressesToTopicCodec(t *testing.T) {
 				require.NoError(t, batch.CheckCRC(sent))
 				got := produceOne(t, c, produceRequest(9, -1, "to-"+to, messages.TopicID{}, 0, sent))
 				require.Zero(t, got.ErrorCode)
-				stored := onlyPartition(t, c.call(fetchRequest(12, fetchPart{"to-" + to, messages.TopicID{}, 0, got.BaseOffset}))).RecordBatches
+				stored := onlyPartition(t, c.call(fetchRequest(12, fetchPart{
+					"to-" + to, messages.TopicID{}, 0, got.BaseOffset,
+				}))).RecordBatches
 				require.NoError(t, batch.CheckCRC(stored))
 				sh, err := batch.ParseHeader(stored)
 				require.NoError(t, err)
@@ -396,18 +424,21 @@ func TestProduceAppendsPartitionsConcurrentlyOnSeveralNodes(t *testing.T) {
 	}
 	req := produceRequest(9, acksAll, "unknown", messages.TopicID{}, 0, oneBatch("v"))
 	for i := range int32(partitions * repeats) {
-		req.Topics = append(req.Topics, produceRequest(9, acksAll, "t", messages.TopicID{}, i%partitions, oneBatch("v")).Topics...)
+		req.Topics = append(req.Topics,
+			produceRequest(9, acksAll, "t", messages.TopicID{}, i%partitions, oneBatch("v")).Topics...)
 	}
 	c := w.dial()
 	resp := c.call(req).(*kmsg.ProduceResponse)
 	require.EqualValues(t, 3, resp.Topics[0].Partitions[0].ErrorCode)
 	for i, topic := range resp.Topics[1:] {
 		require.EqualValues(t, i%partitions, topic.Partitions[0].Partition)
-		require.EqualValues(t, i/partitions, topic.Partitions[0].BaseOffset, "batches for the same partition keep their order")
+		require.EqualValues(t, i/partitions, topic.Partitions[0].BaseOffset,
+			"batches for the same partition keep their order")
 	}
 
 	onAppend(0, func() { panic("append") })
 	c.send(req)
 	c.requireClosed()
-	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, acksAll, "t", messages.TopicID{}, 1, oneBatch("v"))).ErrorCode)
+	require.Zero(t,
+		produceOne(t, w.dial(), produceRequest(9, acksAll, "t", messages.TopicID{}, 1, oneBatch("v"))).ErrorCode)
 }

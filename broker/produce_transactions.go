@@ -75,12 +75,14 @@ func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.Pr
 			case h.ProducerID < 0:
 				continue // producePartition later rejects a transactional batch without a producer ID
 			case add.Producer != txns.None() && add.Producer != producer:
-				out.fail(at, fmt.Errorf("%w: transactional batches of more than one producer", messages.ErrInvalidProducerIDMapping))
+				out.fail(at, fmt.Errorf("%w: transactional batches of more than one producer",
+					messages.ErrInvalidProducerIDMapping))
 				continue
 			}
 			add.Txn = txns.Txn(*req.TransactionID)
 			add.Producer = producer
-			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
+			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition,
+				req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
 			var part Partition
 			if err == nil {
 				part, err = s.writableReplica(ctx, r, req, topic, p.Partition)

@@ -83,7 +83,9 @@ func (p produceRules) validateAndRecompress(b []byte, slots decompression, total
 		slot <- struct{}{}
 		defer func() { <-slot }()
 		if total.Load() >= decompressedBytesRequest {
-			return nil, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("the request decompresses to more than %d bytes; send fewer batches at once", decompressedBytesRequest))
+			return nil, kafkaError(kerr.MessageTooLarge,
+				fmt.Sprintf("the request decompresses to more than %d bytes; send fewer batches at once",
+					decompressedBytesRequest))
 		}
 		if err := p.checkRecords(b, h, limit, total); err != nil || !change {
 			return b, err
@@ -101,7 +103,9 @@ func (p produceRules) validateAndRecompress(b []byte, slots decompression, total
 func (p produceRules) recompressChecked(b []byte, h batch.Header) ([]byte, error) {
 	out, err := recompress(b, h, *p.compress)
 	if err == nil && len(out) > p.maxBytes { // like Kafka, check the size again after recompression
-		return nil, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d", len(out), p.compress.codec, p.maxBytes))
+		return nil, kafkaError(kerr.MessageTooLarge,
+			fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d",
+				len(out), p.compress.codec, p.maxBytes))
 	}
 	return out, err
 }
@@ -109,24 +113,29 @@ func (p produceRules) recompressChecked(b []byte, h batch.Header) ([]byte, error
 // checkBatch validates a batch's framing, CRC and header, but not its records.
 func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
 	if len(b) < batch.HeaderSize {
-		return batch.Header{}, kafkaError(kerr.InvalidRecord, fmt.Sprintf("%d bytes are too few for a record batch", len(b)))
+		return batch.Header{}, kafkaError(kerr.InvalidRecord,
+			fmt.Sprintf("%d bytes are too few for a record batch", len(b)))
 	}
 	switch magic := b[16]; {
 	case magic < 2:
-		return batch.Header{}, kafkaError(kerr.InvalidRecord, fmt.Sprintf("record batch of magic %d, only 2 is accepted", magic))
+		return batch.Header{}, kafkaError(kerr.InvalidRecord,
+			fmt.Sprintf("record batch of magic %d, only 2 is accepted", magic))
 	case magic > 2:
-		return batch.Header{}, kafkaError(kerr.CorruptMessage, fmt.Sprintf("record batch of magic %d, only 2 is known", magic))
+		return batch.Header{}, kafkaError(kerr.CorruptMessage,
+			fmt.Sprintf("record batch of magic %d, only 2 is known", magic))
 	}
 	h, err := batch.ParseHeader(b)
 	switch {
 	case err != nil:
 		return h, kafkaError(kerr.CorruptMessage, err.Error())
 	case h.Size() > len(b):
-		return h, kafkaError(kerr.InvalidRecord, fmt.Sprintf("record batch of %d bytes is truncated at %d", h.Size(), len(b)))
+		return h, kafkaError(kerr.InvalidRecord,
+			fmt.Sprintf("record batch of %d bytes is truncated at %d", h.Size(), len(b)))
 	case h.Size() < len(b):
 		return h, kafkaError(kerr.InvalidRecord, "more than one record batch for a partition")
 	case h.Size() > p.maxBytes:
-		return h, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes, max.message.bytes is %d", h.Size(), p.maxBytes))
+		return h, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes, max.message.bytes is %d",
+			h.Size(), p.maxBytes))
 	}
 	if err := batch.CheckCRC(b); err != nil {
 		return h, kafkaError(kerr.CorruptMessage, err.Error())
@@ -150,10 +159,14 @@ const invalidRecordsMax = 10_000
 
 // add names an invalid record. As in Kafka, an invalid timestamp decides the error code of the batch.
 func (e *recordError) add(index int32, err error) {
-	if e.err == nil || (errorCode(err) == kerr.InvalidTimestamp.Code && errorCode(e.err) != kerr.InvalidTimestamp.Code) {
+	if e.err == nil ||
+		(errorCode(err) == kerr.InvalidTimestamp.Code && errorCode(e.err) != kerr.InvalidTimestamp.Code) {
 		e.err = err
 	}
-	e.records = append(e.records, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: errorText(err)})
+	e.records = append(e.records, kmsg.ProduceResponseTopicPartitionErrorRecord{
+		RelativeOffset: index,
+		ErrorMessage:   errorText(err),
+	})
 }
 
 // Error implements error.
@@ -230,11 +243,14 @@ func (p produceRules) checkRecord(rec *batch.Record, codec batch.Codec, index in
 	case rec.Offset != int64(index):
 		return kafkaError(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", index, rec.Offset))
 	case codec != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.recordBytesMax:
-		return kafkaError(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", index, p.recordBytesMax))
+		return kafkaError(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)",
+			index, p.recordBytesMax))
 	case p.compacted && rec.Key == nil:
 		return kafkaError(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
 	case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
-		return kafkaError(kerr.InvalidTimestamp, fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d", rec.Timestamp, index, p.now))
+		return kafkaError(kerr.InvalidTimestamp,
+			fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d",
+				rec.Timestamp, index, p.now))
 	default:
 		return nil
 	}

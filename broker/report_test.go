@@ -17,7 +17,10 @@ func TestReportNamesUsersOnlyToClientsThatMayDescribeTheCluster(t *testing.T) {
 		true:  {{Risk: true, Text: "a user"}, {Text: "an ACL"}},
 	} {
 		w := newFakeNode(t, func(fn *fakeNode, _ *Config) {
-			fn.findings = []protection.Finding{{Risk: true, Text: "alice", GenericText: "a user"}, {Text: "bob", GenericText: "an ACL"}, {Text: "carol", GenericText: "an ACL"}}
+			fn.findings = []protection.Finding{
+				{Risk: true, Text: "alice", GenericText: "a user"}, {Text: "bob", GenericText: "an ACL"},
+				{Text: "carol", GenericText: "an ACL"},
+			}
 		})
 		w.createMirror("m", map[string]string{"bootstrap.servers": "h:1"})
 		w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return denied && on.Kind == KindCluster }

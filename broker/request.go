@@ -64,7 +64,9 @@ func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
 
 // submitToController sends cmd to the controller and waits until this node has applied the change, so that the
 // client can read its own write.
-func (s *Server) submitToController(ctx context.Context, r *request, timeout time.Duration, cmd messages.Command) messages.Outcome {
+func (s *Server) submitToController(
+	ctx context.Context, r *request, timeout time.Duration, cmd messages.Command,
+) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(timeout), messages.ErrTimedOut)
 	defer cancel()
 	out := s.deps.Controller.Submit(ctx, r.requester, cmd)
@@ -80,7 +82,8 @@ func (s *Server) submitToController(ctx context.Context, r *request, timeout tim
 			wait = s.deps.Images.WaitForStops
 		}
 		if err := wait(ctx, out.Offset); err != nil {
-			r.log.Warn("metadata change is committed but not yet applied on this node", zap.Int64(messages.FieldOffset, out.Offset), zap.Error(err))
+			r.log.Warn("metadata change is committed but not yet applied on this node",
+				zap.Int64(messages.FieldOffset, out.Offset), zap.Error(err))
 		}
 	}
 	return out

@@ -35,7 +35,8 @@ func requestCost(a *api, version int16, clientID string, body []byte) (int, erro
 	s := scanRequest(a, version, clientID, body)
 	switch {
 	case s.cost > requestCostMax:
-		return 0, fmt.Errorf("%w: handling it would take more than %d MiB; split it into smaller requests", errRequestTooLarge, requestCostMax>>20)
+		return 0, fmt.Errorf("%w: handling it would take more than %d MiB; split it into smaller requests",
+			errRequestTooLarge, requestCostMax>>20)
 	case !s.r.Ok():
 		return 0, fmt.Errorf("%w: %w", errFrameMalformed, s.r.Complete())
 	}
@@ -44,7 +45,11 @@ func requestCost(a *api, version int16, clientID string, body []byte) (int, erro
 
 func scanRequest(a *api, version int16, clientID string, body []byte) costScanner {
 	l := a.layout(version)
-	s := costScanner{r: kbin.Reader{Src: body}, flexible: l.flexible, tagsAreArrays: a.key == wire.KeyListClusterMirrors}
+	s := costScanner{
+		r:             kbin.Reader{Src: body},
+		flexible:      l.flexible,
+		tagsAreArrays: a.key == wire.KeyListClusterMirrors,
+	}
 	if a.key == kmsg.DescribeConfigs.Int16() || a.key == kmsg.CreateTopics.Int16() {
 		s.topLevelCost = configListCost
 	}

@@ -65,10 +65,13 @@ func filledRequest(a *api, version int16, n int) kmsg.Request {
 func TestLayoutMatchesEveryRequestVersion(t *testing.T) {
 	for _, a := range (Config{UnstableVersions: true}).servedAPIs() {
 		for version := a.min; version <= a.max; version++ {
-			for _, req := range []kmsg.Request{a.newRequest(version), filledRequest(&a, version, 1), filledRequest(&a, version, 3)} {
+			for _, req := range []kmsg.Request{
+				a.newRequest(version), filledRequest(&a, version, 1), filledRequest(&a, version, 3),
+			} {
 				body := req.AppendTo(nil)
 				s := scanRequest(&a, version, "", body)
-				require.True(t, s.r.Ok() && len(s.r.Src) == 0, "%s version %d: %d bytes are left", a.name, version, len(s.r.Src))
+				require.True(t, s.r.Ok() && len(s.r.Src) == 0, "%s version %d: %d bytes are left",
+					a.name, version, len(s.r.Src))
 
 				decoded := a.newRequest(version)
 				elements := 0
@@ -122,10 +125,15 @@ func hostileRequests(a *api, version int16, n int) map[string]kmsg.Request {
 	})
 	for _, array := range arrays {
 		derive("repeated "+array, map[string]func(reflect.Value){array: repeat})
-		derive("distinct "+array, map[string]func(reflect.Value){array: func(v reflect.Value) { repeat(v); makeDistinct(v) }})
+		derive("distinct "+array, map[string]func(reflect.Value){array: func(v reflect.Value) {
+			repeat(v)
+			makeDistinct(v)
+		}})
 		for _, text := range texts {
-			if parent := text[:strings.LastIndex(text, ".")+1]; strings.HasPrefix(array, parent) && !strings.HasPrefix(text, array) {
-				derive("repeated "+array+" with long "+text, map[string]func(reflect.Value){array: repeat, text: lengthen})
+			if parent := text[:strings.LastIndex(text, ".")+1]; strings.HasPrefix(array, parent) &&
+				!strings.HasPrefix(text, array) {
+				derive("repeated "+array+" with long "+text,
+					map[string]func(reflect.Value){array: repeat, text: lengthen})
 			}
 		}
 	}
@@ -176,7 +184,8 @@ func (refusingController) Submit(context.Context, messages.Requester, messages.C
 // growing slices.
 func TestHostileRequestsAllocateInProportionToTheirCost(t *testing.T) {
 	const elements, multiple, slack = 512, 8, 1 << 20
-	guest, err := NewGuest([]Listener{{Name: "GUEST", Protocol: ProtocolPlaintext}}, fakeGuestLogs{}, nil, fuzzServer(t).clock, zap.NewNop())
+	guest, err := NewGuest([]Listener{{Name: "GUEST", Protocol: ProtocolPlaintext}}, fakeGuestLogs{}, nil,
+		fuzzServer(t).clock, zap.NewNop())
 	require.NoError(t, err)
 	guest.cfg.FetchWaitMax = 0
 	for _, a := range apis() {
@@ -194,11 +203,14 @@ func TestHostileRequestsAllocateInProportionToTheirCost(t *testing.T) {
 					c := newConn(s, &listener{Listener: Listener{Name: "PLAINTEXT"}}, discardConn{socket}, "test", 1)
 					close(c.disconnected)
 					before := allocatedBytes()
-					err := c.serveRequest(t.Context(), frame{key: a.key, version: version, body: body, budgets: s.shared})
+					err := c.serveRequest(t.Context(), frame{
+						key: a.key, version: version, body: body, budgets: s.shared,
+					})
 					allocated := allocatedBytes() - before
 					require.NotErrorIs(t, err, errHandlerPanic, "%s version %d, %s", a.name, version, name)
 					if allocated > multiple*cost+slack {
-						t.Errorf("%s version %d, %s: allocated %d bytes at a cost of %d", a.name, version, name, allocated, cost)
+						t.Errorf("%s version %d, %s: allocated %d bytes at a cost of %d",
+							a.name, version, name, allocated, cost)
 					}
 				}
 			}
@@ -231,7 +243,9 @@ func TestOversizedRequestsAreRejectedBeforeDecoding(t *testing.T) {
 	commit := kmsg.NewPtrOffsetCommitRequest() // each offset's record would repeat the group ID
 	commit.Version = 8
 	commit.Group = strings.Repeat("g", 30_000)
-	commit.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 10_000)}}
+	commit.Topics = []kmsg.OffsetCommitRequestTopic{{
+		Topic: "t", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 10_000),
+	}}
 
 	w := newFakeNode(t)
 	call := func(req kmsg.Request) kmsg.Response {
@@ -249,7 +263,8 @@ func TestOversizedRequestsAreRejectedBeforeDecoding(t *testing.T) {
 	require.Equal(t, kerr.InvalidRequest.Code, coordinator.ErrorCode)
 	require.Contains(t, *coordinator.ErrorMessage, "split it")
 	require.Equal(t, kerr.InvalidRequest.Code, call(tags).(*kmsg.FetchResponse).ErrorCode)
-	require.Equal(t, kerr.InvalidRequest.Code, call(commit).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, kerr.InvalidRequest.Code,
+		call(commit).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
 }
 
 func TestLargeLegitimateRequestsAreWithinTheLimit(t *testing.T) {
@@ -259,12 +274,19 @@ func TestLargeLegitimateRequestsAreWithinTheLimit(t *testing.T) {
 	commit := kmsg.NewPtrOffsetCommitRequest()
 	configs := kmsg.NewPtrDescribeConfigsRequest()
 	stop := wire.NewPtrStopMirrorTopicsRequest()
-	commit.Version, commit.Group, commit.MemberID, configs.Version = 8, strings.Repeat("g", 100), strings.Repeat("m", 150), 4
+	commit.Version, commit.Group, commit.MemberID, configs.Version = 8, strings.Repeat("g", 100),
+		strings.Repeat("m", 150), 4
 	for i := range partitions { // one partition per topic is the most expensive arrangement
 		name := fmt.Sprintf("%060d", i)
-		fetch.Topics = append(fetch.Topics, kmsg.FetchRequestTopic{Topic: name, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}})
-		produce.Topics = append(produce.Topics, kmsg.ProduceRequestTopic{Topic: name, Partitions: make([]kmsg.ProduceRequestTopicPartition, 1)})
-		commit.Topics = append(commit.Topics, kmsg.OffsetCommitRequestTopic{Topic: name, Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)})
+		fetch.Topics = append(fetch.Topics, kmsg.FetchRequestTopic{
+			Topic: name, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()},
+		})
+		produce.Topics = append(produce.Topics, kmsg.ProduceRequestTopic{
+			Topic: name, Partitions: make([]kmsg.ProduceRequestTopicPartition, 1),
+		})
+		commit.Topics = append(commit.Topics, kmsg.OffsetCommitRequestTopic{
+			Topic: name, Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1),
+		})
 		stop.Topics = append(stop.Topics, wire.StopMirrorTopicsRequestTopicData{TopicName: name})
 		if i < topics {
 			configs.Resources = append(configs.Resources, kmsg.DescribeConfigsRequestResource{ResourceName: name})

@@ -104,7 +104,8 @@ func (p layoutProbe) field(v reflect.Value) (l fieldLayout, inline bool) {
 		return fieldLayout{kind: fieldArray, fields: []fieldLayout{element}}, true
 	default:
 		changeFixed(v)
-		return fieldLayout{kind: fieldFixed, size: int(t.Size())}, growth() == 0 && !bytes.Equal(before, p.req.AppendTo(nil))
+		return fieldLayout{kind: fieldFixed, size: int(t.Size())}, growth() == 0 &&
+			!bytes.Equal(before, p.req.AppendTo(nil))
 	}
 }
 

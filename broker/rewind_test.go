@@ -19,8 +19,12 @@ func (fakeRewinds) Plan(_ context.Context, q messages.RewindRequest) (messages.R
 	offsets := map[string][]messages.PartitionOffset{"g": {{Offset: 1}}, "hidden": {{Offset: 2}}}
 	plan := messages.RewindPlan{
 		At: 1000, Groups: []messages.RewindGroup{{Name: "g"}, {Name: "hidden"}},
-		Warnings: []messages.RewindNote{{Topics: []string{"secret", "t"}, Groups: []string{"hidden"}, Text: "a warning"}},
-		Point:    &messages.RestorePoint{Topics: map[string]messages.RestoreTopic{"t": {Groups: offsets}, "secret": {}}},
+		Warnings: []messages.RewindNote{{
+			Topics: []string{"secret", "t"}, Groups: []string{"hidden"}, Text: "a warning",
+		}},
+		Point: &messages.RestorePoint{Topics: map[string]messages.RestoreTopic{
+			"t": {Groups: offsets}, "secret": {},
+		}},
 	}
 	if len(q.Keep) > 0 {
 		plan.Refusals = []messages.RewindNote{{Topics: []string{"secret"}, Text: "it cannot be kept"}}
@@ -39,16 +43,20 @@ func TestPlanRewindChecksACLsAndRejectsMalformedRequests(t *testing.T) {
 		"preview":                 {preview, OpDescribeConfigs, KindTopic, nil},
 		"preview of hidden topic": {preview, OpDescribe, KindTopic, kerr.TopicAuthorizationFailed},
 		"export without configs":  {export, OpDescribeConfigs, KindTopic, kerr.TopicAuthorizationFailed},
-		"hidden group":            {`{"action":"offsets","group":"g"}`, OpDescribe, KindGroup, kerr.GroupAuthorizationFailed},
-		"unknown action":          {`{"action":"erase"}`, OpRead, KindTopic, kerr.InvalidRequest},
-		"negative time":           {`{"action":"preview","agoMs":-1}`, OpRead, KindTopic, kerr.InvalidRequest},
-		"unknown field":           {`{"action":"preview","force":true}`, OpRead, KindTopic, kerr.InvalidRequest},
+		"hidden group": {
+			`{"action":"offsets","group":"g"}`, OpDescribe, KindGroup, kerr.GroupAuthorizationFailed,
+		},
+		"unknown action": {`{"action":"erase"}`, OpRead, KindTopic, kerr.InvalidRequest},
+		"negative time":  {`{"action":"preview","agoMs":-1}`, OpRead, KindTopic, kerr.InvalidRequest},
+		"unknown field":  {`{"action":"preview","force":true}`, OpRead, KindTopic, kerr.InvalidRequest},
 	} {
 		w := newRewindNode(t)
 		w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 			return op == tc.denied && on.Kind == tc.kind
 		}
-		resp := w.dial().call(&wire.PlanRewindRequest{MirrorName: "m", Request: []byte(tc.payload)}).(*wire.PlanRewindResponse)
+		resp := w.dial().call(&wire.PlanRewindRequest{
+			MirrorName: "m", Request: []byte(tc.payload),
+		}).(*wire.PlanRewindResponse)
 		require.Equal(t, tc.want, kerr.TypedErrorForCode(resp.ErrorCode), name)
 	}
 }
@@ -58,7 +66,9 @@ func TestPlanRewindHidesWhatTheClientMayNotDescribe(t *testing.T) {
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool {
 		return on.Name == "secret" || on.Name == "hidden"
 	}
-	resp := w.dial().call(&wire.PlanRewindRequest{MirrorName: "m", Request: []byte(`{"action":"export","topics":["t"]}`)}).(*wire.PlanRewindResponse)
+	resp := w.dial().call(&wire.PlanRewindRequest{
+		MirrorName: "m", Request: []byte(`{"action":"export","topics":["t"]}`),
+	}).(*wire.PlanRewindResponse)
 	require.NotRegexp(t, "secret|hidden", string(resp.Plan))
 	var plan messages.RewindPlan
 	require.NoError(t, json.Unmarshal(resp.Plan, &plan))

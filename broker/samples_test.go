@@ -24,7 +24,9 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req.Version = version
 		p := kmsg.NewListOffsetsRequestTopicPartition()
 		p.Timestamp = -1
-		req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
+		req.Topics = []kmsg.ListOffsetsRequestTopic{{
+			Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{p},
+		}}
 		return req
 	case 3:
 		req := kmsg.NewPtrMetadataRequest()
@@ -61,7 +63,9 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 	case 21:
 		req := kmsg.NewPtrDeleteRecordsRequest()
 		req.Version = version
-		req.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: "t", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 0}}}}
+		req.Topics = []kmsg.DeleteRecordsRequestTopic{{
+			Topic: "t", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 0}},
+		}}
 		return req
 	case 22:
 		req := kmsg.NewPtrInitProducerIDRequest()
@@ -71,29 +75,43 @@ func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 		req.Version = version
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-		req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
+		req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{
+			Topic: "t", Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p},
+		}}
 		return req
 	case 32:
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		req.Version = version
 		req.IncludeSynonyms = true
 		req.IncludeDocumentation = true
-		req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: 2, ResourceName: "t"}, {ResourceType: 4, ResourceName: "1"}, {ResourceType: 64, ResourceName: "m"}}
+		req.Resources = []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: 2, ResourceName: "t"}, {ResourceType: 4, ResourceName: "1"},
+			{ResourceType: 64, ResourceName: "m"},
+		}
 		return req
 	case 33:
 		req := kmsg.NewPtrAlterConfigsRequest()
 		req.Version = version
-		req.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: 2, ResourceName: "t", Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("-1")}}}}
+		req.Resources = []kmsg.AlterConfigsRequestResource{{
+			ResourceType: 2, ResourceName: "t",
+			Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("-1")}},
+		}}
 		return req
 	case 37:
 		req := kmsg.NewPtrCreatePartitionsRequest()
 		req.Version = version
-		req.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "grow", Count: int32(len(w.Image().Topic("grow").Partitions)) + 1}}
+		req.Topics = []kmsg.CreatePartitionsRequestTopic{{
+			Topic: "grow", Count: int32(len(w.Image().Topic("grow").Partitions)) + 1,
+		}}
 		return req
 	case 44:
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		req.Version = version
-		req.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: 64, ResourceName: "m", Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:2")}}}}
+		req.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
+			ResourceType: 64, ResourceName: "m", Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{
+				Name: "bootstrap.servers", Value: new("127.0.0.1:2"),
+			}},
+		}}
 		return req
 	case 60:
 		req := kmsg.NewPtrDescribeClusterRequest()
@@ -126,10 +144,14 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 	switch req := req.(type) {
 	case *wire.CreateClusterMirrorRequest:
 		req.MirrorName = "m2"
-		req.Config = []wire.CreateClusterMirrorRequestClusterMirrorConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:9")}}
+		req.Config = []wire.CreateClusterMirrorRequestClusterMirrorConfig{{
+			Name: "bootstrap.servers", Value: new("127.0.0.1:9"),
+		}}
 	case *wire.StartMirrorTopicsRequest:
 		req.MirrorName = "m"
-		req.Topics = []wire.StartMirrorTopicsRequestTopicData{{TopicName: "copy", TopicID: messages.NewTopicID(), NumPartitions: 2}}
+		req.Topics = []wire.StartMirrorTopicsRequestTopicData{{
+			TopicName: "copy", TopicID: messages.NewTopicID(), NumPartitions: 2,
+		}}
 	case *wire.StopMirrorTopicsRequest:
 		req.MirrorName = "m"
 		req.Topics = []wire.StopMirrorTopicsRequestTopicData{{TopicName: "copy"}}
@@ -146,7 +168,9 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName = "m2"
 	case *wire.ApplyClusterMirrorRequest:
 		req.MirrorName = "m"
-		req.Config = []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:9")}}
+		req.Config = []wire.ApplyClusterMirrorRequestDeclaredConfig{{
+			Name: "bootstrap.servers", Value: new("127.0.0.1:9"),
+		}}
 	case *wire.CheckMirrorSourceRequest:
 		req.MirrorName = "m"
 	case *wire.RelayToSourceRequest:
@@ -163,12 +187,16 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.IncludePatterns = []string{".*"}
 	case *wire.ReadMirrorStatesRequest:
 		req.MirrorName = "m"
-		req.Topics = []wire.ReadMirrorStatesRequestTopicStates{{Name: "copy", Partitions: []wire.ReadMirrorStatesRequestPartitionRef{{PartitionIndex: 0}}}}
+		req.Topics = []wire.ReadMirrorStatesRequestTopicStates{{
+			Name: "copy", Partitions: []wire.ReadMirrorStatesRequestPartitionRef{{PartitionIndex: 0}},
+		}}
 	case *wire.WriteMirrorStatesRequest:
 		req.MirrorName = "m"
 		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
 		p.State = int8(messages.StateMirroring)
-		req.Topics = []wire.WriteMirrorStatesRequestTopicStates{{Name: "copy", Partitions: []wire.WriteMirrorStatesRequestPartitionStateData{p}}}
+		req.Topics = []wire.WriteMirrorStatesRequestTopicStates{{
+			Name: "copy", Partitions: []wire.WriteMirrorStatesRequestPartitionStateData{p},
+		}}
 	}
 	return req
 }
@@ -183,13 +211,17 @@ func sampleGroupRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 		r := kmsg.NewPtrOffsetCommitRequest()
 		r.Group = name
 		r.Generation = -1
-		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}}}}
+		r.Topics = []kmsg.OffsetCommitRequestTopic{{
+			Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}},
+		}}
 		req = r
 	case 9:
 		r := kmsg.NewPtrOffsetFetchRequest()
 		r.Group = name
 		r.Topics = []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}
-		r.Groups = []kmsg.OffsetFetchRequestGroup{{Group: name, Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", TopicID: id, Partitions: []int32{0}}}}}
+		r.Groups = []kmsg.OffsetFetchRequestGroup{{
+			Group: name, Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", TopicID: id, Partitions: []int32{0}}},
+		}}
 		req = r
 	case 11:
 		r := kmsg.NewPtrJoinGroupRequest()
@@ -239,7 +271,9 @@ func sampleGroupRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 	default:
 		r := kmsg.NewPtrOffsetDeleteRequest()
 		r.Group = name
-		r.Topics = []kmsg.OffsetDeleteRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{}}}}
+		r.Topics = []kmsg.OffsetDeleteRequestTopic{{
+			Topic: "t", Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{}},
+		}}
 		req = r
 	}
 	req.SetVersion(version)
@@ -272,14 +306,18 @@ func sampleTxnRequest(key, version int16) kmsg.Request {
 		return req
 	case 27:
 		req := kmsg.NewPtrWriteTxnMarkersRequest()
-		req.Markers = []kmsg.WriteTxnMarkersRequestMarker{{ProducerID: 99, Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: "t", Partitions: []int32{0}}}}}
+		req.Markers = []kmsg.WriteTxnMarkersRequestMarker{{
+			ProducerID: 99, Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: "t", Partitions: []int32{0}}},
+		}}
 		return req
 	case 28:
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
 		req.TransactionalID = "x"
 		req.ProducerID = 1
 		req.Group = "g"
-		req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1}}}}
+		req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
+			Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 1}},
+		}}
 		return req
 	case 61:
 		req := kmsg.NewPtrDescribeProducersRequest()
@@ -300,7 +338,9 @@ func sampleAdminRequest(key int16) kmsg.Request {
 	switch key {
 	case 34:
 		req := kmsg.NewPtrAlterReplicaLogDirsRequest()
-		req.Dirs = []kmsg.AlterReplicaLogDirsRequestDir{{Dir: "/d", Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: "t", Partitions: []int32{0}}}}}
+		req.Dirs = []kmsg.AlterReplicaLogDirsRequestDir{{
+			Dir: "/d", Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: "t", Partitions: []int32{0}}},
+		}}
 		return req
 	case 35:
 		return kmsg.NewPtrDescribeLogDirsRequest()
@@ -310,13 +350,17 @@ func sampleAdminRequest(key int16) kmsg.Request {
 		return req
 	case 45:
 		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{1}}}}}
+		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{
+			Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{1}}},
+		}}
 		return req
 	case 46:
 		return kmsg.NewPtrListPartitionReassignmentsRequest()
 	case 48:
 		req := kmsg.NewPtrDescribeClientQuotasRequest()
-		req.Components = []kmsg.DescribeClientQuotasRequestComponent{{EntityType: "user", MatchType: kmsg.QuotasMatchTypeAny}}
+		req.Components = []kmsg.DescribeClientQuotasRequestComponent{{
+			EntityType: "user", MatchType: kmsg.QuotasMatchTypeAny,
+		}}
 		return req
 	case 49:
 		req := kmsg.NewPtrAlterClientQuotasRequest()
@@ -327,7 +371,9 @@ func sampleAdminRequest(key int16) kmsg.Request {
 		return req
 	case 57:
 		req := kmsg.NewPtrUpdateFeaturesRequest()
-		req.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: messages.MirrorVersionFeature, MaxVersionLevel: 1, UpgradeType: 1}}
+		req.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{
+			Feature: messages.MirrorVersionFeature, MaxVersionLevel: 1, UpgradeType: 1,
+		}}
 		return req
 	case 74:
 		return kmsg.NewPtrListConfigResourcesRequest()
@@ -348,7 +394,9 @@ func sampleAdminRequest(key int16) kmsg.Request {
 	case 91:
 		req := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 		req.GroupID = "s"
-		req.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 1}}}}
+		req.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{
+			Topic: "t", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 1}},
+		}}
 		return req
 	case 92:
 		req := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
@@ -376,11 +424,16 @@ func sampleSecurityRequest(key int16) kmsg.Request {
 		return req
 	case 30:
 		req := kmsg.NewPtrCreateACLsRequest()
-		req.Creations = []kmsg.CreateACLsRequestCreation{{ResourceType: 2, ResourcePatternType: 3, ResourceName: "t", Principal: "User:a", Host: "*", Operation: 3, PermissionType: 3}}
+		req.Creations = []kmsg.CreateACLsRequestCreation{{
+			ResourceType: 2, ResourcePatternType: 3, ResourceName: "t", Principal: "User:a", Host: "*", Operation: 3,
+			PermissionType: 3,
+		}}
 		return req
 	case 31:
 		req := kmsg.NewPtrDeleteACLsRequest()
-		req.Filters = []kmsg.DeleteACLsRequestFilter{{ResourceType: 2, ResourcePatternType: 1, Operation: 1, PermissionType: 1}}
+		req.Filters = []kmsg.DeleteACLsRequestFilter{{
+			ResourceType: 2, ResourcePatternType: 1, Operation: 1, PermissionType: 1,
+		}}
 		return req
 	case 36:
 		return kmsg.NewPtrSASLAuthenticateRequest()
@@ -396,7 +449,9 @@ func sampleSecurityRequest(key int16) kmsg.Request {
 		return kmsg.NewPtrDescribeUserSCRAMCredentialsRequest()
 	case 51:
 		req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
-		req.Upsertions = []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{{Name: "u", Mechanism: 1, Iterations: 4096, Salt: []byte("salt"), SaltedPassword: make([]byte, 32)}}
+		req.Upsertions = []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{{
+			Name: "u", Mechanism: 1, Iterations: 4096, Salt: []byte("salt"), SaltedPassword: make([]byte, 32),
+		}}
 		return req
 	default:
 		return nil

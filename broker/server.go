@@ -70,12 +70,15 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	if unguarded {
 		deps.Authorizer = AllowAll{}
 	}
-	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil || deps.Planner == nil || deps.Targets == nil || deps.History == nil || deps.Quarantine == nil || deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
+	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil ||
+		deps.Planner == nil || deps.Targets == nil || deps.History == nil || deps.Quarantine == nil ||
+		deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
 		return nil, fmt.Errorf("build broker: %w", errMissingDependency)
 	}
 	s := newServer(cfg, deps, clk, log)
 	s.noAuthorizer = unguarded
-	s.shares = share.NewManager(deps.Shares, clk, config.BrokerValues(nil, cfg.StaticConfigs).Int(config.ShareMaxSessions))
+	s.shares = share.NewManager(deps.Shares, clk,
+		config.BrokerValues(nil, cfg.StaticConfigs).Int(config.ShareMaxSessions))
 	for _, a := range cfg.servedAPIs() {
 		s.byKey[a.key] = &a
 	}
@@ -126,7 +129,11 @@ func (s *Server) Listen(ctx context.Context) error {
 				return fmt.Errorf("listen on %s for %s: %w", l.Address, l.Name, err)
 			}
 		}
-		s.listeners = append(s.listeners, &listener{Listener: l, socket: socket, auth: authMetrics{log: newSampledLogger(s.log)}})
+		s.listeners = append(s.listeners, &listener{
+			Listener: l,
+			socket:   socket,
+			auth:     authMetrics{log: newSampledLogger(s.log)},
+		})
 	}
 	return nil
 }

@@ -51,7 +51,10 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 	}{
 		{"none", kgo.NoCompression(), nil},
 		{"none from files", kgo.NoCompression(), []nodeOption{onDisk}},
-		{"files without sendfile", kgo.NoCompression(), []nodeOption{onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = true }}},
+		{
+			"files without sendfile", kgo.NoCompression(),
+			[]nodeOption{onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = true }},
+		},
 		{"gzip", kgo.GzipCompression(), []nodeOption{onDisk}},
 		{"snappy", kgo.SnappyCompression(), []nodeOption{onDisk}},
 		{"lz4", kgo.Lz4Compression(), []nodeOption{onDisk}},
@@ -65,7 +68,9 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 			const n = 300
 			var records []*kgo.Record
 			for i := range n {
-				records = append(records, &kgo.Record{Topic: "orders", Partition: int32(i % 3), Key: []byte{byte(i)}, Value: make([]byte, 500)})
+				records = append(records, &kgo.Record{
+					Topic: "orders", Partition: int32(i % 3), Key: []byte{byte(i)}, Value: make([]byte, 500),
+				})
 			}
 			require.NoError(t, cl.ProduceSync(t.Context(), records...).FirstErr())
 
@@ -228,9 +233,19 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 		{"no listener", Config{}, ErrNoListener},
 		{"name twice", Config{Listeners: []Listener{ok.Listeners[0], ok.Listeners[0]}}, ErrBadListener},
 		{"TLS without keys", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolSSL}}}, ErrBadListener},
-		{"keys without TLS", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, TLS: &tls.Config{}}}}, ErrBadListener},
-		{"SASL without mechanisms", Config{Listeners: []Listener{{Name: "A", Protocol: "SASL_PLAINTEXT"}}}, ErrBadListener},
-		{"SASL settings on a PLAINTEXT listener", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, SASL: &SASL{}}}}, ErrBadListener},
+		{
+			"keys without TLS", Config{
+				Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, TLS: &tls.Config{}}},
+			}, ErrBadListener,
+		},
+		{
+			"SASL without mechanisms",
+			Config{Listeners: []Listener{{Name: "A", Protocol: "SASL_PLAINTEXT"}}}, ErrBadListener,
+		},
+		{
+			"SASL settings on a PLAINTEXT listener",
+			Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, SASL: &SASL{}}}}, ErrBadListener,
+		},
 		{"another protocol", Config{Listeners: []Listener{{Name: "A", Protocol: "QUIC"}}}, ErrNotSupported},
 		{"negative node", Config{NodeID: -1, Listeners: ok.Listeners}, ErrBadNode},
 		{"negative limit", Config{ConnectionsMax: -1, Listeners: ok.Listeners}, ErrBadLimit},
@@ -250,7 +265,9 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 func TestFetchOverTLSReturnsLargeBatchIntact(t *testing.T) {
 	cert := selfSigned(t)
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) {
-		c.Listeners[0].Protocol, c.Listeners[0].TLS = ProtocolSSL, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
+		c.Listeners[0].Protocol, c.Listeners[0].TLS = ProtocolSSL, &tls.Config{
+			Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12,
+		}
 	})
 	w.createTopic("t", 1, nil)
 	big := storedBatch(0, 0, string(make([]byte, 3<<20)))
@@ -259,7 +276,8 @@ func TestFetchOverTLSReturnsLargeBatchIntact(t *testing.T) {
 	pool := x509.NewCertPool()
 	pool.AddCert(cert.Leaf)
 	secure := &rawConn{Conn: tls.Client(plain.Conn, &tls.Config{RootCAs: pool, ServerName: "127.0.0.1"}), t: t}
-	require.Equal(t, big, onlyPartition(t, secure.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches)
+	require.Equal(t, big,
+		onlyPartition(t, secure.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches)
 }
 
 func selfSigned(t *testing.T) tls.Certificate {
@@ -359,7 +377,8 @@ func BenchmarkFetch(b *testing.B) {
 					}
 				}
 				require.NoError(b, unix.Getrusage(unix.RUSAGE_SELF, &after))
-				cpu := time.Duration(after.Utime.Nano() + after.Stime.Nano() - before.Utime.Nano() - before.Stime.Nano())
+				cpu := time.Duration(after.Utime.Nano() +
+					after.Stime.Nano() - before.Utime.Nano() - before.Stime.Nano())
 				b.ReportMetric(cpu.Seconds()/(float64(total)/1e9), "cpu-s/GB")
 			})
 		}
@@ -374,7 +393,8 @@ func BenchmarkProduce(b *testing.B) {
 			w.createTopic("t", 1, nil)
 			c := w.dial()
 			require.NoError(b, c.SetDeadline(time.Time{}))
-			frame := encodeRequest(produceRequest(9, 1, "t", messages.TopicID{}, 0, oneBatch(string(make([]byte, size)))), 1, "bench")
+			frame := encodeRequest(produceRequest(9, 1, "t", messages.TopicID{}, 0,
+				oneBatch(string(make([]byte, size)))), 1, "bench")
 			b.SetBytes(int64(size))
 			b.ReportAllocs()
 			for b.Loop() {

@@ -66,7 +66,9 @@ func (q *shareRequest) target(ref share.Ref) *shareTarget {
 }
 
 // begin authorizes the request and opens or continues its session. It returns the partitions to fetch.
-func (q *shareRequest) begin(ctx context.Context, group, member *string, session share.Request) (fetch []share.Ref, err error) {
+func (q *shareRequest) begin(
+	ctx context.Context, group, member *string, session share.Request,
+) (fetch []share.Ref, err error) {
 	session.Group, session.Member, session.Connection = stringOrEmpty(group), stringOrEmpty(member), q.r.conn.id
 	switch {
 	case group == nil:
@@ -74,7 +76,8 @@ func (q *shareRequest) begin(ctx context.Context, group, member *string, session
 	case !q.s.allowed(q.r, OpRead, KindGroup, session.Group):
 		return nil, q.r.denied(OpRead, KindGroup, session.Group)
 	case session.Member == "" || len(session.Member) > groups.ShareMemberIDMax || len(session.Group) > math.MaxInt16:
-		return nil, fmt.Errorf("%w: MemberId must have 1 to %d characters, and GroupId at most %d", messages.ErrInvalidRequest, groups.ShareMemberIDMax, math.MaxInt16)
+		return nil, fmt.Errorf("%w: MemberId must have 1 to %d characters, and GroupId at most %d",
+			messages.ErrInvalidRequest, groups.ShareMemberIDMax, math.MaxInt16)
 	case session.Epoch == share.EpochOpen && q.r.body.Key() == kmsg.ShareAcknowledge.Int16():
 		return nil, fmt.Errorf("%w: only ShareFetch can open a session", share.ErrSessionEpoch)
 	}
@@ -96,7 +99,11 @@ func (s *Server) shareSettings(c *conn, group string) config.ShareSettings {
 	img := s.image()
 	if cached := c.shareSettings; cached == nil || cached.group != group || cached.offset != img.Offset() {
 		node := config.BrokerValues(img.BrokerConfig(s.cfg.NodeID), s.cfg.StaticConfigs)
-		c.shareSettings = &cachedShareSettings{group: group, offset: img.Offset(), settings: config.ShareValues(img.GroupConfigs()[group], node)}
+		c.shareSettings = &cachedShareSettings{
+			group:    group,
+			offset:   img.Offset(),
+			settings: config.ShareValues(img.GroupConfigs()[group], node),
+		}
 	}
 	return c.shareSettings.settings
 }
@@ -124,7 +131,8 @@ func (q *shareRequest) resolve(t *shareTarget, loadBy time.Time) (share.Access, 
 // failure that passes by itself is reported as NOT_LEADER_OR_FOLLOWER, which they retry.
 func shareError(err error) error {
 	for _, final := range []error{
-		messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrTopicNotAuthorized, share.ErrNotAcquired, persistence.ErrCorrupt, persistence.ErrStorage,
+		messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrTopicNotAuthorized,
+		share.ErrNotAcquired, persistence.ErrCorrupt, persistence.ErrStorage,
 	} {
 		if err == nil || errors.Is(err, final) {
 			return err
@@ -137,8 +145,10 @@ func shareError(err error) error {
 func checkAcks(acks []share.Ack, renew bool) error {
 	next := int64(0)
 	for _, a := range acks {
-		if a.First < next || a.Last < a.First || a.Last == math.MaxInt64 || (len(a.Types) != 1 && int64(len(a.Types))-1 != a.Last-a.First) {
-			return fmt.Errorf("%w: acknowledgement batches must ascend, and have one type or one for each offset", messages.ErrInvalidRequest)
+		if a.First < next || a.Last < a.First || a.Last == math.MaxInt64 ||
+			(len(a.Types) != 1 && int64(len(a.Types))-1 != a.Last-a.First) {
+			return fmt.Errorf("%w: acknowledgement batches must ascend, and have one type or one for each offset",
+				messages.ErrInvalidRequest)
 		}
 		for _, t := range a.Types {
 			if t < share.AckGap || t > share.AckRenew || (t == share.AckRenew && !renew) {

@@ -32,7 +32,8 @@ const followerFetchBytes = 10 << 20
 func followGuest(t *testing.T, batchBytes, bytesPerSecond int) (fetch func(timeout time.Duration) int) {
 	t.Helper()
 	l := Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}
-	s, err := NewGuest([]Listener{l}, endlessLogs{batchBytes: batchBytes}, []string{anonymous}, clock.Wall{}, zap.NewNop())
+	s, err := NewGuest([]Listener{l}, endlessLogs{batchBytes: batchBytes}, []string{anonymous},
+		clock.Wall{}, zap.NewNop())
 	require.NoError(t, err)
 	require.NoError(t, s.Listen(t.Context()))
 	served := make(chan error, 1)

@@ -99,7 +99,8 @@ func TestProduceOverQuotaMutesOnlyItsConnection(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	topic := w.createTopic("t", 1, nil)
-	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Name: "raw"}}, messages.QuotaProduceRate, new(1000.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Name: "raw"}},
+		messages.QuotaProduceRate, new(1000.0)))
 	c := w.dial()
 	other := w.dial()
 	records := oneBatch(string(make([]byte, 12_000)))
@@ -128,7 +129,8 @@ func TestFetchQuotaIsSharedAcrossConnections(t *testing.T) {
 	c := w.dial()
 	other := w.dial()
 	c.call(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(string(make([]byte, 20_000)))))
-	w.apply(metadata.QuotaRecord(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaFetchRate, new(1000.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}},
+		messages.QuotaFetchRate, new(1000.0)))
 	fetch := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	first := c.call(fetch).(*kmsg.FetchResponse)
 	require.NotEmpty(t, first.Topics[0].Partitions[0].RecordBatches, "a batch larger than the quota is still returned")
@@ -145,7 +147,8 @@ func TestFetchQuotaIsSharedAcrossConnections(t *testing.T) {
 func TestCreateTopicsOverMutationQuotaIsThrottled(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
-	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaMutationRate, new(1.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}},
+		messages.QuotaMutationRate, new(1.0)))
 	c := w.dial()
 	create := func(version int16, name string) *kmsg.CreateTopicsResponse {
 		req := kmsg.NewPtrCreateTopicsRequest()
@@ -167,7 +170,8 @@ func TestRequestTimeQuotaExcludesLongPollWait(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	topic := w.createTopic("t", 1, nil)
-	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaRequests, new(1.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}},
+		messages.QuotaRequests, new(1.0)))
 	c := w.dial()
 	poll := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	poll.MaxWaitMillis = 60_000
@@ -176,11 +180,13 @@ func TestRequestTimeQuotaExcludesLongPollWait(t *testing.T) {
 	clk.awaitTimers(t, 1)
 	clk.advance(time.Minute)
 	require.Zero(t, c.receive(poll, n).(*kmsg.FetchResponse).ThrottleMillis)
-	s, ok := quota.ForClient(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"}, messages.QuotaRequests)
+	s, ok := quota.ForClient(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"},
+		messages.QuotaRequests)
 	require.True(t, ok)
 	s.Rate /= 100
 	w.srv.quotas.Take(clk.Now(), s, 50) // simulate 50 s of request handling
-	require.Equal(t, int32(1000), c.call(sampleRequest(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
+	require.Equal(t, int32(1000), c.call(sampleRequest(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis,
+		"the throttle time is capped at one second")
 }
 
 // A connection that exceeds the connection rate quota stays open for the throttle time and is then

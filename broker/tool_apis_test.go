@@ -24,12 +24,18 @@ func TestReadMetadataLogClampsPageSizeAndChecksACLs(t *testing.T) {
 	req := wire.NewPtrReadMetadataLogRequest()
 	req.Offset = 7
 	req.MaxBytes = 1 << 30
-	w.page = metadata.Page{LogStart: 3, End: 9, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, Batches: []byte{1, 2}}
+	w.page = metadata.Page{
+		LogStart: 3, End: 9, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, Batches: []byte{1, 2},
+	}
 	resp := c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Zero(t, resp.ErrorCode)
-	require.Equal(t, []int64{3, 9, -1, -1}, []int64{resp.LogStart, resp.End, resp.SnapshotOffset, resp.SnapshotPosition})
+	require.Equal(t, []int64{3, 9, -1, -1}, []int64{
+		resp.LogStart, resp.End, resp.SnapshotOffset, resp.SnapshotPosition,
+	})
 	require.Equal(t, []byte{1, 2}, resp.Batches)
-	require.Equal(t, metadata.PageRequest{Offset: 7, Snapshot: metadata.SnapshotCursor{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax}, w.pageRequest)
+	require.Equal(t, metadata.PageRequest{
+		Offset: 7, Snapshot: metadata.SnapshotCursor{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax,
+	}, w.pageRequest)
 
 	req.SnapshotOffset = 5
 	req.SnapshotEpoch = 2
@@ -39,7 +45,9 @@ func TestReadMetadataLogClampsPageSizeAndChecksACLs(t *testing.T) {
 	w.page.Snapshot = metadata.SnapshotCursor{Offset: 5, Epoch: 2, Position: 99}
 	resp = c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Equal(t, []int64{5, 2, 99}, []int64{resp.SnapshotOffset, int64(resp.SnapshotEpoch), resp.SnapshotPosition})
-	require.Equal(t, metadata.PageRequest{Snapshot: metadata.SnapshotCursor{Offset: 5, Epoch: 2, Position: 88}, BytesMax: 1}, w.pageRequest)
+	require.Equal(t, metadata.PageRequest{
+		Snapshot: metadata.SnapshotCursor{Offset: 5, Epoch: 2, Position: 88}, BytesMax: 1,
+	}, w.pageRequest)
 
 	w.pageErr = persistence.ErrOffsetOutOfRange
 	require.Equal(t, int16(1), c.call(req).(*wire.ReadMetadataLogResponse).ErrorCode)
@@ -59,7 +67,10 @@ func TestPlanMirrorStartReturnsPlansForAuthorizedTopics(t *testing.T) {
 	req.MirrorName = "m"
 	w.planned = []messages.PlannedStart{
 		{Topic: "a", Partition: 0, LogEnd: 10, TruncateTo: 8, Records: 2, Bytes: 200, LastMirrorEpoch: 3, Reason: "r"},
-		{Topic: "a", Partition: 2, LogEnd: 5, TruncateTo: -1, Records: -1, Bytes: -1, LastMirrorEpoch: -1, Reason: "gone", Unknown: true},
+		{
+			Topic: "a", Partition: 2, LogEnd: 5, TruncateTo: -1, Records: -1, Bytes: -1, LastMirrorEpoch: -1,
+			Reason: "gone", Unknown: true,
+		},
 		{Topic: "b", LogEnd: -1, Refused: true},
 	}
 	resp := c.call(req).(*wire.PlanMirrorStartResponse)
@@ -67,7 +78,10 @@ func TestPlanMirrorStartReturnsPlansForAuthorizedTopics(t *testing.T) {
 	require.Empty(t, cmp.Diff([]wire.PlanMirrorStartResponsePlannedTopic{
 		{TopicName: "a", Partitions: []wire.PlanMirrorStartResponsePlannedPartition{
 			{LogEnd: 10, CutTo: 8, Records: 2, Bytes: 200, LastMirrorEpoch: 3, Reason: "r"},
-			{PartitionIndex: 2, LogEnd: 5, CutTo: -1, Records: -1, Bytes: -1, LastMirrorEpoch: -1, Reason: "gone", Unknown: true},
+			{
+				PartitionIndex: 2, LogEnd: 5, CutTo: -1, Records: -1, Bytes: -1, LastMirrorEpoch: -1,
+				Reason: "gone", Unknown: true,
+			},
 		}},
 		{TopicName: "b", Partitions: []wire.PlanMirrorStartResponsePlannedPartition{{LogEnd: -1, Refused: true}}},
 	}, resp.Topics, cmp.Transformer("tags", func(kmsg.Tags) int { return 0 })))
@@ -106,12 +120,15 @@ func TestQuarantineChecksTheTopicsACLs(t *testing.T) {
 		}
 		c := w.dial()
 		want := map[Operation]int16{denied: kerr.TopicAuthorizationFailed.Code}
-		require.Equal(t, want[OpDescribe], c.call(&wire.ListQuarantineRequest{Topic: "t"}).(*wire.ListQuarantineResponse).ErrorCode)
-		require.Equal(t, denied == OpDescribe, len(c.call(&wire.ListQuarantineRequest{}).(*wire.ListQuarantineResponse).Entries) == 1)
+		require.Equal(t, want[OpDescribe],
+			c.call(&wire.ListQuarantineRequest{Topic: "t"}).(*wire.ListQuarantineResponse).ErrorCode)
+		require.Equal(t, denied == OpDescribe,
+			len(c.call(&wire.ListQuarantineRequest{}).(*wire.ListQuarantineResponse).Entries) == 1)
 		read := c.call(&wire.ReadQuarantineRequest{Topic: "t", EntryID: "1"}).(*wire.ReadQuarantineResponse)
 		require.Equal(t, want[OpRead], read.ErrorCode)
 		require.Equal(t, denied == OpRead, len(read.Batches) == 0)
-		require.Equal(t, want[OpDelete], c.call(&wire.DropQuarantineRequest{Topic: "t", EntryID: "1"}).(*wire.DropQuarantineResponse).ErrorCode)
+		require.Equal(t, want[OpDelete],
+			c.call(&wire.DropQuarantineRequest{Topic: "t", EntryID: "1"}).(*wire.DropQuarantineResponse).ErrorCode)
 	}
 }
 
@@ -120,7 +137,8 @@ func TestDamagedQuarantineEntryNeedsDescribeOnTheNamedTopicOrTheCluster(t *testi
 	w.createTopic("t", 1, nil)
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on != Resource{KindTopic, "t"} }
 	for topic, want := range map[string]int{"t": 2, "": 1, "other": 0} {
-		require.Len(t, w.dial().call(&wire.ListQuarantineRequest{Topic: topic}).(*wire.ListQuarantineResponse).Entries, want, topic)
+		require.Len(t, w.dial().call(&wire.ListQuarantineRequest{Topic: topic}).(*wire.ListQuarantineResponse).Entries,
+			want, topic)
 	}
 }
 
@@ -129,7 +147,9 @@ type fakeTargets struct{}
 
 func (fakeTargets) BeforeStop(context.Context, string) {}
 
-func (fakeTargets) Handle(_ context.Context, who messages.Requester, req messages.TargetRequest) (r messages.TargetReport, _ error) {
+func (fakeTargets) Handle(
+	_ context.Context, who messages.Requester, req messages.TargetRequest,
+) (r messages.TargetReport, _ error) {
 	r.Mirror = req.Mirror
 	r.Principal = who.Principal
 	return r, nil
@@ -159,6 +179,7 @@ func TestManageTargetChecksClusterACLsAndRejectsMalformedRequests(t *testing.T) 
 		}
 		resp := w.dial().call(&wire.ManageTargetRequest{Request: []byte(tc.payload)}).(*wire.ManageTargetResponse)
 		require.Equal(t, tc.want, resp.ErrorCode, name)
-		require.Equal(t, tc.want == 0, strings.Contains(string(resp.Report), `"mirror":"m","id":"","phase":"","principal":"User:ANONYMOUS"`), name)
+		require.Equal(t, tc.want == 0,
+			strings.Contains(string(resp.Report), `"mirror":"m","id":"","phase":"","principal":"User:ANONYMOUS"`), name)
 	}
 }

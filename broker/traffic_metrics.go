@@ -12,10 +12,11 @@ import (
 // records mirrored into this cluster.
 type Traffic struct {
 	BytesIn, MessagesIn int64 // bytes and records that clients produced successfully
-	BytesOut            int64 // record bytes returned by Fetch and ShareFetch, including to clusters that mirror this one
-	Produce, Fetch      int64 // number of Produce and Fetch requests
-	FailedProduce       int64 // partition errors in Produce responses, including read-only errors
-	FailedFetch         int64 // partition errors in Fetch responses
+	// Record bytes returned by Fetch and ShareFetch, including to clusters that mirror this one.
+	BytesOut       int64
+	Produce, Fetch int64 // number of Produce and Fetch requests
+	FailedProduce  int64 // partition errors in Produce responses, including read-only errors
+	FailedFetch    int64 // partition errors in Fetch responses
 }
 
 type traffic struct {

@@ -28,7 +28,9 @@ type Transactions interface {
 
 // callTxnCoordinator authorizes op on the transactional ID and sends req to its coordinator. A is
 // the response type that matches req.
-func callTxnCoordinator[A txns.Response](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
+func callTxnCoordinator[A txns.Response](
+	ctx context.Context, s *Server, r *request, op Operation, req txns.Request,
+) (A, error) {
 	var a txns.Response
 	switch {
 	case !s.allowed(r, op, KindTxn, req.TransactionalID()):

@@ -53,7 +53,8 @@ func (c *txnClient) addPartitions(version int16, topics ...string) []int16 {
 }
 
 func (c *txnClient) produce(version int16, topic string, sequence int32, value string) int16 {
-	req := produceRequest(version, -1, topic, messages.TopicID{}, 0, idempotentBatch(c.ID, c.Epoch, sequence, batch.AttrTransactional, value))
+	req := produceRequest(version, -1, topic, messages.TopicID{}, 0,
+		idempotentBatch(c.ID, c.Epoch, sequence, batch.AttrTransactional, value))
 	req.TransactionID = &c.id
 	return produceOne(c.t, c.c, req).ErrorCode
 }
@@ -79,7 +80,8 @@ func TestOlderProducerMustAddPartitionToTransaction(t *testing.T) {
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
 	require.Zero(t, p.initProducerID(4))
 	require.Equal(t, int16(0), p.Epoch)
-	require.Equal(t, kerr.InvalidTxnState.Code, p.produce(9, "t", 0, "early"), "not added; this client doesn't know TRANSACTION_ABORTABLE")
+	require.Equal(t, kerr.InvalidTxnState.Code, p.produce(9, "t", 0, "early"),
+		"not added; this client doesn't know TRANSACTION_ABORTABLE")
 	require.Equal(t, kerr.TransactionAbortable.Code, p.produce(11, "t", 0, "early"))
 	require.Equal(t, []int16{0}, p.addPartitions(3, "t"))
 	require.Zero(t, p.produce(11, "t", 0, "a"))
@@ -92,7 +94,8 @@ func TestOlderProducerMustAddPartitionToTransaction(t *testing.T) {
 	require.Equal(t, int64(3), log.End())
 	require.Empty(t, log.OpenTransactions())
 
-	require.Equal(t, []int16{kerr.UnknownTopicOrPartition.Code, kerr.OperationNotAttempted.Code}, p.addPartitions(3, "none", "t"))
+	require.Equal(t, []int16{kerr.UnknownTopicOrPartition.Code, kerr.OperationNotAttempted.Code},
+		p.addPartitions(3, "none", "t"))
 	old := *p
 	require.Zero(t, p.initProducerID(4))
 	require.Equal(t, []int16{kerr.ProducerFenced.Code}, old.addPartitions(3, "t"))
@@ -121,7 +124,8 @@ func TestProduceV12AddsPartitionToTransaction(t *testing.T) {
 	w.txns.hold = true
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 	require.Zero(t, p.endTxn(5, true))
-	require.Equal(t, kerr.ConcurrentTransactions.Code, p.produce(12, "t", 0, "too soon"), "returned once the retries are exhausted")
+	require.Equal(t, kerr.ConcurrentTransactions.Code, p.produce(12, "t", 0, "too soon"),
+		"returned once the retries are exhausted")
 	w.txns.writeDelayedMarkers()
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 }
@@ -188,17 +192,22 @@ func TestTransactionErrorCodesMatchKafka(t *testing.T) {
 		r.Group = group
 		r.MemberID = member
 		r.Generation = epoch
-		r.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 3}}}}
+		r.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
+			Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 3}},
+		}}
 		return p.c.call(r).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 	}
 	require.Zero(t, commit("g", "m", joined.MemberEpoch))
-	require.Equal(t, kerr.IllegalGeneration.Code, commit("g", "m", joined.MemberEpoch+1), "producers don't know STALE_MEMBER_EPOCH")
+	require.Equal(t, kerr.IllegalGeneration.Code, commit("g", "m", joined.MemberEpoch+1),
+		"producers don't know STALE_MEMBER_EPOCH")
 	require.Equal(t, kerr.InvalidGroupID.Code, commit("", "m", 1))
 
 	describe := kmsg.NewPtrDescribeTransactionsRequest()
 	describe.TransactionalIDs = []string{"nobody", ""}
 	states := p.c.call(describe).(*kmsg.DescribeTransactionsResponse).TransactionStates
-	require.Equal(t, []int16{kerr.TransactionalIDNotFound.Code, kerr.InvalidRequest.Code}, []int16{states[0].ErrorCode, states[1].ErrorCode})
+	require.Equal(t, []int16{kerr.TransactionalIDNotFound.Code, kerr.InvalidRequest.Code}, []int16{
+		states[0].ErrorCode, states[1].ErrorCode,
+	})
 
 	verify := kmsg.NewPtrAddPartitionsToTxnRequest()
 	verify.Version = 4
@@ -212,5 +221,6 @@ func TestTransactionErrorCodesMatchKafka(t *testing.T) {
 	markers := kmsg.NewPtrWriteTxnMarkersRequest()
 	markers.Version = 1
 	markers.Markers = []kmsg.WriteTxnMarkersRequestMarker{{ProducerID: 99}}
-	require.Empty(t, p.c.call(markers).(*kmsg.WriteTxnMarkersResponse).Markers, "a marker without partitions is omitted")
+	require.Empty(t, p.c.call(markers).(*kmsg.WriteTxnMarkersResponse).Markers,
+		"a marker without partitions is omitted")
 }

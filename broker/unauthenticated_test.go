@@ -48,10 +48,12 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, large)).(*kmsg.ProduceResponse)
 		require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 		another := w.dial()
-		another.authenticate("bob") // a small SASL token is exempt from the memory limit, so this client can still authenticate
+		// A small SASL token is exempt from the memory limit, so this client can still authenticate.
+		another.authenticate("bob")
 		_ = another.Close()
 	}
-	require.Less(t, heapBytes()-before, int64(preAuthBytesMax+clients*96<<10+64<<20), "memory used by %d unauthenticated clients", clients)
+	require.Less(t, heapBytes()-before, int64(preAuthBytesMax+clients*96<<10+64<<20),
+		"memory used by %d unauthenticated clients", clients)
 	runtime.KeepAlive(bare)
 }
 
@@ -89,14 +91,19 @@ func withTLS(config *tls.Config) nodeOption {
 func TestInvalidTLSHandshakesDoNotBlockOtherClients(t *testing.T) {
 	p := pki.NewAuthority(t)
 	node := p.Issue(t, "node", time.Now().Add(time.Hour))
-	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}}}
+	config := &tls.Config{
+		MinVersion:   tls.VersionTLS12,
+		Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}},
+	}
 	w := newFakeNode(t, withTLS(config), func(_ *fakeNode, cfg *Config) { cfg.ConnectionsMax = 20 })
 	roots := x509.NewCertPool()
 	roots.AddCert(p.Cert)
 	good := func() {
 		t.Helper()
 		raw := w.dial()
-		raw.Conn = tls.Client(raw.Conn, &tls.Config{RootCAs: roots, ServerName: "localhost", MinVersion: tls.VersionTLS12})
+		raw.Conn = tls.Client(raw.Conn, &tls.Config{
+			RootCAs: roots, ServerName: "localhost", MinVersion: tls.VersionTLS12,
+		})
 		raw.requireMetadataResponse()
 		_ = raw.Close()
 	}

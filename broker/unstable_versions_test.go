@@ -73,7 +73,9 @@ func (e *encodedCreateTopics) AppendTo(dst []byte) []byte { return append(dst, e
 func TestCreateTopicsTakesIDFromMirrorInfo(t *testing.T) {
 	id := messages.NewTopicID()
 	body := kbin.AppendCompactArrayLen(nil, 3)
-	for i, mirrorInfo := range [][]byte{append(kbin.AppendUuid([]byte{1}, id), 1, 9, 1, 0), {0xff}, append(kbin.AppendUuid([]byte{1}, [16]byte{}), 0)} {
+	for i, mirrorInfo := range [][]byte{
+		append(kbin.AppendUuid([]byte{1}, id), 1, 9, 1, 0), {0xff}, append(kbin.AppendUuid([]byte{1}, [16]byte{}), 0),
+	} {
 		body = kbin.AppendCompactString(body, []string{"given", "null", "zero"}[i])
 		body = append(body, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff) // default partition count and replication factor
 		body = append(body, 2, 0, 0, 0, 0, 2, 0, 0, 0, 1, 0)    // partition 0 on node 1
@@ -83,8 +85,12 @@ func TestCreateTopicsTakesIDFromMirrorInfo(t *testing.T) {
 	body = append(kbin.AppendInt32(body, 5000), 0, 0)
 
 	w := newFakeNode(t, unstableVersions)
-	got := w.dial().call(&encodedCreateTopics{kmsg.CreateTopicsRequest{Version: 8}, body}).(*kmsg.CreateTopicsResponse).Topics
-	require.Equal(t, []int16{0, 0, kerr.InvalidRequest.Code}, []int16{got[0].ErrorCode, got[1].ErrorCode, got[2].ErrorCode})
+	got := w.dial().call(&encodedCreateTopics{
+		kmsg.CreateTopicsRequest{Version: 8}, body,
+	}).(*kmsg.CreateTopicsResponse).Topics
+	require.Equal(t, []int16{0, 0, kerr.InvalidRequest.Code}, []int16{
+		got[0].ErrorCode, got[1].ErrorCode, got[2].ErrorCode,
+	})
 	require.EqualValues(t, id, got[0].TopicID)
 	want := messages.NewTopic{
 		Name: "given", ID: id, Partitions: -1, ReplicationFactor: -1,

@@ -19,7 +19,9 @@ import (
 // The call is safe to repeat at any time. It starts only topics that do not exist on the cluster,
 // and the result's notes name the operators' changes that it kept. It requires ALTER_CONFIGS on the
 // mirror, and CREATE if the mirror does not exist.
-func (c *Client) ApplyClusterMirror(ctx context.Context, name string, configs map[string]*string, dryRun bool) (messages.AppliedMirror, error) {
+func (c *Client) ApplyClusterMirror(
+	ctx context.Context, name string, configs map[string]*string, dryRun bool,
+) (messages.AppliedMirror, error) {
 	req := &wire.ApplyClusterMirrorRequest{MirrorName: name, DryRun: dryRun}
 	for _, key := range slices.Sorted(maps.Keys(configs)) {
 		req.Config = append(req.Config, wire.ApplyClusterMirrorRequestDeclaredConfig{Name: key, Value: configs[key]})
@@ -45,9 +47,16 @@ func (c *Client) ApplyClusterMirror(ctx context.Context, name string, configs ma
 // AlterMirrorConfigs sets some of a mirror's configs in one atomic step. A nil value returns a config
 // to its default. The call requires ALTER_CONFIGS on the mirror.
 func (c *Client) AlterMirrorConfigs(ctx context.Context, mirror string, configs map[string]*string) error {
-	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: mirror}
+	resource := kmsg.IncrementalAlterConfigsRequestResource{
+		ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror),
+		ResourceName: mirror,
+	}
 	for _, key := range slices.Sorted(maps.Keys(configs)) {
-		change := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: configs[key]}
+		change := kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			Name:  key,
+			Op:    kmsg.IncrementalAlterConfigOpSet,
+			Value: configs[key],
+		}
 		if change.Value == nil {
 			change.Op = kmsg.IncrementalAlterConfigOpDelete
 		}

@@ -30,9 +30,16 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
 	}
-	req := wire.CheckMirrorSourceRequest{MirrorName: check.Mirror, IncludePatterns: check.Topics, ConnectionOnly: check.ConnectionOnly}
+	req := wire.CheckMirrorSourceRequest{
+		MirrorName:      check.Mirror,
+		IncludePatterns: check.Topics,
+		ConnectionOnly:  check.ConnectionOnly,
+	}
 	for _, key := range slices.Sorted(maps.Keys(check.Configs)) {
-		req.Config = append(req.Config, wire.CheckMirrorSourceRequestCheckedConfig{Name: key, Value: check.Configs[key]})
+		req.Config = append(req.Config, wire.CheckMirrorSourceRequestCheckedConfig{
+			Name:  key,
+			Value: check.Configs[key],
+		})
 	}
 	nodes := meta.Brokers.NodeIDs()
 	responses := make([]*wire.CheckMirrorSourceResponse, len(nodes))
@@ -55,7 +62,12 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 	// Iterate over the node IDs in the check's response, which unlike a Metadata response includes
 	// the nodes that are down.
 	for _, node := range responses[first].Nodes {
-		missing := messages.Finding{Check: "nodes", Status: messages.CheckFailed, Message: "the node is down", Fix: "Check the node's log, and try again when the node serves clients."}
+		missing := messages.Finding{
+			Check:   "nodes",
+			Status:  messages.CheckFailed,
+			Message: "the node is down",
+			Fix:     "Check the node's log, and try again when the node serves clients.",
+		}
 		switch i := slices.Index(nodes, node); {
 		case i < 0:
 			findings = addFinding(findings, missing, node)
@@ -64,11 +76,20 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 			findings = addFinding(findings, missing, node)
 		default:
 			for _, f := range responses[i].Findings {
-				findings = addFinding(findings, messages.Finding{Check: f.Check, Status: messages.CheckStatus(f.Status), Message: f.Message, Fix: f.Fix, Kind: f.Kind, Waiver: f.Waiver}, node)
+				findings = addFinding(findings, messages.Finding{
+					Check:   f.Check,
+					Status:  messages.CheckStatus(f.Status),
+					Message: f.Message,
+					Fix:     f.Fix,
+					Kind:    f.Kind,
+					Waiver:  f.Waiver,
+				}, node)
 			}
 		}
 	}
-	previewed := slices.ContainsFunc(findings, func(f Finding) bool { return f.Check == string(protection.CheckTopics) })
+	previewed := slices.ContainsFunc(findings, func(f Finding) bool {
+		return f.Check == string(protection.CheckTopics)
+	})
 	if previewed || check.ConnectionOnly {
 		return findings, nil
 	}
@@ -84,7 +105,8 @@ func (c *Client) addStatusResults(ctx context.Context, mirror string, findings [
 	}
 	for i, f := range findings {
 		// The status says whether the mirror depends on a node or a broker that is down.
-		if f.Status == messages.CheckFailed && (f.Check == "nodes" || f.Check == "connection") && mirrors[0].Status != protection.AtRisk {
+		if f.Status == messages.CheckFailed && (f.Check == "nodes" || f.Check == "connection") &&
+			mirrors[0].Status != protection.AtRisk {
 			findings[i].Status = messages.CheckWarning
 		}
 	}

@@ -22,7 +22,8 @@ import (
 
 const (
 	// responseTimeout limits how long a node may take to handle an admin request. It exceeds the 30 seconds
-	// for which a node waits for its controller, so that the caller gets REQUEST_TIMED_OUT instead of a broken connection.
+	// for which a node waits for its controller, so that the caller gets REQUEST_TIMED_OUT instead of a broken
+	// connection.
 	responseTimeout = 35 * time.Second
 	// attemptsMax, retryTimeout and retryBackoff control the retries while a coordinator or the controller is
 	// unavailable. A node without a controller waits for one before it responds, so a few attempts can take minutes.
@@ -50,7 +51,9 @@ func MaxVersions() kgo.Opt {
 // New returns a client for a destination cluster. opts should include kgo.SeedBrokers and any TLS
 // or SASL options. The client connects on its first request. Call [Client.Close] when done.
 func New(opts ...kgo.Opt) (*Client, error) {
-	all := append([]kgo.Opt{MaxVersions(), kgo.RequestTimeoutOverhead(responseTimeout), kgo.ClientID("kagami-admin")}, opts...)
+	all := append([]kgo.Opt{
+		MaxVersions(), kgo.RequestTimeoutOverhead(responseTimeout), kgo.ClientID("kagami-admin"),
+	}, opts...)
 	cl, err := kgo.NewClient(all...)
 	if err != nil {
 		return nil, fmt.Errorf("create client: %w", err)
@@ -75,13 +78,18 @@ func (c *Client) Close() {
 
 // request sends req to any node, with retries. extractError returns a response's top-level error
 // code and message.
-func (c *Client) request(ctx context.Context, req kmsg.Request, extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+func (c *Client) request(
+	ctx context.Context, req kmsg.Request, extractError func(kmsg.Response) (int16, *string),
+) (kmsg.Response, error) {
 	req = annotated(ctx, req)
 	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, extractError)
 }
 
 // retry calls send until the top-level error code is not retriable, or the attempts or their time are exhausted.
-func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+func (c *Client) retry(
+	ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error),
+	extractError func(kmsg.Response) (int16, *string),
+) (kmsg.Response, error) {
 	deadline := c.clock.Now().Add(retryTimeout)
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
@@ -158,8 +166,11 @@ func (c *Client) awaitListedEverywhere(ctx context.Context, name string) {
 	for len(brokers) > 1 {
 		answers := map[bool]bool{}
 		for _, b := range brokers {
-			if resp, err := wire.NewPtrListClusterMirrorsRequest().RequestWith(ctx, c.kgo.Broker(int(b.NodeID))); err == nil {
-				answers[slices.ContainsFunc(resp.Mirrors, func(m wire.ListClusterMirrorsResponseListedMirror) bool { return m.MirrorName == name })] = true
+			if resp, err := wire.NewPtrListClusterMirrorsRequest().RequestWith(ctx,
+				c.kgo.Broker(int(b.NodeID))); err == nil {
+				answers[slices.ContainsFunc(resp.Mirrors, func(m wire.ListClusterMirrorsResponseListedMirror) bool {
+					return m.MirrorName == name
+				})] = true
 			}
 		}
 		if len(answers) < 2 || c.clock.Sleep(ctx, pause) != nil {
@@ -206,7 +217,9 @@ func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error)
 
 // MirrorPatterns returns the patterns that select a mirror's topics. configs is the result of
 // [Client.MirrorConfigs], which does not tell the patterns of stop requests from other excluded ones.
-func (c *Client) MirrorPatterns(ctx context.Context, mirror string, configs map[string]string) (messages.TopicPatterns, error) {
+func (c *Client) MirrorPatterns(
+	ctx context.Context, mirror string, configs map[string]string,
+) (messages.TopicPatterns, error) {
 	resp, err := c.list(ctx, nil)
 	if err != nil {
 		return messages.TopicPatterns{}, err
@@ -217,7 +230,11 @@ func (c *Client) MirrorPatterns(ctx context.Context, mirror string, configs map[
 			continue
 		}
 		for _, h := range m.PatternHistory {
-			history = append(history, messages.PatternRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+			history = append(history, messages.PatternRequest{
+				Pattern:     h.Pattern,
+				Stop:        h.Stop,
+				WasIncluded: h.WasIncluded,
+			})
 		}
 	}
 	return messages.EffectiveTopicPatterns(configs, history), nil
@@ -228,7 +245,8 @@ type ListedTopic struct {
 	Retired  bool // the topic is stopped and no longer expected to follow the source
 	Lossless bool // a switchover has retired it, and found nothing missing
 	Fed      bool // a running return or a target includes the topic
-	// MovedTo is the cluster ID of the target to which a stop has moved the topic, which is read-only here. It is empty otherwise.
+	// MovedTo is the cluster ID of the target to which a stop has moved the topic, which is read-only here. It is empty
+	// otherwise.
 	MovedTo string
 	// SourceID is the topic's ID on the source. It is zero if the source has not reported one yet.
 	SourceID     messages.TopicID
@@ -246,7 +264,14 @@ func (c *Client) ListMirrorTopics(ctx context.Context, topics []string) (map[str
 			return nil, err
 		}
 		for _, t := range resp.Topics {
-			out[t.TopicName] = ListedTopic{Retired: t.Retired, Lossless: t.Lossless, Fed: t.InHandback, MovedTo: t.MovedTo, SourceID: t.SourceTopicID, StartOffsets: t.StartOffsets}
+			out[t.TopicName] = ListedTopic{
+				Retired:      t.Retired,
+				Lossless:     t.Lossless,
+				Fed:          t.InHandback,
+				MovedTo:      t.MovedTo,
+				SourceID:     t.SourceTopicID,
+				StartOffsets: t.StartOffsets,
+			}
 		}
 	}
 	return out, nil

@@ -33,7 +33,9 @@ func TestCreateSendsConfigsSorted(t *testing.T) {
 		return wire.NewPtrCreateClusterMirrorResponse()
 	})
 	servers := "a:9092"
-	require.NoError(t, cl.CreateClusterMirror(t.Context(), "m", map[string]*string{"b": nil, "bootstrap.servers": &servers}))
+	require.NoError(t, cl.CreateClusterMirror(t.Context(), "m", map[string]*string{
+		"b": nil, "bootstrap.servers": &servers,
+	}))
 	req := cluster.Requests(wire.KeyCreateClusterMirror)[0].(*wire.CreateClusterMirrorRequest)
 	require.Equal(t, "m", req.MirrorName)
 	require.Equal(t, "b", req.Config[0].Name)
@@ -80,7 +82,9 @@ func TestTopicErrorsAreParsedFromTopLevelMessage(t *testing.T) {
 	cluster.Handle(wire.KeyStartMirrorTopics, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStartMirrorTopicsResponse()
 		resp.ErrorMessage = new("b: matches the exclude entry b.*\nc: other")
-		resp.Topics = []wire.StartMirrorTopicsResponseTopicResult{{Name: "a"}, {Name: "b", ErrorCode: 42}, {Name: "d", ErrorCode: 2138}}
+		resp.Topics = []wire.StartMirrorTopicsResponseTopicResult{
+			{Name: "a"}, {Name: "b", ErrorCode: 42}, {Name: "d", ErrorCode: 2138},
+		}
 		return resp
 	})
 	rs, err := cl.StartMirrorTopics(t.Context(), "m", []string{"a", "b", "d"}, StartOptions{
@@ -104,7 +108,9 @@ type instantClock struct {
 	pause  time.Duration // how far each Sleep moves the clock
 }
 
-func (c *instantClock) Now() time.Time                             { return time.Unix(0, 0).Add(time.Duration(c.pauses) * c.pause) }
+func (c *instantClock) Now() time.Time {
+	return time.Unix(0, 0).Add(time.Duration(c.pauses) * c.pause)
+}
 func (*instantClock) AfterFunc(time.Duration, func()) func() bool  { return func() bool { return true } }
 func (c *instantClock) Sleep(context.Context, time.Duration) error { c.pauses++; return nil }
 
@@ -146,7 +152,9 @@ func partitionDetail(partition int32, state string, epoch int32) wire.DescribeCl
 	return p
 }
 
-func describeResponse(mirror, topic string, ps ...wire.DescribeClusterMirrorsResponsePartitionDetail) *wire.DescribeClusterMirrorsResponse {
+func describeResponse(
+	mirror, topic string, ps ...wire.DescribeClusterMirrorsResponsePartitionDetail,
+) *wire.DescribeClusterMirrorsResponse {
 	resp := wire.NewPtrDescribeClusterMirrorsResponse()
 	m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 	m.MirrorName = mirror

@@ -32,7 +32,8 @@ type DescribeOptions struct {
 	// IncludeStarting also lists the partitions of a single-node cluster that have no state yet,
 	// with the state [StateUnavailable]. A cluster of several nodes always lists them.
 	IncludeStarting bool
-	// AwaitStops is how long each node may first wait for its partitions of stopped topics to become writable, up to 5 s.
+	// AwaitStops is how long each node may first wait for its partitions of stopped topics to become writable, up to 5
+	// s.
 	AwaitStops time.Duration
 }
 
@@ -63,7 +64,8 @@ type DescribedMirror struct {
 	// NodeWarnings has one description per node that is sick or down.
 	NodeWarnings []string
 
-	index map[messages.TopicPartition]int // Each partition's index in Partitions; used only while merging the nodes' responses.
+	// Each partition's index in Partitions; used only while merging the nodes' responses.
+	index map[messages.TopicPartition]int
 }
 
 // DescribedPartition is the status of one mirror partition, as reported by its leader.
@@ -101,10 +103,13 @@ type DescribedPartition struct {
 	// old. Stalled means that the partition has made no progress for 60 s and is not known to be
 	// caught up. ErrorText has the cause.
 	Stale, Stalled bool
-	CompactionRisk bool                 // The source may have compacted away tombstones or markers before they were mirrored.
+	// The source may have compacted away tombstones or markers before they were mirrored.
+	CompactionRisk bool
 	Stop           *messages.StopRecord // Details of the failover; nil unless the partition is STOPPED.
-	Jump           messages.OffsetJump  // The stop's offset jump, or else the one that a failover would make now. Zero if there is none.
-	MirroredEnd    int64                // The offset after the last mirrored record; -1 unless the partition is STOPPED.
+	// The stop's offset jump, or else the one that a failover would make now. Zero if there is none.
+	Jump messages.OffsetJump
+	// The offset after the last mirrored record; -1 unless the partition is STOPPED.
+	MirroredEnd int64
 
 	Protection protection.Partition // What would be lost if the source failed now.
 }
@@ -116,7 +121,9 @@ type DescribedPartition struct {
 // A node that does not respond is listed in Description.Unreachable, and its partitions have the
 // state [StateUnavailable]. The call fails if no node responds, a node rejects the entire request,
 // or the topics cannot be looked up.
-func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opts DescribeOptions) (*Description, error) {
+func (c *Client) DescribeClusterMirrors(
+	ctx context.Context, names []string, opts DescribeOptions,
+) (*Description, error) {
 	meta, err := kadm.NewClient(c.kgo).Metadata(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
@@ -134,7 +141,9 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 		case errors.Is(a.err, ErrNoMirroring):
 			return nil, a.err
 		case a.err != nil:
-			d.Unreachable = append(d.Unreachable, NodeError{a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err})
+			d.Unreachable = append(d.Unreachable, NodeError{
+				a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err,
+			})
 		case a.resp.ErrorCode != 0:
 			topErr = topLevelError(a.resp.ErrorCode, a.resp.ErrorMessage)
 		default:
@@ -165,7 +174,9 @@ type nodeResponse struct {
 	err    error
 }
 
-func (c *Client) describeNodes(ctx context.Context, brokers kadm.BrokerDetails, req *wire.DescribeClusterMirrorsRequest) []nodeResponse {
+func (c *Client) describeNodes(
+	ctx context.Context, brokers kadm.BrokerDetails, req *wire.DescribeClusterMirrorsRequest,
+) []nodeResponse {
 	responses := make([]nodeResponse, len(brokers))
 	var wg sync.WaitGroup
 	for i, b := range brokers {
@@ -180,7 +191,9 @@ func (c *Client) describeNodes(ctx context.Context, brokers kadm.BrokerDetails, 
 	return responses
 }
 
-func (c *Client) describeNode(ctx context.Context, node int32, req *wire.DescribeClusterMirrorsRequest) (*wire.DescribeClusterMirrorsResponse, error) {
+func (c *Client) describeNode(
+	ctx context.Context, node int32, req *wire.DescribeClusterMirrorsRequest,
+) (*wire.DescribeClusterMirrorsResponse, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, fmt.Errorf("no response within %s", nodeTimeout))
 	defer cancel()
 	resp, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
@@ -198,7 +211,8 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		// The response carries only an error code per mirror, so add a message that names the
 		// missing permission.
 		if m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed {
-			err = wire.ErrorForCode(m.ErrorCode, fmt.Sprintf("%v: DESCRIBE on mirror %q is needed", messages.ErrMirrorNotAuthorized, m.MirrorName))
+			err = wire.ErrorForCode(m.ErrorCode,
+				fmt.Sprintf("%v: DESCRIBE on mirror %q is needed", messages.ErrMirrorNotAuthorized, m.MirrorName))
 		}
 		if existing == nil {
 			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations}
@@ -246,7 +260,9 @@ func (m *DescribedMirror) add(p DescribedPartition) {
 	}
 }
 
-func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirrorsResponsePartitionDetail) DescribedPartition {
+func toDescribedPartition(
+	node int32, topic string, p *wire.DescribeClusterMirrorsResponsePartitionDetail,
+) DescribedPartition {
 	out := DescribedPartition{
 		Topic: topic, Partition: p.PartitionIndex, Node: node,
 		SourceOffset: p.SourceOffset, DestinationOffset: p.DestinationOffset, Lag: p.Lag,
@@ -255,15 +271,23 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: durationOrUnknown(p.SeenSourceAgeMs),
-		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk, MirroredEnd: p.MirroredEnd,
+		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk,
+		MirroredEnd: p.MirroredEnd,
 		Protection: protection.Partition{
-			Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: protection.AddLags(p.Lag, p.TargetLag), RPO: durationOrUnknown(p.RpoMs),
+			Level: protection.Level(p.Protection), Reason: p.ProtectionReason,
+			Lag: protection.AddLags(p.Lag, p.TargetLag), RPO: durationOrUnknown(p.RpoMs),
 			TargetLag: p.TargetLag, TargetDelay: time.Duration(p.TargetDelayMs) * time.Millisecond, Damaged: p.Damaged,
 		},
 	}
 	out.Jump = messages.OffsetJump{From: p.JumpFrom, To: p.JumpTo}
 	if p.LocalWritesFrom >= 0 {
-		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom, Consistent: p.Consistent, Inconsistent: p.Inconsistent}
+		out.Stop = &messages.StopRecord{
+			Lag:             p.StopLag,
+			LagAgeMillis:    p.StopLagAgeMs,
+			LocalWritesFrom: p.LocalWritesFrom,
+			Consistent:      p.Consistent,
+			Inconsistent:    p.Inconsistent,
+		}
 		out.Stop.CompleteAt = p.CompleteAtMs
 		out.Stop.RolledBack = p.RolledBack
 		out.Stop.GroupsUnmoved = p.GroupsUnmoved
@@ -304,7 +328,9 @@ func hasLeaderlessPartition(meta kadm.Metadata) bool {
 }
 
 // addUnreportedPartitions adds placeholders for the mirror partitions that no node reported.
-func (d *Description) addUnreportedPartitions(ctx context.Context, c *Client, meta kadm.Metadata, names []string) error {
+func (d *Description) addUnreportedPartitions(
+	ctx context.Context, c *Client, meta kadm.Metadata, names []string,
+) error {
 	members, err := c.lookUpMemberships(ctx, d.incompleteTopics(meta.Topics))
 	if err != nil {
 		return err
@@ -357,7 +383,8 @@ func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 		Topic: topic, Partition: partition, Node: leader, State: StateUnavailable,
 		SourceOffset: -1, DestinationOffset: -1, Lag: -1, LastMirrorEpoch: -1, LeaderEpoch: -1,
 		TruncatedFrom: -1, TruncatedTo: -1, GapFrom: -1, GapTo: -1, OpenTransactions: -1,
-		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1, MirroredEnd: -1, Protection: protection.Unreported(),
+		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1, MirroredEnd: -1,
+		Protection: protection.Unreported(),
 	})
 }
 

@@ -24,7 +24,8 @@ func ExplainUnsupported(req kmsg.Request, err error) error {
 	case name == "" || err == nil || !strings.Contains(err.Error(), "broker is too old"):
 		return err
 	case req.Key() >= wire.KeyReadMetadataLog:
-		return fmt.Errorf("%w, or is not a Kagami version that has %s: connect to the Kagami cluster that holds the copy", ErrNoMirroring, name)
+		return fmt.Errorf("%w, or is not a Kagami version that has %s: "+
+			"connect to the Kagami cluster that holds the copy", ErrNoMirroring, name)
 	default:
 		return fmt.Errorf("%w: connect to the Kagami cluster that holds the copy, not to the source", ErrNoMirroring)
 	}

@@ -64,7 +64,8 @@ func (c clusters) mirrorOrders(ctx context.Context) {
 	check(err)
 	defer cl.Close()
 	check(cl.CreateClusterMirror(ctx, "dr", map[string]*string{"bootstrap.servers": &c.source}))
-	results, err := cl.StartMirrorTopics(ctx, "dr", []string{"orders"}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{"orders": c.orders}})
+	results, err := cl.StartMirrorTopics(ctx, "dr", []string{"orders"},
+		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{"orders": c.orders}})
 	check(err, results.Err())
 	awaitState(ctx, cl, "MIRRORING")
 }

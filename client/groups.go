@@ -11,7 +11,9 @@ import (
 
 // FetchGroupOffsets reads the committed offsets of groups of all types, on Kagami or Kafka. For a share
 // group, those are its start offsets. The error of a single group is in its response.
-func FetchGroupOffsets(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup) (kadm.FetchOffsetsResponses, error) {
+func FetchGroupOffsets(
+	ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup,
+) (kadm.FetchOffsetsResponses, error) {
 	var ordinary, share []string
 	for _, g := range listed {
 		if g.GroupType == groups.TypeShare {
@@ -32,7 +34,10 @@ func FetchGroupOffsets(ctx context.Context, adm *kadm.Client, listed []kadm.List
 	for _, g := range described {
 		var starts kadm.OffsetResponses
 		g.Offsets.Each(func(o kadm.ShareOffset) {
-			starts.Add(kadm.OffsetResponse{Offset: kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.StartOffset}, Err: o.Err})
+			starts.Add(kadm.OffsetResponse{
+				Offset: kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.StartOffset},
+				Err:    o.Err,
+			})
 		})
 		fetched[g.Group] = kadm.FetchOffsetsResponse{Group: g.Group, Fetched: starts, Err: g.Err}
 	}

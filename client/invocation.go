@@ -12,9 +12,9 @@ import (
 
 type invocationKey struct{}
 
-// WithInvocation returns a context whose requests the audit trail shows as one command. An empty ID becomes a random one,
-// and an empty Command the name of the first request that changes a mirror. v is stored, so it must have no secrets.
-// [messages.Invocation.Sanitized] has its limits.
+// WithInvocation returns a context whose requests the audit trail shows as one command. An empty ID becomes a random
+// one, and an empty Command the name of the first request that changes a mirror. v is stored, so it must have no
+// secrets. [messages.Invocation.Sanitized] has its limits.
 func WithInvocation(ctx context.Context, v messages.Invocation) context.Context {
 	if v.ID == "" {
 		v.ID = rand.Text()

@@ -64,7 +64,11 @@ func FindJumps(
 			found[tp] = FoundJumps{Err: cmp.Or[error](metaErr, start.Err, startErr, kerr.UnknownTopicOrPartition)}
 			continue
 		}
-		s := &jumpSearch{Search: jumps.NewSearch(max(ranges[tp].From, start.Offset), ranges[tp].To), tp: tp, id: topic.ID}
+		s := &jumpSearch{
+			Search: jumps.NewSearch(max(ranges[tp].From, start.Offset), ranges[tp].To),
+			tp:     tp,
+			id:     topic.ID,
+		}
 		byLeader[partition.Leader] = append(byLeader[partition.Leader], s)
 	}
 	var wg sync.WaitGroup

@@ -46,7 +46,8 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	var wg sync.WaitGroup
 	for i, b := range meta.Brokers {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout, fmt.Errorf("no response within %s", planNodeTimeout))
+			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout,
+				fmt.Errorf("no response within %s", planNodeTimeout))
 			defer cancel()
 			req := wire.NewPtrPlanMirrorStartRequest()
 			req.MirrorName = mirror
@@ -69,7 +70,9 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 			return nil, a.err
 		}
 		if a.err != nil {
-			plan.Unreachable = append(plan.Unreachable, NodeError{b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err})
+			plan.Unreachable = append(plan.Unreachable, NodeError{
+				b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err,
+			})
 			continue
 		}
 		if err := topLevelError(a.resp.ErrorCode, a.resp.ErrorMessage); err != nil {
@@ -100,7 +103,8 @@ func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wir
 				continue
 			}
 			rows[tp] = messages.PlannedStart{
-				Topic: t.TopicName, Partition: p.PartitionIndex, LogEnd: p.LogEnd, TruncateTo: p.CutTo, Records: p.Records, Bytes: p.Bytes,
+				Topic: t.TopicName, Partition: p.PartitionIndex, LogEnd: p.LogEnd, TruncateTo: p.CutTo,
+				Records: p.Records, Bytes: p.Bytes,
 				LastMirrorEpoch: p.LastMirrorEpoch, Reason: p.Reason, Unknown: p.Unknown, Refused: p.Refused,
 			}
 		}

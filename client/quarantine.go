@@ -94,8 +94,10 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 				continue
 			}
 			byID[e.EntryID] = byID[e.EntryID].withCopy(node, messages.QuarantineEntry{
-				ID: e.EntryID, Topic: e.Topic, Partition: e.PartitionIndex, StartOffset: e.StartOffset, EndOffset: e.EndOffset, Bytes: e.Bytes,
-				Time: time.UnixMilli(e.Timestamp).UTC(), Reason: messages.RemovalReason(e.Reason), Principal: e.Principal, Detail: e.Detail,
+				ID: e.EntryID, Topic: e.Topic, Partition: e.PartitionIndex, StartOffset: e.StartOffset,
+				EndOffset: e.EndOffset, Bytes: e.Bytes,
+				Time: time.UnixMilli(e.Timestamp).UTC(), Reason: messages.RemovalReason(e.Reason),
+				Principal: e.Principal, Detail: e.Detail,
 				Redundant: e.Redundant,
 			})
 		}
@@ -104,7 +106,8 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 		return nil, fmt.Errorf("list quarantine: no node responded: %w", err)
 	}
 	q.Entries = slices.SortedFunc(maps.Values(byID), func(a, b QuarantineEntry) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), a.Time.Compare(b.Time), cmp.Compare(a.StartOffset, b.StartOffset))
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), a.Time.Compare(b.Time),
+			cmp.Compare(a.StartOffset, b.StartOffset))
 	})
 	return q, nil
 }
@@ -156,15 +159,23 @@ const (
 
 // ExportQuarantine calls visit with the records of an entry from ListQuarantine, in offset
 // order. If a node fails, it continues with another copy. It needs READ on the topic.
-func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolation Isolation, visit func(*kgo.Record) error) error {
+func (c *Client) ExportQuarantine(
+	ctx context.Context, e QuarantineEntry, isolation Isolation, visit func(*kgo.Record) error,
+) error {
 	failed := make([]error, len(e.copies))
 	for next := e.StartOffset; next < e.EndOffset; {
 		i := e.findCopy(next, failed)
 		if i < 0 {
-			return errors.Join(fmt.Errorf("export quarantine entry %s: no node can serve offset %d", e.ID, next), errors.Join(failed...))
+			return errors.Join(fmt.Errorf("export quarantine entry %s: no node can serve offset %d", e.ID, next),
+				errors.Join(failed...))
 		}
 		next = max(next, e.copies[i].StartOffset)
-		req := &wire.ReadQuarantineRequest{Topic: e.Topic, EntryID: e.ID, Offset: next, CommittedOnly: isolation != ReadUncommitted}
+		req := &wire.ReadQuarantineRequest{
+			Topic:         e.Topic,
+			EntryID:       e.ID,
+			Offset:        next,
+			CommittedOnly: isolation != ReadUncommitted,
+		}
 		req = annotated(ctx, req)
 		for req.Offset < e.copies[i].EndOffset {
 			page, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(e.Nodes[i]))})

@@ -26,7 +26,8 @@ type AdminServer struct {
 // options, such as "mirror". Query decodes the JSON array of the response into rows, which must
 // point to a slice. Rows of a node that did not respond have the field "unreachable".
 func (a AdminServer) Query(ctx context.Context, name string, filters url.Values, rows any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(a.URL, "/")+"/api/"+url.PathEscape(name)+"?"+filters.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		strings.TrimSuffix(a.URL, "/")+"/api/"+url.PathEscape(name)+"?"+filters.Encode(), nil)
 	if err != nil {
 		return fmt.Errorf("query %s: %w", name, err)
 	}

@@ -27,7 +27,9 @@ const (
 //
 // It returns the number of acknowledged records, even if it fails. The quarantine entries are not
 // deleted, so a second call produces the records again.
-func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ...QuarantineEntry) (restored int64, _ error) {
+func (c *Client) RestoreQuarantine(
+	ctx context.Context, topic string, entries ...QuarantineEntry,
+) (restored int64, _ error) {
 	meta, err := kadm.NewClient(c.kgo).Metadata(ctx, topic)
 	if err == nil {
 		err = meta.Topics[topic].Err
@@ -50,7 +52,8 @@ func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ..
 		chunk = nil
 		chunkBytes = 0
 		if err != nil {
-			return fmt.Errorf("produce to %s, which must be writable and accept the records' size and timestamps: %w", topic, err)
+			return fmt.Errorf("produce to %s, which must be writable and accept the records' size and timestamps: %w",
+				topic, err)
 		}
 		return nil
 	}

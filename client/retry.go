@@ -49,7 +49,9 @@ type topicGoal struct {
 // clearErrorsCausedByResend clears errors such as "already paused" from the results of a request
 // that was resent. If the topic is in the requested mirror and state, the first attempt presumably
 // succeeded and only its response was lost.
-func (c *Client) clearErrorsCausedByResend(ctx context.Context, goal topicGoal, results TopicResults) (TopicResults, error) {
+func (c *Client) clearErrorsCausedByResend(
+	ctx context.Context, goal topicGoal, results TopicResults,
+) (TopicResults, error) {
 	var ambiguous []string
 	for _, r := range results {
 		if goal.alreadyErr != nil && errors.Is(r.Err, goal.alreadyErr) {
@@ -89,7 +91,12 @@ func (c *Client) changeTopicStates(ctx context.Context, goal topicGoal, req kmsg
 	a := toTopicResponse(raw)
 	var out TopicResults
 	for _, t := range a.topics {
-		out = append(out, TopicResult{Topic: t.name, Err: wire.ErrorForCode(t.code, topicErrorMessage(a.message, t.name)), Offsets: t.offsets, RemovedRecords: t.removed})
+		out = append(out, TopicResult{
+			Topic:          t.name,
+			Err:            wire.ErrorForCode(t.code, topicErrorMessage(a.message, t.name)),
+			Offsets:        t.offsets,
+			RemovedRecords: t.removed,
+		})
 	}
 	if resent {
 		return c.clearErrorsCausedByResend(ctx, goal, out)

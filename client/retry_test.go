@@ -34,12 +34,30 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 		do   func(context.Context, *Client) (TopicResults, error)
 		want []string // The accepted topics.
 	}{
-		{"start", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "n", "c": "m.paused"}, 1, start, []string{"a"}},
-		{"start, three responses lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "m", "c": "m"}, 3, start, []string{"a", "b", "c"}},
-		{"pause", wire.KeyPauseMirrorTopics, wire.CodeMirrorTopicAlreadyPaused, map[string]string{"a": "m.paused", "b": "m", "c": ""}, 1, pause, []string{"a"}},
-		{"resume", wire.KeyResumeMirrorTopics, wire.CodeMirrorTopicNotPaused, map[string]string{"a": "m", "b": "m.stopped", "c": ""}, 1, resume, []string{"a"}},
-		{"nothing was lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "m", "c": "m"}, 0, start, nil},
-		{"unrelated error", wire.KeyStartMirrorTopics, 42, map[string]string{"a": "m", "b": "m", "c": "m"}, 1, start, nil},
+		{
+			"start", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror,
+			map[string]string{"a": "m", "b": "n", "c": "m.paused"}, 1, start, []string{"a"},
+		},
+		{
+			"start, three responses lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror,
+			map[string]string{"a": "m", "b": "m", "c": "m"}, 3, start, []string{"a", "b", "c"},
+		},
+		{
+			"pause", wire.KeyPauseMirrorTopics, wire.CodeMirrorTopicAlreadyPaused,
+			map[string]string{"a": "m.paused", "b": "m", "c": ""}, 1, pause, []string{"a"},
+		},
+		{
+			"resume", wire.KeyResumeMirrorTopics, wire.CodeMirrorTopicNotPaused,
+			map[string]string{"a": "m", "b": "m.stopped", "c": ""}, 1, resume, []string{"a"},
+		},
+		{
+			"nothing was lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror,
+			map[string]string{"a": "m", "b": "m", "c": "m"}, 0, start, nil,
+		},
+		{
+			"unrelated error", wire.KeyStartMirrorTopics, 42,
+			map[string]string{"a": "m", "b": "m", "c": "m"}, 1, start, nil,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
@@ -61,13 +79,17 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 				case wire.KeyPauseMirrorTopics:
 					resp := wire.NewPtrPauseMirrorTopicsResponse()
 					for _, r := range topics {
-						resp.Topics = append(resp.Topics, wire.PauseMirrorTopicsResponseTopicResult{Name: r.Name, ErrorCode: r.ErrorCode})
+						resp.Topics = append(resp.Topics, wire.PauseMirrorTopicsResponseTopicResult{
+							Name: r.Name, ErrorCode: r.ErrorCode,
+						})
 					}
 					return resp
 				case wire.KeyResumeMirrorTopics:
 					resp := wire.NewPtrResumeMirrorTopicsResponse()
 					for _, r := range topics {
-						resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{Name: r.Name, ErrorCode: r.ErrorCode})
+						resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{
+							Name: r.Name, ErrorCode: r.ErrorCode,
+						})
 					}
 					return resp
 				}

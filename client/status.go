@@ -18,7 +18,8 @@ import (
 )
 
 // ErrNoMirrors means that the cluster has no mirror that the user may describe.
-var ErrNoMirrors = errors.New("the cluster has no mirror that this user may describe; create one with kagami server --mirror-from, kagami apply or kagami mirror create")
+var ErrNoMirrors = errors.New("the cluster has no mirror that this user may describe; " +
+	"create one with kagami server --mirror-from, kagami apply or kagami mirror create")
 
 // Exposure says what a topic or a mirror would lose if its source failed now. The lag and the RPO
 // leave out partitions that have already failed over.
@@ -32,7 +33,8 @@ type Exposure struct {
 	LastKnownLag int64 `json:"lastKnownLag"`
 	// RPOMillis is the time since the copy was last known to be complete, or -1 if unknown.
 	RPOMillis int64 `json:"rpoMs"`
-	// MissingAfter is that time by the cluster's clock: the source's later writes may be missing. It is zero if unknown.
+	// MissingAfter is that time by the cluster's clock: the source's later writes may be missing. It is zero if
+	// unknown.
 	MissingAfter time.Time `json:"missingAfter,omitzero"`
 	Partitions   int       `json:"partitions"`
 }
@@ -87,7 +89,8 @@ type MirrorStatus struct {
 	view protection.View
 }
 
-// Advise sets m.Situation, with commands that use conn. [Client.Status] uses the client's seed brokers and no config file.
+// Advise sets m.Situation, with commands that use conn. [Client.Status] uses the client's seed brokers and no config
+// file.
 func (m *MirrorStatus) Advise(conn protection.Connection) { m.Situation = m.view.Situation(conn) }
 
 // AddReturning adds the topics of no mirror that m's return has to m.Topics, which otherwise has only those that a
@@ -107,7 +110,8 @@ func (m *MirrorStatus) AddReturning() {
 	}
 }
 
-// HasPendingChecks reports whether findings may be missing, because the mirror's coordinator has not run all checks yet.
+// HasPendingChecks reports whether findings may be missing, because the mirror's coordinator has not run all checks
+// yet.
 func (m MirrorStatus) HasPendingChecks() bool {
 	return m.view.Report != nil && len(m.view.Report.Pending) > 0
 }
@@ -123,7 +127,8 @@ func (m MirrorStatus) Uncounted() (names []string) {
 	counted := map[string]bool{}
 	for _, f := range m.Findings {
 		for _, topic := range f.Topics {
-			counted[topic] = counted[topic] || f.Kind == protection.KindStopped || f.Kind == protection.KindTargetPending
+			counted[topic] = counted[topic] || f.Kind == protection.KindStopped ||
+				f.Kind == protection.KindTargetPending
 		}
 	}
 	for _, t := range m.Topics {
@@ -160,7 +165,9 @@ func (c *Client) Status(ctx context.Context, name string, topics *messages.Patte
 }
 
 // StatusAfterStops is like [Client.Status], but first waits as [DescribeOptions].AwaitStops says.
-func (c *Client) StatusAfterStops(ctx context.Context, name string, topics *messages.Patterns, wait time.Duration) ([]MirrorStatus, error) {
+func (c *Client) StatusAfterStops(
+	ctx context.Context, name string, topics *messages.Patterns, wait time.Duration,
+) ([]MirrorStatus, error) {
 	listed, err := c.ListClusterMirrors(ctx)
 	if err != nil {
 		return nil, err
@@ -173,7 +180,8 @@ func (c *Client) StatusAfterStops(ctx context.Context, name string, topics *mess
 	case len(names) == 0:
 		return nil, ErrNoMirrors
 	case name != "" && !slices.Contains(names, name):
-		return nil, fmt.Errorf("no mirror %q that this user may describe; the mirrors are: %s", name, strings.Join(names, ", "))
+		return nil, fmt.Errorf("no mirror %q that this user may describe; the mirrors are: %s",
+			name, strings.Join(names, ", "))
 	case name != "":
 		names = []string{name}
 	}
@@ -244,7 +252,15 @@ func UnusedPattern(mirrors []MirrorStatus, topics *messages.Patterns) string {
 }
 
 func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) MirrorStatus {
-	m := MirrorStatus{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: -1, DiskWarnings: d.DiskWarnings, Topics: []TopicStatus{}, Findings: []protection.Finding{}}
+	m := MirrorStatus{
+		Name:             l.Name,
+		Source:           l.SourceBootstrap,
+		SourceClusterID:  l.SourceClusterID,
+		OffsetsAgeMillis: -1,
+		DiskWarnings:     d.DiskWarnings,
+		Topics:           []TopicStatus{},
+		Findings:         []protection.Finding{},
+	}
 	m.NodeWarnings = d.NodeWarnings
 	m.view = protection.View{Mirror: l.Name, Source: l.SourceBootstrap, States: map[string]int{}}
 	report := d.Report
@@ -283,17 +299,26 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 			total.Merge(sum)
 			sum.AddTopic(report, partitions[0].Topic)
 			name := partitions[0].Topic
-			m.Topics = append(m.Topics, TopicStatus{Name: name, State: m.Cycle[name].State, Exposure: exposure(sum, lag)})
+			m.Topics = append(m.Topics, TopicStatus{
+				Name:     name,
+				State:    m.Cycle[name].State,
+				Exposure: exposure(sum, lag),
+			})
 			m.Details = append(m.Details, partitions...)
 			lastKnownLag += lag
 		} else {
-			m.Suspended = append(m.Suspended, slices.DeleteFunc(slices.Clone(partitions), func(p DescribedPartition) bool { return !p.IsSuspended() })...)
+			m.Suspended = append(m.Suspended, slices.DeleteFunc(slices.Clone(partitions),
+				func(p DescribedPartition) bool { return !p.IsSuspended() })...)
 		}
 		rest = rest[n:]
 	}
 	m.OtherTopics = reported - len(m.Topics)
 	if missing := int(l.TopicCount) - reported; missing > 0 {
-		total.Merge(protection.Summary{Risk: "no node reported " + plural.Count(missing, "topic"), UnknownLags: 1, UnknownRPOs: 1})
+		total.Merge(protection.Summary{
+			Risk:        "no node reported " + plural.Count(missing, "topic"),
+			UnknownLags: 1,
+			UnknownRPOs: 1,
+		})
 	}
 	total.AddMirror(report)
 	m.PointsUnknown = total.Transactional && (report == nil || report.PointsUnknown)

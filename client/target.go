@@ -34,7 +34,9 @@ func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (re
 	return report, err
 }
 
-func (c *Client) sendJSON(ctx context.Context, plain *wire.ManageTargetRequest, plans bool, request, report any) (err error) {
+func (c *Client) sendJSON(
+	ctx context.Context, plain *wire.ManageTargetRequest, plans bool, request, report any,
+) (err error) {
 	if plain.Request, err = json.Marshal(request); err != nil {
 		return fmt.Errorf("encode the request: %w", err)
 	}

@@ -33,7 +33,9 @@ type StartOptions struct {
 // patterns in opts are stored with the mirror and also apply to source topics created later.
 // topics may be empty if patterns are given. A topic that is already mirrored fails with
 // [messages.ErrTopicInMirror].
-func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []string, opts StartOptions) (TopicResults, error) {
+func (c *Client) StartMirrorTopics(
+	ctx context.Context, mirror string, topics []string, opts StartOptions,
+) (TopicResults, error) {
 	req := wire.NewPtrStartMirrorTopicsRequest()
 	req.MirrorName = mirror
 	req.Force = opts.Force
@@ -53,14 +55,18 @@ func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []
 // partition becomes writable when it reaches STOPPED, which may be after the call returns. Records
 // that were not mirrored by then are not copied. The patterns are moved from mirror.topics.include
 // to mirror.topics.exclude.
-func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+func (c *Client) StopMirrorTopics(
+	ctx context.Context, mirror string, topics []string, patterns ...string,
+) (TopicResults, error) {
 	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns})
 }
 
 // StopMirrorTopicsAtConsistentPoint is like [Client.StopMirrorTopics], but topics that have a consistent
 // point roll back to it, so that exactly-once applications stay exact. The removed records are quarantined.
 // Stop all topics of a point together; [MirrorStatus].Points lists them.
-func (c *Client) StopMirrorTopicsAtConsistentPoint(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+func (c *Client) StopMirrorTopicsAtConsistentPoint(
+	ctx context.Context, mirror string, topics []string, patterns ...string,
+) (TopicResults, error) {
 	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns, Consistent: true})
 }
 
@@ -80,18 +86,20 @@ type StopOptions struct {
 	// Switchover marks a step of a switchover. With Retire, it declares that the source has nothing that the stopped
 	// topics lack, so that the source's producers can repeat their last commit here.
 	Switchover bool
-	// ToKagami makes the topics writable on this cluster instead of the mirror's target, which keeps them locked. While a
-	// target is being fed, that needs ALTER on the cluster.
+	// ToKagami makes the topics writable on this cluster instead of the mirror's target, which keeps them locked. While
+	// a target is being fed, that needs ALTER on the cluster.
 	ToKagami bool
-	// RewindTo, if not 0, is the exact time of the restore point to which the topics return, as [Client.PlanRewind] gives it. That
-	// needs DELETE on them. Keep and AcceptLoss are as in [messages.RewindRequest].
+	// RewindTo, if not 0, is the exact time of the restore point to which the topics return, as [Client.PlanRewind]
+	// gives it. That needs DELETE on them. Keep and AcceptLoss are as in [messages.RewindRequest].
 	RewindTo   int64
 	Keep       []string
 	AcceptLoss bool
 }
 
 // StopMirrorTopicsWith is like [Client.StopMirrorTopics], with Kagami's extensions.
-func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics []string, opts StopOptions) (TopicResults, error) {
+func (c *Client) StopMirrorTopicsWith(
+	ctx context.Context, mirror string, topics []string, opts StopOptions,
+) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
 	req.Consistent = opts.Consistent
 	req.LatestOffsets = opts.LatestOffsets
@@ -116,7 +124,9 @@ func (c *Client) StopMirrorTopicsWith(ctx context.Context, mirror string, topics
 // not count against the mirror's protection until they are started again. It stops those that are not
 // yet stopped. Source topics outside the mirror are retired through patterns, which become part of
 // mirror.topics.exclude.
-func (c *Client) RetireMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
+func (c *Client) RetireMirrorTopics(
+	ctx context.Context, mirror string, topics []string, patterns ...string,
+) (TopicResults, error) {
 	return c.StopMirrorTopicsWith(ctx, mirror, topics, StopOptions{Patterns: patterns, Retire: true})
 }
 
@@ -215,7 +225,10 @@ func toTopicResponse(r kmsg.Response) topicResponse {
 		for _, t := range r.Topics {
 			add(t.Name, t.ErrorCode)
 			if t.OffsetsAgeMs != 0 {
-				a.topics[len(a.topics)-1].offsets = &messages.OffsetSync{Final: t.FinalOffsetSync, Age: time.Duration(t.OffsetsAgeMs) * time.Millisecond}
+				a.topics[len(a.topics)-1].offsets = &messages.OffsetSync{
+					Final: t.FinalOffsetSync,
+					Age:   time.Duration(t.OffsetsAgeMs) * time.Millisecond,
+				}
 			}
 		}
 	case *wire.PauseMirrorTopicsResponse:

@@ -1,5 +1,5 @@
-// Package docs holds Kagami's documentation, so that a node can serve it. Of the product, only the main package imports it,
-// so editing a page recompiles nothing else.
+// Package docs holds Kagami's documentation, so that a node can serve it. Of the product, only the main package imports
+// it, so editing a page recompiles nothing else.
 package docs
 
 import "embed"

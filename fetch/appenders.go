@@ -23,8 +23,16 @@ type appenderPool struct {
 	appending int          // approximate number of bytes that are being appended now
 }
 
-func newAppenderPool(cfg WorkerConfig, wake wakeup, process func(context.Context, *partition, queuedResponse)) *appenderPool {
-	return &appenderPool{process: process, limit: cfg.Appenders, limitSmall: cfg.AppendersMax, budget: cfg.Budget, wake: wake}
+func newAppenderPool(
+	cfg WorkerConfig, wake wakeup, process func(context.Context, *partition, queuedResponse),
+) *appenderPool {
+	return &appenderPool{
+		process:    process,
+		limit:      cfg.Appenders,
+		limitSmall: cfg.AppendersMax,
+		budget:     cfg.Budget,
+		wake:       wake,
+	}
 }
 
 // schedule puts a partition in line to have its queued responses appended. It starts

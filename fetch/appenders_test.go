@@ -264,7 +264,8 @@ func TestFetchingWaitsForSaturatedAppenders(t *testing.T) {
 		require.NoError(t, w.Add(t.Context(), a))
 	}
 	testkit.Eventually(t, func() bool { return budget.Used() > fetch.AppendersBytes })
-	require.Never(t, func() bool { return budget.Used() > 2*fetch.AppendersBytes }, 100*time.Millisecond, 10*time.Millisecond)
+	require.Never(t, func() bool { return budget.Used() > 2*fetch.AppendersBytes }, 100*time.Millisecond,
+		10*time.Millisecond)
 	open()
 	testkit.Eventually(t, func() bool { return gate.count() == partitions })
 }

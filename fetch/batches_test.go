@@ -17,7 +17,8 @@ func TestBatchesLargerThanFetchSizeAreMirrored(t *testing.T) {
 	c := startStubWithTopic(t, 2, func(st *stub.State, topic *stub.Topic) {
 		st.PartialLastBatch = true
 		for _, p := range topic.Partitions {
-			p.Put(stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3000000)}), stub.Build(stub.Spec{Base: 1, Records: recordOfSize(10)}),
+			p.Put(stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3000000)}),
+				stub.Build(stub.Spec{Base: 1, Records: recordOfSize(10)}),
 				stub.Build(stub.Spec{Base: 2, Records: recordOfSize(9000000)}))
 		}
 	})
@@ -43,7 +44,8 @@ func TestPartialFirstBatchRaisesFetchSize(t *testing.T) {
 			for j := range r.Topics[i].Partitions {
 				p := &r.Topics[i].Partitions[j]
 				fetchReq := req.Body.(*kmsg.FetchRequest)
-				if len(fetchReq.Topics) > 0 && int(fetchReq.Topics[0].Partitions[0].PartitionMaxBytes) < len(p.RecordBatches) {
+				if len(fetchReq.Topics) > 0 &&
+					int(fetchReq.Topics[0].Partitions[0].PartitionMaxBytes) < len(p.RecordBatches) {
 					p.RecordBatches = p.RecordBatches[:1<<20]
 				}
 			}
@@ -80,12 +82,19 @@ func TestBatchesAreMirroredUnchanged(t *testing.T) {
 			if codec == 0 {
 				spec = stub.Spec{Base: p.End(), Epoch: 9, Records: []stub.Record{
 					{Key: nil, Value: []byte{}}, {Key: []byte{}, Value: nil},
-					{Key: []byte("k"), Value: []byte("v"), Headers: []stub.Header{{Key: "a", Value: []byte("1")}, {Key: "b"}, {Key: "a", Value: []byte{}}}},
+					{
+						Key: []byte("k"), Value: []byte("v"), Headers: []stub.Header{
+							{Key: "a", Value: []byte("1")}, {Key: "b"}, {Key: "a", Value: []byte{}},
+						},
+					},
 				}}
 			}
 			p.Put(stub.Build(spec))
 		}
-		p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 9, Producer: true, ProducerID: 4, ProducerEpoch: 1, BaseSequence: 17, Transactional: true, LogAppendTime: true, Timestamp: 99, Records: recordOfSize(5)}))
+		p.Put(stub.Build(stub.Spec{
+			Base: p.End(), Epoch: 9, Producer: true, ProducerID: 4, ProducerEpoch: 1, BaseSequence: 17,
+			Transactional: true, LogAppendTime: true, Timestamp: 99, Records: recordOfSize(5),
+		}))
 		p.Put(stub.EndMarker(p.End(), 9, 4, 1, true))
 	})
 	s := newMemSink()

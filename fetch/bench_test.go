@@ -96,13 +96,16 @@ func BenchmarkWorker(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				w, err := fetch.NewWorker(b.Context(), fetch.WorkerConfig{
-					Source: plainConfig(b, c.Address()), Mirror: "m", Address: c.Address(), Backoff: time.Second, Clock: clock.Wall{}, Log: zap.NewNop(),
+					Source: plainConfig(b, c.Address()), Mirror: "m", Address: c.Address(), Backoff: time.Second,
+					Clock: clock.Wall{}, Log: zap.NewNop(),
 				})
 				require.NoError(b, err)
 				sinks := make([]*discardSink, shape.partitions)
 				for i := range sinks {
 					sinks[i] = &discardSink{goal: goal, done: make(chan struct{})}
-					require.NoError(b, w.Add(b.Context(), fetch.Assignment{TopicPartition: tp("t", int32(i)), TopicID: topicID, Sink: sinks[i]}))
+					require.NoError(b, w.Add(b.Context(), fetch.Assignment{
+						TopicPartition: tp("t", int32(i)), TopicID: topicID, Sink: sinks[i],
+					}))
 				}
 				for _, s := range sinks {
 					<-s.done

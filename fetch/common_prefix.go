@@ -31,7 +31,9 @@ type Prefix struct {
 // number of requests.
 //
 // It returns a retriable error while the source's high watermark is below the estimate.
-func (s *Source) CommonPrefix(ctx context.Context, tp messages.TopicPartition, local LocalLog, limit int64) (Prefix, error) {
+func (s *Source) CommonPrefix(
+	ctx context.Context, tp messages.TopicPartition, local LocalLog, limit int64,
+) (Prefix, error) {
 	source, err := s.openLog(ctx, tp)
 	if err != nil {
 		return Prefix{}, err
@@ -83,7 +85,9 @@ func commonPrefix(ctx context.Context, source sourceLog, local LocalLog, limit i
 // prefixEndByEpochs returns the highest offset, at most endOffset, up to which the leader epochs of
 // both logs agree (KIP-279). It returns ErrUnsupported if either log cannot report its epochs. The
 // returned offset is then only an upper bound.
-func prefixEndByEpochs(ctx context.Context, source sourceLog, local LocalLog, startOffset, endOffset int64) (int64, error) {
+func prefixEndByEpochs(
+	ctx context.Context, source sourceLog, local LocalLog, startOffset, endOffset int64,
+) (int64, error) {
 	for endOffset > startOffset {
 		epoch := local.EpochForOffset(endOffset - 1)
 		if epoch < 0 {

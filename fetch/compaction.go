@@ -33,7 +33,9 @@ const (
 // appendUnlessCompacted appends a response, unless the source may have compacted away tombstones
 // or transaction markers that the mirror never received. In that case it tries to empty the local
 // log, so that the partition is copied again.
-func (pr *processor) appendUnlessCompacted(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
+func (pr *processor) appendUnlessCompacted(
+	ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision,
+) {
 	if d.Scan.Batches == 0 {
 		pr.appendBatches(ctx, p, queued, d)
 		return
@@ -69,7 +71,8 @@ func (pr *processor) appendUnlessCompacted(ctx context.Context, p *partition, lo
 		// warn, because starting over would take just as long and run the same risk.
 		if p.lag.Snapshot().Progress.CompactionRiskAt == 0 {
 			p.lag.Update(now, func(s *messages.Progress) { s.CompactionRiskAt = now.UnixMilli() })
-			pr.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
+			pr.log.Warn(messages.CompactionRiskWarning, p.logField(),
+				zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
 		}
 		pr.appendBatches(ctx, p, queued, d)
 	case len(intact) > 0:
@@ -84,7 +87,8 @@ func (pr *processor) appendUnlessCompacted(ctx context.Context, p *partition, lo
 	case pr.confirmTopic(ctx, p):
 		p.lag.Update(now, func(s *messages.Progress) { s.MissedRetentionMillis = max(1, retentionMillis) })
 		pr.recopyPartition(ctx, p, max(0, queued.response.LogStart), fmt.Sprintf(
-			"tombstones or transaction markers may be missing: the source compacted records from offset %d on, and the copy was last complete at %s, more than delete.retention.ms=%d ago",
+			"tombstones or transaction markers may be missing: the source compacted records from offset %d on, "+
+				"and the copy was last complete at %s, more than delete.retention.ms=%d ago",
 			local.End, timefmt.Time(time.UnixMilli(since)), retentionMillis))
 	}
 }
@@ -105,7 +109,9 @@ func uncompactedPrefix(batches []byte, nextOffset int64) []byte {
 // lastCaughtUpAt returns the Unix time in milliseconds at which the mirror last had all of the
 // source's records, or at which its initial copy began. initial is true while that copy is
 // running. fetched holds the source batches that come after the local log end.
-func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []byte) (since int64, initial bool, err error) {
+func (p *partition) lastCaughtUpAt(
+	now time.Time, local LocalState, fetched []byte,
+) (since int64, initial bool, err error) {
 	s := p.lag.Snapshot().Progress
 	if since = max(s.CompleteAt, s.CopyStartedAt); since > 0 {
 		return since, s.CopyStartedAt > 0, nil
@@ -135,7 +141,8 @@ func (pr *processor) refreshDeleteRetention(ctx context.Context, p *partition) e
 	}
 	ctx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	all, err := describeTopicConfigs(ctx, pr.conn.broker(), pr.conn.address, []string{p.tp.Topic}, []string{deleteRetentionKey})
+	all, err := describeTopicConfigs(ctx, pr.conn.broker(), pr.conn.address, []string{p.tp.Topic},
+		[]string{deleteRetentionKey})
 	if err != nil {
 		return err
 	}
@@ -154,7 +161,10 @@ func (pr *processor) refreshDeleteRetention(ctx context.Context, p *partition) e
 }
 
 func (pr *processor) recopyPartition(ctx context.Context, p *partition, sourceStart int64, detail string) {
-	truncation, err := p.sink.RestartAt(ctx, sourceStart, messages.Removal{Reason: messages.RemovalMissedCompaction, Detail: detail})
+	truncation, err := p.sink.RestartAt(ctx, sourceStart, messages.Removal{
+		Reason: messages.RemovalMissedCompaction,
+		Detail: detail,
+	})
 	if err != nil {
 		pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, sourceStart, err))
 		return

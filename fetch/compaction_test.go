@@ -34,17 +34,23 @@ func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 		"batches removed":             {source: gap[2:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"last mirrored batch removed": {source: gap[5:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"records removed from a batch": {
-			source: sharedHistory(7).withBatch(stub.Spec{Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: recordOfSize(1)}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
+			source: sharedHistory(7).withBatch(stub.Spec{
+				Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: recordOfSize(1),
+			}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
 		},
 		"short pause":         {source: gap, progress: messages.Progress{CompleteAt: recent}},
 		"tombstones are kept": {source: gap, progress: messages.Progress{CompleteAt: old}, forever: true},
 		"idle topic":          {source: sharedHistory(5)[3:], progress: messages.Progress{CompleteAt: old}},
 		"new data is intact":  {source: sharedHistory(10)[5:], progress: messages.Progress{CompleteAt: old}},
-		"empty copy":          {source: gap, progress: messages.Progress{CompleteAt: old, CompactionRiskAt: old}, empty: true},
-		"quick initial copy":  {source: gap, progress: messages.Progress{CopyStartedAt: recent}},
-		"slow initial copy":   {source: gap, progress: messages.Progress{CopyStartedAt: old, CompleteAt: old}, warns: true},
-		"prompt failback":     {source: failedOver(recent)},
-		"late failback":       {source: failedOver(old), heldAt: 6},
+		"empty copy": {
+			source: gap, progress: messages.Progress{CompleteAt: old, CompactionRiskAt: old}, empty: true,
+		},
+		"quick initial copy": {source: gap, progress: messages.Progress{CopyStartedAt: recent}},
+		"slow initial copy": {
+			source: gap, progress: messages.Progress{CopyStartedAt: old, CompleteAt: old}, warns: true,
+		},
+		"prompt failback": {source: failedOver(recent)},
+		"late failback":   {source: failedOver(old), heldAt: 6},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var sourceTopic *stub.Topic
@@ -91,8 +97,13 @@ func TestCompactionGapsArePreserved(t *testing.T) {
 		topic.Partitions[0].Put(
 			stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3)}),
 			stub.Build(stub.Spec{Base: 2, Records: recordOfSize(3)}),
-			stub.Build(stub.Spec{Base: 4, LastOffsetDelta: 3, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}}}),
-			stub.Build(stub.Spec{Base: 8, LastOffsetDelta: 4, Payload: []byte{}, Producer: true, ProducerID: 7, BaseSequence: 12}),
+			stub.Build(stub.Spec{
+				Base: 4, LastOffsetDelta: 3,
+				Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}},
+			}),
+			stub.Build(stub.Spec{
+				Base: 8, LastOffsetDelta: 4, Payload: []byte{}, Producer: true, ProducerID: 7, BaseSequence: 12,
+			}),
 		)
 	})
 	s := newMemSink()

@@ -102,7 +102,8 @@ func parseBootstrap(list string) ([]string, error) {
 	return out, errors.Join(errs...)
 }
 
-// CheckAddresses returns an error that names a command's option unless its value is a list of host:port addresses, or empty.
+// CheckAddresses returns an error that names a command's option unless its value is a list of host:port addresses, or
+// empty.
 func CheckAddresses(option, list string) error {
 	for _, item := range messages.ParseList(list) {
 		if _, why := parseAddress(item); why != "" {

@@ -40,9 +40,15 @@ type connection struct {
 
 // newConnection creates the client for the broker in cfg. It does not connect until the first request.
 func newConnection(ctx context.Context, cfg WorkerConfig, log *zap.Logger) (*connection, error) {
-	c := &connection{address: cfg.Address, clusterID: cfg.ClusterID, clock: cfg.Clock, latency: latencyMeter{clock: cfg.Clock}}
+	c := &connection{
+		address:   cfg.Address,
+		clusterID: cfg.ClusterID,
+		clock:     cfg.Clock,
+		latency:   latencyMeter{clock: cfg.Clock},
+	}
 	c.options = clientOptions{
-		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: c.outage.Load,
+		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout,
+		log: log, quiet: c.outage.Load,
 	}
 	measured := c.options
 	measured.latency = &c.latency
@@ -154,7 +160,9 @@ func (c *connection) verifyClusterID(ctx context.Context) error {
 
 // requestMetadata requests the metadata of one topic, or of none if topic is empty. It returns
 // ErrOtherCluster if the broker reports an unexpected cluster id.
-func (c *connection) requestMetadata(ctx context.Context, client *kgo.Client, topic string) (*kmsg.MetadataResponse, error) {
+func (c *connection) requestMetadata(
+	ctx context.Context, client *kgo.Client, topic string,
+) (*kmsg.MetadataResponse, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{}
 	if topic != "" {

@@ -34,7 +34,8 @@ func (l *Lag) Cover(now time.Time, end RoundEnd, shortfall *ISRShortfall) (reach
 		// An earlier round with the same or a higher offset cannot be reached before this one.
 		c.pending = slices.DeleteFunc(c.pending, func(e RoundEnd) bool { return e.Offset >= end.Offset })
 		// Keep the newest round, and thin out the earlier ones like the watermark samples.
-		if n := len(c.pending); n >= 2 && c.pending[n-1].Round-c.pending[n-2].Round <= (end.Round-c.pending[0].Round)/sampleSpacing {
+		if n := len(c.pending); n >= 2 &&
+			c.pending[n-1].Round-c.pending[n-2].Round <= (end.Round-c.pending[0].Round)/sampleSpacing {
 			c.pending = c.pending[:n-1]
 		}
 		c.pending = append(c.pending, end)

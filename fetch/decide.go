@@ -93,7 +93,10 @@ type Decision struct {
 // too high an epoch causes the batches before it to be rejected as well.
 func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 	if v.FetchOffset != v.Local.End {
-		return Decision{Verdict: VerdictDrop, Reason: fmt.Sprintf("fetched at %d, log end is %d", v.FetchOffset, v.Local.End)}
+		return Decision{
+			Verdict: VerdictDrop,
+			Reason:  fmt.Sprintf("fetched at %d, log end is %d", v.FetchOffset, v.Local.End),
+		}
 	}
 	if r.Code != 0 {
 		return decideOnErrorCode(v, r)
@@ -129,7 +132,11 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		// any other case the logs have diverged.
 		start := max(v.Local.LogStart, r.LogStart)
 		if start < v.Local.End {
-			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
+			return Decision{
+				Verdict: VerdictTruncate,
+				Offset:  s.Below,
+				Reason:  "one of its batches spans the end of the copy",
+			}
 		}
 		d.Restart = s.Below
 		d.LogStart = start
@@ -170,9 +177,11 @@ func decideOnDivergingEpoch(v View, r PartitionResponse, ends EpochEnds) Decisio
 	e, end, found := ends(r.DivergingEpoch)
 	if found {
 		d.Offset = min(end, r.DivergingEnd)
-		d.Reason = fmt.Sprintf("its epoch %d ends at %d, local epoch %d ends at %d", r.DivergingEpoch, r.DivergingEnd, e, end)
+		d.Reason = fmt.Sprintf("its epoch %d ends at %d, local epoch %d ends at %d",
+			r.DivergingEpoch, r.DivergingEnd, e, end)
 	} else {
-		d.Reason = fmt.Sprintf("its epoch %d ends at %d, and the local log has no epoch that old", r.DivergingEpoch, r.DivergingEnd)
+		d.Reason = fmt.Sprintf("its epoch %d ends at %d, and the local log has no epoch that old",
+			r.DivergingEpoch, r.DivergingEnd)
 	}
 	d.Offset = max(0, min(d.Offset, v.Local.End))
 	return d

@@ -48,7 +48,11 @@ func (l *fetchLoop) recheckLowHighWatermark(ctx context.Context, p *partition, r
 	if !requested.refetchLast || p.reportedHW >= end {
 		return
 	}
-	reply := PartitionResponse{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
+	reply := PartitionResponse{
+		HighWatermark:  p.reportedHW,
+		DivergingEpoch: messages.NoEpoch,
+		DivergingEnd:   messages.NoOffset,
+	}
 	if _, wake := p.enqueue(queuedResponse{offset: end, refetchLast: true, response: reply}, frameBytesMax); wake {
 		l.appenders.schedule(ctx, p)
 	}
@@ -57,7 +61,9 @@ func (l *fetchLoop) recheckLowHighWatermark(ctx context.Context, p *partition, r
 // verifyLastBatch compares the first batch of a response with the last local batch. If it finds no
 // divergence, it returns the response's batches without the repeated one. If ok is false, it has
 // already dealt with the response, for example by truncating the log, and the caller must stop.
-func (pr *processor) verifyLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
+func (pr *processor) verifyLastBatch(
+	ctx context.Context, p *partition, local LocalState, queued queuedResponse,
+) (rest []byte, ok bool) {
 	first, size, err := peekHeader(queued.response.Batches, frameBytesMax)
 	switch {
 	case err != nil:
@@ -93,7 +99,9 @@ func (pr *processor) verifyLastBatch(ctx context.Context, p *partition, local Lo
 // handleMissingLastBatch handles a response that should have repeated the last local batch but
 // contains no complete batch. partial is the declared size of an incomplete batch in the response,
 // or zero.
-func (pr *processor) handleMissingLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int) {
+func (pr *processor) handleMissingLastBatch(
+	ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int,
+) {
 	switch {
 	case queued.response.HighWatermark < local.End:
 		// Either a new source leader's high watermark has not caught up yet, or the source lost
@@ -132,7 +140,9 @@ func (pr *processor) epochsAgree(ctx context.Context, p *partition, local LocalS
 // resolveDivergence finds the offset, at most limit, up to which both logs have the same records,
 // and truncates the local log to it. symptom tells the operator how the divergence was noticed. The
 // topic id is checked first, because a recreated topic also looks like a diverged log.
-func (pr *processor) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
+func (pr *processor) resolveDivergence(
+	ctx context.Context, p *partition, local LocalState, limit int64, symptom string,
+) {
 	// Block appends until the logs have been compared again. Otherwise, if the truncation below
 	// fails, new records would be appended after the diverged ones and hide the divergence.
 	p.requireComparison()
@@ -152,11 +162,14 @@ func (pr *processor) resolveDivergence(ctx context.Context, p *partition, local 
 		prefix.End = min(prefix.End, prefix.SourceStart)
 	}
 	if prefix.End < local.End {
-		pr.truncate(ctx, p, prefix.End, fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); the copy ends at %d, the source at %d",
-			prefix.End, symptom, local.End, prefix.SourceEnd))
+		pr.truncate(ctx, p, prefix.End,
+			fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); "+
+				"the copy ends at %d, the source at %d",
+				prefix.End, symptom, local.End, prefix.SourceEnd))
 		return
 	}
-	err = fmt.Errorf("%w: %s at %d, source has %d to %d", ErrSourceRange, p.tp, local.End, prefix.SourceStart, prefix.SourceEnd)
+	err = fmt.Errorf("%w: %s at %d, source has %d to %d",
+		ErrSourceRange, p.tp, local.End, prefix.SourceStart, prefix.SourceEnd)
 	if p.rangeTries++; p.rangeTries >= rangeTriesMax {
 		pr.failPartition(p, err)
 		return
@@ -168,10 +181,13 @@ func (pr *processor) resolveDivergence(ctx context.Context, p *partition, local 
 	pr.retryLater(ctx, p, err)
 }
 
-// forgetEpoch restarts an empty log where the source's begins. Such a log can still have the leader epoch of an earlier stop,
-// and Kafka rejects a fetch after an epoch that is above all of its own.
+// forgetEpoch restarts an empty log where the source's begins. Such a log can still have the leader epoch of an earlier
+// stop, and Kafka rejects a fetch after an epoch that is above all of its own.
 func (pr *processor) forgetEpoch(ctx context.Context, p *partition, end int64) {
-	why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: "the source does not know the leader epoch of the empty log"}
+	why := messages.Removal{
+		Reason: messages.RemovalSourceGap,
+		Detail: "the source does not know the leader epoch of the empty log",
+	}
 	if _, err := p.sink.RestartAt(ctx, end, why); err != nil {
 		pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, end, err))
 		return
@@ -185,7 +201,10 @@ func (pr *processor) forgetEpoch(ctx context.Context, p *partition, end int64) {
 // truncate removes the local records that diverge from the source. The partition fails instead if
 // the removal needs an operator's approval.
 func (pr *processor) truncate(ctx context.Context, p *partition, offset int64, detail string) {
-	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
+	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{
+		Reason: messages.RemovalSourceDiverged,
+		Detail: detail,
+	})
 	if err != nil {
 		pr.handleSinkError(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
 		return

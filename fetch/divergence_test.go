@@ -76,21 +76,45 @@ func TestCommonPrefixEndsWhereLogsDiverge(t *testing.T) {
 		want          int64
 		proven        bool
 	}{
-		"both empty":                         {},
-		"local empty":                        {source: sharedHistory(5)},
-		"source empty":                       {local: sharedHistory(5)},
-		"source ahead":                       {local: sharedHistory(5), source: sharedHistory(9), want: 5, proven: true},
-		"local ahead":                        {local: sharedHistory(9), source: sharedHistory(5), want: 5, proven: true},
-		"limit":                              {local: sharedHistory(9), source: sharedHistory(9), limit: 4, want: 4, proven: true},
-		"unrelated":                          {local: sharedHistory(50), source: history{}.with(0, 60, 1, "other")},
-		"stop markers":                       {local: sharedHistory(5).with(5, 7, 11, "marker"), source: sharedHistory(9), want: 5, proven: true},
-		"same epoch on both sides":           {local: sharedHistory(5).with(5, 90, 2, "a"), source: sharedHistory(5).with(5, 99, 2, "b"), want: 5, proven: true},
-		"interleaved epochs":                 {local: sharedHistory(7).with(7, 9, 3, "a"), source: sharedHistory(5).with(5, 8, 2, "b").with(8, 12, 4, "b"), want: 5, proven: true},
-		"rewritten on the source":            {local: sharedHistory(10).withBatch(pair), source: sharedHistory(10).withBatch(cleaned), want: 12, proven: true},
-		"rewritten locally":                  {local: sharedHistory(10).withBatch(cleaned), source: sharedHistory(10).withBatch(pair), want: 12, proven: true},
-		"compacted away":                     {local: sharedHistory(50), source: sharedHistory(60)[55:], want: 50},
-		"removed by retention":               {local: sharedHistory(50), source: sharedHistory(60)[55:], start: 55, want: 50},
-		"difference above a compacted range": {local: sharedHistory(90), source: sharedHistory(3).with(80, 90, 1, "b"), want: 3, proven: true},
+		"both empty":   {},
+		"local empty":  {source: sharedHistory(5)},
+		"source empty": {local: sharedHistory(5)},
+		"source ahead": {
+			local: sharedHistory(5), source: sharedHistory(9), want: 5, proven: true,
+		},
+		"local ahead": {
+			local: sharedHistory(9), source: sharedHistory(5), want: 5, proven: true,
+		},
+		"limit": {
+			local: sharedHistory(9), source: sharedHistory(9), limit: 4, want: 4, proven: true,
+		},
+		"unrelated": {local: sharedHistory(50), source: history{}.with(0, 60, 1, "other")},
+		"stop markers": {
+			local: sharedHistory(5).with(5, 7, 11, "marker"), source: sharedHistory(9), want: 5, proven: true,
+		},
+		"same epoch on both sides": {
+			local: sharedHistory(5).with(5, 90, 2, "a"), source: sharedHistory(5).with(5, 99, 2, "b"),
+			want: 5, proven: true,
+		},
+		"interleaved epochs": {
+			local: sharedHistory(7).with(7, 9, 3, "a"), source: sharedHistory(5).with(5, 8, 2, "b").with(8, 12, 4, "b"),
+			want: 5, proven: true,
+		},
+		"rewritten on the source": {
+			local: sharedHistory(10).withBatch(pair), source: sharedHistory(10).withBatch(cleaned),
+			want: 12, proven: true,
+		},
+		"rewritten locally": {
+			local: sharedHistory(10).withBatch(cleaned), source: sharedHistory(10).withBatch(pair),
+			want: 12, proven: true,
+		},
+		"compacted away": {local: sharedHistory(50), source: sharedHistory(60)[55:], want: 50},
+		"removed by retention": {
+			local: sharedHistory(50), source: sharedHistory(60)[55:], start: 55, want: 50,
+		},
+		"difference above a compacted range": {
+			local: sharedHistory(90), source: sharedHistory(3).with(80, 90, 1, "b"), want: 3, proven: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			want := fetch.Prefix{End: tc.want, Proven: tc.proven, SourceStart: tc.start}
@@ -140,8 +164,10 @@ func TestSourceDataLossTruncatesMirrorOnlyWhenForced(t *testing.T) {
 		"regrown to our end":     {sharedHistory(20).with(20, 25, 1, "new"), 20},
 		"regrown in part":        {sharedHistory(10).with(10, 15, 1, "new"), 10},
 		"regrown and compacted":  {sharedHistory(20).with(20, 21, 2, "new").with(26, 27, 2, "new"), 20},
-		"regrown in one batch":   {sharedHistory(20).withBatch(stub.Spec{Base: 20, Epoch: 1, Records: make([]stub.Record, 9)}), 20},
-		"epoch went back":        {history{}.with(0, 30, 0, "new"), 0},
+		"regrown in one batch": {
+			sharedHistory(20).withBatch(stub.Spec{Base: 20, Epoch: 1, Records: make([]stub.Record, 9)}), 20,
+		},
+		"epoch went back": {history{}.with(0, 30, 0, "new"), 0},
 	} {
 		for _, version := range []int16{11, 18} {
 			t.Run(fmt.Sprintf("%s, Fetch v%d", name, version), func(t *testing.T) {
@@ -171,7 +197,9 @@ func TestSourceDataLossTruncatesMirrorOnlyWhenForced(t *testing.T) {
 }
 
 func TestDivergenceIsDetectedAfterSourceLeaderReelection(t *testing.T) {
-	c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) { sharedHistory(25).replaceSourceLog(st).Epoch = 1 })
+	c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
+		sharedHistory(25).replaceSourceLog(st).Epoch = 1
+	})
 	s := newMemSink()
 	s.refuseRemoval = true
 	startMirroring(t, c, s, nil)
@@ -193,10 +221,16 @@ func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 			p.Code = kerr.OffsetOutOfRange.Code
 			p.HWLag = 5
 		}},
-		"out of range and no offsets": {change: func(p *stub.Partition) { p.Code = kerr.OffsetOutOfRange.Code }, listOffsets: kerr.OffsetNotAvailable.Code},
-		"empty responses":             {change: func(*stub.Partition) {}, empty: true},
-		"last batch expired":          {change: func(p *stub.Partition) { p.Fill(1); p.Trim(25) }},
-		"last batch compacted":        {change: func(p *stub.Partition) { p.Fill(1); p.Batches = slices.Delete(p.Batches, 20, 25) }},
+		"out of range and no offsets": {
+			change:      func(p *stub.Partition) { p.Code = kerr.OffsetOutOfRange.Code },
+			listOffsets: kerr.OffsetNotAvailable.Code,
+		},
+		"empty responses":    {change: func(*stub.Partition) {}, empty: true},
+		"last batch expired": {change: func(p *stub.Partition) { p.Fill(1); p.Trim(25) }},
+		"last batch compacted": {change: func(p *stub.Partition) {
+			p.Fill(1)
+			p.Batches = slices.Delete(p.Batches, 20, 25)
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
@@ -217,7 +251,9 @@ func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 			s := sharedHistory(25).toSink(t)
 			s.refuseRemoval = true
 			startMirroring(t, c, s, anyEpoch)
-			require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) > 5 }))
+			require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
+				return len(fetchRequests(seen)) > 5
+			}))
 			healed.Store(true)
 			c.Update(func(st *stub.State) {
 				p := st.Topics["t"].Partitions[0]
@@ -273,7 +309,8 @@ func TestTruncatesAfterTwoQuickElections(t *testing.T) {
 	}
 	startMirroring(t, c, s, func(a *fetch.Assignment) { a.LeaderEpoch = 3 })
 	truncation := waitEvent[fetch.Truncated](t, s)
-	require.Equal(t, fetch.Truncation{From: 18, To: 25, Records: 7, Bytes: truncation.Truncation.Bytes}, truncation.Truncation)
+	require.Equal(t, fetch.Truncation{From: 18, To: 25, Records: 7, Bytes: truncation.Truncation.Bytes},
+		truncation.Truncation)
 	s.waitEnd(t, 30)
 	for _, b := range s.batches {
 		if b.h.BaseOffset >= 18 {

@@ -64,24 +64,48 @@ type errorPolicy struct {
 
 // errorPolicies lists the expected Fetch error codes. Any other code causes a backoff.
 var errorPolicies = []errorPolicy{
-	{1, "OFFSET_OUT_OF_RANGE", actionOutOfRange, zapcore.WarnLevel, false, "retention overtook the mirror, or the source lost data"},
-	{2, "CORRUPT_MESSAGE", actionBackoff, zapcore.ErrorLevel, false, "the source failed to read its log; a retry may succeed"},
+	{
+		1, "OFFSET_OUT_OF_RANGE", actionOutOfRange, zapcore.WarnLevel, false,
+		"retention overtook the mirror, or the source lost data",
+	},
+	{
+		2, "CORRUPT_MESSAGE", actionBackoff, zapcore.ErrorLevel, false,
+		"the source failed to read its log; a retry may succeed",
+	},
 	{87, "INVALID_RECORD", actionBackoff, zapcore.ErrorLevel, false, "as CORRUPT_MESSAGE"},
-	{codeUnknownTopic, "UNKNOWN_TOPIC_OR_PARTITION", actionRefresh, zapcore.WarnLevel, true, "the metadata refresh detects a deleted topic"},
+	{
+		codeUnknownTopic, "UNKNOWN_TOPIC_OR_PARTITION", actionRefresh, zapcore.WarnLevel, true,
+		"the metadata refresh detects a deleted topic",
+	},
 	{codeUnknownTopicID, "UNKNOWN_TOPIC_ID", actionRefresh, zapcore.WarnLevel, true, "as UNKNOWN_TOPIC_OR_PARTITION"},
-	{codeInconsistentTopicID, "INCONSISTENT_TOPIC_ID", actionRefresh, zapcore.WarnLevel, true, "as UNKNOWN_TOPIC_OR_PARTITION"},
+	{
+		codeInconsistentTopicID, "INCONSISTENT_TOPIC_ID", actionRefresh, zapcore.WarnLevel, true,
+		"as UNKNOWN_TOPIC_OR_PARTITION",
+	},
 	{5, "LEADER_NOT_AVAILABLE", actionRefresh, zapcore.WarnLevel, false, "a leader election is in progress"},
 	{9, "REPLICA_NOT_AVAILABLE", actionRefresh, zapcore.WarnLevel, false, "a leader election is in progress"},
 	{codeNotLeader, "NOT_LEADER_OR_FOLLOWER", actionLeader, zapcore.InfoLevel, false, "the leader moved"},
-	{codeFencedLeaderEpoch, "FENCED_LEADER_EPOCH", actionLeader, zapcore.InfoLevel, false, "the leader epoch in the request is stale"},
+	{
+		codeFencedLeaderEpoch, "FENCED_LEADER_EPOCH", actionLeader, zapcore.InfoLevel, false,
+		"the leader epoch in the request is stale",
+	},
 	{75, "UNKNOWN_LEADER_EPOCH", actionBackoff, zapcore.InfoLevel, false, "the source broker's metadata is stale"},
 	{29, "TOPIC_AUTHORIZATION_FAILED", actionBackoff, zapcore.ErrorLevel, false, "access may be granted later"},
-	{56, "KAFKA_STORAGE_ERROR", actionBackoff, zapcore.WarnLevel, false, "a source disk failed; the source will elect another leader"},
+	{
+		56, "KAFKA_STORAGE_ERROR", actionBackoff, zapcore.WarnLevel, false,
+		"a source disk failed; the source will elect another leader",
+	},
 	{70, "FETCH_SESSION_ID_NOT_FOUND", actionNewSession, zapcore.DebugLevel, false, "the source evicted our session"},
 	{71, "INVALID_FETCH_SESSION_EPOCH", actionNewSession, zapcore.DebugLevel, false, "a response was lost"},
-	{106, "FETCH_SESSION_TOPIC_ID_ERROR", actionNewSession, zapcore.DebugLevel, false, "names and ids may not be mixed in a session"},
+	{
+		106, "FETCH_SESSION_TOPIC_ID_ERROR", actionNewSession, zapcore.DebugLevel, false,
+		"names and ids may not be mixed in a session",
+	},
 	{109, "OFFSET_MOVED_TO_TIERED_STORAGE", actionBackoff, zapcore.WarnLevel, false, "not expected for consumers"},
-	{35, "UNSUPPORTED_VERSION", actionBackoff, zapcore.WarnLevel, false, "the source was downgraded; a new connection negotiates again"},
+	{
+		35, "UNSUPPORTED_VERSION", actionBackoff, zapcore.WarnLevel, false,
+		"the source was downgraded; a new connection negotiates again",
+	},
 }
 
 func policyFor(code int16) errorPolicy {
@@ -90,5 +114,11 @@ func policyFor(code int16) errorPolicy {
 			return r
 		}
 	}
-	return errorPolicy{Code: code, Name: "other", Action: actionBackoff, Level: zapcore.WarnLevel, Why: "not in the table"}
+	return errorPolicy{
+		Code:   code,
+		Name:   "other",
+		Action: actionBackoff,
+		Level:  zapcore.WarnLevel,
+		Why:    "not in the table",
+	}
 }

@@ -133,7 +133,8 @@ func IsConnection(err error) bool {
 // IsLoginFailure reports whether err is a failure of TLS, of authentication or of the service that issues the
 // credentials. It does not mean that the source is down.
 func IsLoginFailure(err error) bool {
-	return auth.IsFailure(err) || auth.IsIssuerFailure(err) || auth.Advice(err) != "" || isAny(err, messages.ErrInvalidConfig, errWrongProtocol)
+	return auth.IsFailure(err) || auth.IsIssuerFailure(err) || auth.Advice(err) != "" ||
+		isAny(err, messages.ErrInvalidConfig, errWrongProtocol)
 }
 
 // IsLeaderChange reports whether a fetch can get err while a broker restarts or a leader moves, on either cluster. A
@@ -142,7 +143,8 @@ func IsLeaderChange(err error) bool {
 	if op, ok := errors.AsType[*net.OpError](err); ok && IsConnection(err) {
 		return op.Op == "dial" || op.Op == "read" || op.Op == "write" // the others are TLS alerts
 	}
-	return isAny(err, io.EOF, io.ErrUnexpectedEOF, kerr.NotLeaderForPartition, kerr.LeaderNotAvailable, kerr.ReplicaNotAvailable,
+	return isAny(err, io.EOF, io.ErrUnexpectedEOF, kerr.NotLeaderForPartition, kerr.LeaderNotAvailable,
+		kerr.ReplicaNotAvailable,
 		kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, messages.ErrNotLeader, messages.ErrFencedLeaderEpoch)
 }
 
@@ -151,13 +153,14 @@ func IsUnknownToLeader(err error) bool {
 	return isAny(err, kerr.UnknownTopicOrPartition, kerr.UnknownTopicID)
 }
 
-// IsTransient reports whether a request failed for a reason that says nothing about what the source permits or supports,
-// such as the restart of a broker.
+// IsTransient reports whether a request failed for a reason that says nothing about what the source permits or
+// supports, such as the restart of a broker.
 func IsTransient(err error) bool {
 	if code, ok := errors.AsType[*CodeError](err); ok {
 		return kerr.IsRetriable(kerr.ErrorForCode(code.Code))
 	}
-	return IsConnection(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrClosed)
+	return IsConnection(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, ErrClosed)
 }
 
 // ConnectionError means that a request to the source received no response.

@@ -20,11 +20,13 @@ import (
 
 func TestConnectionErrorSuggestsConfig(t *testing.T) {
 	for want, err := range map[string]error{
-		"ssl.truststore":                        fmt.Errorf("unable to dial: %w", x509.UnknownAuthorityError{}),
-		"ssl.endpoint.identification.algorithm": x509.HostnameError{Certificate: &x509.Certificate{DNSNames: []string{"node1"}}, Host: "node2"},
-		"sasl.jaas.config":                      fmt.Errorf("%w: no", kerr.SaslAuthenticationFailed),
-		"sasl.mechanism":                        kerr.UnsupportedSaslMechanism,
-		"ssl.keystore":                          errors.New("remote error: tls: certificate required"),
+		"ssl.truststore": fmt.Errorf("unable to dial: %w", x509.UnknownAuthorityError{}),
+		"ssl.endpoint.identification.algorithm": x509.HostnameError{
+			Certificate: &x509.Certificate{DNSNames: []string{"node1"}}, Host: "node2",
+		},
+		"sasl.jaas.config": fmt.Errorf("%w: no", kerr.SaslAuthenticationFailed),
+		"sasl.mechanism":   kerr.UnsupportedSaslMechanism,
+		"ssl.keystore":     errors.New("remote error: tls: certificate required"),
 	} {
 		connErr := &fetch.ConnectionError{Address: "a:1", Request: "Metadata", Err: err}
 		require.ErrorContains(t, connErr, want)
@@ -34,7 +36,9 @@ func TestConnectionErrorSuggestsConfig(t *testing.T) {
 }
 
 func TestClosedConnectionMayBeAnOutage(t *testing.T) {
-	err := &fetch.ConnectionError{Address: "a:1", Request: "Metadata", Err: fmt.Errorf("read: %w", &kgo.ErrFirstReadEOF{})}
+	err := &fetch.ConnectionError{
+		Address: "a:1", Request: "Metadata", Err: fmt.Errorf("read: %w", &kgo.ErrFirstReadEOF{}),
+	}
 	require.ErrorContains(t, err, "the broker is down behind a proxy, or security.protocol")
 }
 
@@ -63,7 +67,10 @@ func TestPartitionRecoversFromErrorCodes(t *testing.T) {
 	t.Parallel()
 	for _, code := range []int16{2, 3, 5, 9, 29, 35, 56, 75, 87, 100, 103, 109, 42} {
 		t.Run(strconv.Itoa(int(code)), func(t *testing.T) {
-			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5); topic.Partitions[0].Code = code })
+			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+				topic.Partitions[0].Fill(5)
+				topic.Partitions[0].Code = code
+			})
 			s := newMemSink()
 			w, lag := startMirroring(t, c, s, nil)
 			testkit.Eventually(t, func() bool { return lag.Snapshot().LastError != nil })

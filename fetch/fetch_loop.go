@@ -176,7 +176,13 @@ func (l *fetchLoop) finishFetch(ctx context.Context, call *fetchCall) {
 		bounded := l.handleResponse(ctx, call.plan, resp, int64(call.limit))
 		l.planner.rotateFetchOrder(resp, call.plan, &l.session, call.transfer >= slowResponse)
 		l.pace.Observe(call.received, call.transfer)
-		l.window.adjust(windowSample{bounded: bounded, wait: call.wait, elapsed: call.elapsed, bytes: l.lastBytes, backlog: int64(backlog)})
+		l.window.adjust(windowSample{
+			bounded: bounded,
+			wait:    call.wait,
+			elapsed: call.elapsed,
+			bytes:   l.lastBytes,
+			backlog: int64(backlog),
+		})
 	} else if ctx.Err() == nil {
 		if isOversized(call.err) {
 			l.failOversizedPartitions(ctx, call.plan)
@@ -207,12 +213,15 @@ func (l *fetchLoop) handleConnectionError(plan fetchPlan, err *ConnectionError) 
 	case auth.IsFailure(err), errors.Is(err, ErrOtherCluster):
 		level = zapcore.ErrorLevel
 	}
-	l.log.Log(level, "fetch from source broker failed; retrying after a backoff", zap.Error(err), zap.Duration("backoff", l.cfg.Backoff))
+	l.log.Log(level, "fetch from source broker failed; retrying after a backoff", zap.Error(err),
+		zap.Duration("backoff", l.cfg.Backoff))
 }
 
 // handleResponse distributes a response to its partitions. limit is the requested maximum response
 // size. bounded reports whether larger limits would probably have returned more data.
-func (l *fetchLoop) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.FetchResponse, limit int64) (bounded bool) {
+func (l *fetchLoop) handleResponse(
+	ctx context.Context, plan fetchPlan, resp *kmsg.FetchResponse, limit int64,
+) (bounded bool) {
 	now := l.clock.Now()
 	l.conn.recordResponse()
 	if resp.ThrottleMillis > 0 {
@@ -224,7 +233,8 @@ func (l *fetchLoop) handleResponse(ctx context.Context, plan fetchPlan, resp *km
 	}
 	incremental := l.session.epoch != 0
 	if !plan.pipelined && !l.session.handleResponse(resp.Version, resp.SessionID) {
-		l.log.Debug("discarded a fetch response with an unexpected session id; starting a new fetch session", zap.Int32("session_id", resp.SessionID))
+		l.log.Debug("discarded a fetch response with an unexpected session id; starting a new fetch session",
+			zap.Int32("session_id", resp.SessionID))
 		return false
 	}
 	l.sessionErrors = 0
@@ -250,7 +260,10 @@ func (l *fetchLoop) handleResponse(ctx context.Context, plan fetchPlan, resp *km
 			tp := messages.TopicPartition{Topic: name, Partition: t.Partitions[i].Partition}
 			if m, ok := plan.members[tp]; ok {
 				inResponse[tp] = struct{}{}
-				n := l.queueResponse(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, fetchTiming: e})
+				n := l.queueResponse(ctx, m, &t.Partitions[i], brokers, queuedResponse{
+					version:     resp.Version,
+					fetchTiming: e,
+				})
 				total += n
 				bounded = bounded || n > int64(m.maxBytes/2)
 				gather.add(t.Partitions[i].RecordBatches, m.p.isLagging())
@@ -269,7 +282,10 @@ func (l *fetchLoop) handleResponse(ctx context.Context, plan fetchPlan, resp *km
 
 // observeUnlisted updates the lag of the requested partitions that the response does not list. An incremental
 // response omits a partition that has not changed, and a throttled one may omit any.
-func (l *fetchLoop) observeUnlisted(ctx context.Context, plan fetchPlan, inResponse map[messages.TopicPartition]struct{}, version int16, e fetchTiming, incremental bool) {
+func (l *fetchLoop) observeUnlisted(
+	ctx context.Context, plan fetchPlan, inResponse map[messages.TopicPartition]struct{}, version int16,
+	e fetchTiming, incremental bool,
+) {
 	for i, p := range plan.partitions {
 		switch _, listed := inResponse[plan.entries[i].tp]; {
 		case listed:
@@ -295,7 +311,9 @@ func (l *fetchLoop) delayNextRequest(until time.Time) {
 func (l *fetchLoop) handleResponseError(plan fetchPlan, now time.Time, code int16) {
 	policy := policyFor(code)
 	err := codeError("Fetch", code, nil)
-	l.log.Log(policy.Level, "source broker rejected a fetch request; the request will be retried", zap.Int16("error_code", code), zap.String("error_name", policy.Name), zap.String("action", policy.Action.String()))
+	l.log.Log(policy.Level, "source broker rejected a fetch request; the request will be retried",
+		zap.Int16("error_code", code), zap.String("error_name", policy.Name),
+		zap.String("action", policy.Action.String()))
 	const sessionIDNotFound = 70
 	l.session.restart(code != sessionIDNotFound)
 	l.sessionErrors++
@@ -309,7 +327,10 @@ func (l *fetchLoop) handleResponseError(plan fetchPlan, now time.Time, code int1
 }
 
 // queueResponse queues one partition's response and returns the size of its batches in bytes.
-func (l *fetchLoop) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
+func (l *fetchLoop) queueResponse(
+	ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition,
+	brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse,
+) int64 {
 	if err := checkFetchedPartition(kp); err != nil {
 		kp = &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.UnknownServerError.Code}
 		queued.fail = err

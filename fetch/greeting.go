@@ -38,7 +38,8 @@ var (
 )
 
 // IsSilence reports whether err means that nothing responded: a timeout, a failed name lookup, or a connection that
-// was refused, reset or closed. It is false for a failed login, and for a local fault such as a lack of file descriptors.
+// was refused, reset or closed. It is false for a failed login, and for a local fault such as a lack of file
+// descriptors.
 func IsSilence(err error) bool {
 	if IsLoginFailure(err) {
 		return false
@@ -97,7 +98,8 @@ func exchangeVersions(ctx context.Context, security auth.Config, address string)
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	formatter := kmsg.NewRequestFormatter(kmsg.FormatterClientID(softwareName))
-	if _, err := conn.Write(formatter.AppendRequest(nil, kmsg.NewPtrApiVersionsRequest(), greetingCorrelation)); err != nil {
+	if _, err := conn.Write(formatter.AppendRequest(nil, kmsg.NewPtrApiVersionsRequest(),
+		greetingCorrelation)); err != nil {
 		return err
 	}
 	var header [8]byte // the size and the correlation ID

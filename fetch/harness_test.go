@@ -51,11 +51,15 @@ func startStubWithTopic(tb testing.TB, partitions int, change func(*stub.State, 
 }
 
 func assignment(s *memSink, partition int32) fetch.Assignment {
-	return fetch.Assignment{TopicPartition: tp("t", partition), TopicID: topicID, Sink: s, Lag: fetch.NewLag(), Notify: s.notify}
+	return fetch.Assignment{
+		TopicPartition: tp("t", partition), TopicID: topicID, Sink: s, Lag: fetch.NewLag(), Notify: s.notify,
+	}
 }
 
 // startMirroring starts a worker that mirrors partition 0 of topic "t" into s.
-func startMirroring(tb testing.TB, c *stub.Cluster, s *memSink, change func(*fetch.Assignment)) (*fetch.Worker, *fetch.Lag) {
+func startMirroring(
+	tb testing.TB, c *stub.Cluster, s *memSink, change func(*fetch.Assignment),
+) (*fetch.Worker, *fetch.Lag) {
 	tb.Helper()
 	w := newWorker(tb, c.Address(), nil)
 	a := assignment(s, 0)

@@ -37,6 +37,7 @@ func (pr *processor) checkTopic(ctx context.Context, p *partition, strict bool) 
 	case id.IsZero() || id == p.id:
 		return true
 	}
-	pr.failPartition(p, fmt.Errorf("%w: topic %s has id %s on the source and %s locally", ErrTopicRecreated, p.tp.Topic, id, p.id))
+	pr.failPartition(p, fmt.Errorf("%w: topic %s has id %s on the source and %s locally",
+		ErrTopicRecreated, p.tp.Topic, id, p.id))
 	return false
 }

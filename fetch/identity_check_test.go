@@ -56,7 +56,9 @@ func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 			})
 			before := len(c.Seen(keyFetch))
 			require.NoError(t, c.Broker(0).Up())
-			require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+3 }))
+			require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
+				return len(fetchRequests(seen)) >= before+3
+			}))
 			require.ErrorIs(t, a.Lag.Snapshot().LastError.Err, fetch.ErrOtherCluster)
 			require.ErrorContains(t, a.Lag.Snapshot().LastError.Err, "other")
 			require.Equal(t, want, sink.bytes())
@@ -94,7 +96,9 @@ func TestClusterIDIsVerifiedOncePerConnection(t *testing.T) {
 	sink.waitEnd(t, 10)
 	for iteration := 1; iteration <= 3; iteration++ {
 		before := len(c.Seen(keyFetch))
-		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+30 }))
+		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
+			return len(fetchRequests(seen)) >= before+30
+		}))
 		require.Len(t, c.Seen(keyMetadata), iteration)
 		c.Broker(0).Down()
 		require.NoError(t, c.Broker(0).Up())
@@ -114,7 +118,9 @@ func TestRecreatedTopicFailsPartition(t *testing.T) {
 				s := newMemSink()
 				other := newMemSink()
 				w, _ := startMirroring(t, c, s, nil)
-				require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("other", 0), TopicID: messages.TopicID{9}, Sink: other, Notify: other.notify}))
+				require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+					TopicPartition: tp("other", 0), TopicID: messages.TopicID{9}, Sink: other, Notify: other.notify,
+				}))
 				s.waitEnd(t, 10)
 				c.Update(func(st *stub.State) { delete(st.Topics, "t") })
 				waitEvent[fetch.RefreshWanted](t, s)

@@ -45,7 +45,8 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			for i := range sinks {
 				sinks[i] = newMemSink()
 				require.NoError(t, w.Add(t.Context(), fetch.Assignment{
-					TopicPartition: tp("t", int32(i)), TopicID: topic.ID, LeaderEpoch: topic.Partitions[i].Leader.Epoch, Sink: sinks[i], Notify: sinks[i].notify,
+					TopicPartition: tp("t", int32(i)), TopicID: topic.ID, LeaderEpoch: topic.Partitions[i].Leader.Epoch,
+					Sink: sinks[i], Notify: sinks[i].notify,
 				}))
 			}
 			cl, err := c.Client()
@@ -65,7 +66,8 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			for _, epoch := range []int32{0, 10} {
 				local := history{sinks[0].batches[0].b}
 				end := sinks[0].batches[0].h.LastOffset() + 1
-				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").toSink(t), 300)
+				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0),
+					local.with(end, 300, epoch, "local").toSink(t), 300)
 				require.NoError(t, err)
 				require.Equal(t, fetch.Prefix{End: end, Proven: true, SourceEnd: 254}, prefix)
 			}
@@ -73,7 +75,8 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			sinks[0].waitFor(t, "log start 120", func() bool { return sinks[0].start == 120 })
 			configs, err := src.TopicConfigs(t.Context(), []string{"t"})
 			require.NoError(t, err)
-			require.Equal(t, map[string]string{"segment.bytes": "1000000000", "max.message.bytes": "9000000"}, configs["t"].Overrides)
+			require.Equal(t, map[string]string{"segment.bytes": "1000000000", "max.message.bytes": "9000000"},
+				configs["t"].Overrides)
 			m, err := src.AllMirrors(t.Context())
 			require.NoError(t, err)
 			require.False(t, m.Supported)
@@ -82,11 +85,15 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			// The source's log start offset now lies inside a batch. Mirroring into an empty log must
 			// still work.
 			late := newMemSink()
-			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: topic.Partitions[0].Leader.Epoch, Sink: late, Notify: late.notify}))
+			require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+				TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: topic.Partitions[0].Leader.Epoch,
+				Sink: late, Notify: late.notify,
+			}))
 			late.waitEnd(t, ends["t"][0].Offset)
 			late.waitFor(t, "log start 120", func() bool { return late.start == 120 })
 			require.Zero(t, countEvents[fetch.Failed](late))
-			require.True(t, bytes.HasSuffix(sinks[0].bytes(), late.bytes()) || bytes.HasSuffix(late.bytes(), sinks[0].bytes()))
+			require.True(t, bytes.HasSuffix(sinks[0].bytes(), late.bytes()) ||
+				bytes.HasSuffix(late.bytes(), sinks[0].bytes()))
 		})
 	}
 }
@@ -119,14 +126,21 @@ func fillRealTopic(t *testing.T, c *kafka.Cluster) {
 	require.NoError(t, err)
 	defer admin.Close()
 	testkit.CreateTopic(t, admin, "t", 2, 1, "segment.bytes=1000000000", "max.message.bytes=9000000")
-	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
+	codecs := []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	}
 	for i, codec := range codecs {
-		cl, err := c.Client(kgo.ProducerBatchCompression(codec), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(20*time.Millisecond), kgo.ProducerBatchMaxBytes(9000000-1000), kgo.DefaultProduceTopic("t"))
+		cl, err := c.Client(kgo.ProducerBatchCompression(codec), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			kgo.ProducerLinger(20*time.Millisecond), kgo.ProducerBatchMaxBytes(9000000-1000),
+			kgo.DefaultProduceTopic("t"))
 		require.NoError(t, err)
 		for partition := range int32(2) {
 			var records []*kgo.Record
 			for j := range 50 {
-				records = append(records, &kgo.Record{Partition: partition, Key: []byte{byte(j)}, Value: slices.Repeat([]byte{byte(j), byte(i)}, 100)})
+				records = append(records, &kgo.Record{
+					Partition: partition, Key: []byte{byte(j)}, Value: slices.Repeat([]byte{byte(j), byte(i)}, 100),
+				})
 			}
 			require.NoError(t, cl.ProduceSync(t.Context(), records...).FirstErr())
 		}
@@ -135,10 +149,12 @@ func fillRealTopic(t *testing.T, c *kafka.Cluster) {
 		cl.Close()
 	}
 	for _, end := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryAbort} {
-		cl, err := c.Client(kgo.TransactionalID("tx"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DefaultProduceTopic("t"))
+		cl, err := c.Client(kgo.TransactionalID("tx"), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			kgo.DefaultProduceTopic("t"))
 		require.NoError(t, err)
 		require.NoError(t, cl.BeginTransaction())
-		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Partition: 0, Value: []byte("in a transaction")}).FirstErr())
+		require.NoError(t,
+			cl.ProduceSync(t.Context(), &kgo.Record{Partition: 0, Value: []byte("in a transaction")}).FirstErr())
 		require.NoError(t, cl.EndTransaction(t.Context(), end))
 		cl.Close()
 	}
@@ -187,7 +203,9 @@ func TestWorkerFollowsApacheKafkaLeaderChange(t *testing.T) {
 	s := newMemSink()
 	at := func(l fetch.Leader) {
 		w := newWorker(t, l.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = l.ID })
-		require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: id, LeaderEpoch: l.Epoch, Sink: s, Notify: s.notify}))
+		require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+			TopicPartition: tp("t", 0), TopicID: id, LeaderEpoch: l.Epoch, Sink: s, Notify: s.notify,
+		}))
 	}
 	at(leader)
 	s.waitEnd(t, 20)
@@ -234,7 +252,10 @@ func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 			leader := topics.Topics["t"].Partitions[0].Leader
 			s := newMemSink()
 			w := newWorker(t, leader.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = leader.ID })
-			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topics.Topics["t"].ID, LeaderEpoch: leader.Epoch, Sink: s, Notify: s.notify}))
+			require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+				TopicPartition: tp("t", 0), TopicID: topics.Topics["t"].ID, LeaderEpoch: leader.Epoch,
+				Sink: s, Notify: s.notify,
+			}))
 			s.waitEnd(t, 10)
 			before := s.bytes()
 			_, err = admin.DeleteTopic(t.Context(), "t")
@@ -268,7 +289,9 @@ func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 func TestWorkerTruncatesAfterApacheKafkaUncleanElection(t *testing.T) {
 	kafka.Require(t)
 	// Broker 3 has no replica. It only keeps the controller quorum available.
-	c := kafka.Start(t, kafka.Options{Brokers: 3, Properties: map[string]string{"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}})
+	c := kafka.Start(t, kafka.Options{
+		Brokers: 3, Properties: map[string]string{"unclean.leader.election.enable": "true", "min.insync.replicas": "1"},
+	})
 	cl, err := c.Client(kgo.DefaultProduceTopic("t"), kgo.RequiredAcks(kgo.AllISRAcks()))
 	require.NoError(t, err)
 	defer cl.Close()
@@ -292,7 +315,9 @@ func TestWorkerTruncatesAfterApacheKafkaUncleanElection(t *testing.T) {
 		})
 		l := topic.Partitions[0].Leader
 		w := newWorker(t, l.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = l.ID })
-		require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: l.Epoch, Sink: s, Notify: s.notify}))
+		require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+			TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: l.Epoch, Sink: s, Notify: s.notify,
+		}))
 	}
 	at(1)
 	s.waitEnd(t, 30)

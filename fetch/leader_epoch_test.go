@@ -20,7 +20,8 @@ func TestBatchAboveLocalEpochRejectsResponse(t *testing.T) {
 	s := newMemSink()
 	s.leaderEpoch = 6
 	w, _ := startMirroring(t, c, s, func(a *fetch.Assignment) { a.LeaderEpoch = 7 })
-	require.Equal(t, fetch.BatchEpochAboveLocal{BatchEpoch: 7, LeaderEpoch: 6}, waitEvent[fetch.BatchEpochAboveLocal](t, s))
+	require.Equal(t, fetch.BatchEpochAboveLocal{BatchEpoch: 7, LeaderEpoch: 6},
+		waitEvent[fetch.BatchEpochAboveLocal](t, s))
 	require.Equal(t, int64(0), s.State().End)
 	require.Zero(t, w.Len())
 	// After the local leader epoch is bumped, the rejected batches are fetched again.
@@ -39,7 +40,8 @@ func TestBatchAboveSourceEpochIsReported(t *testing.T) {
 	})
 	s := newMemSink()
 	startMirroring(t, c, s, nil)
-	require.Equal(t, fetch.BatchEpochAboveSource{BatchEpoch: 5, SourceEpoch: 0}, waitEvent[fetch.BatchEpochAboveSource](t, s))
+	require.Equal(t, fetch.BatchEpochAboveSource{BatchEpoch: 5, SourceEpoch: 0},
+		waitEvent[fetch.BatchEpochAboveSource](t, s))
 	require.Zero(t, s.State().End)
 }
 
@@ -72,7 +74,8 @@ func TestSourceLeaderReelectionRequestsEpochBump(t *testing.T) {
 	s.waitEnd(t, 6)
 	require.Zero(t, countEvents[fetch.NearEpoch](s), "the source epoch is not near the local one yet")
 	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Epoch = 98 })
-	require.Equal(t, fetch.NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: 98, LeaderEpoch: 100}, waitEvent[fetch.NearEpoch](t, s))
+	require.Equal(t, fetch.NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: 98, LeaderEpoch: 100},
+		waitEvent[fetch.NearEpoch](t, s))
 }
 
 func TestWorkerDetectsSourceLeaderChange(t *testing.T) {

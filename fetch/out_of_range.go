@@ -56,9 +56,11 @@ func (pr *processor) skipDeletedOffsets(ctx context.Context, p *partition, v Vie
 	}
 	fresh := v.Local.End == 0 && v.Local.LogStart == 0
 	if fresh {
-		pr.log.Info("mirroring starts at the source's log start offset", p.logField(), zap.Int64(messages.FieldOffset, start))
+		pr.log.Info("mirroring starts at the source's log start offset", p.logField(),
+			zap.Int64(messages.FieldOffset, start))
 	} else {
-		pr.log.Warn("source deleted records before they were mirrored; resumed at the source's log start offset", p.logField(), zap.Int64("first_missed_offset", v.FetchOffset), zap.Int64("source_log_start", start))
+		pr.log.Warn("source deleted records before they were mirrored; resumed at the source's log start offset",
+			p.logField(), zap.Int64("first_missed_offset", v.FetchOffset), zap.Int64("source_log_start", start))
 	}
 	p.notify(GapSkipped{From: v.FetchOffset, To: start, Fresh: fresh, Truncation: truncation})
 	p.resumeAtLogEnd()

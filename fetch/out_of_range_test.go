@@ -45,7 +45,8 @@ func TestGapIsSkippedWhenRetentionOvertakesMirror(t *testing.T) {
 	require.Equal(t, sourceBytes(c, 0), s.bytes())
 }
 
-// After a failover to a target, retention can empty both logs. The local one then still has the leader epoch of its stop.
+// After a failover to a target, retention can empty both logs. The local one then still has the leader epoch of its
+// stop.
 func TestEmptyLogForgetsAnEpochThatTheSourceDoesNotKnow(t *testing.T) {
 	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(30)
@@ -81,7 +82,8 @@ func TestBatchContainingLogStartIsMirroredInFull(t *testing.T) {
 	}
 	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		p := topic.Partitions[0]
-		p.Put(stub.Build(stub.Spec{Base: 0, Records: ten}), stub.Build(stub.Spec{Base: 10, Records: ten}), stub.Build(stub.Spec{Base: 20, Records: ten}))
+		p.Put(stub.Build(stub.Spec{Base: 0, Records: ten}), stub.Build(stub.Spec{Base: 10, Records: ten}),
+			stub.Build(stub.Spec{Base: 20, Records: ten}))
 		p.Trim(15)
 	})
 	s := newMemSink()

@@ -34,8 +34,10 @@ func (l *fetchLoop) failOversizedPartitions(ctx context.Context, r fetchPlan) {
 			search(entries[len(entries)/2:])
 		case isOversized(err):
 			m := r.members[entries[0].tp]
-			fail := fmt.Errorf("the batch of %s at offset %d exceeds the limit of %d bytes; stop the topic, or delete the batch on the source", m.p.tp, m.offset, frameBytesMax)
-			l.queueResponse(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, queuedResponse{fail: fail})
+			fail := fmt.Errorf("the batch of %s at offset %d exceeds the limit of %d bytes; "+
+				"stop the topic, or delete the batch on the source", m.p.tp, m.offset, frameBytesMax)
+			l.queueResponse(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil,
+				queuedResponse{fail: fail})
 		}
 	}
 	search(r.entries)

@@ -131,7 +131,8 @@ func isMergeable(b []byte, epoch int32) bool {
 func (q *queuedResponse) merge(later queuedResponse) bool {
 	a := &q.response
 	b := later.response
-	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version || q.comparison != later.comparison ||
+	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version ||
+		q.comparison != later.comparison ||
 		a.LogStart != b.LogStart || a.HighWatermark > b.HighWatermark || len(a.Batches) >= mergeBytesMax {
 		return false
 	}
@@ -320,7 +321,8 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	}
 	queued.next = p.next
 	queued.epoch = p.sourceLeaderEpoch
-	queued.mergeable = p.state == stateFetching && !queued.refetchLast && isMergeable(queued.response.Batches, epochBefore)
+	queued.mergeable = p.state == stateFetching && !queued.refetchLast &&
+		isMergeable(queued.response.Batches, epochBefore)
 	if n := len(p.queue); n == 0 || !p.queue[n-1].merge(queued) {
 		p.queue = append(p.queue, queued)
 	}
@@ -353,7 +355,9 @@ const (
 )
 
 // nextFetchEntry returns the partition's entry for the next request, or the reason to leave it out.
-func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool, window *window) (w fetchEntry, r readiness, until time.Time) {
+func (p *partition) nextFetchEntry(
+	now time.Time, credit int, quotaExceeded bool, window *window,
+) (w fetchEntry, r readiness, until time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	size := p.maxSize
@@ -373,7 +377,12 @@ func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool
 	case p.throttled && quotaExceeded:
 		return w, skipThrottled, until
 	}
-	w = fetchEntry{tp: p.tp, id: p.id, position: position{offset: p.next, leaderEpoch: p.sourceLeaderEpoch, lastEpoch: p.lastEpoch, maxBytes: size}, throttled: p.throttled && !p.caughtUp()}
+	w = fetchEntry{
+		tp:        p.tp,
+		id:        p.id,
+		position:  position{offset: p.next, leaderEpoch: p.sourceLeaderEpoch, lastEpoch: p.lastEpoch, maxBytes: size},
+		throttled: p.throttled && !p.caughtUp(),
+	}
 	w.partialBytes = p.partialBytes
 	if w.refetchLast = p.needsComparisonLocked(); w.refetchLast {
 		w.position.offset--

@@ -98,7 +98,9 @@ func (s *partitionSet) evict(p *partition, e Event) {
 
 // takeChanges brings order up to date, reusing its memory: it drops the partitions that have left the set and appends
 // the new ones. It also returns the partitions that were removed since the previous call, even if they are back.
-func (s *partitionSet) takeChanges(order []*partition) (updated []*partition, removed []messages.TopicPartition, changed bool) {
+func (s *partitionSet) takeChanges(
+	order []*partition,
+) (updated []*partition, removed []messages.TopicPartition, changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.changed {

@@ -11,7 +11,9 @@ import (
 )
 
 func idlePartition(n int32) *partition {
-	return newPartition(Assignment{TopicPartition: messages.TopicPartition{Topic: "t", Partition: n}, Sink: idleSink{}}, 1<<20)
+	return newPartition(Assignment{
+		TopicPartition: messages.TopicPartition{Topic: "t", Partition: n}, Sink: idleSink{},
+	}, 1<<20)
 }
 
 func TestPartitionSetReportsEachChangeOnce(t *testing.T) {
@@ -51,13 +53,16 @@ func TestAppenderPoolLimitsItsGoroutinesAndReleasesMemory(t *testing.T) {
 		budget := NewBudget(1 << 20)
 		started := make(chan struct{}, partitions)
 		finish := make(chan struct{})
-		pool := newAppenderPool(WorkerConfig{Appenders: 1, AppendersMax: 2, Budget: budget}, newWakeup(), func(context.Context, *partition, queuedResponse) {
-			started <- struct{}{}
-			<-finish
-		})
+		pool := newAppenderPool(WorkerConfig{Appenders: 1, AppendersMax: 2, Budget: budget}, newWakeup(),
+			func(context.Context, *partition, queuedResponse) {
+				started <- struct{}{}
+				<-finish
+			})
 		for n := range int32(partitions) {
 			p := idlePartition(n)
-			taken, _ := p.enqueue(queuedResponse{offset: 1, refetchLast: true, response: PartitionResponse{Batches: make([]byte, size)}}, frameBytesMax)
+			taken, _ := p.enqueue(queuedResponse{
+				offset: 1, refetchLast: true, response: PartitionResponse{Batches: make([]byte, size)},
+			}, frameBytesMax)
 			require.True(t, taken)
 			budget.Take(size)
 			pool.schedule(t.Context(), p)

@@ -75,7 +75,8 @@ func (l *fetchLoop) nextPipelinedCall() *fetchCall {
 	}
 	call.release = l.holdReservation(call.reserved)
 	new(session).fillRequest(call.req, plan.entries, plan.byID, 0)
-	call.req.SessionID, call.req.SessionEpoch = l.session.id, -1 // Session epoch -1 closes the fetch session, if there is one.
+	// Session epoch -1 closes the fetch session, if there is one.
+	call.req.SessionID, call.req.SessionEpoch = l.session.id, -1
 	l.session.restart(false)
 	for _, p := range plan.partitions {
 		p.inFlight = true
@@ -97,7 +98,12 @@ func (pl *planner) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 	if lagging < pipelineDepth || slices.ContainsFunc(pl.order, (*partition).isThrottled) {
 		return plan, false
 	}
-	plan = fetchPlan{pipelined: true, byID: all.byID, names: all.names, members: make(map[messages.TopicPartition]plannedPartition)}
+	plan = fetchPlan{
+		pipelined: true,
+		byID:      all.byID,
+		names:     all.names,
+		members:   make(map[messages.TopicPartition]plannedPartition),
+	}
 	taken := 0
 	for i, p := range all.partitions {
 		if p.isLagging() {

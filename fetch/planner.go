@@ -54,7 +54,13 @@ type planner struct {
 }
 
 func newPlanner(cfg WorkerConfig, partitions *partitionSet) *planner {
-	return &planner{partitions: partitions, credit: cfg.Credit, partitionMaxBytes: cfg.PartitionMaxBytes, throttle: cfg.Throttle, gate: cfg.Progress}
+	return &planner{
+		partitions:        partitions,
+		credit:            cfg.Credit,
+		partitionMaxBytes: cfg.PartitionMaxBytes,
+		throttle:          cfg.Throttle,
+		gate:              cfg.Progress,
+	}
 }
 
 // planFetch selects the partitions for the next request.
@@ -128,11 +134,17 @@ func (pl *planner) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 	plan.members = make(map[messages.TopicPartition]plannedPartition, len(plan.entries))
 	plan.names = make(map[messages.TopicID]string)
 	for i, p := range plan.partitions {
-		plan.members[p.tp] = plannedPartition{p: p, offset: plan.entries[i].position.offset, maxBytes: plan.entries[i].position.maxBytes, refetchLast: plan.entries[i].refetchLast}
+		plan.members[p.tp] = plannedPartition{
+			p:           p,
+			offset:      plan.entries[i].position.offset,
+			maxBytes:    plan.entries[i].position.maxBytes,
+			refetchLast: plan.entries[i].refetchLast,
+		}
 		plan.byID = plan.byID && !p.id.IsZero()
 		plan.names[p.id] = p.tp.Topic
 	}
-	pl.spareEntries, pl.sparePartitions = last.entries, last.partitions // Reuse the previous request's slices for the next one.
+	// Reuse the previous request's slices for the next one.
+	pl.spareEntries, pl.sparePartitions = last.entries, last.partitions
 	pl.lastPlan = plan
 	return plan
 }

@@ -30,7 +30,9 @@ func newIdlePlanner(tb testing.TB, partitions int) *idlePlanner {
 	set := newPartitionSet(NewBudget(1), newWakeup())
 	for i := range partitions {
 		tp := messages.TopicPartition{Topic: fmt.Sprint("topic-", i/100), Partition: int32(i % 100)}
-		require.NoError(tb, set.add(newPartition(Assignment{TopicPartition: tp, TopicID: messages.TopicID{byte(i / 100), 1}, Sink: idleSink{}}, 1<<20)))
+		require.NoError(tb, set.add(newPartition(Assignment{
+			TopicPartition: tp, TopicID: messages.TopicID{byte(i / 100), 1}, Sink: idleSink{},
+		}, 1<<20)))
 	}
 	cfg := WorkerConfig{Credit: 2 << 20, PartitionMaxBytes: 1 << 20}
 	return &idlePlanner{planner: newPlanner(cfg, set), window: window{scale: 1}, now: time.Unix(1, 0)}
@@ -119,7 +121,10 @@ func TestIdleFetchRequestsAllocateLittle(t *testing.T) {
 	const partitions = 2000
 	w := newIdlePlanner(t, 0)
 	for n := range int32(partitions) {
-		a := Assignment{TopicPartition: messages.TopicPartition{Topic: "t", Partition: n}, TopicID: messages.TopicID{1}, Sink: idleSink{}}
+		a := Assignment{
+			TopicPartition: messages.TopicPartition{Topic: "t", Partition: n},
+			TopicID:        messages.TopicID{1}, Sink: idleSink{},
+		}
 		w.order = append(w.order, newPartition(a, w.partitionMaxBytes))
 	}
 	nextRequest := func() *kmsg.FetchRequest {

@@ -37,7 +37,8 @@ func probeSeed(ctx context.Context, client *kgo.Client) (Cluster, error) {
 
 // IsDenied reports whether the source refused a request because the mirror's user lacks an ACL.
 func IsDenied(err error) bool {
-	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed)
+	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) ||
+		errors.Is(err, kerr.ClusterAuthorizationFailed)
 }
 
 // UnreadableTopics returns the topics on which the mirror's user lacks READ. It transfers no
@@ -50,9 +51,15 @@ func (s *Source) UnreadableTopics(ctx context.Context, b Broker, topics []string
 		for _, topic := range chunk {
 			part := kmsg.NewFetchRequestTopicPartition()
 			part.FetchOffset = math.MaxInt64
-			req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{part}})
+			req.Topics = append(req.Topics, kmsg.FetchRequestTopic{
+				Topic:      topic,
+				Partitions: []kmsg.FetchRequestTopicPartition{part},
+			})
 		}
-		kresp, err := s.client.Broker(int(b.ID)).Request(ctx, cappedFetch{FetchRequest: req, highest: fetchVersionByName})
+		kresp, err := s.client.Broker(int(b.ID)).Request(ctx, cappedFetch{
+			FetchRequest: req,
+			highest:      fetchVersionByName,
+		})
 		if err != nil {
 			return nil, &ConnectionError{Address: b.Address(), Request: "Fetch", Err: err}
 		}

@@ -67,12 +67,17 @@ func (pr *processor) processResponse(ctx context.Context, p *partition, queued q
 	case VerdictCode:
 		pr.handleErrorCode(ctx, p, view, queued)
 	case VerdictNewEpoch:
-		pr.log.Info("source leader was re-elected with a higher epoch", p.logField(), zap.Int32("source_leader_epoch", queued.response.Leader.Epoch))
+		pr.log.Info("source leader was re-elected with a higher epoch", p.logField(),
+			zap.Int32("source_leader_epoch", queued.response.Leader.Epoch))
 		p.setSourceEpoch(queued.response.Leader.Epoch)
 		p.requireComparison()
 		p.resumeAtLogEnd()
 		if queued.response.Leader.Epoch > local.LeaderEpoch-epochBumpMargin {
-			p.notify(NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: queued.response.Leader.Epoch, LeaderEpoch: local.LeaderEpoch})
+			p.notify(NearEpoch{
+				BatchEpoch:  messages.NoEpoch,
+				SourceEpoch: queued.response.Leader.Epoch,
+				LeaderEpoch: local.LeaderEpoch,
+			})
 		}
 	case VerdictMoved:
 		pr.partitions.evict(p, SourceLeaderMoved{Leader: queued.response.Leader})
@@ -103,7 +108,10 @@ func (pr *processor) appendBatches(ctx context.Context, p *partition, queued que
 	at := queued.offset
 	if d.Restart >= 0 {
 		at = d.Restart
-		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: fmt.Sprintf("log start %d lies within a batch", queued.offset)}
+		why := messages.Removal{
+			Reason: messages.RemovalSourceGap,
+			Detail: fmt.Sprintf("log start %d lies within a batch", queued.offset),
+		}
 		if _, err := p.sink.RestartAt(ctx, at, why); err != nil {
 			pr.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
 			return
@@ -124,7 +132,8 @@ func (pr *processor) appendBatches(ctx context.Context, p *partition, queued que
 		if err != nil {
 			if end := p.sink.State().End; end != at {
 				// Another writer moved the log end, so this response is stale.
-				pr.log.Debug("discarded fetched batches because the local log end offset changed; fetching from the new end", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
+				pr.log.Debug("discarded fetched batches because the local log end offset changed; "+
+					"fetching from the new end", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
 				p.resumeAtLogEnd()
 				return
 			}
@@ -151,7 +160,11 @@ func (pr *processor) appendBatches(ctx context.Context, p *partition, queued que
 	p.refreshSent = false
 	if d.Near && d.Scan.MaxEpoch != p.nearEpoch {
 		p.nearEpoch = d.Scan.MaxEpoch
-		p.notify(NearEpoch{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: messages.NoEpoch, LeaderEpoch: p.sink.State().LeaderEpoch})
+		p.notify(NearEpoch{
+			BatchEpoch:  d.Scan.MaxEpoch,
+			SourceEpoch: messages.NoEpoch,
+			LeaderEpoch: p.sink.State().LeaderEpoch,
+		})
 	}
 	if d.Fail != nil {
 		pr.failPartition(p, d.Fail)
@@ -196,7 +209,10 @@ func (pr *processor) raiseLogStart(ctx context.Context, p *partition, newStart, 
 	if newStart <= local.LogStart {
 		return nil
 	}
-	err := p.sink.RaiseLogStart(ctx, newStart, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
+	err := p.sink.RaiseLogStart(ctx, newStart, messages.Removal{
+		Reason:    messages.RemovalSourceDeleted,
+		SourceEnd: sourceEnd,
+	})
 	if errors.Is(err, ErrRetained) {
 		p.purgeWait.CompareAndSwap(nil, &sighting{offset: newStart}) // try again, even if the partition is idle
 		return nil
@@ -218,7 +234,8 @@ func (pr *processor) handlePartialBatch(p *partition, queued queuedResponse, s S
 	if p.partialResponses >= partialResponsesMax {
 		pr.failPartition(p, &CorruptError{
 			TopicPartition: p.tp, Offset: queued.offset,
-			Reason: fmt.Sprintf("batch declares %d bytes, but the source sent only %d in %d consecutive responses", s.Partial, len(queued.response.Batches), p.partialResponses),
+			Reason: fmt.Sprintf("batch declares %d bytes, but the source sent only %d in %d consecutive responses",
+				s.Partial, len(queued.response.Batches), p.partialResponses),
 		})
 		return
 	}
@@ -233,8 +250,10 @@ func (pr *processor) handleSinkError(ctx context.Context, p *partition, err erro
 	switch {
 	case ctx.Err() != nil:
 		return
-	case errors.Is(err, messages.ErrNotLeader), errors.Is(err, messages.ErrFencedLeaderEpoch), errors.Is(err, messages.ErrReadOnlyTopic):
-		pr.log.Debug("local log rejected fetched batches after a leader or mode change; retrying after a backoff", p.logField(), zap.Error(err))
+	case errors.Is(err, messages.ErrNotLeader), errors.Is(err, messages.ErrFencedLeaderEpoch), errors.Is(err,
+		messages.ErrReadOnlyTopic):
+		pr.log.Debug("local log rejected fetched batches after a leader or mode change; retrying after a backoff",
+			p.logField(), zap.Error(err))
 		p.lag.recordError(pr.clock.Now(), err)
 		p.backoff(pr.clock.Now().Add(pr.backoff))
 		p.resumeAtLogEnd()
@@ -253,7 +272,9 @@ func (pr *processor) failPartition(p *partition, err error) {
 // reportTruncation logs a truncation, sends a Truncated event and resumes fetching at the new log
 // end.
 func (pr *processor) reportTruncation(p *partition, truncation Truncation, reason string) {
-	pr.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason), zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From), zap.Int64("removed_records", truncation.Records))
+	pr.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason),
+		zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From),
+		zap.Int64("removed_records", truncation.Records))
 	p.held = heldProgress{} // the source may write other records at the offsets that it reported
 	p.purgeWait.Store(nil)
 	p.notify(Truncated{Truncation: truncation, Reason: reason})
@@ -276,7 +297,9 @@ func (pr *processor) handleErrorCode(ctx context.Context, p *partition, v View, 
 	if p.errorCount > 1 && level > zapcore.DebugLevel {
 		level = zapcore.DebugLevel // Repeated errors would flood the log.
 	}
-	pr.log.Log(level, "source broker returned a fetch error for a partition", p.logField(), zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code), zap.Int64(messages.FieldOffset, queued.offset))
+	pr.log.Log(level, "source broker returned a fetch error for a partition", p.logField(),
+		zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code),
+		zap.Int64(messages.FieldOffset, queued.offset))
 	if policy.Action == actionRefresh {
 		p.topicVerified.Store(false)
 	}

@@ -83,7 +83,9 @@ type heldProgress struct {
 type recordsWait struct{ seenAt, refetchAt time.Time }
 
 // appendAllowed carries out as much of a VerdictAppend as the horizon allows.
-func (pr *processor) appendAllowed(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
+func (pr *processor) appendAllowed(
+	ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision,
+) {
 	held := false
 	if pr.gate != nil {
 		held = pr.holdRecords(p, queued, &d)
@@ -171,13 +173,26 @@ func (pl *planner) recordsMustWait(p *partition, now time.Time) bool {
 
 // releasePurge handles a partition that an incremental response omitted. The source does not report an unchanged log
 // start again. So once the horizon allows a held purge, releasePurge queues an empty response with that log start.
-func (l *fetchLoop) releasePurge(ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming) {
+func (l *fetchLoop) releasePurge(
+	ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming,
+) {
 	wait := p.purgeWait.Load()
-	if wait == nil || l.cfg.Progress == nil || requested.refetchLast || wait.at.After(l.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
+	if wait == nil || l.cfg.Progress == nil || requested.refetchLast ||
+		wait.at.After(l.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
 		return
 	}
-	reply := PartitionResponse{HighWatermark: p.reportedHW, LogStart: wait.offset, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
-	if _, wake := p.enqueue(queuedResponse{offset: requested.position.offset, response: reply, version: version, fetchTiming: e}, frameBytesMax); wake {
+	reply := PartitionResponse{
+		HighWatermark:  p.reportedHW,
+		LogStart:       wait.offset,
+		DivergingEpoch: messages.NoEpoch,
+		DivergingEnd:   messages.NoOffset,
+	}
+	if _, wake := p.enqueue(queuedResponse{
+		offset:      requested.position.offset,
+		response:    reply,
+		version:     version,
+		fetchTiming: e,
+	}, frameBytesMax); wake {
 		l.appenders.schedule(ctx, p)
 	}
 }

@@ -30,7 +30,8 @@ func mirrorBehindGate(t *testing.T, c *stub.Cluster, s *memSink, progressTopics 
 	g := &manualGate{topics: topics}
 	a := assignment(s, 0)
 	g.at.Store(&time.Time{})
-	require.NoError(t, newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Progress = g }).Add(t.Context(), a))
+	require.NoError(t,
+		newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Progress = g }).Add(t.Context(), a))
 	return g, a.Lag
 }
 

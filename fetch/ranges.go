@@ -38,8 +38,9 @@ func checkRange(what string, value, highest int64) error {
 		return nil
 	}
 	return &messages.HoldError{
-		Hold:   messages.HoldSourceInvalid,
-		Detail: fmt.Sprintf("the source reports the %s %d, but only values from -1 to %d are valid", what, value, highest),
+		Hold: messages.HoldSourceInvalid,
+		Detail: fmt.Sprintf("the source reports the %s %d, but only values from -1 to %d are valid",
+			what, value, highest),
 	}
 }
 
@@ -59,5 +60,6 @@ func checkFetchedPartition(p *kmsg.FetchResponseTopicPartition) error {
 	}
 	return cmp.Or(err,
 		checkOffset("high watermark", p.HighWatermark), checkOffset("log start offset", p.LogStartOffset),
-		checkEpoch("diverging epoch", p.DivergingEpoch.Epoch), checkOffset("epoch end offset", p.DivergingEpoch.EndOffset))
+		checkEpoch("diverging epoch", p.DivergingEpoch.Epoch),
+		checkOffset("epoch end offset", p.DivergingEpoch.EndOffset))
 }

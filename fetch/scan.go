@@ -45,7 +45,12 @@ func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax
 	for pos < len(b) {
 		h, n, err := validateBatch(b[pos:], s.Next, batchBytesMax, s.Batches == 0)
 		if err != nil {
-			s.Err = &CorruptError{TopicPartition: tp, Offset: max(s.Next, h.BaseOffset), Reason: err.Error(), cause: err}
+			s.Err = &CorruptError{
+				TopicPartition: tp,
+				Offset:         max(s.Next, h.BaseOffset),
+				Reason:         err.Error(),
+				cause:          err,
+			}
 			break
 		}
 		if n <= 0 {
@@ -75,7 +80,13 @@ func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax
 }
 
 func emptyScan(fetchOffset int64) Scanned {
-	return Scanned{Next: fetchOffset, MaxEpoch: messages.NoEpoch, LastEpoch: messages.NoEpoch, MinEpoch: messages.NoEpoch, Below: messages.NoOffset}
+	return Scanned{
+		Next:      fetchOffset,
+		MaxEpoch:  messages.NoEpoch,
+		LastEpoch: messages.NoEpoch,
+		MinEpoch:  messages.NoEpoch,
+		Below:     messages.NoOffset,
+	}
 }
 
 // validateBatch checks the batch at the start of b and returns its header and size. The size is
@@ -86,7 +97,8 @@ func validateBatch(b []byte, fetchOffset int64, batchBytesMax int, first bool) (
 		return h, n, err
 	}
 	// The CRC covers neither the base offset nor the leader epoch.
-	if err := cmp.Or(checkEpoch("batch leader epoch", h.LeaderEpoch), checkOffset("batch offset", h.BaseOffset), checkOffset("batch offset", h.LastOffset())); err != nil {
+	if err := cmp.Or(checkEpoch("batch leader epoch", h.LeaderEpoch), checkOffset("batch offset", h.BaseOffset),
+		checkOffset("batch offset", h.LastOffset())); err != nil {
 		return h, 0, err
 	}
 	switch {
@@ -119,7 +131,8 @@ func peekHeader(b []byte, batchBytesMax int) (batch.Header, int, error) {
 		return batch.Header{}, 0, fmt.Errorf("batch length %d", size-batch.Overhead)
 	}
 	if size > int64(batchBytesMax) {
-		return batch.Header{}, 0, fmt.Errorf("batch length %d is more than the response limit of %d bytes", size-batch.Overhead, batchBytesMax)
+		return batch.Header{}, 0, fmt.Errorf("batch length %d is more than the response limit of %d bytes",
+			size-batch.Overhead, batchBytesMax)
 	}
 	if len(b) < batch.HeaderSize {
 		return batch.Header{}, -int(size), nil

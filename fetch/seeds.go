@@ -108,7 +108,8 @@ func (c Config) verifyLearned(ctx context.Context, address string) error {
 	}
 	id, err := c.identify(ctx, address)
 	if err == nil && id != c.ClusterID {
-		return fmt.Errorf("no bootstrap server responds, and at the former broker address %s %w", address, ErrOtherCluster)
+		return fmt.Errorf("no bootstrap server responds, and at the former broker address %s %w",
+			address, ErrOtherCluster)
 	}
 	return err
 }
@@ -121,7 +122,13 @@ func (c Config) identify(ctx context.Context, address string) (string, error) {
 	if err := c.Auth.CheckToken(ctx); err != nil {
 		return "", err
 	}
-	client, err := newClient(ctx, clientOptions{config: c, clientID: softwareName, seeds: []string{address}, timeout: identifyTimeout, log: zap.NewNop()})
+	client, err := newClient(ctx, clientOptions{
+		config:   c,
+		clientID: softwareName,
+		seeds:    []string{address},
+		timeout:  identifyTimeout,
+		log:      zap.NewNop(),
+	})
 	if err != nil {
 		return "", err
 	}
@@ -133,7 +140,8 @@ func (c Config) identify(ctx context.Context, address string) (string, error) {
 	case IsLoginFailure(err):
 		return "", &ConnectionError{Address: address, Request: "Metadata", Err: err}
 	case ctx.Err() != nil, errors.Is(err, errClosedAtOnce):
-		return "", fmt.Errorf("%s responds, but does not complete the login and a Metadata request; check the broker, and that security.protocol matches its listener", address)
+		return "", fmt.Errorf("%s responds, but does not complete the login and a Metadata request; "+
+			"check the broker, and that security.protocol matches its listener", address)
 	}
 	return "", fmt.Errorf("%s responds, but a Metadata request fails: %s", address, err.Error())
 }

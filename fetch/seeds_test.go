@@ -29,7 +29,8 @@ func TestOnlyMissingResponsesAreSilence(t *testing.T) {
 		return &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", errno)}
 	}
 	for _, err := range []error{
-		dial(syscall.ECONNREFUSED), dial(syscall.ECONNRESET), dial(syscall.EHOSTUNREACH), messages.ErrTimedOut, os.ErrDeadlineExceeded,
+		dial(syscall.ECONNREFUSED), dial(syscall.ECONNRESET), dial(syscall.EHOSTUNREACH), messages.ErrTimedOut,
+		os.ErrDeadlineExceeded,
 		&net.DNSError{IsNotFound: true}, io.EOF,
 	} {
 		require.True(t, fetch.IsSilence(&fetch.ConnectionError{Err: err}), "%v", err)
@@ -44,7 +45,9 @@ func TestOnlyMissingResponsesAreSilence(t *testing.T) {
 
 func TestOnlyValidBrokersAreLearned(t *testing.T) {
 	c := fetch.Config{Bootstrap: []string{"a:1"}}
-	brokers := []fetch.Broker{{Host: "b", Port: 1}, {Host: "a", Port: 1}, {Host: "::1", Port: 2}, {Host: "b", Port: 1}, {Host: "c"}}
+	brokers := []fetch.Broker{
+		{Host: "b", Port: 1}, {Host: "a", Port: 1}, {Host: "::1", Port: 2}, {Host: "b", Port: 1}, {Host: "c"},
+	}
 	for _, host := range []string{"", "x,y", "x\ny", strings.Repeat("x", 300)} {
 		brokers = append(brokers, fetch.Broker{Host: host, Port: 1})
 	}
@@ -92,7 +95,8 @@ func untrustedPeer(t *testing.T) string {
 	pem := pki.NewAuthority(t).IssueSubject(t, pkix.Name{CommonName: "untrusted"}, time.Now().Add(time.Hour)).PEM(t)
 	pair, err := tls.X509KeyPair(pem, pem)
 	require.NoError(t, err)
-	return stubPeer(stub.Options{ClusterID: "source", TLS: &tls.Config{Certificates: []tls.Certificate{pair}}}, func(*stub.Cluster) {})(t)
+	return stubPeer(stub.Options{ClusterID: "source", TLS: &tls.Config{Certificates: []tls.Certificate{pair}}},
+		func(*stub.Cluster) {})(t)
 }
 
 func TestLearnedBrokersReplaceOnlySilentBootstrapServers(t *testing.T) {
@@ -114,19 +118,34 @@ func TestLearnedBrokersReplaceOnlySilentBootstrapServers(t *testing.T) {
 	}{
 		"the bootstrap server responds": {bootstrap: live, learned: []peer{live}},
 		"it leads to another cluster":   {bootstrap: otherCluster, learned: []peer{live}},
-		"it refuses":                    {bootstrap: refusing, learned: []peer{refusing, mute, otherCluster, live}, substitute: true},
-		"it is mute":                    {bootstrap: mute, learned: []peer{live}, substitute: true},
-		"its proxy closes":              {bootstrap: closingPeer(""), learned: []peer{live}, substitute: true},
-		"all are silent":                {bootstrap: refusing, learned: []peer{mute, closingPeer("")}, silent: true, want: "2 other known brokers did not respond"},
-		"only a proxy is left":          {bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
-		"only a proxy is left, TLS":     {protocol: "SSL", bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
-		"only another cluster is left":  {bootstrap: refusing, learned: []peer{refusing, otherCluster}, want: "belongs to another cluster"},
-		"a learned one is not trusted":  {protocol: "SSL", bootstrap: refusing, learned: []peer{untrustedPeer}, want: "ssl.truststore"},
-		"a web server responds":         {bootstrap: closingPeer("HTTP/1.1 503\r\n\r\n"), learned: []peer{live}, want: "other than a Kafka listener"},
-		"the listener has TLS":          {bootstrap: untrustedPeer, want: "does not match the listener"},
-		"the listener lacks TLS":        {protocol: "SSL", bootstrap: live, want: "does not match the listener"},
-		"the listener wants a login":    {bootstrap: metadata(stub.Reply{Close: true}), learned: []peer{live}, want: "responds, but"},
-		"the broker hangs":              {bootstrap: metadata(stub.Reply{Hang: true}), want: "responds, but"},
+		"it refuses": {
+			bootstrap: refusing, learned: []peer{refusing, mute, otherCluster, live}, substitute: true,
+		},
+		"it is mute":       {bootstrap: mute, learned: []peer{live}, substitute: true},
+		"its proxy closes": {bootstrap: closingPeer(""), learned: []peer{live}, substitute: true},
+		"all are silent": {
+			bootstrap: refusing, learned: []peer{mute, closingPeer("")}, silent: true,
+			want: "2 other known brokers did not respond",
+		},
+		"only a proxy is left": {bootstrap: closingPeer(""), silent: true, want: "down behind a proxy"},
+		"only a proxy is left, TLS": {
+			protocol: "SSL", bootstrap: closingPeer(""), silent: true, want: "down behind a proxy",
+		},
+		"only another cluster is left": {
+			bootstrap: refusing, learned: []peer{refusing, otherCluster}, want: "belongs to another cluster",
+		},
+		"a learned one is not trusted": {
+			protocol: "SSL", bootstrap: refusing, learned: []peer{untrustedPeer}, want: "ssl.truststore",
+		},
+		"a web server responds": {
+			bootstrap: closingPeer("HTTP/1.1 503\r\n\r\n"), learned: []peer{live}, want: "other than a Kafka listener",
+		},
+		"the listener has TLS":   {bootstrap: untrustedPeer, want: "does not match the listener"},
+		"the listener lacks TLS": {protocol: "SSL", bootstrap: live, want: "does not match the listener"},
+		"the listener wants a login": {
+			bootstrap: metadata(stub.Reply{Close: true}), learned: []peer{live}, want: "responds, but",
+		},
+		"the broker hangs": {bootstrap: metadata(stub.Reply{Hang: true}), want: "responds, but"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {

@@ -31,7 +31,9 @@ func TestSessionForgetsRemovedPartition(t *testing.T) {
 		s.waitEnd(t, 20)
 	}
 	require.NoError(t, w.Remove(t.Context(), tp("t", 1)))
-	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return anyFetchForgets(seen, 1) }))
+	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
+		return anyFetchForgets(seen, 1)
+	}))
 	_, err := sinks[1].Truncate(t.Context(), 10, messages.Removal{})
 	require.NoError(t, err)
 	c.Update(func(st *stub.State) { st.StickySessions = true })

@@ -54,7 +54,9 @@ func (s *memSink) State() fetch.LocalState {
 }
 
 func (s *memSink) stateLocked() fetch.LocalState {
-	l := fetch.LocalState{LogStart: s.start, HighWatermark: s.end, End: s.end, LeaderEpoch: s.leaderEpoch, LatestEpoch: messages.NoEpoch}
+	l := fetch.LocalState{
+		LogStart: s.start, HighWatermark: s.end, End: s.end, LeaderEpoch: s.leaderEpoch, LatestEpoch: messages.NoEpoch,
+	}
 	if n := len(s.batches); n > 0 {
 		l.LatestEpoch = s.batches[n-1].h.LeaderEpoch
 	} else if s.expiredEpoch > 0 {

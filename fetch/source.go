@@ -203,7 +203,8 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 		c.ID = *resp.ClusterID
 	}
 	if len(c.ID) > clusterIDBytesMax {
-		return Cluster{}, fmt.Errorf("the source reports a cluster id of %d bytes, but at most %d are valid", len(c.ID), clusterIDBytesMax)
+		return Cluster{}, fmt.Errorf("the source reports a cluster id of %d bytes, but at most %d are valid",
+			len(c.ID), clusterIDBytesMax)
 	}
 	byID := make(map[int32]Broker, len(resp.Brokers))
 	for _, b := range resp.Brokers {
@@ -217,9 +218,13 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 		}
 		topic := SourceTopic{
 			Name: *t.Topic, ID: t.TopicID, Internal: t.IsInternal,
-			Err: codeError("Metadata of "+*t.Topic, t.ErrorCode, nil), Partitions: make([]SourcePartition, len(t.Partitions)),
+			Err:        codeError("Metadata of "+*t.Topic, t.ErrorCode, nil),
+			Partitions: make([]SourcePartition, len(t.Partitions)),
 		}
-		absent := SourcePartition{Leader: Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}, Err: codeError("Metadata of "+*t.Topic, codeUnknownTopic, nil)}
+		absent := SourcePartition{
+			Leader: Leader{ID: messages.NoNode, Epoch: messages.NoEpoch},
+			Err:    codeError("Metadata of "+*t.Topic, codeUnknownTopic, nil),
+		}
 		for i := range topic.Partitions {
 			topic.Partitions[i] = absent
 		}
@@ -227,7 +232,11 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 			if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
 				continue // Ignore an invalid partition number; Kafka numbers partitions from 0 without gaps.
 			}
-			sp := SourcePartition{Leader: Leader{ID: messages.NodeID(p.Leader), Epoch: p.LeaderEpoch}, Replicas: int32(len(p.Replicas)), InSync: int32(len(p.ISR))}
+			sp := SourcePartition{
+				Leader:   Leader{ID: messages.NodeID(p.Leader), Epoch: p.LeaderEpoch},
+				Replicas: int32(len(p.Replicas)),
+				InSync:   int32(len(p.ISR)),
+			}
 			if p.ErrorCode != 0 {
 				sp.Err = codeError("Metadata of "+*t.Topic+"-"+strconv.Itoa(int(p.Partition)), p.ErrorCode, nil)
 			}

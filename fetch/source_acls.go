@@ -31,8 +31,10 @@ type SourceACL struct {
 // ACL converts the binding. The result may be invalid.
 func (a SourceACL) ACL() messages.ACL {
 	return messages.ACL{
-		Type: messages.ACLResourceType(a.ResourceType), Pattern: messages.ACLPattern(a.PatternType), Name: a.ResourceName,
-		Principal: a.Principal, Host: a.Host, Operation: messages.ACLOperation(a.Operation), Permission: messages.ACLPermission(a.Permission),
+		Type: messages.ACLResourceType(a.ResourceType), Pattern: messages.ACLPattern(a.PatternType),
+		Name:      a.ResourceName,
+		Principal: a.Principal, Host: a.Host, Operation: messages.ACLOperation(a.Operation),
+		Permission: messages.ACLPermission(a.Permission),
 	}
 }
 
@@ -84,7 +86,8 @@ func listedACLs(kresp kmsg.Response) ([]SourceACL, error) {
 		for _, a := range r.ACLs {
 			out = append(out, SourceACL{
 				ResourceType: int8(r.ResourceType), ResourceName: r.ResourceName, PatternType: int8(pattern),
-				Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), Permission: int8(a.PermissionType), Via: routeOf(a.UnknownTags),
+				Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), Permission: int8(a.PermissionType),
+				Via: routeOf(a.UnknownTags),
 			})
 		}
 	}

@@ -12,7 +12,9 @@ import (
 // BrokerSettings returns the named settings of the first of the brokers that responds. The value of a setting that the
 // broker has but hides is nil. Apache Kafka hides those of its plugins, such as the authorizer. It requires
 // DESCRIBE_CONFIGS on the cluster.
-func (s *Source) BrokerSettings(ctx context.Context, brokers []Broker, names []string) (values map[string]*string, err error) {
+func (s *Source) BrokerSettings(
+	ctx context.Context, brokers []Broker, names []string,
+) (values map[string]*string, err error) {
 	err = s.connectionError("DescribeConfigs", errors.New("the source's metadata lists no brokers"))
 	for _, b := range brokers {
 		values, err = s.settingsOf(ctx, b, names)
@@ -25,7 +27,9 @@ func (s *Source) BrokerSettings(ctx context.Context, brokers []Broker, names []s
 
 func (s *Source) settingsOf(ctx context.Context, b Broker, names []string) (map[string]*string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
-	req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: strconv.Itoa(int(b.ID)), ConfigNames: names}}
+	req.Resources = []kmsg.DescribeConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: strconv.Itoa(int(b.ID)), ConfigNames: names,
+	}}
 	resp, err := req.RequestWith(ctx, s)
 	if err != nil {
 		return nil, err
@@ -80,7 +84,9 @@ func (s *Source) TransactionTimeouts(ctx context.Context, ids []string) (map[str
 
 // DeniesCommit reports whether the source says that the last transaction of a producer ID and epoch is open or aborted.
 // It says nothing once the transactional ID has moved on, or without DESCRIBE on it.
-func (s *Source) DeniesCommit(ctx context.Context, transactionalID string, producerID int64, epoch int16) (bool, error) {
+func (s *Source) DeniesCommit(
+	ctx context.Context, transactionalID string, producerID int64, epoch int16,
+) (bool, error) {
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{transactionalID}
 	resp, err := req.RequestWith(ctx, s)

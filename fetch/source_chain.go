@@ -35,7 +35,10 @@ func (s *Source) traceChains(ctx context.Context, m Mirrors, downstream []string
 	answers := make(chan map[string]messages.Upstream, len(names))
 	for _, name := range names {
 		go func() { // separately, so that a mirror with a dead source costs only its own answer
-			answer, _ := s.upstreams(ctx, wire.DescribeClusterMirrorsRequest{MirrorNames: []string{name}, Downstream: strings.Join(downstream, " ")})
+			answer, _ := s.upstreams(ctx, wire.DescribeClusterMirrorsRequest{
+				MirrorNames: []string{name},
+				Downstream:  strings.Join(downstream, " "),
+			})
 			answers <- map[string]messages.Upstream{name: answer[name]}
 		}()
 	}
@@ -48,8 +51,8 @@ func (s *Source) traceChains(ctx context.Context, m Mirrors, downstream []string
 	}
 }
 
-// Leftovers returns the source's topics that are only copies of deleted ones, provided that the cluster with the given ID
-// lacks them. Discovering such a topic would undo its deletion. A retired copy counts until it takes writes.
+// Leftovers returns the source's topics that are only copies of deleted ones, provided that the cluster with the given
+// ID lacks them. Discovering such a topic would undo its deletion. A retired copy counts until it takes writes.
 func (m Mirrors) Leftovers(clusterID string) map[string]bool {
 	found := map[string]bool{}
 	for _, sm := range m.Mirrors {
@@ -72,7 +75,9 @@ func (s *Source) UpstreamPoints(ctx context.Context) (map[string]messages.Upstre
 	return s.upstreams(ctx, wire.DescribeClusterMirrorsRequest{MirrorNames: []string{}, IncludePoint: true})
 }
 
-func (s *Source) upstreams(ctx context.Context, req wire.DescribeClusterMirrorsRequest) (map[string]messages.Upstream, error) {
+func (s *Source) upstreams(
+	ctx context.Context, req wire.DescribeClusterMirrorsRequest,
+) (map[string]messages.Upstream, error) {
 	resp, err := req.RequestWith(ctx, s.client)
 	if err != nil {
 		return nil, s.connectionError("DescribeClusterMirrors", err)

@@ -37,7 +37,11 @@ func (s *Source) DeferredConfigs(ctx context.Context, names []string) (map[strin
 	}
 	resp, err := (&wire.ListClusterMirrorsRequest{TopicNames: names}).RequestWith(ctx, s.client)
 	if err != nil {
-		return nil, &ConnectionError{Address: strings.Join(s.cfg.Source.Bootstrap, ","), Request: "ListClusterMirrors", Err: err}
+		return nil, &ConnectionError{
+			Address: strings.Join(s.cfg.Source.Bootstrap, ","),
+			Request: "ListClusterMirrors",
+			Err:     err,
+		}
 	}
 	out := map[string]map[string]string{}
 	for _, t := range resp.Topics {
@@ -49,7 +53,9 @@ func (s *Source) DeferredConfigs(ctx context.Context, names []string) (map[strin
 	return out, nil
 }
 
-func describeTopicConfigs(ctx context.Context, to kmsg.Requestor, address string, names, keys []string) (map[string]TopicConfigs, error) {
+func describeTopicConfigs(
+	ctx context.Context, to kmsg.Requestor, address string, names, keys []string,
+) (map[string]TopicConfigs, error) {
 	out := make(map[string]TopicConfigs, len(names))
 	if len(names) == 0 {
 		return out, nil
@@ -72,7 +78,11 @@ func describeTopicConfigs(ctx context.Context, to kmsg.Requestor, address string
 		return nil, errors.New("describe configs: unexpected response type")
 	}
 	for _, r := range resp.Resources {
-		c := TopicConfigs{Overrides: make(map[string]string), Defaults: make(map[string]string), Err: codeError("DescribeConfigs of "+r.ResourceName, r.ErrorCode, r.ErrorMessage)}
+		c := TopicConfigs{
+			Overrides: make(map[string]string),
+			Defaults:  make(map[string]string),
+			Err:       codeError("DescribeConfigs of "+r.ResourceName, r.ErrorCode, r.ErrorMessage),
+		}
 		for _, e := range r.Configs {
 			override := e.Source == kmsg.ConfigSourceDynamicTopicConfig
 			if resp.Version == 0 {

@@ -136,7 +136,11 @@ func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]
 	out := make(map[messages.TopicPartition]CommittedOffset)
 	fetched.Each(func(o kadm.OffsetResponse) {
 		if o.Err == nil && o.At >= 0 {
-			out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = CommittedOffset{Offset: o.At, LeaderEpoch: epochOrNone(o.LeaderEpoch), Metadata: o.Metadata}
+			out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = CommittedOffset{
+				Offset:      o.At,
+				LeaderEpoch: epochOrNone(o.LeaderEpoch),
+				Metadata:    o.Metadata,
+			}
 		}
 	})
 	return out
@@ -146,7 +150,8 @@ func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]
 // DescribeShareGroupOffsets.
 func (s *Source) SupportsShareGroups(ctx context.Context, brokers []Broker) (bool, error) {
 	if len(brokers) == 0 {
-		return false, s.connectionError("DescribeShareGroupOffsets", errors.New("the source's metadata lists no brokers"))
+		return false, s.connectionError("DescribeShareGroupOffsets",
+			errors.New("the source's metadata lists no brokers"))
 	}
 	key := kmsg.NewPtrDescribeShareGroupOffsetsRequest().Key()
 	return s.supportsAPI(ctx, s.client.Broker(int(brokers[0].ID)), brokers[0], key)

@@ -14,15 +14,18 @@ import (
 
 func TestSourceListsGroupsAndCommittedOffsets(t *testing.T) {
 	t.Parallel()
-	for name, versions := range map[string]map[int16]stub.Range{"newest": stub.NewestVersions(), "2.1": stub.Versions21()} {
+	for name, versions := range map[string]map[int16]stub.Range{
+		"newest": stub.NewestVersions(), "2.1": stub.Versions21(),
+	} {
 		t.Run(name, func(t *testing.T) {
 			c := startStub(t, 2)
 			c.Update(func(st *stub.State) {
 				st.Versions = versions
 				st.NewTopic("t", messages.TopicID{}, 2)
-				st.Groups["g"] = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{
-					tp("t", 0): {Offset: 5, Epoch: 2, Metadata: "m"}, tp("t", 1): {Offset: 0, Epoch: -1},
-				}}
+				st.Groups["g"] = &stub.Group{Type: "classic", State: "Empty",
+					Offsets: map[messages.TopicPartition]stub.GroupOffset{
+						tp("t", 0): {Offset: 5, Epoch: 2, Metadata: "m"}, tp("t", 1): {Offset: 0, Epoch: -1},
+					}}
 				st.Groups["s"] = &stub.Group{Type: "share", State: "Stable"}
 			})
 			s := newSource(t, c.Address())
@@ -30,7 +33,9 @@ func TestSourceListsGroupsAndCommittedOffsets(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, groups, 2)
 			if name == "newest" {
-				require.Equal(t, fetch.SourceGroup{Name: "g", Type: "classic", State: "Empty", Protocol: "consumer"}, groups[0])
+				require.Equal(t, fetch.SourceGroup{
+					Name: "g", Type: "classic", State: "Empty", Protocol: "consumer",
+				}, groups[0])
 			}
 			all := s.GroupsOffsets(t.Context(), []string{"g", "nobody"})
 			require.Len(t, all, 2)
@@ -61,7 +66,10 @@ func TestSourceFindsTheNextCoordinatorAfterOneIsLost(t *testing.T) {
 	c := startStub(t, 2)
 	c.Update(func(st *stub.State) {
 		st.NewTopic("t", messages.TopicID{}, 1)
-		st.Groups["g"] = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{tp("t", 0): {Offset: 5}}}
+		st.Groups["g"] = &stub.Group{
+			Type: "classic", State: "Empty",
+			Offsets: map[messages.TopicPartition]stub.GroupOffset{tp("t", 0): {Offset: 5}},
+		}
 	})
 	var brokers atomic.Pointer[[]kmsg.MetadataResponseBroker]
 	var lost atomic.Bool

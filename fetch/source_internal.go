@@ -40,7 +40,10 @@ type LogChunk struct {
 //
 // The other requests continue, and later calls use their responses. A response that takes longer than
 // the caller can wait therefore still arrives, and delays no other leader.
-func (s *Source) ReadLogs(ctx context.Context, topics []SourceTopic, from map[messages.TopicPartition]int64, lastEpochs map[messages.TopicPartition]int32) map[messages.TopicPartition]LogChunk {
+func (s *Source) ReadLogs(
+	ctx context.Context, topics []SourceTopic, from map[messages.TopicPartition]int64,
+	lastEpochs map[messages.TopicPartition]int32,
+) map[messages.TopicPartition]LogChunk {
 	requests := map[messages.NodeID]*kmsg.FetchRequest{}
 	for _, t := range topics {
 		for i, p := range t.Partitions {
@@ -95,7 +98,8 @@ func (s *Source) beginRead(ctx context.Context, leader messages.NodeID, req *kms
 	go func() { // it ends with the response, a timeout of the connection, or Close
 		defer close(read.done)
 		sent := clock.Wall{}.Now()
-		resp, err := redialingBroker{s.client.Broker(int(leader))}.Request(context.WithoutCancel(ctx), capFetchVersion(req, false))
+		resp, err := redialingBroker{s.client.Broker(int(leader))}.Request(context.WithoutCancel(ctx),
+			capFetchVersion(req, false))
 		if err != nil {
 			s.client.ForceMetadataRefresh()
 			return
@@ -120,7 +124,9 @@ func (r *logRead) bytes() (n int64) {
 }
 
 // awaitChunks returns the chunks of the first response that has any.
-func (s *Source) awaitChunks(ctx context.Context, reads map[messages.NodeID]*logRead, from map[messages.TopicPartition]int64) map[messages.TopicPartition]LogChunk {
+func (s *Source) awaitChunks(
+	ctx context.Context, reads map[messages.NodeID]*logRead, from map[messages.TopicPartition]int64,
+) map[messages.TopicPartition]LogChunk {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	finished := make(chan messages.NodeID, len(reads))

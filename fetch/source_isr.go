@@ -34,7 +34,8 @@ func (s ISRShortfall) String() string {
 	if s.Assumed {
 		minimum = fmt.Sprintf("%s cannot be read and is assumed to be %d", minISRKey, s.Min)
 	}
-	return fmt.Sprintf("the source has %s and %s, so records acknowledged with acks=1 cannot be copied until its replicas are back in sync",
+	return fmt.Sprintf("the source has %s and %s, so records acknowledged with acks=1 cannot be copied until its "+
+		"replicas are back in sync",
 		plural.Count(s.InSync, "in-sync replica"), minimum)
 }
 
@@ -51,7 +52,9 @@ func (s *Source) ISRShortfalls(ctx context.Context, topics []SourceTopic) map[me
 }
 
 // ReadISRShortfalls is [Source.ISRShortfalls] for tools, which have a plain client and topic names.
-func ReadISRShortfalls(ctx context.Context, source kmsg.Requestor, names []string) (map[messages.TopicPartition]ISRShortfall, error) {
+func ReadISRShortfalls(
+	ctx context.Context, source kmsg.Requestor, names []string,
+) (map[messages.TopicPartition]ISRShortfall, error) {
 	resp, err := metadataRequest(names).RequestWith(ctx, source)
 	if err != nil {
 		return nil, err
@@ -60,26 +63,34 @@ func ReadISRShortfalls(ctx context.Context, source kmsg.Requestor, names []strin
 	return findISRShortfalls(ctx, source, slices.Collect(maps.Values(c.Topics))), err
 }
 
-func findISRShortfalls(ctx context.Context, source kmsg.Requestor, topics []SourceTopic) map[messages.TopicPartition]ISRShortfall {
+func findISRShortfalls(
+	ctx context.Context, source kmsg.Requestor, topics []SourceTopic,
+) map[messages.TopicPartition]ISRShortfall {
 	var names []string
 	for _, t := range topics {
 		if slices.ContainsFunc(t.Partitions, SourcePartition.hasLaggingReplica) {
 			names = append(names, t.Name)
 		}
 	}
-	configs, _ := describeTopicConfigs(ctx, source, "", names, []string{minISRKey}) // after an error, the value is assumed
+	// After an error, the value is assumed.
+	configs, _ := describeTopicConfigs(ctx, source, "", names, []string{minISRKey})
 	out := map[messages.TopicPartition]ISRShortfall{}
 	for _, t := range topics {
 		for i, p := range t.Partitions {
 			if !p.hasLaggingReplica() {
 				continue
 			}
-			minimum, err := strconv.ParseInt(cmp.Or(configs[t.Name].Overrides[minISRKey], configs[t.Name].Defaults[minISRKey]), 10, 32)
+			minimum, err := strconv.ParseInt(cmp.Or(configs[t.Name].Overrides[minISRKey],
+				configs[t.Name].Defaults[minISRKey]), 10, 32)
 			if err != nil {
 				minimum = minISRAssumed
 			}
 			if p.InSync < int32(minimum) {
-				out[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}] = ISRShortfall{InSync: p.InSync, Min: int32(minimum), Assumed: err != nil}
+				out[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}] = ISRShortfall{
+					InSync:  p.InSync,
+					Min:     int32(minimum),
+					Assumed: err != nil,
+				}
 			}
 		}
 	}

@@ -21,7 +21,8 @@ const readWaitMillis = 500
 
 // errNotReadable means that the source cannot serve an offset yet, so the logs must be compared
 // later.
-var errNotReadable = errors.New("the source does not serve this offset yet: its high watermark is behind, or it throttles the mirror")
+var errNotReadable = errors.New("the source does not serve this offset yet: its high watermark is behind, " +
+	"or it throttles the mirror")
 
 // sourceLog reads one partition from its leader on the source, outside any fetch session.
 type sourceLog struct {
@@ -51,10 +52,16 @@ func (s *Source) openLog(ctx context.Context, tp messages.TopicPartition) (sourc
 	if leader.ID < 0 {
 		return sourceLog{}, codeError("Metadata of "+tp.String(), kerr.LeaderNotAvailable.Code, nil)
 	}
-	return sourceLog{leader: redialingBroker{s.client.Broker(int(leader.ID))}, address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
+	return sourceLog{
+		leader:  redialingBroker{s.client.Broker(int(leader.ID))},
+		address: leader.Address(),
+		tp:      tp,
+		epoch:   leader.Epoch,
+	}, nil
 }
 
-// FirstOffsetAt returns the first offset of a partition whose timestamp is at least millis, or NoOffset if there is none.
+// FirstOffsetAt returns the first offset of a partition whose timestamp is at least millis, or NoOffset if there is
+// none.
 func (s *Source) FirstOffsetAt(ctx context.Context, tp messages.TopicPartition, millis int64) (int64, error) {
 	log, err := s.openLog(ctx, tp)
 	if err != nil {
@@ -137,7 +144,9 @@ func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 	part.LeaderEpoch = epoch
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
-	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: l.tp.Topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{part}}}
+	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{
+		Topic: l.tp.Topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{part},
+	}}
 	kresp, err := l.request(ctx, req)
 	if err != nil {
 		return 0, 0, err
@@ -152,7 +161,8 @@ func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 	if resp.Version == 0 || got.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
 		return 0, 0, ErrUnsupported
 	}
-	return got.LeaderEpoch, got.EndOffset, cmp.Or(codeError("OffsetForLeaderEpoch of "+l.tp.String(), got.ErrorCode, nil),
+	return got.LeaderEpoch, got.EndOffset, cmp.Or(codeError("OffsetForLeaderEpoch of "+l.tp.String(),
+		got.ErrorCode, nil),
 		checkEpoch("leader epoch", got.LeaderEpoch), checkOffset("epoch end offset", got.EndOffset))
 }
 
@@ -175,7 +185,8 @@ func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) 
 	}
 	if resp, ok := kresp.(*kmsg.FetchResponse); ok && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		got := resp.Topics[0].Partitions[0]
-		if got.ErrorCode != 0 || len(got.RecordBatches) > 0 || (got.HighWatermark > offset && resp.ThrottleMillis == 0) {
+		if got.ErrorCode != 0 || len(got.RecordBatches) > 0 ||
+			(got.HighWatermark > offset && resp.ThrottleMillis == 0) {
 			return got.RecordBatches, codeError("Fetch of "+l.tp.String(), got.ErrorCode, nil)
 		}
 	}

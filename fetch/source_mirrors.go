@@ -44,8 +44,8 @@ type SourceMirror struct {
 	SourceClusterID string // the cluster that this mirror reads from; empty if not reported
 	Partitions      map[messages.TopicPartition]MirroredPartition
 	StartOffsets    map[string]messages.StartOffsets // by topic
-	// Orphaned has the topics that are held or were retired because their original is deleted, and Written those that have
-	// taken writes since their stop.
+	// Orphaned has the topics that are held or were retired because their original is deleted, and Written those that
+	// have taken writes since their stop.
 	Orphaned, Written map[string]bool
 	// Upstream says where the topics come from. It is nil if the mirror reads from a downstream cluster, or may do so.
 	Upstream *messages.Upstream
@@ -56,7 +56,8 @@ type MirroredPartition struct {
 	State           string // state name, such as "STOPPED"
 	LastMirrorEpoch int32  // leader epoch of the last batch mirrored before a stop, or NoEpoch
 	CompleteEpoch   int32  // see [messages.Progress]
-	// StoppedAt is the Unix time in milliseconds of the stop, or 0. MirroredEnd is the offset after the last batch mirrored before it.
+	// StoppedAt is the Unix time in milliseconds of the stop, or 0. MirroredEnd is the offset after the last batch
+	// mirrored before it.
 	StoppedAt, MirroredEnd int64
 	// Rewound means that it was stopped by a rewind, and may have records that this cluster has deleted.
 	Rewound bool
@@ -67,7 +68,9 @@ type MirroredPartition struct {
 // mirror on the source does not report which cluster it reads from, it is matched by name, as in
 // KIP-1279.
 func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
-	return m.stoppedEpochs(mirror, ownID, topic, partitions, func(p MirroredPartition) int32 { return p.LastMirrorEpoch })
+	return m.stoppedEpochs(mirror, ownID, topic, partitions, func(p MirroredPartition) int32 {
+		return p.LastMirrorEpoch
+	})
 }
 
 // ReachedEpochs is like LastMirrorEpochs, but also counts a later leader epoch of this cluster in which
@@ -81,7 +84,9 @@ func (m Mirrors) ReachedEpochs(mirror, ownID, topic string, partitions int) mess
 	})
 }
 
-func (m Mirrors) stoppedEpochs(mirror, ownID, topic string, partitions int, epochOf func(MirroredPartition) int32) messages.Epochs {
+func (m Mirrors) stoppedEpochs(
+	mirror, ownID, topic string, partitions int, epochOf func(MirroredPartition) int32,
+) messages.Epochs {
 	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
 	for i := range epochs {
 		if p := m.Stopped(mirror, ownID, messages.TopicPartition{Topic: topic, Partition: int32(i)}); p.State != "" {
@@ -134,13 +139,16 @@ func (m Mirrors) CheckLoop(topic string) error {
 			switch {
 			case tp.Topic != topic || p.State == messages.StateStopped.String():
 			case sm.Upstream == nil:
-				return fmt.Errorf("%w: topic %s is in mirror %s on the source, partition %d is %s; stop it there first", ErrMirrorLoop, topic, name, tp.Partition, p.State)
+				return fmt.Errorf("%w: topic %s is in mirror %s on the source, partition %d is %s; stop it there first",
+					ErrMirrorLoop, topic, name, tp.Partition, p.State)
 			case slices.Contains(sm.Upstream.Loops, topic):
-				return fmt.Errorf("%w: topic %s is in mirror %s on the source, which leads back to this cluster; stop it on the cluster that should accept its writes", ErrMirrorLoop, topic, name)
+				return fmt.Errorf("%w: topic %s is in mirror %s on the source, which leads back to this cluster; "+
+					"stop it on the cluster that should accept its writes", ErrMirrorLoop, topic, name)
 			case slices.Contains(sm.Upstream.Chains, topic):
 				return nil
 			default:
-				return fmt.Errorf("%w: topic %s is in mirror %s there, and a cluster from which that copies does not answer", ErrLoopUnknown, topic, name)
+				return fmt.Errorf("%w: topic %s is in mirror %s there, and a cluster from which that copies "+
+					"does not answer", ErrLoopUnknown, topic, name)
 			}
 		}
 	}
@@ -156,11 +164,14 @@ func (m Mirrors) checkLoopByTopicConfig(topic string) error {
 	case visible:
 		return fmt.Errorf("%w: topic %s in mirror %s", ErrMirrorMoving, topic, u.Mirror)
 	case u.Mirror != "" && u.Desired != messages.DesiredStopped:
-		return fmt.Errorf("%w: topic %s is in mirror %s on the source; stop it there first, or grant DESCRIBE on that mirror if it copies from a third cluster", ErrMirrorLoop, topic, u.Mirror)
+		return fmt.Errorf("%w: topic %s is in mirror %s on the source; "+
+			"stop it there first, or grant DESCRIBE on that mirror if it copies from a third cluster",
+			ErrMirrorLoop, topic, u.Mirror)
 	case m.Disabled:
 		return fmt.Errorf("%w: it has mirror.version=0", ErrLoopUnknown)
 	case u.Err != nil:
-		return fmt.Errorf("%w: the mirror's user needs DESCRIBE_CONFIGS on topic %s there: %w", ErrLoopUnknown, topic, u.Err)
+		return fmt.Errorf("%w: the mirror's user needs DESCRIBE_CONFIGS on topic %s there: %w",
+			ErrLoopUnknown, topic, u.Err)
 	case unlisted:
 		return fmt.Errorf("%w: the mirror's user needs DESCRIBE on mirror %s there", ErrLoopUnknown, u.Mirror)
 	}
@@ -231,7 +242,8 @@ func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors, c Cluster) (
 	return out, nil
 }
 
-var errMixedSource = errors.New("only some source brokers support DescribeClusterMirrors; an upgrade may be in progress")
+var errMixedSource = errors.New("only some source brokers support DescribeClusterMirrors; " +
+	"an upgrade may be in progress")
 
 func (s *Source) describeMirrors(ctx context.Context) (Mirrors, error) {
 	out := Mirrors{Mirrors: make(map[string]SourceMirror)}
@@ -312,7 +324,11 @@ func (s *Source) describeMirrorsOnBroker(ctx context.Context, b Broker, into *Mi
 func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResponseDescribedMirror) {
 	sm, ok := into[m.MirrorName]
 	if !ok {
-		sm = SourceMirror{SourceClusterID: m.SourceClusterID, Partitions: make(map[messages.TopicPartition]MirroredPartition), StartOffsets: map[string]messages.StartOffsets{}}
+		sm = SourceMirror{
+			SourceClusterID: m.SourceClusterID,
+			Partitions:      make(map[messages.TopicPartition]MirroredPartition),
+			StartOffsets:    map[string]messages.StartOffsets{},
+		}
 		sm.Orphaned = map[string]bool{}
 		sm.Written = map[string]bool{}
 		into[m.MirrorName] = sm
@@ -332,7 +348,12 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue
 			}
-			mirrored := MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch), CompleteEpoch: p.CompleteEpoch, Rewound: t.Rewound}
+			mirrored := MirroredPartition{
+				State:           p.State,
+				LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch),
+				CompleteEpoch:   p.CompleteEpoch,
+				Rewound:         t.Rewound,
+			}
 			if p.StopLagAgeMs >= 0 && p.MirroredEnd >= 0 {
 				mirrored.StoppedAt = p.CompleteAtMs + p.StopLagAgeMs
 				mirrored.MirroredEnd = p.MirroredEnd
@@ -364,5 +385,7 @@ func (s *Source) supportsAPI(ctx context.Context, broker kmsg.Requestor, b Broke
 	if err := codeError("ApiVersions", resp.ErrorCode, nil); err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == key }), nil
+	return slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+		return k.ApiKey == key
+	}), nil
 }

@@ -25,15 +25,19 @@ func TestLoopCheckCoversPartitionsThatNoBrokerReports(t *testing.T) {
 		want []int32
 		loop error
 	}{
-		"both partitions listed":         {mirrored, code, []int32{0, 1}, []int32{5, 5}, nil},
-		"one leader is moving":           {mirrored, code, []int32{0}, []int32{5}, fetch.ErrMirrorMoving},
-		"all leaders are moving":         {mirrored, code, nil, nil, fetch.ErrMirrorMoving},
-		"the topic was never mirrored":   {plain, code, nil, []int32{-1, -1}, nil},
-		"stopped in a hidden mirror":     {others, code, nil, []int32{-1, -1}, fetch.ErrLoopUnknown},
-		"active in a hidden mirror":      {"other", code, nil, []int32{-1, -1}, fetch.ErrMirrorLoop},
-		"active and leaders are moving":  {"m", code, nil, nil, fetch.ErrMirrorMoving},
-		"not authorized to read configs": {mirrored, kerr.TopicAuthorizationFailed.Code, []int32{0}, []int32{5}, fetch.ErrLoopUnknown},
-		"topic deleted concurrently":     {mirrored, kerr.UnknownTopicOrPartition.Code, []int32{0}, []int32{5, -1}, nil},
+		"both partitions listed":        {mirrored, code, []int32{0, 1}, []int32{5, 5}, nil},
+		"one leader is moving":          {mirrored, code, []int32{0}, []int32{5}, fetch.ErrMirrorMoving},
+		"all leaders are moving":        {mirrored, code, nil, nil, fetch.ErrMirrorMoving},
+		"the topic was never mirrored":  {plain, code, nil, []int32{-1, -1}, nil},
+		"stopped in a hidden mirror":    {others, code, nil, []int32{-1, -1}, fetch.ErrLoopUnknown},
+		"active in a hidden mirror":     {"other", code, nil, []int32{-1, -1}, fetch.ErrMirrorLoop},
+		"active and leaders are moving": {"m", code, nil, nil, fetch.ErrMirrorMoving},
+		"not authorized to read configs": {
+			mirrored, kerr.TopicAuthorizationFailed.Code, []int32{0}, []int32{5}, fetch.ErrLoopUnknown,
+		},
+		"topic deleted concurrently": {
+			mirrored, kerr.UnknownTopicOrPartition.Code, []int32{0}, []int32{5, -1}, nil,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startStub(t, 2)
@@ -47,7 +51,9 @@ func TestLoopCheckCoversPartitionsThatNoBrokerReports(t *testing.T) {
 				for _, n := range row.listed {
 					listed[tp("t", n)] = 5
 				}
-				st.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{stub.Mirror("m", messages.StateStopped, listed)}
+				st.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{
+					stub.Mirror("m", messages.StateStopped, listed),
+				}
 			})
 			m, err := newSource(t, c.Address()).AllMirrors(t.Context())
 			require.NoError(t, err)
@@ -65,8 +71,12 @@ func TestLastMirrorEpochsCountOnlyForACopyOfThisCluster(t *testing.T) {
 		mirror, copies string
 		want           int32
 	}{{"m", "ours", 3}, {"other", "ours", 3}, {"m", "third", -1}, {"m", "", 3}, {"other", "", -1}} {
-		stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp("t", 0): {State: "STOPPED", LastMirrorEpoch: 3}}
-		m := fetch.Mirrors{Mirrors: map[string]fetch.SourceMirror{tc.mirror: {SourceClusterID: tc.copies, Partitions: stopped}}}
+		stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp("t", 0): {
+			State: "STOPPED", LastMirrorEpoch: 3,
+		}}
+		m := fetch.Mirrors{
+			Mirrors: map[string]fetch.SourceMirror{tc.mirror: {SourceClusterID: tc.copies, Partitions: stopped}},
+		}
 		requireLastMirrorEpoch(t, tc.want, m, tp("t", 0))
 	}
 }

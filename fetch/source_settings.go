@@ -53,7 +53,10 @@ func (s *Source) Quotas(ctx context.Context) (Settings, error) {
 	for _, e := range resp.Entries {
 		if entity, ok := quotaEntity(e.Entity); ok {
 			for _, v := range e.Values {
-				out[messages.QuotaSetting(entity, v.Key)] = messages.SettingValue{Limit: v.Value, Via: routeOf(v.UnknownTags)}
+				out[messages.QuotaSetting(entity, v.Key)] = messages.SettingValue{
+					Limit: v.Value,
+					Via:   routeOf(v.UnknownTags),
+				}
 			}
 		}
 	}
@@ -111,7 +114,10 @@ func (s *Source) GroupConfigs(ctx context.Context, names []string) (_ Settings, 
 	for chunk := range slices.Chunk(names, groupConfigsChunk) {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		for _, name := range chunk {
-			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: name})
+			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+				ResourceType: kmsg.ConfigResourceTypeGroupConfig,
+				ResourceName: name,
+			})
 			unread[name] = true
 		}
 		resp, err := req.RequestWith(ctx, s)
@@ -125,7 +131,10 @@ func (s *Source) GroupConfigs(ctx context.Context, names []string) (_ Settings, 
 			delete(unread, r.ResourceName)
 			for _, c := range r.Configs {
 				if c.Source == kmsg.ConfigSourceGroupConfig && c.Value != nil {
-					out[messages.GroupSetting(r.ResourceName, c.Name)] = messages.SettingValue{Text: *c.Value, Via: routeOf(c.UnknownTags)}
+					out[messages.GroupSetting(r.ResourceName, c.Name)] = messages.SettingValue{
+						Text: *c.Value,
+						Via:  routeOf(c.UnknownTags),
+					}
 				}
 			}
 		}

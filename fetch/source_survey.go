@@ -168,8 +168,8 @@ func (s *Source) LogStarts(ctx context.Context, topics []SourceTopic) map[string
 // timestampEarliestLocal asks for the first offset that is not only in tiered storage (KIP-405).
 const timestampEarliestLocal = -4
 
-// LocalStarts is like [Source.LogStarts], but reads the first offsets on the brokers' own disks. A broker without tiered
-// storage returns its log start or no offset.
+// LocalStarts is like [Source.LogStarts], but reads the first offsets on the brokers' own disks. A broker without
+// tiered storage returns its log start or no offset.
 func (s *Source) LocalStarts(ctx context.Context, topics []SourceTopic) map[string][]int64 {
 	return s.listOffsets(ctx, topics, timestampEarliestLocal, 0)
 }
@@ -180,7 +180,9 @@ func (s *Source) OffsetsAt(ctx context.Context, topics []SourceTopic, at time.Ti
 	return s.listOffsets(ctx, topics, at.UnixMilli(), 0)
 }
 
-func (s *Source) listOffsets(ctx context.Context, topics []SourceTopic, timestamp int64, isolation int8) map[string][]int64 {
+func (s *Source) listOffsets(
+	ctx context.Context, topics []SourceTopic, timestamp int64, isolation int8,
+) map[string][]int64 {
 	ends := make(map[string][]int64, len(topics))
 	requests := map[messages.NodeID]*kmsg.ListOffsetsRequest{}
 	for _, t := range topics {
@@ -211,7 +213,9 @@ func (s *Source) listOffsets(ctx context.Context, topics []SourceTopic, timestam
 }
 
 // askLeaders sends each broker its request, and passes the responses that arrive before ctx ends to use.
-func askLeaders[Request kmsg.Request, Response kmsg.Response](ctx context.Context, s *Source, requests map[messages.NodeID]Request, use func(Response)) {
+func askLeaders[Request kmsg.Request, Response kmsg.Response](
+	ctx context.Context, s *Source, requests map[messages.NodeID]Request, use func(Response),
+) {
 	responses := make(chan kmsg.Response, len(requests)) // nil for a failure
 	for leader, req := range requests {
 		go func() { // nobody waits for it; see askInTurn
@@ -242,7 +246,8 @@ func readEndOffsets(resp *kmsg.ListOffsetsResponse, ends map[string][]int64, byT
 			if byTime && p.Offset == messages.NoOffset && resp.Version > 0 {
 				p.Offset = messages.SourceOffsetMax
 			}
-			if p.ErrorCode == 0 && p.Partition >= 0 && int(p.Partition) < len(topic) && p.Offset >= 0 && checkOffset("offset", p.Offset) == nil {
+			if p.ErrorCode == 0 && p.Partition >= 0 && int(p.Partition) < len(topic) && p.Offset >= 0 &&
+				checkOffset("offset", p.Offset) == nil {
 				topic[p.Partition] = p.Offset
 			}
 		}

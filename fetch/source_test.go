@@ -17,7 +17,8 @@ import (
 func newSource(tb testing.TB, address string) *fetch.Source {
 	tb.Helper()
 	s, err := fetch.NewSource(tb.Context(), fetch.SourceConfig{
-		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout, Log: testkit.Logger(tb, zap.DebugLevel),
+		Source: plainConfig(tb, address), Mirror: "m", Node: 7, RequestTimeout: requestTimeout,
+		Log: testkit.Logger(tb, zap.DebugLevel),
 	})
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
@@ -54,7 +55,8 @@ func TestSourceDescribesBrokersTopicsAndLeaders(t *testing.T) {
 	require.Error(t, all.Topics["secret"].Err)
 	topic := all.Topics["t"]
 	require.Equal(t, topicID, topic.ID)
-	require.Equal(t, fetch.Leader{ID: 1, Epoch: 11, Host: "127.0.0.1", Port: topic.Partitions[1].Leader.Port}, topic.Partitions[1].Leader)
+	require.Equal(t, fetch.Leader{ID: 1, Epoch: 11, Host: "127.0.0.1", Port: topic.Partitions[1].Leader.Port},
+		topic.Partitions[1].Leader)
 	require.Equal(t, c.Broker(1).Address(), topic.Partitions[1].Leader.Address())
 	require.Equal(t, messages.NoNode, topic.Partitions[2].Leader.ID)
 	require.Error(t, topic.Partitions[2].Err)
@@ -89,11 +91,14 @@ func TestSourceAuthenticatesWithPlainAndSCRAM(t *testing.T) {
 				}
 				cfg, err := fetch.ParseConfig(map[string]string{
 					"bootstrap.servers": address, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": mechanism,
-					"sasl.jaas.config": "org.apache.kafka.common.security." + module + ` required username="alice" password="` + password + `";`,
+					"sasl.jaas.config": "org.apache.kafka.common.security." + module +
+						` required username="alice" password="` + password + `";`,
 				})
 				require.NoError(t, err)
 				require.NotContains(t, cfg.String(), password)
-				s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
+				s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
+					Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel),
+				})
 				require.NoError(t, err)
 				defer s.Close()
 				_, err = s.ClusterID(t.Context())
@@ -126,7 +131,10 @@ func TestSourceListsACLsOrReportsSecurityDisabled(t *testing.T) {
 	})
 	acls, err := s.ACLs(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, []fetch.SourceACL{{ResourceType: 2, ResourceName: "pay", PatternType: 4, Principal: "User:alice", Host: "10.0.0.5", Operation: 3, Permission: 3}}, acls)
+	require.Equal(t, []fetch.SourceACL{{
+		ResourceType: 2, ResourceName: "pay", PatternType: 4, Principal: "User:alice", Host: "10.0.0.5",
+		Operation: 3, Permission: 3,
+	}}, acls)
 	c.Edit(29, func(_ *stub.Request, resp kmsg.Response) { resp.(*kmsg.DescribeACLsResponse).ErrorCode = 54 })
 	_, err = s.ACLs(t.Context())
 	require.ErrorIs(t, err, fetch.ErrSecurityDisabled)

@@ -68,7 +68,11 @@ type workerStats struct {
 }
 
 func (s *Stats) registerWorker(c WorkerConfig) *workerStats {
-	w := &workerStats{node: s, rate: NewMeter(s.clock, Unlimited), labels: WorkerSample{ClientID: c.ClientID(), Mirror: c.Mirror}}
+	w := &workerStats{
+		node:   s,
+		rate:   NewMeter(s.clock, Unlimited),
+		labels: WorkerSample{ClientID: c.ClientID(), Mirror: c.Mirror},
+	}
 	w.labels.Host, w.labels.Port, _ = net.SplitHostPort(c.Address)
 	s.mu.Lock()
 	s.live[w] = struct{}{}

@@ -24,7 +24,9 @@ func TestStatsCountRequestsAndBytesPerWorker(t *testing.T) {
 	stats := fetch.NewStats(clock.Wall{})
 	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Stats = stats })
 	sink := &discardSink{goal: 3, done: make(chan struct{})}
-	require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag()}))
+	require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+		TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag(),
+	}))
 	select {
 	case <-sink.done:
 	case <-timeoutContext(t, testkit.Timeout).Done():
@@ -32,8 +34,10 @@ func TestStatsCountRequestsAndBytesPerWorker(t *testing.T) {
 	}
 	testkit.Eventually(t, func() bool { // The metrics may be updated after the batches are appended.
 		of := stats.Workers()
-		return len(of) == 1 && of[0].ClientID == "broker-7-fetcher-0-mirror-m" && of[0].Mirror == "m" && of[0].Host == "127.0.0.1" &&
-			of[0].Requests > 0 && of[0].Rate > 0 && of[0].Bytes == int64(3*len(one)) && stats.Bytes() == int64(3*len(one))
+		return len(of) == 1 && of[0].ClientID == "broker-7-fetcher-0-mirror-m" && of[0].Mirror == "m" &&
+			of[0].Host == "127.0.0.1" &&
+			of[0].Requests > 0 && of[0].Rate > 0 && of[0].Bytes == int64(3*len(one)) &&
+			stats.Bytes() == int64(3*len(one))
 	})
 	require.NoError(t, w.Close())
 	require.Empty(t, stats.Workers())

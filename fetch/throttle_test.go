@@ -124,7 +124,9 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	testkit.Eventually(t, func() bool { return strings.Contains(lag.Snapshot().Delay, "quota") })
 	before := lag.Snapshot().Progress
 	requests := len(c.Seen(keyFetch))
-	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= requests+3 }))
+	require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, seen []stub.Seen) bool {
+		return len(fetchRequests(seen)) >= requests+3
+	}))
 	require.Equal(t, before, lag.Snapshot().Progress)
 
 	throttling.Store(false)

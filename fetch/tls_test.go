@@ -60,10 +60,14 @@ func writeJavaStores(t *testing.T, ca *authority, typ string) (key, trust string
 	}
 	write(key, func(ks jks.KeyStore) error {
 		chain := []jks.Certificate{{Type: "X509", Content: leaf.Raw}, {Type: "X509", Content: ca.cert.Raw}}
-		return ks.SetPrivateKeyEntry("a", jks.PrivateKeyEntry{CreationTime: time.Now(), PrivateKey: secret, CertificateChain: chain}, []byte("key-4711"))
+		return ks.SetPrivateKeyEntry("a", jks.PrivateKeyEntry{
+			CreationTime: time.Now(), PrivateKey: secret, CertificateChain: chain,
+		}, []byte("key-4711"))
 	})
 	write(trust, func(ks jks.KeyStore) error {
-		return ks.SetTrustedCertificateEntry("ca", jks.TrustedCertificateEntry{CreationTime: time.Now(), Certificate: jks.Certificate{Type: "X509", Content: ca.cert.Raw}})
+		return ks.SetTrustedCertificateEntry("ca", jks.TrustedCertificateEntry{
+			CreationTime: time.Now(), Certificate: jks.Certificate{Type: "X509", Content: ca.cert.Raw},
+		})
 	})
 	return key, trust
 }
@@ -103,7 +107,10 @@ func TestMutualTLSWorksWithJKSAndPKCS12Stores(t *testing.T) {
 				conn, ok := errors.AsType[*fetch.ConnectionError](err)
 				require.True(t, ok)
 				require.True(t, auth.IsFailure(conn), "an unusable store counts as an authentication failure")
-				require.ErrorContains(t, err, "ssl."+map[bool]string{true: "truststore", false: "keystore"}[row.change[0] == "ssl.truststore.password"]+".location")
+				require.ErrorContains(t, err,
+					"ssl."+map[bool]string{
+						true: "truststore", false: "keystore",
+					}[row.change[0] == "ssl.truststore.password"]+".location")
 				for _, secret := range []string{"store-4711", "key-4711", "wrong-0815"} {
 					require.NotContains(t, err.Error(), secret)
 				}
@@ -124,8 +131,10 @@ func newAuthority(t *testing.T) *authority {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	tmpl := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test authority"}, IsCA: true, BasicConstraintsValid: true,
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), KeyUsage: x509.KeyUsageCertSign,
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test authority"}, IsCA: true,
+		BasicConstraintsValid: true,
+		NotBefore:             time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		KeyUsage: x509.KeyUsageCertSign,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &key.PublicKey, key)
 	require.NoError(t, err)
@@ -151,7 +160,9 @@ func (a *authority) issueCertificate(t *testing.T, names ...string) (key, chain 
 	require.NoError(t, err)
 	pk, err := x509.MarshalPKCS8PrivateKey(k)
 	require.NoError(t, err)
-	return string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pk})), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	return string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pk})), string(pem.EncodeToMemory(&pem.Block{
+		Type: "CERTIFICATE", Bytes: der,
+	}))
 }
 
 func tlsStub(t *testing.T, ca *authority, clients bool, names ...string) *stub.Cluster {
@@ -174,7 +185,9 @@ func tryConnect(t *testing.T, configs map[string]string) error {
 	t.Helper()
 	cfg, err := fetch.ParseConfig(configs)
 	require.NoError(t, err)
-	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
+	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
+		Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel),
+	})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())
@@ -190,7 +203,10 @@ func TestTLSVerifiesCertificatesAndHostName(t *testing.T) {
 	mutual := tlsStub(t, ca, true, "127.0.0.1")
 	key, chain := ca.issueCertificate(t, "client")
 	with := func(c *stub.Cluster, trust string, more ...string) map[string]string {
-		m := map[string]string{"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.certificates": trust}
+		m := map[string]string{
+			"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM",
+			"ssl.truststore.certificates": trust,
+		}
 		for i := 0; i < len(more); i += 2 {
 			m[more[i]] = more[i+1]
 		}
@@ -201,14 +217,16 @@ func TestTLSVerifiesCertificatesAndHostName(t *testing.T) {
 		configs map[string]string
 		ok      bool
 	}{
-		"trusted":                         {with(right, ca.pem), true},
-		"unknown authority":               {with(right, otherCA.pem), false},
-		"wrong host name":                 {with(misnamed, ca.pem), false},
-		"host name check disabled":        {with(misnamed, ca.pem, "ssl.endpoint.identification.algorithm", ""), true},
-		"CA is checked without host name": {with(misnamed, otherCA.pem, "ssl.endpoint.identification.algorithm", ""), false},
-		"client certificate":              {with(mutual, ca.pem, keyConfigs...), true},
-		"client certificate is missing":   {with(mutual, ca.pem), false},
-		"older TLS only":                  {with(right, ca.pem, "ssl.enabled.protocols", "TLSv1.2"), true},
+		"trusted":                  {with(right, ca.pem), true},
+		"unknown authority":        {with(right, otherCA.pem), false},
+		"wrong host name":          {with(misnamed, ca.pem), false},
+		"host name check disabled": {with(misnamed, ca.pem, "ssl.endpoint.identification.algorithm", ""), true},
+		"CA is checked without host name": {
+			with(misnamed, otherCA.pem, "ssl.endpoint.identification.algorithm", ""), false,
+		},
+		"client certificate":            {with(mutual, ca.pem, keyConfigs...), true},
+		"client certificate is missing": {with(mutual, ca.pem), false},
+		"older TLS only":                {with(right, ca.pem, "ssl.enabled.protocols", "TLSv1.2"), true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := tryConnect(t, row.configs)
@@ -228,10 +246,13 @@ func TestTrustStoreIsReloaded(t *testing.T) {
 	c := tlsStub(t, renewed, false, "127.0.0.1")
 	file := filepath.Join(t.TempDir(), "trust.pem")
 	cfg, err := fetch.ParseConfig(map[string]string{
-		"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file,
+		"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM",
+		"ssl.truststore.location": file,
 	})
 	require.NoError(t, err)
-	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel)})
+	s, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
+		Source: cfg, Mirror: "m", RequestTimeout: requestTimeout, Log: testkit.Logger(t, zap.DebugLevel),
+	})
 	require.NoError(t, err)
 	defer s.Close()
 	_, err = s.ClusterID(t.Context())

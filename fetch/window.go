@@ -48,7 +48,8 @@ type windowSample struct {
 // because larger responses would only use memory.
 func (w *window) adjust(s windowSample) {
 	switch {
-	case !s.bounded, s.elapsed-s.wait > overlongResponse, s.backlog > max(AppendersBytes, 2*s.bytes), s.backlog > int64(w.limit):
+	case !s.bounded, s.elapsed-s.wait > overlongResponse, s.backlog > max(AppendersBytes, 2*s.bytes),
+		s.backlog > int64(w.limit):
 		w.scale = max(1, w.scale/2)
 	case s.backlog >= AppendersBytes:
 	case w.scale > 1 && s.bytes > int64(w.limit/4*3):

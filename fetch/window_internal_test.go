@@ -51,7 +51,9 @@ func TestFetchWindowGrowsOnlyIfLinkIsBottleneck(t *testing.T) {
 		{"the response is at the limit", 31 << 20, 0, 4},
 	} {
 		w := window{limit: 32 << 20, scale: 4}
-		w.adjust(windowSample{bounded: true, wait: time.Second, elapsed: time.Second, bytes: row.bytes, backlog: row.backlog})
+		w.adjust(windowSample{
+			bounded: true, wait: time.Second, elapsed: time.Second, bytes: row.bytes, backlog: row.backlog,
+		})
 		require.Equal(t, row.want, w.scale, row.name)
 	}
 }

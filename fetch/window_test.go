@@ -46,7 +46,9 @@ func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 			t.Cleanup(link.Close)
 			w := newWorker(t, link.Addr(), func(cfg *fetch.WorkerConfig) { cfg.WindowMaxBytes = row.window })
 			sink := &discardSink{goal: batches, done: make(chan struct{})}
-			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag(), Throttled: row.throttled}))
+			require.NoError(t, w.Add(t.Context(), fetch.Assignment{
+				TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag(), Throttled: row.throttled,
+			}))
 			select {
 			case <-sink.done:
 			case <-timeoutContext(t, testkit.Timeout).Done():
@@ -113,7 +115,8 @@ func TestLaggingPartitionsArePipelinedOnHighLatencyLink(t *testing.T) {
 				require.Equal(t, sourceBytes(c, p), s.bytes())
 			}
 			require.Equal(t, row.want, pipelined.Load() >= 2)
-			testkit.Eventually(t, func() bool { return len(c.Broker(0).Sessions()) == 1 }, "a worker that has caught up uses a fetch session")
+			testkit.Eventually(t, func() bool { return len(c.Broker(0).Sessions()) == 1 },
+				"a worker that has caught up uses a fetch session")
 			require.NoError(t, w.Close())
 			require.Zero(t, budget.Used())
 		})

@@ -41,7 +41,8 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	log := cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror), zap.Int32(messages.FieldSource, int32(cfg.SourceBroker)), zap.String("worker", cfg.Name()))
+	log := cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror),
+		zap.Int32(messages.FieldSource, int32(cfg.SourceBroker)), zap.String("worker", cfg.Name()))
 	conn, err := newConnection(ctx, cfg, log)
 	if err != nil {
 		return nil, err
@@ -59,7 +60,15 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 		wake: wake, stats: stats, window: window{limit: cfg.WindowMaxBytes, scale: 1}, lastBytes: reserveMin,
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	w := &Worker{cfg: cfg, partitions: partitions, conn: conn, appenders: appenders, wake: wake, stats: stats, cancel: cancel}
+	w := &Worker{
+		cfg:        cfg,
+		partitions: partitions,
+		conn:       conn,
+		appenders:  appenders,
+		wake:       wake,
+		stats:      stats,
+		cancel:     cancel,
+	}
 	w.loopDone.Go(func() { loop.run(ctx) })
 	return w, nil
 }

@@ -18,7 +18,8 @@ type WorkerConfig struct {
 	Node         messages.NodeID // this node's id, used in the client id
 	SourceBroker messages.NodeID // broker id on the source
 	Address      string          // host:port of that broker
-	Number       int32           // distinguishes a mirror's fetchers for the same source broker; see messages.FetcherNumber
+	// Distinguishes a mirror's fetchers for the same source broker; see messages.FetcherNumber.
+	Number int32
 	// ClusterID is the source's cluster id. Responses from brokers of any other cluster are
 	// discarded. An empty value disables the check.
 	ClusterID string
@@ -127,7 +128,8 @@ func (c WorkerConfig) Validate() error {
 	check(c.Address != "", "no address for source broker %d", c.SourceBroker)
 	check(c.MaxWait >= 0, "max wait %s is negative", c.MaxWait)
 	check(c.Backoff >= 0, "backoff %s is negative", c.Backoff)
-	check(c.MaxBytes >= 0 && c.PartitionMaxBytes >= 0 && c.MinBytes >= 0 && c.WindowMaxBytes >= 0, "negative fetch sizes")
+	check(c.MaxBytes >= 0 && c.PartitionMaxBytes >= 0 && c.MinBytes >= 0 &&
+		c.WindowMaxBytes >= 0, "negative fetch sizes")
 	return errors.Join(errs...)
 }
 

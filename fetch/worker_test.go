@@ -76,7 +76,9 @@ func TestUnreachableBrokerAffectsOnlyItsPartitions(t *testing.T) {
 	c.Broker(1).Advertise("")
 	topics, err = src.Topics(t.Context(), []string{"t"})
 	require.NoError(t, err)
-	again := newWorker(t, topics.Topics["t"].Partitions[1].Leader.Address(), func(cfg *fetch.WorkerConfig) { cfg.SourceBroker = 1 })
+	again := newWorker(t, topics.Topics["t"].Partitions[1].Leader.Address(), func(cfg *fetch.WorkerConfig) {
+		cfg.SourceBroker = 1
+	})
 	require.NoError(t, again.Add(t.Context(), a))
 	bad.waitEnd(t, 5)
 	waitEvent[fetch.FirstSuccess](t, bad)
@@ -104,7 +106,9 @@ func TestUnresponsiveSourceDoesNotBlockRemoveOrClose(t *testing.T) {
 		c.Broker(0).BlackHole(true)
 		s := newMemSink()
 		w, _ := startMirroring(t, c, s, nil)
-		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, _ []stub.Seen) bool { return true }))
+		require.NoError(t, c.Wait(timeoutContext(t, testkit.Timeout), func(_ *stub.State, _ []stub.Seen) bool {
+			return true
+		}))
 		require.NoError(t, w.Remove(timeoutContext(t, time.Second), tp("t", 0)))
 		require.NoError(t, w.Close())
 		require.NoError(t, w.Close())
@@ -177,7 +181,9 @@ func TestRemoveWaitsForTheAppend(t *testing.T) {
 func TestSlowPartitionDoesNotBlockOthers(t *testing.T) {
 	c := startStubWithTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
 		for range 200 {
-			topic.Partitions[0].Put(stub.Build(stub.Spec{Base: topic.Partitions[0].End(), Records: recordOfSize(10000)}))
+			topic.Partitions[0].Put(stub.Build(stub.Spec{
+				Base: topic.Partitions[0].End(), Records: recordOfSize(10000),
+			}))
 		}
 	})
 	slow := newMemSink()

@@ -27,7 +27,8 @@ func TestTransitionReferenceIsUpToDate(t *testing.T) {
 	b.WriteString(referenceHeader)
 	for _, tr := range transitions {
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s | %s | %s | %s | %s |\n",
-			tr.Name, joinWithCommas(tr.From), joinWithCommas(tr.On), tr.If.Name, tr.To, joinWithCommas(tr.Before), tr.Persist, joinWithCommas(tr.Then), tr.Why)
+			tr.Name, joinWithCommas(tr.From), joinWithCommas(tr.On), tr.If.Name, tr.To, joinWithCommas(tr.Before),
+			tr.Persist, joinWithCommas(tr.Then), tr.Why)
 	}
 	checkGolden(t, "../docs/reference/states.md", b.String())
 }

@@ -208,7 +208,8 @@ func (p *Partition) placeHold(in Fault, env Env) {
 		if !p.guardFacts(env).failedWhileStopping() && p.stored.Hold != in.Hold && !p.stored.Hold.NeedsOperator() {
 			p.fireEvent(EventError, env, d)
 		}
-	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StatePaused:
+	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing,
+		messages.StatePaused:
 		p.fireEvent(EventSourceChanged, env, d)
 	case messages.StateUnknown, messages.StateStopping, messages.StateStopped:
 	}

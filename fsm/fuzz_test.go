@@ -58,13 +58,18 @@ func FuzzTable(f *testing.F) {
 				s.Commit(plan)
 				w := inFlight[0]
 				inFlight = nil
-				take(p.Step(fsm.Written{Number: w.Number, Previous: plan.Results[0].Previous, Attempt: plan.Results[0].Attempt}, env), true)
+				take(p.Step(fsm.Written{
+					Number: w.Number, Previous: plan.Results[0].Previous, Attempt: plan.Results[0].Attempt,
+				}, env), true)
 				continue
 			case b%32 == 0 || b%32 == 1:
 				take(p.Step(in, env), false)
 				state = p.State()
 				inFlight = nil
-				take(p.Step(fsm.Loaded{State: s.Read("m", testPartition, messages.NoOffset, p.View().LeaderEpoch, p.LastWriteNumber()), Ticket: 1}, env), false)
+				take(p.Step(fsm.Loaded{
+					State:  s.Read("m", testPartition, messages.NoOffset, p.View().LeaderEpoch, p.LastWriteNumber()),
+					Ticket: 1,
+				}, env), false)
 				continue
 			}
 			take(p.Step(in, env), false)

@@ -89,11 +89,12 @@ const (
 type writeKind int8
 
 const (
-	writeState           writeKind = iota + 1 // Stores the target state of a transition.
-	writeReset                                // Resets the retry attempts before a recovery.
-	writeHealth                               // Clears the failure history and a forced recovery after a successful fetch.
-	writeLastMirrorEpoch                      // Stores the last mirror epoch during a stop.
-	writeDiagnostics                          // Records a log truncation or a range of skipped source offsets.
+	writeState writeKind = iota + 1 // Stores the target state of a transition.
+	writeReset                      // Resets the retry attempts before a recovery.
+	// Clears the failure history and a forced recovery after a successful fetch.
+	writeHealth
+	writeLastMirrorEpoch // Stores the last mirror epoch during a stop.
+	writeDiagnostics     // Records a log truncation or a range of skipped source offsets.
 )
 
 type pendingWrite struct {
@@ -111,8 +112,10 @@ type pendingWrite struct {
 // offset at which the topic was created.
 func NewPartition(mirror string, tp messages.TopicPartition, created int64) *Partition {
 	return &Partition{
-		mirror: mirror, tp: tp, created: created, machine: NewMachine(messages.StateUnknown), desired: messages.DesiredNone,
-		epoch: messages.NoEpoch, stored: messages.UnknownPartitionState(), batchEpoch: messages.NoEpoch, stopMinEpoch: messages.NoEpoch,
+		mirror: mirror, tp: tp, created: created, machine: NewMachine(messages.StateUnknown),
+		desired: messages.DesiredNone,
+		epoch:   messages.NoEpoch, stored: messages.UnknownPartitionState(), batchEpoch: messages.NoEpoch,
+		stopMinEpoch: messages.NoEpoch,
 	}
 }
 
@@ -132,7 +135,8 @@ type View struct {
 func (p *Partition) View() View {
 	v := View{
 		PartitionState: p.stored, Desired: p.desired, LeaderEpoch: p.epoch, Loaded: p.cache == cacheValid,
-		Writing: p.pending != nil, Permanent: p.retry == retryExhausted || p.stored.Hold != "", Cause: p.cause, Stale: p.staleInputs,
+		Writing: p.pending != nil, Permanent: p.retry == retryExhausted || p.stored.Hold != "", Cause: p.cause,
+		Stale: p.staleInputs,
 	}
 	v.State = p.machine.State()
 	return v
@@ -421,7 +425,8 @@ func (p *Partition) sendWrite(pw pendingWrite, w Write) {
 	w.Created = p.created
 	text := w.Diagnostics.Error
 	w.Diagnostics = Diagnostics{
-		Error: text, TruncatedRecords: p.stored.TruncatedRecords, TruncatedBytes: p.stored.TruncatedBytes, TruncatedFrom: p.stored.TruncatedFrom, TruncatedTo: p.stored.TruncatedTo,
+		Error: text, TruncatedRecords: p.stored.TruncatedRecords, TruncatedBytes: p.stored.TruncatedBytes,
+		TruncatedFrom: p.stored.TruncatedFrom, TruncatedTo: p.stored.TruncatedTo,
 		GapFrom: p.stored.GapFrom, GapTo: p.stored.GapTo, GapAtMillis: p.stored.GapAtMillis,
 	}
 	if text != "" {
@@ -498,7 +503,8 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 	case messages.StateStopped, messages.StatePaused:
 		p.stopFailures = 0
 		p.stored.Error = ""
-	case messages.StateUnknown, messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing:
+	case messages.StateUnknown, messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring,
+		messages.StatePausing:
 	}
 	p.emitEffects(change.Transition.Then, env)
 }

@@ -35,7 +35,10 @@ type fixture struct {
 
 func newFixture(t *testing.T, desired messages.Desired) *fixture {
 	t.Helper()
-	r := &fixture{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy(), Random: 0.5}, epoch: 50, desired: desired}
+	r := &fixture{
+		t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy(), Random: 0.5},
+		epoch: 50, desired: desired,
+	}
 	r.restart()
 	return r
 }
@@ -61,7 +64,10 @@ func (f *fixture) sendInput(in fsm.Input) {
 func (f *fixture) handleOutput(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.ReadState:
-		f.sendInput(fsm.Loaded{State: f.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: f.empty, Ticket: f.shard.Ticket()})
+		f.sendInput(fsm.Loaded{
+			State: f.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: f.empty,
+			Ticket: f.shard.Ticket(),
+		})
 	case fsm.PersistWrite:
 		if f.deferWrites {
 			f.deferred = append(f.deferred, o)
@@ -336,7 +342,8 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 				steps[i]()
 			}
 			r.restart()
-			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.outputs, "the stop resumes at its first step")
+			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.outputs,
+				"the stop resumes at its first step")
 			log.Work = r.currentWork()
 			if killAfter >= 2 {
 				log.LastEpoch = 99 // Report a different epoch, to check that the stored one is not overwritten.
@@ -390,12 +397,26 @@ func TestConvergenceRequiresTruncatedReplicas(t *testing.T) {
 		c    fsm.Convergence
 		want bool
 	}{
-		"one replica":                  {fsm.Convergence{Assigned: 1, InSync: 1, MinInSync: 2}, true},
-		"follower not truncated":       {fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, false},
-		"entire ISR truncated":         {fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, true},
-		"ISR below minimum":            {fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 2}, false},
-		"unclean, one replica missing": {fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2, Unclean: true}, false},
-		"unclean, all":                 {fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 2, Unclean: true}, true},
+		"one replica": {fsm.Convergence{Assigned: 1, InSync: 1, MinInSync: 2}, true},
+		"follower not truncated": {
+			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, false,
+		},
+		"entire ISR truncated": {
+			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, true,
+		},
+		"ISR below minimum": {
+			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 2}, false,
+		},
+		"unclean, one replica missing": {
+			fsm.Convergence{
+				Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2, Unclean: true,
+			}, false,
+		},
+		"unclean, all": {
+			fsm.Convergence{
+				Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 2, Unclean: true,
+			}, true,
+		},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) { require.Equal(t, tt.want, tt.c.Done()) })
@@ -574,8 +595,8 @@ func TestStopDuringTruncationKeepsLastMirrorEpoch(t *testing.T) {
 	require.Equal(t, "STOPPED prev=5 attempt=0 lme=4", r.storedSummary())
 }
 
-// A later start compares the stored epoch with the source's. With the epoch from before the stop, it would take the records
-// that clients have written since for those that a failback may remove.
+// A later start compares the stored epoch with the source's. With the epoch from before the stop, it would take the
+// records that clients have written since for those that a failback may remove.
 func TestStoppedStateHasTheNewEpochEvenIfTheMetadataIsLate(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredStopped)
@@ -620,7 +641,10 @@ func TestFailedStopIsRetriedUpToLimit(t *testing.T) {
 
 func TestStopWithoutStoredStateWritesNoLastMirrorEpoch(t *testing.T) {
 	t.Run("empty log", func(t *testing.T) {
-		r := &fixture{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy()}, epoch: 50, desired: messages.DesiredStopped, empty: true}
+		r := &fixture{
+			t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy()}, epoch: 50,
+			desired: messages.DesiredStopped, empty: true,
+		}
 		r.restart()
 		require.Equal(t, []string{"STOPPED"}, r.path)
 	})
@@ -634,8 +658,11 @@ func TestStopWithoutStoredStateWritesNoLastMirrorEpoch(t *testing.T) {
 	})
 	t.Run("a stored last mirror epoch is kept", func(t *testing.T) {
 		r := newFixture(t, messages.DesiredActive)
-		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{testPartition: 2}}))
-		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordStatesTombstone, Mirror: "m"})) // The coordinator loses the partition states.
+		require.NoError(t, r.shard.Apply(mirrorstate.Record{
+			Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{testPartition: 2},
+		}))
+		// The coordinator loses the partition states.
+		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordStatesTombstone, Mirror: "m"}))
 		r.desired = messages.DesiredStopped
 		r.restart()
 		r.completeStop(3)
@@ -664,7 +691,8 @@ func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.millis++
 	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis}, r.env)
-	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}}) // Truncating one more record raises the total to 7.
+	// Truncating one more record raises the total to 7.
+	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}})
 	r.sendInput(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Truncations: fsm.Truncation{From: 4, To: 5, Records: 6}})
 	s = r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(7), s.TruncatedRecords)
@@ -679,7 +707,8 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
 	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 
-	w := fsm.NewWrite("m", testPartition) // Even if the coordinator receives diagnostics in STOPPING, it must keep the epoch.
+	// Even if the coordinator receives diagnostics in STOPPING, it must keep the epoch.
+	w := fsm.NewWrite("m", testPartition)
 	w.Diagnostics.TruncatedRecords = 9
 	w.Diagnostics.TruncatedFrom = 0
 	w.Diagnostics.TruncatedTo = 9
@@ -725,7 +754,9 @@ func TestInputsWaitForPendingWrite(t *testing.T) {
 	r.path = nil
 	r.deferWrites = true
 	r.sendInput(fsm.Healthy{Work: r.currentWork()})
-	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
+	r.sendInput(fsm.LossObserved{
+		Truncation: fsm.Truncation{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1},
+	})
 	r.failCurrentWork(fsm.CauseInternal)
 	r.setDesired(messages.DesiredStopped)
 	require.Len(t, r.deferred, 1, "one write at a time")

@@ -17,10 +17,14 @@ func TestForcedRecoveryIsStoredUntilItsHoldIsResolved(t *testing.T) {
 		then  func(*fixture)
 		lasts bool
 	}{
-		"nothing":       {func(*fixture) {}, true},
-		"a truncation":  {func(f *fixture) { f.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 1, To: 2}}) }, true},
-		"a failure":     {func(f *fixture) { f.failCurrentWork(fsm.CauseInternal) }, true},
-		"an epoch bump": {func(f *fixture) { f.sendInput(fsm.EpochAhead{Work: f.currentWork(), BatchEpoch: 60}) }, true},
+		"nothing": {func(*fixture) {}, true},
+		"a truncation": {
+			func(f *fixture) { f.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 1, To: 2}}) }, true,
+		},
+		"a failure": {func(f *fixture) { f.failCurrentWork(fsm.CauseInternal) }, true},
+		"an epoch bump": {
+			func(f *fixture) { f.sendInput(fsm.EpochAhead{Work: f.currentWork(), BatchEpoch: 60}) }, true,
+		},
 		"a fetch":       {func(f *fixture) { f.sendInput(fsm.Healthy{Work: f.currentWork()}) }, false},
 		"the same hold": {func(f *fixture) { hold(f, messages.HoldSourceDiverged) }, false},
 		"another hold":  {func(f *fixture) { f.sendInput(fsm.Fault{Hold: messages.HoldSourceChanged}) }, false},
@@ -64,7 +68,9 @@ func TestNewLeaderRecoversFromAnOutageThatItHasNotSeen(t *testing.T) {
 		"no attempts left": {fsm.Failed{Cause: fsm.CauseConnection}, 1, messages.StateMirroring},
 		"attempts left":    {fsm.Failed{Cause: fsm.CauseConnection}, 5, messages.StateMirroring},
 		"another cause":    {fsm.Failed{Cause: fsm.CauseInternal}, 1, messages.StateFailed},
-		"a hold":           {fsm.Failed{Cause: fsm.CauseConnection, Hold: messages.HoldSourceDiverged}, 1, messages.StateFailed},
+		"a hold": {
+			fsm.Failed{Cause: fsm.CauseConnection, Hold: messages.HoldSourceDiverged}, 1, messages.StateFailed,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newMirroringFixture(t)

@@ -71,7 +71,8 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		}
 	case messages.QuarantineDamaged, messages.RemovalTargetTail, messages.RemovalTargetRecopy,
 		messages.RemovalTopicDeleted, messages.RemovalTopicRetired,
-		messages.RemovalDeleteRecords, messages.RemovalDeleteTopic: // These reasons only label entries and audit events.
+		messages.RemovalDeleteRecords, messages.RemovalDeleteTopic:
+		// These reasons only label entries and audit events.
 	}
 	return KeepRecords, messages.HoldLocalRecords
 }

@@ -20,15 +20,24 @@ func TestRecordsAreRemovedOnlyWhenPolicyAllows(t *testing.T) {
 		{messages.RemovalFailback, fsm.RemovalFacts{Compacted: true}, fsm.RemoveLog, ""},
 		{messages.RemovalStopMarkers, fsm.RemovalFacts{}, fsm.RemoveRecords, ""},
 		{messages.RemovalStopMarkers, fsm.RemovalFacts{Compacted: true}, fsm.RemoveLog, ""},
-		{messages.RemovalLocalRecords, fsm.RemovalFacts{FollowUnclean: true, Compacted: true}, fsm.KeepRecords, messages.HoldLocalRecords},
+		{
+			messages.RemovalLocalRecords, fsm.RemovalFacts{FollowUnclean: true, Compacted: true}, fsm.KeepRecords,
+			messages.HoldLocalRecords,
+		},
 		{messages.RemovalLocalRecords, fsm.RemovalFacts{Force: true}, fsm.RemoveRecords, ""},
-		{messages.RemovalSourceDiverged, fsm.RemovalFacts{FollowLogStart: true}, fsm.KeepRecords, messages.HoldSourceDiverged},
+		{
+			messages.RemovalSourceDiverged, fsm.RemovalFacts{FollowLogStart: true}, fsm.KeepRecords,
+			messages.HoldSourceDiverged,
+		},
 		{messages.RemovalSourceDiverged, fsm.RemovalFacts{FollowUnclean: true}, fsm.RemoveRecords, ""},
 		{messages.RemovalSourceDiverged, fsm.RemovalFacts{Force: true, Compacted: true}, fsm.RemoveLog, ""},
 		{messages.RemovalSourceGap, fsm.RemovalFacts{}, fsm.RemoveRecords, ""},
 		{messages.RemovalSourceDeleted, fsm.RemovalFacts{FollowLogStart: true}, fsm.RemoveRecords, ""},
 		{messages.RemovalSourceDeleted, fsm.RemovalFacts{Force: true}, fsm.KeepRecords, ""},
-		{messages.RemovalMissedCompaction, fsm.RemovalFacts{FollowUnclean: true}, fsm.KeepRecords, messages.HoldMissedCompaction},
+		{
+			messages.RemovalMissedCompaction, fsm.RemovalFacts{FollowUnclean: true}, fsm.KeepRecords,
+			messages.HoldMissedCompaction,
+		},
 		{messages.RemovalMissedCompaction, fsm.RemovalFacts{Force: true}, fsm.RemoveRecords, ""},
 		{"not a reason", fsm.RemovalFacts{Force: true}, fsm.KeepRecords, messages.HoldLocalRecords},
 	} {
@@ -67,7 +76,10 @@ func TestDivergedPartitionStaysFailedUntilOperatorActs(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.sendInput(fsm.Failed{Work: r.currentWork(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
 	r.restart()
-	for _, in := range []fsm.Input{fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultCleared{}, fsm.Refreshed{OK: true}, fsm.PolicyChanged{}} {
+	for _, in := range []fsm.Input{
+		fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultCleared{}, fsm.Refreshed{OK: true},
+		fsm.PolicyChanged{},
+	} {
 		r.sendInput(in)
 		require.Equal(t, messages.HoldSourceDiverged, r.part.View().Hold, "after %T", in)
 		require.Zero(t, r.timer.Delay)

@@ -62,11 +62,12 @@ func (p *Partition) onStepDone(in StepDone, env Env) {
 	switch in.Step {
 	case StepBump:
 		if in.Epoch <= p.stopMinEpoch {
-			p.bumpEpochForStop(p.stopMinEpoch) // The leader epoch does not exceed the last mirror epoch yet, so bump again.
+			// The leader epoch does not exceed the last mirror epoch yet, so bump again.
+			p.bumpEpochForStop(p.stopMinEpoch)
 			return
 		}
-		// The Lead input with this epoch may arrive only after the stop has finished. STOPPED must be stored with it all the
-		// same, because a later start learns from it that this cluster's stop is newer than the source's.
+		// The Lead input with this epoch may arrive only after the stop has finished. STOPPED must be stored with it
+		// all the same, because a later start learns from it that this cluster's stop is newer than the source's.
 		p.epoch = max(p.epoch, in.Epoch)
 		p.emit(RunStep{Work: p.nextWorkNumber(), Step: StepAbort, Min: messages.NoEpoch})
 	case StepAbort:

@@ -48,7 +48,8 @@ var transitions = []Transition{
 		Why: "A new mirror partition aligns its log with the source first, even if it is already paused.",
 	},
 	{
-		Name: "start-after-stop", From: states{sStopped}, On: events{EventActive, EventPaused}, If: always, To: sTruncation,
+		Name: "start-after-stop", From: states{sStopped}, On: events{EventActive, EventPaused},
+		If: always, To: sTruncation,
 		Persist: PersistState, Before: effects{CloseGate, CancelWork}, Then: effects{StartTruncation},
 		Why: "The topic becomes read-only immediately, and records that the source lacks are truncated.",
 	},
@@ -60,7 +61,8 @@ var transitions = []Transition{
 	{
 		Name: "fail-truncation", From: states{sTruncation}, On: events{EventError}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{ScheduleRetry},
-		Why: "The last mirror epoch lookup or the truncation failed. A source without the API or the mirror is not an error.",
+		Why: "The last mirror epoch lookup or the truncation failed. " +
+			"A source without the API or the mirror is not an error.",
 	},
 	{
 		Name: "begin-epoch-bump", From: states{sMirroring}, On: events{EventEpochAhead}, If: always, To: sFencing,
@@ -68,7 +70,8 @@ var transitions = []Transition{
 		Why: "The local leader epoch must never be below a batch's epoch, so the batch waits for a bump.",
 	},
 	{
-		Name: "finish-epoch-bump", From: states{sFencing}, On: events{EventEpochRaised}, If: epochRaised, To: sMirroring,
+		Name: "finish-epoch-bump", From: states{sFencing}, On: events{EventEpochRaised},
+		If: epochRaised, To: sMirroring,
 		Persist: PersistState, Then: effects{CreateFetcher},
 		Why: "The new leader epoch is visible, so the rejected batch can be fetched again.",
 	},
@@ -93,7 +96,8 @@ var transitions = []Transition{
 		Why: "Fetching resumes at the log end offset, without truncation.",
 	},
 	{
-		Name: "stop", From: states{sTruncation, sFencing, sMirroring, sPausing, sPaused}, On: events{EventStopped}, If: always, To: sStopping,
+		Name: "stop", From: states{sTruncation, sFencing, sMirroring, sPausing, sPaused}, On: events{EventStopped},
+		If: always, To: sStopping,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{RunStopSequence},
 		Why: "A failover must work from every state and without the source.",
 	},
@@ -215,7 +219,8 @@ var transitions = []Transition{
 	{
 		Name: "stop-without-state", From: states{sUnknown}, On: events{EventStopped}, If: dataInLog, To: sStopping,
 		Persist: PersistState, Before: effects{CloseGate}, Then: effects{RunStopSequence},
-		Why: "The state may have been lost, so the stop sequence runs. It stores no last mirror epoch, because the records may be local.",
+		Why: "The state may have been lost, so the stop sequence runs. It stores no last mirror epoch, " +
+			"because the records may be local.",
 	},
 	{
 		Name: "reset-attempts", From: states{sFailed}, On: events{EventRecover}, If: always, To: sFailed,
@@ -223,7 +228,8 @@ var transitions = []Transition{
 		Why: "A recovery resets the attempt count and retries immediately.",
 	},
 	{
-		Name: "hold", From: states{sTruncation, sFencing, sMirroring, sPausing, sPaused}, On: events{EventSourceChanged}, If: always, To: sFailed,
+		Name: "hold", From: states{sTruncation, sFencing, sMirroring, sPausing, sPaused},
+		On: events{EventSourceChanged}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork, RemoveFetcher},
 		Why: "Nothing may be fetched from the wrong cluster or topic, so no retry is scheduled.",
 	},
@@ -242,7 +248,8 @@ func Transitions() []Transition { return slices.Clone(transitions) }
 // other state changes.
 func CanTransition(from, to messages.State) bool {
 	for i := range transitions {
-		if transitions[i].Persist == PersistState && transitions[i].To == to && slices.Contains(transitions[i].From, from) {
+		if transitions[i].Persist == PersistState && transitions[i].To == to &&
+			slices.Contains(transitions[i].From, from) {
 			return true
 		}
 	}

@@ -34,7 +34,10 @@ func TestTransitionTableIsValid(t *testing.T) {
 }
 
 func TestMalformedTransitionsFailValidation(t *testing.T) {
-	good := Transition{Name: "x", From: states{sUnknown}, On: events{EventActive}, If: always, To: sTruncation, Persist: PersistState, Why: "w"}
+	good := Transition{
+		Name: "x", From: states{sUnknown}, On: events{EventActive}, If: always, To: sTruncation,
+		Persist: PersistState, Why: "w",
+	}
 	tests := map[string]struct {
 		change func(*Transition)
 		want   string
@@ -67,7 +70,9 @@ func TestMalformedTransitionsFailValidation(t *testing.T) {
 // allFacts returns every combination of facts that guards can distinguish.
 func allFacts() []Facts {
 	var out []Facts
-	for _, d := range []messages.Desired{messages.DesiredNone, messages.DesiredActive, messages.DesiredPaused, messages.DesiredStopped} {
+	for _, d := range []messages.Desired{
+		messages.DesiredNone, messages.DesiredActive, messages.DesiredPaused, messages.DesiredStopped,
+	} {
 		for _, p := range messages.States() {
 			for bits := range 1 << 7 {
 				f := Facts{Desired: d, Previous: p, Attempts: 3, Limit: 10}
@@ -265,7 +270,9 @@ func expectedTransition(from messages.State, on Event, f Facts) *Transition {
 // The golden file has one line per desired and stored state, and one column per Reason.
 func TestEvaluateSelectsEventForEveryDesiredAndStoredState(t *testing.T) {
 	var got strings.Builder
-	for _, d := range []messages.Desired{messages.DesiredStopped, messages.DesiredPaused, messages.DesiredActive, messages.DesiredNone} {
+	for _, d := range []messages.Desired{
+		messages.DesiredStopped, messages.DesiredPaused, messages.DesiredActive, messages.DesiredNone,
+	} {
 		for _, s := range messages.States() {
 			for _, fromStop := range []bool{false, true} {
 				if fromStop && s != sFailed {

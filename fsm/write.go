@@ -58,7 +58,12 @@ type Diagnostics struct {
 }
 
 func emptyDiagnostics() Diagnostics {
-	return Diagnostics{TruncatedFrom: messages.NoOffset, TruncatedTo: messages.NoOffset, GapFrom: messages.NoOffset, GapTo: messages.NoOffset}
+	return Diagnostics{
+		TruncatedFrom: messages.NoOffset,
+		TruncatedTo:   messages.NoOffset,
+		GapFrom:       messages.NoOffset,
+		GapTo:         messages.NoOffset,
+	}
 }
 
 // NewWrite returns a write with every optional field unset.

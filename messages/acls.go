@@ -54,7 +54,9 @@ const (
 	ACLClusterMirror   ACLResourceType = 8
 )
 
-var aclResourceNames = []string{"UNKNOWN", "ANY", "TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID", "DELEGATION_TOKEN", "USER", "CLUSTER_MIRROR"}
+var aclResourceNames = []string{
+	"UNKNOWN", "ANY", "TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID", "DELEGATION_TOKEN", "USER", "CLUSTER_MIRROR",
+}
 
 // String returns Kafka's name for the resource type.
 func (t ACLResourceType) String() string {
@@ -124,7 +126,8 @@ type ACL struct {
 
 // Compare defines a total order on ACLs, starting with the resource.
 func (a ACL) Compare(o ACL) int {
-	return cmp.Or(cmp.Compare(a.Type, o.Type), cmp.Compare(a.Name, o.Name), cmp.Compare(a.Pattern, o.Pattern), cmp.Compare(a.Principal, o.Principal),
+	return cmp.Or(cmp.Compare(a.Type, o.Type), cmp.Compare(a.Name, o.Name), cmp.Compare(a.Pattern, o.Pattern),
+		cmp.Compare(a.Principal, o.Principal),
 		cmp.Compare(a.Host, o.Host), cmp.Compare(a.Operation, o.Operation), cmp.Compare(a.Permission, o.Permission))
 }
 
@@ -138,9 +141,13 @@ func (a ACL) String() string {
 }
 
 var aclOperations = map[ACLResourceType][]ACLOperation{
-	ACLTopic:           {ACLRead, ACLWrite, ACLCreate, ACLDescribe, ACLDelete, ACLAlter, ACLDescribeConfigs, ACLAlterConfigs},
-	ACLGroup:           {ACLRead, ACLDescribe, ACLDelete, ACLDescribeConfigs, ACLAlterConfigs},
-	ACLCluster:         {ACLCreate, ACLClusterAction, ACLDescribeConfigs, ACLAlterConfigs, ACLIdempotentWrite, ACLAlter, ACLDescribe},
+	ACLTopic: {
+		ACLRead, ACLWrite, ACLCreate, ACLDescribe, ACLDelete, ACLAlter, ACLDescribeConfigs, ACLAlterConfigs,
+	},
+	ACLGroup: {ACLRead, ACLDescribe, ACLDelete, ACLDescribeConfigs, ACLAlterConfigs},
+	ACLCluster: {
+		ACLCreate, ACLClusterAction, ACLDescribeConfigs, ACLAlterConfigs, ACLIdempotentWrite, ACLAlter, ACLDescribe,
+	},
 	ACLTransactionalID: {ACLDescribe, ACLWrite, ACLTwoPhaseCommit},
 	ACLDelegationToken: {ACLDescribe},
 	ACLUser:            {ACLCreateTokens, ACLDescribeTokens},
@@ -182,13 +189,15 @@ func (a ACL) Check() error {
 	case a.Type == ACLCluster && a.Name != ACLClusterName:
 		return bad("the only valid name for the CLUSTER resource is %s", ACLClusterName)
 	case kind == "" || kind == a.Principal:
-		return bad("could not parse principal from %q (no colon is present separating the principal type from the principal name)", a.Principal)
+		return bad("could not parse principal from %q (no colon is present separating the principal type from the "+
+			"principal name)", a.Principal)
 	case a.Host == "":
 		return bad("host must not be empty")
 	case len(a.Name) > aclTextMax || len(a.Principal) > aclTextMax || len(a.Host) > aclTextMax:
 		return bad("resource name, principal or host is longer than %d bytes", aclTextMax)
 	case !utf8.ValidString(a.Name) || !utf8.ValidString(a.Principal) || !utf8.ValidString(a.Host):
-		return bad("resource name, principal or host isn't UTF-8") // JSON encoding between nodes would alter invalid UTF-8
+		// JSON encoding between nodes would alter invalid UTF-8.
+		return bad("resource name, principal or host isn't UTF-8")
 	}
 	return nil
 }
@@ -224,7 +233,8 @@ func (f ACLFilter) Matches(a ACL) bool {
 	switch {
 	case f.Type != ACLAnyResource && f.Type != a.Type:
 		return false
-	case f.Operation != ACLAny && f.Operation != a.Operation, f.Permission != ACLPermissionAny && f.Permission != a.Permission:
+	case f.Operation != ACLAny && f.Operation != a.Operation, f.Permission != ACLPermissionAny &&
+		f.Permission != a.Permission:
 		return false
 	case f.Principal != nil && *f.Principal != a.Principal, f.Host != nil && *f.Host != a.Host:
 		return false
@@ -265,8 +275,8 @@ func (a ACL) AllowsUse() bool {
 // Includes reports whether the ACL names op or all operations. Implied operations do not count.
 func (a ACL) Includes(op ACLOperation) bool { return a.Operation == op || a.Operation == ACLAll }
 
-// LocksEveryoneOut reports whether the ACL keeps all users from reading or writing its topics, or from using any group or
-// any transactional ID.
+// LocksEveryoneOut reports whether the ACL keeps all users from reading or writing its topics, or from using any group
+// or any transactional ID.
 func (a ACL) LocksEveryoneOut() bool {
 	if a.Permission != ACLDeny || a.Principal != ACLUserPrefix+ACLWildcard || a.Host != ACLWildcard {
 		return false
@@ -274,7 +284,8 @@ func (a ACL) LocksEveryoneOut() bool {
 	all := a.Pattern == ACLLiteral && a.Name == ACLWildcard
 	reads := a.Includes(ACLRead) && (a.Type == ACLTopic || (a.Type == ACLGroup && all))
 	writes := a.Includes(ACLWrite) && (a.Type == ACLTopic || (a.Type == ACLTransactionalID && all))
-	describes := a.Includes(ACLDescribe) && (a.Type == ACLTopic || (all && (a.Type == ACLGroup || a.Type == ACLTransactionalID)))
+	describes := a.Includes(ACLDescribe) &&
+		(a.Type == ACLTopic || (all && (a.Type == ACLGroup || a.Type == ACLTransactionalID)))
 	return reads || writes || describes
 }
 

@@ -19,7 +19,8 @@ const (
 // The error wraps [ErrInvalidRegex] if the pattern is invalid or too expensive.
 func CompileClientPattern(pattern string) (*regexp.Regexp, error) {
 	if len(pattern) > clientPatternBytesMax {
-		return nil, fmt.Errorf("%w: it has %d bytes, at most %d are allowed", ErrInvalidRegex, len(pattern), clientPatternBytesMax)
+		return nil, fmt.Errorf("%w: it has %d bytes, at most %d are allowed",
+			ErrInvalidRegex, len(pattern), clientPatternBytesMax)
 	}
 	tree, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
@@ -58,7 +59,8 @@ func CheckPatternsSize(items []string) error {
 			size += patternSize(tree, patternListSizeMax)
 		}
 		if size > patternListSizeMax {
-			return fmt.Errorf("%w: pattern %.100q: counted repetitions make it, or the whole list, too large", ErrInvalidRegex, item)
+			return fmt.Errorf("%w: pattern %.100q: counted repetitions make it, or the whole list, too large",
+				ErrInvalidRegex, item)
 		}
 	}
 	return nil

@@ -14,12 +14,14 @@ func TestExpensiveClientPatternsAreRejected(t *testing.T) {
 		names = append(names, "orders-of-a-customer-"+strings.Repeat("x", 15))
 	}
 	for name, pattern := range map[string]string{
-		"all": ".*", "a prefix": "orders-.*", "some": "a|b|c", "a class": `\p{L}{1,249}`, "case": "(?i)orders", "a list": strings.Join(names, "|"), "nothing": "",
+		"all": ".*", "a prefix": "orders-.*", "some": "a|b|c", "a class": `\p{L}{1,249}`, "case": "(?i)orders",
+		"a list": strings.Join(names, "|"), "nothing": "",
 		"a name of the largest size": "[a-zA-Z0-9._-]{249}",
 	} {
 		re, err := CompileClientPattern(pattern)
 		require.NoError(t, err, name)
-		require.Equal(t, re.MatchString("orders-1"), regexp.MustCompile(`\A(?:`+pattern+`)\z`).MatchString("orders-1"), name)
+		require.Equal(t, re.MatchString("orders-1"),
+			regexp.MustCompile(`\A(?:`+pattern+`)\z`).MatchString("orders-1"), name)
 	}
 	for name, pattern := range map[string]string{
 		"syntax error":                "(",

@@ -116,8 +116,9 @@ type NoteInitialMirror struct{ Name string }
 // DeleteMirror deletes a cluster mirror. The caller must have checked that all its partitions are
 // STOPPED.
 type DeleteMirror struct {
-	Name       string
-	LastEpochs map[string]Epochs // each partition's last mirrored leader epoch, by topic; kept to validate a later failback
+	Name string
+	// Each partition's last mirrored leader epoch, by topic; kept to validate a later failback.
+	LastEpochs map[string]Epochs
 }
 
 // MirrorTopic identifies a topic in a mirror request. NumPartitions is the source's partition
@@ -170,8 +171,8 @@ type StopMirrorTopics struct {
 	OffsetJump bool `json:",omitempty"`
 	// Switchover marks a step of a switchover. With Retire, the source has nothing that the stopped topics lack.
 	Switchover bool `json:",omitempty"`
-	// ToKagami makes the topics writable on this cluster although the mirror feeds a target. It also applies to those of
-	// Topics that an earlier stop is moving to the target, unless they may accept writes there already.
+	// ToKagami makes the topics writable on this cluster although the mirror feeds a target. It also applies to those
+	// of Topics that an earlier stop is moving to the target, unless they may accept writes there already.
 	ToKagami bool `json:",omitempty"`
 	// Rewind is nil unless the topics return to a restore point.
 	Rewind *Rewind `json:",omitempty"`
@@ -269,7 +270,8 @@ type PlaceLeaders struct {
 	// Full lists live nodes whose disk has no room for records. They give up the leadership of each
 	// partition that a majority of its replicas can continue without them.
 	Full []NodeID
-	// Unfit lists live nodes that cannot work, or that clients may not find yet. They lead a partition only if no other replica can.
+	// Unfit lists live nodes that cannot work, or that clients may not find yet. They lead a partition only if no other
+	// replica can.
 	Unfit []NodeID
 	// Alone is the metadata offset up to which the cluster had a single node. Topics created before
 	// that offset were limited to one replica, so the controller adds replicas to them now.

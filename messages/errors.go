@@ -55,7 +55,8 @@ var (
 	ErrMirrorNotAuthorized  = errors.New("cluster mirror authorization failed")
 	ErrTopicNotAuthorized   = errors.New("topic authorization failed")
 	ErrClusterNotAuthorized = errors.New("cluster authorization failed")
-	ErrSecurityDisabled     = errors.New("No Authorizer is configured.") //nolint:staticcheck // Kafka's own text, which tools show
+	//nolint:staticcheck // Kafka's own text, which tools show
+	ErrSecurityDisabled = errors.New("No Authorizer is configured.")
 )
 
 // Errors of the group coordinator.

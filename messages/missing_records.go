@@ -28,8 +28,8 @@ type LogStartCheck struct {
 	// Missing is one range in which the source has records that the standby should have, or the zero value. Its offsets
 	// are those at the time at which it was found.
 	Missing MissingRange `json:"missing,omitzero"`
-	// ExpiredBelow has, by partition, the end of the records that had expired under an earlier, shorter retention of the
-	// source when the standby removed them.
+	// ExpiredBelow has, by partition, the end of the records that had expired under an earlier, shorter retention of
+	// the source when the standby removed them.
 	ExpiredBelow map[int32]int64 `json:"expiredBelow,omitempty"`
 }
 

@@ -56,7 +56,8 @@ func CheckTopicName(name string) error {
 func CheckMirrorName(name string) error {
 	why := nameProblem(name)
 	if why == "" && (strings.HasSuffix(name, StoppedSuffix) || strings.HasSuffix(name, PausedSuffix)) {
-		why = fmt.Sprintf("%q ends in %s or %s, which mark stopped and paused topics", name, StoppedSuffix, PausedSuffix)
+		why = fmt.Sprintf("%q ends in %s or %s, which mark stopped and paused topics",
+			name, StoppedSuffix, PausedSuffix)
 	}
 	if why != "" {
 		return fmt.Errorf("%w: mirror name %s", ErrInvalidMirrorName, why)
@@ -74,7 +75,8 @@ func nameProblem(name string) string {
 		return fmt.Sprintf("has %d characters, at most %d are allowed", len(name), nameLengthMax)
 	}
 	for _, r := range name {
-		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '.' || r == '_' || r == '-'
+		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '.' ||
+			r == '_' || r == '-'
 		if !ok {
 			return fmt.Sprintf("%q has a character other than letters, digits, '.', '_' and '-'", name)
 		}

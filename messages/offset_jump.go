@@ -13,7 +13,8 @@ const (
 
 // OffsetJump is the range of offsets [From, To) that a failover leaves unused, because the source may have
 // given them to records that were not copied. An application that has stored such an offset outside Kafka would
-// otherwise skip new records. The range begins with an empty batch and ends with MIRROR_PID_RESET. The zero value means no jump.
+// otherwise skip new records. The range begins with an empty batch and ends with MIRROR_PID_RESET. The zero value means
+// no jump.
 type OffsetJump struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
@@ -29,7 +30,8 @@ func (p Progress) PlanJump(from int64, now time.Time) OffsetJump {
 	if p.SeenAt != 0 {
 		unseen = 2 * float64(p.PeakRate) * now.Sub(time.UnixMilli(p.SeenAt)).Minutes()
 	}
-	to := max(p.SourceOffset, p.End, p.CopiedEnd, p.Replacement.HeldEnd) + int64(min(max(unseen, jumpMarginMin), jumpMax))
+	to := max(p.SourceOffset, p.End, p.CopiedEnd, p.Replacement.HeldEnd) +
+		int64(min(max(unseen, jumpMarginMin), jumpMax))
 	return OffsetJump{From: from, To: from + min(max(jumpMin, to-from), jumpMax)}
 }
 

@@ -1,7 +1,7 @@
 package messages
 
-// OldSource is what is stored about a stopped topic on the cluster from which it was mirrored, so that a new coordinator
-// still notices the clients that have stayed there. See docs/design/protection.md. It must not be modified.
+// OldSource is what is stored about a stopped topic on the cluster from which it was mirrored, so that a new
+// coordinator still notices the clients that have stayed there. See docs/design/protection.md. It must not be modified.
 type OldSource struct {
 	// Ends has, for each partition, the offset from which a record counts as written after the move. It is NoOffset
 	// until the partition's leader has responded.

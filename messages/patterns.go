@@ -16,7 +16,8 @@ const (
 )
 
 // DefaultExcludeAdvice explains a topic that [TopicSelector.ExcludesOnlyByDefault] reports.
-const DefaultExcludeAdvice = MirrorTopicsExcludeConfig + " has the default pattern " + MirrorTopicsExcludeDefault + "; narrow that pattern if an application keeps its state there"
+const DefaultExcludeAdvice = MirrorTopicsExcludeConfig + " has the default pattern " + MirrorTopicsExcludeDefault +
+	"; narrow that pattern if an application keeps its state there"
 
 // ParseList splits a comma-separated config value. It trims the items and drops empty and
 // duplicate ones.
@@ -66,7 +67,8 @@ func CompilePatterns(items []string) (*Patterns, error) {
 	}
 	re, err := regexp.Compile(`\A(?s:(?:` + strings.Join(items, `)|(?:`) + `))\z`)
 	if err != nil {
-		return nil, fmt.Errorf("%w: the list %q is too large or too complex: %w", ErrInvalidRegex, FormatList(items), err)
+		return nil, fmt.Errorf("%w: the list %q is too large or too complex: %w",
+			ErrInvalidRegex, FormatList(items), err)
 	}
 	p.all = re
 	return p, nil
@@ -100,9 +102,11 @@ var (
 func javaAdvice(item string) string {
 	switch {
 	case lookaround.MatchString(item):
-		return "; RE2 has no lookahead or lookbehind, so select more and leave out the rest with --exclude or the matching exclude setting"
+		return "; RE2 has no lookahead or lookbehind, so select more and leave out the rest with --exclude or the " +
+			"matching exclude setting"
 	case backtracking.MatchString(item):
-		return "; RE2 has no possessive quantifiers, atomic groups or backreferences, so use plain quantifiers and groups"
+		return "; RE2 has no possessive quantifiers, atomic groups or backreferences, " +
+			"so use plain quantifiers and groups"
 	}
 	return ""
 }
@@ -170,7 +174,11 @@ func EffectiveTopicPatterns(configs map[string]string, history []PatternRequest)
 	if !ok {
 		exclude = MirrorTopicsExcludeDefault
 	}
-	return TopicPatterns{Include: ParseList(configs[MirrorTopicsIncludeConfig]), Exclude: ParseList(exclude), History: history}.withPrunedHistory()
+	return TopicPatterns{
+		Include: ParseList(configs[MirrorTopicsIncludeConfig]),
+		Exclude: ParseList(exclude),
+		History: history,
+	}.withPrunedHistory()
 }
 
 // Start returns t as updated by a start request. Each pattern in the include argument is added to
@@ -202,7 +210,8 @@ func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
 	configured := t.configuredExcludes()
 	for _, p := range patterns {
 		if !slices.Contains(configured, p) {
-			included := slices.Contains(t.Include, p) || slices.Contains(t.History, PatternRequest{Pattern: p, Stop: true, WasIncluded: true})
+			included := slices.Contains(t.Include, p) ||
+				slices.Contains(t.History, PatternRequest{Pattern: p, Stop: true, WasIncluded: true})
 			out.History = append(out.History, PatternRequest{Pattern: p, Stop: true, WasIncluded: included})
 		}
 	}
@@ -240,7 +249,8 @@ func (t TopicPatterns) Restart(topics []string) TopicPatterns {
 func (t TopicPatterns) Declare(declared TopicPatterns, lastExclude []string) (out TopicPatterns, kept []string) {
 	configured := t.configuredExcludes()
 	kept = slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool {
-		return slices.Contains(configured, p) && (slices.Contains(declared.Exclude, p) || slices.Contains(lastExclude, p))
+		return slices.Contains(configured, p) &&
+			(slices.Contains(declared.Exclude, p) || slices.Contains(lastExclude, p))
 	})
 	out.Exclude = reorderLike(t.Exclude, slices.Concat(declared.Exclude, kept))
 	out.Include = reorderLike(t.Include, slices.DeleteFunc(slices.Clone(declared.Include), func(p string) bool {
@@ -248,7 +258,8 @@ func (t TopicPatterns) Declare(declared TopicPatterns, lastExclude []string) (ou
 	}))
 	// A restart of the stopped topics restores the include patterns that are declared now.
 	for _, entry := range t.History {
-		entry.WasIncluded = entry.Stop && slices.Contains(declared.Include, entry.Pattern) && (entry.WasIncluded || !slices.Contains(out.Include, entry.Pattern))
+		entry.WasIncluded = entry.Stop && slices.Contains(declared.Include, entry.Pattern) &&
+			(entry.WasIncluded || !slices.Contains(out.Include, entry.Pattern))
 		out.History = append(out.History, entry)
 	}
 	return out.withPrunedHistory(), kept
@@ -274,7 +285,9 @@ func (t TopicPatterns) Declared() TopicPatterns {
 // configuredExcludes returns the exclude patterns other than those added by stop requests.
 func (t TopicPatterns) configuredExcludes() []string {
 	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool {
-		return slices.ContainsFunc(t.History, func(entry PatternRequest) bool { return entry.Stop && entry.Pattern == p })
+		return slices.ContainsFunc(t.History, func(entry PatternRequest) bool {
+			return entry.Stop && entry.Pattern == p
+		})
 	})
 }
 
@@ -284,7 +297,8 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 	history := t.History
 	t.History = nil
 	for _, entry := range history {
-		effective := (entry.Stop && slices.Contains(t.Exclude, entry.Pattern)) || (!entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern))
+		effective := (entry.Stop && slices.Contains(t.Exclude, entry.Pattern)) ||
+			(!entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern))
 		if effective && !slices.Contains(t.History, entry) {
 			t.History = append(t.History, entry)
 		}
@@ -294,7 +308,9 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 
 func (t TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatterns {
 	out := TopicPatterns{Include: slices.Clone(t.Include), Exclude: slices.Clone(t.Exclude)}
-	out.History = slices.DeleteFunc(slices.Clone(t.History), func(entry PatternRequest) bool { return slices.Contains(patterns, entry.Pattern) })
+	out.History = slices.DeleteFunc(slices.Clone(t.History), func(entry PatternRequest) bool {
+		return slices.Contains(patterns, entry.Pattern)
+	})
 	to := &out.Exclude
 	from := &out.Include
 	if toInclude {
@@ -367,7 +383,9 @@ func (s TopicSelector) Discovers(topic string) bool {
 // SkipsAfterStop reports whether only the pattern of an earlier stop request keeps the search for new
 // source topics from starting topic.
 func (s TopicSelector) SkipsAfterStop(topic string) bool {
-	included := s.Include.Match(topic) || slices.ContainsFunc(s.history, func(p requestPattern) bool { return p.WasIncluded && p.re.MatchString(topic) })
+	included := s.Include.Match(topic) || slices.ContainsFunc(s.history, func(p requestPattern) bool {
+		return p.WasIncluded && p.re.MatchString(topic)
+	})
 	return included && !s.Exclude.Match(topic) && !IsInternalTopic(topic) && !s.Discovers(topic)
 }
 

@@ -55,13 +55,21 @@ func TestStartAndStopMovePatternsBetweenLists(t *testing.T) {
 	}{
 		{"default exclude is kept", func(l lists) lists { return l.Start([]string{"a"}, []string{"b"}) }, nil,
 			lists{Include: []string{"a"}, Exclude: []string{"__.*", "b"}}},
-		{"start adds both patterns", func(l lists) lists { return l.Start([]string{"orders-.*"}, []string{"orders-internal"}) }, nil,
+		{"start adds both patterns", func(l lists) lists {
+			return l.Start([]string{"orders-.*"}, []string{"orders-internal"})
+		}, nil,
 			lists{Include: []string{"orders-.*"}, Exclude: []string{"__.*", "orders-internal"}}},
-		{"stop moves the pattern to exclude", func(l lists) lists { return l.Stop([]string{".*"}) }, map[string]string{MirrorTopicsIncludeConfig: ".*"},
+		{"stop moves the pattern to exclude", func(l lists) lists { return l.Stop([]string{".*"}) },
+			map[string]string{MirrorTopicsIncludeConfig: ".*"},
 			lists{Include: []string{}, Exclude: []string{"__.*", ".*"}}},
-		{"start moves the pattern back", func(l lists) lists { return l.Stop([]string{".*"}).Start([]string{".*"}, nil) },
-			map[string]string{MirrorTopicsIncludeConfig: "x, .*"}, lists{Include: []string{"x", ".*"}, Exclude: []string{"__.*"}}},
-		{"both lists in one request: exclude last", func(l lists) lists { return l.Start([]string{"a"}, []string{"a"}) }, nil,
+		{"start moves the pattern back", func(l lists) lists {
+			return l.Stop([]string{".*"}).Start([]string{".*"}, nil)
+		},
+			map[string]string{MirrorTopicsIncludeConfig: "x, .*"},
+			lists{Include: []string{"x", ".*"}, Exclude: []string{"__.*"}}},
+		{"both lists in one request: exclude last", func(l lists) lists {
+			return l.Start([]string{"a"}, []string{"a"})
+		}, nil,
 			lists{Include: []string{}, Exclude: []string{"__.*", "a"}}},
 		{"explicitly empty exclude", func(l lists) lists { return l.Start([]string{"a", "a"}, nil) },
 			map[string]string{MirrorTopicsExcludeConfig: ""}, lists{Include: []string{"a"}, Exclude: nil}},
@@ -98,7 +106,9 @@ func TestStartOverridesEarlierStop(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, want := range map[string]bool{"orders-eu": true, "orders-us": false, "orders-secret": false, "pay": false} {
+	for name, want := range map[string]bool{
+		"orders-eu": true, "orders-us": false, "orders-secret": false, "pay": false,
+	} {
 		if s.Discovers(name) != want {
 			t.Errorf("%s: want discovered=%v", name, want)
 		}
@@ -133,7 +143,8 @@ func TestRestartUndoesTheStopOfItsTopics(t *testing.T) {
 }
 
 func TestResolutionOfAHoldSelectsOnlyItsTopic(t *testing.T) {
-	require.Contains(t, HoldSourceDiverged.Resolution("m", "a.b"), `kagami mirror recover --force --mirror m --topics 'a\.b'`)
+	require.Contains(t, HoldSourceDiverged.Resolution("m", "a.b"),
+		`kagami mirror recover --force --mirror m --topics 'a\.b'`)
 }
 
 func TestSourceCannotAddToAnAdvisedCommand(t *testing.T) {

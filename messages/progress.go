@@ -41,7 +41,8 @@ type Progress struct {
 	StoppedAt, LocalWritesFrom int64
 	// Jump is the offset jump of the stop. It is cleared with StoppedAt.
 	Jump OffsetJump
-	// GroupsUnmoved means that the stop could not move all caught-up groups past its marker. It is cleared with StoppedAt.
+	// GroupsUnmoved means that the stop could not move all caught-up groups past its marker. It is cleared with
+	// StoppedAt.
 	GroupsUnmoved bool
 	// PointAt is the time of the consistent point to which the stop has rolled back. It is -1 if that was
 	// not possible, and is cleared by the next start.
@@ -49,9 +50,11 @@ type Progress struct {
 	// CopiedEnd is what End was before the rollback, if that has removed anything. RolledBack counts the committed
 	// records that it has made unreadable, and is -1 if that is unknown. The next start clears both.
 	CopiedEnd, RolledBack int64
-	// DueStart is the log start that the copy would have if the rewind window did not keep older records, or 0. The stop clears it.
+	// DueStart is the log start that the copy would have if the rewind window did not keep older records, or 0. The
+	// stop clears it.
 	DueStart int64
-	// Gap has the last offsets that the source deleted before they were copied, if the log has kept the records before them.
+	// Gap has the last offsets that the source deleted before they were copied, if the log has kept the records before
+	// them.
 	Gap OffsetJump
 	// Replacement is cleared when the copy has caught up.
 	Replacement Replacement
@@ -59,8 +62,8 @@ type Progress struct {
 
 // Replacement describes records that have moved to the quarantine in order to be copied again.
 type Replacement struct {
-	// Since is when it began, in milliseconds since 1970, or 0 if none is in progress. An empty log has one too, because
-	// the source may have written to it.
+	// Since is when it began, in milliseconds since 1970, or 0 if none is in progress. An empty log has one too,
+	// because the source may have written to it.
 	Since int64
 	// The records had the offsets [Start, End). Both are 0 if there are none.
 	Start, End int64
@@ -84,7 +87,8 @@ func (r Replacement) Below(offset int64) Replacement {
 }
 
 // CompactionRiskWarning explains Progress.CompactionRiskAt to operators.
-const CompactionRiskWarning = "the initial copy took longer than the source's delete.retention.ms, so tombstones or transaction markers may be missing; check with kagami verify"
+const CompactionRiskWarning = "the initial copy took longer than the source's delete.retention.ms, " +
+	"so tombstones or transaction markers may be missing; check with kagami verify"
 
 // ClearStop removes what describes the stop, except for its rollback.
 func (p *Progress) ClearStop() {
@@ -113,7 +117,8 @@ type StopRecord struct {
 	LocalWritesFrom int64 `json:"localWritesFrom"`
 	// CompleteAt is the Unix time in milliseconds that lies LagAgeMillis before the stop, or 0.
 	CompleteAt int64 `json:"-"`
-	// NeverComplete means that the copy has never been known to be complete, so CompleteAt only says when Lag was measured.
+	// NeverComplete means that the copy has never been known to be complete, so CompleteAt only says when Lag was
+	// measured.
 	NeverComplete bool `json:"-"`
 	// RolledBack is [Progress.RolledBack].
 	RolledBack int64 `json:"rolledBack,omitempty"`
@@ -134,7 +139,8 @@ func (s PartitionState) StopRecord() *StopRecord {
 	}
 	r := &StopRecord{
 		Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom, NeverComplete: p.CoveredAt == 0,
-		RolledBack: p.RolledBack, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0, GroupsUnmoved: p.GroupsUnmoved,
+		RolledBack: p.RolledBack, Consistent: p.PointAt > 0, Inconsistent: p.PointAt < 0,
+		GroupsUnmoved: p.GroupsUnmoved,
 	}
 	if p.SeenAt != 0 {
 		r.CompleteAt = cmp.Or(p.CoveredAt, p.SeenAt)

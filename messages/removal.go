@@ -37,8 +37,8 @@ const (
 	// RemovalReturn removes the records that a finished return has copied to the source. They are
 	// mirrored again, with the leader epoch and producer IDs that they have there.
 	RemovalReturn RemovalReason = "handback"
-	// RemovalReversal removes a log whose records the target has, once that has become the source. They are mirrored again, with
-	// the leader epochs and producer IDs that they have there.
+	// RemovalReversal removes a log whose records the target has, once that has become the source. They are mirrored
+	// again, with the leader epochs and producer IDs that they have there.
 	RemovalReversal RemovalReason = "reversal"
 	// RemovalRollback removes the records beyond the consistent point at a failover.
 	RemovalRollback RemovalReason = "rollback"
@@ -49,8 +49,8 @@ const (
 	// RemovalTargetTail labels the records that a return or an adoption removed from a target, and that the
 	// cluster that took over never got.
 	RemovalTargetTail RemovalReason = "target-tail"
-	// RemovalTargetRecopy labels the other records that were removed from a target whose log was replaced as a whole. The
-	// cluster that took over once had them, and has since compacted or deleted them.
+	// RemovalTargetRecopy labels the other records that were removed from a target whose log was replaced as a whole.
+	// The cluster that took over once had them, and has since compacted or deleted them.
 	RemovalTargetRecopy RemovalReason = "target-recopy"
 )
 
@@ -139,11 +139,13 @@ func (h Hold) Resolution(mirror, topic string) string {
 	case HoldTopicMissing:
 		next = "Mirroring resumes when the source lists the topic again"
 	case HoldTopicMismatch:
-		next = "To move the copy to the quarantine and mirror the source's topic instead, run kagami retire --quarantine " + target
+		next = "To move the copy to the quarantine and mirror the source's topic instead, " +
+			"run kagami retire --quarantine " + target
 	case HoldMirrorLoop:
 		next = "Mirroring resumes when the topic is stopped on the source"
 	case HoldSourceChanged:
-		next = "Mirroring resumes when the original cluster responds, or once the mirror config mirror.source.cluster.id is set to the new cluster's ID"
+		next = "Mirroring resumes when the original cluster responds, or once the mirror config " +
+			"mirror.source.cluster.id is set to the new cluster's ID"
 	default:
 		return ""
 	}
@@ -158,7 +160,8 @@ func AcceptSourceAdvice(mirror, clusterID string) string {
 	if !plainWord.MatchString(clusterID) { // the source chooses it, and the operator pastes the command into a shell
 		clusterID = "CLUSTER_ID"
 	}
-	return fmt.Sprintf("Run kagami mirror alter --mirror %s --set mirror.source.cluster.id=%s if the source was rebuilt", mirror, clusterID)
+	return fmt.Sprintf("Run kagami mirror alter --mirror %s --set mirror.source.cluster.id=%s if the "+
+		"source was rebuilt", mirror, clusterID)
 }
 
 // HoldError is a mirroring failure that must not be retried automatically. Hold gives the reason.

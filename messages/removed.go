@@ -18,8 +18,8 @@ type RemovedRecords struct {
 	// The records had offsets in [StartOffset, EndOffset).
 	StartOffset int64 `json:"startOffset"`
 	EndOffset   int64 `json:"endOffset"`
-	// Records counts the committed records of applications, without those that the reason shows to be copies. If AtLeast
-	// is set, the range was too long or too damaged to count them all.
+	// Records counts the committed records of applications, without those that the reason shows to be copies. If
+	// AtLeast is set, the range was too long or too damaged to count them all.
 	Records int64 `json:"records"`
 	AtLeast bool  `json:"atLeast,omitempty"`
 	// Fate is empty in the report of the removal itself.

@@ -6,7 +6,8 @@ import "maps"
 const neverMillis = "9223372036854775807"
 
 var retentionHold = map[string]string{
-	"retention.ms": "-1", "retention.bytes": "-1", "min.compaction.lag.ms": neverMillis, "max.compaction.lag.ms": neverMillis,
+	"retention.ms": "-1", "retention.bytes": "-1", "min.compaction.lag.ms": neverMillis,
+	"max.compaction.lag.ms": neverMillis,
 }
 
 // RetentionHold returns the topic configs under which Kafka removes no record, whatever the cleanup.policy.

@@ -62,7 +62,8 @@ func (t Target) IsFenced() bool {
 	return step == ReturnReleasing || (step == ReturnDraining && t.Feeds())
 }
 
-// Throttle returns the limit in effect in bytes per second, or 0. A return has none once it pauses writes or is removed.
+// Throttle returns the limit in effect in bytes per second, or 0. A return has none once it pauses writes or is
+// removed.
 func (t Target) Throttle() int64 {
 	if t.Return != nil && (t.Return.Fenced || !t.Feeds()) {
 		return 0

@@ -1,7 +1,7 @@
 package messages
 
-// A reversal turns a mirror's target into its source, and lets the mirror adopt the former source's topics as its new target.
-// See docs/design/reversal.md.
+// A reversal turns a mirror's target into its source, and lets the mirror adopt the former source's topics as its new
+// target. See docs/design/reversal.md.
 
 import "slices"
 
@@ -10,15 +10,16 @@ type AdoptedTopic struct {
 	Name       string  `json:"name"`
 	TargetID   TopicID `json:"targetId"`
 	Partitions int32   `json:"partitions"` // that it had
-	// Kept has its own values of the configs that the mirror does not copy, and Replaced those of the keys in [TargetLock].
+	// Kept has its own values of the configs that the mirror does not copy, and Replaced those of the keys in
+	// [TargetLock].
 	Kept     map[string]string `json:"kept,omitempty"`
 	Replaced map[string]string `json:"replaced,omitempty"`
 	// Retention is [RetentionOf] its own configs. It is nil if the topic was locked without [RetentionHold].
 	Retention map[string]string `json:"retention,omitzero"`
 	// Compacted is set if its own cleanup.policy included compaction.
 	Compacted bool `json:"compacted,omitempty"`
-	// HandedOver means that its applications have moved to the source. FedEpochs then has the last leader epoch in which each
-	// partition of the source got its records, so that later epochs have only the source's own.
+	// HandedOver means that its applications have moved to the source. FedEpochs then has the last leader epoch in
+	// which each partition of the source got its records, so that later epochs have only the source's own.
 	HandedOver bool   `json:"handedOver,omitempty"`
 	FedEpochs  Epochs `json:"fedEpochs,omitempty"`
 	// CopiedEnds says how much of each partition the source got before it took over. It is empty if that is unknown.
@@ -27,8 +28,8 @@ type AdoptedTopic struct {
 	GuestEpochs []EpochSpan `json:"guestEpochs,omitempty"`
 	// SourceLacks means that the source may lack older records of a handed over topic that no application has deleted.
 	SourceLacks bool `json:"sourceLacks,omitempty"`
-	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does not
-	// tell, because it may follow that of a new source only after the adoption.
+	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does
+	// not tell, because it may follow that of a new source only after the adoption.
 	KeepBelow StartOffsets `json:"keepBelow,omitempty"`
 	// ByReturn means that a return adopts it. FedEpochs then has the last leader epoch of each partition's mirrored
 	// records.
@@ -84,7 +85,8 @@ type PlannedAdoption struct {
 	// Kept counts what stays on the target. Replaced says why some partitions keep nothing, or is empty.
 	Kept     int64  `json:"kept"`
 	Replaced string `json:"replaced,omitempty"`
-	// Quarantined counts what only the target has, and NewestAt is the Unix time in milliseconds of the newest such record, or 0.
+	// Quarantined counts what only the target has, and NewestAt is the Unix time in milliseconds of the newest such
+	// record, or 0.
 	Quarantined int64 `json:"quarantined"`
 	NewestAt    int64 `json:"newestAtMs,omitempty"`
 	ToSend      int64 `json:"toSend"`
@@ -92,8 +94,8 @@ type PlannedAdoption struct {
 
 // ReverseOptions has the options of kagami reverse. SourceConfig contains secrets and must not be logged.
 type ReverseOptions struct {
-	// SourceConfig has the mirror's connection settings for its new source. If it is empty, the mirror uses those that it had for that
-	// cluster before, or else the guest's.
+	// SourceConfig has the mirror's connection settings for its new source. If it is empty, the mirror uses those that
+	// it had for that cluster before, or else the guest's.
 	SourceConfig map[string]string `json:"sourceConfig,omitempty"`
 	// Exclude has further patterns for mirror.topics.exclude.
 	Exclude []string `json:"exclude,omitempty"`
@@ -133,7 +135,8 @@ type ReversalReport struct {
 	Follower string   `json:"follower"`
 	Topics   []string `json:"topics,omitempty"` // sorted
 	Done     bool     `json:"done"`
-	// Rehearsal means that the topics have yet to move, so the plan only says whether a reversal would be possible afterwards.
+	// Rehearsal means that the topics have yet to move, so the plan only says whether a reversal would be possible
+	// afterwards.
 	Rehearsal bool `json:"rehearsal,omitempty"`
 	// Selected lists the topics of the new source that the mirror's patterns select too, in order.
 	Selected []string `json:"selected,omitempty"`
@@ -143,15 +146,16 @@ type ReversalReport struct {
 type TopicReversal struct {
 	// ID is that of the former target, and tells one reversal of the topic from another.
 	ID string `json:"id"`
-	// Fed says how each partition of the new source got its batches from the log that the reversal replaces. It is empty if the topic
-	// has been recreated there since.
+	// Fed says how each partition of the new source got its batches from the log that the reversal replaces. It is
+	// empty if the topic has been recreated there since.
 	Fed []TargetPartition `json:"fed,omitempty"`
 	Handover
 	// HandedOverBy is the topic's ID on the former source. It is zero once a target has been added.
 	HandedOverBy TopicID `json:"handedOverBy"`
 	// Lacked says why the new source lacked records of the former one when the topic moved, or is 0.
 	Lacked LossCause `json:"lacked,omitempty"`
-	// Restarted means that the topic has been stopped and started again since. The other fields are then empty, except for ID.
+	// Restarted means that the topic has been stopped and started again since. The other fields are then empty, except
+	// for ID.
 	Restarted bool `json:"restarted,omitempty"`
 }
 

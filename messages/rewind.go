@@ -14,8 +14,8 @@ type RestoreTopic struct {
 	CompleteAt int64 `json:"completeAtMs,omitempty"`
 	// Set is the same for the topics that shared a consistent point, and empty if the topic had none.
 	Set string `json:"set,omitempty"`
-	// Inexact means that group offsets no longer waited for the topic, or that it had transactions and its consistent point was
-	// missing or incomplete.
+	// Inexact means that group offsets no longer waited for the topic, or that it had transactions and its consistent
+	// point was missing or incomplete.
 	Inexact bool `json:"inexact,omitempty"`
 	// Configs has the configs that were copied from the source, and Deferred those that a stop would have added.
 	// Both are nil if none had been copied yet.
@@ -42,7 +42,8 @@ type RestorePartition struct {
 	// The log had the offsets [Start, Until).
 	Start int64 `json:"start,omitempty"`
 	Until int64 `json:"until,omitempty"`
-	// No COMMIT marker at or above End counts. Stable is the first offset of the earliest transaction that is open at End.
+	// No COMMIT marker at or above End counts. Stable is the first offset of the earliest transaction that is open at
+	// End.
 	End    int64 `json:"end,omitempty"`
 	Stable int64 `json:"stable,omitempty"`
 	// Commit lists the producers whose transaction is open at End and part of the point.
@@ -115,15 +116,16 @@ type RewindTopic struct {
 	Incomplete bool `json:"incomplete,omitempty"`
 	// CompleteAt is [RestoreTopic].CompleteAt, or 0 if the topic is Incomplete.
 	CompleteAt int64 `json:"completeAtMs"`
-	// Removed counts the committed records that stop being readable, and Restored the offsets that the source has deleted
-	// and that are readable again.
+	// Removed counts the committed records that stop being readable, and Restored the offsets that the source has
+	// deleted and that are readable again.
 	Removed  int64 `json:"removed"`
 	Restored int64 `json:"restored"`
-	// Configs has the configs that change, with an empty value for one that is removed. cleanup.policy is never removed,
-	// but can become empty. Deferred is [RestoreTopic].Deferred if that changes.
+	// Configs has the configs that change, with an empty value for one that is removed. cleanup.policy is never
+	// removed, but can become empty. Deferred is [RestoreTopic].Deferred if that changes.
 	Configs  map[string]string `json:"configs,omitempty"`
 	Deferred map[string]string `json:"deferred,omitempty"`
-	// Written means that the source has had new records within the last seconds. Producers has the IDs of some of their producers.
+	// Written means that the source has had new records within the last seconds. Producers has the IDs of some of their
+	// producers.
 	Written   bool    `json:"written,omitempty"`
 	Producers []int64 `json:"producers,omitempty"`
 }

@@ -106,7 +106,8 @@ func CheckScram(c ScramChange) error {
 	case len(c.Set.Salt) == 0:
 		return fmt.Errorf("%w: the salt is empty", ErrUnacceptableCredential)
 	case len(c.Set.StoredKey) != c.Mechanism.KeySize() || len(c.Set.ServerKey) != c.Mechanism.KeySize():
-		return fmt.Errorf("%w: %s keys must have %d bytes", ErrUnacceptableCredential, c.Mechanism, c.Mechanism.KeySize())
+		return fmt.Errorf("%w: %s keys must have %d bytes",
+			ErrUnacceptableCredential, c.Mechanism, c.Mechanism.KeySize())
 	}
 	return nil
 }

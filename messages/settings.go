@@ -58,7 +58,8 @@ func (s Setting) String() string {
 
 // Compare defines a total order on settings.
 func (s Setting) Compare(o Setting) int {
-	return cmp.Or(cmp.Compare(s.Kind, o.Kind), s.Entity.Compare(o.Entity), cmp.Compare(s.Name, o.Name), cmp.Compare(s.Key, o.Key), cmp.Compare(s.Mechanism, o.Mechanism))
+	return cmp.Or(cmp.Compare(s.Kind, o.Kind), s.Entity.Compare(o.Entity), cmp.Compare(s.Name, o.Name),
+		cmp.Compare(s.Key, o.Key), cmp.Compare(s.Mechanism, o.Mechanism))
 }
 
 // SettingValue is the value of a [Setting]. Only the field for its kind is set.
@@ -83,7 +84,8 @@ type SettingChange struct {
 	Setting Setting
 	Value   SettingValue
 	Gone    bool
-	Kept    bool `json:",omitzero"` // with Gone: the setting stays, because an application that has moved here may need it
+	// With Gone: the setting stays, because an application that has moved here may need it.
+	Kept bool `json:",omitzero"`
 }
 
 // settingTextMax is the maximum length of each name, value and salt in a SettingChange, in bytes.
@@ -93,9 +95,12 @@ const settingTextMax = 1024
 // contains a key or salt.
 func (c SettingChange) Check() error {
 	s := c.Setting
-	for _, text := range []string{s.Name, s.Key, s.Entity.User.Name, s.Entity.ClientID.Name, s.Entity.IP.Name, c.Value.Text} {
+	for _, text := range []string{
+		s.Name, s.Key, s.Entity.User.Name, s.Entity.ClientID.Name, s.Entity.IP.Name, c.Value.Text,
+	} {
 		if len(text) > settingTextMax || !utf8.ValidString(text) { // JSON would alter invalid UTF-8
-			return fmt.Errorf("%w: names and values must be UTF-8 and have at most %d bytes", ErrInvalidRequest, settingTextMax)
+			return fmt.Errorf("%w: names and values must be UTF-8 and have at most %d bytes",
+				ErrInvalidRequest, settingTextMax)
 		}
 	}
 	switch {

@@ -34,6 +34,7 @@ type Finding struct {
 	Kind    string      `json:"kind,omitempty"` // of the risk or note, as in "kagami status"
 	Status  CheckStatus `json:"status"`
 	Message string      `json:"message"`
-	Fix     string      `json:"fix,omitempty"`    // advice on how to solve the problem, unless Message has it
-	Waiver  string      `json:"waiver,omitempty"` // the arguments of "kagami waive" that accept this failure, if it can be waived
+	Fix     string      `json:"fix,omitempty"` // advice on how to solve the problem, unless Message has it
+	// The arguments of "kagami waive" that accept this failure, if it can be waived.
+	Waiver string `json:"waiver,omitempty"`
 }

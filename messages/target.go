@@ -19,7 +19,8 @@ type TargetPhase string
 const (
 	TargetFeeding  TargetPhase = "FEEDING"
 	TargetFinished TargetPhase = "FINISHED"
-	// TargetRemoving returns the partitions to the target's brokers, and deletes the access that no application there needs.
+	// TargetRemoving returns the partitions to the target's brokers, and deletes the access that no application there
+	// needs.
 	TargetRemoving TargetPhase = "REMOVING"
 	TargetRemoved  TargetPhase = "REMOVED"
 )
@@ -74,8 +75,8 @@ type Target struct {
 	Adopted []AdoptedTopic `json:"adopted,omitempty"`
 	// Replaced has the IDs of the target's own topics that an operator has agreed to replace, by name.
 	Replaced map[string]TopicID `json:"replaced,omitempty"`
-	// CaughtUp means that this cluster has had a usable copy of all adopted topics at once. Until then, nothing changes in
-	// their logs and group offsets on the target.
+	// CaughtUp means that this cluster has had a usable copy of all adopted topics at once. Until then, nothing changes
+	// in their logs and group offsets on the target.
 	CaughtUp bool `json:"caughtUp,omitempty"`
 	// SkippedGroups lists the groups that had members on the target before the unlock, or whose final offsets could not
 	// be stored there, in order.
@@ -95,8 +96,8 @@ func (t Target) Feeds() bool { return t.Phase == TargetFeeding }
 // Move returns the mark of the topics that a stop moves to t.
 func (t Target) Move() TopicMove { return TopicMove{TargetID: t.ID, ClusterID: t.ClusterID} }
 
-// TopicMove marks a stopped topic that is read-only on this cluster, because its applications run on a target or are about
-// to. It outlives that target's record.
+// TopicMove marks a stopped topic that is read-only on this cluster, because its applications run on a target or are
+// about to. It outlives that target's record.
 type TopicMove struct{ TargetID, ClusterID string }
 
 // IsZero reports whether the topic has not moved.
@@ -109,8 +110,8 @@ type TargetTopic struct {
 	CreatedAt int64       `json:"createdAt"`
 	TargetID  TopicID     `json:"targetId"` // zero until the target has the topic
 	Stage     TargetStage `json:"stage,omitempty"`
-	// Taken means that the topic's writes were taken away from the target, whose copy is therefore out of date. It lasts
-	// until the topic is mirrored again and the feed adopts that copy. Rewound means that a rewind has taken it.
+	// Taken means that the topic's writes were taken away from the target, whose copy is therefore out of date. It
+	// lasts until the topic is mirrored again and the feed adopts that copy. Rewound means that a rewind has taken it.
 	Taken   bool `json:"taken,omitempty"`
 	Rewound bool `json:"rewound,omitempty"`
 }
@@ -128,8 +129,8 @@ type TargetPartition struct {
 	Reader NodeID `json:"reader"`
 	// ProducerMask is what the function [ProducerMask] returned when the lineage began.
 	ProducerMask int64 `json:"producerMask"`
-	// KeepBelow is the end of the older records that only an adopted partition has, or 0. The target keeps them until the
-	// source's log start passes it.
+	// KeepBelow is the end of the older records that only an adopted partition has, or 0. The target keeps them until
+	// the source's log start passes it.
 	KeepBelow int64 `json:"keepBelow,omitempty"`
 	// Divergence is zero unless the partition is adopted.
 	Divergence
@@ -165,13 +166,14 @@ func (p TargetPartition) GuestEpochs() (epochs []int32) {
 	return epochs
 }
 
-// ProducerMaskBits has the bits in which a producer ID can differ between a topic and its copy. Kafka counts IDs up from 0, and
-// does not reach them.
+// ProducerMaskBits has the bits in which a producer ID can differ between a topic and its copy. Kafka counts IDs up
+// from 0, and does not reach them.
 const ProducerMaskBits int64 = 0x7fffffff_00000000
 
-// ProducerMask returns what is XORed into the producer IDs of the batches that are copied between two topics, in either direction.
-// An ID thus has its original value only in the topic for which it was issued. Anywhere else, a new producer could get the same ID,
-// and its first batches would be acknowledged as duplicates and dropped. from is zero for a source without topic IDs.
+// ProducerMask returns what is XORed into the producer IDs of the batches that are copied between two topics, in either
+// direction. An ID thus has its original value only in the topic for which it was issued. Anywhere else, a new producer
+// could get the same ID, and its first batches would be acknowledged as duplicates and dropped. from is zero for a
+// source without topic IDs.
 func ProducerMask(from, to TopicID) int64 {
 	fold := func(id TopicID) int64 {
 		return int64(binary.BigEndian.Uint64(id[:8])^binary.BigEndian.Uint64(id[8:])) & ProducerMaskBits
@@ -234,7 +236,8 @@ const (
 	CopyChanging CopyState = "CHANGING"
 	// CopyPresent has been seen on the target. If it is missing later, someone has deleted it there.
 	CopyPresent CopyState = "PRESENT"
-	// CopyAdopted was on the target before, and equal to the source's. It follows the source, but a removal leaves it there.
+	// CopyAdopted was on the target before, and equal to the source's. It follows the source, but a removal leaves it
+	// there.
 	CopyAdopted CopyState = "ADOPTED"
 	// CopyKept serves applications that run on the target, and is never changed again.
 	CopyKept CopyState = "KEPT"
@@ -261,16 +264,23 @@ const (
 const markerBytes = "78"
 
 // TargetLock returns the configs that a topic of a target has until it is released. They reject every
-// batch of a producer, whatever its acks, but neither replication nor the transaction markers that an early application causes.
+// batch of a producer, whatever its acks, but neither replication nor the transaction markers that an early application
+// causes.
 //
 // A batch of data that is no larger than a marker exceeds the limit once the broker has compressed it. Kafka does not
-// compress markers. The other configs keep the target's controller from electing a broker outside the ISR, either uncleanly
-// or as an eligible leader replica (KIP-966).
+// compress markers. The other configs keep the target's controller from electing a broker outside the ISR, either
+// uncleanly or as an eligible leader replica (KIP-966).
 func TargetLock() map[string]string {
-	return map[string]string{LockSize: markerBytes, LockCompression: "gzip", "min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
+	return map[string]string{
+		LockSize:                         markerBytes,
+		LockCompression:                  "gzip",
+		"min.insync.replicas":            "1",
+		"unclean.leader.election.enable": "false",
+	}
 }
 
-// IsWriteLock reports whether a value of [LockSize] is that of [TargetLock], or 0, with which an operator stops all writes.
+// IsWriteLock reports whether a value of [LockSize] is that of [TargetLock], or 0, with which an operator stops all
+// writes.
 func IsWriteLock(value string) bool { return value == "0" || value == markerBytes }
 
 // TargetAction selects what a [TargetRequest] does.
@@ -314,14 +324,15 @@ type TargetRequest struct {
 	Dedicated   *bool    `json:"dedicated,omitempty"`
 	AcceptRisks []string `json:"acceptedRisks,omitempty"` // the kinds of [PlanRisk] despite which to start
 
-	// Adopt names the target's topics that an addition may lock and truncate. They come from a plan that the operator has confirmed.
+	// Adopt names the target's topics that an addition may lock and truncate. They come from a plan that the operator
+	// has confirmed.
 	Adopt          []string `json:"adopt,omitempty"`
 	AcceptDataLoss bool     `json:"acceptDataLoss,omitempty"` // add the target although the plan lists losses
-	// Replace names the target's topics that may be quarantined and deleted, because they have only their names in common
-	// with the mirror's. It also applies to a target that is being fed.
+	// Replace names the target's topics that may be quarantined and deleted, because they have only their names in
+	// common with the mirror's. It also applies to a target that is being fed.
 	Replace []string `json:"replace,omitempty"`
-	// Reverse makes a plan or an addition first turn the present target into the source. Config may then be empty, if the mirror has
-	// kept the settings of its source from an earlier reversal.
+	// Reverse makes a plan or an addition first turn the present target into the source. Config may then be empty, if
+	// the mirror has kept the settings of its source from an earlier reversal.
 	Reverse *ReverseOptions `json:"reverse,omitempty"`
 	// Decisions applies to a switchover, and to a request with Reverse that concerns a return.
 	Decisions Decisions `json:"decisions,omitempty"`
@@ -342,7 +353,8 @@ type TargetReport struct {
 	Planned []PlannedTopic `json:"planned,omitempty"`
 	// Adoptions has the topics that a plan would adopt.
 	Adoptions []PlannedAdoption `json:"adoptions,omitempty"`
-	// Reversal is set in the response to a request with Reverse, and if the given settings are those of a reversed mirror's source.
+	// Reversal is set in the response to a request with Reverse, and if the given settings are those of a reversed
+	// mirror's source.
 	Reversal *ReversalReport `json:"reversal,omitempty"`
 	Verdict
 	// Differences is set in the plan of a return. While one runs, it has those that need a decision.
@@ -390,16 +402,17 @@ type TargetProgress struct {
 	Copied   int64 `json:"copied"`
 	// Limit is how far the target follows at present. It is below LocalEnd if the consistent point is.
 	Limit int64 `json:"limit"`
-	// CompleteAt is the Unix time in milliseconds before which the target has everything that the source committed, or 0.
+	// CompleteAt is the Unix time in milliseconds before which the target has everything that the source committed, or
+	// 0.
 	CompleteAt int64 `json:"completeAtMs"`
 	// InSync lists the target's own brokers in the ISR, of which a handover needs MinISR.
 	InSync []int32 `json:"inSync"`
 	MinISR int     `json:"minIsr"`
-	// Hosts lists the target's own brokers that have a replica once any reassignment is complete. It is empty unless the
-	// topic is being fed.
+	// Hosts lists the target's own brokers that have a replica once any reassignment is complete. It is empty unless
+	// the topic is being fed.
 	Hosts []int32 `json:"hosts,omitempty"`
-	// InSyncAt is a Unix time in milliseconds since which each of Hosts has fetched from the guest and kept up with the others.
-	// It is 0 if one of them is not in the ISR, or if that is unknown.
+	// InSyncAt is a Unix time in milliseconds since which each of Hosts has fetched from the guest and kept up with the
+	// others. It is 0 if one of them is not in the ISR, or if that is unknown.
 	InSyncAt int64 `json:"inSyncAtMs,omitempty"`
 	// Problem says why the partition does not advance or how its copy differs, or is empty.
 	Problem string `json:"problem,omitempty"`
@@ -449,11 +462,13 @@ type ChangeTarget struct {
 	Connection    *TargetConnection `json:",omitempty"`
 	Return        *ReturnChange     `json:",omitempty"`
 
-	// Adopted and Replaced are added to those of the [Target], in place of any with the same names. Adopted needs Topics.
+	// Adopted and Replaced are added to those of the [Target], in place of any with the same names. Adopted needs
+	// Topics.
 	Adopted  []AdoptedTopic     `json:",omitempty"`
 	Replaced map[string]TopicID `json:",omitempty"`
 
-	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for each.
+	// Partitions are stored independently of each other, and only with a later epoch. The outcome has one item for
+	// each.
 	Partitions []TargetPartition `json:",omitempty"`
 	Copies     []CopyChange      `json:",omitempty"`
 	// DownSince sets that of the [Target]. It excludes all other changes.

@@ -17,8 +17,9 @@ type TopicStop struct {
 	Switchover, Lossless bool
 	// Partitions is how many partitions the topic had, or 0 if that is unknown.
 	Partitions int32
-	// RewindTo is the time of the restore point to which the topic returns, or 0. With Kept, it keeps its later records, and only
-	// its groups, configs and log start return. AcceptsLoss lets it become writable although a log cannot reach the point.
+	// RewindTo is the time of the restore point to which the topic returns, or 0. With Kept, it keeps its later
+	// records, and only its groups, configs and log start return. AcceptsLoss lets it become writable although a log
+	// cannot reach the point.
 	RewindTo          int64
 	Kept, AcceptsLoss bool
 	// OldSource is nil until the source has been read since the stop.

@@ -5,8 +5,8 @@ import "encoding/json"
 // UpstreamQuery is what a cluster asks about a mirror on its source, when the two form a chain.
 type UpstreamQuery struct {
 	Mirror string
-	// Downstream has the IDs of the clusters through which the query has passed, separated by spaces. If it is not empty, the
-	// mirror's topics are traced to the cluster that accepts their writes.
+	// Downstream has the IDs of the clusters through which the query has passed, separated by spaces. If it is not
+	// empty, the mirror's topics are traced to the cluster that accepts their writes.
 	Downstream string
 	// Point requests the mirror's consistent point, without the topics and groups that MayRead and
 	// MayDescribe reject.

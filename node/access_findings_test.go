@@ -43,8 +43,10 @@ type securedNode struct {
 func startSecured(t *testing.T, settings ...string) *securedNode {
 	t.Helper()
 	n := &securedNode{t: t, dir: t.TempDir(), settings: append([]string{
-		"listeners=SASL_PLAINTEXT://" + nodetest.FreeAddr(t), "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "transaction.state.log.num.partitions=1",
-		"listener.name.sasl_plaintext.plain.sasl.jaas.config=" + nodetest.PlainUsers, nodetest.EnableACLs, "super.users=User:admin",
+		"listeners=SASL_PLAINTEXT://" + nodetest.FreeAddr(t), "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256",
+		"transaction.state.log.num.partitions=1",
+		"listener.name.sasl_plaintext.plain.sasl.jaas.config=" + nodetest.PlainUsers, nodetest.EnableACLs,
+		"super.users=User:admin",
 	}, settings...)}
 	n.start()
 	return n
@@ -74,16 +76,20 @@ func (n *securedNode) mirror(name string, source *securedNode, extra ...string) 
 }
 
 func (n *securedNode) deleteUser(name string) {
-	results, err := kadm.NewClient(n.admin).AlterUserSCRAMs(n.t.Context(), []kadm.DeleteSCRAM{{User: name, Mechanism: kadm.ScramSha256}}, nil)
+	results, err := kadm.NewClient(n.admin).AlterUserSCRAMs(n.t.Context(),
+		[]kadm.DeleteSCRAM{{User: name, Mechanism: kadm.ScramSha256}}, nil)
 	require.NoError(n.t, errors.Join(err, results.Error()))
 }
 
 // usableTopics returns those of the topics that a user may write.
 func (n *securedNode) usableTopics(user, password string, topics ...string) (usable []string) {
-	cl := nodetest.Dial(n.t, n.Addr("SASL_PLAINTEXT"), kgo.SASL(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()))
+	cl := nodetest.Dial(n.t, n.Addr("SASL_PLAINTEXT"),
+		kgo.SASL(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()))
 	described, err := kadm.NewClient(cl).ListTopics(kadm.WithAuthorizedOps(n.t.Context()))
 	require.NoError(n.t, err)
-	return slices.DeleteFunc(topics, func(name string) bool { return !slices.Contains(described[name].AuthorizedOperations, kadm.OpWrite) })
+	return slices.DeleteFunc(topics, func(name string) bool {
+		return !slices.Contains(described[name].AuthorizedOperations, kadm.OpWrite)
+	})
 }
 
 func accessFindings(t *testing.T, admin *kgo.Client, mirror string) []protection.Finding {
@@ -113,7 +119,9 @@ func (n *securedNode) risksAfterSync(mirror string) []string {
 	return risks(accessFindings(n.t, n.admin, mirror))
 }
 
-func awaitFinding(t *testing.T, admin *kgo.Client, mirror string, kind protection.Kind, risk bool) (found protection.Finding) {
+func awaitFinding(
+	t *testing.T, admin *kgo.Client, mirror string, kind protection.Kind, risk bool,
+) (found protection.Finding) {
 	t.Helper()
 	testkit.Await(t, string(kind), func() error {
 		all := accessFindings(t, admin, mirror)
@@ -138,15 +146,18 @@ func TestUsersOfOneSourceGetNoAccessToAnothersTopics(t *testing.T) {
 				dst := startSecured(t)
 				a.addApplication("app", "of-a", "a", "*")
 				b.addApplication("app", "of-b", "b", "*")
-				nodetest.CreateACLs(t, b.admin, nodetest.Allow("*", messages.ACLTopic, "b", messages.ACLWrite), nodetest.Allow("app", messages.ACLTopic, "b", messages.ACLWrite),
+				nodetest.CreateACLs(t, b.admin, nodetest.Allow("*", messages.ACLTopic, "b", messages.ACLWrite),
+					nodetest.Allow("app", messages.ACLTopic, "b", messages.ACLWrite),
 					denial("app", messages.ACLTopic, "a"))
 				// Both sources' ACLs arrive before any user.
 				dst.mirror("ma", a)
 				dst.mirror("mb", b)
 				require.Equal(t, []string{"users-missing"}, dst.risksAfterSync("ma"))
-				require.Zero(t, nodetest.AlterMirror(t, dst.admin, "ma", map[string]*string{config.MirrorUsersImport: new("true")}).ErrorCode)
+				require.Zero(t, nodetest.AlterMirror(t, dst.admin, "ma",
+					map[string]*string{config.MirrorUsersImport: new("true")}).ErrorCode)
 				require.Empty(t, dst.risksAfterSync("ma"))
-				require.Zero(t, nodetest.AlterMirror(t, dst.admin, "mb", map[string]*string{config.MirrorUsersImport: &second}).ErrorCode)
+				require.Zero(t, nodetest.AlterMirror(t, dst.admin, "mb",
+					map[string]*string{config.MirrorUsersImport: &second}).ErrorCode)
 				require.Equal(t, []string{"users-conflict"}, dst.risksAfterSync("mb"))
 				require.Equal(t, []string{"a"}, dst.usableTopics("app", "of-a", "a", "b"))
 				require.Contains(t, awaitFinding(t, dst.admin, "ma", "acl-other-source", false).Text, "(User:app)")
@@ -154,14 +165,18 @@ func TestUsersOfOneSourceGetNoAccessToAnothersTopics(t *testing.T) {
 				nodetest.SetSCRAM(t, a.admin, "app", "new")
 				require.Empty(t, dst.risksAfterSync("ma"))
 				for _, mirror := range []string{"ma", "mb"} {
-					_, err := failover.Failover(t.Context(), client.Wrap(dst.admin), failover.Options{Mirror: mirror, Topics: []string{".*"}})
+					_, err := failover.Failover(t.Context(), client.Wrap(dst.admin), failover.Options{
+						Mirror: mirror, Topics: []string{".*"},
+					})
 					require.NoError(t, err)
 				}
 				require.Equal(t, []string{"a"}, dst.usableTopics("app", "new", "a", "b"))
 				for _, mirror := range []string{"ma", "mb"} {
-					require.ErrorIs(t, client.Wrap(dst.admin).DeleteClusterMirror(t.Context(), mirror), kerr.PolicyViolation)
+					require.ErrorIs(t, client.Wrap(dst.admin).DeleteClusterMirror(t.Context(), mirror),
+						kerr.PolicyViolation)
 				}
-				nodetest.CreateACLs(t, dst.admin, nodetest.Allow("app", messages.ACLTopic, "b", messages.ACLWrite)) // the operator says so
+				// The operator says so.
+				nodetest.CreateACLs(t, dst.admin, nodetest.Allow("app", messages.ACLTopic, "b", messages.ACLWrite))
 				require.Equal(t, []string{"a", "b"}, dst.usableTopics("app", "new", "a", "b"))
 			})
 		})
@@ -179,7 +194,8 @@ func TestSharedCredentialIsNoConflictUntilItDiffers(t *testing.T) {
 		share := func() {
 			credential, _ := a.Store.Image().ScramCredential(user)
 			change := messages.ScramChange{User: user.Name, Mechanism: user.Mechanism, Set: credential}
-			require.NoError(t, b.Controller.Submit(t.Context(), messages.Requester{}, messages.AlterScram{Changes: []messages.ScramChange{change}}).Failure())
+			require.NoError(t, b.Controller.Submit(t.Context(), messages.Requester{},
+				messages.AlterScram{Changes: []messages.ScramChange{change}}).Failure())
 		}
 		share()
 		dst.mirror("ma", a, importUsers)
@@ -223,7 +239,8 @@ func TestMirrorsOfOneSourceShareItsUsers(t *testing.T) {
 func (n *securedNode) useWithoutACLs(timeout time.Duration) {
 	nodetest.CreateTopic(n.t, n.admin, "t", 1, 1, nil)
 	testkit.Await(n.t, "a commit", func() error {
-		return kadm.NewClient(n.admin).CommitAllOffsets(n.t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1, LeaderEpoch: -1}}.Offsets())
+		return kadm.NewClient(n.admin).CommitAllOffsets(n.t.Context(), "g",
+			kadm.OffsetsList{{Topic: "t", At: 1, LeaderEpoch: -1}}.Offsets())
 	})
 	testkit.Await(n.t, "a producer ID", func() error {
 		req := kmsg.NewPtrInitProducerIDRequest()
@@ -239,7 +256,8 @@ func (n *securedNode) useWithoutACLs(timeout time.Duration) {
 
 func grantsOfAlice() []kmsg.CreateACLsRequestCreation {
 	return []kmsg.CreateACLsRequestCreation{
-		nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead), nodetest.Allow("alice", messages.ACLGroup, "g", messages.ACLRead),
+		nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead),
+		nodetest.Allow("alice", messages.ACLGroup, "g", messages.ACLRead),
 		nodetest.Allow("alice", messages.ACLTransactionalID, "x", messages.ACLWrite),
 	}
 }
@@ -251,9 +269,16 @@ func TestResourcesThatNobodyMayUseHereAreARisk(t *testing.T) {
 		cause          string
 		notes          int
 	}{
-		"open source":   {source: []string{config.AllowEveryoneIfNoACL + "=true"}, cause: "the source needs none", notes: 1},
-		"no authorizer": {source: []string{config.AuthorizerClass + "="}, cause: "the source has no authorizer", notes: 1},
-		"left out":      {mirror: []string{config.MirrorACLInclude + "=CLUSTER"}, granted: true, cause: "mirror.acl.include leaves out"},
+		"open source": {
+			source: []string{config.AllowEveryoneIfNoACL + "=true"}, cause: "the source needs none", notes: 1,
+		},
+		"no authorizer": {
+			source: []string{config.AuthorizerClass + "="}, cause: "the source has no authorizer", notes: 1,
+		},
+		"left out": {
+			mirror: []string{config.MirrorACLInclude + "=CLUSTER"}, granted: true,
+			cause: "mirror.acl.include leaves out",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -269,7 +294,8 @@ func TestResourcesThatNobodyMayUseHereAreARisk(t *testing.T) {
 				require.Contains(t, awaitFinding(t, dst.admin, "m", "acl-missing-topic", true).Text, tc.cause)
 				for i, grant := range grantsOfAlice() {
 					nodetest.CreateACLs(t, dst.admin, grant)
-					require.ElementsMatch(t, want[i+1:], risks(accessFindings(t, dst.admin, "m")), "the fix shows without a sync")
+					require.ElementsMatch(t, want[i+1:], risks(accessFindings(t, dst.admin, "m")),
+						"the fix shows without a sync")
 				}
 				require.Len(t, accessFindings(t, dst.admin, "m"), tc.notes)
 			})
@@ -290,7 +316,8 @@ func TestClosedSourceWithUnusedResourcesHasNoFindings(t *testing.T) {
 
 func TestLongTransactionsAreANoteUntilAProducerUsesThem(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		src := startSecured(t, config.TransactionMaxTimeout+"=3600000", config.GroupMinSessionTimeout+"=1000", config.GroupMaxSessionTimeout+"=60000")
+		src := startSecured(t, config.TransactionMaxTimeout+"=3600000", config.GroupMinSessionTimeout+"=1000",
+			config.GroupMaxSessionTimeout+"=60000")
 		dst := startSecured(t)
 		nodetest.CreateTopic(t, src.admin, "first", 1, 1, nil)
 		dst.mirror("m", src)
@@ -301,9 +328,11 @@ func TestLongTransactionsAreANoteUntilAProducerUsesThem(t *testing.T) {
 		require.Contains(t, fmt.Sprint(notes), "group.min.session.timeout.ms is 6000 here but 1000 on the source")
 
 		src.useWithoutACLs(time.Hour)
-		require.Contains(t, awaitFinding(t, dst.admin, "m", "settings-transaction-timeout", true).Text, "(x); set transaction.max.timeout.ms=3600000")
+		require.Contains(t, awaitFinding(t, dst.admin, "m", "settings-transaction-timeout", true).Text,
+			"(x); set transaction.max.timeout.ms=3600000")
 		nodetest.Stop(t, src.Node)
-		require.Equal(t, []string{"settings-transaction-timeout"}, dst.risksAfterSync("m"), "the observation outlasts an outage")
+		require.Equal(t, []string{"settings-transaction-timeout"}, dst.risksAfterSync("m"),
+			"the observation outlasts an outage")
 	})
 }
 
@@ -336,7 +365,8 @@ func TestMassDeletionIsReportedUntilItIsAcknowledged(t *testing.T) {
 		require.Contains(t, f.Text, "the users and ACLs of many applications were deleted")
 		at := time.UnixMilli(dst.Store.Image().Mirror("m").State.Deletions.Mass.At).UTC().Format(time.RFC3339)
 		require.Contains(t, f.Text, at)
-		require.Zero(t, nodetest.AlterMirror(t, dst.admin, "m", map[string]*string{config.MirrorChecksWaived: new("acl-deleted:" + at)}).ErrorCode)
+		require.Zero(t, nodetest.AlterMirror(t, dst.admin, "m",
+			map[string]*string{config.MirrorChecksWaived: new("acl-deleted:" + at)}).ErrorCode)
 		require.NotContains(t, fmt.Sprint(accessFindings(t, dst.admin, "m")), "deleted")
 	})
 }
@@ -356,22 +386,30 @@ func TestPreviewHasTheFindingsOfTheLaterMirror(t *testing.T) {
 		require.Empty(t, dst.risksAfterSync("ma"))
 
 		configs := map[string]string{config.MirrorUsersImport: "true"}
-		records := []metadata.Record{metadata.ConfigRecord(messages.ResourceClusterMirror, "mb", config.MirrorUsersImport, new("true"))}
+		records := []metadata.Record{
+			metadata.ConfigRecord(messages.ResourceClusterMirror, "mb", config.MirrorUsersImport, new("true")),
+		}
 		for key, value := range nodetest.PlainMirrorConfig(b.Node, "admin", "admin-4711") {
-			configs[key], records = *value, append(records, metadata.ConfigRecord(messages.ResourceClusterMirror, "mb", key, value))
+			configs[key], records = *value, append(records,
+				metadata.ConfigRecord(messages.ResourceClusterMirror, "mb", key, value))
 		}
 		planned, err := dst.Store.Image().Apply(dst.Store.Image().Offset()+1, records)
 		require.NoError(t, err)
 		login, err := fetch.ParseConfig(configs)
 		require.NoError(t, err)
-		source, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: login, Mirror: "mb", Node: 1, Log: zap.NewNop()})
+		source, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
+			Source: login, Mirror: "mb", Node: 1, Log: zap.NewNop(),
+		})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, source.Close()) }()
 		run := syncrun.Run{Shared: &syncrun.Shared{Mirror: "mb", Clock: clock.Wall{}}, Source: source, Login: login}
-		previewed, err := access.Preview(t.Context(), run, access.PreviewOptions{Image: planned.New, Authorizes: true, Topics: []string{"b", "c", "d", "t"}})
+		previewed, err := access.Preview(t.Context(), run, access.PreviewOptions{
+			Image: planned.New, Authorizes: true, Topics: []string{"b", "c", "d", "t"},
+		})
 		require.NoError(t, err)
 		require.ElementsMatch(t, []string{
-			"users-missing", "users-conflict", "acl-missing-topic", "acl-missing-group", "acl-missing-transaction", "settings-transaction-timeout",
+			"users-missing", "users-conflict", "acl-missing-topic", "acl-missing-group", "acl-missing-transaction",
+			"settings-transaction-timeout",
 		}, risks(previewed))
 		require.Contains(t, fmt.Sprint(previewed), "(operator); they are not imported, because the user has ACLs here")
 		require.NotContains(t, fmt.Sprint(previewed), importUsers)

@@ -26,18 +26,28 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 		return err
 	}
 	n.sampler = &sampler.Sampler{
-		Version: Version(), Health: n.health, Members: n.members, Peers: n.peers, Journal: n.journal, Store: n.store, Logs: n.manager, Replicas: n.replicas,
-		Quarantine: n.quarantine, Disks: n.meter, Cleaner: n.cleaner, Mirroring: n.mirroring, Groups: n.groups, Txns: n.txns.Coordinator,
-		Console: n.queries.Console, Broker: n.broker, Listeners: n.cfg.listeners, AdminExpires: secure.expires, AdminClientAuth: secure.clientCertificate,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Clock: n.clock,
+		Version: Version(), Health: n.health, Members: n.members, Peers: n.peers, Journal: n.journal, Store: n.store,
+		Logs: n.manager, Replicas: n.replicas,
+		Quarantine: n.quarantine, Disks: n.meter, Cleaner: n.cleaner, Mirroring: n.mirroring, Groups: n.groups,
+		Txns:    n.txns.Coordinator,
+		Console: n.queries.Console, Broker: n.broker, Listeners: n.cfg.listeners, AdminExpires: secure.expires,
+		AdminClientAuth: secure.clientCertificate,
+		Static:          n.cfg.static, Secrets: n.cfg.secrets, Clock: n.clock,
 	}
-	charts := sampler.Charts{Console: n.queries.Console, File: filepath.Join(n.cfg.DataDir, "console-charts"), Clock: n.clock, Log: n.log.Named("admin")}
+	charts := sampler.Charts{
+		Console: n.queries.Console,
+		File:    filepath.Join(n.cfg.DataDir, "console-charts"),
+		Clock:   n.clock,
+		Log:     n.log.Named("admin"),
+	}
 	charts.Load()
 	n.runInBackground(ctx, charts.Run)
 	n.admin, err = admin.Start(ctx, admin.Config{
-		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
-		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
-		Hosts: n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Docs: n.cfg.Docs,
+		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config,
+		ClientCertificate: secure.clientCertificate,
+		User:              n.cfg.adminUser,
+		Password:          config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
+		Hosts:             n.cfg.adminHosts(), Pprof: n.cfg.pprof, Level: &n.level, Docs: n.cfg.Docs,
 		Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampler.Sample(context.WithoutCancel(ctx)) }),
 	}, n.queries, n.log.Named("admin"))
 	if err != nil {
@@ -81,7 +91,8 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 	if v.String(config.AdminProtocol) != "SSL" {
 		for key := range static {
 			if strings.HasPrefix(key, "kagami.admin.ssl.") {
-				return adminSecurity{}, fmt.Errorf("%s: is set, but the admin server has no TLS: set %s=SSL", key, config.AdminProtocol)
+				return adminSecurity{}, fmt.Errorf("%s: is set, but the admin server has no TLS: set %s=SSL",
+					key, config.AdminProtocol)
 			}
 		}
 		return adminSecurity{}, nil
@@ -92,7 +103,8 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 	}
 	out := adminSecurity{clientCertificate: s.ClientAuth == "required"}
 	if s.ClientAuth != "none" && s.Trust.Empty() {
-		return adminSecurity{}, errors.New("kagami.admin." + config.SSLClientAuth + ": needs kagami.admin." + config.SSLTruststoreLocation + ", otherwise any certificate signed by a public CA would be accepted")
+		return adminSecurity{}, errors.New("kagami.admin." + config.SSLClientAuth + ": needs kagami.admin." +
+			config.SSLTruststoreLocation + ", otherwise any certificate signed by a public CA would be accepted")
 	}
 	if out.clientCertificate {
 		s.ClientAuth = "requested" // health checks send no certificate; the HTTP handler requires one for other paths
@@ -118,9 +130,12 @@ func (c *Config) checkAdminAddress(v config.Values, invalid func(key, reason str
 		return
 	}
 	if c.adminSecure.config == nil && v.String(config.AdminProtocol) != "SSL" && !v.Bool(config.AdminAllowClear) {
-		invalid(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true on a trusted network")
+		invalid(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+
+			config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true on a trusted network")
 	}
 	if !c.adminAuthenticates() && !v.Bool(config.AdminAllowAnonymous) {
-		invalid(config.AdminListen, "isn't a loopback address, and the admin server requires no authentication: set "+config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+config.AdminAllowAnonymous+"=true")
+		invalid(config.AdminListen, "isn't a loopback address, and the admin server requires no authentication: set "+
+			config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+
+			config.AdminAllowAnonymous+"=true")
 	}
 }

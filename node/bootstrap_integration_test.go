@@ -50,12 +50,16 @@ func bootstrapAndCrash(c *nodetest.Cluster, id messages.NodeID) membership.Boots
 	srv, err := bus.OpenServer(c.T.Context(), options)
 	require.NoError(c.T, err)
 	defer srv.Close()
-	streams, err := stream.Connect(c.T.Context(), srv, stream.ClientOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
+	streams, err := stream.Connect(c.T.Context(), srv, stream.ClientOptions{
+		BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop(),
+	})
 	require.NoError(c.T, err)
 	stop, err := witness.Serve(c.T.Context(), streams.Conn(), func(error) {})
 	require.NoError(c.T, err)
 	defer stop()
-	formed, err := membership.Bootstrap(c.T.Context(), membership.BootstrapOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
+	formed, err := membership.Bootstrap(c.T.Context(), membership.BootstrapOptions{
+		Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop(),
+	})
 	require.NoError(c.T, err)
 	require.NoError(c.T, streams.Close())
 	require.True(c.T, formed.Created)
@@ -121,7 +125,8 @@ func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 	c.AwaitEqualReplicas("t", 3, 1, 3)
 }
 
-// Two nodes can replace a disk, although neither is a quorum. When they grow to three, the journal gets a third replica.
+// Two nodes can replace a disk, although neither is a quorum. When they grow to three, the journal gets a third
+// replica.
 func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, []messages.NodeID{1, 2})
@@ -233,7 +238,9 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 	go func() {
 		n := 0
 		for ; producing.Err() == nil && failed == nil; n++ {
-			failed = producer.ProduceSync(context.WithoutCancel(producing), &kgo.Record{Topic: "t", Value: []byte(strconv.Itoa(n))}).FirstErr()
+			failed = producer.ProduceSync(context.WithoutCancel(producing), &kgo.Record{
+				Topic: "t", Value: []byte(strconv.Itoa(n)),
+			}).FirstErr()
 		}
 		sent <- n
 	}()
@@ -253,7 +260,8 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 	})
 	testkit.Await(t, "leaders that serve", func() error {
 		for i, p := range c.Nodes[1].Store.Image().Topic("t").Partitions {
-			if _, err := c.Nodes[p.Leader].Replicas.Leading(messages.TopicPartition{Topic: "t", Partition: int32(i)}, messages.TopicID{}); err != nil {
+			if _, err := c.Nodes[p.Leader].Replicas.Leading(messages.TopicPartition{Topic: "t", Partition: int32(i)},
+				messages.TopicID{}); err != nil {
 				return err
 			}
 		}
@@ -277,7 +285,9 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 
 	// A restarted node automatically gets its leaderships back.
 	c.Stop(3)
-	testkit.Await(t, "leaders move to the remaining nodes", func() error { return checkLeaderBalance(c.Nodes[1].Store.Image(), "t", 1, 2) })
+	testkit.Await(t, "leaders move to the remaining nodes", func() error {
+		return checkLeaderBalance(c.Nodes[1].Store.Image(), "t", 1, 2)
+	})
 	c.Start(3)
 	testkit.Await(t, "every partition is led by its preferred leader", func() error {
 		for i, p := range c.Nodes[1].Store.Image().Topic("t").Partitions {

@@ -55,12 +55,15 @@ type brokerPlanner struct {
 	node *Node
 }
 
-func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceCheck, dir broker.LogDir) ([]messages.Finding, error) {
+func (p brokerPlanner) CheckSource(
+	ctx context.Context, request messages.SourceCheck, dir broker.LogDir,
+) ([]messages.Finding, error) {
 	cfg := p.node.cfg
 	image := p.node.store.Image()
 	self := check.Node{
-		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
-		Static: cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
+		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static),
+		Secrets: cfg.secrets,
+		Static:  cfg.static, Clock: p.node.clock, FreeBytes: -1, LogBytes: map[messages.TopicPartition]int64{},
 	}
 	self.CheckNow = p.CheckNow
 	if u := p.node.meter.Measure(); u.Size > 0 {
@@ -81,14 +84,22 @@ func (p brokerPlanner) OpenSource(ctx context.Context, m *metadata.Mirror) (brok
 	if err != nil {
 		return nil, err
 	}
-	return fetch.NewSource(ctx, fetch.SourceConfig{Source: conn.Reachable(ctx), Mirror: m.Name, Node: p.node.cfg.NodeID, Role: "relay", Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{
+		Source: conn.Reachable(ctx),
+		Mirror: m.Name,
+		Node:   p.node.cfg.NodeID,
+		Role:   "relay",
+		Log:    zap.NewNop(),
+	})
 }
 
 func (n *Node) brokerDeps() broker.Deps {
 	return broker.Deps{
-		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: n.mirroring, Planner: brokerPlanner{n.mirroring, n},
-		History: n.store, Secrets: n.cfg.secrets, Bus: n.mirroring.States(), Groups: n.groups, Shares: n.shares, Transactions: n.txns,
-		Authorizer: n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas, n.removals},
+		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller,
+		Mirrors: n.mirroring, Planner: brokerPlanner{n.mirroring, n},
+		History: n.store, Secrets: n.cfg.secrets, Bus: n.mirroring.States(), Groups: n.groups, Shares: n.shares,
+		Transactions: n.txns,
+		Authorizer:   n.authorizer(), Quarantine: resolvedQuarantine{n.quarantine, n.replicas, n.removals},
 		Targets: n.feeds, Rewinds: n.mirroring.Rewinds,
 	}
 }

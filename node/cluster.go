@@ -45,7 +45,12 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err := n.openGuard(); err != nil {
 		return err
 	}
-	identity := membership.Identity{DataDir: n.cfg.DataDir, Data: meta.ClusterID, JournalDir: n.cfg.cluster.StoreDir, Configured: n.cfg.clusterID}
+	identity := membership.Identity{
+		DataDir:    n.cfg.DataDir,
+		Data:       meta.ClusterID,
+		JournalDir: n.cfg.cluster.StoreDir,
+		Configured: n.cfg.clusterID,
+	}
 	if identity.Journal, err = membership.ReadJournalClusterID(persistence.OSFS{}, identity.JournalDir); err != nil {
 		return err
 	}
@@ -64,7 +69,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
 		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
 		HadJournal: n.guard.LastDelivered(membership.MetadataJournal).Sequence > 0,
-		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
+		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) },
+		Clock:      n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
@@ -83,7 +89,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 // openStreams connects to JetStream. An embedded server starts only once the node is admitted to the journal.
 func (n *Node) openStreams(ctx context.Context, identity membership.Identity, expectedID string) (err error) {
 	server := bus.ServerOptions{
-		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, Guard: n.guard, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
+		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, Guard: n.guard, OnNodeIDTaken: n.fail,
+		Clock: n.clock, Logger: n.log,
 	}
 	var witness *membership.Witness
 	if n.cfg.cluster.External == nil {
@@ -96,7 +103,8 @@ func (n *Node) openStreams(ctx context.Context, identity membership.Identity, ex
 	}
 	n.onStop(n.natsServer.Close)
 	n.streams, err = stream.Connect(ctx, n.natsServer, stream.ClientOptions{
-		BytesMax: n.cfg.cluster.JournalBytesMax, DuplicateWindow: n.cfg.cluster.DuplicateWindow, Clock: n.clock, Logger: n.log,
+		BytesMax: n.cfg.cluster.JournalBytesMax, DuplicateWindow: n.cfg.cluster.DuplicateWindow,
+		Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
@@ -115,7 +123,12 @@ func (n *Node) openStreams(ctx context.Context, identity membership.Identity, ex
 // journal. At startup, that position is used to detect lost or damaged JetStream data.
 func (n *Node) openGuard() (err error) {
 	c := n.cfg.cluster
-	n.guard, err = guard.Open(guard.Options{Dir: c.StoreDir, Unsynced: c.External == nil && c.SyncInterval > 0, Clock: n.clock, Logger: n.log.Named("journal")})
+	n.guard, err = guard.Open(guard.Options{
+		Dir:      c.StoreDir,
+		Unsynced: c.External == nil && c.SyncInterval > 0,
+		Clock:    n.clock,
+		Logger:   n.log.Named("journal"),
+	})
 	if err == nil {
 		n.onStop(n.guard.Close)
 	}
@@ -152,7 +165,8 @@ func (n *Node) openMembership(ctx context.Context) error {
 		OnNodeIDTaken: n.fail,
 		Roles:         func(id messages.NodeID) int { return health.RankRoles(n.currentImage(), id) },
 		OnSuspended: func(d time.Duration) {
-			n.log.Warn("process was paused; this node must catch up with the journal before it can lead partitions again", zap.Duration("duration", d))
+			n.log.Warn("process was paused; this node must catch up with the journal before it can lead "+
+				"partitions again", zap.Duration("duration", d))
 		},
 		Clock: n.clock, Logger: n.log,
 	})
@@ -172,7 +186,13 @@ func (n *Node) openPeers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.peers, err = peer.Open(ctx, peer.Options{Bus: n.bus, Network: network, RequestsMax: n.cfg.limits.DiskParallelism(), Clock: n.clock, Logger: n.log}); err != nil {
+	if n.peers, err = peer.Open(ctx, peer.Options{
+		Bus:         n.bus,
+		Network:     network,
+		RequestsMax: n.cfg.limits.DiskParallelism(),
+		Clock:       n.clock,
+		Logger:      n.log,
+	}); err != nil {
 		return err
 	}
 	n.onStop(n.peers.Close)
@@ -182,7 +202,15 @@ func (n *Node) openPeers(ctx context.Context) error {
 // openJournal opens the replicated journal. A single-node cluster has none.
 func (n *Node) openJournal(ctx context.Context) error {
 	checker := &health.Checker{Dir: n.cfg.DataDir, Interval: membership.CheckInterval(0), Clock: n.clock}
-	n.health = &health.Monitor{Members: n.members, Checker: checker, Disks: &n.disks, Bus: n.bus, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock}
+	n.health = &health.Monitor{
+		Members: n.members,
+		Checker: checker,
+		Disks:   &n.disks,
+		Bus:     n.bus,
+		Image:   n.currentImage,
+		Static:  n.cfg.static,
+		Clock:   n.clock,
+	}
 	n.health.DNSStaleUntil = n.began.Add(n.cfg.dnsCache)
 	if n.cfg.cluster == nil {
 		n.runInBackground(ctx, checker.Run)
@@ -195,18 +223,21 @@ func (n *Node) openJournal(ctx context.Context) error {
 	}
 	peers := replica.NewPeerClient(n.peers, holders, n.members.IsLive) // a disk that fails writes may still be read
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
-		Checkpoints: n.checkpoints, Copier: peers, Stager: replica.NewPeerClient(n.peers, holders, n.health.Stores), NoSync: n.cfg.cluster.SyncInterval > 0,
+		Checkpoints: n.checkpoints, Copier: peers, Stager: replica.NewPeerClient(n.peers, holders, n.health.Stores),
+		NoSync: n.cfg.cluster.SyncInterval > 0,
 		// A large append is normally sent directly to the followers ("staged"). If that fails, it
 		// is sent through the journal instead, so it must also fit the journal's size limits.
 		StageBytesMax:      min(n.natsServer.BatchBytesMax(), int(n.cfg.cluster.JournalBytesMax/2)),
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
-			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: n.formed.Shards, Streams: n.streams, Replicas: n.journalReplicas(),
-			Guard: n.guard, RewoundNodes: n.members.Rewound,
+			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: n.formed.Shards, Streams: n.streams,
+			Replicas: n.journalReplicas(),
+			Guard:    n.guard, RewoundNodes: n.members.Rewound,
 			IsolatedAfter:     n.cfg.cluster.DeadAfter,
 			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
-			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2,
-			BytesMax: n.cfg.cluster.JournalBytesMax, Clock: n.clock, Logger: n.log,
+			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second),
+			TrimBytes: n.cfg.cluster.JournalBytesMax / 2,
+			BytesMax:  n.cfg.cluster.JournalBytesMax, Clock: n.clock, Logger: n.log,
 		},
 	})
 	if err != nil {
@@ -237,7 +268,8 @@ func (n *Node) openJournal(ctx context.Context) error {
 	// replayed from the journal. So before any replica is opened, wait until the journal confirms
 	// that it still has this node's last writes.
 	defer n.logWhileWaiting(ctx, func() string {
-		return "the journal has not confirmed this node's last writes: start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
+		return "the journal has not confirmed this node's last writes: " +
+			"start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
 	})()
 	return n.journal.WaitVerified(ctx)
 }
@@ -307,9 +339,11 @@ func (n *Node) mayBeController() bool {
 	_, unfit := n.members.Unfit()[incumbent]
 	heartbeat, _, _ := n.members.LastHeartbeat(incumbent)
 	return controller.Candidacy{
-		Node: n.cfg.NodeID, BootstrapNode: n.formed.Creator, Origin: n.formed.Origin, HasLog: n.metaReplica.Log().End() > 0,
+		Node: n.cfg.NodeID, BootstrapNode: n.formed.Creator, Origin: n.formed.Origin,
+		HasLog:    n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
-		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Live: n.members.Fit(),
+		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter,
+		Live:            n.members.Fit(),
 		IncumbentYields: unfit || heartbeat.Leaving, IncumbentRuns: n.members.Running(incumbent) && !heartbeat.Starting,
 		Connected: n.journal.ConnectedFor(journal.MetadataShard),
 	}.Eligible()
@@ -319,11 +353,13 @@ func (n *Node) mayBeController() bool {
 // single node needs neither.
 func (n *Node) connectBroker(cfg *broker.Config) error {
 	if n.journal == nil {
-		cfg.Live = func(id messages.NodeID) bool { return id == n.cfg.NodeID } // after a rebuild, the lost nodes are still registered
+		// After a rebuild, the lost nodes are still registered.
+		cfg.Live = func(id messages.NodeID) bool { return id == n.cfg.NodeID }
 		return nil
 	}
 	elector := placement.Elector{
-		Members: n.members, Local: n.journal, Bus: n.bus, Store: n.store, Controller: n.controller, ClampOffsets: n.mirroring.ClampOffsets, Log: n.log,
+		Members: n.members, Local: n.journal, Bus: n.bus, Store: n.store, Controller: n.controller,
+		ClampOffsets: n.mirroring.ClampOffsets, Log: n.log,
 	}
 	cfg.Live = n.health.Advertised
 	cfg.InSync = n.health.InSync

@@ -66,7 +66,8 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 		}
 		return nil
 	})
-	testkit.CreateTopic(t, cl, "new", 64, 3) // leaders are placed at random, so use enough partitions for node 4 to lead one
+	// Leaders are placed at random, so use enough partitions for node 4 to lead one.
+	testkit.CreateTopic(t, cl, "new", 64, 3)
 	testkit.Await(t, "the new topic on node 4", func() error {
 		if c.Nodes[4].Store.Image().Topic("new") == nil {
 			return errors.New("unknown topic")
@@ -78,7 +79,8 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 		if part.Leader == 4 {
 			has++
 			testkit.Await(t, "leader of its partition", func() error {
-				_, err := c.Nodes[4].Replicas.Leading(messages.TopicPartition{Topic: "new", Partition: int32(p)}, messages.TopicID{})
+				_, err := c.Nodes[4].Replicas.Leading(messages.TopicPartition{Topic: "new", Partition: int32(p)},
+					messages.TopicID{})
 				return err
 			})
 		}
@@ -115,7 +117,9 @@ func TestNodeRejoinsWithEmptyDisk(t *testing.T) {
 	testkit.Await(t, "node 2 leads a partition", func() error {
 		for i := range 20 {
 			for p := range c.Nodes[1].Store.Image().Topic(fmt.Sprint("t-", i)).Partitions {
-				if _, err := c.Nodes[2].Replicas.Leading(messages.TopicPartition{Topic: fmt.Sprint("t-", i), Partition: int32(p)}, messages.TopicID{}); err == nil {
+				if _, err := c.Nodes[2].Replicas.Leading(messages.TopicPartition{
+					Topic: fmt.Sprint("t-", i), Partition: int32(p),
+				}, messages.TopicID{}); err == nil {
 					return nil
 				}
 			}
@@ -150,7 +154,8 @@ func TestDirectoriesOfAnotherClusterAreRejected(t *testing.T) {
 	otherID := other.Nodes[1].ClusterID()
 	other.Stop(3)
 	require.NoError(t, os.Rename(filepath.Join(own, node.JournalDir), filepath.Join(c.Dir, "kept")))
-	require.NoError(t, os.CopyFS(filepath.Join(own, node.JournalDir), os.DirFS(filepath.Join(other.DataDir(3), node.JournalDir))))
+	require.NoError(t,
+		os.CopyFS(filepath.Join(own, node.JournalDir), os.DirFS(filepath.Join(other.DataDir(3), node.JournalDir))))
 	require.NoError(t, os.RemoveAll(c.DataDir(3)))
 	require.NoError(t, os.Rename(own, c.DataDir(3)))
 	err = c.TryStart(3)
@@ -169,7 +174,8 @@ func TestDirectoriesOfAnotherClusterAreRejected(t *testing.T) {
 // applied. After a restart, it recovers from a peer's snapshot.
 func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 	t.Parallel()
-	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=20000", "kagami.journal.max.bytes=1048576")
+	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=20000",
+		"kagami.journal.max.bytes=1048576")
 	_, cl, _ := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 1, 3)
 	c.Stop(3)
@@ -281,7 +287,9 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		c.AwaitEqualReplicas(name, 3, 1, slow)
 	}
 	require.Len(t, n.Failed(), 0)
-	require.Len(t, c.Logs.FilterMessage("metadata records that this node has not applied are no longer in the log; loading a snapshot from another node").All(), 1)
+	require.Len(t,
+		c.Logs.FilterMessage("metadata records that this node has not applied are no longer in the log; "+
+			"loading a snapshot from another node").All(), 1)
 }
 
 // UnregisterBroker removes a dead node and moves its replicas to the others. The node can rejoin
@@ -408,7 +416,8 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	testkit.Await(t, "all nodes log the journal mismatch", func() error {
 		logged := map[any]bool{}
 		for _, e := range c.Logs.All() {
-			if strings.Contains(e.Message, "this node has lost its journal") && strings.Contains(e.Message, "restored from a backup, undo that") {
+			if strings.Contains(e.Message, "this node has lost its journal") &&
+				strings.Contains(e.Message, "restored from a backup, undo that") {
 				logged[e.ContextMap()["test_node"]] = true
 			}
 		}
@@ -427,7 +436,8 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	_, cl, adm := c.Connect(1)
 	require.EqualValues(t, 40, nodetest.EndOffset(t, adm, "t"))
 
-	// This comes last, because a node that has only just rejoined has recorded nothing that an old copy would contradict.
+	// This comes last, because a node that has only just rejoined has recorded nothing that an old copy would
+	// contradict.
 	c.Stop(2)
 	replaceDir(t, kept("old", 2), journal(2))
 	c.Start(2)

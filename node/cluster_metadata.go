@@ -31,7 +31,8 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
 		n.awaitMetadataRepair(ctx)
-		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // a repair may still be copying the log from a peer, so wait again
+		// A repair may still be copying the log from a peer, so wait again.
+		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard)
 	}
 	if err == nil {
 		err = n.snapshotFetcher(dir)(ctx)
@@ -93,7 +94,8 @@ func (n *Node) waitForController(ctx context.Context) error {
 		img := n.store.Image()
 		if img.Controller() != messages.NoNode && img.ClusterID() != "" {
 			if img.ClusterID() != n.ClusterID() {
-				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignDir)
+				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w",
+					img.ClusterID(), n.clusterID, persistence.ErrForeignDir)
 			}
 			return n.waitMetadataCaughtUp(ctx)
 		}
@@ -120,7 +122,8 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 }
 
 func (n *Node) checkBootstrapData() error {
-	if n.formed.Origin != membership.OriginSingleNode || n.formed.Creator != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
+	if n.formed.Origin != membership.OriginSingleNode || n.formed.Creator != n.cfg.NodeID ||
+		n.metaReplica.Log().End() > 0 ||
 		n.store.Image().Controller() != messages.NoNode {
 		return nil
 	}

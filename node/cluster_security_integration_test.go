@@ -34,7 +34,10 @@ func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID
 	write := func(text string) string { return nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.pem"), text) }
 	for _, id := range ids {
 		pair := ca.Issue(pkix.Name{CommonName: fmt.Sprint("node-", id)})
-		settings[id] = []string{"cluster.tls.ca.file=" + write(ca.PEM()), "cluster.tls.certificate.file=" + write(pair), "cluster.tls.key.file=" + write(pair)}
+		settings[id] = []string{
+			"cluster.tls.ca.file=" + write(ca.PEM()), "cluster.tls.certificate.file=" + write(pair),
+			"cluster.tls.key.file=" + write(pair),
+		}
 	}
 	return func(id messages.NodeID) []string { return settings[id] }
 }
@@ -46,7 +49,8 @@ func produceLarge(t *testing.T, cl *kgo.Client) (size uint64) {
 	for i := range 12 {
 		value := make([]byte, 300<<10)
 		_, _ = rand.Read(value)
-		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte{byte(i)}, Value: value}).FirstErr())
+		require.NoError(t,
+			cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte{byte(i)}, Value: value}).FirstErr())
 		size += uint64(len(value))
 	}
 	return size
@@ -108,7 +112,8 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			waits := func() int {
-				return c.Logs.FilterMessage("waiting to join or bootstrap the cluster").FilterField(zap.Int32("test_node", 4)).Len()
+				return c.Logs.FilterMessage("waiting to join or bootstrap the cluster").FilterField(
+					zap.Int32("test_node", 4)).Len()
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
@@ -128,7 +133,8 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 		line := fmt.Sprint(e.Message, e.ContextMap())
 		require.NotContains(t, line, "right-4711")
 		require.NotContains(t, line, "wrong-0815")
-		refused = refused || (e.Message == "connection between nodes refused" && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), "cluster.user, cluster.password"))
+		refused = refused || (e.Message == "connection between nodes refused" &&
+			strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), "cluster.user, cluster.password"))
 	}
 	require.True(t, refused)
 	c.Start(4) // with the correct password and TLS settings, node 4 can join
@@ -137,15 +143,18 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 // ACLs and SCRAM users created through one node apply on all nodes.
 func TestACLsApplyOnAllNodes(t *testing.T) {
 	t.Parallel()
-	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT",
-		"listeners=PLAINTEXT://127.0.0.1:0,CLIENTS://127.0.0.1:0", "listener.name.clients.plain.sasl.jaas.config="+nodetest.PlainUsers, nodetest.EnableACLs, "super.users=User:admin")
+	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256",
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT",
+		"listeners=PLAINTEXT://127.0.0.1:0,CLIENTS://127.0.0.1:0", "listener.name.clients.plain.sasl.jaas.config="+
+			nodetest.PlainUsers, nodetest.EnableACLs, "super.users=User:admin")
 	c.Start(1, 2, 3)
 	at := func(id messages.NodeID, opts ...kgo.Opt) *kgo.Client {
 		return nodetest.Dial(t, c.Nodes[id].Addr("CLIENTS"), opts...)
 	}
 	admin := at(2, nodetest.Plain("admin", "admin-4711"))
 	testkit.CreateTopic(t, admin, "t", 3, 1)
-	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "carol", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "carol-4711"}})
+	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil,
+		[]kadm.UpsertSCRAM{{User: "carol", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "carol-4711"}})
 	require.NoError(t, err)
 	nodetest.CreateACLs(t, admin, nodetest.Allow("carol", messages.ACLTopic, "t", messages.ACLDescribe))
 	for _, id := range []messages.NodeID{1, 2, 3} {
@@ -155,8 +164,10 @@ func TestACLsApplyOnAllNodes(t *testing.T) {
 			return err == nil && len(topics.Names()) == 1
 		}, "node %d", id)
 		var brokers kadm.BrokerDetails
-		testkit.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // poll, because a node omits brokers whose heartbeat is late
-			if brokers, err = kadm.NewClient(at(id, nodetest.Plain("admin", "admin-4711"))).ListBrokers(t.Context()); err == nil && len(brokers) != 3 {
+		testkit.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) {
+			// Poll, because a node omits brokers whose heartbeat is late.
+			if brokers, err = kadm.NewClient(at(id, nodetest.Plain("admin", "admin-4711"))).ListBrokers(
+				t.Context()); err == nil && len(brokers) != 3 {
 				err = fmt.Errorf("brokers %v", brokers)
 			}
 			return err
@@ -182,7 +193,8 @@ func TestNodeRejoinsAfterTheCAWasReplacedOnDisk(t *testing.T) {
 		return ca.Cert.NotAfter
 	}
 	replace(time.Now().Add(time.Hour))
-	c := nodetest.StartCluster(t, "cluster.tls.ca.file="+caFile, "cluster.tls.certificate.file="+nodeFile, "cluster.tls.key.file="+nodeFile)
+	c := nodetest.StartCluster(t, "cluster.tls.ca.file="+caFile, "cluster.tls.certificate.file="+nodeFile,
+		"cluster.tls.key.file="+nodeFile)
 	_, cl, _ := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 3, 3)
 
@@ -194,9 +206,11 @@ func TestNodeRejoinsAfterTheCAWasReplacedOnDisk(t *testing.T) {
 	c.AwaitEqualReplicas("t", 3, 1, 3)
 	testkit.Eventually(t, func() bool {
 		produceLarge(t, cl)
-		return !c.Nodes[1].Peers.Relayed()[3] && !c.Nodes[2].Peers.Relayed()[3] && !c.Nodes[3].Peers.Relayed()[1] && !c.Nodes[3].Peers.Relayed()[2]
+		return !c.Nodes[1].Peers.Relayed()[3] && !c.Nodes[2].Peers.Relayed()[3] && !c.Nodes[3].Peers.Relayed()[1] &&
+			!c.Nodes[3].Peers.Relayed()[2]
 	})
 	for label, want := range map[string]time.Time{"cluster": nodeExpiry, "cluster/ca": caExpiry} {
-		require.EqualValues(t, want.Unix(), c.Nodes[1].Counter(t, fmt.Sprintf("kagami_tls_certificate_not_after_seconds{listener=%q}", label)))
+		require.EqualValues(t, want.Unix(),
+			c.Nodes[1].Counter(t, fmt.Sprintf("kagami_tls_certificate_not_after_seconds{listener=%q}", label)))
 	}
 }

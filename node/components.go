@@ -33,7 +33,9 @@ type Components struct {
 // Components returns the node's parts. The caller must not close them; Node.Close does that.
 func (n *Node) Components() Components {
 	return Components{
-		Store: n.store, MetadataReplica: n.metaReplica, Replicas: n.replicas, Controller: n.controller, Mirroring: n.mirroring,
-		Members: n.members, Bus: n.bus, Peers: n.peers, Streams: n.streams, NATS: n.natsServer, Admin: n.admin, Disks: &n.disks,
+		Store: n.store, MetadataReplica: n.metaReplica, Replicas: n.replicas, Controller: n.controller,
+		Mirroring: n.mirroring,
+		Members:   n.members, Bus: n.bus, Peers: n.peers, Streams: n.streams, NATS: n.natsServer,
+		Admin: n.admin, Disks: &n.disks,
 	}
 }

@@ -103,7 +103,8 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 		}
 		set[strings.TrimSpace(k)] = strings.TrimSpace(v)
 	}
-	listeners := cmp.Or(set["listeners"], os.Getenv(config.Variable("listeners")), config.BrokerValues(nil, values).String("listeners"))
+	listeners := cmp.Or(set["listeners"], os.Getenv(config.Variable("listeners")),
+		config.BrokerValues(nil, values).String("listeners"))
 	env, unknown, envErr := config.FromEnvironment(os.Environ(), listeners)
 	maps.Copy(values, env)
 	maps.Copy(values, set)
@@ -165,7 +166,8 @@ func parseConfig(static map[string]string) (Config, error) {
 	}
 	v := config.BrokerValues(nil, static)
 	s := Config{
-		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace, Clock: clock.Wall{},
+		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace,
+		Clock:             clock.Wall{},
 		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
 		mirrorsFile:       v.String(config.MirrorsFile),
@@ -200,7 +202,8 @@ func parseConfig(static map[string]string) (Config, error) {
 	// Validate the listeners' TLS and SASL settings now, so that all config errors are reported
 	// together. The result is discarded, because SCRAM needs the metadata, which Start opens
 	// later.
-	if _, err := (listener.Security{Static: static, Clock: clock.Wall{}, Log: zap.NewNop()}).Configure(s.listeners); err != nil {
+	if _, err := (listener.Security{Static: static, Clock: clock.Wall{}, Log: zap.NewNop()}).Configure(
+		s.listeners); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
 	if s.adminSecure, err = adminTLS(static, zap.NewNop()); err != nil {
@@ -240,28 +243,37 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 		c.flushBytesMin = 16 << 20
 	}
 	if _, set := c.static[config.DefaultReplicationFactor]; !set {
-		c.static[config.DefaultReplicationFactor] = "3" // so that topics survive the loss of a node, as the journal does
+		// So that topics survive the loss of a node, as the journal does.
+		c.static[config.DefaultReplicationFactor] = "3"
 	}
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	c.dnsCache = ms(config.DNSCacheMs)
 	o := bus.ClusterOptions{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
-		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(c.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
-		ReplicationListen: v.String(config.ReplicationListen), ReplicationAdvertise: v.String(config.ReplicationAdvertised),
-		AllowClear: v.Bool(config.ClusterAllowClear),
-		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
-		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword), AlternatePassword: v.String(config.ClusterOtherPassword),
-		HeartbeatInterval: ms(config.ClusterHeartbeatMs), DeadAfter: ms(config.ClusterNodeTimeoutMs), JournalBytesMax: v.Int64(config.JournalBytes),
+		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(c.DataDir, journalDir),
+		SyncInterval:         ms(config.JournalSyncMs),
+		ReplicationListen:    v.String(config.ReplicationListen),
+		ReplicationAdvertise: v.String(config.ReplicationAdvertised),
+		AllowClear:           v.Bool(config.ClusterAllowClear),
+		TLSCert:              v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey),
+		TLSCA: v.String(config.ClusterTLSCA),
+		User:  v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
+		AlternatePassword: v.String(config.ClusterOtherPassword),
+		HeartbeatInterval: ms(config.ClusterHeartbeatMs), DeadAfter: ms(config.ClusterNodeTimeoutMs),
+		JournalBytesMax: v.Int64(config.JournalBytes),
 		ElectionTimeout: ms(config.JournalElectionMs),
 	}
 	if len(external) > 0 {
 		if len(peers) > 0 {
-			invalid(config.ClusterPeers, "cannot be set together with "+config.NATSURL+": nodes use either embedded NATS servers or an external NATS cluster")
+			invalid(config.ClusterPeers, "cannot be set together with "+config.NATSURL+
+				": nodes use either embedded NATS servers or an external NATS cluster")
 		}
 		o.External = &bus.External{
-			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword), Token: v.String(config.NATSToken),
+			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword),
+			Token:           v.String(config.NATSToken),
 			CredentialsFile: v.String(config.NATSCredentials),
-			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey), TLSCA: v.String(config.NATSTLSCA),
+			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey),
+			TLSCA: v.String(config.NATSTLSCA),
 		}
 		c.natsReplicas = v.Int(config.NATSReplicas)
 		c.cluster = &o
@@ -281,7 +293,8 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 	}
 	if o.Listen == "" {
 		if o.Listen = o.Peers[c.NodeID]; o.Listen == "" {
-			invalid(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", c.NodeID, config.ClusterPeers))
+			invalid(config.ClusterListen,
+				fmt.Sprintf("not set, and node %d isn't among %s", c.NodeID, config.ClusterPeers))
 			return nil
 		}
 	}

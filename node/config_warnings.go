@@ -28,7 +28,8 @@ func (n *Node) warnRiskyConfig(listeners []broker.Listener) {
 		}
 	}
 	if u, err := sasl.ParseScramUser(v.String(config.BootstrapScram)); err == nil && !offered[u.Mechanism.String()] {
-		n.log.Warn("the user in kagami.bootstrap.scram cannot authenticate on this node, because no listener offers the mechanism", zap.String("mechanism", u.Mechanism.String()))
+		n.log.Warn("the user in kagami.bootstrap.scram cannot authenticate on this node, because no listener offers "+
+			"the mechanism", zap.String("mechanism", u.Mechanism.String()))
 	}
 }
 
@@ -43,14 +44,17 @@ func (n *Node) warnCertificate(l broker.Listener, host string) {
 	now := n.clock.Now()
 	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		n.log.Warn("listener certificate is expired or not yet valid; clients will reject it",
-			zap.String("listener", l.Name), zap.Time("valid_from", leaf.NotBefore), zap.Time("valid_until", leaf.NotAfter))
+			zap.String("listener", l.Name), zap.Time("valid_from", leaf.NotBefore),
+			zap.Time("valid_until", leaf.NotAfter))
 	}
 	if err := leaf.VerifyHostname(host); err != nil {
-		n.log.Warn("listener certificate does not match the advertised host; clients that verify host names will reject it",
+		n.log.Warn("listener certificate does not match the advertised host; "+
+			"clients that verify host names will reject it",
 			zap.String("listener", l.Name), zap.String("host", host), zap.Error(err))
 	}
 	if c.ClientAuth != tls.NoClientCert && c.ClientCAs == nil {
-		n.log.Warn("listener accepts client certificates from every CA that the system trusts; set ssl.truststore.*", zap.String("listener", l.Name))
+		n.log.Warn("listener accepts client certificates from every CA that the system trusts; set ssl.truststore.*",
+			zap.String("listener", l.Name))
 	}
 }
 
@@ -59,7 +63,8 @@ func (n *Node) warnCertificate(l broker.Listener, host string) {
 func (n *Node) warnUnprotected() {
 	for _, l := range n.cfg.listeners {
 		if l.Protocol != broker.ProtocolSSL && l.Protocol != broker.ProtocolSASLSSL && !isLoopback(l.Address) {
-			n.log.Warn("listener is reachable from the network without TLS", zap.String("listener", l.Name), zap.String("address", l.Address))
+			n.log.Warn("listener is reachable from the network without TLS", zap.String("listener", l.Name),
+				zap.String("address", l.Address))
 		}
 	}
 	if isLoopback(n.cfg.adminAddr) {
@@ -69,6 +74,7 @@ func (n *Node) warnUnprotected() {
 		n.log.Warn("admin server is reachable from the network without TLS", zap.String("address", n.cfg.adminAddr))
 	}
 	if !n.cfg.adminAuthenticates() {
-		n.log.Warn("admin server is reachable from the network without authentication", zap.String("address", n.cfg.adminAddr))
+		n.log.Warn("admin server is reachable from the network without authentication",
+			zap.String("address", n.cfg.adminAddr))
 	}
 }

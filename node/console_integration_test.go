@@ -24,7 +24,9 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	_, _, source := nodetest.Connect(t, src.Kafka())
 	var offsets kadm.Offsets
 	offsets.AddOffset("t", 0, 20, -1)
-	testkit.Await(t, "an offset commit", func() error { return source.CommitAllOffsets(t.Context(), "billing", offsets) })
+	testkit.Await(t, "an offset commit", func() error {
+		return source.CommitAllOffsets(t.Context(), "billing", offsets)
+	})
 	awaitConsole(t, c.Nodes[1], "partitions", `"endOffset":20`)
 	// A purge of more than half of the topic would put the mirror at risk.
 	_, err := source.DeleteRecords(t.Context(), kadm.OffsetsList{{Topic: "t", At: 5}}.Offsets())
@@ -41,7 +43,8 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	nodetest.StopTopics(t, mirrors, "t")
 	for _, n := range c.Nodes {
 		awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":6,.*"incidents":`)
-		awaitConsole(t, n, "overview?range=1h", `"failover":{"topics":1,"pattern":"t","timeMs":[1-9].*"lost":\["0 records known to be missing.*"chart":\[{`)
+		awaitConsole(t, n, "overview?range=1h",
+			`"failover":{"topics":1,"pattern":"t","timeMs":[1-9].*"lost":\["0 records known to be missing.*"chart":\[{`)
 		awaitConsole(t, n, "stop-requests?mirror=m", `"principal":"User:ANONYMOUS"`)
 		awaitConsole(t, n, "replay?mirror=m&at="+mirroring, `"states":{"MIRRORING":6}`)
 		awaitConsole(t, n, "events?mirror=x", `no history found for x \(known mirrors: m\)`)

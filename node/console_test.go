@@ -43,6 +43,7 @@ func TestConsoleReplaysFromMetadataSnapshot(t *testing.T) {
 		mirrors, _, _ := nodetest.Connect(t, n.Kafka())
 		nodetest.StopTopics(t, mirrors, "t")
 		awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":2,.*"incidents":`)
-		awaitConsole(t, n, "replay?mirror=m&at="+time.Now().UTC().Format(time.RFC3339Nano), `"states":{"MIRRORING":1,"STOPPED":2}`)
+		awaitConsole(t, n, "replay?mirror=m&at="+time.Now().UTC().Format(time.RFC3339Nano),
+			`"states":{"MIRRORING":1,"STOPPED":2}`)
 	})
 }

@@ -27,7 +27,8 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	testkit.CreateTopic(t, cl, "t", 1, 3)
 	nodetest.Produce(t, cl, "t", 10)
 	seeds := c.Addrs()
-	member := groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...), kgo.Dialer(dialRetriably), kgo.SessionTimeout(30*time.Second), kgo.HeartbeatInterval(200*time.Millisecond))
+	member := groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...), kgo.Dialer(dialRetriably),
+		kgo.SessionTimeout(30*time.Second), kgo.HeartbeatInterval(200*time.Millisecond))
 	first := consume(t, member, 10)
 	require.NoError(t, member.CommitRecords(t.Context(), first[:7]...))
 
@@ -50,7 +51,9 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 		}
 		return nil
 	})
-	testkit.Await(t, "a commit on the new coordinator", func() error { return member.CommitRecords(t.Context(), first[7]) })
+	testkit.Await(t, "a commit on the new coordinator", func() error {
+		return member.CommitRecords(t.Context(), first[7])
+	})
 	nodetest.Produce(t, cl, "t", 5)
 	require.Equal(t, int64(10), consume(t, member, 5)[0].Offset, "the member keeps its position")
 	member.CloseAllowingRebalance()
@@ -72,7 +75,8 @@ func dialRetriably(ctx context.Context, network, host string) (net.Conn, error) 
 // Members of a KIP-848 group keep their epochs when the coordinator's node stops.
 func TestConsumerGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	t.Parallel()
-	c := nodetest.StartCluster(t, nodetest.NoRebalanceDelay, "group.consumer.heartbeat.interval.ms=100", "group.consumer.session.timeout.ms=15000")
+	c := nodetest.StartCluster(t, nodetest.NoRebalanceDelay, "group.consumer.heartbeat.interval.ms=100",
+		"group.consumer.session.timeout.ms=15000")
 	_, cl, adm := c.Connect(1)
 	testkit.CreateTopic(t, cl, "t", 4, 3)
 	nodetest.Produce(t, cl, "t", 8)
@@ -134,7 +138,8 @@ func TestTxnSurvivesCoordinatorShutdown(t *testing.T) {
 	// Stop the coordinator while a transaction is open.
 	require.NoError(t, p.BeginTransaction())
 	for part := range int32(6) {
-		require.NoError(t, p.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: part, Value: []byte("open")}).FirstErr())
+		require.NoError(t,
+			p.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: part, Value: []byte("open")}).FirstErr())
 	}
 	found := adm.FindTxnCoordinators(ctx, "x")["x"]
 	require.NoError(t, found.Err)

@@ -28,7 +28,8 @@ func (n *Node) startGroups(ctx context.Context) error {
 	})
 	n.onClose(func(context.Context) error { return n.groups.Close() })
 	n.shares = share.New(ctx, share.Config{
-		System: n.system, Node: n.cfg.NodeID, Groups: n.groups, Bus: n.bus, Image: n.store.Image, Submit: n.controller.Submit, Clock: n.clock, Log: n.log,
+		System: n.system, Node: n.cfg.NodeID, Groups: n.groups, Bus: n.bus, Image: n.store.Image,
+		Submit: n.controller.Submit, Clock: n.clock, Log: n.log,
 		Replica: n.stateReplica,
 	})
 	n.onClose(func(context.Context) error { return n.shares.Close() })
@@ -54,8 +55,21 @@ func (n *Node) startTxns(ctx context.Context) error {
 		},
 	}
 	n.txns = txn.NewService(ctx,
-		txn.Config{System: n.system, Node: n.cfg.NodeID, Replica: n.stateReplica, Static: n.cfg.static, Clock: n.clock, Log: n.log},
-		txn.Cluster{Bus: n.bus, Image: n.store.Image, Markers: markers, Submit: n.controller.Submit, ConfirmCommit: n.mirroring.Points.ConfirmCommit})
+		txn.Config{
+			System:  n.system,
+			Node:    n.cfg.NodeID,
+			Replica: n.stateReplica,
+			Static:  n.cfg.static,
+			Clock:   n.clock,
+			Log:     n.log,
+		},
+		txn.Cluster{
+			Bus:           n.bus,
+			Image:         n.store.Image,
+			Markers:       markers,
+			Submit:        n.controller.Submit,
+			ConfirmCommit: n.mirroring.Points.ConfirmCommit,
+		})
 	n.onClose(func(context.Context) error { return n.txns.Close() })
 	n.followSettings(n.txns.ApplySettings)
 	n.onStop(n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) }))
@@ -84,32 +98,44 @@ func (n *Node) stateReplica(tp messages.TopicPartition) (lifecycle.Replica, erro
 
 // startGuests starts the services that feed standing targets and returns.
 func (n *Node) startGuests(ctx context.Context) (err error) {
-	host := listener.Host{Node: n.cfg.NodeID, Listeners: n.cfg.listeners, Advertised: n.cfg.Advertised, Security: n.listenerSecurity()}
+	host := listener.Host{
+		Node:       n.cfg.NodeID,
+		Listeners:  n.cfg.listeners,
+		Advertised: n.cfg.Advertised,
+		Security:   n.listenerSecurity(),
+	}
 	n.guests, err = guest.New(guest.Config{
 		OldSourceClients: n.mirroring.OldSourceClients,
-		Node:             n.cfg.NodeID, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
+		Node:             n.cfg.NodeID, Bus: n.bus, Peers: n.peers, Store: n.store, Replicas: n.replicas,
+		Secrets:      n.cfg.secrets,
 		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
 		Submit:       n.controller.Submit, IsLive: n.members.IsLive,
 		NodeConfigs: func() map[string]string {
 			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
 		},
-		Listen: func(ctx context.Context, identity messages.Guest, settings kraft.ListenerSettings, b *guest.Broker) (guest.Listener, error) {
+		Listen: func(
+			ctx context.Context, identity messages.Guest, settings kraft.ListenerSettings, b *guest.Broker,
+		) (guest.Listener, error) {
 			l, err := host.ListenAsGuest(ctx, identity, settings, b)
 			return guest.Listener(l), err
 		},
-		Quarantine: n.quarantine, ReportRemovals: n.removals.Flush, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
-		Groups: n.groups, Shares: n.shares, Clock: n.clock, Log: n.log,
+		Quarantine: n.quarantine, ReportRemovals: n.removals.Flush,
+		TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
+		Groups:  n.groups, Shares: n.shares, Clock: n.clock, Log: n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.onStop(n.guests.Close)
-	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Transactions: n.txns, Targets: &n.targets, Mirrors: target.Mirrors{
-		Stops: n.mirroring.Stops, OnOldSource: n.mirroring.OnOldSource, PlanUndo: n.mirroring.PlanUndo,
-		PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report, Resync: n.mirroring.Mirrors.Resync,
-		LogStart: n.mirroring.Partitions.TargetStart, CopiedEnds: n.mirroring.CopiedEnds, OffsetsAt: n.mirroring.OffsetsAt,
-		LastEpochs: n.mirroring.LastMirrorEpochs,
-	}})
+	n.feeds, err = target.New(ctx, target.Config{Guests: n.guests, System: n.system, Transactions: n.txns,
+		Targets: &n.targets, Mirrors: target.Mirrors{
+			Stops: n.mirroring.Stops, OnOldSource: n.mirroring.OnOldSource, PlanUndo: n.mirroring.PlanUndo,
+			PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report,
+			Resync:   n.mirroring.Mirrors.Resync,
+			LogStart: n.mirroring.Partitions.TargetStart, CopiedEnds: n.mirroring.CopiedEnds,
+			OffsetsAt:  n.mirroring.OffsetsAt,
+			LastEpochs: n.mirroring.LastMirrorEpochs,
+		}})
 	if err == nil {
 		n.onStop(n.feeds.Close)
 	}

@@ -37,8 +37,10 @@ type securedPair struct {
 func startSecuredPair(t *testing.T, allowIfNone bool) *securedPair {
 	t.Helper()
 	start := func() *nodetest.Node {
-		return nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256",
-			"listener.name.sasl_plaintext.plain.sasl.jaas.config="+nodetest.PlainUsers, nodetest.EnableACLs, "super.users=User:admin",
+		return nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+			"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256",
+			"listener.name.sasl_plaintext.plain.sasl.jaas.config="+nodetest.PlainUsers, nodetest.EnableACLs,
+			"super.users=User:admin",
 			fmt.Sprint("allow.everyone.if.no.acl.found=", allowIfNone))
 	}
 	src := start()
@@ -83,9 +85,12 @@ func TestSourceUserCannotAdministerTheStandby(t *testing.T) {
 				nodetest.SetSCRAM(t, p.src, "eve", "eve-4711")
 				nodetest.CreateACLs(t, p.src, onCluster, nodetest.Allow("eve", messages.ACLTopic, "*", messages.ACLAll))
 				time.Sleep(accessSyncTime)
-				eve := kadm.NewClient(nodetest.Dial(t, p.dst.Addr("SASL_PLAINTEXT"), kgo.SASL(scram.Auth{User: "eve", Pass: "eve-4711"}.AsSha256Mechanism())))
+				eve := kadm.NewClient(nodetest.Dial(t, p.dst.Addr("SASL_PLAINTEXT"),
+					kgo.SASL(scram.Auth{User: "eve", Pass: "eve-4711"}.AsSha256Mechanism())))
 				setPassword := func() error {
-					results, err := eve.AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "admin", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "mine"}})
+					results, err := eve.AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{
+						User: "admin", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "mine",
+					}})
 					return errors.Join(err, results.Error())
 				}
 				require.ErrorIs(t, setPassword(), kerr.ClusterAuthorizationFailed)
@@ -117,12 +122,15 @@ func TestSourceUserCannotAdministerTheStandby(t *testing.T) {
 func TestCopiedDenialBlocksNeitherFailoverNorSwitchover(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := startSecuredPair(t, false)
-		nodetest.CreateACLs(t, p.src, denial("*", messages.ACLTopic, "*"), denial("*", messages.ACLGroup, "*"), denial("*", messages.ACLCluster, messages.ACLClusterName))
+		nodetest.CreateACLs(t, p.src, denial("*", messages.ACLTopic, "*"), denial("*", messages.ACLGroup, "*"),
+			denial("*", messages.ACLCluster, messages.ACLClusterName))
 		for _, user := range []string{"alice", "bob"} {
-			nodetest.CreateACLs(t, p.own, nodetest.Allow(user, messages.ACLClusterMirror, "m", messages.ACLAlter), nodetest.Allow(user, messages.ACLTopic, "*", messages.ACLAlterConfigs))
+			nodetest.CreateACLs(t, p.own, nodetest.Allow(user, messages.ACLClusterMirror, "m", messages.ACLAlter),
+				nodetest.Allow(user, messages.ACLTopic, "*", messages.ACLAlterConfigs))
 		}
 		nodetest.CreateACLs(t, p.own, denial("bob", messages.ACLTopic, "t"),
-			nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribeConfigs), nodetest.Allow("alice", messages.ACLTopic, "*", messages.ACLDescribe))
+			nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribeConfigs),
+			nodetest.Allow("alice", messages.ACLTopic, "*", messages.ACLDescribe))
 		time.Sleep(accessSyncTime)
 		alice := p.dst.DialAs(t, "alice")
 		bob := p.dst.DialAs(t, "bob")
@@ -137,7 +145,8 @@ func TestCopiedDenialBlocksNeitherFailoverNorSwitchover(t *testing.T) {
 		report, err := failover.Switchover(ctx, client.Wrap(alice), failover.SwitchoverOptions{
 			Options: failover.Options{Topics: []string{"u"}},
 			ConnectSource: func(context.Context, string, map[string]string) (*kgo.Client, error) {
-				return testkit.NewClient(p.src.OptValue(kgo.SeedBrokers).([]string)[0], nodetest.Plain("admin", "admin-4711"), client.MaxVersions())
+				return testkit.NewClient(p.src.OptValue(kgo.SeedBrokers).([]string)[0],
+					nodetest.Plain("admin", "admin-4711"), client.MaxVersions())
 			},
 		})
 		require.NoError(t, err)
@@ -148,7 +157,8 @@ func TestCopiedDenialBlocksNeitherFailoverNorSwitchover(t *testing.T) {
 func TestCopiedGrantsDoNotCloseAnOpenMirror(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := startSecuredPair(t, true)
-		nodetest.CreateACLs(t, p.src, nodetest.Allow("eve", messages.ACLCluster, messages.ACLClusterName, messages.ACLAlter), nodetest.Allow("eve", messages.ACLTopic, "*", messages.ACLRead))
+		nodetest.CreateACLs(t, p.src, nodetest.Allow("eve", messages.ACLCluster, messages.ACLClusterName,
+			messages.ACLAlter), nodetest.Allow("eve", messages.ACLTopic, "*", messages.ACLRead))
 		time.Sleep(accessSyncTime)
 		require.Len(t, p.dst.Store.Image().ACLs(), 2)
 		require.NoError(t, p.failOver(p.dst.DialAs(t, "alice"), ".*"))
@@ -157,7 +167,9 @@ func TestCopiedGrantsDoNotCloseAnOpenMirror(t *testing.T) {
 
 func TestSwitchoverTakesTheLatestRevocations(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		open := []string{nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=3600000"}
+		open := []string{
+			nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=3600000",
+		}
 		src := nodetest.Start(t, t.TempDir(), open...)
 		dst := nodetest.Start(t, t.TempDir(), open...)
 		_, admin, _ := nodetest.Connect(t, src.Kafka())
@@ -165,14 +177,17 @@ func TestSwitchoverTakesTheLatestRevocations(t *testing.T) {
 		leak := nodetest.Allow("leak", messages.ACLTopic, "t", messages.ACLRead)
 		nodetest.CreateTopic(t, admin, "t", 1, 1, nil)
 		nodetest.CreateACLs(t, admin, leak, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLRead))
-		nodetest.CreateMirror(t, mirrors, "m", map[string]*string{config.BootstrapServers: new(src.Kafka()), config.MirrorTopicsInclude: new("t")})
+		nodetest.CreateMirror(t, mirrors, "m", map[string]*string{
+			config.BootstrapServers: new(src.Kafka()), config.MirrorTopicsInclude: new("t"),
+		})
 		time.Sleep(time.Minute)
 		require.Len(t, dst.Store.Image().ACLs(), 2)
 
 		nodetest.DeleteACLs(t, admin, leak)
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 		defer cancel()
-		_, err := failover.Switchover(ctx, mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
+		_, err := failover.Switchover(ctx, mirrors,
+			failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
 		require.NoError(t, err)
 		require.Len(t, dst.Store.Image().ACLs(), 1)
 	})

@@ -23,16 +23,20 @@ func TestEphemeralPatternsNeedDeleteOnAllThatTheyCanMatch(t *testing.T) {
 		denied := nodetest.Allow("alice", messages.ACLTopic, "ci-kept", messages.ACLDelete)
 		prefixed.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
 		denied.PermissionType = kmsg.ACLPermissionTypeDeny
-		nodetest.CreateACLs(t, admin, prefixed, denied, nodetest.Allow("alice", messages.ACLTopic, "one", messages.ACLDelete),
+		nodetest.CreateACLs(t, admin, prefixed, denied,
+			nodetest.Allow("alice", messages.ACLTopic, "one", messages.ACLDelete),
 			nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLAll))
 		configs := func(patterns string) map[string]*string {
 			return map[string]*string{"bootstrap.servers": new("127.0.0.1:1"), "mirror.topics.ephemeral": &patterns}
 		}
 		require.ErrorContains(t, client.Wrap(alice).CreateClusterMirror(t.Context(), "m", configs(".*")), "DELETE")
 		require.NoError(t, client.Wrap(alice).CreateClusterMirror(t.Context(), "m", configs("one")))
-		for patterns, allowed := range map[string]bool{"ci-build-.*": true, "one.*": false, "ci-.*": false, "ci-a|orders": false, "(?i)ci-a.*": false} {
+		for patterns, allowed := range map[string]bool{
+			"ci-build-.*": true, "one.*": false, "ci-.*": false, "ci-a|orders": false, "(?i)ci-a.*": false,
+		} {
 			code := nodetest.AlterMirror(t, alice, "m", configs(patterns)).ErrorCode
-			require.Equal(t, map[bool]error{false: kerr.TopicAuthorizationFailed}[allowed], kerr.ErrorForCode(code), patterns)
+			require.Equal(t, map[bool]error{false: kerr.TopicAuthorizationFailed}[allowed],
+				kerr.ErrorForCode(code), patterns)
 		}
 		require.Zero(t, nodetest.AlterMirror(t, admin, "m", configs(".*")).ErrorCode)
 		require.Zero(t, nodetest.AlterMirror(t, alice, "m", configs(".*")).ErrorCode, "it adds nothing")

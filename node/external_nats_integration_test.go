@@ -46,7 +46,8 @@ accounts {
   SYS { users: [{user: sys, password: "y"}] }
 }
 system_account: SYS
-`, i, address, strings.Join(addresses, `", "nats-route://`), filepath.Join(dir, fmt.Sprint("js", i)), cert, key), 0o600))
+`, i, address, strings.Join(addresses, `", "nats-route://`), filepath.Join(dir, fmt.Sprint("js", i)), cert, key),
+			0o600))
 		s := runNATS(t, file)
 		servers = append(servers, s)
 		urls = append(urls, "tls://"+s.Addr().String())
@@ -62,7 +63,8 @@ func TestNodesFormClusterOnExternalNATS(t *testing.T) {
 	path := func(i int) string { _, p, _ := strings.Cut(files[i], "="); return p }
 	urls, servers := startNATSCluster(t, path(1), path(2))
 
-	c := nodetest.NewCluster(t, nil, "nats.url="+strings.Join(urls, ","), "nats.user=kagami", "nats.password=right-4711", "nats.tls.ca.file="+path(0), "kagami.journal.max.bytes=67108864")
+	c := nodetest.NewCluster(t, nil, "nats.url="+strings.Join(urls, ","), "nats.user=kagami",
+		"nats.password=right-4711", "nats.tls.ca.file="+path(0), "kagami.journal.max.bytes=67108864")
 	c.Start(1, 2, 3)
 	id := c.Nodes[1].ClusterID()
 	require.Equal(t, id, c.Nodes[3].ClusterID())
@@ -140,7 +142,10 @@ func TestUnusableExternalNATSIsRejected(t *testing.T) {
 		"no JetStream":   {func(o *server.Options) { o.JetStream = false }, "JetStream isn't enabled"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := &server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, JetStream: true, StoreDir: t.TempDir(), MaxPayload: 32 << 20}
+			o := &server.Options{
+				Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, JetStream: true,
+				StoreDir: t.TempDir(), MaxPayload: 32 << 20,
+			}
 			tc.change(o)
 			s, err := server.NewServer(o)
 			require.NoError(t, err)
@@ -157,7 +162,9 @@ func TestUnusableExternalNATSIsRejected(t *testing.T) {
 func TestRebuildMovesAClusterToNewExternalNATS(t *testing.T) {
 	t.Parallel()
 	newNATS := func() []string {
-		return []string{"nats.url=" + startNATS(t, t.TempDir(), nodetest.FreeAddr(t), "").ClientURL(), "nats.journal.replicas=1"}
+		return []string{
+			"nats.url=" + startNATS(t, t.TempDir(), nodetest.FreeAddr(t), "").ClientURL(), "nats.journal.replicas=1",
+		}
 	}
 	lost := nodetest.NewCluster(t, nil, newNATS()...)
 	lost.Start(1)
@@ -182,7 +189,9 @@ func TestRebuildMovesAClusterToNewExternalNATS(t *testing.T) {
 func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "nats.conf")
-	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "listen: %q, max_payload: 32MB\njetstream { store_dir: %q, max_file_store: 1TB }\n%s", listen, dir, config), 0o600))
+	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil,
+		"listen: %q, max_payload: 32MB\njetstream { store_dir: %q, max_file_store: 1TB }\n%s", listen, dir, config),
+		0o600))
 	return runNATS(t, file)
 }
 
@@ -211,7 +220,8 @@ func TestNodeSurvivesNATSAuthenticationOutage(t *testing.T) {
 	right := `authorization { token: "right-4711" }`
 	s := startNATS(t, dir, nodetest.FreeAddr(t), right)
 	address := s.Addr().String()
-	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+address, "nats.token=right-4711", "nats.journal.replicas=1", "default.replication.factor=1",
+	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+address, "nats.token=right-4711", "nats.journal.replicas=1",
+		"default.replication.factor=1",
 		"mirror.state.topic.replication.factor=1", "kagami.journal.max.bytes=67108864")
 	c.Start(1)
 	_, cl, _ := c.Connect(1)
@@ -259,8 +269,11 @@ func natsJWT(t *testing.T) (config, right, wrong string) {
 	oc := jwt.NewOperatorClaims(operatorID)
 	oc.SystemAccount = sysID
 	ac := jwt.NewAccountClaims(accountID)
-	ac.Limits.JetStreamLimits = jwt.JetStreamLimits{MemoryStorage: jwt.NoLimit, DiskStorage: jwt.NoLimit, Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
-	config = fmt.Sprintf("operator: %q\nsystem_account: %s\nresolver: MEMORY\nresolver_preload: {\n %s: %q\n %s: %q\n}\n", encode(oc, operator),
+	ac.Limits.JetStreamLimits = jwt.JetStreamLimits{
+		MemoryStorage: jwt.NoLimit, DiskStorage: jwt.NoLimit, Streams: jwt.NoLimit, Consumer: jwt.NoLimit,
+	}
+	config = fmt.Sprintf("operator: %q\nsystem_account: %s\nresolver: MEMORY\nresolver_preload: {\n %s: "+
+		"%q\n %s: %q\n}\n", encode(oc, operator),
 		sysID, sysID, encode(jwt.NewAccountClaims(sysID), operator), accountID, encode(ac, operator))
 	credentials := func(name string, of nkeys.KeyPair, issuer string) string {
 		t.Helper()
@@ -296,37 +309,54 @@ func TestNodeAuthenticatesToExternalNATSWithEachMethod(t *testing.T) {
 		want         string
 	}{
 		"token": {
-			`authorization { token: "right-4711" }`, []string{"nats.token=right-4711"}, []string{"nats.token=wrong-0815"}, "Authorization Violation",
+			`authorization { token: "right-4711" }`, []string{"nats.token=right-4711"},
+			[]string{"nats.token=wrong-0815"}, "Authorization Violation",
 		},
-		"credentials": {jwtConfig, []string{"nats.credentials.file=" + right}, []string{"nats.credentials.file=" + wrong}, "Authorization Violation"},
+		"credentials": {
+			jwtConfig, []string{"nats.credentials.file=" + right}, []string{"nats.credentials.file=" + wrong},
+			"Authorization Violation",
+		},
 		"no credentials file": {
-			jwtConfig, []string{"nats.credentials.file=" + right}, []string{"nats.credentials.file=" + filepath.Join(t.TempDir(), "none.creds")}, "none.creds",
+			jwtConfig, []string{"nats.credentials.file=" + right},
+			[]string{"nats.credentials.file=" + filepath.Join(t.TempDir(), "none.creds")}, "none.creds",
 		},
 		"client certificate": {
-			fmt.Sprintf("tls { cert_file: %q, key_file: %q, ca_file: %q, verify: true, timeout: 5 }", file(certificates, 1, cert), file(certificates, 1, key), file(certificates, 1, ca)),
+			fmt.Sprintf("tls { cert_file: %q, key_file: %q, ca_file: %q, verify: true, timeout: 5 }",
+				file(certificates, 1, cert), file(certificates, 1, key), file(certificates, 1, ca)),
 			[]string{
-				"nats.tls.ca.file=" + file(certificates, 2, ca), "nats.tls.certificate.file=" + file(certificates, 2, cert), "nats.tls.key.file=" + file(certificates, 2, key),
+				"nats.tls.ca.file=" + file(certificates, 2, ca),
+				"nats.tls.certificate.file=" + file(certificates, 2, cert),
+				"nats.tls.key.file=" + file(certificates, 2, key),
 			},
 			[]string{
-				"nats.tls.ca.file=" + file(certificates, 2, ca), "nats.tls.certificate.file=" + file(untrusted, 3, cert), "nats.tls.key.file=" + file(untrusted, 3, key),
+				"nats.tls.ca.file=" + file(certificates, 2, ca),
+				"nats.tls.certificate.file=" + file(untrusted, 3, cert), "nats.tls.key.file=" + file(untrusted, 3, key),
 			},
 			"nats.tls.certificate.file",
 		},
 		"no client certificate": {
-			fmt.Sprintf("tls { cert_file: %q, key_file: %q, ca_file: %q, verify: true, timeout: 5 }", file(certificates, 1, cert), file(certificates, 1, key), file(certificates, 1, ca)),
+			fmt.Sprintf("tls { cert_file: %q, key_file: %q, ca_file: %q, verify: true, timeout: 5 }",
+				file(certificates, 1, cert), file(certificates, 1, key), file(certificates, 1, ca)),
 			[]string{
-				"nats.tls.ca.file=" + file(certificates, 2, ca), "nats.tls.certificate.file=" + file(certificates, 2, cert), "nats.tls.key.file=" + file(certificates, 2, key),
+				"nats.tls.ca.file=" + file(certificates, 2, ca),
+				"nats.tls.certificate.file=" + file(certificates, 2, cert),
+				"nats.tls.key.file=" + file(certificates, 2, key),
 			},
 			[]string{"nats.tls.ca.file=" + file(certificates, 2, ca)}, "nats.tls.certificate.file",
 		},
 		"user by certificate": {
 			fmt.Sprintf(`tls { cert_file: %q, key_file: %q, ca_file: %q, verify_and_map: true, timeout: 5 }
-authorization { users: [{user: "CN=node-2"}] }`, file(certificates, 1, cert), file(certificates, 1, key), file(certificates, 1, ca)),
+authorization { users: [{user: "CN=node-2"}] }`, file(certificates, 1, cert), file(certificates, 1, key),
+				file(certificates, 1, ca)),
 			[]string{
-				"nats.tls.ca.file=" + file(certificates, 2, ca), "nats.tls.certificate.file=" + file(certificates, 2, cert), "nats.tls.key.file=" + file(certificates, 2, key),
+				"nats.tls.ca.file=" + file(certificates, 2, ca),
+				"nats.tls.certificate.file=" + file(certificates, 2, cert),
+				"nats.tls.key.file=" + file(certificates, 2, key),
 			},
 			[]string{
-				"nats.tls.ca.file=" + file(certificates, 2, ca), "nats.tls.certificate.file=" + file(certificates, 1, cert), "nats.tls.key.file=" + file(certificates, 1, key),
+				"nats.tls.ca.file=" + file(certificates, 2, ca),
+				"nats.tls.certificate.file=" + file(certificates, 1, cert),
+				"nats.tls.key.file=" + file(certificates, 1, key),
 			},
 			"Authorization Violation",
 		},
@@ -334,7 +364,8 @@ authorization { users: [{user: "CN=node-2"}] }`, file(certificates, 1, cert), fi
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			url := "nats://" + startNATS(t, t.TempDir(), "127.0.0.1:-1", tc.config).Addr().String()
-			c := nodetest.NewCluster(t, nil, "nats.url="+url, "nats.journal.replicas=1", "default.replication.factor=1", "mirror.state.topic.replication.factor=1", "kagami.journal.max.bytes=67108864")
+			c := nodetest.NewCluster(t, nil, "nats.url="+url, "nats.journal.replicas=1", "default.replication.factor=1",
+				"mirror.state.topic.replication.factor=1", "kagami.journal.max.bytes=67108864")
 			err := c.TryStart(2, tc.wrong...)
 			require.ErrorContains(t, err, tc.want)
 			require.ErrorContains(t, err, strings.TrimPrefix(url, "nats://"))
@@ -359,7 +390,8 @@ authorization { users: [{user: "CN=node-2"}] }`, file(certificates, 1, cert), fi
 func TestNodesShutDownWhileExternalNATSIsDown(t *testing.T) {
 	t.Parallel()
 	s := startNATS(t, t.TempDir(), "127.0.0.1:-1", "")
-	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+s.Addr().String(), "nats.journal.replicas=1", "default.replication.factor=1",
+	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+s.Addr().String(), "nats.journal.replicas=1",
+		"default.replication.factor=1",
 		"mirror.state.topic.replication.factor=1", "kagami.journal.max.bytes=67108864")
 	c.Start(1, 2)
 	_, cl, _ := c.Connect(1)
@@ -374,7 +406,8 @@ func TestNodesShutDownWhileExternalNATSIsDown(t *testing.T) {
 	}()
 	select {
 	case <-ended:
-	case <-time.After(60 * time.Second): // a node that waited for its NATS subscriptions to drain would take about 100 s
+	case <-time.After(60 * time.Second):
+		// A node that waited for its NATS subscriptions to drain would take about 100 s.
 		require.Fail(t, "the nodes did not shut down")
 		<-ended
 	}

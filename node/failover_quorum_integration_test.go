@@ -36,7 +36,8 @@ func TestFailoverThatLosesTheQuorumSaysSoAndContinuesOnceItReturns(t *testing.T)
 					return nil
 				},
 				Progress: func(e failover.Event) {
-					if !restarted && strings.Contains(e.Text, fmt.Sprintf("node %d cannot reach a majority of its cluster", survivor)) {
+					if !restarted && strings.Contains(e.Text,
+						fmt.Sprintf("node %d cannot reach a majority of its cluster", survivor)) {
 						restarted = true
 						c.Start(first, second)
 					}

@@ -40,7 +40,8 @@ func TestConsumerReadsFromFollowerInItsRack(t *testing.T) {
 	rack := fmt.Sprint("r", follower)
 
 	var source lastBatchSource
-	consumer := testkit.Client(t, strings.Join(c.Addrs(), ","), kgo.Rack(rack), kgo.WithHooks(&source), kgo.ConsumeTopics("t"),
+	consumer := testkit.Client(t, strings.Join(c.Addrs(), ","), kgo.Rack(rack), kgo.WithHooks(&source),
+		kgo.ConsumeTopics("t"),
 		kgo.FetchMaxWait(200*time.Millisecond))
 	var next int64
 	consumeFrom := func(want messages.NodeID) {
@@ -78,7 +79,9 @@ func TestConsumerReadsFromFollowerInItsRack(t *testing.T) {
 	req := kmsg.NewPtrFetchRequest()
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.PartitionMaxBytes = 1 << 20
-	req.Rack, req.Topics = fmt.Sprint("r", third), []kmsg.FetchRequestTopic{{TopicID: r.Key().TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+	req.Rack, req.Topics = fmt.Sprint("r", third), []kmsg.FetchRequestTopic{{
+		TopicID: r.Key().TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p},
+	}}
 	awaitResponse := func(want error, highWatermark int64) {
 		t.Helper()
 		testkit.Await(t, fmt.Sprint("fetch error ", want), func() error {

@@ -16,10 +16,13 @@ import (
 func TestOnlyABusyMirrorDelaysRecords(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := nodetest.StartPair(t)
-		producer := testkit.Client(t, p.Src.Kafka(), kgo.DefaultProduceTopic("t"), kgo.ProducerLinger(0), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
-		consumer := testkit.Client(t, p.Dst.Kafka(), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
+		producer := testkit.Client(t, p.Src.Kafka(), kgo.DefaultProduceTopic("t"), kgo.ProducerLinger(0),
+			kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+		consumer := testkit.Client(t, p.Dst.Kafka(), kgo.ConsumeTopics("t"),
+			kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
 		time.Sleep(time.Second)
-		// longestDelay produces groups of records at the given interval. It returns their longest delay until they are read from the copy.
+		// longestDelay produces groups of records at the given interval. It returns their longest delay until they are
+		// read from the copy.
 		longestDelay := func(groups, size int, interval time.Duration) time.Duration {
 			go func() {
 				for range groups {

@@ -223,7 +223,9 @@ func TestGroupConsumesAcrossFailover(t *testing.T) {
 				_, generation := member.GroupMetadata()
 				nodetest.StopTopics(t, p.Mirrors, "t")
 				testkit.Await(t, "a stopped topic", func() error {
-					return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("ours")}).FirstErr()
+					return p.DstClient.ProduceSync(t.Context(), &kgo.Record{
+						Topic: "t", Value: []byte("ours"),
+					}).FirstErr()
 				})
 				ours := consume(t, member, 1)
 				require.Len(t, ours, 1)
@@ -280,7 +282,8 @@ func TestShutdownTellsJoiningMemberToFindItsCoordinator(t *testing.T) {
 // consumerProtocolMember returns a member of group g that uses the KIP-848 protocol.
 func consumerProtocolMember(t *testing.T, addr, topic string, more ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	return groupClient(t, addr, "g", topic, append([]kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}, more...)...)
+	return groupClient(t, addr, "g", topic,
+		append([]kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}, more...)...)
 }
 
 // pollInBackground polls the clients until stop is called or the test ends.
@@ -347,7 +350,9 @@ func TestConsumerProtocolGroupRebalancesAndSurvivesRestart(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, rows, 1)
 		r := rows.([]query.Row)[0]
-		require.Equal(t, []any{"g", "consumer", "Stable", int32(2), g.Epoch}, []any{r["group"], r["type"], r["state"], r["members"], r["epoch"]})
+		require.Equal(t, []any{"g", "consumer", "Stable", int32(2), g.Epoch}, []any{
+			r["group"], r["type"], r["state"], r["members"], r["epoch"],
+		})
 		none, err := n.Queries().Query(t.Context(), "groups", url.Values{"group": {"other"}})
 		require.NoError(t, err)
 		require.Empty(t, none)

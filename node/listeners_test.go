@@ -55,11 +55,20 @@ func TestNodeServesAllSecurityProtocolsAtOnce(t *testing.T) {
 			{"anonymous over plaintext", "PLAINTEXT", nil, false},
 			{"anonymous over TLS", "TLS", []kgo.Opt{testkit.TLS(a.ClientTLS(""))}, false},
 			{"certificate with a mapping rule", "MUTUAL", []kgo.Opt{testkit.TLS(a.ClientTLS(root))}, true},
-			{"certificate without a mapping rule", "MUTUAL", []kgo.Opt{testkit.TLS(a.ClientTLS(a.Issue(pkix.Name{CommonName: "root"})))}, false},
+			{
+				"certificate without a mapping rule", "MUTUAL",
+				[]kgo.Opt{testkit.TLS(a.ClientTLS(a.Issue(pkix.Name{CommonName: "root"})))}, false,
+			},
 			{"PLAIN", "CLEAR", []kgo.Opt{nodetest.Plain("admin", "admin-4711")}, true},
 			{"PLAIN, no super user", "CLEAR", []kgo.Opt{nodetest.Plain("alice", "alice-4711")}, false},
-			{"PLAIN over TLS", "BOTH", []kgo.Opt{nodetest.Plain("admin", "admin-4711"), testkit.TLS(a.ClientTLS(""))}, true},
-			{"SCRAM over TLS", "BOTH", []kgo.Opt{kgo.SASL(admin.AsSha512Mechanism()), testkit.TLS(a.ClientTLS(""))}, true},
+			{
+				"PLAIN over TLS", "BOTH",
+				[]kgo.Opt{nodetest.Plain("admin", "admin-4711"), testkit.TLS(a.ClientTLS(""))}, true,
+			},
+			{
+				"SCRAM over TLS", "BOTH", []kgo.Opt{kgo.SASL(admin.AsSha512Mechanism()), testkit.TLS(a.ClientTLS(""))},
+				true,
+			},
 		} {
 			t.Log(tc.name)
 			cl := nodetest.Dial(t, n.Addr(tc.listener), tc.opts...)
@@ -89,15 +98,28 @@ func TestNodeServesAllSecurityProtocolsAtOnce(t *testing.T) {
 		}{
 			{"a wrong password", "CLEAR", []kgo.Opt{nodetest.Plain("admin", "wrong-0815")}},
 			{"an unknown user", "CLEAR", []kgo.Opt{nodetest.Plain("nobody", "admin-4711")}},
-			{"SCRAM, a wrong password", "CLEAR", []kgo.Opt{kgo.SASL(scram.Auth{User: "admin", Pass: "wrong-0815"}.AsSha512Mechanism())}},
-			{"SCRAM, an unknown user", "CLEAR", []kgo.Opt{kgo.SASL(scram.Auth{User: "nobody", Pass: "wrong-0815"}.AsSha512Mechanism())}},
+			{
+				"SCRAM, a wrong password", "CLEAR",
+				[]kgo.Opt{kgo.SASL(scram.Auth{User: "admin", Pass: "wrong-0815"}.AsSha512Mechanism())},
+			},
+			{
+				"SCRAM, an unknown user", "CLEAR",
+				[]kgo.Opt{kgo.SASL(scram.Auth{User: "nobody", Pass: "wrong-0815"}.AsSha512Mechanism())},
+			},
 			{"SCRAM, no credential for the mechanism", "CLEAR", []kgo.Opt{kgo.SASL(admin.AsSha256Mechanism())}},
-			{"SCRAM, a delegation token", "CLEAR", []kgo.Opt{kgo.SASL(scram.Auth{User: "admin", Pass: "admin-4711", IsToken: true}.AsSha512Mechanism())}},
+			{
+				"SCRAM, a delegation token", "CLEAR", []kgo.Opt{
+					kgo.SASL(scram.Auth{User: "admin", Pass: "admin-4711", IsToken: true}.AsSha512Mechanism()),
+				},
+			},
 			{"a mechanism that isn't offered", "CLEAR", []kgo.Opt{kgo.SASL(oauth.Auth{Token: "t"}.AsMechanism())}},
 			{"missing SASL", "CLEAR", nil},
 			{"missing TLS", "BOTH", []kgo.Opt{nodetest.Plain("admin", "admin-4711")}},
 			{"missing client certificate", "MUTUAL", []kgo.Opt{testkit.TLS(a.ClientTLS(""))}},
-			{"a certificate of another authority", "MUTUAL", []kgo.Opt{testkit.TLS(a.ClientTLS(nodetest.NewAuthority(t).Issue(pkix.Name{CommonName: "root"})))}},
+			{
+				"a certificate of another authority", "MUTUAL",
+				[]kgo.Opt{testkit.TLS(a.ClientTLS(nodetest.NewAuthority(t).Issue(pkix.Name{CommonName: "root"})))},
+			},
 		} {
 			t.Log("rejects", tc.name)
 			cl := nodetest.Dial(t, n.Addr(tc.listener), tc.opts...)
@@ -116,7 +138,8 @@ func TestListenerReloadsCertificates(t *testing.T) {
 		trust := filepath.Join(dir, "ca.pem")
 		nodetest.WriteFile(t, pair, a.Issue(pkix.Name{CommonName: "node"}))
 		nodetest.WriteFile(t, trust, a.PEM())
-		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0", "listener.name.ssl.ssl.client.auth=required",
+		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0",
+			"listener.name.ssl.ssl.client.auth=required",
 			"listener.name.ssl.ssl.keystore.type=PEM", "listener.name.ssl.ssl.keystore.location="+pair,
 			"listener.name.ssl.ssl.truststore.type=PEM", "listener.name.ssl.ssl.truststore.location="+trust)
 		user := a.Issue(pkix.Name{CommonName: "user"})
@@ -141,21 +164,30 @@ func TestOAuthBearerTokensAreValidatedAgainstJWKS(t *testing.T) {
 		require.NoError(t, err)
 		other, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 		require.NoError(t, err)
-		keys, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: key.Public(), KeyID: "k1", Algorithm: "ES256", Use: "sig"}}})
+		keys, err := json.Marshal(jose.JSONWebKeySet{
+			Keys: []jose.JSONWebKey{{Key: key.Public(), KeyID: "k1", Algorithm: "ES256", Use: "sig"}},
+		})
 		require.NoError(t, err)
 		file := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "jwks.json"), string(keys))
-		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=OAUTHBEARER",
-			"sasl.oauthbearer.jwks.endpoint.url=file://"+file, "sasl.oauthbearer.expected.audience=kagami,other", "sasl.oauthbearer.expected.issuer=https://issuer",
+		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+			"sasl.enabled.mechanisms=OAUTHBEARER",
+			"sasl.oauthbearer.jwks.endpoint.url=file://"+file, "sasl.oauthbearer.expected.audience=kagami,other",
+			"sasl.oauthbearer.expected.issuer=https://issuer",
 			nodetest.EnableACLs, "super.users=User:svc")
 		sign := func(k *ecdsa.PrivateKey, id string, c jwt.Claims) string {
-			s, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: k, KeyID: id}}, nil)
+			s, err := jose.NewSigner(jose.SigningKey{
+				Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: k, KeyID: id},
+			}, nil)
 			require.NoError(t, err)
 			text, err := jwt.Signed(s).Claims(c).Serialize()
 			require.NoError(t, err)
 			return text
 		}
 		now := time.Now()
-		good := jwt.Claims{Subject: "svc", Issuer: "https://issuer", Audience: jwt.Audience{"kagami"}, Expiry: jwt.NewNumericDate(now.Add(time.Hour)), IssuedAt: jwt.NewNumericDate(now)}
+		good := jwt.Claims{
+			Subject: "svc", Issuer: "https://issuer", Audience: jwt.Audience{"kagami"},
+			Expiry: jwt.NewNumericDate(now.Add(time.Hour)), IssuedAt: jwt.NewNumericDate(now),
+		}
 		with := func(f func(*jwt.Claims)) jwt.Claims {
 			c := good
 			f(&c)
@@ -165,12 +197,18 @@ func TestOAuthBearerTokensAreValidatedAgainstJWKS(t *testing.T) {
 			token string
 			ok    bool
 		}{
-			"good":           {sign(key, "k1", good), true},
-			"no key id":      {sign(key, "", good), true},
-			"within skew":    {sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = jwt.NewNumericDate(now.Add(-2 * time.Second)) })), true},
-			"another key":    {sign(other, "k1", good), false},
-			"unknown id":     {sign(key, "k2", good), false},
-			"over":           {sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = jwt.NewNumericDate(now.Add(-time.Hour)) })), false},
+			"good":      {sign(key, "k1", good), true},
+			"no key id": {sign(key, "", good), true},
+			"within skew": {
+				sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = jwt.NewNumericDate(now.Add(-2 * time.Second)) })),
+				true,
+			},
+			"another key": {sign(other, "k1", good), false},
+			"unknown id":  {sign(key, "k2", good), false},
+			"over": {
+				sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = jwt.NewNumericDate(now.Add(-time.Hour)) })),
+				false,
+			},
 			"no expiry":      {sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = nil })), false},
 			"no user":        {sign(key, "k1", with(func(c *jwt.Claims) { c.Subject = "" })), false},
 			"other issuer":   {sign(key, "k1", with(func(c *jwt.Claims) { c.Issuer = "https://else" })), false},
@@ -195,7 +233,11 @@ func TestOAuthBearerTokensAreValidatedAgainstJWKS(t *testing.T) {
 func TestScramUsersCanBeCreatedDescribedAndDeleted(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		dir := t.TempDir()
-		set := []string{"listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512", "kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=first-4711]"}
+		set := []string{
+			"listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+			"sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512",
+			"kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=first-4711]",
+		}
 		n := nodetest.Start(t, dir, set...)
 		as := func(user, password string, m func(scram.Auth) sasl.Mechanism) *kgo.Client {
 			return nodetest.Dial(t, n.Addr("SASL_PLAINTEXT"), kgo.SASL(m(scram.Auth{User: user, Pass: password})))
@@ -203,7 +245,8 @@ func TestScramUsersCanBeCreatedDescribedAndDeleted(t *testing.T) {
 		sha256 := func(a scram.Auth) sasl.Mechanism { return a.AsSha256Mechanism() }
 		sha512 := func(a scram.Auth) sasl.Mechanism { return a.AsSha512Mechanism() }
 		adm := kadm.NewClient(as("admin", "first-4711", sha256))
-		_, err := adm.AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "bob", Mechanism: kadm.ScramSha512, Iterations: 8192, Password: "bob-4711"}})
+		_, err := adm.AlterUserSCRAMs(t.Context(), nil,
+			[]kadm.UpsertSCRAM{{User: "bob", Mechanism: kadm.ScramSha512, Iterations: 8192, Password: "bob-4711"}})
 		require.NoError(t, err)
 		require.NoError(t, as("bob", "bob-4711", sha512).Ping(t.Context()))
 		require.Error(t, as("bob", "bob-4712", sha512).Ping(t.Context()))
@@ -217,7 +260,8 @@ func TestScramUsersCanBeCreatedDescribedAndDeleted(t *testing.T) {
 		nodetest.Stop(t, n)
 		n = nodetest.Start(t, dir, set...)
 		require.NoError(t, as("bob", "bob-4711", sha512).Ping(t.Context()), "credentials are durable")
-		require.Error(t, as("admin", "first-4711", sha256).Ping(t.Context()), "the bootstrap user is not recreated while other users exist")
+		require.Error(t, as("admin", "first-4711", sha256).Ping(t.Context()),
+			"the bootstrap user is not recreated while other users exist")
 	})
 }
 
@@ -229,16 +273,28 @@ func TestTLSSettingsApplyPerListener(t *testing.T) {
 		pair := nodetest.WriteFile(t, filepath.Join(dir, "node.pem"), a.Issue(pkix.Name{CommonName: "node"}))
 		trust := nodetest.WriteFile(t, filepath.Join(dir, "ca.pem"), a.PEM())
 		const suite = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
-		n := nodetest.Start(t, t.TempDir(),
+		n := nodetest.Start(
+			t,
+			t.TempDir(),
 			"listeners=PLAINTEXT://127.0.0.1:0,WANTED://[::1]:0,SUITE://127.0.0.1:0,NEWEST://127.0.0.1:0,OLDER://127.0.0.1:0,USERS://127.0.0.1:0,BOTH://127.0.0.1:0",
 			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,WANTED:SSL,SUITE:SSL,NEWEST:SSL,OLDER:SSL,USERS:SASL_SSL,BOTH:SASL_SSL",
-			"ssl.keystore.type=PEM", "ssl.keystore.location="+pair, "ssl.truststore.type=PEM", "ssl.truststore.location="+trust,
+			"ssl.keystore.type=PEM",
+			"ssl.keystore.location="+pair,
+			"ssl.truststore.type=PEM",
+			"ssl.truststore.location="+trust,
 			"ssl.client.auth=required", // SASL_SSL listeners ignore this unprefixed key
-			"listener.name.wanted.ssl.client.auth=requested", "listener.name.wanted.ssl.principal.mapping.rules=RULE:^CN=([^,]+).*$/$1/",
-			"listener.name.suite.ssl.cipher.suites="+suite, "listener.name.newest.ssl.enabled.protocols=TLSv1.3", "listener.name.older.ssl.protocol=TLSv1.2",
+			"listener.name.wanted.ssl.client.auth=requested",
+			"listener.name.wanted.ssl.principal.mapping.rules=RULE:^CN=([^,]+).*$/$1/",
+			"listener.name.suite.ssl.cipher.suites="+suite,
+			"listener.name.newest.ssl.enabled.protocols=TLSv1.3",
+			"listener.name.older.ssl.protocol=TLSv1.2",
 			"listener.name.both.ssl.client.auth=required",
-			"sasl.enabled.mechanisms=PLAIN", "listener.name.users.plain.sasl.jaas.config="+nodetest.PlainUsers, "listener.name.both.plain.sasl.jaas.config="+nodetest.PlainUsers,
-			nodetest.EnableACLs, "super.users=User:admin")
+			"sasl.enabled.mechanisms=PLAIN",
+			"listener.name.users.plain.sasl.jaas.config="+nodetest.PlainUsers,
+			"listener.name.both.plain.sasl.jaas.config="+nodetest.PlainUsers,
+			nodetest.EnableACLs,
+			"super.users=User:admin",
+		)
 		known := a.Issue(pkix.Name{CommonName: "admin"})
 		untrusted := nodetest.NewAuthority(t).Issue(pkix.Name{CommonName: "admin"})
 		client := func(certificate string, change func(*tls.Config)) kgo.Opt {
@@ -246,7 +302,9 @@ func TestTLSSettingsApplyPerListener(t *testing.T) {
 			if certificate != "" {
 				pair, err := tls.X509KeyPair([]byte(certificate), []byte(certificate))
 				require.NoError(t, err)
-				c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+				c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					return &pair, nil
+				}
 			}
 			if change != nil {
 				change(c)
@@ -271,17 +329,38 @@ func TestTLSSettingsApplyPerListener(t *testing.T) {
 			{"requested, untrusted certificate", "WANTED", []kgo.Opt{client(untrusted, nil)}, refused},
 			{"required, no certificate", "NEWEST", []kgo.Opt{client("", nil)}, refused},
 			{"required, untrusted certificate", "NEWEST", []kgo.Opt{client(untrusted, nil)}, refused},
-			{"TLS 1.3", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS13))}, anonymous}, // without a mapping rule the principal is CN=admin, which is not a super user
+			// Without a mapping rule the principal is CN=admin, which is not a super user.
+			{"TLS 1.3", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS13))}, anonymous},
 			{"TLS 1.3 only", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS12))}, refused},
 			{"TLS 1.2 at most", "OLDER", []kgo.Opt{client(known, only(tls.VersionTLS13))}, refused},
 			{"TLS 1.2", "OLDER", []kgo.Opt{client(known, only(tls.VersionTLS12))}, anonymous},
-			{"enabled cipher suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384))}, anonymous},
-			{"disabled cipher suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256))}, refused},
-			{"TLS version without an enabled suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS13))}, refused},
+			{
+				"enabled cipher suite", "SUITE", []kgo.Opt{
+					client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384)),
+				}, anonymous,
+			},
+			{
+				"disabled cipher suite", "SUITE", []kgo.Opt{
+					client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256)),
+				}, refused,
+			},
+			{
+				"TLS version without an enabled suite", "SUITE",
+				[]kgo.Opt{client(known, only(tls.VersionTLS13))}, refused,
+			},
 			{"SASL, no certificate", "USERS", []kgo.Opt{client("", nil), nodetest.Plain("admin", "admin-4711")}, admin},
-			{"SASL and an untrusted certificate", "BOTH", []kgo.Opt{client(untrusted, nil), nodetest.Plain("admin", "admin-4711")}, refused},
-			{"SASL and no certificate", "BOTH", []kgo.Opt{client("", nil), nodetest.Plain("admin", "admin-4711")}, refused},
-			{"the principal comes from SASL", "BOTH", []kgo.Opt{client(known, nil), nodetest.Plain("alice", "alice-4711")}, anonymous},
+			{
+				"SASL and an untrusted certificate", "BOTH",
+				[]kgo.Opt{client(untrusted, nil), nodetest.Plain("admin", "admin-4711")}, refused,
+			},
+			{
+				"SASL and no certificate", "BOTH",
+				[]kgo.Opt{client("", nil), nodetest.Plain("admin", "admin-4711")}, refused,
+			},
+			{
+				"the principal comes from SASL", "BOTH",
+				[]kgo.Opt{client(known, nil), nodetest.Plain("alice", "alice-4711")}, anonymous,
+			},
 		} {
 			t.Log(tc.name)
 			cl := nodetest.Dial(t, n.Addr(tc.listener), tc.opts...)
@@ -302,16 +381,20 @@ func TestTLSSettingsApplyPerListener(t *testing.T) {
 
 func TestDelegationTokensRefused(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,USERS://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,USERS:SASL_PLAINTEXT",
+		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,USERS://127.0.0.1:0",
+			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,USERS:SASL_PLAINTEXT",
 			"sasl.enabled.mechanisms=PLAIN", "listener.name.users.plain.sasl.jaas.config="+nodetest.PlainUsers)
-		for listener, want := range map[string]*kerr.Error{"PLAINTEXT": kerr.DelegationTokenRequestNotAllowed, "USERS": kerr.DelegationTokenAuthDisabled} {
+		for listener, want := range map[string]*kerr.Error{
+			"PLAINTEXT": kerr.DelegationTokenRequestNotAllowed, "USERS": kerr.DelegationTokenAuthDisabled,
+		} {
 			opts := []kgo.Opt{}
 			if listener == "USERS" {
 				opts = append(opts, nodetest.Plain("admin", "admin-4711"))
 			}
 			cl := nodetest.Dial(t, n.Addr(listener), opts...)
 			for _, req := range []kmsg.Request{
-				kmsg.NewPtrCreateDelegationTokenRequest(), kmsg.NewPtrRenewDelegationTokenRequest(), kmsg.NewPtrExpireDelegationTokenRequest(), kmsg.NewPtrDescribeDelegationTokenRequest(),
+				kmsg.NewPtrCreateDelegationTokenRequest(), kmsg.NewPtrRenewDelegationTokenRequest(),
+				kmsg.NewPtrExpireDelegationTokenRequest(), kmsg.NewPtrDescribeDelegationTokenRequest(),
 			} {
 				resp, err := cl.Broker(1).Request(t.Context(), req)
 				require.NoError(t, err, "%s %s", listener, kmsg.NameForKey(req.Key()))

@@ -41,8 +41,9 @@ func sourceACLCount(t *testing.T) int {
 // deny.
 func numberedACL(i int) messages.ACL {
 	a := messages.ACL{
-		Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: fmt.Sprintf("of-the-source-%06d", i), Principal: fmt.Sprintf("User:CN=user-%d,OU=service", i%97),
-		Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow,
+		Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: fmt.Sprintf("of-the-source-%06d", i),
+		Principal: fmt.Sprintf("User:CN=user-%d,OU=service", i%97),
+		Host:      "*", Operation: messages.ACLRead, Permission: messages.ACLAllow,
 	}
 	if i%2 == 1 {
 		a.Type = messages.ACLGroup
@@ -66,8 +67,10 @@ func aclCreations(acls []messages.ACL) []kmsg.CreateACLsRequestCreation {
 	var out []kmsg.CreateACLsRequestCreation
 	for _, a := range acls {
 		out = append(out, kmsg.CreateACLsRequestCreation{
-			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: a.Name, ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
-			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
+			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: a.Name,
+			ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
+			Principal:           a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation),
+			PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 	}
 	return out
@@ -91,7 +94,8 @@ func (g *aclGuard) watch(n *nodetest.Node) {
 		defer g.mu.Unlock()
 		for a, kept := range g.kept {
 			now := d.New.ACL(a)
-			if d.New.Offset() >= kept.from && len(g.bad) < 10 && (now == nil || (kept.owners != nil && !slices.Equal(now.Mirrors, kept.owners))) {
+			if d.New.Offset() >= kept.from && len(g.bad) < 10 &&
+				(now == nil || (kept.owners != nil && !slices.Equal(now.Mirrors, kept.owners))) {
 				g.bad = append(g.bad, fmt.Sprintf("node %d at %d: %s is %v", n.Config.NodeID, d.New.Offset(), a, now))
 			}
 		}
@@ -118,13 +122,19 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	srcCl := testkit.Client(t, src.Kafka(), kgo.RequestTimeoutOverhead(testkit.Timeout))
 	nodetest.CreateTopic(t, srcCl, "t", 1, 5, nil)
 	nodetest.CreateTopic(t, srcCl, "u", 1, 5, nil)
-	c := nodetest.StartCluster(t, nodetest.EnableACLs, "super.users=User:ANONYMOUS", "mirror.metadata.refresh.interval.ms=1000")
+	c := nodetest.StartCluster(t, nodetest.EnableACLs, "super.users=User:ANONYMOUS",
+		"mirror.metadata.refresh.interval.ms=1000")
 	adm, dstCl, _ := c.Connect(1)
 
 	stay := numberedACLs(0, count/2)
 	first := numberedACLs(count/2, count)
 	second := numberedACLs(count, count+count/2)
-	own := []messages.ACL{numberedACL(0), first[1], {Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "here", Principal: "User:op", Host: "*", Operation: messages.ACLWrite, Permission: messages.ACLDeny}}
+	own := []messages.ACL{
+		numberedACL(0), first[1], {
+			Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "here", Principal: "User:op", Host: "*",
+			Operation: messages.ACLWrite, Permission: messages.ACLDeny,
+		},
+	}
 	nodetest.CreateACLs(t, dstCl, aclCreations(own)...)
 	guard := &aclGuard{kept: map[messages.ACL]keptACL{}}
 	testkit.Await(t, "the operator's ACLs on node 1", func() error {
@@ -170,7 +180,9 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 
 	bootstrap := src.Kafka()
 	mirror := func(name, topic, rules string) {
-		nodetest.CreateMirror(t, adm, name, map[string]*string{"bootstrap.servers": &bootstrap, "mirror.acl.include": &rules})
+		nodetest.CreateMirror(t, adm, name, map[string]*string{
+			"bootstrap.servers": &bootstrap, "mirror.acl.include": &rules,
+		})
 		nodetest.StartTopics(t, adm, src, name, topic)
 	}
 	mirror("some", "t", "TOPIC")
@@ -181,7 +193,8 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		image := c.Nodes[1].Store.Image()
 		for i := range 100 {
 			all = fmt.Sprint("all-", i)
-			if id, _ := image.Coordinator(messages.MirrorStateTopic, all); id != messages.NoNode && id != image.Controller() {
+			if id, _ := image.Coordinator(messages.MirrorStateTopic, all); id != messages.NoNode &&
+				id != image.Controller() {
 				return nil
 			}
 		}
@@ -196,7 +209,9 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		return func() error {
 			for id := range c.Nodes {
 				image := c.Nodes[id].Store.Image()
-				if slices.ContainsFunc(set, func(a messages.ACL) bool { return !slices.Contains(own, a) && image.ACL(a) != nil }) {
+				if slices.ContainsFunc(set, func(a messages.ACL) bool {
+					return !slices.Contains(own, a) && image.ACL(a) != nil
+				}) {
 					return nil
 				}
 			}
@@ -218,7 +233,9 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		guard.watch(c.Nodes[id])
 		converge(what+" and restarted", want(stay, to))
 	}
-	change("the controller stopped", func() messages.NodeID { return c.Nodes[1].Store.Image().Controller() }, first, second)
+	change("the controller stopped", func() messages.NodeID {
+		return c.Nodes[1].Store.Image().Controller()
+	}, first, second)
 	coordinator := func() messages.NodeID {
 		for id := range c.Nodes {
 			at, _ := c.Nodes[id].Store.Image().Coordinator(messages.MirrorStateTopic, all)
@@ -298,7 +315,8 @@ func checkGroupOffsets(ctx context.Context, adm *kadm.Client, names []string, pa
 	}
 	for p := range partitions {
 		if o, ok := described["shares"].Offsets.Lookup("t", p); !ok || o.StartOffset != clampedOffset(p, offset) {
-			return fmt.Errorf("the share group begins at %v of partition %d, want %d", o.StartOffset, p, clampedOffset(p, offset))
+			return fmt.Errorf("the share group begins at %v of partition %d, want %d",
+				o.StartOffset, p, clampedOffset(p, offset))
 		}
 	}
 	return nil
@@ -309,15 +327,20 @@ func checkGroupOffsets(ctx context.Context, adm *kadm.Client, names []string, pa
 func TestOffsetSyncSurvivesCoordinatorShutdown(t *testing.T) {
 	t.Parallel()
 	const partitions = 6
-	c, src := startMirroringCluster(t, partitions, "mirror.metadata.refresh.interval.ms=1000", "offsets.topic.num.partitions=6", "share.coordinator.state.topic.num.partitions=6")
+	c, src := startMirroringCluster(t, partitions, "mirror.metadata.refresh.interval.ms=1000",
+		"offsets.topic.num.partitions=6", "share.coordinator.state.topic.num.partitions=6")
 	_, _, source := nodetest.Connect(t, src.Kafka())
 	var names []string
 	for i := range 12 {
 		names = append(names, fmt.Sprint("g", i))
 	}
-	testkit.Await(t, "commits on the source", func() error { return commitGroups(t.Context(), source, names, partitions, 7) })
+	testkit.Await(t, "commits on the source", func() error {
+		return commitGroups(t.Context(), source, names, partitions, 7)
+	})
 	_, _, adm := c.Connect(1)
-	testkit.Await(t, "offsets are synced", func() error { return checkGroupOffsets(t.Context(), adm, names, partitions, 7) })
+	testkit.Await(t, "offsets are synced", func() error {
+		return checkGroupOffsets(t.Context(), adm, names, partitions, 7)
+	})
 	leaders := map[messages.NodeID]bool{}
 	for _, topic := range []string{"t", messages.ConsumerOffsetsTopic, messages.ShareGroupStateTopic} {
 		for _, p := range c.Nodes[1].Store.Image().Topic(topic).Partitions {
@@ -330,5 +353,7 @@ func TestOffsetSyncSurvivesCoordinatorShutdown(t *testing.T) {
 	c.Stop(coordinator)
 	_, _, adm = nodetest.Connect(t, c.Addrs()[0])
 	require.NoError(t, commitGroups(t.Context(), source, names, partitions, 9))
-	testkit.Await(t, "the new coordinator syncs offsets", func() error { return checkGroupOffsets(t.Context(), adm, names, partitions, 9) })
+	testkit.Await(t, "the new coordinator syncs offsets", func() error {
+		return checkGroupOffsets(t.Context(), adm, names, partitions, 9)
+	})
 }

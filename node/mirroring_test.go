@@ -25,7 +25,8 @@ func TestMirroringWorksAfterRecreatingMirrorAndTopic(t *testing.T) {
 		_, err = kadm.NewClient(p.DstClient).DeleteTopic(ctx, "t")
 		require.NoError(t, err)
 
-		require.NoError(t, p.Mirrors.CreateClusterMirror(ctx, "m", map[string]*string{"bootstrap.servers": new(p.Src.Kafka())}))
+		require.NoError(t,
+			p.Mirrors.CreateClusterMirror(ctx, "m", map[string]*string{"bootstrap.servers": new(p.Src.Kafka())}))
 		nodetest.StartTopics(t, p.Mirrors, p.Src, "m", "t")
 		p.AwaitCaughtUp("t")
 	})
@@ -37,7 +38,8 @@ func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 		ctx := t.Context()
 		update := func(u messages.FeatureUpdate) {
 			u.Name = messages.MirrorVersionFeature
-			out := p.Dst.Controller.Submit(ctx, messages.Requester{}, messages.UpdateFeatures{Updates: []messages.FeatureUpdate{u}})
+			out := p.Dst.Controller.Submit(ctx, messages.Requester{},
+				messages.UpdateFeatures{Updates: []messages.FeatureUpdate{u}})
 			require.NoError(t, out.Failure())
 		}
 		_, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"c"})
@@ -71,7 +73,9 @@ func TestStoppedTopicIsWritableRightAfterRestart(t *testing.T) {
 		require.NoError(t, err)
 		for partition := range int32(2) {
 			testkit.Await(t, "STOPPED", func() error {
-				return p.DstClient.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: partition, Value: []byte("first")}).FirstErr()
+				return p.DstClient.ProduceSync(t.Context(), &kgo.Record{
+					Topic: "t", Partition: partition, Value: []byte("first"),
+				}).FirstErr()
 			})
 		}
 		dir := p.Dst.Config.DataDir
@@ -80,7 +84,9 @@ func TestStoppedTopicIsWritableRightAfterRestart(t *testing.T) {
 			p.Dst = nodetest.Start(t, dir)
 			_, cl, _ := nodetest.Connect(t, p.Dst.Kafka())
 			for partition := range int32(2) {
-				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: partition, Value: []byte("at once")}).FirstErr())
+				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{
+					Topic: "t", Partition: partition, Value: []byte("at once"),
+				}).FirstErr())
 			}
 			r, err := p.Dst.Replicas.Get(messages.TopicPartition{Topic: "c"})
 			require.NoError(t, err)

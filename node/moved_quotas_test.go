@@ -16,7 +16,8 @@ func TestQuotasThatCanReachMovedApplicationsAreHeldBack(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		p := startSecuredPair(t, false)
 		limit := func(key string, entity ...kadm.ClientQuotaEntityComponent) {
-			results, err := kadm.NewClient(p.src).AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{Entity: entity, Ops: []kadm.AlterClientQuotaOp{{Key: key, Value: 5000}}}})
+			results, err := kadm.NewClient(p.src).AlterClientQuotas(t.Context(),
+				[]kadm.AlterClientQuotaEntry{{Entity: entity, Ops: []kadm.AlterClientQuotaOp{{Key: key, Value: 5000}}}})
 			require.NoError(t, err)
 			require.NoError(t, results[0].Err)
 		}

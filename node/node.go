@@ -64,7 +64,8 @@ type Node struct {
 	clock     clock.Clock
 	began     time.Time
 	clusterID string
-	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
+	// Which node formed the cluster, and whether it had data; zero in a single-node cluster.
+	formed membership.BootstrapResult
 
 	guard       *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
 	natsServer  *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
@@ -137,7 +138,8 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 	return n, err
 }
 
-// finishRebuild starts and stops a newly rebuilt node without its peers, because only a single node can run [rebuild.FirstStart].
+// finishRebuild starts and stops a newly rebuilt node without its peers, because only a single node can run
+// [rebuild.FirstStart].
 func finishRebuild(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) error {
 	pending, err := rebuild.Pending(s.DataDir)
 	if !pending || s.cluster == nil {
@@ -212,7 +214,14 @@ func (n *Node) Traffic() broker.Traffic { return n.broker.Traffic() }
 
 // EnsureMirror creates the mirror unless it exists or was deleted. See [initial.Node.Ensure].
 func (n *Node) EnsureMirror(ctx context.Context, m initial.Mirror) (string, error) {
-	return initial.Node{ID: n.cfg.NodeID, Image: n.store.Image, Submit: n.controller.Submit, Secrets: n.cfg.secrets, Clock: n.clock, Log: n.log}.Ensure(ctx, m)
+	return initial.Node{
+		ID:      n.cfg.NodeID,
+		Image:   n.store.Image,
+		Submit:  n.controller.Submit,
+		Secrets: n.cfg.secrets,
+		Clock:   n.clock,
+		Log:     n.log,
+	}.Ensure(ctx, m)
 }
 
 func (n *Node) watchMirrorsFile(ctx context.Context) error {
@@ -277,12 +286,14 @@ func (n *Node) Close(ctx context.Context) error {
 
 func (n *Node) openDataDir(ctx context.Context) error {
 	n.meter = &health.Disks{
-		Guard: &n.disks, Node: n.cfg.NodeID, Dir: n.cfg.DataDir, Space: n.cfg.DiskSpace, Image: n.currentImage, Static: n.cfg.static, Clock: n.clock, Log: n.log,
+		Guard: &n.disks, Node: n.cfg.NodeID, Dir: n.cfg.DataDir, Space: n.cfg.DiskSpace, Image: n.currentImage,
+		Static: n.cfg.static, Clock: n.clock, Log: n.log,
 	}
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
-		OpenFilesMax: n.cfg.limits.MaxCachedFiles(), FlushParallel: n.cfg.limits.DiskParallelism(), FlushBytesMin: n.cfg.flushBytesMin,
+		OpenFilesMax: n.cfg.limits.MaxCachedFiles(), FlushParallel: n.cfg.limits.DiskParallelism(),
+		FlushBytesMin: n.cfg.flushBytesMin,
 	})
 	if err != nil {
 		return err
@@ -331,8 +342,9 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	n.store, err = metadata.Open(ctx, metadata.Options{
 		Journal: n.metaReplica, Source: n.metaReplica, Dir: dir, Missed: n.snapshotFetcher(dir),
-		Now: func() int64 { return n.clock.Now().UnixMilli() }, Logger: n.log.Named("metadata"), SnapshotBytes: n.cfg.snapshotBytes,
-		SecretsKey: n.cfg.secrets.Primary(),
+		Now: func() int64 { return n.clock.Now().UnixMilli() }, Logger: n.log.Named("metadata"),
+		SnapshotBytes: n.cfg.snapshotBytes,
+		SecretsKey:    n.cfg.secrets.Primary(),
 		Failed: func(err error) {
 			n.fail(fmt.Errorf("apply the metadata log: %w", err))
 		},
@@ -343,14 +355,21 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	n.startedStore.Store(n.store)
 	n.onClose(func(context.Context) error { return n.store.Close() })
 	if id := n.store.Image().ClusterID(); n.journal == nil && id != "" && id != n.ClusterID() {
-		return fmt.Errorf("meta.properties in %s was lost or altered; set cluster.id=%s in it, which is the ID in the metadata log: %w", n.cfg.DataDir, id, persistence.ErrForeignDir)
+		return fmt.Errorf("meta.properties in %s was lost or altered; set cluster.id=%s in it, "+
+			"which is the ID in the metadata log: %w", n.cfg.DataDir, id, persistence.ErrForeignDir)
 	}
 	return n.store.Image().CheckDecryptable(n.cfg.secrets, n.cfg.static)
 }
 
 func (n *Node) openBus(ctx context.Context) error {
 	var err error
-	n.bus, err = bus.Open(ctx, bus.Config{ClusterID: n.clusterID, Node: n.cfg.NodeID, Server: n.natsServer, Clock: n.clock, Logger: n.log})
+	n.bus, err = bus.Open(ctx, bus.Config{
+		ClusterID: n.clusterID,
+		Node:      n.cfg.NodeID,
+		Server:    n.natsServer,
+		Clock:     n.clock,
+		Logger:    n.log,
+	})
 	if err != nil {
 		return err
 	}
@@ -366,8 +385,10 @@ func (n *Node) watchDisks(ctx context.Context) error {
 
 func (n *Node) startReplicas(ctx context.Context) error {
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
-		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
-		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Disks: &n.disks, Clock: n.clock, Logger: n.log,
+		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica,
+		Static:            n.cfg.static,
+		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Disks: &n.disks,
+		Clock: n.clock, Logger: n.log,
 		RetainFrom: func(tp messages.TopicPartition) int64 {
 			return n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages)
 		},
@@ -381,7 +402,9 @@ func (n *Node) startReplicas(ctx context.Context) error {
 	n.onStop(n.store.Subscribe(n.replicas.Apply))
 	v := config.BrokerValues(nil, n.cfg.static)
 	if interval := time.Duration(v.Int64(config.ScrubInterval)) * time.Millisecond; interval > 0 {
-		n.runInBackground(ctx, func(ctx context.Context) { n.manager.RunScrub(ctx, interval, v.Int64(config.ScrubRate)) })
+		n.runInBackground(ctx, func(ctx context.Context) {
+			n.manager.RunScrub(ctx, interval, v.Int64(config.ScrubRate))
+		})
 	}
 	return nil
 }
@@ -392,7 +415,8 @@ func (n *Node) startController(ctx context.Context) error {
 	var err error
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
 		Node: n.cfg.NodeID, ClusterID: n.ClusterID(), Store: n.store, Claim: n.metaReplica.Claim,
-		Live: n.members.Active, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(), Clock: n.clock, Logger: n.log,
+		Live: n.members.Active, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(),
+		Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
@@ -408,7 +432,8 @@ func (n *Node) startController(ctx context.Context) error {
 		n.runInBackground(ctx, n.health.WatchCatchUp)
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute, fmt.Errorf("the metadata log wasn't claimed within a minute: %w", messages.ErrTimedOut))
+	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute,
+		fmt.Errorf("the metadata log wasn't claimed within a minute: %w", messages.ErrTimedOut))
 	defer cancel()
 	return n.controller.WaitClaimed(ctx)
 }
@@ -420,9 +445,13 @@ const singleNodeAppendBytesMax = 1 << 20
 func (n *Node) startMirroring(ctx context.Context) error {
 	cfg := mirrorservice.Config{
 		Custody:        n.custody,
-		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
-		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile, Targets: &n.targets,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)), Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
+		AppendBytesMax: singleNodeAppendBytesMax, DiskParallel: n.cfg.limits.DiskParallelism(),
+		ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
+		System:       n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus,
+		Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile, Targets: &n.targets,
+		//nolint:forbidigo // the random source is injected here
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)),
+		Random: rand.Float64, Clock: n.clock, Log: n.log,
 	}
 	if n.journal != nil {
 		cfg.AppendBytesMax = n.streams.AppendBytesMax()
@@ -435,7 +464,8 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	return n.serve(n.bus.Handle(n.mirroring.Routes()...))
 }
 
-// ImportRestorePoint lets a mirror that this node coordinates be rewound to a restore point of its source, as a drill needs.
+// ImportRestorePoint lets a mirror that this node coordinates be rewound to a restore point of its source, as a drill
+// needs.
 func (n *Node) ImportRestorePoint(ctx context.Context, mirror string, p messages.RestorePoint) error {
 	return n.mirroring.Rewinds.Import(ctx, mirror, p)
 }
@@ -455,11 +485,15 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	cfg := broker.Config{
 		NodeID: n.cfg.NodeID, Listeners: listeners, StaticConfigs: n.cfg.static,
 		RequestBytesQueued: v.Int(config.QueuedRequestBytes), ResponseBytesQueued: v.Int(config.QueuedResponseBytes),
-		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
-		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
-		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"),
-		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
-		LogLevel:    &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings, NodeWarnings: n.health.Warnings,
+		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"),
+		ConnectionsPerIPMax: perIP,
+		IdleTimeout:         time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
+		FetchBytesMax:       v.Int("fetch.max.bytes"),
+		FetchSessionsMax:    v.Int("max.incremental.fetch.session.cache.slots"),
+		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) *
+			time.Second,
+		LogLevel: &n.level, LogDir: n.describeLogDir, DiskWarnings: n.disks.Warnings,
+		NodeWarnings:     n.health.Warnings,
 		UnstableVersions: v.Bool("unstable.api.versions.enable"),
 	}
 	if err := n.connectBroker(&cfg); err != nil {
@@ -494,14 +528,20 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		return err
 	}
 	previousRack := n.store.Image().Racks()[n.cfg.NodeID]
-	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
+	if err := n.register(ctx, messages.Node{
+		ID:          n.cfg.NodeID,
+		Rack:        n.cfg.rack,
+		Incarnation: messages.NewTopicID(),
+		Endpoints:   endpoints,
+	}); err != nil {
 		return err
 	}
 	n.onStop(n.store.Subscribe(metadata.LogSecrets(n.cfg.secrets, n.log)))
 	if n.cfg.rack != previousRack && n.holdsJournal() {
 		n.upkeep.AwaitPlacement(ctx)
 	}
-	return n.store.Image().CheckDecryptable(n.cfg.secrets, n.cfg.static) // check again, because the metadata may have gained secrets during registration
+	// Check again, because the metadata may have gained secrets during registration.
+	return n.store.Image().CheckDecryptable(n.cfg.secrets, n.cfg.static)
 }
 
 const (
@@ -515,12 +555,14 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for {
-		out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "register"), messages.RegisterNode{Node: self})
+		out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "register"),
+			messages.RegisterNode{Node: self})
 		err := out.Failure()
 		switch {
 		case err == nil:
 			return nil
-		case n.journal == nil, !errors.Is(err, messages.ErrTimedOut) && !errors.Is(err, messages.ErrNotController) && !errors.Is(err, messages.ErrStorage):
+		case n.journal == nil, !errors.Is(err, messages.ErrTimedOut) && !errors.Is(err, messages.ErrNotController) &&
+			!errors.Is(err, messages.ErrStorage):
 			return fmt.Errorf("register node: %w", err)
 		}
 		n.log.Warn("registering this node with the controller failed; will retry", zap.Error(err))
@@ -547,16 +589,19 @@ func (n *Node) serveClients(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then", zap.Error(err))
+		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then",
+			zap.Error(err))
 	}
 	rebuilt := rebuild.FirstStart{
-		Dir: n.cfg.DataDir, Replicas: n.replicas, Image: n.store.Image, Transactions: n.txns, ClampOffsets: n.mirroring.ClampOffsets, Clock: n.clock, Log: n.log,
+		Dir: n.cfg.DataDir, Replicas: n.replicas, Image: n.store.Image, Transactions: n.txns,
+		ClampOffsets: n.mirroring.ClampOffsets, Clock: n.clock, Log: n.log,
 	}
 	if err := rebuilt.Finish(ctx); err != nil {
 		return fmt.Errorf("finish the rebuild: %w", err)
 	}
 	restart := placement.Restart{
-		Node: n.cfg.NodeID, Replicas: n.replicas, Recovered: n.manager.Recovered, Image: n.store.Image, Controller: n.controller, Clock: n.clock, Log: n.log,
+		Node: n.cfg.NodeID, Replicas: n.replicas, Recovered: n.manager.Recovered, Image: n.store.Image,
+		Controller: n.controller, Clock: n.clock, Log: n.log,
 	}
 	if err := restart.BumpEpochs(ctx); err != nil {
 		return fmt.Errorf("bump leader epochs after a crash: %w", err)
@@ -589,7 +634,8 @@ func (n *Node) startCleaner(ctx context.Context) error {
 		Pin: func(ctx context.Context, tp messages.TopicPartition) int64 {
 			limit := n.mirroring.Points.CompactionLimit(ctx, tp)
 			image := n.store.Image()
-			return min(limit, n.targets.RetainFrom(image, tp, n.disks.Usages), n.mirroring.Rewinds.Hold(image, tp).Stable)
+			return min(limit, n.targets.RetainFrom(image, tp, n.disks.Usages),
+				n.mirroring.Rewinds.Hold(image, tp).Stable)
 		},
 		Window: func(tp messages.TopicPartition) cleaner.Limit {
 			return n.mirroring.Rewinds.Hold(n.store.Image(), tp).Compaction

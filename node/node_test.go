@@ -15,7 +15,8 @@ import (
 
 func TestRestartKeepsDataAndLeaksNoGoroutines(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		defer goleak.VerifyNone(t, goleak.IgnoreCurrent(), goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
+		defer goleak.VerifyNone(t, goleak.IgnoreCurrent(),
+			goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
 		dir := t.TempDir()
 		n := nodetest.Start(t, dir)
 		_, cl, _ := nodetest.Connect(t, n.Kafka())
@@ -63,7 +64,10 @@ func TestSuspendedReplicaIsNotCompacted(t *testing.T) {
 		local, err := n.Replicas.Get(messages.TopicPartition{Topic: "t"})
 		require.NoError(t, err)
 		offered := func() (found bool) {
-			n.Replicas.Compacted(func(r *replica.Replica, _ replica.CompactionSettings) bool { found = r == local; return !found })
+			n.Replicas.Compacted(func(r *replica.Replica, _ replica.CompactionSettings) bool {
+				found = r == local
+				return !found
+			})
 			return found
 		}
 		resume := local.SuspendCleanup()

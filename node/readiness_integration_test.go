@@ -20,7 +20,9 @@ import (
 func awaitAllReady(c *nodetest.Cluster) {
 	c.T.Helper()
 	for id, n := range c.Nodes {
-		testkit.Await(c.T, fmt.Sprintf("node %d is ready", id), func() error { return n.Queries().Ready(c.T.Context()) })
+		testkit.Await(c.T, fmt.Sprintf("node %d is ready", id), func() error {
+			return n.Queries().Ready(c.T.Context())
+		})
 	}
 }
 
@@ -88,7 +90,8 @@ func TestNodeWithIncompleteReplicaServesClientsButIsNotReady(t *testing.T) {
 
 	c.Start(damaged)
 	testkit.Await(t, "the node names its incomplete replica", func() error {
-		if err := c.Nodes[damaged].Queries().Ready(t.Context()); err == nil || !strings.Contains(err.Error(), "copy 1 replica") {
+		if err := c.Nodes[damaged].Queries().Ready(t.Context()); err == nil ||
+			!strings.Contains(err.Error(), "copy 1 replica") {
 			return fmt.Errorf("readiness is %v", err) //nolint:errorlint // err can be nil
 		}
 		return nil

@@ -22,14 +22,17 @@ import (
 	"kagami/test/virtual"
 )
 
-// startWithLetters starts a node whose topic t has a batch for each letter. Two nodes get the same bytes for the same letter.
+// startWithLetters starts a node whose topic t has a batch for each letter. Two nodes get the same bytes for the same
+// letter.
 func startWithLetters(t *testing.T, letters string, configs map[string]*string) *nodetest.Node {
 	t.Helper()
 	n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+nodetest.FreeAddr(t))
 	cl := nodetest.Dial(t, n.Kafka(), kgo.DisableIdempotentWrite())
 	nodetest.CreateTopic(t, cl, "t", 1, 0, configs)
 	for _, letter := range []byte(letters) {
-		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte{letter}, Timestamp: time.Now().Truncate(time.Hour)}).FirstErr())
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{
+			Topic: "t", Key: []byte{letter}, Timestamp: time.Now().Truncate(time.Hour),
+		}).FirstErr())
 	}
 	return n
 }
@@ -41,16 +44,29 @@ func reverseTo(t *testing.T, b, target *nodetest.Node, jump bool, meanwhile func
 	submit := func(cmd messages.Command) {
 		require.NoError(t, b.Controller.Submit(t.Context(), messages.Requester{}, cmd).Failure())
 	}
-	submit(messages.StartTarget{Target: messages.Target{Mirror: "m", ID: "1", ClusterID: target.Store.Image().ClusterID()}})
-	submit(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"t"}, AtMillis: time.Now().UnixMilli(), OffsetJump: jump})
-	released := messages.TargetTopic{Name: "t", CreatedAt: b.Store.Image().Topic("t").CreatedAt, TargetID: there.ID, Stage: messages.TargetReleased}
+	submit(messages.StartTarget{Target: messages.Target{
+		Mirror: "m", ID: "1", ClusterID: target.Store.Image().ClusterID(),
+	}})
+	submit(messages.StopMirrorTopics{
+		Mirror: "m", Patterns: []string{"t"}, AtMillis: time.Now().UnixMilli(), OffsetJump: jump,
+	})
+	released := messages.TargetTopic{
+		Name: "t", CreatedAt: b.Store.Image().Topic("t").CreatedAt, TargetID: there.ID, Stage: messages.TargetReleased,
+	}
 	submit(messages.ChangeTarget{Mirror: "m", ID: "1", Topics: []messages.TargetTopic{released}})
-	submit(messages.ChangeTarget{Mirror: "m", ID: "1", Partitions: []messages.TargetPartition{{Topic: "t", Lineage: []messages.EpochStart{{Epoch: there.Partitions[0].LeaderEpoch}}}}})
+	submit(messages.ChangeTarget{
+		Mirror: "m", ID: "1", Partitions: []messages.TargetPartition{{
+			Topic: "t", Lineage: []messages.EpochStart{{Epoch: there.Partitions[0].LeaderEpoch}},
+		}},
+	})
 	submit(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
 	time.Sleep(10 * time.Second) // for the stop, on virtual time
 	address := target.Kafka()
 	meanwhile()
-	submit(messages.ReverseMirror{Mirror: "m", TargetID: "1", Source: map[string]string{"bootstrap.servers": address}, SourceIDs: map[string]messages.TopicID{"t": there.ID}})
+	submit(messages.ReverseMirror{
+		Mirror: "m", TargetID: "1", Source: map[string]string{"bootstrap.servers": address},
+		SourceIDs: map[string]messages.TopicID{"t": there.ID},
+	})
 }
 
 func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
@@ -73,7 +89,9 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 				b := nodetest.StartWithLogger(t, zap.New(core), t.TempDir())
 				mirrors, cl, _ := nodetest.Connect(t, b.Kafka())
 				awaitEnd := func(end int) {
-					testkit.Eventually(t, func() bool { return nodetest.EndOffset(t, kadm.NewClient(cl), "t") == int64(end) }, fmt.Sprint(end, " records"))
+					testkit.Eventually(t, func() bool {
+						return nodetest.EndOffset(t, kadm.NewClient(cl), "t") == int64(end)
+					}, fmt.Sprint(end, " records"))
 				}
 				nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(source.Kafka())})
 				nodetest.StartTopics(t, mirrors, source, "m", "t")
@@ -108,7 +126,9 @@ func TestReversalReplacesTheLogAndKeepsWhatOnlyItHas(t *testing.T) {
 }
 
 // mirrorLetters returns a node that has mirrored the letters, and its client.
-func mirrorLetters(t *testing.T, letters string, configs map[string]*string, settings ...string) (*nodetest.Node, *client.Client, *kadm.Client) {
+func mirrorLetters(
+	t *testing.T, letters string, configs map[string]*string, settings ...string,
+) (*nodetest.Node, *client.Client, *kadm.Client) {
 	t.Helper()
 	source := startWithLetters(t, letters, configs)
 	b := nodetest.Start(t, t.TempDir(), settings...)
@@ -129,7 +149,8 @@ func TestFailoverBeforeTheLogIsReplacedJumpsAgainAndTrustsNothing(t *testing.T) 
 		before := nodetest.EndOffset(t, adm, "t")
 		report, err := failover.Failover(t.Context(), mirrors, failover.Options{Topics: []string{"t"}})
 		require.NoError(t, err)
-		require.Equal(t, nodetest.EndOffset(t, adm, "t") > before, len(report.Topics[0].Jumps) > 0, "the report has only the jump that this failover has made")
+		require.Equal(t, nodetest.EndOffset(t, adm, "t") > before, len(report.Topics[0].Jumps) > 0,
+			"the report has only the jump that this failover has made")
 
 		target = nodetest.Start(t, target.Config.DataDir, "listeners=PLAINTEXT://"+address)
 		there := target.Store.Image().Topic("t")
@@ -226,8 +247,10 @@ func TestFailoverDuringAReversalRestoresTheLogAndKeepsItsGroups(t *testing.T) {
 // slowDown throttles the mirroring of topic t to a byte per second.
 func slowDown(t *testing.T, adm *kadm.Client) {
 	t.Helper()
-	_, err := adm.AlterBrokerConfigs(t.Context(), []kadm.AlterConfig{{Name: "mirror.replication.throttled.rate", Value: new("1")}})
+	_, err := adm.AlterBrokerConfigs(t.Context(),
+		[]kadm.AlterConfig{{Name: "mirror.replication.throttled.rate", Value: new("1")}})
 	require.NoError(t, err)
-	_, err = adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "t")
+	_, err = adm.AlterTopicConfigs(t.Context(),
+		[]kadm.AlterConfig{{Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "t")
 	require.NoError(t, err)
 }

@@ -60,7 +60,9 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	findLeaks := func(scanner *leak.Scanner) map[string][]string {
 		found := scanner.ScanDir(t, c.Dir)
 		if !long {
-			maps.DeleteFunc(found, func(path string, _ []string) bool { return strings.Contains(path, "/"+node.JournalDir+"/") })
+			maps.DeleteFunc(found, func(path string, _ []string) bool {
+				return strings.Contains(path, "/"+node.JournalDir+"/")
+			})
 		}
 		return found
 	}
@@ -77,7 +79,9 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 			// 2 MiB of writes. Heartbeats alone would take too long to write that much.
 			for range filling {
 				fills++
-				alter := nodetest.AlterMirror(t, cl, "fill", map[string]*string{"ssl.truststore.location": new(fmt.Sprint("/", strings.Repeat("x", 30<<10), fills))})
+				alter := nodetest.AlterMirror(t, cl, "fill", map[string]*string{
+					"ssl.truststore.location": new(fmt.Sprint("/", strings.Repeat("x", 30<<10), fills)),
+				})
 				if alter.ErrorCode != 0 { // retry, because a controller election may be in progress
 					return fmt.Errorf("alter the mirror: error %d", alter.ErrorCode)
 				}
@@ -133,12 +137,15 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 // restarts with the new key, catches up and purges its own plaintext secrets.
 func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	t.Parallel()
-	c := nodetest.StartCluster(t, withSCRAMListener("authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users=User:ANONYMOUS;User:u")...)
+	c := nodetest.StartCluster(t,
+		withSCRAMListener("authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+			"super.users=User:ANONYMOUS;User:u")...)
 	writeSecrets(t, c.Nodes[1].Kafka(), "m")
 	_, cl, kadmin := c.Connect(1)
 	testkit.CreateTopic(t, cl, "before", 2, 3)
 	acl := func(topic string) {
-		b := kadm.NewACLs().Topics(topic).Allow("User:a").AllowHosts("*").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead)
+		b := kadm.NewACLs().Topics(topic).Allow("User:a").AllowHosts("*").ResourcePatternType(
+			kadm.ACLPatternLiteral).Operations(kadm.OpRead)
 		res, err := kadmin.CreateACLs(t.Context(), b)
 		require.NoError(t, err)
 		for _, r := range res {
@@ -186,7 +193,8 @@ func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	testkit.Await(t, "the same image", func() error {
 		a := c.Nodes[1].Store.Image()
 		b := c.Nodes[3].Store.Image()
-		if len(a.ACLs()) != 2 || fmt.Sprint(a.ACLs()) != fmt.Sprint(b.ACLs()) || b.Topic("before") == nil || len(b.Topic("before").Partitions) != 2 {
+		if len(a.ACLs()) != 2 || fmt.Sprint(a.ACLs()) != fmt.Sprint(b.ACLs()) || b.Topic("before") == nil ||
+			len(b.Topic("before").Partitions) != 2 {
 			return fmt.Errorf("ACLs %v and %v, topic %v", a.ACLs(), b.ACLs(), b.Topic("before"))
 		}
 		return nil

@@ -55,7 +55,8 @@ func keyID(t *testing.T, key string) string {
 // given settings.
 func withSCRAMListener(more ...string) []string {
 	return append([]string{
-		"listeners=PLAINTEXT://127.0.0.1:0,SCRAM://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SCRAM:SASL_PLAINTEXT",
+		"listeners=PLAINTEXT://127.0.0.1:0,SCRAM://127.0.0.1:0",
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SCRAM:SASL_PLAINTEXT",
 		"sasl.enabled.mechanisms=SCRAM-SHA-512",
 	}, more...)
 }
@@ -66,10 +67,13 @@ func writeSecrets(t *testing.T, addr, mirror string) {
 	adm, cl, _ := nodetest.Connect(t, addr)
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), mirror, map[string]*string{
 		"bootstrap.servers": new("127.0.0.1:1"), "security.protocol": new("SASL_SSL"), "sasl.mechanism": new("PLAIN"),
-		"sasl.jaas.config":        new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="` + mirrorPassword + `";`),
+		"sasl.jaas.config": new(
+			`org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="` +
+				mirrorPassword + `";`),
 		"ssl.truststore.location": new("/nowhere.jks"), "ssl.truststore.password": new(storePassword),
 	}))
-	res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
+	res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil,
+		[]kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
 	require.NoError(t, errors.Join(err, res.Error()))
 }
 
@@ -93,8 +97,10 @@ func secretScanner(t *testing.T, n *nodetest.Node, more map[string]string) *leak
 	t.Helper()
 	values, c := decryptSecrets(t, n, "m")
 	all := map[string]string{
-		"password of the mirror": mirrorPassword, "password of the store": storePassword, "password of the user": userPassword,
-		"JAAS entry": values["sasl.jaas.config"], "stored key": string(c.StoredKey), "server key": string(c.ServerKey),
+		"password of the mirror": mirrorPassword, "password of the store": storePassword,
+		"password of the user": userPassword,
+		"JAAS entry":           values["sasl.jaas.config"], "stored key": string(c.StoredKey),
+		"server key": string(c.ServerKey),
 	}
 	maps.Copy(all, more)
 	return leak.New(t, all)
@@ -175,7 +181,8 @@ func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
 		require.Equal(t, map[string]int{keyID(t, first): 6}, n.Store.Image().SecretCounts())
 		require.Empty(t, scanner.ScanDir(t, dir))
 		_, cl, _ := nodetest.Connect(t, n.Kafka())
-		alter := nodetest.AlterMirror(t, cl, "m2", map[string]*string{"ssl.truststore.password": new("another word 99")})
+		alter := nodetest.AlterMirror(t, cl, "m2",
+			map[string]*string{"ssl.truststore.password": new("another word 99")})
 		require.Zero(t, alter.ErrorCode, alter.ErrorMessage)
 		nodetest.Stop(t, n)
 
@@ -189,7 +196,8 @@ func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
 		// Rotate: the second key encrypts, and the first only decrypts existing secrets.
 		old := leak.New(t, map[string]string{"id of the first key": keyID(t, first)})
 		require.NotEmpty(t, old.ScanDir(t, dir))
-		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
+		n = nodetest.Start(t, dir,
+			withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
 		awaitClean(n, old)
 		awaitClean(n, scanner)
 		nodetest.Stop(t, n)
@@ -223,19 +231,23 @@ func TestSecretsCanBeSetAgainAfterKeyIsLost(t *testing.T) {
 		requireAuthentication(t, n.Addr("SCRAM"), false)
 		testkit.Await(t, "the mirror's error", func() error {
 			result, err := n.Queries().Query(t.Context(), "mirrors", url.Values{})
-			if text := fmt.Sprint(result); err != nil || !strings.Contains(text, secrets.ErrNoKey.Error()) || !strings.Contains(text, "sasl.jaas.config") {
+			if text := fmt.Sprint(result); err != nil || !strings.Contains(text, secrets.ErrNoKey.Error()) ||
+				!strings.Contains(text, "sasl.jaas.config") {
 				return fmt.Errorf("%s: %w", text, err)
 			}
 			return nil
 		})
 		_, cl, _ := nodetest.Connect(t, n.Kafka())
-		refused := nodetest.AlterMirror(t, cl, "m", map[string]*string{"ssl.truststore.password": new(storePassword), "sasl.jaas.config": nil, "security.protocol": new("SSL")})
+		refused := nodetest.AlterMirror(t, cl, "m", map[string]*string{
+			"ssl.truststore.password": new(storePassword), "sasl.jaas.config": nil, "security.protocol": new("SSL"),
+		})
 		require.Equal(t, int16(44), refused.ErrorCode)
 		require.Contains(t, *refused.ErrorMessage, "kagami.secrets.key.file")
 		require.Empty(t, scanner.ScanDir(t, dir))
 		nodetest.Stop(t, n)
 
-		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true", "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
+		n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true",
+			"kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
 		_, cl, _ = nodetest.Connect(t, n.Kafka())
 		refused = nodetest.AlterMirror(t, cl, "m", map[string]*string{"mirror.topics.include": new("a.*")})
 		require.Equal(t, int16(44), refused.ErrorCode)
@@ -243,10 +255,13 @@ func TestSecretsCanBeSetAgainAfterKeyIsLost(t *testing.T) {
 		require.Contains(t, *refused.ErrorMessage, "set or delete")
 		done := nodetest.AlterMirror(t, cl, "m", map[string]*string{
 			"ssl.truststore.password": new(storePassword),
-			"sasl.jaas.config":        new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="` + mirrorPassword + `";`),
+			"sasl.jaas.config": new(
+				`org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="` +
+					mirrorPassword + `";`),
 		})
 		require.Zero(t, done.ErrorCode, done.ErrorMessage)
-		res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
+		res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil,
+			[]kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
 		require.NoError(t, errors.Join(err, res.Error()))
 		requireAuthentication(t, n.Addr("SCRAM"), true)
 		require.Empty(t, n.Store.Image().Undecryptable(n.Secrets()))

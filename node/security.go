@@ -21,7 +21,8 @@ func (n *Node) authorizer() broker.Authorizer {
 		return nil
 	}
 	return acl.New(acl.Options{
-		Image: n.store.Image, SuperUsers: config.ParseSuperUsers(v.String(config.SuperUsers)), AllowIfNone: v.Bool(config.AllowEveryoneIfNoACL),
+		Image: n.store.Image, SuperUsers: config.ParseSuperUsers(v.String(config.SuperUsers)),
+		AllowIfNone: v.Bool(config.AllowEveryoneIfNoACL),
 	})
 }
 
@@ -37,7 +38,13 @@ func (n *Node) secureListeners() ([]broker.Listener, error) {
 }
 
 func (n *Node) listenerSecurity() listener.Security {
-	return listener.Security{Static: n.cfg.static, Image: n.store.Image, Clock: n.clock, Secrets: n.cfg.secrets, Log: n.log}
+	return listener.Security{
+		Static:  n.cfg.static,
+		Image:   n.store.Image,
+		Clock:   n.clock,
+		Secrets: n.cfg.secrets,
+		Log:     n.log,
+	}
 }
 
 // isLoopback reports whether the host of address is a loopback IP or "localhost". It does not
@@ -66,7 +73,10 @@ func (n *Node) createBootstrapUser(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, bootstrapTimeout, messages.ErrTimedOut)
 	defer cancel()
-	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.Name, Mechanism: u.Mechanism, Set: c}}})
+	out := n.controller.Submit(ctx, messages.NodeRequester(n.cfg.NodeID, "bootstrap"), messages.AlterScram{
+		OnlyFirst: true,
+		Changes:   []messages.ScramChange{{User: u.Name, Mechanism: u.Mechanism, Set: c}},
+	})
 	if err := out.Failure(); err != nil {
 		return fmt.Errorf("create the first SCRAM user: %w", err)
 	}

@@ -44,9 +44,14 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 		admin := n.DialAs(t, "admin")
 		const mirror = messages.ACLClusterMirror
 		topics := func(r messages.ACLOperation) []kmsg.CreateACLsRequestCreation {
-			return []kmsg.CreateACLsRequestCreation{nodetest.Allow("", mirror, "m", r), nodetest.Allow("", messages.ACLTopic, "t", messages.ACLAlterConfigs)}
+			return []kmsg.CreateACLsRequestCreation{
+				nodetest.Allow("", mirror, "m", r),
+				nodetest.Allow("", messages.ACLTopic, "t", messages.ACLAlterConfigs),
+			}
 		}
-		cluster := []kmsg.CreateACLsRequestCreation{nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLClusterAction)}
+		cluster := []kmsg.CreateACLsRequestCreation{
+			nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLClusterAction),
+		}
 		on := func(op messages.ACLOperation) []kmsg.CreateACLsRequestCreation {
 			return []kmsg.CreateACLsRequestCreation{nodetest.Allow("", mirror, "m", op)}
 		}
@@ -67,20 +72,53 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 			needs   []kmsg.CreateACLsRequestCreation
 			refused int16
 		}{
-			{"create", &wire.CreateClusterMirrorRequest{MirrorName: "m", Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{Name: "bootstrap.servers", Value: &bootstrap}}}, on(messages.ACLCreate), forbidden},
-			{"describe", &wire.DescribeClusterMirrorsRequest{MirrorNames: []string{"m"}}, on(messages.ACLDescribe), forbidden},
-			{"start", &wire.StartMirrorTopicsRequest{MirrorName: "m", Topics: []wire.StartMirrorTopicsRequestTopicData{{TopicName: "t"}}}, topics(messages.ACLAlter), forbidden},
-			{"stop", &wire.StopMirrorTopicsRequest{MirrorName: "m", Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}}}, topics(messages.ACLAlter), forbidden},
-			{"pause", &wire.PauseMirrorTopicsRequest{MirrorName: "m", Topics: []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "t"}}}, topics(messages.ACLAlter), forbidden},
-			{"resume", &wire.ResumeMirrorTopicsRequest{MirrorName: "m", Topics: []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "t"}}}, topics(messages.ACLAlter), forbidden},
-			{"recover", &wire.RecoverMirrorTopicsRequest{MirrorName: "m", Topics: []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "t"}}}, topics(messages.ACLAlter), forbidden},
+			{
+				"create", &wire.CreateClusterMirrorRequest{
+					MirrorName: "m", Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{
+						Name: "bootstrap.servers", Value: &bootstrap,
+					}},
+				}, on(messages.ACLCreate), forbidden,
+			},
+			{
+				"describe", &wire.DescribeClusterMirrorsRequest{MirrorNames: []string{"m"}},
+				on(messages.ACLDescribe), forbidden,
+			},
+			{
+				"start", &wire.StartMirrorTopicsRequest{
+					MirrorName: "m", Topics: []wire.StartMirrorTopicsRequestTopicData{{TopicName: "t"}},
+				}, topics(messages.ACLAlter), forbidden,
+			},
+			{
+				"stop", &wire.StopMirrorTopicsRequest{
+					MirrorName: "m", Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}},
+				}, topics(messages.ACLAlter), forbidden,
+			},
+			{
+				"pause", &wire.PauseMirrorTopicsRequest{
+					MirrorName: "m", Topics: []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "t"}},
+				}, topics(messages.ACLAlter), forbidden,
+			},
+			{
+				"resume", &wire.ResumeMirrorTopicsRequest{
+					MirrorName: "m", Topics: []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "t"}},
+				}, topics(messages.ACLAlter), forbidden,
+			},
+			{
+				"recover", &wire.RecoverMirrorTopicsRequest{
+					MirrorName: "m", Topics: []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "t"}},
+				}, topics(messages.ACLAlter), forbidden,
+			},
 			{"describe configs", func() kmsg.Request {
 				req := kmsg.NewPtrDescribeConfigsRequest()
-				req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: "m"}}
+				req.Resources = []kmsg.DescribeConfigsRequestResource{{
+					ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: "m",
+				}}
 				return req
 			}(), on(messages.ACLDescribeConfigs), forbidden},
 			{"alter configs", config(func(r *kmsg.IncrementalAlterConfigsRequestResource) {
-				r.Configs = []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "bootstrap.servers", Value: &bootstrap}}
+				r.Configs = []kmsg.IncrementalAlterConfigsRequestResourceConfig{{
+					Name: "bootstrap.servers", Value: &bootstrap,
+				}}
 			}), on(messages.ACLAlterConfigs), forbidden},
 			{"replace configs", func() kmsg.Request {
 				req := kmsg.NewPtrAlterConfigsRequest()
@@ -91,11 +129,21 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 				req.Resources = append(req.Resources, res)
 				return req
 			}(), on(messages.ACLAlterConfigs), forbidden},
-			{"apply", &wire.ApplyClusterMirrorRequest{MirrorName: "m", DryRun: true, Config: []wire.ApplyClusterMirrorRequestDeclaredConfig{{Name: "bootstrap.servers", Value: &bootstrap}}}, on(messages.ACLAlterConfigs), forbidden},
+			{
+				"apply", &wire.ApplyClusterMirrorRequest{
+					MirrorName: "m", DryRun: true, Config: []wire.ApplyClusterMirrorRequestDeclaredConfig{{
+						Name: "bootstrap.servers", Value: &bootstrap,
+					}},
+				}, on(messages.ACLAlterConfigs), forbidden,
+			},
 			{"plan", &wire.PlanMirrorStartRequest{MirrorName: "m"}, on(messages.ACLDescribe), forbidden},
-			{"check", &wire.CheckMirrorSourceRequest{MirrorName: "m", ConnectionOnly: true}, on(messages.ACLAlter), forbidden},
+			{
+				"check", &wire.CheckMirrorSourceRequest{MirrorName: "m", ConnectionOnly: true},
+				on(messages.ACLAlter), forbidden,
+			},
 			{"read the metadata log", &wire.ReadMetadataLogRequest{MaxBytes: 1}, []kmsg.CreateACLsRequestCreation{
-				nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe), nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs),
+				nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe),
+				nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs),
 			}, clusterForbidden},
 			{"read states", &wire.ReadMirrorStatesRequest{MirrorName: "m"}, cluster, clusterForbidden},
 			{"write states", &wire.WriteMirrorStatesRequest{MirrorName: "m"}, cluster, clusterForbidden},
@@ -133,11 +181,16 @@ func TestACLsPersistAndFilterListings(t *testing.T) {
 		for _, name := range []string{"seen", "hidden"} {
 			testkit.CreateTopic(t, admin, name, 1, 1)
 			m := "mirror-" + name
-			resp, err := admin.SeedBrokers()[0].Request(t.Context(), &wire.CreateClusterMirrorRequest{MirrorName: m, Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:1")}}})
+			resp, err := admin.SeedBrokers()[0].Request(t.Context(), &wire.CreateClusterMirrorRequest{
+				MirrorName: m, Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{
+					Name: "bootstrap.servers", Value: new("127.0.0.1:1"),
+				}},
+			})
 			require.NoError(t, err)
 			require.Zero(t, resp.(*wire.CreateClusterMirrorResponse).ErrorCode)
 		}
-		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "seen", messages.ACLWrite), nodetest.Allow("alice", messages.ACLClusterMirror, "mirror-seen", messages.ACLDescribe))
+		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "seen", messages.ACLWrite),
+			nodetest.Allow("alice", messages.ACLClusterMirror, "mirror-seen", messages.ACLDescribe))
 		nodetest.Stop(t, n)
 		n = nodetest.StartWithUsers(t, dir)
 		alice := n.DialAs(t, "alice")
@@ -147,9 +200,12 @@ func TestACLsPersistAndFilterListings(t *testing.T) {
 		resp, err := alice.SeedBrokers()[0].Request(t.Context(), &wire.ListClusterMirrorsRequest{})
 		require.NoError(t, err)
 		require.Len(t, resp.(*wire.ListClusterMirrorsResponse).Mirrors, 1)
-		require.NoError(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "seen", Value: []byte("v")}).FirstErr(), "WRITE on a topic permits InitProducerId")
-		require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "hidden", Value: []byte("v")}).FirstErr(), kerr.TopicAuthorizationFailed)
-		require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "nothing", Value: []byte("v")}).FirstErr(), kerr.TopicAuthorizationFailed)
+		require.NoError(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "seen", Value: []byte("v")}).FirstErr(),
+			"WRITE on a topic permits InitProducerId")
+		require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "hidden", Value: []byte("v")}).FirstErr(),
+			kerr.TopicAuthorizationFailed)
+		require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "nothing", Value: []byte("v")}).FirstErr(),
+			kerr.TopicAuthorizationFailed)
 		req := kmsg.NewPtrMetadataRequest()
 		req.IncludeTopicAuthorizedOperations = true
 		req.Topics = []kmsg.MetadataRequestTopic{{Topic: new("seen")}}
@@ -187,10 +243,13 @@ func TestAdminServerRequiresPasswordExceptForHealthCheck(t *testing.T) {
 
 func TestUserNamesWithSpecialCharactersGetOwnACLsAndQuotas(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256", nodetest.EnableACLs, "super.users=User:ANONYMOUS")
+		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+			"sasl.enabled.mechanisms=SCRAM-SHA-256", nodetest.EnableACLs, "super.users=User:ANONYMOUS")
 		admin := nodetest.Dial(t, n.Kafka())
 		adm := kadm.NewClient(admin)
-		names := []string{"CN=Duke\\, Jr.,OU=a+b", "Łučić 用户", "a:b", "User:a", "user*", " both ", "a\tb\"c'd", "kafka-cluster", "0"}
+		names := []string{
+			"CN=Duke\\, Jr.,OU=a+b", "Łučić 用户", "a:b", "User:a", "user*", " both ", "a\tb\"c'd", "kafka-cluster", "0",
+		}
 		as := map[string]*kgo.Client{}
 		for i, name := range names {
 			topic := "t" + string(rune('0'+i))
@@ -198,16 +257,22 @@ func TestUserNamesWithSpecialCharactersGetOwnACLsAndQuotas(t *testing.T) {
 			require.NoError(t, err)
 			nodetest.SetSCRAM(t, admin, name, "pass-4711")
 			nodetest.CreateACLs(t, admin, nodetest.Allow(name, messages.ACLTopic, topic, messages.ACLDescribe))
-			res, err := adm.AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &name}}, Ops: []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: float64(1000 + i)}}}})
+			res, err := adm.AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
+				Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &name}},
+				Ops:    []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: float64(1000 + i)}},
+			}})
 			require.NoError(t, err)
 			require.NoError(t, res[0].Err, "%q", name)
-			as[name] = nodetest.Dial(t, n.Addr("SASL_PLAINTEXT"), kgo.SASL(scram.Auth{User: name, Pass: "pass-4711"}.AsSha256Mechanism()))
+			as[name] = nodetest.Dial(t, n.Addr("SASL_PLAINTEXT"),
+				kgo.SASL(scram.Auth{User: name, Pass: "pass-4711"}.AsSha256Mechanism()))
 		}
 		for i, name := range names {
 			topics, err := kadm.NewClient(as[name]).ListTopics(t.Context())
 			require.NoError(t, err, "%q", name)
 			require.Equal(t, []string{"t" + string(rune('0'+i))}, topics.Names(), "%q", name)
-			quotas, err := adm.DescribeClientQuotas(t.Context(), true, []kadm.DescribeClientQuotaComponent{{Type: "user", MatchName: &name, MatchType: kmsg.QuotasMatchTypeExact}})
+			quotas, err := adm.DescribeClientQuotas(t.Context(), true, []kadm.DescribeClientQuotaComponent{{
+				Type: "user", MatchName: &name, MatchType: kmsg.QuotasMatchTypeExact,
+			}})
 			require.NoError(t, err)
 			require.Len(t, quotas, 1, "%q", name)
 			require.EqualValues(t, 1000+i, quotas[0].Values[0].Value)

@@ -47,7 +47,8 @@ func TestShareConsumerContinuesAfterARestart(t *testing.T) {
 
 		// consume returns the next deliveries as offset/count. It releases offset 5 and rejects offset 6.
 		consume := func(want int) (got []string) {
-			consumer := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t"), kgo.ShareMaxRecords(100))
+			consumer := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t"),
+				kgo.ShareMaxRecords(100))
 			defer consumer.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer cancel()
@@ -84,7 +85,9 @@ func TestMalformedShareRequestsChangeNothing(t *testing.T) {
 		nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
 		require.Zero(t, setShareStart(t, cl, 0))
 		long := strings.Repeat("g", 1<<15)
-		joined, err := (&kmsg.ShareGroupHeartbeatRequest{GroupID: long, MemberID: "m", SubscribedTopicNames: []string{"t"}}).RequestWith(t.Context(), cl.SeedBrokers()[0])
+		joined, err := (&kmsg.ShareGroupHeartbeatRequest{
+			GroupID: long, MemberID: "m", SubscribedTopicNames: []string{"t"},
+		}).RequestWith(t.Context(), cl.SeedBrokers()[0])
 		require.NoError(t, err)
 		require.Equal(t, kerr.InvalidGroupID.Code, joined.ErrorCode, "the ID does not fit in a record key")
 		topics, err := kadm.NewClient(cl).ListTopics(t.Context(), "t")
@@ -94,8 +97,12 @@ func TestMalformedShareRequestsChangeNothing(t *testing.T) {
 		fetch := func(acks ...ack) kmsg.ShareFetchResponseTopicPartition {
 			wait := map[bool]int32{true: 60_000}[epoch == 0] // the first fetch loads the share-partition
 			resp, err := (&kmsg.ShareFetchRequest{
-				GroupID: new("g"), MemberID: new("m"), ShareSessionEpoch: epoch, MaxRecords: math.MaxInt32, MaxBytes: math.MaxInt32, MaxWaitMillis: wait,
-				Topics: []kmsg.ShareFetchRequestTopic{{TopicID: topics["t"].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{AcknowledgementBatches: acks}}}},
+				GroupID: new("g"), MemberID: new("m"), ShareSessionEpoch: epoch, MaxRecords: math.MaxInt32,
+				MaxBytes: math.MaxInt32, MaxWaitMillis: wait,
+				Topics: []kmsg.ShareFetchRequestTopic{{
+					TopicID:    topics["t"].ID,
+					Partitions: []kmsg.ShareFetchRequestTopicPartition{{AcknowledgementBatches: acks}},
+				}},
 			}).RequestWith(t.Context(), cl.SeedBrokers()[0])
 			require.NoError(t, err)
 			require.Zero(t, resp.ErrorCode)
@@ -107,12 +114,14 @@ func TestMalformedShareRequestsChangeNothing(t *testing.T) {
 			return ack{FirstOffset: first, LastOffset: last, AcknowledgeTypes: types}
 		}
 		for _, acks := range [][]ack{
-			{batch(5, 4, 1)}, {batch(-1, 4, 1)}, {batch(0, math.MaxInt64, 1)}, {batch(0, 4)}, {batch(0, 4, 1, 1)}, {batch(0, 4, 9)}, {batch(0, 4, 4)}, {batch(0, 4, 1), batch(4, 5, 1)},
+			{batch(5, 4, 1)}, {batch(-1, 4, 1)}, {batch(0, math.MaxInt64, 1)}, {batch(0, 4)}, {batch(0, 4, 1, 1)},
+			{batch(0, 4, 9)}, {batch(0, 4, 4)}, {batch(0, 4, 1), batch(4, 5, 1)},
 		} {
 			require.Equal(t, kerr.InvalidRequest.Code, fetch(acks...).AcknowledgeErrorCode, "%v", acks)
 		}
 		require.Equal(t, kerr.InvalidRecordState.Code, fetch(batch(0, math.MaxInt64-1, 0)).AcknowledgeErrorCode)
-		require.EqualValues(t, 2, fetch(batch(0, 9, 2)).AcquiredRecords[0].DeliveryCount, "the member still held all records")
+		require.EqualValues(t, 2, fetch(batch(0, 9, 2)).AcquiredRecords[0].DeliveryCount,
+			"the member still held all records")
 	})
 }
 
@@ -146,11 +155,16 @@ func TestShareFetchNeedsReadOnTheTopicAndCountsItsBytes(t *testing.T) {
 		require.Zero(t, setShareStart(t, admin, 0))
 		topics, err := kadm.NewClient(admin).ListTopics(t.Context(), "t")
 		require.NoError(t, err)
-		fetchWithRead := func(kind kmsg.ACLResourceType, name string, waitMillis int32) kmsg.ShareFetchResponseTopicPartition {
-			nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLResourceType(kind), name, messages.ACLOperation(kmsg.ACLOperationRead)))
+		fetchWithRead := func(
+			kind kmsg.ACLResourceType, name string, waitMillis int32,
+		) kmsg.ShareFetchResponseTopicPartition {
+			nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLResourceType(kind), name,
+				messages.ACLOperation(kmsg.ACLOperationRead)))
 			resp, err := (&kmsg.ShareFetchRequest{
 				GroupID: new("g"), MemberID: new("m"), MaxRecords: 10, MaxBytes: 1 << 20, MaxWaitMillis: waitMillis,
-				Topics: []kmsg.ShareFetchRequestTopic{{TopicID: topics["t"].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}},
+				Topics: []kmsg.ShareFetchRequestTopic{{
+					TopicID: topics["t"].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}},
+				}},
 			}).RequestWith(t.Context(), alice.SeedBrokers()[0])
 			require.NoError(t, err)
 			require.Zero(t, resp.ErrorCode)

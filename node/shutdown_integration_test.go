@@ -33,7 +33,8 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	addresses := c.Addrs()
 	p := startProducer(t, addresses, partitions)
 	for _, id := range []messages.NodeID{1, 2, 3} {
-		led := placement.TransferableLeaders(c.Nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
+		led := placement.TransferableLeaders(c.Nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3},
+			func(messages.NodeID, messages.PartitionKey) bool { return true })
 		c.Stop(id)
 		var other *nodetest.Node
 		for _, n := range c.Nodes {
@@ -64,7 +65,8 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	require.NotEmpty(t, c.Logs.FilterMessage("handed over leadership to other nodes").All())
 	acked := p.stop()
 	t.Logf("%d records acknowledged, longest gap %s", len(acked), p.maxLatency())
-	cl = testkit.Client(t, c.Nodes[1].Kafka(), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+	cl = testkit.Client(t, c.Nodes[1].Kafka(), kgo.ConsumeTopics("t"),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	count := map[string]int{}
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
@@ -95,7 +97,8 @@ func TestClientsAreSentToANodeWithStaleDNSOnlyIfNoOtherCanLead(t *testing.T) {
 				err = fmt.Errorf("the brokers are %v", m.Brokers.NodeIDs())
 			}
 			for _, p := range m.Topics[topic].Partitions {
-				if len(p.ISR) != len(p.Replicas) || p.Leader < 0 || (p.Leader == int32(restarted) && len(p.Replicas) > 1) {
+				if len(p.ISR) != len(p.Replicas) || p.Leader < 0 ||
+					(p.Leader == int32(restarted) && len(p.Replicas) > 1) {
 					err = fmt.Errorf("%+v", p)
 				}
 			}
@@ -105,7 +108,8 @@ func TestClientsAreSentToANodeWithStaleDNSOnlyIfNoOtherCanLead(t *testing.T) {
 	c.Stop(restarted)
 	require.NoError(t, c.TryStart(restarted, "kagami.dns.cache.ms=3600000"))
 	testkit.Await(t, "a node that waits only for DNS", func() error {
-		if err := c.Nodes[restarted].Queries().Ready(t.Context()); err == nil || !strings.Contains(err.Error(), "earlier address") {
+		if err := c.Nodes[restarted].Queries().Ready(t.Context()); err == nil ||
+			!strings.Contains(err.Error(), "earlier address") {
 			return fmt.Errorf("the readiness check returns: %w", err)
 		}
 		return nil
@@ -122,7 +126,9 @@ func TestClientsAreSentToANodeWithStaleDNSOnlyIfNoOtherCanLead(t *testing.T) {
 	require.NoError(t, c.TryStart(restarted, "kagami.dns.cache.ms=3000"))
 	testkit.Await(t, "a ready node", func() error { return c.Nodes[restarted].Queries().Ready(t.Context()) })
 	testkit.Eventually(t, func() bool {
-		return !slices.ContainsFunc(c.Nodes[1].Store.Image().Topic("t").Partitions, func(p metadata.Partition) bool { return p.Leader != p.Replicas[0] })
+		return !slices.ContainsFunc(c.Nodes[1].Store.Image().Topic("t").Partitions, func(p metadata.Partition) bool {
+			return p.Leader != p.Replicas[0]
+		})
 	}, "the preferred leaders")
 }
 
@@ -150,7 +156,9 @@ func startProducer(t *testing.T, addresses []string, partitions int) *steadyProd
 			for i := 0; ctx.Err() == nil; i++ {
 				value := fmt.Sprintf("%d/%d", n, i)
 				began := time.Now()
-				err := cl.ProduceSync(context.WithoutCancel(ctx), &kgo.Record{Topic: "t", Partition: int32(n), Value: []byte(value)}).FirstErr()
+				err := cl.ProduceSync(context.WithoutCancel(ctx), &kgo.Record{
+					Topic: "t", Partition: int32(n), Value: []byte(value),
+				}).FirstErr()
 				p.mu.Lock()
 				if err != nil {
 					p.failed = errors.Join(p.failed, fmt.Errorf("%s: %w", value, err))

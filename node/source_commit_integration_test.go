@@ -29,7 +29,8 @@ func TestKafkaCommitIsConfirmedOnThreeNodes(t *testing.T) {
 			testkit.CreateTopic(t, cl, "c", 3, 1)
 			dst, _, _ := c.Connect(3)
 			nodetest.CreateMirror(t, dst, "m", map[string]*string{"bootstrap.servers": new(source.Bootstrap())})
-			results, err := dst.StartMirrorTopics(t.Context(), "m", nil, client.StartOptions{IncludePatterns: []string{"t", "c"}})
+			results, err := dst.StartMirrorTopics(t.Context(), "m", nil,
+				client.StartOptions{IncludePatterns: []string{"t", "c"}})
 			require.NoError(t, errors.Join(err, results.Err()))
 			settle()
 
@@ -67,7 +68,8 @@ func TestCommitThatIsOpenOnKafkaIsRefusedOnThreeNodes(t *testing.T) {
 		_, _, err := failover.Preview(t.Context(), dst, failover.Options{Topics: []string{"t"}})
 		return err
 	})
-	_, err = failover.Switchover(t.Context(), dst, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
+	_, err = failover.Switchover(t.Context(), dst,
+		failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
 	require.NoError(t, err)
 	requireAnswers(t, strings.Join(c.Addrs(), ","), confirmed, refused)
 }

@@ -45,7 +45,8 @@ func txnVersion(version int) kgo.Opt {
 
 func newSourceProducer(t *testing.T, source, id string, version int) sourceProducer {
 	t.Helper()
-	cl := testkit.Client(t, source, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()), txnVersion(version))
+	cl := testkit.Client(t, source, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		txnVersion(version))
 	return sourceProducer{t, cl, id, version}
 }
 
@@ -99,7 +100,8 @@ func (c committable) endTxn(t *testing.T, cl *kgo.Client, commit bool) (result e
 	return result
 }
 
-// requireAnswers repeats commits with both request versions, because a restored Flink job does not use the original one.
+// requireAnswers repeats commits with both request versions, because a restored Flink job does not use the original
+// one.
 func requireAnswers(t *testing.T, address string, confirmed, refused []committable) {
 	t.Helper()
 	for version := 1; version <= 2; version++ {
@@ -166,14 +168,16 @@ func TestSourceCommitIsConfirmedAfterSwitchover(t *testing.T) {
 		settle()
 		requireAnswers(t, p.Dst.Kafka(), nil, confirmed) // the source still decides
 
-		_, err := failover.Switchover(t.Context(), p.Mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}})
+		_, err := failover.Switchover(t.Context(), p.Mirrors,
+			failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}})
 		require.NoError(t, err)
 		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
 
 		for _, c := range append(confirmed, refused...) { // as Flink does to abort lingering transactions
 			newRawTxn(t, p.DstClient, c.id)
 		}
-		require.NoError(t, writeTxn(t.Context(), txnClient(t, "busy", time.Minute, p.Dst.Kafka()), "t", 2, "local", true))
+		require.NoError(t, writeTxn(t.Context(), txnClient(t, "busy", time.Minute, p.Dst.Kafka()), "t",
+			2, "local", true))
 		p.RestartDestination()
 		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
 	})
@@ -187,14 +191,18 @@ func loseTail(t *testing.T, src string, dst *client.Client, version int) (confir
 	busy.commit("t", "c")
 	settle()
 	second := busy.commit("t", "c")
-	confirmed = []committable{producer("sink-0-1").commit("t", "c"), producer("sink-1-1").commit("t"), producer("pooled").commit("c")}
+	confirmed = []committable{
+		producer("sink-0-1").commit("t", "c"), producer("sink-1-1").commit("t"), producer("pooled").commit("c"),
+	}
 	if version == 2 {
 		confirmed = append(confirmed, second)
 	}
 	open := producer("sink-2-1").write("t")
 	settle()
 	pauseTopic(t, dst, "c")
-	refused = []committable{open, producer("sink-0-2").commit("t", "c"), producer("pooled").commit("c"), busy.commit("c")}
+	refused = []committable{
+		open, producer("sink-0-2").commit("t", "c"), producer("pooled").commit("c"), busy.commit("c"),
+	}
 	time.Sleep(2 * time.Second)
 	return confirmed, refused
 }
@@ -208,7 +216,9 @@ func TestSourceCommitIsConfirmedOnlyIfTheFailoverKeptIt(t *testing.T) {
 				confirmed, refused := loseTail(t, p.Src.Kafka(), p.Mirrors, version)
 				end := time.Now()
 				nodetest.Stop(t, p.Src)
-				preview, _, err := failover.Preview(t.Context(), p.Mirrors, failover.Options{Topics: []string{".*"}, Latest: latest})
+				preview, _, err := failover.Preview(t.Context(), p.Mirrors, failover.Options{
+					Topics: []string{".*"}, Latest: latest,
+				})
 				require.NoError(t, err)
 				report := failOver(t, p.Mirrors, latest)
 				for _, r := range []*failover.Report{preview, report} { // "c" was paused 4 s before the end
@@ -250,7 +260,8 @@ func TestRetriedCommitNeedsTheEndOfTheSource(t *testing.T) {
 	}
 }
 
-// A producer's retry can arrive as soon as the topics are writable, which is before the switchover has checked for loss.
+// A producer's retry can arrive as soon as the topics are writable, which is before the switchover has checked for
+// loss.
 func TestRetriedCommitWaitsForTheEndOfTheSwitchover(t *testing.T) {
 	for _, completes := range []bool{true, false} {
 		t.Run(fmt.Sprint("completes ", completes), func(t *testing.T) {
@@ -261,7 +272,8 @@ func TestRetriedCommitWaitsForTheEndOfTheSwitchover(t *testing.T) {
 				last := producer.commit("t")
 				settle()
 				step := func(retire bool) error {
-					results, err := p.Mirrors.StopMirrorTopicsWith(t.Context(), "m", []string{"t", "c"}, client.StopOptions{Switchover: true, Retire: retire})
+					results, err := p.Mirrors.StopMirrorTopicsWith(t.Context(), "m", []string{"t", "c"},
+						client.StopOptions{Switchover: true, Retire: retire})
 					return errors.Join(err, results.Err())
 				}
 				require.NoError(t, step(false))
@@ -292,11 +304,13 @@ func TestCommitThatTheSourceHasNotMadeIsRefusedAfterSwitchover(t *testing.T) {
 		confirmed := []committable{producer("done").commit("t")}
 		refused := []committable{producer("open").write("unmirrored"), producer("aborted").abort("unmirrored")}
 		slow := newSourceProducer(t, p.Src.Kafka(), "timed-out", 1)
-		slow.cl = testkit.Client(t, p.Src.Kafka(), kgo.TransactionalID(slow.id), kgo.TransactionTimeout(3*time.Second), kgo.RecordPartitioner(kgo.ManualPartitioner()), txnVersion(1))
+		slow.cl = testkit.Client(t, p.Src.Kafka(), kgo.TransactionalID(slow.id), kgo.TransactionTimeout(3*time.Second),
+			kgo.RecordPartitioner(kgo.ManualPartitioner()), txnVersion(1))
 		slow.commit("t")
 		refused = append(refused, slow.write("c"))
 		time.Sleep(20 * time.Second)
-		_, err := failover.Switchover(t.Context(), p.Mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
+		_, err := failover.Switchover(t.Context(), p.Mirrors,
+			failover.SwitchoverOptions{Options: failover.Options{Topics: []string{"t"}}})
 		require.NoError(t, err)
 		requireAnswers(t, p.Dst.Kafka(), confirmed, refused)
 	})
@@ -351,7 +365,8 @@ func TestCommitFromBeforeTheSourcesOwnFailoverIsRefused(t *testing.T) {
 		nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(p.Dst.Kafka())})
 		nodetest.StartTopics(t, mirrors, p.Dst, "m", "t", "c")
 		settle()
-		_, err := failover.Switchover(t.Context(), mirrors, failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}})
+		_, err := failover.Switchover(t.Context(), mirrors,
+			failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}})
 		require.NoError(t, err)
 		requireAnswers(t, third.Kafka(), []committable{own}, lost)
 	})
@@ -364,7 +379,8 @@ func TestSourceCommitNeedsWriteOnTheTransactionalID(t *testing.T) {
 		settle()
 		failOver(t, p.Mirrors, false)
 		require.NoError(t, c.endTxn(t, p.DstClient, true))
-		nodetest.CreateACLs(t, p.DstClient, nodetest.Allow("ANONYMOUS", messages.ACLTransactionalID, c.id, messages.ACLOperation(kmsg.ACLOperationDescribe)))
+		nodetest.CreateACLs(t, p.DstClient, nodetest.Allow("ANONYMOUS", messages.ACLTransactionalID, c.id,
+			messages.ACLOperation(kmsg.ACLOperationDescribe)))
 		require.ErrorIs(t, c.endTxn(t, p.DstClient, true), kerr.TransactionalIDAuthorizationFailed)
 	})
 }
@@ -372,7 +388,8 @@ func TestSourceCommitNeedsWriteOnTheTransactionalID(t *testing.T) {
 // Like Flink, a job takes a new transactional ID for each checkpoint. The node has room for about 200.
 func TestJobWithEverNewTransactionalIDsLeavesRoomForOthers(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		n := nodetest.Start(t, t.TempDir(), "kagami.coordinator.max.bytes=100000", "transaction.state.log.num.partitions=4")
+		n := nodetest.Start(t, t.TempDir(), "kagami.coordinator.max.bytes=100000",
+			"transaction.state.log.num.partitions=4")
 		_, cl, _ := nodetest.Connect(t, n.Kafka())
 		nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
 		quiet := newSourceProducer(t, n.Kafka(), "quiet", 1)

@@ -69,7 +69,8 @@ type relayedPair struct {
 func newRelayedPair(t *testing.T, source ...string) *relayedPair {
 	t.Helper()
 	w := &relayedPair{relay: newRelay(t)}
-	src := nodetest.Start(t, t.TempDir(), append(source, "listeners=PLAINTEXT://127.0.0.1:0,MIRROR://127.0.0.1:0", "advertised.listeners=MIRROR://"+w.relay.Addr())...)
+	src := nodetest.Start(t, t.TempDir(), append(source, "listeners=PLAINTEXT://127.0.0.1:0,MIRROR://127.0.0.1:0",
+		"advertised.listeners=MIRROR://"+w.relay.Addr())...)
 	w.relay.to.Store(new(src.Addr("MIRROR")))
 	core, logs := observer.New(zap.DebugLevel)
 	dst := nodetest.StartWithLogger(t, zap.New(core), t.TempDir())
@@ -103,7 +104,8 @@ func (p *relayedPair) describePartition() client.DescribedPartition {
 func scramConfigs(user, password string) map[string]string {
 	return map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-256",
-		"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="` + user + `" password="` + password + `";`,
+		"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="` + user +
+			`" password="` + password + `";`,
 	}
 }
 
@@ -114,28 +116,36 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const session = 2 * time.Second
 		w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT",
-			"sasl.enabled.mechanisms=SCRAM-SHA-256", fmt.Sprintf("connections.max.reauth.ms=%d", session.Milliseconds()))
+			"sasl.enabled.mechanisms=SCRAM-SHA-256",
+			fmt.Sprintf("connections.max.reauth.ms=%d", session.Milliseconds()))
 		nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
 		nodetest.SetSCRAM(t, w.SrcClient, "app", "app-4711")
 		w.startMirror(scramConfigs("mirror", "mirror-4711"))
 		before := w.relay.connections()
 		began := time.Now()
 		app := func(opts ...kgo.Opt) *kgo.Client {
-			return nodetest.Dial(t, w.Src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
-				kgo.Dialer(func(ctx context.Context, protocol, _ string) (net.Conn, error) { // connect directly, so that the proxy counts only the mirror's connections
-					return network.Dial(ctx, protocol, w.Src.Addr("MIRROR"))
-				}))...)
+			return nodetest.Dial(t, w.Src.Addr("MIRROR"),
+				append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()),
+					kgo.RequestRetries(5),
+					kgo.Dialer(func(ctx context.Context, protocol, _ string) (net.Conn, error) {
+						// Connect directly, so that the proxy counts only the mirror's connections.
+						return network.Dial(ctx, protocol, w.Src.Addr("MIRROR"))
+					}))...)
 		}
 		var start kadm.Offsets
 		start.AddOffset("t", 0, 0, -1)
-		testkit.Await(t, "the source's coordinator", func() error { return kadm.NewClient(w.SrcClient).CommitAllOffsets(t.Context(), "g", start) })
+		testkit.Await(t, "the source's coordinator", func() error {
+			return kadm.NewClient(w.SrcClient).CommitAllOffsets(t.Context(), "g", start)
+		})
 		producer := app(kgo.DefaultProduceTopic("t"))
-		consumer := app(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+		consumer := app(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"),
+			kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 		const first = 10 // records that newRelayedPair produced
 		sent := 0
 		seen := map[int64]int{}
 		for until := began.Add(5 * session); time.Now().Before(until); sent++ {
-			require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Value: []byte(strconv.Itoa(sent))}).FirstErr())
+			require.NoError(t,
+				producer.ProduceSync(t.Context(), &kgo.Record{Value: []byte(strconv.Itoa(sent))}).FirstErr())
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 			polled := consumer.PollFetches(ctx)
 			cancel()
@@ -162,8 +172,10 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 		// A mirror keeps one fetch connection and a few admin connections per broker.
 		const each = 4
 		sessions := int(time.Since(began)/session) + 1
-		require.LessOrEqual(t, w.relay.connections()-before, each*sessions, "new connections over %d sessions", sessions)
-		t.Logf("%d records, %d new connections of the mirror over %d sessions", sent, w.relay.connections()-before, sessions)
+		require.LessOrEqual(t, w.relay.connections()-before, each*sessions, "new connections over %d sessions",
+			sessions)
+		t.Logf("%d records, %d new connections of the mirror over %d sessions",
+			sent, w.relay.connections()-before, sessions)
 	})
 }
 
@@ -181,9 +193,12 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 		}
 		old := pki.NewAuthority(t)
 		put(old, time.Now().Add(time.Hour))
-		w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SSL", "listener.name.mirror.ssl.client.auth=required",
-			"listener.name.mirror.ssl.keystore.type=PEM", "listener.name.mirror.ssl.keystore.location="+file("source.pem"),
-			"listener.name.mirror.ssl.truststore.type=PEM", "listener.name.mirror.ssl.truststore.location="+file("trust.pem"))
+		w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SSL",
+			"listener.name.mirror.ssl.client.auth=required",
+			"listener.name.mirror.ssl.keystore.type=PEM",
+			"listener.name.mirror.ssl.keystore.location="+file("source.pem"),
+			"listener.name.mirror.ssl.truststore.type=PEM",
+			"listener.name.mirror.ssl.truststore.location="+file("trust.pem"))
 		w.startMirror(map[string]string{
 			"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file("trust.pem"),
 			"ssl.keystore.type": "PEM", "ssl.keystore.location": file("mirror.pem"),
@@ -213,7 +228,8 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 // once its config is updated, and never reveals either password.
 func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT", "sasl.enabled.mechanisms=SCRAM-SHA-256", "connections.max.reauth.ms=1000")
+		w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT",
+			"sasl.enabled.mechanisms=SCRAM-SHA-256", "connections.max.reauth.ms=1000")
 		nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
 		w.startMirror(scramConfigs("mirror", "mirror-4711"))
 		nodetest.SetSCRAM(t, w.SrcClient, "mirror", "other-0815")
@@ -232,15 +248,19 @@ func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 			return false
 		})
 		t.Log(reason, w.describePartition().State, w.describePartition().ErrorText)
-		require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"), "nothing is mirrored while authentication fails")
-		altered := nodetest.AlterMirror(t, w.DstClient, "m", map[string]*string{"sasl.jaas.config": new(scramConfigs("mirror", "other-0815")["sasl.jaas.config"])})
+		require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"),
+			"nothing is mirrored while authentication fails")
+		altered := nodetest.AlterMirror(t, w.DstClient, "m",
+			map[string]*string{"sasl.jaas.config": new(scramConfigs("mirror", "other-0815")["sasl.jaas.config"])})
 		require.Zero(t, altered.ErrorCode, "%v", altered.ErrorMessage)
 		w.AwaitCaughtUp("t")
 		require.Equal(t, messages.StateMirroring.String(), w.describePartition().State)
 
 		describe := kmsg.NewPtrDescribeConfigsRequest()
 		describe.IncludeSynonyms = true
-		describe.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: "m"}}
+		describe.Resources = []kmsg.DescribeConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: "m",
+		}}
 		described, err := describe.RequestWith(t.Context(), w.DstClient)
 		require.NoError(t, err)
 		output := fmt.Sprintf("%+v %+v", described.Resources[0].Configs, w.describePartition())

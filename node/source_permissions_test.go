@@ -31,7 +31,8 @@ func (m *restrictedMirror) changeConfig() func() error {
 	m.T.Helper()
 	m.value++
 	want := strconv.FormatInt(3_600_000+m.value, 10)
-	res, err := m.source.AlterTopicConfigs(m.T.Context(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &want}}, "t")
+	res, err := m.source.AlterTopicConfigs(m.T.Context(),
+		[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &want}}, "t")
 	require.NoError(m.T, err)
 	require.NoError(m.T, res[0].Err)
 	return func() error {
@@ -50,7 +51,9 @@ func (m *restrictedMirror) commitOffset() func() error {
 	want := m.value
 	var offsets kadm.Offsets
 	offsets.AddOffset("t", 0, want, -1)
-	testkit.Await(m.T, "the source's coordinator", func() error { return m.source.CommitAllOffsets(m.T.Context(), "g", offsets) })
+	testkit.Await(m.T, "the source's coordinator", func() error {
+		return m.source.CommitAllOffsets(m.T.Context(), "g", offsets)
+	})
 	here := kadm.NewClient(m.DstClient)
 	return func() error {
 		got, err := here.FetchOffsets(m.T.Context(), "g")
@@ -96,7 +99,9 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 		src := nodetest.StartWithUsers(t, t.TempDir())
 		dst := nodetest.Start(t, t.TempDir())
 		admin := src.DialAs(t, "admin")
-		l := &restrictedMirror{Pair: &nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin}, source: kadm.NewClient(admin), value: 1}
+		l := &restrictedMirror{
+			Pair: &nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin}, source: kadm.NewClient(admin), value: 1,
+		}
 		l.Mirrors, l.DstClient, _ = nodetest.Connect(t, dst.Kafka())
 		nodetest.CreateTopic(t, admin, "t", 1, 30, nil)
 		nodetest.CreateTopic(t, admin, "later", 1, 30, nil)
@@ -105,10 +110,14 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 		describe := nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLDescribe)
 		groups := nodetest.Allow("alice", messages.ACLGroup, "g", messages.ACLDescribe)
 		mirror := nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribe)
-		nodetest.CreateACLs(t, admin, read, configs, groups, mirror, nodetest.Allow("alice", messages.ACLTopic, "later", messages.ACLRead))
-		require.NoError(t, l.Mirrors.CreateClusterMirror(t.Context(), "m", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
+		nodetest.CreateACLs(t, admin, read, configs, groups, mirror,
+			nodetest.Allow("alice", messages.ACLTopic, "later", messages.ACLRead))
+		require.NoError(t,
+			l.Mirrors.CreateClusterMirror(t.Context(), "m", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
 		nodetest.StartTopics(t, l.Mirrors, src, "m", "t")
-		parts := map[string]func() func() error{"data": l.produceRecord, "configs": l.changeConfig, "groups": l.commitOffset}
+		parts := map[string]func() func() error{
+			"data": l.produceRecord, "configs": l.changeConfig, "groups": l.commitOffset,
+		}
 		awaitAllExcept := func(except string) {
 			t.Helper()
 			mirrored := map[string]func() error{}
@@ -195,9 +204,11 @@ func TestMirrorCredentialsAreIndependent(t *testing.T) {
 		p.Mirrors, p.DstClient, _ = nodetest.Connect(t, dst.Kafka())
 		for _, user := range []string{"alice", "bob"} {
 			nodetest.CreateTopic(t, admin, "of-"+user, 1, 30, nil)
-			nodetest.CreateACLs(t, admin, nodetest.Allow(user, messages.ACLTopic, "of-"+user, messages.ACLRead), nodetest.Allow(user, messages.ACLTopic, "of-"+user, messages.ACLDescribeConfigs),
+			nodetest.CreateACLs(t, admin, nodetest.Allow(user, messages.ACLTopic, "of-"+user, messages.ACLRead),
+				nodetest.Allow(user, messages.ACLTopic, "of-"+user, messages.ACLDescribeConfigs),
 				nodetest.Allow(user, messages.ACLClusterMirror, "by-"+user, messages.ACLDescribe))
-			require.NoError(t, p.Mirrors.CreateClusterMirror(t.Context(), "by-"+user, nodetest.PlainMirrorConfig(src, user, user+"-4711")))
+			require.NoError(t, p.Mirrors.CreateClusterMirror(t.Context(), "by-"+user,
+				nodetest.PlainMirrorConfig(src, user, user+"-4711")))
 			nodetest.StartTopics(t, l.Mirrors, src, "by-"+user, "of-"+user)
 			p.AwaitCaughtUp("of-" + user)
 		}
@@ -207,10 +218,13 @@ func TestMirrorCredentialsAreIndependent(t *testing.T) {
 		}
 		// Give alice's mirror a wrong password, and then the credentials of bob, who may not read her
 		// topic.
-		for _, row := range []struct{ user, password, want string }{{"alice", "wrong-0815", "SASL_AUTHENTICATION_FAILED"}, {"bob", "bob-4711", "AUTHORIZATION_FAILED"}} {
+		for _, row := range []struct{ user, password, want string }{
+			{"alice", "wrong-0815", "SASL_AUTHENTICATION_FAILED"}, {"bob", "bob-4711", "AUTHORIZATION_FAILED"},
+		} {
 			alter("by-alice", nodetest.PlainMirrorConfig(src, row.user, row.password))
 			testkit.Await(t, row.want, func() error {
-				if got := l.errorOf("by-alice", "of-alice"); !strings.Contains(got, row.want) || strings.Contains(got, row.password) || strings.Contains(got, "alice-4711") {
+				if got := l.errorOf("by-alice", "of-alice"); !strings.Contains(got, row.want) ||
+					strings.Contains(got, row.password) || strings.Contains(got, "alice-4711") {
 					return fmt.Errorf("the error is %q", got)
 				}
 				return nil

@@ -27,7 +27,8 @@ import (
 // txnClient returns a transactional producer.
 func txnClient(t *testing.T, id string, timeout time.Duration, seeds ...string) *kgo.Client {
 	t.Helper()
-	return testkit.Client(t, strings.Join(seeds, ","), kgo.TransactionalID(id), kgo.TransactionTimeout(timeout), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	return testkit.Client(t, strings.Join(seeds, ","), kgo.TransactionalID(id), kgo.TransactionTimeout(timeout),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 }
 
 // writeTxn writes one record into each partition, in a transaction.
@@ -37,7 +38,8 @@ func writeTxn(ctx context.Context, cl *kgo.Client, topic string, partitions int3
 	}
 	err := error(nil)
 	for p := range partitions {
-		if err = cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Partition: p, Value: []byte(value)}).FirstErr(); err != nil {
+		if err = cl.ProduceSync(ctx,
+			&kgo.Record{Topic: topic, Partition: p, Value: []byte(value)}).FirstErr(); err != nil {
 			break
 		}
 	}
@@ -55,7 +57,8 @@ func writeTxn(ctx context.Context, cl *kgo.Client, topic string, partitions int3
 // the current last stable offset.
 func readCommitted(t *testing.T, topic string, partitions int32, seeds ...string) [][]string {
 	t.Helper()
-	cl := testkit.Client(t, strings.Join(seeds, ","), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	cl := testkit.Client(t, strings.Join(seeds, ","), kgo.ConsumeTopics(topic),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.KeepControlRecords())
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
@@ -103,8 +106,10 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 		nodetest.CreateTopic(t, cl, "out", 1, 0, nil)
 		var want []string
 		for iteration := range 3 {
-			s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
-				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(100))...)
+			s, err := kgo.NewGroupTransactSession(testkit.Options(n.Kafka(), kgo.TransactionalID("eos"),
+				kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
+				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+				kgo.FetchMaxBytes(100))...)
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			for done, tried := 0, 0; done < 20; tried++ {
@@ -114,7 +119,9 @@ func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 				require.NoError(t, s.Begin())
 				written := kgo.AbortingFirstErrPromise(s.Client())
 				for _, r := range records {
-					s.Produce(ctx, &kgo.Record{Topic: "out", Value: fmt.Appendf(nil, "%d", r.Offset)}, written.Promise())
+					s.Produce(ctx, &kgo.Record{
+						Topic: "out", Value: fmt.Appendf(nil, "%d", r.Offset),
+					}, written.Promise())
 				}
 				require.NoError(t, written.Err())
 				commit := (tried+iteration)%3 != 1
@@ -314,7 +321,8 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 		require.NoError(t, writeTxn(ctx, srcProducer, "t", 2, "aborted", false))
 		require.NoError(t, srcProducer.BeginTransaction())
 		for n := range int32(2) {
-			require.NoError(t, srcProducer.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: n, Value: []byte("open")}).FirstErr())
+			require.NoError(t,
+				srcProducer.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: n, Value: []byte("open")}).FirstErr())
 		}
 		p.AwaitCaughtUp("t")
 		before := readCommitted(t, "t", 2, p.Src.Kafka())
@@ -337,10 +345,14 @@ func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 		res, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t"})
 		require.NoError(t, errors.Join(err, res.Err()))
 		testkit.Await(t, "a stopped topic", func() error {
-			return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 0, Value: []byte("plain")}).FirstErr()
+			return p.DstClient.ProduceSync(ctx, &kgo.Record{
+				Topic: "t", Partition: 0, Value: []byte("plain"),
+			}).FirstErr()
 		})
 		testkit.Await(t, "a stopped topic", func() error {
-			return p.DstClient.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: 1, Value: []byte("plain")}).FirstErr()
+			return p.DstClient.ProduceSync(ctx, &kgo.Record{
+				Topic: "t", Partition: 1, Value: []byte("plain"),
+			}).FirstErr()
 		})
 		dstProducer = txnClient(t, "here", time.Minute, p.Dst.Kafka())
 		require.NoError(t, writeTxn(ctx, dstProducer, "t", 2, "ours", true))
@@ -410,7 +422,8 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 				require.NoError(t, fetches.Err0())
 				require.NoError(t, s.Begin())
 				for _, r := range fetches.Records() {
-					require.NoError(t, s.ProduceSync(ctx, &kgo.Record{Topic: out, Value: fmt.Appendf(nil, "%d", r.Offset)}).FirstErr())
+					require.NoError(t,
+						s.ProduceSync(ctx, &kgo.Record{Topic: out, Value: fmt.Appendf(nil, "%d", r.Offset)}).FirstErr())
 				}
 				ended, err := s.End(ctx, kgo.TransactionEndTry(txn != 1))
 				require.NoError(t, err)
@@ -536,7 +549,9 @@ func TestAddOffsetsToTxnCreatesTheOffsetsTopic(t *testing.T) {
 func TestIdleTransactionalIDsExpire(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		dir := t.TempDir()
-		settings := []string{"transactional.id.expiration.ms=3000", "transaction.remove.expired.transaction.cleanup.interval.ms=100"}
+		settings := []string{
+			"transactional.id.expiration.ms=3000", "transaction.remove.expired.transaction.cleanup.interval.ms=100",
+		}
 		n := nodetest.Start(t, dir, settings...)
 		_, cl, adm := nodetest.Connect(t, n.Kafka())
 		nodetest.CreateTopic(t, cl, "t", 1, 0, nil)

@@ -102,7 +102,8 @@ func (w *logWriter) append(batches []byte, opts AppendOptions) (AppendInfo, erro
 // appendParsed writes validated batches and makes them visible to readers. hs holds their headers.
 func (w *logWriter) appendParsed(batches []byte, hs []batch.Header) error {
 	cfg := w.contents.config()
-	if last := hs[0].LastOffset(); last-w.contents.end.Load() > math.MaxInt32 && last-w.contents.lockAndGetActiveSegment().base > math.MaxInt32 {
+	if last := hs[0].LastOffset(); last-w.contents.end.Load() > math.MaxInt32 &&
+		last-w.contents.lockAndGetActiveSegment().base > math.MaxInt32 {
 		// The batch is so far above the log end that its 32-bit relative offset would overflow even in a
 		// new segment that starts at the log end. Start a segment after the gap instead.
 		w.flusher.mu.Lock()
@@ -124,7 +125,8 @@ func (w *logWriter) appendParsed(batches []byte, hs []batch.Header) error {
 func (w *logWriter) completeAppend(batches []byte, hs []batch.Header, runs []segmentWrite, cfg Config) error {
 	for _, s := range w.contents.publishBatches(batches, hs, runs) {
 		if err := writeFileAtomic(w.files.fs, w.files.snapshotName(s.offset), s.data, false); err != nil {
-			w.files.logger().Warn("cannot write the producer snapshot of a new segment; the append is not affected", zap.Int64("offset", s.offset), zap.Error(err))
+			w.files.logger().Warn("cannot write the producer snapshot of a new segment; the append is not affected",
+				zap.Int64("offset", s.offset), zap.Error(err))
 		}
 	}
 	if err := w.contents.writeIndexes(w.contents.lockAndGetActiveSegment(), pendingIndexBytes); err != nil {
@@ -149,7 +151,14 @@ func (w *logWriter) parse(b []byte, from int64, opts AppendOptions) (info Append
 // parseBatches checks that b consists of complete batches whose offsets increase and are at least
 // logEnd. It appends their headers to hs.
 func parseBatches(hs []batch.Header, b []byte, logEnd int64, opts AppendOptions) ([]batch.Header, AppendInfo, error) {
-	info := AppendInfo{FirstOffset: logEnd, LastOffset: logEnd - 1, End: logEnd, MaxTimestamp: noTimestamp, MaxEpoch: messages.NoEpoch, Bytes: len(b)}
+	info := AppendInfo{
+		FirstOffset:  logEnd,
+		LastOffset:   logEnd - 1,
+		End:          logEnd,
+		MaxTimestamp: noTimestamp,
+		MaxEpoch:     messages.NoEpoch,
+		Bytes:        len(b),
+	}
 	for pos := 0; pos < len(b); {
 		h, err := batch.ParseHeader(b[pos:])
 		switch {
@@ -158,11 +167,14 @@ func parseBatches(hs []batch.Header, b []byte, logEnd int64, opts AppendOptions)
 		case h.Size() > len(b)-pos:
 			return hs, info, fmt.Errorf("%w: batch at offset %d is incomplete", ErrCorrupt, h.BaseOffset)
 		case h.LastOffset() < h.BaseOffset || h.LastOffset() == math.MaxInt64:
-			return hs, info, fmt.Errorf("%w: batch at offset %d ends beyond the largest offset", ErrCorrupt, h.BaseOffset)
+			return hs, info, fmt.Errorf("%w: batch at offset %d ends beyond the largest offset",
+				ErrCorrupt, h.BaseOffset)
 		case h.BaseOffset < info.End && len(hs) == 0:
-			return hs, info, fmt.Errorf("%w: batch at offset %d below the log end %d", ErrOffsetOutOfRange, h.BaseOffset, logEnd)
+			return hs, info, fmt.Errorf("%w: batch at offset %d below the log end %d",
+				ErrOffsetOutOfRange, h.BaseOffset, logEnd)
 		case h.BaseOffset < info.End:
-			return hs, info, fmt.Errorf("%w: batch at offset %d after one that ends at %d", ErrCorrupt, h.BaseOffset, info.End)
+			return hs, info, fmt.Errorf("%w: batch at offset %d after one that ends at %d",
+				ErrCorrupt, h.BaseOffset, info.End)
 		}
 		if opts.CheckCRC {
 			if err := batch.CheckCRC(b[pos : pos+h.Size()]); err != nil {
@@ -208,7 +220,8 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 			size = size + int64(hs[i+1].Size())
 			last = hs[i+1].LastOffset()
 		}
-		roll := (i == 0 && full) || at.size+size > limit || (at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis)
+		roll := (i == 0 && full) || at.size+size > limit ||
+			(at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis)
 		if (roll && at.size > 0) || (last-at.seg.base > math.MaxInt32 && at.seg.base < at.next) {
 			at.seg = newEmptySegment(w.files.dir, at.next)
 			at.size = 0

@@ -62,7 +62,9 @@ func BenchmarkAppend(b *testing.B) {
 
 // BenchmarkAppendFlushed measures how long the background flush stalls appends of 1 MiB.
 func BenchmarkAppendFlushed(b *testing.B) {
-	m, err := persistence.Open(b.Context(), b.TempDir(), persistence.Options{ClusterID: "c", NodeID: 1, FlushInterval: 200 * time.Millisecond})
+	m, err := persistence.Open(b.Context(), b.TempDir(), persistence.Options{
+		ClusterID: "c", NodeID: 1, FlushInterval: 200 * time.Millisecond,
+	})
 	require.NoError(b, err)
 	b.Cleanup(func() { _ = m.Close() })
 	l := benchLog(b, m, 0, persistence.Config{SegmentBytes: 256 << 20})
@@ -202,7 +204,8 @@ func BenchmarkCompact(b *testing.B) {
 		b.StopTimer()
 		m, err := persistence.Open(b.Context(), b.TempDir(), options(nil))
 		require.NoError(b, err)
-		l, err := m.Create(b.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 16 << 20})
+		l, err := m.Create(b.Context(), persistence.Info{TopicPartition: crashTP},
+			persistence.Config{SegmentBytes: 16 << 20})
 		require.NoError(b, err)
 		records := make([]batch.Record, 100)
 		for i := 0; l.SizeBytes() < size; i++ {

@@ -36,7 +36,10 @@ const (
 )
 
 func (s *logSummary) numbers() []*int64 {
-	return []*int64{&s.Key.CreatedAt, &s.start, &s.end, &s.size, &s.activeBase, &s.activeSize, &s.firstTS, &s.lastIndexedTS, &s.flags}
+	return []*int64{
+		&s.Key.CreatedAt, &s.start, &s.end, &s.size, &s.activeBase, &s.activeSize, &s.firstTS,
+		&s.lastIndexedTS, &s.flags,
+	}
 }
 
 func (s *logSummary) encode() []byte {

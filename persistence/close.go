@@ -55,7 +55,10 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.contents.mu.RLock()
 	defer l.contents.mu.RUnlock()
 	a := l.contents.activeSegment()
-	s := logSummary{l.files.info, l.LogStart(), l.End(), l.SizeBytes(), a.base, a.size, a.firstTS, a.lastIndexedTS, 0, l.contents.epochs.entries}
+	s := logSummary{
+		l.files.info, l.LogStart(), l.End(), l.SizeBytes(), a.base, a.size, a.firstTS, a.lastIndexedTS, 0,
+		l.contents.epochs.entries,
+	}
 	if len(l.contents.producers.entries) > 0 {
 		s.flags |= summaryHasProducers
 	}

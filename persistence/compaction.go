@@ -154,8 +154,9 @@ func (c *cleaner) compactOnce(plan compactionPlan) (_ Compaction, more bool, err
 		return plan.result, false, err
 	}
 	pass := compact.NewPass(compact.Options{
-		Rule: p.Rule, NowMillis: p.NowMillis, DelayMillis: p.DelayMillis, DeleteRetentionMillis: p.DeleteRetentionMillis,
-		Producers: c.activeProducers(p.NowMillis), MapBytes: p.MapBytes, KeepDeletesFrom: p.KeepDeletesFrom,
+		Rule: p.Rule, NowMillis: p.NowMillis, DelayMillis: p.DelayMillis,
+		DeleteRetentionMillis: p.DeleteRetentionMillis,
+		Producers:             c.activeProducers(p.NowMillis), MapBytes: p.MapBytes, KeepDeletesFrom: p.KeepDeletesFrom,
 	})
 	full, err := c.buildOffsetMap(plan, pass)
 	end := plan.bound
@@ -191,8 +192,10 @@ func (c *cleaner) compactOnce(plan compactionPlan) (_ Compaction, more bool, err
 	if err != nil {
 		return out, false, err
 	}
-	c.files.logger().Info("log compacted", zap.Int64("compacted_to_offset", end), zap.Int("segments_replaced", out.Segments), zap.Int64("records_read", out.Stats.Records),
-		zap.Int64("records_kept", out.Stats.RecordsKept), zap.Int64("bytes_read", out.Stats.Bytes), zap.Int64("bytes_kept", out.Stats.BytesKept))
+	c.files.logger().Info("log compacted", zap.Int64("compacted_to_offset", end),
+		zap.Int("segments_replaced", out.Segments), zap.Int64("records_read", out.Stats.Records),
+		zap.Int64("records_kept", out.Stats.RecordsKept), zap.Int64("bytes_read", out.Stats.Bytes),
+		zap.Int64("bytes_kept", out.Stats.BytesKept))
 	return out, full, nil
 }
 

@@ -66,7 +66,9 @@ func (h *compactHistory) model(end, start int64) persistence.Log {
 }
 
 func (h *compactHistory) policy() persistence.CompactionPolicy {
-	p := persistence.CompactionPolicy{NowMillis: h.keyed.Now, DeleteRetentionMillis: 150, Force: true, HighWatermark: h.log.End()}
+	p := persistence.CompactionPolicy{
+		NowMillis: h.keyed.Now, DeleteRetentionMillis: 150, Force: true, HighWatermark: h.log.End(),
+	}
 	if h.rng.IntN(3) == 0 {
 		p.MinLagMillis = 40
 	}
@@ -181,7 +183,10 @@ func TestCompactedLogSurvivesLossOfOneMetadataFile(t *testing.T) {
 				logs, err := persistence.ListOfflineLogs(dir)
 				require.NoError(t, err)
 				var scanned []byte
-				require.NoError(t, logs[0].Scan(0, func(_ batch.Header, b []byte) bool { scanned = append(scanned, b...); return true }))
+				require.NoError(t, logs[0].Scan(0, func(_ batch.Header, b []byte) bool {
+					scanned = append(scanned, b...)
+					return true
+				}))
 				require.Equal(t, want, scanned)
 				m = openStore(t, dir, options(nil))
 				defer func() { require.NoError(t, m.Close()) }()
@@ -253,7 +258,9 @@ func openCompactionTestLog(tb testing.TB, fsys *faultfs.FS) (*persistence.Manage
 // runCompactCrash applies random appends and compactions, crashes at file system operation number
 // crashAt, and verifies the recovered log. If recoveryCrashAt is positive, the first recovery also
 // crashes, at the operation with that number.
-func runCompactCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recoveryCrashAt int) (effects int, removed int64) {
+func runCompactCrash(
+	t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recoveryCrashAt int,
+) (effects int, removed int64) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 5))
 	chance := rand.New(rand.NewPCG(seed, uint64(crashAt)))

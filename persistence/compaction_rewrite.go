@@ -63,7 +63,9 @@ func (c *cleaner) buildOffsetMap(plan compactionPlan, pass *compact.Pass) (full 
 }
 
 // forEachBatch reads segment i of the plan. It verifies the CRCs and applies the I/O throttle.
-func (c *cleaner) forEachBatch(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
+func (c *cleaner) forEachBatch(
+	plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error,
+) error {
 	s := plan.segs[i]
 	sum := plan.summaries[i]
 	if err := context.Cause(c.ctx); err != nil {

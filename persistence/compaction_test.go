@@ -83,7 +83,9 @@ func TestCompactionPreservesSegmentEndOffset(t *testing.T) {
 // segmentio/kafka-go never advances past a response that has only an empty batch. A read does not
 // span segments, so compaction must not leave such a batch at the end of each segment.
 func TestCompactionLeavesNoEmptyBatchesBetweenSegments(t *testing.T) {
-	for name, earlier := range map[string][]byte{"new log": nil, "log with an empty batch": batch.Filler(1, 5, 0, 1000)} {
+	for name, earlier := range map[string][]byte{
+		"new log": nil, "log with an empty batch": batch.Filler(1, 5, 0, 1000),
+	} {
 		t.Run(name, func(t *testing.T) {
 			fsys := faultfs.New()
 			cfg := persistence.Config{SegmentBytes: 1 << 20}
@@ -149,11 +151,27 @@ func TestDirtyRatioAndLagDecideWhenCompactionRuns(t *testing.T) {
 		next int64
 	}{
 		{"all of it is dirty", persistence.CompactionPolicy{NowMillis: 5000, MinDirtyRatio: 0.99}, true, 0},
-		{"dirty ratio does not exceed the minimum", persistence.CompactionPolicy{NowMillis: 5000, MinDirtyRatio: 1}, false, 0},
-		{"younger than min.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: end, MinLagMillis: 1000}, false, 2000},
-		{"partly older than min.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: end, MinLagMillis: 25}, true, 0},
-		{"within max.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: first + 500, MinDirtyRatio: 1, MaxLagMillis: 500}, false, first + 501},
-		{"older than max.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: first + 501, MinDirtyRatio: 1, MaxLagMillis: 500}, true, 0},
+		{
+			"dirty ratio does not exceed the minimum",
+			persistence.CompactionPolicy{NowMillis: 5000, MinDirtyRatio: 1}, false, 0,
+		},
+		{
+			"younger than min.compaction.lag.ms",
+			persistence.CompactionPolicy{NowMillis: end, MinLagMillis: 1000}, false, 2000,
+		},
+		{
+			"partly older than min.compaction.lag.ms",
+			persistence.CompactionPolicy{NowMillis: end, MinLagMillis: 25}, true, 0,
+		},
+		{
+			"within max.compaction.lag.ms",
+			persistence.CompactionPolicy{NowMillis: first + 500, MinDirtyRatio: 1, MaxLagMillis: 500},
+			false, first + 501,
+		},
+		{
+			"older than max.compaction.lag.ms",
+			persistence.CompactionPolicy{NowMillis: first + 501, MinDirtyRatio: 1, MaxLagMillis: 500}, true, 0,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
@@ -163,13 +181,16 @@ func TestDirtyRatioAndLagDecideWhenCompactionRuns(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.due, got.Passes > 0)
 			if c.next > 0 {
-				require.InDelta(t, c.next, got.NextDue, 6) // NextDue depends on a segment's newest timestamp, and a segment spans about 6 ms
+				// NextDue depends on a segment's newest timestamp, and a segment spans about 6 ms.
+				require.InDelta(t, c.next, got.NextDue, 6)
 			}
 			if !c.due {
 				require.Equal(t, 40, countRecords(t, l))
 				return
 			}
-			again, err := l.Compact(t.Context(), persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: got.CleanedTo})
+			again, err := l.Compact(t.Context(), persistence.CompactionPolicy{
+				NowMillis: 1 << 40, Force: true, HighWatermark: got.CleanedTo,
+			})
 			require.NoError(t, err)
 			require.Zero(t, again.Passes, "no records were appended since the last compaction")
 		})
@@ -211,7 +232,8 @@ func TestCompactionTakesSeveralPassesWhenOffsetMapIsFull(t *testing.T) {
 	seen := map[string]bool{}
 	for _, b := range logtest.Split(logtest.Contents(t, l, 1<<20)) {
 		for r := range batch.Records(b) {
-			require.False(t, seen[string(r.Key)] && r.Offset < c.CleanedTo, "duplicate of %s at offset %d", r.Key, r.Offset)
+			require.False(t, seen[string(r.Key)] && r.Offset < c.CleanedTo, "duplicate of %s at offset %d",
+				r.Key, r.Offset)
 			seen[string(r.Key)] = true
 		}
 	}
@@ -250,7 +272,8 @@ func TestCompactionDoesNotDisturbReadsAndAppends(t *testing.T) {
 						return nil
 					}
 				}
-				if _, err := l.Append(keyedBatch(l.End(), 5000, fmt.Sprint("key ", i%10), "new"), persistence.AppendOptions{}); err != nil {
+				if _, err := l.Append(keyedBatch(l.End(), 5000, fmt.Sprint("key ", i%10), "new"),
+					persistence.AppendOptions{}); err != nil {
 					return err
 				}
 			}
@@ -309,7 +332,8 @@ func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
 	fsys := faultfs.New()
 	m, l, err := openCompactionTestLog(t, fsys)
 	require.NoError(t, err)
-	_, err = l.Append(keyedBatch(0, 1000, "once", "v"), persistence.AppendOptions{}) // so that the first segment needs a write
+	// So that the first segment needs a write.
+	_, err = l.Append(keyedBatch(0, 1000, "once", "v"), persistence.AppendOptions{})
 	require.NoError(t, err)
 	fillKeyed(t, l, 59, 40, 10)
 	before := logtest.Contents(t, l, 1<<20)

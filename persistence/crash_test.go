@@ -246,7 +246,9 @@ func openCrashTestLog(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, pe
 	return openOrCreate(tb, fsys, crashConfig)
 }
 
-func openOrCreate(tb testing.TB, fsys *faultfs.FS, cfg persistence.Config) (*persistence.Manager, persistence.Log, error) {
+func openOrCreate(
+	tb testing.TB, fsys *faultfs.FS, cfg persistence.Config,
+) (*persistence.Manager, persistence.Log, error) {
 	tb.Helper()
 	m, err := persistence.Open(tb.Context(), "/data", options(fsys))
 	if err != nil {
@@ -254,7 +256,9 @@ func openOrCreate(tb testing.TB, fsys *faultfs.FS, cfg persistence.Config) (*per
 	}
 	l, err := m.Open(tb.Context(), crashTP, cfg)
 	if errors.Is(err, persistence.ErrNotFound) {
-		info := persistence.Info{TopicPartition: crashTP, Key: messages.PartitionKey{TopicID: messages.TopicID{9}, CreatedAt: 3}}
+		info := persistence.Info{
+			TopicPartition: crashTP, Key: messages.PartitionKey{TopicID: messages.TopicID{9}, CreatedAt: 3},
+		}
 		l, err = m.Create(tb.Context(), info, cfg)
 	}
 	return m, l, err

@@ -17,7 +17,8 @@ func (d *logFiles) markDamaged(s *segment) bool {
 		return false
 	}
 	if err := cmp.Or(createFile(d.fs, d.path(s.base, damageMarkSuffix), nil), d.syncDir()); err != nil {
-		d.logger().Warn("cannot record the damage on disk; after a restart, a read or the scrub must find it again", zap.Error(err))
+		d.logger().Warn("cannot record the damage on disk; after a restart, a read or the scrub must find it again",
+			zap.Error(err))
 	}
 	return true
 }

@@ -146,11 +146,14 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 				return m, true, &CorruptError{File: metaFile, Pos: -1, Offset: -1, Reason: "version " + value}
 			}
 			if m.Version > FormatVersion {
-				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: run the build that last used the directory",
+				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: "+
+					"run the build that last used the directory",
 					ErrNewerFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
 			if m.Version < FormatVersion {
-				return m, true, fmt.Errorf("%w: %s has version %d, which is from before the first release, and this build supports only %d: run the build that last used the directory, or start a new cluster with empty directories and mirror the topics into it",
+				return m, true, fmt.Errorf("%w: %s has version %d, which is from before the first release, "+
+					"and this build supports only %d: run the build that last used the directory, "+
+					"or start a new cluster with empty directories and mirror the topics into it",
 					ErrOlderFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
 		case "cluster.id":
@@ -164,7 +167,12 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		}
 	}
 	if m.ClusterID == "" || m.NodeID == messages.NoNode {
-		return m, true, &CorruptError{File: filepath.Join(dir, metaFile), Pos: -1, Offset: -1, Reason: "cluster.id or node.id is missing; restore the file, or delete it to have it recreated"}
+		return m, true, &CorruptError{
+			File:   filepath.Join(dir, metaFile),
+			Pos:    -1,
+			Offset: -1,
+			Reason: "cluster.id or node.id is missing; restore the file, or delete it to have it recreated",
+		}
 	}
 	return m, true, nil
 }

@@ -36,7 +36,8 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 			// The range includes only a part of this segment, so narrow the extent to that part. If the
 			// segment is corrupt, keep the entire file as the extent instead of failing, so that the
 			// caller can still save a copy of the records before it removes them.
-			if err := l.reader.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
+			if err := l.reader.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) &&
+				!errors.Is(err, errBadIndex) {
 				return err
 			}
 		}

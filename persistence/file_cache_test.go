@@ -49,7 +49,9 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := &countedFS{}
-			group := &groupSync{syncfs: func(*os.File) error { return c.all }, sameFS: func(string) bool { return !c.foreign }}
+			group := &groupSync{
+				syncfs: func(*os.File) error { return c.all }, sameFS: func(string) bool { return !c.foreign },
+			}
 			if c.none {
 				group = nil
 			}
@@ -92,7 +94,9 @@ func TestFilesThatWaitForASyncStayWithinTheLimit(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		disk := make(chan struct{})
-		group := &groupSync{syncfs: func(*os.File) error { <-disk; return nil }, sameFS: func(string) bool { return true }}
+		group := &groupSync{
+			syncfs: func(*os.File) error { <-disk; return nil }, sameFS: func(string) bool { return true },
+		}
 		cache := newFileCache(OSFS{}, limit, group)
 		for base := range int64(3 * limit) {
 			cf := &cachedFile{dir: dir, base: base, suffix: logSuffix, syncfsNumber: 1}

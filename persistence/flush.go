@@ -104,7 +104,8 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 	flushed := active.segmentRecord
 	fl.contents.mu.RUnlock()
 	rp := fl.contents.recoveryPoint.Load()
-	if checkpoint != nil && (checkpoint.version != version || checkpoint.seg != active || checkpoint.end < fl.contents.start.Load()) {
+	if checkpoint != nil &&
+		(checkpoint.version != version || checkpoint.seg != active || checkpoint.end < fl.contents.start.Load()) {
 		checkpoint = nil
 	}
 	if err := fl.syncIdentity(); err != nil {
@@ -144,7 +145,8 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 			return fl.contents.markFailed(err)
 		}
 	}
-	if kind == flushData && indexed == saved && end-fl.set.recoveryPoint < 1<<16 && flushed.size-fl.set.active.size < manifestEveryBytes {
+	if kind == flushData && indexed == saved && end-fl.set.recoveryPoint < 1<<16 &&
+		flushed.size-fl.set.active.size < manifestEveryBytes {
 		return nil
 	}
 	return fl.contents.failUnlessRetriable(fl.set.note(func(m *manifest) {

@@ -63,7 +63,13 @@ func (w *logWriter) prepareCheckpoint() (*indexCheckpoint, error) {
 	}
 	w.contents.mu.RLock()
 	defer w.contents.mu.RUnlock()
-	return &indexCheckpoint{seg: active, end: w.contents.end.Load(), size: active.size, version: w.contents.version, producers: w.contents.producers.encode()}, nil
+	return &indexCheckpoint{
+		seg:       active,
+		end:       w.contents.end.Load(),
+		size:      active.size,
+		version:   w.contents.version,
+		producers: w.contents.producers.encode(),
+	}, nil
 }
 
 // flushAndCheckpoint flushes the log. If checkpointEveryBytes have been appended since the last

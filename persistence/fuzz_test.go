@@ -23,7 +23,10 @@ func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batche
 	m, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	for i := range int64(40) {
-		x := logtest.Build(logtest.Spec{Base: 2 * i, Count: 2, Epoch: int32(i / 9), Time: 1000 + i, Producer: 1 + i%3, Seq: int32(i/3) * 2, Txn: true})
+		x := logtest.Build(logtest.Spec{
+			Base: 2 * i, Count: 2, Epoch: int32(i / 9), Time: 1000 + i, Producer: 1 + i%3,
+			Seq: int32(i/3) * 2, Txn: true,
+		})
 		if i%7 == 6 {
 			x = batch.AbortMarker(1+i%3, 0, 1, 1000+i)
 			batch.SetOffsetAndEpoch(x, 2*i, int32(i/9))
@@ -50,7 +53,8 @@ func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batche
 
 // FuzzStoreRecover corrupts the files of a log and opens it. Each read must return intact batches
 // in order, or ErrCorrupt. Flushed batches before the first corrupted segment must survive.
-// The exception is a lost manifest: the replica then sets its segments aside and starts empty, to copy the log from a peer.
+// The exception is a lost manifest: the replica then sets its segments aside and starts empty, to copy the log from a
+// peer.
 func FuzzStoreRecover(f *testing.F) {
 	f.Add([]byte{0, 0, 10, 1, 1, 1, 0, 200, 0x80, 0}, true)
 	f.Add([]byte{3, 0, 0, 1, 0, 7, 1, 0, 0, 1}, false)

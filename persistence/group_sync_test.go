@@ -26,7 +26,9 @@ type groupSyncFixture struct {
 func newGroupSyncFixture() *groupSyncFixture {
 	b := &groupSyncFixture{releaseFsync: make(chan struct{}), releaseSyncfs: make(chan error)}
 	b.g = &groupSync{
-		syncfs: func(*os.File) error { return <-b.releaseSyncfs }, sameFS: func(string) bool { return !b.foreign.Load() },
+		syncfs: func(*os.File) error { return <-b.releaseSyncfs }, sameFS: func(string) bool {
+			return !b.foreign.Load()
+		},
 	}
 	return b
 }

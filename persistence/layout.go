@@ -123,10 +123,12 @@ func (l *layout) isAsClosed(clean *logSummary) bool {
 func parseSegmentFileName(name string) (offset int64, suffix string, ok bool) {
 	suffix = filepath.Ext(name)
 	offset, ok = parseSegmentName(name, suffix)
-	return offset, suffix, ok && slices.Contains([]string{logSuffix, indexSuffix, timeSuffix, txnSuffix, snapshotSuffix}, suffix)
+	return offset, suffix, ok &&
+		slices.Contains([]string{logSuffix, indexSuffix, timeSuffix, txnSuffix, snapshotSuffix}, suffix)
 }
 
 // isTemporary reports whether a file holds nothing that the log needs once the last edit is finished.
 func isTemporary(name string) bool {
-	return strings.HasSuffix(name, tmpSuffix) || strings.HasSuffix(name, truncateSuffix) || strings.HasSuffix(name, cleanedSuffix)
+	return strings.HasSuffix(name, tmpSuffix) || strings.HasSuffix(name, truncateSuffix) ||
+		strings.HasSuffix(name, cleanedSuffix)
 }

@@ -26,7 +26,8 @@ type logFiles struct {
 }
 
 func (d *logFiles) logger() *zap.Logger {
-	return d.log.With(zap.String("topic", d.info.TopicPartition.Topic), zap.Int32("partition", d.info.TopicPartition.Partition))
+	return d.log.With(zap.String("topic", d.info.TopicPartition.Topic),
+		zap.Int32("partition", d.info.TopicPartition.Partition))
 }
 
 func (d *logFiles) snapshotName(offset int64) string { return d.path(offset, snapshotSuffix) }
@@ -118,7 +119,8 @@ func (d *logFiles) preserve(bases []int64) error {
 	err := d.fs.MkdirAll(dir)
 	for _, base := range bases {
 		name := segmentName(base, logSuffix)
-		if e := d.fs.Link(filepath.Join(d.dir, name), filepath.Join(dir, name)); !errors.Is(e, fs.ErrExist) && !isNotExist(e) {
+		if e := d.fs.Link(filepath.Join(d.dir, name), filepath.Join(dir, name)); !errors.Is(e, fs.ErrExist) &&
+			!isNotExist(e) {
 			err = cmp.Or(err, e)
 		}
 	}

@@ -353,7 +353,12 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 		if tp.Topic == messages.ClusterMetadataTopic {
 			remedy = LostMetadataRemedy
 		}
-		err = &CorruptError{File: filepath.Join(m.dir, logDirName(tp)), Pos: -1, Offset: -1, Reason: "the directory is missing; " + remedy}
+		err = &CorruptError{
+			File:   filepath.Join(m.dir, logDirName(tp)),
+			Pos:    -1,
+			Offset: -1,
+			Reason: "the directory is missing; " + remedy,
+		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
@@ -450,7 +455,8 @@ func (m *Manager) removeLater(dir string) {
 		m.sem <- struct{}{}
 		defer func() { <-m.sem }()
 		if err := m.fs.RemoveAll(dir); err != nil {
-			m.log.Warn("cannot remove the directory of a deleted or half-created log; will retry at the next startup", zap.String("directory", dir), zap.Error(err))
+			m.log.Warn("cannot remove the directory of a deleted or half-created log; will retry at the next startup",
+				zap.String("directory", dir), zap.Error(err))
 		}
 	})
 }

@@ -108,7 +108,8 @@ func TestFlushAlwaysMakesEveryAppendDurable(t *testing.T) {
 	require.NoError(t, err)
 	l.SetConfig(cfg)
 	for i := range int64(50) {
-		_, err = l.Append(logtest.Build(logtest.Spec{Base: i, Count: 1, Epoch: int32(i / 20)}), persistence.AppendOptions{})
+		_, err = l.Append(logtest.Build(logtest.Spec{Base: i, Count: 1, Epoch: int32(i / 20)}),
+			persistence.AppendOptions{})
 		require.NoError(t, err)
 		require.Equal(t, i+1, l.RecoveryPoint())
 	}
@@ -130,7 +131,8 @@ func TestFlushAlwaysMakesRecoveredBatchesDurable(t *testing.T) {
 		require.NoError(t, err)
 		fsys.CrashAt = fsys.Effects() + crashAt
 		for err == nil {
-			_, err = l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Value: strings.Repeat("v", 300)}), persistence.AppendOptions{})
+			_, err = l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Value: strings.Repeat("v", 300)}),
+				persistence.AppendOptions{})
 		}
 		fsys = fsys.Restart(faultfs.LoseNothing, nil)
 		_, l, err = openOrCreate(t, fsys, cfg)
@@ -207,7 +209,8 @@ func TestCorruptAuxiliaryFilesAreRebuilt(t *testing.T) {
 					fsys, model := transactionalLog(t, clean)
 					corruptFile(t, fsys, name, how)
 					_, l, err := openCrashTestLog(t, fsys)
-					if !clean && filepath.Base(name) == "partition.manifest" { // only the operator can say that no segment is lost
+					// Only the operator can say that no segment is lost.
+					if !clean && filepath.Base(name) == "partition.manifest" {
 						require.ErrorContains(t, err, "accept-data-loss")
 						fsys = fsys.Restart(faultfs.LoseNothing, nil)
 						require.NoError(t, persistence.ReplaceFile(fsys, "/data/t-0/accept-data-loss", nil))
@@ -262,7 +265,10 @@ func transactionalLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
 	require.NoError(t, err)
 	model := persistence.NewModelLog(crashConfig)
 	for i := range int64(60) {
-		x := logtest.Build(logtest.Spec{Base: 2 * i, Count: 2, Epoch: int32(i / 10), Time: 1000 + i*3, Producer: 1 + i%3, Seq: int32(i/3) * 2, Txn: true})
+		x := logtest.Build(logtest.Spec{
+			Base: 2 * i, Count: 2, Epoch: int32(i / 10), Time: 1000 + i*3, Producer: 1 + i%3,
+			Seq: int32(i/3) * 2, Txn: true,
+		})
 		if i%7 == 6 {
 			x = batch.AbortMarker(1+i%3, 0, 1, 1000+i*3)
 			batch.SetOffsetAndEpoch(x, 2*i, int32(i/10))
@@ -283,9 +289,13 @@ func transactionalLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
 // Reads that race with appends and truncations must return intact batches or ErrOffsetOutOfRange.
 func TestReadsStayIntactDuringAppendsAndTruncations(t *testing.T) {
 	defer goleak.VerifyNone(t)
-	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{NodeID: 1, OpenFilesMax: 4, FlushInterval: time.Millisecond})
+	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{
+		NodeID: 1, OpenFilesMax: 4, FlushInterval: time.Millisecond,
+	})
 	require.NoError(t, err)
-	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 5000, IndexIntervalBytes: 300})
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{
+		SegmentBytes: 5000, IndexIntervalBytes: 300,
+	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -350,7 +360,8 @@ func TestOpenFilesAreBounded(t *testing.T) {
 	m, err := persistence.Open(t.Context(), t.TempDir(), o)
 	require.NoError(t, err)
 	for p := range int32(50) {
-		l, err := m.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t", Partition: p}}, persistence.Config{})
+		l, err := m.Create(t.Context(),
+			persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t", Partition: p}}, persistence.Config{})
 		require.NoError(t, err)
 		_, err = l.Append(logtest.Build(logtest.Spec{Count: 1}), persistence.AppendOptions{})
 		require.NoError(t, err)
@@ -404,15 +415,40 @@ func TestLogSurvivesFullDiskWhileWritingAuxiliaryFiles(t *testing.T) {
 		most   int64        // largest amount of free space to try, in bytes
 		step   func(l persistence.Log) error
 	}{
-		"flush":           {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error { return l.Flush() }},
-		"append":          {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error { return errors.Join(put(l, 4, 9), l.Flush()) }},
-		"append and sync": {config: always, loss: faultfs.LoseUnsynced, most: 900, step: func(l persistence.Log) error { return put(l, 5, 9) }},
-		"raise":           {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error { return l.RaiseLogStart(1) }},
-		"roll":            {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error { return l.Roll() }},
+		"flush": {
+			config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error {
+				return l.Flush()
+			},
+		},
+		"append": {
+			config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error {
+				return errors.Join(put(l, 4, 9), l.Flush())
+			},
+		},
+		"append and sync": {
+			config: always, loss: faultfs.LoseUnsynced, most: 900, step: func(l persistence.Log) error {
+				return put(l, 5, 9)
+			},
+		},
+		"raise": {
+			config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error {
+				return l.RaiseLogStart(1)
+			},
+		},
+		"roll": {
+			config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error {
+				return l.Roll()
+			},
+		},
 		"roll and raise": {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error {
 			return errors.Join(l.Roll(), l.RaiseLogStart(l.End()))
 		}},
-		"truncate without any space": {config: small, loss: faultfs.LoseNothing, step: func(l persistence.Log) error { _, err := l.Truncate(20); return err }},
+		"truncate without any space": {
+			config: small, loss: faultfs.LoseNothing, step: func(l persistence.Log) error {
+				_, err := l.Truncate(20)
+				return err
+			},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for left := int64(0); left <= row.most; left += 7 {

@@ -23,7 +23,8 @@ type manifest struct {
 	indexCheckpoint int64
 	cleanedTo       int64 // first dirty offset for compaction
 	purgedTo        int64 // compaction may have removed tombstones and transaction markers below this offset
-	cleaningTo      int64 // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
+	// End offset of an unfinished compaction pass, which may already have replaced segments; 0 if none.
+	cleaningTo int64
 
 	sealed     []segmentRecord // the segments before the last one; copy-on-write
 	active     segmentRecord   // the last segment
@@ -31,7 +32,13 @@ type manifest struct {
 }
 
 func newManifest(key messages.PartitionKey, start int64) manifest {
-	return manifest{key: key, logStart: start, recoveryPoint: start, indexCheckpoint: start, active: unflushedRecord(start)}
+	return manifest{
+		key:             key,
+		logStart:        start,
+		recoveryPoint:   start,
+		indexCheckpoint: start,
+		active:          unflushedRecord(start),
+	}
 }
 
 func (m *manifest) segments() []segmentRecord { return append(slices.Clip(m.sealed), m.active) }
@@ -104,7 +111,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func (f *manifestFile) numbers(m *manifest) []*int64 {
 	return []*int64{
-		&f.sequence, &f.listPos, &f.listLen, &f.listCRC, &m.key.CreatedAt, &m.logStart, &m.recoveryPoint, &m.indexCheckpoint,
+		&f.sequence, &f.listPos, &f.listLen, &f.listCRC, &m.key.CreatedAt, &m.logStart, &m.recoveryPoint,
+		&m.indexCheckpoint,
 		&m.cleanedTo, &m.purgedTo, &m.cleaningTo, (*int64)(&m.unfinished.kind), &m.unfinished.from, &m.unfinished.to,
 	}
 }
@@ -170,7 +178,12 @@ func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
 		f.badHeader = 2
 	}
 	if !ok {
-		return manifest{}, manifestFile{}, &CorruptError{File: name, Pos: -1, Offset: -1, Reason: "the list of the log's segments is missing or damaged"}
+		return manifest{}, manifestFile{}, &CorruptError{
+			File:   name,
+			Pos:    -1,
+			Offset: -1,
+			Reason: "the list of the log's segments is missing or damaged",
+		}
 	}
 	return m, f, nil
 }
@@ -179,7 +192,8 @@ func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
 // synced. After a retriable error, the file still holds old.
 func (f *manifestFile) write(out File, old, m *manifest, sync bool) (synced bool, err error) {
 	if f.badHeader != 0 { // restore it first, because the write below could tear the only good one
-		if _, err := out.WriteAt(f.encodeHeaders(old)[:manifestHeaderSize], (f.badHeader-1)*manifestHeaderSize); err != nil {
+		if _, err := out.WriteAt(f.encodeHeaders(old)[:manifestHeaderSize],
+			(f.badHeader-1)*manifestHeaderSize); err != nil {
 			return false, &retriableWriteError{err}
 		}
 		if err := out.Sync(); err != nil {

@@ -65,7 +65,9 @@ func TestSegmentLostRightAfterCompactionIsDamage(t *testing.T) {
 	original, _ := compactedAndKilled(t)
 	files, err := original.ReadDir(testLogDir)
 	require.NoError(t, err)
-	files = slices.DeleteFunc(files, func(f persistence.FileInfo) bool { return path.Ext(f.Name) != ".log" || f.Size == 0 })
+	files = slices.DeleteFunc(files, func(f persistence.FileInfo) bool {
+		return path.Ext(f.Name) != ".log" || f.Size == 0
+	})
 	require.Greater(t, len(files), 3)
 	for _, f := range files {
 		fsys := original.Restart(faultfs.LoseNothing, nil)

@@ -37,7 +37,9 @@ func (l *modelLog) Append(b []byte, opts AppendOptions) (AppendInfo, error) {
 		return AppendInfo{}, err
 	}
 	if len(hs) == 0 {
-		return AppendInfo{FirstOffset: l.end, LastOffset: l.end - 1, End: l.end, MaxTimestamp: noTimestamp, MaxEpoch: -1}, nil
+		return AppendInfo{
+			FirstOffset: l.end, LastOffset: l.end - 1, End: l.end, MaxTimestamp: noTimestamp, MaxEpoch: -1,
+		}, nil
 	}
 	pos := 0
 	for i, h := range hs {
@@ -64,7 +66,9 @@ func (l *modelLog) roll(h batch.Header, total int, first bool) {
 	}
 	full := s.size+int64(h.Size()) > int64(l.cfg.SegmentBytes)
 	full = full || (first && total <= l.cfg.SegmentBytes && s.size+int64(total) > int64(l.cfg.SegmentBytes))
-	firstTS := l.batches[slices.IndexFunc(l.batches, func(b modelBatch) bool { return b.h.BaseOffset >= s.base })].h.MaxTimestamp
+	firstTS := l.batches[slices.IndexFunc(l.batches, func(b modelBatch) bool {
+		return b.h.BaseOffset >= s.base
+	})].h.MaxTimestamp
 	if full || (firstTS >= 0 && h.MaxTimestamp-firstTS > l.cfg.SegmentMillis) {
 		l.segBases = append(l.segBases, l.end)
 	}

@@ -14,7 +14,9 @@ import (
 
 const largestJump = 1<<30 - 1
 
-func logWith(t *testing.T, fsys *faultfs.FS, cfg persistence.Config, appends ...[]byte) (*persistence.Manager, persistence.Log) {
+func logWith(
+	t *testing.T, fsys *faultfs.FS, cfg persistence.Config, appends ...[]byte,
+) (*persistence.Manager, persistence.Log) {
 	t.Helper()
 	m, l, err := openOrCreate(t, fsys, cfg)
 	require.NoError(t, err)
@@ -29,14 +31,17 @@ func logWith(t *testing.T, fsys *faultfs.FS, cfg persistence.Config, appends ...
 func TestLogThatBeginsWithAnOffsetJumpRollsAndExpires(t *testing.T) {
 	fsys := faultfs.New()
 	cfg := persistence.Config{SegmentMillis: 1000}
-	m, _ := logWith(t, fsys, cfg, batch.OffsetJump(0, largestJump, 0, 500, "source"), keyedBatch(largestJump, 1000, "k", "old"), keyedBatch(largestJump+1, 5000, "k", "new"))
+	m, _ := logWith(t, fsys, cfg, batch.OffsetJump(0, largestJump, 0, 500, "source"),
+		keyedBatch(largestJump, 1000, "k", "old"), keyedBatch(largestJump+1, 5000, "k", "new"))
 	require.NoError(t, m.Close())
 	_, l := logWith(t, fsys, cfg)
 	first, _, err := l.OffsetForTimestamp(501)
 	require.NoError(t, err)
 	require.EqualValues(t, largestJump, first.Offset)
 
-	_, err = l.ApplyRetention(t.Context(), persistence.RetentionPolicy{NowMillis: 5000, Millis: 2000, Bytes: -1, HighWatermark: l.End()})
+	_, err = l.ApplyRetention(t.Context(), persistence.RetentionPolicy{
+		NowMillis: 5000, Millis: 2000, Bytes: -1, HighWatermark: l.End(),
+	})
 	require.NoError(t, err)
 	require.EqualValues(t, largestJump+1, l.LogStart())
 }
@@ -53,11 +58,14 @@ func TestNoSegmentEndsInsideAnOffsetJump(t *testing.T) {
 	layouts := map[string]layout{
 		"time": {persistence.Config{SegmentMillis: 1000}, [][]byte{record, jump}},
 		"offsets": {appends: [][]byte{
-			batch.OffsetJump(0, largestJump, 0, 1, "source"), batch.Filler(largestJump, largestJump+9, 0, 1), batch.OffsetJump(largestJump+10, 2*largestJump+10, 0, 1, "source"),
+			batch.OffsetJump(0, largestJump, 0, 1, "source"), batch.Filler(largestJump, largestJump+9, 0, 1),
+			batch.OffsetJump(largestJump+10, 2*largestJump+10, 0, 1, "source"),
 		}},
 	}
 	for size := len(jump); size < len(record)+len(jump)+10; size += 10 {
-		layouts[fmt.Sprint(size, " bytes")] = layout{persistence.Config{SegmentBytes: size}, [][]byte{record, following}}
+		layouts[fmt.Sprint(size, " bytes")] = layout{
+			persistence.Config{SegmentBytes: size}, [][]byte{record, following},
+		}
 	}
 	for name, tc := range layouts {
 		_, l := logWith(t, faultfs.New(), tc.cfg, tc.appends...)
@@ -74,7 +82,8 @@ func TestDamageBehindAnOffsetJumpCostsOnlyLaterBatches(t *testing.T) {
 	const segment = "/data/t-0/00000000000000000000.log"
 	fsys := faultfs.New()
 	last := keyedBatch(501, 1000, "k", "lost")
-	intact := slices.Concat(keyedBatch(0, 1000, "k", "old"), batch.OffsetJump(1, 500, 0, 1000, "source"), keyedBatch(500, 1000, "k", "new"))
+	intact := slices.Concat(keyedBatch(0, 1000, "k", "old"), batch.OffsetJump(1, 500, 0, 1000, "source"),
+		keyedBatch(500, 1000, "k", "new"))
 	m, l := logWith(t, fsys, persistence.Config{}, intact, last)
 	inHole, err := persistence.ReadBatches(l, 200, 1, l.End())
 	require.NoError(t, err)

@@ -34,7 +34,8 @@ func (d *logFiles) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
 		if _, err := d.loadSnapshot(offset); !errors.Is(err, ErrCorrupt) {
 			return offset, err
 		}
-		d.logger().Warn("ignoring corrupt producer snapshot; producer state will be rebuilt from the log", zap.String("file", d.snapshotName(offset)))
+		d.logger().Warn("ignoring corrupt producer snapshot; producer state will be rebuilt from the log",
+			zap.String("file", d.snapshotName(offset)))
 	}
 	return minOffset, nil
 }
@@ -45,7 +46,8 @@ func (d *logFiles) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
 func (d *logFiles) readSnapshot(offset int64) (producerState, error) {
 	prod, err := d.loadSnapshot(offset)
 	if errors.Is(err, ErrCorrupt) {
-		d.logger().Warn("oldest producer snapshot is corrupt; producer state before the log start is lost", zap.Error(err))
+		d.logger().Warn("oldest producer snapshot is corrupt; producer state before the log start is lost",
+			zap.Error(err))
 	} else if !isNotExist(err) {
 		return prod, err
 	}

@@ -100,7 +100,11 @@ func (s *producerState) rebuildOpenTransactions() {
 	s.open = nil
 	for id, p := range s.entries {
 		if p.TxnFirstOffset >= 0 {
-			s.open = append(s.open, OpenTransaction{ProducerID: id, ProducerEpoch: p.ProducerEpoch, FirstOffset: p.TxnFirstOffset})
+			s.open = append(s.open, OpenTransaction{
+				ProducerID:    id,
+				ProducerEpoch: p.ProducerEpoch,
+				FirstOffset:   p.TxnFirstOffset,
+			})
 		}
 	}
 	slices.SortFunc(s.open, func(a, b OpenTransaction) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })

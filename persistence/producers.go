@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	noSequence         = -1
-	producerBatchesMax = 5 // batches remembered per producer to detect duplicates; an idempotent producer has at most five in flight
+	noSequence = -1
+	// Batches remembered per producer to detect duplicates; an idempotent producer has at most five in flight.
+	producerBatchesMax = 5
 )
 
 // producerState tracks producers and open transactions, like Kafka's ProducerStateManager. It is
@@ -62,7 +63,13 @@ func (s *producerState) getOrCreate(id int64) *ProducerEntry {
 	}
 	p := s.entries[id]
 	if p == nil {
-		p = &ProducerEntry{ProducerID: id, ProducerEpoch: -1, CoordinatorEpoch: -1, LastTimestamp: -1, TxnFirstOffset: messages.NoOffset}
+		p = &ProducerEntry{
+			ProducerID:       id,
+			ProducerEpoch:    -1,
+			CoordinatorEpoch: -1,
+			LastTimestamp:    -1,
+			TxnFirstOffset:   messages.NoOffset,
+		}
 		s.entries[id] = p
 	}
 	return p
@@ -98,7 +105,11 @@ func (s *producerState) applyData(h batch.Header) {
 	p.LastTimestamp = h.MaxTimestamp
 	if h.IsTransactional() && p.TxnFirstOffset < 0 {
 		p.TxnFirstOffset = h.BaseOffset
-		s.open = append(s.open, OpenTransaction{ProducerID: h.ProducerID, ProducerEpoch: h.ProducerEpoch, FirstOffset: h.BaseOffset})
+		s.open = append(s.open, OpenTransaction{
+			ProducerID:    h.ProducerID,
+			ProducerEpoch: h.ProducerEpoch,
+			FirstOffset:   h.BaseOffset,
+		})
 	}
 }
 
@@ -196,16 +207,20 @@ func (s *producerState) validateBatch(h batch.Header) error {
 	first := h.BaseSequence
 	switch {
 	case h.ProducerEpoch < p.ProducerEpoch:
-		return fmt.Errorf("%w: producer %d has epoch %d, current is %d", ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.ProducerEpoch)
+		return fmt.Errorf("%w: producer %d has epoch %d, current is %d",
+			ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.ProducerEpoch)
 	case h.ProducerEpoch > p.ProducerEpoch:
 		if first != 0 && p.ProducerEpoch >= 0 {
-			return fmt.Errorf("%w: producer %d starts epoch %d at sequence %d", ErrOutOfOrderSequence, h.ProducerID, h.ProducerEpoch, first)
+			return fmt.Errorf("%w: producer %d starts epoch %d at sequence %d",
+				ErrOutOfOrderSequence, h.ProducerID, h.ProducerEpoch, first)
 		}
 	case !inSequence(p.lastBatch().LastSequence, first):
-		return fmt.Errorf("%w: producer %d sends sequence %d after %d", ErrOutOfOrderSequence, h.ProducerID, first, p.lastBatch().LastSequence)
+		return fmt.Errorf("%w: producer %d sends sequence %d after %d",
+			ErrOutOfOrderSequence, h.ProducerID, first, p.lastBatch().LastSequence)
 	}
 	if p.TxnFirstOffset >= 0 && !h.IsTransactional() {
-		return fmt.Errorf("%w: producer %d has a transaction open since offset %d", ErrInvalidTxnState, h.ProducerID, p.TxnFirstOffset)
+		return fmt.Errorf("%w: producer %d has a transaction open since offset %d",
+			ErrInvalidTxnState, h.ProducerID, p.TxnFirstOffset)
 	}
 	return nil
 }
@@ -213,7 +228,8 @@ func (s *producerState) validateBatch(h batch.Header) error {
 // checkDuplicate returns a *DuplicateError if h is the header of a remembered batch.
 func (p *ProducerEntry) checkDuplicate(h batch.Header) error {
 	for _, b := range p.Batches {
-		if h.ProducerEpoch == p.ProducerEpoch && b.FirstSequence == h.BaseSequence && b.LastSequence == h.LastSequence() {
+		if h.ProducerEpoch == p.ProducerEpoch && b.FirstSequence == h.BaseSequence &&
+			b.LastSequence == h.LastSequence() {
 			return &DuplicateError{FirstOffset: b.FirstOffset, LastOffset: b.LastOffset, Timestamp: b.Timestamp}
 		}
 	}
@@ -234,7 +250,9 @@ func (p *ProducerEntry) lastBatch() ProducerBatch {
 
 // expire removes producers that have no open transaction and last wrote before the given time.
 func (s *producerState) expire(before int64) {
-	maps.DeleteFunc(s.entries, func(_ int64, p *ProducerEntry) bool { return p.TxnFirstOffset < 0 && p.LastTimestamp < before })
+	maps.DeleteFunc(s.entries, func(_ int64, p *ProducerEntry) bool {
+		return p.TxnFirstOffset < 0 && p.LastTimestamp < before
+	})
 }
 
 func (s *producerState) entry(id int64) (ProducerEntry, bool) {

@@ -55,7 +55,8 @@ func (r *logReader) read(log logView, offset int64, maxBytes int, upTo int64, mi
 	c := Chunk{FirstOffset: offset, NextOffset: offset}
 	switch {
 	case offset < log.start || offset > log.end:
-		return Chunk{}, nil, fmt.Errorf("read %s at %d: %w [%d, %d]", r.files.info.TopicPartition, offset, ErrOffsetOutOfRange, log.start, log.end)
+		return Chunk{}, nil, fmt.Errorf("read %s at %d: %w [%d, %d]",
+			r.files.info.TopicPartition, offset, ErrOffsetOutOfRange, log.start, log.end)
 	case offset == log.end || offset >= upTo:
 		return c, nil, nil
 	}
@@ -87,7 +88,8 @@ func (r *logReader) readSegment(v segView, offset int64, maxBytes int, upTo int6
 	var first batch.Header
 	pos := int64(0)
 	hit := false
-	if h := r.hints[offset%hintSlots].Load(); h != nil && h.seg == v.seg && h.version == v.version && h.offset == offset {
+	if h := r.hints[offset%hintSlots].Load(); h != nil && h.seg == v.seg && h.version == v.version &&
+		h.offset == offset {
 		pos = h.pos
 		first, err = headerAt(f, v.log.path(), pos, v.size)
 		hit = err == nil && v.checkOffsets(first, boundary{next: offset}) == nil

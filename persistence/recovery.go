@@ -40,7 +40,8 @@ func (l *segmentLog) loadLayout(found *layout, clean *logSummary) (err error) {
 			l.flusher.set, l.flusher.identitySynced, l.flusher.checkpointPos = r.set, !r.set.unsynced, clean.activeSize
 			return nil
 		}
-		l.files.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it", zap.Error(err))
+		l.files.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it",
+			zap.Error(err))
 	}
 	if err := r.run(); err != nil {
 		return err
@@ -84,7 +85,14 @@ type recovery struct {
 
 func newRecovery(reader *logReader, found *layout) *recovery {
 	set := &segmentSet{files: reader.files, manifest: found.manifest, file: found.file, unsynced: true}
-	return &recovery{files: reader.files, log: reader.contents, reader: reader, found: found, set: set, endMax: math.MaxInt64}
+	return &recovery{
+		files:  reader.files,
+		log:    reader.contents,
+		reader: reader,
+		found:  found,
+		set:    set,
+		endMax: math.MaxInt64,
+	}
 }
 
 // resume loads a cleanly closed log without reading its segments.
@@ -228,7 +236,12 @@ func (r *recovery) openSegments() error {
 }
 
 func tooShort(file string, size, want int64) error {
-	return &CorruptError{File: file, Pos: size, Offset: -1, Reason: fmt.Sprintf("the file is missing or shorter than %d bytes", want)}
+	return &CorruptError{
+		File:   file,
+		Pos:    size,
+		Offset: -1,
+		Reason: fmt.Sprintf("the file is missing or shorter than %d bytes", want),
+	}
 }
 
 // findReplayStart returns the offset and file position from which recovery rereads batches to

@@ -30,11 +30,13 @@ const (
 )
 
 // LostMetadataRemedy tells the operator of a single node what to do if the whole metadata log is lost.
-const LostMetadataRemedy = "restore __cluster_metadata-0 from a backup, or move the whole data directory aside to start a new cluster"
+const LostMetadataRemedy = "restore __cluster_metadata-0 from a backup, or move the whole data directory aside to " +
+	"start a new cluster"
 
 // remedy tells the operator how to resolve damage to this log.
 func (r *logReader) remedy() string {
-	accept := "restore the file from a backup, or create the file " + filepath.Join(r.files.dir, acceptLossFile) + " to skip the damaged batches, and restart the node"
+	accept := "restore the file from a backup, or create the file " + filepath.Join(r.files.dir, acceptLossFile) +
+		" to skip the damaged batches, and restart the node"
 	if r.files.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
 		accept = "restore the file from a backup and restart the node"
 	}
@@ -53,14 +55,17 @@ func (r *recovery) replaceLostManifest() error {
 		r.files.logger().Warn("rebuilding a lost manifest from the segment files", zap.Error(r.found.lost))
 		return r.inspectAdoptedSegments()
 	case r.log.cfg.Replicated && r.log.end.Load() == 0: // no caller has seen the batches
-		r.files.logger().Error("the log's manifest is lost; the log will be copied from another replica", zap.Error(r.found.lost))
+		r.files.logger().Error("the log's manifest is lost; the log will be copied from another replica",
+			zap.Error(r.found.lost))
 		r.set.manifest = newManifest(r.set.key, 0)
 		r.set.unfinished.kind = cleanupRestart
 		return r.files.preserve(r.found.bases())
 	case r.log.cfg.Replicated:
 		return fmt.Errorf("%w; %s", r.found.lost, r.reader.remedy())
 	default:
-		return fmt.Errorf("%w, so lost segments cannot be detected; stop the node, and then either restore the whole directory from a backup, or create the file %s to continue with the intact records of the segments that are there",
+		return fmt.Errorf("%w, so lost segments cannot be detected; stop the node, and then either restore the whole "+
+			"directory from a backup, or create the file %s to continue with the intact records of the segments "+
+			"that are there",
 			r.found.lost, filepath.Join(r.files.dir, acceptLossFile))
 	}
 }
@@ -131,7 +136,9 @@ func (r *recovery) preserveReplacedIfDamaged() error {
 	if err := r.reader.verifySegment(s.view(r.files.cache), func(int) error { return nil }); !IsDamage(err) {
 		return err
 	}
-	return r.files.preserve(slices.DeleteFunc(r.found.bases(), func(base int64) bool { return base < swap.from || base >= swap.to }))
+	return r.files.preserve(slices.DeleteFunc(r.found.bases(), func(base int64) bool {
+		return base < swap.from || base >= swap.to
+	}))
 }
 
 // setAside moves a segment that the manifest does not list to unlistedDir, with its indexes. An empty one
@@ -156,7 +163,8 @@ func (r *recovery) setAside(base int64) error {
 		return storageError("set aside", d.path(base, logSuffix), err)
 	}
 	d.scrub.found.Add(1)
-	d.logger().Error("set aside a segment that the log's manifest does not list; its records are not served", zap.String("file", filepath.Join(dir, name)))
+	d.logger().Error("set aside a segment that the log's manifest does not list; its records are not served",
+		zap.String("file", filepath.Join(dir, name)))
 	return nil
 }
 
@@ -214,7 +222,8 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 			// Truncate the damaged batches, so that they are copied again from another replica. This is
 			// safe only while the log is being opened (End is still 0), when no caller has seen them.
 			r.files.scrub.found.Add(1)
-			r.files.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
+			r.files.logger().Error("the end of the log is damaged; it will be copied from another replica",
+				zap.Error(err))
 			return true, r.truncateAtDamage(v)
 		default:
 			return false, fmt.Errorf("%w; %s", err, r.reader.remedy())
@@ -315,7 +324,8 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 	var givenUp []OffsetRange
 	fillTo := func(end int64) {
 		if fresh.next < end {
-			r.files.logger().Warn("skipping damaged offsets because the operator accepted their loss", zap.Int64("first_offset", fresh.next), zap.Int64("last_offset", end-1))
+			r.files.logger().Warn("skipping damaged offsets because the operator accepted their loss",
+				zap.Int64("first_offset", fresh.next), zap.Int64("last_offset", end-1))
 			givenUp = append(givenUp, OffsetRange{fresh.next, end})
 			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
 		}
@@ -339,7 +349,8 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 	})
 	fillTo(v.next)
 	if err == nil || IsDamage(err) {
-		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // copy the unflushed batches unchanged
+		// Copy the unflushed batches unchanged.
+		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0)))
 	}
 	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close(), r.files.addGivenUp(givenUp)); err == nil {
 		err = r.files.fs.Rename(name+truncateSuffix, name)

@@ -48,7 +48,12 @@ func (r *recovery) loadEpochs(replayOffset int64) error {
 // before and at its start offset.
 func (r *recovery) checkEpochs(entries []EpochEntry, replayOffset int64) error {
 	bad := func(e EpochEntry) error {
-		return &CorruptError{File: epochFile, Pos: -1, Offset: e.StartOffset, Reason: fmt.Sprintf("epoch %d does not start at this offset", e.Epoch)}
+		return &CorruptError{
+			File:   epochFile,
+			Pos:    -1,
+			Offset: e.StartOffset,
+			Reason: fmt.Sprintf("epoch %d does not start at this offset", e.Epoch),
+		}
 	}
 	first := r.log.segs[0].base
 	if len(entries) == 0 {

@@ -25,8 +25,10 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 		}
 		// A segment is rolled where it ends, so one that falls short has lost its unflushed end.
 		next := segs[i+1].base
-		if truncated || next > r.endMax || (max(s.next, r.set.logStart) < next && !r.set.isComplete(r.set.find(s.base))) {
-			r.files.logger().Warn("deleting unflushed segments that follow lost or corrupt data", zap.Int("segments", len(segs)-i-1), zap.Int64("first_base_offset", next))
+		if truncated || next > r.endMax ||
+			(max(s.next, r.set.logStart) < next && !r.set.isComplete(r.set.find(s.base))) {
+			r.files.logger().Warn("deleting unflushed segments that follow lost or corrupt data",
+				zap.Int("segments", len(segs)-i-1), zap.Int64("first_base_offset", next))
 			r.files.dropFiles(segs[i+1:]...)
 			r.log.mu.Lock()
 			r.log.segs = slices.Clip(segs[:i+1])
@@ -78,11 +80,13 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (truncated
 		if errors.Is(err, io.EOF) {
 			return false, r.rewriteSize(f, size)
 		}
-		if err == nil && (h.BaseOffset < s.next || h.LastOffset() < h.BaseOffset || h.LastOffset()-s.base > math.MaxInt32) {
+		if err == nil &&
+			(h.BaseOffset < s.next || h.LastOffset() < h.BaseOffset || h.LastOffset()-s.base > math.MaxInt32) {
 			err = &CorruptError{File: s.log.path(), Pos: pos, Offset: h.BaseOffset, Reason: "offsets out of order"}
 		}
 		if errors.Is(err, ErrCorrupt) {
-			r.files.logger().Warn("recovery found an incomplete or corrupt batch; truncating the log at that batch", zap.Error(err), zap.Int64("removed_segment_bytes", size-pos))
+			r.files.logger().Warn("recovery found an incomplete or corrupt batch; truncating the log at that batch",
+				zap.Error(err), zap.Int64("removed_segment_bytes", size-pos))
 			return true, r.files.truncateAndSync(s.log, pos)
 		}
 		if err != nil {

@@ -48,7 +48,8 @@ func (l *segmentLog) renewLocked() error {
 	before := l.contents.end.Load()
 	failure := l.contents.failure
 	l.contents.mu.Unlock()
-	if l.contents.config().Replicated && !exists(l.files.fs, l.files.dir) { // recreate a deleted directory; its batches are then copied from a peer
+	// Recreate a deleted directory; its batches are then copied from a peer.
+	if l.contents.config().Replicated && !exists(l.files.fs, l.files.dir) {
 		if err := l.files.fs.MkdirAll(l.files.dir); err != nil {
 			return storageError("create", l.files.dir, err)
 		}
@@ -56,7 +57,8 @@ func (l *segmentLog) renewLocked() error {
 		l.flusher.creationNumber = 0
 	}
 	if !l.flusher.identitySynced {
-		if err := createFile(l.files.fs, filepath.Join(l.files.dir, partitionFile), encodePartitionMetadata(l.files.info.Key.TopicID)); err != nil {
+		if err := createFile(l.files.fs, filepath.Join(l.files.dir, partitionFile),
+			encodePartitionMetadata(l.files.info.Key.TopicID)); err != nil {
 			return err
 		}
 	}
@@ -81,7 +83,8 @@ func (l *segmentLog) renewLocked() error {
 	if err := l.flusher.flushLocked(flushAll, nil); err != nil {
 		return err
 	}
-	l.files.logger().Warn("log recovered from a disk failure and accepts writes again", zap.NamedError("failure", failure), zap.Int64("old_end", before), zap.Int64("new_end", l.End()))
+	l.files.logger().Warn("log recovered from a disk failure and accepts writes again",
+		zap.NamedError("failure", failure), zap.Int64("old_end", before), zap.Int64("new_end", l.End()))
 	return nil
 }
 

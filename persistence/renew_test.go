@@ -131,8 +131,11 @@ func TestRenewLoadsAReplicatedLogThatFailedOnItsFirstUse(t *testing.T) {
 	require.ErrorIs(t, err, persistence.ErrCorrupt)
 	require.EqualValues(t, 80, l.End())
 
-	require.ErrorIs(t, m.Repair(crashTP, func(int64) ([]byte, error) { return nil, syscall.ENOTCONN }), syscall.ENOTCONN)
-	require.ErrorIs(t, m.Repair(crashTP, func(int64) ([]byte, error) { return batches[0], nil }), persistence.ErrDifferentBatches)
+	require.ErrorIs(t, m.Repair(crashTP, func(int64) ([]byte, error) {
+		return nil, syscall.ENOTCONN
+	}), syscall.ENOTCONN)
+	require.ErrorIs(t, m.Repair(crashTP, func(int64) ([]byte, error) { return batches[0], nil }),
+		persistence.ErrDifferentBatches)
 	require.NoError(t, l.Renew())
 	require.EqualValues(t, lastSegment, l.End())
 	checkReadableBatches(t, l, batches, lastSegment)

@@ -138,7 +138,8 @@ func (l *segmentLog) RaiseLogStart(offset int64) error {
 	case offset <= l.LogStart():
 		return nil
 	case offset > l.End():
-		return fmt.Errorf("raise log start of %s to %d: %w: log end is %d", l.files.info.TopicPartition, offset, ErrOffsetOutOfRange, l.End())
+		return fmt.Errorf("raise log start of %s to %d: %w: log end is %d",
+			l.files.info.TopicPartition, offset, ErrOffsetOutOfRange, l.End())
 	}
 	l.flusher.mu.Lock()
 	defer l.flusher.mu.Unlock()

@@ -136,7 +136,12 @@ func (s *offlineScan) readSegments() error {
 			break
 		}
 		if rec.base > max(s.end, s.covered) {
-			return &CorruptError{File: s.log.Dir, Pos: -1, Offset: s.end, Reason: "records are missing before segment " + m.fileName(rec.base)}
+			return &CorruptError{
+				File:   s.log.Dir,
+				Pos:    -1,
+				Offset: s.end,
+				Reason: "records are missing before segment " + m.fileName(rec.base),
+			}
 		}
 		if err := s.readSegment(rec); err != nil {
 			return err
@@ -173,11 +178,21 @@ func (s *offlineScan) readSegment(rec segmentRecord) error {
 	switch complete := m.isComplete(rec); {
 	case isNotExist(err) && m.neverFlushed():
 	case isNotExist(err):
-		return &CorruptError{File: filepath.Join(s.log.Dir, name), Pos: -1, Offset: s.end, Reason: "the file is missing"}
+		return &CorruptError{
+			File:   filepath.Join(s.log.Dir, name),
+			Pos:    -1,
+			Offset: s.end,
+			Reason: "the file is missing",
+		}
 	case err != nil || s.stopped || !complete:
 		return err
 	case size != rec.size:
-		return &CorruptError{File: filepath.Join(s.log.Dir, name), Pos: size, Offset: s.end, Reason: fmt.Sprintf("the file should have %d bytes", rec.size)}
+		return &CorruptError{
+			File:   filepath.Join(s.log.Dir, name),
+			Pos:    size,
+			Offset: s.end,
+			Reason: fmt.Sprintf("the file should have %d bytes", rec.size),
+		}
 	}
 	s.covered = rec.next
 	return nil
@@ -189,7 +204,8 @@ func (s *offlineScan) readSegment(rec segmentRecord) error {
 // epochs, because the checkpoint file has no checksum and may be outdated.
 func (s *offlineScan) expectedEpochs(want segmentRecord) (epochs epochCache) {
 	var have digest
-	_ = s.readFile(s.log.layout.fileName(want.base), func(_ *scanner, h batch.Header, pos int64) error { // ignore the error: the caller reads the file again and reports it
+	_ = s.readFile(s.log.layout.fileName(want.base), func(_ *scanner, h batch.Header, pos int64) error {
+		// Ignore the error: the caller reads the file again and reports it.
 		if pos < want.size {
 			have.addBatch(h, want.base)
 		}
@@ -207,7 +223,8 @@ func (s *offlineScan) expectedEpochs(want segmentRecord) (epochs epochCache) {
 // it contains the last scanned batch, or starts at the scan's end offset without an older leader epoch.
 func (s *offlineScan) readTail(name string) {
 	joined := false
-	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // ignore the error: the batches before any damage are still usable
+	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error {
+		// Ignore the error: the batches before any damage are still usable.
 		if joined = joined || (pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch); joined {
 			return s.accept(sc, h, pos, math.MaxInt64)
 		}

@@ -70,7 +70,9 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 }
 
 func (l *segmentLog) Damaged() bool {
-	return l.loaded.Load() && slices.ContainsFunc(l.contents.segments(), func(s *segment) bool { return s.damaged.Load() })
+	return l.loaded.Load() && slices.ContainsFunc(l.contents.segments(), func(s *segment) bool {
+		return s.damaged.Load()
+	})
 }
 
 // openLog returns the partition's log if it is already open, or else nil.
@@ -102,7 +104,8 @@ func (m *Manager) RunScrub(ctx context.Context, interval time.Duration, bytesPer
 				return
 			}
 			if err != nil && !errors.Is(err, ErrClosed) {
-				m.log.Warn("the periodic integrity check of a log failed", zap.Stringer("log", info.TopicPartition), zap.Error(err))
+				m.log.Warn("the periodic integrity check of a log failed",
+					zap.Stringer("log", info.TopicPartition), zap.Error(err))
 			}
 		}
 		m.scrub.passes.Add(1)
@@ -192,7 +195,8 @@ func (l *segmentLog) restoreUnlinked(s *segment) error {
 	l.freeze()
 	defer l.thaw()
 	old := s.log
-	if _, err := l.files.fs.Stat(old.path()); !isNotExist(err) || !l.contents.hasSegment(s) || l.contents.checkOpen() != nil {
+	if _, err := l.files.fs.Stat(old.path()); !isNotExist(err) || !l.contents.hasSegment(s) ||
+		l.contents.checkOpen() != nil {
 		return nil
 	}
 	l.files.logger().Warn("recreating a segment file that was deleted", zap.String("file", old.path()))

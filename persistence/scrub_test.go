@@ -60,7 +60,10 @@ func TestScrubKeepsToItsRateLimit(t *testing.T) {
 			defer m.Close()
 			var size int64
 			for p := range int32(row.logs) {
-				info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t", Partition: p}, Key: messages.PartitionKey{TopicID: messages.TopicID{9}, Partition: p}}
+				info := persistence.Info{
+					TopicPartition: messages.TopicPartition{Topic: "t", Partition: p},
+					Key:            messages.PartitionKey{TopicID: messages.TopicID{9}, Partition: p},
+				}
 				l, err := m.Create(t.Context(), info, persistence.Config{})
 				require.NoError(t, err)
 				for range row.batches {
@@ -84,7 +87,9 @@ func TestScrubKeepsToItsRateLimit(t *testing.T) {
 
 func TestKnownDamageSurvivesRestartUntilItIsResolved(t *testing.T) {
 	const segment = "/data/t-0/00000000000000000000"
-	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{9}}}
+	info := persistence.Info{
+		TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{9}},
+	}
 	for _, crash := range []bool{false, true} {
 		fsys := faultfs.New()
 		cfg := persistence.Config{SegmentBytes: 1500}

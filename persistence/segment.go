@@ -45,10 +45,11 @@ type segment struct {
 func newSegment(dir string, base int64) *segment {
 	return &segment{
 		segmentRecord: segmentRecord{base: base, next: base, maxTS: noTimestamp, maxTSOffset: base},
-		log:           &cachedFile{dir: dir, base: base, suffix: logSuffix}, firstTS: noTimestamp, lastIndexedTS: noTimestamp,
-		off:  newIndexFile(dir, base, indexSuffix, offsetEntrySize),
-		time: newIndexFile(dir, base, timeSuffix, timeEntrySize),
-		txn:  newIndexFile(dir, base, txnSuffix, txnEntrySize),
+		log:           &cachedFile{dir: dir, base: base, suffix: logSuffix}, firstTS: noTimestamp,
+		lastIndexedTS: noTimestamp,
+		off:           newIndexFile(dir, base, indexSuffix, offsetEntrySize),
+		time:          newIndexFile(dir, base, timeSuffix, timeEntrySize),
+		txn:           newIndexFile(dir, base, txnSuffix, txnEntrySize),
 	}
 }
 
@@ -173,7 +174,8 @@ func (s *segment) loadStats(c *fileCache) error {
 		s.trackTimestamp(h)
 		return nil
 	})
-	if err != nil && !errors.Is(err, ErrCorrupt) { // ignore a corrupt batch here, so that the batches before it stay readable
+	// Ignore a corrupt batch here, so that the batches before it stay readable.
+	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return err
 	}
 	s.tsKnown = true

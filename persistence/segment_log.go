@@ -38,7 +38,14 @@ type segmentLog struct {
 
 func (m *Manager) newLog(info Info, logDir string, cfg Config) *segmentLog {
 	l := &segmentLog{m: m}
-	l.files = logFiles{fs: m.fs, cache: m.cache, scrub: &m.scrub, log: m.log, dir: filepath.Join(m.dir, logDir), info: info}
+	l.files = logFiles{
+		fs:    m.fs,
+		cache: m.cache,
+		scrub: &m.scrub,
+		log:   m.log,
+		dir:   filepath.Join(m.dir, logDir),
+		info:  info,
+	}
 	l.contents = logContents{files: &l.files, cfg: cfg.withDefaults()}
 	l.reader = logReader{files: &l.files, contents: &l.contents}
 	l.flusher = logFlusher{files: &l.files, contents: &l.contents, dataDir: &m.dirSync}

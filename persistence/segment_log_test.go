@@ -55,7 +55,9 @@ func TestBackgroundFlushLeavesSmallAppendsToTheOwner(t *testing.T) {
 	m, err := Open(t.Context(), t.TempDir(), Options{FlushInterval: -1, FlushBytesMin: 1000})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, m.Close()) }()
-	l, err := m.Create(t.Context(), Info{TopicPartition: testTP, Key: messages.PartitionKey{TopicID: messages.NewTopicID()}}, Config{})
+	l, err := m.Create(t.Context(), Info{
+		TopicPartition: testTP, Key: messages.PartitionKey{TopicID: messages.NewTopicID()},
+	}, Config{})
 	require.NoError(t, err)
 	m.flushes.flush(1)
 	appendAndFlush := func(value string) {

@@ -36,7 +36,8 @@ func firstCovered(h batch.Header, segmentBase int64) int64 {
 
 func (d *digest) addBatch(h batch.Header, segmentBase int64) {
 	d.offsets += h.LastOffset() + 1 - firstCovered(h, segmentBase)
-	d.headers += hashFields(h.BaseOffset, int64(h.Length), int64(h.LeaderEpoch), int64(h.CRC), int64(h.Attributes), int64(h.LastOffsetDelta),
+	d.headers += hashFields(h.BaseOffset, int64(h.Length), int64(h.LeaderEpoch), int64(h.CRC), int64(h.Attributes),
+		int64(h.LastOffsetDelta),
 		h.MaxTimestamp, h.ProducerID, int64(h.ProducerEpoch), int64(h.BaseSequence))
 }
 
@@ -100,7 +101,9 @@ func (r segmentRecord) appendTo(b []byte) []byte {
 	if r.tsKnown {
 		flags |= flagTimestampKnown
 	}
-	for _, v := range []int64{r.base, r.size, r.next, flags, r.digest.offsets, r.digest.headers, r.digest.aborted, r.maxTS, r.maxTSOffset} {
+	for _, v := range []int64{
+		r.base, r.size, r.next, flags, r.digest.offsets, r.digest.headers, r.digest.aborted, r.maxTS, r.maxTSOffset,
+	} {
 		b = binary.BigEndian.AppendUint64(b, uint64(v))
 	}
 	return b
@@ -108,5 +111,7 @@ func (r segmentRecord) appendTo(b []byte) []byte {
 
 func decodeSegmentRecord(b []byte) segmentRecord {
 	f := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[8*i:])) }
-	return segmentRecord{f(0), f(1), f(2), digest{f(3)&flagDigestKnown != 0, f(4), f(5), f(6)}, f(3)&flagTimestampKnown != 0, f(7), f(8)}
+	return segmentRecord{
+		f(0), f(1), f(2), digest{f(3)&flagDigestKnown != 0, f(4), f(5), f(6)}, f(3)&flagTimestampKnown != 0, f(7), f(8),
+	}
 }

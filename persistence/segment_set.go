@@ -184,7 +184,9 @@ func (s *segmentSet) discardFrom(base int64) error {
 	if base > s.active.base {
 		return nil
 	}
-	err := s.commitEdit(cleanup{cleanupRetire, base, math.MaxInt64}, func(m *manifest) { m.setSegments(m.sealed[:m.countBelow(base)]) })
+	err := s.commitEdit(cleanup{cleanupRetire, base, math.MaxInt64}, func(m *manifest) {
+		m.setSegments(m.sealed[:m.countBelow(base)])
+	})
 	if err != nil {
 		return err
 	}
@@ -243,7 +245,8 @@ func (s *segmentSet) deleteRetired() error {
 	return s.files.removeWhere(func(name string) bool {
 		offset, suffix, ok := parseSegmentFileName(name)
 		// A truncation keeps the producer snapshots inside the part of the segment that remains.
-		if !ok || !s.retires(offset) || (suffix == snapshotSuffix && s.unfinished.kind == cleanupTruncate && offset <= s.active.next) {
+		if !ok || !s.retires(offset) ||
+			(suffix == snapshotSuffix && s.unfinished.kind == cleanupTruncate && offset <= s.active.next) {
 			return false
 		}
 		path := filepath.Join(s.files.dir, name)

@@ -43,7 +43,14 @@ func (l *segmentLog) PlanTruncation(offset int64) (result Truncation, err error)
 }
 
 func (l *segmentLog) planTruncationLocked(offset int64, restart bool) (*truncation, error) {
-	t := &truncation{files: &l.files, contents: &l.contents, reader: &l.reader, set: l.flusher.set, offset: offset, restart: restart || offset < l.LogStart()}
+	t := &truncation{
+		files:    &l.files,
+		contents: &l.contents,
+		reader:   &l.reader,
+		set:      l.flusher.set,
+		offset:   offset,
+		restart:  restart || offset < l.LogStart(),
+	}
 	if err := t.plan(); err != nil {
 		return &truncation{}, fmt.Errorf("plan truncation of %s to %d: %w", l.files.info.TopicPartition, offset, err)
 	}
@@ -77,7 +84,8 @@ func (l *segmentLog) truncate(offset int64, restart bool) (Truncation, error) {
 		return Truncation{}, err
 	}
 	if offset < 0 || (restart && offset == math.MaxInt64) {
-		return Truncation{}, fmt.Errorf("restart %s at %d: %w", l.files.info.TopicPartition, offset, ErrOffsetOutOfRange)
+		return Truncation{}, fmt.Errorf("restart %s at %d: %w",
+			l.files.info.TopicPartition, offset, ErrOffsetOutOfRange)
 	}
 	l.flusher.mu.Lock()
 	defer l.flusher.mu.Unlock()
@@ -205,7 +213,9 @@ func (t *truncation) remainder() (segmentRecord, error) {
 	// Ignore the error. If the transaction index is corrupt, a later checksum comparison detects that
 	// and the index is rebuilt.
 	txns, _ := v.readAbortedTxns()
-	removed := digest{aborted: hashAborted(slices.DeleteFunc(txns, func(a AbortedTxn) bool { return a.LastOffset < r.next })...)}
+	removed := digest{
+		aborted: hashAborted(slices.DeleteFunc(txns, func(a AbortedTxn) bool { return a.LastOffset < r.next })...),
+	}
 	err = t.contents.scan(v.seg, r.size, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {
 		removed.addBatch(h, v.base)
 		return nil
@@ -289,6 +299,7 @@ func (t *truncation) finish() error {
 	if err := t.set.finishEdit(); err != nil {
 		return err
 	}
-	t.files.logger().Info("log truncated", zap.Int64("log_start", c.start.Load()), zap.Int64("old_end", t.result.To), zap.Int64("new_end", t.result.From), zap.Int64("removed_records", t.result.Records))
+	t.files.logger().Info("log truncated", zap.Int64("log_start", c.start.Load()), zap.Int64("old_end", t.result.To),
+		zap.Int64("new_end", t.result.From), zap.Int64("removed_records", t.result.Records))
 	return nil
 }

@@ -72,9 +72,20 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 		}
 	}
 	for _, c := range []removalCase{
-		{name: "truncate", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(31) }},
-		{name: "truncate below start", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(5) }},
-		{name: "restart", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) { return l.RestartAt(90) }},
+		{
+			name: "truncate", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) {
+				return l.Truncate(31)
+			},
+		},
+		{
+			name: "truncate below start", canStayPending: true,
+			do: func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(5) },
+		},
+		{
+			name: "restart", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) {
+				return l.RestartAt(90)
+			},
+		},
 		{name: "raise", do: raise(43)},
 		{name: "raise in a segment", do: raise(13)},
 	} {
@@ -108,7 +119,9 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 // runWithWriteLimit runs c with disk space for the given number of writes, and retries without a
 // limit if it fails. failed reports whether the first attempt failed, and hidden whether that
 // failed attempt had already changed the log end.
-func (f *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
+func (f *truncationFixture) runWithWriteLimit(
+	t *testing.T, c removalCase, writes int, reopen bool,
+) (failed, hidden bool) {
 	t.Helper()
 	end := f.log.End()
 	f.limitWrites(writes)
@@ -181,7 +194,8 @@ func TestChunkSurvivesTruncationOnFullDisk(t *testing.T) {
 	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{})
 	require.NoError(t, err)
 	for range 10 {
-		_, err := l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 2, Value: "value"}), persistence.AppendOptions{})
+		_, err := l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 2, Value: "value"}),
+			persistence.AppendOptions{})
 		require.NoError(t, err)
 	}
 	chunk, err := l.Read(8, 1<<20, l.End(), true)

@@ -37,7 +37,8 @@ func (v segView) corrupt(pos, offset int64, reason string) error {
 func (v segView) checkOffsets(h batch.Header, at boundary) error {
 	gap := h.BaseOffset != at.next && firstCovered(h, v.base) != at.next
 	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || (v.dense() && gap) {
-		return v.corrupt(at.pos, at.next, fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
+		return v.corrupt(at.pos, at.next,
+			fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
 	}
 	return nil
 }
@@ -126,7 +127,8 @@ func (r *logReader) adoptDigest(v segView, found digest) {
 // A gap may come from compaction or from the source's log, but also from a corrupt base offset. The
 // check is skipped for unflushed batches and for a large segment that has already passed it.
 func (r *logReader) verifyGaps(v segView, offset int64) error {
-	if v.dense() || offset >= r.contents.recoveryPoint.Load() || (v.size > rescanBytesMax && v.seg.headersVerified.Load()) {
+	if v.dense() || offset >= r.contents.recoveryPoint.Load() ||
+		(v.size > rescanBytesMax && v.seg.headersVerified.Load()) {
 		return nil
 	}
 	return r.verifyHeaders(v)
@@ -156,7 +158,8 @@ func (r *logReader) reportDamage(s *segment, version uint64, err error) error {
 	}
 	if r.files.markDamaged(s) {
 		r.files.scrub.found.Add(1)
-		r.files.logger().Error("log segment is damaged; its damaged batches are not served", zap.Error(err), zap.String("remedy", r.remedy()))
+		r.files.logger().Error("log segment is damaged; its damaged batches are not served", zap.Error(err),
+			zap.String("remedy", r.remedy()))
 	}
 	r.files.scrub.suspects.Store(r.files.info.TopicPartition, nil)
 	return err

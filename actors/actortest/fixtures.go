@@ -32,7 +32,8 @@ func MirrorImage(tb testing.TB, mirror string, desired messages.Desired, epoch i
 			}))
 		}
 	}
-	recs = append(recs, mirroringEnabled(), metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, "bootstrap.servers", &servers))
+	recs = append(recs, mirroringEnabled(),
+		metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, "bootstrap.servers", &servers))
 	if desired != messages.DesiredNone {
 		recs = append(recs, metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value))
 	}
@@ -50,7 +51,15 @@ func mirroringEnabled() metadata.Record {
 
 // ReadACL returns an ACL that allows User:a to read a topic.
 func ReadACL(name string) messages.ACL {
-	return messages.ACL{Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: name, Principal: "User:a", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow}
+	return messages.ACL{
+		Type:       messages.ACLTopic,
+		Pattern:    messages.ACLLiteral,
+		Name:       name,
+		Principal:  "User:a",
+		Host:       "*",
+		Operation:  messages.ACLRead,
+		Permission: messages.ACLAllow,
+	}
 }
 
 // MirrorACL returns an ACL that allows User:a to alter a mirror.

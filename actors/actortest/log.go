@@ -83,7 +83,12 @@ func (l *StateLog) Read(offset int64, _ int, upTo int64, _ bool) (persistence.Ch
 			return persistence.Chunk{}, err
 		}
 		if h.LastOffset() >= offset {
-			return persistence.NewChunk(persistence.Chunk{Bytes: raw, Len: len(raw), FirstOffset: h.BaseOffset, NextOffset: h.LastOffset() + 1}, nil), nil
+			return persistence.NewChunk(persistence.Chunk{
+				Bytes:       raw,
+				Len:         len(raw),
+				FirstOffset: h.BaseOffset,
+				NextOffset:  h.LastOffset() + 1,
+			}, nil), nil
 		}
 		rest = next
 	}

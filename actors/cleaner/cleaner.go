@@ -111,7 +111,12 @@ const (
 
 // New starts a cleaner. It runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Cleaner {
-	c := &Cleaner{config: config, log: config.Log.Named("cleaner"), wake: make(chan struct{}, 1), logs: map[messages.PartitionKey]*logState{}}
+	c := &Cleaner{
+		config: config,
+		log:    config.Log.Named("cleaner"),
+		wake:   make(chan struct{}, 1),
+		logs:   map[messages.PartitionKey]*logState{},
+	}
 	c.counts.Store(&Counts{})
 	c.ApplySettings(metadata.EmptyImage())
 	ctx, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
@@ -123,7 +128,8 @@ func New(ctx context.Context, config Config) *Cleaner {
 func (c *Cleaner) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(c.config.Node), c.config.Static)
 	c.current.Store(&cleanerSettings{
-		enabled: v.Bool(config.CleanerEnable), backoff: time.Duration(v.Int64(config.CleanerBackoff)) * time.Millisecond,
+		enabled:  v.Bool(config.CleanerEnable),
+		backoff:  time.Duration(v.Int64(config.CleanerBackoff)) * time.Millisecond,
 		mapBytes: int(min(v.Int64(config.CleanerMapBytes), math.MaxInt)), rate: v.Float(config.CleanerRate),
 	})
 	c.wakeUp()
@@ -212,7 +218,12 @@ func (c *Cleaner) selectDueLogs(pass uint64) (due []dueLog) {
 			if !state.checked {
 				firstChecks++
 			}
-			due = append(due, dueLog{log: l, state: state, grown: end - state.end, force: s.MirrorStates && (byTime || changed)})
+			due = append(due, dueLog{
+				log:   l,
+				state: state,
+				grown: end - state.end,
+				force: s.MirrorStates && (byTime || changed),
+			})
 		}
 		return true
 	})
@@ -256,20 +267,25 @@ func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 			state.dirtyRatio = 0
 			c.updateCounts(func(n *Counts) { n.Cleaned++ })
 		}
-	case ctx.Err() != nil, errors.Is(err, cluster.ErrClosed), errors.Is(err, persistence.ErrClosed), errors.Is(err, messages.ErrNotLeader):
+	case ctx.Err() != nil, errors.Is(err, cluster.ErrClosed), errors.Is(err, persistence.ErrClosed), errors.Is(err,
+		messages.ErrNotLeader):
 		state.checked = false // the replica is closed or still catching up; retry in the next pass
 	default:
 		state.dueMillis = now.Add(min(cleanRetry<<min(state.failures, 10), cleanRetryMax)).UnixMilli()
 		state.failures++
 		c.updateCounts(func(n *Counts) { n.Failures++ })
-		c.log.Error("log compaction failed and will be retried", zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
-			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("retry_at_unix_ms", state.dueMillis), zap.Error(err))
+		c.log.Error("log compaction failed and will be retried",
+			zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
+			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition),
+			zap.Int64("retry_at_unix_ms", state.dueMillis), zap.Error(err))
 	}
 }
 
 // compactWithinWindow removes only what both the policy and the rewind window allow. It goes by the settings and not by
 // the replica's mode, because a rewind may have made the replica writable since the mistaken settings were read.
-func (c *Cleaner) compactWithinWindow(ctx context.Context, d dueLog, p persistence.CompactionPolicy) (persistence.Compaction, error) {
+func (c *Cleaner) compactWithinWindow(
+	ctx context.Context, d dueLog, p persistence.CompactionPolicy,
+) (persistence.Compaction, error) {
 	if !d.state.settings.Mirrored {
 		return d.log.Compact(ctx, p)
 	}

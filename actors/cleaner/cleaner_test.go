@@ -189,10 +189,15 @@ func TestCleanerReportsCompactionMetrics(t *testing.T) {
 		good := newFakeLog(t, 3)
 		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
 		dirty.setResult(persistence.Compaction{DirtyRatio: 0.25}, nil)
-		good.setResult(persistence.Compaction{Passes: 1, DirtyRatio: 0.75, Stats: compact.Stats{Bytes: 100, BytesKept: 30}}, nil)
+		good.setResult(persistence.Compaction{
+			Passes: 1, DirtyRatio: 0.75, Stats: compact.Stats{Bytes: 100, BytesKept: 30},
+		}, nil)
 		w := newTestCleaner(t, nil, bad, dirty, good)
 		synctest.Wait()
-		require.Equal(t, Counts{Cleaned: 1, BytesIn: 100, BytesOut: 30, Failures: 1, LastMillis: time.Now().UnixMilli(), DirtyRatioMax: 0.25, Uncleanable: 1}, w.Counts())
+		require.Equal(t, Counts{
+			Cleaned: 1, BytesIn: 100, BytesOut: 30, Failures: 1, LastMillis: time.Now().UnixMilli(),
+			DirtyRatioMax: 0.25, Uncleanable: 1,
+		}, w.Counts())
 		bad.setResult(persistence.Compaction{}, nil)
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
@@ -256,12 +261,13 @@ func TestCompactionEndsWhenTheDiskRunsOutAndIsRetried(t *testing.T) {
 		w := &testCleaner{}
 		roomAt := time.Now().Add(30 * time.Second)
 		w.logs = append(w.logs, cleanable{l})
-		w.Cleaner = New(t.Context(), Config{Node: 1, Each: w.each, Clock: clock.Wall{}, Log: zap.NewNop(), CheckSpace: func() error {
-			if time.Now().Before(roomAt) {
-				return messages.ErrLowDiskSpace
-			}
-			return nil
-		}})
+		w.Cleaner = New(t.Context(), Config{Node: 1, Each: w.each, Clock: clock.Wall{}, Log: zap.NewNop(),
+			CheckSpace: func() error {
+				if time.Now().Before(roomAt) {
+					return messages.ErrLowDiskSpace
+				}
+				return nil
+			}})
 		defer w.Close()
 		require.False(t, (<-l.worked).Before(roomAt))
 		require.Positive(t, w.Counts().Failures)
@@ -296,7 +302,9 @@ func TestWindowLimitsTheCompactionOfAMirroredTopic(t *testing.T) {
 			batch.SetOffsetAndEpoch(b, log.Log().End(), 0)
 			_, err := log.Log().Append(b, persistence.AppendOptions{})
 			require.NoError(t, errors.Join(err, log.Log().Roll()))
-			_, err = c.compactWithinWindow(t.Context(), due, persistence.CompactionPolicy{NowMillis: 1000, MaxLagMillis: 1})
+			_, err = c.compactWithinWindow(t.Context(), due, persistence.CompactionPolicy{
+				NowMillis: 1000, MaxLagMillis: 1,
+			})
 			require.NoError(t, err)
 		}
 		rest, err := persistence.ReadBatches(log.Log(), 0, 1<<20, 2)

@@ -82,7 +82,8 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 		}
 		return false
 	})
-	if ask && len(s.chained) > 0 && s.isReachable() && (advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval) {
+	if ask && len(s.chained) > 0 && s.isReachable() &&
+		(advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval) {
 		s.readOffer(ctx, in)
 	}
 	// The source offers a set in which it has seen no transaction only after its own offset sync has caught up. This
@@ -100,7 +101,9 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 func (in *inheritance) advance(isBehind func(name string, t cut.Topic) bool) bool {
 	arrived := maps.Clone(in.pending)
 	arrived.DeleteSets(arrived.Sets(isBehind))
-	in.reached.DeleteSets(in.reached.Sets(func(name string, _ cut.Topic) bool { return arrived[name].Partitions != nil }))
+	in.reached.DeleteSets(in.reached.Sets(func(name string, _ cut.Topic) bool {
+		return arrived[name].Partitions != nil
+	}))
 	for name, t := range arrived {
 		in.reached[name] = t
 		delete(in.pending, name)
@@ -162,7 +165,8 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 		age := min(max(0, u.Now-t.At), askedAt-1)
 		point[name] = cut.Topic{
 			Set: t.Set, At: askedAt - age, AskedAt: askedAt, Overtaken: t.Overtaken, Unsynced: t.Unsynced,
-			Observed: t.Observed, Groups: slices.Compact(t.Groups), Denied: slices.Compact(t.Denied), Unmirrored: t.Unmirrored, Inputs: t.Inputs, Partitions: t.Partitions,
+			Observed: t.Observed, Groups: slices.Compact(t.Groups), Denied: slices.Compact(t.Denied),
+			Unmirrored: t.Unmirrored, Inputs: t.Inputs, Partitions: t.Partitions,
 		}
 	}
 	point.DeleteSets(point.Sets(func(name string, t cut.Topic) bool {
@@ -189,7 +193,9 @@ func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byt
 	o, err := callCoordinator(ctx, m.config, readOffer, q.Mirror, q.Mirror)
 	visible := cut.Point{}
 	incomplete := o.Point.Sets(func(name string, t cut.Topic) bool {
-		return !q.MayRead(name) || slices.ContainsFunc(t.Unmirrored, func(other string) bool { return !q.MayRead(other) })
+		return !q.MayRead(name) || slices.ContainsFunc(t.Unmirrored, func(other string) bool {
+			return !q.MayRead(other)
+		})
 	})
 	for name, t := range o.Point {
 		if !q.MayRead(name) {
@@ -199,7 +205,8 @@ func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byt
 		if slices.ContainsFunc(t.AllGroups(), isHidden) {
 			t.Denied = []string{hiddenName}
 		}
-		t.Groups, t.Inputs = slices.DeleteFunc(slices.Clone(t.Groups), isHidden), slices.DeleteFunc(slices.Clone(t.Inputs), func(input string) bool { return !q.MayRead(input) })
+		t.Groups, t.Inputs = slices.DeleteFunc(slices.Clone(t.Groups), isHidden),
+			slices.DeleteFunc(slices.Clone(t.Inputs), func(input string) bool { return !q.MayRead(input) })
 		if incomplete[t.Set] {
 			t.Unmirrored = []string{hiddenName}
 		}

@@ -34,8 +34,8 @@ const (
 	depthFactor = 4
 )
 
-// ConfirmCommit reports whether the stopped mirror topics hold the last transaction of a source's producer as committed.
-// After an error, the client should retry.
+// ConfirmCommit reports whether the stopped mirror topics hold the last transaction of a source's producer as
+// committed. After an error, the client should retry.
 func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, confirmTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -57,8 +57,10 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 			continue
 		}
 		if err != nil {
-			log.Warn("cannot tell yet whether the copy holds a transaction of the source; its producer gets a retriable error", zap.Error(err))
-			return false, fmt.Errorf("%w: the search of the stopped mirror topics for the transaction has not finished", messages.ErrCoordinatorLoading)
+			log.Warn("cannot tell yet whether the copy holds a transaction of the source; "+
+				"its producer gets a retriable error", zap.Error(err))
+			return false, fmt.Errorf("%w: the search of the stopped mirror topics for the transaction has not finished",
+				messages.ErrCoordinatorLoading)
 		}
 		verdict, reason := judgeSources(bySource, end.Producer)
 		if verdict == cut.Confirmed && m.isDeniedBySource(ctx, sources, bySource, end) {
@@ -70,7 +72,8 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 			log.Info("confirmed the repeated commit of a transaction of the source")
 			return true, nil
 		case verdict != cut.Undecided:
-			log.Warn("refused the commit of a transaction that did not begin on this cluster; restore a job from an earlier checkpoint", zap.String("reason", reason))
+			log.Warn("refused the commit of a transaction that did not begin on this cluster; "+
+				"restore a job from an earlier checkpoint", zap.String("reason", reason))
 			return false, nil
 		}
 		q.Depth *= depthFactor
@@ -80,11 +83,15 @@ func (m *Manager) ConfirmCommit(ctx context.Context, end txns.End) (bool, error)
 // isDeniedBySource reports whether the source from which the producer's records were copied has the transaction as open
 // or aborted. With transaction version 1, the request may refer to a later transaction that has no records in the
 // stopped topics, and only the source knows of that one.
-func (m *Manager) isDeniedBySource(ctx context.Context, sources map[string]string, bySource map[string][]partition.WitnessReport, end txns.End) bool {
+func (m *Manager) isDeniedBySource(
+	ctx context.Context, sources map[string]string, bySource map[string][]partition.WitnessReport, end txns.End,
+) bool {
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), sourceTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for _, mirror := range slices.Sorted(maps.Keys(sources)) {
-		if !slices.ContainsFunc(bySource[sources[mirror]], func(r partition.WitnessReport) bool { return r.Runs > 0 && !r.Bumped }) {
+		if !slices.ContainsFunc(bySource[sources[mirror]], func(r partition.WitnessReport) bool {
+			return r.Runs > 0 && !r.Bumped
+		}) {
 			continue
 		}
 		denied, _ := await(ctx, func() (bool, error) { // without a response, the copy decides
@@ -124,13 +131,16 @@ func (m *Manager) isSwitchingOver(stop messages.TopicStop) bool {
 
 // gatherWitnesses returns the reports of the mirrors' partitions, by source cluster. It fails unless all stopped
 // partitions respond.
-func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest) (map[string][]partition.WitnessReport, error) {
+func (m *Manager) gatherWitnesses(
+	ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest,
+) (map[string][]partition.WitnessReport, error) {
 	var topics []*metadata.Topic
 	leaders, lastStop := map[messages.NodeID]bool{}, map[string]int64{} // lastStop is by source cluster
 	for _, mirror := range q.Mirrors {
 		for _, t := range image.TopicsOfMirror(mirror) {
 			if m.isSwitchingOver(t.Stop) {
-				return nil, fmt.Errorf("%w: the switchover of topic %s has not finished", messages.ErrCoordinatorLoading, t.Name)
+				return nil, fmt.Errorf("%w: the switchover of topic %s has not finished",
+					messages.ErrCoordinatorLoading, t.Name)
 			}
 			topics = append(topics, t)
 			lastStop[sources[mirror]] = max(lastStop[sources[mirror]], t.Stop.At)
@@ -161,7 +171,8 @@ func (m *Manager) gatherWitnesses(ctx context.Context, image *metadata.Image, so
 			tp := messages.TopicPartition{Topic: t.Name, Partition: index}
 			r := reports[tp] // a partition that does not respond covers nothing
 			if isStopped(t) && !r.Stopped {
-				return nil, errors.Join(errors.Join(errs...), fmt.Errorf("partition %s has no leader or has not finished its stop", tp))
+				return nil, errors.Join(errors.Join(errs...),
+					fmt.Errorf("partition %s has no leader or has not finished its stop", tp))
 			}
 			// A topic that was retired at an earlier stop is not expected to have the source's later records, so it
 			// counts as complete. That does not apply to the topics of the last stop, because retiring them does not
@@ -199,7 +210,8 @@ func judgeSources(bySource map[string][]partition.WitnessReport, p txns.Producer
 		}
 	}
 	if verdict == cut.Confirmed && rivals > 0 {
-		return cut.MaybeLater, "topics of several source clusters have failed over, and the producer ID may belong to any of them"
+		return cut.MaybeLater, "topics of several source clusters have failed over, and the producer ID may belong " +
+			"to any of them"
 	}
 	return verdict, verdict.String()
 }

@@ -20,8 +20,8 @@ const (
 	reportTimeout = time.Second
 	// warmupPatience is how long the first points of a tracker wait for the rest of the mirror.
 	warmupPatience = 10 * time.Second
-	// absentAfter is how long the source's metadata may lack a partition that a transaction has listed. awaitedMax limits
-	// how many such partitions are remembered.
+	// absentAfter is how long the source's metadata may lack a partition that a transaction has listed. awaitedMax
+	// limits how many such partitions are remembered.
 	absentAfter = 3 * time.Second
 	awaitedMax  = 100_000
 )
@@ -120,7 +120,8 @@ func (s *session) isAbsent(tp messages.TopicPartition) bool {
 		return false
 	}
 	since, awaited := s.tracking.awaited[tp]
-	return awaited && s.rounds.Newest.Sub(since) > absentAfter && int(tp.Partition) >= len(s.rounds.Topics[tp.Topic].Partitions)
+	return awaited && s.rounds.Newest.Sub(since) > absentAfter &&
+		int(tp.Partition) >= len(s.rounds.Topics[tp.Topic].Partitions)
 }
 
 func (s *session) existsHere(tp messages.TopicPartition) bool {
@@ -133,7 +134,8 @@ func (s *session) noteAwaited(positions map[messages.TopicPartition]int64) {
 	awaited := s.tracking.awaited
 	maps.DeleteFunc(awaited, func(tp messages.TopicPartition, _ time.Time) bool { return s.existsHere(tp) })
 	for tp := range positions {
-		if _, known := awaited[tp]; !known && !messages.IsInternalTopic(tp.Topic) && !s.existsHere(tp) && len(awaited) < awaitedMax {
+		if _, known := awaited[tp]; !known && !messages.IsInternalTopic(tp.Topic) && !s.existsHere(tp) &&
+			len(awaited) < awaitedMax {
 			awaited[tp] = s.Clock.Now()
 		}
 	}
@@ -225,7 +227,12 @@ func (s *session) planRequests() (requests map[messages.NodeID]*partition.Transa
 				position.Epoch = s.tracking.epochs[tp]
 			}
 			if entry, ok := s.stored[t.Name].Partitions[tp.Partition]; ok {
-				position.Point = &cut.Partition{End: entry.End, Stable: entry.Stable, Start: entry.Start, Commit: entry.Commit}
+				position.Point = &cut.Partition{
+					End:    entry.End,
+					Stable: entry.Stable,
+					Start:  entry.Start,
+					Commit: entry.Commit,
+				}
 				position.Lineage = lineages[tp]
 				s.lineages[tp] = lineages[tp] // in case the leader does not respond
 			}
@@ -306,7 +313,8 @@ func (s *session) checkUntracked(answered map[messages.NodeID]bool) {
 		if _, tracked := t.epochs[tp]; tracked {
 			continue
 		}
-		if round := s.coverage(tp).Round.UnixMilli(); round >= p.since && !s.coverage(tp).FirstCopy && answered[s.image.Topic(tp.Topic).Partitions[tp.Partition].Leader] {
+		if round := s.coverage(tp).Round.UnixMilli(); round >= p.since && !s.coverage(tp).FirstCopy &&
+			answered[s.image.Topic(tp.Topic).Partitions[tp.Partition].Leader] {
 			p.cleanAt = round
 			t.partitions[tp] = p
 		}

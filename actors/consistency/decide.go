@@ -42,7 +42,8 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	}
 	missed := protection.Finding{
 		Kind: protection.KindInexact, Groups: s.commitOffsets(ctx, groups),
-		Text: "may repeat or skip work, because the failover could not set the offsets to the consistent point while members ran here or the coordinator was unavailable; " +
+		Text: "may repeat or skip work, because the failover could not set the offsets to the consistent point while " +
+			"members ran here or the coordinator was unavailable; " +
 			"stop its members, and check its offsets with kagami group describe",
 	}
 	inexact := s.findInexactSets(stopped) // by set, because a group that repeats work writes its results again
@@ -92,7 +93,13 @@ func addOffsets(groups map[string]*pb.GroupOffsets, name string, t cut.Topic, bu
 		if groups[group] == nil {
 			groups[group] = &pb.GroupOffsets{Group: group}
 		}
-		offset := &pb.GroupOffset{Topic: name, Partition: partition, Offset: o.Value, LeaderEpoch: messages.NoEpoch, Metadata: o.Metadata}
+		offset := &pb.GroupOffset{
+			Topic:       name,
+			Partition:   partition,
+			Offset:      o.Value,
+			LeaderEpoch: messages.NoEpoch,
+			Metadata:    o.Metadata,
+		}
 		groups[group].Offsets = append(groups[group].Offsets, offset)
 	}
 	for index, p := range t.Partitions {
@@ -121,7 +128,8 @@ func (s *session) commitOffsets(ctx context.Context, groups map[string]*pb.Group
 		var err error
 		missed, err = s.Mirrors.CommitFinalOffsets(ctx, s.mirror, commits)
 		if len(missed) > 0 && (err == nil || s.Clock.Sleep(ctx, actors.NotReadyDelay) != nil) {
-			s.log.Error("cannot commit the offsets of the consistent point for groups that are in use here or unavailable; they may repeat work",
+			s.log.Error("cannot commit the offsets of the consistent point for groups that are in use here or "+
+				"unavailable; they may repeat work",
 				zap.Strings("groups", missed[:min(len(missed), 20)]), zap.Error(err))
 			break
 		}

@@ -153,7 +153,9 @@ type cachedPins struct {
 // Routes serves the requests of all nodes.
 func (m *Manager) Routes() []bus.Route {
 	return []bus.Route{
-		readTransactions.Route(func(_ context.Context, q partition.TransactionsRequest) ([]partition.TransactionsReport, error) {
+		readTransactions.Route(func(
+			_ context.Context, q partition.TransactionsRequest,
+		) ([]partition.TransactionsReport, error) {
 			return m.config.Partitions.ReportTransactions(q), nil
 		}),
 		readDecision.Route(m.decide),
@@ -220,7 +222,9 @@ const (
 )
 
 // callCoordinator calls the node that coordinates a mirror.
-func callCoordinator[Request, Response any](ctx context.Context, c Config, method bus.Method[Request, Response], mirror string, request Request) (response Response, _ error) {
+func callCoordinator[Request, Response any](
+	ctx context.Context, c Config, method bus.Method[Request, Response], mirror string, request Request,
+) (response Response, _ error) {
 	leader := func() messages.NodeID {
 		t := c.Image().Topic(messages.MirrorStateTopic)
 		if t == nil {
@@ -234,15 +238,18 @@ func callCoordinator[Request, Response any](ctx context.Context, c Config, metho
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, messages.ErrTimedOut)
 	defer cancel()
-	return actors.RequestWhile(ctx, c.Clock, func() bool { return leader() == node }, notCoordinator(mirror), func(ctx context.Context) (Response, error) {
-		return method.Call(ctx, c.Bus, node, request)
-	})
+	return actors.RequestWhile(ctx, c.Clock, func() bool { return leader() == node }, notCoordinator(mirror),
+		func(ctx context.Context) (Response, error) {
+			return method.Call(ctx, c.Bus, node, request)
+		})
 }
 
 // Decision returns the point for the stop of a topic at the given time. It has no entry for that stop if the
 // topic keeps all copied records. partial means that applications will not be exact despite the rollback.
 // Like the stop's other steps, it waits for the mirror's coordinator until ctx ends.
-func (m *Manager) Decision(ctx context.Context, mirror, topic string, stoppedAt int64) (_ cut.Point, partial bool, _ error) {
+func (m *Manager) Decision(
+	ctx context.Context, mirror, topic string, stoppedAt int64,
+) (_ cut.Point, partial bool, _ error) {
 	for {
 		// A topic that has been started again or deleted in the meantime gets no decision.
 		if t := m.config.Image().Topic(topic); t == nil || t.Stop.At != stoppedAt {
@@ -285,7 +292,8 @@ func (m *Manager) Current(mirror string) cut.Point {
 	return nil
 }
 
-// Ends asks a mirror's coordinator where the point ends. It omits the topics without a point, and those that are stopped.
+// Ends asks a mirror's coordinator where the point ends. It omits the topics without a point, and those that are
+// stopped.
 func (m *Manager) Ends(ctx context.Context, mirror string) (cut.Ends, error) {
 	return callCoordinator(ctx, m.config, readEnds, mirror, mirror)
 }

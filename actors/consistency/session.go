@@ -54,7 +54,8 @@ const (
 var (
 	errDisabled = errors.New(config.MirrorConsistentPoint + " is false")
 	errDiskFull = errors.New("a disk has no room for a rollback")
-	errTooLarge = errors.New("the mirror has too many transactional partitions and groups; split it into several mirrors")
+	errTooLarge = errors.New("the mirror has too many transactional partitions and groups; " +
+		"split it into several mirrors")
 )
 
 // session is the state that a mirror's steps pass on to each other.
@@ -93,8 +94,8 @@ type term struct {
 	result      cut.Result
 	recheckedAt time.Time
 	lives       map[string]life // by topic
-	// lineages holds a number from each log's latest report that changes with every truncation. The next request returns
-	// it to the leader, which then knows whether the log has been truncated in between.
+	// lineages holds a number from each log's latest report that changes with every truncation. The next request
+	// returns it to the leader, which then knows whether the log has been truncated in between.
 	lineages map[messages.TopicPartition]*int64
 
 	// Each step sets these again.
@@ -155,7 +156,8 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	}
 	s.decide(ctx, stops)
 	s.publish()
-	cost := max(time.Duration(s.countCopies())*stepCostPartition, time.Duration(s.size/storedBytesPerMilli)*time.Millisecond)
+	cost := max(time.Duration(s.countCopies())*stepCostPartition,
+		time.Duration(s.size/storedBytesPerMilli)*time.Millisecond)
 	return max(roleInterval, min(max(stepIntervalMin, cost), stepIntervalMax)-s.Clock.Now().Sub(began))
 }
 
@@ -223,7 +225,8 @@ func (s *session) limitProgress() {
 	}
 	horizon := s.Mirrors.Progress(s.mirror).Horizon.UnixMilli()
 	for name, t := range s.computed {
-		if entry, stored := s.stored[name]; (!stored || entry.Overtaken) && horizon-t.ProgressAt() < candidatePatience.Milliseconds() {
+		if entry, stored := s.stored[name]; (!stored || entry.Overtaken) &&
+			horizon-t.ProgressAt() < candidatePatience.Milliseconds() {
 			limit = min(limit, t.ProgressAt())
 		}
 	}
@@ -250,10 +253,16 @@ func (s *session) update(ctx context.Context, off bool) error {
 	for _, point := range []cut.Point{s.stored, s.computed} {
 		for name, entry := range point {
 			t := s.image.Topic(name)
-			if t == nil || t.Mirror != s.mirror || (entry.StoppedAt == 0 && (off || (s.isDeleted(name) && !s.rounds.Unconfirmed))) {
+			if t == nil || t.Mirror != s.mirror ||
+				(entry.StoppedAt == 0 && (off || (s.isDeleted(name) && !s.rounds.Unconfirmed))) {
 				continue
 			}
-			facts.Topics[name] = cut.TopicFacts{Created: t.CreatedAt, Stopped: t.Desired == messages.DesiredStopped, StoppedAt: consistentStop(t), Copies: s.copies[name]}
+			facts.Topics[name] = cut.TopicFacts{
+				Created:   t.CreatedAt,
+				Stopped:   t.Desired == messages.DesiredStopped,
+				StoppedAt: consistentStop(t),
+				Copies:    s.copies[name],
+			}
 		}
 	}
 	next := record{Point: s.stored.Next(s.computed, facts)}
@@ -300,8 +309,11 @@ func consistentStop(t *metadata.Topic) int64 {
 }
 
 func (s *session) store(ctx context.Context, next record) error {
-	sameTimes := maps.EqualFunc(next.Point, s.stored, func(a, b cut.Topic) bool { return a.At == b.At && a.AskedAt == b.AskedAt })
-	if next.Point.SameState(s.stored) && slices.Equal(next.Ahead, s.ahead) && (sameTimes || s.Clock.Now().Sub(s.storedAt) < refreshAfter) {
+	sameTimes := maps.EqualFunc(next.Point, s.stored, func(a, b cut.Topic) bool {
+		return a.At == b.At && a.AskedAt == b.AskedAt
+	})
+	if next.Point.SameState(s.stored) && slices.Equal(next.Ahead, s.ahead) &&
+		(sameTimes || s.Clock.Now().Sub(s.storedAt) < refreshAfter) {
 		s.stored = next.Point
 		return nil
 	}
@@ -310,14 +322,16 @@ func (s *session) store(ctx context.Context, next record) error {
 		s.zipper, _ = gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
 	}
 	s.zipper.Reset(&value)
-	if err := errors.Join(json.NewEncoder(s.zipper).Encode(next), s.zipper.Close()); err != nil || value.Len() > pointBytesMax {
+	if err := errors.Join(json.NewEncoder(s.zipper).Encode(next), s.zipper.Close()); err != nil ||
+		value.Len() > pointBytesMax {
 		return errors.Join(errTooLarge, err)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, storeTimeout, messages.ErrTimedOut)
 	defer cancel()
 	cause := s.describeChange(next.Point)
 	actors.FaultPoint("consistency", "store", "before")
-	if err := s.Coordinator.WritePoint(ctx, s.mirror, coordinator.StoredPoint{Value: value.Bytes(), Ticket: s.ticket}, cause); err != nil {
+	if err := s.Coordinator.WritePoint(ctx, s.mirror, coordinator.StoredPoint{Value: value.Bytes(), Ticket: s.ticket},
+		cause); err != nil {
 		return err
 	}
 	actors.FaultPoint("consistency", "store", "after")
@@ -377,7 +391,8 @@ func (s *session) track(ctx context.Context, off error, stopping bool) (result c
 		s.abandon(err)
 	}
 	for _, tp := range result.Contradicted {
-		s.log.Warn("the consistent point of a partition starts over", zap.Stringer("source_partition", tp), zap.Error(cut.ErrContradiction))
+		s.log.Warn("the consistent point of a partition starts over", zap.Stringer("source_partition", tp),
+			zap.Error(cut.ErrContradiction))
 	}
 	return result
 }

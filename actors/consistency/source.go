@@ -125,7 +125,8 @@ func (s *session) open(ctx context.Context) {
 			return
 		}
 	}
-	t.Tracker = cut.NewTracker(starts[messages.TransactionStateTopic], starts[messages.ConsumerOffsetsTopic], s.isTracked)
+	t.Tracker = cut.NewTracker(starts[messages.TransactionStateTopic],
+		starts[messages.ConsumerOffsetsTopic], s.isTracked)
 	t.began, s.tracking, s.problem = s.Clock.Now().UnixMilli()+1, t, nil
 	s.notePartitions()
 }
@@ -141,7 +142,8 @@ func (s *session) readSource(ctx context.Context) error {
 		return err
 	}
 	defer func() {
-		t.unanswered = errors.Is(context.Cause(ctx), messages.ErrTimedOut) || (err != nil && (t.unanswered || ctx.Err() == nil))
+		t.unanswered = errors.Is(context.Cause(ctx), messages.ErrTimedOut) ||
+			(err != nil && (t.unanswered || ctx.Err() == nil))
 	}()
 	if err != nil {
 		return nil // the next step tries again
@@ -212,7 +214,9 @@ func (s *session) readOffsets(ctx context.Context, c connection) {
 }
 
 // takeSweep reads the end offsets of the internal topics and the given partitions, and adds them to the tracker.
-func (s *session) takeSweep(ctx context.Context, c connection, partitions []messages.TopicPartition) map[messages.TopicPartition]int64 {
+func (s *session) takeSweep(
+	ctx context.Context, c connection, partitions []messages.TopicPartition,
+) map[messages.TopicPartition]int64 {
 	selected := map[string]fetch.SourceTopic{}
 	for _, tp := range partitions {
 		known := s.rounds.Topics[tp.Topic]
@@ -224,7 +228,11 @@ func (s *session) takeSweep(ctx context.Context, c connection, partitions []mess
 			continue // the end of a recreated topic says nothing about this copy
 		}
 		if t.Partitions == nil {
-			t = fetch.SourceTopic{Name: tp.Topic, Partitions: slices.Repeat([]fetch.SourcePartition{{Leader: fetch.Leader{ID: messages.NoNode}}}, len(known.Partitions))}
+			t = fetch.SourceTopic{
+				Name: tp.Topic,
+				Partitions: slices.Repeat([]fetch.SourcePartition{{Leader: fetch.Leader{ID: messages.NoNode}}},
+					len(known.Partitions)),
+			}
 		}
 		t.Partitions[tp.Partition], selected[tp.Topic] = known.Partitions[tp.Partition], t
 	}
@@ -249,7 +257,9 @@ func (s *session) takeSweep(ctx context.Context, c connection, partitions []mess
 }
 
 // addChunk passes batches of an internal topic to the tracker, until ctx ends or the budget is spent.
-func (s *session) addChunk(ctx context.Context, tp messages.TopicPartition, from int64, chunk fetch.LogChunk, budget *int) error {
+func (s *session) addChunk(
+	ctx context.Context, tp messages.TopicPartition, from int64, chunk fetch.LogChunk, budget *int,
+) error {
 	scanner := cut.NewScanner(from)
 	err := chunk.Err
 	for rest := chunk.Batches; err == nil && len(rest) > 0 && *budget > 0 && ctx.Err() == nil; {
@@ -293,7 +303,11 @@ func (s *session) addRecords(tp messages.TopicPartition, b []byte, budget *int) 
 		case len(r.Key) >= 2 && binary.BigEndian.Uint16(r.Key) <= offsetKeyVersionMax:
 			var record groups.Record
 			record, err = wire.DecodeGroupRecord(r.Key, r.Value)
-			commit := cut.Commit{At: r.Offset, Group: record.Group, Input: messages.TopicPartition{Topic: record.Topic, Partition: record.Partition}}
+			commit := cut.Commit{
+				At:    r.Offset,
+				Group: record.Group,
+				Input: messages.TopicPartition{Topic: record.Topic, Partition: record.Partition},
+			}
 			commit.Value = messages.NoOffset
 			if record.Offset != nil {
 				commit.Offset = cut.Offset{Value: record.Offset.Offset, Metadata: record.Offset.Metadata}

@@ -65,13 +65,15 @@ func (s *session) publish() {
 		}
 		for _, name := range topics {
 			t := running[name]
-			if len(one.rollsBack) == 0 { // nothing is undone, so the point has everything that this cluster had at askedAt
+			// Nothing is undone, so the point has everything that this cluster had at askedAt.
+			if len(one.rollsBack) == 0 {
 				t.At = max(t.At, s.askedAt)
 			}
 			out.offered[name] = t
 		}
 		out.sets, out.findings = append(out.sets, one), append(out.findings, s.describeAhead(one)...)
-		if s.rounds != nil && s.rounds.Newest.Sub(one.at) > heldAfter { // an input keeps its records unless it falls behind
+		// An input keeps its records unless it falls behind.
+		if s.rounds != nil && s.rounds.Newest.Sub(one.at) > heldAfter {
 			out.findings = append(out.findings, describeOutgrown(one, s.stored, s.result.Sets)...)
 		}
 	}
@@ -167,8 +169,10 @@ func (s *session) describeAhead(one set) []protection.Finding {
 	}
 	return []protection.Finding{{
 		Kind: protection.KindProgressAhead, Risk: true, Groups: groups, For: one.topics,
-		Text: "may skip work after a failover if it writes its results in transactions but commits offsets outside them, because its offsets have passed " +
-			"a consistent point that has stood still for five minutes; fix what holds the point back, or fail over with --latest",
+		Text: "may skip work after a failover if it writes its results in transactions but commits offsets outside " +
+			"them, because its offsets have passed " +
+			"a consistent point that has stood still for five minutes; fix what holds the point back, " +
+			"or fail over with --latest",
 	}}
 }
 
@@ -183,7 +187,8 @@ func describeOutgrown(one set, stored cut.Point, sets map[string]string) []prote
 		if _, has := stored[name]; !has && now == sets[one.topics[0]] {
 			return []protection.Finding{{
 				Kind: protection.KindInexact, Topics: slices.Clone(one.topics), For: one.topics,
-				Text: "exactly-once applications may repeat or skip work after a failover, because they also use a topic that has no consistent point yet; " +
+				Text: "exactly-once applications may repeat or skip work after a failover, because they also use a " +
+					"topic that has no consistent point yet; " +
 					"wait until it has one, or fail over with --latest",
 			}}
 		}
@@ -208,20 +213,26 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 		if p[topics[0]].Unsynced {
 			findings = append(findings, protection.Finding{
 				Kind: protection.KindInexact, Topics: slices.Clone(topics), For: topics,
-				Text: "exactly-once applications may repeat work after a failover, because the consistent point does not have their group offsets yet; wait until those have been copied",
+				Text: "exactly-once applications may repeat work after a failover, because the consistent point does " +
+					"not have their group offsets yet; wait until those have been copied",
 			})
 		}
 		if len(groups) > 0 {
 			findings = append(findings, protection.Finding{
-				Kind: protection.KindInexact, Risk: true, Groups: slices.Compact(slices.Sorted(slices.Values(groups))), For: topics,
-				Text: "committed in transactions, but the offsets are not mirrored, so the application will repeat or skip work after a failover; " +
-					"check " + config.MirrorGroupsInclude + ", " + config.MirrorGroupsExclude + " and that the source grants DESCRIBE on it",
+				Kind: protection.KindInexact, Risk: true,
+				Groups: slices.Compact(slices.Sorted(slices.Values(groups))), For: topics,
+				Text: "committed in transactions, but the offsets are not mirrored, so the application will repeat " +
+					"or skip work after a failover; " +
+					"check " + config.MirrorGroupsInclude + ", " + config.MirrorGroupsExclude +
+					" and that the source grants DESCRIBE on it",
 			})
 		}
 		if len(unmirrored) > 0 {
 			findings = append(findings, protection.Finding{
-				Kind: protection.KindInexact, Topics: slices.Compact(slices.Sorted(slices.Values(unmirrored))), For: topics,
-				Text: "not mirrored, but used in transactions by an application of mirrored topics, which will not be exact after a failover; start mirroring it",
+				Kind:   protection.KindInexact,
+				Topics: slices.Compact(slices.Sorted(slices.Values(unmirrored))), For: topics,
+				Text: "not mirrored, but used in transactions by an application of mirrored topics, " +
+					"which will not be exact after a failover; start mirroring it",
 			})
 		}
 	}
@@ -242,10 +253,13 @@ func (s *session) describeMissing() (findings []protection.Finding) {
 			byCause[why] = append(byCause[why], name)
 		}
 	}
-	for _, why := range slices.SortedFunc(maps.Keys(byCause), func(a, b cause) int { return cmp.Compare(byCause[a][0], byCause[b][0]) }) {
+	for _, why := range slices.SortedFunc(maps.Keys(byCause), func(a, b cause) int {
+		return cmp.Compare(byCause[a][0], byCause[b][0])
+	}) {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindNoPoint, Topics: byCause[why],
-			Text: "no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; " + why.text,
+			Text: "no consistent point, so a failover keeps all copied records and exactly-once applications may " +
+				"repeat work; " + why.text,
 		})
 		findings = append(findings, why.describePartition(byCause[why])...)
 	}
@@ -266,12 +280,15 @@ func (c cause) describePartition(topics []string) []protection.Finding {
 	}
 	return []protection.Finding{{
 		Kind: protection.KindPointHeld, Topics: []string{c.partition.Topic}, For: topics,
-		Text: fmt.Sprintf("partition %d holds back the consistent point; resume or recover it, let it catch up, or end its open transaction on the source", c.partition.Partition),
+		Text: fmt.Sprintf("partition %d holds back the consistent point; resume or recover it, let it catch up, "+
+			"or end its open transaction on the source", c.partition.Partition),
 	}}
 }
 
-const causeUnmatched = "a producer with transaction version 1 commits about once per round trip to the source or faster, so its transactions " +
-	"cannot be told apart; pause it once for a few seconds, let it commit less often, or use transaction version 2 (Kafka 4.0 brokers and clients)"
+const causeUnmatched = "a producer with transaction version 1 commits about once per round trip to the source or " +
+	"faster, so its transactions " +
+	"cannot be told apart; pause it once for a few seconds, let it commit less often, or use transaction version 2 " +
+	"(Kafka 4.0 brokers and clients)"
 
 // explain says why a topic's point is missing or old.
 func (s *session) explain(topic string) cause {
@@ -290,9 +307,15 @@ func (s *session) explain(topic string) cause {
 	case !held:
 		return cause{text: "it is being computed"}
 	case holder.Topic == messages.ConsumerOffsetsTopic:
-		return cause{text: fmt.Sprintf("it waits for records or a transaction marker in the source's %s; if this lasts, end the open transaction there, or check that the partition has a leader", holder)}
+		return cause{
+			text: fmt.Sprintf("it waits for records or a transaction marker in the source's %s; "+
+				"if this lasts, end the open transaction there, or check that the partition has a leader", holder),
+		}
 	case messages.IsInternalTopic(holder.Topic):
-		return cause{text: fmt.Sprintf("it waits for records of the source's %s; if this lasts, check that this partition has a leader", holder)}
+		return cause{
+			text: fmt.Sprintf("it waits for records of the source's %s; "+
+				"if this lasts, check that this partition has a leader", holder),
+		}
 	case mirrored:
 		return cause{"it waits for records or a transaction marker in one partition", holder}
 	}
@@ -315,12 +338,15 @@ func (s *session) explainUncomputed(topic string) string {
 	case s.isDeleted(topic):
 		return "the source no longer has the topic"
 	case s.stored[topic].Partitions != nil && !s.stored[topic].Observed && s.computed[topic].At > s.stored[topic].At:
-		return "it waits for up to a minute for the point of another topic, because transactions that the mirror has not seen may have used both"
+		return "it waits for up to a minute for the point of another topic, because transactions that the mirror has " +
+			"not seen may have used both"
 	case s.chained[topic] && s.inherited.offeredSince[topic] == 0:
-		return "in a chain it comes from the source's mirror, which has none for these topics; see the status on the source"
+		return "in a chain it comes from the source's mirror, which has none for these topics; " +
+			"see the status on the source"
 	case s.chained[topic]:
 		return "in a chain it comes from the source's mirror, and waits for that point or for this copy"
-	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || (s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]):
+	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 ||
+		(s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]):
 		return "it waits until the records and group offsets have caught up"
 	}
 	return ""
@@ -353,7 +379,10 @@ func (s *session) describeChange(next cut.Point) string {
 	}
 	var lines []string
 	for _, what := range slices.Sorted(maps.Keys(changes)) {
-		lines = append(lines, protection.Finding{Topics: slices.Sorted(slices.Values(changes[what])), Text: what}.String())
+		lines = append(lines, protection.Finding{
+			Topics: slices.Sorted(slices.Values(changes[what])),
+			Text:   what,
+		}.String())
 	}
 	return strings.Join(lines[:min(len(lines), 10)], "; ")
 }
@@ -367,8 +396,12 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 		r.PointsUnknown = true
 		return
 	}
-	if i := slices.IndexFunc(r.Findings, func(f protection.Finding) bool { return f.Kind == protection.KindFirstOffsets }); i >= 0 {
-		r.Findings[i].Groups = slices.DeleteFunc(slices.Clone(r.Findings[i].Groups), func(group string) bool { return s.restored[group] })
+	if i := slices.IndexFunc(r.Findings, func(f protection.Finding) bool {
+		return f.Kind == protection.KindFirstOffsets
+	}); i >= 0 {
+		r.Findings[i].Groups = slices.DeleteFunc(slices.Clone(r.Findings[i].Groups), func(group string) bool {
+			return s.restored[group]
+		})
 		if len(r.Findings[i].Groups) == 0 {
 			r.Findings = slices.Delete(r.Findings, i, i+1)
 		}
@@ -377,7 +410,13 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 	current := set{rollsBack: map[string]int64{}}
 	for _, one := range s.sets {
 		age := max(0, now.Sub(one.at))
-		r.Points = append(r.Points, protection.Point{Topics: one.topics, At: one.at.UTC(), Age: age, Late: age > ageMax, RollsBack: one.rollsBack})
+		r.Points = append(r.Points, protection.Point{
+			Topics:    one.topics,
+			At:        one.at.UTC(),
+			Age:       age,
+			Late:      age > ageMax,
+			RollsBack: one.rollsBack,
+		})
 		if one.holder != "" {
 			r.Findings = append(r.Findings, s.describe(one))
 			continue

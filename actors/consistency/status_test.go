@@ -15,5 +15,6 @@ func TestRollbackIsInexactWhileAConnectedTopicHasNoPoint(t *testing.T) {
 	require.NotEmpty(t, describeOutgrown(undoing, alone, connected))
 	require.Empty(t, describeOutgrown(set{topics: undoing.topics}, alone, connected), "nothing is undone")
 	require.Empty(t, describeOutgrown(undoing, cut.Point{"in": {}, "out": {}}, connected), "both have a point")
-	require.Empty(t, describeOutgrown(undoing, alone, map[string]string{"in": "in", "out": "out"}), "they share nothing")
+	require.Empty(t, describeOutgrown(undoing, alone, map[string]string{"in": "in", "out": "out"}),
+		"they share nothing")
 }

@@ -70,7 +70,8 @@ func (p *plan) applyACLSync(c messages.FollowACLs) error {
 // in the result of each.
 func (p *plan) deleteACLs(c messages.DeleteACLs) {
 	if most := aclComparisonsMax / max(1, len(p.img.ACLs())); len(c.Filters) > most {
-		p.fail(fmt.Errorf("%w: a request can have at most %d filters with this many ACLs: split it", messages.ErrInvalidRequest, most))
+		p.fail(fmt.Errorf("%w: a request can have at most %d filters with this many ACLs: split it",
+			messages.ErrInvalidRequest, most))
 		return
 	}
 	removed := make(map[messages.TopicID]bool)
@@ -82,8 +83,10 @@ func (p *plan) deleteACLs(c messages.DeleteACLs) {
 				if !f.Matches(s.ACL) {
 					continue
 				}
-				if resultBytes += aclResultBytes + len(s.Name) + len(s.Principal) + len(s.Host); resultBytes > commandBytesMax {
-					p.fail(fmt.Errorf("%w: the filters match too many ACLs at once: use narrower filters", messages.ErrInvalidRequest))
+				if resultBytes += aclResultBytes + len(s.Name) + len(s.Principal) +
+					len(s.Host); resultBytes > commandBytesMax {
+					p.fail(fmt.Errorf("%w: the filters match too many ACLs at once: use narrower filters",
+						messages.ErrInvalidRequest))
 					return
 				}
 				item.ACLs = append(item.ACLs, s.ACL)
@@ -117,9 +120,11 @@ func (p *plan) alterScram(c messages.AlterScram) {
 		switch {
 		case err != nil:
 		case users[u] > 1:
-			err = fmt.Errorf("%w: A user credential cannot be altered twice in the same request", messages.ErrDuplicateResource)
+			err = fmt.Errorf("%w: A user credential cannot be altered twice in the same request",
+				messages.ErrDuplicateResource)
 		case ch.Delete && !known:
-			err = fmt.Errorf("%w: Attempt to delete a user credential that does not exist", messages.ErrResourceNotFound)
+			err = fmt.Errorf("%w: Attempt to delete a user credential that does not exist",
+				messages.ErrResourceNotFound)
 		case ch.Delete:
 			p.addRecords(metadata.RemoveScramRecord(u))
 		default:

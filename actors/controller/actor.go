@@ -211,7 +211,8 @@ func (a *controllerActor) onAppended(m appendResult) {
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
 			a.fencedEpoch = a.epoch
 		}
-		a.log.Warn("cannot write to the metadata log; this node will retry becoming the controller", zap.Bool("during_election", claiming), zap.Error(m.err))
+		a.log.Warn("cannot write to the metadata log; this node will retry becoming the controller",
+			zap.Bool("during_election", claiming), zap.Error(m.err))
 		job := a.job
 		a.c.opts.Clock.AfterFunc(a.c.opts.RetryDelay, func() { a.c.root.Send(a.self, retryClaim{job: job}) })
 		return
@@ -280,7 +281,8 @@ func (w appendWorker) run(ctx context.Context, jobs <-chan appendJob) {
 }
 
 func (w appendWorker) append(ctx context.Context, j appendJob) ([]int64, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, w.timeout, fmt.Errorf("%w: metadata log not written within %s", messages.ErrTimedOut, w.timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, w.timeout,
+		fmt.Errorf("%w: metadata log not written within %s", messages.ErrTimedOut, w.timeout))
 	defer cancel()
 	if j.claim > 0 && w.claim != nil {
 		actors.FaultPoint("controller", "claim", "before")

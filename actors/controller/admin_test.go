@@ -15,11 +15,14 @@ func namedUser(name string) messages.QuotaEntity {
 func TestClientQuotasAreValidatedAndStored(t *testing.T) {
 	w := newFixture(t)
 	set := func(e messages.QuotaEntity, key string, value *float64) messages.AlterClientQuotas {
-		return messages.AlterClientQuotas{Entries: []messages.QuotaEntry{{Entity: e, Values: []messages.QuotaValue{{Key: key, Value: value}}}}}
+		return messages.AlterClientQuotas{
+			Entries: []messages.QuotaEntry{{Entity: e, Values: []messages.QuotaValue{{Key: key, Value: value}}}},
+		}
 	}
 	w.mustRun(set(namedUser("u"), messages.QuotaProduceRate, new(1000.0)))
 	w.mustRun(set(namedUser("u"), messages.QuotaRequests, new(50.5)))
-	require.Equal(t, map[string]float64{messages.QuotaProduceRate: 1000, messages.QuotaRequests: 50.5}, w.img.QuotaOf(namedUser("u")))
+	require.Equal(t, map[string]float64{messages.QuotaProduceRate: 1000, messages.QuotaRequests: 50.5},
+		w.img.QuotaOf(namedUser("u")))
 	before := w.img.Offset()
 	w.mustRun(set(namedUser("u"), messages.QuotaProduceRate, new(1000.0)))
 	require.Equal(t, before, w.img.Offset(), "nothing has changed")
@@ -33,8 +36,9 @@ func TestClientQuotasAreValidatedAndStored(t *testing.T) {
 		"fraction":                   set(namedUser("u"), messages.QuotaProduceRate, new(1.5)),
 		"key of another entity type": set(address, messages.QuotaProduceRate, new(1.0)),
 		"user and address":           set(both, messages.QuotaProduceRate, new(1.0)),
-		"invalid address":            set(messages.QuotaEntity{IP: messages.QuotaPart{Set: true, Name: "x"}}, messages.QuotaConnections, new(1.0)),
-		"connection rate too high":   set(address, messages.QuotaConnections, new(1e12)),
+		"invalid address": set(messages.QuotaEntity{IP: messages.QuotaPart{Set: true, Name: "x"}},
+			messages.QuotaConnections, new(1.0)),
+		"connection rate too high": set(address, messages.QuotaConnections, new(1e12)),
 	} {
 		out := w.run(cmd)
 		require.ErrorIs(t, out.Items[0].Err, messages.ErrInvalidRequest, name)
@@ -65,7 +69,9 @@ func TestFeatureUpdatesAreValidatedAndAtomic(t *testing.T) {
 		require.ErrorIs(t, w.run(cmd).Items[0].Err, messages.ErrInvalidUpdateVersion, name)
 	}
 	both := update(messages.MirrorVersionFeature, 0, messages.FeatureSafeDowngrade)
-	both.Updates = append(both.Updates, messages.FeatureUpdate{Name: "no.such.version", Level: 1, Type: messages.FeatureUpgrade})
+	both.Updates = append(both.Updates, messages.FeatureUpdate{
+		Name: "no.such.version", Level: 1, Type: messages.FeatureUpgrade,
+	})
 	w.run(both)
 	require.Equal(t, int16(1), w.img.FeatureLevel(mirrors), "all or none")
 	w.mustRun(update(messages.MirrorVersionFeature, 0, messages.FeatureSafeDowngrade))
@@ -89,17 +95,27 @@ func TestGroupAndClientMetricsConfigsAreValidated(t *testing.T) {
 	} {
 		require.ErrorIs(t, w.run(bad).Items[0].Err, messages.ErrInvalidConfig)
 	}
-	require.ErrorIs(t, w.run(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)).Items[0].Err, messages.ErrInvalidRequest)
-	w.mustRun(alter(messages.ResourceGroup, "g", messages.ConfigChange{Name: "consumer.session.timeout.ms", Op: messages.ConfigDelete}))
+	require.ErrorIs(t,
+		w.run(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)).Items[0].Err,
+		messages.ErrInvalidRequest)
+	w.mustRun(alter(messages.ResourceGroup, "g", messages.ConfigChange{
+		Name: "consumer.session.timeout.ms", Op: messages.ConfigDelete,
+	}))
 	require.Empty(t, w.img.GroupConfigs())
 }
 
 func TestLeaderElectionRequiresLiveReplica(t *testing.T) {
 	w := newFixture(t)
 	w.env.live = []messages.NodeID{1, 2, 3}
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 2}}}}})
+	w.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{
+			Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 2}},
+		}},
+	})
 	id := w.img.Topic("t").ID
 	w.mustRun(messages.ElectLeaders{Elections: []messages.Election{{TopicID: id, Node: 2}}})
 	require.Equal(t, messages.NodeID(2), w.img.Topic("t").Partitions[0].Leader)
-	require.ErrorIs(t, w.run(messages.ElectLeaders{Elections: []messages.Election{{TopicID: id, Node: 3}}}).Items[0].Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t,
+		w.run(messages.ElectLeaders{Elections: []messages.Election{{TopicID: id, Node: 3}}}).Items[0].Err,
+		messages.ErrInvalidRequest)
 }

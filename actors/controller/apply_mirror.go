@@ -28,7 +28,8 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 			}
 			declared[key] = *c.Configs[key]
 		} else if m == nil || m.Configs[key] == "" {
-			return fmt.Errorf("%w: %s: there is no stored value to keep; supply it from a file or a variable", messages.ErrInvalidConfig, key)
+			return fmt.Errorf("%w: %s: there is no stored value to keep; supply it from a file or a variable",
+				messages.ErrInvalidConfig, key)
 		}
 	}
 	var result messages.AppliedMirror
@@ -39,7 +40,9 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 	case c.MustExist:
 		_, err = p.findMirror(c.Name)
 	case c.CreateOnce && p.img.IsInitialMirror(c.Name):
-		result.Notes = []string{"the mirror was deleted, so the node does not create it again; use kagami apply or kagami mirror create"}
+		result.Notes = []string{
+			"the mirror was deleted, so the node does not create it again; use kagami apply or kagami mirror create",
+		}
 	default:
 		result, err = p.createDeclaredMirror(c, declared)
 	}
@@ -59,10 +62,16 @@ func (p *plan) noteInitialMirror(name string) {
 	}
 }
 
-func (p *plan) createDeclaredMirror(c messages.ApplyMirror, declared map[string]string) (messages.AppliedMirror, error) {
+func (p *plan) createDeclaredMirror(
+	c messages.ApplyMirror, declared map[string]string,
+) (messages.AppliedMirror, error) {
 	create := messages.CreateMirror{Name: c.Name, Unprivileged: c.Unprivileged}
 	for _, key := range slices.Sorted(maps.Keys(declared)) {
-		create.Configs = append(create.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: c.Configs[key]})
+		create.Configs = append(create.Configs, messages.ConfigChange{
+			Name:  key,
+			Op:    messages.ConfigSet,
+			Value: c.Configs[key],
+		})
 	}
 	if err := p.createMirror(create); err != nil {
 		return messages.AppliedMirror{}, err
@@ -86,8 +95,11 @@ func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]stri
 		if !other.SharesSourceWith(created) {
 			continue
 		}
-		hasTopics := slices.ContainsFunc(p.img.TopicsOfMirror(other.Name), func(t *metadata.Topic) bool { return selector.Discovers(t.Name) })
-		hasPatterns := slices.ContainsFunc(messages.ParseList(other.Configs[config.MirrorTopicsInclude]), func(p string) bool { return slices.Contains(patterns.Include, p) })
+		hasTopics := slices.ContainsFunc(p.img.TopicsOfMirror(other.Name), func(t *metadata.Topic) bool {
+			return selector.Discovers(t.Name)
+		})
+		hasPatterns := slices.ContainsFunc(messages.ParseList(other.Configs[config.MirrorTopicsInclude]),
+			func(p string) bool { return slices.Contains(patterns.Include, p) })
 		if !hasTopics && !hasPatterns {
 			continue
 		}
@@ -95,15 +107,25 @@ func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]stri
 		if c.Unprivileged != "" { // the requester may not be allowed to describe it
 			name = "another mirror"
 		}
-		notes = append(notes, name+" has the same source and some of the same topics. It keeps those that it has, and they fail over only with it. "+
-			"A mirror cannot be renamed; if that was the intention, declare the old name again and delete the new mirror")
+		notes = append(notes, name+" has the same source and some of the same topics. It keeps those that it has, "+
+			"and they fail over only with it. "+
+			"A mirror cannot be renamed; if that was the intention, declare the old name again and delete "+
+			"the new mirror")
 	}
 	return slices.Compact(notes)
 }
 
-func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, declared map[string]string) (messages.AppliedMirror, error) {
-	stored, _ := metadata.OpenConfigs(p.env.secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // changeConfigs deals with undecryptable secrets
-	merge := declarationMerge{reversed: metadata.WasReversed(p.img.TopicsOfMirror(m.Name)), stored: stored, wanted: maps.Clone(declared), kept: map[string]bool{}}
+func (p *plan) updateDeclaredMirror(
+	m *metadata.Mirror, c messages.ApplyMirror, declared map[string]string,
+) (messages.AppliedMirror, error) {
+	// changeConfigs deals with undecryptable secrets.
+	stored, _ := metadata.OpenConfigs(p.env.secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
+	merge := declarationMerge{
+		reversed: metadata.WasReversed(p.img.TopicsOfMirror(m.Name)),
+		stored:   stored,
+		wanted:   maps.Clone(declared),
+		kept:     map[string]bool{},
+	}
 	merge.last = cmp.Or(m.State.Declared, &metadata.Declaration{Exclude: []string{messages.MirrorTopicsExcludeDefault}})
 	for key, value := range c.Configs {
 		merge.kept[key] = value == nil
@@ -118,7 +140,11 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 	}
 	patterns := merge.mergePatterns(m.Patterns())
 
-	r, updated, err := p.changeConfigs(messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: m.Name, Changes: merge.changes(m.Configs)},
+	r, updated, err := p.changeConfigs(messages.ResourceChange{
+		Type:    messages.ResourceClusterMirror,
+		Name:    m.Name,
+		Changes: merge.changes(m.Configs),
+	},
 		messages.AlterConfigs{Unprivileged: c.Unprivileged})
 	if err != nil {
 		return messages.AppliedMirror{}, err
@@ -134,8 +160,11 @@ func (p *plan) updateDeclaredMirror(m *metadata.Mirror, c messages.ApplyMirror, 
 	result := messages.AppliedMirror{Changes: diffMirrorConfigs(r.valuesBeforeChange(), updated), Notes: merge.notes}
 	if c.DryRun && c.Unprivileged != "" && slices.ContainsFunc(slices.Collect(maps.Keys(declared)), isMirrorSecret) {
 		// Otherwise dry runs would confirm guesses of the source's password, without leaving a trace.
-		result.Changes = slices.DeleteFunc(result.Changes, func(d messages.ConfigDiff) bool { return isMirrorSecret(d.Name) && d.Old != nil && d.New != nil })
-		result.Notes = append(result.Notes, "secrets were not compared, because a dry run needs ALTER on the cluster for that")
+		result.Changes = slices.DeleteFunc(result.Changes, func(d messages.ConfigDiff) bool {
+			return isMirrorSecret(d.Name) && d.Old != nil && d.New != nil
+		})
+		result.Notes = append(result.Notes,
+			"secrets were not compared, because a dry run needs ALTER on the cluster for that")
 	}
 	if err := config.CheckApproved(updated); err != nil {
 		result.Notes = append(result.Notes, err.Error())
@@ -147,8 +176,12 @@ func isMirrorSecret(key string) bool { return config.Mirror().Lookup(key).Sensit
 
 // storeDeclaration adds the declaration to the mirror's state, unless that already has it.
 func (p *plan) storeDeclaration(mirror string, state metadata.MirrorState, declared map[string]string) {
-	next := metadata.Declaration{Source: messages.ParseList(declared[config.BootstrapServers]), Exclude: messages.EffectiveTopicPatterns(declared, nil).Exclude}
-	if last := state.Declared; last == nil || !slices.Equal(last.Source, next.Source) || !slices.Equal(last.Exclude, next.Exclude) {
+	next := metadata.Declaration{
+		Source:  messages.ParseList(declared[config.BootstrapServers]),
+		Exclude: messages.EffectiveTopicPatterns(declared, nil).Exclude,
+	}
+	if last := state.Declared; last == nil || !slices.Equal(last.Source, next.Source) ||
+		!slices.Equal(last.Exclude, next.Exclude) {
 		state.Declared = &next
 		p.addRecords(metadata.MirrorStateRecord(mirror, state))
 	}
@@ -197,7 +230,8 @@ func (d *declarationMerge) notef(format string, args ...any) {
 func (d *declarationMerge) keepMovedSource() {
 	declared := messages.ParseList(d.wanted[config.BootstrapServers])
 	stored := messages.ParseList(d.stored[config.BootstrapServers])
-	if len(declared) == 0 || !slices.Equal(declared, d.last.Source) || slices.ContainsFunc(declared, func(a string) bool { return slices.Contains(stored, a) }) {
+	if len(declared) == 0 || !slices.Equal(declared, d.last.Source) ||
+		slices.ContainsFunc(declared, func(a string) bool { return slices.Contains(stored, a) }) {
 		return
 	}
 	for _, key := range config.DeclarableNames() {
@@ -207,10 +241,12 @@ func (d *declarationMerge) keepMovedSource() {
 		}
 	}
 	if d.reversed {
-		d.notef("the connection settings are kept until the next kagami reverse, because the mirror copies %s at present", messages.FormatList(stored))
+		d.notef("the connection settings are kept until the next kagami reverse, because the mirror copies "+
+			"%s at present", messages.FormatList(stored))
 		return
 	}
-	d.notef("the connection settings are kept, because an operator has changed %s to %s; declare that address, or change it back with kagami mirror alter",
+	d.notef("the connection settings are kept, because an operator has changed %s to %s; "+
+		"declare that address, or change it back with kagami mirror alter",
 		config.BootstrapServers, messages.FormatList(stored))
 }
 
@@ -218,17 +254,21 @@ func (d *declarationMerge) keepMovedSource() {
 // applying to the copy. Changing them would delete records at once.
 func (d *declarationMerge) keepRecords() {
 	const note = "%s is kept, because the declared value could delete records; change it with kagami mirror alter"
-	if !config.MirrorValues(d.stored).Bool(config.MirrorLogStartFollow) && config.MirrorValues(d.wanted).Bool(config.MirrorLogStartFollow) {
+	if !config.MirrorValues(d.stored).Bool(config.MirrorLogStartFollow) &&
+		config.MirrorValues(d.wanted).Bool(config.MirrorLogStartFollow) {
 		d.kept[config.MirrorLogStartFollow] = true
 		d.notef(note, config.MirrorLogStartFollow)
 	}
-	if _, declared := d.wanted[config.MirrorRewind]; !declared && config.MirrorValues(d.stored).Int64(config.MirrorRewind) > 0 {
+	if _, declared := d.wanted[config.MirrorRewind]; !declared &&
+		config.MirrorValues(d.stored).Int64(config.MirrorRewind) > 0 {
 		d.kept[config.MirrorRewind] = true
-		d.notef("%s is kept, because the default could delete records; declare 0 to turn the rewind window off", config.MirrorRewind)
+		d.notef("%s is kept, because the default could delete records; declare 0 to turn the rewind window off",
+			config.MirrorRewind)
 	}
-	if slices.ContainsFunc(config.MirrorValues(d.stored).List(config.MirrorTopicPropertiesExclude), func(key string) bool {
-		return config.ControlsCleanup(key) && !config.CopyExcluded(d.wanted, key)
-	}) {
+	if slices.ContainsFunc(config.MirrorValues(d.stored).List(config.MirrorTopicPropertiesExclude),
+		func(key string) bool {
+			return config.ControlsCleanup(key) && !config.CopyExcluded(d.wanted, key)
+		}) {
 		d.kept[config.MirrorTopicPropertiesExclude] = true
 		d.notef(note, config.MirrorTopicPropertiesExclude)
 	}
@@ -237,11 +277,15 @@ func (d *declarationMerge) keepRecords() {
 // mergePatterns sets and returns the topic patterns.
 func (d *declarationMerge) mergePatterns(stored messages.TopicPatterns) messages.TopicPatterns {
 	merged, kept := stored.Declare(messages.EffectiveTopicPatterns(d.wanted, nil), d.last.Exclude)
-	d.kept[config.MirrorTopicsInclude] = d.kept[config.MirrorTopicsInclude] || slices.Equal(stored.Include, merged.Include)
-	d.kept[config.MirrorTopicsExclude] = d.kept[config.MirrorTopicsExclude] || slices.Equal(stored.Exclude, merged.Exclude)
-	d.wanted[config.MirrorTopicsInclude], d.wanted[config.MirrorTopicsExclude] = messages.FormatList(merged.Include), messages.FormatList(merged.Exclude)
+	d.kept[config.MirrorTopicsInclude] = d.kept[config.MirrorTopicsInclude] ||
+		slices.Equal(stored.Include, merged.Include)
+	d.kept[config.MirrorTopicsExclude] = d.kept[config.MirrorTopicsExclude] ||
+		slices.Equal(stored.Exclude, merged.Exclude)
+	d.wanted[config.MirrorTopicsInclude], d.wanted[config.MirrorTopicsExclude] = messages.FormatList(merged.Include),
+		messages.FormatList(merged.Exclude)
 	if len(kept) > 0 {
-		d.notef("%s stays excluded, because an operator stopped, retired or excluded it; kagami mirror start lifts that", strings.Join(kept, ", "))
+		d.notef("%s stays excluded, because an operator stopped, retired or excluded it; "+
+			"kagami mirror start lifts that", strings.Join(kept, ", "))
 	}
 	return merged
 }

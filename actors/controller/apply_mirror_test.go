@@ -54,7 +54,9 @@ func TestApplyLiftsNoStopOrRetirement(t *testing.T) {
 	require.Contains(t, result.Notes[0], "p-retired, o.* stays excluded")
 
 	w.mustApply(declare(config.MirrorTopicsInclude, ".*,o.*"))
-	for topic, want := range map[string]bool{"other": false, "p-retired": false, "__x": false, "p-tmp": true, "new": true} {
+	for topic, want := range map[string]bool{
+		"other": false, "p-retired": false, "__x": false, "p-tmp": true, "new": true,
+	} {
 		require.Equal(t, want, w.discovers(topic), topic)
 	}
 	late := messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "other"), CreateOnly: true}
@@ -76,7 +78,8 @@ func TestApplyKeepsWhatProtectsExistingTopics(t *testing.T) {
 	w.mustApply(declare())
 	w.startTopics("m", "orders")
 	byHand := set(config.BootstrapServers, "new:1", "security.protocol", "SSL", config.MirrorSourceClusterID, "id",
-		config.MirrorLogStartFollow, "false", config.MirrorTopicPropertiesExclude, "retention.ms", config.MirrorGroupsExclude, "g")
+		config.MirrorLogStartFollow, "false", config.MirrorTopicPropertiesExclude, "retention.ms",
+		config.MirrorGroupsExclude, "g")
 	w.mustRun(alter(messages.ResourceClusterMirror, "m", byHand...))
 	result := w.mustApply(declare())
 	require.Equal(t, []messages.ConfigDiff{{Name: config.MirrorGroupsExclude, Old: new("g")}}, result.Changes)
@@ -84,7 +87,9 @@ func TestApplyKeepsWhatProtectsExistingTopics(t *testing.T) {
 
 	// An edited address takes effect, but must lead to the same cluster.
 	w.mustApply(declare(config.BootstrapServers, "edited:1"))
-	require.Subset(t, w.img.Mirror("m").Configs, map[string]string{config.BootstrapServers: "edited:1", config.MirrorSourceClusterID: "id"})
+	require.Subset(t, w.img.Mirror("m").Configs, map[string]string{
+		config.BootstrapServers: "edited:1", config.MirrorSourceClusterID: "id",
+	})
 	require.NotContains(t, w.img.Mirror("m").Configs, "security.protocol")
 	require.ErrorIs(t, w.run(declare(config.MirrorSourceClusterID, "other")).Err, messages.ErrInvalidConfig)
 }
@@ -114,9 +119,11 @@ func TestApplyComparesSecretsWithoutRevealingThem(t *testing.T) {
 	require.Equal(t, "two", w.img.Mirror("m").Configs[key])
 
 	// A kept credential cannot be sent to another address.
-	login := declare("security.protocol", "SASL_PLAINTEXT", config.SASLJAAS, `PlainLoginModule required username="u" password="p";`)
+	login := declare("security.protocol", "SASL_PLAINTEXT", config.SASLJAAS,
+		`PlainLoginModule required username="u" password="p";`)
 	w.mustApply(login)
-	login.Configs[config.SASLJAAS], login.Configs[config.BootstrapServers], login.Unprivileged = nil, new("eve:1"), "User:eve"
+	login.Configs[config.SASLJAAS], login.Configs[config.BootstrapServers], login.Unprivileged = nil,
+		new("eve:1"), "User:eve"
 	require.ErrorIs(t, w.run(login).Err, messages.ErrClusterNotAuthorized)
 }
 

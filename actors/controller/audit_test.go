@@ -72,7 +72,9 @@ func TestAuditFilesTheHandoverUnderItsFailover(t *testing.T) {
 	f := newFixture(t)
 	f.createMirror("m")
 	f.startTopics("m", "a", "b")
-	f.runAs(operator, messages.StartTarget{Target: messages.Target{Mirror: "m", ID: "1", Address: "c:9092", ClusterID: "C"}})
+	f.runAs(operator, messages.StartTarget{Target: messages.Target{
+		Mirror: "m", ID: "1", Address: "c:9092", ClusterID: "C",
+	}})
 	f.runAs(theFeed, f.stageOfA(messages.TargetFed))
 	f.runAs(operator, failOverA)
 	stopped := stoppedA(f.env.nowMillis)
@@ -122,7 +124,8 @@ func TestAuditFindsTheCommandOfATransitionDespiteClockSkew(t *testing.T) {
 
 func TestAuditNamesDrillsAndWaivers(t *testing.T) {
 	f := withTarget(t)
-	f.runAs(operator, alter(messages.ResourceClusterMirror, "m", set(config.MirrorLastDrill, "2026-03-01T12:00:00Z passed")...))
+	f.runAs(operator,
+		alter(messages.ResourceClusterMirror, "m", set(config.MirrorLastDrill, "2026-03-01T12:00:00Z passed")...))
 	f.runAs(operator, alter(messages.ResourceClusterMirror, "m", set(config.MirrorChecksWaived, "topic-missing")...))
 	require.Equal(t, []string{"drill: done", "waive: done"}, outcomes(f.incidents()))
 }

@@ -59,7 +59,8 @@ func (b *commandBatch) decide(ctx context.Context) {
 	}
 }
 
-// decideAndApply returns a command's decision, with its secrets encrypted and its audit events, and the resulting image.
+// decideAndApply returns a command's decision, with its secrets encrypted and its audit events, and the resulting
+// image.
 func decideAndApply(img *metadata.Image, cmd messages.Command, env environment) (decision, *metadata.Image) {
 	d := decide(img, cmd, env)
 	if len(d.records) == 0 && len(d.audited) == 0 {
@@ -74,7 +75,8 @@ func decideAndApply(img *metadata.Image, cmd messages.Command, env environment) 
 	}
 	delta, err := img.Apply(img.Offset()+1, d.records)
 	if err != nil {
-		return rejectCommand(invariant.Violated("command %T produced records that cannot be applied: %v", cmd, err)), img
+		return rejectCommand(invariant.Violated("command %T produced records that cannot be applied: %v",
+			cmd, err)), img
 	}
 	if !isUrgent(cmd) {
 		if err := checkUsage(delta); err != nil {
@@ -134,7 +136,13 @@ func (a *controllerActor) takeBatch(urgent bool) *commandBatch {
 	}
 	b := &commandBatch{
 		base: a.c.opts.Store.Image(), epoch: a.epoch,
-		env: environment{node: a.c.opts.Node, live: a.c.opts.Live(), static: a.c.opts.Static, newID: a.c.newID, secrets: a.c.opts.Secrets},
+		env: environment{
+			node:    a.c.opts.Node,
+			live:    a.c.opts.Live(),
+			static:  a.c.opts.Static,
+			newID:   a.c.newID,
+			secrets: a.c.opts.Secrets,
+		},
 	}
 	b.env.nowMillis = a.c.opts.Clock.Now().UnixMilli()
 	a.pending = slices.DeleteFunc(a.pending, func(s *submission) bool {

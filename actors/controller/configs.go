@@ -68,7 +68,9 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 }
 
 // changeConfigs validates a change, and returns the resource and its configs after the change.
-func (p *plan) changeConfigs(c messages.ResourceChange, cmd messages.AlterConfigs) (resource, map[string]string, error) {
+func (p *plan) changeConfigs(
+	c messages.ResourceChange, cmd messages.AlterConfigs,
+) (resource, map[string]string, error) {
 	r, err := p.findResource(c, cmd)
 	if err != nil {
 		return r, nil, err
@@ -145,7 +147,8 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 		r.decrypt(p.env.secrets, m.Configs)
 	case messages.ResourceGroup:
 		if c.Name == "" {
-			return r, fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs", messages.ErrInvalidRequest)
+			return r, fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs",
+				messages.ErrInvalidRequest)
 		}
 		r.set, r.old = config.Group(), p.img.GroupConfigs()[c.Name]
 	case messages.ResourceBrokerLogger:
@@ -170,7 +173,8 @@ func (r resource) valuesBeforeChange() map[string]string {
 // decrypt puts the plaintext of the stored config values into r.old. Values for which this node
 // has no key go into r.undecryptable.
 func (r *resource) decrypt(ring *secrets.Ring, values map[string]string) {
-	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values) // the loop below finds the values that could not be decrypted
+	// The loop below finds the values that could not be decrypted.
+	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values)
 	for name, v := range values {
 		if _, ok := r.old[name]; !ok {
 			if r.undecryptable == nil {
@@ -186,11 +190,14 @@ func (r *resource) decrypt(ring *secrets.Ring, values map[string]string) {
 func (r *resource) checkUndecryptable(cmd messages.AlterConfigs) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(r.undecryptable)) {
-		if cmd.Internal || cmd.Replace || slices.ContainsFunc(r.change.Changes, func(ch messages.ConfigChange) bool { return ch.Name == name }) {
+		if cmd.Internal || cmd.Replace || slices.ContainsFunc(r.change.Changes, func(ch messages.ConfigChange) bool {
+			return ch.Name == name
+		}) {
 			continue
 		}
 		id, _ := secrets.Sealed(r.undecryptable[name])
-		errs = append(errs, fmt.Errorf("%w: the controller cannot decrypt %s, which is encrypted with key %s: add the key to %s, or set or delete %s in the same request",
+		errs = append(errs, fmt.Errorf("%w: the controller cannot decrypt %s, which is encrypted with key %s: "+
+			"add the key to %s, or set or delete %s in the same request",
 			messages.ErrPolicyViolation, name, id, config.SecretsKeyFile, name))
 	}
 	return errors.Join(errs...)
@@ -204,7 +211,8 @@ func (p *plan) brokerConfigs(name string) (map[string]string, error) {
 	}
 	id, err := strconv.ParseInt(name, 10, 32)
 	if err != nil || id < 0 || strconv.FormatInt(id, 10) != name || p.img.Node(messages.NodeID(id)) == nil {
-		return nil, fmt.Errorf("%w: no node %q; the name is a node id, or empty for all nodes", messages.ErrInvalidRequest, name)
+		return nil, fmt.Errorf("%w: no node %q; the name is a node id, or empty for all nodes",
+			messages.ErrInvalidRequest, name)
 	}
 	return p.img.BrokerOwnConfig(messages.NodeID(id)), nil
 }
@@ -223,7 +231,8 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 		for key := range r.old {
 			// AlterConfigs replaces all configs except those that the cluster manages itself or that
 			// protect data. A client that does not know them must not remove them by omission.
-			protects := key == config.MirrorConfigsPending || key == config.MirrorWriteFence || key == config.MirrorSourceClusterID
+			protects := key == config.MirrorConfigsPending || key == config.MirrorWriteFence ||
+				key == config.MirrorSourceClusterID
 			if (r.set.Settable(key) == nil && !protects) || r.set.Lookup(key) == nil {
 				delete(updated, key)
 			}
@@ -236,7 +245,8 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 			return nil, fmt.Errorf("%w: config %q is named twice", messages.ErrInvalidRequest, ch.Name)
 		}
 		seen[ch.Name] = true
-		learned := cmd.Internal && r.change.Type == messages.ResourceClusterMirror && ch.Name == config.MirrorSourceBrokers
+		learned := cmd.Internal && r.change.Type == messages.ResourceClusterMirror &&
+			ch.Name == config.MirrorSourceBrokers
 		if err := r.checkSettable(ch); err != nil && !learned {
 			if errs = append(errs, err); len(errs) >= configErrorsMax {
 				break
@@ -266,7 +276,8 @@ func (r resource) checkSettable(ch messages.ConfigChange) error {
 	if r.change.Type == messages.ResourceTopic && messages.IsInternalTopic(r.change.Name) {
 		switch ch.Name {
 		case config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.CompressionType:
-			return fmt.Errorf("%w: %s of internal topic %s cannot be changed", messages.ErrPolicyViolation, ch.Name, r.change.Name)
+			return fmt.Errorf("%w: %s of internal topic %s cannot be changed",
+				messages.ErrPolicyViolation, ch.Name, r.change.Name)
 		}
 	}
 	return nil
@@ -289,14 +300,16 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 		return err
 	}
 	if _, sealed := secrets.Sealed(*ch.Value); sealed && d.Sensitive() {
-		return fmt.Errorf("%w: the value of %s starts with the prefix reserved for encrypted values", messages.ErrInvalidConfig, ch.Name)
+		return fmt.Errorf("%w: the value of %s starts with the prefix reserved for encrypted values",
+			messages.ErrInvalidConfig, ch.Name)
 	}
 	if ch.Op == messages.ConfigSet {
 		updated[ch.Name] = *ch.Value
 		return nil
 	}
 	if d.Type != config.TypeList {
-		return fmt.Errorf("%w: %s is not a list, so APPEND and SUBTRACT are not allowed", messages.ErrInvalidConfig, ch.Name)
+		return fmt.Errorf("%w: %s is not a list, so APPEND and SUBTRACT are not allowed",
+			messages.ErrInvalidConfig, ch.Name)
 	}
 	// APPEND and SUBTRACT on an unset list start from its default value.
 	value, ok := updated[ch.Name]
@@ -309,7 +322,10 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 		items = messages.ParseList(messages.FormatList(append(items, given...)))
 	} else {
 		slices.Sort(given)
-		items = slices.DeleteFunc(items, func(item string) bool { _, found := slices.BinarySearch(given, item); return found })
+		items = slices.DeleteFunc(items, func(item string) bool {
+			_, found := slices.BinarySearch(given, item)
+			return found
+		})
 	}
 	updated[ch.Name] = messages.FormatList(items)
 	return nil

@@ -43,7 +43,8 @@ type Options struct {
 	// Peers is nil in a single-node cluster, where this node is always the controller.
 	Peers *Peers
 
-	CommandsMax   int           // number of concurrent commands above which Submit blocks, unless a failover needs the command; default 1000
+	// Number of concurrent commands above which Submit blocks, unless a failover needs the command; default 1000.
+	CommandsMax   int
 	SubmitTimeout time.Duration // limit for one Submit call; default 30 s
 	AppendTimeout time.Duration // limit for one append to the metadata log; default 30 s
 	RetryDelay    time.Duration // delay between attempts to become the controller; default 1 s
@@ -165,7 +166,8 @@ func (c *Controller) WaitClaimed(ctx context.Context) error {
 // in this node's metadata. If the outcome's error wraps [messages.ErrTimedOut], the change may or
 // may not have been made. The caller must not modify cmd afterwards.
 func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout, fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout,
+		fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
 	defer cancel()
 	if err := checkPatterns(cmd); err != nil {
 		return messages.Outcome{Err: err, Offset: messages.NoOffset}
@@ -190,7 +192,9 @@ func timedOut(ctx context.Context) messages.Outcome {
 }
 
 // withCredit calls run while it holds one of the credits. An urgent command needs none.
-func (c *Controller) withCredit(ctx context.Context, credits chan struct{}, cmd messages.Command, run func() messages.Outcome) messages.Outcome {
+func (c *Controller) withCredit(
+	ctx context.Context, credits chan struct{}, cmd messages.Command, run func() messages.Outcome,
+) messages.Outcome {
 	if isUrgent(cmd) {
 		return run()
 	}

@@ -18,14 +18,19 @@ import (
 // rejectPending fails all queued commands with ErrNotController.
 func (a *controllerActor) rejectPending() {
 	for _, s := range a.pending {
-		s.reply <- messages.Outcome{Err: fmt.Errorf("%w: node %d is not the active controller", messages.ErrNotController, a.c.opts.Node), Offset: messages.NoOffset}
+		s.reply <- messages.Outcome{
+			Err:    fmt.Errorf("%w: node %d is not the active controller", messages.ErrNotController, a.c.opts.Node),
+			Offset: messages.NoOffset,
+		}
 	}
 	a.pending = nil
 }
 
 func (a *controllerActor) scheduleElectionTick() {
 	if o := a.c.opts.Peers; o != nil {
-		a.stopTick = a.c.opts.Clock.AfterFunc(clock.UntilTick(a.c.opts.Clock, o.Interval), func() { a.c.root.Send(a.self, electionTick{}) })
+		a.stopTick = a.c.opts.Clock.AfterFunc(clock.UntilTick(a.c.opts.Clock, o.Interval), func() {
+			a.c.root.Send(a.self, electionTick{})
+		})
 	}
 }
 
@@ -55,7 +60,8 @@ func (a *controllerActor) onElectionTick() {
 			a.reconcilePlacement(img)
 			return
 		}
-		a.log.Info("this node is no longer the controller", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()), zap.Int32("last_known_controller", int32(img.Controller())))
+		a.log.Info("this node is no longer the controller", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()),
+			zap.Int32("last_known_controller", int32(img.Controller())))
 		a.state = stateStandby
 		a.rejectPending()
 	}
@@ -68,8 +74,12 @@ func (a *controllerActor) reconcilePlacement(img *metadata.Image) {
 		return
 	}
 	a.pending = append(a.pending, &submission{
-		cmd: cmd, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "placement"},
-		reply: make(chan messages.Outcome, 1), // never read: if the command fails, the next election tick issues it again
+		cmd: cmd, who: messages.Requester{
+			Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node),
+			RequestID: "placement",
+		},
+		// Never read: if the command fails, the next election tick issues it again.
+		reply: make(chan messages.Outcome, 1),
 	})
 	a.processPending()
 }
@@ -84,10 +94,11 @@ type Candidacy struct {
 	// Silence is the time since the last heartbeat of the current controller or, if there is none,
 	// of the bootstrap node. That node counts as failed once Silence reaches DeadAfter.
 	Silence, DeadAfter time.Duration
-	IncumbentYields    bool              // the current controller is unfit, or has announced its shutdown
-	IncumbentRuns      bool              // the current controller has started, and some live node receives its membership heartbeats
-	Connected          time.Duration     // how long this node has reached the metadata log's stream without a break
-	Live               []messages.NodeID // nodes that are running, fit and not shutting down
+	IncumbentYields    bool // the current controller is unfit, or has announced its shutdown
+	// The current controller has started, and some live node receives its membership heartbeats.
+	IncumbentRuns bool
+	Connected     time.Duration     // how long this node has reached the metadata log's stream without a break
+	Live          []messages.NodeID // nodes that are running, fit and not shutting down
 }
 
 // Eligible reports whether the node may become or remain the controller. The current controller
@@ -132,7 +143,9 @@ func (c Candidacy) mayBootstrap() bool {
 
 func (c Candidacy) ranksFirst() bool {
 	return len(c.Live) > 0 &&
-		slices.MinFunc(c.Live, func(a, b messages.NodeID) int { return cmp.Compare(controllerRank(a), controllerRank(b)) }) == c.Node
+		slices.MinFunc(c.Live, func(a, b messages.NodeID) int {
+			return cmp.Compare(controllerRank(a), controllerRank(b))
+		}) == c.Node
 }
 
 // controllerRank hashes a node id, so that controller elections do not favor low or high ids. The

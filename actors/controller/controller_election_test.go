@@ -170,8 +170,10 @@ type controllers struct {
 	nodes     map[messages.NodeID]*Controller
 	mu        sync.Mutex
 	candidate messages.NodeID
-	remote    func(to messages.NodeID, out messages.Outcome) messages.Outcome // if set, rewrites the outcomes of forwarded commands
-	silent    messages.NodeID                                                 // this node accepts commands but never responds
+	// If set, rewrites the outcomes of forwarded commands.
+	remote func(to messages.NodeID, out messages.Outcome) messages.Outcome
+	// This node accepts commands but never responds.
+	silent    messages.NodeID
 	forwards  int
 	reconcile func(node messages.NodeID, img *metadata.Image) messages.Command
 }
@@ -181,7 +183,10 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 	// This cleanup runs last. It advances the fake clock, so that the timer goroutine that
 	// protoactor starts for an undeliverable message exits before the test ends.
 	t.Cleanup(func() { time.Sleep(time.Minute) })
-	cs := &controllers{t: t, log: newSharedLog(), views: map[messages.NodeID]*sharedView{}, nodes: map[messages.NodeID]*Controller{}, candidate: first}
+	cs := &controllers{
+		t: t, log: newSharedLog(), views: map[messages.NodeID]*sharedView{},
+		nodes: map[messages.NodeID]*Controller{}, candidate: first,
+	}
 	for _, id := range ids {
 		v := cs.log.view(id)
 		cs.views[id] = v
@@ -194,7 +199,8 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 			o.SubmitTimeout = 10 * time.Second
 			o.Live = func() []messages.NodeID { return ids }
 			o.Peers = &Peers{
-				Candidate: func() bool { return cs.isCandidate(id) }, WaitFor: v.WaitFor, Interval: 50 * time.Millisecond,
+				Candidate: func() bool { return cs.isCandidate(id) }, WaitFor: v.WaitFor,
+				Interval: 50 * time.Millisecond,
 				Reconcile: func(img *metadata.Image) messages.Command {
 					cs.mu.Lock()
 					duty := cs.reconcile
@@ -269,32 +275,129 @@ func TestControllerEligibility(t *testing.T) {
 		v    Candidacy
 		want bool
 	}{
-		"new cluster: bootstrap node":                           {Candidacy{Node: second, BootstrapNode: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
-		"new cluster: other node that ranks first":              {Candidacy{Node: first, BootstrapNode: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, false},
-		"new cluster of unknown origin: bootstrap node is down": {Candidacy{Node: first, BootstrapNode: second, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"empty cluster: bootstrap node has long been down":      {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3*dead + 1}, true},
-		"empty cluster: bootstrap node is briefly down":         {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3 * dead}, false},
-		"empty cluster: bootstrap node is live but slow":        {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
-		"empty cluster: another node ranks first":               {Candidacy{Node: second, BootstrapNode: 99, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, false},
-		"empty cluster: first-ranked node does not claim":       {Candidacy{Node: second, BootstrapNode: 99, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 6*dead + 1}, true},
-		"expanded cluster: original node has its log":           {Candidacy{Node: second, BootstrapNode: second, Origin: membership.OriginSingleNode, HasLog: true, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
-		"expanded cluster: original node lost its log":          {Candidacy{Node: second, BootstrapNode: second, Origin: membership.OriginSingleNode, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
-		"expanded cluster: new node":                            {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginSingleNode, HasLog: true, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"the incumbent stays":                                   {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead}, true},
-		"an isolated incumbent steps down":                      {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead, Isolated: true}, false},
-		"incumbent sends heartbeats":                            {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead - 1}, false},
-		"incumbent failed: first-ranked node":                   {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead}, true},
-		"incumbent failed: second-ranked node":                  {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: dead}, false},
-		"first-ranked node is down":                             {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{second}, DeadAfter: dead, Silence: dead}, true},
-		"first-ranked node does not claim in time":              {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, true},
-		"isolated bootstrap node":                               {Candidacy{Node: first, BootstrapNode: first, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Isolated: true}, false},
-		"incumbent runs, but stays silent":                      {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: time.Hour, IncumbentRuns: true, Connected: 4 * dead}, true},
-		"incumbent runs, and the journal has just returned":     {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: time.Hour, IncumbentRuns: true, Connected: dead}, false},
-		"incumbent is shutting down":                            {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentYields: true}, false},
-		"successor of an incumbent that is shutting down":       {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentYields: true}, true},
-		"incumbent is shutting down without a successor":        {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, IncumbentYields: true}, true},
-		"candidate is shutting down":                            {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"no live node":                                          {Candidacy{Node: first, Incumbent: second, DeadAfter: dead, Silence: dead}, false},
+		"new cluster: bootstrap node": {
+			Candidacy{Node: second, BootstrapNode: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead},
+			true,
+		},
+		"new cluster: other node that ranks first": {
+			Candidacy{Node: first, BootstrapNode: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead},
+			false,
+		},
+		"new cluster of unknown origin: bootstrap node is down": {
+			Candidacy{
+				Node: first, BootstrapNode: second, Incumbent: messages.NoNode, Live: []messages.NodeID{first},
+				DeadAfter: dead, Silence: time.Hour,
+			}, false,
+		},
+		"empty cluster: bootstrap node has long been down": {
+			Candidacy{
+				Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode,
+				Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3*dead + 1,
+			}, true,
+		},
+		"empty cluster: bootstrap node is briefly down": {
+			Candidacy{
+				Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode,
+				Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3 * dead,
+			}, false,
+		},
+		"empty cluster: bootstrap node is live but slow": {
+			Candidacy{
+				Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode,
+				Live: live, DeadAfter: dead, Silence: time.Hour,
+			}, false,
+		},
+		"empty cluster: another node ranks first": {
+			Candidacy{
+				Node: second, BootstrapNode: 99, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live,
+				DeadAfter: dead, Silence: 3*dead + 1,
+			}, false,
+		},
+		"empty cluster: first-ranked node does not claim": {
+			Candidacy{
+				Node: second, BootstrapNode: 99, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live,
+				DeadAfter: dead, Silence: 6*dead + 1,
+			}, true,
+		},
+		"expanded cluster: original node has its log": {
+			Candidacy{
+				Node: second, BootstrapNode: second, Origin: membership.OriginSingleNode, HasLog: true,
+				Incumbent: messages.NoNode, Live: live, DeadAfter: dead,
+			}, true,
+		},
+		"expanded cluster: original node lost its log": {
+			Candidacy{
+				Node: second, BootstrapNode: second, Origin: membership.OriginSingleNode, Incumbent: messages.NoNode,
+				Live: live, DeadAfter: dead, Silence: time.Hour,
+			}, false,
+		},
+		"expanded cluster: new node": {
+			Candidacy{
+				Node: first, BootstrapNode: second, Origin: membership.OriginSingleNode, HasLog: true,
+				Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour,
+			}, false,
+		},
+		"the incumbent stays": {
+			Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead}, true,
+		},
+		"an isolated incumbent steps down": {
+			Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead, Isolated: true}, false,
+		},
+		"incumbent sends heartbeats": {
+			Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead - 1}, false,
+		},
+		"incumbent failed: first-ranked node": {
+			Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead}, true,
+		},
+		"incumbent failed: second-ranked node": {
+			Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: dead}, false,
+		},
+		"first-ranked node is down": {
+			Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{second}, DeadAfter: dead, Silence: dead},
+			true,
+		},
+		"first-ranked node does not claim in time": {
+			Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, true,
+		},
+		"isolated bootstrap node": {
+			Candidacy{
+				Node: first, BootstrapNode: first, Incumbent: messages.NoNode, Live: live,
+				DeadAfter: dead, Isolated: true,
+			}, false,
+		},
+		"incumbent runs, but stays silent": {
+			Candidacy{
+				Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: time.Hour, IncumbentRuns: true,
+				Connected: 4 * dead,
+			}, true,
+		},
+		"incumbent runs, and the journal has just returned": {
+			Candidacy{
+				Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: time.Hour,
+				IncumbentRuns: true, Connected: dead,
+			}, false,
+		},
+		"incumbent is shutting down": {
+			Candidacy{
+				Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentYields: true,
+			}, false,
+		},
+		"successor of an incumbent that is shutting down": {
+			Candidacy{
+				Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentYields: true,
+			}, true,
+		},
+		"incumbent is shutting down without a successor": {
+			Candidacy{Node: second, Incumbent: second, DeadAfter: dead, IncumbentYields: true}, true,
+		},
+		"candidate is shutting down": {
+			Candidacy{
+				Node: second, Incumbent: first, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour,
+			}, false,
+		},
+		"no live node": {
+			Candidacy{Node: first, Incumbent: second, DeadAfter: dead, Silence: dead}, false,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := row.v.Eligible(); got != row.want {
@@ -317,7 +420,8 @@ func TestCommandsAreForwardedToActiveController(t *testing.T) {
 			t.Fatalf("%+v, %d forwarded", out, cs.forwards)
 		}
 		// errors.Is still recognizes the per-item errors of a forwarded command.
-		if out = cs.nodes[2].Submit(t.Context(), alice, newTopic("a")); out.Err != nil || !errors.Is(out.Items[0].Err, messages.ErrTopicExists) {
+		if out = cs.nodes[2].Submit(t.Context(), alice, newTopic("a")); out.Err != nil ||
+			!errors.Is(out.Items[0].Err, messages.ErrTopicExists) {
 			t.Fatalf("%+v", out)
 		}
 		// When node 2 is elected, node 1 steps down and forwards commands to node 2.
@@ -353,7 +457,8 @@ func TestDeposedControllerIsFenced(t *testing.T) {
 		}
 		cs.elect(2)
 		cs.views[1].set(func(v *sharedView) { v.paused = false })
-		if out = cs.nodes[1].Submit(t.Context(), alice, newTopic("again")); out.Err != nil || cs.log.tip.Controller() != 2 {
+		if out = cs.nodes[1].Submit(t.Context(), alice, newTopic("again")); out.Err != nil ||
+			cs.log.tip.Controller() != 2 {
 			t.Fatalf("%+v", out)
 		}
 	})
@@ -382,7 +487,8 @@ func TestIsolatedControllerRejectsCommands(t *testing.T) {
 		cs.elect(messages.NoNode) // simulate isolation by making node 1 ineligible as controller
 		time.Sleep(200 * time.Millisecond)
 		start := time.Now()
-		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > 0 {
+		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err,
+			messages.ErrNotController) || time.Since(start) > 0 {
 			t.Fatalf("%+v after %s", out, time.Since(start))
 		}
 		cs.elect(1)
@@ -393,7 +499,8 @@ func TestIsolatedControllerRejectsCommands(t *testing.T) {
 		synctest.Wait()
 		cs.elect(messages.NoNode)
 		start = time.Now()
-		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("c")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > time.Second {
+		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("c")); !errors.Is(out.Err,
+			messages.ErrNotController) || time.Since(start) > time.Second {
 			t.Fatalf("%+v after %s", out, time.Since(start))
 		}
 		if out := <-first; out.Err == nil || errors.Is(out.Err, messages.ErrNotController) {
@@ -445,7 +552,8 @@ func TestCommandIsRetriedUntilDeadlineWithoutController(t *testing.T) {
 		cs := startControllers(t, messages.NoNode, 1, 2)
 		start := time.Now()
 		out := cs.nodes[2].Submit(t.Context(), alice, newTopic("a"))
-		if !errors.Is(out.Err, messages.ErrTimedOut) || !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) != 10*time.Second {
+		if !errors.Is(out.Err, messages.ErrTimedOut) || !errors.Is(out.Err, messages.ErrNotController) ||
+			time.Since(start) != 10*time.Second {
 			t.Fatalf("%+v after %s", out, time.Since(start))
 		}
 		done := make(chan messages.Outcome, 1)
@@ -481,11 +589,16 @@ func TestControllerReconcilesPlacement(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
 		for _, id := range []messages.NodeID{1, 2} {
-			if out := cs.nodes[1].Submit(t.Context(), alice, messages.RegisterNode{Node: messages.Node{ID: id, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}}); out.Err != nil {
+			if out := cs.nodes[1].Submit(t.Context(), alice, messages.RegisterNode{Node: messages.Node{
+				ID: id, Endpoints: []messages.Endpoint{{
+					Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094,
+				}},
+			}}); out.Err != nil {
 				t.Fatal(out.Err)
 			}
 		}
-		out := cs.nodes[1].Submit(t.Context(), alice, messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 10, ReplicationFactor: 2}}})
+		out := cs.nodes[1].Submit(t.Context(), alice,
+			messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 10, ReplicationFactor: 2}}})
 		if out.Err != nil || out.Items[0].Err != nil {
 			t.Fatalf("%+v", out)
 		}
@@ -545,10 +658,14 @@ func TestBumpAbandonsUnresponsiveController(t *testing.T) {
 		topic := wire.NewBumpLeaderEpochsResponseTopicResult()
 		topic.Partitions = append(topic.Partitions, wire.NewBumpLeaderEpochsResponsePartitionResult())
 		resp.Topics = append(resp.Topics, topic)
-		bus := &actortest.ScriptedBus{Hanging: map[string]bool{"bump.1": true}, Unserved: map[string]bool{"bump.2": true}, Response: resp.AppendTo(nil)}
+		bus := &actortest.ScriptedBus{
+			Hanging: map[string]bool{"bump.1": true}, Unserved: map[string]bool{"bump.2": true},
+			Response: resp.AppendTo(nil),
+		}
 		time.AfterFunc(time.Second, func() { image.Store(imageWithController(t, 2, 2)) })
 		time.AfterFunc(2*time.Second, func() { image.Store(imageWithController(t, 3, 3)) })
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour,
+			errors.New("the request waited for its full deadline"))
 		defer cancel()
 		errs, err := BumpEpochs(ctx, bus, image.Load, clock.Wall{}, 9, []messages.EpochBump{{}})
 		require.NoError(t, err)
@@ -568,7 +685,8 @@ func TestForwardedCommandAbandonsUnresponsiveController(t *testing.T) {
 		cs.silent = 1
 		cs.mu.Unlock()
 		time.AfterFunc(time.Second, func() { cs.elect(2) })
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour,
+			errors.New("the request waited for its full deadline"))
 		defer cancel()
 		out := cs.nodes[3].Submit(ctx, alice, newTopic("a"))
 		require.ErrorIs(t, out.Err, messages.ErrTimedOut)

@@ -25,8 +25,9 @@ type memoryStore struct {
 	appends int
 	who     []messages.Requester
 
-	fail  func(changes []metadata.Change) (landed bool, err error) // if set, returns an append's error and whether its records still reach the log
-	block chan struct{}                                            // if set, appends wait until it is closed
+	// If set, returns an append's error and whether its records still reach the log.
+	fail  func(changes []metadata.Change) (landed bool, err error)
+	block chan struct{} // if set, appends wait until it is closed
 }
 
 func (s *memoryStore) Image() *metadata.Image { s.mu.Lock(); defer s.mu.Unlock(); return s.img }
@@ -159,7 +160,8 @@ func TestQueuedCommandsShareOneAppend(t *testing.T) {
 				exists++
 			}
 		}
-		if s.appends != 3 || exists != n/2 || len(s.who) != 1+n/2 { // three appends: the election record, the first command, and all other commands together
+		// Three appends: the election record, the first command, and all other commands together.
+		if s.appends != 3 || exists != n/2 || len(s.who) != 1+n/2 {
 			t.Fatalf("%d appends, %d refused, %d changes", s.appends, exists, len(s.who))
 		}
 	})
@@ -184,7 +186,8 @@ func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 			time.Sleep(2500 * time.Millisecond)
 			s.setFault(nil)
 			out := <-done
-			if out.Err != nil || errors.Is(out.Items[0].Err, messages.ErrTopicExists) != landed || s.Image().ControllerEpoch() <= epoch {
+			if out.Err != nil || errors.Is(out.Items[0].Err, messages.ErrTopicExists) != landed ||
+				s.Image().ControllerEpoch() <= epoch {
 				t.Fatalf("%s: %+v, epoch %d after %d", name, out, s.Image().ControllerEpoch(), epoch)
 			}
 		}
@@ -195,11 +198,20 @@ func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 // been applied.
 func TestNotControllerMeansNothingWasWritten(t *testing.T) {
 	for name, row := range map[string]struct{ fault, want, never error }{
-		"refused":                 {fmt.Errorf("injected: %w", messages.ErrNotLeader), messages.ErrNotController, messages.ErrStorage},
-		"isolated":                {fmt.Errorf("injected: %w: %w", messages.ErrNotLeader, messages.ErrTimedOut), messages.ErrTimedOut, messages.ErrNotLeader},
-		"result missed":           {fmt.Errorf("injected: %w", metadata.ErrMissed), messages.ErrTimedOut, messages.ErrNotController},
-		"claimed by another node": {fmt.Errorf("injected: %w", metadata.ErrStale), messages.ErrNotController, messages.ErrStorage},
-		"disk":                    {errors.New("injected"), messages.ErrStorage, messages.ErrNotController},
+		"refused": {
+			fmt.Errorf("injected: %w", messages.ErrNotLeader), messages.ErrNotController, messages.ErrStorage,
+		},
+		"isolated": {
+			fmt.Errorf("injected: %w: %w", messages.ErrNotLeader, messages.ErrTimedOut), messages.ErrTimedOut,
+			messages.ErrNotLeader,
+		},
+		"result missed": {
+			fmt.Errorf("injected: %w", metadata.ErrMissed), messages.ErrTimedOut, messages.ErrNotController,
+		},
+		"claimed by another node": {
+			fmt.Errorf("injected: %w", metadata.ErrStale), messages.ErrNotController, messages.ErrStorage,
+		},
+		"disk": {errors.New("injected"), messages.ErrStorage, messages.ErrNotController},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -207,7 +219,8 @@ func TestNotControllerMeansNothingWasWritten(t *testing.T) {
 				c := startController(t, s, nil)
 				require.NoError(t, c.WaitClaimed(t.Context()))
 				s.setFault(func([]metadata.Change) (bool, error) { return false, row.fault })
-				if out := c.submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, row.want) || errors.Is(out.Err, row.never) {
+				if out := c.submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, row.want) ||
+					errors.Is(out.Err, row.never) {
 					t.Fatalf("%v", out.Err)
 				}
 				s.setFault(nil)
@@ -249,7 +262,8 @@ func TestTimedOutCommandsAreDroppedUnlessInFlight(t *testing.T) {
 			wg.Go(func() {
 				start := time.Now()
 				out := c.Submit(t.Context(), alice, newTopic(fmt.Sprint(i)))
-				if !errors.Is(out.Err, messages.ErrTimedOut) || time.Since(start) != 3*time.Second || out.Offset != messages.NoOffset {
+				if !errors.Is(out.Err, messages.ErrTimedOut) || time.Since(start) != 3*time.Second ||
+					out.Offset != messages.NoOffset {
 					t.Errorf("%+v after %s", out, time.Since(start))
 				}
 			})
@@ -323,16 +337,19 @@ func TestControllerRestartsAfterAPanic(t *testing.T) {
 func TestControllerServesLeaderEpochBumps(t *testing.T) {
 	s := &memoryStore{img: metadata.EmptyImage()}
 	c := startController(t, s, nil)
-	out := c.Submit(t.Context(), alice, messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 2, ReplicationFactor: 1}}})
+	out := c.Submit(t.Context(), alice,
+		messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 2, ReplicationFactor: 1}}})
 	if out.Err != nil || out.Items[0].Err != nil {
 		t.Fatalf("%+v", out)
 	}
 	id := out.Items[0].TopicID
 	request := func(ctx context.Context, payload []byte) ([]byte, error) { return c.HandleBump(ctx, payload), nil }
 	errs, err := requestBumps(t.Context(), request, 7, []messages.EpochBump{
-		{TopicID: id, Partition: 1, MinLeaderEpoch: 11}, {TopicID: messages.TopicID{9}}, {TopicID: id, Partition: 7}, {TopicID: id, Partition: 0, MinLeaderEpoch: -1},
+		{TopicID: id, Partition: 1, MinLeaderEpoch: 11}, {TopicID: messages.TopicID{9}}, {TopicID: id, Partition: 7},
+		{TopicID: id, Partition: 0, MinLeaderEpoch: -1},
 	})
-	if err != nil || errs[0] != nil || errs[3] != nil || !errors.Is(errs[1], messages.ErrUnknownTopicID) || !errors.Is(errs[2], messages.ErrUnknownTopicOrPartition) {
+	if err != nil || errs[0] != nil || errs[3] != nil || !errors.Is(errs[1], messages.ErrUnknownTopicID) ||
+		!errors.Is(errs[2], messages.ErrUnknownTopicOrPartition) {
 		t.Fatalf("%v, %v", errs, err)
 	}
 	if p := s.Image().Topic("t").Partitions; p[1].LeaderEpoch != 12 || p[0].LeaderEpoch != 1 {
@@ -341,10 +358,14 @@ func TestControllerServesLeaderEpochBumps(t *testing.T) {
 	if who := s.who[len(s.who)-1]; who != (messages.Requester{Principal: "User:node-7", RequestID: "bus"}) {
 		t.Fatalf("requested by %+v", who)
 	}
-	if _, err := requestBumps(t.Context(), func(ctx context.Context, _ []byte) ([]byte, error) { return c.HandleBump(ctx, []byte{9, 9}), nil }, 7, nil); !errors.Is(err, messages.ErrInvalidRequest) {
+	if _, err := requestBumps(t.Context(), func(ctx context.Context, _ []byte) ([]byte, error) {
+		return c.HandleBump(ctx, []byte{9, 9}), nil
+	}, 7, nil); !errors.Is(err, messages.ErrInvalidRequest) {
 		t.Fatalf("garbage: %v", err)
 	}
-	if _, err := requestBumps(t.Context(), func(context.Context, []byte) ([]byte, error) { return nil, errors.New("no bus") }, 7, nil); err == nil {
+	if _, err := requestBumps(t.Context(), func(context.Context, []byte) ([]byte, error) {
+		return nil, errors.New("no bus")
+	}, 7, nil); err == nil {
 		t.Fatal("bus error lost")
 	}
 }

@@ -19,7 +19,8 @@ func (p *plan) checkSyncCurrent(mirror string, connection map[string]string, fai
 		return err
 	}
 	if _, now := p.img.FailedOver(); now != failedOver {
-		return fmt.Errorf("%w: topics were stopped or started during the sync of mirror %s", messages.ErrSettingsChanged, mirror)
+		return fmt.Errorf("%w: topics were stopped or started during the sync of mirror %s",
+			messages.ErrSettingsChanged, mirror)
 	}
 	return checkConnectionUnchanged(m, connection)
 }
@@ -48,11 +49,13 @@ func (p *plan) applySettingSync(c messages.FollowSettings) error {
 	return nil
 }
 
-// checkSourcesStaySeparate rejects the deletion of a mirror if one source's ACLs would then apply to another source's user.
+// checkSourcesStaySeparate rejects the deletion of a mirror if one source's ACLs would then apply to another source's
+// user.
 func (p *plan) checkSourcesStaySeparate(mirror string) error {
 	if users := p.img.UsersSeparatedBy(mirror); len(users) > 0 {
 		return fmt.Errorf("%w: without mirror %s, one source's ACLs would apply to %s imported from another source; "+
-			"delete those ACLs or users here, or set the users' passwords here to accept that (kagami status names them)",
+			"delete those ACLs or users here, or set the users' passwords here to accept that (kagami "+
+			"status names them)",
 			messages.ErrPolicyViolation, mirror,
 			plural.Phrase(len(users), "user of the same name that was", "users of the same name that were"))
 	}
@@ -67,7 +70,8 @@ func checkImport(c messages.ScramCredential, reason string) error {
 	}
 	for _, key := range [][]byte{c.StoredKey, c.ServerKey} {
 		if _, sealed := secrets.Sealed(string(key)); sealed {
-			return fmt.Errorf("%w: a key starts with the prefix reserved for encrypted values", messages.ErrUnacceptableCredential)
+			return fmt.Errorf("%w: a key starts with the prefix reserved for encrypted values",
+				messages.ErrUnacceptableCredential)
 		}
 	}
 	return nil
@@ -97,13 +101,20 @@ func (p *plan) writeSetting(ch messages.SettingChange) error {
 	user := (metadata.ScramUser{Name: s.Name, Mechanism: s.Mechanism})
 	switch {
 	case s.Kind == messages.SettingQuota:
-		return p.alterQuota(messages.QuotaEntry{Entity: s.Entity, Values: []messages.QuotaValue{{Key: s.Key, Value: limit}}})
+		return p.alterQuota(messages.QuotaEntry{
+			Entity: s.Entity,
+			Values: []messages.QuotaValue{{Key: s.Key, Value: limit}},
+		})
 	case s.Kind == messages.SettingGroupConfig:
 		change := messages.ConfigChange{Name: s.Key, Value: text}
 		if ch.Gone {
 			change.Op = messages.ConfigDelete
 		}
-		return p.alterResource(messages.ResourceChange{Type: messages.ResourceGroup, Name: s.Name, Changes: []messages.ConfigChange{change}}, messages.AlterConfigs{})
+		return p.alterResource(messages.ResourceChange{
+			Type:    messages.ResourceGroup,
+			Name:    s.Name,
+			Changes: []messages.ConfigChange{change},
+		}, messages.AlterConfigs{})
 	case s.Kind != messages.SettingCredential:
 		return fmt.Errorf("%w: unknown kind of setting %d", messages.ErrInvalidRequest, s.Kind)
 	case ch.Gone:

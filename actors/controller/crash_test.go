@@ -66,7 +66,8 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	if err != nil {
 		return err
 	}
-	n.close = append(n.close, func() { _ = manager.Close() }) // the error is ignored because Close always fails after a simulated crash
+	// The error is ignored because Close always fails after a simulated crash.
+	n.close = append(n.close, func() { _ = manager.Close() })
 	checkpoints, err := checkpoint.Open(fsys, dir, zap.NewNop())
 	if err != nil {
 		return err
@@ -92,7 +93,9 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 		claim = n.claim(claim)
 	}
 	n.c, err = New(ctx, system, Options{
-		Node: 1, ClusterID: "c", Store: n.store, Claim: claim, Live: func() []messages.NodeID { return []messages.NodeID{1} },
+		Node: 1, ClusterID: "c", Store: n.store, Claim: claim, Live: func() []messages.NodeID {
+			return []messages.NodeID{1}
+		},
 		RetryDelay: 10 * time.Millisecond, Clock: clock.Wall{}, Logger: zap.NewNop(), Secrets: n.secrets,
 	})
 	if err != nil {
@@ -132,7 +135,9 @@ func TestAcknowledgedCommandsSurviveCrashes(t *testing.T) {
 					next = submitUntilCrash(t, n, acked, next)
 					n.shutdown()
 				}
-				fsys = fsys.Restart([]faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome}[rng.IntN(3)], rng)
+				fsys = fsys.Restart([]faultfs.Loss{
+					faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome,
+				}[rng.IntN(3)], rng)
 			}
 			if len(acked) == 0 {
 				t.Fatal("no command was acknowledged, so nothing was verified")
@@ -144,7 +149,8 @@ func TestAcknowledgedCommandsSurviveCrashes(t *testing.T) {
 func checkAcked(t *testing.T, img *metadata.Image, acked map[string]int32) {
 	t.Helper()
 	for topic, epoch := range acked {
-		if have := img.Topic(topic); have == nil || len(have.Partitions) != 3 || have.Partitions[1].LeaderEpoch < epoch {
+		if have := img.Topic(topic); have == nil || len(have.Partitions) != 3 ||
+			have.Partitions[1].LeaderEpoch < epoch {
 			t.Fatalf("topic %s, acknowledged with epoch %d, is %+v", topic, epoch, have)
 		}
 	}
@@ -161,7 +167,8 @@ func submitUntilCrash(t *testing.T, n *controllerNode, acked map[string]int32, n
 	for range 200 {
 		next++
 		name := fmt.Sprintf("t%d", next)
-		out := n.c.Submit(t.Context(), alice, messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: 3, ReplicationFactor: 1}}})
+		out := n.c.Submit(t.Context(), alice,
+			messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: 3, ReplicationFactor: 1}}})
 		if out.Err != nil {
 			if !errors.Is(out.Err, messages.ErrStorage) {
 				t.Fatal(out.Err)
@@ -169,7 +176,9 @@ func submitUntilCrash(t *testing.T, n *controllerNode, acked map[string]int32, n
 			return next
 		}
 		acked[name] = 0
-		out = n.c.Submit(t.Context(), alice, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{{TopicID: out.Items[0].TopicID, Partition: 1, MinLeaderEpoch: int32(next)}}})
+		out = n.c.Submit(t.Context(), alice, messages.BumpLeaderEpochs{
+			Bumps: []messages.EpochBump{{TopicID: out.Items[0].TopicID, Partition: 1, MinLeaderEpoch: int32(next)}},
+		})
 		if out.Err != nil {
 			return next
 		}

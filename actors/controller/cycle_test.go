@@ -20,7 +20,9 @@ func (f *fixture) positions() cycle.Positions { return locate.Mirror(f.img, "m",
 func (f *fixture) targetWith(id, cluster string, topics ...string) messages.StartTarget {
 	start := messages.StartTarget{Target: messages.Target{Mirror: "m", ID: id, ClusterID: cluster}}
 	for _, name := range topics {
-		stored := messages.TargetTopic{Name: name, CreatedAt: f.img.Topic(name).CreatedAt, TargetID: messages.TopicID{7}}
+		stored := messages.TargetTopic{
+			Name: name, CreatedAt: f.img.Topic(name).CreatedAt, TargetID: messages.TopicID{7},
+		}
 		start.Target.Topics = append(start.Target.Topics, stored)
 	}
 	return start
@@ -31,7 +33,9 @@ func oneTopic(t *testing.T) *fixture {
 	t.Helper()
 	f := newFixture(t)
 	f.createMirror("m")
-	f.apply([]metadata.Record{metadata.ConfigRecord(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, new("A"))})
+	f.apply([]metadata.Record{
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, new("A")),
+	})
 	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a"), Include: []string{".*"}})
 	return f
 }
@@ -96,7 +100,9 @@ func (f *fixture) perform(c cycle.Command) (bool, error) {
 		swap := f.swapOf("a")
 		if c == cycle.Reverse {
 			swap.Next = f.targetWith(id, source, "a")
-			swap.Next.Target.Adopted = []messages.AdoptedTopic{{Name: "a", TargetID: messages.TopicID{7}, Partitions: 1}}
+			swap.Next.Target.Adopted = []messages.AdoptedTopic{{
+				Name: "a", TargetID: messages.TopicID{7}, Partitions: 1,
+			}}
 		}
 		return send(swap)
 	}

@@ -46,7 +46,8 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 	p := &plan{img: img, env: env}
 	p.run(cmd)
 	if len(p.records) > CommandRecordsMax {
-		p.fail(fmt.Errorf("%w: the request makes %d changes at once, at most %d are possible: split it", messages.ErrInvalidRequest, len(p.records), CommandRecordsMax))
+		p.fail(fmt.Errorf("%w: the request makes %d changes at once, at most %d are possible: split it",
+			messages.ErrInvalidRequest, len(p.records), CommandRecordsMax))
 	}
 	if p.err != nil {
 		return rejectCommand(p.err)
@@ -89,7 +90,8 @@ func (p *plan) run(cmd messages.Command) {
 	case messages.UpdateOldSources:
 		p.updateOldSources(c)
 	case messages.BumpLeaderEpochs:
-		p.fail(p.bumpEpochs(c)) // allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps
+		// Allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps.
+		p.fail(p.bumpEpochs(c))
 	case messages.AllocateProducerIDs:
 		p.fail(p.allocateProducerIDs(c))
 	case messages.RegisterNode:
@@ -172,9 +174,11 @@ type plan struct {
 	// that would collide in metrics. It is built on first use.
 	collisionKeys map[string]string
 	broker        *config.Values
-	partitions    int           // partitions in the cluster and in this command, without internal topics; counted on first use
-	nodes         *racks.Layout // built on first use
-	loads         *leaderLoads  // leader counts per node, including partitions that this command creates; built on first use
+	// Partitions in the cluster and in this command, without internal topics; counted on first use.
+	partitions int
+	nodes      *racks.Layout // built on first use
+	// Leader counts per node, including partitions that this command creates; built on first use.
+	loads *leaderLoads
 	// followers has the result of followerCounts for the topic that was placed last.
 	followers map[string]map[messages.NodeID]int
 }
@@ -202,7 +206,8 @@ func (p *plan) runIfMirroringEnabled(f func() error) {
 
 func (p *plan) checkMirroringEnabled() error {
 	if p.img.MirrorVersion() < 1 {
-		return fmt.Errorf("%w: mirroring is off: feature %s is 0", messages.ErrUnsupportedVersion, metadata.MirrorVersionFeature)
+		return fmt.Errorf("%w: mirroring is off: feature %s is 0",
+			messages.ErrUnsupportedVersion, metadata.MirrorVersionFeature)
 	}
 	return nil
 }

@@ -19,14 +19,18 @@ func TestStopAppliesSourceTimestampConfigs(t *testing.T) {
 	w.createMirror("m")
 	w.startTopics("m", "t")
 	sync := func(values map[string]string) {
-		c := messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceTopic, Name: "t", Deferred: values}}}
+		c := messages.AlterConfigs{
+			Resources: []messages.ResourceChange{{Type: messages.ResourceTopic, Name: "t", Deferred: values}},
+		}
 		require.Empty(t, decide(w.img, c, w.env).records, "a client cannot store deferred configs")
 		c.Internal = true
 		w.mustRun(c)
 	}
 	stop := func() { w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"t"}}) }
 	start := func() {
-		w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"t"}, Topics: []messages.MirrorTopic{{Name: "t", ID: w.img.Topic("t").ID}}})
+		w.mustRun(messages.StartMirrorTopics{
+			Mirror: "m", Include: []string{"t"}, Topics: []messages.MirrorTopic{{Name: "t", ID: w.img.Topic("t").ID}},
+		})
 	}
 	current := func() []string {
 		return []string{w.topicConfig("t", kind), w.topicConfig("t", before), w.topicConfig("t", after)}
@@ -61,17 +65,23 @@ func stopManyTopics(t *testing.T, topics, nameLength int) (*fixture, []string) {
 	t.Helper()
 	w := newFixture(t, 1)
 	w.createMirror("m")
-	deferred := map[string]string{config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5", config.MessageTimestampAfter: "6"}
+	deferred := map[string]string{
+		config.MessageTimestampType: "LogAppendTime", config.MessageTimestampBefore: "5",
+		config.MessageTimestampAfter: "6",
+	}
 	var records []metadata.Record
 	for i := range topics {
 		name := fmt.Sprintf("%0*d", nameLength, i)
 		id := messages.TopicID{1, byte(i >> 8), byte(i)}
-		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
+		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1},
+			metadata.PartitionRecord(id, 0, metadata.Partition{}),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
 			metadata.ConfigSyncRecord(id, metadata.ConfigSync{Deferred: deferred}))
 	}
 	w.apply(records)
-	d := decide(w.img, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, AtMillis: 1, Consistent: true}, w.env)
+	d := decide(w.img, messages.StopMirrorTopics{
+		Mirror: "m", Patterns: []string{".*"}, AtMillis: 1, Consistent: true,
+	}, w.env)
 	require.NoError(t, d.outcome.Err)
 	require.NoError(t, checkRecordBytes(d.records))
 	w.apply(d.records)
@@ -94,6 +104,7 @@ func TestLargeStopRollsBackAllTopicsOrNone(t *testing.T) {
 		for _, topic := range stopped {
 			require.Equal(t, tc.want, w.img.Topic(topic).Stop.Consistent)
 		}
-		require.Equal(t, tc.want, w.topicConfig(stopped[len(stopped)-1], config.MessageTimestampType) == "LogAppendTime")
+		require.Equal(t, tc.want,
+			w.topicConfig(stopped[len(stopped)-1], config.MessageTimestampType) == "LogAppendTime")
 	}
 }

@@ -18,7 +18,8 @@ func (p *plan) electLeaders(c messages.ElectLeaders) {
 		case err != nil:
 			item.Err = err
 		case !slices.Contains(part.Replicas, e.Node) || !slices.Contains(p.env.live, e.Node):
-			item.Err = fmt.Errorf("%w: node %d is not a live replica of %s partition %d", messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
+			item.Err = fmt.Errorf("%w: node %d is not a live replica of %s partition %d",
+				messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
 		case part.Leader != e.Node:
 			p.addRecords(leaderChangeRecord(e.TopicID, e.Partition, e.Node))
 		}

@@ -27,7 +27,11 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 	var cmd messages.BumpLeaderEpochs
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{TopicID: t.TopicID, Partition: p.PartitionIndex, MinLeaderEpoch: p.MinLeaderEpoch})
+			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{
+				TopicID:        t.TopicID,
+				Partition:      p.PartitionIndex,
+				MinLeaderEpoch: p.MinLeaderEpoch,
+			})
 		}
 	}
 	out := c.Submit(ctx, messages.Requester{Principal: fmt.Sprintf("User:node-%d", req.NodeID), RequestID: "bus"}, cmd)
@@ -75,15 +79,20 @@ var errControllerMoved = errors.New("another node has become the controller")
 // BumpEpochs sends BumpLeaderEpochs to the active controller on behalf of the given node and
 // returns one error per bump. While the controller is missing or changing, it retries until ctx
 // ends.
-func BumpEpochs(ctx context.Context, requester bumpRequester, image func() *metadata.Image, c clock.Clock, node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
+func BumpEpochs(
+	ctx context.Context, requester bumpRequester, image func() *metadata.Image, c clock.Clock, node messages.NodeID,
+	bumps []messages.EpochBump,
+) ([]error, error) {
 	for {
 		to := image().Controller()
 		errs, err := requestBumps(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
-			return actors.RequestWhile(ctx, c, func() bool { return image().Controller() == to }, errControllerMoved, func(ctx context.Context) ([]byte, error) {
-				return requester.Request(ctx, requester.ControllerBump(to), payload)
-			})
+			return actors.RequestWhile(ctx, c, func() bool { return image().Controller() == to }, errControllerMoved,
+				func(ctx context.Context) ([]byte, error) {
+					return requester.Request(ctx, requester.ControllerBump(to), payload)
+				})
 		}, node, bumps)
-		again := errors.Is(err, bus.ErrNoResponders) || errors.Is(err, errControllerMoved) || errors.Is(err, messages.ErrNotController)
+		again := errors.Is(err, bus.ErrNoResponders) || errors.Is(err, errControllerMoved) ||
+			errors.Is(err, messages.ErrNotController)
 		if !again || c.Sleep(ctx, actors.RoleCheckInterval) != nil {
 			return errs, err
 		}
@@ -92,7 +101,10 @@ func BumpEpochs(ctx context.Context, requester bumpRequester, image func() *meta
 
 // requestBumps is the client side of HandleBump. It returns one error per bump, in order, or an
 // error for the entire request.
-func requestBumps(ctx context.Context, request func(ctx context.Context, payload []byte) ([]byte, error), node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
+func requestBumps(
+	ctx context.Context, request func(ctx context.Context, payload []byte) ([]byte, error), node messages.NodeID,
+	bumps []messages.EpochBump,
+) ([]error, error) {
 	req := wire.NewPtrBumpLeaderEpochsRequest()
 	req.NodeID = int32(node)
 	for _, b := range bumps { // one topic entry per bump preserves the order in the response

@@ -26,7 +26,11 @@ func newFixture(t *testing.T, nodes ...messages.NodeID) *fixture {
 	w.env.newID = func() messages.TopicID { w.ids++; return messages.TopicID{15: w.ids} }
 	w.apply(claimRecords(w.img, nodes[0], "cluster-a", 1))
 	for _, n := range nodes {
-		w.mustRun(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
+		w.mustRun(messages.RegisterNode{Node: messages.Node{
+			ID: n, Endpoints: []messages.Endpoint{{
+				Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094,
+			}},
+		}})
 	}
 	return w
 }
@@ -126,5 +130,9 @@ func requireItemErrors(t *testing.T, out messages.Outcome, want ...error) {
 // createTopic creates an ordinary topic with the id 200.
 func (f *fixture) createTopic(name string, partitions int32) {
 	f.t.Helper()
-	f.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
+	f.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{
+			Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1,
+		}},
+	})
 }

@@ -21,7 +21,9 @@ const forwardsMax = 4
 
 // submitToActive runs a command on whichever node is the controller. It retries only on
 // ErrNotController, which guarantees that nothing was changed.
-func (c *Controller) submitToActive(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+func (c *Controller) submitToActive(
+	ctx context.Context, who messages.Requester, cmd messages.Command,
+) messages.Outcome {
 	for {
 		out := c.submitOnce(ctx, who, cmd)
 		if !errors.Is(out.Err, messages.ErrNotController) || c.closing.Load() {
@@ -36,14 +38,22 @@ func (c *Controller) submitToActive(ctx context.Context, who messages.Requester,
 func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	switch target := c.opts.Store.Image().Controller(); target {
 	case messages.NoNode:
-		return messages.Outcome{Err: fmt.Errorf("%w: no controller has been elected yet", messages.ErrNotController), Offset: messages.NoOffset}
+		return messages.Outcome{
+			Err:    fmt.Errorf("%w: no controller has been elected yet", messages.ErrNotController),
+			Offset: messages.NoOffset,
+		}
 	case c.opts.Node:
 		return c.submitLocal(ctx, who, cmd)
 	default:
 		unchanged := func() bool { return c.opts.Store.Image().Controller() == target }
-		out, _ := actors.RequestWhile(ctx, c.opts.Clock, unchanged, errControllerMoved, func(ctx context.Context) (messages.Outcome, error) {
-			return c.opts.Peers.Remote(ctx, target, messages.ForwardedCommand{From: c.opts.Node, Who: who, Command: cmd}), nil
-		})
+		out, _ := actors.RequestWhile(ctx, c.opts.Clock, unchanged, errControllerMoved,
+			func(ctx context.Context) (messages.Outcome, error) {
+				return c.opts.Peers.Remote(ctx, target, messages.ForwardedCommand{
+					From:    c.opts.Node,
+					Who:     who,
+					Command: cmd,
+				}), nil
+			})
 		if out.Err == nil && out.Offset >= 0 {
 			if err := c.opts.Peers.WaitFor(ctx, out.Offset); err != nil {
 				return messages.Outcome{Err: fmt.Errorf("%w: %w", messages.ErrTimedOut, err), Offset: messages.NoOffset}
@@ -97,7 +107,10 @@ func decodeOutcome(o outcome, err error) messages.Outcome {
 	case errors.Is(err, messages.ErrUnsupportedVersion): // the controller could not decode the command
 		return messages.Outcome{Err: err, Offset: messages.NoOffset}
 	case err != nil:
-		return messages.Outcome{Err: fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err), Offset: messages.NoOffset}
+		return messages.Outcome{
+			Err:    fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err),
+			Offset: messages.NoOffset,
+		}
 	}
 	out := messages.Outcome{Err: o.Err.Err(), Offset: o.Offset}
 	for _, i := range o.Items {

@@ -13,7 +13,8 @@ import (
 
 func TestOutcomeRoundTrip(t *testing.T) {
 	sent := messages.Outcome{Err: fmt.Errorf("%w: topic t", messages.ErrTopicExists), Offset: 9, Items: []messages.Item{
-		{Name: "a", TopicID: messages.TopicID{1}, Partitions: 2, Replication: 3}, {Name: "b", Err: fmt.Errorf("x: %w: %w", messages.ErrTimedOut, messages.ErrStorage)},
+		{Name: "a", TopicID: messages.TopicID{1}, Partitions: 2, Replication: 3},
+		{Name: "b", Err: fmt.Errorf("x: %w: %w", messages.ErrTimedOut, messages.ErrStorage)},
 		{Partition: 4, FirstProducerID: 5, Count: 6, Err: errors.New("plain")},
 	}}
 	b, err := json.Marshal(encodeOutcome(sent))

@@ -11,10 +11,17 @@ import (
 // partition count, replication factor and segment size. All are compacted, including
 // __share_group_state, which Apache Kafka does not compact.
 var internalTopics = map[string]struct{ partitionsKey, replicasKey, segmentBytesKey, compression string }{
-	messages.MirrorStateTopic:      {config.MirrorStateTopicPartitions, config.MirrorStateTopicRF, "", "producer"},
-	messages.ConsumerOffsetsTopic:  {config.OffsetsTopicPartitions, config.OffsetsTopicRF, config.OffsetsTopicSegmentBytes, "producer"},
-	messages.TransactionStateTopic: {config.TransactionTopicPartitions, config.TransactionTopicRF, config.TransactionTopicSegmentBytes, "uncompressed"},
-	messages.ShareGroupStateTopic:  {config.ShareStateTopicPartitions, config.ShareStateTopicRF, config.ShareStateTopicSegmentBytes, "producer"},
+	messages.MirrorStateTopic: {config.MirrorStateTopicPartitions, config.MirrorStateTopicRF, "", "producer"},
+	messages.ConsumerOffsetsTopic: {
+		config.OffsetsTopicPartitions, config.OffsetsTopicRF, config.OffsetsTopicSegmentBytes, "producer",
+	},
+	messages.TransactionStateTopic: {
+		config.TransactionTopicPartitions, config.TransactionTopicRF,
+		config.TransactionTopicSegmentBytes, "uncompressed",
+	},
+	messages.ShareGroupStateTopic: {
+		config.ShareStateTopicPartitions, config.ShareStateTopicRF, config.ShareStateTopicSegmentBytes, "producer",
+	},
 }
 
 // internalTopic returns the definition of one of the internalTopics. The replication factor is

@@ -34,7 +34,11 @@ func loadClass(topic string) string {
 }
 
 func countLeaderLoads(img *metadata.Image) *leaderLoads {
-	l := &leaderLoads{class: map[string]map[messages.NodeID]int{}, topic: map[messages.TopicID]map[messages.NodeID]int{}, total: map[string]int{}}
+	l := &leaderLoads{
+		class: map[string]map[messages.NodeID]int{},
+		topic: map[messages.TopicID]map[messages.NodeID]int{},
+		total: map[string]int{},
+	}
 	for _, t := range img.Topics() {
 		for _, p := range t.Partitions {
 			l.add(loadClass(t.Name), t.ID, p.Replicas[0], 1)
@@ -72,14 +76,20 @@ func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replic
 	}
 	class := loadClass(topic)
 	layout := rankedFor(p.layout(), id, n)
-	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int { return p.loads.compareNodes(class, id, a, b) })
+	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int {
+		return p.loads.compareNodes(class, id, a, b)
+	})
 	p.loads.add(class, id, leader, 1)
 	followers := p.followerCounts(topic)
 	ranked := slices.Clone(layout.Eligible)
-	slices.SortStableFunc(layout.Eligible, func(a, b messages.NodeID) int { return cmp.Compare(followers[a], followers[b]) })
+	slices.SortStableFunc(layout.Eligible, func(a, b messages.NodeID) int {
+		return cmp.Compare(followers[a], followers[b])
+	})
 	// The hash orders the chosen followers, so that they share the partitions of a leader that fails.
 	followersAndLeader := layout.Fill([]messages.NodeID{leader}, replicas)
-	layout.Eligible = slices.DeleteFunc(ranked, func(node messages.NodeID) bool { return !slices.Contains(followersAndLeader, node) })
+	layout.Eligible = slices.DeleteFunc(ranked, func(node messages.NodeID) bool {
+		return !slices.Contains(followersAndLeader, node)
+	})
 	chosen := layout.Fill([]messages.NodeID{leader}, replicas)
 	if len(chosen) < replicas {
 		layout.Eligible = p.downNodes()

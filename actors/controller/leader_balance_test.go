@@ -52,11 +52,15 @@ func (f *fixture) placeUntilStable(t *testing.T, cmd messages.PlaceLeaders) (mov
 func TestNewLeadersAreSpread(t *testing.T) {
 	for _, factor := range []int16{1, 2, 3} {
 		w := newFixture(t, 1, 2, 3)
-		w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "large", Partitions: 60, ReplicationFactor: factor}}})
+		w.mustRun(messages.CreateTopics{
+			Topics: []messages.NewTopic{{Name: "large", Partitions: 60, ReplicationFactor: factor}},
+		})
 		require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.countPreferredLeaders("large"))
 		var small []messages.NewTopic
 		for i := range 30 {
-			small = append(small, messages.NewTopic{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: factor})
+			small = append(small, messages.NewTopic{
+				Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: factor,
+			})
 		}
 		w.mustRun(messages.CreateTopics{Topics: small[:10]})
 		w.mustRun(messages.CreateTopics{Topics: small[10:]})
@@ -77,15 +81,23 @@ func TestLeadersAreRebalancedAfterClusterExpansion(t *testing.T) {
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 1}}})
 	for i := range 12 {
-		w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: 1}}})
+		w.mustRun(messages.CreateTopics{
+			Topics: []messages.NewTopic{{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: 1}},
+		})
 	}
 	singleNodeEnd := w.img.Offset() + 1
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "later", Partitions: 3, ReplicationFactor: 1}}})
 	for _, n := range []messages.NodeID{2, 3} {
-		w.mustRun(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
+		w.mustRun(messages.RegisterNode{Node: messages.Node{
+			ID: n, Endpoints: []messages.Endpoint{{
+				Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094,
+			}},
+		}})
 	}
 	w.env.live = []messages.NodeID{1, 2, 3}
-	cmd := messages.PlaceLeaders{Live: w.env.live, Lagging: []messages.NodeID{2, 3}, Alone: singleNodeEnd, Back: 7, Max: 1000}
+	cmd := messages.PlaceLeaders{
+		Live: w.env.live, Lagging: []messages.NodeID{2, 3}, Alone: singleNodeEnd, Back: 7, Max: 1000,
+	}
 	require.Zero(t, w.placeUntilStable(t, cmd), "the new nodes are still lagging")
 	behind := map[messages.NodeID][]messages.PartitionKey{}
 	for _, topic := range w.img.Topics() {
@@ -152,7 +164,11 @@ func TestRebalancingTerminates(t *testing.T) {
 				}
 				assignment[p] = all[:factor]
 			}
-			w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("t", i), Partitions: -1, ReplicationFactor: -1, Assignment: assignment}}})
+			w.mustRun(messages.CreateTopics{
+				Topics: []messages.NewTopic{{
+					Name: fmt.Sprint("t", i), Partitions: -1, ReplicationFactor: -1, Assignment: assignment,
+				}},
+			})
 		}
 		worst := map[string]int{}
 		for _, topic := range w.img.Topics() {
@@ -193,7 +209,9 @@ func TestNewFollowersAreSpread(t *testing.T) {
 
 func TestFollowersShareThePartitionsOfAFailedLeader(t *testing.T) {
 	w := newFixture(t, 1, 2, 3)
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "earlier", Partitions: 1, ReplicationFactor: 3}}})
+	w.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{Name: "earlier", Partitions: 1, ReplicationFactor: 3}},
+	})
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 3000, ReplicationFactor: 3}}})
 	successors := map[[2]messages.NodeID]int{}
 	for _, p := range w.img.Topic("t").Partitions {
@@ -207,8 +225,15 @@ func TestFollowersShareThePartitionsOfAFailedLeader(t *testing.T) {
 func TestManualAssignmentKeepsItsOrder(t *testing.T) {
 	f := newFixture(t, 1, 2, 3)
 	order := []messages.NodeID{3, 1, 2}
-	f.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: order, 1: order, 2: order}}}})
-	f.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "t", Count: 5, Assignment: [][]messages.NodeID{order, order}}}})
+	f.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{
+			Name: "t", Partitions: -1, ReplicationFactor: -1,
+			Assignment: map[int32][]messages.NodeID{0: order, 1: order, 2: order},
+		}},
+	})
+	f.mustRun(messages.CreatePartitions{
+		Topics: []messages.PartitionCount{{Topic: "t", Count: 5, Assignment: [][]messages.NodeID{order, order}}},
+	})
 	require.Zero(t, f.placeUntilStable(t, messages.PlaceLeaders{Live: []messages.NodeID{1, 2, 3}, Max: 10, Back: 10}))
 	require.Equal(t, map[messages.NodeID]int{3: 5}, f.countPreferredLeaders("t"))
 }

@@ -73,8 +73,10 @@ func (p *plan) reservePartitions(topic string, n int) error {
 		}
 	}
 	if limit := p.settings().Int(config.PartitionsMax); p.partitions+n > limit {
-		return fmt.Errorf("%w: %s for topic %s would exceed the cluster's limit of %d, of which %d are used: delete topics or raise %s",
-			messages.ErrPolicyViolation, plural.Count(n, "more partition"), topic, limit, p.partitions, config.PartitionsMax)
+		return fmt.Errorf("%w: %s for topic %s would exceed the cluster's limit of %d, of which %d are used: "+
+			"delete topics or raise %s",
+			messages.ErrPolicyViolation, plural.Count(n, "more partition"), topic, limit, p.partitions,
+			config.PartitionsMax)
 	}
 	p.partitions += n
 	return nil
@@ -84,7 +86,8 @@ func (p *plan) reservePartitions(topic string, n int) error {
 // the controller step down.
 func checkRecordBytes(records []metadata.Record) error {
 	if recordBytes(records) > commandBytesMax {
-		return fmt.Errorf("%w: the request writes more than %d bytes of metadata at once: split it", messages.ErrInvalidRequest, commandBytesMax)
+		return fmt.Errorf("%w: the request writes more than %d bytes of metadata at once: split it",
+			messages.ErrInvalidRequest, commandBytesMax)
 	}
 	return nil
 }
@@ -114,11 +117,18 @@ func checkUsage(d metadata.Delta) error {
 		{"ACLs", aclsMax, func(u metadata.Usage) int { return u.ACLs }},
 		{"quota entities", quotasMax, func(u metadata.Usage) int { return u.Quotas }},
 		{"SCRAM credentials", scramCredentialsMax, func(u metadata.Usage) int { return u.ScramCredentials }},
-		{"groups and client metrics subscriptions with configs", configuredResourcesMax, func(u metadata.Usage) int { return u.ConfiguredResources }},
-		{"bytes of configs, ACLs, quotas and credentials", metadataBytesMax, func(u metadata.Usage) int { return u.Bytes }},
+		{
+			"groups and client metrics subscriptions with configs", configuredResourcesMax,
+			func(u metadata.Usage) int { return u.ConfiguredResources },
+		},
+		{
+			"bytes of configs, ACLs, quotas and credentials", metadataBytesMax,
+			func(u metadata.Usage) int { return u.Bytes },
+		},
 	} {
 		if n := l.of(after); n > l.limit && n > l.of(d.Old.Usage()) {
-			return fmt.Errorf("%w: the cluster would have %d %s, at most %d are allowed: delete unused ones", messages.ErrPolicyViolation, n, l.what, l.limit)
+			return fmt.Errorf("%w: the cluster would have %d %s, at most %d are allowed: delete unused ones",
+				messages.ErrPolicyViolation, n, l.what, l.limit)
 		}
 	}
 	return nil

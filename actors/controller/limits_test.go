@@ -26,7 +26,9 @@ func TestOversizedListIsRejectedBeforeItIsParsed(t *testing.T) {
 		list.WriteString(strconv.Itoa(i) + ",")
 	}
 	for _, op := range []messages.ConfigOp{messages.ConfigAppend, messages.ConfigSubtract} {
-		out := f.run(alter(messages.ResourceTopic, "t", messages.ConfigChange{Name: config.CleanupPolicy, Op: op, Value: new(list.String())}))
+		out := f.run(alter(messages.ResourceTopic, "t", messages.ConfigChange{
+			Name: config.CleanupPolicy, Op: op, Value: new(list.String()),
+		}))
 		requireItemErrors(t, out, messages.ErrInvalidConfig)
 		require.ErrorContains(t, out.Items[0].Err, "at most 32767")
 	}
@@ -36,7 +38,9 @@ func TestHugeTopicsAreRejectedWithoutPlanningTheirPartitions(t *testing.T) {
 	f := newFixture(t)
 	var cmd messages.CreateTopics
 	for i := range 400 {
-		cmd.Topics = append(cmd.Topics, messages.NewTopic{Name: fmt.Sprint("t", i), Partitions: partitionsMax, ReplicationFactor: 1})
+		cmd.Topics = append(cmd.Topics, messages.NewTopic{
+			Name: fmt.Sprint("t", i), Partitions: partitionsMax, ReplicationFactor: 1,
+		})
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -54,11 +58,17 @@ func TestPartitionLimitAppliesToEveryWayOfCreatingOne(t *testing.T) {
 	f.mustRun(alter(messages.ResourceBroker, "", set(config.PartitionsMax, "5")...))
 	f.createTopic("local", 2)
 	f.createMirror("m") // internal topics do not count
-	out := f.run(messages.StartMirrorTopics{Mirror: "m", Topics: append(mirrorTopics(2, "a", "b"), mirrorTopics(1, "c")...)})
+	out := f.run(messages.StartMirrorTopics{
+		Mirror: "m", Topics: append(mirrorTopics(2, "a", "b"), mirrorTopics(1, "c")...),
+	})
 	requireItemErrors(t, out, nil, messages.ErrPolicyViolation, nil)
 	for _, cmd := range []messages.Command{
 		newTopic("x"),
-		messages.CreateTopics{Topics: []messages.NewTopic{{Name: "x", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}}}},
+		messages.CreateTopics{
+			Topics: []messages.NewTopic{{
+				Name: "x", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}},
+			}},
+		},
 		messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "local", Count: 3}}},
 		messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "a", Count: 3}}, Mirror: true},
 	} {
@@ -78,7 +88,9 @@ func TestMetadataCannotGrowBeyondItsLimits(t *testing.T) {
 	}
 	subscriptions := func(from, n int, metrics string) (cmd messages.AlterConfigs) {
 		for i := range n {
-			cmd.Resources = append(cmd.Resources, messages.ResourceChange{Type: messages.ResourceClientMetrics, Name: strconv.Itoa(from + i), Changes: set("metrics", metrics)})
+			cmd.Resources = append(cmd.Resources, messages.ResourceChange{
+				Type: messages.ResourceClientMetrics, Name: strconv.Itoa(from + i), Changes: set("metrics", metrics),
+			})
 		}
 		return cmd
 	}
@@ -96,7 +108,9 @@ func TestMetadataCannotGrowBeyondItsLimits(t *testing.T) {
 	require.ErrorIs(t, run(subscriptions(n, perCommand, long)), messages.ErrPolicyViolation)
 
 	for i := range perCommand { // metadata that an earlier limit allowed
-		f.apply([]metadata.Record{metadata.ConfigRecord(messages.ResourceClientMetrics, strconv.Itoa(n+i), "metrics", &long)})
+		f.apply([]metadata.Record{
+			metadata.ConfigRecord(messages.ResourceClientMetrics, strconv.Itoa(n+i), "metrics", &long),
+		})
 	}
 	require.NoError(t, run(subscriptions(0, 1, "shorter")))
 	require.NoError(t, run(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")}))
@@ -118,7 +132,8 @@ func TestStopDoesNotWaitForOtherCommands(t *testing.T) {
 		var flood sync.WaitGroup
 		for i := range 10 {
 			flood.Go(func() {
-				if out := c.Submit(t.Context(), alice, newTopic(fmt.Sprint("new", i))); out.Err != nil || out.Items[0].Err != nil {
+				if out := c.Submit(t.Context(), alice, newTopic(fmt.Sprint("new", i))); out.Err != nil ||
+					out.Items[0].Err != nil {
 					t.Errorf("%+v", out)
 				}
 			})
@@ -128,7 +143,9 @@ func TestStopDoesNotWaitForOtherCommands(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		stop := c.Submit(ctx, alice, messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")})
-		bump := c.Submit(ctx, alice, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{{TopicID: s.Image().Topic("t").ID, MinLeaderEpoch: 4}}})
+		bump := c.Submit(ctx, alice, messages.BumpLeaderEpochs{
+			Bumps: []messages.EpochBump{{TopicID: s.Image().Topic("t").ID, MinLeaderEpoch: 4}},
+		})
 		close(slow)
 		flood.Wait()
 		requireItemErrors(t, stop, nil)

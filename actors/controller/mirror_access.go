@@ -52,8 +52,10 @@ func (r resource) restrictMirrorChange(unprivileged string, updated map[string]s
 		return err
 	}
 	importsUsers := config.MirrorValues(updated).Bool(config.MirrorUsersImport)
-	otherSource := len(redirecting) > 0 || (given(config.MirrorSourceClusterID) && changed(config.MirrorSourceClusterID))
-	if otherSource || changed(config.MirrorACLInclude) || changed(config.MirrorQuotasImport) || (importsUsers && changed(config.MirrorUsersExclude)) {
+	otherSource := len(redirecting) > 0 ||
+		(given(config.MirrorSourceClusterID) && changed(config.MirrorSourceClusterID))
+	if otherSource || changed(config.MirrorACLInclude) || changed(config.MirrorQuotasImport) ||
+		(importsUsers && changed(config.MirrorUsersExclude)) {
 		updated[config.MirrorACLBlockedBy] = unprivileged
 	}
 	switch {

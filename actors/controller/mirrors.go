@@ -21,7 +21,10 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 	if p.img.Mirror(c.Name) != nil {
 		return fmt.Errorf("%w: %q", messages.ErrMirrorExists, c.Name)
 	}
-	r := resource{change: messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: c.Name}, set: config.Mirror()}
+	r := resource{
+		change: messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: c.Name},
+		set:    config.Mirror(),
+	}
 	seen := make(map[string]bool)
 	for _, ch := range c.Configs {
 		if seen[ch.Name] {
@@ -29,7 +32,11 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 		}
 		seen[ch.Name] = true
 		if ch.Value != nil { // a null value selects the default, so it is not stored
-			r.change.Changes = append(r.change.Changes, messages.ConfigChange{Name: ch.Name, Op: messages.ConfigSet, Value: ch.Value})
+			r.change.Changes = append(r.change.Changes, messages.ConfigChange{
+				Name:  ch.Name,
+				Op:    messages.ConfigSet,
+				Value: ch.Value,
+			})
 		} else if err := r.set.Settable(ch.Name); err != nil {
 			return err
 		}
@@ -70,7 +77,8 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	topics := p.img.TopicsOfMirror(c.Name)
 	for _, t := range topics {
 		if t.Desired != messages.DesiredStopped {
-			return fmt.Errorf("%w: topic %s is %s in mirror %s; stop its topics first", messages.ErrMirrorNotEmpty, t.Name, t.Desired, c.Name)
+			return fmt.Errorf("%w: topic %s is %s in mirror %s; stop its topics first",
+				messages.ErrMirrorNotEmpty, t.Name, t.Desired, c.Name)
 		}
 	}
 	if err := p.checkSourcesStaySeparate(c.Name); err != nil {
@@ -148,7 +156,8 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		if c.CreateOnly && p.img.Topic(t.Name) != nil {
 			err = fmt.Errorf("%w: %s", messages.ErrTopicExists, t.Name)
 		} else if c.CreateOnly && selector.SkipsAfterStop(t.Name) {
-			err = fmt.Errorf("%w: a stop that matches topic %s came after its discovery", messages.ErrBeingStopped, t.Name)
+			err = fmt.Errorf("%w: a stop that matches topic %s came after its discovery",
+				messages.ErrBeingStopped, t.Name)
 		} else if refusal := CheckStart(p.img, c, t.Name, 0); refusal != nil {
 			err = refusal
 		} else if item, err = p.startTopic(&desired, t, selector.Exclude); err != nil {
@@ -215,7 +224,8 @@ func (p *plan) updateTopicStarts(c messages.UpdateTopicStarts) {
 	for _, u := range c.Topics {
 		t := p.img.Topic(u.Topic)
 		if t == nil || t.Desired != messages.DesiredActive {
-			p.addResult(u.Topic, fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, u.Topic))
+			p.addResult(u.Topic, fmt.Errorf("%w: topic %s is not active in a mirror",
+				messages.ErrInvalidMirrorStates, u.Topic))
 			continue
 		}
 		start := t.Start
@@ -313,7 +323,8 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	if t != nil && t.Move != move {
 		s.plan.addRecords(metadata.TopicMoveRecord(t.ID, move))
 	}
-	if t != nil && d != messages.DesiredStopped && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
+	if t != nil && d != messages.DesiredStopped &&
+		(t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
 		s.plan.setStop(t, messages.TopicStop{})
 		s.plan.deferConfigs(t)
 	}
@@ -350,7 +361,9 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 }
 
 // startTopic makes one topic active in the mirror, creating the topic if it does not exist.
-func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, exclude *messages.Patterns) (messages.Item, error) {
+func (p *plan) startTopic(
+	w *desiredStates, requested messages.MirrorTopic, exclude *messages.Patterns,
+) (messages.Item, error) {
 	item := messages.Item{Name: requested.Name}
 	if _, again := p.newTopics[requested.Name]; again {
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
@@ -360,13 +373,20 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 		return item, err
 	}
 	if entry, ok := exclude.MatchedBy(requested.Name); ok {
-		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s", messages.ErrInvalidRequest, requested.Name, entry, config.MirrorTopicsExclude)
+		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s",
+			messages.ErrInvalidRequest, requested.Name, entry, config.MirrorTopicsExclude)
 	}
 	switch {
 	case t == nil && requested.NumPartitions <= 0:
-		return item, fmt.Errorf("%w: topic %s does not exist here and the request has no partition count", messages.ErrUnknownTopicOrPartition, requested.Name)
+		return item, fmt.Errorf("%w: topic %s does not exist here and the request has no partition count",
+			messages.ErrUnknownTopicOrPartition, requested.Name)
 	case t == nil:
-		created, err := p.createTopic(messages.NewTopic{Name: requested.Name, ID: requested.ID, Partitions: requested.NumPartitions, ReplicationFactor: -1})
+		created, err := p.createTopic(messages.NewTopic{
+			Name:              requested.Name,
+			ID:                requested.ID,
+			Partitions:        requested.NumPartitions,
+			ReplicationFactor: -1,
+		})
 		if err != nil {
 			return item, err
 		}
@@ -408,7 +428,8 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	desired := desiredStates{plan: p, mirror: c.Mirror, toKagami: c.ToKagami}
 	for _, requested := range c.Topics {
 		t, err := p.findMirrorTopic(c.Mirror, requested)
-		if err == nil && desired.get(t) != messages.DesiredStopped { // stopping a stopped topic succeeds without a change
+		// Stopping a stopped topic succeeds without a change.
+		if err == nil && desired.get(t) != messages.DesiredStopped {
 			desired.set(t.Name, messages.DesiredStopped)
 		}
 		p.addResult(requested.Name, err)
@@ -442,7 +463,8 @@ func (p *plan) describeStops(c messages.StopMirrorTopics, changed map[string]mes
 				continue // a failover has moved it to the target, so retiring it would keep it out of a reversal
 			}
 			stop.Retired = true
-			stop.Lossless = stop.Lossless || (c.Switchover && stop.Switchover) // a failback can hide what a failover has lost
+			// A failback can hide what a failover has lost.
+			stop.Lossless = stop.Lossless || (c.Switchover && stop.Switchover)
 			stops[t.Name] = stop
 		}
 	}
@@ -469,30 +491,35 @@ func (p *plan) setStop(t *metadata.Topic, stop messages.TopicStop) {
 }
 
 func (p *plan) pauseTopics(c messages.PauseMirrorTopics) error {
-	return p.changeDesiredState(c.Mirror, c.Topics, messages.DesiredPaused, func(t *metadata.Topic, current messages.Desired) error {
-		switch current {
-		case messages.DesiredActive:
-			return nil
-		case messages.DesiredPaused:
-			return fmt.Errorf("%w: topic %s", messages.ErrAlreadyPaused, t.Name)
-		case messages.DesiredStopped, messages.DesiredNone:
-			return fmt.Errorf("%w: topic %s", messages.ErrBeingStopped, t.Name)
-		default:
-			return fmt.Errorf("%w: topic %s", messages.ErrBeingStopped, t.Name)
-		}
-	})
+	return p.changeDesiredState(c.Mirror, c.Topics, messages.DesiredPaused,
+		func(t *metadata.Topic, current messages.Desired) error {
+			switch current {
+			case messages.DesiredActive:
+				return nil
+			case messages.DesiredPaused:
+				return fmt.Errorf("%w: topic %s", messages.ErrAlreadyPaused, t.Name)
+			case messages.DesiredStopped, messages.DesiredNone:
+				return fmt.Errorf("%w: topic %s", messages.ErrBeingStopped, t.Name)
+			default:
+				return fmt.Errorf("%w: topic %s", messages.ErrBeingStopped, t.Name)
+			}
+		})
 }
 
 func (p *plan) resumeTopics(c messages.ResumeMirrorTopics) error {
-	return p.changeDesiredState(c.Mirror, c.Topics, messages.DesiredActive, func(t *metadata.Topic, current messages.Desired) error {
-		if current != messages.DesiredPaused {
-			return fmt.Errorf("%w: topic %s is %s", messages.ErrNotPaused, t.Name, current)
-		}
-		return nil
-	})
+	return p.changeDesiredState(c.Mirror, c.Topics, messages.DesiredActive,
+		func(t *metadata.Topic, current messages.Desired) error {
+			if current != messages.DesiredPaused {
+				return fmt.Errorf("%w: topic %s is %s", messages.ErrNotPaused, t.Name, current)
+			}
+			return nil
+		})
 }
 
-func (p *plan) changeDesiredState(mirror string, topics []messages.MirrorTopic, to messages.Desired, check func(*metadata.Topic, messages.Desired) error) error {
+func (p *plan) changeDesiredState(
+	mirror string, topics []messages.MirrorTopic, to messages.Desired,
+	check func(*metadata.Topic, messages.Desired) error,
+) error {
 	if _, err := p.findMirror(mirror); err != nil {
 		return err
 	}
@@ -518,7 +545,8 @@ func (p *plan) findMirrorTopic(mirror string, requested messages.MirrorTopic) (*
 	case t == nil:
 		return nil, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, requested.Name)
 	case !requested.ID.IsZero() && requested.ID != t.ID:
-		return nil, fmt.Errorf("%w: topic %s has id %s, not %s", messages.ErrInconsistentTopicID, t.Name, t.ID, requested.ID)
+		return nil, fmt.Errorf("%w: topic %s has id %s, not %s",
+			messages.ErrInconsistentTopicID, t.Name, t.ID, requested.ID)
 	case t.Mirror == "":
 		return nil, fmt.Errorf("%w: topic %s is in no mirror", messages.ErrUnknownMirror, t.Name)
 	case t.Mirror != mirror:

@@ -19,8 +19,10 @@ import (
 func TestNewClusterHasMirroringEnabled(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	if w.img.ClusterID() != "cluster-a" || w.img.MirrorVersion() != 1 || w.img.Controller() != 1 || w.img.ControllerEpoch() != 1 {
-		t.Fatalf("cluster %q, mirror.version %d, controller %d", w.img.ClusterID(), w.img.MirrorVersion(), w.img.Controller())
+	if w.img.ClusterID() != "cluster-a" || w.img.MirrorVersion() != 1 || w.img.Controller() != 1 ||
+		w.img.ControllerEpoch() != 1 {
+		t.Fatalf("cluster %q, mirror.version %d, controller %d",
+			w.img.ClusterID(), w.img.MirrorVersion(), w.img.Controller())
 	}
 	again := claimRecords(w.img, 1, "other", w.img.ControllerEpoch()+1)
 	if len(again) != 1 || again[0].(*wire.ControllerClaimRecord).Epoch != 2 {
@@ -36,7 +38,10 @@ func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 		if s == nil || len(s.Partitions) != 50 || len(s.Partitions[0].Replicas) != min(3, len(nodes)) {
 			t.Fatalf("%d nodes: %+v", len(nodes), s)
 		}
-		want := map[string]string{"cleanup.policy": "compact", "compression.type": "producer", "retention.ms": "-1", "max.message.bytes": "16777216", "segment.bytes": "33554432"}
+		want := map[string]string{
+			"cleanup.policy": "compact", "compression.type": "producer", "retention.ms": "-1",
+			"max.message.bytes": "16777216", "segment.bytes": "33554432",
+		}
 		if !maps.Equal(s.Configs, want) {
 			t.Fatalf("configs %v", s.Configs)
 		}
@@ -48,7 +53,9 @@ func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 		t.Fatal("mirror without state topic expected")
 	}
 	w.env.live = []messages.NodeID{1}
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.MirrorStateTopic, Partitions: 3, ReplicationFactor: -1}}})
+	w.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{Name: messages.MirrorStateTopic, Partitions: 3, ReplicationFactor: -1}},
+	})
 	if len(w.img.Topic(messages.MirrorStateTopic).Partitions) != 50 {
 		t.Fatal("the retry must use the cluster's own settings")
 	}
@@ -68,7 +75,8 @@ func TestInvalidMirrorNamesAreRejected(t *testing.T) {
 func TestDuplicateMirrorIsRejected(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	if out := w.run(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")}); !errors.Is(out.Err, messages.ErrMirrorExists) {
+	if out := w.run(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")}); !errors.Is(out.Err,
+		messages.ErrMirrorExists) {
 		t.Fatal(out.Err)
 	}
 }
@@ -86,11 +94,23 @@ func TestCreateMirrorValidatesConfigs(t *testing.T) {
 		{"all faults at once", set("bootstrap.servers", "h", "mirror.topics.include", "("), "mirror.topics.include"},
 		{"read-only key", set("bootstrap.servers", "h:1", "mirror.acl.blocked.by", "x"), "mirror.acl.blocked.by"},
 		{"BKS", set("bootstrap.servers", "h:1", "ssl.truststore.type", "BKS"), "ssl.truststore.type"},
-		{"inline certificates with the default store type", set("bootstrap.servers", "h:1", "security.protocol", "SSL", "ssl.truststore.certificates", "x"), "PEM"},
-		{"SASL without credentials", set("bootstrap.servers", "h:1", "security.protocol", "SASL_SSL"), "sasl.jaas.config"},
+		{
+			"inline certificates with the default store type",
+			set("bootstrap.servers", "h:1", "security.protocol", "SSL", "ssl.truststore.certificates", "x"), "PEM",
+		},
+		{
+			"SASL without credentials", set("bootstrap.servers", "h:1", "security.protocol", "SASL_SSL"),
+			"sasl.jaas.config",
+		},
 		{"twice", set("bootstrap.servers", "h:1", "bootstrap.servers", "h:2"), "named twice"},
-		{"null is the default", append(set("bootstrap.servers", "h:1"), messages.ConfigChange{Name: "security.protocol"}), ""},
-		{"null for an unknown key", append(set("bootstrap.servers", "h:1"), messages.ConfigChange{Name: "nope"}), `"nope"`},
+		{
+			"null is the default",
+			append(set("bootstrap.servers", "h:1"), messages.ConfigChange{Name: "security.protocol"}), "",
+		},
+		{
+			"null for an unknown key", append(set("bootstrap.servers", "h:1"), messages.ConfigChange{Name: "nope"}),
+			`"nope"`,
+		},
 		{"fine", set("bootstrap.servers", "h:1,h:2", "mirror.topics.include", "a.*"), ""},
 	}
 	for _, tt := range tests {
@@ -118,11 +138,16 @@ func TestStartCreatesTopics(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
 	id := messages.TopicID{7}
-	out := w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1}}})
+	out := w.mustRun(messages.StartMirrorTopics{
+		Mirror: "m", Topics: []messages.MirrorTopic{
+			{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1},
+		},
+	})
 	a := w.img.Topic("a")
 	b := w.img.Topic("b")
 	if a.ID != id || len(a.Partitions) != 3 || a.Partitions[2].LeaderEpoch != 0 || a.Partitions[2].Leader != 1 ||
-		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}) || a.Desired != messages.DesiredActive {
+		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}) ||
+		a.Desired != messages.DesiredActive {
 		t.Fatalf("a %+v", a)
 	}
 	if b.ID.IsZero() || len(b.Partitions) != 1 || out.Items[0].TopicID != id || out.Items[0].Partitions != 3 {
@@ -140,9 +165,18 @@ func TestStartRejectsTopicsThatCannotBeMirrored(t *testing.T) {
 	}{
 		{"new", nil, messages.MirrorTopic{Name: "n", NumPartitions: 1}, nil, ""},
 		{"no count", nil, messages.MirrorTopic{Name: "n"}, messages.ErrUnknownTopicOrPartition, ""},
-		{"negative count", nil, messages.MirrorTopic{Name: "n", NumPartitions: -1}, messages.ErrUnknownTopicOrPartition, ""},
-		{"active", func(w *fixture) { w.startTopics("m", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, ""},
-		{"active in another mirror", func(w *fixture) { w.startTopics("m2", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "m2"},
+		{
+			"negative count", nil, messages.MirrorTopic{Name: "n", NumPartitions: -1},
+			messages.ErrUnknownTopicOrPartition, "",
+		},
+		{
+			"active", func(w *fixture) { w.startTopics("m", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1},
+			messages.ErrTopicInMirror, "",
+		},
+		{
+			"active in another mirror", func(w *fixture) { w.startTopics("m2", "t") },
+			messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "m2",
+		},
 		{
 			"paused", func(w *fixture) {
 				w.startTopics("m", "t")
@@ -161,18 +195,53 @@ func TestStartRejectsTopicsThatCannotBeMirrored(t *testing.T) {
 				w.mustRun(messages.StopMirrorTopics{Mirror: "m2", Topics: mirrorTopics(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, nil, "",
 		},
-		{"ordinary topic", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, nil, ""},
-		{"ordinary topic, count not known", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t"}, nil, ""},
-		{"other id", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID, "delete the topic"},
-		{"more partitions than the source", func(w *fixture) { w.createTopic("t", 3) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2"},
-		{"id used by another topic", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1}, messages.ErrTopicExists, "topic t"},
-		{"reserved id", nil, messages.MirrorTopic{Name: "n", ID: messages.MetadataTopicID, NumPartitions: 1}, messages.ErrInvalidRequest, "reserved"},
-		{"internal", nil, messages.MirrorTopic{Name: "__consumer_offsets", NumPartitions: 1}, messages.ErrInvalidRequest, "internal"},
-		{"excluded by default", nil, messages.MirrorTopic{Name: "__x", NumPartitions: 1}, messages.ErrInvalidRequest, `"__.*"`},
-		{"no live node", func(w *fixture) { w.env.live = nil }, messages.MirrorTopic{Name: "n", NumPartitions: 1}, messages.ErrInvalidReplication, ""},
+		{
+			"ordinary topic", func(w *fixture) { w.createTopic("t", 1) },
+			messages.MirrorTopic{Name: "t", NumPartitions: 2}, nil, "",
+		},
+		{
+			"ordinary topic, count not known", func(w *fixture) { w.createTopic("t", 1) },
+			messages.MirrorTopic{Name: "t"}, nil, "",
+		},
+		{
+			"other id", func(w *fixture) { w.createTopic("t", 1) },
+			messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID,
+			"delete the topic",
+		},
+		{
+			"more partitions than the source", func(w *fixture) { w.createTopic("t", 3) },
+			messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2",
+		},
+		{
+			"id used by another topic", func(w *fixture) { w.createTopic("t", 1) },
+			messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1},
+			messages.ErrTopicExists, "topic t",
+		},
+		{
+			"reserved id", nil, messages.MirrorTopic{Name: "n", ID: messages.MetadataTopicID, NumPartitions: 1},
+			messages.ErrInvalidRequest, "reserved",
+		},
+		{
+			"internal", nil, messages.MirrorTopic{Name: "__consumer_offsets", NumPartitions: 1},
+			messages.ErrInvalidRequest, "internal",
+		},
+		{
+			"excluded by default", nil, messages.MirrorTopic{Name: "__x", NumPartitions: 1},
+			messages.ErrInvalidRequest, `"__.*"`,
+		},
+		{
+			"no live node", func(w *fixture) { w.env.live = nil }, messages.MirrorTopic{Name: "n", NumPartitions: 1},
+			messages.ErrInvalidReplication, "",
+		},
 		{"bad name", nil, messages.MirrorTopic{Name: "a/b", NumPartitions: 1}, messages.ErrInvalidTopic, ""},
-		{"colliding names are allowed", func(w *fixture) { w.createTopic("a.b", 1) }, messages.MirrorTopic{Name: "a_b", NumPartitions: 1}, nil, ""},
-		{"too many partitions", nil, messages.MirrorTopic{Name: "n", NumPartitions: math.MaxInt32}, messages.ErrInvalidPartitions, ""},
+		{
+			"colliding names are allowed", func(w *fixture) { w.createTopic("a.b", 1) },
+			messages.MirrorTopic{Name: "a_b", NumPartitions: 1}, nil, "",
+		},
+		{
+			"too many partitions", nil, messages.MirrorTopic{Name: "n", NumPartitions: math.MaxInt32},
+			messages.ErrInvalidPartitions, "",
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -205,8 +274,11 @@ func TestStartSucceedsOrFailsPerTopic(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
 	w.startTopics("m", "busy")
-	out := w.run(messages.StartMirrorTopics{Mirror: "m", Topics: append(mirrorTopics(1, "a", "busy", "b", "a"), messages.MirrorTopic{Name: "none"})})
-	requireItemErrors(t, out, nil, messages.ErrTopicInMirror, nil, messages.ErrInvalidRequest, messages.ErrUnknownTopicOrPartition)
+	out := w.run(messages.StartMirrorTopics{
+		Mirror: "m", Topics: append(mirrorTopics(1, "a", "busy", "b", "a"), messages.MirrorTopic{Name: "none"}),
+	})
+	requireItemErrors(t, out, nil, messages.ErrTopicInMirror, nil, messages.ErrInvalidRequest,
+		messages.ErrUnknownTopicOrPartition)
 	if w.topicConfig("a", "mirror.name") != "m" || w.topicConfig("b", "mirror.name") != "m" {
 		t.Fatal("the valid topics must still be started")
 	}
@@ -226,12 +298,24 @@ func TestUnknownMirrorOrInvalidPatternFailsWholeRequest(t *testing.T) {
 		{"pause unknown", messages.PauseMirrorTopics{Mirror: "x"}, messages.ErrUnknownMirror},
 		{"resume unknown", messages.ResumeMirrorTopics{Mirror: "x"}, messages.ErrUnknownMirror},
 		{"delete unknown", messages.DeleteMirror{Name: "x"}, messages.ErrUnknownMirror},
-		{"start bad include", messages.StartMirrorTopics{Mirror: "m", Include: []string{"("}}, messages.ErrInvalidRegex},
-		{"start bad exclude", messages.StartMirrorTopics{Mirror: "m", Exclude: []string{"*"}}, messages.ErrInvalidRegex},
+		{
+			"start bad include", messages.StartMirrorTopics{Mirror: "m", Include: []string{"("}},
+			messages.ErrInvalidRegex,
+		},
+		{
+			"start bad exclude", messages.StartMirrorTopics{Mirror: "m", Exclude: []string{"*"}},
+			messages.ErrInvalidRegex,
+		},
 		{"start comma", messages.StartMirrorTopics{Mirror: "m", Include: []string{"a,b"}}, messages.ErrInvalidRegex},
 		{"stop bad", messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"["}}, messages.ErrInvalidRegex},
-		{"patterns too long", messages.StartMirrorTopics{Mirror: "m", Include: []string{half, half + "b"}}, messages.ErrInvalidConfig},
-		{"list too long", messages.StartMirrorTopics{Mirror: "m", Include: []string{half, half[1:] + "b"}}, messages.ErrInvalidConfig},
+		{
+			"patterns too long", messages.StartMirrorTopics{Mirror: "m", Include: []string{half, half + "b"}},
+			messages.ErrInvalidConfig,
+		},
+		{
+			"list too long", messages.StartMirrorTopics{Mirror: "m", Include: []string{half, half[1:] + "b"}},
+			messages.ErrInvalidConfig,
+		},
 	}
 	for _, tt := range tests {
 		before := w.img.Offset()
@@ -249,13 +333,15 @@ func TestMirrorCommandsFailWhenFeatureIsDisabled(t *testing.T) {
 	w.apply([]metadata.Record{off})
 	for _, cmd := range []messages.Command{
 		messages.CreateMirror{Name: "n"}, messages.DeleteMirror{Name: "m"}, messages.StartMirrorTopics{Mirror: "m"},
-		messages.StopMirrorTopics{Mirror: "m"}, messages.PauseMirrorTopics{Mirror: "m"}, messages.ResumeMirrorTopics{Mirror: "m"},
+		messages.StopMirrorTopics{Mirror: "m"}, messages.PauseMirrorTopics{Mirror: "m"},
+		messages.ResumeMirrorTopics{Mirror: "m"},
 	} {
 		if out := w.run(cmd); !errors.Is(out.Err, messages.ErrUnsupportedVersion) {
 			t.Errorf("%T: %v", cmd, out.Err)
 		}
 	}
-	requireItemErrors(t, w.run(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)), messages.ErrUnsupportedVersion)
+	requireItemErrors(t, w.run(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)),
+		messages.ErrUnsupportedVersion)
 	w.createTopic("ordinary", 1)
 }
 
@@ -268,7 +354,8 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	}
 	// An excluded topic is not mirrored even if the request names it.
 	out := w.run(messages.StartMirrorTopics{
-		Mirror: "m", Topics: mirrorTopics(1, "orders-eu", "orders-internal"), Include: []string{"orders-.*"}, Exclude: []string{"orders-internal"},
+		Mirror: "m", Topics: mirrorTopics(1, "orders-eu", "orders-internal"), Include: []string{"orders-.*"},
+		Exclude: []string{"orders-internal"},
 	})
 	requireItemErrors(t, out, nil, messages.ErrInvalidRequest)
 	if got := lists(); got != "orders-.* | __.*,orders-internal" {
@@ -290,7 +377,8 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	}
 	// Topic discovery does not restart the stopped topic, but an operator who starts it by name
 	// does.
-	requireItemErrors(t, w.run(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
+	requireItemErrors(t, w.run(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), CreateOnly: true}),
+		messages.ErrTopicExists)
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), Include: []string{"x"}})
 	if got := lists(); got != "orders-.*,x | __.*,orders-internal" {
 		t.Fatalf("the restart must undo the stop pattern: lists %s", got)
@@ -343,7 +431,9 @@ func TestPauseResumeAndStopCheckDesiredState(t *testing.T) {
 	}
 	absent := []error{messages.ErrUnknownTopicOrPartition, messages.ErrUnknownMirror, messages.ErrTopicNotInMirror}
 	for name, f := range map[string]func(...string) messages.Outcome{"pause": pause, "resume": resume, "stop": stop} {
-		t.Run(name+" of a topic outside the mirror", func(t *testing.T) { requireItemErrors(t, f("none", "plain", "o"), absent...) })
+		t.Run(name+" of a topic outside the mirror", func(t *testing.T) {
+			requireItemErrors(t, f("none", "plain", "o"), absent...)
+		})
 	}
 	requireItemErrors(t, resume("t"), messages.ErrNotPaused)
 	requireItemErrors(t, pause("t", "t"), nil, messages.ErrAlreadyPaused)
@@ -365,8 +455,10 @@ func TestPauseResumeAndStopCheckDesiredState(t *testing.T) {
 		t.Fatalf("stopped: %q", got)
 	}
 	requested := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{99}}}
-	requireItemErrors(t, w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
-	requireItemErrors(t, w.run(messages.StopMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
+	requireItemErrors(t, w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: requested}),
+		messages.ErrInconsistentTopicID)
+	requireItemErrors(t, w.run(messages.StopMirrorTopics{Mirror: "m", Topics: requested}),
+		messages.ErrInconsistentTopicID)
 }
 
 func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
@@ -389,7 +481,9 @@ func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("the mirror or one of its topic memberships still exists")
 	}
-	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}) || !w.img.Topic("a").SourceID().IsZero() {
+	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{
+		"retention.ms": "5", config.MirrorConfigsPending: "true",
+	}) || !w.img.Topic("a").SourceID().IsZero() {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
 	w.createMirror("m") // a deleted mirror's name can be reused
@@ -411,12 +505,22 @@ func TestClientsCannotSetMirrorName(t *testing.T) {
 	w.createMirror("m")
 	w.startTopics("m", "t")
 	for name, cmd := range map[string]messages.AlterConfigs{
-		"set":           alter(messages.ResourceTopic, "t", set("mirror.name", "x")...),
-		"delete":        alter(messages.ResourceTopic, "t", messages.ConfigChange{Name: "mirror.name", Op: messages.ConfigDelete}),
-		"append":        alter(messages.ResourceTopic, "t", messages.ConfigChange{Name: "mirror.name", Op: messages.ConfigAppend, Value: new("x")}),
-		"by the node":   {Internal: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
-		"replace":       {Replace: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
-		"validate only": {ValidateOnly: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
+		"set": alter(messages.ResourceTopic, "t", set("mirror.name", "x")...),
+		"delete": alter(messages.ResourceTopic, "t", messages.ConfigChange{
+			Name: "mirror.name", Op: messages.ConfigDelete,
+		}),
+		"append": alter(messages.ResourceTopic, "t", messages.ConfigChange{
+			Name: "mirror.name", Op: messages.ConfigAppend, Value: new("x"),
+		}),
+		"by the node": {
+			Internal: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources,
+		},
+		"replace": {
+			Replace: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources,
+		},
+		"validate only": {
+			ValidateOnly: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources,
+		},
 	} {
 		before := w.img.Offset()
 		requireItemErrors(t, w.run(cmd), messages.ErrInvalidConfig)
@@ -424,10 +528,16 @@ func TestClientsCannotSetMirrorName(t *testing.T) {
 			t.Errorf("%s: something was written", name)
 		}
 	}
-	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"mirror.name": new("m")}}}})
+	out := w.run(messages.CreateTopics{
+		Topics: []messages.NewTopic{{
+			Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"mirror.name": new("m")},
+		}},
+	})
 	requireItemErrors(t, out, messages.ErrInvalidConfig)
 	// Replacing all configs preserves mirror.name.
-	w.mustRun(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceTopic, "t", set("retention.ms", "1")...).Resources})
+	w.mustRun(messages.AlterConfigs{
+		Replace: true, Resources: alter(messages.ResourceTopic, "t", set("retention.ms", "1")...).Resources,
+	})
 	if got := w.topicConfig("t", "mirror.name"); got != "m" {
 		t.Fatalf("mirror.name %q", got)
 	}

@@ -15,15 +15,18 @@ import (
 func (p *plan) registerNode(c messages.RegisterNode) error {
 	n := c.Node
 	if n.ID < 0 || len(n.Endpoints) == 0 {
-		return fmt.Errorf("%w: node %d needs a non-negative id and at least one endpoint", messages.ErrInvalidRequest, n.ID)
+		return fmt.Errorf("%w: node %d needs a non-negative id and at least one endpoint",
+			messages.ErrInvalidRequest, n.ID)
 	}
 	for _, e := range n.Endpoints {
 		if e.Listener == "" || e.Host == "" || e.Port <= 0 || e.Port > math.MaxUint16 {
-			return fmt.Errorf("%w: node %d: endpoint %s of listener %q is not a valid address", messages.ErrInvalidRequest, n.ID, e.Host, e.Listener)
+			return fmt.Errorf("%w: node %d: endpoint %s of listener %q is not a valid address",
+				messages.ErrInvalidRequest, n.ID, e.Host, e.Listener)
 		}
 	}
 	p.items = []messages.Item{{}}
-	if old := p.img.Node(n.ID); old != nil && old.Rack == n.Rack && old.Incarnation == n.Incarnation && slices.Equal(old.Endpoints, n.Endpoints) {
+	if old := p.img.Node(n.ID); old != nil && old.Rack == n.Rack && old.Incarnation == n.Incarnation &&
+		slices.Equal(old.Endpoints, n.Endpoints) {
 		return nil
 	}
 	p.addRecords(metadata.NodeRecord(n))
@@ -37,7 +40,8 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	case p.img.Node(c.ID) == nil:
 		return fmt.Errorf("%w: node %d is not in this cluster", messages.ErrBrokerNotRegistered, c.ID)
 	case slices.Contains(p.env.live, c.ID) || c.ID == p.env.node:
-		return fmt.Errorf("%w: node %d is alive: stop it first, and unregister it only if it will not return", messages.ErrInvalidRequest, c.ID)
+		return fmt.Errorf("%w: node %d is alive: stop it first, and unregister it only if it will not return",
+			messages.ErrInvalidRequest, c.ID)
 	}
 	p.items = []messages.Item{{}}
 	r := wire.NewPtrUnregisterNodeRecord()
@@ -56,9 +60,10 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 // its rack is unknown until then.
 func layoutOf(img *metadata.Image, live []messages.NodeID) racks.Layout {
 	hasRacks := slices.ContainsFunc(img.Nodes(), func(n messages.Node) bool { return n.Rack != "" })
-	return racks.Layout{Racks: img.Racks(), Eligible: slices.DeleteFunc(slices.Clone(live), func(n messages.NodeID) bool {
-		return img.Cordoned(n) || (hasRacks && img.Node(n) == nil)
-	})}
+	return racks.Layout{Racks: img.Racks(),
+		Eligible: slices.DeleteFunc(slices.Clone(live), func(n messages.NodeID) bool {
+			return img.Cordoned(n) || (hasRacks && img.Node(n) == nil)
+		})}
 }
 
 func (p *plan) layout() racks.Layout {
@@ -85,5 +90,6 @@ func rankedFor(l racks.Layout, id messages.TopicID, n int32) racks.Layout {
 }
 
 func cordonedError(n messages.NodeID) error {
-	return fmt.Errorf("%w: node %d is cordoned: choose another node, or delete its %s config", messages.ErrInvalidAssignment, n, config.CordonedLogDirs)
+	return fmt.Errorf("%w: node %d is cordoned: choose another node, or delete its %s config",
+		messages.ErrInvalidAssignment, n, config.CordonedLogDirs)
 }

@@ -14,7 +14,9 @@ import (
 // remaining ones. Live and unknown nodes cannot be unregistered.
 func TestUnregisteringDeadNodeMovesItsReplicas(t *testing.T) {
 	w := newFixture(t, 1, 2, 3, 4)
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 8, ReplicationFactor: 3}, {Name: "one", Partitions: 4, ReplicationFactor: 1}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{
+		{Name: "t", Partitions: 8, ReplicationFactor: 3}, {Name: "one", Partitions: 4, ReplicationFactor: 1},
+	}})
 	require.ErrorIs(t, w.run(messages.UnregisterNode{ID: 3}).Err, messages.ErrInvalidRequest)
 	require.ErrorIs(t, w.run(messages.UnregisterNode{ID: 9}).Err, messages.ErrBrokerNotRegistered)
 	w.env.live = []messages.NodeID{1, 2, 4}
@@ -63,7 +65,9 @@ func TestRegisterNodeIsValidatedAndIdempotent(t *testing.T) {
 	if w.img.Node(1).Rack != "r" {
 		t.Fatal("not replaced")
 	}
-	for _, bad := range []messages.Node{{ID: -1, Endpoints: n.Endpoints}, {ID: 2}, {ID: 2, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h"}}}} {
+	for _, bad := range []messages.Node{
+		{ID: -1, Endpoints: n.Endpoints}, {ID: 2}, {ID: 2, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h"}}},
+	} {
 		if out := w.run(messages.RegisterNode{Node: bad}); !errors.Is(out.Err, messages.ErrInvalidRequest) {
 			t.Errorf("%+v: %v", bad, out.Err)
 		}

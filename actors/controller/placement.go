@@ -39,7 +39,15 @@ func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.
 // placeLeaders replaces failed leaders, moves leadership back to preferred leaders, adds missing
 // replicas and evens out the number of leaders per node. It changes at most c.Max partitions.
 func (p *plan) placeLeaders(c messages.PlaceLeaders) {
-	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), full: c.Full, unfit: c.Unfit, rebalancesLeft: c.Back, changesLeft: c.Max}
+	pl := placement{
+		live:           make(map[messages.NodeID]bool, len(c.Live)),
+		behind:         make(map[messages.NodeID]map[messages.PartitionKey]bool),
+		lagging:        make(map[messages.NodeID]bool),
+		full:           c.Full,
+		unfit:          c.Unfit,
+		rebalancesLeft: c.Back,
+		changesLeft:    c.Max,
+	}
 	for _, n := range c.Live {
 		pl.live[n] = true
 	}
@@ -93,7 +101,9 @@ func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) i
 // nextPartitionChange returns the next change for one partition, or nil if it needs none. In order
 // of priority, it replaces a leader that is down, behind, unfit or out of disk space, moves leadership back
 // to the preferred leader, or changes the replica list.
-func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
+func (pl *placement) nextPartitionChange(
+	t *metadata.Topic, n int32, part metadata.Partition, factor int,
+) metadata.Record {
 	key := t.Key(n)
 	complete := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
 	eligible := func(node messages.NodeID) bool { return complete(node) && !slices.Contains(pl.unfit, node) }
@@ -101,7 +111,9 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 	r.TopicID = t.ID
 	r.PartitionID = n
 	if !eligible(part.Leader) {
-		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool { return eligible(node) && !pl.lagging[node] })
+		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool {
+			return eligible(node) && !pl.lagging[node]
+		})
 		if i < 0 {
 			i = slices.IndexFunc(part.Replicas, eligible)
 		}
@@ -117,13 +129,18 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 		}
 	}
 	if slices.Contains(pl.full, part.Leader) {
-		others := slices.DeleteFunc(slices.Clone(part.Replicas), func(node messages.NodeID) bool { return !eligible(node) || slices.Contains(pl.full, node) })
+		others := slices.DeleteFunc(slices.Clone(part.Replicas), func(node messages.NodeID) bool {
+			return !eligible(node) || slices.Contains(pl.full, node)
+		})
 		if 2*len(others) > len(part.Established()) {
-			r.Leader = int32(others[max(0, slices.IndexFunc(others, func(node messages.NodeID) bool { return !pl.lagging[node] }))])
+			r.Leader = int32(others[max(0, slices.IndexFunc(others, func(node messages.NodeID) bool {
+				return !pl.lagging[node]
+			}))])
 			return r
 		}
 	}
-	if preferred := part.Replicas[0]; preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred] && pl.rebalancesLeft > 0 {
+	if preferred := part.Replicas[0]; preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred] &&
+		pl.rebalancesLeft > 0 {
 		pl.rebalancesLeft--
 		r.Leader = int32(preferred)
 		return r
@@ -137,12 +154,15 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 // nextReplicaChange returns the next change to the replica list of a partition whose leader is
 // healthy, or nil. In order of priority, it replaces replicas on unregistered nodes, adds missing
 // replicas, spreads an internal topic over the racks, or picks a less loaded preferred leader.
-func (pl *placement) nextReplicaChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) *wire.PartitionChangeRecord {
+func (pl *placement) nextReplicaChange(
+	t *metadata.Topic, n int32, part metadata.Partition, factor int,
+) *wire.PartitionChangeRecord {
 	removed := func(node messages.NodeID) bool { return pl.registered != nil && !pl.registered[node] && !pl.live[node] }
 	if intended := part.Intended(); slices.ContainsFunc(intended, removed) {
 		// Replace the replicas on unregistered nodes. Such a node never returns with its data, so the
 		// change need not wait for it.
-		replaced := rankedFor(pl.layout, t.ID, n).Fill(slices.DeleteFunc(slices.Clone(intended), removed), len(intended))
+		replaced := rankedFor(pl.layout, t.ID, n).Fill(slices.DeleteFunc(slices.Clone(intended), removed),
+			len(intended))
 		switch {
 		case len(replaced) == 0:
 			return nil

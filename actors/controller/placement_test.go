@@ -50,31 +50,79 @@ func TestPlacementChoosesLeaderAndReplicasByNodeHealth(t *testing.T) {
 		factor int
 		want   *wire.PartitionChangeRecord
 	}{
-		"nothing to do":                                              {partitionLedBy(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, nil},
-		"dead leader: the next replica":                              {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, nil, 0, 3, partitionChange(2)},
-		"dead leader: not the one that is behind":                    {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 0, 3, partitionChange(3)},
-		"dead leader, all others behind: it stays":                   {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2, 3}, nil, 1, 3, nil},
-		"all dead: it stays":                                         {partitionLedBy(1, 1, 2, 3), []messages.NodeID{4}, nil, nil, 1, 3, nil},
-		"a live leader that is behind is replaced":                   {partitionLedBy(2, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 1, 3, partitionChange(3)},
-		"a leader behind, the others too: it stays":                  {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1, 2, 3}, nil, 1, 3, nil},
-		"the preferred one is back and lags":                         {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
-		"dead leader: one that lags comes last":                      {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, []messages.NodeID{2}, 0, 3, partitionChange(3)},
-		"dead leader: better one that lags than none":                {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{3}, []messages.NodeID{2}, 0, 3, partitionChange(2)},
-		"a leader that lags stays":                                   {partitionLedBy(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
-		"the preferred one is back":                                  {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, partitionChange(1)},
-		"the preferred leader is back but behind":                    {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1}, nil, 1, 3, nil},
-		"the preferred leader is back but the move limit is reached": {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
-		"replicas are added as nodes join":                           {partitionLedBy(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, partitionChange(-1, more...)},
-		"no more replicas than nodes":                                {partitionLedBy(1, 1), []messages.NodeID{1}, nil, nil, 0, 3, nil},
-		"no more replicas than configured":                           {partitionLedBy(1, 1, 2), []messages.NodeID{1, 2, 3}, nil, nil, 0, 2, nil},
-		"a client's topic keeps its replication factor":              {partitionLedBy(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 0, nil},
-		"the sole replica's node is dead: no growth":                 {partitionLedBy(1, 1), []messages.NodeID{2, 3}, nil, nil, 1, 3, nil},
-		"a replica on a dead node still counts":                      {partitionLedBy(1, 1, 2, 4), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
-		"dead leader and the only follower is behind":                {partitionLedBy(1, 1, 2), []messages.NodeID{2}, []messages.NodeID{2}, nil, 1, 2, nil},
-		"dead leader: the preferred replica takes over":              {partitionLedBy(3, 1, 2, 3), []messages.NodeID{1, 2}, nil, nil, 0, 3, partitionChange(1)},
+		"nothing to do": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, nil,
+		},
+		"dead leader: the next replica": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, nil, 0, 3, partitionChange(2),
+		},
+		"dead leader: not the one that is behind": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 0, 3, partitionChange(3),
+		},
+		"dead leader, all others behind: it stays": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2, 3}, nil, 1, 3, nil,
+		},
+		"all dead: it stays": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{4}, nil, nil, 1, 3, nil,
+		},
+		"a live leader that is behind is replaced": {
+			partitionLedBy(2, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 1, 3, partitionChange(3),
+		},
+		"a leader behind, the others too: it stays": {
+			partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1, 2, 3}, nil, 1, 3, nil,
+		},
+		"the preferred one is back and lags": {
+			partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil,
+		},
+		"dead leader: one that lags comes last": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, []messages.NodeID{2}, 0, 3, partitionChange(3),
+		},
+		"dead leader: better one that lags than none": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{3}, []messages.NodeID{2}, 0, 3,
+			partitionChange(2),
+		},
+		"a leader that lags stays": {
+			partitionLedBy(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil,
+		},
+		"the preferred one is back": {
+			partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, partitionChange(1),
+		},
+		"the preferred leader is back but behind": {
+			partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1}, nil, 1, 3, nil,
+		},
+		"the preferred leader is back but the move limit is reached": {
+			partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil,
+		},
+		"replicas are added as nodes join": {
+			partitionLedBy(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, partitionChange(-1, more...),
+		},
+		"no more replicas than nodes": {
+			partitionLedBy(1, 1), []messages.NodeID{1}, nil, nil, 0, 3, nil,
+		},
+		"no more replicas than configured": {
+			partitionLedBy(1, 1, 2), []messages.NodeID{1, 2, 3}, nil, nil, 0, 2, nil,
+		},
+		"a client's topic keeps its replication factor": {
+			partitionLedBy(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 0, nil,
+		},
+		"the sole replica's node is dead: no growth": {
+			partitionLedBy(1, 1), []messages.NodeID{2, 3}, nil, nil, 1, 3, nil,
+		},
+		"a replica on a dead node still counts": {
+			partitionLedBy(1, 1, 2, 4), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil,
+		},
+		"dead leader and the only follower is behind": {
+			partitionLedBy(1, 1, 2), []messages.NodeID{2}, []messages.NodeID{2}, nil, 1, 2, nil,
+		},
+		"dead leader: the preferred replica takes over": {
+			partitionLedBy(3, 1, 2, 3), []messages.NodeID{1, 2}, nil, nil, 0, 3, partitionChange(1),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			pl := placement{live: map[messages.NodeID]bool{}, behind: map[messages.NodeID]map[messages.PartitionKey]bool{}, rebalancesLeft: row.back, changesLeft: 10}
+			pl := placement{
+				live: map[messages.NodeID]bool{}, behind: map[messages.NodeID]map[messages.PartitionKey]bool{},
+				rebalancesLeft: row.back, changesLeft: 10,
+			}
 			pl.layout.Eligible = row.live
 			pl.lagging = map[messages.NodeID]bool{}
 			for _, n := range row.lags {
@@ -154,9 +202,15 @@ func TestReplicasAreAddedAsNodesJoin(t *testing.T) {
 	w.mustRun(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")})
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "own", Partitions: 2, ReplicationFactor: 1}}})
-	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{ID: messages.TopicID{1, 2}, Name: "copied", NumPartitions: 2}}})
+	w.mustRun(messages.StartMirrorTopics{
+		Mirror: "m", Topics: []messages.MirrorTopic{{ID: messages.TopicID{1, 2}, Name: "copied", NumPartitions: 2}},
+	})
 	for _, n := range []messages.NodeID{2, 3, 4} {
-		w.mustRun(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
+		w.mustRun(messages.RegisterNode{Node: messages.Node{
+			ID: n, Endpoints: []messages.Endpoint{{
+				Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094,
+			}},
+		}})
 		live := make([]messages.NodeID, n)
 		for i := range live {
 			live[i] = messages.NodeID(i + 1)
@@ -166,12 +220,17 @@ func TestReplicasAreAddedAsNodesJoin(t *testing.T) {
 		if PlacementDue(w.img, cmd, 1, w.env.static) {
 			t.Fatalf("%d nodes: more to do", n)
 		}
-		want := map[string]int{"own": 1, "copied": min(int(n), 3), messages.MirrorStateTopic: min(int(n), 3), messages.ConsumerOffsetsTopic: min(int(n), 3)}
+		want := map[string]int{
+			"own": 1, "copied": min(int(n), 3), messages.MirrorStateTopic: min(int(n), 3),
+			messages.ConsumerOffsetsTopic: min(int(n), 3),
+		}
 		for _, topic := range w.img.Topics() {
 			for i, p := range topic.Partitions {
 				distinct := slices.Compact(slices.Sorted(slices.Values(p.Replicas)))
-				if len(p.Replicas) != want[topic.Name] || len(distinct) != len(p.Replicas) || p.Leader != 1 || p.Replicas[0] != 1 {
-					t.Fatalf("%d nodes: %s-%d has %s, want %d", n, topic.Name, i, fmt.Sprint(p.Replicas), want[topic.Name])
+				if len(p.Replicas) != want[topic.Name] || len(distinct) != len(p.Replicas) || p.Leader != 1 ||
+					p.Replicas[0] != 1 {
+					t.Fatalf("%d nodes: %s-%d has %s, want %d",
+						n, topic.Name, i, fmt.Sprint(p.Replicas), want[topic.Name])
 				}
 			}
 		}
@@ -225,7 +284,8 @@ func TestUnfitNodeLeadsOnlyIfNoOtherReplicaCan(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { // node 1 is unfit, node 3 is behind and node 4 is dead
 			pl := placement{
-				live: map[messages.NodeID]bool{1: true, 2: true, 3: true}, unfit: []messages.NodeID{1}, rebalancesLeft: 1, changesLeft: 1,
+				live: map[messages.NodeID]bool{1: true, 2: true, 3: true}, unfit: []messages.NodeID{1},
+				rebalancesLeft: 1, changesLeft: 1,
 				behind: map[messages.NodeID]map[messages.PartitionKey]bool{3: {topic.Key(0): true}},
 			}
 			got, _ := pl.nextPartitionChange(topic, 0, row.part, 0).(*wire.PartitionChangeRecord)

@@ -32,9 +32,9 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	return nil
 }
 
-// firstProducerID picks a random id from messages.KagamiProducerIDMin to below 2^53. The source's producers are remembered
-// across a failover, so a new producer with one of their ids could have its first batches mistaken for retries.
-// The 48 random bits also keep the ids of two Kagami clusters apart.
+// firstProducerID picks a random id from messages.KagamiProducerIDMin to below 2^53. The source's producers are
+// remembered across a failover, so a new producer with one of their ids could have its first batches mistaken for
+// retries. The 48 random bits also keep the ids of two Kagami clusters apart.
 func (p *plan) firstProducerID() int64 {
 	id := p.env.newID()
 	random48 := int64(binary.BigEndian.Uint64(id[:8]) >> 16)

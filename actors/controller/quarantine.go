@@ -25,7 +25,8 @@ func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
 	}
 	retention := p.settings().Int64(config.QuarantineRetentionMs)
 	if c.Principal != "" && retention == 0 {
-		return fmt.Errorf("%w: %s is 0, so the records would be lost; raise it, or delete the topic", messages.ErrInvalidRequest, config.QuarantineRetentionMs)
+		return fmt.Errorf("%w: %s is 0, so the records would be lost; raise it, or delete the topic",
+			messages.ErrInvalidRequest, config.QuarantineRetentionMs)
 	}
 	for _, q := range p.img.QuarantinedTopics() {
 		if c.AtMillis-q.AtMillis-quarantineNoteMargin.Milliseconds() > retention && !p.exists(q) {
@@ -57,14 +58,21 @@ func (p *plan) exists(q metadata.QuarantinedTopic) bool {
 }
 
 func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) error {
-	if c.Principal == "" && (t.Desired != messages.DesiredActive || p.img.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted) {
+	if c.Principal == "" &&
+		(t.Desired != messages.DesiredActive || p.img.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted) {
 		return fmt.Errorf("%w: topic %s is no longer being mirrored", messages.ErrInvalidMirrorStates, t.Name)
 	}
 	if row := cycle.Decide(locate.Topic(p.img, t.Mirror, t, 0), cycle.Quarantine); row.Refuses() {
 		return fmt.Errorf("%w: topic %s: %s", messages.ErrInvalidMirrorStates, t.Name, row.Refusal)
 	}
 	if _, noted := p.img.Quarantined(t.Key(0)); !noted {
-		p.addRecords(metadata.QuarantinedTopic{Name: t.Name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal}.Record())
+		p.addRecords(metadata.QuarantinedTopic{
+			Name:      t.Name,
+			ID:        t.ID,
+			CreatedAt: t.CreatedAt,
+			AtMillis:  c.AtMillis,
+			Principal: c.Principal,
+		}.Record())
 	}
 	if !t.Fed { // otherwise removeAfterTarget follows
 		p.removeTopic(t)
@@ -92,7 +100,8 @@ func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
 func (p *plan) removeAfterTarget(next *metadata.Target) {
 	for _, t := range p.img.TopicsOfMirror(next.Mirror) {
 		_, noted := p.img.Quarantined(t.Key(0))
-		if noted && t.IsMirrored() && p.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted && next.Topic(t).Name == "" {
+		if noted && t.IsMirrored() && p.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted &&
+			next.Topic(t).Name == "" {
 			p.removeTopic(t)
 		}
 	}

@@ -80,7 +80,8 @@ func (p *plan) updateFeature(u messages.FeatureUpdate) error {
 	level := p.img.FeatureLevel(f)
 	switch {
 	case u.Level < f.Min || u.Level > f.Max:
-		return fmt.Errorf("%w: %s can be %d to %d, not %d", messages.ErrInvalidUpdateVersion, f.Name, f.Min, f.Max, u.Level)
+		return fmt.Errorf("%w: %s can be %d to %d, not %d",
+			messages.ErrInvalidUpdateVersion, f.Name, f.Min, f.Max, u.Level)
 	case u.Level == level:
 		return nil
 	case f.Fixed:
@@ -88,7 +89,8 @@ func (p *plan) updateFeature(u messages.FeatureUpdate) error {
 	case u.Level > level && u.Type != messages.FeatureUpgrade:
 		return fmt.Errorf("%w: %s is %d: %d is an upgrade", messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
 	case u.Level < level && u.Type == messages.FeatureUpgrade:
-		return fmt.Errorf("%w: %s is %d: %d is a downgrade, which must be requested explicitly", messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
+		return fmt.Errorf("%w: %s is %d: %d is a downgrade, which must be requested explicitly",
+			messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
 	}
 	r := wire.NewPtrFeatureLevelRecord()
 	r.Name = f.Name

@@ -22,7 +22,9 @@ func deletion(key string) messages.ConfigChange {
 func TestOnlyAStopEndsMirroring(t *testing.T) {
 	const topic, mirror = messages.ResourceTopic, messages.ResourceClusterMirror
 	for name, cmd := range map[string]messages.Command{
-		"start with an exclude":  messages.StartMirrorTopics{Mirror: "m", Include: []string{".*"}, Exclude: []string{"pay.*"}},
+		"start with an exclude": messages.StartMirrorTopics{
+			Mirror: "m", Include: []string{".*"}, Exclude: []string{"pay.*"},
+		},
 		"exclude config":         alter(mirror, "m", set(config.MirrorTopicsExclude, ".*")...),
 		"include config":         alter(mirror, "m", deletion(config.MirrorTopicsInclude)),
 		"replace mirror configs": replacing(alter(mirror, "m", set(config.BootstrapServers, "other:1")...)),
@@ -35,7 +37,9 @@ func TestOnlyAStopEndsMirroring(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.createMirror("m")
-			f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "payments"), Include: []string{".*"}})
+			f.mustRun(messages.StartMirrorTopics{
+				Mirror: "m", Topics: mirrorTopics(1, "payments"), Include: []string{".*"},
+			})
 			f.run(cmd)
 			require.Equal(t, messages.DesiredActive, f.img.Topic("payments").Desired)
 		})
@@ -61,7 +65,8 @@ func TestFullExcludeListDoesNotPreventAStop(t *testing.T) {
 	f := newFixture(t)
 	f.createMirror("m")
 	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "t"), Include: []string{".*"}})
-	f.mustRun(alter(messages.ResourceClusterMirror, "m", set(config.MirrorTopicsExclude, strings.Repeat("x", 32766))...))
+	f.mustRun(alter(messages.ResourceClusterMirror, "m",
+		set(config.MirrorTopicsExclude, strings.Repeat("x", 32766))...))
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
 	require.Equal(t, messages.DesiredStopped, f.img.Topic("t").Desired)
 }

@@ -64,8 +64,10 @@ func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partitio
 		}
 	}
 	if have := len(part.Intended()); !c.Resize && len(c.Replicas) != have {
-		return fmt.Errorf("%w: the partition has %s and %s requested, but the request does not allow changing the replication factor",
-			messages.ErrInvalidReplication, plural.Count(have, "replica"), plural.Phrase(len(c.Replicas), "was", "were"))
+		return fmt.Errorf("%w: the partition has %s and %s requested, but the request does not allow changing the "+
+			"replication factor",
+			messages.ErrInvalidReplication, plural.Count(have, "replica"),
+			plural.Phrase(len(c.Replicas), "was", "were"))
 	}
 	return nil
 }
@@ -73,7 +75,9 @@ func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partitio
 // startReassignment returns the record that starts moving a partition to the target replicas,
 // replacing any reassignment in progress. If target only reorders the current replicas, the record
 // applies the new order at once.
-func startReassignment(id messages.TopicID, n int32, part metadata.Partition, target []messages.NodeID) *wire.PartitionChangeRecord {
+func startReassignment(
+	id messages.TopicID, n int32, part metadata.Partition, target []messages.NodeID,
+) *wire.PartitionChangeRecord {
 	added := messages.NodesExcept(target, part.Replicas)
 	if part.Target == nil && len(added) == 0 && len(target) == len(part.Replicas) {
 		part.Replicas = target
@@ -113,7 +117,8 @@ func (p *plan) cancelReassignment(c messages.Reassignment, part metadata.Partiti
 			return slices.Contains(c.InSync, n) && slices.Contains(p.env.live, n)
 		})
 		if at < 0 {
-			return fmt.Errorf("%w: none of the original replicas %v is live and in sync: restore one, or let the reassignment complete", messages.ErrInvalidAssignment, original)
+			return fmt.Errorf("%w: none of the original replicas %v is live and in sync: "+
+				"restore one, or let the reassignment complete", messages.ErrInvalidAssignment, original)
 		}
 		part.Leader = original[at]
 	}
@@ -131,7 +136,8 @@ func (p *plan) advanceReassignments(c messages.AdvanceReassignments) {
 		n := v.Key.Partition
 		t, part, err := p.findPartition(v.Key.TopicID, n)
 		switch {
-		case err != nil, t.Key(n) != v.Key, part.PartitionEpoch != v.PartitionEpoch, len(messages.NodesExcept(part.Intended(), p.env.live)) > 0:
+		case err != nil, t.Key(n) != v.Key, part.PartitionEpoch != v.PartitionEpoch,
+			len(messages.NodesExcept(part.Intended(), p.env.live)) > 0:
 		case awaitsSwitch(part):
 			part.Leader = part.Target[0]
 			p.addRecords(switchReplicas(t.ID, n, part, part.Target))

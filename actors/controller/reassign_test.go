@@ -16,7 +16,11 @@ type nodeList = []messages.NodeID
 func newMoveFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := newFixture(t, 1, 2, 3, 4)
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32]nodeList{0: {1, 2}}}}})
+	w.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{
+			Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32]nodeList{0: {1, 2}},
+		}},
+	})
 	return w
 }
 
@@ -33,7 +37,9 @@ func (f *fixture) confirmation() (cmd messages.AdvanceReassignments) {
 	for _, t := range f.img.Topics() {
 		for i, p := range t.Partitions {
 			if p.Moving() {
-				cmd.Confirmed = append(cmd.Confirmed, messages.PartitionVersion{Key: t.Key(int32(i)), PartitionEpoch: p.PartitionEpoch})
+				cmd.Confirmed = append(cmd.Confirmed, messages.PartitionVersion{
+					Key: t.Key(int32(i)), PartitionEpoch: p.PartitionEpoch,
+				})
 			}
 		}
 	}
@@ -60,7 +66,8 @@ func TestRemovedReplicaIsKeptUntilConfirmationUnderNewEpoch(t *testing.T) {
 		switched := w.part()
 		require.Equal(t, target, switched.Replicas)
 		require.EqualValues(t, 1, switched.LeaderEpoch)
-		require.Contains(t, switched.Holders(), messages.NodeID(2), "a confirmation from the old epoch must not release a replica")
+		require.Contains(t, switched.Holders(), messages.NodeID(2),
+			"a confirmation from the old epoch must not release a replica")
 		w.apply([]metadata.Record{metadata.PartitionRecord(w.img.Topic("t").ID, 0, switched)})
 		require.Equal(t, switched, w.part(), "a snapshot must keep the state")
 		w.mustRun(w.confirmation())
@@ -75,10 +82,12 @@ func TestCancelRestoresOriginalReplicas(t *testing.T) {
 	require.NoError(t, w.reassign(messages.Reassignment{Replicas: nodeList{2, 3}}))
 	require.NoError(t, w.reassign(messages.Reassignment{Replicas: nodeList{4, 2}}))
 	w.mustRun(messages.PlaceLeaders{Live: nodeList{4}, Max: 1})
-	require.ErrorIs(t, w.reassign(messages.Reassignment{Cancel: true, InSync: nodeList{4}}), messages.ErrInvalidAssignment)
+	require.ErrorIs(t, w.reassign(messages.Reassignment{Cancel: true, InSync: nodeList{4}}),
+		messages.ErrInvalidAssignment)
 	require.NoError(t, w.reassign(messages.Reassignment{Cancel: true, InSync: nodeList{2, 4}}))
 	require.Equal(t, metadata.Partition{
-		Leader: 2, LeaderEpoch: 2, PartitionEpoch: 4, Replicas: nodeList{1, 2}, ISR: nodeList{1, 2}, Former: nodeList{3, 4}, Manual: true,
+		Leader: 2, LeaderEpoch: 2, PartitionEpoch: 4, Replicas: nodeList{1, 2}, ISR: nodeList{1, 2},
+		Former: nodeList{3, 4}, Manual: true,
 		Joined: nodeList{3, 4},
 	}, w.part())
 	w.settle()
@@ -135,7 +144,9 @@ func TestEveryPlacementSpreadsReplicasOverRacks(t *testing.T) {
 		}
 		w.settle()
 	}
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 24, ReplicationFactor: 3}, {Name: messages.ConsumerOffsetsTopic}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{
+		{Name: "t", Partitions: 24, ReplicationFactor: 3}, {Name: messages.ConsumerOffsetsTopic},
+	}})
 	w.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "t", Count: 48}}})
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(24, "copied")})
 	check := func() {

@@ -17,7 +17,8 @@ func (p *plan) startReturn(c messages.StartTarget) error {
 	for _, planned := range c.Target.Topics {
 		t := p.img.Topic(planned.Name)
 		if t == nil || t.CreatedAt != planned.CreatedAt || t.IsMirrored() {
-			return fmt.Errorf("%w: topic %s has been deleted or is mirrored again", messages.ErrInvalidRequest, planned.Name)
+			return fmt.Errorf("%w: topic %s has been deleted or is mirrored again",
+				messages.ErrInvalidRequest, planned.Name)
 		}
 		if err := CheckReturnable(t); err != nil {
 			return err

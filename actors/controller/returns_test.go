@@ -15,7 +15,9 @@ func (f *fixture) startOfReturn(topics ...string) messages.StartTarget {
 		Settings: map[string]string{"guest.port": "7"},
 	}
 	for _, name := range topics {
-		stored := messages.TargetTopic{Name: name, CreatedAt: f.img.Topic(name).CreatedAt, TargetID: messages.TopicID{9}}
+		stored := messages.TargetTopic{
+			Name: name, CreatedAt: f.img.Topic(name).CreatedAt, TargetID: messages.TopicID{9},
+		}
 		start.Target.Topics = append(start.Target.Topics, stored)
 	}
 	return start
@@ -83,7 +85,9 @@ func TestStopDoesNothingToTheTopicsOfAReturn(t *testing.T) {
 		f.advanceReturn(steps)
 		before := f.img.Topic("a")
 		for _, toKagami := range []bool{false, true} {
-			f.run(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a"}}, ToKagami: toKagami})
+			f.run(messages.StopMirrorTopics{
+				Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a"}}, ToKagami: toKagami,
+			})
 			require.Equal(t, before, f.img.Topic("a"), steps)
 		}
 	}

@@ -11,8 +11,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// rewindTopics completes a stop that is a rewind. The configs of the restore point are part of the stop's metadata batch, so no
-// node cleans a topic under the mistaken ones. Unlike a failover, a rewind that does not fit into one batch is refused.
+// rewindTopics completes a stop that is a rewind. The configs of the restore point are part of the stop's metadata
+// batch, so no node cleans a topic under the mistaken ones. Unlike a failover, a rewind that does not fit into one
+// batch is refused.
 func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]messages.Desired) error {
 	jumps := p.img.Mirror(c.Mirror).JumpRules()
 	for _, name := range slices.Sorted(maps.Keys(changed)) {
@@ -22,12 +23,14 @@ func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]mess
 		}
 		planned, ok := c.Rewind.Topics[name]
 		if !ok {
-			return fmt.Errorf("%w: topic %s has joined the mirror since the rewind was planned; repeat the command", messages.ErrInvalidRequest, name)
+			return fmt.Errorf("%w: topic %s has joined the mirror since the rewind was planned; repeat the command",
+				messages.ErrInvalidRequest, name)
 		}
 		restored := p.restoreConfigs(t, planned)
 		p.applyDeferredConfigs(restored)
 		stop := describeStop(c, jumps, restored)
-		stop.RewindTo, stop.Kept, stop.Consistent, stop.AcceptsLoss = c.Rewind.At, planned.Kept, planned.Kept, c.Rewind.AcceptsLoss
+		stop.RewindTo, stop.Kept, stop.Consistent, stop.AcceptsLoss = c.Rewind.At, planned.Kept, planned.Kept,
+			c.Rewind.AcceptsLoss
 		p.setStop(t, stop)
 	}
 	for _, requested := range c.Topics {
@@ -35,7 +38,8 @@ func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]mess
 		switch {
 		case err != nil || t.IsMirrored():
 		case t.Stop.RewindTo != c.Rewind.At:
-			return fmt.Errorf("%w: topic %s has been stopped since the rewind was planned", messages.ErrInvalidRequest, t.Name)
+			return fmt.Errorf("%w: topic %s has been stopped since the rewind was planned",
+				messages.ErrInvalidRequest, t.Name)
 		case c.Rewind.AcceptsLoss:
 			stop := t.Stop
 			stop.AcceptsLoss = true
@@ -59,7 +63,9 @@ func (p *plan) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *
 			p.updateTopicConfig(t.Name, key, "")
 		}
 		delete(restored.Configs, key)
-		restored.Sync.Copied = slices.DeleteFunc(restored.Sync.Copied, func(copied string) bool { return copied == key })
+		restored.Sync.Copied = slices.DeleteFunc(restored.Sync.Copied, func(copied string) bool {
+			return copied == key
+		})
 		if isSet {
 			restored.Configs[key] = value
 			restored.Sync.Copied = append(restored.Sync.Copied, key)

@@ -17,7 +17,8 @@ func encryptSecrets(img *metadata.Image, records []metadata.Record, env environm
 	if env.secrets == nil && metadata.HasSecrets(records) {
 		for id := range img.SecretCounts() {
 			if id != "" {
-				return nil, fmt.Errorf("%w: this cluster encrypts secrets (key %s), but the controller, node %d, has no key: set %s on that node and restart it",
+				return nil, fmt.Errorf("%w: this cluster encrypts secrets (key %s), but the controller, node %d, "+
+					"has no key: set %s on that node and restart it",
 					messages.ErrPolicyViolation, id, env.node, config.SecretsKeyFile)
 			}
 		}
@@ -36,9 +37,12 @@ func (a *controllerActor) queueReencryption() {
 	if due == 0 {
 		return
 	}
-	a.log.Info("rewriting secrets in the metadata log to match the current key file", zap.Int("records", due), zap.String("new_key_id", ring.Primary()), zap.Bool("stored_unencrypted", ring.Primary() == ""))
+	a.log.Info("rewriting secrets in the metadata log to match the current key file", zap.Int("records", due),
+		zap.String("new_key_id", ring.Primary()), zap.Bool("stored_unencrypted", ring.Primary() == ""))
 	a.pending = append([]*submission{{
-		cmd: messages.ResealSecrets{}, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "secrets"},
-		reply: make(chan messages.Outcome, 1), // never read: if the command fails, the next controller election queues it again
+		cmd: messages.ResealSecrets{},
+		who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "secrets"},
+		// Never read: if the command fails, the next controller election queues it again.
+		reply: make(chan messages.Outcome, 1),
 	}}, a.pending...)
 }

@@ -47,11 +47,16 @@ func plaintextDisk(t *testing.T) *faultfs.FS {
 		}
 	}
 	for i := range 6 {
-		submit(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("t", i), Partitions: 3, ReplicationFactor: 1}}})
+		submit(messages.CreateTopics{
+			Topics: []messages.NewTopic{{Name: fmt.Sprint("t", i), Partitions: 3, ReplicationFactor: 1}},
+		})
 		submit(messages.CreateMirror{Name: fmt.Sprint("m", i), Configs: set(
-			config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", crashPassword)})
-		submit(messages.AlterScram{Changes: []messages.ScramChange{{User: fmt.Sprint("u", i), Mechanism: messages.ScramSHA256, Set: messages.ScramCredential{
-			Salt: []byte{1}, StoredKey: []byte("0123456789stored0123456789stored"), ServerKey: []byte("0123456789server0123456789server"), Iterations: 4096}}}})
+			config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f",
+			"ssl.truststore.password", crashPassword)})
+		submit(messages.AlterScram{Changes: []messages.ScramChange{{User: fmt.Sprint("u", i),
+			Mechanism: messages.ScramSHA256, Set: messages.ScramCredential{
+				Salt: []byte{1}, StoredKey: []byte("0123456789stored0123456789stored"),
+				ServerKey: []byte("0123456789server0123456789server"), Iterations: 4096}}}})
 		submit(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL(fmt.Sprint("acl", i))}})
 	}
 	n.shutdown()
@@ -146,7 +151,9 @@ func TestSecretEncryptionSurvivesCrashes(t *testing.T) {
 	crashAtEveryEncryptionStep(t, sealed, second, want, []string{first.Primary()})
 }
 
-func crashAtEveryEncryptionStep(t *testing.T, before *faultfs.FS, ring *secrets.Ring, want map[string]any, texts []string) *faultfs.FS {
+func crashAtEveryEncryptionStep(
+	t *testing.T, before *faultfs.FS, ring *secrets.Ring, want map[string]any, texts []string,
+) *faultfs.FS {
 	t.Helper()
 	for crashAt := 1; ; crashAt++ {
 		rng := rand.New(rand.NewPCG(uint64(crashAt), 7))
@@ -166,13 +173,17 @@ func crashAtEveryEncryptionStep(t *testing.T, before *faultfs.FS, ring *secrets.
 			name := fmt.Sprintf("crash at effect %d, %s", crashAt, loss)
 			after := fsys.Restart(loss, rng)
 			if purged() {
-				require.Empty(t, filesContaining(t, after, "/", texts...), "%s: old secrets remain although the purge was logged", name)
+				require.Empty(t, filesContaining(t, after, "/", texts...),
+					"%s: old secrets remain although the purge was logged", name)
 			}
 			again := &controllerNode{secrets: ring}
 			require.NoError(t, again.open(t.Context(), after), name)
 			require.Empty(t, cmp.Diff(want, decryptedImage(t, again.store.Image(), ring)), name)
 			var left []string
-			testkit.Eventually(t, func() bool { left = filesContaining(t, after, "/", texts...); return len(left) == 0 }, "%s: %v", name, &left)
+			testkit.Eventually(t, func() bool {
+				left = filesContaining(t, after, "/", texts...)
+				return len(left) == 0
+			}, "%s: %v", name, &left)
 			again.shutdown()
 		}
 		if done {

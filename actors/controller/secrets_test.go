@@ -20,7 +20,10 @@ import (
 func encryptedFixture(t *testing.T, ring *secrets.Ring) *fixture {
 	t.Helper()
 	w := newFixture(t, 1)
-	w.mustRun(messages.CreateMirror{Name: "m", Configs: set(config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", "hunter-two")})
+	w.mustRun(messages.CreateMirror{
+		Name: "m", Configs: set(config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location",
+			"/f", "ssl.truststore.password", "hunter-two"),
+	})
 	records, err := metadata.Seal(ring, w.img.Reseal(ring))
 	require.NoError(t, err)
 	require.Len(t, records, 1)
@@ -37,13 +40,16 @@ func TestUnchangedSecretsAreNotRewritten(t *testing.T) {
 	w := encryptedFixture(t, secretstest.Ring(t, 1))
 	sealed := w.img.Mirror("m").Configs["ssl.truststore.password"]
 	alter := func(c ...messages.ConfigChange) decision {
-		return decide(w.img, messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}}, w.env)
+		return decide(w.img, messages.AlterConfigs{
+			Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}},
+		}, w.env)
 	}
 	require.Empty(t, alter(set("ssl.truststore.password", "hunter-two")...).records)
 	require.Len(t, alter(set("ssl.truststore.password", "another")...).records, 1)
 	require.Len(t, alter(set("mirror.topics.include", "a")...).records, 1)
 	require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
-	require.ErrorIs(t, alter(set("ssl.truststore.password", sealed)...).outcome.Items[0].Err, messages.ErrInvalidConfig, "clients must not be able to submit ciphertext")
+	require.ErrorIs(t, alter(set("ssl.truststore.password", sealed)...).outcome.Items[0].Err, messages.ErrInvalidConfig,
+		"clients must not be able to submit ciphertext")
 	require.Empty(t, decide(w.img, messages.ResealSecrets{}, w.env).records)
 	w.env.secrets = secretstest.Ring(t, 2, 1)
 	require.Len(t, decide(w.img, messages.ResealSecrets{}, w.env).records, 1)
@@ -59,7 +65,11 @@ func TestAlterConfigsWithoutDecryptionKey(t *testing.T) {
 			w.env.secrets = ring
 			sealed := w.img.Mirror("m").Configs["ssl.truststore.password"]
 			alter := func(internal, replace bool, c ...messages.ConfigChange) messages.Outcome {
-				return w.run(messages.AlterConfigs{Internal: internal, Replace: replace, Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}})
+				return w.run(messages.AlterConfigs{
+					Internal: internal, Replace: replace, Resources: []messages.ResourceChange{{
+						Type: messages.ResourceClusterMirror, Name: "m", Changes: c,
+					}},
+				})
 			}
 			requireItemErrors(t, alter(true, false, set(config.MirrorSourceClusterID, "src")...), nil)
 			require.Equal(t, "src", w.img.Mirror("m").Configs[config.MirrorSourceClusterID])
@@ -69,7 +79,9 @@ func TestAlterConfigsWithoutDecryptionKey(t *testing.T) {
 			require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
 			require.Empty(t, decide(w.img, messages.ResealSecrets{}, w.env).records)
 
-			requireItemErrors(t, alter(false, false, messages.ConfigChange{Name: "ssl.truststore.password", Op: messages.ConfigDelete}), nil)
+			requireItemErrors(t, alter(false, false, messages.ConfigChange{
+				Name: "ssl.truststore.password", Op: messages.ConfigDelete,
+			}), nil)
 			require.NotContains(t, w.img.Mirror("m").Configs, "ssl.truststore.password")
 
 			w = encryptedFixture(t, secretstest.Ring(t, 1))
@@ -88,8 +100,9 @@ func TestManySecretsAreEncryptedInSeveralAppends(t *testing.T) {
 	key := make([]byte, messages.ScramSHA512.KeySize())
 	var records []metadata.Record
 	for i := range users {
-		records = append(records, metadata.ScramRecord(metadata.ScramUser{Name: fmt.Sprint("u", i), Mechanism: messages.ScramSHA512},
-			messages.ScramCredential{Salt: key[:32], StoredKey: key, ServerKey: key, Iterations: 4096}))
+		records = append(records,
+			metadata.ScramRecord(metadata.ScramUser{Name: fmt.Sprint("u", i), Mechanism: messages.ScramSHA512},
+				messages.ScramCredential{Salt: key[:32], StoredKey: key, ServerKey: key, Iterations: 4096}))
 	}
 	d, err := img.Apply(0, records)
 	require.NoError(t, err)
@@ -109,6 +122,8 @@ func TestManySecretsAreEncryptedInSeveralAppends(t *testing.T) {
 	ring := secretstest.Ring(t, 1)
 	c := startController(t, s, func(o *Options) { o.Secrets = ring })
 	require.NoError(t, c.Submit(t.Context(), alice, newTopic("t")).Err)
-	testkit.Eventually(t, func() bool { return maps.Equal(s.Image().SecretCounts(), map[string]int{ring.Primary(): 2 * users}) })
+	testkit.Eventually(t, func() bool {
+		return maps.Equal(s.Image().SecretCounts(), map[string]int{ring.Primary(): 2 * users})
+	})
 	require.NotNil(t, s.Image().Topic("t"))
 }

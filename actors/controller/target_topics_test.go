@@ -71,7 +71,8 @@ func TestReversalDoesNotExcludeADeletedTopic(t *testing.T) {
 	f.mustRun(f.stageOfA(messages.TargetReleased))
 	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetRemoved})
 	reverse := messages.ReverseMirror{
-		Mirror: "m", TargetID: "1", Source: map[string]string{config.BootstrapServers: "c:9092"}, Deleted: []string{"b"},
+		Mirror: "m", TargetID: "1", Source: map[string]string{config.BootstrapServers: "c:9092"},
+		Deleted:  []string{"b"},
 		AtMillis: 1,
 	}
 	require.ErrorContains(t, f.run(reverse).Err, "topic b has not moved")
@@ -86,7 +87,9 @@ func TestReversalDoesNotExcludeADeletedTopic(t *testing.T) {
 }
 
 func TestReclaimKeepsATargetThatHadFinished(t *testing.T) {
-	for phase, feeds := range map[messages.TargetPhase]bool{messages.TargetFinished: true, messages.TargetRemoved: false} {
+	for phase, feeds := range map[messages.TargetPhase]bool{
+		messages.TargetFinished: true, messages.TargetRemoved: false,
+	} {
 		f := withTarget(t)
 		f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})
 		f.mustRun(f.stageOfA(messages.TargetReleased))

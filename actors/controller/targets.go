@@ -40,7 +40,9 @@ func (p *plan) startTarget(c messages.StartTarget) error {
 func newTargetRecords(c messages.StartTarget) []metadata.Record {
 	t := c.Target
 	t.Phase = messages.TargetFeeding
-	records := []metadata.Record{metadata.SettingsRecord(t.Mirror, t.Return != nil, c.Settings), metadata.TargetRecord(t)}
+	records := []metadata.Record{
+		metadata.SettingsRecord(t.Mirror, t.Return != nil, c.Settings), metadata.TargetRecord(t),
+	}
 	for _, part := range c.Partitions {
 		records = append(records, metadata.TargetPartitionRecord(t, part))
 	}
@@ -115,7 +117,11 @@ func (p *plan) replaceSource(m *metadata.Mirror, settings map[string]string, clu
 		switch _, stored := m.Configs[key]; {
 		case !config.ReachesSource(key):
 		case given:
-			change.Changes = append(change.Changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
+			change.Changes = append(change.Changes, messages.ConfigChange{
+				Name:  key,
+				Op:    messages.ConfigSet,
+				Value: &value,
+			})
 		case stored:
 			change.Changes = append(change.Changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		}
@@ -137,7 +143,8 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	stored := metadata.FindTarget(p.img, c.Mirror, c.ID)
 	switch {
 	case !stored.Runs():
-		return fmt.Errorf("%w: mirror %s has no running target with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)
+		return fmt.Errorf("%w: mirror %s has no running target with ID %s",
+			messages.ErrResourceNotFound, c.Mirror, c.ID)
 	case c.IfRevision != nil && *c.IfRevision != stored.Revision, c.Phase == messages.TargetFinished && !stored.Feeds():
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
 	case c.DownSince != nil:
@@ -167,9 +174,12 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	if next.Return != nil {
 		return p.changeReturn(stored, next, c)
 	}
-	hasTakenOver := slices.ContainsFunc(next.Topics, func(t messages.TargetTopic) bool { return t.Stage != messages.TargetFed })
+	hasTakenOver := slices.ContainsFunc(next.Topics, func(t messages.TargetTopic) bool {
+		return t.Stage != messages.TargetFed
+	})
 	switch {
-	case next.Phase.Ended() && (hasTakenOver || metadata.WasReversed(p.img.TopicsOfMirror(c.Mirror))): // a reversal needs them
+	case next.Phase.Ended() && (hasTakenOver || metadata.WasReversed(p.img.TopicsOfMirror(c.Mirror))):
+		// A reversal needs them.
 	case next.Phase.Ended():
 		p.addRecords(metadata.TargetSettingsRecord(c.Mirror, nil))
 	case c.Connection != nil:
@@ -189,7 +199,8 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	return nil
 }
 
-// mayLeaveAdoption reports whether an operator has excluded a topic of which the target still has its own, unchanged copy.
+// mayLeaveAdoption reports whether an operator has excluded a topic of which the target still has its own, unchanged
+// copy.
 func (p *plan) mayLeaveAdoption(t *metadata.Topic) bool {
 	if !p.img.Target(t.Mirror).KeepsEarlierCopy(t) {
 		return false

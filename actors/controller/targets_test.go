@@ -22,14 +22,18 @@ func withTarget(t *testing.T) *fixture {
 
 // stageOfA returns the command that stores the topics of a target.
 func (f *fixture) stageOfA(stage messages.TargetStage) messages.ChangeTarget {
-	return messages.ChangeTarget{Mirror: "m", ID: "1", IfRevision: new(f.img.Target("m").Revision), Topics: []messages.TargetTopic{
-		{Name: "a", CreatedAt: f.img.Topic("a").CreatedAt, Stage: stage}, {Name: "b", CreatedAt: f.img.Topic("b").CreatedAt},
-	}}
+	return messages.ChangeTarget{Mirror: "m", ID: "1", IfRevision: new(f.img.Target("m").Revision),
+		Topics: []messages.TargetTopic{
+			{Name: "a", CreatedAt: f.img.Topic("a").CreatedAt, Stage: stage},
+			{Name: "b", CreatedAt: f.img.Topic("b").CreatedAt},
+		}}
 }
 
 func TestTargetNeverLeavesBothClustersWritable(t *testing.T) {
 	fenced := func(f *fixture, topic string) bool { return f.img.Topic(topic).IsWriteFenced() }
-	for _, stage := range []messages.TargetStage{messages.TargetFed, messages.TargetReleasing, messages.TargetReleased, messages.TargetPromoted} {
+	for _, stage := range []messages.TargetStage{
+		messages.TargetFed, messages.TargetReleasing, messages.TargetReleased, messages.TargetPromoted,
+	} {
 		f := withTarget(t)
 		f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
 		require.True(t, fenced(f, "a") && fenced(f, "b"))
@@ -56,7 +60,10 @@ func TestTopicThatHasMovedToTheTargetIsNotMirroredAgain(t *testing.T) {
 	f := withTarget(t)
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}})
 	f.mustRun(f.stageOfA(messages.TargetReleased))
-	require.ErrorContains(t, f.run(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: f.img.Topic("a").ID}}}).Failure(), "has moved to the target")
+	require.ErrorContains(t,
+		f.run(messages.StartMirrorTopics{
+			Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: f.img.Topic("a").ID}},
+		}).Failure(), "has moved to the target")
 }
 
 // A reversal takes a topic that is retired, and that no switchover has stopped, for one that an operator has given up.
@@ -64,14 +71,19 @@ func TestSwitchoverRetiresNoTopicThatAFailoverHasMovedToTheTarget(t *testing.T) 
 	f := withTarget(t)
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"a"}, AtMillis: 1})
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"b"}, AtMillis: 1, Switchover: true})
-	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a"}, {Name: "b"}}, Retire: true, Switchover: true})
+	f.mustRun(messages.StopMirrorTopics{
+		Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a"}, {Name: "b"}}, Retire: true, Switchover: true,
+	})
 	require.False(t, f.img.Topic("a").Stop.Retired)
 	require.True(t, f.img.Topic("b").Stop.Retired)
 }
 
 func TestLineageIsStoredOnlyWithALaterEpoch(t *testing.T) {
 	f := withTarget(t)
-	change := messages.ChangeTarget{Mirror: "m", ID: "1", Partitions: []messages.TargetPartition{{Topic: "a", Lineage: []messages.EpochStart{{Epoch: 3}}}}}
+	change := messages.ChangeTarget{
+		Mirror: "m", ID: "1",
+		Partitions: []messages.TargetPartition{{Topic: "a", Lineage: []messages.EpochStart{{Epoch: 3}}}},
+	}
 	f.mustRun(change)
 	require.ErrorIs(t, f.run(change).Failure(), messages.ErrFencedLeaderEpoch)
 }
@@ -81,8 +93,9 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	onA := f.img.Topic("a").SourceID()
 	onC := messages.NewTopicID()
 	reverse := messages.ReverseMirror{
-		Mirror: "m", TargetID: "1", Source: map[string]string{config.BootstrapServers: "c:9092"}, SourceIDs: map[string]messages.TopicID{"a": onC},
-		Next: messages.StartTarget{Settings: map[string]string{"kept": "value"}},
+		Mirror: "m", TargetID: "1", Source: map[string]string{config.BootstrapServers: "c:9092"},
+		SourceIDs: map[string]messages.TopicID{"a": onC},
+		Next:      messages.StartTarget{Settings: map[string]string{"kept": "value"}},
 	}
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
 	released := f.stageOfA(messages.TargetReleased)
@@ -100,7 +113,9 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	m := f.img.Mirror("m")
 	require.True(t, a.IsMirrored() && a.Move.IsZero() && a.IsCopyOf(onC))
 	require.Equal(t, onA, a.Start.Reversal.HandedOverBy)
-	require.Equal(t, [2]string{"c:9092", "c"}, [2]string{m.Configs[config.BootstrapServers], m.Configs[config.MirrorSourceClusterID]})
+	require.Equal(t, [2]string{"c:9092", "c"}, [2]string{
+		m.Configs[config.BootstrapServers], m.Configs[config.MirrorSourceClusterID],
+	})
 	require.Equal(t, []string{".*"}, m.Patterns().Include)
 	require.Contains(t, m.Patterns().Exclude, "b")
 	require.Nil(t, f.img.Target("m"))
@@ -110,7 +125,9 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	require.Zero(t, f.img.Topic("a").Start.Reversal.HandedOverBy, "a handover justifies one adoption")
 	f.mustRun(messages.ChangeTarget{Mirror: "m", ID: "2", Phase: messages.TargetRemoved})
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
-	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: onC}}, Include: []string{".*"}})
+	f.mustRun(messages.StartMirrorTopics{
+		Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: onC}}, Include: []string{".*"},
+	})
 	require.False(t, f.img.Topic("a").Start.ByReversal(), "an ordinary start keeps the log")
 }
 

@@ -49,8 +49,9 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	if t.ID.IsZero() {
 		t.ID = p.env.newID()
 	} else if live := len(p.layout().Eligible); int(t.ReplicationFactor) > live {
-		return messages.Item{}, fmt.Errorf("%w: %s live and not cordoned, and a topic with a given id needs all of its %d replicas",
-			messages.ErrInvalidReplication, plural.Phrase(live, "node is", "nodes are"), t.ReplicationFactor)
+		return messages.Item{},
+			fmt.Errorf("%w: %s live and not cordoned, and a topic with a given id needs all of its %d replicas",
+				messages.ErrInvalidReplication, plural.Phrase(live, "node is", "nodes are"), t.ReplicationFactor)
 	}
 	assignment, err := p.assignReplicas(t)
 	if err != nil {
@@ -80,7 +81,8 @@ func (p *plan) checkNewTopic(t messages.NewTopic) error {
 		return nil
 	}
 	if t.ID == messages.MetadataTopicID {
-		return fmt.Errorf("%w: topic id %s is reserved for the metadata log; use the id of the source topic", messages.ErrInvalidRequest, t.ID)
+		return fmt.Errorf("%w: topic id %s is reserved for the metadata log; use the id of the source topic",
+			messages.ErrInvalidRequest, t.ID)
 	}
 	if other := p.img.TopicByID(t.ID); other != nil {
 		return fmt.Errorf("%w: topic id %s belongs to topic %s", messages.ErrTopicExists, t.ID, other.Name)
@@ -96,7 +98,8 @@ func (p *plan) checkNewTopic(t messages.NewTopic) error {
 // legitimately use such names.
 func (p *plan) checkCollision(name string) error {
 	if other, ok := p.topicsByCollisionKey()[collisionKey(name)]; ok && other != name {
-		return fmt.Errorf("%w: topic name %s collides with topic %s: they differ only in '.' and '_'", messages.ErrInvalidTopic, name, other)
+		return fmt.Errorf("%w: topic name %s collides with topic %s: they differ only in '.' and '_'",
+			messages.ErrInvalidTopic, name, other)
 	}
 	return nil
 }
@@ -134,7 +137,12 @@ func (p *plan) addTopic(t messages.NewTopic, assignment [][]messages.NodeID) {
 // addPartition adds a partition that its first replica leads in epoch 0. If the client has assigned the replicas,
 // they keep their order. A single replica has no order, and may still be joined by others when the cluster grows.
 func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID, assigned bool) {
-	p.addRecords(metadata.PartitionRecord(id, n, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas, Manual: assigned && len(replicas) > 1}))
+	p.addRecords(metadata.PartitionRecord(id, n, metadata.Partition{
+		Leader:   replicas[0],
+		Replicas: replicas,
+		ISR:      replicas,
+		Manual:   assigned && len(replicas) > 1,
+	}))
 }
 
 // assignReplicas returns the replicas of every partition of a new topic.
@@ -148,7 +156,8 @@ func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) 
 		count = int32(p.settings().Int(config.NumPartitions))
 	}
 	if count < 1 || count > partitionsMax {
-		return nil, fmt.Errorf("%w: %d, want 1 to %d, or -1 for the default", messages.ErrInvalidPartitions, t.Partitions, partitionsMax)
+		return nil, fmt.Errorf("%w: %d, want 1 to %d, or -1 for the default",
+			messages.ErrInvalidPartitions, t.Partitions, partitionsMax)
 	}
 	if factor == -1 {
 		factor = p.fitToCluster(p.settings().Int(config.DefaultReplicationFactor))
@@ -188,7 +197,8 @@ func (p *plan) checkReplicationFactor(factor int) error {
 
 func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) {
 	if t.Partitions != -1 || t.ReplicationFactor != -1 {
-		return nil, fmt.Errorf("%w: with an assignment, partitions and replication factor must be -1", messages.ErrInvalidRequest)
+		return nil, fmt.Errorf("%w: with an assignment, partitions and replication factor must be -1",
+			messages.ErrInvalidRequest)
 	}
 	if err := p.reservePartitions(t.Name, len(t.Assignment)); err != nil {
 		return nil, err
@@ -197,7 +207,8 @@ func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) 
 	for n := range out {
 		replicas, ok := t.Assignment[int32(n)]
 		if !ok {
-			return nil, fmt.Errorf("%w: partitions must be numbered consecutively from 0, but %d is missing", messages.ErrInvalidAssignment, n)
+			return nil, fmt.Errorf("%w: partitions must be numbered consecutively from 0, but %d is missing",
+				messages.ErrInvalidAssignment, n)
 		}
 		if len(replicas) != len(t.Assignment[0]) {
 			return nil, fmt.Errorf("%w: partition %d has %s, partition 0 has %d",
@@ -206,7 +217,8 @@ func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) 
 		for _, id := range replicas {
 			// KIP-1279 has its own error for a topic with a given ID and an inactive replica.
 			if !t.ID.IsZero() && p.img.Node(id) != nil && !slices.Contains(p.env.live, id) {
-				return nil, fmt.Errorf("%w: node %d is not live, and a topic with a given id needs all of its replicas", messages.ErrInvalidReplication, id)
+				return nil, fmt.Errorf("%w: node %d is not live, and a topic with a given id needs all of its replicas",
+					messages.ErrInvalidReplication, id)
 			}
 		}
 		if err := p.checkReplicas(n, replicas); err != nil {
@@ -307,7 +319,8 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	case t == nil:
 		return fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, want.Topic)
 	case messages.IsInternalTopic(t.Name):
-		return fmt.Errorf("%w: the partition count of internal topic %s cannot be changed", messages.ErrInvalidRequest, t.Name)
+		return fmt.Errorf("%w: the partition count of internal topic %s cannot be changed",
+			messages.ErrInvalidRequest, t.Name)
 	case mirror && t.Desired != messages.DesiredActive:
 		return fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, t.Name)
 	case !mirror && (t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused):

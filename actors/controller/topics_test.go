@@ -24,26 +24,90 @@ func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 	}{
 		{"defaults", topic{Name: "n", Partitions: -1, ReplicationFactor: -1}, nil, ""},
 		{"explicit", topic{Name: "n", Partitions: 5, ReplicationFactor: 2}, nil, ""},
-		{"configs", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("5")}}, nil, ""},
+		{
+			"configs", topic{
+				Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("5")},
+			}, nil, "",
+		},
 		{"exists", topic{Name: "t", Partitions: 1, ReplicationFactor: 1}, messages.ErrTopicExists, ""},
-		{"id exists", topic{Name: "n", ID: messages.TopicID{200}, Partitions: 1, ReplicationFactor: 1}, messages.ErrTopicExists, "topic t"},
+		{
+			"id exists", topic{Name: "n", ID: messages.TopicID{200}, Partitions: 1, ReplicationFactor: 1},
+			messages.ErrTopicExists, "topic t",
+		},
 		{"name", topic{Name: "a b", Partitions: 1, ReplicationFactor: 1}, messages.ErrInvalidTopic, ""},
-		{"internal", topic{Name: "__cluster_metadata", Partitions: 1, ReplicationFactor: 1}, messages.ErrInvalidTopic, ""},
+		{
+			"internal", topic{Name: "__cluster_metadata", Partitions: 1, ReplicationFactor: 1},
+			messages.ErrInvalidTopic, "",
+		},
 		{"no partitions", topic{Name: "n", Partitions: 0, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
-		{"negative partitions", topic{Name: "n", Partitions: -2, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
-		{"too many", topic{Name: "n", Partitions: partitionsMax + 1, ReplicationFactor: 1}, messages.ErrInvalidPartitions, ""},
+		{
+			"negative partitions", topic{Name: "n", Partitions: -2, ReplicationFactor: 1},
+			messages.ErrInvalidPartitions, "",
+		},
+		{
+			"too many", topic{Name: "n", Partitions: partitionsMax + 1, ReplicationFactor: 1},
+			messages.ErrInvalidPartitions, "",
+		},
 		{"no replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 0}, messages.ErrInvalidReplication, ""},
-		{"too many replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 3}, messages.ErrInvalidReplication, "has 2 nodes"},
-		{"bad config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("x")}}, messages.ErrInvalidConfig, "retention.ms"},
-		{"unknown config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"x": new("x")}}, messages.ErrInvalidConfig, ""},
-		{"null config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": nil}}, messages.ErrInvalidConfig, ""},
-		{"manual assignment", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {2, 1}, 1: {1, 2}}}, nil, ""},
-		{"manual assignment with a count", topic{Name: "n", Partitions: 1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}}, messages.ErrInvalidRequest, ""},
-		{"manual assignment with a missing partition", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}, 2: {1}}}, messages.ErrInvalidAssignment, ""},
-		{"manual assignment to a dead node", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {9}}}, messages.ErrInvalidAssignment, ""},
-		{"manual assignment with a duplicate node", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 1}}}, messages.ErrInvalidAssignment, ""},
-		{"manual assignment without replicas", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {}}}, messages.ErrInvalidAssignment, ""},
-		{"manual assignment with uneven replica counts", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}, 1: {1, 2}}}, messages.ErrInvalidAssignment, ""},
+		{
+			"too many replicas", topic{Name: "n", Partitions: 1, ReplicationFactor: 3},
+			messages.ErrInvalidReplication, "has 2 nodes",
+		},
+		{
+			"bad config", topic{
+				Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("x")},
+			}, messages.ErrInvalidConfig, "retention.ms",
+		},
+		{
+			"unknown config", topic{
+				Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"x": new("x")},
+			}, messages.ErrInvalidConfig, "",
+		},
+		{
+			"null config", topic{
+				Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": nil},
+			}, messages.ErrInvalidConfig, "",
+		},
+		{
+			"manual assignment", topic{
+				Name: "n", Partitions: -1, ReplicationFactor: -1,
+				Assignment: map[int32][]messages.NodeID{0: {2, 1}, 1: {1, 2}},
+			}, nil, "",
+		},
+		{
+			"manual assignment with a count",
+			topic{Name: "n", Partitions: 1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}},
+			messages.ErrInvalidRequest, "",
+		},
+		{
+			"manual assignment with a missing partition",
+			topic{
+				Name: "n", Partitions: -1, ReplicationFactor: -1,
+				Assignment: map[int32][]messages.NodeID{0: {1}, 2: {1}},
+			}, messages.ErrInvalidAssignment, "",
+		},
+		{
+			"manual assignment to a dead node",
+			topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {9}}},
+			messages.ErrInvalidAssignment, "",
+		},
+		{
+			"manual assignment with a duplicate node",
+			topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 1}}},
+			messages.ErrInvalidAssignment, "",
+		},
+		{
+			"manual assignment without replicas",
+			topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {}}},
+			messages.ErrInvalidAssignment, "",
+		},
+		{
+			"manual assignment with uneven replica counts",
+			topic{
+				Name: "n", Partitions: -1, ReplicationFactor: -1,
+				Assignment: map[int32][]messages.NodeID{0: {1}, 1: {1, 2}},
+			}, messages.ErrInvalidAssignment, "",
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -66,7 +130,8 @@ func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 			}
 			created := w.img.Topic("n")
 			item := out.Items[0]
-			if int(item.Partitions) != len(created.Partitions) || int(item.Replication) != len(created.Partitions[0].Replicas) || item.TopicID != created.ID {
+			if int(item.Partitions) != len(created.Partitions) ||
+				int(item.Replication) != len(created.Partitions[0].Replicas) || item.TopicID != created.ID {
 				t.Fatalf("item %+v, topic %+v", item, created)
 			}
 			if tt.name == "defaults" && (item.Partitions != 4 || item.Replication != 2) {
@@ -83,9 +148,15 @@ func TestTopicWithGivenIDNeedsLiveReplicas(t *testing.T) {
 	w := newFixture(t, 1, 2)
 	w.env.live = []messages.NodeID{1}
 	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{
-		{Name: "assigned", ID: messages.TopicID{1}, Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 2}}},
+		{
+			Name: "assigned", ID: messages.TopicID{1}, Partitions: -1, ReplicationFactor: -1,
+			Assignment: map[int32][]messages.NodeID{0: {1, 2}},
+		},
 		{Name: "placed", ID: messages.TopicID{2}, Partitions: 1, ReplicationFactor: 2},
-		{Name: "live", ID: messages.TopicID{3}, Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}},
+		{
+			Name: "live", ID: messages.TopicID{3}, Partitions: -1, ReplicationFactor: -1,
+			Assignment: map[int32][]messages.NodeID{0: {1}},
+		},
 	}})
 	requireItemErrors(t, out, messages.ErrInvalidReplication, messages.ErrInvalidReplication, nil)
 }
@@ -96,7 +167,10 @@ func TestNodeThatIsDownGetsReplicasOfNewPartitions(t *testing.T) {
 	w.createMirror("m")
 	w.env.live = []messages.NodeID{1, 2}
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(2, "copied")})
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "default", Partitions: 4, ReplicationFactor: -1}, {Name: "explicit", Partitions: 2, ReplicationFactor: 3}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{
+		{Name: "default", Partitions: 4, ReplicationFactor: -1},
+		{Name: "explicit", Partitions: 2, ReplicationFactor: 3},
+	}})
 	w.mustRun(messages.CreatePartitions{Mirror: true, Topics: []messages.PartitionCount{{Topic: "copied", Count: 4}}})
 	w.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "explicit", Count: 4}}})
 	for _, name := range []string{"copied", "default", "explicit"} {
@@ -110,7 +184,9 @@ func TestNodeThatIsDownGetsReplicasOfNewPartitions(t *testing.T) {
 func TestDefaultReplicationFactorFitsSmallCluster(t *testing.T) {
 	w := newFixture(t, 1, 2)
 	w.env.static = map[string]string{"default.replication.factor": "3"}
-	out := w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 1, ReplicationFactor: -1}}})
+	out := w.mustRun(messages.CreateTopics{
+		Topics: []messages.NewTopic{{Name: "t", Partitions: 1, ReplicationFactor: -1}},
+	})
 	require.EqualValues(t, 2, out.Items[0].Replication)
 }
 
@@ -119,7 +195,9 @@ func TestCreateTopicsRejectsConflictsWithinOneRequest(t *testing.T) {
 	requested := func(name string, id byte) messages.NewTopic {
 		return messages.NewTopic{Name: name, ID: messages.TopicID{id}, Partitions: 1, ReplicationFactor: 1}
 	}
-	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{requested("a.b", 1), requested("a.b", 2), requested("a_b", 3), requested("c", 1), requested("d", 4)}})
+	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{
+		requested("a.b", 1), requested("a.b", 2), requested("a_b", 3), requested("c", 1), requested("d", 4),
+	}})
 	requireItemErrors(t, out, nil, messages.ErrTopicExists, messages.ErrInvalidTopic, messages.ErrTopicExists, nil)
 }
 
@@ -166,7 +244,8 @@ func TestDeleteTopicsByNameAndID(t *testing.T) {
 	out := w.run(messages.DeleteTopics{
 		Names: []string{"a", "none", "a", messages.MirrorStateTopic}, IDs: []messages.TopicID{id, {1, 2}},
 	})
-	requireItemErrors(t, out, nil, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil, messages.ErrUnknownTopicID)
+	requireItemErrors(t, out, nil, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition,
+		messages.ErrInvalidRequest, nil, messages.ErrUnknownTopicID)
 	if w.img.Topic("a") != nil || w.img.Topic("mirrored") != nil || out.Items[4].Name != "mirrored" {
 		t.Fatalf("items %+v", out.Items)
 	}
@@ -184,7 +263,9 @@ func TestCreatePartitionsChecksCountAssignmentAndMirrorState(t *testing.T) {
 	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "stopped")})
 	w.createTopic("t", 2)
 	grow := func(topic string, n int32, a ...[]messages.NodeID) messages.Outcome {
-		return w.run(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: topic, Count: n, Assignment: a}}})
+		return w.run(messages.CreatePartitions{
+			Topics: []messages.PartitionCount{{Topic: topic, Count: n, Assignment: a}},
+		})
 	}
 	requireItemErrors(t, grow("none", 3), messages.ErrUnknownTopicOrPartition)
 	requireItemErrors(t, grow(messages.MirrorStateTopic, 60), messages.ErrInvalidRequest)
@@ -196,7 +277,8 @@ func TestCreatePartitionsChecksCountAssignmentAndMirrorState(t *testing.T) {
 	requireItemErrors(t, grow("t", 3, []messages.NodeID{7}), messages.ErrInvalidAssignment)
 	out := grow("active", 3)
 	requireItemErrors(t, out, messages.ErrReadOnlyTopic)
-	if text := out.Items[0].Err.Error(); !strings.HasPrefix(text, "READ_ONLY_TOPIC: ") || !strings.Contains(text, "mirror m") {
+	if text := out.Items[0].Err.Error(); !strings.HasPrefix(text, "READ_ONLY_TOPIC: ") ||
+		!strings.Contains(text, "mirror m") {
 		t.Fatalf("unexpected error text: %s", text)
 	}
 	requireItemErrors(t, grow("paused", 3), messages.ErrReadOnlyTopic)
@@ -207,11 +289,15 @@ func TestCreatePartitionsChecksCountAssignmentAndMirrorState(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	mirror := func(topic string, n int32) messages.Outcome {
-		return w.run(messages.CreatePartitions{Mirror: true, Topics: []messages.PartitionCount{{Topic: topic, Count: n}}})
+		return w.run(messages.CreatePartitions{
+			Mirror: true, Topics: []messages.PartitionCount{{Topic: topic, Count: n}},
+		})
 	}
 	requireItemErrors(t, mirror("active", 3), nil)
 	requireItemErrors(t, mirror("paused", 3), messages.ErrInvalidMirrorStates)
-	twice := messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "t", Count: 11}, {Topic: "t", Count: 12}}}
+	twice := messages.CreatePartitions{Topics: []messages.PartitionCount{
+		{Topic: "t", Count: 11}, {Topic: "t", Count: 12},
+	}}
 	requireItemErrors(t, w.run(twice), nil, messages.ErrInvalidRequest)
 }
 
@@ -224,9 +310,11 @@ func TestBumpRaisesLeaderEpochAboveMinimum(t *testing.T) {
 		return messages.EpochBump{TopicID: id, Partition: p, MinLeaderEpoch: lowest}
 	}
 	out := w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{
-		bump(0, 10), bump(1, -1), {TopicID: messages.TopicID{9}}, bump(5, 0), bump(-1, 0), bump(2, math.MaxInt32-1), bump(2, highest),
+		bump(0, 10), bump(1, -1), {TopicID: messages.TopicID{9}}, bump(5, 0), bump(-1, 0),
+		bump(2, math.MaxInt32-1), bump(2, highest),
 	}})
-	requireItemErrors(t, out, nil, nil, messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil)
+	requireItemErrors(t, out, nil, nil, messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition,
+		messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil)
 	if out.Items[2].Name != "" || out.Items[0].Name != "t" {
 		t.Fatalf("names %+v", out.Items)
 	}
@@ -234,11 +322,14 @@ func TestBumpRaisesLeaderEpochAboveMinimum(t *testing.T) {
 	// minimum of 5.
 	w.mustRun(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(0, 5), bump(0, 5)}})
 	parts := w.img.Topic("t").Partitions
-	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 || parts[2].LeaderEpoch != highest+1 || parts[0].Leader != 1 {
+	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 ||
+		parts[2].LeaderEpoch != highest+1 || parts[0].Leader != 1 {
 		t.Fatalf("%+v", parts)
 	}
 	// A stop can always raise the epoch by one.
-	requireItemErrors(t, w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, highest+2), bump(2, highest+1)}}), messages.ErrInvalidRequest, nil)
+	requireItemErrors(t,
+		w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, highest+2), bump(2, highest+1)}}),
+		messages.ErrInvalidRequest, nil)
 }
 
 // Each cluster allocates producer ids from its own random range.
@@ -247,12 +338,14 @@ func TestProducerIDsComeFromRandomRange(t *testing.T) {
 	a := w.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]
 	b := w.mustRun(messages.AllocateProducerIDs{}).Items[0]
 	first := a.FirstProducerID
-	if first != messages.KagamiProducerIDMin || a.Count != 5 || b.FirstProducerID != first+5 || b.Count != 1000 || w.img.NextProducerID() != first+1005 {
+	if first != messages.KagamiProducerIDMin || a.Count != 5 || b.FirstProducerID != first+5 || b.Count != 1000 ||
+		w.img.NextProducerID() != first+1005 {
 		t.Fatalf("%+v %+v", a, b)
 	}
 	other := newFixture(t)
 	other.env.newID = func() messages.TopicID { return messages.TopicID{255, 255, 255, 255, 255, 255, 255} }
-	if c := other.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID != messages.KagamiProducerIDMin+1<<52-16 {
+	if c := other.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID !=
+		messages.KagamiProducerIDMin+1<<52-16 {
 		t.Fatalf("%+v", c)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// WriteEvents durably stores audit events of a mirror that this node coordinates, or would if it still existed. After an
-// error any of them may have been stored, which does no harm.
+// WriteEvents durably stores audit events of a mirror that this node coordinates, or would if it still existed. After
+// an error any of them may have been stored, which does no harm.
 func (cs *Coordinator) WriteEvents(ctx context.Context, mirror string, events []metadata.StoredEvent) error {
 	q := pointRequest{mirror: mirror, unconditional: true}
 	for _, e := range events {

@@ -51,10 +51,13 @@ func (b busClient) WriteMirrorStates(ctx context.Context, mirror string, body []
 	return b.request(ctx, mirror, b.bus.MirrorWrite, body)
 }
 
-func (b busClient) request(ctx context.Context, mirror string, subject func(shard, epoch int32) string, body []byte) ([]byte, error) {
+func (b busClient) request(
+	ctx context.Context, mirror string, subject func(shard, epoch int32) string, body []byte,
+) ([]byte, error) {
 	t := b.image().Topic(messages.MirrorStateTopic)
 	if t == nil || len(t.Partitions) == 0 {
-		return nil, fmt.Errorf("%s does not exist yet: %w", messages.MirrorStateTopic, messages.ErrCoordinatorNotAvailable)
+		return nil, fmt.Errorf("%s does not exist yet: %w",
+			messages.MirrorStateTopic, messages.ErrCoordinatorNotAvailable)
 	}
 	shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
 	epoch := t.Partitions[shard].LeaderEpoch
@@ -62,7 +65,8 @@ func (b busClient) request(ctx context.Context, mirror string, subject func(shar
 		now := b.image().Topic(messages.MirrorStateTopic)
 		return now != nil && int(shard) < len(now.Partitions) && now.Partitions[shard].LeaderEpoch == epoch
 	}
-	out, err := actors.RequestWhile(ctx, b.clock, unchanged, fmt.Errorf("%w: the coordinator has moved", messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
+	out, err := actors.RequestWhile(ctx, b.clock, unchanged, fmt.Errorf("%w: the coordinator has moved",
+		messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
 		return b.bus.Request(ctx, subject(shard, epoch), body)
 	})
 	if errors.Is(err, bus.ErrNoResponders) {
@@ -77,7 +81,8 @@ func (b busClient) request(ctx context.Context, mirror string, subject func(shar
 // Read requests the stored state of one partition.
 type Read struct {
 	Partition messages.TopicPartition
-	Created   int64 // the topic's creation offset in the metadata log, used to detect a recreated topic; 0 skips that check
+	// The topic's creation offset in the metadata log, used to detect a recreated topic; 0 skips that check.
+	Created int64
 	// Epoch is the reader's leader epoch, or [messages.NoEpoch] if the reader is not the
 	// partition's leader. Number is the read's sequence number, from the counter that also numbers
 	// the leader's writes. After a leader's read, the coordinator rejects writes with an older
@@ -96,7 +101,9 @@ type ReadResult struct {
 
 // ReadStates sends one ReadMirrorStates request. It returns the states of the partitions that could
 // be read. If any partition failed, it also returns the first error.
-func ReadStates(ctx context.Context, client Client, mirror string, reads []Read) (map[messages.TopicPartition]ReadResult, error) {
+func ReadStates(
+	ctx context.Context, client Client, mirror string, reads []Read,
+) (map[messages.TopicPartition]ReadResult, error) {
 	resp := wire.NewPtrReadMirrorStatesResponse()
 	body, err := client.ReadMirrorStates(ctx, mirror, encodeReadRequest(mirror, reads))
 	if err == nil {

@@ -37,8 +37,11 @@ func TestClientAbandonsUnresponsiveCoordinator(t *testing.T) {
 		image.Store(actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 		bus := &actortest.ScriptedBus{Hanging: map[string]bool{"read.0.5": true}, Response: []byte("states")}
 		states := NewClient(bus, image.Load, clock.Wall{})
-		time.AfterFunc(400*time.Millisecond, func() { image.Store(actortest.MirrorImage(t, "m", messages.DesiredActive, 6, 1)) })
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
+		time.AfterFunc(400*time.Millisecond, func() {
+			image.Store(actortest.MirrorImage(t, "m", messages.DesiredActive, 6, 1))
+		})
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour,
+			errors.New("the request waited for its full deadline"))
 		defer cancel()
 		_, err := states.ReadMirrorStates(ctx, "m", nil)
 		require.ErrorIs(t, err, messages.ErrNotCoordinator)

@@ -37,11 +37,16 @@ type Coordinator struct {
 // until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	return &Coordinator{config: config, shards: lifecycle.NewSet(ctx, lifecycle.Config{
-		Topic: messages.MirrorStateTopic, Name: "coordinator", Kind: "coordinator", Node: config.Node, Replica: config.Replica,
-		System: config.System, Clock: config.Clock, Log: config.Log,
+		Topic: messages.MirrorStateTopic, Name: "coordinator", Kind: "coordinator", Node: config.Node,
+		Replica: config.Replica,
+		System:  config.System, Clock: config.Clock, Log: config.Log,
 		NewActor: func(env lifecycle.Env) actor.Actor {
 			s := &shardActor{server: config.Server, clock: config.Clock}
-			s.Lifecycle = lifecycle.NewLifecycle(env, lifecycle.Hooks[mirrorstate.Shard]{Replay: s.replay, Unloaded: s.failPendingRequests, AppendBytesMax: stateAppendBytesMax})
+			s.Lifecycle = lifecycle.NewLifecycle(env, lifecycle.Hooks[mirrorstate.Shard]{
+				Replay:         s.replay,
+				Unloaded:       s.failPendingRequests,
+				AppendBytesMax: stateAppendBytesMax,
+			})
 			return s
 		},
 	})}

@@ -19,7 +19,8 @@ type StoredPoint struct {
 	Ticket int64
 }
 
-// HistoryRecord is one record of a mirror's history of restore points, in an encoding that the coordinator does not interpret.
+// HistoryRecord is one record of a mirror's history of restore points, in an encoding that the coordinator does not
+// interpret.
 type HistoryRecord struct {
 	At    int64  // its key
 	Value []byte // nil deletes it
@@ -49,7 +50,13 @@ func (cs *Coordinator) ReadPoint(ctx context.Context, mirror string) (StoredPoin
 // WritePoint durably replaces the point. A cause makes the record part of the audit trail. After an error the
 // write may still take effect, so the caller must read the point again.
 func (cs *Coordinator) WritePoint(ctx context.Context, mirror string, p StoredPoint, cause string) error {
-	record := mirrorstate.Record{Kind: mirrorstate.RecordPoint, Mirror: mirror, Point: p.Value, Created: messages.NoOffset, Cause: cause}
+	record := mirrorstate.Record{
+		Kind:    mirrorstate.RecordPoint,
+		Mirror:  mirror,
+		Point:   p.Value,
+		Created: messages.NoOffset,
+		Cause:   cause,
+	}
 	_, err := cs.callPoint(ctx, pointRequest{mirror: mirror, ticket: p.Ticket, records: []mirrorstate.Record{record}})
 	return err
 }
@@ -60,12 +67,18 @@ func (cs *Coordinator) ReadHistory(ctx context.Context, mirror string) (_ map[in
 	return response.history, response.Ticket, err
 }
 
-// WriteHistory durably stores records in order. After an error any of the first ones may take effect, so the caller must read the
-// history again.
+// WriteHistory durably stores records in order. After an error any of the first ones may take effect, so the caller
+// must read the history again.
 func (cs *Coordinator) WriteHistory(ctx context.Context, mirror string, ticket int64, records []HistoryRecord) error {
 	q := pointRequest{mirror: mirror, ticket: ticket}
 	for _, r := range records {
-		q.records = append(q.records, mirrorstate.Record{Kind: mirrorstate.RecordHistory, Mirror: mirror, At: r.At, Point: r.Value, Created: messages.NoOffset})
+		q.records = append(q.records, mirrorstate.Record{
+			Kind:    mirrorstate.RecordHistory,
+			Mirror:  mirror,
+			At:      r.At,
+			Point:   r.Value,
+			Created: messages.NoOffset,
+		})
 	}
 	_, err := cs.callPoint(ctx, q)
 	return err
@@ -90,9 +103,14 @@ func (s *shardActor) servePoint(c actor.Context) {
 	case err != nil:
 		call.Reply <- pointResponse{err: err}
 	case len(q.records) == 0:
-		call.Reply <- pointResponse{StoredPoint: StoredPoint{Value: s.Core.Point(q.mirror), Ticket: s.Core.Ticket()}, history: s.Core.History(q.mirror)}
+		call.Reply <- pointResponse{
+			StoredPoint: StoredPoint{Value: s.Core.Point(q.mirror), Ticket: s.Core.Ticket()},
+			history:     s.Core.History(q.mirror),
+		}
 	case !q.unconditional && (q.ticket != s.Core.Ticket() || s.Image().Mirror(q.mirror) == nil):
-		call.Reply <- pointResponse{err: fmt.Errorf("%w: the coordinator changed since the point was read", messages.ErrNotCoordinator)}
+		call.Reply <- pointResponse{
+			err: fmt.Errorf("%w: the coordinator changed since the point was read", messages.ErrNotCoordinator),
+		}
 	default:
 		s.storeWriteGroup(c, writeGroup{plan: mirrorstate.Plan{Records: q.records}, point: call.Reply})
 	}

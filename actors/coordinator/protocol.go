@@ -35,7 +35,8 @@ func decodeWrites(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLo
 			w.Principal = p.Principal
 			w.RequestID = p.RequestID
 			w.Diagnostics = fsm.Diagnostics{
-				Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
+				Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes,
+				TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 				GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs,
 			}
 			w.Progress = parseProgress(p.Progress)
@@ -80,7 +81,11 @@ func encodeWriteError(req *wire.WriteMirrorStatesRequest, err error) []byte {
 }
 
 // encodeReadResponse encodes a ReadMirrorStates response. If err is set, every partition fails with it.
-func encodeReadResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState, ticket int64, err error) []byte {
+func encodeReadResponse(
+	req *wire.ReadMirrorStatesRequest, read func(
+		tp messages.TopicPartition, epoch int32, number int64,
+	) messages.PartitionState, ticket int64, err error,
+) []byte {
 	resp := wire.NewReadMirrorStatesResponse()
 	for _, t := range req.Topics {
 		rt := wire.NewReadMirrorStatesResponseTopicStates()
@@ -89,7 +94,8 @@ func encodeReadResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages
 			rp := wire.NewReadMirrorStatesResponsePartitionStateData()
 			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), errorCode(err)
 			if err == nil {
-				fillState(&rp, read(messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}, p.LeaderEpoch, p.WriteNumber))
+				fillState(&rp, read(messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex},
+					p.LeaderEpoch, p.WriteNumber))
 				rp.Ticket = ticket
 			}
 			rt.Partitions = append(rt.Partitions, rp)
@@ -125,10 +131,15 @@ func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.Pa
 // that the coordinator would never store becomes UNKNOWN.
 func partitionStateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.PartitionState {
 	s := messages.PartitionState{
-		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LastMirrorEpoch: p.LastMirrorEpoch,
-		Hold: messages.Hold(p.Hold), Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
-		GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs, LeaderEpoch: p.LeaderEpoch, WriteNumber: p.WriteNumber,
-		Unreachable: p.Unreachable, Forced: messages.ForcedRecovery{Hold: messages.Hold(p.ForcedHold), Principal: p.ForcedBy},
+		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt,
+		LastMirrorEpoch: p.LastMirrorEpoch,
+		Hold:            messages.Hold(p.Hold), Error: p.ErrorText, TruncatedRecords: p.CutRecords,
+		TruncatedBytes: p.CutBytes,
+		TruncatedFrom:  p.CutFrom, TruncatedTo: p.CutTo,
+		GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs, LeaderEpoch: p.LeaderEpoch,
+		WriteNumber: p.WriteNumber,
+		Unreachable: p.Unreachable,
+		Forced:      messages.ForcedRecovery{Hold: messages.Hold(p.ForcedHold), Principal: p.ForcedBy},
 	}
 	s.Progress = parseProgress(p.Progress)
 	if !s.State.Storable() {

@@ -130,7 +130,8 @@ func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 		add(wire.HeaderError, s.Error)
 	}
 	if s.TruncatedRecords != 0 || s.TruncatedBytes != 0 || s.TruncatedFrom != messages.NoOffset {
-		add(wire.HeaderTruncation, fmt.Sprintf("records=%d bytes=%d from=%d to=%d", s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo))
+		add(wire.HeaderTruncation, fmt.Sprintf("records=%d bytes=%d from=%d to=%d",
+			s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo))
 	}
 	if s.GapFrom != messages.NoOffset {
 		add(wire.HeaderGap, fmt.Sprintf("from=%d to=%d at=%d", s.GapFrom, s.GapTo, s.GapAtMillis))
@@ -194,7 +195,8 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}
-	out.Cause, out.Principal, out.RequestID = headerValue(rec, wire.HeaderCause), headerValue(rec, wire.HeaderPrincipal), headerValue(rec, wire.HeaderRequestID)
+	out.Cause, out.Principal, out.RequestID = headerValue(rec, wire.HeaderCause), headerValue(rec,
+		wire.HeaderPrincipal), headerValue(rec, wire.HeaderRequestID)
 	return out, err
 }
 
@@ -218,7 +220,10 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
 	s.Error, s.Hold = headerValue(rec, wire.HeaderError), messages.Hold(headerValue(rec, headerHold))
 	s.Unreachable = headerValue(rec, headerUnreachable) == "true"
-	s.Forced = messages.ForcedRecovery{Hold: messages.Hold(headerValue(rec, headerForcedHold)), Principal: headerValue(rec, headerForcedBy)}
+	s.Forced = messages.ForcedRecovery{
+		Hold:      messages.Hold(headerValue(rec, headerForcedHold)),
+		Principal: headerValue(rec, headerForcedBy),
+	}
 	if n := parseNumbers(headerValue(rec, wire.HeaderTruncation)); n != nil {
 		s.TruncatedRecords = n["records"]
 		s.TruncatedBytes = n["bytes"]
@@ -293,8 +298,10 @@ func formatProgress(p messages.Progress) string {
 	if p.Version == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d covered=%d epoch=%d",
-		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt, p.CoveredAt, p.CompleteEpoch)
+	text := fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d "+
+		"covered=%d epoch=%d",
+		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt,
+		p.CompactionRiskAt, p.CoveredAt, p.CompleteEpoch)
 	if p.PeakRate != 0 {
 		text += fmt.Sprintf(" rate=%d", p.PeakRate)
 	}
@@ -339,10 +346,12 @@ func parseProgress(text string) messages.Progress {
 	return messages.Progress{
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"], PointAt: n["point"],
-		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"], CompleteEpoch: int32(n["epoch"]),
-		CopiedEnd: n["copied"], RolledBack: n["undone"], MissedRetentionMillis: n["missed"],
-		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]}, GroupsUnmoved: n["unmoved"] != 0,
-		DueStart: n["due-start"], Gap: messages.OffsetJump{From: n["gap-from"], To: n["gap-to"]},
+		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"], CoveredAt: n["covered"],
+		CompleteEpoch: int32(n["epoch"]),
+		CopiedEnd:     n["copied"], RolledBack: n["undone"], MissedRetentionMillis: n["missed"],
+		PeakRate: n["rate"], Jump: messages.OffsetJump{From: n["jump-from"], To: n["jump-to"]},
+		GroupsUnmoved: n["unmoved"] != 0,
+		DueStart:      n["due-start"], Gap: messages.OffsetJump{From: n["gap-from"], To: n["gap-to"]},
 		Replacement: messages.Replacement{
 			Since: n["replaced"], Start: n["replaced-from"], End: n["replaced-to"], HeldEnd: n["held"],
 			Reversed: n["reversed"] != 0, Compacted: n["compacted"] != 0, Incomplete: n["incomplete"] != 0,

@@ -148,7 +148,8 @@ func (s *shardActor) serve(c actor.Context) {
 		}{{s.server.MirrorRead(s.Number, s.Epoch), false}, {s.server.MirrorWrite(s.Number, s.Epoch), true}} {
 			stop, err := s.server.Serve(sub.subject, handler(ctx.Done(), sub.write))
 			if err != nil {
-				s.Log.Error("the mirror coordinator cannot subscribe to a bus subject; partition state requests to it will fail", zap.String("subject", sub.subject), zap.Error(err))
+				s.Log.Error("the mirror coordinator cannot subscribe to a bus subject; "+
+					"partition state requests to it will fail", zap.String("subject", sub.subject), zap.Error(err))
 				continue
 			}
 			defer stop()
@@ -211,13 +212,14 @@ func (s *shardActor) serveRead(req *wire.ReadMirrorStatesRequest, reply chan<- [
 		reply <- encodeReadResponse(req, nil, 0, err)
 		return
 	}
-	reply <- encodeReadResponse(req, func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
-		created, ok := lookup(tp.Topic)
-		if !ok {
-			created = messages.NoOffset
-		}
-		return s.Core.Read(req.MirrorName, tp, created, epoch, number)
-	}, s.Core.Ticket(), nil)
+	reply <- encodeReadResponse(req,
+		func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
+			created, ok := lookup(tp.Topic)
+			if !ok {
+				created = messages.NoOffset
+			}
+			return s.Core.Read(req.MirrorName, tp, created, epoch, number)
+		}, s.Core.Ticket(), nil)
 }
 
 // checkTopicCreation returns a retriable error if the partition leader and the coordinator disagree

@@ -126,7 +126,8 @@ func TestCoordinatorReplaysItsLog(t *testing.T) {
 	}
 	require.Equal(t, messages.StateMirroring, second.read(1).State)
 	refused := second.write(6)
-	require.Equal(t, wire.CodeInvalidClusterMirrorStates, refused.Topics[0].Partitions[0].ErrorCode, "FAILED never goes to STOPPED")
+	require.Equal(t, wire.CodeInvalidClusterMirrorStates, refused.Topics[0].Partitions[0].ErrorCode,
+		"FAILED never goes to STOPPED")
 	require.NotEmpty(t, refused.Topics[0].Partitions[0].ErrorMessage)
 }
 
@@ -179,8 +180,10 @@ func TestDeletedMirrorIsTombstoned(t *testing.T) {
 
 func TestStateRecordsRoundTrip(t *testing.T) {
 	full := messages.PartitionState{
-		State: messages.StateFailed, Previous: messages.StateMirroring, RetryAttempt: 3, LastMirrorEpoch: messages.NoEpoch, Error: "a = b",
-		TruncatedRecords: 4, TruncatedBytes: 500, TruncatedFrom: 8, TruncatedTo: 12, GapFrom: 1, GapTo: 2, GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
+		State: messages.StateFailed, Previous: messages.StateMirroring, RetryAttempt: 3,
+		LastMirrorEpoch: messages.NoEpoch, Error: "a = b",
+		TruncatedRecords: 4, TruncatedBytes: 500, TruncatedFrom: 8, TruncatedTo: 12, GapFrom: 1, GapTo: 2,
+		GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
 	}
 	tp := messages.TopicPartition{Topic: "my-topic", Partition: 0}
 	tests := map[string]mirrorstate.Record{
@@ -188,14 +191,23 @@ func TestStateRecordsRoundTrip(t *testing.T) {
 			Kind: mirrorstate.RecordState, Mirror: "my-mirror", Partition: tp, State: full, Created: 17,
 			Cause: "error (fail)", Principal: "User:node-1", RequestID: "r",
 		},
-		"bare state": {Kind: mirrorstate.RecordState, Mirror: "m", Partition: tp, State: func() messages.PartitionState {
-			s := messages.UnknownPartitionState()
-			s.State = messages.StateMirroring
-			return s
-		}(), Created: messages.NoOffset},
-		"epochs":           {Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{tp: 5}, Created: messages.NoOffset},
-		"no epochs":        {Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{}, Created: messages.NoOffset},
-		"states tombstone": {Kind: mirrorstate.RecordStatesTombstone, Mirror: "m", Created: messages.NoOffset, Cause: "mirror deleted"},
+		"bare state": {Kind: mirrorstate.RecordState, Mirror: "m", Partition: tp,
+			State: func() messages.PartitionState {
+				s := messages.UnknownPartitionState()
+				s.State = messages.StateMirroring
+				return s
+			}(), Created: messages.NoOffset},
+		"epochs": {
+			Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{tp: 5},
+			Created: messages.NoOffset,
+		},
+		"no epochs": {
+			Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{},
+			Created: messages.NoOffset,
+		},
+		"states tombstone": {
+			Kind: mirrorstate.RecordStatesTombstone, Mirror: "m", Created: messages.NoOffset, Cause: "mirror deleted",
+		},
 		"epochs tombstone": {Kind: mirrorstate.RecordEpochsTombstone, Mirror: "m", Created: messages.NoOffset},
 	}
 	for name, want := range tests {
@@ -225,7 +237,8 @@ func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 		w.LeaderEpoch = epoch
 		w.Number = 1
 		resp := wire.NewWriteMirrorStatesResponse()
-		require.NoError(t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), encodeWriteRequest("m", []fsm.Write{w}))))
+		require.NoError(t,
+			resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), encodeWriteRequest("m", []fsm.Write{w}))))
 		return resp.Topics[0].Partitions[0].ErrorCode
 	}
 	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, write(created-1, 20))

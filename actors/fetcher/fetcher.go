@@ -63,7 +63,8 @@ type fetcher struct {
 	workerErr error // why the worker is nil: it failed to start or was closed
 	workers   *sync.WaitGroup
 	log       *zap.Logger
-	queues    map[messages.TopicPartition][]operation // pending adds and removes per partition; the first of each queue is running
+	// Pending adds and removes per partition; the first of each queue is running.
+	queues map[messages.TopicPartition][]operation
 }
 
 // operation adds or removes one partition, which may block until an append has finished.
@@ -78,7 +79,9 @@ type operation struct {
 // If the actor panics, its restarted instance ignores all messages. The parent receives Stopped and
 // creates a new fetcher, as it does after any other stop, so a panic needs no separate recovery
 // code.
-func Producer(ctx context.Context, id int64, config fetch.WorkerConfig, workers *sync.WaitGroup, log *zap.Logger) actor.Producer {
+func Producer(
+	ctx context.Context, id int64, config fetch.WorkerConfig, workers *sync.WaitGroup, log *zap.Logger,
+) actor.Producer {
 	if config.Stats == nil {
 		config.Stats = fetch.NewStats(config.Clock)
 	}
@@ -88,7 +91,13 @@ func Producer(ctx context.Context, id int64, config fetch.WorkerConfig, workers 
 			return actor.ReceiveFunc(func(actor.Context) {})
 		}
 		started = true
-		f := &fetcher{id: id, config: config, workers: workers, log: log, queues: map[messages.TopicPartition][]operation{}}
+		f := &fetcher{
+			id:      id,
+			config:  config,
+			workers: workers,
+			log:     log,
+			queues:  map[messages.TopicPartition][]operation{},
+		}
 		f.ctx, f.cancel = context.WithCancel(ctx)
 		return f
 	}
@@ -106,9 +115,10 @@ func (f *fetcher) Receive(c actor.Context) {
 	case *actor.Stopping, *actor.Restarting:
 		f.close(c)
 	case Add:
-		f.enqueue(c, m.Assignment.TopicPartition, operation{number: m.Number, run: func(ctx context.Context, w *fetch.Worker) error {
-			return w.Add(ctx, m.Assignment)
-		}})
+		f.enqueue(c, m.Assignment.TopicPartition, operation{number: m.Number,
+			run: func(ctx context.Context, w *fetch.Worker) error {
+				return w.Add(ctx, m.Assignment)
+			}})
 	case Remove:
 		f.enqueue(c, m.Partition, operation{number: m.Number, run: func(ctx context.Context, w *fetch.Worker) error {
 			return w.Remove(ctx, m.Partition)

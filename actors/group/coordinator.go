@@ -53,7 +53,8 @@ func New(ctx context.Context, config Config) *Coordinator {
 	co.topics.Store(&groupTopics{image: metadata.EmptyImage()})
 	co.ApplySettings(metadata.EmptyImage())
 	co.shards = lifecycle.NewSet(ctx, lifecycle.Config{
-		Topic: messages.ConsumerOffsetsTopic, Name: "groups", Kind: "groups", Node: config.Node, Replica: config.Replica,
+		Topic: messages.ConsumerOffsetsTopic, Name: "groups", Kind: "groups", Node: config.Node,
+		Replica:  config.Replica,
 		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
 	return co
@@ -85,8 +86,13 @@ func (co *Coordinator) ApplySettings(image *metadata.Image) {
 		Config: group.Config{
 			SessionMin: v.Int64(config.GroupMinSessionTimeout), SessionMax: v.Int64(config.GroupMaxSessionTimeout),
 			SizeMax: v.Int(config.GroupMaxSize), InitialDelay: v.Int64(config.GroupInitialRebalanceDelay),
-			MetadataMax: v.Int(config.OffsetMetadataMaxBytes), Retention: v.Int64(config.OffsetsRetentionMinutes) * time.Minute.Milliseconds(),
-			Consumer:        group.ConsumerConfig{Session: v.Int64(config.ConsumerSessionTimeout), Interval: v.Int64(config.ConsumerHeartbeatInterval), Assignment: v.Int64(config.ConsumerAssignmentInterval)},
+			MetadataMax: v.Int(config.OffsetMetadataMaxBytes),
+			Retention:   v.Int64(config.OffsetsRetentionMinutes) * time.Minute.Milliseconds(),
+			Consumer: group.ConsumerConfig{
+				Session:    v.Int64(config.ConsumerSessionTimeout),
+				Interval:   v.Int64(config.ConsumerHeartbeatInterval),
+				Assignment: v.Int64(config.ConsumerAssignmentInterval),
+			},
 			ConsumerOf:      of,
 			ConsumerSizeMax: v.Int(config.ConsumerMaxSize), Assignors: v.List(config.ConsumerAssignors),
 			Migration: group.ParseMigration(v.String(config.ConsumerMigrationPolicy)),
@@ -106,7 +112,8 @@ func (co *Coordinator) retentionCheckInterval() time.Duration { return co.curren
 // when ctx ends or the abandoned channel is closed, but the request may still take effect.
 func (co *Coordinator) Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response {
 	if len(req.GroupID()) > math.MaxInt16 { // the length field of a record key would overflow
-		return groups.ErrorResponse(req, fmt.Errorf("%w: a group ID can have at most %d bytes", messages.ErrInvalidGroupID, math.MaxInt16))
+		return groups.ErrorResponse(req,
+			fmt.Errorf("%w: a group ID can have at most %d bytes", messages.ErrInvalidGroupID, math.MaxInt16))
 	}
 	ref, err := co.shards.ForKey(req.GroupID())
 	if err != nil {
@@ -115,7 +122,9 @@ func (co *Coordinator) Handle(ctx context.Context, abandoned <-chan struct{}, re
 	return co.callShard(ctx, abandoned, ref, req)
 }
 
-func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{}, ref *lifecycle.Ref, req groups.Request) groups.Response {
+func (co *Coordinator) callShard(
+	ctx context.Context, abandoned <-chan struct{}, ref *lifecycle.Ref, req groups.Request,
+) groups.Response {
 	resp, err := lifecycle.Call[groups.Response](ctx, ref, req, abandoned)
 	if err != nil {
 		return groups.ErrorResponse(req, err)

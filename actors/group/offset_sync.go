@@ -32,17 +32,28 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 		}
 		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, pb.NewStatus(a.Err)
 		for _, p := range a.Positions {
-			g.Offsets = append(g.Offsets, &pb.GroupOffset{Topic: p.Topic, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata})
+			g.Offsets = append(g.Offsets, &pb.GroupOffset{
+				Topic:       p.Topic,
+				Partition:   p.Partition,
+				Offset:      p.Offset,
+				LeaderEpoch: p.LeaderEpoch,
+				Metadata:    p.Metadata,
+			})
 		}
 	})
 	return out, nil
 }
 
-// allOffsets returns the offsets of all groups in the given partitions of __consumer_offsets. It fails unless this node serves exactly those.
+// allOffsets returns the offsets of all groups in the given partitions of __consumer_offsets. It fails unless this node
+// serves exactly those.
 func (co *Coordinator) allOffsets(ctx context.Context, shards []int32) ([]groups.Offsets, error) {
-	byShard, err := lifecycle.List(ctx, co.shards, func(core *group.Core) [][]groups.Offsets { return [][]groups.Offsets{core.AllOffsets()} })
+	byShard, err := lifecycle.List(ctx, co.shards, func(core *group.Core) [][]groups.Offsets {
+		return [][]groups.Offsets{core.AllOffsets()}
+	})
 	running := co.shards.Running()
-	if err == nil && (len(byShard) != len(shards) || slices.ContainsFunc(shards, func(shard int32) bool { return running[shard] == nil })) {
+	if err == nil && (len(byShard) != len(shards) || slices.ContainsFunc(shards, func(shard int32) bool {
+		return running[shard] == nil
+	})) {
 		return nil, messages.ErrCoordinatorLoading
 	}
 	return slices.Concat(byShard...), err
@@ -53,7 +64,8 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	check := func(topic string) error {
 		image := co.topics.Load().image
-		if t := image.Topic(topic); t == nil || t.Mirror != q.GetMirror() || (t.Desired != messages.DesiredActive && !q.GetFinal()) {
+		if t := image.Topic(topic); t == nil || t.Mirror != q.GetMirror() ||
+			(t.Desired != messages.DesiredActive && !q.GetFinal()) {
 			return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, topic)
 		}
 		return actors.CheckCoordinatorEpoch(image, q.GetMirror(), q.GetCoordinatorEpoch())
@@ -66,7 +78,8 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 		}
 		for _, o := range g.GetOffsets() {
 			req.Positions = append(req.Positions, groups.FollowPosition{Expected: o.GetWas(), Position: groups.Position{
-				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),
+				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(),
+				LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),
 			}})
 		}
 		conflict, err := commitOutcome(co.Handle(ctx, nil, req))
@@ -94,7 +107,8 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 	}
 	errs := append([]error{a.Err}, a.Positions...)
 	for i, e := range errs {
-		if errors.Is(e, messages.ErrNonEmptyGroup) || errors.Is(e, messages.ErrSettingsChanged) || errors.Is(e, messages.ErrUnstableOffset) {
+		if errors.Is(e, messages.ErrNonEmptyGroup) || errors.Is(e, messages.ErrSettingsChanged) ||
+			errors.Is(e, messages.ErrUnstableOffset) {
 			conflict = true
 			errs[i] = nil
 		}
@@ -103,7 +117,12 @@ func commitOutcome(response groups.Response) (conflict bool, err error) {
 }
 
 func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) (*pb.Empty, error) {
-	clamp := groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd(), ForgetEpochs: q.GetForgetEpochs()}
+	clamp := groups.Clamp{
+		Topic:        q.GetTopic(),
+		Partition:    q.GetPartition(),
+		End:          q.GetEnd(),
+		ForgetEpochs: q.GetForgetEpochs(),
+	}
 	return &pb.Empty{}, co.commitInShards(ctx, q.GetShards(), clamp)
 }
 

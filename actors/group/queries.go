@@ -14,8 +14,10 @@ import (
 // Routes serves the requests of all nodes about the groups that this node coordinates.
 func (co *Coordinator) Routes() []bus.Route {
 	return []bus.Route{
-		actors.ListGroups.Route(co.groupList), actors.GroupOffsets.Route(co.committedOffsets), actors.AllOffsets.Route(co.allOffsets),
-		actors.FollowGroups.Route(co.commitMirroredOffsets), actors.ClampGroups.Route(co.clampOffsets), actors.SkipMarkers.Route(co.skipMarkers),
+		actors.ListGroups.Route(co.groupList), actors.GroupOffsets.Route(co.committedOffsets),
+		actors.AllOffsets.Route(co.allOffsets),
+		actors.FollowGroups.Route(co.commitMirroredOffsets), actors.ClampGroups.Route(co.clampOffsets),
+		actors.SkipMarkers.Route(co.skipMarkers),
 	}
 }
 
@@ -34,7 +36,8 @@ func (co *Coordinator) groupList(ctx context.Context, q *pb.GroupListQuery) (*pb
 			continue
 		}
 		out.Groups = append(out.Groups, &pb.GroupState{
-			Group: l.Group, Type: l.Type, State: l.State, ProtocolType: l.ProtocolType, Members: int32(l.Members), Offsets: int32(l.Offsets), Epoch: l.Epoch,
+			Group: l.Group, Type: l.Type, State: l.State, ProtocolType: l.ProtocolType, Members: int32(l.Members),
+			Offsets: int32(l.Offsets), Epoch: l.Epoch,
 			Shard: messages.CoordinatorShard(l.Group, shards),
 		})
 	}

@@ -28,9 +28,11 @@ type groupShard struct {
 func (co *Coordinator) newShard(env lifecycle.Env) actor.Actor {
 	s := &groupShard{owner: co}
 	s.Server = lifecycle.NewServer(env, lifecycle.ServerHooks[group.Core, groups.Request, groups.Response, group.Write]{
-		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheckInterval,
+		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites,
+		ExpireInterval: co.retentionCheckInterval,
 		Memory: &lifecycle.MemoryHooks[group.Core, groups.Request]{
-			Limit: func() int64 { return co.current.Load().bytesMax }, Size: (*group.Core).Bytes, Growth: (*group.Core).Growth,
+			Limit: func() int64 { return co.current.Load().bytesMax }, Size: (*group.Core).Bytes,
+			Growth: (*group.Core).Growth,
 		},
 	})
 	return s

@@ -56,7 +56,8 @@ func (t *groupTopics) withImage(image *metadata.Image, changed map[string]struct
 	for name := range changed {
 		before := t.image.Topic(name)
 		current := image.Topic(name)
-		if (before == nil) != (current == nil) || (before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions))) {
+		if (before == nil) != (current == nil) ||
+			(before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions))) {
 			out.version++
 			return out
 		}

@@ -55,10 +55,12 @@ func (s *groupShard) checkTxn(req groups.Request) error {
 			return nil
 		}
 		if e, ok := s.Replica.Log().Producer(r.Txn.ID); ok && e.ProducerEpoch > r.Txn.Epoch {
-			return fmt.Errorf("%w: producer %d has epoch %d, current is %d", persistence.ErrInvalidProducerEpoch, r.Txn.ID, r.Txn.Epoch, e.ProducerEpoch)
+			return fmt.Errorf("%w: producer %d has epoch %d, current is %d",
+				persistence.ErrInvalidProducerEpoch, r.Txn.ID, r.Txn.Epoch, e.ProducerEpoch)
 		}
 		if r.TxnValid != nil && !r.TxnValid() {
-			return fmt.Errorf("%w: the transaction of producer %d has already ended", messages.ErrInvalidTxnState, r.Txn.ID)
+			return fmt.Errorf("%w: the transaction of producer %d has already ended",
+				messages.ErrInvalidTxnState, r.Txn.ID)
 		}
 	}
 	return nil

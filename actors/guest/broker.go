@@ -121,22 +121,29 @@ func (b *Broker) SetUnfenced(unfenced bool) {
 	b.unfenced = unfenced
 }
 
-// Start opens the listener and begins to register the guest, unless it is running. It runs until Stop, even if ctx ends.
+// Start opens the listener and begins to register the guest, unless it is running. It runs until Stop, even if ctx
+// ends.
 func (b *Broker) Start(ctx context.Context) error {
 	if b.stop != nil {
 		return nil
 	}
-	a := kraft.Applicant{Guest: b.config.Identity, ClusterID: b.config.ClusterID, Incarnation: kraft.NewGuestIncarnation()}
+	a := kraft.Applicant{
+		Guest:       b.config.Identity,
+		ClusterID:   b.config.ClusterID,
+		Incarnation: kraft.NewGuestIncarnation(),
+	}
 	if err := a.Directory.UnmarshalText([]byte(b.config.Directory)); err != nil {
 		return err
 	}
-	listener, err := b.service.listen(ctx, b.config.Identity, b.config.Connection.Settings.Listener, Hosts(b.config.View.Brokers()), b)
+	listener, err := b.service.listen(ctx, b.config.Identity, b.config.Connection.Settings.Listener,
+		Hosts(b.config.View.Brokers()), b)
 	if err != nil {
 		return fmt.Errorf("open the guest's listener: %w", err)
 	}
 	a.Endpoints = listener.Endpoints
 	b.mu.Lock()
-	b.directory, b.state.Running, b.state.Address, b.state.OfflineAt = a.Directory, true, listener.Endpoints[0].Address(), b.service.Clock.Now()
+	b.directory, b.state.Running, b.state.Address, b.state.OfflineAt = a.Directory, true,
+		listener.Endpoints[0].Address(), b.service.Clock.Now()
 	b.mu.Unlock()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var session sync.WaitGroup
@@ -153,8 +160,9 @@ func (b *Broker) Start(ctx context.Context) error {
 	return nil
 }
 
-// Stop asks the target to fence the guest, if it is running, and closes its listener. leaving means that no partition needs
-// the guest any more. The listener then stays open for a moment, for the clients that have just been told to use it.
+// Stop asks the target to fence the guest, if it is running, and closes its listener. leaving means that no partition
+// needs the guest any more. The listener then stays open for a moment, for the clients that have just been told to use
+// it.
 func (b *Broker) Stop(leaving bool) {
 	if b.stop == nil {
 		return
@@ -182,7 +190,8 @@ func (b *Broker) keepAlive(ctx context.Context, a kraft.Applicant) {
 			s.Problem = cmp.Or(registerErr, err)
 			if errors.Is(err, kraft.ErrNotRegistered) {
 				s.Registration.Epoch = -1
-				s.RemovedAt = slices.Concat(s.RemovedAt[max(0, len(s.RemovedAt)+1-removalsKept):], []time.Time{clk.Now()})
+				s.RemovedAt = slices.Concat(s.RemovedAt[max(0, len(s.RemovedAt)+1-removalsKept):],
+					[]time.Time{clk.Now()})
 			}
 		})
 	}
@@ -217,7 +226,8 @@ func (b *Broker) register(ctx context.Context, a *kraft.Applicant) (err error) {
 	}
 	*a = next
 	b.update(func(s *State) { s.Registration = registration })
-	b.config.Log.Info("registered the guest broker with the target", zap.Int32("guest_broker_id", a.BrokerID), zap.String("address", a.Endpoints[0].Address()))
+	b.config.Log.Info("registered the guest broker with the target", zap.Int32("guest_broker_id", a.BrokerID),
+		zap.String("address", a.Endpoints[0].Address()))
 	return nil
 }
 
@@ -256,10 +266,14 @@ func (b *Broker) nextHeartbeat(last bool) kraft.Heartbeat {
 	now := b.service.Clock.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	h := kraft.Heartbeat{Registration: b.state.Registration, Fenced: last || !b.unfenced || !view.CurrentAt(now.Add(-ViewAgeMax))}
+	h := kraft.Heartbeat{
+		Registration: b.state.Registration,
+		Fenced:       last || !b.unfenced || !view.CurrentAt(now.Add(-ViewAgeMax)),
+	}
 	h.MetadataOffset, _ = view.Status()
 	if b.unfenced && !b.uncordoned {
-		// The heartbeat that unfences the guest also cordons it (KIP-1066), so the target's controller places no new topic on it.
+		// The heartbeat that unfences the guest also cordons it (KIP-1066), so the target's controller places no new
+		// topic on it.
 		h.Cordon = b.directory
 	}
 	if h.Fenced || !view.Brokers()[h.BrokerID].IsLiveAs(h.Registration) {

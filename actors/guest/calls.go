@@ -37,7 +37,9 @@ type AfterMetadata[T any] struct {
 }
 
 // WhenApplied returns the handler of a request that waits for the metadata.
-func WhenApplied[In, Out any](s *Service, run func(context.Context, In) (Out, error)) func(context.Context, AfterMetadata[In]) (Out, error) {
+func WhenApplied[In, Out any](
+	s *Service, run func(context.Context, In) (Out, error),
+) func(context.Context, AfterMetadata[In]) (Out, error) {
 	return func(ctx context.Context, r AfterMetadata[In]) (out Out, _ error) {
 		if err := s.Replicas.WaitApplied(ctx, r.Offset); err != nil {
 			return out, err
@@ -50,7 +52,9 @@ var errNodeDown = errors.New("the node is down")
 
 // CallNode runs a call on a node, and gives up if that node goes down or restarts. After a quick restart, a node has
 // lost the request without ever having counted as down.
-func CallNode[In, Out any](ctx context.Context, s *Service, call bus.Method[In, Out], node messages.NodeID, in In) (Out, error) {
+func CallNode[In, Out any](
+	ctx context.Context, s *Service, call bus.Method[In, Out], node messages.NodeID, in In,
+) (Out, error) {
 	incarnation := func() messages.TopicID { return cmp.Or(s.Store.Image().Node(node), &messages.Node{}).Incarnation }
 	called := incarnation()
 	isRunning := func() bool { return node == s.Node || (s.IsLive(node) && incarnation() == called) }
@@ -66,7 +70,9 @@ func CallNode[In, Out any](ctx context.Context, s *Service, call bus.Method[In, 
 // OnCoordinators runs a call on the nodes that lead the partitions of an internal topic. It fails if
 // a partition's leader changes meanwhile, because the responses could then omit the groups or
 // transactions that are stored in that partition.
-func OnCoordinators[In, Out any](ctx context.Context, s *Service, call bus.Method[AfterMetadata[In], Out], topic string, in In) ([]Out, error) {
+func OnCoordinators[In, Out any](
+	ctx context.Context, s *Service, call bus.Method[AfterMetadata[In], Out], topic string, in In,
+) ([]Out, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, CallTimeout, messages.ErrTimedOut)
 	defer cancel()
 	partitions := func(image *metadata.Image) []metadata.Partition {
@@ -82,11 +88,16 @@ func OnCoordinators[In, Out any](ctx context.Context, s *Service, call bus.Metho
 			continue
 		}
 		var err error
-		if out[p.Leader], err = CallNode(ctx, s, call, p.Leader, AfterMetadata[In]{Offset: image.Offset(), Request: in}); err != nil {
+		if out[p.Leader], err = CallNode(ctx, s, call, p.Leader, AfterMetadata[In]{
+			Offset:  image.Offset(),
+			Request: in,
+		}); err != nil {
 			return nil, err
 		}
 	}
-	if !slices.EqualFunc(partitions(image), partitions(s.Store.Image()), func(a, b metadata.Partition) bool { return a.LeaderEpoch == b.LeaderEpoch }) {
+	if !slices.EqualFunc(partitions(image), partitions(s.Store.Image()), func(a, b metadata.Partition) bool {
+		return a.LeaderEpoch == b.LeaderEpoch
+	}) {
 		return nil, messages.ErrNotCoordinator
 	}
 	return slices.Collect(maps.Values(out)), nil
@@ -115,7 +126,9 @@ type leaderReply[Out any] struct {
 }
 
 // AsLeader returns the handler of a LeaderCall, which calls run for each partition.
-func AsLeader[In partitioned, Out any](s *Service, run func(context.Context, *replica.Replica, *kraft.Cluster, In) (Out, error)) func(context.Context, AfterMetadata[leaderRequest[In]]) ([]leaderReply[Out], error) {
+func AsLeader[In partitioned, Out any](
+	s *Service, run func(context.Context, *replica.Replica, *kraft.Cluster, In) (Out, error),
+) func(context.Context, AfterMetadata[leaderRequest[In]]) ([]leaderReply[Out], error) {
 	return WhenApplied(s, func(ctx context.Context, req leaderRequest[In]) (_ []leaderReply[Out], err error) {
 		var cluster *kraft.Cluster
 		if req.Client != nil {
@@ -147,7 +160,9 @@ func LeaderOf(image *metadata.Image, tp messages.TopicPartition) messages.NodeID
 }
 
 // OnLeaders sends each item to the leader of its partition, and returns the results in order.
-func OnLeaders[In partitioned, Out any](ctx context.Context, s *Service, call LeaderCall[In, Out], client map[string]string, items []In) []Result[Out] {
+func OnLeaders[In partitioned, Out any](
+	ctx context.Context, s *Service, call LeaderCall[In, Out], client map[string]string, items []In,
+) []Result[Out] {
 	ctx, cancel := context.WithTimeoutCause(ctx, PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
 	image := s.Store.Image()

@@ -35,7 +35,9 @@ type Policy struct {
 }
 
 // ReadPolicy reads the policy from the target's controller and hosts. It fails unless at least one host responds.
-func ReadPolicy(ctx context.Context, cluster *kraft.Cluster, controller *kraft.Controller, hosts []kraft.Broker) (policy Policy, _ error) {
+func ReadPolicy(
+	ctx context.Context, cluster *kraft.Cluster, controller *kraft.Controller, hosts []kraft.Broker,
+) (policy Policy, _ error) {
 	configs, err := controller.Configs(ctx)
 	policy.MayAllowEveryone = err != nil || mayAllowEveryone(configs)
 	err = errors.New("the target has no running broker")
@@ -56,7 +58,8 @@ func ReadPolicy(ctx context.Context, cluster *kraft.Cluster, controller *kraft.C
 // allow.everyone.if.no.acl.found is set, but not its value. The default of another authorizer is unknown.
 func mayAllowEveryone(configs map[string]string) bool {
 	value, set := configs["allow.everyone.if.no.acl.found"]
-	return (set && !strings.EqualFold(value, "false")) || configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+	return (set && !strings.EqualFold(value, "false")) ||
+		configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 }
 
 // ReadACLs returns all ACLs of the target.
@@ -80,7 +83,8 @@ func ConfigHarm(key string, local config.Values, theirs string) string {
 	harmful := config.KeepsLess(key, theirs, ours)
 	harm := DeletesRecords
 	switch key {
-	case config.MaxMessageBytes, config.MaxDecompressedBytes, config.MessageTimestampBefore, config.MessageTimestampAfter:
+	case config.MaxMessageBytes, config.MaxDecompressedBytes, config.MessageTimestampBefore,
+		config.MessageTimestampAfter:
 		harm, harmful = RejectsWrites, limit(theirs) < limit(ours)
 	case config.SegmentBytes: // a batch must fit into a segment
 		harm, harmful = RejectsWrites, limit(theirs) < min(limit(ours), local.Int64(config.MaxMessageBytes))
@@ -120,12 +124,16 @@ func SourceMinISR(t *metadata.Topic) int {
 
 // PlanTopic returns how a local topic is created on a target with the given defaults, and the min.insync.replicas that
 // it has on that target.
-func (s *Service) PlanTopic(t *metadata.Topic, replicas int16, defaults config.Values) (_ messages.PlannedTopic, minISR int) {
+func (s *Service) PlanTopic(
+	t *metadata.Topic, replicas int16, defaults config.Values,
+) (_ messages.PlannedTopic, minISR int) {
 	return PlanTopic(t, s.NodeConfigs(), replicas, defaults)
 }
 
 // PlanTopic is [Service.PlanTopic] on a node with the given settings.
-func PlanTopic(t *metadata.Topic, node map[string]string, replicas int16, defaults config.Values) (_ messages.PlannedTopic, minISR int) {
+func PlanTopic(
+	t *metadata.Topic, node map[string]string, replicas int16, defaults config.Values,
+) (_ messages.PlannedTopic, minISR int) {
 	overrides := Overrides(t, node)
 	local := config.TopicValues(overrides, node)
 	configs := map[string]string{}
@@ -135,7 +143,9 @@ func PlanTopic(t *metadata.Topic, node map[string]string, replicas int16, defaul
 		}
 	}
 	// The target's defaults could delete or reject records that this cluster's defaults allow.
-	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.MaxMessageBytes} {
+	for _, key := range []string{
+		config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.MaxMessageBytes,
+	} {
 		configs[key] = local.String(key)
 	}
 	for _, key := range config.Topic().Names() {
@@ -164,5 +174,10 @@ func PlanTopic(t *metadata.Topic, node map[string]string, replicas int16, defaul
 		configs[config.MinInsyncReplicas] = strconv.Itoa(onSource)
 		minISR = onSource
 	}
-	return messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), ReplicationFactor: replicas, Configs: configs}, minISR
+	return messages.PlannedTopic{
+		Name:              t.Name,
+		Partitions:        int32(len(t.Partitions)),
+		ReplicationFactor: replicas,
+		Configs:           configs,
+	}, minISR
 }

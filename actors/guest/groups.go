@@ -42,7 +42,10 @@ func (s *Service) localOffsetsOf(ctx context.Context, g kraft.Group) (out []kraf
 		_, states, err := s.Shares.DescribeOffsets(ctx, g.Name)
 		for key, state := range states {
 			if t := s.Store.Image().TopicByID(key.Topic); t != nil {
-				out = append(out, kraft.GroupOffset{TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: key.Partition}, Offset: state.Start})
+				out = append(out, kraft.GroupOffset{
+					TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: key.Partition},
+					Offset:         state.Start,
+				})
 			}
 		}
 		return out, err
@@ -52,7 +55,11 @@ func (s *Service) localOffsetsOf(ctx context.Context, g kraft.Group) (out []kraf
 		return nil, errors.New("unexpected response")
 	}
 	for _, p := range fetched.Positions {
-		out = append(out, kraft.GroupOffset{TopicPartition: messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, Offset: p.Offset, Metadata: p.Metadata})
+		out = append(out, kraft.GroupOffset{
+			TopicPartition: messages.TopicPartition{Topic: p.Topic, Partition: p.Partition},
+			Offset:         p.Offset,
+			Metadata:       p.Metadata,
+		})
 	}
 	return out, fetched.Err
 }

@@ -83,12 +83,16 @@ func (b *Broker) DialHost(ctx context.Context, listener string) (net.Conn, error
 // isPrivate reports whether a broker relies on the network to keep clients away from its inter-broker
 // listener e. Forwarding would let them bypass the authentication of its other listeners.
 func isPrivate(e kraft.Endpoint, host kraft.Broker) bool {
-	return e.Protocol == "PLAINTEXT" && slices.ContainsFunc(host.Endpoints, func(other kraft.Endpoint) bool { return other.Protocol != e.Protocol })
+	return e.Protocol == "PLAINTEXT" && slices.ContainsFunc(host.Endpoints, func(other kraft.Endpoint) bool {
+		return other.Protocol != e.Protocol
+	})
 }
 
 // listen opens the guest's listeners. Each client listener gets the security protocol of the hosts' listener with the
 // same name.
-func (s *Service) listen(ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, hosts []kraft.Broker, b *Broker) (Listener, error) {
+func (s *Service) listen(
+	ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, hosts []kraft.Broker, b *Broker,
+) (Listener, error) {
 	settings.Clients = slices.Clone(settings.Clients)
 	for i, client := range settings.Clients {
 		var protocol string
@@ -99,9 +103,11 @@ func (s *Service) listen(ctx context.Context, guest messages.Guest, settings kra
 		settings.Clients[i].Protocol = protocol
 		switch {
 		case protocol == "" || client.Listener == guest.Listener:
-			return Listener{}, fmt.Errorf("%s: %s is not one of the other listeners of the target's running brokers", kraft.GuestClientListeners, client.Listener)
+			return Listener{}, fmt.Errorf("%s: %s is not one of the other listeners of the target's running brokers",
+				kraft.GuestClientListeners, client.Listener)
 		case protocol == "SSL":
-			return Listener{}, fmt.Errorf("%s: the guest cannot pass on the client certificates of listener %s", kraft.GuestClientListeners, client.Listener)
+			return Listener{}, fmt.Errorf("%s: the guest cannot pass on the client certificates of listener %s",
+				kraft.GuestClientListeners, client.Listener)
 		}
 	}
 	if settings.Port != 0 || slices.ContainsFunc(settings.Clients, func(e kraft.Endpoint) bool { return e.Port != 0 }) {

@@ -82,7 +82,8 @@ func (p *Plan) Passed(check string, err error) bool {
 }
 
 // Retry repeats a request for up to 30 seconds while the target responds with a retriable error. Such errors are normal
-// after a restart or an election: a coordinator is still loading its groups, or a new leader's high watermark has not caught up.
+// after a restart or an election: a coordinator is still loading its groups, or a new leader's high watermark has not
+// caught up.
 func (p *Plan) Retry(ctx context.Context, request func() error) error {
 	const patience = 30 * time.Second
 	return p.retryWhile(ctx, patience, kraft.IsRetriable, request)
@@ -100,7 +101,9 @@ func (p *Plan) retryWhile(
 }
 
 // Offsets is like [kraft.Cluster.Offsets], but waits for leaders that have just been elected.
-func (p *Plan) Offsets(ctx context.Context, leaders []kraft.Replica) (offsets map[messages.TopicPartition]kraft.Offsets, err error) {
+func (p *Plan) Offsets(
+	ctx context.Context, leaders []kraft.Replica,
+) (offsets map[messages.TopicPartition]kraft.Offsets, err error) {
 	err = p.Retry(ctx, func() (err error) {
 		offsets, err = p.Cluster.Offsets(ctx, leaders)
 		return err
@@ -204,7 +207,8 @@ func (p *Plan) connect(ctx context.Context) (err error) {
 	}
 	p.View = kraft.NewClusterMetadata(p.Controller, p.Clock, "")
 	if err := p.View.CatchUp(ctx); err != nil {
-		return fmt.Errorf("cannot read the metadata log from the controllers %s; set %s and other controller.* settings with --target-config: %w",
+		return fmt.Errorf("cannot read the metadata log from the controllers %s; "+
+			"set %s and other controller.* settings with --target-config: %w",
 			strings.Join(d.Controllers, ","), kraft.ControllerServers, err)
 	}
 	if p.Survey.Cluster.ControllersID, err = p.Controller.ClusterID(ctx); err != nil || p.Survey.IsWrongCluster() {

@@ -51,7 +51,9 @@ func TestPlanWaitsForTheOffsetsOfANewLeader(t *testing.T) {
 					p.ErrorCode = kerr.OffsetNotAvailable.Code
 				}
 				resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
-				resp.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{p}}}
+				resp.Topics = []kmsg.ListOffsetsResponseTopic{{
+					Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{p},
+				}}
 				return resp, nil, true
 			})
 
@@ -128,7 +130,9 @@ func TestNewTopicsAreValidatedInFewRequests(t *testing.T) {
 	var topics []messages.PlannedTopic
 	for i := range 1000 {
 		name := strconv.Itoa(i)
-		topics = append(topics, messages.PlannedTopic{Name: name, Partitions: 4, Configs: map[string]string{"new": "1"}})
+		topics = append(topics, messages.PlannedTopic{
+			Name: name, Partitions: 4, Configs: map[string]string{"new": "1"},
+		})
 		p.Survey.Topics = append(p.Survey.Topics, &plan.Topic{Name: name})
 	}
 
@@ -146,7 +150,9 @@ func planOfFake(t *testing.T) (*kfake.Cluster, *Plan) {
 	kafka, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 	require.NoError(t, err)
 	t.Cleanup(kafka.Close)
-	p := &Plan{Service: &Service{Config: Config{Clock: &skippingClock{}}}, Survey: &plan.Survey{}, Hosts: []kraft.Broker{{}}}
+	p := &Plan{
+		Service: &Service{Config: Config{Clock: &skippingClock{}}}, Survey: &plan.Survey{}, Hosts: []kraft.Broker{{}},
+	}
 	configs := map[string]string{config.BootstrapServers: kafka.ListenAddrs()[0]}
 	p.Cluster, err = kraft.NewCluster(t.Context(), configs, zap.NewNop())
 	require.NoError(t, err)

@@ -25,7 +25,8 @@ type ReadRequest struct {
 	Generation *int64
 }
 
-var errGenerationChanged = errors.New("a read is being repeated, because the partition has changed, for example its leader epoch")
+var errGenerationChanged = errors.New("a read is being repeated, because the partition has changed, " +
+	"for example its leader epoch")
 
 // readBytesMax limits one read, so that its result fits into a bus message.
 const readBytesMax = 4 << 20
@@ -57,7 +58,8 @@ func (s *Service) readLocal(req ReadRequest) (_ []byte, release func(), _ error)
 	case !r.InSync() || req.Offset >= end:
 		return nil, nil, fmt.Errorf("the replica on node %d is behind", s.Node)
 	case req.Reader != s.Node && req.Reader != messages.NoNode && req.Offset < r.Log().PurgedTo():
-		return nil, nil, fmt.Errorf("the compacted part of the log must be read from node %d; if that node is gone, the target needs a new copy of the topic", req.Reader)
+		return nil, nil, fmt.Errorf("the compacted part of the log must be read from node %d; "+
+			"if that node is gone, the target needs a new copy of the topic", req.Reader)
 	}
 	chunk, err := r.Log().Read(req.Offset, min(req.MaxBytes, readBytesMax), end, req.AtLeastOne)
 	if err != nil {

@@ -14,7 +14,9 @@ func TestEmptyBatchOfAnOffsetJumpIsServedOnlyWithItsMarker(t *testing.T) {
 	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, m.Close()) })
-	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}}}
+	info := persistence.Info{
+		TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}},
+	}
 	log, err := m.Create(t.Context(), info, persistence.Config{})
 	require.NoError(t, err)
 	jump := batch.OffsetJump(0, 500, 0, 1, "source")

@@ -86,7 +86,9 @@ type Groups interface {
 
 // Shares is this node's share coordinator.
 type Shares interface {
-	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
+	DescribeOffsets(
+		ctx context.Context, group string,
+	) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
 }
 
 // Service gives a guest on any node access to this node's logs and groups. It is safe for concurrent use.
@@ -102,7 +104,8 @@ func New(c Config) (*Service, error) {
 		return nil, err
 	}
 	s := &Service{Config: c}
-	stop, err := s.Bus.Handle(groupsCall.Route(WhenApplied(s, s.localGroups)), saveTailCall.Route(s.saveTail), findAbortedCall.Route(s.findAborted))
+	stop, err := s.Bus.Handle(groupsCall.Route(WhenApplied(s, s.localGroups)), saveTailCall.Route(s.saveTail),
+		findAbortedCall.Route(s.findAborted))
 	if err == nil && s.Peers != nil {
 		s.closers = append(s.closers, stop)
 		stop, err = s.Peers.Serve(peer.GuestRead, s.serveRead)
@@ -182,7 +185,8 @@ func (s *Service) Connect(ctx context.Context, t messages.Target) (c Connection,
 	if c.Controller, err = kraft.NewController(t.Controllers, c.Settings.Controller); err != nil {
 		return c, err
 	}
-	if c.Cluster, err = kraft.NewCluster(ctx, c.Settings.Brokers, s.Log.With(zap.String(messages.FieldMirror, t.Mirror))); err != nil {
+	if c.Cluster, err = kraft.NewCluster(ctx, c.Settings.Brokers,
+		s.Log.With(zap.String(messages.FieldMirror, t.Mirror))); err != nil {
 		return c, err
 	}
 	c.Cluster.Guest = t.Guest.BrokerID
@@ -199,7 +203,9 @@ func (c Connection) Close() {
 
 // Hosts returns the running brokers that are not guests, ordered by ID.
 func Hosts(brokers map[int32]kraft.Broker) []kraft.Broker {
-	hosts := slices.DeleteFunc(slices.Collect(maps.Values(brokers)), func(b kraft.Broker) bool { return !b.Live() || b.Guest })
+	hosts := slices.DeleteFunc(slices.Collect(maps.Values(brokers)), func(b kraft.Broker) bool {
+		return !b.Live() || b.Guest
+	})
 	slices.SortFunc(hosts, func(a, b kraft.Broker) int { return cmp.Compare(a.BrokerID, b.BrokerID) })
 	return hosts
 }

@@ -134,7 +134,8 @@ func (t Tail) start() int64 {
 	return start
 }
 
-// isAbortedHere reports whether a batch of the target, below the point of divergence, belongs to a transaction in t.Aborted.
+// isAbortedHere reports whether a batch of the target, below the point of divergence, belongs to a transaction in
+// t.Aborted.
 func (t Tail) isAbortedHere(h batch.Header) bool {
 	first, ok := t.Aborted[h.ProducerID&^messages.ProducerMaskBits]
 	return ok && h.IsTransactional() && first <= h.BaseOffset && h.BaseOffset < t.DivergedAt
@@ -143,7 +144,9 @@ func (t Tail) isAbortedHere(h batch.Header) bool {
 // saveTail serves SaveTail on one node.
 func (s *Service) saveTail(ctx context.Context, req Tail) (struct{}, error) {
 	defer s.ReportRemovals(ctx) // before the audit learns that the logs have been compared
-	return struct{}{}, req.split(func(f *tailFilter, removal messages.Removal) error { return s.saveMissing(ctx, f, removal) })
+	return struct{}{}, req.split(func(f *tailFilter, removal messages.Removal) error {
+		return s.saveMissing(ctx, f, removal)
+	})
 }
 
 // split calls save for the batches that were once copied, and then for those that were not. They need separate
@@ -155,8 +158,13 @@ func (t Tail) split(save func(*tailFilter, messages.Removal) error) error {
 	copied.DivergedAt = 0
 	copied.Aborted = nil
 	if copied.From < copied.To {
-		const detail = "the target still had these records when its log was replaced; they had been copied, and were compacted or deleted since"
-		if err := save(copied, messages.Removal{Reason: messages.RemovalTargetRecopy, Principal: t.Principal, Detail: detail}); err != nil {
+		const detail = "the target still had these records when its log was replaced; " +
+			"they had been copied, and were compacted or deleted since"
+		if err := save(copied, messages.Removal{
+			Reason:    messages.RemovalTargetRecopy,
+			Principal: t.Principal,
+			Detail:    detail,
+		}); err != nil {
 			return err
 		}
 	}
@@ -229,7 +237,14 @@ func (s *Service) fetchTail(ctx context.Context, filter *tailFilter, log persist
 	tp := req.Host.TopicPartition
 	filter.read = func(offset int64) ([]byte, error) {
 		// The filter keeps the buffer, so it is not released.
-		batches, _, err := s.Read(ctx, ReadRequest{TopicPartition: tp, Offset: offset, End: req.LocalEnd, MaxBytes: tailFetchBytes, AtLeastOne: true, Reader: s.ReaderOf(tp)})
+		batches, _, err := s.Read(ctx, ReadRequest{
+			TopicPartition: tp,
+			Offset:         offset,
+			End:            req.LocalEnd,
+			MaxBytes:       tailFetchBytes,
+			AtLeastOne:     true,
+			Reader:         s.ReaderOf(tp),
+		})
 		return batches, err
 	}
 	for offset := req.start(); offset < req.To; {
@@ -329,10 +344,12 @@ func (f *tailFilter) has(theirs batch.Header, b []byte) (bool, error) {
 	switch {
 	case end != nil:
 		return false, nil //nolint:nilerr // the local log has no further batch
-	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) && (ours.BaseOffset > theirs.LastOffset() || (sameOrigin(ours, theirs) && wasCleaned(ours, theirs))):
+	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) &&
+		(ours.BaseOffset > theirs.LastOffset() || (sameOrigin(ours, theirs) && wasCleaned(ours, theirs))):
 		return true, nil
 	}
-	return sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes && ours.BaseTimestamp == theirs.BaseTimestamp &&
+	return sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes &&
+		ours.BaseTimestamp == theirs.BaseTimestamp &&
 		bytes.Equal(local[batch.HeaderSize:], b[batch.HeaderSize:]), nil
 }
 
@@ -347,5 +364,6 @@ func wasCleaned(a, b batch.Header) bool {
 // one, whose producer ID may have been rewritten.
 func sameOrigin(local, target batch.Header) bool {
 	return local.BaseOffset == target.BaseOffset && local.LastOffsetDelta == target.LastOffsetDelta &&
-		(local.ProducerID^target.ProducerID)&^messages.ProducerMaskBits == 0 && local.ProducerEpoch == target.ProducerEpoch && local.BaseSequence == target.BaseSequence
+		(local.ProducerID^target.ProducerID)&^messages.ProducerMaskBits == 0 &&
+		local.ProducerEpoch == target.ProducerEpoch && local.BaseSequence == target.BaseSequence
 }

@@ -21,5 +21,6 @@ func TestThrottleLimitsTheRateAndChangesAtOnce(t *testing.T) {
 	}
 	require.InEpsilon(t, 10_000_000, send(1_000_000, 1000), 0.03)
 	require.Equal(t, 1_000_000, send(1000, 1_000_000), "one large batch uses the allowance of 1000 seconds")
-	require.InEpsilon(t, 10_000_000, send(1_000_000, 1000), 0.03, "the debt of the lower throttle must not delay the higher one")
+	require.InEpsilon(t, 10_000_000, send(1_000_000, 1000), 0.03,
+		"the debt of the lower throttle must not delay the higher one")
 }

@@ -25,7 +25,8 @@ var (
 	ErrStopped = fmt.Errorf("the shard has stopped: %w", messages.ErrNotCoordinator)
 	// errLogAhead means that the log has records that the coordinator has not loaded, because an
 	// append that had timed out reached the log after all.
-	errLogAhead = fmt.Errorf("the log has records that the coordinator has not loaded: %w", messages.ErrCoordinatorLoading)
+	errLogAhead = fmt.Errorf("the log has records that the coordinator has not loaded: %w",
+		messages.ErrCoordinatorLoading)
 )
 
 // Events that [Lifecycle.Next] returns.

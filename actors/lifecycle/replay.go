@@ -33,7 +33,8 @@ func (e Env) ApplyRecords(raw []byte, apply func(batch.Record) error) error {
 			return err
 		}
 		if err := apply(rec); err != nil {
-			e.Log.Error("skipping an invalid record in the coordinator log", zap.Int64(messages.FieldOffset, rec.Offset), zap.Error(err))
+			e.Log.Error("skipping an invalid record in the coordinator log",
+				zap.Int64(messages.FieldOffset, rec.Offset), zap.Error(err))
 		}
 	}
 	return nil

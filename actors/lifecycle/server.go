@@ -80,9 +80,16 @@ type Server[Core, Req, Resp, Write any] struct {
 }
 
 // NewServer returns a server that begins to load when its actor starts.
-func NewServer[Core, Req, Resp, Write any](env Env, hooks ServerHooks[Core, Req, Resp, Write]) *Server[Core, Req, Resp, Write] {
+func NewServer[Core, Req, Resp, Write any](
+	env Env, hooks ServerHooks[Core, Req, Resp, Write],
+) *Server[Core, Req, Resp, Write] {
 	noTimer := func() bool { return false }
-	s := &Server[Core, Req, Resp, Write]{hooks: hooks, pending: map[int64]Pending[Req, Resp]{}, stopTick: noTimer, stopExpire: noTimer}
+	s := &Server[Core, Req, Resp, Write]{
+		hooks:      hooks,
+		pending:    map[int64]Pending[Req, Resp]{},
+		stopTick:   noTimer,
+		stopExpire: noTimer,
+	}
 	s.Lifecycle = NewLifecycle(env, Hooks[Core]{Replay: hooks.Replay, Unloaded: s.onUnloaded})
 	return s
 }
@@ -105,7 +112,8 @@ func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 		s.ReloadIfStale(c)
 		err := s.CheckAvailable()
 		if err == nil && len(s.pending) >= pendingMax {
-			err = s.set.shardError(s.Number, fmt.Errorf("%d requests are pending: %w", len(s.pending), messages.ErrCoordinatorNotAvailable))
+			err = s.set.shardError(s.Number,
+				fmt.Errorf("%d requests are pending: %w", len(s.pending), messages.ErrCoordinatorNotAvailable))
 		}
 		if err == nil {
 			err = s.chargeRequest(c, m.Request)

@@ -90,7 +90,8 @@ func (s *supervisor) apply(c actor.Context, image *metadata.Image) {
 func (s *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
 	local, err := s.set.config.Replica(messages.TopicPartition{Topic: t.Name, Partition: n})
 	if err != nil {
-		s.set.config.Log.Error("cannot start coordinator shard: its replica is unavailable", zap.String(messages.FieldTopic, t.Name), zap.Int32("shard", n), zap.Error(err))
+		s.set.config.Log.Error("cannot start coordinator shard: its replica is unavailable",
+			zap.String(messages.FieldTopic, t.Name), zap.Int32("shard", n), zap.Error(err))
 		return false
 	}
 	a, known := s.assigned[n]

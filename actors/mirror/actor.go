@@ -36,7 +36,9 @@ type Host interface {
 	// Bump sends BumpLeaderEpochs over the bus and returns one error per bump.
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
 	// States reads the stored states of partitions of a mirror.
-	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
+	States(
+		ctx context.Context, mirror string, tps []messages.TopicPartition,
+	) (map[messages.TopicPartition]messages.PartitionState, error)
 }
 
 // Listener notifies a mirror's local partitions of events. Its methods must not block.
@@ -138,12 +140,13 @@ type mirrorActor struct {
 	refreshNext  []*actor.PID
 	lastRefresh  time.Time
 	lastError    error
-	wrongCluster bool               // the source's cluster id is not the expected one
-	suspects     map[string]suspect // topics that refreshes must check for deletion, recreation or a mirror loop on the source
-	timerEpoch   int64
-	stopTimer    func() bool
-	lookupWait   []*actor.PID
-	lookupNext   []*actor.PID
+	wrongCluster bool // the source's cluster id is not the expected one
+	// Topics that refreshes must check for deletion, recreation or a mirror loop on the source.
+	suspects   map[string]suspect
+	timerEpoch int64
+	stopTimer  func() bool
+	lookupWait []*actor.PID
+	lookupNext []*actor.PID
 	// oneWay is true while the source is known not to support KIP-1279. The actor logs only the change
 	// to true.
 	oneWay    bool

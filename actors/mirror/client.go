@@ -134,7 +134,9 @@ func (cli Client) Source(ctx context.Context, mirror string) (*fetch.Source, err
 
 // CommonPrefix compares the local log with the source's to find how far they have the same records.
 // It calls [fetch.Source.CommonPrefix] on the mirror's connection.
-func (cli Client) CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error) {
+func (cli Client) CommonPrefix(
+	ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64,
+) (fetch.Prefix, error) {
 	source, err := cli.Source(ctx, mirror)
 	if err != nil {
 		return fetch.Prefix{}, err
@@ -160,7 +162,8 @@ func (cli Client) SourceEpoch(ctx context.Context, mirror string, tp messages.To
 		return messages.NoEpoch, view.noLeaderError(tp)
 	}
 	if t := cli.Image().Topic(tp.Topic); t != nil && !t.IsCopyOf(id) {
-		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s", fetch.ErrTopicRecreated, id, t.SourceID())
+		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s",
+			fetch.ErrTopicRecreated, id, t.SourceID())
 	}
 	return leader.Epoch, nil
 }

@@ -62,8 +62,9 @@ func (s *syncer) noteDifferences(read map[string]fetch.TopicConfigs) {
 	for _, differences := range slices.Sorted(maps.Keys(topics)) {
 		text := "configs that are not copied would differ " + where + " after a failover"
 		notes = append(notes, protection.Finding{
-			Kind: protection.KindConfigsDiffer, Topics: topics[differences], Text: text + ": " + differences, GenericText: text,
-			Fix: "If the applications depend on the source's value, set it " + remedy + ".",
+			Kind: protection.KindConfigsDiffer, Topics: topics[differences], Text: text + ": " + differences,
+			GenericText: text,
+			Fix:         "If the applications depend on the source's value, set it " + remedy + ".",
 		})
 	}
 	s.Findings.Set(string(protection.KindConfigsDiffer), notes[:min(len(notes), differenceNotesMax)]...)

@@ -91,7 +91,14 @@ func (m *mirrorActor) connect(c actor.Context) {
 	current := m.currentConfig()
 	seeds := fetch.NewSeeds(current)
 	h.seeds.Store(seeds)
-	config := fetch.SourceConfig{Source: conn.config, Mirror: m.name, Node: m.Node, RequestTimeout: m.Settings().RequestTimeout, Log: m.baseLog, Seeds: seeds}
+	config := fetch.SourceConfig{
+		Source:         conn.config,
+		Mirror:         m.name,
+		Node:           m.Node,
+		RequestTimeout: m.Settings().RequestTimeout,
+		Log:            m.baseLog,
+		Seeds:          seeds,
+	}
 	conn.source = conn.open(m.ctx, config)
 	conn.syncSource = conn.open(m.ctx, config)
 	groupSource := conn.open(m.ctx, config)
@@ -101,7 +108,8 @@ func (m *mirrorActor) connect(c actor.Context) {
 	root := c.ActorSystem().Root
 	self := c.Self()
 	rounds := &observer{
-		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, config: current, connErr: conn.err, view: &h.view, results: &h.shared.Results,
+		Config: m.Config, roundState: h.rounds, mirror: m.name, source: roundSource, config: current, connErr: conn.err,
+		view: &h.view, results: &h.shared.Results,
 		address: address,
 		refresh: func() { root.Send(self, mirrorRefreshNow{reason: "round"}) },
 	}
@@ -111,7 +119,8 @@ func (m *mirrorActor) connect(c actor.Context) {
 	m.workers.Go(func() { rounds.run(ctx) })
 	m.workers.Go(func() { h.gate.Run(ctx) })
 	if conn.err != nil {
-		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(conn.err))
+		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry",
+			zap.Error(conn.err))
 		return
 	}
 	node := m.Config

@@ -44,10 +44,11 @@ type fetchTarget struct {
 
 // assignment ties a partition to a fetcher.
 type assignment struct {
-	target   fetchTarget
-	child    *fetcherChild
-	state    assignmentState
-	number   int64        // number of the latest Add or Remove sent to the fetcher; responses to earlier ones are ignored
+	target fetchTarget
+	child  *fetcherChild
+	state  assignmentState
+	// Number of the latest Add or Remove sent to the fetcher; responses to earlier ones are ignored.
+	number   int64
 	next     *fetchTarget // where to fetch from once the partition has left its current fetcher, or nil
 	removers []*actor.PID // callers waiting for the partition to be removed from its fetcher
 	// regressedSince is when the source first reported a lower leader epoch than the fetcher uses.
@@ -211,7 +212,8 @@ func (f *fetcherPool) fetcherFor(c actor.Context, tp messages.TopicPartition, le
 	key := fetcher.Key{Broker: leader.ID, Number: messages.FetcherNumber(tp, max(1, f.settings().Fetchers))}
 	child := f.fetchers[key]
 	if child != nil && child.address != leader.Address() {
-		f.log.Info("source broker address changed, restarting its fetcher", zap.Stringer("fetcher", key), zap.String("new_address", leader.Address()))
+		f.log.Info("source broker address changed, restarting its fetcher", zap.Stringer("fetcher", key),
+			zap.String("new_address", leader.Address()))
 		moved := leader
 		f.moveFetcherToNewAddress(c, child, &moved)
 		child = nil
@@ -281,7 +283,8 @@ func (f *fetcherPool) onFetcherStopped(c actor.Context, id int64) {
 		return
 	}
 	if !child.retired {
-		f.log.Error("fetcher failed, reassigning its partitions", zap.Stringer("fetcher", child.key), zap.Int("partitions", child.count))
+		f.log.Error("fetcher failed, reassigning its partitions", zap.Stringer("fetcher", child.key),
+			zap.Int("partitions", child.count))
 		f.retireFetcher(c, child, true)
 	}
 	delete(f.children, id)
@@ -333,7 +336,8 @@ func (f *fetcherPool) rebalanceFetchers(c actor.Context, view *SourceView) {
 		}
 	}
 	if len(moves) > 0 {
-		f.log.Info("reassigning partitions to fetchers", zap.Int("partitions", len(moves)), zap.Int32("fetchers_per_broker", n))
+		f.log.Info("reassigning partitions to fetchers", zap.Int("partitions", len(moves)),
+			zap.Int32("fetchers_per_broker", n))
 	}
 	for _, w := range moves {
 		f.assignToFetcher(c, w)

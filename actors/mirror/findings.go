@@ -55,7 +55,8 @@ func (h *mirrorHandle) checked(local source.Local) Checked {
 	topics, pending := local.Findings(h.rounds.listing.Load(), view.checked())
 	c := Checked{
 		Topics: inspected.Findings(local, topics), Pending: h.shared.Results.Pending(),
-		Others: slices.Concat(h.shared.Findings.List(), inspected.OtherFindings(local), h.access.Findings(local.Image, local.Mirror), h.shared.Results.Findings()),
+		Others: slices.Concat(h.shared.Findings.List(), inspected.OtherFindings(local),
+			h.access.Findings(local.Image, local.Mirror), h.shared.Results.Findings()),
 	}
 	c.Others = append(c.Others, findDeadBootstrap(h.seeds.Load())...)
 	if pending || !inspected.Covers(local) {
@@ -71,8 +72,8 @@ func (h *mirrorHandle) checked(local source.Local) Checked {
 // passPoll is how often CheckNow polls for the end of the checks that it has started.
 const passPoll = 20 * time.Millisecond
 
-// CheckNow runs the checks of a mirror if this node coordinates it, and waits for their results. It returns nil at once if
-// the source cannot be read, because the report says that. The error is that of ctx.
+// CheckNow runs the checks of a mirror if this node coordinates it, and waits for their results. It returns nil at once
+// if the source cannot be read, because the report says that. The error is that of ctx.
 func (ms *Manager) CheckNow(ctx context.Context, mirror string) error {
 	h := ms.findHandle(mirror)
 	if h == nil || !ms.config.Host.Coordinates(mirror) {

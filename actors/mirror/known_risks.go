@@ -1,7 +1,7 @@
 package mirror
 
-// This file stores the risks that the checks have found. A disaster can take the source and the mirror's coordinator at once,
-// and the failover must still name the topics and users that were missing.
+// This file stores the risks that the checks have found. A disaster can take the source and the mirror's coordinator at
+// once, and the failover must still name the topics and users that were missing.
 
 import (
 	"context"
@@ -32,7 +32,8 @@ func (s *syncer) storeRisks(ctx context.Context, h *mirrorHandle) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, outageWriteTimeout, messages.ErrTimedOut)
 	defer cancel()
-	if err := s.Host.Submit(ctx, s.Who, messages.UpdateMirrorState{Mirror: s.Mirror, Risks: &messages.KnownRisks{Items: risks}}).Failure(); err != nil {
+	if err := s.Host.Submit(ctx, s.Who,
+		messages.UpdateMirrorState{Mirror: s.Mirror, Risks: &messages.KnownRisks{Items: risks}}).Failure(); err != nil {
 		s.Log.Debug("cannot store the mirror's risks; the next sync tries again", zap.Error(err))
 	}
 }
@@ -54,7 +55,13 @@ func knownRisks(findings []protection.Finding) (risks []messages.KnownRisk) {
 			continue
 		}
 		room -= len(f.Text) + len(f.GenericText)
-		r := messages.KnownRisk{Kind: string(f.Kind), Text: f.Text, GenericText: f.GenericText, Topics: fit(f.Topics), Groups: fit(f.Groups)}
+		r := messages.KnownRisk{
+			Kind:        string(f.Kind),
+			Text:        f.Text,
+			GenericText: f.GenericText,
+			Topics:      fit(f.Topics),
+			Groups:      fit(f.Groups),
+		}
 		if more := len(f.Topics) + len(f.Groups) - len(r.Topics) - len(r.Groups); more > 0 {
 			r.Text += fmt.Sprintf("; this concerns %d more", more)
 		}
@@ -63,7 +70,8 @@ func knownRisks(findings []protection.Finding) (risks []messages.KnownRisk) {
 	return risks
 }
 
-// earlierRisks returns the stored risks of the kinds that current lacks, without the topics that have since been stopped or excluded.
+// earlierRisks returns the stored risks of the kinds that current lacks, without the topics that have since been
+// stopped or excluded.
 func earlierRisks(local source.Local, current []protection.Finding) (found []protection.Finding) {
 	const remark = " (as of the last check)"
 	isWanted := func(name string) bool {
@@ -79,7 +87,9 @@ func earlierRisks(local source.Local, current []protection.Finding) (found []pro
 			f.GenericText = r.GenericText + remark
 		}
 		f.Topics = slices.DeleteFunc(slices.Clone(r.Topics), func(name string) bool { return !isWanted(name) })
-		superseded := slices.ContainsFunc(current, func(c protection.Finding) bool { return c.Kind == f.Kind && c.Risk })
+		superseded := slices.ContainsFunc(current, func(c protection.Finding) bool {
+			return c.Kind == f.Kind && c.Risk
+		})
 		if !superseded && (len(f.Topics) > 0 || len(r.Topics) == 0) {
 			found = append(found, f)
 		}

@@ -57,7 +57,8 @@ func findDeadBootstrap(seeds *fetch.Seeds) []protection.Finding {
 	return []protection.Finding{{
 		Kind: protection.KindBootstrapDead,
 		Text: fmt.Sprintf("no address in %s responds, so the mirror uses the brokers that it has learned, such as %s; "+
-			"set it to live brokers with kagami mirror alter, because changing a security setting makes the mirror forget them (%.300v)",
+			"set it to live brokers with kagami mirror alter, because changing a security setting makes the mirror "+
+			"forget them (%.300v)",
 			config.BootstrapServers, broker, silence),
 	}}
 }
@@ -86,8 +87,13 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 			return
 		}
 	}
-	change := messages.ConfigChange{Name: config.MirrorSourceBrokers, Op: messages.ConfigSet, Value: new(strings.Join(live, ","))}
-	r.submit(ctx, "store the source's brokers", messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
-		Type: messages.ResourceClusterMirror, Name: r.mirror, Changes: []messages.ConfigChange{change},
-	}}})
+	change := messages.ConfigChange{
+		Name:  config.MirrorSourceBrokers,
+		Op:    messages.ConfigSet,
+		Value: new(strings.Join(live, ",")),
+	}
+	r.submit(ctx, "store the source's brokers", messages.AlterConfigs{Internal: true, Expect: r.connection,
+		Resources: []messages.ResourceChange{{
+			Type: messages.ResourceClusterMirror, Name: r.mirror, Changes: []messages.ConfigChange{change},
+		}}})
 }

@@ -93,7 +93,9 @@ func (w *startWatch) run(ctx context.Context, c clock.Clock) {
 			t := image.TopicByID(key.TopicID)
 			return t == nil || t.CreatedAt != key.CreatedAt || !t.IsMirrored()
 		})
-		topics := slices.DeleteFunc(run.HealthyActiveTopics(), func(t *metadata.Topic) bool { return w.checkers[t.Key(0)] == nil })
+		topics := slices.DeleteFunc(run.HealthyActiveTopics(), func(t *metadata.Topic) bool {
+			return w.checkers[t.Key(0)] == nil
+		})
 		if err := w.check(ctx, run, topics); err != nil && ctx.Err() == nil {
 			run.Log.Debug("cannot compare all log starts with the source's; retrying", zap.Error(err))
 		}
@@ -119,7 +121,9 @@ func (w *startWatch) check(ctx context.Context, run *syncrun.Run, topics []*meta
 	}
 	reading, cancel := context.WithTimeoutCause(ctx, startsTimeout, messages.ErrTimedOut)
 	defer cancel()
-	suspects := slices.DeleteFunc(slices.Clone(topics), func(t *metadata.Topic) bool { return len(inputs[t.Name].Suspects) == 0 })
+	suspects := slices.DeleteFunc(slices.Clone(topics), func(t *metadata.Topic) bool {
+		return len(inputs[t.Name].Suspects) == 0
+	})
 	starts, err := readSourceStarts(reading, run, suspects)
 	if err != nil {
 		return err
@@ -179,7 +183,9 @@ func sourceReader(ctx context.Context, source *fetch.Source, topic string) logst
 }
 
 // storeStartChecks stores the results that have changed.
-func storeStartChecks(ctx context.Context, run *syncrun.Run, topics []*metadata.Topic, results []messages.LogStartCheck) (err error) {
+func storeStartChecks(
+	ctx context.Context, run *syncrun.Run, topics []*metadata.Topic, results []messages.LogStartCheck,
+) (err error) {
 	var updates []messages.StartUpdate
 	for i, t := range topics {
 		now := results[i]

@@ -30,7 +30,8 @@ func (l *loginTest) repeat(ctx context.Context) {
 	}
 }
 
-// run replaces the finding, unless the result says nothing about the login. It does nothing on a node that is not the coordinator.
+// run replaces the finding, unless the result says nothing about the login. It does nothing on a node that is not the
+// coordinator.
 func (l *loginTest) run(ctx context.Context) {
 	view := l.handle.view.Load()
 	if l.source.Source.Auth.Protocol == "PLAINTEXT" || view == nil || !l.Host.Coordinates(l.source.Mirror) {
@@ -52,7 +53,8 @@ func (l *loginTest) run(ctx context.Context) {
 		case failures == confirmations:
 			l.handle.shared.Findings.Set(string(protection.KindLoginFails), protection.Finding{
 				Kind: protection.KindLoginFails, Risk: true,
-				Text: fmt.Sprintf("new connections to the source fail, so mirroring stops when the present ones close: %.500v", err),
+				Text: fmt.Sprintf("new connections to the source fail, so mirroring stops when the present ones "+
+					"close: %.500v", err),
 			})
 			return
 		}

@@ -47,9 +47,10 @@ type Manager struct {
 	config   Config
 	listener Listener
 	pid      *actor.PID
-	handles  sync.Map                       // mirror name -> *mirrorHandle
-	newest   atomic.Pointer[metadata.Image] // latest cluster metadata, from which a restarted supervisor recreates the mirror actors
-	failures atomic.Int64                   // number of failed source metadata refreshes
+	handles  sync.Map // mirror name -> *mirrorHandle
+	// Latest cluster metadata, from which a restarted supervisor recreates the mirror actors.
+	newest   atomic.Pointer[metadata.Image]
+	failures atomic.Int64 // number of failed source metadata refreshes
 	syncs    syncrun.Counts
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
@@ -126,7 +127,13 @@ func (ms *Manager) Fetchers(mirror string) []string {
 }
 
 func (ms *Manager) newShared(mirror string) *syncrun.Shared {
-	return &syncrun.Shared{Mirror: mirror, Node: ms.config.Node, Host: ms.config.Host, Clock: ms.config.Clock, Counts: &ms.syncs}
+	return &syncrun.Shared{
+		Mirror: mirror,
+		Node:   ms.config.Node,
+		Host:   ms.config.Host,
+		Clock:  ms.config.Clock,
+		Counts: &ms.syncs,
+	}
 }
 
 func (ms *Manager) findHandle(name string) *mirrorHandle {

@@ -230,7 +230,9 @@ func (o *observer) cover(ctx context.Context, all bool) {
 }
 
 // askLeaders sends each node its partitions. The result lacks those for which no answer arrived in time.
-func (o *observer) askLeaders(ctx context.Context, byLeader map[messages.NodeID][]source.ObservedPartition) map[messages.TopicPartition]source.CoveredPartition {
+func (o *observer) askLeaders(
+	ctx context.Context, byLeader map[messages.NodeID][]source.ObservedPartition,
+) map[messages.TopicPartition]source.CoveredPartition {
 	ctx, cancel := context.WithTimeoutCause(ctx, leaderPatience, messages.ErrTimedOut)
 	defer cancel()
 	results := make(chan map[messages.TopicPartition]source.CoveredPartition, len(byLeader))
@@ -239,7 +241,11 @@ func (o *observer) askLeaders(ctx context.Context, byLeader map[messages.NodeID]
 			answers := make(map[messages.TopicPartition]source.CoveredPartition, len(led))
 			for part := range slices.Chunk(led, coverChunk) {
 				// After an error the partitions stay uncovered, which their window shows.
-				response, _ := o.Cover(ctx, node, CoverRequest{Mirror: o.mirror, SentAt: o.Clock.Now().UnixMilli(), Partitions: part})
+				response, _ := o.Cover(ctx, node, CoverRequest{
+					Mirror:     o.mirror,
+					SentAt:     o.Clock.Now().UnixMilli(),
+					Partitions: part,
+				})
 				for i, answer := range response[:min(len(response), len(part))] {
 					if answer != nil {
 						answers[part[i].TopicPartition] = *answer
@@ -275,7 +281,8 @@ func (o *observer) storeOutage(ctx context.Context, storing chan struct{}) {
 		who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", o.Node), ClientID: "mirror-" + o.mirror}
 		err := o.Host.Submit(limited, who, messages.UpdateMirrorState{Mirror: o.mirror, Outage: &outage}).Failure()
 		if err != nil && ctx.Err() == nil {
-			o.Log.Warn("cannot record that the source was lost or regained; this will be retried", zap.String(messages.FieldMirror, o.mirror), zap.Error(err))
+			o.Log.Warn("cannot record that the source was lost or regained; this will be retried",
+				zap.String(messages.FieldMirror, o.mirror), zap.Error(err))
 		}
 	}()
 }

@@ -62,7 +62,9 @@ func (h *mirrorHandle) receivedBytes() (sum int64) {
 //
 // It does not wait for partitions that hold the offsets back. The topics in newer take those
 // offsets regardless, even if the source is down.
-func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, newer messages.NewerOffsets) (*pb.SyncedOffsets, error) {
+func (ms *Manager) SyncOffsets(
+	ctx context.Context, mirror string, newer messages.NewerOffsets,
+) (*pb.SyncedOffsets, error) {
 	h, err := ms.findCoordinated(mirror)
 	if err != nil {
 		return nil, err
@@ -88,7 +90,11 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string, newer message
 	out := &pb.SyncedOffsets{}
 	for _, t := range ms.config.Host.Image().TopicsOfMirror(mirror) {
 		if began, ok := h.offsets.TopicSyncedAt(t); ok {
-			out.Topics = append(out.Topics, &pb.SyncedTopic{Topic: t.Name, AgeMillis: ms.config.Clock.Now().Sub(began).Milliseconds(), Final: !began.Before(requested)})
+			out.Topics = append(out.Topics, &pb.SyncedTopic{
+				Topic:     t.Name,
+				AgeMillis: ms.config.Clock.Now().Sub(began).Milliseconds(),
+				Final:     !began.Before(requested),
+			})
 		}
 	}
 	return out, nil
@@ -103,9 +109,12 @@ func (ms *Manager) findCoordinated(mirror string) (*mirrorHandle, error) {
 }
 
 // CommitFinalOffsets calls [groupsync.CommitFinal] for a mirror.
-func (ms *Manager) CommitFinalOffsets(ctx context.Context, mirror string, commits []*pb.GroupOffsets) (missed []string, _ error) {
+func (ms *Manager) CommitFinalOffsets(
+	ctx context.Context, mirror string, commits []*pb.GroupOffsets,
+) (missed []string, _ error) {
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", ms.config.Node), ClientID: "mirror-" + mirror}
-	return groupsync.CommitFinal(ctx, syncrun.Run{Shared: ms.newShared(mirror), Who: who, Log: ms.config.Log}, ms.config.Bus, commits)
+	return groupsync.CommitFinal(ctx, syncrun.Run{Shared: ms.newShared(mirror), Who: who, Log: ms.config.Log},
+		ms.config.Bus, commits)
 }
 
 // OffsetSyncAges returns the time since the last group offset sync without errors, for each mirror
@@ -119,7 +128,9 @@ func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 			continue
 		}
 		began, ok := h.offsets.SyncedAt()
-		if ok && slices.ContainsFunc(image.TopicsOfMirror(mi.Name), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped }) {
+		if ok && slices.ContainsFunc(image.TopicsOfMirror(mi.Name), func(t *metadata.Topic) bool {
+			return t.Desired != messages.DesiredStopped
+		}) {
 			out[mi.Name] = ms.config.Clock.Now().Sub(began)
 		}
 	}

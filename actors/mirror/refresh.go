@@ -53,15 +53,22 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	cluster, confirmed, err := r.source.Survey(ctx, local.Names(r.listing))
 	if err != nil {
-		if r.previous == nil || r.previous.LeftOut == nil { // A failover must report this even if the source was never seen.
+		// A failover must report this even if the source was never seen.
+		if r.previous == nil || r.previous.LeftOut == nil {
 			r.findLeftOut(ctx, image, &SourceView{})
 		}
 		return refreshResult{err: err}
 	}
-	if wrongCluster, err := r.checkClusterID(ctx, image.Mirror(r.mirror), cluster.ID, image.ClusterID()); wrongCluster != nil || err != nil {
+	if wrongCluster, err := r.checkClusterID(ctx, image.Mirror(r.mirror), cluster.ID,
+		image.ClusterID()); wrongCluster != nil || err != nil {
 		return refreshResult{wrongCluster: wrongCluster, err: err}
 	}
-	in := source.Described{ClusterID: cluster.ID, Topics: cluster.Topics, Confirmed: confirmed, Coordinator: r.host.Coordinates(r.mirror)}
+	in := source.Described{
+		ClusterID:   cluster.ID,
+		Topics:      cluster.Topics,
+		Confirmed:   confirmed,
+		Coordinator: r.host.Coordinates(r.mirror),
+	}
 	if in.Coordinator && r.listing != nil && r.listing.ClusterID == cluster.ID {
 		in.Listing = r.listing
 	}
@@ -82,9 +89,12 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		view.kind = r.findKind(ctx, view.Brokers)
 		outcome.Reversed, view.failbackMirror = r.findReversed(ctx, local.MayBeReversed(in, plan))
 		view.checks = local.Check(in, plan, outcome, after, r.previous.checked())
-		if conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool { return outcome.Reversed[name] }); len(conflicts) > 0 {
+		if conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool {
+			return outcome.Reversed[name]
+		}); len(conflicts) > 0 {
 			r.log.Warn("source topics are not mirrored because local topics have the same names",
-				zap.Int("count", len(conflicts)), zap.Strings("topics", conflicts[:min(len(conflicts), cycleNamesShown)]))
+				zap.Int("count", len(conflicts)),
+				zap.Strings("topics", conflicts[:min(len(conflicts), cycleNamesShown)]))
 		}
 	}
 	result := refreshResult{view: view, faults: plan.Faults, healthy: plan.Healthy}
@@ -157,11 +167,13 @@ func checkSourceIdentity(mirror, known, id, own string) error {
 	case id == "":
 		return nil // the source does not report a cluster id
 	case id == own:
-		return fmt.Errorf("%w: the source of mirror %s is this cluster itself (%s): set bootstrap.servers to another cluster", fetch.ErrMirrorLoop, mirror, id)
+		return fmt.Errorf("%w: the source of mirror %s is this cluster itself (%s): "+
+			"set bootstrap.servers to another cluster", fetch.ErrMirrorLoop, mirror, id)
 	case known == "", known == id:
 		return nil
 	}
-	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s", fetch.ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
+	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s",
+		fetch.ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
 }
 
 // checkClusterID verifies the source's cluster id and stores it when it is first seen. It returns
@@ -174,10 +186,11 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	// The operator may be pointing the mirror at another source at the same time. Expect makes the
 	// controller reject this write if the connection settings have changed, so that the old
 	// source's cluster id is not stored for the new source.
-	out := r.host.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
-		Type: messages.ResourceClusterMirror, Name: r.mirror,
-		Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
-	}}})
+	out := r.host.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection,
+		Resources: []messages.ResourceChange{{
+			Type: messages.ResourceClusterMirror, Name: r.mirror,
+			Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
+		}}})
 	switch err := out.Failure(); {
 	case errors.Is(err, messages.ErrSettingsChanged):
 		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", fetch.ErrWrongCluster, err)
@@ -203,16 +216,26 @@ func (r refresher) logFailure(what string, err error) {
 
 func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome source.Outcome) {
 	for part := range syncrun.Chunks(plan.Identified, configChunkSize, nil) {
-		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
+		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)),
+			topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
 		r.submit(ctx, "store source topic ids", messages.UpdateTopicStarts{Topics: part})
 	}
 	for part := range syncrun.Chunks(plan.Removed, cycleTopicsMax, nil) {
-		r.log.Info("moving ephemeral topics that the source has deleted to the quarantine", zap.Int("count", len(part)), topicsField(part, topicName))
-		r.submit(ctx, "remove ephemeral topics", messages.QuarantineTopics{Mirror: r.mirror, Topics: part, AtMillis: r.clock.Now().UnixMilli()})
+		r.log.Info("moving ephemeral topics that the source has deleted to the quarantine", zap.Int("count", len(part)),
+			topicsField(part, topicName))
+		r.submit(ctx, "remove ephemeral topics", messages.QuarantineTopics{
+			Mirror:   r.mirror,
+			Topics:   part,
+			AtMillis: r.clock.Now().UnixMilli(),
+		})
 	}
-	for part := range syncrun.Chunks(plan.Grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
-		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
-		outcome.GrowRefused = cmp.Or(r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true}), outcome.GrowRefused)
+	for part := range syncrun.Chunks(plan.Grow, cycleTopicsMax, func(t messages.PartitionCount) int {
+		return int(t.Count)
+	}) {
+		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)),
+			topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
+		outcome.GrowRefused = cmp.Or(r.submit(ctx, "add partitions",
+			messages.CreatePartitions{Topics: part, Mirror: true}), outcome.GrowRefused)
 	}
 	for part := range syncrun.Chunks(plan.Bumps, cycleBumpsMax, nil) {
 		actors.FaultPoint("mirror", "bump", "before")
@@ -221,9 +244,13 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
 	startable := r.withoutLoops(ctx, plan.Discovered, &outcome)
-	for part := range syncrun.Chunks(startable, cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
-		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
-		outcome.StartRefused = cmp.Or(r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), outcome.StartRefused)
+	for part := range syncrun.Chunks(startable, cycleTopicsMax, func(t messages.MirrorTopic) int {
+		return int(t.NumPartitions)
+	}) {
+		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)),
+			topicsField(part, topicName))
+		outcome.StartRefused = cmp.Or(r.submit(ctx, "start discovered topics",
+			messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), outcome.StartRefused)
 	}
 	return outcome
 }
@@ -241,7 +268,9 @@ func topicsField[T any](items []T, name func(T) string) zap.Field {
 
 // withoutLoops drops the topics that the source mirrors from this cluster, since mirroring them here
 // would form a loop, and its copies of deleted topics. It notes both in outcome.
-func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic, outcome *source.Outcome) (out []messages.MirrorTopic) {
+func (r refresher) withoutLoops(
+	ctx context.Context, topics []messages.MirrorTopic, outcome *source.Outcome,
+) (out []messages.MirrorTopic) {
 	if len(topics) == 0 {
 		return nil
 	}
@@ -259,7 +288,8 @@ func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTop
 			continue
 		}
 		if err := mirrors.CheckLoop(t.Name); err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
-			r.log.Warn("skipping a discovered topic that failed the mirror loop check", zap.String(messages.FieldTopic, t.Name), zap.Error(err))
+			r.log.Warn("skipping a discovered topic that failed the mirror loop check",
+				zap.String(messages.FieldTopic, t.Name), zap.Error(err))
 			if errors.Is(err, fetch.ErrMirrorLoop) {
 				outcome.StartRefused = source.LoopText
 			}

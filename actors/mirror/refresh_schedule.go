@@ -57,7 +57,8 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 	cycle := m.cycle
 	ctx := m.conn.ctx
 	m.workers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
+		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout,
+			fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
 		begun := r.clock.Now()
 		result := r.run(ctx)
@@ -68,18 +69,25 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 
 func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
-		mirror: m.name, source: m.conn.source, host: m.Host, clock: m.Clock, connection: m.conn.configs, config: m.conn.config,
-		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.handle.shared.Findings, previous: m.handle.view.Load(),
-		listing: m.handle.rounds.listing.Load(),
-		who:     m.requester(),
+		mirror: m.name, source: m.conn.source, host: m.Host, clock: m.Clock, connection: m.conn.configs,
+		config: m.conn.config,
+		log:    m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.handle.shared.Findings,
+		previous: m.handle.view.Load(),
+		listing:  m.handle.rounds.listing.Load(),
+		who:      m.requester(),
 	}
 }
 
 func (m *mirrorActor) requester() messages.Requester {
-	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.Node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.Clock.Now().UnixMilli())}
+	return messages.Requester{
+		Principal: fmt.Sprintf("User:node-%d", m.Node),
+		ClientID:  "mirror-" + m.name,
+		RequestID: fmt.Sprintf("refresh-%d", m.Clock.Now().UnixMilli()),
+	}
 }
 
-// scheduleRefresh sets the timer of the periodic refresh. The sync follows a refresh, so one on demand must not postpone it.
+// scheduleRefresh sets the timer of the periodic refresh. The sync follows a refresh, so one on demand must not
+// postpone it.
 func (m *mirrorActor) scheduleRefresh(c actor.Context) {
 	wait := m.Settings().Refresh
 	if untilSync := m.syncBegun.Add(wait).Sub(m.Clock.Now()); untilSync > 0 {
@@ -110,8 +118,10 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 		return
 	}
 	r := done.result
-	if old := m.handle.view.Load(); old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != "" && old.ClusterID != r.view.ClusterID {
-		m.log.Info("an operator accepted another source cluster, reconnecting", zap.String("source_cluster_id", r.view.ClusterID))
+	if old := m.handle.view.Load(); old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != "" &&
+		old.ClusterID != r.view.ClusterID {
+		m.log.Info("an operator accepted another source cluster, reconnecting",
+			zap.String("source_cluster_id", r.view.ClusterID))
 		m.reconnect(c) // the fetchers expect the previous cluster id
 		m.refresh(c, "source changed")
 		return
@@ -123,7 +133,8 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 	switch {
 	case r.wrongCluster != nil:
 		m.wrongCluster, m.lastError = true, r.wrongCluster
-		m.log.Error("the source address belongs to an unexpected cluster, mirroring is suspended", zap.Error(r.wrongCluster))
+		m.log.Error("the source address belongs to an unexpected cluster, mirroring is suspended",
+			zap.Error(r.wrongCluster))
 		m.listener.SourceChanged(m.name, r.wrongCluster.Error())
 		m.replyRefresh(c, refreshResponse{err: m.lastError})
 	case r.err != nil:
@@ -185,7 +196,8 @@ func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
 	host := m.Host
 	name := m.name
 	m.workers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
+		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout,
+			fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
 		mirrors, err := sourceMirrors(ctx, source, host, name)
 		root.Send(self, sourceMirrorsDone{connection: connection, mirrors: mirrors, err: err})
@@ -201,7 +213,8 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name st
 	}
 	image := host.Image()
 	if mi := image.Mirror(name); mi != nil {
-		if err := checkSourceIdentity(name, mi.Configs[config.MirrorSourceClusterID], id, image.ClusterID()); err != nil {
+		if err := checkSourceIdentity(name, mi.Configs[config.MirrorSourceClusterID], id,
+			image.ClusterID()); err != nil {
 			return fetch.Mirrors{}, err
 		}
 	}

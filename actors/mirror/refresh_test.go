@@ -32,7 +32,9 @@ func (h clusterHost) Submit(ctx context.Context, who messages.Requester, cmd mes
 func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 	c := mirrortest.NewCluster(t, "m")
 	configs := func() map[string]string { return c.Image().Mirror("m").Configs }
-	r := refresher{mirror: "m", host: clusterHost{cluster: c}, connection: actors.ConnectionConfigs(configs()), log: zap.NewNop()}
+	r := refresher{
+		mirror: "m", host: clusterHost{cluster: c}, connection: actors.ConnectionConfigs(configs()), log: zap.NewNop(),
+	}
 	learn := func(id string) error {
 		_, err := r.checkClusterID(t.Context(), c.Image().Mirror("m"), id, "dest")
 		return err
@@ -40,7 +42,11 @@ func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 	require.NoError(t, learn("source"))
 	require.Equal(t, "source", configs()[config.MirrorSourceClusterID])
 
-	c.MustSubmit(messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: mirrortest.SetBootstrap("other:9092")}}})
+	c.MustSubmit(messages.AlterConfigs{
+		Resources: []messages.ResourceChange{{
+			Type: messages.ResourceClusterMirror, Name: "m", Changes: mirrortest.SetBootstrap("other:9092"),
+		}},
+	})
 	require.Empty(t, configs()[config.MirrorSourceClusterID])
 	require.ErrorIs(t, learn("source"), messages.ErrSettingsChanged)
 	require.Empty(t, configs()[config.MirrorSourceClusterID])
@@ -51,7 +57,9 @@ func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 }
 
 func TestLoopIsNotClearedWhileSourceIsUnreachable(t *testing.T) {
-	r := refresher{mirror: "m", host: clusterHost{cluster: mirrortest.NewCluster(t, "m")}, log: zap.NewNop(), loops: []string{"t"}}
+	r := refresher{
+		mirror: "m", host: clusterHost{cluster: mirrortest.NewCluster(t, "m")}, log: zap.NewNop(), loops: []string{"t"},
+	}
 	config, err := fetch.ParseConfig(map[string]string{config.BootstrapServers: "127.0.0.1:1"})
 	require.NoError(t, err)
 	r.source, err = fetch.NewSource(t.Context(), fetch.SourceConfig{Source: config, Mirror: "m", Log: zap.NewNop()})

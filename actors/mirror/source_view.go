@@ -32,7 +32,9 @@ type SourceView struct {
 
 // newSourceView adds the listing's metadata for those of the mirror's topics that were not described, such as
 // paused ones. listing may be nil.
-func newSourceView(described fetch.Cluster, at time.Time, mirrored []*metadata.Topic, listing *source.Listing) *SourceView {
+func newSourceView(
+	described fetch.Cluster, at time.Time, mirrored []*metadata.Topic, listing *source.Listing,
+) *SourceView {
 	v := &SourceView{ClusterID: described.ID, At: at, Topics: described.Topics, Brokers: described.Brokers}
 	if listing == nil {
 		return v

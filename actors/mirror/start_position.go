@@ -28,7 +28,9 @@ func hasUnusedPosition(m *metadata.Mirror) bool {
 // ApplyStartPosition sets the StartOffsets of the topics that do not exist here, if this is the first start of a
 // mirror that has a start position. A topic that is compacted or whose configs cannot be read is copied whole, and
 // so is a partition whose leader does not respond.
-func ApplyStartPosition(ctx context.Context, source *fetch.Source, image *metadata.Image, mirror string, topics []messages.MirrorTopic) error {
+func ApplyStartPosition(
+	ctx context.Context, source *fetch.Source, image *metadata.Image, mirror string, topics []messages.MirrorTopic,
+) error {
 	if !AwaitsFirstStart(image, mirror) || len(topics) == 0 {
 		return nil
 	}
@@ -47,7 +49,8 @@ func ApplyStartPosition(ctx context.Context, source *fetch.Source, image *metada
 			return fmt.Errorf("find the start position: %w", err)
 		}
 		for _, name := range chunk {
-			if policy := sourceConfigs(configs[name])[config.CleanupPolicy]; policy != "" && !strings.Contains(policy, "compact") && image.Topic(name) == nil {
+			if policy := sourceConfigs(configs[name])[config.CleanupPolicy]; policy != "" &&
+				!strings.Contains(policy, "compact") && image.Topic(name) == nil {
 				partial = append(partial, cluster.Topics[name])
 			}
 		}
@@ -82,7 +85,9 @@ func (r refresher) closeStartPosition(ctx context.Context, image *metadata.Image
 }
 
 // findLeftOut returns the start offsets below which the source still has records, and describes them in the status.
-func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view *SourceView) map[messages.TopicPartition]int64 {
+func (r refresher) findLeftOut(
+	ctx context.Context, image *metadata.Image, view *SourceView,
+) map[messages.TopicPartition]int64 {
 	starts := map[string][]int64{}
 	described := []fetch.SourceTopic{}
 	for _, t := range image.TopicsOfMirror(r.mirror) {
@@ -114,7 +119,11 @@ func (r refresher) findLeftOut(ctx context.Context, image *metadata.Image, view 
 	}
 	var note []protection.Finding
 	if len(topics) > 0 {
-		note = []protection.Finding{{Kind: protection.KindLeftOut, Topics: slices.Sorted(maps.Keys(topics)), Text: "the start position has left out up to " + plural.Count(records, "older record") + ", which only the source has"}}
+		note = []protection.Finding{{
+			Kind: protection.KindLeftOut, Topics: slices.Sorted(maps.Keys(topics)),
+			Text: "the start position has left out up to " + plural.Count(records, "older record") +
+				", which only the source has",
+		}}
 	}
 	r.findings.Set(string(protection.KindLeftOut), note...)
 	return leftOut

@@ -32,7 +32,8 @@ type mirrorChild struct {
 func (s *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
-		if image := s.owner.newest.Load(); image != nil { // after a restart, recreate the mirror actors from the latest metadata
+		// After a restart, recreate the mirror actors from the latest metadata.
+		if image := s.owner.newest.Load(); image != nil {
 			s.reconcile(c, imageApplied{image: image})
 		}
 	case imageApplied:
@@ -83,7 +84,8 @@ func (s *supervisor) notifyThrottleChanges(c actor.Context, old *metadata.Image,
 	for name := range m.topics {
 		current := m.image.Topic(name)
 		before := old.Topic(name)
-		if current == nil || before == nil || current.Configs[config.MirrorThrottledReplicas] == before.Configs[config.MirrorThrottledReplicas] {
+		if current == nil || before == nil ||
+			current.Configs[config.MirrorThrottledReplicas] == before.Configs[config.MirrorThrottledReplicas] {
 			continue
 		}
 		if child, ok := s.children[current.Mirror]; ok {
@@ -104,7 +106,8 @@ func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 		if old != nil {
 			before = old.Topic(name)
 		}
-		if before == nil || before.Desired != current.Desired || before.Mirror != current.Mirror || before.ID != current.ID || len(before.Partitions) != len(current.Partitions) {
+		if before == nil || before.Desired != current.Desired || before.Mirror != current.Mirror ||
+			before.ID != current.ID || len(before.Partitions) != len(current.Partitions) {
 			out[current.Mirror] = true
 		}
 	}
@@ -122,13 +125,16 @@ func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
 		m := &mirrorActor{
-			Config: config, name: name, handle: h, listener: s.owner.listener, failures: &s.owner.failures, log: log, baseLog: baseLog, workers: &s.owner.workers,
+			Config: config, name: name, handle: h, listener: s.owner.listener, failures: &s.owner.failures, log: log,
+			baseLog: baseLog, workers: &s.owner.workers,
 			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{},
 		}
 		m.pool = fetcherPool{
-			node: config.Node, image: config.Host.Image, settings: config.Settings, log: log, sequence: &h.sequence, names: &h.fetchers,
+			node: config.Node, image: config.Host.Image, settings: config.Settings, log: log, sequence: &h.sequence,
+			names:         &h.fetchers,
 			checkCanFetch: m.checkCanFetch, spawn: m.spawnFetcher,
-			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
+			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{},
+			assignments: map[messages.TopicPartition]*assignment{},
 		}
 		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m

@@ -41,7 +41,8 @@ const syncIntervalMin = time.Second
 // runs in its own goroutine, so that it does not delay the refreshes that partitions wait for.
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	run := syncrun.Run{
-		Shared: m.handle.shared, Source: m.conn.source, Connection: m.conn.configs, Login: m.conn.config, ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
+		Shared: m.handle.shared, Source: m.conn.source, Connection: m.conn.configs, Login: m.conn.config,
+		ClusterID: r.view.ClusterID, Brokers: r.view.Brokers,
 		Healthy: map[string]struct{}{}, Who: m.requester(), Log: m.log.With(zap.String("refresh", "sync")),
 	}
 	for _, name := range r.healthy {
@@ -49,7 +50,8 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	m.handle.offsets.Refreshed(run, r.view.LeftOut)
 	now := m.Clock.Now()
-	if now.Sub(m.syncBegun) >= m.Settings().Refresh || (len(r.healthy) > 0 && len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running()) {
+	if now.Sub(m.syncBegun) >= m.Settings().Refresh ||
+		(len(r.healthy) > 0 && len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running()) {
 		m.syncState.request()
 	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {
@@ -60,7 +62,12 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	if m.refreshState == taskDue {
 		m.syncState.request() // the mirror may have gained topics during the refresh, which this sync leaves out
 	}
-	s := syncer{Run: run, host: m.Host, inspected: &m.handle.inspected, inspectedAfter: now.Add(-m.Settings().Refresh / 2)}
+	s := syncer{
+		Run:            run,
+		host:           m.Host,
+		inspected:      &m.handle.inspected,
+		inspectedAfter: now.Add(-m.Settings().Refresh / 2),
+	}
 	if m.handle.inspectNow.Swap(false) {
 		s.inspectedAfter = now
 	}

@@ -48,12 +48,15 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
 		if s.IsFirstOccurrence(n.topic + "\x00" + n.text) {
-			s.Log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
+			s.Log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic),
+				zap.String("error", n.text))
 		}
 	}
 	// Report each unsupported config once per mirror, because vendors set theirs on every topic.
 	unsupported := slices.Compact(slices.Sorted(slices.Values(plan.unsupported)))
-	if unsupported = slices.DeleteFunc(unsupported, func(key string) bool { return !s.IsFirstOccurrence(key) }); len(unsupported) > 0 {
+	if unsupported = slices.DeleteFunc(unsupported, func(key string) bool {
+		return !s.IsFirstOccurrence(key)
+	}); len(unsupported) > 0 {
 		s.Log.Warn("skipping source topic configs that Kagami does not support", zap.Strings("configs", unsupported))
 	}
 	if len(plan.changes) > 0 { // skip topics that were recreated on the source while their configs were read
@@ -65,7 +68,9 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	}
 	changes, err := s.withoutHeldTopics(ctx, plan.changes)
 	errs := append(plan.errs, err)
-	for part := range syncrun.Chunks(changes, configChunkSize, func(r messages.ResourceChange) int { return len(r.Changes) }) {
+	for part := range syncrun.Chunks(changes, configChunkSize, func(r messages.ResourceChange) int {
+		return len(r.Changes)
+	}) {
 		errs = append(errs, s.Host.Submit(ctx, s.Who, messages.AlterConfigs{Internal: true, Resources: part}).Failure())
 	}
 	return errors.Join(errs...)
@@ -74,7 +79,9 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 // syncPendingConfigs copies the configs of the topics that have had no config sync yet. Before a stop
 // this is their last chance, because stopped topics are not synced.
 func (s *syncer) syncPendingConfigs(ctx context.Context) {
-	pending := slices.DeleteFunc(s.HealthyActiveTopics(), func(t *metadata.Topic) bool { return !configsPending(t.Configs) })
+	pending := slices.DeleteFunc(s.HealthyActiveTopics(), func(t *metadata.Topic) bool {
+		return !configsPending(t.Configs)
+	})
 	s.Do(ctx, syncrun.TopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
 }
 
@@ -83,7 +90,8 @@ func (s *syncer) syncPendingConfigs(ctx context.Context) {
 func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicConfigs) error {
 	var chained []string
 	for name, configs := range read {
-		if mirror, desired := messages.ParseMirrorName(configs.Overrides[messages.MirrorNameConfig]); mirror != "" && desired != messages.DesiredStopped {
+		if mirror, desired := messages.ParseMirrorName(configs.Overrides[messages.MirrorNameConfig]); mirror != "" &&
+			desired != messages.DesiredStopped {
 			chained = append(chained, name)
 		}
 	}
@@ -95,7 +103,10 @@ func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicCo
 	}), chained...)
 	var note []protection.Finding
 	if len(all) > 0 {
-		note = []protection.Finding{{Kind: protection.KindChain, Topics: all, Text: "the source is itself a mirror; if both it and its own source fail, their window adds to this one"}}
+		note = []protection.Finding{{
+			Kind: protection.KindChain, Topics: all,
+			Text: "the source is itself a mirror; if both it and its own source fail, their window adds to this one",
+		}}
 	}
 	s.Findings.Set(string(protection.KindChain), note...)
 	for chunk := range slices.Chunk(chained, configChunkSize) {
@@ -113,7 +124,9 @@ func (s *syncer) followChains(ctx context.Context, read map[string]fetch.TopicCo
 // withoutHeldTopics drops the config changes of topics in which a partition has failed with its
 // retries suspended (see messages.Hold). Such a partition's records are being preserved, and a
 // retention setting copied from the source could delete them.
-func (s *syncer) withoutHeldTopics(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
+func (s *syncer) withoutHeldTopics(
+	ctx context.Context, changes []messages.ResourceChange,
+) ([]messages.ResourceChange, error) {
 	var tps []messages.TopicPartition
 	for _, c := range changes {
 		if t := s.Host.Image().Topic(c.Name); t != nil {
@@ -162,7 +175,9 @@ type configsPlan struct {
 
 // planTopicConfigs decides which configs to set and delete, given those read from the source.
 // Topics that are missing or unreadable on the source stay unchanged.
-func planTopicConfigs(topics []*metadata.Topic, mirror map[string]string, read map[string]fetch.TopicConfigs) configsPlan {
+func planTopicConfigs(
+	topics []*metadata.Topic, mirror map[string]string, read map[string]fetch.TopicConfigs,
+) configsPlan {
 	var plan configsPlan
 	for _, t := range topics {
 		r, ok := read[t.Name]
@@ -187,8 +202,8 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 	for _, key := range slices.Sorted(maps.Keys(source)) {
 		value := source[key]
 		current, has := t.Configs[key]
-		// A value that the topic already has, as after a failback, is set once more. Only then does it count as copied, so that
-		// it is part of the restore points and follows a removal on the source.
+		// A value that the topic already has, as after a failback, is set once more. Only then does it count as copied,
+		// so that it is part of the restore points and follows a removal on the source.
 		copied := has && slices.Contains(t.Sync.Copied, key)
 		if (copied && current == value) || config.CopyExcluded(mirror, key) {
 			continue
@@ -206,7 +221,11 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		}
 		if has && !follow {
 			if value = withoutRetentionReduction(key, current, value); value != source[key] {
-				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], config.MirrorLogStartFollow)})
+				p.notes = append(p.notes, topicNote{
+					topic: t.Name,
+					text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false",
+						key, value, source[key], config.MirrorLogStartFollow),
+				})
 			}
 			if copied && value == current {
 				continue
@@ -219,7 +238,8 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		_, set := source[key]
 		// Keep retention and compaction settings even if the source no longer reports them,
 		// because this cluster's defaults could delete records.
-		keep := set || config.ControlsCleanup(key) || slices.Contains(read.Hidden, key) || config.CopyExcluded(mirror, key)
+		keep := set || config.ControlsCleanup(key) || slices.Contains(read.Hidden, key) ||
+			config.CopyExcluded(mirror, key)
 		if keep && !config.NeverCopied(key) {
 			continue
 		}
@@ -237,18 +257,26 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		return
 	}
 	if err := validateKnownConfigs(now); err != nil {
-		p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("skipping all configs of the topic, because the result would be invalid: %v", err)})
+		p.notes = append(p.notes, topicNote{
+			topic: t.Name,
+			text:  fmt.Sprintf("skipping all configs of the topic, because the result would be invalid: %v", err),
+		})
 		return
 	}
-	p.changes = append(p.changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: changes, Deferred: deferred})
+	p.changes = append(p.changes, messages.ResourceChange{
+		Type:     messages.ResourceTopic,
+		Name:     t.Name,
+		Changes:  changes,
+		Deferred: deferred,
+	})
 }
 
 // timestampDifference is the limit for timestamps in both directions that Kafka had before 4.0. Since
 // 3.6 it applies only in a direction that has no limit of its own (KIP-937).
 const timestampDifference = "message.timestamp.difference.max.ms"
 
-// planDeferred returns the source's effective values of the configs in [config.Deferred] and of min.insync.replicas, which
-// only a target gets. It returns nil if they are already stored for the stop.
+// planDeferred returns the source's effective values of the configs in [config.Deferred] and of min.insync.replicas,
+// which only a target gets. It returns nil if they are already stored for the stop.
 func (p *configsPlan) planDeferred(t *metadata.Topic, read fetch.TopicConfigs) map[string]string {
 	source := maps.Collect(maps.All(read.Defaults))
 	maps.Copy(source, read.Overrides)
@@ -300,7 +328,8 @@ func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {
 		compresses := key == config.CompressionType && value != "producer"
-		if (config.ControlsCleanup(key) && !configsPending(read.Overrides)) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || compresses {
+		if (config.ControlsCleanup(key) && !configsPending(read.Overrides)) || key == config.MaxMessageBytes ||
+			key == config.MaxDecompressedBytes || compresses {
 			out[key] = value
 		}
 	}
@@ -337,7 +366,8 @@ func checkCopiedConfig(key, value string) error {
 		return err
 	}
 	limitsSize := key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || key == config.SegmentBytes
-	if (limitsSize && configNumber(value) < copiedSizeLimitMin) || (key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin) {
+	if (limitsSize && configNumber(value) < copiedSizeLimitMin) ||
+		(key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin) {
 		return fmt.Errorf("%s=%s would reject writes after a failover", key, value)
 	}
 	return nil

@@ -85,7 +85,8 @@ func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 	}
 	mirrors, err := r.source.AllMirrors(ctx, r.host.Image().ClusterID())
 	if err != nil {
-		r.log.Warn("cannot check whether a mirror loop has ended; the partitions that failed because of the loop stay FAILED", zap.Error(err))
+		r.log.Warn("cannot check whether a mirror loop has ended; "+
+			"the partitions that failed because of the loop stay FAILED", zap.Error(err))
 	}
 	result.healthy = slices.DeleteFunc(result.healthy, func(topic string) bool {
 		if !slices.Contains(r.loops, topic) {
@@ -96,7 +97,11 @@ func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 		}
 		loop := mirrors.CheckLoop(topic)
 		if errors.Is(loop, fetch.ErrMirrorLoop) {
-			result.faults = append(result.faults, source.Fault{Topic: topic, Hold: messages.HoldMirrorLoop, Text: loop.Error()})
+			result.faults = append(result.faults, source.Fault{
+				Topic: topic,
+				Hold:  messages.HoldMirrorLoop,
+				Text:  loop.Error(),
+			})
 		}
 		return loop != nil
 	})

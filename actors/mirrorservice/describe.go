@@ -30,22 +30,26 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 		rating := n.RatePartition(image, h.TopicPartition, health, limits)
 		row := protection.MirrorPartition{
 			Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition,
-			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Protection(limits).Lag, Stale: health.Stale, Stalled: health.Stalled,
+			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Protection(limits).Lag,
+			Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
-			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
+			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge,
+			SeenLag:        health.SeenLag,
 			CompactionRisk: health.CompactionRisk, Protection: rating,
 		}
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := n.config.Replicas.Get(h.TopicPartition); err == nil {
 			st := r.State()
-			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
+			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch,
+				int32(len(r.Log().OpenTransactions())), st.End
 			row.Jump = row.State.Progress.Jump
 			t := image.Topic(row.Topic)
 			isRunning := t != nil && t.Desired != messages.DesiredStopped
 			if isRunning && (health.MustJump || jumps.Applies(t.Name, len(t.Partitions), t.Configs)) {
 				row.Jump = h.PlanJump(n.config.Clock.Now())
 			}
-			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
+			if row.State.State == messages.StateStopped && st.ReadOnly &&
+				h.Status().Desired == messages.DesiredStopped {
 				// Report STOPPING until the replica is writable. Otherwise a client could see
 				// STOPPED, produce immediately, and get a read-only error that is not retriable.
 				row.State.State = messages.StateStopping
@@ -66,7 +70,10 @@ func (n *Node) IsStopping(mirror string) bool {
 			if p.Leader != n.config.Node {
 				continue
 			}
-			if r, err := n.config.Replicas.Get(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}); err == nil && r.State().ReadOnly {
+			if r, err := n.config.Replicas.Get(messages.TopicPartition{
+				Topic:     t.Name,
+				Partition: int32(i),
+			}); err == nil && r.State().ReadOnly {
 				return true
 			}
 		}
@@ -75,7 +82,9 @@ func (n *Node) IsStopping(mirror string) bool {
 }
 
 // RatePartition returns the protection of a partition on the cluster where its applications would start.
-func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
+func (n *Node) RatePartition(
+	image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits,
+) protection.Partition {
 	p := rateLog(image, tp, health, limits)
 	t := image.Topic(tp.Topic)
 	now := n.config.Clock.Now()
@@ -89,11 +98,15 @@ func (n *Node) RatePartition(image *metadata.Image, tp messages.TopicPartition, 
 }
 
 // RateLocalCopy returns the protection of a partition on this cluster, whatever a target has of it.
-func (n *Node) RateLocalCopy(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
+func (n *Node) RateLocalCopy(
+	image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits,
+) protection.Partition {
 	return rateLog(image, tp, health, limits).WithReplacement(health.Replacement)
 }
 
-func rateLog(image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits) protection.Partition {
+func rateLog(
+	image *metadata.Image, tp messages.TopicPartition, health partition.Health, limits protection.Limits,
+) protection.Partition {
 	p := health.Protection(limits)
 	t := image.Topic(tp.Topic)
 	if t == nil { // it has just been deleted

@@ -40,7 +40,9 @@ func (n *testNode) awaitTopicFindings(want ...protection.Kind) {
 	testkit.Await(n.t, fmt.Sprint("the findings ", want), func() error {
 		err := n.refresh()
 		found := n.Mirrors.Checked(n.store.Image(), "m").Topics
-		if err == nil && !slices.EqualFunc(found, want, func(f protection.Finding, k protection.Kind) bool { return f.Kind == k }) {
+		if err == nil && !slices.EqualFunc(found, want, func(f protection.Finding, k protection.Kind) bool {
+			return f.Kind == k
+		}) {
 			err = fmt.Errorf("got %v", found)
 		}
 		return err
@@ -74,7 +76,11 @@ func TestTopicThatTheSourceMirrorsFromHereIsNoConflict(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 1, 1)
 		n := startNode(t, t.TempDir())
-		n.submit(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, Partitions: 1, ReplicationFactor: 1}}})
+		n.submit(messages.CreateTopics{
+			Topics: []messages.NewTopic{{
+				Name: "t", ID: messages.TopicID{1, 2, 3}, Partitions: 1, ReplicationFactor: 1,
+			}},
+		})
 		n.createMirror(src, config.MirrorTopicsInclude+"=.*")
 		n.awaitTopicFindings(protection.KindConflict)
 		src.Update(withReverseMirror(messages.StateMirroring))

@@ -33,7 +33,13 @@ func (n *Node) forgetEpochs(ctx context.Context, tp messages.TopicPartition) err
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
 	defer cancel()
 	return n.onShards(ctx, messages.ConsumerOffsetsTopic, func(node messages.NodeID, shards []int32) error {
-		q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: math.MaxInt64, Shards: shards, ForgetEpochs: true}
+		q := &pb.ClampOffsets{
+			Topic:        tp.Topic,
+			Partition:    tp.Partition,
+			End:          math.MaxInt64,
+			Shards:       shards,
+			ForgetEpochs: true,
+		}
 		_, err := actors.ClampGroups.Call(ctx, n.config.Bus, node, q)
 		return err
 	})
@@ -47,11 +53,17 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 	defer cancel()
 	clamp := func(stateTopic string, method bus.Method[*pb.ClampOffsets, *pb.Empty]) error {
 		return n.onShards(ctx, stateTopic, func(node messages.NodeID, shards []int32) error {
-			_, err := method.Call(ctx, n.config.Bus, node, &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: endOffset, Shards: shards})
+			_, err := method.Call(ctx, n.config.Bus, node, &pb.ClampOffsets{
+				Topic:     tp.Topic,
+				Partition: tp.Partition,
+				End:       endOffset,
+				Shards:    shards,
+			})
 			return err
 		})
 	}
-	if err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.ClampGroups), clamp(messages.ShareGroupStateTopic, actors.ClampShares)); err != nil {
+	if err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.ClampGroups),
+		clamp(messages.ShareGroupStateTopic, actors.ClampShares)); err != nil {
 		return fmt.Errorf("clamp offsets: %w", err)
 	}
 	return nil
@@ -73,9 +85,11 @@ func (n *Node) readGroups(ctx context.Context) (map[string]rewind.Group, error) 
 	return all, err
 }
 
-// onShards calls f concurrently for the leaders of a coordinator's topic, each with its partitions. It repeats that until
-// all calls succeed or ctx ends, because a coordinator may be moving or loading.
-func (n *Node) onShards(ctx context.Context, stateTopic string, f func(node messages.NodeID, shards []int32) error) error {
+// onShards calls f concurrently for the leaders of a coordinator's topic, each with its partitions. It repeats that
+// until all calls succeed or ctx ends, because a coordinator may be moving or loading.
+func (n *Node) onShards(
+	ctx context.Context, stateTopic string, f func(node messages.NodeID, shards []int32) error,
+) error {
 	for {
 		t := n.config.Store.Image().Topic(stateTopic)
 		if t == nil {
@@ -128,7 +142,10 @@ func (n *Node) skipMarkers(ctx context.Context, ranges []groups.MarkerRange) []e
 	ctx, cancel := context.WithTimeoutCause(ctx, skipTimeout, messages.ErrTimedOut)
 	defer cancel()
 	err := n.onShards(ctx, messages.ConsumerOffsetsTopic, func(node messages.NodeID, shards []int32) error {
-		_, err := actors.SkipMarkers.Call(ctx, n.config.Bus, node, actors.SkipMarkersRequest{SkipMarkers: groups.SkipMarkers{Ranges: ranges}, Shards: shards})
+		_, err := actors.SkipMarkers.Call(ctx, n.config.Bus, node, actors.SkipMarkersRequest{
+			SkipMarkers: groups.SkipMarkers{Ranges: ranges},
+			Shards:      shards,
+		})
 		return err
 	})
 	return slices.Repeat([]error{err}, len(ranges))
@@ -167,7 +184,8 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 			start := log.LogStart()
 			endOffset := log.End()
 			endEpoch := log.EpochForOffset(endOffset)
-			if replaced := h.Lag().Snapshot().Progress.Replacement; replaced.End > endOffset { // a stop would restore them
+			// A stop would restore them.
+			if replaced := h.Lag().Snapshot().Progress.Replacement; replaced.End > endOffset {
 				endOffset = replaced.End
 				endEpoch = messages.NoEpoch
 			}
@@ -176,8 +194,9 @@ func (n *Node) partitionRanges(_ context.Context, q *pb.PartitionRangesQuery) (*
 				onlyOnSource = max(0, start-sourceStart)
 			}
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{
-				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind, OnlyOnSource: onlyOnSource,
-				StartEpoch: log.EpochForOffset(start), EndEpoch: endEpoch,
+				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind,
+				OnlyOnSource: onlyOnSource,
+				StartEpoch:   log.EpochForOffset(start), EndEpoch: endEpoch,
 			})
 		}
 	}
@@ -200,26 +219,39 @@ func isPastLogTruncation(s partition.Status) bool {
 // Call it before submitting a stop, while no partition is writable and the group coordinators still
 // accept copied offsets. The result says how recently each topic's offsets were synced, and omits
 // topics for which that is unknown.
-func (n *Node) FinalOffsetSync(ctx context.Context, mirror string, newer messages.NewerOffsets) map[string]messages.OffsetSync {
+func (n *Node) FinalOffsetSync(
+	ctx context.Context, mirror string, newer messages.NewerOffsets,
+) map[string]messages.OffsetSync {
 	began := n.config.Clock.Now()
 	limit, err := callCoordinator(ctx, n, mirror, finalSyncTimeout, syncLimit, mirror)
 	var res *pb.SyncedOffsets
 	if err == nil {
 		left := limit + finalSyncMargin - n.config.Clock.Now().Sub(began)
-		res, err = callCoordinator(ctx, n, mirror, left, syncOffsets, &pb.SyncOffsets{Mirror: mirror, LatestTopics: newer.Latest, CopiedTopics: newer.Copied})
+		res, err = callCoordinator(ctx, n, mirror, left, syncOffsets, &pb.SyncOffsets{
+			Mirror:       mirror,
+			LatestTopics: newer.Latest,
+			CopiedTopics: newer.Copied,
+		})
 	}
 	if err != nil {
-		n.config.Log.Warn("final sync of group offsets failed; the failover continues with the offsets synced earlier", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+		n.config.Log.Warn("final sync of group offsets failed; the failover continues with the offsets synced earlier",
+			zap.String(messages.FieldMirror, mirror), zap.Error(err))
 	}
 	out := map[string]messages.OffsetSync{}
 	for _, t := range res.GetTopics() {
-		out[t.GetTopic()] = messages.OffsetSync{Final: t.GetFinal(), Age: time.Duration(t.GetAgeMillis()) * time.Millisecond}
+		out[t.GetTopic()] = messages.OffsetSync{
+			Final: t.GetFinal(),
+			Age:   time.Duration(t.GetAgeMillis()) * time.Millisecond,
+		}
 	}
 	return out
 }
 
 // callCoordinator calls a method on a mirror's coordinator, and follows that if it moves.
-func callCoordinator[Request, Response any](ctx context.Context, n *Node, mirror string, timeout time.Duration, method bus.Method[Request, Response], request Request) (response Response, _ error) {
+func callCoordinator[Request, Response any](
+	ctx context.Context, n *Node, mirror string, timeout time.Duration,
+	method bus.Method[Request, Response], request Request,
+) (response Response, _ error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
 	defer cancel()
 	err := actors.RetryUntilReady(ctx, n.config.Clock, func() (err error) {
@@ -240,7 +272,10 @@ func (n *Node) syncOffsets(ctx context.Context, q *pb.SyncOffsets) (*pb.SyncedOf
 		ctx, cancel = context.WithDeadlineCause(ctx, deadline.Add(-finalSyncMargin), messages.ErrTimedOut)
 		defer cancel()
 	}
-	return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), messages.NewerOffsets{Latest: q.GetLatestTopics(), Copied: q.GetCopiedTopics()})
+	return n.Mirrors.SyncOffsets(ctx, q.GetMirror(), messages.NewerOffsets{
+		Latest: q.GetLatestTopics(),
+		Copied: q.GetCopiedTopics(),
+	})
 }
 
 const (

@@ -60,7 +60,8 @@ func startNode(t *testing.T, dir string, static ...string) *testNode {
 	t.Helper()
 	core, logs := observer.New(zapcore.InfoLevel)
 	n := &testNode{t: t, dir: dir, logs: logs, static: map[string]string{
-		config.MirrorStateTopicPartitions: "3", config.OffsetsTopicPartitions: "3", config.ShareStateTopicPartitions: "4",
+		config.MirrorStateTopicPartitions: "3", config.OffsetsTopicPartitions: "3",
+		config.ShareStateTopicPartitions: "4",
 	}}
 	for _, s := range static {
 		k, v, _ := strings.Cut(s, "=")
@@ -77,7 +78,9 @@ func (n *testNode) start(log *zap.Logger) {
 	clk := clock.Wall{}
 	t.Helper()
 	onStop := func(f func() error) { n.closers = append(n.closers, f) }
-	manager, err := persistence.Open(ctx, n.dir, persistence.Options{ClusterID: "dest", NodeID: 1, Clock: clk, Logger: log})
+	manager, err := persistence.Open(ctx, n.dir, persistence.Options{
+		ClusterID: "dest", NodeID: 1, Clock: clk, Logger: log,
+	})
 	require.NoError(t, err)
 	onStop(manager.Close)
 	points, err := checkpoint.Open(persistence.OSFS{}, n.dir, log)
@@ -95,14 +98,18 @@ func (n *testNode) start(log *zap.Logger) {
 	nodeBus, err := bus.Open(ctx, bus.Config{ClusterID: "dest", Node: 1, Clock: clk, Logger: log})
 	require.NoError(t, err)
 	onStop(nodeBus.Close)
-	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: clk, Logger: log})
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
+		Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: clk, Logger: log,
+	})
 	onStop(n.replicas.Close)
 	cancel := n.store.Subscribe(n.replicas.Apply)
 	onStop(func() error { cancel(); return nil })
 	n.system = actors.NewSystem(zap.NewNop())
 	onStop(func() error { n.system.Shutdown(); return nil })
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
-		Node: 1, ClusterID: "dest", Store: n.store, Claim: meta.Claim, Live: func() []messages.NodeID { return []messages.NodeID{1} },
+		Node: 1, ClusterID: "dest", Store: n.store, Claim: meta.Claim, Live: func() []messages.NodeID {
+			return []messages.NodeID{1}
+		},
 		Static: n.static, Clock: clk, Logger: log,
 	})
 	require.NoError(t, err)
@@ -113,12 +120,15 @@ func (n *testNode) start(log *zap.Logger) {
 	require.NoError(t, n.controller.WaitClaimed(ctx))
 	n.Node = NewNode(ctx, Config{
 		ProgressFile: filepath.Join(n.dir, "mirror-progress"),
-		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: nodeBus, Controller: n.controller, Static: n.static,
+		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: nodeBus,
+		Controller: n.controller, Static: n.static,
 		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, Clock: clk, Log: log,
 	})
 	onStop(n.Node.Close)
 	n.startGroups(nodeBus, log, onStop)
-	n.submit(messages.RegisterNode{Node: messages.Node{ID: 1, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Host: "127.0.0.1", Port: 9094}}}})
+	n.submit(messages.RegisterNode{Node: messages.Node{
+		ID: 1, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Host: "127.0.0.1", Port: 9094}},
+	}})
 }
 
 func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(func() error)) {
@@ -133,11 +143,14 @@ func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(fu
 		}
 		return r, nil
 	}
-	n.groups = group.New(ctx, group.Config{System: n.system, Node: 1, Static: n.static, Clock: clk, Log: log, Replica: local})
+	n.groups = group.New(ctx, group.Config{
+		System: n.system, Node: 1, Static: n.static, Clock: clk, Log: log, Replica: local,
+	})
 	onStop(n.groups.Close)
 	n.groups.ApplySettings(n.store.Image())
 	n.shares = share.New(ctx, share.Config{
-		System: n.system, Node: 1, Groups: n.groups, Bus: nodeBus, Image: n.store.Image, Submit: n.controller.Submit, Replica: local, Clock: clk, Log: log,
+		System: n.system, Node: 1, Groups: n.groups, Bus: nodeBus, Image: n.store.Image, Submit: n.controller.Submit,
+		Replica: local, Clock: clk, Log: log,
 	})
 	onStop(n.shares.Close)
 	applied := n.replicas.Subscribe(func(a replica.AppliedImage) {
@@ -225,7 +238,9 @@ func (n *testNode) startTopics(src *stub.Cluster, topics ...string) {
 	var start []messages.MirrorTopic
 	src.Read(func(s *stub.State) {
 		for _, name := range topics {
-			start = append(start, messages.MirrorTopic{Name: name, ID: s.Topics[name].ID, NumPartitions: int32(len(s.Topics[name].Partitions))})
+			start = append(start, messages.MirrorTopic{
+				Name: name, ID: s.Topics[name].ID, NumPartitions: int32(len(s.Topics[name].Partitions)),
+			})
 		}
 	})
 	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: start})

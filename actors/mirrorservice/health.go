@@ -29,7 +29,11 @@ type MirrorHealth struct {
 // partition counts as safe to fail over. See [partition.Health.Protection].
 func (n *Node) ProtectionLimits() protection.Limits {
 	v := n.settings()
-	return protection.Limits{Lag: v.Int64(config.ReadyMaxLagRecords), RPO: time.Duration(min(v.Int64(config.ReadyMaxLagMs), math.MaxInt64/int64(time.Millisecond))) * time.Millisecond}
+	return protection.Limits{
+		Lag: v.Int64(config.ReadyMaxLagRecords),
+		RPO: time.Duration(min(v.Int64(config.ReadyMaxLagMs),
+			math.MaxInt64/int64(time.Millisecond))) * time.Millisecond,
+	}
 }
 
 // offsetsAge returns the time since a mirror's group offsets were last copied. The result is -1
@@ -37,7 +41,8 @@ func (n *Node) ProtectionLimits() protection.Limits {
 // It is also -1 until a sync has followed the catch-up of every topic, because earlier syncs lower the
 // offsets to the end of an incomplete log. An age above [protection.OffsetsAgeMax] is always reported.
 func (n *Node) offsetsAge(mirror string) time.Duration {
-	if age, ok := n.Mirrors.OffsetSyncAges()[mirror]; ok && (age > protection.OffsetsAgeMax || n.Mirrors.OffsetsCurrent(mirror)) {
+	if age, ok := n.Mirrors.OffsetSyncAges()[mirror]; ok &&
+		(age > protection.OffsetsAgeMax || n.Mirrors.OffsetsCurrent(mirror)) {
 		return age
 	}
 	return -1
@@ -74,7 +79,8 @@ func (n *Node) logStalls(wasStalled map[string]bool) map[string]bool {
 		stalled[mirror] = h.Stalled > 0
 		switch {
 		case stalled[mirror] && !wasStalled[mirror]:
-			n.config.Log.Warn("mirror has stalled partitions", zap.String(messages.FieldMirror, mirror), zap.Int32("partitions", h.Stalled), zap.String("example", h.Example))
+			n.config.Log.Warn("mirror has stalled partitions", zap.String(messages.FieldMirror, mirror),
+				zap.Int32("partitions", h.Stalled), zap.String("example", h.Example))
 		case !stalled[mirror] && wasStalled[mirror]:
 			n.config.Log.Info("mirror no longer has stalled partitions", zap.String(messages.FieldMirror, mirror))
 		}

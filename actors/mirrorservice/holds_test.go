@@ -51,7 +51,10 @@ func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 				src.Update(withReverseMirror(messages.StateMirroring))
 				n := startNode(t, dir)
 				n.createMirror(src)
-				n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}})
+				n.submit(messages.StartMirrorTopics{
+					Mirror: "m",
+					Topics: []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}},
+				})
 				held := func() error { return n.checkOnHold(actortest.TP("t", 0), "mirror back") }
 				testkit.Await(t, "held", held)
 				if restart {
@@ -111,13 +114,16 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 			return func(s *stub.State) {
 				s.Versions = stub.VersionsWithMirrors()
 				s.Topics["t"].Configs[messages.MirrorNameConfig] = "m.stopped"
-				s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{stub.Mirror("m", messages.StateStopped, lastMirrorEpochs)}
+				s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{
+					stub.Mirror("m", messages.StateStopped, lastMirrorEpochs),
+				}
 			}
 		}
 		src.Update(listing(nil))
 		n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", NumPartitions: 1}}})
 		testkit.Await(t, "first attempt fails with a retry scheduled", func() error {
-			if h := n.Partitions.Get(actortest.TP("t", 0)); h == nil || h.Status().RetryAttempt == 0 || h.Status().Permanent {
+			if h := n.Partitions.Get(actortest.TP("t", 0)); h == nil || h.Status().RetryAttempt == 0 ||
+				h.Status().Permanent {
 				return errors.New("not yet")
 			}
 			return nil
@@ -128,6 +134,7 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 		src.Update(listing(map[messages.TopicPartition]int32{actortest.TP("t", 0): lastMirrorEpoch}))
 		testkit.Await(t, "mirroring continues", func() error { return n.matchesSource(src, "t") })
 		truncation := n.Partitions.Get(actortest.TP("t", 0)).Status().TruncatedRecords
-		require.LessOrEqual(t, truncation, int64(1), fmt.Sprint("only the MIRROR_PID_RESET marker may be truncated, not ", truncation, " records"))
+		require.LessOrEqual(t, truncation, int64(1),
+			fmt.Sprint("only the MIRROR_PID_RESET marker may be truncated, not ", truncation, " records"))
 	})
 }

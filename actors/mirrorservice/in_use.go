@@ -53,7 +53,8 @@ func (n *Node) localInUse(ctx context.Context, patterns []messages.ACL) (out acc
 	if err := errors.Join(groupErr, txnErr); err != nil {
 		return out, err
 	}
-	for _, l := range matching(listedIDs, func(l txns.Listed) string { return l.ID }, messages.ACLTransactionalID, patterns) {
+	for _, l := range matching(listedIDs, func(l txns.Listed) string { return l.ID },
+		messages.ACLTransactionalID, patterns) {
 		out.TransactionalIDs = append(out.TransactionalIDs, l.ID)
 	}
 	writable := map[string]struct{}{}
@@ -62,10 +63,12 @@ func (n *Node) localInUse(ctx context.Context, patterns []messages.ACL) (out acc
 			writable[t.Name] = struct{}{}
 		}
 	}
-	for _, l := range matching(listedGroups, func(l groups.Listed) string { return l.Group }, messages.ACLGroup, patterns) {
+	for _, l := range matching(listedGroups, func(l groups.Listed) string { return l.Group },
+		messages.ACLGroup, patterns) {
 		used := l.Members > 0 || l.Type == groups.TypeShare // a share group's offsets are stored elsewhere
 		if !used && l.Offsets > 0 {
-			resp, ok := c.Groups.Handle(ctx, nil, groups.LookupOffsets{Group: l.Group, Topics: writable}).(*groups.LookupOffsetsResponse)
+			resp, ok := c.Groups.Handle(ctx, nil,
+				groups.LookupOffsets{Group: l.Group, Topics: writable}).(*groups.LookupOffsetsResponse)
 			if !ok || resp.Err != nil {
 				return out, fmt.Errorf("read a group's offsets: %w", messages.ErrCoordinatorNotAvailable)
 			}
@@ -81,7 +84,9 @@ func (n *Node) localInUse(ctx context.Context, patterns []messages.ACL) (out acc
 }
 
 // matching returns, by name, the items that one of the patterns for a resource type covers.
-func matching[T any](items []T, name func(T) string, kind messages.ACLResourceType, patterns []messages.ACL) map[string]T {
+func matching[T any](
+	items []T, name func(T) string, kind messages.ACLResourceType, patterns []messages.ACL,
+) map[string]T {
 	byName := map[string]T{}
 	out := map[string]T{}
 	for _, item := range items {

@@ -101,11 +101,14 @@ func TestLearnedBrokersAreForgottenWithTheSettings(t *testing.T) {
 		require.ElementsMatch(t, others, n.learnedBrokers())
 		require.ErrorContains(t, n.trySubmit(messages.AlterConfigs{Resources: []messages.ResourceChange{{
 			Type: messages.ResourceClusterMirror, Name: "m",
-			Changes: []messages.ConfigChange{{Name: config.MirrorSourceBrokers, Op: messages.ConfigSet, Value: new("thief:1")}},
+			Changes: []messages.ConfigChange{{
+				Name: config.MirrorSourceBrokers, Op: messages.ConfigSet, Value: new("thief:1"),
+			}},
 		}}}), "set by the cluster only")
 
 		for key, value := range map[string]string{
-			config.BootstrapServers: src.Address() + ",gone:1", "ssl.endpoint.identification.algorithm": "", config.MirrorSourceClusterID: "rebuilt",
+			config.BootstrapServers: src.Address() + ",gone:1", "ssl.endpoint.identification.algorithm": "",
+			config.MirrorSourceClusterID: "rebuilt",
 		} {
 			src.Broker(0).Down()
 			n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsExclude, key)

@@ -92,7 +92,9 @@ func (n *Node) localSuspects(_ context.Context, queries map[string]suspectsQuery
 }
 
 // suspectsOf returns nothing if the replica cannot be examined. A follower reports only what it has given up.
-func (n *Node) suspectsOf(t *metadata.Topic, partition int32, query suspectsQuery) (suspects []logstart.Suspect, leads bool) {
+func (n *Node) suspectsOf(
+	t *metadata.Topic, partition int32, query suspectsQuery,
+) (suspects []logstart.Suspect, leads bool) {
 	tp := messages.TopicPartition{Topic: t.Name, Partition: partition}
 	r, err := n.config.Replicas.Get(tp)
 	if err != nil {
@@ -109,7 +111,8 @@ func (n *Node) suspectsOf(t *metadata.Topic, partition int32, query suspectsQuer
 		start := n.Partitions.TargetStart(tp, r.State())
 		host := query.Hosts.Latest[partition]
 		ranges = append(ranges, messages.MissingRange{Cause: messages.LossHere, To: start}, messages.MissingRange{
-			Cause: messages.LossOnTarget, From: start, To: host.Offset, Broker: host.Broker, TargetID: query.Hosts.TargetID,
+			Cause: messages.LossOnTarget, From: start, To: host.Offset, Broker: host.Broker,
+			TargetID: query.Hosts.TargetID,
 		})
 	}
 	for _, missing := range ranges {
@@ -130,7 +133,9 @@ func (n *Node) suspectsOf(t *metadata.Topic, partition int32, query suspectsQuer
 
 // findGivenUp returns the ranges that were given up, unless the log has been filled again. stored may be one that the
 // log does not list, because it is not loaded or was copied from another replica.
-func findGivenUp(log persistence.Log, partition int32, stored messages.MissingRange) (ranges []messages.MissingRange, _ error) {
+func findGivenUp(
+	log persistence.Log, partition int32, stored messages.MissingRange,
+) (ranges []messages.MissingRange, _ error) {
 	listed := log.GivenUp()
 	if stored.Cause == messages.LossGivenUp && stored.Partition == partition {
 		listed = append(slices.Clip(listed), persistence.OffsetRange{From: stored.From, To: stored.To})
@@ -145,7 +150,8 @@ func findGivenUp(log persistence.Log, partition int32, stored messages.MissingRa
 		if err != nil {
 			return nil, err
 		}
-		if h, _ := batch.ParseHeader(read); h.BaseOffset >= to || (h.Records == 0 && h.LastOffset() >= to-1) || len(read) == 0 {
+		if h, _ := batch.ParseHeader(read); h.BaseOffset >= to ||
+			(h.Records == 0 && h.LastOffset() >= to-1) || len(read) == 0 {
 			ranges = append(ranges, messages.MissingRange{Cause: messages.LossGivenUp, From: from, To: to})
 		}
 	}

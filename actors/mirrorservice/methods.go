@@ -32,8 +32,10 @@ const (
 // partitions are served from published snapshots, so they do not wait for a busy actor.
 func (n *Node) Routes() []bus.Route {
 	return append(slices.Concat(n.Points.Routes(), n.Rewinds.Routes()),
-		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions), namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
-		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions), actors.ListMirrors.Route(n.listMirrors),
+		planStart.Route(n.planLocalPartitions), recoverMirror.Route(n.recoverLocalPartitions),
+		namesInUse.Route(n.localInUse), coverRound.Route(n.cover),
+		actors.ListActors.Route(n.listActors), actors.ListPartitions.Route(n.listPartitions),
+		actors.ListMirrors.Route(n.listMirrors),
 		actors.PartitionRanges.Route(n.partitionRanges), listSuspects.Route(n.localSuspects),
 		oldSourceClients.Route(n.localOldSourceClients),
 		actors.Horizon.Route(func(_ context.Context, q *pb.HorizonQuery) (*pb.Horizon, error) {
@@ -43,7 +45,9 @@ func (n *Node) Routes() []bus.Route {
 			table, err := n.Partitions.CurrentProgress().Encode()
 			return &pb.Progress{Table: table}, err
 		}),
-		syncLimit.Route(func(_ context.Context, name string) (time.Duration, error) { return n.Mirrors.FinalSyncLimit(name) }),
+		syncLimit.Route(func(_ context.Context, name string) (time.Duration, error) {
+			return n.Mirrors.FinalSyncLimit(name)
+		}),
 		syncOffsets.Route(n.syncOffsets),
 	)
 }
@@ -51,7 +55,10 @@ func (n *Node) Routes() []bus.Route {
 // runOnLeaders runs the request concurrently on every node that leads a partition of the topics. It
 // returns the responses, and an error for each topic for which the request failed on one of those
 // nodes.
-func runOnLeaders[Request, Response any](ctx context.Context, n *Node, method bus.Method[Request, Response], image *metadata.Image, topics []string, request Request) ([]Response, map[string]error) {
+func runOnLeaders[Request, Response any](
+	ctx context.Context, n *Node, method bus.Method[Request, Response], image *metadata.Image,
+	topics []string, request Request,
+) ([]Response, map[string]error) {
 	var nodes []messages.NodeID
 	led := map[messages.NodeID][]string{}
 	for _, name := range topics {

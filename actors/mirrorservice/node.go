@@ -107,19 +107,22 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	listener := &lateListener{}
 	rewinds := &lateRewinds{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
-		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
+		System: cfg.System, Node: cfg.Node, Host: host{n}, Bus: cfg.Bus, Cover: n.coverOn, Settings: n.mirrorSettings,
+		Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 		Static: cfg.Static, InUse: n.inUse, Suspects: n.findSuspects, FindTarget: n.config.Targets.Standby,
 		StandbyConfigs: n.standbyConfigs,
 	}, listener)
 	link := n.Mirrors.Client()
 	skipMarkers, stopSkipping := n.startSkipping(ctx)
 	n.Partitions = partition.NewManager(ctx, partition.Config{
-		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n}, SkipMarkers: skipMarkers, Rewinds: rewinds,
+		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
+		SkipMarkers: skipMarkers, Rewinds: rewinds,
 		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, bool, error) {
 			return n.Points.Decision(ctx, mirror, topic, stoppedAt)
 		},
 		DiskParallel: cfg.DiskParallel, ClampOffsets: n.ClampOffsets, ForgetEpochs: n.forgetEpochs,
-		Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(), Clock: cfg.Clock, Log: cfg.Log,
+		Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(),
+		Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (partition.Replica, error) {
 			r, err := cfg.Replicas.Get(tp)
 			if err != nil {
@@ -130,11 +133,13 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	listener.Manager = n.Partitions
 	n.Points = consistency.NewManager(ctx, consistency.Config{
-		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions,
-		DiskFull: cfg.lacksRoomForRollback, Clock: cfg.Clock, Log: cfg.Log,
+		System: cfg.System, Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors,
+		Partitions: n.Partitions,
+		DiskFull:   cfg.lacksRoomForRollback, Clock: cfg.Clock, Log: cfg.Log,
 	})
 	n.Rewinds = rewind.NewManager(ctx, rewind.Config{
-		Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors, Partitions: n.Partitions, Points: n.Points,
+		Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors,
+		Partitions: n.Partitions, Points: n.Points,
 		Node: cfg.Node, Static: cfg.Static, Groups: n.readGroups, Disks: cfg.diskUsages, Clock: cfg.Clock, Log: cfg.Log,
 	})
 	rewinds.Manager = n.Rewinds
@@ -154,7 +159,8 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 			if !d.Brokers {
 				return
 			}
-			n.throttle.SetLimit(config.BrokerValues(d.New.BrokerConfig(cfg.Node), cfg.Static).Int64(config.MirrorThrottledRate))
+			n.throttle.SetLimit(config.BrokerValues(d.New.BrokerConfig(cfg.Node),
+				cfg.Static).Int64(config.MirrorThrottledRate))
 			n.Mirrors.SettingsChanged()
 			n.Partitions.PolicyChanged()
 		}))
@@ -250,7 +256,9 @@ func (h host) Coordinates(mirrorName string) bool {
 	return h.n.Coordinators.Coordinates(mirrorName)
 }
 
-func (h host) States(ctx context.Context, mirrorName string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
+func (h host) States(
+	ctx context.Context, mirrorName string, tps []messages.TopicPartition,
+) (map[messages.TopicPartition]messages.PartitionState, error) {
 	return h.n.Partitions.ReadStates(ctx, mirrorName, tps)
 }
 
@@ -286,7 +294,8 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		position := r.State().Generation
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
-			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
+			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas),
+			Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
 			Report: func(node messages.NodeID) health.ReplicaReport { return n.config.Report(node, r.Key(), position) },
 		}.Convergence()
 	}
@@ -326,5 +335,6 @@ func (c Config) lacksRoomForRollback(mirror string) bool {
 
 // standbyConfigs implements [mirror.StandbyConfigs].
 func (n *Node) standbyConfigs(image *metadata.Image, name string) func(*metadata.Topic) config.Values {
-	return n.config.Targets.ConfigsAfterFailover(image, name, config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static))
+	return n.config.Targets.ConfigsAfterFailover(image, name,
+		config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static))
 }

@@ -98,7 +98,8 @@ func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 				return err
 			}
 			st := n.Partitions.Get(actortest.TP("t", 0)).Status()
-			if !strings.Contains(st.Error, old.String()) || !strings.Contains(st.Error, recreated.String()) || !st.NextRetry.IsZero() {
+			if !strings.Contains(st.Error, old.String()) || !strings.Contains(st.Error, recreated.String()) ||
+				!st.NextRetry.IsZero() {
 				return fmt.Errorf("%q, retry at %v", st.Error, st.NextRetry)
 			}
 			return nil
@@ -127,7 +128,8 @@ func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 					return err
 				}
 				st := n.Partitions.Get(actortest.TP("t", p)).Status()
-				if !strings.Contains(st.Error, "impostor") || !strings.Contains(st.Error, "source") || !st.NextRetry.IsZero() {
+				if !strings.Contains(st.Error, "impostor") || !strings.Contains(st.Error, "source") ||
+					!st.NextRetry.IsZero() {
 					return fmt.Errorf("%q, retry at %v", st.Error, st.NextRetry)
 				}
 			}
@@ -162,7 +164,8 @@ func TestWrongSourceClusterTruncatesNothing(t *testing.T) {
 		topics := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}
 		refused := n.CheckStart(t.Context(), messages.StartMirrorTopics{Mirror: "m", Topics: topics})
 		require.ErrorIs(t, refused[0].Err, fetch.ErrWrongCluster)
-		n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // start anyway, as if the source had been swapped after CheckStart passed
+		// Start anyway, as if the source had been swapped after CheckStart passed.
+		n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics})
 		n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 		r, err := n.replicas.Get(actortest.TP("t", 0))
 		require.NoError(t, err)
@@ -257,7 +260,9 @@ func TestMirroringContinuesAfterSourceLeaderChange(t *testing.T) {
 							p.Fill(4)
 						}
 					})
-					testkit.Await(t, fmt.Sprintf("iteration %d", iteration), func() error { return n.matchesSource(src, "t") })
+					testkit.Await(t, fmt.Sprintf("iteration %d", iteration), func() error {
+						return n.matchesSource(src, "t")
+					})
 				}
 				if !noHint {
 					n.requireNoPartitionFailed()
@@ -399,7 +404,9 @@ func TestMirroringSurvivesActorRestarts(t *testing.T) {
 			n.restartActors(who)
 			appendToSource(src, 5)
 			testkit.Await(t, "copied after restarting "+who, func() error { return n.matchesSource(src, "t") })
-			testkit.Await(t, "partitions assigned after restarting "+who, func() error { return n.checkFetchingCount(6) })
+			testkit.Await(t, "partitions assigned after restarting "+who, func() error {
+				return n.checkFetchingCount(6)
+			})
 		}
 		n.requireNoPartitionFailed()
 	})

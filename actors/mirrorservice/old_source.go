@@ -106,7 +106,8 @@ func (w *oldSourceWatch) run(ctx context.Context) {
 		}
 		topics := w.selectTopics(image)
 		if err := w.read(ctx, topics); err != nil && ctx.Err() == nil {
-			c.Log.Debug("cannot read the old source; retrying", zap.String(messages.FieldMirror, w.mirror), zap.Error(err))
+			c.Log.Debug("cannot read the old source; retrying",
+				zap.String(messages.FieldMirror, w.mirror), zap.Error(err))
 		}
 		w.publish()
 		items := w.groups

@@ -98,7 +98,11 @@ func (w *oldSourceWatch) observe(ctx context.Context, local []*metadata.Topic, t
 		name := local[i].Name
 		watch := w.topics[name]
 		grown := watch.ObserveEnds(partitions[name], now)
-		watch.ObserveGroups(oldsource.Groups{Offsets: offsets[name], Complete: complete, Selected: selected}, grown, now)
+		watch.ObserveGroups(oldsource.Groups{
+			Offsets:  offsets[name],
+			Complete: complete,
+			Selected: selected,
+		}, grown, now)
 		watch.ObserveRecords(grown, func(r oldsource.Range) (bool, error) {
 			return source.HasRecords(ctx, messages.TopicPartition{Topic: name, Partition: r.Partition}, r.From, r.To)
 		}, now)

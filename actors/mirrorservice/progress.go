@@ -27,14 +27,16 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 			peers := n.collectPeerProgress(ctx, interval)
 			err := n.Partitions.SaveProgress(n.config.ProgressFile, n.config.Store.Image(), peers)
 			if err != nil && !failing {
-				n.config.Log.Warn("cannot save the mirror progress file; lag and RPO may be outdated after a restart", zap.String("file", n.config.ProgressFile), zap.Error(err))
+				n.config.Log.Warn("cannot save the mirror progress file; lag and RPO may be outdated after a restart",
+					zap.String("file", n.config.ProgressFile), zap.Error(err))
 			}
 			failing = err != nil
 			if last {
 				return
 			}
 			stalled = n.logStalls(stalled)
-			_ = n.config.Clock.Sleep(ctx, interval) // if ctx is canceled, the next iteration saves one last time and exits
+			// If ctx is canceled, the next iteration saves one last time and exits.
+			_ = n.config.Clock.Sleep(ctx, interval)
 		}
 	}()
 	return func() { cancel(); <-done }
@@ -56,7 +58,8 @@ func (n *Node) collectPeerProgress(ctx context.Context, timeout time.Duration) p
 			err = t.Merge(progress.GetTable())
 		}
 		if err != nil {
-			n.config.Log.Debug("cannot get another node's mirror progress, skipping that node in this round", zap.Int32("peer", int32(peer.ID)), zap.Error(err))
+			n.config.Log.Debug("cannot get another node's mirror progress, skipping that node in this round",
+				zap.Int32("peer", int32(peer.ID)), zap.Error(err))
 		}
 	}
 	return t

@@ -67,7 +67,10 @@ func TestGroupThatCommitsAmongAbandonedOnes(t *testing.T) {
 		src.Update(func(s *stub.State) {
 			shards = s.NewTopic(messages.ConsumerOffsetsTopic, messages.TopicID{50}, 50).Partitions
 			for i := range abandoned {
-				s.Groups[fmt.Sprint("g", i)] = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{actortest.TP("other", 0): {}}}
+				s.Groups[fmt.Sprint("g", i)] = &stub.Group{
+					Type: "classic", State: "Empty",
+					Offsets: map[messages.TopicPartition]stub.GroupOffset{actortest.TP("other", 0): {}},
+				}
 			}
 		})
 		n := startNode(t, t.TempDir())

@@ -19,15 +19,19 @@ func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 	st := h.Status()
 	health := h.Health(n.config.Clock.Now())
 	s := &pb.PartitionState{
-		Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition, TopicId: h.Key.TopicID[:],
-		State: st.State.String(), PreviousState: st.Previous.String(), Desired: st.Desired.String(),
+		Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition,
+		TopicId: h.Key.TopicID[:],
+		State:   st.State.String(), PreviousState: st.Previous.String(), Desired: st.Desired.String(),
 		RetryAttempt: int32(st.RetryAttempt), LastError: health.Cause, StateSinceMillis: st.Since.UnixMilli(),
-		LeaderEpoch: messages.NoEpoch, SourceLeaderEpoch: messages.NoEpoch, LastMirrorEpoch: st.LastMirrorEpoch, LatestLogEpoch: messages.NoEpoch,
-		LogStart: messages.NoOffset, LogEnd: messages.NoOffset, HighWatermark: messages.NoOffset,
+		LeaderEpoch: messages.NoEpoch, SourceLeaderEpoch: messages.NoEpoch, LastMirrorEpoch: st.LastMirrorEpoch,
+		LatestLogEpoch: messages.NoEpoch,
+		LogStart:       messages.NoOffset, LogEnd: messages.NoOffset, HighWatermark: messages.NoOffset,
 		SourceHighWatermark: health.SourceOffset, Lag: health.Lag, Stalled: health.Stalled,
-		LastKnownSourceOffset: health.SeenOffset, LastKnownLag: health.SeenLag, LastKnownAgeMillis: health.SeenAge.Milliseconds(),
+		LastKnownSourceOffset: health.SeenOffset, LastKnownLag: health.SeenLag,
+		LastKnownAgeMillis: health.SeenAge.Milliseconds(),
 		Losses: &pb.Losses{
-			CutRecords: st.TruncatedRecords, CutBytes: st.TruncatedBytes, CutFrom: st.TruncatedFrom, CutTo: st.TruncatedTo,
+			CutRecords: st.TruncatedRecords, CutBytes: st.TruncatedBytes, CutFrom: st.TruncatedFrom,
+			CutTo:   st.TruncatedTo,
 			GapFrom: st.GapFrom, GapTo: st.GapTo, GapAtMillis: st.GapAtMillis,
 		},
 	}
@@ -40,7 +44,8 @@ func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 		s.LogStart = rs.LogStart
 		s.LogEnd = rs.End
 		s.HighWatermark = rs.HighWatermark
-		s.Mode, s.Generation, s.ReadOnly, s.LatestLogEpoch = rs.Mode.String(), rs.Generation, rs.ReadOnly, r.Log().LatestEpoch()
+		s.Mode, s.Generation, s.ReadOnly, s.LatestLogEpoch = rs.Mode.String(), rs.Generation, rs.ReadOnly,
+			r.Log().LatestEpoch()
 	}
 	leader, _, known := n.Mirrors.View(h.Mirror).Leader(h.TopicPartition)
 	if known {
@@ -70,8 +75,10 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 		return nil, err
 	}
 	s := &pb.MirrorSummary{
-		Mirror: mirrorName, SourceClusterId: mi.Configs[config.MirrorSourceClusterID], BootstrapServers: mi.Configs[config.BootstrapServers],
-		PartitionsByState: map[string]int32{}, Lag: -1, LastRefreshError: status.LastError, SourceReachable: status.LastError == "" && !status.LastRefresh.IsZero(),
+		Mirror: mirrorName, SourceClusterId: mi.Configs[config.MirrorSourceClusterID],
+		BootstrapServers:  mi.Configs[config.BootstrapServers],
+		PartitionsByState: map[string]int32{}, Lag: -1, LastRefreshError: status.LastError,
+		SourceReachable:  status.LastError == "" && !status.LastRefresh.IsZero(),
 		CoordinatorShard: -1,
 	}
 	if shards := stateTopicPartitionCount(image); shards > 0 {
@@ -153,8 +160,10 @@ func (n *Node) listPartitions(_ context.Context, q *pb.PartitionListQuery) (*pb.
 	var found []*partition.Handle
 	n.Partitions.Range(func(h *partition.Handle) bool {
 		tp := h.TopicPartition
-		after := q.GetAfterTopic() == "" || cmp.Or(cmp.Compare(tp.Topic, q.GetAfterTopic()), cmp.Compare(tp.Partition, q.GetAfterPartition())) > 0
-		if after && (q.GetMirror() == "" || h.Mirror == q.GetMirror()) && (q.GetTopic() == "" || tp.Topic == q.GetTopic()) {
+		after := q.GetAfterTopic() == "" ||
+			cmp.Or(cmp.Compare(tp.Topic, q.GetAfterTopic()), cmp.Compare(tp.Partition, q.GetAfterPartition())) > 0
+		if after && (q.GetMirror() == "" || h.Mirror == q.GetMirror()) &&
+			(q.GetTopic() == "" || tp.Topic == q.GetTopic()) {
 			found = append(found, h)
 		}
 		return true

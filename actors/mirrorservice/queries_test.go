@@ -27,8 +27,10 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 				return errors.Join(err, fmt.Errorf("partitions %v", res))
 			}
 			s := res.GetPartitions()[1]
-			if s.GetState() != "MIRRORING" || s.GetLag() != 0 || s.GetSourceHighWatermark() != 20 || s.GetLogEnd() != 20 ||
-				s.GetSourceLeaderEpoch() != 6 || s.GetLeaderEpoch() <= 6 || s.GetMirror() != "m" || s.GetDesired() != "active" || s.GetFetcher() == nil {
+			if s.GetState() != "MIRRORING" || s.GetLag() != 0 || s.GetSourceHighWatermark() != 20 ||
+				s.GetLogEnd() != 20 ||
+				s.GetSourceLeaderEpoch() != 6 || s.GetLeaderEpoch() <= 6 || s.GetMirror() != "m" ||
+				s.GetDesired() != "active" || s.GetFetcher() == nil {
 				return fmt.Errorf("partition %v", s)
 			}
 			return nil
@@ -39,8 +41,10 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 				return err
 			}
 			s := res.GetMirrors()[0]
-			if !s.GetSourceReachable() || s.GetSourceClusterId() != "source" || s.GetTopics() != 1 || s.GetPartitions() != 2 ||
-				s.GetPartitionsByState()["MIRRORING"] != 2 || s.GetLag() != 0 || s.GetBootstrapServers() != src.Address() {
+			if !s.GetSourceReachable() || s.GetSourceClusterId() != "source" || s.GetTopics() != 1 ||
+				s.GetPartitions() != 2 ||
+				s.GetPartitionsByState()["MIRRORING"] != 2 || s.GetLag() != 0 ||
+				s.GetBootstrapServers() != src.Address() {
 				return fmt.Errorf("mirror %v", s)
 			}
 			return nil
@@ -57,7 +61,9 @@ func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 		res, err = actors.ListActors.Call(t.Context(), n.config.Bus, 1, &pb.ActorListQuery{NamePrefix: "p", Limit: 2})
 		require.NoError(t, err)
 		require.Equal(t, "point", res.GetActors()[1].GetKind(), "partitions are omitted first")
-		res, err = actors.ListActors.Call(t.Context(), n.config.Bus, 1, &pb.ActorListQuery{NamePrefix: "partition/", Limit: 1})
+		res, err = actors.ListActors.Call(t.Context(), n.config.Bus, 1, &pb.ActorListQuery{
+			NamePrefix: "partition/", Limit: 1,
+		})
 		require.NoError(t, err)
 		require.Len(t, res.GetActors(), 1)
 		require.True(t, res.GetTruncated())

@@ -39,7 +39,8 @@ func (n *Node) recoverLocalPartitions(ctx context.Context, r messages.RecoverMir
 	counts := map[string]int{}
 	for _, topic := range r.Topics {
 		var err error
-		if counts[topic], err = n.Partitions.Recover(ctx, fsm.Recover{By: r.By, Force: r.Force}, r.Mirror, topic); err != nil {
+		if counts[topic], err = n.Partitions.Recover(ctx, fsm.Recover{By: r.By, Force: r.Force}, r.Mirror,
+			topic); err != nil {
 			return nil, err
 		}
 	}

@@ -25,7 +25,9 @@ func loseRecords(src *stub.Cluster, end int64) {
 
 func (n *testNode) forceRecovery() {
 	n.t.Helper()
-	request := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t"}}
+	request := messages.RecoverMirrorTopics{
+		Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t"},
+	}
 	require.NoError(n.t, n.Recover(n.t.Context(), request)[0].Err)
 }
 

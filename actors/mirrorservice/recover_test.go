@@ -19,18 +19,21 @@ func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 		n := startNode(t, t.TempDir())
 		n.createMirror(src)
 		n.startTopics(src, "t")
-		requested := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"}}
+		requested := messages.RecoverMirrorTopics{
+			Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"},
+		}
 
 		_, err := recoverMirror.Call(t.Context(), n.config.Bus, 2, requested)
 		require.ErrorIs(t, err, bus.ErrNoResponders)
 		var got messages.RecoverMirrorTopics
 		reply := `{"t":3}`
-		stop, err := n.config.Bus.Serve(n.config.Bus.NodeMethod(2, string(recoverMirror)), func(_ context.Context, payload []byte) []byte {
-			if err := json.Unmarshal(payload, &got); err != nil {
-				t.Error(err)
-			}
-			return []byte(reply)
-		})
+		stop, err := n.config.Bus.Serve(n.config.Bus.NodeMethod(2, string(recoverMirror)),
+			func(_ context.Context, payload []byte) []byte {
+				if err := json.Unmarshal(payload, &got); err != nil {
+					t.Error(err)
+				}
+				return []byte(reply)
+			})
 		require.NoError(t, err)
 		defer stop()
 		counts, err := recoverMirror.Call(t.Context(), n.config.Bus, 2, requested)

@@ -37,7 +37,11 @@ func (n *Node) Report(name string) *protection.Report {
 	}
 	reachable := rounds != nil && !outage.Down()
 	if reachable && rounds.Unconfirmed && !failedOver {
-		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindSingleBroker, Text: "only one broker of the source responds and its metadata may be stale, so the window grows; check that this cluster can reach the other brokers"})
+		r.Findings = append(r.Findings, protection.Finding{
+			Kind: protection.KindSingleBroker,
+			Text: "only one broker of the source responds and its metadata may be stale, so the window grows; " +
+				"check that this cluster can reach the other brokers",
+		})
 	}
 	r.Findings = append(r.Findings, checked.Topics...)
 	for _, f := range checked.Others {
@@ -82,14 +86,17 @@ func (n *Node) Report(name string) *protection.Report {
 	r.Cycle = locate.Mirror(image, name, r.Observer())
 	target.NoteMissingLogins(r.Cycle, image, m, n.config.Secrets)
 	r.AddFixes(m.Configs[config.BootstrapServers])
-	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool { return !slices.Contains(r.Pending, c) })
+	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool {
+		return !slices.Contains(r.Pending, c)
+	})
 	return r
 }
 
 // CheckNow runs the checks of a mirror and of its target if this node coordinates the mirror, and waits until
 // [Node.Report] has their results. The error is that of ctx.
 func (n *Node) CheckNow(ctx context.Context, name string) error {
-	if n.Coordinators.Coordinates(name) { // this comes first, because what the mirror asks its source depends on the target
+	// This comes first, because what the mirror asks its source depends on the target.
+	if n.Coordinators.Coordinates(name) {
 		n.config.Targets.Resurvey(ctx, n.config.Bus, n.config.Clock, n.config.Store.Image(), name)
 	}
 	return n.Mirrors.CheckNow(ctx, name)
@@ -111,20 +118,24 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 	}
 	if file.Fails(name) {
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindMirrorsFile, Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; its log has the reason", n.config.Node),
+			Kind: protection.KindMirrorsFile,
+			Text: fmt.Sprintf("node %d cannot apply its mirrors file, so changes to the file are not in effect; "+
+				"its log has the reason", n.config.Node),
 		})
 	}
-	if file.DeclaresTarget(name) && image.Target(name) == nil && !image.HasFailedOver(name) && !metadata.WasReversed(image.TopicsOfMirror(name)) {
+	if file.DeclaresTarget(name) && image.Target(name) == nil && !image.HasFailedOver(name) &&
+		!metadata.WasReversed(image.TopicsOfMirror(name)) {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetStalled, Risk: true,
-			Text: fmt.Sprintf("the target in the mirrors file has not been added, so a failover would make the topics writable here; if this lasts, see the log of node %d", image.Controller()),
+			Text: fmt.Sprintf("the target in the mirrors file has not been added, so a failover would make the "+
+				"topics writable here; if this lasts, see the log of node %d", image.Controller()),
 		})
 	}
 	return findings
 }
 
-// CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0. It is also 0 until a start
-// has truncated the log, which may have come from another source.
+// CompleteAt returns [protection.Partition].CompleteAt of a partition that this node leads, or 0. It is also 0 until a
+// start has truncated the log, which may have come from another source.
 func (n *Node) CompleteAt(tp messages.TopicPartition) int64 {
 	if h := n.Partitions.Get(tp); h != nil && h.IsAligned() {
 		return h.Health(n.config.Clock.Now()).CompleteAt()
@@ -135,10 +146,13 @@ func (n *Node) CompleteAt(tp messages.TopicPartition) int64 {
 // findDamage returns a risk for each topic of which this node leads a partition that is offline because
 // of damage, and one for all topics if the log with the mirror's states is damaged. No partition actor
 // can report either.
-func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*metadata.Topic) (found []protection.Finding) {
+func (n *Node) findDamage(
+	image *metadata.Image, mirrorName string, topics []*metadata.Topic,
+) (found []protection.Finding) {
 	add := func(problem string, names ...string) {
 		found = append(found, protection.Finding{
-			Kind: protection.KindDamaged, Risk: true, Topics: names, Text: problem + "; follow docs/how-to/troubleshoot.md#a-log-is-damaged",
+			Kind: protection.KindDamaged, Risk: true, Topics: names,
+			Text: problem + "; follow docs/how-to/troubleshoot.md#a-log-is-damaged",
 		})
 	}
 	var names []string
@@ -149,16 +163,23 @@ func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*me
 			if t.Partitions[i].Leader != n.config.Node {
 				continue
 			}
-			if _, err := n.config.Replicas.Get(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}); persistence.IsDamage(err) {
+			if _, err := n.config.Replicas.Get(messages.TopicPartition{
+				Topic:     t.Name,
+				Partition: int32(i),
+			}); persistence.IsDamage(err) {
 				offline = append(offline, strconv.Itoa(i))
 			}
 		}
 		if len(offline) > 0 {
-			add("the log of partition "+strings.Join(offline, ", ")+" is damaged and offline, which blocks its failover", t.Name)
+			add("the log of partition "+strings.Join(offline, ", ")+
+				" is damaged and offline, which blocks its failover", t.Name)
 		}
 	}
 	if t := image.Topic(messages.MirrorStateTopic); t != nil {
-		tp := messages.TopicPartition{Topic: t.Name, Partition: messages.CoordinatorShard(mirrorName, int32(len(t.Partitions)))}
+		tp := messages.TopicPartition{
+			Topic:     t.Name,
+			Partition: messages.CoordinatorShard(mirrorName, int32(len(t.Partitions))),
+		}
 		if r, err := n.config.Replicas.Get(tp); persistence.IsDamage(err) || (err == nil && r.Log().Damaged()) {
 			slices.Sort(names)
 			add("the mirror's state log "+tp.String()+" is damaged, which can block mirroring and a failover", names...)
@@ -172,12 +193,15 @@ func (n *Node) findDamage(image *metadata.Image, mirrorName string, topics []*me
 func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 	f := protection.Finding{
 		Kind: protection.KindOffsetsPending,
-		Text: "group offsets have not been copied since mirroring started again, so groups have those that they committed here, and may skip or repeat work after a failover",
+		Text: "group offsets have not been copied since mirroring started again, so groups have those that they " +
+			"committed here, and may skip or repeat work after a failover",
 	}
 	reversed := protection.Finding{
 		Kind: protection.KindOffsetsPending,
-		Text: "group offsets have not been copied since the reversal, so after a failover to this cluster, groups without a consistent point " +
-			"repeat all of their work since the move, even in exactly-once applications, and may skip some if the move was a promotion",
+		Text: "group offsets have not been copied since the reversal, so after a failover to this cluster, " +
+			"groups without a consistent point " +
+			"repeat all of their work since the move, even in exactly-once applications, and may skip some if the " +
+			"move was a promotion",
 	}
 	for _, t := range topics {
 		switch {
@@ -199,10 +223,12 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 func addPendingConfigs(r *protection.Report, topics []*metadata.Topic) {
 	f := protection.Finding{
 		Kind: protection.KindConfigsPending,
-		Text: "the configs were never copied, so retention and compaction are suspended; to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
+		Text: "the configs were never copied, so retention and compaction are suspended; " +
+			"to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
 	}
 	for _, t := range topics {
-		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" && !t.IsWriteFenced() {
+		if t.Desired == messages.DesiredStopped && t.Configs[config.MirrorConfigsPending] == "true" &&
+			!t.IsWriteFenced() {
 			f.Topics = append(f.Topics, t.Name)
 		}
 	}

@@ -9,7 +9,9 @@ import (
 )
 
 // coverOn passes a round to the node that leads the request's partitions.
-func (n *Node) coverOn(ctx context.Context, node messages.NodeID, request mirror.CoverRequest) (mirror.CoverResponse, error) {
+func (n *Node) coverOn(
+	ctx context.Context, node messages.NodeID, request mirror.CoverRequest,
+) (mirror.CoverResponse, error) {
 	return coverRound.Call(ctx, n.config.Bus, node, request)
 }
 
@@ -42,7 +44,8 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 		response[i] = &source.CoveredPartition{
 			Round: reached, SeenAt: progress.SeenAt, Replaced: progress.Replacement.Since != 0,
 			// Until its state is loaded, the partition does not know whether it has ever caught up.
-			FirstCopy: h.Status().State != messages.StateUnknown && (progress.CompleteAt == 0 || progress.CopyStartedAt != 0),
+			FirstCopy: h.Status().State != messages.StateUnknown &&
+				(progress.CompleteAt == 0 || progress.CopyStartedAt != 0),
 		}
 	}
 	if outdated {

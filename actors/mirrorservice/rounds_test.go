@@ -59,7 +59,9 @@ func TestRoundsDiscoverNewPartitionsAndTopics(t *testing.T) {
 		n := startNode(t, t.TempDir(), noPeriodicRefresh)
 		n.createMirror(src, config.MirrorTopicsInclude+"=.*")
 		testkit.Await(t, "the topic", func() error { return n.matchesSource(src, "t") })
-		testkit.Eventually(t, func() bool { return n.Mirrors.SyncCycles() > 0 && n.protection().Level == protection.Protected })
+		testkit.Eventually(t, func() bool {
+			return n.Mirrors.SyncCycles() > 0 && n.protection().Level == protection.Protected
+		})
 		src.Update(func(s *stub.State) {
 			s.Topics["t"].Partitions = append(s.Topics["t"].Partitions, &stub.Partition{})
 			s.Topics["t"].Partitions[2].Fill(5)
@@ -101,7 +103,9 @@ func TestMirrorLeavesBrokerThatLostItsController(t *testing.T) {
 		})
 		elected := time.Now()
 		require.True(t, n.awaitNextRound().Unconfirmed)
-		require.True(t, slices.ContainsFunc(n.Report("m").Findings, func(f protection.Finding) bool { return f.Kind == protection.KindSingleBroker }))
+		require.True(t, slices.ContainsFunc(n.Report("m").Findings, func(f protection.Finding) bool {
+			return f.Kind == protection.KindSingleBroker
+		}))
 		n.awaitNextRound()
 		require.False(t, n.coveredAt().After(elected), "the former leader alone must not advance the window")
 
@@ -160,7 +164,10 @@ func TestSourceISRBelowMinimumIsARisk(t *testing.T) {
 			want          string
 		}{
 			{name: "at the minimum", minimum: "2", inSync: 2},
-			{name: "below the minimum", minimum: "2", inSync: 1, want: "1 in-sync replica and min.insync.replicas is 2"},
+			{
+				name: "below the minimum", minimum: "2", inSync: 1,
+				want: "1 in-sync replica and min.insync.replicas is 2",
+			},
 			{name: "a minimum of one", minimum: "1", inSync: 1},
 			{name: "a minimum above the replica count", minimum: "4", inSync: 3},
 			{name: "a service that reports no ISR", minimum: "2"},
@@ -191,13 +198,15 @@ func TestWindowAndOutageSurviveARestartWithoutTheSource(t *testing.T) {
 		covered := n.coveredAt()
 		src.Broker(0).Down()
 		down := time.Now()
-		require.False(t, n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil }).UnreachableSince.After(down))
+		require.False(t,
+			n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil }).UnreachableSince.After(down))
 		require.NoError(t, n.stop())
 
 		restarted := time.Now()
 		n = startNode(t, dir)
 		n.awaitRounds(func(r *source.Rounds) bool { return r.Err != nil && r.UnreachableSince.Before(restarted) })
-		testkit.Eventually(t, func() bool { return n.inState(messages.StateUnknown, actortest.TP("t", 0)) != nil }, "the stored state is loaded")
+		testkit.Eventually(t, func() bool { return n.inState(messages.StateUnknown, actortest.TP("t", 0)) != nil },
+			"the stored state is loaded")
 		require.WithinRange(t, n.coveredAt(), covered, down)
 		require.Positive(t, n.protection().RPO)
 	})

@@ -92,7 +92,10 @@ func TestPartitionLeaderWithoutTopicIDsIsMirroredDuringAnUpgrade(t *testing.T) {
 				}
 			}
 		})
-		restartSource(src, func(s *stub.State) { upgrade(s); s.Versions[kmsg.Fetch.Int16()] = stub.Range{Min: 4, Max: 11} })
+		restartSource(src, func(s *stub.State) {
+			upgrade(s)
+			s.Versions[kmsg.Fetch.Int16()] = stub.Range{Min: 4, Max: 11}
+		})
 		n.awaitSourceTopicID(upgradedID)
 		require.NoError(t, n.refresh())
 		n.requireMirroringContinues(src)
@@ -126,14 +129,20 @@ func TestAcceptedSourceClusterIsComparedBeforeMirroringContinues(t *testing.T) {
 				n := startNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
 				n.createMirror(src)
 				n.startTopics(src, "t")
-				restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.Topics["t"].Partitions[1].Truncate(10) })
+				restartSource(src, func(s *stub.State) {
+					s.ClusterID = "rebuilt"
+					s.Topics["t"].Partitions[1].Truncate(10)
+				})
 				if noticed {
-					require.ErrorContains(t, n.refresh(), "kagami mirror alter --mirror m --set mirror.source.cluster.id=rebuilt")
+					require.ErrorContains(t, n.refresh(),
+						"kagami mirror alter --mirror m --set mirror.source.cluster.id=rebuilt")
 					n.awaitHold(messages.HoldSourceChanged, actortest.TP("t", 0))
 				}
 				n.alter(messages.ResourceClusterMirror, "m", config.MirrorSourceClusterID, "rebuilt")
 				src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Fill(5) })
-				testkit.Await(t, "the shorter partition is held", func() error { return n.checkOnHold(actortest.TP("t", 1), "diverges") })
+				testkit.Await(t, "the shorter partition is held", func() error {
+					return n.checkOnHold(actortest.TP("t", 1), "diverges")
+				})
 				r, err := n.replicas.Get(actortest.TP("t", 0))
 				require.NoError(t, err)
 				testkit.Eventually(t, func() bool { return r.State().End == 25 })
@@ -152,7 +161,10 @@ func TestTopicsReturnedToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.T)
 		n.startTopics(src, "t")
 		n.stopTopics("t")
 		n.awaitState(messages.StateStopped, tp)
-		restartSource(src, func(s *stub.State) { s.ClusterID = "rebuilt"; s.NewTopic("t", newID, 1).Partitions[0].Fill(21) })
+		restartSource(src, func(s *stub.State) {
+			s.ClusterID = "rebuilt"
+			s.NewTopic("t", newID, 1).Partitions[0].Fill(21)
+		})
 		topics := []messages.TargetTopic{{
 			Name: "t", CreatedAt: n.store.Image().Topic("t").CreatedAt, TargetID: newID, Stage: messages.TargetReleased,
 		}}

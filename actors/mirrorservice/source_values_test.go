@@ -43,7 +43,9 @@ func (n *testNode) requireFailover(tp messages.TopicPartition) {
 	n.t.Helper()
 	n.stopTopics("t")
 	testkit.Await(n.t, "writable", func() error { return n.write(tp) })
-	bump := messages.EpochBump{TopicID: n.store.Image().Topic("t").ID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch}
+	bump := messages.EpochBump{
+		TopicID: n.store.Image().Topic("t").ID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch,
+	}
 	n.submit(messages.BumpLeaderEpochs{Bumps: slices.Repeat([]messages.EpochBump{bump}, 1000)})
 	require.NoError(n.t, n.stop())
 	n = startNode(n.t, n.dir)
@@ -135,7 +137,8 @@ func TestPartitionWithInvalidEpochRecoversOnceTheSourceIsValid(t *testing.T) {
 		n.awaitHold(messages.HoldSourceInvalid, tp)
 		src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 1 })
 		require.NoError(t, n.refresh())
-		require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})[0].Err)
+		require.NoError(t,
+			n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})[0].Err)
 		testkit.Await(t, "mirroring", func() error { return n.matchesSource(src, "t") })
 	})
 }
@@ -151,8 +154,10 @@ func TestLargestValidSourceValuesAllowAFailover(t *testing.T) {
 			p.Put(stub.Build(stub.Spec{Base: 21, Epoch: p.Epoch, Records: records, LastOffsetDelta: math.MaxInt32}))
 			for i := range int64(transactions) {
 				p.Put(stub.Build(stub.Spec{
-					Base: messages.SourceOffsetMax - transactions + i, Epoch: p.Epoch, Records: records, Timestamp: math.MaxInt64,
-					Transactional: true, Producer: true, ProducerID: math.MaxInt64 - i, ProducerEpoch: math.MaxInt16, BaseSequence: math.MaxInt32,
+					Base: messages.SourceOffsetMax - transactions + i, Epoch: p.Epoch, Records: records,
+					Timestamp:     math.MaxInt64,
+					Transactional: true, Producer: true, ProducerID: math.MaxInt64 - i, ProducerEpoch: math.MaxInt16,
+					BaseSequence: math.MaxInt32,
 				}))
 			}
 		})
@@ -163,7 +168,8 @@ func TestLargestValidSourceValuesAllowAFailover(t *testing.T) {
 		n.awaitState(messages.StateStopped, actortest.TP("t", 0))
 		r, err := n.replicas.Get(actortest.TP("t", 0))
 		require.NoError(t, err)
-		require.Equal(t, messages.SourceOffsetMax+transactions+1, r.State().End, "one ABORT marker each, and MIRROR_PID_RESET")
+		require.Equal(t, messages.SourceOffsetMax+transactions+1, r.State().End,
+			"one ABORT marker each, and MIRROR_PID_RESET")
 		n.requireFailover(actortest.TP("t", 0))
 	})
 }

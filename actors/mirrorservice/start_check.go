@@ -48,7 +48,8 @@ func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) [
 			continue
 		}
 		if checks[i].Err = failures[t.Name]; checks[i].Err == nil {
-			checks[i].RemovedRecords, checks[i].Err = combinePlans(rows[t.Name], len(image.Topic(t.Name).Partitions), cmd.Force)
+			checks[i].RemovedRecords, checks[i].Err = combinePlans(rows[t.Name],
+				len(image.Topic(t.Name).Partitions), cmd.Force)
 		}
 	}
 	keepFailoversWhole(image, cmd, rows, checks)
@@ -58,7 +59,8 @@ func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) [
 // keepFailoversWhole refuses the idle topics of a failover if clients have written to others of the request here. Their
 // applications run on this cluster, so the start is no undo.
 func keepFailoversWhole(
-	image *metadata.Image, cmd messages.StartMirrorTopics, rows map[string][]messages.PlannedStart, checks []messages.StartCheck,
+	image *metadata.Image, cmd messages.StartMirrorTopics, rows map[string][]messages.PlannedStart,
+	checks []messages.StartCheck,
 ) {
 	written := map[int64]bool{} // by the time of the stop
 	for name, partitions := range rows {
@@ -102,7 +104,8 @@ func combinePlans(rows []messages.PlannedStart, partitions int, force bool) (rec
 		return -1, nil
 	case unknown != "":
 		return 0, fmt.Errorf("%w: cannot tell whether starting is safe: %s. The topic stays writable. "+
-			"Fix the cause and retry, or add --force to quarantine any records that the source lacks", messages.ErrInvalidRequest, unknown)
+			"Fix the cause and retry, or add --force to quarantine any records that the source lacks",
+			messages.ErrInvalidRequest, unknown)
 	}
 	return records, nil
 }
@@ -118,11 +121,17 @@ type planRequest struct {
 // prepareStart runs the start checks that do not read partition logs, such as the mirror loop
 // check. The returned request lists the topics that passed and exist locally, whose logs must
 // still be compared with the source.
-func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) (planRequest, []messages.StartCheck) {
+func (n *Node) prepareStart(
+	ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics,
+) (planRequest, []messages.StartCheck) {
 	lookup, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
 	defer cancel()
 	mirrors, sourceErr := n.Mirrors.Client().SourceMirrors(lookup, cmd.Mirror)
-	request := planRequest{Mirror: cmd.Mirror, MetadataOffset: image.Offset(), Topics: map[string]partition.StartFacts{}}
+	request := planRequest{
+		Mirror:         cmd.Mirror,
+		MetadataOffset: image.Offset(),
+		Topics:         map[string]partition.StartFacts{},
+	}
 	checks := make([]messages.StartCheck, len(cmd.Topics))
 	newPartitions := 0
 	topics, positionErr := n.applyStartPosition(ctx, image, cmd)
@@ -146,7 +155,8 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 		if t == nil {
 			partitions := min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax)
 			if newPartitions+partitions > controller.CommandRecordsMax {
-				check.Err = fmt.Errorf("%w: one request can create at most %d partitions: split it", messages.ErrInvalidRequest, controller.CommandRecordsMax)
+				check.Err = fmt.Errorf("%w: one request can create at most %d partitions: split it",
+					messages.ErrInvalidRequest, controller.CommandRecordsMax)
 				continue
 			}
 			newPartitions += partitions
@@ -157,10 +167,13 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 		}
 		if check.LastEpochs, check.Err = n.LastMirrorEpochs(ctx, t); check.Err == nil {
 			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
-			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
+			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name,
+				len(t.Partitions))
 			facts.Reached = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
-			check.StartOffsets = higherOffsets(t.StartOffsets(), mirrors.StartOffsets(image.ClusterID(), t.Name), len(t.Partitions))
-			facts.KeepBelow, facts.Rewound = check.StartOffsets, mirrors.IsRewound(cmd.Mirror, image.ClusterID(), t.Name)
+			check.StartOffsets = higherOffsets(t.StartOffsets(), mirrors.StartOffsets(image.ClusterID(), t.Name),
+				len(t.Partitions))
+			facts.KeepBelow, facts.Rewound = check.StartOffsets, mirrors.IsRewound(cmd.Mirror,
+				image.ClusterID(), t.Name)
 			request.Topics[t.Name] = facts
 		}
 	}
@@ -168,7 +181,9 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 }
 
 // applyStartPosition returns the topics of cmd with their start offsets.
-func (n *Node) applyStartPosition(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) ([]messages.MirrorTopic, error) {
+func (n *Node) applyStartPosition(
+	ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics,
+) ([]messages.MirrorTopic, error) {
 	if !mirror.AwaitsFirstStart(image, cmd.Mirror) {
 		return cmd.Topics, nil
 	}
@@ -242,7 +257,8 @@ func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]m
 // planLocalPartitions determines what a start would truncate from each requested partition that
 // this node leads.
 func (n *Node) planLocalPartitions(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, fmt.Errorf("%w within %s", actors.ErrSourceTimeout, planTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout,
+		fmt.Errorf("%w within %s", actors.ErrSourceTimeout, planTimeout))
 	defer cancel()
 	if err := n.config.Replicas.WaitApplied(ctx, r.MetadataOffset); err != nil {
 		return nil, err
@@ -271,7 +287,15 @@ func (n *Node) planLocalPartitions(ctx context.Context, r planRequest) ([]messag
 }
 
 func newPlannedStart(topic string, index int32) messages.PlannedStart {
-	return messages.PlannedStart{Topic: topic, Partition: index, LogEnd: messages.NoOffset, TruncateTo: messages.NoOffset, Records: -1, Bytes: -1, LastMirrorEpoch: messages.NoEpoch}
+	return messages.PlannedStart{
+		Topic:           topic,
+		Partition:       index,
+		LogEnd:          messages.NoOffset,
+		TruncateTo:      messages.NoOffset,
+		Records:         -1,
+		Bytes:           -1,
+		LastMirrorEpoch: messages.NoEpoch,
+	}
 }
 
 // PlanStart is a dry run of cmd: it reports what the start would truncate and changes nothing. The
@@ -309,7 +333,9 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 // selectTopics lists the source topics that the start request cmd applies to, according to the
 // request's and the mirror's patterns. If the source does not respond, it applies the patterns to
 // the mirror's stopped topics instead.
-func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) ([]messages.MirrorTopic, error) {
+func (n *Node) selectTopics(
+	ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics,
+) ([]messages.MirrorTopic, error) {
 	m := image.Mirror(cmd.Mirror)
 	if m == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, cmd.Mirror)
@@ -342,7 +368,9 @@ func (n *Node) SourceTopics(ctx context.Context, mirrorName string, patterns []s
 	return n.listSource(ctx, mirrorName, selector)
 }
 
-func (n *Node) listSource(ctx context.Context, mirrorName string, selector messages.TopicSelector) ([]messages.MirrorTopic, error) {
+func (n *Node) listSource(
+	ctx context.Context, mirrorName string, selector messages.TopicSelector,
+) ([]messages.MirrorTopic, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
 	defer cancel()
 	var listed fetch.Cluster
@@ -351,7 +379,8 @@ func (n *Node) listSource(ctx context.Context, mirrorName string, selector messa
 		listed, err = source.Topics(ctx, nil)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: list the topics of the source of mirror %s: %w", messages.ErrTimedOut, mirrorName, err)
+		return nil, fmt.Errorf("%w: list the topics of the source of mirror %s: %w",
+			messages.ErrTimedOut, mirrorName, err)
 	}
 	var topics []messages.MirrorTopic
 	for name, t := range listed.Topics {
@@ -362,9 +391,11 @@ func (n *Node) listSource(ctx context.Context, mirrorName string, selector messa
 	return topics, nil
 }
 
-// CopiedEnds returns, by topic, where the mirrored records of each partition ended when it was stopped. A partition that
-// is not STOPPED has the zero value. The topics must belong to the mirror.
-func (n *Node) CopiedEnds(ctx context.Context, mirror string, topics []*metadata.Topic) (map[string][]messages.CopiedEnd, error) {
+// CopiedEnds returns, by topic, where the mirrored records of each partition ended when it was stopped. A partition
+// that is not STOPPED has the zero value. The topics must belong to the mirror.
+func (n *Node) CopiedEnds(
+	ctx context.Context, mirror string, topics []*metadata.Topic,
+) (map[string][]messages.CopiedEnd, error) {
 	var partitions []messages.TopicPartition
 	for _, t := range topics {
 		for i := range t.Partitions {

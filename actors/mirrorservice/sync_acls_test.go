@@ -88,7 +88,9 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 			}
 		})
 		n = startNode(t, dir, withAuthorizer)
-		testkit.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(n.Mirrors.Findings("m")), "ACLs cannot be copied") })
+		testkit.Eventually(t, func() bool {
+			return strings.Contains(fmt.Sprint(n.Mirrors.Findings("m")), "ACLs cannot be copied")
+		})
 		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ACLs), "a denial is a result")
 		require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 		code.Store(54) // DescribeAcls on the source now fails with SECURITY_DISABLED

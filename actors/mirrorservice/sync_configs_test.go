@@ -30,10 +30,12 @@ func TestTieredAndVendorTopicsAreMirrored(t *testing.T) {
 		src.Update(func(s *stub.State) {
 			s.NewTopic("u", messages.TopicID{8}, 1).Partitions[0].Fill(20)
 			s.Topics["t"].Configs = map[string]string{
-				"remote.storage.enable": "true", "local.retention.ms": "1", "retention.ms": "-1", "confluent.tier.enable": "true",
+				"remote.storage.enable": "true", "local.retention.ms": "1", "retention.ms": "-1",
+				"confluent.tier.enable": "true",
 			}
 			s.Topics["u"].Configs = map[string]string{
-				"remote.storage.enable": "true", "redpanda.remote.write": "true", "retention.ms": "-1", "delete.retention.ms": "-1",
+				"remote.storage.enable": "true", "redpanda.remote.write": "true", "retention.ms": "-1",
+				"delete.retention.ms": "-1",
 			}
 		})
 		n := startNode(t, t.TempDir())
@@ -54,7 +56,9 @@ func TestTieredAndVendorTopicsAreMirrored(t *testing.T) {
 		for _, entry := range n.logs.FilterMessage(unsupportedConfigsWarning).All() {
 			listed = append(listed, entry.ContextMap()["configs"].([]any)...)
 		}
-		require.ElementsMatch(t, []any{"confluent.tier.enable", "redpanda.remote.write", "remote.storage.enable"}, listed)
+		require.ElementsMatch(t, []any{
+			"confluent.tier.enable", "redpanda.remote.write", "remote.storage.enable",
+		}, listed)
 		require.Empty(t, n.logs.FilterMessage("topic config was not copied from the source").All())
 	})
 }
@@ -112,7 +116,8 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 			n.submit(halt)
 			n.awaitSync() // a sync that began earlier still includes the topic
 			if _, stopped := halt.(messages.StopMirrorTopics); stopped {
-				second[config.MessageTimestampType], second[config.MessageTimestampAfter] = "LogAppendTime", "9223372036854775807"
+				second[config.MessageTimestampType], second[config.MessageTimestampAfter] = "LogAppendTime",
+					"9223372036854775807"
 			}
 			src.Update(func(s *stub.State) { s.Topics["t"].Configs["segment.ms"] = "1" })
 			n.awaitSync()
@@ -154,9 +159,10 @@ func TestConfigSyncContinuesPastUnreadableTopic(t *testing.T) {
 			}
 			return nil
 		})
-		require.True(t, slices.ContainsFunc(n.logs.FilterMessage("metadata sync failed and will be retried").All(), func(e observer.LoggedEntry) bool {
-			return strings.Contains(fmt.Sprint(e.ContextMap()["error"]), "of t")
-		}))
+		require.True(t, slices.ContainsFunc(n.logs.FilterMessage("metadata sync failed and will be retried").All(),
+			func(e observer.LoggedEntry) bool {
+				return strings.Contains(fmt.Sprint(e.ContextMap()["error"]), "of t")
+			}))
 	})
 }
 
@@ -195,7 +201,9 @@ func expiredSource(t *testing.T) *stub.Cluster {
 		p := s.Topics["t"].Partitions[0]
 		p.Truncate(0)
 		for offset := range int64(20) {
-			p.Put(stub.Build(stub.Spec{Base: offset, Epoch: p.Epoch, Timestamp: old, Records: []stub.Record{{Value: []byte("value")}}}))
+			p.Put(stub.Build(stub.Spec{
+				Base: offset, Epoch: p.Epoch, Timestamp: old, Records: []stub.Record{{Value: []byte("value")}},
+			}))
 		}
 	})
 	return src
@@ -213,12 +221,24 @@ func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 		mirroring, stopped int64 // expected log start offset while mirroring and after the failover
 		compacted          bool
 	}{
-		{name: "unlimited retention on the source's brokers", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}},
+		{
+			name:     "unlimited retention on the source's brokers",
+			defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"},
+		},
 		{name: "compacted on the source", defaults: m{"cleanup.policy": "compact"}, compacted: true},
 		{name: "settings unknown"},
-		{name: "expired but still on the source", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, stopped: 20},
-		{name: "another limit excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, mirror: []string{exclude + "retention.bytes"}, stopped: 20},
-		{name: "retention excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}, mirror: []string{exclude + "retention.ms"}, mirroring: 20, stopped: 20},
+		{
+			name:     "expired but still on the source",
+			defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, stopped: 20,
+		},
+		{
+			name: "another limit excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"},
+			mirror: []string{exclude + "retention.bytes"}, stopped: 20,
+		},
+		{
+			name: "retention excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"},
+			mirror: []string{exclude + "retention.ms"}, mirroring: 20, stopped: 20,
+		},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -304,7 +324,9 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 		n.awaitConfig("cleanup.policy", "compact,delete")
 		n.awaitPosition("synced", at, 18)
 
-		require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}, Force: true})[0].Err)
+		require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{
+			Mirror: "m", Topics: []string{"t"}, Force: true,
+		})[0].Err)
 		testkit.Await(t, "recovered", func() error { return n.matchesSource(src, "t") })
 		require.EqualValues(t, 12, n.committedPosition("ahead", at).Offset)
 		require.EqualValues(t, 4, n.committedPosition("behind", at).Offset)
@@ -346,8 +368,14 @@ func TestHangingConfigSyncBlocksNothingElse(t *testing.T) {
 		n.createMirror(src)
 		n.startTopics(src, "t")
 		address := other.Address()
-		n.submit(messages.CreateMirror{Name: "m2", Configs: []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}})
-		n.submit(messages.StartMirrorTopics{Mirror: "m2", Topics: []messages.MirrorTopic{{Name: "u", ID: messages.TopicID{8}, NumPartitions: 1}}})
+		n.submit(messages.CreateMirror{
+			Name: "m2", Configs: []messages.ConfigChange{{
+				Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address,
+			}},
+		})
+		n.submit(messages.StartMirrorTopics{
+			Mirror: "m2", Topics: []messages.MirrorTopic{{Name: "u", ID: messages.TopicID{8}, NumPartitions: 1}},
+		})
 		testkit.Await(t, "u has its configs", func() error {
 			if v := n.store.Image().Topic("u").Configs["retention.ms"]; v != "5" {
 				return fmt.Errorf("retention.ms is %q", v)

@@ -70,7 +70,9 @@ func offsetOfG(offset int64) []*pb.GroupOffsets {
 // follow stores an offset of the group "g", as a coordinator with the given epoch would.
 func (n *testNode) follow(method bus.Method[*pb.FollowGroups, *pb.FollowedGroups], epoch int32, offset int64) error {
 	n.t.Helper()
-	res, err := method.Call(n.t.Context(), n.config.Bus, 1, &pb.FollowGroups{Mirror: "m", CoordinatorEpoch: epoch, Groups: offsetOfG(offset)})
+	res, err := method.Call(n.t.Context(), n.config.Bus, 1, &pb.FollowGroups{
+		Mirror: "m", CoordinatorEpoch: epoch, Groups: offsetOfG(offset),
+	})
 	require.NoError(n.t, err)
 	return res.GetGroups()[0].GetStatus().Err()
 }
@@ -89,7 +91,8 @@ func TestFormerCoordinatorCannotChangeGroupOffset(t *testing.T) {
 		release := holdQuery(t, &n.beforeGroupQuery, 0, func() {})
 		commitOnSource(src, "g", tp, 12)
 		epoch := n.electCoordinator()
-		require.ErrorIs(t, n.follow(actors.FollowGroups, epoch+1, 10), bus.ErrNotReady, "an epoch that this node does not know yet")
+		require.ErrorIs(t, n.follow(actors.FollowGroups, epoch+1, 10), bus.ErrNotReady,
+			"an epoch that this node does not know yet")
 		require.NoError(t, n.follow(actors.FollowGroups, epoch, 9))
 		release()
 		require.EqualValues(t, 9, n.committedPosition("g", tp).Offset)
@@ -108,7 +111,8 @@ func TestFormerCoordinatorCannotChangeShareStartOffset(t *testing.T) {
 		testkit.Await(t, "the first offset", func() error { return n.checkShareStartOffset("g", tp, 5) })
 		synctest.Wait()
 
-		release := holdQuery(t, &n.beforeShareQuery, 1, func() {}) // in flight from the group's coordinator to the state's
+		// In flight from the group's coordinator to the state's.
+		release := holdQuery(t, &n.beforeShareQuery, 1, func() {})
 		setSourceShareOffsets(src, "g", map[messages.TopicPartition]int64{tp: 12})
 		require.NoError(t, n.follow(actors.FollowShares, n.electCoordinator(), 9))
 		release()
@@ -131,7 +135,9 @@ func TestFormerCoordinatorCannotCommitFinalOffsets(t *testing.T) {
 		synctest.Wait()
 
 		var stale error
-		release := holdQuery(t, &n.beforeGroupQuery, 0, func() { _, stale = n.Mirrors.CommitFinalOffsets(t.Context(), "m", offsetOfG(3)) })
+		release := holdQuery(t, &n.beforeGroupQuery, 0, func() {
+			_, stale = n.Mirrors.CommitFinalOffsets(t.Context(), "m", offsetOfG(3))
+		})
 		n.electCoordinator()
 		_, err := n.Mirrors.CommitFinalOffsets(t.Context(), "m", offsetOfG(9))
 		require.NoError(t, err)

@@ -34,7 +34,9 @@ func commitOnSource(src *stub.Cluster, group string, tp messages.TopicPartition,
 // committedPosition returns a group's locally committed position, with Offset -1 if there is none.
 func (n *testNode) committedPosition(group string, tp messages.TopicPartition) groups.Position {
 	n.t.Helper()
-	a, ok := n.groups.Handle(n.t.Context(), nil, groups.Fetch{Group: group, Epoch: -1, Topics: []groups.Partitions{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}).(*groups.Fetched)
+	a, ok := n.groups.Handle(n.t.Context(), nil, groups.Fetch{
+		Group: group, Epoch: -1, Topics: []groups.Partitions{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}},
+	}).(*groups.Fetched)
 	require.True(n.t, ok)
 	if a.Err != nil {
 		return groups.Position{Err: a.Err, Offset: messages.NoOffset}
@@ -74,7 +76,10 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 			p.Fill(20) // appends offsets 20 to 39 in leader epoch 3
 			p.LogStart = 10
 			p.Trim(10)
-			s.Groups["a-share"] = &stub.Group{Type: "share", State: "Stable", Offsets: map[messages.TopicPartition]stub.GroupOffset{actortest.TP("t", 0): {Offset: 12}}}
+			s.Groups["a-share"] = &stub.Group{
+				Type: "share", State: "Stable",
+				Offsets: map[messages.TopicPartition]stub.GroupOffset{actortest.TP("t", 0): {Offset: 12}},
+			}
 		})
 		at := actortest.TP("t", 0)
 		other := actortest.TP("t", 1)
@@ -88,13 +93,17 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 		n.createMirror(src, config.MirrorGroupsInclude+"=a-.*", config.MirrorGroupsExclude+"=a-excl.*")
 		n.startTopics(src, "t")
 		n.awaitPosition("a-in", at, 15)
-		require.Equal(t, groups.Position{Topic: "t", Offset: 15, LeaderEpoch: 0, Metadata: "of the source", Mirrored: true}, n.committedPosition("a-in", at))
+		require.Equal(t, groups.Position{
+			Topic: "t", Offset: 15, LeaderEpoch: 0, Metadata: "of the source", Mirrored: true,
+		}, n.committedPosition("a-in", at))
 		n.awaitPosition("a-ahead", at, 40)
-		require.Equal(t, groups.Position{Topic: "t", Offset: 40, LeaderEpoch: 3, Mirrored: true}, n.committedPosition("a-ahead", at), "a clamped offset must have the local epoch and no metadata")
+		require.Equal(t, groups.Position{Topic: "t", Offset: 40, LeaderEpoch: 3, Mirrored: true},
+			n.committedPosition("a-ahead", at), "a clamped offset must have the local epoch and no metadata")
 		n.awaitPosition("a-behind", at, 10)
 		require.Equal(t, int32(0), n.committedPosition("a-behind", at).LeaderEpoch)
 		n.awaitPosition("a-zero", other, 0)
-		require.Equal(t, messages.NoOffset, n.committedPosition("a-zero", at).Offset, "a missing offset must not become 0")
+		require.Equal(t, messages.NoOffset, n.committedPosition("a-zero", at).Offset,
+			"a missing offset must not become 0")
 		for _, g := range []string{"a-excluded", "b", "a-share"} {
 			require.Equal(t, messages.NoOffset, n.committedPosition(g, at).Offset, g)
 		}
@@ -106,7 +115,8 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 		})
 		commitOnSource(src, "a-zero", at, 30)
 		n.awaitPosition("a-ahead", at, 90)
-		require.Equal(t, int32(0), n.committedPosition("a-ahead", at).LeaderEpoch, "an unclamped offset must have the source's epoch")
+		require.Equal(t, int32(0), n.committedPosition("a-ahead", at).LeaderEpoch,
+			"an unclamped offset must have the source's epoch")
 		n.awaitPosition("a-zero", at, 30)
 		commitOnSource(src, "a-zero", at, 20)
 		n.awaitPosition("a-zero", at, 20)
@@ -115,7 +125,8 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 		require.Equal(t, int64(10), n.committedPosition("a-behind", at).Offset)
 		require.Zero(t, n.Mirrors.SyncErrors(syncrun.Groups))
 
-		n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // the new group filter must take effect without a restart
+		// The new group filter must take effect without a restart.
+		n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b")
 		n.awaitPosition("b", at, 15)
 	})
 }
@@ -137,7 +148,8 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 			}
 		}
 		dir := t.TempDir()
-		n := startNode(t, dir, config.MirrorRefreshInterval+"=10000") // awaitSync must end before the member's session does
+		// awaitSync must end before the member's session does.
+		n := startNode(t, dir, config.MirrorRefreshInterval+"=10000")
 		n.createMirror(src)
 		n.startTopics(src, names...)
 		for _, topic := range names {
@@ -145,7 +157,9 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 			n.awaitPosition("live", actortest.TP(topic, 0), 5)
 		}
 		heartbeat := func(n *testNode, member string, epoch int32) *groups.ConsumerHeartbeatResponse {
-			b := groups.ConsumerHeartbeat{Group: "live", Member: member, Epoch: epoch, RebalanceMillis: 60_000, ClientID: "c", ClientHost: "/h"}
+			b := groups.ConsumerHeartbeat{
+				Group: "live", Member: member, Epoch: epoch, RebalanceMillis: 60_000, ClientID: "c", ClientHost: "/h",
+			}
 			if epoch == groups.EpochJoin {
 				b.Topics = []string{"t"}
 				b.Owned = []groups.TopicPartitions{}
@@ -160,7 +174,8 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 		commitOnSource(src, "quiet", actortest.TP("t", 0), 7)
 		n.awaitPosition("quiet", actortest.TP("t", 0), 7)
 		n.awaitSync()
-		require.Equal(t, int64(5), n.committedPosition("live", actortest.TP("t", 0)).Offset, "a group with a local member must not be changed")
+		require.Equal(t, int64(5), n.committedPosition("live", actortest.TP("t", 0)).Offset,
+			"a group with a local member must not be changed")
 
 		n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
 		n.stopTopics("stopped")

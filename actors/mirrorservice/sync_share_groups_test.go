@@ -31,7 +31,9 @@ func setSourceShareOffsets(src *stub.Cluster, group string, starts map[messages.
 func (n *testNode) checkShareStartOffset(group string, tp messages.TopicPartition, want int64) error {
 	_, states, err := n.shares.DescribeOffsets(n.t.Context(), group)
 	got := messages.NoOffset
-	if s, ok := states[groups.ShareKey{Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition}]; ok {
+	if s, ok := states[groups.ShareKey{
+		Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition,
+	}]; ok {
 		got = s.Start
 	}
 	if err == nil && got != want {
@@ -46,16 +48,23 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		src := stubSource(t, 1, 3)
 		src.Update(func(s *stub.State) { s.NewTopic("not-mirrored", messages.TopicID{9}, 1) })
-		setSourceShareOffsets(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7, actortest.TP("t", 1): 0, actortest.TP("t", 2): 500, actortest.TP("not-mirrored", 0): 1})
+		setSourceShareOffsets(src, "s", map[messages.TopicPartition]int64{
+			actortest.TP("t", 0): 7, actortest.TP("t", 1): 0, actortest.TP("t", 2): 500,
+			actortest.TP("not-mirrored", 0): 1,
+		})
 		setSourceShareOffsets(src, "other-kind-here", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7})
 		dir := t.TempDir()
 		n := startNode(t, dir)
 		n.createMirror(src)
 		n.startTopics(src, "t")
 		testkit.Await(t, "s", func() error {
-			return errors.Join(n.checkShareStartOffset("s", actortest.TP("t", 0), 7), n.checkShareStartOffset("s", actortest.TP("t", 1), 0), n.checkShareStartOffset("s", actortest.TP("t", 2), 20))
+			return errors.Join(n.checkShareStartOffset("s", actortest.TP("t", 0), 7),
+				n.checkShareStartOffset("s", actortest.TP("t", 1), 0),
+				n.checkShareStartOffset("s", actortest.TP("t", 2), 20))
 		})
-		testkit.Await(t, "the second group", func() error { return n.checkShareStartOffset("other-kind-here", actortest.TP("t", 0), 7) })
+		testkit.Await(t, "the second group", func() error {
+			return n.checkShareStartOffset("other-kind-here", actortest.TP("t", 0), 7)
+		})
 		listed, err := n.groups.List(t.Context())
 		require.NoError(t, err)
 		for _, l := range listed {
@@ -68,7 +77,9 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 		require.NoError(t, n.stop())
 		n = startNode(t, dir)
 		n.awaitSync()
-		testkit.Await(t, "start offset unchanged", func() error { return n.checkShareStartOffset("s", actortest.TP("t", 0), 7) })
+		testkit.Await(t, "start offset unchanged", func() error {
+			return n.checkShareStartOffset("s", actortest.TP("t", 0), 7)
+		})
 
 		image := n.store.Image()
 		had, err := n.shares.DeleteOffsets(t.Context(), "s", []messages.TopicID{image.Topic("t").ID})
@@ -100,7 +111,9 @@ func TestShareMemberJoinsDuringDeletion(t *testing.T) {
 			"group": func(group string) error { return n.shares.Delete(t.Context(), group) },
 		} {
 			key := groups.ShareKey{Group: group, Topic: topic}
-			testkit.Await(t, "the group", func() error { return n.shares.Alter(t.Context(), group, []groups.ShareSet{{Key: key}}) })
+			testkit.Await(t, "the group", func() error {
+				return n.shares.Alter(t.Context(), group, []groups.ShareSet{{Key: key}})
+			})
 			heartbeat := groups.ShareHeartbeat{Group: group, Member: "m", Topics: []string{"t"}}
 			joined := make(chan *groups.ShareHeartbeatResponse, 1)
 			n.beforeShareQuery.Store(new(func() { joined <- n.shares.Heartbeat(t.Context(), heartbeat) }))
@@ -150,7 +163,9 @@ func TestSourceWithoutShareGroupsWarnsOnce(t *testing.T) {
 		n.startTopics(src, "t")
 		n.awaitPosition("g", actortest.TP("t", 0), 5)
 		n.awaitSync()
-		require.Len(t, n.logs.FilterMessage("share group offsets are not synced because the source does not support them").All(), 1)
+		require.Len(t,
+			n.logs.FilterMessage("share group offsets are not synced because the source does not support them").All(),
+			1)
 		require.Zero(t, n.Mirrors.SyncErrors(syncrun.ShareGroups))
 	})
 }

@@ -71,7 +71,8 @@ func (n *Node) prepareUndo(
 	for _, t := range topics {
 		there, exists := onSource[t.Name]
 		if !exists || !t.IsCopyOf(there.ID) {
-			return start, request, fmt.Errorf("the source has deleted topic %s, or hides it; leave it out with --topics", t.Name)
+			return start, request,
+				fmt.Errorf("the source has deleted topic %s, or hides it; leave it out with --topics", t.Name)
 		}
 		own, err := n.LastMirrorEpochs(ctx, t)
 		if err = cmp.Or(err, mirrors.CheckLoop(t.Name), controller.CheckAdoptable(t, there)); err != nil {

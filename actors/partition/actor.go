@@ -289,7 +289,10 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 		p.recoverAgain = append(p.recoverAgain, p.recovering...)
 		p.recovering = nil
 		if o.Again {
-			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{incarnation: p.incarnation, read: o})
+			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{
+				incarnation: p.incarnation,
+				read:        o,
+			})
 			return
 		}
 		p.requestStoredState(c, o)
@@ -299,7 +302,12 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 		if w.Principal == "" {
 			w.Principal = p.manager.principal
 		}
-		c.Send(p.manager.batcher, writeRequest{write: w, incarnation: p.incarnation, to: c.Self(), abandoned: p.abandoned})
+		c.Send(p.manager.batcher, writeRequest{
+			write:       w,
+			incarnation: p.incarnation,
+			to:          c.Self(),
+			abandoned:   p.abandoned,
+		})
 	case fsm.SetTimer:
 		p.setTimer(c, o)
 	case fsm.StopTimer:
@@ -333,33 +341,48 @@ func (p *partitionActor) logOutput(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.Moved:
 		v := p.core.View()
-		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("transition", o.Transition.Name)}
+		fields := []zap.Field{
+			zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To),
+			zap.String("transition", o.Transition.Name),
+		}
 		if v.Hold != "" {
-			p.log.Error("mirror partition has failed and is not retried, to protect its records; the error says how to resolve it", append(fields, zap.String("hold", string(v.Hold)), zap.String("error", v.Error),
-				zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)
+			p.log.Error("mirror partition has failed and is not retried, to protect its records; "+
+				"the error says how to resolve it",
+				append(fields, zap.String("hold", string(v.Hold)), zap.String("error", v.Error),
+					zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)
 			return
 		}
 		if o.To == messages.StateFailed {
-			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("error", v.Error))...)
+			p.log.Warn("partition failed",
+				append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("error", v.Error))...)
 			return
 		}
 		p.log.Info("partition state changed", fields...)
 	case fsm.Refused:
 		p.log.Warn("ignoring an event that is not valid in the partition's current state", zap.Error(o.Err))
 	case fsm.Permanent:
-		p.log.Error("partition has exhausted its retries: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
+		p.log.Error("partition has exhausted its retries: recover it, or stop and start it",
+			zap.Int16(messages.FieldAttempt, o.Attempt),
 			zap.String("error", p.core.View().Error))
 	case fsm.WriteRejected:
-		p.log.Warn("the mirror coordinator rejected a partition state write; this node will reload the state if it is still the leader", zap.String("error", o.Text))
+		p.log.Warn("the mirror coordinator rejected a partition state write; "+
+			"this node will reload the state if it is still the leader", zap.String("error", o.Text))
 	case fsm.Mismatch:
-		p.log.Error("the last mirror epoch in __mirror_state differs from the epoch of the last mirrored batch; keeping the stored epoch", zap.Int32("stored_epoch", o.Stored), zap.Int32("log_epoch", o.Computed))
+		p.log.Error("the last mirror epoch in __mirror_state differs from the epoch of the last mirrored batch; "+
+			"keeping the stored epoch", zap.Int32("stored_epoch", o.Stored), zap.Int32("log_epoch", o.Computed))
 	}
 }
 
 func (p *partitionActor) requestStoredState(c actor.Context, r fsm.ReadState) {
 	p.readNumber = r.Number
 	read := coordinator.Read{Partition: p.worker.tp, Created: p.worker.key.CreatedAt, Epoch: r.Epoch, Number: r.Number}
-	c.Send(p.manager.batcher, readRequest{mirror: p.worker.mirror, read: read, incarnation: p.incarnation, to: c.Self(), abandoned: p.abandoned})
+	c.Send(p.manager.batcher, readRequest{
+		mirror:      p.worker.mirror,
+		read:        read,
+		incarnation: p.incarnation,
+		to:          c.Self(),
+		abandoned:   p.abandoned,
+	})
 }
 
 // onStateRead passes the stored state to the state machine. It also reports any truncation or
@@ -371,7 +394,12 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		s := m.state
 		loaded := fsm.Loaded{State: s, LogEmpty: w.replica.State().End == 0, Ticket: m.ticket}
 		if missing.To > missing.From {
-			loaded.Truncations = fsm.Truncation{From: missing.From, To: missing.To, Records: s.TruncatedRecords + missing.Records, Bytes: s.TruncatedBytes + missing.Bytes}
+			loaded.Truncations = fsm.Truncation{
+				From:    missing.From,
+				To:      missing.To,
+				Records: s.TruncatedRecords + missing.Records,
+				Bytes:   s.TruncatedBytes + missing.Bytes,
+			}
 		}
 		return loaded
 	}
@@ -388,7 +416,12 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		return
 	}
 	s := m.state
-	missing := w.replica.ReconcileTruncations(w.mirror, persistence.Truncation{From: s.TruncatedFrom, To: s.TruncatedTo, Records: s.TruncatedRecords, Bytes: s.TruncatedBytes})
+	missing := w.replica.ReconcileTruncations(w.mirror, persistence.Truncation{
+		From:    s.TruncatedFrom,
+		To:      s.TruncatedTo,
+		Records: s.TruncatedRecords,
+		Bytes:   s.TruncatedBytes,
+	})
 	if missing.To > missing.From {
 		p.log.Info("recording an earlier log truncation that is missing from the partition's mirror state",
 			zap.Int64("old_end", missing.To), zap.Int64("new_end", missing.From), zap.Int64("records", missing.Records))
@@ -400,9 +433,14 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		p.manager.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
-		p.log.Warn("the source deleted records before they were mirrored; recording that gap in the partition's mirror state",
+		p.log.Warn("the source deleted records before they were mirrored; "+
+			"recording that gap in the partition's mirror state",
 			zap.Int64("first_skipped_offset", from), zap.Int64("resumed_at_offset", to))
-		p.handleInput(c, fsm.LossObserved{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
+		p.handleInput(c, fsm.LossObserved{Gap: fsm.Gap{
+			From:     from,
+			To:       to,
+			AtMillis: p.manager.config.Clock.Now().UnixMilli(),
+		}})
 	}
 }
 
@@ -410,7 +448,10 @@ func (p *partitionActor) setTimer(c actor.Context, o fsm.SetTimer) {
 	if p.stopTimer != nil {
 		p.stopTimer()
 	}
-	p.stopTimer = actors.SendAfter(c, p.manager.config.Clock, o.Delay, ownInput{incarnation: p.incarnation, in: fsm.RetryDue{Timer: o.Timer}})
+	p.stopTimer = actors.SendAfter(c, p.manager.config.Clock, o.Delay, ownInput{
+		incarnation: p.incarnation,
+		in:          fsm.RetryDue{Timer: o.Timer},
+	})
 	p.nextRetry = p.manager.config.Clock.Now().Add(o.Delay)
 }
 

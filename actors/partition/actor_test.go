@@ -40,7 +40,8 @@ type fakeSource struct {
 	epoch           int32
 	err             error
 	hang            bool
-	prefix          *fetch.Prefix // result of CommonPrefix; if nil, the local and source logs match up to the requested limit
+	// Result of CommonPrefix; if nil, the local and source logs match up to the requested limit.
+	prefix *fetch.Prefix
 }
 
 func (f *fakeSource) respond(ctx context.Context, get func() int32) (int32, error) {
@@ -58,11 +59,15 @@ func (f *fakeSource) respond(ctx context.Context, get func() int32) (int32, erro
 
 func (f *fakeSource) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
 	lastMirrorEpoch, err := f.respond(ctx, func() int32 { return f.lastMirrorEpoch })
-	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {State: "STOPPED", LastMirrorEpoch: lastMirrorEpoch}}
+	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {
+		State: "STOPPED", LastMirrorEpoch: lastMirrorEpoch,
+	}}
 	return fetch.Mirrors{Supported: true, Mirrors: map[string]fetch.SourceMirror{mirror: {Partitions: stopped}}}, err
 }
 
-func (f *fakeSource) CommonPrefix(_ context.Context, _ string, _ messages.TopicPartition, _ fetch.LocalLog, limit int64) (fetch.Prefix, error) {
+func (f *fakeSource) CommonPrefix(
+	_ context.Context, _ string, _ messages.TopicPartition, _ fetch.LocalLog, limit int64,
+) (fetch.Prefix, error) {
 	if f.prefix == nil {
 		return fetch.Prefix{End: limit}, nil
 	}
@@ -126,8 +131,9 @@ type node struct {
 	attempts     atomic.Int32                       // how often a FAILED partition is retried; 0 means unlimited
 	mu           sync.Mutex
 	image        *metadata.Image
-	wrapped      sync.Map                        // *replica.Replica -> *toggledReplica
-	converge     atomic.Pointer[ConvergenceView] // simulated status of the partition's replicas; nil simulates a single replica
+	wrapped      sync.Map // *replica.Replica -> *toggledReplica
+	// Simulated status of the partition's replicas; nil simulates a single replica.
+	converge atomic.Pointer[ConvergenceView]
 }
 
 var tp0 = messages.TopicPartition{Topic: "t", Partition: 0}
@@ -141,17 +147,21 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	t.Helper()
 	ctx := t.Context()
 	n := &node{
-		t: t, source: &fakeSource{lastMirrorEpoch: messages.NoEpoch, epoch: 3}, fetchers: &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}},
-		system: actors.NewSystem(zap.NewNop()), image: metadata.EmptyImage(),
+		t: t, source: &fakeSource{lastMirrorEpoch: messages.NoEpoch, epoch: 3},
+		fetchers: &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}},
+		system:   actors.NewSystem(zap.NewNop()), image: metadata.EmptyImage(),
 	}
 	n.attempts.Store(3)
 	var err error
-	n.logs, err = persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, FS: fsys, Logger: zap.NewNop()})
+	n.logs, err = persistence.Open(ctx, dir, persistence.Options{
+		ClusterID: "c", NodeID: 1, FS: fsys, Logger: zap.NewNop(),
+	})
 	require.NoError(t, err)
 	n.points, err = checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
 	n.quarantine, err = quarantine.Open(quarantine.Options{
-		FS: persistence.OSFS{}, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Shortage: func() (_, _ int64) { return 0, 0 },
+		FS: persistence.OSFS{}, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(),
+		Shortage: func() (_, _ int64) { return 0, 0 },
 	})
 	require.NoError(t, err)
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
@@ -164,7 +174,8 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 		Replica: func(tp messages.TopicPartition) (lifecycle.Replica, error) { return n.replicas.Get(tp) },
 	})
 	n.partitions = NewManager(ctx, Config{
-		System: n.system, Node: 1, Source: n.source, Fetchers: n.fetchers, Bumper: n, Clock: clock.Wall{}, Log: zap.NewNop(),
+		System: n.system, Node: 1, Source: n.source, Fetchers: n.fetchers, Bumper: n, Clock: clock.Wall{},
+		Log: zap.NewNop(),
 		Replica: func(tp messages.TopicPartition) (Replica, error) {
 			r, err := n.replicas.Get(tp)
 			if err != nil {
@@ -175,7 +186,9 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 		},
 		States: coordinator.NewClient(n.bus, func() *metadata.Image { return n.partitions.image.Load() }, clock.Wall{}),
 		Policy: func() fsm.RetryPolicy {
-			return fsm.RetryPolicy{Initial: time.Millisecond, Max: 20 * time.Millisecond, MaxAttempts: n.attempts.Load()}
+			return fsm.RetryPolicy{
+				Initial: time.Millisecond, Max: 20 * time.Millisecond, MaxAttempts: n.attempts.Load(),
+			}
 		},
 		Random: func() float64 { return 0.5 },
 		SkipMarkers: func(_ context.Context, r groups.MarkerRange) error {
@@ -439,7 +452,9 @@ func TestUnrecordedGapIsStoredAfterRestart(t *testing.T) {
 		a.Sink.State()
 		_, err := a.Sink.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
 		require.NoError(t, err)
-		_, err = a.Sink.RestartAt(t.Context(), 9, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "retention"})
+		_, err = a.Sink.RestartAt(t.Context(), 9, messages.Removal{
+			Reason: messages.RemovalSourceGap, Detail: "retention",
+		})
 		require.NoError(t, err)
 	})
 	t.Run("after restart", func(t *testing.T) {
@@ -477,7 +492,8 @@ func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	require.Equal(t, messages.StateMirroring, n.status().State)
 	a = n.awaitFetching()
 	testkit.Eventually(t, func() bool { // the actor ignores the event until it learns that the previous bump has ended
-		a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the source's epoch rose, but the same broker is still its leader
+		// The source's epoch rose, but the same broker is still its leader.
+		a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first})
 		return n.replica().State().LeaderEpoch > 40+10
 	}, "raised again")
 }
@@ -500,7 +516,8 @@ func TestRecoverSurvivesAChangeOfTheCoordinator(t *testing.T) {
 	require.NoError(t, err)
 	states := n.partitions.image.Load().Topic(messages.MirrorStateTopic)
 	for partition := range int32(len(states.Partitions)) {
-		_, err := n.Bump(t.Context(), []messages.EpochBump{{TopicID: states.ID, Partition: partition, MinLeaderEpoch: 100}})
+		_, err := n.Bump(t.Context(),
+			[]messages.EpochBump{{TopicID: states.ID, Partition: partition, MinLeaderEpoch: 100}})
 		require.NoError(t, err)
 	}
 	testkit.Eventually(t, func() bool {
@@ -516,9 +533,13 @@ func TestRecoverSurvivesAChangeOfTheCoordinator(t *testing.T) {
 func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
 	a := n.awaitFetching()
-	require.NoError(t, n.fetchers.Unfetch(t.Context(), "m", tp0)) // a worker drops the partition before it reports the failure
+	// A worker drops the partition before it reports the failure.
+	require.NoError(t, n.fetchers.Unfetch(t.Context(), "m", tp0))
 	a.Notify(fetch.LeaderUnknown{Err: actors.ErrLeaderUnknown})
-	testkit.Eventually(t, func() bool { s := n.status(); return s.State == messages.StateMirroring && s.RetryAttempt == 1 }, "retried")
+	testkit.Eventually(t, func() bool {
+		s := n.status()
+		return s.State == messages.StateMirroring && s.RetryAttempt == 1
+	}, "retried")
 	a = n.awaitFetching()
 	a.Notify(fetch.FirstSuccess{})
 	testkit.Eventually(t, func() bool { return n.status().RetryAttempt == 0 }, "healthy")
@@ -527,7 +548,10 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	// and back to MIRRORING.
 	n.source.set(func(s *fakeSource) { s.epoch = 8 })
 	a.Notify(fetch.BatchEpochAboveLocal{BatchEpoch: 8, LeaderEpoch: 5})
-	testkit.Eventually(t, func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 }, "raised")
+	testkit.Eventually(t, func() bool {
+		s := n.status()
+		return s.State == messages.StateMirroring && s.LeaderEpoch == 19
+	}, "raised")
 	n.awaitFetching()
 	require.Equal(t, int32(19), n.replica().State().LeaderEpoch, "max(8 + 10, 5) + 1")
 
@@ -544,7 +568,8 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	count, err := n.partitions.Recover(t.Context(), fsm.Recover{By: messages.Requester{Principal: "User:op"}}, "m", "t")
 	require.NoError(t, err)
 	require.Equal(t, 1, count)
-	require.NotEqual(t, messages.StateFailed, n.status().State, "a status after the response must not show the old failure")
+	require.NotEqual(t, messages.StateFailed, n.status().State,
+		"a status after the response must not show the old failure")
 	n.awaitState(messages.StateMirroring)
 	count, err = n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 	require.NoError(t, err)

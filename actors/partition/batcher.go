@@ -245,7 +245,8 @@ func nextBackoff(delay time.Duration, cause error) time.Duration {
 }
 
 func (bt *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
-	bt.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
+	bt.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror),
+		zap.Bool("write", m.write),
 		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(cause))
 	actors.SendAfter(c, bt.clock, delay, m)
 }
@@ -292,7 +293,12 @@ func (bt *batcher) onReadsDone(c actor.Context, m readsDone) {
 			retries = append(retries, s)
 			continue
 		}
-		c.ActorSystem().Root.Send(s.to, stateRead{incarnation: s.incarnation, number: s.read.Number, state: response.State, ticket: response.Ticket})
+		c.ActorSystem().Root.Send(s.to, stateRead{
+			incarnation: s.incarnation,
+			number:      s.read.Number,
+			state:       response.State,
+			ticket:      response.Ticket,
+		})
 	}
 	if len(retries) == 0 {
 		q.reading = false

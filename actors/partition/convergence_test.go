@@ -22,8 +22,10 @@ func reportsByNode(of ...health.ReplicaReport) func(messages.NodeID) health.Repl
 var (
 	truncatedReplica = health.ReplicaReport{Live: true, Applied: true}
 	laggingReplica   = health.ReplicaReport{Live: true}
-	repairingReplica = health.ReplicaReport{Live: true, Behind: true, Applied: true} // has truncated, but is still missing older records
-	deadReplica      = health.ReplicaReport{Applied: true}                           // reported the truncation in its last heartbeat before its node died
+	// Has truncated, but is still missing older records.
+	repairingReplica = health.ReplicaReport{Live: true, Behind: true, Applied: true}
+	// Reported the truncation in its last heartbeat before its node died.
+	deadReplica = health.ReplicaReport{Applied: true}
 )
 
 func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {
@@ -35,25 +37,47 @@ func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {
 		want    fsm.Convergence
 		done    bool
 	}{
-		"all replicas truncated": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, false, 0,
+		"all replicas truncated": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2,
+			false, 0,
 			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 2}, true},
-		"one replica lags": {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 1, false, time.Second,
+		"one replica lags": {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 1,
+			false, time.Second,
 			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1}, false},
-		"a lagging replica falls out of sync": {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 2, false, 30 * time.Second,
+		"a lagging replica falls out of sync": {[]health.ReplicaReport{
+			truncatedReplica, laggingReplica, truncatedReplica,
+		}, 2, false, 30 * time.Second,
 			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, true},
-		"too few in-sync replicas": {[]health.ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 2, false, time.Hour,
+		"too few in-sync replicas": {[]health.ReplicaReport{truncatedReplica, deadReplica, repairingReplica},
+			2, false, time.Hour,
 			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 2}, false},
-		"dead and repairing replicas are ignored": {[]health.ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 1, false, 0,
+		"dead and repairing replicas are ignored": {[]health.ReplicaReport{
+			truncatedReplica, deadReplica, repairingReplica,
+		}, 1, false, 0,
 			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 1}, true},
-		"unclean election: one replica is down": {[]health.ReplicaReport{truncatedReplica, deadReplica, truncatedReplica}, 1, true, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true}, false},
-		"unclean election: one replica is being repaired": {[]health.ReplicaReport{truncatedReplica, repairingReplica, truncatedReplica}, 1, true, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true}, false},
-		"unclean election: all replicas truncated": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, true, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 1, Unclean: true}, true},
+		"unclean election: one replica is down": {[]health.ReplicaReport{
+			truncatedReplica, deadReplica, truncatedReplica,
+		}, 1, true, time.Hour,
+			fsm.Convergence{
+				Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true,
+			}, false},
+		"unclean election: one replica is being repaired": {[]health.ReplicaReport{
+			truncatedReplica, repairingReplica, truncatedReplica,
+		}, 1, true, time.Hour,
+			fsm.Convergence{
+				Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true,
+			}, false},
+		"unclean election: all replicas truncated": {[]health.ReplicaReport{
+			truncatedReplica, truncatedReplica, truncatedReplica,
+		}, 1, true, time.Hour,
+			fsm.Convergence{
+				Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 1, Unclean: true,
+			}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, Waited: row.waited, LagMax: 30 * time.Second, Report: reportsByNode(row.report...)}.Convergence()
+			got := ConvergenceView{
+				Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, Waited: row.waited,
+				LagMax: 30 * time.Second, Report: reportsByNode(row.report...),
+			}.Convergence()
 			if d := cmp.Diff(row.want, got); d != "" || got.Done() != row.done {
 				t.Fatalf("done %v %s", got.Done(), d)
 			}
@@ -69,13 +93,25 @@ func TestLogTruncationAwaitsReplicas(t *testing.T) {
 		min           int
 		unclean       bool
 	}{
-		"a replica lags":                      {[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, []health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, false},
-		"too few in-sync replicas":            {[]health.ReplicaReport{truncatedReplica, deadReplica, deadReplica}, []health.ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, 2, false},
-		"unclean election needs all replicas": {[]health.ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, []health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, true},
+		"a replica lags": {
+			[]health.ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica},
+			[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, false,
+		},
+		"too few in-sync replicas": {
+			[]health.ReplicaReport{truncatedReplica, deadReplica, deadReplica},
+			[]health.ReplicaReport{truncatedReplica, truncatedReplica, deadReplica}, 2, false,
+		},
+		"unclean election needs all replicas": {
+			[]health.ReplicaReport{truncatedReplica, truncatedReplica, deadReplica},
+			[]health.ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredNone, 5, 1))
-			view := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, LagMax: 30 * time.Second, Report: reportsByNode(row.before...)}
+			view := ConvergenceView{
+				Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean,
+				LagMax: 30 * time.Second, Report: reportsByNode(row.before...),
+			}
 			n.converge.Store(&view)
 			n.setDesired(messages.DesiredActive)
 			n.awaitState(messages.StateLogTruncation)
@@ -95,7 +131,9 @@ func TestLogTruncationAwaitsReplicas(t *testing.T) {
 		n.awaitState(messages.StateMirroring)
 		n.setDesired(messages.DesiredStopped)
 		n.awaitState(messages.StateStopped)
-		n.converge.Store(&ConvergenceView{Replicas: []messages.NodeID{1, 2}, MinInSync: 2, Report: reportsByNode(truncatedReplica, deadReplica)})
+		n.converge.Store(&ConvergenceView{
+			Replicas: []messages.NodeID{1, 2}, MinInSync: 2, Report: reportsByNode(truncatedReplica, deadReplica),
+		})
 		n.setDesired(messages.DesiredActive)
 		n.awaitState(messages.StateLogTruncation)
 		n.setDesired(messages.DesiredStopped)

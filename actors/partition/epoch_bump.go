@@ -20,7 +20,8 @@ func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
 	}
 	localEpoch := w.replica.State().LeaderEpoch
 	if o.BatchEpoch == messages.NoEpoch && sourceEpoch <= localEpoch-fsm.BumpThreshold {
-		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1} // no bump is needed, because the local epoch is far enough above the source's
+		// No bump is needed, because the local epoch is far enough above the source's.
+		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1}
 	}
 	minEpoch, err := fsm.BumpTarget(max(sourceEpoch, o.BatchEpoch))
 	if err == nil {
@@ -103,7 +104,8 @@ func (p *partitionActor) startProactiveBump(c actor.Context, sourceEpoch int32) 
 			bump = func(ctx context.Context) error { return w.bumpAboveSourceEpoch(ctx, sourceEpoch) }
 		}
 		if err := bump(ctx); err != nil && ctx.Err() == nil {
-			log.Warn("cannot raise the partition's leader epoch ahead of the source's; mirroring continues", zap.Error(err))
+			log.Warn("cannot raise the partition's leader epoch ahead of the source's; mirroring continues",
+				zap.Error(err))
 		}
 		root.Send(self, proactiveBumpDone{incarnation: incarnation})
 	})

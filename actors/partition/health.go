@@ -67,8 +67,8 @@ type Health struct {
 const fetchErrorGrace = 5 * time.Second
 
 // isInterrupted reports whether a problem with fetching puts the partition at risk. A silent or missing leader does not
-// while the window is within its limit, because the source replaces one only after its session has timed out. If the whole
-// source is gone, the mirror's coordinator reports that.
+// while the window is within its limit, because the source replaces one only after its session has timed out. If the
+// whole source is gone, the mirror's coordinator reports that.
 func (h Health) isInterrupted(limits protection.Limits) bool {
 	failing := h.Stale || (h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace))
 	mayPass := !h.fetchFailed || h.leaderChange
@@ -87,7 +87,13 @@ func (h Health) CompleteAt() int64 {
 // Protection rates how well the partition is protected if the source fails now: protected, catching
 // up, at risk or already failed over. limits is the most lag that still counts as protected.
 func (h Health) Protection(limits protection.Limits) protection.Partition {
-	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1, Damaged: h.Damaged, Transactional: h.transactional}
+	p := protection.Partition{
+		Level:         protection.AtRisk,
+		Lag:           h.Lag,
+		RPO:           -1,
+		Damaged:       h.Damaged,
+		Transactional: h.transactional,
+	}
 	p.CompleteAt = h.CompleteAt()
 	if p.CompleteAt != 0 {
 		p.RPO = h.RPO
@@ -131,7 +137,9 @@ func (h *Handle) IsAligned() bool {
 	if state == messages.StateFailed {
 		state = s.Previous
 	}
-	return slices.Contains([]messages.State{messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StatePaused}, state)
+	return slices.Contains([]messages.State{
+		messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StatePaused,
+	}, state)
 }
 
 // SourceStart returns the last known log start offset of the source, or NoOffset.
@@ -180,7 +188,8 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	if st.Desired != messages.DesiredStopped {
 		h.RPO = age(cmp.Or(p.CoveredAt, p.CopyStartedAt))
 	}
-	h.Stalled = st.Desired == messages.DesiredActive && min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
+	h.Stalled = st.Desired == messages.DesiredActive &&
+		min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {
 	case h.fetchFailed:
 		h.Cause, h.leaderChange = lag.LastError.Err.Error(), fetch.IsLeaderChange(lag.LastError.Err)

@@ -31,7 +31,9 @@ type replicaReader interface {
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasTruncations() bool
 	TruncationNeedsRecopy(offset int64) bool
-	Quarantined(from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error])
+	Quarantined(
+		from int64, match func(messages.QuarantineEntry) bool,
+	) (messages.QuarantineEntry, iter.Seq2[[]byte, error])
 	// TakeRetriedTruncations returns the truncations that failed on a full disk and have since
 	// completed. Each is returned only once.
 	TakeRetriedTruncations() persistence.Truncation
@@ -76,7 +78,9 @@ type Source interface {
 	SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error)
 	// CommonPrefix finds the offset, at most limit, up to which the local log has the same records
 	// as the source's (see [fetch.Source.CommonPrefix]).
-	CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error)
+	CommonPrefix(
+		ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64,
+	) (fetch.Prefix, error)
 	// SourceEpoch returns the source's leader epoch from a metadata refresh that starts after the
 	// call.
 	SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error)

@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	jobRetryDelay    = time.Second
-	stopAppendLimit  = 5 * time.Second // timeout for each marker append during a stop
-	stopAbortTries   = 3
-	stopResetDelay   = 5 * time.Second
-	bumpWaitLimit    = 15 * time.Second // how long a raised leader epoch may take to reach the local replica
-	convergeDelay    = 250 * time.Millisecond
-	convergeLogAfter = 2 * time.Second // waiting for replicas to truncate is logged only after this long; shorter waits are normal
+	jobRetryDelay   = time.Second
+	stopAppendLimit = 5 * time.Second // timeout for each marker append during a stop
+	stopAbortTries  = 3
+	stopResetDelay  = 5 * time.Second
+	bumpWaitLimit   = 15 * time.Second // how long a raised leader epoch may take to reach the local replica
+	convergeDelay   = 250 * time.Millisecond
+	// Waiting for replicas to truncate is logged only after this long; shorter waits are normal.
+	convergeLogAfter = 2 * time.Second
 )
 
 // worker implements the blocking operations of one partition. Each job gets a copy, so jobs never
@@ -84,7 +85,10 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 	// Set mustFinish, so that the job is never canceled. A canceled job's request to start fetching
 	// could still reach the fetcher after a later request to stop fetching.
 	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
-		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
+		err := w.withDiskSlot(ctx, func() error {
+			_, err := w.replica.SetMode(ctx, messages.ModeMirroring)
+			return err
+		})
 		if err == nil {
 			w.refill(ctx)
 			w.reconcileProgress(w.replica.State().End)
@@ -160,7 +164,10 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 // the log in sealed mode. A sealed log accepts no records, and its retention and compaction are
 // suspended on every replica. If sealing fails, the next metadata refresh triggers another attempt.
 func (w worker) sealHeldLog(ctx context.Context) fsm.Input {
-	if err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
+	if err := w.withDiskSlot(ctx, func() error {
+		_, err := w.replica.SetMode(ctx, messages.ModeSealed)
+		return err
+	}); err != nil {
 		w.manager.logStepFailure(w.tp, "seal a held partition", err)
 	}
 	return nil

@@ -16,7 +16,8 @@ import (
 	"kagami/persistence"
 )
 
-// trailingBatchesMax limits the search for the last data record before a stop. Groups before that many markers are not moved.
+// trailingBatchesMax limits the search for the last data record before a stop. Groups before that many markers are not
+// moved.
 const trailingBatchesMax = 1000
 
 // currentStop returns the description of the stop, or the zero value if the partition was added after it.
@@ -35,8 +36,8 @@ func (w worker) wantsJump() bool {
 	return (w.currentStop().OffsetJump && p.StoppedAt == 0) || w.replica.State().ModeOffset < p.Replacement.HeldEnd
 }
 
-// keepsProducers reports whether the source's producers can continue without MIRROR_PID_RESET, on which some consumers fail.
-// After a switchover the log has all of their batches, so their sequence numbers are still right.
+// keepsProducers reports whether the source's producers can continue without MIRROR_PID_RESET, on which some consumers
+// fail. After a switchover the log has all of their batches, so their sequence numbers are still right.
 func (w worker) keepsProducers() bool {
 	if !w.currentStop().Switchover || w.lag.Snapshot().Progress.Lag() != 0 {
 		return false
@@ -45,13 +46,15 @@ func (w worker) keepsProducers() bool {
 	return !w.transactions.any() && !hasTransactionalProducers(w.replica.Log())
 }
 
-// appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed and an earlier attempt has not.
+// appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed and an earlier attempt has
+// not.
 func (w worker) appendJumpAndReset(ctx context.Context) error {
 	log := w.replica.Log()
 	sourceID := w.manager.config.Source.SourceClusterID(w.mirror)
 	// The empty batch of a jump lacks its marker after a torn write, or if the source was lost between the two.
 	if last, _ := headerAt(log, log.End()-1); last.BeginsJump() {
-		if err := w.appendControlBatch(ctx, batch.MirrorPIDReset(last.LeaderEpoch, last.MaxTimestamp, sourceID)); err != nil {
+		if err := w.appendControlBatch(ctx,
+			batch.MirrorPIDReset(last.LeaderEpoch, last.MaxTimestamp, sourceID)); err != nil {
 			return err
 		}
 	}
@@ -70,7 +73,8 @@ func (w worker) appendJumpAndReset(ctx context.Context) error {
 	jump := messages.OffsetJump{From: marker.BaseOffset - marker.Hole() - 1, To: marker.BaseOffset + 1}
 	if marker.Hole() == 0 {
 		jump = w.lag.Snapshot().Progress.PlanJump(state.End, now)
-		if err := w.appendControlBatch(ctx, batch.OffsetJump(jump.From, jump.To, state.LeaderEpoch, now.UnixMilli(), sourceID)); err != nil {
+		if err := w.appendControlBatch(ctx,
+			batch.OffsetJump(jump.From, jump.To, state.LeaderEpoch, now.UnixMilli(), sourceID)); err != nil {
 			return err
 		}
 	}
@@ -88,8 +92,8 @@ func (h *Handle) PlanJump(now time.Time) messages.OffsetJump {
 	return p.PlanJump(p.End, now)
 }
 
-// moveGroups moves the groups that have no record left to read past a failover's MIRROR_PID_RESET. They would otherwise show
-// the jump as lag, and some clients would deliver the marker as a record. A failure is only recorded.
+// moveGroups moves the groups that have no record left to read past a failover's MIRROR_PID_RESET. They would otherwise
+// show the jump as lag, and some clients would deliver the marker as a record. A failure is only recorded.
 func (w worker) moveGroups(ctx context.Context) {
 	stop := w.currentStop()
 	log := w.replica.Log()
@@ -100,17 +104,21 @@ func (w worker) moveGroups(ctx context.Context) {
 	marker, err := findMarker(log, sealed)
 	if err == nil && marker.IsControl() {
 		err = w.manager.config.SkipMarkers(ctx, groups.MarkerRange{
-			TopicPartition: w.tp, From: endOfData(log, sealed), To: marker.BaseOffset + 1, LeaderEpoch: marker.LeaderEpoch, StoppedAt: stop.At,
+			TopicPartition: w.tp, From: endOfData(log, sealed), To: marker.BaseOffset + 1,
+			LeaderEpoch: marker.LeaderEpoch, StoppedAt: stop.At,
 		})
 	}
 	if err != nil && ctx.Err() == nil {
-		w.manager.config.Log.Warn("cannot move the caught-up groups past the markers of the failover; they lose no record",
-			zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Error(err))
+		w.manager.config.Log.Warn("cannot move the caught-up groups past the markers of the failover; "+
+			"they lose no record",
+			zap.String(messages.FieldTopic, w.tp.Topic),
+			zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Error(err))
 	}
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.GroupsUnmoved = err != nil })
 }
 
-// findMarker returns the last MIRROR_PID_RESET among the batches without data that begin at offset sealed, or the zero value.
+// findMarker returns the last MIRROR_PID_RESET among the batches without data that begin at offset sealed, or the zero
+// value.
 func findMarker(log persistence.Log, sealed int64) (marker batch.Header, _ error) {
 	for offset := max(sealed, log.LogStart()); offset < log.End(); {
 		h, err := headerAt(log, offset)
@@ -125,8 +133,8 @@ func findMarker(log persistence.Log, sealed int64) (marker batch.Header, _ error
 	return marker, nil
 }
 
-// endOfData returns an offset from which the log has no data record, not even an aborted one, up to end. It is the lowest such
-// offset, unless the search meets a gap, an error or its limit.
+// endOfData returns an offset from which the log has no data record, not even an aborted one, up to end. It is the
+// lowest such offset, unless the search meets a gap, an error or its limit.
 func endOfData(log persistence.Log, end int64) int64 {
 	for range trailingBatchesMax {
 		h, err := headerAt(log, end-1)
@@ -153,8 +161,8 @@ func headerAt(log persistence.Log, offset int64) (found batch.Header, _ error) {
 	return found, err
 }
 
-// FindJumps returns the offset jumps that readsMax small reads find in the offsets [from, to) of a log. It reads nothing
-// if the range is too short for a whole jump, as that of a reader who keeps up is.
+// FindJumps returns the offset jumps that readsMax small reads find in the offsets [from, to) of a log. It reads
+// nothing if the range is too short for a whole jump, as that of a reader who keeps up is.
 func FindJumps(log persistence.Log, from, to int64, readsMax int) jumps.Set {
 	if to-from < jumps.Stride {
 		return nil

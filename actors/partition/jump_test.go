@@ -34,7 +34,8 @@ func (n *node) stopWith(stop messages.TopicStop) {
 }
 
 func producedBatch(attributes int16) []byte {
-	return batch.Append(nil, batch.Props{Attributes: attributes, ProducerID: 5}, batch.Record{Timestamp: time.Now().UnixMilli()})
+	return batch.Append(nil, batch.Props{Attributes: attributes, ProducerID: 5},
+		batch.Record{Timestamp: time.Now().UnixMilli()})
 }
 
 func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
@@ -48,8 +49,10 @@ func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
 		"first attempt":          {mirrored: record, want: messages.OffsetJump{From: 1, To: 10_001}},
 		"the source's jump":      {mirrored: jump, want: messages.OffsetJump{From: size, To: size + 10_000}},
 		"half the source's jump": {mirrored: jump[:batch.HeaderSize], want: messages.OffsetJump{From: 2, To: 10_001}},
-		"torn append":            {mirrored: record, earlier: jump[:batch.HeaderSize], want: messages.OffsetJump{From: 3, To: 10_001}},
-		"STOPPED not stored":     {mirrored: record, earlier: jump, want: messages.OffsetJump{From: 1, To: 1 + size}},
+		"torn append": {
+			mirrored: record, earlier: jump[:batch.HeaderSize], want: messages.OffsetJump{From: 3, To: 10_001},
+		},
+		"STOPPED not stored": {mirrored: record, earlier: jump, want: messages.OffsetJump{From: 1, To: 1 + size}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := mirrorBatches(t, tc.mirrored)
@@ -68,7 +71,8 @@ func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
 
 			var previous batch.Header
 			require.NoError(t, visitRange(log, 0, log.End(), func(h batch.Header, control []byte) error {
-				require.True(t, !previous.BeginsJump() || (isPIDReset(h, control) && h.MaxTimestamp == previous.MaxTimestamp), "offset %d", h.BaseOffset)
+				require.True(t, !previous.BeginsJump() ||
+					(isPIDReset(h, control) && h.MaxTimestamp == previous.MaxTimestamp), "offset %d", h.BaseOffset)
 				previous = h
 				return nil
 			}))
@@ -100,10 +104,14 @@ func TestFailoverMovesTheGroupsBehindTheLastDataRecord(t *testing.T) {
 			n.stopWith(tc.stop)
 			var want *groups.MarkerRange
 			if tc.to > 0 {
-				want = &groups.MarkerRange{TopicPartition: tp0, From: tc.from, To: tc.to, LeaderEpoch: n.replica().Log().LatestEpoch(), StoppedAt: 1}
+				want = &groups.MarkerRange{
+					TopicPartition: tp0, From: tc.from, To: tc.to,
+					LeaderEpoch: n.replica().Log().LatestEpoch(), StoppedAt: 1,
+				}
 			}
 			require.Equal(t, want, n.skipped.Load())
-			require.Equal(t, want != nil, n.status().StopRecord().GroupsUnmoved, "a failure is reported, and does not fail the stop")
+			require.Equal(t, want != nil, n.status().StopRecord().GroupsUnmoved,
+				"a failure is reported, and does not fail the stop")
 		})
 	}
 }
@@ -114,9 +122,12 @@ func TestSwitchoverMarksOnlyLogsWithTransactionsOrLag(t *testing.T) {
 		sourceOffset int64
 		markers      int64
 	}{
-		"idempotent":    {producedBatch(0), 1, 0},
-		"behind":        {producedBatch(0), 2, 1},
-		"transactional": {slices.Concat(producedBatch(batch.AttrTransactional), batch.CommitMarker(5, 0, 0, time.Now().UnixMilli())), 2, 1},
+		"idempotent": {producedBatch(0), 1, 0},
+		"behind":     {producedBatch(0), 2, 1},
+		"transactional": {
+			slices.Concat(producedBatch(batch.AttrTransactional), batch.CommitMarker(5, 0, 0, time.Now().UnixMilli())),
+			2, 1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := mirrorBatches(t, tc.mirrored)

@@ -91,7 +91,10 @@ func TestBriefLeadershipLossRestartsActor(t *testing.T) {
 func TestClearingTruncationsEndsWhenReplicaIsClosed(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 	n.awaitState(messages.StateMirroring)
-	w := worker{manager: n.partitions, replica: n.toggledReplicaOf(tp0), tp: tp0, mirror: "m", transactions: &transactionWatch{}}
+	w := worker{
+		manager: n.partitions, replica: n.toggledReplicaOf(tp0), tp: tp0, mirror: "m",
+		transactions: &transactionWatch{},
+	}
 	n.applyRecords(&wire.RemoveTopicRecord{TopicID: n.image.Topic("t").ID})
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()

@@ -32,8 +32,8 @@ type Config struct {
 	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, endOffset int64) error
 	// ForgetEpochs removes the leader epochs from those offsets. It must be set if ClampOffsets is.
 	ForgetEpochs func(ctx context.Context, tp messages.TopicPartition) error
-	// SkipMarkers moves the groups whose offsets lie in a range to its end, and returns within seconds. If it is nil, a failover
-	// leaves group offsets unchanged.
+	// SkipMarkers moves the groups whose offsets lie in a range to its end, and returns within seconds. If it is nil, a
+	// failover leaves group offsets unchanged.
 	SkipMarkers func(context.Context, groups.MarkerRange) error
 
 	System *actor.ActorSystem
@@ -136,7 +136,8 @@ func NewManager(ctx context.Context, config Config) *Manager {
 		config.DiskParallel = 256
 	}
 	ps := &Manager{
-		config: config, principal: fmt.Sprintf("User:node-%d", config.Node), diskSlots: make(chan struct{}, config.DiskParallel),
+		config: config, principal: fmt.Sprintf("User:node-%d", config.Node),
+		diskSlots: make(chan struct{}, config.DiskParallel),
 		searching: make(chan struct{}, 1),
 	}
 	ps.image.Store(metadata.EmptyImage())
@@ -152,7 +153,14 @@ func NewManager(ctx context.Context, config Config) *Manager {
 		return k
 	}), "state-batcher")
 	ps.pid = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
-		return &supervisor{manager: ps, ctx: ctx, watches: map[messages.TopicPartition]*partitionWatch{}, children: map[messages.TopicPartition]*Handle{}, stopping: map[messages.TopicPartition]struct{}{}, ids: map[string]messages.TopicPartition{}}
+		return &supervisor{
+			manager:  ps,
+			ctx:      ctx,
+			watches:  map[messages.TopicPartition]*partitionWatch{},
+			children: map[messages.TopicPartition]*Handle{},
+			stopping: map[messages.TopicPartition]struct{}{},
+			ids:      map[string]messages.TopicPartition{},
+		}
 	}), "partitions")
 	return ps
 }
@@ -176,7 +184,8 @@ func (m *Manager) Get(tp messages.TopicPartition) *Handle {
 // Range calls f for every partition that this node leads, in no particular order, until f returns
 // false.
 func (m *Manager) Range(f func(*Handle) bool) {
-	m.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
+	//nolint:forcetypeassert // the map holds only *Handle values
+	m.handles.Range(func(_, h any) bool { return f(h.(*Handle)) })
 }
 
 // Recover retries the FAILED partitions of a topic that this node leads, and returns their number once
@@ -195,7 +204,8 @@ func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topi
 		select {
 		case ok, answered := <-reply:
 			if !answered {
-				return recovered, fmt.Errorf("recover topic %s: %w: the leader of a partition has changed meanwhile, so repeat the request", topic, messages.ErrNotLeader)
+				return recovered, fmt.Errorf("recover topic %s: %w: the leader of a partition has changed meanwhile, "+
+					"so repeat the request", topic, messages.ErrNotLeader)
 			}
 			if ok {
 				recovered++
@@ -212,7 +222,9 @@ const readStatesLimit = 10 * time.Second
 
 // ReadStates reads stored states from the mirror's coordinator. It retries for up to ten seconds
 // while the coordinator is moving or loading, and fails if any partition cannot be read.
-func (m *Manager) ReadStates(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
+func (m *Manager) ReadStates(
+	ctx context.Context, mirror string, tps []messages.TopicPartition,
+) (map[messages.TopicPartition]messages.PartitionState, error) {
 	reads := make([]coordinator.Read, len(tps))
 	for i, tp := range tps {
 		reads[i] = coordinator.Read{Partition: tp, Epoch: messages.NoEpoch}

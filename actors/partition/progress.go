@@ -68,7 +68,8 @@ func (t ProgressTable) Encode() ([]byte, error) {
 func (t ProgressTable) Merge(encoded []byte) error {
 	var body []byte
 	var ok bool
-	if n := len(encoded) - crc32.Size; n > 0 && crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
+	if n := len(encoded) - crc32.Size; n > 0 &&
+		crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
 		body, ok = bytes.CutPrefix(encoded[:n], []byte(progressFormat))
 	}
 	size := binary.Size(progressRow{})
@@ -166,8 +167,11 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 				p.CoveredAt = p.StoppedAt
 			}
 		})
-	case state == messages.StateLogTruncation && w.topicStart().ByReversal(): // nothing is known about the new source yet
-		w.lag.Update(now, func(p *messages.Progress) { *p = messages.Progress{Version: p.Version, Replacement: p.Replacement} })
+	case state == messages.StateLogTruncation && w.topicStart().ByReversal():
+		// Nothing is known about the new source yet.
+		w.lag.Update(now, func(p *messages.Progress) {
+			*p = messages.Progress{Version: p.Version, Replacement: p.Replacement}
+		})
 	case state == messages.StateLogTruncation && w.lag.Snapshot().Progress.PointAt != 0:
 		w.lag.Update(now, func(p *messages.Progress) {
 			p.PointAt = 0
@@ -180,7 +184,12 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 				// This is a failback. Clients have been writing to this log since the stop, so
 				// discard the progress from before the stop.
 				before := *p
-				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt, MissedRetentionMillis: p.MissedRetentionMillis}
+				*p = messages.Progress{
+					Version:               p.Version,
+					End:                   endOffset,
+					CompactionRiskAt:      p.CompactionRiskAt,
+					MissedRetentionMillis: p.MissedRetentionMillis,
+				}
 				p.Replacement = before.Replacement
 				if before.CompleteAt > before.StoppedAt { // see noteFailback
 					p.CompleteAt = before.CompleteAt
@@ -223,8 +232,9 @@ func (w worker) reconcileProgress(endOffset int64) {
 	})
 }
 
-// noteFailback records that the log was complete when the source stopped mirroring it, if it has all that the source had
-// mirrored. The fetcher needs that time to tell whether it can have missed tombstones, and a stop without a marker leaves none in the log.
+// noteFailback records that the log was complete when the source stopped mirroring it, if it has all that the source
+// had mirrored. The fetcher needs that time to tell whether it can have missed tombstones, and a stop without a marker
+// leaves none in the log.
 func (w worker) noteFailback(there fetch.MirroredPartition) {
 	now := w.manager.config.Clock.Now()
 	if there.StoppedAt > 0 && w.replica.State().End >= there.MirroredEnd {
@@ -240,7 +250,8 @@ func (m *Manager) LoadProgress(file string) {
 		err = loaded.Merge(encoded)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		m.config.Log.Warn("cannot read the mirror progress file; lag and RPO may be outdated until the source responds", zap.String("file", file), zap.Error(err))
+		m.config.Log.Warn("cannot read the mirror progress file; lag and RPO may be outdated until the source responds",
+			zap.String("file", file), zap.Error(err))
 	}
 	m.progress.Store(&loaded)
 }

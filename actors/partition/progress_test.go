@@ -30,7 +30,9 @@ func TestProgressTableOfThePreviousFormatIsRead(t *testing.T) {
 	got := ProgressTable{}
 	b := []byte(previousProgressFormat)
 	for partition := range int32(2) {
-		row := progressRow{messages.PartitionKey{Partition: partition}, messages.Progress{Version: 1, Gap: messages.OffsetJump{To: 7}}}
+		row := progressRow{
+			messages.PartitionKey{Partition: partition}, messages.Progress{Version: 1, Gap: messages.OffsetJump{To: 7}},
+		}
 		want[row.Key] = row.Progress
 		encoded, err := binary.Append(b, binary.BigEndian, row)
 		require.NoError(t, err)

@@ -176,7 +176,8 @@ func (w worker) restoreReplaced(ctx context.Context, sealed int64) (int64, error
 		}
 	})
 	log := w.manager.config.Log.With(zap.String(messages.FieldTopic, w.tp.Topic),
-		zap.Int32(messages.FieldPartition, w.tp.Partition), zap.String("entry", plan.entry.ID), zap.Int64("end", sealed))
+		zap.Int32(messages.FieldPartition, w.tp.Partition), zap.String("entry", plan.entry.ID),
+		zap.Int64("end", sealed))
 	if incomplete {
 		log.Error("cannot restore all records that were being copied again; the stop continues", zap.Error(failure))
 	} else {
@@ -241,7 +242,8 @@ func (w worker) setCopyAside(ctx context.Context, plan restoration) (func(messag
 	})
 }
 
-// abortBefore ends the open transactions if the log continues at a later offset, because the gap may hide their markers.
+// abortBefore ends the open transactions if the log continues at a later offset, because the gap may hide their
+// markers.
 func (w worker) abortBefore(ctx context.Context, offset int64) error {
 	log := w.replica.Log()
 	gap := messages.OffsetJump{From: log.End(), To: min(offset, log.End()+math.MaxInt32)}
@@ -253,7 +255,9 @@ func (w worker) abortBefore(ctx context.Context, offset int64) error {
 }
 
 // appendRestored appends the batches that end at or before an offset.
-func (w worker) appendRestored(ctx context.Context, batches cut.Batches, fed messages.TargetPartition, end int64) error {
+func (w worker) appendRestored(
+	ctx context.Context, batches cut.Batches, fed messages.TargetPartition, end int64,
+) error {
 	out := refiller{fed: fed, write: func(b []byte, _ int32) error { return w.appendDuringStop(ctx, b) }}
 	for b, err := range batches {
 		if err != nil {

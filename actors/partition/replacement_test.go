@@ -57,7 +57,9 @@ type deposedReplica struct {
 	appends int
 }
 
-func (r *deposedReplica) AppendMirrorAt(ctx context.Context, generation, base int64, b []byte) (persistence.AppendInfo, error) {
+func (r *deposedReplica) AppendMirrorAt(
+	ctx context.Context, generation, base int64, b []byte,
+) (persistence.AppendInfo, error) {
 	r.appends--
 	if r.appends < 0 {
 		return persistence.AppendInfo{}, messages.ErrNotLeader
@@ -100,7 +102,9 @@ func (l replacedLog) replace(t *testing.T) (*node, *replicaSink) {
 	}
 	reversed := l.reason == messages.RemovalReversal
 	if reversed {
-		reversal := &messages.TopicReversal{Fed: []messages.TargetPartition{{Lineage: []messages.EpochStart{{Epoch: fedEpoch}}}}}
+		reversal := &messages.TopicReversal{
+			Fed: []messages.TargetPartition{{Lineage: []messages.EpochStart{{Epoch: fedEpoch}}}},
+		}
 		n.applyRecords(metadata.TopicStartRecord(n.image.Topic("t").ID, metadata.TopicStart{Reversal: reversal}))
 		testkit.Eventually(t, func() bool { return sink.topicStart().ByReversal() })
 	}
@@ -123,11 +127,16 @@ func TestStopRestoresALogThatBecomesRedundant(t *testing.T) {
 		"deleted on the source": {reason: reversal, sourceStart: 2, want: "..cd"},
 		"compacted":             {reason: reversal, compacted: true, copied: ".B", want: "abcd"},
 		"compacted and longer":  {reason: reversal, compacted: true, copied: ".B...X", want: "abcd.X"},
-		"dropped":               {reason: reversal, dropped: true, copied: "A", want: "A", incomplete: true, jumps: true},
-		"return":                {reason: messages.RemovalReturn, from: 1, copied: ".B", want: "abcd"},
-		"missed compaction":     {reason: messages.RemovalMissedCompaction, compacted: true, copied: "..C.X", want: "abcdX"},
+		"dropped": {
+			reason: reversal, dropped: true, copied: "A", want: "A", incomplete: true, jumps: true,
+		},
+		"return": {reason: messages.RemovalReturn, from: 1, copied: ".B", want: "abcd"},
+		"missed compaction": {
+			reason: messages.RemovalMissedCompaction, compacted: true, copied: "..C.X", want: "abcdX",
+		},
 		"recopy": {
-			reason: messages.RemovalFailback, from: 3, compacted: true, copied: "A", want: "abc", incomplete: true, jumps: true,
+			reason: messages.RemovalFailback, from: 3, compacted: true, copied: "A", want: "abc",
+			incomplete: true, jumps: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

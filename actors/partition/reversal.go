@@ -1,7 +1,8 @@
 package partition
 
-// After a reversal, the source has the log's records with other leader epochs and producer IDs, because it got them as a target. The log
-// therefore moves to the quarantine, and is refilled from there with the source's bytes. See docs/design/reversal.md.
+// After a reversal, the source has the log's records with other leader epochs and producer IDs, because it got them as
+// a target. The log therefore moves to the quarantine, and is refilled from there with the source's bytes. See
+// docs/design/reversal.md.
 
 import (
 	"context"
@@ -61,7 +62,8 @@ func (w worker) fedPartition(r messages.TopicReversal) messages.TargetPartition 
 	return r.Fed[w.tp.Partition]
 }
 
-// reversalDetail labels the quarantine entry with a replaced log. Only one that is known to be the source's can be used for a refill.
+// reversalDetail labels the quarantine entry with a replaced log. Only one that is known to be the source's can be used
+// for a refill.
 func reversalDetail(r messages.TopicReversal, refills bool) string {
 	if refills {
 		return fmt.Sprintf("the former target %s has these records, and the log is refilled from here", r.ID)
@@ -96,7 +98,10 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 			lost, err = sink.Truncate(ctx, from, unsentRemoval(fed, from, shared.SourceEnd))
 		}
 		if err == nil && w.replica.State().End > restartAt {
-			_, err = sink.Truncate(ctx, restartAt, messages.Removal{Reason: messages.RemovalReversal, Detail: reversalDetail(r, refills)})
+			_, err = sink.Truncate(ctx, restartAt, messages.Removal{
+				Reason: messages.RemovalReversal,
+				Detail: reversalDetail(r, refills),
+			})
 		}
 		return err
 	})
@@ -126,8 +131,8 @@ func (w worker) topicStart() metadata.TopicStart {
 	return metadata.TopicStart{}
 }
 
-// mayPrecedeReversal reports whether the log has had no complete copy since a reversal. A stop may then have kept the former
-// source's bytes, of which some can look like the present source's.
+// mayPrecedeReversal reports whether the log has had no complete copy since a reversal. A stop may then have kept the
+// former source's bytes, of which some can look like the present source's.
 func (w worker) mayPrecedeReversal() bool {
 	return w.lag != nil && w.topicStart().Reversal != nil && w.lag.Snapshot().Progress.CoveredAt == 0
 }
@@ -137,8 +142,8 @@ func (w worker) isCompacted() bool {
 	return t == nil || slices.Contains(config.TopicValues(t.Configs, nil).List(config.CleanupPolicy), "compact")
 }
 
-// refill appends the rest of the log that a reversal has replaced. After any trouble it leaves that to the fetcher, which also
-// compares the last batch with the source's.
+// refill appends the rest of the log that a reversal has replaced. After any trouble it leaves that to the fetcher,
+// which also compares the last batch with the source's.
 func (w worker) refill(ctx context.Context) {
 	start := w.topicStart()
 	if !start.ByReversal() || !w.lag.Snapshot().Progress.Replacement.Reversed {
@@ -155,16 +160,22 @@ func (w worker) refill(ctx context.Context) {
 	}
 	err := w.refillFrom(ctx, sink, batches, w.fedPartition(*start.Reversal))
 	reached := w.replica.State().End
-	fields := []zap.Field{zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Int64("from", end), zap.Int64("to", reached)}
+	fields := []zap.Field{
+		zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
+		zap.Int64("from", end), zap.Int64("to", reached),
+	}
 	if err != nil {
-		w.manager.config.Log.Warn("stopped refilling the log from the quarantine; the rest comes from the source", append(fields, zap.Error(err))...)
+		w.manager.config.Log.Warn("stopped refilling the log from the quarantine; the rest comes from the source",
+			append(fields, zap.Error(err))...)
 	} else if reached > end {
 		w.manager.config.Log.Info("refilled the log from the quarantine", fields...)
 	}
 }
 
 // refillFrom appends batches for as long as they follow the log without a gap.
-func (w worker) refillFrom(ctx context.Context, sink *replicaSink, batches cut.Batches, fed messages.TargetPartition) error {
+func (w worker) refillFrom(
+	ctx context.Context, sink *replicaSink, batches cut.Batches, fed messages.TargetPartition,
+) error {
 	out := refiller{fed: fed, write: func(b []byte, epoch int32) error {
 		state := w.replica.State()
 		switch t := w.manager.image.Load().Topic(w.tp.Topic); {
@@ -202,7 +213,8 @@ type refiller struct {
 }
 
 func (r *refiller) add(h batch.Header, b []byte) (err error) {
-	if h.BeginsJump() || (len(r.pending) >= refillBytes && h.Hole() == 0) { // the batches of an offset jump are appended together
+	// The batches of an offset jump are appended together.
+	if h.BeginsJump() || (len(r.pending) >= refillBytes && h.Hole() == 0) {
 		err = r.flush()
 	}
 	r.pending = append(r.pending, b...)

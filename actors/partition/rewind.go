@@ -16,8 +16,8 @@ import (
 
 // Rewinds gives the partitions of a rewind what they need from other nodes. Its methods wait until ctx ends.
 type Rewinds interface {
-	// Decision returns a topic's part of the restore point of its stop, once the group offsets have returned. ok is false if the
-	// point says nothing about the topic. partial means that applications will not be exact.
+	// Decision returns a topic's part of the restore point of its stop, once the group offsets have returned. ok is
+	// false if the point says nothing about the topic. partial means that applications will not be exact.
 	Decision(ctx context.Context, mirror, topic string) (_ messages.RestoreTopic, ok, partial bool, _ error)
 	// AwaitSet returns once all logs of the topic's set have reached the point.
 	AwaitSet(ctx context.Context, mirror, topic string) error
@@ -25,7 +25,8 @@ type Rewinds interface {
 
 var errNoRestorePoint = errors.New("its restore point cannot be read")
 
-// rewindFor returns the rollback of a partition that is rewound. It is nil if the point is lost and that has been accepted.
+// rewindFor returns the rollback of a partition that is rewound. It is nil if the point is lost and that has been
+// accepted.
 func (w worker) rewindFor(ctx context.Context, stop messages.TopicStop) (*rollback, error) {
 	then, ok, partial, err := w.manager.config.Rewinds.Decision(ctx, w.mirror, w.tp.Topic)
 	switch {
@@ -38,17 +39,34 @@ func (w worker) rewindFor(ctx context.Context, stop messages.TopicStop) (*rollba
 		return nil, rewindError(errNoRestorePoint)
 	}
 	p := then.Partition(w.tp.Partition)
-	r := &rollback{worker: w, ctx: ctx, at: then.CompleteAt, partial: partial || then.Inexact, rewound: &p, strict: !stop.AcceptsLoss}
-	r.plan = cut.Rollback{Partition: cut.Partition{End: p.End, Stable: p.Stable, Start: p.Start, Commit: p.Commit}, Until: &p.Until, Log: r}
-	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rewound the topic to %s", stopTime(stop), timefmt.Time(time.UnixMilli(stop.RewindTo)))}
+	r := &rollback{
+		worker:  w,
+		ctx:     ctx,
+		at:      then.CompleteAt,
+		partial: partial || then.Inexact,
+		rewound: &p,
+		strict:  !stop.AcceptsLoss,
+	}
+	r.plan = cut.Rollback{
+		Partition: cut.Partition{End: p.End, Stable: p.Stable, Start: p.Start, Commit: p.Commit},
+		Until:     &p.Until,
+		Log:       r,
+	}
+	r.why = messages.Removal{
+		Reason: messages.RemovalRollback,
+		Detail: fmt.Sprintf("the failover at %s rewound the topic to %s",
+			stopTime(stop), timefmt.Time(time.UnixMilli(stop.RewindTo))),
+	}
 	return r, nil
 }
 
 func rewindError(cause error) error {
-	return fmt.Errorf("%s: %w; repair that and repeat the command, or add --accept-data-loss", messages.RewindFailure, cause)
+	return fmt.Errorf("%s: %w; repair that and repeat the command, or add --accept-data-loss",
+		messages.RewindFailure, cause)
 }
 
-// checkRewind counts what the rewind is about to remove, or returns -1 if the quarantine has to tell. It fails if the log cannot reach the point.
+// checkRewind counts what the rewind is about to remove, or returns -1 if the quarantine has to tell. It fails if the
+// log cannot reach the point.
 func (r *rollback) checkRewind() (removed int64, _ error) {
 	if entry, _ := r.replica.Quarantined(0, r.isOwnEntry); entry.ID != "" { // an earlier attempt has truncated the log
 		return -1, nil

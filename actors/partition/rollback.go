@@ -28,8 +28,9 @@ const (
 )
 
 var (
-	errCompacted   = errors.New("compaction has already used the records that would be removed")
-	errNoEntry     = errors.New("this replica was repaired after the truncation, so only other nodes have the removed records in their quarantine")
+	errCompacted = errors.New("compaction has already used the records that would be removed")
+	errNoEntry   = errors.New("this replica was repaired after the truncation, so only other nodes have the " +
+		"removed records in their quarantine")
 	errUnreachable = errors.New("neither the log nor the quarantine has the records at the point")
 )
 
@@ -74,7 +75,11 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	}
 	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At, partial: partial}
 	r.plan = cut.Rollback{Partition: entry, Overrun: w.lag.DueStart() > entry.End, Log: r}
-	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s", stopTime(stop), timefmt.Time(time.UnixMilli(r.at)))}
+	r.why = messages.Removal{
+		Reason: messages.RemovalRollback,
+		Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s",
+			stopTime(stop), timefmt.Time(time.UnixMilli(r.at))),
+	}
 	return r, nil
 }
 
@@ -118,8 +123,10 @@ func (r *rollback) attempt(step func() error) (err error) {
 		case r.strict:
 			return rewindError(err)
 		default:
-			r.manager.config.Log.Error("cannot finish the rollback to the consistent point; exactly-once applications may repeat work, and removed records are in the quarantine",
-				zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
+			r.manager.config.Log.Error("cannot finish the rollback to the consistent point; "+
+				"exactly-once applications may repeat work, and removed records are in the quarantine",
+				zap.String(messages.FieldTopic, r.tp.Topic),
+				zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
 			r.notePoint(-1)
 			return nil
 		}
@@ -240,7 +247,8 @@ func (r *rollback) Read(from, to int64) cut.Batches {
 // Truncate implements [cut.Log].
 func (r *rollback) Truncate(offset int64) error {
 	compacted := offset > r.replica.State().LogStart && r.replica.TruncationNeedsRecopy(offset)
-	if action, _ := fsm.DecideRemoval(r.why.Reason, fsm.RemovalFacts{Compacted: compacted}); action != fsm.RemoveRecords {
+	if action, _ := fsm.DecideRemoval(r.why.Reason,
+		fsm.RemovalFacts{Compacted: compacted}); action != fsm.RemoveRecords {
 		return errCompacted
 	}
 	copied, err := bytesCopiedBy(r.replica, r.plan.Stable, offset)
@@ -263,8 +271,10 @@ func (r *rollback) RestartAt(offset int64) error {
 func (r *rollback) clampOffsets(end int64) {
 	if clamp := r.manager.config.ClampOffsets; clamp != nil {
 		if err := clamp(r.ctx, r.tp, end); err != nil {
-			r.manager.config.Log.Warn("cannot lower group offsets for a rollback; groups that have read from this cluster may skip records",
-				zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
+			r.manager.config.Log.Warn("cannot lower group offsets for a rollback; "+
+				"groups that have read from this cluster may skip records",
+				zap.String(messages.FieldTopic, r.tp.Topic),
+				zap.Int32(messages.FieldPartition, r.tp.Partition), zap.Error(err))
 		}
 	}
 }
@@ -298,7 +308,8 @@ func (r *rollback) Append(batches []byte) error { return r.appendControlBatch(r.
 // BeforeGap implements [cut.Log]. It yields nothing if the log is too large to be restored.
 func (r *rollback) BeforeGap(from, end int64) cut.Batches {
 	entry, batches := r.replica.Quarantined(from, isLogBeforeGap(end))
-	bytes := int64(float64(entry.Bytes) * float64(max(0, end-max(from, entry.StartOffset))) / float64(max(1, entry.EndOffset-entry.StartOffset)))
+	bytes := int64(float64(entry.Bytes) * float64(max(0, end-max(from, entry.StartOffset))) / float64(max(1,
+		entry.EndOffset-entry.StartOffset)))
 	if bytes > restoreBytesMax || r.replica.ReserveDisk(r.ctx, bytes, true) != nil {
 		return func(func([]byte, error) bool) {}
 	}

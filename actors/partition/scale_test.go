@@ -142,7 +142,8 @@ func (m *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) 
 	})
 	states.Apply(m.image, nil)
 	m.partitions = NewManager(t.Context(), Config{
-		System: system, Node: 1, Source: &fakeSource{lastMirrorEpoch: messages.NoEpoch}, Bumper: m, States: m, Clock: clock.Wall{}, Log: zap.NewNop(),
+		System: system, Node: 1, Source: &fakeSource{lastMirrorEpoch: messages.NoEpoch}, Bumper: m, States: m,
+		Clock: clock.Wall{}, Log: zap.NewNop(),
 		Fetchers: fetchers, Replica: replicas, Policy: fsm.DefaultRetryPolicy, Random: func() float64 { return 0 },
 	})
 	t.Cleanup(func() {
@@ -182,7 +183,10 @@ func (m *memoryNode) countInState(s messages.State) (n int) {
 
 func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	many := max(sample.Count(5000), 1000)
-	c := &memoryNode{log: &actortest.StateLog{Delay: 2 * time.Millisecond}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, many)}
+	c := &memoryNode{
+		log:   &actortest.StateLog{Delay: 2 * time.Millisecond},
+		image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, many),
+	}
 	for range many {
 		r := &idleReplica{}
 		r.epoch.Store(5)
@@ -200,7 +204,8 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	c.requests.Store(0)
 	appends := c.log.Appends()
 	value := messages.FormatMirrorName("m", messages.DesiredStopped)
-	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value)})
+	d, err := c.image.Apply(c.image.Offset()+1,
+		[]metadata.Record{metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value)})
 	require.NoError(t, err)
 	c.partitions.Apply(d.New, d.Topics)
 	testkit.Eventually(t, func() bool { return c.countInState(messages.StateStopped) == many }, "all stopped")
@@ -216,14 +221,18 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 }
 
 func TestDeletingATopicStopsItsActorsWhenPartitionZeroIsLedElsewhere(t *testing.T) {
-	c := &memoryNode{log: &actortest.StateLog{}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 2), replicas: []*idleReplica{{}, {}}}
+	c := &memoryNode{
+		log: &actortest.StateLog{}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 2),
+		replicas: []*idleReplica{{}, {}},
+	}
 	c.image.Topic("t").Partitions[0].Leader = 2
 	c.replicas[1].epoch.Store(5)
 	c.start(t, func(tp messages.TopicPartition) (Replica, error) { return c.replicas[tp.Partition], nil })
 	c.partitions.Apply(c.image, nil)
 	testkit.Eventually(t, func() bool { return c.countInState(messages.StateMirroring) == 1 }, "partition 1 mirrors")
 
-	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{&wire.RemoveTopicRecord{TopicID: c.image.Topic("t").ID}})
+	d, err := c.image.Apply(c.image.Offset()+1,
+		[]metadata.Record{&wire.RemoveTopicRecord{TopicID: c.image.Topic("t").ID}})
 	require.NoError(t, err)
 	c.partitions.Apply(d.New, d.Topics)
 	testkit.Eventually(t, func() bool { return c.countInState(messages.StateMirroring) == 0 }, "its actor is gone")
@@ -242,7 +251,9 @@ func (*idleReplica) SetSourceLogStart(int64) {}
 
 func (*idleReplica) ExpiredBelow(sourceStart, _ int64) int64 { return sourceStart }
 
-func (*idleReplica) Quarantined(int64, func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
+func (*idleReplica) Quarantined(
+	int64, func(messages.QuarantineEntry) bool,
+) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
 	return messages.QuarantineEntry{}, nil
 }
 

@@ -91,9 +91,11 @@ func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.
 // if the entire log must be removed and copied again.
 func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
 	state := s.replica.State()
-	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
+	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End &&
+		s.replica.TruncationNeedsRecopy(offset))
 	if action == fsm.RemoveLog {
-		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into a compacted range", offset, why.Reason)
+		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into "+
+			"a compacted range", offset, why.Reason)
 		if !isCopiedAgain(why.Reason) {
 			why.LostFrom = max(why.LostFrom, offset)
 		}
@@ -111,7 +113,8 @@ func (s *replicaSink) State() fetch.LocalState {
 		LogStart: dueStart(s.replica, s.lag, st), HighWatermark: st.HighWatermark, End: st.End,
 		LeaderEpoch: st.LeaderEpoch, LatestEpoch: s.replica.Log().LatestEpoch(),
 	}
-	if s.lag != nil && st.End > st.LogStart && s.lag.GapEnd() == st.End { // the source has none of the batches, not even the last
+	// The source has none of the batches, not even the last.
+	if s.lag != nil && st.End > st.LogStart && s.lag.GapEnd() == st.End {
 		local.LogStart = st.End
 		local.LatestEpoch = messages.NoEpoch
 	}
@@ -158,9 +161,10 @@ func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.R
 		return fetch.Truncation{}, err
 	}
 	endOffset := s.endAfterTruncation(offset)
-	return s.clampAndRemove(ctx, endOffset, s.replacementAfter(why.Reason, endOffset, validEnd), func() (persistence.Truncation, error) {
-		return s.replica.Truncate(ctx, offset, why)
-	})
+	return s.clampAndRemove(ctx, endOffset, s.replacementAfter(why.Reason, endOffset, validEnd),
+		func() (persistence.Truncation, error) {
+			return s.replica.Truncate(ctx, offset, why)
+		})
 }
 
 // endAfterTruncation returns the start of the batch that contains an offset.
@@ -199,8 +203,10 @@ func (s *replicaSink) clampAndRemove(
 	}
 	if shortens && err == nil {
 		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
-			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; groups that committed during it may skip records",
-				zap.String(messages.FieldTopic, s.tp.Topic), zap.Int32(messages.FieldPartition, s.tp.Partition), zap.Error(err))
+			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; "+
+				"groups that committed during it may skip records",
+				zap.String(messages.FieldTopic, s.tp.Topic),
+				zap.Int32(messages.FieldPartition, s.tp.Partition), zap.Error(err))
 		}
 	}
 	return fetch.Truncation(truncation), sinkError(err)
@@ -233,9 +239,15 @@ func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) er
 }
 
 // RestartAt implements [fetch.SinkWriter].
-func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (_ fetch.Truncation, err error) {
-	if state := s.replica.State(); why.Reason == messages.RemovalSourceGap && state.LogStart < state.End && s.neverCopied(offset) {
-		why = messages.Removal{Reason: messages.RemovalLocalRecords, Detail: why.Detail + ", because its start position has left out the records that this cluster has"}
+func (s *replicaSink) RestartAt(
+	ctx context.Context, offset int64, why messages.Removal,
+) (_ fetch.Truncation, err error) {
+	if state := s.replica.State(); why.Reason == messages.RemovalSourceGap && state.LogStart < state.End &&
+		s.neverCopied(offset) {
+		why = messages.Removal{
+			Reason: messages.RemovalLocalRecords,
+			Detail: why.Detail + ", because its start position has left out the records that this cluster has",
+		}
 	}
 	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
 		return fetch.Truncation{}, err
@@ -244,7 +256,8 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 		if end := s.replica.State().End; offset < end {
 			defer s.rewinds.firstStart.Store(end)
 		}
-		if s.facts().FollowLogStart || s.manager.image.Load().Target(s.mirror).Feeds() { // a target cannot keep what precedes a gap
+		// A target cannot keep what precedes a gap.
+		if s.facts().FollowLogStart || s.manager.image.Load().Target(s.mirror).Feeds() {
 			early := s.findEarly(offset, offset)
 			defer func() {
 				if err == nil {
@@ -257,14 +270,15 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 			return fetch.Truncation{From: offset, To: offset}, sinkError(err)
 		}
 	}
-	return s.clampAndRemove(ctx, offset, s.replacementAfter(why.Reason, 0, math.MaxInt64), func() (persistence.Truncation, error) {
-		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
-		if err == nil {
-			s.generation.Store(generation)
-			s.transactions.skippedAt.Store(s.manager.config.Clock.Now().UnixMilli())
-		}
-		return truncation, err
-	})
+	return s.clampAndRemove(ctx, offset, s.replacementAfter(why.Reason, 0, math.MaxInt64),
+		func() (persistence.Truncation, error) {
+			truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
+			if err == nil {
+				s.generation.Store(generation)
+				s.transactions.skippedAt.Store(s.manager.config.Clock.Now().UnixMilli())
+			}
+			return truncation, err
+		})
 }
 
 // neverCopied reports whether a start position explains that the source's log starts at offset. The source has

@@ -29,7 +29,8 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 	points, err := checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = points.Close() })
-	r, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // any replica will do, and the metadata replica is the easiest to open
+	// Any replica will do, and the metadata replica is the easiest to open.
+	r, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = r.Close() })
 	require.NoError(t, r.Claim(ctx, 3))
@@ -38,7 +39,10 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 
 	shared := &Manager{config: Config{Clock: clock.Wall{}}}
 	shared.image.Store(freshImage(t, messages.DesiredActive))
-	s := worker{manager: shared, replica: r, tp: tp0, lag: fetch.NewLag(), transactions: &transactionWatch{}, rewinds: &rewindWatch{}}.newSink(nil)
+	s := worker{
+		manager: shared, replica: r, tp: tp0, lag: fetch.NewLag(), transactions: &transactionWatch{},
+		rewinds: &rewindWatch{},
+	}.newSink(nil)
 	s.State()
 	return s, r
 }
@@ -59,7 +63,9 @@ func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			ctx := t.Context()
 			s, replica := newMirroringSink(t)
-			_, err := s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
+			_, err := s.RestartAt(ctx, 4, messages.Removal{
+				Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch",
+			})
 			require.NoError(t, err)
 			if row.truncate {
 				_, _, err = replica.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap})

@@ -44,7 +44,10 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 		return nil
 	}
 	var sealed int64
-	err := w.withDiskSlot(ctx, func() (err error) { sealed, err = w.replica.SetMode(ctx, messages.ModeSealed); return err })
+	err := w.withDiskSlot(ctx, func() (err error) {
+		sealed, err = w.replica.SetMode(ctx, messages.ModeSealed)
+		return err
+	})
 	if err != nil {
 		return failureInput(work, "seal", err)
 	}
@@ -53,7 +56,8 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 		return failureInput(work, "restore the log from the quarantine", err)
 	}
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
-	start := max(dueStart(w.replica, w.lag, w.replica.State()), w.lag.DueStart()) // an earlier attempt may have truncated the log below it
+	// An earlier attempt may have truncated the log below it.
+	start := max(dueStart(w.replica, w.lag, w.replica.State()), w.lag.DueStart())
 	r, err := w.rollbackFor(ctx)
 	if r != nil {
 		err = r.truncate()
@@ -185,7 +189,8 @@ func (w worker) appendMarkers(ctx context.Context) error {
 			if r.commits(txn) {
 				marker = batch.CommitMarker
 			}
-			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn), w.manager.config.Clock.Now().UnixMilli())...)
+			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn),
+				w.manager.config.Clock.Now().UnixMilli())...)
 		}
 		if err := w.appendControlBatch(ctx, markers); err != nil {
 			return fmt.Errorf("producer %d: %w", open[0].ProducerID, err)

@@ -18,10 +18,11 @@ import (
 // say that this node is its leader. A new actor starts only after the partition's previous one has
 // stopped.
 type supervisor struct {
-	manager  *Manager
-	ctx      context.Context //nolint:containedctx // parent of the partitions' contexts, canceled by Close
-	image    *metadata.Image
-	watches  map[messages.TopicPartition]*partitionWatch // one entry for each mirror partition that this node should lead according to the metadata
+	manager *Manager
+	ctx     context.Context //nolint:containedctx // parent of the partitions' contexts, canceled by Close
+	image   *metadata.Image
+	// One entry for each mirror partition that this node should lead according to the metadata.
+	watches  map[messages.TopicPartition]*partitionWatch
 	children map[messages.TopicPartition]*Handle
 	stopping map[messages.TopicPartition]struct{}
 	ids      map[string]messages.TopicPartition // maps the id of each stopping actor to its partition
@@ -116,7 +117,8 @@ func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition
 	replica, err := config.Replica(tp)
 	if err != nil {
 		s.unwatch(tp)
-		config.Log.Error("cannot start mirror partition: its replica is unavailable", zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
+		config.Log.Error("cannot start mirror partition: its replica is unavailable",
+			zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
 		actors.SendAfter(c, config.Clock, replicaRetryDelay, recheck{tp: tp})
 		return nil
 	}
@@ -159,7 +161,8 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	part := t.Partitions[n]
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
-		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
+		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch,
+		replicas: len(part.Replicas),
 	}
 	replica, term := s.leaderReplica(c, tp, part.Leader == s.manager.config.Node && NeedsActors(s.image, t))
 	led := replica != nil
@@ -184,8 +187,8 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	}
 }
 
-// isBlocked reports whether a log that a stop has made writable rejects writes. A start does that, even if the supervisor
-// only sees the stop that follows it.
+// isBlocked reports whether a log that a stop has made writable rejects writes. A start does that, even if the
+// supervisor only sees the stop that follows it.
 func isBlocked(s persistence.ReplicaState) bool { return s.Mode == messages.ModeWritable && s.ReadOnly }
 
 // NeedsActors reports whether a topic's partitions need partition actors, which is true for mirror
@@ -211,7 +214,18 @@ func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 	h.pid = c.SpawnPrefix(actors.Props(ps.config.Clock, ps.config.Log, func() actor.Actor {
 		w := &partitionActor{
 			manager: ps, handle: h,
-			worker: worker{manager: ps, lag: h.lag, transactions: &h.transactions, rewinds: &h.rewinds, replica: replica, term: term, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas},
+			worker: worker{
+				manager:      ps,
+				lag:          h.lag,
+				transactions: &h.transactions,
+				rewinds:      &h.rewinds,
+				replica:      replica,
+				term:         term,
+				key:          a.key,
+				tp:           a.tp,
+				mirror:       a.mirror,
+				replicas:     a.replicas,
+			},
 			log: ps.config.Log.Named("partition").With(zap.String(messages.FieldMirror, a.mirror),
 				zap.String(messages.FieldTopic, a.tp.Topic), zap.Int32(messages.FieldPartition, a.tp.Partition)),
 		}

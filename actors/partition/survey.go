@@ -60,7 +60,8 @@ func (m *Manager) Logs(mirror string) Reported[rewind.Log] {
 			}
 		}
 		state := h.replica.State()
-		l.Start, l.DueStart, l.End, l.Lineage = state.LogStart, dueStart(h.replica, h.lag, state), state.End, state.Lineage
+		l.Start, l.DueStart, l.End, l.Lineage = state.LogStart, dueStart(h.replica, h.lag, state),
+			state.End, state.Lineage
 		l.Cuts = h.cuts()
 		return l, h.Status().State != messages.StateUnknown
 	})
@@ -87,7 +88,8 @@ func (m *Manager) Remains(q RemainsRequest) Reported[rewind.Remains] {
 			return r, false
 		}
 		state := h.replica.State()
-		r.Left = countOffsets(h.replica, max(dueStart(h.replica, h.lag, state), h.lag.GapEnd()), max(state.End, h.lag.Snapshot().Progress.SourceOffset))
+		r.Left = countOffsets(h.replica, max(dueStart(h.replica, h.lag, state), h.lag.GapEnd()),
+			max(state.End, h.lag.Snapshot().Progress.SourceOffset))
 		offsets, expireAt := h.replica.QuarantinedRemovals(time.UnixMilli(since))
 		if offsets > 0 {
 			r.Quarantined = offsets
@@ -130,7 +132,9 @@ func (m *Manager) Count(q CountRequest) Reported[rewind.Count] {
 		if kept && !h.transactions.mayHaveAny() {
 			return c, true
 		}
-		tally, err := h.rewinds.count(h.replica, p, func() bool { return m.config.Clock.Now().Sub(began) >= countDuration })
+		tally, err := h.rewinds.count(h.replica, p, func() bool {
+			return m.config.Clock.Now().Sub(began) >= countDuration
+		})
 		c.Records = tally.Records
 		c.Writers = tally.Writers
 		c.Uncounted = tally.Uncounted
@@ -165,7 +169,8 @@ func latestProducers(log persistence.Log) (ids []int64) {
 func (w *rewindWatch) count(r Replica, p messages.RestorePartition, isLate func() bool) (c rewind.Count, err error) {
 	state := r.State()
 	t := w.tally.Swap(nil)
-	if t == nil || t.lineage != state.Lineage || t.Point.Until != p.Until || t.Point.End != p.End || !slices.Equal(t.Point.Commit, p.Commit) {
+	if t == nil || t.lineage != state.Lineage || t.Point.Until != p.Until || t.Point.End != p.End ||
+		!slices.Equal(t.Point.Commit, p.Commit) {
 		t = &watchedTally{rewind.NewTally(p), state.Lineage}
 	}
 	defer w.tally.Store(t)
@@ -204,8 +209,8 @@ func checkReachable(r Replica, p messages.RestorePartition) error {
 	return nil
 }
 
-// bytesCopiedBy returns at most how much the quarantine copies for a truncation to offset: the transactions that begin at
-// stable or later, and the rest of the segment. It links the other segments.
+// bytesCopiedBy returns at most how much the quarantine copies for a truncation to offset: the transactions that begin
+// at stable or later, and the rest of the segment. It links the other segments.
 func bytesCopiedBy(r Replica, stable, offset int64) (copied int64, _ error) {
 	state := r.State()
 	if offset <= state.LogStart || (offset >= state.End && stable >= state.End) {
@@ -222,7 +227,8 @@ func bytesCopiedBy(r Replica, stable, offset int64) (copied int64, _ error) {
 	return copied, err
 }
 
-// Rewound reports, for the partitions of a mirror's stop with the given time, whether their logs have reached the restore point.
+// Rewound reports, for the partitions of a mirror's stop with the given time, whether their logs have reached the
+// restore point.
 func (m *Manager) Rewound(mirror string, stoppedAt int64) Reported[bool] {
 	image := m.image.Load()
 	return report(m, mirror, func(h *Handle) (bool, bool) {

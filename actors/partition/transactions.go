@@ -36,11 +36,12 @@ type transactionWatch struct {
 	from int64 // the log end when the watch began
 	had  bool  // the log had transactional producers by then
 
-	began     atomic.Bool
-	tail      atomic.Pointer[watchedTail]      // nil while a report uses it
-	first     atomic.Pointer[firstTransaction] // since from
-	skippedAt atomic.Int64                     // the Unix time in milliseconds at which the log last skipped offsets, or may have
-	end       atomic.Int64                     // no transactional batch since from reaches beyond this offset
+	began atomic.Bool
+	tail  atomic.Pointer[watchedTail]      // nil while a report uses it
+	first atomic.Pointer[firstTransaction] // since from
+	// The Unix time in milliseconds at which the log last skipped offsets, or may have.
+	skippedAt atomic.Int64
+	end       atomic.Int64 // no transactional batch since from reaches beyond this offset
 }
 
 type firstTransaction struct {
@@ -176,7 +177,8 @@ type watchedTail struct {
 	generation int64
 }
 
-// describeCopy measures what a rollback to the point, if any, would undo. If it runs out of time, the next call continues.
+// describeCopy measures what a rollback to the point, if any, would undo. If it runs out of time, the next call
+// continues.
 func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy {
 	state := h.replica.State()
 	tail := h.transactions.tail.Swap(nil)
@@ -198,10 +200,11 @@ func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy
 	defer h.transactions.tail.Store(tail)
 	for tail.Skip(state.LogStart); tail.Next() < state.End && !h.transactions.isPlainFrom(tail.Next()); {
 		at := tail.Next()
-		next, err := visitHeaders(h.replica.Log(), at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error {
-			tail.Add(h, control)
-			return nil
-		})
+		next, err := visitHeaders(h.replica.Log(), at, state.End, reportChunkBytes,
+			func(h batch.Header, control []byte) error {
+				tail.Add(h, control)
+				return nil
+			})
 		if err != nil || next <= at || (isLate() && next < state.End) {
 			return c
 		}
@@ -247,7 +250,8 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 		if errors.Is(err, errFull) {
 			break
 		}
-		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) || (err == nil && next <= at) {
+		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) ||
+			(err == nil && next <= at) {
 			err = errDiscontinuous
 		}
 		at = next
@@ -267,9 +271,11 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 func (h *Handle) firstReport(now time.Time, whole bool, isFull func(*cut.Scanner) bool) (TransactionsReport, error) {
 	log := h.replica.Log()
 	t := &h.transactions
-	whole = whole && now.Sub(time.UnixMilli(t.skippedAt.Load())) > firstTransactionAge // the skipped batches may have been transactional
+	// The skipped batches may have been transactional.
+	whole = whole && now.Sub(time.UnixMilli(t.skippedAt.Load())) > firstTransactionAge
 	if first := t.first.Load(); whole && !t.had && first != nil && now.Sub(first.at) < firstTransactionAge {
-		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch}, isFull); err == nil {
+		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch},
+			isFull); err == nil {
 			r.Joined = true
 			r.Whole = true
 			return r, nil
@@ -282,7 +288,12 @@ func (h *Handle) firstReport(now time.Time, whole bool, isFull func(*cut.Scanner
 	}
 	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, Whole: whole && !t.any()}
 	for _, txn := range open {
-		r.Runs = append(r.Runs, cut.Run{Producer: txn.ProducerID, First: txn.FirstOffset, End: end, Marker: messages.NoOffset})
+		r.Runs = append(r.Runs, cut.Run{
+			Producer: txn.ProducerID,
+			First:    txn.FirstOffset,
+			End:      end,
+			Marker:   messages.NoOffset,
+		})
 	}
 	return r, nil
 }

@@ -56,13 +56,17 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	}
 	plan, err := w.planTruncation(ctx, facts)
 	if err == nil && plan.dataRecords > 0 {
-		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // before removing data, verify that the source topic has the same topic id
+		// Before removing data, verify that the source topic has the same topic id.
+		_, err = source.SourceEpoch(ctx, w.mirror, w.tp)
 	}
 	if err != nil {
 		return failureInput(work, "compare the log with the source", err)
 	}
 	if start := facts.KeepBelow.At(w.tp.Partition); start > 0 && w.replica.State().End == 0 && !force {
-		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: "the start position leaves out older records"}
+		why := messages.Removal{
+			Reason: messages.RemovalSourceGap,
+			Detail: "the start position leaves out older records",
+		}
 		if _, err := w.newSink(nil).RestartAt(ctx, start, why); err != nil {
 			return failureInput(work, "move to the start position", err)
 		}
@@ -114,8 +118,11 @@ func (w worker) awaitReplicas(ctx context.Context, work uint32) fsm.Input {
 			return fsm.Converged{Work: work, Convergence: state}
 		}
 		if state != logged && waited >= convergeLogAfter {
-			w.manager.config.Log.Info("waiting for replicas to apply the truncation", zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
-				zap.Int("assigned", state.Assigned), zap.Int("in_sync", state.InSync), zap.Int("truncated", state.AssignedTruncated), zap.Int("min_in_sync", state.MinInSync), zap.Bool("requires_all_replicas", state.Unclean))
+			w.manager.config.Log.Info("waiting for replicas to apply the truncation",
+				zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
+				zap.Int("assigned", state.Assigned), zap.Int("in_sync", state.InSync),
+				zap.Int("truncated", state.AssignedTruncated), zap.Int("min_in_sync", state.MinInSync),
+				zap.Bool("requires_all_replicas", state.Unclean))
 			logged = state
 		}
 		if w.manager.config.Clock.Sleep(ctx, convergeDelay) != nil {

@@ -62,7 +62,10 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	log := w.replica.Log()
 	limit := w.replica.State().End
 	if limit == 0 {
-		return truncationPlan{why: messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "the log is empty"}}, nil
+		return truncationPlan{why: messages.Removal{
+			Reason: messages.RemovalStopMarkers,
+			Detail: "the log is empty",
+		}}, nil
 	}
 	if facts.Unknown != "" {
 		return truncationPlan{}, errors.New(facts.Unknown)
@@ -109,9 +112,15 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	case plan.onlyStopMarkers:
 		plan.why = messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "no data record is removed"}
 	case facts.ReturnedFrom != nil:
-		plan.why = messages.Removal{Reason: messages.RemovalReturn, Detail: "the records were returned to the source and are mirrored from there"}
+		plan.why = messages.Removal{
+			Reason: messages.RemovalReturn,
+			Detail: "the records were returned to the source and are mirrored from there",
+		}
 	case failback:
-		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lastMirrorEpoch, lacks)}
+		plan.why = messages.Removal{
+			Reason: messages.RemovalFailback,
+			Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lastMirrorEpoch, lacks),
+		}
 	case own == messages.NoEpoch:
 		plan.why.Detail = lacks + ", which were not mirrored from it"
 	case plan.offset < epochEndOffset(log, own):
@@ -192,7 +201,9 @@ const controlBytesMax = 1024
 
 // visitHeaders visits the batch headers of one chunk of the log below end, and returns the offset after it. For a
 // control batch, visit also gets the batch, which it must not retain.
-func visitHeaders(log persistence.Log, offset, end int64, bytesMax int, visit func(h batch.Header, control []byte) error) (next int64, err error) {
+func visitHeaders(
+	log persistence.Log, offset, end int64, bytesMax int, visit func(h batch.Header, control []byte) error,
+) (next int64, err error) {
 	chunk, err := log.Read(offset, bytesMax, end, true)
 	if err != nil {
 		return offset, err

@@ -12,7 +12,9 @@ import (
 	"kagami/persistence"
 )
 
-var planInfo = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}}}
+var planInfo = persistence.Info{
+	TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}},
+}
 
 // diskLog returns an empty log with a small segment size.
 func diskLog(t *testing.T) persistence.Log {
@@ -58,7 +60,9 @@ func TestPlanTruncationClassifiesTheTail(t *testing.T) {
 	// The log has data below offset 15, then a COMMIT marker, then the ABORT and MIRROR_PID_RESET
 	// markers of a failover.
 	log := fillLog(t, diskLog(t), 0, [3]int64{0, 9, 3}, [3]int64{10, 14, 5})
-	for i, b := range [][]byte{batch.CommitMarker(1, 0, 0, 0), batch.AbortMarker(2, 0, 0, 0), batch.MirrorPIDReset(7, 0, "c")} {
+	for i, b := range [][]byte{
+		batch.CommitMarker(1, 0, 0, 0), batch.AbortMarker(2, 0, 0, 0), batch.MirrorPIDReset(7, 0, "c"),
+	} {
 		batch.SetOffsetAndEpoch(b, int64(15+i), []int32{5, 7, 7}[i])
 		_, err := log.Append(b, persistence.AppendOptions{})
 		require.NoError(t, err)
@@ -76,14 +80,23 @@ func TestPlanTruncationClassifiesTheTail(t *testing.T) {
 		{"source lost records", -1, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
 		{"unrelated log with equal epochs", -1, -1, fetch.Prefix{End: 18}, messages.RemovalLocalRecords, 0, 15},
 		{"failback above the last mirror epoch", 3, -1, fetch.Prefix{End: 18}, messages.RemovalFailback, 10, 5},
-		{"failback inside the last mirror epoch", 5, 3, fetch.Prefix{End: 10, Proven: true}, messages.RemovalFailback, 10, 5},
+		{
+			"failback inside the last mirror epoch", 5, 3, fetch.Prefix{End: 10, Proven: true},
+			messages.RemovalFailback, 10, 5,
+		},
 		{"wrong direction", 3, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			w := worker{manager: &Manager{config: Config{Source: &fakeSource{prefix: &tc.prefix}}}, replica: logReplica{log: log}}
-			plan, err := w.planTruncation(t.Context(), StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{tc.source}, Own: messages.Epochs{tc.own}}})
+			w := worker{
+				manager: &Manager{config: Config{Source: &fakeSource{prefix: &tc.prefix}}},
+				replica: logReplica{log: log},
+			}
+			plan, err := w.planTruncation(t.Context(),
+				StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{tc.source}, Own: messages.Epochs{tc.own}}})
 			require.NoError(t, err)
-			require.Equal(t, []any{tc.want, tc.wantOffset, tc.wantRecords}, []any{plan.why.Reason, plan.offset, plan.dataRecords})
+			require.Equal(t, []any{tc.want, tc.wantOffset, tc.wantRecords}, []any{
+				plan.why.Reason, plan.offset, plan.dataRecords,
+			})
 		})
 	}
 }
@@ -91,16 +104,23 @@ func TestPlanTruncationClassifiesTheTail(t *testing.T) {
 // Without its COMMIT marker, a transaction that a client wrote here is lost, although the source has its records.
 func TestPlanTruncationTellsALocalCommitFromThatOfAStop(t *testing.T) {
 	const mirrored, local = 5, 7 // leader epochs
-	for recordEpoch, want := range map[int32]messages.RemovalReason{mirrored: messages.RemovalStopMarkers, local: messages.RemovalLocalRecords} {
+	for recordEpoch, want := range map[int32]messages.RemovalReason{
+		mirrored: messages.RemovalStopMarkers, local: messages.RemovalLocalRecords,
+	} {
 		log := fillLog(t, diskLog(t), 0, [3]int64{0, 9, mirrored})
-		record := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional}, batch.Record{Value: []byte("v")})
+		record := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional},
+			batch.Record{Value: []byte("v")})
 		batch.SetOffsetAndEpoch(record, 10, recordEpoch)
 		commit := batch.CommitMarker(1, 0, 0, 0)
 		batch.SetOffsetAndEpoch(commit, 11, local)
 		_, err := log.Append(append(record, commit...), persistence.AppendOptions{})
 		require.NoError(t, err)
-		w := worker{manager: &Manager{config: Config{Source: &fakeSource{prefix: &fetch.Prefix{End: 11, Proven: true}}}}, replica: logReplica{log: log}}
-		plan, err := w.planTruncation(t.Context(), StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{-1}, Own: messages.Epochs{mirrored}}})
+		w := worker{
+			manager: &Manager{config: Config{Source: &fakeSource{prefix: &fetch.Prefix{End: 11, Proven: true}}}},
+			replica: logReplica{log: log},
+		}
+		plan, err := w.planTruncation(t.Context(),
+			StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{-1}, Own: messages.Epochs{mirrored}}})
 		require.NoError(t, err)
 		require.Equal(t, want, plan.why.Reason)
 	}

@@ -1,7 +1,8 @@
 package partition
 
-// The rewind window keeps records that the source has deleted. A log then has two starts: its own, and the due start that it
-// would have without the window. Fetching, a target and an ordinary failover go by the latter. See docs/design/rewind.md.
+// The rewind window keeps records that the source has deleted. A log then has two starts: its own, and the due start
+// that it would have without the window. Fetching, a target and an ordinary failover go by the latter. See
+// docs/design/rewind.md.
 
 import (
 	"context"
@@ -27,8 +28,9 @@ const releasesAtOnce = 16
 
 // rewindWatch is what the leader of a partition remembers for the history and for a rewind.
 type rewindWatch struct {
-	appendedAt atomic.Int64                 // when a mirrored batch last arrived, in Unix milliseconds
-	firstStart atomic.Int64                 // the source's log start, if the log has just restarted at the batch that contains that
+	appendedAt atomic.Int64 // when a mirrored batch last arrived, in Unix milliseconds
+	// The source's log start, if the log has just restarted at the batch that contains that.
+	firstStart atomic.Int64
 	reached    atomic.Int64                 // the time of the stop whose restore point the log has reached
 	tally      atomic.Pointer[watchedTally] // nil while a count uses it
 
@@ -82,7 +84,8 @@ func (m *Manager) ReleaseWindow(ctx context.Context, mirror string) {
 		return 0
 	}
 	m.Range(func(h *Handle) bool {
-		if start := h.replica.State().LogStart; h.Mirror == mirror && until(h) > start && h.replica.WindowFrom() > start && h.Status().Hold == "" {
+		if start := h.replica.State().LogStart; h.Mirror == mirror && until(h) > start &&
+			h.replica.WindowFrom() > start && h.Status().Hold == "" {
 			due = append(due, h)
 		}
 		return true
@@ -90,8 +93,10 @@ func (m *Manager) ReleaseWindow(ctx context.Context, mirror string) {
 	parallel.For(len(due), releasesAtOnce, func(i int) {
 		h := due[i]
 		why := messages.Removal{Reason: messages.RemovalSourceDeleted}
-		if err := h.replica.FollowLogStart(ctx, min(until(h), h.replica.WindowFrom()), why); err != nil && ctx.Err() == nil {
-			m.config.Log.Debug("cannot remove the records that have left the rewind window; retrying", zap.Stringer("partition", h.TopicPartition), zap.Error(err))
+		if err := h.replica.FollowLogStart(ctx, min(until(h), h.replica.WindowFrom()), why); err != nil &&
+			ctx.Err() == nil {
+			m.config.Log.Debug("cannot remove the records that have left the rewind window; retrying",
+				zap.Stringer("partition", h.TopicPartition), zap.Error(err))
 		}
 	})
 }
@@ -105,8 +110,10 @@ func (w worker) leaveWindow(ctx context.Context, offset int64) {
 		return w.replica.FollowLogStart(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDeleted})
 	})
 	if err != nil && ctx.Err() == nil {
-		w.manager.config.Log.Warn("cannot remove the records that only the rewind window has kept; consumers can read them again",
-			zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Error(err))
+		w.manager.config.Log.Warn("cannot remove the records that only the rewind window has kept; "+
+			"consumers can read them again",
+			zap.String(messages.FieldTopic, w.tp.Topic),
+			zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Error(err))
 	}
 }
 
@@ -123,16 +130,21 @@ func (w worker) findEarly(offset, sourceEnd int64) (none rewind.Early) {
 	if first >= offset {
 		return none
 	}
-	return rewind.Early{At: w.manager.config.Clock.Now().UnixMilli(), Before: cause.UnixMilli(), Offsets: countOffsets(w.replica, max(first, from), offset)}
+	return rewind.Early{
+		At:      w.manager.config.Clock.Now().UnixMilli(),
+		Before:  cause.UnixMilli(),
+		Offsets: countOffsets(w.replica, max(first, from), offset),
+	}
 }
 
-// countOffsets returns the size of the range [from, to), which may end beyond the log, without the holes that a few reads find.
-// A small topic is mostly the hole of an offset jump after a failover.
+// countOffsets returns the size of the range [from, to), which may end beyond the log, without the holes that a few
+// reads find. A small topic is mostly the hole of an offset jump after a failover.
 func countOffsets(r Replica, from, to int64) int64 {
 	const readsMax = 16
 	count := to - from
 	if end := min(to, r.State().End); from < end {
-		next, _ := visitHeaders(r.Log(), from, end, reportChunkBytes, func(h batch.Header, _ []byte) error { // after an error, the holes count
+		next, _ := visitHeaders(r.Log(), from, end, reportChunkBytes, func(h batch.Header, _ []byte) error {
+			// After an error, the holes count.
 			count -= max(0, min(h.Hole(), h.BaseOffset-from))
 			return nil
 		})
@@ -142,7 +154,8 @@ func countOffsets(r Replica, from, to int64) int64 {
 	return count
 }
 
-// noteEarly tells the coordinator about a result of findEarly. The log must have followed it, because the coordinator compares it with what is left.
+// noteEarly tells the coordinator about a result of findEarly. The log must have followed it, because the coordinator
+// compares it with what is left.
 func (w worker) noteEarly(e rewind.Early) {
 	if e.Offsets <= 0 {
 		return
@@ -150,7 +163,9 @@ func (w worker) noteEarly(e rewind.Early) {
 	watch := w.rewinds
 	watch.mu.Lock()
 	defer watch.mu.Unlock()
-	watch.early = slices.DeleteFunc(watch.early, func(old rewind.Early) bool { return e.At-old.At > rewind.RemovalSpan.Milliseconds() })
+	watch.early = slices.DeleteFunc(watch.early, func(old rewind.Early) bool {
+		return e.At-old.At > rewind.RemovalSpan.Milliseconds()
+	})
 	if last := len(watch.early) - 1; last >= 0 && watch.early[last].At/1000 == e.At/1000 {
 		watch.early[last].Offsets += e.Offsets
 	} else {
@@ -171,13 +186,13 @@ func (m *Manager) TakeRemoved(mirror string) (topics []string) {
 	return topics
 }
 
-// skipGap continues the log at offset, the source's log start, and keeps the older records. It reports false if they need
-// not be kept, or cannot be.
+// skipGap continues the log at offset, the source's log start, and keeps the older records. It reports false if they
+// need not be kept, or cannot be.
 //
 // The gap ends the open transactions, because it may hide their markers. It has an ABORT marker for each, and a
 // MIRROR_PID_RESET that spans the rest. If the gap is too short for all markers, the latter takes their place.
-// Kagami ends a fetch response there, so that consumers do not skip later transactions of those producers. Kafka would not,
-// so the ABORT markers are left out only if a failover will remove the older records.
+// Kagami ends a fetch response there, so that consumers do not skip later transactions of those producers. Kafka would
+// not, so the ABORT markers are left out only if a failover will remove the older records.
 func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	follows := s.facts().FollowLogStart
 	state := s.replica.State()
@@ -186,7 +201,10 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	}
 	// The source's first batch can begin below its log start, and so within the gap that was just skipped.
 	if last := s.lag.Snapshot().Progress.Gap; last.To == state.End && last.From <= offset && offset < last.To {
-		if _, err := s.replica.Truncate(ctx, last.From, messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "a gap is shorter than it seemed"}); err != nil {
+		if _, err := s.replica.Truncate(ctx, last.From, messages.Removal{
+			Reason: messages.RemovalStopMarkers,
+			Detail: "a gap is shorter than it seemed",
+		}); err != nil {
 			return false, err
 		}
 		s.noteTruncation()
@@ -197,13 +215,15 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	gap := messages.OffsetJump{From: state.End, To: offset}
 	now := s.manager.config.Clock.Now()
 	open := log.OpenTransactions()
-	if gap.Size() < 0 || gap.Size() > math.MaxInt32 || (int64(len(open)) > min(gap.Size(), abortMarkersMax) && !follows && gap.Size() > 0) {
+	if gap.Size() < 0 || gap.Size() > math.MaxInt32 ||
+		(int64(len(open)) > min(gap.Size(), abortMarkersMax) && !follows && gap.Size() > 0) {
 		return false, nil
 	}
 	if gap.Size() == 0 {
 		return true, nil
 	}
-	if _, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), gap.From, gapMarkers(log, open, gap, now)); err != nil {
+	if _, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), gap.From,
+		gapMarkers(log, open, gap, now)); err != nil {
 		return false, err
 	}
 	s.lag.Update(now, func(p *messages.Progress) {
@@ -215,7 +235,9 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	return true, nil
 }
 
-func gapMarkers(log persistence.Log, open []persistence.OpenTransaction, gap messages.OffsetJump, now time.Time) (markers []byte) {
+func gapMarkers(
+	log persistence.Log, open []persistence.OpenTransaction, gap messages.OffsetJump, now time.Time,
+) (markers []byte) {
 	next := gap.From
 	epoch := log.LatestEpoch()
 	if int64(len(open)) > min(gap.Size(), abortMarkersMax) {

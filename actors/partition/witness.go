@@ -25,8 +25,8 @@ const (
 	historySizeMax   = 1_000_000
 	// searchDuration is for how long one request reads logs. The next one continues.
 	searchDuration = time.Second
-	// A search goes backwards in steps, each of which it reads forwards. The size of a step in offsets adapts, so that it
-	// has about stepBatches batches.
+	// A search goes backwards in steps, each of which it reads forwards. The size of a step in offsets adapts, so that
+	// it has about stepBatches batches.
 	stepBatches    = 256
 	stepOffsetsMax = 1 << 18
 )
@@ -74,7 +74,11 @@ func (m *Manager) Witnesses(ctx context.Context, q WitnessRequest) (reports []Wi
 	})
 	image := m.image.Load()
 	deadline := m.config.Clock.Now().Add(searchDuration)
-	s := search{WitnessRequest: q, sizeMax: historySizeMax / max(1, len(handles)), isLate: func() bool { return m.config.Clock.Now().After(deadline) }}
+	s := search{
+		WitnessRequest: q,
+		sizeMax:        historySizeMax / max(1, len(handles)),
+		isLate:         func() bool { return m.config.Clock.Now().After(deadline) },
+	}
 	for _, h := range handles {
 		t := image.Topic(h.TopicPartition.Topic)
 		switch {
@@ -94,8 +98,12 @@ func (m *Manager) Witnesses(ctx context.Context, q WitnessRequest) (reports []Wi
 
 // witnessWhileMirroring reports only a transaction that is open, because the source still decides about this partition.
 func (h *Handle) witnessWhileMirroring(p txns.Producer) WitnessReport {
-	r := WitnessReport{TopicPartition: h.TopicPartition, Witness: cut.Witness{CoveredAt: h.lag.Snapshot().Progress.CoveredAt}}
-	if e, ok := h.replica.Log().Producer(p.ID); ok && e.ProducerEpoch == p.Epoch && e.TxnFirstOffset != messages.NoOffset {
+	r := WitnessReport{
+		TopicPartition: h.TopicPartition,
+		Witness:        cut.Witness{CoveredAt: h.lag.Snapshot().Progress.CoveredAt},
+	}
+	if e, ok := h.replica.Log().Producer(p.ID); ok && e.ProducerEpoch == p.Epoch &&
+		e.TxnFirstOffset != messages.NoOffset {
 		r.Runs = 1
 	}
 	return r
@@ -123,7 +131,8 @@ func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 		h.history = fresh
 	}
 	for {
-		r.Unread = !h.history.ended && h.history.from > log.LogStart() && h.history.batches < searchBatchesMax && h.history.Size() < s.sizeMax
+		r.Unread = !h.history.ended && h.history.from > log.LogStart() && h.history.batches < searchBatchesMax &&
+			h.history.Size() < s.sizeMax
 		if !r.Unread || h.history.batches >= s.Depth {
 			break
 		}

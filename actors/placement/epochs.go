@@ -46,9 +46,14 @@ func (c Restart) BumpEpochs(ctx context.Context) error {
 	c.Replicas.Range(func(r *replica.Replica) bool {
 		tp := r.TopicPartition()
 		s := r.State()
-		mayBeCopied := !messages.IsInternalTopic(tp.Topic) || tp.Topic == messages.TransactionStateTopic || tp.Topic == messages.ConsumerOffsetsTopic
+		mayBeCopied := !messages.IsInternalTopic(tp.Topic) || tp.Topic == messages.TransactionStateTopic ||
+			tp.Topic == messages.ConsumerOffsetsTopic
 		if r.Leads() && s.Mode == messages.ModeWritable && mayBeCopied && c.Recovered(tp) {
-			bumps = append(bumps, messages.EpochBump{TopicID: r.Key().TopicID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch})
+			bumps = append(bumps, messages.EpochBump{
+				TopicID:        r.Key().TopicID,
+				Partition:      tp.Partition,
+				MinLeaderEpoch: messages.NoEpoch,
+			})
 		}
 		return true
 	})
@@ -57,13 +62,15 @@ func (c Restart) BumpEpochs(ctx context.Context) error {
 	}
 	started := c.Clock.Now()
 	for at := 0; at < len(bumps); at += epochBumpsPerCommand {
-		out := c.Controller.Submit(ctx, messages.NodeRequester(c.Node, "crash"), messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+epochBumpsPerCommand, len(bumps))]})
+		out := c.Controller.Submit(ctx, messages.NodeRequester(c.Node, "crash"),
+			messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+epochBumpsPerCommand, len(bumps))]})
 		if out.Err != nil {
 			return out.Err
 		}
 		for _, item := range out.Items {
 			if item.Err != nil { // the topic was deleted, or the epoch is at its maximum
-				c.Log.Warn("could not bump the leader epoch after an unclean shutdown", zap.String(messages.FieldTopic, item.Name),
+				c.Log.Warn("could not bump the leader epoch after an unclean shutdown",
+					zap.String(messages.FieldTopic, item.Name),
 					zap.Int32(messages.FieldPartition, item.Partition), zap.Error(item.Err))
 			}
 		}
@@ -71,6 +78,7 @@ func (c Restart) BumpEpochs(ctx context.Context) error {
 	if err := c.Replicas.WaitApplied(ctx, c.Image().Offset()); err != nil {
 		return err
 	}
-	c.Log.Info("bumped leader epochs after an unclean shutdown", zap.Int("partitions", len(bumps)), zap.Duration("duration", c.Clock.Now().Sub(started)))
+	c.Log.Info("bumped leader epochs after an unclean shutdown", zap.Int("partitions", len(bumps)),
+		zap.Duration("duration", c.Clock.Now().Sub(started)))
 	return nil
 }

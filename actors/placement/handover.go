@@ -51,7 +51,8 @@ func (h Handover) Run(ctx context.Context) {
 		_ = h.Store.WaitFor(waiting, img.Offset()+1) // wait for a metadata change, but check again after a timeout too
 		stop()
 		if ctx.Err() != nil {
-			h.Log.Warn("leadership handover timed out, shutting down anyway", zap.Int("partitions_not_moved", left), zap.Duration("duration", h.Clock.Now().Sub(began)))
+			h.Log.Warn("leadership handover timed out, shutting down anyway", zap.Int("partitions_not_moved", left),
+				zap.Duration("duration", h.Clock.Now().Sub(began)))
 			return
 		}
 	}
@@ -59,7 +60,10 @@ func (h Handover) Run(ctx context.Context) {
 
 // TransferableLeaders counts the partitions that leaderID leads and that have an in-sync
 // replica on another node in candidates.
-func TransferableLeaders(img *metadata.Image, leaderID messages.NodeID, candidates []messages.NodeID, inSync func(messages.NodeID, messages.PartitionKey) bool) int {
+func TransferableLeaders(
+	img *metadata.Image, leaderID messages.NodeID, candidates []messages.NodeID,
+	inSync func(messages.NodeID, messages.PartitionKey) bool,
+) int {
 	count := 0
 	for _, t := range img.Topics() {
 		for i, p := range t.Partitions {

@@ -17,7 +17,9 @@ func TestLeadershipIsTransferableOnlyToLiveInSyncReplica(t *testing.T) {
 		r := wire.NewPtrTopicRecord()
 		r.Name = fmt.Sprint("t", i)
 		r.TopicID = messages.TopicID{byte(i + 1)}
-		records = append(records, r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+		records = append(records, r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{
+			Leader: replicas[0], Replicas: replicas, ISR: replicas,
+		}))
 	}
 	d, err := metadata.EmptyImage().Apply(7, records)
 	require.NoError(t, err)

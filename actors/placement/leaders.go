@@ -51,11 +51,18 @@ type Leaders struct {
 // Reconcile returns the command that the controller should run to elect or rebalance
 // leaders, or nil if nothing needs to change.
 func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
-	cmd := messages.PlaceLeaders{Live: l.Members.Active(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: l.Journal.SingleNodeEnd(), Back: rebalanceMovesMax, Max: placementChangesMax}
+	cmd := messages.PlaceLeaders{
+		Live:   l.Members.Active(),
+		Behind: map[messages.NodeID][]messages.PartitionKey{},
+		Alone:  l.Journal.SingleNodeEnd(),
+		Back:   rebalanceMovesMax,
+		Max:    placementChangesMax,
+	}
 	heartbeats := map[messages.NodeID]membership.Heartbeat{}
 	for _, id := range cmd.Live {
 		if b, _, ok := l.Members.LastHeartbeat(id); ok {
-			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), img.PartitionKeys)
+			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension),
+				img.PartitionKeys)
 		}
 	}
 	cmd.Lagging = l.progress.laggingNodes(l.Clock.Now(), heartbeats)
@@ -66,7 +73,8 @@ func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
 	if len(low) >= len(cmd.Live) {
 		low = cmd.Full
 	}
-	cmd.Unfit = messages.NodesExcept(cmd.Live, messages.NodesExcept(l.Members.Fit(), health.StaleDNS(l.Members.Heartbeats())))
+	cmd.Unfit = messages.NodesExcept(cmd.Live,
+		messages.NodesExcept(l.Members.Fit(), health.StaleDNS(l.Members.Heartbeats())))
 	for _, id := range slices.Concat(l.assignments.staleNodes(img, heartbeats), low, cmd.Unfit, l.Resting()) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)
@@ -94,7 +102,9 @@ type assignmentTracker struct {
 
 // staleNodes returns the nodes that, according to their last heartbeat, have not yet opened the
 // replicas of the latest assignment change. It first checks img for a new change.
-func (t *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
+func (t *assignmentTracker) staleNodes(
+	img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat,
+) []messages.NodeID {
 	if t.image == nil || (img != t.image && replicasDiffer(t.image, img)) {
 		t.changedAt = img.Offset()
 	}
@@ -120,7 +130,8 @@ func replicasDiffer(before, now *metadata.Image) bool {
 		}
 		for i, p := range t.Partitions {
 			if was := old.Partitions[i].Replicas; !slices.Equal(was, p.Replicas) &&
-				!slices.Equal(slices.SortedFunc(slices.Values(was), cmp.Compare), slices.SortedFunc(slices.Values(p.Replicas), cmp.Compare)) {
+				!slices.Equal(slices.SortedFunc(slices.Values(was), cmp.Compare),
+					slices.SortedFunc(slices.Values(p.Replicas), cmp.Compare)) {
 				return true
 			}
 		}
@@ -142,7 +153,9 @@ type journalProgress struct {
 
 // laggingNodes returns the sorted IDs of the nodes that are still starting or trail the journal by more
 // than leaderLagMax.
-func (p *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
+func (p *journalProgress) laggingNodes(
+	now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat,
+) []messages.NodeID {
 	ends := health.ShardEnds(heartbeats)
 	switch {
 	case p.latest == nil:

@@ -37,9 +37,13 @@ func TestNodesStartingOrBehindJournalCountAsLagging(t *testing.T) {
 		{2200 * time.Millisecond, heartbeat(200, 200), heartbeat(199, 199), nil},
 		// A node that reports no progress in the journal counts as lagging.
 		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}},
-		{2400 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
+		{
+			2400 * time.Millisecond, heartbeat(200, 200),
+			membership.Heartbeat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2},
+		},
 	} {
-		if got := e.laggingNodes(at.Add(step.after), map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
+		if got := e.laggingNodes(at.Add(step.after),
+			map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
 			t.Errorf("step %d: %v, want %v", i, got, step.want)
 		}
 	}
@@ -74,14 +78,21 @@ func TestHeartbeatOlderThanAssignmentIsStale(t *testing.T) {
 	var s assignmentTracker
 	first := image(part(1, 1))
 	at := first.Offset()
-	require.Equal(t, []messages.NodeID{2}, s.staleNodes(first, map[messages.NodeID]membership.Heartbeat{1: heartbeat(at), 2: heartbeat(at - 1), 3: {}}), "the first image counts as a change")
+	require.Equal(t, []messages.NodeID{2}, s.staleNodes(first,
+		map[messages.NodeID]membership.Heartbeat{1: heartbeat(at), 2: heartbeat(at - 1), 3: {}}),
+		"the first image counts as a change")
 	moved := image(part(1, 1), part(2, 2, 1))
 	more := moved.Offset()
 	require.Greater(t, more, at)
-	require.Equal(t, []messages.NodeID{2}, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more - 1)}))
-	require.Empty(t, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more + 5), 2: heartbeat(more)}))
-	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // adding a partition changes the assignment, so both heartbeats become stale
-	require.Len(t, s.staleNodes(led, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more)}), 2)
+	require.Equal(t, []messages.NodeID{2},
+		s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more - 1)}))
+	require.Empty(t, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{
+		1: heartbeat(more + 5), 2: heartbeat(more),
+	}))
+	// Adding a partition changes the assignment, so both heartbeats become stale.
+	led := image(part(1, 1), part(1, 1, 2), part(1, 1))
+	require.Len(t, s.staleNodes(led, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more)}),
+		2)
 	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
 	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))
 }

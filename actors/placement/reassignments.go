@@ -54,7 +54,8 @@ func (r Reassigner) advance(ctx context.Context, img *metadata.Image) bool {
 		requests.Go(func() {
 			var err error
 			if responses[i], err = r.Confirm(ctx, id, img, checks[id]); err != nil {
-				r.Log.Debug("checking reassigned replicas failed; will retry", zap.Int32("peer", int32(id)), zap.Error(err))
+				r.Log.Debug("checking reassigned replicas failed; will retry",
+					zap.Int32("peer", int32(id)), zap.Error(err))
 			}
 		})
 	}
@@ -63,12 +64,14 @@ func (r Reassigner) advance(ctx context.Context, img *metadata.Image) bool {
 	confirmations := map[messages.PartitionKey]int{}
 	for _, key := range slices.Concat(responses...) {
 		confirmations[key]++
-		if p := img.TopicByID(key.TopicID).Partitions[key.Partition]; confirmations[key] == len(p.Intended()) && len(cmd.Confirmed) < placementChangesMax {
+		if p := img.TopicByID(key.TopicID).Partitions[key.Partition]; confirmations[key] == len(p.Intended()) &&
+			len(cmd.Confirmed) < placementChangesMax {
 			cmd.Confirmed = append(cmd.Confirmed, messages.PartitionVersion{Key: key, PartitionEpoch: p.PartitionEpoch})
 		}
 	}
 	if cmd.Confirmed != nil {
-		if err := r.Controller.Submit(ctx, messages.NodeRequester(r.Members.Self(), "reassignment"), cmd).Err; err != nil && ctx.Err() == nil {
+		if err := r.Controller.Submit(ctx, messages.NodeRequester(r.Members.Self(), "reassignment"),
+			cmd).Err; err != nil && ctx.Err() == nil {
 			r.Log.Warn("advancing reassignments failed; will retry", zap.Error(err))
 		}
 	}

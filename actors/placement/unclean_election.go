@@ -58,7 +58,9 @@ func (e Elector) Routes() []bus.Route {
 // Elect elects the live replica with the longest log and returns a description of the lost
 // records. The election loses data, so it is refused unless every live replica confirms that it is
 // missing committed records. With dryRun, Elect only returns the description.
-func (e Elector) Elect(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error) {
+func (e Elector) Elect(
+	ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool,
+) (string, error) {
 	t := e.Store.Image().TopicByID(key.TopicID)
 	if t == nil || t.CreatedAt != key.CreatedAt {
 		return "", messages.ErrUnknownTopicID
@@ -67,7 +69,8 @@ func (e Elector) Elect(ctx context.Context, by messages.Requester, key messages.
 	part := t.Partitions[key.Partition]
 	best, loss, err := e.chooseCandidate(ctx, key, part.Holders())
 	if err == nil && !slices.Contains(part.Replicas, best.Node) {
-		return "", fmt.Errorf("node %d has the longest log but is no longer a replica: reassign the partition to include it, and try again", best.Node)
+		return "", fmt.Errorf("node %d has the longest log but is no longer a replica: "+
+			"reassign the partition to include it, and try again", best.Node)
 	}
 	if err != nil || dryRun {
 		return loss, err
@@ -76,23 +79,33 @@ func (e Elector) Elect(ctx context.Context, by messages.Requester, key messages.
 	// the new records that reuse the lost offsets.
 	if !messages.IsInternalTopic(t.Name) {
 		if err := e.ClampOffsets(ctx, tp, best.State.LogEnd); err != nil {
-			return "", fmt.Errorf("group offsets cannot be lowered; make the group coordinators available first: %w", err)
+			return "", fmt.Errorf("group offsets cannot be lowered; make the group coordinators available first: %w",
+				err)
 		}
 	}
 	by.RequestID = fmt.Sprint("unclean-election-at-offset-", best.State.LogEnd)
 	for _, cmd := range []messages.Command{
-		messages.ElectLeaders{Elections: []messages.Election{{TopicID: t.ID, Partition: key.Partition, Node: best.Node}}},
-		messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{{TopicID: t.ID, Partition: key.Partition, MinLeaderEpoch: best.State.Epoch}}},
+		messages.ElectLeaders{
+			Elections: []messages.Election{{TopicID: t.ID, Partition: key.Partition, Node: best.Node}},
+		},
+		messages.BumpLeaderEpochs{
+			Bumps: []messages.EpochBump{{TopicID: t.ID, Partition: key.Partition, MinLeaderEpoch: best.State.Epoch}},
+		},
 	} {
 		out := e.Controller.Submit(ctx, by, cmd)
 		if err := errors.Join(out.Failure(), e.Store.WaitFor(ctx, out.Offset)); err != nil {
 			return "", err
 		}
 	}
-	if t = e.Store.Image().TopicByID(t.ID); t == nil || t.CreatedAt != key.CreatedAt || t.Partitions[key.Partition].Leader != best.Node {
+	if t = e.Store.Image().TopicByID(t.ID); t == nil || t.CreatedAt != key.CreatedAt ||
+		t.Partitions[key.Partition].Leader != best.Node {
 		return "", errors.New("the partition's leader changed during the election")
 	}
-	election := replica.UncleanElection{Candidate: best, Epoch: t.Partitions[key.Partition].LeaderEpoch, Principal: by.Principal}
+	election := replica.UncleanElection{
+		Candidate: best,
+		Epoch:     t.Partitions[key.Partition].LeaderEpoch,
+		Principal: by.Principal,
+	}
 	if _, err := electUnclean.Call(ctx, e.Bus, best.Node, electionRequest{key, election}); err != nil {
 		return "", fmt.Errorf("node %d: %w", best.Node, err)
 	}
@@ -101,7 +114,9 @@ func (e Elector) Elect(ctx context.Context, by messages.Requester, key messages.
 	return loss, nil
 }
 
-func (e Elector) chooseCandidate(ctx context.Context, key messages.PartitionKey, replicas []messages.NodeID) (best replica.Candidate, loss string, err error) {
+func (e Elector) chooseCandidate(
+	ctx context.Context, key messages.PartitionKey, replicas []messages.NodeID,
+) (best replica.Candidate, loss string, err error) {
 	best.Node = messages.NoNode
 	var knownEnd int64
 	var down strings.Builder
@@ -120,11 +135,13 @@ func (e Elector) chooseCandidate(ctx context.Context, key messages.PartitionKey,
 		}
 	}
 	if best.Node == messages.NoNode {
-		return best, "", fmt.Errorf("no replica is alive: start one of the nodes %v, if necessary with an empty data directory", replicas)
+		return best, "", fmt.Errorf("no replica is alive: start one of the nodes %v, if necessary with an empty "+
+			"data directory", replicas)
 	}
 	lost := "any later records"
 	if knownEnd > best.State.LogEnd {
 		lost = fmt.Sprintf("offsets %d to %d and %s", best.State.LogEnd, knownEnd-1, lost)
 	}
-	return best, fmt.Sprintf("node %d continues at offset %d, without %s%s", best.Node, best.State.LogEnd, lost, &down), nil
+	return best, fmt.Sprintf("node %d continues at offset %d, without %s%s",
+		best.Node, best.State.LogEnd, lost, &down), nil
 }

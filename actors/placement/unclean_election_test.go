@@ -36,7 +36,9 @@ func openMetadataStore(t *testing.T) *metadata.Store {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = r.Close() })
 	require.NoError(t, r.Claim(ctx, 0))
-	store, err := metadata.Open(ctx, metadata.Options{Journal: r, Source: r, Dir: t.TempDir(), Now: func() int64 { return 1 }, Logger: log})
+	store, err := metadata.Open(ctx, metadata.Options{
+		Journal: r, Source: r, Dir: t.TempDir(), Now: func() int64 { return 1 }, Logger: log,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = store.Close() })
 	return store
@@ -49,15 +51,18 @@ func newElector(t *testing.T, logEnds map[messages.NodeID]int64) Elector {
 	buses := bustest.OpenNodes(t, 3, nil)
 	n := Elector{Store: openMetadataStore(t), Bus: buses[1]}
 	for id, end := range logEnds {
-		members, err := membership.Open(t.Context(), membership.Options{Bus: buses[id], Interval: 20 * time.Millisecond, DeadAfter: time.Minute, Logger: zap.NewNop()})
+		members, err := membership.Open(t.Context(), membership.Options{
+			Bus: buses[id], Interval: 20 * time.Millisecond, DeadAfter: time.Minute, Logger: zap.NewNop(),
+		})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = members.Close() })
 		if id == 1 {
 			n.Members = members
 		}
-		bustest.Handle(t, buses[id], describeCandidate.Route(func(context.Context, messages.PartitionKey) (replica.Candidate, error) {
-			return replica.Candidate{Node: id, State: journal.State{LogEnd: end}, KnownEnd: end}, nil
-		}))
+		bustest.Handle(t, buses[id],
+			describeCandidate.Route(func(context.Context, messages.PartitionKey) (replica.Candidate, error) {
+				return replica.Candidate{Node: id, State: journal.State{LogEnd: end}, KnownEnd: end}, nil
+			}))
 	}
 	testkit.Eventually(t, func() bool { return len(n.Members.Live()) == len(logEnds) }, "all nodes alive")
 	return n
@@ -74,7 +79,10 @@ func TestUncleanElectionConsidersFormerReplicas(t *testing.T) {
 	}{
 		{name: "longer", replica: 1, former: 2, wantErr: "node 2 has the longest log but is no longer a replica"},
 		{name: "shorter", replica: 2, former: 1, wantLoss: "node 2 continues at offset 9, without any later records"},
-		{name: "down", replica: 1, former: 3, wantLoss: "node 1 continues at offset 5, without any later records; node 3 is down and may have them"},
+		{
+			name: "down", replica: 1, former: 3,
+			wantLoss: "node 1 continues at offset 5, without any later records; node 3 is down and may have them",
+		},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			ctx := bustest.Context(t)
@@ -82,8 +90,11 @@ func TestUncleanElectionConsidersFormerReplicas(t *testing.T) {
 			replicas := []messages.NodeID{row.replica}
 			topic.Name = row.name
 			topic.TopicID = messages.NewTopicID()
-			part := metadata.Partition{Leader: row.replica, Replicas: replicas, ISR: replicas, Former: []messages.NodeID{row.former}}
-			offset, err := n.Store.Append(ctx, []metadata.Record{topic, metadata.PartitionRecord(topic.TopicID, 0, part)}, messages.Requester{})
+			part := metadata.Partition{
+				Leader: row.replica, Replicas: replicas, ISR: replicas, Former: []messages.NodeID{row.former},
+			}
+			offset, err := n.Store.Append(ctx,
+				[]metadata.Record{topic, metadata.PartitionRecord(topic.TopicID, 0, part)}, messages.Requester{})
 			require.NoError(t, err)
 			require.NoError(t, n.Store.WaitFor(ctx, offset))
 

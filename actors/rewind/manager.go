@@ -29,7 +29,8 @@ import (
 )
 
 const (
-	// A session takes a step every stepInterval. roleInterval is how often a node checks whether it has become the coordinator.
+	// A session takes a step every stepInterval. roleInterval is how often a node checks whether it has become the
+	// coordinator.
 	stepInterval, roleInterval = time.Second, 100 * time.Millisecond
 	// holdsInterval is how often a node asks the coordinator which records the window needs.
 	holdsInterval = 5 * time.Second
@@ -110,13 +111,19 @@ func (m *Manager) ensure(ctx context.Context, name string) {
 		return
 	}
 	h := &handle{session: make(chan *session, 1), stop: make(chan *stopView, 1)}
-	h.session <- &session{Config: m.config, mirror: name, handle: h, log: m.config.Log.Named("rewind").With(zap.String(messages.FieldMirror, name))}
+	h.session <- &session{
+		Config: m.config,
+		mirror: name,
+		handle: h,
+		log:    m.config.Log.Named("rewind").With(zap.String(messages.FieldMirror, name)),
+	}
 	h.stop <- &stopView{}
 	m.handles.Store(name, h)
 	ctx, cancel := context.WithCancel(ctx)
 	m.workers.Go(func() { m.followHolds(ctx, name, h) })
 	m.workers.Go(func() {
-		for pause := roleInterval; m.config.Image().Mirror(name) != nil && clock.Tick(ctx, m.config.Clock, pause) == nil; {
+		for pause := roleInterval; m.config.Image().Mirror(name) != nil &&
+			clock.Tick(ctx, m.config.Clock, pause) == nil; {
 			s := <-h.session
 			pause = s.step(ctx)
 			h.session <- s
@@ -145,7 +152,8 @@ func (m *Manager) followHolds(ctx context.Context, name string, h *handle) {
 	var removed []string
 	var askedAt time.Time
 	for clock.Tick(ctx, m.config.Clock, stepInterval) == nil {
-		removed = slices.Compact(slices.Sorted(slices.Values(append(removed, m.config.Partitions.TakeRemoved(name)...))))
+		removed = slices.Compact(
+			slices.Sorted(slices.Values(append(removed, m.config.Partitions.TakeRemoved(name)...))))
 		due := m.config.Clock.Now().Sub(askedAt).Abs() >= holdsInterval
 		known := h.holds.Load()
 		mayChange := due && (m.config.Image().Mirror(name).Window() > 0 || (known != nil && known.Topics.HasPoints()))
@@ -184,7 +192,11 @@ func (m *Manager) Hold(image *metadata.Image, tp messages.TopicPartition) rewind
 		// Compaction waits until the history has given up the topic's points. If the window returned before that, a
 		// rewind would notice a higher log start, but not that records are missing in the middle.
 		released := known != nil && !known.Topics[tp.Topic].HasPoints
-		return rewind.Hold{Start: math.MaxInt64, Stable: math.MaxInt64, Compaction: rewind.Compaction{Allowed: released}}
+		return rewind.Hold{
+			Start:      math.MaxInt64,
+			Stable:     math.MaxInt64,
+			Compaction: rewind.Compaction{Allowed: released},
+		}
 	case known == nil:
 		return rewind.Hold{}
 	}
@@ -216,7 +228,9 @@ func (m *Manager) Routes() []bus.Route {
 		readLogs.Route(func(_ context.Context, mirror string) (partition.Reported[rewind.Log], error) {
 			return partitions.Logs(mirror), nil
 		}),
-		readRemains.Route(func(_ context.Context, q partition.RemainsRequest) (partition.Reported[rewind.Remains], error) {
+		readRemains.Route(func(
+			_ context.Context, q partition.RemainsRequest,
+		) (partition.Reported[rewind.Remains], error) {
 			return partitions.Remains(q), nil
 		}),
 		readCounts.Route(func(_ context.Context, q partition.CountRequest) (partition.Reported[rewind.Count], error) {
@@ -280,7 +294,10 @@ func inSession[T any](ctx context.Context, m *Manager, mirror string, f func(*se
 }
 
 // callCoordinator calls the node that coordinates a mirror, and follows it if it moves.
-func callCoordinator[Request, Response any](ctx context.Context, c Config, method bus.Method[Request, Response], mirror string, timeout time.Duration, request Request) (response Response, _ error) {
+func callCoordinator[Request, Response any](
+	ctx context.Context, c Config, method bus.Method[Request, Response], mirror string,
+	timeout time.Duration, request Request,
+) (response Response, _ error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
 	defer cancel()
 	leader := func() messages.NodeID { return actors.MirrorCoordinator(c.Image(), mirror).Leader }
@@ -289,16 +306,19 @@ func callCoordinator[Request, Response any](ctx context.Context, c Config, metho
 		if node == messages.NoNode {
 			return notCoordinator(mirror)
 		}
-		response, err = actors.RequestWhile(ctx, c.Clock, func() bool { return leader() == node }, notCoordinator(mirror), func(ctx context.Context) (Response, error) {
-			return method.Call(ctx, c.Bus, node, request)
-		})
+		response, err = actors.RequestWhile(ctx, c.Clock, func() bool { return leader() == node },
+			notCoordinator(mirror), func(ctx context.Context) (Response, error) {
+				return method.Call(ctx, c.Bus, node, request)
+			})
 		return err
 	})
 	return response, err
 }
 
 // askLeaders calls the nodes that lead partitions of a mirror. The result omits the partitions of those that fail.
-func askLeaders[Request, T any](ctx context.Context, c Config, method bus.Method[Request, partition.Reported[T]], mirror string, request Request) map[messages.TopicPartition]T {
+func askLeaders[Request, T any](
+	ctx context.Context, c Config, method bus.Method[Request, partition.Reported[T]], mirror string, request Request,
+) map[messages.TopicPartition]T {
 	image := c.Image()
 	leaders := map[messages.NodeID]bool{}
 	for _, t := range image.TopicsOfMirror(mirror) {
@@ -326,8 +346,8 @@ func askLeaders[Request, T any](ctx context.Context, c Config, method bus.Method
 	return out
 }
 
-// Plan responds to an operator's request, on any node. The caller checks the ACLs. A time that cannot be used fails with
-// messages.ErrInvalidRequest.
+// Plan responds to an operator's request, on any node. The caller checks the ACLs. A time that cannot be used fails
+// with messages.ErrInvalidRequest.
 func (m *Manager) Plan(ctx context.Context, q messages.RewindRequest) (messages.RewindPlan, error) {
 	return callCoordinator(ctx, m.config, readPlan, q.Mirror, requestTimeout, q)
 }

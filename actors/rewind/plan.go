@@ -38,7 +38,8 @@ func (s *session) plan(ctx context.Context, q messages.RewindRequest) (plan mess
 		plan, err = s.planRewind(ctx, at, q, now)
 	}
 	if errors.Is(err, rewind.ErrDamaged) {
-		err = fmt.Errorf("%w: the restore point of %s cannot be read, because %w; the history reaches from %s to %s", messages.ErrInvalidRequest,
+		err = fmt.Errorf("%w: the restore point of %s cannot be read, because %w; the history reaches from %s to %s",
+			messages.ErrInvalidRequest,
 			format(at), err, format(s.history.Oldest()), format(s.history.Newest()))
 	}
 	return plan, err
@@ -70,21 +71,29 @@ func (s *session) checkTopics(image *metadata.Image, q *messages.RewindRequest) 
 	at := stop.RewindTo
 	switch began := len(stopped) == len(q.Topics) && len(times) == 1 && at != 0; {
 	case len(q.Topics) == 0 || slices.ContainsFunc(q.Keep, isUnselected):
-		return none, fmt.Errorf("%w: a rewind needs topics, and can keep only those among them", messages.ErrInvalidRequest)
-	case began && s.history.Find(cmp.Or(q.At, stop.At-q.AgoMillis)) == at: // a relative time counts from the first run of the command
+		return none, fmt.Errorf("%w: a rewind needs topics, and can keep only those among them",
+			messages.ErrInvalidRequest)
+	case began && s.history.Find(cmp.Or(q.At, stop.At-q.AgoMillis)) == at:
+		// A relative time counts from the first run of the command.
 		return messages.RewindPlan{At: at, Began: true}, nil
 	case began:
-		return none, fmt.Errorf("%w: the topics have been rewound to %s already, which has ended their window; if that has not finished, repeat the command with that time", messages.ErrInvalidRequest, format(at))
+		return none, fmt.Errorf("%w: the topics have been rewound to %s already, which has ended their window; "+
+			"if that has not finished, repeat the command with that time", messages.ErrInvalidRequest, format(at))
 	case len(stopped) > 0:
-		return none, fmt.Errorf("%w: these topics have been stopped, which has ended their window; leave them out with --topics: %s", messages.ErrInvalidRequest, messages.ShortList(stopped))
+		return none, fmt.Errorf("%w: these topics have been stopped, which has ended their window; "+
+			"leave them out with --topics: %s", messages.ErrInvalidRequest, messages.ShortList(stopped))
 	case image.Mirror(s.mirror).Window() == 0:
-		return none, fmt.Errorf("%w: mirror %s has no rewind window, because %s is 0; kagami quarantine list shows the records that the source has removed, "+
-			"and kagami group reset --as-of returns a group to its earlier offsets", messages.ErrInvalidRequest, s.mirror, config.MirrorRewind)
+		return none, fmt.Errorf("%w: mirror %s has no rewind window, because %s is 0; "+
+			"kagami quarantine list shows the records that the source has removed, "+
+			"and kagami group reset --as-of returns a group to its earlier offsets",
+			messages.ErrInvalidRequest, s.mirror, config.MirrorRewind)
 	}
 	return none, nil
 }
 
-func (s *session) planRewind(ctx context.Context, at int64, q messages.RewindRequest, now rewind.Observation) (messages.RewindPlan, error) {
+func (s *session) planRewind(
+	ctx context.Context, at int64, q messages.RewindRequest, now rewind.Observation,
+) (messages.RewindPlan, error) {
 	planner, err := s.history.Plan(at, q, now)
 	if err != nil {
 		return messages.RewindPlan{}, err
@@ -117,7 +126,8 @@ func (s *session) checkSpace(counts map[messages.TopicPartition]rewind.Count) st
 	}
 	for _, u := range s.Disks() {
 		if room := max(0, u.Free-u.ProduceReserve); u.Size > 0 && needed[u.Node] > room {
-			return fmt.Sprintf("the removed records do not fit into the quarantine: node %d needs %s and has %s; free space there, for example with kagami quarantine drop",
+			return fmt.Sprintf("the removed records do not fit into the quarantine: node %d needs %s and has %s; "+
+				"free space there, for example with kagami quarantine drop",
 				u.Node, humanize.IBytes(uint64(needed[u.Node])), humanize.IBytes(uint64(room)))
 		}
 	}

@@ -57,7 +57,8 @@ type term struct {
 	problem        error     // why the last point could not be stored
 	imported       bool      // the history is that of the source, so no point is taken
 	leases         map[int64]time.Time
-	late           map[messages.TopicPartition]bool // new partitions of the source that could not be created here at once
+	// New partitions of the source that could not be created here at once.
+	late map[messages.TopicPartition]bool
 
 	remains   map[string]rewind.Remains // for each topic with a removal, the sum over its partitions
 	remainsAt time.Time
@@ -82,7 +83,13 @@ func (s *session) isLoaded(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	s.term = term{ticket: ticket, epoch: epoch, leases: map[int64]time.Time{}, late: map[messages.TopicPartition]bool{}, decided: map[int64]decision{}}
+	s.term = term{
+		ticket:  ticket,
+		epoch:   epoch,
+		leases:  map[int64]time.Time{},
+		late:    map[messages.TopicPartition]bool{},
+		decided: map[int64]decision{},
+	}
 	if s.history, err = rewind.Load(records); err != nil {
 		s.log.Error("the stored restore points are damaged; starting a new history", zap.Error(err))
 		return s.clear(ctx, records) == nil
@@ -93,7 +100,8 @@ func (s *session) isLoaded(ctx context.Context) bool {
 // clear deletes the stored history.
 func (s *session) clear(ctx context.Context, records map[int64][]byte) error {
 	var deletions []rewind.Record
-	for _, at := range slices.Backward(slices.Sorted(maps.Keys(records))) { // newest first, because a point needs the older ones
+	// Newest first, because a point needs the older ones.
+	for _, at := range slices.Backward(slices.Sorted(maps.Keys(records))) {
 		deletions = append(deletions, rewind.Record{At: at})
 	}
 	s.history, _ = rewind.Load(nil)
@@ -143,7 +151,8 @@ func (s *session) step(ctx context.Context) time.Duration {
 	if !s.isLoaded(ctx) || s.publish() != nil {
 		return roleInterval
 	}
-	if s.watchRemovals(ctx) != nil || s.publish() != nil || (s.isPointDue() && s.takePoint(ctx) != nil) || s.publish() != nil {
+	if s.watchRemovals(ctx) != nil || s.publish() != nil || (s.isPointDue() && s.takePoint(ctx) != nil) ||
+		s.publish() != nil {
 		return roleInterval
 	}
 	return stepInterval
@@ -165,7 +174,8 @@ func (s *session) isPointDue() bool {
 func (s *session) countAwaited(mi *metadata.Mirror) (n int) {
 	rounds := s.Mirrors.Rounds(s.mirror)
 	for _, t := range s.Image().TopicsOfMirror(s.mirror) {
-		if rounds == nil || !t.IsMirrored() || !s.history.Awaits(t.Name) || !mi.Holds(t.Name) || isPending(t) || s.Mirrors.TopicOffsetSyncAge(s.mirror, t.Name) < 0 {
+		if rounds == nil || !t.IsMirrored() || !s.history.Awaits(t.Name) || !mi.Holds(t.Name) || isPending(t) ||
+			s.Mirrors.TopicOffsetSyncAge(s.mirror, t.Name) < 0 {
 			continue
 		}
 		caughtUp := true
@@ -285,7 +295,8 @@ func (s *session) observe(ctx context.Context) (o rewind.Observation, err error)
 	if mi == nil {
 		return o, notCoordinator(s.mirror)
 	}
-	progress, _ := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorProgressTopics)) // the controller has validated them
+	// The controller has validated them.
+	progress, _ := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorProgressTopics))
 	appeared := s.findAppeared(image)
 	ahead, _ := protection.Find(s.Mirrors.Findings(s.mirror), protection.KindProgressAhead)
 	excluded := config.MirrorValues(mi.Configs).List(config.MirrorTopicPropertiesExclude)
@@ -297,9 +308,11 @@ func (s *session) observe(ctx context.Context) (o rewind.Observation, err error)
 		}
 		was := before.Topic(t.Name)
 		topic := rewind.Topic{
-			Created: t.CreatedAt, Progress: progress.Match(t.Name), Held: mi.Holds(t.Name) && before.Mirror(s.mirror).Holds(t.Name),
-			Pending: was == nil || isPending(was) || isPending(t), Unsynced: unsynced[t.Name], Overtaken: slices.Contains(ahead.Topics, t.Name),
-			Appeared: make([]int64, len(t.Partitions)),
+			Created: t.CreatedAt, Progress: progress.Match(t.Name),
+			Held:    mi.Holds(t.Name) && before.Mirror(s.mirror).Holds(t.Name),
+			Pending: was == nil || isPending(was) || isPending(t), Unsynced: unsynced[t.Name],
+			Overtaken: slices.Contains(ahead.Topics, t.Name),
+			Appeared:  make([]int64, len(t.Partitions)),
 		}
 		for i := range topic.Appeared {
 			topic.Appeared[i] = appeared[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}]
@@ -356,7 +369,8 @@ func (s *session) findAppeared(image *metadata.Image) map[messages.TopicPartitio
 		if !c.Appeared {
 			continue
 		}
-		if t := image.Topic(tp.Topic); (t == nil || int(tp.Partition) >= len(t.Partitions)) && rounds.Newest.Sub(c.Round) > createdWithin {
+		if t := image.Topic(tp.Topic); (t == nil || int(tp.Partition) >= len(t.Partitions)) &&
+			rounds.Newest.Sub(c.Round) > createdWithin {
 			s.late[tp] = true
 		}
 		if !s.late[tp] {

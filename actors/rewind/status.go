@@ -53,7 +53,9 @@ func (s *session) publish() error {
 		s.holds = holds{Version: max(s.holds.Version+1, s.Clock.Now().UnixNano()), Topics: topics}
 	}
 	s.warnings = slices.DeleteFunc(s.warnings, func(f protection.Finding) bool {
-		return !slices.ContainsFunc(f.For, func(name string) bool { return image.Topic(name) != nil && image.Topic(name).Stop.RewindTo != 0 })
+		return !slices.ContainsFunc(f.For, func(name string) bool {
+			return image.Topic(name) != nil && image.Topic(name).Stop.RewindTo != 0
+		})
 	})
 	next := &status{holds: s.holds}
 	next.findings, next.reachesTo = s.describeWindow(image, mi)
@@ -64,22 +66,32 @@ func (s *session) publish() error {
 }
 
 // describeWindow returns the findings about the rewind window, and the value of status.reachesTo.
-func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (findings []protection.Finding, reachesTo int64) {
+func (s *session) describeWindow(
+	image *metadata.Image, mi *metadata.Mirror,
+) (findings []protection.Finding, reachesTo int64) {
 	if image.HasFailedOver(s.mirror) {
 		return nil, 0
 	}
 	if s.problem != nil {
-		findings = append(findings, protection.Finding{Kind: protection.KindRewindShort, Risk: mi.Window() > 0, Text: "no new restore points are taken, because " + s.problem.Error()})
+		findings = append(findings, protection.Finding{
+			Kind: protection.KindRewindShort,
+			Risk: mi.Window() > 0,
+			Text: "no new restore points are taken, because " + s.problem.Error(),
+		})
 	}
 	if mi.Window() == 0 {
 		return findings, 0
 	}
 	reach := s.history.Reach()
 	if reach.Oldest == 0 {
-		return append(findings, protection.Finding{Kind: protection.KindRewindShort, Text: "the rewind window begins once the topics have caught up"}), 0
+		return append(findings, protection.Finding{
+			Kind: protection.KindRewindShort,
+			Text: "the rewind window begins once the topics have caught up",
+		}), 0
 	}
 	findings = append(findings, protection.Finding{
-		Kind: protection.KindRewind, RewindTo: time.UnixMilli(reach.Oldest).UTC(), Text: "the rewind window reaches back to " + format(reach.Oldest),
+		Kind: protection.KindRewind, RewindTo: time.UnixMilli(reach.Oldest).UTC(),
+		Text: "the rewind window reaches back to " + format(reach.Oldest),
 	})
 	if s.history.ShrunkAt != 0 {
 		since := time.UnixMilli(s.history.ShrunkAt)
@@ -90,7 +102,10 @@ func (s *session) describeWindow(image *metadata.Image, mi *metadata.Mirror) (fi
 	}
 	reachesTo = reach.Oldest
 	for i, from := range slices.Backward(slices.Sorted(maps.Keys(reach.Shorter))) {
-		f := protection.Finding{Kind: protection.KindRewindShort, Text: "the rewind window begins once the copy has caught up"}
+		f := protection.Finding{
+			Kind: protection.KindRewindShort,
+			Text: "the rewind window begins once the copy has caught up",
+		}
 		f.Topics = slices.DeleteFunc(reach.Shorter[from], func(name string) bool {
 			t := image.Topic(name)
 			return t == nil || !t.IsMirrored() || !mi.Holds(name)
@@ -118,7 +133,9 @@ func (s *session) watchRemovals(ctx context.Context) error {
 	}
 	isWatched := func(name string) bool {
 		t := image.Topic(name)
-		return t != nil && t.Mirror == s.mirror && t.IsMirrored() && !waivers.Covers(protection.KindEarlyRemoval, name) && !slices.Contains(waivers, string(protection.KindEarlyRemoval))
+		return t != nil && t.Mirror == s.mirror && t.IsMirrored() &&
+			!waivers.Covers(protection.KindEarlyRemoval, name) &&
+			!slices.Contains(waivers, string(protection.KindEarlyRemoval))
 	}
 	changed := s.history.Review(now.UnixMilli(),
 		func(r rewind.Removal) bool { return isWatched(r.Topic) && image.Topic(r.Topic).CreatedAt == r.Created },
@@ -158,7 +175,8 @@ func (s *session) readRemains(ctx context.Context, image *metadata.Image, q part
 		var sum rewind.Remains
 		for i := range t.Partitions {
 			if r, ok := reported[messages.TopicPartition{Topic: name, Partition: int32(i)}]; ok {
-				partitions, sum.Quarantined, sum.ExpireAt = append(partitions, r), sum.Quarantined+r.Quarantined, protection.Earliest(sum.ExpireAt, r.ExpireAt)
+				partitions, sum.Quarantined, sum.ExpireAt = append(partitions, r), sum.Quarantined+
+					r.Quarantined, protection.Earliest(sum.ExpireAt, r.ExpireAt)
 			}
 		}
 		// Try again later. The partitions that did not respond may have more records left than the others have lost.
@@ -172,7 +190,8 @@ func (s *session) readRemains(ctx context.Context, image *metadata.Image, q part
 	return changed
 }
 
-// describeRemovals returns, for each event that is not waived, one finding for the topics that the window covers and one for the rest.
+// describeRemovals returns, for each event that is not waived, one finding for the topics that the window covers and
+// one for the rest.
 func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.Finding) {
 	type key struct {
 		event   int64
@@ -196,7 +215,8 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		known := true
 		for _, r := range byKey[k] {
 			remains, reported := s.remains[r.Topic]
-			f.Topics, at, before, removed = append(f.Topics, r.Topic), protection.Earliest(at, r.At), protection.Earliest(before, r.Before), removed+r.Offsets
+			f.Topics, at, before, removed = append(f.Topics, r.Topic), protection.Earliest(at, r.At),
+				protection.Earliest(before, r.Before), removed+r.Offsets
 			kept = kept + min(remains.Quarantined, r.Offsets)
 			expireAt = protection.Earliest(expireAt, remains.ExpireAt)
 			known = known && reported
@@ -208,15 +228,19 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		switch {
 		case k.covered:
 			f.RewindTo = time.UnixMilli(point).UTC()
-			f.Text += fmt.Sprintf("the rewind window keeps them until %s, and kagami failover --at %s gets them back", format(point+mi.Window().Milliseconds()), format(point))
+			f.Text += fmt.Sprintf("the rewind window keeps them until %s, and kagami failover --at %s gets them back",
+				format(point+mi.Window().Milliseconds()), format(point))
 		case !config.MirrorValues(mi.Configs).Bool(config.MirrorLogStartFollow):
-			f.Text += "this cluster keeps those that it had copied, but a target begins again after the gap; kagami failover --to kagami would have them"
+			f.Text += "this cluster keeps those that it had copied, but a target begins again after the gap; " +
+				"kagami failover --to kagami would have them"
 		case !known:
 			f.Text += "kagami quarantine list shows what is left of them"
 		case kept == 0:
-			f.Text += "the quarantine has none of the " + plural.Count(removed, "offset") + ", and no rewind window reaches back to them"
+			f.Text += "the quarantine has none of the " + plural.Count(removed, "offset") +
+				", and no rewind window reaches back to them"
 		default:
-			f.Text += fmt.Sprintf("the quarantine has %d of the %s until %s, unless disk space runs low; see kagami quarantine list",
+			f.Text += fmt.Sprintf("the quarantine has %d of the %s until %s, unless disk space runs low; "+
+				"see kagami quarantine list",
 				kept, plural.Count(removed, "offset"), format(expireAt))
 		}
 		findings = append(findings, f)

@@ -55,7 +55,8 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	}
 	point, err := s.history.Stopped(at, created)
 	if err != nil {
-		s.log.Error("cannot read the restore point of a rewind; its topics stay read-only", zap.String("point", format(at)), zap.Error(err))
+		s.log.Error("cannot read the restore point of a rewind; its topics stay read-only",
+			zap.String("point", format(at)), zap.Error(err))
 		return decision{}, nil
 	}
 	groups, err := s.readGroups(ctx)
@@ -71,7 +72,12 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	}
 	d := decision{Topics: map[string]messages.RestoreTopic{}, Partial: map[string]bool{}}
 	for name, t := range point.Topics {
-		d.Topics[name] = messages.RestoreTopic{CompleteAt: t.CompleteAt, Set: t.Set, Inexact: t.Inexact, Partitions: t.Partitions}
+		d.Topics[name] = messages.RestoreTopic{
+			CompleteAt: t.CompleteAt,
+			Set:        t.Set,
+			Inexact:    t.Inexact,
+			Partitions: t.Partitions,
+		}
 	}
 	for _, group := range live {
 		for name := range moves[group] {
@@ -81,7 +87,8 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	if len(live) > 0 {
 		s.warnings = append(s.warnings, protection.Finding{
 			Kind: protection.KindInexact, Groups: live, For: slices.Sorted(maps.Keys(d.Partial)),
-			Text: "offsets may not have returned, because members ran here during the rewind; stop them, and run kagami group reset --as-of " + format(at),
+			Text: "offsets may not have returned, because members ran here during the rewind; " +
+				"stop them, and run kagami group reset --as-of " + format(at),
 		})
 	}
 	s.decided[stoppedAt] = d
@@ -94,7 +101,13 @@ func commitsOf(moves map[string]map[string][]messages.PartitionOffset) (commits 
 		g := &pb.GroupOffsets{Group: group}
 		for topic, offsets := range topics {
 			for _, o := range offsets {
-				g.Offsets = append(g.Offsets, &pb.GroupOffset{Topic: topic, Partition: o.Partition, Offset: o.Offset, LeaderEpoch: messages.NoEpoch, Metadata: o.Metadata})
+				g.Offsets = append(g.Offsets, &pb.GroupOffset{
+					Topic:       topic,
+					Partition:   o.Partition,
+					Offset:      o.Offset,
+					LeaderEpoch: messages.NoEpoch,
+					Metadata:    o.Metadata,
+				})
 			}
 		}
 		commits = append(commits, g)
@@ -115,7 +128,9 @@ type stopView struct {
 var errNoStop = errors.New("the topic is no longer being rewound")
 
 // withStop calls f with the view of a topic's stop, and again after a pause until f returns true.
-func (m *Manager) withStop(ctx context.Context, mirror, topic string, f func(v *stopView, stop messages.TopicStop) bool) error {
+func (m *Manager) withStop(
+	ctx context.Context, mirror, topic string, f func(v *stopView, stop messages.TopicStop) bool,
+) error {
 	for pause := pollMin; ; pause = min(2*pause, pollMax) {
 		t := m.config.Image().Topic(topic)
 		if t == nil || t.Stop.RewindTo == 0 {
@@ -145,7 +160,8 @@ func (m *Manager) learn(ctx context.Context, mirror string, v *stopView, stopped
 	}
 	d, err := callCoordinator(ctx, m.config, readDecision, mirror, requestTimeout, stop{mirror, stoppedAt})
 	if err != nil && ctx.Err() == nil {
-		m.config.Log.Warn("a rewind waits for the mirror's coordinator", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+		m.config.Log.Warn("a rewind waits for the mirror's coordinator",
+			zap.String(messages.FieldMirror, mirror), zap.Error(err))
 	}
 	if err == nil {
 		*v = stopView{at: stoppedAt, decision: d}
@@ -154,7 +170,9 @@ func (m *Manager) learn(ctx context.Context, mirror string, v *stopView, stopped
 }
 
 // Decision implements [kagami/actors/partition.Rewinds].
-func (m *Manager) Decision(ctx context.Context, mirror, topic string) (t messages.RestoreTopic, ok, partial bool, _ error) {
+func (m *Manager) Decision(
+	ctx context.Context, mirror, topic string,
+) (t messages.RestoreTopic, ok, partial bool, _ error) {
 	err := m.withStop(ctx, mirror, topic, func(v *stopView, _ messages.TopicStop) bool {
 		t, ok = v.decision.Topics[topic]
 		partial = v.decision.Partial[topic]

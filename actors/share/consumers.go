@@ -39,7 +39,10 @@ func (c *Coordinator) sendHeartbeat(ctx context.Context, r groups.ShareHeartbeat
 }
 
 func (c *Coordinator) initialize(ctx context.Context, group string, needs *groups.ShareHeartbeatResponse) error {
-	states, err := c.requestStates(ctx, groups.ShareStates{Create: shareKeysOf(group, needs.Uninitialized...), Get: shareKeysOf(group, needs.Added...)})
+	states, err := c.requestStates(ctx, groups.ShareStates{
+		Create: shareKeysOf(group, needs.Uninitialized...),
+		Get:    shareKeysOf(group, needs.Added...),
+	})
 	if err != nil {
 		return err
 	}
@@ -60,7 +63,8 @@ func (c *Coordinator) initialize(ctx context.Context, group string, needs *group
 func (c *Coordinator) Load(ctx context.Context, key groups.ShareKey) (groups.ShareState, error) {
 	states, err := c.requestStates(ctx, groups.ShareStates{Get: []groups.ShareKey{key}})
 	if err == nil && states[key].CreatedMillis == 0 {
-		err = fmt.Errorf("%w: share group %s has no state for the partition", messages.ErrUnknownTopicOrPartition, key.Group)
+		err = fmt.Errorf("%w: share group %s has no state for the partition",
+			messages.ErrUnknownTopicOrPartition, key.Group)
 	}
 	return states[key], forConsumer(err)
 }
@@ -68,14 +72,18 @@ func (c *Coordinator) Load(ctx context.Context, key groups.ShareKey) (groups.Sha
 // Update stores the progress of a share-partition and returns its new state. It fails if the stored
 // state is not the one that the update is based on.
 func (c *Coordinator) Update(ctx context.Context, u groups.ShareUpdate) (groups.ShareState, error) {
-	states, err := c.requestStates(ctx, groups.ShareStates{Update: []groups.ShareUpdate{u}, Get: []groups.ShareKey{u.Key}})
+	states, err := c.requestStates(ctx, groups.ShareStates{
+		Update: []groups.ShareUpdate{u},
+		Get:    []groups.ShareKey{u.Key},
+	})
 	return states[u.Key], forConsumer(err)
 }
 
 // forConsumer replaces the errors of a state's coordinator with one that share consumers retry. They do
 // not expect a coordinator's error code from a partition's leader.
 func forConsumer(err error) error {
-	if errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) || errors.Is(err, messages.ErrCoordinatorNotAvailable) {
+	if errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
+		errors.Is(err, messages.ErrCoordinatorNotAvailable) {
 		return fmt.Errorf("%w: %s", messages.ErrNotLeader, err.Error())
 	}
 	return err

@@ -78,7 +78,8 @@ func New(ctx context.Context, config Config) *Coordinator {
 		s.locks[i] = semaphore.NewWeighted(exclusive)
 	}
 	s.states = lifecycle.NewSet(ctx, lifecycle.Config{
-		Topic: messages.ShareGroupStateTopic, Name: "shares", Kind: "share states", Node: config.Node, Replica: config.Replica,
+		Topic: messages.ShareGroupStateTopic, Name: "shares", Kind: "share states", Node: config.Node,
+		Replica:  config.Replica,
 		NewActor: newShareShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
 	return s
@@ -110,7 +111,9 @@ func (c *Coordinator) Routes() []bus.Route {
 
 // DescribeOffsets returns a share group that this node coordinates and its state for each partition. The
 // error wraps ErrUnknownGroup if the group does not exist.
-func (c *Coordinator) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
+func (c *Coordinator) DescribeOffsets(
+	ctx context.Context, group string,
+) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
 	described, err := c.lookupGroup(ctx, group)
 	if err != nil {
 		return nil, nil, err
@@ -171,7 +174,9 @@ func (c *Coordinator) alter(ctx context.Context, group string, r groups.ShareSta
 
 // DeleteOffsets deletes a share group's state for the given topics and reports which of those
 // topics had state.
-func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
+func (c *Coordinator) DeleteOffsets(
+	ctx context.Context, group string, topics []messages.TopicID,
+) (map[messages.TopicID]bool, error) {
 	unlock, err := c.lock(ctx, group, exclusive)
 	if err != nil {
 		return nil, err
@@ -224,7 +229,8 @@ func (c *Coordinator) Delete(ctx context.Context, group string) error {
 		return err
 	}
 	if _, err := c.requestStates(ctx, groups.ShareStates{Forget: shareKeysOf(group, described.Topics...)}); err != nil {
-		c.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
+		c.config.Log.Warn("cannot remove the partition states of a deleted share group",
+			zap.String("group", group), zap.Error(err))
 	}
 	return nil
 }
@@ -259,7 +265,11 @@ func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGrou
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	lifecycle.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		err := c.alter(ctx, g.GetGroup(), groups.ShareStates{Set: c.startOffsetUpdates(q.GetMirror(), g), Mirror: q.GetMirror(), CoordinatorEpoch: q.GetCoordinatorEpoch()})
+		err := c.alter(ctx, g.GetGroup(), groups.ShareStates{
+			Set:              c.startOffsetUpdates(q.GetMirror(), g),
+			Mirror:           q.GetMirror(),
+			CoordinatorEpoch: q.GetCoordinatorEpoch(),
+		})
 		other := errors.Is(err, messages.ErrUnknownGroup)
 		if other || errors.Is(err, messages.ErrNonEmptyGroup) {
 			err = nil
@@ -274,10 +284,14 @@ func (c *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []gr
 	image := c.states.Image()
 	for _, o := range g.GetOffsets() {
 		t := image.Topic(o.GetTopic())
-		if t == nil || t.Mirror != mirror || t.Desired != messages.DesiredActive || int(o.GetPartition()) >= len(t.Partitions) {
+		if t == nil || t.Mirror != mirror || t.Desired != messages.DesiredActive ||
+			int(o.GetPartition()) >= len(t.Partitions) {
 			continue
 		}
-		out = append(out, groups.ShareSet{Key: groups.ShareKey{Group: g.GetGroup(), Topic: t.ID, Partition: o.GetPartition()}, Start: o.GetOffset()})
+		out = append(out, groups.ShareSet{
+			Key:   groups.ShareKey{Group: g.GetGroup(), Topic: t.ID, Partition: o.GetPartition()},
+			Start: o.GetOffset(),
+		})
 	}
 	return out
 }

@@ -21,12 +21,13 @@ type shareStateShard struct {
 
 func newShareShard(env lifecycle.Env) actor.Actor {
 	s := &shareStateShard{}
-	s.Server = lifecycle.NewServer(env, lifecycle.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]{
-		Replay: s.replay, Encode: encodeShareWrites,
-		Reject: func(_ groups.ShareStates, err error) *groups.ShareStatesResponse {
-			return &groups.ShareStatesResponse{Err: err}
-		},
-	})
+	s.Server = lifecycle.NewServer(env,
+		lifecycle.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]{
+			Replay: s.replay, Encode: encodeShareWrites,
+			Reject: func(_ groups.ShareStates, err error) *groups.ShareStatesResponse {
+				return &groups.ShareStatesResponse{Err: err}
+			},
+		})
 	return s
 }
 

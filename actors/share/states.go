@@ -22,7 +22,9 @@ const (
 
 // requestStates splits a request among the nodes that coordinate its keys and merges their
 // responses.
-func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
+func (c *Coordinator) requestStates(
+	ctx context.Context, r groups.ShareStates,
+) (map[groups.ShareKey]groups.ShareState, error) {
 	out := map[groups.ShareKey]groups.ShareState{}
 	if len(r.Set)+len(r.Create)+len(r.Update)+len(r.Forget)+len(r.Get) == 0 {
 		return out, nil
@@ -30,7 +32,8 @@ func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 	ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 	defer cancel()
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.config.Node), ClientID: "shares"}
-	_, err := actors.InternalTopics{Image: c.config.Image, Submit: c.config.Submit, Clock: c.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
+	_, err := actors.InternalTopics{Image: c.config.Image, Submit: c.config.Submit, Clock: c.config.Clock}.Ensure(ctx,
+		who, messages.ShareGroupStateTopic)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +43,9 @@ func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 }
 
 // queryStates makes one attempt at a request, and adds the states that it reads to out.
-func (c *Coordinator) queryStates(ctx context.Context, r groups.ShareStates, out map[groups.ShareKey]groups.ShareState) error {
+func (c *Coordinator) queryStates(
+	ctx context.Context, r groups.ShareStates, out map[groups.ShareKey]groups.ShareState,
+) error {
 	t := c.config.Image().Topic(messages.ShareGroupStateTopic)
 	leader := func(k groups.ShareKey) messages.NodeID {
 		if t == nil {
@@ -81,7 +86,9 @@ func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	}
 	refs := slices.Collect(maps.Keys(byShard))
 	responses := make([]*groups.ShareStatesResponse, len(refs))
-	lifecycle.FanOut(ctx, len(refs), func(ctx context.Context, i int) { responses[i] = c.callShard(ctx, refs[i], *byShard[refs[i]]) })
+	lifecycle.FanOut(ctx, len(refs), func(ctx context.Context, i int) {
+		responses[i] = c.callShard(ctx, refs[i], *byShard[refs[i]])
+	})
 	states := map[groups.ShareKey]groups.ShareState{}
 	for i, response := range responses {
 		if response.Err != nil {
@@ -99,7 +106,9 @@ func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 }
 
 // splitStates divides a request by the owner of each key.
-func splitStates[Owner comparable](r groups.ShareStates, ownerOf func(groups.ShareKey) Owner) map[Owner]*groups.ShareStates {
+func splitStates[Owner comparable](
+	r groups.ShareStates, ownerOf func(groups.ShareKey) Owner,
+) map[Owner]*groups.ShareStates {
 	parts := map[Owner]*groups.ShareStates{}
 	of := func(k groups.ShareKey) *groups.ShareStates {
 		owner := ownerOf(k)
@@ -131,7 +140,9 @@ func splitStates[Owner comparable](r groups.ShareStates, ownerOf func(groups.Sha
 	return parts
 }
 
-func (c *Coordinator) callShard(ctx context.Context, ref *lifecycle.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
+func (c *Coordinator) callShard(
+	ctx context.Context, ref *lifecycle.Ref, r groups.ShareStates,
+) *groups.ShareStatesResponse {
 	resp, err := lifecycle.Call[*groups.ShareStatesResponse](ctx, ref, r, nil)
 	if err != nil {
 		return &groups.ShareStatesResponse{Err: err}
@@ -148,8 +159,16 @@ func encodeShareStates(r groups.ShareStates) *pb.ShareStates {
 		out.Create = append(out.Create, encodeShareKey(k))
 	}
 	for _, u := range r.Update {
-		state := groups.ShareState{SnapshotEpoch: u.Previous.SnapshotEpoch, CreatedMillis: u.Previous.CreatedMillis, Start: u.Start, Ranges: u.Ranges}
-		out.Update = append(out.Update, &pb.ShareStateUpdate{Key: encodeShareKey(u.Key), State: encodeShareState(state)})
+		state := groups.ShareState{
+			SnapshotEpoch: u.Previous.SnapshotEpoch,
+			CreatedMillis: u.Previous.CreatedMillis,
+			Start:         u.Start,
+			Ranges:        u.Ranges,
+		}
+		out.Update = append(out.Update, &pb.ShareStateUpdate{
+			Key:   encodeShareKey(u.Key),
+			State: encodeShareState(state),
+		})
 	}
 	for _, k := range r.Forget {
 		out.Forget = append(out.Forget, encodeShareKey(k))
@@ -161,17 +180,39 @@ func encodeShareStates(r groups.ShareStates) *pb.ShareStates {
 }
 
 func encodeShareState(s groups.ShareState) *pb.ShareState {
-	out := &pb.ShareState{Start: s.Start, StateEpoch: s.StateEpoch, LeaderEpoch: s.LeaderEpoch, SnapshotEpoch: s.SnapshotEpoch, CreatedMillis: s.CreatedMillis}
+	out := &pb.ShareState{
+		Start:         s.Start,
+		StateEpoch:    s.StateEpoch,
+		LeaderEpoch:   s.LeaderEpoch,
+		SnapshotEpoch: s.SnapshotEpoch,
+		CreatedMillis: s.CreatedMillis,
+	}
 	for _, r := range s.Ranges {
-		out.Ranges = append(out.Ranges, &pb.ShareRange{First: r.First, Last: r.Last, Complete: r.Complete, Deliveries: int32(r.Deliveries)})
+		out.Ranges = append(out.Ranges, &pb.ShareRange{
+			First:      r.First,
+			Last:       r.Last,
+			Complete:   r.Complete,
+			Deliveries: int32(r.Deliveries),
+		})
 	}
 	return out
 }
 
 func decodeShareState(s *pb.ShareState) groups.ShareState {
-	out := groups.ShareState{Start: s.GetStart(), StateEpoch: s.GetStateEpoch(), LeaderEpoch: s.GetLeaderEpoch(), SnapshotEpoch: s.GetSnapshotEpoch(), CreatedMillis: s.GetCreatedMillis()}
+	out := groups.ShareState{
+		Start:         s.GetStart(),
+		StateEpoch:    s.GetStateEpoch(),
+		LeaderEpoch:   s.GetLeaderEpoch(),
+		SnapshotEpoch: s.GetSnapshotEpoch(),
+		CreatedMillis: s.GetCreatedMillis(),
+	}
 	for _, r := range s.GetRanges() {
-		out.Ranges = append(out.Ranges, groups.ShareRange{First: r.GetFirst(), Last: r.GetLast(), Complete: r.GetComplete(), Deliveries: int16(r.GetDeliveries())})
+		out.Ranges = append(out.Ranges, groups.ShareRange{
+			First:      r.GetFirst(),
+			Last:       r.GetLast(),
+			Complete:   r.GetComplete(),
+			Deliveries: int16(r.GetDeliveries()),
+		})
 	}
 	return out
 }
@@ -198,7 +239,12 @@ func decodeShareStates(q *pb.ShareStates) (groups.ShareStates, error) {
 	}
 	for _, u := range q.GetUpdate() {
 		state := decodeShareState(u.GetState())
-		out.Update = append(out.Update, groups.ShareUpdate{Key: key(u.GetKey()), Previous: state.Version(), Start: state.Start, Ranges: state.Ranges})
+		out.Update = append(out.Update, groups.ShareUpdate{
+			Key:      key(u.GetKey()),
+			Previous: state.Version(),
+			Start:    state.Start,
+			Ranges:   state.Ranges,
+		})
 	}
 	for _, k := range q.GetForget() {
 		out.Forget = append(out.Forget, key(k))

@@ -66,7 +66,8 @@ func (r accessReader) ownUsers() (mirrors, guests []string) {
 	// Connecting to the target has already decrypted both sets of configs, so this does not fail.
 	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	stored, _ := metadata.OpenTargetSettings(r.node.Secrets, m)
-	return loginNames(configs, kraft.Kept(stored, kraft.KeptSource)), loginNames(r.conn.Settings.Brokers, stored, kraft.Kept(stored, kraft.KeptTarget))
+	return loginNames(configs, kraft.Kept(stored, kraft.KeptSource)), loginNames(r.conn.Settings.Brokers, stored,
+		kraft.Kept(stored, kraft.KeptTarget))
 }
 
 // ownGroups returns the target's own groups that a grant of the source would cover. A group is the target's own if it
@@ -91,7 +92,9 @@ func (r accessReader) ownGroups(ctx context.Context, v feed.AccessViews, topics 
 	}
 	offsets := r.conn.Cluster.OffsetsOf(ctx, others)
 	for _, g := range others {
-		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, func(o kraft.GroupOffset) bool { return !slices.Contains(topics, o.Topic) }) {
+		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, func(o kraft.GroupOffset) bool {
+			return !slices.Contains(topics, o.Topic)
+		}) {
 			own = append(own, g.Name)
 		}
 	}
@@ -155,7 +158,8 @@ func summarizeACLs(v feed.AccessViews, copies map[messages.TargetCopy]messages.C
 	slices.SortFunc(denials, messages.ACL.Compare)
 	return &protection.Standby{
 		Privileged: v.Privileged, Denials: denials,
-		Authorizes: !v.NoAuthorizer, Granted: slices.SortedFunc(maps.Keys(granted), messages.ACL.Compare), Guarded: slices.SortedFunc(maps.Keys(guarded), messages.ACL.Compare),
+		Authorizes: !v.NoAuthorizer, Granted: slices.SortedFunc(maps.Keys(granted), messages.ACL.Compare),
+		Guarded: slices.SortedFunc(maps.Keys(guarded), messages.ACL.Compare),
 	}
 }
 

@@ -98,7 +98,8 @@ func (c *probeCache) read(offset int64, maxBytes int32) ([]byte, error) {
 	read, err := c.fetch(offset, maxBytes)
 	if h, first, _, invalid := batch.Next(read); err == nil && invalid == nil {
 		kept := c.probes[max(0, len(c.probes)+1-probesKept):]
-		c.probes = slices.Concat(kept, []probe{{from: min(offset, h.BaseOffset), to: h.LastOffset(), batch: slices.Clone(first)}})
+		c.probes = slices.Concat(kept,
+			[]probe{{from: min(offset, h.BaseOffset), to: h.LastOffset(), batch: slices.Clone(first)}})
 	}
 	return read, err
 }

@@ -30,8 +30,10 @@ func isPattern(name string) bool { return strings.ContainsAny(name, "*?[") }
 func checkDecisions(decisions messages.Decisions) error {
 	patterns := 0
 	for name, side := range decisions {
-		if _, err := path.Match(name, ""); err != nil || len(name) > 512 || (side != messages.KeepKagami && side != messages.KeepTarget) {
-			return fmt.Errorf("%w: %.100q is not the name of a difference or a pattern such as */retention.ms", messages.ErrInvalidRequest, name)
+		if _, err := path.Match(name, ""); err != nil || len(name) > 512 ||
+			(side != messages.KeepKagami && side != messages.KeepTarget) {
+			return fmt.Errorf("%w: %.100q is not the name of a difference or a pattern such as */retention.ms",
+				messages.ErrInvalidRequest, name)
 		}
 		if isPattern(name) {
 			patterns++
@@ -50,7 +52,10 @@ type decider struct {
 }
 
 func newDecider(decisions messages.Decisions) decider {
-	return decider{decisions, slices.DeleteFunc(slices.Collect(maps.Keys(decisions)), func(name string) bool { return !isPattern(name) })}
+	return decider{
+		decisions,
+		slices.DeleteFunc(slices.Collect(maps.Keys(decisions)), func(name string) bool { return !isPattern(name) }),
+	}
 }
 
 // decide returns the side that applies, or "" if a decision is missing. A decision by name always

@@ -21,7 +21,8 @@ import (
 
 // aclName returns the name by which an operator decides about an ACL.
 func aclName(a messages.ACL) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d %q %q %q %d %d", a.Type, a.Pattern, a.Name, a.Principal, a.Host, a.Operation, a.Permission))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d %q %q %q %d %d",
+		a.Type, a.Pattern, a.Name, a.Principal, a.Host, a.Operation, a.Permission))
 	return fmt.Sprintf("acl-%x", sum[:6])
 }
 
@@ -59,7 +60,8 @@ func (c aclChanges) describeLockouts() []protection.Finding {
 	const text = "the target has DENY ACLs that would refuse applications after the switchover; " +
 		"delete them there, or name them in --keep-kagami"
 	return []protection.Finding{{
-		Kind: protection.KindACLStandbyDenies, Risk: true, Text: text + ": " + messages.ShortList(named), GenericText: text,
+		Kind: protection.KindACLStandbyDenies, Risk: true, Text: text + ": " + messages.ShortList(named),
+		GenericText: text,
 	}}
 }
 
@@ -96,7 +98,13 @@ func (c aclComparison) compare() (out aclChanges) {
 	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {
 		there[a] = true
 		if !here[a] && a.Type != messages.ACLClusterMirror {
-			d := messages.Difference{Name: aclName(a), ACL: a.String(), Kagami: "absent", Target: "present", Harm: c.harmOfTheirs(a)}
+			d := messages.Difference{
+				Name:   aclName(a),
+				ACL:    a.String(),
+				Kagami: "absent",
+				Target: "present",
+				Harm:   c.harmOfTheirs(a),
+			}
 			d.Keep = dec.decide(d, messages.KeepTarget, messages.KeepKagami)
 			out.differences = append(out.differences, d)
 			if d.Keep == messages.KeepKagami {
@@ -113,7 +121,9 @@ func (c aclComparison) compare() (out aclChanges) {
 	if c.CopyACLs {
 		usual = messages.KeepKagami
 	}
-	for _, a := range slices.SortedFunc(slices.Values(c.ours), func(a, b metadata.StoredACL) int { return a.Compare(b.ACL) }) {
+	for _, a := range slices.SortedFunc(slices.Values(c.ours), func(a, b metadata.StoredACL) int {
+		return a.Compare(b.ACL)
+	}) {
 		if there[a.ACL] || a.Type == messages.ACLClusterMirror { // Kafka lacks that resource type
 			continue
 		}
@@ -157,7 +167,8 @@ func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
 	case a.Permission == messages.ACLAllow:
 		harm = "if it was revoked on Kagami, keeping it restores the grant on both clusters"
 	default:
-		harm = "keeping it denies access after the switchover, also if it only fences the target or was lifted on Kagami"
+		harm = "keeping it denies access after the switchover, also if it only fences the target or was " +
+			"lifted on Kagami"
 	}
 	if c.mayAllowEveryone {
 		harm += "; deleting a resource's last ACL may open it to everyone"
@@ -172,13 +183,16 @@ func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (ha
 	copied := len(a.Mirrors) > 0
 	switch {
 	case a.Permission == messages.ACLDeny:
-		return "copying it takes access away on the target, and leaving it out allows what Kagami denies", messages.KeepKagami
+		return "copying it takes access away on the target, and leaving it out allows what Kagami denies",
+			messages.KeepKagami
 	case !c.CopyACLs && (copied || !c.servesApplications(a.ACL)):
 		return "", ""
 	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL) && a.Type == messages.ACLCluster:
-		return "as the first ACL of the cluster, it can lock out the target's own brokers (allow.everyone.if.no.acl.found)", messages.KeepKagami
+		return "as the first ACL of the cluster, it can lock out the target's own brokers " +
+			"(allow.everyone.if.no.acl.found)", messages.KeepKagami
 	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL):
-		return "as the first ACL of a resource, it can lock everyone else out (allow.everyone.if.no.acl.found)", messages.KeepKagami
+		return "as the first ACL of a resource, it can lock everyone else out (allow.everyone.if.no.acl.found)",
+			messages.KeepKagami
 	case !c.CopyACLs:
 		return "without it, the target may reject an application that works on Kagami", ""
 	case slices.Contains(a.Mirrors, c.mirror) && c.mirrored(a.ACL):
@@ -249,8 +263,9 @@ func (r *run) applyACLs(ctx context.Context) (notes []string, _ error) {
 	policy, _ := r.readPolicy(ctx) // settings that cannot be read count as the unsafe case
 	changes := compareACLs(r.node.Store.Image(), t, theirs, policy)
 	if open := undecided(changes.differences); len(open) > 0 {
-		notes = append(notes, fmt.Sprintf("%s changed while the return finished, and the target's side was kept, for example of: %s",
-			plural.Count(len(open), "ACL"), open[0].ACL))
+		notes = append(notes,
+			fmt.Sprintf("%s changed while the return finished, and the target's side was kept, for example of: %s",
+				plural.Count(len(open), "ACL"), open[0].ACL))
 	}
 	err = r.changeAccess(ctx, &feed.ChangeAccess{Create: changes.create, Delete: changes.delete})
 	if errors.Is(err, kraft.ErrDenied) {

@@ -48,7 +48,12 @@ func compareConfigs(
 		case key == config.FlushMs && !set && overrides[key] == "": // the defaults always differ
 			continue
 		}
-		d := messages.Difference{Name: t.Name + "/" + key, Kagami: local.String(key), Target: value, Harm: guest.ConfigHarm(key, local, value)}
+		d := messages.Difference{
+			Name:   t.Name + "/" + key,
+			Kagami: local.String(key),
+			Target: value,
+			Harm:   guest.ConfigHarm(key, local, value),
+		}
 		// The target's own value may be the mistake that a rewind has undone.
 		usual := messages.KeepTarget
 		if t.Rewound && !config.NeverCopied(key) && (set || overrides[key] != "") {
@@ -75,7 +80,8 @@ func sameValue(key, a, b string) bool {
 		y, _ := strconv.ParseFloat(b, 64)
 		return x == y
 	}
-	return slices.Equal(slices.Sorted(slices.Values(messages.ParseList(a))), slices.Sorted(slices.Values(messages.ParseList(b))))
+	return slices.Equal(slices.Sorted(slices.Values(messages.ParseList(a))),
+		slices.Sorted(slices.Values(messages.ParseList(b))))
 }
 
 // prepareCopy sets t.Interim and t.Refills, so that the target gets all records that the decided configs keep.

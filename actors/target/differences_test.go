@@ -25,7 +25,8 @@ func configsOf(pairs string) map[string]string {
 
 func compareTopic(ours, theirs string, decisions messages.Decisions) (messages.AdoptedTopic, []messages.Difference) {
 	topic := messages.AdoptedTopic{Name: "t"}
-	differences := compareConfigs(&topic, config.TopicValues(configsOf(ours), nil), configsOf(ours), fetch.TopicConfigs{Overrides: configsOf(theirs)}, decisions)
+	differences := compareConfigs(&topic, config.TopicValues(configsOf(ours), nil), configsOf(ours),
+		fetch.TopicConfigs{Overrides: configsOf(theirs)}, decisions)
 	prepareCopy(&topic, differences)
 	return topic, differences
 }
@@ -67,22 +68,30 @@ func TestConfigsThatDeleteOrRejectRecordsNeedADecision(t *testing.T) {
 			topic, _ = compareTopic(ours, theirs, messages.Decisions{"*/*": messages.KeepKagami})
 			require.Equal(t, tc.harmful, len(topic.Decided) == 1, "a pattern decides only what needs a decision")
 
-			topic, differences = compareTopic(ours, theirs, messages.Decisions{"t/" + tc.key: messages.KeepKagami, "*/*": messages.KeepTarget})
+			topic, differences = compareTopic(ours, theirs, messages.Decisions{
+				"t/" + tc.key: messages.KeepKagami, "*/*": messages.KeepTarget,
+			})
 			require.Empty(t, undecided(differences))
 			require.Equal(t, configsOf(ours), topic.Decided)
 			require.Equal(t, configsOf(tc.interim), maps.Collect(maps.All(topic.Interim)))
 			require.Equal(t, tc.refills, topic.Refills)
 		})
 	}
-	_, differences := compareTopic("cleanup.policy=compact,delete min.cleanable.dirty.ratio=0", "cleanup.policy=delete,compact min.cleanable.dirty.ratio=0.0", nil)
+	_, differences := compareTopic("cleanup.policy=compact,delete min.cleanable.dirty.ratio=0",
+		"cleanup.policy=delete,compact min.cleanable.dirty.ratio=0.0", nil)
 	require.Empty(t, differences)
-	_, differences = compareTopic("retention.ms=2", "retention.ms=1", messages.Decisions{"t/*": messages.KeepKagami, "*/retention.ms": messages.KeepTarget})
+	_, differences = compareTopic("retention.ms=2", "retention.ms=1", messages.Decisions{
+		"t/*": messages.KeepKagami, "*/retention.ms": messages.KeepTarget,
+	})
 	require.Len(t, undecided(differences), 1, "patterns that contradict each other decide nothing")
 }
 
 // allow returns an ACL on a topic. A trailing "-" makes the name a prefix.
 func allow(name, user string) messages.ACL {
-	a := messages.ACL{Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: name, Principal: "User:" + user, Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow}
+	a := messages.ACL{
+		Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: name, Principal: "User:" + user, Host: "*",
+		Operation: messages.ACLRead, Permission: messages.ACLAllow,
+	}
 	if strings.HasSuffix(name, "-") {
 		a.Pattern = messages.ACLPrefixed
 	}
@@ -116,15 +125,17 @@ func TestNoACLTakesAccessAwayUnlessAcceptedByName(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			compare := func(decisions messages.Decisions) aclChanges {
 				return aclComparison{
-					Return: messages.Return{CopyACLs: true, Decisions: decisions}, mayAllowEveryone: tc.open, mirrored: func(messages.ACL) bool { return true },
-					ours: []metadata.StoredACL{{ACL: tc.ours}, {ACL: tc.theirs}}, theirs: []messages.ACL{tc.theirs},
+					Return: messages.Return{CopyACLs: true, Decisions: decisions}, mayAllowEveryone: tc.open,
+					mirrored: func(messages.ACL) bool { return true },
+					ours:     []metadata.StoredACL{{ACL: tc.ours}, {ACL: tc.theirs}}, theirs: []messages.ACL{tc.theirs},
 				}.compare()
 			}
 			for _, decisions := range []messages.Decisions{nil, {"acl-*": messages.KeepKagami}} {
 				require.Equal(t, tc.unsafe, len(undecided(compare(decisions).differences)) == 1)
 				require.Equal(t, tc.unsafe, len(compare(decisions).create) == 0)
 			}
-			require.Equal(t, []messages.ACL{tc.ours}, compare(messages.Decisions{aclName(tc.ours): messages.KeepKagami}).create)
+			require.Equal(t, []messages.ACL{tc.ours},
+				compare(messages.Decisions{aclName(tc.ours): messages.KeepKagami}).create)
 			require.Empty(t, compare(messages.Decisions{aclName(tc.ours): messages.KeepTarget}).create)
 		})
 	}
@@ -137,8 +148,11 @@ func TestRevokedGrantNeedsADecision(t *testing.T) {
 	writer := allow("t", "writer")
 	writer.Operation = messages.ACLWrite
 	c := aclComparison{
-		mirror: "m", topics: []messages.TargetTopic{{Name: "t"}}, mirrored: func(a messages.ACL) bool { return a != unmirrored },
-		ours: []metadata.StoredACL{{ACL: revokedThere, Mirrors: []string{"m"}}, {ACL: writer}}, theirs: []messages.ACL{revokedHere, unmirrored},
+		mirror: "m", topics: []messages.TargetTopic{{Name: "t"}}, mirrored: func(a messages.ACL) bool {
+			return a != unmirrored
+		},
+		ours:   []metadata.StoredACL{{ACL: revokedThere, Mirrors: []string{"m"}}, {ACL: writer}},
+		theirs: []messages.ACL{revokedHere, unmirrored},
 	}
 	keep := func() map[string]messages.Side {
 		out := map[string]messages.Side{}
@@ -147,7 +161,10 @@ func TestRevokedGrantNeedsADecision(t *testing.T) {
 		}
 		return out
 	}
-	want := map[string]messages.Side{aclName(revokedHere): "", aclName(revokedThere): messages.KeepTarget, aclName(unmirrored): messages.KeepTarget, aclName(writer): ""}
+	want := map[string]messages.Side{
+		aclName(revokedHere): "", aclName(revokedThere): messages.KeepTarget, aclName(unmirrored): messages.KeepTarget,
+		aclName(writer): "",
+	}
 	require.Equal(t, want, keep())
 
 	c.CopyACLs = true
@@ -167,7 +184,9 @@ func TestGrantToAnApplicationOnKagamiNeedsADecision(t *testing.T) {
 		a.Operation = operation
 		return a
 	}
-	administrator := metadata.StoredACL{ACL: acl(messages.ACLCluster, messages.ACLClusterName, "oncall", messages.ACLAlter)}
+	administrator := metadata.StoredACL{
+		ACL: acl(messages.ACLCluster, messages.ACLClusterName, "oncall", messages.ACLAlter),
+	}
 	for a, needed := range map[messages.ACL]bool{
 		acl(messages.ACLTopic, "t", "shop", messages.ACLRead):            true,
 		acl(messages.ACLTopic, "*", "shop", messages.ACLAll):             true,
@@ -178,7 +197,9 @@ func TestGrantToAnApplicationOnKagamiNeedsADecision(t *testing.T) {
 		acl(messages.ACLTopic, "other", "shop", messages.ACLRead):        false,
 		acl(messages.ACLGroup, "*", "exporter", messages.ACLDescribe):    false,
 	} {
-		c := aclComparison{topics: []messages.TargetTopic{{Name: "t"}}, ours: []metadata.StoredACL{administrator, {ACL: a}}}
+		c := aclComparison{
+			topics: []messages.TargetTopic{{Name: "t"}}, ours: []metadata.StoredACL{administrator, {ACL: a}},
+		}
 		require.Equal(t, needed, len(undecided(c.compare().differences)) == 1, a.String())
 	}
 }

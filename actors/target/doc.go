@@ -1,9 +1,9 @@
 // Package target feeds a mirror's standing target and its return, which are unmodified Apache Kafka clusters. See
 // docs/design/target.md and docs/design/return.md.
 //
-// Every node has a [Service], which handles operators' requests, and [Targets], which holds what the node has last heard. On the
-// controller's node, an actor runs each target. It observes both clusters, lets fsm/feed decide, and carries out the actions
-// in workers. This package makes no decision about a running target.
+// Every node has a [Service], which handles operators' requests, and [Targets], which holds what the node has last
+// heard. On the controller's node, an actor runs each target. It observes both clusters, lets fsm/feed decide, and
+// carries out the actions in workers. This package makes no decision about a running target.
 //
 //	plan.go     why a target must not be added
 //	plan_*.go   the same for the topics that it has already, for a swap and for a return

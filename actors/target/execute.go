@@ -121,14 +121,15 @@ func (r *run) storeLineages(ctx context.Context, a *feed.StoreLineages) {
 		}
 		partitions = append(partitions, p.TargetPartition)
 	}
-	inRequests(&a.Outcome, partitions, func(p messages.TargetPartition) string { return p.Topic }, func(part []messages.TargetPartition) []error {
-		out := r.job.Store(ctx, messages.ChangeTarget{Partitions: part})
-		errs := slices.Repeat([]error{out.Err}, len(part))
-		for i, item := range out.Items {
-			errs[i] = cmp.Or(out.Err, item.Err)
-		}
-		return errs
-	})
+	inRequests(&a.Outcome, partitions, func(p messages.TargetPartition) string { return p.Topic },
+		func(part []messages.TargetPartition) []error {
+			out := r.job.Store(ctx, messages.ChangeTarget{Partitions: part})
+			errs := slices.Repeat([]error{out.Err}, len(part))
+			for i, item := range out.Items {
+				errs[i] = cmp.Or(out.Err, item.Err)
+			}
+			return errs
+		})
 }
 
 // inRequests sends items in as many requests as they need, and records their errors.
@@ -141,7 +142,8 @@ func inRequests[T any](o *feed.Outcome, items []T, topicOf func(T) string, send 
 }
 
 func (r *run) reassign(ctx context.Context, o *feed.Outcome, assignments []kraft.Assignment) {
-	inRequests(o, assignments, func(a kraft.Assignment) string { return a.Topic }, func(part []kraft.Assignment) []error { return r.conn.Controller.Reassign(ctx, part) })
+	inRequests(o, assignments, func(a kraft.Assignment) string { return a.Topic },
+		func(part []kraft.Assignment) []error { return r.conn.Controller.Reassign(ctx, part) })
 }
 
 func (r *run) place(ctx context.Context, a *feed.Place) (err error) {
@@ -161,18 +163,27 @@ func (r *run) place(ctx context.Context, a *feed.Place) (err error) {
 
 func (r *run) steer(ctx context.Context, a *feed.Steer) {
 	r.reassign(ctx, &a.Outcome, a.Reassign)
-	inRequests(&a.Outcome, a.Elect, func(tp messages.TopicPartition) string { return tp.Topic }, func(part []messages.TopicPartition) []error {
-		return r.conn.Controller.ElectPreferred(ctx, part)
-	})
-	inRequests(&a.Outcome, a.ISR, func(c kraft.ISRChange) string { return c.Current.Topic }, func(part []kraft.ISRChange) []error {
-		return r.conn.Controller.AlterISR(ctx, r.broker.State().Registration, part)
-	})
+	inRequests(&a.Outcome, a.Elect, func(tp messages.TopicPartition) string { return tp.Topic },
+		func(part []messages.TopicPartition) []error {
+			return r.conn.Controller.ElectPreferred(ctx, part)
+		})
+	inRequests(&a.Outcome, a.ISR, func(c kraft.ISRChange) string { return c.Current.Topic },
+		func(part []kraft.ISRChange) []error {
+			return r.conn.Controller.AlterISR(ctx, r.broker.State().Registration, part)
+		})
 }
 
 // localReader returns a reader for the headers of single local batches. It may read from any node's replica.
 func localReader(ctx context.Context, node *guest.Service, c feed.Comparison) feed.LocalReader {
 	return func(offset int64) ([]byte, error) {
-		read, err := readCopy(ctx, node, c.Stored, guest.ReadRequest{Offset: offset, End: c.Log.End, MaxBytes: 1, AtLeastOne: true, Reader: messages.NoNode, Generation: &c.Log.Generation})
+		read, err := readCopy(ctx, node, c.Stored, guest.ReadRequest{
+			Offset:     offset,
+			End:        c.Log.End,
+			MaxBytes:   1,
+			AtLeastOne: true,
+			Reader:     messages.NoNode,
+			Generation: &c.Log.Generation,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -200,7 +211,14 @@ func (r *run) verify(ctx context.Context, a *feed.Verify) error {
 		return err
 	}
 	r.throttle.Charge(len(theirs), r.node.Clock.Now())
-	ours, err := readCopy(ctx, r.node, a.Stored, guest.ReadRequest{Offset: a.From, End: a.End, MaxBytes: feed.VerifyBytes, AtLeastOne: true, Reader: messages.NoNode, Generation: &a.Log.Generation})
+	ours, err := readCopy(ctx, r.node, a.Stored, guest.ReadRequest{
+		Offset:     a.From,
+		End:        a.End,
+		MaxBytes:   feed.VerifyBytes,
+		AtLeastOne: true,
+		Reader:     messages.NoNode,
+		Generation: &a.Log.Generation,
+	})
 	if err != nil {
 		return err
 	}
@@ -232,7 +250,8 @@ func (r *run) unlock(ctx context.Context, a *feed.Unlock) error {
 
 func (r *run) readGroups(ctx context.Context, a *feed.ReadGroups) (err error) {
 	if a.AskSynced {
-		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, r.coordinator(), r.first.Mirror) // the next sync cycle asks again
+		// The next sync cycle asks again.
+		a.Synced, _ = guest.CallNode(ctx, r.node, syncedCall, r.coordinator(), r.first.Mirror)
 	}
 	a.Groups, err = r.node.ReadGroups(ctx, a.Topics)
 	return err

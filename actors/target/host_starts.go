@@ -17,8 +17,8 @@ import (
 
 const hostStartsCall bus.Method[string, map[string]HostStarts] = "target.host-starts"
 
-// HostStarts says where the logs of a topic start on the target's own in-sync brokers. Each of them applies retention by
-// itself, and any can become the leader.
+// HostStarts says where the logs of a topic start on the target's own in-sync brokers. Each of them applies retention
+// by itself, and any can become the leader.
 type HostStarts struct {
 	TargetID messages.TopicID
 	Heard    int // the number of partitions whose in-sync hosts have all responded
@@ -32,8 +32,8 @@ type HostStart struct {
 	Offset int64
 }
 
-// ReadHostStarts asks the brokers of a mirror's target, and returns the results by topic. It returns nil if no target is
-// being fed, or the node that feeds it does not respond.
+// ReadHostStarts asks the brokers of a mirror's target, and returns the results by topic. It returns nil if no target
+// is being fed, or the node that feeds it does not respond.
 func ReadHostStarts(ctx context.Context, b *bus.Bus, image *metadata.Image, mirror string) map[string]HostStarts {
 	if !image.Target(mirror).Feeds() {
 		return nil
@@ -76,7 +76,10 @@ func (s *Service) localHostStarts(ctx context.Context, mirror string) (map[strin
 }
 
 // latestStarts combines the hosts' responses, which must be newer than the rows.
-func latestStarts(rows []messages.TargetProgress, stored *metadata.Target, startsOn func(host int32) map[messages.TopicPartition]int64) map[string]HostStarts {
+func latestStarts(
+	rows []messages.TargetProgress, stored *metadata.Target,
+	startsOn func(host int32) map[messages.TopicPartition]int64,
+) map[string]HostStarts {
 	out := map[string]HostStarts{}
 	for _, row := range rows {
 		topic, known := out[row.Topic]
@@ -108,7 +111,8 @@ func addMissingRecords(rows []messages.TargetProgress, image *metadata.Image) {
 			continue
 		}
 		if m := image.Target(t.Mirror).Missing(t); m.Cause == messages.LossOnTarget && m.Partition == row.Partition {
-			rows[i].Problem = cmp.Or(row.Problem, fmt.Sprintf("broker %d lacks older records that the source still has", m.Broker))
+			rows[i].Problem = cmp.Or(row.Problem,
+				fmt.Sprintf("broker %d lacks older records that the source still has", m.Broker))
 		}
 	}
 }

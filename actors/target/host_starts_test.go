@@ -16,8 +16,10 @@ func TestEveryHostInSyncCountsWithItsOwnLogStart(t *testing.T) {
 		want   HostStart
 		heard  int
 	}{
-		"all have everything":     {starts: []int64{7, 0, 0}, copied: 10, heard: 1},
-		"one has deleted":         {starts: []int64{7, 2, 5}, copied: 10, want: HostStart{Broker: 2, Offset: 5}, heard: 1},
+		"all have everything": {starts: []int64{7, 0, 0}, copied: 10, heard: 1},
+		"one has deleted": {
+			starts: []int64{7, 2, 5}, copied: 10, want: HostStart{Broker: 2, Offset: 5}, heard: 1,
+		},
 		"another fails":           {starts: []int64{0, 5, -1}, copied: 10, want: HostStart{Broker: 1, Offset: 5}},
 		"logs are to be replaced": {starts: []int64{5, 5, 5}, heard: 1},
 	} {

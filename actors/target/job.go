@@ -35,7 +35,13 @@ type mirrorJob struct {
 }
 
 func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
-	r := &run{node: s.node, log: s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)), first: t, sealed: sealed, feed: feed.New()}
+	r := &run{
+		node:   s.node,
+		log:    s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)),
+		first:  t,
+		sealed: sealed,
+		feed:   feed.New(),
+	}
 	r.surveyDue = make(chan struct{}, 1)
 	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
 	workers := []func(context.Context){r.watchPolicy, r.repeatSurvey, r.watchOutages}
@@ -68,7 +74,8 @@ func (j *mirrorJob) Store(ctx context.Context, c messages.ChangeTarget) messages
 	out := r.node.Apply(ctx, messages.NodeRequester(r.node.Node, "target"), c)
 	for _, t := range c.Topics {
 		if out.Err == nil && t.Stage == messages.TargetPromoted && before.Named(t.Name).Stage != t.Stage {
-			r.log.Error("a topic was unlocked on the target while the guest did not lead it, and is no longer fed", zap.String(messages.FieldTopic, t.Name))
+			r.log.Error("a topic was unlocked on the target while the guest did not lead it, and is no longer fed",
+				zap.String(messages.FieldTopic, t.Name))
 		}
 	}
 	return out
@@ -134,16 +141,18 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 		j.run.observe(func(o *observations) { o.transactional = transactional })
 	}
 	image := node.Store.Image()
-	partitions := partitionsOf(slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(name)), func(t *metadata.Topic) bool {
-		stored := j.Stored(image).Topic(t)
-		return stored.Name == "" || stored.Stage.Ended()
-	}))
+	partitions := partitionsOf(slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(name)),
+		func(t *metadata.Topic) bool {
+			stored := j.Stored(image).Topic(t)
+			return stored.Name == "" || stored.Stage.Ended()
+		}))
 	results := ReadLogs(ctx, node, partitions)
 	image = node.Store.Image()
 	limiter.Stored = j.Stored(image)
 	if m := image.Mirror(name); m != nil && m != j.mirror {
 		j.mirror = m
-		j.progress, _ = messages.CompilePatterns(config.MirrorValues(m.Configs).List(config.MirrorProgressTopics)) // the controller has validated them
+		// The controller has validated them.
+		j.progress, _ = messages.CompilePatterns(config.MirrorValues(m.Configs).List(config.MirrorProgressTopics))
 	}
 	progress := map[string]bool{}
 	for i, res := range results {
@@ -228,7 +237,8 @@ func (r *run) watchPolicy(ctx context.Context) {
 		r.observe(func(o *observations) {
 			o.policyErr = err
 			o.users = findings
-			if err == nil && (o.policy == nil || !maps.Equal(o.policy.Configs, policy.Configs) || !maps.Equal(current, nodeConfigs)) {
+			if err == nil && (o.policy == nil || !maps.Equal(o.policy.Configs, policy.Configs) ||
+				!maps.Equal(current, nodeConfigs)) {
 				o.policy = &policy
 				nodeConfigs = current
 				o.updateStandby()

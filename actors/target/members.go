@@ -1,8 +1,8 @@
 package target
 
-// A locked topic can be read whenever the guest does not lead it. An application that has started early can then commit its
-// input although the lock has rejected its results, as Kafka Streams 4.1.0 does (KAFKA-19479). A worker looks for such groups,
-// and a handover stores what it has found without waiting for it.
+// A locked topic can be read whenever the guest does not lead it. An application that has started early can then commit
+// its input although the lock has rejected its results, as Kafka Streams 4.1.0 does (KAFKA-19479). A worker looks for
+// such groups, and a handover stores what it has found without waiting for it.
 
 import (
 	"context"
@@ -45,7 +45,8 @@ func (e *earlyGroups) update(active map[string][]string, complete bool, locked m
 		case stage == messages.TargetFed && complete: // the feed repairs the offsets of a group whose members have left
 			e.byTopic[topic] = active[topic]
 		case !e.unlocked[topic]:
-			e.byTopic[topic] = slices.Compact(slices.Sorted(slices.Values(slices.Concat(e.byTopic[topic], active[topic]))))
+			e.byTopic[topic] = slices.Compact(
+				slices.Sorted(slices.Values(slices.Concat(e.byTopic[topic], active[topic]))))
 		}
 	}
 }
@@ -74,7 +75,8 @@ func (e *earlyGroups) ofHandedOver(topics []messages.TargetTopic) (names []strin
 	return names
 }
 
-// findings returns a note for the groups of each set of topics that are still fed, so that a failover of other topics omits it.
+// findings returns a note for the groups of each set of topics that are still fed, so that a failover of other topics
+// omits it.
 func (e *earlyGroups) findings(topics []messages.TargetTopic) (found []protection.Finding) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -93,7 +95,8 @@ func (e *earlyGroups) findings(topics []messages.TargetTopic) (found []protectio
 			index[set] = len(found)
 			found = append(found, protection.Finding{
 				Kind: protection.KindTargetMembers, For: byGroup[group],
-				Text: "members are running on the target while the topics reject writes, and may have skipped work; " + kraft.MembersAdvice,
+				Text: "members are running on the target while the topics reject writes, and may have skipped work; " +
+					kraft.MembersAdvice,
 			})
 		}
 		f := &found[index[set]]
@@ -115,7 +118,8 @@ func (r *run) watchMembers(ctx context.Context) {
 		cancel()
 		locked := map[string]messages.TargetStage{}
 		for _, t := range r.stored().Topics {
-			if there, _ := r.view.Topic(t.Name); !t.Stage.Ended() && messages.IsWriteLock(there.Configs[messages.LockSize]) {
+			if there, _ := r.view.Topic(t.Name); !t.Stage.Ended() &&
+				messages.IsWriteLock(there.Configs[messages.LockSize]) {
 				locked[t.Name] = t.Stage
 			}
 		}

@@ -35,7 +35,9 @@ func (s *Service) watchEnded(ctx context.Context) {
 }
 
 func hasTopicsOnTarget(image *metadata.Image, mirror string) bool {
-	return len(locate.Mirror(image, mirror, nil).Where(func(p cycle.Position) bool { return p.Has(cycle.SomeMoved) })) > 0
+	return len(locate.Mirror(image, mirror, nil).Where(func(p cycle.Position) bool {
+		return p.Has(cycle.SomeMoved)
+	})) > 0
 }
 
 func (s *Service) isTargetSilent(ctx context.Context, mirror string) bool {

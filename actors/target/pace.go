@@ -11,7 +11,8 @@ import (
 const (
 	// decideDelay is how soon a decision follows the end of an action.
 	decideDelay = 20 * time.Millisecond
-	// Each partition adds pollPerPartition to the interval, or idlePerPartition once nothing has happened for idleAfter.
+	// Each partition adds pollPerPartition to the interval, or idlePerPartition once nothing has happened for
+	// idleAfter.
 	pollPerPartition = 100 * time.Microsecond
 	idlePerPartition = 250 * time.Microsecond
 	idleAfter        = 3 * time.Second

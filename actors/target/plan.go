@@ -36,10 +36,14 @@ type planner struct {
 	returning *returnPlan
 }
 
-// newPlanner returns a planner with a client of the target's brokers. The caller must close it unless there is an error.
-func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest, survey *plan.Survey) (_ *planner, err error) {
+// newPlanner returns a planner with a client of the target's brokers. The caller must close it unless there is an
+// error.
+func (s *Service) newPlanner(
+	ctx context.Context, req messages.TargetRequest, survey *plan.Survey,
+) (_ *planner, err error) {
 	if req.Config[config.BootstrapServers] == "" && !survey.IsReturn() {
-		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings", messages.ErrInvalidRequest, config.BootstrapServers)
+		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings",
+			messages.ErrInvalidRequest, config.BootstrapServers)
 	}
 	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image(), partial: map[string]bool{}}
 	survey.LockOutWriters = req.LockOutWriters
@@ -47,7 +51,8 @@ func (s *Service) newPlanner(ctx context.Context, req messages.TargetRequest, su
 		return nil, err
 	}
 	p.report = messages.TargetReport{Node: messages.NoNode, Target: messages.Target{
-		Mirror: req.Mirror, Address: p.Cluster.Address, ThrottleBytes: req.ThrottleBytes, Dedicated: req.Dedicated != nil && *req.Dedicated,
+		Mirror: req.Mirror, Address: p.Cluster.Address, ThrottleBytes: req.ThrottleBytes,
+		Dedicated: req.Dedicated != nil && *req.Dedicated,
 	}}
 	return p, nil
 }
@@ -71,7 +76,9 @@ func mayProceed(req messages.TargetRequest, found messages.Verdict) bool {
 }
 
 // start locks the topics that are adopted, and stores the target with the command that wrap returns.
-func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(messages.StartTarget) messages.Command) error {
+func (p *planner) start(
+	ctx context.Context, who messages.Requester, wrap func(messages.StartTarget) messages.Command,
+) error {
 	cmd := messages.StartTarget{Target: p.report.Target, Settings: p.Given, Copies: p.copies}
 	cmd.Target.ID = messages.NewTopicID().String()
 	cmd.Target.Principal = who.Principal
@@ -82,12 +89,14 @@ func (p *planner) start(ctx context.Context, who messages.Requester, wrap func(m
 		err = p.Apply(ctx, who, wrap(cmd)).Err
 	}
 	if err != nil && len(p.report.Adopted)+len(p.replaced) > 0 {
-		return fmt.Errorf("%w; the target's topics may be locked already, so repeat the command, or unlock them with kagami target promote --accept-data-loss", err)
+		return fmt.Errorf("%w; the target's topics may be locked already, so repeat the command, "+
+			"or unlock them with kagami target promote --accept-data-loss", err)
 	}
 	return err
 }
 
-// storedSettings returns nothing if the settings cannot be decrypted. The next reversal then asks the operator for them.
+// storedSettings returns nothing if the settings cannot be decrypted. The next reversal then asks the operator for
+// them.
 func storedSettings(node *guest.Service, mirror string) (stored map[string]string) {
 	if m := node.Store.Image().Mirror(mirror); m != nil {
 		stored, _ = metadata.OpenTargetSettings(node.Secrets, m)
@@ -103,8 +112,8 @@ func (s *Service) withKept(mirror string, settings map[string]string) map[string
 	return settings
 }
 
-// dedicatedClusters returns the IDs of the clusters that were dedicated to a mirror when it last fed them. latest is its
-// latest target, or nil.
+// dedicatedClusters returns the IDs of the clusters that were dedicated to a mirror when it last fed them. latest is
+// its latest target, or nil.
 func dedicatedClusters(stored map[string]string, latest *metadata.Target) []string {
 	ids := messages.ParseList(stored[kraft.KeptDedicated])
 	if latest == nil {
@@ -124,13 +133,16 @@ func keepDedicated(settings map[string]string, ids []string) {
 }
 
 // add plans a new target, and stores it if the request and the plan allow that.
-func (s *Service) add(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
+func (s *Service) add(
+	ctx context.Context, who messages.Requester, req messages.TargetRequest,
+) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	if err := controller.CheckAddTarget(image, req.Mirror); err != nil {
 		return none, err
 	}
 	if len(image.TopicsOfMirror(req.Mirror)) == 0 {
-		return none, fmt.Errorf("%w: mirror %s has no topics yet, so the target cannot be checked; see kagami status", messages.ErrUnknownTopicOrPartition, req.Mirror)
+		return none, fmt.Errorf("%w: mirror %s has no topics yet, so the target cannot be checked; see kagami status",
+			messages.ErrUnknownTopicOrPartition, req.Mirror)
 	}
 	operation := plan.Add
 	if req.Reverse != nil {
@@ -248,7 +260,12 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	view, _ := p.View.Snapshot()
 	p.report.Phase = messages.TargetFeeding
 	defer func() { p.report.Phase = "" }()
-	reader := accessReader{node: p.Service, conn: p.Connection, view: view, target: &metadata.Target{Target: p.report.Target}}
+	reader := accessReader{
+		node:   p.Service,
+		conn:   p.Connection,
+		view:   view,
+		target: &metadata.Target{Target: p.report.Target},
+	}
 	if p.reversal != nil {
 		reader.source = &p.reversal.grants
 	}
@@ -259,7 +276,13 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	// If the point is unavailable, the status later reports the risks that this check misses.
 	point, _ := p.mirrors.PointEnds(ctx, p.req.Mirror)
 	views.Transactional = slices.Collect(maps.Keys(point))
-	access := feed.Access{AccessViews: views, Target: p.report.Target, Fed: topics, Adds: true, Copies: map[messages.TargetCopy]messages.CopyState{}}
+	access := feed.Access{
+		AccessViews: views,
+		Target:      p.report.Target,
+		Fed:         topics,
+		Adds:        true,
+		Copies:      map[messages.TargetCopy]messages.CopyState{},
+	}
 	p.copies = access.Adopt(ownTopics(view, reader.target))
 	for _, c := range p.copies {
 		access.Copies[c.TargetCopy] = c.State
@@ -267,7 +290,8 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	changes := access.Plan()
 	p.Survey.Access = plan.Access{
 		ACLs: views.There.ACLs, Enforced: !views.NoAuthorizer, MayAllowEveryone: p.Policy.MayAllowEveryone,
-		Dedicated: p.report.Dedicated, OwnTopics: tenantTopics(p.image, view, reader.target), OwnGrants: access.OwnGrants(),
+		Dedicated: p.report.Dedicated, OwnTopics: tenantTopics(p.image, view, reader.target),
+		OwnGrants:   access.OwnGrants(),
 		HasCopies:   len(views.Source.ACLs)+len(views.Source.Settings) > 0,
 		CreatesACLs: len(changes.Create) > 0, Findings: changes.Findings,
 	}
@@ -280,7 +304,9 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 
 // ownTopics returns the sorted names of the target's topics that are neither internal nor copies of the feed t.
 func ownTopics(view *kraft.Snapshot, t *metadata.Target) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(view.Topics)), func(name string) bool { return strings.HasPrefix(name, "__") || t.Named(name).Name != "" })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(view.Topics)), func(name string) bool {
+		return strings.HasPrefix(name, "__") || t.Named(name).Name != ""
+	})
 }
 
 // tenantTopics is like ownTopics, but leaves out the mirror's retired topics, such as one that has moved for a test.
@@ -305,7 +331,9 @@ func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, er
 
 // replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings
 // replace the stored ones if they lead to the same cluster and that cluster accepts them. The guest then restarts.
-func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest) (none messages.TargetReport, _ error) {
+func (s *Service) replaceSettings(
+	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
+) (none messages.TargetReport, _ error) {
 	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
 	if t.Return != nil && !t.Return.Fenced && len(req.Decisions) > 0 {
 		change.Return = &messages.ReturnChange{Decisions: req.Decisions}
@@ -322,14 +350,19 @@ func (s *Service) replaceSettings(ctx context.Context, who messages.Requester, t
 		}
 		survey.Access = plan.Access{Dedicated: true, HasCopies: true, OwnTopics: own}
 	}
-	if stored, err := s.node.StoredSettings(t.Mirror, t.Return != nil); len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored)) {
+	if stored, err := s.node.StoredSettings(t.Mirror, t.Return != nil); len(req.Config) > 0 &&
+		(err != nil || !kraft.SameSettings(req.Config, stored)) {
 		p, err := s.newPlanner(ctx, req, survey)
 		if err != nil {
 			return none, err
 		}
 		defer p.Close()
 		p.run(ctx, func(ctx context.Context) { p.checkSettings(ctx, t, stored) })
-		change.Connection = &messages.TargetConnection{Address: p.report.Address, Controllers: p.report.Controllers, Settings: p.Given}
+		change.Connection = &messages.TargetConnection{
+			Address:     p.report.Address,
+			Controllers: p.report.Controllers,
+			Settings:    p.Given,
+		}
 		if t.Return == nil {
 			change.Connection.Settings = s.withKept(t.Mirror, p.Given)
 		}

@@ -50,7 +50,11 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		}
 		candidates = append(candidates, c)
 		p.report.Adopted = append(p.report.Adopted, c.adopted)
-		p.report.Topics = append(p.report.Topics, messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: c.adopted.TargetID})
+		p.report.Topics = append(p.report.Topics, messages.TargetTopic{
+			Name:      t.Name,
+			CreatedAt: t.CreatedAt,
+			TargetID:  c.adopted.TargetID,
+		})
 	}
 	if p.isRehearsal() {
 		return nil
@@ -73,7 +77,9 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 
 // readOriginals reads what an earlier feed has stored on the target. It does so only if one of the topics is locked,
 // because the first request about a group makes the target create __consumer_offsets.
-func (p *planner) readOriginals(ctx context.Context, topics []*metadata.Topic) (originals map[string]kraft.Original, err error) {
+func (p *planner) readOriginals(
+	ctx context.Context, topics []*metadata.Topic,
+) (originals map[string]kraft.Original, err error) {
 	isLocked := func(t *metadata.Topic) bool {
 		there, _ := p.View.Topic(t.Name)
 		return messages.IsWriteLock(there.Configs[messages.LockSize])
@@ -97,7 +103,8 @@ func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *cand
 	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
 	c.PlannedTopic, c.MinISR = p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
 	c.adopted = messages.AdoptedTopic{
-		Name: t.Name, TargetID: there.ID, Partitions: there.Partitions, Kept: map[string]string{}, Replaced: map[string]string{}, WasLocked: messages.IsWriteLock(c.own[messages.LockSize]),
+		Name: t.Name, TargetID: there.ID, Partitions: there.Partitions, Kept: map[string]string{},
+		Replaced: map[string]string{}, WasLocked: messages.IsWriteLock(c.own[messages.LockSize]),
 	}
 	lock := messages.TargetLock()
 	if c.adopted.WasLocked {
@@ -118,14 +125,16 @@ func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *cand
 	}
 	for key, value := range c.own {
 		isThrottle := strings.HasSuffix(key, ".replication.throttled.replicas")
-		if !isThrottle && (config.StandbyDecides(p.image.Mirror(p.req.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
+		if !isThrottle &&
+			(config.StandbyDecides(p.image.Mirror(p.req.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
 			c.adopted.Kept[key] = value
 		}
 		if lock[key] != "" {
 			c.adopted.Replaced[key] = value
 		}
 	}
-	c.adopted.Compacted = guest.IsCompacted(cmp.Or(c.own[config.CleanupPolicy], p.Policy.Defaults.String(config.CleanupPolicy)))
+	c.adopted.Compacted = guest.IsCompacted(cmp.Or(c.own[config.CleanupPolicy],
+		p.Policy.Defaults.String(config.CleanupPolicy)))
 	p.surveyCandidate(c, t, original)
 	return c
 }
@@ -339,7 +348,8 @@ func (p *planner) lockAdopted(ctx context.Context) error {
 		locks := feed.ConfigChanges{}
 		for _, t := range topics {
 			original := kraft.Original{
-				Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced, Retention: t.Retention, Unchanged: !p.partial[t.Name],
+				Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced, Retention: t.Retention,
+				Unchanged: !p.partial[t.Name],
 			}
 			originals = append(originals, original.Offset(t.Name, t.TargetID))
 			locks[t.Name] = map[string]*string{}

@@ -53,7 +53,8 @@ func (s *Service) startReturn(
 	p.selectReturned(topics)
 	p.run(ctx, p.check)
 	summary := &messages.ReversalReport{
-		Kind: messages.ReversalReturn, Follower: p.report.Address, Topics: guest.Names(topics), Rehearsal: p.isRehearsal(),
+		Kind: messages.ReversalReturn, Follower: p.report.Address, Topics: guest.Names(topics),
+		Rehearsal: p.isRehearsal(),
 	}
 	p.report.Reversal = summary
 	if !mayProceed(req, p.report.Verdict) {

@@ -36,7 +36,8 @@ func TestTopicsThatStayBehindAreARiskUnlessTheOperatorSelects(t *testing.T) {
 	var records []metadata.Record
 	for i, name := range []string{"orders", "created-since", messages.ConsumerOffsetsTopic} {
 		id := messages.TopicID{byte(i + 1), 1}
-		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}))
+		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1},
+			metadata.PartitionRecord(id, 0, metadata.Partition{}))
 	}
 	applied, err := metadata.EmptyImage().Apply(0, records)
 	require.NoError(t, err)
@@ -47,7 +48,9 @@ func TestTopicsThatStayBehindAreARiskUnlessTheOperatorSelects(t *testing.T) {
 		r.Verdict, r.Notes = plan.Report(p.Survey)
 		return r
 	}
-	want := []string{"these topics belong to no mirror and stay on this cluster unless --topics selects them: created-since"}
+	want := []string{
+		"these topics belong to no mirror and stay on this cluster unless --topics selects them: created-since",
+	}
 
 	byDefault := report(messages.ReverseOptions{})
 	require.Equal(t, []messages.PlanRisk{{Kind: "unselected-topics", Text: want[0]}}, byDefault.Risks)
@@ -69,7 +72,9 @@ func TestOlderRecordsAreALossIfTheStandbyLackedThem(t *testing.T) {
 		"lost by the standby":          {topic: plan.Topic{Lacked: messages.LossHere}, replaced: "x", want: 40},
 		"lower limit here":             {topic: plan.Topic{ShorterLimit: "retention.ms"}, replaced: "x", want: 40},
 		"lost, but kept on the target": {topic: plan.Topic{Lacked: messages.LossHere}},
-		"kept under a new retention":   {topic: plan.Topic{Lacked: messages.LossHere, DeletingConfig: "retention.ms"}, want: 40},
+		"kept under a new retention": {
+			topic: plan.Topic{Lacked: messages.LossHere, DeletingConfig: "retention.ms"}, want: 40,
+		},
 	} {
 		a := &feed.Adoption{Divergence: feed.Divergence{Start: 10, End: 100, Replaced: tc.replaced}}
 		a.Log.Start = 50
@@ -78,7 +83,9 @@ func TestOlderRecordsAreALossIfTheStandbyLackedThem(t *testing.T) {
 }
 
 func TestOnlyTheUsersOfApplicationsAreNeededAfterAReturn(t *testing.T) {
-	allow := func(user string, op messages.ACLOperation, kind messages.ACLResourceType, name string) metadata.StoredACL {
+	allow := func(
+		user string, op messages.ACLOperation, kind messages.ACLResourceType, name string,
+	) metadata.StoredACL {
 		return metadata.StoredACL{ACL: messages.ACL{
 			Type: kind, Pattern: messages.ACLLiteral, Name: name,
 			Principal: "User:" + user, Operation: op, Permission: messages.ACLAllow,

@@ -40,7 +40,9 @@ func (p *planner) readForReturn(ctx context.Context, topics []*metadata.Topic) (
 	if r.epochs, err = p.mirrors.lastEpochsOf(ctx, existing); err != nil {
 		return err
 	}
-	if mirrored := slices.DeleteFunc(existing, func(t *metadata.Topic) bool { return t.Mirror == "" }); len(mirrored) > 0 {
+	if mirrored := slices.DeleteFunc(existing, func(t *metadata.Topic) bool {
+		return t.Mirror == ""
+	}); len(mirrored) > 0 {
 		r.copiedEnds, err = p.mirrors.CopiedEnds(ctx, p.req.Mirror, mirrored)
 	}
 	return err
@@ -120,7 +122,8 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 	}
 
 	// Unlike a broker's response, the overrides in the metadata log cannot be out of date.
-	theirs := withoutLock(fetch.TopicConfigs{Overrides: c.own, Defaults: r.configs[t.Name].Defaults}, *adopted, p.Policy)
+	theirs := withoutLock(fetch.TopicConfigs{Overrides: c.own, Defaults: r.configs[t.Name].Defaults},
+		*adopted, p.Policy)
 	c.differences = compareConfigs(adopted, p.TopicValues(t), p.Overrides(t), theirs, p.req.Decisions)
 	prepareCopy(adopted, c.differences)
 	for key := range adopted.Interim {

@@ -54,7 +54,9 @@ func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
 }
 
 // reverse plans a reversal, and stores it if the request and the plan allow that.
-func (s *Service) reverse(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
+func (s *Service) reverse(
+	ctx context.Context, who messages.Requester, req messages.TargetRequest,
+) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	m := image.Mirror(req.Mirror)
 	former := image.Target(req.Mirror)
@@ -75,7 +77,9 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 	case isDone:
 		return s.finishReversal(ctx, who, req, m)
 	case former == nil:
-		return none, fmt.Errorf("%w: mirror %s has no target, so there is nothing to reverse; to fail back from this cluster, see docs/README.md#which-command", messages.ErrResourceNotFound, req.Mirror)
+		return none, fmt.Errorf("%w: mirror %s has no target, so there is nothing to reverse; "+
+			"to fail back from this cluster, see docs/README.md#which-command",
+			messages.ErrResourceNotFound, req.Mirror)
 	}
 	r, err := s.newReversal(ctx, req, stored)
 	if err != nil {
@@ -114,7 +118,9 @@ func (s *Service) reverse(ctx context.Context, who messages.Requester, req messa
 
 // settingsOfFollower returns the default settings for the cluster that a reversal makes the target: those with which it
 // was last fed, or else those with which the mirror has read it.
-func (s *Service) settingsOfFollower(m *metadata.Mirror, stored map[string]string, isDone bool) (map[string]string, error) {
+func (s *Service) settingsOfFollower(
+	m *metadata.Mirror, stored map[string]string, isDone bool,
+) (map[string]string, error) {
 	if isDone {
 		return kraft.WithKept(stored, nil, nil), nil
 	}
@@ -126,7 +132,9 @@ func (s *Service) settingsOfFollower(m *metadata.Mirror, stored map[string]strin
 }
 
 // finishReversal handles a mirror that has its new source. It adds the target if an earlier request has left that out.
-func (s *Service) finishReversal(ctx context.Context, who messages.Requester, req messages.TargetRequest, m *metadata.Mirror) (report messages.TargetReport, err error) {
+func (s *Service) finishReversal(
+	ctx context.Context, who messages.Requester, req messages.TargetRequest, m *metadata.Mirror,
+) (report messages.TargetReport, err error) {
 	switch t := s.node.Store.Image().Target(req.Mirror); {
 	case m == nil:
 		err = fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
@@ -135,7 +143,8 @@ func (s *Service) finishReversal(ctx context.Context, who messages.Requester, re
 	case req.Reverse.NoTarget:
 		report.Mirror = req.Mirror
 	case len(req.Config) == 0:
-		err = fmt.Errorf("%w: mirror %s has been reversed without a target; name one with --target or --target-config", messages.ErrInvalidRequest, req.Mirror)
+		err = fmt.Errorf("%w: mirror %s has been reversed without a target; name one with --target or --target-config",
+			messages.ErrInvalidRequest, req.Mirror)
 	default:
 		report, err = s.add(ctx, who, req)
 	}
@@ -146,7 +155,9 @@ func (s *Service) finishReversal(ctx context.Context, who messages.Requester, re
 }
 
 // newReversal chooses the settings for the new source. The caller must close r.source unless there is an error.
-func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, stored map[string]string) (*reversal, error) {
+func (s *Service) newReversal(
+	ctx context.Context, req messages.TargetRequest, stored map[string]string,
+) (*reversal, error) {
 	image := s.node.Store.Image()
 	r := &reversal{
 		node: s.node, mirrors: s.config.Mirrors, mirror: image.Mirror(req.Mirror), former: image.Target(req.Mirror),
@@ -160,18 +171,26 @@ func (s *Service) newReversal(ctx context.Context, req messages.TargetRequest, s
 		return nil, err
 	}
 	r.keptSource = connectionOf(configs)
-	r.cmd = messages.ReverseMirror{Mirror: req.Mirror, TargetID: r.former.ID, Exclude: req.Reverse.Exclude, SourceIDs: map[string]messages.TopicID{}}
+	r.cmd = messages.ReverseMirror{
+		Mirror:    req.Mirror,
+		TargetID:  r.former.ID,
+		Exclude:   req.Reverse.Exclude,
+		SourceIDs: map[string]messages.TopicID{},
+	}
 	earlier := &metadata.Mirror{Configs: kraft.Kept(stored, kraft.KeptSource)}
 	switch {
 	case len(req.Reverse.SourceConfig) > 0:
 		r.cmd.Source = connectionOf(req.Reverse.SourceConfig)
-	case earlier.SharesSourceWith(&metadata.Mirror{Configs: map[string]string{config.BootstrapServers: r.former.Address}}):
+	case earlier.SharesSourceWith(&metadata.Mirror{
+		Configs: map[string]string{config.BootstrapServers: r.former.Address},
+	}):
 		r.cmd.Source = earlier.Configs
 	default:
 		r.cmd.Source = connectionOf(r.keptTarget)
 	}
 	if r.Source = r.cmd.Source[config.BootstrapServers]; r.Source == "" {
-		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --mirror-config, including %s", messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
+		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --mirror-config, including %s",
+			messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
 	}
 	r.dedicated = dedicatedClusters(stored, r.former)
 	r.survey = s.node.NewSurvey(plan.Reverse, req.Mirror)
@@ -207,7 +226,8 @@ func (r *reversal) check(ctx context.Context, proceeds bool) {
 	}
 	if err := r.readSource(ctx, topics); err != nil {
 		r.topics = nil
-		r.fail("the new source %s cannot be read; repair it, or give other settings with --mirror-config: %s", r.Source, err)
+		r.fail("the new source %s cannot be read; repair it, or give other settings with --mirror-config: %s",
+			r.Source, err)
 	}
 }
 
@@ -307,7 +327,9 @@ func (r *reversal) findDeleted(ctx context.Context, topics []*metadata.Topic) er
 }
 
 // reversed returns a topic as the mirror will have it.
-func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, configs fetch.TopicConfigs) *metadata.Topic {
+func (r *reversal) reversed(
+	local *metadata.Topic, there fetch.SourceTopic, configs fetch.TopicConfigs,
+) *metadata.Topic {
 	t := *local
 	t.Start = r.former.StartAfterReversal(local, there.ID, r.cmd.Handovers[local.Name])
 	t.Partitions = make([]metadata.Partition, len(there.Partitions))
@@ -327,7 +349,9 @@ func (r *reversal) reversed(local *metadata.Topic, there fetch.SourceTopic, conf
 
 func (r *reversal) readGrants(ctx context.Context) (err error) {
 	r.grants = copiedGrants(r.node.Store.Image(), r.mirror.Name) // group configs cannot be listed
-	maps.DeleteFunc(r.grants.Settings, func(s messages.Setting, _ messages.SettingValue) bool { return s.Kind == messages.SettingQuota })
+	maps.DeleteFunc(r.grants.Settings, func(s messages.Setting, _ messages.SettingValue) bool {
+		return s.Kind == messages.SettingQuota
+	})
 	if !r.node.HasAuthorizer() {
 		return nil
 	}
@@ -381,8 +405,14 @@ func (r *reversal) command(next messages.StartTarget) messages.Command {
 }
 
 // withoutTarget handles a reversal that leaves this cluster as the standby, or whose target cannot be checked.
-func (r *reversal) withoutTarget(ctx context.Context, who messages.Requester, req messages.TargetRequest) (messages.TargetReport, error) {
-	report := messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode, Reversal: &r.ReversalReport}
+func (r *reversal) withoutTarget(
+	ctx context.Context, who messages.Requester, req messages.TargetRequest,
+) (messages.TargetReport, error) {
+	report := messages.TargetReport{
+		Target:   messages.Target{Mirror: req.Mirror},
+		Node:     messages.NoNode,
+		Reversal: &r.ReversalReport,
+	}
 	report.Verdict, report.Notes = plan.Report(r.survey)
 	if !mayProceed(req, report.Verdict) {
 		return report, nil

@@ -105,7 +105,8 @@ func (s *Service) findUnlocked(ctx context.Context, t *metadata.Target, names []
 	}
 	return slices.DeleteFunc(names, func(name string) bool {
 		isSameTopic := found.Topics[name].ID == t.Named(name).TargetID
-		return !isSameTopic || configs[name].Err != nil || messages.IsWriteLock(configs[name].Overrides[messages.LockSize])
+		return !isSameTopic || configs[name].Err != nil ||
+			messages.IsWriteLock(configs[name].Overrides[messages.LockSize])
 	}), nil
 }
 
@@ -157,7 +158,9 @@ func topicsNamed(image *metadata.Image, names []string) (topics []*metadata.Topi
 
 // finishPromotion removes the target and stops its promoted topics, which stay read-only here. It returns once both
 // have finished, and can be repeated.
-func (s *Service) finishPromotion(ctx context.Context, who messages.Requester, t *metadata.Target, topics []string) error {
+func (s *Service) finishPromotion(
+	ctx context.Context, who messages.Requester, t *metadata.Target, topics []string,
+) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, cleanupTimeout, messages.ErrTimedOut)
 	defer cancel()
 	if t.Feeds() {
@@ -175,7 +178,8 @@ func (s *Service) finishPromotion(ctx context.Context, who messages.Requester, t
 	}
 	for s.node.Store.Image().Target(t.Mirror).Runs() || len(findStopping(ctx, s.node, topics)) > 0 {
 		if s.node.Clock.Sleep(ctx, superviseInterval) != nil {
-			return fmt.Errorf("%w: the cleanup after the promotion continues; see kagami target status", context.Cause(ctx))
+			return fmt.Errorf("%w: the cleanup after the promotion continues; see kagami target status",
+				context.Cause(ctx))
 		}
 	}
 	return nil

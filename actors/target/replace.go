@@ -22,7 +22,9 @@ func (r *run) saveTopics(ctx context.Context, a *feed.SaveTopics) {
 	}
 	before := readRanges()
 	errs := make([]error, len(a.Leaders))
-	parallel.For(len(a.Leaders), parallelAdoptions, func(i int) { errs[i] = r.savePartition(ctx, before[a.Leaders[i]]) })
+	parallel.For(len(a.Leaders), parallelAdoptions, func(i int) {
+		errs[i] = r.savePartition(ctx, before[a.Leaders[i]])
+	})
 	after := readRanges()
 	for i, leader := range a.Leaders {
 		a.Fail(leader.Topic, cmp.Or(errs[i], after[leader].Err))
@@ -43,7 +45,8 @@ func (r *run) savePartition(ctx context.Context, host kraft.Range) error {
 	return r.node.SaveTail(ctx, guest.Tail{
 		Client: r.conn.Settings.Brokers, Host: host.Replica, HostStart: host.Start, From: host.Start, To: host.End,
 		LocalStart: local.Start, LocalEnd: local.End,
-		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal, Cluster: r.first.ClusterID, Namesake: true,
+		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal,
+		Cluster: r.first.ClusterID, Namesake: true,
 		Detail: fmt.Sprintf("cluster %s had these records in a topic that was replaced", r.first.ClusterID),
 	})
 }

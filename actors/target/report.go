@@ -47,7 +47,12 @@ func (s *Service) localNews(_ context.Context, id string) (news, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := news{ID: r.first.ID, Status: r.seen.addTo(r.status, r.stored()), Resurveyed: r.seen.resurveyed, Doubt: r.seen.doubt}
+	n := news{
+		ID:         r.first.ID,
+		Status:     r.seen.addTo(r.status, r.stored()),
+		Resurveyed: r.seen.resurveyed,
+		Doubt:      r.seen.doubt,
+	}
 	if r.first.Return != nil {
 		n.Findings = slices.Concat(n.Findings, r.seen.compared.findings)
 		n.Undecided = len(r.seen.compared.undecided)
@@ -145,7 +150,8 @@ func (ts *Targets) Standby(image *metadata.Image, mirror string) (standby *prote
 // transaction markers from there on must be kept, or the target would never apply them.
 func (ts *Targets) Lacks(image *metadata.Image, tp messages.TopicPartition) int64 {
 	t := image.Topic(tp.Topic)
-	if t == nil || !t.Fed || !image.Target(t.Mirror).Feeds() || image.Target(t.Mirror).Topic(t).Stage != messages.TargetFed {
+	if t == nil || !t.Fed || !image.Target(t.Mirror).Feeds() ||
+		image.Target(t.Mirror).Topic(t).Stage != messages.TargetFed {
 		return math.MaxInt64
 	}
 	return ts.heardOf(image.Target(t.Mirror), time.Time{}).committed(tp)
@@ -170,7 +176,9 @@ func (ts *Targets) RetainFrom(image *metadata.Image, tp messages.TopicPartition,
 
 // Copy returns how much of a partition of t the mirror's target has. It returns false if the topic's applications would
 // start on this cluster instead. ageMax is the largest window that counts as protected.
-func (ts *Targets) Copy(image *metadata.Image, t *metadata.Topic, partition int32, now time.Time, ageMax time.Duration) (protection.Copy, bool) {
+func (ts *Targets) Copy(
+	image *metadata.Image, t *metadata.Topic, partition int32, now time.Time, ageMax time.Duration,
+) (protection.Copy, bool) {
 	target := image.Target(t.Mirror)
 	if !target.Feeds() || !t.IsMirrored() {
 		return protection.Copy{}, false
@@ -210,14 +218,22 @@ func (h *heard) findings(now time.Time, ageMax time.Duration) []protection.Findi
 
 // AddToReport adds a mirror's target, if it has one, to the report of its coordinator. A target that is more
 // than ageMax behind this cluster is a risk.
-func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirror string, now time.Time, ageMax time.Duration) {
+func (ts *Targets) AddToReport(
+	r *protection.Report, image *metadata.Image, mirror string, now time.Time, ageMax time.Duration,
+) {
 	ts.addReturn(r, image, mirror, now)
 	t := image.Target(mirror)
 	if t == nil {
 		return
 	}
 	h := ts.heardOf(t, now)
-	r.Target = &protection.Target{Address: t.Address, ClusterID: t.ClusterID, Phase: t.Phase, Problem: h.Problem, Stuck: h.Stuck}
+	r.Target = &protection.Target{
+		Address:   t.Address,
+		ClusterID: t.ClusterID,
+		Phase:     t.Phase,
+		Problem:   h.Problem,
+		Stuck:     h.Stuck,
+	}
 	if down := ts.down.Load(); down != nil && !t.Runs() {
 		r.TargetDown = (*down)[t.ID]
 	}
@@ -251,11 +267,16 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool {
 			return f.Kind.Check() == protection.CheckUsers && f.Kind != protection.KindTargetUsers // that is a return's
 		})
-		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted && len(r.Target.Adopting) == 0 {
-			r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindTarget, Text: "a failover or switchover makes the topics writable on the target " + t.Address})
+		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted &&
+			len(r.Target.Adopting) == 0 {
+			r.Findings = append(r.Findings, protection.Finding{
+				Kind: protection.KindTarget,
+				Text: "a failover or switchover makes the topics writable on the target " + t.Address,
+			})
 		}
 		if !h.Checked {
-			r.Pending = append(r.Pending, protection.CheckRecords, protection.CheckOffsets, protection.CheckUsers, protection.CheckACLs)
+			r.Pending = append(r.Pending, protection.CheckRecords, protection.CheckOffsets, protection.CheckUsers,
+				protection.CheckACLs)
 		}
 		for _, f := range h.findings(now, ageMax) {
 			f.Topics = slices.Clone(f.Topics)
@@ -267,14 +288,22 @@ func (ts *Targets) AddToReport(r *protection.Report, image *metadata.Image, mirr
 
 // describeStages returns the findings about the topics that have left the feed, or are leaving it.
 func describeStages(image *metadata.Image, t *metadata.Target, problem string) []protection.Finding {
-	pending := protection.Finding{Kind: protection.KindTargetPending, Risk: true, Text: "stopped here, and not writable on the target " + t.Address + " yet"}
+	pending := protection.Finding{
+		Kind: protection.KindTargetPending,
+		Risk: true,
+		Text: "stopped here, and not writable on the target " + t.Address + " yet",
+	}
 	if problem != "" {
 		pending.Text += ": " + problem
 	}
 	if t.Phase.Ended() {
-		pending.Text = "the target was removed during the handover, so neither cluster may be taking writes; unlock each topic there with kagami target promote"
+		pending.Text = "the target was removed during the handover, so neither cluster may be taking writes; " +
+			"unlock each topic there with kagami target promote"
 	}
-	moved := protection.Finding{Kind: protection.KindTargetMoved, Text: "writable on the target " + t.Address + ", and read-only here"}
+	moved := protection.Finding{
+		Kind: protection.KindTargetMoved,
+		Text: "writable on the target " + t.Address + ", and read-only here",
+	}
 	promoted := protection.Finding{
 		Kind: protection.KindTargetPromoted, Risk: true,
 		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, " +
@@ -283,8 +312,15 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	if t.Phase.Ended() {
 		promoted.Text = "unlocked on the target without this cluster, so a failover leaves each topic read-only here"
 	}
-	split := protection.Finding{Kind: protection.KindTargetSplit, Risk: true, Text: "both this cluster and the target " + t.Address + " accept writes, and neither gets those of the other"}
-	leftOut := protection.Finding{Kind: protection.KindTargetLeftOut, Text: "writable on this cluster, and not on the target"}
+	split := protection.Finding{
+		Kind: protection.KindTargetSplit,
+		Risk: true,
+		Text: "both this cluster and the target " + t.Address + " accept writes, and neither gets those of the other",
+	}
+	leftOut := protection.Finding{
+		Kind: protection.KindTargetLeftOut,
+		Text: "writable on this cluster, and not on the target",
+	}
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
 		var f *protection.Finding
 		switch p := locate.Topic(image, t.Mirror, local, 0); {
@@ -306,11 +342,13 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	if !t.Feeds() && len(moved.Topics) == 0 { // the target no longer matters
 		leftOut.Topics = nil
 	}
-	findings := slices.DeleteFunc([]protection.Finding{split, promoted, pending, moved, leftOut}, func(f protection.Finding) bool { return len(f.Topics) == 0 })
+	findings := slices.DeleteFunc([]protection.Finding{split, promoted, pending, moved, leftOut},
+		func(f protection.Finding) bool { return len(f.Topics) == 0 })
 	if len(t.SkippedGroups) > 0 && len(moved.Topics) > 0 {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetSkipped, Groups: slices.Clone(t.SkippedGroups), For: slices.Clone(moved.Topics),
-			Text: "members ran on the target before it was writable, or it refused the final offsets, so they may have skipped work or may repeat it; " +
+			Text: "members ran on the target before it was writable, or it refused the final offsets, " +
+				"so they may have skipped work or may repeat it; " +
 				kraft.MembersAdvice,
 		})
 	}

@@ -34,13 +34,19 @@ func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := messages.Target{Mirror: "m", ID: "1", Phase: row.phase, Topics: []messages.TargetTopic{{Name: "t"}}}
 			applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
-				&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
-				metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")), metadata.TargetRecord(h),
+				&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1},
+				metadata.PartitionRecord(id, 0, metadata.Partition{}),
+				metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")),
+				metadata.TargetRecord(h),
 			})
 			require.NoError(t, err)
 			var targets Targets
-			targets.byID.Store(row.heardOf, &heard{news: news{ID: row.heardOf, Status: feed.Status{Topics: map[string]feed.TopicStatus{"t": {Committed: []int64{7}}}}}})
-			disks := func() []disk.Usage { return []disk.Usage{{Size: 10 * reserve, Free: row.free, MirrorReserve: reserve}} }
+			targets.byID.Store(row.heardOf, &heard{news: news{
+				ID: row.heardOf, Status: feed.Status{Topics: map[string]feed.TopicStatus{"t": {Committed: []int64{7}}}},
+			}})
+			disks := func() []disk.Usage {
+				return []disk.Usage{{Size: 10 * reserve, Free: row.free, MirrorReserve: reserve}}
+			}
 
 			require.Equal(t, row.retained, targets.RetainFrom(applied.New, tp, disks))
 			require.Equal(t, row.lacks, targets.Lacks(applied.New, tp), "tombstones are kept even then")
@@ -51,11 +57,13 @@ func TestRecordsAreKeptForATargetUntilADiskIsNearlyFull(t *testing.T) {
 func TestTargetCannotTakeOverBeforeThisClusterHasCaughtUp(t *testing.T) {
 	id := messages.NewTopicID()
 	target := messages.Target{
-		Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Topics: []messages.TargetTopic{{Name: "t", TargetID: id}}, Adopted: []messages.AdoptedTopic{{Name: "t", TargetID: id, Partitions: 1}},
+		Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Topics: []messages.TargetTopic{{Name: "t", TargetID: id}},
+		Adopted: []messages.AdoptedTopic{{Name: "t", TargetID: id, Partitions: 1}},
 	}
 	records := []metadata.Record{
 		&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
-		metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")), metadata.TargetRecord(target),
+		metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m")),
+		metadata.TargetRecord(target),
 	}
 	target.CaughtUp = true
 	records = append(records, metadata.TargetRecord(target))
@@ -64,7 +72,8 @@ func TestTargetCannotTakeOverBeforeThisClusterHasCaughtUp(t *testing.T) {
 		require.NoError(t, err)
 		var r protection.Report
 		new(Targets).AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
-		require.Equal(t, stuck, r.Target.IsStuck() && strings.Contains(r.Target.Obstacle(), "promote --accept-data-loss"))
+		require.Equal(t, stuck, r.Target.IsStuck() &&
+			strings.Contains(r.Target.Obstacle(), "promote --accept-data-loss"))
 	}
 }
 
@@ -123,13 +132,16 @@ func TestRemovedReturnNamesTheTopicsForTheNextOne(t *testing.T) {
 	id := messages.NewTopicID()
 	find := func(stop messages.TopicStop) []protection.Finding {
 		records := []metadata.Record{
-			metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.checks.waived", new("late-topics:waived")),
+			metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.checks.waived",
+				new("late-topics:waived")),
 			&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: 1},
 			metadata.ConfigRecord(messages.ResourceTopic, "t", "mirror.name", new("m.stopped")),
 			metadata.TopicStopRecord(id, stop),
 		}
 		for i, name := range []string{"own", "unselected", "late", "waived"} {
-			records = append(records, &wire.TopicRecord{Name: name, TopicID: messages.NewTopicID(), CreatedAt: int64(2 + i)})
+			records = append(records, &wire.TopicRecord{
+				Name: name, TopicID: messages.NewTopicID(), CreatedAt: int64(2 + i),
+			})
 		}
 		applied, err := metadata.EmptyImage().Apply(0, append(records, metadata.TargetRecord(messages.Target{
 			Mirror: "m", ID: "1", Phase: messages.TargetRemoved, Return: &messages.Return{PlannedAt: 3},

@@ -108,13 +108,17 @@ func (r *run) inspect(ctx context.Context, a *feed.Inspect) error {
 
 func (r *run) settleLogs(ctx context.Context, a *feed.SettleLogs) error {
 	if len(a.Abort) > 0 {
-		if _, err := guest.OnCoordinators(ctx, r.node, abortTxnsCall, messages.TransactionStateTopic, a.Abort); err != nil {
+		if _, err := guest.OnCoordinators(ctx, r.node, abortTxnsCall, messages.TransactionStateTopic,
+			a.Abort); err != nil {
 			return err
 		}
 	}
 	requests := make([]settleRequest, len(a.Partitions))
 	for i, tp := range a.Partitions {
-		requests[i] = settleRequest{PartitionRequest: guest.PartitionRequest{TopicPartition: tp}, End: messages.NoOffset}
+		requests[i] = settleRequest{
+			PartitionRequest: guest.PartitionRequest{TopicPartition: tp},
+			End:              messages.NoOffset,
+		}
 		if a.Earlier != nil {
 			requests[i].End = a.Earlier[tp]
 		}
@@ -154,7 +158,8 @@ func settle(ctx context.Context, r *replica.Replica, _ *kraft.Cluster, req settl
 	}
 	state.End = r.Log().End()
 	if req.End > state.End {
-		return state, fmt.Errorf("%s has lost records on this cluster since it was copied; remove the return", req.TopicPartition)
+		return state, fmt.Errorf("%s has lost records on this cluster since it was copied; remove the return",
+			req.TopicPartition)
 	}
 	// Only transaction markers may follow req.End. They end transactions whose records this partition
 	// has rejected.
@@ -165,7 +170,8 @@ func settle(ctx context.Context, r *replica.Replica, _ *kraft.Cluster, req settl
 			return state, err
 		}
 		if !h.IsControl() {
-			return state, fmt.Errorf("%s accepted records on this cluster after its write fence was removed; remove the return", req.TopicPartition)
+			return state, fmt.Errorf("%s accepted records on this cluster after its write fence was removed; "+
+				"remove the return", req.TopicPartition)
 		}
 		offset = h.LastOffset() + 1
 	}
@@ -181,7 +187,11 @@ func (s *Service) abortTransactions(ctx context.Context, producers []int64) (str
 		if t.Status == txns.Ongoing && slices.Contains(producers, t.ProducerID) {
 			// Ignore the response, which is CONCURRENT_TRANSACTIONS until the markers are written. The
 			// caller polls the partitions until their transactions have ended.
-			s.config.Transactions.Handle(ctx, txns.Init{Txn: txns.Txn(t.ID), TimeoutMillis: 1000, Producer: txns.None()})
+			s.config.Transactions.Handle(ctx, txns.Init{
+				Txn:           txns.Txn(t.ID),
+				TimeoutMillis: 1000,
+				Producer:      txns.None(),
+			})
 		}
 	}
 	return struct{}{}, err

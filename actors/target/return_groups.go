@@ -79,7 +79,8 @@ func (r *run) planGroups(
 	}
 	commits, kept := both.Merge(partitions)
 	if active := activeNames(commits); len(active) > 0 {
-		return nil, nil, fmt.Errorf("stop the consumers of these groups on the target, so that their offsets can be replaced: %s", messages.ShortList(active))
+		return nil, nil, fmt.Errorf("stop the consumers of these groups on the target, so that their offsets can be "+
+			"replaced: %s", messages.ShortList(active))
 	}
 	pending, err := r.conn.Cluster.PendingGroups(ctx, commits)
 	if err != nil {
@@ -89,7 +90,8 @@ func (r *run) planGroups(
 		return nil, nil, errors.New(plan.DescribePending(pending))
 	}
 	if active := activeNames(both.Local); len(active) > 0 {
-		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they have consumed since: "+messages.ShortList(active))
+		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they "+
+			"have consumed since: "+messages.ShortList(active))
 	}
 	if len(kept) > 0 {
 		notes = append(notes, plan.DescribeOwnOffsets(kept))

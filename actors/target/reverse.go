@@ -102,7 +102,11 @@ func (s *Service) reverseAs(
 	back := c.image.Return(req.Mirror)
 	kind := c.kind
 	topics := c.topics
-	summary := messages.ReversalReport{Kind: kind, Source: m.Configs[config.BootstrapServers], Topics: guest.Names(topics)}
+	summary := messages.ReversalReport{
+		Kind:   kind,
+		Source: m.Configs[config.BootstrapServers],
+		Topics: guest.Names(topics),
+	}
 	report = messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode}
 	switch {
 	case kind == messages.ReversalSwap:
@@ -113,9 +117,14 @@ func (s *Service) reverseAs(
 		}
 		return report, err
 	case kind == messages.ReversalReturn && namesSource(m, req.Config) && s.isSourceKagami(ctx, m):
-		summary = messages.ReversalReport{Kind: messages.ReversalFailback, Follower: summary.Source, Topics: summary.Topics}
+		summary = messages.ReversalReport{
+			Kind:     messages.ReversalFailback,
+			Follower: summary.Source,
+			Topics:   summary.Topics,
+		}
 	case kind == messages.ReversalReturn && req.Reverse.NoTarget:
-		err = fmt.Errorf("%w: --no-target applies only to topics that have moved to a target", messages.ErrInvalidRequest)
+		err = fmt.Errorf("%w: --no-target applies only to topics that have moved to a target",
+			messages.ErrInvalidRequest)
 	case kind == messages.ReversalReturn:
 		return s.startReturn(ctx, who, req, topics)
 	case kind == messages.ReversalMirror:

@@ -70,7 +70,8 @@ type observations struct {
 	resurveyRequests, resurveyed int
 }
 
-// start connects to the target and runs the feed until r.stop is called. It sets r.broken instead if the settings are unusable.
+// start connects to the target and runs the feed until r.stop is called. It sets r.broken instead if the settings are
+// unusable.
 func (r *run) start(ctx context.Context, system *actors.System, workers ...func(context.Context)) {
 	t := r.first
 	r.started = r.node.Clock.Now()
@@ -79,10 +80,12 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 		r.log.Error("cannot feed the target", zap.Error(r.broken))
 		return
 	}
-	r.log.Info("running the guest on this node", zap.String("target", t.Address), zap.Int32("guest_broker_id", t.Guest.BrokerID))
+	r.log.Info("running the guest on this node", zap.String("target", t.Address),
+		zap.Int32("guest_broker_id", t.Guest.BrokerID))
 	r.view = kraft.NewClusterMetadata(r.conn.Controller, r.node.Clock, t.ClusterID)
 	r.broker = r.node.NewBroker(guest.BrokerConfig{
-		Identity: t.Guest, ClusterID: t.ClusterID, Directory: t.ID, Connection: r.conn, View: r.view, Partitions: r, MayRegister: r.mayRegister, Log: r.log,
+		Identity: t.Guest, ClusterID: t.ClusterID, Directory: t.ID, Connection: r.conn, View: r.view, Partitions: r,
+		MayRegister: r.mayRegister, Log: r.log,
 	})
 	ctx, cancel := context.WithCancel(ctx)
 	r.workers.Go(func() { r.view.Follow(ctx, func() {}) })
@@ -180,7 +183,8 @@ func (a *feedActor) decide(c actor.Context) {
 	if d.Serves {
 		r.broker.Notify()
 	}
-	if f, stalled := protection.Find(d.Status.Findings, protection.KindTargetStalled); stalled && !slices.ContainsFunc(before.Findings, func(old protection.Finding) bool { return old.Kind == f.Kind }) {
+	if f, stalled := protection.Find(d.Status.Findings, protection.KindTargetStalled); stalled &&
+		!slices.ContainsFunc(before.Findings, func(old protection.Finding) bool { return old.Kind == f.Kind }) {
 		r.log.Warn("the target is not being fed", zap.Stringer("reason", f))
 	}
 	root := c.ActorSystem().Root
@@ -207,7 +211,8 @@ func (r *run) input() feed.Input {
 	image := r.node.Store.Image()
 	state := r.broker.State()
 	in := feed.Input{Now: r.node.Clock.Now(), Stored: r.job.Stored(image), Guest: feed.Guest{
-		Running: state.Running, Address: state.Address, Registration: state.Registration, RemovedAt: state.RemovedAt, Problem: state.Problem, Rejection: state.Rejection,
+		Running: state.Running, Address: state.Address, Registration: state.Registration, RemovedAt: state.RemovedAt,
+		Problem: state.Problem, Rejection: state.Rejection,
 	}}
 	in.Topics, in.Unready = r.job.Topics(image)
 	in.View, in.ViewAt = r.view.Snapshot()
@@ -220,14 +225,25 @@ func (r *run) input() feed.Input {
 	return in
 }
 
-func (s *Service) describeLog(_ context.Context, r *replica.Replica, _ *kraft.Cluster, req guest.PartitionRequest) (feed.LocalLog, error) {
-	completeAt := s.config.Mirrors.CompleteAt(req.TopicPartition) // read before the log end, so that the log has everything up to this time
+func (s *Service) describeLog(
+	_ context.Context, r *replica.Replica, _ *kraft.Cluster, req guest.PartitionRequest,
+) (feed.LocalLog, error) {
+	// Read before the log end, so that the log has everything up to this time.
+	completeAt := s.config.Mirrors.CompleteAt(req.TopicPartition)
 	state := r.State()
-	return feed.LocalLog{Start: s.config.Mirrors.LogStart(req.TopicPartition, state), End: state.End, Generation: state.Generation, Writable: !state.ReadOnly, CompleteAt: completeAt}, nil
+	return feed.LocalLog{
+		Start:      s.config.Mirrors.LogStart(req.TopicPartition, state),
+		End:        state.End,
+		Generation: state.Generation,
+		Writable:   !state.ReadOnly,
+		CompleteAt: completeAt,
+	}, nil
 }
 
 // ReadLogs asks the leaders of partitions on this cluster, and returns the results in order.
-func ReadLogs(ctx context.Context, node *guest.Service, partitions []messages.TopicPartition) []guest.Result[feed.LocalLog] {
+func ReadLogs(
+	ctx context.Context, node *guest.Service, partitions []messages.TopicPartition,
+) []guest.Result[feed.LocalLog] {
 	requests := make([]guest.PartitionRequest, len(partitions))
 	for i, tp := range partitions {
 		requests[i].TopicPartition = tp

@@ -37,8 +37,9 @@ func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.Fo
 	invariant.Reached("target.serve.before")
 	// A follower rejects an append that is larger than a segment.
 	c, err := readCopy(ctx, r.node, resp.Read.Stored, guest.ReadRequest{
-		Offset: resp.Read.Offset, End: resp.Read.End, MaxBytes: min(req.MaxBytes, guest.SegmentBytesMin), AtLeastOne: req.AtLeastOne,
-		Reader: resp.Read.Stored.Reader, Generation: &resp.Read.Generation,
+		Offset: resp.Read.Offset, End: resp.Read.End, MaxBytes: min(req.MaxBytes, guest.SegmentBytesMin),
+		AtLeastOne: req.AtLeastOne,
+		Reader:     resp.Read.Stored.Reader, Generation: &resp.Read.Generation,
 	})
 	r.mu.Lock()
 	current := r.feed.Served(resp.Read, c.last, err)
@@ -62,7 +63,9 @@ type copied struct {
 }
 
 // readCopy reads a local partition. The caller must release the result unless there is an error.
-func readCopy(ctx context.Context, node *guest.Service, p messages.TargetPartition, req guest.ReadRequest) (c copied, err error) {
+func readCopy(
+	ctx context.Context, node *guest.Service, p messages.TargetPartition, req guest.ReadRequest,
+) (c copied, err error) {
 	req.TopicPartition = p.TopicPartition()
 	if c.batches, c.release, err = node.Read(ctx, req); err == nil {
 		if c.batches, c.last, err = feed.Rewrite(p, c.batches); err != nil {

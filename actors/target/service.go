@@ -56,7 +56,9 @@ type Mirrors struct {
 	// LogStart returns the offset from which a target gets a log that this node leads.
 	LogStart func(messages.TopicPartition, persistence.ReplicaState) int64
 	// CopiedEnds returns where the mirrored records of a mirror's stopped topics end, by topic and partition.
-	CopiedEnds func(ctx context.Context, mirror string, topics []*metadata.Topic) (map[string][]messages.CopiedEnd, error)
+	CopiedEnds func(
+		ctx context.Context, mirror string, topics []*metadata.Topic,
+	) (map[string][]messages.CopiedEnd, error)
 	// LastEpochs returns this cluster's last mirror epochs of a stopped topic.
 	LastEpochs func(context.Context, *metadata.Topic) (messages.Epochs, error)
 	// OffsetsAt returns when a mirror that this node coordinates read the group offsets that are in effect, or zero.
@@ -88,13 +90,15 @@ type Service struct {
 // New starts a service, which runs until Close even if ctx is cancelled.
 func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
-	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)), syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
+	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)),
+		syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
 		settleCall.Route(guest.AsLeader(s.node, settle)), sourceKindCall.Route(s.localSourceKind),
 		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
 		writtenCall.Route(guest.AsLeader(s.node, isWritten)),
 		hostStartsCall.Route(s.localHostStarts), resurveyCall.Route(s.requestSurvey),
 		planSwitchoverCall.Route(guest.WhenApplied(s.node, s.localSwitchoverPlan)),
-		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport), ownTopicsCall.Route(s.localOwnTopics))
+		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport),
+		ownTopicsCall.Route(s.localOwnTopics))
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +205,9 @@ func (s *Service) runByID(id string) (*run, error) {
 // Handle carries out an operator's request. It returns once the request is stored, and the work continues in the
 // background. Errors wrap messages.ErrUnknownMirror, ErrResourceNotFound if the mirror has no target, ErrInvalidRequest
 // or ErrInvalidConfig.
-func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.TargetRequest) (none messages.TargetReport, _ error) {
+func (s *Service) Handle(
+	ctx context.Context, who messages.Requester, req messages.TargetRequest,
+) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	t := image.Target(req.Mirror)
 	plans := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
@@ -217,7 +223,8 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 	case image.Mirror(req.Mirror) == nil:
 		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	case req.ThrottleBytes < 0 || req.ReplicationFactor < 0:
-		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative", messages.ErrInvalidRequest)
+		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative",
+			messages.ErrInvalidRequest)
 	case plans && len(findBlocked(image, req)) > 0:
 		return s.replaceBlocked(ctx, who, t, req)
 	case req.Action == messages.TargetUndo, req.Action == messages.TargetPlanUndo:
@@ -225,7 +232,10 @@ func (s *Service) Handle(ctx context.Context, who messages.Requester, req messag
 	case plans && req.Reverse != nil:
 		return s.chooseReversal(ctx, who, req)
 	case plans && isReversedSource(image, req):
-		return messages.TargetReport{Reversal: &messages.ReversalReport{Source: req.Config[config.BootstrapServers], Done: true}}, nil
+		return messages.TargetReport{Reversal: &messages.ReversalReport{
+			Source: req.Config[config.BootstrapServers],
+			Done:   true,
+		}}, nil
 	case plans && t.Feeds():
 		return s.replaceSettings(ctx, who, t, req)
 	case plans:
@@ -256,7 +266,8 @@ func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Comman
 	case req.Action == messages.TargetSwitchover && t.IsFenced():
 		return nil, nil //nolint:nilnil // nothing has to change
 	case req.Action == messages.TargetSwitchover && !t.Feeds():
-		return nil, fmt.Errorf("%w: the return was removed; start a new one with kagami reverse", messages.ErrInvalidRequest)
+		return nil, fmt.Errorf("%w: the return was removed; start a new one with kagami reverse",
+			messages.ErrInvalidRequest)
 	case req.Action == messages.TargetSwitchover:
 		change.Return = &messages.ReturnChange{SwitchOver: true, Decisions: req.Decisions}
 	case req.Action == messages.TargetThrottle:
@@ -315,7 +326,8 @@ func (s *Service) reportOf(ctx context.Context, target messages.Target) messages
 func (s *Service) localReport(ctx context.Context, id string) (messages.TargetReport, error) {
 	r, err := s.runByID(id)
 	// The supervisor starts a new target shortly after it is stored.
-	for deadline := s.node.Clock.Now().Add(time.Second); err != nil && s.node.Clock.Now().Before(deadline) && s.node.Clock.Sleep(ctx, decideDelay) == nil; {
+	for deadline := s.node.Clock.Now().Add(time.Second); err != nil && s.node.Clock.Now().Before(deadline) &&
+		s.node.Clock.Sleep(ctx, decideDelay) == nil; {
 		r, err = s.runByID(id)
 	}
 	if err != nil {

@@ -36,7 +36,8 @@ func (ds destinations) checkUnwritten(ctx context.Context, locked bool) error {
 		written, err := d.findWritten(ctx, locked)
 		if len(written) > 0 {
 			return fmt.Errorf("these topics have taken writes since the move, which the source lacks: %s; "+
-				"to keep them, stop the clients of the source and continue with kagami reverse", messages.ShortList(written))
+				"to keep them, stop the clients of the source and continue with kagami reverse",
+				messages.ShortList(written))
 		}
 		if err != nil {
 			return fmt.Errorf("cannot tell whether the topics have taken writes: %w", err)

@@ -27,7 +27,9 @@ type userCheck struct {
 	onSource fetch.Settings // nil until the source has listed them
 }
 
-func (c *userCheck) findings(ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string) []protection.Finding {
+func (c *userCheck) findings(
+	ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string,
+) []protection.Finding {
 	missing, err := c.findMissing(ctx, node, cluster, mirror)
 	if err != nil {
 		return []protection.Finding{describeUncompared(err)}
@@ -43,12 +45,13 @@ func describeMissing(missing []string, origin string) []protection.Finding {
 	return []protection.Finding{{
 		Kind: protection.KindTargetUsers, Risk: true,
 		Text: text + ": " + messages.ListAtMost(missing, usersPerNote), GenericText: text,
-		Fix: "Create them with kafka-configs.sh. If a user is not needed there, add it to the mirror config " + config.MirrorUsersExclude + ".",
+		Fix: "Create them with kafka-configs.sh. If a user is not needed there, add it to the mirror config " +
+			config.MirrorUsersExclude + ".",
 	}}
 }
 
-// describeUncompared returns the finding about a comparison that has failed. If the source does not respond, that is only
-// a note, because the status reports an outage as a risk of its own.
+// describeUncompared returns the finding about a comparison that has failed. If the source does not respond, that is
+// only a note, because the status reports an outage as a risk of its own.
 func describeUncompared(err error) protection.Finding {
 	text := "the SCRAM users of the source and the target cannot be compared: " + err.Error()
 	if fetch.IsTransient(err) || errors.Is(err, messages.ErrTimedOut) { // the target's errors are only text here
@@ -93,7 +96,8 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 	needed := mechanismsByUser{}
 	own := privilegedUsers(settings)
 	for u := range c.onSource {
-		if !slices.Contains(own, u.Name) && !excluded.Match(u.Name) && (len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]) {
+		if !slices.Contains(own, u.Name) && !excluded.Match(u.Name) &&
+			(len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]) {
 			needed[u.Name] = append(needed[u.Name], u.Mechanism)
 		}
 	}
@@ -101,7 +105,9 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 }
 
 // findMissing returns the sorted names of the needed users that have none of their mechanisms on the target.
-func (c *userCheck) findMissing(ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string) (missing []string, _ error) {
+func (c *userCheck) findMissing(
+	ctx context.Context, node *guest.Service, cluster *kraft.Cluster, mirror string,
+) (missing []string, _ error) {
 	needed, err := c.findNeeded(ctx, node, mirror)
 	if err != nil {
 		return nil, err
@@ -133,7 +139,8 @@ func missingOn(ctx context.Context, cluster *kraft.Cluster, needed mechanismsByU
 func (r *run) compareReturningUsers(ctx context.Context) []protection.Finding {
 	image := r.node.Store.Image()
 	configs := config.MirrorValues(cmp.Or(image.Mirror(r.first.Mirror), &metadata.Mirror{}).Configs)
-	excluded, _ := messages.CompilePatterns(configs.List(config.MirrorUsersExclude)) // the controller has validated them
+	// The controller has validated them.
+	excluded, _ := messages.CompilePatterns(configs.List(config.MirrorUsersExclude))
 	superUsers := config.ParseSuperUsers(r.node.NodeSettings().String(config.SuperUsers))
 	isApplication := applicationsOf(r.first.Topics, image.ACLs(), superUsers)
 	own := privilegedUsers(r.conn.Settings)

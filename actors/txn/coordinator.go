@@ -61,7 +61,8 @@ type Counts struct {
 func (co *Coordinator) Counts() Counts {
 	c := &co.counts
 	return Counts{
-		TimedOut: c.timedOut.Load(), Pending: c.pending.Load(), Loads: c.loads.Load(), LoadMillis: c.loadMillis.Load(), LoadMillisMax: c.loadMillisMax.Load(),
+		TimedOut: c.timedOut.Load(), Pending: c.pending.Load(), Loads: c.loads.Load(), LoadMillis: c.loadMillis.Load(),
+		LoadMillisMax: c.loadMillisMax.Load(),
 	}
 }
 
@@ -88,7 +89,8 @@ func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
 	co.ApplySettings(metadata.EmptyImage())
 	co.shards = lifecycle.NewSet(ctx, lifecycle.Config{
-		Topic: messages.TransactionStateTopic, Name: "txns", Kind: "transactions", Node: config.Node, Replica: config.Replica,
+		Topic: messages.TransactionStateTopic, Name: "txns", Kind: "transactions", Node: config.Node,
+		Replica:  config.Replica,
 		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
 	return co
@@ -102,7 +104,10 @@ func (co *Coordinator) Apply(image *metadata.Image) { co.shards.Apply(image, fal
 func (co *Coordinator) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
 	co.current.Store(&txnSettings{
-		Config:   txn.Config{TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)), Expiration: v.Int64(config.TransactionalIDExpiration)},
+		Config: txn.Config{
+			TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)),
+			Expiration: v.Int64(config.TransactionalIDExpiration),
+		},
 		check:    time.Duration(v.Int64(config.TransactionalIDCheck)) * time.Millisecond,
 		bytesMax: v.Int64(config.CoordinatorBytesMax),
 	})

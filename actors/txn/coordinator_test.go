@@ -43,8 +43,12 @@ func newFixture(t *testing.T, log *actortest.StateLog) *fixture {
 	system := actors.NewSystem(zap.NewNop())
 	w.coordinator = New(t.Context(), Config{
 		System: system, Node: 1, Clock: clock.Wall{}, Log: zap.NewNop(), Static: map[string]string{},
-		Replica:     func(messages.TopicPartition) (lifecycle.Replica, error) { return log, nil },
-		ProducerIDs: func(context.Context) ([]int64, error) { w.mu.Lock(); defer w.mu.Unlock(); return []int64{77}, w.idsErr },
+		Replica: func(messages.TopicPartition) (lifecycle.Replica, error) { return log, nil },
+		ProducerIDs: func(context.Context) ([]int64, error) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			return []int64{77}, w.idsErr
+		},
 		WriteMarkers: func(_ context.Context, node messages.NodeID, markers []txns.Marker) ([]error, error) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
@@ -88,7 +92,9 @@ func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 				leader = 2
 			}
 			if topic == "t" || p == 0 {
-				recs = append(recs, metadata.PartitionRecord(rec.TopicID, p, metadata.Partition{Leader: leader, LeaderEpoch: epoch, Replicas: []messages.NodeID{1, 2}, ISR: []messages.NodeID{1, 2}}))
+				recs = append(recs, metadata.PartitionRecord(rec.TopicID, p, metadata.Partition{
+					Leader: leader, LeaderEpoch: epoch, Replicas: []messages.NodeID{1, 2}, ISR: []messages.NodeID{1, 2},
+				}))
 			}
 		}
 	}
@@ -134,7 +140,10 @@ func (f *fixture) begin() txns.Producer {
 	f.t.Helper()
 	in := f.call(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
 	require.NoError(f.t, in.Err)
-	added := f.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}).(*txns.Added)
+	added := f.call(txns.Add{
+		Txn: "x", Producer: in.Producer, Version: txns.V2,
+		Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}},
+	}).(*txns.Added)
 	require.NoError(f.t, added.Err)
 	return in.Producer
 }
@@ -143,7 +152,8 @@ func (f *fixture) begin() txns.Producer {
 func TestMarkersAreRetried(t *testing.T) {
 	w := newFixture(t, &actortest.StateLog{})
 	w.idsErr = errors.New("no controller")
-	require.ErrorIs(t, w.initError(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}), messages.ErrCoordinatorNotAvailable)
+	require.ErrorIs(t, w.initError(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}),
+		messages.ErrCoordinatorNotAvailable)
 	w.mu.Lock()
 	w.idsErr = nil
 	w.mu.Unlock()
@@ -193,7 +203,9 @@ func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
 	require.Equal(t, int64(2), w.coordinator.Counts().Pending)
 	log.ToggleLeadership(1) // this node loses leadership of the __transaction_state partition
-	testkit.Eventually(t, func() bool { return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0 })
+	testkit.Eventually(t, func() bool {
+		return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0
+	})
 	w.mu.Lock()
 	w.markerErrs = nil
 	w.markers = nil
@@ -202,13 +214,16 @@ func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	log.ToggleLeadership(1)
 	w.awaitStatus(txns.CompleteCommit)
 	w.mu.Lock()
-	require.True(t, slices.ContainsFunc(w.markers, func(m txns.Marker) bool { return m.CoordinatorEpoch == 4 && m.Commit }))
+	require.True(t, slices.ContainsFunc(w.markers, func(m txns.Marker) bool {
+		return m.CoordinatorEpoch == 4 && m.Commit
+	}))
 	w.mu.Unlock()
 	require.Zero(t, w.coordinator.Counts().Pending)
 	require.GreaterOrEqual(t, w.coordinator.Counts().Loads, int64(2))
 
 	log.FailNext(persistence.ErrStorage)
-	in := w.coordinator.Handle(t.Context(), txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
+	in := w.coordinator.Handle(t.Context(),
+		txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
 	require.ErrorIs(t, in.Err, messages.ErrNotCoordinator)
 	require.Equal(t, int16(2), w.begin().Epoch, "the failed append must not consume a producer epoch")
 }
@@ -217,7 +232,9 @@ func TestTxnTimesOut(t *testing.T) {
 	w := newFixture(t, &actortest.StateLog{})
 	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 50, Producer: txns.None()}).(*txns.Initialized)
 	require.NoError(t, in.Err)
-	require.NoError(t, w.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)
+	require.NoError(t, w.call(txns.Add{
+		Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}},
+	}).(*txns.Added).Err)
 	w.awaitStatus(txns.CompleteAbort)
 	require.Equal(t, int64(1), w.coordinator.Counts().TimedOut)
 }

@@ -58,7 +58,12 @@ func (s *txnShard) trackMarkers(list []txn.Marking) []pendingMarker {
 	var marks []pendingMarker
 	for i := range list {
 		for _, p := range list[i].Marker.Partitions {
-			marks = append(marks, pendingMarker{txn: list[i].Txn, number: list[i].Number, marker: &list[i].Marker, partition: p})
+			marks = append(marks, pendingMarker{
+				txn:       list[i].Txn,
+				number:    list[i].Number,
+				marker:    &list[i].Marker,
+				partition: p,
+			})
 		}
 	}
 	s.markers.pending += len(marks)
@@ -94,7 +99,8 @@ func (s *txnShard) routeMarkers(c actor.Context, marks []pendingMarker) {
 		s.scheduleRetry(c)
 	}
 	if len(skipped) > 0 {
-		s.Log.Info("a transaction ended without markers in some partitions, because they were deleted or are now read-only mirror partitions", zap.Int("partitions", len(skipped)))
+		s.Log.Info("a transaction ended without markers in some partitions, because they were deleted or are now "+
+			"read-only mirror partitions", zap.Int("partitions", len(skipped)))
 		s.completeMarkers(skipped)
 	}
 }
@@ -168,10 +174,12 @@ func (s *txnShard) onMarkersWritten(c actor.Context, m markersWritten) {
 		case errors.Is(err, persistence.ErrInvalidProducerEpoch):
 			// The producer has a newer epoch on this partition, so the transaction is no longer open
 			// there and needs no marker.
-			s.Log.Warn("dropping a transaction marker because the producer has a newer epoch", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
+			s.Log.Warn("dropping a transaction marker because the producer has a newer epoch",
+				zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
 			done = append(done, mark)
 		default:
-			s.Log.Debug("retrying a transaction marker", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
+			s.Log.Debug("retrying a transaction marker", zap.String("transactional_id", mark.txn),
+				zap.Stringer("partition", mark.partition), zap.Error(err))
 			q.retries = append(q.retries, mark)
 		}
 	}
@@ -204,7 +212,8 @@ func (s *txnShard) scheduleRetry(c actor.Context) {
 	q.retryScheduled = true
 	q.backoff = min(max(2*q.backoff, markerBackoffMin), markerBackoffMax)
 	if q.backoff == markerBackoffMax {
-		s.Log.Warn("cannot write transaction markers, retrying", zap.Int("partition_count", len(q.retries)), zap.Stringer("first_partition", q.retries[0].partition))
+		s.Log.Warn("cannot write transaction markers, retrying", zap.Int("partition_count", len(q.retries)),
+			zap.Stringer("first_partition", q.retries[0].partition))
 	}
 	s.After(c, q.backoff, retryMarkers{})
 }

@@ -66,7 +66,8 @@ func (s *Service) allocateIDs(ctx context.Context) ([]int64, error) {
 	p := <-s.ids
 	defer func() { s.ids <- p }()
 	if p.next == p.end {
-		out := s.cluster.Submit(ctx, messages.NodeRequester(s.config.Node, "producer-ids"), messages.AllocateProducerIDs{Count: txnIDBlock})
+		out := s.cluster.Submit(ctx, messages.NodeRequester(s.config.Node, "producer-ids"),
+			messages.AllocateProducerIDs{Count: txnIDBlock})
 		if err := out.Failure(); err != nil {
 			return nil, fmt.Errorf("allocate producer ids: %w", err)
 		}
@@ -88,7 +89,8 @@ func (s *Service) allocateIDs(ctx context.Context) ([]int64, error) {
 func (s *Service) Handle(ctx context.Context, req txns.Request) txns.Response {
 	response := s.Coordinator.Handle(ctx, req)
 	end, _ := req.(txns.End)
-	if ended, ok := response.(*txns.Ended); !ok || !end.Commit || !errors.Is(ended.Err, messages.ErrInvalidProducerIDMapping) {
+	if ended, ok := response.(*txns.Ended); !ok || !end.Commit ||
+		!errors.Is(ended.Err, messages.ErrInvalidProducerIDMapping) {
 		return response
 	}
 	confirmed, err := s.cluster.ConfirmCommit(ctx, end)
@@ -120,10 +122,13 @@ func (s *Service) Join(ctx context.Context, req txns.Add) *txns.Added {
 		return &txns.Added{Err: messages.ErrCoordinatorNotAvailable}
 	}
 	res, err := joinTxn.Call(ctx, s.cluster.Bus, leader, &pb.JoinTxn{
-		TransactionalId: req.TransactionalID(), ProducerId: req.Producer.ID, ProducerEpoch: int32(req.Epoch), VerifyOnly: req.VerifyOnly, Partitions: encodePartitions(req.Partitions),
+		TransactionalId: req.TransactionalID(), ProducerId: req.Producer.ID, ProducerEpoch: int32(req.Epoch),
+		VerifyOnly: req.VerifyOnly, Partitions: encodePartitions(req.Partitions),
 	})
 	if err != nil {
-		return &txns.Added{Err: fmt.Errorf("%w: forward to node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err)}
+		return &txns.Added{
+			Err: fmt.Errorf("%w: forward to node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err),
+		}
 	}
 	return &txns.Added{Err: res.GetStatus().Err(), Partitions: convert(res.GetPartitions(), (*pb.Status).Err)}
 }
@@ -138,8 +143,9 @@ func (s *Service) addLocally(ctx context.Context, req txns.Add) *txns.Added {
 
 func (s *Service) serveJoin(ctx context.Context, q *pb.JoinTxn) (*pb.Results, error) {
 	out := s.addLocally(ctx, txns.Add{
-		Txn: txns.Txn(q.GetTransactionalId()), Producer: txns.Producer{ID: q.GetProducerId(), Epoch: int16(q.GetProducerEpoch())},
-		Version: txns.V2, VerifyOnly: q.GetVerifyOnly(), Partitions: decodePartitions(q.GetPartitions()),
+		Txn:      txns.Txn(q.GetTransactionalId()),
+		Producer: txns.Producer{ID: q.GetProducerId(), Epoch: int16(q.GetProducerEpoch())},
+		Version:  txns.V2, VerifyOnly: q.GetVerifyOnly(), Partitions: decodePartitions(q.GetPartitions()),
 	})
 	return &pb.Results{Status: pb.NewStatus(out.Err), Partitions: convert(out.Partitions, pb.NewStatus)}, nil
 }
@@ -150,12 +156,13 @@ func (s *Service) sendMarkers(ctx context.Context, to messages.NodeID, markers [
 	if to == s.config.Node {
 		return s.WriteMarkers(ctx, markers), nil
 	}
-	res, err := writeMarkers.Call(ctx, s.cluster.Bus, to, &pb.TxnMarkers{Markers: convert(markers, func(m txns.Marker) *pb.TxnMarker {
-		return &pb.TxnMarker{
-			ProducerId: m.ID, ProducerEpoch: int32(m.Epoch), Commit: m.Commit, CoordinatorEpoch: m.CoordinatorEpoch,
-			Version: int32(m.Version), Partitions: encodePartitions(m.Partitions),
-		}
-	})})
+	res, err := writeMarkers.Call(ctx, s.cluster.Bus, to,
+		&pb.TxnMarkers{Markers: convert(markers, func(m txns.Marker) *pb.TxnMarker {
+			return &pb.TxnMarker{
+				ProducerId: m.ID, ProducerEpoch: int32(m.Epoch), Commit: m.Commit, CoordinatorEpoch: m.CoordinatorEpoch,
+				Version: int32(m.Version), Partitions: encodePartitions(m.Partitions),
+			}
+		})})
 	if err != nil {
 		return nil, fmt.Errorf("send markers to node %d: %w", to, err)
 	}
@@ -165,8 +172,9 @@ func (s *Service) sendMarkers(ctx context.Context, to messages.NodeID, markers [
 func (s *Service) serveMarkers(ctx context.Context, q *pb.TxnMarkers) (*pb.Results, error) {
 	errs := s.WriteMarkers(ctx, convert(q.GetMarkers(), func(m *pb.TxnMarker) txns.Marker {
 		return txns.Marker{
-			Producer: txns.Producer{ID: m.GetProducerId(), Epoch: int16(m.GetProducerEpoch())}, Commit: m.GetCommit(), CoordinatorEpoch: m.GetCoordinatorEpoch(),
-			Version: txns.Version(m.GetVersion()), Partitions: decodePartitions(m.GetPartitions()),
+			Producer: txns.Producer{ID: m.GetProducerId(), Epoch: int16(m.GetProducerEpoch())}, Commit: m.GetCommit(),
+			CoordinatorEpoch: m.GetCoordinatorEpoch(),
+			Version:          txns.Version(m.GetVersion()), Partitions: decodePartitions(m.GetPartitions()),
 		}
 	}))
 	return &pb.Results{Partitions: convert(errs, pb.NewStatus)}, nil

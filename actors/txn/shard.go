@@ -39,7 +39,8 @@ func (co *Coordinator) newShard(env lifecycle.Env) actor.Actor {
 		Replay: s.replay, Reject: txns.ErrorResponse, Encode: encodeTxnWrites,
 		ExpireInterval: func() time.Duration { return co.settings().check },
 		Memory: &lifecycle.MemoryHooks[txn.Core, txns.Request]{
-			Limit: func() int64 { return co.settings().bytesMax }, Size: (*txn.Core).Bytes, Growth: (*txn.Core).Growth, Evicts: true,
+			Limit: func() int64 { return co.settings().bytesMax }, Size: (*txn.Core).Bytes,
+			Growth: (*txn.Core).Growth, Evicts: true,
 		},
 		Unloaded: func() {
 			co.counts.pending.Add(-int64(s.markers.pending))
@@ -138,7 +139,8 @@ func (s *txnShard) onProducerIDs(c actor.Context, m producerIDs) {
 	s.allocating = false
 	if m.err != nil || len(m.ids) == 0 {
 		s.Log.Warn("cannot allocate producer ids; waiting producers get a retriable error", zap.Error(m.err))
-		s.applyEffects(c, s.Core.NoIDs(s.NowMillis(), fmt.Errorf("%w: cannot allocate a producer id", messages.ErrCoordinatorNotAvailable)))
+		s.applyEffects(c, s.Core.NoIDs(s.NowMillis(),
+			fmt.Errorf("%w: cannot allocate a producer id", messages.ErrCoordinatorNotAvailable)))
 		return
 	}
 	s.applyEffects(c, s.Core.Supply(s.NowMillis(), m.ids...))

@@ -35,7 +35,8 @@ func commandOf(a *messages.AuditEvent) *Command {
 	}
 }
 
-// recoveryOf returns the command behind a state record, or nil. A recovery changes no metadata, so it has no audit event.
+// recoveryOf returns the command behind a state record, or nil. A recovery changes no metadata, so it has no audit
+// event.
 func recoveryOf(e Event) *Command {
 	if !e.By.IsUser() || !strings.HasPrefix(e.Cause, "recover") {
 		return nil

@@ -43,13 +43,14 @@ type Event struct {
 	Topic     string // empty for events about the mirror itself
 	Partition int32  // -1 for events about a topic or the mirror
 
-	From, To        string // old and new state, or old and new leader
-	Cause           string
-	By              messages.Requester  // who wrote the record
-	For             *messages.Requester // sender of the admin request that caused the transition; nil if unknown
-	Attempt         int16               // how many times in a row the partition has failed
-	LastMirrorEpoch int32               // last leader epoch mirrored from the source; NoEpoch unless Kind is KindLastEpoch
-	LeaderEpoch     int32               // the partition's leader epoch, or NoEpoch if unknown
+	From, To string // old and new state, or old and new leader
+	Cause    string
+	By       messages.Requester  // who wrote the record
+	For      *messages.Requester // sender of the admin request that caused the transition; nil if unknown
+	Attempt  int16               // how many times in a row the partition has failed
+	// Last leader epoch mirrored from the source; NoEpoch unless Kind is KindLastEpoch.
+	LastMirrorEpoch int32
+	LeaderEpoch     int32 // the partition's leader epoch, or NoEpoch if unknown
 	Truncation      *Truncation
 	Removed         *messages.RemovedRecords
 	Gap             *Gap
@@ -140,8 +141,10 @@ type eventJSON struct {
 // MarshalJSON encodes the event for --json, omitting fields that do not apply.
 func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
-		Time: FormatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
-		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
+		Time: FormatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From,
+		To: e.To, Cause: e.Cause,
+		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs,
+		Detail: e.Detail, Log: e.Log, Offset: e.Offset,
 		Command: e.Command, Removed: e.Removed,
 	}
 	if e.Partition >= 0 {

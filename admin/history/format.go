@@ -32,7 +32,8 @@ var causeTexts = map[string]string{
 //	TIME  mirror M         configs     bootstrap.servers=... by=...
 func (e Event) Line() string {
 	fields := e.Fields()
-	s := fmt.Sprintf("%s  %-*s  %-*s  %s", FormatTime(e.Millis), subjectWidth, e.Subject(), summaryWidth, e.Summary(), strings.Join(fields, " "))
+	s := fmt.Sprintf("%s  %-*s  %-*s  %s",
+		FormatTime(e.Millis), subjectWidth, e.Subject(), summaryWidth, e.Summary(), strings.Join(fields, " "))
 	return strings.TrimRight(s, " ")
 }
 
@@ -140,7 +141,9 @@ func (e Event) Fields() []string {
 
 func requesterFields(prefix string, by messages.Requester) []string {
 	var out []string
-	for _, f := range [][2]string{{"by", by.Principal}, {"client", by.ClientID}, {"host", by.Host}, {"request", by.RequestID}} {
+	for _, f := range [][2]string{
+		{"by", by.Principal}, {"client", by.ClientID}, {"host", by.Host}, {"request", by.RequestID},
+	} {
 		name := prefix + f[0]
 		if prefix != "" && f[0] == "by" {
 			name = strings.TrimSuffix(prefix, "-")

@@ -92,8 +92,8 @@ func (h *History) AddStateLog(open func() Batches) {
 	h.states.batches = open()
 }
 
-// AddMetadataLog makes the history include the metadata log, which is required. base is the snapshot at which the replay
-// starts, and batches must yield the batches after it. Call it again to continue from another snapshot.
+// AddMetadataLog makes the history include the metadata log, which is required. base is the snapshot at which the
+// replay starts, and batches must yield the batches after it. Call it again to continue from another snapshot.
 //
 // The snapshot must be older than the next read of __mirror_state, or events that were copied in between are missed.
 func (h *History) AddMetadataLog(base *metadata.Image, batches Batches) {

@@ -230,7 +230,8 @@ func (f *folding) describe(e Event) string {
 	name, _ := nameOf(e)
 	isInTitle := name == f.Name || e.Kind == KindPoint || desiredBy[e.Kind] != 0
 	if f.Command != nil {
-		isInTitle = isInTitle || e.Kind == messages.AuditConfigs || e.Kind == obviousChanges[messages.AuditAction(f.Name)]
+		isInTitle = isInTitle || e.Kind == messages.AuditConfigs ||
+			e.Kind == obviousChanges[messages.AuditAction(f.Name)]
 	}
 	if !isInTitle || e.Kind == messages.AuditReturn || e.Kind == messages.AuditTarget {
 		words = append(words, e.Summary())
@@ -292,7 +293,9 @@ func (f *folding) finish() Incident {
 			continue
 		}
 		if line == "" { // these topics are named only if their partitions are not
-			maps.DeleteFunc(f.about[line], func(tp messages.TopicPartition, _ struct{}) bool { return reported[tp.Topic] })
+			maps.DeleteFunc(f.about[line], func(tp messages.TopicPartition, _ struct{}) bool {
+				return reported[tp.Topic]
+			})
 		}
 		if line != "" || len(f.about[line]) > 0 {
 			in.Details = append(in.Details, Detail{f.about[line].String(), cmp.Or(line, f.Name)})

@@ -15,7 +15,8 @@ import (
 type Loss struct {
 	Partitions int   `json:"partitions"`
 	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
-	// Records is the sum of the last known lags, and RolledBack counts the copied records that a rollback made unreadable.
+	// Records is the sum of the last known lags, and RolledBack counts the copied records that a rollback made
+	// unreadable.
 	Records    int64 `json:"records"`
 	RolledBack int64 `json:"rolledBack,omitempty"`
 	// Unbounded counts the partitions that were damaged or never known to be complete. The others have everything
@@ -33,7 +34,13 @@ type Loss struct {
 
 // Add adds a STOPPED partition.
 func (l *Loss) Add(p messages.Progress) {
-	one := Loss{Partitions: 1, StoppedAt: p.StoppedAt, Records: max(0, p.Lag()), RolledBack: max(0, p.RolledBack), PointAt: max(0, p.PointAt)}
+	one := Loss{
+		Partitions: 1,
+		StoppedAt:  p.StoppedAt,
+		Records:    max(0, p.Lag()),
+		RolledBack: max(0, p.RolledBack),
+		PointAt:    max(0, p.PointAt),
+	}
 	if p.PointAt > 0 {
 		one.Consistent = 1
 	} else if p.PointAt < 0 {
@@ -58,7 +65,8 @@ func (l *Loss) Merge(other Loss) {
 	l.Inconsistent = l.Inconsistent + other.Inconsistent
 	l.StoppedAt = max(l.StoppedAt, other.StoppedAt)
 	l.WindowMillis = max(l.WindowMillis, other.WindowMillis)
-	l.CompleteAt, l.PointAt = protection.Earliest(l.CompleteAt, other.CompleteAt), protection.Earliest(l.PointAt, other.PointAt)
+	l.CompleteAt, l.PointAt = protection.Earliest(l.CompleteAt, other.CompleteAt),
+		protection.Earliest(l.PointAt, other.PointAt)
 }
 
 // Describe says what was lost, in one or more sentences without a final period. partitions is how many
@@ -68,21 +76,27 @@ func (l Loss) Describe(partitions int) []string {
 	known := "known to be missing: " + plural.Count(l.Records, "record")
 	switch {
 	case l.Partitions < partitions:
-		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s", partitions-l.Partitions, plural.Count(partitions, "partition"), known))
+		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s",
+			partitions-l.Partitions, plural.Count(partitions, "partition"), known))
 	case l.Unbounded > 0:
-		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s", plural.Count(l.Unbounded, "partition"), known))
+		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s",
+			plural.Count(l.Unbounded, "partition"), known))
 	default:
-		out = append(out, fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)",
-			plural.Count(l.Records, "record"), timefmt.Time(time.UnixMilli(l.CompleteAt)), timefmt.Millis(l.WindowMillis)))
+		out = append(out,
+			fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)",
+				plural.Count(l.Records, "record"), timefmt.Time(time.UnixMilli(l.CompleteAt)),
+				timefmt.Millis(l.WindowMillis)))
 	}
 	if l.Consistent > 0 {
-		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s", plural.Count(l.Consistent, "partition"), timefmt.Time(time.UnixMilli(l.PointAt))))
+		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s",
+			plural.Count(l.Consistent, "partition"), timefmt.Time(time.UnixMilli(l.PointAt))))
 	}
 	if l.RolledBack > 0 {
 		out = append(out, "the rollback moved "+plural.Count(l.RolledBack, "committed record")+" to the quarantine")
 	}
 	if l.Inconsistent > 0 {
-		out = append(out, plural.Count(l.Inconsistent, "partition")+" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")
+		out = append(out, plural.Count(l.Inconsistent, "partition")+
+			" with transactions did NOT reach a consistent point, so exactly-once applications may repeat work")
 	}
 	return out
 }

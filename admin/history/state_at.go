@@ -77,7 +77,8 @@ func (h *History) StateAt(ctx context.Context, millis int64) ([]Row, error) {
 		return nil, fmt.Errorf("%w: the history is complete only from %s, because %s",
 			ErrNoSuchTime, FormatTime(h.replay.completeFrom), compactedText)
 	case h.first > millis:
-		return nil, fmt.Errorf("%w: the history of mirror %s begins at %s", ErrNoSuchTime, h.mirror, FormatTime(h.first))
+		return nil, fmt.Errorf("%w: the history of mirror %s begins at %s",
+			ErrNoSuchTime, h.mirror, FormatTime(h.first))
 	case !existed:
 		return nil, fmt.Errorf("%w: mirror %s did not exist then", ErrNoSuchTime, h.mirror)
 	}
@@ -99,7 +100,12 @@ func (s *stateReplay) rows(topics map[string]messages.Membership) (out []Row) {
 		t := topics[name]
 		for i := range t.Partitions {
 			tp := messages.TopicPartition{Topic: name, Partition: i}
-			r := Row{Topic: name, Partition: i, PartitionState: s.shard.Get(s.mirror, tp, t.CreatedAt), Desired: t.Desired}
+			r := Row{
+				Topic:          name,
+				Partition:      i,
+				PartitionState: s.shard.Get(s.mirror, tp, t.CreatedAt),
+				Desired:        t.Desired,
+			}
 			if r.State != messages.StateUnknown {
 				r.Since = s.since[tp]
 			}

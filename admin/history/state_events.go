@@ -142,9 +142,12 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	if now.State == messages.StateFailed || now.Error != before.Error {
 		e.Error = now.Error
 	}
-	if truncated := now.TruncatedRecords > 0 || now.TruncatedFrom != messages.NoOffset; truncated && (now.TruncatedRecords != before.TruncatedRecords || now.TruncatedFrom != before.TruncatedFrom || now.TruncatedTo != before.TruncatedTo) {
+	if truncated := now.TruncatedRecords > 0 || now.TruncatedFrom != messages.NoOffset; truncated &&
+		(now.TruncatedRecords != before.TruncatedRecords || now.TruncatedFrom != before.TruncatedFrom ||
+			now.TruncatedTo != before.TruncatedTo) {
 		e.Truncation = &Truncation{
-			Records: now.TruncatedRecords - before.TruncatedRecords, Bytes: now.TruncatedBytes - before.TruncatedBytes, From: now.TruncatedFrom, To: now.TruncatedTo,
+			Records: now.TruncatedRecords - before.TruncatedRecords, Bytes: now.TruncatedBytes - before.TruncatedBytes,
+			From: now.TruncatedFrom, To: now.TruncatedTo,
 			TotalRecords: now.TruncatedRecords, TotalBytes: now.TruncatedBytes,
 		}
 	}

@@ -78,7 +78,8 @@ func (t *timeline) add(e Event) {
 		t.batch = append(t.batch, e)
 	case e.Partition >= 0:
 		t.addPartitionEvent(e)
-	case e.Kind == KindPoint && t.request != nil && t.request.desired == messages.DesiredStopped && e.Millis-t.request.end <= relatedMillis:
+	case e.Kind == KindPoint && t.request != nil && t.request.desired == messages.DesiredStopped &&
+		e.Millis-t.request.end <= relatedMillis:
 		t.put(t.request, e, true)
 	default:
 		t.put(t.incidentFor(e), e, false)
@@ -105,7 +106,8 @@ func (t *timeline) put(f *folding, e Event, aftereffect bool) {
 
 // leadingKinds are the events that name a batch of several kinds, by priority.
 var leadingKinds = []Kind{
-	KindCommand, messages.AuditCreated, messages.AuditDeleted, messages.AuditStop, messages.AuditStart, messages.AuditPause,
+	KindCommand, messages.AuditCreated, messages.AuditDeleted, messages.AuditStop, messages.AuditStart,
+	messages.AuditPause,
 	messages.AuditResume, messages.AuditRetired, messages.AuditTopicDeleted, messages.AuditReturn, messages.AuditTarget,
 }
 
@@ -240,7 +242,8 @@ func (t *timeline) addPartitionEvent(e Event) {
 	switch kind, f := requestBehind(e), t.byTopic[e.Topic]; {
 	case e.Command != nil:
 		m = membership{incident: t.commandFor(e)}
-		if stop := t.byRequest[topicRequest{e.Topic, messages.DesiredStopped}]; stop != nil && kind == messages.AuditStop {
+		if stop := t.byRequest[topicRequest{e.Topic, messages.DesiredStopped}]; stop != nil &&
+			kind == messages.AuditStop {
 			t.put(m.incident, e, false) // the rest belongs to the stop that it retries
 			return
 		}
@@ -269,7 +272,10 @@ func (t *timeline) addPartitionEvent(e Event) {
 			m.settledAt = 0
 		}
 	}
-	lasting := []string{messages.StateMirroring.String(), messages.StatePaused.String(), messages.StateStopped.String(), messages.StateUnknown.String()}
+	lasting := []string{
+		messages.StateMirroring.String(), messages.StatePaused.String(), messages.StateStopped.String(),
+		messages.StateUnknown.String(),
+	}
 	if e.Kind == KindTransition && m.settledAt == 0 && slices.Contains(lasting, e.To) {
 		m.settledAt = e.Millis
 	}

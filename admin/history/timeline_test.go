@@ -47,7 +47,9 @@ func (s *script) stop(topic string, partition int32, lag, pointAt int64) *Event 
 	s.add(KindLastEpoch, LogStates, topic, partition, node)
 	s.millis += 10
 	e := s.move(topic, partition, messages.StateStopped, "stop done (finish-stop)")
-	e.progress = &messages.Progress{SourceOffset: lag, SeenAt: 81_000, CoveredAt: 80_000, StoppedAt: e.Millis, PointAt: pointAt}
+	e.progress = &messages.Progress{
+		SourceOffset: lag, SeenAt: 81_000, CoveredAt: 80_000, StoppedAt: e.Millis, PointAt: pointAt,
+	}
 	return e
 }
 
@@ -169,6 +171,7 @@ func TestIncidentStaysShortWithManyPartitions(t *testing.T) {
 
 func TestOnlyThePartitionIsReplacedInAnError(t *testing.T) {
 	const others = "kafka-1:9092, kafka-1.example.com, my-kafka-1, kafka-10, /data/kafka-1/0.log"
-	got := withoutPartition("fetch kafka-1: "+others+" and kafka-1.", messages.TopicPartition{Topic: "kafka", Partition: 1})
+	got := withoutPartition("fetch kafka-1: "+others+" and kafka-1.",
+		messages.TopicPartition{Topic: "kafka", Partition: 1})
 	require.Equal(t, "fetch the partition: "+others+" and the partition.", got)
 }

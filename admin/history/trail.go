@@ -29,7 +29,8 @@ type trail struct {
 	replayed int64
 }
 
-// identity is the same for all copies of an event. An ID alone is not enough, because a rebuilt cluster may use it again.
+// identity is the same for all copies of an event. An ID alone is not enough, because a rebuilt cluster may use it
+// again.
 type identity struct {
 	id, atMillis int64
 	key          string

@@ -1,5 +1,5 @@
-// Package manual serves the documentation as HTML, under the paths and anchors that it has in the repository. A path that a
-// message names, such as docs/how-to/failover.md#flink-and-spark, is therefore an address on the admin server.
+// Package manual serves the documentation as HTML, under the paths and anchors that it has in the repository. A path
+// that a message names, such as docs/how-to/failover.md#flink-and-spark, is therefore an address on the admin server.
 //
 // The pages have no scripts and no inline styles, which the admin server's security policy forbids. All their links are
 // relative, so that they work behind a reverse proxy.
@@ -24,7 +24,8 @@ import (
 
 const (
 	index    = "README.md"
-	notFound = "# Page not found\n\nThis version of Kagami has no such page. Choose *All pages* to see those that it has.\n"
+	notFound = "# Page not found\n\nThis version of Kagami has no such page. " +
+		"Choose *All pages* to see those that it has.\n"
 )
 
 // frame takes the title, the relative path of the console, the links to the sections, and the content.
@@ -91,8 +92,8 @@ func render(name string, source []byte) (*bytes.Buffer, error) {
 
 var punctuation = regexp.MustCompile(`[^\pL\pN_ -]`)
 
-// addAnchors gives each heading the anchor that it has on GitHub. It returns the first heading, and HTML links to those of
-// the second level.
+// addAnchors gives each heading the anchor that it has on GitHub. It returns the first heading, and HTML links to those
+// of the second level.
 func addAnchors(document ast.Node, source []byte) (title, sections string) {
 	var links strings.Builder
 	uses := map[string]int{}
@@ -112,8 +113,8 @@ func addAnchors(document ast.Node, source []byte) (title, sections string) {
 	return title, links.String()
 }
 
-// unlinkOtherFiles replaces each link to a file outside docs/, which the binary lacks, with its text and the place of that
-// file. dir is the page's directory below docs/.
+// unlinkOtherFiles replaces each link to a file outside docs/, which the binary lacks, with its text and the place of
+// that file. dir is the page's directory below docs/.
 func unlinkOtherFiles(document ast.Node, source []byte, dir string) {
 	for _, link := range descendants[*ast.Link](document) {
 		file, outside := strings.CutPrefix(path.Join(dir, string(link.Destination)), "../")

@@ -29,7 +29,8 @@ func (s site) opens(path, anchor string) bool {
 	if s[path] == nil {
 		s[path] = get(docs.Files, path)
 	}
-	return s[path].Code == http.StatusOK && (anchor == "" || strings.Contains(s[path].Body.String(), ` id="`+anchor+`"`))
+	return s[path].Code == http.StatusOK &&
+		(anchor == "" || strings.Contains(s[path].Body.String(), ` id="`+anchor+`"`))
 }
 
 // eachFile visits the files below some space-separated directories of the repository, except those of tests.
@@ -51,13 +52,14 @@ func eachFile(t *testing.T, dirs string, visit func(name, content string)) {
 func TestEveryPageThatTheProductNamesOpens(t *testing.T) {
 	s := site{}
 	mention := regexp.MustCompile(`(docs/[\w/-]+\.md)(?:#([\w-]+))?`)
-	eachFile(t, "actors admin broker client cluster cmd deploy fetch fsm internal messages node persistence", func(name, content string) {
-		for _, m := range mention.FindAllStringSubmatch(content, -1) {
-			if !s.opens("/"+m[1], m[2]) {
-				t.Errorf("%s names %s, which does not open", name, m[0])
+	eachFile(t, "actors admin broker client cluster cmd deploy fetch fsm internal messages node persistence",
+		func(name, content string) {
+			for _, m := range mention.FindAllStringSubmatch(content, -1) {
+				if !s.opens("/"+m[1], m[2]) {
+					t.Errorf("%s names %s, which does not open", name, m[0])
+				}
 			}
-		}
-	})
+		})
 	require.Contains(t, s, "/docs/how-to/kafka-standby.md")
 }
 
@@ -88,13 +90,17 @@ func TestMarkdownIsRendered(t *testing.T) {
 		{"punctuation in a heading", "## A's `min.isr` and __state", `<h2 id="as-minisr-and-__state">`},
 		{"repeated heading", "## Steps\n## Steps", `<h2 id="steps-1">`},
 		{"title", "# `<b>`\n## Steps", "<title>&lt;b&gt; · Kagami"},
-		{"link out of the docs", "[the *rules*](../deploy/a.yml).", "<p>the <em>rules</em> (deploy/a.yml in the repository).</p>"},
+		{
+			"link out of the docs", "[the *rules*](../deploy/a.yml).",
+			"<p>the <em>rules</em> (deploy/a.yml in the repository).</p>",
+		},
 		{"link that names its file", "[Makefile](../Makefile)", "<p>Makefile (in the repository)</p>"},
 		{"link to another site", "[a](https://example.com/b)", `<a href="https://example.com/b">`},
 		{"alignment without a style", "| a |\n| --: |", `<th align="right">`},
 		{"HTML", "<script>x</script>", "<article>\n<!-- raw HTML omitted -->\n</article>"},
 	} {
-		require.Contains(t, get(fstest.MapFS{index: {Data: []byte(tc.source)}}, "/docs/").Body.String(), tc.want, tc.name)
+		require.Contains(t, get(fstest.MapFS{index: {Data: []byte(tc.source)}}, "/docs/").Body.String(), tc.want,
+			tc.name)
 	}
 }
 

@@ -15,7 +15,8 @@ import (
 
 func newConsole(c Config) *views.Console {
 	return views.New(views.Config{
-		Node: c.Members.Self(), Version: c.Version, Local: consoleLocal{c}, Metadata: c.Store, Ready: c.UpToDate, DiskWarnings: c.Disks.Warnings, Clock: c.Clock,
+		Node: c.Members.Self(), Version: c.Version, Local: consoleLocal{c}, Metadata: c.Store, Ready: c.UpToDate,
+		DiskWarnings: c.Disks.Warnings, Clock: c.Clock,
 		NodeWarnings: c.Warnings, Bus: c.Bus, Reachable: c.reachable,
 	})
 }
@@ -38,10 +39,14 @@ func (l consoleLocal) Partitions() func(messages.TopicPartition) (views.Partitio
 		log := r.State()
 		p := views.Partition{
 			Protection: l.cfg.Mirroring.RatePartition(image, tp, health, limits), Bytes: h.Lag().Snapshot().Bytes,
-			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause, NeedsForce: status.Hold.NeedsOperator(),
-			Attempt: status.RetryAttempt, NextRetryMillis: max(0, status.NextRetry.UnixMilli()), LeaderEpoch: log.LeaderEpoch,
-			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset, LastKnownLag: health.SeenLag,
-			TruncatedRecords: status.TruncatedRecords, GapFrom: status.GapFrom, GapTo: status.GapTo, Size: r.Log().SizeBytes(),
+			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause,
+			NeedsForce: status.Hold.NeedsOperator(),
+			Attempt:    status.RetryAttempt, NextRetryMillis: max(0, status.NextRetry.UnixMilli()),
+			LeaderEpoch: log.LeaderEpoch,
+			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset,
+			LastKnownLag:     health.SeenLag,
+			TruncatedRecords: status.TruncatedRecords, GapFrom: status.GapFrom, GapTo: status.GapTo,
+			Size: r.Log().SizeBytes(),
 		}
 		p.Here = l.cfg.Mirroring.RateLocalCopy(image, tp, health, limits)
 		if status.State == messages.StateStopped {
@@ -60,7 +65,9 @@ func (l consoleLocal) TopicOffsetsAge(mirror, topic string) time.Duration {
 	return l.cfg.Mirroring.Mirrors.TopicOffsetSyncAge(mirror, topic)
 }
 
-func (l consoleLocal) Groups(ctx context.Context, match func(string) bool, topics map[string]struct{}) (out []views.Group, _ error) {
+func (l consoleLocal) Groups(
+	ctx context.Context, match func(string) bool, topics map[string]struct{},
+) (out []views.Group, _ error) {
 	listed, err := l.cfg.Groups.List(ctx)
 	if err != nil {
 		return nil, err
@@ -69,9 +76,17 @@ func (l consoleLocal) Groups(ctx context.Context, match func(string) bool, topic
 		if !match(g.Group) {
 			continue
 		}
-		row := views.Group{Name: g.Group, Type: g.Type, State: g.State, Members: g.Members, Offsets: g.Offsets, Node: l.cfg.Members.Self()}
+		row := views.Group{
+			Name:    g.Group,
+			Type:    g.Type,
+			State:   g.State,
+			Members: g.Members,
+			Offsets: g.Offsets,
+			Node:    l.cfg.Members.Self(),
+		}
 		if g.Offsets > 0 && g.Type != groups.TypeShare {
-			resp, ok := l.cfg.Groups.Handle(ctx, nil, groups.LookupOffsets{Group: g.Group, Topics: topics}).(*groups.LookupOffsetsResponse)
+			resp, ok := l.cfg.Groups.Handle(ctx, nil,
+				groups.LookupOffsets{Group: g.Group, Topics: topics}).(*groups.LookupOffsetsResponse)
 			if !ok || resp.Err != nil {
 				return nil, fmt.Errorf("read a group's offsets: %w", messages.ErrCoordinatorNotAvailable)
 			}
@@ -102,7 +117,8 @@ func (l consoleLocal) Jumps(tp messages.TopicPartition, from, to int64) jumps.Se
 func (l consoleLocal) Quarantine() []messages.QuarantineEntry { return l.cfg.Quarantine.List() }
 
 func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error) {
-	r, err := l.cfg.Replicas.Leading(messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: partition}, messages.TopicID{})
+	r, err := l.cfg.Replicas.Leading(messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: partition},
+		messages.TopicID{})
 	if err != nil {
 		return nil, err
 	}

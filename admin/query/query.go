@@ -87,8 +87,10 @@ func (q *Service) Query(ctx context.Context, what string, args url.Values) (any,
 	if view, ok := strings.CutPrefix(what, "console/"); ok {
 		return q.Console.Query(ctx, view, args)
 	}
-	if fault := q.cfg.Members.Unfit()[q.cfg.Members.Self()]; q.cfg.NodeFenced() && fault.Cause != membership.CauseNetwork {
-		return nil, fmt.Errorf("this node is sick, so its view of the cluster may be outdated; query another node: %s", fault.Text)
+	if fault := q.cfg.Members.Unfit()[q.cfg.Members.Self()]; q.cfg.NodeFenced() &&
+		fault.Cause != membership.CauseNetwork {
+		return nil, fmt.Errorf("this node is sick, so its view of the cluster may be outdated; query another node: %s",
+			fault.Text)
 	}
 	switch what {
 	case "partitions":
@@ -107,7 +109,8 @@ func (q *Service) Query(ctx context.Context, what string, args url.Values) (any,
 	case "groups":
 		return q.groupRows(ctx, args)
 	}
-	return nil, fmt.Errorf("%w: unknown query %q: use partitions, mirrors, actors, nodes, journal or groups", messages.ErrInvalidRequest, what)
+	return nil, fmt.Errorf("%w: unknown query %q: use partitions, mirrors, actors, nodes, journal or groups",
+		messages.ErrInvalidRequest, what)
 }
 
 func (q *Service) partitionRows(ctx context.Context, args url.Values) (any, error) {
@@ -125,14 +128,22 @@ func (q *Service) partitionRows(ctx context.Context, args url.Values) (any, erro
 	rows := []Row{}
 	byLeader := map[messages.NodeID]map[messages.TopicPartition]Row{}
 	for _, t := range image.Topics() {
-		if t.Mirror == "" || (args.Get("mirror") != "" && t.Mirror != args.Get("mirror")) || (args.Get("topic") != "" && t.Name != args.Get("topic")) {
+		if t.Mirror == "" || (args.Get("mirror") != "" && t.Mirror != args.Get("mirror")) ||
+			(args.Get("topic") != "" && t.Name != args.Get("topic")) {
 			continue
 		}
 		for i, p := range t.Partitions {
 			if limit > 0 && int64(len(rows)) >= limit {
 				break
 			}
-			r := Row{"mirror": t.Mirror, "topic": t.Name, "partition": i, "node": p.Leader, "state": "-", "desired": t.Desired.String()}
+			r := Row{
+				"mirror":    t.Mirror,
+				"topic":     t.Name,
+				"partition": i,
+				"node":      p.Leader,
+				"state":     "-",
+				"desired":   t.Desired.String(),
+			}
 			rows = append(rows, r)
 			if byLeader[p.Leader] == nil {
 				byLeader[p.Leader] = map[messages.TopicPartition]Row{}
@@ -142,7 +153,11 @@ func (q *Service) partitionRows(ctx context.Context, args url.Values) (any, erro
 	}
 	q.forEachNode(ctx, slices.Collect(maps.Keys(byLeader)), func(ctx context.Context, node messages.NodeID) {
 		pending := byLeader[node]
-		err := q.listPartitions(ctx, node, &pb.PartitionListQuery{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Limit: int32(limit)}, func(s *pb.PartitionState) {
+		err := q.listPartitions(ctx, node, &pb.PartitionListQuery{
+			Mirror: args.Get("mirror"),
+			Topic:  args.Get("topic"),
+			Limit:  int32(limit),
+		}, func(s *pb.PartitionState) {
 			tp := messages.TopicPartition{Topic: s.GetTopic(), Partition: s.GetPartition()}
 			if r := pending[tp]; r != nil {
 				r.fillPartitionState(s, nil)
@@ -166,7 +181,9 @@ const nodeQueryTimeout = 3 * time.Second
 var errNodeDead = errors.New("the node is dead")
 
 // forEachNode calls f concurrently for each node and waits for all calls.
-func (q *Service) forEachNode(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
+func (q *Service) forEachNode(
+	ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID),
+) {
 	ctx, cancel := context.WithTimeoutCause(ctx, nodeQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -185,7 +202,9 @@ func (c Config) reachable(node messages.NodeID) error {
 }
 
 // callNode runs a method on a node. It fails immediately if the node is dead.
-func callNode[In, Out any](ctx context.Context, q *Service, method bus.Method[In, Out], node messages.NodeID, in In) (none Out, _ error) {
+func callNode[In, Out any](
+	ctx context.Context, q *Service, method bus.Method[In, Out], node messages.NodeID, in In,
+) (none Out, _ error) {
 	if err := q.cfg.reachable(node); err != nil {
 		return none, fmt.Errorf("node %d: %w", node, err)
 	}
@@ -195,7 +214,9 @@ func callNode[In, Out any](ctx context.Context, q *Service, method bus.Method[In
 // listPartitions calls f for each mirror partition that a node leads, fetching them page by page.
 // If the query has a limit of N, only the first page is read, because no node can contribute more
 // than its first N partitions to the result.
-func (q *Service) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
+func (q *Service) listPartitions(
+	ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState),
+) error {
 	for {
 		list, err := callNode(ctx, q, actors.ListPartitions, node, query)
 		if err != nil {
@@ -219,14 +240,18 @@ func (r Row) fillPartitionState(s *pb.PartitionState, err error) {
 		r["unreachable"] = true
 		return
 	}
-	r["state"], r["desired"], r["previous"], r["error"] = s.GetState(), s.GetDesired(), s.GetPreviousState(), s.GetLastError()
-	r["attempt"], r["leaderEpoch"], r["sourceLeaderEpoch"] = s.GetRetryAttempt(), s.GetLeaderEpoch(), s.GetSourceLeaderEpoch()
-	r["lme"], r["latestEpoch"], r["logStart"], r["end"] = s.GetLastMirrorEpoch(), s.GetLatestLogEpoch(), s.GetLogStart(), s.GetLogEnd()
+	r["state"], r["desired"], r["previous"], r["error"] = s.GetState(), s.GetDesired(),
+		s.GetPreviousState(), s.GetLastError()
+	r["attempt"], r["leaderEpoch"], r["sourceLeaderEpoch"] = s.GetRetryAttempt(), s.GetLeaderEpoch(),
+		s.GetSourceLeaderEpoch()
+	r["lme"], r["latestEpoch"], r["logStart"], r["end"] = s.GetLastMirrorEpoch(), s.GetLatestLogEpoch(),
+		s.GetLogStart(), s.GetLogEnd()
 	r["highWatermark"], r["sourceOffset"], r["lag"] = s.GetHighWatermark(), s.GetSourceHighWatermark(), s.GetLag()
 	r["mode"], r["generation"], r["readOnly"] = s.GetMode(), s.GetGeneration(), s.GetReadOnly()
 	r["stalled"] = s.GetStalled()
 	if s.GetLag() < 0 && s.GetLastKnownLag() >= 0 {
-		r["lastKnownSourceOffset"], r["lastKnownLag"], r["lastKnownAgeMs"] = s.GetLastKnownSourceOffset(), s.GetLastKnownLag(), s.GetLastKnownAgeMillis()
+		r["lastKnownSourceOffset"], r["lastKnownLag"], r["lastKnownAgeMs"] = s.GetLastKnownSourceOffset(),
+			s.GetLastKnownLag(), s.GetLastKnownAgeMillis()
 	}
 	if l := s.GetLosses(); l.GetCutRecords() > 0 || l.GetGapTo() > l.GetGapFrom() {
 		r["losses"] = l
@@ -279,12 +304,16 @@ func (q *Service) mirrorRows(ctx context.Context, args url.Values) ([]Row, error
 
 // mirrorRow merges the nodes' summaries of a mirror. The status of the source comes from the
 // coordinator's node.
-func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, unreachable map[messages.NodeID]error) Row {
+func mirrorRow(
+	image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary,
+	unreachable map[messages.NodeID]error,
+) Row {
 	coordinator, shard := image.Coordinator(messages.MirrorStateTopic, m.Name)
 	states := map[string]int32{}
 	r := Row{
-		"mirror": m.Name, "bootstrap": m.Configs[config.BootstrapServers], "sourceClusterId": m.Configs[config.MirrorSourceClusterID],
-		"coordinator": shard, "node": coordinator, "states": states, "error": "", "reachable": false,
+		"mirror": m.Name, "bootstrap": m.Configs[config.BootstrapServers],
+		"sourceClusterId": m.Configs[config.MirrorSourceClusterID],
+		"coordinator":     shard, "node": coordinator, "states": states, "error": "", "reachable": false,
 	}
 	topics := 0
 	partitions := 0
@@ -375,7 +404,8 @@ func (q *Service) nodeRows() []Row {
 	sick := q.cfg.Sick()
 	for _, id := range q.nodeIDs() {
 		r := Row{
-			"node": id, "live": q.cfg.Members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
+			"node": id, "live": q.cfg.Members.IsLive(id), "controller": image.Controller() == id,
+			"leaders": leaders[id], "coordinators": coordinators[id],
 			"behind": -1, "journalLag": -1, "heartbeatAge": "-", "sick": sick[id].Text,
 		}
 		rows = append(rows, r)
@@ -400,7 +430,8 @@ func (q *Service) nodeRows() []Row {
 			applied[journal.ShardName(s.Shard)] = s.Applied
 			lag += newest[s.Shard] - s.Applied
 		}
-		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), timefmt.Duration(max(0, age))
+		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag,
+			len(replica.DecodeBehind(b.Extension)), timefmt.Duration(max(0, age))
 		if b.CatchingUp {
 			r["journalLag"] = -1
 		}
@@ -420,17 +451,28 @@ func (q *Service) actorRows(ctx context.Context, args url.Values) (any, error) {
 			return
 		}
 		if res.GetTruncated() {
-			rows = append(rows, Row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
+			rows = append(rows, Row{
+				"node":   node,
+				"actor":  "(more)",
+				"kind":   "-",
+				"detail": "the list is truncated: narrow it with --prefix",
+			})
 		}
 		for _, a := range res.GetActors() {
 			if _, mirror := actors.ParseName(a.GetName()); args.Get("mirror") != "" && mirror != args.Get("mirror") {
 				continue
 			}
-			rows = append(rows, Row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})
+			rows = append(rows, Row{
+				"node":   node,
+				"actor":  a.GetName(),
+				"kind":   a.GetKind(),
+				"detail": a.GetLastError(),
+			})
 		}
 	})
 	slices.SortStableFunc(rows, func(a, b Row) int {
-		return cmp.Or(cmp.Compare(fmt.Sprint(a["actor"]), fmt.Sprint(b["actor"])), cmp.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
+		return cmp.Or(cmp.Compare(fmt.Sprint(a["actor"]), fmt.Sprint(b["actor"])),
+			cmp.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
 	})
 	return rows, nil
 }
@@ -444,17 +486,25 @@ func (q *Service) groupRows(ctx context.Context, args url.Values) (any, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
-			rows = append(rows, Row{"group": "-", "node": node, "state": "-", "error": err.Error(), "unreachable": true})
+			rows = append(rows, Row{
+				"group":       "-",
+				"node":        node,
+				"state":       "-",
+				"error":       err.Error(),
+				"unreachable": true,
+			})
 		}
 		for _, g := range res.GetGroups() {
 			rows = append(rows, Row{
-				"group": g.GetGroup(), "node": node, "type": g.GetType(), "state": g.GetState(), "protocolType": g.GetProtocolType(),
-				"members": g.GetMembers(), "offsets": g.GetOffsets(), "epoch": g.GetEpoch(), "shard": g.GetShard(),
+				"group": g.GetGroup(), "node": node, "type": g.GetType(), "state": g.GetState(),
+				"protocolType": g.GetProtocolType(),
+				"members":      g.GetMembers(), "offsets": g.GetOffsets(), "epoch": g.GetEpoch(), "shard": g.GetShard(),
 			})
 		}
 	})
 	slices.SortFunc(rows, func(a, b Row) int {
-		return cmp.Or(strings.Compare(fmt.Sprint(a["group"]), fmt.Sprint(b["group"])), strings.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
+		return cmp.Or(strings.Compare(fmt.Sprint(a["group"]), fmt.Sprint(b["group"])),
+			strings.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
 	})
 	return rows, nil
 }
@@ -466,7 +516,13 @@ func (q *Service) journalRows(ctx context.Context) []Row {
 		return rows
 	}
 	for _, s := range q.cfg.Journal.States(ctx) {
-		r := Row{"shard": s.Name, "node": q.cfg.Members.Self(), "applied": s.Applied, "needs": s.Stable, "isolated": s.Isolated}
+		r := Row{
+			"shard":    s.Name,
+			"node":     q.cfg.Members.Self(),
+			"applied":  s.Applied,
+			"needs":    s.Stable,
+			"isolated": s.Isolated,
+		}
 		rows = append(rows, r)
 		if s.Err != nil {
 			r["streamLeader"] = messages.NoNode

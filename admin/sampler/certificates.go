@@ -67,7 +67,8 @@ func (sp *Sampler) certificateStores() map[string]certificateStore {
 		add("nats/ca", pem(config.NATSTLSCA), true)
 	}
 	for _, l := range sp.Listeners {
-		if s := listener.TLSSettings(config.ListenerValues(l.Name, sp.Static).ForMechanism("")); s.ClientAuth != "none" && usesTLS(l.Protocol) {
+		if s := listener.TLSSettings(config.ListenerValues(l.Name, sp.Static).ForMechanism("")); s.ClientAuth !=
+			"none" && usesTLS(l.Protocol) {
 			add(l.Name+"/ca", s.Trust, true)
 		}
 	}
@@ -75,7 +76,8 @@ func (sp *Sampler) certificateStores() map[string]certificateStore {
 		add("admin/ca", listener.TLSSettings(config.AdminValues(sp.Static).ForMechanism("")).Trust, true)
 	}
 	for _, m := range sp.Store.Image().Mirrors() {
-		configs, _ := metadata.OpenConfigs(sp.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs) // metadata.LogSecrets reports errors
+		// metadata.LogSecrets reports errors.
+		configs, _ := metadata.OpenConfigs(sp.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 		addClientStores(stores, "mirror:"+m.Name, configs)
 		if t := sp.Store.Image().Target(m.Name); t.Feeds() {
 			given, _ := metadata.OpenTargetSettings(sp.Secrets, m) // the target's status reports errors

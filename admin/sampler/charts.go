@@ -47,7 +47,8 @@ func (c Charts) Run(ctx context.Context) {
 	for last := false; !last; {
 		if last = c.Clock.Sleep(ctx, c.Console.SampleInterval()) != nil; !last {
 			mirrors := c.Console.Sample(ctx)
-			if mirrors == 0 || c.Clock.Now().Sub(savedAt) < max(saveIntervalMin, time.Duration(mirrors)*saveIntervalPerMirror) {
+			if mirrors == 0 ||
+				c.Clock.Now().Sub(savedAt) < max(saveIntervalMin, time.Duration(mirrors)*saveIntervalPerMirror) {
 				continue
 			}
 		}
@@ -57,7 +58,8 @@ func (c Charts) Run(ctx context.Context) {
 			err = persistence.ReplaceFile(persistence.OSFS{}, c.File, encoded.Bytes())
 		}
 		if err != nil && !failing {
-			c.Log.Warn("cannot save the console's charts; a restart will shorten them", zap.String("file", c.File), zap.Error(err))
+			c.Log.Warn("cannot save the console's charts; a restart will shorten them",
+				zap.String("file", c.File), zap.Error(err))
 		}
 		savedAt = c.Clock.Now()
 		failing = err != nil

@@ -65,9 +65,12 @@ type Sampler struct {
 // Sample collects the current values of the node's metrics.
 func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	s := admin.Sample{
-		States: map[messages.State]int{}, RefreshErrors: sp.Mirroring.Mirrors.RefreshErrors(), Groups: sp.sampleGroups(ctx),
-		ConfigErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.TopicConfigs), GroupErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.Groups),
-		ShareErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.ShareGroups), ACLErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.ACLs),
+		States: map[messages.State]int{}, RefreshErrors: sp.Mirroring.Mirrors.RefreshErrors(),
+		Groups:       sp.sampleGroups(ctx),
+		ConfigErrors: sp.Mirroring.Mirrors.SyncErrors(syncrun.TopicConfigs),
+		GroupErrors:  sp.Mirroring.Mirrors.SyncErrors(syncrun.Groups),
+		ShareErrors:  sp.Mirroring.Mirrors.SyncErrors(syncrun.ShareGroups),
+		ACLErrors:    sp.Mirroring.Mirrors.SyncErrors(syncrun.ACLs),
 	}
 	s.OffsetSyncAges, s.RewindReaches = sp.Mirroring.Mirrors.OffsetSyncAges(), sp.Mirroring.Rewinds.Reaches()
 	s.Cluster = sp.sampleCluster()
@@ -92,8 +95,9 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 		s.States[state]++
 		if state == messages.StateMirroring {
 			s.Partitions = append(s.Partitions, admin.PartitionSample{
-				Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: strconv.Itoa(int(h.TopicPartition.Partition)),
-				Lag: h.Health(sp.Clock.Now()).Lag, Bytes: h.Lag().Snapshot().Bytes,
+				Mirror: h.Mirror, Topic: h.TopicPartition.Topic,
+				Partition: strconv.Itoa(int(h.TopicPartition.Partition)),
+				Lag:       h.Health(sp.Clock.Now()).Lag, Bytes: h.Lag().Snapshot().Bytes,
 			})
 		}
 		return true
@@ -113,7 +117,9 @@ func (sp *Sampler) sampleHealth(ctx context.Context) (out []admin.HealthSample) 
 			h.Findings = status.Report.Findings
 			h.Feeds = status.Report.Target.Fed() && !image.HasFailedOver(name)
 			h.Target = status.Report.Target
-			h.Active = len(topics) == 0 || slices.ContainsFunc(topics, func(t *metadata.Topic) bool { return t.Desired == messages.DesiredActive })
+			h.Active = len(topics) == 0 || slices.ContainsFunc(topics, func(t *metadata.Topic) bool {
+				return t.Desired == messages.DesiredActive
+			})
 		}
 		out = append(out, h)
 	}
@@ -147,7 +153,9 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 			if down(p.Leader) {
 				s.Offline++
 			}
-			if slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool { return down(id) || !slices.Contains(p.ISR, id) }) {
+			if slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool {
+				return down(id) || !slices.Contains(p.ISR, id)
+			}) {
 				s.UnderReplicated++
 			}
 		}

@@ -108,7 +108,11 @@ func (c *Console) withHistory(ctx context.Context, mirror string, f func(*histor
 	h := history.New(mirror)
 	c.addStateLog(h, mirror)
 	h.AddMetadataLog(base, readBatches(base.Offset()+1, func(_ context.Context, offset int64) ([]byte, error) {
-		p, err := c.cfg.Metadata.ReadPage(metadata.PageRequest{Offset: offset, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, BytesMax: ChunkBytes})
+		p, err := c.cfg.Metadata.ReadPage(metadata.PageRequest{
+			Offset:   offset,
+			Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset},
+			BytesMax: ChunkBytes,
+		})
 		if err == nil && p.Snapshot.Offset >= 0 {
 			err = errors.New("a snapshot replaced the metadata log during the replay; try again")
 		}
@@ -180,7 +184,9 @@ func newestFirst[Row any](recent []Row, total, end int) page[Row] {
 
 // events returns a page of a mirror's incidents and a page of its events, from one replay. The events are limited
 // by the search, and to one incident if its ID is given.
-func (c *Console) events(ctx context.Context, f filter, incident, after, incidentsAfter string) (out eventPage, err error) {
+func (c *Console) events(
+	ctx context.Context, f filter, incident, after, incidentsAfter string,
+) (out eventPage, err error) {
 	end, err := parseOffset(after)
 	incidentsEnd, other := parseOffset(incidentsAfter)
 	if err = cmp.Or(err, other); err != nil {
@@ -276,7 +282,8 @@ func (c *Console) replay(ctx context.Context, f filter, atText, after string) (o
 	now := c.cfg.Clock.Now()
 	at, err := time.Parse(time.RFC3339, atText)
 	if err != nil || at.After(now.Add(clockSkewMax)) {
-		return out, fmt.Errorf("%w: %q is not a past time in RFC 3339 format, such as %s", messages.ErrInvalidRequest, atText, history.FormatTime(now.UnixMilli()))
+		return out, fmt.Errorf("%w: %q is not a past time in RFC 3339 format, such as %s",
+			messages.ErrInvalidRequest, atText, history.FormatTime(now.UnixMilli()))
 	}
 	err = c.withHistory(ctx, f.Mirror, func(h *history.History) error {
 		rows, err := h.StateAt(ctx, at.UnixMilli())

@@ -52,7 +52,10 @@ func coarsen(points []point, spanAt func(point) int64) []point {
 			continue
 		}
 		last := &out[len(out)-1]
-		*last = point{last.FromMillis, p.TimeMillis, max(last.RPOMillis, p.RPOMillis), max(last.Lag, p.Lag), max(last.Throughput, p.Throughput), max(last.Writes, p.Writes)}
+		*last = point{
+			last.FromMillis, p.TimeMillis, max(last.RPOMillis, p.RPOMillis), max(last.Lag, p.Lag),
+			max(last.Throughput, p.Throughput), max(last.Writes, p.Writes),
+		}
 	}
 	return out
 }
@@ -97,9 +100,12 @@ func (c *charts) record(now int64, mirrors []mirrorRow, interval time.Duration) 
 			totals.written = m.Failover.Written
 		}
 		if sampled && elapsed > 0 && elapsed <= 3*interval.Milliseconds() {
-			p.FromMillis, p.Throughput, p.Writes = before.timeMillis, int64(rate(before.bytes, totals.bytes, elapsed)), rate(before.written, totals.written, elapsed)
+			p.FromMillis, p.Throughput, p.Writes = before.timeMillis, int64(rate(before.bytes, totals.bytes, elapsed)),
+				rate(before.written, totals.written, elapsed)
 		}
-		kept := slices.DeleteFunc(points[m.Name], func(p point) bool { return p.TimeMillis >= now || p.TimeMillis < now-chartSpan.Milliseconds() })
+		kept := slices.DeleteFunc(points[m.Name], func(p point) bool {
+			return p.TimeMillis >= now || p.TimeMillis < now-chartSpan.Milliseconds()
+		})
 		points[m.Name] = append(coarsen(kept, func(p point) int64 { return now - p.TimeMillis }), p)
 		previous[m.Name] = totals
 	}

@@ -93,7 +93,11 @@ func New(cfg Config) *Console { return &Console{cfg: cfg, replays: make(chan str
 
 // Query returns a view, to be encoded as JSON. args are the URL parameters of the view.
 func (c *Console) Query(ctx context.Context, view string, args url.Values) (any, error) {
-	f := filter{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Search: strings.ToLower(strings.TrimSpace(args.Get("search")))}
+	f := filter{
+		Mirror: args.Get("mirror"),
+		Topic:  args.Get("topic"),
+		Search: strings.ToLower(strings.TrimSpace(args.Get("search"))),
+	}
 	sort := args.Get("sort")
 	after := args.Get("after")
 	switch view {
@@ -137,7 +141,9 @@ func (c *Console) Routes() []bus.Route {
 			return c.localShare().page(r), nil
 		}),
 		quarantineCall.Route(func(_ context.Context, f filter) ([]messages.QuarantineEntry, error) {
-			return slices.DeleteFunc(c.cfg.Local.Quarantine(), func(e messages.QuarantineEntry) bool { return e.Topic != "" && !f.matches(e.Topic) }), nil
+			return slices.DeleteFunc(c.cfg.Local.Quarantine(), func(e messages.QuarantineEntry) bool {
+				return e.Topic != "" && !f.matches(e.Topic)
+			}), nil
 		}),
 		stateLogCall.Route(func(_ context.Context, r stateLogRequest) ([]byte, error) {
 			return c.cfg.Local.ReadStateLog(r.Partition, r.Offset)
@@ -146,7 +152,9 @@ func (c *Console) Routes() []bus.Route {
 }
 
 // send sends a request to one node.
-func send[Request, Response any](ctx context.Context, c *Console, method bus.Method[Request, Response], node messages.NodeID, r Request) (none Response, _ error) {
+func send[Request, Response any](
+	ctx context.Context, c *Console, method bus.Method[Request, Response], node messages.NodeID, r Request,
+) (none Response, _ error) {
 	if err := c.cfg.Reachable(node); err != nil {
 		return none, err
 	}
@@ -164,7 +172,9 @@ type gathered[Response any] struct {
 }
 
 // gather sends a request to all nodes concurrently.
-func gather[Request, Response any](ctx context.Context, c *Console, method bus.Method[Request, Response], image *metadata.Image, r Request) gathered[Response] {
+func gather[Request, Response any](
+	ctx context.Context, c *Console, method bus.Method[Request, Response], image *metadata.Image, r Request,
+) gathered[Response] {
 	nodes := image.Nodes()
 	responses := make([]Response, len(nodes))
 	errs := make([]error, len(nodes))
@@ -181,7 +191,8 @@ func gather[Request, Response any](ctx context.Context, c *Console, method bus.M
 			continue
 		}
 		g.unreachable = append(g.unreachable, n.ID)
-		g.warnings = append(g.warnings, fmt.Sprintf("This list may be incomplete, because node %d did not report: %v", n.ID, errs[i]))
+		g.warnings = append(g.warnings,
+			fmt.Sprintf("This list may be incomplete, because node %d did not report: %v", n.ID, errs[i]))
 	}
 	return g
 }
@@ -197,15 +208,17 @@ func (f filter) matches(name string) bool {
 }
 
 func (f filter) selects(t *metadata.Topic) bool {
-	return t.Mirror != "" && (f.Mirror == "" || f.Mirror == t.Mirror) && (f.Topic == "" || f.Topic == t.Name) && f.matches(t.Name)
+	return t.Mirror != "" && (f.Mirror == "" || f.Mirror == t.Mirror) &&
+		(f.Topic == "" || f.Topic == t.Name) && f.matches(t.Name)
 }
 
 // page is one page of a list.
 type page[Row any] struct {
-	Rows     []Row    `json:"rows"`
-	Start    int      `json:"start"` // number of rows on earlier pages
-	Total    int      `json:"total"`
-	Next     string   `json:"next"` // cursor to pass as the URL parameter "after" for the next page; empty on the last page
+	Rows  []Row `json:"rows"`
+	Start int   `json:"start"` // number of rows on earlier pages
+	Total int   `json:"total"`
+	// Cursor to pass as the URL parameter "after" for the next page; empty on the last page.
+	Next     string   `json:"next"`
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -51,9 +51,14 @@ func (n *fakeNode) Jumps(_ messages.TopicPartition, from, _ int64) jumps.Set {
 	return slices.DeleteFunc(slices.Clone(n.jumps), func(j messages.OffsetJump) bool { return j.To <= from })
 }
 
-func (n *fakeNode) Groups(_ context.Context, match func(string) bool, topics map[string]struct{}) (out []Group, _ error) {
+func (n *fakeNode) Groups(
+	_ context.Context, match func(string) bool, topics map[string]struct{},
+) (out []Group, _ error) {
 	for _, g := range n.groups {
-		g.Positions = slices.DeleteFunc(slices.Clone(g.Positions), func(p groups.Position) bool { _, ok := topics[p.Topic]; return !ok })
+		g.Positions = slices.DeleteFunc(slices.Clone(g.Positions), func(p groups.Position) bool {
+			_, ok := topics[p.Topic]
+			return !ok
+		})
 		if match(g.Name) {
 			out = append(out, g)
 		}
@@ -64,14 +69,23 @@ func (n *fakeNode) Groups(_ context.Context, match func(string) bool, topics map
 func (n *fakeNode) Partitions() func(messages.TopicPartition) (Partition, bool) {
 	return func(tp messages.TopicPartition) (Partition, bool) {
 		if tp == n.failed {
-			return Partition{State: "FAILED", Protection: protection.Partition{Level: protection.AtRisk, Reason: "broken", Lag: -1}}, true
+			return Partition{
+				State: "FAILED", Protection: protection.Partition{Level: protection.AtRisk, Reason: "broken", Lag: -1},
+			}, true
 		}
 		if n.image.Topic(tp.Topic).Desired == messages.DesiredStopped {
-			progress := messages.Progress{SourceOffset: 92, End: 90, SeenAt: 5000, CoveredAt: 4000, StoppedAt: 9000, LocalWritesFrom: 90}
-			return Partition{State: "STOPPED", EndOffset: 100, Progress: progress, Protection: protection.Partition{Level: protection.FailedOver}}, true
+			progress := messages.Progress{
+				SourceOffset: 92, End: 90, SeenAt: 5000, CoveredAt: 4000, StoppedAt: 9000, LocalWritesFrom: 90,
+			}
+			return Partition{
+				State: "STOPPED", EndOffset: 100, Progress: progress,
+				Protection: protection.Partition{Level: protection.FailedOver},
+			}, true
 		}
 		protected := protection.Partition{Level: protection.Protected, Lag: 1}
-		return Partition{State: "MIRRORING", Size: int64(tp.Partition % 5), Protection: protected, Here: protected}, true
+		return Partition{
+			State: "MIRRORING", Size: int64(tp.Partition % 5), Protection: protected, Here: protected,
+		}, true
 	}
 }
 
@@ -79,16 +93,23 @@ func (n *fakeNode) Partitions() func(messages.TopicPartition) (Partition, bool) 
 // over the nodes, beginning with firstLeader.
 func newImage(tb testing.TB, topics, partitions, firstLeader int) *metadata.Image {
 	tb.Helper()
-	records := []metadata.Record{metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("a:9092"))}
+	records := []metadata.Record{
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("a:9092")),
+	}
 	for id := range int32(3) {
 		records = append(records, &wire.RegisterNodeRecord{NodeID: id + 1})
 	}
 	for i := range topics {
-		topic := &wire.TopicRecord{Name: fmt.Sprintf("t%06d", i), TopicID: messages.TopicID{1, byte(i), byte(i >> 8), byte(i >> 16)}}
-		records = append(records, topic, metadata.ConfigRecord(messages.ResourceTopic, topic.Name, messages.MirrorNameConfig, new("m")))
+		topic := &wire.TopicRecord{
+			Name: fmt.Sprintf("t%06d", i), TopicID: messages.TopicID{1, byte(i), byte(i >> 8), byte(i >> 16)},
+		}
+		records = append(records, topic,
+			metadata.ConfigRecord(messages.ResourceTopic, topic.Name, messages.MirrorNameConfig, new("m")))
 		for p := range partitions {
 			nodes := []messages.NodeID{messages.NodeID((firstLeader-1+i*partitions+p)%3 + 1)}
-			records = append(records, metadata.PartitionRecord(topic.TopicID, int32(p), metadata.Partition{Leader: nodes[0], Replicas: nodes, ISR: nodes}))
+			records = append(records, metadata.PartitionRecord(topic.TopicID, int32(p), metadata.Partition{
+				Leader: nodes[0], Replicas: nodes, ISR: nodes,
+			}))
 		}
 	}
 	delta, err := metadata.EmptyImage().Apply(10, records)
@@ -105,8 +126,9 @@ func newCluster(tb testing.TB, image *metadata.Image) (*Console, map[messages.No
 	for _, n := range image.Nodes() {
 		nodes[n.ID] = &fakeNode{image: image}
 		consoles[n.ID] = New(Config{
-			Node: n.ID, Local: nodes[n.ID], Metadata: nodes[n.ID], Clock: clock.Wall{}, Ready: func(context.Context) error { return nil },
-			Bus: buses[n.ID], Reachable: func(to messages.NodeID) error {
+			Node: n.ID, Local: nodes[n.ID], Metadata: nodes[n.ID], Clock: clock.Wall{},
+			Ready: func(context.Context) error { return nil },
+			Bus:   buses[n.ID], Reachable: func(to messages.NodeID) error {
 				if nodes[to].down {
 					return errors.New("down")
 				}
@@ -151,7 +173,9 @@ func TestPagesCoverEveryPartitionOnceWhileANodeIsDown(t *testing.T) {
 	rows := allPages[partitionRow](t, c, "partitions", "")
 	require.Len(t, rows, 240)
 	for i, r := range rows {
-		require.Equal(t, []any{fmt.Sprintf("t%06d", i/12), int32(i % 12), r.Leader == 3}, []any{r.Topic, r.Index, r.Level == protection.AtRisk})
+		require.Equal(t, []any{fmt.Sprintf("t%06d", i/12), int32(i % 12), r.Leader == 3}, []any{
+			r.Topic, r.Index, r.Level == protection.AtRisk,
+		})
 	}
 	require.Len(t, allPages[partitionRow](t, c, "partitions", "level=at+risk"), 80)
 	require.Len(t, allPages[partitionRow](t, c, "partitions", "level=protected&search=T00001"), 80)
@@ -159,7 +183,8 @@ func TestPagesCoverEveryPartitionOnceWhileANodeIsDown(t *testing.T) {
 
 	slices.SortStableFunc(rows, func(a, b partitionRow) int { return int(b.Size - a.Size) })
 	require.Equal(t, rows, allPages[partitionRow](t, c, "partitions", "sort=-size"))
-	require.Equal(t, protection.AtRisk, allPages[partitionRow](t, c, "partitions", "sort=-lag")[79].Level, "an unknown lag comes first")
+	require.Equal(t, protection.AtRisk, allPages[partitionRow](t, c, "partitions", "sort=-lag")[79].Level,
+		"an unknown lag comes first")
 	require.Equal(t, "t000019", allPages[partitionRow](t, c, "partitions", "sort=-name")[0].Topic)
 }
 
@@ -179,7 +204,9 @@ func TestOneFailureAmong100000PartitionsIsFound(t *testing.T) {
 	last := query[page[partitionRow]](t, c, "partitions", `after={"name":"t000999","i":89}`)
 	require.Equal(t, []any{99_990, 10, 100_000, ""}, []any{last.Start, len(last.Rows), last.Total, last.Next})
 	topics := allPages[topicRow](t, c, "topics", "")
-	require.Equal(t, []protection.Level{protection.Protected, protection.AtRisk}, []protection.Level{topics[986].Level, topics[987].Level})
+	require.Equal(t, []protection.Level{protection.Protected, protection.AtRisk}, []protection.Level{
+		topics[986].Level, topics[987].Level,
+	})
 	require.Equal(t, topics[987], query[page[topicRow]](t, c, "topics", "sort=-status").Rows[0])
 }
 
@@ -199,7 +226,9 @@ func TestMirrorIsAtRiskIfNoNodeReportsAPartition(t *testing.T) {
 			c, nodes := newCluster(t, newImage(t, 1, 2, 1))
 			disturb(nodes[2])
 			m := query[overview](t, c, "overview", "").Mirrors[0]
-			require.Equal(t, []any{protection.AtRisk, int64(-1), int64(-1), 2}, []any{m.Level, m.Lag, m.Bytes, m.Partitions})
+			require.Equal(t, []any{protection.AtRisk, int64(-1), int64(-1), 2}, []any{
+				m.Level, m.Lag, m.Bytes, m.Partitions,
+			})
 			require.Equal(t, protection.AtRisk, query[page[topicRow]](t, c, "topics", "").Rows[0].Level)
 		})
 	}
@@ -221,17 +250,21 @@ func TestGroupsAndQuarantineAreMergedAcrossNodes(t *testing.T) {
 	nodes[1].quarantine = []messages.QuarantineEntry{{ID: "a", Topic: "t", Bytes: 4}, {ID: "c", Topic: "other-x"}}
 	nodes[2].quarantine, nodes[3].down = []messages.QuarantineEntry{complete, damaged}, true
 	p := query[page[quarantineRow]](t, c, "quarantine", "")
-	require.Equal(t, []quarantineRow{{damaged, []messages.NodeID{2}}, {complete, []messages.NodeID{1, 2}}}, []quarantineRow{p.Rows[0], p.Rows[2]})
+	require.Equal(t, []quarantineRow{{damaged, []messages.NodeID{2}}, {complete, []messages.NodeID{1, 2}}},
+		[]quarantineRow{p.Rows[0], p.Rows[2]})
 	require.Len(t, p.Warnings, 1)
 	require.Contains(t, p.Warnings[0], "node 3")
-	require.Len(t, allPages[quarantineRow](t, c, "quarantine", "search=-x"), 2, "a damaged entry may belong to any topic")
+	require.Len(t, allPages[quarantineRow](t, c, "quarantine", "search=-x"), 2,
+		"a damaged entry may belong to any topic")
 }
 
 func TestInvalidParametersAreRejected(t *testing.T) {
 	c, _ := newCluster(t, newImage(t, 1, 1, 1))
 	for _, tc := range [][3]string{
-		{"x", "", ""}, {"topics", "after", "-1"}, {"partitions", "after", "t"}, {"events", "after", "x"}, {"replay", "at", "noon"}, {"replay", "at", "9999-01-01T00:00:00Z"},
-		{"groups", "sort", "-color"}, {"quarantine", "after", "null"}, {"overview", "range", "25h"}, {"events", "incidentsAfter", "x"},
+		{"x", "", ""}, {"topics", "after", "-1"}, {"partitions", "after", "t"}, {"events", "after", "x"},
+		{"replay", "at", "noon"}, {"replay", "at", "9999-01-01T00:00:00Z"},
+		{"groups", "sort", "-color"}, {"quarantine", "after", "null"}, {"overview", "range", "25h"},
+		{"events", "incidentsAfter", "x"},
 	} {
 		_, err := c.Query(t.Context(), tc[0], url.Values{tc[1]: {tc[2]}})
 		require.ErrorIs(t, err, messages.ErrInvalidRequest, tc)
@@ -243,7 +276,10 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 func BenchmarkViews(b *testing.B) {
 	for _, topics := range []int{1000, 100_000} {
 		c, _ := newCluster(b, newImage(b, topics, 100_000/topics, 1))
-		for _, view := range [][2]string{{"overview", ""}, {"topics", "search=9"}, {"partitions", `after={"name":"t000900"}`}, {"partitions", "sort=-lag"}, {"partitions", "level=at+risk"}} {
+		for _, view := range [][2]string{
+			{"overview", ""}, {"topics", "search=9"}, {"partitions", `after={"name":"t000900"}`},
+			{"partitions", "sort=-lag"}, {"partitions", "level=at+risk"},
+		} {
 			b.Run(fmt.Sprintf("partitions=100000/topics=%d/%s?%s", topics, view[0], view[1]), func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {

@@ -114,7 +114,9 @@ func (f *facts) find(kind protection.Kind) (protection.Finding, bool) {
 }
 
 func (f *facts) hasRisk(matches func(protection.Kind) bool) bool {
-	return slices.ContainsFunc(f.findings(), func(found protection.Finding) bool { return found.Risk && matches(found.Kind) })
+	return slices.ContainsFunc(f.findings(), func(found protection.Finding) bool {
+		return found.Risk && matches(found.Kind)
+	})
 }
 
 // returnsToSource also accepts a source that was rebuilt at its address, and so has a new ID.

@@ -13,7 +13,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// sketch draws a diagram in one line. A flowing arrow is = and a halted one is /. A ? marks a warning, and a ! a problem.
+// sketch draws a diagram in one line. A flowing arrow is = and a halted one is /. A ? marks a warning, and a ! a
+// problem.
 func sketch(d diagram) string {
 	words := func(c caption, more string) string {
 		return strings.TrimSuffix(c.Label+map[tone]string{warn: "?", bad: "!"}[c.Tone]+", "+more, ", ")
@@ -59,7 +60,9 @@ func drawScene(changes []change) string {
 		s.topics = append(s.topics, &metadata.Topic{
 			Name: name, Mirror: "m", Desired: messages.DesiredActive, Partitions: make([]metadata.Partition, 1),
 		})
-		s.partitions[i] = Partition{State: "MIRRORING", Here: protection.Partition{Level: protection.Protected, Lag: int64(i)}}
+		s.partitions[i] = Partition{
+			State: "MIRRORING", Here: protection.Partition{Level: protection.Protected, Lag: int64(i)},
+		}
 	}
 	for _, apply := range changes {
 		apply(&s)
@@ -181,22 +184,46 @@ func TestDiagramOfEachSituation(t *testing.T) {
 	}{
 		{"protected", nil, mirroring + standby},
 		{"no topics", are{func(s *scene) { s.topics = nil }}, "A[Primary] /No topics> " + standby},
-		{"catching up", are{rated("y", protection.CatchingUp, 1200)}, active + "=Catching up?, 1,200 records behind> " + standby},
-		{"failed partition", are{rated("y", protection.AtRisk, -1)}, active + "=At risk!, 1 of 2 partitions> " + standby},
-		{"denied topic", are{found(protection.KindDenied)}, active + "=Incomplete!, not everything is copied> " + standby},
+		{
+			"catching up", are{rated("y", protection.CatchingUp, 1200)},
+			active + "=Catching up?, 1,200 records behind> " + standby,
+		},
+		{
+			"failed partition", are{rated("y", protection.AtRisk, -1)},
+			active + "=At risk!, 1 of 2 partitions> " + standby,
+		},
+		{
+			"denied topic", are{found(protection.KindDenied)},
+			active + "=Incomplete!, not everything is copied> " + standby,
+		},
 		{"paused", are{paused("xy")}, active + "/Paused?> " + standby},
 		{"partly paused", are{paused("x")}, active + "=Partly paused?, 1 of 2 partitions> " + standby},
-		{"chain", are{found(protection.KindChain)}, "A[Mirrors another cluster] =Mirroring, 1 record behind> " + standby},
+		{
+			"chain", are{found(protection.KindChain)},
+			"A[Mirrors another cluster] =Mirroring, 1 record behind> " + standby,
+		},
 		{"source down", are{down}, "A[Not responding!, Writes still go here!] /Interrupted!> " + standby},
-		{"source refuses", are{found(protection.KindSourceRefuses)}, "A[Refuses our login!, Writes] /Interrupted!> " + standby},
-		{"failing over", are{down, stopped("xy"), inState("x", "STOPPING")}, lost + "B[Taking over?, Writes wait for 1 partition?]"},
+		{
+			"source refuses", are{found(protection.KindSourceRefuses)},
+			"A[Refuses our login!, Writes] /Interrupted!> " + standby,
+		},
+		{
+			"failing over", are{down, stopped("xy"), inState("x", "STOPPING")},
+			lost + "B[Taking over?, Writes wait for 1 partition?]",
+		},
 		{"failed over", are{down, stopped("xy")}, lost + "B[Primary, Writes]"},
 		{"one topic failed over", are{stopped("x"), found(protection.KindStopped)},
 			"A" + half + " =Mirroring, 1 record behind> B" + half},
 		{"source is back", are{stopped("xy"), found(protection.KindStopped)},
 			"A[Running: keep clients away?] /Stopped> B[Primary, Writes]"},
-		{"failing back", are{stopped("xy"), found(protection.KindReversed)}, "A[Receives a copy] <Failing back= B[Primary, Writes]"},
-		{"failed back", are{stopped("xy"), fenced("switchover to cluster id-A")}, active + "/Stopped> B[Read-only copy]"},
+		{
+			"failing back", are{stopped("xy"), found(protection.KindReversed)},
+			"A[Receives a copy] <Failing back= B[Primary, Writes]",
+		},
+		{
+			"failed back", are{stopped("xy"), fenced("switchover to cluster id-A")},
+			active + "/Stopped> B[Read-only copy]",
+		},
 		{"moved on", are{stopped("xy"), fenced("switchover to cluster id-D")},
 			left + "B[Read-only copy] 2 topics have moved to another cluster."},
 
@@ -205,12 +232,21 @@ func TestDiagramOfEachSituation(t *testing.T) {
 		{"target lags for long", are{fed, late, found(protection.KindTargetStalled)},
 			relay + "=Too far behind!, 8,000 records behind> C[Not ready!]"},
 		{"target down", are{fed, stuck("refused", "x", "y")}, relay + "/Interrupted!, 2 records behind> C[Not ready!]"},
-		{"target refuses a topic", are{fed, stuck("denied", "x")}, relay + "=Partly interrupted!, 1 of 2 topics> C[Not ready!]"},
-		{"target lacks users", are{fed, found(protection.KindTargetUsers)}, relay + "=Feeding, 2 records behind> C[Not ready!]"},
-		{"only the source is down", are{fed, down, rated("xy", protection.AtRisk, -1), late, func(s *scene) { s.copied.End = sceneEnd }},
-			"A[Not responding!, Writes still go here!] /Interrupted!> B[Read-only relay] =Feeding, 0 records behind> C[Locked standby]"},
+		{
+			"target refuses a topic", are{fed, stuck("denied", "x")},
+			relay + "=Partly interrupted!, 1 of 2 topics> C[Not ready!]",
+		},
+		{
+			"target lacks users", are{fed, found(protection.KindTargetUsers)},
+			relay + "=Feeding, 2 records behind> C[Not ready!]",
+		},
+		{"only the source is down",
+			are{fed, down, rated("xy", protection.AtRisk, -1), late, func(s *scene) { s.copied.End = sceneEnd }},
+			"A[Not responding!, Writes still go here!] /Interrupted!> B[Read-only relay] =Feeding, " +
+				"0 records behind> C[Locked standby]"},
 		{"both links lag", are{fed, rated("xy", protection.CatchingUp, 7), late},
-			active + "=Catching up?, 14 records behind> B[Read-only relay] =Behind?, 8,000 records behind> C[Locked standby]"},
+			active + "=Catching up?, 14 records behind> B[Read-only relay] =Behind?, " +
+				"8,000 records behind> C[Locked standby]"},
 		{"no coordinator", are{fed, silent}, "A[Unknown, Writes] /Unknown> B[Read-only relay] /Unknown> C[Unknown]"},
 		{"no leader", are{fed, inState("x", "")}, active + "/Unknown> B[Read-only relay] /Unknown> C[Locked standby]"},
 		{"moving", are{fed, down, moves("xy", messages.TargetReleasing)},
@@ -226,27 +262,39 @@ func TestDiagramOfEachSituation(t *testing.T) {
 		{"failed over to Kagami", are{target(messages.TargetRemoving), down, stopped("xy")},
 			lost + "B[Primary, Writes] /Stopped> C[Being removed?]"},
 		{"target removed", are{target(messages.TargetRemoved)}, mirroring + standby},
-		{"promoted", are{fed, staged("xy", messages.TargetPromoted)}, relay + "/Stopped> C[Promoted without Kagami!, Writes]"},
+		{
+			"promoted", are{fed, staged("xy", messages.TargetPromoted)},
+			relay + "/Stopped> C[Promoted without Kagami!, Writes]",
+		},
 		{"both writable", are{target(messages.TargetRemoved), staged("xy", messages.TargetPromoted), stopped("xy")},
 			left + "B[Primary, Writes] /Stopped> C[Writable too!, Writes]"},
 		{"reversing", are{fed, stuck("", "x"), func(s *scene) { s.report.Target.Adopting = []string{"x"} }},
 			relay + "/Waiting for Kagami?, 1 topic> C[Not ready!]"},
-		{"reversed without a target", are{target(messages.TargetFinished), staged("xy", messages.TargetReleased)}, mirroring + standby},
+		{
+			"reversed without a target", are{target(messages.TargetFinished), staged("xy", messages.TargetReleased)},
+			mirroring + standby,
+		},
 
 		{"return", are{stopped("xy"), returning("A", messages.TargetFeeding)},
 			"A[Receives a copy] <Returning, caught up= B[Primary, Writes]"},
-		{"return to a rebuilt source", are{stopped("xy"), returning("A", messages.TargetFeeding), found(protection.KindSourceReplaced)},
+		{"return to a rebuilt source",
+			are{stopped("xy"), returning("A", messages.TargetFeeding), found(protection.KindSourceReplaced)},
 			"A[Receives a copy] <Returning, caught up= B[Primary, Writes]"},
 		{"return of one topic", are{stopped("x"), returning("A", messages.TargetFeeding)},
 			"A" + half + " =Mirroring, 1 record behind> <Returning, caught up= B" + half},
-		{"stuck return", are{stopped("xy"), down, returning("A", messages.TargetFeeding), func(s *scene) { s.report.Return.Problem = "refused" }},
+		{"stuck return", are{
+			stopped("xy"), down, returning("A", messages.TargetFeeding), func(s *scene) {
+				s.report.Return.Problem = "refused"
+			},
+		},
 			"A[Not responding!] <Interrupted!/ B[Primary, Writes]"},
 		{"return drains", are{stopped("xy"), returning("A", messages.TargetFeeding), movesBack(messages.TargetFed)},
 			"A[Taking over?, Writes wait?] <Handing over?= B[Read-only copy]"},
 		{"after a return", are{returning("A", messages.TargetFinished)}, mirroring + standby},
 		{"return to another cluster", are{down, stopped("xy"), returning("D", messages.TargetFeeding)},
 			lost + "B[Primary, Writes] =Returning, caught up> D[Receives a copy]"},
-		{"handed to another cluster", are{down, stopped("xy"), returning("D", messages.TargetFinished), movesBack(messages.TargetReleased)},
+		{"handed to another cluster",
+			are{down, stopped("xy"), returning("D", messages.TargetFinished), movesBack(messages.TargetReleased)},
 			lost + "B[Read-only copy] /Stopped> D[Primary, Writes]"},
 	} {
 		t.Run(tc.name, func(t *testing.T) { require.Equal(t, tc.want, drawScene(tc.changes)) })
@@ -255,7 +303,8 @@ func TestDiagramOfEachSituation(t *testing.T) {
 
 func TestDiagramNeedsTheReportsOfAllNodes(t *testing.T) {
 	c, nodes := newCluster(t, newImage(t, 2, 3, 1))
-	require.Contains(t, sketch(query[overview](t, c, "overview", "").Mirrors[0].Diagram), "=Mirroring, 6 records behind>")
+	require.Contains(t, sketch(query[overview](t, c, "overview", "").Mirrors[0].Diagram),
+		"=Mirroring, 6 records behind>")
 	nodes[3].down = true
 	require.Contains(t, sketch(query[overview](t, c, "overview", "").Mirrors[0].Diagram), "/Unknown>")
 }

@@ -71,7 +71,13 @@ func newFailoverRow(image *metadata.Image, mirror string, t failoverTally) *fail
 			patterns = append(patterns, regexp.QuoteMeta(topic.Name))
 		}
 	}
-	row := &failoverRow{Topics: len(topics), Pattern: messages.FormatList(patterns), Lost: t.Loss.Describe(partitions), RolledBack: t.Loss.RolledBack > 0, Written: -1}
+	row := &failoverRow{
+		Topics:     len(topics),
+		Pattern:    messages.FormatList(patterns),
+		Lost:       t.Loss.Describe(partitions),
+		RolledBack: t.Loss.RolledBack > 0,
+		Written:    -1,
+	}
 	if t.Loss.Partitions == partitions {
 		row.TimeMillis = t.Loss.StoppedAt
 		row.Written = t.Written

@@ -15,7 +15,8 @@ func withStops(t *testing.T, image *metadata.Image, stops map[string]messages.To
 	t.Helper()
 	var records []metadata.Record
 	for topic, stop := range stops {
-		records = append(records, metadata.ConfigRecord(messages.ResourceTopic, topic, messages.MirrorNameConfig, new("m.stopped")),
+		records = append(records,
+			metadata.ConfigRecord(messages.ResourceTopic, topic, messages.MirrorNameConfig, new("m.stopped")),
 			metadata.TopicStopRecord(image.Topic(topic).ID, stop))
 	}
 	delta, err := image.Apply(image.Offset()+1, records)
@@ -42,9 +43,19 @@ func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
 	c, nodes := newCluster(t, withStops(t, newImage(t, 2, 3, 1), map[string]messages.TopicStop{"t000001": {At: 8000}}))
 	nodes[1].groups = []Group{
 		{Name: "elsewhere", Positions: []groups.Position{{Topic: "t000000", Offset: 1}}},
-		{Name: "resumed", Positions: []groups.Position{{Topic: "t000001", Offset: 99, CommitMillis: 8001}, {Topic: "t000001", Partition: 2, Offset: 90, Mirrored: true}}},
+		{
+			Name: "resumed", Positions: []groups.Position{
+				{Topic: "t000001", Offset: 99, CommitMillis: 8001},
+				{Topic: "t000001", Partition: 2, Offset: 90, Mirrored: true},
+			},
+		},
 	}
-	nodes[2].groups = []Group{{Name: "waiting", Positions: []groups.Position{{Topic: "t000001", Offset: 70, Mirrored: true, CommitMillis: 8001}, {Topic: "t000001", Partition: 1, Offset: 1000, CommitMillis: 7999}, {Topic: "t000000", Offset: 5}}}}
+	nodes[2].groups = []Group{{
+		Name: "waiting", Positions: []groups.Position{
+			{Topic: "t000001", Offset: 70, Mirrored: true, CommitMillis: 8001},
+			{Topic: "t000001", Partition: 1, Offset: 1000, CommitMillis: 7999}, {Topic: "t000000", Offset: 5},
+		},
+	}}
 	describeGroups := func() (out []any) {
 		p := query[groupPage](t, c, "groups", "mirror=m&sort=-lag")
 		require.Equal(t, 1, p.Resumed)
@@ -55,7 +66,8 @@ func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
 	}
 	require.Equal(t, []any{"waiting", 30, false, "resumed", 11, true}, describeGroups())
 	require.Equal(t, &failoverRow{Topics: 1, Pattern: "t000001", TimeMillis: 9000, Written: 30, Lost: []string{
-		"6 records known to be missing, and any that the source accepted after 1970-01-01T00:00:04Z (5.0s before the stop)",
+		"6 records known to be missing, and any that the source accepted after 1970-01-01T00:00:04Z (5.0s " +
+			"before the stop)",
 	}}, query[overview](t, c, "overview", "").Mirrors[0].Failover)
 
 	nodes[3].down = true

@@ -31,8 +31,8 @@ type groupRow struct {
 	// Lag is the number of offsets between the group's positions and the ends of the logs on this cluster, without
 	// offset jumps. It is -1 if the group has no position, or if a leader did not respond.
 	Lag int64 `json:"lag"`
-	// Resumed means that a client has committed one of the positions on this cluster since the stop. For a share group, it means
-	// that the group has members.
+	// Resumed means that a client has committed one of the positions on this cluster since the stop. For a share group,
+	// it means that the group has members.
 	Resumed bool `json:"resumed"`
 }
 
@@ -105,7 +105,9 @@ func (c *Console) localGroups(ctx context.Context, r groupRequest) (out groupPag
 }
 
 // endOffsets asks the leaders for the end offsets of the groups' partitions. It leaves out those that it did not get.
-func (c *Console) endOffsets(ctx context.Context, image *metadata.Image, all []Group) map[messages.TopicPartition]logEnd {
+func (c *Console) endOffsets(
+	ctx context.Context, image *metadata.Image, all []Group,
+) map[messages.TopicPartition]logEnd {
 	wanted := map[messages.NodeID]positions{}
 	for _, g := range all {
 		for _, p := range g.Positions {

@@ -6,15 +6,16 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// linkTally rates the two links of a mirror separately, whereas its status rates the whole way from the source to the standby.
+// linkTally rates the two links of a mirror separately, whereas its status rates the whole way from the source to the
+// standby.
 type linkTally struct {
-	// Reported counts the mirrored partitions whose leaders have responded. The next three count those whose copy on this
-	// cluster is not protected.
+	// Reported counts the mirrored partitions whose leaders have responded. The next three count those whose copy on
+	// this cluster is not protected.
 	Reported, Paused, AtRisk, CatchingUp int
 	// Trailing counts those that the target is slow to get.
 	Trailing int
-	// Lag is the number of records by which this cluster trails the source, and TargetLag that by which the target trails this
-	// cluster. Each is -1 if unknown.
+	// Lag is the number of records by which this cluster trails the source, and TargetLag that by which the target
+	// trails this cluster. Each is -1 if unknown.
 	Lag, TargetLag int64
 	// Stopping counts the partitions that are about to accept writes on this cluster.
 	Stopping int

@@ -30,7 +30,9 @@ func measured(n int64) sortKey {
 }
 
 func severity(l protection.Level) sortKey {
-	return number(-slices.Index([]protection.Level{protection.AtRisk, protection.CatchingUp, protection.Protected, protection.FailedOver}, l))
+	return number(-slices.Index([]protection.Level{
+		protection.AtRisk, protection.CatchingUp, protection.Protected, protection.FailedOver,
+	}, l))
 }
 
 // position is a row's place in a list. Name and Index are unique, and break ties.
@@ -70,8 +72,10 @@ type list[Row any] struct {
 
 // parse reads the URL parameters "sort", which is a column with a leading "-" for descending order, and "after".
 func (l list[Row]) parse(sort, after string) (o order, _ error) {
-	if o.Column, o.Descending = strings.CutPrefix(cmp.Or(sort, byName), "-"); o.Column != byName && l.columns[o.Column] == nil {
-		return o, fmt.Errorf("%w: cannot sort by %q: use %s or %s", messages.ErrInvalidRequest, o.Column, strings.Join(slices.Sorted(maps.Keys(l.columns)), ", "), byName)
+	if o.Column, o.Descending = strings.CutPrefix(cmp.Or(sort, byName), "-"); o.Column != byName &&
+		l.columns[o.Column] == nil {
+		return o, fmt.Errorf("%w: cannot sort by %q: use %s or %s",
+			messages.ErrInvalidRequest, o.Column, strings.Join(slices.Sorted(maps.Keys(l.columns)), ", "), byName)
 	}
 	if after != "" && (json.Unmarshal([]byte(after), &o.After) != nil || o.After == nil) {
 		return o, fmt.Errorf("%w: after=%q is not the cursor of a page", messages.ErrInvalidRequest, after)
@@ -112,7 +116,9 @@ func (p *pager[Row]) add(row Row) {
 }
 
 func (p *pager[Row]) trim() {
-	slices.SortFunc(p.out.Rows, func(a, b Row) int { return p.order.compare(p.list.position(p.order, a), p.list.position(p.order, b)) })
+	slices.SortFunc(p.out.Rows, func(a, b Row) int {
+		return p.order.compare(p.list.position(p.order, a), p.list.position(p.order, b))
+	})
 	if len(p.out.Rows) >= pageSize {
 		p.out.Rows, p.last = p.out.Rows[:pageSize], new(p.list.position(p.order, p.out.Rows[pageSize-1]))
 	}

@@ -127,9 +127,12 @@ func (c *Console) localTallies(r tallyRequest) tallies {
 		reports := map[string]*protection.Report{}
 		r.each(s.image, func(name string, t *metadata.Topic) {
 			if _, read := reports[t.Mirror]; !read {
-				reports[t.Mirror] = c.cfg.Local.Report(t.Mirror).Select(func(topic string) bool { return slices.Contains(r.Topics, topic) })
+				reports[t.Mirror] = c.cfg.Local.Report(t.Mirror).Select(func(topic string) bool {
+					return slices.Contains(r.Topics, topic)
+				})
 			}
-			out.get(name).Report, out.get(name).OffsetsAge = reports[t.Mirror], c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
+			out.get(name).Report, out.get(name).OffsetsAge = reports[t.Mirror],
+				c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
 		})
 		return out
 	}
@@ -179,7 +182,8 @@ type findingRow struct {
 
 // completeCommands gives the commands in the row's messages the connection and the mirror.
 func (row *mirrorRow) completeCommands(conn protection.Connection) {
-	row.Reason, row.Situation.Sentence = conn.Complete(row.Reason, row.Name), conn.Complete(row.Situation.Sentence, row.Name)
+	row.Reason, row.Situation.Sentence = conn.Complete(row.Reason, row.Name),
+		conn.Complete(row.Situation.Sentence, row.Name)
 	for i, f := range row.Findings {
 		row.Findings[i].Text = conn.Complete(f.Text, row.Name)
 	}
@@ -204,7 +208,9 @@ type label string
 func (l label) String() string { return string(l) }
 
 // clusterTallies merges the tallies of all nodes, and also returns the nodes that did not respond.
-func (c *Console) clusterTallies(ctx context.Context, image *metadata.Image, r tallyRequest) (tallies, []messages.NodeID) {
+func (c *Console) clusterTallies(
+	ctx context.Context, image *metadata.Image, r tallyRequest,
+) (tallies, []messages.NodeID) {
 	g := gather(ctx, c, talliesCall, image, r)
 	out := unreportedShare(image, g.nodes).tallies(r)
 	for _, response := range g.responses {
@@ -234,7 +240,10 @@ type summaryRow struct {
 
 func (t *tally) row() summaryRow {
 	level, reason := t.Summary.Level()
-	row := summaryRow{verdict{level, reason, t.Summary.Lag(), millis(t.Summary.RPO())}, t.Summary.Partitions, t.States, millis(t.OffsetsAge), t.Size}
+	row := summaryRow{
+		verdict{level, reason, t.Summary.Lag(), millis(t.Summary.RPO())}, t.Summary.Partitions, t.States,
+		millis(t.OffsetsAge), t.Size,
+	}
 	if t.States[""] > 0 {
 		row.Size = -1
 	}
@@ -243,14 +252,15 @@ func (t *tally) row() summaryRow {
 
 type mirrorRow struct {
 	summaryRow
-	Name       string                   `json:"name"`
-	Source     string                   `json:"source"`
-	Situation  protection.Situation     `json:"situation"`
-	SourceKind protection.SourceKind    `json:"sourceKind,omitempty"`
-	Findings   []findingRow             `json:"findings"`
-	Retire     string                   `json:"retire,omitempty"` // the topics for "kagami retire", if that resolves a risk
-	Topics     int                      `json:"topics"`
-	Levels     map[protection.Level]int `json:"levels"` // number of partitions by protection level
+	Name       string                `json:"name"`
+	Source     string                `json:"source"`
+	Situation  protection.Situation  `json:"situation"`
+	SourceKind protection.SourceKind `json:"sourceKind,omitempty"`
+	Findings   []findingRow          `json:"findings"`
+	// The topics for "kagami retire", if that resolves a risk.
+	Retire string                   `json:"retire,omitempty"`
+	Topics int                      `json:"topics"`
+	Levels map[protection.Level]int `json:"levels"` // number of partitions by protection level
 	// Records is the sum of end offset minus start offset over the partitions that have not failed
 	// over.
 	Records int64 `json:"records"`
@@ -280,12 +290,14 @@ func newTargetRow(t *protection.Target) *targetRow {
 }
 
 type overview struct {
-	TimeMillis  int64             `json:"timeMs"`
-	ClusterID   string            `json:"clusterId"`
-	Node        messages.NodeID   `json:"node"`
-	Version     string            `json:"version"`
-	Bootstrap   string            `json:"bootstrap"` // bootstrap address for the command lines that the console suggests
-	Secured     bool              `json:"secured"`   // true if clients need TLS or SASL settings to connect to Bootstrap
+	TimeMillis int64           `json:"timeMs"`
+	ClusterID  string          `json:"clusterId"`
+	Node       messages.NodeID `json:"node"`
+	Version    string          `json:"version"`
+	// Bootstrap address for the command lines that the console suggests.
+	Bootstrap string `json:"bootstrap"`
+	// True if clients need TLS or SASL settings to connect to Bootstrap.
+	Secured     bool              `json:"secured"`
 	NotReady    string            `json:"notReady"`
 	Disks       []string          `json:"disks,omitempty"` // describes the disks that have reached a reserve
 	Nodes       []string          `json:"nodes,omitempty"` // describes the nodes that are sick or down
@@ -350,11 +362,19 @@ func (c *Console) sampleMirrors(ctx context.Context, image *metadata.Image) ([]m
 		if t.States[""] > 0 {
 			t.Bytes = -1
 		}
-		view := protection.View{Mirror: m.Name, Source: m.Configs[config.BootstrapServers], Summary: *s, States: t.States, Report: t.Report}
+		view := protection.View{
+			Mirror:  m.Name,
+			Source:  m.Configs[config.BootstrapServers],
+			Summary: *s,
+			States:  t.States,
+			Report:  t.Report,
+		}
 		rows = append(rows, mirrorRow{
-			summaryRow: t.row(), Name: m.Name, Source: view.Source, Situation: view.Situation(c.connection(image)), Findings: []findingRow{},
-			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes, Failover: newFailoverRow(image, m.Name, t.Failover),
-			tally: t,
+			summaryRow: t.row(), Name: m.Name, Source: view.Source, Situation: view.Situation(c.connection(image)),
+			Findings: []findingRow{},
+			Topics:   len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes,
+			Failover: newFailoverRow(image, m.Name, t.Failover),
+			tally:    t,
 			Levels: map[protection.Level]int{
 				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,
 				protection.Protected: s.Partitions - s.AtRisk - s.CatchingUp - s.FailedOver,
@@ -402,7 +422,9 @@ func (c *Console) topics(ctx context.Context, f filter, sort, after string) (pag
 	var rows []topicRow
 	for _, t := range image.Topics() {
 		if f.selects(t) {
-			rows = append(rows, topicRow{summaryRow{Partitions: len(t.Partitions)}, t.Name, t.Mirror, t.Desired.String()})
+			rows = append(rows, topicRow{
+				summaryRow{Partitions: len(t.Partitions)}, t.Name, t.Mirror, t.Desired.String(),
+			})
 		}
 	}
 	var warnings []string
@@ -412,7 +434,10 @@ func (c *Console) topics(ctx context.Context, f filter, sort, after string) (pag
 			return topicList.page(o, rows), nil
 		}
 		o = order{Column: byName, After: o.After}
-		warnings = []string{fmt.Sprintf("This list is sorted by name, because it has more than %d topics. Narrow it with the search, or sort the partitions instead.", measuredTopicsMax)}
+		warnings = []string{
+			fmt.Sprintf("This list is sorted by name, because it has more than %d topics. Narrow it with the search, "+
+				"or sort the partitions instead.", measuredTopicsMax),
+		}
 	}
 	p := topicList.page(o, rows)
 	c.fillTopics(ctx, image, p.Rows)

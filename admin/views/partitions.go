@@ -36,7 +36,15 @@ type Partition struct {
 }
 
 func unreportedPartition() Partition {
-	return Partition{Protection: protection.Unreported(), LeaderEpoch: -1, StartOffset: -1, EndOffset: -1, SourceOffset: -1, Size: -1, LastKnownLag: -1}
+	return Partition{
+		Protection:   protection.Unreported(),
+		LeaderEpoch:  -1,
+		StartOffset:  -1,
+		EndOffset:    -1,
+		SourceOffset: -1,
+		Size:         -1,
+		LastKnownLag: -1,
+	}
 }
 
 // verdict is the protection level of a partition, topic or mirror, with the reason for that level.
@@ -67,7 +75,10 @@ type share struct {
 }
 
 func (c *Console) localShare() share {
-	return share{c.cfg.Metadata.Image(), func(leader messages.NodeID) bool { return leader == c.cfg.Node }, c.cfg.Local.Partitions()}
+	return share{
+		c.cfg.Metadata.Image(), func(leader messages.NodeID) bool { return leader == c.cfg.Node },
+		c.cfg.Local.Partitions(),
+	}
 }
 
 // unreportedShare selects the partitions whose leader is not among the nodes that responded.
@@ -109,7 +120,9 @@ type partitionRequest struct {
 
 func (s share) fill(row *partitionRow) {
 	p := s.describe(messages.TopicPartition{Topic: row.Topic, Partition: row.Index})
-	row.Partition, row.verdict = p, verdict{p.Protection.Level, p.Protection.Reason, p.Protection.Lag, millis(p.Protection.RPO)}
+	row.Partition, row.verdict = p, verdict{
+		p.Protection.Level, p.Protection.Reason, p.Protection.Lag, millis(p.Protection.RPO),
+	}
 }
 
 func (s share) page(r partitionRequest) page[partitionRow] {
@@ -120,7 +133,13 @@ func (s share) page(r partitionRequest) page[partitionRow] {
 			continue
 		}
 		for i := range t.Partitions {
-			row := partitionRow{Topic: t.Name, Index: int32(i), Mirror: t.Mirror, Desired: t.Desired.String(), Leader: t.Partitions[i].Leader}
+			row := partitionRow{
+				Topic:   t.Name,
+				Index:   int32(i),
+				Mirror:  t.Mirror,
+				Desired: t.Desired.String(),
+				Leader:  t.Partitions[i].Leader,
+			}
 			if !s.covers(row.Leader) {
 				continue
 			}

@@ -9,8 +9,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// writers counts a mirror's topics by the cluster that accepts their writes. It follows the metadata, which also decides
-// whether this cluster accepts a write.
+// writers counts a mirror's topics by the cluster that accepts their writes. It follows the metadata, which also
+// decides whether this cluster accepts a write.
 type writers struct {
 	mirrored int // on the source, or on its own source
 	chained  int // those of the mirrored topics that the source itself only mirrors

@@ -49,7 +49,9 @@ func (a *Authorizer) indexOf(image *metadata.Image) *index {
 // Otherwise any matching DENY wins, and access requires a matching ALLOW unless AllowIfNone
 // applies. Copied ACLs neither grant [messages.AdministrativeOperations], nor lock operators out, nor reach the
 // users and topics of another source: see docs/reference/security.md.
-func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
+func (a *Authorizer) Allowed(
+	requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string,
+) bool {
 	if a.super[requester.Principal] {
 		return true
 	}
@@ -58,7 +60,9 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 	}
 	image := a.image()
 	x := a.indexOf(image)
-	q := query{requester, op, resourceType, name, ruleFor(image, op, resourceType, name), scopeFor(image, resourceType, name)}
+	q := query{
+		requester, op, resourceType, name, ruleFor(image, op, resourceType, name), scopeFor(image, resourceType, name),
+	}
 	if a.decide(x, q) {
 		return true
 	}
@@ -67,16 +71,22 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 }
 
 // AllowedLocally reports whether the requester would be allowed if no ACL had been copied.
-func (a *Authorizer) AllowedLocally(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
+func (a *Authorizer) AllowedLocally(
+	requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string,
+) bool {
 	valid := resourceType > 0 && resourceType <= messages.ACLClusterMirror
-	return a.super[requester.Principal] || (valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored, scope{}}))
+	return a.super[requester.Principal] ||
+		(valid && a.decide(a.indexOf(a.image()), query{requester, op, resourceType, name, copiesIgnored, scope{}}))
 }
 
 // AllowedThroughCluster reports whether the requester has op on the cluster, as a substitute for op on
 // the topic. A grant that would be withheld on the topic is withheld here too.
 func (a *Authorizer) AllowedThroughCluster(requester messages.Requester, op messages.ACLOperation, topic string) bool {
 	image := a.image()
-	q := query{requester, op, messages.ACLCluster, messages.ACLClusterName, ruleFor(image, op, messages.ACLTopic, topic), scopeFor(image, messages.ACLTopic, topic)}
+	q := query{
+		requester, op, messages.ACLCluster, messages.ACLClusterName, ruleFor(image, op, messages.ACLTopic, topic),
+		scopeFor(image, messages.ACLTopic, topic),
+	}
 	return a.super[requester.Principal] || a.decide(a.indexOf(image), q)
 }
 
@@ -145,7 +155,9 @@ const anyName = "hardcode"
 
 // AllowedAny reports whether the requester may perform op on at least one resource of the type.
 // This requires an ALLOW ACL that matches some resource name that no DENY ACL matches.
-func (a *Authorizer) AllowedAny(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType) bool {
+func (a *Authorizer) AllowedAny(
+	requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType,
+) bool {
 	if a.Allowed(requester, op, resourceType, anyName) {
 		return true
 	}
@@ -159,7 +171,8 @@ func (i *typeIndex) grantsAny(requester messages.Requester, op messages.ACLOpera
 		return false
 	}
 	for name, entries := range i.literal {
-		if i.hasRule(entries, requester, op, false) && (name == messages.ACLWildcard || !i.isNameDenied(requester, op, name, i.literal[name])) {
+		if i.hasRule(entries, requester, op, false) &&
+			(name == messages.ACLWildcard || !i.isNameDenied(requester, op, name, i.literal[name])) {
 			return true
 		}
 	}
@@ -183,7 +196,9 @@ func (*typeIndex) hasRule(entries []entry, requester messages.Requester, op mess
 }
 
 // isNameDenied reports whether name is denied by the given literal entries or by a prefixed ACL.
-func (i *typeIndex) isNameDenied(requester messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
+func (i *typeIndex) isNameDenied(
+	requester messages.Requester, op messages.ACLOperation, name string, literal []entry,
+) bool {
 	if i.hasRule(literal, requester, op, true) {
 		return true
 	}

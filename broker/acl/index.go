@@ -89,7 +89,14 @@ func newIndex(acls []metadata.StoredACL) *index {
 		if s.Type <= 0 || int(s.Type) >= len(x.byType) {
 			continue
 		}
-		e := entry{principal: s.Principal, host: s.Host, op: s.Operation, deny: s.Permission == messages.ACLDeny, copied: s.IsCopied(), mirrors: s.Mirrors}
+		e := entry{
+			principal: s.Principal,
+			host:      s.Host,
+			op:        s.Operation,
+			deny:      s.Permission == messages.ACLDeny,
+			copied:    s.IsCopied(),
+			mirrors:   s.Mirrors,
+		}
 		x.copies = x.copies || e.copied
 		if a, err := netip.ParseAddr(s.Host); err == nil {
 			e.address = a.Unmap()
@@ -156,7 +163,9 @@ func (i *index) evaluate(q *query) (v verdict) {
 
 // isAdministrator reports whether the local ACLs explicitly give who ALTER on the cluster.
 func (i *index) isAdministrator(who messages.Requester) bool {
-	v := i.evaluate(&query{who, messages.ACLAlter, messages.ACLCluster, messages.ACLClusterName, copiesIgnored, scope{}})
+	v := i.evaluate(&query{
+		who, messages.ACLAlter, messages.ACLCluster, messages.ACLClusterName, copiesIgnored, scope{},
+	})
 	return v.allow && !v.deny
 }
 
@@ -188,7 +197,8 @@ func (e *entry) grants(op messages.ACLOperation) bool {
 		return true
 	}
 	if op == messages.ACLDescribe {
-		return e.op == messages.ACLRead || e.op == messages.ACLWrite || e.op == messages.ACLDelete || e.op == messages.ACLAlter
+		return e.op == messages.ACLRead || e.op == messages.ACLWrite || e.op == messages.ACLDelete ||
+			e.op == messages.ACLAlter
 	}
 	return op == messages.ACLDescribeConfigs && e.op == messages.ACLAlterConfigs
 }

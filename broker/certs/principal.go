@@ -43,7 +43,8 @@ func ParseRules(text string) (Rules, error) {
 	for rest := strings.TrimSpace(text); rest != ""; {
 		m := ruleForm.FindStringSubmatch(rest)
 		if m == nil {
-			return nil, fmt.Errorf("ssl.principal.mapping.rules: %q is neither DEFAULT nor RULE:pattern/replacement/[LU]", rest)
+			return nil, fmt.Errorf("ssl.principal.mapping.rules: "+
+				"%q is neither DEFAULT nor RULE:pattern/replacement/[LU]", rest)
 		}
 		rest = rest[len(m[0]):]
 		if m[1] == "DEFAULT" {
@@ -120,7 +121,8 @@ func (r Rules) User(c *x509.Certificate) (string, error) {
 
 // keywords maps attribute OIDs to their RFC 2253 names.
 var keywords = map[string]string{
-	"2.5.4.3": "CN", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "STREET", "2.5.4.10": "O", "2.5.4.11": "OU",
+	"2.5.4.3": "CN", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "STREET",
+	"2.5.4.10": "O", "2.5.4.11": "OU",
 	"0.9.2342.19200300.100.1.25": "DC", "0.9.2342.19200300.100.1.1": "UID",
 }
 

@@ -27,15 +27,19 @@ func TestUntrustedCACannotResumeSession(t *testing.T) {
 		trust := filepath.Join(dir, "trust.pem")
 		pki.Put(t, key, old.Issue(t, "node", time.Now().Add(time.Hour)).PEM(t))
 		pki.Put(t, trust, old.CA())
-		s, err := NewServer(Settings{ClientAuth: "required", Key: keystore.Store{Type: "PEM", File: key}, Trust: keystore.Store{Type: "PEM", File: trust}}, zap.NewNop())
+		s, err := NewServer(Settings{
+			ClientAuth: "required", Key: keystore.Store{Type: "PEM", File: key},
+			Trust: keystore.Store{Type: "PEM", File: trust},
+		}, zap.NewNop())
 		require.NoError(t, err)
 		config := s.Config() // shared by all connections, as on a listener
 		user := old.Issue(t, "user", time.Now().Add(time.Hour))
 		roots := x509.NewCertPool()
 		roots.AddCert(old.Cert)
 		client := &tls.Config{
-			RootCAs: roots, ServerName: "localhost", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1),
-			Certificates: []tls.Certificate{{Certificate: [][]byte{user.Cert.Raw}, PrivateKey: user.Key}},
+			RootCAs: roots, ServerName: "localhost", MaxVersion: version,
+			ClientSessionCache: tls.NewLRUClientSessionCache(1),
+			Certificates:       []tls.Certificate{{Certificate: [][]byte{user.Cert.Raw}, PrivateKey: user.Key}},
 		}
 		connect := func() (resumed bool, err error) {
 			socket, err := net.Listen("tcp", "127.0.0.1:0")

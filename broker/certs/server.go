@@ -75,7 +75,8 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 		errs = append(errs, fmt.Errorf("ssl.client.auth: %q must be none, requested or required", s.ClientAuth))
 	}
 	if s.Key.Empty() {
-		errs = append(errs, errors.New("ssl.keystore.location: is not set: a listener with TLS needs a key and its certificate"))
+		errs = append(errs,
+			errors.New("ssl.keystore.location: is not set: a listener with TLS needs a key and its certificate"))
 	}
 	errs = append(errs, checkStores(s.Key, s.Trust)...)
 	if err := errors.Join(errs...); err != nil {

@@ -38,19 +38,28 @@ type Guest struct {
 }
 
 // ListenAsGuest starts the server through which the brokers of a target fetch.
-func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, logs broker.GuestLogs) (Guest, error) {
-	at := slices.IndexFunc(h.Listeners, func(l broker.Listener) bool { return settings.HostOf == "" || l.Name == settings.HostOf })
+func (h Host) ListenAsGuest(
+	ctx context.Context, guest messages.Guest, settings kraft.ListenerSettings, logs broker.GuestLogs,
+) (Guest, error) {
+	at := slices.IndexFunc(h.Listeners, func(l broker.Listener) bool {
+		return settings.HostOf == "" || l.Name == settings.HostOf
+	})
 	if at < 0 {
 		return Guest{}, fmt.Errorf("%s: node %d has no listener %s", kraft.GuestListener, h.Node, settings.HostOf)
 	}
 	host, _, _ := net.SplitHostPort(h.Listeners[at].Address) // Parse built the address
-	l := broker.Listener{Name: "GUEST", Protocol: guest.Protocol, Address: net.JoinHostPort(host, strconv.Itoa(settings.Port))}
+	l := broker.Listener{
+		Name:     "GUEST",
+		Protocol: guest.Protocol,
+		Address:  net.JoinHostPort(host, strconv.Itoa(settings.Port)),
+	}
 	principals := settings.Principals
 	if guest.Protocol == broker.ProtocolPlaintext {
 		principals = []string{"User:ANONYMOUS"}
 	}
 	if len(principals) == 0 {
-		return Guest{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka", kraft.GuestPrincipals)
+		return Guest{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka",
+			kraft.GuestPrincipals)
 	}
 	security := h.Security
 	security.Static, security.Log = guestConfigs(h.Static, guest, settings), h.Log.Named("guest")
@@ -66,14 +75,20 @@ func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings 
 	listeners := []broker.Listener{l}
 	listeners[0].Name = guest.Listener
 	for _, e := range settings.Clients {
-		client := broker.Listener{Name: l.Name, Protocol: e.Protocol, Address: net.JoinHostPort(host, strconv.Itoa(e.Port))}
+		client := broker.Listener{
+			Name:     l.Name,
+			Protocol: e.Protocol,
+			Address:  net.JoinHostPort(host, strconv.Itoa(e.Port)),
+		}
 		if e.Protocol != broker.ProtocolPlaintext {
 			client.SASL = &broker.SASL{} // the target authenticates the clients
 		}
 		if e.Protocol == broker.ProtocolSASLSSL {
 			security.Static = guestConfigs(h.Static, messages.Guest{}, settings)
-			if err := security.configureTLS(&client, config.ListenerValues(l.Name, security.Static).ForMechanism("")); err != nil {
-				return Guest{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w", kraft.GuestPrefix, e.Listener, err)
+			if err := security.configureTLS(&client,
+				config.ListenerValues(l.Name, security.Static).ForMechanism("")); err != nil {
+				return Guest{}, fmt.Errorf("check the %sssl.* settings for listener %s: %w",
+					kraft.GuestPrefix, e.Listener, err)
 			}
 		}
 		client.Name = e.Listener
@@ -89,7 +104,9 @@ func (h Host) ListenAsGuest(ctx context.Context, guest messages.Guest, settings 
 // guestCloseTimeout is how long the requests that a guest is forwarding may take when it closes.
 const guestCloseTimeout = time.Second
 
-func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.Listener, advertised string, log *zap.Logger) (out Guest, _ error) {
+func serveGuest(
+	ctx context.Context, server *broker.Server, listeners []broker.Listener, advertised string, log *zap.Logger,
+) (out Guest, _ error) {
 	if err := server.Listen(ctx); err != nil {
 		return out, err
 	}
@@ -111,7 +128,12 @@ func serveGuest(ctx context.Context, server *broker.Server, listeners []broker.L
 			out.Close()
 			return out, err
 		}
-		out.Endpoints = append(out.Endpoints, kraft.Endpoint{Listener: l.Name, Protocol: l.Protocol, Host: advertised, Port: int(port)})
+		out.Endpoints = append(out.Endpoints, kraft.Endpoint{
+			Listener: l.Name,
+			Protocol: l.Protocol,
+			Host:     advertised,
+			Port:     int(port),
+		})
 	}
 	return out, nil
 }
@@ -130,7 +152,8 @@ func checkGuestCanAuthenticate(security Security, guest messages.Guest, principa
 			_, exists = security.brokers.Credential(user.Name)
 		}
 		if isScram && !exists {
-			return fmt.Errorf("set %s%s to the %s login with which the brokers connect as %s", kraft.GuestPrefix, config.SASLJAAS, guest.Mechanism, user.Name)
+			return fmt.Errorf("set %s%s to the %s login with which the brokers connect as %s",
+				kraft.GuestPrefix, config.SASLJAAS, guest.Mechanism, user.Name)
 		}
 	}
 	return nil
@@ -151,8 +174,9 @@ func (l brokerLogins) Credentials() (all []messages.ScramCredential) {
 	return all
 }
 
-// admitBrokers takes the passwords of a SCRAM listener from a JAAS entry, which has username and password as on a broker, or
-// options of the form user_NAME. Two clusters can thus use the same name. Without any, this cluster's users apply.
+// admitBrokers takes the passwords of a SCRAM listener from a JAAS entry, which has username and password as on a
+// broker, or options of the form user_NAME. Two clusters can thus use the same name. Without any, this cluster's users
+// apply.
 func (ls *Security) admitBrokers(mechanismName, text string) error {
 	mechanism, isScram := scramMechanism(mechanismName)
 	if !isScram || text == "" {

@@ -18,7 +18,9 @@ import (
 
 // Parse returns the listeners, without TLS and SASL, and the endpoint that each of them advertises. It
 // calls invalid for every fault in a setting.
-func Parse(v config.Values, invalid func(key, reason string)) (listeners []broker.Listener, endpoints []messages.Endpoint) {
+func Parse(
+	v config.Values, invalid func(key, reason string),
+) (listeners []broker.Listener, endpoints []messages.Endpoint) {
 	advertised := map[string]messages.Endpoint{}
 	for _, item := range messages.ParseList(v.String("advertised.listeners")) {
 		name, host, port, err := parseListener(item)
@@ -51,12 +53,18 @@ func Parse(v config.Values, invalid func(key, reason string)) (listeners []broke
 				protocol = strings.ToUpper(to)
 			}
 		}
-		listeners = append(listeners, broker.Listener{Name: name, Protocol: protocol, Address: net.JoinHostPort(host, strconv.Itoa(int(port)))})
+		listeners = append(listeners, broker.Listener{
+			Name:     name,
+			Protocol: protocol,
+			Address:  net.JoinHostPort(host, strconv.Itoa(int(port))),
+		})
 		ep, ok := advertised[name]
 		if !ok {
 			ep = messages.Endpoint{Listener: name, Host: host, Port: port}
 			if isWildcardHost(host) {
-				invalid("advertised.listeners", fmt.Sprintf("listener %s binds to all interfaces: set advertised.listeners to an address that clients can reach", name))
+				invalid("advertised.listeners",
+					fmt.Sprintf("listener %s binds to all interfaces: "+
+						"set advertised.listeners to an address that clients can reach", name))
 			}
 		}
 		ep.Protocol = protocol

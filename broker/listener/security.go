@@ -59,7 +59,8 @@ func (ls Security) configure(l *broker.Listener) error {
 	case broker.ProtocolSASLSSL:
 		return errors.Join(ls.configureTLS(l, scoped.ForMechanism("")), ls.configureSASL(l, scoped))
 	default:
-		return fmt.Errorf("the security protocol is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL: set it in listener.security.protocol.map")
+		return fmt.Errorf("the security protocol is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL: " +
+			"set it in listener.security.protocol.map")
 	}
 }
 
@@ -85,14 +86,18 @@ func (ls Security) configureTLS(l *broker.Listener, v config.Values) error {
 // TLSSettings collects the ssl.* settings of a listener or of the admin server.
 func TLSSettings(v config.Values) certs.Settings {
 	return certs.Settings{
-		Protocol: v.String(config.SSLProtocol), Protocols: v.List(config.SSLProtocols), Ciphers: v.List(config.SSLCiphers), ClientAuth: v.String(config.SSLClientAuth),
+		Protocol: v.String(config.SSLProtocol), Protocols: v.List(config.SSLProtocols),
+		Ciphers: v.List(config.SSLCiphers), ClientAuth: v.String(config.SSLClientAuth),
 		Key: keystore.Store{
-			Type: v.String(config.SSLKeystoreType), File: v.String(config.SSLKeystoreLocation), Password: v.String(config.SSLKeystorePassword),
-			KeyPassword: v.String(config.SSLKeyPassword), Key: v.String(config.SSLKeystoreKey), Chain: v.String(config.SSLKeystoreChain),
+			Type: v.String(config.SSLKeystoreType), File: v.String(config.SSLKeystoreLocation),
+			Password:    v.String(config.SSLKeystorePassword),
+			KeyPassword: v.String(config.SSLKeyPassword), Key: v.String(config.SSLKeystoreKey),
+			Chain: v.String(config.SSLKeystoreChain),
 		},
 		Trust: keystore.Store{
-			Type: v.String(config.SSLTruststoreType), File: v.String(config.SSLTruststoreLocation), Password: v.String(config.SSLTruststorePassword),
-			Chain: v.String(config.SSLTruststoreCerts),
+			Type: v.String(config.SSLTruststoreType), File: v.String(config.SSLTruststoreLocation),
+			Password: v.String(config.SSLTruststorePassword),
+			Chain:    v.String(config.SSLTruststoreCerts),
 		},
 	}
 }
@@ -101,9 +106,13 @@ func (ls Security) configureSASL(l *broker.Listener, scoped config.Listener) err
 	v := scoped.ForMechanism("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
-		return fmt.Errorf("%s isn't set: specify at least one of %s", config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
+		return fmt.Errorf("%s isn't set: specify at least one of %s",
+			config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
 	}
-	l.SASL = &broker.SASL{ReceiveBytesMax: v.Int(config.SASLMaxReceive), FailureDelay: time.Duration(v.Int64(config.SASLFailureDelay)) * time.Millisecond}
+	l.SASL = &broker.SASL{
+		ReceiveBytesMax: v.Int(config.SASLMaxReceive),
+		FailureDelay:    time.Duration(v.Int64(config.SASLFailureDelay)) * time.Millisecond,
+	}
 	var errs []error
 	for _, name := range names {
 		values := scoped.ForMechanism(name)
@@ -112,7 +121,10 @@ func (ls Security) configureSASL(l *broker.Listener, scoped config.Listener) err
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 			continue
 		}
-		l.SASL.Mechanisms = append(l.SASL.Mechanisms, broker.Mechanism{Mechanism: m, MaxReauth: time.Duration(values.Int64(config.SASLMaxReauth)) * time.Millisecond})
+		l.SASL.Mechanisms = append(l.SASL.Mechanisms, broker.Mechanism{
+			Mechanism: m,
+			MaxReauth: time.Duration(values.Int64(config.SASLMaxReauth)) * time.Millisecond,
+		})
 	}
 	return errors.Join(errs...)
 }
@@ -130,7 +142,12 @@ func (ls Security) newMechanism(name string, v config.Values) (sasl.Mechanism, e
 		if ls.brokers != nil {
 			return sasl.NewScram(mechanism, ls.brokers)
 		}
-		return sasl.NewScram(mechanism, &scramUsers{image: ls.Image, mechanism: mechanism, secrets: ls.Secrets, log: ls.Log})
+		return sasl.NewScram(mechanism, &scramUsers{
+			image:     ls.Image,
+			mechanism: mechanism,
+			secrets:   ls.Secrets,
+			log:       ls.Log,
+		})
 	case sasl.OAuthBearer:
 		return ls.newOAuthMechanism(v)
 	default:
@@ -139,7 +156,10 @@ func (ls Security) newMechanism(name string, v config.Values) (sasl.Mechanism, e
 }
 
 func scramMechanism(name string) (_ messages.ScramMechanism, isScram bool) {
-	mechanism, isScram := map[string]messages.ScramMechanism{sasl.ScramSHA256: messages.ScramSHA256, sasl.ScramSHA512: messages.ScramSHA512}[name]
+	mechanism, isScram := map[string]messages.ScramMechanism{
+		sasl.ScramSHA256: messages.ScramSHA256,
+		sasl.ScramSHA512: messages.ScramSHA512,
+	}[name]
 	return mechanism, isScram
 }
 
@@ -182,7 +202,8 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 			if !ok || user.Mechanism != u.mechanism {
 				continue
 			}
-			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil { // an unreadable credential is logged when its user tries to authenticate
+			// An unreadable credential is logged when its user tries to authenticate.
+			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil {
 				u.cached = append(u.cached, c)
 			}
 		}
@@ -194,7 +215,8 @@ func (ls Security) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
 	if v.String(config.OAuthJWKS) == "" {
 		return nil, fmt.Errorf("%s isn't set: it must point to the token signing keys", config.OAuthJWKS)
 	}
-	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, ls.Clock.Now, ls.Log.Named("oauth"))
+	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS),
+		time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, ls.Clock.Now, ls.Log.Named("oauth"))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", config.OAuthJWKS, err)
 	}
@@ -202,12 +224,14 @@ func (ls Security) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
 		return nil, fmt.Errorf("%s: %w", config.OAuthJWKS, err)
 	}
 	return sasl.NewOAuthBearer(sasl.OAuth{
-		Keys: keys, Issuer: v.String(config.OAuthIssuer), Audience: v.List(config.OAuthAudience), UserClaim: v.String(config.OAuthUserClaim),
+		Keys: keys, Issuer: v.String(config.OAuthIssuer), Audience: v.List(config.OAuthAudience),
+		UserClaim: v.String(config.OAuthUserClaim),
 		ClockSkew: time.Duration(v.Int64(config.OAuthClockSkew)) * time.Second, Now: ls.Clock.Now,
 	}), nil
 }
 
-var errNoUsers = errors.New(`must be: org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>="<password>" ... ;`)
+var errNoUsers = errors.New(
+	`must be: org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>="<password>" ... ;`)
 
 // parsePlainUsers returns the passwords, by user, from the user_<name> options of a JAAS entry.
 func parsePlainUsers(text string) (map[string]string, error) {

@@ -62,8 +62,10 @@ func ForClient(img *metadata.Image, who messages.Requester, quotaName string) (s
 	byDefault := messages.QuotaPart{Set: true, Default: true}
 	none := messages.QuotaPart{}
 	for _, e := range []messages.QuotaEntity{
-		{User: named(user), ClientID: named(who.ClientID)}, {User: named(user), ClientID: byDefault}, {User: named(user), ClientID: none},
-		{User: byDefault, ClientID: named(who.ClientID)}, {User: byDefault, ClientID: byDefault}, {User: byDefault, ClientID: none},
+		{User: named(user), ClientID: named(who.ClientID)}, {User: named(user), ClientID: byDefault},
+		{User: named(user), ClientID: none},
+		{User: byDefault, ClientID: named(who.ClientID)}, {User: byDefault, ClientID: byDefault},
+		{User: byDefault, ClientID: none},
 		{ClientID: named(who.ClientID)}, {ClientID: byDefault},
 	} {
 		rate, set := img.QuotaOf(e)[quotaName]

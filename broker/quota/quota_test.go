@@ -14,11 +14,15 @@ func TestMostSpecificQuotaApplies(t *testing.T) {
 	all := []struct {
 		user, client string
 		rate         float64
-	}{{"", "*", 1}, {"", "c", 2}, {"*", "", 3}, {"*", "*", 4}, {"*", "c", 5}, {"u", "", 6}, {"u", "*", 7}, {"u", "c", 8}}
+	}{
+		{"", "*", 1}, {"", "c", 2}, {"*", "", 3}, {"*", "*", 4}, {"*", "c", 5}, {"u", "", 6},
+		{"u", "*", 7}, {"u", "c", 8},
+	}
 	img := metadata.EmptyImage()
 	who := messages.Requester{Principal: "User:u", ClientID: "c"}
 	for _, q := range all {
-		d, err := img.Apply(img.Offset()+1, []metadata.Record{metadata.QuotaRecord(quotaEntity(q.user, q.client), messages.QuotaFetchRate, &q.rate)})
+		d, err := img.Apply(img.Offset()+1,
+			[]metadata.Record{metadata.QuotaRecord(quotaEntity(q.user, q.client), messages.QuotaFetchRate, &q.rate)})
 		require.NoError(t, err)
 		img = d.New
 		s, ok := ForClient(img, who, messages.QuotaFetchRate)
@@ -33,7 +37,9 @@ func TestMostSpecificQuotaApplies(t *testing.T) {
 	other, ok := ForClient(img, messages.Requester{Principal: "User:v", ClientID: "d"}, messages.QuotaFetchRate)
 	require.True(t, ok)
 	require.InDelta(t, 4, other.Rate, 0)
-	require.Equal(t, bucketKey{limit: messages.QuotaFetchRate, user: "v", client: "d", byUser: true, byClient: true}, other.key)
+	require.Equal(t, bucketKey{
+		limit: messages.QuotaFetchRate, user: "v", client: "d", byUser: true, byClient: true,
+	}, other.key)
 }
 
 func TestLimiterThrottlesUntilBucketRefills(t *testing.T) {

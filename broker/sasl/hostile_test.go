@@ -41,17 +41,26 @@ func newIDP(tb testing.TB) *idp {
 	require.NoError(tb, err)
 	other, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(tb, err)
-	set, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: ec.Public(), KeyID: "ec"}, {Key: rs.Public(), KeyID: "rs"}, {Key: []byte("a shared secret of 32 bytes or so"), KeyID: "oct"}}})
+	set, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{
+		{Key: ec.Public(), KeyID: "ec"}, {Key: rs.Public(), KeyID: "rs"},
+		{Key: []byte("a shared secret of 32 bytes or so"), KeyID: "oct"},
+	}})
 	require.NoError(tb, err)
 	file := filepath.Join(tb.TempDir(), "jwks.json")
 	require.NoError(tb, os.WriteFile(file, set, 0o600))
 	keys, err := NewKeySet("file://"+file, time.Hour, func() time.Time { return now }, zap.NewNop())
 	require.NoError(tb, err)
-	p := &idp{mechanism: NewOAuthBearer(OAuth{Keys: keys, Issuer: "idp", Audience: []string{"kafka"}, Now: func() time.Time { return now }}).(*oauthMechanism)}
+	p := &idp{
+		mechanism: NewOAuthBearer(OAuth{
+			Keys: keys, Issuer: "idp", Audience: []string{"kafka"}, Now: func() time.Time { return now },
+		}).(*oauthMechanism),
+	}
 	exp := now.Add(time.Hour).Unix()
 	claims := fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)
 	sign := func(key *ecdsa.PrivateKey, opts *jose.SignerOptions, payload string) string {
-		s, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: key, KeyID: "ec"}}, opts)
+		s, err := jose.NewSigner(jose.SigningKey{
+			Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: key, KeyID: "ec"},
+		}, opts)
 		require.NoError(tb, err)
 		o, err := s.Sign([]byte(payload))
 		require.NoError(tb, err)
@@ -76,41 +85,59 @@ func newIDP(tb testing.TB) *idp {
 	jwk, err := json.Marshal(jose.JSONWebKey{Key: other.Public(), KeyID: "ec"})
 	require.NoError(tb, err)
 	p.bad = map[string]string{
-		"no algorithm":                           parts(`{"alg":"none"}`, nil),
-		"no algorithm, other case":               parts(`{"alg":"nOnE","kid":"ec"}`, nil),
-		"HMAC with the public key as PEM":        mac(`{"alg":"HS256","kid":"rs"}`, public),
-		"HMAC with the public key as DER":        mac(`{"alg":"HS256","kid":"rs"}`, der),
-		"HMAC with a symmetric key from the set": mac(`{"alg":"HS256","kid":"oct"}`, []byte("a shared secret of 32 bytes or so")),
-		"the empty secret":                       mac(`{"alg":"HS256"}`, nil),
-		"untrusted key":                          sign(other, nil, claims),
-		"embedded jwk header":                    sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jwk": json.RawMessage(jwk)}}, claims),
-		"jku header":                             sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jku": "http://127.0.0.1:1/"}}, claims),
-		"unsupported crit header":                sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"crit": []string{"exp"}, "exp": 1}}, claims),
-		"an unknown key id":                      sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"kid": "nobody"}}, claims),
-		"no signature":                           p.good[:strings.LastIndexByte(p.good, '.')+1],
-		"half a signature":                       p.good[:len(p.good)-10],
-		"zeros for a signature":                  p.good[:strings.LastIndexByte(p.good, '.')+1] + b64(make([]byte, 64)),
-		"other claims":                           b64([]byte(`{"alg":"ES256","kid":"ec"}`)) + "." + b64([]byte(strings.Replace(claims, "alice", "admin", 1))) + "." + signature,
-		"in JSON":                                `{"payload":"` + b64([]byte(claims)) + `","signatures":[]}`,
-		"encrypted":                              b64([]byte(`{"alg":"dir","enc":"A128GCM"}`)) + "..AAAA.AAAA.AAAA",
-		"missing exp":                            sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka"}`),
-		"exp as a string":                        sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":"%d"}`, exp)),
-		"negative exp":                           sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":-1}`),
-		"huge exp":                               sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":1e300}`),
-		"null exp":                               sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":null}`),
-		"two users":                              sign(ec, nil, fmt.Sprintf(`{"sub":"bob","sub":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"sub is not a string":                    sign(ec, nil, fmt.Sprintf(`{"sub":["alice"],"iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"no user":                                sign(ec, nil, fmt.Sprintf(`{"sub":"","iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"sub in upper case":                      sign(ec, nil, fmt.Sprintf(`{"SUB":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"wrong audience":                         sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":["a","kafka2"],"exp":%d}`, exp)),
-		"missing audience":                       sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","exp":%d}`, exp)),
-		"wrong issuer":                           sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp2","aud":"kafka","exp":%d}`, exp)),
-		"nbf in the future":                      sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":%d,"nbf":%d}`, exp, exp-10)),
-		"no object":                              sign(ec, nil, `"alice"`),
-		"deeply nested claims":                   sign(ec, nil, strings.Repeat("[", 100_000)),
-		"deeply nested header":                   parts(`{"alg":"ES256","kid":"ec","x":`+strings.Repeat("[", 100_000), nil),
-		"a large key":                            parts(`{"alg":"RS256","jwk":{"kty":"RSA","n":"`+strings.Repeat("_", 300_000)+`","e":"AQAB"}}`, nil),
-		"nothing":                                "..",
+		"no algorithm":                    parts(`{"alg":"none"}`, nil),
+		"no algorithm, other case":        parts(`{"alg":"nOnE","kid":"ec"}`, nil),
+		"HMAC with the public key as PEM": mac(`{"alg":"HS256","kid":"rs"}`, public),
+		"HMAC with the public key as DER": mac(`{"alg":"HS256","kid":"rs"}`, der),
+		"HMAC with a symmetric key from the set": mac(`{"alg":"HS256","kid":"oct"}`,
+			[]byte("a shared secret of 32 bytes or so")),
+		"the empty secret": mac(`{"alg":"HS256"}`, nil),
+		"untrusted key":    sign(other, nil, claims),
+		"embedded jwk header": sign(other,
+			&jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jwk": json.RawMessage(jwk)}}, claims),
+		"jku header": sign(other,
+			&jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jku": "http://127.0.0.1:1/"}}, claims),
+		"unsupported crit header": sign(ec,
+			&jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"crit": []string{"exp"}, "exp": 1}}, claims),
+		"an unknown key id": sign(ec,
+			&jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"kid": "nobody"}}, claims),
+		"no signature":          p.good[:strings.LastIndexByte(p.good, '.')+1],
+		"half a signature":      p.good[:len(p.good)-10],
+		"zeros for a signature": p.good[:strings.LastIndexByte(p.good, '.')+1] + b64(make([]byte, 64)),
+		"other claims": b64([]byte(`{"alg":"ES256","kid":"ec"}`)) + "." +
+			b64([]byte(strings.Replace(claims, "alice", "admin", 1))) + "." + signature,
+		"in JSON":     `{"payload":"` + b64([]byte(claims)) + `","signatures":[]}`,
+		"encrypted":   b64([]byte(`{"alg":"dir","enc":"A128GCM"}`)) + "..AAAA.AAAA.AAAA",
+		"missing exp": sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka"}`),
+		"exp as a string": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":"%d"}`, exp)),
+		"negative exp": sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":-1}`),
+		"huge exp": sign(ec, nil,
+			`{"sub":"alice","iss":"idp","aud":"kafka","exp":1e300}`),
+		"null exp": sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":null}`),
+		"two users": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"bob","sub":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"sub is not a string": sign(ec, nil,
+			fmt.Sprintf(`{"sub":["alice"],"iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"no user": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"","iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"sub in upper case": sign(ec, nil,
+			fmt.Sprintf(`{"SUB":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"wrong audience": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":["a","kafka2"],"exp":%d}`, exp)),
+		"missing audience": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"alice","iss":"idp","exp":%d}`, exp)),
+		"wrong issuer": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"alice","iss":"idp2","aud":"kafka","exp":%d}`, exp)),
+		"nbf in the future": sign(ec, nil,
+			fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":%d,"nbf":%d}`, exp, exp-10)),
+		"no object":            sign(ec, nil, `"alice"`),
+		"deeply nested claims": sign(ec, nil, strings.Repeat("[", 100_000)),
+		"deeply nested header": parts(`{"alg":"ES256","kid":"ec","x":`+strings.Repeat("[", 100_000),
+			nil),
+		"a large key": parts(`{"alg":"RS256","jwk":{"kty":"RSA","n":"`+
+			strings.Repeat("_", 300_000)+`","e":"AQAB"}}`, nil),
+		"nothing": "..",
 	}
 	return p
 }
@@ -142,7 +169,8 @@ func FuzzBearerToken(f *testing.F) {
 	}
 	signed := p.good[:strings.LastIndexByte(p.good, '.')]
 	f.Fuzz(func(t *testing.T, token string) {
-		if who, err := p.mechanism.validateToken(t.Context(), token); err == nil && (who.User != "alice" || !strings.HasPrefix(strings.TrimSpace(token), signed)) {
+		if who, err := p.mechanism.validateToken(t.Context(), token); err == nil &&
+			(who.User != "alice" || !strings.HasPrefix(strings.TrimSpace(token), signed)) {
 			t.Fatalf("token %q was accepted for %s", token, who.User)
 		}
 	})
@@ -150,8 +178,12 @@ func FuzzBearerToken(f *testing.F) {
 
 // FuzzKeySet checks that a document is either rejected or yields only valid keys.
 func FuzzKeySet(f *testing.F) {
-	f.Add([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}]}`))
-	f.Add([]byte(`{"keys":[{"kty":"RSA","n":"AQAB","e":"AQAB"},{"kty":"oct","k":"AAAA"},{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}`))
+	f.Add([]byte(
+		`{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}]}`,
+	))
+	f.Add([]byte(
+		`{"keys":[{"kty":"RSA","n":"AQAB","e":"AQAB"},{"kty":"oct","k":"AAAA"},{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}`,
+	))
 	f.Add([]byte(`{"keys":{}}`))
 	k, err := NewKeySet("https://idp.example/keys", time.Hour, time.Now, zap.NewNop())
 	require.NoError(f, err)

@@ -104,7 +104,8 @@ func (k *KeySet) findKeys(ctx context.Context, id string) ([]jose.JSONWebKey, er
 		case <-ctx.Done():
 		}
 		k.mu.Lock()
-	case k.loading == nil && (missing || now.Sub(k.lastSuccess) >= k.refresh) && (k.lastAttempt.IsZero() || now.Sub(k.lastAttempt) >= keySetRetry):
+	case k.loading == nil && (missing || now.Sub(k.lastSuccess) >= k.refresh) &&
+		(k.lastAttempt.IsZero() || now.Sub(k.lastAttempt) >= keySetRetry):
 		k.loadLocked(ctx)
 	}
 	if k.lastSuccess.IsZero() {
@@ -129,7 +130,8 @@ func (k *KeySet) loadLocked(ctx context.Context) {
 	k.mu.Lock()
 	k.lastAttempt = k.now()
 	if err != nil {
-		k.log.Error("cannot load the OAuth key set; any previously loaded keys stay in use", zap.String("address", k.url.Redacted()), zap.Error(err))
+		k.log.Error("cannot load the OAuth key set; any previously loaded keys stay in use",
+			zap.String("address", k.url.Redacted()), zap.Error(err))
 		return
 	}
 	k.set = set

@@ -162,7 +162,8 @@ func TestSlowReloadDoesNotBlockCachedKeys(t *testing.T) {
 
 func TestKeySetAcceptsOnlyFileHTTPSAndLoopbackURLs(t *testing.T) {
 	for address, ok := range map[string]bool{
-		"file:///keys.json": true, "https://idp.example/keys": true, "http://127.0.0.1:1/keys": true, "http://localhost/keys": true, "http://[::1]:1/": true,
+		"file:///keys.json": true, "https://idp.example/keys": true, "http://127.0.0.1:1/keys": true,
+		"http://localhost/keys": true, "http://[::1]:1/": true,
 		"http://idp.example/keys": false, "ftp://x/y": false, "/keys.json": false, "file://host/keys": false, "": false,
 	} {
 		_, err := NewKeySet(address, time.Hour, time.Now, zap.NewNop())

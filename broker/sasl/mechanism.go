@@ -17,7 +17,9 @@ const (
 
 // ErrAuthenticationFailed means that the credentials are wrong or malformed. Its message is sent
 // to the client.
-var ErrAuthenticationFailed = errors.New("Authentication failed") //nolint:staticcheck // capitalized to match Kafka's message
+//
+//nolint:staticcheck // capitalized to match Kafka's message
+var ErrAuthenticationFailed = errors.New("Authentication failed")
 
 // Mechanism is a SASL mechanism. It is safe for concurrent use.
 type Mechanism interface {
@@ -46,7 +48,8 @@ type Identity struct {
 
 // invalidCredentialsError returns Kafka's generic error for wrong credentials.
 func invalidCredentialsError(mechanism string) error {
-	return fmt.Errorf("%w during authentication due to invalid credentials with SASL mechanism %s", ErrAuthenticationFailed, mechanism)
+	return fmt.Errorf("%w during authentication due to invalid credentials with SASL mechanism %s",
+		ErrAuthenticationFailed, mechanism)
 }
 
 func malformedMessageError(mechanism string) error {

@@ -25,7 +25,8 @@ type OAuth struct {
 // signatures lists the accepted signature algorithms. All are asymmetric, because with HMAC anyone
 // who can read the key set could forge tokens.
 var signatures = []jose.SignatureAlgorithm{
-	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
+	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384,
+	jose.ES512, jose.EdDSA,
 }
 
 // NewOAuthBearer returns the OAUTHBEARER mechanism (RFC 7628, KIP-255) for signed JWTs.
@@ -128,7 +129,8 @@ func (m *oauthMechanism) validateToken(ctx context.Context, token string) (Ident
 		return Identity{}, err
 	}
 	for _, key := range keys {
-		if (key.Use == "" || key.Use == "sig") && key.IsPublic() && (key.Algorithm == "" || key.Algorithm == parsed.Headers[0].Algorithm) &&
+		if (key.Use == "" || key.Use == "sig") && key.IsPublic() &&
+			(key.Algorithm == "" || key.Algorithm == parsed.Headers[0].Algorithm) &&
 			parsed.Claims(key.Key, &claims, &all) == nil {
 			verified = true
 			break
@@ -137,7 +139,8 @@ func (m *oauthMechanism) validateToken(ctx context.Context, token string) (Ident
 	if !verified {
 		return Identity{}, errors.New("token signature matches no key in the key set")
 	}
-	if claims.Expiry == nil || claims.Expiry.Time().Year() > expiryYearMax { // a later expiry could overflow time calculations
+	// A later expiry could overflow time calculations.
+	if claims.Expiry == nil || claims.Expiry.Time().Year() > expiryYearMax {
 		return Identity{}, errors.New("token's exp claim is missing or out of range")
 	}
 	user, _ := all[m.UserClaim].(string)

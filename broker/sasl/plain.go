@@ -52,7 +52,8 @@ func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	case !known || !same:
 		return nil, false, fmt.Errorf("%w: Invalid username or password", ErrAuthenticationFailed)
 	case authzID != "" && authzID != user:
-		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrAuthenticationFailed)
+		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username",
+			ErrAuthenticationFailed)
 	}
 	e.user = user
 	return []byte{}, true, nil

@@ -76,7 +76,11 @@ type visibleParams struct {
 
 func visibleParamsOf(c messages.ScramCredential) visibleParams {
 	other := func(r rune) bool { return !strings.ContainsRune(saltText, r) }
-	return visibleParams{salt: len(c.Salt), text: strings.IndexFunc(string(c.Salt), other) < 0, iterations: c.Iterations}
+	return visibleParams{
+		salt:       len(c.Salt),
+		text:       strings.IndexFunc(string(c.Salt), other) < 0,
+		iterations: c.Iterations,
+	}
 }
 
 // saltText is the alphabet of the salts that Kafka's Java tools generate.
@@ -100,7 +104,8 @@ func (m *scramMechanism) decoyCredential(user string) messages.ScramCredential {
 		shapes = []visibleParams{{salt: sha256.Size, iterations: messages.ScramIterationsMin}}
 	}
 	slices.SortFunc(shapes, func(a, b visibleParams) int {
-		return cmp.Or(cmp.Compare(a.iterations, b.iterations), cmp.Compare(a.salt, b.salt), strings.Compare(fmt.Sprint(a.text), fmt.Sprint(b.text)))
+		return cmp.Or(cmp.Compare(a.iterations, b.iterations), cmp.Compare(a.salt, b.salt),
+			strings.Compare(fmt.Sprint(a.text), fmt.Sprint(b.text)))
 	})
 	var salt []byte
 	mac := hmac.New(sha512.New, secret)
@@ -163,11 +168,13 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	authzID := e.conversation.AuthzID()
 	switch {
 	case err != nil && e.repeatsClientNonce(string(token)):
-		return nil, false, fmt.Errorf("%w: the client repeated its nonce, a bug in librdkafka before 2.6.1 that Kafka 4 also rejects; upgrade the client library", ErrAuthenticationFailed)
+		return nil, false, fmt.Errorf("%w: the client repeated its nonce, a bug in librdkafka before 2.6.1 that "+
+			"Kafka 4 also rejects; upgrade the client library", ErrAuthenticationFailed)
 	case err != nil:
 		return nil, false, invalidCredentialsError(e.mechanism.Name())
 	case authzID != "" && authzID != e.conversation.Username():
-		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrAuthenticationFailed)
+		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username",
+			ErrAuthenticationFailed)
 	case e.conversation.Done() && !e.conversation.Valid():
 		return nil, false, invalidCredentialsError(e.mechanism.Name())
 	case e.conversation.Done():
@@ -203,5 +210,10 @@ func NewCredential(m messages.ScramMechanism, user, password string, iterations 
 	if err != nil {
 		return messages.ScramCredential{}, fmt.Errorf("derive SCRAM credential: %w", err)
 	}
-	return messages.ScramCredential{Salt: salt, StoredKey: stored.StoredKey, ServerKey: stored.ServerKey, Iterations: int32(iterations)}, nil
+	return messages.ScramCredential{
+		Salt:       salt,
+		StoredKey:  stored.StoredKey,
+		ServerKey:  stored.ServerKey,
+		Iterations: int32(iterations),
+	}, nil
 }

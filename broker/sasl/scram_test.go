@@ -46,7 +46,8 @@ func TestScramPreventsUserEnumeration(t *testing.T) {
 		return messages.ScramCredential{Salt: []byte(salt), StoredKey: key, ServerKey: key, Iterations: iterations}
 	}
 	some := users{
-		credential("1a2b3c4d5e6f7g8h9i0jklmnop", 4096), credential("qrstuvwxyz0123456789abcdef", 4096), // text salts, as Kafka's tools generate them
+		// Text salts, as Kafka's tools generate them.
+		credential("1a2b3c4d5e6f7g8h9i0jklmnop", 4096), credential("qrstuvwxyz0123456789abcdef", 4096),
 		credential(strings.Repeat("\x80", 32), 8192), // a binary salt, as Kagami generates it
 	}
 	for name, all := range map[string]users{"Java's": some[:2], "ours": some[2:], "both": some, "none": nil} {
@@ -102,7 +103,8 @@ func TestScramExplainsRepeatedClientNonce(t *testing.T) {
 		response, _, err := e.Next(t.Context(), []byte("n,,n=u0,r=abc"))
 		require.NoError(t, err, name)
 		sent, _, _ := strings.Cut(strings.TrimPrefix(string(response), "r="), ",")
-		_, done, err := e.Next(t.Context(), []byte("c=biws,r="+tc.nonce(sent)+",p="+base64.StdEncoding.EncodeToString(make([]byte, 32))))
+		_, done, err := e.Next(t.Context(),
+			[]byte("c=biws,r="+tc.nonce(sent)+",p="+base64.StdEncoding.EncodeToString(make([]byte, 32))))
 		require.False(t, done, name)
 		require.ErrorIs(t, err, ErrAuthenticationFailed, name)
 		require.Equal(t, tc.explained, strings.Contains(err.Error(), "librdkafka before 2.6.1"), "%s: %v", name, err)

@@ -17,7 +17,8 @@ type ScramUser struct {
 	Iterations int
 }
 
-var errScramUser = errors.New("must be SCRAM-SHA-256=[name=<user>,password=<password>] or SCRAM-SHA-512=[...]; iterations=<number> may be added")
+var errScramUser = errors.New("must be SCRAM-SHA-256=[name=<user>,password=<password>] or SCRAM-SHA-512=[...]; " +
+	"iterations=<number> may be added")
 
 // ParseScramUser parses the syntax of kafka-storage --add-scram. Its errors never include the
 // password.
@@ -48,7 +49,8 @@ func ParseScramUser(text string) (ScramUser, error) {
 		case key == "iterations":
 			n, err := strconv.Atoi(value)
 			if err != nil || n < messages.ScramIterationsMin || n > messages.ScramIterationsMax {
-				return ScramUser{}, fmt.Errorf("iterations must be from %d to %d", messages.ScramIterationsMin, messages.ScramIterationsMax)
+				return ScramUser{}, fmt.Errorf("iterations must be from %d to %d",
+					messages.ScramIterationsMin, messages.ScramIterationsMax)
 			}
 			out.Iterations = n
 		default:

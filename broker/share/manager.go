@@ -39,7 +39,8 @@ var (
 	ErrNoSession         = errors.New("the share session does not exist")
 	ErrSessionEpoch      = errors.New("the share session has another epoch")
 	ErrSessionLimit      = errors.New("too many share sessions")
-	ErrTooManyPartitions = fmt.Errorf("%w: a share consumer may fetch at most %d partitions from one node", messages.ErrInvalidRequest, PartitionsMax)
+	ErrTooManyPartitions = fmt.Errorf("%w: a share consumer may fetch at most %d partitions from one node",
+		messages.ErrInvalidRequest, PartitionsMax)
 )
 
 // Ref identifies a partition.
@@ -75,7 +76,13 @@ type Manager struct {
 
 // NewManager returns a manager that allows up to sessionsMax sessions.
 func NewManager(store Store, clk clock.Clock, sessionsMax int) *Manager {
-	return &Manager{store: store, clock: clk, sessionsMax: sessionsMax, sessions: map[sessionKey]*Session{}, partitions: map[groups.ShareKey]*Partition{}}
+	return &Manager{
+		store:       store,
+		clock:       clk,
+		sessionsMax: sessionsMax,
+		sessions:    map[sessionKey]*Session{},
+		partitions:  map[groups.ShareKey]*Partition{},
+	}
 }
 
 // Request is the part of a ShareFetch or ShareAcknowledge request that concerns the session.
@@ -111,7 +118,8 @@ func (m *Manager) Begin(ctx context.Context, r Request) (_ *Session, fetch []Ref
 	case s == nil && len(m.sessions) >= m.sessionsMax:
 		return nil, nil, fmt.Errorf("%w on this node; raise group.share.max.share.sessions", ErrSessionLimit)
 	case s == nil && len(m.openedOnLocked(r.Connection)) >= connectionSessionsMax:
-		return nil, nil, fmt.Errorf("%w: a connection may have %d; close one or use another connection", ErrSessionLimit, connectionSessionsMax)
+		return nil, nil, fmt.Errorf("%w: a connection may have %d; close one or use another connection",
+			ErrSessionLimit, connectionSessionsMax)
 	case s == nil:
 		s = &Session{key: key, used: map[Ref]*Partition{}}
 	}
@@ -212,5 +220,7 @@ func (m *Manager) Disconnect(ctx context.Context, connection int64) {
 }
 
 func (m *Manager) openedOnLocked(connection int64) []*Session {
-	return slices.DeleteFunc(slices.Collect(maps.Values(m.sessions)), func(s *Session) bool { return s.connection != connection })
+	return slices.DeleteFunc(slices.Collect(maps.Values(m.sessions)), func(s *Session) bool {
+		return s.connection != connection
+	})
 }

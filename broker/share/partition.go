@@ -165,7 +165,8 @@ func initialOffset(a Access, now time.Time) (int64, error) {
 		return state.LogStart, nil
 	}
 	if a.Settings.ResetAge > 0 {
-		if found, ok, err := a.Replica.Log().OffsetForTimestamp(now.Add(-a.Settings.ResetAge).UnixMilli()); ok || err != nil {
+		if found, ok, err := a.Replica.Log().OffsetForTimestamp(now.Add(-a.Settings.ResetAge).UnixMilli()); ok ||
+			err != nil {
 			return found.Offset, err
 		}
 	}
@@ -174,12 +175,15 @@ func initialOffset(a Access, now time.Time) (int64, error) {
 
 // Acknowledge applies a member's acknowledgements in memory. The caller must call the returned function,
 // which stores them, before it reports success. The error wraps [ErrNotAcquired] or comes from the Store.
-func (p *Partition) Acknowledge(ctx context.Context, a Access, acks []Ack) (store func(context.Context) error, _ error) {
+func (p *Partition) Acknowledge(
+	ctx context.Context, a Access, acks []Ack,
+) (store func(context.Context) error, _ error) {
 	if err := p.lockLoaded(ctx, a); err != nil {
 		return nil, err
 	}
 	defer p.mu.Unlock()
-	if err := p.window.acknowledge(a.Session.key.member, acks, p.manager.clock.Now().Add(a.Settings.LockDuration), a.Settings.DeliveryLimit); err != nil {
+	if err := p.window.acknowledge(a.Session.key.member, acks, p.manager.clock.Now().Add(a.Settings.LockDuration),
+		a.Settings.DeliveryLimit); err != nil {
 		return nil, err
 	}
 	p.wakeLocked()
@@ -355,7 +359,8 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 			last = max(first, final-1)
 		}
 		switch {
-		case !ok, overflows && d.Records > 0: // acquire part of a batch only if nothing else is available, as it must be sent again
+		case !ok, overflows && d.Records > 0:
+			// acquire part of a batch only if nothing else is available, as it must be sent again.
 			return offset, nil
 		case hasFinal && final == first && d.Records > 0:
 			return offset, nil

@@ -40,8 +40,13 @@ func newFixture(t *testing.T) *fixture {
 	logs, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, logs.Close()) })
-	f := &fixture{t: t, now: time.Unix(1000, 0), settings: config.ShareSettings{LockDuration: time.Minute, DeliveryLimit: 3, RecordLocksMax: 100}}
-	f.log, err = logs.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}}}, persistence.Config{SegmentBytes: 1000})
+	f := &fixture{
+		t: t, now: time.Unix(1000, 0),
+		settings: config.ShareSettings{LockDuration: time.Minute, DeliveryLimit: 3, RecordLocksMax: 100},
+	}
+	f.log, err = logs.Create(t.Context(), persistence.Info{
+		TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}},
+	}, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)
 	f.restart()
 	return f
@@ -87,7 +92,9 @@ func (f *fixture) append(counts ...int) {
 func (f *fixture) partition(member string) (*Partition, Access) {
 	var err error
 	if f.sessions[member] == nil {
-		f.sessions[member], _, err = f.manager.Begin(f.t.Context(), Request{Group: "g", Member: member, DeliveryLimit: f.settings.DeliveryLimit})
+		f.sessions[member], _, err = f.manager.Begin(f.t.Context(), Request{
+			Group: "g", Member: member, DeliveryLimit: f.settings.DeliveryLimit,
+		})
 		require.NoError(f.t, err)
 	}
 	p, err := f.manager.Partition(f.sessions[member], Ref{})
@@ -112,7 +119,8 @@ func (f *fixture) acquire(member string, records int64, exact bool) []Acquired {
 		require.NoError(f.t, err)
 		from := d.Acquired[0].First
 		to := d.Acquired[len(d.Acquired)-1].Last
-		require.True(f.t, first.BaseOffset <= from && from <= first.LastOffset() && last.BaseOffset <= to && to <= last.LastOffset())
+		require.True(f.t, first.BaseOffset <= from && from <= first.LastOffset() && last.BaseOffset <= to &&
+			to <= last.LastOffset())
 	}
 	return d.Acquired
 }
@@ -132,13 +140,15 @@ func TestRecordsAreLockedUntilAcknowledged(t *testing.T) {
 	require.Equal(t, []Acquired{{0, 7, 1}}, f.acquire("a", 5, false), "whole batches")
 	require.Equal(t, []Acquired{{8, 9, 1}}, f.acquire("b", 2, true))
 	require.ErrorIs(t, f.ack("a", 6, 8, AckAccept), ErrNotAcquired)
-	require.NoError(t, f.ack("a", 0, 7, AckAccept, AckRelease, AckReject, AckRelease, AckRelease, AckAccept, AckAccept, AckAccept), "the rejected request changed nothing")
+	require.NoError(t, f.ack("a", 0, 7, AckAccept, AckRelease, AckReject, AckRelease, AckRelease, AckAccept, AckAccept,
+		AckAccept), "the rejected request changed nothing")
 	require.ErrorIs(t, f.ack("a", 2, 2, AckAccept), ErrNotAcquired)
 	require.Equal(t, []Acquired{{1, 1, 2}, {3, 4, 2}, {10, 11, 1}}, f.acquire("c", 100, false))
 	require.Empty(t, f.acquire("a", 100, false))
 
 	f.restart()
-	require.Equal(t, []Acquired{{1, 1, 2}, {3, 4, 2}, {8, 11, 1}}, f.acquire("a", 100, false), "acknowledgements are durable and locks are not")
+	require.Equal(t, []Acquired{{1, 1, 2}, {3, 4, 2}, {8, 11, 1}}, f.acquire("a", 100, false),
+		"acknowledgements are durable and locks are not")
 }
 
 func TestLocksExpireUntilTheDeliveryLimit(t *testing.T) {
@@ -258,7 +268,8 @@ func TestStateFollowsChangesMadeElsewhere(t *testing.T) {
 	f.storeErr = messages.ErrTimedOut
 	require.ErrorIs(t, f.ack("b", 2, 4, AckAccept), messages.ErrTimedOut)
 	f.storeErr = nil
-	require.Equal(t, []Acquired{{2, 4, 1}}, f.acquire("b", 10, false), "an acknowledgement that was not stored has no effect")
+	require.Equal(t, []Acquired{{2, 4, 1}}, f.acquire("b", 10, false),
+		"an acknowledgement that was not stored has no effect")
 
 	f.generation++
 	require.NoError(t, f.log.RaiseLogStart(3))
@@ -282,7 +293,8 @@ func TestEveryRecordIsAcceptedExactlyOnce(t *testing.T) {
 					require.False(t, accepted[offset], "seed %d delivers offset %d again", seed, offset)
 					if choice := random.IntN(10); choice > 0 {
 						accepted[offset] = choice > 2
-						require.NoError(t, f.ack(member, offset, offset, map[bool]AckType{true: AckAccept, false: AckRelease}[accepted[offset]]))
+						require.NoError(t, f.ack(member, offset, offset,
+							map[bool]AckType{true: AckAccept, false: AckRelease}[accepted[offset]]))
 					}
 				}
 			}

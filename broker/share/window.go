@@ -142,7 +142,9 @@ func (w *window) release(s *span, deliveryLimit int) (keep bool) {
 
 // releaseIf releases the acquired spans that match.
 func (w *window) releaseIf(deliveryLimit int, match func(span) bool) {
-	w.update(w.start(), w.next-1, func(s *span) bool { return s.member == "" || !match(*s) || w.release(s, deliveryLimit) })
+	w.update(w.start(), w.next-1, func(s *span) bool {
+		return s.member == "" || !match(*s) || w.release(s, deliveryLimit)
+	})
 }
 
 // nextExpiry returns when the first lock ends. ok is false if no record is acquired.

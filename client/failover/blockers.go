@@ -96,7 +96,9 @@ func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration
 // findBlockers reads the source's state and describes everything that stopping the mirror now would
 // lose or interrupt. Active producers and consumers are listed first, because the operator has to
 // stop them.
-func (s *switchover) findBlockers(ctx context.Context, m client.MirrorStatus, watch *activity) (sourceState, []string, error) {
+func (s *switchover) findBlockers(
+	ctx context.Context, m client.MirrorStatus, watch *activity,
+) (sourceState, []string, error) {
 	state, err := s.readSource(ctx, mirroredTopics(m))
 	if err != nil {
 		return state, nil, err
@@ -147,8 +149,11 @@ func (s *switchover) findBlockers(ctx context.Context, m client.MirrorStatus, wa
 
 // checkISRs describes the source partitions of m that may hide acknowledged records above their high
 // watermark. If the operator accepts that, it returns their topics instead.
-func (s *switchover) checkISRs(ctx context.Context, m client.MirrorStatus) (blockers []string, waived map[string]bool, _ error) {
-	shortfalls, err := fetch.ReadISRShortfalls(ctx, s.src, append([]string{}, mirroredTopics(m)...)) // nil would read all topics
+func (s *switchover) checkISRs(
+	ctx context.Context, m client.MirrorStatus,
+) (blockers []string, waived map[string]bool, _ error) {
+	// nil would read all topics.
+	shortfalls, err := fetch.ReadISRShortfalls(ctx, s.src, append([]string{}, mirroredTopics(m)...))
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the source's ISRs: %w", err)
 	}
@@ -167,7 +172,8 @@ func (s *switchover) checkISRs(ctx context.Context, m client.MirrorStatus) (bloc
 // on the source, but not for a damaged copy.
 func isBehind(m client.MirrorStatus, waived map[string]bool) bool {
 	return slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-		return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver && !isExcused(p, waived)
+		return p.Protection.Level != protection.Protected && p.Protection.Level != protection.FailedOver &&
+			!isExcused(p, waived)
 	})
 }
 
@@ -175,11 +181,16 @@ func isExcused(p client.DescribedPartition, waived map[string]bool) bool {
 	return waived[p.Topic] && !p.Protection.Damaged
 }
 
-// findUncopied describes the selected source topics that the mirror will not copy, or not completely, until the operator acts.
+// findUncopied describes the selected source topics that the mirror will not copy, or not completely, until the
+// operator acts.
 func findUncopied(m client.MirrorStatus) (problems []string) {
 	for _, f := range m.Findings {
-		if slices.Contains([]protection.Kind{protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated, protection.KindDeleted}, f.Kind) {
-			problems = append(problems, strings.TrimSuffix(f.String()+"; if it is not needed, leave it out with --topics or kagami retire. "+f.Fix, ". "))
+		if slices.Contains([]protection.Kind{
+			protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated,
+			protection.KindDeleted,
+		}, f.Kind) {
+			problems = append(problems, strings.TrimSuffix(f.String()+
+				"; if it is not needed, leave it out with --topics or kagami retire. "+f.Fix, ". "))
 		}
 		if f.Kind == protection.KindRecordsMissing && f.Risk {
 			problems = append(problems, f.String())
@@ -195,7 +206,9 @@ func findSuspended(m client.MirrorStatus) []string {
 	problems := findPaused(m)
 	for _, p := range m.Details {
 		explained := slices.ContainsFunc(m.Findings, func(f protection.Finding) bool {
-			return slices.Contains([]protection.Kind{protection.KindDeleted, protection.KindRecreated, protection.KindNotStarted}, f.Kind) && f.Names(p.Topic)
+			return slices.Contains([]protection.Kind{
+				protection.KindDeleted, protection.KindRecreated, protection.KindNotStarted,
+			}, f.Kind) && f.Names(p.Topic)
 		})
 		if p.Hold != "" && !explained {
 			problems = append(problems, describeState(p)+suspendedAdvice)
@@ -230,20 +243,26 @@ func (s *switchover) findHolder(ctx context.Context, m client.MirrorStatus) ([]s
 		return nil, err
 	}
 	progress, err := messages.CompilePatterns(messages.ParseList(s.configs[config.MirrorProgressTopics]))
-	waits := len(c.groupsWhere(c.differs)) > 0 || slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-		return progress.Match(p.Topic) && p.LogEnd < source.ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-	})
+	waits := len(c.groupsWhere(c.differs)) > 0 ||
+		slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+			return progress.Match(p.Topic) &&
+				p.LogEnd < source.ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+		})
 	if !waits {
 		return nil, err
 	}
-	return []string{describeState(m.Suspended[i]) + "; it is not selected, but the group offsets and progress topics of the whole mirror wait for it" + suspendedAdvice}, nil
+	return []string{
+		describeState(m.Suspended[i]) + "; it is not selected, but the group offsets and progress topics of the " +
+			"whole mirror wait for it" + suspendedAdvice,
+	}, nil
 }
 
 // coveredSince reports whether the window of every mirrored partition of m is at most idle. The
 // switchover's own reads may come from a broker with stale metadata, but the mirror's rounds ask several.
 func coveredSince(m client.MirrorStatus, idle time.Duration) bool {
 	return !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
-		return p.State == messages.StateMirroring.String() && (p.Protection.RPO < 0 || p.Protection.RPO-p.Protection.TargetDelay > idle)
+		return p.State == messages.StateMirroring.String() &&
+			(p.Protection.RPO < 0 || p.Protection.RPO-p.Protection.TargetDelay > idle)
 	})
 }
 
@@ -288,7 +307,8 @@ func (s *switchover) readSource(ctx context.Context, topics []string) (state sou
 	if state.groups, err = s.listMirroredGroups(ctx, src); err != nil {
 		return state, fmt.Errorf("list the source's groups: %w", err)
 	}
-	if state.committed, state.inTxn, err = fetchCommitted(kadm.RequireStable(ctx), src, state.groups, topics); err != nil {
+	if state.committed, state.inTxn, err = fetchCommitted(kadm.RequireStable(ctx), src, state.groups,
+		topics); err != nil {
 		return state, fmt.Errorf("source: %w", err)
 	}
 	if state.active, err = findActiveGroups(ctx, src, state); err != nil {
@@ -327,13 +347,17 @@ func findActiveGroups(ctx context.Context, src *kadm.Client, state sourceState) 
 		}
 	}
 	maps.DeleteFunc(assigned, func(group string, topics []string) bool {
-		return len(state.committed[group]) == 0 && !slices.ContainsFunc(topics, func(topic string) bool { return slices.Contains(state.topics, topic) })
+		return len(state.committed[group]) == 0 && !slices.ContainsFunc(topics, func(topic string) bool {
+			return slices.Contains(state.topics, topic)
+		})
 	})
 	return slices.Sorted(maps.Keys(assigned)), nil
 }
 
 // describeMembers adds each of the named groups that has members to assigned, with its topics.
-func describeMembers(ctx context.Context, src *kadm.Client, kind string, names []string, assigned map[string][]string) error {
+func describeMembers(
+	ctx context.Context, src *kadm.Client, kind string, names []string, assigned map[string][]string,
+) error {
 	var errs []error
 	add := func(group string, members int, topics []string, err error) {
 		if members > 0 {
@@ -375,7 +399,9 @@ func describeMembers(ctx context.Context, src *kadm.Client, kind string, names [
 // fetchCommitted returns the groups' committed offsets in the sorted topics, without the groups that
 // have none. For a share group, those are its start offsets. inTxn lists the groups for which the
 // cluster reports an uncommitted offset.
-func fetchCommitted(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup, topics []string) (committed map[string]offsets, inTxn []string, _ error) {
+func fetchCommitted(
+	ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup, topics []string,
+) (committed map[string]offsets, inTxn []string, _ error) {
 	fetched, err := client.FetchGroupOffsets(ctx, adm, listed)
 	if err != nil {
 		return nil, nil, err
@@ -410,7 +436,9 @@ func fetchCommitted(ctx context.Context, adm *kadm.Client, listed []kadm.ListedG
 }
 
 // listOffsets calls one of kadm's List*Offsets methods. It fails if any partition has an error.
-func listOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics []string) (offsets, error) {
+func listOffsets(
+	ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics []string,
+) (offsets, error) {
 	listed, err := list(ctx, topics...)
 	out := offsets{}
 	listed.Each(func(o kadm.ListedOffset) {
@@ -446,5 +474,6 @@ func (s *switchover) readEnds(ctx context.Context, topics []string) (ends, stabl
 }
 
 func describeOpenTransaction(tp messages.TopicPartition, firstOffset int64) string {
-	return fmt.Sprintf("%s has an open transaction from offset %d; if it does not end, run kagami transaction list %s on the source", tp, firstOffset, tp.Topic)
+	return fmt.Sprintf("%s has an open transaction from offset %d; if it does not end, run kagami transaction list "+
+		"%s on the source", tp, firstOffset, tp.Topic)
 }

@@ -27,7 +27,8 @@ func TestISRWaiverDoesNotExcuseDamage(t *testing.T) {
 		var p client.DescribedPartition
 		p.Topic = "t"
 		p.Protection = protection.Partition{Level: protection.AtRisk, Damaged: damaged}
-		require.Equal(t, damaged, isBehind(client.MirrorStatus{Details: []client.DescribedPartition{p}}, map[string]bool{"t": true}))
+		require.Equal(t, damaged,
+			isBehind(client.MirrorStatus{Details: []client.DescribedPartition{p}}, map[string]bool{"t": true}))
 	}
 }
 

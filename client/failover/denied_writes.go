@@ -41,7 +41,8 @@ func (op *operation) reviewACLs(ctx context.Context, r *Report) *Report {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
 	if err != nil {
-		op.logf("Cannot check whether copied ACLs deny writes to the topics, which needs DESCRIBE on the cluster: %v", err)
+		op.logf("Cannot check whether copied ACLs deny writes to the topics, which needs DESCRIBE on the cluster: %v",
+			err)
 		return r
 	}
 	var topics []string
@@ -53,16 +54,19 @@ func (op *operation) reviewACLs(ctx context.Context, r *Report) *Report {
 		for _, e := range res.ACLs {
 			a := messages.ACL{
 				Type: messages.ACLTopic, Pattern: messages.ACLPattern(res.ResourcePatternType), Name: res.ResourceName,
-				Principal: e.Principal, Host: e.Host, Operation: messages.ACLOperation(e.Operation), Permission: messages.ACLPermission(e.PermissionType),
+				Principal: e.Principal, Host: e.Host, Operation: messages.ACLOperation(e.Operation),
+				Permission: messages.ACLPermission(e.PermissionType),
 			}
 			copied := false
 			e.UnknownTags.Each(func(tag uint32, _ []byte) { copied = copied || tag == wire.TagCopied })
 			// A producer cannot find a topic's leaders without DESCRIBE.
-			blocks := a.Permission == messages.ACLDeny && (a.Includes(messages.ACLWrite) || a.Includes(messages.ACLDescribe))
+			blocks := a.Permission == messages.ACLDeny &&
+				(a.Includes(messages.ACLWrite) || a.Includes(messages.ACLDescribe))
 			if copied && blocks && len(a.CoveredIn(topics)) > 0 {
 				r.Denials = append(r.Denials, Denial{ACL: a.String(), RemoveArgs: fmt.Sprintf(
 					"--deny-principal %s --deny-host %s --operation %s --topic %s --resource-pattern-type %s",
-					escape.Shell(a.Principal), escape.Shell(a.Host), a.Operation, escape.Shell(a.Name), strings.ToLower(a.Pattern.String()))})
+					escape.Shell(a.Principal), escape.Shell(a.Host), a.Operation, escape.Shell(a.Name),
+					strings.ToLower(a.Pattern.String()))})
 			}
 		}
 	}

@@ -117,7 +117,8 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 	m := op.selected
 	to := op.destination()
 	if len(m.Topics) == 0 { // the patterns match only topics of a return that belong to no mirror
-		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed", m.Name)
+		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed",
+			m.Name)
 	}
 	r := planRoute(m, to, takes)
 	uncounted := m.Uncounted()

@@ -25,10 +25,12 @@ func TestTopicsMoveOnlyToTheNamedCluster(t *testing.T) {
 	list := messages.ParseList
 	all := route{moves: list("fed,moving,on-kagami,on-target"), arrived: list("returning")}
 	for to, want := range map[string]route{
-		"":          all,
-		"c:2":       {moves: list("fed,moving,on-target"), stay: list("on-kagami,returning")},
-		"a:1":       {arrived: list("fed"), stay: list("moving,on-kagami,on-target,returning")},
-		thisCluster: {refused: list("fed"), moves: list("on-kagami"), arrived: all.arrived, stay: list("moving,on-target")},
+		"":    all,
+		"c:2": {moves: list("fed,moving,on-target"), stay: list("on-kagami,returning")},
+		"a:1": {arrived: list("fed"), stay: list("moving,on-kagami,on-target,returning")},
+		thisCluster: {
+			refused: list("fed"), moves: list("on-kagami"), arrived: all.arrived, stay: list("moving,on-target"),
+		},
 	} {
 		require.Equal(t, want, planRoute(m, to, false), to)
 	}

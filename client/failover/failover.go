@@ -52,11 +52,11 @@ type Options struct {
 	// ToKagami makes the topics writable on this cluster instead of the mirror's target. The target keeps them locked,
 	// and stays the standby of the other topics.
 	ToKagami bool
-	// AcceptDataLoss lets ToKagami include topics that accept writes on the target. This cluster lacks those writes. With At, it
-	// instead lets a rewind continue although a log cannot reach the restore point.
+	// AcceptDataLoss lets ToKagami include topics that accept writes on the target. This cluster lacks those writes.
+	// With At, it instead lets a rewind continue although a log cannot reach the restore point.
 	AcceptDataLoss bool
-	// At, if not nil, makes [Failover] rewind the topics to a restore point. Keep has names or patterns of those that keep their
-	// later records.
+	// At, if not nil, makes [Failover] rewind the topics to a restore point. Keep has names or patterns of those that
+	// keep their later records.
 	At   *messages.RewindTime
 	Keep []string
 	// Confirm, if not nil, is called before anything is changed. An error cancels the operation and is
@@ -121,7 +121,9 @@ func without(m client.MirrorStatus, topics []string) client.MirrorStatus {
 		return found
 	}
 	m.Topics = slices.DeleteFunc(slices.Clone(m.Topics), func(t client.TopicStatus) bool { return isNamed(t.Name) })
-	m.Details = slices.DeleteFunc(slices.Clone(m.Details), func(p client.DescribedPartition) bool { return isNamed(p.Topic) })
+	m.Details = slices.DeleteFunc(slices.Clone(m.Details), func(p client.DescribedPartition) bool {
+		return isNamed(p.Topic)
+	})
 	return m
 }
 
@@ -141,7 +143,8 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, clie
 		for _, f := range ofOtherMirrors(m) {
 			others = append(others, f.String())
 		}
-		return nil, m, newError(ErrNoTopics, others, "mirror %s has no topic that matches %q, so nothing was changed%s", m.Name, unused, bulletList(others))
+		return nil, m, newError(ErrNoTopics, others, "mirror %s has no topic that matches %q, so nothing was changed%s",
+			m.Name, unused, bulletList(others))
 	}
 	o.Mirror = m.Name
 	if o.Confirm == nil {
@@ -166,10 +169,10 @@ func (op *operation) selectTopics(m client.MirrorStatus, omitted []string) clien
 	return m
 }
 
-// Failover stops mirroring and waits until the topics are writable, on the mirror's target if it has one. Records that have not been copied
-// are lost, and topics with a consistent point roll back to it. New records
-// follow an offset jump. Its errors include [ErrNoTopics], [ErrWrongDestination],
-// [ErrSplitsTransactions], [ErrCannotRewind], [ErrStopPending] and [ErrMovedAway]. With the last, it also reports the topics that are writable, if any.
+// Failover stops mirroring and waits until the topics are writable, on the mirror's target if it has one. Records that
+// have not been copied are lost, and topics with a consistent point roll back to it. New records follow an offset jump.
+// Its errors include [ErrNoTopics], [ErrWrongDestination], [ErrSplitsTransactions], [ErrCannotRewind], [ErrStopPending]
+// and [ErrMovedAway]. With the last, it also reports the topics that are writable, if any.
 func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
@@ -194,7 +197,8 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	// This is checked after the stop, so that a topic which has moved to another cluster cannot delay the failover of the others.
+	// This is checked after the stop, so that a topic which has moved to another cluster cannot delay the failover of
+	// the others.
 	away, _ := op.findMovedAway(ctx, op.selected)
 	after = op.leaveAlone(after, slices.Collect(maps.Keys(away))...)
 	promoted := op.findPromoted(after)
@@ -216,7 +220,8 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 		return report, nil
 	}
 	reasons := slices.Sorted(maps.Values(away))
-	err = newError(ErrMovedAway, reasons, "mirroring has stopped, but not all topics are writable:%s", bulletList(reasons))
+	err = newError(ErrMovedAway, reasons, "mirroring has stopped, but not all topics are writable:%s",
+		bulletList(reasons))
 	if len(after.Topics) == 0 {
 		return nil, err
 	}
@@ -231,7 +236,9 @@ func (op *operation) isRepeated(m client.MirrorStatus) bool {
 }
 
 // confirmAndStop makes the changes of a failover. rewind may be nil.
-func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan) (client.TopicResults, error) {
+func (op *operation) confirmAndStop(
+	ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan,
+) (client.TopicResults, error) {
 	if err := op.checkToKagami(m); err != nil {
 		return nil, err
 	}
@@ -251,8 +258,8 @@ func (op *operation) confirmAndStop(ctx context.Context, m client.MirrorStatus, 
 }
 
 // Preview returns the report that [Failover] would give now, and the status behind it. It changes nothing and does
-// not call Options.Confirm. While the source accepts writes, the figures keep changing. It fails with [ErrStopPending] if the
-// mirror's target could not take over. If the caller may not fail over, the report comes with [ErrNotPermitted].
+// not call Options.Confirm. While the source accepts writes, the figures keep changing. It fails with [ErrStopPending]
+// if the mirror's target could not take over. If the caller may not fail over, the report comes with [ErrNotPermitted].
 func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, client.MirrorStatus, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
@@ -288,7 +295,8 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	op.announceRemaining(m)
 	denied := op.checkPermissions(ctx, m, rewind)
 	if m.Target.IsStuck() && !o.ToKagami {
-		stall := newError(ErrStopPending, m.Target.Stuck, "%s These would wait:%s", DescribeStall(m), bulletList(m.Target.Stuck))
+		stall := newError(ErrStopPending, m.Target.Stuck, "%s These would wait:%s",
+			DescribeStall(m), bulletList(m.Target.Stuck))
 		return nil, m, errors.Join(stall, denied)
 	}
 	return report, m, denied
@@ -313,14 +321,19 @@ func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operati
 	if err != nil || o.Latest || op.unchanged != nil {
 		return op, m, err
 	}
-	for slices.Contains(slices.Collect(maps.Values(m.RollsBack())), -1) && op.clock.Sleep(waiting, pollInterval) == nil {
+	for slices.Contains(slices.Collect(maps.Values(m.RollsBack())), -1) &&
+		op.clock.Sleep(waiting, pollInterval) == nil {
 		if now, err := op.readStatus(waiting); err == nil && len(now.Topics) >= len(m.Topics) {
 			m = now
 		}
 	}
-	if missing := slices.DeleteFunc(UnselectedPeers(m), func(topic string) bool { return op.leftAlone[topic] }); len(missing) > 0 {
-		return nil, m, newError(ErrSplitsTransactions, missing, "nothing was changed, because the selected topics share transactions with others. "+
-			"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s", bulletList(missing))
+	if missing := slices.DeleteFunc(UnselectedPeers(m), func(topic string) bool {
+		return op.leftAlone[topic]
+	}); len(missing) > 0 {
+		return nil, m, newError(ErrSplitsTransactions, missing,
+			"nothing was changed, because the selected topics share transactions with others. "+
+				"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s",
+			bulletList(missing))
 	}
 	return op, m, nil
 }
@@ -352,14 +365,17 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 	}
 	moves := op.findMoves(ctx, stopped)
 	for _, topic := range stopped {
-		awaited := isMoveTo(m.Target, moves[topic]) && (m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
+		awaited := isMoveTo(m.Target, moves[topic]) &&
+			(m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
 		switch {
 		case op.leftAlone[topic] && m.Cycle[topic].Has(cycle.Retired): // nobody expects it to become writable
 		case fences[topic] != "":
-			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. Only if that cluster is lost, delete its config %s, "+
+			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. "+
+				"Only if that cluster is lost, delete its config %s, "+
 				"and do without the records that it has accepted since", topic, fences[topic], config.MirrorWriteFence)
 		case moves[topic] != "" && !awaited:
-			found[topic] = fmt.Sprintf("topic %s has moved to the target cluster %s. %s", topic, moves[topic], reclaimAdvice)
+			found[topic] = fmt.Sprintf("topic %s has moved to the target cluster %s. %s",
+				topic, moves[topic], reclaimAdvice)
 		}
 	}
 	return found, nil
@@ -403,7 +419,9 @@ func (op *operation) readStatus(ctx context.Context) (client.MirrorStatus, error
 
 // requestStop asks the destination to stop mirroring the topics of m. The request includes
 // op.Topics, so that new source topics that match those patterns are not mirrored either.
-func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, stop client.StopOptions) (client.TopicResults, error) {
+func (op *operation) requestStop(
+	ctx context.Context, m client.MirrorStatus, stop client.StopOptions,
+) (client.TopicResults, error) {
 	op.Progress(Event{Blocked, "Requesting the stop", -1})
 	stop.Patterns = op.Topics
 	stop.LatestOffsets = op.Latest
@@ -431,7 +449,8 @@ func (op *operation) requestStop(ctx context.Context, m client.MirrorStatus, sto
 	return results, err
 }
 
-// lacksController reports whether a request has failed because the controller failed meanwhile, or because there is none.
+// lacksController reports whether a request has failed because the controller failed meanwhile, or because there is
+// none.
 func lacksController(err error) bool {
 	return errors.Is(err, kerr.RequestTimedOut) || errors.Is(err, kerr.NotController)
 }
@@ -480,7 +499,8 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 			pending = slices.Concat(damage, m.NodeWarnings, m.DiskWarnings, pending)
 		}
 		if op.clock.Sleep(ctx, pollInterval) != nil {
-			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
+			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, "+
+				"so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
 		}
 	}
 }

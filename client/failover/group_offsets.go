@@ -21,7 +21,9 @@ import (
 func groupFilter(configs map[string]string) (func(group string) bool, error) {
 	include, includeErr := messages.CompilePatterns(messages.ParseList(configs[config.MirrorGroupsInclude]))
 	exclude, excludeErr := messages.CompilePatterns(messages.ParseList(configs[config.MirrorGroupsExclude]))
-	return func(group string) bool { return include.Match(group) && !exclude.Match(group) }, cmp.Or(includeErr, excludeErr)
+	return func(group string) bool {
+		return include.Match(group) && !exclude.Match(group)
+	}, cmp.Or(includeErr, excludeErr)
 }
 
 // groupComparison holds the offsets of the mirrored groups on both clusters.
@@ -43,7 +45,9 @@ func (s *switchover) compareGroups(ctx context.Context, source sourceState) (c g
 	if c.starts, err = listOffsets(ctx, dst.ListStartOffsets, source.topics); err != nil {
 		return c, fmt.Errorf("read the destination's start offsets: %w", err)
 	}
-	committing := slices.DeleteFunc(slices.Clone(source.groups), func(g kadm.ListedGroup) bool { return source.committed[g.Group] == nil })
+	committing := slices.DeleteFunc(slices.Clone(source.groups), func(g kadm.ListedGroup) bool {
+		return source.committed[g.Group] == nil
+	})
 	if c.copied, _, err = fetchCommitted(ctx, dst, committing, source.topics); err != nil {
 		return c, fmt.Errorf("destination: %w", err)
 	}
@@ -113,16 +117,21 @@ func (s *switchover) describeSkips(m client.MirrorStatus, c groupComparison) (pr
 	below, _ := protection.Find(m.Findings, protection.KindBelowStart)
 	// A group that is below the source's log start too has no position to lose, unless the status calls it a risk.
 	skipping := c.groupsWhere(func(group string, tp messages.TopicPartition) bool {
-		return c.wouldSkip(group, tp) && (c.source.committed[group][tp] >= c.sourceStarts[tp] || slices.Contains(below.Groups, group))
+		return c.wouldSkip(group, tp) &&
+			(c.source.committed[group][tp] >= c.sourceStarts[tp] || slices.Contains(below.Groups, group))
 	})
 	below.Groups = slices.DeleteFunc(slices.Clone(below.Groups), func(group string) bool {
-		return !s.copiesGroup(group) || slices.ContainsFunc(c.source.groups, func(g kadm.ListedGroup) bool { return g.Group == group })
+		return !s.copiesGroup(group) || slices.ContainsFunc(c.source.groups, func(g kadm.ListedGroup) bool {
+			return g.Group == group
+		})
 	})
 	if len(c.source.topics) > 0 && len(below.Groups)+below.Hidden > 0 {
 		problems = append(problems, below.String())
 	}
 	for _, group := range skipping {
-		problems = append(problems, fmt.Sprintf("group %s would skip records that only the source has; let it consume them there, or add it to %s", group, config.MirrorGroupsExclude))
+		problems = append(problems,
+			fmt.Sprintf("group %s would skip records that only the source has; let it consume them there, "+
+				"or add it to %s", group, config.MirrorGroupsExclude))
 	}
 	return problems
 }
@@ -145,14 +154,17 @@ func (s *switchover) findGroupsBelowStart(ctx context.Context, m client.MirrorSt
 }
 
 // findGroupBlockers describes the groups that would not continue here where they have stopped on the idle source.
-func (s *switchover) findGroupBlockers(ctx context.Context, m client.MirrorStatus, source sourceState) ([]string, error) {
+func (s *switchover) findGroupBlockers(
+	ctx context.Context, m client.MirrorStatus, source sourceState,
+) ([]string, error) {
 	c, err := s.compareGroups(ctx, source)
 	if err != nil {
 		return nil, err
 	}
 	blockers := s.describeSkips(m, c)
 	differing := c.groupsWhere(c.differs)
-	if i := slices.IndexFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.HoldsMirror() }); i >= 0 && len(differing) > 0 {
+	if i := slices.IndexFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.HoldsMirror() }); i >= 0 &&
+		len(differing) > 0 {
 		return append(blockers, "group offsets have not been copied because of "+m.Findings[i].String()), nil
 	}
 	// The mirror removes the offsets that only a client of this cluster has committed, unless the group has members.
@@ -164,7 +176,9 @@ func (s *switchover) findGroupBlockers(ctx context.Context, m client.MirrorStatu
 		}
 	}
 	for _, group := range differing {
-		blockers = append(blockers, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
+		blockers = append(blockers,
+			fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)",
+				group, config.MirrorGroupsExclude))
 	}
 	return blockers, nil
 }

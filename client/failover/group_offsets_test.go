@@ -30,7 +30,8 @@ func TestGroupMustContinueWhereItStopped(t *testing.T) {
 	} {
 		c := groupComparison{
 			source: sourceState{ends: offsets{tp: 20}, committed: map[string]offsets{"g": {tp: tc.source}}},
-			copied: map[string]offsets{"g": {tp: tc.copied}}, starts: offsets{tp: 10}, sourceStarts: offsets{tp: tc.sourceStart},
+			copied: map[string]offsets{"g": {tp: tc.copied}}, starts: offsets{tp: 10},
+			sourceStarts: offsets{tp: tc.sourceStart},
 		}
 		require.Equal(t, [2]bool{tc.differs, tc.skips}, [2]bool{c.differs("g", tp), c.wouldSkip("g", tp)}, name)
 	}
@@ -50,6 +51,7 @@ func TestUnreadableGroupBelowTheStartBlocks(t *testing.T) {
 		"hidden here":          {protection.Finding{Hidden: 1}, 1},
 	} {
 		tc.finding.Kind = protection.KindBelowStart
-		require.Len(t, s.describeSkips(client.MirrorStatus{Findings: []protection.Finding{tc.finding}}, c), tc.problems, name)
+		require.Len(t, s.describeSkips(client.MirrorStatus{Findings: []protection.Finding{tc.finding}}, c),
+			tc.problems, name)
 	}
 }

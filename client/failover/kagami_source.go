@@ -63,7 +63,8 @@ func readWriteFences(ctx context.Context, cl *kgo.Client, topics []string) (map[
 	for _, topic := range topics {
 		// All configs of a topic are several kilobytes, which take too long on a thin link.
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{config.MirrorWriteFence},
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic,
+			ConfigNames: []string{config.MirrorWriteFence},
 		})
 	}
 	described, err := req.RequestWith(ctx, cl)
@@ -102,10 +103,13 @@ func (s *switchover) findUnfenced(ctx context.Context, topics []string) ([]strin
 	}
 	for topic, value := range fences {
 		if value != s.writeFenceValue() {
-			return nil, fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
+			return nil, fmt.Errorf("topic %s is already fenced on the source (%s); "+
+				"if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" }), nil
+	return slices.DeleteFunc(slices.Clone(topics), func(topic string) bool {
+		return reversed[topic] || fences[topic] != ""
+	}), nil
 }
 
 func (s *switchover) writeFence() kadm.AlterConfig {
@@ -183,8 +187,12 @@ func (s *switchover) liftWriteFence(ctx context.Context) error {
 	if s.writeFenced == nil {
 		err = cmp.Or(err, lookupErr)
 	}
-	if err = cmp.Or(err, s.alterWriteFence(ctx, topics, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence})); err != nil {
-		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w", config.MirrorWriteFence, err)
+	if err = cmp.Or(err, s.alterWriteFence(ctx, topics, kadm.AlterConfig{
+		Op:   kadm.DeleteConfig,
+		Name: config.MirrorWriteFence,
+	})); err != nil {
+		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w",
+			config.MirrorWriteFence, err)
 	}
 	if len(topics) > 0 {
 		s.logf("Lifted the write fence from %s on the source.", plural.Count(len(topics), "topic"))
@@ -244,7 +252,9 @@ func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, 
 
 // startReverse makes the source mirror the topics of m from this cluster, and returns the name of
 // that mirror. If the source has no mirror of this cluster, one is created with the given settings.
-func (s *switchover) startReverse(ctx context.Context, m client.MirrorStatus, settings map[string]string) (string, error) {
+func (s *switchover) startReverse(
+	ctx context.Context, m client.MirrorStatus, settings map[string]string,
+) (string, error) {
 	reversed, name, err := s.readReversed(ctx)
 	if err != nil {
 		return "", err
@@ -281,7 +291,8 @@ func (s *switchover) startReverse(ctx context.Context, m client.MirrorStatus, se
 	if err != nil {
 		return "", err
 	}
-	// A topic that has moved is mirrored back even if it was once retired there. A start lifts the entries that it repeats.
+	// A topic that has moved is mirrored back even if it was once retired there. A start lifts the entries that it
+	// repeats.
 	configs, err := src.MirrorConfigs(ctx, name)
 	if err != nil {
 		return "", fmt.Errorf("read the settings of mirror %s on the source: %w", name, err)
@@ -294,7 +305,10 @@ func (s *switchover) startReverse(ctx context.Context, m client.MirrorStatus, se
 		}
 	}
 	for _, t := range here.Topics {
-		start.TopicMetadata[t.Topic] = client.TopicMetadata{ID: messages.TopicID(t.ID), Partitions: int32(len(t.Partitions))}
+		start.TopicMetadata[t.Topic] = client.TopicMetadata{
+			ID:         messages.TopicID(t.ID),
+			Partitions: int32(len(t.Partitions)),
+		}
 	}
 	results, err := src.StartMirrorTopics(ctx, name, topics, start)
 	if err = errors.Join(err, results.Err()); err != nil {
@@ -334,7 +348,8 @@ func (s *switchover) reverseSelection(moved []string, local kadm.TopicDetails) (
 	start.ExcludePatterns = selector.Exclude.Items()
 	for _, topic := range local.Names() {
 		if selector.Discovers(topic) && !slices.Contains(moved, topic) && !s.leftAlone[topic] {
-			s.logf("The reverse mirror will not discover new topics, because its patterns would also select the unrelated topic %s.", topic)
+			s.logf("The reverse mirror will not discover new topics, because its patterns would also select the "+
+				"unrelated topic %s.", topic)
 			start.IncludePatterns = nil
 			start.ExcludePatterns = nil
 			break

@@ -30,7 +30,9 @@ type uncopied struct {
 // readMissing returns, for each topic that has failed over, how many offsets the source has beyond
 // the mirrored ones. It omits topics that lack nothing or only aborted transactions. undecided describes the
 // partitions of those topics in which a transaction is open on the source, because it may yet be committed.
-func (s *switchover) readMissing(ctx context.Context, m client.MirrorStatus) (missing map[string]int64, undecided []string, _ error) {
+func (s *switchover) readMissing(
+	ctx context.Context, m client.MirrorStatus,
+) (missing map[string]int64, undecided []string, _ error) {
 	mirroredEnds, err := s.findMirroredEnds(ctx, m)
 	if err != nil || len(mirroredEnds) == 0 {
 		return nil, nil, err
@@ -73,7 +75,10 @@ func (s *switchover) countMissing(ctx context.Context, ranges map[string][]uncop
 	for topic, list := range ranges {
 		if slices.ContainsFunc(list, func(r uncopied) bool { return !s.hasOnlyAborts(ctx, topics[topic], r) }) {
 			for _, r := range list {
-				counted[messages.TopicPartition{Topic: topic, Partition: r.partition}] = client.OffsetRange{From: r.from, To: r.to}
+				counted[messages.TopicPartition{Topic: topic, Partition: r.partition}] = client.OffsetRange{
+					From: r.from,
+					To:   r.to,
+				}
 			}
 		}
 	}
@@ -85,8 +90,8 @@ func (s *switchover) countMissing(ctx context.Context, ranges map[string][]uncop
 	return missing, nil
 }
 
-// findMirroredEnds returns where the copied records end, by topic and partition, for the topics that have failed over. It
-// omits the topics that the source now mirrors from this cluster, because those grow with the writes made here.
+// findMirroredEnds returns where the copied records end, by topic and partition, for the topics that have failed over.
+// It omits the topics that the source now mirrors from this cluster, because those grow with the writes made here.
 func (s *switchover) findMirroredEnds(ctx context.Context, m client.MirrorStatus) (map[string]map[int32]int64, error) {
 	mirroredEnds := map[string]map[int32]int64{}
 	for _, p := range m.Details {
@@ -120,7 +125,8 @@ func (s *switchover) hasOnlyAborts(ctx context.Context, topic kadm.TopicDetail, 
 			}
 		}
 		if err != nil {
-			s.logf("Warning: the uncopied offsets of topic %s count as records, because they cannot be read on the source: %s", topic.Topic, escape.OneLine(err.Error()))
+			s.logf("Warning: the uncopied offsets of topic %s count as records, because they cannot be read on "+
+				"the source: %s", topic.Topic, escape.OneLine(err.Error()))
 			return false
 		}
 		if h.BaseOffset > r.from || h.LastOffset() < r.from || !h.IsTransactional() {
@@ -152,7 +158,9 @@ func (s *switchover) readBatches(ctx context.Context, topic kadm.TopicDetail, r 
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
 	req.MaxBytes = uncopiedFetchBytes
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic.Topic, TopicID: topic.ID, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
+	req.Topics = []kmsg.FetchRequestTopic{{
+		Topic: topic.Topic, TopicID: topic.ID, Partitions: []kmsg.FetchRequestTopicPartition{partition},
+	}}
 	resp, err := req.RequestWith(ctx, s.src.Broker(int(listed.Leader)))
 	if err != nil {
 		return nil, err

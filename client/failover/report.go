@@ -26,7 +26,8 @@ type Report struct {
 	Return *ReturnReport `json:"return,omitempty"`
 	// Rewind is the plan of a rewind, and nil for any other operation.
 	Rewind *messages.RewindPlan `json:"rewind,omitempty"`
-	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are exactly-once.
+	// Warnings names the groups and topics whose applications may skip work, or repeat it although they are
+	// exactly-once.
 	Warnings []protection.Finding `json:"warnings,omitempty"`
 	// Notes has what may keep applications from working on the cluster where they start, besides Denials.
 	Notes []protection.Finding `json:"notes,omitempty"`
@@ -55,8 +56,8 @@ type Report struct {
 	Target string `json:"target,omitempty"`
 	// Here lists the topics that are writable on this cluster although Target is set.
 	Here []string `json:"writableHere,omitempty"`
-	// Promoted lists the selected topics that were unlocked on the target without this cluster. The other fields leave them out,
-	// because this cluster's copy says nothing about them.
+	// Promoted lists the selected topics that were unlocked on the target without this cluster. The other fields leave
+	// them out, because this cluster's copy says nothing about them.
 	Promoted []string `json:"promoted,omitempty"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
 	ReverseMirror string `json:"reverseMirror,omitempty"`
@@ -167,7 +168,13 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 		if t.Status == protection.FailedOver {
 			continue
 		}
-		expected := TopicReport{Name: t.Name, Partitions: t.Partitions, Missing: t.LastKnownLag, MissingAfter: t.MissingAfter, OffsetsAgeMillis: m.OffsetsAgeMillis}
+		expected := TopicReport{
+			Name:             t.Name,
+			Partitions:       t.Partitions,
+			Missing:          t.LastKnownLag,
+			MissingAfter:     t.MissingAfter,
+			OffsetsAgeMillis: m.OffsetsAgeMillis,
+		}
 		if !latest {
 			expected.RolledBack = rollsBack[t.Name]
 		} else if !t.MissingAfter.IsZero() {
@@ -227,17 +234,21 @@ func (r *Report) addJumps(m client.MirrorStatus) {
 	}
 }
 
-// addWarnings adds the findings of a status that affect the work of applications or need a step after the stop, unless the report has them.
+// addWarnings adds the findings of a status that affect the work of applications or need a step after the stop, unless
+// the report has them.
 func (r *Report) addWarnings(m client.MirrorStatus) {
 	for _, f := range m.Findings {
 		if f.Kind == protection.KindTargetMembers && (!r.DryRun || r.Target == "") {
 			continue // it matters only for a handover, which then reports what it has found itself
 		}
 		if f.Kind == protection.KindTargetSkipped { // it includes the groups of earlier handovers
-			r.Warnings = slices.DeleteFunc(r.Warnings, func(known protection.Finding) bool { return known.Kind == f.Kind })
+			r.Warnings = slices.DeleteFunc(r.Warnings, func(known protection.Finding) bool {
+				return known.Kind == f.Kind
+			})
 		}
 		if f.Kind == protection.KindRecopying && !r.DryRun {
-			f.Text = "the earlier records were restored from the quarantine, and applications may repeat the work that they have done since"
+			f.Text = "the earlier records were restored from the quarantine, and applications may repeat the work " +
+				"that they have done since"
 		}
 		warns := f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending
 		if f.Kind == protection.KindRecordsMissing { // its repair needs a running mirror
@@ -245,7 +256,9 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 			f.Text, _, _ = strings.Cut(f.Text, ";")
 			f.Fix = ""
 		}
-		if warns && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool { return known.String() == f.String() }) {
+		if warns && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool {
+			return known.String() == f.String()
+		}) {
 			r.Warnings = append(r.Warnings, f)
 		}
 	}
@@ -267,8 +280,9 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 	}
 }
 
-// findUnbounded returns the topics whose loss a failover has not bounded. It relies on what the stop has stored, and not on the
-// window before the stop, which is also unknown while a leader or a coordinator is being replaced. rewind may be nil.
+// findUnbounded returns the topics whose loss a failover has not bounded. It relies on what the stop has stored, and
+// not on the window before the stop, which is also unknown while a leader or a coordinator is being replaced. rewind
+// may be nil.
 func findUnbounded(before, stopped client.MirrorStatus, rewind *messages.RewindPlan) map[string]bool {
 	unbounded := map[string]bool{}
 	rewound := rewoundTopics(rewind)
@@ -282,15 +296,16 @@ func findUnbounded(before, stopped client.MirrorStatus, rewind *messages.RewindP
 			return f.Kind.NotCopied() && (f.Names(t.Name) || slices.Contains(f.For, t.Name))
 		}
 		// What is not being copied now says nothing about an earlier restore point.
-		if _, ok := rewound[t.Name]; !ok && t.Status != protection.FailedOver && slices.ContainsFunc(before.Findings, isNotCopied) {
+		if _, ok := rewound[t.Name]; !ok && t.Status != protection.FailedOver &&
+			slices.ContainsFunc(before.Findings, isNotCopied) {
 			unbounded[t.Name] = true
 		}
 	}
 	return unbounded
 }
 
-// addUnknowns marks the losses of the unbounded topics. It adds what the status before the stop found not to be copied, and
-// what follows for checkpoints.
+// addUnknowns marks the losses of the unbounded topics. It adds what the status before the stop found not to be copied,
+// and what follows for checkpoints.
 func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bool) {
 	for i := range r.Topics {
 		if t := &r.Topics[i]; unbounded[t.Name] {
@@ -310,12 +325,15 @@ func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bo
 	r.CheckpointsSafeBefore = safeCheckpointTime(r.Topics)
 }
 
-// safeCheckpointTime has the margin that the cluster needs to confirm a checkpoint's commits without a consistent point.
+// safeCheckpointTime has the margin that the cluster needs to confirm a checkpoint's commits without a consistent
+// point.
 func safeCheckpointTime(topics []TopicReport) time.Time {
 	if len(topics) == 0 {
 		return time.Time{}
 	}
-	earliest := slices.MinFunc(topics, func(a, b TopicReport) int { return a.MissingAfter.Compare(b.MissingAfter) }).MissingAfter
+	earliest := slices.MinFunc(topics, func(a, b TopicReport) int {
+		return a.MissingAfter.Compare(b.MissingAfter)
+	}).MissingAfter
 	if earliest.UnixMilli() <= 0 {
 		return time.Time{}
 	}
@@ -324,7 +342,9 @@ func safeCheckpointTime(topics []TopicReport) time.Time {
 
 // ofOtherMirrors returns the findings about the selected topics that belong to another mirror of the same source.
 func ofOtherMirrors(m client.MirrorStatus) []protection.Finding {
-	return slices.DeleteFunc(slices.Clone(m.Findings), func(f protection.Finding) bool { return f.Kind != protection.KindOtherMirror })
+	return slices.DeleteFunc(slices.Clone(m.Findings), func(f protection.Finding) bool {
+		return f.Kind != protection.KindOtherMirror
+	})
 }
 
 // addPoints notes which topics have reached the consistent point.

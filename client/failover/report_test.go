@@ -15,7 +15,8 @@ func TestReportNamesTheTopicsWhoseGroupsWereNotMoved(t *testing.T) {
 	moved := &messages.StopRecord{}
 	unmoved := &messages.StopRecord{GroupsUnmoved: true}
 	r := newReport(client.MirrorStatus{Details: []client.DescribedPartition{
-		{Topic: "a", Stop: moved}, {Topic: "b", Stop: unmoved}, {Topic: "b", Partition: 1, Stop: moved}, {Topic: "b", Partition: 2, Stop: unmoved},
+		{Topic: "a", Stop: moved}, {Topic: "b", Stop: unmoved}, {Topic: "b", Partition: 1, Stop: moved},
+		{Topic: "b", Partition: 2, Stop: unmoved},
 	}}, nil)
 	require.Equal(t, []string{"b"}, r.GroupsUnmoved)
 }
@@ -42,14 +43,18 @@ func TestLossIsBoundedByTheStopEvenIfTheWindowWasUnknown(t *testing.T) {
 		missing   int64
 		after     time.Time
 	}{
-		"its leader did not respond":    {at.UnixMilli(), nil, nil, 0, at},
-		"it was never complete":         {0, nil, nil, -1, time.Time{}},
-		"it was not being copied":       {at.UnixMilli(), recreated, nil, -1, time.Time{}},
-		"it was rewound to before that": {at.UnixMilli(), recreated, &messages.RewindPlan{Topics: []messages.RewindTopic{{Name: "t"}}}, 0, at},
+		"its leader did not respond": {at.UnixMilli(), nil, nil, 0, at},
+		"it was never complete":      {0, nil, nil, -1, time.Time{}},
+		"it was not being copied":    {at.UnixMilli(), recreated, nil, -1, time.Time{}},
+		"it was rewound to before that": {
+			at.UnixMilli(), recreated, &messages.RewindPlan{Topics: []messages.RewindTopic{{Name: "t"}}}, 0, at,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			unknown := client.Exposure{Status: protection.AtRisk, RPOMillis: -1}
-			before := client.MirrorStatus{Topics: []client.TopicStatus{{Name: "t", Exposure: unknown}}, Findings: c.findings}
+			before := client.MirrorStatus{
+				Topics: []client.TopicStatus{{Name: "t", Exposure: unknown}}, Findings: c.findings,
+			}
 			progress := messages.Progress{SeenAt: at.UnixMilli(), CoveredAt: c.coveredAt, StoppedAt: at.UnixMilli() + 1}
 			stop := messages.PartitionState{State: messages.StateStopped, Progress: progress}.StopRecord()
 			stopped := client.MirrorStatus{Details: []client.DescribedPartition{{Topic: "t", Stop: stop}}}

@@ -36,7 +36,9 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 		}
 	}
 	if len(copies)+len(others) == 0 {
-		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, deleted on the source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
+		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, "+
+			"deleted on the source or left out, so nothing was changed; "+
+			"to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
 	}
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(copies, others))))
 	if o.Confirm != nil {
@@ -57,8 +59,8 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 // Quarantine moves the copies of the topics that match o.Topics, and that the source has deleted or recreated, to the
 // quarantine and deletes them. It does the same with those that have a [protection.KindRecordsMissing] risk.
 // The mirror then copies the source's new topics with those names. Quarantine waits for the
-// deletion, returns the names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which clients have written. Of the
-// options, it uses Mirror, Topics and Confirm.
+// deletion, returns the names, and fails with [ErrNoTopics] if there is none. It refuses a stopped copy to which
+// clients have written. Of the options, it uses Mirror, Topics and Confirm.
 func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
 	m, err := readSelected(ctx, dst, o)
 	if err != nil {
@@ -80,11 +82,14 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 		}
 	}
 	if topics = slices.Compact(slices.Sorted(slices.Values(topics))); len(topics) == 0 {
-		return nil, newError(ErrNoTopics, nil, "the status reports no topic of mirror %s that matches %q as deleted or recreated on the source, or as lacking records, so nothing was changed", m.Name, messages.FormatList(o.Topics))
+		return nil, newError(ErrNoTopics, nil, "the status reports no topic of mirror %s that matches %q as deleted "+
+			"or recreated on the source, or as lacking records, so nothing was changed",
+			m.Name, messages.FormatList(o.Topics))
 	}
 	for _, p := range m.Details {
 		if p.Stop != nil && p.LogEnd > p.Stop.LocalWritesFrom && slices.Contains(topics, p.Topic) {
-			return nil, fmt.Errorf("nothing was changed, because clients have written to topic %s here since it was stopped; leave it out with --topics, or delete it with kagami topic delete", p.Topic)
+			return nil, fmt.Errorf("nothing was changed, because clients have written to topic %s here since it was "+
+				"stopped; leave it out with --topics, or delete it with kagami topic delete", p.Topic)
 		}
 	}
 	if o.Confirm != nil {
@@ -111,7 +116,8 @@ func Quarantine(ctx context.Context, dst *client.Client, o Options) ([]string, e
 			return topics, nil
 		}
 		if (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
-			return nil, fmt.Errorf("%w; the topics are removed once they have been deleted on the mirror's target, and kagami status says what delays that", context.Cause(ctx))
+			return nil, fmt.Errorf("%w; the topics are removed once they have been deleted on the mirror's target, "+
+				"and kagami status says what delays that", context.Cause(ctx))
 		}
 	}
 }
@@ -126,7 +132,8 @@ func findIncomplete(m client.MirrorStatus) (topics []string) {
 	return topics
 }
 
-// areReplaced reports whether the incomplete copies are gone. Their IDs do not tell, because the new copies get the same.
+// areReplaced reports whether the incomplete copies are gone. Their IDs do not tell, because the new copies get the
+// same.
 func areReplaced(ctx context.Context, dst *client.Client, o Options, incomplete []string) bool {
 	if len(incomplete) == 0 {
 		return true
@@ -146,7 +153,9 @@ func readSelected(ctx context.Context, dst *client.Client, o Options) (client.Mi
 }
 
 // readMirror returns the status of the named mirror, or of the only one if name is empty.
-func readMirror(ctx context.Context, dst *client.Client, name string, patterns *messages.Patterns) (client.MirrorStatus, error) {
+func readMirror(
+	ctx context.Context, dst *client.Client, name string, patterns *messages.Patterns,
+) (client.MirrorStatus, error) {
 	return onlyMirror(dst.Status(ctx, name, patterns))
 }
 
@@ -155,7 +164,8 @@ func onlyMirror(mirrors []client.MirrorStatus, err error) (client.MirrorStatus, 
 		return client.MirrorStatus{}, err
 	}
 	if len(mirrors) > 1 {
-		return client.MirrorStatus{}, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
+		return client.MirrorStatus{}, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror",
+			len(mirrors), mirrors[0].Name)
 	}
 	return mirrors[0], nil
 }

@@ -101,14 +101,16 @@ func checkReturn(r messages.TargetReport) error {
 	case len(undecided) > 0 && !isFenced(r.Phase, r.Step()):
 		var pending string
 		if r.Step() == messages.ReturnVerifying {
-			pending = "\nThe request stays in effect, so Kagami also rejects writes as soon as these differences disappear."
+			pending = "\nThe request stays in effect, so Kagami also rejects writes as soon as these " +
+				"differences disappear."
 		}
 		return newError(ErrUndecided, undecided, "the clusters have changed since the plan; repeat the command with "+
 			"--keep-kagami or --keep-target for these differences:%s%s", bulletList(undecided), pending)
 	case len(r.Switchover.Risks) > 0 && r.Step() == messages.ReturnCopying:
 		risks := r.Switchover.Risks
 		return newError(ErrNotReady, risks, "nothing was changed, because of %s:%s\nTo accept %s, run: %s",
-			plural.Word(len(risks), "this risk", "these risks"), bulletList(risks), plural.Word(len(risks), "it", "them"),
+			plural.Word(len(risks), "this risk", "these risks"), bulletList(risks),
+			plural.Word(len(risks), "it", "them"),
 			protection.CommandLine("waive", r.Switchover.Waivers...))
 	}
 	return nil
@@ -166,7 +168,9 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 
 // await requests the switchover, and returns the report of the finished return. It also returns when this cluster last
 // accepted writes for certain, or zero if that was before the call.
-func (s *returnSwitchover) await(ctx context.Context, r messages.TargetReport) (messages.TargetReport, time.Time, error) {
+func (s *returnSwitchover) await(
+	ctx context.Context, r messages.TargetReport,
+) (messages.TargetReport, time.Time, error) {
 	var writableAt time.Time
 	var requested bool
 	isPlan := true    // r is the response to TargetPlanSwitchover

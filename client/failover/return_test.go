@@ -83,7 +83,9 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			script := &scriptedReturn{states: strings.Fields(tc.states)}
-			s := returnSwitchover{cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami}}
+			s := returnSwitchover{
+				cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami},
+			}
 			s.status.Return = &protection.Return{}
 			s.Progress = func(Event) {}
 			s.Confirm = func(Plan) error { return map[string]error{"declined": errors.New("declined")}[tc.states] }

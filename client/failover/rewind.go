@@ -21,8 +21,16 @@ const failedPatience = 5 * time.Second
 
 // PlanRewind returns what [Failover] would do with o.At to the topics of m, once the leaders have counted it. action is
 // messages.RewindPreview or messages.RewindExport. It fails with [ErrCannotRewind] if the plan has refusals.
-func PlanRewind(ctx context.Context, dst *client.Client, o Options, m client.MirrorStatus, action messages.RewindAction) (*messages.RewindPlan, error) {
-	q := messages.RewindRequest{Action: action, Mirror: m.Name, RewindTime: *o.At, Topics: topicNames(m), AcceptLoss: o.AcceptDataLoss}
+func PlanRewind(
+	ctx context.Context, dst *client.Client, o Options, m client.MirrorStatus, action messages.RewindAction,
+) (*messages.RewindPlan, error) {
+	q := messages.RewindRequest{
+		Action:     action,
+		Mirror:     m.Name,
+		RewindTime: *o.At,
+		Topics:     topicNames(m),
+		AcceptLoss: o.AcceptDataLoss,
+	}
 	var err error
 	if q.Keep, err = keptTopics(o.Keep, m); err != nil {
 		return nil, err
@@ -36,7 +44,9 @@ func PlanRewind(ctx context.Context, dst *client.Client, o Options, m client.Mir
 			return nil, fmt.Errorf("plan the rewind: %w", err)
 		}
 		if reasons := DescribeNotes(plan.Refusals); len(reasons) > 0 {
-			return nil, newError(ErrCannotRewind, reasons, "nothing was changed, because the topics cannot be rewound to %s:%s", timefmt.Time(time.UnixMilli(plan.At)), bulletList(reasons))
+			return nil, newError(ErrCannotRewind, reasons,
+				"nothing was changed, because the topics cannot be rewound to %s:%s",
+				timefmt.Time(time.UnixMilli(plan.At)), bulletList(reasons))
 		}
 		if plan.Uncounted == 0 {
 			return &plan, nil
@@ -78,23 +88,33 @@ func (op *operation) planRewind(ctx context.Context, m client.MirrorStatus) (*me
 	case op.Latest:
 		return nil, errors.New("--at and --latest exclude each other")
 	case m.Target.Fed() && !op.ToKagami:
-		return nil, newError(ErrCannotRewind, nil, "nothing was changed, because the target has the later records already. "+
-			"Add --to kagami, which makes the rewound topics writable on this cluster")
+		return nil, newError(ErrCannotRewind, nil,
+			"nothing was changed, because the target has the later records already. "+
+				"Add --to kagami, which makes the rewound topics writable on this cluster")
 	}
 	return PlanRewind(ctx, op.dst, op.Options, m, messages.RewindPreview)
 }
 
-// requestRewind stops the topics for a plan. If an earlier command has done that, it retries the partitions that have failed.
-func (op *operation) requestRewind(ctx context.Context, m client.MirrorStatus, plan *messages.RewindPlan) (client.TopicResults, error) {
+// requestRewind stops the topics for a plan. If an earlier command has done that, it retries the partitions that have
+// failed.
+func (op *operation) requestRewind(
+	ctx context.Context, m client.MirrorStatus, plan *messages.RewindPlan,
+) (client.TopicResults, error) {
 	keep, _ := keptTopics(op.Keep, m) // the plan has checked them
-	results, err := op.requestStop(ctx, m, client.StopOptions{OffsetJump: true, RewindTo: plan.At, Keep: keep, AcceptLoss: op.AcceptDataLoss})
+	results, err := op.requestStop(ctx, m, client.StopOptions{
+		OffsetJump: true,
+		RewindTo:   plan.At,
+		Keep:       keep,
+		AcceptLoss: op.AcceptDataLoss,
+	})
 	if err == nil && plan.Began {
 		_, err = op.dst.RecoverMirrorTopics(ctx, op.Mirror, topicNames(m))
 	}
 	return results, err
 }
 
-// checkRewinding fails once partitions have been unable to reach their restore point for a while. since is when that began, or zero.
+// checkRewinding fails once partitions have been unable to reach their restore point for a while. since is when that
+// began, or zero.
 func (op *operation) checkRewinding(m client.MirrorStatus, since *time.Time) error {
 	var failed []string
 	for _, p := range m.Details {
@@ -108,7 +128,8 @@ func (op *operation) checkRewinding(m client.MirrorStatus, since *time.Time) err
 	case since.IsZero():
 		*since = op.clock.Now()
 	case op.clock.Now().Sub(*since) >= failedPatience:
-		return newError(ErrStopPending, failed, "mirroring has stopped, but these partitions and those that share transactions with them stay read-only:%s", bulletList(failed))
+		return newError(ErrStopPending, failed, "mirroring has stopped, but these partitions and those that share "+
+			"transactions with them stay read-only:%s", bulletList(failed))
 	}
 	return nil
 }
@@ -127,8 +148,8 @@ func rewoundTopics(plan *messages.RewindPlan) map[string]messages.RewindTopic {
 	return rewound
 }
 
-// addRewind completes the report or the preview of a rewind, if plan is not nil. The plan describes the rewound topics, so it
-// replaces what the status before the stop has said about them.
+// addRewind completes the report or the preview of a rewind, if plan is not nil. The plan describes the rewound topics,
+// so it replaces what the status before the stop has said about them.
 func (r *Report) addRewind(plan *messages.RewindPlan) {
 	r.Rewind = plan
 	if plan == nil {
@@ -138,7 +159,9 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 	isAboutNow := func(f protection.Finding) bool {
 		topics := slices.Concat(f.Topics, f.For)
 		lasts := f.Kind == protection.KindLeftOut || f.Kind == protection.KindDamaged
-		return !lasts && len(topics) > 0 && !slices.ContainsFunc(topics, func(name string) bool { return rewound[name].Name == "" })
+		return !lasts && len(topics) > 0 && !slices.ContainsFunc(topics, func(name string) bool {
+			return rewound[name].Name == ""
+		})
 	}
 	r.Warnings = slices.DeleteFunc(r.Warnings, isAboutNow)
 	r.NotCopied = slices.DeleteFunc(r.NotCopied, isAboutNow)

@@ -57,13 +57,14 @@ type switchover struct {
 	configs          map[string]string      // the mirror's settings
 	selection        messages.TopicPatterns // the mirror's patterns before the stop
 	others           []protection.Finding   // the topics of other mirrors, as of the stop
-	earlier          []string               // the topics that an earlier switchover has moved, and that the source still has
-	deleted          []string               // the stopped topics that still count, although the source has deleted them
-	leftovers        []string               // the source's copies of deleted topics
-	copiesGroup      func(group string) bool
-	clusterID        string   // of the destination
-	canWriteFence    bool     // true if the source is a Kagami cluster, which can be told to reject writes
-	writeFenced      []string // topics for which this run has tried to block writes on the source before the stop
+	// The topics that an earlier switchover has moved, and that the source still has.
+	earlier       []string
+	deleted       []string // the stopped topics that still count, although the source has deleted them
+	leftovers     []string // the source's copies of deleted topics
+	copiesGroup   func(group string) bool
+	clusterID     string   // of the destination
+	canWriteFence bool     // true if the source is a Kagami cluster, which can be told to reject writes
+	writeFenced   []string // topics for which this run has tried to block writes on the source before the stop
 }
 
 // Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
@@ -114,7 +115,8 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 		s.writeFenced = nil
 		return nil, errors.Join(err, s.liftWriteFence(ctx))
 	case err != nil:
-		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
+		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; "+
+			"repeat the command", err)
 	}
 	s.others = ofOtherMirrors(m) // the stop's patterns end these findings
 	before := m
@@ -132,7 +134,9 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 }
 
 // chooseDirection is like begin. It also returns the switchover of the mirror's return, if the options mean that.
-func chooseDirection(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*operation, *returnSwitchover, error) {
+func chooseDirection(
+	ctx context.Context, dst *client.Client, o SwitchoverOptions,
+) (*operation, *returnSwitchover, error) {
 	op, _, err := begin(ctx, dst, o.Options)
 	if err != nil {
 		return nil, nil, err
@@ -148,7 +152,13 @@ func chooseDirection(ctx context.Context, dst *client.Client, o SwitchoverOption
 	case o.Reverse != nil:
 		return nil, nil, errors.New("--reverse needs a Kagami source; leave it out, and run kagami reverse afterwards")
 	}
-	back := returnSwitchover{Options: op.Options, cluster: dst, clock: op.clock, status: op.selected, decisions: o.Decisions}
+	back := returnSwitchover{
+		Options:   op.Options,
+		cluster:   dst,
+		clock:     op.clock,
+		status:    op.selected,
+		decisions: o.Decisions,
+	}
 	return op, &back, nil
 }
 
@@ -177,8 +187,11 @@ func (op *operation) beginSwitchover(ctx context.Context, o SwitchoverOptions) (
 	return s, nil
 }
 
-// checkPreconditions fails if the switchover cannot succeed, however long it waits. It returns m with the topics to move.
-func (s *switchover) checkPreconditions(ctx context.Context, m client.MirrorStatus, reverse bool) (client.MirrorStatus, error) {
+// checkPreconditions fails if the switchover cannot succeed, however long it waits. It returns m with the topics to
+// move.
+func (s *switchover) checkPreconditions(
+	ctx context.Context, m client.MirrorStatus, reverse bool,
+) (client.MirrorStatus, error) {
 	if err := s.identifyClusters(ctx, m, reverse); err != nil {
 		return m, err
 	}
@@ -202,13 +215,14 @@ func (s *switchover) confirmPlan(m client.MirrorStatus) error {
 		return nil
 	}
 	if blockers := standbyBlockers(m); len(blockers) > 0 && len(mirroredTopics(m)) > 0 {
-		s.logf("Warning: the standby is not ready, and the mirror keeps running until it is: %s", escape.OneLine(blockers[0]))
+		s.logf("Warning: the standby is not ready, and the mirror keeps running until it is: %s",
+			escape.OneLine(blockers[0]))
 	}
 	return s.Confirm(plan)
 }
 
-// startSync makes the mirror copy the source's configs, ACLs, quotas and users now, because the stop ends that, and the last
-// regular sync may be half a minute old. The returned function waits for it, but not for long.
+// startSync makes the mirror copy the source's configs, ACLs, quotas and users now, because the stop ends that, and the
+// last regular sync may be half a minute old. The returned function waits for it, but not for long.
 func (s *switchover) startSync(ctx context.Context) (await func()) {
 	const patience = 10 * time.Second
 	bounded, cancel := context.WithTimeoutCause(ctx, patience, messages.ErrTimedOut)
@@ -220,7 +234,8 @@ func (s *switchover) startSync(ctx context.Context) (await func()) {
 	}()
 	return func() {
 		if err := <-done; err != nil && ctx.Err() == nil {
-			s.logf("The latest changes of the source's configs, ACLs and quotas may not have been copied: %s", escape.OneLine(err.Error()))
+			s.logf("The latest changes of the source's configs, ACLs and quotas may not have been copied: %s",
+				escape.OneLine(err.Error()))
 		}
 	}
 }
@@ -228,7 +243,8 @@ func (s *switchover) startSync(ctx context.Context) (await func()) {
 func connectSource(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
-		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: set ConnectSource)", mirror, err)
+		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: set ConnectSource)",
+			mirror, err)
 	}
 	return fetch.NewClient(ctx, cfg.Reachable(ctx), "kagami-admin", zap.NewNop())
 }
@@ -264,7 +280,8 @@ func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus
 		return s.explainUnreachable(ctx, m, err)
 	}
 	if m.SourceClusterID != "" && there.Cluster != m.SourceClusterID {
-		return fmt.Errorf("the source address leads to cluster %s, but mirror %s copies cluster %s", there.Cluster, m.Name, m.SourceClusterID)
+		return fmt.Errorf("the source address leads to cluster %s, but mirror %s copies cluster %s",
+			there.Cluster, m.Name, m.SourceClusterID)
 	}
 	if s.canWriteFence, err = supportsWriteFence(ctx, s.src); err != nil {
 		return err
@@ -278,8 +295,8 @@ func (s *switchover) identifyClusters(ctx context.Context, m client.MirrorStatus
 	return nil
 }
 
-// leaveOutFinished takes the stopped topics out of the switchover about which the source has nothing to say: those that it
-// has deleted, and those whose loss an operator has accepted by retiring them.
+// leaveOutFinished takes the stopped topics out of the switchover about which the source has nothing to say: those that
+// it has deleted, and those whose loss an operator has accepted by retiring them.
 func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus) (client.MirrorStatus, error) {
 	stopped := slices.Compact(slices.Sorted(slices.Values(append(stoppedTopics(s.selected), stoppedTopics(m)...))))
 	s.earlier = nil
@@ -290,7 +307,8 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 	if err != nil {
 		return m, err
 	}
-	there, err := kadm.NewClient(s.src).ListTopics(kadm.WithAuthorizedOps(ctx)) // the option bypasses the client's cache
+	// The option bypasses the client's cache.
+	there, err := kadm.NewClient(s.src).ListTopics(kadm.WithAuthorizedOps(ctx))
 	if err != nil {
 		return m, fmt.Errorf("list the source's topics: %w", err)
 	}
@@ -311,11 +329,16 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 		}
 	}
 	m = s.leaveAlone(m, gone...)
-	if rest := slices.DeleteFunc(topicNames(m), func(topic string) bool { return slices.Contains(accepted, topic) }); len(rest) > 0 {
+	if rest := slices.DeleteFunc(topicNames(m), func(topic string) bool {
+		return slices.Contains(accepted, topic)
+	}); len(rest) > 0 {
 		m = s.leaveAlone(m, accepted...)
 	}
 	if len(s.leftAlone) > 0 {
-		note := protection.Finding{Topics: slices.Sorted(maps.Keys(s.leftAlone)), Text: "moved, retired or deleted on the source earlier, and left alone"}
+		note := protection.Finding{
+			Topics: slices.Sorted(maps.Keys(s.leftAlone)),
+			Text:   "moved, retired or deleted on the source earlier, and left alone",
+		}
 		s.logf("Note: %s.", escape.OneLine(note.String()))
 	}
 	return m, nil
@@ -354,17 +377,21 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 		}
 		problems = append(problems, undecided...)
 		for _, topic := range slices.Sorted(maps.Keys(missing)) {
-			problems = append(problems, fmt.Sprintf("topic %s has already failed over and lacks %s; start mirroring it again, or leave it out with --topics",
-				topic, plural.Count(missing[topic], "record")))
+			problems = append(problems,
+				fmt.Sprintf("topic %s has already failed over and lacks %s; start mirroring it again, "+
+					"or leave it out with --topics",
+					topic, plural.Count(missing[topic], "record")))
 		}
 	}
 	if len(problems) > 0 {
-		return newError(ErrWouldLose, problems, "cannot switch over without loss, so nothing was changed:%s", bulletList(problems))
+		return newError(ErrWouldLose, problems, "cannot switch over without loss, so nothing was changed:%s",
+			bulletList(problems))
 	}
 	// ListGroups silently omits the groups that the user may not describe. Request the offsets of a
 	// made-up group to find out whether the user may describe all groups.
 	if _, err := kadm.NewClient(s.src).FetchOffsets(ctx, "kagami-permission-probe"); isPermanent(err) {
-		s.logf("Warning: the source does not grant DESCRIBE on all groups, or this cluster does not grant it to you. A group without it is neither waited for nor copied.")
+		s.logf("Warning: the source does not grant DESCRIBE on all groups, or this cluster does not grant it to you. " +
+			"A group without it is neither waited for nor copied.")
 	}
 	return nil
 }
@@ -388,14 +415,16 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 			found = append(found, standbyBlockers(m)...)
 			holding, _ := s.findHolder(ctx, m) // findBlockers reports the errors of the same requests
 			if stuck := append(findPaused(m), holding...); len(stuck) > 0 {
-				return m, idle, newError(ErrWouldLose, stuck, "cannot switch over without loss, so the mirror keeps running:%s", bulletList(stuck))
+				return m, idle, newError(ErrWouldLose, stuck,
+					"cannot switch over without loss, so the mirror keeps running:%s", bulletList(stuck))
 			}
 		}
 		// Block writes on the source only once the copy has nearly caught up, so that producers are
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
 		behind := isBehind(m, waived) || len(standbyBlockers(m)) > 0
-		if topics := mirroredTopics(m); err == nil && s.canWriteFence && !behind && !slices.Equal(topics, s.writeFenced) {
+		if topics := mirroredTopics(m); err == nil && s.canWriteFence && !behind &&
+			!slices.Equal(topics, s.writeFenced) {
 			s.writeFenced = topics
 			watch = activity{}
 			if _, err := s.setWriteFence(ctx, topics); err != nil {
@@ -429,7 +458,8 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		s.showWait(m, blockers)
 		if s.clock.Sleep(ctx, pollInterval) != nil {
 			blockers = append(blockers, m.DiskWarnings...)
-			return m, idle, newError(ErrNotDrained, blockers, "%w, and the mirror keeps running. Still waiting for:%s", context.Cause(ctx), bulletList(blockers))
+			return m, idle, newError(ErrNotDrained, blockers, "%w, and the mirror keeps running. Still waiting for:%s",
+				context.Cause(ctx), bulletList(blockers))
 		}
 	}
 }
@@ -443,7 +473,9 @@ func (s *switchover) showWait(m client.MirrorStatus, blockers []string) {
 }
 
 // finishWhatIsLeft calls finish, and again without the topics that the source has deleted meanwhile.
-func (s *switchover) finishWhatIsLeft(ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report) error {
+func (s *switchover) finishWhatIsLeft(
+	ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report,
+) error {
 	for {
 		err := s.finish(ctx, m, idle.without(s.leftAlone), reverse, report)
 		if !errors.Is(err, kerr.UnknownTopicOrPartition) {
@@ -459,7 +491,9 @@ func (s *switchover) finishWhatIsLeft(ctx context.Context, m client.MirrorStatus
 
 // finish checks that the source did not change around the stop, and then starts the reverse mirror.
 // idle is the source's state before the stop, and is empty if an earlier run stopped the topics.
-func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report) error {
+func (s *switchover) finish(
+	ctx context.Context, m client.MirrorStatus, idle sourceState, reverse map[string]string, report *Report,
+) error {
 	if err := s.checkNothingLost(ctx, m, idle, report); err != nil {
 		return err
 	}
@@ -483,14 +517,18 @@ func (s *switchover) finish(ctx context.Context, m client.MirrorStatus, idle sou
 		return err
 	}
 	if report.ReverseMirror, err = s.startReverse(ctx, m, reverse); err != nil {
-		return fmt.Errorf("the topics are writable, but the reverse mirror was not started; repeat the command: %w", err)
+		return fmt.Errorf("the topics are writable, but the reverse mirror was not started; repeat the command: %w",
+			err)
 	}
 	return nil
 }
 
 // retire records that the topics have moved without loss, so that they no longer count against the mirror's protection.
 func (s *switchover) retire(ctx context.Context, m client.MirrorStatus) error {
-	results, err := s.dst.StopMirrorTopicsWith(ctx, m.Name, append(topicNames(m), s.deleted...), client.StopOptions{Retire: true, Switchover: true})
+	results, err := s.dst.StopMirrorTopicsWith(ctx, m.Name, append(topicNames(m), s.deleted...), client.StopOptions{
+		Retire:     true,
+		Switchover: true,
+	})
 	if err = errors.Join(err, results.Err()); err != nil {
 		return fmt.Errorf("the topics are writable, but are not recorded as moved; repeat the command: %w", err)
 	}
@@ -499,7 +537,9 @@ func (s *switchover) retire(ctx context.Context, m client.MirrorStatus) error {
 
 // checkNothingLost fails if the source has records, topics or group offsets that the stopped copy
 // lacks. It stores the number of missing records in report.
-func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus, idle sourceState, report *Report) error {
+func (s *switchover) checkNothingLost(
+	ctx context.Context, m client.MirrorStatus, idle sourceState, report *Report,
+) error {
 	// Pause so that all of the source's nodes learn of a new write fence, and so that the client's
 	// cached metadata expires.
 	_ = s.clock.Sleep(ctx, pollInterval) // if ctx has ended, the next request fails
@@ -516,11 +556,14 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 		t.MissingAfter = time.Time{}
 		switch {
 		case t.Missing > 0 && t.RolledBack > 0:
-			late = append(late, fmt.Sprintf("topic %s lacks %s that a failover has rolled back, or that %s written to the source too late",
+			late = append(late, fmt.Sprintf("topic %s lacks %s that a failover has rolled back, "+
+				"or that %s written to the source too late",
 				t.Name, plural.Count(t.Missing, "record"), plural.Word(t.Missing, "was", "were")))
 		case t.Missing > 0 && slices.Contains(stoppedBefore, t.Name):
-			late = append(late, fmt.Sprintf("topic %s lacks %s not copied before its earlier stop, or that %s written to the source too late",
-				t.Name, plural.Phrase(t.Missing, "record that was", "records that were"), plural.Word(t.Missing, "was", "were")))
+			late = append(late, fmt.Sprintf("topic %s lacks %s not copied before its earlier stop, "+
+				"or that %s written to the source too late",
+				t.Name, plural.Phrase(t.Missing, "record that was", "records that were"),
+				plural.Word(t.Missing, "was", "were")))
 		case t.Missing > 0:
 			late = append(late, fmt.Sprintf("topic %s lacks %s written to the source too late",
 				t.Name, plural.Phrase(t.Missing, "record that was", "records that were")))
@@ -528,7 +571,8 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	}
 	var producers string
 	if len(late) > 0 {
-		producers = ". Otherwise restart the producers of those topics, because some, such as librdkafka's, fail for good if the log lacks one of their batches"
+		producers = ". Otherwise restart the producers of those topics, because some, such as librdkafka's, " +
+			"fail for good if the log lacks one of their batches"
 	}
 	late = append(late, undecided...)
 	undiscovered, topicsErr := s.findUndiscovered(ctx, m)
@@ -537,25 +581,31 @@ func (s *switchover) checkNothingLost(ctx context.Context, m client.MirrorStatus
 	}
 	groups, groupsErr := s.findLateCommits(ctx, m, idle)
 	for _, group := range groups {
-		late = append(late, fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
+		late = append(late,
+			fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
 	}
 	if len(late) > 0 {
-		remedy := "To copy its writes, start the topics again before anything is written here, and repeat the switchover" + producers
+		remedy := "To copy its writes, start the topics again before anything is written here, " +
+			"and repeat the switchover" + producers
 		if report.Target != "" {
-			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, kagami reverse saves them in the quarantine; " +
+			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, " +
+				"kagami reverse saves them in the quarantine; " +
 				"see docs/how-to/return.md"
 		}
-		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source, or has used it:%s\nStop that client if it still runs. %s", bulletList(late), remedy)
+		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source, "+
+			"or has used it:%s\nStop that client if it still runs. %s", bulletList(late), remedy)
 	}
 	if err := cmp.Or(topicsErr, groupsErr); err != nil {
-		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; repeat the command: %w", err)
+		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; "+
+			"repeat the command: %w", err)
 	}
 	return nil
 }
 
 // findLateCommits returns the groups that have committed offsets on the source since the state idle
 // was read. If an earlier run stopped the topics, idle is empty. The result is then the groups
-// whose offsets on the destination are missing or lower than on the source. Both include the groups with offsets in an open transaction.
+// whose offsets on the destination are missing or lower than on the source. Both include the groups with offsets in an
+// open transaction.
 func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus, idle sourceState) ([]string, error) {
 	if idle.ends != nil {
 		now, err := s.readSource(ctx, idle.topics)

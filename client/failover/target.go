@@ -53,7 +53,8 @@ func DescribeStall(m client.MirrorStatus) string {
 	return "a failover would not finish, because " + escape.OneLine(m.Target.Obstacle()) + ". " + stallChoices
 }
 
-const stallChoices = "Repair the target (kagami check prints the fixes), or run kagami failover --to kagami to make the " +
+const stallChoices = "Repair the target (kagami check prints the fixes), or run kagami failover --to kagami " +
+	"to make the " +
 	"topics writable here."
 
 // stallPatience is how long a target must be stuck during a handover before the operator is offered the choices.
@@ -82,7 +83,8 @@ func (w *stallWatch) isDue(target *protection.Target, now time.Time) bool {
 // announceRemaining says how much of an adoption a failover has to finish.
 func (op *operation) announceRemaining(m client.MirrorStatus) {
 	if m.Target.IsIncomplete() && !op.ToKagami {
-		op.logf("Note: %s. To make the topics writable here at once instead, run kagami failover --to kagami.", m.Target.Remaining)
+		op.logf("Note: %s. To make the topics writable here at once instead, run kagami failover --to kagami.",
+			m.Target.Remaining)
 	}
 }
 
@@ -92,14 +94,19 @@ func (op *operation) reclaim(ctx context.Context) error {
 	if len(moved) == 0 {
 		return nil
 	}
-	_, err := op.dst.Target(ctx, messages.TargetRequest{Action: messages.TargetReclaim, Mirror: op.Mirror, Topics: slices.Sorted(maps.Keys(moved))})
+	_, err := op.dst.Target(ctx, messages.TargetRequest{
+		Action: messages.TargetReclaim,
+		Mirror: op.Mirror,
+		Topics: slices.Sorted(maps.Keys(moved)),
+	})
 	return err
 }
 
-const reclaimAdvice = "Only if that cluster is lost, kagami failover --to kagami --accept-data-loss makes a topic writable here, without any record that the target has accepted"
+const reclaimAdvice = "Only if that cluster is lost, kagami failover --to kagami --accept-data-loss makes a topic " +
+	"writable here, without any record that the target has accepted"
 
-// findMoves returns the cluster ID of the target for each of the topics that a stop has moved to one. It returns nil if that is
-// unknown, and omits the topics on which the user lacks DESCRIBE_CONFIGS, which a failover does not need.
+// findMoves returns the cluster ID of the target for each of the topics that a stop has moved to one. It returns nil if
+// that is unknown, and omits the topics on which the user lacks DESCRIBE_CONFIGS, which a failover does not need.
 func (op *operation) findMoves(ctx context.Context, topics []string) map[string]string {
 	listed, err := op.dst.ListMirrorTopics(ctx, topics)
 	if err != nil {
@@ -152,8 +159,10 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 	var shownAt time.Time
 	var stall stallWatch
 	for {
-		if promoted, found := protection.Find(m.Findings, protection.KindTargetPromoted); found && slices.ContainsFunc(moving, promoted.Names) {
-			return newError(ErrMovedAway, []string{promoted.String()}, "mirroring has stopped, but the target was not completed:%s", bulletList([]string{promoted.String()}))
+		if promoted, found := protection.Find(m.Findings, protection.KindTargetPromoted); found &&
+			slices.ContainsFunc(moving, promoted.Names) {
+			return newError(ErrMovedAway, []string{promoted.String()},
+				"mirroring has stopped, but the target was not completed:%s", bulletList([]string{promoted.String()}))
 		}
 		moved, _ := protection.Find(m.Findings, protection.KindTargetMoved)
 		pending, isPending := protection.Find(m.Findings, protection.KindTargetPending)
@@ -162,12 +171,15 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			waiting = []string{"the mirror's coordinator does not respond"}
 		case !slices.ContainsFunc(moving, func(topic string) bool { return !moved.Names(topic) }):
 			report.Target = m.Target.Address
-			report.Here = slices.DeleteFunc(topicNames(m), func(topic string) bool { return slices.Contains(moving, topic) })
+			report.Here = slices.DeleteFunc(topicNames(m), func(topic string) bool {
+				return slices.Contains(moving, topic)
+			})
 			report.addWarnings(m)
 			op.awaitGuestGone(ctx, m)
 			return nil
 		case m.Target.Phase.Ended():
-			return newError(ErrMovedAway, moving, "the target was removed during the handover, so find out which cluster accepts writes to these topics:%s", bulletList(moving))
+			return newError(ErrMovedAway, moving, "the target was removed during the handover, "+
+				"so find out which cluster accepts writes to these topics:%s", bulletList(moving))
 		case isPending:
 			waiting = []string{pending.String()}
 			left := len(m.Details) - len(without(m, pending.Topics).Details)
@@ -181,9 +193,11 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			op.logf("Warning: the handover waits, because %s. %s", escape.OneLine(m.Target.Obstacle()), stallChoices)
 		}
 		if op.clock.Sleep(ctx, handoverPause(m)) != nil {
-			return newError(ErrStopPending, waiting, "%w; the handover continues on the cluster, so repeat the command to keep waiting. "+
-				"If the target is lost, kagami failover --to kagami makes the topics writable here, "+
-				"and kagami status says whether that needs --accept-data-loss.%s", context.Cause(ctx), bulletList(waiting))
+			return newError(ErrStopPending, waiting,
+				"%w; the handover continues on the cluster, so repeat the command to keep waiting. "+
+					"If the target is lost, kagami failover --to kagami makes the topics writable here, "+
+					"and kagami status says whether that needs --accept-data-loss.%s",
+				context.Cause(ctx), bulletList(waiting))
 		}
 		if now, err := op.readStatus(ctx); err == nil { // a node may be restarting
 			m = now
@@ -203,7 +217,9 @@ func (op *operation) findPromoted(m client.MirrorStatus) []string {
 	if m.Target == nil || op.ToKagami {
 		return nil
 	}
-	return slices.DeleteFunc(topicNames(m), func(topic string) bool { return !slices.Contains(m.Target.Promoted, topic) })
+	return slices.DeleteFunc(topicNames(m), func(topic string) bool {
+		return !slices.Contains(m.Target.Promoted, topic)
+	})
 }
 
 // findMoving returns the topics of after that their stop moves to the mirror's target.
@@ -222,18 +238,21 @@ func (op *operation) findMoving(ctx context.Context, before, after client.Mirror
 	})
 }
 
-// isMoveTo reports whether a topic has moved to target, given [client.ListedTopic].MovedTo. A nil target is unknown, so any matches.
+// isMoveTo reports whether a topic has moved to target, given [client.ListedTopic].MovedTo. A nil target is unknown, so
+// any matches.
 func isMoveTo(target *protection.Target, cluster string) bool {
 	return cluster != "" && (target == nil || cluster == target.ClusterID)
 }
 
-// awaitGuestGone gives the guest a moment to leave a target that has all topics, so that this cluster can be switched off.
+// awaitGuestGone gives the guest a moment to leave a target that has all topics, so that this cluster can be switched
+// off.
 func (op *operation) awaitGuestGone(ctx context.Context, m client.MirrorStatus) {
 	ctx, cancel := context.WithTimeoutCause(ctx, countPatience, messages.ErrTimedOut)
 	defer cancel()
 	for m.OtherTopics == 0 && !cmp.Or(m.Target, &protection.Target{}).Phase.Ended() {
 		if op.clock.Sleep(ctx, handoverPause(m)) != nil {
-			op.logf("The guest has not left the target yet. Keep this cluster running until kagami status says that the topics have moved.")
+			op.logf("The guest has not left the target yet. Keep this cluster running until kagami status says that " +
+				"the topics have moved.")
 			break
 		}
 		if now, err := op.readStatus(ctx); err == nil {

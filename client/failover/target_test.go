@@ -12,22 +12,28 @@ import (
 )
 
 func stuckTarget() *protection.Target {
-	return &protection.Target{Address: "c:9092", Phase: messages.TargetFeeding, Stuck: []string{"t"}, Problem: "it is down"}
+	return &protection.Target{
+		Address: "c:9092", Phase: messages.TargetFeeding, Stuck: []string{"t"}, Problem: "it is down",
+	}
 }
 
 func TestWaiverDoesNotLetASwitchoverStopForAStuckTarget(t *testing.T) {
-	m := client.MirrorStatus{Target: stuckTarget(), Findings: []protection.Finding{{Kind: protection.KindTargetISR, Waived: true}}}
+	m := client.MirrorStatus{
+		Target: stuckTarget(), Findings: []protection.Finding{{Kind: protection.KindTargetISR, Waived: true}},
+	}
 	require.Equal(t, []string{"the target c:9092 cannot take over t: it is down"}, standbyBlockers(m))
 	m.Target.Stuck = nil
 	require.Empty(t, standbyBlockers(m))
 }
 
 func TestSwitchoverDoesNotStopWithoutTheCoordinatorsReport(t *testing.T) {
-	require.NotEmpty(t, standbyBlockers(client.MirrorStatus{Situation: protection.Situation{Name: protection.StatusUnknown}}))
+	require.NotEmpty(t,
+		standbyBlockers(client.MirrorStatus{Situation: protection.Situation{Name: protection.StatusUnknown}}))
 }
 
 func TestStallIsDescribedWithBothChoices(t *testing.T) {
-	require.Regexp(t, "it is down. Repair the target.* --to kagami", DescribeStall(client.MirrorStatus{Target: stuckTarget()}))
+	require.Regexp(t, "it is down. Repair the target.* --to kagami",
+		DescribeStall(client.MirrorStatus{Target: stuckTarget()}))
 }
 
 func TestOnlyALastingStallIsAnnouncedAndOnlyOnce(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// ErrCannotUndo means that the topics have taken writes since they moved, or that the source cannot take them back. They
-// stay writable where they are.
+// ErrCannotUndo means that the topics have taken writes since they moved, or that the source cannot take them back.
+// They stay writable where they are.
 var ErrCannotUndo = errors.New("the failover cannot be undone")
 
 // UndoReport is the result of [Undo] or [PreviewUndo].
@@ -23,8 +23,8 @@ type UndoReport struct {
 
 // Undo mirrors the selected topics from the source again, if none of them has taken writes since its failover or
 // switchover. A target to which they had moved is locked, and follows again. Undo does not wait until they have caught
-// up. It uses only Mirror, Topics and Confirm of o, and needs ALTER on the cluster. Its errors include [ErrNoTopics] and
-// [ErrCannotUndo]. After any other, repeat the call, because the topics may reject writes until then.
+// up. It uses only Mirror, Topics and Confirm of o, and needs ALTER on the cluster. Its errors include [ErrNoTopics]
+// and [ErrCannotUndo]. After any other, repeat the call, because the topics may reject writes until then.
 func Undo(ctx context.Context, dst *client.Client, o Options) (*UndoReport, error) {
 	return undo(ctx, dst, o, messages.TargetUndo)
 }
@@ -55,7 +55,8 @@ func undo(ctx context.Context, dst *client.Client, o Options, action messages.Ta
 		return nil, err
 	}
 	if len(result.Refusals) > 0 {
-		return nil, newError(ErrCannotUndo, result.Refusals, "the failover was not undone:%s", bulletList(result.Refusals))
+		return nil, newError(ErrCannotUndo, result.Refusals, "the failover was not undone:%s",
+			bulletList(result.Refusals))
 	}
 	return report, nil
 }

@@ -13,13 +13,16 @@ import (
 )
 
 // Waive adds entries of [protection.Waivers] to a mirror, or to the only one if mirror is empty. Each must waive one of
-// the mirror's present risks, or be stored already. It needs DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS on the mirror.
+// the mirror's present risks, or be stored already. It needs DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS on the
+// mirror.
 func Waive(ctx context.Context, dst *client.Client, mirror string, entries []string) error {
 	return changeWaivers(ctx, dst, mirror, func(m client.MirrorStatus, stored []string) ([]string, error) {
 		for _, entry := range entries {
-			waives := slices.ContainsFunc(protection.Waivers{entry}.Apply(withoutNotes(m.Findings)), func(f protection.Finding) bool { return f.Waived })
+			waives := slices.ContainsFunc(protection.Waivers{entry}.Apply(withoutNotes(m.Findings)),
+				func(f protection.Finding) bool { return f.Waived })
 			if strings.Contains(entry, ",") || (!waives && !slices.Contains(stored, entry)) {
-				return nil, fmt.Errorf("mirror %s has no risk %q that can be waived, so nothing was changed; kagami check prints the names", m.Name, entry)
+				return nil, fmt.Errorf("mirror %s has no risk %q that can be waived, so nothing was changed; "+
+					"kagami check prints the names", m.Name, entry)
 			}
 		}
 		return append(stored, entries...), nil
@@ -31,7 +34,8 @@ func RevokeWaivers(ctx context.Context, dst *client.Client, mirror string, entri
 	return changeWaivers(ctx, dst, mirror, func(m client.MirrorStatus, stored []string) ([]string, error) {
 		for _, entry := range entries {
 			if !slices.Contains(stored, entry) {
-				return nil, fmt.Errorf("mirror %s has no waiver %q, so nothing was changed; it has %q", m.Name, entry, messages.FormatList(stored))
+				return nil, fmt.Errorf("mirror %s has no waiver %q, so nothing was changed; it has %q",
+					m.Name, entry, messages.FormatList(stored))
 			}
 		}
 		return slices.DeleteFunc(stored, func(entry string) bool { return slices.Contains(entries, entry) }), nil
@@ -42,7 +46,10 @@ func withoutNotes(findings []protection.Finding) []protection.Finding {
 	return slices.DeleteFunc(slices.Clone(findings), func(f protection.Finding) bool { return !f.Risk })
 }
 
-func changeWaivers(ctx context.Context, dst *client.Client, mirror string, change func(client.MirrorStatus, []string) ([]string, error)) error {
+func changeWaivers(
+	ctx context.Context, dst *client.Client, mirror string,
+	change func(client.MirrorStatus, []string) ([]string, error),
+) error {
 	all, _ := messages.CompilePatterns([]string{".*"})
 	m, err := readMirror(ctx, dst, mirror, all)
 	if err != nil {

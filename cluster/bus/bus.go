@@ -79,7 +79,8 @@ type Bus struct {
 	newHandlerContext func(timeout time.Duration) (context.Context, context.CancelFunc)
 	cancelHandlers    context.CancelCauseFunc
 
-	unresponsiveSince atomic.Int64 // time of the last failed ping of the NATS server, in Unix nanoseconds; 0 after a successful ping
+	// Time of the last failed ping of the NATS server, in Unix nanoseconds; 0 after a successful ping.
+	unresponsiveSince atomic.Int64
 
 	routes sync.Map // the Route of each method that this node serves, by name
 	calls  sync.Map // the target node of each call in flight, by its *context.CancelCauseFunc
@@ -98,7 +99,12 @@ func Open(ctx context.Context, o Config) (*Bus, error) {
 	owned := (*Server)(nil)
 	if srv == nil {
 		var err error
-		owned, err = OpenServer(ctx, ServerOptions{Node: o.Node, MessageBytesMax: o.MessageBytesMax, Clock: o.Clock, Logger: log})
+		owned, err = OpenServer(ctx, ServerOptions{
+			Node:            o.Node,
+			MessageBytesMax: o.MessageBytesMax,
+			Clock:           o.Clock,
+			Logger:          log,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -128,7 +134,8 @@ func Open(ctx context.Context, o Config) (*Bus, error) {
 // cluster.ErrClosed, and the cause of ctx.
 func (b *Bus) Request(ctx context.Context, subject string, payload []byte) ([]byte, error) {
 	if len(payload) > b.opts.MessageBytesMax {
-		return nil, fmt.Errorf("request %s: %w: %d bytes, limit %d", subject, messages.ErrTooLarge, len(payload), b.opts.MessageBytesMax)
+		return nil, fmt.Errorf("request %s: %w: %d bytes, limit %d",
+			subject, messages.ErrTooLarge, len(payload), b.opts.MessageBytesMax)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("request %s: %w", subject, requestError(ctx, err))

@@ -23,7 +23,9 @@ import (
 func TestBusRequestReturnsResponsesAndErrors(t *testing.T) {
 	b := bustest.Open(t, func(o *bus.Config) { o.MessageBytesMax = 1 << 20 })
 	release := make(chan struct{})
-	bustest.Serve(t, b, b.MirrorRead(7, 4), func(_ context.Context, p []byte) []byte { return append([]byte("re:"), p...) })
+	bustest.Serve(t, b, b.MirrorRead(7, 4), func(_ context.Context, p []byte) []byte {
+		return append([]byte("re:"), p...)
+	})
 	bustest.Serve(t, b, b.MirrorWrite(7, 4), func(context.Context, []byte) []byte { return make([]byte, 2<<20) })
 	bustest.Serve(t, b, b.ControllerBump(1), func(context.Context, []byte) []byte { panic("boom") })
 	bustest.Serve(t, b, "slow", func(ctx context.Context, _ []byte) []byte {

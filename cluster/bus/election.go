@@ -51,7 +51,8 @@ func SetElectionTimeout(timeout time.Duration) error {
 	defer t.Unlock()
 	if !t.checked {
 		t.checked = true
-		t.known = natsElectionMin == electionMinDefault && natsElectionMax == electionMaxDefault && natsHeartbeat == heartbeatDefault
+		t.known = natsElectionMin == electionMinDefault && natsElectionMax == electionMaxDefault &&
+			natsHeartbeat == heartbeatDefault
 		t.set = timeout
 		if t.known && timeout > 0 {
 			natsElectionMin = timeout
@@ -61,9 +62,11 @@ func SetElectionTimeout(timeout time.Duration) error {
 	}
 	switch {
 	case timeout > 0 && !t.known:
-		return fmt.Errorf("%w: election timeout %v is not supported with this NATS server version; leave it at 0", cluster.ErrBadOption, timeout)
+		return fmt.Errorf("%w: election timeout %v is not supported with this NATS server version; leave it at 0",
+			cluster.ErrBadOption, timeout)
 	case timeout != t.set:
-		return fmt.Errorf("%w: election timeout %v: another server in this process already uses %v", cluster.ErrBadOption, timeout, t.set)
+		return fmt.Errorf("%w: election timeout %v: another server in this process already uses %v",
+			cluster.ErrBadOption, timeout, t.set)
 	default:
 		return nil
 	}

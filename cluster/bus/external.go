@@ -46,7 +46,8 @@ func (e External) Validate() error {
 		u, err := url.Parse(text)
 		switch {
 		case err != nil || u.Host == "" || (u.Scheme != "nats" && u.Scheme != "tls"):
-			bad("NATS server %d isn't nats://host:port or tls://host:port", i+1) // omit the URL, which may contain a secret
+			// Omit the URL, which may contain a secret.
+			bad("NATS server %d isn't nats://host:port or tls://host:port", i+1)
 		case u.User != nil:
 			bad("the URL of NATS server %s has a user: configure credentials separately", u.Host)
 		}
@@ -96,7 +97,9 @@ func (e External) connectOptions(log *zap.Logger) ([]nats.Option, error) {
 		if err != nil {
 			return nil, fmt.Errorf("load certificate %s for NATS: %w", e.TLSCert, err)
 		}
-		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own.get(), nil }
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return own.get(), nil
+		}
 	}
 	return out, nil
 }
@@ -122,11 +125,13 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	}
 	defer conn.Close()
 	if need, have := int64(o.MessageBytesMax+natsHeadroom), conn.MaxPayload(); have < need {
-		return nil, fmt.Errorf("%w: NATS server %s limits messages to %d bytes, but %d are needed: set max_payload on all its servers",
+		return nil, fmt.Errorf("%w: NATS server %s limits messages to %d bytes, but %d are needed: "+
+			"set max_payload on all its servers",
 			cluster.ErrBadOption, conn.ConnectedUrlRedacted(), have, need)
 	}
 	if !conn.HeadersSupported() {
-		return nil, fmt.Errorf("%w: NATS server %s does not support message headers", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
+		return nil, fmt.Errorf("%w: NATS server %s does not support message headers",
+			cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
 	probing, cancel := context.WithTimeout(ctx, externalWait)
 	defer cancel()
@@ -134,10 +139,13 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if errors.Is(err, nats.ErrNoResponders) || (err == nil && strings.Contains(string(response.Data), `"err_code":10039`)) {
-		return nil, fmt.Errorf("%w: JetStream isn't enabled for this account on NATS server %s", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
+	if errors.Is(err, nats.ErrNoResponders) ||
+		(err == nil && strings.Contains(string(response.Data), `"err_code":10039`)) {
+		return nil, fmt.Errorf("%w: JetStream isn't enabled for this account on NATS server %s",
+			cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
-	o.Logger.Info("using an external NATS cluster for the journal and bus", zap.String("server", conn.ConnectedUrlRedacted()), zap.String("cluster", conn.ConnectedClusterName()))
+	o.Logger.Info("using an external NATS cluster for the journal and bus",
+		zap.String("server", conn.ConnectedUrlRedacted()), zap.String("cluster", conn.ConnectedClusterName()))
 	return s, nil
 }
 
@@ -214,8 +222,10 @@ func connectHint(err error) string {
 		return "use a name in nats.url that the server's certificate has"
 	case errors.Is(err, nats.ErrSecureConnRequired), errors.Is(err, nats.ErrSecureConnWanted):
 		return "TLS is used on one side only"
-	case errors.Is(err, nats.ErrTLS), strings.Contains(text, "certificate required"), strings.Contains(text, "bad certificate"), strings.Contains(text, "unknown certificate authority"):
-		return "the server requires a client certificate signed by its CA: check nats.tls.certificate.file and nats.tls.key.file"
+	case errors.Is(err, nats.ErrTLS), strings.Contains(text, "certificate required"), strings.Contains(text,
+		"bad certificate"), strings.Contains(text, "unknown certificate authority"):
+		return "the server requires a client certificate signed by its CA: " +
+			"check nats.tls.certificate.file and nats.tls.key.file"
 	default:
 		return ""
 	}
@@ -237,7 +247,8 @@ func reconnectOptions(log *zap.Logger, onOtherError nats.ErrHandler) []nats.Opti
 	var logged atomic.Value // the last error logged, so that rapid reconnect attempts do not repeat it
 	lost := func(conn *nats.Conn, err error) {
 		if logged.Swap(err.Error()) != err.Error() {
-			log.Warn("connection to NATS lost; reconnecting", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("hint", connectHint(err)))
+			log.Warn("connection to NATS lost; reconnecting", zap.String("connection", conn.Opts.Name), zap.Error(err),
+				zap.String("hint", connectHint(err)))
 		}
 	}
 	return []nats.Option{
@@ -255,5 +266,6 @@ func reconnectOptions(log *zap.Logger, onOtherError nats.ErrHandler) []nats.Opti
 }
 
 func isAuthError(err error) bool {
-	return errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) || errors.Is(err, nats.ErrAuthRevoked) || errors.Is(err, nats.ErrAccountAuthExpired)
+	return errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) ||
+		errors.Is(err, nats.ErrAuthRevoked) || errors.Is(err, nats.ErrAccountAuthExpired)
 }

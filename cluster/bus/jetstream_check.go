@@ -61,7 +61,8 @@ func (s *Server) restartJetStream(c ClusterOptions) error {
 		SyncInterval: c.SyncInterval, SyncAlways: c.SyncInterval == 0, Strict: true,
 	})
 	if err != nil {
-		s.opts.Logger.Error("restarting JetStream failed; will retry", zap.Error(errors.Join(err, natsServer(s).ShutdownJetStream())))
+		s.opts.Logger.Error("restarting JetStream failed; will retry",
+			zap.Error(errors.Join(err, natsServer(s).ShutdownJetStream())))
 		return errors.New("JetStream does not restart")
 	}
 	s.opts.Logger.Info("restarted JetStream after disk space became available")

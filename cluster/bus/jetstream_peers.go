@@ -110,7 +110,9 @@ func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID
 	for _, p := range info.Meta.Replicas {
 		ids = append(ids, p.Peer)
 	}
-	return slices.DeleteFunc(slices.Clone(candidates), func(id messages.NodeID) bool { return !slices.Contains(ids, PeerID(id)) }), nil
+	return slices.DeleteFunc(slices.Clone(candidates), func(id messages.NodeID) bool {
+		return !slices.Contains(ids, PeerID(id))
+	}), nil
 }
 
 // RemoveServer permanently removes a dead node's server from all streams and from JetStream's meta
@@ -122,7 +124,8 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 		return nil
 	}
 	err := s.callSystemAPI(ctx, server.JSApiRemoveServer, map[string]string{"peer_id": PeerID(node)})
-	if refusal, ok := errors.AsType[*jetstream.APIError](err); err == nil || (ok && refusal.ErrorCode == codeNotMember) {
+	if refusal, ok := errors.AsType[*jetstream.APIError](err); err == nil ||
+		(ok && refusal.ErrorCode == codeNotMember) {
 		return nil
 	}
 	return fmt.Errorf("remove server of node %d from the journal: %w", node, err)

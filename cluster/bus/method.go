@@ -44,7 +44,9 @@ func (m Method[Request, Response]) Route(h func(context.Context, Request) (Respo
 //
 // On the local node, Call runs the handler directly, without encoding, size limit or default timeout. It
 // returns ErrNotReady if there is no handler.
-func (m Method[Request, Response]) Call(ctx context.Context, b *Bus, node messages.NodeID, request Request) (response Response, err error) {
+func (m Method[Request, Response]) Call(
+	ctx context.Context, b *Bus, node messages.NodeID, request Request,
+) (response Response, err error) {
 	if node == b.Node() {
 		out, err := b.callLocal(ctx, string(m), request)
 		if err != nil {

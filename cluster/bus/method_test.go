@@ -63,7 +63,9 @@ func TestMethodReturnsTheSameFromAnyNode(t *testing.T) {
 		require.ErrorIs(t, err, messages.ErrUnsupportedVersion, "a malformed request")
 	}
 	for node, response := range map[messages.NodeID][]byte{8: nil, 9: []byte("{")} {
-		bustest.Serve(t, nodes[1], nodes[1].NodeMethod(node, string(length)), func(context.Context, []byte) []byte { return response })
+		bustest.Serve(t, nodes[1], nodes[1].NodeMethod(node, string(length)), func(context.Context, []byte) []byte {
+			return response
+		})
 		_, err := length.Call(ctx, nodes[2], node, nil)
 		require.ErrorContains(t, err, "decode int", "a malformed response")
 	}

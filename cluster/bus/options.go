@@ -109,7 +109,8 @@ func (o ClusterOptions) Validate(self messages.NodeID) error {
 		bad("election timeout %v is neither 0 nor from %v to %v", e, ElectionTimeoutMin, electionMinDefault)
 	}
 	if o.DeadAfter < 2*o.HeartbeatInterval {
-		bad("a node timeout of %v is too short for a heartbeat interval of %v: it must span at least two heartbeats", o.DeadAfter, o.HeartbeatInterval)
+		bad("a node timeout of %v is too short for a heartbeat interval of %v: it must span at least two heartbeats",
+			o.DeadAfter, o.HeartbeatInterval)
 	}
 	return errors.Join(errs...)
 }
@@ -160,7 +161,8 @@ func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []stri
 		bad("connections between nodes have neither TLS nor credentials and %s isn't a loopback address", addresses[i])
 	}
 	if !o.AllowClear {
-		bad("connections between nodes have no TLS and %s isn't a loopback address: set cluster.tls.*, or cluster.allow.clear=true on a trusted network", addresses[i])
+		bad("connections between nodes have no TLS and %s isn't a loopback address: "+
+			"set cluster.tls.*, or cluster.allow.clear=true on a trusted network", addresses[i])
 	}
 }
 

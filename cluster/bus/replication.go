@@ -36,7 +36,8 @@ func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
 	o := b.opts.Server.opts.Cluster
 	local := b.conn.LocalAddr()
 	if o.External != nil && local == "" {
-		return ReplicationNetwork{}, fmt.Errorf("find the local address: the connection to NATS is in state %s", b.conn.Status())
+		return ReplicationNetwork{}, fmt.Errorf("find the local address: the connection to NATS is in state %s",
+			b.conn.Status())
 	}
 	_, err := b.conn.TLSConnectionState()
 	n := o.replicationNetwork(b.Node(), local, !errors.Is(err, nats.ErrConnectionNotTLS))
@@ -53,7 +54,10 @@ func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, e
 		bound = local
 		reachable = []string{local}
 	}
-	n := ReplicationNetwork{Listen: cmp.Or(o.ReplicationListen, net.JoinHostPort(hostOf(bound), "0")), AllowClear: o.AllowClear}
+	n := ReplicationNetwork{
+		Listen:     cmp.Or(o.ReplicationListen, net.JoinHostPort(hostOf(bound), "0")),
+		AllowClear: o.AllowClear,
+	}
 	if hostOf(n.Listen) != hostOf(bound) {
 		// The replication listener binds a different host address than NATS does, so prefer to
 		// advertise that address to peers.

@@ -35,7 +35,9 @@ type service struct {
 // stop waits for all received requests to complete. It is idempotent and must not be called from
 // h.
 func (b *Bus) Serve(subject string, h func(ctx context.Context, payload []byte) []byte) (stop func(), err error) {
-	s, err := b.serve(subject, func(ctx context.Context, payload []byte) ([]byte, error) { return h(ctx, payload), nil })
+	s, err := b.serve(subject, func(ctx context.Context, payload []byte) ([]byte, error) {
+		return h(ctx, payload), nil
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +45,13 @@ func (b *Bus) Serve(subject string, h func(ctx context.Context, payload []byte) 
 }
 
 func (b *Bus) serve(subject string, h func(context.Context, []byte) ([]byte, error)) (_ *service, err error) {
-	s := &service{bus: b, subject: subject, handle: h, slots: make(chan struct{}, b.opts.HandlersMax), ended: make(chan struct{})}
+	s := &service{
+		bus:     b,
+		subject: subject,
+		handle:  h,
+		slots:   make(chan struct{}, b.opts.HandlersMax),
+		ended:   make(chan struct{}),
+	}
 	s.end = sync.OnceFunc(func() { close(s.ended) })
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -141,7 +149,8 @@ func (s *service) respond(m *nats.Msg) {
 	reply := nats.NewMsg(m.Reply)
 	out, err := s.callHandler(ctx, m.Data)
 	if limit := s.bus.opts.MessageBytesMax; len(out) > limit {
-		err = fmt.Errorf("request %s: response: %w: %d bytes, limit %d", s.subject, messages.ErrTooLarge, len(out), limit)
+		err = fmt.Errorf("request %s: response: %w: %d bytes, limit %d",
+			s.subject, messages.ErrTooLarge, len(out), limit)
 	}
 	reply.Data = out
 	if err != nil {
@@ -164,7 +173,8 @@ func (s *service) callHandler(ctx context.Context, payload []byte) (_ []byte, er
 // recoverHandler must be deferred. It turns a handler's panic into an error.
 func (b *Bus) recoverHandler(subject string, err *error) {
 	if p := recover(); p != nil {
-		b.log.Error("bus handler panicked", zap.String("subject", subject), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+		b.log.Error("bus handler panicked", zap.String("subject", subject), zap.Any("panic", p),
+			zap.ByteString("stack", debug.Stack()))
 		*err = fmt.Errorf("request %s: %w: panic", subject, ErrHandler)
 	}
 }

@@ -91,8 +91,8 @@ type Server struct {
 	writeFailed  atomic.Bool   // JetStream has given up a store or a Raft group after an error
 }
 
-// natsServer returns the embedded server, which s must have. No field or method of [Server] names its type, because every
-// package that uses a [Bus] would then compile the generic types of nats-server again.
+// natsServer returns the embedded server, which s must have. No field or method of [Server] names its type, because
+// every package that uses a [Bus] would then compile the generic types of nats-server again.
 func natsServer(s *Server) *server.Server { return s.nats.(*server.Server) }
 
 // OpenServer starts the server without waiting for other nodes.
@@ -143,7 +143,13 @@ func newServer(o ServerOptions, options *server.Options) (*Server, error) {
 // start starts the embedded server, and returns s once it is ready.
 func (s *Server) start(ctx context.Context) (*Server, error) {
 	o := s.opts
-	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1), writeFailed: &s.writeFailed}
+	logger := natsLogger{
+		log:           o.Logger.Named("nats"),
+		onNodeIDTaken: o.OnNodeIDTaken,
+		node:          o.Node,
+		fatal:         make(chan string, 1),
+		writeFailed:   &s.writeFailed,
+	}
 	natsServer(s).SetLoggerV2(logger, false, false, false)
 	natsServer(s).Start()
 	if err := s.waitReady(ctx, logger.fatal); err != nil {
@@ -256,7 +262,8 @@ func (s *Server) waitReady(ctx context.Context, fatal <-chan string) error {
 		}
 		if at := natsServer(s).ClusterAddr(); at != nil {
 			if o := s.opts.Cluster; !o.mayListen(at.IP) {
-				return fmt.Errorf("%w: %s is %s, which isn't a loopback address, and there is no TLS: set cluster.tls.*, or cluster.allow.clear=true", cluster.ErrBadOption, o.Listen, at)
+				return fmt.Errorf("%w: %s is %s, which isn't a loopback address, and there is no TLS: "+
+					"set cluster.tls.*, or cluster.allow.clear=true", cluster.ErrBadOption, o.Listen, at)
 			}
 			return nil
 		}
@@ -309,7 +316,8 @@ func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*na
 		nats.Name(name), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond), nats.ErrorHandler(report),
 	}, more...)
 	if !s.Embedded() {
-		return s.opts.Cluster.External.dialExternal(append(append(options, reconnectOptions(log, report)...), s.external...))
+		return s.opts.Cluster.External.dialExternal(append(append(options, reconnectOptions(log, report)...),
+			s.external...))
 	}
 	conn, err := nats.Connect("", append(options, nats.InProcessServer(natsServer(s)))...)
 	if err != nil {

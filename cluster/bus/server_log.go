@@ -59,7 +59,8 @@ func (l natsLogger) Errorf(format string, v ...any) {
 		level = zap.WarnLevel // the server retries until the peer is up
 	}
 	if text := fmt.Sprintf(format, v...); routeErrorHint(text) != "" {
-		l.log.Log(level, "connection between nodes refused", zap.String("hint", routeErrorHint(text)), zap.String("text", text))
+		l.log.Log(level, "connection between nodes refused", zap.String("hint", routeErrorHint(text)),
+			zap.String("text", text))
 	} else {
 		l.write(level, format, v)
 	}
@@ -73,7 +74,11 @@ func (l natsLogger) Errorf(format string, v ...any) {
 // reports, and unverified routes, which verifyRoute does verify.
 func (l natsLogger) Warnf(format string, v ...any) {
 	level := zap.WarnLevel
-	for _, known := range []string{"Maximum payloads over", "Waiting for routing to be established", "failed to be ready for connections after 1ms: server(", "TLS certificate chain and hostname of solicited routes"} {
+	for _, known := range []string{
+		"Maximum payloads over", "Waiting for routing to be established",
+		"failed to be ready for connections after 1ms: server(",
+		"TLS certificate chain and hostname of solicited routes",
+	} {
 		if strings.HasPrefix(format, known) || (len(v) == 1 && strings.HasPrefix(fmt.Sprint(v...), known)) {
 			level = zap.DebugLevel
 		}
@@ -89,15 +94,18 @@ func routeErrorHint(text string) string {
 	switch {
 	case strings.Contains(text, "certificate has expired or is not yet valid"):
 		return "the peer's certificate (its cluster.tls.certificate.file) is expired or not yet valid"
-	case strings.Contains(text, "x509: cannot validate certificate for"), strings.Contains(text, "x509: certificate is valid for"), strings.Contains(text, "x509: certificate is not valid for any names"):
+	case strings.Contains(text, "x509: cannot validate certificate for"), strings.Contains(text,
+		"x509: certificate is valid for"), strings.Contains(text, "x509: certificate is not valid for any names"):
 		return "the peer's certificate (its cluster.tls.certificate.file) does not match its address in cluster.peers"
 	case strings.Contains(text, "remote error: tls: "):
 		return "the peer rejected this node's certificate (cluster.tls.*); see the peer's log"
 	case strings.Contains(text, "TLS route handshake error") && closedByPeer.MatchString(text):
-		return "the peer closed the connection; unless it was stopping, the nodes disagree on cluster.tls.* or the use of TLS itself"
+		return "the peer closed the connection; unless it was stopping, the nodes disagree on cluster.tls.* or the " +
+			"use of TLS itself"
 	case strings.Contains(text, "TLS route handshake error"), strings.Contains(text, "tls: "):
 		return "the nodes disagree on the certificate, the CA (cluster.tls.*) or the use of TLS itself"
-	case strings.Contains(text, "authentication error"), strings.Contains(text, "Authorization Violation"), strings.Contains(text, "authentication timeout"):
+	case strings.Contains(text, "authentication error"), strings.Contains(text, "Authorization Violation"),
+		strings.Contains(text, "authentication timeout"):
 		return "the nodes disagree on cluster.user, cluster.password or the use of TLS itself"
 	default:
 		return ""

@@ -17,7 +17,10 @@ func TestRouteErrorHintNamesSettingToCheck(t *testing.T) {
 		{text + x509.HostnameError{Certificate: &x509.Certificate{}, Host: "node1"}.Error(), "cluster.tls"},
 		{text + x509.UnknownAuthorityError{Cert: one}.Error(), "the CA (cluster.tls.*)"},
 		{"127.0.0.1:1 - rid:1 - TLS route handshake error: remote error: tls: bad certificate", "see the peer's log"},
-		{"127.0.0.1:1 - rid:1 - TLS route handshake error: tls: first record does not look like a TLS handshake", "TLS itself"},
+		{
+			"127.0.0.1:1 - rid:1 - TLS route handshake error: tls: first record does not look like a TLS handshake",
+			"TLS itself",
+		},
 		{"127.0.0.1:1 - rid:1 - TLS route handshake error: EOF", "unless it was stopping"},
 		{"127.0.0.1:1 - rid:1 - TLS route handshake error: write: connection reset by peer", "unless it was stopping"},
 		{"127.0.0.1:1 - rid:1 - Route Error 'Authorization Violation'", "cluster.password"},

@@ -69,7 +69,8 @@ func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 	}, "the other node's subscription")
 	require.True(t, bytes.Equal(want, got))
 	// The first two warnings are expected until the peers have started, and the others on a busy machine.
-	expected := regexp.MustCompile("connect to route|while catchups running|Readloop processing time|took too long|Producer was stalled")
+	expected := regexp.MustCompile("connect to route|while catchups running|Readloop processing time|took too " +
+		"long|Producer was stalled")
 	for _, e := range logs.All() {
 		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && expected.MatchString(text) {
 			continue
@@ -118,7 +119,8 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 			}, "the correctly configured nodes to connect")
 			// A server briefly lists an outgoing connection that its peer is about to reject.
 			testkit.Eventually(t, func() bool {
-				return slices.Equal(c.Servers[1].Connected(), []messages.NodeID{2}) && slices.Equal(c.Servers[2].Connected(), []messages.NodeID{1})
+				return slices.Equal(c.Servers[1].Connected(), []messages.NodeID{2}) &&
+					slices.Equal(c.Servers[2].Connected(), []messages.NodeID{1})
 			}, "no connection to node 3")
 			_, err := outsider.Request(bustest.Context(t), "right", nil)
 			require.ErrorIs(t, err, bus.ErrNoResponders)
@@ -165,24 +167,42 @@ func TestServerFailsToStartOnPortInUse(t *testing.T) {
 }
 
 func TestInvalidClusterOptionsAreRejected(t *testing.T) {
-	good := bus.ClusterOptions{Listen: "127.0.0.1:1", StoreDir: "d", Peers: map[messages.NodeID]string{1: "127.0.0.1:1", 2: "127.0.0.1:2"}}
+	good := bus.ClusterOptions{
+		Listen: "127.0.0.1:1", StoreDir: "d", Peers: map[messages.NodeID]string{1: "127.0.0.1:1", 2: "127.0.0.1:2"},
+	}
 	require.NoError(t, good.Validate(1))
 	for _, tc := range []struct {
 		name   string
 		change func(*bus.ClusterOptions)
 		want   []string
 	}{
-		{"nothing set", func(o *bus.ClusterOptions) { *o = bus.ClusterOptions{} }, []string{"no directory", `listen address ""`, "no peers"}},
-		{"only itself", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{1: "127.0.0.1:1"} }, []string{"no peers"}},
-		{"bad port", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} }, []string{"node 2 \"127.0.0.1:0\": port"}},
-		{"same address", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
+		{
+			"nothing set", func(o *bus.ClusterOptions) { *o = bus.ClusterOptions{} },
+			[]string{"no directory", `listen address ""`, "no peers"},
+		},
+		{
+			"only itself", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{1: "127.0.0.1:1"} },
+			[]string{"no peers"},
+		},
+		{
+			"bad port", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} },
+			[]string{"node 2 \"127.0.0.1:0\": port"},
+		},
+		{
+			"same address", func(o *bus.ClusterOptions) {
+				o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"}
+			}, []string{"nodes 2 and 3"},
+		},
 		{"half TLS", func(o *bus.ClusterOptions) { o.TLSCert = "c" }, []string{"1 of these 3"}},
 		{"user alone", func(o *bus.ClusterOptions) { o.User = "u" }, []string{"together"}},
 		{"bcrypt", func(o *bus.ClusterOptions) {
 			o.User = "u"
 			o.Password = "$2a$11$x"
 		}, []string{"bcrypt"}},
-		{"open to the world", func(o *bus.ClusterOptions) { o.Listen = "0.0.0.0:7000" }, []string{"neither TLS nor credentials", "cluster.allow.clear=true"}},
+		{
+			"open to the world", func(o *bus.ClusterOptions) { o.Listen = "0.0.0.0:7000" },
+			[]string{"neither TLS nor credentials", "cluster.allow.clear=true"},
+		},
 		{"a password in the clear", func(o *bus.ClusterOptions) {
 			o.Listen = "[fe80::1]:7000"
 			o.User = "u"
@@ -193,7 +213,10 @@ func TestInvalidClusterOptionsAreRejected(t *testing.T) {
 			o.AllowClear = true
 		}, []string{"neither TLS nor credentials"}},
 		{"name", func(o *bus.ClusterOptions) { o.Name = "a b" }, []string{"white space"}},
-		{"heartbeats", func(o *bus.ClusterOptions) { o.DeadAfter = 300 * time.Millisecond }, []string{"two heartbeats"}},
+		{
+			"heartbeats", func(o *bus.ClusterOptions) { o.DeadAfter = 300 * time.Millisecond },
+			[]string{"two heartbeats"},
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			o := good
@@ -255,7 +278,9 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 	require.NoError(ca.tb, err)
 	secret, err := x509.MarshalPKCS8PrivateKey(key)
 	require.NoError(ca.tb, err)
-	for suffix, block := range map[string]*pem.Block{".pem": {Type: "CERTIFICATE", Bytes: der}, ".key": {Type: "PRIVATE KEY", Bytes: secret}} {
+	for suffix, block := range map[string]*pem.Block{
+		".pem": {Type: "CERTIFICATE", Bytes: der}, ".key": {Type: "PRIVATE KEY", Bytes: secret},
+	} {
 		require.NoError(ca.tb, os.WriteFile(filepath.Join(ca.dir, name+suffix), pem.EncodeToMemory(block), 0o600))
 	}
 	cert, err := x509.ParseCertificate(der)
@@ -264,7 +289,8 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 }
 
 func (ca *testCA) issue(o *bus.ClusterOptions, id messages.NodeID) {
-	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // the timestamp keeps parallel tests from using the same file
+	// The timestamp keeps parallel tests from using the same file.
+	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano())
 	ca.sign(name, ca.cert)
 	o.TLSCert = filepath.Join(ca.dir, name+".pem")
 	o.TLSKey = filepath.Join(ca.dir, name+".key")

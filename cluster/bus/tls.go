@@ -25,7 +25,8 @@ func (o ClusterOptions) tlsConfig(log *zap.Logger) (func() *tls.Config, error) {
 	}
 	own, err := loadKeyPair(o.TLSCert, o.TLSKey, log)
 	if err != nil {
-		return nil, fmt.Errorf("load certificate of connections between nodes (cluster.tls.certificate.file %s, cluster.tls.key.file %s): %w", o.TLSCert, o.TLSKey, err)
+		return nil, fmt.Errorf("load certificate of connections between nodes (cluster.tls.certificate.file %s, "+
+			"cluster.tls.key.file %s): %w", o.TLSCert, o.TLSKey, err)
 	}
 	ca, err := loadCA(o.TLSCA, log)
 	if err != nil {
@@ -71,7 +72,11 @@ func (o ClusterOptions) verifyRoute(s tls.ConnectionState, roots *x509.CertPool)
 	for _, c := range s.PeerCertificates[1:] {
 		intermediates.AddCert(c)
 	}
-	if _, err := leaf.Verify(x509.VerifyOptions{DNSName: s.ServerName, Roots: roots, Intermediates: intermediates}); err != nil || s.ServerName != "" {
+	if _, err := leaf.Verify(x509.VerifyOptions{
+		DNSName:       s.ServerName,
+		Roots:         roots,
+		Intermediates: intermediates,
+	}); err != nil || s.ServerName != "" {
 		return err
 	}
 	err := errors.New("the peer has an IP address that cluster.peers does not list")
@@ -86,10 +91,11 @@ func (o ClusterOptions) verifyRoute(s tls.ConnectionState, roots *x509.CertPool)
 }
 
 func loadKeyPair(certFile, keyFile string, log *zap.Logger) (*reloading[*tls.Certificate], error) {
-	r := &reloading[*tls.Certificate]{files: []string{certFile, keyFile}, log: log, parse: func(pem [][]byte) (*tls.Certificate, error) {
-		pair, err := tls.X509KeyPair(pem[0], pem[1])
-		return &pair, err
-	}}
+	r := &reloading[*tls.Certificate]{files: []string{certFile, keyFile}, log: log,
+		parse: func(pem [][]byte) (*tls.Certificate, error) {
+			pair, err := tls.X509KeyPair(pem[0], pem[1])
+			return &pair, err
+		}}
 	return r, r.load()
 }
 
@@ -124,7 +130,8 @@ func (r *reloading[T]) get() T {
 		r.loggedError = ""
 	} else if err.Error() != r.loggedError { // log each error once instead of at every handshake
 		r.loggedError = err.Error()
-		r.log.Error("reloading an inter-node certificate failed; keeping the previous one", zap.Strings("files", r.files), zap.Error(err))
+		r.log.Error("reloading an inter-node certificate failed; keeping the previous one",
+			zap.Strings("files", r.files), zap.Error(err))
 	}
 	return r.value
 }

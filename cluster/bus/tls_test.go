@@ -37,15 +37,18 @@ func (ca *testCA) issueUntil(name string, until time.Time) (certFile, keyFile st
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
 		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name},
 		NotBefore: time.Now().Add(-2 * time.Hour), NotAfter: until, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	}, ca.cert, key.Public(), ca.key)
 	require.NoError(ca.tb, err)
 	secret, err := x509.MarshalPKCS8PrivateKey(key)
 	require.NoError(ca.tb, err)
 	certFile = filepath.Join(ca.dir, name+".pem")
 	keyFile = filepath.Join(ca.dir, name+".key")
-	require.NoError(ca.tb, os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
-	require.NoError(ca.tb, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
+	require.NoError(ca.tb,
+		os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
+	require.NoError(ca.tb,
+		os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
 	return certFile, keyFile
 }
 
@@ -80,10 +83,12 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 					tc.change(o.Cluster, o.Node)
 				}
 			})
-			testkit.Eventually(t, func() bool { return len(c.Servers[1].Connected()) == 1 }, "the correctly configured nodes to connect")
+			testkit.Eventually(t, func() bool { return len(c.Servers[1].Connected()) == 1 },
+				"the correctly configured nodes to connect")
 			logged := func(at messages.NodeID) bool {
 				for _, e := range logs.FilterFieldKey("text").All() {
-					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), tc.want) {
+					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") &&
+						strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), tc.want) {
 						return true
 					}
 				}
@@ -195,14 +200,16 @@ func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 	c.Start(3)
 	testkit.Eventually(t, func() bool {
 		for _, e := range logs.FilterFieldKey("text").All() {
-			if strings.Contains(e.Message, "between nodes refused") && strings.Contains(fmt.Sprint(e.ContextMap()["text"]), "expired") {
+			if strings.Contains(e.Message, "between nodes refused") &&
+				strings.Contains(fmt.Sprint(e.ContextMap()["text"]), "expired") {
 				return true
 			}
 		}
 		return false
 	}, "a log entry about the expiry")
 	require.Empty(t, c.Servers[3].Connected())
-	testkit.Eventually(t, func() bool { return slices.Equal(c.Servers[1].Connected(), []messages.NodeID{2}) }, "node 1 notices that node 3 has stopped")
+	testkit.Eventually(t, func() bool { return slices.Equal(c.Servers[1].Connected(), []messages.NodeID{2}) },
+		"node 1 notices that node 3 has stopped")
 	for id := range c.Peers {
 		ca.issueUntil(name(id), inAnHour)
 	}
@@ -221,7 +228,9 @@ func TestOutgoingRoutesVerifyNameAndCurrentCA(t *testing.T) {
 	require.NoError(t, err)
 	verify := func(issuer *testCA, name string) error {
 		cert, _ := issuer.sign("peer", issuer.cert)
-		return config.VerifyConnection(tls.ConnectionState{ServerName: name, PeerCertificates: []*x509.Certificate{cert}})
+		return config.VerifyConnection(tls.ConnectionState{
+			ServerName: name, PeerCertificates: []*x509.Certificate{cert},
+		})
 	}
 	require.NoError(t, verify(ca, ""))
 	require.ErrorContains(t, verify(ca, "node2"), "node2")

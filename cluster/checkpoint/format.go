@@ -54,10 +54,12 @@ func header() []byte {
 // checkHeader validates the file header at the start of b.
 func checkHeader(b []byte) error {
 	if len(b) < headerSize || string(b[:8]) != magic {
-		return fmt.Errorf("%w: it does not start with %s; delete it, and the node restores its state from its logs or its peers", ErrDamaged, magic)
+		return fmt.Errorf("%w: it does not start with %s; delete it, and the node restores its state from its logs "+
+			"or its peers", ErrDamaged, magic)
 	}
 	if v := binary.BigEndian.Uint32(b[8:]); v != version {
-		return fmt.Errorf("%w: it has version %d, but this build reads only version %d; start the build that wrote it", ErrDamaged, v, version)
+		return fmt.Errorf("%w: it has version %d, but this build reads only version %d; start the build that wrote it",
+			ErrDamaged, v, version)
 	}
 	return nil
 }
@@ -95,7 +97,10 @@ func parseRecord(b []byte) (kind byte, c Record, ok bool) {
 			Mode: r.Mode, Epoch: r.Epoch, Node: r.Node, Sequence: r.Sequence, Generation: r.Generation,
 			LogStart: r.LogStart, LogEnd: r.LogEnd, ModeOffset: r.ModeOffset, TruncatedAt: r.TruncatedAt,
 		},
-		Truncations: Truncations{Mirror: r.Mirror, Truncation: persistence.Truncation{Records: r.Records, Bytes: r.Bytes, From: r.From, To: r.To}},
+		Truncations: Truncations{
+			Mirror:     r.Mirror,
+			Truncation: persistence.Truncation{Records: r.Records, Bytes: r.Bytes, From: r.From, To: r.To},
+		},
 	}, r.Kind == kindPut || r.Kind == kindDelete
 }
 

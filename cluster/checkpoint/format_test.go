@@ -17,20 +17,28 @@ const (
 	goldenHead = "010203"
 	goldenBody = "0102030405060708090a0b0c0d0e0f10" + "0000000000000011" +
 		"00000012" + "00000013" + "00000014" + "00000000" +
-		"0000000000000015" + "0000000000000016" + "0000000000000017" + "0000000000000018" + "0000000000000019" + "000000000000001a"
-	goldenTruncations = "000000000000001b" + "000000000000001c" + "000000000000001d" + "000000000000001e" + "000000000000001f"
-	goldenCheckpoint  = "1ea63437" + goldenHead + "01" + goldenBody + goldenTruncations + "0000000000000020"
+		"0000000000000015" + "0000000000000016" + "0000000000000017" + "0000000000000018" + "0000000000000019" +
+		"000000000000001a"
+	goldenTruncations = "000000000000001b" + "000000000000001c" + "000000000000001d" + "000000000000001e" +
+		"000000000000001f"
+	goldenCheckpoint = "1ea63437" + goldenHead + "01" + goldenBody + goldenTruncations + "0000000000000020"
 )
 
 func TestCheckpointEncodingIsStable(t *testing.T) {
 	want := Record{
-		Key: messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}, CreatedAt: 0x11, Partition: 0x12},
+		Key: messages.PartitionKey{
+			TopicID:   messages.TopicID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16},
+			CreatedAt: 0x11, Partition: 0x12,
+		},
 		State: journal.State{
-			Mode: messages.ModeSealed, Epoch: 0x13, Node: 0x14, Sequence: 0x15, Generation: 0x16, LogStart: 0x17, LogEnd: 0x18, ModeOffset: 0x19, TruncatedAt: 0x20,
+			Mode: messages.ModeSealed, Epoch: 0x13, Node: 0x14, Sequence: 0x15, Generation: 0x16, LogStart: 0x17,
+			LogEnd: 0x18, ModeOffset: 0x19, TruncatedAt: 0x20,
 		},
 		Replicated: true,
 		Pending:    journal.OpTruncate, PendingOffset: 0x1a,
-		Truncations: Truncations{Mirror: 0x1f, Truncation: persistence.Truncation{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}},
+		Truncations: Truncations{
+			Mirror: 0x1f, Truncation: persistence.Truncation{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e},
+		},
 	}
 	b := appendRecord(nil, kindPut, want)
 	require.Equal(t, goldenCheckpoint, hex.EncodeToString(b))

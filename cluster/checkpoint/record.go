@@ -41,7 +41,12 @@ func positionRecord(id int32, r journal.ShardRecord) Record {
 
 // Position unpacks a record whose key is a journal.ShardKey: this node's position in that shard.
 func (c Record) Position() journal.ShardRecord {
-	return journal.ShardRecord{Sequence: uint64(c.State.Sequence), Fingerprint: uint64(c.State.Generation), Covered: c.State.LogStart, SplitAt: uint64(c.State.TruncatedAt)}
+	return journal.ShardRecord{
+		Sequence:    uint64(c.State.Sequence),
+		Fingerprint: uint64(c.State.Generation),
+		Covered:     c.State.LogStart,
+		SplitAt:     uint64(c.State.TruncatedAt),
+	}
 }
 
 // Truncations sums up what was truncated from a partition while it belonged to one mirror.

@@ -42,12 +42,13 @@ type Store struct {
 	file      persistence.File
 	size      int64
 	compactAt int64
-	untaken   map[messages.PartitionKey]Record // checkpoints read from the file at startup that Take has not returned yet
-	written   uint64                           // number of completed writes
-	synced    uint64                           // number of writes that an fsync has made durable
-	syncing   bool
-	syncDone  chan struct{} // closed when the running fsync completes
-	failed    error
+	// Checkpoints read from the file at startup that Take has not returned yet.
+	untaken  map[messages.PartitionKey]Record
+	written  uint64 // number of completed writes
+	synced   uint64 // number of writes that an fsync has made durable
+	syncing  bool
+	syncDone chan struct{} // closed when the running fsync completes
+	failed   error
 	// failedPuts lists the file ranges of writes whose fsync failed. Renew leaves them out when it
 	// rewrites the file.
 	failedPuts []byteRange
@@ -88,7 +89,8 @@ func Open(fsys persistence.FS, dataDir string, log *zap.Logger) (*Store, error) 
 		return nil, fmt.Errorf("read checkpoint file %s: %w", c.path, err)
 	}
 	if damaged > 0 {
-		c.log.Warn("ignoring damaged records in the checkpoint file, which is rewritten without them", zap.String("file", c.path), zap.Int("damaged_records", damaged), zap.Int("records", records))
+		c.log.Warn("ignoring damaged records in the checkpoint file, which is rewritten without them",
+			zap.String("file", c.path), zap.Int("damaged_records", damaged), zap.Int("records", records))
 	}
 	c.untaken = live
 	if damaged > 0 || records > 2*len(live)+64 {

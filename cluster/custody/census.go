@@ -28,7 +28,9 @@ type entry struct {
 
 // with returns the census of newer inventories.
 func (c census) with(inventories map[messages.NodeID]quarantine.Inventory) census {
-	if maps.EqualFunc(c.inventories, inventories, func(a, b quarantine.Inventory) bool { return a.Version == b.Version }) {
+	if maps.EqualFunc(c.inventories, inventories, func(a, b quarantine.Inventory) bool {
+		return a.Version == b.Version
+	}) {
 		return c
 	}
 	entries := map[string]entry{}
@@ -90,12 +92,16 @@ func (c census) ofMirror(image *metadata.Image, mirror string) (entries []entry)
 	}
 	if m := image.Mirror(mirror); m != nil && len(removed) > 0 {
 		selector, _ := m.Patterns().Compile() // the controller has validated them
-		entries = append(entries, slices.DeleteFunc(removed, func(e entry) bool { return !selector.Discovers(e.Topic) })...)
+		entries = append(entries, slices.DeleteFunc(removed, func(e entry) bool {
+			return !selector.Discovers(e.Topic)
+		})...)
 	}
 	return entries
 }
 
-func (c census) findings(image *metadata.Image, mirror string, expiresAt func(messages.QuarantineEntry) time.Time) []protection.Finding {
+func (c census) findings(
+	image *metadata.Image, mirror string, expiresAt func(messages.QuarantineEntry) time.Time,
+) []protection.Finding {
 	entries := c.ofMirror(image, mirror)
 	if len(entries) == 0 {
 		return nil
@@ -115,12 +121,14 @@ func (c census) findings(image *metadata.Image, mirror string, expiresAt func(me
 	found := []protection.Finding{{
 		Kind: protection.KindQuarantined, Topics: topicsOf(entries),
 		Text: fmt.Sprintf("%s may be the only copy of %s expires at %s%s; see kagami quarantine list",
-			plural.Count(len(entries), "quarantine entry"), plural.Word(len(entries), "its records, and", "their records, and the first"),
+			plural.Count(len(entries), "quarantine entry"),
+			plural.Word(len(entries), "its records, and", "their records, and the first"),
 			timefmt.Time(slices.MinFunc(expiries, time.Time.Compare)), caveat),
 	}}
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		found = append(found, protection.Finding{
-			Kind: protection.KindQuarantineCopies, Topics: topicsOf(byNode[node]), Text: protection.MissingEntries(node, len(byNode[node])),
+			Kind: protection.KindQuarantineCopies, Topics: topicsOf(byNode[node]),
+			Text: protection.MissingEntries(node, len(byNode[node])),
 		})
 	}
 	return found

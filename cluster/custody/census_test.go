@@ -44,7 +44,9 @@ func TestEntryGetsAsManyCopiesAsItsPartitionHasReplicas(t *testing.T) {
 			node := messages.NodeID(i + 1)
 			switch state {
 			case 'c', 'r':
-				inventories[node] = quarantine.Inventory{Items: []quarantine.Item{{QuarantineEntry: e, Key: image.Topic("t").Key(0)}}}
+				inventories[node] = quarantine.Inventory{
+					Items: []quarantine.Item{{QuarantineEntry: e, Key: image.Topic("t").Key(0)}},
+				}
 			case '-':
 				inventories[node] = quarantine.Inventory{}
 			}

@@ -95,7 +95,8 @@ func (k *Keeper) Findings(image *metadata.Image, mirror string) []protection.Fin
 	return k.census().findings(image, mirror, k.cfg.Store.ExpiresAt)
 }
 
-// CountMissing asks all nodes, and returns how many entries each has yet to fetch. It fails if a live node does not respond.
+// CountMissing asks all nodes, and returns how many entries each has yet to fetch. It fails if a live node does not
+// respond.
 func (k *Keeper) CountMissing(ctx context.Context) (map[messages.NodeID]int, error) {
 	c, err := k.survey(ctx)
 	image := k.cfg.Image()
@@ -140,7 +141,9 @@ func (k *Keeper) survey(ctx context.Context) (census, error) {
 }
 
 // readInventory joins all pages. The result has the version of the first, so a change in between is read the next time.
-func (k *Keeper) readInventory(ctx context.Context, node messages.NodeID, known quarantine.Inventory) (all quarantine.Inventory, _ error) {
+func (k *Keeper) readInventory(
+	ctx context.Context, node messages.NodeID, known quarantine.Inventory,
+) (all quarantine.Inventory, _ error) {
 	if node != k.cfg.Bus.Node() && !k.cfg.IsLive(node) {
 		return all, bus.ErrNoResponders
 	}
@@ -196,9 +199,12 @@ func (k *Keeper) fetch(ctx context.Context, e entry) error {
 	}
 	var errs []error
 	for _, node := range e.holders {
-		err := k.cfg.Store.Import(e.ID, func(c quarantine.Chunk) ([]byte, error) { return chunkCall.Call(ctx, k.cfg.Bus, node, c) })
+		err := k.cfg.Store.Import(e.ID, func(c quarantine.Chunk) ([]byte, error) {
+			return chunkCall.Call(ctx, k.cfg.Bus, node, c)
+		})
 		if err == nil {
-			k.cfg.Log.Info("copied a quarantine entry from another node", zap.String("entry_id", e.ID), zap.String(messages.FieldTopic, e.Topic))
+			k.cfg.Log.Info("copied a quarantine entry from another node", zap.String("entry_id", e.ID),
+				zap.String(messages.FieldTopic, e.Topic))
 			return nil
 		}
 		errs = append(errs, fmt.Errorf("copy entry %s from node %d: %w", e.ID, node, err))

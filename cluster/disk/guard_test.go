@@ -17,7 +17,8 @@ func TestDefaultReservesSuitTheDisk(t *testing.T) {
 		u := Usage{Size: size, Free: size / 2}.WithReserves(-1, -1)
 		require.Empty(t, u.Warning(), "a half-empty disk of %d bytes", size)
 		require.GreaterOrEqual(t, u.ProduceReserve, int64(8*mib))
-		require.GreaterOrEqual(t, u.MirrorReserve-u.ProduceReserve, max(u.ProduceReserve, size/100), "room for applications")
+		require.GreaterOrEqual(t, u.MirrorReserve-u.ProduceReserve, max(u.ProduceReserve, size/100),
+			"room for applications")
 	}
 	require.Empty(t, Usage{Size: 250 * gib, Free: 10 * gib}.WithReserves(-1, -1).Warning(), "a well-used laptop")
 	require.Empty(t, Usage{}.WithReserves(gib, gib).Warning(), "an unknown disk")
@@ -38,14 +39,21 @@ func TestWritesNeedRoomOnTheLeaderAndAMajority(t *testing.T) {
 		refused string
 		skip    []messages.NodeID
 	}{
-		"room":                        {freeMiB: [3]int64{30, 30, 30}, reserve: MirrorReserve},
-		"mirroring stops first":       {freeMiB: [3]int64{17, 17, 17}, reserve: MirrorReserve, refused: "the disk of node 1 (/data) has 17 MiB free, and mirroring to it stops at 18 MiB"},
-		"producing continues":         {freeMiB: [3]int64{17, 17, 17}, reserve: ProduceReserve},
-		"producing stops":             {freeMiB: [3]int64{7, 7, 7}, reserve: ProduceReserve, refused: "producing to it stops at 8.0 MiB"},
-		"low leader":                  {freeMiB: [3]int64{17, 30, 30}, reserve: MirrorReserve},
-		"full leader":                 {freeMiB: [3]int64{7, 30, 30}, reserve: ProduceReserve, refused: "node 1"},
-		"low follower":                {freeMiB: [3]int64{30, 30, 17}, reserve: MirrorReserve},
-		"full follower":               {freeMiB: [3]int64{30, 30, 7}, reserve: MirrorReserve, skip: []messages.NodeID{3}},
+		"room": {freeMiB: [3]int64{30, 30, 30}, reserve: MirrorReserve},
+		"mirroring stops first": {
+			freeMiB: [3]int64{17, 17, 17}, reserve: MirrorReserve,
+			refused: "the disk of node 1 (/data) has 17 MiB free, and mirroring to it stops at 18 MiB",
+		},
+		"producing continues": {freeMiB: [3]int64{17, 17, 17}, reserve: ProduceReserve},
+		"producing stops": {
+			freeMiB: [3]int64{7, 7, 7}, reserve: ProduceReserve, refused: "producing to it stops at 8.0 MiB",
+		},
+		"low leader":   {freeMiB: [3]int64{17, 30, 30}, reserve: MirrorReserve},
+		"full leader":  {freeMiB: [3]int64{7, 30, 30}, reserve: ProduceReserve, refused: "node 1"},
+		"low follower": {freeMiB: [3]int64{30, 30, 17}, reserve: MirrorReserve},
+		"full follower": {
+			freeMiB: [3]int64{30, 30, 7}, reserve: MirrorReserve, skip: []messages.NodeID{3},
+		},
 		"two low followers":           {freeMiB: [3]int64{30, 17, 17}, reserve: MirrorReserve, refused: "node 2"},
 		"a dead and a full follower":  {freeMiB: [3]int64{30, dead, 7}, reserve: ProduceReserve, refused: "node 3"},
 		"dead followers are not full": {freeMiB: [3]int64{30, dead, dead}, reserve: ProduceReserve},
@@ -60,7 +68,9 @@ func TestWritesNeedRoomOnTheLeaderAndAMajority(t *testing.T) {
 			}
 			var g Guard
 			g.Update(samples[0], samples[1:]...)
-			route, err := g.Admit(t.Context(), Write{Bytes: 1000, Reserve: tc.reserve, Followers: []messages.NodeID{2, 3}, Quorum: 2})
+			route, err := g.Admit(t.Context(), Write{
+				Bytes: 1000, Reserve: tc.reserve, Followers: []messages.NodeID{2, 3}, Quorum: 2,
+			})
 			if tc.refused != "" {
 				require.ErrorIs(t, err, messages.ErrLowDiskSpace)
 				require.ErrorContains(t, err, tc.refused)
@@ -83,9 +93,12 @@ func TestFastWritersReachTheReserveWithoutExhaustingIt(t *testing.T) {
 	for iteration := range uint64(20) {
 		before := free
 		for i := range guards {
-			guards[i].Update(sample(1, iteration, measured), sample(2, iteration, measured), sample(3, iteration, measured))
+			guards[i].Update(sample(1, iteration, measured), sample(2, iteration, measured),
+				sample(3, iteration, measured))
 			for range 100 {
-				if _, _, err := guards[i].try(Write{Bytes: mib, Reserve: ProduceReserve, Followers: []messages.NodeID{2, 3}, Quorum: 2}); err == nil {
+				if _, _, err := guards[i].try(Write{
+					Bytes: mib, Reserve: ProduceReserve, Followers: []messages.NodeID{2, 3}, Quorum: 2,
+				}); err == nil {
 					free -= mib
 				}
 			}

@@ -59,13 +59,14 @@ func (u Usage) Reached(r Reserve) bool { return u.Size > 0 && u.headroom(r) <= 0
 // warningPercent is the share of free space below which the alert rules and the console warn.
 const warningPercent = 15
 
-// IsTight reports whether mirroring is about to stop. The records that are kept for a target or for the rewind window must then go.
+// IsTight reports whether mirroring is about to stop. The records that are kept for a target or for the rewind window
+// must then go.
 func (u Usage) IsTight() bool { return u.Size > 0 && u.Free <= u.tight() }
 
 func (u Usage) tight() int64 { return u.MirrorReserve + min(u.MirrorReserve, u.Size/10) }
 
-// Shortage returns how many bytes must be freed for the disk to be well clear of [Usage.IsTight], and of the warning about low space.
-// Both are 0 or less if it is.
+// Shortage returns how many bytes must be freed for the disk to be well clear of [Usage.IsTight], and of the warning
+// about low space. Both are 0 or less if it is.
 func (u Usage) Shortage() (tight, warning int64) {
 	if u.Size <= 0 {
 		return 0, 0
@@ -85,7 +86,8 @@ func (u Usage) reserve(r Reserve) int64 {
 
 // describe names the disk and compares its free space with a reserve.
 func (u Usage) describe(r Reserve) string {
-	return fmt.Sprintf("the disk of node %d (%s) has %s free, and %s to it stops at %s", u.Node, u.Dir, formatBytes(u.Free), r, formatBytes(u.reserve(r)))
+	return fmt.Sprintf("the disk of node %d (%s) has %s free, and %s to it stops at %s",
+		u.Node, u.Dir, formatBytes(u.Free), r, formatBytes(u.reserve(r)))
 }
 
 // refusal returns the error for a write that would use the reserve.
@@ -108,7 +110,8 @@ func (u Usage) Warning() string {
 // in order to free space.
 func (u Usage) CheckScratch() error {
 	if u.Size > 0 && u.Free < u.ProduceReserve/2 {
-		return fmt.Errorf("%w: the disk of node %d (%s) has %s free, which is too little for temporary files", messages.ErrLowDiskSpace, u.Node, u.Dir, formatBytes(u.Free))
+		return fmt.Errorf("%w: the disk of node %d (%s) has %s free, which is too little for temporary files",
+			messages.ErrLowDiskSpace, u.Node, u.Dir, formatBytes(u.Free))
 	}
 	return nil
 }

@@ -26,13 +26,20 @@ func TestCheckerNamesFaultsAndGivesUpOnlyIfARestartHelps(t *testing.T) {
 		want                          string
 		wantLocal, wantExit           bool
 	}{
-		"healthy":                  {wantLocal: true},
-		"journal is unreachable":   {journal: errors.New("no journal"), dispensable: true, want: "no journal", wantLocal: true},
-		"starting":                 {journal: errStarting, want: "it is starting", wantLocal: true},
-		"JetStream hangs":          {hangs: true, want: "its JetStream does not respond", wantExit: true},
-		"the disk works again":     {server: stopped, want: "its " + stopped.Error(), wantExit: true},
-		"the disk is full":         {server: bus.ErrJournalDiskFull, dispensable: true, want: "its " + bus.ErrJournalDiskFull.Error()},
-		"only this disk fails":     {diskFails: true, server: stopped, dispensable: true, want: "its disk fails writes: is a directory", wantExit: true},
+		"healthy": {wantLocal: true},
+		"journal is unreachable": {
+			journal: errors.New("no journal"), dispensable: true, want: "no journal", wantLocal: true,
+		},
+		"starting":             {journal: errStarting, want: "it is starting", wantLocal: true},
+		"JetStream hangs":      {hangs: true, want: "its JetStream does not respond", wantExit: true},
+		"the disk works again": {server: stopped, want: "its " + stopped.Error(), wantExit: true},
+		"the disk is full": {
+			server: bus.ErrJournalDiskFull, dispensable: true, want: "its " + bus.ErrJournalDiskFull.Error(),
+		},
+		"only this disk fails": {
+			diskFails: true, server: stopped, dispensable: true,
+			want: "its disk fails writes: is a directory", wantExit: true,
+		},
 		"all disks fail":           {diskFails: true, server: stopped, want: "its disk fails writes: is a directory"},
 		"the journal is not on it": {diskFails: true, dispensable: true, want: "its disk fails writes: is a directory"},
 	} {
@@ -41,7 +48,8 @@ func TestCheckerNamesFaultsAndGivesUpOnlyIfARestartHelps(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				var exit error
 				c := &Checker{
-					Dir: t.TempDir(), Interval: time.Second, Clock: clock.Wall{}, Journal: func() error { return tc.journal },
+					Dir: t.TempDir(), Interval: time.Second, Clock: clock.Wall{},
+					Journal:     func() error { return tc.journal },
 					Dispensable: func() bool { return tc.dispensable }, GiveUp: func(err error) { exit = err },
 					JetStream: func() error {
 						if tc.hangs {
@@ -89,7 +97,9 @@ func TestRolesReturnLaterAfterEachRelapse(t *testing.T) {
 		}
 		return rested
 	}
-	for i, want := range []time.Duration{0, 30 * time.Second, time.Minute, 2 * time.Minute, 4 * time.Minute, 5 * time.Minute} {
+	for i, want := range []time.Duration{
+		0, 30 * time.Second, time.Minute, 2 * time.Minute, 4 * time.Minute, 5 * time.Minute,
+	} {
 		require.Equal(t, want, failAndRest(i%2 == 0))
 	}
 	now = now.Add(relapseWithin)

@@ -28,10 +28,13 @@ func (m *Monitor) Route() bus.Route {
 
 // Confirm asks a node which of the given partitions of img it holds with all committed records,
 // under their leader epochs in img.
-func (m *Monitor) Confirm(ctx context.Context, id messages.NodeID, img *metadata.Image, keys []messages.PartitionKey) ([]messages.PartitionKey, error) {
+func (m *Monitor) Confirm(
+	ctx context.Context, id messages.NodeID, img *metadata.Image, keys []messages.PartitionKey,
+) ([]messages.PartitionKey, error) {
 	req := replica.SyncRequest{MetadataOffset: img.Offset()}
 	for _, key := range keys {
-		req.Checks = append(req.Checks, m.Journal.NewSyncCheck(key, img.TopicByID(key.TopicID).Partitions[key.Partition].LeaderEpoch))
+		req.Checks = append(req.Checks,
+			m.Journal.NewSyncCheck(key, img.TopicByID(key.TopicID).Partitions[key.Partition].LeaderEpoch))
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, 3*confirmWait, messages.ErrTimedOut)
 	defer cancel()

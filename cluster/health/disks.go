@@ -66,9 +66,11 @@ func (d *Disks) Update(members *membership.Membership) {
 	d.Guard.Update(now, others...)
 	for _, r := range []disk.Reserve{disk.MirrorReserve, disk.ProduceReserve} {
 		if reached := now.Reached(r); reached && !d.last.Reached(r) {
-			d.Log.Error("the disk has reached a reserve; free space or enlarge it", zap.Stringer("stops", r), zap.String("dir", now.Dir), zap.Int64("free_bytes", now.Free))
+			d.Log.Error("the disk has reached a reserve; free space or enlarge it", zap.Stringer("stops", r),
+				zap.String("dir", now.Dir), zap.Int64("free_bytes", now.Free))
 		} else if !reached && d.last.Reached(r) {
-			d.Log.Info("the disk has space above a reserve again", zap.Stringer("resumes", r), zap.String("dir", now.Dir), zap.Int64("free_bytes", now.Free))
+			d.Log.Info("the disk has space above a reserve again", zap.Stringer("resumes", r),
+				zap.String("dir", now.Dir), zap.Int64("free_bytes", now.Free))
 		}
 	}
 	d.last = now

@@ -52,7 +52,8 @@ type Monitor struct {
 	published atomic.Pointer[nodeFences]
 }
 
-// ExpectedNodes returns the sorted IDs of the nodes that are registered in img, and of the configured ones that have yet to register.
+// ExpectedNodes returns the sorted IDs of the nodes that are registered in img, and of the configured ones that have
+// yet to register.
 func (m *Monitor) ExpectedNodes(img *metadata.Image) []messages.NodeID {
 	ids := slices.DeleteFunc(slices.Clone(m.ConfiguredNodes), func(id messages.NodeID) bool {
 		return slices.Contains(img.UnregisteredNodes(), id)
@@ -67,7 +68,8 @@ func (m *Monitor) ExpectedNodes(img *metadata.Image) []messages.NodeID {
 // Heartbeat returns the state of this node's journal and disk for its next heartbeat.
 func (m *Monitor) Heartbeat() membership.Heartbeat {
 	return membership.Heartbeat{
-		Shards: m.Journal.Shards(), Rewound: m.Journal.Rewound(), CatchingUp: !m.caughtUp.Load() || m.Copying(), Disk: m.Disks.Local(), Extension: m.Journal.Behind(),
+		Shards: m.Journal.Shards(), Rewound: m.Journal.Rewound(), CatchingUp: !m.caughtUp.Load() || m.Copying(),
+		Disk: m.Disks.Local(), Extension: m.Journal.Behind(),
 		Checks: m.Checker.Result(), StaleDNS: m.hasStaleDNS(),
 	}
 }
@@ -102,7 +104,8 @@ func (m *Monitor) Ready(ctx context.Context) error {
 	img := m.Image()
 	err := checkReplicasComplete(img, replica.ExpandBehind(replica.DecodeBehind(m.Journal.Behind()), img.PartitionKeys))
 	if err == nil && m.hasStaleDNS() {
-		return errors.New("DNS may still have this node's earlier address, for up to " + config.DNSCacheMs + " after its start")
+		return errors.New("DNS may still have this node's earlier address, for up to " + config.DNSCacheMs +
+			" after its start")
 	}
 	return err
 }
@@ -140,7 +143,8 @@ func checkReplicasComplete(img *metadata.Image, behind []messages.PartitionKey) 
 		return nil
 	}
 	// The error has no topic names, because the readiness endpoint needs no authentication.
-	return fmt.Errorf("this node has yet to copy %s from its peers; if a partition has no leader, see docs/how-to/recover-a-cluster.md",
+	return fmt.Errorf("this node has yet to copy %s from its peers; if a partition has no leader, "+
+		"see docs/how-to/recover-a-cluster.md",
 		plural.Count(count, "replica"))
 }
 
@@ -163,7 +167,8 @@ func (m *Monitor) WatchCatchUp(ctx context.Context) {
 // them anyway, so that its clients can find the rest of the cluster.
 //
 // A fenced node is listed only if it keeps a partition, and never by itself, because its metadata may be outdated.
-// A node with [StaleDNS] is listed only if it has a role, because a client that tries its earlier address waits for a timeout.
+// A node with [StaleDNS] is listed only if it has a role, because a client that tries its earlier address waits for a
+// timeout.
 func (m *Monitor) Advertised(id messages.NodeID) bool {
 	fences := m.fences()
 	if f, fenced := fences.fenced[id]; fenced {
@@ -176,7 +181,8 @@ func (m *Monitor) Advertised(id messages.NodeID) bool {
 }
 
 // lacksQuorum reports whether this node has lost contact with the journal and also sees no majority of live nodes. Both
-// conditions are required, because healthy nodes also lose contact with the journal while JetStream elects a stream leader.
+// conditions are required, because healthy nodes also lose contact with the journal while JetStream elects a stream
+// leader.
 func (m *Monitor) lacksQuorum() bool {
 	return m.Journal != nil && m.Journal.Isolated(journal.MetadataShard) && m.inMinority()
 }

@@ -19,7 +19,9 @@ func imageWithTwoPartitions(t *testing.T) *metadata.Image {
 	topic.TopicID = messages.TopicID{1}
 	records := []metadata.Record{topic}
 	for i, replicas := range [][]messages.NodeID{{1}, {1, 2}} {
-		records = append(records, metadata.PartitionRecord(topic.TopicID, int32(i), metadata.Partition{Leader: 1, Replicas: replicas, ISR: replicas}))
+		records = append(records, metadata.PartitionRecord(topic.TopicID, int32(i), metadata.Partition{
+			Leader: 1, Replicas: replicas, ISR: replicas,
+		}))
 	}
 	d, err := metadata.EmptyImage().Apply(0, records)
 	require.NoError(t, err)
@@ -42,13 +44,15 @@ func TestReadinessWaitsOnlyForReplicasThatHavePeers(t *testing.T) {
 	check := func(behind ...messages.PartitionKey) error { return checkReplicasComplete(img, behind) }
 	require.NoError(t, check(img.Topic("t").Key(0)), "the only replica")
 	require.NoError(t, check(messages.PartitionKey{TopicID: messages.TopicID{2}}), "a deleted topic")
-	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: messages.MetadataTopicID}), "2 replicas")
+	require.ErrorContains(t, check(img.Topic("t").Key(1), messages.PartitionKey{TopicID: messages.MetadataTopicID}),
+		"2 replicas")
 }
 
 // Otherwise kagami cluster wait would call a new cluster complete before its last node has joined.
 func TestConfiguredNodesAreExpectedUntilTheyAreUnregistered(t *testing.T) {
 	d, err := metadata.EmptyImage().Apply(0, []metadata.Record{
-		&wire.RegisterNodeRecord{NodeID: 1}, &wire.RegisterNodeRecord{NodeID: 2}, &wire.RegisterNodeRecord{NodeID: 4}, &wire.UnregisterNodeRecord{NodeID: 2},
+		&wire.RegisterNodeRecord{NodeID: 1}, &wire.RegisterNodeRecord{NodeID: 2}, &wire.RegisterNodeRecord{NodeID: 4},
+		&wire.UnregisterNodeRecord{NodeID: 2},
 	})
 	require.NoError(t, err)
 	m := &Monitor{ConfiguredNodes: []messages.NodeID{3, 2, 1}}

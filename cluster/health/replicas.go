@@ -32,7 +32,9 @@ func (m *Monitor) Report(id messages.NodeID, key messages.PartitionKey, position
 	return reportFromHeartbeat(heartbeat, m.Stores(id), key, position)
 }
 
-func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, position int64) ReplicaReport {
+func reportFromHeartbeat(
+	heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, position int64,
+) ReplicaReport {
 	r := ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension).Has(key)}
 	shard := journal.LayoutOf(heartbeat.Shards).ShardOf(key)
 	for _, s := range heartbeat.Shards {
@@ -97,7 +99,9 @@ const lagSamples = 8
 // addSample records the highest sequence number that any node has applied in each journal shard. It
 // then sets the position that an in-sync node must have reached to the newest sample that is at
 // least maxLag old. Until such a sample exists, no position is required.
-func (l *replicaLag) addSample(now time.Time, maxLag time.Duration, heartbeats map[messages.NodeID]membership.Heartbeat) {
+func (l *replicaLag) addSample(
+	now time.Time, maxLag time.Duration, heartbeats map[messages.NodeID]membership.Heartbeat,
+) {
 	if n := len(l.samples); n == 0 || now.Sub(l.samples[n-1].at) >= maxLag/lagSamples {
 		l.samples = append(l.samples, lagSample{now, ShardEnds(heartbeats)})
 	}
@@ -129,7 +133,8 @@ func (l *replicaLag) isInSync(heartbeat membership.Heartbeat, shard int32) bool 
 // WatchLag samples the end of each journal shard for InSync, until ctx ends.
 func (m *Monitor) WatchLag(ctx context.Context) {
 	for {
-		maxLag := time.Duration(config.BrokerValues(m.Image().BrokerConfig(m.Members.Self()), m.Static).Int64(config.ReplicaLagMax)) * time.Millisecond
+		maxLag := time.Duration(config.BrokerValues(m.Image().BrokerConfig(m.Members.Self()),
+			m.Static).Int64(config.ReplicaLagMax)) * time.Millisecond
 		m.lag.addSample(m.Clock.Now(), maxLag, m.Members.Heartbeats())
 		if m.Clock.Sleep(ctx, min(max(maxLag/lagSamples, 10*time.Millisecond), time.Second)) != nil {
 			return

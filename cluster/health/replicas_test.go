@@ -25,7 +25,9 @@ func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 		return out
 	}
 	at := func(applied uint64) []journal.ShardProgress {
-		out := []journal.ShardProgress{{Shard: 0, Applied: 1000}, {Shard: 1, Applied: 1000}, {Shard: 2, Applied: 1000}, {Shard: 3, Applied: 1000}}
+		out := []journal.ShardProgress{
+			{Shard: 0, Applied: 1000}, {Shard: 1, Applied: 1000}, {Shard: 2, Applied: 1000}, {Shard: 3, Applied: 1000},
+		}
 		out[shard].Applied = applied
 		return out
 	}
@@ -34,13 +36,25 @@ func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 		live      bool
 		want      ReplicaReport
 	}{
-		"there":                     {membership.Heartbeat{Shards: at(50)}, true, ReplicaReport{Live: true, Applied: true}},
-		"further":                   {membership.Heartbeat{Shards: at(51)}, true, ReplicaReport{Live: true, Applied: true}},
-		"before the position":       {membership.Heartbeat{Shards: at(49)}, true, ReplicaReport{Live: true}},
-		"shard is not reported":     {membership.Heartbeat{}, true, ReplicaReport{Live: true}},
-		"another replica is behind": {membership.Heartbeat{Shards: at(50), Extension: named(other)}, true, ReplicaReport{Live: true, Applied: true}},
-		"replica is behind":         {membership.Heartbeat{Shards: at(50), Extension: named(other, key)}, true, ReplicaReport{Live: true, Behind: true, Applied: true}},
-		"all topics are behind": {membership.Heartbeat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}})}, true,
+		"there": {
+			membership.Heartbeat{Shards: at(50)}, true, ReplicaReport{Live: true, Applied: true},
+		},
+		"further": {
+			membership.Heartbeat{Shards: at(51)}, true, ReplicaReport{Live: true, Applied: true},
+		},
+		"before the position":   {membership.Heartbeat{Shards: at(49)}, true, ReplicaReport{Live: true}},
+		"shard is not reported": {membership.Heartbeat{}, true, ReplicaReport{Live: true}},
+		"another replica is behind": {
+			membership.Heartbeat{Shards: at(50), Extension: named(other)}, true,
+			ReplicaReport{Live: true, Applied: true},
+		},
+		"replica is behind": {
+			membership.Heartbeat{Shards: at(50), Extension: named(other, key)}, true,
+			ReplicaReport{Live: true, Behind: true, Applied: true},
+		},
+		"all topics are behind": {membership.Heartbeat{
+			Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}}),
+		}, true,
 			ReplicaReport{Live: true, Behind: true, Applied: true}},
 		"dead": {membership.Heartbeat{Shards: at(50)}, false, ReplicaReport{Applied: true}},
 	} {

@@ -59,7 +59,9 @@ func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func(
 		unfit := m.Members.Unfit()
 		live := m.Members.Heartbeats()
 		now := nodeFences{fenced: map[messages.NodeID]fencedNode{}, resting: rests.update(m.Clock.Now(), live, unfit)}
-		now.unlisted = slices.DeleteFunc(StaleDNS(live), func(id messages.NodeID) bool { return RankRoles(m.Image(), id) > 0 })
+		now.unlisted = slices.DeleteFunc(StaleDNS(live), func(id messages.NodeID) bool {
+			return RankRoles(m.Image(), id) > 0
+		})
 		for id, fault := range unfit {
 			if isSickness(fault) {
 				now.fenced[id] = fencedNode{fault, m.lastReplicas(id, unfit)}
@@ -82,7 +84,8 @@ func (m *Monitor) WatchSick(ctx context.Context, log *zap.Logger, onFenced func(
 func logFencedNodes(log *zap.Logger, before, now map[messages.NodeID]fencedNode) {
 	for id, f := range now {
 		if _, was := before[id]; !was {
-			log.Error("a node is sick and loses its roles", zap.Int32("sick_node", int32(id)), zap.String("reason", f.Text))
+			log.Error("a node is sick and loses its roles", zap.Int32("sick_node", int32(id)),
+				zap.String("reason", f.Text))
 		}
 	}
 	for id := range before {
@@ -93,7 +96,9 @@ func logFencedNodes(log *zap.Logger, before, now map[messages.NodeID]fencedNode)
 }
 
 // lastReplicas returns the partitions that a node leads and that no fit node is known to be able to lead.
-func (m *Monitor) lastReplicas(leader messages.NodeID, unfit map[messages.NodeID]membership.Fault) map[messages.TopicPartition]bool {
+func (m *Monitor) lastReplicas(
+	leader messages.NodeID, unfit map[messages.NodeID]membership.Fault,
+) map[messages.TopicPartition]bool {
 	last := map[messages.TopicPartition]bool{}
 	behind := m.Behind(m.Members.Heartbeats())
 	for _, t := range m.Image().Topics() {
@@ -169,8 +174,11 @@ func (m *Monitor) Warnings() (warnings []string) {
 		}
 	}
 	if m.lacksQuorum() {
-		warnings = append(warnings, fmt.Sprintf("node %d cannot reach a majority of its cluster, so it can neither mirror nor fail over. "+
-			"Start the other nodes, or connect to one of them. If they are lost, see docs/how-to/recover-a-cluster.md", m.Members.Self()))
+		warnings = append(warnings,
+			fmt.Sprintf("node %d cannot reach a majority of its cluster, so it can neither mirror nor fail over. "+
+				"Start the other nodes, or connect to one of them. "+
+				"If they are lost, see docs/how-to/recover-a-cluster.md",
+				m.Members.Self()))
 	}
 	return warnings
 }
@@ -185,7 +193,9 @@ func (m *Monitor) CheckJournal() error {
 			return fmt.Errorf("it makes no progress in the journal (shard %s)", journal.ShardName(s.ID()))
 		}
 	}
-	if slices.ContainsFunc(replica.DecodeBehind(m.Journal.Behind()), func(key messages.PartitionKey) bool { return key.TopicID == messages.MetadataTopicID }) {
+	if slices.ContainsFunc(replica.DecodeBehind(m.Journal.Behind()), func(key messages.PartitionKey) bool {
+		return key.TopicID == messages.MetadataTopicID
+	}) {
 		return errors.New("its metadata log is out of sync")
 	}
 	return nil
@@ -229,7 +239,9 @@ type rest struct {
 }
 
 // update takes the heartbeats of the live nodes, and returns those of them that must not be given roles.
-func (t restTracker) update(now time.Time, live map[messages.NodeID]membership.Heartbeat, unfit map[messages.NodeID]membership.Fault) (resting []messages.NodeID) {
+func (t restTracker) update(
+	now time.Time, live map[messages.NodeID]membership.Heartbeat, unfit map[messages.NodeID]membership.Fault,
+) (resting []messages.NodeID) {
 	for id, b := range live {
 		if t[id] == nil || t[id].incarnation != b.Incarnation || b.Starting {
 			t[id] = &rest{incarnation: b.Incarnation}

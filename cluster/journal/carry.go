@@ -145,7 +145,9 @@ func (c *Carried) Between(key messages.PartitionKey, first, last uint64) (operat
 		return nil, true
 	}
 	p := c.partitions[key]
-	if p == nil || !slices.ContainsFunc(p.ranges, func(r sequenceRange) bool { return r.first <= first && last <= r.last }) {
+	if p == nil || !slices.ContainsFunc(p.ranges, func(r sequenceRange) bool {
+		return r.first <= first && last <= r.last
+	}) {
 		return nil, false
 	}
 	for _, position := range slices.Sorted(maps.Keys(p.operations)) {

@@ -8,7 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// The Mark follows the carried messages of its trim, so the next trim can end between the sequence that it names and itself.
+// The Mark follows the carried messages of its trim, so the next trim can end between the sequence that it names and
+// itself.
 func TestMarkOutlivesItsTrimIfAnEarlierTrimEndedJustBeforeIt(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 3}
 	first := &Carried{}

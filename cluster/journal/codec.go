@@ -170,7 +170,8 @@ func (e *Entry) appendTo(b []byte) []byte {
 func Parse(b []byte) (Message, error) {
 	be := binary.BigEndian
 	if len(b) > 0 && b[0] > messageVersion {
-		return Message{}, fmt.Errorf("%w: version %d, but this build supports up to %d: update this node", ErrNewerMessage, b[0], messageVersion)
+		return Message{}, fmt.Errorf("%w: version %d, but this build supports up to %d: update this node",
+			ErrNewerMessage, b[0], messageVersion)
 	}
 	if len(b) < messageHeaderSize || b[0] == 0 {
 		return Message{}, fmt.Errorf("%w: no valid header in %d bytes", ErrDamagedMessage, len(b))

@@ -36,21 +36,48 @@ func testKey(p int32) messages.PartitionKey {
 func testMessage() Message {
 	return Message{Author: testAuthor(7), Number: 0x1122334455, Entries: []Entry{
 		{Key: testKey(0), Op: Operation{Kind: OpClaim, Epoch: 9, Node: 7}},
-		{Key: testKey(1), Op: Operation{Kind: OpAppend, Generation: At(12, 3), Class: messages.ClassMirror, Base: 100, End: 203, Batches: []byte("the batches, unchanged")}},
-		{Key: testKey(2), Op: Operation{Kind: OpTruncate, Generation: 1 << 40, Offset: 77, Reason: "diverged at epoch 4"}},
+		{
+			Key: testKey(1), Op: Operation{
+				Kind: OpAppend, Generation: At(12, 3), Class: messages.ClassMirror, Base: 100, End: 203,
+				Batches: []byte("the batches, unchanged"),
+			},
+		},
+		{
+			Key: testKey(2), Op: Operation{
+				Kind: OpTruncate, Generation: 1 << 40, Offset: 77, Reason: "diverged at epoch 4",
+			},
+		},
 		{Key: testKey(3), Op: Operation{Kind: OpRestartAt, Generation: 5, Offset: 1 << 50, Reason: "retention"}},
 		{Key: testKey(4), Op: Operation{Kind: OpRaiseLogStart, Generation: 6, Offset: 3}},
 		{Key: testKey(5), Op: Operation{Kind: OpMode, Generation: 7, Mode: messages.ModeSealed}},
-		{Key: testKey(6), Op: Operation{Kind: OpBaseline, Mode: messages.ModeMirroring, Epoch: 2, Node: 1, Offset: 10, End: 20}},
-		{Key: testKey(-1), Op: Operation{Kind: 99, Class: -3, Mode: -4, Generation: -1, Base: -2, End: -3, Offset: -4, Epoch: -5, Node: -6}},
+		{
+			Key: testKey(6), Op: Operation{
+				Kind: OpBaseline, Mode: messages.ModeMirroring, Epoch: 2, Node: 1, Offset: 10, End: 20,
+			},
+		},
+		{
+			Key: testKey(-1), Op: Operation{
+				Kind: 99, Class: -3, Mode: -4, Generation: -1, Base: -2, End: -3, Offset: -4, Epoch: -5, Node: -6,
+			},
+		},
 	}}
 }
 
 // testMessageVersion2 returns a message with the operation kinds that need version 2.
 func testMessageVersion2() Message {
 	return Message{Author: testAuthor(7), Number: 0x1122334455, Entries: []Entry{
-		{Key: testKey(0), Op: Operation{Kind: OpCommit, Generation: At(12, 3), Class: messages.ClassClient, Base: 100, End: 203, Size: 0x01020304, Digest: 0xf1f2f3f4f5f6f7f8}},
-		{Key: testKey(1), Op: Operation{Kind: OpUncleanElection, Mode: messages.ModeWritable, Epoch: 9, Node: 7, Base: At(11, 2), Offset: 10, End: 20, Reason: "User:operator"}},
+		{
+			Key: testKey(0), Op: Operation{
+				Kind: OpCommit, Generation: At(12, 3), Class: messages.ClassClient, Base: 100, End: 203,
+				Size: 0x01020304, Digest: 0xf1f2f3f4f5f6f7f8,
+			},
+		},
+		{
+			Key: testKey(1), Op: Operation{
+				Kind: OpUncleanElection, Mode: messages.ModeWritable, Epoch: 9, Node: 7, Base: At(11, 2), Offset: 10,
+				End: 20, Reason: "User:operator",
+			},
+		},
 	}}
 }
 

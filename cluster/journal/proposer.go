@@ -212,7 +212,8 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	if p.live == 0 || len(p.sent)-p.sentHead >= p.opts.UnappliedMax {
 		return 0, nil, false
 	}
-	if p.unackedMessages >= p.opts.SmallInFlightMax && p.liveBytes < p.opts.GatherBytesMax && p.live < MessageEntriesMax {
+	if p.unackedMessages >= p.opts.SmallInFlightMax && p.liveBytes < p.opts.GatherBytesMax &&
+		p.live < MessageEntriesMax {
 		return 0, nil, false
 	}
 	first := p.waiting[p.waitingHead].entry.size() + messageHeaderSize
@@ -258,7 +259,8 @@ func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 			continue
 		}
 		n := w.entry.size()
-		if len(tickets) > 0 && (size+n > p.opts.GatherBytesMax || p.unacked+size+n > p.opts.InFlightBytesMax || len(tickets) == MessageEntriesMax) {
+		if len(tickets) > 0 && (size+n > p.opts.GatherBytesMax || p.unacked+size+n > p.opts.InFlightBytesMax ||
+			len(tickets) == MessageEntriesMax) {
 			break
 		}
 		if _, twice := p.taken[w.entry.Key]; twice {
@@ -274,7 +276,13 @@ func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 	}
 	payload = m.AppendTo(make([]byte, 0, size))
 	clear(m.Entries)
-	p.sent = append(p.sent, sentMessage{payload: payload, size: len(payload), tickets: tickets, live: len(tickets), state: sentInFlight})
+	p.sent = append(p.sent, sentMessage{
+		payload: payload,
+		size:    len(payload),
+		tickets: tickets,
+		live:    len(tickets),
+		state:   sentInFlight,
+	})
 	p.addInFlight(len(payload))
 	p.unapplied++
 	return m.Number, payload, true

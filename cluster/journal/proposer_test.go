@@ -9,7 +9,9 @@ import (
 )
 
 func appendEntry(partition int32, size int) Entry {
-	return Entry{Key: testKey(partition), Op: Operation{Kind: OpAppend, Batches: bytes.Repeat([]byte{byte(partition)}, size)}}
+	return Entry{
+		Key: testKey(partition), Op: Operation{Kind: OpAppend, Batches: bytes.Repeat([]byte{byte(partition)}, size)},
+	}
 }
 
 // nextMessage calls Next and parses the message.
@@ -46,13 +48,16 @@ func mustNotSend(t *testing.T, p *Proposer) {
 }
 
 func TestProposerBatchesEntriesIntoMessages(t *testing.T) {
-	p := NewProposer(testAuthor(1), ProposerOptions{SmallInFlightMax: 4, GatherBytesMax: 1000, InFlightBytesMax: 100_000})
+	p := NewProposer(testAuthor(1), ProposerOptions{
+		SmallInFlightMax: 4, GatherBytesMax: 1000, InFlightBytesMax: 100_000,
+	})
 	mustNotSend(t, p)
 	var tickets []Ticket
 	for i := range int32(3) {
 		tickets = append(tickets, p.Add(appendEntry(i, 200)))
 	}
-	tickets = append(tickets, p.Add(appendEntry(3, 5000)), p.Add(appendEntry(3, 1)), p.Add(appendEntry(3, 1)), p.Add(appendEntry(4, 1)))
+	tickets = append(tickets, p.Add(appendEntry(3, 5000)), p.Add(appendEntry(3, 1)), p.Add(appendEntry(3, 1)),
+		p.Add(appendEntry(4, 1)))
 	m := mustNext(t, p, 1, 0, 1, 2)
 	mustNext(t, p, 2, 3) // an oversized entry is sent alone
 	mustNext(t, p, 3, 3) // a message has at most one entry per partition
@@ -75,7 +80,9 @@ func TestProposerBatchesEntriesIntoMessages(t *testing.T) {
 // earlier message completes.
 func TestProposerWaitsForFullMessagesUnderLoad(t *testing.T) {
 	const small = 3
-	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1000, InFlightBytesMax: 100_000, SmallInFlightMax: small})
+	p := NewProposer(testAuthor(1), ProposerOptions{
+		GatherBytesMax: 1000, InFlightBytesMax: 100_000, SmallInFlightMax: small,
+	})
 	var tickets []Ticket
 	var sent []Message
 	for i := range int32(small) {
@@ -371,7 +378,8 @@ func runRandomProposerEvents(t *testing.T, rnd *rand.Rand) {
 	entries, waiting := p.Len()
 	messages, flight := p.InFlight()
 	if len(open) > 0 || entries+waiting+messages+flight+len(p.where) > 0 {
-		t.Errorf("%d tickets open, %d entries (%d bytes), %d messages (%d bytes) left", len(open), entries, waiting, messages, flight)
+		t.Errorf("%d tickets open, %d entries (%d bytes), %d messages (%d bytes) left",
+			len(open), entries, waiting, messages, flight)
 	}
 }
 

@@ -120,7 +120,8 @@ func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 // local.Sequence to peer.TruncatedAt. If local.Sequence stayed higher, a later call could overlook
 // a truncation and mistake the partial copy for a prefix of another peer's log.
 func Extends(local State, localEnd int64, peer State) bool {
-	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= localEnd && localEnd <= peer.LogEnd
+	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence &&
+		peer.LogStart <= localEnd && localEnd <= peer.LogEnd
 }
 
 // Install returns the state that a replica adopts after copying a peer's log. The peer's state

@@ -91,7 +91,10 @@ func TestInstallRejectsPeerStateOlderThanBuffer(t *testing.T) {
 func TestCheckpointOrderAndTruncatingOperationKinds(t *testing.T) {
 	require.True(t, Newer(State{Sequence: 5}, State{Sequence: 5}))
 	require.False(t, Newer(State{Sequence: 4}, State{Sequence: 5}))
-	for kind, want := range map[OpKind]bool{OpClaim: false, OpAppend: false, OpTruncate: true, OpRestartAt: true, OpRaiseLogStart: false, OpMode: false, OpBaseline: false} {
+	for kind, want := range map[OpKind]bool{
+		OpClaim: false, OpAppend: false, OpTruncate: true, OpRestartAt: true, OpRaiseLogStart: false, OpMode: false,
+		OpBaseline: false,
+	} {
 		require.Equal(t, want, RemovesBytes(Operation{Kind: kind}), kind.String())
 	}
 }

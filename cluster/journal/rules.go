@@ -155,16 +155,19 @@ func RefusalError(r Refusal, s State, op Operation) error {
 	case Accepted:
 		return nil
 	case RefusedGeneration:
-		return fmt.Errorf("%s refused: %s %d, now %d: %w", op.Kind, r, op.Generation, s.Generation, messages.ErrNotLeader)
+		return fmt.Errorf("%s refused: %s %d, now %d: %w",
+			op.Kind, r, op.Generation, s.Generation, messages.ErrNotLeader)
 	case RefusedEpoch:
 		return fmt.Errorf("%s refused: epoch %d of node %d conflicts with epoch %d of node %d: %w",
 			op.Kind, op.Epoch, op.Node, s.Epoch, s.Node, messages.ErrFencedLeaderEpoch)
 	case RefusedBase:
 		return fmt.Errorf("%s refused: %w: base %d, log end %d", op.Kind, ErrNotLogEnd, op.Base, s.LogEnd)
 	case RefusedMode:
-		return fmt.Errorf("%s refused: partition is %s and does not accept %s batches: %w", op.Kind, s.Mode, op.Class, messages.ErrReadOnlyTopic)
+		return fmt.Errorf("%s refused: partition is %s and does not accept %s batches: %w",
+			op.Kind, s.Mode, op.Class, messages.ErrReadOnlyTopic)
 	case RefusedMalformed:
-		return fmt.Errorf("%s refused: %s (base %d, end %d, offset %d): %w", op.Kind, r, op.Base, op.End, op.Offset, messages.ErrInvalidRequest)
+		return fmt.Errorf("%s refused: %s (base %d, end %d, offset %d): %w",
+			op.Kind, r, op.Base, op.End, op.Offset, messages.ErrInvalidRequest)
 	default:
 		return fmt.Errorf("%s refused: %s: %w", op.Kind, r, messages.ErrInvalidRequest)
 	}
@@ -262,7 +265,8 @@ func isMalformed(op Operation) bool {
 	case OpClaim:
 		return op.Epoch < 0 || op.Node < 0
 	case OpAppend, OpCommit:
-		return op.Size < 0 || op.Base < 0 || op.End <= op.Base || op.Class < messages.ClassClient || op.Class > messages.ClassInternal
+		return op.Size < 0 || op.Base < 0 || op.End <= op.Base || op.Class < messages.ClassClient ||
+			op.Class > messages.ClassInternal
 	case OpTruncate, OpRestartAt:
 		return op.Offset < 0 || op.Base < 0
 	case OpRaiseLogStart:

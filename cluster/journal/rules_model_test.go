@@ -93,7 +93,10 @@ func (m *model) propose(a *modelAuthor) {
 			return
 		}
 		op.record = modelRecord{print: m.rnd.Uint64()}
-		op.op = Operation{Kind: OpAppend, Generation: a.state.Generation, Class: messages.Class(1 + m.rnd.IntN(3)), Base: end, End: end + 1}
+		op.op = Operation{
+			Kind: OpAppend, Generation: a.state.Generation, Class: messages.Class(1 + m.rnd.IntN(3)),
+			Base: end, End: end + 1,
+		}
 		for m.rnd.IntN(5) > 0 && !a.state.Mode.Accepts(op.op.Class) {
 			op.op.Class = messages.Class(1 + m.rnd.IntN(3))
 		}
@@ -124,7 +127,8 @@ func (m *model) deliver(o modelOp) {
 }
 
 func (m *model) check() error {
-	if m.state.LogEnd != int64(len(m.log)) || m.state.ModeOffset > m.state.LogEnd || m.state.Generation > m.state.Sequence {
+	if m.state.LogEnd != int64(len(m.log)) || m.state.ModeOffset > m.state.LogEnd ||
+		m.state.Generation > m.state.Sequence {
 		return fmt.Errorf("state %+v with a log of %d", m.state, len(m.log))
 	}
 	return nil

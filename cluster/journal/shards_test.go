@@ -26,7 +26,8 @@ func TestSplitMovesHalfOfOneShard(t *testing.T) {
 			}
 		}
 		require.InEpsilon(t, stayed, moved, 0.3, "shard %d", child)
-		require.Less(t, At(SplitBase(Parent(child))+StreamMessagesMax-1, MessageEntriesMax-1), At(SplitBase(child)+1, 0))
+		require.Less(t, At(SplitBase(Parent(child))+StreamMessagesMax-1, MessageEntriesMax-1),
+			At(SplitBase(child)+1, 0))
 		require.Positive(t, At(SplitBase(child)+StreamMessagesMax-1, MessageEntriesMax-1))
 	}
 }

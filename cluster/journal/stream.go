@@ -21,7 +21,10 @@ var (
 )
 
 // RewoundMessage is logged by a node that has applied messages that the journal has lost.
-const RewoundMessage = "journal shard was rewound or lost: the journal lacks writes that this node has applied, and this node may have their only copy; keep all data directories. If the directory kagami-journal was restored from a backup, undo that; otherwise run `kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
+const RewoundMessage = "journal shard was rewound or lost: the journal lacks writes that this node has applied, " +
+	"and this node may have their only copy; keep all data directories. " +
+	"If the directory kagami-journal was restored from a backup, undo that; " +
+	"otherwise run `kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
 
 // GapError means that messages were purged before a reader received them. The reader must copy
 // their effects from another node.
@@ -38,13 +41,14 @@ func (e *GapError) Error() string {
 
 // StreamState describes a stream for metrics and queries.
 type StreamState struct {
-	First, Last  uint64
-	Bytes        uint64
-	Leader       messages.NodeID
-	Replicas     int               // configured replication factor
-	Current      []messages.NodeID // nodes whose stream replica is caught up, including the leader
-	Following    []messages.NodeID // like Current, but also has replicas that trail by a few messages, as is normal under load
-	Moving       bool              // replicas are being added or removed
+	First, Last uint64
+	Bytes       uint64
+	Leader      messages.NodeID
+	Replicas    int               // configured replication factor
+	Current     []messages.NodeID // nodes whose stream replica is caught up, including the leader
+	// Like Current, but also has replicas that trail by a few messages, as is normal under load.
+	Following    []messages.NodeID
+	Moving       bool // replicas are being added or removed
 	MessageCount uint64
 }
 

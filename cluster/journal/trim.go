@@ -41,7 +41,9 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	// A live node may not have noticed yet that messages it needs were trimmed. It then wrongly
 	// reports its replicas as in sync, so a dead node may have the only copy of some records
 	// without being marked Sole. In that case, keep the messages of all dead nodes.
-	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
+	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool {
+		return n.Live && 0 < n.Needs && n.Needs < first
+	})
 	var abandonedAt uint64 // position of the abandoned nodes
 	for _, n := range nodes {
 		switch {

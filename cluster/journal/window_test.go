@@ -15,7 +15,10 @@ func TestProposersShareInFlightLimit(t *testing.T) {
 	w := NewWindow(3 * size)
 	add := func(p *Proposer, n int) {
 		for i := range n {
-			p.Add(Entry{Key: messages.PartitionKey{TopicID: messages.TopicID{1}, Partition: int32(i)}, Op: Operation{Kind: OpAppend, Batches: make([]byte, size-200)}})
+			p.Add(Entry{
+				Key: messages.PartitionKey{TopicID: messages.TopicID{1}, Partition: int32(i)},
+				Op:  Operation{Kind: OpAppend, Batches: make([]byte, size-200)},
+			})
 		}
 	}
 	next := func(p *Proposer) (uint64, bool) {

@@ -31,15 +31,20 @@ const (
 	refusalLogRepeat = time.Minute
 )
 
-const refusalAdvice = "Start every node that is down with its own data directory, and if a directory was replaced or restored from a backup, undo that. " +
-	"If that is not possible, acknowledged writes may be lost: stop all nodes, keep their data directories and run `kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
+const refusalAdvice = "Start every node that is down with its own data directory, and if a directory was replaced or " +
+	"restored from a backup, undo that. " +
+	"If that is not possible, acknowledged writes may be lost: stop all nodes, keep their data directories and run " +
+	"`kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
 
-const newClusterAdvice = "start every node in cluster.peers; if this cluster has run before and has lost disks, see docs/how-to/recover-a-cluster.md"
+const newClusterAdvice = "start every node in cluster.peers; if this cluster has run before and has lost disks, " +
+	"see docs/how-to/recover-a-cluster.md"
 
 // A node that is not admitted logs refusedMessage, and the running nodes log peerRefusedMessage.
 const (
-	refusedMessage     = "this node has lost its journal or is new, and waits because the other nodes have no quorum without it. " + refusalAdvice
-	peerRefusedMessage = "another node has lost its journal or is new, and waits because the journal has no quorum without it. " + refusalAdvice
+	refusedMessage = "this node has lost its journal or is new, and waits because the other nodes have no quorum " +
+		"without it. " + refusalAdvice
+	peerRefusedMessage = "another node has lost its journal or is new, and waits because the journal has no quorum " +
+		"without it. " + refusalAdvice
 )
 
 // Witness exchanges reports about the journal with the other nodes. From these, a node that has lost its
@@ -91,7 +96,8 @@ func (i Identity) Admit(ctx context.Context, o bus.ServerOptions, expectedID str
 		return nil, err
 	}
 	w := &Witness{
-		node: o.Node, process: messages.NewTopicID().String(), guard: o.Guard, clock: o.Clock, log: o.Logger.Named("formation"),
+		node: o.Node, process: messages.NewTopicID().String(), guard: o.Guard, clock: o.Clock,
+		log: o.Logger.Named("formation"),
 		due: make(chan struct{}, 1), heard: map[messages.NodeID]heardReport{},
 	}
 	stop, err := w.exchange(ctx, conn, func() {})
@@ -110,7 +116,8 @@ func (w *Witness) consultPeers(ctx context.Context, probe *bus.Server) error {
 	for range witnessWaitMax / admissionPoll {
 		all := w.reports()
 		if all.restored(w.node) {
-			w.log.Warn("this node's data directory is older than what other nodes have seen of it; treating its journal as lost")
+			w.log.Warn("this node's data directory is older than what other nodes have seen of it; " +
+				"treating its journal as lost")
 			return w.guard.MarkLost()
 		}
 		if all[w.node].Lost || len(messages.NodesExcept(probe.Connected(), slices.Collect(maps.Keys(all)))) == 0 {
@@ -143,7 +150,8 @@ func (w *Witness) awaitAdmission(ctx context.Context, peers []messages.NodeID) e
 				w.log.Error(refusedMessage, zap.String("reason", reason))
 				w.setRefused(reason)
 			} else {
-				w.log.Warn("waiting to join or bootstrap the cluster", zap.String("reason", reason), zap.String("action", newClusterAdvice))
+				w.log.Warn("waiting to join or bootstrap the cluster", zap.String("reason", reason),
+					zap.String("action", newClusterAdvice))
 			}
 		}
 		if err := w.pause(ctx); err != nil {

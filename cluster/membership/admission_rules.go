@@ -77,7 +77,9 @@ func (all journalReports) used() bool {
 
 // lost returns the sorted IDs of the nodes that have lost their state.
 func (all journalReports) lost() []messages.NodeID {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(id messages.NodeID) bool { return !all[id].Lost && !all.restored(id) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(id messages.NodeID) bool {
+		return !all[id].Lost && !all.restored(id)
+	})
 }
 
 // intactLogs returns the logs of the nodes that have not lost their state, by stream and node. It has an
@@ -123,7 +125,8 @@ func (a *admission) refusal(all journalReports) string {
 		if len(silent) == 0 {
 			return ""
 		}
-		return "this node has no journal and waits for all peers, because one of them may have the only copy; no status received from " + nodeList(silent)
+		return "this node has no journal and waits for all peers, because one of them may have the only copy; " +
+			"no status received from " + nodeList(silent)
 	}
 	logs := all.intactLogs()
 	reason := ""
@@ -156,12 +159,15 @@ func (a *admission) groupRefusal(name string, logs map[messages.NodeID]guard.Log
 		return !slices.Contains(longest.Members, bus.PeerID(id))
 	})
 	if len(members) < needed {
-		return fmt.Sprintf("%s needs %d intact copies of its %d, but running nodes have %d", subject, needed, longest.Size, len(members))
+		return fmt.Sprintf("%s needs %d intact copies of its %d, but running nodes have %d",
+			subject, needed, longest.Size, len(members))
 	}
 	if _, ok := a.targets[name]; !ok {
 		a.targets[name] = longest
 	}
-	behind := slices.DeleteFunc(slices.Clone(members), func(id messages.NodeID) bool { return compareLogs(logs[id], a.targets[name]) >= 0 })
+	behind := slices.DeleteFunc(slices.Clone(members), func(id messages.NodeID) bool {
+		return compareLogs(logs[id], a.targets[name]) >= 0
+	})
 	if len(members)-len(behind) < needed {
 		return fmt.Sprintf("%s must first catch up with %s", nodeList(behind), subject)
 	}

@@ -87,7 +87,8 @@ type BootstrapResult struct {
 // metadata of the metadata log's stream.
 func parseCluster(stored map[string]string) (BootstrapResult, error) {
 	if stored[metaClusterID] == "" {
-		return BootstrapResult{}, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami", cluster.ErrBadOption, MetadataJournal)
+		return BootstrapResult{}, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami",
+			cluster.ErrBadOption, MetadataJournal)
 	}
 	creator, err := strconv.ParseInt(cmp.Or(stored[metaCreator], stored[metaLegacyCreator]), 10, 32)
 	if err != nil {
@@ -95,9 +96,16 @@ func parseCluster(stored map[string]string) (BootstrapResult, error) {
 	}
 	shards, err := strconv.ParseInt(cmp.Or(stored[metaShards], strconv.Itoa(legacyShards)), 10, 32)
 	if err != nil || shards < 1 || shards > journal.ShardsMax || shards&(shards-1) != 0 {
-		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the shard count %q, which is not a power of two up to 64; mirror the cluster into a new one with its previous build", cluster.ErrBadOption, MetadataJournal, stored[metaShards])
+		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the shard count %q, which is not a power of two up "+
+			"to 64; mirror the cluster into a new one with its previous build",
+			cluster.ErrBadOption, MetadataJournal, stored[metaShards])
 	}
-	return BootstrapResult{ClusterID: stored[metaClusterID], Creator: messages.NodeID(creator), Origin: Origin(stored[metaOrigin]), Shards: int32(shards)}, nil
+	return BootstrapResult{
+		ClusterID: stored[metaClusterID],
+		Creator:   messages.NodeID(creator),
+		Origin:    Origin(stored[metaOrigin]),
+		Shards:    int32(shards),
+	}, nil
 }
 
 // Bootstrap joins the peers' cluster or creates it. It waits for the nodes that it needs until ctx
@@ -163,7 +171,13 @@ func newBootstrapper(o BootstrapOptions) *bootstrapper {
 	}
 	return &bootstrapper{
 		opts: o, log: o.Logger.Named("formation"), streams: o.Streams, peers: peers,
-		status:   nodeStatus{Version: statusVersion, Node: srv.Node(), Process: messages.NewTopicID().String(), Stored: o.Stored, Configured: o.Configured},
+		status: nodeStatus{
+			Version:    statusVersion,
+			Node:       srv.Node(),
+			Process:    messages.NewTopicID().String(),
+			Stored:     o.Stored,
+			Configured: o.Configured,
+		},
 		statuses: make(map[messages.NodeID]nodeStatus),
 	}
 }
@@ -189,7 +203,8 @@ func (b *bootstrapper) broadcastStatus(ctx context.Context) {
 func (b *bootstrapper) receiveStatus(m *nats.Msg) {
 	var s nodeStatus
 	if err := json.Unmarshal(m.Data, &s); err != nil || s.Version != statusVersion {
-		b.log.Warn("ignoring an unreadable bootstrap status; the peer may run a newer version", zap.Int("version", s.Version), zap.Error(err))
+		b.log.Warn("ignoring an unreadable bootstrap status; the peer may run a newer version",
+			zap.Int("version", s.Version), zap.Error(err))
 		return
 	}
 	b.mu.Lock()
@@ -214,7 +229,8 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 		}
 		switch d.action {
 		case actionJoin:
-			b.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Creator)))
+			b.log.Info("joined the existing cluster", zap.String("cluster", d.id),
+				zap.Int32("creator", int32(existing.Creator)))
 			return existing, nil
 		case actionCreate:
 			if b.opts.HadJournal {
@@ -229,7 +245,13 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			}
 			if created != "" {
 				b.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
-				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin(), Shards: 1}, nil
+				return BootstrapResult{
+					ClusterID: created,
+					Creator:   b.status.Node,
+					Created:   true,
+					Origin:    b.origin(),
+					Shards:    1,
+				}, nil
 			}
 			d.reason = reason
 		case actionWait:
@@ -292,10 +314,11 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 // tryCreate makes one attempt to create the metadata stream. If it returns neither a cluster ID
 // nor an error, the caller must check again whether the stream exists.
 func (b *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
-	stored, err := b.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: b.opts.Replicas, Metadata: map[string]string{
-		metaClusterID: id, metaCreator: strconv.Itoa(int(b.status.Node)), metaOrigin: string(b.origin()),
-		metaShards: "1",
-	}})
+	stored, err := b.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: b.opts.Replicas,
+		Metadata: map[string]string{
+			metaClusterID: id, metaCreator: strconv.Itoa(int(b.status.Node)), metaOrigin: string(b.origin()),
+			metaShards: "1",
+		}})
 	switch {
 	case err == nil:
 		return stored[metaClusterID], "", nil

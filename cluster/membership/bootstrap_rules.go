@@ -96,10 +96,15 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 				v.self.Node, v.self.describeRequiredID(), id, peer.describeRequiredID(), ErrForeignCluster)
 		}
 	}
-	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool { _, ok := v.statuses[id]; return ok })
+	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool {
+		_, ok := v.statuses[id]
+		return ok
+	})
 	switch {
 	case !v.streamKnown && len(missing) > 0:
-		return bootstrapDecision{actionWait, "", "the journal has no quorum; no status received from " + nodeList(missing)}, nil
+		return bootstrapDecision{
+			actionWait, "", "the journal has no quorum; no status received from " + nodeList(missing),
+		}, nil
 	case !v.streamKnown:
 		return bootstrapDecision{actionWait, "", "the journal has no leader yet"}, nil
 	case v.self.Stored != "":
@@ -130,7 +135,11 @@ func decideForEmptyNode(v bootstrapView, missing []messages.NodeID) bootstrapDec
 	case len(withData) > 0:
 		return bootstrapDecision{actionWait, "", nodeList(withData) + " has data and bootstraps the cluster"}
 	case len(missing) > 0:
-		return bootstrapDecision{actionWait, "", "this node is empty and waits for all peers before bootstrapping; no status received from " + nodeList(missing)}
+		return bootstrapDecision{
+			actionWait, "",
+			"this node is empty and waits for all peers before bootstrapping; no status received from " +
+				nodeList(missing),
+		}
 	case creator != v.self.Node:
 		return bootstrapDecision{actionWait, "", fmt.Sprintf("node %d bootstraps the cluster", creator)}
 	default:

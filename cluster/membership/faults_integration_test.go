@@ -116,7 +116,8 @@ func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 			return err == nil && id != ""
 		}, "creation of the metadata stream")
 		c.Stop(1) // node 1 has not stored the cluster ID yet
-		id, creators := requireSameCluster(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
+		id, creators := requireSameCluster(t, startBootstrap(t, c.Servers[2], "", ""),
+			startBootstrap(t, c.Servers[3], "", ""))
 		require.Equal(t, "new", id)
 		require.Zero(t, creators)
 		back, _ := requireSameCluster(t, startBootstrap(t, c.Start(1), "", ""))

@@ -74,7 +74,8 @@ type period struct {
 func (t *livenessTable) notePasses(n *nodeLiveness, b *Heartbeat) {
 	previous := &n.heartbeat
 	for stage, passed := range b.Checks.Passed {
-		if (passed > 0 && passed != previous.Checks.Passed[stage]) || previous.Number == 0 || (previous.Starting && !b.Starting) {
+		if (passed > 0 && passed != previous.Checks.Passed[stage]) || previous.Number == 0 ||
+			(previous.Starting && !b.Starting) {
 			n.passedIn[stage] = t.periods[stage].number
 		}
 	}
@@ -114,7 +115,9 @@ func (t *livenessTable) stalled(n *nodeLiveness) bool {
 // recentlyHeard returns the other nodes whose latest heartbeat is well within its timeout. A node that has
 // crashed thus leaves the lists of all nodes before any of them declares it dead.
 func (t *livenessTable) recentlyHeard(now time.Time) []messages.NodeID {
-	return slices.DeleteFunc(t.liveNodes(), func(id messages.NodeID) bool { return id == t.self || now.Sub(t.nodes[id].at) >= t.deadAfter/2 })
+	return slices.DeleteFunc(t.liveNodes(), func(id messages.NodeID) bool {
+		return id == t.self || now.Sub(t.nodes[id].at) >= t.deadAfter/2
+	})
 }
 
 // noteBrokenLinks records which nodes are heard by a live node, but not by this one.
@@ -207,7 +210,8 @@ func (t *livenessTable) yieldingNodes() map[messages.NodeID]Fault {
 	yielding := map[messages.NodeID]Fault{}
 	for len(broken) > 0 {
 		chosen := slices.MaxFunc(slices.Collect(maps.Keys(broken)), func(a, b messages.NodeID) int {
-			return cmp.Or(cmp.Compare(len(broken[a]), len(broken[b])), cmp.Compare(t.roles(b), t.roles(a)), cmp.Compare(a, b))
+			return cmp.Or(cmp.Compare(len(broken[a]), len(broken[b])), cmp.Compare(t.roles(b), t.roles(a)),
+				cmp.Compare(a, b))
 		})
 		others := slices.Sorted(slices.Values(broken[chosen]))
 		yielding[chosen] = Fault{CauseNetwork, fmt.Sprintf("it cannot reach %s", nodeList(others))}

@@ -40,9 +40,15 @@ type simCluster struct {
 }
 
 func newSimCluster(size messages.NodeID) *simCluster {
-	c := &simCluster{now: time.Unix(1e9, 0), nodes: map[messages.NodeID]*simNode{}, broken: map[[2]messages.NodeID]bool{}, everUnfit: map[messages.NodeID]bool{}}
+	c := &simCluster{
+		now: time.Unix(1e9, 0), nodes: map[messages.NodeID]*simNode{}, broken: map[[2]messages.NodeID]bool{},
+		everUnfit: map[messages.NodeID]bool{},
+	}
 	for id := messages.NodeID(1); id <= size; id++ {
-		n := &simNode{CheckEvery: time.Second, table: newLivenessTable(id, messages.TopicID{byte(id)}, simDeadAfter), checkedAt: c.now.Add(time.Duration(id) * simTick)}
+		n := &simNode{
+			CheckEvery: time.Second, table: newLivenessTable(id, messages.TopicID{byte(id)}, simDeadAfter),
+			checkedAt: c.now.Add(time.Duration(id) * simTick),
+		}
 		n.table.roles = func(id messages.NodeID) int { return c.nodes[id].Roles }
 		c.nodes[id] = n
 	}
@@ -79,7 +85,8 @@ func (c *simCluster) step(id messages.NodeID, n *simNode) {
 	n.table.sweep(c.now)
 	n.sent++
 	b := testHeartbeat(id, byte(id), n.sent)
-	b.Checks, b.Starting, b.Hears, b.Unreachable = n.checks, n.Starting, n.table.recentlyHeard(c.now), n.table.unreachable(c.now)
+	b.Checks, b.Starting, b.Hears, b.Unreachable = n.checks, n.Starting, n.table.recentlyHeard(c.now),
+		n.table.unreachable(c.now)
 	b.Yields = n.table.yields
 	n.table.recordOwnHeartbeat(c.now, b)
 	for other, to := range c.nodes {
@@ -140,7 +147,9 @@ func TestSecondNodeCanBecomeUnfitButNotTheLast(t *testing.T) {
 	c.requireUnfit(t, map[messages.NodeID]Cause{1: CauseJournal, 2: CauseJournal})
 	c.nodes[3].Paused = true
 	c.run(time.Minute)
-	require.NotEmpty(t, slices.DeleteFunc([]messages.NodeID{1, 2}, func(id messages.NodeID) bool { return c.nodes[1].table.unfit[id] != Fault{} }))
+	require.NotEmpty(t, slices.DeleteFunc([]messages.NodeID{1, 2}, func(id messages.NodeID) bool {
+		return c.nodes[1].table.unfit[id] != Fault{}
+	}))
 }
 
 func TestSharedFaultMakesNoNodeUnfit(t *testing.T) {
@@ -148,8 +157,12 @@ func TestSharedFaultMakesNoNodeUnfit(t *testing.T) {
 		"all disks hang":      func(n *simNode, _ messages.NodeID) { n.CheckEvery = 0 },
 		"the journal is down": func(n *simNode, _ messages.NodeID) { n.LocalOnly = true },
 		"all are paused":      func(n *simNode, _ messages.NodeID) { n.Paused = true },
-		"uneven overload":     func(n *simNode, id messages.NodeID) { n.CheckEvery = time.Duration(id*id+3) * time.Second },
-		"one is slow":         func(n *simNode, id messages.NodeID) { n.CheckEvery = time.Duration(1+id/3*3) * time.Second },
+		"uneven overload": func(n *simNode, id messages.NodeID) {
+			n.CheckEvery = time.Duration(id*id+3) * time.Second
+		},
+		"one is slow": func(n *simNode, id messages.NodeID) {
+			n.CheckEvery = time.Duration(1+id/3*3) * time.Second
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newSimCluster(3)

@@ -152,7 +152,8 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 		return nil, fmt.Errorf("%w: %d bytes", errInvalidHeartbeat, len(in))
 	}
 	if in[0] != heartbeatVersion {
-		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
+		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node",
+			errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
 	r := heartbeatReader{rest: in[1:]}
 	flags := r.readUvarint()
@@ -169,7 +170,11 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 		return nil, fmt.Errorf("%w: %d shards", errInvalidHeartbeat, n)
 	}
 	for range n {
-		s := journal.ShardProgress{Shard: int32(r.readVarint()), Applied: r.readUvarint(), Checkpointed: r.readUvarint()}
+		s := journal.ShardProgress{
+			Shard:        int32(r.readVarint()),
+			Applied:      r.readUvarint(),
+			Checkpointed: r.readUvarint(),
+		}
 		if r.short {
 			break
 		}
@@ -182,7 +187,12 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 		b.Extension = r.bytes(n)
 	}
 	if flags&flagDisk != 0 {
-		b.Disk = disk.Usage{Size: r.readVarint(), Free: r.readVarint(), ProduceReserve: r.readVarint(), MirrorReserve: r.readVarint()}
+		b.Disk = disk.Usage{
+			Size:           r.readVarint(),
+			Free:           r.readVarint(),
+			ProduceReserve: r.readVarint(),
+			MirrorReserve:  r.readVarint(),
+		}
 		b.Disk.Dir = string(r.bytes(r.readUvarint()))
 	}
 	if flags&flagChecks != 0 {

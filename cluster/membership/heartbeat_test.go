@@ -21,8 +21,11 @@ func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Heart
 // The encoding of heartbeat version 1 must not change, and a heartbeat of version 2 is rejected.
 func TestHeartbeatEncodingIsStable(t *testing.T) {
 	b := &Heartbeat{
-		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"), Leaving: true, Starting: true, final: true,
-		Shards: []journal.ShardProgress{{Shard: -1, Applied: 5, Checkpointed: 4}, {Shard: 12, Applied: 1 << 40, Checkpointed: 0}},
+		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"),
+		Leaving: true, Starting: true, final: true,
+		Shards: []journal.ShardProgress{
+			{Shard: -1, Applied: 5, Checkpointed: 4}, {Shard: 12, Applied: 1 << 40, Checkpointed: 0},
+		},
 	}
 	const golden = "010706ab0000000000000000000000000000cdac020702010504188080808080200003657874"
 	require.Equal(t, golden, hex.EncodeToString(b.encode()))
@@ -54,7 +57,10 @@ func TestHeartbeatEncodingIsStable(t *testing.T) {
 
 // FuzzHeartbeat checks that decoding never panics and that decoded heartbeats round-trip.
 func FuzzHeartbeat(f *testing.F) {
-	f.Add((&Heartbeat{Node: 1, Number: 1, Shards: []journal.ShardProgress{{Shard: 0, Applied: 1, Checkpointed: 1}}, Extension: []byte("x")}).encode())
+	f.Add((&Heartbeat{
+		Node: 1, Number: 1, Shards: []journal.ShardProgress{{Shard: 0, Applied: 1, Checkpointed: 1}},
+		Extension: []byte("x"),
+	}).encode())
 	f.Add(testHeartbeat(-1, 1, 1<<60).encode())
 	f.Fuzz(func(t *testing.T, in []byte) {
 		b, err := decodeHeartbeat(in)
@@ -106,7 +112,8 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 			{0, testHeartbeat(2, 1, 1), two, changed},
 			{0, testHeartbeat(3, 1, 1), twoThree, changed},
 			{0, final, []messages.NodeID{3}, changed},
-			{0, testHeartbeat(2, 1, 2), []messages.NodeID{3}, heartbeatOutcome{}}, // a delayed heartbeat must not revive a node that has shut down
+			// A delayed heartbeat must not revive a node that has shut down.
+			{0, testHeartbeat(2, 1, 2), []messages.NodeID{3}, heartbeatOutcome{}},
 			{0, testHeartbeat(2, 2, 1), twoThree, changed},
 		}},
 		{"a restart", []step{
@@ -123,7 +130,8 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 			{0, testHeartbeat(2, 1, 3), two, taken},
 		}},
 		{"another process uses the local node ID", []step{
-			{0, testHeartbeat(1, 1, 1), none, heartbeatOutcome{}}, // this heartbeat is from the local process, so it is no duplicate
+			// This heartbeat is from the local process, so it is no duplicate.
+			{0, testHeartbeat(1, 1, 1), none, heartbeatOutcome{}},
 			{0, testHeartbeat(1, 9, 1), none, heartbeatOutcome{}},
 			// Node 1's ID is reported as taken only after two recent heartbeats from the other
 			// process. The first heartbeat has expired by now, so this one counts as the first.
@@ -166,5 +174,6 @@ func TestElapsedIncludesSystemSleep(t *testing.T) {
 	start := time.Unix(1000, 0)
 	require.Equal(t, time.Minute, elapsed(start, start.Add(time.Minute)))
 	now := time.Now()
-	require.Equal(t, time.Hour, elapsed(now, now.Round(0).Add(time.Hour)), "the wall clock counts if the monotonic clock stopped")
+	require.Equal(t, time.Hour, elapsed(now, now.Round(0).Add(time.Hour)),
+		"the wall clock counts if the monotonic clock stopped")
 }

@@ -33,13 +33,15 @@ func (i Identity) Expected(ownJournal bool) (string, error) {
 	}
 	var id, origin string
 	for _, found := range []struct{ id, origin string }{
-		{i.Data, "the data directory " + i.DataDir}, {i.Journal, "the journal directory " + i.JournalDir}, {i.Configured, "the configuration"},
+		{i.Data, "the data directory " + i.DataDir}, {i.Journal, "the journal directory " + i.JournalDir},
+		{i.Configured, "the configuration"},
 	} {
 		if found.origin == "the configuration" && found.id == PublicClusterID(id) {
 			continue
 		}
 		if id != "" && found.id != "" && found.id != id {
-			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", origin, id, found.origin, found.id, ErrForeignCluster)
+			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w",
+				origin, id, found.origin, found.id, ErrForeignCluster)
 		}
 		if found.id != "" && id == "" {
 			id = found.id
@@ -51,14 +53,18 @@ func (i Identity) Expected(ownJournal bool) (string, error) {
 
 // ErrUnregistered means that this node was removed from the cluster and still has its
 // old data.
-var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: move the directory aside to rejoin as a new node")
+var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: " +
+	"move the directory aside to rejoin as a new node")
 
 // checkMayJoin checks with the peers that this node may join, before its JetStream server contacts
 // theirs. A node that was removed with UnregisterBroker and returns with its old directory is
 // rejected, because its JetStream server would vote in Raft elections again.
-func (i Identity) checkMayJoin(ctx context.Context, probe *bus.Server, conn *nats.Conn, clk clock.Clock, expectedID string) error {
+func (i Identity) checkMayJoin(
+	ctx context.Context, probe *bus.Server, conn *nats.Conn, clk clock.Clock, expectedID string,
+) error {
 	err := checkPeerClusterID(ctx, probe, conn, clk, nodeStatus{
-		Version: statusVersion, Node: probe.Node(), Process: conn.ConnectedServerName(), Stored: cmp.Or(i.Data, i.Journal), Configured: expectedID,
+		Version: statusVersion, Node: probe.Node(), Process: conn.ConnectedServerName(),
+		Stored: cmp.Or(i.Data, i.Journal), Configured: expectedID,
 	})
 	if !errors.Is(err, ErrNodeRemoved) {
 		return err
@@ -71,7 +77,9 @@ func (i Identity) checkMayJoin(ctx context.Context, probe *bus.Server, conn *nat
 
 // ErrBootstrapDataMissing means that this node bootstrapped the cluster from existing
 // data and lost that data before it was replicated.
-var ErrBootstrapDataMissing = errors.New("this node bootstrapped the cluster from existing data, but its data directory is now empty: restore it, because no other node has a copy yet. If it is lost, move the data directories of all nodes aside and start a new cluster")
+var ErrBootstrapDataMissing = errors.New("this node bootstrapped the cluster from existing data, " +
+	"but its data directory is now empty: restore it, because no other node has a copy yet. " +
+	"If it is lost, move the data directories of all nodes aside and start a new cluster")
 
 // ControllerWaitReason explains to the operator why there is no controller yet.
 func (r BootstrapResult) ControllerWaitReason(m *Membership) string {
@@ -82,14 +90,19 @@ func (r BootstrapResult) ControllerWaitReason(m *Membership) string {
 	case slices.Contains(m.Live(), bootstrapNode):
 		return fmt.Sprintf("node %d bootstrapped the cluster but has not initialized the metadata yet", bootstrapNode)
 	}
-	return fmt.Sprintf("node %d bootstrapped the cluster from data that no other node has yet, and is down: start it with its data directory. If that is lost, move the data directories of all nodes aside and start a new cluster", bootstrapNode)
+	return fmt.Sprintf("node %d bootstrapped the cluster from data that no other node has yet, and is down: "+
+		"start it with its data directory. If that is lost, move the data directories of all nodes aside and start "+
+		"a new cluster", bootstrapNode)
 }
 
 // MetadataWaitReason explains to the operator why the local metadata log is still incomplete.
 func (r BootstrapResult) MetadataWaitReason(m *Membership) string {
 	bootstrapNode := r.Creator
-	if others := m.Live(); r.Origin == OriginSingleNode && bootstrapNode != m.self && !slices.Contains(others, bootstrapNode) {
-		return fmt.Sprintf("the metadata log must be copied from another node, but only nodes %v are alive: start the others, in particular node %d, which bootstrapped the cluster", others, bootstrapNode)
+	if others := m.Live(); r.Origin == OriginSingleNode && bootstrapNode != m.self &&
+		!slices.Contains(others, bootstrapNode) {
+		return fmt.Sprintf("the metadata log must be copied from another node, but only nodes %v are alive: "+
+			"start the others, in particular node %d, which bootstrapped the cluster", others, bootstrapNode)
 	}
-	return fmt.Sprintf("the metadata log is being replayed, or must be copied from another node; nodes %v are alive", m.Live())
+	return fmt.Sprintf("the metadata log is being replayed, or must be copied from another node; nodes %v are alive",
+		m.Live())
 }

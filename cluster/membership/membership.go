@@ -35,7 +35,8 @@ func ChooseClusterID(stored, configured string) (string, error) {
 	case stored == "":
 		return configured, nil
 	case configured != "" && configured != stored && configured != PublicClusterID(stored):
-		return "", fmt.Errorf("cluster id %s is configured, but the data directory has %s: %w", configured, stored, persistence.ErrForeignDir)
+		return "", fmt.Errorf("cluster id %s is configured, but the data directory has %s: %w",
+			configured, stored, persistence.ErrForeignDir)
 	default:
 		return stored, nil
 	}
@@ -253,7 +254,9 @@ func (m *Membership) Heartbeats() map[messages.NodeID]Heartbeat {
 func (m *Membership) Rewound() []messages.NodeID {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.DeleteFunc(m.table.liveNodes(), func(id messages.NodeID) bool { return !m.table.nodes[id].heartbeat.Rewound })
+	return slices.DeleteFunc(m.table.liveNodes(), func(id messages.NodeID) bool {
+		return !m.table.nodes[id].heartbeat.Rewound
+	})
 }
 
 // IsLive reports whether a node is alive.
@@ -304,7 +307,8 @@ func (m *Membership) run(ctx context.Context) {
 	for clock.Tick(ctx, m.opts.Clock, m.opts.Interval) == nil {
 		now := m.opts.Clock.Now()
 		if suspended := elapsed(last, now); suspended >= m.opts.DeadAfter {
-			m.log.Warn("this process was suspended for longer than the heartbeat timeout; peers may consider it dead", zap.Duration("duration", suspended))
+			m.log.Warn("this process was suspended for longer than the heartbeat timeout; peers may consider it dead",
+				zap.Duration("duration", suspended))
 			m.mu.Lock()
 			m.table.restartTimeouts(now)
 			m.mu.Unlock()
@@ -337,7 +341,8 @@ func (m *Membership) sendHeartbeat(final bool) {
 	b.Incarnation = m.opts.Incarnation
 	b.final = final
 	if len(b.Extension) > extensionBytesMax || len(b.Shards) > shardsMax {
-		m.log.Error("membership heartbeat is too large; sending it without the details of this node's replicas", zap.Int("extension_bytes", len(b.Extension)), zap.Int("shards", len(b.Shards)))
+		m.log.Error("membership heartbeat is too large; sending it without the details of this node's replicas",
+			zap.Int("extension_bytes", len(b.Extension)), zap.Int("shards", len(b.Shards)))
 		b.Extension = nil
 		b.Shards = nil
 	}
@@ -374,7 +379,8 @@ func (m *Membership) receive(msg *nats.Msg) {
 	m.mu.Unlock()
 	m.logLiveIf(out.changed)
 	if out.changed && b.Starting {
-		m.sendHeartbeat(false) // reply at once, or the starting node could serve clients before it knows that this node is alive
+		// Reply at once, or the starting node could serve clients before it knows that this node is alive.
+		m.sendHeartbeat(false)
 	}
 	if out.duplicateID {
 		m.opts.OnNodeIDTaken(fmt.Errorf("node %d: %w", b.Node, cluster.ErrNodeIDTaken))

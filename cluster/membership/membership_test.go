@@ -83,7 +83,8 @@ func openTestMembership(tb testing.TB, b *bus.Bus, change func(*Options)) *Membe
 func awaitLogged(t *testing.T, m *Membership, peer messages.NodeID) {
 	t.Helper()
 	last, _, _ := m.LastHeartbeat(peer)
-	testkit.Eventually(t, func() bool { b, _, _ := m.LastHeartbeat(peer); return b.Number > last.Number }, "another heartbeat")
+	testkit.Eventually(t, func() bool { b, _, _ := m.LastHeartbeat(peer); return b.Number > last.Number },
+		"another heartbeat")
 }
 
 func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
@@ -93,19 +94,24 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 		members[id] = openTestMembership(t, c.Bus(id), nil)
 	}
 	members[2].SetSource(func() Heartbeat {
-		return Heartbeat{Node: 77, Leads: 5, Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x")}
+		return Heartbeat{
+			Node: 77, Leads: 5, Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}},
+			Extension: []byte("x"),
+		}
 	})
 	all := []messages.NodeID{1, 2, 3}
 	for id, m := range members {
 		require.Equal(t, id, m.Self())
 		testkit.Eventually(t, func() bool { return slices.Equal(all, m.Live()) }, "all alive")
 	}
-	testkit.Eventually(t, func() bool { b, _, _ := members[1].LastHeartbeat(2); return b.Leads == 5 }, "the heartbeat payload")
+	testkit.Eventually(t, func() bool { b, _, _ := members[1].LastHeartbeat(2); return b.Leads == 5 },
+		"the heartbeat payload")
 	b, _, ok := members[1].LastHeartbeat(2)
 	require.True(t, ok)
 	require.Equal(t, Heartbeat{
 		Node: 2, Incarnation: members[2].Incarnation(), Number: b.Number, Leads: 5,
-		Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x"), Hears: b.Hears,
+		Shards:    []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}},
+		Extension: []byte("x"), Hears: b.Hears,
 	}, b)
 	_, _, ok = members[1].LastHeartbeat(4)
 	require.False(t, ok)
@@ -207,7 +213,9 @@ func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }
 // joinFromChild makes a child process join the cluster. The child prints "away" when it resumes
 // after a suspension.
 func joinFromChild(s *bus.Server, o bus.ClusterOptions) (stop func(), err error) {
-	b, err := bus.Open(context.Background(), bus.Config{ClusterID: bustest.ClusterID, Node: s.Node(), Server: s, Logger: zap.NewNop()})
+	b, err := bus.Open(context.Background(), bus.Config{
+		ClusterID: bustest.ClusterID, Node: s.Node(), Server: s, Logger: zap.NewNop(),
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -88,7 +88,8 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 		var other nodeStatus
 		if err == nil && len(m.Data) > 0 && json.Unmarshal(m.Data, &other) == nil && other.requiredID() != "" {
 			if self.conflictsWith(other) {
-				return fmt.Errorf("node %d %s, but node %d belongs to cluster %s: %w", s.Node(), self.describeRequiredID(), other.Node, other.requiredID(), ErrForeignCluster)
+				return fmt.Errorf("node %d %s, but node %d belongs to cluster %s: %w",
+					s.Node(), self.describeRequiredID(), other.Node, other.requiredID(), ErrForeignCluster)
 			}
 			if other.Removed {
 				return fmt.Errorf("node %d, according to node %d: %w", s.Node(), other.Node, ErrNodeRemoved)
@@ -104,11 +105,15 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 
 // ServeProbes answers starting nodes that ask for this node's cluster ID, until stop is called.
 // removed reports whether a node was removed from the cluster. It must not block.
-func ServeProbes(s *stream.Client, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
+func ServeProbes(
+	s *stream.Client, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool,
+) (stop func(), err error) {
 	return serveProbes(s, log, nodeStatus{Version: statusVersion, Node: s.Server().Node(), Stored: clusterID}, removed)
 }
 
-func serveProbes(s *stream.Client, log *zap.Logger, status nodeStatus, removed func(messages.NodeID) bool) (stop func(), err error) {
+func serveProbes(
+	s *stream.Client, log *zap.Logger, status nodeStatus, removed func(messages.NodeID) bool,
+) (stop func(), err error) {
 	sub, err := s.Conn().Subscribe(probeSubject, func(m *nats.Msg) {
 		var requester nodeStatus
 		response := status

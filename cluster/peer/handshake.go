@@ -20,7 +20,8 @@ import (
 
 var (
 	errUnauthenticated = errors.New("the other side is not the expected node of this cluster")
-	errPlaintext       = errors.New("a connection without TLS is not allowed: set cluster.tls.* on all nodes, or cluster.allow.clear=true on a trusted network")
+	errPlaintext       = errors.New("a connection without TLS is not allowed: set cluster.tls.* on all nodes, " +
+		"or cluster.allow.clear=true on a trusted network")
 )
 
 // endpoint holds the address and credentials of a node's replication port, as announced over the
@@ -44,7 +45,10 @@ func (t *Transport) listen(ctx context.Context) error {
 	_, _ = rand.Read(t.self.ClientToken[:]) // crypto/rand.Read never fails
 	_, _ = rand.Read(t.self.ServerToken[:])
 	if t.network.TLS != nil {
-		t.serverTLS = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.network.TLS(), nil }}
+		t.serverTLS = &tls.Config{
+			MinVersion:         tls.VersionTLS12,
+			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.network.TLS(), nil },
+		}
 	}
 	if t.network.SelfSigned {
 		cert, err := selfSign()
@@ -80,7 +84,11 @@ func selfSign() (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	template := &x509.Certificate{DNSNames: []string{selfSignedName}, NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)}
+	template := &x509.Certificate{
+		DNSNames:  []string{selfSignedName},
+		NotBefore: time.Unix(0, 0),
+		NotAfter:  time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
@@ -140,7 +148,8 @@ func (c *conn) use(ctx context.Context, f func() error) error {
 // greet performs the connecting side of the handshake: it sends this node's ID and the peer's
 // ClientToken, and verifies the ServerToken in the response.
 func (c *conn) greet(self messages.NodeID, to *endpoint) error {
-	if err := c.write(append(binary.BigEndian.AppendUint32([]byte(magic), uint32(self)), to.ClientToken[:]...)); err != nil {
+	if err := c.write(append(binary.BigEndian.AppendUint32([]byte(magic), uint32(self)),
+		to.ClientToken[:]...)); err != nil {
 		return err
 	}
 	var token [tokenSize]byte
@@ -160,7 +169,8 @@ func (c *conn) welcome(self *endpoint) (messages.NodeID, error) {
 	if err := c.read(b[:]); err != nil {
 		return messages.NoNode, err
 	}
-	if string(b[:len(magic)]) != magic || subtle.ConstantTimeCompare(b[greetingSize-tokenSize:], self.ClientToken[:]) != 1 {
+	if string(b[:len(magic)]) != magic ||
+		subtle.ConstantTimeCompare(b[greetingSize-tokenSize:], self.ClientToken[:]) != 1 {
 		return messages.NoNode, errUnauthenticated
 	}
 	return messages.NodeID(binary.BigEndian.Uint32(b[len(magic):])), c.write(self.ServerToken[:])

@@ -32,7 +32,10 @@ func mutualTLS(t *testing.T, issuer, trusted pki.Authority) func(*Options) {
 	roots.AddCert(trusted.Cert)
 	return func(o *Options) {
 		o.Network.TLS = func() *tls.Config {
-			return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert}
+			return &tls.Config{
+				MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}, RootCAs: roots, ClientCAs: roots,
+				ClientAuth: tls.RequireAndVerifyClientCert,
+			}
 		}
 	}
 }
@@ -50,17 +53,27 @@ func TestHandshakeAuthenticatesBothSidesWithoutLoggingTokens(t *testing.T) {
 		tamper         func(*endpoint)
 		ok             bool
 	}{
-		"mutual TLS":                 {client: member, server: member, ok: true},
-		"pinned certificate":         {client: selfSigned, server: selfSigned, ok: true},
-		"client of another CA":       {client: foreign, server: member},
-		"server of another CA":       {client: member, server: foreign},
-		"client without TLS":         {client: plaintext, server: member},
-		"server without TLS":         {client: selfSigned, server: plaintext},
-		"self-signed instead of CA":  {client: member, server: selfSigned},
-		"not the pinned certificate": {client: selfSigned, server: selfSigned, tamper: func(e *endpoint) { e.Certificate = impostor.Certificate[0] }},
-		"wrong client token":         {client: plaintext, server: plaintext, tamper: func(e *endpoint) { e.ClientToken[31]++ }},
-		"wrong server token":         {client: plaintext, server: plaintext, tamper: func(e *endpoint) { e.ServerToken[0]++ }},
-		"certificate without token":  {client: member, server: member, tamper: func(e *endpoint) { clear(e.ClientToken[:]) }},
+		"mutual TLS":                {client: member, server: member, ok: true},
+		"pinned certificate":        {client: selfSigned, server: selfSigned, ok: true},
+		"client of another CA":      {client: foreign, server: member},
+		"server of another CA":      {client: member, server: foreign},
+		"client without TLS":        {client: plaintext, server: member},
+		"server without TLS":        {client: selfSigned, server: plaintext},
+		"self-signed instead of CA": {client: member, server: selfSigned},
+		"not the pinned certificate": {
+			client: selfSigned, server: selfSigned, tamper: func(e *endpoint) {
+				e.Certificate = impostor.Certificate[0]
+			},
+		},
+		"wrong client token": {
+			client: plaintext, server: plaintext, tamper: func(e *endpoint) { e.ClientToken[31]++ },
+		},
+		"wrong server token": {
+			client: plaintext, server: plaintext, tamper: func(e *endpoint) { e.ServerToken[0]++ },
+		},
+		"certificate without token": {
+			client: member, server: member, tamper: func(e *endpoint) { clear(e.ClientToken[:]) },
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			open := newCluster(t)
@@ -85,7 +98,9 @@ func TestHandshakeAuthenticatesBothSidesWithoutLoggingTokens(t *testing.T) {
 			}
 			require.Contains(t, string(output), to.self.Address)
 			for _, token := range [][tokenSize]byte{to.self.ClientToken, to.self.ServerToken} {
-				require.Empty(t, leak.New(t, map[string]string{"bytes": string(token[:]), "numbers": fmt.Sprint(token)}).Find(output))
+				require.Empty(t, leak.New(t, map[string]string{
+					"bytes": string(token[:]), "numbers": fmt.Sprint(token),
+				}).Find(output))
 			}
 		})
 	}
@@ -93,7 +108,9 @@ func TestHandshakeAuthenticatesBothSidesWithoutLoggingTokens(t *testing.T) {
 
 func TestPlaintextListenerMustBeOnLoopback(t *testing.T) {
 	network := bus.ReplicationNetwork{Listen: "0.0.0.0:0", Advertise: anyPort}
-	_, err := Open(t.Context(), Options{Bus: bustest.Open(t, nil), Network: network, Clock: clock.Wall{}, Logger: zap.NewNop()})
+	_, err := Open(t.Context(), Options{
+		Bus: bustest.Open(t, nil), Network: network, Clock: clock.Wall{}, Logger: zap.NewNop(),
+	})
 	require.ErrorIs(t, err, errPlaintext)
 }
 
@@ -108,13 +125,17 @@ func TestMalformedInputClosesOnlyItsConnection(t *testing.T) {
 	const node, long, zero, huge = "\x00\x00\x00\x01", "\x00\x00\x75\x30", "\x00\x00\x00\x00", "\xff\xff\xff\xff"
 	greeting := "kagami-peer/1\n" + node + token
 	for name, tc := range map[string]struct{ input, want string }{
-		"HTTP":                                  {strings.Repeat("GET / HTTP/1.1\r\n", 10), ""},
-		"next version":                          {"kagami-peer/2\n" + node + token, ""},
-		"service 0":                             {greeting + "\x00" + long + zero + zero, welcome},
-		"huge header":                           {greeting + "\x02" + long + huge + zero, welcome},
-		"sizes that overflow":                   {greeting + "\x02" + long + "\x00\x00\x00\x01" + huge, welcome},
-		"body never arrives":                    {greeting + "\x02\x00\x00\x00\x05" + zero + "\x00\x00\x00\x09", welcome},
-		"unknown service after a valid request": {greeting + "\x02" + long + zero + zero + "\xff" + long + zero + zero, welcome + "\x01\x00\x00\x00\x04data"},
+		"HTTP":                {strings.Repeat("GET / HTTP/1.1\r\n", 10), ""},
+		"next version":        {"kagami-peer/2\n" + node + token, ""},
+		"service 0":           {greeting + "\x00" + long + zero + zero, welcome},
+		"huge header":         {greeting + "\x02" + long + huge + zero, welcome},
+		"sizes that overflow": {greeting + "\x02" + long + "\x00\x00\x00\x01" + huge, welcome},
+		"body never arrives": {
+			greeting + "\x02\x00\x00\x00\x05" + zero + "\x00\x00\x00\x09", welcome,
+		},
+		"unknown service after a valid request": {
+			greeting + "\x02" + long + zero + zero + "\xff" + long + zero + zero, welcome + "\x01\x00\x00\x00\x04data",
+		},
 	} {
 		c, err := net.Dial("tcp", to.self.Address)
 		require.NoError(t, err)

@@ -56,7 +56,10 @@ func (t *Transport) link(node messages.NodeID) *link {
 	if l == nil {
 		l = &link{node: node}
 		for s := Stage; s < servicesEnd; s++ {
-			l.lanes[s] = lane{semaphore.NewWeighted(t.requests), semaphore.NewWeighted(receivedBytesMax), semaphore.NewWeighted(relayedBytesMax)}
+			l.lanes[s] = lane{
+				semaphore.NewWeighted(t.requests), semaphore.NewWeighted(receivedBytesMax),
+				semaphore.NewWeighted(relayedBytesMax),
+			}
 		}
 		t.links[node] = l
 	}
@@ -130,7 +133,9 @@ func (t *Transport) runProbe(ctx context.Context, l *link, p *probe) {
 	case l.relayed && !wasRelayed:
 		t.log.Warn("the replication port of a peer is unreachable; sending records through NATS, which is slower",
 			zap.Int32("peer", int32(l.node)), zap.String("address", to.Address), zap.Error(dialErr),
-			zap.String("hint", "on that node, set cluster.replication.listen to a port that the firewall allows, and cluster.replication.advertised.listen if other nodes reach it at another address or its certificate has another name"))
+			zap.String("hint", "on that node, set cluster.replication.listen to a port that the firewall allows, "+
+				"and cluster.replication.advertised.listen if other nodes reach it at another address or its "+
+				"certificate has another name"))
 	case c != nil && wasRelayed:
 		t.log.Info("the replication port of a peer is reachable again", zap.Int32("peer", int32(l.node)))
 	}

@@ -23,7 +23,10 @@ import (
 // bus.ErrNoResponders means that the node is down or does not serve s. After any error, the
 // handler may or may not have run.
 func (t *Transport) Request(ctx context.Context, node messages.NodeID, s Service, header, body []byte) ([]byte, error) {
-	call := &outbound{request: request{service: s, header: header, body: body}, deadline: t.clock.Now().Add(s.timeout())}
+	call := &outbound{
+		request:  request{service: s, header: header, body: body},
+		deadline: t.clock.Now().Add(s.timeout()),
+	}
 	if deadline, ok := ctx.Deadline(); ok && deadline.Before(call.deadline) {
 		call.deadline = deadline
 	}
@@ -130,7 +133,8 @@ func (t *Transport) relay(ctx context.Context, l *link, call *outbound) (respons
 	defer inFlight.Release(weight)
 	payload := binary.BigEndian.AppendUint32(pool.Get(size)[:0], uint32(len(call.header)))
 	defer pool.Put(payload)
-	b, err := t.bus.Request(ctx, t.bus.NodeRelay(l.node, call.service.String()), append(append(payload, call.header...), call.body...))
+	b, err := t.bus.Request(ctx, t.bus.NodeRelay(l.node, call.service.String()),
+		append(append(payload, call.header...), call.body...))
 	if err != nil || len(b) == 0 {
 		return response{}, err
 	}

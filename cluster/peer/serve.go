@@ -33,9 +33,10 @@ type registration struct {
 // same service only after stop.
 func (t *Transport) Serve(s Service, h Handler) (stop func(), err error) {
 	r := &registration{handle: h, cancels: map[*request]context.CancelCauseFunc{}}
-	stopRelay, err := t.bus.Serve(t.bus.NodeRelay(t.bus.Node(), s.String()), func(ctx context.Context, payload []byte) []byte {
-		return t.serveRelayed(ctx, s, payload)
-	})
+	stopRelay, err := t.bus.Serve(t.bus.NodeRelay(t.bus.Node(), s.String()),
+		func(ctx context.Context, payload []byte) []byte {
+			return t.serveRelayed(ctx, s, payload)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +88,8 @@ func (t *Transport) handle(ctx context.Context, call *request) (out response) {
 	defer r.end(call)
 	defer func() {
 		if p := recover(); p != nil {
-			t.log.Error("replication handler panicked", zap.Stringer("service", call.service), zap.Any("panic", p), zap.Stack("stack"))
+			t.log.Error("replication handler panicked", zap.Stringer("service", call.service), zap.Any("panic", p),
+				zap.Stack("stack"))
 			out = failure(bus.ErrHandler)
 		}
 	}()

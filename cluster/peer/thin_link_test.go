@@ -22,7 +22,9 @@ func TestRequestTimesOutOnlyIfItsResponseStopsArriving(t *testing.T) {
 			// The transport sends requests to itself, over one connection in memory.
 			tr := &Transport{bus: bus, clock: clock.Wall{}, requests: 1, links: map[messages.NodeID]*link{}}
 			tr.handlers[service] = &registration{
-				handle:  func(context.Context, []byte, []byte) ([]byte, error) { return make([]byte, responseBytes), nil },
+				handle: func(context.Context, []byte, []byte) ([]byte, error) {
+					return make([]byte, responseBytes), nil
+				},
 				cancels: map[*request]context.CancelCauseFunc{},
 			}
 			network := memnet.New()

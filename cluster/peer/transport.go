@@ -50,7 +50,12 @@ func (s Service) String() string {
 
 // timeout returns how long a request may go without progress. That includes the time that its handler takes.
 func (s Service) timeout() time.Duration {
-	return [servicesEnd]time.Duration{Stage: requestTimeout, Copy: 10 * time.Second, Snapshot: requestTimeout, GuestRead: 5 * time.Second}[s]
+	return [servicesEnd]time.Duration{
+		Stage:     requestTimeout,
+		Copy:      10 * time.Second,
+		Snapshot:  requestTimeout,
+		GuestRead: 5 * time.Second,
+	}[s]
 }
 
 // Handler serves one request. It owns header and body, and may return body to the buffer pool.
@@ -114,12 +119,20 @@ type Transport struct {
 
 // Open starts listening. The transport runs until Close, even if ctx is cancelled.
 func Open(ctx context.Context, o Options) (*Transport, error) {
-	t := &Transport{bus: o.Bus, network: o.Network, clock: o.Clock, log: o.Logger.Named("peer"), links: map[messages.NodeID]*link{}}
+	t := &Transport{
+		bus:     o.Bus,
+		network: o.Network,
+		clock:   o.Clock,
+		log:     o.Logger.Named("peer"),
+		links:   map[messages.NodeID]*link{},
+	}
 	t.requests = int64(min(cmp.Or(o.RequestsMax, requestsMax), requestsMax))
 	if err := t.listen(ctx); err != nil {
 		return nil, fmt.Errorf("listen for replication on %s (cluster.replication.listen): %w", o.Network.Listen, err)
 	}
-	stopAnnouncing, err := t.bus.Handle(announce.Route(func(context.Context, struct{}) (endpoint, error) { return t.self, nil }))
+	stopAnnouncing, err := t.bus.Handle(announce.Route(func(context.Context, struct{}) (endpoint, error) {
+		return t.self, nil
+	}))
 	if err != nil {
 		return nil, errors.Join(err, t.listener.Close())
 	}
@@ -134,7 +147,8 @@ func Open(ctx context.Context, o Options) (*Transport, error) {
 	})
 	t.spawn(t.accept)
 	t.spawn(t.maintain)
-	t.log.Info("listening for replication", zap.Stringer("address", t.listener.Addr()), zap.String("advertised", t.self.Address), zap.Bool("tls", t.serverTLS != nil))
+	t.log.Info("listening for replication", zap.Stringer("address", t.listener.Addr()),
+		zap.String("advertised", t.self.Address), zap.Bool("tls", t.serverTLS != nil))
 	return t, nil
 }
 

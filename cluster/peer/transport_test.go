@@ -46,7 +46,8 @@ func newCluster(t *testing.T) opener {
 				c.Server = server
 				c.MessageBytesMax = 1 << 20
 			}),
-			Network: bus.ReplicationNetwork{Listen: anyPort, Advertise: anyPort}, Clock: clock.Wall{}, Logger: zap.NewNop(),
+			Network: bus.ReplicationNetwork{Listen: anyPort, Advertise: anyPort}, Clock: clock.Wall{},
+			Logger: zap.NewNop(),
 		}
 		if change != nil {
 			change(&o)
@@ -118,7 +119,9 @@ func TestRequestsUpToTheSizeLimit(t *testing.T) {
 		requireSwap(t, from, largest[:100], largest[100:])
 		_, err := from.Request(t.Context(), 2, Stage, []byte{1}, largest)
 		require.ErrorIs(t, err, messages.ErrTooLarge)
-		serve(t, to, Copy, func(context.Context, []byte, []byte) ([]byte, error) { return make([]byte, len(largest)+1), nil })
+		serve(t, to, Copy, func(context.Context, []byte, []byte) ([]byte, error) {
+			return make([]byte, len(largest)+1), nil
+		})
 		_, err = from.Request(t.Context(), 2, Copy, nil, nil)
 		require.ErrorIs(t, err, messages.ErrTooLarge)
 	})

@@ -121,7 +121,8 @@ func (c *conn) readRequestPrefix(bytesMax int) (requestPrefix, error) {
 		return requestPrefix{}, err
 	}
 	p := requestPrefix{
-		service: Service(b[0]), timeout: min(time.Duration(binary.BigEndian.Uint32(b[1:]))*time.Millisecond, requestTimeout),
+		service:    Service(b[0]),
+		timeout:    min(time.Duration(binary.BigEndian.Uint32(b[1:]))*time.Millisecond, requestTimeout),
 		headerSize: int64(binary.BigEndian.Uint32(b[5:])), bodySize: int64(binary.BigEndian.Uint32(b[9:])),
 	}
 	if p.service < Stage || p.service >= servicesEnd {

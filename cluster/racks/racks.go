@@ -98,11 +98,14 @@ type move struct {
 
 func (p *Plan) rate(s Set, from, to messages.NodeID) move {
 	topic := p.topicLoad[s.Topic]
-	return move{s, from, to, p.layout.rackGain(s.Replicas, from, to), p.load[from] - p.load[to], topic[from] - topic[to]}
+	return move{
+		s, from, to, p.layout.rackGain(s.Replicas, from, to), p.load[from] - p.load[to], topic[from] - topic[to],
+	}
 }
 
 func (m move) betterThan(o move) bool {
-	return cmp.Or(cmp.Compare(m.rackGain, o.rackGain), cmp.Compare(m.loadGap, o.loadGap), cmp.Compare(m.topicGap, o.topicGap)) > 0
+	return cmp.Or(cmp.Compare(m.rackGain, o.rackGain), cmp.Compare(m.loadGap, o.loadGap),
+		cmp.Compare(m.topicGap, o.topicGap)) > 0
 }
 
 func (p *Plan) apply(m move) {

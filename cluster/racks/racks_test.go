@@ -50,7 +50,9 @@ func TestPlanMovesFewestReplicas(t *testing.T) {
 }
 
 func TestEvacuationPrefersUnusedRackToEmptyNode(t *testing.T) {
-	layout := Layout{Racks: map[messages.NodeID]string{1: "a", 2: "b", 3: "b", 4: "a"}, Eligible: []messages.NodeID{2, 3, 4}}
+	layout := Layout{
+		Racks: map[messages.NodeID]string{1: "a", 2: "b", 3: "b", 4: "a"}, Eligible: []messages.NodeID{2, 3, 4},
+	}
 	p := NewPlan(layout, Set{Replicas: []messages.NodeID{1, 2}}, Set{Replicas: []messages.NodeID{4}})
 	p.Evacuate(1)
 	require.Equal(t, []Set{{Replicas: []messages.NodeID{4, 2}}, {Replicas: []messages.NodeID{4}}}, p.Sets)

@@ -94,7 +94,8 @@ func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*log
 	for _, other := range copies {
 		if offset, ok := other.firstRefuted(copies); ok {
 			verifyTo(other, offset)
-			other.damage = fmt.Errorf("the base offset or leader epoch of the batch at offset %d differs from that in other copies", offset)
+			other.damage = fmt.Errorf("the base offset or leader epoch of the batch at offset %d differs from that "+
+				"in other copies", offset)
 			p.warn("%s is used only up to a corrupt batch: %v.", other.log.Dir, other.damage)
 		}
 	}
@@ -117,7 +118,8 @@ func (c *choice) chooseHead(copies []*logCopy) {
 	c.deletedTo = c.newest.State.LogStart
 	copies = slices.DeleteFunc(slices.Clone(copies), func(o *logCopy) bool { return o.outdated != c.best.outdated })
 	for _, o := range copies {
-		if o.log.HasManifest || o.image != nil { // the start offset is reliable: a manifest or metadata snapshot confirms it
+		// The start offset is reliable: a manifest or metadata snapshot confirms it.
+		if o.log.HasManifest || o.image != nil {
 			c.deletedTo = max(c.deletedTo, o.start)
 		}
 	}
@@ -157,7 +159,8 @@ func (c choice) start() int64 {
 // an earlier topic with the same name. A log that has lost its topic ID or creation offset is
 // accepted only if checkpointed is true, meaning that its node has a checkpoint for want.
 func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
-	return have == want || (checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID))
+	return have == want ||
+		(checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID))
 }
 
 // verify scans the log and records in c where its intact prefix ends. The prefix also ends before
@@ -209,10 +212,12 @@ func (c *logCopy) betterThan(other *logCopy) bool {
 // batch. It compares only batches above c's checkpoint. Earlier batches are committed, so they can
 // differ only because of compaction.
 func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
-	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) || c.last == shorter.last {
+	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) ||
+		c.last == shorter.last {
 		return false
 	}
-	_ = c.log.Scan(max(c.start, c.checkpoint.State.LogEnd), func(h batch.Header, _ []byte) bool { // ignore the error: verify has already reported any damage
+	_ = c.log.Scan(max(c.start, c.checkpoint.State.LogEnd), func(h batch.Header, _ []byte) bool {
+		// Ignore the error: verify has already reported any damage.
 		differs = h != shorter.last
 		return h.LastOffset() < shorter.last.LastOffset()
 	})
@@ -224,7 +229,8 @@ func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 func (c choice) loss() string {
 	var all []string
 	if c.start() > c.deletedTo {
-		all = append(all, fmt.Sprintf("MISSING offsets %d to %d, unless they were deleted: the log's manifest is lost", c.deletedTo, c.start()-1))
+		all = append(all, fmt.Sprintf("MISSING offsets %d to %d, unless they were deleted: the log's manifest is lost",
+			c.deletedTo, c.start()-1))
 	}
 	if c.head != nil && c.headReaches < c.best.start {
 		all = append(all, fmt.Sprintf("MISSING offsets %d to %d", c.headReaches, c.best.start-1))

@@ -25,7 +25,8 @@ type jump struct {
 // noteJump records batch h in c.jumps if it is unflushed and its offset or epoch does not continue
 // from the previous batch, which may indicate corruption. Call it before h becomes c.last.
 func (c *logCopy) noteJump(h batch.Header) {
-	if j, ok := c.jumps[c.lastFrom]; ok && !j.gap && j.previousEpoch <= j.LeaderEpoch && j.LeaderEpoch <= h.LeaderEpoch {
+	if j, ok := c.jumps[c.lastFrom]; ok && !j.gap && j.previousEpoch <= j.LeaderEpoch &&
+		j.LeaderEpoch <= h.LeaderEpoch {
 		// The previous batch was suspicious only because its leader epoch changed. That epoch lies
 		// between those of the batches around it, so it is plausible after all.
 		delete(c.jumps, c.lastFrom)
@@ -55,7 +56,8 @@ func (c *logCopy) twins(copies []*logCopy) map[int64][]twin {
 			continue
 		}
 		from := max(offsets[0], other.start)
-		_ = other.log.Scan(from, func(h batch.Header, _ []byte) bool { // ignore the error: verify has already reported any damage
+		_ = other.log.Scan(from, func(h batch.Header, _ []byte) bool {
+			// Ignore the error: verify has already reported any damage.
 			if j, ok := c.jumps[from]; ok && from < other.end && j.CRC == h.CRC {
 				_, uncertain := other.jumps[from]
 				found[from] = append(found[from], twin{h, !uncertain})
@@ -99,7 +101,8 @@ func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
 		twins := all[from]
 		unbounded := j.gap && from == c.lastFrom && c.end != committedEnd
 		if !j.confirmedBy(twins) && (len(twins) > 0 || unbounded || j.wildEpoch) {
-			return fmt.Sprintf("no other copy confirms offset %d and leader epoch %d for the batch expected at offset %d", j.BaseOffset, j.LeaderEpoch, from)
+			return fmt.Sprintf("no other copy confirms offset %d and leader epoch %d for the batch expected "+
+				"at offset %d", j.BaseOffset, j.LeaderEpoch, from)
 		}
 	}
 	return ""

@@ -73,7 +73,8 @@ func (f FirstStart) Finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	f.Log.Warn("this cluster was rebuilt and may have lost records; see rebuild-report.txt", zap.String("directory", f.Dir))
+	f.Log.Warn("this cluster was rebuilt and may have lost records; see rebuild-report.txt",
+		zap.String("directory", f.Dir))
 	return rename(f.Dir, pendingFile, reportFile)
 }
 
@@ -86,7 +87,8 @@ func (f FirstStart) endOrphanedTransactions(ctx context.Context, r *replica.Repl
 	if t := f.Image().Topic(tp.Topic); len(open) > 0 && t != nil && t.Desired == messages.DesiredStopped {
 		// The topic has been failed over. Wait for the partition's actor, which runs in the
 		// background, to make the partition writable.
-		for until := f.Clock.Now().Add(writableTimeout); r.State().ReadOnly && f.Clock.Now().Before(until) && f.Clock.Sleep(ctx, stepRetry) == nil; {
+		for until := f.Clock.Now().Add(writableTimeout); r.State().ReadOnly && f.Clock.Now().Before(until) &&
+			f.Clock.Sleep(ctx, stepRetry) == nil; {
 			open = r.Log().OpenTransactions()
 		}
 	}
@@ -112,14 +114,18 @@ func (f FirstStart) endOrphanedTransactions(ctx context.Context, r *replica.Repl
 		}
 		producer, _ := r.Log().Producer(txn.ProducerID)
 		marker := txns.Marker{
-			Producer: txns.Producer{ID: txn.ProducerID, Epoch: txn.ProducerEpoch}, CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
-			Commit: s.Status == txns.CompleteCommit && s.Version.Bumps() && bumped, Partitions: []messages.TopicPartition{tp},
+			Producer:         txns.Producer{ID: txn.ProducerID, Epoch: txn.ProducerEpoch},
+			CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
+			Commit:           s.Status == txns.CompleteCommit && s.Version.Bumps() && bumped,
+			Partitions:       []messages.TopicPartition{tp},
 		}
 		if err := errors.Join(f.Transactions.WriteMarkers(ctx, []txns.Marker{marker})...); err != nil {
 			return fmt.Errorf("end the transaction of producer %d in %s: %w", txn.ProducerID, tp, err)
 		}
-		f.Log.Warn("ended a hanging transaction after the cluster rebuild, because its marker or coordinator state was lost", zap.Stringer("replica", tp),
-			zap.Int64("producer_id", txn.ProducerID), zap.Int64("first_offset", txn.FirstOffset), zap.Bool("committed", marker.Commit))
+		f.Log.Warn("ended a hanging transaction after the cluster rebuild, because its marker or coordinator "+
+			"state was lost", zap.Stringer("replica", tp),
+			zap.Int64("producer_id", txn.ProducerID), zap.Int64("first_offset", txn.FirstOffset),
+			zap.Bool("committed", marker.Commit))
 	}
 	return r.Flush(ctx)
 }

@@ -50,21 +50,29 @@ func NewPlan(ctx context.Context, dirs []string) (*Plan, error) {
 		}
 	}
 	p.metadata = p.choose(persistence.Info{
-		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, Key: messages.PartitionKey{TopicID: messages.MetadataTopicID},
+		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
+		Key:            messages.PartitionKey{TopicID: messages.MetadataTopicID},
 	}, messages.NoEpoch, (*logCopy).replayMetadata)
 	if best := p.metadata.best; best.image == nil || best.image.ClusterID() == "" {
-		return nil, errors.Join(errors.New("no directory has readable cluster metadata: add another node's directory or a backup"), best.damage)
+		return nil, errors.Join(errors.New("no directory has readable cluster metadata: "+
+			"add another node's directory or a backup"), best.damage)
 	}
 	p.Node = p.survivors[0].NodeID
 	for _, t := range p.image().Topics() {
 		for i := range int32(len(t.Partitions)) {
-			info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: i}, Key: t.Key(i)}
-			p.partitions = append(p.partitions, p.choose(info, t.Partitions[i].LeaderEpoch, func(c *logCopy) { c.verify(func([]byte) error { return ctx.Err() }) }))
+			info := persistence.Info{
+				TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: i},
+				Key:            t.Key(i),
+			}
+			p.partitions = append(p.partitions, p.choose(info, t.Partitions[i].LeaderEpoch, func(c *logCopy) {
+				c.verify(func([]byte) error { return ctx.Err() })
+			}))
 		}
 	}
 	for _, s := range p.survivors {
 		for _, l := range s.logs {
-			p.warn("%s is not copied, because its partition is not in the surviving metadata. The topic was deleted, or its creation was lost.", l.Dir)
+			p.warn("%s is not copied, because its partition is not in the surviving metadata. "+
+				"The topic was deleted, or its creation was lost.", l.Dir)
 		}
 	}
 	slices.Sort(p.warnings)
@@ -85,14 +93,16 @@ func (p *Plan) addSurvivor(dir string) error {
 	case !ok:
 		return fmt.Errorf("%s is not a data directory: it has no meta.properties", dir)
 	case len(p.survivors) > 0 && meta.ClusterID != p.survivors[0].ClusterID:
-		return fmt.Errorf("%s has cluster ID %s, but %s has %s: give only directories of one cluster", dir, meta.ClusterID, p.survivors[0].dir, p.survivors[0].ClusterID)
+		return fmt.Errorf("%s has cluster ID %s, but %s has %s: give only directories of one cluster",
+			dir, meta.ClusterID, p.survivors[0].dir, p.survivors[0].ClusterID)
 	}
 	if err := persistence.CheckStopped(dir); err != nil {
 		return fmt.Errorf("stop all nodes first: %w", err)
 	}
 	s := &survivor{Meta: meta, dir: dir, logs: map[messages.TopicPartition]*persistence.OfflineLog{}}
 	if s.checkpoints, err = checkpoint.Read(persistence.OSFS{}, dir); err != nil {
-		p.warn("The checkpoints of node %d are unreadable, so its logs are judged by their content alone: %v", s.NodeID, err)
+		p.warn("The checkpoints of node %d are unreadable, so its logs are judged by their content alone: %v",
+			s.NodeID, err)
 	}
 	logs, err := persistence.ListOfflineLogs(dir)
 	if err != nil {
@@ -101,7 +111,8 @@ func (p *Plan) addSurvivor(dir string) error {
 	for _, l := range logs {
 		s.logs[l.TopicPartition] = l
 		if len(l.Unlisted) > 0 {
-			p.warn("%s has segments that its manifest does not list, and that are not used: %s.", l.Dir, strings.Join(l.Unlisted, ", "))
+			p.warn("%s has segments that its manifest does not list, and that are not used: %s.",
+				l.Dir, strings.Join(l.Unlisted, ", "))
 		}
 	}
 	p.survivors = append(p.survivors, s)
@@ -156,7 +167,8 @@ func (p *Plan) String() string {
 		if loss != "" {
 			affected++
 		}
-		_, _ = fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\n", c.TopicPartition, from, c.start(), c.best.end, size, cmp.Or(loss, "intact"))
+		_, _ = fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\n",
+			c.TopicPartition, from, c.start(), c.best.end, size, cmp.Or(loss, "intact"))
 	}
 	_ = table.Flush() // writing to a strings.Builder cannot fail
 	fmt.Fprintf(&out, "\n%d bytes to copy. %s not intact.\n",

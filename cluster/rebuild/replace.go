@@ -12,15 +12,17 @@ import (
 // replacementSuffix names the directory that is written beside the one that it replaces.
 const replacementSuffix = ".rebuilt"
 
-// Replace is like [Plan.Write], but puts the result in the place of the first surviving directory, so that the node's settings can
-// stay. That directory is kept beside it, and Replace returns its new path. Call [FinishReplace] before making the plan.
+// Replace is like [Plan.Write], but puts the result in the place of the first surviving directory, so that the node's
+// settings can stay. That directory is kept beside it, and Replace returns its new path. Call [FinishReplace] before
+// making the plan.
 func (p *Plan) Replace(ctx context.Context, by messages.Requester, now time.Time) (kept string, _ error) {
 	dir, err := filepath.Abs(p.survivors[0].dir)
 	if err != nil {
 		return "", err
 	}
 	replacement := dir + replacementSuffix
-	if complete, _ := Pending(replacement); complete { // an earlier attempt was interrupted, and the node may have run since
+	// An earlier attempt was interrupted, and the node may have run since.
+	if complete, _ := Pending(replacement); complete {
 		if err := os.RemoveAll(replacement); err != nil {
 			return "", err
 		}
@@ -36,8 +38,8 @@ func (p *Plan) Replace(ctx context.Context, by messages.Requester, now time.Time
 	return kept, err
 }
 
-// FinishReplace completes a [Plan.Replace] of dir that was interrupted between its two renames. It reports whether dir is
-// a rebuilt directory on which no node has started yet.
+// FinishReplace completes a [Plan.Replace] of dir that was interrupted between its two renames. It reports whether dir
+// is a rebuilt directory on which no node has started yet.
 func FinishReplace(dir string) (rebuilt bool, _ error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {

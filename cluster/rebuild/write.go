@@ -72,11 +72,15 @@ func (p *Plan) Write(ctx context.Context, dir string, by messages.Requester, now
 	if err := persistence.ReplaceFile(persistence.OSFS{}, filepath.Join(dir, copyingFile), report); err != nil {
 		return err
 	}
-	logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: membership.RebuiltClusterID(p.image().ClusterID()), NodeID: p.Node})
+	logs, err := persistence.Open(ctx, dir, persistence.Options{
+		ClusterID: membership.RebuiltClusterID(p.image().ClusterID()),
+		NodeID:    p.Node,
+	})
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(p.writeLogs(ctx, logs, by, now.UnixMilli()), p.copyQuarantine(dir), logs.Close()); err != nil {
+	if err := errors.Join(p.writeLogs(ctx, logs, by, now.UnixMilli()), p.copyQuarantine(dir),
+		logs.Close()); err != nil {
 		return err
 	}
 	return rename(dir, copyingFile, pendingFile)
@@ -125,7 +129,10 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 	for _, c := range p.partitions {
 		t := img.TopicByID(c.Key.TopicID)
 		v := config.TopicValues(t.Configs, config.BrokerMap(img.BrokerConfig(p.Node), nil))
-		log, err := c.copyTo(ctx, logs, persistence.Config{SegmentBytes: v.Int(config.SegmentBytes), SegmentMillis: v.Int64(config.SegmentMs)})
+		log, err := c.copyTo(ctx, logs, persistence.Config{
+			SegmentBytes:  v.Int(config.SegmentBytes),
+			SegmentMillis: v.Int64(config.SegmentMs),
+		})
 		if err != nil {
 			return fmt.Errorf("copy %s: %w", c.TopicPartition, err)
 		}
@@ -151,14 +158,18 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 	if err != nil {
 		return err
 	}
-	return errors.Join(file.Put(true, append(checkpoints, p.metadata.checkpoint(log, p.Node, log.LatestEpoch()))...), file.Close())
+	return errors.Join(file.Put(true, append(checkpoints, p.metadata.checkpoint(log, p.Node, log.LatestEpoch()))...),
+		file.Close())
 }
 
 // writeMetadata copies the metadata log, makes the rebuilt node the controller and appends change.
-func (p *Plan) writeMetadata(ctx context.Context, logs *persistence.Manager, change metadata.Change, nowMillis int64) (persistence.Log, error) {
+func (p *Plan) writeMetadata(
+	ctx context.Context, logs *persistence.Manager, change metadata.Change, nowMillis int64,
+) (persistence.Log, error) {
 	log, err := p.metadata.copyTo(ctx, logs, persistence.Config{})
 	if err == nil && log.LogStart() > 0 {
-		err = metadata.WriteSnapshot(persistence.OSFS{}, filepath.Join(logs.Dir(), p.metadata.TopicPartition.String()), p.metadata.best.snapshot, nowMillis)
+		err = metadata.WriteSnapshot(persistence.OSFS{}, filepath.Join(logs.Dir(), p.metadata.TopicPartition.String()),
+			p.metadata.best.snapshot, nowMillis)
 	}
 	if err != nil {
 		return nil, err
@@ -166,7 +177,11 @@ func (p *Plan) writeMetadata(ctx context.Context, logs *persistence.Manager, cha
 	claim := wire.NewPtrControllerClaimRecord()
 	claim.NodeID, claim.Epoch = int32(p.Node), max(p.image().ControllerEpoch(), log.LatestEpoch())+1
 	for records := range slices.Chunk(append([]metadata.Record{claim}, change.Records...), recordsPerChange) {
-		b, err := metadata.EncodeChange(metadata.Change{Records: records, Requester: change.Requester, Claim: claim.Epoch}, nowMillis)
+		b, err := metadata.EncodeChange(metadata.Change{
+			Records:   records,
+			Requester: change.Requester,
+			Claim:     claim.Epoch,
+		}, nowMillis)
 		if err != nil {
 			return nil, err
 		}
@@ -182,13 +197,16 @@ func (p *Plan) writeMetadata(ctx context.Context, logs *persistence.Manager, cha
 // at the given epoch.
 func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch int32) checkpoint.Record {
 	s := c.newest.State
-	s.Node, s.Epoch, s.LogStart, s.LogEnd, s.ModeOffset = leader, epoch, log.LogStart(), log.End(), min(s.ModeOffset, log.End())
+	s.Node, s.Epoch, s.LogStart, s.LogEnd, s.ModeOffset = leader, epoch, log.LogStart(), log.End(),
+		min(s.ModeOffset, log.End())
 	return checkpoint.Record{Key: c.Key, State: s, Truncations: c.newest.Truncations}
 }
 
 // copyTo appends the chosen batches to a new log, which rebuilds its indexes and producer state.
 // The log stays open until logs is closed.
-func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persistence.Config) (persistence.Log, error) {
+func (c choice) copyTo(
+	ctx context.Context, logs *persistence.Manager, cfg persistence.Config,
+) (persistence.Log, error) {
 	log, err := logs.Create(ctx, c.Info, cfg)
 	for _, part := range c.parts() {
 		if err == nil && part.bytes > 0 {

@@ -199,8 +199,12 @@ func (r *Reconciler) claim(ctx context.Context, c *claim) bool {
 	if err == nil || errors.Is(err, messages.ErrFencedLeaderEpoch) { // outdated metadata needs an update, not a retry
 		return true
 	}
-	fields := []zap.Field{zap.String(messages.FieldTopic, c.topic.Name), zap.Int32(messages.FieldPartition, c.index), zap.Int32(messages.FieldEpoch, epoch), zap.Error(err)}
-	if errors.Is(err, messages.ErrNotLeader) { // expected while the journal is unreachable or the replica is out of sync
+	fields := []zap.Field{
+		zap.String(messages.FieldTopic, c.topic.Name), zap.Int32(messages.FieldPartition, c.index),
+		zap.Int32(messages.FieldEpoch, epoch), zap.Error(err),
+	}
+	// Expected while the journal is unreachable or the replica is out of sync.
+	if errors.Is(err, messages.ErrNotLeader) {
 		r.opts.Logger.Debug("claiming partition leadership failed; will retry", fields...)
 	} else {
 		r.opts.Logger.Error("claiming partition leadership failed unexpectedly; will retry", fields...)

@@ -34,7 +34,8 @@ type Partition struct {
 	Leader   bool // this node is the leader; otherwise its replica must resign
 	// New means that the partition was created since the previous image, at the metadata offset
 	// CreatedFrom or later. Added means that it is older and was assigned to this node since then.
-	// In the first image after startup, New is false, and Added means that it was assigned at any time after its creation.
+	// In the first image after startup, New is false, and Added means that it was assigned at any time after its
+	// creation.
 	New, Added  bool
 	CreatedFrom int64
 }
@@ -115,7 +116,9 @@ func (q *imageQueue) want(id messages.TopicID) {
 // nextTopics picks the next group of topics to reconcile and removes them from the pending map. It
 // first takes the topics that a journal shard is waiting for in order to deliver an operation. It
 // then fills the group from the head of queue, and returns the remainder of queue as rest.
-func (q *imageQueue) nextTopics(pending map[messages.TopicID]*metadata.Topic, queue []*metadata.Topic) (out, rest []*metadata.Topic) {
+func (q *imageQueue) nextTopics(
+	pending map[messages.TopicID]*metadata.Topic, queue []*metadata.Topic,
+) (out, rest []*metadata.Topic) {
 	partitions := 0
 	take := func(t *metadata.Topic) {
 		out = append(out, t)
@@ -177,7 +180,9 @@ func (r *Reconciler) open(ctx context.Context, img, previous *metadata.Image, to
 	}
 	// All nodes open topics in creation order. A follower has then usually opened a topic by the
 	// time the leader's first journal operation for it arrives.
-	order := slices.SortedFunc(maps.Values(left), func(a, b *metadata.Topic) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
+	order := slices.SortedFunc(maps.Values(left), func(a, b *metadata.Topic) int {
+		return cmp.Compare(a.CreatedAt, b.CreatedAt)
+	})
 	partitions := 0
 	for len(left) > 0 {
 		g := Group{Image: img}

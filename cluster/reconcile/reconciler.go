@@ -61,10 +61,21 @@ type Reconciler struct {
 func New(ctx context.Context, replicas Replicas, o Options) *Reconciler {
 	r := &Reconciler{
 		opts: o, replicas: replicas, stopsWake: make(chan struct{}, 1),
-		images:    imageQueue{topics: make(map[string]struct{}), wanted: make(map[messages.TopicID]struct{}), wake: make(chan struct{}, 1)},
-		claims:    claimQueue{topics: make(map[string]struct{}), failed: make(map[string]struct{}), wake: make(chan struct{}, 1)},
+		images: imageQueue{
+			topics: make(map[string]struct{}),
+			wanted: make(map[messages.TopicID]struct{}),
+			wake:   make(chan struct{}, 1),
+		},
+		claims: claimQueue{
+			topics: make(map[string]struct{}),
+			failed: make(map[string]struct{}),
+			wake:   make(chan struct{}, 1),
+		},
 		announced: announcements{ahead: make(map[string]topicVersion)},
-		progress:  progress{at: offsets{messages.NoOffset, messages.NoOffset, messages.NoOffset}, moved: make(chan struct{})},
+		progress: progress{
+			at:    offsets{messages.NoOffset, messages.NoOffset, messages.NoOffset},
+			moved: make(chan struct{}),
+		},
 	}
 	ctx, r.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	r.progress.closed = ctx.Done()

@@ -36,7 +36,10 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{t: t, img: metadata.EmptyImage()}
-	f.r = New(t.Context(), f, Options{Node: 1, ClaimsMax: 1, ClaimTimeout: time.Hour, ClaimRetry: time.Hour, Clock: clock.Wall{}, Logger: zap.NewNop()})
+	f.r = New(t.Context(), f, Options{
+		Node: 1, ClaimsMax: 1, ClaimTimeout: time.Hour, ClaimRetry: time.Hour, Clock: clock.Wall{},
+		Logger: zap.NewNop(),
+	})
 	t.Cleanup(f.r.Close)
 	return f
 }
@@ -81,7 +84,9 @@ func topic(name string, id byte, replicas ...messages.NodeID) []metadata.Record 
 }
 
 func partition(id byte, index int32, replicas ...messages.NodeID) metadata.Record {
-	return metadata.PartitionRecord(messages.TopicID{id}, index, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
+	return metadata.PartitionRecord(messages.TopicID{id}, index, metadata.Partition{
+		Leader: replicas[0], Replicas: replicas, ISR: replicas,
+	})
 }
 
 func mirror(name string) metadata.Record {
@@ -102,13 +107,16 @@ func TestPartitionsAreComparedWithThePreviousImage(t *testing.T) {
 	}, f.updated)
 
 	f.apply(partition(1, 1, 2))
-	require.Equal(t, []Partition{{Topic: f.img.Topic("t"), Assigned: true}, {Topic: f.img.Topic("t"), Index: 1}}, f.updated)
+	require.Equal(t, []Partition{
+		{Topic: f.img.Topic("t"), Assigned: true}, {Topic: f.img.Topic("t"), Index: 1},
+	}, f.updated)
 
 	remove := wire.NewPtrRemoveTopicRecord()
 	remove.TopicID = messages.TopicID{1}
 	f.apply(append([]metadata.Record{remove}, topic("t", 1, 2, 1)...)...)
 	recreated := f.img.Topic("t")
-	require.Equal(t, []Partition{{Topic: recreated, Assigned: true, New: true, CreatedFrom: recreated.CreatedAt}}, f.updated)
+	require.Equal(t, []Partition{{Topic: recreated, Assigned: true, New: true, CreatedFrom: recreated.CreatedAt}},
+		f.updated)
 }
 
 // The node has ignored the partition's operations until it stopped, so its replica must not start empty.
@@ -172,7 +180,9 @@ func TestTopicsOpenInGroups(t *testing.T) {
 	var order []*metadata.Topic
 	const topics, partitions = 20, 100
 	for i := range topics {
-		topic := &metadata.Topic{Name: fmt.Sprint(i), ID: messages.NewTopicID(), Partitions: make([]metadata.Partition, partitions)}
+		topic := &metadata.Topic{
+			Name: fmt.Sprint(i), ID: messages.NewTopicID(), Partitions: make([]metadata.Partition, partitions),
+		}
 		left[topic.ID] = topic
 		order = append(order, topic)
 	}
@@ -187,7 +197,9 @@ func TestTopicsOpenInGroups(t *testing.T) {
 		q.wanted[messages.NewTopicID()] = struct{}{} // a request for a topic that is not in the metadata yet is ignored
 		before := len(left)
 		var part []*metadata.Topic
-		first := slices.IndexFunc(order, func(topic *metadata.Topic) bool { return !seen[topic.ID] && topic.ID != want })
+		first := slices.IndexFunc(order, func(topic *metadata.Topic) bool {
+			return !seen[topic.ID] && topic.ID != want
+		})
 		if first >= 0 {
 			next = order[first].ID
 		}

@@ -33,7 +33,9 @@ func (a *announcements) changedStoppedTopics(img *metadata.Image) (topics map[st
 		case old == t:
 		case old == nil || old.Key(0) != t.Key(0) || old.Mirror != t.Mirror:
 			all = false
-		case slices.EqualFunc(old.Partitions, t.Partitions, func(a, b metadata.Partition) bool { return a.Leader == b.Leader }):
+		case slices.EqualFunc(old.Partitions, t.Partitions, func(a, b metadata.Partition) bool {
+			return a.Leader == b.Leader
+		}):
 			topics[t.Name] = struct{}{}
 		case old.Desired != messages.DesiredStopped:
 			all = false

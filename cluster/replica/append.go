@@ -50,7 +50,9 @@ func (r *Replica) append(ctx context.Context, c copies, build buildAppend) (pers
 // appendAtEnd is like append, for batches that get their offsets from this leader. It builds the
 // append again if the log end has moved, which happens when an earlier append timed out but the
 // journal still delivered it.
-func (r *Replica) appendAtEnd(ctx context.Context, c copies, build buildAppend) (info persistence.AppendInfo, err error) {
+func (r *Replica) appendAtEnd(
+	ctx context.Context, c copies, build buildAppend,
+) (info persistence.AppendInfo, err error) {
 	for range 8 {
 		if info, err = r.append(ctx, c, build); !errors.Is(err, ErrNotLogEnd) {
 			return info, err
@@ -62,10 +64,20 @@ func (r *Replica) appendAtEnd(ctx context.Context, c copies, build buildAppend) 
 // assignOffsets returns an Append of batches at the end of s. It calls check for each batch, and then
 // writes the offset and the leader epoch into it. That epoch must not be below the latest in the log,
 // so a failover must bump it before it appends.
-func (r *Replica) assignOffsets(s journal.State, class messages.Class, batches []byte, check func(batch.Header, []byte) error) (journal.Operation, error) {
-	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd, Batches: batches}
+func (r *Replica) assignOffsets(
+	s journal.State, class messages.Class, batches []byte, check func(batch.Header, []byte) error,
+) (journal.Operation, error) {
+	op := journal.Operation{
+		Kind:       journal.OpAppend,
+		Generation: s.Generation,
+		Class:      class,
+		Base:       s.LogEnd,
+		End:        s.LogEnd,
+		Batches:    batches,
+	}
 	if newest := r.log.LatestEpoch(); newest > s.Epoch {
-		return op, fmt.Errorf("append to %s under epoch %d, the log's newest is %d: %w", r.tp, s.Epoch, newest, messages.ErrFencedLeaderEpoch)
+		return op, fmt.Errorf("append to %s under epoch %d, the log's newest is %d: %w",
+			r.tp, s.Epoch, newest, messages.ErrFencedLeaderEpoch)
 	}
 	err := eachBatch(batches, func(h batch.Header, b []byte) error {
 		if err := check(h, b); err != nil {
@@ -123,7 +135,9 @@ func (r *Replica) checkWritable(s journal.State, epoch int32) error {
 //
 // generation is the value of State().Generation from when fetching began. The error wraps
 // messages.ErrNotLeader if there has been a leadership claim, truncation or mode change since.
-func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
+func (r *Replica) AppendMirrorAt(
+	ctx context.Context, generation, base int64, batches []byte,
+) (persistence.AppendInfo, error) {
 	end := base
 	top := messages.NoEpoch
 	err := eachBatch(batches, func(h batch.Header, _ []byte) error {
@@ -142,7 +156,14 @@ func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, ba
 		return persistence.AppendInfo{}, err
 	}
 	return r.append(ctx, copies{route: route}, func(s journal.State) (journal.Operation, error) {
-		op := journal.Operation{Kind: journal.OpAppend, Generation: generation, Class: messages.ClassMirror, Base: base, End: end, Batches: batches}
+		op := journal.Operation{
+			Kind:       journal.OpAppend,
+			Generation: generation,
+			Class:      messages.ClassMirror,
+			Base:       base,
+			End:        end,
+			Batches:    batches,
+		}
 		if top > s.Epoch {
 			return op, &EpochAheadError{Partition: r.tp, BatchEpoch: top, Claimed: s.Epoch}
 		}
@@ -183,7 +204,8 @@ func eachBatch(b []byte, f func(h batch.Header, b []byte) error) error {
 			return err
 		}
 		if h.Size() > len(b) {
-			return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes", batch.ErrCorrupt, h.BaseOffset, len(b), h.Size())
+			return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes",
+				batch.ErrCorrupt, h.BaseOffset, len(b), h.Size())
 		}
 		if err := f(h, b[:h.Size()]); err != nil {
 			return err

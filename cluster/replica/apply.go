@@ -54,7 +54,15 @@ func openDirect(o Options) (*directOrderer, error) {
 	checkpoints := o.Checkpoints
 	key := o.Key
 	logger := o.Logger
-	direct := &directOrderer{local: applier{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}}
+	direct := &directOrderer{local: applier{
+		log:         log,
+		checkpoints: checkpoints,
+		key:         key,
+		tp:          o.Partition,
+		quarantine:  o.quarantine,
+		state:       journal.NewState(),
+		durable:     journal.NewState(),
+	}}
 	d := &direct.local
 	cp, ok := checkpoints.Take(key)
 	if !ok {
@@ -78,7 +86,8 @@ func openDirect(o Options) (*directOrderer, error) {
 		if err != nil {
 			return nil, fmt.Errorf("repeat %s of %s at %d: %w", cp.Pending, key, cp.PendingOffset, err)
 		}
-		logger.Info("completed a truncation that a crash had interrupted", zap.Stringer("replica", key), zap.Stringer("op", cp.Pending),
+		logger.Info("completed a truncation that a crash had interrupted", zap.Stringer("replica", key),
+			zap.Stringer("op", cp.Pending),
 			zap.Int64(messages.FieldOffset, cp.PendingOffset), zap.Int64("records", truncation.Records))
 		d.adoptLogBounds()
 		return direct, d.persist(true)
@@ -134,7 +143,12 @@ func (d *applier) apply(sequence int64, op journal.Operation) (_ Applied, decide
 	case journal.OpTruncate, journal.OpRestartAt:
 		done.Truncation, err = d.applyTruncation(next, op)
 	case journal.OpUncleanElection:
-		done.Truncation, err = d.applyTruncation(next, journal.Operation{Kind: journal.OpTruncate, Base: sequence, Offset: op.End, Reason: op.Reason})
+		done.Truncation, err = d.applyTruncation(next, journal.Operation{
+			Kind:   journal.OpTruncate,
+			Base:   sequence,
+			Offset: op.End,
+			Reason: op.Reason,
+		})
 	case journal.OpClaim, journal.OpMode, journal.OpBaseline: // these do not change the log
 		err = d.persistGeneration(next, op)
 	}
@@ -181,13 +195,20 @@ func (d *applier) raiseLogStart(next journal.State, op journal.Operation) error 
 }
 
 func (d *applier) checkpoint(s journal.State) checkpoint.Record {
-	return checkpoint.Record{Key: d.key, State: s, Truncations: d.truncations, Replicated: d.replicated, Behind: d.incomplete}
+	return checkpoint.Record{
+		Key:         d.key,
+		State:       s,
+		Truncations: d.truncations,
+		Replicated:  d.replicated,
+		Behind:      d.incomplete,
+	}
 }
 
 // applyTruncation quarantines the records that op removes and truncates the log. It first
 // checkpoints the truncation as pending, so that recovery can finish it after a crash.
 func (d *applier) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
-	if (op.Kind == journal.OpTruncate && op.Offset >= d.log.End()) || (op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset) {
+	if (op.Kind == journal.OpTruncate && op.Offset >= d.log.End()) ||
+		(op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset) {
 		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
 	if err := d.quarantineTruncated(op, next); err != nil {
@@ -237,7 +258,9 @@ func (d *applier) applyTruncation(next journal.State, op journal.Operation) (per
 // finishTruncation performs a truncation that is checkpointed as pending, and then checkpoints its
 // completion. If an earlier attempt has already truncated the log, the caller passes that attempt's
 // result, and only the checkpoint is written.
-func (d *applier) finishTruncation(next journal.State, op journal.Operation, before checkpoint.Truncations, result *persistence.Truncation) (*persistence.Truncation, error) {
+func (d *applier) finishTruncation(
+	next journal.State, op journal.Operation, before checkpoint.Truncations, result *persistence.Truncation,
+) (*persistence.Truncation, error) {
 	if result == nil {
 		truncation, err := d.truncate(op)
 		if err != nil {

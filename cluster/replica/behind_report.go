@@ -67,7 +67,8 @@ func encodeBehind(keys []messages.PartitionKey) []byte {
 func isTopicKey(key messages.PartitionKey) bool { return key.TopicID != messages.MetadataTopicID }
 
 func compareKeys(a, b messages.PartitionKey) int {
-	return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.CreatedAt, b.CreatedAt), cmp.Compare(a.Partition, b.Partition))
+	return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.CreatedAt, b.CreatedAt),
+		cmp.Compare(a.Partition, b.Partition))
 }
 
 // BehindSet is the set of replicas that a node's heartbeat reports as unable to lead.

@@ -15,7 +15,9 @@ func TestBehindReportFallsBackToAllTopics(t *testing.T) {
 	for _, n := range []int{0, 3, behindMax, behindMax + 1, 20_000} {
 		var keys, all []messages.PartitionKey
 		for i := range 2*n + 10 {
-			key := messages.PartitionKey{TopicID: messages.TopicID{byte(i), byte(i >> 8), 1}, CreatedAt: int64(i / 7), Partition: int32(i % 50)}
+			key := messages.PartitionKey{
+				TopicID: messages.TopicID{byte(i), byte(i >> 8), 1}, CreatedAt: int64(i / 7), Partition: int32(i % 50),
+			}
 			all = append(all, key)
 			if i < n {
 				keys = append(keys, key)

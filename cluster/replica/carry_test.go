@@ -64,7 +64,8 @@ func TestReplicasOnDeadNodesRecoverCarriedOperations(t *testing.T) {
 				require.Positive(t, n.journal.ShardOf(key).Stats().Gaps)
 				require.Equal(t, complete, n.get("t").InSync())
 				if complete {
-					n.kill() // the recovered operations must be durable, because the trimmed messages are not replayed again
+					// The recovered operations must be durable, because the trimmed messages are not replayed again.
+					n.kill()
 					s.nodes[1].trimPast(key)
 					n.start()
 					require.NoError(t, n.journal.ShardOf(key).CatchUp(t.Context()))
@@ -137,8 +138,10 @@ func TestAddedReplicaNeverStartsEmpty(t *testing.T) {
 func TestReplicaThatWasAddedWhileItsNodeWasDownNeverStartsEmpty(t *testing.T) {
 	both := []messages.NodeID{1, 2}
 	for name, changes := range map[string][]metadata.Partition{
-		"without a reassignment":      {{Replicas: both}},
-		"by a cancelled reassignment": {{Replicas: both, Target: both, Adding: both[1:]}, {Replicas: both[:1], Former: both[1:]}},
+		"without a reassignment": {{Replicas: both}},
+		"by a cancelled reassignment": {
+			{Replicas: both, Target: both, Adding: both[1:]}, {Replicas: both[:1], Former: both[1:]},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
@@ -160,8 +163,8 @@ func TestReplicaThatWasAddedWhileItsNodeWasDownNeverStartsEmpty(t *testing.T) {
 	}
 }
 
-// Node 2 was down when the topic was created, and has its records only in the buffer, which a restart loses. If it started
-// empty after node 1 had lost its disk, the partition would lose the records without an unclean election.
+// Node 2 was down when the topic was created, and has its records only in the buffer, which a restart loses. If it
+// started empty after node 1 had lost its disk, the partition would lose the records without an unclean election.
 func TestReplicaThatHasLostItsBufferNeverStartsEmpty(t *testing.T) {
 	for name, end := range map[string]func(n *clusterNode){
 		"crash": func(n *clusterNode) {
@@ -201,7 +204,8 @@ func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {
 	s.createTopic("t", 7, 1)
 	n.append("t", "applied")
 	o := n.get("t").order.(*replicatedOrderer)
-	require.NoError(t, n.journal.ShardOf(o.local.key).CatchUp(t.Context())) // an append returns before its message counts as applied
+	// An append returns before its message counts as applied.
+	require.NoError(t, n.journal.ShardOf(o.local.key).CatchUp(t.Context()))
 	n.broken.unsynced.Store(new("t"))
 	o.mu.Lock()
 	o.syncFailedLocked(errBrokenDisk)
@@ -219,7 +223,8 @@ func TestReplicaThatIsBehindKeepsCarriedOperations(t *testing.T) {
 // created afterwards has nothing to carry over, and its only replica must survive the node's restart.
 func TestPartitionCreatedAfterTrimSurvivesGap(t *testing.T) {
 	for name, row := range map[string]struct{ checkpointed, trimmedAgain bool }{
-		"checkpointed": {checkpointed: true}, "only in the journal": {}, "carried over a second trim": {trimmedAgain: true},
+		"checkpointed": {checkpointed: true}, "only in the journal": {},
+		"carried over a second trim": {trimmedAgain: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -21,7 +21,12 @@ const bufferBytesMax = 4 << 20
 // Otherwise it must copy a peer's log.
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	cp, known := o.Checkpoints.Peek(o.Key)
-	s := &replicatedOrderer{rep: o.replicator, created: o.created, mustCopy: o.added || cp.MustCopy, fresh: !known && o.startsEmpty}
+	s := &replicatedOrderer{
+		rep:      o.replicator,
+		created:  o.created,
+		mustCopy: o.added || cp.MustCopy,
+		fresh:    !known && o.startsEmpty,
+	}
 	s.shard = func() journalShard { return s.rep.ShardOf(s.local.key) }
 	s.local = applier{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
@@ -144,7 +149,8 @@ func (o *replicatedOrderer) attach() {
 	o.catchUp.Attach(o.shard().Applied())
 }
 
-var errOnlyCopyUnwritable = errors.New("the journal may have the only copy of its last records, so this node waits for its disk; repair the disk or delete the topic")
+var errOnlyCopyUnwritable = errors.New("the journal may have the only copy of its last records, " +
+	"so this node waits for its disk; repair the disk or delete the topic")
 
 // applyCarried delivers the operations that were carried over a trim for this replica, and writes its
 // checkpoint without an fsync. It fails while the replica pins the journal, because the node must then
@@ -180,7 +186,13 @@ type catchUpReplica struct{ o *replicatedOrderer }
 // Local implements catchup.Replica.
 func (r catchUpReplica) Local() catchup.Local {
 	d := &r.o.local
-	return catchup.Local{State: d.state, Checkpointed: d.durable, LogStart: d.log.LogStart(), LogEnd: d.log.End(), Truncating: d.failed != nil}
+	return catchup.Local{
+		State:        d.state,
+		Checkpointed: d.durable,
+		LogStart:     d.log.LogStart(),
+		LogEnd:       d.log.End(),
+		Truncating:   d.failed != nil,
+	}
 }
 
 // Execute implements catchup.Replica. Without a pin, the journal cannot redeliver the remaining
@@ -235,7 +247,8 @@ func (r catchUpReplica) Moved(t *catchup.Transition) {
 		level = zap.WarnLevel // a disk has lost records
 	}
 	if e := r.o.rep.log.Check(level, "replica changed its catch-up state"); e != nil {
-		e.Write(zap.Stringer("replica", r.o.local.key), zap.String("transition", t.Name), zap.Stringer("state", r.o.catchUp.State()),
+		e.Write(zap.Stringer("replica", r.o.local.key), zap.String("transition", t.Name),
+			zap.Stringer("state", r.o.catchUp.State()),
 			zap.Int64("log_end", r.o.local.log.End()), zap.String("reason", t.Why), zap.Error(r.o.catchUp.Cause()))
 	}
 }

@@ -63,10 +63,13 @@ type pacer struct {
 	next time.Time
 }
 
-func newPacer(c clock.Clock, interval time.Duration, flushes int, roleChangedAt *atomic.Int64, isUrgent func() bool) *pacer {
+func newPacer(
+	c clock.Clock, interval time.Duration, flushes int, roleChangedAt *atomic.Int64, isUrgent func() bool,
+) *pacer {
 	return &pacer{
 		clock: c, step: min(interval/flushesPerInterval, pacedIntervalsMax*interval/time.Duration(max(1, flushes))),
-		quiet: interval / 2, latest: c.Now().Add(delayedIntervalsMax * interval), roleChangedAt: roleChangedAt, isUrgent: isUrgent,
+		quiet: interval / 2, latest: c.Now().Add(delayedIntervalsMax * interval), roleChangedAt: roleChangedAt,
+		isUrgent: isUrgent,
 	}
 }
 

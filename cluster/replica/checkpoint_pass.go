@@ -19,7 +19,8 @@ import (
 func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
 		if err := rep.checkpoint(rep.periodicPace(ctx)); err != nil && ctx.Err() == nil {
-			rep.log.Error("checkpointing replicas failed, so old journal messages cannot be deleted yet; will retry", zap.Error(err))
+			rep.log.Error("checkpointing replicas failed, so old journal messages cannot be deleted yet; will retry",
+				zap.Error(err))
 		}
 	}
 }
@@ -177,7 +178,8 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		o.markDirtyLocked()
 		return true, nil
 	}
-	if err == nil && (o.local.state.TruncatedAt != cp.State.TruncatedAt || o.local.durable.Sequence > cp.State.Sequence || o.catchUp.CaughtUp() == cp.Behind || o.local.failed != nil) {
+	if err == nil && (o.local.state.TruncatedAt != cp.State.TruncatedAt ||
+		o.local.durable.Sequence > cp.State.Sequence || o.catchUp.CaughtUp() == cp.Behind || o.local.failed != nil) {
 		err = o.local.log.Flush()
 		cp = o.checkpointLocked()
 	}

@@ -34,12 +34,16 @@ func TestCompactionSettingsComeFromTopicConfigs(t *testing.T) {
 	s := settingsOf(topic("t"), nil)
 	require.False(t, s.compacts)
 	require.Equal(t, int64(604800000), s.log.SegmentMillis)
-	s = settingsOf(topic("t", config.CleanupPolicy, "compact,delete", config.MaxCompactionLagMs, "5000", config.MinCompactionLagMs, "7"), nil)
+	s = settingsOf(topic("t", config.CleanupPolicy, "compact,delete", config.MaxCompactionLagMs, "5000",
+		config.MinCompactionLagMs, "7"), nil)
 	require.True(t, s.compacts)
 	require.True(t, s.deletes)
 	require.Equal(t, int64(5000), s.log.SegmentMillis, "a segment rolls early enough to be cleaned in time")
-	require.Equal(t, CompactionSettings{DeleteRetentionMillis: 86400000, MinLagMillis: 7, MaxLagMillis: 5000, MinDirtyRatio: 0.5}, s.compaction)
-	s = settingsOf(topic(messages.MirrorStateTopic, config.CleanupPolicy, "compact"), map[string]string{config.MirrorStateAuditRetention: "99"})
+	require.Equal(t, CompactionSettings{
+		DeleteRetentionMillis: 86400000, MinLagMillis: 7, MaxLagMillis: 5000, MinDirtyRatio: 0.5,
+	}, s.compaction)
+	s = settingsOf(topic(messages.MirrorStateTopic, config.CleanupPolicy, "compact"),
+		map[string]string{config.MirrorStateAuditRetention: "99"})
 	require.True(t, s.compaction.MirrorStates)
 	require.Equal(t, int64(99), s.compaction.AuditMillis)
 	require.Equal(t, int64(math.MaxInt64), s.compaction.MaxLagMillis)
@@ -51,8 +55,11 @@ func (c *testCluster) createCompactedTopic(name string, id byte, replicas ...mes
 	r := wire.NewPtrTopicRecord()
 	r.Name = name
 	r.TopicID = messages.TopicID{id}
-	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	c.nodes[replicas[0]].writeMetadata(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
+	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{
+		Leader: replicas[0], Replicas: replicas, ISR: replicas,
+	})
+	c.nodes[replicas[0]].writeMetadata(r, p, topicConfig(name, config.CleanupPolicy, "compact"),
+		topicConfig(name, config.SegmentBytes, "1000"))
 }
 
 func (n *clusterNode) put(topic, key, value string) {

@@ -51,7 +51,9 @@ type PeerClient struct {
 
 // NewPeerClient returns a PeerClient. holders lists the other nodes with a replica of a partition in
 // order of preference, or returns nil if they are unknown. live reports whether a node is alive.
-func NewPeerClient(link *peer.Transport, holders func(messages.PartitionKey) []messages.NodeID, live func(messages.NodeID) bool) *PeerClient {
+func NewPeerClient(
+	link *peer.Transport, holders func(messages.PartitionKey) []messages.NodeID, live func(messages.NodeID) bool,
+) *PeerClient {
 	return &PeerClient{link: link, holders: holders, live: live}
 }
 
@@ -59,7 +61,9 @@ func NewPeerClient(link *peer.Transport, holders func(messages.PartitionKey) []m
 // serve it. The peer first waits until it has applied the journal up to sequence. Copy returns
 // errAllBlank if no peer has any state for the partition. It never returns that error for the
 // metadata log, because some node always has that log.
-func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
+func (c *PeerClient) Copy(
+	ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64,
+) (copyChunk, error) {
 	request, err := binary.Append(nil, binary.BigEndian, copyRequest{copyVersion, key, offset, sequence})
 	if err != nil {
 		return copyChunk{}, err
@@ -117,14 +121,22 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 		// A separate checksum is needed, because batch CRCs omit offsets and epochs.
 		return copyChunk{}, errors.New("copy response was corrupted in transit")
 	}
-	return copyChunk{from: node, position: h.Position, state: h.State, truncations: h.Truncations, purged: h.Purged, batches: b[n:end]}, nil
+	return copyChunk{
+		from:        node,
+		position:    h.Position,
+		state:       h.State,
+		truncations: h.Truncations,
+		purged:      h.Purged,
+		batches:     b[n:end],
+	}, nil
 }
 
 // ServeCopies serves the copy requests of other nodes until stop is called.
 func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error) {
 	return link.Serve(peer.Copy, func(ctx context.Context, b, _ []byte) ([]byte, error) {
 		var request copyRequest
-		if n, err := binary.Decode(b, binary.BigEndian, &request); err != nil || n != len(b) || request.Version != copyVersion {
+		if n, err := binary.Decode(b, binary.BigEndian, &request); err != nil || n != len(b) ||
+			request.Version != copyVersion {
 			return nil, fmt.Errorf("copy request has an unsupported version (%d bytes)", len(b))
 		}
 		o := rep.replica(request.Key)
@@ -143,7 +155,13 @@ func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error
 }
 
 func encodeChunk(p copyChunk) ([]byte, error) {
-	h := copyHeader{Version: copyVersion, Position: p.position, Purged: p.purged, State: p.state, Truncations: p.truncations}
+	h := copyHeader{
+		Version:     copyVersion,
+		Position:    p.position,
+		Purged:      p.purged,
+		State:       p.state,
+		Truncations: p.truncations,
+	}
 	b, err := binary.Append(make([]byte, 0, binary.Size(h)+len(p.batches)+crc32.Size), binary.BigEndian, h)
 	b = append(b, p.batches...)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli)), err

@@ -52,14 +52,20 @@ func (rep *Replicator) ServeSnapshots(link *peer.Transport, current func() *meta
 		}
 		size := int64(len(cache.content))
 		offset := min(max(request.GetOffset(), 0), size)
-		return proto.Marshal(&pb.SnapshotChunk{Name: cache.name, Size: size, Data: cache.content[offset:min(offset+snapshotChunkBytesMax, size)]})
+		return proto.Marshal(&pb.SnapshotChunk{
+			Name: cache.name,
+			Size: size,
+			Data: cache.content[offset:min(offset+snapshotChunkBytesMax, size)],
+		})
 	})
 }
 
 // FetchSnapshot downloads a snapshot of a peer's metadata into dir if the local metadata log cannot be
 // replayed without one. It then waits for the log to reach the snapshot's end. It tries nodes in
 // order and retries until ctx is cancelled.
-func (rep *Replicator) FetchSnapshot(ctx context.Context, link *peer.Transport, nodes func() []messages.NodeID, dir string) error {
+func (rep *Replicator) FetchSnapshot(
+	ctx context.Context, link *peer.Transport, nodes func() []messages.NodeID, dir string,
+) error {
 	meta, _ := rep.attachedReplicas()
 	for {
 		start := meta.log.LogStart()
@@ -79,7 +85,9 @@ func (rep *Replicator) FetchSnapshot(ctx context.Context, link *peer.Transport, 
 	}
 }
 
-func (rep *Replicator) copySnapshot(ctx context.Context, link *peer.Transport, nodes []messages.NodeID, log persistence.Log, dir string) error {
+func (rep *Replicator) copySnapshot(
+	ctx context.Context, link *peer.Transport, nodes []messages.NodeID, log persistence.Log, dir string,
+) error {
 	errs := []error{ErrNoReplica}
 	for _, node := range nodes {
 		name, content, err := fetchSnapshot(ctx, link, node)
@@ -91,7 +99,8 @@ func (rep *Replicator) copySnapshot(ctx context.Context, link *peer.Transport, n
 			errs = append(errs, fmt.Errorf("node %d: %w", node, err))
 			continue
 		}
-		rep.log.Info("copied a metadata snapshot from a peer", zap.Int32("peer", int32(node)), zap.String("file", name), zap.Int("bytes", len(content)))
+		rep.log.Info("copied a metadata snapshot from a peer", zap.Int32("peer", int32(node)), zap.String("file", name),
+			zap.Int("bytes", len(content)))
 		for log.End() < end {
 			if err := rep.clock.Sleep(ctx, caughtUpPoll); err != nil {
 				return fmt.Errorf("wait for the metadata log at %d: %w", end, err)
@@ -105,9 +114,12 @@ func (rep *Replicator) copySnapshot(ctx context.Context, link *peer.Transport, n
 	return errors.Join(errs...)
 }
 
-func fetchSnapshot(ctx context.Context, link *peer.Transport, node messages.NodeID) (name string, content []byte, err error) {
+func fetchSnapshot(
+	ctx context.Context, link *peer.Transport, node messages.NodeID,
+) (name string, content []byte, err error) {
 	for {
-		request, _ := proto.Marshal(&pb.SnapshotChunk{Name: name, Offset: int64(len(content))}) // no field can be invalid
+		// No field can be invalid.
+		request, _ := proto.Marshal(&pb.SnapshotChunk{Name: name, Offset: int64(len(content))})
 		response, err := link.Request(ctx, node, peer.Snapshot, request, nil)
 		var chunk pb.SnapshotChunk
 		switch {
@@ -118,7 +130,8 @@ func fetchSnapshot(ctx context.Context, link *peer.Transport, node messages.Node
 		case name != "" && name != chunk.GetName():
 			return "", nil, fmt.Errorf("snapshot %s came instead of %s", chunk.GetName(), name)
 		}
-		if name, content = chunk.GetName(), append(content, chunk.GetData()...); int64(len(content)) >= chunk.GetSize() {
+		if name, content = chunk.GetName(), append(content,
+			chunk.GetData()...); int64(len(content)) >= chunk.GetSize() {
 			return name, content, nil
 		}
 		if len(chunk.GetData()) == 0 {

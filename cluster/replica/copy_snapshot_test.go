@@ -34,14 +34,21 @@ func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
 		want    string
 	}{
 		{"chunks", func(at int64, _ string) ([]byte, error) { return chunk(10, "s", whole[at:min(at+3, 10)]) }, ""},
-		{"ends early", func(at int64, _ string) ([]byte, error) { return chunk(10, "s", whole[min(at, 6):6]) }, "ends at 6 of 10"},
+		{
+			"ends early", func(at int64, _ string) ([]byte, error) { return chunk(10, "s", whole[min(at, 6):6]) },
+			"ends at 6 of 10",
+		},
 		{"replaced", func(at int64, name string) ([]byte, error) {
 			if at == 0 {
 				return chunk(10, "s", whole[:3])
 			}
 			return nil, fmt.Errorf("snapshot %s is gone", name)
 		}, "snapshot s is gone"},
-		{"another name", func(at int64, _ string) ([]byte, error) { return chunk(10, fmt.Sprint("s", at), whole[:3]) }, "s3 came instead of s0"},
+		{
+			"another name", func(at int64, _ string) ([]byte, error) {
+				return chunk(10, fmt.Sprint("s", at), whole[:3])
+			}, "s3 came instead of s0",
+		},
 		{"nothing", func(int64, string) ([]byte, error) { return nil, nil }, "malformed response"},
 		{"truncated", func(int64, string) ([]byte, error) {
 			b, err := chunk(10, "s", whole)
@@ -91,7 +98,8 @@ func TestSnapshotTransferServesCurrentMetadata(t *testing.T) {
 		})
 		require.NoError(t, err)
 		for range topics {
-			single.writeMetadata(topicRecords(fmt.Sprint("t", single.meta.Log().End()), byte(single.meta.Log().End()), 1, "", "")...)
+			single.writeMetadata(topicRecords(fmt.Sprint("t", single.meta.Log().End()),
+				byte(single.meta.Log().End()), 1, "", "")...)
 			require.NoError(t, s.WaitFor(bustest.Context(t), single.meta.Log().End()-1))
 		}
 		image.Store(s.Image())

@@ -101,7 +101,8 @@ func copyRates(img *metadata.Image, t *metadata.Topic, partition int32, self mes
 	if config.Throttled(t.Configs[config.FollowerThrottledReplicas], partition, self) {
 		add(config.FollowerThrottledRate, self, 1)
 	}
-	if leader := t.Partitions[partition].Leader; config.Throttled(t.Configs[config.LeaderThrottledReplicas], partition, leader) {
+	if leader := t.Partitions[partition].Leader; config.Throttled(t.Configs[config.LeaderThrottledReplicas],
+		partition, leader) {
 		add(config.LeaderThrottledRate, leader, countCopiers(img, leader))
 	}
 	return rates

@@ -43,7 +43,9 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 			g.close()
 		}
 	}()
-	if g.manager, err = persistence.Open(ctx, faultDir, persistence.Options{NodeID: 1, FS: fsys, FlushInterval: -1}); err != nil {
+	if g.manager, err = persistence.Open(ctx, faultDir, persistence.Options{
+		NodeID: 1, FS: fsys, FlushInterval: -1,
+	}); err != nil {
 		return g, err
 	}
 	if g.checkpoints, err = checkpoint.Open(fsys, faultDir, zap.NewNop()); err != nil {
@@ -55,7 +57,8 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 		return g, err
 	}
 	g.r, _, err = open(Options{
-		Key: testKey, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: g.checkpoints, Admit: true, Logger: zap.NewNop(),
+		Key: testKey, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: g.checkpoints, Admit: true,
+		Logger: zap.NewNop(),
 	})
 	if err == nil {
 		countedTruncations(g.r) // attribute later truncations to mirror m
@@ -176,14 +179,18 @@ func stepRaise(to int64) faultStep {
 // retention.
 func faultScript() []faultStep {
 	return []faultStep{
-		stepClaim(2), stepAppend(messages.ClassClient, 2), stepAppend(messages.ClassClient, 3), stepAppend(messages.ClassClient, 1),
+		stepClaim(2), stepAppend(messages.ClassClient, 2), stepAppend(messages.ClassClient, 3),
+		stepAppend(messages.ClassClient, 1),
 		stepMode(messages.ModeSealed), stepTruncate(2), stepMode(messages.ModeMirroring),
 		stepAppend(messages.ClassMirror, 2), stepAppend(messages.ClassMirror, 2), stepTruncate(4),
 		stepClaim(5), stepAppend(messages.ClassMirror, 3), stepAppend(messages.ClassMirror, 1),
-		stepMode(messages.ModeSealed), stepClaim(9), stepAppend(messages.ClassInternal, 1), stepAppend(messages.ClassInternal, 1),
+		stepMode(messages.ModeSealed), stepClaim(9), stepAppend(messages.ClassInternal, 1),
+		stepAppend(messages.ClassInternal, 1),
 		stepMode(messages.ModeWritable), stepAppend(messages.ClassClient, 2), stepRaise(4),
-		stepMode(messages.ModeSealed), stepTruncate(7), stepMode(messages.ModeMirroring), stepAppend(messages.ClassMirror, 2),
-		stepRestartAt(50), stepAppend(messages.ClassMirror, 4), stepMode(messages.ModeSealed), stepMode(messages.ModeWritable),
+		stepMode(messages.ModeSealed), stepTruncate(7), stepMode(messages.ModeMirroring),
+		stepAppend(messages.ClassMirror, 2),
+		stepRestartAt(50), stepAppend(messages.ClassMirror, 4), stepMode(messages.ModeSealed),
+		stepMode(messages.ModeWritable),
 	}
 }
 
@@ -230,7 +237,8 @@ func TestReplicaSurvivesCrashAtEveryDiskOperation(t *testing.T) {
 				acked, wanted, _ := runFaultScript(t.Context(), fsys)
 				after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(at), uint64(seed))))
 				if err := checkAfterCrash(t.Context(), after, loss, acked, wanted); err != nil {
-					t.Fatalf("crash at effect %d, %s, seed %d: %v\nacknowledged %+v\nwanted %+v", at, loss, seed, err, acked, wanted)
+					t.Fatalf("crash at effect %d, %s, seed %d: %v\nacknowledged %+v\nwanted %+v",
+						at, loss, seed, err, acked, wanted)
 				}
 			}
 		}

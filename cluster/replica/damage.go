@@ -72,7 +72,8 @@ func (d damageRepair) run(ctx context.Context, slots chan struct{}) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		d.rep.log.Error("repairing a damaged log failed; will retry", zap.Stringer("replica", d.replica.local.tp), zap.Duration("backoff", wait), zap.Error(err))
+		d.rep.log.Error("repairing a damaged log failed; will retry", zap.Stringer("replica", d.replica.local.tp),
+			zap.Duration("backoff", wait), zap.Error(err))
 		if d.rep.clock.Sleep(ctx, wait) != nil {
 			return
 		}
@@ -115,7 +116,9 @@ func (d damageRepair) copyWholeLog(ctx context.Context) error {
 	o := d.replica
 	err := ErrNoReplica
 	for _, node := range d.peers.holders(o.local.key) {
-		peer := NewPeerClient(d.peers.link, func(messages.PartitionKey) []messages.NodeID { return []messages.NodeID{node} }, d.peers.live)
+		peer := NewPeerClient(d.peers.link, func(messages.PartitionKey) []messages.NodeID {
+			return []messages.NodeID{node}
+		}, d.peers.live)
 		if failed := o.readWholeLog(ctx, peer); failed != nil {
 			err = errors.Join(err, failed)
 			continue
@@ -123,7 +126,8 @@ func (d damageRepair) copyWholeLog(ctx context.Context) error {
 		if err := d.logs.Preserve(o.local.tp); err != nil {
 			return err
 		}
-		d.rep.log.Warn("damaged log cannot be repaired in place; copying all of it from a peer", zap.Stringer("replica", o.local.tp), zap.Int32("peer", int32(node)))
+		d.rep.log.Warn("damaged log cannot be repaired in place; copying all of it from a peer",
+			zap.Stringer("replica", o.local.tp), zap.Int32("peer", int32(node)))
 		return o.update(func() error {
 			o.intactPeer = peer
 			o.catchUp.Replace(o.shard().Applied())

@@ -42,10 +42,15 @@ func TestRepairVerifiesPeerFromItsLogStart(t *testing.T) {
 		"missing batch": {wantErr: "node 2 returned no data at offset 6"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := &replicatedOrderer{shard: func() journalShard { return idleShard{} }, local: applier{key: testKey, log: &fakeLog{}}}
+			o := &replicatedOrderer{
+				shard: func() journalShard { return idleShard{} }, local: applier{key: testKey, log: &fakeLog{}},
+			}
 			_, err := o.local.log.Append(records(0, 9, 0), persistence.AppendOptions{})
 			require.NoError(t, err)
-			peer := &scriptedPeer{state: journal.State{LogStart: 3, LogEnd: 9}, batches: map[int64][]byte{3: records(3, 3, 0), 6: row.last}}
+			peer := &scriptedPeer{
+				state:   journal.State{LogStart: 3, LogEnd: 9},
+				batches: map[int64][]byte{3: records(3, 3, 0), 6: row.last},
+			}
 			err = o.readWholeLog(t.Context(), peer)
 			if row.wantErr == "" {
 				require.NoError(t, err)

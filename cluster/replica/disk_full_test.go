@@ -34,11 +34,13 @@ func TestReplicaContinuesAfterDiskWasFull(t *testing.T) {
 			if _, err := g.r.SetMode(ctx, messages.ModeWritable); err != nil {
 				return err
 			}
-			_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("after")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+			_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("after")),
+				persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 			return err
 		}
 		for range 10 {
-			_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("before")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+			_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("before")),
+				persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 			require.NoError(t, err)
 		}
 		fsys.SpaceLeft = left
@@ -82,7 +84,8 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, g.r.Claim(ctx, 1))
 			for range 10 {
-				_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("before")), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+				_, err := g.r.produce(ctx, batch.Single(1, nil, []byte("before")),
+					persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 				require.NoError(t, err)
 			}
 			_, err = g.r.SetMode(ctx, messages.ModeSealed)
@@ -107,7 +110,8 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 			fsys.Fault = nil
 			if failed != nil {
 				require.ErrorIs(t, failed, syscall.ENOSPC, "%s, %d writes", name, writes)
-				_, err := g.r.SetMode(ctx, messages.ModeSealed) // any later operation first completes the failed truncation
+				// Any later operation first completes the failed truncation.
+				_, err := g.r.SetMode(ctx, messages.ModeSealed)
 				require.NoError(t, err, "%s, %d writes", name, writes)
 				if got = g.r.TakeRetriedTruncations(); got == (persistence.Truncation{}) {
 					// No truncation was retried, so the disk filled up before the truncation began.

@@ -33,7 +33,8 @@ func (rs *Replicas) recoverStorage(ctx context.Context) {
 	}
 	each := func(r *Replica) bool {
 		if err := r.recoverLog(); err != nil {
-			rs.log.Error("partition log is still not writable after a disk failure; will retry", zap.Stringer("replica", r.tp), zap.Error(err))
+			rs.log.Error("partition log is still not writable after a disk failure; will retry",
+				zap.Stringer("replica", r.tp), zap.Error(err))
 		}
 		return ctx.Err() == nil
 	}
@@ -55,7 +56,8 @@ func (r *Replica) recoverLog() error {
 		return err
 	}
 	if now := r.log.End(); now != end {
-		r.logger.Error("log lost unsynced records in a disk failure", zap.Stringer("replica", r.tp), zap.Int64("new_end", now), zap.Int64("old_end", end))
+		r.logger.Error("log lost unsynced records in a disk failure", zap.Stringer("replica", r.tp),
+			zap.Int64("new_end", now), zap.Int64("old_end", end))
 		r.order.withLog(func(d *applier, _ bool) { d.adoptLogBounds() })
 		r.publishState()
 		r.notifyWatchers()

@@ -34,10 +34,13 @@ func TestSingleNodeStorageRecoversWithoutRestart(t *testing.T) {
 	require.Error(t, err)
 	require.Error(t, n.get("t", 0).Flush(t.Context()))
 	require.Error(t, put())
-	require.ErrorIs(t, n.checkpoints.Put(true, checkpoint.Record{Key: testKey, State: journal.NewState()}), messages.ErrStorage)
+	require.ErrorIs(t, n.checkpoints.Put(true, checkpoint.Record{Key: testKey, State: journal.NewState()}),
+		messages.ErrStorage)
 	n.unsynced.Store(nil)
 	testkit.Eventually(t, func() bool {
-		return put() == nil && n.checkpoints.Put(true, checkpoint.Record{Key: testKey, State: journal.NewState()}) == nil
+		return put() == nil && n.checkpoints.Put(true, checkpoint.Record{
+			Key: testKey, State: journal.NewState(),
+		}) == nil
 	})
 	testkit.Eventually(t, func() bool {
 		_, err := n.store.Append(t.Context(), topicRecords("u", 2, 1), messages.Requester{Principal: "User:test"})

@@ -26,7 +26,8 @@ func TestSingleNodeReplicaRecoversFromFailedFsync(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, g.r.Claim(ctx, 1))
 	put := func(value string) error {
-		_, err := g.r.produce(ctx, batch.Single(1, nil, []byte(value)), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
+		_, err := g.r.produce(ctx, batch.Single(1, nil, []byte(value)),
+			persistence.ClientAppend{LeaderEpoch: messages.NoEpoch})
 		return err
 	}
 	require.NoError(t, put("a"))

@@ -77,7 +77,9 @@ func (l *fakeLog) Read(offset int64, _ int, upTo int64, _ bool) (persistence.Chu
 	defer l.mu.Unlock()
 	for _, b := range l.batches {
 		if b.h.LastOffset() >= offset && b.h.LastOffset() < upTo {
-			return persistence.NewChunk(persistence.Chunk{Bytes: b.b, Len: len(b.b), FirstOffset: b.h.BaseOffset, NextOffset: b.h.LastOffset() + 1}, nil), nil
+			return persistence.NewChunk(persistence.Chunk{
+				Bytes: b.b, Len: len(b.b), FirstOffset: b.h.BaseOffset, NextOffset: b.h.LastOffset() + 1,
+			}, nil), nil
 		}
 	}
 	return persistence.Chunk{}, nil

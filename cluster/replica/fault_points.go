@@ -46,7 +46,8 @@ func faultPointName(op journal.Operation) string {
 		return op.Kind.String() + "(" + op.Class.String() + ")"
 	case journal.OpMode:
 		return op.Kind.String() + "(" + op.Mode.String() + ")"
-	case journal.OpClaim, journal.OpTruncate, journal.OpRestartAt, journal.OpRaiseLogStart, journal.OpBaseline, journal.OpUncleanElection:
+	case journal.OpClaim, journal.OpTruncate, journal.OpRestartAt, journal.OpRaiseLogStart, journal.OpBaseline,
+		journal.OpUncleanElection:
 	}
 	return op.Kind.String()
 }

@@ -31,7 +31,8 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 
 	reported := make(chan uint64, 100)
 	defer one.Watch(func() { reported <- one.LeadershipVersion() })()
-	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // node 2 takes over, although the metadata still names node 1
+	// Node 2 takes over, although the metadata still names node 1.
+	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1))
 	testkit.Eventually(t, func() bool { return !one.Leads() })
 	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
 	require.True(t, one.Leads())

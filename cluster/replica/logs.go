@@ -62,7 +62,8 @@ func (d *logDirectory) forget(tp messages.TopicPartition) {
 func (d *logDirectory) deleteTopicLog(ctx context.Context, info persistence.Info, log persistence.Log) error {
 	err := d.quarantineLog(ctx, info, log)
 	if persistence.IsDamage(err) {
-		d.log.Error("the log of a deleted topic is damaged, so this node does not quarantine it", zap.Stringer("log", info.TopicPartition), zap.Error(err))
+		d.log.Error("the log of a deleted topic is damaged, so this node does not quarantine it",
+			zap.Stringer("log", info.TopicPartition), zap.Error(err))
 	} else if err != nil && !errors.Is(err, persistence.ErrNotFound) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -88,11 +89,24 @@ func (d *logDirectory) quarantineLog(ctx context.Context, info persistence.Info,
 			return err
 		}
 	}
-	why := messages.Removal{Reason: messages.RemovalTopicDeleted, Detail: "the source deleted the topic, which is ephemeral"}
-	if q.Principal != "" {
-		why = messages.Removal{Reason: messages.RemovalTopicRetired, Principal: q.Principal, Detail: "the topic was retired and removed"}
+	why := messages.Removal{
+		Reason: messages.RemovalTopicDeleted,
+		Detail: "the source deleted the topic, which is ephemeral",
 	}
-	err = d.quarantine.Keep(log, quarantine.Request{Info: info, From: log.LogStart(), To: log.End(), Removal: why, Scope: "topic"})
+	if q.Principal != "" {
+		why = messages.Removal{
+			Reason:    messages.RemovalTopicRetired,
+			Principal: q.Principal,
+			Detail:    "the topic was retired and removed",
+		}
+	}
+	err = d.quarantine.Keep(log, quarantine.Request{
+		Info:    info,
+		From:    log.LogStart(),
+		To:      log.End(),
+		Removal: why,
+		Scope:   "topic",
+	})
 	return errors.Join(err, log.Close())
 }
 
@@ -121,11 +135,14 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 		}
 		disk[tp] = info
 		_, quarantined := img.Quarantined(info.Key)
-		if t := img.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) && (!quarantined || t.CreatedAt == info.Key.CreatedAt) {
+		if t := img.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) &&
+			(!quarantined || t.CreatedAt == info.Key.CreatedAt) {
 			continue
 		}
 		if info.Key.CreatedAt > img.Offset() {
-			d.log.Error("found a log whose topic was created after this node's latest metadata; keeping the log because the metadata may be outdated", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
+			d.log.Error("found a log whose topic was created after this node's latest metadata; "+
+				"keeping the log because the metadata may be outdated", zap.Stringer("log", tp),
+				zap.Stringer("replica", info.Key))
 			continue
 		}
 		d.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
@@ -140,7 +157,8 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 	d.mu.Unlock()
 	err := d.checkpoints.Forget(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
-		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() || (t != nil && t.CreatedAt == key.CreatedAt)
+		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() ||
+			(t != nil && t.CreatedAt == key.CreatedAt)
 	})
 	if err != nil {
 		d.log.Error("removing checkpoints of deleted topics failed", zap.Error(err))
@@ -156,7 +174,8 @@ func (d *logDirectory) deleteStaleLog(ctx context.Context, want persistence.Info
 		return nil
 	}
 	if d.belongsToOtherTopic(have.Key, want.Key) {
-		d.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("deleted_replica", have.Key), zap.Stringer("current_replica", want.Key))
+		d.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp),
+			zap.Stringer("deleted_replica", have.Key), zap.Stringer("current_replica", want.Key))
 		if err := d.deleteTopicLog(ctx, have, nil); err != nil {
 			return fmt.Errorf("delete stale log: %w", err)
 		}
@@ -183,7 +202,9 @@ func (d *logDirectory) belongsToOtherTopic(have, want messages.PartitionKey) boo
 	return have.TopicID != want.TopicID || (have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt)
 }
 
-func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+func openOrCreate(
+	ctx context.Context, logs LogStore, info persistence.Info, cfg persistence.Config,
+) (persistence.Log, error) {
 	log, err := logs.Open(ctx, info.TopicPartition, cfg)
 	if errors.Is(err, persistence.ErrNotFound) {
 		return logs.Create(ctx, info, cfg)

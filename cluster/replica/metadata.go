@@ -19,7 +19,9 @@ const metadataSegmentBytes = 64 << 20
 // OpenMetadataReplica opens or creates the metadata log of a single-node cluster. Every append is
 // synced. The controller must call Claim before it appends. The caller must close the metadata
 // store before the replica.
-func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, logger *zap.Logger) (*Replica, error) {
+func OpenMetadataReplica(
+	ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, logger *zap.Logger,
+) (*Replica, error) {
 	return openMetadataReplica(ctx, node, logs, checkpoints, nil, logger)
 }
 
@@ -29,7 +31,10 @@ func (rep *Replicator) OpenMetadataReplica(ctx context.Context, logs LogStore) (
 	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep, rep.opts.Logger)
 }
 
-func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, rep *Replicator, logger *zap.Logger) (*Replica, error) {
+func openMetadataReplica(
+	ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *checkpoint.Store, rep *Replicator,
+	logger *zap.Logger,
+) (*Replica, error) {
 	info := persistence.Info{
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
 		Key:            messages.PartitionKey{TopicID: messages.MetadataTopicID},
@@ -44,10 +49,12 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 	}
 	// Topics are created only after synced metadata. Without it, their logs would pass for those of deleted topics.
 	if cfg.MustExist && log.End() == 0 && len(logs.Infos()) > 1 {
-		return nil, errors.Join(fmt.Errorf("%w: the metadata log is empty although topics exist; %s", persistence.ErrCorrupt, persistence.LostMetadataRemedy), log.Close())
+		return nil, errors.Join(fmt.Errorf("%w: the metadata log is empty although topics exist; %s",
+			persistence.ErrCorrupt, persistence.LostMetadataRemedy), log.Close())
 	}
 	r, o, err := open(Options{
-		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true, Logger: logger.Named("metadata"),
+		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true,
+		Logger:     logger.Named("metadata"),
 		replicator: rep, startsEmpty: true,
 	})
 	if err != nil {

@@ -85,14 +85,22 @@ func (o *opener) Prune(ctx context.Context, img *metadata.Image, topics map[stri
 }
 
 func infoOf(t *metadata.Topic, partition int32) persistence.Info {
-	return persistence.Info{TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: partition}, Key: t.Key(partition)}
+	return persistence.Info{
+		TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: partition},
+		Key:            t.Key(partition),
+	}
 }
 
 func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 	node := o.opts.nodeConfig(g.Image)
 	next := make(map[string]*topicReplicas, len(g.Topics))
 	for _, t := range g.Topics {
-		n := &topicReplicas{topic: t, settings: o.opts.settings(t, node), replicas: make([]*Replica, len(t.Partitions)), failed: make([]error, len(t.Partitions))}
+		n := &topicReplicas{
+			topic:    t,
+			settings: o.opts.settings(t, node),
+			replicas: make([]*Replica, len(t.Partitions)),
+			failed:   make([]error, len(t.Partitions)),
+		}
 		if have := o.topics.named(t.Name); have != nil {
 			copy(n.replicas, have.replicas)
 		}
@@ -165,7 +173,8 @@ func (o *opener) update(ctx context.Context, k *openTask) {
 		if k.opened, k.order, err = o.open(ctx, k); err != nil {
 			k.fail(err)
 			o.releaseUnopened(ctx, k)
-			o.log.Error("opening a replica failed; will retry", zap.String(messages.FieldTopic, k.Topic.Name), zap.Int32(messages.FieldPartition, k.Index), zap.Error(err))
+			o.log.Error("opening a replica failed; will retry", zap.String(messages.FieldTopic, k.Topic.Name),
+				zap.Int32(messages.FieldPartition, k.Index), zap.Error(err))
 		}
 		k.next.replicas[k.Index] = k.opened
 	default:
@@ -202,7 +211,8 @@ func (o *opener) open(ctx context.Context, k *openTask) (*Replica, *replicatedOr
 	replicaFaultPoint(info.TopicPartition, "open", "after")
 	r, order, err := open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: o.opts.Node, Log: log, Checkpoints: o.opts.Checkpoints,
-		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks, retainFrom: o.opts.RetainFrom, windowFrom: o.opts.WindowFrom,
+		Admit: k.Topic.Desired == messages.DesiredNone, Logger: o.log, quarantine: o.quarantine, disks: o.opts.Disks,
+		retainFrom: o.opts.RetainFrom, windowFrom: o.opts.WindowFrom,
 		replicator: o.opts.Replicator, created: k.created, added: k.Added, shardStarted: o.shardsStarted,
 		startsEmpty: k.New && o.opts.Replicator != nil && o.opts.Replicator.startsEmpty(info.Key, k.CreatedFrom),
 	})
@@ -251,7 +261,8 @@ func (o *opener) removeUnassigned(ctx context.Context, k *openTask) {
 	case !onDisk && !checkpointed, o.opts.Replicator == nil:
 		return
 	case found.Key.CreatedAt > key.CreatedAt, cp.State.Epoch > k.Topic.Partitions[k.Index].LeaderEpoch:
-		o.log.Warn("keeping a log that is not assigned to this node, because this node's metadata may be outdated", zap.Stringer("replica", tp))
+		o.log.Warn("keeping a log that is not assigned to this node, because this node's metadata may be outdated",
+			zap.Stringer("replica", tp))
 		return
 	}
 	o.log.Info("deleting a replica that has moved to other nodes", zap.Stringer("replica", tp))

@@ -73,12 +73,13 @@ func (r *Replica) appendGroup(ctx context.Context, group []*persistence.ClientAp
 	}
 	route, err := r.admitAppend(ctx, size, disk.ProduceReserve)
 	if err == nil {
-		_, err = r.appendAtEnd(ctx, copies{replicasMin: group[0].MinReplicas, route: route}, func(s journal.State) (op journal.Operation, err error) {
-			if op, n = r.buildGroup(s, group, buf); op.End == op.Base {
-				err = errAllRejected
-			}
-			return op, err
-		})
+		_, err = r.appendAtEnd(ctx, copies{replicasMin: group[0].MinReplicas, route: route},
+			func(s journal.State) (op journal.Operation, err error) {
+				if op, n = r.buildGroup(s, group, buf); op.End == op.Base {
+					err = errAllRejected
+				}
+				return op, err
+			})
 	}
 	for _, a := range group[:n] {
 		if a.Err == nil {
@@ -90,8 +91,17 @@ func (r *Replica) appendGroup(ctx context.Context, group []*persistence.ClientAp
 
 // buildGroup checks the first n appends of a group, and returns an Append of those that it accepts at the
 // end of s. It merges their batches in buf, unless the group has only one append.
-func (r *Replica) buildGroup(s journal.State, group []*persistence.ClientAppend, buf []byte) (op journal.Operation, n int) {
-	op = journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: s.LogEnd, Batches: buf[:0]}
+func (r *Replica) buildGroup(
+	s journal.State, group []*persistence.ClientAppend, buf []byte,
+) (op journal.Operation, n int) {
+	op = journal.Operation{
+		Kind:       journal.OpAppend,
+		Generation: s.Generation,
+		Class:      messages.ClassClient,
+		Base:       s.LogEnd,
+		End:        s.LogEnd,
+		Batches:    buf[:0],
+	}
 	latest := map[int64]batch.Header{} // the last accepted batch of each producer
 	for i, a := range group {
 		s.LogEnd = op.End
@@ -115,7 +125,9 @@ func (r *Replica) buildGroup(s journal.State, group []*persistence.ClientAppend,
 }
 
 // buildClientAppend checks one append of a group and assigns its offsets. It updates latest.
-func (r *Replica) buildClientAppend(s journal.State, a *persistence.ClientAppend, latest map[int64]batch.Header) (journal.Operation, error) {
+func (r *Replica) buildClientAppend(
+	s journal.State, a *persistence.ClientAppend, latest map[int64]batch.Header,
+) (journal.Operation, error) {
 	if err := r.checkWritable(s, a.LeaderEpoch); err != nil {
 		return journal.Operation{}, err
 	}
@@ -140,15 +152,19 @@ func (r *Replica) buildClientAppend(s journal.State, a *persistence.ClientAppend
 //
 // The log does not have the group's earlier batches yet, of which latest has each producer's last. A batch
 // that continues such a batch is valid if that one is. Any other batch of that producer gets errNextGroup.
-func (r *Replica) checkClientBatch(h batch.Header, only bool, guard *persistence.TxnGuard, latest map[int64]batch.Header) error {
+func (r *Replica) checkClientBatch(
+	h batch.Header, only bool, guard *persistence.TxnGuard, latest map[int64]batch.Header,
+) error {
 	before, inGroup := latest[h.ProducerID]
 	switch {
 	case h.IsControl():
 		return fmt.Errorf("clients cannot write control batches: %w", messages.ErrInvalidRequest)
 	case h.Records != h.LastOffsetDelta+1:
-		return fmt.Errorf("batch of %d records with last offset delta %d: %w", h.Records, h.LastOffsetDelta, messages.ErrInvalidRequest)
+		return fmt.Errorf("batch of %d records with last offset delta %d: %w",
+			h.Records, h.LastOffsetDelta, messages.ErrInvalidRequest)
 	case h.ProducerID >= 0 && !only:
-		return fmt.Errorf("an idempotent batch must be the only batch for its partition: %w", messages.ErrInvalidRequest)
+		return fmt.Errorf("an idempotent batch must be the only batch for its partition: %w",
+			messages.ErrInvalidRequest)
 	case inGroup && continues(before, h):
 		return nil
 	case inGroup:
@@ -198,7 +214,9 @@ func (q *produceQueue) enter(call *produceCall) {
 // nextGroup returns the oldest pending appends that can share an operation, and the context for it. One
 // client must not be able to cancel the appends of others, so the context of the first call, ctx, is
 // used only if the group has no others. Otherwise the latest deadline applies.
-func (q *produceQueue) nextGroup(ctx context.Context) (group []*persistence.ClientAppend, _ context.Context, cancel func()) {
+func (q *produceQueue) nextGroup(
+	ctx context.Context,
+) (group []*persistence.ClientAppend, _ context.Context, cancel func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	size := 0
@@ -206,7 +224,8 @@ func (q *produceQueue) nextGroup(ctx context.Context) (group []*persistence.Clie
 calls:
 	for _, call := range q.calls {
 		for _, a := range call.pending {
-			if size += len(a.Batches); len(group) > 0 && (size > groupBytesMax || a.MinReplicas != group[0].MinReplicas) {
+			if size += len(a.Batches); len(group) > 0 &&
+				(size > groupBytesMax || a.MinReplicas != group[0].MinReplicas) {
 				break calls
 			}
 			group = append(group, a)

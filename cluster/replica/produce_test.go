@@ -69,7 +69,8 @@ func TestGroupHasTheResultsOfSingleAppends(t *testing.T) {
 		for i, single := range groups[1] {
 			replicas[1].AppendClient(t.Context(), single)
 			grouped := groups[0][i]
-			require.Equal(t, fmt.Sprint(single.Err), string(bytes.ReplaceAll(fmt.Append(nil, grouped.Err), []byte("t-0"), []byte("t-1"))))
+			require.Equal(t, fmt.Sprint(single.Err),
+				string(bytes.ReplaceAll(fmt.Append(nil, grouped.Err), []byte("t-0"), []byte("t-1"))))
 			if single.Err == nil {
 				require.Equal(t, single.FirstOffset, grouped.FirstOffset)
 				accepted++
@@ -77,7 +78,9 @@ func TestGroupHasTheResultsOfSingleAppends(t *testing.T) {
 		}
 		if e, ok := replicas[0].log.Producer(id); ok && rng.IntN(2) == 0 {
 			for _, r := range replicas {
-				require.NoError(t, r.AppendMarker(t.Context(), txns.Marker{Producer: txns.Producer{ID: id, Epoch: e.ProducerEpoch}, Commit: true}, 1))
+				require.NoError(t, r.AppendMarker(t.Context(), txns.Marker{
+					Producer: txns.Producer{ID: id, Epoch: e.ProducerEpoch}, Commit: true,
+				}, 1))
 			}
 		}
 	}
@@ -96,7 +99,9 @@ func logContent(t *testing.T, r *Replica) []byte {
 }
 
 // startAppend calls AppendClient in the background, and waits until the call is in the queue.
-func startAppend(ctx context.Context, t *testing.T, r *Replica, calls *sync.WaitGroup, appends ...*persistence.ClientAppend) {
+func startAppend(
+	ctx context.Context, t *testing.T, r *Replica, calls *sync.WaitGroup, appends ...*persistence.ClientAppend,
+) {
 	t.Helper()
 	queued := func() int {
 		r.producing.mu.Lock()

@@ -110,7 +110,14 @@ func (o *replicatedOrderer) submit(ctx context.Context, op journal.Operation) su
 	s := o.local.state
 	o.mu.Unlock()
 	if baseline {
-		done, err := o.enqueue(ctx, journal.Operation{Kind: journal.OpBaseline, Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Offset: s.LogStart, End: s.LogEnd}).wait(ctx)
+		done, err := o.enqueue(ctx, journal.Operation{
+			Kind:   journal.OpBaseline,
+			Mode:   s.Mode,
+			Epoch:  s.Epoch,
+			Node:   s.Node,
+			Offset: s.LogStart,
+			End:    s.LogEnd,
+		}).wait(ctx)
 		if err != nil {
 			return submitted{err: fmt.Errorf("publish the partition's baseline: %w", err)}
 		}

@@ -31,7 +31,8 @@ func submitAppends(t *testing.T, r *Replica, n int) (inFlight []submitted) {
 		s := r.order.project(n - 1)
 		require.EqualValues(t, 2*i, s.LogEnd)
 		inFlight = append(inFlight, r.order.submit(t.Context(), journal.Operation{
-			Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: s.LogEnd + 2, Batches: records(s.LogEnd, 2, s.Epoch),
+			Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd,
+			End: s.LogEnd + 2, Batches: records(s.LogEnd, 2, s.Epoch),
 		}))
 	}
 	require.Zero(t, r.State().End)

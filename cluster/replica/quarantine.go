@@ -59,7 +59,8 @@ func (d *applier) quarantineRange(r quarantine.Request) error {
 	if r.Removal.Reason == messages.RemovalSourceDeleted && errors.Is(err, syscall.ENOSPC) {
 		// Continue without saving the records. On a full disk the quarantine would evict
 		// source-deleted records first anyway, and removing them from the log frees space.
-		d.quarantine.log.Warn("disk is full: records that the source deleted are not quarantined", zap.Stringer("replica", d.tp), zap.Error(err))
+		d.quarantine.log.Warn("disk is full: records that the source deleted are not quarantined",
+			zap.Stringer("replica", d.tp), zap.Error(err))
 		return nil
 	}
 	return err
@@ -81,7 +82,12 @@ func (d *applier) checkpointLogEnd() error {
 
 // quarantineTruncated quarantines the records that op, a Truncate or RestartAt, is about to remove.
 func (d *applier) quarantineTruncated(op journal.Operation, next journal.State) error {
-	r := quarantine.Request{From: d.log.LogStart(), To: d.log.End(), Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint(op.Kind, op.Offset, op.Base)}
+	r := quarantine.Request{
+		From:    d.log.LogStart(),
+		To:      d.log.End(),
+		Removal: decodeRemoval(op.Reason),
+		Scope:   fmt.Sprint(op.Kind, op.Offset, op.Base),
+	}
 	if d.quarantine != nil && !d.removesWholeLog(op) {
 		reopened, err := quarantine.Reopened(d.log, op.Offset)
 		if err != nil && !errors.Is(err, persistence.ErrCorrupt) { // a truncation may be what removes the damage
@@ -122,7 +128,12 @@ func onlyMarkersFrom(log persistence.Log, offset int64) bool {
 func (d *applier) quarantineDeleted(op journal.Operation) error {
 	r := quarantine.Request{Removal: messages.Removal{Reason: messages.RemovalSourceDeleted}}
 	if op.Reason != "" {
-		r = quarantine.Request{From: op.Base, To: op.Offset, Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint("hour ", op.End/time.Hour.Milliseconds())}
+		r = quarantine.Request{
+			From:    op.Base,
+			To:      op.Offset,
+			Removal: decodeRemoval(op.Reason),
+			Scope:   fmt.Sprint("hour ", op.End/time.Hour.Milliseconds()),
+		}
 	}
 	return d.quarantineRange(r)
 }
@@ -137,10 +148,17 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
 		return nil
 	}
-	r := quarantine.Request{From: d.log.LogStart(), To: endOffset, Scope: fmt.Sprint("repair ", d.state.Sequence, peer.TruncatedAt > d.state.Sequence)}
+	r := quarantine.Request{
+		From:  d.log.LogStart(),
+		To:    endOffset,
+		Scope: fmt.Sprint("repair ", d.state.Sequence, peer.TruncatedAt > d.state.Sequence),
+	}
 	switch {
 	case peer.TruncatedAt > d.state.Sequence:
-		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
+		r.Removal = messages.Removal{
+			Reason: messages.RemovalReplicaRepair,
+			Detail: "the whole log of a replica that was copied again after a truncation",
+		}
 	case (d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable) && !purgedRoutinely(d.tp.Topic):
 		current, policies := d.quarantine.Policies(d.tp.Topic)
 		// The records that any of the policies would retain are quarantined below. Add the topic's
@@ -153,7 +171,10 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 		}
 		r.To = min(endOffset, peer.LogStart)
 		r.From = d.quarantine.firstRetainedOffset(d.log, r.To, peer.LogEnd, policies)
-		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the log start advanced while this replica was behind"}
+		r.Removal = messages.Removal{
+			Reason: messages.RemovalReplicaRepair,
+			Detail: "the log start advanced while this replica was behind",
+		}
 	default:
 		return nil
 	}
@@ -164,7 +185,9 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 
 // firstRetainedOffset returns the lowest offset that at least one of the retention policies would
 // keep. It returns endOffset if all records below endOffset have expired.
-func (q *nodeQuarantine) firstRetainedOffset(log persistence.Log, endOffset, sourceEnd int64, policies []quarantine.Policy) int64 {
+func (q *nodeQuarantine) firstRetainedOffset(
+	log persistence.Log, endOffset, sourceEnd int64, policies []quarantine.Policy,
+) int64 {
 	first := endOffset
 	for _, p := range policies {
 		offset, err := p.FirstKept(log, endOffset, sourceEnd, q.clock.Now())
@@ -189,8 +212,12 @@ func (r *Replica) quarantineUncompacted(endOffset int64) error {
 	}
 	return r.quarantineRange(func() quarantine.Request {
 		return quarantine.Request{
-			From: r.quarantine.firstRetainedOffset(r.log, endOffset, messages.NoOffset, replaced), To: endOffset, Scope: "compaction",
-			Removal: messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "the source enabled compaction; these are the records before it"},
+			From: r.quarantine.firstRetainedOffset(r.log, endOffset, messages.NoOffset, replaced), To: endOffset,
+			Scope: "compaction",
+			Removal: messages.Removal{
+				Reason: messages.RemovalSourceDeleted,
+				Detail: "the source enabled compaction; these are the records before it",
+			},
 		}
 	})
 }
@@ -208,7 +235,9 @@ func (r *Replica) quarantineRange(request func() quarantine.Request) error {
 }
 
 // Quarantined returns this replica's newest matching quarantine entry, if any, and its batches from an offset on.
-func (r *Replica) Quarantined(from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
+func (r *Replica) Quarantined(
+	from int64, match func(messages.QuarantineEntry) bool,
+) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
 	if r.quarantine == nil {
 		return messages.QuarantineEntry{}, func(func([]byte, error) bool) {}
 	}
@@ -220,7 +249,10 @@ func (r *Replica) Quarantined(from int64, match func(messages.QuarantineEntry) b
 func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}, o *ReplicasOptions) {
 	node := o.nodeConfig(img)
 	v := config.BrokerValues(node, nil)
-	q.SetLimits(quarantine.Limits{RetentionMillis: v.Int64(config.QuarantineRetentionMs), DeletedBytesMax: v.Int64(config.QuarantineMaxBytes)})
+	q.SetLimits(quarantine.Limits{
+		RetentionMillis: v.Int64(config.QuarantineRetentionMs),
+		DeletedBytesMax: v.Int64(config.QuarantineMaxBytes),
+	})
 	for name := range topics {
 		t := img.Topic(name)
 		if t == nil || (t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused) {
@@ -250,10 +282,12 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 		return !outlivesTopic && key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
 	})
 	if err != nil {
-		q.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now", zap.Error(err))
+		q.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now",
+			zap.Error(err))
 	}
 	if err := q.SavePolicies(); err != nil {
-		q.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides which removed records to keep", zap.Error(err))
+		q.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides "+
+			"which removed records to keep", zap.Error(err))
 	}
 }
 
@@ -277,7 +311,9 @@ func (rs *Replicas) ResolveQuarantine() (err error) {
 	}
 	for key := range rs.quarantine.Undecided() {
 		if r, _, _ := rs.lookup(key); r != nil {
-			if failed := r.quarantineRange(func() quarantine.Request { return quarantine.Request{} }); !errors.Is(failed, errBehind) {
+			if failed := r.quarantineRange(func() quarantine.Request {
+				return quarantine.Request{}
+			}); !errors.Is(failed, errBehind) {
 				err = errors.Join(err, failed)
 			}
 		}
@@ -288,7 +324,12 @@ func (rs *Replicas) ResolveQuarantine() (err error) {
 func (q *nodeQuarantine) observeCopy(r *Replica, caughtUp bool) (err error) {
 	r.order.withLog(func(d *applier, complete bool) {
 		if complete && !r.closed.Load() {
-			log := quarantine.LogState{Lineage: d.state.TruncatedAt, End: d.state.LogEnd, Mode: d.state.Mode, CaughtUp: caughtUp}
+			log := quarantine.LogState{
+				Lineage:  d.state.TruncatedAt,
+				End:      d.state.LogEnd,
+				Mode:     d.state.Mode,
+				CaughtUp: caughtUp,
+			}
 			err = q.ObserveCopy(d.key, log)
 		}
 	})

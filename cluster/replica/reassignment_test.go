@@ -32,7 +32,8 @@ func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 	key := old.get("t").Key()
 	assign := func(p metadata.Partition) { next.writeMetadata(metadata.PartitionRecord(key.TopicID, 0, p)) }
 	confirms := func(epoch int32) bool {
-		return next.journal.ConfirmInSync(t.Context(), SyncRequest{Checks: []SyncCheck{old.journal.NewSyncCheck(key, epoch)}}) != nil
+		return next.journal.ConfirmInSync(t.Context(),
+			SyncRequest{Checks: []SyncCheck{old.journal.NewSyncCheck(key, epoch)}}) != nil
 	}
 	old.append("t", "a")
 	assign(metadata.Partition{Leader: 1, Replicas: nodes{1, 2}, Adding: nodes{2}, Target: nodes{2}})
@@ -100,7 +101,9 @@ func TestReplicaReturnsAfterCrashDuringRemoval(t *testing.T) {
 	resume()
 	n.stop()
 
-	leader.writeMetadata(metadata.PartitionRecord(r.key.TopicID, 0, metadata.Partition{Leader: 1, Replicas: nodes{1, 2}}))
+	leader.writeMetadata(metadata.PartitionRecord(r.key.TopicID, 0, metadata.Partition{
+		Leader: 1, Replicas: nodes{1, 2},
+	}))
 	n.dir = dir
 	n.start()
 	s.awaitEqual(1, "t")
@@ -149,7 +152,9 @@ func TestMovedUnopenedReplicaAllowsJournalTrim(t *testing.T) {
 	before := n.firstNeededSequence(7)
 
 	unsynced.Store(&n.dir)
-	s.nodes[2].writeMetadata(metadata.PartitionRecord(messages.TopicID{7}, 0, metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: []messages.NodeID{2}}))
+	s.nodes[2].writeMetadata(metadata.PartitionRecord(messages.TopicID{7}, 0, metadata.Partition{
+		Leader: 2, LeaderEpoch: 1, Replicas: []messages.NodeID{2},
+	}))
 	unsynced.Store(nil)
 	require.NoError(t, n.checkpoints.Renew())
 	n.advanceAndCheckpoint()
@@ -174,7 +179,9 @@ func TestThrottleConfigsLimitCopyRate(t *testing.T) {
 		topic.TopicID = messages.TopicID{7}
 		all := []messages.NodeID{1, 2, 3}
 		d, err := metadata.EmptyImage().Apply(0, []metadata.Record{
-			topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{Leader: 1, Replicas: all, Target: all, Adding: all[1:]}),
+			topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{
+				Leader: 1, Replicas: all, Target: all, Adding: all[1:],
+			}),
 			metadata.ConfigRecord(messages.ResourceTopic, "t", row.list, &row.replicas),
 			metadata.ConfigRecord(messages.ResourceBroker, row.node, row.rate, new("1048576")),
 		})

@@ -77,8 +77,9 @@ func (r *Replica) WindowFrom() int64 {
 // causeWithin is how soon a source acts on a shorter retention. Later removals show that the setting was meant.
 const causeWithin = time.Hour
 
-// FirstUnexpired returns the first offset below offset that the topic's retention would have kept, or offset. That includes
-// settings that have just been shortened. before is when that happened, and otherwise the present. Routine purges count as expired.
+// FirstUnexpired returns the first offset below offset that the topic's retention would have kept, or offset. That
+// includes settings that have just been shortened. before is when that happened, and otherwise the present. Routine
+// purges count as expired.
 func (r *Replica) FirstUnexpired(offset, sourceEnd int64) (first int64, before time.Time) {
 	if r.quarantine == nil || purgedRoutinely(r.tp.Topic) {
 		return offset, before
@@ -86,13 +87,15 @@ func (r *Replica) FirstUnexpired(offset, sourceEnd int64) (first int64, before t
 	now := r.quarantine.clock.Now()
 	policies, before := r.quarantine.PoliciesSince(r.tp.Topic, now.Add(-causeWithin))
 	end := r.State().End
-	if first = r.quarantine.firstRetainedOffset(r.log, min(offset, end), sourceEnd, policies); first == end && r.log.LogStart() < end {
+	if first = r.quarantine.firstRetainedOffset(r.log, min(offset, end), sourceEnd, policies); first == end &&
+		r.log.LogStart() < end {
 		first = offset // the records that were not copied may have expired too
 	}
 	return first, cmp.Or(before, now)
 }
 
-// QuarantinedRemovals counts the offsets in the quarantine entries that the source's removals have added to since a time.
+// QuarantinedRemovals counts the offsets in the quarantine entries that the source's removals have added to since a
+// time.
 func (r *Replica) QuarantinedRemovals(since time.Time) (offsets int64, expireAt time.Time) {
 	if r.quarantine == nil {
 		return 0, expireAt
@@ -149,7 +152,10 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	if len(replaced) == 0 {
 		return r.log.ApplyRetention(ctx, p)
 	}
-	op := r.quarantine.newRaiseLogStart(r.log, start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
+	op := r.quarantine.newRaiseLogStart(r.log, start, replaced, messages.Removal{
+		Reason: messages.RemovalSourceDeleted,
+		Detail: "retention was shortened while the topic was mirrored",
+	})
 	op.Generation = r.order.State().Generation
 	if op.Reason != "" {
 		if _, err := r.proposeLocked(ctx, op); err != nil {
@@ -163,7 +169,9 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 // newRaiseLogStart builds an operation that raises the log start to the given offset. If any of
 // the retention policies would have kept some of the removed records, the operation tells the
 // replicas to quarantine them.
-func (q *nodeQuarantine) newRaiseLogStart(log persistence.Log, offset int64, policies []quarantine.Policy, why messages.Removal) journal.Operation {
+func (q *nodeQuarantine) newRaiseLogStart(
+	log persistence.Log, offset int64, policies []quarantine.Policy, why messages.Removal,
+) journal.Operation {
 	op := journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset}
 	if first := q.firstRetainedOffset(log, offset, why.SourceEnd, policies); first < offset {
 		op.Base, op.End, op.Reason = first, q.clock.Now().UnixMilli(), encodeRemoval(why)
@@ -176,7 +184,8 @@ func (q *nodeQuarantine) reportEarlyRemoval(tp messages.TopicPartition, op journ
 		return
 	}
 	q.earlyOffsets.Add(op.Offset - op.Base)
-	q.log.Warn("removed unexpired records to match the source; likely causes are DeleteRecords, shorter retention or a changed cleanup.policy on the source",
+	q.log.Warn("removed unexpired records to match the source; likely causes are DeleteRecords, "+
+		"shorter retention or a changed cleanup.policy on the source",
 		zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition),
 		zap.String("why", fmt.Sprintf("offsets %d to %d had not expired", op.Base, op.Offset-1)))
 }

@@ -37,7 +37,9 @@ func noShortage() (needed, wanted int64) { return 0, 0 }
 
 func openQuarantine(t *testing.T, fs persistence.FS, dir string) *quarantine.Store {
 	t.Helper()
-	q, err := quarantine.Open(quarantine.Options{FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Shortage: noShortage})
+	q, err := quarantine.Open(quarantine.Options{
+		FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Shortage: noShortage,
+	})
 	require.NoError(t, err)
 	return q
 }
@@ -89,12 +91,17 @@ func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	require.NoError(t, err)
 	checkpoints, err := checkpoint.Open(fs, "/data", zap.NewNop())
 	require.NoError(t, err)
-	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // errors are ignored, because closing fails after a simulated crash
-	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}
+	// errors are ignored, because closing fails after a simulated crash.
+	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() })
+	info := persistence.Info{
+		TopicPartition: messages.TopicPartition{Topic: "t"},
+		Key:            messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1},
+	}
 	log, err := openOrCreate(t.Context(), m, info, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)
 	r, _, err := open(Options{
-		Key: info.Key, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: checkpoints, Logger: zap.NewNop(),
+		Key: info.Key, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: checkpoints,
+		Logger:     zap.NewNop(),
 		quarantine: &nodeQuarantine{Store: openQuarantine(t, fs, "/data"), clock: fixedTime{}, log: zap.NewNop()},
 	})
 	require.NoError(t, err)
@@ -116,9 +123,13 @@ type removalCase struct {
 func removalCases(t *testing.T) map[string]removalCase {
 	t.Helper()
 	return map[string]removalCase{
-		"tail":      {17, 40, func(r *Replica) error { _, err := r.Truncate(t.Context(), 17, testRemoval); return err }},
-		"to zero":   {0, 40, func(r *Replica) error { _, err := r.Truncate(t.Context(), 0, testRemoval); return err }},
-		"restart":   {0, 40, func(r *Replica) error { _, _, err := r.RestartAt(t.Context(), 99, testRemoval); return err }},
+		"tail": {
+			17, 40, func(r *Replica) error { _, err := r.Truncate(t.Context(), 17, testRemoval); return err },
+		},
+		"to zero": {0, 40, func(r *Replica) error { _, err := r.Truncate(t.Context(), 0, testRemoval); return err }},
+		"restart": {
+			0, 40, func(r *Replica) error { _, _, err := r.RestartAt(t.Context(), 99, testRemoval); return err },
+		},
 		"log start": {0, 17, func(r *Replica) error { return r.FollowLogStart(t.Context(), 17, sourceDeleted) }},
 	}
 }
@@ -140,7 +151,8 @@ func TestRemovedRecordsSurviveACrashAtAnyPoint(t *testing.T) {
 				require.NoError(t, c.run(r))
 				mirrorInto(t, r, batchRange(100, 103))
 				q := openQuarantine(t, fs.Restart(faultfs.LoseUnsynced, nil), "/data")
-				require.Equal(t, batchRange(c.from, c.to), quarantinedBatches(t, q), "%s, %s, step %d", name, loss, step)
+				require.Equal(t, batchRange(c.from, c.to), quarantinedBatches(t, q), "%s, %s, step %d",
+					name, loss, step)
 			}
 		}
 	}
@@ -197,7 +209,8 @@ func TestStopMarkersAloneAreNotQuarantined(t *testing.T) {
 
 func TestTruncatingCompactedRangeNeedsRecopy(t *testing.T) {
 	r := quarantiningReplica(t, faultfs.New())
-	transactional := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional}, batch.Record{Key: []byte("k")})
+	transactional := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional},
+		batch.Record{Key: []byte("k")})
 	mirrorInto(t, r, batchRange(0, 9), transactional)
 	require.NoError(t, r.Roll(t.Context()))
 	mirrorInto(t, r, batchRange(10, 12), batch.AbortMarker(1, 0, 0, 1000), batchRange(13, 15))
@@ -331,7 +344,10 @@ func TestLogOfAQuarantinedTopicOutlivesIt(t *testing.T) {
 	for _, tc := range []struct {
 		name            string
 		down, recreated bool
-	}{{name: "running"}, {name: "running and recreated", recreated: true}, {name: "down", down: true}, {name: "down and recreated", down: true, recreated: true}} {
+	}{
+		{name: "running"}, {name: "running and recreated", recreated: true}, {name: "down", down: true},
+		{name: "down and recreated", down: true, recreated: true},
+	} {
 		t.Run(tc.name, func(t *testing.T) {
 			dir := t.TempDir()
 			img := metadata.EmptyImage()
@@ -342,12 +358,17 @@ func TestLogOfAQuarantinedTopicOutlivesIt(t *testing.T) {
 			}
 			// withNode starts the replicas of a node on the current image, calls f, applies its changes and stops them.
 			withNode := func(f func(*Replicas)) *quarantine.Store {
-				logs, err := persistence.Open(t.Context(), dir, persistence.Options{NodeID: 1, FS: persistence.OSFS{}, FlushInterval: -1})
+				logs, err := persistence.Open(t.Context(), dir, persistence.Options{
+					NodeID: 1, FS: persistence.OSFS{}, FlushInterval: -1,
+				})
 				require.NoError(t, err)
 				checkpoints, err := checkpoint.Open(persistence.OSFS{}, dir, zap.NewNop())
 				require.NoError(t, err)
 				q := openQuarantine(t, persistence.OSFS{}, dir)
-				rs := NewReplicas(t.Context(), ReplicasOptions{Node: 1, Logs: logs, Checkpoints: checkpoints, Quarantine: q, Logger: zap.NewNop(), RetentionInterval: time.Hour})
+				rs := NewReplicas(t.Context(), ReplicasOptions{
+					Node: 1, Logs: logs, Checkpoints: checkpoints, Quarantine: q, Logger: zap.NewNop(),
+					RetentionInterval: time.Hour,
+				})
 				for _, step := range []func(*Replicas){f, func(*Replicas) {}} {
 					rs.Apply(metadata.Delta{Old: metadata.EmptyImage(), New: img, Topics: map[string]struct{}{"t": {}}})
 					require.NoError(t, rs.WaitApplied(t.Context(), img.Offset()))
@@ -358,7 +379,9 @@ func TestLogOfAQuarantinedTopicOutlivesIt(t *testing.T) {
 			}
 			remove := func() {
 				topic := img.Topic("t")
-				change(metadata.QuarantinedTopic{Name: "t", ID: topic.ID, CreatedAt: topic.CreatedAt, AtMillis: 1}.Record(), removeTopic(topic.ID))
+				change(metadata.QuarantinedTopic{
+					Name: "t", ID: topic.ID, CreatedAt: topic.CreatedAt, AtMillis: 1,
+				}.Record(), removeTopic(topic.ID))
 				if tc.recreated {
 					change(topicRecords("t", 2, 1)...)
 				}

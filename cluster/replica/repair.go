@@ -125,10 +125,12 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	if job.wait == repairRetryMax && (errors.Is(err, ErrNoReplica) || errors.Is(err, errAllBlank)) {
 		level = zap.ErrorLevel
 		if job.replica.local.key.TopicID != messages.MetadataTopicID {
-			err = fmt.Errorf("no complete replica of %s is reachable; if none will return, see kagami cluster recover: %w", job.replica.local.tp, err)
+			err = fmt.Errorf("no complete replica of %s is reachable; "+
+				"if none will return, see kagami cluster recover: %w", job.replica.local.tp, err)
 		}
 	}
-	rep.log.Log(level, "repairing an out-of-sync replica failed; will retry", zap.Stringer("replica", job.replica.local.key),
+	rep.log.Log(level, "repairing an out-of-sync replica failed; will retry",
+		zap.Stringer("replica", job.replica.local.key),
 		zap.Duration("backoff", job.wait), zap.Duration("behind_for", rep.clock.Now().Sub(job.began)), zap.Error(err))
 	job.stopBackoff = rep.queueAfter(job.wait, job)
 }
@@ -339,5 +341,11 @@ func (o *replicatedOrderer) stateOnlyChunk() (copyChunk, error) {
 	state := o.local.state
 	state.LogStart = max(state.LogStart, o.local.log.LogStart())
 	at := journal.At(o.shard().Applied()+1, 0) - 1
-	return copyChunk{from: o.rep.opts.Node, position: max(at, state.Sequence), state: state, truncations: o.local.truncations, purged: o.local.log.PurgedTo()}, nil
+	return copyChunk{
+		from:        o.rep.opts.Node,
+		position:    max(at, state.Sequence),
+		state:       state,
+		truncations: o.local.truncations,
+		purged:      o.local.log.PurgedTo(),
+	}, nil
 }

@@ -38,7 +38,9 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 		"only replica of a new partition":  {covered: math.MaxInt64, sole: true, created: true, want: true},
 		"dropped operations":               {covered: 0, overflowed: true, want: false},
 		"records without a checkpoint":     {covered: 0, bytes: true, want: false},
-		"only replica has records":         {covered: math.MaxInt64, sole: true, created: true, bytes: true, want: false},
+		"only replica has records": {
+			covered: math.MaxInt64, sole: true, created: true, bytes: true, want: false,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cps, err := checkpoint.Open(persistence.OSFS{}, t.TempDir(), zap.NewNop())
@@ -68,7 +70,9 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 // kagami cluster recover accepts a loss of records, so the log must not suggest it during an ordinary restart.
 func TestRecoveryIsSuggestedOnlyAfterSeveralFailedRepairs(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
-	rep := &Replicator{log: zap.New(core), clock: clock.Wall{}, opts: ReplicatorOptions{RepairRetry: time.Second}, closed: true}
+	rep := &Replicator{
+		log: zap.New(core), clock: clock.Wall{}, opts: ReplicatorOptions{RepairRetry: time.Second}, closed: true,
+	}
 	job := &repairJob{replica: &replicatedOrderer{local: applier{key: testKey}}}
 	for range 4 {
 		require.Zero(t, logs.Len())
@@ -90,7 +94,8 @@ func (s coveredShard) Covered() int64 { return s.from }
 // replica (errOnlyReplica), because the replica would then start with an empty log.
 func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 	copier := func(nodes []messages.NodeID) *PeerClient {
-		return NewPeerClient(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
+		return NewPeerClient(nil, func(messages.PartitionKey) []messages.NodeID { return nodes },
+			func(messages.NodeID) bool { return false })
 	}
 	_, err := copier([]messages.NodeID{}).Copy(t.Context(), testKey, 0, 0)
 	require.ErrorIs(t, err, errOnlyReplica)
@@ -99,7 +104,8 @@ func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 		require.ErrorIs(t, err, ErrNoReplica)
 		require.NotErrorIs(t, err, errAllBlank)
 	}
-	_, err = copier([]messages.NodeID{}).Copy(t.Context(), messages.PartitionKey{TopicID: messages.MetadataTopicID}, 0, 0)
+	_, err = copier([]messages.NodeID{}).Copy(t.Context(),
+		messages.PartitionKey{TopicID: messages.MetadataTopicID}, 0, 0)
 	require.ErrorIs(t, err, ErrNoReplica)
 }
 
@@ -117,7 +123,9 @@ func (n *clusterNode) trimAll(sole ...messages.PartitionKey) {
 			}
 			return nil, false, false
 		},
-		SoleCopies: func(_ context.Context, _ []messages.NodeID, inShard func(messages.PartitionKey) bool) []messages.PartitionKey {
+		SoleCopies: func(
+			_ context.Context, _ []messages.NodeID, inShard func(messages.PartitionKey) bool,
+		) []messages.PartitionKey {
 			return slices.DeleteFunc(slices.Clone(sole), func(key messages.PartitionKey) bool { return !inShard(key) })
 		},
 	}
@@ -132,7 +140,9 @@ func (n *clusterNode) createTopic(name string, id byte, replicas ...messages.Nod
 	r := wire.NewPtrTopicRecord()
 	r.Name = name
 	r.TopicID = messages.TopicID{id}
-	n.writeMetadata(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+	n.writeMetadata(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{
+		Leader: replicas[0], Replicas: replicas, ISR: replicas,
+	}))
 }
 
 // The journal is trimmed past two stopped nodes, and then new topics are assigned to only those
@@ -166,5 +176,6 @@ func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 			return err == nil && r.order.ready() && r.order.State().LogEnd == 1
 		}, name)
 	}
-	testkit.Eventually(t, func() bool { return s.nodes[2].journal.Shard(0).Stats().Gaps > 0 }, "node 2 must have skipped a gap")
+	testkit.Eventually(t, func() bool { return s.nodes[2].journal.Shard(0).Stats().Gaps > 0 },
+		"node 2 must have skipped a gap")
 }

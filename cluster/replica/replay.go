@@ -56,7 +56,8 @@ func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copi
 	}
 	_, err := peers.Copy(ctx, o.local.key, o.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
-		o.rep.log.Error("replica cannot write to disk; the journal keeps its records, and grows, until the disk recovers or another replica confirms that it has them",
+		o.rep.log.Error("replica cannot write to disk; the journal keeps its records, and grows, "+
+			"until the disk recovers or another replica confirms that it has them",
 			zap.Stringer("replica", o.local.key), zap.NamedError("peer_error", err))
 		return
 	}
@@ -93,7 +94,9 @@ func (r *routing) unpin(keys ...messages.PartitionKey) {
 func (r *routing) unopenedKeys(selected func(messages.PartitionKey) bool) []messages.PartitionKey {
 	r.dirtyMu.Lock()
 	defer r.dirtyMu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Keys(r.unopened)), func(key messages.PartitionKey) bool { return !selected(key) })
+	return slices.DeleteFunc(slices.Collect(maps.Keys(r.unopened)), func(key messages.PartitionKey) bool {
+		return !selected(key)
+	})
 }
 
 // abandonUnopened durably marks replicas that failed to open as out of sync, and lets the journal
@@ -137,6 +140,8 @@ func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.Partiti
 		err = rep.abandonUnopened(key)
 	}
 	if err != nil && ctx.Err() == nil {
-		rep.log.Error("a replica failed to open, and scheduling its repair failed too; the journal keeps growing until this succeeds, so check the disk", zap.Stringer("replica", key), zap.Error(err))
+		rep.log.Error("a replica failed to open, and scheduling its repair failed too; "+
+			"the journal keeps growing until this succeeds, so check the disk",
+			zap.Stringer("replica", key), zap.Error(err))
 	}
 }

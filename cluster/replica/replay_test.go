@@ -28,7 +28,9 @@ func (b *brokenLogs) wrap(l LogStore) *brokenLogs {
 	return b
 }
 
-func (b *brokenLogs) Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error) {
+func (b *brokenLogs) Open(
+	ctx context.Context, tp messages.TopicPartition, cfg persistence.Config,
+) (persistence.Log, error) {
 	if name := b.unopened.Load(); name != nil && *name == tp.Topic {
 		return nil, errBrokenDisk
 	}
@@ -36,7 +38,9 @@ func (b *brokenLogs) Open(ctx context.Context, tp messages.TopicPartition, cfg p
 	return &brokenLog{l, b, tp.Topic}, err
 }
 
-func (b *brokenLogs) Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+func (b *brokenLogs) Create(
+	ctx context.Context, info persistence.Info, cfg persistence.Config,
+) (persistence.Log, error) {
 	l, err := b.LogStore.Create(ctx, info, cfg)
 	return &brokenLog{l, b, info.TopicPartition.Topic}, err
 }
@@ -141,7 +145,9 @@ func TestUnopenedSoleReplicaBlocksJournalTrim(t *testing.T) {
 	require.True(t, n.replicas.retryUnopened(), "the replica must still be unopened")
 	n.advanceAndCheckpoint()
 	require.Equal(t, before, n.firstNeededSequence(7), "the stream must retain the only copy")
-	require.True(t, NewBehindSet(n.journal.Behind()).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
+	require.True(t, NewBehindSet(n.journal.Behind()).Has(messages.PartitionKey{
+		TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt,
+	}),
 		"the replica must be reported as behind")
 
 	n.broken.unopened.Store(nil)

@@ -101,7 +101,18 @@ type Options struct {
 // interrupted. Appends fail until this node has become the leader by calling Claim. In a multi-node
 // cluster, open also returns the replica's orderer, which the caller must route.
 func open(o Options) (r *Replica, replicated *replicatedOrderer, err error) {
-	r = &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine, disks: o.disks, retainFrom: o.retainFrom, windowFrom: o.windowFrom}
+	r = &Replica{
+		key:         o.Key,
+		tp:          o.Partition,
+		node:        o.Node,
+		log:         o.Log,
+		checkpoints: o.Checkpoints,
+		logger:      o.Logger,
+		quarantine:  o.quarantine,
+		disks:       o.disks,
+		retainFrom:  o.retainFrom,
+		windowFrom:  o.windowFrom,
+	}
 	if o.replicator == nil {
 		r.order, err = openDirect(o)
 	} else if replicated, err = openReplicated(o); err == nil {
@@ -149,7 +160,16 @@ func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
 	s := r.order.State()
-	now := &persistence.ReplicaState{LeaderEpoch: s.Epoch, Generation: s.Generation, Mode: s.Mode, ModeOffset: s.ModeOffset, LogStart: s.LogStart, End: s.LogEnd, HighWatermark: s.LogEnd, Lineage: s.TruncatedAt}
+	now := &persistence.ReplicaState{
+		LeaderEpoch:   s.Epoch,
+		Generation:    s.Generation,
+		Mode:          s.Mode,
+		ModeOffset:    s.ModeOffset,
+		LogStart:      s.LogStart,
+		End:           s.LogEnd,
+		HighWatermark: s.LogEnd,
+		Lineage:       s.TruncatedAt,
+	}
 	if old := r.published.Load(); old != nil && old.Generation != s.Generation {
 		r.sourceStart.Store(0)
 		r.expired.Store(0)
@@ -210,7 +230,8 @@ func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (A
 	r.lock()
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
-	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
+	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation &&
+		r.hasRetriedLocked() {
 		// An earlier, failed truncation was completed just before op and changed the generation,
 		// so op was refused. Retry with the new generation.
 		op.Generation = now
@@ -247,7 +268,9 @@ func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	}
 	if r.localStart {
 		// Other nodes may not have a snapshot of the removed metadata records yet.
-		return r.changeLocally("raise log start of", func() error { return r.log.RaiseLogStart(min(offset, r.order.State().LogEnd)) })
+		return r.changeLocally("raise log start of", func() error {
+			return r.log.RaiseLogStart(min(offset, r.order.State().LogEnd))
+		})
 	}
 	_, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset})
 	return err

@@ -91,7 +91,9 @@ func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) 
 var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
 
 // produce makes one append of a client. It takes the rest of the result from the batches.
-func (r *Replica) produce(ctx context.Context, batches []byte, a persistence.ClientAppend) (info persistence.AppendInfo, err error) {
+func (r *Replica) produce(
+	ctx context.Context, batches []byte, a persistence.ClientAppend,
+) (info persistence.AppendInfo, err error) {
 	a.Batches = batches
 	r.AppendClient(ctx, &a)
 	if a.Err != nil {
@@ -116,14 +118,20 @@ func TestClientAppendAssignsOffsetsAndEpoch(t *testing.T) {
 		require.Equal(t, int32(5), info.MaxEpoch)
 	}
 	two := append(records(0, 1, 0), records(0, 2, 0)...)
-	info, err := g.r.produce(t.Context(), two, persistence.ClientAppend{LeaderEpoch: 5, LogAppendTime: true, NowMillis: 4711})
+	info, err := g.r.produce(t.Context(), two, persistence.ClientAppend{
+		LeaderEpoch: 5, LogAppendTime: true, NowMillis: 4711,
+	})
 	require.NoError(t, err)
-	require.Equal(t, persistence.AppendInfo{FirstOffset: 9, LastOffset: 11, End: 12, MaxEpoch: 5, Bytes: len(two), Batches: 2}, info)
+	require.Equal(t, persistence.AppendInfo{
+		FirstOffset: 9, LastOffset: 11, End: 12, MaxEpoch: 5, Bytes: len(two), Batches: 2,
+	}, info)
 	last := g.log.batches[len(g.log.batches)-1]
 	require.NoError(t, batch.CheckCRC(last.b))
 	require.Equal(t, int64(4711), last.h.MaxTimestamp)
 	s := g.r.State()
-	require.Equal(t, persistence.ReplicaState{LeaderEpoch: 5, Generation: 1, Mode: messages.ModeWritable, HighWatermark: 12, End: 12}, s)
+	require.Equal(t, persistence.ReplicaState{
+		LeaderEpoch: 5, Generation: 1, Mode: messages.ModeWritable, HighWatermark: 12, End: 12,
+	}, s)
 }
 
 func TestRejectedClientAppendLeavesLogUnchanged(t *testing.T) {
@@ -141,20 +149,47 @@ func TestRejectedClientAppendLeavesLogUnchanged(t *testing.T) {
 		want    error
 	}{
 		{"older epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 4}, messages.ErrFencedLeaderEpoch},
-		{"newer epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 6}, messages.ErrUnknownLeaderEpoch},
-		{"gate closed", func(g *replicaFixture) { g.r.SetAdmit(false) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
-		{"sealed", func(g *replicaFixture) { g.setMode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
-		{"mirroring", func(g *replicaFixture) { g.setMode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
+		{
+			"newer epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 6},
+			messages.ErrUnknownLeaderEpoch,
+		},
+		{
+			"gate closed", func(g *replicaFixture) { g.r.SetAdmit(false) }, records(0, 1, 0), anyEpoch,
+			messages.ErrReadOnlyTopic,
+		},
+		{
+			"sealed", func(g *replicaFixture) { g.setMode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch,
+			messages.ErrReadOnlyTopic,
+		},
+		{
+			"mirroring", func(g *replicaFixture) { g.setMode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch,
+			messages.ErrReadOnlyTopic,
+		},
 		{"control batch", nil, batch.AbortMarker(1, 0, 0, 0), anyEpoch, messages.ErrInvalidRequest},
 		{"offsets with gaps", nil, gapped, anyEpoch, messages.ErrInvalidRequest},
-		{"idempotent batch first of two", nil, append(idempotent(), records(0, 1, 0)...), anyEpoch, messages.ErrInvalidRequest},
-		{"idempotent batch second of two", nil, append(records(0, 1, 0), idempotent()...), anyEpoch, messages.ErrInvalidRequest},
-		{"duplicate", func(g *replicaFixture) { g.log.duplicateOf = func(batch.Header) error { return dup } }, idempotent(), anyEpoch, dup},
+		{
+			"idempotent batch first of two", nil, append(idempotent(), records(0, 1, 0)...), anyEpoch,
+			messages.ErrInvalidRequest,
+		},
+		{
+			"idempotent batch second of two", nil, append(records(0, 1, 0), idempotent()...), anyEpoch,
+			messages.ErrInvalidRequest,
+		},
+		{
+			"duplicate", func(g *replicaFixture) { g.log.duplicateOf = func(batch.Header) error { return dup } },
+			idempotent(), anyEpoch, dup,
+		},
 		{"no bytes", nil, nil, anyEpoch, messages.ErrInvalidRequest},
 		{"incomplete header", nil, records(0, 1, 0)[:60], anyEpoch, batch.ErrCorrupt},
 		{"incomplete records", nil, records(0, 1, 0)[:64], anyEpoch, batch.ErrCorrupt},
-		{"disk fails", func(g *replicaFixture) { g.log.failAppend = persistence.ErrStorage }, records(0, 1, 0), anyEpoch, persistence.ErrStorage},
-		{"closed", func(g *replicaFixture) { require.NoError(t, g.r.Close()) }, records(0, 1, 0), anyEpoch, messages.ErrNotLeader},
+		{
+			"disk fails", func(g *replicaFixture) { g.log.failAppend = persistence.ErrStorage }, records(0, 1, 0),
+			anyEpoch, persistence.ErrStorage,
+		},
+		{
+			"closed", func(g *replicaFixture) { require.NoError(t, g.r.Close()) }, records(0, 1, 0), anyEpoch,
+			messages.ErrNotLeader,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			g := newReplicaFixture(t)
@@ -190,7 +225,9 @@ func TestMirrorAppendKeepsBytesAndChecksOffsets(t *testing.T) {
 	want := append(records(3, 2, 1), records(9, 1, 5)...) // each batch follows an offset gap
 	info, err := g.r.AppendMirror(t.Context(), 0, bytes.Clone(want))
 	require.NoError(t, err)
-	require.Equal(t, persistence.AppendInfo{FirstOffset: 3, LastOffset: 9, End: 10, MaxEpoch: 5, Bytes: len(want), Batches: 2}, info)
+	require.Equal(t, persistence.AppendInfo{
+		FirstOffset: 3, LastOffset: 9, End: 10, MaxEpoch: 5, Bytes: len(want), Batches: 2,
+	}, info)
 	require.Equal(t, want, append(bytes.Clone(g.log.batches[0].b), g.log.batches[1].b...), "bytes unchanged")
 
 	_, err = g.r.AppendMirror(t.Context(), 9, records(10, 1, 5))

@@ -35,7 +35,8 @@ type ReplicasOptions struct {
 	Recopied func(messages.TopicPartition) bool
 	// Disks keeps records out of the disks' reserves. If nil, they may fill the disks.
 	Disks *disk.Guard
-	// RetainFrom, if set, returns the offset from which records must be kept, whatever their retention. It must not block.
+	// RetainFrom, if set, returns the offset from which records must be kept, whatever their retention. It must not
+	// block.
 	RetainFrom func(messages.TopicPartition) int64
 	// WindowFrom is the same for the records that the rewind window needs. It does not apply to a writable log.
 	WindowFrom func(messages.TopicPartition) int64
@@ -99,8 +100,9 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		rs.running.Go(func() { rs.sweepQuarantine(ctx) })
 	}
 	open := &opener{opts: o, log: rs.log, topics: &rs.topicTable, quarantine: rs.quarantine, logs: &logDirectory{
-		LogStore: o.Logs, checkpoints: o.Checkpoints, replicated: o.Replicator != nil, log: rs.log, quarantine: rs.quarantine,
-		found: map[messages.TopicPartition]persistence.Info{},
+		LogStore: o.Logs, checkpoints: o.Checkpoints, replicated: o.Replicator != nil, log: rs.log,
+		quarantine: rs.quarantine,
+		found:      map[messages.TopicPartition]persistence.Info{},
 	}}
 	claims := partitionsParallel
 	if o.Replicator != nil {
@@ -108,7 +110,8 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		open.startShards = func(ctx context.Context) { o.Replicator.startDataShards(ctx, rs) }
 	}
 	rs.Reconciler = reconcile.New(ctx, open, reconcile.Options{
-		Node: o.Node, ClaimsMax: claims, ClaimTimeout: o.ClaimTimeout, ClaimRetry: o.ClaimRetry, Clock: o.Clock, Logger: rs.log,
+		Node: o.Node, ClaimsMax: claims, ClaimTimeout: o.ClaimTimeout, ClaimRetry: o.ClaimRetry,
+		Clock: o.Clock, Logger: rs.log,
 	})
 	rs.running.Go(func() { rs.retentionLoop(ctx) })
 	rs.running.Go(func() { rs.recoveryLoop(ctx) })

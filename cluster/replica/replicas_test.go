@@ -51,7 +51,9 @@ func (s *fakeStore) Infos() []persistence.Info {
 	return slices.Collect(maps.Values(s.infos))
 }
 
-func (s *fakeStore) Open(_ context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error) {
+func (s *fakeStore) Open(
+	_ context.Context, tp messages.TopicPartition, cfg persistence.Config,
+) (persistence.Log, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.fail[tp]; err != nil {
@@ -129,7 +131,9 @@ func (f *replicasFixture) start() {
 	var err error
 	f.checkpoints, err = checkpoint.Open(persistence.OSFS{}, f.dir, zap.NewNop())
 	require.NoError(f.t, err)
-	f.rs = NewReplicas(f.t.Context(), ReplicasOptions{Node: 1, Logs: f.store, Checkpoints: f.checkpoints, Logger: zap.NewNop(), RetentionInterval: time.Hour})
+	f.rs = NewReplicas(f.t.Context(), ReplicasOptions{
+		Node: 1, Logs: f.store, Checkpoints: f.checkpoints, Logger: zap.NewNop(), RetentionInterval: time.Hour,
+	})
 	if f.img.Offset() >= 0 {
 		all := map[string]struct{}{}
 		for _, t := range f.img.Topics() {
@@ -231,7 +235,9 @@ func TestReplicasReflectMetadataChanges(t *testing.T) {
 	w.apply(metadata.ConfigRecord(messages.ResourceBroker, "", "log.index.interval.bytes", &value))
 	require.Equal(t, 2222, w.store.config(tp).IndexIntervalBytes)
 
-	w.apply(metadata.PartitionRecord(id, 2, metadata.Partition{Leader: 1, LeaderEpoch: 3, Replicas: []messages.NodeID{1}}))
+	w.apply(metadata.PartitionRecord(id, 2, metadata.Partition{
+		Leader: 1, LeaderEpoch: 3, Replicas: []messages.NodeID{1},
+	}))
 	require.Equal(t, int32(3), w.get("a", 2).State().LeaderEpoch)
 	require.Same(t, r, w.get("a", 1), "existing replicas are kept")
 
@@ -279,7 +285,8 @@ func TestRecreatedTopicStartsEmpty(t *testing.T) {
 	require.NoError(t, err)
 	w.apply(topicRecords("b", 2, 1)...)
 	w.stop()
-	d, err := w.img.Apply(w.img.Offset()+1, append([]metadata.Record{removeTopic(w.img.Topic("b").ID), removeTopic(id)}, topicRecords("a", 1, 1)...))
+	d, err := w.img.Apply(w.img.Offset()+1,
+		append([]metadata.Record{removeTopic(w.img.Topic("b").ID), removeTopic(id)}, topicRecords("a", 1, 1)...))
 	require.NoError(t, err)
 	w.img = d.New
 	w.start()
@@ -300,7 +307,8 @@ func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
 	// than the old one.
 	w.apply(topicRecords("x", 3, 1)...)
 	w.apply(topicRecords("b", 4, 1)...)
-	require.Equal(t, w.img.Topic("b").Key(0), w.store.infos[messages.TopicPartition{Topic: "b"}].Key, "the new topic b replaces the old log")
+	require.Equal(t, w.img.Topic("b").Key(0), w.store.infos[messages.TopicPartition{Topic: "b"}].Key,
+		"the new topic b replaces the old log")
 }
 
 func TestTopicDeletionRemovesLogThatFailedToOpen(t *testing.T) {
@@ -499,9 +507,11 @@ func TestAppendsSurviveConcurrentMetadataChanges(t *testing.T) {
 					return
 				}
 				acked[p]++
-				if c, err := w.rs.Leading(messages.TopicPartition{Topic: "comes and goes"}, messages.TopicID{}); err == nil {
+				if c, err := w.rs.Leading(messages.TopicPartition{Topic: "comes and goes"},
+					messages.TopicID{}); err == nil {
 					_, err = c.produce(t.Context(), records(0, 1, 0), anyEpoch)
-					if err != nil && !errors.Is(err, messages.ErrNotLeader) && !errors.Is(err, messages.ErrReadOnlyTopic) {
+					if err != nil && !errors.Is(err, messages.ErrNotLeader) &&
+						!errors.Is(err, messages.ErrReadOnlyTopic) {
 						t.Error(err)
 						return
 					}
@@ -606,9 +616,13 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 		_, err = r.AppendInternal(t.Context(), records(0, 1, 0))
 		require.ErrorIs(t, err, messages.ErrNotLeader, "appends must fail before the controller's claim")
 		require.NoError(t, r.Claim(t.Context(), int32(iteration)))
-		ms, err := metadata.Open(t.Context(), metadata.Options{Journal: r, Source: r, Dir: t.TempDir(), Now: func() int64 { return 1 }, Logger: zap.NewNop()})
+		ms, err := metadata.Open(t.Context(), metadata.Options{
+			Journal: r, Source: r, Dir: t.TempDir(), Now: func() int64 { return 1 }, Logger: zap.NewNop(),
+		})
 		require.NoError(t, err)
-		rs := NewReplicas(t.Context(), ReplicasOptions{Node: 1, Logs: store, Checkpoints: checkpoints, Logger: zap.NewNop()})
+		rs := NewReplicas(t.Context(), ReplicasOptions{
+			Node: 1, Logs: store, Checkpoints: checkpoints, Logger: zap.NewNop(),
+		})
 		cancel := ms.Subscribe(rs.Apply)
 		if iteration == 0 {
 			offset, err = ms.Append(t.Context(), topicRecords("a", 1, 2), messages.Requester{})

@@ -162,7 +162,8 @@ func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struc
 func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 	unopened := rs.unopenedKeys()
 	for err := rep.markAbsentBehind(unopened); err != nil; err = rep.markAbsentBehind(unopened) {
-		rep.log.Error("cannot mark the replicas that failed to open as out of sync; this node replicates no topic until a retry succeeds", zap.Error(err))
+		rep.log.Error("cannot mark the replicas that failed to open as out of sync; "+
+			"this node replicates no topic until a retry succeeds", zap.Error(err))
 		if rep.clock.Sleep(ctx, rep.opts.FollowRetry) != nil {
 			return
 		}

@@ -111,7 +111,9 @@ type clusterNode struct {
 }
 
 // Copy implements copier by calling the other nodes directly.
-func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
+func (n *clusterNode) Copy(
+	ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64,
+) (copyChunk, error) {
 	if n.s.noCopies.Load() && key.TopicID != messages.MetadataTopicID {
 		return copyChunk{}, ErrNoReplica
 	}
@@ -192,12 +194,15 @@ func (n *clusterNode) start() {
 	n.checkpoints, err = checkpoint.Open(under, n.dir, log)
 	require.NoError(t, err)
 	n.journal, err = NewReplicator(ctx, ReplicatorOptions{
-		Checkpoints: n.checkpoints, Copier: n, Stager: n, stageBytesMin: n.s.stageBytesMin, NoSync: n.s.stageBytesMin > 0,
+		Checkpoints: n.checkpoints, Copier: n, Stager: n, stageBytesMin: n.s.stageBytesMin,
+		NoSync:             n.s.stageBytesMin > 0,
 		CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
 			HeartbeatInterval: heartbeat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,
-			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) { return n.s.streams[shard], nil },
+			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
+				return n.s.streams[shard], nil
+			},
 		},
 	})
 	require.NoError(t, err)
@@ -213,7 +218,10 @@ func (n *clusterNode) start() {
 	})
 	require.NoError(t, err)
 	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.dir)
-	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Disks: n.s.disks, Node: n.id, Logs: n.broken.wrap(n.manager), Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry})
+	n.replicas = NewReplicas(ctx, ReplicasOptions{
+		Quarantine: n.quarantine, Disks: n.s.disks, Node: n.id, Logs: n.broken.wrap(n.manager),
+		Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry,
+	})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	n.running = true
 	n.serving.Store(n.journal)
@@ -257,7 +265,9 @@ func (c *testCluster) createTopic(name string, id byte, replicas ...messages.Nod
 	r := wire.NewPtrTopicRecord()
 	r.Name = name
 	r.TopicID = messages.TopicID{id}
-	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
+	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{
+		Leader: replicas[0], Replicas: replicas, ISR: replicas,
+	})
 	c.nodes[replicas[0]].writeMetadata(r, p)
 }
 
@@ -317,9 +327,11 @@ func (c *testCluster) awaitEqual(reference messages.NodeID, topic string) {
 				return false
 			}
 			got := r.State()
-			return got.Generation == want.Generation && got.End == want.LogEnd && got.Mode == want.Mode && r.order.ready()
+			return got.Generation == want.Generation && got.End == want.LogEnd &&
+				got.Mode == want.Mode && r.order.ready()
 		}, "node %d of %s", id, topic)
-		require.True(c.t, bytes.Equal(c.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s", id, topic)
+		require.True(c.t, bytes.Equal(c.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s",
+			id, topic)
 	}
 }
 

@@ -31,7 +31,8 @@ func (rs *Replicas) retentionLoop(ctx context.Context) {
 		wait = rs.opts.RetentionInterval
 		rs.expireProducers(ctx)
 		rs.applyRetentionWhere(ctx, func(r *Replica) bool {
-			return r.retained.Load() != r.State().End || (int(r.key.TopicID[0])+int(r.key.Partition))%idlePasses == pass%idlePasses
+			return r.retained.Load() != r.State().End ||
+				(int(r.key.TopicID[0])+int(r.key.Partition))%idlePasses == pass%idlePasses
 		})
 	}
 }
@@ -60,8 +61,10 @@ func (rs *Replicas) RetainNow(ctx context.Context) (deleted int) {
 
 func (rs *Replicas) applyRetentionWhere(ctx context.Context, due func(*Replica) bool) (deleted int) {
 	for _, t := range rs.allTopics() {
-		if t.settings.pending && (t.topic.Desired == messages.DesiredStopped || t.topic.Desired == messages.DesiredNone) {
-			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: set them on the topic, then delete its config "+config.MirrorConfigsPending,
+		if t.settings.pending &&
+			(t.topic.Desired == messages.DesiredStopped || t.topic.Desired == messages.DesiredNone) {
+			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: "+
+				"set them on the topic, then delete its config "+config.MirrorConfigsPending,
 				zap.String(messages.FieldTopic, t.topic.Name))
 		}
 		if !t.settings.hasRetentionLimit() {
@@ -83,7 +86,11 @@ func (rs *Replicas) applyRetentionWhere(ctx context.Context, due func(*Replica) 
 // deleted segments. A mirror partition normally keeps every record that the source still has. Only
 // retention settings that the operator excluded from config sync may remove such records.
 func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topicReplicas) int {
-	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
+	p := persistence.RetentionPolicy{
+		NowMillis: rs.opts.Clock.Now().UnixMilli(),
+		Millis:    t.settings.retentionMillis,
+		Bytes:     t.settings.retentionBytes,
+	}
 	n, err := r.applyRetention(ctx, p, t.topic, true)
 	mirror := rs.latestImage().Mirror(t.topic.Mirror)
 	if mirror != nil && err == nil {
@@ -120,10 +127,12 @@ func (r *Replica) ExpiredBelow(sourceStart, sourceEnd int64) int64 {
 		return min(sourceStart, r.State().LogStart)
 	}
 	current, _ := r.quarantine.Policies(r.tp.Topic)
-	return r.quarantine.firstRetainedOffset(r.log, min(sourceStart, r.State().End), sourceEnd, []quarantine.Policy{current})
+	return r.quarantine.firstRetainedOffset(r.log, min(sourceStart, r.State().End), sourceEnd,
+		[]quarantine.Policy{current})
 }
 
-// Expired returns the offset below which retention would have removed the records if the rewind window did not keep them, or 0.
+// Expired returns the offset below which retention would have removed the records if the rewind window did not keep
+// them, or 0.
 func (r *Replica) Expired() int64 { return r.expired.Load() }
 
 // ApplyRetention deletes the segments that have expired under policy p and returns their number. It
@@ -135,7 +144,9 @@ func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPol
 
 // applyRetention implements ApplyRetention. If keepSource is set, a mirror partition keeps the
 // records that its source may still have. from is the version of the topic that p comes from, or nil.
-func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, from *metadata.Topic, keepSource bool) (int, error) {
+func (r *Replica) applyRetention(
+	ctx context.Context, p persistence.RetentionPolicy, from *metadata.Topic, keepSource bool,
+) (int, error) {
 	r.lock()
 	if r.closed.Load() {
 		r.mu.Unlock()
@@ -143,7 +154,8 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 	}
 	// A rewind may have replaced the configs since they were read, and the window no longer protects the log from them.
 	isOutdated := from.IsMirrored() && r.State().Mode == messages.ModeWritable
-	if isOutdated || r.cleanupSuspended() || (r.replicated && !r.Leads()) { // followers receive the leader's log start through the journal
+	// Followers receive the leader's log start through the journal.
+	if isOutdated || r.cleanupSuspended() || (r.replicated && !r.Leads()) {
 		r.mu.Unlock()
 		return 0, nil
 	}
@@ -160,7 +172,11 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 	n, err := r.expireLocked(ctx, p)
 	r.order.withLog(func(d *applier, _ bool) { d.adoptLogBounds() })
 	if s := r.order.State(); r.log.LogStart() > s.LogStart {
-		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})
+		_, raised := r.proposeLocked(ctx, journal.Operation{
+			Kind:       journal.OpRaiseLogStart,
+			Generation: s.Generation,
+			Offset:     r.log.LogStart(),
+		})
 		err = errors.Join(err, raised)
 	}
 	r.publishState()

@@ -43,14 +43,16 @@ func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 			SegmentMillis:      v.Int64(config.SegmentMs),
 			IndexBytesMax:      v.Int(config.SegmentIndexBytes),
 			IndexIntervalBytes: v.Int(config.IndexIntervalBytes),
-			FlushAlways:        messages.IsInternalTopic(t.Name) || v.Int64(config.FlushMessages) == 1 || v.Int64(config.FlushMs) == 0,
-			ProducerExpiryMs:   config.BrokerValues(node, nil).Int64(producerExpiry),
+			FlushAlways: messages.IsInternalTopic(t.Name) || v.Int64(config.FlushMessages) == 1 ||
+				v.Int64(config.FlushMs) == 0,
+			ProducerExpiryMs: config.BrokerValues(node, nil).Int64(producerExpiry),
 		},
 		deletes:         slices.Contains(v.List(config.CleanupPolicy), "delete"),
 		retentionMillis: v.Int64(config.RetentionMs),
 		pending:         v.Bool(config.MirrorConfigsPending),
-		handsOver:       t.Returning != "" || (t.Fed && !t.IsMirrored()), // until the stop, a target pins compaction instead
-		retentionBytes:  v.Int64(config.RetentionBytes),
+		// Until the stop, a target pins compaction instead.
+		handsOver:      t.Returning != "" || (t.Fed && !t.IsMirrored()),
+		retentionBytes: v.Int64(config.RetentionBytes),
 	}
 	s.setCompaction(t.Name, v, node)
 	s.compaction.Mirrored = t.IsMirrored()
@@ -63,7 +65,9 @@ func settingsOf(t *metadata.Topic, node map[string]string) topicSettings {
 func (o *ReplicasOptions) settings(t *metadata.Topic, node map[string]string) topicSettings {
 	s := settingsOf(t, node)
 	s.log.FlushAlways = s.log.FlushAlways && o.Replicator == nil
-	s.log.Replicated = o.Replicator != nil && !slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return len(p.Replicas) < 2 })
+	s.log.Replicated = o.Replicator != nil && !slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool {
+		return len(p.Replicas) < 2
+	})
 	return s
 }
 

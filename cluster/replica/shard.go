@@ -24,13 +24,17 @@ type journalShard interface {
 
 	Applied() uint64
 	Covered() int64
-	Replay(ctx context.Context, key messages.PartitionKey, from, to uint64, f func(position int64, op journal.Operation) error) (next uint64, err error)
+	Replay(
+		ctx context.Context, key messages.PartitionKey, from, to uint64,
+		f func(position int64, op journal.Operation) error,
+	) (next uint64, err error)
 }
 
 // routing holds the local replicas that receive the journal's operations, and tracks which of them need
 // a new checkpoint. It is not divided by shard, because a split changes a partition's shard.
 type routing struct {
-	pinnedAtClose atomic.Bool // set if a replica closed without a checkpoint, so the stored journal positions must not advance
+	// Set if a replica closed without a checkpoint, so the stored journal positions must not advance.
+	pinnedAtClose atomic.Bool
 
 	routesMu sync.RWMutex
 	routes   map[messages.PartitionKey]*replicatedOrderer
@@ -74,7 +78,9 @@ func (r *routing) routeOf(key messages.PartitionKey) *replicatedOrderer {
 func (r *routing) routed(selected func(messages.PartitionKey) bool) []*replicatedOrderer {
 	r.routesMu.RLock()
 	defer r.routesMu.RUnlock()
-	return slices.DeleteFunc(slices.Collect(maps.Values(r.routes)), func(o *replicatedOrderer) bool { return !selected(o.local.key) })
+	return slices.DeleteFunc(slices.Collect(maps.Values(r.routes)), func(o *replicatedOrderer) bool {
+		return !selected(o.local.key)
+	})
 }
 
 func (r *routing) markDirty(o *replicatedOrderer) {
@@ -146,7 +152,10 @@ func (s shardApplier) Apply(ctx context.Context, position int64, e journal.Entry
 // Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
 // A replica whose operations were carried over applies them. Skip durably marks the shard's other
 // replicas as out of sync and stores record as the new journal position.
-func (s shardApplier) Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) (err error) {
+func (s shardApplier) Skip(
+	record journal.ShardRecord,
+	missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool),
+) (err error) {
 	for _, o := range s.routed(s.has) {
 		o.mu.Lock()
 		applied := o.catchUp.BeginSkip()
@@ -175,7 +184,9 @@ func (s shardApplier) Skip(record journal.ShardRecord, missed func(key messages.
 // Split implements shard.Applier. It fails while one of the moved replicas pins the journal, because that
 // replica may still need operations of this shard. The shard is then stalled, so the node reports all its
 // replicas in it as behind, and other nodes take over their partitions.
-func (s shardApplier) Split(child int32, record journal.ShardRecord, moved func(messages.PartitionKey) bool) (_ shard.Applier, err error) {
+func (s shardApplier) Split(
+	child int32, record journal.ShardRecord, moved func(messages.PartitionKey) bool,
+) (_ shard.Applier, err error) {
 	defer func() { s.stalled[s.id].Store(err != nil) }()
 	// A replica that opens is routed before it stops counting as unopened, so this order cannot miss it.
 	if unopened := s.unopenedKeys(moved); len(unopened) > 0 {

@@ -67,9 +67,14 @@ func (n *singleNode) start() {
 	require.NoError(n.tb, err)
 	n.claims = n.meta.State().LeaderEpoch + 1
 	require.NoError(n.tb, n.meta.Claim(ctx, n.claims))
-	n.store, err = metadata.Open(ctx, metadata.Options{FS: o.FS, Journal: n.meta, Source: n.meta, Dir: n.dir + "/" + messages.ClusterMetadataTopic + "-0", Now: func() int64 { return time.Now().UnixMilli() }, Logger: log})
+	n.store, err = metadata.Open(ctx, metadata.Options{
+		FS: o.FS, Journal: n.meta, Source: n.meta, Dir: n.dir + "/" + messages.ClusterMetadataTopic + "-0",
+		Now: func() int64 { return time.Now().UnixMilli() }, Logger: log,
+	})
 	require.NoError(n.tb, err)
-	n.replicas = NewReplicas(ctx, ReplicasOptions{Node: 1, Logs: n.manager, Checkpoints: n.checkpoints, Metadata: n.meta, Logger: log})
+	n.replicas = NewReplicas(ctx, ReplicasOptions{
+		Node: 1, Logs: n.manager, Checkpoints: n.checkpoints, Metadata: n.meta, Logger: log,
+	})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	require.NoError(n.tb, n.replicas.WaitApplied(ctx, n.store.Image().Offset()))
 }
@@ -135,7 +140,9 @@ func TestNodeWithTopicsDoesNotStartWithoutItsMetadataLog(t *testing.T) {
 	dir := filepath.Join(n.dir, messages.ClusterMetadataTopic+"-0")
 	require.NoError(t, os.RemoveAll(dir))
 	for range 3 { // missing, empty, and as the refused start has left it
-		logs, err := persistence.Open(t.Context(), n.dir, persistence.Options{NodeID: 1, FS: persistence.OSFS{}, Logger: zap.NewNop()})
+		logs, err := persistence.Open(t.Context(), n.dir, persistence.Options{
+			NodeID: 1, FS: persistence.OSFS{}, Logger: zap.NewNop(),
+		})
 		require.NoError(t, err)
 		checkpoints, err := checkpoint.Open(persistence.OSFS{}, n.dir, zap.NewNop())
 		require.NoError(t, err)
@@ -239,7 +246,8 @@ func TestSourceProducerContinuesAfterReset(t *testing.T) {
 	_, err := r.SetMode(ctx, messages.ModeMirroring)
 	require.NoError(t, err)
 	produce := func(seq int32, value string) []byte {
-		return batch.Append(nil, batch.Props{ProducerID: 0, ProducerEpoch: 0, BaseSequence: seq}, batch.Record{Value: []byte(value)})
+		return batch.Append(nil, batch.Props{ProducerID: 0, ProducerEpoch: 0, BaseSequence: seq},
+			batch.Record{Value: []byte(value)})
 	}
 	for i := range int64(4) {
 		b := produce(int32(i), "mirrored")
@@ -346,7 +354,8 @@ func TestPlannedTruncationIsExact(t *testing.T) {
 		m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{FlushInterval: -1})
 		require.NoError(t, err)
 		tp := messages.TopicPartition{Topic: "t"}
-		l, err := m.Create(t.Context(), persistence.Info{TopicPartition: tp}, persistence.Config{SegmentBytes: 40 << 20})
+		l, err := m.Create(t.Context(), persistence.Info{TopicPartition: tp},
+			persistence.Config{SegmentBytes: 40 << 20})
 		require.NoError(t, err)
 		value := make([]byte, 6<<20)
 		for i := range int64(12) { // 72 MiB, one record in every ten offsets
@@ -362,7 +371,9 @@ func TestPlannedTruncationIsExact(t *testing.T) {
 		require.NoError(t, err)
 		require.Positive(t, truncation.Records)
 		require.Less(t, truncation.Records, int64(11))
-		require.Equal(t, []int64{truncation.Records, truncation.Bytes, truncation.To}, []int64{plan.Records, plan.Bytes, plan.To}, "%v", op)
+		require.Equal(t, []int64{truncation.Records, truncation.Bytes, truncation.To}, []int64{
+			plan.Records, plan.Bytes, plan.To,
+		}, "%v", op)
 		require.NoError(t, m.Close())
 	}
 }

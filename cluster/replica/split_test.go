@@ -97,7 +97,9 @@ func TestOperationAfterSplitHasNoEffect(t *testing.T) {
 			n.kill()
 			shard := s.nodes[1].splitOff(key)
 			late := journal.Operation{Kind: journal.OpTruncate, Generation: state.Generation, Base: state.LogEnd}
-			message := journal.Message{Author: journal.Author{Node: 2}, Number: 1, Entries: []journal.Entry{{Key: key, Op: late}}}
+			message := journal.Message{
+				Author: journal.Author{Node: 2}, Number: 1, Entries: []journal.Entry{{Key: key, Op: late}},
+			}
 			old.Publish("", message.AppendTo(nil), func(uint64, error) {})
 			for range trims {
 				s.nodes[1].trimPast(key)

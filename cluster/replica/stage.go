@@ -155,7 +155,8 @@ func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bo
 // discardObsoleteLocked forgets the batches of a large append once its Commit operation has been
 // applied or can no longer be accepted. Batches that were not committed are removed from the log.
 func (o *replicatedOrderer) discardObsoleteLocked() {
-	if s := o.local.state; o.staged != nil && (s.Generation != o.staged.commit.Generation || s.LogEnd != o.staged.commit.Base) {
+	if s := o.local.state; o.staged != nil &&
+		(s.Generation != o.staged.commit.Generation || s.LogEnd != o.staged.commit.Base) {
 		o.discardStagedLocked()
 	}
 }
@@ -202,6 +203,7 @@ func (o *replicatedOrderer) saveTail(offset int64) error {
 // saveTail and saveStaged), if those batches end at or below offset.
 func (o *replicatedOrderer) deleteTailsLocked(offset int64) {
 	if err := o.local.log.Tails().DeleteThrough(offset); err != nil {
-		o.rep.log.Warn("deleting a recovery file that is no longer needed failed", zap.Stringer("replica", o.local.tp), zap.Error(err))
+		o.rep.log.Warn("deleting a recovery file that is no longer needed failed",
+			zap.Stringer("replica", o.local.tp), zap.Error(err))
 	}
 }

@@ -56,7 +56,9 @@ type stageHistory struct {
 //
 // While a disk is full, small appends are staged too. Batches that must skip a follower never go
 // through the journal, which would deliver them to it.
-func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c copies) (_ journal.Operation, release func(), _ error) {
+func (o *replicatedOrderer) stage(
+	ctx context.Context, op journal.Operation, c copies,
+) (_ journal.Operation, release func(), _ error) {
 	if !o.shouldStage(op, c.route) {
 		return op, nil, nil
 	}
@@ -86,7 +88,8 @@ func (o *replicatedOrderer) stage(ctx context.Context, op journal.Operation, c c
 		op.Batches = nil
 	case inlineSuffices:
 		rep.fallbackBytes.Add(int64(commit.Size))
-		rep.log.Debug("too few replicas staged an append; sending it through the journal", zap.Stringer("replica", o.local.tp), zap.Error(err))
+		rep.log.Debug("too few replicas staged an append; sending it through the journal",
+			zap.Stringer("replica", o.local.tp), zap.Error(err))
 		err = nil
 	case c.replicasMin <= journalCopies:
 		err = fmt.Errorf("%w; without that node, %s", c.route.Cause, err.Error())
@@ -115,7 +118,9 @@ func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) 
 //
 // Like a Kafka leader, it waits for every follower that keeps up, not only for a majority.
 // Otherwise a slower follower could receive the Commit before the batches and fall out of sync.
-func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Operation, minReplicas int, skip []messages.NodeID) error {
+func (o *replicatedOrderer) stageOnQuorum(
+	ctx context.Context, commit journal.Operation, minReplicas int, skip []messages.NodeID,
+) error {
 	rep := o.rep
 	followers, majority, err := rep.followers(o.local.key)
 	if err != nil {
@@ -123,7 +128,9 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 	}
 	needed := max(majority, minReplicas)
 	now := rep.clock.Now()
-	followers = slices.DeleteFunc(followers, func(id messages.NodeID) bool { return slices.Contains(skip, id) || now.Before(o.history.skipUntil[id]) })
+	followers = slices.DeleteFunc(followers, func(id messages.NodeID) bool {
+		return slices.Contains(skip, id) || now.Before(o.history.skipUntil[id])
+	})
 
 	ctx, cancel := context.WithTimeoutCause(ctx, stageTimeout, errStageTimeout)
 	defer cancel()
@@ -131,7 +138,8 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 	var requests sync.WaitGroup
 	for i, id := range followers {
 		requests.Go(func() {
-			if errs[i] = rep.opts.Stager.Stage(ctx, id, journal.Entry{Key: o.local.key, Op: commit}); errs[i] != nil && ctx.Err() != nil {
+			if errs[i] = rep.opts.Stager.Stage(ctx, id, journal.Entry{Key: o.local.key, Op: commit}); errs[i] != nil &&
+				ctx.Err() != nil {
 				errs[i] = context.Cause(ctx)
 			}
 		})
@@ -156,7 +164,8 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 		// Too few replicas stored the batches. Stop skipping the followers that timed out, so that
 		// the next append tries all of them.
 		o.history.skipUntil = nil
-		return errors.Join(fmt.Errorf("%d of the required %d replicas stored the batches", holders, needed), errors.Join(errs...))
+		return errors.Join(fmt.Errorf("%d of the required %d replicas stored the batches", holders, needed),
+			errors.Join(errs...))
 	}
 	return nil
 }
@@ -170,7 +179,8 @@ func (rep *Replicator) followers(key messages.PartitionKey) (nodes []messages.No
 	if _, data := rep.attachedReplicas(); data != nil {
 		if _, t, ok := data.lookup(key); ok {
 			p := t.topic.Partitions[key.Partition]
-			return messages.NodesExcept(p.Replicas, []messages.NodeID{rep.opts.Node}), (len(p.Replicas)-len(p.Adding))/2 + 1, nil
+			return messages.NodesExcept(p.Replicas,
+				[]messages.NodeID{rep.opts.Node}), (len(p.Replicas)-len(p.Adding))/2 + 1, nil
 		}
 	}
 	return nil, 0, fmt.Errorf("%s: %w", key, messages.ErrUnknownTopicOrPartition)

@@ -177,7 +177,9 @@ func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
 	s := (&testCluster{t: t, unsynced: new(atomic.Pointer[string])}).startNodes(1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
 	produce := func() bool {
-		_, err := s.nodes[1].get("t").produce(t.Context(), largeBatch("a"), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: 3})
+		_, err := s.nodes[1].get("t").produce(t.Context(), largeBatch("a"), persistence.ClientAppend{
+			LeaderEpoch: messages.NoEpoch, MinReplicas: 3,
+		})
 		return err == nil
 	}
 	for _, n := range s.nodes {

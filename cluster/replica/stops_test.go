@@ -48,7 +48,8 @@ func TestStopOvertakesTheCreationAndDeletionOfLogs(t *testing.T) {
 			testkit.Eventually(t, func() bool { return w.store.changes.Load() > changes })
 			bumped := w.img.Topic("t").Partitions[0]
 			bumped.LeaderEpoch = 7
-			w.applyAsync(topicConfig("t", "mirror.name", "m.stopped"), metadata.PartitionRecord(w.img.Topic("t").ID, 0, bumped))
+			w.applyAsync(topicConfig("t", "mirror.name", "m.stopped"),
+				metadata.PartitionRecord(w.img.Topic("t").ID, 0, bumped))
 			ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 			defer cancel()
 			require.NoError(t, w.rs.WaitStopsApplied(ctx, w.img.Offset()))
@@ -64,7 +65,8 @@ func TestStopOvertakesTheCreationAndDeletionOfLogs(t *testing.T) {
 			release()
 			require.NoError(t, w.rs.WaitApplied(t.Context(), w.img.Offset()))
 			for _, img := range takeImages() {
-				require.Equal(t, messages.DesiredStopped, img.Topic("t").Desired, "an older image must not undo the stop")
+				require.Equal(t, messages.DesiredStopped, img.Topic("t").Desired,
+					"an older image must not undo the stop")
 			}
 			w.apply(topicConfig("t", "mirror.name", "m"))
 			require.Equal(t, []*metadata.Image{w.img}, takeImages(), "a later start must undo it")

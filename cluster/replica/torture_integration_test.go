@@ -51,15 +51,16 @@ func (tor *torture) withTimeout(ctx context.Context, d time.Duration) (context.C
 // loses unsynced data in crashes, and their streams lose, delay, duplicate and reorder messages. A
 // reference model (the oracle) computes every replica's expected log from the stored messages.
 type torture struct {
-	t             *testing.T
-	seed          uint64
-	oracle        *tortureOracle
-	shared        map[int32]*tortureStream
-	nodes         []*tortureNode
-	names         int            // number of topics created
-	ops, late     sync.WaitGroup // running operations, and delayed stream callbacks
-	quiet         atomic.Bool    // disables fault injection
-	rewound       atomic.Bool    // set once the test has replaced the end of a stream, so that errors about lost messages are expected
+	t         *testing.T
+	seed      uint64
+	oracle    *tortureOracle
+	shared    map[int32]*tortureStream
+	nodes     []*tortureNode
+	names     int            // number of topics created
+	ops, late sync.WaitGroup // running operations, and delayed stream callbacks
+	quiet     atomic.Bool    // disables fault injection
+	// Set once the test has replaced the end of a stream, so that errors about lost messages are expected.
+	rewound       atomic.Bool
 	clock         fastClock
 	steps         strings.Builder // names of the steps taken
 	acked, copied atomic.Int64
@@ -106,7 +107,8 @@ func TestReplicasSurviveRandomFaults(t *testing.T) {
 			t.Parallel()
 			runTorture(t, seed)
 			if t.Failed() {
-				t.Logf("reproduce with: KAGAMI_TORTURE_SEED=%d go test -tags integration -race -count 5 -run TestReplicasSurviveRandomFaults ./cluster/replica", seed)
+				t.Logf("reproduce with: KAGAMI_TORTURE_SEED=%d go test -tags integration -race -count 5 -run "+
+					"TestReplicasSurviveRandomFaults ./cluster/replica", seed)
 			}
 		})
 	}
@@ -167,9 +169,11 @@ func runTorture(t *testing.T, seed uint64) {
 	}
 	x.late.Wait()
 	for _, n := range x.nodes {
-		quarantinedBatches(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged a quarantine entry
+		// Fails if recovery or repair damaged a quarantine entry.
+		quarantinedBatches(t, openQuarantine(t, n.fs, "/data"))
 	}
-	t.Logf("%s; %d shards, %d messages, %d commits, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.shards().Next(), x.oracle.messages, x.oracle.commits, x.acked.Load(), x.copied.Load())
+	t.Logf("%s; %d shards, %d messages, %d commits, %d appends acknowledged, %d chunks copied",
+		&x.steps, x.oracle.shards().Next(), x.oracle.messages, x.oracle.commits, x.acked.Load(), x.copied.Load())
 }
 
 // step performs one random action, and then compares the in-sync replicas with their expected
@@ -399,10 +403,12 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	if want == journal.NewState() && o.catchUp.Blank() && !journal.StartsEmpty(r.key, o.shard().Covered(), false) {
 		_ = o.catchUp.Adopted() // after a disk error, the repair applies the buffer
 	}
-	if !o.catchUp.CaughtUp() || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
+	if !o.catchUp.CaughtUp() || got.Generation != want.Generation || got.LogEnd != want.LogEnd ||
+		got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
 		tor.markFailed(r.key, r.tp.String())
-		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, !o.catchUp.CaughtUp(), o.catchUp.Cause(), got, o.local.log.LogStart(), o.local.log.End(), want)
+		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v",
+			n.id, r.tp, !o.catchUp.CaughtUp(), o.catchUp.Cause(), got, o.local.log.LogStart(), o.local.log.End(), want)
 	}
 	return ""
 }
@@ -443,7 +449,8 @@ func (tor *torture) checkLogBytes(n *tortureNode, r *Replica) {
 	}
 	if want := tor.oracle.bytes(r.key, start, end); !bytes.Equal(got, want) {
 		tor.markFailed(r.key, r.tp.String())
-		tor.errorf("node %d %s: %d bytes from %d to %d, not those of the journal (%d)", n.id, r.tp, len(got), start, end, len(want))
+		tor.errorf("node %d %s: %d bytes from %d to %d, not those of the journal (%d)",
+			n.id, r.tp, len(got), start, end, len(want))
 	}
 }
 
@@ -466,7 +473,8 @@ func (tor *torture) checkReplicaStates() {
 				return
 			}
 			want := tor.oracle.stateAt(r.key, got.Sequence)
-			if got.LogEnd != want.LogEnd || got.Generation != want.Generation || got.Mode != want.Mode || got.TruncatedAt != want.TruncatedAt || end != got.LogEnd {
+			if got.LogEnd != want.LogEnd || got.Generation != want.Generation || got.Mode != want.Mode ||
+				got.TruncatedAt != want.TruncatedAt || end != got.LogEnd {
 				tor.markFailed(r.key, r.tp.String())
 				tor.errorf("node %d %s: %+v with a log to %d, want %+v", n.id, r.tp, got, end, want)
 			}

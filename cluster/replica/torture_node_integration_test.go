@@ -34,7 +34,8 @@ import (
 func (tor *torture) tortureLog(id messages.NodeID) *zap.Logger {
 	c := zap.NewDevelopmentEncoderConfig()
 	c.TimeKey = zapcore.OmitKey
-	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(c), zapcore.AddSync(tortureWriter{tor, id}), zapcore.DebugLevel))
+	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(c), zapcore.AddSync(tortureWriter{tor, id}),
+		zapcore.DebugLevel))
 }
 
 type tortureWriter struct {
@@ -43,7 +44,8 @@ type tortureWriter struct {
 }
 
 func (w tortureWriter) Write(b []byte) (int, error) {
-	if bytes.Contains(b, []byte("log end does not match its checkpoint")) || (bytes.Contains(b, []byte("a different message is at")) && !w.x.rewound.Load()) {
+	if bytes.Contains(b, []byte("log end does not match its checkpoint")) ||
+		(bytes.Contains(b, []byte("a different message is at")) && !w.x.rewound.Load()) {
 		w.x.errorf("node %d: %s", w.id, b)
 	}
 	if bytes.Contains(b, []byte("claiming partition leadership failed; will retry")) && w.x.quiet.Load() {
@@ -71,8 +73,9 @@ type tortureNode struct {
 	truncating     atomic.Bool // set while truncateAndCrash runs, which makes most fsyncs slow
 	holdMu         sync.Mutex
 	held           []func()
-	progress       atomic.Pointer[[]journal.ShardProgress] // the node's journal positions from when it was last reachable
-	image          atomic.Pointer[metadata.Image]
+	// The node's journal positions from when it was last reachable.
+	progress atomic.Pointer[[]journal.ShardProgress]
+	image    atomic.Pointer[metadata.Image]
 }
 
 // tortureRun holds the components of a running node.
@@ -124,7 +127,9 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 
 // Copy fetches a chunk of a peer's log like PeerClient.Copy, but calls the other nodes directly. It
 // injects timeouts and delays, and sometimes crashes the peer.
-func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
+func (n *tortureNode) Copy(
+	ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64,
+) (copyChunk, error) {
 	n.frozen.wait()
 	if n.x.faultChance(5) || n.paused.Load() || (n.cutFromPeers.Load() && key.TopicID != messages.MetadataTopicID) {
 		return copyChunk{}, messages.ErrTimedOut
@@ -274,7 +279,9 @@ func (n *tortureNode) start() bool {
 func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger) (err error) {
 	x := n.x
 	flush := []time.Duration{-1, time.Second, 100 * time.Millisecond}[x.intn(3)]
-	if run.manager, err = persistence.Open(ctx, "/data", persistence.Options{NodeID: n.id, Logger: log, FS: n.fs, FlushInterval: flush, Clock: n.clock()}); err != nil {
+	if run.manager, err = persistence.Open(ctx, "/data", persistence.Options{
+		NodeID: n.id, Logger: log, FS: n.fs, FlushInterval: flush, Clock: n.clock(),
+	}); err != nil {
 		return err
 	}
 	if run.checkpoints, err = checkpoint.Open(n.fs, "/data", log); err != nil {
@@ -286,7 +293,8 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
 			HeartbeatInterval: 200 * time.Millisecond, IsolatedAfter: tortureIsolatedAfter, Clock: n.clock(),
-			Trim: func() shard.TrimView { return n.trimView() }, TrimInterval: 1500 * time.Millisecond, TrimBytes: 20 << 10,
+			Trim: func() shard.TrimView { return n.trimView() }, TrimInterval: 1500 * time.Millisecond,
+			TrimBytes: 20 << 10,
 			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
 				return &nodeStream{x.shared[shard], n}, nil
 			},
@@ -309,12 +317,15 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	if err != nil {
 		return err
 	}
-	kept, err := quarantine.Open(quarantine.Options{FS: n.fs, DataDir: "/data", Clock: n.clock(), Logger: log, Shortage: noShortage})
+	kept, err := quarantine.Open(quarantine.Options{
+		FS: n.fs, DataDir: "/data", Clock: n.clock(), Logger: log, Shortage: noShortage,
+	})
 	if err != nil {
 		return err
 	}
 	run.replicas = NewReplicas(ctx, ReplicasOptions{
-		Node: n.id, Logs: stagingLogs{run.manager, x.oracle}, Checkpoints: run.checkpoints, Replicator: run.journal, Quarantine: kept, Logger: log,
+		Node: n.id, Logs: stagingLogs{run.manager, x.oracle}, Checkpoints: run.checkpoints, Replicator: run.journal,
+		Quarantine: kept, Logger: log,
 		ClaimRetry: 200 * time.Millisecond, ClaimTimeout: 3 * time.Second / tortureSpeed, Clock: n.clock(),
 	})
 	run.cancel = run.store.Subscribe(run.replicas.Apply)
@@ -415,7 +426,8 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		}
 		// A node stops checkpointing a deleted topic at once, and removes the checkpoint only after the
 		// log. A crash in between leaves an old checkpoint, which is never used again.
-		if t := img.TopicByID(key.TopicID); key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt) {
+		if t := img.TopicByID(key.TopicID); key.CreatedAt <= img.Offset() &&
+			(t == nil || t.CreatedAt != key.CreatedAt) {
 			continue
 		}
 		record := live[journal.ShardKey(layout.ShardOf(key))].Position()
@@ -426,8 +438,10 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		stored.Sequence = want.Sequence
 		if want.Sequence > cp.State.Sequence && stored != want {
 			tor.markFailed(key, key.String())
-			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s)",
-				n.id, loss, layout.ShardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending)
+			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, "+
+				"its operation at %s is in neither (pending %s)",
+				n.id, loss, layout.ShardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence),
+				formatPosition(want.Sequence), cp.Pending)
 		}
 	}
 }
@@ -487,7 +501,9 @@ func (tor *torture) image() *metadata.Image {
 }
 
 // soleCopies implements TrimView.SoleCopies by inspecting the nodes directly.
-func (tor *torture) soleCopies(_ context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) (sole []messages.PartitionKey) {
+func (tor *torture) soleCopies(
+	_ context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool,
+) (sole []messages.PartitionKey) {
 	for _, t := range tor.image().Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
@@ -539,7 +555,8 @@ func (n *tortureNode) freeze(on bool) {
 			run.replicas.Range(func(r *Replica) bool {
 				if r.Leads() {
 					n.x.markFailed(r.key, r.tp.String())
-					n.x.errorf("node %d was stopped since %s and leads %s", n.id, n.frozen.since.Sub(n.x.clock.began), r.tp)
+					n.x.errorf("node %d was stopped since %s and leads %s",
+						n.id, n.frozen.since.Sub(n.x.clock.began), r.tp)
 				}
 				return true
 			})

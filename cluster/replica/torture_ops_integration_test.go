@@ -62,7 +62,9 @@ func (tor *torture) topicRecords(name string) []metadata.Record {
 	out := []metadata.Record{r}
 	for p := range int32(2) {
 		replicas := tor.someNodes()
-		out = append(out, metadata.PartitionRecord(r.TopicID, p, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+		out = append(out, metadata.PartitionRecord(r.TopicID, p, metadata.Partition{
+			Leader: replicas[0], Replicas: replicas, ISR: replicas,
+		}))
 	}
 	return out
 }
@@ -260,7 +262,9 @@ func (tor *torture) produce(ctx context.Context, r *Replica, b []byte) {
 	appends := make([]*persistence.ClientAppend, 1+tor.intn(3))
 	replicasMin := []int{0, 0, 0, 0, 2, 3}[tor.intn(6)]
 	for i := range appends {
-		appends[i] = &persistence.ClientAppend{Batches: slices.Clone(b), LeaderEpoch: messages.NoEpoch, MinReplicas: replicasMin}
+		appends[i] = &persistence.ClientAppend{
+			Batches: slices.Clone(b), LeaderEpoch: messages.NoEpoch, MinReplicas: replicasMin,
+		}
 	}
 	r.AppendClient(ctx, appends...)
 	for _, a := range appends {
@@ -392,7 +396,8 @@ func (tor *torture) rewindStream() {
 			}
 			if now := r.order.State(); now != was || r.Leads() {
 				tor.markFailed(r.key, r.tp.String())
-				tor.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
+				tor.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v",
+					n.id, r.tp, r.Leads(), now, was)
 			}
 		})
 	}

@@ -42,7 +42,9 @@ type oracleBatch struct {
 }
 
 func newTortureOracle() *tortureOracle {
-	return &tortureOracle{layout: 1<<testShards - 1, logs: map[messages.PartitionKey]*oracleLog{}, staged: map[uint64][]byte{}}
+	return &tortureOracle{
+		layout: 1<<testShards - 1, logs: map[messages.PartitionKey]*oracleLog{}, staged: map[uint64][]byte{},
+	}
 }
 
 // stagingLogs shows the oracle the batches that a node stages, which the journal does not contain.
@@ -56,12 +58,16 @@ type stagingLog struct {
 	oracle *tortureOracle
 }
 
-func (s stagingLogs) Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error) {
+func (s stagingLogs) Open(
+	ctx context.Context, tp messages.TopicPartition, cfg persistence.Config,
+) (persistence.Log, error) {
 	l, err := s.LogStore.Open(ctx, tp, cfg)
 	return stagingLog{l, s.oracle}, err
 }
 
-func (s stagingLogs) Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error) {
+func (s stagingLogs) Create(
+	ctx context.Context, info persistence.Info, cfg persistence.Config,
+) (persistence.Log, error) {
 	l, err := s.LogStore.Create(ctx, info, cfg)
 	return stagingLog{l, s.oracle}, err
 }
@@ -151,7 +157,9 @@ func (o *tortureOracle) stateAt(key messages.PartitionKey, position int64) journ
 	if l == nil {
 		return journal.NewState()
 	}
-	i, found := slices.BinarySearchFunc(l.states, position, func(s journal.State, p int64) int { return int(s.Sequence - p) })
+	i, found := slices.BinarySearchFunc(l.states, position, func(s journal.State, p int64) int {
+		return int(s.Sequence - p)
+	})
 	if !found {
 		i--
 	}
@@ -276,10 +284,12 @@ func (tor *torture) shardOf(key messages.PartitionKey) int32 {
 func (run *tortureRun) describe(key messages.PartitionKey) string {
 	s := run.journal.ShardOf(key)
 	_, record := s.Records()
-	shard := fmt.Sprintf("shard applied %d, record %+v, covered %d, gaps %d", s.Applied(), record, s.Covered(), s.Stats().Gaps)
+	shard := fmt.Sprintf("shard applied %d, record %+v, covered %d, gaps %d",
+		s.Applied(), record, s.Covered(), s.Stats().Gaps)
 	if t := run.store.Image().TopicByID(key.TopicID); t != nil {
 		if p, ok := t.Partition(key.Partition); ok {
-			shard += fmt.Sprintf("; image %d has leader %d, epoch %d, replicas %v", run.store.Image().Offset(), p.Leader, p.LeaderEpoch, p.Replicas)
+			shard += fmt.Sprintf("; image %d has leader %d, epoch %d, replicas %v",
+				run.store.Image().Offset(), p.Leader, p.LeaderEpoch, p.Replicas)
 		}
 	}
 	o := run.journal.replica(key)
@@ -288,7 +298,8 @@ func (run *tortureRun) describe(key messages.PartitionKey) string {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return fmt.Sprintf("%+v, log %d-%d, %s, cause %v, %d kept from %s; %s", o.local.state, o.local.log.LogStart(), o.local.log.End(),
+	return fmt.Sprintf("%+v, log %d-%d, %s, cause %v, %d kept from %s; %s",
+		o.local.state, o.local.log.LogStart(), o.local.log.End(),
 		o.catchUp.State(), o.catchUp.Cause(), len(o.catchUp.Buffered()), formatPosition(o.catchUp.BufferAfter()), shard)
 }
 
@@ -309,8 +320,10 @@ func (o *tortureOracle) history(key messages.PartitionKey) string {
 		if i < len(l.ops)-traceOpsMax {
 			continue
 		}
-		fmt.Fprintf(&out, "%s node %d %s generation %s base %d end %d offset %d epoch %d of %d mode %d: %s\n", formatPosition(op.position), op.author,
-			op.op.Kind, formatPosition(op.op.Generation), op.op.Base, op.op.End, op.op.Offset, op.op.Epoch, op.op.Node, op.op.Mode, op.verdict)
+		fmt.Fprintf(&out, "%s node %d %s generation %s base %d end %d offset %d epoch %d of %d mode %d: %s\n",
+			formatPosition(op.position), op.author,
+			op.op.Kind, formatPosition(op.op.Generation), op.op.Base, op.op.End, op.op.Offset, op.op.Epoch, op.op.Node,
+			op.op.Mode, op.verdict)
 	}
 	return out.String()
 }

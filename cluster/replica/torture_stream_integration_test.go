@@ -218,5 +218,7 @@ func (n *nodeStream) State(ctx context.Context) (journal.StreamState, error) {
 	}
 	n.s.mu.Lock()
 	defer n.s.mu.Unlock()
-	return journal.StreamState{First: n.s.first, Last: n.s.first + uint64(len(n.s.stored)) - 1, Bytes: uint64(n.s.bytes)}, ctx.Err()
+	return journal.StreamState{
+		First: n.s.first, Last: n.s.first + uint64(len(n.s.stored)) - 1, Bytes: uint64(n.s.bytes),
+	}, ctx.Err()
 }

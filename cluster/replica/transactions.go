@@ -102,7 +102,8 @@ func (g *txnGuards) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool 
 func (g *txnGuards) EndTxnGuard(m txns.Marker) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if guard := g.byID[m.ID]; guard != nil && (guard.Epoch < m.Epoch || (guard.Epoch == m.Epoch && !m.Version.Bumps())) {
+	if guard := g.byID[m.ID]; guard != nil &&
+		(guard.Epoch < m.Epoch || (guard.Epoch == m.Epoch && !m.Version.Bumps())) {
 		delete(g.byID, m.ID)
 	}
 }
@@ -129,9 +130,11 @@ func (g *txnGuards) checkTxn(h batch.Header, guard *persistence.TxnGuard) error 
 	lowest, ok := g.checkGuard(h.ProducerID, guard)
 	switch {
 	case !ok || guard.Epoch != h.ProducerEpoch:
-		return fmt.Errorf("%w: the batch of producer %d isn't part of an open transaction", persistence.ErrInvalidTxnState, h.ProducerID)
+		return fmt.Errorf("%w: the batch of producer %d isn't part of an open transaction",
+			persistence.ErrInvalidTxnState, h.ProducerID)
 	case guard.Version.Bumps() && h.BaseSequence != 0 && len(e.Batches) == 0, h.BaseSequence > lowest:
-		return fmt.Errorf("%w: producer %d begins a transaction with sequence %d", persistence.ErrOutOfOrderSequence, h.ProducerID, h.BaseSequence)
+		return fmt.Errorf("%w: producer %d begins a transaction with sequence %d",
+			persistence.ErrOutOfOrderSequence, h.ProducerID, h.BaseSequence)
 	default:
 		return nil
 	}
@@ -171,9 +174,11 @@ func CheckMarker(log persistence.Log, m txns.Marker) error {
 	}
 	switch {
 	case bad:
-		return fmt.Errorf("%w: marker of producer %d with epoch %d, its epoch is %d", persistence.ErrInvalidProducerEpoch, m.ID, m.Epoch, e.ProducerEpoch)
+		return fmt.Errorf("%w: marker of producer %d with epoch %d, its epoch is %d",
+			persistence.ErrInvalidProducerEpoch, m.ID, m.Epoch, e.ProducerEpoch)
 	case e.CoordinatorEpoch > m.CoordinatorEpoch:
-		return fmt.Errorf("%w: marker of producer %d has coordinator epoch %d, the latest is %d", messages.ErrTxnCoordinatorFenced, m.ID, m.CoordinatorEpoch, e.CoordinatorEpoch)
+		return fmt.Errorf("%w: marker of producer %d has coordinator epoch %d, the latest is %d",
+			messages.ErrTxnCoordinatorFenced, m.ID, m.CoordinatorEpoch, e.CoordinatorEpoch)
 	default:
 		return nil
 	}

@@ -21,7 +21,9 @@ func idempotentBatch(p txns.Producer, sequence int32, attributes int16, n int) [
 	for i := range rs {
 		rs[i] = batch.Record{Timestamp: 1, Value: []byte("v")}
 	}
-	return batch.Append(nil, batch.Props{ProducerID: p.ID, ProducerEpoch: p.Epoch, BaseSequence: sequence, Attributes: attributes}, rs...)
+	return batch.Append(nil, batch.Props{
+		ProducerID: p.ID, ProducerEpoch: p.Epoch, BaseSequence: sequence, Attributes: attributes,
+	}, rs...)
 }
 
 // The first batch of a transaction is accepted only if no marker has ended the transaction since it
@@ -40,7 +42,9 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 		return err
 	}
 	mark := func(epoch int16, v txns.Version) error {
-		return r.AppendMarker(ctx, txns.Marker{Producer: txns.Producer{ID: 7, Epoch: epoch}, Commit: true, CoordinatorEpoch: 4, Version: v}, 1)
+		return r.AppendMarker(ctx, txns.Marker{
+			Producer: txns.Producer{ID: 7, Epoch: epoch}, Commit: true, CoordinatorEpoch: 4, Version: v,
+		}, 1)
 	}
 	require.ErrorIs(t, write(me, 0, nil), persistence.ErrInvalidTxnState)
 	guard := r.GuardTxn(me, txns.V2, 0)
@@ -56,7 +60,8 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	require.NoError(t, mark(3, txns.V2), "a retry of the previous marker")
 	require.True(t, r.HoldsTxn(next, guard), "the retried marker must not affect the next transaction")
 	require.NoError(t, write(next, 0, guard))
-	require.ErrorIs(t, mark(3, txns.V2), persistence.ErrInvalidProducerEpoch, "the epoch is that of the open transaction")
+	require.ErrorIs(t, mark(3, txns.V2), persistence.ErrInvalidProducerEpoch,
+		"the epoch is that of the open transaction")
 	require.NoError(t, mark(4, txns.V2))
 	require.ErrorIs(t, write(next, 1, guard), persistence.ErrInvalidProducerEpoch)
 	r.ReleaseTxn(next.ID, guard)
@@ -65,7 +70,8 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	guard = r.GuardTxn(old, txns.V0, 0)
 	require.NoError(t, mark(4, txns.V0))
 	require.False(t, r.HoldsTxn(old, guard))
-	require.ErrorIs(t, write(old, 0, guard), persistence.ErrInvalidTxnState, "the transaction ended between verification and append")
+	require.ErrorIs(t, write(old, 0, guard), persistence.ErrInvalidTxnState,
+		"the transaction ended between verification and append")
 	r.ReleaseTxn(old.ID, guard)
 	require.Empty(t, r.byID)
 	require.Empty(t, r.users)
@@ -116,7 +122,9 @@ func TestMarkersAreFenced(t *testing.T) {
 	r := n.get("t", 0)
 	ctx := t.Context()
 	marker := func(epoch int16, coordinator int32, v txns.Version) error {
-		return r.AppendMarker(ctx, txns.Marker{Producer: txns.Producer{ID: 7, Epoch: epoch}, CoordinatorEpoch: coordinator, Version: v}, 1)
+		return r.AppendMarker(ctx, txns.Marker{
+			Producer: txns.Producer{ID: 7, Epoch: epoch}, CoordinatorEpoch: coordinator, Version: v,
+		}, 1)
 	}
 	require.NoError(t, marker(5, 3, txns.V0))
 	require.NoError(t, marker(5, 3, txns.V0))
@@ -272,14 +280,17 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				if !m.known {
 					delete(models, id)
 				}
-				info, err := part.produce(t.Context(), idempotentBatch(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
+				info, err := part.produce(t.Context(),
+					idempotentBatch(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
 				got := produceResult{first: info.FirstOffset, err: err}
 				if dup, ok := errors.AsType[*persistence.DuplicateError](err); ok {
 					got = produceResult{first: dup.FirstOffset}
 				}
-				require.ErrorIs(t, got.err, want.err, "seed %d step %d: producer %d epoch %d sequence %d", seed, step, id, epoch, first)
+				require.ErrorIs(t, got.err, want.err, "seed %d step %d: producer %d epoch %d sequence %d",
+					seed, step, id, epoch, first)
 				if want.err == nil {
-					require.NoError(t, got.err, "seed %d step %d: producer %d epoch %d sequence %d", seed, step, id, epoch, first)
+					require.NoError(t, got.err, "seed %d step %d: producer %d epoch %d sequence %d",
+						seed, step, id, epoch, first)
 					require.Equal(t, want.first, got.first, "seed %d step %d", seed, step)
 				}
 				if part.State().End > end {

@@ -43,8 +43,10 @@ func addTruncation(
 
 // truncationReport tells the mirror, without blocking, how much was truncated from the log.
 type truncationReport struct {
-	truncationsAtOpen  atomic.Pointer[checkpoint.Truncations] // totals from the checkpoint; nil if nothing had been truncated
-	truncationsStored  atomic.Pointer[checkpoint.Truncations] // totals stored by the mirror coordinator; merged into the local totals at the next truncation
+	// Totals from the checkpoint; nil if nothing had been truncated.
+	truncationsAtOpen atomic.Pointer[checkpoint.Truncations]
+	// Totals stored by the mirror coordinator; merged into the local totals at the next truncation.
+	truncationsStored  atomic.Pointer[checkpoint.Truncations]
 	hasTruncations     atomic.Bool
 	truncatedSinceOpen atomic.Bool
 }
@@ -69,14 +71,21 @@ func mirrorHash(mirror string) uint64 {
 // mirror coordinator. It returns the difference: truncations that an earlier process performed but
 // did not report before it crashed. It does not block. For a partition that is new to the mirror,
 // call ResetTruncations instead.
-func (t *truncationReport) ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation) {
+func (t *truncationReport) ReconcileTruncations(
+	mirror string, stored persistence.Truncation,
+) (missing persistence.Truncation) {
 	hash := mirrorHash(mirror)
 	t.truncationsStored.Store(&checkpoint.Truncations{Mirror: hash, Truncation: stored})
 	c := t.truncationsAtOpen.Load()
 	if c == nil || c.Mirror != hash || (c.Records <= stored.Records && c.Bytes <= stored.Bytes) {
 		return persistence.Truncation{}
 	}
-	return persistence.Truncation{From: c.From, To: c.To, Records: max(0, c.Records-stored.Records), Bytes: max(0, c.Bytes-stored.Bytes)}
+	return persistence.Truncation{
+		From:    c.From,
+		To:      c.To,
+		Records: max(0, c.Records-stored.Records),
+		Bytes:   max(0, c.Bytes-stored.Bytes),
+	}
 }
 
 // GapAtOpen returns the offsets [from, to) that were skipped before the replica was opened, when
@@ -157,7 +166,9 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Remov
 // RestartAt removes all records and continues with an empty log at offset, for example when the
 // source's retention has overtaken the mirror. It returns the new generation to pass to
 // AppendMirrorAt. Otherwise it behaves like Truncate.
-func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error) {
+func (r *Replica) RestartAt(
+	ctx context.Context, offset int64, why messages.Removal,
+) (persistence.Truncation, int64, error) {
 	r.lock()
 	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)
 	r.mu.Unlock()
@@ -165,7 +176,9 @@ func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Remo
 	return done.Truncation, done.State.Generation, err
 }
 
-func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal) (Applied, error) {
+func (r *Replica) truncateLocked(
+	ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal,
+) (Applied, error) {
 	s := r.order.State()
 	if s.Mode == messages.ModeWritable {
 		return Applied{}, fmt.Errorf("%s of %s to %d: %w", kind, r.tp, offset, ErrWritable)
@@ -173,17 +186,28 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 	if stored := r.truncationsStored.Swap(nil); stored != nil {
 		r.order.withLog(func(d *applier, _ bool) { d.mergeTruncations(*stored) })
 	}
-	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
+	done, err := r.proposeLocked(ctx, journal.Operation{
+		Kind:       kind,
+		Generation: s.Generation,
+		Base:       s.LogEnd,
+		Offset:     offset,
+		Reason:     encodeRemoval(why),
+	})
 	r.order.withLog(func(d *applier, _ bool) { r.hasTruncations.Store(d.truncations.To > 0) })
 	r.truncatedSinceOpen.Store(true)
 	if err == nil && done.State.TruncatedAt != s.TruncatedAt {
 		cuts := r.Cuts()
-		r.cuts.Store(new(append(slices.Clone(cuts[max(0, len(cuts)-cutsMax+1):]), persistence.Cut{Before: s.TruncatedAt, After: done.State.TruncatedAt, Offset: offset})))
+		r.cuts.Store(new(append(slices.Clone(cuts[max(0, len(cuts)-cutsMax+1):]), persistence.Cut{
+			Before: s.TruncatedAt,
+			After:  done.State.TruncatedAt,
+			Offset: offset,
+		})))
 	}
 	if c := done.Truncation; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
 		r.logger.Info("truncated or reset the partition log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
-			zap.Int64("old_end", c.To), zap.Int64("new_end", c.From), zap.Int64("removed_records", c.Records), zap.Int64("removed_bytes", c.Bytes))
+			zap.Int64("old_end", c.To), zap.Int64("new_end", c.From), zap.Int64("removed_records", c.Records),
+			zap.Int64("removed_bytes", c.Bytes))
 	}
 	return done, err
 }
@@ -191,7 +215,8 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 // cutsMax is how many truncations a replica remembers.
 const cutsMax = 16
 
-// Cuts returns the latest truncations that this replica has made as the leader, oldest first. The result must not be modified.
+// Cuts returns the latest truncations that this replica has made as the leader, oldest first. The result must not be
+// modified.
 func (r *Replica) Cuts() []persistence.Cut {
 	if cuts := r.cuts.Load(); cuts != nil {
 		return *cuts

@@ -86,8 +86,15 @@ func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
 	s := o.local.state
 	log := o.local.log
 	known := max(s.LogEnd, o.journalEnd)
-	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch, log.LatestEpoch())
-	return Candidate{Node: o.rep.opts.Node, State: s, KnownEnd: known, BufferAfter: o.catchUp.BufferAfter(), Buffered: len(o.catchUp.Buffered())}, nil
+	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch,
+		log.LatestEpoch())
+	return Candidate{
+		Node:        o.rep.opts.Node,
+		State:       s,
+		KnownEnd:    known,
+		BufferAfter: o.catchUp.BufferAfter(),
+		Buffered:    len(o.catchUp.Buffered()),
+	}, nil
 }
 
 // UncleanElection is an operator's decision to continue a partition with a candidate's log.
@@ -113,8 +120,13 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 	}
 	s := e.Candidate.State
 	_, err = rep.ShardOf(key).Propose(ctx, shard.NewProposal(), journal.Entry{Key: key, Op: journal.Operation{
-		Kind: journal.OpUncleanElection, Epoch: e.Epoch, Node: rep.opts.Node, Mode: s.Mode, Base: s.Sequence, Offset: s.LogStart, End: s.LogEnd,
-		Reason: encodeRemoval(messages.Removal{Reason: messages.RemovalUncleanElection, Principal: e.Principal, Detail: fmt.Sprint("leader epoch ", e.Epoch)}),
+		Kind: journal.OpUncleanElection, Epoch: e.Epoch, Node: rep.opts.Node, Mode: s.Mode, Base: s.Sequence,
+		Offset: s.LogStart, End: s.LogEnd,
+		Reason: encodeRemoval(messages.Removal{
+			Reason:    messages.RemovalUncleanElection,
+			Principal: e.Principal,
+			Detail:    fmt.Sprint("leader epoch ", e.Epoch),
+		}),
 	}})
 	// This replica is out of sync, so it buffers the delivered operation and reports errBehind.
 	// That is the expected result here.
@@ -147,7 +159,8 @@ func (o *replicatedOrderer) adoptElectionLocked(e UncleanElection) error {
 			continue
 		}
 		next, verdict := journal.Decide(now.State, k.Position, k.Op)
-		if verdict != journal.Accepted || k.Op.Kind != journal.OpUncleanElection || next.Node != now.Node || next.LogEnd != now.State.LogEnd {
+		if verdict != journal.Accepted || k.Op.Kind != journal.OpUncleanElection || next.Node != now.Node ||
+			next.LogEnd != now.State.LogEnd {
 			break
 		}
 		o.local.state = next

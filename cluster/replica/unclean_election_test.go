@@ -86,9 +86,13 @@ func TestUncleanElectionYieldsToANewerLeader(t *testing.T) {
 	s.moveLeader(3, 7, 2)
 	for _, op := range []journal.Operation{
 		{Kind: journal.OpClaim, Epoch: 2, Node: 2},
-		{Kind: journal.OpUncleanElection, Epoch: 1, Node: 3, Mode: messages.ModeWritable, Base: e.Candidate.State.Sequence, End: 1},
+		{
+			Kind: journal.OpUncleanElection, Epoch: 1, Node: 3, Mode: messages.ModeWritable,
+			Base: e.Candidate.State.Sequence, End: 1,
+		},
 	} {
-		_, err := o.rep.ShardOf(o.local.key).Propose(t.Context(), shard.NewProposal(), journal.Entry{Key: o.local.key, Op: op})
+		_, err := o.rep.ShardOf(o.local.key).Propose(t.Context(), shard.NewProposal(),
+			journal.Entry{Key: o.local.key, Op: op})
 		require.ErrorIs(t, err, errBehind)
 	}
 	require.ErrorIs(t, o.update(func() error { return o.adoptElectionLocked(e) }), errCandidateChanged)

@@ -22,7 +22,12 @@ const (
 // replicate the journal's JetStream streams.
 func (k *Keeper) PeersView() shard.PeersView {
 	img := k.Image()
-	v := shard.PeersView{IsController: img.Controller() == k.Members.Self(), Racks: img.Racks(), Live: k.Members.Active(), Removed: img.UnregisteredNodes()}
+	v := shard.PeersView{
+		IsController: img.Controller() == k.Members.Self(),
+		Racks:        img.Racks(),
+		Live:         k.Members.Active(),
+		Removed:      img.UnregisteredNodes(),
+	}
 	for _, node := range img.Nodes() {
 		if img.Cordoned(node.ID) {
 			v.Cordoned = append(v.Cordoned, node.ID)
@@ -31,7 +36,8 @@ func (k *Keeper) PeersView() shard.PeersView {
 	v.Resting = len(k.Resting()) > 0
 	v.Settled = !v.Resting && !slices.ContainsFunc(v.Live, func(id messages.NodeID) bool {
 		b, _, _ := k.Members.LastHeartbeat(id)
-		return b.CatchingUp || len(replica.DecodeBehind(b.Extension)) > 0 || journal.LayoutOf(b.Shards) != k.Journal.Layout()
+		return b.CatchingUp || len(replica.DecodeBehind(b.Extension)) > 0 ||
+			journal.LayoutOf(b.Shards) != k.Journal.Layout()
 	})
 	return v
 }
@@ -45,7 +51,8 @@ func (k *Keeper) AwaitPlacement(ctx context.Context) {
 	defer cancel()
 	for v := k.PeersView(); !v.Complete() || !k.Journal.StreamsPlaced(ctx, v); v = k.PeersView() {
 		if k.Clock.Sleep(ctx, placementPoll) != nil {
-			k.Log.Warn("the journal's replicas are not yet spread over the racks; they will move once all nodes are live")
+			k.Log.Warn("the journal's replicas are not yet spread over the racks; " +
+				"they will move once all nodes are live")
 			return
 		}
 	}

@@ -45,7 +45,9 @@ func (k *Keeper) TrimView() shard.TrimView {
 
 // soleCopies returns the partitions of a journal shard (one stream of the journal) of which only
 // the given nodes may have some committed records.
-func (k *Keeper) soleCopies(ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) (sole []messages.PartitionKey) {
+func (k *Keeper) soleCopies(
+	ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool,
+) (sole []messages.PartitionKey) {
 	behind := k.Behind(k.Members.Heartbeats())
 	given := func(id messages.NodeID) bool { return slices.Contains(nodes, id) }
 	img := k.Image()

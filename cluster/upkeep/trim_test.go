@@ -25,6 +25,7 @@ func TestInSyncMinorityMayLackCommittedRecords(t *testing.T) {
 		{"reassignment", "t", nodes{1, 2, 3}, nodes{1, 2}, false},
 		{"internal topic", messages.ConsumerOffsetsTopic, nodes{1, 3, 4}, nil, true},
 	} {
-		require.Equal(t, tc.want, holdAllRecords(tc.topic, metadata.Partition{Replicas: tc.replicas, Target: tc.target}, inSync), tc.name)
+		require.Equal(t, tc.want,
+			holdAllRecords(tc.topic, metadata.Partition{Replicas: tc.replicas, Target: tc.target}, inSync), tc.name)
 	}
 }

@@ -102,7 +102,9 @@ func asStored(acls []messages.ACL) []kafkacli.StoredACL {
 
 func aclGrantCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "grant ROLE PRINCIPAL", Short: "Add the ACLs of the role mirror, guest or oncall", Args: cobra.ExactArgs(2),
+		Use:   "grant ROLE PRINCIPAL",
+		Short: "Add the ACLs of the role mirror, guest or oncall",
+		Args:  cobra.ExactArgs(2),
 		Long: `mirror reads the source. guest joins a Kafka cluster for a target or a return, and has a broker's privileges there.
 oncall runs the runbooks on Kagami, and is an administrator there.`,
 		Example: `  kagami acl grant mirror User:mirror -b a:9092
@@ -111,7 +113,11 @@ oncall runs the runbooks on Kagami, and is an administrator there.`,
 	asJSON := addJSONFlag(cmd)
 	dryRun := cmd.Flags().Bool("dry-run", false, "print the ACLs, and connect to no cluster")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		role, known := map[string]roles.Role{"mirror": roles.Mirror(), "guest": roles.Guest(), "oncall": roles.OnCall()}[args[0]]
+		role, known := map[string]roles.Role{
+			"mirror": roles.Mirror(),
+			"guest":  roles.Guest(),
+			"oncall": roles.OnCall(),
+		}[args[0]]
 		switch {
 		case !known:
 			return fmt.Errorf("the role must be mirror, guest or oncall, not %q", args[0])
@@ -142,11 +148,13 @@ func aclRemoveCommand(conn *connection) *cobra.Command {
 			return err
 		}
 		if len(acls) == 0 {
-			return errors.New("no ACL matches; see kagami acl list, and select prefixed ACLs with --resource-pattern-type")
+			return errors.New("no ACL matches; see kagami acl list, and select prefixed ACLs with " +
+				"--resource-pattern-type")
 		}
 		_ = printACLs(cmd.ErrOrStderr(), false, "", acls)
 		if slices.ContainsFunc(acls, func(a kafkacli.StoredACL) bool { return a.Copied }) {
-			printf(cmd.ErrOrStderr(), "Note: a running mirror restores a copied ACL that the source still has, unless it denies access to a stopped topic.\n")
+			printf(cmd.ErrOrStderr(), "Note: a running mirror restores a copied ACL that the source still has, "+
+				"unless it denies access to a stopped topic.\n")
 		}
 		if err := confirm("Remove " + plural.Count(len(acls), "ACL") + "?"); err != nil {
 			return err
@@ -184,13 +192,18 @@ func printACLs(w io.Writer, asJSON bool, title string, acls []kafkacli.StoredACL
 	rows := []row{}
 	table := [][]any{}
 	for _, a := range acls {
-		r := row{a.Principal, a.Permission.String(), a.Operation.String(), a.Type.String(), a.Name, a.Pattern.String(), a.Host, a.Copied}
+		r := row{
+			a.Principal, a.Permission.String(), a.Operation.String(), a.Type.String(), a.Name,
+			a.Pattern.String(), a.Host, a.Copied,
+		}
 		origin := "local"
 		if a.Copied {
 			origin = "copied"
 		}
 		rows = append(rows, r)
-		table = append(table, []any{r.Principal, r.Permission, r.Operation, r.ResourceType, r.Name, r.PatternType, r.Host, origin})
+		table = append(table, []any{
+			r.Principal, r.Permission, r.Operation, r.ResourceType, r.Name, r.PatternType, r.Host, origin,
+		})
 	}
 	if asJSON {
 		return printJSON(w, rows)

@@ -17,13 +17,16 @@ import (
 func TestACLToolAddsListsAndRemovesACLs(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		n := nodetest.StartWithUsers(t, t.TempDir())
-		credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "admin.properties"), `security.protocol=SASL_PLAINTEXT
+		credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "admin.properties"),
+			`security.protocol=SASL_PLAINTEXT
 sasl.mechanism=PLAIN
 sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="admin-4711";
 `)
 		run := func(args string) (out, errs string, code int) {
 			var o, e bytes.Buffer
-			code = kafkacli.ACLs(t.Context(), append([]string{"--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials}, strings.Fields(args)...), kafkacli.Streams{Out: &o, Err: &e})
+			code = kafkacli.ACLs(t.Context(), append([]string{
+				"--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials,
+			}, strings.Fields(args)...), kafkacli.Streams{Out: &o, Err: &e})
 			return o.String(), e.String(), code
 		}
 		requireOutput := func(args, want string) {
@@ -35,19 +38,30 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 		const lines = `      (principal=User:mirror-admin, host=*, operation=ALTER, permissionType=ALLOW)
       (principal=User:mirror-admin, host=*, operation=ALTER_CONFIGS, permissionType=ALLOW)
 `
-		requireOutput("--add --cluster-mirror my-mirror --operation Alter --operation AlterConfigs --allow-principal User:mirror-admin",
-			"Adding ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=my-mirror, patternType=LITERAL)`:\n"+lines)
-		requireOutput("--list --cluster-mirror my-mirror", "Current ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=my-mirror, patternType=LITERAL)`:\n"+lines)
+		requireOutput("--add --cluster-mirror my-mirror --operation Alter --operation AlterConfigs --allow-principal "+
+			"User:mirror-admin",
+			"Adding ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=my-mirror, "+
+				"patternType=LITERAL)`:\n"+lines)
+		requireOutput("--list --cluster-mirror my-mirror",
+			"Current ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=my-mirror, "+
+				"patternType=LITERAL)`:\n"+lines)
 		requireOutput("--add --cluster-mirror * --operation Describe --allow-principal User:monitor",
-			"Adding ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=*, patternType=LITERAL)`:\n      (principal=User:monitor, host=*, operation=DESCRIBE, permissionType=ALLOW)\n")
-		requireOutput("--add --topic t --resource-pattern-type prefixed --operation read --deny-principal User:x --deny-host 10.0.0.1",
-			"Adding ACLs for resource `ResourcePattern(resourceType=TOPIC, name=t, patternType=PREFIXED)`:\n      (principal=User:x, host=10.0.0.1, operation=READ, permissionType=DENY)\n")
+			"Adding ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=*, patternType=LITERAL)`:\n "+
+				"     (principal=User:monitor, host=*, operation=DESCRIBE, permissionType=ALLOW)\n")
+		requireOutput("--add --topic t --resource-pattern-type prefixed --operation read --deny-principal User:x "+
+			"--deny-host 10.0.0.1",
+			"Adding ACLs for resource `ResourcePattern(resourceType=TOPIC, name=t, patternType=PREFIXED)`:\n      "+
+				"(principal=User:x, host=10.0.0.1, operation=READ, permissionType=DENY)\n")
 		out, _, code := run("--list")
 		require.Zero(t, code)
-		for _, want := range []string{"TOPIC, name=t, patternType=PREFIXED", "CLUSTER_MIRROR, name=my-mirror", "CLUSTER_MIRROR, name=*"} {
+		for _, want := range []string{
+			"TOPIC, name=t, patternType=PREFIXED", "CLUSTER_MIRROR, name=my-mirror", "CLUSTER_MIRROR, name=*",
+		} {
 			require.Contains(t, out, want)
 		}
-		requireOutput("--list --principal User:x", "Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name=t, patternType=PREFIXED)`:\n      (principal=User:x, host=10.0.0.1, operation=READ, permissionType=DENY)\n")
+		requireOutput("--list --principal User:x", "Current ACLs for resource `ResourcePattern(resourceType=TOPIC, "+
+			"name=t, patternType=PREFIXED)`:\n      (principal=User:x, host=10.0.0.1, operation=READ, "+
+			"permissionType=DENY)\n")
 		out, _, code = run("--remove --cluster-mirror my-mirror")
 		require.Zero(t, code)
 		require.Equal(t, 2, strings.Count(out, "Removed ACLs"))
@@ -62,8 +76,9 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 		requireOutput("--add --allow-principal User:app --producer --consumer --topic orders --group app",
 			allowed("TOPIC, name=orders", "WRITE", "CREATE", "DESCRIBE", "READ")+allowed("GROUP, name=app", "READ"))
 		for args, want := range map[string]string{
-			"--add --consumer --topic t --allow-principal User:a":                                  "needs --topic and --group",
-			"--remove --producer --topic t --group g --allow-principal User:a":                     "no operations on ResourceType GROUP",
+			"--add --consumer --topic t --allow-principal User:a": "needs --topic and --group",
+			"--remove --producer --topic t --group g --allow-principal User:a": "no operations " +
+				"on ResourceType GROUP",
 			"--add --cluster-mirror m --operation Read --allow-principal User:a":                   "only supports operations",
 			"--add --cluster-mirror m --operation Alter":                                           "--allow-principal",
 			"--add --operation Alter --allow-principal User:a":                                     "at least one resource",

@@ -33,16 +33,20 @@ type adminOptions struct {
 func (o *adminOptions) registerFlags(cmd *cobra.Command, meaning string) {
 	fs := cmd.Flags()
 	fs.StringVar(&o.address, "admin", "localhost:9644", meaning+"; use https://host:port for TLS")
-	fs.StringVar(&o.credentials, "credentials", "", "file containing user:password for the admin server (default without --admin: $KAGAMI_ADMIN_USER and $KAGAMI_ADMIN_PASSWORD)")
+	fs.StringVar(&o.credentials, "credentials", "",
+		"file containing user:password for the admin server (default without --admin: "+
+			"$KAGAMI_ADMIN_USER and $KAGAMI_ADMIN_PASSWORD)")
 	fs.StringVar(&o.ca, "ca", "", "PEM file with the admin server's CA (default: system CAs); implies https")
-	fs.StringVar(&o.certificate, "certificate", "", "PEM file with the client certificate and, unless --key is set, its key; implies https")
+	fs.StringVar(&o.certificate, "certificate", "",
+		"PEM file with the client certificate and, unless --key is set, its key; implies https")
 	fs.StringVar(&o.key, "key", "", "PEM file with the client certificate's private key")
 	fs.StringVar(&o.keyPassword, "key-password", "", "file containing the password of an encrypted private key")
 	fromEnvironment(cmd, "admin")
 	fromVariable(cmd.Flag("ca"), "KAGAMI_ADMIN_CA")
 }
 
-// connect returns the client for a command. The password in a node's environment is sent only to the address that belongs to that environment.
+// connect returns the client for a command. The password in a node's environment is sent only to the address that
+// belongs to that environment.
 func (o *adminOptions) connect(cmd *cobra.Command) (*adminClient, error) {
 	c, err := newAdminClient(*o)
 	user := os.Getenv(config.Variable(config.AdminUser))
@@ -75,7 +79,8 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 	case scheme == "https":
 		c.withTLS = true
 	case scheme != "http":
-		return nil, fmt.Errorf("%w: --admin %s is neither host:port nor http:// nor https://", errAdminOptions, o.address)
+		return nil, fmt.Errorf("%w: --admin %s is neither host:port nor http:// nor https://",
+			errAdminOptions, o.address)
 	case c.withCA || c.withCert:
 		return nil, fmt.Errorf("%w: --ca and --certificate require https://, not %s", errAdminOptions, o.address)
 	}
@@ -98,7 +103,10 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 		}
 	}
 	// The admin server never redirects, and following a redirect could leak the credentials.
-	c.http = &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	c.http = &http.Client{
+		Transport:     transport,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 	return c, nil
 }
 
@@ -192,8 +200,10 @@ func (c *adminClient) get(ctx context.Context, path string) ([]byte, error) {
 	switch {
 	case resp.StatusCode == http.StatusOK:
 		return body, nil
-	case resp.StatusCode == http.StatusBadRequest && !c.withTLS && strings.Contains(text, "HTTP request to an HTTPS server"):
-		return nil, fmt.Errorf("%s requires https: use --admin https://... and, unless a public CA signed its certificate, --ca FILE", c.address)
+	case resp.StatusCode == http.StatusBadRequest && !c.withTLS &&
+		strings.Contains(text, "HTTP request to an HTTPS server"):
+		return nil, fmt.Errorf("%s requires https: use --admin https://... "+
+			"and, unless a public CA signed its certificate, --ca FILE", c.address)
 	case resp.StatusCode == http.StatusUnauthorized && c.credentials != nil:
 		return nil, fmt.Errorf("%s returned %s: the user or password in --credentials is wrong", c.address, resp.Status)
 	case resp.StatusCode == http.StatusUnauthorized:

@@ -50,8 +50,10 @@ func newAdminFiles(t *testing.T) adminFiles {
 func TestQueryOverTLSConnectsOrNamesMissingFlag(t *testing.T) {
 	t.Parallel()
 	f := newAdminFiles(t)
-	n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=/not/this/one", "kagami.admin.ssl.keystore.location="+f.node,
-		"kagami.admin.ssl.client.auth=required", "kagami.admin.ssl.truststore.type=PEM", "kagami.admin.ssl.truststore.location="+f.caFile,
+	n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM",
+		"ssl.keystore.location=/not/this/one", "kagami.admin.ssl.keystore.location="+f.node,
+		"kagami.admin.ssl.client.auth=required", "kagami.admin.ssl.truststore.type=PEM",
+		"kagami.admin.ssl.truststore.location="+f.caFile,
 		"kagami.admin.user=ops", "kagami.admin.password=ops-4711")
 	credentials := nodetest.WriteFile(t, filepath.Join(f.dir, "login"), "ops:ops-4711\n")
 	wrong := nodetest.WriteFile(t, filepath.Join(f.dir, "wrong"), "ops:wrong-0815\n")
@@ -62,17 +64,50 @@ func TestQueryOverTLSConnectsOrNamesMissingFlag(t *testing.T) {
 		args []string
 		want string // substring of the error; empty for success
 	}{
-		{"all options", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", credentials}, ""},
-		{"a CA file implies https", []string{"--admin", at, "--ca", f.caFile, "--certificate", f.ops, "--key", f.ops, "--credentials", credentials}, ""},
+		{
+			"all options", []string{
+				"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", credentials,
+			}, "",
+		},
+		{
+			"a CA file implies https", []string{
+				"--admin", at, "--ca", f.caFile, "--certificate", f.ops, "--key", f.ops, "--credentials", credentials,
+			}, "",
+		},
 		{"no TLS", []string{"--admin", at, "--credentials", credentials}, "requires https: use --admin https://"},
-		{"no CA", []string{"--admin", "https://" + at, "--certificate", f.ops, "--credentials", credentials}, "use --ca FILE"},
-		{"another CA", []string{"--admin", "https://" + at, "--ca", f.untrusted, "--certificate", f.ops, "--credentials", credentials}, "not signed by a CA in --ca"},
-		{"no certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--credentials", credentials}, "use --certificate FILE"},
-		{"untrusted certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.untrusted, "--credentials", credentials}, "tls:"},
-		{"no credentials", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops}, "use --credentials FILE"},
-		{"wrong credentials", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", wrong}, "401 Unauthorized: the user or password in --credentials is wrong"},
+		{
+			"no CA", []string{"--admin", "https://" + at, "--certificate", f.ops, "--credentials", credentials},
+			"use --ca FILE",
+		},
+		{
+			"another CA", []string{
+				"--admin", "https://" + at, "--ca", f.untrusted, "--certificate", f.ops, "--credentials", credentials,
+			}, "not signed by a CA in --ca",
+		},
+		{
+			"no certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--credentials", credentials},
+			"use --certificate FILE",
+		},
+		{
+			"untrusted certificate", []string{
+				"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.untrusted,
+				"--credentials", credentials,
+			}, "tls:",
+		},
+		{
+			"no credentials", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops},
+			"use --credentials FILE",
+		},
+		{
+			"wrong credentials", []string{
+				"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", wrong,
+			}, "401 Unauthorized: the user or password in --credentials is wrong",
+		},
 		{"CA file with http", []string{"--admin", "http://" + at, "--ca", f.caFile}, "require https://"},
-		{"key without certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--key", f.ops}, "require --certificate"},
+		{
+			"key without certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--key", f.ops},
+			"require --certificate",
+		},
 		{"no such scheme", []string{"--admin", "ftp://" + at}, "neither host:port"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -88,8 +123,13 @@ func TestQueryOverTLSConnectsOrNamesMissingFlag(t *testing.T) {
 			require.Contains(t, errs, tc.want)
 		})
 	}
-	probe := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: certPool(f.ca)}}}
-	for path, want := range map[string]int{"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/healthz/mirrors": http.StatusForbidden, "/metrics": http.StatusForbidden, "/": http.StatusForbidden, "/loglevel": http.StatusForbidden} {
+	probe := &http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: certPool(f.ca)},
+	}}
+	for path, want := range map[string]int{
+		"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/healthz/mirrors": http.StatusForbidden,
+		"/metrics": http.StatusForbidden, "/": http.StatusForbidden, "/loglevel": http.StatusForbidden,
+	} {
 		resp, err := probe.Get("https://" + at + path)
 		require.NoError(t, err, path)
 		require.NoError(t, resp.Body.Close())
@@ -116,16 +156,23 @@ func TestAdminServerReloadsReplacedCertificates(t *testing.T) {
 			return b
 		}
 		pki.Put(t, store, asPKCS12("first"))
-		n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.type=PKCS12", "kagami.admin.ssl.keystore.location="+store, "kagami.admin.ssl.keystore.password=storepass",
-			"kagami.admin.ssl.enabled.protocols=TLSv1.2", "kagami.admin.ssl.client.auth=requested", "kagami.admin.ssl.truststore.type=PEM", "kagami.admin.ssl.truststore.location="+f.caFile)
+		n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL",
+			"kagami.admin.ssl.keystore.type=PKCS12", "kagami.admin.ssl.keystore.location="+store,
+			"kagami.admin.ssl.keystore.password=storepass",
+			"kagami.admin.ssl.enabled.protocols=TLSv1.2", "kagami.admin.ssl.client.auth=requested",
+			"kagami.admin.ssl.truststore.type=PEM", "kagami.admin.ssl.truststore.location="+f.caFile)
 		serverName := func(with string) (string, error) {
 			c := &tls.Config{RootCAs: certPool(f.ca)}
 			if with != "" {
 				pair, err := tls.LoadX509KeyPair(with, with)
 				require.NoError(t, err)
-				c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+				c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					return &pair, nil
+				}
 			}
-			client := &http.Client{Transport: &http.Transport{DialContext: network.Dial, DisableKeepAlives: true, TLSClientConfig: c}}
+			client := &http.Client{Transport: &http.Transport{
+				DialContext: network.Dial, DisableKeepAlives: true, TLSClientConfig: c,
+			}}
 			resp, err := client.Get("https://" + n.Admin.Addr() + "/healthz")
 			if err != nil {
 				return "", err
@@ -166,15 +213,21 @@ func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 		f := newAdminFiles(t)
 		key, chain := f.ca.Issue(t, "node", time.Now().Add(time.Hour)).EncryptedPEM(t, "key-4711")
 		both := nodetest.WriteFile(t, filepath.Join(f.dir, "encrypted.pem"), string(chain)+string(key))
-		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,TEXT://127.0.0.1:0,FILE://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,TEXT:SSL,FILE:SSL",
-			"ssl.keystore.type=PEM", "ssl.key.password=key-4711", "ssl.truststore.type=PEM", "ssl.truststore.location="+f.caFile, "ssl.client.auth=required",
-			"listener.name.text.ssl.keystore.key="+string(key), "listener.name.text.ssl.keystore.certificate.chain="+string(chain), "listener.name.file.ssl.keystore.location="+both,
-			"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.location="+both, "kagami.admin.ssl.client.auth=required")
+		n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,TEXT://127.0.0.1:0,FILE://127.0.0.1:0",
+			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,TEXT:SSL,FILE:SSL",
+			"ssl.keystore.type=PEM", "ssl.key.password=key-4711", "ssl.truststore.type=PEM",
+			"ssl.truststore.location="+f.caFile, "ssl.client.auth=required",
+			"listener.name.text.ssl.keystore.key="+string(key), "listener.name.text.ssl.keystore.certificate.chain="+
+				string(chain), "listener.name.file.ssl.keystore.location="+both,
+			"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.location="+both,
+			"kagami.admin.ssl.client.auth=required")
 		password := nodetest.WriteFile(t, filepath.Join(f.dir, "password"), "key-4711\n")
-		code, out, errs := runKagami(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile, "--certificate", both, "--key-password", password)
+		code, out, errs := runKagami(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile,
+			"--certificate", both, "--key-password", password)
 		require.Equal(t, exitOK, code, errs)
 		require.Contains(t, out, "CONTROLLER")
-		code, _, errs = runKagami(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile, "--certificate", both)
+		code, _, errs = runKagami(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile,
+			"--certificate", both)
 		require.Equal(t, exitFailed, code)
 		require.Contains(t, errs, "set ssl.key.password")
 
@@ -183,7 +236,8 @@ func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 		for i, listener := range []string{"TEXT", "FILE"} {
 			name := "m" + listener
 			settings := map[string]*string{
-				"bootstrap.servers": new(n.Addr(listener)), "security.protocol": new("SSL"), "ssl.truststore.type": new("PEM"), "ssl.truststore.location": &f.caFile,
+				"bootstrap.servers": new(n.Addr(listener)), "security.protocol": new("SSL"),
+				"ssl.truststore.type": new("PEM"), "ssl.truststore.location": &f.caFile,
 				"ssl.keystore.type": new("PEM"), "ssl.key.password": new("key-4711"),
 			}
 			if i == 0 {
@@ -200,7 +254,8 @@ func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 			}, listener)
 		}
 		wrong := map[string]*string{
-			"bootstrap.servers": new(n.Addr("TEXT")), "security.protocol": new("SSL"), "ssl.keystore.type": new("PEM"), "ssl.key.password": new("wrong-0815"),
+			"bootstrap.servers": new(n.Addr("TEXT")), "security.protocol": new("SSL"), "ssl.keystore.type": new("PEM"),
+			"ssl.key.password": new("wrong-0815"),
 			"ssl.keystore.key": new(string(key)), "ssl.keystore.certificate.chain": new(string(chain)),
 		}
 		err := mirrors.CreateClusterMirror(t.Context(), "wrong", wrong)
@@ -212,7 +267,8 @@ func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 func TestAdminHTTPAndHTTPSMismatchIsExplained(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		f := newAdminFiles(t)
-		n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location="+f.node)
+		n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM",
+			"ssl.keystore.location="+f.node)
 		resp, err := http.Get("http://" + n.Admin.Addr() + "/healthz")
 		require.NoError(t, err)
 		body, err := io.ReadAll(resp.Body)

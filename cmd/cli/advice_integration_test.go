@@ -20,7 +20,9 @@ func TestEveryNodeUsesLearnedBrokers(t *testing.T) {
 	nodetest.CreateTopic(t, source.cl, "t", 6, 1, nil)
 	bootstrap, decommission := forwardTo(t, source.address)
 	mirrors, _, _ := c.Connect(1)
-	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{config.BootstrapServers: &bootstrap, config.MirrorTopicsInclude: new("t")})
+	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{
+		config.BootstrapServers: &bootstrap, config.MirrorTopicsInclude: new("t"),
+	})
 	(&site{t: t, address: c.Nodes[1].Kafka()}).awaitStatus(exitOK, "is protected")
 
 	decommission()

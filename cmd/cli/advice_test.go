@@ -33,7 +33,9 @@ func sourceWithAnyLogin(t *testing.T) *stub.Cluster {
 		s.Versions[17], s.Versions[36] = stub.Range{Min: 1, Max: 1}, stub.Range{Min: 1, Max: 1}
 	})
 	for _, key := range []kmsg.Key{kmsg.SASLHandshake, kmsg.SASLAuthenticate} {
-		src.Intercept(int16(key), func(r *stub.Request) stub.Reply { return stub.Reply{Response: r.Body.ResponseKind()} })
+		src.Intercept(int16(key), func(r *stub.Request) stub.Reply {
+			return stub.Reply{Response: r.Body.ResponseKind()}
+		})
 	}
 	return src
 }
@@ -52,23 +54,27 @@ func TestFailingTokenEndpointIsNotAnOutage(t *testing.T) {
 				var failing atomic.Bool
 				l, err := network.Listen(t.Context(), "tcp", "127.0.0.1:0")
 				require.NoError(t, err)
-				server := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-					if failing.Load() {
-						fail(w, r)
-						return
-					}
-					w.Header().Set("Content-Type", "application/json")
-					_, _ = io.WriteString(w, `{"access_token":"x"}`)
-				})}
+				server := &http.Server{ReadHeaderTimeout: time.Minute,
+					Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						if failing.Load() {
+							fail(w, r)
+							return
+						}
+						w.Header().Set("Content-Type", "application/json")
+						_, _ = io.WriteString(w, `{"access_token":"x"}`)
+					})}
 				go func() { _ = server.Serve(l) }()
 				t.Cleanup(func() { _ = server.Close() })
 				src := sourceWithAnyLogin(t)
 				b := newSite(t)
 				endpoint := "http://" + l.Addr().String() + "/token"
 				nodetest.CreateMirror(t, b.mirrors, "m", map[string]*string{
-					config.BootstrapServers: new(src.Address()), config.MirrorTopicsInclude: new("t"), "security.protocol": new("SASL_PLAINTEXT"),
-					"sasl.mechanism": new("OAUTHBEARER"), "sasl.oauthbearer.token.endpoint.url": &endpoint,
-					config.SASLJAAS: new(`org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required clientId="a" clientSecret="b";`),
+					config.BootstrapServers: new(src.Address()), config.MirrorTopicsInclude: new("t"),
+					"security.protocol": new("SASL_PLAINTEXT"),
+					"sasl.mechanism":    new("OAUTHBEARER"), "sasl.oauthbearer.token.endpoint.url": &endpoint,
+					config.SASLJAAS: new(
+						`org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required clientId="a" clientSecret="b";`,
+					),
 				})
 				b.awaitStatusText("you would lose at most the last")
 
@@ -105,7 +111,8 @@ func TestUnreadableSourceGetsNoAdviceToFailOver(t *testing.T) {
 
 		response.Store(new("HTTP/1.1 400 Bad Request\r\n\r\n"))
 		b.awaitStatusText("the source cannot be read", "Do not fail over")
-		require.NotContains(t, b.kagami(exitFailed, "", "status")+b.kagami(exitFailed, "", switchover), "kagami failover")
+		require.NotContains(t, b.kagami(exitFailed, "", "status")+b.kagami(exitFailed, "", switchover),
+			"kagami failover")
 		require.Contains(t, adminPage(t, b.node, "/api/console/overview"), string(protection.SourceUnreadable))
 		require.Contains(t, adminPage(t, b.node, "/metrics"), `kagami_mirror_source_up{mirror="m"} 1`)
 		b.kagami(exitOK, "", "failover --yes", "both clusters will take writes")
@@ -113,7 +120,8 @@ func TestUnreadableSourceGetsNoAdviceToFailOver(t *testing.T) {
 	})
 }
 
-// serveConnections runs handle for each connection to address and then closes it, until stop is called or the test ends.
+// serveConnections runs handle for each connection to address and then closes it, until stop is called or the test
+// ends.
 func serveConnections(t *testing.T, address string, handle func(net.Conn)) (stop func()) {
 	t.Helper()
 	l, err := network.Listen(t.Context(), "tcp", address)

@@ -95,10 +95,13 @@ func (m declaredMirror) apply(ctx context.Context, c *client.Client, dryRun bool
 	return applied, err
 }
 
-// topicsPatience is how long "kagami apply" waits for a mirror's first topics, without which its target cannot be checked.
+// topicsPatience is how long "kagami apply" waits for a mirror's first topics, without which its target cannot be
+// checked.
 const topicsPatience = 30 * time.Second
 
-func (m declaredMirror) applyTarget(ctx context.Context, c *client.Client, dryRun bool) (mirrorfile.TargetOutcome, error) {
+func (m declaredMirror) applyTarget(
+	ctx context.Context, c *client.Client, dryRun bool,
+) (mirrorfile.TargetOutcome, error) {
 	handle := func(ctx context.Context, request messages.TargetRequest) (messages.TargetReport, error) {
 		report, err := c.Target(ctx, request)
 		if errors.Is(err, kerr.ResourceNotFound) && request.Action == messages.TargetStatus {
@@ -109,7 +112,8 @@ func (m declaredMirror) applyTarget(ctx context.Context, c *client.Client, dryRu
 	wall := clock.Wall{}
 	for deadline := wall.Now().Add(topicsPatience); ; {
 		outcome, err := mirrorfile.ApplyTarget(ctx, handle, *m.target, dryRun)
-		if !errors.Is(err, kerr.UnknownTopicOrPartition) || dryRun || wall.Now().After(deadline) || wall.Sleep(ctx, time.Second) != nil {
+		if !errors.Is(err, kerr.UnknownTopicOrPartition) || dryRun || wall.Now().After(deadline) ||
+			wall.Sleep(ctx, time.Second) != nil {
 			return outcome, err
 		}
 	}
@@ -120,7 +124,9 @@ const selectionTimeout = 8 * time.Second
 
 // selectionNotes says which of a declaration's topics the source lacks or denies. It returns nothing if that cannot be
 // found out, because the status reports the same later.
-func selectionNotes(ctx context.Context, c *client.Client, mirror string, declared map[string]*string) (notes []string) {
+func selectionNotes(
+	ctx context.Context, c *client.Client, mirror string, declared map[string]*string,
+) (notes []string) {
 	check := messages.SourceCheck{Mirror: mirror, Configs: map[string]string{}}
 	for key, value := range declared {
 		if value == nil { // a secret that only the cluster has
@@ -139,7 +145,9 @@ func selectionNotes(ctx context.Context, c *client.Client, mirror string, declar
 	defer cancel()
 	findings, _ := c.CheckMirrorSource(ctx, check)
 	for _, f := range findings {
-		if slices.Contains([]protection.Kind{protection.KindMissing, protection.KindUnusedPattern, protection.KindDenied}, protection.Kind(f.Kind)) {
+		if slices.Contains([]protection.Kind{
+			protection.KindMissing, protection.KindUnusedPattern, protection.KindDenied,
+		}, protection.Kind(f.Kind)) {
 			notes = append(notes, f.Message)
 		}
 	}
@@ -200,7 +208,8 @@ func (a appliedMirror) print(w io.Writer) {
 	case a.Target == mirrorfile.TargetEnded:
 		printf(w, "Note: the target was removed or has taken over, so only kagami target add adds it again.\n")
 	case a.Target == mirrorfile.TargetReversed:
-		printf(w, "Note: the mirror is reversed, so the declared target is its source, and stays so until the next kagami reverse.\n")
+		printf(w, "Note: the mirror is reversed, so the declared target is its source, and stays so until the next "+
+			"kagami reverse.\n")
 	case a.DryRun && (a.Target == mirrorfile.TargetAdded || a.Target == mirrorfile.TargetUpdated):
 		printf(w, "target of mirror %s: would be %s\n", a.Mirror, a.Target)
 	case a.Target != "":

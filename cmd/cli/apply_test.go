@@ -29,8 +29,10 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 		secret := nodetest.WriteFile(t, filepath.Join(dir, "jaas"), jaas+"\n")
 		file := filepath.Join(dir, "mirrors.yaml")
 		declare := func(topics string) {
-			nodetest.WriteFile(t, file, fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n"+
-				"      security.protocol: SASL_PLAINTEXT\n      sasl.jaas.config: {file: jaas}\n", topics, *settings[config.BootstrapServers]))
+			nodetest.WriteFile(t, file,
+				fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n"+
+					"      security.protocol: SASL_PLAINTEXT\n      sasl.jaas.config: {file: jaas}\n",
+					topics, *settings[config.BootstrapServers]))
 		}
 		b := newSite(t)
 		kagami := func(args string) string {
@@ -47,14 +49,17 @@ func TestDeclaredMirrorThroughRotationFailoverAndRestart(t *testing.T) {
 		require.Contains(t, kagami("apply -f "+file), "mirror m: created\n")
 		require.Equal(t, "mirror m: unchanged\n", kagami("apply -f "+file))
 		nodetest.WriteFile(t, secret, strings.Replace(jaas, "wrong", "admin-4711", 1))
-		require.Equal(t, "mirror m: updated\n- sasl.jaas.config: (secret)\n+ sasl.jaas.config: (secret)\n", kagami("apply -f "+file))
+		require.Equal(t, "mirror m: updated\n- sasl.jaas.config: (secret)\n+ sasl.jaas.config: (secret)\n",
+			kagami("apply -f "+file))
 		awaitDesired(t, b.mirrors, "t", messages.DesiredActive)
 
 		require.JSONEq(t, `{"mirror":"m","topics":["t"],"rejected":{}}`, kagami("mirror pause --topics t --json"))
 		kagami("apply -f " + file)
 		require.Equal(t, messages.DesiredPaused, b.node.Store.Image().Topic("t").Desired)
 		kagami("mirror resume --topics t")
-		testkit.Eventually(t, func() bool { return strings.Contains(kagami("mirror describe --json"), `"destinationOffset":20`) })
+		testkit.Eventually(t, func() bool {
+			return strings.Contains(kagami("mirror describe --json"), `"destinationOffset":20`)
+		})
 		kagami("failover --yes")
 		for _, export := range []string{"mirror export", "mirror export --json"} {
 			exported := nodetest.WriteFile(t, filepath.Join(dir, "exported"), kagami(export))
@@ -92,13 +97,17 @@ func TestMirrorThatIsRenamedInTheFile(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "mirrors.yaml")
 		nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
 		apply := func(name, topics string) string {
-			nodetest.WriteFile(t, file, fmt.Sprintf("mirrors:\n  %s:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n", name, topics, a.address))
+			nodetest.WriteFile(t, file,
+				fmt.Sprintf("mirrors:\n  %s:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n",
+					name, topics, a.address))
 			return b.kagami(exitOK, "", "apply -f "+file)
 		}
 		require.NotContains(t, apply("old", "t"), "Note")
 		b.kagami(exitOK, "", "status --mirror old --wait 1m")
-		require.Contains(t, apply("new", "t, u, v"), "Note: mirror old has the same source and some of the same topics.")
-		note := "topic t: copied by mirror old, which has the same source; it fails over only with that mirror, by kagami failover -b " + b.address + " --mirror old"
+		require.Contains(t, apply("new", "t, u, v"),
+			"Note: mirror old has the same source and some of the same topics.")
+		note := "topic t: copied by mirror old, which has the same source; it fails over only with that mirror, " +
+			"by kagami failover -b " + b.address + " --mirror old"
 		b.awaitStatusText(note)
 		_, status := b.tryKagami("", "status")
 		t.Log(status)
@@ -107,11 +116,13 @@ func TestMirrorThatIsRenamedInTheFile(t *testing.T) {
 		nodetest.CreateTopic(t, a.cl, "u", 1, 5, nil)
 		awaitDesired(t, b.mirrors, "u", messages.DesiredActive)
 		b.kagami(exitOK, "", "status --wait 1m")
-		require.NotContains(t, b.kagami(exitOK, "", "failover --mirror new --dry-run", "Not part of this mirror: "+note), "Also lost")
+		require.NotContains(t,
+			b.kagami(exitOK, "", "failover --mirror new --dry-run", "Not part of this mirror: "+note), "Also lost")
 
 		b.kagami(exitOK, "", "failover --mirror old --yes")
 		b.awaitStatusText("topic t: stopped in mirror old")
-		require.NotContains(t, b.kagami(exitOK, "", "failover --mirror new --dry-run", "Not part of this mirror: topic t: stopped in mirror old"), "Also lost")
+		require.NotContains(t, b.kagami(exitOK, "", "failover --mirror new --dry-run",
+			"Not part of this mirror: topic t: stopped in mirror old"), "Also lost")
 		b.kagami(exitOK, "", "mirror start --mirror old --topics t --wait")
 		b.awaitStatusText(note)
 		b.kagami(exitOK, "", "switchover --mirror new --yes", "Not part of this mirror: "+note)

@@ -120,7 +120,8 @@ func TestAuditKeepsEachCommandOnceWithoutTheMetadataLog(t *testing.T) {
 			_, now := b.tryKagami("", at)
 			require.Equal(t, then, now)
 		}
-		out := b.kagami(exitOK, "", "audit --mirror m", "options: --set\n", "accepted: force", "lost: nothing", "--at=20")
+		out := b.kagami(exitOK, "", "audit --mirror m", "options: --set\n", "accepted: force",
+			"lost: nothing", "--at=20")
 		require.NotContains(t, out, "s3cret")
 		require.NotContains(t, out, "unknown user")
 		require.Contains(t, adminPage(t, b.node, "/api/console/events?mirror=m"), "rewind by User:ANONYMOUS")
@@ -140,7 +141,8 @@ func TestCrashAroundTheCopyNeitherLosesNorDoublesAFailover(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				_, b := mirroredSites(t)
 				time.Sleep(10 * time.Second)
-				_, err := b.mirrors.StopMirrorTopicsWith(t.Context(), "m", []string{"t"}, client.StopOptions{OffsetJump: true})
+				_, err := b.mirrors.StopMirrorTopicsWith(t.Context(), "m", []string{"t"},
+					client.StopOptions{OffsetJump: true})
 				require.NoError(t, err)
 				time.Sleep(500 * time.Millisecond)
 				b.produce(1)
@@ -161,7 +163,8 @@ func TestCrashAroundTheCopyNeitherLosesNorDoublesAFailover(t *testing.T) {
 				b.requireCommands("mirror create", "start", "failover")
 				awaitEventsCopied(t, b.node)
 				b.requireCommands("mirror create", "start", "failover")
-				require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "audit --mirror m --events"), "command failover"))
+				require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "audit --mirror m --events"),
+					"command failover"))
 				require.Equal(t, copies+1, strings.Count(b.dumpStates(), `\"action\":\"failover\"`))
 			})
 		})

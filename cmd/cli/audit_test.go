@@ -43,7 +43,8 @@ func auditRows(t *testing.T, more ...string) ([]auditRow, error) {
 	at := fmt.Sprint(time.Now().UnixMilli())
 	code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--at", at, "--json"}, more...)...)
 	if code != exitOK {
-		return nil, fmt.Errorf("exit code %d: %s", code, errs) // the caller retries, because the audit fails until a state has been written
+		// The caller retries, because the audit fails until a state has been written.
+		return nil, fmt.Errorf("exit code %d: %s", code, errs)
 	}
 	var rows []auditRow
 	for dec := json.NewDecoder(strings.NewReader(out)); dec.More(); {
@@ -88,7 +89,8 @@ func coordinatorRows(t *testing.T, n *nodetest.Node, like []auditRow) ([]auditRo
 	}
 	states := n.Store.Image().Topic(messages.MirrorStateTopic)
 	shard := messages.CoordinatorShard("m", int32(len(states.Partitions)))
-	body, err := n.Bus.Request(t.Context(), n.Bus.MirrorRead(shard, states.Partitions[shard].LeaderEpoch), req.AppendTo(nil))
+	body, err := n.Bus.Request(t.Context(), n.Bus.MirrorRead(shard, states.Partitions[shard].LeaderEpoch),
+		req.AppendTo(nil))
 	if err != nil {
 		return nil, err
 	}
@@ -101,8 +103,9 @@ func coordinatorRows(t *testing.T, n *nodetest.Node, like []auditRow) ([]auditRo
 				return nil, err
 			}
 			r := auditRow{
-				Topic: rt.Name, Partition: rp.PartitionIndex, State: messages.State(rp.State).String(), LastMirrorEpoch: rp.LastMirrorEpoch,
-				Retry: rp.RetryAttempt, Error: rp.ErrorText, CutRecords: rp.CutRecords, CutBytes: rp.CutBytes,
+				Topic: rt.Name, Partition: rp.PartitionIndex, State: messages.State(rp.State).String(),
+				LastMirrorEpoch: rp.LastMirrorEpoch,
+				Retry:           rp.RetryAttempt, Error: rp.ErrorText, CutRecords: rp.CutRecords, CutBytes: rp.CutBytes,
 			}
 			if rp.GapFrom >= 0 {
 				r.GapFrom = &rp.GapFrom
@@ -148,7 +151,8 @@ func requireAuditMatchesLiveState(t *testing.T, p *nodetest.Pair, adm *client.Cl
 func requireSameAuditFromFilesAndCluster(t *testing.T, p *nodetest.Pair) {
 	t.Helper()
 	for _, more := range [][]string{nil, {"--events", "--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
-		testkit.Await(t, fmt.Sprintf("the same output %v", more), func() error { // retry, because the state may change between the two audits
+		testkit.Await(t, fmt.Sprintf("the same output %v", more), func() error {
+			// Retry, because the state may change between the two audits.
 			args := append([]string{"audit", "--mirror", "m"}, more...)
 			code1, files, notes1 := runKagami(t, append(args, "--data", p.Dst.Config.DataDir)...)
 			code2, protocol, notes2 := runKagami(t, append(args, "--bootstrap-server", p.Dst.Kafka())...)
@@ -170,7 +174,9 @@ func diffRows(what string, a []auditRow, with string, b []auditRow) error {
 	return nil
 }
 
-func changeTopics(t *testing.T, f func(context.Context, string, []string) (client.TopicResults, error), topics ...string) {
+func changeTopics(
+	t *testing.T, f func(context.Context, string, []string) (client.TopicResults, error), topics ...string,
+) {
 	t.Helper()
 	res, err := f(t.Context(), "m", topics)
 	require.NoError(t, errors.Join(err, res.Err()))
@@ -186,7 +192,8 @@ func TestAuditMatchesLiveState(t *testing.T) {
 		changeTopics(t, adm.PauseMirrorTopics, "t")
 		requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 		paused := time.Now().UnixMilli()
-		testkit.Eventually(t, func() bool { return time.Now().UnixMilli() != paused }) // so that the resume gets a later timestamp
+		// So that the resume gets a later timestamp.
+		testkit.Eventually(t, func() bool { return time.Now().UnixMilli() != paused })
 		changeTopics(t, adm.ResumeMirrorTopics, "t")
 		requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 		addr := p.Src.Kafka()
@@ -206,8 +213,10 @@ func TestAuditMatchesLiveState(t *testing.T) {
 		require.Empty(t, errs, "the history is complete")
 		for _, want := range []string{
 			"mirror m                  created                           bootstrap.servers=127.0.0.1:",
-			"start requested", "pause requested", "resume requested", "stop requested", "topic created, id ", "partitions: 2",
-			"UNKNOWN -> LOG_TRUNCATION", "LOG_TRUNCATION -> MIRRORING", "MIRRORING -> PAUSING", "PAUSING -> PAUSED", "PAUSED -> MIRRORING",
+			"start requested", "pause requested", "resume requested", "stop requested",
+			"topic created, id ", "partitions: 2",
+			"UNKNOWN -> LOG_TRUNCATION", "LOG_TRUNCATION -> MIRRORING", "MIRRORING -> PAUSING", "PAUSING -> PAUSED",
+			"PAUSED -> MIRRORING",
 			"MIRRORING -> FAILED", "attempt=1", "FAILED -> STOPPING", "last mirror epoch", "STOPPING -> STOPPED",
 			`cause="desired stopped (stop-after-failure)"`, "for=User:ANONYMOUS",
 		} {
@@ -235,18 +244,37 @@ func TestAuditRejectsInvalidArguments(t *testing.T) {
 		want string
 	}{
 		{"no mirror", []string{"--data", dir}, "--mirror must be specified"},
-		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.Dst.Kafka()}, "no history found for x (known mirrors: m)"},
-		{"unknown mirror in files", []string{"--mirror", "x", "--data", dir}, "no history found for x (known mirrors: m)"},
-		{"both --data and --bootstrap-server", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.Dst.Kafka()}, "exactly one of"},
-		{"not a data directory", []string{"--mirror", "m", "--data", t.TempDir()}, "is not the data directory of a node"},
+		{
+			"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.Dst.Kafka()},
+			"no history found for x (known mirrors: m)",
+		},
+		{
+			"unknown mirror in files", []string{"--mirror", "x", "--data", dir},
+			"no history found for x (known mirrors: m)",
+		},
+		{
+			"both --data and --bootstrap-server",
+			[]string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.Dst.Kafka()}, "exactly one of",
+		},
+		{
+			"not a data directory", []string{"--mirror", "m", "--data", t.TempDir()},
+			"is not the data directory of a node",
+		},
 		{"unreachable cluster", []string{"--mirror", "m", "--bootstrap-server", "127.0.0.1:1"}, "127.0.0.1:1"},
 		{"invalid time", []string{"--mirror", "m", "--data", dir, "--at", "yesterday"}, "is not a time such as 14:05"},
 		{"too early", []string{"--mirror", "m", "--data", dir, "--at", "20h"}, "the history of mirror m begins at"},
-		{"too early by protocol", []string{"--mirror", "m", "--bootstrap-server", p.Dst.Kafka(), "--at", "1970-01-01T00:00:00Z"}, "begins at"},
+		{
+			"too early by protocol", []string{
+				"--mirror", "m", "--bootstrap-server", p.Dst.Kafka(), "--at", "1970-01-01T00:00:00Z",
+			}, "begins at",
+		},
 		{"future", []string{"--mirror", "m", "--data", dir, "--at", future}, "is in the future"},
 		{"at and follow", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--follow"}, "mutually exclusive"},
 		{"at and events", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--events"}, "mutually exclusive"},
-		{"--command-config with --data", []string{"--mirror", "m", "--data", dir, "--command-config", "x"}, "only valid with"},
+		{
+			"--command-config with --data", []string{"--mirror", "m", "--data", dir, "--command-config", "x"},
+			"only valid with",
+		},
 		{"unknown option", []string{"--x"}, "unknown option"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -264,10 +292,14 @@ func TestAuditShowsNoSecrets(t *testing.T) {
 		adm, _, _ := nodetest.Connect(t, n.Kafka())
 		bootstrap := "127.0.0.1:1"
 		jaas := `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
-		require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
+		require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{
+			"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas,
+		}))
 		for _, more := range [][]string{nil, {"--json"}, {"--events"}, {"--events", "--json"}} {
 			var out, errs bytes.Buffer
-			require.Equal(t, exitOK, run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.Config.DataDir}, more...), &out, &errs), errs.String())
+			require.Equal(t, exitOK,
+				run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.Config.DataDir}, more...), &out,
+					&errs), errs.String())
 			require.Contains(t, out.String(), "127.0.0.1:1")
 			require.Contains(t, out.String(), "(hidden)")
 			require.NotContains(t, out.String()+errs.String(), "s3cret")
@@ -308,7 +340,8 @@ func TestAuditFollowPrintsNewTransitions(t *testing.T) {
 			lines := make(lineWriter, 1000)
 			ended := make(chan int, 1)
 			go func() {
-				ended <- run(ctx, append([]string{"audit", "--mirror", "m", "--follow"}, place...), lines, &bytes.Buffer{})
+				ended <- run(ctx, append([]string{"audit", "--mirror", "m", "--follow"}, place...),
+					lines, &bytes.Buffer{})
 			}()
 			lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
 			changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
@@ -331,7 +364,8 @@ func TestAuditShowsTruncations(t *testing.T) {
 		back, _, _ := nodetest.Connect(t, p.Src.Kafka())
 		q := &nodetest.Pair{T: t, Src: p.Dst, Dst: p.Src}
 		bootstrap := p.Dst.Kafka()
-		require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
+		require.NoError(t,
+			back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 		res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
 		require.NoError(t, errors.Join(err, res.Err()))
 		requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
@@ -392,13 +426,17 @@ func TestAuditShowsLagAndOffsetAtFailover(t *testing.T) {
 		end := endOffsets(t, p.DstClient)["t-0"]
 		nodetest.Produce(t, p.DstClient, "t", 3)
 		for want, args := range map[string][]string{
-			`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`:                       {"--events"},
+			`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end +
+				`"`: {"--events"},
 			`stop by User:ANONYMOUS .*\n.*t-\[0-1\]: STOPPED\n +lost: .*known to be missing`:                                nil,
 			`"incident":"stop".*"by":{"principal":"User:ANONYMOUS".*"loss":{"partitions":\d,"stoppedAtMs":\d+,"records":0,`: {"--json"},
-			`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:                                 {"--events", "--json"},
-			`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                                             {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
+			`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end +
+				`}`: {"--events", "--json"},
+			`"state":"STOPPED".*"localWritesFrom":` + end +
+				`}`: {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
 		} {
-			code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
+			code, out, errs := runKagami(t,
+				append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
 			require.Equal(t, exitOK, code, errs)
 			require.Regexp(t, want, out)
 		}
@@ -410,15 +448,18 @@ func TestAuditNamesMissingPermission(t *testing.T) {
 		n := nodetest.StartWithUsers(t, t.TempDir())
 		admin := n.DialAs(t, "admin")
 		adm := client.Wrap(admin)
-		require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
-		credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "app.properties"), `security.protocol=SASL_PLAINTEXT
+		require.NoError(t,
+			adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
+		credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "app.properties"),
+			`security.protocol=SASL_PLAINTEXT
 sasl.mechanism=PLAIN
 sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="bob" password="bob-4711";
 `)
 		requireOutput := func(code int, text string) {
 			t.Helper()
 			testkit.Await(t, "audit prints "+text, func() error {
-				got, _, errs := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials)
+				got, _, errs := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"),
+					"--command-config", credentials)
 				if got != code || !strings.Contains(errs, text) {
 					return fmt.Errorf("exit code %d: %s", got, errs)
 				}
@@ -426,7 +467,8 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 			})
 		}
 		requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
-		nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead))
+		nodetest.CreateACLs(t, admin,
+			nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead))
 		for _, missing := range []messages.ACLOperation{messages.ACLDescribe, messages.ACLDescribeConfigs} {
 			requireOutput(exitFailed, "DESCRIBE and DESCRIBE_CONFIGS on the cluster")
 			awaitEventsCopied(t, n)

@@ -37,7 +37,8 @@ func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirro
 	fs := cmd.Flags()
 	fs.StringVar(&o.source, sourceFlag, "", sourceUsage)
 	fs.StringVar(&o.name, "mirror", defaultMirrorName, "`NAME` of the mirror")
-	fs.StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
+	fs.StringVar(&o.configFile, "mirror-config", "",
+		"properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
 	fs.StringVar(&o.topics, "topics", "", "comma-separated topic names or `PATTERNS` (default: all topics)")
 	return o
 }
@@ -81,7 +82,8 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 	conn := addConnectionFlags(cmd)
 	asJSON := addJSONFlag(cmd)
 	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
-	cmd.Flag("mirror").Usage, cmd.Flag("mirror").DefValue, o.name = "`NAME` of the mirror; required if the cluster has several and no source is given", "", ""
+	cmd.Flag("mirror").Usage, cmd.Flag("mirror").DefValue, o.name = "`NAME` of the mirror; "+
+		"required if the cluster has several and no source is given", "", ""
 	fromEnvironment(cmd, "mirror")
 	addShowAllFlag(cmd)
 	addTimeoutFlag(cmd, 2*time.Minute)
@@ -98,9 +100,14 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 		if o.name, err = mirrorToCheck(cmd.Context(), client.Wrap(cl), o.name, configs); err != nil {
 			return err
 		}
-		findings, err := client.Wrap(cl).CheckMirrorSource(cmd.Context(), messages.SourceCheck{Mirror: o.name, Configs: configs, Topics: messages.ParseList(o.topics)})
+		findings, err := client.Wrap(cl).CheckMirrorSource(cmd.Context(), messages.SourceCheck{
+			Mirror:  o.name,
+			Configs: configs,
+			Topics:  messages.ParseList(o.topics),
+		})
 		if errors.Is(err, messages.ErrUnknownMirror) {
-			return fmt.Errorf("%w; name an existing mirror with --mirror, or a source with --source or --mirror-config", err)
+			return fmt.Errorf("%w; name an existing mirror with --mirror, or a source with --source or --mirror-config",
+				err)
 		} else if err != nil {
 			return err
 		}
@@ -123,7 +130,8 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 	return cmd
 }
 
-// mirrorToCheck returns the name under which a check runs. Settings of a source are tested as those of its only mirror, if it has one.
+// mirrorToCheck returns the name under which a check runs. Settings of a source are tested as those of its only mirror,
+// if it has one.
 func mirrorToCheck(ctx context.Context, c *client.Client, name string, configs map[string]string) (string, error) {
 	if name != "" || configs == nil {
 		name, err := chooseMirror(ctx, c, name)
@@ -133,7 +141,9 @@ func mirrorToCheck(ctx context.Context, c *client.Client, name string, configs m
 		return name, err
 	}
 	listed, _ := c.ListClusterMirrors(ctx) // the check reports why a cluster cannot be used
-	listed = slices.DeleteFunc(listed, func(m client.ListedMirror) bool { return m.SourceBootstrap != configs[config.BootstrapServers] })
+	listed = slices.DeleteFunc(listed, func(m client.ListedMirror) bool {
+		return m.SourceBootstrap != configs[config.BootstrapServers]
+	})
 	if len(listed) == 1 {
 		return listed[0].Name, nil
 	}

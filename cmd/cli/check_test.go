@@ -65,7 +65,8 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 		admin := src.DialAs(t, "admin")
 		testkit.CreateTopic(t, admin, "t", 1, 1)
 		mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
-		require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "dr", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
+		require.NoError(t,
+			mirrors.CreateClusterMirror(t.Context(), "dr", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
 		require.Contains(t, runCheck(t, dst), "failed topics: no topic would be mirrored")
 		for _, step := range []struct {
 			problem string
@@ -73,14 +74,35 @@ func TestCheckNamesEachMissingACL(t *testing.T) {
 			name    string
 			op      messages.ACLOperation
 		}{
-			{"failed topics: topic t: not mirrored, because the source denies access", messages.ACLTopic, "t", messages.ACLDescribe},
-			{"failed records: topic t: records cannot be copied, because READ is missing", messages.ACLTopic, "t", messages.ACLRead},
-			{"failed records: topic t: topic configs cannot be copied", messages.ACLTopic, "t", messages.ACLDescribeConfigs},
+			{
+				"failed topics: topic t: not mirrored, because the source denies access", messages.ACLTopic, "t",
+				messages.ACLDescribe,
+			},
+			{
+				"failed records: topic t: records cannot be copied, because READ is missing", messages.ACLTopic,
+				"t", messages.ACLRead,
+			},
+			{
+				"failed records: topic t: topic configs cannot be copied", messages.ACLTopic, "t",
+				messages.ACLDescribeConfigs,
+			},
 			{"failed offsets: the source may hide groups", messages.ACLGroup, "*", messages.ACLDescribe},
-			{"warning acls: ACLs cannot be copied: DESCRIBE is missing on the source cluster", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe},
-			{"READ is missing on the source's __transaction_state", messages.ACLTopic, messages.TransactionStateTopic, messages.ACLRead},
-			{"READ is missing on the source's __consumer_offsets", messages.ACLTopic, messages.ConsumerOffsetsTopic, messages.ACLRead},
-			{"warning settings: client quotas are not copied", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs},
+			{
+				"warning acls: ACLs cannot be copied: DESCRIBE is missing on the source cluster", messages.ACLCluster,
+				messages.ACLClusterName, messages.ACLDescribe,
+			},
+			{
+				"READ is missing on the source's __transaction_state", messages.ACLTopic,
+				messages.TransactionStateTopic, messages.ACLRead,
+			},
+			{
+				"READ is missing on the source's __consumer_offsets", messages.ACLTopic,
+				messages.ConsumerOffsetsTopic, messages.ACLRead,
+			},
+			{
+				"warning settings: client quotas are not copied", messages.ACLCluster, messages.ACLClusterName,
+				messages.ACLDescribeConfigs,
+			},
 		} {
 			require.Contains(t, runCheck(t, dst, "--topics", "t"), step.problem)
 			nodetest.CreateACLs(t, admin, nodetest.Allow("alice", step.kind, step.name, step.op))
@@ -98,16 +120,21 @@ func TestCheckExplainsConnectionFailures(t *testing.T) {
 		dead := nodetest.FreeAddr(t)
 		misadvertised := nodetest.Start(t, t.TempDir(), "advertised.listeners=PLAINTEXT://"+dead)
 		good := map[string]*string{
-			"bootstrap.servers": new(src.Addr("BOTH")), "security.protocol": new("SASL_SSL"), "mirror.acl.include": new(""),
-			"sasl.jaas.config":    new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="admin-4711";`),
-			"ssl.truststore.type": new("PEM"), "ssl.truststore.location": new(nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ca.pem"), ca.PEM())),
+			"bootstrap.servers": new(src.Addr("BOTH")), "security.protocol": new("SASL_SSL"),
+			"mirror.acl.include": new(""),
+			"sasl.jaas.config": new(
+				`org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="admin-4711";`,
+			),
+			"ssl.truststore.type":     new("PEM"),
+			"ssl.truststore.location": new(nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ca.pem"), ca.PEM())),
 		}
 		with := func(key, value string) string {
 			configs := maps.Clone(good)
 			configs[key] = &value
 			return writeMirrorConfig(t, configs)
 		}
-		wrongPassword := with("sasl.jaas.config", strings.Replace(*good["sasl.jaas.config"], "admin-4711", "wrong-4711", 1))
+		wrongPassword := with("sasl.jaas.config",
+			strings.Replace(*good["sasl.jaas.config"], "admin-4711", "wrong-4711", 1))
 		otherCA := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ca.pem"), nodetest.NewAuthority(t).PEM())
 		for _, tc := range []struct{ flag, value, want string }{
 			{"--source", dead, "failed connection: bootstrap server " + dead},
@@ -117,7 +144,10 @@ func TestCheckExplainsConnectionFailures(t *testing.T) {
 			{"--mirror-config", with("ssl.truststore.location", otherCA), "failed tls"},
 			{"--mirror-config", with("ssl.truststore.location", "/no/such/file"), "failed tls"},
 			{"--mirror-config", with("security.protocol", "SASL_PLAINTEXT"), "failed connection"},
-			{"--mirror-config", with("bootstrap.servers", dead+","+src.Addr("BOTH")), "warning connection: bootstrap server " + dead},
+			{
+				"--mirror-config", with("bootstrap.servers", dead+","+src.Addr("BOTH")),
+				"warning connection: bootstrap server " + dead,
+			},
 		} {
 			require.Contains(t, runCheck(t, dst, tc.flag, tc.value), tc.want)
 		}
@@ -129,7 +159,8 @@ func TestCheckExplainsConnectionFailures(t *testing.T) {
 		require.Equal(t, "Created mirror m\n", out)
 		require.Contains(t, errs, "Check the user name and password in sasl.jaas.config")
 		require.Contains(t, runCheck(t, dst, "--mirror", "m"), "failed credentials")
-		require.NotContains(t, runCheck(t, dst, "--mirror", "m", "--source", src.Addr("CLEAR")), "credentials", "stored credentials are not sent to another address")
+		require.NotContains(t, runCheck(t, dst, "--mirror", "m", "--source", src.Addr("CLEAR")), "credentials",
+			"stored credentials are not sent to another address")
 	})
 }
 
@@ -138,8 +169,11 @@ func TestCheckFindsConflictsAndLoops(t *testing.T) {
 		a, b := mirroredSites(t)
 		b.awaitStatus(exitOK, "is protected")
 		require.Empty(t, runCheck(t, b.node, "--mirror", "m"))
-		require.Contains(t, runCheck(t, a.node, "--source", b.address), "warning topics: topic t: the source mirrors it from this cluster, so it cannot be mirrored here\nfailed topics: no topic would be")
-		require.Contains(t, runCheck(t, b.node, "--mirror", "m", "--topics", "typo"), "warning topics: topic typo: the mirror selects it, but the source has no such topic")
+		require.Contains(t, runCheck(t, a.node, "--source", b.address),
+			"warning topics: topic t: the source mirrors it from this cluster, so it cannot be mirrored here\nfailed "+
+				"topics: no topic would be")
+		require.Contains(t, runCheck(t, b.node, "--mirror", "m", "--topics", "typo"),
+			"warning topics: topic typo: the mirror selects it, but the source has no such topic")
 		nodetest.CreateTopic(t, a.cl, "both", 1, 0, nil)
 		nodetest.CreateTopic(t, b.cl, "both", 1, 0, nil)
 		b.mustRunTool("--stop --topics t --wait")
@@ -158,17 +192,23 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 		t.Cleanup(stopSource)
 		src.Update(func(s *stub.State) {
 			s.NewTopic("t", messages.TopicID{1}, 1).Partitions[0].Fill(3)
-			for name, kind := range map[string]string{"app": "streams", "secret": "streams", "excluded": "streams", "reader": "consumer"} {
+			for name, kind := range map[string]string{
+				"app": "streams", "secret": "streams", "excluded": "streams", "reader": "consumer",
+			} {
 				s.Groups[name] = &stub.Group{Type: kind, State: "Stable"}
 			}
 		})
 		b := newSite(t)
-		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Address()), "mirror.groups.exclude": new("excluded")}))
+		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{
+			"bootstrap.servers": new(src.Address()), "mirror.groups.exclude": new("excluded"),
+		}))
 		b.mustRunTool("--start --topics t")
-		require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning offsets: groups app, secret: Kagami does not support group.protocol=streams")
+		require.Contains(t, runCheck(t, b.node, "--mirror", "m"),
+			"warning offsets: groups app, secret: Kagami does not support group.protocol=streams")
 		out, err := b.runKagami("status", "--wait", testkit.Timeout.String())
 		require.NoError(t, err, "the warning must not change the exit code")
-		require.Contains(t, out, "Note: groups app, secret: Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic.")
+		require.Contains(t, out, "Note: groups app, secret: Kagami does not support group.protocol=streams; "+
+			"after a failover, restart these Kafka Streams applications with group.protocol=classic.")
 		resp, err := http.Get(b.node.AdminURL() + "/api/console/overview")
 		require.NoError(t, err)
 		overview, err := io.ReadAll(resp.Body)
@@ -177,7 +217,10 @@ func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
 
 		// A group that uses the mirror's topics would not start.
 		src.Update(func(s *stub.State) {
-			s.Groups["user"] = &stub.Group{Type: "streams", State: "Stable", Offsets: map[messages.TopicPartition]stub.GroupOffset{{Topic: "t"}: {Offset: 1}}}
+			s.Groups["user"] = &stub.Group{
+				Type: "streams", State: "Stable",
+				Offsets: map[messages.TopicPartition]stub.GroupOffset{{Topic: "t"}: {Offset: 1}},
+			}
 		})
 		require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "failed offsets: group user: Kagami does not support")
 		b.kagami(exitOK, "", "waive groups-streams:user")
@@ -204,16 +247,18 @@ func TestAuthorizationErrorsNameTheMissingACL(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		n := nodetest.StartWithUsers(t, t.TempDir())
 		for want, args := range map[string]string{
-			`User:ANONYMOUS needs ALTER on mirror "dr"`:           "check --mirror dr",
-			`no mirror that this user may describe`:               "check",
-			`User:ANONYMOUS needs CREATE on mirror "dr"`:          "check --source localhost:1",
-			`DESCRIBE on mirror "m"`:                              "kafka-cluster-mirrors --describe --mirror m",
-			`User:ANONYMOUS needs DESCRIBE_CONFIGS on mirror "m"`: "kafka-cluster-mirrors --start --mirror m --topics t",
-			`User:ANONYMOUS needs ALTER_CONFIGS on topic "t"`:     "kafka-configs --alter --topic t --add-config retention.ms=1",
-			`User:ANONYMOUS needs DESCRIBE on the cluster`:        "kafka-acls --list",
-			`this user needs DESCRIBE on the cluster`:             "user list",
-			`this user needs DESCRIBE_CONFIGS on the cluster`:     "quota list",
-			`this user lacks DESCRIBE on it`:                      "group lag g",
+			`User:ANONYMOUS needs ALTER on mirror "dr"`:  "check --mirror dr",
+			`no mirror that this user may describe`:      "check",
+			`User:ANONYMOUS needs CREATE on mirror "dr"`: "check --source localhost:1",
+			`DESCRIBE on mirror "m"`:                     "kafka-cluster-mirrors --describe --mirror m",
+			`User:ANONYMOUS needs DESCRIBE_CONFIGS on mirror "m"`: "kafka-cluster-mirrors --start --mirror " +
+				"m --topics t",
+			`User:ANONYMOUS needs ALTER_CONFIGS on topic "t"`: "kafka-configs --alter --topic t --add-config " +
+				"retention.ms=1",
+			`User:ANONYMOUS needs DESCRIBE on the cluster`:    "kafka-acls --list",
+			`this user needs DESCRIBE on the cluster`:         "user list",
+			`this user needs DESCRIBE_CONFIGS on the cluster`: "quota list",
+			`this user lacks DESCRIBE on it`:                  "group lag g",
 		} {
 			code, _, errs := runKagami(t, append(strings.Fields(args), "--bootstrap-server", n.Kafka())...)
 			require.Equal(t, exitFailed, code)
@@ -228,8 +273,10 @@ func TestCommandsSayThatAClusterLacksMirroring(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(kafka.Close)
 	for _, args := range []string{
-		"check", "quarantine list", "verify --mirror m", "audit --mirror m", "kafka-cluster-mirrors --list", "kafka-cluster-mirrors --describe", "kafka-cluster-mirrors --start --mirror m --topics t",
-		"kafka-cluster-mirrors --stop --mirror m --topics t", "kafka-configs --describe --entity-type cluster-mirrors --entity-name m",
+		"check", "quarantine list", "verify --mirror m", "audit --mirror m", "kafka-cluster-mirrors --list",
+		"kafka-cluster-mirrors --describe", "kafka-cluster-mirrors --start --mirror m --topics t",
+		"kafka-cluster-mirrors --stop --mirror m --topics t",
+		"kafka-configs --describe --entity-type cluster-mirrors --entity-name m",
 	} {
 		_, _, errs := runKagami(t, append(strings.Fields(args), "--bootstrap-server", kafka.ListenAddrs()[0])...)
 		require.Contains(t, errs, "does not support Cluster Mirroring (KIP-1279)", args)
@@ -283,7 +330,9 @@ func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 			require.NoError(t, err)
 		}
 		requireWritable := func() {
-			testkit.Await(t, "a write", func() error { return b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr() })
+			testkit.Await(t, "a write", func() error {
+				return b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr()
+			})
 		}
 
 		// The node must start even with a wrong source address, at which nothing listens.
@@ -335,7 +384,8 @@ func TestMistypedConfigKeysGetASuggestion(t *testing.T) {
 		s := newSite(t)
 		nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
 		_, err := s.runKagami("kafka-configs", "--alter", "--topic", "t", "--add-config", "retension.ms=1")
-		require.EqualError(t, err, `invalid config: unknown topic config "retension.ms"; did you mean retention.ms?`+"\n")
+		require.EqualError(t, err,
+			`invalid config: unknown topic config "retension.ms"; did you mean retention.ms?`+"\n")
 		file := writeMirrorConfig(t, map[string]*string{"bootstrap.server": new("a:9092")})
 		for _, errs := range []string{s.runTool(exitFailed, "--create --mirror-config "+file), func() string {
 			_, _, errs := runKagami(t, "server", "--mirror-config", file)

@@ -21,11 +21,13 @@ import (
 	"kagami/test/virtual"
 )
 
-// awaitAgreement is like awaitEverywhere, and also requires that kagami check has the reason and the matching exit code.
+// awaitAgreement is like awaitEverywhere, and also requires that kagami check has the reason and the matching exit
+// code.
 func (s *site) awaitAgreement(level protection.Level, reason string) (check string) {
 	s.t.Helper()
 	s.awaitEverywhere(level, reason)
-	return s.kagami(map[bool]int{false: exitOK, true: exitFailed}[level == protection.AtRisk], "", "check --mirror m", reason)
+	return s.kagami(map[bool]int{false: exitOK, true: exitFailed}[level == protection.AtRisk], "",
+		"check --mirror m", reason)
 }
 
 func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
@@ -36,9 +38,11 @@ func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
 			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
 		}
 		file := func(topics string) string {
-			return fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n", topics, a.address)
+			return fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n",
+				topics, a.address)
 		}
-		const typo = "topic paymnets: the mirror selects it, but the source has no such topic; if you meant payments, which has no copy"
+		const typo = "topic paymnets: the mirror selects it, but the source has no such topic; " +
+			"if you meant payments, which has no copy"
 		b.kagami(exitFailed, "", "check --topics t,paymnets --source "+a.address, typo)
 		b.kagami(exitOK, file("t, paymnets"), "apply --dry-run -f -", "Note: "+typo)
 		b.kagami(exitOK, file("t, paymnets"), "apply -f -", "Note: "+typo)
@@ -47,7 +51,8 @@ func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
 		const unused = `no topic that the source lists matches the regular expression "orders-*" (did you mean "orders-.*"?)`
 		b.kagami(exitOK, file("t, payments, 'orders-*'"), "apply -f -", "Note: "+unused)
 		require.Contains(t, b.awaitAgreement(protection.Protected, ""), unused)
-		b.kagami(exitOK, "", "status", "Note: "+unused, "Note: topic _schemas: not mirrored, although a schema registry")
+		b.kagami(exitOK, "", "status", "Note: "+unused,
+			"Note: topic _schemas: not mirrored, although a schema registry")
 
 		// A dot may stand for itself or for any character.
 		require.NotContains(t, b.kagami(exitOK, file("t, payments, orders.eu, _schemas"), "apply -f -"), "Note")
@@ -77,7 +82,8 @@ func TestWaiverCoversOnlyWhatItNames(t *testing.T) {
 
 		// No waiver hides records that are not being copied.
 		b.kagami(exitOK, "", "failover --yes --topics t")
-		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorChecksWaived: new("topic-missing,stopped")}).ErrorCode)
+		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m",
+			map[string]*string{config.MirrorChecksWaived: new("topic-missing,stopped")}).ErrorCode)
 		b.awaitAgreement(protection.AtRisk, "mirroring is stopped")
 	})
 }
@@ -91,17 +97,25 @@ func TestTopicsAndGroupsThatTheSourceHidesAreRisks(t *testing.T) {
 		nodetest.CreateTopic(t, admin, "orders.us", 1, 1, nil)
 		var offsets kadm.Offsets
 		offsets.AddOffset("orders.eu", 0, 1, -1)
-		testkit.Await(t, "a commit", func() error { return kadm.NewClient(admin).CommitAllOffsets(t.Context(), "billing", offsets) })
+		testkit.Await(t, "a commit", func() error {
+			return kadm.NewClient(admin).CommitAllOffsets(t.Context(), "billing", offsets)
+		})
 		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "orders.eu", messages.ACLAll))
 		configs := nodetest.PlainMirrorConfig(source, "alice", "alice-4711")
 		configs[config.MirrorTopicsInclude], configs[config.MirrorACLInclude] = new("orders.*"), new("")
 		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", configs))
-		require.Contains(t, b.awaitAgreement(protection.AtRisk, "the source may hide groups"), "the source may hide selected topics")
+		require.Contains(t, b.awaitAgreement(protection.AtRisk, "the source may hide groups"),
+			"the source may hide selected topics")
 
 		// kagami check runs the checks at once, and the status has their results.
-		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
-		exact := []string{"topic orders.us: not mirrored, because the source denies access", "group billing: offsets cannot be copied"}
-		require.NotContains(t, b.kagami(exitFailed, "", "check --mirror m", append(exact, "--operation Describe --group 'billing'")...), "may hide")
+		nodetest.CreateACLs(t, admin,
+			nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
+		exact := []string{
+			"topic orders.us: not mirrored, because the source denies access",
+			"group billing: offsets cannot be copied",
+		}
+		require.NotContains(t, b.kagami(exitFailed, "", "check --mirror m",
+			append(exact, "--operation Describe --group 'billing'")...), "may hide")
 		b.kagami(exitFailed, "", "status", exact...)
 		b.kagami(exitFailed, "", "waive groups-denied", "nothing was changed")
 
@@ -120,11 +134,15 @@ func TestCheckAsksForExactlyTheACLsOfTheMirrorRole(t *testing.T) {
 		nodetest.CreateTopic(t, admin, "orders", 1, 1, nil)
 		var offsets kadm.Offsets
 		offsets.AddOffset("orders", 0, 0, -1)
-		testkit.Await(t, "a commit", func() error { return kadm.NewClient(admin).CommitAllOffsets(t.Context(), "billing", offsets) })
+		testkit.Await(t, "a commit", func() error {
+			return kadm.NewClient(admin).CommitAllOffsets(t.Context(), "billing", offsets)
+		})
 		configure := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		configure.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
 			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "billing",
-			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: new("earliest")}},
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{
+				Name: "share.auto.offset.reset", Value: new("earliest"),
+			}},
 		}}
 		configured, err := configure.RequestWith(t.Context(), admin.SeedBrokers()[0])
 		require.NoError(t, err)
@@ -138,7 +156,8 @@ func TestCheckAsksForExactlyTheACLsOfTheMirrorRole(t *testing.T) {
 		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", configs))
 		awaitCheck := func(pattern string, matches bool) {
 			testkit.Await(t, pattern, func() error {
-				if _, out := b.tryKagami("", "check --mirror m"); regexp.MustCompile(pattern).MatchString(out) != matches {
+				if _, out := b.tryKagami("",
+					"check --mirror m"); regexp.MustCompile(pattern).MatchString(out) != matches {
 					return errors.New(out)
 				}
 				return nil
@@ -152,7 +171,8 @@ func TestCheckAsksForExactlyTheACLsOfTheMirrorRole(t *testing.T) {
 			awaitCheck("On the source, run", false)
 			grant := nodetest.Allow("alice", acl.Type, acl.Name, acl.Operation)
 			nodetest.DeleteACLs(t, admin, grant)
-			awaitCheck(fmt.Sprintf(`(?i)User:alice .*--operation %s .*--%s\b`, strings.ReplaceAll(acl.Operation.String(), "_", ""), acl.Type), true)
+			awaitCheck(fmt.Sprintf(`(?i)User:alice .*--operation %s .*--%s\b`,
+				strings.ReplaceAll(acl.Operation.String(), "_", ""), acl.Type), true)
 			nodetest.CreateACLs(t, admin, grant)
 		}
 	})
@@ -164,7 +184,8 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 		await := func(name protection.SituationName, headline, command string) {
 			t.Helper()
 			b.awaitStatusText(headline+"\n", command)
-			require.Contains(t, adminPage(t, b.node, "/api/console/overview"), fmt.Sprintf(`"situation":{"name":%q`, name))
+			require.Contains(t, adminPage(t, b.node, "/api/console/overview"),
+				fmt.Sprintf(`"situation":{"name":%q`, name))
 		}
 		here := " -b " + b.address + " --mirror m"
 		require.NotContains(t, b.kagami(exitOK, "", "status"), "kagami ")
@@ -175,12 +196,14 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 
 		_, err := a.adm.DeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		await(protection.TopicDeleted, "a topic was deleted on the source.", "kagami failover"+here+" --topics orders --latest --to kagami\n")
+		await(protection.TopicDeleted, "a topic was deleted on the source.",
+			"kagami failover"+here+" --topics orders --latest --to kagami\n")
 		b.kagami(exitFailed, "n\n", "retire --topics orders", "the health check", "nothing was changed")
 		b.retireAsAdvised(b.kagami(exitFailed, "", "status"))
 
 		nodetest.Stop(t, a.node)
-		await(protection.SourceIsDown, "is at risk: the source is down.", "copied:\n  kagami failover"+here+" --to kagami\n")
+		await(protection.SourceIsDown, "is at risk: the source is down.",
+			"copied:\n  kagami failover"+here+" --to kagami\n")
 		rebuilt := &site{t: t, dir: t.TempDir(), address: a.address}
 		rebuilt.start()
 		await(protection.SourceIsReplaced, "the source has been replaced.", "kagami check"+here+"\n")
@@ -190,7 +213,8 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 		b.kagami(exitOK, "", "failover --yes")
 		await("failed over", "is failed over.", "start the applications here")
 		a.start()
-		await(protection.SourceIsBack, "the source is back.", "kagami mirror create -b "+a.address+" --mirror back --source "+b.address+"\n")
+		await(protection.SourceIsBack, "the source is back.",
+			"kagami mirror create -b "+a.address+" --mirror back --source "+b.address+"\n")
 		require.NotContains(t, b.kagami(exitFailed, "", "status"), "kagami retire")
 		a.createMirrorOf(b)
 		b.awaitStatus(exitFailed, "kagami mirror start -b "+a.address+" --mirror m --topics t\n")
@@ -204,13 +228,19 @@ func TestChangedPasswordIsNotAnOutage(t *testing.T) {
 		login := nodetest.FreeAddr(t)
 		a := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}
 		b := newSite(t)
-		a.options = []string{"listeners=PLAINTEXT://" + a.address + ",SASL_PLAINTEXT://" + login, "sasl.enabled.mechanisms=SCRAM-SHA-256"}
+		a.options = []string{
+			"listeners=PLAINTEXT://" + a.address + ",SASL_PLAINTEXT://" + login,
+			"sasl.enabled.mechanisms=SCRAM-SHA-256",
+		}
 		a.start()
 		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
 		nodetest.SetSCRAM(t, a.cl, "mirror", "old-4711")
 		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{
-			config.BootstrapServers: &login, "security.protocol": new("SASL_PLAINTEXT"), "sasl.mechanism": new("SCRAM-SHA-256"), config.MirrorTopicsInclude: new("t"),
-			config.SASLJAAS: new(`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="old-4711";`),
+			config.BootstrapServers: &login, "security.protocol": new("SASL_PLAINTEXT"),
+			"sasl.mechanism": new("SCRAM-SHA-256"), config.MirrorTopicsInclude: new("t"),
+			config.SASLJAAS: new(
+				`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="old-4711";`,
+			),
 		}))
 		b.awaitAgreement(protection.Protected, "")
 
@@ -242,12 +272,14 @@ func TestRisksOutlastTheSourceAndTheCoordinator(t *testing.T) {
 			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
 		}
 		nodetest.CreateTopic(t, b.cl, "both", 1, 0, nil)
-		b.kagami(exitOK, "mirrors:\n  m:\n    topics: [t, both, paymnets]\n    config:\n      bootstrap.servers: "+a.address, "apply -f -")
+		b.kagami(exitOK, "mirrors:\n  m:\n    topics: [t, both, paymnets]\n    config:\n      bootstrap.servers: "+
+			a.address, "apply -f -")
 		time.Sleep(time.Minute)
 		nodetest.Stop(t, a.node)
 		nodetest.Stop(t, b.node)
 		b.start()
-		b.awaitStatusText("the source is down", "if you meant payments, which has no copy, correct the name (as of the last check)")
+		b.awaitStatusText("the source is down",
+			"if you meant payments, which has no copy, correct the name (as of the last check)")
 		b.kagami(exitOK, "", "failover --dry-run", "Also lost: topic both")
 		b.kagami(exitOK, "", "retire --yes --topics both")
 		require.NotContains(t, b.kagami(exitFailed, "", "status"), "topic both")
@@ -274,7 +306,8 @@ func TestFailoverNamesTopicsWhoseConfigsWereNeverCopied(t *testing.T) {
 		const pending = "topic t: the configs were never copied"
 		b.kagami(exitOK, "", "failover --yes", "Warning: "+pending)
 		b.kagami(exitFailed, "", "status", pending)
-		_, err := kadm.NewClient(b.cl).AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorConfigsPending}}, "t")
+		_, err := kadm.NewClient(b.cl).AlterTopicConfigs(t.Context(),
+			[]kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorConfigsPending}}, "t")
 		require.NoError(t, err)
 		require.NotContains(t, b.kagami(exitFailed, "", "status"), pending)
 	})

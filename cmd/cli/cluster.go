@@ -20,7 +20,8 @@ func clusterCommand() *cobra.Command {
 			Example: "  kagami cluster rebalance --dry-run",
 		}),
 		movingReplicas(&cobra.Command{
-			Use: "drain NODE", Short: "Move all replicas and journal streams off a node", Args: oneArg("the ID of the node to drain"),
+			Use: "drain NODE", Short: "Move all replicas and journal streams off a node",
+			Args:    oneArg("the ID of the node to drain"),
 			Example: "  kagami cluster drain 4 --throttle 50000000",
 		}))
 }

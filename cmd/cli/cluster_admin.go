@@ -33,7 +33,8 @@ func unregisterCommand() *cobra.Command {
 		if err != nil {
 			return errors.New("specify the node's ID")
 		}
-		if err := confirm("Unregister node " + args[0] + "? It can rejoin only with an empty data directory."); err != nil {
+		if err := confirm("Unregister node " + args[0] +
+			"? It can rejoin only with an empty data directory."); err != nil {
 			return err
 		}
 		resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: int32(id)}).RequestWith(cmd.Context(), cl)
@@ -50,8 +51,10 @@ func unregisterCommand() *cobra.Command {
 
 func moveCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "move TOPIC --partition N --replicas NODES", Short: "Start or cancel the move of one partition to other nodes", Args: oneArg("the topic's name"),
-		Example: "  kagami cluster move orders --partition 0 --replicas 2,3,4\n  kagami cluster move orders --partition 0 --cancel",
+		Use:   "move TOPIC --partition N --replicas NODES",
+		Short: "Start or cancel the move of one partition to other nodes", Args: oneArg("the topic's name"),
+		Example: "  kagami cluster move orders --partition 0 --replicas 2,3,4\n  kagami cluster move orders " +
+			"--partition 0 --cancel",
 	}
 	conn := addConnectionFlags(cmd)
 	asJSON := addJSONFlag(cmd)
@@ -67,7 +70,9 @@ func moveCommand() *cobra.Command {
 		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 		name := fmt.Sprint(args[0], "-", *partition)
 		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{ // nil replicas cancel the move
-			Topic: args[0], Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: *partition, Replicas: *replicas}},
+			Topic: args[0], Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{
+				Partition: *partition, Replicas: *replicas,
+			}},
 		}}
 		resp, err := req.RequestWith(cmd.Context(), cl)
 		if err == nil {
@@ -81,14 +86,16 @@ func moveCommand() *cobra.Command {
 		if err != nil {
 			return fmt.Errorf("reassign %s: %w", name, err)
 		}
-		return printDone(cmd.OutOrStdout(), *asJSON, map[bool]string{false: "Started", true: "Canceled"}[*cancel], "move", name)
+		return printDone(cmd.OutOrStdout(), *asJSON,
+			map[bool]string{false: "Started", true: "Canceled"}[*cancel], "move", name)
 	})
 	return cmd
 }
 
 func mirroringCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "mirroring disable|enable", Short: "Suspend or continue all mirroring, through the feature mirror.version", Args: oneArg("disable or enable"),
+		Use: "mirroring disable|enable", Short: "Suspend or continue all mirroring, through the feature mirror.version",
+		Args:    oneArg("disable or enable"),
 		Example: "  kagami cluster mirroring disable", ValidArgs: []string{"disable", "enable"},
 	}
 	conn := addConnectionFlags(cmd)
@@ -96,10 +103,15 @@ func mirroringCommand() *cobra.Command {
 	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		const upgrade, safeDowngrade = 1, 2
-		update := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "mirror.version", MaxVersionLevel: 1, UpgradeType: upgrade}
+		update := kmsg.UpdateFeaturesRequestFeatureUpdate{
+			Feature:         "mirror.version",
+			MaxVersionLevel: 1,
+			UpgradeType:     upgrade,
+		}
 		done := "Enabled"
 		if args[0] == "disable" {
-			if err := confirm("Disable all mirroring? A failover is impossible until you enable it again."); err != nil {
+			if err := confirm("Disable all mirroring? A failover is impossible until you enable it again."); err !=
+				nil {
 				return err
 			}
 			update.MaxVersionLevel = 0

@@ -15,7 +15,10 @@ import (
 
 func TestOnlyAHangingTransactionCanBeAborted(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		s := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"transaction.state.log.num.partitions=1"}}
+		s := &site{
+			t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t),
+			options: []string{"transaction.state.log.num.partitions=1"},
+		}
 		s.start()
 		nodetest.CreateTopic(t, s.cl, "t", 1, 3, nil)
 		producer := testkit.Client(t, s.address, kgo.TransactionalID("x"), kgo.TransactionTimeout(testkit.Timeout))
@@ -31,7 +34,8 @@ func TestOnlyAHangingTransactionCanBeAborted(t *testing.T) {
 		s.kagami(exitOK, "y\n", "acl remove --transactional-id *")
 		s.denyOperation(messages.ACLTransactionalID, "x", kmsg.ACLOperationDescribe)
 		require.Contains(t, s.words("transaction list t --json"), `"state":"Hanging"`)
-		s.kagami(exitFailed, "y\n", "transaction abort t --partition 0 --start-offset 2", "no open transaction starts at t-0@2")
+		s.kagami(exitFailed, "y\n", "transaction abort t --partition 0 --start-offset 2",
+			"no open transaction starts at t-0@2")
 		s.kagami(exitOK, "y\n", abort, "Aborted transaction t-0@3.")
 		stable, err := s.adm.ListCommittedOffsets(t.Context(), "t")
 		require.NoError(t, err)

@@ -15,13 +15,16 @@ import (
 
 func rebuildCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "rebuild --from DIR...", Short: "Create a node from surviving data directories after the journal is lost", Args: noArgs,
-		Example: "  kagami cluster rebuild --from node1 --from node2\n  kagami cluster rebuild --from node1 --from node2 --to rebuilt --execute",
+		Use: "rebuild --from DIR...", Short: "Create a node from surviving data directories after the journal is lost",
+		Args: noArgs,
+		Example: "  kagami cluster rebuild --from node1 --from node2\n  kagami cluster rebuild --from node1 --from " +
+			"node2 --to rebuilt --execute",
 	}
 	fs := cmd.Flags()
 	from := fs.StringArray("from", nil, "data directory of a stopped node, which is only read; may be repeated")
 	to := fs.String("to", "", "empty directory for the rebuilt node")
-	replace := fs.Bool("replace", false, "instead of --to, put the result in the place of the first --from, which is kept under another name")
+	replace := fs.Bool("replace", false,
+		"instead of --to, put the result in the place of the first --from, which is kept under another name")
 	node := fs.Int32("node-id", 0, "node.id of the rebuilt node (default: that of the first --from)")
 	execute := fs.Bool("execute", false, "accept the plan and write the directory")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -40,7 +43,8 @@ func rebuildCommand() *cobra.Command {
 			if rebuilt, err := rebuild.FinishReplace((*from)[0]); err != nil {
 				return err
 			} else if rebuilt {
-				printf(stdout, "%s has been rebuilt already. Start its node, and the other nodes with empty directories.\n", (*from)[0])
+				printf(stdout, "%s has been rebuilt already. Start its node, and the other nodes with empty "+
+					"directories.\n", (*from)[0])
 				return nil
 			}
 		}
@@ -67,7 +71,8 @@ func rebuildCommand() *cobra.Command {
 		} else if err := plan.Write(cmd.Context(), dir, localRequester(), time.Now()); err != nil {
 			return err
 		}
-		printf(stdout, "Rebuilt. Start a node with node.id=%d and log.dirs=%s, and the other nodes with empty directories.\n", plan.Node, dir)
+		printf(stdout, "Rebuilt. Start a node with node.id=%d and log.dirs=%s, and the other nodes with empty "+
+			"directories.\n", plan.Node, dir)
 		return nil
 	}
 	return cmd
@@ -75,7 +80,11 @@ func rebuildCommand() *cobra.Command {
 
 // localRequester identifies the user of the operating system in the audit record of a rebuild.
 func localRequester() messages.Requester {
-	by := messages.Requester{Principal: fmt.Sprint("OSUser:", os.Getuid()), ClientID: "kagami", RequestID: "cluster-rebuild"}
+	by := messages.Requester{
+		Principal: fmt.Sprint("OSUser:", os.Getuid()),
+		ClientID:  "kagami",
+		RequestID: "cluster-rebuild",
+	}
 	if u, err := user.Current(); err == nil {
 		by.Principal = "OSUser:" + u.Username
 	}

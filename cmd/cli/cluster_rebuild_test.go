@@ -75,7 +75,8 @@ func committedKeys(t *testing.T, addr, topic, last string) (keys string) {
 
 func commitGroupOffset(t *testing.T, adm *kadm.Client, topic string, offset int64) {
 	t.Helper()
-	require.NoError(t, adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: topic, At: offset, LeaderEpoch: -1}}.Offsets()))
+	require.NoError(t,
+		adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: topic, At: offset, LeaderEpoch: -1}}.Offsets()))
 }
 
 func groupOffset(t *testing.T, adm *kadm.Client, topic string) int64 {
@@ -125,7 +126,8 @@ func (s survivingLog) writeManifest(t *testing.T, dir string, key messages.Parti
 	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: fsys, FlushInterval: -1})
 	require.NoError(t, err)
 	defer m.Close()
-	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: key}, persistence.Config{})
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: key},
+		persistence.Config{})
 	require.NoError(t, err)
 	for _, base := range slices.Sorted(maps.Keys(s.segments)) {
 		if base > 0 {
@@ -157,16 +159,34 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 		logs         []survivingLog
 		want, status string
 	}{
-		"longer despite an older checkpoint": {[]survivingLog{{files{0: "ab"}, nil, at(9, 0, 2)}, {files{0: "ab", 2: "c"}, nil, at(5, 0, 1)}}, "abc", "intact"},
-		"missed truncation":                  {[]survivingLog{{files{0: "abc"}, nil, at(5, 0, 3)}, {files{0: "a"}, nil, at(9, 9, 1)}}, "a", "intact"},
-		"interrupted truncation":             {[]survivingLog{{files{0: "abc"}, nil, pending}}, "a", "intact"},
-		"abandoned staged batches":           {[]survivingLog{{files{0: "abc"}, nil, at(5, 0, 1)}, {files{0: "aX"}, nil, at(5, 0, 1)}}, "aX", "intact"},
-		"saved tails":                        {[]survivingLog{{files{0: "ab"}, files{1: "bc", 3: "d", 7: "z"}, at(5, 0, 1)}}, "abcd", "intact"},
-		"abandoned saved tail":               {[]survivingLog{{files{0: "aX"}, files{1: "bc"}, at(5, 0, 1)}}, "aX", "intact"},
-		"out of sync":                        {[]survivingLog{{files{0: "a"}, nil, behind}}, "a", "INCOMPLETE"},
-		"missing segment":                    {[]survivingLog{{files{0: "ab", 3: "d"}, nil, at(5, 0, 4)}}, "ab", "MISSING offsets 2 to 3"},
-		"wrong offset":                       {[]survivingLog{{files{0: "a^c"}, nil, at(5, 0, 3)}}, "a", "MISSING offsets 1 to 2"},
-		"damage in the longer copy":          {[]survivingLog{{files{0: "a!cd"}, nil, at(9, 0, 4)}, {files{0: "abc"}, nil, at(5, 0, 3)}}, "abc", "MISSING offsets 3 to 3"},
+		"longer despite an older checkpoint": {
+			[]survivingLog{{files{0: "ab"}, nil, at(9, 0, 2)}, {files{0: "ab", 2: "c"}, nil, at(5, 0, 1)}}, "abc",
+			"intact",
+		},
+		"missed truncation": {
+			[]survivingLog{{files{0: "abc"}, nil, at(5, 0, 3)}, {files{0: "a"}, nil, at(9, 9, 1)}}, "a", "intact",
+		},
+		"interrupted truncation": {[]survivingLog{{files{0: "abc"}, nil, pending}}, "a", "intact"},
+		"abandoned staged batches": {
+			[]survivingLog{{files{0: "abc"}, nil, at(5, 0, 1)}, {files{0: "aX"}, nil, at(5, 0, 1)}}, "aX", "intact",
+		},
+		"saved tails": {
+			[]survivingLog{{files{0: "ab"}, files{1: "bc", 3: "d", 7: "z"}, at(5, 0, 1)}}, "abcd", "intact",
+		},
+		"abandoned saved tail": {
+			[]survivingLog{{files{0: "aX"}, files{1: "bc"}, at(5, 0, 1)}}, "aX", "intact",
+		},
+		"out of sync": {[]survivingLog{{files{0: "a"}, nil, behind}}, "a", "INCOMPLETE"},
+		"missing segment": {
+			[]survivingLog{{files{0: "ab", 3: "d"}, nil, at(5, 0, 4)}}, "ab", "MISSING offsets 2 to 3",
+		},
+		"wrong offset": {
+			[]survivingLog{{files{0: "a^c"}, nil, at(5, 0, 3)}}, "a", "MISSING offsets 1 to 2",
+		},
+		"damage in the longer copy": {
+			[]survivingLog{{files{0: "a!cd"}, nil, at(9, 0, 4)}, {files{0: "abc"}, nil, at(5, 0, 3)}}, "abc",
+			"MISSING offsets 3 to 3",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			to := t.TempDir()
@@ -176,7 +196,8 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 				l.write(t, dir, key)
 				args = append(args, "--from", dir)
 			}
-			require.Regexp(t, fmt.Sprintf(` t-0 \d 0 %d \d+ %s`, len(row.want), row.status), runClusterCommand(t, exitOK, args...))
+			require.Regexp(t, fmt.Sprintf(` t-0 \d 0 %d \d+ %s`, len(row.want), row.status),
+				runClusterCommand(t, exitOK, args...))
 			require.Equal(t, row.want, committedKeys(t, nodetest.Start(t, to).Kafka(), "t", row.want))
 		})
 	}
@@ -215,12 +236,16 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 		logStart   int64
 		want, plan string
 	}{
-		"offset":                  {[]log{{abc, flip(2, 5, 1)}, {abc, nil}}, 0, "abc", `0 3 \d+ intact`},
-		"offset after election":   {[]log{{files{0: "abC"}, flip(2, 5, 1)}, {files{0: "abC"}, nil}}, 0, "abC", `0 3 \d+ intact`},
-		"epoch":                   {[]log{{abc, flip(2, 13, 1)}, {files{0: "abcd"}, nil}}, 0, "abcd", `0 4 \d+ intact`},
-		"slightly higher epoch":   {[]log{{abc, flip(2, 15, 1)}, {files{0: "abcd"}, nil}}, 0, "abcd", `0 4 \d+ intact`},
-		"epoch in the middle":     {[]log{{abc, flip(1, 13, 1)}, {abc, nil}}, 0, "abc", `0 3 \d+ intact .* differs`},
-		"epoch of the only batch": {[]log{{files{0: "a"}, flip(0, 13, 1)}, {files{0: "a"}, nil}}, 0, "a", `0 1 \d+ intact .* differs`},
+		"offset": {[]log{{abc, flip(2, 5, 1)}, {abc, nil}}, 0, "abc", `0 3 \d+ intact`},
+		"offset after election": {
+			[]log{{files{0: "abC"}, flip(2, 5, 1)}, {files{0: "abC"}, nil}}, 0, "abC", `0 3 \d+ intact`,
+		},
+		"epoch":                 {[]log{{abc, flip(2, 13, 1)}, {files{0: "abcd"}, nil}}, 0, "abcd", `0 4 \d+ intact`},
+		"slightly higher epoch": {[]log{{abc, flip(2, 15, 1)}, {files{0: "abcd"}, nil}}, 0, "abcd", `0 4 \d+ intact`},
+		"epoch in the middle":   {[]log{{abc, flip(1, 13, 1)}, {abc, nil}}, 0, "abc", `0 3 \d+ intact .* differs`},
+		"epoch of the only batch": {
+			[]log{{files{0: "a"}, flip(0, 13, 1)}, {files{0: "a"}, nil}}, 0, "a", `0 1 \d+ intact .* differs`,
+		},
 		"abandoned batch epoch":   {[]log{{abc, flip(2, 13, 1)}, {files{0: "aX"}, nil}}, 0, "aX", `0 2 \d+ intact`},
 		"retry with a new leader": {[]log{{abc, nil}, {files{0: "abcD"}, flip(2, 15, 1)}}, 0, "abcD", `0 4 \d+ intact`},
 		"gap in both copies":      {[]log{{abc, gap}, {abc, gap}}, 0, "abc", `0 11 \d+ intact`},
@@ -229,9 +254,13 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 		"different gaps":          {[]log{{abc, gap}, {abc, flip(2, 7, 16)}}, 0, "abc", `0 \d+ \d+ UNVERIFIED`},
 		"majority for a gap":      {[]log{{abc, gap}, {abc, flip(2, 7, 16)}, {abc, gap}}, 0, "abc", `0 11 \d+ intact`},
 		"lost start":              {[]log{{files{2: "c"}, noManifest}}, 0, "c", `2 3 \d+ MISSING offsets 0 to 1`},
-		"deleted start":           {[]log{{files{2: "c"}, noManifest}, {files{0: "ab"}, nil}}, 2, "c", `2 3 \d+ intact`},
+		"deleted start": {
+			[]log{{files{2: "c"}, noManifest}, {files{0: "ab"}, nil}}, 2, "c", `2 3 \d+ intact`,
+		},
 		"start in a shorter copy": {[]log{{files{2: "cd"}, noManifest}, {abc, nil}}, 0, "abcd", `0 4 \d+ intact`},
-		"start in a lagging copy": {[]log{{files{2: "cd"}, noManifest}, {files{0: "a"}, nil}}, 0, "acd", `0 4 \d+ MISSING offsets 1 to 1`},
+		"start in a lagging copy": {
+			[]log{{files{2: "cd"}, noManifest}, {files{0: "a"}, nil}}, 0, "acd", `0 4 \d+ MISSING offsets 1 to 1`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			to := t.TempDir()
@@ -239,15 +268,19 @@ func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 			for _, l := range row.logs {
 				dir := copyOfDir(t, s.dir)
 				require.NoError(t, os.RemoveAll(filepath.Join(dir, "t-0", fmt.Sprintf("%020d.log", 0))))
-				survivingLog{l.segments, nil, checkpoint.Record{State: journal.State{Sequence: 5, LogStart: row.logStart}}}.write(t, dir, key)
+				survivingLog{
+					l.segments, nil, checkpoint.Record{State: journal.State{Sequence: 5, LogStart: row.logStart}},
+				}.write(t, dir, key)
 				if l.damage != nil {
 					require.NoError(t, l.damage(filepath.Join(dir, "t-0")))
 				}
 				from = append(from, "--from="+dir)
 			}
-			require.Regexp(t, ` t-0 \S+ `+row.plan, runClusterCommand(t, exitOK, append([]string{"rebuild"}, from...)...))
+			require.Regexp(t, ` t-0 \S+ `+row.plan,
+				runClusterCommand(t, exitOK, append([]string{"rebuild"}, from...)...))
 			slices.Reverse(from)
-			require.Regexp(t, ` t-0 \S+ `+row.plan, runClusterCommand(t, exitOK, append([]string{"rebuild", "--execute", "--to", to}, from...)...))
+			require.Regexp(t, ` t-0 \S+ `+row.plan,
+				runClusterCommand(t, exitOK, append([]string{"rebuild", "--execute", "--to", to}, from...)...))
 			require.Equal(t, row.want, committedKeys(t, nodetest.Start(t, to).Kafka(), "t", row.want))
 		})
 	}
@@ -267,7 +300,8 @@ func TestDamagedQuarantineEntryIsReportedAlsoAfterARebuild(t *testing.T) {
 		s.start()
 		for _, args := range []string{"list", "list --json", "drop --topic t", "drop --id 0123", "export --topic t"} {
 			var out bytes.Buffer
-			require.Equal(t, exitFailed, run(t.Context(), strings.Fields("quarantine "+args+" --bootstrap-server "+s.address), &out, &out), args)
+			require.Equal(t, exitFailed,
+				run(t.Context(), strings.Fields("quarantine "+args+" --bootstrap-server "+s.address), &out, &out), args)
 			require.Regexp(t, `node \d .* quarantine/0123`, out.String(), args)
 		}
 		require.NoError(t, os.RemoveAll(filepath.Join(s.dir, entry)))
@@ -280,7 +314,12 @@ func TestDamagedQuarantineEntryIsReportedAlsoAfterARebuild(t *testing.T) {
 // refer to them. The rebuilt node must lower the group offset and rewrite the lost markers.
 func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		s := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"transaction.state.log.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1"}}
+		s := &site{
+			t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t),
+			options: []string{
+				"transaction.state.log.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1",
+			},
+		}
 		s.start()
 		nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
 		begin := func(key string) *kgo.Client {
@@ -294,7 +333,8 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 		open := begin("o")
 		segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
 		before, err := os.Stat(segment)
-		require.NoError(t, errors.Join(err, aborted.EndTransaction(t.Context(), kgo.TryAbort), committed.EndTransaction(t.Context(), kgo.TryCommit)))
+		require.NoError(t, errors.Join(err, aborted.EndTransaction(t.Context(), kgo.TryAbort),
+			committed.EndTransaction(t.Context(), kgo.TryCommit)))
 		s.produce(10)
 		commitGroupOffset(t, s.adm, "t", 15)
 		require.Contains(t, runClusterCommand(t, exitFailed, "rebuild", "--from", s.dir), "stop all nodes")
@@ -304,12 +344,14 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 		from := s.dir
 		files := filesIn(t, s.dir)
 		to := filepath.Join(t.TempDir(), "new")
-		require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", from, "--to", to), "MISSING offsets 3 to 14")
+		require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", from, "--to", to),
+			"MISSING offsets 3 to 14")
 		require.NoDirExists(t, to)
 		execute := []string{"rebuild", "--from", from, "--execute", "--to", to}
 		runClusterCommand(t, exitOK, execute...)
 		require.Contains(t, runClusterCommand(t, exitFailed, execute...), "not empty")
-		require.NoError(t, os.Rename(filepath.Join(to, "rebuild-pending.txt"), filepath.Join(to, "rebuild-copying.txt")))
+		require.NoError(t,
+			os.Rename(filepath.Join(to, "rebuild-pending.txt"), filepath.Join(to, "rebuild-copying.txt")))
 		_, err = nodetest.TryStart(t, to)
 		require.ErrorContains(t, err, "incomplete")
 		runClusterCommand(t, exitOK, execute...)
@@ -337,7 +379,8 @@ func TestRebuildDetectsAFlippedBitAnywhereInASegment(t *testing.T) {
 		for i := range b {
 			b[i] ^= 1
 			nodetest.WriteFile(t, segment, string(b))
-			require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", s.dir), fmt.Sprintf("MISSING offsets %d to 2", 3*i/len(b)), "byte %d", i)
+			require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", s.dir),
+				fmt.Sprintf("MISSING offsets %d to 2", 3*i/len(b)), "byte %d", i)
 			b[i] ^= 1
 		}
 	})

@@ -34,16 +34,20 @@ func recoverCommand() *cobra.Command {
 			return err
 		}
 		defer cl.Close()
-		return electUnclean(cmd.Context(), kadm.NewClient(cl), *execute, cmd.OutOrStdout(), func(name string, p int32) bool {
-			return *topic == "" || (name == *topic && (p == *partition || !fs.Changed("partition")))
-		})
+		return electUnclean(cmd.Context(), kadm.NewClient(cl), *execute, cmd.OutOrStdout(),
+			func(name string, p int32) bool {
+				return *topic == "" || (name == *topic && (p == *partition || !fs.Changed("partition")))
+			})
 	}
 	return cmd
 }
 
 // electUnclean shows what unclean elections of the wanted partitions would lose, and runs the
 // elections if execute is set.
-func electUnclean(ctx context.Context, adm *kadm.Client, execute bool, stdout io.Writer, wanted func(topic string, partition int32) bool) error {
+func electUnclean(
+	ctx context.Context, adm *kadm.Client, execute bool, stdout io.Writer,
+	wanted func(topic string, partition int32) bool,
+) error {
 	adm.SetTimeoutMillis(recoverTimeoutMillis)
 	results, err := adm.ElectLeaders(ctx, messages.ElectionTypeUncleanDryRun, nil)
 	if err != nil {

@@ -94,13 +94,15 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	})
 	produceToBoth(t, c.Nodes[1].Kafka(), source, "cd", "abcd", "abcd")
 	downstream := newSite(t)
-	require.NoError(t, downstream.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(c.Nodes[3].Kafka())}))
+	require.NoError(t, downstream.mirrors.CreateClusterMirror(t.Context(), "m",
+		map[string]*string{"bootstrap.servers": new(c.Nodes[3].Kafka())}))
 	nodetest.StartTopics(t, downstream.mirrors, c.Nodes[3], "m", "t")
 	committedKeys(t, downstream.address, "t", "d")
 	lost := c.Nodes[1].Store.Image()
 	stale := c.DataDir(1)
 	stopTogether(c, 1, 2, 3)
-	require.Regexp(t, ` t-0 1 0 4 \d+ intact`, runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--from", stale))
+	require.Regexp(t, ` t-0 1 0 4 \d+ intact`,
+		runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--from", stale))
 
 	c.Dir = t.TempDir()
 	runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--to", c.DataDir(3), "--execute")
@@ -135,7 +137,8 @@ func TestRebuiltNodeStartsTogetherWithEmptyNodes(t *testing.T) {
 	require.NoError(t, os.RemoveAll(c.DataDir(1)))
 	require.NoError(t, os.RemoveAll(c.DataDir(2)))
 	// The result of an attempt that was interrupted before the first rename is not used.
-	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--to", c.DataDir(3)+".rebuilt", "--execute", "--node-id", "7")
+	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--to", c.DataDir(3)+".rebuilt",
+		"--execute", "--node-id", "7")
 	replace := []string{"rebuild", "--from", c.DataDir(3), "--replace", "--execute"}
 	runClusterCommand(t, exitOK, replace...)
 	// One that was interrupted between the renames is completed.
@@ -160,7 +163,8 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	produceToBoth(t, c.Nodes[1].Kafka(), source, "cd", "abcd", "abcd")
 	_, _, adm := c.Connect(1)
 	commitGroupOffset(t, adm, "t", 4)
-	require.Contains(t, runClusterCommand(t, exitOK, "recover", "--execute", "--bootstrap-server", c.Nodes[1].Kafka()), "No selected partition")
+	require.Contains(t, runClusterCommand(t, exitOK, "recover", "--execute", "--bootstrap-server", c.Nodes[1].Kafka()),
+		"No selected partition")
 	stopTogether(c, 1, 2)
 	require.NoError(t, os.RemoveAll(filepath.Join(c.DataDir(2), "t-0")))
 	require.NoError(t, os.RemoveAll(filepath.Join(c.DataDir(2), "u-0")))
@@ -194,7 +198,8 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	// Rebuilding the cluster afterwards must keep the quarantined records.
 	stopTogether(c, 1, 2, 3)
 	to := t.TempDir()
-	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--from", c.DataDir(1), "--node-id", "7", "--to", to, "--execute")
+	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--from", c.DataDir(1), "--node-id", "7",
+		"--to", to, "--execute")
 	recovered.address = nodetest.Start(t, to, "node.id=7").Kafka()
 	recovered.awaitQuarantined(2)
 }

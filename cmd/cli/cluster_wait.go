@@ -18,7 +18,8 @@ import (
 
 func waitCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait", Short: "Wait until every node is live and has caught up, so that one can be restarted", Args: noArgs,
+		Use: "wait", Short: "Wait until every node is live and has caught up, so that one can be restarted",
+		Args:    noArgs,
 		Example: "  systemctl restart kagami && kagami cluster wait",
 	}
 	var at adminOptions

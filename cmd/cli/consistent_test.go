@@ -34,7 +34,8 @@ func startProcessor(t *testing.T, a, b *site, stateConfigs map[string]*string) p
 	nodetest.CreateTopic(t, a.cl, "state", 1, 0, stateConfigs)
 	b.mustRunTool("--start --topics out,state")
 	session, err := kgo.NewGroupTransactSession(testkit.Options(a.address,
-		kgo.TransactionalID("app"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
+		kgo.TransactionalID("app"), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
 	require.NoError(t, err)
 	t.Cleanup(session.Close)
 	p := processor{t, session}
@@ -51,7 +52,9 @@ func (p processor) process(records int) {
 	for range records {
 		require.NoError(p.t, p.session.PollRecords(p.t.Context(), 1).Err())
 		require.NoError(p.t, p.session.Begin())
-		results := []*kgo.Record{{Topic: "out", Value: []byte("x")}, {Topic: "state", Key: []byte("k"), Value: []byte("x")}}
+		results := []*kgo.Record{
+			{Topic: "out", Value: []byte("x")}, {Topic: "state", Key: []byte("k"), Value: []byte("x")},
+		}
 		require.NoError(p.t, p.session.ProduceSync(p.t.Context(), results...).FirstErr())
 		committed, err := p.session.End(p.t.Context(), kgo.TryCommit)
 		require.True(p.t, committed, err)
@@ -69,7 +72,9 @@ func (s *site) awaitPoint(topics ...string) {
 			return err
 		}
 		for _, topic := range topics {
-			if !slices.ContainsFunc(status[0].Points, func(p protection.Point) bool { return slices.Contains(p.Topics, topic) && p.At.After(called) }) {
+			if !slices.ContainsFunc(status[0].Points, func(p protection.Point) bool {
+				return slices.Contains(p.Topics, topic) && p.At.After(called)
+			}) {
 				return fmt.Errorf("the findings are %v", status[0].Findings)
 			}
 		}
@@ -97,7 +102,9 @@ func (s *site) processed() [3]int {
 // only the stored point can serve.
 func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 	t.Parallel()
-	for command, rollsBack := range sample.Rows(map[string]bool{"failover --yes": true, "failover --yes --latest": false, "--stop": false, "--stop --consistent": true}) {
+	for command, rollsBack := range sample.Rows(map[string]bool{
+		"failover --yes": true, "failover --yes --latest": false, "--stop": false, "--stop --consistent": true,
+	}) {
 		t.Run(command, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				a, b := mirroredSites(t)
@@ -115,9 +122,11 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 				if strings.HasPrefix(command, "--") {
 					b.mustRunTool(command + " --wait --topics .*")
 				} else {
-					out := b.kagami(exitOK, "", command, "without --latest: The consistent point", "with --latest:    All copied records",
+					out := b.kagami(exitOK, "", command, "without --latest: The consistent point",
+						"with --latest:    All copied records",
 						"a checkpoint from before 20")
-					require.Equal(t, rollsBack, strings.Contains(out, "topics out, state, t: at the consistent point"), out)
+					require.Equal(t, rollsBack,
+						strings.Contains(out, "topics out, state, t: at the consistent point"), out)
 				}
 				if !rollsBack {
 					require.Equal(t, 5, b.countRecords("out", ""))
@@ -125,15 +134,18 @@ func TestFailoverRollsBackToTheConsistentPoint(t *testing.T) {
 				}
 				require.Equal(t, [3]int{2, 2, 18}, b.processed())
 				b.requireAudit("topics out, state, t: the failover rolls back to the point of")
-				b.kagami(exitOK, "", "audit --mirror m", "partitions rolled back to the consistent point of", "\n    topics out, state, t: the failover rolls back")
-				require.Contains(t, adminPage(t, b.node, "/api/console/overview"), "partitions rolled back to the consistent point of")
+				b.kagami(exitOK, "", "audit --mirror m", "partitions rolled back to the consistent point of",
+					"\n    topics out, state, t: the failover rolls back")
+				require.Contains(t, adminPage(t, b.node, "/api/console/overview"),
+					"partitions rolled back to the consistent point of")
 				b.kagami(exitOK, "", "quarantine list", "rollback")
 
 				// As after a drill, the rollback is no reason to need --force.
 				a.start()
 				b.mustRunTool("--start --topics out,state,t")
 				b.awaitPoint("out", "state")
-				b.awaitEnd("out", nodetest.EndOffset(t, a.adm, "out")) // the restarted coordinator may have repeated the last marker
+				// The restarted coordinator may have repeated the last marker.
+				b.awaitEnd("out", nodetest.EndOffset(t, a.adm, "out"))
 				require.Equal(t, 5, b.countRecords("out", ""))
 			})
 		})
@@ -147,7 +159,8 @@ func TestGroupWithMembersHereSpoilsTheWholeSet(t *testing.T) {
 		member := testkit.Client(t, b.address, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
 		require.NoError(t, member.PollFetches(t.Context()).Err())
 		b.awaitStatus(exitFailed, "is at risk: group g: there are members on this cluster and on the source")
-		b.kagami(exitOK, "", "failover --yes", "group g: there are members on this cluster", "topics out, state, t: NOT at a consistent point")
+		b.kagami(exitOK, "", "failover --yes", "group g: there are members on this cluster",
+			"topics out, state, t: NOT at a consistent point")
 	})
 }
 
@@ -185,7 +198,10 @@ func TestCompactionStaysBelowTheConsistentPoint(t *testing.T) {
 		nodetest.Stop(t, b.node)
 		b.options = []string{"log.cleaner.backoff.ms=20"}
 		b.start()
-		p := startProcessor(t, a, b, map[string]*string{"cleanup.policy": new("compact"), "segment.ms": new("1"), "min.cleanable.dirty.ratio": new("0"), "min.compaction.lag.ms": new("0")})
+		p := startProcessor(t, a, b, map[string]*string{
+			"cleanup.policy": new("compact"), "segment.ms": new("1"), "min.cleanable.dirty.ratio": new("0"),
+			"min.compaction.lag.ms": new("0"),
+		})
 		b.pauseAndWait("out")
 		p.process(3)
 		b.awaitEnd("state", 10)
@@ -205,13 +221,15 @@ func TestCompactionStaysBelowTheConsistentPoint(t *testing.T) {
 func TestStatusAndCheckNameTheMissingACLOfTheConsistentPoint(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
-		a.denyOperation(messages.ACLResourceType(kmsg.ACLResourceTypeTopic), messages.TransactionStateTopic, kmsg.ACLOperationRead)
+		a.denyOperation(messages.ACLResourceType(kmsg.ACLResourceTypeTopic), messages.TransactionStateTopic,
+			kmsg.ACLOperationRead)
 		producer := testkit.Client(t, a.address, kgo.TransactionalID("app"))
 		require.NoError(t, producer.BeginTransaction())
 		require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
 		require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 
-		b.awaitStatus(exitOK, "topic t: no consistent point, so a failover keeps all copied records and exactly-once applications may repeat work; READ is missing on the source's __transaction_state")
+		b.awaitStatus(exitOK, "topic t: no consistent point, so a failover keeps all copied records and exactly-once "+
+			"applications may repeat work; READ is missing on the source's __transaction_state")
 		_, out := b.tryKagami("", "check --mirror m")
 		require.Contains(t, out, "--operation Read --topic '__transaction_state'")
 		b.kagami(exitOK, "", "failover --yes", "no consistent point", "topic t: NOT at a consistent point")
@@ -228,7 +246,8 @@ func TestTransactionsWithAProgressTopicGetAConsistentPoint(t *testing.T) {
 		connector := testkit.Client(t, a.address, kgo.TransactionalID("connector"))
 		testkit.Eventually(t, func() bool {
 			require.NoError(t, connector.BeginTransaction())
-			require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "connect-offsets"}).FirstErr())
+			require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "t"},
+				&kgo.Record{Topic: "connect-offsets"}).FirstErr())
 			require.NoError(t, connector.EndTransaction(t.Context(), kgo.TryCommit))
 			_, out := b.tryKagami("", "status")
 			return strings.Contains(out, "topics connect-offsets, t: a failover rolls back to the consistent point")

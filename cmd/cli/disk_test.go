@@ -97,7 +97,9 @@ func TestOneFullDiskOfThreeStopsOnlyItsReplicas(t *testing.T) {
 	leader := func() messages.NodeID { return c.Nodes[1].Store.Image().Topic("t").Partitions[0].Leader }
 	awaitWarnings := func(count int) {
 		for _, n := range c.Nodes {
-			testkit.Eventually(t, func() bool { return strings.Count(adminPage(t, n, "/healthz/mirrors"), "the disk of node") == count })
+			testkit.Eventually(t, func() bool {
+				return strings.Count(adminPage(t, n, "/healthz/mirrors"), "the disk of node") == count
+			})
 		}
 	}
 	full := leader()

@@ -50,7 +50,8 @@ The copy has the records, group offsets, consistent point, configs, ACLs and SCR
 The command finds the copy in $KAGAMI_BOOTSTRAP_SERVER, and its exit code becomes that of the drill. A command that neither
 produces, consumes nor commits does not pass. Without a command, the drill runs until it is interrupted.
 It then writes a report, and deletes the copy.`,
-		Example:     "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen drill.example.com:9095 --since 1h\n  kagami drill --at 14:05",
+		Example: "  kagami drill --topics 'orders.*' -- ./smoke-test.sh\n  kagami drill --listen " +
+			"drill.example.com:9095 --since 1h\n  kagami drill --at 14:05",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	d := &drillRun{conn: addConnectionFlags(cmd)}
@@ -59,8 +60,10 @@ It then writes a report, and deletes the copy.`,
 	fs.StringVar(&d.topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.DurationVar(&d.Since, "since", 0, "leave out older records, except in compacted topics (default: copy all)")
 	fs.String("at", "", "rewind the copy to "+timeUsage+", as kagami failover --at would")
-	fs.StringVar(&d.keep, "keep", "", "with --at, comma-separated names or patterns of input topics that keep their later records")
-	fs.StringVar(&d.Listen, "listen", "127.0.0.1:0", "`[NAME://]HOST:PORT` for the applications; NAME defaults to the protocol in --command-config")
+	fs.StringVar(&d.keep, "keep", "",
+		"with --at, comma-separated names or patterns of input topics that keep their later records")
+	fs.StringVar(&d.Listen, "listen", "127.0.0.1:0",
+		"`[NAME://]HOST:PORT` for the applications; NAME defaults to the protocol in --command-config")
 	fs.StringVar(&d.nodeConfig, "config", "", "node properties `FILE` with the TLS and SASL settings of that listener")
 	fs.StringVar(&d.Dir, "dir", "", "`DIRECTORY` for the copy (default: the system's temporary directory)")
 	fs.StringVar(&d.outFile, "report", "", "`FILE` for the report (default: drill-TIME.json)")
@@ -90,7 +93,9 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	defer cl.Close()
 	meter := progress.New(stderr)
 	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
-	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, left int64) { meter.Show(task, left, "offset") }
+	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, left int64) {
+		meter.Show(task, left, "offset")
+	}
 	c, err := drill.Prepare(ctx, d.Options)
 	meter.Clear()
 	if err != nil {
@@ -118,7 +123,8 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 		return err
 	}
 	if c.Report.Result == drill.Unused {
-		return errors.New("the command did not use the copy; it must connect to $KAGAMI_BOOTSTRAP_SERVER and produce, consume or commit offsets")
+		return errors.New("the command did not use the copy; it must connect to $KAGAMI_BOOTSTRAP_SERVER and " +
+			"produce, consume or commit offsets")
 	}
 	return outcome
 }
@@ -192,7 +198,8 @@ func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, 
 	child := exec.CommandContext(ctx, args[0], args[1:]...)
 	child.Env = append(os.Environ(), "KAGAMI_BOOTSTRAP_SERVER="+c.Address())
 	child.Stdout, child.Stderr = cmd.OutOrStdout(), cmd.ErrOrStderr()
-	if in, ok := cmd.InOrStdin().(*os.File); !ok || !progress.IsTerminal(in) { // reading a terminal would suspend the group
+	// Reading a terminal would suspend the group.
+	if in, ok := cmd.InOrStdin().(*os.File); !ok || !progress.IsTerminal(in) {
 		child.Stdin = cmd.InOrStdin()
 	}
 	guard := drill.GuardProcessGroup(ctx)
@@ -249,8 +256,8 @@ func (d *drillRun) finish(ctx context.Context, w io.Writer, c *drill.Copy, resul
 	return nil
 }
 
-// storeResult sets what the status of the mirror says about its last drill, even if ctx has ended. A look at an earlier time
-// says nothing about a failover now.
+// storeResult sets what the status of the mirror says about its last drill, even if ctx has ended. A look at an earlier
+// time says nothing about a failover now.
 func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, at time.Time, result string) {
 	deadline.Pause(ctx) // for good: only the cleanup follows
 	if d.At != nil {
@@ -261,7 +268,8 @@ func (d *drillRun) storeResult(ctx context.Context, w io.Writer, mirror string, 
 	cl, err := d.conn.open(ctx) // an interrupt has closed the first client
 	if err == nil {
 		defer cl.Close()
-		err = client.Wrap(cl).AlterMirrorConfigs(ctx, mirror, map[string]*string{config.MirrorLastDrill: new(timefmt.Time(at) + " " + result)})
+		err = client.Wrap(cl).AlterMirrorConfigs(ctx, mirror,
+			map[string]*string{config.MirrorLastDrill: new(timefmt.Time(at) + " " + result)})
 	}
 	if err != nil {
 		printf(w, "Warning: kagami status will not show this drill, which needs ALTER_CONFIGS on the mirror: %v\n", err)
@@ -277,7 +285,8 @@ func printDrill(w io.Writer, r *drill.Report, all bool) {
 	if r.RecoveryPointMillis < 0 {
 		printf(w, "Recovery point: unknown\n")
 	} else {
-		printf(w, "Recovery point: a failover would have lost at most the last %s of writes\n", timefmt.Millis(r.RecoveryPointMillis))
+		printf(w, "Recovery point: a failover would have lost at most the last %s of writes\n",
+			timefmt.Millis(r.RecoveryPointMillis))
 	}
 	printf(w, "Recovery time:  the topics were writable after %s", timefmt.Millis(r.FailoverMillis))
 	if r.RecoveryTimeMillis >= 0 {
@@ -288,6 +297,7 @@ func printDrill(w io.Writer, r *drill.Report, all bool) {
 		plural.Count(r.RecordsProduced, "record"), plural.Count(r.BytesFetched, "byte"))
 	printf(w, "\nGroups:         %s\nUsers:          %s\n", list(r.Groups), list(r.Users))
 	if !r.Protected() {
-		printf(w, "Warning: the standby was %s: %s\n", r.Standby.Status, escape.OneLine(cmp.Or(r.Standby.Reason, "see kagami status")))
+		printf(w, "Warning: the standby was %s: %s\n",
+			r.Standby.Status, escape.OneLine(cmp.Or(r.Standby.Reason, "see kagami status")))
 	}
 }

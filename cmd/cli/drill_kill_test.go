@@ -23,7 +23,8 @@ func TestKilledDrillLeavesNeitherProcessesNorFiles(t *testing.T) {
 	_, b := mirroredSites(t)
 	dir := t.TempDir()
 	started := filepath.Join(t.TempDir(), "started")
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "drill", "-b", b.address, "--dir", dir, "--report", filepath.Join(t.TempDir(), "report"), "--",
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "drill", "-b", b.address, "--dir", dir,
+		"--report", filepath.Join(t.TempDir(), "report"), "--",
 		"sh", "-c", `exec 3<&0; (trap '' TERM HUP; touch "$0"; exec sleep 150) & wait`, started)
 	cmd.Env = append(os.Environ(), childEnv+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -78,7 +79,11 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 		})
 	}}
 	w := struct{ io.Writer }{out}
-	run(ctx, []string{"drill", "-b", b.node.Addr("SASL_PLAINTEXT"), "--command-config", login, "--dir", dir, "--report", filepath.Join(t.TempDir(), "report")}, w, w)
-	require.True(t, bytes.Contains(stored, []byte("sasl.jaas.config")), "the mirror's configs were not found: %s", out.String())
+	run(ctx, []string{
+		"drill", "-b", b.node.Addr("SASL_PLAINTEXT"), "--command-config", login, "--dir", dir,
+		"--report", filepath.Join(t.TempDir(), "report"),
+	}, w, w)
+	require.True(t, bytes.Contains(stored, []byte("sasl.jaas.config")), "the mirror's configs were not found: %s",
+		out.String())
 	require.False(t, bytes.Contains(stored, []byte("root-4711")))
 }

@@ -37,7 +37,9 @@ func (s *site) drill(exercise func(address string), options ...string) (report d
 	file := filepath.Join(s.t.TempDir(), "report")
 	out := &triggerWriter{text: "Press Ctrl+C", f: func() { defer interrupt(); exercise(address) }}
 	w := struct{ io.Writer }{out}
-	code := run(ctx, append([]string{"drill", "-b", s.address, "--listen", address, "--dir", dir, "--report", file}, options...), w, w)
+	code := run(ctx, append([]string{
+		"drill", "-b", s.address, "--listen", address, "--dir", dir, "--report", file,
+	}, options...), w, w)
 	require.Equal(s.t, exitOK, code, out.String())
 	left, err := os.ReadDir(dir)
 	require.NoError(s.t, err)
@@ -64,7 +66,9 @@ func TestDrillCopyIsWhatAFailoverWouldLeave(t *testing.T) {
 		c.kagami(exitOK, "", "topic describe state", "LogAppendTime")
 		c.produce(1)
 	})
-	require.Equal(t, []any{drill.Ended, []string{"g"}, []string{"out", "state", "t"}}, []any{report.Result, report.Groups, report.Failover.Consistent})
+	require.Equal(t, []any{drill.Ended, []string{"g"}, []string{"out", "state", "t"}}, []any{
+		report.Result, report.Groups, report.Failover.Consistent,
+	})
 	require.Positive(t, report.RecoveryPointMillis)
 	require.Equal(t, []int{20, 5}, []int{b.countRecords("t", ""), b.countRecords("out", "")})
 	b.requireReadOnly()
@@ -80,7 +84,8 @@ func TestDrillExitsWithItsCommandAndNeedsNoSource(t *testing.T) {
 	b.kagami(exitInconclusive, "", "drill --report "+t.TempDir(), "choose another --report")
 	b.kagami(exitInconclusive, "", "drill --listen "+b.address, "choose another --listen")
 	file := filepath.Join(t.TempDir(), "report")
-	code, out, errs := runKagami(t, "drill", "-b", b.address, "--since", "1h", "--report", file, "--", "sh", "-c", `echo "at $KAGAMI_BOOTSTRAP_SERVER"; exit 7`)
+	code, out, errs := runKagami(t, "drill", "-b", b.address, "--since", "1h", "--report", file, "--", "sh",
+		"-c", `echo "at $KAGAMI_BOOTSTRAP_SERVER"; exit 7`)
 	require.Equal(t, 7, code, errs)
 	require.Contains(t, out, "at 127.0.0.1:")
 	require.NotContains(t, out, b.address)
@@ -114,7 +119,8 @@ func TestDrillThatCannotFailOverReplacesTheLastResult(t *testing.T) {
 	ctx, end := context.WithCancelCause(t.Context())
 	defer end(nil)
 	w := struct{ io.Writer }{&triggerWriter{text: "Failing over the copy", f: func() { end(deadline.ErrExceeded) }}}
-	require.Equal(t, exitInconclusive, run(ctx, []string{"drill", "-b", b.address, "--report", filepath.Join(t.TempDir(), "report")}, w, w))
+	require.Equal(t, exitInconclusive,
+		run(ctx, []string{"drill", "-b", b.address, "--report", filepath.Join(t.TempDir(), "report")}, w, w))
 	b.awaitStatusText("the last drill failed at")
 }
 
@@ -127,7 +133,8 @@ func TestDrillLeavesNothingBehindAfterSignals(t *testing.T) {
 	dir := t.TempDir()
 	out := &testkit.Output{}
 	// The script outlasts SIGTERM until its input ends, and starts a process that ignores it.
-	cmd := exec.CommandContext(ctx, os.Args[0], "drill", "-b", b.address, "--dir", dir, "--report", filepath.Join(t.TempDir(), "report"), "--",
+	cmd := exec.CommandContext(ctx, os.Args[0], "drill", "-b", b.address, "--dir", dir,
+		"--report", filepath.Join(t.TempDir(), "report"), "--",
 		"sh", "-c", `trap 'echo terminated; read line' TERM; (trap '' TERM; echo started; exec sleep 600) & wait`)
 	cmd.Env = append(os.Environ(), childEnv+"=1")
 	cmd.Stdout = out
@@ -164,13 +171,18 @@ func TestDrillKeepsTheStandbysAccessRules(t *testing.T) {
 	cluster := func(op kmsg.ACLOperation) kmsg.CreateACLsRequestCreation {
 		return nodetest.Allow("ops", messages.ACLCluster, "kafka-cluster", messages.ACLOperation(op))
 	}
-	nodetest.CreateACLs(t, b.cl, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLWrite), nodetest.Allow("hr", messages.ACLTopic, "payroll", messages.ACLRead),
-		nodetest.Allow("ops", messages.ACLTopic, "t", messages.ACLRead), nodetest.Allow("ops", messages.ACLTopic, "*", messages.ACLDescribeConfigs),
-		nodetest.Allow("ops", messages.ACLTopic, "*", messages.ACLDescribe), nodetest.Allow("ops", messages.ACLClusterMirror, "m", messages.ACLDescribe),
-		cluster(kmsg.ACLOperationDescribe), cluster(kmsg.ACLOperationDescribeConfigs), cluster(kmsg.ACLOperationClusterAction))
+	nodetest.CreateACLs(t, b.cl, nodetest.Allow("app", messages.ACLTopic, "t", messages.ACLWrite),
+		nodetest.Allow("hr", messages.ACLTopic, "payroll", messages.ACLRead),
+		nodetest.Allow("ops", messages.ACLTopic, "t", messages.ACLRead),
+		nodetest.Allow("ops", messages.ACLTopic, "*", messages.ACLDescribeConfigs),
+		nodetest.Allow("ops", messages.ACLTopic, "*", messages.ACLDescribe),
+		nodetest.Allow("ops", messages.ACLClusterMirror, "m", messages.ACLDescribe),
+		cluster(kmsg.ACLOperationDescribe), cluster(kmsg.ACLOperationDescribeConfigs),
+		cluster(kmsg.ACLOperationClusterAction))
 	b.awaitStatus(exitOK, "is protected")
 	asOps := &site{t: t, address: b.node.Addr("SASL_PLAINTEXT")}
-	login := "--command-config " + nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ops"), `security.protocol=SASL_PLAINTEXT
+	login := "--command-config " + nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ops"),
+		`security.protocol=SASL_PLAINTEXT
 sasl.mechanism=SCRAM-SHA-256
 sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username="ops" password="ops-4711";`)
 	asOps.kagami(exitInconclusive, "", "drill "+login, "cannot be copied", "payroll")

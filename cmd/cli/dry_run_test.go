@@ -103,7 +103,8 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				p := nodetest.StartPair(t)
 				failOver(t, p.Mirrors)
-				nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, but belong to a leader epoch that both clusters have
+				// These records are not mirrored, but belong to a leader epoch that both clusters have.
+				nodetest.Produce(t, p.SrcClient, "t", 7)
 				if epochReused {
 					d, err := p.Mirrors.DescribeClusterMirrors(t.Context(), []string{"m"}, client.DescribeOptions{})
 					require.NoError(t, err)
@@ -114,7 +115,8 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 
 				back, _, _ := nodetest.Connect(t, p.Src.Kafka())
 				bootstrap := p.Dst.Kafka()
-				require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
+				require.NoError(t,
+					back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 				testkit.Await(t, "the source's id is learned", func() error {
 					if m := p.Src.Store.Image().Mirror("m"); m == nil || m.Configs["mirror.source.cluster.id"] == "" {
 						return errors.New("not yet")
@@ -145,7 +147,8 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 				require.Equal(t, exitOK, code, out+errs)
 				var got map[string]truncation
 				testkit.Await(t, "the copy is complete", func() (err error) {
-					if got, err = describedTruncations(t, p.Src); err == nil && fmt.Sprint(endOffsets(t, p.SrcClient)) != fmt.Sprint(endOffsets(t, p.DstClient)) {
+					if got, err = describedTruncations(t, p.Src); err == nil &&
+						fmt.Sprint(endOffsets(t, p.SrcClient)) != fmt.Sprint(endOffsets(t, p.DstClient)) {
 						err = errors.New("the logs differ")
 					}
 					return err
@@ -169,7 +172,9 @@ func matchLeaderEpochs(t *testing.T, n *nodetest.Node, like []client.DescribedPa
 	var cmd messages.BumpLeaderEpochs
 	for _, p := range like {
 		if p.Topic == "t" {
-			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{TopicID: topic.ID, Partition: p.Partition, MinLeaderEpoch: p.LeaderEpoch - 1})
+			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{
+				TopicID: topic.ID, Partition: p.Partition, MinLeaderEpoch: p.LeaderEpoch - 1,
+			})
 		}
 	}
 	out := n.Controller.Submit(t.Context(), messages.Requester{Principal: "User:test"}, cmd)

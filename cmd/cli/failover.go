@@ -43,17 +43,23 @@ If the mirror has a target, the topics become writable there, unless you pass --
 
 With --at, the topics, their configs and their consumer groups return to an earlier time, with the same offsets. That needs
 the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
-		Example: "  kagami failover --dry-run\n  kagami failover --mirror dr --topics 'orders.*' --yes\n  kagami failover --at 14:05 --keep orders --dry-run",
+		Example: "  kagami failover --dry-run\n  kagami failover --mirror dr --topics 'orders.*' --yes\n  kagami " +
+			"failover --at 14:05 --keep orders --dry-run",
 	}
 	addTimeoutFlag(cmd, failoverTimeout)
-	latest := cmd.Flags().Bool("latest", false, "keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
+	latest := cmd.Flags().Bool("latest", false,
+		"keep all copied records and use the newest known group offsets, even if applications then repeat or skip work")
 	dryRun := cmd.Flags().Bool("dry-run", false, "show what the failover would lose, and change nothing")
-	acceptLoss := cmd.Flags().Bool("accept-data-loss", false, "with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
-		"with --at, continue although a log cannot reach that time")
+	acceptLoss := cmd.Flags().Bool("accept-data-loss", false,
+		"with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
+			"with --at, continue although a log cannot reach that time")
 	undo := cmd.Flags().Bool("undo", false, "mirror the topics from the source again, unless they have taken writes")
 	at := cmd.Flags().String("at", "", "rewind to "+timeUsage)
-	keep := cmd.Flags().String("keep", "", "with --at, comma-separated names or patterns of input topics that keep their later records, while their groups return")
-	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error) (*failover.Report, error) {
+	keep := cmd.Flags().String("keep", "", "with --at, comma-separated names or patterns of input topics that keep "+
+		"their later records, while their groups return")
+	addFailoverFlags(cmd, func(
+		ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error,
+	) (*failover.Report, error) {
 		if *undo {
 			return nil, undoFailover(ctx, cmd, dst, o, confirm)
 		}
@@ -109,7 +115,8 @@ func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, co
 		return confirm("Make the topics writable here without any record that the target has accepted?")
 	}
 	if o.ToKagami && p.Status.Target.Fed() {
-		return confirm(fmt.Sprintf("Stop mirroring%s and make the topics writable here instead of on the target?", rollback))
+		return confirm(fmt.Sprintf("Stop mirroring%s and make the topics writable here instead of on the target?",
+			rollback))
 	}
 	return confirm(fmt.Sprintf("Stop mirroring %s%s and make %s writable %s?",
 		plural.Count(len(p.Topics), "topic"), rollback, plural.Word(len(p.Topics), "it", "them"),
@@ -150,21 +157,26 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 			skips = "skip none, except as noted above"
 		}
 		printf(w, "Consumers can continue from two sets of group offsets:\n")
-		printf(w, "  without --latest: %s. Consumers repeat their latest work and %s.%s\n", inEffect, skips, chosen[false])
-		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost with the source.%s\n\n", chosen[true])
+		printf(w, "  without --latest: %s. Consumers repeat their latest work and %s.%s\n",
+			inEffect, skips, chosen[false])
+		printf(w, "  with --latest:    The newest offsets. Consumers skip that work, even if its results were lost "+
+			"with the source.%s\n\n", chosen[true])
 	}
 	printWindowEnd(w, m, o.All)
 	if m.Target.IsStuck() && cmd.Flag("to").Value.String() != toKagami {
 		printf(w, "Warning: %s\n", completeCommands(cmd, failover.DescribeStall(m)))
 	}
 	if m.Situation.Name == protection.SourceRefuses {
-		printf(w, "The source refuses this cluster, but seems to be running. Unless you stop its clients, both clusters will take writes.\n")
+		printf(w, "The source refuses this cluster, but seems to be running. Unless you stop its clients, "+
+			"both clusters will take writes.\n")
 	}
 	if m.Situation.Name == protection.SourceUnreadable {
-		printf(w, "This cluster cannot read the source, but it may be running. Unless you stop its clients, both clusters will take writes.\n")
+		printf(w, "This cluster cannot read the source, but it may be running. Unless you stop its clients, "+
+			"both clusters will take writes.\n")
 	}
 	if m.Lag >= 0 && m.Status != protection.AtRisk {
-		printf(w, "The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
+		printf(w,
+			"The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.\n")
 	}
 	return nil
 }
@@ -186,18 +198,24 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 		copiedLoss = fmt.Sprintf(format, timefmt.Time(time.UnixMilli(copiedAt)))
 	}
 	outcome := "Exactly-once applications stay exact."
-	if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.Kind.AffectsWork() || f.Kind == protection.KindNoPoint }) {
+	if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool {
+		return f.Kind.AffectsWork() || f.Kind == protection.KindNoPoint
+	}) {
 		outcome = "Some applications may not be exact; see above."
 	}
 	chosen := map[bool]string{latest: " (chosen)"}
 	printf(w, "Topics with transactions can continue from two states:\n")
-	printf(w, "  without --latest: The consistent point. It rolls back %s.%s %s%s\n", protection.CountRolledBack(m.RollsBack()), pointLoss, outcome, chosen[false])
-	printf(w, "  with --latest:    All copied records.%s Transactions can be incomplete.%s\n\n", copiedLoss, chosen[true])
+	printf(w, "  without --latest: The consistent point. It rolls back %s.%s %s%s\n",
+		protection.CountRolledBack(m.RollsBack()), pointLoss, outcome, chosen[false])
+	printf(w, "  with --latest:    All copied records.%s Transactions can be incomplete.%s\n\n",
+		copiedLoss, chosen[true])
 }
 
 func switchoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "switchover", Short: "Move topics to the cluster that follows them, without loss", Args: noArgs,
+		Use:   "switchover",
+		Short: "Move topics to the cluster that follows them, without loss",
+		Args:  noArgs,
 		Long: `Wait until the source's producers and consumer groups have stopped, no transaction is open, and all records
 and group offsets have been copied. Then make the topics writable, and check that the source took no late write.
 
@@ -211,14 +229,22 @@ records and the group offsets, and unlocks the topics there. That continues afte
 	var o failover.SwitchoverOptions
 	fs := cmd.Flags()
 	timeout := addTimeoutFlag(cmd, failoverTimeout)
-	sourceConfig := fs.String("source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
-	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
-	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false, "do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
-	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
-	dryRun := fs.Bool("dry-run", false, "check that a switchover could finish, name the active clients, and change nothing")
+	sourceConfig := fs.String("source-config", "",
+		"properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
+	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second,
+		"how long the source must be idle before its clients count as stopped")
+	fs.BoolVar(&o.AllowUnderMinISR, "allow-under-min-isr", false,
+		"do not wait for source partitions whose ISR is below min.insync.replicas; may lose acks=1 records")
+	reverse := fs.Bool("reverse", false,
+		"afterwards, make the old source mirror this cluster; the source must be Kagami")
+	dryRun := fs.Bool("dry-run", false,
+		"check that a switchover could finish, name the active clients, and change nothing")
 	decisions := addDecisionFlags(cmd)
-	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
-	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error) (_ *failover.Report, err error) {
+	reverseConfig := fs.String("reverse-config", "",
+		"properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
+	addFailoverFlags(cmd, func(
+		ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error,
+	) (_ *failover.Report, err error) {
 		o.Options = common
 		o.Decisions, err = decisions()
 		switch {
@@ -233,14 +259,16 @@ records and the group offsets, and unlocks the topics there. That continues afte
 				return nil, err
 			}
 		case *reverse && cmd.Flag("command-config").Value.String() != "":
-			return nil, errors.New("--reverse with --command-config needs --reverse-config, which says how the old source authenticates to this cluster")
+			return nil, errors.New("--reverse with --command-config needs --reverse-config, which says how the old " +
+				"source authenticates to this cluster")
 		case *reverse:
 			o.Reverse = map[string]string{}
 		}
 		o.Overtime = func() func() { return deadline.Pause(ctx) }
 		o.ConnectSource = func(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
 			source := kafkacli.SourceOptions{
-				Mirror: mirror, Bootstrap: cmd.Flag("bootstrap-server").Value.String(), CommandConfig: cmd.Flag("command-config").Value.String(), SourceConfig: *sourceConfig,
+				Mirror: mirror, Bootstrap: cmd.Flag("bootstrap-server").Value.String(),
+				CommandConfig: cmd.Flag("command-config").Value.String(), SourceConfig: *sourceConfig,
 			}
 			if *reverse {
 				source.NoRelay = "--reverse"
@@ -276,7 +304,9 @@ func confirmSwitchover(cmd *cobra.Command, p failover.Plan, confirm func(string)
 }
 
 // rehearseSwitchover runs and prints the dry run of a switchover.
-func rehearseSwitchover(ctx context.Context, cmd *cobra.Command, dst *client.Client, o failover.SwitchoverOptions) error {
+func rehearseSwitchover(
+	ctx context.Context, cmd *cobra.Command, dst *client.Client, o failover.SwitchoverOptions,
+) error {
 	r, err := failover.PreviewSwitchover(ctx, dst, o)
 	w := cmd.OutOrStdout()
 	switch {
@@ -324,9 +354,11 @@ func rehearseSwitchover(ctx context.Context, cmd *cobra.Command, dst *client.Cli
 	return nil
 }
 
-const retireQuestion = "the status, the health check and the alerts will no longer report writes to the source that are not copied. Retire?"
+const retireQuestion = "the status, the health check and the alerts will no longer report writes to the source that " +
+	"are not copied. Retire?"
 
-const quarantineQuestion = "the copy will be deleted here and on the mirror's target, and its records will stay in the quarantine until they expire. Retire?"
+const quarantineQuestion = "the copy will be deleted here and on the mirror's target, and its records will stay in " +
+	"the quarantine until they expire. Retire?"
 
 func retireCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -348,7 +380,8 @@ risk records-missing is copied again in the same way.`,
 	fs := cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
 	topics := fs.String("topics", "", "comma-separated topic names or patterns (required)")
-	quarantine := fs.Bool("quarantine", false, "move the copies of deleted, recreated or incomplete topics to the quarantine, and mirror new topics with their names")
+	quarantine := fs.Bool("quarantine", false, "move the copies of deleted, recreated or incomplete topics to the "+
+		"quarantine, and mirror new topics with their names")
 	confirm := addConfirmation(cmd)
 	addTimeoutFlag(cmd, time.Minute)
 	addShowAllFlag(cmd)
@@ -377,7 +410,8 @@ risk records-missing is copied again in the same way.`,
 		printf(cmd.OutOrStdout(), "Retired %s: %s\n",
 			plural.Count(len(retired), "topic"), screen.Names(retired, showsAll(cmd)))
 		if *quarantine {
-			printf(cmd.OutOrStdout(), "Their records expire from the quarantine after %s. To save them, see kagami quarantine export.\n", config.QuarantineRetentionMs)
+			printf(cmd.OutOrStdout(), "Their records expire from the quarantine after %s. "+
+				"To save them, see kagami quarantine export.\n", config.QuarantineRetentionMs)
 		}
 		return nil
 	}
@@ -385,7 +419,11 @@ risk records-missing is copied again in the same way.`,
 }
 
 // addFailoverFlags defines the options that failover and switchover share, and makes cmd call run.
-func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.Client, _ failover.Options, confirm func(string) error) (*failover.Report, error)) {
+func addFailoverFlags(
+	cmd *cobra.Command, run func(
+		_ context.Context, _ *client.Client, _ failover.Options, confirm func(string) error,
+	) (*failover.Report, error),
+) {
 	var o failover.Options
 	conn := addConnectionFlags(cmd)
 	asJSON := addJSONFlag(cmd)
@@ -411,7 +449,8 @@ func addFailoverFlags(cmd *cobra.Command, run func(_ context.Context, _ *client.
 		meter := progress.New(cmd.ErrOrStderr())
 		o.Topics, o.Progress = messages.ParseList(*topics), func(e failover.Event) {
 			if e.Kind != failover.Notice {
-				meter.Show(e.Text, e.Remaining, map[failover.EventKind]string{failover.Copying: "offset", failover.Stopping: "partition"}[e.Kind])
+				meter.Show(e.Text, e.Remaining,
+					map[failover.EventKind]string{failover.Copying: "offset", failover.Stopping: "partition"}[e.Kind])
 				return
 			}
 			meter.Clear()

@@ -19,9 +19,11 @@ import (
 )
 
 // alreadyStopped is the result of a dry run that has nothing left to do.
-const alreadyStopped = "Nothing was changed. An earlier command has already stopped the selected topics; see kagami status."
+const alreadyStopped = "Nothing was changed. An earlier command has already stopped the selected topics; " +
+	"see kagami status."
 
-// reportPage is the text of a failover's, a switchover's or a rewind's report: the result, the losses, and the next steps.
+// reportPage is the text of a failover's, a switchover's or a rewind's report: the result, the losses, and the next
+// steps.
 type reportPage struct {
 	*failover.Report
 	conn *connection
@@ -70,7 +72,8 @@ func (r reportPage) printDenials(w io.Writer) {
 	case len(denials) == 0:
 		return
 	case r.Target == "":
-		printf(w, "\nThese ACLs were copied from the source and deny writes here too. Remove those that only fence the source:\n")
+		printf(w, "\nThese ACLs were copied from the source and deny writes here too. "+
+			"Remove those that only fence the source:\n")
 	default:
 		printf(w, "\nWarning: if the target has these ACLs of the source, they deny writes there too:\n")
 	}
@@ -127,7 +130,8 @@ func (r reportPage) printLosses(w io.Writer) error {
 	if unbounded > 0 {
 		missing = fmt.Sprintf("at least %d; unknown in %s", sum.Missing, plural.Count(unbounded, "topic"))
 	}
-	row("All "+plural.Count(len(r.Topics), "topic"), fmt.Sprint(sum.Partitions), timefmt.Millis(sum.OffsetsAgeMillis), rolledBack, missing)
+	row("All "+plural.Count(len(r.Topics), "topic"), fmt.Sprint(sum.Partitions), timefmt.Millis(sum.OffsetsAgeMillis),
+		rolledBack, missing)
 	rest := "for every partition, run: kagami audit --events"
 	switch {
 	case r.DryRun:
@@ -221,18 +225,22 @@ func (r reportPage) printDestinations(w io.Writer) {
 			plural.Count(count, "topic"), r.Mirror, onTarget)
 	} else {
 		printf(w, "%s of mirror %s %s writable%s.\n\n",
-			plural.Count(count, "topic"), r.Mirror, plural.Word(count, "is", "are"), cmp.Or(onTarget, " on this cluster"))
+			plural.Count(count, "topic"), r.Mirror, plural.Word(count, "is", "are"),
+			cmp.Or(onTarget, " on this cluster"))
 	}
 	if len(r.Here) > 0 {
 		names := screen.Names(r.Here, r.all)
 		if _, more := screen.First(r.Here, r.all); more > 0 && !r.DryRun {
 			names += "; for all of them, run: kagami status --" + screen.Flag
 		}
-		printf(w, "Warning: the applications of these topics must run on THIS cluster, because the target does not get them: %s.\n\n", names)
+		printf(w, "Warning: the applications of these topics must run on THIS cluster, because the target does not "+
+			"get them: %s.\n\n", names)
 	}
 	if len(r.Promoted) > 0 {
 		printf(w, "Note: %s.\n\n", protection.Finding{
-			Topics: r.Promoted, Text: "promoted, so there is no offset jump on the target, whose copy is complete only until the time that kagami target promote printed; " +
+			Topics: r.Promoted,
+			Text: "promoted, so there is no offset jump on the target, whose copy is complete only until the time " +
+				"that kagami target promote printed; " +
 				"this cluster's copy may have later records, which kagami reverse moves to the quarantine",
 		})
 	}
@@ -263,17 +271,24 @@ func (r reportPage) remarks() (lines []string) {
 	}
 	add("Also lost", r.NotCopied...)
 	add("Not part of this mirror", r.OtherMirrors...)
-	add("Warning", slices.DeleteFunc(slices.Clone(r.Warnings), func(f protection.Finding) bool { return f.Kind.NotCopied() })...)
-	note(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, and exactly-once applications that use them may repeat work in any topic")
+	add("Warning", slices.DeleteFunc(slices.Clone(r.Warnings), func(f protection.Finding) bool {
+		return f.Kind.NotCopied()
+	})...)
+	note(r.Inconsistent, "NOT at a consistent point, so transactions can be incomplete, "+
+		"and exactly-once applications that use them may repeat work in any topic")
 	if r.Rewind == nil {
-		note(r.Consistent, "at the consistent point; kagami quarantine list shows any records that the failover rolls back")
+		note(r.Consistent,
+			"at the consistent point; kagami quarantine list shows any records that the failover rolls back")
 	} else {
-		lines = append(lines, "Note: kagami quarantine list shows what the rewind to "+formatMillis(r.Rewind.At)+" removes. "+
+		lines = append(lines, "Note: kagami quarantine list shows what the rewind to "+
+			formatMillis(r.Rewind.At)+" removes. "+
 			"ACLs, users, quotas and effects outside Kafka do not return, and applications repeat those effects.")
 	}
 	note(describeJumps(r.Report))
-	note(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if it has read beyond the copy")
-	note(r.GroupsUnmoved, "some caught-up groups may not have been moved past the failover's marker, because a group coordinator did not respond; "+
+	note(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if "+
+		"it has read beyond the copy")
+	note(r.GroupsUnmoved, "some caught-up groups may not have been moved past the failover's marker, "+
+		"because a group coordinator did not respond; "+
 		"they lose no record, but show lag until they read on; see docs/reference/clients.md#crossing-the-offset-jump")
 	for _, f := range screen.Findings(r.Notes, r.all) {
 		lines = append(lines, strings.TrimSpace("Note: "+screen.Describe(f, r.all)+". "+escape.OneLine(f.Fix)))
@@ -292,8 +307,10 @@ func (r reportPage) steps() []string {
 	if address := escape.OneLine(r.Target); address != "" {
 		steps := []string{
 			"Start the applications with bootstrap.servers=" + address + "." + caution,
-			"Watch them catch up with kagami group lag -b " + address + ", and a --command-config for that cluster if it needs one.",
-			"You have no standby for these topics. To get one, reverse the mirror with the command that kagami status prints.",
+			"Watch them catch up with kagami group lag -b " + address +
+				", and a --command-config for that cluster if it needs one.",
+			"You have no standby for these topics. To get one, reverse the mirror with the command that kagami " +
+				"status prints.",
 		}
 		if r.Return != nil { // the cluster that has given up the topics rejects writes
 			return steps
@@ -304,7 +321,10 @@ func (r reportPage) steps() []string {
 	watch := "Watch them catch up: " + r.conn.forAdvice().Command("group lag", "")
 	switch {
 	case r.ReverseMirror != "":
-		return []string{start + " The old source now copies these topics from this cluster, as mirror " + r.ReverseMirror + ".", watch}
+		return []string{
+			start + " The old source now copies these topics from this cluster, as mirror " + r.ReverseMirror + ".",
+			watch,
+		}
 	case r.SourceFenced:
 		return []string{start + " The old source rejects writes to these topics.", watch}
 	case r.isSwitchover():
@@ -312,11 +332,16 @@ func (r reportPage) steps() []string {
 	case r.Rewind != nil:
 		return []string{
 			keepAway,
-			"Delete the state that applications keep outside Kafka: Kafka Streams' state.dir, caches, and later checkpoints.",
-			"Start them on this cluster, or first return the topics to the source; see docs/how-to/rewind.md#rewind-the-topics.",
+			"Delete the state that applications keep outside Kafka: Kafka Streams' state.dir, caches, " +
+				"and later checkpoints.",
+			"Start them on this cluster, or first return the topics to the source; " +
+				"see docs/how-to/rewind.md#rewind-the-topics.",
 		}
 	}
-	return []string{keepAway, start, watch, "This mirror no longer protects the topics. When the source is up, kagami status shows the way back."}
+	return []string{
+		keepAway, start, watch,
+		"This mirror no longer protects the topics. When the source is up, kagami status shows the way back.",
+	}
 }
 
 // stateAdvice returns the line for applications that keep state outside Kafka, or "" if they need nothing more.
@@ -337,5 +362,6 @@ func (r reportPage) stateAdvice() string {
 	if len(needs) == 0 && r.isSwitchover() && r.Target == "" {
 		return ""
 	}
-	return "Applications with state outside Kafka need " + cmp.Or(strings.Join(needs, ", or "), "more care") + "; see " + page + "."
+	return "Applications with state outside Kafka need " + cmp.Or(strings.Join(needs, ", or "), "more care") +
+		"; see " + page + "."
 }

@@ -26,7 +26,8 @@ func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
 			b.mustRunTool("--stop --topics t --wait")
 			b.produce(5)
 			require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 5 records from 1 partition")
-			require.Contains(t, b.runTool(exitFailed, "--start --topics t --dry-run"), "clients wrote here after the failover")
+			require.Contains(t, b.runTool(exitFailed, "--start --topics t --dry-run"),
+				"clients wrote here after the failover")
 			b.produce(1)
 			require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 6 local records")
 			b.awaitCopyOf(a)
@@ -38,7 +39,9 @@ func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
 		// operator.
 		b.mustRunTool("--stop --topics t --wait")
 		b.produce(1)
-		out := b.node.Controller.Submit(t.Context(), messages.Requester{}, messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
+		out := b.node.Controller.Submit(t.Context(), messages.Requester{}, messages.StartMirrorTopics{
+			Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}},
+		})
 		require.NoError(t, errors.Join(out.Err, out.Items[0].Err))
 		b.awaitOutput("--describe --failed", "held (local-records)")
 		require.EqualValues(t, 22, nodetest.EndOffset(t, b.adm, "t"))
@@ -80,14 +83,19 @@ func TestRestartAfterDrillRemovesOnlyStopMarkers(t *testing.T) {
 // sends seconds as timestamps.
 func TestTopicBehavesAsOnTheSourceAfterFailover(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
-		a := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"log.message.timestamp.type=LogAppendTime"}}
+		a := &site{
+			t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t),
+			options: []string{"log.message.timestamp.type=LogAppendTime"},
+		}
 		b := newSite(t)
 		a.start()
 		nodetest.CreateTopic(t, a.cl, "t", 1, 0, nil)
 		began := time.Now().Truncate(time.Millisecond)
 		write := func(s *site) int64 {
 			cl := testkit.Client(t, s.address, kgo.DisableIdempotentWrite())
-			r, err := cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Timestamp: time.UnixMilli(began.Unix())}).First()
+			r, err := cl.ProduceSync(t.Context(), &kgo.Record{
+				Topic: "t", Timestamp: time.UnixMilli(began.Unix()),
+			}).First()
 			require.NoError(t, err)
 			return r.Offset
 		}
@@ -95,15 +103,19 @@ func TestTopicBehavesAsOnTheSourceAfterFailover(t *testing.T) {
 		b.createMirrorOf(a)
 		b.mustRunTool("--start --topics t")
 		b.awaitCopyOf(a)
-		testkit.Eventually(t, func() bool { return b.node.Store.Image().Topic("t").Configs[config.MirrorConfigsPending] == "" }, "the config sync")
+		testkit.Eventually(t, func() bool {
+			return b.node.Store.Image().Topic("t").Configs[config.MirrorConfigsPending] == ""
+		}, "the config sync")
 		nodetest.Stop(t, a.node)
 		b.mustRunTool("--stop --topics t --wait")
 
 		require.EqualValues(t, 1, write(b), "the stop must not append a control record")
-		cl := testkit.Client(t, b.address, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().At(1)}}))
+		cl := testkit.Client(t, b.address,
+			kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().At(1)}}))
 		fetched := cl.PollRecords(t.Context(), 1)
 		require.NoError(t, fetched.Err())
-		require.False(t, fetched.Records()[0].Timestamp.Before(began), "retention would delete a record with the producer's timestamp")
+		require.False(t, fetched.Records()[0].Timestamp.Before(began),
+			"retention would delete a record with the producer's timestamp")
 	})
 }
 
@@ -121,7 +133,8 @@ func TestFailbackOfIdleTopicNeedsNoForce(t *testing.T) {
 			standby.mustRunTool("--stop --topics t --wait")
 			active.produce(3)
 			active, standby = standby, active
-			require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local records", "iteration %d", iteration)
+			require.Contains(t, standby.mustRunTool("--start --topics t"), "truncating 3 local records", "iteration %d",
+				iteration)
 		}
 		standby.awaitCopyOf(active)
 		ends, err := active.adm.ListEndOffsets(t.Context(), "t")
@@ -153,8 +166,10 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr())
 		active, standby = standby, active
 		active.produce(5)
-		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 records", "iteration %d", iteration)
-		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local records", "iteration %d", iteration)
+		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 records", "iteration %d",
+			iteration)
+		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local records", "iteration %d",
+			iteration)
 	}
 	standby.awaitCopyOf(active)
 
@@ -174,8 +189,10 @@ func TestReverseMirrorDoesNotTakeOverSourceTopic(t *testing.T) {
 		prepare func(b *site)
 		refusal string
 	}{
-		"copy is stopped":  {prepare: func(b *site) { b.mustRunTool("--stop --topics t --wait") }},
-		"mirror is hidden": {func(b *site) { b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe) }, "mirror loop"},
+		"copy is stopped": {prepare: func(b *site) { b.mustRunTool("--stop --topics t --wait") }},
+		"mirror is hidden": {
+			func(b *site) { b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe) }, "mirror loop",
+		},
 		"mirror and topic configs are hidden": {func(b *site) {
 			b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
 			b.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationDescribeConfigs)
@@ -187,7 +204,9 @@ func TestReverseMirrorDoesNotTakeOverSourceTopic(t *testing.T) {
 				a, b := mirroredSites(t)
 				tc.prepare(b)
 				a.produce(10)
-				require.NoError(t, a.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &b.address, "mirror.topics.include": new(".*")}))
+				require.NoError(t, a.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{
+					"bootstrap.servers": &b.address, "mirror.topics.include": new(".*"),
+				}))
 				a.awaitOutput("--describe", "conflict in mirror m")
 				if tc.refusal != "" {
 					require.Contains(t, a.runTool(exitFailed, "--start --topics t"), tc.refusal)
@@ -320,13 +339,16 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 		a := newSite(t)
 		b := newSite(t)
 		nodetest.CreateTopic(t, a.cl, "t", 1, 0, map[string]*string{"retention.ms": new("-1")})
-		require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("history"), Timestamp: time.Now().AddDate(0, -1, 0)}).FirstErr())
+		require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{
+			Topic: "t", Value: []byte("history"), Timestamp: time.Now().AddDate(0, -1, 0),
+		}).FirstErr())
 		a.produce(1)
 		b.createMirrorOf(a)
 		b.mustRunTool("--start --topics t")
 		b.awaitCopyOf(a)
 		b.mustRunTool("--stop --topics t --wait")
-		_, err := b.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("86400000")}}, "t")
+		_, err := b.adm.AlterTopicConfigs(t.Context(),
+			[]kadm.AlterConfig{{Name: "retention.ms", Value: new("86400000")}}, "t")
 		require.NoError(t, err)
 		a.createMirrorOf(b)
 		a.mustRunTool("--start --topics t")

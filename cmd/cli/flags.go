@@ -73,7 +73,8 @@ func hintCommands() (commands []*cobra.Command) {
 	return commands
 }
 
-// withPlainSwitches wraps a function that prints the usage, so that pflag does not append "[=true|false]" to each switch.
+// withPlainSwitches wraps a function that prints the usage, so that pflag does not append "[=true|false]" to each
+// switch.
 func withPlainSwitches(printUsage func(*cobra.Command) error) func(*cobra.Command) error {
 	return func(cmd *cobra.Command) error {
 		for _, flags := range []*pflag.FlagSet{cmd.LocalFlags(), cmd.InheritedFlags()} {
@@ -165,8 +166,10 @@ type connection struct{ bootstrap, commandConfig string }
 // addConnectionFlags defines the connection options on cmd and its subcommands.
 func addConnectionFlags(cmd *cobra.Command) *connection {
 	c := &connection{}
-	cmd.PersistentFlags().StringVarP(&c.bootstrap, "bootstrap-server", "b", "localhost:9094", "`HOST:PORT` of the cluster")
-	cmd.PersistentFlags().StringVar(&c.commandConfig, "command-config", "", "properties `FILE` with client settings for TLS and SASL")
+	cmd.PersistentFlags().StringVarP(&c.bootstrap, "bootstrap-server", "b", "localhost:9094",
+		"`HOST:PORT` of the cluster")
+	cmd.PersistentFlags().StringVar(&c.commandConfig, "command-config", "",
+		"properties `FILE` with client settings for TLS and SASL")
 	fromEnvironment(cmd, "bootstrap-server", "command-config")
 	return c
 }
@@ -176,7 +179,8 @@ func (c *connection) open(ctx context.Context, options ...kgo.Opt) (*kgo.Client,
 	return kafkacli.Connect(ctx, c.bootstrap, c.commandConfig, options...)
 }
 
-// chooseMirror returns name, unless it is empty. It then returns the name of the cluster's mirror, and fails unless there is exactly one.
+// chooseMirror returns name, unless it is empty. It then returns the name of the cluster's mirror, and fails unless
+// there is exactly one.
 func chooseMirror(ctx context.Context, c *client.Client, name string) (string, error) {
 	if name != "" {
 		return name, nil
@@ -187,7 +191,8 @@ func chooseMirror(ctx context.Context, c *client.Client, name string) (string, e
 	case len(mirrors) == 0:
 		return "", client.ErrNoMirrors
 	case len(mirrors) > 1:
-		return "", fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), mirrors[0].Name)
+		return "", fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror",
+			len(mirrors), mirrors[0].Name)
 	default:
 		return mirrors[0].Name, nil
 	}
@@ -217,7 +222,8 @@ func completeCommands(cmd *cobra.Command, message string) string {
 	if value("bootstrap-server") == "" {
 		return message
 	}
-	return (&connection{value("bootstrap-server"), value("command-config")}).forAdvice().Complete(message, value("mirror"))
+	return (&connection{value("bootstrap-server"), value("command-config")}).forAdvice().Complete(message,
+		value("mirror"))
 }
 
 // printAdvised writes what render does, with complete commands for a mirror.
@@ -233,7 +239,8 @@ func (c *connection) printAdvised(w io.Writer, mirror string, render func(io.Wri
 func bootstrapHint(cmd *cobra.Command, err error) string {
 	bootstrap := cmd.Flag("bootstrap-server")
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" && bootstrap != nil {
-		if addr, ok := op.Addr.(*net.TCPAddr); ok && strings.Contains(bootstrap.Value.String(), fmt.Sprint(":", addr.Port)) {
+		if addr, ok := op.Addr.(*net.TCPAddr); ok &&
+			strings.Contains(bootstrap.Value.String(), fmt.Sprint(":", addr.Port)) {
 			return fmt.Sprintf("; is a node running at %s? Select the cluster with --bootstrap-server", bootstrap.Value)
 		}
 	}

@@ -77,7 +77,9 @@ func TestEveryCommandHasAnExampleAndAManPage(t *testing.T) {
 func TestLinkNameSelectsTheTool(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
-	for name, want := range map[string]string{"kafka-acls": "--allow-principal", "kafka-cluster-mirrors.sh": "--mirror-config"} {
+	for name, want := range map[string]string{
+		"kafka-acls": "--allow-principal", "kafka-cluster-mirrors.sh": "--mirror-config",
+	} {
 		link := filepath.Join(t.TempDir(), name)
 		require.NoError(t, os.Symlink(self, link))
 		cmd := exec.CommandContext(t.Context(), link, "--help")

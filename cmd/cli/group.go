@@ -30,7 +30,8 @@ func groupCommand() *cobra.Command {
 
 func groupDeleteCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete GROUP", Short: "Delete a group that has no members, with its offsets", Example: "  kagami group delete orders-app", Args: oneArg("the group's name"),
+		Use: "delete GROUP", Short: "Delete a group that has no members, with its offsets",
+		Example: "  kagami group delete orders-app", Args: oneArg("the group's name"),
 	}
 	asJSON := addJSONFlag(cmd)
 	confirm := addConfirmation(cmd)
@@ -43,7 +44,8 @@ func groupDeleteCommand(conn *connection) *cobra.Command {
 		case errors.Is(err, kerr.GroupIDNotFound):
 			return fmt.Errorf("group %s does not exist; see kagami group list", group)
 		case errors.Is(err, kerr.NonEmptyGroup):
-			return fmt.Errorf("group %s has members; stop them, and wait until kagami group list shows the group as Empty", group)
+			return fmt.Errorf("group %s has members; stop them, and wait until kagami group list shows the "+
+				"group as Empty", group)
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
 			return fmt.Errorf("you are not authorized to delete group %s, which needs DELETE on it", group)
 		case err != nil:
@@ -63,7 +65,12 @@ func listGroups(ctx context.Context, cl *kgo.Client) (kadm.ListedGroups, error) 
 }
 
 func groupListCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List groups and their states", Example: "  kagami group list", Args: noArgs}
+	cmd := &cobra.Command{
+		Use:     "list",
+		Short:   "List groups and their states",
+		Example: "  kagami group list",
+		Args:    noArgs,
+	}
 	asJSON := addJSONFlag(cmd)
 	type row struct {
 		Group string `json:"group"`
@@ -119,13 +126,16 @@ func groupLagCommand(conn *connection) *cobra.Command {
 		}
 		for _, name := range names {
 			if _, known := listed[name]; !known {
-				return fmt.Errorf("group %s does not exist, or this user lacks DESCRIBE on it; see kagami group list", name)
+				return fmt.Errorf("group %s does not exist, or this user lacks DESCRIBE on it; see kagami group list",
+					name)
 			}
 		}
 		if len(listed) == 0 && !*asJSON {
 			printf(cmd.ErrOrStderr(), "Note: the cluster has no groups, or this user lacks DESCRIBE on them.\n")
 		}
-		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return len(names) > 0 && !slices.Contains(names, g.Group) })
+		selected := slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool {
+			return len(names) > 0 && !slices.Contains(names, g.Group)
+		})
 		lags, err := readLags(cmd.Context(), cl, selected)
 		subtractJumps(cmd.Context(), cl, lags, cmd.ErrOrStderr())
 		warnOfMovedTopics(cmd, cl, lags)
@@ -141,7 +151,8 @@ func groupLagCommand(conn *connection) *cobra.Command {
 				table = append(table, []any{g.Group, g.State, p.Topic, p.Partition, p.Offset, p.End, p.Lag})
 			}
 		}
-		return errors.Join(err, printRows(cmd.OutOrStdout(), "GROUP STATE TOPIC PARTITION OFFSET END-OFFSET LAG", table))
+		return errors.Join(err,
+			printRows(cmd.OutOrStdout(), "GROUP STATE TOPIC PARTITION OFFSET END-OFFSET LAG", table))
 	})
 	return cmd
 }
@@ -158,9 +169,13 @@ func warnOfMovedTopics(cmd *cobra.Command, cl *kgo.Client, lags []groupLag) {
 	ctx, cancel := context.WithTimeoutCause(cmd.Context(), 5*time.Second, messages.ErrTimedOut)
 	defer cancel()
 	listed, _ := client.Wrap(cl).ListMirrorTopics(ctx, topics) // Apache Kafka has no such request
-	if moved := slices.DeleteFunc(topics, func(name string) bool { return listed[name].MovedTo == "" }); len(moved) > 0 {
-		printf(cmd.ErrOrStderr(), "Warning: these topics have moved to a target, so their offsets here are those of the handover. "+
-			"Repeat the command with the target's address, which kagami status shows: %s\n", messages.ShortList(moved))
+	if moved := slices.DeleteFunc(topics, func(name string) bool {
+		return listed[name].MovedTo == ""
+	}); len(moved) > 0 {
+		printf(cmd.ErrOrStderr(),
+			"Warning: these topics have moved to a target, so their offsets here are those of the handover. "+
+				"Repeat the command with the target's address, which kagami status shows: %s\n",
+			messages.ShortList(moved))
 	}
 }
 
@@ -180,7 +195,9 @@ func subtractJumps(ctx context.Context, cl *kgo.Client, lags []groupLag, notes i
 			}
 		}
 	}
-	lastJumps := sync.OnceValue(func() map[messages.TopicPartition]messages.OffsetJump { return readLastJumps(ctx, cl) })
+	lastJumps := sync.OnceValue(func() map[messages.TopicPartition]messages.OffsetJump {
+		return readLastJumps(ctx, cl)
+	})
 	inexact := map[string][]string{} // topics by reason
 	for tp, found := range client.FindJumps(ctx, cl, ranges) {
 		if found.Err != nil {
@@ -197,8 +214,9 @@ func subtractJumps(ctx context.Context, cl *kgo.Client, lags []groupLag, notes i
 	}
 	for _, reason := range slices.Sorted(maps.Keys(inexact)) {
 		topics := slices.Compact(slices.Sorted(slices.Values(inexact[reason])))
-		printf(notes, "Note: the lag in %s is at most what is shown. It may include offsets that a failover has left unused, "+
-			"because %s.\n", messages.ShortList(topics), reason)
+		printf(notes,
+			"Note: the lag in %s is at most what is shown. It may include offsets that a failover has left unused, "+
+				"because %s.\n", messages.ShortList(topics), reason)
 	}
 }
 
@@ -212,8 +230,8 @@ func explainSearchError(err error) string {
 	return "some partitions cannot be read now"
 }
 
-// readLastJumps returns the last offset jumps of the partitions that have failed over. They are unknown to a user who may
-// not describe the mirror, and Apache Kafka does not report any.
+// readLastJumps returns the last offset jumps of the partitions that have failed over. They are unknown to a user who
+// may not describe the mirror, and Apache Kafka does not report any.
 func readLastJumps(ctx context.Context, cl *kgo.Client) map[messages.TopicPartition]messages.OffsetJump {
 	ctx, cancel := context.WithTimeoutCause(ctx, 5*time.Second, messages.ErrTimedOut)
 	defer cancel()

@@ -29,7 +29,8 @@ type groupReset struct {
 	group, to  string
 	topics     []string
 	partitions []int32
-	// The others are for a mirror's history and its source. pointAt is the time of the restore point that --as-of has selected.
+	// The others are for a mirror's history and its source. pointAt is the time of the restore point that --as-of has
+	// selected.
 	mirror, sourceConfig string
 	onSource             bool
 	pointAt              int64
@@ -46,7 +47,8 @@ type offsetChange struct {
 
 func groupResetCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reset GROUP {--to POSITION | --as-of TIME}", Short: "Preview or change the offsets of a group that has no members", Args: oneArg("the group's name"),
+		Use:   "reset GROUP {--to POSITION | --as-of TIME}",
+		Short: "Preview or change the offsets of a group that has no members", Args: oneArg("the group's name"),
 		Example: `  kagami group reset app --to 2026-03-01T12:00:00Z
   kagami group reset app --topic orders --partition 0 --to 1500 --execute
   kagami group reset app --as-of 14:05 --on-source --execute`,
@@ -54,7 +56,8 @@ func groupResetCommand(conn *connection) *cobra.Command {
 	var r groupReset
 	asJSON := addJSONFlag(cmd)
 	fs := cmd.Flags()
-	fs.StringVar(&r.to, "to", "", "the new `POSITION`: earliest, latest, an offset, or the first record since a time such as 14:05 or 20m (ago)")
+	fs.StringVar(&r.to, "to", "",
+		"the new `POSITION`: earliest, latest, an offset, or the first record since a time such as 14:05 or 20m (ago)")
 	fs.String("as-of", "", "use the offsets that the group had in a mirror's topics at "+timeUsage)
 	fs.StringSliceVar(&r.topics, "topic", nil, "`NAMES` of the topics (default: those in which the group has offsets)")
 	fs.Int32SliceVar(&r.partitions, "partition", nil, "`NUMBERS` of the partitions (default: all)")
@@ -110,7 +113,10 @@ func (r *groupReset) noteMirrored(ctx context.Context, cl *kgo.Client, changes [
 	}) {
 		return nil
 	}
-	return []string{"while a topic is mirrored, the source's offsets replace these, unless " + config.MirrorGroupsExclude + " lists the group; --on-source changes them there"}
+	return []string{
+		"while a topic is mirrored, the source's offsets replace these, unless " + config.MirrorGroupsExclude +
+			" lists the group; --on-source changes them there",
+	}
 }
 
 func (r *groupReset) print(w io.Writer, changes []offsetChange, executed, asJSON bool) error {
@@ -145,7 +151,8 @@ func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offset
 	offset, offsetErr := strconv.ParseUint(r.to, 10, 63)
 	at, timeErr := timefmt.Parse(r.to, time.Now())
 	if r.to != "earliest" && r.to != "latest" && offsetErr != nil && timeErr != nil {
-		return nil, errors.New("--to must be earliest, latest, an offset, or a time such as 14:05, 20m (ago) or 2026-03-01T12:00:00Z; --as-of uses the group's earlier offsets instead")
+		return nil, errors.New("--to must be earliest, latest, an offset, or a time such as 14:05, " +
+			"20m (ago) or 2026-03-01T12:00:00Z; --as-of uses the group's earlier offsets instead")
 	}
 	old, topics, err := r.readGroup(ctx, cl)
 	if err != nil {
@@ -175,7 +182,9 @@ func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offset
 		if offsetErr == nil {
 			c.New = int64(offset)
 			if start, end := target.At, ends[c.Topic][c.Partition].Offset; c.New < start || c.New > end {
-				return nil, fmt.Errorf("%s-%d has the offsets %d to %d; choose one of them, or other partitions with --topic and --partition", c.Topic, c.Partition, start, end)
+				return nil, fmt.Errorf("%s-%d has the offsets %d to %d; "+
+					"choose one of them, or other partitions with --topic and --partition",
+					c.Topic, c.Partition, start, end)
 			}
 		}
 		changes = append(changes, c)
@@ -195,7 +204,8 @@ func (r *groupReset) readOffsets(ctx context.Context, cl *kgo.Client) (kadm.Offs
 	case err != nil:
 		return nil, err
 	case g.GroupType == groups.TypeShare:
-		return nil, fmt.Errorf("%s is a share group, whose offsets this command cannot reset; use kafka-share-groups.sh", r.group)
+		return nil, fmt.Errorf("%s is a share group, whose offsets this command cannot reset; "+
+			"use kafka-share-groups.sh", r.group)
 	case !slices.Contains([]string{"", "Empty", "Dead"}, g.State):
 		return nil, r.hasMembers()
 	}
@@ -227,7 +237,8 @@ func (r *groupReset) readGroup(ctx context.Context, cl *kgo.Client) (_ kadm.Offs
 }
 
 func (r *groupReset) hasMembers() error {
-	return fmt.Errorf("group %s has members, which would overwrite the new offsets; stop them, and wait until kagami group list shows the group as Empty", r.group)
+	return fmt.Errorf("group %s has members, which would overwrite the new offsets; "+
+		"stop them, and wait until kagami group list shows the group as Empty", r.group)
 }
 
 func (r *groupReset) commit(ctx context.Context, cl *kgo.Client, changes []offsetChange) error {
@@ -237,21 +248,29 @@ func (r *groupReset) commit(ctx context.Context, cl *kgo.Client, changes []offse
 		if c.New == messages.NoOffset {
 			deleted.Add(c.Topic, c.Partition)
 		} else {
-			offsets.Add(kadm.Offset{Topic: c.Topic, Partition: c.Partition, At: c.New, LeaderEpoch: messages.NoEpoch, Metadata: c.metadata})
+			offsets.Add(kadm.Offset{
+				Topic:       c.Topic,
+				Partition:   c.Partition,
+				At:          c.New,
+				LeaderEpoch: messages.NoEpoch,
+				Metadata:    c.metadata,
+			})
 		}
 	}
 	committed, err := kadm.NewClient(cl).CommitOffsets(ctx, r.group, offsets)
 	if err = cmp.Or(err, committed.Error()); err == nil && len(deleted) > 0 {
 		results, err := kadm.NewClient(cl).DeleteOffsets(ctx, r.group, deleted)
 		if err = cmp.Or(err, results.Error()); err != nil {
-			return fmt.Errorf("delete the offsets that group %s did not have, which needs DELETE on the group; the others have changed: %w", r.group, err)
+			return fmt.Errorf("delete the offsets that group %s did not have, which needs DELETE on the group; "+
+				"the others have changed: %w", r.group, err)
 		}
 	}
 	switch {
 	case errors.Is(err, kerr.UnknownMemberID): // a member joined after the plan, or the cluster lists no states
 		return r.hasMembers()
 	case err != nil:
-		return fmt.Errorf("commit the offsets of group %s, which needs READ on the group and the topics; some may have changed: %w", r.group, err)
+		return fmt.Errorf("commit the offsets of group %s, which needs READ on the group and the topics; "+
+			"some may have changed: %w", r.group, err)
 	}
 	return nil
 }

@@ -48,16 +48,25 @@ func (r *groupReset) connectSource(ctx context.Context, c *client.Client, conn *
 		return nil, err
 	}
 	return kafkacli.ConnectSource(ctx, configs, kafkacli.SourceOptions{
-		Mirror: r.mirror, Bootstrap: conn.bootstrap, CommandConfig: conn.commandConfig, SourceConfig: r.sourceConfig, NoRelay: "--on-source",
+		Mirror: r.mirror, Bootstrap: conn.bootstrap, CommandConfig: conn.commandConfig, SourceConfig: r.sourceConfig,
+		NoRelay: "--on-source",
 	})
 }
 
-// planAsOf returns the changes that give the group on cl the offsets that it had at a restore point of kagami's mirror, and notes about them.
-func (r *groupReset) planAsOf(ctx context.Context, kagami *client.Client, cl *kgo.Client, at messages.RewindTime) (changes []offsetChange, notes []string, _ error) {
+// planAsOf returns the changes that give the group on cl the offsets that it had at a restore point of kagami's mirror,
+// and notes about them.
+func (r *groupReset) planAsOf(
+	ctx context.Context, kagami *client.Client, cl *kgo.Client, at messages.RewindTime,
+) (changes []offsetChange, notes []string, _ error) {
 	if err := r.findMirror(ctx, kagami); err != nil {
 		return nil, nil, err
 	}
-	plan, err := kagami.PlanRewind(ctx, messages.RewindRequest{Action: messages.RewindOffsets, Mirror: r.mirror, RewindTime: at, Group: r.group})
+	plan, err := kagami.PlanRewind(ctx, messages.RewindRequest{
+		Action:     messages.RewindOffsets,
+		Mirror:     r.mirror,
+		RewindTime: at,
+		Group:      r.group,
+	})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -80,7 +89,12 @@ func (r *groupReset) planAsOf(ctx context.Context, kagami *client.Client, cl *kg
 		return nil, nil, fmt.Errorf("list the topics' offsets: %w", err)
 	}
 	for _, start := range starts.Offsets().Sorted() {
-		c := offsetChange{Topic: start.Topic, Partition: start.Partition, Old: messages.NoOffset, New: messages.NoOffset}
+		c := offsetChange{
+			Topic:     start.Topic,
+			Partition: start.Partition,
+			Old:       messages.NoOffset,
+			New:       messages.NoOffset,
+		}
 		if o, ok := old.Lookup(c.Topic, c.Partition); ok {
 			c.Old = o.At
 		}
@@ -94,16 +108,19 @@ func (r *groupReset) planAsOf(ctx context.Context, kagami *client.Client, cl *kg
 			continue
 		}
 		if end := ends[c.Topic][c.Partition].Offset; c.New > end {
-			return nil, nil, fmt.Errorf("the group had offset %d in %s-%d, which now ends at %d; choose an earlier time", c.New, c.Topic, c.Partition, end)
+			return nil, nil, fmt.Errorf("the group had offset %d in %s-%d, which now ends at %d; "+
+				"choose an earlier time", c.New, c.Topic, c.Partition, end)
 		}
 		if 0 <= c.New && c.New < start.At {
-			notes = append(notes, fmt.Sprintf("%s-%d no longer has the offsets %d to %d, so the group skips them", c.Topic, c.Partition, c.New, start.At-1))
+			notes = append(notes, fmt.Sprintf("%s-%d no longer has the offsets %d to %d, so the group skips them",
+				c.Topic, c.Partition, c.New, start.At-1))
 			c.New = start.At
 		}
 		changes = append(changes, c)
 	}
 	if len(changes) == 0 {
-		return nil, nil, fmt.Errorf("group %s has no offset in the selected partitions, and had none at %s", r.group, formatMillis(plan.At))
+		return nil, nil, fmt.Errorf("group %s has no offset in the selected partitions, and had none at %s",
+			r.group, formatMillis(plan.At))
 	}
 	return changes, notes, nil
 }
@@ -113,14 +130,17 @@ func (r *groupReset) selectTopics(plan *messages.RewindPlan, old kadm.OffsetResp
 	isSelected := func(topic string) bool { return len(r.topics) == 0 || slices.Contains(r.topics, topic) }
 	for i, refusal := range plan.Refusals {
 		if slices.ContainsFunc(refusal.Topics, isSelected) {
-			return nil, fmt.Errorf("the group's offsets at %s are not known for %s; choose another time, or other topics with --topic", formatMillis(plan.At), failover.DescribeNotes(plan.Refusals)[i])
+			return nil, fmt.Errorf("the group's offsets at %s are not known for %s; "+
+				"choose another time, or other topics with --topic",
+				formatMillis(plan.At), failover.DescribeNotes(plan.Refusals)[i])
 		}
 	}
 	for _, topic := range slices.Concat(r.topics, old.Partitions().Topics()) {
 		if _, known := plan.Point.Topics[topic]; !known && slices.Contains(r.topics, topic) {
 			return nil, fmt.Errorf("mirror %s has no history of topic %s at %s", r.mirror, topic, formatMillis(plan.At))
 		} else if !known && isSelected(topic) {
-			notes = append(notes, fmt.Sprintf("the offsets in topic %s stay, because mirror %s has no history of it", topic, r.mirror))
+			notes = append(notes, fmt.Sprintf("the offsets in topic %s stay, because mirror %s has no history of it",
+				topic, r.mirror))
 		}
 	}
 	had := false
@@ -128,8 +148,10 @@ func (r *groupReset) selectTopics(plan *messages.RewindPlan, old kadm.OffsetResp
 		had = had || len(t.Groups[r.group]) > 0
 		return !isSelected(topic) || len(t.Groups[r.group])+len(old[topic]) == 0
 	})
-	if !had || len(plan.Point.Topics) == 0 { // deleting all offsets would be wrong for a group that the mirror leaves out
-		return nil, fmt.Errorf("mirror %s had no offsets of group %s in the selected topics at %s; check the name, the time and mirror.groups.include", r.mirror, r.group, formatMillis(plan.At))
+	// Deleting all offsets would be wrong for a group that the mirror leaves out.
+	if !had || len(plan.Point.Topics) == 0 {
+		return nil, fmt.Errorf("mirror %s had no offsets of group %s in the selected topics at %s; "+
+			"check the name, the time and mirror.groups.include", r.mirror, r.group, formatMillis(plan.At))
 	}
 	return notes, nil
 }
@@ -146,7 +168,8 @@ func (r *groupReset) checkSameTopics(ctx context.Context, kagami *client.Client,
 	}
 	for _, f := range listed[0].Findings {
 		if i := slices.IndexFunc(topics, f.Names); i >= 0 && f.Kind == protection.KindRecreated {
-			return fmt.Errorf("the source has recreated topic %s, so the earlier offsets do not apply to it; select other topics with --topic", topics[i])
+			return fmt.Errorf("the source has recreated topic %s, so the earlier offsets do not apply to it; "+
+				"select other topics with --topic", topics[i])
 		}
 	}
 	return nil

@@ -121,9 +121,12 @@ address of the console, as in http://localhost:9644/docs/how-to/failover.md`
 		}
 	}
 	addGroup("Run", serverCommand(), demoCommand())
-	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), reverseCommand(), drillCommand(), retireCommand(), waiveCommand(), targetCommand(), verifyCommand(), auditCommand(), quarantineCommand())
+	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), reverseCommand(),
+		drillCommand(), retireCommand(), waiveCommand(), targetCommand(), verifyCommand(), auditCommand(),
+		quarantineCommand())
 	addGroup("Configure", applyCommand(), mirrorCommand())
-	addGroup("Cluster", topicCommand(), groupCommand(), userCommand(), aclCommand(), quotaCommand(), transactionCommand(), queryCommand(), clusterCommand(), secretsCommand())
+	addGroup("Cluster", topicCommand(), groupCommand(), userCommand(), aclCommand(), quotaCommand(),
+		transactionCommand(), queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)
 	root.AddCommand(versionCommand(), manCommand())
 	root.AddCommand(hintCommands()...)
@@ -137,7 +140,10 @@ func kafkaToolCommands() (commands []*cobra.Command) {
 			Use: name, Short: tool.short, DisableFlagParsing: true,
 			Example: "  " + name + " --help",
 			RunE: func(cmd *cobra.Command, args []string) error {
-				return exitError(tool.run(cmd.Context(), args, kafkacli.Streams{Out: cmd.OutOrStdout(), Err: cmd.ErrOrStderr()}))
+				return exitError(tool.run(cmd.Context(), args, kafkacli.Streams{
+					Out: cmd.OutOrStdout(),
+					Err: cmd.ErrOrStderr(),
+				}))
 			},
 		})
 	}
@@ -158,7 +164,10 @@ func manCommand() *cobra.Command {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err
 			}
-			return doc.GenManTree(cmd.Root(), &doc.GenManHeader{Section: "1", Source: "kagami " + node.Version()}, args[0])
+			return doc.GenManTree(cmd.Root(), &doc.GenManHeader{
+				Section: "1",
+				Source:  "kagami " + node.Version(),
+			}, args[0])
 		},
 	}
 }

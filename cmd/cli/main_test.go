@@ -42,7 +42,8 @@ func runKagami(t *testing.T, args ...string) (code int, out, errs string) {
 func runMirrorsTool(t *testing.T, n *nodetest.Node, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
-	code = kafkacli.ClusterMirrors(t.Context(), append([]string{"--bootstrap-server", n.Kafka(), "--mirror", "m"}, args...), kafkacli.Streams{Out: &out, Err: &errs})
+	code = kafkacli.ClusterMirrors(t.Context(), append([]string{"--bootstrap-server", n.Kafka(), "--mirror", "m"},
+		args...), kafkacli.Streams{Out: &out, Err: &errs})
 	return code, out.String(), errs.String()
 }
 

@@ -27,7 +27,8 @@ type mirrorCommands struct {
 
 func mirrorCommand() *cobra.Command {
 	parent := parentCommand("mirror", "Create, change and inspect mirrors")
-	parent.Long = "Create, change and inspect mirrors.\nTo stop mirroring and make topics writable, use kagami failover or kagami switchover."
+	parent.Long = "Create, change and inspect mirrors.\nTo stop mirroring and make topics writable, " +
+		"use kagami failover or kagami switchover."
 	m := &mirrorCommands{conn: addConnectionFlags(parent)}
 	parent.PersistentFlags().BoolVar(&m.JSON, "json", false, "print JSON")
 
@@ -44,13 +45,16 @@ func mirrorCommand() *cobra.Command {
 	addTimeoutFlag(start, 10*time.Minute)
 	recoverTopics := m.topicAction("recover", "Retry failed partitions")
 	for _, cmd := range []*cobra.Command{start, recoverTopics} {
-		cmd.Flags().BoolVar(&m.Force, "force", false, "follow the source even if local records must be moved to quarantine")
+		cmd.Flags().BoolVar(&m.Force, "force", false,
+			"follow the source even if local records must be moved to quarantine")
 	}
 
-	remove := m.actionOnOne("delete", "Delete a mirror whose topics have all failed over; the topics remain", "--mirror dr")
+	remove := m.actionOnOne("delete",
+		"Delete a mirror whose topics have all failed over; the topics remain", "--mirror dr")
 
 	parent.AddCommand(list, describe, m.create(), m.alter(), m.export(), convertCommand(), start, recoverTopics, remove,
-		m.topicAction("pause", "Suspend mirroring; the topics stay read-only"), m.topicAction("resume", "Continue to mirror paused topics"))
+		m.topicAction("pause", "Suspend mirroring; the topics stay read-only"),
+		m.topicAction("resume", "Continue to mirror paused topics"))
 	return parent
 }
 
@@ -67,9 +71,12 @@ func (m *mirrorCommands) addNameFlag(cmd *cobra.Command, otherwise string) {
 }
 
 // command returns a subcommand that calls run with a client.
-func (m *mirrorCommands) command(name, short, exampleOptions string, run func(*cobra.Command, *client.Client) error) *cobra.Command {
+func (m *mirrorCommands) command(
+	name, short, exampleOptions string, run func(*cobra.Command, *client.Client) error,
+) *cobra.Command {
 	return &cobra.Command{
-		Use: name, Short: short, Args: noArgs, Example: strings.TrimRight("  kagami mirror "+name+" "+exampleOptions, " "),
+		Use: name, Short: short, Args: noArgs,
+		Example: strings.TrimRight("  kagami mirror "+name+" "+exampleOptions, " "),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			cl, err := m.conn.open(cmd.Context())
 			if err != nil {
@@ -87,7 +94,9 @@ func mirrorStreams(cmd *cobra.Command) kafkacli.Streams {
 
 // action returns a subcommand that runs the action of kafka-cluster-mirrors with the same name.
 func (m *mirrorCommands) action(name, short, exampleOptions string) *cobra.Command {
-	return m.command(name, short, exampleOptions, func(cmd *cobra.Command, c *client.Client) error { return m.runAction(cmd, c, name) })
+	return m.command(name, short, exampleOptions, func(cmd *cobra.Command, c *client.Client) error {
+		return m.runAction(cmd, c, name)
+	})
 }
 
 func (m *mirrorCommands) runAction(cmd *cobra.Command, c *client.Client, name string) error {
@@ -146,21 +155,24 @@ func (m *mirrorCommands) printDone(cmd *cobra.Command, done string) error {
 
 func (m *mirrorCommands) create() *cobra.Command {
 	var o mirrorOptions
-	cmd := m.command("create", "Create a mirror without topics", "--mirror dr --source kafka:9092", func(cmd *cobra.Command, c *client.Client) error {
-		configs, err := o.configs(cmd.ErrOrStderr())
-		if configs == nil {
-			return cmp.Or(err, errors.New("--source or --mirror-config must be specified"))
-		}
-		m.Mirror = o.name
-		if err := c.CreateClusterMirror(cmd.Context(), m.Mirror, kafkacli.ConfigPointers(configs)); err != nil {
-			return err
-		}
-		defer kafkacli.WarnIfSourceUnusable(cmd.Context(), c, m.conn.forAdvice(), m.Mirror, configs, cmd.ErrOrStderr())
-		return m.printDone(cmd, "created")
-	})
+	cmd := m.command("create", "Create a mirror without topics",
+		"--mirror dr --source kafka:9092", func(cmd *cobra.Command, c *client.Client) error {
+			configs, err := o.configs(cmd.ErrOrStderr())
+			if configs == nil {
+				return cmp.Or(err, errors.New("--source or --mirror-config must be specified"))
+			}
+			m.Mirror = o.name
+			if err := c.CreateClusterMirror(cmd.Context(), m.Mirror, kafkacli.ConfigPointers(configs)); err != nil {
+				return err
+			}
+			defer kafkacli.WarnIfSourceUnusable(cmd.Context(), c, m.conn.forAdvice(), m.Mirror, configs,
+				cmd.ErrOrStderr())
+			return m.printDone(cmd, "created")
+		})
 	cmd.Flags().StringVar(&o.name, "mirror", defaultMirrorName, "`NAME` of the mirror")
 	cmd.Flags().StringVar(&o.source, "source", "", "`HOST:PORT` of the source")
-	cmd.Flags().StringVar(&o.configFile, "mirror-config", "", "properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
+	cmd.Flags().StringVar(&o.configFile, "mirror-config", "",
+		"properties `FILE` with the mirror's settings, such as TLS and SASL for the source")
 	fromEnvironment(cmd, "mirror")
 	return cmd
 }
@@ -168,36 +180,37 @@ func (m *mirrorCommands) create() *cobra.Command {
 func (m *mirrorCommands) alter() *cobra.Command {
 	var file string
 	var set, unset []string
-	cmd := m.command("alter", "Change a mirror's settings", "--set bootstrap.servers=kafka2:9092", func(cmd *cobra.Command, c *client.Client) error {
-		changes := map[string]*string{}
-		if file != "" {
-			configs, err := kafkacli.LoadMirrorConfig(file, cmd.ErrOrStderr())
-			if err != nil {
+	cmd := m.command("alter", "Change a mirror's settings",
+		"--set bootstrap.servers=kafka2:9092", func(cmd *cobra.Command, c *client.Client) error {
+			changes := map[string]*string{}
+			if file != "" {
+				configs, err := kafkacli.LoadMirrorConfig(file, cmd.ErrOrStderr())
+				if err != nil {
+					return err
+				}
+				maps.Copy(changes, kafkacli.ConfigPointers(configs))
+			}
+			for _, setting := range set {
+				key, value, ok := strings.Cut(setting, "=")
+				if !ok {
+					return errors.New("--set needs KEY=VALUE")
+				}
+				changes[key] = &value
+			}
+			for _, key := range unset {
+				changes[key] = nil
+			}
+			if len(changes) == 0 {
+				return errors.New("--set, --unset or --mirror-config must be specified")
+			}
+			if err := m.chooseMirror(cmd.Context(), c); err != nil {
 				return err
 			}
-			maps.Copy(changes, kafkacli.ConfigPointers(configs))
-		}
-		for _, setting := range set {
-			key, value, ok := strings.Cut(setting, "=")
-			if !ok {
-				return errors.New("--set needs KEY=VALUE")
+			if err := c.AlterMirrorConfigs(cmd.Context(), m.Mirror, changes); err != nil {
+				return err
 			}
-			changes[key] = &value
-		}
-		for _, key := range unset {
-			changes[key] = nil
-		}
-		if len(changes) == 0 {
-			return errors.New("--set, --unset or --mirror-config must be specified")
-		}
-		if err := m.chooseMirror(cmd.Context(), c); err != nil {
-			return err
-		}
-		if err := c.AlterMirrorConfigs(cmd.Context(), m.Mirror, changes); err != nil {
-			return err
-		}
-		return m.printDone(cmd, "altered")
-	})
+			return m.printDone(cmd, "altered")
+		})
 	m.addNameFlag(cmd, "required if the cluster has several")
 	cmd.Flags().StringArrayVar(&set, "set", nil, "`KEY=VALUE` to set; may be repeated")
 	cmd.Flags().StringSliceVar(&unset, "unset", nil, "`KEYS` to return to their defaults")
@@ -206,42 +219,46 @@ func (m *mirrorCommands) alter() *cobra.Command {
 }
 
 func (m *mirrorCommands) export() *cobra.Command {
-	cmd := m.command("export", "Print the mirrors' settings as a file for kagami apply, without secrets", "> mirrors.yaml", func(cmd *cobra.Command, c *client.Client) error {
-		names, err := m.mirrorNames(cmd.Context(), c)
-		if err != nil || len(names) == 0 { // The user may lack DESCRIBE, so an empty file could be wrong.
-			return cmp.Or(err, client.ErrNoMirrors)
-		}
-		file := mirrorfile.File{Mirrors: map[string]mirrorfile.Entry{}}
-		for _, name := range names {
-			configs, secrets, err := kafkacli.StoredConfigs(cmd.Context(), c, name)
-			if err != nil {
-				return err
+	cmd := m.command("export", "Print the mirrors' settings as a file for kagami apply, without secrets",
+		"> mirrors.yaml", func(cmd *cobra.Command, c *client.Client) error {
+			names, err := m.mirrorNames(cmd.Context(), c)
+			if err != nil || len(names) == 0 { // The user may lack DESCRIBE, so an empty file could be wrong.
+				return cmp.Or(err, client.ErrNoMirrors)
 			}
-			patterns, err := c.MirrorPatterns(cmd.Context(), name, configs)
-			if err != nil {
-				return err
+			file := mirrorfile.File{Mirrors: map[string]mirrorfile.Entry{}}
+			for _, name := range names {
+				configs, secrets, err := kafkacli.StoredConfigs(cmd.Context(), c, name)
+				if err != nil {
+					return err
+				}
+				patterns, err := c.MirrorPatterns(cmd.Context(), name, configs)
+				if err != nil {
+					return err
+				}
+				file.Mirrors[name] = mirrorfile.Export(configs, secrets, patterns)
 			}
-			file.Mirrors[name] = mirrorfile.Export(configs, secrets, patterns)
-		}
-		if m.JSON {
-			return printJSON(cmd.OutOrStdout(), file)
-		}
-		return mirrorfile.Format(cmd.OutOrStdout(), file)
-	})
+			if m.JSON {
+				return printJSON(cmd.OutOrStdout(), file)
+			}
+			return mirrorfile.Format(cmd.OutOrStdout(), file)
+		})
 	m.addNameFlag(cmd, "default: all mirrors")
 	return cmd
 }
 
 func convertCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "convert FILE", Short: "Print a configuration of MirrorMaker 2 as a file for kagami apply, without secrets",
+		Use:   "convert FILE",
+		Short: "Print a configuration of MirrorMaker 2 as a file for kagami apply, without secrets",
 		Long: `Print a configuration of MirrorMaker 2 as a file for kagami apply, without secrets.
 FILE is an mm2.properties, a YAML file with Strimzi's KafkaMirrorMaker2 resources, or - for standard input.
 Comments in the output name each setting that has no equivalent. The command connects to no cluster.`,
-		Example: "  kagami mirror convert mm2.properties > mirrors.yaml\n  kubectl get kafkamirrormaker2 -o yaml | kagami mirror convert -",
-		Args:    oneArg("the file to convert, or - for standard input"),
+		Example: "  kagami mirror convert mm2.properties > mirrors.yaml\n  kubectl get kafkamirrormaker2 -o yaml | " +
+			"kagami mirror convert -",
+		Args: oneArg("the file to convert, or - for standard input"),
 	}
-	destination := cmd.Flags().String("to", "", "convert the flows into the cluster with this `ALIAS` (required if there are several destinations)")
+	destination := cmd.Flags().String("to", "",
+		"convert the flows into the cluster with this `ALIAS` (required if there are several destinations)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flag("json").Changed {
 			return errors.New("--json is not supported, because JSON cannot hold the comments")

@@ -36,7 +36,8 @@ func TestGuideConvertsMirrorMakerConfigAsWritten(t *testing.T) {
 		require.Equal(t, firstBlock(t, string(page), "yaml"), converted)
 
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, "secrets/A"), 0o700))
-		nodetest.WriteFile(t, filepath.Join(dir, "secrets/A/sasl.jaas.config"), regexp.MustCompile(`org\.apache.*`).FindString(input))
+		nodetest.WriteFile(t, filepath.Join(dir, "secrets/A/sasl.jaas.config"),
+			regexp.MustCompile(`org\.apache.*`).FindString(input))
 		file := nodetest.WriteFile(t, filepath.Join(dir, output), converted)
 		newSite(t).kagami(exitOK, "", "apply -f "+file, "mirror A-to-C: created")
 	})
@@ -49,7 +50,8 @@ func TestConvertedResourceMirrorsItsTopics(t *testing.T) {
 		for _, topic := range []string{"t", "tmp-1", "heartbeats", "mm2-offset-syncs.c.internal"} {
 			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
 		}
-		resource := "kind: KafkaMirrorMaker2\nspec:\n  target: {alias: c}\n  mirrors:\n  - source: {alias: a, bootstrapServers: '" + a.address + "'}\n" +
+		resource := "kind: KafkaMirrorMaker2\nspec:\n  target: {alias: c}\n  mirrors:\n  - source: {alias: " +
+			"a, bootstrapServers: '" + a.address + "'}\n" +
 			"    topicsPattern: ^(?!tmp).*\n    sourceConnector: {config: {sync.topic.acls.enabled: false}}\n"
 		b.kagami(exitFailed, resource, "apply -f -", "kagami mirror convert")
 		b.kagami(exitOK, b.kagami(exitOK, resource, "mirror convert -"), "apply -f -", "mirror a-to-c: created")
@@ -83,12 +85,15 @@ func TestSettingsOfMirrorMakerGetAHintFromEveryCommand(t *testing.T) {
 			{"apply -f FILE", "clusters = A, B\nA." + reference, "kagami mirror convert"},
 		} {
 			file := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "settings"), c.file)
-			require.NotContains(t, b.kagami(exitFailed, "", strings.Replace(c.command, "FILE", file, 1), c.want), "hunter2")
+			require.NotContains(t, b.kagami(exitFailed, "", strings.Replace(c.command, "FILE", file, 1), c.want),
+				"hunter2")
 		}
-		_, err := b.runKagami("kafka-configs", "--alter", "--entity-type", "cluster-mirrors", "--entity-name", "m", "--add-config", "topics.blacklist=a")
+		_, err := b.runKagami("kafka-configs", "--alter", "--entity-type", "cluster-mirrors", "--entity-name", "m",
+			"--add-config", "topics.blacklist=a")
 		require.ErrorContains(t, err, "mirror.topics.exclude")
 
-		shared := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "streams.properties"), "replication.factor=3\nbasic.auth.user.info=${env:X}")
+		shared := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "streams.properties"),
+			"replication.factor=3\nbasic.auth.user.info=${env:X}")
 		b.kagami(exitOK, "", "mirror list --command-config "+shared)
 	})
 }

@@ -38,7 +38,8 @@ func TestClientsOnTheOldSourceAreARiskUntilThatMoveIsWaived(t *testing.T) {
 		b.start()
 		b.awaitEverywhere(protection.AtRisk, oldSourceWritten)
 		b.awaitStatusText("group app: offsets were committed on the old source")
-		for _, waiver := range regexp.MustCompile(`old-source-\w+:20\S+Z`).FindAllString(b.kagami(exitFailed, "", "check"), -1) {
+		for _, waiver := range regexp.MustCompile(`old-source-\w+:20\S+Z`).FindAllString(b.kagami(exitFailed,
+			"", "check"), -1) {
 			b.kagami(exitOK, "", "waive "+waiver)
 		}
 		b.requireIdleOldSource()

@@ -57,7 +57,8 @@ func TestFailoverSkipsNoWorkUnlessTheLatestOffsetsAreChosen(t *testing.T) {
 				})
 				nodetest.Stop(t, a.node)
 
-				b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:", " 7 known; writes after")
+				b.kagami(exitOK, "", "failover --yes "+option, "without --latest:", "with --latest:",
+					" 7 known; writes after")
 				require.Equal(t, wantResults, b.countRecords("out", "")+b.countRecords("t", "--group g"))
 			})
 		})
@@ -82,7 +83,9 @@ func TestProgressTopicsAndPurgesWaitForResultsOnEveryNode(t *testing.T) {
 		a.deleteRecordsBelow(purgeBelow)
 		a.produce(1) // once this record is copied, the purge has been seen
 		for p := range int32(3) {
-			require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{Topic: "connect-offsets", Partition: p, Value: []byte("5 more rows")}).FirstErr())
+			require.NoError(t, connector.ProduceSync(t.Context(), &kgo.Record{
+				Topic: "connect-offsets", Partition: p, Value: []byte("5 more rows"),
+			}).FirstErr())
 		}
 	}
 	b.createMirrorOf(a)

@@ -44,7 +44,9 @@ func TestWindowIsAPromiseAboutTheSource(t *testing.T) {
 	for i := range numberFromEnv(t, "KAGAMI_PROMISE_SEEDS", promiseSeeds) {
 		seed := first + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			r := &promiseRun{t: t, source: source, rand: rand.New(rand.NewPCG(seed, 0)), prefix: fmt.Sprintf("s%d-", seed)}
+			r := &promiseRun{
+				t: t, source: source, rand: rand.New(rand.NewPCG(seed, 0)), prefix: fmt.Sprintf("s%d-", seed),
+			}
 			defer t.Logf("repeat with: make promise SEED=%d", seed)
 			r.start(seed%2 == 1)
 			r.run()
@@ -79,12 +81,15 @@ func (r *promiseRun) start(threeNodes bool) {
 	mirrors, cl, _ := nodetest.Connect(r.t, r.address)
 	r.dst = cl
 	nodetest.CreateMirror(r.t, mirrors, "m", map[string]*string{
-		"bootstrap.servers": new(r.source.links[1].Addr() + "," + r.source.links[2].Addr()), "mirror.topics.include": new(r.prefix + ".*"),
+		"bootstrap.servers":     new(r.source.links[1].Addr() + "," + r.source.links[2].Addr()),
+		"mirror.topics.include": new(r.prefix + ".*"),
 	})
 }
 
 func (r *promiseRun) run() {
-	changes := []func() (undo func()){r.createTopic, r.addPartitions, r.moveLeader, r.cutOffController, r.denyRead, r.breakLink}
+	changes := []func() (undo func()){
+		r.createTopic, r.addPartitions, r.moveLeader, r.cutOffController, r.denyRead, r.breakLink,
+	}
 	r.rand.Shuffle(len(changes), func(i, j int) { changes[i], changes[j] = changes[j], changes[i] })
 	undo := func() {}
 	for _, change := range changes {
@@ -137,7 +142,9 @@ func (r *promiseRun) addPartitions() (undo func()) {
 }
 
 func (r *promiseRun) elect(topic string, leader int) {
-	r.change(fmt.Sprintf("make broker %d lead partition 0 of %s", leader, topic), func(*kadm.Client) error { return r.source.ElectLeader(r.t.Context(), topic, 0, leader) })
+	r.change(fmt.Sprintf("make broker %d lead partition 0 of %s", leader, topic), func(*kadm.Client) error {
+		return r.source.ElectLeader(r.t.Context(), topic, 0, leader)
+	})
 }
 
 func (r *promiseRun) moveLeader() (undo func()) {
@@ -152,12 +159,18 @@ func (r *promiseRun) cutOffController() (undo func()) {
 	r.awaitProtected()
 	r.t.Log("cut broker 2 off from the controller")
 	r.source.controller.Set(proxy.Reset)
-	testkit.Await(r.t, "broker 2 is fenced", func() error { r.tick(); return r.source.checkISRs(r.t.Context(), r.prefix, 1) })
+	testkit.Await(r.t, "broker 2 is fenced", func() error {
+		r.tick()
+		return r.source.checkISRs(r.t.Context(), r.prefix, 1)
+	})
 	fenced := time.Now()
 	testkit.Await(r.t, "the mirror follows the new leader and sees the small ISR", func() error {
-		// Only the first topic's window must advance. Below the minimum, a new leader may be unable to tell its end offset.
+		// Only the first topic's window must advance. Below the minimum, a new leader may be unable to tell its end
+		// offset.
 		m, _ := r.tick()
-		follows := slices.ContainsFunc(m.Topics, func(t client.TopicStatus) bool { return t.Name == r.topics[0] && t.MissingAfter.After(fenced) })
+		follows := slices.ContainsFunc(m.Topics, func(t client.TopicStatus) bool {
+			return t.Name == r.topics[0] && t.MissingAfter.After(fenced)
+		})
 		if !follows || m.Status != protection.AtRisk || !strings.Contains(m.Reason, "min.insync.replicas") {
 			return fmt.Errorf("the status is %+v", m.Exposure)
 		}
@@ -170,7 +183,9 @@ func (r *promiseRun) denyRead() (undo func()) {
 	topic := r.anyTopic()
 	r.change("deny reading "+topic, func(*kadm.Client) error { return r.source.denyRead(r.t.Context(), topic, true) })
 	return func() {
-		r.change("allow reading "+topic, func(*kadm.Client) error { return r.source.denyRead(r.t.Context(), topic, false) })
+		r.change("allow reading "+topic, func(*kadm.Client) error {
+			return r.source.denyRead(r.t.Context(), topic, false)
+		})
 	}
 }
 
@@ -210,7 +225,8 @@ func (r *promiseRun) tick() (m client.MirrorStatus, covered time.Time) {
 	ends := r.copiedEnds()
 	for _, a := range r.acked {
 		if end, _ := ends.Lookup(a.tp.Topic, a.tp.Partition); a.at.Before(covered) && a.offset >= end.Offset {
-			r.t.Fatalf("offset %d of %s was acknowledged %s before the status was read, but the copy ends at %d: %s", a.offset, a.tp, asked.Sub(a.at), end.Offset, out)
+			r.t.Fatalf("offset %d of %s was acknowledged %s before the status was read, but the copy ends at %d: %s",
+				a.offset, a.tp, asked.Sub(a.at), end.Offset, out)
 		}
 	}
 	return m, covered
@@ -245,7 +261,8 @@ func (r *promiseRun) failOver() {
 		if found[a.tp][a.offset] == a.value {
 			continue
 		}
-		require.False(r.t, a.at.Before(covered), "offset %d of %s is lost, but was acknowledged before the window", a.offset, a.tp)
+		require.False(r.t, a.at.Before(covered), "offset %d of %s is lost, but was acknowledged before the window",
+			a.offset, a.tp)
 		// A topic that the report lacks must be inside the window of one that it has.
 		listed := slices.ContainsFunc(report.Topics, func(t failover.TopicReport) bool { return t.Name == a.tp.Topic })
 		if !slices.ContainsFunc(report.Topics, func(t failover.TopicReport) bool {

@@ -45,8 +45,9 @@ func startPromiseSource(t *testing.T) *promiseSource {
 	s.Cluster = kafka.Start(t, kafka.Options{
 		Brokers: 2,
 		Properties: map[string]string{
-			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true",
-			"broker.session.timeout.ms": "4000",
+			"authorizer.class.name":          "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+			"allow.everyone.if.no.acl.found": "true",
+			"broker.session.timeout.ms":      "4000",
 		},
 		EditProperties: func(id int, p map[string]string) {
 			listener := nodetest.FreeAddr(t)
@@ -126,7 +127,9 @@ func (s *promiseSource) produce(ctx context.Context, prefix, value string) (acke
 			for _, p := range topic.Partitions {
 				if int(p.Leader) == id {
 					records := stub.Build(stub.Spec{Records: []stub.Record{{Value: []byte(value)}}})
-					led.Partitions = append(led.Partitions, kmsg.ProduceRequestTopicPartition{Partition: p.Partition, Records: records})
+					led.Partitions = append(led.Partitions, kmsg.ProduceRequestTopicPartition{
+						Partition: p.Partition, Records: records,
+					})
 				}
 			}
 			names[topic.TopicID] = *topic.Topic
@@ -141,7 +144,10 @@ func (s *promiseSource) produce(ctx context.Context, prefix, value string) (acke
 		for _, topic := range resp.Topics {
 			for _, p := range topic.Partitions {
 				if p.ErrorCode == 0 {
-					acked = append(acked, ackedRecord{messages.TopicPartition{Topic: names[topic.TopicID], Partition: p.Partition}, p.BaseOffset, value, time.Now()})
+					acked = append(acked, ackedRecord{
+						messages.TopicPartition{Topic: names[topic.TopicID], Partition: p.Partition}, p.BaseOffset,
+						value, time.Now(),
+					})
 				}
 			}
 		}
@@ -171,12 +177,15 @@ func (s *promiseSource) create(ctx context.Context, topic string, leader int32, 
 func (s *promiseSource) denyRead(ctx context.Context, topic string, denied bool) (err error) {
 	adm := kadm.NewClient(s.direct[1])
 	anyone := "User:*"
-	deny := kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Deny(anyone).DenyHosts("*").Operations(kadm.OpRead)
+	deny := kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Deny(anyone).DenyHosts(
+		"*").Operations(kadm.OpRead)
 	if !denied {
 		_, err = adm.DeleteACLs(ctx, deny)
 		return err
 	}
-	if _, err = adm.CreateACLs(ctx, kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Allow(anyone).Operations(kadm.OpAll)); err == nil {
+	if _, err = adm.CreateACLs(ctx,
+		kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Allow(anyone).Operations(
+			kadm.OpAll)); err == nil {
 		_, err = adm.CreateACLs(ctx, deny)
 	}
 	return err

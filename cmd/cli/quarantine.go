@@ -42,7 +42,12 @@ func quarantineCommand() *cobra.Command {
 	cmd.PersistentFlags().StringVar(&o.topic, "topic", "", "select the entries of this topic")
 	cmd.PersistentFlags().StringSliceVar(&o.ids, "id", nil, "select these entries (comma-separated)")
 	add := func(action, short, example string) *cobra.Command {
-		child := &cobra.Command{Use: action, Short: short, Args: noArgs, Example: "  kagami quarantine " + action + " " + example}
+		child := &cobra.Command{
+			Use:     action,
+			Short:   short,
+			Args:    noArgs,
+			Example: "  kagami quarantine " + action + " " + example,
+		}
 		child.RunE = func(cmd *cobra.Command, _ []string) error {
 			o.action = action
 			o.all = showsAll(cmd)
@@ -73,14 +78,16 @@ func quarantineCommand() *cobra.Command {
 	list.Flags().BoolVar(&o.json, "json", false, "print JSON")
 	add("export", "Print the records of entries as JSON lines", "--topic orders > orders.jsonl").
 		Flags().BoolVar(&o.uncommitted, "uncommitted", false, "include aborted and unfinished transactions")
-	add("restore", "Produce the committed records of entries into a topic", "--topic orders --to-topic orders-recovered").
+	add("restore", "Produce the committed records of entries into a topic",
+		"--topic orders --to-topic orders-recovered").
 		Flags().StringVar(&o.toTopic, "to-topic", "", "existing topic that receives the records (required)")
 	drop := add("drop", "List entries, ask for confirmation, and delete them on every node", "--topic orders --dry-run")
 	drop.Flags().BoolVar(&o.dryRun, "dry-run", false, "list what would be deleted, and change nothing")
 	ask := addConfirmation(drop)
 	o.confirm = func(question string) error {
 		if in, isFile := drop.InOrStdin().(*os.File); isFile && !progress.IsTerminal(in) {
-			return errors.New("there is no terminal on which to ask, so nothing was changed; --yes deletes the listed entries")
+			return errors.New("there is no terminal on which to ask, so nothing was changed; " +
+				"--yes deletes the listed entries")
 		}
 		return ask(question)
 	}
@@ -96,17 +103,21 @@ func runQuarantine(ctx context.Context, c *client.Client, o quarantineOptions, s
 		printf(stderr, "Warning: node %d did not respond and may have further entries: %v\n", n.Node, n.Err)
 	}
 	for _, d := range q.Damaged {
-		printf(stderr, "Warning: node %d has a damaged entry that may hold records of any topic: inspect %s in its data directory and delete it by hand\n", d.Node, d.Dir)
+		printf(stderr, "Warning: node %d has a damaged entry that may hold records of any topic: "+
+			"inspect %s in its data directory and delete it by hand\n", d.Node, d.Dir)
 	}
 	// Damaged entries make only list and drop fail. A successful restore must not report failure,
 	// because the user might run it again and duplicate the records.
-	if err = o.run(ctx, c, q, stdout, stderr); err == nil && len(q.Damaged) > 0 && (o.action == "list" || o.action == "drop") {
+	if err = o.run(ctx, c, q, stdout, stderr); err == nil && len(q.Damaged) > 0 &&
+		(o.action == "list" || o.action == "drop") {
 		return errors.New("damaged entries remain on disk")
 	}
 	return err
 }
 
-func (o quarantineOptions) run(ctx context.Context, c *client.Client, q *client.Quarantine, stdout, stderr io.Writer) error {
+func (o quarantineOptions) run(
+	ctx context.Context, c *client.Client, q *client.Quarantine, stdout, stderr io.Writer,
+) error {
 	entries, err := o.selectEntries(q.Entries, stderr)
 	if err != nil {
 		return err
@@ -133,7 +144,9 @@ func (o quarantineOptions) run(ctx context.Context, c *client.Client, q *client.
 }
 
 // drop lists all the entries, however many they are, and deletes no others.
-func (o quarantineOptions) drop(ctx context.Context, c *client.Client, entries []client.QuarantineEntry, stdout io.Writer) error {
+func (o quarantineOptions) drop(
+	ctx context.Context, c *client.Client, entries []client.QuarantineEntry, stdout io.Writer,
+) error {
 	if len(entries) == 0 {
 		printf(stdout, "Topic %s has no entries to drop.\n", o.topic)
 		return nil
@@ -142,7 +155,8 @@ func (o quarantineOptions) drop(ctx context.Context, c *client.Client, entries [
 		return err
 	}
 	if n := countOnlyCopies(entries); n > 0 {
-		printf(stdout, "\nWarning: %s may be the only copy of %s records. Save those first with kagami quarantine export, or select other entries with --id.\n",
+		printf(stdout, "\nWarning: %s may be the only copy of %s records. "+
+			"Save those first with kagami quarantine export, or select other entries with --id.\n",
 			plural.Count(n, "entry"), plural.Word(n, "its", "their"))
 	}
 	count := plural.Count(len(entries), "entry")
@@ -173,7 +187,9 @@ func (o quarantineOptions) drop(ctx context.Context, c *client.Client, entries [
 }
 
 // checkUnchanged fails if a listed entry has gained records or copies while the question was open.
-func (o quarantineOptions) checkUnchanged(ctx context.Context, c *client.Client, listed []client.QuarantineEntry) error {
+func (o quarantineOptions) checkUnchanged(
+	ctx context.Context, c *client.Client, listed []client.QuarantineEntry,
+) error {
 	now, err := c.ListQuarantine(ctx, o.topic)
 	if err != nil {
 		return err
@@ -184,7 +200,8 @@ func (o quarantineOptions) checkUnchanged(ctx context.Context, c *client.Client,
 	}
 	for _, e := range listed {
 		if current := byID[e.ID]; current.EndOffset > e.EndOffset || len(current.Nodes) > len(e.Nodes) {
-			return fmt.Errorf("entry %s has grown since it was listed, so nothing was changed; repeat the command", e.ID)
+			return fmt.Errorf("entry %s has grown since it was listed, so nothing was changed; repeat the command",
+				e.ID)
 		}
 	}
 	return nil
@@ -199,7 +216,9 @@ func countOnlyCopies(entries []client.QuarantineEntry) (n int) {
 	return n
 }
 
-func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io.Writer) ([]client.QuarantineEntry, error) {
+func (o quarantineOptions) selectEntries(
+	all []client.QuarantineEntry, stderr io.Writer,
+) ([]client.QuarantineEntry, error) {
 	for _, id := range o.ids {
 		if !slices.ContainsFunc(all, func(e client.QuarantineEntry) bool { return e.ID == id }) {
 			return nil, fmt.Errorf("no entry %q that this user may describe; see kagami quarantine list", id)
@@ -210,12 +229,16 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 	var skipped []string
 	for _, e := range all {
 		switch {
-		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{messages.RemovalReplicaRepair, messages.RemovalReturn, messages.RemovalReversal, messages.RemovalTargetRecopy}, e.Reason):
+		case len(o.ids) == 0 && reads && slices.Contains([]messages.RemovalReason{
+			messages.RemovalReplicaRepair, messages.RemovalReturn, messages.RemovalReversal,
+			messages.RemovalTargetRecopy,
+		}, e.Reason):
 			why := "normally repeats records of the log or of other entries"
 			if e.Reason.BecomesRedundant() && !e.Redundant {
 				why = "may be the only copy, because the log has not been copied again"
 			}
-			skipped = append(skipped, fmt.Sprintf("Skipping %s (%s), which %s; select it with --id\n", e.ID, e.Reason, why))
+			skipped = append(skipped, fmt.Sprintf("Skipping %s (%s), which %s; select it with --id\n",
+				e.ID, e.Reason, why))
 		case len(o.ids) == 0 || slices.Contains(o.ids, e.ID):
 			selected = append(selected, e)
 		}
@@ -260,14 +283,17 @@ func printEntries(stdout io.Writer, entries []client.QuarantineEntry) error {
 		if e.Redundant {
 			onlyCopy = "no"
 		}
-		printf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
+		printf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\t%s\n",
+			e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
 			timefmt.Time(e.Time), e.Reason, cmp.Or(e.Principal, "-"), nodes, onlyCopy)
 	}
 	return w.Flush()
 }
 
 // export prints one JSON object per record.
-func (o quarantineOptions) export(ctx context.Context, c *client.Client, entries []client.QuarantineEntry, stdout io.Writer) error {
+func (o quarantineOptions) export(
+	ctx context.Context, c *client.Client, entries []client.QuarantineEntry, stdout io.Writer,
+) error {
 	isolation := client.ReadCommitted
 	if o.uncommitted {
 		isolation = client.ReadUncommitted

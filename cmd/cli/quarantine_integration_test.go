@@ -45,7 +45,8 @@ func TestQuarantineEntrySurvivesTheReplacementOfEveryDisk(t *testing.T) {
 	const lacks = "node 1 lacks its replica of 1 quarantine entry"
 	await(2, "status", lacks)
 	testkit.Eventually(t, func() bool {
-		return strings.Contains(runClusterCommand(t, exitFailed, "wait", "--admin", c.Nodes[2].AdminURL(), "--timeout", "1s"), lacks)
+		return strings.Contains(runClusterCommand(t, exitFailed, "wait", "--admin", c.Nodes[2].AdminURL(),
+			"--timeout", "1s"), lacks)
 	}, lacks)
 
 	for id := messages.NodeID(1); id <= 3; id++ {

@@ -26,7 +26,8 @@ func (meanwhile slowYes) Read(b []byte) (int, error) {
 func TestDropDeletesOnlyWhatWasListedAndConfirmed(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const drop, marked = "quarantine drop --topic t", "1 entry may be the only copy"
-		time.Sleep(time.Until(time.Now().Truncate(time.Hour).Add(time.Hour))) // purges share an entry within a clock hour
+		// Purges share an entry within a clock hour.
+		time.Sleep(time.Until(time.Now().Truncate(time.Hour).Add(time.Hour)))
 		a, b := mirroredSites(t)
 		b.mustRunTool("--stop --topics t --wait")
 		b.produce(3)
@@ -64,16 +65,21 @@ func TestDropDeletesOnlyWhatWasListedAndConfirmed(t *testing.T) {
 		b.kagami(exitOK, "", drop, "no entries")
 
 		id := listed.Entries[0].ID
-		audit := b.kagami(exitOK, "", "audit", "3 records removed", "this cluster: 3 records (local-records", id+" dropped")
+		audit := b.kagami(exitOK, "", "audit", "3 records removed",
+			"this cluster: 3 records (local-records", id+" dropped")
 		require.Equal(t, 2, strings.Count(audit, "quarantine drop by User:ANONYMOUS"), audit)
 	})
 }
 
 func TestShortQuarantineListBeginsWithTheOnlyCopies(t *testing.T) {
-	redundant := client.QuarantineEntry{QuarantineEntry: messages.QuarantineEntry{Reason: messages.RemovalReversal, Redundant: true}}
+	redundant := client.QuarantineEntry{QuarantineEntry: messages.QuarantineEntry{
+		Reason: messages.RemovalReversal, Redundant: true,
+	}}
 	entries := slices.Repeat([]client.QuarantineEntry{redundant}, 1000)
 	entries[700].QuarantineEntry = messages.QuarantineEntry{ID: "tail", Reason: messages.RemovalTargetTail}
 	var b strings.Builder
 	require.NoError(t, quarantineOptions{}.list(entries, &b))
-	require.Regexp(t, `ONLY-COPY\ntail .* maybe\n(.* no\n){4}and 995 more entries.*\n.*999 reversal, 1 target-tail; 1 may be`, b.String())
+	require.Regexp(t,
+		`ONLY-COPY\ntail .* maybe\n(.* no\n){4}and 995 more entries.*\n.*999 reversal, 1 target-tail; 1 may be`,
+		b.String())
 }

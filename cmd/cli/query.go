@@ -17,19 +17,32 @@ import (
 
 // queryColumns lists the table columns of each query. The JSON output has additional fields.
 var queryColumns = map[string][]string{
-	"partitions": {"mirror", "topic", "partition", "node", "state", "desired", "leaderEpoch", "logStart", "end", "sourceOffset", "lag", "lme", "attempt", "error"},
-	"mirrors":    {"mirror", "coordinator", "node", "sourceClusterId", "bootstrap", "topics", "partitions", "failed", "stalled", "lag", "rpoMs", "lastRefresh", "error", "problem"},
-	"actors":     {"node", "actor", "kind", "detail"},
-	"nodes":      {"node", "live", "controller", "leaders", "coordinators", "behind", "journalLag", "heartbeatAge", "rack", "sick"},
-	"groups":     {"group", "node", "type", "state", "protocolType", "members", "offsets", "epoch", "shard", "error"},
-	"journal":    {"shard", "streamLeader", "current", "copies", "first", "last", "bytes", "node", "applied", "behind", "isolated", "error"},
+	"partitions": {
+		"mirror", "topic", "partition", "node", "state", "desired", "leaderEpoch", "logStart", "end", "sourceOffset",
+		"lag", "lme", "attempt", "error",
+	},
+	"mirrors": {
+		"mirror", "coordinator", "node", "sourceClusterId", "bootstrap", "topics", "partitions", "failed", "stalled",
+		"lag", "rpoMs", "lastRefresh", "error", "problem",
+	},
+	"actors": {"node", "actor", "kind", "detail"},
+	"nodes": {
+		"node", "live", "controller", "leaders", "coordinators", "behind", "journalLag", "heartbeatAge", "rack", "sick",
+	},
+	"groups": {"group", "node", "type", "state", "protocolType", "members", "offsets", "epoch", "shard", "error"},
+	"journal": {
+		"shard", "streamLeader", "current", "copies", "first", "last", "bytes", "node", "applied", "behind",
+		"isolated", "error",
+	},
 }
 
 func queryCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "query partitions|mirrors|actors|nodes|journal|groups", Short: "Inspect the internal state of a cluster through a node's admin server",
-		Args: oneArg("partitions, mirrors, actors, nodes, journal or groups"), ValidArgs: slices.Sorted(maps.Keys(queryColumns)),
-		Example: "  kagami query nodes\n  kagami query partitions --mirror dr --admin node1:9644",
+		Use:       "query partitions|mirrors|actors|nodes|journal|groups",
+		Short:     "Inspect the internal state of a cluster through a node's admin server",
+		Args:      oneArg("partitions, mirrors, actors, nodes, journal or groups"),
+		ValidArgs: slices.Sorted(maps.Keys(queryColumns)),
+		Example:   "  kagami query nodes\n  kagami query partitions --mirror dr --admin node1:9644",
 	}
 	var at adminOptions
 	asJSON := addJSONFlag(cmd)

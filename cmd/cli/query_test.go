@@ -31,15 +31,42 @@ func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 		want []string // substrings of the output
 		not  []string
 	}{
-		{name: "partitions", args: []string{"partitions", "--admin", admin}, want: []string{"MIRROR", "SOURCE-OFFSET", "MIRRORING", "t", "c"}},
-		{name: "partitions of a topic", args: []string{"partitions", "--admin", admin, "--topic", "c"}, want: []string{"c"}, not: []string{"t      "}},
-		{name: "mirrors", args: []string{"mirrors", "--admin", admin}, want: []string{p.Src.ClusterID(), p.Src.Kafka()}},
-		{name: "actors", args: []string{"actors", "--admin", admin}, want: []string{"controller", "mirror/m", "fetcher/m/", "partition/"}},
-		{name: "actors by name", args: []string{"actors", "--admin", admin, "--prefix", "mirror/"}, want: []string{"mirror/m"}, not: []string{"controller", "fetcher"}},
-		{name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"}, want: []string{"mirror/m", "partition/", "point/m"}, not: []string{"controller"}},
-		{name: "unknown mirror", args: []string{"partitions", "--admin", admin, "--mirror", "x"}, code: exitFailed, want: []string{"unknown cluster mirror: x"}},
-		{name: "no such query", args: []string{"nothing", "--admin", admin}, code: exitFailed, want: []string{"unknown query"}},
-		{name: "unreachable node", args: []string{"mirrors", "--admin", "127.0.0.1:1"}, code: exitFailed, want: []string{"is the node running"}},
+		{
+			name: "partitions", args: []string{"partitions", "--admin", admin},
+			want: []string{"MIRROR", "SOURCE-OFFSET", "MIRRORING", "t", "c"},
+		},
+		{
+			name: "partitions of a topic", args: []string{"partitions", "--admin", admin, "--topic", "c"},
+			want: []string{"c"}, not: []string{"t      "},
+		},
+		{
+			name: "mirrors", args: []string{"mirrors", "--admin", admin},
+			want: []string{p.Src.ClusterID(), p.Src.Kafka()},
+		},
+		{
+			name: "actors", args: []string{"actors", "--admin", admin},
+			want: []string{"controller", "mirror/m", "fetcher/m/", "partition/"},
+		},
+		{
+			name: "actors by name", args: []string{"actors", "--admin", admin, "--prefix", "mirror/"},
+			want: []string{"mirror/m"}, not: []string{"controller", "fetcher"},
+		},
+		{
+			name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"},
+			want: []string{"mirror/m", "partition/", "point/m"}, not: []string{"controller"},
+		},
+		{
+			name: "unknown mirror", args: []string{"partitions", "--admin", admin, "--mirror", "x"}, code: exitFailed,
+			want: []string{"unknown cluster mirror: x"},
+		},
+		{
+			name: "no such query", args: []string{"nothing", "--admin", admin}, code: exitFailed,
+			want: []string{"unknown query"},
+		},
+		{
+			name: "unreachable node", args: []string{"mirrors", "--admin", "127.0.0.1:1"}, code: exitFailed,
+			want: []string{"is the node running"},
+		},
 		{name: "help", args: []string{"--help"}, want: []string{"Usage", "--admin"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -58,7 +85,8 @@ func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 	body, err := httpClient.get(t.Context(), "/metrics")
 	require.NoError(t, err)
 	require.Contains(t, string(body), "kafka_server_mirror_metadata_manager_mirroring_partition_state 3\n")
-	require.Contains(t, string(body), `kafka_server_fetcher_lag_metrics_consumer_lag{mirror="m",partition="0",topic="t"} 0`)
+	require.Contains(t, string(body),
+		`kafka_server_fetcher_lag_metrics_consumer_lag{mirror="m",partition="0",topic="t"} 0`)
 	code, out, _ := runKagami(t, "query", "partitions", "--admin", admin, "--json")
 	require.Zero(t, code)
 	var rows []map[string]any

@@ -32,12 +32,16 @@ func quotaCommand() *cobra.Command {
 func addQuotaEntity(cmd *cobra.Command, required bool) func() (kadm.ClientQuotaEntity, error) {
 	types := []string{"user", "client-id", "ip"}
 	fs := cmd.Flags()
-	names := []*string{fs.String("user", "", "the user's `NAME`"), fs.String("client-id", "", "the client's `ID`"), fs.String("ip", "", "the client's IP `ADDRESS`")}
+	names := []*string{
+		fs.String("user", "", "the user's `NAME`"), fs.String("client-id", "", "the client's `ID`"),
+		fs.String("ip", "", "the client's IP `ADDRESS`"),
+	}
 	defaults := fs.StringSlice("default", nil, "the default of a `TYPE` instead of a name: user, client-id or ip")
 	return func() (entity kadm.ClientQuotaEntity, _ error) {
 		for _, kind := range *defaults {
 			if !slices.Contains(types, kind) || fs.Changed(kind) {
-				return nil, fmt.Errorf("--default %s: must be user, client-id or ip, and replaces the option of that name", kind)
+				return nil, fmt.Errorf("--default %s: must be user, client-id or ip, and replaces the option "+
+					"of that name", kind)
 			}
 		}
 		for i, kind := range types {
@@ -82,7 +86,11 @@ func describeQuotas(ctx context.Context, cl *kgo.Client, entity kadm.ClientQuota
 		if c.Name == nil {
 			match = kmsg.QuotasMatchTypeDefault
 		}
-		components = append(components, kadm.DescribeClientQuotaComponent{Type: c.Type, MatchName: c.Name, MatchType: match})
+		components = append(components, kadm.DescribeClientQuotaComponent{
+			Type:      c.Type,
+			MatchName: c.Name,
+			MatchType: match,
+		})
 	}
 	described, err := kadm.NewClient(cl).DescribeClientQuotas(ctx, strict, components)
 	if err != nil {
@@ -94,12 +102,16 @@ func describeQuotas(ctx context.Context, cl *kgo.Client, entity kadm.ClientQuota
 			quotas = append(quotas, newQuota(d.Entity, v.Key, v.Value))
 		}
 	}
-	slices.SortFunc(quotas, func(a, b quota) int { return cmp.Or(cmp.Compare(a.label, b.label), cmp.Compare(a.Key, b.Key)) })
+	slices.SortFunc(quotas, func(a, b quota) int {
+		return cmp.Or(cmp.Compare(a.label, b.label), cmp.Compare(a.Key, b.Key))
+	})
 	return quotas, nil
 }
 
 // alterQuotas sets or removes limits of one entity, all or none.
-func alterQuotas(ctx context.Context, cl *kgo.Client, entity kadm.ClientQuotaEntity, quotas []quota, remove bool) error {
+func alterQuotas(
+	ctx context.Context, cl *kgo.Client, entity kadm.ClientQuotaEntity, quotas []quota, remove bool,
+) error {
 	entry := kadm.AlterClientQuotaEntry{Entity: entity}
 	for _, q := range quotas {
 		entry.Ops = append(entry.Ops, kadm.AlterClientQuotaOp{Key: q.Key, Value: q.Value, Remove: remove})
@@ -130,7 +142,12 @@ func printQuotas(cmd *cobra.Command, asJSON bool, title string, quotas []quota) 
 }
 
 func quotaListCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List all quotas, or those of a user, client ID or address", Example: "  kagami quota list --user app", Args: noArgs}
+	cmd := &cobra.Command{
+		Use:     "list",
+		Short:   "List all quotas, or those of a user, client ID or address",
+		Example: "  kagami quota list --user app",
+		Args:    noArgs,
+	}
 	asJSON := addJSONFlag(cmd)
 	selected := addQuotaEntity(cmd, false)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
@@ -166,7 +183,8 @@ controller_mutation_rate. Addresses have connection_creation_rate. A byte rate m
 		for _, arg := range args {
 			key, text, _ := strings.Cut(arg, "=")
 			value, err := strconv.ParseFloat(text, 64)
-			if err != nil && strings.HasSuffix(key, "_byte_rate") && !strings.Contains(text, ",") { // ParseBytes would read 1,5 as 15
+			// ParseBytes would read 1,5 as 15.
+			if err != nil && strings.HasSuffix(key, "_byte_rate") && !strings.Contains(text, ",") {
 				var bytes uint64
 				bytes, err = humanize.ParseBytes(text)
 				value = float64(bytes)
@@ -185,7 +203,11 @@ controller_mutation_rate. Addresses have connection_creation_rate. A byte rate m
 }
 
 func quotaDeleteCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "delete [KEY...]", Short: "Delete the named quotas of an entity, or all of them", Example: "  kagami quota delete --user app producer_byte_rate"}
+	cmd := &cobra.Command{
+		Use:     "delete [KEY...]",
+		Short:   "Delete the named quotas of an entity, or all of them",
+		Example: "  kagami quota delete --user app producer_byte_rate",
+	}
 	asJSON := addJSONFlag(cmd)
 	confirm := addConfirmation(cmd)
 	selected := addQuotaEntity(cmd, true)

@@ -154,7 +154,9 @@ func (s *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
 		testkit.Await(s.t, fmt.Sprint("invariant convergence: start of ", s), func() error {
 			status, err := s.status(p)
-			if err == nil && slices.Contains([]string{"", client.StateUnavailable, "UNKNOWN", "STOPPED"}, status.State) {
+			if err == nil && slices.Contains([]string{
+				"", client.StateUnavailable, "UNKNOWN", "STOPPED",
+			}, status.State) {
 				return fmt.Errorf("status is %+v", status)
 			}
 			return err
@@ -164,7 +166,9 @@ func (s *siteTopic) awaitStarted() {
 
 func (s *siteTopic) containedInSource() bool {
 	for p, m := range s.partitions {
-		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool { return !s.isPresentOrCompacted(rec, s.peer.partitions[p].log.records) }) {
+		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool {
+			return !s.isPresentOrCompacted(rec, s.peer.partitions[p].log.records)
+		}) {
 			return false
 		}
 	}
@@ -211,7 +215,8 @@ func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			y.setRetention(longRetention)
 		}
 		if s.site.image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
-			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // this config suspends retention until it is cleared
+			// This config suspends retention until it is cleared.
+			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false")
 		}
 		y.checkRecords()
 		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, s.nextSerial()
@@ -278,7 +283,8 @@ func (s *siteTopic) recover() {
 }
 
 func (s *siteTopic) setIncludePatterns() {
-	s.setConfig(messages.ResourceClusterMirror, "m", config.MirrorTopicsInclude, pickOne(s.randomRun, ".*", ".*", "t.*", ""))
+	s.setConfig(messages.ResourceClusterMirror, "m", config.MirrorTopicsInclude,
+		pickOne(s.randomRun, ".*", ".*", "t.*", ""))
 }
 
 const longRetention = "604800000"
@@ -366,7 +372,10 @@ func (s *siteTopic) produceBatch(p int32, records []byte) (base int64, err error
 		t := s.site.image().Topic(s.name)
 		require.NotNil(s.t, t, "invariant durability: %s no longer exists", s)
 		req := kmsg.NewPtrProduceRequest()
-		req.Topics = []kmsg.ProduceRequestTopic{{Topic: s.name, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}}}}
+		req.Topics = []kmsg.ProduceRequestTopic{{
+			Topic: s.name, TopicID: t.ID,
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}},
+		}}
 		var resp *kmsg.ProduceResponse
 		if resp, err = req.RequestWith(s.t.Context(), s.site.cl.Broker(int(t.Partitions[p].Leader))); err == nil {
 			result := resp.Topics[0].Partitions[0]
@@ -391,7 +400,8 @@ func (s *siteTopic) transact() {
 		for p := range int32(randomPartitions) {
 			rec := &kgo.Record{Topic: s.name, Partition: p}
 			rec.Key, rec.Value = s.newRecord()
-			require.NoError(s.t, s.transaction.ProduceSync(ctx, rec).FirstErr(), "invariant access: transactional write to %s", s)
+			require.NoError(s.t, s.transaction.ProduceSync(ctx, rec).FirstErr(),
+				"invariant access: transactional write to %s", s)
 			s.logf("produce in a transaction to %s-%d at offset %d", s.name, p, rec.Offset)
 			s.expectRecord(p, rec.Offset, rec.Key, rec.Value)
 			s.produced[rec.ProducerID] = append(s.produced[rec.ProducerID], string(rec.Value))
@@ -403,7 +413,8 @@ func (s *siteTopic) transact() {
 	// Ending the transaction may fail if the topic was made a mirror topic after the transaction
 	// began.
 	commit := s.chance(60)
-	s.logf("end the transaction on %s, commit=%t -> %v", s.name, commit, s.transaction.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
+	s.logf("end the transaction on %s, commit=%t -> %v",
+		s.name, commit, s.transaction.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
 	s.transaction.Close()
 	s.transaction = nil
 }
@@ -426,7 +437,8 @@ func (s *siteTopic) deleteRecords() {
 	log := s.partitions[p].log
 	offset := log.start + s.rand.Int64N(log.end-log.start+1)
 	s.logf("delete records of %s-%d below offset %d", s.name, p, offset)
-	resp, err := s.site.adm.DeleteRecords(s.t.Context(), kadm.OffsetsList{{Topic: s.name, Partition: p, At: offset}}.Offsets())
+	resp, err := s.site.adm.DeleteRecords(s.t.Context(),
+		kadm.OffsetsList{{Topic: s.name, Partition: p, At: offset}}.Offsets())
 	require.NoError(s.t, errors.Join(err, resp.Error()))
 	s.forgetRecordsBelow(p, offset)
 }
@@ -497,7 +509,8 @@ func (s *siteTopic) loseRecords() {
 		s.logf("begin a new leader epoch of %s-%d", s.name, p)
 		t := s.site.image().Topic(s.name)
 		bump := messages.EpochBump{TopicID: t.ID, Partition: p, MinLeaderEpoch: t.Partitions[p].LeaderEpoch}
-		require.NoError(s.t, s.site.node.Controller.Submit(s.t.Context(), messages.Requester{}, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
+		require.NoError(s.t, s.site.node.Controller.Submit(s.t.Context(), messages.Requester{},
+			messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
 		s.site.awaitMetadata()
 	}
 	s.checkAccess()
@@ -565,7 +578,8 @@ func (s *siteTopic) failOverFromHostileSource() {
 func (s *siteTopic) denyMirrorUser() {
 	denied := pickOne(s.randomRun,
 		nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribe),
-		nodetest.Allow("alice", messages.ACLTopic, s.name, pickOne(s.randomRun, messages.ACLRead, messages.ACLDescribe, messages.ACLDescribeConfigs)))
+		nodetest.Allow("alice", messages.ACLTopic, s.name,
+			pickOne(s.randomRun, messages.ACLRead, messages.ACLDescribe, messages.ACLDescribeConfigs)))
 	allowed := denied
 	allowed.Operation = kmsg.ACLOperationAll
 	denied.PermissionType = kmsg.ACLPermissionTypeDeny

@@ -104,7 +104,9 @@ func (r *randomRun) runCommand() {
 	}
 	for {
 		c := pickOne(r, weighted...)
-		if topics := slices.DeleteFunc(slices.Clone(r.topics), func(x *siteTopic) bool { return !c.applies(x) }); len(topics) > 0 {
+		if topics := slices.DeleteFunc(slices.Clone(r.topics), func(x *siteTopic) bool {
+			return !c.applies(x)
+		}); len(topics) > 0 {
 			c.run(pickOne(r, topics...))
 			return
 		}

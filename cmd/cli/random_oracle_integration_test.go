@@ -57,7 +57,8 @@ type topicModel struct {
 	stoppedAt   int
 	mayExpire   bool // records may expire, because the mirror may have copied retention.ms=1 from the source
 	quarantined []loggedRecord
-	evictable   []loggedRecord // also quarantined, but deleted on the source and therefore kept only while the disk has room
+	// Also quarantined, but deleted on the source and therefore kept only while the disk has room.
+	evictable   []loggedRecord
 	partitions  [randomPartitions]partitionModel
 	transaction *kgo.Client // producer with an open transaction
 }
@@ -165,7 +166,8 @@ func (s *siteTopic) acceptsWrites(p int32) (accepts bool) {
 func (s *siteTopic) checkAccess() {
 	for p := range int32(randomPartitions) {
 		if !s.absent() && s.acceptsWrites(p) != s.writable() {
-			s.t.Fatalf("invariant access: partition %d of %s changed to writable=%t without a request", p, s, !s.writable())
+			s.t.Fatalf("invariant access: partition %d of %s changed to writable=%t without a request",
+				p, s, !s.writable())
 		}
 	}
 }
@@ -208,7 +210,8 @@ func (s *siteTopic) isPresentOrCompacted(rec loggedRecord, records []loggedRecor
 	supersedes := func(o loggedRecord) bool {
 		return o.partition == rec.partition && o.key == rec.key && o.offset > rec.offset
 	}
-	return slices.Contains(records, rec) || (s.name == compactedTopic && (s.compactable[rec.value] || slices.ContainsFunc(records, supersedes)))
+	return slices.Contains(records, rec) ||
+		(s.name == compactedTopic && (s.compactable[rec.value] || slices.ContainsFunc(records, supersedes)))
 }
 
 func (s *siteTopic) checkQuarantine() {
@@ -226,10 +229,11 @@ func (s *siteTopic) checkQuarantine() {
 		}
 		var kept []loggedRecord
 		for _, e := range q.Entries {
-			err = errors.Join(err, s.site.mirrors.ExportQuarantine(s.t.Context(), e, client.ReadUncommitted, func(r *kgo.Record) error {
-				kept = append(kept, loggedRecord{r.Partition, r.Offset, string(r.Key), string(r.Value)})
-				return nil
-			}))
+			err = errors.Join(err, s.site.mirrors.ExportQuarantine(s.t.Context(), e, client.ReadUncommitted,
+				func(r *kgo.Record) error {
+					kept = append(kept, loggedRecord{r.Partition, r.Offset, string(r.Key), string(r.Value)})
+					return nil
+				}))
 		}
 		for _, rec := range want {
 			if !s.isPresentOrCompacted(rec, kept) {
@@ -305,11 +309,15 @@ func (s *siteTopic) compareWithSource(p int32) error {
 	ours := s.readLog(p)
 	theirs := s.peer.readLog(p)
 	covers := func(a, b logContents) bool {
-		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records) })
+		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool {
+			return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records)
+		})
 	}
 	sameTopic := s.site.image().Topic(s.name).ID == s.peer.site.image().Topic(s.name).ID
-	if !sameTopic || ours.end != theirs.end || (ours.start < theirs.start && !s.site.mayHoldPurges()) || !covers(ours, theirs) || !covers(theirs, ours) {
-		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)", ours, theirs, sameTopic)
+	if !sameTopic || ours.end != theirs.end || (ours.start < theirs.start && !s.site.mayHoldPurges()) ||
+		!covers(ours, theirs) || !covers(theirs, ours) {
+		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)",
+			ours, theirs, sameTopic)
 	}
 	return nil
 }
@@ -357,7 +365,9 @@ func (s *siteTopic) readLog(p int32) (c logContents) {
 		}
 		return nil
 	})
-	c.records = slices.DeleteFunc(s.decodeRecords(p, batches), func(rec loggedRecord) bool { return rec.offset < c.start })
+	c.records = slices.DeleteFunc(s.decodeRecords(p, batches), func(rec loggedRecord) bool {
+		return rec.offset < c.start
+	})
 	return c
 }
 

@@ -35,11 +35,13 @@ type randomSite struct {
 	topics       []*siteTopic
 	sourceConfig string // --mirror-config file with which the other cluster connects to this one
 
-	hasMirror     bool
-	disabled      bool                          // set while mirroring is turned off with mirror.version=0
-	denies        bool                          // set while an ACL on this cluster restricts the user of the other cluster's mirror
-	evicts        bool                          // set while full disks may evict quarantine entries
-	falsification atomic.Pointer[falsification] // applies to this cluster's responses to the other one; nil if they are true
+	hasMirror bool
+	disabled  bool // set while mirroring is turned off with mirror.version=0
+	// Set while an ACL on this cluster restricts the user of the other cluster's mirror.
+	denies bool
+	evicts bool // set while full disks may evict quarantine entries
+	// Applies to this cluster's responses to the other one; nil if they are true.
+	falsification atomic.Pointer[falsification]
 }
 
 // newRandomSite starts a cluster of one or three nodes. The other cluster's mirror connects to it
@@ -52,12 +54,15 @@ func newRandomSite(t *testing.T, name string, nodes int) *randomSite {
 	if s.replicated() {
 		peers = s.ids
 	}
-	s.cluster = nodetest.NewCluster(t, peers, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true", "super.users=User:ANONYMOUS",
+	s.cluster = nodetest.NewCluster(t, peers, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true",
+		"super.users=User:ANONYMOUS",
 		fmt.Sprint("default.replication.factor=", nodes), fmt.Sprint("mirror.state.topic.replication.factor=", nodes),
 		"sasl.enabled.mechanisms=PLAIN", "listener.name.sasl_plaintext.plain.sasl.jaas.config="+nodetest.PlainUsers,
-		"mirror.failed.retry.initial.backoff.ms=20", "mirror.failed.retry.max.backoff.ms=200", "mirror.failed.retry.max.attempts=0",
+		"mirror.failed.retry.initial.backoff.ms=20", "mirror.failed.retry.max.backoff.ms=200",
+		"mirror.failed.retry.max.attempts=0",
 		"mirror.fetch.backoff.ms=50", "replica.fetch.wait.max.ms=100", "transaction.state.log.num.partitions=1",
-		"log.cleaner.backoff.ms=100", "log.retention.check.interval.ms=86400000") // the test applies retention after every command
+		// The test applies retention after every command.
+		"log.cleaner.backoff.ms=100", "log.retention.check.interval.ms=86400000")
 	listeners := map[messages.NodeID][]string{}
 	var bootstrap string
 	for _, id := range s.ids {

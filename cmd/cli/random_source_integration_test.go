@@ -35,7 +35,8 @@ const (
 
 // newFalsification picks fields of which at least one is in every Metadata or Fetch response.
 func newFalsification(r *randomRun) *falsification {
-	fields := pickOne(r, "LeaderEpoch", "Epoch", batchEpoch, batchOffset, "HighWatermark", "LogStartOffset", "Offset|HighWatermark",
+	fields := pickOne(r, "LeaderEpoch", "Epoch", batchEpoch, batchOffset, "HighWatermark", "LogStartOffset",
+		"Offset|HighWatermark",
 		"LastStableOffset", "ThrottleMillis", "SessionID", "Partition", "Leader|PreferredReadReplica", "Port")
 	return &falsification{fields: regexp.MustCompile("(" + fields + ")$"), distance: pickOne[int64](r, 0, 11, 11, -2)}
 }
@@ -67,7 +68,8 @@ func (f *falsification) checkDelivered() error {
 // apply falsifies an encoded response. A nil falsification changes nothing.
 func (f *falsification) apply(req proxy.RequestHeader, response []byte) []byte {
 	key := kmsg.Key(req.Key)
-	if f == nil || (key != kmsg.Metadata && key != kmsg.Fetch && key != kmsg.ListOffsets && key != kmsg.OffsetForLeaderEpoch && key != kmsg.OffsetFetch) {
+	if f == nil || (key != kmsg.Metadata && key != kmsg.Fetch && key != kmsg.ListOffsets &&
+		key != kmsg.OffsetForLeaderEpoch && key != kmsg.OffsetFetch) {
 		return response
 	}
 	if key == kmsg.Metadata && f.falsified.Load() {

@@ -16,8 +16,9 @@ import (
 // kagamiAsBob is like kagami, for a user who is not a super user of a secured site.
 func (s *site) kagamiAsBob(wantCode int, line string, want ...string) {
 	s.t.Helper()
-	login := nodetest.WriteFile(s.t, filepath.Join(s.t.TempDir(), "bob"), "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"+
-		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="bob" password="bob-4711";`)
+	login := nodetest.WriteFile(s.t, filepath.Join(s.t.TempDir(), "bob"),
+		"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"+
+			`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="bob" password="bob-4711";`)
 	secured := site{t: s.t, address: s.node.Addr("SASL_PLAINTEXT")}
 	secured.kagami(wantCode, "", line+" --command-config "+login, want...)
 }
@@ -53,7 +54,8 @@ func TestDryRunsCheckTheCallersPermissions(t *testing.T) {
 
 		b.kagamiAsBob(exitFailed, start+" --force", "needs DELETE")
 		bob := client.Wrap(b.node.DialAs(t, "bob"))
-		require.ErrorContains(t, bob.AuthorizeStop(t.Context(), "m", []string{"t"}, client.StopOptions{RewindTo: 1}), "needs DELETE")
+		require.ErrorContains(t, bob.AuthorizeStop(t.Context(), "m", []string{"t"}, client.StopOptions{RewindTo: 1}),
+			"needs DELETE")
 		require.ErrorContains(t, bob.AuthorizeDrop(t.Context(), "t"), "needs DELETE")
 		allow(messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe)
 		allow(messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs)
@@ -71,7 +73,8 @@ func TestDryRunOfASwitchoverNamesClientsAndChangesNothing(t *testing.T) {
 		out := &triggerWriter{text: "Watching", f: func() { a.produce(1) }}
 		args := []string{"switchover", "--dry-run", "--reverse", "--quiet-period", "0s", "-b", b.address}
 		require.Equal(t, exitOK, run(t.Context(), args, out, out), out.String())
-		require.Regexp(t, "(?s)1 topic of mirror m writable on this cluster.*a producer is writing to topic t", out.String())
+		require.Regexp(t, "(?s)1 topic of mirror m writable on this cluster.*a producer is writing to topic t",
+			out.String())
 		a.produce(1)
 		b.requireReadOnly()
 		require.Empty(t, a.node.Store.Image().Mirrors())

@@ -48,14 +48,19 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 		require.NoError(t, err)
 		fetch := func(topic string) error {
 			req := kmsg.NewPtrFetchRequest()
-			req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
+			req.Topics = []kmsg.FetchRequestTopic{{
+				Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()},
+			}}
 			_, err := src.Broker(1).RetriableRequest(ctx, req)
 			return err
 		}
 		failure := func(_ any, err error) error { return err }
 		relayed := func(address string, req kmsg.Request) error {
 			frame := kmsg.NewRequestFormatter().AppendRequest(nil, req, 0)
-			resp, err := (&wire.RelayToSourceRequest{MirrorName: "m", Address: address, RequestKey: req.Key(), RequestVersion: req.GetVersion(), Request: frame[12:]}).RequestWith(ctx, b.mirrors.Kgo())
+			resp, err := (&wire.RelayToSourceRequest{
+				MirrorName: "m", Address: address, RequestKey: req.Key(), RequestVersion: req.GetVersion(),
+				Request: frame[12:],
+			}).RequestWith(ctx, b.mirrors.Kgo())
 			require.NoError(t, err)
 			return responseError(resp.ErrorCode, resp.ErrorMessage)
 		}
@@ -67,8 +72,10 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 		require.ErrorContains(t, relayed(b.address, &kmsg.MetadataRequest{Version: 4}), "no live broker")
 		require.ErrorContains(t, failure(adm.DeleteTopic(ctx, "t")), notRelayed)
 		require.ErrorContains(t, failure(adm.DescribeBrokerConfigs(ctx, 1)), notRelayed)
-		require.ErrorContains(t, failure(adm.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: new("1")}}, "t")), notRelayed)
-		require.ErrorContains(t, failure(adm.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: config.MirrorWriteFence, Value: new("x")}}, "private")), `"private"`)
+		require.ErrorContains(t, failure(adm.AlterTopicConfigs(ctx,
+			[]kadm.AlterConfig{{Name: "retention.ms", Value: new("1")}}, "t")), notRelayed)
+		require.ErrorContains(t, failure(adm.AlterTopicConfigs(ctx,
+			[]kadm.AlterConfig{{Name: config.MirrorWriteFence, Value: new("x")}}, "private")), `"private"`)
 
 		const switchover = "switchover --yes --quiet-period 0s"
 		for _, c := range []struct {
@@ -79,13 +86,21 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 		}{
 			{messages.ACLTopic, "t", "--topic", kmsg.ACLOperationRead, func() error { return fetch("t") }},
 			{messages.ACLTopic, "t", "--topic", kmsg.ACLOperationAlterConfigs, func() error {
-				return failure(adm.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: config.MirrorWriteFence, Value: new("x")}}, "t"))
+				return failure(adm.AlterTopicConfigs(ctx,
+					[]kadm.AlterConfig{{Name: config.MirrorWriteFence, Value: new("x")}}, "t"))
 			}},
-			{messages.ACLGroup, "g", "--group", kmsg.ACLOperationDescribe, func() error { return failure(b.runKagami("switchover", "--yes", "--quiet-period", "0s")) }},
-			{messages.ACLClusterMirror, "m", "--cluster-mirror", kmsg.ACLOperationAlter, func() error { return failure(b.runKagami("verify", "--mirror", "m")) }},
+			{
+				messages.ACLGroup, "g", "--group", kmsg.ACLOperationDescribe,
+				func() error { return failure(b.runKagami("switchover", "--yes", "--quiet-period", "0s")) },
+			},
+			{
+				messages.ACLClusterMirror, "m", "--cluster-mirror", kmsg.ACLOperationAlter,
+				func() error { return failure(b.runKagami("verify", "--mirror", "m")) },
+			},
 		} {
 			b.denyOperation(c.kind, c.name, c.op)
-			require.ErrorContains(t, c.refused(), fmt.Sprintf("User:ANONYMOUS needs %s on ", messages.ACLOperation(c.op)))
+			require.ErrorContains(t, c.refused(),
+				fmt.Sprintf("User:ANONYMOUS needs %s on ", messages.ACLOperation(c.op)))
 			b.kagami(exitOK, "", "acl remove --yes "+c.flag+" "+c.name)
 		}
 		a.awaitWritable() // the refused switchover has lifted its fence

@@ -19,7 +19,9 @@ import (
 
 func reverseCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reverse", Short: "After a move, make the cluster that gave up the topics follow them", Args: noArgs,
+		Use:   "reverse",
+		Short: "After a move, make the cluster that gave up the topics follow them",
+		Args:  noArgs,
 		Long: `Show the plan, ask for confirmation, and make the cluster that last gave up the topics follow the one that
 has them. That cluster keeps what the two have in common, its other records move to the quarantine, and it gets
 only the difference. Writes stay where they are. The way back after a failover is: reverse, switchover, reverse.
@@ -43,27 +45,28 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 		"only mirror, with Kagami as the standby, e.g. while the former source is down")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
 	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
-		req, err := request()
-		if err == nil {
-			req.Decisions, err = decisions()
-		}
-		if err == nil && *file != "" {
-			options.SourceConfig, err = kafkacli.LoadConnection(*file)
-		}
-		options.Topics = messages.ParseList(*topics)
-		options.Rehearse = *dryRun
-		req.Reverse = &options
-		switch {
-		case err != nil:
-			return nil, err
-		case fs.Changed("topics") && len(options.Topics) == 0:
-			return nil, errors.New("--topics is empty; leave it out to select the mirror's topics")
-		case *dryRun:
-			return c.Plan(ctx, req)
-		}
-		return c.Reverse(ctx, req, fs.Changed("throttle"))
-	})
+	addTargetCommandFlags(cmd, 5*time.Minute,
+		func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
+			req, err := request()
+			if err == nil {
+				req.Decisions, err = decisions()
+			}
+			if err == nil && *file != "" {
+				options.SourceConfig, err = kafkacli.LoadConnection(*file)
+			}
+			options.Topics = messages.ParseList(*topics)
+			options.Rehearse = *dryRun
+			req.Reverse = &options
+			switch {
+			case err != nil:
+				return nil, err
+			case fs.Changed("topics") && len(options.Topics) == 0:
+				return nil, errors.New("--topics is empty; leave it out to select the mirror's topics")
+			case *dryRun:
+				return c.Plan(ctx, req)
+			}
+			return c.Reverse(ctx, req, fs.Changed("throttle"))
+		})
 	return cmd
 }
 

@@ -49,7 +49,10 @@ func TestTargetAddressOverridesItsFile(t *testing.T) {
 		{nil, nil},
 		{[]string{"--target", "c:9092"}, map[string]string{"bootstrap.servers": "c:9092"}},
 		{[]string{"--target-config", file}, map[string]string{"bootstrap.servers": "old:9092", "guest.port": "9095"}},
-		{[]string{"--target-config", file, "--target", "c:9092"}, map[string]string{"bootstrap.servers": "c:9092", "guest.port": "9095"}},
+		{
+			[]string{"--target-config", file, "--target", "c:9092"},
+			map[string]string{"bootstrap.servers": "c:9092", "guest.port": "9095"},
+		},
 	} {
 		cmd := &cobra.Command{}
 		settings := addTargetSettingsFlags(cmd)
@@ -70,13 +73,16 @@ func TestMovesThatNameTheirDestinationGoNowhereElse(t *testing.T) {
 			return out + errs
 		}
 		kagami(exitOK, "status --wait 1m")
-		for _, move := range []string{"failover --yes", "failover --dry-run", "switchover --yes", "switchover --dry-run"} {
+		for _, move := range []string{
+			"failover --yes", "failover --dry-run", "switchover --yes", "switchover --dry-run",
+		} {
 			require.Contains(t, kagami(exitOK, move+" --to "+p.Src.Kafka()), "already writable on "+p.Src.Kafka())
 			require.Contains(t, kagami(exitFailed, move+" --to c:9092"), "the standby of these topics is kagami")
 		}
 		kagami(exitOK, "status")
 		kagami(exitOK, "failover --yes --to kagami")
-		require.Contains(t, kagami(exitFailed, "switchover --yes --to "+p.Src.Kafka()), "cannot move these topics there")
+		require.Contains(t, kagami(exitFailed, "switchover --yes --to "+p.Src.Kafka()),
+			"cannot move these topics there")
 
 		var reversal struct{ Failback []string }
 		require.NoError(t, json.NewDecoder(strings.NewReader(kagami(exitFailed, "reverse --json"))).Decode(&reversal))
@@ -102,7 +108,8 @@ func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 		require.Contains(t, kagami(exitFailed, "target status"), "has no target")
 		p.StoreStuckReturn("secret")
 		testkit.Await(t, "the status shows a problem", func() error {
-			if code, out, _ := runKagami(t, "target", "status", "-b", p.Dst.Kafka()); code != exitFailed || !strings.Contains(out, "Problem:") {
+			if code, out, _ := runKagami(t, "target", "status", "-b", p.Dst.Kafka()); code != exitFailed ||
+				!strings.Contains(out, "Problem:") {
 				return errors.New(out)
 			}
 			return nil
@@ -110,7 +117,8 @@ func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 		kagami(exitOK, "status --topics c --wait 1m")
 		kagami(exitFailed, "status --wait 3s")
 		require.Contains(t, kagami(exitOK, "failover --topics t"), "already writable on this cluster: t")
-		code, _, note := runKagami(t, "kafka-cluster-mirrors", "--bootstrap-server", p.Dst.Kafka(), "--stop", "--mirror", "m", "--topics", "t")
+		code, _, note := runKagami(t, "kafka-cluster-mirrors", "--bootstrap-server", p.Dst.Kafka(),
+			"--stop", "--mirror", "m", "--topics", "t")
 		require.Equal(t, exitOK, code, note)
 		require.Contains(t, note, "topic t: already writable on this cluster")
 		require.Contains(t, kagami(exitFailed, "switchover --yes"), "the direction is ambiguous")
@@ -119,10 +127,12 @@ func TestStuckReturnIsReportedAndCanBeAbandoned(t *testing.T) {
 		require.Contains(t, kagami(exitFailed, "switchover --topics t --yes --timeout 6s"), "timed out after 6s")
 		require.Contains(t, kagami(exitOK, "target remove --force --yes"), "Broker 1000 may still be registered")
 		require.Regexp(t, `return COPYING -> REMOVED .*by=User:ANONYMOUS`, kagami(exitOK, "audit --mirror m --events"))
-		require.Regexp(t, `(?s)reverse by User:ops .*target remove by User:ANONYMOUS.*accepted: force.*COPYING -> REMOVED`,
+		require.Regexp(t,
+			`(?s)reverse by User:ops .*target remove by User:ANONYMOUS.*accepted: force.*COPYING -> REMOVED`,
 			kagami(exitOK, "audit --mirror m"))
 
-		(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName, kmsg.ACLOperationDescribe)
+		(&site{t: t, cl: p.DstClient}).denyOperation(messages.ACLCluster, messages.ACLClusterName,
+			kmsg.ACLOperationDescribe)
 		require.Contains(t, kagami(exitFailed, "target status"), "needs DESCRIBE on the cluster")
 		kagami(exitOK, "status --topics c --wait 1m")
 	})
@@ -141,8 +151,14 @@ func TestClientsCanNeitherReadNorChangeAReturnsSettings(t *testing.T) {
 		before := stored()
 		require.NotContains(t, before, "")
 
-		replace := func(kind kmsg.ConfigResourceType, name string, configs ...kmsg.AlterConfigsRequestResourceConfig) error {
-			req := &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kind, ResourceName: name, Configs: configs}}}
+		replace := func(
+			kind kmsg.ConfigResourceType, name string, configs ...kmsg.AlterConfigsRequestResourceConfig,
+		) error {
+			req := &kmsg.AlterConfigsRequest{
+				Resources: []kmsg.AlterConfigsRequestResource{{
+					ResourceType: kind, ResourceName: name, Configs: configs,
+				}},
+			}
 			resp, err := req.RequestWith(t.Context(), p.DstClient.SeedBrokers()[0])
 			require.NoError(t, err)
 			return kerr.ErrorForCode(resp.Resources[0].ErrorCode)
@@ -158,6 +174,7 @@ func TestClientsCanNeitherReadNorChangeAReturnsSettings(t *testing.T) {
 		require.NoError(t, err)
 		text := string(resp.AppendTo(nil))
 		require.Contains(t, text, "ssl.key.password")
-		require.False(t, strings.Contains(text, password) || strings.Contains(text, before[0]), "the metadata log reveals the settings")
+		require.False(t, strings.Contains(text, password) ||
+			strings.Contains(text, before[0]), "the metadata log reveals the settings")
 	})
 }

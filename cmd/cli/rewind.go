@@ -25,7 +25,8 @@ import (
 
 const timeUsage = "a `TIME` such as 14:05, 20m (ago) or 2026-03-01T14:05:00Z"
 
-// parseRewindTime returns nil if the flag was not given. An empty one is an error, because a failover without it ends the window.
+// parseRewindTime returns nil if the flag was not given. An empty one is an error, because a failover without it ends
+// the window.
 func parseRewindTime(flag *pflag.Flag, now time.Time) (*messages.RewindTime, error) {
 	if !flag.Changed {
 		return nil, nil //nolint:nilnil // the flag is optional
@@ -139,16 +140,19 @@ func printRewindPreview(cmd *cobra.Command, m client.MirrorStatus, plan *message
 	var written []string
 	for _, t := range plan.Topics {
 		if t.Written && len(t.Producers) > 0 {
-			written = append(written, fmt.Sprintf("%s (producer IDs %s)", t.Name, strings.Trim(fmt.Sprint(t.Producers), "[]")))
+			written = append(written,
+				fmt.Sprintf("%s (producer IDs %s)", t.Name, strings.Trim(fmt.Sprint(t.Producers), "[]")))
 		} else if t.Written {
 			written = append(written, t.Name)
 		}
 	}
 	if len(written) > 0 {
-		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, or a return quarantines their records unprocessed: %s.\n", screen.Names(written, showsAll(cmd)))
+		printf(w, "Warning: producers still write to these topics on the source. Stop or move them first, "+
+			"or a return quarantines their records unprocessed: %s.\n", screen.Names(written, showsAll(cmd)))
 	}
 	if m.Target.Fed() {
-		printf(w, "The target %s has the later records, and keeps these topics locked until they are mirrored again.\n", escape.OneLine(m.Target.Address))
+		printf(w, "The target %s has the later records, and keeps these topics locked until they are mirrored again.\n",
+			escape.OneLine(m.Target.Address))
 	}
 	return err
 }
@@ -163,7 +167,9 @@ func printWindowEnd(w io.Writer, m client.MirrorStatus, all bool) {
 	for _, f := range m.Findings {
 		if f.Kind == protection.KindEarlyRemoval && f.Risk && !f.RewindTo.IsZero() {
 			removals = append(removals, protection.Finding{
-				Topics: f.Topics, Text: "this failover ends the rewind window, and does not bring back the records that the source has removed; to get them back, add " + options + timefmt.Time(f.RewindTo),
+				Topics: f.Topics,
+				Text: "this failover ends the rewind window, and does not bring back the records that the source " +
+					"has removed; to get them back, add " + options + timefmt.Time(f.RewindTo),
 			})
 		}
 	}

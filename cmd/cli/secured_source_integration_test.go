@@ -28,27 +28,36 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 	a := nodetest.NewAuthority(t)
 	src := nodetest.Start(t, t.TempDir(), append(nodetest.AllListeners(t, a), "connections.max.reauth.ms=1000")...)
 	dst := nodetest.Start(t, t.TempDir())
-	admin := testkit.Client(t, src.Addr("BOTH"), nodetest.Plain("admin", "admin-4711"), kgo.DialTLSConfig(a.ClientTLS("")), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	admin := testkit.Client(t, src.Addr("BOTH"), nodetest.Plain("admin", "admin-4711"),
+		kgo.DialTLSConfig(a.ClientTLS("")), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	nodetest.CreateTopic(t, admin, "t", 1, 30, nil)
-	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "mirror-4711"}})
+	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil,
+		[]kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "mirror-4711"}})
 	require.NoError(t, err)
 	nodetest.CreateACLs(t, admin,
-		nodetest.Allow("mirror", messages.ACLTopic, "t", messages.ACLRead), nodetest.Allow("mirror", messages.ACLTopic, "t", messages.ACLDescribeConfigs),
-		nodetest.Allow("mirror", messages.ACLGroup, "*", messages.ACLDescribe), nodetest.Allow("mirror", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe),
+		nodetest.Allow("mirror", messages.ACLTopic, "t", messages.ACLRead),
+		nodetest.Allow("mirror", messages.ACLTopic, "t", messages.ACLDescribeConfigs),
+		nodetest.Allow("mirror", messages.ACLGroup, "*", messages.ACLDescribe),
+		nodetest.Allow("mirror", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe),
 		nodetest.Allow("mirror", messages.ACLClusterMirror, "*", messages.ACLDescribe))
 	adm, dstCl, _ := nodetest.Connect(t, dst.Kafka())
 	set := func(password string) map[string]*string {
 		return map[string]*string{
-			"bootstrap.servers": new(src.Addr("BOTH")), "security.protocol": new("SASL_SSL"), "sasl.mechanism": new("SCRAM-SHA-256"),
-			"sasl.jaas.config":    new(`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="` + password + `";`),
-			"ssl.truststore.type": new("PEM"), "ssl.truststore.location": new(nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ca.pem"), a.PEM())),
+			"bootstrap.servers": new(src.Addr("BOTH")), "security.protocol": new("SASL_SSL"),
+			"sasl.mechanism": new("SCRAM-SHA-256"),
+			"sasl.jaas.config": new(
+				`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="` +
+					password + `";`),
+			"ssl.truststore.type":     new("PEM"),
+			"ssl.truststore.location": new(nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ca.pem"), a.PEM())),
 		}
 	}
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", set("mirror-4711")))
 	nodetest.StartTopics(t, adm, src, "m", "t")
 	p := &nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin, DstClient: dstCl, Mirrors: adm}
 	p.AwaitCaughtUp("t")
-	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // keep producing until three SASL sessions have expired
+	// Keep producing until three SASL sessions have expired.
+	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); {
 		nodetest.Produce(t, admin, "t", 1)
 		p.AwaitCaughtUp("t")
 	}
@@ -62,20 +71,27 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 	// --command-config.
 	ca := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "ca.pem"), a.PEM())
 	secret := func(module, mechanism, user string) string {
-		return nodetest.WriteFile(t, filepath.Join(t.TempDir(), user), fmt.Sprintf("security.protocol=SASL_SSL\nsasl.mechanism=%s\nssl.truststore.type=PEM\nssl.truststore.location=%s\n"+
-			"sasl.jaas.config=%s required username=\"%s\" password=\"%s-4711\";\n", mechanism, ca, module, user, user))
+		return nodetest.WriteFile(t, filepath.Join(t.TempDir(), user),
+			fmt.Sprintf(
+				"security.protocol=SASL_SSL\nsasl.mechanism=%s\nssl.truststore.type=PEM\nssl.truststore.location=%s\n"+
+					"sasl.jaas.config=%s required username=\"%s\" password=\"%s-4711\";\n",
+				mechanism, ca, module, user, user))
 	}
 	scram := secret("org.apache.kafka.common.security.scram.ScramLoginModule", "SCRAM-SHA-256", "mirror")
 	plain := secret("org.apache.kafka.common.security.plain.PlainLoginModule", "PLAIN", "admin")
-	code, out, errs := runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m", "--source-config", scram)
+	code, out, errs := runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m",
+		"--source-config", scram)
 	require.Equal(t, exitOK, code, out+errs)
 	require.Contains(t, out, "equal")
-	code, out, errs = runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m") // with the stored credentials
+	// With the stored credentials.
+	code, out, errs = runKagami(t, "verify", "--bootstrap-server", dst.Kafka(), "--mirror", "m")
 	require.Equal(t, exitOK, code, out+errs)
-	code, out, errs = runKagami(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--command-config", plain, "--mirror", "none")
+	code, out, errs = runKagami(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--command-config", plain,
+		"--mirror", "none")
 	require.Equal(t, exitInconclusive, code, out)
 	require.Contains(t, errs, `unknown cluster mirror: "none"`)
-	code, _, errs = runKagami(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--mirror", "none", "--timeout", "10s")
+	code, _, errs = runKagami(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--mirror", "none",
+		"--timeout", "10s")
 	require.Equal(t, exitInconclusive, code)
 	require.NotContains(t, errs, "unknown cluster mirror")
 }
@@ -89,11 +105,14 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 	dst := nodetest.Start(t, t.TempDir(), nodetest.EnableACLs, "super.users=User:ANONYMOUS")
 	admin := src.DialAs(t, "admin")
 	nodetest.CreateTopic(t, admin, "t", 1, 20, nil)
-	nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead), nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLDescribeConfigs),
-		nodetest.Allow("alice", messages.ACLGroup, "*", messages.ACLDescribe), nodetest.Allow("alice", messages.ACLClusterMirror, "*", messages.ACLDescribe))
+	nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead),
+		nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLDescribeConfigs),
+		nodetest.Allow("alice", messages.ACLGroup, "*", messages.ACLDescribe),
+		nodetest.Allow("alice", messages.ACLClusterMirror, "*", messages.ACLDescribe))
 	adm, dstCl, _ := nodetest.Connect(t, dst.Kafka())
 	nodetest.CreateACLs(t, dstCl, nodetest.Allow("bob", messages.ACLTopic, "mine", messages.ACLRead))
-	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
+	require.NoError(t,
+		adm.CreateClusterMirror(t.Context(), "m", nodetest.PlainMirrorConfig(src, "alice", "alice-4711")))
 	nodetest.StartTopics(t, adm, src, "m", "t")
 	(&nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin, DstClient: dstCl, Mirrors: adm}).AwaitCaughtUp("t")
 
@@ -106,7 +125,8 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 	own := dstACLs()
 	(&site{t: t, address: dst.Kafka()}).awaitStatusText("ACLs cannot be copied: DESCRIBE is missing")
 	require.Equal(t, own, dstACLs())
-	nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
+	nodetest.CreateACLs(t, admin,
+		nodetest.Allow("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
 	testkit.Await(t, "copied", func() error {
 		var want []string
 		for _, s := range src.Store.Image().ACLs() {
@@ -135,7 +155,9 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 	})
 	require.Len(t, dstACLs(), 5)
 	var out strings.Builder
-	require.Zero(t, run(t.Context(), []string{"audit", "--events", "--mirror", "m", "--bootstrap-server", dst.Kafka()}, &out, io.Discard))
+	require.Zero(t, run(t.Context(), []string{
+		"audit", "--events", "--mirror", "m", "--bootstrap-server", dst.Kafka(),
+	}, &out, io.Discard))
 	require.Contains(t, out.String(), "acls copied")
 	require.Contains(t, out.String(), "acls left")
 }

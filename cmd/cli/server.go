@@ -24,11 +24,13 @@ import (
 func serverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "server", Short: "Run a node", Args: noArgs,
-		Example: "  kagami server\n  kagami server --mirror-from kafka:9092 --topics 'orders.*'\n  kagami server --config server.properties --set log.dirs=/var/lib/kagami",
+		Example: "  kagami server\n  kagami server --mirror-from kafka:9092 --topics 'orders.*'\n  kagami server " +
+			"--config server.properties --set log.dirs=/var/lib/kagami",
 	}
 	file := cmd.Flags().String("config", "", "properties `FILE` with the node's settings")
 	overrides := cmd.Flags().StringArray("set", nil, "`KEY=VALUE` that overrides the file; may be repeated")
-	o := addMirrorOptions(cmd, "mirror-from", "`HOST:PORT` of a cluster to mirror; safe to repeat at every start and on every node")
+	o := addMirrorOptions(cmd, "mirror-from",
+		"`HOST:PORT` of a cluster to mirror; safe to repeat at every start and on every node")
 	fromEnvironment(cmd, "mirror-from", "mirror", "mirror-config", "topics")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := node.LoadConfig(*file, *overrides)
@@ -64,7 +66,8 @@ func (m startupMirror) ensure(ctx context.Context, n *node.Node, log *zap.Logger
 	case ctx.Err() != nil:
 		return ""
 	case err != nil:
-		log.Warn("ignoring the mirror options of the command line", zap.String(messages.FieldMirror, m.name), zap.Error(err))
+		log.Warn("ignoring the mirror options of the command line",
+			zap.String(messages.FieldMirror, m.name), zap.Error(err))
 		return "was not set up from the command line: " + err.Error()
 	default:
 		return result
@@ -89,8 +92,9 @@ func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*initial.Mirror, error
 // finishing, and the next start recovers as after a crash.
 const exitTimeout = 25 * time.Second
 
-// addressLinger is how long the process outlives a node whose address disappears with it, as a pod's does. A client that
-// returns to its former coordinator meanwhile is refused, and looks for the new one at once. Later it would wait for a timeout.
+// addressLinger is how long the process outlives a node whose address disappears with it, as a pod's does. A client
+// that returns to its former coordinator meanwhile is refused, and looks for the new one at once. Later it would wait
+// for a timeout.
 const addressLinger = 10 * time.Second
 
 // runServer runs a node until ctx is canceled or the node fails.
@@ -102,7 +106,9 @@ func runServer(ctx context.Context, s node.Config, mirror startupMirror, stdout,
 
 // runWithExitTimeout calls run, and abandons it if it has not returned exitTimeout after ctx has ended or run has
 // called stopping.
-func runWithExitTimeout(ctx context.Context, clk clock.Clock, run func(ctx context.Context, stopping context.CancelCauseFunc) error) error {
+func runWithExitTimeout(
+	ctx context.Context, clk clock.Clock, run func(ctx context.Context, stopping context.CancelCauseFunc) error,
+) error {
 	ctx, stopping := context.WithCancelCause(ctx)
 	defer stopping(nil)
 	result := make(chan error, 2)
@@ -113,12 +119,16 @@ func runWithExitTimeout(ctx context.Context, clk clock.Clock, run func(ctx conte
 	case <-ctx.Done():
 	}
 	defer clk.AfterFunc(exitTimeout, func() {
-		result <- fmt.Errorf("stop: %w; exiting although the node has not shut down within %s", context.Cause(ctx), exitTimeout)
+		result <- fmt.Errorf("stop: %w; exiting although the node has not shut down within %s",
+			context.Cause(ctx), exitTimeout)
 	})()
 	return <-result
 }
 
-func runNode(ctx context.Context, stopping context.CancelCauseFunc, s node.Config, mirror startupMirror, stdout, stderr io.Writer) error {
+func runNode(
+	ctx context.Context, stopping context.CancelCauseFunc, s node.Config, mirror startupMirror,
+	stdout, stderr io.Writer,
+) error {
 	core, level := newLogCore(s, stderr)
 	deduplicated := logdedup.New(core, clock.Wall{})
 	defer deduplicated.Close()
@@ -127,7 +137,8 @@ func runNode(ctx context.Context, stopping context.CancelCauseFunc, s node.Confi
 	n, err := node.Start(ctx, s, log, level)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fmt.Errorf("%w: is another node running? Otherwise choose free ports with listeners and kagami.admin.listen", err)
+		return fmt.Errorf("%w: is another node running? Otherwise choose free ports with listeners and "+
+			"kagami.admin.listen", err)
 	case errors.Is(err, persistence.ErrLocked):
 		return fmt.Errorf("%w: is another node running? Otherwise choose another directory with log.dirs", err)
 	case err != nil && errors.Is(ctx.Err(), context.Canceled):
@@ -138,7 +149,8 @@ func runNode(ctx context.Context, stopping context.CancelCauseFunc, s node.Confi
 		return err
 	}
 	for _, ep := range s.Advertised {
-		printf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
+		printf(stdout, "kagami node %d of cluster %s: %s at %s\n",
+			s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
 	}
 	printf(stdout, "kagami node %d: admin at %s, data in %s\n", s.NodeID, n.AdminURL(), s.DataDir)
 	if result := mirror.ensure(ctx, n, log); result != "" {

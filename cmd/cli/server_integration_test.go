@@ -32,9 +32,12 @@ func nodeKillCount() int {
 // starts a new session, as an application would.
 func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64, log kgo.Opt) {
 	for ctx.Err() == nil {
-		s, err := kgo.NewGroupTransactSession(testkit.Options(addr, log, kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6*time.Second),
-			kgo.HeartbeatInterval(500*time.Millisecond), kgo.TransactionTimeout(20*time.Second), kgo.FetchMaxWait(200*time.Millisecond))...)
+		s, err := kgo.NewGroupTransactSession(testkit.Options(addr, log, kgo.TransactionalID(id),
+			kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
+			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+			kgo.SessionTimeout(6*time.Second),
+			kgo.HeartbeatInterval(500*time.Millisecond), kgo.TransactionTimeout(20*time.Second),
+			kgo.FetchMaxWait(200*time.Millisecond))...)
 		if err != nil {
 			return
 		}
@@ -48,7 +51,9 @@ func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64, 
 			}
 			written := kgo.AbortingFirstErrPromise(s.Client())
 			fetches.EachRecord(func(r *kgo.Record) {
-				s.Produce(ctx, &kgo.Record{Topic: "out", Key: r.Value, Value: fmt.Appendf(nil, "%d/%d", r.Partition, r.Offset)}, written.Promise())
+				s.Produce(ctx, &kgo.Record{
+					Topic: "out", Key: r.Value, Value: fmt.Appendf(nil, "%d/%d", r.Partition, r.Offset),
+				}, written.Promise())
 			})
 			commit := written.Err() == nil && n%5 != 4
 			if _, err := s.End(ctx, kgo.TransactionEndTry(commit)); err != nil {
@@ -68,7 +73,8 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	addr := nodetest.FreeAddr(t)
 	start := func() *child {
-		return startChild(t, dir, nodetest.NoRebalanceDelay, "transaction.state.log.num.partitions=3", "listeners=PLAINTEXT://"+addr)
+		return startChild(t, dir, nodetest.NoRebalanceDelay, "transaction.state.log.num.partitions=3",
+			"listeners=PLAINTEXT://"+addr)
 	}
 	var node *child
 	var clients testkit.Output
@@ -103,7 +109,8 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		}
 	}
 	seen := map[string]int{}
-	reader := testkit.Client(t, addr, logAs("reader"), kgo.ConsumeTopics("out"), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	reader := testkit.Client(t, addr, logAs("reader"), kgo.ConsumeTopics("out"),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	read := func() {
 		polling, cancel := context.WithTimeout(ctx, time.Second)

@@ -33,7 +33,9 @@ type site struct {
 }
 
 func (s *site) start() {
-	defaults := []string{"listeners=PLAINTEXT://" + s.address, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true"}
+	defaults := []string{
+		"listeners=PLAINTEXT://" + s.address, nodetest.EnableACLs, "allow.everyone.if.no.acl.found=true",
+	}
 	s.node = nodetest.Start(s.t, s.dir, append(defaults, s.options...)...)
 	s.mirrors, s.cl, s.adm = nodetest.Connect(s.t, s.address)
 }
@@ -98,7 +100,8 @@ func (s *site) denyOperation(kind messages.ACLResourceType, name string, op kmsg
 	s.t.Helper()
 	denied := nodetest.Allow("ANONYMOUS", kind, name, messages.ACLOperation(op))
 	denied.PermissionType = kmsg.ACLPermissionTypeDeny
-	nodetest.CreateACLs(s.t, s.cl, nodetest.Allow("ANONYMOUS", kind, name, messages.ACLOperation(kmsg.ACLOperationAll)), denied)
+	nodetest.CreateACLs(s.t, s.cl, nodetest.Allow("ANONYMOUS", kind, name, messages.ACLOperation(kmsg.ACLOperationAll)),
+		denied)
 }
 
 func (s *site) setMirrorVersion(level int16) {

@@ -20,7 +20,8 @@ import (
 // keepWorking produces to topic "t", and consumes it in a group that commits, until the test ends.
 func keepWorking(t *testing.T, bootstrap string) {
 	t.Helper()
-	cl := testkit.Client(t, bootstrap, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.AutoCommitInterval(200*time.Millisecond),
+	cl := testkit.Client(t, bootstrap, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"),
+		kgo.AutoCommitInterval(200*time.Millisecond),
 		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	ctx := t.Context()
 	var running sync.WaitGroup
@@ -48,10 +49,12 @@ func (s *site) watchStatus(ctx context.Context) (looks int, alarms []string) {
 	return looks, alarms
 }
 
-// Broker 1 is also the controller. Broker 2 leads half of the partitions before each restart, and coordinates the group.
+// Broker 1 is also the controller. Broker 2 leads half of the partitions before each restart, and coordinates the
+// group.
 func TestMirrorStaysProtectedWhileASourceBrokerRestarts(t *testing.T) {
 	source := kafka.Start(t, kafka.Options{Brokers: 2, Properties: map[string]string{
-		"offsets.topic.replication.factor": "2", "offsets.topic.num.partitions": "1", "broker.session.timeout.ms": "9000",
+		"offsets.topic.replication.factor": "2", "offsets.topic.num.partitions": "1",
+		"broker.session.timeout.ms": "9000",
 	}})
 	cl := testkit.Client(t, source.Addr(1))
 	testkit.CreateTopic(t, cl, "t", 4, 2, "min.insync.replicas=1")

@@ -18,7 +18,8 @@ import (
 func (s *site) commit(group, topic string, offset int64) {
 	s.t.Helper()
 	testkit.Await(s.t, "a commit", func() error {
-		return s.adm.CommitAllOffsets(s.t.Context(), group, kadm.OffsetsList{{Topic: topic, At: offset, LeaderEpoch: -1}}.Offsets())
+		return s.adm.CommitAllOffsets(s.t.Context(), group,
+			kadm.OffsetsList{{Topic: topic, At: offset, LeaderEpoch: -1}}.Offsets())
 	})
 }
 
@@ -40,13 +41,16 @@ func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 				b := newSite(t)
 				nodetest.CreateTopic(t, a.cl, "t", 1, 0, nil)
 				for range 20 {
-					require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Timestamp: time.Now().Add(-time.Hour)}).FirstErr())
+					require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{
+						Topic: "t", Timestamp: time.Now().Add(-time.Hour),
+					}).FirstErr())
 				}
 				a.produce(3)
 				nodetest.CreateTopic(t, a.cl, "state", 1, 5, map[string]*string{"cleanup.policy": new("compact")})
 				a.commit("g", "t", 10)
 				nodetest.CreateMirror(t, b.mirrors, "m", map[string]*string{
-					config.BootstrapServers: &a.address, config.MirrorStartPosition: &position.value, config.MirrorTopicsInclude: &position.include,
+					config.BootstrapServers: &a.address, config.MirrorStartPosition: &position.value,
+					config.MirrorTopicsInclude: &position.include,
 				})
 				if position.include == "" {
 					b.mustRunTool("--start --topics .*")
@@ -58,7 +62,9 @@ func TestStartPositionLeavesOutOldRecords(t *testing.T) {
 				b.awaitStatus(exitOK, "later")
 				b.awaitStatus(exitOK, "topic t: the start position has left out up to")
 				b.kagami(exitOK, "", "verify --mirror m")
-				require.Equal(t, []int{25 - position.leftOut, 5, 4}, []int{b.countRecords("t", ""), b.countRecords("state", ""), b.countRecords("later", "")})
+				require.Equal(t, []int{25 - position.leftOut, 5, 4}, []int{
+					b.countRecords("t", ""), b.countRecords("state", ""), b.countRecords("later", ""),
+				})
 
 				// The failback must not take the records from a that b never had.
 				nodetest.Stop(t, a.node)

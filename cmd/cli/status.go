@@ -34,7 +34,8 @@ func statusCommand() *cobra.Command {
 		Long: `Show what would be lost if the source failed now, in records and seconds, per mirror and topic,
 and the next step if there is one.
 The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the status could not be read.`,
-		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch\n  kagami status --wait 10m",
+		Example: "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch\n  kagami " +
+			"status --wait 10m",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	conn := addConnectionFlags(cmd)
@@ -108,7 +109,9 @@ func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *
 // statusResult returns err if it is not nil. Otherwise it returns exit code 1 if any mirror is not
 // protected, and nil if all are.
 func statusResult(mirrors []client.MirrorStatus, err error) error {
-	if err == nil && slices.ContainsFunc(mirrors, func(m client.MirrorStatus) bool { return m.Status != protection.Protected }) {
+	if err == nil && slices.ContainsFunc(mirrors, func(m client.MirrorStatus) bool {
+		return m.Status != protection.Protected
+	}) {
 		return exitError(exitFailed)
 	}
 	return err
@@ -127,7 +130,9 @@ func haveCaughtUp(mirrors []client.MirrorStatus) bool {
 // awaitProtected calls show until [haveCaughtUp] holds or the timeout has passed, and prints only
 // the last reading. It also retries errors, because the node may still be starting. With a timeout of
 // 0, it calls show once.
-func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) (mirrors []client.MirrorStatus, err error) {
+func awaitProtected(
+	cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]client.MirrorStatus, error),
+) (mirrors []client.MirrorStatus, err error) {
 	if timeout <= 0 {
 		return show(cmd.Context(), cmd.OutOrStdout())
 	}
@@ -177,7 +182,9 @@ func showBacklog(meter *progress.Meter, mirrors []client.MirrorStatus) {
 
 // watchStatus calls show every second until the command is interrupted, and returns the result of the
 // last complete reading. On a terminal, each reading replaces the previous one.
-func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]client.MirrorStatus, error)) error {
+func watchStatus(
+	cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]client.MirrorStatus, error),
+) error {
 	const clearScreen = "\x1b[H\x1b[2J"
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()

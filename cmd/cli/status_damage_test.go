@@ -65,7 +65,8 @@ func TestDamageIsReportedThroughRestartOutageAndFailover(t *testing.T) {
 		b.awaitStatus(exitFailed, "the source is down")
 		b.awaitEverywhere(protection.AtRisk, reason)
 		for range 2 {
-			require.Regexp(t, `\nt +1 .* unknown\n`, b.kagami(exitOK, "", "failover --yes", "Also lost: topic t: its log is damaged"))
+			require.Regexp(t, `\nt +1 .* unknown\n`,
+				b.kagami(exitOK, "", "failover --yes", "Also lost: topic t: its log is damaged"))
 		}
 		b.awaitEverywhere(protection.FailedOver, reason)
 		b.kagami(exitOK, "", "audit --mirror m", "was damaged")

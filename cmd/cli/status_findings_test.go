@@ -32,7 +32,9 @@ func (s *site) awaitEverywhere(level protection.Level, reason string) (status st
 			status: {" is " + level.String(), reason},
 			adminPage(s.t, s.node, "/api/console/overview"): {fmt.Sprintf(`"level":%q`, level), reason},
 			adminPage(s.t, s.node, "/healthz/mirrors"):      health,
-			adminPage(s.t, s.node, "/metrics"):              {fmt.Sprintf(`kagami_mirror_status{mirror="m",status=%q} 1`, level)},
+			adminPage(s.t, s.node, "/metrics"): {
+				fmt.Sprintf(`kagami_mirror_status{mirror="m",status=%q} 1`, level),
+			},
 		} {
 			for _, want := range wanted {
 				if !strings.Contains(output, want) {
@@ -76,15 +78,18 @@ func TestStoppedTopicCountsUntilItIsRetiredOrSwitchedOver(t *testing.T) {
 		b.kagami(exitOK, "", "failover --yes --topics orders.*")
 		status := b.awaitEverywhere(protection.AtRisk, stopped)
 		require.Contains(t, status, "you would lose an unknown number of records")
-		require.Contains(t, adminPage(t, b.node, "/metrics"), `kagami_mirror_findings{kind="stopped",mirror="m",severity="risk"} 1`)
+		require.Contains(t, adminPage(t, b.node, "/metrics"),
+			`kagami_mirror_findings{kind="stopped",mirror="m",severity="risk"} 1`)
 		require.NotContains(t, status, "selected topics")
-		b.kagami(exitOK, "", "status --topics t --wait "+testkit.Timeout.String(), "This covers only the selected topics. The mirror has 1 more.")
+		b.kagami(exitOK, "", "status --topics t --wait "+testkit.Timeout.String(),
+			"This covers only the selected topics. The mirror has 1 more.")
 		b.kagami(exitOK, "", "retire --yes --topics orders", "Retired") // without writes, the status offers the undo
 		b.awaitEverywhere(protection.Protected, "")
 		b.requireAudit("retired")
 
 		nodetest.CreateTopic(t, a.cl, "orders.new", 1, 1, nil)
-		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders.new: not mirrored, because of the pattern of an earlier stop"))
+		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk,
+			"topic orders.new: not mirrored, because of the pattern of an earlier stop"))
 		b.awaitEverywhere(protection.Protected, "")
 
 		// A start undoes the retirement, so the next drill counts again, even if it stops every topic.
@@ -137,14 +142,17 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := sitesMirroringAll(t)
 		nodetest.CreateTopic(t, a.cl, "__connect-offsets", 1, 1, nil)
-		b.awaitStatus(exitOK, "Note: topic __connect-offsets: not mirrored, because mirror.topics.exclude has the default pattern __.*")
-		require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning topics: topic __connect-offsets: not mirrored")
+		b.awaitStatus(exitOK,
+			"Note: topic __connect-offsets: not mirrored, because mirror.topics.exclude has the default pattern __.*")
+		require.Contains(t, runCheck(t, b.node, "--mirror", "m"),
+			"warning topics: topic __connect-offsets: not mirrored")
 
 		_, err := a.adm.DeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
 		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: deleted on the source"))
 		b.awaitEverywhere(protection.Protected, "")
-		require.Equal(t, 3, strings.Count(b.kagami(exitOK, "", "topic consume orders --group g"), "\n"), "the copy is kept")
+		require.Equal(t, 3, strings.Count(b.kagami(exitOK, "", "topic consume orders --group g"), "\n"),
+			"the copy is kept")
 
 		nodetest.CreateTopic(t, a.cl, "orders", 1, 0, nil)
 		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: deleted and created again on the source"))
@@ -153,12 +161,14 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 		nodetest.CreateACLs(t, a.cl, nodetest.Allow("bob", messages.ACLTopic, "secret", messages.ACLRead))
 		// The mirror copies that ACL, which would hide the topic here too.
 		nodetest.CreateACLs(t, b.cl, nodetest.Allow("ANONYMOUS", messages.ACLTopic, "secret", messages.ACLDescribe))
-		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,secret")}).ErrorCode)
+		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m",
+			map[string]*string{config.MirrorTopicsInclude: new("t,secret")}).ErrorCode)
 		b.awaitEverywhere(protection.AtRisk, "topic secret: not mirrored, because the source denies access")
 
 		// A user who may not describe the topic sees the risk, but not the name.
 		b.denyOperation(messages.ACLTopic, "secret", kmsg.ACLOperationDescribe)
-		require.NotContains(t, b.kagami(exitFailed, "", "status", "is at risk: 1 resource that you may not describe"), "secret")
+		require.NotContains(t, b.kagami(exitFailed, "", "status", "is at risk: 1 resource that you may not describe"),
+			"secret")
 	})
 }
 
@@ -188,7 +198,8 @@ func TestLostSourceIsReportedOnceAndAudited(t *testing.T) {
 		awaitEvent := func(event string) {
 			testkit.Await(t, event, func() error {
 				_, audit := b.tryKagami("", "audit --mirror m")
-				if page := adminPage(t, b.node, "/api/console/events?mirror=m"); !strings.Contains(audit, event) || !strings.Contains(page, event) {
+				if page := adminPage(t, b.node, "/api/console/events?mirror=m"); !strings.Contains(audit, event) ||
+					!strings.Contains(page, event) {
 					return errors.New(audit + page)
 				}
 				return nil
@@ -218,7 +229,9 @@ func TestLostSourceIsReportedOnceAndAudited(t *testing.T) {
 func TestMirrorThatNeverReachedItsSourceIsAtRisk(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		b := newSite(t)
-		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new("127.0.0.1:1"), config.MirrorTopicsInclude: new(".*")}))
+		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{
+			"bootstrap.servers": new("127.0.0.1:1"), config.MirrorTopicsInclude: new(".*"),
+		}))
 		b.awaitEverywhere(protection.AtRisk, "connection refused")
 		metrics := adminPage(t, b.node, "/metrics")
 		require.Contains(t, metrics, `kagami_mirror_source_up{mirror="m"} 0`)

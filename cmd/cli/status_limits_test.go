@@ -28,22 +28,28 @@ func TestStatusNamesTheLimitThatKeepsAMirrorIncomplete(t *testing.T) {
 		setLimit(config.PartitionsMax, "2")
 		_, err := a.adm.UpdatePartitions(t.Context(), 3, "t")
 		require.NoError(t, err)
-		b.awaitStatus(exitFailed, "at risk: topic t: the source has more partitions than the copy: policy violation: 1 more partition")
+		b.awaitStatus(exitFailed,
+			"at risk: topic t: the source has more partitions than the copy: policy violation: 1 more partition")
 		b.awaitStatus(exitFailed, config.PartitionsMax)
 		setLimit(config.PartitionsMax, "3")
 		b.awaitStatus(exitOK, "is protected")
 
 		nodetest.CreateTopic(t, a.cl, "u", 1, 0, nil)
-		require.Zero(t, nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,u")}).ErrorCode)
-		b.awaitStatus(exitFailed, "at risk: topic u: mirroring could not be started: policy violation: 1 more partition for topic u")
+		require.Zero(t,
+			nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,u")}).ErrorCode)
+		b.awaitStatus(exitFailed,
+			"at risk: topic u: mirroring could not be started: policy violation: 1 more partition for topic u")
 		setLimit(config.PartitionsMax, "4")
 		b.awaitStatus(exitOK, "is protected")
 
 		setLimit(config.CoordinatorBytesMax, "1")
 		var offsets kadm.Offsets
 		offsets.AddOffset("t", 0, 5, -1)
-		testkit.Await(t, "a commit on the source", func() error { return a.adm.CommitAllOffsets(t.Context(), "g", offsets) })
-		b.awaitStatus(exitFailed, "at risk: the sync of offsets of consumer groups fails: policy violation: this node's")
+		testkit.Await(t, "a commit on the source", func() error {
+			return a.adm.CommitAllOffsets(t.Context(), "g", offsets)
+		})
+		b.awaitStatus(exitFailed,
+			"at risk: the sync of offsets of consumer groups fails: policy violation: this node's")
 		b.awaitStatus(exitFailed, config.CoordinatorBytesMax)
 		setLimit(config.CoordinatorBytesMax, "1000000")
 		b.awaitStatus(exitOK, "is protected")
@@ -70,7 +76,8 @@ func TestStatusReportsBlockedACLsUntilTheFailover(t *testing.T) {
 func TestFailoverReportsWhatWasNeverCopied(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := sitesMirroringAll(t)
-		out, err := b.adm.AlterBrokerConfigs(t.Context(), []kadm.AlterConfig{{Name: config.PartitionsMax, Value: new("2")}})
+		out, err := b.adm.AlterBrokerConfigs(t.Context(),
+			[]kadm.AlterConfig{{Name: config.PartitionsMax, Value: new("2")}})
 		require.NoError(t, err)
 		require.NoError(t, out[0].Err)
 		_, err = a.adm.UpdatePartitions(t.Context(), 2, "t")

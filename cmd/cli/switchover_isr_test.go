@@ -32,7 +32,9 @@ func TestISRBelowMinimumBlocksOnlyItsOwnTopic(t *testing.T) {
 		b.mustRunTool("--start --topics strict,lax")
 		b.awaitStatus(exitFailed, "strict-0: the source has 1 in-sync replica and min.insync.replicas is 2")
 
-		code, out := b.switchoverUntil("--allow-under-min-isr accepts their loss", func(interrupt func()) { interrupt() })
+		code, out := b.switchoverUntil("--allow-under-min-isr accepts their loss", func(interrupt func()) {
+			interrupt()
+		})
 		require.Equal(t, exitFailed, code, out)
 		b.kagami(exitOK, "", switchover+" --topics lax")
 		b.kagami(exitOK, "", switchover+" --topics strict --allow-under-min-isr")

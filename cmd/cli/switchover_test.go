@@ -109,7 +109,9 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 		b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose at most the last")
 		var mirrors []client.MirrorStatus
 		require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
-		require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
+		require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{
+			mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions,
+		})
 		b.kagami(exitOK, "", "verify --mirror m --json", `"topic":"t","partition":0,"sourceStart":0,"sourceEnd":20`)
 		b.kagami(exitFailed, "", "status --topics t,other", `no mirrored topic matches "other"`)
 		b.kagami(exitFailed, "", "status --topics other", "no topic is mirrored")
@@ -188,7 +190,8 @@ func TestSwitchoverMovesTopicsBackAndForth(t *testing.T) {
 			a.produce(5)
 			b.kagami(exitOK, "", switchover+" --reverse", "Fenced writes", "as mirror m")
 			a.requireReadOnly()
-			require.Equal(t, 5, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"), "the group continues where it stopped")
+			require.Equal(t, 5, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"),
+				"the group continues where it stopped")
 			b.produce(2)
 			a.awaitCopyOf(b)
 			b.kagami(exitOK, "", switchover+" --reverse", "as mirror m") // repeating it changes nothing
@@ -206,7 +209,8 @@ func TestReverseMirrorTakesCorrectedSettingsAndOnlyTheMovedTopics(t *testing.T) 
 		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t.*")})
 		b.kagami(exitOK, "", "topic create the-private-one")
 		settings := nodetest.WriteFile(t, t.TempDir()+"/reverse", "bootstrap.servers=127.0.0.1:1")
-		b.kagami(exitFailed, "", switchover+" --reverse --reverse-config "+settings, "the reverse mirror was not started")
+		b.kagami(exitFailed, "", switchover+" --reverse --reverse-config "+settings,
+			"the reverse mirror was not started")
 		nodetest.WriteFile(t, settings, "bootstrap.servers="+b.address)
 		b.kagami(exitOK, "", switchover+" --reverse --reverse-config "+settings, "unrelated topic the-private-one")
 		a.awaitStatus(exitOK, "is protected")
@@ -248,7 +252,8 @@ func TestSwitchoverKeepsTheOldSourceFenced(t *testing.T) {
 		b.kagami(exitOK, "", switchover, "The old source rejects writes")
 		a.kagami(exitFailed, "x\n", "topic produce t", "it is fenced (switchover to cluster")
 		b.produce(1)
-		second.kagami(exitFailed, "", switchover, "already fenced on the source (switchover to cluster "+b.node.ClusterID())
+		second.kagami(exitFailed, "", switchover,
+			"already fenced on the source (switchover to cluster "+b.node.ClusterID())
 		a.requireReadOnly()
 		second.kagami(exitOK, "", "failover --yes")
 		// The write succeeds, because the source's mirror.write.fence config was not copied here.
@@ -260,7 +265,8 @@ func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
 	t.Parallel()
 	join := func(t *testing.T, s *site, options ...kgo.Opt) (leave func()) {
 		t.Helper()
-		cl := nodetest.Dial(t, s.address, append(options, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())...)
+		cl := nodetest.Dial(t, s.address,
+			append(options, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())...)
 		testkit.Await(t, "the member has joined", func() error { return cl.PollFetches(t.Context()).Err() })
 		return cl.Close
 	}
@@ -268,7 +274,12 @@ func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
 		want  string
 		start func(t *testing.T, a, b *site) (stop func())
 	}{
-		"member without offsets": {"group g has members on the source", func(t *testing.T, a, _ *site) func() { t.Helper(); return join(t, a) }},
+		"member without offsets": {
+			"group g has members on the source", func(t *testing.T, a, _ *site) func() {
+				t.Helper()
+				return join(t, a)
+			},
+		},
 		"KIP-848 member": {"group g has members on the source", func(t *testing.T, a, _ *site) func() {
 			t.Helper()
 			return join(t, a, kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()))
@@ -280,12 +291,13 @@ func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
 			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
 			return func() { require.NoError(t, cl.EndTransaction(t.Context(), kgo.TryCommit)) }
 		}},
-		"group that runs on the destination": {"offsets of group g have not been copied", func(t *testing.T, a, b *site) func() {
-			t.Helper()
-			leave := join(t, b)
-			a.kagami(exitOK, "", "topic consume t --group g")
-			return leave
-		}},
+		"group that runs on the destination": {"offsets of group g have not been copied",
+			func(t *testing.T, a, b *site) func() {
+				t.Helper()
+				leave := join(t, b)
+				a.kagami(exitOK, "", "topic consume t --group g")
+				return leave
+			}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -314,7 +326,8 @@ func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
 			b.mustRunTool("--pause --topics t")
 			b.awaitOutput("--describe", "PAUSED")
 			b.mustRunTool("--stop --topics t --wait")
-			_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
+			_, err := a.adm.AlterTopicConfigs(t.Context(),
+				[]kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
 			require.NoError(t, err)
 			a.produce(3)
 			a.kagami(exitOK, "", "topic consume t --group g")
@@ -413,10 +426,12 @@ func TestSwitchoverCountsLateCommitMarkers(t *testing.T) {
 
 // beginTransaction writes size bytes to t-0 in a transaction that stays open.
 func (s *site) beginTransaction(size int) *kgo.Client {
-	cl := nodetest.Dial(s.t, s.address, kgo.TransactionalID("app"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl := nodetest.Dial(s.t, s.address, kgo.TransactionalID("app"), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(s.t, cl.BeginTransaction())
 	for range size / 1000 {
-		require.NoError(s.t, cl.ProduceSync(s.t.Context(), &kgo.Record{Topic: "t", Value: make([]byte, 1000)}).FirstErr())
+		require.NoError(s.t,
+			cl.ProduceSync(s.t.Context(), &kgo.Record{Topic: "t", Value: make([]byte, 1000)}).FirstErr())
 	}
 	return cl
 }
@@ -506,7 +521,9 @@ func TestSwitchoverAfterFailoverAwaitsOffsetsInAnOpenTransaction(t *testing.T) {
 		partition.Offset = 5
 		topics, err := a.adm.ListTopics(t.Context(), "t")
 		require.NoError(t, err)
-		commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", TopicID: topics["t"].ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{partition}}}
+		commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
+			Topic: "t", TopicID: topics["t"].ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{partition},
+		}}
 		committed, err := commit.RequestWith(t.Context(), a.cl)
 		require.NoError(t, err)
 		require.Zero(t, committed.Topics[0].Partitions[0].ErrorCode)
@@ -524,8 +541,10 @@ func TestSwitchoverIncludesTopicsAndPartitionsNotYetDiscovered(t *testing.T) {
 		a.kagami(exitOK, "x\n", "topic produce new")
 		_, err := a.adm.CreatePartitions(t.Context(), 1, "t")
 		require.NoError(t, err)
-		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsExclude: new("none")}) // triggers a metadata refresh
-		b.kagami(exitOK, "", switchover+" --json", `"topic":"new","partitions":1,"missing":0,"final":true`, `"topic":"t","partitions":3`)
+		// Triggers a metadata refresh.
+		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsExclude: new("none")})
+		b.kagami(exitOK, "", switchover+" --json", `"topic":"new","partitions":1,"missing":0,"final":true`,
+			`"topic":"t","partitions":3`)
 		b.kagami(exitOK, "", "topic consume new", "0 0 x")
 	})
 }
@@ -534,7 +553,8 @@ func TestSwitchoverChangesNothingIfItCannotSucceed(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
 		other := nodetest.WriteFile(t, t.TempDir()+"/source", "bootstrap.servers="+b.address)
-		b.kagami(exitFailed, "", switchover+" --source-config "+other, "but mirror m copies cluster "+a.node.ClusterID())
+		b.kagami(exitFailed, "", switchover+" --source-config "+other,
+			"but mirror m copies cluster "+a.node.ClusterID())
 		b.kagami(exitFailed, "n\n", "switchover", "nothing was changed")
 		b.mustRunTool("--pause --topics t")
 		b.awaitStatus(exitFailed, "paused")
@@ -543,12 +563,15 @@ func TestSwitchoverChangesNothingIfItCannotSucceed(t *testing.T) {
 		b.mustRunTool("--resume --topics t")
 		b.awaitStatus(exitOK, "is protected")
 
-		code, out := b.switchoverUntil("Fenced writes", func(func()) { b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationAlter) })
+		code, out := b.switchoverUntil("Fenced writes", func(func()) {
+			b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationAlter)
+		})
 		require.Equal(t, exitFailed, code)
 		require.Contains(t, out, "Lifted the write fence")
 		a.awaitWritable()
 		require.NotContains(t, b.kagami(exitFailed, "", switchover, "needs ALTER"), "Fenced")
-		nodetest.DeleteACLs(t, b.cl, denied(nodetest.Allow("ANONYMOUS", messages.ACLClusterMirror, "m", messages.ACLAlter)))
+		nodetest.DeleteACLs(t, b.cl,
+			denied(nodetest.Allow("ANONYMOUS", messages.ACLClusterMirror, "m", messages.ACLAlter)))
 		a.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationAlterConfigs)
 		b.kagami(exitFailed, "", switchover, "ALTER_CONFIGS on topic t")
 		b.requireReadOnly()
@@ -612,7 +635,8 @@ func TestSwitchoverWaitsForShareGroupOffsets(t *testing.T) {
 			return b.adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1}}.Offsets())
 		})
 		testkit.Await(t, "the share group has a start offset", func() error {
-			altered, err := a.adm.AlterShareGroupOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 7}}.Offsets())
+			altered, err := a.adm.AlterShareGroupOffsets(t.Context(), "g",
+				kadm.OffsetsList{{Topic: "t", At: 7}}.Offsets())
 			return errors.Join(err, altered.Error())
 		})
 		code, out := b.switchoverUntil("the offsets of group g have not been copied", func(func()) {
@@ -634,7 +658,8 @@ func TestSwitchoverAfterFailoverAsksBeforeItFences(t *testing.T) {
 		// Simulate a write that reaches the source just before writes are blocked: remove the write
 		// fence again and produce one record.
 		code, out := b.switchoverUntil("Fenced writes", func(func()) {
-			_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
+			_, err := a.adm.AlterTopicConfigs(t.Context(),
+				[]kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
 			require.NoError(t, err)
 			a.awaitWritable()
 		}, "--reverse")
@@ -660,7 +685,10 @@ func TestTopicsThatMovedAwayAreNotReportedWritable(t *testing.T) {
 func TestSwitchoverLiftsItsFenceIfTheDestinationFails(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)
-		code, out := b.switchoverUntil("Fenced writes", func(interrupt func()) { nodetest.Stop(t, b.node); interrupt() })
+		code, out := b.switchoverUntil("Fenced writes", func(interrupt func()) {
+			nodetest.Stop(t, b.node)
+			interrupt()
+		})
 		require.Equal(t, exitFailed, code)
 		require.Contains(t, out, "Lifted the write fence")
 		a.awaitWritable()

@@ -28,27 +28,31 @@ func targetCommand() *cobra.Command {
 
 func targetAddCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Start to copy a mirror's topics into Apache Kafka, with the same offsets", Args: noArgs,
+		Use:   "add",
+		Short: "Start to copy a mirror's topics into Apache Kafka, with the same offsets",
+		Args:  noArgs,
 		Long: `Show the plan, ask for confirmation, and start to feed the target. Its topics are locked until kagami switchover
 or kagami failover makes them writable. Topics that it has from an earlier copy are adopted, and get only the difference.
 kagami status shows how far it is behind. If the mirror has its target already, the command replaces its settings, such
 as a password, and --throttle and --dedicated change those options.`,
-		Example: "  kagami target add --target standby:9092\n  kagami target add --target-config target.properties --dry-run",
+		Example: "  kagami target add --target standby:9092\n  kagami target add --target-config " +
+			"target.properties --dry-run",
 	}
 	request, dryRun := addFeedFlags(cmd)
-	addTargetCommandFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
-		req, err := request()
-		if err == nil && namesOnlyCurrentTarget(ctx, cmd, c) {
-			req.Config = nil
-		}
-		switch {
-		case err != nil:
-			return nil, err
-		case *dryRun:
-			return c.Plan(ctx, req)
-		}
-		return c.Add(ctx, req, cmd.Flags().Changed("throttle"))
-	})
+	addTargetCommandFlags(cmd, 5*time.Minute,
+		func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
+			req, err := request()
+			if err == nil && namesOnlyCurrentTarget(ctx, cmd, c) {
+				req.Config = nil
+			}
+			switch {
+			case err != nil:
+				return nil, err
+			case *dryRun:
+				return c.Plan(ctx, req)
+			}
+			return c.Add(ctx, req, cmd.Flags().Changed("throttle"))
+		})
 	return cmd
 }
 
@@ -65,8 +69,10 @@ func namesOnlyCurrentTarget(ctx context.Context, cmd *cobra.Command, c targetcli
 // addTargetSettingsFlags defines --target and --target-config. The returned function combines them, and returns nil if
 // neither was given.
 func addTargetSettingsFlags(cmd *cobra.Command) func() (map[string]string, error) {
-	address := cmd.Flags().String("target", "", "`HOST:PORT` of the target; overrides the file's "+config.BootstrapServers)
-	file := cmd.Flags().String("target-config", "", "properties `FILE` with the target's settings, such as TLS and SASL")
+	address := cmd.Flags().String("target", "",
+		"`HOST:PORT` of the target; overrides the file's "+config.BootstrapServers)
+	file := cmd.Flags().String("target-config", "",
+		"properties `FILE` with the target's settings, such as TLS and SASL")
 	return func() (settings map[string]string, err error) {
 		if err := fetch.CheckAddresses("--target", *address); err != nil {
 			return nil, err
@@ -93,7 +99,8 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 		"limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
 	cmd.Flags().Int16Var(&req.ReplicationFactor, "replication-factor", 0,
 		"replicas of the topics that are created on the target (default: chosen by the plan)")
-	dedicated := cmd.Flags().Bool("dedicated", false, "the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
+	dedicated := cmd.Flags().Bool("dedicated", false,
+		"the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
 	cmd.Flags().StringSliceVar(&req.Replace, "replace", nil,
 		"quarantine and replace the target's unrelated topics with these comma-separated `NAMES`")
 	addConsentFlags(cmd, &req.AcceptRisks, &req.AcceptDataLoss)
@@ -103,7 +110,8 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 		rate, err := humanize.ParseBytes(*throttle)
 		switch {
 		case err != nil || rate > math.MaxInt64:
-			return req, fmt.Errorf("--throttle %s is not a number of bytes per second, such as 1000000 or 50MiB", *throttle)
+			return req, fmt.Errorf("--throttle %s is not a number of bytes per second, such as 1000000 or 50MiB",
+				*throttle)
 		case req.ReplicationFactor < 0:
 			return req, errors.New("--replication-factor must be positive")
 		}
@@ -119,7 +127,8 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 func targetStatusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show what the target has of each partition", Args: noArgs,
-		Long:    "Show the mirror's latest target or return, and the state, offsets and in-sync replicas of each partition. The exit code is 1 if it has a problem.",
+		Long: "Show the mirror's latest target or return, and the state, offsets and in-sync replicas of each " +
+			"partition. The exit code is 1 if it has a problem.",
 		Example: "  kagami target status",
 	}
 	addSelectionFlags(cmd, 0, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
@@ -130,7 +139,9 @@ func targetStatusCommand() *cobra.Command {
 
 func targetWaitCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait", Short: "Wait until all of the target's brokers are in sync, e.g. between two restarts", Args: noArgs,
+		Use:   "wait",
+		Short: "Wait until all of the target's brokers are in sync, e.g. between two restarts",
+		Args:  noArgs,
 		Long: `Wait until every replica of the mirrored topics on the target is in sync, and has fetched since the command began.
 The target's own UnderReplicatedPartitions does not count these partitions, because the guest leads them.`,
 		Example: "  kagami target wait --timeout 1h",
@@ -144,13 +155,16 @@ The target's own UnderReplicatedPartitions does not count these partitions, beca
 
 func targetRemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove", Short: "Stop feeding the target, and leave its topics locked", Args: noArgs,
+		Use:   "remove",
+		Short: "Stop feeding the target, and leave its topics locked",
+		Args:  noArgs,
 		Long: `Return the partitions to the target's brokers, delete the copied ACLs and quotas that serve only locked topics, and
 unregister the guest. A failover then makes the topics writable on Kagami. Removing a return aborts it, and the
 topics stay writable on Kagami.`,
 		Example: "  kagami target remove",
 	}
-	force := cmd.Flags().Bool("force", false, "end at once without cleaning up the target, e.g. because the target is lost")
+	force := cmd.Flags().Bool("force", false,
+		"end at once without cleaning up the target, e.g. because the target is lost")
 	addSelectionFlags(cmd, 5*time.Minute, func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 		return c.Remove(ctx, *force)
 	})
@@ -165,15 +179,16 @@ func addSelectionFlags(cmd *cobra.Command, timeout time.Duration, run targetActi
 	const usage = "if the mirror has both a standing target and a return, choose the one with "
 	address := cmd.Flags().String("target", "", usage+"this `HOST:PORT`")
 	topics := cmd.Flags().String("topics", "", usage+"these topic names or `PATTERNS`")
-	addTargetCommandFlags(cmd, timeout, func(ctx context.Context, c targetcli.Command) (_ *targetcli.Report, err error) {
-		c.Selection.Address = *address
-		if cmd.Flags().Changed("topics") {
-			if c.Selection.Topics, err = messages.CompilePatterns(messages.ParseList(*topics)); err != nil {
-				return nil, err
+	addTargetCommandFlags(cmd, timeout,
+		func(ctx context.Context, c targetcli.Command) (_ *targetcli.Report, err error) {
+			c.Selection.Address = *address
+			if cmd.Flags().Changed("topics") {
+				if c.Selection.Topics, err = messages.CompilePatterns(messages.ParseList(*topics)); err != nil {
+					return nil, err
+				}
 			}
-		}
-		return run(ctx, c)
-	})
+			return run(ctx, c)
+		})
 }
 
 // addTargetCommandFlags defines the options that the commands share, and makes cmd call run. timeout is the default of
@@ -256,7 +271,9 @@ func stepAfter(cmd *cobra.Command, r *targetcli.Report, advice protection.Connec
 
 func targetPromoteCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "promote", Short: "Make the target writable when both the source and Kagami are lost", Args: noArgs,
+		Use:   "promote",
+		Short: "Make the target writable when both the source and Kagami are lost",
+		Args:  noArgs,
 		Long: `Unregister the guest, abort the open transactions and unlock the topics whose first copy has finished. The command
 connects only to the target, and can be repeated until all are unlocked. Its exit code is 1 if a topic stays locked, or
 if it finds no locked topic. Save its output. If Kagami is running, use kagami failover instead, which loses less.`,
@@ -264,8 +281,11 @@ if it finds no locked topic. Save its output. If Kagami is running, use kagami f
 	}
 	o := promote.Options{Clock: clock.Wall{}, Confirm: addConfirmation(cmd)}
 	settings := addTargetSettingsFlags(cmd)
-	cmd.Flags().BoolVar(&o.AcceptDataLoss, "accept-data-loss", false, "also unlock the topics whose first copy has not finished, and elect the longest log of each partition that has no replica in sync")
-	cmd.Flags().Int32Var(&o.Guest, "guest", -1, "the broker `ID` of the lost guest, if the target is fed by several mirrors (default: the only one that is down)")
+	cmd.Flags().BoolVar(&o.AcceptDataLoss, "accept-data-loss", false,
+		"also unlock the topics whose first copy has not finished, and elect the longest log of each partition that "+
+			"has no replica in sync")
+	cmd.Flags().Int32Var(&o.Guest, "guest", -1, "the broker `ID` of the lost guest, if the target is fed by several "+
+		"mirrors (default: the only one that is down)")
 	asJSON := addJSONFlag(cmd)
 	addTimeoutFlag(cmd, 5*time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {

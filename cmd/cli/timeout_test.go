@@ -31,13 +31,18 @@ func TestEveryCommandTimesOutAndNamesTheSilentServer(t *testing.T) {
 func checkEveryCommandTimesOut(t *testing.T) {
 	t.Helper()
 	required := map[string]string{
-		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t", "waive": "x", "cluster drain": "1", "query": "nodes",
-		"quarantine export": "--topic t", "quarantine drop": "--topic t", "quarantine restore": "--topic t --to-topic u",
-		"apply": "-f " + nodetest.WriteFile(t, filepath.Join(t.TempDir(), "m.yaml"), "mirrors: {m: {topics: [t], config: {bootstrap.servers: 'a:1'}}}"), "mirror delete": "--mirror m",
-		"mirror create": "--source a:1", "mirror alter": "--unset k", "mirror start": "--topics t", "mirror pause": "--topics t", "mirror resume": "--topics t", "mirror recover": "--topics t",
+		"audit": "--mirror m", "verify": "--mirror m", "switchover": "--quiet-period 0s", "retire": "--topics t",
+		"waive": "x", "cluster drain": "1", "query": "nodes",
+		"quarantine export": "--topic t", "quarantine drop": "--topic t",
+		"quarantine restore": "--topic t --to-topic u",
+		"apply": "-f " + nodetest.WriteFile(t, filepath.Join(t.TempDir(), "m.yaml"),
+			"mirrors: {m: {topics: [t], config: {bootstrap.servers: 'a:1'}}}"), "mirror delete": "--mirror m",
+		"mirror create": "--source a:1", "mirror alter": "--unset k", "mirror start": "--topics t",
+		"mirror pause": "--topics t", "mirror resume": "--topics t", "mirror recover": "--topics t",
 		"topic create": "t", "topic delete": "t", "topic describe": "t", "topic produce": "t", "topic consume": "t",
 		"kafka-cluster-mirrors": "--stop --mirror m --topics t --wait", "kafka-acls": "--list",
-		"group reset": "g --to earliest", "group delete": "g --yes", "user create": "u", "user update": "u", "user delete": "u", "quota set": "--user u k=1", "quota delete": "--user u",
+		"group reset": "g --to earliest", "group delete": "g --yes", "user create": "u", "user update": "u",
+		"user delete": "u", "quota set": "--user u k=1", "quota delete": "--user u",
 		"acl add": "--cluster --allow-principal User:u", "acl remove": "--cluster", "acl grant": "mirror User:u",
 		"transaction list": "t", "transaction abort": "t --partition 0 --start-offset 0",
 		"cluster move": "t --partition 0 --cancel", "cluster unregister": "1 --yes", "cluster mirroring": "enable",
@@ -77,7 +82,8 @@ func checkEveryCommandTimesOut(t *testing.T) {
 	}
 	for range lines {
 		r := <-results
-		if r.code == exitOK || !strings.Contains(r.output, "timed out after 6s") || !strings.Contains(r.output, r.address) {
+		if r.code == exitOK || !strings.Contains(r.output, "timed out after 6s") ||
+			!strings.Contains(r.output, r.address) {
 			t.Errorf("%s: exit code %d: %s", r.line, r.code, r.output)
 		}
 	}
@@ -87,7 +93,8 @@ func TestFailoverSkipsASilentBootstrapServer(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		_, b := mirroredSites(t)
 		// The timeout is shorter than that of one request.
-		code, out, errs := runKagami(t, "failover", "--yes", "--timeout", "29s", "--bootstrap-server", silentServer(t)+","+b.address)
+		code, out, errs := runKagami(t, "failover", "--yes", "--timeout", "29s",
+			"--bootstrap-server", silentServer(t)+","+b.address)
 		require.Equal(t, exitOK, code, out+errs)
 	})
 }

@@ -26,12 +26,15 @@ import (
 func topicCommand() *cobra.Command {
 	cmd := parentCommand("topic", "List, create, describe and delete topics, and produce and consume records")
 	conn := addConnectionFlags(cmd)
-	cmd.AddCommand(topicListCommand(conn), topicCreateCommand(conn), topicDescribeCommand(conn), topicDeleteCommand(conn), produceCommand(conn), consumeCommand(conn))
+	cmd.AddCommand(topicListCommand(conn), topicCreateCommand(conn), topicDescribeCommand(conn),
+		topicDeleteCommand(conn), produceCommand(conn), consumeCommand(conn))
 	return cmd
 }
 
 // withClient returns a command's RunE function, which calls run with a client of the cluster.
-func (c *connection) withClient(run func(cmd *cobra.Command, cl *kgo.Client, args []string) error) func(*cobra.Command, []string) error {
+func (c *connection) withClient(
+	run func(cmd *cobra.Command, cl *kgo.Client, args []string) error,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		cl, err := c.open(cmd.Context())
 		if err != nil {
@@ -52,7 +55,8 @@ func topicError(topic, operation string, err error, message string) error {
 		return fmt.Errorf("not authorized: this user needs %s on topic %s", operation, topic)
 	case operation == "WRITE" && errors.Is(err, kerr.ClusterAuthorizationFailed):
 		// A user who may write to no topic gets no producer ID.
-		return fmt.Errorf("not authorized: this user needs WRITE on topic %s (before Kafka 2.8, also IDEMPOTENT_WRITE on the cluster)", topic)
+		return fmt.Errorf("not authorized: this user needs WRITE on topic %s (before Kafka 2.8, "+
+			"also IDEMPOTENT_WRITE on the cluster)", topic)
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
 		return fmt.Errorf("topic %s does not exist; see kagami topic list", topic)
 	case message != "":
@@ -127,7 +131,8 @@ func topicCreateCommand(conn *connection) *cobra.Command {
 			configs[key] = &value
 		}
 		created, err := kadm.NewClient(cl).CreateTopic(cmd.Context(), *partitions, *replicas, configs, args[0])
-		if (*partitions == -1 && errors.Is(err, kerr.InvalidPartitions)) || (*replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor)) {
+		if (*partitions == -1 && errors.Is(err, kerr.InvalidPartitions)) ||
+			(*replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor)) {
 			created.ErrMessage += " Give both --partitions and --replicas; Kafka before 2.4 has no defaults for them."
 		}
 		if err != nil {
@@ -149,7 +154,8 @@ func awaitTopic(ctx context.Context, cl *kgo.Client, topic string) {
 	for _, broker := range cl.DiscoveredBrokers() {
 		for {
 			resp, err := req.RequestWith(ctx, broker)
-			known := err == nil && len(resp.Topics) == 1 && !kerr.IsRetriable(kerr.ErrorForCode(resp.Topics[0].ErrorCode))
+			known := err == nil && len(resp.Topics) == 1 &&
+				!kerr.IsRetriable(kerr.ErrorForCode(resp.Topics[0].ErrorCode))
 			if err != nil || known || (clock.Wall{}).Sleep(ctx, 50*time.Millisecond) != nil {
 				break
 			}
@@ -158,7 +164,12 @@ func awaitTopic(ctx context.Context, cl *kgo.Client, topic string) {
 }
 
 func topicDeleteCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "delete TOPIC", Short: "Delete a topic and its records", Example: "  kagami topic delete orders", Args: oneArg("the topic's name")}
+	cmd := &cobra.Command{
+		Use:     "delete TOPIC",
+		Short:   "Delete a topic and its records",
+		Example: "  kagami topic delete orders",
+		Args:    oneArg("the topic's name"),
+	}
 	asJSON := addJSONFlag(cmd)
 	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
@@ -203,7 +214,12 @@ type partitionDescription struct {
 }
 
 func topicDescribeCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "describe TOPIC", Short: "Show a topic's configs, replicas and offsets", Example: "  kagami topic describe orders", Args: oneArg("the topic's name")}
+	cmd := &cobra.Command{
+		Use:     "describe TOPIC",
+		Short:   "Show a topic's configs, replicas and offsets",
+		Example: "  kagami topic describe orders",
+		Args:    oneArg("the topic's name"),
+	}
 	asJSON := addJSONFlag(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		d, err := describeTopic(cmd.Context(), cl, args[0])
@@ -266,7 +282,9 @@ func describeTopic(ctx context.Context, cl *kgo.Client, topic string) (topicDesc
 		return messages.NoOffset
 	}
 	for _, p := range detail.Partitions.Sorted() {
-		d.Partitions = append(d.Partitions, partitionDescription{p.Partition, p.Leader, p.Replicas, p.ISR, offset(starts, p.Partition), offset(ends, p.Partition)})
+		d.Partitions = append(d.Partitions, partitionDescription{
+			p.Partition, p.Leader, p.Replicas, p.ISR, offset(starts, p.Partition), offset(ends, p.Partition),
+		})
 	}
 	return d, nil
 }

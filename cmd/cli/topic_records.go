@@ -30,16 +30,20 @@ const deliveryTimeout = 30 * time.Second
 
 func produceCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "produce TOPIC", Short: "Produce each line of standard input as a record", Args: oneArg("the topic's name"),
-		Example: "  echo apple | kagami topic produce orders\n  echo 'alice:apple' | kagami topic produce orders --key-separator :",
+		Use: "produce TOPIC", Short: "Produce each line of standard input as a record",
+		Args: oneArg("the topic's name"),
+		Example: "  echo apple | kagami topic produce orders\n  echo 'alice:apple' | kagami topic produce orders " +
+			"--key-separator :",
 	}
 	asJSON := addJSONFlag(cmd)
-	separator := cmd.Flags().String("key-separator", "", "split each line into key and value at the first occurrence of this text")
+	separator := cmd.Flags().String("key-separator", "",
+		"split each line into key and value at the first occurrence of this text")
 	addTimeoutFlag(cmd, noTimeout)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx := cmd.Context()
 		topic := args[0]
-		cl, err := conn.open(ctx, kgo.DefaultProduceTopic(topic), kgo.RecordDeliveryTimeout(deliveryTimeout), kgo.AllowIdempotentProduceCancellation())
+		cl, err := conn.open(ctx, kgo.DefaultProduceTopic(topic), kgo.RecordDeliveryTimeout(deliveryTimeout),
+			kgo.AllowIdempotentProduceCancellation())
 		if err != nil {
 			return err
 		}
@@ -71,7 +75,8 @@ func explainReadOnly(ctx context.Context, cl *kgo.Client, topic string) string {
 	case err != nil:
 		return "it is being mirrored, or a switchover has moved it to another cluster"
 	case fence != "":
-		return fmt.Sprintf("it is fenced (%s); deleting its config %s allows writes, but this cluster lacks what was written elsewhere meanwhile", fence, config.MirrorWriteFence)
+		return fmt.Sprintf("it is fenced (%s); deleting its config %s allows writes, but this cluster lacks what was "+
+			"written elsewhere meanwhile", fence, config.MirrorWriteFence)
 	}
 	if listed, _ := client.Wrap(cl).ListMirrorTopics(ctx, []string{topic}); listed[topic].MovedTo != "" {
 		return "it has moved to the target cluster " + listed[topic].MovedTo
@@ -137,7 +142,9 @@ type consumer struct {
 
 func consumeCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "consume TOPIC", Short: "Print a topic's committed records", Args: oneArg("the topic's name"),
+		Use:   "consume TOPIC",
+		Short: "Print a topic's committed records",
+		Args:  oneArg("the topic's name"),
 		Long: `Print the partition, offset and value of a topic's committed records, from the start of the topic or from a
 group's offsets. The command ends at the current end of the topic, unless --follow or --count is given.`,
 		Example: "  kagami topic consume orders\n  kagami topic consume orders --group billing --count 2",
@@ -145,7 +152,8 @@ group's offsets. The command ends at the current end of the topic, unless --foll
 	var c consumer
 	asJSON := addJSONFlag(cmd)
 	fs := cmd.Flags()
-	fs.StringVarP(&c.group, "group", "g", "", "start at this group's offsets, and commit the offsets of the printed records; the group must have no members")
+	fs.StringVarP(&c.group, "group", "g", "",
+		"start at this group's offsets, and commit the offsets of the printed records; the group must have no members")
 	fs.IntVarP(&c.limit, "count", "n", 0, "wait for this many records, then stop")
 	fs.BoolVarP(&c.follow, "follow", "f", false, "keep waiting for new records until interrupted")
 	addTimeoutFlag(cmd, noTimeout)
@@ -155,7 +163,8 @@ group's offsets. The command ends at the current end of the topic, unless --foll
 		}
 		// Keep control records, although they are not printed. If a partition's last record is a
 		// control record, the consumer could otherwise not tell that it has reached the end.
-		cl, err := conn.open(cmd.Context(), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(), kgo.FetchMaxWait(time.Second))
+		cl, err := conn.open(cmd.Context(), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(),
+			kgo.FetchMaxWait(time.Second))
 		if err != nil {
 			return err
 		}
@@ -235,7 +244,9 @@ func (c consumer) poll(ctx context.Context, cl *kgo.Client, due bool) (kgo.Fetch
 
 // findRange returns the offset at which to start reading each partition. ends has the last stable
 // offset of each partition that has records left to read.
-func (c consumer) findRange(ctx context.Context, cl *kgo.Client) (starts map[int32]kgo.Offset, ends map[int32]int64, _ error) {
+func (c consumer) findRange(
+	ctx context.Context, cl *kgo.Client,
+) (starts map[int32]kgo.Offset, ends map[int32]int64, _ error) {
 	if _, err := lookUpUsableTopic(ctx, cl, c.topic, kadm.OpRead); err != nil {
 		return nil, nil, err
 	}

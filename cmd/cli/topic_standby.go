@@ -22,7 +22,8 @@ import (
 const standbyTimeout = 3 * time.Second
 
 func standbyError(topic string) error {
-	return fmt.Errorf("topic %s is a standby: it rejects writes, and cannot be read while Kagami feeds it, until a failover or "+
+	return fmt.Errorf("topic %s is a standby: it rejects writes, and cannot be read while Kagami feeds it, "+
+		"until a failover or "+
 		"switchover makes it writable. To check its records, run kagami verify -b KAGAMI with Kagami's address", topic)
 }
 
@@ -32,7 +33,9 @@ func hasStandbyLock(configs map[string]string) bool {
 
 // lookUpUsableTopic is like [lookUpTopic], but fails if the topic is a standby that does not allow the operation, which
 // is a read or a write. A standby can be read while the target's own brokers lead it.
-func lookUpUsableTopic(ctx context.Context, cl *kgo.Client, topic string, op kadm.ACLOperation) (kadm.TopicDetail, error) {
+func lookUpUsableTopic(
+	ctx context.Context, cl *kgo.Client, topic string, op kadm.ACLOperation,
+) (kadm.TopicDetail, error) {
 	detail, err := lookUpTopic(ctx, cl, topic)
 	if err != nil {
 		return detail, err
@@ -70,7 +73,9 @@ func servesClients(ctx context.Context, cl *kgo.Client, id kadm.TopicID, p kadm.
 	partition.Partition = p.Partition
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: p.Topic, TopicID: id, Partitions: []kmsg.FetchRequestTopicPartition{partition}}}
+	req.Topics = []kmsg.FetchRequestTopic{{
+		Topic: p.Topic, TopicID: id, Partitions: []kmsg.FetchRequestTopicPartition{partition},
+	}}
 	resp, err := req.RequestWith(ctx, cl.Broker(int(p.Leader)))
 	if err != nil {
 		return false

@@ -58,7 +58,8 @@ func TestProducerWithoutAnyWriteACLIsToldWhatItNeeds(t *testing.T) {
 		n := nodetest.StartWithUsers(t, t.TempDir())
 		admin := n.DialAs(t, "admin")
 		nodetest.CreateTopic(t, admin, "t", 1, 0, nil)
-		nodetest.CreateACLs(t, admin, nodetest.Allow("ANONYMOUS", messages.ACLTopic, "t", messages.ACLOperation(kmsg.ACLOperationRead)))
+		nodetest.CreateACLs(t, admin,
+			nodetest.Allow("ANONYMOUS", messages.ACLTopic, "t", messages.ACLOperation(kmsg.ACLOperationRead)))
 		s := &site{t: t, address: n.Kafka()}
 		s.kagami(exitFailed, "x\n", "topic produce t", "this user needs WRITE on topic t")
 	})

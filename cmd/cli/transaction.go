@@ -57,10 +57,17 @@ func openTransactions(ctx context.Context, cl *kgo.Client, topic string) ([]open
 		if p.CurrentTxnStartOffset < 0 {
 			continue
 		}
-		t := openTransaction{Partition: p.Partition, StartOffset: p.CurrentTxnStartOffset, ProducerID: p.ProducerID, State: "Mirrored", producer: p}
+		t := openTransaction{
+			Partition:   p.Partition,
+			StartOffset: p.CurrentTxnStartOffset,
+			ProducerID:  p.ProducerID,
+			State:       "Mirrored",
+			producer:    p,
+		}
 		if !inMirror || m.Desired == messages.DesiredStopped {
 			if t.ID, t.State, err = askCoordinators(ctx, adm, p); err != nil {
-				return nil, fmt.Errorf("look up the transaction of producer %d, which needs DESCRIBE on all transactional IDs: %w", p.ProducerID, err)
+				return nil, fmt.Errorf("look up the transaction of producer %d, which needs DESCRIBE on all "+
+					"transactional IDs: %w", p.ProducerID, err)
 			}
 		}
 		open = append(open, t)
@@ -94,7 +101,12 @@ func askCoordinators(ctx context.Context, adm *kadm.Client, p kadm.DescribedProd
 }
 
 func transactionListCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "list TOPIC", Short: "List the transactions that are open in a topic", Example: "  kagami transaction list orders", Args: oneArg("the topic's name")}
+	cmd := &cobra.Command{
+		Use:     "list TOPIC",
+		Short:   "List the transactions that are open in a topic",
+		Example: "  kagami transaction list orders",
+		Args:    oneArg("the topic's name"),
+	}
 	asJSON := addJSONFlag(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		open, err := openTransactions(cmd.Context(), cl, args[0])
@@ -115,7 +127,8 @@ func transactionListCommand(conn *connection) *cobra.Command {
 
 func transactionAbortCommand(conn *connection) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "abort TOPIC --partition N --start-offset OFFSET", Short: "Abort a hanging transaction in one partition", Args: oneArg("the topic's name"),
+		Use: "abort TOPIC --partition N --start-offset OFFSET", Short: "Abort a hanging transaction in one partition",
+		Args:    oneArg("the topic's name"),
 		Example: "  kagami transaction abort orders --partition 0 --start-offset 1500",
 	}
 	asJSON := addJSONFlag(cmd)
@@ -128,11 +141,14 @@ func transactionAbortCommand(conn *connection) *cobra.Command {
 		name := fmt.Sprintf("%s-%d@%d", args[0], *partition, *start)
 		find := func() (p kadm.DescribedProducer, _ error) {
 			open, err := openTransactions(cmd.Context(), cl, args[0])
-			switch i := slices.IndexFunc(open, func(t openTransaction) bool { return t.Partition == *partition && t.StartOffset == *start }); {
+			switch i := slices.IndexFunc(open, func(t openTransaction) bool {
+				return t.Partition == *partition && t.StartOffset == *start
+			}); {
 			case i < 0:
 				return p, cmp.Or(err, fmt.Errorf("no open transaction starts at %s; see kagami transaction list", name))
 			case open[i].State != stateHanging:
-				return p, fmt.Errorf("transaction %s is %s, so its coordinator will end it; only a hanging one can be aborted", name, open[i].State)
+				return p, fmt.Errorf("transaction %s is %s, so its coordinator will end it; "+
+					"only a hanging one can be aborted", name, open[i].State)
 			default:
 				return open[i].producer, nil
 			}
@@ -140,7 +156,8 @@ func transactionAbortCommand(conn *connection) *cobra.Command {
 		if _, err := find(); err != nil {
 			return err
 		}
-		if err := confirm("Abort transaction " + name + "? read_committed consumers will skip its records."); err != nil {
+		if err := confirm("Abort transaction " + name +
+			"? read_committed consumers will skip its records."); err != nil {
 			return err
 		}
 		// Look again: a transaction that ended during the first lookup seemed to hang, and a marker would
@@ -149,7 +166,11 @@ func transactionAbortCommand(conn *connection) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		marker := kadm.TxnMarkers{ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch, CoordinatorEpoch: max(p.CoordinatorEpoch, 0)}
+		marker := kadm.TxnMarkers{
+			ProducerID:       p.ProducerID,
+			ProducerEpoch:    p.ProducerEpoch,
+			CoordinatorEpoch: max(p.CoordinatorEpoch, 0),
+		}
 		marker.Topics.Add(p.Topic, p.Partition)
 		written, err := kadm.NewClient(cl).WriteTxnMarkers(cmd.Context(), marker)
 		written.EachPartition(func(r kadm.TxnMarkersPartitionResponse) { err = cmp.Or(err, r.Err) })

@@ -23,7 +23,8 @@ func undoFailover(
 	}
 	o.Confirm = func(p failover.Plan) error {
 		return confirm(fmt.Sprintf("Make %s read-only on the standby, and mirror %s from %s again?",
-			plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them"), escape.OneLine(p.Status.Source)))
+			plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them"),
+			escape.OneLine(p.Status.Source)))
 	}
 	undo := failover.Undo
 	if isSet(cmd, "dry-run") {

@@ -29,7 +29,12 @@ func userCommand() *cobra.Command {
 }
 
 func userListCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List users and their mechanisms", Example: "  kagami user list", Args: noArgs}
+	cmd := &cobra.Command{
+		Use:     "list",
+		Short:   "List users and their mechanisms",
+		Example: "  kagami user list",
+		Args:    noArgs,
+	}
 	asJSON := addJSONFlag(cmd)
 	type row struct {
 		User       string `json:"user"`
@@ -62,12 +67,15 @@ func userListCommand(conn *connection) *cobra.Command {
 func userPasswordCommand(conn *connection, verb, short, defaultMechanism string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: verb + " USER", Short: short, Args: oneArg("the user's name"),
-		Long:    short + ". The command asks for the password, or reads it from the first line of standard input.",
-		Example: fmt.Sprintf("  kagami user %s app\n  kagami user %[1]s app --mechanism SCRAM-SHA-256 < app.password", verb),
+		Long: short + ". The command asks for the password, or reads it from the first line of standard input.",
+		Example: fmt.Sprintf("  kagami user %s app\n  kagami user %[1]s app --mechanism SCRAM-SHA-256 < app.password",
+			verb),
 	}
 	asJSON := addJSONFlag(cmd)
-	name := cmd.Flags().String("mechanism", "", "`NAME` of the mechanism, SCRAM-SHA-256 or SCRAM-SHA-512 (default "+defaultMechanism+")")
-	iterations := cmd.Flags().Int32("iterations", 0, "iteration count from 4096 to 16384 (default 4096 for a new credential)")
+	name := cmd.Flags().String("mechanism", "",
+		"`NAME` of the mechanism, SCRAM-SHA-256 or SCRAM-SHA-512 (default "+defaultMechanism+")")
+	iterations := cmd.Flags().Int32("iterations", 0,
+		"iteration count from 4096 to 16384 (default 4096 for a new credential)")
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {
 		mechanism, known := kafkacli.ScramMechanism(cmp.Or(*name, kadm.ScramSha512.String()))
 		if !known {
@@ -93,7 +101,12 @@ func userPasswordCommand(conn *connection, verb, short, defaultMechanism string)
 					printf(cmd.ErrOrStderr(), "Note: the password for %s stays as it is.\n", c.Mechanism)
 					continue
 				}
-				set = append(set, kadm.UpsertSCRAM{User: u.User, Mechanism: c.Mechanism, Iterations: cmp.Or(*iterations, c.Iterations), Password: password})
+				set = append(set, kadm.UpsertSCRAM{
+					User:       u.User,
+					Mechanism:  c.Mechanism,
+					Iterations: cmp.Or(*iterations, c.Iterations),
+					Password:   password,
+				})
 			}
 		}
 		if len(set) == 0 {
@@ -166,7 +179,12 @@ func askTwice(w io.Writer, terminal int) (string, error) {
 }
 
 func userDeleteCommand(conn *connection) *cobra.Command {
-	cmd := &cobra.Command{Use: "delete USER", Short: "Delete a user's credentials", Example: "  kagami user delete app", Args: oneArg("the user's name")}
+	cmd := &cobra.Command{
+		Use:     "delete USER",
+		Short:   "Delete a user's credentials",
+		Example: "  kagami user delete app",
+		Args:    oneArg("the user's name"),
+	}
 	asJSON := addJSONFlag(cmd)
 	confirm := addConfirmation(cmd)
 	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, args []string) error {

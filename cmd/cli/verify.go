@@ -23,7 +23,8 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 	asJSON := addJSONFlag(cmd)
 	fs := cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
-	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
+	fs.StringVar(&o.SourceConfig, "source-config", "",
+		"properties `FILE` with which to connect to the source directly, instead of with the cluster's credentials")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
 	addShowAllFlag(cmd)

@@ -14,7 +14,9 @@ func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	verify := func(more ...string) (int, string, string) {
-		return runKagami(t, append([]string{"verify", "--bootstrap-server", p.Dst.Kafka(), "--mirror", "m"}, more...)...)
+		return runKagami(t, append([]string{
+			"verify", "--bootstrap-server", p.Dst.Kafka(), "--mirror", "m",
+		}, more...)...)
 	}
 	for _, more := range [][]string{nil, {"--deep"}, {"--topics", "t"}} {
 		code, out, errs := verify(more...)
@@ -28,9 +30,15 @@ func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
 		want string
 	}{
 		{"no such mirror", []string{"--mirror", "x"}, `unknown cluster mirror: "x"`},
-		{"no topic matches", []string{"--topics", "nothing"}, "has no topics that this user may describe and that match nothing"},
+		{
+			"no topic matches", []string{"--topics", "nothing"},
+			"has no topics that this user may describe and that match nothing",
+		},
 		{"bad pattern", []string{"--topics", "("}, "("},
-		{"unreachable cluster", []string{"--bootstrap-server", "127.0.0.1:1", "--timeout", "2s"}, "destination 127.0.0.1:1"},
+		{
+			"unreachable cluster", []string{"--bootstrap-server", "127.0.0.1:1", "--timeout", "2s"},
+			"destination 127.0.0.1:1",
+		},
 		{"no source settings", []string{"--source-config", "/nowhere"}, "/nowhere"},
 		{"unknown option", []string{"--x"}, `unknown option "--x"`},
 		{"argument", []string{"m"}, `unexpected argument "m"`},

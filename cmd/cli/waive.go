@@ -13,13 +13,16 @@ import (
 
 func waiveCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "waive NAME...", Short: "Accept a risk, so that it counts as a note", Args: cobra.MinimumNArgs(1),
+		Use:   "waive NAME...",
+		Short: "Accept a risk, so that it counts as a note",
+		Args:  cobra.MinimumNArgs(1),
 		Long: `Accept risks that the applications do not depend on. kagami check prints the name of each risk that can be waived.
 A name such as groups-streams covers all present and future risks of that kind, groups-streams:app only one group's,
 and 'groups-streams:app-*' those with that prefix.
 
 A waived risk stays in kagami status as a note. The names are stored in the mirror config mirror.checks.waived.`,
-		Example: "  kagami waive --mirror dr groups-streams:app\n  kagami waive --mirror dr --revoke groups-streams:app",
+		Example: "  kagami waive --mirror dr groups-streams:app\n  kagami waive --mirror dr --revoke " +
+			"groups-streams:app",
 	}
 	conn := addConnectionFlags(cmd)
 	fs := cmd.Flags()

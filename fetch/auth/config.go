@@ -27,14 +27,15 @@ const dialTimeout = 10 * time.Second
 
 // These config keys have the same meaning as in Kafka's Java clients.
 const (
-	keyProtocol         = "security.protocol"
-	keyMechanism        = "sasl.mechanism"
-	keyJAAS             = config.SASLJAAS
-	keyClientCallback   = "sasl.client.callback.handler.class"
-	keyLoginCallback    = "sasl.login.callback.handler.class"
-	keyLoginClass       = "sasl.login.class"
-	keyKerberosService  = "sasl.kerberos.service.name"
-	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // This is a config key, not a credential.
+	keyProtocol        = "security.protocol"
+	keyMechanism       = "sasl.mechanism"
+	keyJAAS            = config.SASLJAAS
+	keyClientCallback  = "sasl.client.callback.handler.class"
+	keyLoginCallback   = "sasl.login.callback.handler.class"
+	keyLoginClass      = "sasl.login.class"
+	keyKerberosService = "sasl.kerberos.service.name"
+	//nolint:gosec // This is a config key, not a credential.
+	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url"
 	keyTLSProtocol      = config.SSLProtocol
 	keyTLSProtocols     = config.SSLProtocols
 	keyTLSCiphers       = config.SSLCiphers
@@ -95,7 +96,8 @@ func Parse(configs map[string]string) (Config, error) {
 		useTLS = true
 		useSASL = true
 	default:
-		errs = append(errs, invalidConfigError(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
+		errs = append(errs, invalidConfigError(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL",
+			c.Protocol))
 	}
 	errs = append(errs, c.parseSASL(configs, useSASL)...)
 	settings, tlsErrs := parseTLS(configs)

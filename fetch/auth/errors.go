@@ -27,7 +27,8 @@ func IsFailure(err error) bool {
 	if _, ok := errors.AsType[tls.AlertError](err); ok {
 		return true
 	}
-	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // how crypto/tls reports the peer's alert
+	// How crypto/tls reports the peer's alert.
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
 		return true
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
@@ -63,13 +64,15 @@ func Advice(err error) string {
 		return "check that ssl.truststore.* contains the broker's CA"
 	}
 	if _, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "use a host name from the broker's certificate, or set ssl.endpoint.identification.algorithm to an empty string"
+		return "use a host name from the broker's certificate, or set ssl.endpoint.identification.algorithm to an " +
+			"empty string"
 	}
 	switch {
 	case errors.Is(err, kerr.SaslAuthenticationFailed):
 		return "check the user name and password in sasl.jaas.config"
 	case errors.Is(err, errNoAWSCredentials):
-		return "give this machine an IAM role or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and check the aws* options in sasl.jaas.config"
+		return "give this machine an IAM role or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
+			"and check the aws* options in sasl.jaas.config"
 	case errors.Is(err, kerr.UnsupportedSaslMechanism):
 		return "check that the listener supports the configured sasl.mechanism"
 	case err != nil && strings.HasSuffix(err.Error(), "tls: certificate required"):

@@ -53,7 +53,9 @@ func (c *Config) parseIAM(options map[string]string) (errs []error) {
 		if field := known[name]; field != nil {
 			*field = options[name]
 		} else if len(errs) == 0 { // the error omits the name, which could be a misplaced secret
-			errs = append(errs, invalidConfigError(keyJAAS, "has an unsupported option; AWS_MSK_IAM accepts awsProfileName, awsRoleArn, awsRoleSessionName, awsRoleExternalId and awsStsRegion"))
+			errs = append(errs, invalidConfigError(keyJAAS,
+				"has an unsupported option; AWS_MSK_IAM accepts awsProfileName, awsRoleArn, awsRoleSessionName, "+
+					"awsRoleExternalId and awsStsRegion"))
 		}
 	}
 	c.User = cmp.Or(c.iam.role, c.iam.profile)
@@ -76,7 +78,11 @@ func (i *iamCredentials) newSessionAuth(ctx context.Context) (awssasl.Auth, erro
 		i.provider = nil
 		return awssasl.Auth{}, fmt.Errorf("%w: %w", errNoAWSCredentials, err)
 	}
-	return awssasl.Auth{AccessKey: found.AccessKeyID, SecretKey: found.SecretAccessKey, SessionToken: found.SessionToken}, nil
+	return awssasl.Auth{
+		AccessKey:    found.AccessKeyID,
+		SecretKey:    found.SecretAccessKey,
+		SessionToken: found.SessionToken,
+	}, nil
 }
 
 func (i *iamCredentials) loadProvider(ctx context.Context) (aws.CredentialsProvider, error) {
@@ -89,20 +95,26 @@ func (i *iamCredentials) loadProvider(ctx context.Context) (aws.CredentialsProvi
 	// under another name.
 	session := cmp.Or(i.session, "kagami")
 	renewEarly := func(o *aws.CredentialsCacheOptions) { o.ExpiryWindow = iamRenewEarly }
-	cfg, err := awsconfig.LoadDefaultConfig(ctx, awsconfig.WithSharedConfigProfile(i.profile), awsconfig.WithRegion(i.stsRegion),
+	cfg, err := awsconfig.LoadDefaultConfig(ctx, awsconfig.WithSharedConfigProfile(i.profile),
+		awsconfig.WithRegion(i.stsRegion),
 		awsconfig.WithDefaultRegion("aws-global"), awsconfig.WithCredentialsCacheOptions(renewEarly),
-		awsconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, session) }),
-		awsconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) { o.RoleSessionName = cmp.Or(o.RoleSessionName, session) }))
+		awsconfig.WithAssumeRoleCredentialOptions(func(o *stscreds.AssumeRoleOptions) {
+			o.RoleSessionName = cmp.Or(o.RoleSessionName, session)
+		}),
+		awsconfig.WithWebIdentityRoleCredentialOptions(func(o *stscreds.WebIdentityRoleOptions) {
+			o.RoleSessionName = cmp.Or(o.RoleSessionName, session)
+		}))
 	if err != nil {
 		return nil, err
 	}
 	if i.role != "" {
-		cfg.Credentials = aws.NewCredentialsCache(stscreds.NewAssumeRoleProvider(sts.NewFromConfig(cfg), i.role, func(o *stscreds.AssumeRoleOptions) {
-			o.RoleSessionName = session
-			if i.externalID != "" {
-				o.ExternalID = &i.externalID
-			}
-		}), renewEarly)
+		cfg.Credentials = aws.NewCredentialsCache(stscreds.NewAssumeRoleProvider(sts.NewFromConfig(cfg), i.role,
+			func(o *stscreds.AssumeRoleOptions) {
+				o.RoleSessionName = session
+				if i.externalID != "" {
+					o.ExternalID = &i.externalID
+				}
+			}), renewEarly)
 	}
 	i.provider = cfg.Credentials
 	return i.provider, nil

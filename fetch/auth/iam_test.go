@@ -29,15 +29,23 @@ func TestIAMSignsWithTheChosenIdentity(t *testing.T) {
 	var assumed atomic.Int32
 	tokenService := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		assumed.Add(1)
-		key := strings.Join([]string{r.FormValue("RoleArn"), r.FormValue("RoleSessionName"), r.FormValue("ExternalId")}, "+")
-		_, _ = fmt.Fprintf(w, `<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>%s</AccessKeyId><SecretAccessKey>hidden</SecretAccessKey>
-			<SessionToken>token</SessionToken><Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>`, url.PathEscape(key))
+		key := strings.Join([]string{
+			r.FormValue("RoleArn"), r.FormValue("RoleSessionName"), r.FormValue("ExternalId"),
+		}, "+")
+		_, _ = fmt.Fprintf(
+			w,
+			`<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>%s</AccessKeyId><SecretAccessKey>hidden</SecretAccessKey>
+			<SessionToken>token</SessionToken><Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>`,
+			url.PathEscape(key),
+		)
 	}))
 	defer tokenService.Close()
 	file := filepath.Join(t.TempDir(), "credentials")
 	for key, value := range map[string]string{
-		"AWS_ACCESS_KEY_ID": "ENVIRONMENT", "AWS_SECRET_ACCESS_KEY": "hidden", "AWS_PROFILE": "", "AWS_SHARED_CREDENTIALS_FILE": file,
-		"AWS_CONFIG_FILE": file + ".missing", "AWS_ENDPOINT_URL_STS": tokenService.URL, "AWS_EC2_METADATA_DISABLED": "true",
+		"AWS_ACCESS_KEY_ID": "ENVIRONMENT", "AWS_SECRET_ACCESS_KEY": "hidden", "AWS_PROFILE": "",
+		"AWS_SHARED_CREDENTIALS_FILE": file,
+		"AWS_CONFIG_FILE":             file + ".missing", "AWS_ENDPOINT_URL_STS": tokenService.URL,
+		"AWS_EC2_METADATA_DISABLED": "true",
 	} {
 		t.Setenv(key, value)
 	}
@@ -50,7 +58,8 @@ func TestIAMSignsWithTheChosenIdentity(t *testing.T) {
 		return c
 	}
 	signer := func(c Config) (string, error) {
-		_, payload, err := aws.ManagedStreamingIAM(c.iam.newSessionAuth).Authenticate(t.Context(), "b-1.demo.c2.kafka.eu-west-1.amazonaws.com:9098")
+		_, payload, err := aws.ManagedStreamingIAM(c.iam.newSessionAuth).Authenticate(t.Context(),
+			"b-1.demo.c2.kafka.eu-west-1.amazonaws.com:9098")
 		if err != nil {
 			return "", err
 		}
@@ -67,9 +76,13 @@ func TestIAMSignsWithTheChosenIdentity(t *testing.T) {
 	require.ErrorContains(t, err, "dr")
 	require.True(t, IsFailure(err))
 	require.NotEmpty(t, Advice(err))
-	require.NoError(t, os.WriteFile(file, []byte("[dr]\naws_access_key_id=PROFILE\naws_secret_access_key=hidden\n"), 0o600))
+	require.NoError(t,
+		os.WriteFile(file, []byte("[dr]\naws_access_key_id=PROFILE\naws_secret_access_key=hidden\n"), 0o600))
 
-	for want, c := range map[string]Config{"ENVIRONMENT": parse(""), "PROFILE": profile, "role+kagami+id": parse(`awsRoleArn="role" awsRoleExternalId="id"`)} {
+	for want, c := range map[string]Config{
+		"ENVIRONMENT": parse(""), "PROFILE": profile,
+		"role+kagami+id": parse(`awsRoleArn="role" awsRoleExternalId="id"`),
+	} {
 		for range 2 {
 			key, err := signer(c)
 			require.NoError(t, err)

@@ -43,7 +43,8 @@ func (c *Config) parseKerberos(service string, options map[string]string) []erro
 	var errs []error
 	switch other := options["serviceName"]; {
 	case service == "" && other == "":
-		errs = append(errs, invalidConfigError(keyKerberosService, "is required with GSSAPI: set it to the first component of the brokers' principal"))
+		errs = append(errs, invalidConfigError(keyKerberosService,
+			"is required with GSSAPI: set it to the first component of the brokers' principal"))
 	case service != "" && other != "" && service != other:
 		errs = append(errs, invalidConfigError(keyKerberosService, "differs from serviceName in %s", keyJAAS))
 	case service == "":
@@ -53,7 +54,8 @@ func (c *Config) parseKerberos(service string, options map[string]string) []erro
 		errs = append(errs, invalidConfigError(keyJAAS, "keyTab and principal are required with GSSAPI"))
 	}
 	if options["useKeyTab"] != "true" || options["useTicketCache"] == "true" {
-		errs = append(errs, invalidConfigError(keyJAAS, "GSSAPI requires useKeyTab=true and does not support useTicketCache=true"))
+		errs = append(errs,
+			invalidConfigError(keyJAAS, "GSSAPI requires useKeyTab=true and does not support useTicketCache=true"))
 	}
 	c.User = options["principal"]
 	c.kerberos = &kerberosCredentials{keytab: options["keyTab"], principal: options["principal"], service: service}

@@ -23,7 +23,8 @@ func TestKerberosSessionsReloadKeytab(t *testing.T) {
 	t.Setenv("KRB5_CONFIG", kdc.Config)
 	c, err := Parse(map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka",
-		"sasl.jaas.config": `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="` + kdc.Keytabs["mirror"] + `" principal="mirror@` + kafka.Realm + `";`,
+		"sasl.jaas.config": `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="` +
+			kdc.Keytabs["mirror"] + `" principal="mirror@` + kafka.Realm + `";`,
 	})
 	require.NoError(t, err)
 	mechanism := kerberos.Kerberos(c.kerberos.newSessionAuth)

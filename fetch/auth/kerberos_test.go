@@ -22,7 +22,8 @@ func TestKerberosErrorNamesMissingFile(t *testing.T) {
 	t.Setenv("KRB5_CONFIG", realms)
 	c, err := Parse(map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka",
-		"sasl.jaas.config": `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="` + keys + `" principal="mirror@EXAMPLE.COM";`,
+		"sasl.jaas.config": `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="` + keys +
+			`" principal="mirror@EXAMPLE.COM";`,
 	})
 	require.NoError(t, err)
 	mechanism := kerberos.Kerberos(c.kerberos.newSessionAuth)
@@ -46,7 +47,9 @@ func TestKerberosErrorNamesMissingFile(t *testing.T) {
 			_ = conn.Close()
 		}
 	}()
-	require.NoError(t, os.WriteFile(realms, []byte("[libdefaults]\n default_realm = EXAMPLE.COM\n dns_lookup_kdc = false\n udp_preference_limit = 1\n[realms]\n EXAMPLE.COM = {\n  kdc = "+kdc.Addr().String()+"\n }\n"), 0o600))
+	require.NoError(t,
+		os.WriteFile(realms, []byte("[libdefaults]\n default_realm = EXAMPLE.COM\n dns_lookup_kdc = false\n "+
+			"udp_preference_limit = 1\n[realms]\n EXAMPLE.COM = {\n  kdc = "+kdc.Addr().String()+"\n }\n"), 0o600))
 	err = fails()
 	require.ErrorContains(t, err, keys)
 	require.True(t, IsFailure(err))

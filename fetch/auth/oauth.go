@@ -80,7 +80,8 @@ func parseEndpoint(text string) (string, error) {
 		// Omit err: it quotes the URL, which may contain a password.
 		return "", invalidConfigError(keyTokenEndpoint, "must have the form https://host[:port]/path")
 	case u.User != nil:
-		return "", invalidConfigError(keyTokenEndpoint, "must not contain credentials: set clientId and clientSecret in %s", keyJAAS)
+		return "", invalidConfigError(keyTokenEndpoint,
+			"must not contain credentials: set clientId and clientSecret in %s", keyJAAS)
 	}
 	return text, nil
 }
@@ -107,8 +108,12 @@ func (c *Config) parseOAuth(endpoint string, options map[string]string) []error 
 		if !is {
 			continue
 		}
-		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool { return (r < ' ' && r != '\t') || r > '~' }) {
-			errs = append(errs, invalidConfigError(keyJAAS, "an extension name must consist of letters and must not be \"auth\", and its value must be printable ASCII"))
+		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool {
+			return (r < ' ' && r != '\t') || r > '~'
+		}) {
+			errs = append(errs, invalidConfigError(keyJAAS,
+				"an extension name must consist of letters and must not be \"auth\", "+
+					"and its value must be printable ASCII"))
 			continue
 		}
 		extensions[name] = value
@@ -121,9 +126,16 @@ func (c *Config) parseOAuth(endpoint string, options map[string]string) []error 
 	return errs
 }
 
-func newTokenSource(credentials clientcredentials.Config, settings *tlsSettings, extensions map[string]string) *tokenSource {
+func newTokenSource(
+	credentials clientcredentials.Config, settings *tlsSettings, extensions map[string]string,
+) *tokenSource {
 	secure := Config{tls: settings}
-	t := &tokenSource{credentials: credentials, extensions: extensions, clock: clock.Wall{}, lock: make(chan struct{}, 1)}
+	t := &tokenSource{
+		credentials: credentials,
+		extensions:  extensions,
+		clock:       clock.Wall{},
+		lock:        make(chan struct{}, 1),
+	}
 	t.lock <- struct{}{}
 	t.http = &http.Client{
 		Timeout: tokenTimeout,
@@ -150,7 +162,8 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 		return oauth.Auth{}, context.Cause(ctx)
 	}
 	now := t.clock.Now()
-	if refused := t.rejected.Swap(nil); refused != nil && t.cached != nil && t.cached.AccessToken == *refused && now.Sub(t.requestedAt) >= tokenRetryInterval {
+	if refused := t.rejected.Swap(nil); refused != nil && t.cached != nil && t.cached.AccessToken == *refused &&
+		now.Sub(t.requestedAt) >= tokenRetryInterval {
 		t.cached = nil
 	}
 	switch valid := t.cached != nil && now.Before(t.cached.Expiry); {

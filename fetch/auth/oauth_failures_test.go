@@ -157,7 +157,8 @@ func TestRejectedTokenIsReplacedEarly(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(t, "token-1", session(`{"status":"invalid_token"}`))
 		require.Equal(t, "token-2", session(`{"status":"invalid_token"}`))
-		require.Equal(t, "token-2", session(`{"status":"invalid_token"}`), "a token that was just issued is not replaced")
+		require.Equal(t, "token-2", session(`{"status":"invalid_token"}`),
+			"a token that was just issued is not replaced")
 		time.Sleep(tokenRetryInterval)
 		require.Equal(t, "token-3", session(""))
 		require.Equal(t, "token-3", session(""))

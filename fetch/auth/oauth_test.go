@@ -64,8 +64,10 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func oauthConfig(t *testing.T, url, secret, more string) Config {
 	t.Helper()
 	c, err := Parse(map[string]string{
-		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": url,
-		"sasl.jaas.config": `org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required clientId="app" clientSecret="` + secret + `" scope="read all" extension_cluster="c1" ` + more + `;`,
+		"security.protocol":                   "SASL_PLAINTEXT",
+		"sasl.mechanism":                      "OAUTHBEARER",
+		"sasl.oauthbearer.token.endpoint.url": url,
+		"sasl.jaas.config":                    `org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required clientId="app" clientSecret="` + secret + `" scope="read all" extension_cluster="c1" ` + more + `;`,
 	})
 	require.NoError(t, err)
 	require.NotContains(t, fmt.Sprintf("%v %+v %#v", c, c, c), "-4711")
@@ -140,12 +142,22 @@ func TestTokenErrorsHideSecrets(t *testing.T) {
 			w.Header().Set("Location", elsewhere.URL)
 			w.WriteHeader(http.StatusTemporaryRedirect)
 		}, "HTTP status 307", false},
-		"no token":           {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"secret":"app-4711"}`) }, "not a token", false},
-		"not JSON":           {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `app-4711`) }, "not a token", false},
-		"invalid error code": {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"error":"app-4711"}`) }, "HTTP status 200", true},
-		"gone":               {gone.URL, "app-4711", nil, "refused", false},
-		"not trusted":        {secure.URL, "app-4711", nil, "certificate", true},
-		"server without TLS": {strings.Replace(server.URL, "http:", "https:", 1), "app-4711", nil, "HTTPS client", false},
+		"no token": {
+			server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"secret":"app-4711"}`) },
+			"not a token", false,
+		},
+		"not JSON": {
+			server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `app-4711`) }, "not a token", false,
+		},
+		"invalid error code": {
+			server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"error":"app-4711"}`) },
+			"HTTP status 200", true,
+		},
+		"gone":        {gone.URL, "app-4711", nil, "refused", false},
+		"not trusted": {secure.URL, "app-4711", nil, "certificate", true},
+		"server without TLS": {
+			strings.Replace(server.URL, "http:", "https:", 1), "app-4711", nil, "HTTPS client", false,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e.setResponder(row.respond)
@@ -167,7 +179,8 @@ func TestTokenEndpointUsesTrustStoreFromJAASConfig(t *testing.T) {
 	server := httptest.NewTLSServer(&endpoint{})
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "idp.pem")
-	require.NoError(t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	require.NoError(t,
+		os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
 	c := oauthConfig(t, server.URL, "app-4711", `ssl.truststore.type="PEM" ssl.truststore.location="`+file+`"`)
 	got, err := c.tokens.currentToken(t.Context())
 	require.NoError(t, err)

@@ -46,7 +46,8 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 	default:
 		add(invalidConfigError(keyTLSIdentify, "%q is neither https nor empty", v))
 	}
-	versions, wrong := keystore.ParseVersions(configs[keyTLSProtocol], messages.ParseList(configs[keyTLSProtocols]), messages.ParseList(configs[keyTLSCiphers]))
+	versions, wrong := keystore.ParseVersions(configs[keyTLSProtocol], messages.ParseList(configs[keyTLSProtocols]),
+		messages.ParseList(configs[keyTLSCiphers]))
 	t.versions = versions
 	for _, f := range wrong {
 		add(invalidConfigError(f.Setting, "%s", f.Reason))
@@ -58,7 +59,8 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 
 func (t *tlsSettings) parseTrustStore(configs map[string]string) error {
 	t.trust = keystore.Store{
-		Type: valueOr(configs, keyTrustType, "JKS"), File: configs[keyTrustFile], Password: configs[keyTrustPassword], Chain: configs[keyTrustCerts],
+		Type: valueOr(configs, keyTrustType, "JKS"), File: configs[keyTrustFile], Password: configs[keyTrustPassword],
+		Chain: configs[keyTrustCerts],
 	}
 	switch {
 	case !slices.Contains(keystore.Types(), t.trust.Type):
@@ -81,7 +83,8 @@ func (t *tlsSettings) parseTrustStore(configs map[string]string) error {
 
 func (t *tlsSettings) parseKeyStore(configs map[string]string) error {
 	t.key = keystore.Store{
-		Type: valueOr(configs, keyKeyStoreType, "JKS"), File: configs[keyKeyStoreFile], Password: configs[keyKeyStorePassword],
+		Type: valueOr(configs, keyKeyStoreType, "JKS"), File: configs[keyKeyStoreFile],
+		Password:    configs[keyKeyStorePassword],
 		KeyPassword: configs[keyKeyPassword], Key: configs[keyKey], Chain: configs[keyCertChain],
 	}
 	k := t.key
@@ -110,7 +113,12 @@ func (t *tlsSettings) parseKeyStore(configs map[string]string) error {
 
 // loadConfig loads the stores and returns the TLS configuration for one connection to host.
 func (t *tlsSettings) loadConfig(host string) (*tls.Config, error) {
-	c := &tls.Config{MinVersion: t.versions.Min, MaxVersion: t.versions.Max, CipherSuites: t.versions.Suites, ServerName: host}
+	c := &tls.Config{
+		MinVersion:   t.versions.Min,
+		MaxVersion:   t.versions.Max,
+		CipherSuites: t.versions.Suites,
+		ServerName:   host,
+	}
 	if !t.trust.Empty() {
 		pool, err := t.trust.Certificates()
 		if err != nil {

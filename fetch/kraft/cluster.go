@@ -39,13 +39,13 @@ type Cluster struct {
 	config    fetch.Config
 	// Address lists the bootstrap servers.
 	Address string
-	// Guest is the broker ID of the guest, or -1. The client does not ask that broker, or one with a default guest ID, for
-	// its groups and transactions.
+	// Guest is the broker ID of the guest, or -1. The client does not ask that broker, or one with a default guest ID,
+	// for its groups and transactions.
 	Guest int32
 }
 
-// NewCluster returns a client with the given Kafka client configs. It does not connect until the first request, unless the
-// configs list several bootstrap servers, or brokers that were learned earlier. The caller must close it.
+// NewCluster returns a client with the given Kafka client configs. It does not connect until the first request, unless
+// the configs list several bootstrap servers, or brokers that were learned earlier. The caller must close it.
 func NewCluster(ctx context.Context, configs map[string]string, log *zap.Logger) (*Cluster, error) {
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil {
@@ -134,9 +134,11 @@ func codeError(what string, code int16, text *string) error {
 }
 
 // Explain returns an error's text for the operator. It replaces "source" with "target", because the
-// errors of package fetch call every remote cluster the source. An error that really means it says "the mirror's source".
+// errors of package fetch call every remote cluster the source. An error that really means it says "the mirror's
+// source".
 func Explain(err error) string {
-	return strings.NewReplacer("the source", "the target", " source broker", " broker", " to source ", " to ", "\n", "; ").Replace(err.Error())
+	return strings.NewReplacer("the source", "the target", " source broker", " broker", " to source ", " to ", "\n",
+		"; ").Replace(err.Error())
 }
 
 // explainedError is an error code with the server's message in place of the generic description.
@@ -175,8 +177,9 @@ type Description struct {
 	ControllerProtocol string
 	ReplicationFactor  int // default.replication.factor
 	MinISR             int // the default min.insync.replicas
-	// Denied lists the operations on the cluster that the guest needs and the user lacks. Kafka reveals a user's operations
-	// only if the user has DESCRIBE. Without it, Denied has at least ALTER and CLUSTER_ACTION, and Unsure is set.
+	// Denied lists the operations on the cluster that the guest needs and the user lacks. Kafka reveals a user's
+	// operations only if the user has DESCRIBE. Without it, Denied has at least ALTER and CLUSTER_ACTION, and Unsure is
+	// set.
 	Denied []Operation
 	Unsure bool
 }
@@ -225,8 +228,8 @@ func (c *Cluster) Describe(ctx context.Context) (Description, error) {
 	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
-// missingOperations returns the operations that the guest requires on a type of resource, and that are not in Kafka's bit
-// field of authorized operations.
+// missingOperations returns the operations that the guest requires on a type of resource, and that are not in Kafka's
+// bit field of authorized operations.
 func missingOperations(authorized int32, kind messages.ACLResourceType) (missing []Operation) {
 	for _, op := range roles.Guest().Required(kind) {
 		if authorized&(1<<op) == 0 {
@@ -293,12 +296,14 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 		}
 		return "PLAINTEXT" // Kafka's default for a controller listener that is not in the map
 	}
-	d.Guest.Listener = strings.ToUpper(cmp.Or(configs["inter.broker.listener.name"], configs["security.inter.broker.protocol"]))
+	d.Guest.Listener = strings.ToUpper(cmp.Or(configs["inter.broker.listener.name"],
+		configs["security.inter.broker.protocol"]))
 	d.Guest.Protocol, d.ControllerProtocol = protocolOf(d.Guest.Listener), protocolOf(controllerListeners[0])
 	if strings.HasPrefix(d.Guest.Protocol, "SASL") {
 		d.Guest.Mechanism = configs["sasl.mechanism.inter.broker.protocol"]
 	}
-	for _, voter := range messages.ParseList(cmp.Or(configs["controller.quorum.voters"], configs["controller.quorum.bootstrap.servers"])) {
+	for _, voter := range messages.ParseList(cmp.Or(configs["controller.quorum.voters"],
+		configs["controller.quorum.bootstrap.servers"])) {
 		d.Controllers = append(d.Controllers, voter[strings.Index(voter, "@")+1:])
 	}
 	d.ReplicationFactor, _ = strconv.Atoi(configs["default.replication.factor"]) // 0 if the broker does not report it
@@ -325,10 +330,15 @@ func nodeConfigs(ctx context.Context, node kmsg.Requestor, id int32) (map[string
 
 // describeConfigs returns the effective configs of resources as one node sees them, in the order of names. If
 // only some resources fail, it returns the others together with the error.
-func describeConfigs(ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigResourceType, names []string) ([]map[string]string, error) {
+func describeConfigs(
+	ctx context.Context, node kmsg.Requestor, kind kmsg.ConfigResourceType, names []string,
+) ([]map[string]string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range names {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kind,
+			ResourceName: name,
+		})
 	}
 	resp, err := request[*kmsg.DescribeConfigsResponse](ctx, node, req)
 	if err != nil {
@@ -474,7 +484,9 @@ const consumer, debugger = -1, -2
 // Special timestamps of ListOffsets.
 const earliest, latest = -2, -1
 
-func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32, timestamp int64, isolation int8) (map[messages.TopicPartition]int64, error) {
+func (c *Cluster) listOffsets(
+	ctx context.Context, replicas []Replica, as int32, timestamp int64, isolation int8,
+) (map[messages.TopicPartition]int64, error) {
 	out := map[messages.TopicPartition]int64{}
 	var failed topicErrors
 	byBroker(replicas, func(broker int32, indexes []int) {
@@ -485,7 +497,10 @@ func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32,
 			p := kmsg.NewListOffsetsRequestTopicPartition()
 			p.Partition = replicas[i].Partition
 			p.Timestamp = timestamp
-			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: replicas[i].Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}})
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{
+				Topic:      replicas[i].Topic,
+				Partitions: []kmsg.ListOffsetsRequestTopicPartition{p},
+			})
 		}
 		resp, err := request[*kmsg.ListOffsetsResponse](ctx, c.broker(broker), req)
 		if err != nil {
@@ -579,7 +594,9 @@ func fetchTopic(r Replica, offset int64, maxBytes int32) kmsg.FetchRequestTopic 
 	return kmsg.FetchRequestTopic{Topic: r.Topic, TopicID: r.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}
 }
 
-func (c *Cluster) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest) (map[partitionKey]kmsg.FetchResponseTopicPartition, error) {
+func (c *Cluster) fetch(
+	ctx context.Context, broker int32, req *kmsg.FetchRequest,
+) (map[partitionKey]kmsg.FetchResponseTopicPartition, error) {
 	resp, err := transfer[*kmsg.FetchResponse](ctx, c.broker(broker), req)
 	if err != nil {
 		return nil, err

@@ -8,7 +8,9 @@ import (
 
 func TestBrokerInZooKeeperModeIsRefused(t *testing.T) {
 	// A broker that is being migrated already knows the KRaft controllers.
-	configs := map[string]string{"controller.listener.names": "CONTROLLER", "controller.quorum.voters": "1@a:9093", "process.roles": ""}
+	configs := map[string]string{
+		"controller.listener.names": "CONTROLLER", "controller.quorum.voters": "1@a:9093", "process.roles": "",
+	}
 	_, err := parseBrokerConfigs(configs)
 	require.ErrorIs(t, err, ErrNotKRaft)
 

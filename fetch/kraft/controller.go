@@ -86,7 +86,8 @@ func (c *Controller) clientFor(ctx context.Context, req kmsg.Request) (_ *kgo.Cl
 		// A controller logs an error and closes the connection when kgo refreshes its metadata.
 		versions := kversion.Stable()
 		versions.SetMaxKeyVersion(kmsg.Metadata.Int16(), -1)
-		client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop(), kgo.Dialer(c.dial), kgo.MaxVersions(versions))
+		client, err = fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth},
+			clientID, zap.NewNop(), kgo.Dialer(c.dial), kgo.MaxVersions(versions))
 		if err != nil {
 			return nil, "", err
 		}
@@ -189,13 +190,19 @@ func (c *Controller) describe(ctx context.Context) (*kmsg.DescribeClusterRespons
 
 // CreateTopics creates topics, with their Configs and those of lock, which reject writes. It returns the
 // errors by topic name. With validateOnly it changes nothing.
-func (c *Controller) CreateTopics(ctx context.Context, topics []messages.PlannedTopic, lock map[string]string, validateOnly bool) (map[string]error, error) {
+func (c *Controller) CreateTopics(
+	ctx context.Context, topics []messages.PlannedTopic, lock map[string]string, validateOnly bool,
+) (map[string]error, error) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.ValidateOnly = validateOnly
 	for _, t := range topics {
 		configs := maps.Collect(maps.All(t.Configs))
 		maps.Copy(configs, lock)
-		create := kmsg.CreateTopicsRequestTopic{Topic: t.Name, NumPartitions: t.Partitions, ReplicationFactor: t.ReplicationFactor}
+		create := kmsg.CreateTopicsRequestTopic{
+			Topic:             t.Name,
+			NumPartitions:     t.Partitions,
+			ReplicationFactor: t.ReplicationFactor,
+		}
 		for key, value := range configs {
 			create.Configs = append(create.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
 		}
@@ -214,8 +221,8 @@ func (c *Controller) CreateTopics(ctx context.Context, topics []messages.Planned
 	return errs, nil
 }
 
-// UnknownConfig returns the topic config that err, which may be nil, rejects as unknown, or "". Only this error reveals that
-// the target does not support a config.
+// UnknownConfig returns the topic config that err, which may be nil, rejects as unknown, or "". Only this error reveals
+// that the target does not support a config.
 func UnknownConfig(err error) string {
 	_, key, _ := strings.Cut(fmt.Sprint(err), "Unknown topic config name: ")
 	return key
@@ -246,8 +253,8 @@ func (c *Controller) CreatePartitions(ctx context.Context, topic string, count i
 	return c.createPartitions(ctx, kmsg.CreatePartitionsRequestTopic{Topic: topic, Count: count}, validateOnly)
 }
 
-// CreatePartitionsOn raises the partition count of a topic to count. replicas has the assignments of the new partitions,
-// each of which must be as long as that of partition 0.
+// CreatePartitionsOn raises the partition count of a topic to count. replicas has the assignments of the new
+// partitions, each of which must be as long as that of partition 0.
 func (c *Controller) CreatePartitionsOn(ctx context.Context, topic string, count int32, replicas [][]int32) error {
 	change := kmsg.CreatePartitionsRequestTopic{Topic: topic, Count: count}
 	for _, brokers := range replicas {
@@ -256,7 +263,9 @@ func (c *Controller) CreatePartitionsOn(ctx context.Context, topic string, count
 	return c.createPartitions(ctx, change, false)
 }
 
-func (c *Controller) createPartitions(ctx context.Context, change kmsg.CreatePartitionsRequestTopic, validateOnly bool) error {
+func (c *Controller) createPartitions(
+	ctx context.Context, change kmsg.CreatePartitionsRequestTopic, validateOnly bool,
+) error {
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.ValidateOnly = validateOnly
 	req.Topics = []kmsg.CreatePartitionsRequestTopic{change}
@@ -276,7 +285,10 @@ func (c *Controller) SetConfigs(ctx context.Context, configs map[string]map[stri
 	return c.alterConfigs(ctx, kmsg.ConfigResourceTypeTopic, "topic", configs, validateOnly)
 }
 
-func (c *Controller) alterConfigs(ctx context.Context, kind kmsg.ConfigResourceType, noun string, configs map[string]map[string]*string, validateOnly bool) error {
+func (c *Controller) alterConfigs(
+	ctx context.Context, kind kmsg.ConfigResourceType, noun string, configs map[string]map[string]*string,
+	validateOnly bool,
+) error {
 	if len(configs) == 0 {
 		return nil
 	}
@@ -285,7 +297,11 @@ func (c *Controller) alterConfigs(ctx context.Context, kind kmsg.ConfigResourceT
 	for name, values := range configs {
 		r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kind, ResourceName: name}
 		for key, value := range values {
-			change := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: value}
+			change := kmsg.IncrementalAlterConfigsRequestResourceConfig{
+				Name:  key,
+				Op:    kmsg.IncrementalAlterConfigOpSet,
+				Value: value,
+			}
 			if value == nil {
 				change.Op = kmsg.IncrementalAlterConfigOpDelete
 			}
@@ -313,8 +329,10 @@ func (c *Controller) CreateACLs(ctx context.Context, acls []messages.ACL) error 
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, a := range acls {
 		req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
-			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: a.Name, ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
-			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
+			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: a.Name,
+			ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
+			Principal:           a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation),
+			PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 	}
 	resp, err := request[*kmsg.CreateACLsResponse](ctx, c, req)
@@ -332,8 +350,10 @@ func (c *Controller) DeleteACLs(ctx context.Context, acls []messages.ACL) error 
 	req := kmsg.NewPtrDeleteACLsRequest()
 	for _, a := range acls {
 		req.Filters = append(req.Filters, kmsg.DeleteACLsRequestFilter{
-			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: &a.Name, ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
-			Principal: &a.Principal, Host: &a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
+			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: &a.Name,
+			ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
+			Principal:           &a.Principal, Host: &a.Host, Operation: kmsg.ACLOperation(a.Operation),
+			PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 	}
 	resp, err := request[*kmsg.DeleteACLsResponse](ctx, c, req)
@@ -355,7 +375,11 @@ func (c *Controller) Set(ctx context.Context, settings map[messages.Setting]*mes
 	groups := map[string]map[string]*string{}
 	for s, value := range settings {
 		if s.Kind == messages.SettingQuota {
-			op := kmsg.AlterClientQuotasRequestEntryOp{Key: s.Key, Value: cmp.Or(value, &messages.SettingValue{}).Limit, Remove: value == nil}
+			op := kmsg.AlterClientQuotasRequestEntryOp{
+				Key:    s.Key,
+				Value:  cmp.Or(value, &messages.SettingValue{}).Limit,
+				Remove: value == nil,
+			}
 			quotas[s.Entity] = append(quotas[s.Entity], op)
 			continue
 		}
@@ -367,10 +391,13 @@ func (c *Controller) Set(ctx context.Context, settings map[messages.Setting]*mes
 			groups[s.Name][s.Key] = &value.Text
 		}
 	}
-	return cmp.Or(c.alterQuotas(ctx, quotas), c.alterConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, "group", groups, false))
+	return cmp.Or(c.alterQuotas(ctx, quotas),
+		c.alterConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, "group", groups, false))
 }
 
-func (c *Controller) alterQuotas(ctx context.Context, ops map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp) error {
+func (c *Controller) alterQuotas(
+	ctx context.Context, ops map[messages.QuotaEntity][]kmsg.AlterClientQuotasRequestEntryOp,
+) error {
 	if len(ops) == 0 {
 		return nil
 	}
@@ -381,7 +408,8 @@ func (c *Controller) alterQuotas(ctx context.Context, ops map[messages.QuotaEnti
 			if part := entity.Part(kind); part.Set && part.Default {
 				entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind})
 			} else if part.Set {
-				entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: &part.Name})
+				entry.Entity = append(entry.Entity,
+					kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: &part.Name})
 			}
 		}
 		req.Entries = append(req.Entries, entry)
@@ -410,7 +438,9 @@ func (c *Controller) Reassign(ctx context.Context, assignments []Assignment) []e
 	for i, a := range assignments {
 		tps[i] = a.TopicPartition
 		req.Topics = append(req.Topics, kmsg.AlterPartitionAssignmentsRequestTopic{
-			Topic: a.Topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: a.Partition, Replicas: a.Replicas}},
+			Topic: a.Topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{
+				Partition: a.Partition, Replicas: a.Replicas,
+			}},
 		})
 	}
 	resp, err := request[*kmsg.AlterPartitionAssignmentsResponse](ctx, c, req)
@@ -420,7 +450,10 @@ func (c *Controller) Reassign(ctx context.Context, assignments []Assignment) []e
 	results := map[messages.TopicPartition]error{}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			results[messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = codeError("AlterPartitionReassignments", p.ErrorCode, p.ErrorMessage)
+			results[messages.TopicPartition{
+				Topic:     t.Topic,
+				Partition: p.Partition,
+			}] = codeError("AlterPartitionReassignments", p.ErrorCode, p.ErrorMessage)
 		}
 	}
 	return inOrder(tps, results, codeError("AlterPartitionReassignments", resp.ErrorCode, resp.ErrorMessage))
@@ -458,7 +491,8 @@ func (c *Controller) elect(ctx context.Context, tps []messages.TopicPartition, e
 			if p.ErrorCode == kerr.ElectionNotNeeded.Code {
 				p.ErrorCode = 0
 			}
-			results[messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = codeError("ElectLeaders", p.ErrorCode, p.ErrorMessage)
+			results[messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = codeError("ElectLeaders",
+				p.ErrorCode, p.ErrorMessage)
 		}
 	}
 	return inOrder(tps, results, codeError("ElectLeaders", resp.ErrorCode, nil))

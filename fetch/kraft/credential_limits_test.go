@@ -16,7 +16,8 @@ func TestCredentialWithAnOversizedFieldIsSkipped(t *testing.T) {
 			record = kbin.AppendCompactBytes(record, make([]byte, size))
 		}
 		loaded := credentialImage()
-		require.NoError(t, loaded.applyCredential(11, &recordReader{Reader: kbin.Reader{Src: kbin.AppendInt32(record, 4096)}}))
+		require.NoError(t,
+			loaded.applyCredential(11, &recordReader{Reader: kbin.Reader{Src: kbin.AppendInt32(record, 4096)}}))
 		require.Len(t, loaded.credentials, want, "sizes %v", sizes)
 	}
 }

@@ -32,7 +32,9 @@ type CredentialReader struct {
 
 // Read returns all current credentials. configs holds the mirror's decrypted configs. No error contains
 // a credential.
-func (r *CredentialReader) Read(ctx context.Context, source *fetch.Source, configs map[string]string) (fetch.Settings, error) {
+func (r *CredentialReader) Read(
+	ctx context.Context, source *fetch.Source, configs map[string]string,
+) (fetch.Settings, error) {
 	if credentials, err := readKagamiCredentials(ctx, source); !errors.Is(err, fetch.ErrUnsupported) {
 		return credentials, err
 	}
@@ -46,7 +48,13 @@ func (r *CredentialReader) Read(ctx context.Context, source *fetch.Source, confi
 	}
 	defer controller.Close()
 	if r.log == nil || *r.log.clusterID != cluster.ID {
-		r.log = &Metadata{clock: r.Clock, image: credentialImage(), offset: -1, timeout: requestTimeout, clusterID: &cluster.ID}
+		r.log = &Metadata{
+			clock:     r.Clock,
+			image:     credentialImage(),
+			offset:    -1,
+			timeout:   requestTimeout,
+			clusterID: &cluster.ID,
+		}
 	}
 	r.log.controller = controller
 	before := r.log.next
@@ -66,7 +74,8 @@ func readKagamiCredentials(ctx context.Context, source *fetch.Source) (fetch.Set
 	if err != nil {
 		return nil, err
 	}
-	if err := codeError("ReadMetadataLog, which requires an authorizer and CLUSTER_ACTION", resp.ErrorCode, resp.ErrorMessage); err != nil {
+	if err := codeError("ReadMetadataLog, which requires an authorizer and CLUSTER_ACTION", resp.ErrorCode,
+		resp.ErrorMessage); err != nil {
 		return nil, err
 	}
 	loaded := credentialImage()
@@ -91,7 +100,9 @@ func readKagamiCredentials(ctx context.Context, source *fetch.Source) (fetch.Set
 
 // sourceController returns a client with the mirror's configs, overridden by those with the prefix
 // "controller.". Unless they name the controllers, it asks a broker.
-func sourceController(ctx context.Context, source *fetch.Source, brokers []fetch.Broker, mirror map[string]string) (*Controller, error) {
+func sourceController(
+	ctx context.Context, source *fetch.Source, brokers []fetch.Broker, mirror map[string]string,
+) (*Controller, error) {
 	const protocol = "security.protocol"
 	configs := maps.Clone(mirror)
 	for key, value := range mirror {
@@ -119,8 +130,10 @@ func sourceController(ctx context.Context, source *fetch.Source, brokers []fetch
 	if mirror[ControllerPrefix+protocol] == "" {
 		ours := cmp.Or(mirror[protocol], "PLAINTEXT")
 		theirs := d.ControllerProtocol
-		if !strings.HasSuffix(theirs, "SSL") && theirs != ours && (theirs != "PLAINTEXT" || strings.HasSuffix(ours, "SSL")) {
-			return nil, fmt.Errorf("credentials would travel to and from the source's controllers without TLS, unlike %s=%s; set %s%s=%s to allow that", protocol, ours, ControllerPrefix, protocol, theirs)
+		if !strings.HasSuffix(theirs, "SSL") && theirs != ours &&
+			(theirs != "PLAINTEXT" || strings.HasSuffix(ours, "SSL")) {
+			return nil, fmt.Errorf("credentials would travel to and from the source's controllers without TLS, "+
+				"unlike %s=%s; set %s%s=%s to allow that", protocol, ours, ControllerPrefix, protocol, theirs)
 		}
 		configs[protocol] = theirs
 	}
@@ -138,12 +151,18 @@ func (i *image) applyCredential(kind uint32, r *recordReader) error {
 		return nil
 	}
 	if r.version > 0 {
-		return fmt.Errorf("%w: record type %d has version %d, which is newer than this build of Kagami", messages.ErrUnsupportedVersion, kind, r.version)
+		return fmt.Errorf("%w: record type %d has version %d, which is newer than this build of Kagami",
+			messages.ErrUnsupportedVersion, kind, r.version)
 	}
 	user := messages.CredentialSetting(r.CompactString(), messages.ScramMechanism(r.Int8()))
 	var c messages.ScramCredential
 	if kind == set {
-		c = messages.ScramCredential{Salt: bytes.Clone(r.CompactBytes()), StoredKey: bytes.Clone(r.CompactBytes()), ServerKey: bytes.Clone(r.CompactBytes()), Iterations: r.Int32()}
+		c = messages.ScramCredential{
+			Salt:       bytes.Clone(r.CompactBytes()),
+			StoredKey:  bytes.Clone(r.CompactBytes()),
+			ServerKey:  bytes.Clone(r.CompactBytes()),
+			Iterations: r.Int32(),
+		}
 	}
 	switch {
 	case !r.Ok():

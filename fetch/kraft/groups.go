@@ -97,7 +97,10 @@ func (c *Cluster) SetShareOffsets(ctx context.Context, group string, offsets []G
 			req.Topics = append(req.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: o.Topic})
 		}
 		t := &req.Topics[len(req.Topics)-1]
-		t.Partitions = append(t.Partitions, kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: o.Partition, StartOffset: o.Offset})
+		t.Partitions = append(t.Partitions, kmsg.AlterShareGroupOffsetsRequestTopicPartition{
+			Partition:   o.Partition,
+			StartOffset: o.Offset,
+		})
 	}
 	resp, err := request[*kmsg.AlterShareGroupOffsetsResponse](ctx, c.client, req)
 	if err != nil {
@@ -182,21 +185,29 @@ func (c *Cluster) describeTransactions(ctx context.Context, ids, states []string
 
 // Groups returns the groups of the target's own brokers, sorted by name.
 func (c *Cluster) Groups(ctx context.Context) (groups []fetch.SourceGroup, _ error) {
-	responses, err := onHosts[*kmsg.ListGroupsResponse](ctx, c, func() kmsg.Request { return kmsg.NewPtrListGroupsRequest() })
+	responses, err := onHosts[*kmsg.ListGroupsResponse](ctx, c, func() kmsg.Request {
+		return kmsg.NewPtrListGroupsRequest()
+	})
 	if err != nil {
 		return nil, err
 	}
 	for _, listed := range responses {
 		err = cmp.Or(err, codeError("ListGroups", listed.ErrorCode, nil))
 		for _, g := range listed.Groups {
-			groups = append(groups, fetch.SourceGroup{Name: g.Group, Type: g.GroupType, State: g.GroupState, Protocol: g.ProtocolType})
+			groups = append(groups, fetch.SourceGroup{
+				Name:     g.Group,
+				Type:     g.GroupType,
+				State:    g.GroupState,
+				Protocol: g.ProtocolType,
+			})
 		}
 	}
 	slices.SortFunc(groups, func(a, b fetch.SourceGroup) int { return cmp.Compare(a.Name, b.Name) })
 	return slices.CompactFunc(groups, func(a, b fetch.SourceGroup) bool { return a.Name == b.Name }), err
 }
 
-// OffsetsOf returns the offsets that the groups have on the target, by name. It leaves out the groups that cannot be read.
+// OffsetsOf returns the offsets that the groups have on the target, by name. It leaves out the groups that cannot be
+// read.
 func (c *Cluster) OffsetsOf(ctx context.Context, groups []Group) map[string][]GroupOffset {
 	offsets, _ := c.ReadOffsets(ctx, groups, false)
 	return offsets
@@ -237,11 +248,13 @@ func (c *Cluster) ReadOffsets(
 	return out, err
 }
 
-// PendingGroups returns the sorted names of the consumer groups that have offsets in an open transaction on the target, in
-// a partition of their Offsets. Consumers do not start until that transaction has ended, whatever is committed later, and a
-// broker's crash can leave it hanging forever. With an error, the result omits the groups that cannot be read.
+// PendingGroups returns the sorted names of the consumer groups that have offsets in an open transaction on the target,
+// in a partition of their Offsets. Consumers do not start until that transaction has ended, whatever is committed
+// later, and a broker's crash can leave it hanging forever. With an error, the result omits the groups that cannot be
+// read.
 //
-// Like any request for a group's coordinator, the call makes a cluster that has never had a group create __consumer_offsets.
+// Like any request for a group's coordinator, the call makes a cluster that has never had a group create
+// __consumer_offsets.
 func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []string, err error) {
 	byName := map[string]Group{}
 	for _, g := range groups {
@@ -272,19 +285,27 @@ const groupsAtOnce = 500
 const parallelHosts = 16
 
 // onHosts sends a request to each broker except the guests.
-func onHosts[Response kmsg.Response](ctx context.Context, c *Cluster, newRequest func() kmsg.Request) ([]Response, error) {
-	return askHosts(ctx, c, func(host kmsg.Requestor) (Response, error) { return request[Response](ctx, host, newRequest()) })
+func onHosts[Response kmsg.Response](
+	ctx context.Context, c *Cluster, newRequest func() kmsg.Request,
+) ([]Response, error) {
+	return askHosts(ctx, c, func(host kmsg.Requestor) (Response, error) {
+		return request[Response](ctx, host, newRequest())
+	})
 }
 
 // askHosts calls ask for each broker except the guests. This client may be unable to reach them, or not trust them.
-func askHosts[Response any](ctx context.Context, c *Cluster, ask func(kmsg.Requestor) (Response, error)) ([]Response, error) {
+func askHosts[Response any](
+	ctx context.Context, c *Cluster, ask func(kmsg.Requestor) (Response, error),
+) ([]Response, error) {
 	list := kmsg.NewPtrMetadataRequest()
 	list.Topics = []kmsg.MetadataRequestTopic{}
 	listed, err := request[*kmsg.MetadataResponse](ctx, c.client, list)
 	if err != nil {
 		return nil, err
 	}
-	hosts := slices.DeleteFunc(slices.Clone(listed.Brokers), func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == c.Guest || IsDefaultGuestID(b.NodeID) })
+	hosts := slices.DeleteFunc(slices.Clone(listed.Brokers), func(b kmsg.MetadataResponseBroker) bool {
+		return b.NodeID == c.Guest || IsDefaultGuestID(b.NodeID)
+	})
 	if len(hosts) == 0 {
 		return nil, errors.New("the target lists none of its own brokers")
 	}

@@ -18,7 +18,9 @@ const MembersAdvice = "stop those applications, and reset any offsets that are a
 // ActiveGroups returns, by topic, the sorted names of the groups of any type whose members use it. With an error, the
 // result is incomplete.
 func (c *Cluster) ActiveGroups(ctx context.Context) (map[string][]string, error) {
-	found, err := askHosts(ctx, c, func(host kmsg.Requestor) (groupTopics, error) { return c.activeGroupsOf(ctx, host) })
+	found, err := askHosts(ctx, c, func(host kmsg.Requestor) (groupTopics, error) {
+		return c.activeGroupsOf(ctx, host)
+	})
 	byTopic := map[string][]string{}
 	for _, used := range found {
 		for group, topics := range used {
@@ -94,7 +96,8 @@ func (used groupTopics) describer(groupType string) func(context.Context, kmsg.R
 
 // describeError ignores a group that has just gone, and those that belong to the other users of a shared target.
 func describeError(code int16) error {
-	if code == kerr.GroupIDNotFound.Code || code == kerr.GroupAuthorizationFailed.Code || code == kerr.TopicAuthorizationFailed.Code {
+	if code == kerr.GroupIDNotFound.Code || code == kerr.GroupAuthorizationFailed.Code ||
+		code == kerr.TopicAuthorizationFailed.Code {
 		return nil
 	}
 	return codeError("the description of a group", code, nil)
@@ -118,7 +121,8 @@ func (used groupTopics) addClassicGroups(ctx context.Context, coordinator kmsg.R
 }
 
 func (used groupTopics) addConsumerGroups(ctx context.Context, coordinator kmsg.Requestor, names []string) error {
-	resp, err := request[*kmsg.ConsumerGroupDescribeResponse](ctx, coordinator, &kmsg.ConsumerGroupDescribeRequest{Groups: names})
+	resp, err := request[*kmsg.ConsumerGroupDescribeResponse](ctx, coordinator,
+		&kmsg.ConsumerGroupDescribeRequest{Groups: names})
 	if err != nil {
 		return err
 	}
@@ -135,7 +139,8 @@ func (used groupTopics) addConsumerGroups(ctx context.Context, coordinator kmsg.
 }
 
 func (used groupTopics) addShareGroups(ctx context.Context, coordinator kmsg.Requestor, names []string) error {
-	resp, err := request[*kmsg.ShareGroupDescribeResponse](ctx, coordinator, &kmsg.ShareGroupDescribeRequest{GroupIDs: names})
+	resp, err := request[*kmsg.ShareGroupDescribeResponse](ctx, coordinator,
+		&kmsg.ShareGroupDescribeRequest{GroupIDs: names})
 	if err != nil {
 		return err
 	}
@@ -149,7 +154,8 @@ func (used groupTopics) addShareGroups(ctx context.Context, coordinator kmsg.Req
 }
 
 func (used groupTopics) addStreamsGroups(ctx context.Context, coordinator kmsg.Requestor, names []string) error {
-	resp, err := request[*kmsg.StreamsGroupDescribeResponse](ctx, coordinator, &kmsg.StreamsGroupDescribeRequest{Groups: names})
+	resp, err := request[*kmsg.StreamsGroupDescribeResponse](ctx, coordinator,
+		&kmsg.StreamsGroupDescribeRequest{Groups: names})
 	if err != nil {
 		return err
 	}

@@ -112,7 +112,10 @@ func (m *Metadata) Follow(ctx context.Context, changed func()) {
 // poll fetches once and applies the committed batches. If the controller is not the active one, poll
 // returns an error and possibly the address of the active controller.
 func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ error) {
-	topic := fetchTopic(Replica{TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, TopicID: messages.TopicID{15: 1}}, m.next, metadataFetchBytes)
+	topic := fetchTopic(Replica{
+		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
+		TopicID:        messages.TopicID{15: 1},
+	}, m.next, metadataFetchBytes)
 	topic.Partitions[0].CurrentLeaderEpoch, topic.Partitions[0].LastFetchedEpoch = m.leaderEpoch, m.lastEpoch
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis = waitMillis
@@ -125,7 +128,8 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 		return "", err
 	}
 	if resp.ErrorCode != 0 || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return "", cmp.Or(codeError("Fetch of the metadata log, which requires CLUSTER_ACTION", resp.ErrorCode, nil), errNotInResponse)
+		return "", cmp.Or(codeError("Fetch of the metadata log, which requires CLUSTER_ACTION", resp.ErrorCode, nil),
+			errNotInResponse)
 	}
 	p := resp.Topics[0].Partitions[0]
 	switch {
@@ -143,7 +147,8 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 		return "", fmt.Errorf("the metadata log has lost committed records above offset %d", p.DivergingEpoch.EndOffset)
 	}
 	before := m.next
-	if err := m.applyCommitted(p.RecordBatches, p.HighWatermark, sent); err != nil || m.next != before || len(p.RecordBatches) == 0 {
+	if err := m.applyCommitted(p.RecordBatches, p.HighWatermark, sent); err != nil || m.next != before ||
+		len(p.RecordBatches) == 0 {
 		return "", err
 	}
 	return "", m.clock.Sleep(ctx, commitWait)
@@ -206,7 +211,9 @@ func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) err
 	for size := int64(1); part.Position < size && len(pending) < snapshotBatchMax; {
 		req := kmsg.NewPtrFetchSnapshotRequest()
 		req.MaxBytes = metadataFetchBytes
-		req.Topics = []kmsg.FetchSnapshotRequestTopic{{Topic: messages.ClusterMetadataTopic, Partitions: []kmsg.FetchSnapshotRequestTopicPartition{part}}}
+		req.Topics = []kmsg.FetchSnapshotRequestTopic{{
+			Topic: messages.ClusterMetadataTopic, Partitions: []kmsg.FetchSnapshotRequestTopicPartition{part},
+		}}
 		resp, err := transfer[*kmsg.FetchSnapshotResponse](ctx, m.controller, req)
 		if err != nil {
 			return err
@@ -279,16 +286,17 @@ type Snapshot struct {
 	ShareGroups  bool // the feature share.version is enabled
 }
 
-// Snapshot returns what m keeps, and a time before which it includes all committed changes. It returns the same pointer until
-// something changes.
+// Snapshot returns what m keeps, and a time before which it includes all committed changes. It returns the same pointer
+// until something changes.
 func (m *Metadata) Snapshot() (_ *Snapshot, current time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if i := m.image; i.snapshot == nil {
 		i.snapshot = &Snapshot{
-			Brokers: i.brokers, Topics: maps.Clone(i.topics), Names: maps.Clone(i.names), GroupConfigs: maps.Clone(i.groupConfigs),
-			Partitions:  make(map[messages.TopicPartition]Partition, len(i.partitions)),
-			ShareGroups: i.shareGroups,
+			Brokers: i.brokers, Topics: maps.Clone(i.topics), Names: maps.Clone(i.names),
+			GroupConfigs: maps.Clone(i.groupConfigs),
+			Partitions:   make(map[messages.TopicPartition]Partition, len(i.partitions)),
+			ShareGroups:  i.shareGroups,
 		}
 		for _, p := range i.partitions {
 			i.snapshot.Partitions[p.TopicPartition] = p

@@ -90,7 +90,8 @@ type image struct {
 
 func newImage() *image {
 	return &image{
-		brokers: map[int32]Broker{}, names: map[messages.TopicID]string{}, topics: map[string]Topic{}, partitions: map[partitionKey]Partition{}, groupConfigs: fetch.Settings{},
+		brokers: map[int32]Broker{}, names: map[messages.TopicID]string{}, topics: map[string]Topic{},
+		partitions: map[partitionKey]Partition{}, groupConfigs: fetch.Settings{},
 	}
 }
 
@@ -192,7 +193,8 @@ func (i *image) apply(value []byte) error {
 		return nil
 	}
 	if r.version > versionMax {
-		return fmt.Errorf("%w: record type %d has version %d, which is newer than this build of Kagami", messages.ErrUnsupportedVersion, kind, r.version)
+		return fmt.Errorf("%w: record type %d has version %d, which is newer than this build of Kagami",
+			messages.ErrUnsupportedVersion, kind, r.version)
 	}
 	read(r)
 	i.snapshot = nil
@@ -336,7 +338,14 @@ func (i *image) changePartition(r *recordReader) {
 	p.Topic = i.names[key.topic]
 	p.TopicID = key.topic
 	p.Partition = key.partition
-	lists := map[uint32]*[]int32{0: &p.ISR, 2: &p.Replicas, 3: &p.Removing, 4: &p.Adding, 6: &p.Eligible, 7: &p.LastKnown}
+	lists := map[uint32]*[]int32{
+		0: &p.ISR,
+		2: &p.Replicas,
+		3: &p.Removing,
+		4: &p.Adding,
+		6: &p.Eligible,
+		7: &p.LastKnown,
+	}
 	r.tags(func(tag uint32, field *recordReader) { // a field that does not change is absent
 		if list := lists[tag]; list != nil {
 			*list = field.int32s()

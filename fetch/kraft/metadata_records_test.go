@@ -14,11 +14,17 @@ import (
 func TestClearingEligibleLeadersRaisesThePartitionEpoch(t *testing.T) {
 	i := newImage()
 	i.topics["t"] = Topic{Partitions: 2}
-	i.store(Partition{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 0}, PartitionEpoch: 5, Eligible: []int32{1}})
+	i.store(Partition{
+		TopicPartition: messages.TopicPartition{Topic: "t", Partition: 0}, PartitionEpoch: 5, Eligible: []int32{1},
+	})
 	i.store(Partition{TopicPartition: messages.TopicPartition{Topic: "t", Partition: 1}, PartitionEpoch: 5})
 	for topic, want := range []int32{5, 6} {
-		require.NoError(t, i.apply(append(kbin.AppendCompactString([]byte{1, 28, 0}, []string{"other", "t"}[topic]), 0)))
-		require.Equal(t, []int32{want, 5}, []int32{i.partitions[partitionKey{partition: 0}].PartitionEpoch, i.partitions[partitionKey{partition: 1}].PartitionEpoch})
+		require.NoError(t,
+			i.apply(append(kbin.AppendCompactString([]byte{1, 28, 0}, []string{"other", "t"}[topic]), 0)))
+		require.Equal(t, []int32{want, 5}, []int32{
+			i.partitions[partitionKey{partition: 0}].PartitionEpoch,
+			i.partitions[partitionKey{partition: 1}].PartitionEpoch,
+		})
 	}
 }
 
@@ -41,8 +47,12 @@ func TestShareGroupsFollowTheFeatureLevel(t *testing.T) {
 		feature string
 		level   byte
 		want    bool
-	}{{"group.version", 1, false}, {"share.version", 1, true}, {"group.version", 0, true}, {"share.version", 0, false}} {
-		require.NoError(t, m.image.apply(append(kbin.AppendCompactString([]byte{1, 12, 0}, step.feature), 0, step.level, 0)))
+	}{
+		{"group.version", 1, false}, {"share.version", 1, true}, {"group.version", 0, true},
+		{"share.version", 0, false},
+	} {
+		require.NoError(t,
+			m.image.apply(append(kbin.AppendCompactString([]byte{1, 12, 0}, step.feature), 0, step.level, 0)))
 		view, _ := m.Snapshot()
 		require.Equal(t, step.want, view.ShareGroups, step)
 	}

@@ -13,7 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// Original is what Kagami stores on the target about a locked topic, so that the topic can be unlocked if Kagami is lost.
+// Original is what Kagami stores on the target about a locked topic, so that the topic can be unlocked if Kagami is
+// lost.
 type Original struct {
 	// Guest and Mirror identify the feed, of which a cluster can have several.
 	Guest  int32  `json:"guest"`
@@ -22,14 +23,16 @@ type Original struct {
 	Configs map[string]string `json:"configs"`
 	// Retention has the values that end [messages.RetentionHold], in the same way. It is nil if the topic has had none.
 	Retention map[string]string `json:"retention,omitzero"`
-	// Unchanged means that an adoption has only locked the topic, which still has its earlier records and group offsets.
+	// Unchanged means that an adoption has only locked the topic, which still has its earlier records and group
+	// offsets.
 	Unchanged bool `json:"unchanged,omitempty"`
-	// CompleteAt is the Unix time in milliseconds before which the topic has everything that the source committed, together
-	// with the groups' offsets. It is 0 until the first complete sync cycle.
+	// CompleteAt is the Unix time in milliseconds before which the topic has everything that the source committed,
+	// together with the groups' offsets. It is 0 until the first complete sync cycle.
 	CompleteAt int64 `json:"completeAtMs"`
 }
 
-// Unlock returns the changes that remove the lock from a topic with the given config overrides. A nil value deletes one.
+// Unlock returns the changes that remove the lock from a topic with the given config overrides. A nil value deletes
+// one.
 func (o Original) Unlock(configs map[string]string) map[string]*string {
 	changes := map[string]*string{}
 	for key := range messages.TargetLock() {
@@ -50,10 +53,16 @@ func (o Original) Unlock(configs map[string]string) map[string]*string {
 	return changes
 }
 
-// Offset returns the commit of [messages.OriginalsGroup] whose metadata stores o. It has no valid offset, so lag monitors ignore it.
+// Offset returns the commit of [messages.OriginalsGroup] whose metadata stores o. It has no valid offset, so lag
+// monitors ignore it.
 func (o Original) Offset(topic string, id messages.TopicID) GroupOffset {
 	encoded, _ := json.Marshal(o) // it has only plain fields
-	return GroupOffset{TopicPartition: messages.TopicPartition{Topic: topic}, TopicID: id, Offset: messages.NoOffset, Metadata: string(encoded)}
+	return GroupOffset{
+		TopicPartition: messages.TopicPartition{Topic: topic},
+		TopicID:        id,
+		Offset:         messages.NoOffset,
+		Metadata:       string(encoded),
+	}
 }
 
 // Originals returns the contents of [messages.OriginalsGroup], by topic.
@@ -74,8 +83,8 @@ func (c *Cluster) Originals(ctx context.Context) (map[string]Original, error) {
 	return originals, cmp.Or(err, found.Error())
 }
 
-// DeleteOriginals removes [messages.OriginalsGroup], which requires DELETE on it. It keeps the group if one of its topics is locked in
-// view, because another feed or a later promotion needs it.
+// DeleteOriginals removes [messages.OriginalsGroup], which requires DELETE on it. It keeps the group if one of its
+// topics is locked in view, because another feed or a later promotion needs it.
 func (c *Cluster) DeleteOriginals(ctx context.Context, view *Snapshot) error {
 	originals, err := c.Originals(ctx)
 	if err != nil {
@@ -116,8 +125,11 @@ func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica, locked 
 	for _, producer := range p.ActiveProducers {
 		if producer.CurrentTxnStartOffset >= 0 && (locked || producer.ProducerID&messages.ProducerMaskBits != 0) {
 			abort.Markers = append(abort.Markers, kmsg.WriteTxnMarkersRequestMarker{
-				ProducerID: producer.ProducerID, ProducerEpoch: int16(producer.ProducerEpoch), CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
-				Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: leader.Topic, Partitions: []int32{leader.Partition}}},
+				ProducerID: producer.ProducerID, ProducerEpoch: int16(producer.ProducerEpoch),
+				CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
+				Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{
+					Topic: leader.Topic, Partitions: []int32{leader.Partition},
+				}},
 			})
 		}
 	}
@@ -131,7 +143,8 @@ func (c *Cluster) AbortTransactions(ctx context.Context, leader Replica, locked 
 	for _, marker := range written.Markers {
 		for _, t := range marker.Topics {
 			for _, result := range t.Partitions {
-				err = cmp.Or(err, codeError("WriteTxnMarkers to "+leader.TopicPartition.String(), result.ErrorCode, nil))
+				err = cmp.Or(err, codeError("WriteTxnMarkers to "+leader.TopicPartition.String(),
+					result.ErrorCode, nil))
 			}
 		}
 	}

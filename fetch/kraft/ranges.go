@@ -70,7 +70,9 @@ func (c *Cluster) readableOn(ctx context.Context, broker int32, replicas []Repli
 	return ranges
 }
 
-func fetchResult(results map[partitionKey]kmsg.FetchResponseTopicPartition, r Replica) (kmsg.FetchResponseTopicPartition, error) {
+func fetchResult(
+	results map[partitionKey]kmsg.FetchResponseTopicPartition, r Replica,
+) (kmsg.FetchResponseTopicPartition, error) {
 	p, ok := results[partitionKey{r.TopicID, r.Partition}]
 	if !ok {
 		return p, fmt.Errorf("fetch %s: %w", r.TopicPartition, errNotInResponse)

@@ -61,7 +61,8 @@ type Applicant struct {
 	// PreviousEpoch is the broker epoch of the previous incarnation, or -1. It tells the controller
 	// that the broker has lost no records (KIP-966).
 	PreviousEpoch int64
-	// Features are the ranges of feature versions that the broker supports. The controller refuses upgrades beyond them.
+	// Features are the ranges of feature versions that the broker supports. The controller refuses upgrades beyond
+	// them.
 	Features []Feature
 }
 
@@ -105,24 +106,32 @@ func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, e
 	req.LogDirs = [][16]byte{a.Directory}
 	for _, e := range a.Endpoints {
 		req.Listeners = append(req.Listeners, kmsg.BrokerRegistrationRequestListener{
-			Name: e.Listener, Host: e.Host, Port: uint16(e.Port), SecurityProtocol: int16(slices.Index(protocols(), e.Protocol)),
+			Name: e.Listener, Host: e.Host, Port: uint16(e.Port),
+			SecurityProtocol: int16(slices.Index(protocols(), e.Protocol)),
 		})
 	}
 	if a.Rack != "" {
 		req.Rack = &a.Rack
 	}
 	for _, f := range a.Features {
-		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max})
+		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{
+			Name:                f.Name,
+			MinSupportedVersion: f.Min,
+			MaxSupportedVersion: f.Max,
+		})
 	}
 	resp, err := request[*kmsg.BrokerRegistrationResponse](ctx, c, req)
 	if err != nil {
 		return Registration{}, err
 	}
 	if resp.ErrorCode == kerr.DuplicateBrokerRegistration.Code {
-		return Registration{}, fmt.Errorf("the previous session of broker %d must expire first, which takes the target's "+
-			"broker.session.timeout.ms, 9 s by default; if this lasts, stop the other broker that uses this ID", a.BrokerID)
+		return Registration{},
+			fmt.Errorf("the previous session of broker %d must expire first, which takes the target's "+
+				"broker.session.timeout.ms, 9 s by default; if this lasts, stop the other broker that uses this ID",
+				a.BrokerID)
 	}
-	return Registration{BrokerID: a.BrokerID, Epoch: resp.BrokerEpoch}, codeError("BrokerRegistration", resp.ErrorCode, nil)
+	return Registration{BrokerID: a.BrokerID, Epoch: resp.BrokerEpoch}, codeError("BrokerRegistration",
+		resp.ErrorCode, nil)
 }
 
 // Heartbeat is a broker's periodic report to the controller.
@@ -191,11 +200,21 @@ func (c *Controller) AlterISR(ctx context.Context, leader Registration, changes 
 	for i, change := range changes {
 		now := change.Current
 		keys[i] = partitionKey{now.TopicID, now.Partition}
-		p := kmsg.AlterPartitionRequestTopicPartition{Partition: now.Partition, LeaderEpoch: now.LeaderEpoch, PartitionEpoch: now.PartitionEpoch}
-		for _, member := range append([]Registration{leader}, change.Followers...) {
-			p.NewEpochISR = append(p.NewEpochISR, kmsg.AlterPartitionRequestTopicPartitionNewEpochISR{BrokerID: member.BrokerID, BrokerEpoch: member.Epoch})
+		p := kmsg.AlterPartitionRequestTopicPartition{
+			Partition:      now.Partition,
+			LeaderEpoch:    now.LeaderEpoch,
+			PartitionEpoch: now.PartitionEpoch,
 		}
-		req.Topics = append(req.Topics, kmsg.AlterPartitionRequestTopic{TopicID: now.TopicID, Partitions: []kmsg.AlterPartitionRequestTopicPartition{p}})
+		for _, member := range append([]Registration{leader}, change.Followers...) {
+			p.NewEpochISR = append(p.NewEpochISR, kmsg.AlterPartitionRequestTopicPartitionNewEpochISR{
+				BrokerID:    member.BrokerID,
+				BrokerEpoch: member.Epoch,
+			})
+		}
+		req.Topics = append(req.Topics, kmsg.AlterPartitionRequestTopic{
+			TopicID:    now.TopicID,
+			Partitions: []kmsg.AlterPartitionRequestTopicPartition{p},
+		})
 	}
 	resp, err := request[*kmsg.AlterPartitionResponse](ctx, c, req)
 	if err != nil {
@@ -204,7 +223,8 @@ func (c *Controller) AlterISR(ctx context.Context, leader Registration, changes 
 	results := map[partitionKey]error{}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			if p.ErrorCode == kerr.NewLeaderElected.Code { // the change completed a reassignment that removes the leader
+			// The change completed a reassignment that removes the leader.
+			if p.ErrorCode == kerr.NewLeaderElected.Code {
 				p.ErrorCode = 0
 			}
 			results[partitionKey{t.TopidID, p.Partition}] = codeError("AlterPartition", p.ErrorCode, nil)

@@ -52,8 +52,8 @@ func Kept(stored map[string]string, prefix string) map[string]string {
 	return settings
 }
 
-// WithKept returns the settings to store for a target. It replaces whatever they have under [KeptSource] and [KeptTarget]
-// with the given values.
+// WithKept returns the settings to store for a target. It replaces whatever they have under [KeptSource] and
+// [KeptTarget] with the given values.
 func WithKept(given, source, target map[string]string) map[string]string {
 	stored := maps.Collect(maps.All(given))
 	maps.DeleteFunc(stored, func(key, _ string) bool { return strings.HasPrefix(key, keptPrefix) })
@@ -104,7 +104,8 @@ type ListenerSettings struct {
 func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	s := Settings{
 		Brokers: map[string]string{config.BootstrapServers: mirror[config.BootstrapServers]}, BrokerID: -1,
-		Controllers: messages.ParseList(given[ControllerServers]), Listener: ListenerSettings{Security: map[string]string{}},
+		Controllers: messages.ParseList(given[ControllerServers]),
+		Listener:    ListenerSettings{Security: map[string]string{}},
 	}
 	if given[config.BootstrapServers] == "" && len(s.Controllers) == 0 {
 		maps.Copy(s.Brokers, mirror)
@@ -125,7 +126,8 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	// Only the mirror may name further addresses, for the same reason.
 	delete(s.Brokers, config.MirrorSourceBrokers)
 	if learned := mirror[config.MirrorSourceBrokers]; learned != "" && given[config.BootstrapServers] == "" {
-		s.Brokers[config.MirrorSourceBrokers], s.Brokers[config.MirrorSourceClusterID] = learned, mirror[config.MirrorSourceClusterID]
+		s.Brokers[config.MirrorSourceBrokers], s.Brokers[config.MirrorSourceClusterID] = learned,
+			mirror[config.MirrorSourceClusterID]
 	}
 	s.Controller = maps.Clone(s.Brokers)
 	maps.Copy(s.Controller, overrides)
@@ -154,7 +156,8 @@ func (s *Settings) HasControllerLogin() bool {
 	return false
 }
 
-// SameSettings reports whether given equals stored, apart from what [Settings.Complete] and [WithKept] have added to stored.
+// SameSettings reports whether given equals stored, apart from what [Settings.Complete] and [WithKept] have added to
+// stored.
 func SameSettings(given, stored map[string]string) bool {
 	stored = WithKept(stored, nil, nil)
 	if given[ControllerPrefix+protocol] == "" {
@@ -173,7 +176,8 @@ func (s *Settings) Complete(given map[string]string, d Description) error {
 		return nil
 	}
 	if d.ControllerProtocol == "SASL_PLAINTEXT" && s.Brokers[protocol] != d.ControllerProtocol {
-		return fmt.Errorf("the controller listener would receive the credentials without TLS; set %s=%s with --target-config to allow that", ControllerPrefix+protocol, d.ControllerProtocol)
+		return fmt.Errorf("the controller listener would receive the credentials without TLS; "+
+			"set %s=%s with --target-config to allow that", ControllerPrefix+protocol, d.ControllerProtocol)
 	}
 	given[ControllerPrefix+protocol] = d.ControllerProtocol
 	s.Controller[protocol] = d.ControllerProtocol
@@ -202,7 +206,10 @@ func (s *Settings) setGuest(key, value string) error {
 			if err != nil {
 				return fmt.Errorf("must list listeners such as EXTERNAL or EXTERNAL:9096, not %q", item)
 			}
-			s.Listener.Clients = append(s.Listener.Clients, Endpoint{Listener: strings.ToUpper(listener), Port: int(port)})
+			s.Listener.Clients = append(s.Listener.Clients, Endpoint{
+				Listener: strings.ToUpper(listener),
+				Port:     int(port),
+			})
 		}
 	case key == GuestListener:
 		s.Listener.HostOf = strings.ToUpper(value)
@@ -214,7 +221,8 @@ func (s *Settings) setGuest(key, value string) error {
 	case strings.HasPrefix(name, "ssl."), strings.HasPrefix(name, "sasl."):
 		s.Listener.Security[name] = value
 	default:
-		return fmt.Errorf("is not a setting; use %s, %s, %s, %s, %s, guest.ssl.* or guest.sasl.*", GuestBrokerID, GuestListener, GuestPort, GuestPrincipals, GuestClientListeners)
+		return fmt.Errorf("is not a setting; use %s, %s, %s, %s, %s, guest.ssl.* or guest.sasl.*",
+			GuestBrokerID, GuestListener, GuestPort, GuestPrincipals, GuestClientListeners)
 	}
 	return nil
 }

@@ -37,8 +37,8 @@ func (m *Machine) BufferAfter() int64 { return m.buffer.after }
 // Buffered returns the buffered operations in journal order. The caller must not change them.
 func (m *Machine) Buffered() []journal.CarriedOperation { return m.buffer.operations }
 
-// LacksOperations reports whether the node may have received operations of the partition that the replica has not applied.
-// A restart loses the buffer, so the replica's checkpoint must then keep it from starting empty.
+// LacksOperations reports whether the node may have received operations of the partition that the replica has not
+// applied. A restart loses the buffer, so the replica's checkpoint must then keep it from starting empty.
 func (m *Machine) LacksOperations() bool { return m.buffer.partial || len(m.buffer.operations) > 0 }
 
 // Buffer keeps a delivered operation for later, and copies its batches. If the replica is caught up, it

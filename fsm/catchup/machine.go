@@ -239,5 +239,7 @@ func endOf(sequence uint64) int64 { return journal.At(sequence+1, 0) - 1 }
 
 // String returns the name of the state's constant.
 func (s State) String() string {
-	return [...]string{"State(0)", "Opening", "InSync", "Unannounced", "Buffering", "Replaying", "Copying", "Replacing", "Draining"}[s]
+	return [...]string{
+		"State(0)", "Opening", "InSync", "Unannounced", "Buffering", "Replaying", "Copying", "Replacing", "Draining",
+	}[s]
 }

@@ -156,7 +156,9 @@ func TestReplicaThatCannotReplayNeverStartsEmpty(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := &fixture{fakeReplica: &fakeReplica{local: Local{State: journal.NewState(), Checkpointed: journal.NewState()}}}
+			f := &fixture{
+				fakeReplica: &fakeReplica{local: Local{State: journal.NewState(), Checkpointed: journal.NewState()}},
+			}
 			f.Machine = New(f.fakeReplica, 3*operationOverhead)
 			beginReplay(f)
 			f.Replayed(1, true)

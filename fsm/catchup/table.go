@@ -110,9 +110,11 @@ var transitions = []Transition{
 		Why: "The journal redelivers every operation after the checkpoint.",
 	},
 	{
-		Name: "open-late", From: states{Opening}, On: events{Opened}, If: Complete | Late, Unless: SingleNode, To: Replaying,
+		Name: "open-late", From: states{Opening}, On: events{Opened}, If: Complete | Late,
+		Unless: SingleNode, To: Replaying,
 		Then: effects{ReplayFromCheckpoint},
-		Why:  "The node pinned the journal while the replica failed to open, so the journal has what the replica lacks.",
+		Why: "The node pinned the journal while the replica failed to open, so the journal has what the " +
+			"replica lacks.",
 	},
 	{
 		Name: "open-incomplete", From: states{Opening}, On: events{Opened}, Unless: SingleNode | Complete, To: Copying,
@@ -149,7 +151,8 @@ var transitions = []Transition{
 		Why: "The lost records came after the checkpoint, so the pinned journal restores them.",
 	},
 	{
-		Name: "lose-checkpointed", From: states{Buffering, Replaying}, On: events{LogShortened}, Unless: Complete, To: Copying,
+		Name: "lose-checkpointed", From: states{Buffering, Replaying}, On: events{LogShortened},
+		Unless: Complete, To: Copying,
 		Why: "The journal need not have operations from before the checkpoint.",
 	},
 	{
@@ -171,7 +174,8 @@ var transitions = []Transition{
 
 	// Copying. The journal does not have what the replica lacks, so a pin would be of no use.
 	{
-		Name: "miss", From: states{InSync, Unannounced, Buffering, Replaying, Copying, Replacing, Draining}, On: events{Missed}, To: Copying,
+		Name: "miss", From: states{InSync, Unannounced, Buffering, Replaying, Copying, Replacing, Draining},
+		On: events{Missed}, To: Copying,
 		Then: effects{StartBuffer, MarkChanged, ScheduleRepair},
 		Why:  "Later operations cannot be applied without the effect of the missed one.",
 	},
@@ -192,7 +196,8 @@ var transitions = []Transition{
 	{
 		Name: "replace", From: states{InSync, Buffering, Replaying, Draining}, On: events{Damaged}, To: Replacing,
 		Then: effects{StartBuffer, MarkChanged, ScheduleRepair},
-		Why:  "Replacing only the damaged part could bring back deleted keys, because replicas are compacted independently.",
+		Why: "Replacing only the damaged part could bring back deleted keys, because replicas are compacted " +
+			"independently.",
 	},
 	{
 		Name: "end-replacement", From: states{Replacing}, On: events{LogEmptied, CopyFailed}, To: Copying,

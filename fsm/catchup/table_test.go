@@ -36,7 +36,9 @@ func TestEveryStateAndEventHasItsTarget(t *testing.T) {
 		for s := Opening; s <= Draining; s++ {
 			var targets []string
 			for f := range 2 * PinnedLong {
-				matching := slices.DeleteFunc(slices.Clone(transitions), func(t Transition) bool { return !t.matches(s, e, f) })
+				matching := slices.DeleteFunc(slices.Clone(transitions), func(t Transition) bool {
+					return !t.matches(s, e, f)
+				})
 				require.LessOrEqual(t, len(matching), 1, "%s, event %d, facts %b", s, e, f)
 				r := &fakeReplica{}
 				m := Machine{replica: r, state: s}
@@ -68,7 +70,8 @@ func TestRowsKeepTheRulesOfTheTable(t *testing.T) {
 			switch {
 			case s == Opening || row.To == 0:
 			case from.CaughtUp() && !to.CaughtUp():
-				require.Subset(t, row.Then, effects{StartBuffer, MarkChanged, ScheduleRepair}, "%s falls behind", row.Name)
+				require.Subset(t, row.Then, effects{StartBuffer, MarkChanged, ScheduleRepair}, "%s falls behind",
+					row.Name)
 			case !from.CaughtUp() && to.CaughtUp():
 				require.Contains(t, row.Before, StoreCheckpoint, "%s catches up", row.Name)
 			case !from.PinsJournal():

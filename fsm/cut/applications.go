@@ -61,8 +61,8 @@ func (t *Tracker) noteUnmirrored(producer int64, name string) {
 	t.unmirrored[producer] = t.unmirrored[producer].add(name, t.newest)
 }
 
-// noteTransaction records that a producer's transaction uses a topic, which joins the set of the producer's other topics.
-// The topic's list of unmirrored topics expires only here, so an idle topic keeps its list.
+// noteTransaction records that a producer's transaction uses a topic, which joins the set of the producer's other
+// topics. The topic's list of unmirrored topics expires only here, so an idle topic keeps its list.
 func (t *Tracker) noteTransaction(used *topic, producer int64, committed bool) {
 	if p := t.producers[producer]; p != nil {
 		p.set = p.set.connect(used)
@@ -223,7 +223,9 @@ func (c *computation) describeApplications(name string, entry Topic) Topic {
 			entry.Denied = append(entry.Denied, group)
 		}
 	}
-	maps.DeleteFunc(t.unmirrored, func(other string, _ int64) bool { return c.mirrored(messages.TopicPartition{Topic: other}) })
+	maps.DeleteFunc(t.unmirrored, func(other string, _ int64) bool {
+		return c.mirrored(messages.TopicPartition{Topic: other})
+	})
 	entry.Unmirrored = slices.Sorted(maps.Keys(t.unmirrored))
 	return entry
 }

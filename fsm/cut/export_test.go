@@ -2,7 +2,8 @@ package cut
 
 // Rules names the exclusion rules, for [Tracker.AdvanceWithout].
 var Rules = map[string]rule{
-	"decided": ruleDecided, "complete": ruleComplete, "log end": ruleLogEnd, "group end": ruleGroupEnd, "input": ruleInput, "order": ruleOrder,
+	"decided": ruleDecided, "complete": ruleComplete, "log end": ruleLogEnd, "group end": ruleGroupEnd,
+	"input": ruleInput, "order": ruleOrder,
 }
 
 // AdvanceWithout is like Advance, but ignores the named rule.

@@ -34,13 +34,18 @@ func (s *script) offset() int64 {
 }
 
 func (s *script) partition() messages.TopicPartition {
-	topics := []string{"a", "a", "b", messages.ConsumerOffsetsTopic, messages.ConsumerOffsetsTopic, messages.TransactionStateTopic}
+	topics := []string{
+		"a", "a", "b", messages.ConsumerOffsetsTopic, messages.ConsumerOffsetsTopic, messages.TransactionStateTopic,
+	}
 	return messages.TopicPartition{Topic: topics[s.next(len(topics))], Partition: int32(s.next(2))}
 }
 
 func (s *script) commits() (out []cut.Commit) {
 	for range s.next(3) {
-		out = append(out, cut.Commit{At: s.offset(), Group: string(rune('g' + s.next(2))), Input: s.partition(), Offset: cut.Offset{Value: s.offset()}})
+		out = append(out, cut.Commit{
+			At: s.offset(), Group: string(rune('g' + s.next(2))), Input: s.partition(),
+			Offset: cut.Offset{Value: s.offset()},
+		})
 	}
 	return out
 }
@@ -57,7 +62,10 @@ func (s *script) report() cut.Report {
 }
 
 func (s *script) transaction() txns.Record {
-	statuses := []txns.Status{txns.PrepareCommit, txns.CompleteCommit, txns.PrepareCommit, txns.CompleteCommit, txns.PrepareAbort, txns.CompleteAbort, txns.Ongoing, -1}
+	statuses := []txns.Status{
+		txns.PrepareCommit, txns.CompleteCommit, txns.PrepareCommit, txns.CompleteCommit, txns.PrepareAbort,
+		txns.CompleteAbort, txns.Ongoing, -1,
+	}
 	r := txns.Record{ID: string(rune('t' + s.next(2)))}
 	if s.next(16) > 0 {
 		r.State = &txns.State{
@@ -78,7 +86,9 @@ func play(t *testing.T, s script) {
 	txnLogs := s.next(3)
 	dropped := map[messages.TopicPartition]bool{}
 	start := func() *cut.Tracker {
-		return cut.NewTracker(make([]int64, txnLogs), []int64{0}, func(tp messages.TopicPartition) bool { return !dropped[tp] })
+		return cut.NewTracker(make([]int64, txnLogs), []int64{0}, func(tp messages.TopicPartition) bool {
+			return !dropped[tp]
+		})
 	}
 	tracker := start()
 	for len(s) > 0 {

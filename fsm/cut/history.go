@@ -13,8 +13,8 @@ type Trace struct {
 	Runs int `json:",omitempty"` // how many transactions have data here
 	// FromStart means that these transactions include the epoch's first batch, so there are no earlier ones.
 	FromStart bool `json:",omitempty"`
-	// Committed, EndedAt and Bumped describe the last transaction. EndedAt is the timestamp of the source's marker, and 0
-	// if the stop has written the marker. Bumped means that the marker has a higher epoch than the data.
+	// Committed, EndedAt and Bumped describe the last transaction. EndedAt is the timestamp of the source's marker, and
+	// 0 if the stop has written the marker. Bumped means that the marker has a higher epoch than the data.
 	Committed bool  `json:",omitempty"`
 	EndedAt   int64 `json:",omitempty"`
 	Bumped    bool  `json:",omitempty"`

@@ -105,7 +105,8 @@ func (c *computation) matchAll() error {
 	return nil
 }
 
-// matchLog matches the streams of a log. A contradiction makes a mirrored partition start over, which delays only its set.
+// matchLog matches the streams of a log. A contradiction makes a mirrored partition start over, which delays only its
+// set.
 func (c *computation) matchLog(l *log) error {
 	for _, s := range l.streams {
 		switch {
@@ -218,7 +219,8 @@ func (c *computation) isPossible(s *stream, r *run, i int) bool {
 	p := c.producers[s.producer]
 	switch {
 	case i == earlier:
-		return (p == nil || r.Epoch <= p.sinceEpoch || s.log.forgotten) && (!r.hasData() || c.mayBeEarlier(s, r, r.after))
+		return (p == nil || r.Epoch <= p.sinceEpoch || s.log.forgotten) &&
+			(!r.hasData() || c.mayBeEarlier(s, r, r.after))
 	case i == len(s.decisions) && p == nil:
 		return c.readAt <= s.log.firstWith(r.Marker)
 	case i == len(s.decisions):

@@ -23,7 +23,8 @@ type Topic struct {
 	// Overtaken means that group offsets from after the point may have taken effect.
 	Overtaken bool `json:",omitempty"`
 	// Observed means that a tracker has seen the commit of a transaction that uses the topic, and so knows its
-	// application. An aborted transaction may have ended before it reached the application's other topics and its group.
+	// application. An aborted transaction may have ended before it reached the application's other topics and its
+	// group.
 	Observed bool `json:",omitempty"`
 	// Unsynced is set in a tracker's first points. These points lack the offsets of the groups that the tracker does
 	// not know yet. The ordinary offset sync cannot apply those offsets while an older point is in force.
@@ -86,8 +87,8 @@ type Copy struct {
 	// Start is the lowest offset that a rollback can keep or restore, and End is the log end.
 	Start, End int64
 	Undo       *Undo `json:",omitempty"` // what a rollback to the stored point undoes; nil if unknown or no point
-	// Truncated means that the log has lost records of the stored point since the previous report. Other records may have
-	// their offsets by now.
+	// Truncated means that the log has lost records of the stored point since the previous report. Other records may
+	// have their offsets by now.
 	Truncated bool `json:",omitempty"`
 }
 

@@ -10,13 +10,15 @@ import (
 
 func (c *computation) result() Result {
 	out := Result{
-		Point: Point{}, Sets: map[string]string{}, Holders: map[string]messages.TopicPartition{}, Unknown: map[string]int64{}, Unmatched: map[string]bool{},
+		Point: Point{}, Sets: map[string]string{}, Holders: map[string]messages.TopicPartition{},
+		Unknown: map[string]int64{}, Unmatched: map[string]bool{},
 		Stable: map[messages.TopicPartition]int64{}, Ambiguous: c.ambiguous, Contradicted: c.contradicted,
 	}
 	c.connectTopics()
 	setAt := map[*topic]int64{}
 	waiting := c.findExcessiveSets()
-	knownFrom := map[*topic]int64{} // a transaction in one log's unknown history may have written to any other of its set
+	// A transaction in one log's unknown history may have written to any other of its set.
+	knownFrom := map[*topic]int64{}
 	for _, tp := range slices.SortedFunc(maps.Keys(c.logs), messages.TopicPartition.Compare) {
 		l := c.logs[tp]
 		if l.topic == nil {
@@ -98,8 +100,8 @@ func (c *computation) findUnmatchedSets() map[*topic]bool {
 }
 
 // connectTopics puts the topics of all transactions of a producer into one set. Each set has its own point, so a later
-// transaction in another set could survive a rollback that removes an earlier one. If a transaction is excluded, the set
-// also gets the topic whose missing records exclude it.
+// transaction in another set could survive a rollback that removes an earlier one. If a transaction is excluded, the
+// set also gets the topic whose missing records exclude it.
 func (c *computation) connectTopics() {
 	join := func(set *topic, l *log) *topic {
 		if l == nil || l.topic == nil {
@@ -237,7 +239,8 @@ func (c *computation) prune(overdue int64) {
 			p.since = d.complete
 			p.sinceEpoch = d.producer.Epoch
 		}
-		if id := c.ids[d.id]; id != nil && id.pending == nil && (id.lastCommit == nil || id.lastCommit == d || id.lastCommit.streams == nil) {
+		if id := c.ids[d.id]; id != nil && id.pending == nil &&
+			(id.lastCommit == nil || id.lastCommit == d || id.lastCommit.streams == nil) {
 			delete(c.ids, d.id)
 		}
 		d.streams = nil
@@ -315,7 +318,8 @@ func (d *decision) isFinal() bool {
 }
 
 func (s *stream) isFinal(r *run) bool {
-	return r.cause == nil && r.hi < len(s.decisions) && (r.hi == earlier || s.decisions[r.hi].complete != messages.NoOffset)
+	return r.cause == nil && r.hi < len(s.decisions) &&
+		(r.hi == earlier || s.decisions[r.hi].complete != messages.NoOffset)
 }
 
 // resolveRuns removes the leading final runs that may belong to the decision with index i or an earlier one.
@@ -355,7 +359,8 @@ func (c *computation) pruneSweeps(oldest int64) {
 		oldest = min(oldest, c.decisions[0].after)
 	}
 	for _, l := range slices.AppendSeq(slices.Clone(c.txnLogs), maps.Values(c.logs)) {
-		n, _ := slices.BinarySearchFunc(l.samples, max(oldest, c.newest-unresolvedMillisMax), func(s sample, at int64) int { return cmp.Compare(s.last, at) })
+		n, _ := slices.BinarySearchFunc(l.samples, max(oldest, c.newest-unresolvedMillisMax),
+			func(s sample, at int64) int { return cmp.Compare(s.last, at) })
 		l.samples = slices.Delete(l.samples, 0, max(0, n-1))
 	}
 }

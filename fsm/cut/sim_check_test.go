@@ -99,7 +99,9 @@ func (r *record) removed() bool {
 
 // superseded reports whether a later record with the same key is visible.
 func (c checker) superseded(r *record) bool {
-	return slices.ContainsFunc(r.partition.records[r.offset+1:], func(later *record) bool { return later.key == r.key && c.visible[later] > 0 })
+	return slices.ContainsFunc(r.partition.records[r.offset+1:], func(later *record) bool {
+		return later.key == r.key && c.visible[later] > 0
+	})
 }
 
 // effects returns one effect of a transaction that the copy has, and one that it lacks. Each may be nil.
@@ -148,7 +150,8 @@ func (c checker) checkTransaction(t *transaction, firstAbsent map[*client]*trans
 	case present != nil && absent != nil:
 		return fmt.Errorf("atomicity: %s has %v, but not %v", t.name, present, absent)
 	case absent != nil && t.decidedAt < at:
-		return fmt.Errorf("time: %s was committed at %d, before the point at %d, but lacks %v", t.name, t.decidedAt, at, absent)
+		return fmt.Errorf("time: %s was committed at %d, before the point at %d, but lacks %v",
+			t.name, t.decidedAt, at, absent)
 	case present == nil:
 		return nil
 	case firstAbsent[t.client] != nil:
@@ -156,7 +159,8 @@ func (c checker) checkTransaction(t *transaction, firstAbsent map[*client]*trans
 	}
 	c.counts["transactions checked"]++
 	for _, r := range t.consumed {
-		if r.partition.replica != nil && ((c.visible[r] == 0 && !r.removed()) || r.offset >= r.partition.replica.mirrored) {
+		if r.partition.replica != nil &&
+			((c.visible[r] == 0 && !r.removed()) || r.offset >= r.partition.replica.mirrored) {
 			return fmt.Errorf("causality: %s is visible, but its input %v is not, or has moved", t.name, r)
 		}
 	}

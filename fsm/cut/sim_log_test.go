@@ -38,7 +38,9 @@ type replica struct {
 }
 
 func (s *segment) search(offset int64) int {
-	i, _ := slices.BinarySearchFunc(s.entries, offset, func(e entry, offset int64) int { return int(e.LastOffset() - offset) })
+	i, _ := slices.BinarySearchFunc(s.entries, offset, func(e entry, offset int64) int {
+		return int(e.LastOffset() - offset)
+	})
 	return i
 }
 
@@ -127,7 +129,8 @@ func (r *replica) append(batches []byte, mirrored bool) error {
 			batch.SetOffsetAndEpoch(raw, r.end, 1)
 		}
 		if h.BaseOffset < r.end || (mirrored && r.mirrored != r.end) {
-			return fmt.Errorf("append offset %d to a log that ends at %d and is mirrored up to %d", h.BaseOffset, r.end, r.mirrored)
+			return fmt.Errorf("append offset %d to a log that ends at %d and is mirrored up to %d",
+				h.BaseOffset, r.end, r.mirrored)
 		}
 		r.entries, r.end, batches = append(r.entries, entry{h, raw}), h.LastOffset()+1, rest
 		if mirrored {

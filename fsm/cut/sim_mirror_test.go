@@ -273,7 +273,9 @@ func (m *mirror) facts(ends map[*partition]int64) cut.Facts {
 	for _, p := range m.copies {
 		t, known := f.Topics[p.tp.Topic]
 		if !known {
-			t = cut.TopicFacts{Created: 1, Stopped: m.stoppedAt != 0, StoppedAt: m.stoppedAt, Copies: map[int32]cut.Copy{}}
+			t = cut.TopicFacts{
+				Created: 1, Stopped: m.stoppedAt != 0, StoppedAt: m.stoppedAt, Copies: map[int32]cut.Copy{},
+			}
 		}
 		if end, ok := ends[p]; ok {
 			t.Copies[p.tp.Partition] = cut.Copy{End: end}
@@ -322,7 +324,9 @@ func (m *mirror) poll() map[*partition]int64 {
 		if !ok {
 			report = cut.Report{Joined: true, End: r.end}
 			for _, e := range r.openTransactions() {
-				report.Runs = append(report.Runs, cut.Run{Producer: e.ProducerID, First: e.BaseOffset, End: r.end, Marker: messages.NoOffset})
+				report.Runs = append(report.Runs, cut.Run{
+					Producer: e.ProducerID, First: e.BaseOffset, End: r.end, Marker: messages.NoOffset,
+				})
 			}
 		}
 		m.tracef("report of %s: %+v", p.tp, report)

@@ -177,7 +177,9 @@ func (s *source) someTopics(from [][]*partition) []*partition {
 
 func (s *source) addClient(version txns.Version, g *group, outputs []*partition) {
 	s.nextPID++
-	c := &client{id: fmt.Sprint("c", len(s.clients)), version: version, log: pick(s.rng, s.txnLogs), group: g, outputs: outputs}
+	c := &client{
+		id: fmt.Sprint("c", len(s.clients)), version: version, log: pick(s.rng, s.txnLogs), group: g, outputs: outputs,
+	}
 	c.ID = s.nextPID
 	if s.chance(20) {
 		c.Epoch = math.MaxInt16 - 2 - int16(s.rng.IntN(10))
@@ -227,7 +229,8 @@ func (r *record) String() string {
 	case r.txn == nil:
 		return fmt.Sprintf("%s@%d plain", r.partition.tp, r.offset)
 	case r.marker:
-		return fmt.Sprintf("%s@%d marker of %s %v commit=%t", r.partition.tp, r.offset, r.txn.name, r.txn.marker, r.txn.committed)
+		return fmt.Sprintf("%s@%d marker of %s %v commit=%t",
+			r.partition.tp, r.offset, r.txn.name, r.txn.marker, r.txn.committed)
 	}
 	return fmt.Sprintf("%s@%d data of %s", r.partition.tp, r.offset, r.txn.name)
 }
@@ -308,7 +311,9 @@ func (s *source) sendOffsets(t *transaction) {
 		r := s.produce(g.log, t)
 		s.tracef("  commits %s %s=%d", g.name, p.input.tp, p.value)
 		if p.input.replica != nil {
-			r.commits = []cut.Commit{{At: r.offset, Group: g.name, Input: p.input.tp, Offset: cut.Offset{Value: p.value}}}
+			r.commits = []cut.Commit{{
+				At: r.offset, Group: g.name, Input: p.input.tp, Offset: cut.Offset{Value: p.value},
+			}}
 		}
 	}
 	t.sentOffsets = true
@@ -480,7 +485,9 @@ func (s *source) compact(p *partition) {
 		return
 	}
 	for _, r := range p.records[min(p.replica.mirrored, below):below] {
-		if r.marker && !slices.ContainsFunc(r.txn.records, func(d *record) bool { return d.partition == p && !d.compacted }) {
+		if r.marker && !slices.ContainsFunc(r.txn.records, func(d *record) bool {
+			return d.partition == p && !d.compacted
+		}) {
 			r.raw = nil
 		}
 	}

@@ -164,7 +164,9 @@ func TestFailoverIsConsistentUnderRandomFaults(t *testing.T) {
 		require.Greater(t, counts["seeds with a point"], int(to-from)*75/100)
 	}
 	if to-from >= 1000 {
-		for _, name := range []string{"gaps undone", "batches rolled back", "commits appended", "transactions checked"} {
+		for _, name := range []string{
+			"gaps undone", "batches rolled back", "commits appended", "transactions checked",
+		} {
 			require.Positive(t, counts[name], name)
 		}
 	}
@@ -213,7 +215,8 @@ func TestEveryExclusionRuleIsNeeded(t *testing.T) {
 	for _, name := range sample.Values(slices.Sorted(maps.Keys(cut.Rules))) {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(2000) {
-				if err := newSimulation(seed, name, nil).run(); err != nil && newSimulation(seed, "", nil).run() == nil {
+				if err := newSimulation(seed, name, nil).run(); err != nil &&
+					newSimulation(seed, "", nil).run() == nil {
 					t.Logf("seed %d: %v", seed, err)
 					return
 				}

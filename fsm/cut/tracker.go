@@ -108,11 +108,21 @@ func NewTracker(transactionState, consumerOffsets []int64, mirrored func(message
 		ignored: map[string]bool{}, unmirrored: map[int64]lastUse{}, patience: unresolvedMillisMax,
 	}
 	for i, start := range transactionState {
-		t.txnLogs = append(t.txnLogs, &log{tp: messages.TopicPartition{Topic: messages.TransactionStateTopic, Partition: int32(i)}, end: start})
+		t.txnLogs = append(t.txnLogs, &log{
+			tp:  messages.TopicPartition{Topic: messages.TransactionStateTopic, Partition: int32(i)},
+			end: start,
+		})
 	}
 	for i, start := range consumerOffsets {
 		tp := messages.TopicPartition{Topic: messages.ConsumerOffsetsTopic, Partition: int32(i)}
-		t.logs[tp] = &log{tp: tp, joined: true, end: start, joinedAt: 1, unknownBelow: never, streams: map[int64]*stream{}}
+		t.logs[tp] = &log{
+			tp:           tp,
+			joined:       true,
+			end:          start,
+			joinedAt:     1,
+			unknownBelow: never,
+			streams:      map[int64]*stream{},
+		}
 	}
 	return t
 }
@@ -124,7 +134,13 @@ func (t *Tracker) logOf(tp messages.TopicPartition) *log {
 		if t.topics[tp.Topic] == nil {
 			t.topics[tp.Topic] = &topic{name: tp.Topic}
 		}
-		l = &log{tp: tp, topic: t.topics[tp.Topic], forgotten: t.ignored[tp.Topic], streams: map[int64]*stream{}, offsets: map[string]Commit{}}
+		l = &log{
+			tp:        tp,
+			topic:     t.topics[tp.Topic],
+			forgotten: t.ignored[tp.Topic],
+			streams:   map[int64]*stream{},
+			offsets:   map[string]Commit{},
+		}
 		t.logs[tp] = l
 	}
 	return l

@@ -101,8 +101,10 @@ var (
 	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
 	failBack = Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}
 	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
-	moveRest = Step{Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too"}
-	restore  = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
+	moveRest = Step{
+		Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too",
+	}
+	restore = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
 )
 
 // advice is in order of priority: doubt about the writable cluster, a disaster, the moves under way, and the way home.
@@ -167,7 +169,9 @@ var withoutTarget = Step{NoTarget, SourceLost, "While the former source is down,
 var urgentAdvice = []Advice{
 	{
 		from(Split), Urgent,
-		Step{Retire, Intended, "Once they run on one cluster, and you have copied what only the other has, retire them"},
+		Step{
+			Retire, Intended, "Once they run on one cluster, and you have copied what only the other has, retire them",
+		},
 		none,
 	},
 	{from(OnTarget).with(Undoing), Urgent, endUndo, reclaim},

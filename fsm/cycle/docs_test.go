@@ -45,7 +45,8 @@ func join[T ~string](items []T, format string) string {
 }
 
 func (g Guard) cells() string {
-	return cmp.Or(join(g.From, "%s"), "any") + " | " + join(describe(g.If), "%s") + " | " + join(describe(g.Unless), "%s")
+	return cmp.Or(join(g.From, "%s"), "any") + " | " + join(describe(g.If), "%s") + " | " +
+		join(describe(g.Unless), "%s")
 }
 
 func (s Step) cell() string {

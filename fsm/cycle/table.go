@@ -95,7 +95,8 @@ var moveRows = []Row{
 	{On: on{Stop}, Guard: from(Fed, Adopting), To: Moving, GivesUp: uncopied},
 	{
 		On: on{Failover, Reverse, NoTarget}, Guard: from(OnKagami, OnTarget).with(Undoing),
-		Refusal: "an undo has not finished; repeat kagami failover --undo, which unlocks the topics if it cannot succeed",
+		Refusal: "an undo has not finished; repeat kagami failover --undo, which unlocks the topics if it " +
+			"cannot succeed",
 	},
 	{On: on{Failover, Rewind}, Guard: from(Mirrored), To: OnKagami, GivesUp: uncopied},
 	{On: on{Failover}, Guard: from(Fed), To: Moving, GivesUp: uncopied},
@@ -133,7 +134,10 @@ var moveRows = []Row{
 	},
 	{On: on{Reclaim}, Guard: from(Promoted), To: Split, GivesUp: laterWrites},
 	{On: on{Reclaim}, Guard: from(OnTarget).with(Unlocked), To: Split, GivesUp: laterWrites},
-	{On: on{Reclaim}, Guard: from(Releasing, Stranded, OnTarget, Returned, Elsewhere), To: OnKagami, GivesUp: laterWrites},
+	{
+		On: on{Reclaim}, Guard: from(Releasing, Stranded, OnTarget, Returned, Elsewhere), To: OnKagami,
+		GivesUp: laterWrites,
+	},
 }
 
 var reverseRows = []Row{

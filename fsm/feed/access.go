@@ -68,7 +68,14 @@ type AccessPlan struct {
 func (a Access) Plan() AccessPlan {
 	want := a.selectCopies()
 	moved := a.findMoved()
-	c := reconciliation{Access: a, plan: AccessPlan{Settings: map[messages.Setting]*messages.SettingValue{}}, want: want, moved: moved, present: a.There.copies(), source: a.Source.copies()}
+	c := reconciliation{
+		Access:  a,
+		plan:    AccessPlan{Settings: map[messages.Setting]*messages.SettingValue{}},
+		want:    want,
+		moved:   moved,
+		present: a.There.copies(),
+		source:  a.Source.copies(),
+	}
 	all := maps.Collect(maps.All(a.Copies))
 	for item := range want.copies {
 		all[item] = a.Copies[item]
@@ -146,7 +153,8 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 		c.change(item, nil)
 	case exists && now.Equal(value):
 		return messages.CopyPresent
-	case isGrant && (state == messages.CopyPresent || state == messages.CopyAdopted): // whoever deleted the grant on the target may have had a reason
+	case isGrant && (state == messages.CopyPresent || state == messages.CopyAdopted):
+		// Whoever deleted the grant on the target may have had a reason.
 		c.missing = append(c.missing, item.String())
 		return state
 	case !c.Adds:
@@ -175,7 +183,8 @@ func (c *reconciliation) describe() {
 	add := func(risk bool, text, fix string, items []string) {
 		if len(items) > 0 {
 			c.plan.Findings = append(c.plan.Findings, protection.Finding{
-				Kind: protection.KindTargetAccess, Risk: risk, Text: text + ": " + messages.ShortList(items), GenericText: text, Fix: fix,
+				Kind: protection.KindTargetAccess, Risk: risk, Text: text + ": " + messages.ShortList(items),
+				GenericText: text, Fix: fix,
 			})
 		}
 	}
@@ -193,15 +202,21 @@ func (c *reconciliation) describe() {
 		fix += " If the target has no other users, repeat kagami target add with --dedicated instead."
 	}
 	add(true, "applications need ACLs that are not copied, because they would grant more on the target", fix, needed)
-	add(true, "the target lacks ACLs of the source, which were deleted there or concern applications that run there; they are not restored",
+	add(true, "the target lacks ACLs of the source, which were deleted there or concern applications that run there; "+
+		"they are not restored",
 		"Create them on the target if the applications need them, and otherwise delete them on the source.", c.missing)
-	add(false, "these ACLs, quotas and group configs are not copied, because they would affect other users of the target", "", others)
-	add(false, "the source has revoked ACLs that stay on the target, because applications run there; delete them there unless they need them", "", c.revoked)
+	add(false, "these ACLs, quotas and group configs are not copied, because they would affect other users "+
+		"of the target", "", others)
+	add(false, "the source has revoked ACLs that stay on the target, because applications run there; "+
+		"delete them there unless they need them", "", c.revoked)
 	if c.Adds {
 		add(false, plan.OwnGrantsText, "", c.OwnGrants())
 	}
 	if c.NoAuthorizer && len(c.Source.ACLs) > 0 {
-		c.plan.Findings = append(c.plan.Findings, protection.Finding{Kind: protection.KindTargetAccess, Text: "the target has no authorizer, so the source's ACLs do not apply there"})
+		c.plan.Findings = append(c.plan.Findings, protection.Finding{
+			Kind: protection.KindTargetAccess,
+			Text: "the target has no authorizer, so the source's ACLs do not apply there",
+		})
 	}
 }
 
@@ -213,7 +228,8 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 	// allowed returns the grants for the ACL's user that exist on the target or will be copied to it.
 	allowed := func(kind messages.ACLResourceType, op messages.ACLOperation) (grants []messages.ACL) {
 		for _, other := range slices.Concat(c.There.ACLs, c.want.acls) {
-			if isGrant(other, kind) && other.Includes(op) && (other.Principal == everyone || acl.Principal == everyone || other.Principal == acl.Principal) {
+			if isGrant(other, kind) && other.Includes(op) &&
+				(other.Principal == everyone || acl.Principal == everyone || other.Principal == acl.Principal) {
 				grants = append(grants, other)
 			}
 		}
@@ -223,17 +239,22 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 	case !w.IsACL() || acl.Permission != messages.ACLAllow || slices.Contains(c.Privileged, userOf(acl)):
 		return false
 	case acl.Type == messages.ACLTopic:
-		return len(acl.CoveredIn(c.Fed)) > 0 && !slices.ContainsFunc(allowed(acl.Type, acl.Operation), func(other messages.ACL) bool { return other.Covers(acl.Name) })
+		return len(acl.CoveredIn(c.Fed)) > 0 && !slices.ContainsFunc(allowed(acl.Type, acl.Operation),
+			func(other messages.ACL) bool { return other.Covers(acl.Name) })
 	case acl.Type == messages.ACLTransactionalID:
 		writes := allowed(messages.ACLTopic, messages.ACLWrite)
 		return acl.Includes(messages.ACLWrite) && len(allowed(acl.Type, messages.ACLWrite)) == 0 &&
-			slices.ContainsFunc(c.Transactional, func(topic string) bool { return contains(c.Fed, topic) && anyCovers(writes, topic) })
+			slices.ContainsFunc(c.Transactional, func(topic string) bool {
+				return contains(c.Fed, topic) && anyCovers(writes, topic)
+			})
 	}
 	reads := allowed(messages.ACLTopic, messages.ACLRead)
 	groups := allowed(acl.Type, messages.ACLRead)
 	needed := false
 	for _, g := range c.Groups {
-		if slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool { return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic) }) {
+		if slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool {
+			return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic)
+		}) {
 			if anyCovers(groups, g.Name) {
 				return false
 			}
@@ -270,7 +291,9 @@ type usage struct {
 
 func (a Access) usageOf(topics []string, acls []messages.ACL) usage {
 	u := usage{topics: topics, users: map[string]bool{}, groups: map[string]bool{}}
-	unrestricted := a.NoAuthorizer || !slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool { return isGrant(acl, messages.ACLTopic) })
+	unrestricted := a.NoAuthorizer || !slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool {
+		return isGrant(acl, messages.ACLTopic)
+	})
 	if unrestricted && len(topics) > 0 {
 		u.users[messages.ACLWildcard] = true
 	}
@@ -280,7 +303,9 @@ func (a Access) usageOf(topics []string, acls []messages.ACL) usage {
 		}
 	}
 	for _, g := range a.Groups {
-		u.groups[g.Name] = slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool { return contains(topics, o.Topic) })
+		u.groups[g.Name] = slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool {
+			return contains(topics, o.Topic)
+		})
 	}
 	return u
 }
@@ -289,7 +314,8 @@ func (a Access) findMoved() usage {
 	u := a.usageOf(a.Moved, slices.Concat(a.Source.ACLs, a.There.ACLs))
 	for _, acl := range a.There.ACLs {
 		item := messages.TargetCopy{ACL: acl}
-		if state := a.Copies[item]; acl.Permission == messages.ACLAllow && (state == messages.CopyKept || (state != "" && u.serves(item))) {
+		if state := a.Copies[item]; acl.Permission == messages.ACLAllow &&
+			(state == messages.CopyKept || (state != "" && u.serves(item))) {
 			u.grants = append(u.grants, acl)
 		}
 	}
@@ -305,11 +331,14 @@ func (u usage) serves(item messages.TargetCopy) bool {
 	acl := item.ACL
 	setting := item.Setting
 	switch consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]; {
-	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, func(grant messages.ACL) bool { return Limits(acl, grant) }):
+	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, func(grant messages.ACL) bool {
+		return Limits(acl, grant)
+	}):
 		return true
 	case acl.Type == messages.ACLTopic:
 		return len(acl.CoveredIn(u.topics)) > 0
-	case setting.Kind == messages.SettingGroupConfig, known && acl.Type == messages.ACLGroup && acl.Pattern == messages.ACLLiteral:
+	case setting.Kind == messages.SettingGroupConfig, known && acl.Type == messages.ACLGroup &&
+		acl.Pattern == messages.ACLLiteral:
 		return consumes || (!known && len(u.topics) > 0)
 	case item.IsACL():
 		return u.includes(userOf(acl))

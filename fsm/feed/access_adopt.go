@@ -33,7 +33,8 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	others := a.usageOf(otherTopics, a.There.ACLs)
 	for _, item := range slices.SortedFunc(maps.Keys(present), messages.TargetCopy.Compare) {
 		value, has := onSource[item]
-		if has && value.Equal(present[item]) && a.servesApplications(item) && ours.serves(item) && (a.Dedicated || !others.serves(item)) {
+		if has && value.Equal(present[item]) && a.servesApplications(item) && ours.serves(item) &&
+			(a.Dedicated || !others.serves(item)) {
 			adopted = append(adopted, messages.CopyChange{TargetCopy: item, State: messages.CopyAdopted})
 		}
 	}
@@ -43,20 +44,24 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 // servesApplications reports whether an item concerns applications. It is false for an item that administers the
 // target, or that applies to the target's brokers or to Kagami.
 func (a Access) servesApplications(item messages.TargetCopy) bool {
-	isKagami := func(user string) bool { return slices.Contains(a.Privileged, user) || slices.Contains(a.Mirrors, user) }
+	isKagami := func(user string) bool {
+		return slices.Contains(a.Privileged, user) || slices.Contains(a.Mirrors, user)
+	}
 	acl := item.ACL
 	user := item.Setting.Entity.User
 	switch {
 	case item.IsACL():
-		return !isKagami(userOf(acl)) && slices.Contains([]messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID}, acl.Type)
+		return !isKagami(userOf(acl)) && slices.Contains([]messages.ACLResourceType{
+			messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID,
+		}, acl.Type)
 	case item.Setting.Kind == messages.SettingQuota:
 		return user.Set && !user.Default && !isKagami(user.Name)
 	}
 	return true
 }
 
-// OwnGrants describes the target's own ACLs that allow reading or writing an adopted topic where the source does not. The source
-// may have revoked them since the applications moved there.
+// OwnGrants describes the target's own ACLs that allow reading or writing an adopted topic where the source does not.
+// The source may have revoked them since the applications moved there.
 func (a Access) OwnGrants() (grants []string) {
 	names := a.adoptedNames()
 	for _, acl := range a.There.ACLs {
@@ -66,9 +71,12 @@ func (a Access) OwnGrants() (grants []string) {
 		}
 		exceeds := func(op messages.ACLOperation) bool {
 			allowed := slices.DeleteFunc(slices.Clone(a.Source.ACLs), func(other messages.ACL) bool {
-				return !isGrant(other, messages.ACLTopic) || !other.Includes(op) || (other.Principal != acl.Principal && other.Principal != everyone)
+				return !isGrant(other, messages.ACLTopic) || !other.Includes(op) ||
+					(other.Principal != acl.Principal && other.Principal != everyone)
 			})
-			return acl.Includes(op) && slices.ContainsFunc(acl.CoveredIn(names), func(name string) bool { return !anyCovers(allowed, name) })
+			return acl.Includes(op) && slices.ContainsFunc(acl.CoveredIn(names), func(name string) bool {
+				return !anyCovers(allowed, name)
+			})
 		}
 		if len(acl.CoveredIn(names)) > 0 && (exceeds(messages.ACLRead) || exceeds(messages.ACLWrite)) {
 			grants = append(grants, acl.String())

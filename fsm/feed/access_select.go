@@ -12,7 +12,10 @@ import (
 )
 
 // internalTopics lists the internal topics of Apache Kafka.
-var internalTopics = []string{messages.ConsumerOffsetsTopic, messages.TransactionStateTopic, messages.ShareGroupStateTopic, "__remote_log_metadata"}
+var internalTopics = []string{
+	messages.ConsumerOffsetsTopic, messages.TransactionStateTopic, messages.ShareGroupStateTopic,
+	"__remote_log_metadata",
+}
 
 // Withheld is an ACL, quota or group config of the source that is not copied to the target.
 type Withheld struct {
@@ -31,20 +34,30 @@ type selection struct {
 }
 
 func (a Access) selectCopies() *selection {
-	s := &selection{Access: a, copies: map[messages.TargetCopy]messages.SettingValue{}, fed: a.usageOf(a.Fed, a.Source.ACLs)}
+	s := &selection{
+		Access: a,
+		copies: map[messages.TargetCopy]messages.SettingValue{},
+		fed:    a.usageOf(a.Fed, a.Source.ACLs),
+	}
 	if len(a.Fed) == 0 {
 		return s
 	}
 	for _, acl := range a.There.ACLs {
-		if acl.Permission == messages.ACLAllow && a.Copies[messages.TargetCopy{ACL: acl}] == "" && !s.isPrivileged(acl) {
+		if acl.Permission == messages.ACLAllow && a.Copies[messages.TargetCopy{ACL: acl}] == "" &&
+			!s.isPrivileged(acl) {
 			s.own = append(s.own, acl)
 		}
 	}
 	kagami := a.usersOfKagami()
-	acls := slices.DeleteFunc(slices.SortedFunc(slices.Values(a.Source.ACLs), messages.ACL.Compare), func(acl messages.ACL) bool {
-		return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) || (acl.Type != messages.ACLTopic && acl.Type != messages.ACLGroup && acl.Type != messages.ACLTransactionalID)
+	acls := slices.DeleteFunc(slices.SortedFunc(slices.Values(a.Source.ACLs), messages.ACL.Compare),
+		func(acl messages.ACL) bool {
+			return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) ||
+				(acl.Type != messages.ACLTopic && acl.Type != messages.ACLGroup &&
+					acl.Type != messages.ACLTransactionalID)
+		})
+	s.denials = slices.DeleteFunc(slices.Clone(acls), func(acl messages.ACL) bool {
+		return acl.Permission != messages.ACLDeny
 	})
-	s.denials = slices.DeleteFunc(slices.Clone(acls), func(acl messages.ACL) bool { return acl.Permission != messages.ACLDeny })
 	for _, acl := range acls {
 		for _, part := range s.narrow(acl) {
 			if part.Permission == messages.ACLAllow {
@@ -65,8 +78,10 @@ func (a Access) selectCopies() *selection {
 func (a Access) usersOfKagami() []string {
 	return slices.DeleteFunc(slices.Concat(a.Mirrors, a.Guests), func(user string) bool {
 		return slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool {
-			consumes := isGrant(acl, messages.ACLGroup) && acl.Includes(messages.ACLRead) && !slices.Contains(a.Guests, user)
-			return userOf(acl) == user && (consumes || (isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite)))
+			consumes := isGrant(acl, messages.ACLGroup) && acl.Includes(messages.ACLRead) &&
+				!slices.Contains(a.Guests, user)
+			return userOf(acl) == user &&
+				(consumes || (isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite)))
 		})
 	})
 }
@@ -86,7 +101,8 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 	if s.Copies[item] == messages.CopyAdopted {
 		return
 	}
-	if _, exists := s.There.Settings[item.Setting]; (item.IsACL() && slices.Contains(s.own, item.ACL)) || (exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "") {
+	if _, exists := s.There.Settings[item.Setting]; (item.IsACL() && slices.Contains(s.own, item.ACL)) ||
+		(exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "") {
 		return // the operator has already created it on the target
 	}
 	s.withheld = append(s.withheld, Withheld{item, reason})
@@ -139,10 +155,12 @@ func (s *selection) whyShared(acl messages.ACL) string {
 	switch {
 	case isWildcard(acl):
 		return "a wildcard would reach the target's other users"
-	case acl.Type == messages.ACLGroup && (acl.Covers(messages.OriginalsGroup) || slices.ContainsFunc(s.OwnGroups, acl.Covers)):
+	case acl.Type == messages.ACLGroup &&
+		(acl.Covers(messages.OriginalsGroup) || slices.ContainsFunc(s.OwnGroups, acl.Covers)):
 		return "it covers a group of the target's own"
 	case slices.ContainsFunc(s.own, func(own messages.ACL) bool {
-		return own.Type == acl.Type && own.Includes(uses) && !isWildcard(own) && own.Principal != acl.Principal && overlap(own, acl)
+		return own.Type == acl.Type && own.Includes(uses) && !isWildcard(own) &&
+			own.Principal != acl.Principal && overlap(own, acl)
 	}):
 		return "the target has given those names to another user"
 	}
@@ -152,7 +170,8 @@ func (s *selection) whyShared(acl messages.ACL) string {
 // isHarmless reports whether a denial cannot hinder the target's brokers and the guest. Neither produces records, so a
 // denial of WRITE on topics is always harmless.
 func (s *selection) isHarmless(denial messages.ACL) bool {
-	return (denial.Principal != everyone && !s.isPrivileged(denial)) || (denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite)
+	return (denial.Principal != everyone && !s.isPrivileged(denial)) ||
+		(denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite)
 }
 
 // addGrant selects a grant together with the denials that limit it. If one of those denials cannot be copied, the grant
@@ -160,24 +179,29 @@ func (s *selection) isHarmless(denial messages.ACL) bool {
 func (s *selection) addGrant(grant messages.ACL) {
 	var denials []messages.ACL
 	for _, denial := range s.denials {
-		if !Limits(denial, grant) || (s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated)) { // see narrow
+		// See narrow.
+		if !Limits(denial, grant) || (s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated)) {
 			continue
 		}
 		if denial.Principal == everyone {
 			denial.Principal = grant.Principal
 		}
-		if isWildcard(denial) || (denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name)) {
+		if isWildcard(denial) ||
+			(denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name)) {
 			denial.Pattern = grant.Pattern
 			denial.Name = grant.Name
 		}
 		if !s.isHarmless(denial) {
-			s.withhold(messages.TargetCopy{ACL: grant}, "the denial that limits it would also apply to the target's brokers or the guest")
+			s.withhold(messages.TargetCopy{ACL: grant},
+				"the denial that limits it would also apply to the target's brokers or the guest")
 			return
 		}
 		denials = append(denials, denial)
 	}
 	for _, name := range internalTopics {
-		for _, op := range []messages.ACLOperation{messages.ACLWrite, messages.ACLCreate, messages.ACLDelete, messages.ACLAlter, messages.ACLAlterConfigs} {
+		for _, op := range []messages.ACLOperation{
+			messages.ACLWrite, messages.ACLCreate, messages.ACLDelete, messages.ACLAlter, messages.ACLAlterConfigs,
+		} {
 			if grant.Type == messages.ACLTopic && grant.Covers(name) && grant.Includes(op) {
 				denial := grant
 				denial.Pattern = messages.ACLLiteral
@@ -202,8 +226,10 @@ func overlap(a, b messages.ACL) bool { return a.Covers(b.Name) || b.Covers(a.Nam
 
 // Limits reports whether a denial takes away something that a grant allows.
 func Limits(denial, grant messages.ACL) bool {
-	implied := denial.Operation == messages.ACLDescribe || (denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs)
-	return denial.Type == grant.Type && overlap(denial, grant) && (denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || implied) &&
+	implied := denial.Operation == messages.ACLDescribe ||
+		(denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs)
+	return denial.Type == grant.Type && overlap(denial, grant) &&
+		(denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || implied) &&
 		(denial.Principal == grant.Principal || denial.Principal == everyone || grant.Principal == everyone)
 }
 
@@ -216,7 +242,8 @@ func (s *selection) addSetting(setting messages.Setting) {
 			s.copies[item] = s.Source.Settings[setting]
 		}
 	case setting.Kind != messages.SettingQuota:
-	case user.Default, !user.Set && setting.Entity.ClientID.Name == "", user.Set && slices.Contains(s.Privileged, user.Name):
+	case user.Default, !user.Set && setting.Entity.ClientID.Name == "", user.Set &&
+		slices.Contains(s.Privileged, user.Name):
 		s.withhold(item, "it would also apply to the target's brokers or the guest")
 	case s.Dedicated:
 		s.copies[item] = s.Source.Settings[setting]
@@ -233,6 +260,7 @@ func (s *selection) addSetting(setting messages.Setting) {
 // that is not the mirror's.
 func (s *selection) isOwnUser(name string) bool {
 	return contains(s.OwnUsers, name) || slices.ContainsFunc(s.own, func(acl messages.ACL) bool {
-		return acl.Type == messages.ACLTopic && userOf(acl) == name && !contains(s.Fed, acl.Name) && !contains(s.Moved, acl.Name)
+		return acl.Type == messages.ACLTopic && userOf(acl) == name && !contains(s.Fed, acl.Name) &&
+			!contains(s.Moved, acl.Name)
 	})
 }

@@ -64,7 +64,8 @@ func (p *pass) syncAccess() {
 	isGuarded := func(t topic) bool { return t.isFollowed() || t.state == TopicTaken } // its records remain readable
 	a := Access{
 		Target: p.Stored.Target, Copies: p.Stored.Copies, Adds: p.live && !p.promoted && !adopts && p.Stored.Feeds(),
-		Fed: namesOf(p.topicsThat(isGuarded)), Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
+		Fed:   namesOf(p.topicsThat(isGuarded)),
+		Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
 	}
 	if s.views != nil {
 		maps.DeleteFunc(s.deleted, func(acl messages.ACL, _ bool) bool {
@@ -135,7 +136,8 @@ func (s *accessSync) end(err error, findings []protection.Finding) {
 	if s.failingSince.IsZero() {
 		s.failingSince = s.beganAt
 	}
-	// A request fails whenever a broker or controller goes away, so the sync is repeated for a while before that counts.
+	// A request fails whenever a broker or controller goes away, so the sync is repeated for a while before that
+	// counts.
 	if err != nil && !kraft.IsRefusal(err) && s.beganAt.Sub(s.failingSince) < StalledAfter {
 		s.nextAt = s.beganAt.Add(accessInterval / 10)
 		return
@@ -152,5 +154,10 @@ func (s *accessSync) end(err error, findings []protection.Finding) {
 	if errors.Is(err, kraft.ErrGroupDenied) {
 		cause += "; grant the guest's user ALTER_CONFIGS on that group"
 	}
-	s.findings = append(s.findings, protection.Finding{Kind: protection.KindTargetAccess, Risk: true, Text: text + ": " + cause, GenericText: text})
+	s.findings = append(s.findings, protection.Finding{
+		Kind:        protection.KindTargetAccess,
+		Risk:        true,
+		Text:        text + ": " + cause,
+		GenericText: text,
+	})
 }

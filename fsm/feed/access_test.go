@@ -16,13 +16,19 @@ import (
 // parseACLs parses lines like "allow etl read topic orders". A name that ends with * is a prefix.
 func parseACLs(lines ...string) (acls []messages.ACL) {
 	permissions := map[string]messages.ACLPermission{"allow": messages.ACLAllow, "deny": messages.ACLDeny}
-	types := map[string]messages.ACLResourceType{"topic": messages.ACLTopic, "group": messages.ACLGroup, "id": messages.ACLTransactionalID, "cluster": messages.ACLCluster}
-	operations := map[string]messages.ACLOperation{"all": messages.ACLAll, "read": messages.ACLRead, "write": messages.ACLWrite, "alter": messages.ACLAlter}
+	types := map[string]messages.ACLResourceType{
+		"topic": messages.ACLTopic, "group": messages.ACLGroup, "id": messages.ACLTransactionalID,
+		"cluster": messages.ACLCluster,
+	}
+	operations := map[string]messages.ACLOperation{
+		"all": messages.ACLAll, "read": messages.ACLRead, "write": messages.ACLWrite, "alter": messages.ACLAlter,
+	}
 	for _, line := range lines {
 		f := strings.Fields(line)
 		acl := messages.ACL{
-			Permission: permissions[f[0]], Principal: messages.ACLUserPrefix + f[1], Host: messages.ACLWildcard, Operation: operations[f[2]],
-			Type: types[f[3]], Name: f[4], Pattern: messages.ACLLiteral,
+			Permission: permissions[f[0]], Principal: messages.ACLUserPrefix + f[1], Host: messages.ACLWildcard,
+			Operation: operations[f[2]],
+			Type:      types[f[3]], Name: f[4], Pattern: messages.ACLLiteral,
 		}
 		if prefix, isPrefix := strings.CutSuffix(acl.Name, "*"); isPrefix && prefix != "" {
 			acl.Name = prefix
@@ -35,7 +41,10 @@ func parseACLs(lines ...string) (acls []messages.ACL) {
 
 // accessTo returns a shared target that is fed with orders, which the group etl consumes.
 func accessTo(source ...string) Access {
-	a := Access{Target: messages.Target{Phase: messages.TargetFeeding}, Copies: map[messages.TargetCopy]messages.CopyState{}, Fed: []string{"orders"}, Adds: true}
+	a := Access{
+		Target: messages.Target{Phase: messages.TargetFeeding}, Copies: map[messages.TargetCopy]messages.CopyState{},
+		Fed: []string{"orders"}, Adds: true,
+	}
 	a.Source = Grants{ACLs: parseACLs(source...), Settings: fetch.Settings{}}
 	a.There = Grants{Settings: fetch.Settings{}}
 	a.Privileged = []string{"broker"}
@@ -57,7 +66,9 @@ func (a *Access) sync() []protection.Finding {
 				delete(a.Copies, c.TargetCopy)
 			}
 		}
-		a.There.ACLs = slices.DeleteFunc(slices.Concat(a.There.ACLs, plan.Create), func(acl messages.ACL) bool { return slices.Contains(plan.Delete, acl) })
+		a.There.ACLs = slices.DeleteFunc(slices.Concat(a.There.ACLs, plan.Create), func(acl messages.ACL) bool {
+			return slices.Contains(plan.Delete, acl)
+		})
 		for setting, value := range plan.Settings {
 			delete(a.There.Settings, setting)
 			if value != nil {
@@ -72,7 +83,8 @@ func hasRisk(findings []protection.Finding) bool {
 }
 
 func quotaOf(user string) messages.Setting {
-	return messages.QuotaSetting(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: user}}, messages.QuotaProduceRate)
+	return messages.QuotaSetting(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: user}},
+		messages.QuotaProduceRate)
 }
 
 func TestACLsOnASharedTargetReachOnlyTheFedTopics(t *testing.T) {
@@ -81,20 +93,40 @@ func TestACLsOnASharedTargetReachOnlyTheFedTopics(t *testing.T) {
 		source, own, want []string
 		risk              bool
 	}{
-		"wildcard":         {source: []string{"allow etl all topic *"}, want: []string{"allow etl all topic orders"}},
-		"prefix":           {source: []string{"allow etl read topic o*", "allow etl read topic p*"}, want: []string{reads}},
-		"foreign denial":   {source: []string{"deny hr all topic payroll"}},
-		"cluster":          {source: []string{reads, "allow etl alter cluster kafka-cluster"}, want: []string{reads}},
-		"limited grant":    {source: []string{"allow * read topic *", "deny etl read topic o*"}, want: []string{"allow * read topic orders", "deny etl read topic orders"}},
-		"denial for all":   {source: []string{reads, "deny * read topic *"}, want: []string{reads, "deny etl read topic orders"}},
-		"denial of a host": {source: []string{"allow * read topic orders", "deny broker read topic orders"}, risk: true},
-		"group":            {source: []string{reads, "allow etl read group etl"}, want: []string{reads, "allow etl read group etl"}},
-		"denied group":     {source: []string{reads, "allow etl read group e*", "deny etl read group ex"}, want: []string{reads, "allow etl read group e*", "deny etl read group ex"}},
-		"another user":     {source: []string{reads, "allow hr read group hr"}, want: []string{reads}},
-		"all groups":       {source: []string{reads, "allow etl read group *"}, want: []string{reads}, risk: true},
-		"granted there":    {source: []string{reads, "allow etl read group *"}, own: []string{"allow etl read group etl"}, want: []string{reads}},
-		"a group there":    {source: []string{reads, "allow etl read group pay*"}, want: []string{reads}},
-		"an ID there":      {source: []string{reads, "allow etl write id pay*"}, own: []string{"allow hr write id payroll"}, want: []string{reads}},
+		"wildcard": {source: []string{"allow etl all topic *"}, want: []string{"allow etl all topic orders"}},
+		"prefix": {
+			source: []string{"allow etl read topic o*", "allow etl read topic p*"}, want: []string{reads},
+		},
+		"foreign denial": {source: []string{"deny hr all topic payroll"}},
+		"cluster":        {source: []string{reads, "allow etl alter cluster kafka-cluster"}, want: []string{reads}},
+		"limited grant": {
+			source: []string{"allow * read topic *", "deny etl read topic o*"},
+			want:   []string{"allow * read topic orders", "deny etl read topic orders"},
+		},
+		"denial for all": {
+			source: []string{reads, "deny * read topic *"}, want: []string{reads, "deny etl read topic orders"},
+		},
+		"denial of a host": {
+			source: []string{"allow * read topic orders", "deny broker read topic orders"}, risk: true,
+		},
+		"group": {
+			source: []string{reads, "allow etl read group etl"}, want: []string{reads, "allow etl read group etl"},
+		},
+		"denied group": {
+			source: []string{reads, "allow etl read group e*", "deny etl read group ex"},
+			want:   []string{reads, "allow etl read group e*", "deny etl read group ex"},
+		},
+		"another user": {source: []string{reads, "allow hr read group hr"}, want: []string{reads}},
+		"all groups":   {source: []string{reads, "allow etl read group *"}, want: []string{reads}, risk: true},
+		"granted there": {
+			source: []string{reads, "allow etl read group *"}, own: []string{"allow etl read group etl"},
+			want: []string{reads},
+		},
+		"a group there": {source: []string{reads, "allow etl read group pay*"}, want: []string{reads}},
+		"an ID there": {
+			source: []string{reads, "allow etl write id pay*"}, own: []string{"allow hr write id payroll"},
+			want: []string{reads},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := accessTo(row.source...)
@@ -112,10 +144,12 @@ func TestACLsOnASharedTargetReachOnlyTheFedTopics(t *testing.T) {
 }
 
 func TestDedicatedTargetGetsPatternsButNoAdministrator(t *testing.T) {
-	a := accessTo("allow etl all topic *", "allow etl read group *", "allow etl alter cluster kafka-cluster", "allow etl write topic __consumer_offsets")
+	a := accessTo("allow etl all topic *", "allow etl read group *", "allow etl alter cluster kafka-cluster",
+		"allow etl write topic __consumer_offsets")
 	a.Dedicated = true
 	require.False(t, hasRisk(a.sync()))
-	require.Subset(t, a.There.ACLs, parseACLs("allow etl all topic *", "allow etl read group *", "deny etl write topic __consumer_offsets", "deny etl alter topic __transaction_state"))
+	require.Subset(t, a.There.ACLs, parseACLs("allow etl all topic *", "allow etl read group *",
+		"deny etl write topic __consumer_offsets", "deny etl alter topic __transaction_state"))
 	for _, acl := range a.Source.ACLs[2:] {
 		require.NotContains(t, a.There.ACLs, acl)
 	}
@@ -133,14 +167,19 @@ func TestDenialsAreCreatedFirstAndDeletedLast(t *testing.T) {
 func TestOnlyCopiesAreChanged(t *testing.T) {
 	a := accessTo("allow both read topic orders", "allow etl read topic orders", "allow hr read topic orders")
 	a.OwnUsers, a.There.ACLs = []string{"hr"}, parseACLs("allow both read topic orders")
-	a.Source.Settings = fetch.Settings{quotaOf("both"): {Limit: 1}, quotaOf("etl"): {Limit: 1}, quotaOf("hr"): {Limit: 1}, quotaOf("broker"): {Limit: 1}, quotaOf("other"): {Limit: 1}}
+	a.Source.Settings = fetch.Settings{
+		quotaOf("both"): {Limit: 1}, quotaOf("etl"): {Limit: 1}, quotaOf("hr"): {Limit: 1},
+		quotaOf("broker"): {Limit: 1}, quotaOf("other"): {Limit: 1},
+	}
 	a.There.Settings[quotaOf("both")] = messages.SettingValue{Limit: 2}
 	a.sync()
 	require.Equal(t, fetch.Settings{quotaOf("both"): {Limit: 2}, quotaOf("etl"): {Limit: 1}}, a.There.Settings)
 
 	a.Source = Grants{}
 	a.sync()
-	require.Equal(t, Grants{ACLs: parseACLs("allow both read topic orders"), Settings: fetch.Settings{quotaOf("both"): {Limit: 2}}}, a.There)
+	require.Equal(t, Grants{
+		ACLs: parseACLs("allow both read topic orders"), Settings: fetch.Settings{quotaOf("both"): {Limit: 2}},
+	}, a.There)
 }
 
 func TestDeletedGrantIsReportedAndTheRestIsRepaired(t *testing.T) {
@@ -158,9 +197,13 @@ func TestAccessToMovedTopicsBelongsToTheTarget(t *testing.T) {
 	a.sync()
 	a.Fed = []string{"sums"}
 	a.Moved = []string{"orders"}
-	want := Grants{ACLs: parseACLs("allow etl read topic orders", "allow etl read topic sums", "allow etl read group etl"), Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}}}
+	want := Grants{
+		ACLs:     parseACLs("allow etl read topic orders", "allow etl read topic sums", "allow etl read group etl"),
+		Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}},
+	}
 	a.There = Grants{ACLs: slices.Clone(want.ACLs), Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}}}
-	a.Source.ACLs = parseACLs("allow etl read topic sums", "allow leak read topic orders", "allow new read topic orders")
+	a.Source.ACLs = parseACLs("allow etl read topic sums", "allow leak read topic orders",
+		"allow new read topic orders")
 	a.sync()
 	require.Equal(t, want, a.There)
 }

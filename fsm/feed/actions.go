@@ -55,7 +55,8 @@ type StoreLineages struct {
 // Lineage is one partition of [StoreLineages].
 type Lineage struct {
 	messages.TargetPartition
-	// From is the offset at which the copy continues. If it is NoOffset, the copy starts again, and any node can become its Reader.
+	// From is the offset at which the copy continues. If it is NoOffset, the copy starts again, and any node can become
+	// its Reader.
 	From int64
 }
 

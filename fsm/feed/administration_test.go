@@ -79,11 +79,16 @@ func TestHandoverLeavesOutAnUnregisteredHost(t *testing.T) {
 // repeatLostMoves follows the note about a reassignment that cannot complete, if the feed has given it.
 func (s *simulation) repeatLostMoves() {
 	for tp, p := range s.kafka.partitions {
-		isLost := slices.ContainsFunc(without(p.Adding, guestID), func(id int32) bool { return slices.Contains(p.Removing, id) })
+		isLost := slices.ContainsFunc(without(p.Adding, guestID), func(id int32) bool {
+			return slices.Contains(p.Removing, id)
+		})
 		isInSync := len(without(p.ISR, guestID)) == len(without(p.Replicas, guestID))
-		if isLost && isInSync && strings.Contains(fmt.Sprint(s.decision.Status.Findings, s.stored.Notes), "cannot complete") {
+		if isLost && isInSync &&
+			strings.Contains(fmt.Sprint(s.decision.Status.Findings, s.stored.Notes), "cannot complete") {
 			require.NoError(s.t, s.kafka.reassign(kraft.Assignment{TopicPartition: tp}))
-			require.NoError(s.t, s.kafka.reassign(kraft.Assignment{TopicPartition: tp, Replicas: without(p.Intended(), guestID)}))
+			require.NoError(s.t, s.kafka.reassign(kraft.Assignment{
+				TopicPartition: tp, Replicas: without(p.Intended(), guestID),
+			}))
 		}
 	}
 }

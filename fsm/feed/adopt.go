@@ -71,7 +71,8 @@ type Divergence struct {
 // Summary returns the part of d that is stored in the metadata.
 func (d Divergence) Summary() messages.Divergence {
 	return messages.Divergence{
-		TargetStart: d.Start, TargetEnd: d.End, DivergedAt: max(min(d.At, d.limit), d.onceCopied), SaveFrom: d.SaveFrom, CopyFrom: d.prefix.end,
+		TargetStart: d.Start, TargetEnd: d.End, DivergedAt: max(min(d.At, d.limit), d.onceCopied), SaveFrom: d.SaveFrom,
+		CopyFrom: d.prefix.end,
 	}
 }
 
@@ -89,8 +90,18 @@ func (a *Adoption) CopiedFrom() int64 {
 // NewAdoption returns the comparison for one partition of t. t describes the topic as the target must have it. log is
 // the source's log, or this cluster's copy of it.
 func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica, log Log, now time.Time) *Adoption {
-	stored := messages.TargetPartition{Topic: host.Topic, Partition: host.Partition, ProducerMask: messages.ProducerMask(t.SourceID, host.TopicID)}
-	a := &Adoption{Comparison: newComparison(t.Configs, stored, log, now), Host: host, FedEpoch: adopted.FedEpochs.At(host.Partition), leftOutBelow: messages.NoOffset, rewound: adopted.Rewound}
+	stored := messages.TargetPartition{
+		Topic:        host.Topic,
+		Partition:    host.Partition,
+		ProducerMask: messages.ProducerMask(t.SourceID, host.TopicID),
+	}
+	a := &Adoption{
+		Comparison:   newComparison(t.Configs, stored, log, now),
+		Host:         host,
+		FedEpoch:     adopted.FedEpochs.At(host.Partition),
+		leftOutBelow: messages.NoOffset,
+		rewound:      adopted.Rewound,
+	}
 	a.compacted = a.compacted || adopted.Compacted
 	a.knowsFedEpoch = a.FedEpoch != messages.NoEpoch || adopted.ByReturn
 	a.KeepBelow = adopted.KeepBelow.At(host.Partition)
@@ -155,7 +166,14 @@ func (a *Adoption) findOnceFed(host HostLog) error {
 
 func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Group) error {
 	limit, err := a.searchLimit(local, host)
-	a.Divergence = Divergence{Start: host.Start, End: host.End, At: host.Start, SaveFrom: host.Start, limit: limit, prefix: Prefix{generation: a.Log.Generation}}
+	a.Divergence = Divergence{
+		Start:    host.Start,
+		End:      host.End,
+		At:       host.Start,
+		SaveFrom: host.Start,
+		limit:    limit,
+		prefix:   Prefix{generation: a.Log.Generation},
+	}
 	if err != nil || host.Start == host.End {
 		return err
 	}
@@ -213,7 +231,8 @@ func (a *Adoption) isBehind(local LocalReader) (bool, error) {
 // OlderEnd returns the offset below which the host may have records that the source has never had. a.Divergence must be
 // set.
 func (a *Adoption) OlderEnd() int64 {
-	if a.leftOutBelow != messages.NoOffset { // the source once had the records from that offset on, and has deleted them
+	// The source once had the records from that offset on, and has deleted them.
+	if a.leftOutBelow != messages.NoOffset {
 		return min(a.End, a.Log.Start, a.leftOutBelow)
 	}
 	return min(a.End, a.Log.Start)
@@ -226,9 +245,15 @@ func (a *Adoption) searchLimit(local LocalReader, host HostLog) (int64, error) {
 	if a.Log.Start >= host.End { // a log that is being purged could lose an offset while it is searched
 		return host.End, nil
 	}
-	ours := HostLog{Start: a.Log.Start, End: a.Log.End, Read: func(offset int64, _ int32) ([]byte, error) { return local(offset) }}
+	ours := HostLog{
+		Start: a.Log.Start,
+		End:   a.Log.End,
+		Read:  func(offset int64, _ int32) ([]byte, error) { return local(offset) },
+	}
 	if a.knowsFedEpoch {
-		fed, err := ours.search(ours.End, func(h batch.Header) (bool, error) { return h.LeaderEpoch <= a.FedEpoch, nil })
+		fed, err := ours.search(ours.End, func(h batch.Header) (bool, error) {
+			return h.LeaderEpoch <= a.FedEpoch, nil
+		})
 		return min(fed.end, host.End), err
 	}
 	// The first record that was produced to the source, and not copied, is at the start of one of the source's leader
@@ -280,7 +305,9 @@ func (host HostLog) epochs() (epochs []messages.EpochStart, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		same, err := host.search(host.End, func(h batch.Header) (bool, error) { return h.LeaderEpoch == first.LeaderEpoch, nil })
+		same, err := host.search(host.End, func(h batch.Header) (bool, error) {
+			return h.LeaderEpoch == first.LeaderEpoch, nil
+		})
 		if err == nil && same.last == nil {
 			err = fmt.Errorf("the log has changed at offset %d", host.Start)
 		}

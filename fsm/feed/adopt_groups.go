@@ -157,7 +157,8 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 			}
 			isEarlier := isOwn || p.awaitsOffsets(t)
 			moved := move{t.adopted.HandedOver, t.OffsetsAtMove}
-			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved, p.logs.Of[o.TopicPartition].Start)
+			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved,
+				p.logs.Of[o.TopicPartition].Start)
 			if isEarlier && o.Offset > safe {
 				o.Offset = safe
 				offsets = append(offsets, o)
@@ -183,15 +184,19 @@ func (p *pass) awaitsOffsets(t topic) bool { return !p.cycles.hasCommitted && p.
 func (p *pass) describeEarlierGroups() []protection.Finding {
 	e := &p.earlier
 	// A sync cycle reports the groups that the source has too.
-	active := slices.DeleteFunc(slices.Clone(e.active), func(name string) bool { return slices.Contains(p.cycles.skipped.active, name) })
+	active := slices.DeleteFunc(slices.Clone(e.active), func(name string) bool {
+		return slices.Contains(p.cycles.skipped.active, name)
+	})
 	return slices.DeleteFunc([]protection.Finding{
 		{
 			Kind: protection.KindTargetGroups, Risk: true, Groups: active,
-			Text: "members run on the target, so the offsets there cannot move back, and consumers would skip work; stop the members",
+			Text: "members run on the target, so the offsets there cannot move back, and consumers would skip work; " +
+				"stop the members",
 		},
 		{
 			Kind: protection.KindTargetOwnOffsets, Risk: e.isRisk, Groups: e.own,
-			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there whose results are gone; " +
+			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there " +
+				"whose results are gone; " +
 				"unless it has other topics there, run kagami group delete against the target",
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })

@@ -113,7 +113,8 @@ func (p *pass) adoptingThat(match func(topic) bool) (names []string) {
 	return names
 }
 
-// isIncomplete reports whether a topic is known not to have caught up with the source yet, or was stopped before it had.
+// isIncomplete reports whether a topic is known not to have caught up with the source yet, or was stopped before it
+// had.
 func (p *pass) isIncomplete(t topic) bool {
 	isPending := t.ConfigsPending || t.OffsetsPending
 	return !t.Mirrored || isPending || p.lacksRecords(t, true)
@@ -256,11 +257,13 @@ func (p *pass) describeCatchUp() []protection.Finding {
 		fix += " These groups would move without their offsets in it: " + messages.ShortList(c.groups) + "."
 	}
 	if shared := c.sharingTransactions(); len(shared) > 0 {
-		fix += " Its transactions would be split from these topics, which may share them: " + messages.ShortList(shared) + "."
+		fix += " Its transactions would be split from these topics, which may share them: " +
+			messages.ShortList(shared) + "."
 	}
 	return []protection.Finding{{
 		Kind: protection.KindTargetAdopting, Topics: c.behind, Fix: fix,
-		Text: "not caught up here yet, which holds back the adoption of the other topics; kagami check says how to leave a topic out",
+		Text: "not caught up here yet, which holds back the adoption of the other topics; " +
+			"kagami check says how to leave a topic out",
 	}}
 }
 

@@ -41,13 +41,17 @@ func (s *simulation) checkEarlierCopy() {
 	var hasChanged bool
 	for tp, values := range s.earlier.values {
 		differs := func(l *replicaLog) bool { return l.end() != int64(len(values)) }
-		hasChanged = hasChanged || (hasWriteLock(s.kafka.topics[tp.Topic]) && slices.ContainsFunc(s.kafka.inSync(tp), differs))
+		hasChanged = hasChanged ||
+			(hasWriteLock(s.kafka.topics[tp.Topic]) && slices.ContainsFunc(s.kafka.inSync(tp), differs))
 	}
-	isClaimed := s.hasEarlierCopy() || slices.ContainsFunc(s.topics, func(t LocalTopic) bool { return s.kafka.originals[t.Name].Unchanged })
+	isClaimed := s.hasEarlierCopy() || slices.ContainsFunc(s.topics, func(t LocalTopic) bool {
+		return s.kafka.originals[t.Name].Unchanged
+	})
 	if isClaimed && (hasChanged || s.kafka.offsets[input] != s.earlier.offset()) {
 		s.failf("the earlier copy has changed while it counts as usable")
 	}
-	mustMoveBack := !s.hasMembers && !s.groupIsUnknown && s.topic(input.Topic).Mirrored && s.stored.Adopted[0].HandedOver
+	mustMoveBack := !s.hasMembers && !s.groupIsUnknown && s.topic(input.Topic).Mirrored &&
+		s.stored.Adopted[0].HandedOver
 	if hasChanged && mustMoveBack && s.kafka.offsets[input] > s.earlier.offsetAtMove {
 		s.failf("a log has changed while the group is ahead of its offset at the move")
 	}
@@ -200,7 +204,9 @@ func TestOffsetsThatOnlyTheTargetHasAreReported(t *testing.T) {
 
 func TestRetentionThatKeepsLessComesLast(t *testing.T) {
 	s := reversed(t, asPlanned)
-	s.changeTopic(input.Topic, func(t *LocalTopic) { t.Configs = map[string]string{"cleanup.policy": "delete", "retention.ms": "1"} })
+	s.changeTopic(input.Topic, func(t *LocalTopic) {
+		t.Configs = map[string]string{"cleanup.policy": "delete", "retention.ms": "1"}
+	})
 	s.slowDown(results, hostIDs...)
 	s.await("the new policy", func() bool { return s.kafka.topics[input.Topic].Configs["cleanup.policy"] == "delete" })
 	s.run(10 * time.Second)

@@ -30,7 +30,8 @@ func TestHandedOverPartitionKeepsWhatItsStandbyHadLost(t *testing.T) {
 		"deleted by the applications": {local: "  cDE"},
 		"lost":                        {local: "  cDE", adopted: messages.AdoptedTopic{SourceLacks: true}, want: 2},
 		"the local log has yet to follow the source's start": {
-			local: "abcDE", adopted: messages.AdoptedTopic{SourceLacks: true, KeepBelow: messages.StartOffsets{2}}, want: 2,
+			local: "abcDE", adopted: messages.AdoptedTopic{SourceLacks: true, KeepBelow: messages.StartOffsets{2}},
+			want: 2,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

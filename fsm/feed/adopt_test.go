@@ -15,11 +15,14 @@ import (
 	"kagami/messages/batch"
 )
 
-// reverse lets the applications work on the target, and then exchanges it for a former source that has records of its own.
+// reverse lets the applications work on the target, and then exchanges it for a former source that has records of its
+// own.
 func (s *simulation) reverse() {
 	s.crash()
 	s.kafka, s.stored, s.acknowledged, s.tail = newKafkaModel(), newStoredTarget(), nil, nil
-	s.earlier = earlierCopy{offsetAtMove: max(0, s.offset-s.rand.Int64N(3)), values: map[messages.TopicPartition][]string{}}
+	s.earlier = earlierCopy{
+		offsetAtMove: max(0, s.offset-s.rand.Int64N(3)), values: map[messages.TopicPartition][]string{},
+	}
 	for _, t := range s.topics {
 		s.copiedAt[t.Name] = s.now.Add(time.Duration(s.rand.IntN(100)) * tick)
 		s.changeTopic(t.Name, func(t *LocalTopic) {
@@ -49,11 +52,13 @@ func (s *simulation) lock(t LocalTopic) {
 	s.kafka.originals[t.Name] = kraft.Original{Guest: guestID, Retention: own, Unchanged: true}
 	s.stored.Topics = append(s.stored.Topics, messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: id})
 	s.stored.Adopted = append(s.stored.Adopted, messages.AdoptedTopic{
-		Name: t.Name, TargetID: id, Partitions: t.Partitions, Retention: own, HandedOver: true, FedEpochs: make(messages.Epochs, t.Partitions),
+		Name: t.Name, TargetID: id, Partitions: t.Partitions, Retention: own, HandedOver: true,
+		FedEpochs: make(messages.Epochs, t.Partitions),
 	})
 }
 
-// diverge gives a partition of the former source the local records in several leader epochs, and both sides some of their own.
+// diverge gives a partition of the former source the local records in several leader epochs, and both sides some of
+// their own.
 func (s *simulation) diverge(p kraft.Partition) {
 	local := s.logs[p.TopicPartition]
 	local.ownFrom = int64(len(local.values))
@@ -103,7 +108,8 @@ func (s *simulation) adopt(a *Adopt) {
 // isUntouched reports whether an adopted topic may be unlocked again, because its applications may still run there.
 func (s *simulation) isUntouched(name string) bool {
 	adopted := s.stored.Adoption(name, s.kafka.topics[name].ID)
-	return adopted != nil && !adopted.HandedOver && len(s.stored.Partitions[messages.TopicPartition{Topic: name}].Lineage) == 0
+	return adopted != nil && !adopted.HandedOver &&
+		len(s.stored.Partitions[messages.TopicPartition{Topic: name}].Lineage) == 0
 }
 
 // reversed returns a simulation that is about to adopt its topics, and has no complete copy for a minute.
@@ -127,7 +133,8 @@ func TestAdoptedTopicKeepsItsOwnReplicasAndConfigs(t *testing.T) {
 	require.Zero(t, s.kafka.originals[input.Topic].CompleteAt)
 	s.settle()
 	own := s.kafka.inSync(input)[0].records[0].epoch
-	require.Equal(t, own, EpochAt(s.stored.Partitions[input].Lineage, 0), "a broker that loses its disk gets the same leader epochs again")
+	require.Equal(t, own, EpochAt(s.stored.Partitions[input].Lineage, 0),
+		"a broker that loses its disk gets the same leader epochs again")
 
 	s.kafka.setFenced(3, true)
 	s.stop(input.Topic)
@@ -135,12 +142,15 @@ func TestAdoptedTopicKeepsItsOwnReplicasAndConfigs(t *testing.T) {
 	require.True(t, hasWriteLock(s.kafka.topics[input.Topic]))
 	s.startHost(3)
 	s.await("writable", func() bool { return s.produce(input) })
-	require.Equal(t, map[string]string{"retention.ms": oneDay, "message.timestamp.type": "LogAppendTime", "min.insync.replicas": "3"}, s.kafka.topics[input.Topic].Configs)
+	require.Equal(t, map[string]string{
+		"retention.ms": oneDay, "message.timestamp.type": "LogAppendTime", "min.insync.replicas": "3",
+	}, s.kafka.topics[input.Topic].Configs)
 }
 
 func TestRemovalUnlocksOnlyWhatTheAdoptionHasMerelyLocked(t *testing.T) {
 	for name, row := range map[string]struct{ handedOver, wasLocked, fed, unlocked bool }{
-		"untouched": {unlocked: true}, "handed over": {handedOver: true}, "locked before": {wasLocked: true}, "truncated": {fed: true},
+		"untouched": {unlocked: true}, "handed over": {handedOver: true}, "locked before": {wasLocked: true},
+		"truncated": {fed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := reversed(t, func(a *messages.AdoptedTopic) {
@@ -157,7 +167,8 @@ func TestRemovalUnlocksOnlyWhatTheAdoptionHasMerelyLocked(t *testing.T) {
 			require.Equal(t, row.unlocked, !hasWriteLock(s.kafka.topics[input.Topic]))
 			require.Equal(t, row.unlocked, s.kafka.topics[input.Topic].Configs["compression.type"] == "lz4")
 			if row.unlocked {
-				require.Equal(t, s.stored.Adopted[0].Retention, messages.RetentionOf(s.kafka.topics[input.Topic].Configs))
+				require.Equal(t, s.stored.Adopted[0].Retention,
+					messages.RetentionOf(s.kafka.topics[input.Topic].Configs))
 			}
 			require.Equal(t, messages.TargetFed, s.stored.Named(input.Topic).Stage)
 		})
@@ -169,7 +180,10 @@ func adoptionOf(local, host string, fedEpoch int32) (*Adoption, logPair) {
 	p := pairOf(local, host, false)
 	start := func(text string) int64 { return int64(len(text) - len(strings.TrimLeft(text, " "))) }
 	p.Log.Start, p.host.Start, p.keptSince = start(local), start(host), math.MaxInt64
-	return &Adoption{Comparison: p.Comparison, Host: kraft.Replica{TopicPartition: input}, FedEpoch: fedEpoch, knowsFedEpoch: fedEpoch != messages.NoEpoch, leftOutBelow: messages.NoOffset}, p
+	return &Adoption{
+		Comparison: p.Comparison, Host: kraft.Replica{TopicPartition: input}, FedEpoch: fedEpoch,
+		knowsFedEpoch: fedEpoch != messages.NoEpoch, leftOutBelow: messages.NoOffset,
+	}, p
 }
 
 func TestDivergenceOfAnAdoptedLog(t *testing.T) {
@@ -187,10 +201,20 @@ func TestDivergenceOfAnAdoptedLog(t *testing.T) {
 		{name: "repeated work without a handover", local: "abcDEF", host: "abcxEF", fedEpoch: unknown, at: 3, kept: 3},
 		{name: "unrelated", local: "abc", host: "xyz", fedEpoch: unknown},
 		{name: "what the local log lacks proves nothing", local: "   DEF", host: "abcx", fedEpoch: 1},
-		{name: "compacted", local: "a cDE", host: "abcxy", fedEpoch: 1, change: func(a *Adoption) { a.compacted = true }, at: 3},
-		{name: "a tail in a hole", local: "ab  e", host: "abxy", fedEpoch: unknown, change: func(a *Adoption) { a.compacted = true }, at: 2},
+		{
+			name: "compacted", local: "a cDE", host: "abcxy", fedEpoch: 1, change: func(a *Adoption) {
+				a.compacted = true
+			}, at: 3,
+		},
+		{
+			name: "a tail in a hole", local: "ab  e", host: "abxy", fedEpoch: unknown,
+			change: func(a *Adoption) { a.compacted = true }, at: 2,
+		},
 		{name: "expired on the target", local: "abcDE", host: "  cx", fedEpoch: 1, at: 3, kept: 3},
-		{name: "purged on the target", local: "abcDE", host: "  cx", fedEpoch: 1, change: func(a *Adoption) { a.keptSince = math.MinInt64 }, at: 3},
+		{
+			name: "purged on the target", local: "abcDE", host: "  cx", fedEpoch: 1,
+			change: func(a *Adoption) { a.keptSince = math.MinInt64 }, at: 3,
+		},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			a, p := adoptionOf(row.local, row.host, row.fedEpoch)
@@ -256,7 +280,8 @@ func TestReturnKeepsNoCopyOfRecordsThatWereNotMirrored(t *testing.T) {
 
 func TestAdoptionBringsBackWhatAGroupNeeds(t *testing.T) {
 	a, p := adoptionOf("abcDE", "  cx", 1)
-	require.NoError(t, a.With(p.local, p.host, []kraft.Group{{Offsets: []kraft.GroupOffset{{TopicPartition: input, Offset: 1}}}}))
+	require.NoError(t,
+		a.With(p.local, p.host, []kraft.Group{{Offsets: []kraft.GroupOffset{{TopicPartition: input, Offset: 1}}}}))
 	require.Zero(t, a.prefix.end)
 }
 
@@ -275,7 +300,8 @@ func TestAdoptedPartitionKeepsItsOlderRecords(t *testing.T) {
 	for logStart, want := range map[int64]int64{3: 0, 4: 4} {
 		s.feed.partition(now).logStart = logStart
 		r, err := s.feed.Fetch(messages.FollowerFetch{
-			Broker: 1, BrokerEpoch: s.kafka.brokers[1].Epoch, TopicID: now.TopicID, LeaderEpoch: now.LeaderEpoch, Offset: 5, LastEpoch: now.LeaderEpoch,
+			Broker: 1, BrokerEpoch: s.kafka.brokers[1].Epoch, TopicID: now.TopicID, LeaderEpoch: now.LeaderEpoch,
+			Offset: 5, LastEpoch: now.LeaderEpoch,
 		}, s.view, s.stored, s.now)
 		require.NoError(t, err)
 		require.Equal(t, want, r.LogStart)
@@ -283,11 +309,14 @@ func TestAdoptedPartitionKeepsItsOlderRecords(t *testing.T) {
 }
 
 func TestOffsetsInATailMoveBack(t *testing.T) {
-	a := Adopt{Partitions: []*Adoption{{Host: kraft.Replica{TopicPartition: input}, Divergence: Divergence{At: 5, limit: 5}}}}
+	a := Adopt{
+		Partitions: []*Adoption{{Host: kraft.Replica{TopicPartition: input}, Divergence: Divergence{At: 5, limit: 5}}},
+	}
 	at := func(name string, tp messages.TopicPartition, offset int64) kraft.Group {
 		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
-	require.Equal(t, []kraft.Group{at("ahead", input, 5)}, a.Lowered(nil, []kraft.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
+	require.Equal(t, []kraft.Group{at("ahead", input, 5)},
+		a.Lowered(nil, []kraft.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
 }
 
 func TestOffsetsMoveBackIntoRecordsThatTheTargetGetsAgain(t *testing.T) {
@@ -314,7 +343,8 @@ func TestProducerIDsReturnToTheirOrigin(t *testing.T) {
 	c := messages.NewTopicID()
 	sameMask := messages.TopicID{15: 1}
 	copyOf := func(id int64, from, to messages.TopicID) int64 {
-		b, last, err := Rewrite(messages.TargetPartition{ProducerMask: messages.ProducerMask(from, to)}, batch.Append(nil, batch.Props{ProducerID: id}, batch.Record{}))
+		b, last, err := Rewrite(messages.TargetPartition{ProducerMask: messages.ProducerMask(from, to)},
+			batch.Append(nil, batch.Props{ProducerID: id}, batch.Record{}))
 		require.NoError(t, err)
 		require.NoError(t, batch.CheckCRC(b))
 		return last.ProducerID
@@ -328,9 +358,13 @@ func TestProducerIDsReturnToTheirOrigin(t *testing.T) {
 }
 
 func TestAdoptedAccessFollowsTheSourceAndOutlastsTheTarget(t *testing.T) {
-	shared := []string{"allow etl read topic orders", "allow etl read group etl", "allow shop write topic ord*", "allow hr read topic *", "allow broker all topic orders"}
+	shared := []string{
+		"allow etl read topic orders", "allow etl read group etl", "allow shop write topic ord*",
+		"allow hr read topic *", "allow broker all topic orders",
+	}
 	a := accessTo(shared...)
-	a.Adopted, a.There.ACLs = []messages.AdoptedTopic{{Name: "orders"}}, parseACLs(append(shared, "allow leak read topic orders")...)
+	a.Adopted, a.There.ACLs = []messages.AdoptedTopic{{Name: "orders"}},
+		parseACLs(append(shared, "allow leak read topic orders")...)
 	for _, c := range a.Adopt([]string{"payroll"}) {
 		a.Copies[c.TargetCopy] = c.State
 	}
@@ -349,7 +383,8 @@ func TestAdoptedAccessFollowsTheSourceAndOutlastsTheTarget(t *testing.T) {
 }
 
 func TestACLsOfKagamiAreNotCopiedUnlessAnApplicationSharesItsUser(t *testing.T) {
-	a := accessTo("allow mirror read topic *", "allow guest read topic *", "allow guest read group *", "allow etl read topic orders", "allow etl read group etl")
+	a := accessTo("allow mirror read topic *", "allow guest read topic *", "allow guest read group *",
+		"allow etl read topic orders", "allow etl read group etl")
 	a.Mirrors = []string{"mirror", "etl"}
 	a.Guests = []string{"guest"}
 	require.Empty(t, a.sync())

@@ -105,7 +105,8 @@ func (c Comparison) has(local LocalReader, theirs batch.Header) (bool, error) {
 	ours, err := batch.ParseHeader(b)
 	ours.LeaderEpoch = theirs.LeaderEpoch
 	same := ours.BaseOffset == theirs.BaseOffset && ours.CRC == theirs.CRC
-	return same || (c.compacted && (ours.BaseOffset-ours.Hole() > theirs.LastOffset() || fetch.SameBeforeCompaction(ours, theirs))), err
+	return same || (c.compacted &&
+		(ours.BaseOffset-ours.Hole() > theirs.LastOffset() || fetch.SameBeforeCompaction(ours, theirs))), err
 }
 
 // StillHas reports whether the local log begins with p.
@@ -120,7 +121,9 @@ func (c Comparison) StillHas(local LocalReader, p Prefix) (bool, error) {
 // written to that broker. Transaction markers from the target's own coordinators do not count as such writes, because
 // the lock has rejected the records of their transactions.
 func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error) {
-	copied, err := host.search(host.End, func(h batch.Header) (bool, error) { return !IsOwnEpoch(c.Stored.Lineage, h.LeaderEpoch), nil })
+	copied, err := host.search(host.End, func(h batch.Header) (bool, error) {
+		return !IsOwnEpoch(c.Stored.Lineage, h.LeaderEpoch), nil
+	})
 	if err == nil {
 		err = host.checkOnlyMarkers(copied.end)
 	}
@@ -146,7 +149,8 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 	}
 	// A compacted log that has diverged is copied again in full, because the target's cleaner may have removed a record
 	// in favor of one that is now truncated.
-	if diverged := common.end < copied.end; (diverged && (c.compacted || common.last == nil)) || common.end > c.Log.End {
+	if diverged := common.end < copied.end; (diverged && (c.compacted || common.last == nil)) ||
+		common.end > c.Log.End {
 		common = Prefix{refills: common.last != nil}
 	}
 	common.generation = c.Log.Generation

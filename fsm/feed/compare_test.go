@@ -44,9 +44,15 @@ type logPair struct {
 func pairOf(local, host string, compacted bool) logPair {
 	stored := messages.TargetPartition{Lineage: []messages.EpochStart{{Epoch: 1}}}
 	return logPair{
-		Comparison: Comparison{Stored: stored, compacted: compacted, Log: Log{LocalLog: LocalLog{End: int64(len(local))}}},
-		local:      func(offset int64) ([]byte, error) { return slices.Concat(logOf(local)[offset:]...), nil },
-		host:       HostLog{End: int64(len(host)), Read: func(offset int64, _ int32) ([]byte, error) { return slices.Concat(logOf(host)[offset:]...), nil }},
+		Comparison: Comparison{
+			Stored: stored, compacted: compacted, Log: Log{LocalLog: LocalLog{End: int64(len(local))}},
+		},
+		local: func(offset int64) ([]byte, error) { return slices.Concat(logOf(local)[offset:]...), nil },
+		host: HostLog{
+			End: int64(len(host)), Read: func(offset int64, _ int32) ([]byte, error) {
+				return slices.Concat(logOf(host)[offset:]...), nil
+			},
+		},
 	}
 }
 
@@ -116,10 +122,15 @@ func TestTargetTrailsAtTheConsistentPoint(t *testing.T) {
 		"unreadable point": {h: fed, t: mirrored, err: messages.ErrNotCoordinator, want: earlier},
 		"during the stop":  {h: fed, t: moving, want: earlier},
 		"after the stop":   {h: fed, t: moving, writable: true, want: end},
-		"writable here":    {h: removed, t: &metadata.Topic{Mirror: "m", Desired: messages.DesiredStopped}, writable: true, want: earlier},
+		"writable here": {
+			h: removed, t: &metadata.Topic{Mirror: "m", Desired: messages.DesiredStopped},
+			writable: true, want: earlier,
+		},
 	} {
 		logs := &Logs{Of: map[messages.TopicPartition]Log{{Topic: row.t.Name}: {Limit: earlier}}}
-		got := Limiter{Earlier: logs, Stored: row.h, Point: row.point, PointErr: row.err}.Limit(row.t, 0, LocalLog{End: end, Writable: row.writable})
+		got := Limiter{Earlier: logs, Stored: row.h, Point: row.point, PointErr: row.err}.Limit(row.t, 0, LocalLog{
+			End: end, Writable: row.writable,
+		})
 		require.Equal(t, row.want, got.Limit, name)
 		require.Equal(t, name == "after the stop", got.Final, name)
 	}

@@ -43,7 +43,9 @@ func (s step) askToCheckPrefix(log Log) (PartitionState, error) {
 func (p *pass) startComparisons(compare *Compare, prefixes *CheckPrefixes) {
 	f := p.Feed
 	if len(compare.Partitions) > 0 {
-		slices.SortStableFunc(compare.Partitions, func(a, b *HostComparison) int { return byLastAttempt(a.part, b.part) })
+		slices.SortStableFunc(compare.Partitions, func(a, b *HostComparison) int {
+			return byLastAttempt(a.part, b.part)
+		})
 		patient := p.Now.Sub(p.stalledAt) < LagMax
 		p.start(laneCompare, compare, func(now time.Time) {
 			for _, c := range compare.Partitions {

@@ -34,7 +34,8 @@ func (p *pass) syncConfigs() {
 		}
 		if changes := missingConfigs(targetLock, t.there); len(changes) > 0 && p.live {
 			a.Locks[t.Name] = changes
-			p.note(t.Name, errors.New("something keeps removing its lock on the target; stop the tools that manage the topic there"))
+			p.note(t.Name, errors.New("something keeps removing its lock on the target; "+
+				"stop the tools that manage the topic there"))
 		}
 	}
 	f := p.Feed

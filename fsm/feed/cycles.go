@@ -22,7 +22,8 @@ const (
 	// readBackInterval is how often the target's group offsets are read, so that offsets which someone has changed on
 	// the target are repaired.
 	readBackInterval = 10 * time.Second
-	// recommitInterval is how often unchanged offsets are committed again, which keeps them from expiring on the target.
+	// recommitInterval is how often unchanged offsets are committed again, which keeps them from expiring on the
+	// target.
 	recommitInterval = time.Hour
 	// commitsAtOnce limits the groups in one [Commit]. The next one needs a new decision, and so a fresh view of the
 	// target.
@@ -84,7 +85,8 @@ type cycles struct {
 	// mustLower is set if onTarget may have offsets beyond cuts.
 	mustLower bool
 
-	pending []string      // the groups without members that had offsets in an open transaction when they were last read back
+	// The groups without members that had offsets in an open transaction when they were last read back.
+	pending []string
 	skipped skippedGroups // the groups that the last sync cycle skipped
 	err     error         // the error of the last sync cycle
 }
@@ -99,7 +101,9 @@ func (g *cycles) noteCut(tp messages.TopicPartition, offset int64) {
 
 // topic returns the topic with a name, or the zero value.
 func (f *Feed) topic(name string) topic {
-	if at, found := slices.BinarySearchFunc(f.topics, name, func(t topic, name string) int { return cmp.Compare(t.Name, name) }); found {
+	if at, found := slices.BinarySearchFunc(f.topics, name, func(t topic, name string) int {
+		return cmp.Compare(t.Name, name)
+	}); found {
 		return f.topics[at]
 	}
 	return topic{}
@@ -174,7 +178,9 @@ func (p *pass) readGroups(r *cycle) {
 		for name := range r.unsynced {
 			r.unsynced[name] = r.unsynced[name] || (a.AskSynced && !a.Synced)
 		}
-		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool { return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup })
+		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool {
+			return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup
+		})
 		r.step = cycleSurveying
 		r.readAt = now
 		if len(r.groups) == 0 {

@@ -1,8 +1,8 @@
 // Package feed decides how a mirror feeds an unmodified Apache Kafka cluster. See docs/design/target.md.
 //
-// A [Feed] has no I/O, clock or goroutines. [Feed.Decide] takes both clusters' views, the stored state and the time, and returns
-// the next actions and the status. The caller carries out each [Action], fills in its results and passes it to [Feed.Done].
-// [Feed.Fetch] decides the response to one of the target's brokers.
+// A [Feed] has no I/O, clock or goroutines. [Feed.Decide] takes both clusters' views, the stored state and the time,
+// and returns the next actions and the status. The caller carries out each [Action], fills in its results and passes it
+// to [Feed.Done]. [Feed.Fetch] decides the response to one of the target's brokers.
 //
 //	topics.go        the states of a topic, its creation and its deletion
 //	partitions.go    the states in which the guest takes, leads and leaves a partition

@@ -19,7 +19,8 @@ const (
 	repeatDelay, retryDelay = 20 * time.Millisecond, 100 * time.Millisecond
 )
 
-// Input is what a feed knows at one moment, apart from the local logs; see [Feed.SetLogs]. It must not be modified later.
+// Input is what a feed knows at one moment, apart from the local logs; see [Feed.SetLogs]. It must not be modified
+// later.
 type Input struct {
 	Now    time.Time
 	Stored *metadata.Target
@@ -43,8 +44,9 @@ type LocalTopic struct {
 	StartOffsets  messages.StartOffsets
 	OffsetsAtMove messages.TopicOffsets // see [messages.Handover]
 	Mirrored      bool                  // no stop has been requested
-	Moves         bool                  // a stop has made the topic read-only here, so that it is handed over to the target
-	Retired       bool                  // it has been stopped, and is not expected to be mirrored again
+	// A stop has made the topic read-only here, so that it is handed over to the target.
+	Moves   bool
+	Retired bool // it has been stopped, and is not expected to be mirrored again
 	// Quarantined means that the local topic is removed as soon as the topic has been deleted on the target.
 	Quarantined bool
 	// ConfigsPending and OffsetsPending mean that the topic's configs or group offsets have yet to be copied from the
@@ -121,8 +123,10 @@ type Feed struct {
 // New returns a feed that knows nothing yet.
 func New() *Feed {
 	return &Feed{
-		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{}, unlocked: map[messages.TopicID]bool{},
-		deletionDeniedAt: map[messages.TopicID]time.Time{}, problemsSince: problemTimes{}, saved: map[messages.TopicID]bool{},
+		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{},
+		unlocked:         map[messages.TopicID]bool{},
+		deletionDeniedAt: map[messages.TopicID]time.Time{}, problemsSince: problemTimes{},
+		saved:  map[messages.TopicID]bool{},
 		cycles: cycles{onTarget: map[string]kraft.Group{}, cuts: map[messages.TopicPartition]int64{}},
 	}
 }

@@ -284,7 +284,8 @@ func TestRepeatedUnregistrationIsOnlyANote(t *testing.T) {
 		for range 2 * time.Minute / (5 * tick) {
 			s.work()
 			s.run(5 * tick)
-			require.False(t, slices.ContainsFunc(s.decision.Status.Findings, func(f protection.Finding) bool { return f.Risk }), s.decision.Status.Findings)
+			require.False(t, slices.ContainsFunc(s.decision.Status.Findings,
+				func(f protection.Finding) bool { return f.Risk }), s.decision.Status.Findings)
 			require.WithinDuration(t, s.now, s.decision.Status.CycleAt, 5*time.Second)
 		}
 	}

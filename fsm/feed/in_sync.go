@@ -41,7 +41,8 @@ func (p *pass) addUnderReplicated(s *Status) {
 	}
 	text := fmt.Sprintf("%s under-replicated on the target, which its own metrics do not show (out of sync: %s); "+
 		"before you restart another broker there, run kagami target wait",
-		plural.Phrase(len(topics), "partition is", "partitions are"), messages.NameBrokers(slices.Collect(maps.Keys(behind))))
+		plural.Phrase(len(topics), "partition is", "partitions are"),
+		messages.NameBrokers(slices.Collect(maps.Keys(behind))))
 	s.Findings = append(s.Findings, protection.Finding{
 		Kind: protection.KindTargetOutOfSync, For: slices.Compact(topics), Text: text,
 	})

@@ -43,7 +43,9 @@ func IsOwnEpoch(lineage []messages.EpochStart, epoch int32) bool {
 
 // IsReplaced reports whether an offset belongs to a later epoch of the lineage than the given one.
 func IsReplaced(lineage []messages.EpochStart, epoch int32, offset int64) bool {
-	return slices.ContainsFunc(lineage, func(e messages.EpochStart) bool { return e.Epoch > epoch && e.Start <= offset })
+	return slices.ContainsFunc(lineage, func(e messages.EpochStart) bool {
+		return e.Epoch > epoch && e.Start <= offset
+	})
 }
 
 // Position is what a Fetch request from one of the target's brokers reveals about that broker's log.

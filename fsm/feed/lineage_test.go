@@ -23,7 +23,8 @@ type lineage = []messages.EpochStart
 func TestExtendLineage(t *testing.T) {
 	l := ExtendLineage(nil, 1, 0, 0)
 	l = ExtendLineage(l, 3, 100, 0)
-	require.Equal(t, lineage{{Epoch: 1}, {Epoch: 3, Start: 80}, {Epoch: 5, Start: 80}}, ExtendLineage(l, 5, 80, 0), "a truncation ends the later epochs too")
+	require.Equal(t, lineage{{Epoch: 1}, {Epoch: 3, Start: 80}, {Epoch: 5, Start: 80}}, ExtendLineage(l, 5, 80, 0),
+		"a truncation ends the later epochs too")
 	require.Equal(t, lineage{{Epoch: 1}, {Epoch: 3, Start: 100}, {Epoch: 5, Start: 200}}, ExtendLineage(l, 5, 200, 100))
 	require.Equal(t, lineage{{Epoch: 3, Start: 100}, {Epoch: 5, Start: 200}}, ExtendLineage(l, 5, 200, 101))
 }

@@ -41,7 +41,8 @@ type replicaLog struct {
 	highWatermark int64
 	// removedBelow is the end of the records that retention has deleted, or that compaction may have removed.
 	removedBelow int64
-	// ledIn is the epoch in which the broker has led without appending, or 0. Kafka reports it as the log's latest epoch.
+	// ledIn is the epoch in which the broker has led without appending, or 0. Kafka reports it as the log's latest
+	// epoch.
 	ledIn int32
 }
 
@@ -55,7 +56,11 @@ func (l *replicaLog) values() (values []string) {
 }
 
 func (l *replicaLog) committed() HostLog {
-	return HostLog{End: l.highWatermark, Read: func(offset int64, _ int32) ([]byte, error) { return l.records[offset].encode(offset), nil }}
+	return HostLog{
+		End: l.highWatermark, Read: func(offset int64, _ int32) ([]byte, error) {
+			return l.records[offset].encode(offset), nil
+		},
+	}
 }
 
 func (l *replicaLog) lastEpoch() int32 {
@@ -110,8 +115,10 @@ type kafkaModel struct {
 
 func newKafkaModel() *kafkaModel {
 	k := &kafkaModel{
-		brokers: map[int32]kraft.Broker{}, topics: map[string]kraft.Topic{}, partitions: map[messages.TopicPartition]kraft.Partition{},
-		logs: map[kraft.Replica]*replicaLog{}, offsets: map[messages.TopicPartition]int64{}, originals: map[string]kraft.Original{}, acls: map[messages.ACL]bool{},
+		brokers: map[int32]kraft.Broker{}, topics: map[string]kraft.Topic{},
+		partitions: map[messages.TopicPartition]kraft.Partition{},
+		logs:       map[kraft.Replica]*replicaLog{}, offsets: map[messages.TopicPartition]int64{},
+		originals: map[string]kraft.Original{}, acls: map[messages.ACL]bool{},
 	}
 	for _, id := range hostIDs {
 		k.register(id)
@@ -121,7 +128,10 @@ func newKafkaModel() *kafkaModel {
 }
 
 func (k *kafkaModel) snapshot() *kraft.Snapshot {
-	s := &kraft.Snapshot{Brokers: maps.Clone(k.brokers), Topics: maps.Clone(k.topics), Partitions: maps.Clone(k.partitions), Names: map[messages.TopicID]string{}}
+	s := &kraft.Snapshot{
+		Brokers: maps.Clone(k.brokers), Topics: maps.Clone(k.topics), Partitions: maps.Clone(k.partitions),
+		Names: map[messages.TopicID]string{},
+	}
 	for name, t := range k.topics {
 		s.Names[t.ID] = name
 	}
@@ -129,7 +139,9 @@ func (k *kafkaModel) snapshot() *kraft.Snapshot {
 }
 
 func (k *kafkaModel) sortedPartitions() []kraft.Partition {
-	return slices.SortedFunc(maps.Values(k.partitions), func(a, b kraft.Partition) int { return a.Compare(b.TopicPartition) })
+	return slices.SortedFunc(maps.Values(k.partitions), func(a, b kraft.Partition) int {
+		return a.Compare(b.TopicPartition)
+	})
 }
 
 func (k *kafkaModel) log(r kraft.Replica) *replicaLog {
@@ -149,7 +161,10 @@ func (k *kafkaModel) inSync(tp messages.TopicPartition) (logs []*replicaLog) {
 
 func (k *kafkaModel) register(id int32) kraft.Registration {
 	k.counter++
-	k.brokers[id] = kraft.Broker{Registration: kraft.Registration{BrokerID: id, Epoch: k.counter}, Endpoints: []kraft.Endpoint{{}}, Fenced: true, Guest: id == guestID}
+	k.brokers[id] = kraft.Broker{
+		Registration: kraft.Registration{BrokerID: id, Epoch: k.counter}, Endpoints: []kraft.Endpoint{{}}, Fenced: true,
+		Guest: id == guestID,
+	}
 	return k.brokers[id].Registration
 }
 
@@ -223,7 +238,8 @@ func (k *kafkaModel) update(p kraft.Partition) {
 			p.Leader = p.Replicas[at]
 		}
 	}
-	if p.Leader == old.Leader && slices.Equal(p.ISR, old.ISR) && slices.Equal(p.Replicas, old.Replicas) && slices.Equal(p.Removing, old.Removing) {
+	if p.Leader == old.Leader && slices.Equal(p.ISR, old.ISR) && slices.Equal(p.Replicas, old.Replicas) &&
+		slices.Equal(p.Removing, old.Removing) {
 		return
 	}
 	p.PartitionEpoch++
@@ -239,7 +255,9 @@ func (k *kafkaModel) createTopic(name string, configs map[string]string, assignm
 		return errRejected
 	}
 	k.counter++
-	k.topics[name] = kraft.Topic{ID: messages.TopicID{0: 1, 14: byte(k.counter >> 8), 15: byte(k.counter)}, Configs: configs}
+	k.topics[name] = kraft.Topic{
+		ID: messages.TopicID{0: 1, 14: byte(k.counter >> 8), 15: byte(k.counter)}, Configs: configs,
+	}
 	k.addPartitions(name, assignments)
 	return nil
 }
@@ -247,7 +265,10 @@ func (k *kafkaModel) createTopic(name string, configs map[string]string, assignm
 func (k *kafkaModel) addPartitions(name string, assignments [][]int32) {
 	t := k.topics[name]
 	for _, replicas := range assignments {
-		p := kraft.Partition{TopicPartition: messages.TopicPartition{Topic: name, Partition: t.Partitions}, TopicID: t.ID, Replicas: replicas}
+		p := kraft.Partition{
+			TopicPartition: messages.TopicPartition{Topic: name, Partition: t.Partitions}, TopicID: t.ID,
+			Replicas: replicas,
+		}
 		p.ISR = slices.DeleteFunc(slices.Clone(replicas), func(id int32) bool { return !k.brokers[id].Live() })
 		p.Leader = p.ISR[0]
 		k.partitions[p.TopicPartition] = p
@@ -298,7 +319,8 @@ func removable(configs map[string]string, age time.Duration) bool {
 func (k *kafkaModel) clean(ageOf func(value string) time.Duration) {
 	for r, l := range k.logs {
 		isRunning := k.brokers[r.Broker].Live()
-		for isRunning && l.removedBelow < l.highWatermark && removable(k.topics[r.Topic].Configs, ageOf(l.records[l.removedBelow].value)) {
+		for isRunning && l.removedBelow < l.highWatermark &&
+			removable(k.topics[r.Topic].Configs, ageOf(l.records[l.removedBelow].value)) {
 			l.removedBelow++
 		}
 	}
@@ -358,7 +380,8 @@ func (k *kafkaModel) alterISR(leader kraft.Registration, c kraft.ISRChange) erro
 
 // join adds a follower that has caught up with a host to the ISR.
 func (k *kafkaModel) join(tp messages.TopicPartition, follower int32) {
-	if p := k.partitions[tp]; slices.Contains(p.Replicas, follower) && !slices.Contains(p.ISR, follower) && k.brokers[follower].Live() {
+	if p := k.partitions[tp]; slices.Contains(p.Replicas, follower) && !slices.Contains(p.ISR, follower) &&
+		k.brokers[follower].Live() {
 		p.ISR = slices.Concat(p.ISR, []int32{follower})
 		k.update(p)
 	}
@@ -377,7 +400,8 @@ func (k *kafkaModel) advance(tp messages.TopicPartition) {
 // produce writes with acks=all, and returns the offset if that is acknowledged.
 func (k *kafkaModel) produce(tp messages.TopicPartition, value string) (offset int64, acknowledged bool) {
 	p, exists := k.partitions[tp]
-	if !exists || hasWriteLock(k.topics[tp.Topic]) || p.Leader < 0 || len(p.ISR) < modelMinISR || slices.Contains(p.ISR, guestID) {
+	if !exists || hasWriteLock(k.topics[tp.Topic]) || p.Leader < 0 || len(p.ISR) < modelMinISR ||
+		slices.Contains(p.ISR, guestID) {
 		return 0, false
 	}
 	leader := k.log(p.LeaderReplica())

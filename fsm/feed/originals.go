@@ -61,7 +61,9 @@ func (p *pass) syncOriginals() {
 		return
 	}
 	a := &StoreOriginals{Originals: map[string]kraft.Original{}, IDs: map[string]messages.TopicID{}}
-	slices.SortStableFunc(topics, func(a, b topic) int { return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt) })
+	slices.SortStableFunc(topics, func(a, b topic) int {
+		return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt)
+	})
 	for _, t := range topics {
 		stored := o.known[t.there.ID]
 		next := p.original(t)

@@ -81,7 +81,11 @@ type mark struct{ offset, generation int64 }
 func (f *Feed) partition(now kraft.Partition) *partition {
 	key := partitionKey{now.TopicID, now.Partition}
 	if f.partitions[key] == nil {
-		f.partitions[key] = &partition{state: PartitionWaiting, comparedIn: messages.NoEpoch, leaderEpoch: messages.NoEpoch}
+		f.partitions[key] = &partition{
+			state:       PartitionWaiting,
+			comparedIn:  messages.NoEpoch,
+			leaderEpoch: messages.NoEpoch,
+		}
 	}
 	return f.partitions[key]
 }
@@ -109,7 +113,11 @@ func without(brokers []int32, id int32) []int32 {
 // isrOf returns the controller's state of a partition that the guest leads.
 func (part *partition) isrOf(now kraft.Partition, view *kraft.Snapshot) ISR {
 	if part.isrView != view {
-		part.isr = ISR{PartitionEpoch: now.PartitionEpoch, Members: without(now.ISR, now.Leader), Live: map[int32]int64{}}
+		part.isr = ISR{
+			PartitionEpoch: now.PartitionEpoch,
+			Members:        without(now.ISR, now.Leader),
+			Live:           map[int32]int64{},
+		}
 		part.isrView = view
 		for _, id := range without(now.Replicas, now.Leader) {
 			if b := view.Brokers[id]; b.Live() {
@@ -129,7 +137,8 @@ type requests struct {
 	compare  Compare
 	prefixes CheckPrefixes
 	lineages StoreLineages
-	// fenceGuest is set if the guest can only give up a leadership by becoming a fenced broker for a moment, which affects all partitions.
+	// fenceGuest is set if the guest can only give up a leadership by becoming a fenced broker for a moment, which
+	// affects all partitions.
 	fenceGuest bool
 }
 
@@ -148,7 +157,8 @@ func (p *pass) send(r *requests) {
 		p.start(laneFollow, a, func(time.Time) {
 			for i, err := range a.Errs {
 				a.Fail(a.Ends[i].Topic, err)
-				if part := f.partitions[partitionKey{a.Ends[i].TopicID, a.Ends[i].Partition}]; part != nil && errors.Is(err, kraft.ErrLogEndMoved) {
+				if part := f.partitions[partitionKey{a.Ends[i].TopicID, a.Ends[i].Partition}]; part != nil &&
+					errors.Is(err, kraft.ErrLogEndMoved) {
 					part.forget()
 				}
 			}
@@ -169,7 +179,8 @@ func (p *pass) needsGuest() bool {
 }
 
 func (p *pass) dependsOnGuest(now kraft.Partition) bool {
-	return slices.Contains(now.Replicas, p.guestID) && len(without(slices.Concat(now.ISR, now.Eligible, now.LastKnown), p.guestID)) == 0
+	return slices.Contains(now.Replicas, p.guestID) &&
+		len(without(slices.Concat(now.ISR, now.Eligible, now.LastKnown), p.guestID)) == 0
 }
 
 // stepPartitions takes the next step for every partition to which the guest is assigned, or should be.
@@ -182,7 +193,9 @@ func (p *pass) stepPartitions(r *requests) {
 			case t.isManaged():
 				s := step{pass: p, requests: r, topic: t, now: now, part: p.partition(now)}
 				s.part.state, s.part.problem = s.run()
-				isSteady := slices.Contains([]PartitionState{PartitionServing, PartitionLeft, PartitionUnchanged}, s.part.state)
+				isSteady := slices.Contains([]PartitionState{
+					PartitionServing, PartitionLeft, PartitionUnchanged,
+				}, s.part.state)
 				p.waiting = p.waiting || !isSteady
 				if s.part.problem != nil {
 					p.note(t.Name, fmt.Errorf("partition %d: %w", tp.Partition, s.part.problem))
@@ -264,7 +277,8 @@ func (s step) leave() PartitionState {
 	switch removal, ok := s.View.Removal(s.now, s.guestID); {
 	case ok:
 		s.steer.Reassign = append(s.steer.Reassign, removal)
-	case slices.Contains(s.now.ISR, s.guestID): // Kafka completes the reassignment only once all other replicas are in sync
+	case slices.Contains(s.now.ISR, s.guestID):
+		// Kafka completes the reassignment only once all other replicas are in sync.
 		s.fenceGuest = true
 	default:
 		return PartitionLeft
@@ -324,7 +338,8 @@ func (s step) open(log Log) (PartitionState, error) {
 		next.From = messages.NoOffset
 	}
 	if len(stored.Lineage) == 0 && part.adopted != nil {
-		next.Lineage, next.KeepBelow, next.Divergence = part.adopted.Epochs, part.adopted.KeepBelow, part.adopted.Summary()
+		next.Lineage, next.KeepBelow, next.Divergence = part.adopted.Epochs, part.adopted.KeepBelow,
+			part.adopted.Summary()
 	}
 	if len(stored.Lineage) == 0 {
 		next.TakenIn = epoch
@@ -376,7 +391,8 @@ func (s step) lead(log Log) (PartitionState, error) {
 		s.steer.ISR = append(s.steer.ISR, change)
 		s.waiting = true
 	case s.part.leader.Silent(s.Now):
-		return PartitionServing, fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
+		return PartitionServing,
+			fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
 	}
 	return PartitionServing, cmp.Or(s.part.readErr, log.Err)
 }

@@ -46,7 +46,8 @@ func (p *pass) beginRelease() {
 	// cannot be copied.
 	copiesAccess := !p.access.syncedSince(p.readyAt)
 	switch r := g.current; {
-	case (incomplete || copiesAccess) && waited < releasePatience, waited < logStartPatience && !p.hostsHaveLogStarts(names):
+	case (incomplete || copiesAccess) && waited < releasePatience, waited < logStartPatience &&
+		!p.hostsHaveLogStarts(names):
 	case r == nil || !slices.Equal(r.final, names):
 		g.current = &cycle{final: names}
 	case r.step != cycleComplete:
@@ -58,8 +59,9 @@ func (p *pass) beginRelease() {
 			notes = append(notes, f.String())
 		}
 		p.store(messages.ChangeTarget{
-			Notes:  notes,
-			Topics: p.storedTopics(names, messages.TargetReleasing), SkippedGroups: slices.Concat(r.skipped.active, r.skipped.denied, r.skipped.failed),
+			Notes:         notes,
+			Topics:        p.storedTopics(names, messages.TargetReleasing),
+			SkippedGroups: slices.Concat(r.skipped.active, r.skipped.denied, r.skipped.failed),
 		})
 	}
 }
@@ -106,8 +108,10 @@ func (p *pass) isComplete(t topic) bool {
 func (p *pass) hasEnoughInSync(t topic) bool {
 	for tp := range t.partitions {
 		now := p.View.Partitions[tp]
-		if inSync, needed := len(without(now.ISR, p.guestID)), p.minISR(t, now); now.Leader == p.guestID && inSync < needed {
-			p.note(t.Name, fmt.Errorf("partition %d has %d of the %d in-sync replicas that writes need on the target", tp.Partition, inSync, needed))
+		if inSync, needed := len(without(now.ISR, p.guestID)), p.minISR(t, now); now.Leader == p.guestID &&
+			inSync < needed {
+			p.note(t.Name, fmt.Errorf("partition %d has %d of the %d in-sync replicas that writes need on the target",
+				tp.Partition, inSync, needed))
 			return false
 		}
 	}
@@ -154,7 +158,10 @@ func (p *pass) unlockTopics() {
 	}
 	for t := range p.topicsThat(func(t topic) bool { return p.isGivenBack(t) && t.isLocked() && p.hasLeft(t) }) {
 		a.Topics = append(a.Topics, t.Name)
-		a.Changes[t.Name] = kraft.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}.Unlock(t.there.Configs)
+		a.Changes[t.Name] = kraft.Original{
+			Configs:   t.adopted.Replaced,
+			Retention: t.adopted.Retention,
+		}.Unlock(t.there.Configs)
 	}
 	if len(unlocked) > 0 {
 		p.store(messages.ChangeTarget{Topics: p.storedTopics(unlocked, messages.TargetReleased)})
@@ -191,7 +198,8 @@ func (p *pass) end() {
 		if t.state == TopicTaken {
 			return !p.hasLeft(t)
 		}
-		return t.state == TopicAwaited || (p.isGivenBack(t) && t.isLocked()) || (t.isManaged() && (p.Stored.Feeds() || (t.state == TopicReleasing && t.Moves) || !p.hasLeft(t)))
+		return t.state == TopicAwaited || (p.isGivenBack(t) && t.isLocked()) ||
+			(t.isManaged() && (p.Stored.Feeds() || (t.state == TopicReleasing && t.Moves) || !p.hasLeft(t)))
 	}
 	if slices.ContainsFunc(p.topics, unfinished) || !p.stopGuest() {
 		return

@@ -39,7 +39,8 @@ func (s *simulation) deleteTopic(name string, id messages.TopicID) {
 func withNamesake(t *testing.T, seed uint64) *simulation {
 	t.Helper()
 	s := newSimulation(t, seed)
-	require.NoError(t, s.kafka.createTopic(input.Topic, map[string]string{"segment.ms": "1"}, hostIDs, hostIDs, hostIDs))
+	require.NoError(t, s.kafka.createTopic(input.Topic, map[string]string{"segment.ms": "1"}, hostIDs,
+		hostIDs, hostIDs))
 	for n := range int32(3) {
 		require.True(t, s.produce(messages.TopicPartition{Topic: input.Topic, Partition: n}))
 	}

@@ -32,7 +32,8 @@ func checkJoin(view *kraft.Snapshot, now kraft.Partition, guest int32, address s
 			"move the replica to another broker, or remove cordoned.log.dirs there", cordoned[0])
 	}
 	for _, id := range without(now.Replicas, guest) {
-		if other := view.Brokers[id]; other.Guest && other.Live() { // it gives the stray back, and must not count as a host
+		// It gives the stray back, and must not count as a host.
+		if other := view.Brokers[id]; other.Guest && other.Live() {
 			return fmt.Errorf("the target has assigned it to broker %d, which is the guest of another mirror", id)
 		}
 	}
@@ -79,8 +80,9 @@ func replicaFaults(view *kraft.Snapshot, guest int32, t topic, now kraft.Partiti
 			"broker %d, among the replicas; uncordon it or leave it out, and remove the guest %s", id, guest, repair))
 	}
 	if id, found := lostDestination(view, now, guest); found {
-		texts = append(texts, fmt.Sprintf("a reassignment on the target cannot complete, because it was adding broker %d "+
-			"when that was unregistered; cancel it and begin another %s", id, repair))
+		texts = append(texts,
+			fmt.Sprintf("a reassignment on the target cannot complete, because it was adding broker %d "+
+				"when that was unregistered; cancel it and begin another %s", id, repair))
 	}
 	if t.adopted == nil && now.Leader == guest && len(now.Replicas)-1 < int(t.ReplicationFactor) {
 		texts = append(texts, fmt.Sprintf("it has partitions with fewer than %d replicas on the target's brokers; "+
@@ -110,9 +112,9 @@ func (a *Place) join(now kraft.Partition, guest int32, hosts []int32) {
 	a.Join = append(a.Join, kraft.Assignment{TopicPartition: now.TopicPartition, Replicas: replicas})
 }
 
-// lostDestination returns a host that was unregistered while a reassignment was adding it. Once the guest's next request
-// has left that host out, Kafka lists it as both adding and removing, and waits forever even if the broker returns. The
-// guest does not cancel the move, which could remove replicas that a handover needs.
+// lostDestination returns a host that was unregistered while a reassignment was adding it. Once the guest's next
+// request has left that host out, Kafka lists it as both adding and removing, and waits forever even if the broker
+// returns. The guest does not cancel the move, which could remove replicas that a handover needs.
 func lostDestination(view *kraft.Snapshot, now kraft.Partition, guest int32) (host int32, found bool) {
 	for _, id := range without(now.Adding, guest) {
 		if !view.IsRegistered(id) || slices.Contains(now.Removing, id) {

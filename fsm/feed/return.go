@@ -131,8 +131,14 @@ func (p *pass) fenceWrites() {
 	}
 	hasPassed := last.Err == nil && p.Now.Sub(p.returning.checkedAt) <= switchCheckInterval
 	if hasPassed && p.allCopies(func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }) {
-		holdings := p.holdings(func(h *messages.PartitionHolding) { h.VerifiedTo = p.copies[h.TopicPartition].Verified })
-		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Fence: true, Decided: last.Decided, Holdings: holdings}})
+		holdings := p.holdings(func(h *messages.PartitionHolding) {
+			h.VerifiedTo = p.copies[h.TopicPartition].Verified
+		})
+		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{
+			Fence:    true,
+			Decided:  last.Decided,
+			Holdings: holdings,
+		}})
 	}
 }
 
@@ -235,7 +241,8 @@ func (p *pass) describeReturn() (s Status) {
 		for tp := range t.partitions {
 			if err := p.copies[tp].Failure; err != nil {
 				s.Return.Failed = true
-				s.Problem = fmt.Sprintf("partition %s has failed: %s; run kagami target remove, and then kagami reverse",
+				s.Problem = fmt.Sprintf("partition %s has failed: %s; run kagami target remove, "+
+					"and then kagami reverse",
 					tp, kraft.Explain(err))
 				return s
 			}

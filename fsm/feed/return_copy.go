@@ -71,7 +71,8 @@ func (c *pace) isQuick(copied int64, now time.Time) bool {
 func (p *pass) passLogStarts() {
 	for t := range p.topicsThat(topic.isFollowed) {
 		for tp := range t.partitions {
-			if part, log := p.partition(p.View.Partitions[tp]), p.logs.Of[tp]; part.isIntact(log) && log.Start > part.logStart {
+			if part, log := p.partition(p.View.Partitions[tp]), p.logs.Of[tp]; part.isIntact(log) &&
+				log.Start > part.logStart {
 				part.logStart = log.Start
 				p.cycles.raisedAt = p.Now
 			}
@@ -140,7 +141,13 @@ func (p *pass) allCopies(holds func(messages.TopicPartition, Copy) bool) bool {
 }
 
 func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Copy {
-	c := Copy{State: PartitionLeft, LocalStart: messages.NoOffset, LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Verified: messages.NoOffset}
+	c := Copy{
+		State:      PartitionLeft,
+		LocalStart: messages.NoOffset,
+		LocalEnd:   messages.NoOffset,
+		Copied:     messages.NoOffset,
+		Verified:   messages.NoOffset,
+	}
 	log, read := p.logs.Of[tp]
 	if read {
 		c.LocalStart = log.Start

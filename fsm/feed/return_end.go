@@ -117,7 +117,10 @@ func (p *pass) inspect() {
 	for t := range p.topicsThat(topic.isOurs) {
 		for tp := range t.partitions {
 			if stored := p.Stored.Partitions[tp]; stored.Touched() {
-				a.Partitions = append(a.Partitions, &Inspection{Stored: stored, Leader: p.View.Partitions[tp].LeaderReplica()})
+				a.Partitions = append(a.Partitions, &Inspection{
+					Stored: stored,
+					Leader: p.View.Partitions[tp].LeaderReplica(),
+				})
 			}
 		}
 	}

@@ -54,7 +54,10 @@ func (b ReturnGroups) Merge(
 			switch {
 			case replaced[o.TopicPartition]:
 			case !g.Share && (consumed[o.Topic] || (b.Rewound[o.Topic] && b.IsMirrored(name))):
-				g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: o.TopicPartition, Offset: messages.NoOffset})
+				g.Offsets = append(g.Offsets, kraft.GroupOffset{
+					TopicPartition: o.TopicPartition,
+					Offset:         messages.NoOffset,
+				})
 			default:
 				kept = append(kept, name)
 				// Commit the offset again even if its value stays the same. That removes its leader epoch,

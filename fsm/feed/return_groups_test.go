@@ -13,22 +13,31 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 	kept := messages.TopicPartition{Topic: "kept"}
 	whole := messages.TopicPartition{Topic: "whole"}
 	partitions := map[messages.TopicPartition]messages.TargetPartition{
-		kept:  {Holding: messages.Holding{End: 200, HasEnd: true}, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100}},
-		whole: {Holding: messages.Holding{End: 200, HasEnd: true}, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}},
+		kept: {
+			Holding:    messages.Holding{End: 200, HasEnd: true},
+			Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100},
+		},
+		whole: {
+			Holding:    messages.Holding{End: 200, HasEnd: true},
+			Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150},
+		},
 	}
 	group := func(name string, tp messages.TopicPartition, offset int64) kraft.Group {
 		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
 	running := kraft.Group{Name: "running", Active: true}
 	theirs := map[string]kraft.Group{"running": running}
-	for _, g := range []kraft.Group{group("below", kept, 50), group("in-tail", kept, 120), group("moved", kept, 130), group("old-epoch", whole, 50)} {
+	for _, g := range []kraft.Group{
+		group("below", kept, 50), group("in-tail", kept, 120), group("moved", kept, 130), group("old-epoch", whole, 50),
+	} {
 		theirs[g.Name] = g
 	}
 	local := []kraft.Group{group("moved", kept, 110), group("past-markers", kept, 201), group("running", kept, 5)}
 	running.Offsets = local[2].Offsets
 	commits, named := ReturnGroups{Local: local, Theirs: theirs}.Merge(partitions)
 	require.Equal(t, []kraft.Group{
-		group("in-tail", kept, 100), group("moved", kept, 110), group("old-epoch", whole, 50), group("past-markers", kept, 200), running,
+		group("in-tail", kept, 100), group("moved", kept, 110), group("old-epoch", whole, 50),
+		group("past-markers", kept, 200), running,
 	}, commits)
 	require.Equal(t, []string{"below", "in-tail", "old-epoch"}, named)
 }
@@ -38,7 +47,10 @@ func TestOffsetsOnKagamiWin(t *testing.T) {
 	second := messages.TopicPartition{Topic: "t", Partition: 1}
 	other := messages.TopicPartition{Topic: "u"}
 	// The logs diverge at 100, and the target's have expired up to 150.
-	p := messages.TargetPartition{Holding: messages.Holding{End: 300, HasEnd: true}, Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150}}
+	p := messages.TargetPartition{
+		Holding:    messages.Holding{End: 300, HasEnd: true},
+		Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150},
+	}
 	partitions := map[messages.TopicPartition]messages.TargetPartition{first: p, second: p, other: p}
 	type offsets = map[messages.TopicPartition]int64
 	for _, tc := range []struct {
@@ -46,14 +58,32 @@ func TestOffsetsOnKagamiWin(t *testing.T) {
 		ours, theirs, want offsets
 		share, named       bool
 	}{
-		{name: "only on the target, beyond the divergence", theirs: offsets{first: 150}, want: offsets{first: 100}, named: true},
-		{name: "only on the target, before the divergence", theirs: offsets{first: 70}, want: offsets{first: 70}, named: true},
-		{name: "continued on the target", ours: offsets{first: 20}, theirs: offsets{first: 70}, want: offsets{first: 20}},
+		{
+			name: "only on the target, beyond the divergence", theirs: offsets{first: 150},
+			want: offsets{first: 100}, named: true,
+		},
+		{
+			name: "only on the target, before the divergence", theirs: offsets{first: 70},
+			want: offsets{first: 70}, named: true,
+		},
+		{
+			name: "continued on the target", ours: offsets{first: 20}, theirs: offsets{first: 70},
+			want: offsets{first: 20},
+		},
 		{name: "rewound on the target", ours: offsets{first: 20}, theirs: offsets{first: 5}, want: offsets{first: 20}},
 		{name: "expired on the target", ours: offsets{first: 20}, want: offsets{first: 20}},
-		{name: "another partition on the target", ours: offsets{first: 20}, theirs: offsets{second: 70}, want: offsets{first: 20, second: messages.NoOffset}},
-		{name: "another topic on the target", ours: offsets{first: 20}, theirs: offsets{other: 70}, want: offsets{first: 20, other: 70}, named: true},
-		{name: "share group", ours: offsets{first: 20}, theirs: offsets{first: 70, second: 70}, want: offsets{first: 20, second: 70}, share: true, named: true},
+		{
+			name: "another partition on the target", ours: offsets{first: 20}, theirs: offsets{second: 70},
+			want: offsets{first: 20, second: messages.NoOffset},
+		},
+		{
+			name: "another topic on the target", ours: offsets{first: 20}, theirs: offsets{other: 70},
+			want: offsets{first: 20, other: 70}, named: true,
+		},
+		{
+			name: "share group", ours: offsets{first: 20}, theirs: offsets{first: 70, second: 70},
+			want: offsets{first: 20, second: 70}, share: true, named: true,
+		},
 	} {
 		group := func(in offsets) kraft.Group {
 			g := kraft.Group{Name: "g", Share: tc.share}
@@ -64,7 +94,9 @@ func TestOffsetsOnKagamiWin(t *testing.T) {
 			}
 			return g
 		}
-		commits, named := ReturnGroups{Local: []kraft.Group{group(tc.ours)}, Theirs: map[string]kraft.Group{"g": group(tc.theirs)}}.Merge(partitions)
+		commits, named := ReturnGroups{
+			Local: []kraft.Group{group(tc.ours)}, Theirs: map[string]kraft.Group{"g": group(tc.theirs)},
+		}.Merge(partitions)
 		require.Equal(t, []kraft.Group{group(tc.want)}, commits, tc.name)
 		require.Equal(t, tc.named, len(named) > 0, tc.name)
 	}
@@ -89,8 +121,11 @@ func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
 	group := kraft.Group{Name: "g", Share: true, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: 95}}}
 	for end, want := range map[int64][]kraft.Group{100: nil, 120: {group}} {
-		p := messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 100, CopyFrom: 100, TargetEnd: end}}
-		commits, _ := ReturnGroups{Theirs: map[string]kraft.Group{"g": group}}.Merge(map[messages.TopicPartition]messages.TargetPartition{tp: p})
+		p := messages.TargetPartition{Divergence: messages.Divergence{
+			DivergedAt: 100, SaveFrom: 100, CopyFrom: 100, TargetEnd: end,
+		}}
+		commits, _ := ReturnGroups{Theirs: map[string]kraft.Group{"g": group}}.Merge(
+			map[messages.TopicPartition]messages.TargetPartition{tp: p})
 		require.Equal(t, want, commits)
 	}
 }

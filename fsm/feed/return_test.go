@@ -240,7 +240,8 @@ func TestHostWithoutTheOlderRecordsIsNotRefilledByAReturn(t *testing.T) {
 	s.stored.Partitions[input] = stored
 	s.feed.logs.Of[input] = log
 	r, err := s.feed.Fetch(messages.FollowerFetch{
-		Broker: 1, BrokerEpoch: s.kafka.brokers[1].Epoch, TopicID: now.TopicID, LeaderEpoch: now.LeaderEpoch, LastEpoch: messages.NoEpoch, MaxBytes: 1,
+		Broker: 1, BrokerEpoch: s.kafka.brokers[1].Epoch, TopicID: now.TopicID, LeaderEpoch: now.LeaderEpoch,
+		LastEpoch: messages.NoEpoch, MaxBytes: 1,
 	}, s.view, s.stored, s.now)
 	require.NoError(t, err)
 	require.False(t, r.OutOfRange)

@@ -7,8 +7,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// Rewrite turns local batches, in place, into those that the target stores, and also returns the last one's header. Without a
-// lineage, they keep their leader epochs. No batch is decompressed.
+// Rewrite turns local batches, in place, into those that the target stores, and also returns the last one's header.
+// Without a lineage, they keep their leader epochs. No batch is decompressed.
 //
 // It returns a prefix of batches that spans fewer than 2^31 offsets, because a Kafka follower cannot
 // append more at once. The prefix ends before an offset jump that is not first, so that the follower appends the

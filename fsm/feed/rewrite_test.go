@@ -20,10 +20,14 @@ func producedBatch(offset int64, epoch int32, producer int64) []byte {
 }
 
 func TestRewriteChangesOnlyEpochsAndProducerIDs(t *testing.T) {
-	p := messages.TargetPartition{Lineage: []messages.EpochStart{{Epoch: 3}, {Epoch: 7, Start: 10}}, ProducerMask: 1 << 40}
-	got, _, err := Rewrite(p, slices.Concat(producedBatch(9, 1, 5), producedBatch(10, 20, 1<<40+5), producedBatch(11, 20, -1)))
+	p := messages.TargetPartition{
+		Lineage: []messages.EpochStart{{Epoch: 3}, {Epoch: 7, Start: 10}}, ProducerMask: 1 << 40,
+	}
+	got, _, err := Rewrite(p,
+		slices.Concat(producedBatch(9, 1, 5), producedBatch(10, 20, 1<<40+5), producedBatch(11, 20, -1)))
 	require.NoError(t, err)
-	require.Equal(t, slices.Concat(producedBatch(9, 3, 1<<40+5), producedBatch(10, 7, 5), producedBatch(11, 7, -1)), got)
+	require.Equal(t, slices.Concat(producedBatch(9, 3, 1<<40+5), producedBatch(10, 7, 5), producedBatch(11, 7, -1)),
+		got)
 }
 
 func TestRewriteBeginsAResponseWithAnOffsetJump(t *testing.T) {
@@ -46,7 +50,8 @@ func TestRewriteRejectsDamagedBatches(t *testing.T) {
 }
 
 func TestRewriteEndsBeforeAGapThatFollowersCannotAppend(t *testing.T) {
-	got, _, err := Rewrite(messages.TargetPartition{}, slices.Concat(producedBatch(5, 0, -1), producedBatch(6, 0, -1), producedBatch(5+math.MaxInt32, 0, -1)))
+	got, _, err := Rewrite(messages.TargetPartition{},
+		slices.Concat(producedBatch(5, 0, -1), producedBatch(6, 0, -1), producedBatch(5+math.MaxInt32, 0, -1)))
 	require.NoError(t, err)
 	require.Equal(t, slices.Concat(producedBatch(5, 0, -1), producedBatch(6, 0, -1)), got)
 }

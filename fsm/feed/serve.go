@@ -88,7 +88,12 @@ func (f *Feed) Offsets(view *kraft.Snapshot, tp messages.TopicPartition) (messag
 	if !known || part == nil || !part.leads(now) {
 		return messages.GuestOffsets{}, messages.ErrNotLeader
 	}
-	return messages.GuestOffsets{Start: log.Start, End: log.Limit, HighWatermark: max(log.Start, part.leader.HighWatermark()), LeaderEpoch: now.LeaderEpoch}, nil
+	return messages.GuestOffsets{
+		Start:         log.Start,
+		End:           log.Limit,
+		HighWatermark: max(log.Start, part.leader.HighWatermark()),
+		LeaderEpoch:   now.LeaderEpoch,
+	}, nil
 }
 
 // Response is the result of [Feed.Fetch].
@@ -109,18 +114,26 @@ type Read struct {
 }
 
 // Fetch notes how far a broker's log reaches, and decides the response. It fails with [messages.ErrNotLeader].
-func (f *Feed) Fetch(req messages.FollowerFetch, view *kraft.Snapshot, target *metadata.Target, at time.Time) (Response, error) {
+func (f *Feed) Fetch(
+	req messages.FollowerFetch, view *kraft.Snapshot, target *metadata.Target, at time.Time,
+) (Response, error) {
 	tp := messages.TopicPartition{Topic: view.Names[req.TopicID], Partition: req.Partition}
 	now := view.Partitions[tp]
 	stored := target.Partitions[tp]
 	part := f.partitions[partitionKey{req.TopicID, req.Partition}]
 	log, known := f.logs.Of[tp]
-	if !known || part == nil || now.TopicID != req.TopicID || now.LeaderEpoch != req.LeaderEpoch || stored.Epoch() != req.LeaderEpoch || !part.leads(now) ||
+	if !known || part == nil || now.TopicID != req.TopicID || now.LeaderEpoch != req.LeaderEpoch ||
+		stored.Epoch() != req.LeaderEpoch || !part.leads(now) ||
 		!slices.Contains(now.Replicas, req.Broker) || view.Brokers[req.Broker].Epoch != req.BrokerEpoch {
 		return Response{}, messages.ErrNotLeader
 	}
-	if epoch, end, diverges := Diverges(stored.Lineage, Position{Offset: req.Offset, LastEpoch: req.LastEpoch}, log.Start); diverges {
-		return Response{FollowerRead: messages.FollowerRead{Truncate: true, DivergingEpoch: epoch, TruncateTo: end}}, nil
+	if epoch, end, diverges := Diverges(stored.Lineage, Position{Offset: req.Offset, LastEpoch: req.LastEpoch},
+		log.Start); diverges {
+		return Response{FollowerRead: messages.FollowerRead{
+			Truncate:       true,
+			DivergingEpoch: epoch,
+			TruncateTo:     end,
+		}}, nil
 	}
 	part.leader.Fetched(req.Broker, req.Offset, part.isrOf(now, view), at)
 	var r Response
@@ -138,7 +151,14 @@ func (f *Feed) Fetch(req messages.FollowerFetch, view *kraft.Snapshot, target *m
 		r.OutOfRange = true
 	case part.withheld:
 	case req.Offset < limit && (req.MaxBytes > 0 || req.AtLeastOne):
-		r.Read = &Read{Stored: stored, Offset: req.Offset, End: limit, Generation: log.Generation, Final: log.Final, part: part}
+		r.Read = &Read{
+			Stored:     stored,
+			Offset:     req.Offset,
+			End:        limit,
+			Generation: log.Generation,
+			Final:      log.Final,
+			part:       part,
+		}
 	}
 	return r, nil
 }
@@ -149,7 +169,8 @@ func (f *Feed) Fetch(req messages.FollowerFetch, view *kraft.Snapshot, target *m
 func (f *Feed) Served(r *Read, last *batch.Header, err error) bool {
 	part := r.part
 	part.readErr = err
-	if err != nil || part.prefix == nil || part.prefix.generation != r.Generation || part.comparedIn != messages.NoEpoch {
+	if err != nil || part.prefix == nil || part.prefix.generation != r.Generation ||
+		part.comparedIn != messages.NoEpoch {
 		return false
 	}
 	if last != nil && last.LastOffset() >= part.prefix.end {

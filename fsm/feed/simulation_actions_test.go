@@ -80,7 +80,9 @@ func (s *simulation) store(c messages.ChangeTarget) error {
 	if s.stored.Phase.Ended() || (c.IfRevision != nil && *c.IfRevision != s.stored.Revision) {
 		return errRejected
 	}
-	next := &metadata.Target{Target: s.stored.Target, Partitions: maps.Clone(s.stored.Partitions), Copies: maps.Clone(s.stored.Copies)}
+	next := &metadata.Target{
+		Target: s.stored.Target, Partitions: maps.Clone(s.stored.Partitions), Copies: maps.Clone(s.stored.Copies),
+	}
 	for _, p := range c.Partitions {
 		if p.Epoch() <= next.Partitions[p.TopicPartition()].Epoch() {
 			return errRejected

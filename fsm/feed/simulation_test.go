@@ -70,7 +70,8 @@ type simulation struct {
 	// offsetNeeds and progressNeeds say how many results an offset of the group, or a record of progress, stands for.
 	offsetNeeds   map[int64]int64
 	progressNeeds map[string]int64
-	// unseenCut means that the feed has not read the logs since a truncation, so its offsets still refer to the earlier records.
+	// unseenCut means that the feed has not read the logs since a truncation, so its offsets still refer to the earlier
+	// records.
 	unseenCut bool
 
 	feed     *Feed // nil while Kagami is down
@@ -106,7 +107,8 @@ type simulation struct {
 	deniedTopic      string         // the guest may not alter or delete it, nor store its originals
 	earlier          earlierCopy
 
-	// After a reversal, a topic's local logs are empty until copiedAt. tail has what only the target has, and quarantined its saved values.
+	// After a reversal, a topic's local logs are empty until copiedAt. tail has what only the target has, and
+	// quarantined its saved values.
 	copiedAt    map[string]time.Time
 	tail        []write
 	quarantined map[string]bool
@@ -117,9 +119,12 @@ type simulation struct {
 func newSimulation(t *testing.T, seed uint64) *simulation {
 	t.Helper()
 	s := &simulation{
-		t: t, rand: rand.New(rand.NewPCG(seed, 0)), now: began, kafka: newKafkaModel(), logs: map[messages.TopicPartition]*localLog{},
-		offsetNeeds: map[int64]int64{}, progressNeeds: map[string]int64{}, slow: map[kraft.Replica]bool{}, promoted: map[string]bool{},
-		stored: newStoredTarget(), quarantined: map[string]bool{}, writtenAt: map[string]time.Time{}, copiedAt: map[string]time.Time{},
+		t: t, rand: rand.New(rand.NewPCG(seed, 0)), now: began, kafka: newKafkaModel(),
+		logs:        map[messages.TopicPartition]*localLog{},
+		offsetNeeds: map[int64]int64{}, progressNeeds: map[string]int64{}, slow: map[kraft.Replica]bool{},
+		promoted: map[string]bool{},
+		stored:   newStoredTarget(), quarantined: map[string]bool{}, writtenAt: map[string]time.Time{},
+		copiedAt: map[string]time.Time{},
 	}
 	s.addTopic(input.Topic, 2)
 	s.addTopic(progress.Topic, 1)
@@ -129,14 +134,22 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 
 func newStoredTarget() *metadata.Target {
 	return &metadata.Target{
-		Target:     messages.Target{Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Guest: messages.Guest{BrokerID: guestID}, ReplicationFactor: 3},
-		Partitions: map[messages.TopicPartition]messages.TargetPartition{}, Copies: map[messages.TargetCopy]messages.CopyState{},
+		Target: messages.Target{
+			Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Guest: messages.Guest{BrokerID: guestID},
+			ReplicationFactor: 3,
+		},
+		Partitions: map[messages.TopicPartition]messages.TargetPartition{},
+		Copies:     map[messages.TargetCopy]messages.CopyState{},
 	}
 }
 
 func (s *simulation) addTopic(name string, partitions int32) {
-	planned := messages.PlannedTopic{Name: name, Partitions: partitions, ReplicationFactor: 3, Configs: map[string]string{"retention.ms": oneDay}}
-	s.topics = append(slices.Clone(s.topics), LocalTopic{PlannedTopic: planned, MinISR: modelMinISR, CreatedAt: int64(len(s.topics) + 1), Mirrored: true})
+	planned := messages.PlannedTopic{
+		Name: name, Partitions: partitions, ReplicationFactor: 3, Configs: map[string]string{"retention.ms": oneDay},
+	}
+	s.topics = append(slices.Clone(s.topics), LocalTopic{
+		PlannedTopic: planned, MinISR: modelMinISR, CreatedAt: int64(len(s.topics) + 1), Mirrored: true,
+	})
 	slices.SortFunc(s.topics, func(a, b LocalTopic) int { return cmp.Compare(a.Name, b.Name) })
 	for n := range partitions {
 		s.logs[messages.TopicPartition{Topic: name, Partition: n}] = &localLog{}
@@ -160,7 +173,8 @@ func (s *simulation) topic(name string) LocalTopic {
 func (s *simulation) failf(format string, args ...any) {
 	s.t.Helper()
 	for _, p := range s.kafka.sortedPartitions() {
-		s.t.Logf("%s: leader %d in epoch %d, replicas %v, ISR %v, adding %v, removing %v", p.TopicPartition, p.Leader, p.LeaderEpoch, p.Replicas, p.ISR, p.Adding, p.Removing)
+		s.t.Logf("%s: leader %d in epoch %d, replicas %v, ISR %v, adding %v, removing %v",
+			p.TopicPartition, p.Leader, p.LeaderEpoch, p.Replicas, p.ISR, p.Adding, p.Removing)
 	}
 	if s.feed != nil {
 		s.t.Logf("progress: %+v", s.feed.Progress(guestID))
@@ -198,7 +212,8 @@ func (s *simulation) work() {
 	}
 }
 
-// truncate removes up to n records, as an unclean election on the source does. With n = 0, only the local leader changes.
+// truncate removes up to n records, as an unclean election on the source does. With n = 0, only the local leader
+// changes.
 func (s *simulation) truncate(tp messages.TopicPartition, n int) {
 	log := s.logs[tp]
 	log.generation++
@@ -217,7 +232,9 @@ func (s *simulation) stop(name string) {
 	if s.hasEarlierCopy() { // kagami failover refuses
 		return
 	}
-	s.changeTopic(name, func(t *LocalTopic) { t.Mirrored, t.Moves = false, t.Moves || (t.Mirrored && s.stored.Feeds()) })
+	s.changeTopic(name, func(t *LocalTopic) {
+		t.Mirrored, t.Moves = false, t.Moves || (t.Mirrored && s.stored.Feeds())
+	})
 }
 
 func (s *simulation) crash() {
@@ -244,8 +261,12 @@ func (s *simulation) promote() bool {
 		return false
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.kafka.originals)) {
-		partitions := slices.DeleteFunc(s.kafka.sortedPartitions(), func(p kraft.Partition) bool { return p.Topic != name })
-		if s.kafka.originals[name].CompleteAt == 0 || slices.ContainsFunc(partitions, func(p kraft.Partition) bool { return p.Leader < 0 }) {
+		partitions := slices.DeleteFunc(s.kafka.sortedPartitions(), func(p kraft.Partition) bool {
+			return p.Topic != name
+		})
+		if s.kafka.originals[name].CompleteAt == 0 || slices.ContainsFunc(partitions, func(p kraft.Partition) bool {
+			return p.Leader < 0
+		}) {
 			continue
 		}
 		for _, p := range partitions {
@@ -308,7 +329,9 @@ func (s *simulation) step() {
 	s.checkRetention()
 	s.checkEarlierCopy()
 	s.checkOneWritable()
-	for _, w := range slices.Concat(s.acknowledged, slices.DeleteFunc(slices.Clone(s.tail), func(w write) bool { return s.quarantined[w.value] })) {
+	for _, w := range slices.Concat(s.acknowledged, slices.DeleteFunc(slices.Clone(s.tail), func(w write) bool {
+		return s.quarantined[w.value]
+	})) {
 		for _, l := range s.kafka.inSync(w.tp) {
 			if l.end() <= w.offset || l.records[w.offset].value != w.value {
 				s.failf("an in-sync replica lacks the acknowledged write %+v", w)
@@ -325,8 +348,10 @@ func (s *simulation) checkRetention() {
 	ageOf := func(value string) time.Duration { return s.now.Sub(cmp.Or(s.writtenAt[value], began)) }
 	s.kafka.clean(ageOf)
 	for r, l := range s.kafka.logs {
-		if l.removedBelow > 0 && hasWriteLock(s.kafka.topics[r.Topic]) && !removable(s.topic(r.Topic).Configs, s.now.Sub(began)) {
-			s.failf("broker %d has removed records of %s under the configs %v", r.Broker, r.TopicPartition, s.kafka.topics[r.Topic].Configs)
+		if l.removedBelow > 0 && hasWriteLock(s.kafka.topics[r.Topic]) &&
+			!removable(s.topic(r.Topic).Configs, s.now.Sub(began)) {
+			s.failf("broker %d has removed records of %s under the configs %v",
+				r.Broker, r.TopicPartition, s.kafka.topics[r.Topic].Configs)
 		}
 	}
 }
@@ -348,7 +373,9 @@ func (s *simulation) observe() {
 			continue
 		}
 		logs.Of[tp] = Log{
-			LocalLog: LocalLog{End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.sourceSeenAt().UnixMilli()}, Limit: end, Final: t.Moves && !s.isReturn(), Progress: tp == progress && !s.isReturn(),
+			LocalLog: LocalLog{
+				End: end, Generation: log.generation, Writable: t.Moves, CompleteAt: s.sourceSeenAt().UnixMilli(),
+			}, Limit: end, Final: t.Moves && !s.isReturn(), Progress: tp == progress && !s.isReturn(),
 			Frozen: !t.Mirrored && !t.Moves && s.stored.Named(t.Name).Taken,
 		}
 	}
@@ -430,7 +457,9 @@ func (s *simulation) checkHandover(name string, skippedGroups bool) {
 }
 
 func (s *simulation) hasLocalLog(tp messages.TopicPartition) bool {
-	return !slices.ContainsFunc(s.kafka.inSync(tp), func(l *replicaLog) bool { return !slices.Equal(l.values(), s.logs[tp].values) })
+	return !slices.ContainsFunc(s.kafka.inSync(tp), func(l *replicaLog) bool {
+		return !slices.Equal(l.values(), s.logs[tp].values)
+	})
 }
 
 func (s *simulation) finishActions() {
@@ -500,8 +529,9 @@ func (s *simulation) fetchFromGuest(p kraft.Partition, host int32) {
 	}
 	l := s.kafka.log(p.ReplicaOn(host))
 	r, err := s.feed.Fetch(messages.FollowerFetch{
-		Broker: host, BrokerEpoch: s.kafka.brokers[host].Epoch, TopicID: p.TopicID, Partition: p.Partition, LeaderEpoch: p.LeaderEpoch,
-		Offset: l.end(), LastEpoch: l.lastEpoch(), MaxBytes: 1,
+		Broker: host, BrokerEpoch: s.kafka.brokers[host].Epoch, TopicID: p.TopicID, Partition: p.Partition,
+		LeaderEpoch: p.LeaderEpoch,
+		Offset:      l.end(), LastEpoch: l.lastEpoch(), MaxBytes: 1,
 	}, s.view, s.stored, s.now)
 	if err != nil {
 		return
@@ -579,21 +609,24 @@ func (s *simulation) isSettled() bool {
 	for _, t := range s.topics {
 		stage := s.stored.Named(t.Name).Stage
 		switch {
-		case s.promoted[t.Name] && !stage.Ended() && s.stored.Feeds(), t.Moves && !stage.Ended() && (len(s.promoted) == 0 || s.kafka.topics[t.Name].Partitions > 0):
+		case s.promoted[t.Name] && !stage.Ended() && s.stored.Feeds(), t.Moves && !stage.Ended() &&
+			(len(s.promoted) == 0 || s.kafka.topics[t.Name].Partitions > 0):
 			return false
 		case t.Mirrored && s.stored.Feeds() && len(s.promoted) == 0 && !s.isFed(t):
 			return false
 		}
 	}
 	for tp, p := range s.kafka.partitions {
-		if slices.Contains(p.Replicas, guestID) && ((tp == tenant && !s.isReportedStray(p)) || s.stored.Named(tp.Topic).Stage.Ended() || (tp != tenant && !s.stored.Feeds())) {
+		if slices.Contains(p.Replicas, guestID) && ((tp == tenant && !s.isReportedStray(p)) ||
+			s.stored.Named(tp.Topic).Stage.Ended() || (tp != tenant && !s.stored.Feeds())) {
 			return false
 		}
 	}
 	return s.stored.Phase != messages.TargetRemoving
 }
 
-// isReportedStray reports whether a partition cannot be given back, because its hosts left the ISR first, and the operator is told.
+// isReportedStray reports whether a partition cannot be given back, because its hosts left the ISR first, and the
+// operator is told.
 func (s *simulation) isReportedStray(p kraft.Partition) bool {
 	_, reported := protection.Find(s.decision.Status.Findings, protection.KindTargetGuest)
 	return slices.Equal(p.ISR, []int32{guestID}) && p.LeaderEpoch > 0 && (reported || len(s.stored.Notes) > 0)
@@ -606,7 +639,8 @@ func (s *simulation) isFed(t LocalTopic) bool {
 			return false
 		}
 	}
-	return s.kafka.originals[t.Name].CompleteAt > 0 && s.decision.Status.Topics[t.Name].CompleteAt > 0 && (t.Name != input.Topic || s.kafka.offsets[input] == s.offset)
+	return s.kafka.originals[t.Name].CompleteAt > 0 && s.decision.Status.Topics[t.Name].CompleteAt > 0 &&
+		(t.Name != input.Topic || s.kafka.offsets[input] == s.offset)
 }
 
 func (s *simulation) settle() {
@@ -673,8 +707,8 @@ func (s *simulation) faults() []func() {
 	}
 }
 
-// moveUnderFaults runs the feed with some of the faults, and then moves the topics to the target. It returns false if a fault has
-// ended the feed instead.
+// moveUnderFaults runs the feed with some of the faults, and then moves the topics to the target. It returns false if a
+// fault has ended the feed instead.
 func (s *simulation) moveUnderFaults() bool {
 	faults := slices.DeleteFunc(s.faults(), func(func()) bool { return s.rand.IntN(3) == 0 })
 	for range time.Minute / tick {

@@ -69,7 +69,8 @@ func (p *pass) describe() Status {
 		if t.isManaged() {
 			s.Topics[t.Name] = TopicStatus{CompleteAt: p.completeAt(t), Committed: p.lastCommitted(t)}
 		}
-		if (t.isFollowed() || t.state == TopicAwaited) && s.Topics[t.Name].CompleteAt == 0 { // the first copy of a topic may take long
+		// The first copy of a topic may take long.
+		if (t.isFollowed() || t.state == TopicAwaited) && s.Topics[t.Name].CompleteAt == 0 {
 			s.CycleAt = time.Time{}
 		}
 	}
@@ -96,7 +97,8 @@ func (p *pass) describe() Status {
 		s.Findings = append(s.Findings, p.cycles.findings()...)
 	}
 	if p.cycles.outrun && p.Now.Sub(p.cycles.completeAt) >= StalledAfter {
-		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; until it has caught up, its groups could skip them after a promotion"
+		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; " +
+			"until it has caught up, its groups could skip them after a promotion"
 		s.Findings = append(s.Findings, protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Text: text})
 	}
 	return s
@@ -118,7 +120,8 @@ func (p *pass) lastCommitted(t topic) []int64 {
 		if part.committed.generation == log.Generation { // the local log cannot have been truncated since
 			offsets[tp.Partition] = part.committed.offset
 		}
-		p.cycles.outrun = p.cycles.outrun || (part.cycle != nil && part.cycle.Generation == log.Generation && log.Start > part.committed.offset)
+		p.cycles.outrun = p.cycles.outrun ||
+			(part.cycle != nil && part.cycle.Generation == log.Generation && log.Start > part.committed.offset)
 	}
 	return offsets
 }
@@ -127,16 +130,25 @@ func (p *pass) lastCommitted(t topic) []int64 {
 func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 	for _, t := range f.topics {
 		for tp := range t.partitions {
-			row := messages.TargetProgress{Topic: t.Name, Partition: tp.Partition, State: string(t.state), LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Limit: messages.NoOffset}
+			row := messages.TargetProgress{
+				Topic:     t.Name,
+				Partition: tp.Partition,
+				State:     string(t.state),
+				LocalEnd:  messages.NoOffset,
+				Copied:    messages.NoOffset,
+				Limit:     messages.NoOffset,
+			}
 			if log, read := f.logs.Of[tp]; read {
 				row.LocalStart = log.Start
 				row.LocalEnd = log.End
 				row.Limit = log.Limit
 			}
 			if now, exists := f.view.Partitions[tp]; exists && t.isOurs() {
-				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1, min(t.MinISR, len(without(now.Replicas, guest))))
+				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1,
+					min(t.MinISR, len(without(now.Replicas, guest))))
 			}
-			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() && t.state != TopicTaken {
+			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() &&
+				t.state != TopicTaken {
 				part.addProgress(&row)
 			}
 			if t.isFollowed() {
@@ -168,11 +180,18 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 
 func (g *cycles) findings() []protection.Finding {
 	return slices.DeleteFunc([]protection.Finding{
-		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.active, Text: "members run on the target, so offsets are not copied there; stop them"},
-		{Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied, Text: "offsets are not copied to the target; grant the guest's user READ on each group there"},
+		{
+			Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.active,
+			Text: "members run on the target, so offsets are not copied there; stop them",
+		},
+		{
+			Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied,
+			Text: "offsets are not copied to the target; grant the guest's user READ on each group there",
+		},
 		{
 			Kind: protection.KindTargetGroups, Risk: true, Groups: g.pending,
-			Text: "there are offsets in an open transaction on the target, so consumers would not start there; " + plan.PendingAdvice,
+			Text: "there are offsets in an open transaction on the target, so consumers would not start there; " +
+				plan.PendingAdvice,
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }
@@ -210,17 +229,25 @@ func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
 	}
 	problem = kraft.Explain(p.problems[topics[0]])
 	if errors.Is(p.problems[topics[0]], kraft.ErrTopicDenied) {
-		problem = "the guest's user lacks permissions there; grant it CREATE, READ, ALTER and ALTER_CONFIGS on the topic"
+		problem = "the guest's user lacks permissions there; grant it CREATE, READ, ALTER and ALTER_CONFIGS " +
+			"on the topic"
 	}
 	if p.Now.Sub(p.stalledAt) < StalledAfter {
 		return problem, nil
 	}
-	f := protection.Finding{Kind: protection.KindTargetStalled, Risk: true, Since: p.stalledAt, Text: "the target is not being fed: " + problem}
+	f := protection.Finding{
+		Kind:  protection.KindTargetStalled,
+		Risk:  true,
+		Since: p.stalledAt,
+		Text:  "the target is not being fed: " + problem,
+	}
 	if topics[0] != "" {
 		f.Topics = topics
 	}
-	if len(f.Topics) > 0 && p.count(TopicAwaited)+p.count(TopicBlocked) > 0 { // any group may have written to the missing topics
-		f.Text, f.For = f.Text+"; until then, the target gets no group offsets for any topic", namesOf(p.topicsThat(topic.isFollowed))
+	// Any group may have written to the missing topics.
+	if len(f.Topics) > 0 && p.count(TopicAwaited)+p.count(TopicBlocked) > 0 {
+		f.Text, f.For = f.Text+"; until then, the target gets no group offsets for any topic",
+			namesOf(p.topicsThat(topic.isFollowed))
 	}
 	return problem, []protection.Finding{f}
 }
@@ -228,7 +255,8 @@ func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
 func (p *pass) describeISRs() []protection.Finding {
 	short := namesOf(p.topicsThat(func(t topic) bool {
 		for tp := range t.partitions {
-			if now, exists := p.View.Partitions[tp]; exists && t.isFollowed() && len(without(now.ISR, p.guestID)) < p.minISR(t, now) {
+			if now, exists := p.View.Partitions[tp]; exists && t.isFollowed() &&
+				len(without(now.ISR, p.guestID)) < p.minISR(t, now) {
 				return true
 			}
 		}
@@ -238,7 +266,9 @@ func (p *pass) describeISRs() []protection.Finding {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindTargetISR, Risk: true, Topics: short, Text: "there are fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for the target's brokers",
+		Kind: protection.KindTargetISR, Risk: true, Topics: short,
+		Text: "there are fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for " +
+			"the target's brokers",
 	}}
 }
 
@@ -249,13 +279,16 @@ func (p *pass) describeGuest() (findings []protection.Finding) {
 	}
 	if p.Now.Sub(p.strayedAt) >= StalledAfter {
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindTargetGuest, Risk: true, Text: describeStrays(strays, p.guestID), GenericText: "partitions of other topics on the target have the guest among their replicas",
+			Kind: protection.KindTargetGuest, Risk: true, Text: describeStrays(strays, p.guestID),
+			GenericText: "partitions of other topics on the target have the guest among their replicas",
 		})
 	}
-	if times := p.Guest.RemovedAt; len(times) >= removalsMax && p.Now.Sub(times[len(times)-removalsMax]) < removalsWindow {
+	if times := p.Guest.RemovedAt; len(times) >= removalsMax &&
+		p.Now.Sub(times[len(times)-removalsMax]) < removalsWindow {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetGuest,
-			Text: "something keeps unregistering the guest from the target, as Strimzi does with brokers that it does not know; the guest registers again each time, and the window includes the pause",
+			Text: "something keeps unregistering the guest from the target, as Strimzi does with brokers that it " +
+				"does not know; the guest registers again each time, and the window includes the pause",
 		})
 	}
 	return findings
@@ -272,11 +305,17 @@ func (p *pass) describeDifferences() (findings []protection.Finding) {
 			switch part := p.partitions[partitionKey{t.there.ID, tp.Partition}]; {
 			case part == nil || text != "":
 			case part.difference != nil:
-				text = "its copy on the target differs (" + part.difference.Error() + "); replace that replica, or delete the topic there to have it copied again"
+				text = "its copy on the target differs (" + part.difference.Error() +
+					"); replace that replica, or delete the topic there to have it copied again"
 			}
 		}
 		if text != "" && len(findings) < differencesShown {
-			findings = append(findings, protection.Finding{Kind: protection.KindTargetDiffers, Risk: true, Topics: []string{t.Name}, Text: text})
+			findings = append(findings, protection.Finding{
+				Kind:   protection.KindTargetDiffers,
+				Risk:   true,
+				Topics: []string{t.Name},
+				Text:   text,
+			})
 		}
 	}
 	return findings

@@ -49,7 +49,10 @@ func (p *pass) giveBackStrays(r *requests) {
 			}
 			hosts := addHosts(p.View, p.guestID, now, count)
 			if len(hosts) > 0 {
-				r.steer.Reassign = append(r.steer.Reassign, kraft.Assignment{TopicPartition: now.TopicPartition, Replicas: hosts})
+				r.steer.Reassign = append(r.steer.Reassign, kraft.Assignment{
+					TopicPartition: now.TopicPartition,
+					Replicas:       hosts,
+				})
 			}
 		case now.Leader != p.guestID || !p.live: // the stray's leader completes the reassignment
 		case now.LeaderEpoch == 0: // only the guest has led the stray, so it is empty and every host is in sync
@@ -75,6 +78,7 @@ func describeStrays(strays []kraft.Partition, guest int32) string {
 	for _, now := range strays {
 		names = append(names, now.TopicPartition.String())
 	}
-	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, among their replicas, and writes to them can hang; "+
+	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, "+
+		"among their replicas, and writes to them can hang; "+
 		"start their other brokers, or recreate the topics: %s", guest, messages.ShortList(names))
 }

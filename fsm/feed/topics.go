@@ -115,8 +115,8 @@ func (t topic) isOurs() bool { return !t.there.ID.IsZero() && t.there.ID == t.st
 
 func (t topic) isLocked() bool { return hasWriteLock(t.there) }
 
-// wasJustCreated reports whether an earlier decision has created the target's topic. A topic that has been locked for its
-// replacement has the retention hold too.
+// wasJustCreated reports whether an earlier decision has created the target's topic. A topic that has been locked for
+// its replacement has the retention hold too.
 func (t topic) wasJustCreated() bool {
 	isExpected := t.stored.Name != "" && t.stored.TargetID.IsZero()
 	isHeld := messages.HasRetentionHold(t.there.Configs) && !messages.HasRetentionHold(t.Configs)
@@ -127,8 +127,8 @@ func hasWriteLock(t kraft.Topic) bool {
 	return messages.IsWriteLock(t.Configs[messages.LockSize])
 }
 
-// wasPromoted reports whether the target's own brokers may have accepted records. A lock that is removed while the guest
-// leads is merely set again.
+// wasPromoted reports whether the target's own brokers may have accepted records. A lock that is removed while the
+// guest leads is merely set again.
 func (p *pass) wasPromoted(t topic) bool {
 	if p.hasGuestLeft() {
 		return false

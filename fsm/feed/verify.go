@@ -83,7 +83,13 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	if !ok {
 		return false
 	}
-	a := &Verify{Comparison: p.comparison(p.topic(tp.Topic), p.Stored.Partitions[tp], log), Host: now.ReplicaOn(host), From: r.next, End: end, Patient: p.isReturn()}
+	a := &Verify{
+		Comparison: p.comparison(p.topic(tp.Topic), p.Stored.Partitions[tp], log),
+		Host:       now.ReplicaOn(host),
+		From:       r.next,
+		End:        end,
+		Patient:    p.isReturn(),
+	}
 	// Old batches of a target may have been compacted, whatever the present policy.
 	a.compacted = a.compacted || (a.From < part.servedFrom && !p.isReturn())
 	p.verifier.nextAt = p.Now.Add(verifyInterval)

@@ -48,7 +48,9 @@ func (s assignmentSpec) assign(assignor string) [][]partition {
 
 // isHomogeneous reports whether all members subscribe to the same topics.
 func (s assignmentSpec) isHomogeneous() bool {
-	return !slices.ContainsFunc(s.members[1:], func(m specMember) bool { return !slices.Equal(m.topics, s.members[0].topics) })
+	return !slices.ContainsFunc(s.members[1:], func(m specMember) bool {
+		return !slices.Equal(m.topics, s.members[0].topics)
+	})
 }
 
 // subscribers maps each topic to the indexes of its subscribers in s.members.
@@ -135,13 +137,17 @@ func (s assignmentSpec) assignUniformHomogeneous() [][]partition {
 // retainValidAssignments returns each member's previous target assignment, without the partitions
 // that no longer exist, whose topic the member no longer subscribes to, or that an earlier member
 // keeps. free lists the subscribed partitions that are left unassigned.
-func (s assignmentSpec) retainValidAssignments(subscribers map[messages.TopicID][]int) (out [][]partition, free []partition) {
+func (s assignmentSpec) retainValidAssignments(
+	subscribers map[messages.TopicID][]int,
+) (out [][]partition, free []partition) {
 	out = make([][]partition, len(s.members))
 	taken := map[partition]struct{}{}
 	for i, m := range s.members {
 		for _, p := range m.current {
 			_, twice := taken[p]
-			if _, reads := slices.BinarySearchFunc(m.topics, p.topic, func(a, b messages.TopicID) int { return bytes.Compare(a[:], b[:]) }); !reads || twice || p.number >= s.topics[p.topic] {
+			if _, reads := slices.BinarySearchFunc(m.topics, p.topic, func(a, b messages.TopicID) int {
+				return bytes.Compare(a[:], b[:])
+			}); !reads || twice || p.number >= s.topics[p.topic] {
 				continue
 			}
 			taken[p] = struct{}{}

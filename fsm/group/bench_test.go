@@ -27,7 +27,10 @@ func BenchmarkConsumer(b *testing.B) {
 		}
 		epochs := make([]int32, members)
 		join := func(i int) groups.ConsumerHeartbeat {
-			return groups.ConsumerHeartbeat{Group: "g", Member: fmt.Sprint("m", i), RebalanceMillis: rebalance, Topics: []string{"t"}, Owned: []groups.TopicPartitions{}}
+			return groups.ConsumerHeartbeat{
+				Group: "g", Member: fmt.Sprint("m", i), RebalanceMillis: rebalance, Topics: []string{"t"},
+				Owned: []groups.TopicPartitions{},
+			}
 		}
 		for i := range members {
 			store(core.Handle(0, Ticket(i+1), "", join(i)))
@@ -37,7 +40,10 @@ func BenchmarkConsumer(b *testing.B) {
 				id := fmt.Sprint("m", i)
 				con := core.groups["g"].consumer
 				m := con.members[id]
-				store(core.Handle(0, Ticket(i+1), "", groups.ConsumerHeartbeat{Group: "g", Member: id, Epoch: m.epoch, RebalanceMillis: -1, Owned: topicPartitions(m.assigned.sorted())}))
+				store(core.Handle(0, Ticket(i+1), "", groups.ConsumerHeartbeat{
+					Group: "g", Member: id, Epoch: m.epoch, RebalanceMillis: -1,
+					Owned: topicPartitions(m.assigned.sorted()),
+				}))
 				epochs[i] = m.epoch
 			}
 		}
@@ -45,7 +51,9 @@ func BenchmarkConsumer(b *testing.B) {
 			b.ReportAllocs()
 			i := 0
 			for b.Loop() {
-				core.Handle(0, 1, "", groups.ConsumerHeartbeat{Group: "g", Member: fmt.Sprint("m", i), Epoch: epochs[i], RebalanceMillis: -1})
+				core.Handle(0, 1, "", groups.ConsumerHeartbeat{
+					Group: "g", Member: fmt.Sprint("m", i), Epoch: epochs[i], RebalanceMillis: -1,
+				})
 				i = (i + 1) % members
 			}
 		})
@@ -53,7 +61,9 @@ func BenchmarkConsumer(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				store(core.Handle(0, 1, "", join(members)))
-				store(core.Handle(0, 1, "", groups.ConsumerHeartbeat{Group: "g", Member: fmt.Sprint("m", members), Epoch: groups.EpochLeave, RebalanceMillis: -1}))
+				store(core.Handle(0, 1, "", groups.ConsumerHeartbeat{
+					Group: "g", Member: fmt.Sprint("m", members), Epoch: groups.EpochLeave, RebalanceMillis: -1,
+				}))
 			}
 		})
 	}

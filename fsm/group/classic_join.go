@@ -20,7 +20,8 @@ func (c *Core) handleJoinGroup(now int64, t Ticket, uniqueID string, r groups.Jo
 			c.joinConsumer(now, t, uniqueID, g, r)
 			return
 		}
-		c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // Convert the empty consumer-protocol group to a classic group.
+		// Convert the empty consumer-protocol group to a classic group.
+		c.applyAndQueue(g, g.consumer.tombstones(g.id)...)
 		c.flushRecords(g)
 	}
 	if g == nil {
@@ -35,7 +36,8 @@ func (c *Core) handleJoinGroup(now int64, t Ticket, uniqueID string, r groups.Jo
 	case c.isGroupFull(g, r.Member):
 		c.refuseJoin(t, r, fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, g.id, len(g.members)))
 	case !g.supportsAny(r.ProtocolType, r.Protocols):
-		c.refuseJoin(t, r, fmt.Errorf("%w: no offered protocol is supported by all members of group %q", messages.ErrInconsistentProtocol, g.id))
+		c.refuseJoin(t, r, fmt.Errorf("%w: no offered protocol is supported by all members of group %q",
+			messages.ErrInconsistentProtocol, g.id))
 	case r.Member == "":
 		c.joinNewMember(now, g, t, uniqueID, r)
 	default:
@@ -54,7 +56,8 @@ func (c *Core) checkJoin(r groups.Join) error {
 	case len(r.Protocols) > protocolsMax:
 		return fmt.Errorf("%w: a member can offer at most %d protocols", messages.ErrInconsistentProtocol, protocolsMax)
 	case s < c.config.SessionMin || s > c.config.SessionMax:
-		return fmt.Errorf("%w: %d ms is not between %d and %d", messages.ErrInvalidSessionTimeout, s, c.config.SessionMin, c.config.SessionMax)
+		return fmt.Errorf("%w: %d ms is not between %d and %d",
+			messages.ErrInvalidSessionTimeout, s, c.config.SessionMin, c.config.SessionMax)
 	}
 	return nil
 }
@@ -124,7 +127,8 @@ func (c *Core) addMember(now int64, g *group, t Ticket, id string, r groups.Join
 
 // awaitJoin updates a member and delays its JoinGroup response until the next generation starts.
 func (c *Core) awaitJoin(now int64, g *group, m *member, t Ticket, r groups.Join) {
-	c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id}) // Fail any earlier JoinGroup.
+	// Fail any earlier JoinGroup.
+	c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id})
 	m.clientID = r.ClientID
 	m.host = r.ClientHost
 	m.protocols = r.Protocols
@@ -173,7 +177,8 @@ func (g *group) findMember(id, instance string) (*member, error) {
 		case !ok:
 			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, instance)
 		case known != id:
-			return nil, fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, instance)
+			return nil, fmt.Errorf("%w: another member now owns group.instance.id %q",
+				messages.ErrFencedInstance, instance)
 		}
 	}
 	if m := g.members[id]; m != nil {
@@ -183,10 +188,20 @@ func (g *group) findMember(id, instance string) (*member, error) {
 }
 
 func (g *group) joinResponse(m *member) *groups.Joined {
-	out := &groups.Joined{Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.id}
+	out := &groups.Joined{
+		Generation:   g.generation,
+		ProtocolType: g.protocolType,
+		Protocol:     g.protocol,
+		Leader:       g.leader,
+		Member:       m.id,
+	}
 	if m.id == g.leader {
 		for _, other := range g.sortedMembers() {
-			out.Members = append(out.Members, groups.JoinedMember{Member: other.id, Instance: other.instance, Metadata: other.metadata(g.protocol)})
+			out.Members = append(out.Members, groups.JoinedMember{
+				Member:   other.id,
+				Instance: other.instance,
+				Metadata: other.metadata(g.protocol),
+			})
 		}
 	}
 	return out
@@ -307,7 +322,8 @@ func (c *Core) onJoinTimeout(now int64, g *group) {
 		}
 	}
 	if !slices.ContainsFunc(g.sortedMembers(), func(m *member) bool { return m.join != 0 }) && len(g.members) > 0 {
-		g.joinBy = c.wakeBy(now + max(1, g.rebalanceTimeout())) // Keep waiting: only static members remain, and none has rejoined yet.
+		// Keep waiting: only static members remain, and none has rejoined yet.
+		g.joinBy = c.wakeBy(now + max(1, g.rebalanceTimeout()))
 		return
 	}
 	c.startGeneration(now, g)

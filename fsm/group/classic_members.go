@@ -51,7 +51,8 @@ func (c *Core) handleSyncGroup(now int64, t Ticket, r groups.Sync) {
 	switch {
 	case err != nil:
 	case r.ProtocolType != nil && *r.ProtocolType != g.protocolType, r.Protocol != nil && *r.Protocol != g.protocol:
-		err = fmt.Errorf("%w: expected protocol %s of type %s", messages.ErrInconsistentProtocol, g.protocol, g.protocolType)
+		err = fmt.Errorf("%w: expected protocol %s of type %s",
+			messages.ErrInconsistentProtocol, g.protocol, g.protocolType)
 	case g.state == PreparingRebalance:
 		err = messages.ErrRebalanceInProgress
 	case g.state == Stable:

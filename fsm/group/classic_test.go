@@ -145,7 +145,8 @@ func TestInvalidSyncGroupIsRejected(t *testing.T) {
 	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Member = "x" }), messages.ErrUnknownMember)
 	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Group = "other" }), messages.ErrUnknownMember)
 	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Protocol = new("sticky") }), messages.ErrInconsistentProtocol)
-	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.ProtocolType = new("connect") }), messages.ErrInconsistentProtocol)
+	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.ProtocolType = new("connect") }),
+		messages.ErrInconsistentProtocol)
 	w.send(joinRequest("", ""))
 	require.ErrorIs(t, syncWith(func(*groups.Sync) {}), messages.ErrRebalanceInProgress)
 }
@@ -171,7 +172,8 @@ func TestSyncGroupWaitsUntilAssignmentIsStored(t *testing.T) {
 func TestLeaveGroupTriggersRebalance(t *testing.T) {
 	w := newFixture(t)
 	m := w.createStableGroup(2)
-	left := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[0].Member}, {Member: "x"}}}))
+	left := responseTo[*groups.Left](w,
+		w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[0].Member}, {Member: "x"}}}))
 	require.NoError(t, left.Err)
 	require.NoError(t, left.Members[0])
 	require.ErrorIs(t, left.Members[1], messages.ErrUnknownMember)
@@ -180,7 +182,8 @@ func TestLeaveGroupTriggersRebalance(t *testing.T) {
 	require.Equal(t, m[1].Member, next[0].Leader)
 	w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[1].Member}}})
 	require.Equal(t, "Empty", w.state())
-	other := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "other", Members: []groups.LeavingMember{{Member: "x"}}}))
+	other := responseTo[*groups.Left](w,
+		w.send(groups.Leave{Group: "other", Members: []groups.LeavingMember{{Member: "x"}}}))
 	require.ErrorIs(t, other.Members[0], messages.ErrUnknownMember)
 }
 
@@ -212,7 +215,8 @@ func TestStaticMemberRejoinsWithoutRebalance(t *testing.T) {
 	require.NoError(t, third.Err)
 	require.Equal(t, back.Member, third.Leader)
 
-	gone := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Instance: "two"}}}))
+	gone := responseTo[*groups.Left](w,
+		w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Instance: "two"}}}))
 	require.NoError(t, gone.Members[0])
 	require.Equal(t, "PreparingRebalance", w.state())
 }

@@ -91,8 +91,9 @@ type consumer struct {
 	members     map[string]*consumerMember
 	statics     map[string]string // Maps instance IDs to member IDs.
 	targets     map[string][]partition
-	owners      map[partition]string // The ID of the member that has each partition, kept until that member has revoked it.
-	regexes     map[string]groups.Regex
+	// The ID of the member that has each partition, kept until that member has revoked it.
+	owners  map[partition]string
+	regexes map[string]groups.Regex
 	// topicsVersion is the version of the cluster's topic metadata (Topics.Version) at the last
 	// check for changes to the subscribed topics, or -1 if there was no check yet.
 	topicsVersion int64
@@ -123,12 +124,14 @@ func (s assignmentState) owned() partitionEpochs {
 }
 
 func (s assignmentState) equal(o assignmentState) bool {
-	return s.epoch == o.epoch && s.previous == o.previous && s.stage == o.stage && maps.Equal(s.assigned, o.assigned) && maps.Equal(s.revoking, o.revoking)
+	return s.epoch == o.epoch && s.previous == o.previous && s.stage == o.stage && maps.Equal(s.assigned, o.assigned) &&
+		maps.Equal(s.revoking, o.revoking)
 }
 
 func (s assignmentState) toRecord(group, member string) groups.Record {
 	return groups.Record{Group: group, Member: member, Kind: groups.KindCurrent, Current: &groups.Current{
-		Epoch: s.epoch, Previous: s.previous, State: s.stage, Assigned: s.assigned.toRecord(), Revoking: s.revoking.toRecord(),
+		Epoch: s.epoch, Previous: s.previous, State: s.stage, Assigned: s.assigned.toRecord(),
+		Revoking: s.revoking.toRecord(),
 	}}
 }
 
@@ -201,7 +204,8 @@ func (con *consumer) apply(r groups.Record) {
 			m := con.getOrCreateMember(r.Member)
 			con.setAssignment(m, assignmentState{
 				epoch: r.Current.Epoch, previous: r.Current.Previous, stage: r.Current.State,
-				assigned: newPartitionEpochs(r.Current.Assigned, r.Current.Epoch), revoking: newPartitionEpochs(r.Current.Revoking, r.Current.Previous),
+				assigned: newPartitionEpochs(r.Current.Assigned, r.Current.Epoch),
+				revoking: newPartitionEpochs(r.Current.Revoking, r.Current.Previous),
 			})
 		} else if m := con.members[r.Member]; m != nil {
 			con.setAssignment(m, assignmentState{epoch: groups.EpochLeave, previous: groups.EpochLeave})
@@ -211,7 +215,8 @@ func (con *consumer) apply(r groups.Record) {
 		if !r.Tombstone {
 			con.regexes[r.Pattern] = *r.Regex
 		}
-	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare, groups.KindSharePartitions, groups.KindShareMember:
+	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare,
+		groups.KindSharePartitions, groups.KindShareMember:
 	}
 }
 

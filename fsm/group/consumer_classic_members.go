@@ -23,7 +23,8 @@ func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r gr
 		sub, ok = wire.DecodeSubscription(r.Protocols[0].Metadata)
 	}
 	if !ok || !con.supportsAny(r.Protocols) {
-		c.refuseJoin(t, r, fmt.Errorf("%w: no offered protocol is supported by all members of group %q", messages.ErrInconsistentProtocol, g.id))
+		c.refuseJoin(t, r, fmt.Errorf("%w: no offered protocol is supported by all members of group %q",
+			messages.ErrInconsistentProtocol, g.id))
 		return
 	}
 	m, id, err := con.joiningMember(r, uniqueID)
@@ -32,7 +33,11 @@ func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r gr
 		c.refuseJoin(t, r, err)
 		return
 	case id == "":
-		c.reply(t, &groups.Joined{Err: messages.ErrMemberIDRequired, Generation: -1, Member: r.ClientID + "-" + uniqueID})
+		c.reply(t, &groups.Joined{
+			Err:        messages.ErrMemberIDRequired,
+			Generation: -1,
+			Member:     r.ClientID + "-" + uniqueID,
+		})
 		return
 	case m == nil && len(con.members) >= c.config.ConsumerSizeMax:
 		c.refuseJoin(t, r, fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, g.id, len(con.members)))
@@ -46,14 +51,21 @@ func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r gr
 	c.reconcileMember(now, g, m, changed, partitionsOf(sub.Owned, c.topics), true)
 	m.expires = c.wakeBy(now + int64(r.SessionMillis))
 	m.rejoinBy = c.wakeBy(now + int64(r.RebalanceMillis))
-	c.replyWhenStored(g, t, &groups.Joined{Generation: m.epoch, ProtocolType: consumerType, Protocol: r.Protocols[0].Name, Member: id})
+	c.replyWhenStored(g, t, &groups.Joined{
+		Generation:   m.epoch,
+		ProtocolType: consumerType,
+		Protocol:     r.Protocols[0].Name,
+		Member:       id,
+	})
 }
 
 // supportsAny reports whether one of the protocols is supported by all classic members.
 func (con *consumer) supportsAny(protocols []groups.Protocol) bool {
 	return slices.ContainsFunc(protocols, func(p groups.Protocol) bool {
 		for _, m := range con.members {
-			if m.usesClassicProtocol() && !slices.ContainsFunc(m.info.Classic.Protocols, func(q groups.Protocol) bool { return q.Name == p.Name }) {
+			if m.usesClassicProtocol() && !slices.ContainsFunc(m.info.Classic.Protocols, func(q groups.Protocol) bool {
+				return q.Name == p.Name
+			}) {
 				return false
 			}
 		}
@@ -82,11 +94,13 @@ func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMem
 	case m == nil:
 		return nil, r.Instance + "-" + uniqueID, nil
 	case r.Member == "" && !m.usesClassicProtocol() && m.epoch != groups.EpochStaticLeave:
-		return nil, "", fmt.Errorf("%w: member %s has group.instance.id %q", messages.ErrUnreleasedInstance, m.id, r.Instance)
+		return nil, "", fmt.Errorf("%w: member %s has group.instance.id %q",
+			messages.ErrUnreleasedInstance, m.id, r.Instance)
 	case r.Member == "":
 		return m, r.Instance + "-" + uniqueID, nil
 	case m.id != r.Member:
-		return nil, "", fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, r.Instance)
+		return nil, "", fmt.Errorf("%w: another member now owns group.instance.id %q",
+			messages.ErrFencedInstance, r.Instance)
 	}
 	return m, m.id, nil
 }
@@ -99,7 +113,8 @@ func (con *consumer) classicSender(w groups.Sender) (*consumerMember, error) {
 		case !ok:
 			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, w.Instance)
 		case known != w.Member:
-			return nil, fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, w.Instance)
+			return nil, fmt.Errorf("%w: another member now owns group.instance.id %q",
+				messages.ErrFencedInstance, w.Instance)
 		}
 	}
 	switch {
@@ -117,7 +132,8 @@ func (c *Core) syncConsumer(now int64, t Ticket, g *group, r groups.Sync) {
 	m, err := con.classicSender(r.Sender)
 	switch {
 	case err != nil:
-	case r.ProtocolType != nil && *r.ProtocolType != consumerType, r.Protocol != nil && *r.Protocol != m.info.Classic.Protocols[0].Name:
+	case r.ProtocolType != nil && *r.ProtocolType != consumerType, r.Protocol != nil &&
+		*r.Protocol != m.info.Classic.Protocols[0].Name:
 		err = fmt.Errorf("%w: expected %s", messages.ErrInconsistentProtocol, m.info.Classic.Protocols[0].Name)
 	case con.epoch > m.epoch && m.stage != groups.StageUnrevoked:
 		c.startRejoinTimeout(now, m)
@@ -129,7 +145,11 @@ func (c *Core) syncConsumer(now int64, t Ticket, g *group, r groups.Sync) {
 	}
 	m.rejoinBy = 0
 	m.expires = c.wakeBy(now + int64(m.info.Classic.SessionMillis))
-	c.replyWhenStored(g, t, &groups.Synced{ProtocolType: consumerType, Protocol: m.info.Classic.Protocols[0].Name, Assignment: c.encodeAssignment(m)})
+	c.replyWhenStored(g, t, &groups.Synced{
+		ProtocolType: consumerType,
+		Protocol:     m.info.Classic.Protocols[0].Name,
+		Assignment:   c.encodeAssignment(m),
+	})
 }
 
 // startRejoinTimeout starts the member's rebalance timeout, unless it is already running.
@@ -194,7 +214,8 @@ func (c *Core) leaveConsumerGroup(now int64, t Ticket, g *group, r groups.Leave)
 		case m == nil || slices.Contains(gone, m):
 			out.Members[i] = messages.ErrUnknownMember
 		case l.Member != "" && l.Instance != "" && con.statics[l.Instance] != m.id:
-			out.Members[i] = fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, l.Instance)
+			out.Members[i] = fmt.Errorf("%w: another member now owns group.instance.id %q",
+				messages.ErrFencedInstance, l.Instance)
 		default:
 			gone = append(gone, m)
 		}

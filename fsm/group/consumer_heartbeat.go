@@ -22,7 +22,9 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 	}
 	g := c.groups[r.Group]
 	if g != nil && g.classicWrites > 0 {
-		g.afterClassicWrites = append(g.afterClassicWrites, func(now int64) { c.consumerHeartbeat(now, t, uniqueID, r) })
+		g.afterClassicWrites = append(g.afterClassicWrites, func(now int64) {
+			c.consumerHeartbeat(now, t, uniqueID, r)
+		})
 		return
 	}
 	if r.Epoch < 0 {
@@ -86,7 +88,8 @@ func (c *Core) validateHeartbeat(r groups.ConsumerHeartbeat) error {
 	case r.Epoch < 0:
 		return nil
 	case r.Assignor != nil && *r.Assignor != "" && !slices.Contains(c.config.Assignors, *r.Assignor):
-		return fmt.Errorf("%w: ServerAssignor %s is not one of %s", messages.ErrUnsupportedAssignor, *r.Assignor, strings.Join(c.config.Assignors, ", "))
+		return fmt.Errorf("%w: ServerAssignor %s is not one of %s",
+			messages.ErrUnsupportedAssignor, *r.Assignor, strings.Join(c.config.Assignors, ", "))
 	case r.Epoch == groups.EpochJoin && r.RebalanceMillis < 0:
 		return refuse("RebalanceTimeoutMs must be provided in first request")
 	case r.Epoch == groups.EpochJoin && (r.Owned == nil || len(r.Owned) > 0):
@@ -112,11 +115,13 @@ func (con *consumer) heartbeatSender(r groups.ConsumerHeartbeat) (*consumerMembe
 		case m == nil:
 			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, r.Instance)
 		case joins && m.id != r.Member && m.epoch != groups.EpochStaticLeave && !m.usesClassicProtocol():
-			return nil, fmt.Errorf("%w: member %s has group.instance.id %q", messages.ErrUnreleasedInstance, m.id, r.Instance)
+			return nil, fmt.Errorf("%w: member %s has group.instance.id %q",
+				messages.ErrUnreleasedInstance, m.id, r.Instance)
 		case joins:
 			return m, nil
 		case m.id != r.Member:
-			return nil, fmt.Errorf("%w: member %s now owns group.instance.id %q", messages.ErrFencedInstance, m.id, r.Instance)
+			return nil, fmt.Errorf("%w: member %s now owns group.instance.id %q",
+				messages.ErrFencedInstance, m.id, r.Instance)
 		}
 		return m, m.checkEpoch(r)
 	}
@@ -137,10 +142,12 @@ func (m *consumerMember) checkEpoch(r groups.ConsumerHeartbeat) error {
 	switch {
 	case r.Epoch == m.epoch:
 		return nil
-	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil && newPartitionEpochs(r.Owned, 0).isSubsetOf(m.assigned):
+	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil &&
+		newPartitionEpochs(r.Owned, 0).isSubsetOf(m.assigned):
 		return nil
 	default:
-		return fmt.Errorf("%w: got %d, expected %d; the member must revoke its partitions and rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.epoch)
+		return fmt.Errorf("%w: got %d, expected %d; the member must revoke its partitions and rejoin",
+			messages.ErrFencedMemberEpoch, r.Epoch, m.epoch)
 	}
 }
 
@@ -158,8 +165,13 @@ func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, 
 	c.reconcileMember(now, g, m, subscribed, newPartitionEpochs(r.Owned, 0), r.Owned != nil)
 	m.rejoinBy = 0
 	m.expires = c.wakeBy(now + c.config.consumerConfigFor(g.id).Session)
-	response := &groups.ConsumerHeartbeatResponse{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerConfigFor(g.id).Interval)}
-	full := r.Epoch == groups.EpochJoin || (r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil))
+	response := &groups.ConsumerHeartbeatResponse{
+		Member:         m.id,
+		Epoch:          m.epoch,
+		IntervalMillis: int32(c.config.consumerConfigFor(g.id).Interval),
+	}
+	full := r.Epoch == groups.EpochJoin ||
+		(r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil))
 	if full || !before.assigned.sameKeys(m.assigned) {
 		response.Assigned = topicPartitions(m.assigned.sorted())
 	}
@@ -195,9 +207,12 @@ func mergeMemberInfo(m *consumerMember, r groups.ConsumerHeartbeat) groups.Consu
 
 // updateMember stores a member's metadata if it changed, and reports whether the change affects
 // the target assignment.
-func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.ConsumerMember, visible func(string) bool, now int64) bool {
+func (c *Core) updateMember(
+	g *group, m *consumerMember, id string, info groups.ConsumerMember, visible func(string) bool, now int64,
+) bool {
 	con := g.consumer
-	if m != nil && sameInfo(m.info, info) { // The member is unchanged, so return before the costly scans of all members below.
+	// The member is unchanged, so return before the costly scans of all members below.
+	if m != nil && sameInfo(m.info, info) {
 		if con.topicsVersion != c.topics.Version() {
 			c.refreshRegexes(now, g, visible)
 		}
@@ -215,7 +230,8 @@ func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.
 
 func sameInfo(a, b groups.ConsumerMember) bool {
 	return a.Instance == b.Instance && a.Rack == b.Rack && a.ClientID == b.ClientID && a.ClientHost == b.ClientHost &&
-		a.Regex == b.Regex && a.RebalanceMillis == b.RebalanceMillis && a.Assignor == b.Assignor && slices.Equal(a.Topics, b.Topics) && sameClassic(a.Classic, b.Classic)
+		a.Regex == b.Regex && a.RebalanceMillis == b.RebalanceMillis && a.Assignor == b.Assignor &&
+		slices.Equal(a.Topics, b.Topics) && sameClassic(a.Classic, b.Classic)
 }
 
 func sameClassic(a, b *groups.ClassicMember) bool {
@@ -227,20 +243,31 @@ func sameClassic(a, b *groups.ClassicMember) bool {
 
 // reconcileMember updates the group epoch and target assignment if needed, and then moves the member one
 // step towards its target.
-func (c *Core) reconcileMember(now int64, g *group, m *consumerMember, changed bool, owned partitionEpochs, known bool) {
+func (c *Core) reconcileMember(
+	now int64, g *group, m *consumerMember, changed bool, owned partitionEpochs, known bool,
+) {
 	con := g.consumer
 	if changed || con.topicsVersion != c.topics.Version() {
 		hash := c.topicsHash(con)
 		con.topicsVersion = c.topics.Version()
 		if changed || hash != con.hash {
-			c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash}})
+			c.applyAndQueue(g, groups.Record{
+				Group:    g.id,
+				Kind:     groups.KindConsumer,
+				Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash},
+			})
 		}
 	}
-	first := len(con.members) == 1 && m.epoch == groups.EpochJoin // The group's first member does not wait for the assignment interval.
+	// The group's first member does not wait for the assignment interval.
+	first := len(con.members) == 1 && m.epoch == groups.EpochJoin
 	if con.epoch > con.targetEpoch && (first || now >= con.targetAt+c.config.consumerConfigFor(g.id).Assignment) {
 		c.updateTarget(now, g)
 	}
-	next := m.reconcile(goal{epoch: con.targetEpoch, target: con.targets[m.id], free: func(p partition) bool { return con.isAvailableTo(p, m.id) }}, owned, known)
+	next := m.reconcile(goal{
+		epoch:  con.targetEpoch,
+		target: con.targets[m.id],
+		free:   func(p partition) bool { return con.isAvailableTo(p, m.id) },
+	}, owned, known)
 	if !next.equal(m.assignmentState) {
 		c.applyAndQueue(g, next.toRecord(g.id, m.id))
 	}
@@ -271,10 +298,19 @@ func (c *Core) updateTarget(now int64, g *group) {
 	for i, target := range s.assign(con.preferredAssignor(c.config.Assignors)) {
 		id := members[i].id
 		if previous, ok := con.targets[id]; !ok || !slices.Equal(previous, target) {
-			c.applyAndQueue(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}})
+			c.applyAndQueue(g, groups.Record{
+				Group:  g.id,
+				Member: id,
+				Kind:   groups.KindTarget,
+				Target: &groups.Target{Partitions: topicPartitions(target)},
+			})
 		}
 	}
-	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
+	c.applyAndQueue(g, groups.Record{
+		Group:       g.id,
+		Kind:        groups.KindTargetEpoch,
+		TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now},
+	})
 }
 
 // applyAndQueue applies records in memory and queues them for the next flushRecords. Applying them

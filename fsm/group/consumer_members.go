@@ -25,7 +25,12 @@ func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.ConsumerHea
 	case m.id != r.Member:
 		return fmt.Errorf("%w: member %s now owns group.instance.id %q", messages.ErrFencedInstance, m.id, r.Instance)
 	case r.Epoch == groups.EpochStaticLeave:
-		s := assignmentState{epoch: groups.EpochStaticLeave, previous: m.epoch, stage: groups.StageStable, assigned: m.assigned}
+		s := assignmentState{
+			epoch:    groups.EpochStaticLeave,
+			previous: m.epoch,
+			stage:    groups.StageStable,
+			assigned: m.assigned,
+		}
 		m.revokeBy = 0
 		c.applyAndQueue(g, s.toRecord(g.id, m.id))
 	default:
@@ -46,11 +51,19 @@ func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 		return
 	}
 	c.dropUnusedRegexes(g)
-	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
+	c.applyAndQueue(g, groups.Record{
+		Group:    g.id,
+		Kind:     groups.KindConsumer,
+		Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)},
+	})
 	// A member's heartbeat normally brings the target assignment's epoch up to the group epoch. No
 	// member is left, so do that here.
 	if len(con.members) == 0 {
-		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
+		c.applyAndQueue(g, groups.Record{
+			Group:       g.id,
+			Kind:        groups.KindTargetEpoch,
+			TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now},
+		})
 	}
 }
 
@@ -86,7 +99,12 @@ func (c *Core) replaceMember(g *group, previous *consumerMember, id string) *con
 	c.applyAndQueue(g, memberTombstones(g.id, previous.id)...)
 	c.applyAndQueue(g,
 		groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
-		groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}},
+		groups.Record{
+			Group:  g.id,
+			Member: id,
+			Kind:   groups.KindTarget,
+			Target: &groups.Target{Partitions: topicPartitions(target)},
+		},
 		s.toRecord(g.id, id))
 	return con.members[id]
 }
@@ -147,7 +165,12 @@ func (c *Core) describeConsumer(t Ticket, r groups.DescribeConsumer) {
 		return
 	}
 	con := g.consumer
-	out := &groups.ConsumerDescribed{State: con.state(), Epoch: con.epoch, TargetEpoch: con.targetEpoch, Assignor: con.preferredAssignor(c.config.Assignors)}
+	out := &groups.ConsumerDescribed{
+		State:       con.state(),
+		Epoch:       con.epoch,
+		TargetEpoch: con.targetEpoch,
+		Assignor:    con.preferredAssignor(c.config.Assignors),
+	}
 	for _, m := range con.sortedMembers() {
 		out.Members = append(out.Members, groups.ConsumerDescribedMember{
 			ConsumerMember: m.info, Member: m.id, Epoch: m.epoch,
@@ -171,7 +194,8 @@ func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
 	case w.Instance != "" && m.info.Instance != "" && con.statics[w.Instance] != m.id:
 		return fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, w.Instance)
 	case r.PreMemberEpoch && !m.usesClassicProtocol():
-		return fmt.Errorf("%w: the consumer protocol requires OffsetCommit version 9 or later", messages.ErrUnsupportedVersion)
+		return fmt.Errorf("%w: the consumer protocol requires OffsetCommit version 9 or later",
+			messages.ErrUnsupportedVersion)
 	case w.Generation == m.epoch:
 		return nil
 	case m.usesClassicProtocol():
@@ -187,7 +211,8 @@ func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
 			since, has = m.revoking[at]
 		}
 		if !has || w.Generation < since {
-			return fmt.Errorf("%w: got %d, expected %d, and the member has not owned %s-%d since that epoch", messages.ErrStaleMemberEpoch, w.Generation, m.epoch, p.Topic, p.Partition)
+			return fmt.Errorf("%w: got %d, expected %d, and the member has not owned %s-%d since that epoch",
+				messages.ErrStaleMemberEpoch, w.Generation, m.epoch, p.Topic, p.Partition)
 		}
 	}
 	return nil

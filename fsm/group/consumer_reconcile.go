@@ -53,7 +53,13 @@ func (s assignmentState) reconcile(g goal, owned partitionEpochs, known bool) as
 		}
 	}
 	if len(revoke) > 0 && (!known || revoke.overlaps(owned)) {
-		return assignmentState{epoch: s.epoch, previous: s.previous, stage: groups.StageUnrevoked, assigned: keep, revoking: revoke}
+		return assignmentState{
+			epoch:    s.epoch,
+			previous: s.previous,
+			stage:    groups.StageUnrevoked,
+			assigned: keep,
+			revoking: revoke,
+		}
 	}
 	next := assignmentState{epoch: g.epoch, previous: s.previous, stage: groups.StageStable, assigned: keep}
 	if s.epoch != g.epoch {

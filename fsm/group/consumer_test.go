@@ -77,7 +77,11 @@ type testConsumer struct {
 }
 
 func (f *fixture) newClient(id string) *testConsumer {
-	return &testConsumer{w: f, joinRequest: groups.ConsumerHeartbeat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
+	return &testConsumer{
+		w: f, joinRequest: groups.ConsumerHeartbeat{
+			Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h",
+		},
+	}
 }
 
 func (c *testConsumer) join() *groups.ConsumerHeartbeatResponse {
@@ -97,12 +101,17 @@ func (c *testConsumer) heartbeat() *groups.ConsumerHeartbeatResponse {
 	if owned == nil {
 		owned = []groups.TopicPartitions{}
 	}
-	return c.receive(c.w.send(groups.ConsumerHeartbeat{Group: "g", Member: c.joinRequest.Member, Instance: c.joinRequest.Instance, Epoch: c.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
+	return c.receive(c.w.send(groups.ConsumerHeartbeat{
+		Group: "g", Member: c.joinRequest.Member, Instance: c.joinRequest.Instance, Epoch: c.epoch, RebalanceMillis: -1,
+		Owned: owned, ClientID: "c", ClientHost: "/h",
+	}))
 }
 
 func (c *testConsumer) sendEpoch(epoch int32) *groups.ConsumerHeartbeatResponse {
 	c.w.t.Helper()
-	return responseTo[*groups.ConsumerHeartbeatResponse](c.w, c.w.send(groups.ConsumerHeartbeat{Group: "g", Member: c.joinRequest.Member, Instance: c.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1}))
+	return responseTo[*groups.ConsumerHeartbeatResponse](c.w, c.w.send(groups.ConsumerHeartbeat{
+		Group: "g", Member: c.joinRequest.Member, Instance: c.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1,
+	}))
 }
 
 func (c *testConsumer) receive(t Ticket) *groups.ConsumerHeartbeatResponse {
@@ -158,7 +167,8 @@ func TestPartitionMovesOnlyAfterOldOwnerRevokesIt(t *testing.T) {
 	got := a.heartbeat()
 	require.Equal(t, int32(2), got.Epoch, "the epoch advances only after the revocation")
 	require.Equal(t, []int32{0, 1}, a.partitions("t"))
-	require.Equal(t, []int32{0, 1, 2, 3}, w.describeGroup().Members[0].Assigned[0].Partitions, "a still owns the partitions")
+	require.Equal(t, []int32{0, 1, 2, 3}, w.describeGroup().Members[0].Assigned[0].Partitions,
+		"a still owns the partitions")
 	require.Nil(t, b.heartbeat().Assigned)
 	now := a.assigned
 	a.assigned = kept // Member a reports that it still owns all four partitions.
@@ -258,7 +268,9 @@ func TestSessionTimeoutRemovesConsumerMember(t *testing.T) {
 func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 	text := func(s string) *string { return &s }
 	join := func(change func(*groups.ConsumerHeartbeat)) groups.ConsumerHeartbeat {
-		b := groups.ConsumerHeartbeat{Group: "g", Member: "x", RebalanceMillis: 1, Topics: []string{"t"}, Owned: []groups.TopicPartitions{}}
+		b := groups.ConsumerHeartbeat{
+			Group: "g", Member: "x", RebalanceMillis: 1, Topics: []string{"t"}, Owned: []groups.TopicPartitions{},
+		}
 		change(&b)
 		return b
 	}
@@ -273,14 +285,33 @@ func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 			b.Epoch = 1
 		}), messages.ErrInvalidRequest},
 		{"epoch -3", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = -3 }), messages.ErrInvalidRequest},
-		{"static leave without an instance", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = groups.EpochStaticLeave }), messages.ErrInvalidRequest},
-		{"no rebalance timeout", join(func(b *groups.ConsumerHeartbeat) { b.RebalanceMillis = -1 }), messages.ErrInvalidRequest},
-		{"owned partitions omitted", join(func(b *groups.ConsumerHeartbeat) { b.Owned = nil }), messages.ErrInvalidRequest},
-		{"comes with partitions", join(func(b *groups.ConsumerHeartbeat) { b.Owned = []groups.TopicPartitions{{Topic: topicID("t")}} }), messages.ErrInvalidRequest},
+		{
+			"static leave without an instance",
+			join(func(b *groups.ConsumerHeartbeat) { b.Epoch = groups.EpochStaticLeave }), messages.ErrInvalidRequest,
+		},
+		{
+			"no rebalance timeout", join(func(b *groups.ConsumerHeartbeat) { b.RebalanceMillis = -1 }),
+			messages.ErrInvalidRequest,
+		},
+		{
+			"owned partitions omitted", join(func(b *groups.ConsumerHeartbeat) { b.Owned = nil }),
+			messages.ErrInvalidRequest,
+		},
+		{
+			"comes with partitions",
+			join(func(b *groups.ConsumerHeartbeat) { b.Owned = []groups.TopicPartitions{{Topic: topicID("t")}} }),
+			messages.ErrInvalidRequest,
+		},
 		{"no subscription", join(func(b *groups.ConsumerHeartbeat) { b.Topics = nil }), messages.ErrInvalidRequest},
-		{"bad regular expression", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text("(") }), messages.ErrInvalidRegex},
+		{
+			"bad regular expression", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text("(") }),
+			messages.ErrInvalidRegex,
+		},
 		{"not in RE2", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text(`(?=a)`) }), messages.ErrInvalidRegex},
-		{"assignor", join(func(b *groups.ConsumerHeartbeat) { b.Assignor = text("none") }), messages.ErrUnsupportedAssignor},
+		{
+			"assignor", join(func(b *groups.ConsumerHeartbeat) { b.Assignor = text("none") }),
+			messages.ErrUnsupportedAssignor,
+		},
 		{"another group", join(func(b *groups.ConsumerHeartbeat) {
 			b.Group = "other"
 			b.Epoch = 1
@@ -295,7 +326,10 @@ func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 			b.Epoch = 1
 			b.Instance = "j"
 		}), messages.ErrUnknownMember},
-		{"instance of another", join(func(b *groups.ConsumerHeartbeat) { b.Instance = "i" }), messages.ErrUnreleasedInstance},
+		{
+			"instance of another", join(func(b *groups.ConsumerHeartbeat) { b.Instance = "i" }),
+			messages.ErrUnreleasedInstance,
+		},
 		{"instance of another, later", join(func(b *groups.ConsumerHeartbeat) {
 			b.Epoch = 1
 			b.Instance = "i"
@@ -440,7 +474,8 @@ func TestOffsetRequestsValidateMemberEpoch(t *testing.T) {
 	require.ErrorIs(t, commit("b", 2, b.partitions("t")[0]), messages.ErrStaleMemberEpoch)
 
 	fetch := func(member string, epoch int32) error {
-		return responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", Member: member, Epoch: epoch, All: true})).Err
+		return responseTo[*groups.Fetched](w,
+			w.send(groups.Fetch{Group: "g", Member: member, Epoch: epoch, All: true})).Err
 	}
 	require.NoError(t, fetch("", -1))
 	require.NoError(t, fetch("a", 3))
@@ -518,19 +553,42 @@ func TestAssignorsBalancePartitions(t *testing.T) {
 		members        []specMember
 		want           [][]partition
 	}{
-		{"range", AssignorRange, []specMember{{id: "1", topics: ids("a", "b")}, {id: "2", topics: ids("a", "b")}}, [][]partition{
-			slices.Concat(parts("a", 0, 1), parts("b", 0, 1)), slices.Concat(parts("a", 2, 3), parts("b", 2)),
-		}},
-		{"range, static first", AssignorRange, []specMember{{id: "1", topics: ids("a")}, {id: "2", instance: "i", topics: ids("a")}}, [][]partition{parts("a", 2, 3), parts("a", 0, 1)}},
+		{"range", AssignorRange, []specMember{{id: "1", topics: ids("a", "b")}, {id: "2", topics: ids("a", "b")}},
+			[][]partition{
+				slices.Concat(parts("a", 0, 1), parts("b", 0, 1)), slices.Concat(parts("a", 2, 3), parts("b", 2)),
+			}},
+		{
+			"range, static first", AssignorRange,
+			[]specMember{{id: "1", topics: ids("a")}, {id: "2", instance: "i", topics: ids("a")}},
+			[][]partition{parts("a", 2, 3), parts("a", 0, 1)},
+		},
 		{"range, more members than partitions", AssignorRange, []specMember{
-			{id: "1", topics: ids("b")}, {id: "2", topics: ids("b")}, {id: "3", topics: ids("b")}, {id: "4", topics: ids("b")},
+			{id: "1", topics: ids("b")}, {id: "2", topics: ids("b")}, {id: "3", topics: ids("b")},
+			{id: "4", topics: ids("b")},
 		}, [][]partition{parts("b", 0), parts("b", 1), parts("b", 2), nil}},
-		{"uniform is sticky", AssignorUniform, []specMember{{id: "1", topics: ids("a"), current: parts("a", 1, 2, 3)}, {id: "2", topics: ids("a")}}, [][]partition{parts("a", 1, 2), parts("a", 0, 3)}},
-		{"uniform, one more", AssignorUniform, []specMember{{id: "1", topics: ids("b")}, {id: "2", topics: ids("b"), current: parts("b", 0, 2)}}, [][]partition{parts("b", 1), parts("b", 0, 2)}},
-		{"uniform drops deleted partitions", AssignorUniform, []specMember{{id: "1", topics: ids("b"), current: append(parts("b", 7), parts("c", 0)...)}}, [][]partition{parts("b", 0, 1, 2)}},
-		{"uniform, different topics", AssignorUniform, []specMember{{id: "1", topics: ids("a")}, {id: "2", topics: ids("a", "b")}}, [][]partition{parts("a", 0, 1, 2, 3), parts("b", 0, 1, 2)}},
+		{
+			"uniform is sticky", AssignorUniform,
+			[]specMember{{id: "1", topics: ids("a"), current: parts("a", 1, 2, 3)}, {id: "2", topics: ids("a")}},
+			[][]partition{parts("a", 1, 2), parts("a", 0, 3)},
+		},
+		{
+			"uniform, one more", AssignorUniform,
+			[]specMember{{id: "1", topics: ids("b")}, {id: "2", topics: ids("b"), current: parts("b", 0, 2)}},
+			[][]partition{parts("b", 1), parts("b", 0, 2)},
+		},
+		{
+			"uniform drops deleted partitions", AssignorUniform,
+			[]specMember{{id: "1", topics: ids("b"), current: append(parts("b", 7), parts("c", 0)...)}},
+			[][]partition{parts("b", 0, 1, 2)},
+		},
+		{
+			"uniform, different topics", AssignorUniform,
+			[]specMember{{id: "1", topics: ids("a")}, {id: "2", topics: ids("a", "b")}},
+			[][]partition{parts("a", 0, 1, 2, 3), parts("b", 0, 1, 2)},
+		},
 		{"uniform, different topics, moves", AssignorUniform, []specMember{
-			{id: "1", topics: ids("a"), current: nil}, {id: "2", topics: ids("a", "b"), current: slices.Concat(parts("a", 0, 1, 2, 3), parts("b", 0, 1, 2))},
+			{id: "1", topics: ids("a"), current: nil},
+			{id: "2", topics: ids("a", "b"), current: slices.Concat(parts("a", 0, 1, 2, 3), parts("b", 0, 1, 2))},
 		}, [][]partition{parts("a", 0, 1, 2), slices.Concat(parts("a", 3), parts("b", 0, 1, 2))}},
 		{"no subscription", AssignorUniform, []specMember{{id: "1"}}, [][]partition{nil}},
 	} {

@@ -128,7 +128,13 @@ const noWake = int64(1<<63 - 1)
 
 // New returns an empty Core. Replay the log with [Core.ApplyLoaded] and then call [Core.Loaded].
 func New(config Config) *Core {
-	return &Core{config: config, groups: map[string]*group{}, inFlight: map[int64]*write{}, topics: noTopics{}, wake: noWake}
+	return &Core{
+		config:   config,
+		groups:   map[string]*group{},
+		inFlight: map[int64]*write{},
+		topics:   noTopics{},
+		wake:     noWake,
+	}
 }
 
 // SetConfig replaces the settings for subsequent calls.
@@ -231,7 +237,9 @@ func (c *Core) getOrCreate(id string) *group {
 
 // removeIfUnused drops a group that has no members, stored data or pending work.
 func (c *Core) removeIfUnused(g *group) {
-	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.queuedRecords) == 0 && g.writesInFlight == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 && len(g.txns) == 0 && c.groups[g.id] == g {
+	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.queuedRecords) == 0 &&
+		g.writesInFlight == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 &&
+		len(g.txns) == 0 && c.groups[g.id] == g {
 		delete(c.groups, g.id)
 	}
 }
@@ -385,7 +393,15 @@ func (c *Core) List() []groups.Listed {
 	out := make([]groups.Listed, 0, len(c.groups))
 	for _, id := range sortedKeys(c.groups) {
 		g := c.groups[id]
-		l := groups.Listed{Group: id, ProtocolType: g.protocolType, State: g.state.String(), Type: groups.TypeClassic, Members: len(g.members), Offsets: len(g.offsets), Epoch: g.generation}
+		l := groups.Listed{
+			Group:        id,
+			ProtocolType: g.protocolType,
+			State:        g.state.String(),
+			Type:         groups.TypeClassic,
+			Members:      len(g.members),
+			Offsets:      len(g.offsets),
+			Epoch:        g.generation,
+		}
 		if g.consumer != nil {
 			l.Members = len(g.consumer.members)
 			l.Epoch = g.consumer.epoch

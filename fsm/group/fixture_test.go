@@ -34,8 +34,10 @@ const (
 
 func testConfig() Config {
 	return Config{
-		SessionMin: 6_000, SessionMax: 1_800_000, SizeMax: 4, InitialDelay: delay, MetadataMax: 10, Retention: retention,
-		Consumer: ConsumerConfig{Session: consumerSession, Interval: 1_000}, ConsumerSizeMax: 4, Assignors: []string{AssignorUniform, AssignorRange}, Migration: MigrateBoth,
+		SessionMin: 6_000, SessionMax: 1_800_000, SizeMax: 4, InitialDelay: delay, MetadataMax: 10,
+		Retention: retention,
+		Consumer:  ConsumerConfig{Session: consumerSession, Interval: 1_000}, ConsumerSizeMax: 4,
+		Assignors: []string{AssignorUniform, AssignorRange}, Migration: MigrateBoth,
 	}
 }
 
@@ -117,8 +119,9 @@ func encodeSubscription(topics ...string) []byte {
 
 func joinRequest(member, instance string, protocols ...string) groups.Join {
 	j := groups.Join{
-		Group: "g", Member: member, Instance: instance, SessionMillis: session, RebalanceMillis: rebalance, ProtocolType: "consumer",
-		ClientID: "c", ClientHost: "/h", SupportsSkipAssignment: true,
+		Group: "g", Member: member, Instance: instance, SessionMillis: session, RebalanceMillis: rebalance,
+		ProtocolType: "consumer",
+		ClientID:     "c", ClientHost: "/h", SupportsSkipAssignment: true,
 	}
 	if len(protocols) == 0 {
 		protocols = []string{"range"}
@@ -179,7 +182,9 @@ func (f *fixture) state() string {
 }
 
 func commitRequest(by groups.Sender, topic string, offset int64) groups.Commit {
-	return groups.Commit{Sender: by, RetentionMillis: -1, Positions: []groups.Position{{Topic: topic, Offset: offset, LeaderEpoch: -1}}}
+	return groups.Commit{
+		Sender: by, RetentionMillis: -1, Positions: []groups.Position{{Topic: topic, Offset: offset, LeaderEpoch: -1}},
+	}
 }
 
 func (f *fixture) commit(by groups.Sender, topic string, offset int64) error {
@@ -191,7 +196,9 @@ func (f *fixture) commit(by groups.Sender, topic string, offset int64) error {
 }
 
 func (f *fixture) offset(topic string) int64 {
-	return responseTo[*groups.Fetched](f, f.send(groups.Fetch{Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}}})).Positions[0].Offset
+	return responseTo[*groups.Fetched](f, f.send(groups.Fetch{
+		Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}},
+	})).Positions[0].Offset
 }
 
 var nonMember = groups.Sender{Group: "g", Generation: -1}

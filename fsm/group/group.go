@@ -62,7 +62,8 @@ type group struct {
 	pending      map[string]int64  // The expiry of member IDs issued but not yet used (KIP-394).
 	offsets      map[offsetKey]groups.Offset
 	txns         map[int64]map[offsetKey]groups.Offset // Pending transactional offsets, by producer ID.
-	stored       bool                                  // Set if __consumer_offsets has a classic metadata record for this group.
+	// Set if __consumer_offsets has a classic metadata record for this group.
+	stored bool
 
 	joinBy int64 // When PreparingRebalance stops waiting for members to rejoin.
 	delay  initialDelay
@@ -91,12 +92,14 @@ type initialDelay int8
 const (
 	delayNone    initialDelay = iota // The group is not waiting.
 	delayRunning                     // The wait ends at joinBy.
-	delayExtend                      // A member joined during the wait, so the wait will be extended when joinBy is reached.
+	// A member joined during the wait, so the wait will be extended when joinBy is reached.
+	delayExtend
 )
 
 func newGroup(id string) *group {
 	return &group{
-		id: id, state: Empty, since: -1, members: map[string]*member{}, statics: map[string]string{}, pending: map[string]int64{},
+		id: id, state: Empty, since: -1, members: map[string]*member{}, statics: map[string]string{},
+		pending: map[string]int64{},
 		offsets: map[offsetKey]groups.Offset{},
 	}
 }
@@ -130,12 +133,16 @@ func (m *member) supports(protocol string) bool {
 }
 
 func sameProtocols(a, b []groups.Protocol) bool {
-	return slices.EqualFunc(a, b, func(x, y groups.Protocol) bool { return x.Name == y.Name && string(x.Metadata) == string(y.Metadata) })
+	return slices.EqualFunc(a, b, func(x, y groups.Protocol) bool {
+		return x.Name == y.Name && string(x.Metadata) == string(y.Metadata)
+	})
 }
 
 // sortedMembers returns the members in join order.
 func (g *group) sortedMembers() []*member {
-	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int { return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(a.id, b.id)) })
+	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int {
+		return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(a.id, b.id))
+	})
 }
 
 // isEmpty reports whether a group has no members.
@@ -169,7 +176,8 @@ func (g *group) load(s *groups.State) {
 		m := &member{
 			id: ms.Member, instance: ms.Instance, clientID: ms.ClientID, host: ms.ClientHost,
 			sessionTimeout: int64(ms.SessionMillis), rebalanceTimeout: int64(ms.RebalanceMillis),
-			protocols: []groups.Protocol{{Name: s.Protocol, Metadata: ms.Metadata}}, assignment: ms.Assignment, seq: int64(i), synced: true,
+			protocols: []groups.Protocol{{Name: s.Protocol, Metadata: ms.Metadata}}, assignment: ms.Assignment,
+			seq: int64(i), synced: true,
 		}
 		g.members[m.id] = m
 		if m.instance != "" {
@@ -182,7 +190,13 @@ func (g *group) load(s *groups.State) {
 // toRecord returns the group's metadata record. If assignments is not nil, it replaces the members'
 // current assignments.
 func (g *group) toRecord(assignments map[string][]byte) groups.Record {
-	s := &groups.State{ProtocolType: g.protocolType, Generation: g.generation, Protocol: g.protocol, Leader: g.leader, SinceMillis: g.since}
+	s := &groups.State{
+		ProtocolType: g.protocolType,
+		Generation:   g.generation,
+		Protocol:     g.protocol,
+		Leader:       g.leader,
+		SinceMillis:  g.since,
+	}
 	for _, m := range g.sortedMembers() {
 		assignment := m.assignment
 		if assignments != nil {
@@ -190,7 +204,8 @@ func (g *group) toRecord(assignments map[string][]byte) groups.Record {
 		}
 		s.Members = append(s.Members, groups.MemberState{
 			Member: m.id, Instance: m.instance, ClientID: m.clientID, ClientHost: m.host,
-			RebalanceMillis: int32(m.rebalanceTimeout), SessionMillis: int32(m.sessionTimeout), Metadata: m.metadata(g.protocol), Assignment: assignment,
+			RebalanceMillis: int32(m.rebalanceTimeout), SessionMillis: int32(m.sessionTimeout),
+			Metadata: m.metadata(g.protocol), Assignment: assignment,
 		})
 	}
 	return groups.Record{Group: g.id, Kind: groups.KindGroup, State: s}
@@ -213,7 +228,9 @@ func (g *group) supportsAny(protocolType string, protocols []groups.Protocol) bo
 	if g.state == Empty || len(g.members) == 0 {
 		return true
 	}
-	return g.protocolType == protocolType && slices.ContainsFunc(protocols, func(p groups.Protocol) bool { return g.allSupport(p.Name) })
+	return g.protocolType == protocolType && slices.ContainsFunc(protocols, func(p groups.Protocol) bool {
+		return g.allSupport(p.Name)
+	})
 }
 
 func (g *group) allSupport(protocol string) bool {

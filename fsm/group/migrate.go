@@ -118,20 +118,39 @@ func (c *Core) upgradeToConsumerProtocol(now int64, g *group) {
 	g.consumer = con
 	for _, m := range members {
 		sub, _ := wire.DecodeSubscription(m.protocols[0].Metadata)
-		info := classicInfo(m.instance, m.clientID, m.host, int32(m.sessionTimeout), int32(m.rebalanceTimeout), m.protocols, sub)
-		s := assignmentState{epoch: generation, previous: generation, stage: groups.StageStable, assigned: partitionEpochs{}}
+		info := classicInfo(m.instance, m.clientID, m.host, int32(m.sessionTimeout),
+			int32(m.rebalanceTimeout), m.protocols, sub)
+		s := assignmentState{
+			epoch:    generation,
+			previous: generation,
+			stage:    groups.StageStable,
+			assigned: partitionEpochs{},
+		}
 		for _, p := range assignments[m.id] {
 			s.assigned[p] = generation
 		}
 		c.applyAndQueue(g,
 			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
-			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(s.assigned.sorted())}},
+			groups.Record{
+				Group:  g.id,
+				Member: m.id,
+				Kind:   groups.KindTarget,
+				Target: &groups.Target{Partitions: topicPartitions(s.assigned.sorted())},
+			},
 			s.toRecord(g.id, m.id))
 		con.members[m.id].expires = c.wakeBy(now + m.sessionTimeout)
 	}
 	c.applyAndQueue(g,
-		groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: generation, Millis: now}},
-		groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: generation, Hash: c.topicsHash(con)}})
+		groups.Record{
+			Group:       g.id,
+			Kind:        groups.KindTargetEpoch,
+			TargetEpoch: &groups.TargetEpoch{Epoch: generation, Millis: now},
+		},
+		groups.Record{
+			Group:    g.id,
+			Kind:     groups.KindConsumer,
+			Consumer: &groups.ConsumerGroup{Epoch: generation, Hash: c.topicsHash(con)},
+		})
 }
 
 // decodeAssignments returns each member's partitions. If the leader assigned a partition twice,
@@ -168,7 +187,9 @@ func partitionsOf(named []groups.Partitions, topics Topics) partitionEpochs {
 	return out
 }
 
-func classicInfo(instance, clientID, host string, session, rebalance int32, protocols []groups.Protocol, sub wire.Subscription) groups.ConsumerMember {
+func classicInfo(
+	instance, clientID, host string, session, rebalance int32, protocols []groups.Protocol, sub wire.Subscription,
+) groups.ConsumerMember {
 	return groups.ConsumerMember{
 		Instance: instance, Rack: sub.Rack, ClientID: clientID, ClientHost: host, RebalanceMillis: rebalance,
 		Topics:  slices.Compact(slices.Sorted(slices.Values(sub.Topics))),
@@ -192,7 +213,8 @@ func (c *Core) encodeAssignment(m *consumerMember) []byte {
 // protocol and triggers a rebalance. It returns false if that is not possible.
 func (c *Core) downgradeToClassicProtocol(now int64, g *group) bool {
 	con := g.consumer
-	if (c.config.Migration != MigrateDown && c.config.Migration != MigrateBoth) || len(con.members) == 0 || len(con.members) > c.config.SizeMax {
+	if (c.config.Migration != MigrateDown && c.config.Migration != MigrateBoth) || len(con.members) == 0 ||
+		len(con.members) > c.config.SizeMax {
 		return false
 	}
 	next := newGroup(g.id)

@@ -21,10 +21,12 @@ func createTwoMemberClassicGroup(w *fixture) []*groups.Joined {
 		j := responseTo[*groups.Joined](w, t)
 		require.NoError(w.t, j.Err)
 		out = append(out, j)
-		assignments[j.Member] = wire.EncodeAssignment(1, []groups.Partitions{{Topic: "t", Partitions: []int32{int32(i * 2), int32(i*2 + 1)}}})
+		assignments[j.Member] = wire.EncodeAssignment(1,
+			[]groups.Partitions{{Topic: "t", Partitions: []int32{int32(i * 2), int32(i*2 + 1)}}})
 	}
 	for _, j := range out {
-		require.NoError(w.t, responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: senderOf(j), Assignments: assignments})).Err)
+		require.NoError(w.t,
+			responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: senderOf(j), Assignments: assignments})).Err)
 	}
 	return out
 }
@@ -53,7 +55,8 @@ func TestGroupMigratesToConsumerProtocolAndBack(t *testing.T) {
 	d := w.describeGroup()
 	require.Equal(t, "Reconciling", d.State)
 	require.Len(t, d.Members, 3)
-	require.ErrorIs(t, responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).Err, messages.ErrUnknownGroup)
+	require.ErrorIs(t, responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).Err,
+		messages.ErrUnknownGroup)
 	require.Equal(t, groups.TypeConsumer, w.core.List()[0].Type)
 	require.NoError(t, w.commit(senderOf(m[0]), "t", 8), "the classic member keeps its generation")
 	require.ErrorIs(t, w.heartbeat(m[0]), messages.ErrRebalanceInProgress)
@@ -163,7 +166,8 @@ func TestLeaveGroupRemovesMembersOfMixedProtocolGroup(t *testing.T) {
 		return responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: members})).Members
 	}
 	require.ErrorIs(t, leave(groups.LeavingMember{Member: "x"})[0], messages.ErrUnknownMember)
-	errs := leave(groups.LeavingMember{Member: m[0].Member}, groups.LeavingMember{Member: m[0].Member}, groups.LeavingMember{Member: m[1].Member, Instance: "i"})
+	errs := leave(groups.LeavingMember{Member: m[0].Member}, groups.LeavingMember{Member: m[0].Member},
+		groups.LeavingMember{Member: m[1].Member, Instance: "i"})
 	require.NoError(t, errs[0])
 	require.ErrorIs(t, errs[1], messages.ErrUnknownMember)
 	require.ErrorIs(t, errs[2], messages.ErrFencedInstance)

@@ -37,7 +37,11 @@ func (c *Core) AllOffsets() (out []groups.Offsets) {
 		offsets := map[string][]messages.PartitionOffset{}
 		for _, at := range g.offsetKeys() {
 			if o, committed := g.offsets[at]; committed && o.Offset >= 0 {
-				offsets[at.topic] = append(offsets[at.topic], messages.PartitionOffset{Partition: at.partition, Offset: o.Offset, Metadata: o.Metadata})
+				offsets[at.topic] = append(offsets[at.topic], messages.PartitionOffset{
+					Partition: at.partition,
+					Offset:    o.Offset,
+					Metadata:  o.Metadata,
+				})
 			}
 		}
 		if len(offsets) > 0 || !g.isEmpty() {
@@ -60,7 +64,9 @@ const refreshDivisor = 4
 func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 	g := c.groups[r.Group]
 	if g != nil && !g.isEmpty() {
-		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q has active members on this cluster", messages.ErrNonEmptyGroup, r.Group)})
+		c.reply(t, &groups.Committed{
+			Err: fmt.Errorf("%w: %q has active members on this cluster", messages.ErrNonEmptyGroup, r.Group),
+		})
 		return
 	}
 	out := &groups.Committed{Positions: make([]error, len(r.Positions))}
@@ -93,20 +99,40 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 		if len(p.Metadata) > c.config.MetadataMax {
 			p.Metadata = "" // Drop oversized metadata rather than lose the offset.
 		}
-		if current != nil && current.Mirrored && current.Offset == p.Offset && current.LeaderEpoch == p.LeaderEpoch && current.Metadata == p.Metadata && now-current.CommitMillis < c.config.Retention/refreshDivisor {
+		if current != nil && current.Mirrored && current.Offset == p.Offset && current.LeaderEpoch == p.LeaderEpoch &&
+			current.Metadata == p.Metadata && now-current.CommitMillis < c.config.Retention/refreshDivisor {
 			continue
 		}
-		o := &groups.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata, CommitMillis: now, ExpireMillis: -1, Mirrored: true}
-		records = append(records, groups.Record{Group: r.Group, Kind: groups.KindOffset, Topic: p.Topic, Partition: p.Partition, Offset: o})
+		o := &groups.Offset{
+			Offset:       p.Offset,
+			LeaderEpoch:  p.LeaderEpoch,
+			Metadata:     p.Metadata,
+			CommitMillis: now,
+			ExpireMillis: -1,
+			Mirrored:     true,
+		}
+		records = append(records, groups.Record{
+			Group:     r.Group,
+			Kind:      groups.KindOffset,
+			Topic:     p.Topic,
+			Partition: p.Partition,
+			Offset:    o,
+		})
 	}
 	if len(records) == 0 {
 		c.reply(t, out)
 		return
 	}
-	c.emitWrite(write{records: records, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
+	c.emitWrite(write{
+		records: records,
+		groups:  []*group{c.getOrCreate(r.Group)},
+		then:    func(int64) { c.reply(t, out) },
+	})
 }
 
-func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset, p groups.FollowPosition, check func(topic string) error) error {
+func (c *Core) validateOffsetSync(
+	g *group, at offsetKey, current *groups.Offset, p groups.FollowPosition, check func(topic string) error,
+) error {
 	if err := check(p.Topic); err != nil {
 		return err
 	}
@@ -118,13 +144,15 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 	case g != nil && g.hasPendingTxnOffset(at):
 		return messages.ErrUnstableOffset
 	case previous != p.Expected:
-		return fmt.Errorf("%w: the committed offset is %d, expected %d", messages.ErrSettingsChanged, previous, p.Expected)
+		return fmt.Errorf("%w: the committed offset is %d, expected %d",
+			messages.ErrSettingsChanged, previous, p.Expected)
 	}
 	return nil
 }
 
 // clampOffsets lowers every committed offset that lies beyond the end of a truncated partition to
-// that end. It keeps the time of the commit, by which a failover tells whether the group's application has run since the stop.
+// that end. It keeps the time of the commit, by which a failover tells whether the group's application has run since
+// the stop.
 //
 // An open transaction may also have a pending offset beyond the end. That offset cannot be lowered
 // and committed, because the transaction may still abort. Instead, clampOffsets writes the group's
@@ -169,12 +197,25 @@ func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 	for _, id := range sortedKeys(changed) {
 		o := committed[id]
 		if o != nil && o.Offset > r.End {
-			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: o.CommitMillis, ExpireMillis: -1, Mirrored: o.Mirrored}
+			o = &groups.Offset{
+				Offset:       r.End,
+				LeaderEpoch:  messages.NoEpoch,
+				CommitMillis: o.CommitMillis,
+				ExpireMillis: -1,
+				Mirrored:     o.Mirrored,
+			}
 		} else if o != nil && r.ForgetEpochs {
 			o = new(*o)
 			o.LeaderEpoch = messages.NoEpoch
 		}
-		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Tombstone: o == nil})
+		w.records = append(w.records, groups.Record{
+			Group:     id,
+			Kind:      groups.KindOffset,
+			Topic:     r.Topic,
+			Partition: r.Partition,
+			Offset:    o,
+			Tombstone: o == nil,
+		})
 		w.groups = append(w.groups, c.getOrCreate(id))
 	}
 	c.emitWrite(w)
@@ -220,13 +261,20 @@ func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []
 	}
 	for at, o := range g.offsets {
 		m, found := ranges[at]
-		if !found || o.Offset < m.From || o.Offset >= m.To || (!o.Mirrored && o.CommitMillis >= m.StoppedAt) || g.hasPendingTxnOffset(at) {
+		if !found || o.Offset < m.From || o.Offset >= m.To || (!o.Mirrored && o.CommitMillis >= m.StoppedAt) ||
+			g.hasPendingTxnOffset(at) {
 			continue
 		}
 		moved := o
 		moved.Offset = m.To
 		moved.LeaderEpoch = m.LeaderEpoch
-		records = append(records, groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: at.topic, Partition: at.partition, Offset: &moved})
+		records = append(records, groups.Record{
+			Group:     g.id,
+			Kind:      groups.KindOffset,
+			Topic:     at.topic,
+			Partition: at.partition,
+			Offset:    &moved,
+		})
 	}
 	slices.SortFunc(records, func(a, b groups.Record) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))

@@ -32,15 +32,21 @@ func (f *fixture) syncOffsets(r groups.Follow) error {
 
 func TestOffsetSyncComparesAndSets(t *testing.T) {
 	w := newFixture(t)
-	require.Equal(t, &groups.LookupOffsetsResponse{}, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}})))
+	require.Equal(t, &groups.LookupOffsetsResponse{},
+		responseTo[*groups.LookupOffsetsResponse](w,
+			w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}})))
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 0)), "offset 0 is a valid offset")
 	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 5)), messages.ErrSettingsChanged)
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 0, 50)))
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), "the offset may move backwards with the source")
-	looked := responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
+	looked := responseTo[*groups.LookupOffsetsResponse](w,
+		w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
 	require.Equal(t, "Empty", looked.State)
-	require.Equal(t, []groups.Position{{Topic: "t", Offset: 40, LeaderEpoch: 3, Metadata: "m", Mirrored: true, CommitMillis: w.now}}, looked.Positions)
-	require.Empty(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
+	require.Equal(t, []groups.Position{{
+		Topic: "t", Offset: 40, LeaderEpoch: 3, Metadata: "m", Mirrored: true, CommitMillis: w.now,
+	}}, looked.Positions)
+	require.Empty(t, responseTo[*groups.LookupOffsetsResponse](w,
+		w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
 
 	r := offsetSyncRequest("t", 40, 60)
 	r.Check = func(string) error { return messages.ErrSettingsChanged }
@@ -236,7 +242,10 @@ func TestFailoverMovesOnlyIdleGroupsThatAreCaughtUp(t *testing.T) {
 		{"beyond the marker", synced(501), nil, 501},
 		{"synced late", nil, synced(10), 500},
 		{"committed here before", func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 10)) }, nil, 500},
-		{"lowered by a rollback", func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 15)) }, func(w *txnFixture) { w.send(groups.Clamp{Topic: "t", End: 10}) }, 500},
+		{
+			"lowered by a rollback", func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 15)) },
+			func(w *txnFixture) { w.send(groups.Clamp{Topic: "t", End: 10}) }, 500,
+		},
 		{"committed here since", nil, func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 10)) }, 10},
 		{"commit in flight", synced(10), func(w *txnFixture) { w.fixture.send(commitRequest(nonMember, "t", 3)) }, 3},
 		{"open transaction", synced(10), func(w *txnFixture) { w.commitTxn(1, 9) }, 9},
@@ -267,9 +276,16 @@ func TestFailoverMovesOnlyIdleGroupsThatAreCaughtUp(t *testing.T) {
 func TestMovedGroupKeepsItsMetadataAndGetsTheEpochOfTheMarker(t *testing.T) {
 	w := newFixture(t)
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 10)))
-	w.send(groups.SkipMarkers{Ranges: []groups.MarkerRange{{TopicPartition: messages.TopicPartition{Topic: "t"}, From: 10, To: 500, LeaderEpoch: 1004}}})
-	looked := responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
-	require.Equal(t, []groups.Position{{Topic: "t", Offset: 500, LeaderEpoch: 1004, Metadata: "m", Mirrored: true, CommitMillis: w.now}}, looked.Positions)
+	w.send(groups.SkipMarkers{
+		Ranges: []groups.MarkerRange{{
+			TopicPartition: messages.TopicPartition{Topic: "t"}, From: 10, To: 500, LeaderEpoch: 1004,
+		}},
+	})
+	looked := responseTo[*groups.LookupOffsetsResponse](w,
+		w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
+	require.Equal(t, []groups.Position{{
+		Topic: "t", Offset: 500, LeaderEpoch: 1004, Metadata: "m", Mirrored: true, CommitMillis: w.now,
+	}}, looked.Positions)
 }
 
 // After a failover, the source's members keep sending requests with their member epochs.
@@ -281,7 +297,8 @@ func TestSourceMembersRejoinMirroredGroup(t *testing.T) {
 	require.ErrorIs(t, w.newClient("leaving").sendEpoch(-1).Err, messages.ErrUnknownMember)
 	for _, id := range []string{"a", "b"} { // The group is still a classic group when a arrives.
 		c := w.newClient(id)
-		require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Member: id, Generation: 7}, "t", 90), messages.ErrUnknownMember)
+		require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Member: id, Generation: 7}, "t", 90),
+			messages.ErrUnknownMember)
 		require.ErrorIs(t, c.sendEpoch(7).Err, messages.ErrUnknownMember)
 		require.NoError(t, c.join().Err)
 		fetch.Member = id

@@ -21,20 +21,38 @@ func (c *Core) commitOffsets(now int64, t Ticket, r groups.Commit) {
 	var records []groups.Record
 	for i, p := range r.Positions {
 		if len(p.Metadata) > c.config.MetadataMax {
-			out.Positions[i] = fmt.Errorf("%w: %d bytes exceed the limit of %d", messages.ErrOffsetMetadataTooLarge, len(p.Metadata), c.config.MetadataMax)
+			out.Positions[i] = fmt.Errorf("%w: %d bytes exceed the limit of %d",
+				messages.ErrOffsetMetadataTooLarge, len(p.Metadata), c.config.MetadataMax)
 			continue
 		}
-		o := &groups.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata, CommitMillis: now, ExpireMillis: -1}
+		o := &groups.Offset{
+			Offset:       p.Offset,
+			LeaderEpoch:  p.LeaderEpoch,
+			Metadata:     p.Metadata,
+			CommitMillis: now,
+			ExpireMillis: -1,
+		}
 		if r.RetentionMillis >= 0 {
 			o.ExpireMillis = now + r.RetentionMillis
 		}
-		records = append(records, groups.Record{Group: r.Group, Kind: groups.KindOffset, Topic: p.Topic, Partition: p.Partition, Offset: o})
+		records = append(records, groups.Record{
+			Group:     r.Group,
+			Kind:      groups.KindOffset,
+			Topic:     p.Topic,
+			Partition: p.Partition,
+			Offset:    o,
+		})
 	}
 	if len(records) == 0 {
 		c.reply(t, out)
 		return
 	}
-	c.emitWrite(write{records: records, txn: r.Txn, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
+	c.emitWrite(write{
+		records: records,
+		txn:     r.Txn,
+		groups:  []*group{c.getOrCreate(r.Group)},
+		then:    func(int64) { c.reply(t, out) },
+	})
 }
 
 // validateCommit returns an error unless the sender may commit offsets. Members of the current
@@ -117,7 +135,12 @@ func (g *group) fetchOffsets(r groups.Fetch) *groups.Fetched {
 }
 
 func noOffset(p offsetKey) groups.Position {
-	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: messages.NoOffset, LeaderEpoch: messages.NoEpoch}
+	return groups.Position{
+		Topic:       p.topic,
+		Partition:   p.partition,
+		Offset:      messages.NoOffset,
+		LeaderEpoch: messages.NoEpoch,
+	}
 }
 
 // committedPosition returns a committed offset. If stable is set, it reports an error while a transaction
@@ -132,7 +155,14 @@ func (g *group) committedPosition(p offsetKey, stable bool) groups.Position {
 	if !ok {
 		return noOffset(p)
 	}
-	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata, Mirrored: o.Mirrored}
+	return groups.Position{
+		Topic:       p.topic,
+		Partition:   p.partition,
+		Offset:      o.Offset,
+		LeaderEpoch: o.LeaderEpoch,
+		Metadata:    o.Metadata,
+		Mirrored:    o.Mirrored,
+	}
 }
 
 // hasPendingTxnOffset reports whether an open transaction has a pending offset for p.
@@ -223,7 +253,8 @@ func (c *Core) writeTombstones(g *group, gone []offsetKey, then func(now int64))
 			records = append(records, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 		}
 		if g.consumer != nil {
-			c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // Apply the tombstones before they are stored, so that a concurrent join creates a new group.
+			// Apply the tombstones before they are stored, so that a concurrent join creates a new group.
+			c.applyAndQueue(g, g.consumer.tombstones(g.id)...)
 			c.flushRecords(g)
 		}
 	}
@@ -256,7 +287,8 @@ func (c *Core) Expire(now int64) Effects {
 			continue
 		}
 		gone := slices.DeleteFunc(g.offsetKeys(), func(p offsetKey) bool { return !c.offsetExpired(now, g, p) })
-		if len(gone) > 0 || (g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0) {
+		if len(gone) > 0 ||
+			(g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0) {
 			c.writeTombstones(g, gone, nil)
 		}
 	}
@@ -317,10 +349,16 @@ func (c *Core) TopicsGone(exists func(topic string) bool) Effects {
 func (c *Core) describeClassicGroup(r groups.Describe) *groups.Described {
 	g := c.groups[r.Group]
 	if g == nil {
-		return &groups.Described{Err: fmt.Errorf("%w: group %s", messages.ErrUnknownGroup, r.Group), State: Dead.String()}
+		return &groups.Described{
+			Err:   fmt.Errorf("%w: group %s", messages.ErrUnknownGroup, r.Group),
+			State: Dead.String(),
+		}
 	}
 	if g.consumer != nil {
-		return &groups.Described{Err: fmt.Errorf("%w: group %s is not a classic group", messages.ErrUnknownGroup, r.Group), State: Dead.String()}
+		return &groups.Described{
+			Err:   fmt.Errorf("%w: group %s is not a classic group", messages.ErrUnknownGroup, r.Group),
+			State: Dead.String(),
+		}
 	}
 	out := &groups.Described{State: g.state.String(), ProtocolType: g.protocolType}
 	if g.state == Stable {

@@ -11,7 +11,8 @@ import (
 
 func TestCommitRequiresCurrentMemberAndGeneration(t *testing.T) {
 	w := newFixture(t)
-	require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Generation: 1, Member: "x"}, "t", 1), messages.ErrIllegalGeneration)
+	require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Generation: 1, Member: "x"}, "t", 1),
+		messages.ErrIllegalGeneration)
 	require.Zero(t, w.core.Groups())
 	require.NoError(t, w.commit(nonMember, "t", 1), "an empty group accepts any commit")
 	m := w.createStableGroup(1)[0]
@@ -49,9 +50,10 @@ func TestCommitIsAcknowledgedAndVisibleOnlyWhenDurable(t *testing.T) {
 
 func TestOversizedCommitMetadataFailsOnlyItsPartition(t *testing.T) {
 	w := newFixture(t)
-	got := responseTo[*groups.Committed](w, w.send(groups.Commit{Sender: nonMember, RetentionMillis: -1, Positions: []groups.Position{
-		{Topic: "a", Offset: 1, Metadata: "0123456789"}, {Topic: "b", Offset: 2, Metadata: "01234567890"},
-	}}))
+	got := responseTo[*groups.Committed](w,
+		w.send(groups.Commit{Sender: nonMember, RetentionMillis: -1, Positions: []groups.Position{
+			{Topic: "a", Offset: 1, Metadata: "0123456789"}, {Topic: "b", Offset: 2, Metadata: "01234567890"},
+		}}))
 	require.NoError(t, got.Positions[0])
 	require.ErrorIs(t, got.Positions[1], messages.ErrOffsetMetadataTooLarge)
 	all := responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", All: true}))
@@ -60,7 +62,11 @@ func TestOversizedCommitMetadataFailsOnlyItsPartition(t *testing.T) {
 
 func TestGroupsAndOffsetsInUseCannotBeDeleted(t *testing.T) {
 	w := newFixture(t)
-	del := groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}, {Topic: "u", Partitions: []int32{0}}}}
+	del := groups.DeleteOffsets{
+		Group: "g", Topics: []groups.Partitions{
+			{Topic: "t", Partitions: []int32{0}}, {Topic: "u", Partitions: []int32{0}},
+		},
+	}
 	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(del)).Err, messages.ErrUnknownGroup)
 	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrUnknownGroup)
 	m := w.createStableGroup(1)[0]

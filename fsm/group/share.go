@@ -77,7 +77,11 @@ func (c *Core) handleShare(now int64, t Ticket, g *group, req groups.Request) {
 	other := fmt.Errorf("%w: group %s is a share group", messages.ErrUnknownGroup, g.id)
 	switch r := req.(type) {
 	case groups.LookupShare:
-		described := &groups.LookupShareResponse{State: g.share.state(), Epoch: g.share.epoch, Topics: g.share.sortedTopics()}
+		described := &groups.LookupShareResponse{
+			State:  g.share.state(),
+			Epoch:  g.share.epoch,
+			Topics: g.share.sortedTopics(),
+		}
 		for _, m := range g.share.sortedMembers() {
 			described.Members = append(described.Members, m.ShareMember)
 		}
@@ -95,7 +99,11 @@ func (c *Core) handleShare(now int64, t Ticket, g *group, req groups.Request) {
 	case groups.Delete:
 		c.afterWrites(g.id, func() { c.deleteShare(t, g.id) })
 	case groups.LookupOffsets:
-		c.reply(t, &groups.LookupOffsetsResponse{Type: groups.TypeShare, State: g.share.state(), Live: len(g.share.members) > 0})
+		c.reply(t, &groups.LookupOffsetsResponse{
+			Type:  groups.TypeShare,
+			State: g.share.state(),
+			Live:  len(g.share.members) > 0,
+		})
 	case groups.Fetch:
 		c.reply(t, (*group)(nil).fetchOffsets(r)) // Share groups have no committed offsets.
 	case groups.Heartbeat:
@@ -103,7 +111,8 @@ func (c *Core) handleShare(now int64, t Ticket, g *group, req groups.Request) {
 	case groups.Describe:
 		c.reply(t, &groups.Described{Err: other, State: Dead.String()})
 	case groups.Join:
-		c.reply(t, groups.ErrorResponse(req, fmt.Errorf("%w: group %s is a share group", messages.ErrInconsistentProtocol, g.id)))
+		c.reply(t, groups.ErrorResponse(req,
+			fmt.Errorf("%w: group %s is a share group", messages.ErrInconsistentProtocol, g.id)))
 	default:
 		c.reply(t, groups.ErrorResponse(req, other))
 	}
@@ -128,7 +137,11 @@ func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 	updated := share{topics: map[messages.TopicID]groups.ShareTopic{}}
 	var records []groups.Record
 	if g == nil {
-		records = append(records, groups.Record{Group: r.Group, Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: 1}})
+		records = append(records, groups.Record{
+			Group: r.Group,
+			Kind:  groups.KindShare,
+			Share: &groups.ShareGroup{Epoch: 1},
+		})
 	} else {
 		maps.Copy(updated.topics, g.share.topics)
 	}
@@ -145,7 +158,11 @@ func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 		c.reply(t, &groups.Done{})
 		return
 	}
-	records = append(records, groups.Record{Group: r.Group, Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: updated.sortedTopics()}})
+	records = append(records, groups.Record{
+		Group:           r.Group,
+		Kind:            groups.KindSharePartitions,
+		SharePartitions: &groups.SharePartitions{Topics: updated.sortedTopics()},
+	})
 	c.storeShare(t, c.getOrCreate(r.Group), records)
 }
 
@@ -156,7 +173,12 @@ func (c *Core) storeShare(t Ticket, g *group, records []groups.Record) {
 	for _, r := range records {
 		c.applyShare(r)
 	}
-	c.emitWrite(write{records: records, applied: true, groups: []*group{g}, then: func(int64) { c.reply(t, &groups.Done{}) }})
+	c.emitWrite(write{
+		records: records,
+		applied: true,
+		groups:  []*group{g},
+		then:    func(int64) { c.reply(t, &groups.Done{}) },
+	})
 }
 
 func sameShare(a, b map[messages.TopicID]groups.ShareTopic) bool {
@@ -175,7 +197,10 @@ func (c *Core) deleteShare(t Ticket, id string) {
 		c.reply(t, &groups.Done{Err: err})
 		return
 	}
-	c.storeShare(t, g, []groups.Record{{Group: id, Kind: groups.KindSharePartitions, Tombstone: true}, {Group: id, Kind: groups.KindShare, Tombstone: true}})
+	c.storeShare(t, g, []groups.Record{
+		{Group: id, Kind: groups.KindSharePartitions, Tombstone: true},
+		{Group: id, Kind: groups.KindShare, Tombstone: true},
+	})
 }
 
 // removeDeletedShareTopics removes deleted topics from a share group.

@@ -59,7 +59,8 @@ func validateShareHeartbeat(r groups.ShareHeartbeat) error {
 	case len(r.Member) > groups.ShareMemberIDMax:
 		problem = fmt.Sprintf("MemberId can't have more than %d characters", groups.ShareMemberIDMax)
 	case size > shareSubscriptionBytesMax:
-		problem = fmt.Sprintf("SubscribedTopicNames and RackId can't have more than %d bytes in total", shareSubscriptionBytesMax)
+		problem = fmt.Sprintf("SubscribedTopicNames and RackId can't have more than %d bytes in total",
+			shareSubscriptionBytesMax)
 	case r.Epoch < groups.EpochLeave:
 		problem = fmt.Sprintf("MemberEpoch %d is invalid", r.Epoch)
 	case r.Epoch == groups.EpochJoin && len(r.Topics) == 0:
@@ -99,7 +100,11 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	m := c.updateShareMember(g, r)
 	m.expires = c.wakeBy(now + config.Session)
 	c.assignShares(g)
-	response := &groups.ShareHeartbeatResponse{Epoch: s.epoch, IntervalMillis: int32(config.Interval), Uninitialized: s.uninitialized}
+	response := &groups.ShareHeartbeatResponse{
+		Epoch:          s.epoch,
+		IntervalMillis: int32(config.Interval),
+		Uninitialized:  s.uninitialized,
+	}
 	for _, topic := range s.uninitialized {
 		if _, known := s.topics[topic.ID]; known {
 			response.Added = append(response.Added, topic)
@@ -128,8 +133,10 @@ func (c *Core) checkShareSender(s *share, r groups.ShareHeartbeat) error {
 		return fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
 	case m == nil && len(s.members) >= c.config.ShareSizeMax:
 		return fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, r.Group, len(s.members))
-	case r.Epoch > 0 && m.Epoch > 0 && r.Epoch != m.Epoch && r.Epoch != m.previous: // the response with the current epoch may have been lost
-		return fmt.Errorf("%w: got %d, expected %d; the member must rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.Epoch)
+	case r.Epoch > 0 && m.Epoch > 0 && r.Epoch != m.Epoch && r.Epoch != m.previous:
+		// The response with the current epoch may have been lost.
+		return fmt.Errorf("%w: got %d, expected %d; the member must rejoin",
+			messages.ErrFencedMemberEpoch, r.Epoch, m.Epoch)
 	}
 	return nil
 }
@@ -140,12 +147,23 @@ func (c *Core) updateShareMember(g *group, r groups.ShareHeartbeat) *shareMember
 	if m := g.share.members[r.Member]; m != nil {
 		old = m.ShareMemberInfo
 	}
-	info := groups.ShareMemberInfo{Rack: cmp.Or(r.Rack, old.Rack), ClientID: r.ClientID, ClientHost: r.ClientHost, Topics: old.Topics}
+	info := groups.ShareMemberInfo{
+		Rack:       cmp.Or(r.Rack, old.Rack),
+		ClientID:   r.ClientID,
+		ClientHost: r.ClientHost,
+		Topics:     old.Topics,
+	}
 	if r.Topics != nil {
 		info.Topics = slices.Compact(slices.Sorted(slices.Values(r.Topics)))
 	}
-	if info.Rack != old.Rack || info.ClientID != old.ClientID || info.ClientHost != old.ClientHost || !slices.Equal(info.Topics, old.Topics) {
-		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShareMember, Member: r.Member, ShareMember: &info})
+	if info.Rack != old.Rack || info.ClientID != old.ClientID || info.ClientHost != old.ClientHost ||
+		!slices.Equal(info.Topics, old.Topics) {
+		c.applyAndQueue(g, groups.Record{
+			Group:       g.id,
+			Kind:        groups.KindShareMember,
+			Member:      r.Member,
+			ShareMember: &info,
+		})
 	}
 	return g.share.members[r.Member]
 }
@@ -197,7 +215,11 @@ func (c *Core) assignShares(g *group) {
 		})
 	}
 	if s.changed {
-		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: s.epoch + 1, Hash: s.hash}})
+		c.applyAndQueue(g, groups.Record{
+			Group: g.id,
+			Kind:  groups.KindShare,
+			Share: &groups.ShareGroup{Epoch: s.epoch + 1, Hash: s.hash},
+		})
 	}
 	s.changed, s.topicsVersion = false, c.topics.Version()
 }

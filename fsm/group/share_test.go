@@ -29,25 +29,39 @@ func TestShareGroupPersistsAndRejectsOtherGroupRequests(t *testing.T) {
 	two := messages.TopicID{2}
 	require.ErrorIs(t, w.lookupShareGroup().Err, messages.ErrUnknownGroup)
 	require.ErrorIs(t, w.alterShare(groups.AlterShare{Remove: []messages.TopicID{one}}), messages.ErrUnknownGroup)
-	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: two, Name: "u", Partitions: []int32{1}}, {ID: one, Name: "t", Partitions: []int32{2, 0}}}}))
-	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1, 0}}}}))
+	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{
+		{ID: two, Name: "u", Partitions: []int32{1}}, {ID: one, Name: "t", Partitions: []int32{2, 0}},
+	}}))
+	require.NoError(t,
+		w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1, 0}}}}))
 	stored := len(w.log)
-	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}))
+	require.NoError(t,
+		w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}))
 	require.Len(t, w.log, stored, "an unchanged group is not stored again")
-	want := &groups.LookupShareResponse{State: "Empty", Epoch: 1, Topics: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{0, 1, 2}}, {ID: two, Name: "u", Partitions: []int32{1}}}}
+	want := &groups.LookupShareResponse{
+		State: "Empty", Epoch: 1, Topics: []groups.ShareTopic{
+			{ID: one, Name: "t", Partitions: []int32{0, 1, 2}}, {ID: two, Name: "u", Partitions: []int32{1}},
+		},
+	}
 	require.Equal(t, want, w.lookupShareGroup())
 	w.replay()
 	require.Equal(t, want, w.lookupShareGroup())
-	require.Equal(t, groups.Listed{Group: "g", ProtocolType: "share", State: "Empty", Type: "share", Offsets: 4, Epoch: 1}, w.core.List()[0])
+	require.Equal(t, groups.Listed{
+		Group: "g", ProtocolType: "share", State: "Empty", Type: "share", Offsets: 4, Epoch: 1,
+	}, w.core.List()[0])
 
 	// The share group rejects requests that are meant for other group types.
 	require.ErrorIs(t, responseTo[*groups.Joined](w, w.send(joinRequest("", ""))).Err, messages.ErrInconsistentProtocol)
 	require.ErrorIs(t, w.commit(nonMember, "t", 1), messages.ErrUnknownGroup)
 	require.Equal(t, int64(-1), w.offset("t"))
-	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Heartbeat{Sender: groups.Sender{Group: "g", Member: "m"}})).Err, messages.ErrUnknownMember)
-	require.ErrorIs(t, responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).Err, messages.ErrUnknownGroup)
-	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(offsetSyncRequest("t", messages.NoOffset, 5))).Err, messages.ErrUnknownGroup)
-	require.Equal(t, groups.TypeShare, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Type)
+	require.ErrorIs(t, responseTo[*groups.Done](w,
+		w.send(groups.Heartbeat{Sender: groups.Sender{Group: "g", Member: "m"}})).Err, messages.ErrUnknownMember)
+	require.ErrorIs(t, responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).Err,
+		messages.ErrUnknownGroup)
+	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(offsetSyncRequest("t", messages.NoOffset, 5))).Err,
+		messages.ErrUnknownGroup)
+	require.Equal(t, groups.TypeShare,
+		responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Type)
 	w.advance(retention * 2)
 	w.applyEffects(w.core.Expire(w.now))
 	require.Equal(t, want, w.lookupShareGroup(), "share groups do not expire")
@@ -59,14 +73,18 @@ func TestShareGroupPersistsAndRejectsOtherGroupRequests(t *testing.T) {
 	w.replay()
 	require.Zero(t, w.core.Groups())
 	require.NoError(t, w.commit(nonMember, "t", 1))
-	require.ErrorIs(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}), messages.ErrUnknownGroup, "a group of another type is never overwritten")
+	require.ErrorIs(t,
+		w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}),
+		messages.ErrUnknownGroup, "a group of another type is never overwritten")
 	require.ErrorIs(t, w.lookupShareGroup().Err, messages.ErrUnknownGroup)
 }
 
 func TestShareGroupRejectsJoinWhileBeingCreated(t *testing.T) {
 	w := newFixture(t)
 	w.deferWrites = true
-	alter := w.send(groups.AlterShare{Group: "g", Add: []groups.ShareTopic{{ID: messages.TopicID{1}, Name: "t", Partitions: []int32{0}}}})
+	alter := w.send(groups.AlterShare{
+		Group: "g", Add: []groups.ShareTopic{{ID: messages.TopicID{1}, Name: "t", Partitions: []int32{0}}},
+	})
 	require.NotContains(t, w.responses, alter)
 	require.ErrorIs(t, responseTo[*groups.Joined](w, w.send(joinRequest("", ""))).Err, messages.ErrInconsistentProtocol)
 	w.deferWrites = false
@@ -84,7 +102,8 @@ func TestShareMembersCoverAllPartitions(t *testing.T) {
 	w.core.SetConfig(config)
 	epochs := map[string]int32{}
 	heartbeat := func(member string) *groups.ShareHeartbeatResponse {
-		r := responseTo[*groups.ShareHeartbeatResponse](w, w.send(groups.ShareHeartbeat{Group: "g", Member: member, Epoch: epochs[member], Topics: []string{"t"}}))
+		r := responseTo[*groups.ShareHeartbeatResponse](w,
+			w.send(groups.ShareHeartbeat{Group: "g", Member: member, Epoch: epochs[member], Topics: []string{"t"}}))
 		epochs[member] = r.Epoch
 		return r
 	}
@@ -124,7 +143,8 @@ func TestShareMembersSurviveACoordinatorChange(t *testing.T) {
 		w.core.Loaded(w.now)
 	}
 	heartbeat := func(member string, epoch int32, topics ...string) *groups.ShareHeartbeatResponse {
-		return responseTo[*groups.ShareHeartbeatResponse](w, w.send(groups.ShareHeartbeat{Group: "g", Member: member, Epoch: epoch, Topics: topics}))
+		return responseTo[*groups.ShareHeartbeatResponse](w,
+			w.send(groups.ShareHeartbeat{Group: "g", Member: member, Epoch: epoch, Topics: topics}))
 	}
 	move()
 	require.NoError(t, w.alterShare(groups.AlterShare{Add: heartbeat("silent", 0, "t").Uninitialized}))
@@ -133,7 +153,8 @@ func TestShareMembersSurviveACoordinatorChange(t *testing.T) {
 	require.NoError(t, heartbeat("leaves", groups.EpochLeave).Err)
 
 	move()
-	require.True(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Live, "offset sync must skip the group")
+	require.True(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Live,
+		"offset sync must skip the group")
 	w.advance(600)
 	after := heartbeat("a", before.Epoch)
 	require.NoError(t, after.Err)

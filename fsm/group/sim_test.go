@@ -53,7 +53,8 @@ func (s *sim) fail(format string, args ...any) {
 	for _, l := range last {
 		s.t.Log(l)
 	}
-	s.t.Fatalf("seed %d: %s (GROUP_SIM_SEED=%d go test ./fsm/group -run TestAssignmentsConvergeUnderRandomFaults)", s.seed, fmt.Sprintf(format, args...), s.seed)
+	s.t.Fatalf("seed %d: %s (GROUP_SIM_SEED=%d go test ./fsm/group -run TestAssignmentsConvergeUnderRandomFaults)",
+		s.seed, fmt.Sprintf(format, args...), s.seed)
 }
 
 func (c *simConsumer) name() string { return c.id + "/" + c.instance }
@@ -78,7 +79,10 @@ func (c *simConsumer) owned() []groups.TopicPartitions {
 // start restarts a client with a random protocol and subscription.
 func (s *sim) start(p *simConsumer) {
 	s.ids++
-	*p = simConsumer{classic: s.rng.IntN(3) == 0, instance: p.instance, regex: s.rng.IntN(3) == 0, alive: true, pending: 0, lastRequest: s.now}
+	*p = simConsumer{
+		classic: s.rng.IntN(3) == 0, instance: p.instance, regex: s.rng.IntN(3) == 0, alive: true, pending: 0,
+		lastRequest: s.now,
+	}
 	if !p.classic {
 		p.id = fmt.Sprint("m", s.ids)
 	}
@@ -96,7 +100,9 @@ func (s *sim) sendNext(p *simConsumer) {
 	case p.classic:
 		p.pending = s.send(s.classicRequest(p))
 	default:
-		b := groups.ConsumerHeartbeat{Group: "g", Member: p.id, Instance: p.instance, Epoch: p.epoch, RebalanceMillis: -1}
+		b := groups.ConsumerHeartbeat{
+			Group: "g", Member: p.id, Instance: p.instance, Epoch: p.epoch, RebalanceMillis: -1,
+		}
 		if !p.joined {
 			b.Epoch = 0
 			b.RebalanceMillis = rebalance
@@ -149,7 +155,8 @@ func (s *sim) classicRequest(p *simConsumer) groups.Request {
 				for _, q := range ps {
 					numbers = append(numbers, q.number)
 				}
-				r.Assignments[sp.members[i].id] = wire.EncodeAssignment(3, []groups.Partitions{{Topic: "t", Partitions: numbers}})
+				r.Assignments[sp.members[i].id] = wire.EncodeAssignment(3,
+					[]groups.Partitions{{Topic: "t", Partitions: numbers}})
 			}
 		}
 		return r
@@ -361,7 +368,9 @@ func (s *sim) step() {
 		s.tracef("%s leaves with %d", p.name(), epoch)
 		p.reset()
 		p.alive = false
-		s.send(groups.ConsumerHeartbeat{Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1})
+		s.send(groups.ConsumerHeartbeat{
+			Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1,
+		})
 	case n < 77:
 		s.setTopics(s.topics.withTopic([]string{"t", "u", "v"}[s.rng.IntN(3)], int32(2+s.rng.IntN(4))))
 	case n < 79:

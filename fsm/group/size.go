@@ -42,14 +42,16 @@ func (c *Core) Growth(req groups.Request) int {
 func (g *group) growth(req groups.Request) (n int) {
 	switch r := req.(type) {
 	case groups.Join:
-		return memberSize(r.Member, r.Instance, r.ClientID, r.ProtocolType) + protocolsSize(r.Protocols) - g.sizeOfMember(r.Member, r.Instance)
+		return memberSize(r.Member, r.Instance, r.ClientID, r.ProtocolType) +
+			protocolsSize(r.Protocols) - g.sizeOfMember(r.Member, r.Instance)
 	case groups.Sync:
 		for id, m := range g.members {
 			n += len(r.Assignments[id]) - max(len(m.assignment), assignmentBytesFree)
 		}
 	case groups.ConsumerHeartbeat:
 		if r.Epoch >= 0 {
-			n = memberSize(r.Member, r.Instance, r.ClientID, r.Rack) + namesSize(r.Topics) - g.sizeOfMember(r.Member, r.Instance)
+			n = memberSize(r.Member, r.Instance, r.ClientID, r.Rack) +
+				namesSize(r.Topics) - g.sizeOfMember(r.Member, r.Instance)
 		}
 	case groups.ShareHeartbeat:
 		if r.Epoch >= 0 {
@@ -94,7 +96,8 @@ func (g *group) sizeOfMember(id, instance string) int {
 			id = static
 		}
 		if m := g.consumer.members[id]; m != nil {
-			size := memberSize(m.id, m.info.Instance, m.info.ClientID, m.info.Rack, m.info.Regex) + namesSize(m.info.Topics)
+			size := memberSize(m.id, m.info.Instance, m.info.ClientID, m.info.Rack, m.info.Regex) +
+				namesSize(m.info.Topics)
 			if m.info.Classic != nil {
 				size += len(consumerType) + protocolsSize(m.info.Classic.Protocols)
 			}
@@ -103,7 +106,8 @@ func (g *group) sizeOfMember(id, instance string) int {
 	}
 	if g.share != nil {
 		if m := g.share.members[id]; m != nil {
-			return memberSize(m.ID, m.ClientID, m.Rack) + namesSize(m.Topics) + partitionBytes*(len(m.Assigned)+len(m.target))
+			return memberSize(m.ID, m.ClientID, m.Rack) + namesSize(m.Topics) +
+				partitionBytes*(len(m.Assigned)+len(m.target))
 		}
 	}
 	return 0

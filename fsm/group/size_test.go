@@ -12,14 +12,23 @@ import (
 
 func TestOnlyRequestsThatAddStateCountAsGrowth(t *testing.T) {
 	f := newFixture(t)
-	commit := groups.Commit{Sender: groups.Sender{Group: "offsets", Generation: -1}, RetentionMillis: -1, Positions: []groups.Position{{Topic: "t", Metadata: "m"}}}
+	commit := groups.Commit{
+		Sender: groups.Sender{Group: "offsets", Generation: -1}, RetentionMillis: -1,
+		Positions: []groups.Position{{Topic: "t", Metadata: "m"}},
+	}
 	join := joinRequest("", "static")
 	join.Protocols[0].Metadata = make([]byte, 100_000)
 	for _, req := range []groups.Request{
 		commit,
 		join,
-		groups.ConsumerHeartbeat{Group: "consumer", Member: "m", RebalanceMillis: rebalance, Topics: []string{strings.Repeat("t", 200)}, Owned: []groups.TopicPartitions{}},
-		groups.AlterShare{Group: "share", Add: []groups.ShareTopic{{ID: messages.TopicID{1}, Name: "t", Partitions: make([]int32, 1)}}},
+		groups.ConsumerHeartbeat{
+			Group: "consumer", Member: "m", RebalanceMillis: rebalance, Topics: []string{strings.Repeat("t", 200)},
+			Owned: []groups.TopicPartitions{},
+		},
+		groups.AlterShare{
+			Group: "share",
+			Add:   []groups.ShareTopic{{ID: messages.TopicID{1}, Name: "t", Partitions: make([]int32, 1)}},
+		},
 	} {
 		before := f.core.Bytes()
 		growth := f.core.Growth(req)

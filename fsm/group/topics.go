@@ -74,7 +74,8 @@ func (con *consumer) subscription(m *consumerMember) []string {
 
 func (con *consumer) subscribesTo(topic string) bool {
 	for _, m := range con.members {
-		if slices.Contains(m.info.Topics, topic) || (m.info.Regex != "" && slices.Contains(con.regexes[m.info.Regex].Topics, topic)) {
+		if slices.Contains(m.info.Topics, topic) ||
+			(m.info.Regex != "" && slices.Contains(con.regexes[m.info.Regex].Topics, topic)) {
 			return true
 		}
 	}
@@ -134,7 +135,12 @@ func (c *Core) refreshRegexes(now int64, g *group, visible func(string) bool) {
 			continue
 		}
 		if topics := c.resolveRegex(pattern, visible); !known || !slices.Equal(topics, previous.Topics) {
-			c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Regex: &groups.Regex{Topics: topics, Version: c.topics.Version(), Millis: now}})
+			c.applyAndQueue(g, groups.Record{
+				Group:   g.id,
+				Kind:    groups.KindRegex,
+				Pattern: pattern,
+				Regex:   &groups.Regex{Topics: topics, Version: c.topics.Version(), Millis: now},
+			})
 		}
 	}
 }

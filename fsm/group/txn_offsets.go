@@ -81,7 +81,10 @@ func (g *group) allOffsetKeys() []offsetKey {
 func (c *Core) endTxn(t Ticket, r groups.EndTxn) {
 	producer := r.Marker.Producer
 	if c.ending[producer.ID] > 0 {
-		c.reply(t, &groups.Done{Err: fmt.Errorf("%w: another marker of producer %d is being stored", messages.ErrCoordinatorLoading, producer.ID)})
+		c.reply(t, &groups.Done{
+			Err: fmt.Errorf("%w: another marker of producer %d is being stored",
+				messages.ErrCoordinatorLoading, producer.ID),
+		})
 		return
 	}
 	if c.ending == nil {

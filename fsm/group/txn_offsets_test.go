@@ -65,7 +65,8 @@ func (f *txnFixture) commitTxn(producer int64, offset int64) Ticket {
 }
 
 func (f *txnFixture) endTxn(producer int64, commit bool) error {
-	return responseTo[*groups.Done](f.fixture, f.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
+	return responseTo[*groups.Done](f.fixture,
+		f.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
 }
 
 // committedOffset returns the committed offset, and true unless an open transaction has a pending
@@ -73,7 +74,10 @@ func (f *txnFixture) endTxn(producer int64, commit bool) error {
 func (f *txnFixture) committedOffset() (int64, bool) {
 	f.t.Helper()
 	fetch := func(stable bool) groups.Position {
-		return responseTo[*groups.Fetched](f.fixture, f.send(groups.Fetch{Group: "g", Epoch: -1, RequireStable: stable, Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})).Positions[0]
+		return responseTo[*groups.Fetched](f.fixture, f.send(groups.Fetch{
+			Group: "g", Epoch: -1, RequireStable: stable,
+			Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}},
+		})).Positions[0]
 	}
 	return fetch(false).Offset, fetch(true).Err == nil
 }
@@ -131,7 +135,8 @@ func TestTxnOffsetsAreRejectedDuringMarkerWrite(t *testing.T) {
 	require.ErrorIs(t, responseTo[*groups.Done](w.fixture, w.fixture.send(end)).Err, messages.ErrCoordinatorLoading)
 	late := commitRequest(nonMember, "t", 11)
 	late.Txn = &txns.Producer{ID: 1, Epoch: 1}
-	require.ErrorIs(t, responseTo[*groups.Committed](w.fixture, w.fixture.send(late)).Err, messages.ErrCoordinatorLoading)
+	require.ErrorIs(t, responseTo[*groups.Committed](w.fixture, w.fixture.send(late)).Err,
+		messages.ErrCoordinatorLoading)
 	w.storeTxnWrites()
 	require.NoError(t, responseTo[*groups.Done](w.fixture, first).Err)
 	require.NoError(t, responseTo[*groups.Committed](w.fixture, w.commitTxn(1, 12)).Err)
@@ -151,7 +156,9 @@ func TestReplayReproducesTxnOffsets(t *testing.T) {
 			case 1:
 				w.send(groups.Delete{Group: "g"})
 			case 2:
-				w.send(groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})
+				w.send(groups.DeleteOffsets{
+					Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}},
+				})
 			case 3, 4:
 				require.NoError(t, w.endTxn(producer, r.IntN(2) == 0))
 			default:

@@ -115,7 +115,9 @@ func (c *Checker) Check(in Input) (messages.LogStartCheck, error) {
 		out.Missing = stored
 	}
 	if isSure && in.HeardTarget {
-		c.former = slices.DeleteFunc(c.former, func(f formerRetention) bool { return in.Now.Sub(f.until) >= configDelay })
+		c.former = slices.DeleteFunc(c.former, func(f formerRetention) bool {
+			return in.Now.Sub(f.until) >= configDelay
+		})
 	}
 	return out, failure
 }
@@ -150,7 +152,8 @@ func inOrder(suspects []Suspect, stored messages.MissingRange) []Suspect {
 func (c *Checker) isKept(in Input, s Suspect) (bool, error) {
 	key := keyOf(s.MissingRange)
 	v := c.verdicts[key]
-	isStillKept := v.found && s.overlaps(v.kept) && c.retention.Keeps(v.kept, in.Now) && !c.retention.hasExpiredBySize(s)
+	isStillKept := v.found && s.overlaps(v.kept) && c.retention.Keeps(v.kept, in.Now) &&
+		!c.retention.hasExpiredBySize(s)
 	switch {
 	case s.From >= s.To, !v.found && v.from <= s.From && s.To <= v.to:
 		return false, nil

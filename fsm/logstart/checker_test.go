@@ -29,7 +29,9 @@ func retention(configs string) Retention {
 // of an hour old, m is a marker, and _ is an empty batch.
 func sourceOf(log string) Source {
 	at := func(offset int64) int64 {
-		return now.Add(-map[byte]time.Duration{'o': 2 * time.Hour, 'e': time.Hour - 2*time.Second}[log[offset]]).UnixMilli()
+		return now.Add(-map[byte]time.Duration{
+			'o': 2 * time.Hour, 'e': time.Hour - 2*time.Second,
+		}[log[offset]]).UnixMilli()
 	}
 	return Source{
 		OffsetAt: func(_ int32, millis int64) (int64, error) {
@@ -58,7 +60,9 @@ func sourceOf(log string) Source {
 func lacking(log string) Input {
 	return Input{
 		Now: now, HeardHere: true, HeardTarget: true, SourceStarts: []int64{0}, Source: sourceOf(log),
-		Suspects: []Suspect{{MissingRange: messages.MissingRange{Cause: messages.LossOnTarget, To: 3}, BytesAfter: 100}},
+		Suspects: []Suspect{{
+			MissingRange: messages.MissingRange{Cause: messages.LossOnTarget, To: 3}, BytesAfter: 100,
+		}},
 	}
 }
 
@@ -77,17 +81,19 @@ func TestOnlyRecordsThatTheSourceKeepsAreMissing(t *testing.T) {
 		sourceStart, leftOut int64
 		want                 bool
 	}{
-		"unlimited retention":          {log: "ooon", configs: "retention.ms=-1 retention.bytes=-1", want: true},
-		"one record has not expired":   {log: "oonn", configs: hour, want: true},
-		"timestamps out of order":      {log: "onon", configs: hour, want: true},
-		"expired":                      {log: "ooon", configs: hour},
-		"the whole log has expired":    {log: "ooo", configs: hour},
-		"expired by another clock":     {log: "ooen", configs: hour},
-		"expired after a new marker":   {log: "moon", configs: hour},
-		"expired by size":              {log: "nnnn", configs: "retention.bytes=100"},
-		"below the size limit":         {log: "nnnn", configs: "retention.bytes=101", want: true},
-		"size of a compacted log":      {log: "nnnn", configs: "retention.bytes=101 cleanup.policy=compact,delete"},
-		"compaction has no retention":  {log: "ooon", configs: hour + " retention.bytes=1 cleanup.policy=compact", want: true},
+		"unlimited retention":        {log: "ooon", configs: "retention.ms=-1 retention.bytes=-1", want: true},
+		"one record has not expired": {log: "oonn", configs: hour, want: true},
+		"timestamps out of order":    {log: "onon", configs: hour, want: true},
+		"expired":                    {log: "ooon", configs: hour},
+		"the whole log has expired":  {log: "ooo", configs: hour},
+		"expired by another clock":   {log: "ooen", configs: hour},
+		"expired after a new marker": {log: "moon", configs: hour},
+		"expired by size":            {log: "nnnn", configs: "retention.bytes=100"},
+		"below the size limit":       {log: "nnnn", configs: "retention.bytes=101", want: true},
+		"size of a compacted log":    {log: "nnnn", configs: "retention.bytes=101 cleanup.policy=compact,delete"},
+		"compaction has no retention": {
+			log: "ooon", configs: hour + " retention.bytes=1 cleanup.policy=compact", want: true,
+		},
 		"markers and empty batches":    {log: "m_mn"},
 		"a record after markers":       {log: "mmnn", want: true},
 		"purged on the source":         {log: "nnnn", sourceStart: 3},

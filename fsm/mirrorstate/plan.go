@@ -68,7 +68,11 @@ func (p *planner) planWrite(w fsm.Write) Result {
 		err = p.base.checkBarrier(k, w)
 	}
 	if err != nil {
-		return Result{Err: fmt.Errorf("write state of %s: %w", w.Partition, err), Previous: cur.state.Previous, Attempt: cur.state.RetryAttempt}
+		return Result{
+			Err:      fmt.Errorf("write state of %s: %w", w.Partition, err),
+			Previous: cur.state.Previous,
+			Attempt:  cur.state.RetryAttempt,
+		}
 	}
 	if changed {
 		created := w.Created
@@ -141,7 +145,12 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 		plan.Records = append(plan.Records, Record{Kind: RecordPoint, Mirror: mirror, Created: messages.NoOffset})
 	}
 	for _, at := range slices.Sorted(maps.Keys(s.mirrors[mirror].history)) {
-		plan.Records = append(plan.Records, Record{Kind: RecordHistory, Mirror: mirror, At: at, Created: messages.NoOffset})
+		plan.Records = append(plan.Records, Record{
+			Kind:    RecordHistory,
+			Mirror:  mirror,
+			At:      at,
+			Created: messages.NoOffset,
+		})
 	}
 	return plan
 }

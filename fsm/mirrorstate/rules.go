@@ -29,7 +29,9 @@ func applyDiagnostics(s messages.PartitionState, n fsm.Diagnostics) messages.Par
 // nextState returns the state that results from a write. changed says whether a record
 // must be stored, and dropLastMirrorEpoch whether that record removes the last mirror epoch. An
 // error wraps [messages.ErrFencedLeaderEpoch] or [messages.ErrInvalidMirrorStates].
-func nextState(cur messages.PartitionState, w fsm.Write) (next messages.PartitionState, changed, dropLastMirrorEpoch bool, err error) {
+func nextState(
+	cur messages.PartitionState, w fsm.Write,
+) (next messages.PartitionState, changed, dropLastMirrorEpoch bool, err error) {
 	if err := checkOrder(cur, w); err != nil {
 		return cur, false, false, err
 	}
@@ -92,16 +94,19 @@ func checkOrder(cur messages.PartitionState, w fsm.Write) error {
 	case w.LeaderEpoch == messages.NoEpoch:
 		return nil
 	case w.LeaderEpoch < cur.LeaderEpoch:
-		return fmt.Errorf("%w: write has leader epoch %d, but the stored state has epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, cur.LeaderEpoch)
+		return fmt.Errorf("%w: write has leader epoch %d, but the stored state has epoch %d",
+			messages.ErrFencedLeaderEpoch, w.LeaderEpoch, cur.LeaderEpoch)
 	case w.LeaderEpoch == cur.LeaderEpoch && w.Number != 0 && w.Number < cur.WriteNumber:
-		return fmt.Errorf("%w: write %d was superseded by write %d", messages.ErrInvalidMirrorStates, w.Number, cur.WriteNumber)
+		return fmt.Errorf("%w: write %d was superseded by write %d",
+			messages.ErrInvalidMirrorStates, w.Number, cur.WriteNumber)
 	}
 	return nil
 }
 
 // isDuplicate reports whether w is a retry of the last accepted write.
 func isDuplicate(cur messages.PartitionState, w fsm.Write) bool {
-	return w.LeaderEpoch != messages.NoEpoch && w.Number != 0 && w.LeaderEpoch == cur.LeaderEpoch && w.Number == cur.WriteNumber
+	return w.LeaderEpoch != messages.NoEpoch && w.Number != 0 && w.LeaderEpoch == cur.LeaderEpoch &&
+		w.Number == cur.WriteNumber
 }
 
 // checkTransition rejects a state change that the transition table does not allow. From FAILED, the
@@ -116,7 +121,8 @@ func checkTransition(cur messages.PartitionState, to messages.State) error {
 		case messages.StateEpochFencing:
 			ok = cur.Previous == messages.StateEpochFencing
 		case messages.StateMirroring:
-			ok = cur.Previous == messages.StateMirroring || cur.Previous == messages.StatePaused || cur.Previous == messages.StateUnknown
+			ok = cur.Previous == messages.StateMirroring || cur.Previous == messages.StatePaused ||
+				cur.Previous == messages.StateUnknown
 		case messages.StatePausing:
 			ok = cur.Previous != messages.StateLogTruncation
 		case messages.StateStopping, messages.StateFailed:
@@ -125,7 +131,8 @@ func checkTransition(cur messages.PartitionState, to messages.State) error {
 		}
 	}
 	if !ok {
-		return fmt.Errorf("%w: no transition from %s to %s (previous state %s)", messages.ErrInvalidMirrorStates, cur.State, to, cur.Previous)
+		return fmt.Errorf("%w: no transition from %s to %s (previous state %s)",
+			messages.ErrInvalidMirrorStates, cur.State, to, cur.Previous)
 	}
 	return nil
 }
@@ -153,7 +160,8 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 		next.Error = ""
 	case messages.StateStopping:
 		return enterStopping(next, cur)
-	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StateUnknown:
+	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing,
+		messages.StateUnknown:
 		// Keep the failure history, so that a retry that fails again increases the count.
 	}
 	return next, false
@@ -167,7 +175,8 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 //	any other       compute a new last mirror epoch
 func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
-	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
+	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed &&
+		cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
 		// The log may not have been truncated to the source's yet, so local clients may have
 		// written its last batch. Set Previous to LOG_TRUNCATION, so that the stop does not store
 		// that batch's epoch as the last mirror epoch. Otherwise a failback would wrongly assume

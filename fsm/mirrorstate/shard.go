@@ -145,7 +145,9 @@ const barrierJump = 1 << 12
 //
 // Read must not be called between [Shard.Plan] and [Shard.Commit], because the planned writes could
 // no longer be rejected.
-func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, epoch int32, number int64) messages.PartitionState {
+func (s *Shard) Read(
+	mirror string, tp messages.TopicPartition, created int64, epoch int32, number int64,
+) messages.PartitionState {
 	out := s.Get(mirror, tp, created)
 	k := partitionKey{mirror, tp}
 	b, ok := s.barriers[k]
@@ -185,9 +187,11 @@ func (s *Shard) checkBarrier(k partitionKey, w fsm.Write) error {
 	case !ok || topicWasRecreated(b.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > b.epoch:
 		return nil
 	case w.LeaderEpoch < b.epoch:
-		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, b.epoch)
+		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d",
+			messages.ErrFencedLeaderEpoch, w.LeaderEpoch, b.epoch)
 	case w.Number <= b.writeFloor:
-		return fmt.Errorf("%w: write %d was superseded by read %d", messages.ErrInvalidMirrorStates, w.Number, b.writeFloor)
+		return fmt.Errorf("%w: write %d was superseded by read %d",
+			messages.ErrInvalidMirrorStates, w.Number, b.writeFloor)
 	}
 	return nil
 }
@@ -238,7 +242,8 @@ func (s *Shard) Apply(r Record) error {
 }
 
 func (s *Shard) removeMirrorIfEmpty(mirror string) {
-	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 && m.point == nil && len(m.history) == 0 {
+	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 && m.point == nil &&
+		len(m.history) == 0 {
 		delete(s.mirrors, mirror)
 	}
 }
@@ -249,7 +254,8 @@ func (s *Shard) applyState(r Record) error {
 	if !st.State.Storable() || (st.Previous != messages.StateUnknown && !st.Previous.Storable()) {
 		delete(m.states, r.Partition)
 		s.removeMirrorIfEmpty(r.Mirror)
-		return fmt.Errorf("state record of %s in mirror %s has an invalid state code: state %d, previous %d", r.Partition, r.Mirror, int8(st.State), int8(st.Previous))
+		return fmt.Errorf("state record of %s in mirror %s has an invalid state code: state %d, previous %d",
+			r.Partition, r.Mirror, int8(st.State), int8(st.Previous))
 	}
 	st.RetryAttempt = max(st.RetryAttempt, 0)
 	st.LastMirrorEpoch = messages.NoEpoch
@@ -294,7 +300,8 @@ func (s *Shard) Point(mirror string) []byte {
 	return nil
 }
 
-// History returns a new map with the records of a mirror's history of restore points, whose values must not be modified.
+// History returns a new map with the records of a mirror's history of restore points, whose values must not be
+// modified.
 func (s *Shard) History(mirror string) map[int64][]byte {
 	if m := s.mirrors[mirror]; m != nil {
 		return maps.Clone(m.history)

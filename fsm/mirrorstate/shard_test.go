@@ -61,45 +61,99 @@ func TestWritesTrackPreviousStateAttemptsAndLastMirrorEpoch(t *testing.T) {
 		record int // The number of records that the last write produces.
 	}{
 		{"first", []fsm.Write{write(0, stateTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 1},
-		{"same state again", []fsm.Write{write(0, stateTruncation), write(0, stateTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
-		{"first failure", []fsm.Write{write(0, stateTruncation), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
-		{"second failure", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed)}, "FAILED prev=0 attempt=2 lme=-1", 1},
 		{
-			"retry keeps the counter", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring)},
+			"same state again", []fsm.Write{write(0, stateTruncation), write(0, stateTruncation)},
+			"LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0,
+		},
+		{
+			"first failure", []fsm.Write{write(0, stateTruncation), write(0, stateFailed)},
+			"FAILED prev=0 attempt=1 lme=-1", 1,
+		},
+		{
+			"second failure", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed)},
+			"FAILED prev=0 attempt=2 lme=-1", 1,
+		},
+		{
+			"retry keeps the counter", []fsm.Write{
+				write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring),
+			},
 			"MIRRORING prev=0 attempt=1 lme=-1", 1,
 		},
 		{
-			"fails again elsewhere", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateFailed)},
+			"fails again elsewhere", []fsm.Write{
+				write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring),
+				write(0, stateFailed),
+			},
 			"FAILED prev=2 attempt=2 lme=-1", 1,
 		},
 		{
-			"a successful fetch clears the counter", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateMirroring)},
+			"a successful fetch clears the counter", []fsm.Write{
+				write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring),
+				write(0, stateMirroring),
+			},
 			"MIRRORING prev=0 attempt=0 lme=-1", 1,
 		},
-		{"reset write", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed), write(0, stateUnknown)}, "FAILED prev=0 attempt=0 lme=-1", 1},
-		{"reset of a healthy one", []fsm.Write{write(0, stateTruncation), write(0, stateUnknown)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
 		{
-			"paused clears", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, statePausing), write(0, statePaused)},
+			"reset write", []fsm.Write{
+				write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed), write(0, stateUnknown),
+			}, "FAILED prev=0 attempt=0 lme=-1", 1,
+		},
+		{
+			"reset of a healthy one", []fsm.Write{write(0, stateTruncation), write(0, stateUnknown)},
+			"LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0,
+		},
+		{
+			"paused clears", []fsm.Write{
+				write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring),
+				write(0, statePausing), write(0, statePaused),
+			},
 			"PAUSED prev=3 attempt=0 lme=-1", 1,
 		},
-		{"stop from mirroring", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)}, "STOPPING prev=2 attempt=0 lme=-1", 1},
-		{"stop from truncation", []fsm.Write{write(0, stateTruncation), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
-		{"stop from failed truncation", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
-		{"a failed stop from truncation keeps the previous state", []fsm.Write{write(0, stateTruncation), write(0, stateStopping), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
 		{
-			"failed stop", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), write(0, stateFailed)},
+			"stop from mirroring", []fsm.Write{
+				write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping),
+			}, "STOPPING prev=2 attempt=0 lme=-1", 1,
+		},
+		{
+			"stop from truncation", []fsm.Write{write(0, stateTruncation), write(0, stateStopping)},
+			"STOPPING prev=0 attempt=0 lme=-1", 1,
+		},
+		{
+			"stop from failed truncation",
+			[]fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateStopping)},
+			"STOPPING prev=0 attempt=0 lme=-1", 1,
+		},
+		{
+			"a failed stop from truncation keeps the previous state",
+			[]fsm.Write{write(0, stateTruncation), write(0, stateStopping), write(0, stateFailed)},
+			"FAILED prev=0 attempt=1 lme=-1", 1,
+		},
+		{
+			"failed stop", []fsm.Write{
+				write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), write(0, stateFailed),
+			},
 			"FAILED prev=5 attempt=1 lme=-1", 1,
 		},
 		{
-			"a resumed stop keeps counting attempts", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateFailed), write(0, stateStopping), write(0, stateFailed)},
+			"a resumed stop keeps counting attempts", []fsm.Write{
+				write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7),
+				write(0, stateFailed), write(0, stateStopping), write(0, stateFailed),
+			},
 			"FAILED prev=5 attempt=2 lme=7", 1,
 		},
 		{
-			"a new stop drops the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
+			"a new stop drops the last mirror epoch", []fsm.Write{
+				write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7),
+				write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping),
+			},
 			"STOPPING prev=2 attempt=0 lme=-1", 1,
 		},
 		{
-			"a stop from truncation keeps the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
+			"a stop from truncation keeps the last mirror epoch",
+			[]fsm.Write{
+				write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7),
+				write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped),
+			},
 			"STOPPED prev=5 attempt=0 lme=7", 1,
 		},
 		{"stopped directly", []fsm.Write{write(0, stateStopped)}, "STOPPED prev=16 attempt=0 lme=-1", 1},
@@ -130,7 +184,8 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 				_, changed, _, err := nextState(cur, write(0, to))
 				ok := to == messages.StateUnknown || to == from
 				for _, tr := range fsm.Transitions() {
-					ok = ok || (tr.Persist == fsm.PersistState && tr.To == to && slices.Contains(tr.From, from) && tr.If.Holds(permissiveFacts(tr, previous)))
+					ok = ok || (tr.Persist == fsm.PersistState && tr.To == to && slices.Contains(tr.From, from) &&
+						tr.If.Holds(permissiveFacts(tr, previous)))
 				}
 				require.Equal(t, ok, err == nil, "%s (previous %s) -> %s: %v", from, previous, to, err)
 				if err != nil {
@@ -145,7 +200,10 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 // permissiveFacts returns guard inputs that satisfy the guard of tr whenever the given previous
 // state allows that.
 func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
-	f := fsm.Facts{Previous: previous, LogEmpty: tr.Name == "stop-empty-log", Converged: true, EpochRaised: true, ResetAcked: true, Desired: messages.DesiredActive}
+	f := fsm.Facts{
+		Previous: previous, LogEmpty: tr.Name == "stop-empty-log", Converged: true, EpochRaised: true, ResetAcked: true,
+		Desired: messages.DesiredActive,
+	}
 	switch tr.Name {
 	case "retry-stop":
 		f.Desired = messages.DesiredStopped
@@ -175,7 +233,8 @@ func TestStaleWritesAreRejectedAndDuplicatesIgnored(t *testing.T) {
 		require.Equal(t, first.Results, again.Results)
 	})
 	t.Run("a late copy of an older write", func(t *testing.T) {
-		require.ErrorIs(t, commitWrites(t, s, by(write(0, stateMirroring), 5, 2)).Results[0].Err, messages.ErrInvalidMirrorStates)
+		require.ErrorIs(t, commitWrites(t, s, by(write(0, stateMirroring), 5, 2)).Results[0].Err,
+			messages.ErrInvalidMirrorStates)
 	})
 	t.Run("a new leader", func(t *testing.T) {
 		require.NoError(t, commitWrites(t, s, by(write(0, stateStopping), 6, 1)).Results[0].Err)
@@ -200,14 +259,19 @@ func TestReadBlocksEarlierWrites(t *testing.T) {
 	stored := commitWrites(t, s, by(write(0, stateStopped), 5, 1, 7))
 	require.Equal(t, int64(100), s.Read("m", tp(0), messages.NoOffset, 6, 100).WriteNumber)
 	err := func(w fsm.Write) error { return s.Plan([]fsm.Write{w}).Results[0].Err }
-	require.ErrorIs(t, err(by(write(0, stateTruncation), 5, 2, 7)), messages.ErrFencedLeaderEpoch, "the old leader's late write")
-	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates, "a write from before the leader restarted")
-	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 8)), messages.ErrInvalidMirrorStates, "read from another coordinator")
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 5, 2, 7)), messages.ErrFencedLeaderEpoch,
+		"the old leader's late write")
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates,
+		"a write from before the leader restarted")
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 8)), messages.ErrInvalidMirrorStates,
+		"read from another coordinator")
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)))
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 0)), "without a ticket nothing is compared")
-	require.Equal(t, stored.Results, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Results, "a duplicate gets its original result")
+	require.Equal(t, stored.Results, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Results,
+		"a duplicate gets its original result")
 	s.Read("m", tp(0), messages.NoOffset, 5, 200)
-	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older leader's read does not move the barrier")
+	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)),
+		"an older leader's read does not move the barrier")
 	behind := s.Read("m", tp(0), messages.NoOffset, 6, 3)
 	require.Equal(t, int64(100+barrierJump), behind.WriteNumber, "a clock that is behind")
 	require.Equal(t, behind, s.Read("m", tp(0), messages.NoOffset, 6, 3), "the same read again")
@@ -230,7 +294,8 @@ func TestLastMirrorEpochsShareOneRecord(t *testing.T) {
 
 	commitWrites(t, s, write(0, stateStopping), write(1, stateStopping))
 	p = commitWrites(t, s, epochWrite(0, 8))
-	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs, "the outdated epoch of partition 1 must be gone")
+	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs,
+		"the outdated epoch of partition 1 must be gone")
 	require.Equal(t, "STOPPING prev=2 attempt=0 lme=-1", storedSummary(s, 1))
 }
 
@@ -388,7 +453,9 @@ func TestPartlyStoredWriteIsRetried(t *testing.T) {
 	state.State = messages.StateStopping
 	state.LeaderEpoch = 5
 	state.WriteNumber = 1
-	require.NoError(t, s.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
+	require.NoError(t, s.Apply(Record{
+		Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset,
+	}))
 	w := fsm.NewWrite("m", tp(0))
 	w.LastMirrorEpoch = 7
 	w.LeaderEpoch = 5
@@ -398,7 +465,9 @@ func TestPartlyStoredWriteIsRetried(t *testing.T) {
 	w.Diagnostics.GapAtMillis = 1
 	for stored := range len(s.Plan([]fsm.Write{w}).Records) + 1 {
 		again := NewShard(2)
-		require.NoError(t, again.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
+		require.NoError(t, again.Apply(Record{
+			Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset,
+		}))
 		for _, r := range s.Plan([]fsm.Write{w}).Records[:stored] {
 			require.NoError(t, again.Apply(r))
 		}

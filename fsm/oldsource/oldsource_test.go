@@ -56,13 +56,17 @@ func TestFirstReadingTellsTheTailFromLaterWrites(t *testing.T) {
 		change             func(*fixture)
 		written, committed bool
 	}{
-		"a fixed tail":             {change: func(*fixture) {}},
-		"later records":            {change: func(f *fixture) { f.log.DatedLater = 95 }, written: true},
-		"a group has read them":    {change: func(f *fixture) { f.log.DatedLater = 94 }, written: true, committed: true},
-		"a clock that is ahead":    {change: func(f *fixture) { f.log.DatedLater = 89 }},
-		"unknown timestamps":       {change: func(f *fixture) { f.log.DatedLater = messages.NoOffset }},
-		"a switchover has no tail": {change: func(f *fixture) { f.stop.Switchover = true }, written: true, committed: true},
-		"the stop is unfinished":   {change: func(f *fixture) { f.log = Partition{End: 100} }},
+		"a fixed tail":  {change: func(*fixture) {}},
+		"later records": {change: func(f *fixture) { f.log.DatedLater = 95 }, written: true},
+		"a group has read them": {
+			change: func(f *fixture) { f.log.DatedLater = 94 }, written: true, committed: true,
+		},
+		"a clock that is ahead": {change: func(f *fixture) { f.log.DatedLater = 89 }},
+		"unknown timestamps":    {change: func(f *fixture) { f.log.DatedLater = messages.NoOffset }},
+		"a switchover has no tail": {
+			change: func(f *fixture) { f.stop.Switchover = true }, written: true, committed: true,
+		},
+		"the stop is unfinished": {change: func(f *fixture) { f.log = Partition{End: 100} }},
 		"an aborted return": {change: func(f *fixture) {
 			f.Suspend()
 			f.log.DatedLater = 90

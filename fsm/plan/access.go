@@ -27,7 +27,8 @@ type Group struct {
 
 // DescribePending names the groups that have offsets in an open transaction on the target.
 func DescribePending(groups []string) string {
-	return "these groups have offsets in an open transaction on the target, so their consumers would not start there; " +
+	return "these groups have offsets in an open transaction on the target, so their consumers would not " +
+		"start there; " +
 		PendingAdvice + ": " + messages.ShortList(groups)
 }
 
@@ -37,7 +38,8 @@ const PendingAdvice = "if that lasts, run kagami transaction list " + messages.C
 
 // DescribeOwnOffsets names the groups that keep offsets which only the target has.
 func DescribeOwnOffsets(groups []string) string {
-	return "these groups have offsets that only the target knows, and may skip work whose results are truncated there; " +
+	return "these groups have offsets that only the target knows, and may skip work whose results are " +
+		"truncated there; " +
 		"check their offsets before you start them: " + messages.ListAtMost(groups, namesMax)
 }
 
@@ -109,8 +111,9 @@ func (a Access) MayForward() bool { return !slices.ContainsFunc(a.ACLs, isForOne
 func (j *judge) access() {
 	a := j.Access
 	if at := slices.IndexFunc(a.ACLs, isForOneHost); at >= 0 {
-		j.addf(KindHostACLs, "the target has ACLs for single hosts, such as %s, so the guest does not forward requests; "+
-			"admin calls that reach it can fail", a.ACLs[at])
+		j.addf(KindHostACLs,
+			"the target has ACLs for single hosts, such as %s, so the guest does not forward requests; "+
+				"admin calls that reach it can fail", a.ACLs[at])
 	}
 	isRehearsal := j.Reversal != nil && j.Reversal.Rehearsal
 	if len(a.OwnGrants) > 0 && !isRehearsal {

@@ -121,8 +121,9 @@ func (j *judge) interBroker() {
 		return
 	}
 	if now, offered := describeListener(j.Cluster.InterBroker), describeListener(j.Fed.Guest); now != offered {
-		j.addf(KindListenerChanged, "the target's brokers now replicate over the listener %s, but the guest offers %s; "+
-			"run kagami target remove, and add the target again", now, offered)
+		j.addf(KindListenerChanged,
+			"the target's brokers now replicate over the listener %s, but the guest offers %s; "+
+				"run kagami target remove, and add the target again", now, offered)
 	}
 }
 
@@ -154,8 +155,9 @@ func (j *judge) guest() {
 	case j.Fed != nil && g.BrokerID != j.Fed.Guest.BrokerID:
 		j.addf(KindGuestID, "guest.broker.id cannot be changed from %d", j.Fed.Guest.BrokerID)
 	case g.SharesCluster:
-		j.addf(KindWrongCluster, "the mirror feeds this cluster already, and cannot have it as both its standing target "+
-			"and its return; name the other cluster, or see kagami target remove")
+		j.addf(KindWrongCluster,
+			"the mirror feeds this cluster already, and cannot have it as both its standing target "+
+				"and its return; name the other cluster, or see kagami target remove")
 	case j.Fed == nil && g.Registered:
 		j.addf(KindGuestID, "broker %d is already registered with the target; "+
 			"unregister it if an earlier return left it there, or set guest.broker.id", g.BrokerID)

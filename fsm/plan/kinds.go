@@ -279,7 +279,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindWriters, level: Refusal,
-		meaning: "[Clients still use](../design/reversal.md#live-clients) a topic that would be locked and truncated. " +
+		meaning: "[Clients still use](../design/reversal.md#live-clients) a topic that would be locked " +
+			"and truncated. " +
 			"Only `--lock-out-writers` overrides this.",
 	},
 	{

@@ -72,7 +72,8 @@ func (s *Survey) IsDown() bool {
 	})
 }
 
-// Doubt describes the first failed login that a handover would need, however briefly it has been failing, or returns "".
+// Doubt describes the first failed login that a handover would need, however briefly it has been failing, or returns
+// "".
 func (s *Survey) Doubt() string {
 	for _, l := range s.Listeners {
 		isNeeded := l.Role == RunningBroker || l.Role == ActiveController
@@ -111,7 +112,8 @@ func (j *judge) listeners() {
 			j.addf(KindAddressDown, "the target's controller %s does not respond", l.Address)
 		case l.isSilent():
 			j.addf(KindUnreachable, "the target's %s %s accepts no new connection, and a handover needs one; "+
-				"check its advertised address, its connection limits and the firewalls: %.500s", l.Role, l.Address, l.Err)
+				"check its advertised address, its connection limits and the firewalls: %.500s",
+				l.Role, l.Address, l.Err)
 		}
 	}
 	if len(bootstrap) == 0 || slices.ContainsFunc(bootstrap, func(l Listener) bool { return !l.isSilent() }) {

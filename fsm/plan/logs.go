@@ -53,11 +53,13 @@ func (j *judge) logs() {
 	for _, t := range j.Topics {
 		switch {
 		case t.Replace:
-			j.addf(KindReplaced, "topic %s is deleted on the target with its configs and group offsets, after up to %s "+
-				"moved to the quarantine", t.Name, plural.Phrase(t.Log.Own, "record has", "records have"))
+			j.addf(KindReplaced,
+				"topic %s is deleted on the target with its configs and group offsets, after up to %s "+
+					"moved to the quarantine", t.Name, plural.Phrase(t.Log.Own, "record has", "records have"))
 		case j.IsUnrelated(t) && j.Operation == Return:
-			j.addf(KindUnrelated, "topic %s on the target is unrelated to the one here: it has another ID and no batch "+
-				"in common; %s, or leave it out with --topics", t.Name, replaceAdvice(t.Name))
+			j.addf(KindUnrelated,
+				"topic %s on the target is unrelated to the one here: it has another ID and no batch "+
+					"in common; %s, or leave it out with --topics", t.Name, replaceAdvice(t.Name))
 		case j.IsUnrelated(t):
 			j.addf(KindUnrelated, "topic %s on the target has no batch in common with the source's; %s. Otherwise, %s",
 				t.Name, replaceAdvice(t.Name), NameConflictAdvice)
@@ -70,12 +72,14 @@ func (j *judge) logs() {
 		}
 	}
 	if olderTopics > 1 {
-		j.addf(KindOlderRecords, "in total, up to %d records in %d topics are older than %s's, and may leave the target",
+		j.addf(KindOlderRecords,
+			"in total, up to %d records in %d topics are older than %s's, and may leave the target",
 			olderRecords, olderTopics, j.origin())
 	}
 	needsQuarantine := func(t *Topic) bool { return t.Log.Own+t.Log.ReplacedOlder > 0 || t.InUse }
 	if j.NoQuarantine && slices.ContainsFunc(j.Topics, needsQuarantine) {
-		j.addf(KindUnsavedTail, "the quarantine is disabled (%s=0), so the records that only the target has will be lost",
+		j.addf(KindUnsavedTail,
+			"the quarantine is disabled (%s=0), so the records that only the target has will be lost",
 			config.QuarantineRetentionMs)
 	}
 	j.addTopics(KindTargetBehind, j.topicsThat(func(t *Topic) bool { return t.Log.Behind }),
@@ -125,7 +129,8 @@ func (j *judge) olderRecords(t *Topic) int64 {
 
 func (j *judge) transactions() {
 	j.addTopics(KindOpenTransactions, j.topicsThat(func(t *Topic) bool { return t.Log.Open && t.mustBeIdle() }),
-		"these topics have open transactions on the target "+j.Address+", whose records are lost although that cluster "+
+		"these topics have open transactions on the target "+j.Address+
+			", whose records are lost although that cluster "+
 			"would still confirm their commit; stop their producers there, wait until the transactions have ended or "+
 			"timed out, and abort those that kagami transaction list shows as hanging")
 	if len(j.Transactions) > 0 { // their producers are still at work, even if they have no records in the topics yet

@@ -102,8 +102,9 @@ func (j *judge) suitability(t *Topic) {
 		refuse(KindNoLeader, "its partition %d has no leader on the target; start one of the brokers %v",
 			leaderless, t.There[leaderless].Hosts)
 	case moving >= 0:
-		j.addf(KindReassigning, "topic %s is being reassigned on the target, or still has an earlier guest as a replica; "+
-			"its partition %d is settled once it has only the replicas %v", t.Name, moving, t.There[moving].Hosts)
+		j.addf(KindReassigning,
+			"topic %s is being reassigned on the target, or still has an earlier guest as a replica; "+
+				"its partition %d is settled once it has only the replicas %v", t.Name, moving, t.There[moving].Hosts)
 	}
 }
 

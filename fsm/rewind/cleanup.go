@@ -95,7 +95,9 @@ func parseLimit(value string) float64 {
 // removesMore reports whether the value now of a cleanup config removes records that the value then keeps.
 func removesMore(key, now, then string) bool {
 	if key == config.CleanupPolicy {
-		return slices.ContainsFunc(messages.ParseList(now), func(policy string) bool { return !hasPolicy(then, policy) })
+		return slices.ContainsFunc(messages.ParseList(now), func(policy string) bool {
+			return !hasPolicy(then, policy)
+		})
 	}
 	return parseLimit(now) < parseLimit(then)
 }
@@ -134,7 +136,8 @@ func (p *Planner) describeExpiry(name string, changes map[string]string) string 
 	if !expires || !hadRecords || p.now.EndedAt-p.Point.At < retention/2 {
 		return ""
 	}
-	return fmt.Sprintf("its retention of %s applies again after the rewind, and deletes the records that are older by then; "+
+	return fmt.Sprintf("its retention of %s applies again after the rewind, and deletes the records that are "+
+		"older by then; "+
 		"to keep them, first add %s to %s and raise it on this cluster",
 		timefmt.Millis(retention), config.RetentionMs, config.MirrorTopicPropertiesExclude)
 }

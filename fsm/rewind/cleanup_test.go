@@ -75,9 +75,13 @@ func TestWindowEndsEvenIfNoPointCanBeTaken(t *testing.T) {
 
 func TestLocalCleanupConfigReturnsOnlyIfItRemovesMore(t *testing.T) {
 	for name, tc := range map[string]struct{ copiedThen, localThen, copiedNow, localNow, want string }{
-		"lowered":          {localThen: "retention.bytes=-1", localNow: "retention.bytes=5", want: "retention.bytes=-1"},
-		"raised":           {localThen: "retention.ms=5", localNow: "retention.ms=-1"},
-		"another policy":   {localThen: "cleanup.policy=compact", localNow: "cleanup.policy=delete", want: "cleanup.policy=compact"},
+		"lowered": {
+			localThen: "retention.bytes=-1", localNow: "retention.bytes=5", want: "retention.bytes=-1",
+		},
+		"raised": {localThen: "retention.ms=5", localNow: "retention.ms=-1"},
+		"another policy": {
+			localThen: "cleanup.policy=compact", localNow: "cleanup.policy=delete", want: "cleanup.policy=compact",
+		},
 		"one policy less":  {localThen: "cleanup.policy=compact,delete", localNow: "cleanup.policy=delete"},
 		"copied since":     {localThen: "retention.ms=-1", copiedNow: "retention.ms=5", want: "retention.ms=-1"},
 		"excluded, raised": {copiedThen: "retention.ms=5", localNow: "retention.ms=10"},

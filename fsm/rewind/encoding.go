@@ -16,7 +16,8 @@ const recordBytesMax = 400 << 10
 
 var (
 	// ErrTooLarge means that a point does not fit into a record.
-	ErrTooLarge = errors.New("the mirror has too many partitions and groups for a restore point; split it into several mirrors")
+	ErrTooLarge = errors.New("the mirror has too many partitions and groups for a restore point; " +
+		"split it into several mirrors")
 	// ErrDamaged means that a record of the history is missing or cannot be decoded.
 	ErrDamaged = errors.New("the history of restore points is damaged")
 )
@@ -42,7 +43,8 @@ type delta struct {
 func encode(v any) ([]byte, error) {
 	var value bytes.Buffer
 	zipper := gzip.NewWriter(&value)
-	if err := errors.Join(json.NewEncoder(zipper).Encode(v), zipper.Close()); err != nil || value.Len() > recordBytesMax {
+	if err := errors.Join(json.NewEncoder(zipper).Encode(v), zipper.Close()); err != nil ||
+		value.Len() > recordBytesMax {
 		return nil, errors.Join(ErrTooLarge, err)
 	}
 	return slices.Clone(value.Bytes()), nil // the history keeps it, but not the buffer's spare capacity

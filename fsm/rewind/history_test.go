@@ -31,7 +31,8 @@ func newFixture(t *testing.T, topics ...string) *fixture {
 	t.Helper()
 	f := &fixture{t: t, stored: map[int64][]byte{}}
 	f.now = Observation{
-		Groups: map[string]Group{}, Consistent: cut.Point{}, Logs: map[messages.TopicPartition]Log{}, Topics: map[string]Topic{}, EndedAt: 1_000_000 * minute,
+		Groups: map[string]Group{}, Consistent: cut.Point{}, Logs: map[messages.TopicPartition]Log{},
+		Topics: map[string]Topic{}, EndedAt: 1_000_000 * minute,
 	}
 	for _, name := range topics {
 		f.addTopic(name, 0)
@@ -41,7 +42,9 @@ func newFixture(t *testing.T, topics ...string) *fixture {
 }
 
 func (f *fixture) addTopic(name string, appeared int64) {
-	f.now.Topics[name] = Topic{Created: 1, Held: true, Appeared: []int64{appeared}, Configs: map[string]string{"retention.ms": "-1"}}
+	f.now.Topics[name] = Topic{
+		Created: 1, Held: true, Appeared: []int64{appeared}, Configs: map[string]string{"retention.ms": "-1"},
+	}
 	f.now.Logs[first(name)] = Log{End: 10, Stable: 10}
 }
 
@@ -146,9 +149,10 @@ func TestPointTakesTransactionsAndTheirOffsetsFromTheConsistentPoint(t *testing.
 	f.commit("app", "in", 9)
 	f.commit("plain", "in", 8)
 	f.change("other", func(l *Log) { l.Transactional = true })
-	f.now.Consistent["in"] = cut.Topic{At: f.now.EndedAt, Set: "s", Groups: []string{"app"}, Partitions: map[int32]cut.Partition{
-		0: {End: 6, Stable: 4, Commit: []int64{7}, Offsets: map[string]cut.Offset{"app": {Value: 5}}},
-	}}
+	f.now.Consistent["in"] = cut.Topic{At: f.now.EndedAt, Set: "s", Groups: []string{"app"},
+		Partitions: map[int32]cut.Partition{
+			0: {End: 6, Stable: 4, Commit: []int64{7}, Offsets: map[string]cut.Offset{"app": {Value: 5}}},
+		}}
 	at := f.take()
 	in := f.entry(at, "in")
 	require.Equal(t, messages.RestorePartition{Until: 10, End: 6, Stable: 4, Commit: []int64{7}}, in.Partition(0))
@@ -295,7 +299,8 @@ func TestPointsAreVoidOnceTheirRecordsAreGone(t *testing.T) {
 	}
 }
 
-// A forced recovery has emptied the partition, but Topic.Appeared still has the time at which the copy was last complete.
+// A forced recovery has emptied the partition, but Topic.Appeared still has the time at which the copy was last
+// complete.
 func TestNewTopicIsIncompleteWhileItBecomesRedundant(t *testing.T) {
 	f := newFixture(t)
 	f.addTopic("t", f.now.EndedAt)

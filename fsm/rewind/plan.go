@@ -58,11 +58,13 @@ func (h *History) Resolve(t messages.RewindTime, now int64, windowed bool) (int6
 	}
 	switch at := h.Find(asked); {
 	case oldest == 0:
-		return 0, fmt.Errorf("%w: the %s has no restore point yet; the first is taken within a minute of catching up", messages.ErrInvalidRequest, name)
+		return 0, fmt.Errorf("%w: the %s has no restore point yet; the first is taken within a minute of catching up",
+			messages.ErrInvalidRequest, name)
 	case at >= oldest && (asked <= now || asked == at):
 		return at, nil
 	}
-	return 0, fmt.Errorf("%w: %s is outside the %s, which reaches from %s to now (%s)", messages.ErrInvalidRequest, format(asked), name, format(oldest), format(now))
+	return 0, fmt.Errorf("%w: %s is outside the %s, which reaches from %s to now (%s)",
+		messages.ErrInvalidRequest, format(asked), name, format(oldest), format(now))
 }
 
 func format(millis int64) string { return timefmt.Time(time.UnixMilli(millis)) }
@@ -70,12 +72,18 @@ func format(millis int64) string { return timefmt.Time(time.UnixMilli(millis)) }
 // Offsets returns the offsets that a group had at a point, and notes about the topics for which they are unknown.
 func (h *History) Offsets(at int64, group string, now Observation) (messages.RewindPlan, error) {
 	point, err := h.Point(at)
-	plan := messages.RewindPlan{At: at, Point: &messages.RestorePoint{At: at, Topics: map[string]messages.RestoreTopic{}}}
+	plan := messages.RewindPlan{
+		At:    at,
+		Point: &messages.RestorePoint{At: at, Topics: map[string]messages.RestoreTopic{}},
+	}
 	for name, current := range h.Next(now).Topics {
 		then, known := point.Topics[name]
 		switch problem := h.findProblem(at, then, known, current); {
 		case problem == "":
-			plan.Point.Topics[name] = messages.RestoreTopic{CompleteAt: then.CompleteAt, Groups: map[string][]messages.PartitionOffset{group: then.Groups[group]}}
+			plan.Point.Topics[name] = messages.RestoreTopic{
+				CompleteAt: then.CompleteAt,
+				Groups:     map[string][]messages.PartitionOffset{group: then.Groups[group]},
+			}
 		case len(then.Groups[group]) > 0 || len(current.Groups[group]) > 0:
 			addNote(&plan.Refusals, name, problem)
 		}
@@ -125,7 +133,8 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 			if from != 0 && at < from {
 				problem += "; it can be rewound to " + format(from) + " or later"
 			}
-			addNote(&p.plan.Refusals, name, problem+"; choose another time, leave it out with --topics, or add it to --keep")
+			addNote(&p.plan.Refusals, name,
+				problem+"; choose another time, leave it out with --topics, or add it to --keep")
 		case problem != "":
 			addNote(&p.plan.Warnings, name, "its group offsets, configs and log start do not return, because "+problem)
 		case known:
@@ -140,9 +149,11 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 		switch then := point.Topics[name]; {
 		case then.Set == "" || !sets[then.Set] || selected[name]:
 		case next[name].Ended || next[name].Created != then.Created:
-			addNote(&p.plan.Warnings, name, "shared transactions with the rewound topics, and no longer mirrored, so their applications may not be exact")
+			addNote(&p.plan.Warnings, name, "shared transactions with the rewound topics, and no longer mirrored, "+
+				"so their applications may not be exact")
 		default:
-			addNote(&p.plan.Refusals, name, "shared transactions with the selected topics at that time; add each to --topics")
+			addNote(&p.plan.Refusals, name,
+				"shared transactions with the selected topics at that time; add each to --topics")
 		}
 	}
 	return p, nil
@@ -214,7 +225,8 @@ func (p *Planner) Finish(counts map[messages.TopicPartition]Count) messages.Rewi
 			writers[name] = append(writers[name], c.Writers...)
 		}
 		if then.Inexact && !t.Kept {
-			addNote(&p.plan.Warnings, name, "at that time it was far behind the source or had no usable consistent point, so applications may skip work, and exactly-once ones may repeat it; try another time")
+			addNote(&p.plan.Warnings, name, "at that time it was far behind the source or had no usable consistent "+
+				"point, so applications may skip work, and exactly-once ones may repeat it; try another time")
 		}
 		t.Producers = slices.Compact(slices.Sorted(slices.Values(t.Producers)))
 		t.Producers = t.Producers[:min(len(t.Producers), producersShown)]
@@ -234,7 +246,8 @@ func (p *Planner) addPartition(t *messages.RewindTopic, tp messages.TopicPartiti
 	if t.Kept {
 		t.Restored += max(0, log.DueStart-max(then.Start, log.Start))
 		if c.HasGap || log.Start > then.Start {
-			addNote(&p.plan.Warnings, t.Name, "the copy lacks records that the source has deleted since that time, so groups cannot process them again")
+			addNote(&p.plan.Warnings, t.Name, "the copy lacks records that the source has deleted since that time, "+
+				"so groups cannot process them again")
 		}
 		return
 	}
@@ -249,7 +262,8 @@ func (p *Planner) addPartition(t *messages.RewindTopic, tp messages.TopicPartiti
 	if p.request.AcceptLoss {
 		addNote(&p.plan.Warnings, t.Name, problem+", so it may lack records of that time or keep later ones")
 	} else {
-		addNote(&p.plan.Refusals, t.Name, problem+"; repair that, choose another time, or accept the result with --accept-data-loss")
+		addNote(&p.plan.Refusals, t.Name,
+			problem+"; repair that, choose another time, or accept the result with --accept-data-loss")
 	}
 }
 
@@ -270,10 +284,15 @@ func (p *Planner) checkKept(writers map[string][]int64) {
 	}
 	for _, name := range p.request.Keep {
 		consistent := p.now.Consistent[name]
-		writesRewound := slices.ContainsFunc(writers[name], func(producer int64) bool { return undone[writer{consistent.Set, producer}] })
-		readsRewound := len(writers[name]) > 0 && slices.ContainsFunc(consistent.Inputs, func(input string) bool { return rewound[input] })
+		writesRewound := slices.ContainsFunc(writers[name], func(producer int64) bool {
+			return undone[writer{consistent.Set, producer}]
+		})
+		readsRewound := len(writers[name]) > 0 && slices.ContainsFunc(consistent.Inputs, func(input string) bool {
+			return rewound[input]
+		})
 		if writesRewound || readsRewound {
-			addNote(&p.plan.Refusals, name, "it cannot be kept, because transactions that wrote it have also written or consumed a topic that is rewound; keep only input topics")
+			addNote(&p.plan.Refusals, name, "it cannot be kept, because transactions that wrote it have also written "+
+				"or consumed a topic that is rewound; keep only input topics")
 		}
 	}
 }
@@ -306,7 +325,8 @@ func (p *Planner) addGroups() {
 	}
 	if len(live) > 0 {
 		p.plan.Refusals = append(p.plan.Refusals, messages.RewindNote{
-			Groups: live, Text: "there are members on this cluster, which would overwrite the offsets that return; stop them first",
+			Groups: live,
+			Text:   "there are members on this cluster, which would overwrite the offsets that return; stop them first",
 		})
 	}
 }
@@ -330,9 +350,13 @@ func Moves(point messages.RestorePoint, now map[string]Group) map[string]map[str
 		for name, offsets := range g.Offsets {
 			t, returns := point.Topics[name]
 			for i := 0; returns && i < len(offsets); i++ {
-				_, had := slices.BinarySearchFunc(t.Groups[group], offsets[i].Partition, func(o messages.PartitionOffset, index int32) int { return cmp.Compare(o.Partition, index) })
+				_, had := slices.BinarySearchFunc(t.Groups[group], offsets[i].Partition,
+					func(o messages.PartitionOffset, index int32) int { return cmp.Compare(o.Partition, index) })
 				if !had {
-					add(group, name, messages.PartitionOffset{Partition: offsets[i].Partition, Offset: messages.NoOffset})
+					add(group, name, messages.PartitionOffset{
+						Partition: offsets[i].Partition,
+						Offset:    messages.NoOffset,
+					})
 				}
 			}
 		}

@@ -98,7 +98,9 @@ func TestSetRewindsAsAWholeAndKeepsOnlyItsInputs(t *testing.T) {
 	all := []string{"in", "out", "state"}
 	require.Equal(t, []string{"state"}, refused(f.plan(at, "in", "out")))
 
-	counts := map[string]Count{"in": {Writers: []int64{1}}, "out": {Writers: []int64{2}}, "state": {Writers: []int64{2}}}
+	counts := map[string]Count{
+		"in": {Writers: []int64{1}}, "out": {Writers: []int64{2}}, "state": {Writers: []int64{2}},
+	}
 	keep := func(topics ...string) []string {
 		return refused(f.planWith(at, messages.RewindRequest{Topics: all, Keep: topics}, counts))
 	}
@@ -115,13 +117,19 @@ func TestPlanSaysWhatReturns(t *testing.T) {
 	f.commit("g", "t", 10)
 	f.commit("late", "t", 10)
 	f.change("t", func(l *Log) { l.DueStart = 10 })
-	f.now.Topics["t"] = Topic{Created: 1, Held: true, Appeared: []int64{0}, Configs: map[string]string{"retention.ms": "1000", "segment.ms": "1"}}
+	f.now.Topics["t"] = Topic{
+		Created: 1, Held: true, Appeared: []int64{0},
+		Configs: map[string]string{"retention.ms": "1000", "segment.ms": "1"},
+	}
 
 	plan := f.planWith(at, messages.RewindRequest{Topics: []string{"t"}}, map[string]Count{"t": {Records: 3}})
 	require.Equal(t, messages.RewindTopic{
-		Name: "t", CompleteAt: f.now.EndedAt - 500, Removed: 3, Restored: 10, Configs: map[string]string{"retention.ms": "-1", "segment.ms": ""},
+		Name: "t", CompleteAt: f.now.EndedAt - 500, Removed: 3, Restored: 10,
+		Configs: map[string]string{"retention.ms": "-1", "segment.ms": ""},
 	}, plan.Topics[0])
-	require.Equal(t, []messages.RewindGroup{{Name: "g", Moved: 1, ReadsOthers: true}, {Name: "late", Moved: 1}}, plan.Groups)
+	require.Equal(t, []messages.RewindGroup{
+		{Name: "g", Moved: 1, ReadsOthers: true}, {Name: "late", Moved: 1},
+	}, plan.Groups)
 
 	point, err := f.Stopped(at, map[string]int64{"t": 1})
 	require.NoError(t, err)

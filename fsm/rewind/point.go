@@ -113,7 +113,10 @@ type Topic struct {
 // Next returns the point for an observation, without adding it to the history.
 func (h *History) Next(o Observation) Point {
 	const second = int64(time.Second / time.Millisecond)
-	next := Point{At: max((o.EndedAt/second+1)*second, h.Newest()+second), Topics: make(map[string]Entry, len(o.Topics))}
+	next := Point{
+		At:     max((o.EndedAt/second+1)*second, h.Newest()+second),
+		Topics: make(map[string]Entry, len(o.Topics)),
+	}
 	offsets := map[string]map[string][]messages.PartitionOffset{}
 	for name, g := range o.Groups {
 		for topic, list := range g.Offsets {
@@ -154,7 +157,12 @@ type reading struct {
 
 func (r reading) entry(offsets map[string][]messages.PartitionOffset) Entry {
 	consistent := r.Consistent[r.name]
-	e := Entry{Created: r.topic.Created, ValidFrom: r.before.ValidFrom, HeldFrom: r.before.HeldFrom, Backfilled: r.before.Backfilled}
+	e := Entry{
+		Created:    r.topic.Created,
+		ValidFrom:  r.before.ValidFrom,
+		HeldFrom:   r.before.HeldFrom,
+		Backfilled: r.before.Backfilled,
+	}
 	e.Configs = r.topic.Configs
 	e.Deferred = r.topic.Deferred
 	e.Set = consistent.Set
@@ -230,7 +238,8 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 	}
 	isEmptyAndNew := appeared != 0 && before.Until == 0 && log.End == 0
 	// After a power failure, a single node lacks the end of a log until it has copied that again.
-	if !isEmptyAndNew && (!reported || !reportedEarlier || log.Starting || log.End < max(before.Until, p.Until) || p.Start > p.End) {
+	if !isEmptyAndNew &&
+		(!reported || !reportedEarlier || log.Starting || log.End < max(before.Until, p.Until) || p.Start > p.End) {
 		p = before
 		completeAt = 0
 		e.Incomplete = true
@@ -242,7 +251,9 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 }
 
 // withOffsetsOf returns offsets with those replaced that a failover would take from the consistent point.
-func withOffsetsOf(consistent cut.Topic, offsets map[string][]messages.PartitionOffset) map[string][]messages.PartitionOffset {
+func withOffsetsOf(
+	consistent cut.Topic, offsets map[string][]messages.PartitionOffset,
+) map[string][]messages.PartitionOffset {
 	groups := consistent.AllGroups()
 	if len(groups) == 0 {
 		return offsets
@@ -260,7 +271,9 @@ func withOffsetsOf(consistent cut.Topic, offsets map[string][]messages.Partition
 				byPartition[index] = messages.PartitionOffset{Partition: index, Offset: o.Value, Metadata: o.Metadata}
 			}
 		}
-		out[group] = slices.SortedFunc(maps.Values(byPartition), func(a, b messages.PartitionOffset) int { return cmp.Compare(a.Partition, b.Partition) })
+		out[group] = slices.SortedFunc(maps.Values(byPartition), func(a, b messages.PartitionOffset) int {
+			return cmp.Compare(a.Partition, b.Partition)
+		})
 	}
 	return out
 }

@@ -86,7 +86,8 @@ func (n *Notes) eventAt(at int64) int64 {
 	return event
 }
 
-// Review marks the removals that are waived, and forgets those that no longer matter. It reports whether the notes have changed.
+// Review marks the removals that are waived, and forgets those that no longer matter. It reports whether the notes have
+// changed.
 func (n *Notes) Review(now int64, isMirrored, isWaived func(Removal) bool) (changed bool) {
 	count := len(n.Removals)
 	n.Removals = slices.DeleteFunc(n.Removals, func(r Removal) bool {

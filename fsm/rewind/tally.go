@@ -26,7 +26,13 @@ type Tally struct {
 
 // NewTally returns a tally without batches.
 func NewTally(p messages.RestorePartition) *Tally {
-	t := &Tally{Point: p, Next: p.Stable, open: map[int64]int64{}, recommitted: map[int64]bool{}, writers: map[int64]bool{}}
+	t := &Tally{
+		Point:       p,
+		Next:        p.Stable,
+		open:        map[int64]int64{},
+		recommitted: map[int64]bool{},
+		writers:     map[int64]bool{},
+	}
 	for _, producer := range p.Commit {
 		t.recommitted[producer] = true
 	}

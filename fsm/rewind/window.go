@@ -108,7 +108,8 @@ func (h *History) Holds() (_ Holds, changed bool, _ error) {
 	for name, e := range h.latest {
 		switch version := lastUntil(h.versions[name], h.reachOf(e)); {
 		case e.Ended:
-		case version == 0 || version == lastUntil(h.versions[name], h.Newest()): // later points need no more than the newest
+		case version == 0 || version == lastUntil(h.versions[name], h.Newest()):
+			// Later points need no more than the newest.
 			next[name] = holdsOf(e, e.Taken)
 		case h.holds[name].version == version:
 			next[name] = h.holds[name]
@@ -137,7 +138,8 @@ func (h *History) Holds() (_ Holds, changed bool, _ error) {
 func holdsOf(e Entry, version int64) TopicHolds {
 	t := TopicHolds{Created: e.Created, version: version}
 	for _, p := range e.Partitions {
-		// The last record was in the active segment, which is never compacted. Only a later config may have closed that.
+		// The last record was in the active segment, which is never compacted. Only a later config may have closed
+		// that.
 		stable := max(0, min(p.Stable, p.Until-1))
 		t.Partitions = append(t.Partitions, Hold{Start: p.Start, Stable: stable, Empty: p.Start == p.Until})
 	}
@@ -163,7 +165,8 @@ func (h *History) Reach() Reach {
 	}
 	for name, e := range h.latest {
 		from := h.reachOf(e)
-		isNew := e.Backfilled == 0 && e.ValidFrom == 0 && from != 0 && from == h.versions[name][0] // the topic did not exist before its first point
+		// The topic did not exist before its first point.
+		isNew := e.Backfilled == 0 && e.ValidFrom == 0 && from != 0 && from == h.versions[name][0]
 		if !e.Ended && from != r.Oldest && !isNew {
 			r.Shorter[from] = append(r.Shorter[from], name)
 		}

@@ -109,8 +109,16 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 }
 
 // write applies a new state and returns its record. reset is false for the progress of consumers.
-func (c *Core) write(now int64, key groups.ShareKey, start int64, ranges []groups.ShareRange, reset bool) groups.ShareRecord {
-	state := groups.ShareState{LeaderEpoch: c.epoch, Start: start, Ranges: ranges, CreatedMillis: now, WrittenMillis: now}
+func (c *Core) write(
+	now int64, key groups.ShareKey, start int64, ranges []groups.ShareRange, reset bool,
+) groups.ShareRecord {
+	state := groups.ShareState{
+		LeaderEpoch:   c.epoch,
+		Start:         start,
+		Ranges:        ranges,
+		CreatedMillis: now,
+		WrittenMillis: now,
+	}
 	state.Complete = int32(min(groups.CountComplete(ranges), math.MaxInt32))
 	if previous, ok := c.states[key]; ok {
 		state.SnapshotEpoch = previous.SnapshotEpoch + 1

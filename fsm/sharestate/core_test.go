@@ -29,12 +29,20 @@ func TestStatesAreStoredReplayedAndDeleted(t *testing.T) {
 	}
 	none := do(1, groups.ShareStates{Get: []groups.ShareKey{keyOf(1, 0)}})
 	require.Equal(t, messages.NoOffset, none.States[0].Start)
-	set := do(10, groups.ShareStates{Set: []groups.ShareSet{{Key: keyOf(1, 0), Start: 0}, {Key: keyOf(2, 5), Start: 9}}, Get: []groups.ShareKey{keyOf(1, 0), keyOf(2, 5)}})
-	require.Equal(t, groups.ShareState{LeaderEpoch: 3, CreatedMillis: 10, WrittenMillis: 10}, set.States[0], "offset 0 is a valid state")
+	set := do(10, groups.ShareStates{
+		Set: []groups.ShareSet{{Key: keyOf(1, 0), Start: 0}, {Key: keyOf(2, 5), Start: 9}},
+		Get: []groups.ShareKey{keyOf(1, 0), keyOf(2, 5)},
+	})
+	require.Equal(t, groups.ShareState{LeaderEpoch: 3, CreatedMillis: 10, WrittenMillis: 10}, set.States[0],
+		"offset 0 is a valid state")
 	do(20, groups.ShareStates{Set: []groups.ShareSet{{Key: keyOf(1, 0), Start: 0}}})
 	require.Len(t, log, 2, "an unchanged state is not stored again")
-	again := do(30, groups.ShareStates{Set: []groups.ShareSet{{Key: keyOf(2, 5), Start: 4}}, Get: []groups.ShareKey{keyOf(2, 5)}})
-	require.Equal(t, groups.ShareState{SnapshotEpoch: 1, StateEpoch: 1, LeaderEpoch: 3, Start: 4, CreatedMillis: 10, WrittenMillis: 30}, again.States[0])
+	again := do(30, groups.ShareStates{
+		Set: []groups.ShareSet{{Key: keyOf(2, 5), Start: 4}}, Get: []groups.ShareKey{keyOf(2, 5)},
+	})
+	require.Equal(t, groups.ShareState{
+		SnapshotEpoch: 1, StateEpoch: 1, LeaderEpoch: 3, Start: 4, CreatedMillis: 10, WrittenMillis: 30,
+	}, again.States[0])
 	do(40, groups.ShareStates{Forget: []groups.ShareKey{keyOf(1, 0), keyOf(7, 7)}})
 
 	replayed := New(4)
@@ -54,13 +62,18 @@ func TestProgressIsFencedByResetsThatAreStillInFlight(t *testing.T) {
 	c := New(3)
 	key := keyOf(1, 0)
 	c.Stored(c.Handle(10, 1, groups.ShareStates{Create: []groups.ShareKey{key}}).Writes[0].ID)
-	update := groups.ShareUpdate{Key: key, Previous: c.States()[key].Version(), Start: 5, Ranges: []groups.ShareRange{{First: 5, Last: 5}, {First: 6, Last: 20, Complete: true}}}
+	update := groups.ShareUpdate{
+		Key: key, Previous: c.States()[key].Version(), Start: 5,
+		Ranges: []groups.ShareRange{{First: 5, Last: 5}, {First: 6, Last: 20, Complete: true}},
+	}
 	progress := c.Handle(20, 2, groups.ShareStates{Update: []groups.ShareUpdate{update}})
 	require.Empty(t, progress.Replies)
 	update.Previous = c.States()[key].Version()
 
 	// The log is truncated inside the acknowledged range, so new records there must be delivered.
-	clamp := c.Handle(30, 3, groups.ShareStates{Clamp: &groups.ShareSet{Key: key, Start: 10}, Get: []groups.ShareKey{key}})
+	clamp := c.Handle(30, 3, groups.ShareStates{
+		Clamp: &groups.ShareSet{Key: key, Start: 10}, Get: []groups.ShareKey{key},
+	})
 	late := c.Handle(40, 4, groups.ShareStates{Update: []groups.ShareUpdate{update}})
 	require.ErrorIs(t, late.Replies[0].Response.Err, messages.ErrFencedLeaderEpoch)
 	require.Len(t, c.Stored(progress.Writes[0].ID).Replies, 1)
@@ -71,5 +84,6 @@ func TestProgressIsFencedByResetsThatAreStillInFlight(t *testing.T) {
 	update.Previous = state.Version()
 	c.Handle(50, 5, groups.ShareStates{Clamp: &groups.ShareSet{Key: key, Start: 10}})
 	late = c.Handle(60, 6, groups.ShareStates{Update: []groups.ShareUpdate{update}})
-	require.ErrorIs(t, late.Replies[0].Response.Err, messages.ErrFencedLeaderEpoch, "a truncation fences updates even if it lowers nothing")
+	require.ErrorIs(t, late.Replies[0].Response.Err, messages.ErrFencedLeaderEpoch,
+		"a truncation fences updates even if it lowers nothing")
 }

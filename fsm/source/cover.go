@@ -21,7 +21,10 @@ func (s *State) Poll(image *metadata.Image, mirror string, all bool) (Poll, bool
 	if !all && (s.Err != nil || s.allCovered()) {
 		return Poll{}, false
 	}
-	poll := Poll{ByLeader: map[messages.NodeID][]ObservedPartition{}, partitions: make(map[messages.TopicPartition]Coverage, len(s.Partitions))}
+	poll := Poll{
+		ByLeader:   map[messages.NodeID][]ObservedPartition{},
+		partitions: make(map[messages.TopicPartition]Coverage, len(s.Partitions)),
+	}
 	for name := range s.missing {
 		for i := range s.Topics[name].Partitions {
 			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
@@ -38,7 +41,11 @@ func (s *State) Poll(image *metadata.Image, mirror string, all bool) (Poll, bool
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
 			seen, ok := s.observed[tp]
 			if !ok {
-				seen = ObservedPartition{TopicPartition: tp, Leader: messages.NoNode, RoundEnd: fetch.RoundEnd{Offset: messages.NoOffset, Epoch: messages.NoEpoch}}
+				seen = ObservedPartition{
+					TopicPartition: tp,
+					Leader:         messages.NoNode,
+					RoundEnd:       fetch.RoundEnd{Offset: messages.NoOffset, Epoch: messages.NoEpoch},
+				}
 			}
 			c := s.coverageOf(tp)
 			poll.partitions[tp] = c
@@ -64,7 +71,8 @@ func (s *State) Cover(poll Poll, answers map[messages.TopicPartition]CoveredPart
 		c.Replaced = answer.Replaced
 		poll.partitions[tp] = c
 	}
-	if seen := time.UnixMilli(lastSeen); s.Err != nil && s.Newest.IsZero() && lastSeen > 0 && seen.Before(s.UnreachableSince) {
+	if seen := time.UnixMilli(lastSeen); s.Err != nil && s.Newest.IsZero() && lastSeen > 0 &&
+		seen.Before(s.UnreachableSince) {
 		s.UnreachableSince = seen // the outage began before this node became the coordinator
 	}
 	s.Partitions = poll.partitions

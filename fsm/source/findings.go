@@ -57,7 +57,13 @@ func (l Local) MayBeReversed(in Described, plan Plan) (names []string) {
 // Check returns the [Checks] after a plan has been carried out. l is the metadata from which the plan was made, and
 // after is the current metadata. previous may be nil.
 func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.Image, previous *Checks) *Checks {
-	c := &Checks{clusterID: in.ClusterID, listed: in.Listing != nil, unmatched: l.findUnmatched(in), notStarted: map[string]bool{}, outcome: outcome}
+	c := &Checks{
+		clusterID:  in.ClusterID,
+		listed:     in.Listing != nil,
+		unmatched:  l.findUnmatched(in),
+		notStarted: map[string]bool{},
+		outcome:    outcome,
+	}
 	c.recreated = map[string]fetch.SourceTopic{}
 	for _, f := range plan.Faults {
 		if f.Hold == messages.HoldTopicMissing {
@@ -86,7 +92,8 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 		c.outcome.Leftovers = previous.outcome.Leftovers
 	}
 	for _, want := range plan.Grow {
-		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive && len(t.Partitions) < int(want.Count) {
+		if t := after.Topic(want.Topic); t != nil && t.Desired == messages.DesiredActive &&
+			len(t.Partitions) < int(want.Count) {
 			c.tooSmall = append(c.tooSmall, want)
 		}
 	}
@@ -145,22 +152,29 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	const seeLog = "see the log of the mirror's coordinator"
 	reversed := filter(slices.Sorted(maps.Keys(c.outcome.Reversed)), func(name string) bool {
 		t := l.Image.Topic(name)
-		return c.outcome.Reversed[name] && t != nil && t.Mirror == l.Mirror && t.Desired == messages.DesiredStopped && !t.Stop.Retired
+		return c.outcome.Reversed[name] && t != nil && t.Mirror == l.Mirror &&
+			t.Desired == messages.DesiredStopped && !t.Stop.Retired
 	})
 	return slices.Concat(
-		topicFinding(protection.KindMissingPartitions, small, "the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
-		topicFinding(protection.KindNotStarted, notStarted, "mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
+		topicFinding(protection.KindMissingPartitions, small,
+			"the source has more partitions than the copy: "+cmp.Or(c.outcome.GrowRefused, seeLog)),
+		topicFinding(protection.KindNotStarted, notStarted,
+			"mirroring could not be started: "+cmp.Or(c.outcome.StartRefused, seeLog)),
 		topicFinding(protection.KindLeftover, leftovers, leftoverText),
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		l.describeRecreated(replaced),
-		topicFinding(protection.KindDeleted, deleted, "deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
+		topicFinding(protection.KindDeleted, deleted,
+			"deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], skippedText),
 		topicFinding(protection.KindLocalNamesake, listed[shadowed], shadowedText),
 		topicFinding(protection.KindDenied, denied, DeniedText),
-		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded], "not mirrored, because "+messages.DefaultExcludeAdvice),
+		topicFinding(protection.KindDefaultExclude, listed[defaultExcluded],
+			"not mirrored, because "+messages.DefaultExcludeAdvice),
 		l.describeExcluded(l.excludedByName(listing)),
-		stoppedTopics(l.topics(), func(topic string) bool { return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic) }),
+		stoppedTopics(l.topics(), func(topic string) bool {
+			return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic)
+		}),
 		topicFinding(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
 		l.describeSelection(listing, c.unmatched),
 	), pending || len(awaited) > 0
@@ -173,17 +187,20 @@ const removalPatience = 5 * time.Second
 // the target. The command is in Fix and not in Text, because a failover's report repeats the text after the command no
 // longer applies.
 func (l Local) describeRecreated(names []string) []protection.Finding {
-	const problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to it may skip work after a failover"
+	const problem = "deleted and created again on the source; the new topic is not mirrored, so groups that write to " +
+		"it may skip work after a failover"
 	isWaiting := func(name string) bool {
 		_, requested := l.Image.Quarantined(l.Image.Topic(name).Key(0))
 		return requested
 	}
 	found := topicFinding(protection.KindRecreated, slices.DeleteFunc(slices.Clone(names), isWaiting), problem)
 	for i := range found {
-		found[i].Fix = "To keep the old records in the quarantine and mirror the new topic, run kagami retire --quarantine --topics " +
+		found[i].Fix = "To keep the old records in the quarantine and mirror the new topic, " +
+			"run kagami retire --quarantine --topics " +
 			escape.Shell(protection.RetirePatterns(found))
 	}
-	return append(found, topicFinding(protection.KindRecreated, filter(names, isWaiting), problem+"; the old copy is removed once it has been deleted on the target")...)
+	return append(found, topicFinding(protection.KindRecreated, filter(names, isWaiting),
+		problem+"; the old copy is removed once it has been deleted on the target")...)
 }
 
 // findRecreated splits the recreated topics of a listing and of the last plan into those that are a risk, and those
@@ -220,7 +237,8 @@ const (
 	LoopText   = "the source mirrors it from this cluster, directly or through others; stop that, or exclude it here"
 )
 
-// topicFinding returns a finding about the topics, or none if there are no topics. It is a risk unless the kind is always a note.
+// topicFinding returns a finding about the topics, or none if there are no topics. It is a risk unless the kind is
+// always a note.
 func topicFinding(kind protection.Kind, topics []string, text string) []protection.Finding {
 	if len(topics) == 0 {
 		return nil

@@ -66,14 +66,33 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 		{name: "not started", listed: same, want: only(protection.KindNotStarted), then: topic("m")},
 		{name: "denied", listed: byName(), byName: denied, want: only(protection.KindDenied), exclude: "a"},
 		{name: "deleted", local: topic("m"), listed: byName(), want: only(protection.KindDeleted)},
-		{name: "recreated", local: topic("m"), listed: other, want: only(protection.KindRecreated), then: []imageTopic{{name: "a", id: idB, mirror: "m", epochs: []int32{20}}}},
-		{name: "too small", local: topic("m"), listed: byName(newSourceTopic("a", idA, 0, 0)), want: only(protection.KindMissingPartitions), exclude: "a"},
-		{name: "conflict", local: topic(""), listed: other, want: only(protection.KindConflict), then: topic(""), exclude: "a"},
-		{name: "conflict with the same id, then started", local: topic(""), listed: same, want: only(protection.KindConflict), then: topic("m")},
-		{name: "the source's copy of our topic", local: topic(""), listed: same, reversed: true, want: findings{}, then: topic("")},
-		{name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true, want: only(protection.KindReversed), then: topic("m")},
 		{
-			name: "stopped and recreated", local: topic("m.stopped"), listed: other, then: topic("m.stopped"), exclude: "a",
+			name: "recreated", local: topic("m"), listed: other, want: only(protection.KindRecreated),
+			then: []imageTopic{{name: "a", id: idB, mirror: "m", epochs: []int32{20}}},
+		},
+		{
+			name: "too small", local: topic("m"), listed: byName(newSourceTopic("a", idA, 0, 0)),
+			want: only(protection.KindMissingPartitions), exclude: "a",
+		},
+		{
+			name: "conflict", local: topic(""), listed: other, want: only(protection.KindConflict),
+			then: topic(""), exclude: "a",
+		},
+		{
+			name: "conflict with the same id, then started", local: topic(""), listed: same,
+			want: only(protection.KindConflict), then: topic("m"),
+		},
+		{
+			name: "the source's copy of our topic", local: topic(""), listed: same, reversed: true,
+			want: findings{}, then: topic(""),
+		},
+		{
+			name: "stopped and mirrored back", local: topic("m.stopped"), listed: same, reversed: true,
+			want: only(protection.KindReversed), then: topic("m"),
+		},
+		{
+			name: "stopped and recreated", local: topic("m.stopped"), listed: other,
+			then: topic("m.stopped"), exclude: "a",
 			want: findings{protection.KindConflict: {"a"}, protection.KindStopped: {"a"}},
 		},
 	} {
@@ -110,7 +129,8 @@ func TestOldTopicThatBecomesSelectedIsReportedUntilItIsStarted(t *testing.T) {
 		after := localOf(t, ".*", "")
 		for second := range int64(2) {
 			got, pending := findingsOf(after, s.Listing, checks)
-			require.Equal(t, []string{"old"}, got[protection.KindNotStarted], "%s: the window accounts only for the new topic", name)
+			require.Equal(t, []string{"old"}, got[protection.KindNotStarted],
+				"%s: the window accounts only for the new topic", name)
 			require.True(t, pending, name)
 			s.Observe(after, roundAt(3+second), listed(byName(old, added)), checks)
 		}
@@ -139,7 +159,10 @@ func TestFindingsArePendingUntilAListingOfTheSourceIsChecked(t *testing.T) {
 		{name: "no listing is needed", checks: &Checks{}},
 		{name: "no listing", include: ".*", checks: &Checks{listed: true}, want: true},
 		{name: "the plan had none", include: ".*", listing: &Listing{}, checks: &Checks{}, want: true},
-		{name: "another cluster's", include: ".*", listing: &Listing{ClusterID: "former"}, checks: &Checks{listed: true}, want: true},
+		{
+			name: "another cluster's", include: ".*", listing: &Listing{ClusterID: "former"},
+			checks: &Checks{listed: true}, want: true,
+		},
 		{name: "checked", include: ".*", listing: &Listing{}, checks: &Checks{listed: true}},
 	} {
 		_, pending := findingsOf(localOf(t, tc.include, ""), tc.listing, tc.checks)
@@ -159,7 +182,9 @@ func TestListedTopicThatIsGoneByNowIsNotStarted(t *testing.T) {
 	l := localOf(t, ".*", "")
 	listing := &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
 	require.Equal(t, []string{"a"}, l.Names(listing))
-	require.Empty(t, l.Plan(Described{Topics: byName(unknownTopic("a")), Listing: listing, Coordinator: true}).Discovered)
+	require.Empty(t, l.Plan(Described{
+		Topics: byName(unknownTopic("a")), Listing: listing, Coordinator: true,
+	}).Discovered)
 }
 
 func TestTopicOfAnotherMirrorIsReportedWithThatMirror(t *testing.T) {
@@ -175,14 +200,22 @@ func TestTopicOfAnotherMirrorIsReportedWithThatMirror(t *testing.T) {
 		{"unreached", idA, protection.KindOtherMirror, false, "copied by mirror unreached,"},
 		{"same.stopped", idA, protection.KindOtherMirror, true, "stopped in mirror same,"},
 		{"same", idB, protection.KindConflict, true, "mirror same has the copy of an earlier topic"},
-		{"foreign", idA, protection.KindConflict, true, "mirror foreign has a topic of the same name from another source"},
-		{"foreign.stopped", idB, protection.KindConflict, true, "mirror foreign has a topic of the same name from another source"},
+		{
+			"foreign", idA, protection.KindConflict, true,
+			"mirror foreign has a topic of the same name from another source",
+		},
+		{
+			"foreign.stopped", idB, protection.KindConflict, true,
+			"mirror foreign has a topic of the same name from another source",
+		},
 	} {
 		l := localOf(t, "a", "", imageTopic{name: "a", id: idA, mirror: tc.mirror, epochs: []int32{20}})
 		listing := &Listing{Topics: byName(newSourceTopic("a", tc.sourceID, 0))}
 		found, _ := l.Findings(listing, check(l, listing, nil, false))
 		require.Len(t, found, 1, tc.text)
-		require.Equal(t, []any{tc.kind, tc.risk, []string{"a"}}, []any{found[0].Kind, found[0].Risk, found[0].Topics}, tc.text)
+		require.Equal(t, []any{tc.kind, tc.risk, []string{"a"}}, []any{
+			found[0].Kind, found[0].Risk, found[0].Topics,
+		}, tc.text)
 		require.Contains(t, found[0].Text, tc.text)
 		require.NotContains(t, found[0].GenericText, "mirror "+l.Image.Topic("a").Mirror)
 	}
@@ -220,7 +253,8 @@ func TestRecreatedEphemeralTopicIsARiskIfItsRemovalWaits(t *testing.T) {
 	l, err := NewLocal(delta.New, "m")
 	require.NoError(t, err)
 	for second, want := range map[int64]protection.Kind{11: protection.KindNotStarted, 20: protection.KindRecreated} {
-		got, _ := findingsOf(l, &Listing{At: time.Unix(second, 0), Topics: byName(newSourceTopic("a", idB, 0))}, &Checks{listed: true})
+		got, _ := findingsOf(l, &Listing{At: time.Unix(second, 0), Topics: byName(newSourceTopic("a", idB, 0))},
+			&Checks{listed: true})
 		require.Equal(t, findings{want: {"a"}}, got)
 	}
 }

@@ -42,7 +42,13 @@ func newLocal(image *metadata.Image, mirror string, patterns messages.TopicPatte
 		return Local{}, err
 	}
 	includes := len(selector.Include.Items()) > 0
-	return Local{Mirror: mirror, Image: image, selector: selector, includes: includes, discovers: includes || len(patterns.History) > 0}, nil
+	return Local{
+		Mirror:    mirror,
+		Image:     image,
+		selector:  selector,
+		includes:  includes,
+		discovers: includes || len(patterns.History) > 0,
+	}, nil
 }
 
 // NewPreview returns the Local of a mirror that selects topics with selector instead of its stored patterns.
@@ -75,7 +81,8 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 	if t.Desired != messages.DesiredActive || !l.ephemeral.Match(t.Name) {
 		return false
 	}
-	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince && l.Image.Target(l.Mirror).Topic(t).Stage != messages.TargetPromoted
+	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince &&
+		l.Image.Target(l.Mirror).Topic(t).Stage != messages.TargetPromoted
 }
 
 // isRecreated reports whether t is a new source topic with the name of one of the mirror's topics, and that name is

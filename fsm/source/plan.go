@@ -61,7 +61,9 @@ type Described struct {
 
 // LacksTopic reports whether the source did not know one of the mirror's topics, so that a plan needs d.All.
 func (l Local) LacksTopic(d Described) bool {
-	return slices.ContainsFunc(l.topics(), func(t *metadata.Topic) bool { return fetch.IsUnknownTopic(d.Topics[t.Name].Err) })
+	return slices.ContainsFunc(l.topics(), func(t *metadata.Topic) bool {
+		return fetch.IsUnknownTopic(d.Topics[t.Name].Err)
+	})
 }
 
 // isDeleted reports whether the source has no topic of a name. A broker with stale metadata also reports a topic as
@@ -116,7 +118,11 @@ func (l Local) Plan(in Described) (plan Plan) {
 	}
 	for name, t := range in.Topics {
 		if l.classify(t) == startable {
-			plan.Discovered = append(plan.Discovered, messages.MirrorTopic{Name: name, ID: t.ID, NumPartitions: int32(len(t.Partitions))})
+			plan.Discovered = append(plan.Discovered, messages.MirrorTopic{
+				Name:          name,
+				ID:            t.ID,
+				NumPartitions: int32(len(t.Partitions)),
+			})
 		}
 	}
 	slices.SortFunc(plan.Discovered, func(a, b messages.MirrorTopic) int { return strings.Compare(a.Name, b.Name) })
@@ -128,7 +134,11 @@ func (plan *Plan) addActive(in Described, t *metadata.Topic) {
 	src, requested := in.Topics[t.Name]
 	switch {
 	case in.isDeleted(t.Name):
-		plan.Faults = append(plan.Faults, Fault{Topic: t.Name, Hold: messages.HoldTopicMissing, Text: "the source no longer lists topic " + t.Name})
+		plan.Faults = append(plan.Faults, Fault{
+			Topic: t.Name,
+			Hold:  messages.HoldTopicMissing,
+			Text:  "the source no longer lists topic " + t.Name,
+		})
 		return
 	case !requested || src.Err != nil:
 		return
@@ -156,9 +166,14 @@ func (plan *Plan) addActive(in Described, t *metadata.Topic) {
 		plan.Grow = append(plan.Grow, messages.PartitionCount{Topic: t.Name, Count: int32(len(src.Partitions))})
 	}
 	for i, p := range t.Partitions {
-		if sourceEpoch := src.Partitions[i].Leader.Epoch; src.Partitions[i].Err == nil && sourceEpoch > p.LeaderEpoch-fsm.BumpThreshold {
+		if sourceEpoch := src.Partitions[i].Leader.Epoch; src.Partitions[i].Err == nil &&
+			sourceEpoch > p.LeaderEpoch-fsm.BumpThreshold {
 			if target, err := fsm.BumpTarget(sourceEpoch); err == nil {
-				plan.Bumps = append(plan.Bumps, messages.EpochBump{TopicID: t.ID, Partition: int32(i), MinLeaderEpoch: target})
+				plan.Bumps = append(plan.Bumps, messages.EpochBump{
+					TopicID:        t.ID,
+					Partition:      int32(i),
+					MinLeaderEpoch: target,
+				})
 			}
 		}
 	}

@@ -26,8 +26,9 @@ type Rounds struct {
 	// patterns, and otherwise the mirror's topics. A mirrored topic that the list lacks has the error that
 	// the source returns for its name, if any. Topics is kept while the source is unreachable.
 	Topics map[string]fetch.SourceTopic
-	// Gone has the mirror's topics that the source has deleted, whether or not it has used their names again. A topic that
-	// is merely not listed may be hidden from the mirror's user. Like Topics, Gone is kept while the source is unreachable.
+	// Gone has the mirror's topics that the source has deleted, whether or not it has used their names again. A topic
+	// that is merely not listed may be hidden from the mirror's user. Like Topics, Gone is kept while the source is
+	// unreachable.
 	Gone map[string]bool
 	// Partitions has the partitions of the mirror's active and paused topics, and the selected
 	// partitions that have appeared on the source and do not exist here yet.
@@ -79,7 +80,8 @@ func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
 // that cause makes the status recommend a failover.
 func causeOf(err error) messages.OutageCause {
 	switch {
-	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrOtherCluster), errors.Is(err, fetch.ErrMirrorLoop):
+	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrOtherCluster), errors.Is(err,
+		fetch.ErrMirrorLoop):
 		return messages.OutageReplaced
 	case fetch.IsLoginFailure(err):
 		return messages.OutageRefused
@@ -89,7 +91,8 @@ func causeOf(err error) messages.OutageCause {
 	return messages.OutageUnreadable
 }
 
-// OutageToStore returns what must replace the stored outage, because the source was lost or regained, or the cause has changed.
+// OutageToStore returns what must replace the stored outage, because the source was lost or regained, or the cause has
+// changed.
 func (r *Rounds) OutageToStore(stored messages.SourceOutage, now time.Time) (outage messages.SourceOutage, due bool) {
 	outage = r.Outage(stored)
 	changed := outage.Down() != stored.Down() || outage.Cause != stored.Cause

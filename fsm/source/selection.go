@@ -42,7 +42,8 @@ func (l Local) findUnmatched(in Described) (found []unmatched) {
 		if existing == nil {
 			existing = slices.Sorted(maps.Keys(in.Listing.Topics))
 		}
-		if slices.ContainsFunc(existing, one.Match) || slices.ContainsFunc(l.Image.Topics(), func(t *metadata.Topic) bool { return one.Match(t.Name) }) {
+		if slices.ContainsFunc(existing, one.Match) ||
+			slices.ContainsFunc(l.Image.Topics(), func(t *metadata.Topic) bool { return one.Match(t.Name) }) {
 			continue
 		}
 		if len(found) < suggestionsMax {
@@ -75,7 +76,8 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	var names, patterns []string
 	for _, u := range all {
 		switch {
-		case !slices.Contains(l.selector.Include.Items(), u.pattern), u.name != "" && (!l.isUnlisted(listing, u.name) || l.mayBeAbsent(u.name)):
+		case !slices.Contains(l.selector.Include.Items(), u.pattern), u.name != "" &&
+			(!l.isUnlisted(listing, u.name) || l.mayBeAbsent(u.name)):
 		case u.name == "" && u.similar != "":
 			patterns = append(patterns, fmt.Sprintf("%.100q (did you mean %.100q?)", u.pattern, u.similar))
 		case u.name == "":
@@ -85,7 +87,8 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 		default:
 			found = append(found, protection.Finding{
 				Kind: protection.KindMissing, Risk: true, Topics: []string{u.name},
-				Text: missing + "; if you meant " + u.similar + ", which has no copy, correct the name", GenericText: missing + "; correct the name",
+				Text:        missing + "; if you meant " + u.similar + ", which has no copy, correct the name",
+				GenericText: missing + "; correct the name",
 			})
 		}
 	}
@@ -93,18 +96,21 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	if len(names) > 0 && slices.ContainsFunc(slices.Collect(maps.Keys(listing.Topics)), l.overlooks) {
 		describe = topicFinding
 	}
-	found = append(found, describe(protection.KindMissing, names, missing+"; correct the name, or create the topic there")...)
+	found = append(found,
+		describe(protection.KindMissing, names, missing+"; correct the name, or create the topic there")...)
 	if len(patterns) > 0 {
 		found = append(found, protection.Finding{
 			Kind: protection.KindUnusedPattern,
-			Text: "no topic that the source lists matches the regular expression " + strings.Join(patterns[:min(len(patterns), suggestionsMax)], ", or "),
+			Text: "no topic that the source lists matches the regular expression " +
+				strings.Join(patterns[:min(len(patterns), suggestionsMax)], ", or "),
 		})
 	}
 	_, hasRegistry := listing.Topics[schemasTopic]
 	if hasRegistry && l.overlooks(schemasTopic) {
 		found = append(found, protection.Finding{
 			Kind: protection.KindSchemas, Topics: []string{schemasTopic},
-			Text: "not mirrored, although a schema registry keeps its schemas there and applications may need them to read records; include it, or exclude it to end this note",
+			Text: "not mirrored, although a schema registry keeps its schemas there and applications may need them " +
+				"to read records; include it, or exclude it to end this note",
 		})
 	}
 	return found
@@ -132,12 +138,15 @@ func (l Local) mayBeAbsent(name string) bool {
 
 // overlooks reports whether a source topic has no copy, and no pattern of the mirror mentions it.
 func (l Local) overlooks(name string) bool {
-	return !messages.IsInternalTopic(name) && l.Image.Topic(name) == nil && !l.selector.Include.Match(name) && !l.selector.Exclude.Match(name)
+	return !messages.IsInternalTopic(name) && l.Image.Topic(name) == nil && !l.selector.Include.Match(name) &&
+		!l.selector.Exclude.Match(name)
 }
 
 // Preview returns the sorted topics that the mirror would copy once they are started, and the findings that it would
 // then have. in needs a listing, and reversed holds the result for the names of [Local.MayBeReversed].
-func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topics []string, found []protection.Finding) {
+func (l Local) Preview(
+	in Described, plan Plan, reversed map[string]bool,
+) (topics []string, found []protection.Finding) {
 	c := l.Check(in, plan, Outcome{Reversed: reversed}, l.Image, nil)
 	c.tooSmall = nil
 	topics = slices.Clone(plan.Healthy)
@@ -149,7 +158,8 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 		local := l.Image.Topic(name)
 		id := in.Listing.Topics[name].ID
 		switch {
-		case local == nil || !l.selector.Discovers(name) || (local.Mirror != "" && local.Desired != messages.DesiredStopped):
+		case local == nil || !l.selector.Discovers(name) ||
+			(local.Mirror != "" && local.Desired != messages.DesiredStopped):
 		case reversed[name]:
 			loops = append(loops, name)
 		case local.ID == id || (local.SourceID() != local.ID && local.IsCopyOf(id)):
@@ -161,13 +171,18 @@ func (l Local) Preview(in Described, plan Plan, reversed map[string]bool) (topic
 		if f.Kind == protection.KindConflict {
 			f.Topics = filter(f.Topics, func(name string) bool { return !slices.Contains(copies, name) })
 		}
-		endsWithStart := slices.Contains([]protection.Kind{protection.KindStopped, protection.KindReversed, protection.KindNotStarted}, f.Kind)
+		endsWithStart := slices.Contains([]protection.Kind{
+			protection.KindStopped, protection.KindReversed, protection.KindNotStarted,
+		}, f.Kind)
 		if !endsWithStart && (f.Kind != protection.KindConflict || len(f.Topics) > 0) {
 			found = append(found, f)
 		}
 	}
 	found = slices.Concat(found,
-		topicFinding(protection.KindWritable, copies, "this cluster has a writable copy, as after a failover; to see what mirroring it would remove, run kagami mirror start --dry-run --topics TOPICS"),
-		topicFinding(protection.KindReversed, loops, "the source mirrors it from this cluster, so it cannot be mirrored here"))
+		topicFinding(protection.KindWritable, copies,
+			"this cluster has a writable copy, as after a failover; to see what mirroring it would remove, "+
+				"run kagami mirror start --dry-run --topics TOPICS"),
+		topicFinding(protection.KindReversed, loops,
+			"the source mirrors it from this cluster, so it cannot be mirrored here"))
 	return slices.Sorted(slices.Values(append(topics, copies...))), found
 }

@@ -166,7 +166,8 @@ func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
 func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool {
 	for name := range gone {
 		t := l.Image.Topic(name)
-		if _, requested := l.Image.Quarantined(t.Key(0)); !s.Gone[name] || (confirmed && !requested && l.isEphemeral(t)) {
+		if _, requested := l.Image.Quarantined(t.Key(0)); !s.Gone[name] ||
+			(confirmed && !requested && l.isEphemeral(t)) {
 			return true
 		}
 	}
@@ -230,7 +231,8 @@ func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fe
 			if highest.lowerSince.IsZero() || s.Unconfirmed {
 				highest.lowerSince = s.Newest
 			}
-			if known && highest.id == t.ID && p.Leader.Epoch < highest.epoch && s.Newest.Sub(highest.lowerSince) < restoredAfter {
+			if known && highest.id == t.ID && p.Leader.Epoch < highest.epoch &&
+				s.Newest.Sub(highest.lowerSince) < restoredAfter {
 				t.Partitions[i].Leader = fetch.Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}
 			} else {
 				highest = highestEpoch{id: t.ID, epoch: p.Leader.Epoch}
@@ -245,7 +247,10 @@ func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fe
 
 // Record ends a round with what it found about the topics that [State.Observe] returned. ends is nil
 // unless the round is confirmed.
-func (s *State) Record(image *metadata.Image, topics []fetch.SourceTopic, ends map[string][]int64, shortfalls map[messages.TopicPartition]fetch.ISRShortfall) {
+func (s *State) Record(
+	image *metadata.Image, topics []fetch.SourceTopic, ends map[string][]int64,
+	shortfalls map[messages.TopicPartition]fetch.ISRShortfall,
+) {
 	// If the source has a selected topic or partition that does not exist here yet, the copy is complete only up to the
 	// last round before it appeared.
 	mirrorValidAt := s.Newest
@@ -263,7 +268,8 @@ func (s *State) Record(image *metadata.Image, topics []fetch.SourceTopic, ends m
 		for i, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
 			seen := ObservedPartition{TopicPartition: tp, Leader: p.Leader.ID, RoundEnd: fetch.RoundEnd{
-				Round: s.Newest.UnixMilli(), ValidAt: max(0, validAt.UnixMilli()), Offset: messages.NoOffset, Epoch: p.Leader.Epoch,
+				Round: s.Newest.UnixMilli(), ValidAt: max(0, validAt.UnixMilli()), Offset: messages.NoOffset,
+				Epoch: p.Leader.Epoch,
 			}}
 			if ends != nil {
 				seen.Offset = ends[t.Name][i]

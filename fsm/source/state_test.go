@@ -18,7 +18,9 @@ func roundAt(second int64) Round {
 // of each source topic.
 func observe(t *testing.T, s *State, second int64, epochs map[string][]int32) {
 	t.Helper()
-	l := localOf(t, ".*", "", imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{0}}, imageTopic{name: "b", id: idB, mirror: "m", epochs: []int32{0}})
+	l := localOf(t, ".*", "", imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{0}}, imageTopic{
+		name: "b", id: idB, mirror: "m", epochs: []int32{0},
+	})
 	topics := byName()
 	for name, list := range epochs {
 		topics[name] = newSourceTopic(name, messages.TopicID{}, list...)
@@ -46,7 +48,10 @@ func TestRoundVouchesForNothingThatIsMissingHere(t *testing.T) {
 		{"the topic cannot be started", 20, map[string][]int32{"a": {0, 0}, "b": {0}, "c": {0}}, 1, 20},
 	} {
 		observe(t, o, step.second, step.source)
-		got := []int64{o.observed[messages.TopicPartition{Topic: "a"}].ValidAt, o.observed[messages.TopicPartition{Topic: "b"}].ValidAt}
+		got := []int64{
+			o.observed[messages.TopicPartition{Topic: "a"}].ValidAt,
+			o.observed[messages.TopicPartition{Topic: "b"}].ValidAt,
+		}
 		require.Equal(t, []int64{step.wantA * 1000, step.wantB * 1000}, got, step.name)
 	}
 }
@@ -56,7 +61,10 @@ func TestRoundAcceptsALowerLeaderEpochOnlyIfItLasts(t *testing.T) {
 	for _, step := range []struct {
 		second         int64
 		reported, want int32
-	}{{1, 5, 5}, {2, 4, messages.NoEpoch}, {20, 5, 5}, {21, 4, messages.NoEpoch}, {50, 4, messages.NoEpoch}, {51, 4, 4}} {
+	}{
+		{1, 5, 5}, {2, 4, messages.NoEpoch}, {20, 5, 5}, {21, 4, messages.NoEpoch},
+		{50, 4, messages.NoEpoch}, {51, 4, 4},
+	} {
 		observe(t, o, step.second, map[string][]int32{"a": {step.reported}})
 		require.Equal(t, step.want, o.observed[messages.TopicPartition{Topic: "a"}].Epoch, "second %d", step.second)
 	}
@@ -64,7 +72,9 @@ func TestRoundAcceptsALowerLeaderEpochOnlyIfItLasts(t *testing.T) {
 
 func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 	l := localOf(t, "a,new,own,other", "", imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{20}},
-		imageTopic{name: "own", id: idB, epochs: []int32{0}}, imageTopic{name: "other", id: messages.TopicID{3}, epochs: []int32{0}})
+		imageTopic{name: "own", id: idB, epochs: []int32{0}}, imageTopic{
+			name: "other", id: messages.TopicID{3}, epochs: []int32{0},
+		})
 	a := newSourceTopic("a", idA, 0)
 	added := newSourceTopic("new", messages.TopicID{9}, 0)
 	own := newSourceTopic("own", idB, 0)
@@ -80,18 +90,33 @@ func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 		{"no plan yet", 1, byName(a), nil, true},
 		{"a plan without a listing", 2, byName(a), &Checks{}, true},
 		{"idle", 3, byName(a), done, false},
-		{"an unselected topic and a plain conflict", 4, byName(a, newSourceTopic("x", idB, 0), newSourceTopic("other", idB, 0)), done, false},
+		{
+			"an unselected topic and a plain conflict", 4,
+			byName(a, newSourceTopic("x", idB, 0), newSourceTopic("other", idB, 0)), done, false,
+		},
 		{"a conflict that may be a copy of ours", 5, byName(a, own), done, true},
-		{"the same, once it is checked", 6, byName(a, own), &Checks{listed: true, outcome: Outcome{Reversed: map[string]bool{"own": false}}}, false},
+		{
+			"the same, once it is checked", 6, byName(a, own),
+			&Checks{listed: true, outcome: Outcome{Reversed: map[string]bool{"own": false}}}, false,
+		},
 		{"a new topic", 7, byName(a, added), done, true},
 		{"no plan has tried to start it", 30, byName(a, added), done, true},
-		{"it cannot be started", 31, byName(a, added), &Checks{listed: true, notStarted: map[string]bool{"new": true}}, false},
+		{
+			"it cannot be started", 31, byName(a, added),
+			&Checks{listed: true, notStarted: map[string]bool{"new": true}}, false,
+		},
 		{"down", 32, nil, done, false},
 		{"back", 33, byName(a), done, true},
 		{"a topic is lost", 34, byName(unknownTopic("a")), done, true},
 		{"it stays lost", 35, byName(unknownTopic("a")), done, false},
-		{"it is back after its deletion was confirmed", 36, byName(a), &Checks{listed: true, deleted: []string{"a"}}, true},
-		{"a topic that cannot be started is no longer listed", 37, byName(a), &Checks{listed: true, notStarted: map[string]bool{"new": true}}, true},
+		{
+			"it is back after its deletion was confirmed", 36, byName(a),
+			&Checks{listed: true, deleted: []string{"a"}}, true,
+		},
+		{
+			"a topic that cannot be started is no longer listed", 37, byName(a),
+			&Checks{listed: true, notStarted: map[string]bool{"new": true}}, true,
+		},
 	} {
 		if step.source == nil {
 			s.Fail(roundAt(step.second), messages.ErrTimedOut)

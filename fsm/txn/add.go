@@ -41,7 +41,8 @@ func (t *txn) verifyPartitions(partitions []messages.TopicPartition) []error {
 	out := make([]error, len(partitions))
 	for i, p := range partitions {
 		if t.Status != txns.Ongoing || !t.hasPartition(p) {
-			out[i] = fmt.Errorf("%w: %s is not part of the transaction of %q", messages.ErrTransactionAbortable, p, t.id)
+			out[i] = fmt.Errorf("%w: %s is not part of the transaction of %q",
+				messages.ErrTransactionAbortable, p, t.id)
 		}
 	}
 	return out
@@ -102,5 +103,6 @@ func (c *Core) noteStops(t *txn, partitions []messages.TopicPartition) {
 }
 
 func idMappingError(id string, p txns.Producer) error {
-	return fmt.Errorf("%w: producer %d is not assigned to transactional id %q", messages.ErrInvalidProducerIDMapping, p.ID, id)
+	return fmt.Errorf("%w: producer %d is not assigned to transactional id %q",
+		messages.ErrInvalidProducerIDMapping, p.ID, id)
 }

@@ -87,8 +87,9 @@ type txn struct {
 	// lastEpoch is the producer epoch before the last bump. A retried InitProducerId may still use
 	// it (KIP-360). It is not persisted.
 	lastEpoch int16
-	pending   bool                                 // A state change of this transactional ID is being written to the log.
-	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
+	// A state change of this transactional ID is being written to the log.
+	pending  bool
+	unmarked map[messages.TopicPartition]struct{} // The partitions that still need the marker.
 	// marking numbers the latest request to write this transaction's markers. Results of earlier
 	// requests are ignored.
 	marking int64

@@ -63,7 +63,10 @@ func (f *fixture) init(p txns.Producer) *txns.Initialized {
 }
 
 func stateRecord(status txns.Status, v txns.Version, epoch int16) txns.Record {
-	s := &txns.State{Producer: txns.Producer{ID: 5, Epoch: epoch}, PreviousID: -1, NextID: -1, TimeoutMillis: 1000, Status: status, StartedMillis: 100, UpdatedMillis: 100, Version: v}
+	s := &txns.State{
+		Producer: txns.Producer{ID: 5, Epoch: epoch}, PreviousID: -1, NextID: -1, TimeoutMillis: 1000, Status: status,
+		StartedMillis: 100, UpdatedMillis: 100, Version: v,
+	}
 	if status == txns.Ongoing || status.Preparing() {
 		s.Partitions = []messages.TopicPartition{{Topic: "t", Partition: 1}}
 	}
@@ -91,7 +94,10 @@ func TestInitProducerIDInEveryState(t *testing.T) {
 		{"older epoch", txns.Empty, 3, txns.Producer{ID: 5, Epoch: 2}, none, messages.ErrProducerFenced},
 		{"another id", txns.Empty, 3, txns.Producer{ID: 6, Epoch: 3}, none, messages.ErrProducerFenced},
 		{"exhausted", txns.Empty, last, none, txns.Producer{ID: 51, Epoch: 0}, nil},
-		{"exhausted, current producer", txns.Empty, last, txns.Producer{ID: 5, Epoch: last}, txns.Producer{ID: 51, Epoch: 0}, nil},
+		{
+			"exhausted, current producer", txns.Empty, last, txns.Producer{ID: 5, Epoch: last},
+			txns.Producer{ID: 51, Epoch: 0}, nil,
+		},
 		{"nearly exhausted", txns.Empty, last - 1, none, txns.Producer{ID: 5, Epoch: last}, nil},
 		{"fenced at the last epoch", txns.CompleteAbort, math.MaxInt16, none, txns.Producer{ID: 51, Epoch: 0}, nil},
 	} {
@@ -154,7 +160,9 @@ func TestEndTxnInEveryState(t *testing.T) {
 				want = row.commit
 			}
 			d := newFixture(t, stateRecord(row.status, row.v, 3))
-			got := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: row.epoch}, Version: row.v, Commit: commit}).(*txns.Ended)
+			got := d.request(txns.End{
+				Txn: "x", Producer: txns.Producer{ID: 5, Epoch: row.epoch}, Version: row.v, Commit: commit,
+			}).(*txns.Ended)
 			require.ErrorIs(t, got.Err, want.err, "%s, commit %v", row.name, commit)
 			require.Equal(t, want.epoch, got.Epoch, "%s, commit %v", row.name, commit)
 		}
@@ -172,7 +180,10 @@ func TestEndTxnRotatesExhaustedProducerID(t *testing.T) {
 	require.Equal(t, int16(math.MaxInt16), d.marks[0].Marker.Epoch)
 	d.writeMarkers()
 	require.Equal(t, txns.Producer{ID: 51}, d.request(end).(*txns.Ended).Producer)
-	got := d.request(txns.Add{Txn: "x", Producer: txns.Producer{ID: 51}, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added)
+	got := d.request(txns.Add{
+		Txn: "x", Producer: txns.Producer{ID: 51}, Version: txns.V2,
+		Partitions: []messages.TopicPartition{{Topic: "t"}},
+	}).(*txns.Added)
 	require.NoError(t, got.Err)
 }
 
@@ -188,11 +199,16 @@ func TestTransactionTimesOutAndIdleIDExpires(t *testing.T) {
 		d.now = at
 		d.applyEffects(d.c.Tick(d.now))
 		require.Len(t, d.marks, 1)
-		require.Equal(t, txns.Marker{Producer: txns.Producer{ID: 5, Epoch: 4}, CoordinatorEpoch: 7, Version: v, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}}}, d.marks[0].Marker)
+		require.Equal(t, txns.Marker{
+			Producer: txns.Producer{ID: 5, Epoch: 4}, CoordinatorEpoch: 7, Version: v,
+			Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}},
+		}, d.marks[0].Marker)
 		d.writeMarkers()
 		described := d.request(txns.Describe{Txn: "x"}).(*txns.Described)
 		require.Equal(t, txns.CompleteAbort, described.Status)
-		late := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: 3}, Version: v, Commit: true}).(*txns.Ended)
+		late := d.request(txns.End{
+			Txn: "x", Producer: txns.Producer{ID: 5, Epoch: 3}, Version: v, Commit: true,
+		}).(*txns.Ended)
 		require.Error(t, late.Err)
 		d.now += 4999
 		d.applyEffects(d.c.Expire(d.now))
@@ -200,21 +216,27 @@ func TestTransactionTimesOutAndIdleIDExpires(t *testing.T) {
 		d.now++
 		d.applyEffects(d.c.Expire(d.now))
 		require.Zero(t, d.c.Size())
-		require.ErrorIs(t, d.request(txns.Describe{Txn: "x"}).(*txns.Described).Err, messages.ErrTransactionalIDNotFound)
+		require.ErrorIs(t, d.request(txns.Describe{Txn: "x"}).(*txns.Described).Err,
+			messages.ErrTransactionalIDNotFound)
 	}
 }
 
 func TestVerifyAcceptsOnlyAddedPartitions(t *testing.T) {
 	verify := func(d *fixture, p txns.Producer) *txns.Added {
-		return d.request(txns.Add{Txn: "x", Producer: p, VerifyOnly: true, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}, {Topic: "t", Partition: 2}}}).(*txns.Added)
+		return d.request(txns.Add{
+			Txn: "x", Producer: p, VerifyOnly: true,
+			Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}, {Topic: "t", Partition: 2}},
+		}).(*txns.Added)
 	}
 	me := txns.Producer{ID: 5, Epoch: 3}
 	got := verify(newFixture(t, stateRecord(txns.Ongoing, txns.V0, 3)), me)
 	require.NoError(t, got.Err)
 	require.NoError(t, got.Partitions[0])
 	require.ErrorIs(t, got.Partitions[1], messages.ErrTransactionAbortable)
-	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.CompleteCommit, txns.V0, 3)), me).Partitions[0], messages.ErrTransactionAbortable)
-	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.PrepareCommit, txns.V0, 3)), me).Err, messages.ErrConcurrentTransactions)
+	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.CompleteCommit, txns.V0, 3)), me).Partitions[0],
+		messages.ErrTransactionAbortable)
+	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.PrepareCommit, txns.V0, 3)), me).Err,
+		messages.ErrConcurrentTransactions)
 	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.Ongoing, txns.V0, 4)), me).Err, messages.ErrProducerFenced)
 	require.ErrorIs(t, verify(newFixture(t), me).Err, messages.ErrInvalidProducerIDMapping)
 }
@@ -271,9 +293,13 @@ func TestCommitIsRefusedIfMirroringHasStartedSinceTheWrite(t *testing.T) {
 	} {
 		f := newFixture(t)
 		now := row.atWrite
-		f.c.SetConfig(Config{TimeoutMax: 1000, Mirroring: func(string) (bool, int64) { return now.mirrored, now.stoppedAt }})
+		f.c.SetConfig(Config{
+			TimeoutMax: 1000, Mirroring: func(string) (bool, int64) { return now.mirrored, now.stoppedAt },
+		})
 		p := f.init(txns.None()).Producer
-		require.NoError(t, f.request(txns.Add{Txn: "x", Producer: p, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)
+		require.NoError(t, f.request(txns.Add{
+			Txn: "x", Producer: p, Partitions: []messages.TopicPartition{{Topic: "t"}},
+		}).(*txns.Added).Err)
 		now = row.atCommit
 		require.ErrorIs(t, f.request(txns.End{Txn: "x", Producer: p, Commit: true}).(*txns.Ended).Err, row.want, name)
 	}

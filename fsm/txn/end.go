@@ -44,12 +44,14 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 }
 
 // checkCommittable refuses the commit of a transaction if mirroring has started for one of its topics. That
-// topic has then followed its source, where the transaction's records are missing or aborted. It may have been stopped again since.
+// topic has then followed its source, where the transaction's records are missing or aborted. It may have been stopped
+// again since.
 func (c *Core) checkCommittable(t *txn) error {
 	for _, p := range t.Partitions {
 		mirrored, stoppedAt := c.mirroring(p.Topic)
 		if before, known := t.stoppedAt[p.Topic]; before != stopNotSeen && (mirrored || (known && stoppedAt > before)) {
-			return fmt.Errorf("%w: mirroring of topic %s has started since the transaction wrote to it", messages.ErrTransactionAbortable, p.Topic)
+			return fmt.Errorf("%w: mirroring of topic %s has started since the transaction wrote to it",
+				messages.ErrTransactionAbortable, p.Topic)
 		}
 	}
 	return nil
@@ -71,7 +73,8 @@ func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 	// transaction.version 2. Otherwise this could happen: an older client fences the sender and
 	// completes a transaction in the next epoch. The fenced sender's request then has the previous
 	// epoch, looks like a retry, and succeeds.
-	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() && (t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
+	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() &&
+		(t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
 	switch {
 	case t.busy():
 		return false, concurrentError(t)
@@ -111,7 +114,8 @@ func (t *txn) invalidStateError(r txns.End) error {
 	if r.Commit {
 		what = "commit"
 	}
-	return fmt.Errorf("%w: cannot %s the transaction of %q in state %s", messages.ErrInvalidTxnState, what, t.id, t.Status)
+	return fmt.Errorf("%w: cannot %s the transaction of %q in state %s",
+		messages.ErrInvalidTxnState, what, t.id, t.Status)
 }
 
 // abortAndFence starts to abort an open transaction and fences its producer by bumping the epoch.
@@ -134,7 +138,9 @@ func (c *Core) prepareEnd(now int64, t *txn, commit bool, v txns.Version, w idWa
 // prepareEndFrom stores next with the status PrepareCommit or PrepareAbort, and then requests the
 // transaction markers. If the producer's epochs are exhausted and no new producer ID is available
 // yet, it queues w for a retry and returns false.
-func (c *Core) prepareEndFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) bool {
+func (c *Core) prepareEndFrom(
+	now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State),
+) bool {
 	if next.Status != txns.Ongoing { // This is the abort of an empty transaction.
 		next.StartedMillis = now
 		next.Partitions = nil

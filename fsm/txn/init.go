@@ -15,7 +15,8 @@ func isEpochExhausted(epoch int16) bool { return epoch >= 1<<15-2 }
 func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 	refuse := func(err error) { c.reply(ticket, txns.ErrorResponse(r, err)) }
 	if r.TimeoutMillis <= 0 || r.TimeoutMillis > c.config.TimeoutMax {
-		refuse(fmt.Errorf("%w: %d ms is not between 1 and %d (transaction.max.timeout.ms)", messages.ErrInvalidTxnTimeout, r.TimeoutMillis, c.config.TimeoutMax))
+		refuse(fmt.Errorf("%w: %d ms is not between 1 and %d (transaction.max.timeout.ms)",
+			messages.ErrInvalidTxnTimeout, r.TimeoutMillis, c.config.TimeoutMax))
 		return
 	}
 	t := c.ids[r.TransactionalID()]
@@ -25,7 +26,8 @@ func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 			return
 		}
 		t = &txn{id: r.TransactionalID(), lastEpoch: txns.NoEpoch, State: txns.State{
-			Producer: txns.Producer{ID: id, Epoch: txns.NoEpoch}, PreviousID: txns.NoProducer, NextID: txns.NoProducer, StartedMillis: -1,
+			Producer: txns.Producer{ID: id, Epoch: txns.NoEpoch}, PreviousID: txns.NoProducer, NextID: txns.NoProducer,
+			StartedMillis: -1,
 		}}
 		c.ids[t.id] = t
 	}
@@ -94,5 +96,6 @@ func concurrentError(t *txn) error {
 }
 
 func fencedError(t *txn, p txns.Producer) error {
-	return fmt.Errorf("%w: %q is producer %d with epoch %d, not %d with epoch %d", messages.ErrProducerFenced, t.id, t.ID, t.Epoch, p.ID, p.Epoch)
+	return fmt.Errorf("%w: %q is producer %d with epoch %d, not %d with epoch %d",
+		messages.ErrProducerFenced, t.id, t.ID, t.Epoch, p.ID, p.Epoch)
 }

@@ -55,7 +55,10 @@ func newSimCluster(t *testing.T, seed uint64) *simCluster {
 	t.Helper()
 	w := &simCluster{t: t, r: rand.New(rand.NewPCG(seed, 1)), now: 1_000_000, wait: map[Ticket]func(txns.Response){}}
 	for i := range 4 {
-		w.parts = append(w.parts, &simPartition{tp: messages.TopicPartition{Topic: "t", Partition: int32(i)}, producers: map[int64]*producerState{}, guards: map[int64]int16{}})
+		w.parts = append(w.parts, &simPartition{
+			tp: messages.TopicPartition{Topic: "t", Partition: int32(i)}, producers: map[int64]*producerState{},
+			guards: map[int64]int16{},
+		})
 	}
 	w.startCoordinator()
 	return w

@@ -47,7 +47,8 @@ func TestTransactionsStayAtomicUnderRandomFaults(t *testing.T) {
 			s.step()
 		}
 		s.settle()
-		for _, p := range s.instances { // Stop waiting for responses. Advancing the clock below aborts the open transactions.
+		// Stop waiting for responses. Advancing the clock below aborts the open transactions.
+		for _, p := range s.instances {
 			p.busy = false
 		}
 		s.now += 2 * int64(simConfig.TimeoutMax)
@@ -56,7 +57,8 @@ func TestTransactionsStayAtomicUnderRandomFaults(t *testing.T) {
 		s.requireReplayMatches()
 		s.checkOutcomes(seed)
 		if t.Failed() {
-			t.Fatalf("seed %d failed; reproduce with: go test ./fsm/txn -run TestTransactionsStayAtomicUnderRandomFaults", seed)
+			t.Fatalf("seed %d failed; reproduce with: "+
+				"go test ./fsm/txn -run TestTransactionsStayAtomicUnderRandomFaults", seed)
 		}
 	}
 }
@@ -145,19 +147,21 @@ func (s *sim) write(p *producer) {
 	if s.r.IntN(2) == 0 || p.v.Bumps() {
 		to.guards[me.ID] = me.Epoch
 	}
-	s.request(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}}, func(a txns.Response) {
-		p.busy = false
-		if err := a.(*txns.Added).Err; err != nil {
-			s.restartIfFatal(p, err)
-			return
-		}
-		if !p.v.Bumps() {
-			to.guards[me.ID] = me.Epoch // Simulate the partition leader's successful transaction verification (KIP-890).
-		}
-		if p.txn == txn && p.p == me && to.write(txn, me) {
-			s.tracef("%s %v writes %d to %d", p.id, me, txn, to.tp.Partition)
-		}
-	})
+	s.request(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}},
+		func(a txns.Response) {
+			p.busy = false
+			if err := a.(*txns.Added).Err; err != nil {
+				s.restartIfFatal(p, err)
+				return
+			}
+			if !p.v.Bumps() {
+				// Simulate the partition leader's successful transaction verification (KIP-890).
+				to.guards[me.ID] = me.Epoch
+			}
+			if p.txn == txn && p.p == me && to.write(txn, me) {
+				s.tracef("%s %v writes %d to %d", p.id, me, txn, to.tp.Partition)
+			}
+		})
 }
 
 // restartIfFatal restarts a producer after a fatal error.

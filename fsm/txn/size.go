@@ -47,7 +47,8 @@ func (c *Core) Growth(req txns.Request) int {
 const (
 	// evictShare is the part of the transactional IDs that one call of Evict removes at most.
 	evictShare = 32
-	// An ID must have been idle for evictIdleMillis to be evicted, and the newest of its series for evictNewestIdleMillis.
+	// An ID must have been idle for evictIdleMillis to be evicted, and the newest of its series for
+	// evictNewestIdleMillis.
 	evictIdleMillis       = 10_000
 	evictNewestIdleMillis = 3_600_000
 )
@@ -67,7 +68,8 @@ func (c *Core) Evict(now int64) Effects {
 	seen := map[string]int{}
 	for _, t := range newestFirst {
 		series := seriesOf(t.id)
-		if newer := seen[series]; t.isIdleFor(now, evictNewestIdleMillis) || (newer > 0 && t.isIdleFor(now, evictIdleMillis)) {
+		if newer := seen[series]; t.isIdleFor(now, evictNewestIdleMillis) ||
+			(newer > 0 && t.isIdleFor(now, evictIdleMillis)) {
 			candidates = append(candidates, candidate{t, newer})
 		}
 		seen[series]++

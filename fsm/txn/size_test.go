@@ -39,7 +39,10 @@ func TestEvictTakesTheOldestIDsOfTheLongestSeries(t *testing.T) {
 }
 
 func TestSeriesOf(t *testing.T) {
-	for id, want := range map[string]string{"sink-3-1042": "sink", "job2-0-1": "job2", "app-0e8f7c1a-3b2d-4abc-beef-0123456789ab-1": "app", "orders": "orders"} {
+	for id, want := range map[string]string{
+		"sink-3-1042": "sink", "job2-0-1": "job2", "app-0e8f7c1a-3b2d-4abc-beef-0123456789ab-1": "app",
+		"orders": "orders",
+	} {
 		require.Equal(t, want, seriesOf(id))
 	}
 }

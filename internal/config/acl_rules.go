@@ -94,7 +94,8 @@ func (r ACLRules) Empty() bool { return len(r.rules) == 0 }
 func (r ACLRules) Match(a messages.ACL) bool {
 	for _, rule := range r.rules {
 		if (rule.kind == 0 || rule.kind == a.Type) && (rule.name == nil || rule.name.Match(a.Name)) &&
-			(rule.operation == 0 || rule.operation == a.Operation) && (rule.permission == 0 || rule.permission == a.Permission) &&
+			(rule.operation == 0 || rule.operation == a.Operation) &&
+			(rule.permission == 0 || rule.permission == a.Permission) &&
 			(rule.principal == nil || rule.principal.Match(a.Principal)) {
 			return true
 		}

@@ -10,7 +10,8 @@ import (
 
 func TestACLRulesMatchOnEveryGivenField(t *testing.T) {
 	entry := messages.ACL{
-		Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: "orders-eu", Principal: "User:alice", Host: "10.0.0.5",
+		Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: "orders-eu",
+		Principal: "User:alice", Host: "10.0.0.5",
 		Operation: messages.ACLRead, Permission: messages.ACLAllow,
 	}
 	for rules, want := range map[string]bool{
@@ -33,7 +34,9 @@ func TestACLRulesMatchOnEveryGivenField(t *testing.T) {
 		require.Equal(t, want, r.Match(entry), rules)
 		require.Equal(t, rules == "", r.Empty())
 	}
-	for _, bad := range []string{"CLUSTER_MIRROR", "ANY", "TOPIC;(", "TOPIC;*;ANY", "TOPIC;*;*;ANY", "TOPIC;*;*;*;(", ";", "TOPIC;"} {
+	for _, bad := range []string{
+		"CLUSTER_MIRROR", "ANY", "TOPIC;(", "TOPIC;*;ANY", "TOPIC;*;*;ANY", "TOPIC;*;*;*;(", ";", "TOPIC;",
+	} {
 		_, err := CompileACLRules([]string{bad})
 		require.ErrorContains(t, err, "has the rule", bad)
 	}

@@ -34,7 +34,8 @@ func TestDefinitionsAreConsistent(t *testing.T) {
 	for _, s := range []*Set{Topic(), Broker(), Mirror()} {
 		for _, name := range s.Names() {
 			d := s.Lookup(name)
-			if d.Doc == "" || d.Type < TypeBoolean || d.Type > TypePassword || d.Change < ChangeAlways || d.Change > ChangeNever {
+			if d.Doc == "" || d.Type < TypeBoolean || d.Type > TypePassword || d.Change < ChangeAlways ||
+				d.Change > ChangeNever {
 				t.Errorf("%s config %s: %+v", s.kind, name, d)
 			}
 			if d.Default != nil {
@@ -102,7 +103,10 @@ func TestCheckAcceptsOnlyValidConfigValues(t *testing.T) {
 		{"super users", Broker(), SuperUsers, "User:admin; User:CN=a,OU=b", ""},
 		{"super users by comma", Broker(), SuperUsers, "User:admin,User:CN=a,OU=b", "separate users by semicolons"},
 		{"no user", Broker(), SuperUsers, "admin", "want User:name"},
-		{"authorizer", Broker(), AuthorizerClass, "kafka.security.authorizer.AclAuthorizer", "is not one of \"\", " + StandardAuthorizer},
+		{
+			"authorizer", Broker(), AuthorizerClass, "kafka.security.authorizer.AclAuthorizer",
+			"is not one of \"\", " + StandardAuthorizer,
+		},
 		{"no auto creation", Broker(), "auto.create.topics.enable", "maybe", "maybe"},
 	}
 	for _, tt := range tests {
@@ -158,7 +162,8 @@ func TestOnlyDynamicConfigsAreSettable(t *testing.T) {
 		{Broker(), "log.retention.ms", true},
 	}
 	for _, tt := range tests {
-		if err := tt.set.Settable(tt.key); (err == nil) != tt.want || (err != nil && !errors.Is(err, messages.ErrInvalidConfig)) {
+		if err := tt.set.Settable(tt.key); (err == nil) != tt.want ||
+			(err != nil && !errors.Is(err, messages.ErrInvalidConfig)) {
 			t.Errorf("%s: %v", tt.key, err)
 		}
 	}
@@ -180,7 +185,8 @@ func TestCandidatesAreListedInPrecedenceOrder(t *testing.T) {
 		s = append(s, c.Name+"="+*c.Value+" ("+written+") "+c.Source.String())
 	}
 	want := []string{
-		"retention.ms=9 (9) DYNAMIC_TOPIC_CONFIG", "log.retention.ms=5 (5) DYNAMIC_DEFAULT_BROKER_CONFIG", "log.retention.ms=-1 (-1) STATIC_BROKER_CONFIG",
+		"retention.ms=9 (9) DYNAMIC_TOPIC_CONFIG", "log.retention.ms=5 (5) DYNAMIC_DEFAULT_BROKER_CONFIG",
+		"log.retention.ms=-1 (-1) STATIC_BROKER_CONFIG",
 		"log.retention.hours=7200000 (2) STATIC_BROKER_CONFIG", "log.retention.hours=604800000 (168) DEFAULT_CONFIG",
 	}
 	if !slices.Equal(s, want) {
@@ -193,9 +199,12 @@ func TestCandidatesAreListedInPrecedenceOrder(t *testing.T) {
 
 func TestTopicValuesFallBackToNodeConfigsAndDefaults(t *testing.T) {
 	v := TopicValues(map[string]string{SegmentBytes: "100", CleanupPolicy: "compact,delete"},
-		BrokerMap(map[string]string{"log.retention.minutes": "2"}, map[string]string{"log.retention.minutes": "1", "log.roll.hours": "1"}))
+		BrokerMap(map[string]string{"log.retention.minutes": "2"}, map[string]string{
+			"log.retention.minutes": "1", "log.roll.hours": "1",
+		}))
 	if v.Int(SegmentBytes) != 100 || v.Int64(RetentionMs) != 120_000 || v.Int64(SegmentMs) != 3_600_000 ||
-		v.Float(MinCleanableDirtyRatio) != 0.5 || v.Bool("preallocate") || len(v.List(CleanupPolicy)) != 2 || v.String(MirrorName) != "" {
+		v.Float(MinCleanableDirtyRatio) != 0.5 || v.Bool("preallocate") || len(v.List(CleanupPolicy)) != 2 ||
+		v.String(MirrorName) != "" {
 		t.Fatalf("%+v", v)
 	}
 	b := BrokerValues(map[string]string{MirrorNumReplicaFetchers: "broken"}, nil)
@@ -231,11 +240,14 @@ func TestConfigSyncSkipsExcludedAndProtectedKeys(t *testing.T) {
 }
 
 func TestValidateFileSeparatesUnknownKeysFromErrors(t *testing.T) {
-	unknown, err := ValidateFile(map[string]string{"node.id": "1", "process.roles": "broker", MirrorThrottledRate: "1", "listeners": "x"})
+	unknown, err := ValidateFile(map[string]string{
+		"node.id": "1", "process.roles": "broker", MirrorThrottledRate: "1", "listeners": "x",
+	})
 	if !slices.Equal(unknown, []string{"process.roles"}) {
 		t.Errorf("unknown %q", unknown)
 	}
-	if err == nil || !strings.Contains(err.Error(), MirrorThrottledRate) || !strings.Contains(err.Error(), "listeners") {
+	if err == nil || !strings.Contains(err.Error(), MirrorThrottledRate) ||
+		!strings.Contains(err.Error(), "listeners") {
 		t.Errorf("got %v", err)
 	}
 	if _, err := ValidateFile(map[string]string{"node.id": "1", "log.retention.hours": "1"}); err != nil {
@@ -245,7 +257,8 @@ func TestValidateFileSeparatesUnknownKeysFromErrors(t *testing.T) {
 
 func TestMirrorConfigsAreClassifiedByNeedToReconnect(t *testing.T) {
 	for key, want := range map[string][2]bool{
-		MirrorTopicsInclude: {false, false}, MirrorTopicPropertiesExclude: {true, false}, BootstrapServers: {true, true}, "ssl.key.password": {true, true},
+		MirrorTopicsInclude: {false, false}, MirrorTopicPropertiesExclude: {true, false},
+		BootstrapServers: {true, true}, "ssl.key.password": {true, true},
 	} {
 		if ReconnectNeeded(key) != want[0] || ConnectionSetting(key) != want[1] {
 			t.Errorf("%s: %v %v", key, ReconnectNeeded(key), ConnectionSetting(key))
@@ -261,9 +274,20 @@ func TestGroupValuesAreClampedToNodeLimits(t *testing.T) {
 		want GroupTimes
 	}{
 		{"node defaults", nil, GroupTimes{46_000, 5_000, 1_000}},
-		{"group overrides", map[string]string{GroupSessionTimeout: "50000", GroupHeartbeatInterval: "6000", GroupAssignmentInterval: "0"}, GroupTimes{50_000, 6_000, 0}},
-		{"too small", map[string]string{GroupSessionTimeout: "1", GroupHeartbeatInterval: "1"}, GroupTimes{45_000, 5_000, 1_000}},
-		{"too large", map[string]string{GroupSessionTimeout: "99000", GroupHeartbeatInterval: "99000", GroupAssignmentInterval: "99000"}, GroupTimes{60_000, 9_000, 15_000}},
+		{
+			"group overrides", map[string]string{
+				GroupSessionTimeout: "50000", GroupHeartbeatInterval: "6000", GroupAssignmentInterval: "0",
+			}, GroupTimes{50_000, 6_000, 0},
+		},
+		{
+			"too small", map[string]string{GroupSessionTimeout: "1", GroupHeartbeatInterval: "1"},
+			GroupTimes{45_000, 5_000, 1_000},
+		},
+		{
+			"too large", map[string]string{
+				GroupSessionTimeout: "99000", GroupHeartbeatInterval: "99000", GroupAssignmentInterval: "99000",
+			}, GroupTimes{60_000, 9_000, 15_000},
+		},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			if got := GroupValues(row.own, node); got != row.want {
@@ -274,7 +298,9 @@ func TestGroupValuesAreClampedToNodeLimits(t *testing.T) {
 }
 
 func TestMistypedNodeSettingsGetASuggestion(t *testing.T) {
-	for typed, want := range map[string]string{"log.dir": "log.dirs", "KAGAMI_LOG_DIR": "KAGAMI_LOG_DIRS", "zookeeper.connect": ""} {
+	for typed, want := range map[string]string{
+		"log.dir": "log.dirs", "KAGAMI_LOG_DIR": "KAGAMI_LOG_DIRS", "zookeeper.connect": "",
+	} {
 		if got := ClosestNodeSetting(typed); got != want {
 			t.Errorf("%s: got %q, want %q", typed, got, want)
 		}

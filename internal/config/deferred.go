@@ -9,7 +9,8 @@ func Deferred() []string {
 	return []string{MessageTimestampType, MessageTimestampBefore, MessageTimestampAfter}
 }
 
-// StandbyDecides reports whether a topic config follows the source neither while the topic is mirrored, nor at its stop.
+// StandbyDecides reports whether a topic config follows the source neither while the topic is mirrored, nor at its
+// stop.
 func StandbyDecides(mirror map[string]string, topicConfig string) bool {
 	return CopyExcluded(mirror, topicConfig) && !slices.Contains(Deferred(), topicConfig)
 }

@@ -17,12 +17,14 @@ const variablePrefix = "KAGAMI_"
 // otherVariable matches the KAGAMI_ variables that are not node settings: the secrets key, the
 // options of commands, and those that Kubernetes defines for a Service whose name begins with
 // "kagami".
-var otherVariable = regexp.MustCompile(`^KAGAMI_(SECRETS_KEY|BOOTSTRAP_SERVER|COMMAND_CONFIG|ADMIN|ADMIN_CA|TOPICS|MIRROR|MIRROR_FROM|MIRROR_CONFIG)$` +
-	`|_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$`)
+var otherVariable = regexp.MustCompile(
+	`^KAGAMI_(SECRETS_KEY|BOOTSTRAP_SERVER|COMMAND_CONFIG|ADMIN|ADMIN_CA|TOPICS|MIRROR|MIRROR_FROM|MIRROR_CONFIG)$` +
+		`|_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$`)
 
 // Variable returns the name of the environment variable that sets a node config.
 func Variable(key string) string {
-	return variablePrefix + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(strings.TrimPrefix(key, "kagami.")))
+	return variablePrefix +
+		strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(strings.TrimPrefix(key, "kagami.")))
 }
 
 // isCriticalKafkaVariable reports whether Kafka's container image would read a cluster or security
@@ -53,10 +55,12 @@ func ClosestNodeSetting(name string) string {
 func FromEnvironment(environ []string, listeners string) (values map[string]string, unknown []string, err error) {
 	variables := map[string]string{}
 	for _, entry := range environ {
-		if name, value, _ := strings.Cut(entry, "="); strings.HasPrefix(name, variablePrefix) && !otherVariable.MatchString(name) {
+		if name, value, _ := strings.Cut(entry, "="); strings.HasPrefix(name, variablePrefix) &&
+			!otherVariable.MatchString(name) {
 			variables[name] = strings.TrimSpace(value)
 		} else if isCriticalKafkaVariable(name) {
-			unknown = append(unknown, name) // no error, because it can be meant for a broker that shares the environment
+			// No error, because it can be meant for a broker that shares the environment.
+			unknown = append(unknown, name)
 		}
 	}
 	keys := keysByVariable(listeners)
@@ -68,7 +72,8 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 		case len(matches) == 1:
 			values[matches[0]] = variables[name]
 		case len(matches) > 1:
-			errs = append(errs, fmt.Errorf("%w: %s can mean %s: rename a listener, or use the properties file", messages.ErrInvalidConfig, name, strings.Join(matches, " or ")))
+			errs = append(errs, fmt.Errorf("%w: %s can mean %s: rename a listener, or use the properties file",
+				messages.ErrInvalidConfig, name, strings.Join(matches, " or ")))
 		case isAuthPlugin(dotted):
 			// Authentication plugins are not supported. Keep the key, so that ValidateFile reports
 			// it as an error.
@@ -76,7 +81,8 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 		case strings.HasPrefix(dotted, listenerPrefix):
 			// Fail instead of ignoring the variable, because a listener could otherwise start
 			// without its intended authentication settings.
-			errs = append(errs, fmt.Errorf("%w: %s is not a setting of any listener in %s: correct the name or unset the variable", messages.ErrInvalidConfig, name, listeners))
+			errs = append(errs, fmt.Errorf("%w: %s is not a setting of any listener in %s: "+
+				"correct the name or unset the variable", messages.ErrInvalidConfig, name, listeners))
 		default:
 			unknown = append(unknown, name)
 			errs = append(errs, checkUnknownVariable(name))

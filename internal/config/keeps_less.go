@@ -11,7 +11,9 @@ import (
 
 // DecidesRemoval reports whether a topic config decides which records retention or compaction may remove.
 func DecidesRemoval(key string) bool {
-	return slices.Contains([]string{CleanupPolicy, RetentionMs, RetentionBytes, DeleteRetentionMs, MinCompactionLagMs}, key)
+	return slices.Contains([]string{
+		CleanupPolicy, RetentionMs, RetentionBytes, DeleteRetentionMs, MinCompactionLagMs,
+	}, key)
 }
 
 // KeepsLess reports whether a value of a topic config can remove records that another value keeps.

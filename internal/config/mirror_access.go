@@ -27,20 +27,25 @@ func MirrorCredential(key string) bool {
 func CheckNoKeyFiles(unprivileged string, mirror map[string]string) error {
 	login, _ := jaas.Parse(mirror[SASLJAAS]) // an invalid entry is rejected with the other values
 	if unprivileged != "" && strings.HasSuffix(login.Module, LoginModuleIAM) {
-		return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with the AWS credentials of the nodes (%s)",
+		return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with the AWS credentials of "+
+			"the nodes (%s)",
 			messages.ErrClusterNotAuthorized, unprivileged, MechanismIAM)
 	}
-	if unprivileged == "" || (mirror[SSLKeystoreLocation] == "" && login.Options["keyTab"] == "" && login.Options[SSLKeystoreLocation] == "") {
+	if unprivileged == "" || (mirror[SSLKeystoreLocation] == "" && login.Options["keyTab"] == "" &&
+		login.Options[SSLKeystoreLocation] == "") {
 		return nil
 	}
-	return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with a key file of the nodes (%s or keyTab)",
+	return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with a key file of the nodes "+
+		"(%s or keyTab)",
 		messages.ErrClusterNotAuthorized, unprivileged, SSLKeystoreLocation)
 }
 
 // CheckApproved returns an error that names the remedy if [MirrorACLBlockedBy] is set.
 func CheckApproved(mirror map[string]string) error {
 	if user := mirror[MirrorACLBlockedBy]; user != "" {
-		return fmt.Errorf("the source's ACLs, quotas, group configs and users are not copied, because %s configured the mirror without ALTER on the cluster: a user with that permission must set %s", user, MirrorACLInclude)
+		return fmt.Errorf("the source's ACLs, quotas, group configs and users are not copied, "+
+			"because %s configured the mirror without ALTER on the cluster: a user with that permission must set %s",
+			user, MirrorACLInclude)
 	}
 	return nil
 }
@@ -56,7 +61,8 @@ func ImportsUsers(key string) bool {
 func CheckMayImportUsers(unprivileged string, set map[string]string) error {
 	for _, key := range slices.Sorted(maps.Keys(set)) {
 		if unprivileged != "" && ImportsUsers(key) {
-			return fmt.Errorf("%w: %s needs ALTER on the cluster to set %s", messages.ErrClusterNotAuthorized, unprivileged, key)
+			return fmt.Errorf("%w: %s needs ALTER on the cluster to set %s",
+				messages.ErrClusterNotAuthorized, unprivileged, key)
 		}
 	}
 	return nil
@@ -81,17 +87,29 @@ func PlainUsers(static map[string]string) (names []string) {
 func mirrorAccessDefs() []Def {
 	const fallback = " Only mirror.users.import uses it. It defaults to "
 	return []Def{
-		{Name: MirrorQuotasImport, Type: TypeBoolean, Default: new("true"), Doc: "Whether to copy the source's client quotas."},
+		{
+			Name: MirrorQuotasImport, Type: TypeBoolean, Default: new("true"),
+			Doc: "Whether to copy the source's client quotas.",
+		},
 		{Name: MirrorUsersImport, Type: TypeBoolean, Default: new("false"),
-			Doc: "Whether to copy the source's SCRAM credentials. The mirror's user needs CLUSTER_ACTION on the source. Changing this or a controller.* config requires ALTER on this cluster."},
+			Doc: "Whether to copy the source's SCRAM credentials. The mirror's user needs CLUSTER_ACTION on the " +
+				"source. Changing this or a controller.* config requires ALTER on this cluster."},
 		{Name: MirrorUsersExclude, Type: TypeList, Default: new(""), check: regexList(),
-			Doc: "SCRAM users of the source that are not needed here. They are not imported, and their absence does not put the mirror at risk."},
+			Doc: "SCRAM users of the source that are not needed here. They are not imported, and their absence does " +
+				"not put the mirror at risk."},
 		{Name: ControllerPrefix + BootstrapServers, Type: TypeList, check: hostPortList(),
 			Doc: "Controller listeners of an Apache Kafka source." + fallback + "those in a source broker's configs."},
-		{Name: ControllerPrefix + "security.protocol", Type: TypeString, check: oneOf("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"),
-			Doc: "Security protocol of the source's controller listeners." + fallback + "the one in a source broker's configs, or to security.protocol if controller.bootstrap.servers is set."},
-		{Name: ControllerPrefix + "sasl.mechanism", Type: TypeString, check: oneOf("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "GSSAPI", "OAUTHBEARER"),
-			Doc: "SASL mechanism for the source's controllers." + fallback + "sasl.mechanism."},
-		{Name: ControllerPrefix + SASLJAAS, Type: TypePassword, Doc: "JAAS entry for the source's controllers." + fallback + "sasl.jaas.config."},
+		{Name: ControllerPrefix + "security.protocol", Type: TypeString,
+			check: oneOf("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"),
+			Doc: "Security protocol of the source's controller listeners." + fallback +
+				"the one in a source broker's configs, or to security.protocol if " +
+				"controller.bootstrap.servers is set."},
+		{Name: ControllerPrefix + "sasl.mechanism", Type: TypeString,
+			check: oneOf("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "GSSAPI", "OAUTHBEARER"),
+			Doc:   "SASL mechanism for the source's controllers." + fallback + "sasl.mechanism."},
+		{
+			Name: ControllerPrefix + SASLJAAS, Type: TypePassword,
+			Doc: "JAAS entry for the source's controllers." + fallback + "sasl.jaas.config.",
+		},
 	}
 }

@@ -10,23 +10,32 @@ import (
 
 func TestSettingsOfMirrorMakerNameTheirReplacement(t *testing.T) {
 	for want, keys := range map[string][]string{
-		MirrorTopicsInclude:          {"topics", "A->B.topics", "topicsPattern"},
-		"--exclude":                  {"topics.exclude", "topics.blacklist", "A->B.topics.exclude", "topicsExcludePattern"},
+		MirrorTopicsInclude: {"topics", "A->B.topics", "topicsPattern"},
+		"--exclude": {
+			"topics.exclude", "topics.blacklist", "A->B.topics.exclude", "topicsExcludePattern",
+		},
 		MirrorGroupsInclude:          {"groups", "groupsPattern", "sync.group.offsets.enabled"},
 		MirrorGroupsExclude:          {"groups.exclude", "groups.blacklist", "a->b.groups.exclude"},
 		MirrorGroupsSyncInterval:     {"sync.group.offsets.interval.seconds"},
 		MirrorACLInclude:             {"sync.topic.acls.enabled"},
 		MirrorTopicPropertiesExclude: {"sync.topic.configs.enabled", "config.properties.exclude"},
 		MirrorStartPosition:          {"A.consumer.auto.offset.reset"},
-		"without a prefix":           {"A.bootstrap.servers", "us.east.bootstrap.servers", "A.sasl.jaas.config", "source.cluster.ssl.truststore.location"},
-		"have no prefix":             {"A.consumer.sasl.jaas.config", "producer.override.linger.ms", "A->B.anything"},
-		"never renames":              {"replication.policy.class", "replication.policy.separator", "source.cluster.alias"},
+		"without a prefix": {
+			"A.bootstrap.servers", "us.east.bootstrap.servers", "A.sasl.jaas.config",
+			"source.cluster.ssl.truststore.location",
+		},
+		"have no prefix": {"A.consumer.sasl.jaas.config", "producer.override.linger.ms", "A->B.anything"},
+		"never renames": {
+			"replication.policy.class", "replication.policy.separator", "source.cluster.alias",
+		},
 		"default.replication.factor": {"replication.factor", "A->B.replication.factor"},
-		"no checkpoints":             {"emit.heartbeats.enabled", "offset-syncs.topic.replication.factor", "checkpoints.topic.replication.factor"},
-		"by itself":                  {"refresh.topics.interval.seconds"},
-		"Kafka Connect":              {"tasks.max", "offset.storage.replication.factor"},
-		"{file: PATH}":               {"config.providers", "config.providers.file.class"},
-		"a mirror of its own":        {"clusters", "A->B.enabled"},
+		"no checkpoints": {
+			"emit.heartbeats.enabled", "offset-syncs.topic.replication.factor", "checkpoints.topic.replication.factor",
+		},
+		"by itself":           {"refresh.topics.interval.seconds"},
+		"Kafka Connect":       {"tasks.max", "offset.storage.replication.factor"},
+		"{file: PATH}":        {"config.providers", "config.providers.file.class"},
+		"a mirror of its own": {"clusters", "A->B.enabled"},
 	} {
 		for _, key := range keys {
 			for _, err := range []error{Mirror().Check(key, "hunter2"), CheckDeclarable(key)} {
@@ -45,8 +54,10 @@ func TestSettingsOfMirrorMakerNameTheirReplacement(t *testing.T) {
 
 func TestReferenceToConfigProviderIsRejectedWithoutItsValue(t *testing.T) {
 	for _, value := range []string{
-		"${file:/hunter2:key}", "${env:hunter2}", "${dir:/hunter2:key}", "${secrets:ns/hunter2:key}", "${vault:hunter2:key}", "x${env:hunter2}y",
-		`M required username="u" password="${secretsManager:hunter2:key}";`, `M required username=u password=${ssm:hunter2};`,
+		"${file:/hunter2:key}", "${env:hunter2}", "${dir:/hunter2:key}", "${secrets:ns/hunter2:key}",
+		"${vault:hunter2:key}", "x${env:hunter2}y",
+		`M required username="u" password="${secretsManager:hunter2:key}";`,
+		`M required username=u password=${ssm:hunter2};`,
 	} {
 		for _, key := range []string{SASLJAAS, SSLKeyPassword, BootstrapServers, MirrorTopicsInclude} {
 			err := Mirror().Check(key, value)
@@ -61,7 +72,9 @@ func TestReferenceToConfigProviderIsRejectedWithoutItsValue(t *testing.T) {
 }
 
 func TestPatternsOfJavaNameTheWayOut(t *testing.T) {
-	for pattern, want := range map[string]string{"^(?!tmp).*": "--exclude", "(?=a).*": "--exclude", ".*(?<!-tmp)": "--exclude", "a.*+": "plain quantifiers"} {
+	for pattern, want := range map[string]string{
+		"^(?!tmp).*": "--exclude", "(?=a).*": "--exclude", ".*(?<!-tmp)": "--exclude", "a.*+": "plain quantifiers",
+	} {
 		require.ErrorContains(t, Mirror().Check(MirrorTopicsInclude, pattern), want)
 	}
 }

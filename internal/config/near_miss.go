@@ -13,13 +13,19 @@ import (
 
 // ignoredKafkaKey matches the settings of Apache Kafka that Kagami ignores, but that
 // resemble a critical one.
-var ignoredKafkaKey = regexp.MustCompile(`(^|\.)(log\.dir$|broker\.heartbeat\.|gssapi\.|sasl\.oauthbearer\.(scope|token\.endpoint|jwks\.endpoint\.retry)\b)`)
+var ignoredKafkaKey = regexp.MustCompile(
+	`(^|\.)(log\.dir$|broker\.heartbeat\.|gssapi\.|sasl\.oauthbearer\.(scope|token\.endpoint|jwks\.endpoint\.retry)\b)`)
 
 // criticalPrefix matches the beginnings under which Kagami knows every key, and all are critical.
 var criticalPrefix = regexp.MustCompile(`^(cluster|nats|admin|secrets|auth|authori[sz]er|ssl\.client)\.`)
 
 // criticalShorthands maps the short names that people use for critical configs to their keys.
-var criticalShorthands = map[string]string{"peers": ClusterPeers, "seeds": ClusterPeers, "authorizer": AuthorizerClass, "authoriser": AuthorizerClass}
+var criticalShorthands = map[string]string{
+	"peers":      ClusterPeers,
+	"seeds":      ClusterPeers,
+	"authorizer": AuthorizerClass,
+	"authoriser": AuthorizerClass,
+}
 
 // criticalKeys holds the node configs that decide which cluster a node belongs to and who may use
 // it. Ignoring a misspelled one would start a separate cluster or an unprotected node.
@@ -64,7 +70,9 @@ func criticalNearMiss(name string) string {
 	prefixed := suggest.Closest(first, []string{"listener", "admin", "plain", "scram", "oauthbearer"}) != ""
 	for rest, more := typed, true; more; _, rest, more = strings.Cut(rest, ".") {
 		key := known[suggest.Closest(rest, candidates)]
-		if i := slices.IndexFunc(candidates, func(c string) bool { return criticalKeys[known[c]] && differByLastWord(rest, c) }); key == "" && i >= 0 {
+		if i := slices.IndexFunc(candidates, func(c string) bool {
+			return criticalKeys[known[c]] && differByLastWord(rest, c)
+		}); key == "" && i >= 0 {
 			key = known[candidates[i]]
 		}
 		switch {
@@ -93,10 +101,12 @@ func checkUnknownKey(key string) error {
 		return nearMissError(key, meant)
 	}
 	if key == "export" { // the rest of the line is then the value
-		return fmt.Errorf(`%w: a line begins with "export", which hides its setting: remove that word`, messages.ErrInvalidConfig)
+		return fmt.Errorf(`%w: a line begins with "export", which hides its setting: remove that word`,
+			messages.ErrInvalidConfig)
 	}
 	if criticalPrefix.MatchString(normalize(key)) {
-		return fmt.Errorf("%w: unknown cluster or security setting %q: correct or remove it", messages.ErrInvalidConfig, key)
+		return fmt.Errorf("%w: unknown cluster or security setting %q: correct or remove it",
+			messages.ErrInvalidConfig, key)
 	}
 	return nil
 }
@@ -113,5 +123,6 @@ func checkUnknownVariable(name string) error {
 }
 
 func nearMissError(typed, meant string) error {
-	return fmt.Errorf("%w: unknown cluster or security setting %q; did you mean %s? Correct or remove it", messages.ErrInvalidConfig, typed, meant)
+	return fmt.Errorf("%w: unknown cluster or security setting %q; did you mean %s? Correct or remove it",
+		messages.ErrInvalidConfig, typed, meant)
 }

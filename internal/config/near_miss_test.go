@@ -12,13 +12,20 @@ import (
 
 func TestNearMissOfClusterOrSecurityKeyIsAnError(t *testing.T) {
 	for typed, meant := range map[string]string{
-		"cluster.peer": ClusterPeers, "kagami.cluster.peers": ClusterPeers, "CLUSTER_PEERS": ClusterPeers, "cluster.seed.nodes": "",
-		"cluster.tls.ca": ClusterTLSCA, "nats.urls": NATSURL, "nodeid": NodeIDConfig, "listener": "listeners", "logs.dirs": "log.dirs",
-		"authoriser.class.name": AuthorizerClass, "authorizer.class": AuthorizerClass, "authorizerClassName": AuthorizerClass,
-		"super.user": SuperUsers, "allow.everyone.if.no.acls.found": AllowEveryoneIfNoACL, "admin.password": AdminPassword,
-		"kagami.secret.key.file": SecretsKeyFile, "ssl.client.authentication": "", "sasl.oauthbearer.expected.audiences": OAuthAudience,
-		"peers": ClusterPeers, "kagami.peers": ClusterPeers, "kafka.cluster.peers": ClusterPeers, "Cluster.Nodes": "", "cluster_nodes": "",
-		"authorizer": AuthorizerClass, "auth.class.name": "", "export": "remove that word",
+		"cluster.peer": ClusterPeers, "kagami.cluster.peers": ClusterPeers, "CLUSTER_PEERS": ClusterPeers,
+		"cluster.seed.nodes": "",
+		"cluster.tls.ca":     ClusterTLSCA, "nats.urls": NATSURL, "nodeid": NodeIDConfig, "listener": "listeners",
+		"logs.dirs":             "log.dirs",
+		"authoriser.class.name": AuthorizerClass, "authorizer.class": AuthorizerClass,
+		"authorizerClassName": AuthorizerClass,
+		"super.user":          SuperUsers, "allow.everyone.if.no.acls.found": AllowEveryoneIfNoACL,
+		"admin.password":         AdminPassword,
+		"kagami.secret.key.file": SecretsKeyFile, "ssl.client.authentication": "",
+		"sasl.oauthbearer.expected.audiences": OAuthAudience,
+		"peers":                               ClusterPeers, "kagami.peers": ClusterPeers,
+		"kafka.cluster.peers": ClusterPeers, "Cluster.Nodes": "",
+		"cluster_nodes": "",
+		"authorizer":    AuthorizerClass, "auth.class.name": "", "export": "remove that word",
 		"listener.name.plaintext.ssl.client.aut":          SSLClientAuth,
 		"listeners.name.plaintext.ssl.client.auth":        SSLClientAuth,
 		"listener.name.ssl.client.auth":                   SSLClientAuth,
@@ -49,11 +56,13 @@ func TestKeysOfApacheKafkaAreNoNearMisses(t *testing.T) {
 	require.Contains(t, keys, "zookeeper.ssl.keystore.location")
 	var rejected []string
 	check := func(key string) {
-		if brokerSet.Lookup(key) == nil && lookupPrefixedKey(key) == nil && (checkUnknownKey(key) != nil || checkUnknownVariable(Variable(key)) != nil) {
+		if brokerSet.Lookup(key) == nil && lookupPrefixedKey(key) == nil &&
+			(checkUnknownKey(key) != nil || checkUnknownVariable(Variable(key)) != nil) {
 			rejected = append(rejected, key)
 		}
 	}
-	for _, key := range append(keys, "listener.name.a.gssapi.sasl.jaas.config", "listener.name.a.max.connections", "security.protocol", "sasl.mechanism", "advertised.host.name", "port") {
+	for _, key := range append(keys, "listener.name.a.gssapi.sasl.jaas.config", "listener.name.a.max.connections",
+		"security.protocol", "sasl.mechanism", "advertised.host.name", "port") {
 		check(key)
 		if strings.HasPrefix(key, "ssl.") || strings.HasPrefix(key, "sasl.") {
 			check("listener.name.internal." + key)

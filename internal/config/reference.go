@@ -32,13 +32,34 @@ the cluster's metadata.
 		set          *Set
 		selected     func(*Def) bool
 	}{
-		{"Static node settings", "Set these in the node's properties file. For one listener, prefix a setting that is marked *per listener* with `listener.name.<listener>.`.", brokerSet, restart},
-		{"Dynamic node settings", "These can also be changed at run time, for one node or for all (resource type BROKER).", brokerSet, dynamic},
-		{"Topic settings", "Set these on a topic (resource type TOPIC). An unset value falls back to the *node setting*, which is dynamic unless it is listed above.", topicSet, all},
-		{"Mirror settings", "Set these when you create a mirror, or change them later (resource type CLUSTER_MIRROR, 64).", mirrorSet, all},
-		{"Group settings", "Set these on a consumer-protocol group or share group, which need not exist yet (resource type GROUP, 32). An unset value falls back to the *node setting*.", groupSet, all},
+		{
+			"Static node settings",
+			"Set these in the node's properties file. For one listener, prefix a setting that is marked *per " +
+				"listener* with `listener.name.<listener>.`.", brokerSet, restart,
+		},
+		{
+			"Dynamic node settings",
+			"These can also be changed at run time, for one node or for all (resource type BROKER).",
+			brokerSet, dynamic,
+		},
+		{
+			"Topic settings",
+			"Set these on a topic (resource type TOPIC). An unset value falls back to the *node setting*, " +
+				"which is dynamic unless it is listed above.", topicSet, all,
+		},
+		{
+			"Mirror settings",
+			"Set these when you create a mirror, or change them later (resource type CLUSTER_MIRROR, 64).", mirrorSet,
+			all,
+		},
+		{
+			"Group settings",
+			"Set these on a consumer-protocol group or share group, which need not exist yet (resource type GROUP, " +
+				"32). An unset value falls back to the *node setting*.", groupSet, all,
+		},
 	} {
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| Name and type | Default | Description |\n| --- | --- | --- |\n", part.title, part.intro)
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| Name and type | Default | Description |\n| --- | --- | --- |\n",
+			part.title, part.intro)
 		var ignored []string
 		for _, name := range part.set.names {
 			switch d := part.set.defs[name]; {
@@ -50,7 +71,8 @@ the cluster's metadata.
 			}
 		}
 		if len(ignored) > 0 {
-			fmt.Fprintf(&b, "\nThese are accepted for compatibility with Kafka, and ignored: %s.\n", strings.Join(ignored, ", "))
+			fmt.Fprintf(&b, "\nThese are accepted for compatibility with Kafka, and ignored: %s.\n",
+				strings.Join(ignored, ", "))
 		}
 	}
 	return b.String()
@@ -87,7 +109,8 @@ func (d *Def) writeReferenceRow(b *strings.Builder) {
 	if listener {
 		kind = append(kind, "per listener")
 	}
-	fmt.Fprintf(b, "| `%s` (%s) | %s | %s |\n", d.Name, escapeTableCell(strings.Join(kind, "; ")), escapeTableCell(def), escapeTableCell(doc+d.describeSynonyms(" Node setting: %s.")))
+	fmt.Fprintf(b, "| `%s` (%s) | %s | %s |\n", d.Name, escapeTableCell(strings.Join(kind, "; ")), escapeTableCell(def),
+		escapeTableCell(doc+d.describeSynonyms(" Node setting: %s.")))
 }
 
 // describeSynonyms puts the names of the node settings behind d into format. It returns "" if there are none.
@@ -105,11 +128,15 @@ func (d *Def) describeSynonyms(format string) string {
 func escapeTableCell(s string) string { return strings.ReplaceAll(s, "|", "\\|") }
 
 const environmentReference = "\n## Environment variables\n\n" +
-	"Every node setting that the properties file accepts has a variable. The environment overrides the file, and `--set` overrides both.\n" +
-	"To form the name, remove a leading `kagami.`, replace dots and hyphens with underscores, use upper case, and prepend `KAGAMI_`.\n\n" +
+	"Every node setting that the properties file accepts has a variable. The environment overrides the file, " +
+	"and `--set` overrides both.\n" +
+	"To form the name, remove a leading `kagami.`, replace dots and hyphens with underscores, use upper case, " +
+	"and prepend `KAGAMI_`.\n\n" +
 	"| Setting | Variable |\n| --- | --- |\n" +
 	"| `log.dirs` | `KAGAMI_LOG_DIRS` |\n" +
 	"| `kagami.admin.listen` | `KAGAMI_ADMIN_LISTEN` |\n" +
 	"| `listener.name.sasl_ssl.plain.sasl.jaas.config` | `KAGAMI_LISTENER_NAME_SASL_SSL_PLAIN_SASL_JAAS_CONFIG` |\n\n" +
-	"An empty variable sets an empty value. An unknown `KAGAMI_` variable causes a warning, or an error if it is such a near miss or begins with\n" +
-	"`KAGAMI_LISTENER_NAME_`. The variables that Kubernetes defines for a Service, such as `KAGAMI_PORT`, are ignored.\n"
+	"An empty variable sets an empty value. An unknown `KAGAMI_` variable causes a warning, " +
+	"or an error if it is such a near miss or begins with\n" +
+	"`KAGAMI_LISTENER_NAME_`. The variables that Kubernetes defines for a Service, such as `KAGAMI_PORT`, " +
+	"are ignored.\n"

@@ -26,15 +26,22 @@ func CheckGroup(group map[string]string, node Values) error {
 		}
 		v := Values{set: groupSet, values: group}.Int64(k.key)
 		if low, high := node.Int64(k.least), node.Int64(k.most); v < low || v > high {
-			return groupSet.Lookup(k.key).errorf("%d is not between %d and %d; see the node settings %s and %s", v, low, high, k.least, k.most)
+			return groupSet.Lookup(k.key).errorf("%d is not between %d and %d; see the node settings %s and %s",
+				v, low, high, k.least, k.most)
 		}
 	}
 	return nil
 }
 
 var clientMetricsSet = newSet("client metrics", nil, []Def{
-	{Name: "interval.ms", Type: TypeInt, Default: new("300000"), check: between(100, 3600000), Doc: "Interval at which clients push metrics."},
-	{Name: "match", Type: TypeList, Default: new(""), check: clientMatchList(), Doc: "Clients that the subscription applies to, as key=pattern items."},
+	{
+		Name: "interval.ms", Type: TypeInt, Default: new("300000"), check: between(100, 3600000),
+		Doc: "Interval at which clients push metrics.",
+	},
+	{
+		Name: "match", Type: TypeList, Default: new(""), check: clientMatchList(),
+		Doc: "Clients that the subscription applies to, as key=pattern items.",
+	},
 	{Name: "metrics", Type: TypeList, Default: new(""), Doc: "Name prefixes of the subscribed metrics."},
 })
 
@@ -43,7 +50,10 @@ var clientMetricsSet = newSet("client metrics", nil, []Def{
 func ClientMetrics() *Set { return clientMetricsSet }
 
 func clientMatchList() check {
-	keys := []string{"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"}
+	keys := []string{
+		"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address",
+		"client_source_port",
+	}
 	return check{text: "key=pattern, ...", fn: func(value string) string {
 		items := messages.ParseList(value)
 		if err := messages.CheckPatternsSize(items); err != nil {
@@ -66,7 +76,10 @@ func clientMatchList() check {
 const RootLogger = "root"
 
 var loggerSet = newSet("broker logger", nil, []Def{
-	{Name: RootLogger, Type: TypeString, check: oneOf("ERROR", "WARN", "INFO", "DEBUG"), Doc: "Minimum level of the messages that the node logs."},
+	{
+		Name: RootLogger, Type: TypeString, check: oneOf("ERROR", "WARN", "INFO", "DEBUG"),
+		Doc: "Minimum level of the messages that the node logs.",
+	},
 })
 
 // Logger returns the BROKER_LOGGER configs, which map logger names to levels.

@@ -74,50 +74,193 @@ const forListener = " Use the prefix `listener.name.<listener>.` to set it for o
 
 func brokerListenerDefs() []Def {
 	return []Def{
-		{Name: SSLKeystoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart, check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Format of the key store." + forListener},
-		{Name: SSLKeystoreLocation, Type: TypeString, Change: ChangeRestart, Doc: "Key store with the private key and certificate chain of TLS listeners. The file is reloaded when it changes." + forListener},
-		{Name: SSLKeystorePassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of the key store. Not used with PEM." + forListener},
-		{Name: SSLKeyPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of an encrypted PEM key, or of a JKS key if it differs from the store's password." + forListener},
-		{Name: SSLKeystoreKey, Type: TypePassword, Change: ChangeRestart, Doc: "Private key as PEM text, instead of a file. Requires ssl.keystore.type=PEM." + forListener},
-		{Name: SSLKeystoreChain, Type: TypeString, Change: ChangeRestart, Doc: "Certificate chain for ssl.keystore.key, as PEM text." + forListener},
-		{Name: SSLTruststoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart, check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Format of the trust store." + forListener},
-		{Name: SSLTruststoreLocation, Type: TypeString, Change: ChangeRestart, Doc: "Trust store for verifying client certificates. The file is reloaded when it changes. Defaults to the system's trust store." + forListener},
-		{Name: SSLTruststorePassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of the trust store. Not used with PEM." + forListener},
-		{Name: SSLTruststoreCerts, Type: TypeString, Change: ChangeRestart, Doc: "Trusted certificates as PEM text, instead of a file." + forListener},
-		{Name: SSLClientAuth, Type: TypeString, Default: new("none"), Change: ChangeRestart, check: oneOf("none", "requested", "required"), Doc: "Whether clients must present a certificate." + forListener},
-		{Name: SSLProtocol, Type: TypeString, Default: new("TLSv1.3"), Change: ChangeRestart, check: oneOf("TLSv1.2", "TLSv1.3", "TLS"), Doc: "Highest TLS version that listeners accept." + forListener},
-		{Name: SSLProtocols, Type: TypeList, Default: new("TLSv1.2,TLSv1.3"), Change: ChangeRestart, check: someOf("TLSv1.2", "TLSv1.3").notEmpty(), Doc: "TLS versions that listeners accept." + forListener},
-		{Name: SSLCiphers, Type: TypeList, Change: ChangeRestart, Doc: "Allowed cipher suites, by IANA name. A TLS version without a listed suite is disabled. List either all three TLS 1.3 suites or none. Defaults to Go's secure suites." + forListener},
-		{Name: SSLPrincipalRules, Type: TypeString, Default: new("DEFAULT"), Change: ChangeRestart, Doc: "Comma-separated rules that map a certificate's subject to a user name. Each is DEFAULT or RULE:pattern/replacement/[LU], with an RE2 pattern." + forListener},
-		{Name: SASLMechanisms, Type: TypeList, Change: ChangeRestart, check: someOf(Mechanisms()...), Doc: "Mechanisms that SASL listeners offer." + forListener},
-		{Name: SASLJAAS, Type: TypePassword, Change: ChangeRestart, Doc: "Defines the users of SASL/PLAIN. Set `listener.name.<listener>.plain.sasl.jaas.config` to `org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>=\"<password>\" ...;`."},
-		{Name: SASLMaxReauth, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Time within which a SASL client must reauthenticate to keep its connection. 0 disables reauthentication." + forListener},
-		{Name: SASLMaxReceive, Type: TypeInt, Default: new("524288"), Change: ChangeRestart, check: atLeast(1024), Doc: "Maximum size in bytes of a request from a client that has not authenticated yet." + forListener},
-		{Name: SASLFailureDelay, Type: TypeInt, Default: new("100"), Change: ChangeRestart, check: between(0, 10000), Doc: "Delay before a failed authentication is reported to the client."},
-		{Name: OAuthJWKS, Type: TypeString, Change: ChangeRestart, Doc: "Location of the JSON Web Key Set used to verify OAUTHBEARER tokens: file:///path or https://host/path." + forListener},
-		{Name: OAuthJWKSRefresh, Type: TypeLong, Default: new("3600000"), Change: ChangeRestart, check: atLeast(1000), Doc: "Interval at which the JSON Web Key Set is reloaded." + forListener},
-		{Name: OAuthAudience, Type: TypeList, Change: ChangeRestart, Doc: "Accepted token audiences. If unset, the audience is not checked." + forListener},
-		{Name: OAuthIssuer, Type: TypeString, Change: ChangeRestart, Doc: "Required token issuer. If unset, the issuer is not checked." + forListener},
-		{Name: OAuthClockSkew, Type: TypeInt, Default: new("30"), Change: ChangeRestart, check: between(0, 3600), Doc: "Tolerated clock difference between the token issuer and this node." + forListener},
-		{Name: OAuthUserClaim, Type: TypeString, Default: new("sub"), Change: ChangeRestart, Doc: "Token claim that holds the user name." + forListener},
-		{Name: "security.inter.broker.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Use the cluster.tls.* settings to secure traffic between nodes."},
-		{Name: "sasl.mechanism.inter.broker.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Use cluster.user and cluster.password for authentication between nodes."},
+		{
+			Name: SSLKeystoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart,
+			check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Format of the key store." + forListener,
+		},
+		{
+			Name: SSLKeystoreLocation, Type: TypeString, Change: ChangeRestart,
+			Doc: "Key store with the private key and certificate chain of TLS listeners. " +
+				"The file is reloaded when it changes." + forListener,
+		},
+		{
+			Name: SSLKeystorePassword, Type: TypePassword, Change: ChangeRestart,
+			Doc: "Password of the key store. Not used with PEM." + forListener,
+		},
+		{
+			Name: SSLKeyPassword, Type: TypePassword, Change: ChangeRestart,
+			Doc: "Password of an encrypted PEM key, or of a JKS key if it differs from the store's password." +
+				forListener,
+		},
+		{
+			Name: SSLKeystoreKey, Type: TypePassword, Change: ChangeRestart,
+			Doc: "Private key as PEM text, instead of a file. Requires ssl.keystore.type=PEM." + forListener,
+		},
+		{
+			Name: SSLKeystoreChain, Type: TypeString, Change: ChangeRestart,
+			Doc: "Certificate chain for ssl.keystore.key, as PEM text." + forListener,
+		},
+		{
+			Name: SSLTruststoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart,
+			check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Format of the trust store." + forListener,
+		},
+		{
+			Name: SSLTruststoreLocation, Type: TypeString, Change: ChangeRestart,
+			Doc: "Trust store for verifying client certificates. The file is reloaded when it changes. " +
+				"Defaults to the system's trust store." + forListener,
+		},
+		{
+			Name: SSLTruststorePassword, Type: TypePassword, Change: ChangeRestart,
+			Doc: "Password of the trust store. Not used with PEM." + forListener,
+		},
+		{
+			Name: SSLTruststoreCerts, Type: TypeString, Change: ChangeRestart,
+			Doc: "Trusted certificates as PEM text, instead of a file." + forListener,
+		},
+		{
+			Name: SSLClientAuth, Type: TypeString, Default: new("none"), Change: ChangeRestart,
+			check: oneOf("none", "requested", "required"),
+			Doc:   "Whether clients must present a certificate." + forListener,
+		},
+		{
+			Name: SSLProtocol, Type: TypeString, Default: new("TLSv1.3"), Change: ChangeRestart,
+			check: oneOf("TLSv1.2", "TLSv1.3", "TLS"), Doc: "Highest TLS version that listeners accept." + forListener,
+		},
+		{
+			Name: SSLProtocols, Type: TypeList, Default: new("TLSv1.2,TLSv1.3"), Change: ChangeRestart,
+			check: someOf("TLSv1.2", "TLSv1.3").notEmpty(), Doc: "TLS versions that listeners accept." + forListener,
+		},
+		{
+			Name: SSLCiphers, Type: TypeList, Change: ChangeRestart,
+			Doc: "Allowed cipher suites, by IANA name. A TLS version without a listed suite is disabled. " +
+				"List either all three TLS 1.3 suites or none. Defaults to Go's secure suites." + forListener,
+		},
+		{
+			Name: SSLPrincipalRules, Type: TypeString, Default: new("DEFAULT"), Change: ChangeRestart,
+			Doc: "Comma-separated rules that map a certificate's subject to a user name. " +
+				"Each is DEFAULT or RULE:pattern/replacement/[LU], with an RE2 pattern." + forListener,
+		},
+		{
+			Name: SASLMechanisms, Type: TypeList, Change: ChangeRestart, check: someOf(Mechanisms()...),
+			Doc: "Mechanisms that SASL listeners offer." + forListener,
+		},
+		{
+			Name: SASLJAAS, Type: TypePassword, Change: ChangeRestart,
+			Doc: "Defines the users of SASL/PLAIN. Set `listener.name.<listener>.plain.sasl.jaas.config` to " +
+				"`org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>=\"<password>\" ...;`.",
+		},
+		{
+			Name: SASLMaxReauth, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0),
+			Doc: "Time within which a SASL client must reauthenticate to keep its connection. " +
+				"0 disables reauthentication." + forListener,
+		},
+		{
+			Name: SASLMaxReceive, Type: TypeInt, Default: new("524288"), Change: ChangeRestart, check: atLeast(1024),
+			Doc: "Maximum size in bytes of a request from a client that has not authenticated yet." + forListener,
+		},
+		{
+			Name: SASLFailureDelay, Type: TypeInt, Default: new("100"), Change: ChangeRestart, check: between(0, 10000),
+			Doc: "Delay before a failed authentication is reported to the client.",
+		},
+		{
+			Name: OAuthJWKS, Type: TypeString, Change: ChangeRestart,
+			Doc: "Location of the JSON Web Key Set used to verify OAUTHBEARER tokens: " +
+				"file:///path or https://host/path." + forListener,
+		},
+		{
+			Name: OAuthJWKSRefresh, Type: TypeLong, Default: new("3600000"), Change: ChangeRestart,
+			check: atLeast(1000), Doc: "Interval at which the JSON Web Key Set is reloaded." + forListener,
+		},
+		{
+			Name: OAuthAudience, Type: TypeList, Change: ChangeRestart,
+			Doc: "Accepted token audiences. If unset, the audience is not checked." + forListener,
+		},
+		{
+			Name: OAuthIssuer, Type: TypeString, Change: ChangeRestart,
+			Doc: "Required token issuer. If unset, the issuer is not checked." + forListener,
+		},
+		{
+			Name: OAuthClockSkew, Type: TypeInt, Default: new("30"), Change: ChangeRestart, check: between(0, 3600),
+			Doc: "Tolerated clock difference between the token issuer and this node." + forListener,
+		},
+		{
+			Name: OAuthUserClaim, Type: TypeString, Default: new("sub"), Change: ChangeRestart,
+			Doc: "Token claim that holds the user name." + forListener,
+		},
+		{
+			Name: "security.inter.broker.protocol", Type: TypeString, Change: ChangeRestart,
+			Doc: "Ignored. Use the cluster.tls.* settings to secure traffic between nodes.",
+		},
+		{
+			Name: "sasl.mechanism.inter.broker.protocol", Type: TypeString, Change: ChangeRestart,
+			Doc: "Ignored. Use cluster.user and cluster.password for authentication between nodes.",
+		},
 	}
 }
 
 func brokerAccessDefs() []Def {
 	return []Def{
-		{Name: AuthorizerClass, Type: TypeString, Default: new(""), Change: ChangeRestart, check: oneOf("", StandardAuthorizer), Doc: "Set this to Kafka's StandardAuthorizer to enforce ACLs. If it is empty, every client may perform every operation."},
-		{Name: SuperUsers, Type: TypeString, Default: new(""), Change: ChangeRestart, check: principalList(), Doc: "Principals that bypass ACL checks."},
-		{Name: AllowEveryoneIfNoACL, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether all clients may access a resource that has no ACLs."},
-		{Name: BootstrapScram, Type: TypePassword, Change: ChangeRestart, Doc: "Initial SCRAM user, created only if the cluster has no SCRAM credentials. The format is that of kafka-storage --add-scram: `SCRAM-SHA-256=[name=admin,password=...]`. Remove the setting once the user exists."},
-		{Name: AdminProtocol, Type: TypeString, Default: new("PLAINTEXT"), Change: ChangeRestart, check: oneOf("PLAINTEXT", "SSL"), Doc: "Whether the admin server uses HTTP (PLAINTEXT) or HTTPS (SSL). HTTPS uses the ssl.* settings, which can be overridden with the prefix `kagami.admin.`. Client certificates are required only with `kagami.admin.ssl.client.auth=required`, and never for /healthz and /readyz."},
-		{Name: AdminAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the admin server to listen on a non-loopback address without TLS. If false, such a node does not start."},
-		{Name: AdminAllowAnonymous, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the admin server to listen on a non-loopback address without requiring a password or client certificate. If false, such a node does not start."},
-		{Name: AdminAllowedHosts, Type: TypeList, Change: ChangeRestart, Doc: "Additional DNS names under which an admin server without TLS and without a password may be reached, for example that of a reverse proxy."},
-		{Name: SecretsKeyFile, Type: TypeString, Change: ChangeRestart, Doc: "File with the keys that encrypt mirror passwords and SCRAM credentials in the metadata log. It holds one key from `kagami secrets new-key` per line, and must be readable only by its owner. The first key encrypts, and all keys decrypt. A first line of `clear` converts the secrets back to plaintext. If unset, the keys come from the environment variable KAGAMI_SECRETS_KEY. Without keys, secrets are stored in plaintext."},
-		{Name: SecretsUnreadable, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the node to start even if it cannot decrypt some secrets. The affected mirrors and users do not work until their secrets are set again."},
-		{Name: AdminUser, Type: TypeString, Change: ChangeRestart, Doc: "User name for HTTP basic authentication on the admin server, except for /healthz and /readyz. If unset, no password is required."},
+		{
+			Name: AuthorizerClass, Type: TypeString, Default: new(""), Change: ChangeRestart,
+			check: oneOf("", StandardAuthorizer),
+			Doc: "Set this to Kafka's StandardAuthorizer to enforce ACLs. " +
+				"If it is empty, every client may perform every operation.",
+		},
+		{
+			Name: SuperUsers, Type: TypeString, Default: new(""), Change: ChangeRestart, check: principalList(),
+			Doc: "Principals that bypass ACL checks.",
+		},
+		{
+			Name: AllowEveryoneIfNoACL, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
+			Doc: "Whether all clients may access a resource that has no ACLs.",
+		},
+		{
+			Name: BootstrapScram, Type: TypePassword, Change: ChangeRestart,
+			Doc: "Initial SCRAM user, created only if the cluster has no SCRAM credentials. " +
+				"The format is that of kafka-storage --add-scram: `SCRAM-SHA-256=[name=admin,password=...]`. " +
+				"Remove the setting once the user exists.",
+		},
+		{
+			Name: AdminProtocol, Type: TypeString, Default: new("PLAINTEXT"), Change: ChangeRestart,
+			check: oneOf("PLAINTEXT", "SSL"),
+			Doc: "Whether the admin server uses HTTP (PLAINTEXT) or HTTPS (SSL). HTTPS uses the ssl.* settings, " +
+				"which can be overridden with the prefix `kagami.admin.`. " +
+				"Client certificates are required only with `kagami.admin.ssl.client.auth=required`, " +
+				"and never for /healthz and /readyz.",
+		},
+		{
+			Name: AdminAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
+			Doc: "Allows the admin server to listen on a non-loopback address without TLS. " +
+				"If false, such a node does not start.",
+		},
+		{
+			Name: AdminAllowAnonymous, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
+			Doc: "Allows the admin server to listen on a non-loopback address without requiring a password or client " +
+				"certificate. If false, such a node does not start.",
+		},
+		{
+			Name: AdminAllowedHosts, Type: TypeList, Change: ChangeRestart,
+			Doc: "Additional DNS names under which an admin server without TLS and without a password may be " +
+				"reached, for example that of a reverse proxy.",
+		},
+		{
+			Name: SecretsKeyFile, Type: TypeString, Change: ChangeRestart,
+			Doc: "File with the keys that encrypt mirror passwords and SCRAM credentials in the metadata log. " +
+				"It holds one key from `kagami secrets new-key` per line, and must be readable only by its owner. " +
+				"The first key encrypts, and all keys decrypt. A first line of `clear` converts the secrets back to " +
+				"plaintext. If unset, the keys come from the environment variable KAGAMI_SECRETS_KEY. " +
+				"Without keys, secrets are stored in plaintext.",
+		},
+		{
+			Name: SecretsUnreadable, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
+			Doc: "Allows the node to start even if it cannot decrypt some secrets. " +
+				"The affected mirrors and users do not work until their secrets are set again.",
+		},
+		{
+			Name: AdminUser, Type: TypeString, Change: ChangeRestart,
+			Doc: "User name for HTTP basic authentication on the admin server, except for /healthz and /readyz. " +
+				"If unset, no password is required.",
+		},
 		{Name: AdminPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password for kagami.admin.user."},
 	}
 }
@@ -204,7 +347,8 @@ func (l Listener) Has(mechanism, key string) bool {
 // lookupPrefixedKey returns the definition of a key with a listener, mechanism or admin prefix. It
 // returns nil for any other key.
 func lookupPrefixedKey(key string) *Def {
-	if rest, ok := strings.CutPrefix(key, adminPrefix); ok && strings.HasPrefix(rest, "ssl.") && rest != SSLPrincipalRules {
+	if rest, ok := strings.CutPrefix(key, adminPrefix); ok && strings.HasPrefix(rest, "ssl.") &&
+		rest != SSLPrincipalRules {
 		return listenerSet[rest]
 	}
 	rest, ofListener := strings.CutPrefix(key, listenerPrefix)
@@ -240,7 +384,9 @@ var listenerSet = func() map[string]*Def {
 // keys are rejected rather than ignored, because ignoring one could admit clients that the class
 // would refuse.
 func isAuthPlugin(key string) bool {
-	for _, name := range []string{"principal.builder.class", "sasl.server.callback.handler.class", "ssl.engine.factory.class"} {
+	for _, name := range []string{
+		"principal.builder.class", "sasl.server.callback.handler.class", "ssl.engine.factory.class",
+	} {
 		if key == name || strings.HasSuffix(key, "."+name) {
 			return true
 		}
@@ -264,7 +410,8 @@ func checkListenerKeys(static map[string]string) (handled map[string]bool, errs 
 	for _, key := range slices.Sorted(maps.Keys(static)) {
 		if isAuthPlugin(key) && static[key] != "" {
 			handled[key] = true
-			errs = append(errs, fmt.Errorf("%w: %s: Java classes are not supported; remove this setting", messages.ErrInvalidConfig, key))
+			errs = append(errs, fmt.Errorf("%w: %s: Java classes are not supported; remove this setting",
+				messages.ErrInvalidConfig, key))
 			continue
 		}
 		d := lookupPrefixedKey(key)

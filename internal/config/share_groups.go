@@ -35,11 +35,20 @@ type shareNumber struct {
 
 func shareNumbers() []shareNumber {
 	return []shareNumber{
-		{ShareSessionTimeout, 45000, 45000, 60000, "Time without a heartbeat after which a member of a share group is removed."},
+		{
+			ShareSessionTimeout, 45000, 45000, 60000,
+			"Time without a heartbeat after which a member of a share group is removed.",
+		},
 		{ShareHeartbeatInterval, 5000, 5000, 15000, "Interval between the heartbeats of a share group's member."},
-		{ShareLockDuration, 30000, 15000, 60000, "How long a share consumer may hold a record before it is delivered again."},
+		{
+			ShareLockDuration, 30000, 15000, 60000,
+			"How long a share consumer may hold a record before it is delivered again.",
+		},
 		{ShareDeliveryLimit, 5, 2, 10, "Maximum number of times that a record is delivered to a share group."},
-		{ShareRecordLocksMax, 2000, 100, 4000, "How many offsets beyond its start offset a share group may acquire in one partition."},
+		{
+			ShareRecordLocksMax, 2000, 100, 4000,
+			"How many offsets beyond its start offset a share group may acquire in one partition.",
+		},
 	}
 }
 
@@ -51,7 +60,14 @@ func shareNodeKeys(key string) (fallback, least, most string) {
 
 func brokerShareDefs() []Def {
 	number := func(name string, value int, doc string) Def {
-		return Def{Name: name, Type: TypeInt, Default: new(strconv.Itoa(value)), Change: ChangeRestart, check: atLeast(1), Doc: doc}
+		return Def{
+			Name:    name,
+			Type:    TypeInt,
+			Default: new(strconv.Itoa(value)),
+			Change:  ChangeRestart,
+			check:   atLeast(1),
+			Doc:     doc,
+		}
 	}
 	defs := []Def{
 		number(ShareMaxSize, 200, "Maximum number of members in a share group."),
@@ -60,26 +76,37 @@ func brokerShareDefs() []Def {
 	for _, n := range shareNumbers() {
 		fallback, least, most := shareNodeKeys(n.key)
 		defs = append(defs, number(fallback, n.initial, "Default for the group config "+n.key+"."),
-			number(least, n.least, "Minimum for the group config "+n.key+"."), number(most, n.most, "Maximum for the group config "+n.key+"."))
+			number(least, n.least, "Minimum for the group config "+n.key+"."),
+			number(most, n.most, "Maximum for the group config "+n.key+"."))
 	}
 	return defs
 }
 
 func groupShareDefs() []Def {
 	defs := []Def{
-		{Name: ShareAutoOffsetReset, Type: TypeString, Default: new("latest"), Doc: "Where a share group starts in a topic for which it has no start offsets. A partition that is added later is read from its beginning.",
+		{Name: ShareAutoOffsetReset, Type: TypeString, Default: new("latest"),
+			Doc: "Where a share group starts in a topic for which it has no start offsets. " +
+				"A partition that is added later is read from its beginning.",
 			check: check{"latest, earliest or by_duration:PnDTnHnMn.nS", func(v string) string {
 				if _, ok := parseResetAge(v); !ok && v != "latest" && v != "earliest" {
 					return "is not latest, earliest or by_duration: with an ISO 8601 duration such as PT1H"
 				}
 				return ""
 			}}},
-		{Name: ShareIsolationLevel, Type: TypeString, Default: new("read_uncommitted"), check: oneOf("read_uncommitted", "read_committed"),
-			Doc: "With read_committed, a share group receives no records of aborted or open transactions."},
+		{Name: ShareIsolationLevel, Type: TypeString, Default: new("read_uncommitted"),
+			check: oneOf("read_uncommitted", "read_committed"),
+			Doc:   "With read_committed, a share group receives no records of aborted or open transactions."},
 	}
 	for _, n := range shareNumbers() {
 		fallback, _, _ := shareNodeKeys(n.key)
-		defs = append(defs, Def{Name: n.key, Type: TypeInt, Default: new(strconv.Itoa(n.initial)), Synonyms: synonyms(fallback), check: atLeast(1), Doc: n.doc})
+		defs = append(defs, Def{
+			Name:     n.key,
+			Type:     TypeInt,
+			Default:  new(strconv.Itoa(n.initial)),
+			Synonyms: synonyms(fallback),
+			check:    atLeast(1),
+			Doc:      n.doc,
+		})
 	}
 	return defs
 }
@@ -118,7 +145,8 @@ func ShareValues(own map[string]string, node Values) ShareSettings {
 	}
 	s := ShareSettings{
 		SessionMillis: number(ShareSessionTimeout), HeartbeatMillis: number(ShareHeartbeatInterval),
-		LockDuration: time.Duration(number(ShareLockDuration)) * time.Millisecond, DeliveryLimit: int(number(ShareDeliveryLimit)),
+		LockDuration:   time.Duration(number(ShareLockDuration)) * time.Millisecond,
+		DeliveryLimit:  int(number(ShareDeliveryLimit)),
 		RecordLocksMax: number(ShareRecordLocksMax), ReadCommitted: v.String(ShareIsolationLevel) == "read_committed",
 	}
 	s.ResetAge, _ = parseResetAge(v.String(ShareAutoOffsetReset))

@@ -74,7 +74,8 @@ func (c *Core) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.Ch
 func (c *Core) Write(e zapcore.Entry, fields []zap.Field) error {
 	key := causeKey(e, slices.Concat(c.context, fields))
 	t := c.table
-	frozen := make([]zap.Field, 0, len(fields)) // copy the values, because the caller may change them before a repeat is logged
+	// Copy the values, because the caller may change them before a repeat is logged.
+	frozen := make([]zap.Field, 0, len(fields))
 	for _, f := range fields {
 		if f.Interface != nil {
 			f = zap.Any(f.Key, valueOf(f))
@@ -151,7 +152,8 @@ func causeKey(e zapcore.Entry, fields []zap.Field) string {
 		switch {
 		case f.Type == zapcore.DurationType, f.Type == zapcore.TimeType, f.Key == "attempt", f.Key == "number":
 			continue
-		case isError(f), hasError && slices.Contains([]string{"partition", "partitions", "topic_partition", "replica", "shard"}, f.Key):
+		case isError(f), hasError &&
+			slices.Contains([]string{"partition", "partitions", "topic_partition", "replica", "shard"}, f.Key):
 			value = numbers.ReplaceAllString(value, "#")
 		}
 		fmt.Fprintf(&key, " %s=%q", f.Key, value)

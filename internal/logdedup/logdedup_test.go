@@ -39,7 +39,8 @@ func TestRepeatsAreCountedPeriodically(t *testing.T) {
 		require.Equal(t, []any{int64(5)}, countsAfter(3*interval))
 		warn(3)
 		core.Close()
-		require.Equal(t, []any{nil, int64(2)}, countsAfter(interval), "a cause that returns is new, and Close reports the rest")
+		require.Equal(t, []any{nil, int64(2)}, countsAfter(interval),
+			"a cause that returns is new, and Close reports the rest")
 	})
 }
 

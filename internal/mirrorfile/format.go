@@ -61,32 +61,58 @@ func Schema() map[string]any {
 	for _, key := range config.DeclarableNames() {
 		def := config.Mirror().Lookup(key)
 		if patternKeys[key] == "" {
-			configs[key] = object{"description": def.Doc, "allOf": []object{{"$ref": "#/definitions/" + schemaKind(def)}}}
+			configs[key] = object{
+				"description": def.Doc,
+				"allOf":       []object{{"$ref": "#/definitions/" + schemaKind(def)}},
+			}
 		}
 	}
 	mirror := closedObject(object{
 		keyConfig: closedObject(configs, config.BootstrapServers),
 		keyTarget: closedObject(object{
-			keyConfig:            object{"description": "The properties that kagami target add takes with --target-config.", "allOf": []object{{"$ref": "#/definitions/secret"}}},
-			keyReplicationFactor: object{"type": "integer", "minimum": 1, "description": "Replicas of the topics that are created on the target."},
+			keyConfig: object{
+				"description": "The properties that kagami target add takes with --target-config.",
+				"allOf":       []object{{"$ref": "#/definitions/secret"}},
+			},
+			keyReplicationFactor: object{
+				"type":        "integer",
+				"minimum":     1,
+				"description": "Replicas of the topics that are created on the target.",
+			},
 			keyAcceptRisks: object{
 				"type": "array", "items": object{"enum": plan.RiskKinds()},
 				"description": "Add the target although its plan lists risks of these kinds.",
 			},
-			keyDedicated: object{"type": "boolean", "description": "The target has no other users, so ACLs and quotas are copied whole."},
+			keyDedicated: object{
+				"type":        "boolean",
+				"description": "The target has no other users, so ACLs and quotas are copied whole.",
+			},
 		}, keyConfig),
 	}, keyTopics, keyConfig)
 	texts := object{"type": []string{"array", "string"}, "items": object{"type": "string"}}
 	for key, own := range patternKeys {
-		mirror["properties"].(object)[own] = object{"description": config.Mirror().Lookup(key).Doc, "allOf": []object{texts}}
+		mirror["properties"].(object)[own] = object{
+			"description": config.Mirror().Lookup(key).Doc,
+			"allOf":       []object{texts},
+		}
 	}
-	schema := closedObject(object{keyMirrors: object{"type": "object", "description": "The mirrors, by name.", "additionalProperties": mirror}}, keyMirrors)
+	schema := closedObject(object{keyMirrors: object{
+		"type":                 "object",
+		"description":          "The mirrors, by name.",
+		"additionalProperties": mirror,
+	}}, keyMirrors)
 	schema["$schema"] = "http://json-schema.org/draft-07/schema#"
 	schema["title"] = "Kagami mirrors"
 	schema["definitions"] = object{
 		"secret": object{"anyOf": []object{
-			closedObject(object{keyFile: object{"type": "string", "description": "File with the value. A relative path starts at this file's directory."}}, keyFile),
-			closedObject(object{keyEnv: object{"type": "string", "description": "Environment variable with the value."}}, keyEnv),
+			closedObject(object{keyFile: object{
+				"type":        "string",
+				"description": "File with the value. A relative path starts at this file's directory.",
+			}}, keyFile),
+			closedObject(object{keyEnv: object{
+				"type":        "string",
+				"description": "Environment variable with the value.",
+			}}, keyEnv),
 			closedObject(object{keyKeep: object{"const": true, "description": "Keep the stored secret."}}, keyKeep),
 		}},
 		"list":   texts,

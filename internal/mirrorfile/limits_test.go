@@ -17,10 +17,14 @@ func TestEndlessAndOversizedFilesAreRejected(t *testing.T) {
 	large := filepath.Join(dir, "large")
 	require.NoError(t, syscall.Mkfifo(pipe, 0o600))
 	require.NoError(t, os.WriteFile(large, []byte(strings.Repeat("hunter2", fileBytesMax/4)), 0o600))
-	for path, want := range map[string]string{"/dev/zero": " is not a regular file", pipe: " is not a regular file", large: " has more than"} {
+	for path, want := range map[string]string{
+		"/dev/zero": " is not a regular file", pipe: " is not a regular file", large: " has more than",
+	} {
 		_, err := Load(path)
 		require.ErrorContains(t, err, path+want)
-		mirrors, err := Parse("f", []byte("mirrors: {dr: {topics: [t], config: {bootstrap.servers: 'a:1', sasl.jaas.config: {file: "+path+"}}}}"))
+		mirrors, err := Parse("f",
+			[]byte("mirrors: {dr: {topics: [t], config: {bootstrap.servers: 'a:1', sasl.jaas.config: {file: "+path+
+				"}}}}"))
 		require.NoError(t, err)
 		_, err = mirrors[0].Resolve()
 		require.ErrorContains(t, err, "f:1: sasl.jaas.config: "+path+want)
@@ -42,7 +46,8 @@ func TestAliasesAreLimitedByTheirExpandedSize(t *testing.T) {
 		}
 		return text
 	}
-	const ordinary = "{topics: [t], config: {bootstrap.servers: 'a:1', security.protocol: SSL, sasl.jaas.config: {file: a}, ssl.key.password: {file: b}"
+	const ordinary = "{topics: [t], config: {bootstrap.servers: 'a:1', security.protocol: SSL, sasl.jaas.config: " +
+		"{file: a}, ssl.key.password: {file: b}"
 	mirrors, err := Parse("f", file(ordinary+"}}", 999))
 	require.NoError(t, err)
 	require.Len(t, mirrors, 1000)
@@ -56,7 +61,10 @@ func TestAliasesAreLimitedByTheirExpandedSize(t *testing.T) {
 		text []byte
 		want string
 	}{
-		"long list":    {file("{topics: [&t "+strings.Repeat("t", 30_000)+strings.Repeat(", *t", 200)+"]}", 0), "once its aliases are expanded"},
+		"long list": {
+			file("{topics: [&t "+strings.Repeat("t", 30_000)+strings.Repeat(", *t", 200)+"]}", 0),
+			"once its aliases are expanded",
+		},
 		"many mirrors": {file("{"+unknown+"}", 1000), "once its aliases are expanded"},
 		"cycle":        {file("{topics: *dr}", 0), "once its aliases are expanded"},
 		"many secrets": {file(ordinary+", ssl.keystore.password: {file: c}}}", 999), "secrets can be read from files"},

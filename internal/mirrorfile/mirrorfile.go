@@ -95,7 +95,8 @@ func Parse(path string, text []byte) ([]Mirror, error) {
 		}
 	}
 	if remainingBudget(&root, expandedBytesMax) < 0 {
-		return nil, fmt.Errorf("%s is too large once its aliases are expanded; declare fewer mirrors or shorter lists in it", path)
+		return nil, fmt.Errorf("%s is too large once its aliases are expanded; "+
+			"declare fewer mirrors or shorter lists in it", path)
 	}
 	p := &parser{path: path}
 	var mirrors []Mirror
@@ -160,7 +161,8 @@ func (p *parser) eachEntry(n *yaml.Node, what string, f func(key, value *yaml.No
 		}
 		key := followAlias(pair[0])
 		if word := firstWord(key.Value); word != key.Value { // such as a pasted line of a properties file
-			p.failf(key, "the key that begins with %q in %s has a space or an equals sign; write KEY: VALUE", word, what)
+			p.failf(key, "the key that begins with %q in %s has a space or an equals sign; write KEY: VALUE",
+				word, what)
 			continue
 		}
 		if seen[key.Value] {
@@ -214,7 +216,8 @@ func (p *parser) mirror(name, body *yaml.Node) Mirror {
 	}
 	// After another error, a missing key is probably the misspelled one.
 	if _, ok := m.values[config.BootstrapServers]; len(p.errs) == before && (!ok || fields[keyTopics] == nil) {
-		p.failf(name, "mirror %s needs %s, such as ['.*'], and %s with %s", m.Name, keyTopics, keyConfig, config.BootstrapServers)
+		p.failf(name, "mirror %s needs %s, such as ['.*'], and %s with %s",
+			m.Name, keyTopics, keyConfig, config.BootstrapServers)
 	}
 	return m
 }
@@ -222,7 +225,8 @@ func (p *parser) mirror(name, body *yaml.Node) Mirror {
 func (p *parser) value(key string, n *yaml.Node) value {
 	v := value{position: p.position(n)}
 	switch secret := config.Mirror().Lookup(key).Sensitive(); {
-	case !secret && n.Kind == yaml.MappingNode: // Other values are shown, so a reference would publish any file of the node.
+	case !secret && n.Kind == yaml.MappingNode:
+		// Other values are shown, so a reference would publish any file of the node.
 		p.failf(n, "write the value of %s here; only a secret can be read from a file or the environment", key)
 		return v
 	case !secret:
@@ -232,7 +236,8 @@ func (p *parser) value(key string, n *yaml.Node) value {
 	before := len(p.errs)
 	v = p.reference(n)
 	if v.file == "" && v.env == "" && !v.keep && len(p.errs) == before {
-		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}", key, keyFile, keyEnv, keyKeep)
+		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}",
+			key, keyFile, keyEnv, keyKeep)
 	}
 	return v
 }

@@ -60,23 +60,30 @@ func TestErrorsNameTheirLineAndNoSecret(t *testing.T) {
 		valid + "    exclude:":       "f:6: mirror.topics.exclude needs a value",
 		valid + "      sasl.mech: [": "f: yaml: line 6",
 
-		valid + "    exclude: ['a{1,2}']":                            "f:6: an item of mirror.topics.exclude must be a string without commas",
-		valid + "      sasl.mechanisms: PLAIN":                       `f:6: invalid config: unknown cluster mirror config "sasl.mechanisms"; did you mean sasl.mechanism?`,
-		valid + "      mirror.topics.include: t":                     "f:6: declare mirror.topics.include with the mirror's key topics",
-		valid + "      mirror.source.cluster.id: x":                  "cannot be declared",
-		valid + "      sasl.jaas.config: hunter2":                    "f:6: sasl.jaas.config is a secret",
-		valid + "      sasl.jaas.config: {hunter2}":                  "f:6: sasl.jaas.config is a secret",
-		valid + "      sasl.jaas.config: {env: password=hunter2}":    "f:6: sasl.jaas.config is a secret",
-		valid + "      sasl.jaas.config=hunter2: x":                  `f:6: the key that begins with "sasl.jaas.config"`,
-		valid + "      ssl.truststore.location: {file: keys}\n---\n": "f:6: write the value of ssl.truststore.location here",
-		valid + "      sasl.jaas.config: {env: NONE}":                "f:6: sasl.jaas.config: the environment variable NONE is not set",
-		valid + "      sasl.jaas.config: {file: nil}":                "f:6: sasl.jaas.config: open nil",
+		valid + "    exclude: ['a{1,2}']": "f:6: an item of mirror.topics.exclude must be " +
+			"a string without commas",
+		valid +
+			"      sasl.mechanisms: PLAIN": `f:6: invalid config: unknown cluster mirror config "sasl.mechanisms"; did you mean sasl.mechanism?`,
+		valid + "      mirror.topics.include: t": "f:6: declare mirror.topics.include with the " +
+			"mirror's key topics",
+		valid + "      mirror.source.cluster.id: x":               "cannot be declared",
+		valid + "      sasl.jaas.config: hunter2":                 "f:6: sasl.jaas.config is a secret",
+		valid + "      sasl.jaas.config: {hunter2}":               "f:6: sasl.jaas.config is a secret",
+		valid + "      sasl.jaas.config: {env: password=hunter2}": "f:6: sasl.jaas.config is a secret",
+		valid +
+			"      sasl.jaas.config=hunter2: x": `f:6: the key that begins with "sasl.jaas.config"`,
+		valid + "      ssl.truststore.location: {file: keys}\n---\n": "f:6: write the value of " +
+			"ssl.truststore.location here",
+		valid + "      sasl.jaas.config: {env: NONE}": "f:6: sasl.jaas.config: " +
+			"the environment variable NONE is not set",
+		valid + "      sasl.jaas.config: {file: nil}": "f:6: sasl.jaas.config: open nil",
 
-		valid + "    target: {}":                                        "f:6: a target needs config: {file: PATH}",
-		valid + "    target: {config: {sasl.jaas.config: hunter2}}":     "f:6: a target needs config: {file: PATH}",
-		valid + "    target: {config: {file: t}, acceptRisks: true}":    "f:6: acceptRisks must list the kinds",
-		valid + "    target: {config: {file: t}, acceptRisks: [x]}":     `f:6: acceptRisks: "x" is not a kind of risk`,
-		valid + "    target: {config: {file: t}, replicationFactor: 0}": "f:6: replicationFactor must be a positive number",
+		valid + "    target: {}":                                     "f:6: a target needs config: {file: PATH}",
+		valid + "    target: {config: {sasl.jaas.config: hunter2}}":  "f:6: a target needs config: {file: PATH}",
+		valid + "    target: {config: {file: t}, acceptRisks: true}": "f:6: acceptRisks must list the kinds",
+		valid + "    target: {config: {file: t}, acceptRisks: [x]}":  `f:6: acceptRisks: "x" is not a kind of risk`,
+		valid +
+			"    target: {config: {file: t}, replicationFactor: 0}": "f:6: replicationFactor must be a positive number",
 	} {
 		mirrors, err := Parse("f", []byte(text))
 		if err == nil {
@@ -95,10 +102,11 @@ func TestWatcherAppliesEachSettledVersionOnce(t *testing.T) {
 	var secrets []string
 	var failure error
 	core, logs := observer.New(zap.ErrorLevel)
-	w := &Watcher{Path: filepath.Join(dir, "mirrors.yaml"), Log: zap.New(core), Submit: func(_ context.Context, cmd messages.Command) messages.Outcome {
-		secrets = append(secrets, *cmd.(messages.ApplyMirror).Configs["sasl.jaas.config"])
-		return messages.Outcome{Err: failure, Items: []messages.Item{{Applied: &messages.AppliedMirror{}}}}
-	}}
+	w := &Watcher{Path: filepath.Join(dir, "mirrors.yaml"), Log: zap.New(core),
+		Submit: func(_ context.Context, cmd messages.Command) messages.Outcome {
+			secrets = append(secrets, *cmd.(messages.ApplyMirror).Configs["sasl.jaas.config"])
+			return messages.Outcome{Err: failure, Items: []messages.Item{{Applied: &messages.AppliedMirror{}}}}
+		}}
 	poll := func(times int) {
 		for range times {
 			w.poll(t.Context())
@@ -126,7 +134,8 @@ func TestWatcherAppliesEachSettledVersionOnce(t *testing.T) {
 
 func TestTargetIsNotAddedAgainOnceItHasEnded(t *testing.T) {
 	for phase, want := range map[messages.TargetPhase]TargetOutcome{
-		"": TargetAdded, messages.TargetFeeding: TargetUnchanged, messages.TargetRemoving: TargetEnded, messages.TargetFinished: TargetEnded,
+		"": TargetAdded, messages.TargetFeeding: TargetUnchanged, messages.TargetRemoving: TargetEnded,
+		messages.TargetFinished: TargetEnded,
 	} {
 		handle := func(_ context.Context, r messages.TargetRequest) (report messages.TargetReport, err error) {
 			report.Phase = phase

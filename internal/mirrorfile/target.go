@@ -36,9 +36,11 @@ func (p *parser) target(mirror string, n *yaml.Node) *declaredTarget {
 		t.settings = p.reference(settings)
 	}
 	if t.settings.file == "" && t.settings.env == "" && len(p.errs) == before {
-		p.failf(n, "a target needs %s: {%s: PATH} or {%s: VARIABLE}, with the properties that --target-config takes", keyConfig, keyFile, keyEnv)
+		p.failf(n, "a target needs %s: {%s: PATH} or {%s: VARIABLE}, with the properties that --target-config takes",
+			keyConfig, keyFile, keyEnv)
 	}
-	if n := fields[keyReplicationFactor]; n != nil && (n.Decode(&t.request.ReplicationFactor) != nil || t.request.ReplicationFactor < 1) {
+	if n := fields[keyReplicationFactor]; n != nil &&
+		(n.Decode(&t.request.ReplicationFactor) != nil || t.request.ReplicationFactor < 1) {
 		p.failf(n, "%s must be a positive number", keyReplicationFactor)
 	}
 	if n := fields[keyDedicated]; n != nil && n.Decode(&t.request.Dedicated) != nil {
@@ -46,7 +48,8 @@ func (p *parser) target(mirror string, n *yaml.Node) *declaredTarget {
 	}
 	if n := fields[keyAcceptRisks]; n != nil {
 		if n.Decode(&t.request.AcceptRisks) != nil {
-			p.failf(n, "%s must list the kinds of risks that the plan names, such as [%s]", keyAcceptRisks, plan.KindNoCordon)
+			p.failf(n, "%s must list the kinds of risks that the plan names, such as [%s]",
+				keyAcceptRisks, plan.KindNoCordon)
 		} else if err := plan.CheckRiskKinds(t.request.AcceptRisks); err != nil {
 			p.failf(n, "%s: %s", keyAcceptRisks, err)
 		}
@@ -74,8 +77,8 @@ func (m Mirror) ResolveTarget() (*messages.TargetRequest, error) {
 	return &request, nil
 }
 
-// TargetHandler carries out a request of kagami target. Its error wraps [messages.ErrResourceNotFound] if the mirror has no
-// target.
+// TargetHandler carries out a request of kagami target. Its error wraps [messages.ErrResourceNotFound] if the mirror
+// has no target.
 type TargetHandler func(context.Context, messages.TargetRequest) (messages.TargetReport, error)
 
 // TargetOutcome says what [ApplyTarget] has done.
@@ -92,8 +95,11 @@ const (
 	TargetReversed TargetOutcome = "reversed"
 )
 
-// ApplyTarget gives a mirror its declared target, unless it has had one that has ended. With dryRun, it changes nothing.
-func ApplyTarget(ctx context.Context, handle TargetHandler, request messages.TargetRequest, dryRun bool) (TargetOutcome, error) {
+// ApplyTarget gives a mirror its declared target, unless it has had one that has ended. With dryRun, it changes
+// nothing.
+func ApplyTarget(
+	ctx context.Context, handle TargetHandler, request messages.TargetRequest, dryRun bool,
+) (TargetOutcome, error) {
 	before, err := handle(ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: request.Mirror})
 	switch {
 	case errors.Is(err, messages.ErrResourceNotFound):
@@ -113,7 +119,8 @@ func ApplyTarget(ctx context.Context, handle TargetHandler, request messages.Tar
 	case report.Reversal != nil:
 		return TargetReversed, nil
 	case len(report.Refusals) > 0:
-		return "", fmt.Errorf("the target is refused: %s", strings.Join(slices.Concat(report.Refusals, report.RiskLines()), "; "))
+		return "", fmt.Errorf("the target is refused: %s",
+			strings.Join(slices.Concat(report.Refusals, report.RiskLines()), "; "))
 	case len(report.Unaccepted(request.AcceptRisks)) > 0:
 		return "", fmt.Errorf("the target has risks, which need %s: [%s]: %s",
 			keyAcceptRisks, strings.Join(report.RiskKinds(), ", "), strings.Join(report.RiskLines(), "; "))

@@ -29,7 +29,8 @@ type Watcher struct {
 	Path string
 	// Submit hands a command to the controller.
 	Submit func(context.Context, messages.Command) messages.Outcome
-	// A target is changed only while IsController returns true, so that the nodes do not race. The others check its plan.
+	// A target is changed only while IsController returns true, so that the nodes do not race. The others check its
+	// plan.
 	HandleTarget TargetHandler
 	IsController func() bool
 	Clock        clock.Clock
@@ -70,7 +71,8 @@ func (w *Watcher) poll(ctx context.Context) {
 	problems := map[string]string{}
 	report := func(mirror string, err error) {
 		if problems[mirror] = err.Error(); problems[mirror] != w.problems[mirror] && ctx.Err() == nil {
-			w.Log.Error("cannot apply the mirrors file; the stored settings remain in effect", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+			w.Log.Error("cannot apply the mirrors file; the stored settings remain in effect",
+				zap.String(messages.FieldMirror, mirror), zap.Error(err))
 		}
 	}
 	mirrors, err := Load(w.Path)
@@ -146,7 +148,8 @@ func (w *Watcher) apply(ctx context.Context, name string, configs map[string]*st
 	return nil
 }
 
-// pollTarget applies a mirror's target once it has been read twice. exists says that the mirror itself has been applied.
+// pollTarget applies a mirror's target once it has been read twice. exists says that the mirror itself has been
+// applied.
 func (w *Watcher) pollTarget(ctx context.Context, m Mirror, exists bool) error {
 	request, err := m.ResolveTarget()
 	t := w.targets[m.Name]
@@ -166,12 +169,14 @@ func (w *Watcher) pollTarget(ctx context.Context, m Mirror, exists bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, applyTimeout, messages.ErrTimedOut)
 	defer cancel()
 	outcome, err := ApplyTarget(ctx, w.HandleTarget, *request, dryRun)
-	if errors.Is(err, messages.ErrUnknownTopicOrPartition) || errors.Is(err, messages.ErrUnknownMirror) { // it has no topics yet, or was deleted
+	// It has no topics yet, or was deleted.
+	if errors.Is(err, messages.ErrUnknownTopicOrPartition) || errors.Is(err, messages.ErrUnknownMirror) {
 		return nil
 	}
 	w.targets[m.Name] = watchedTarget{request: request, triedAt: w.Clock.Now(), dryRun: dryRun, err: err}
 	if err == nil && !dryRun {
-		w.Log.Info("applied the target in the mirrors file", zap.String(messages.FieldMirror, m.Name), zap.String("outcome", string(outcome)))
+		w.Log.Info("applied the target in the mirrors file", zap.String(messages.FieldMirror, m.Name),
+			zap.String("outcome", string(outcome)))
 	}
 	return err
 }

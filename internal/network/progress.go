@@ -32,10 +32,14 @@ func WritePieces(c net.Conn, b []byte, renew func()) (written int, _ error) {
 }
 
 // WithSlidingDeadlines returns a connection that takes a deadline as a timeout, which starts again whenever
-// enough data has moved in that direction. A deadline that is not in the future still interrupts a read or write at once.
-// Put it below TLS, which reveals nothing until a whole record has arrived.
+// enough data has moved in that direction. A deadline that is not in the future still interrupts a read or write at
+// once. Put it below TLS, which reveals nothing until a whole record has arrived.
 func WithSlidingDeadlines(c net.Conn) net.Conn {
-	return &slidingConn{Conn: c, read: slidingDeadline{apply: c.SetReadDeadline}, write: slidingDeadline{apply: c.SetWriteDeadline}}
+	return &slidingConn{
+		Conn:  c,
+		read:  slidingDeadline{apply: c.SetReadDeadline},
+		write: slidingDeadline{apply: c.SetWriteDeadline},
+	}
 }
 
 type slidingConn struct {
@@ -124,7 +128,9 @@ func (c watchedConn) Read(b []byte) (int, error) {
 
 // WithTimeout is like [context.WithTimeoutCause], except that progress starts the timeout again. The context
 // therefore has no deadline, and only its cause tells a timeout from a cancellation.
-func (p *Progress) WithTimeout(ctx context.Context, timeout time.Duration, cause error) (context.Context, context.CancelFunc) {
+func (p *Progress) WithTimeout(
+	ctx context.Context, timeout time.Duration, cause error,
+) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var wall clock.Wall
 	var expire func()

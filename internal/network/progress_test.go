@@ -34,7 +34,10 @@ func TestSlidingDeadlineFollowsDataUnlessInterrupted(t *testing.T) {
 	for _, tc := range []struct {
 		size                 int
 		interruptAfter, want time.Duration
-	}{{readStepBytes, time.Hour, time.Minute + timeout}, {readStepBytes, 20 * time.Second, 20 * time.Second}, {1, time.Hour, timeout}} {
+	}{
+		{readStepBytes, time.Hour, time.Minute + timeout}, {readStepBytes, 20 * time.Second, 20 * time.Second},
+		{1, time.Hour, timeout},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := WithSlidingDeadlines(drip(t, tc.size))
 			began := time.Now()

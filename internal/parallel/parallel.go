@@ -25,8 +25,8 @@ func For(n, limit int, f func(i int)) {
 	workers.Wait()
 }
 
-// GrowStack gives a new goroutine the stack that a message, a job or an append usually needs. The runtime would otherwise double
-// it several times, and adjust all frames each time, which took an eighth of a failover's CPU time.
+// GrowStack gives a new goroutine the stack that a message, a job or an append usually needs. The runtime would
+// otherwise double it several times, and adjust all frames each time, which took an eighth of a failover's CPU time.
 //
 //go:noinline
 func GrowStack() {

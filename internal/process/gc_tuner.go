@@ -24,12 +24,14 @@ const (
 	heapIdleAfter = time.Minute
 	// The gcTuner reads the garbage collector's statistics every heapTick, and every heapTickRapid while collections
 	// are less than heapRapidGap apart. GOGC is a percentage of the live heap, and a few fetch responses can make
-	// that several times larger. The tuner must then lower GOGC quickly, or the heap would grow by much more than heapHeadroom.
+	// that several times larger. The tuner must then lower GOGC quickly, or the heap would grow by much more than
+	// heapHeadroom.
 	heapTick      = 100 * time.Millisecond
 	heapTickRapid = 20 * time.Millisecond
 	heapRapidGap  = 500 * time.Millisecond
-	// goalDecayDivisor gives the share by which a collection may lower a busy node's heap goal. The live heap varies with
-	// JetStream's caches. If the goal followed it, the runtime would keep releasing pages and faulting them in again.
+	// goalDecayDivisor gives the share by which a collection may lower a busy node's heap goal. The live heap varies
+	// with JetStream's caches. If the goal followed it, the runtime would keep releasing pages and faulting them in
+	// again.
 	goalDecayDivisor = 100
 
 	percentDefault = 100
@@ -111,7 +113,9 @@ func (t *gcTuner) tick(now time.Time) {
 }
 
 func readHeap() (cycles, live, scanned uint64) {
-	s := []metrics.Sample{{Name: "/gc/cycles/total:gc-cycles"}, {Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/heap:bytes"}}
+	s := []metrics.Sample{
+		{Name: "/gc/cycles/total:gc-cycles"}, {Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/heap:bytes"},
+	}
 	metrics.Read(s)
 	return s[0].Value.Uint64(), s[1].Value.Uint64(), s[2].Value.Uint64()
 }

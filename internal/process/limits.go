@@ -60,7 +60,8 @@ func (l Limits) bufferBytes() int64 { return max(1<<20, min(256<<20, l.memoryByt
 // response size or 128 MiB, whichever is larger, but no more than bufferBytes.
 func (l Limits) FetchBytes(static map[string]string) int64 {
 	v := config.BrokerValues(nil, static)
-	largest := max(v.Int64(config.FetchWindowBytes), v.Int64(config.ReplicaFetchResponseMaxBytes), v.Int64(config.ReplicaFetchMaxBytes))
+	largest := max(v.Int64(config.FetchWindowBytes), v.Int64(config.ReplicaFetchResponseMaxBytes),
+		v.Int64(config.ReplicaFetchMaxBytes))
 	return min(l.bufferBytes(), max(128<<20, 4*largest))
 }
 
@@ -113,5 +114,6 @@ func memoryLimit(root fs.FS) int64 {
 func (l Limits) Apply(static map[string]string, log *zap.Logger) {
 	debug.SetMemoryLimit(l.memoryBytes)
 	l.lowerDefaults(static)
-	log.Info("sized caches and buffers to fit the process's file and memory limits", zap.Int("open_files_limit", l.files), zap.Int64("memory_limit_bytes", l.memoryBytes))
+	log.Info("sized caches and buffers to fit the process's file and memory limits",
+		zap.Int("open_files_limit", l.files), zap.Int64("memory_limit_bytes", l.memoryBytes))
 }

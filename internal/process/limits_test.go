@@ -16,7 +16,12 @@ func TestMemoryLimitIsSmallestOfMachineAndCgroups(t *testing.T) {
 		want  int64
 	}{
 		"unknown": {want: math.MaxInt64},
-		"machine": {map[string]string{"proc/meminfo": "MemTotal:  4 kB\nMemFree: 1 kB", "proc/self/cgroup": "0::/", "sys/fs/cgroup/memory.max": "max"}, 4096},
+		"machine": {
+			map[string]string{
+				"proc/meminfo": "MemTotal:  4 kB\nMemFree: 1 kB", "proc/self/cgroup": "0::/",
+				"sys/fs/cgroup/memory.max": "max",
+			}, 4096,
+		},
 		"cgroup v2 ancestor": {map[string]string{
 			"proc/self/cgroup": "0::/a/b", "sys/fs/cgroup/a/b/memory.max": "900", "sys/fs/cgroup/a/memory.max": "500",
 		}, 500},
@@ -38,7 +43,8 @@ func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 	require.Len(t, static, 1)
 	Limits{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
 	require.Equal(t, map[string]string{
-		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999", config.QueuedRequestBytes: "104857600",
+		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999",
+		config.QueuedRequestBytes:  "104857600",
 		config.CoordinatorBytesMax: "33554432", config.PartitionsMax: "4096",
 	}, static)
 }

@@ -19,7 +19,8 @@ const (
 	CheckUsers        Check = "users"
 	CheckACLs         Check = "acls"
 	CheckSettings     Check = "settings"
-	// CheckOther collects the kinds that only a newer node knows. It is not among [Checks], and is shown only with findings.
+	// CheckOther collects the kinds that only a newer node knows. It is not among [Checks], and is shown only with
+	// findings.
 	CheckOther Check = "other"
 )
 
@@ -38,7 +39,8 @@ var requirements = []requirement{
 	},
 	{
 		check: CheckRecords, holds: "the source lets the mirror copy the records and configs of the topics",
-		purpose: "This check passes if the source can be read, and the copy has all records that are older than the window.",
+		purpose: "This check passes if the source can be read, and the copy has all records that are older " +
+			"than the window.",
 	},
 	{
 		check: CheckOffsets, holds: "the source lets the mirror copy the offsets of the selected groups",
@@ -46,7 +48,8 @@ var requirements = []requirement{
 	},
 	{
 		check: CheckTransactions, holds: "no problem is known",
-		purpose: "This check passes if nothing is known to put the results of exactly-once applications at risk in a failover.",
+		purpose: "This check passes if nothing is known to put the results of exactly-once applications at risk " +
+			"in a failover.",
 	},
 	{
 		check: CheckUsers, holds: "no SCRAM user of the topics is missing here",
@@ -58,7 +61,8 @@ var requirements = []requirement{
 	},
 	{
 		check: CheckSettings, holds: "no quota, group config or broker setting is known to stop an application here",
-		purpose: "This check passes if no quota, group config or broker setting would stop an application after a failover.",
+		purpose: "This check passes if no quota, group config or broker setting would stop an application " +
+			"after a failover.",
 	},
 }
 
@@ -85,7 +89,11 @@ func Results(findings []Finding, notRun []Check) (rows []messages.Finding) {
 		switch {
 		case failed:
 		case slices.Contains(notRun, r.check):
-			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckNotRun, Message: "it runs once the source can be read and a topic is being mirrored"})
+			rows = append(rows, messages.Finding{
+				Check:   string(r.check),
+				Status:  messages.CheckNotRun,
+				Message: "it runs once the source can be read and a topic is being mirrored",
+			})
 		case len(found) == 0:
 			rows = append(rows, messages.Finding{Check: string(r.check), Status: messages.CheckOK, Message: r.holds})
 		}
@@ -99,7 +107,13 @@ func resultsOf(check Check, findings []Finding) (rows []messages.Finding, failed
 	own := slices.DeleteFunc(slices.Clone(findings), func(f Finding) bool { return f.Kind.Check() != check })
 	failed = slices.ContainsFunc(own, func(f Finding) bool { return f.Risk })
 	for _, f := range own {
-		row := messages.Finding{Check: string(check), Kind: string(f.Kind), Status: messages.CheckWarning, Message: f.String(), Fix: f.Fix}
+		row := messages.Finding{
+			Check:   string(check),
+			Kind:    string(f.Kind),
+			Status:  messages.CheckWarning,
+			Message: f.String(),
+			Fix:     f.Fix,
+		}
 		switch {
 		case f.Risk:
 			row.Status, row.Waiver = messages.CheckFailed, strings.Join(f.Waivers(), " ")
@@ -119,7 +133,8 @@ func (f Finding) onlyInforms() bool {
 	return f.Kind.has(informs) || (f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed"))
 }
 
-// Results returns the rows of [Results] for a mirror that exists. One of them has failed if and only if the mirror is AtRisk.
+// Results returns the rows of [Results] for a mirror that exists. One of them has failed if and only if the mirror is
+// AtRisk.
 func (v View) Results() []messages.Finding {
 	level, reason := v.Summary.Level()
 	if v.Report == nil {
@@ -132,7 +147,8 @@ func (v View) Results() []messages.Finding {
 	}
 	offsets, late := v.Report.offsetsProblem()
 	if level == FailedOver {
-		text := "the topics have failed over, so nothing is copied; to test them before mirroring them again, name them with --topics"
+		text := "the topics have failed over, so nothing is copied; to test them before mirroring them again, " +
+			"name them with --topics"
 		if _, moved := Find(findings, KindTargetMoved); moved {
 			text = "nothing is being copied"
 		}

@@ -20,7 +20,10 @@ func statuses(rows []messages.Finding, check Check) (all []messages.CheckStatus)
 }
 
 func TestRiskOnTheTargetFailsTheCheckOfItsSubject(t *testing.T) {
-	for kind, check := range map[Kind]Check{KindTargetUsers: CheckUsers, KindTargetAccess: CheckACLs, KindTargetGroups: CheckOffsets, KindTargetPromoted: CheckTopics} {
+	for kind, check := range map[Kind]Check{
+		KindTargetUsers: CheckUsers, KindTargetAccess: CheckACLs, KindTargetGroups: CheckOffsets,
+		KindTargetPromoted: CheckTopics,
+	} {
 		t.Run(string(kind), func(t *testing.T) {
 			rows := Results([]Finding{{Kind: kind, Risk: true, Text: "problem"}}, nil)
 			require.Equal(t, []messages.CheckStatus{messages.CheckFailed}, statuses(rows, check))
@@ -46,8 +49,12 @@ func TestCheckWithARiskNeverSaysOK(t *testing.T) {
 }
 
 func TestOnlyNotesThatNameAProblemAreWarnings(t *testing.T) {
-	rows := Results([]Finding{{Kind: KindRewind}, {Kind: KindDrill, Text: DrillPrefix + "passed"}, {Kind: KindDrill, Text: DrillPrefix + "failed"}}, nil)
-	require.Equal(t, []messages.CheckStatus{messages.CheckOK, messages.CheckOK, messages.CheckWarning}, statuses(rows, CheckRecords))
+	rows := Results([]Finding{
+		{Kind: KindRewind}, {Kind: KindDrill, Text: DrillPrefix + "passed"},
+		{Kind: KindDrill, Text: DrillPrefix + "failed"},
+	}, nil)
+	require.Equal(t, []messages.CheckStatus{messages.CheckOK, messages.CheckOK, messages.CheckWarning},
+		statuses(rows, CheckRecords))
 }
 
 func TestNoCheckPassesWithoutTheCoordinator(t *testing.T) {
@@ -72,12 +79,19 @@ func TestKindOfANewerNodeIsShown(t *testing.T) {
 		"note": {false, Protected, messages.CheckWarning},
 	} {
 		t.Run(name, func(t *testing.T) {
-			view := View{Summary: Summary{Partitions: 1}, Report: &Report{Findings: []Finding{{Kind: "users-of-the-future", Risk: tc.isRisk, Text: "news"}}}}
+			view := View{
+				Summary: Summary{Partitions: 1},
+				Report:  &Report{Findings: []Finding{{Kind: "users-of-the-future", Risk: tc.isRisk, Text: "news"}}},
+			}
 			view.Summary.AddMirror(view.Report)
 			level, _ := view.Summary.Level()
 			require.Equal(t, tc.wantLevel, level)
-			shown := slices.DeleteFunc(view.Results(), func(row messages.Finding) bool { return row.Status == messages.CheckOK })
-			require.Equal(t, []messages.Finding{{Check: "other", Kind: "users-of-the-future", Status: tc.wantStatus, Message: "news"}}, shown)
+			shown := slices.DeleteFunc(view.Results(), func(row messages.Finding) bool {
+				return row.Status == messages.CheckOK
+			})
+			require.Equal(t, []messages.Finding{{
+				Check: "other", Kind: "users-of-the-future", Status: tc.wantStatus, Message: "news",
+			}}, shown)
 		})
 	}
 }

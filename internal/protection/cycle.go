@@ -162,7 +162,8 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 		return BothWritable, "This cluster and the target " + a.target() + " both accept writes to " + subject +
 			", and neither gets those of the other. Move all applications to one of them now."
 	case cycle.Promoted:
-		return MovedToTarget, "The target " + a.target() + " was unlocked without this cluster, and accepts writes to " +
+		return MovedToTarget, "The target " + a.target() +
+			" was unlocked without this cluster, and accepts writes to " +
 			subject + ". You have no standby: nothing copies what applications write there."
 	case cycle.Moving, cycle.Releasing, cycle.Stranded:
 		pending, _ := Find(a.Report.Findings, KindTargetPending)
@@ -234,7 +235,8 @@ func (a adviser) describeMove(p cycle.Position, subject string) (SituationName, 
 // describeOnTarget says where the applications run. needsStandby is false after a switchover or a retirement.
 func (a adviser) describeOnTarget(needsStandby bool) string {
 	moved := Finding{Topics: a.Report.Cycle.In(cycle.OnTarget)}
-	text := "Run the applications of " + moved.subject() + " on " + a.target() + ", and keep them away from the source. "
+	text := "Run the applications of " + moved.subject() + " on " + a.target() +
+		", and keep them away from the source. "
 	here := Finding{Topics: a.Report.Cycle.Where(func(p cycle.Position) bool {
 		return p.State == cycle.OnKagami && !p.Has(cycle.Retired)
 	})}

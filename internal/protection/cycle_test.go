@@ -47,7 +47,9 @@ func TestStepsNameTheirDestinationAndTheirTopics(t *testing.T) {
 }
 
 func TestMirrorIsNotProtectedWhileSomeTopicsReturn(t *testing.T) {
-	for state, want := range map[cycle.State]SituationName{cycle.ReturnReady: ReadyToSwitch, cycle.Returned: NoStandby} {
+	for state, want := range map[cycle.State]SituationName{
+		cycle.ReturnReady: ReadyToSwitch, cycle.Returned: NoStandby,
+	} {
 		report := &Report{Cycle: cycle.Positions{"x": {State: state}, "y": {State: cycle.Mirrored}}}
 		view := View{Summary: Summary{Partitions: 2, FailedOver: 1}, Report: report}
 		view.Summary.AddMirror(report)

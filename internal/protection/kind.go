@@ -1,7 +1,7 @@
 package protection
 
-// Kind classifies a [Finding]. Its values appear in JSON, in waivers and as a metric label. A newer node may send a kind
-// that this build does not know. Such a kind belongs to [CheckOther] and cannot be waived.
+// Kind classifies a [Finding]. Its values appear in JSON, in waivers and as a metric label. A newer node may send a
+// kind that this build does not know. Such a kind belongs to [CheckOther] and cannot be waived.
 type Kind string
 
 // The kinds. Each has a row in kindTable, which says what it means.
@@ -134,7 +134,8 @@ type kindInfo struct {
 	kind     Kind
 	check    Check
 	severity severity
-	// waivable is false for notes, and for risks whose waiver would make the window untrue, such as a topic that is not copied.
+	// waivable is false for notes, and for risks whose waiver would make the window untrue, such as a topic that is not
+	// copied.
 	waivable bool
 	traits   traits
 	meaning  string // full sentences in Markdown, with links relative to docs/reference

@@ -23,7 +23,8 @@ import (
 
 const thisPackage = "kagami/internal/protection"
 
-// kindReaders has the files that may convert a string to a Kind, because they read back a kind that a node has reported.
+// kindReaders has the files that may convert a string to a Kind, because they read back a kind that a node has
+// reported.
 var kindReaders = []string{"actors/mirror/known_risks.go", "cmd/cli/apply.go"}
 
 func TestEveryRowOfTheTableIsComplete(t *testing.T) {
@@ -33,10 +34,13 @@ func TestEveryRowOfTheTableIsComplete(t *testing.T) {
 		seen[row.kind] = true
 		require.Contains(t, Checks(), row.check, row.kind)
 		require.NotZero(t, row.severity, row.kind)
-		require.Regexp(t, "^[A-Z`[][^|]+\\.$", row.meaning, "the meaning of %q must be full sentences that fit in a table", row.kind)
+		require.Regexp(t, "^[A-Z`[][^|]+\\.$", row.meaning,
+			"the meaning of %q must be full sentences that fit in a table", row.kind)
 		require.False(t, row.waivable && row.severity == note, "%q is a note, which needs no waiver", row.kind)
-		require.False(t, row.waivable && row.kind.has(notCopied|cause), "a waiver of %q would make the window untrue", row.kind)
-		require.False(t, row.kind.has(informs) && row.severity != note, "%q reports no problem, so it must be a note", row.kind)
+		require.False(t, row.waivable && row.kind.has(notCopied|cause), "a waiver of %q would make the window untrue",
+			row.kind)
+		require.False(t, row.kind.has(informs) && row.severity != note, "%q reports no problem, so it must be a note",
+			row.kind)
 	}
 }
 
@@ -80,7 +84,8 @@ func TestDisagreementsWithTheTableAreRecognized(t *testing.T) {
 		`_ = p.Finding{Kind: p.KindLiveGroup, Risk: name == ""}`:   "",
 	} {
 		t.Run(code, func(t *testing.T) {
-			source := fmt.Appendf(nil, "package x\nimport p %q\nfunc f(kind p.Kind, name string) { %s }", thisPackage, code)
+			source := fmt.Appendf(nil, "package x\nimport p %q\nfunc f(kind p.Kind, name string) { %s }",
+				thisPackage, code)
 			found := strings.Join(checker.violations(t, "x", map[string][]byte{"x.go": source}), "\n")
 			if want == "" {
 				require.Empty(t, found)
@@ -124,7 +129,8 @@ type sourceChecker struct {
 	imports types.Importer
 }
 
-// violations returns the places in a package that contradict the table. sources has its files by their path in the repository.
+// violations returns the places in a package that contradict the table. sources has its files by their path in the
+// repository.
 func (c sourceChecker) violations(t *testing.T, path string, sources map[string][]byte) (found []string) {
 	t.Helper()
 	var files []*ast.File
@@ -200,7 +206,8 @@ func judgeSeverity(info *types.Info, finding *ast.CompositeLit) string {
 		return ""
 	}
 	if value == nil {
-		return "a finding whose kind is a variable must take Risk from Kind.CanBeRisk, or from the finding that it copies"
+		return "a finding whose kind is a variable must take Risk from Kind.CanBeRisk, " +
+			"or from the finding that it copies"
 	}
 	want := Kind(constant.StringVal(value)).info().severity
 	if (want == risk && isRisk != "true") || (want == note && isRisk != "false") {

@@ -50,17 +50,20 @@ type Partition struct {
 	RPO    time.Duration // time since the copy was last caught up; negative if it never was
 	// CompleteAt is the Unix time in milliseconds from which RPO counts, or 0.
 	CompleteAt int64
-	// TargetLag and TargetDelay are the parts of Lag and RPO by which the mirror's target trails this cluster. TargetLag is -1 if unknown.
+	// TargetLag and TargetDelay are the parts of Lag and RPO by which the mirror's target trails this cluster.
+	// TargetLag is -1 if unknown.
 	TargetLag   int64         `json:",omitempty"`
 	TargetDelay time.Duration `json:",omitempty"`
 	// Transactional means that the partition may have transactions, and so a consistent point.
 	Transactional bool
-	// Damaged means that some records cannot be read. Unlike Reason, it is reported beside other problems and after a failover.
+	// Damaged means that some records cannot be read. Unlike Reason, it is reported beside other problems and after a
+	// failover.
 	Damaged bool
 }
 
 // DamagedLog is the reason for a partition that is Damaged.
-const DamagedLog = "its log is damaged, so some records cannot be read; follow docs/how-to/troubleshoot.md#a-log-is-damaged"
+const DamagedLog = "its log is damaged, so some records cannot be read; " +
+	"follow docs/how-to/troubleshoot.md#a-log-is-damaged"
 
 // Unreported returns the protection of a partition whose leader did not respond.
 func Unreported() Partition {

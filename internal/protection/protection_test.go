@@ -14,7 +14,9 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 	good := Partition{Level: Protected, Lag: 2, RPO: s}
 	slow := Partition{Level: CatchingUp, Reason: "lags", Lag: 50, RPO: 40 * s}
 	stopped := Partition{Level: FailedOver, Lag: -1, RPO: -1}
-	drill := Finding{Kind: KindStopped, Risk: true, Topics: []string{"x"}, Since: time.Unix(60, 0), Text: "stopped; start it"}
+	drill := Finding{
+		Kind: KindStopped, Risk: true, Topics: []string{"x"}, Since: time.Unix(60, 0), Text: "stopped; start it",
+	}
 	for name, tc := range map[string]struct {
 		partitions []Partition
 		findings   []Finding
@@ -25,20 +27,38 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 		wantLag    int64
 		wantRPO    time.Duration
 	}{
-		"protected":           {[]Partition{good, good}, nil, s, Protected, "", 4, s},
-		"one is behind":       {[]Partition{good, slow}, nil, s, CatchingUp, "t-1: lags", 52, 40 * s},
-		"one is unreported":   {[]Partition{slow, Unreported()}, nil, s, AtRisk, "t-1: its leader did not respond", -1, -1},
-		"unknown level":       {[]Partition{{Reason: "old node"}}, nil, s, AtRisk, "t-0: old node", 0, 0},
-		"no topics":           {nil, nil, -1, AtRisk, "no topic is mirrored", -1, -1},
-		"failed over":         {[]Partition{stopped}, nil, time.Hour, FailedOver, "", -1, -1},
-		"one is retired":      {[]Partition{stopped, good}, nil, s, Protected, "", 2, s},
-		"one is stopped":      {[]Partition{stopped, good}, []Finding{drill}, s, AtRisk, "topic x: stopped (since 1970-01-01T00:01:00Z); start it", -1, -1},
-		"all are stopped":     {[]Partition{stopped}, []Finding{drill}, -1, AtRisk, drill.String(), -1, -1},
-		"a note":              {[]Partition{good}, []Finding{{Kind: KindDefaultExclude, Topics: []string{"x"}, Text: "note"}}, s, Protected, "", 2, s},
-		"source down":         {[]Partition{{Level: AtRisk, Reason: "dial", RPO: s}}, []Finding{{Kind: KindSourceDown, Risk: true, Text: "down"}}, s, AtRisk, "down", -1, s},
-		"name conflict":       {[]Partition{good}, []Finding{{Kind: KindConflict, Risk: true, Hidden: 1, Text: "conflict"}}, s, AtRisk, "1 resource that you may not describe: conflict", -1, -1},
-		"old group offsets":   {[]Partition{good}, nil, time.Hour, AtRisk, "group offsets were last copied 1h0m0s ago", 2, s},
-		"offsets not yet due": {[]Partition{good}, nil, -1, CatchingUp, "group offsets are not known to be current yet", 2, s},
+		"protected":     {[]Partition{good, good}, nil, s, Protected, "", 4, s},
+		"one is behind": {[]Partition{good, slow}, nil, s, CatchingUp, "t-1: lags", 52, 40 * s},
+		"one is unreported": {
+			[]Partition{slow, Unreported()}, nil, s, AtRisk, "t-1: its leader did not respond", -1, -1,
+		},
+		"unknown level":  {[]Partition{{Reason: "old node"}}, nil, s, AtRisk, "t-0: old node", 0, 0},
+		"no topics":      {nil, nil, -1, AtRisk, "no topic is mirrored", -1, -1},
+		"failed over":    {[]Partition{stopped}, nil, time.Hour, FailedOver, "", -1, -1},
+		"one is retired": {[]Partition{stopped, good}, nil, s, Protected, "", 2, s},
+		"one is stopped": {
+			[]Partition{stopped, good}, []Finding{drill}, s, AtRisk,
+			"topic x: stopped (since 1970-01-01T00:01:00Z); start it", -1, -1,
+		},
+		"all are stopped": {[]Partition{stopped}, []Finding{drill}, -1, AtRisk, drill.String(), -1, -1},
+		"a note": {
+			[]Partition{good}, []Finding{{Kind: KindDefaultExclude, Topics: []string{"x"}, Text: "note"}}, s,
+			Protected, "", 2, s,
+		},
+		"source down": {
+			[]Partition{{Level: AtRisk, Reason: "dial", RPO: s}},
+			[]Finding{{Kind: KindSourceDown, Risk: true, Text: "down"}}, s, AtRisk, "down", -1, s,
+		},
+		"name conflict": {
+			[]Partition{good}, []Finding{{Kind: KindConflict, Risk: true, Hidden: 1, Text: "conflict"}}, s, AtRisk,
+			"1 resource that you may not describe: conflict", -1, -1,
+		},
+		"old group offsets": {
+			[]Partition{good}, nil, time.Hour, AtRisk, "group offsets were last copied 1h0m0s ago", 2, s,
+		},
+		"offsets not yet due": {
+			[]Partition{good}, nil, -1, CatchingUp, "group offsets are not known to be current yet", 2, s,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var sum Summary
@@ -49,7 +69,9 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 			}
 			sum.AddMirror(&Report{Findings: tc.findings, OffsetsAge: tc.offsetsAge})
 			level, reason := sum.Level()
-			require.Equal(t, []any{tc.want, tc.wantReason, tc.wantLag, tc.wantRPO}, []any{level, reason, sum.Lag(), sum.RPO()})
+			require.Equal(t, []any{tc.want, tc.wantReason, tc.wantLag, tc.wantRPO}, []any{
+				level, reason, sum.Lag(), sum.RPO(),
+			})
 		})
 	}
 }
@@ -73,7 +95,9 @@ func TestTransactionalTopicIsNotProtectedUntilItsPointIsKnown(t *testing.T) {
 }
 
 func TestRetirePatternsAreSafeInAShell(t *testing.T) {
-	require.Equal(t, `a\.b,c`, RetirePatterns([]Finding{{Kind: KindDeleted, Risk: true, Topics: []string{"a.b", "c"}}, {Kind: KindStopped, Topics: []string{"note"}}}))
+	require.Equal(t, `a\.b,c`, RetirePatterns([]Finding{
+		{Kind: KindDeleted, Risk: true, Topics: []string{"a.b", "c"}}, {Kind: KindStopped, Topics: []string{"note"}},
+	}))
 	require.Equal(t, ".*", RetirePatterns([]Finding{{Kind: KindSkipped, Risk: true, Topics: []string{"';id'"}}}))
 }
 

@@ -4,7 +4,8 @@ import "strings"
 
 // These are the texts of [KindRecopying] and [KindReplaced]. The reason of each partition concerned ends with one.
 const (
-	RecopiedLog = "its log has not been copied again in full, so a failover first restores the earlier records from the " +
+	RecopiedLog = "its log has not been copied again in full, so a failover first restores the earlier " +
+		"records from the " +
 		"quarantine, and applications may repeat the work that they have done since"
 	ReplacedLog = "its log has not been copied again in full, and a failover cannot restore all earlier records, so " +
 		"applications may miss records and skip work; see docs/design/quarantine.md#a-log-that-is-copied-again"

@@ -36,7 +36,8 @@ type Finding struct {
 	// Fix is longer advice in full sentences, such as the command that grants a permission. It may name anything, and
 	// only a client with ALTER on the mirror receives it.
 	Fix string `json:"fix,omitempty"`
-	// Event tells one occurrence from the next, if the finding reports something that has happened. A waiver must name it.
+	// Event tells one occurrence from the next, if the finding reports something that has happened. A waiver must name
+	// it.
 	Event string `json:"event,omitempty"`
 	// RewindTo is the restore point that the finding is about, or zero.
 	RewindTo time.Time `json:"rewindTo,omitzero"`
@@ -194,7 +195,9 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 	out.Return = r.Return.selected(match)
 	out.Cycle = maps.Clone(r.Cycle)
 	maps.DeleteFunc(out.Cycle, func(topic string, _ cycle.Position) bool { return !match(topic) })
-	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool { return !slices.ContainsFunc(p.Topics, match) })
+	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool {
+		return !slices.ContainsFunc(p.Topics, match)
+	})
 	for _, f := range r.Findings {
 		if len(f.For) > 0 {
 			if slices.ContainsFunc(f.For, match) {
@@ -273,7 +276,8 @@ func (r *Report) pendingReason() string {
 	return "these checks have not run yet: " + strings.Join(names, ", ")
 }
 
-// offsetsProblem says why the copied group offsets keep the mirror from being protected. late means that they are a risk.
+// offsetsProblem says why the copied group offsets keep the mirror from being protected. late means that they are a
+// risk.
 func (r *Report) offsetsProblem() (reason string, late bool) {
 	switch {
 	case r.OffsetsAge < 0:
@@ -316,7 +320,12 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 
 // OutageFinding returns the finding about a source that cannot be read.
 func OutageFinding(o messages.SourceOutage) Finding {
-	f := Finding{Kind: KindSourceDown, Risk: true, Since: time.UnixMilli(o.Since), Text: "the source is down or unreachable"}
+	f := Finding{
+		Kind:  KindSourceDown,
+		Risk:  true,
+		Since: time.UnixMilli(o.Since),
+		Text:  "the source is down or unreachable",
+	}
 	switch o.Cause {
 	case messages.OutageRefused:
 		f.Kind = KindSourceRefuses
@@ -377,6 +386,7 @@ func RetirePatterns(findings []Finding) string {
 // MissingEntries returns the text of a [KindQuarantineCopies] finding, which "kagami cluster wait" prints too.
 func MissingEntries(node messages.NodeID, entries int) string {
 	return fmt.Sprintf("node %d lacks its replica of %s, so replace no other disk until it has caught up; "+
-		"if this lasts, see its log, or save the records with kagami quarantine export and then use kagami quarantine drop",
+		"if this lasts, see its log, or save the records with kagami quarantine export and then use kagami "+
+		"quarantine drop",
 		node, plural.Count(entries, "quarantine entry"))
 }

@@ -75,9 +75,10 @@ func (v View) Situation(conn Connection) Situation {
 	a := adviser{View: v, conn: conn}
 	if v.Report == nil {
 		return Situation{
-			Name:     StatusUnknown,
-			Sentence: "The mirror's coordinator did not respond, which is normal for a few seconds after a node has failed.",
-			Next:     a.step(cycle.Diagnosis, "Watch for the status to return", "status", "--watch"),
+			Name: StatusUnknown,
+			Sentence: "The mirror's coordinator did not respond, which is normal for a few seconds after a " +
+				"node has failed.",
+			Next: a.step(cycle.Diagnosis, "Watch for the status to return", "status", "--watch"),
 		}
 	}
 	advice, topics := cycle.Advise(v.Report.Cycle)
@@ -212,28 +213,38 @@ func (a adviser) duringOutage(f Finding) Situation {
 	switch {
 	case f.Kind == KindSourceRefuses:
 		return Situation{
-			Name: SourceRefuses, Sentence: "This cluster cannot log in to the source, which may still take writes, and has copied nothing since " + since + ".",
+			Name: SourceRefuses,
+			Sentence: "This cluster cannot log in to the source, which may still take writes, " +
+				"and has copied nothing since " + since + ".",
 			Next: a.step(cycle.Diagnosis,
 				"Do not fail over unless the source is lost, but find out which setting is wrong", "check"),
 		}
 	case f.Kind == KindSourceReplaced:
 		return Situation{
-			Name: SourceIsReplaced, Sentence: "Another cluster answers at the source's address, and nothing has been copied since " + since + ".",
-			Next: a.step(cycle.Diagnosis, "Find out whether the address is wrong or the source was rebuilt", "check"),
+			Name: SourceIsReplaced,
+			Sentence: "Another cluster answers at the source's address, and nothing has been copied since " + since +
+				".",
+			Next: a.step(cycle.Diagnosis,
+				"Find out whether the address is wrong or the source was rebuilt", "check"),
 		}
 	case f.Kind != KindSourceDown:
 		return Situation{
-			Name: SourceUnreadable, Sentence: "This cluster cannot read the source, which may still take writes, and has copied nothing since " + since + ".",
+			Name: SourceUnreadable,
+			Sentence: "This cluster cannot read the source, which may still take writes, " +
+				"and has copied nothing since " + since + ".",
 			Next: a.step(cycle.Diagnosis,
 				"Do not fail over unless the source is lost, but find out what is wrong", "check"),
 		}
 	case a.Summary.Partitions == 0:
-		return Situation{Name: SourceIsDown, Sentence: "The source does not respond, and no topic has been copied from it.", Next: a.step(cycle.Diagnosis,
-			"Test the address and the network", "check")}
+		return Situation{Name: SourceIsDown,
+			Sentence: "The source does not respond, and no topic has been copied from it.",
+			Next: a.step(cycle.Diagnosis,
+				"Test the address and the network", "check")}
 	}
 	loss := "how much a failover would lose is unknown"
 	if a.Summary.RPO() >= 0 && a.Summary.CompleteAt > 0 {
-		loss = "a failover may lose its writes after " + strings.Replace(timefmt.Time(time.UnixMilli(a.Summary.CompleteAt)), since, "that time", 1)
+		loss = "a failover may lose its writes after " +
+			strings.Replace(timefmt.Time(time.UnixMilli(a.Summary.CompleteAt)), since, "that time", 1)
 	}
 	s := Situation{Name: SourceIsDown, Sentence: "The source has not responded since " + since + ", and " + loss + "."}
 	switch t := a.Report.Target; {
@@ -283,7 +294,8 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 			args = append(args, "--to", "kagami")
 		}
 		s.Next = a.step(cycle.Mistake,
-			"If that was a mistake, see what a rewind would do, and follow docs/how-to/rewind.md", "failover", append(args, a.selected()...)...)
+			"If that was a mistake, see what a rewind would do, and follow docs/how-to/rewind.md", "failover",
+			append(args, a.selected()...)...)
 	case lead.Kind == KindEarlyRemoval:
 		s.Next = &Step{
 			When: cycle.Mistake, Command: a.conn.Command("quarantine list", ""),

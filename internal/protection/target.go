@@ -18,16 +18,19 @@ type Target struct {
 	// Stuck lists the topics whose handover could not finish at present, in order. Problem may say why.
 	Stuck   []string `json:"stuckTopics,omitempty"`
 	Problem string   `json:"problem,omitempty"`
-	// Doubt describes a login that has just failed, even if that is no finding yet. A switchover waits until it is empty.
+	// Doubt describes a login that has just failed, even if that is no finding yet. A switchover waits until it is
+	// empty.
 	Doubt string `json:"doubt,omitempty"`
-	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever getting this cluster's.
+	// Adopting lists those of them that still have their earlier records there. A stop would keep them from ever
+	// getting this cluster's.
 	Adopting []string `json:"adoptingTopics,omitempty"`
 	// Remaining is what the adopted topics lack once this cluster's copy is the usable one, until they are complete.
 	Remaining Remaining `json:"remaining,omitzero"`
-	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says nothing about them.
+	// Promoted lists the topics that were unlocked there without this cluster, in order. This cluster's copy says
+	// nothing about them.
 	Promoted []string `json:"promotedTopics,omitempty"`
-	// UnderReplicated counts the partitions of all fed topics that have a replica outside the ISR on one of the target's
-	// own brokers. It is nil if that is unknown.
+	// UnderReplicated counts the partitions of all fed topics that have a replica outside the ISR on one of the
+	// target's own brokers. It is nil if that is unknown.
 	UnderReplicated *int `json:"underReplicatedPartitions,omitempty"`
 }
 
@@ -39,8 +42,10 @@ type Remaining struct {
 
 // String says in a clause what a failover does about r.
 func (r Remaining) String() string {
-	return "the target is incomplete, so a failover first sends it up to " + plural.Count(r.Offsets, "offset") + " in " +
-		plural.Count(r.Partitions, "partition") + " from this cluster, without a throttle; that count includes offset jumps"
+	return "the target is incomplete, so a failover first sends it up to " +
+		plural.Count(r.Offsets, "offset") + " in " +
+		plural.Count(r.Partitions, "partition") +
+		" from this cluster, without a throttle; that count includes offset jumps"
 }
 
 // IsIncomplete reports whether a failover to t, which may be nil, would first have to finish an adoption.
@@ -50,7 +55,8 @@ func (t *Target) IsIncomplete() bool { return t.Fed() && t.Remaining.Partitions 
 func (t *Target) DescribeUsableCopy() []Finding {
 	switch {
 	case len(t.Adopting) > 0:
-		text := "the usable copy is the earlier one on the target " + t.Address + ", which lacks the source's later writes; " +
+		text := "the usable copy is the earlier one on the target " + t.Address +
+			", which lacks the source's later writes; " +
 			"it stays unchanged until this cluster has caught up with all adopted topics"
 		return []Finding{{Kind: KindTargetAdopting, For: slices.Clone(t.Adopting), Text: text}}
 	case t.IsIncomplete():
@@ -70,11 +76,15 @@ func (t *Target) IsStuck() bool { return t.Fed() && len(t.Stuck) > 0 }
 // Obstacle says why a target is stuck, in a clause.
 func (t *Target) Obstacle() string {
 	if len(t.Adopting) > 0 {
-		return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Adopting) + " before this cluster has had a complete copy from the source. " +
-			"It still has its earlier records and group offsets; to continue there with those, which gives up the source's later writes, " +
+		return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Adopting) +
+			" before this cluster has had a complete copy from the source. " +
+			"It still has its earlier records and group offsets; to continue there with those, " +
+			"which gives up the source's later writes, " +
 			"run kagami target remove, and then kagami target promote --accept-data-loss"
 	}
-	return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Stuck) + ": " + cmp.Or(t.Problem, "it has too few in-sync replicas; if its brokers stay down, set a lower min.insync.replicas on Kagami's copy of the topic")
+	return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Stuck) + ": " +
+		cmp.Or(t.Problem, "it has too few in-sync replicas; if its brokers stay down, "+
+			"set a lower min.insync.replicas on Kagami's copy of the topic")
 }
 
 // selected returns t, which may be nil, with only the matching topics.
@@ -89,11 +99,13 @@ func (t *Target) selected(match func(topic string) bool) *Target {
 	return &out
 }
 
-// Standby is what the checks need to know about a target, on which the applications would start. It must not be modified.
+// Standby is what the checks need to know about a target, on which the applications would start. It must not be
+// modified.
 type Standby struct {
 	Configs    map[string]string // of a broker, as far as this cluster has the same ones
 	Authorizes bool
-	// MayAllowEveryone means that it sets allow.everyone.if.no.acl.found, whose value Kafka hides, or has another authorizer.
+	// MayAllowEveryone means that it sets allow.everyone.if.no.acl.found, whose value Kafka hides, or has another
+	// authorizer.
 	MayAllowEveryone bool
 	// Guarded has the resource patterns of its ACLs, and Granted those on which an application may read or write.
 	Guarded, Granted []messages.ACL
@@ -111,8 +123,8 @@ type Copy struct {
 	Risk       string // why it does not advance, or empty
 }
 
-// Through returns the protection of a partition that reaches its standby through this cluster, whose log ends at end. Only
-// the target's copy counts, because this cluster may be lost together with the source.
+// Through returns the protection of a partition that reaches its standby through this cluster, whose log ends at end.
+// Only the target's copy counts, because this cluster may be lost together with the source.
 func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Partition {
 	if p.Level == FailedOver {
 		return p

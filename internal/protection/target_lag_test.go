@@ -20,6 +20,7 @@ func TestLagIncludesWhatTheTargetLacks(t *testing.T) {
 		"not heard of":            {0, Copy{}, -1},
 		"the source is unknown":   {-1, Copy{End: 70, CompleteAt: 1}, -1},
 	} {
-		require.Equal(t, c.want, Partition{Level: Protected, Lag: c.local}.Through(c.copy, 100, now, Limits{}).Lag, name)
+		require.Equal(t, c.want, Partition{Level: Protected, Lag: c.local}.Through(c.copy, 100, now, Limits{}).Lag,
+			name)
 	}
 }

@@ -6,8 +6,8 @@ import (
 )
 
 // Waivers holds the risks that an operator has accepted, as in the mirror config mirror.checks.waived. An entry is a
-// [Kind], or a kind, a colon and the name of a topic, a group, a transactional ID or a [Finding.Event]. Except for an event,
-// a name that ends with * is a prefix.
+// [Kind], or a kind, a colon and the name of a topic, a group, a transactional ID or a [Finding.Event]. Except for an
+// event, a name that ends with * is a prefix.
 type Waivers []string
 
 // Has reports whether the risks of a kind are waived for one name. A waiver of the whole kind does not count.
@@ -17,7 +17,8 @@ func (w Waivers) Has(kind Kind, name string) bool { return slices.Contains(w, st
 func (w Waivers) Covers(kind Kind, name string) bool {
 	return w.Has(kind, name) || slices.ContainsFunc(w, func(entry string) bool {
 		prefix, isPrefix := strings.CutSuffix(entry, "*")
-		return isPrefix && strings.HasPrefix(prefix, string(kind)+":") && strings.HasPrefix(string(kind)+":"+name, prefix)
+		return isPrefix && strings.HasPrefix(prefix, string(kind)+":") &&
+			strings.HasPrefix(string(kind)+":"+name, prefix)
 	})
 }
 

@@ -10,7 +10,8 @@ import (
 
 func TestDurationRoundsUp(t *testing.T) {
 	for millis, want := range map[int64]string{
-		-1: "-", math.MinInt64: "-", 0: "0.0s", 1: "0.1s", 1200: "1.2s", 59_900: "59.9s", 59_901: "1m0s", 127_666: "2m8s", 3_900_000: "1h5m0s",
+		-1: "-", math.MinInt64: "-", 0: "0.0s", 1: "0.1s", 1200: "1.2s", 59_900: "59.9s", 59_901: "1m0s",
+		127_666: "2m8s", 3_900_000: "1h5m0s",
 		math.MaxInt64: "2562047h47m16s",
 	} {
 		require.Equal(t, want, Millis(millis), "%d ms", millis)

@@ -110,7 +110,8 @@ func ParseHeader(b []byte) (Header, error) {
 	case h.Length < HeaderSize-Overhead:
 		return h, fmt.Errorf("%w: batch length %d at offset %d", ErrCorrupt, h.Length, h.BaseOffset)
 	case h.BaseOffset < 0 || h.LastOffsetDelta < 0 || h.Records < 0:
-		return h, fmt.Errorf("%w: base offset %d, last offset delta %d, %d records", ErrCorrupt, h.BaseOffset, h.LastOffsetDelta, h.Records)
+		return h, fmt.Errorf("%w: base offset %d, last offset delta %d, %d records",
+			ErrCorrupt, h.BaseOffset, h.LastOffsetDelta, h.Records)
 	}
 	return h, nil
 }
@@ -122,10 +123,12 @@ func CheckCRC(b []byte) error {
 		return err
 	}
 	if len(b) < h.Size() {
-		return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes", ErrCorrupt, h.BaseOffset, len(b), h.Size())
+		return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes",
+			ErrCorrupt, h.BaseOffset, len(b), h.Size())
 	}
 	if got := crc32.Checksum(b[21:h.Size()], castagnoli); got != h.CRC {
-		return fmt.Errorf("%w: CRC of batch at offset %d is %08x, header says %08x", ErrCorrupt, h.BaseOffset, got, h.CRC)
+		return fmt.Errorf("%w: CRC of batch at offset %d is %08x, header says %08x",
+			ErrCorrupt, h.BaseOffset, got, h.CRC)
 	}
 	return nil
 }

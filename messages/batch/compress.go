@@ -99,9 +99,11 @@ func newEncoder(dst io.Writer, codec Codec, level int) (encoder, error) {
 		return gzip.NewWriterLevel(dst, level)
 	case CodecLZ4:
 		w := lz4.NewWriter(dst)
-		return w, w.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(lz4Level(level)), lz4.ConcurrencyOption(1))
+		return w, w.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(lz4Level(level)),
+			lz4.ConcurrencyOption(1))
 	case CodecZstd:
-		return zstd.NewWriter(dst, zstd.WithEncoderLevel(zstd.EncoderLevelFromZstd(level)), zstd.WithEncoderConcurrency(1))
+		return zstd.NewWriter(dst, zstd.WithEncoderLevel(zstd.EncoderLevelFromZstd(level)),
+			zstd.WithEncoderConcurrency(1))
 	case CodecNone, CodecSnappy:
 	}
 	return nil, fmt.Errorf("unknown codec %d", codec)
@@ -109,7 +111,10 @@ func newEncoder(dst io.Writer, codec Codec, level int) (encoder, error) {
 
 // lz4Level maps Kafka's levels 1 to 17 to those of the lz4 library.
 func lz4Level(level int) lz4.CompressionLevel {
-	levels := []lz4.CompressionLevel{lz4.Fast, lz4.Level1, lz4.Level2, lz4.Level3, lz4.Level4, lz4.Level5, lz4.Level6, lz4.Level7, lz4.Level8, lz4.Level9}
+	levels := []lz4.CompressionLevel{
+		lz4.Fast, lz4.Level1, lz4.Level2, lz4.Level3, lz4.Level4, lz4.Level5, lz4.Level6, lz4.Level7,
+		lz4.Level8, lz4.Level9,
+	}
 	return levels[max(0, min((level-1)/2, len(levels)-1))]
 }
 

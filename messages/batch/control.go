@@ -106,12 +106,14 @@ func ParseControl(b []byte) (Control, error) {
 			return Control{}, err
 		}
 		if len(r.Key) < 4 {
-			return Control{}, fmt.Errorf("%w: control record at offset %d has a key of %d bytes", ErrCorrupt, r.Offset, len(r.Key))
+			return Control{}, fmt.Errorf("%w: control record at offset %d has a key of %d bytes",
+				ErrCorrupt, r.Offset, len(r.Key))
 		}
 		c := Control{Type: ControlType(binary.BigEndian.Uint16(r.Key[2:])), CoordinatorEpoch: -1, Value: r.Value}
 		if c.Type == ControlAbort || c.Type == ControlCommit {
 			if len(r.Value) < 6 {
-				return Control{}, fmt.Errorf("%w: marker at offset %d has a value of %d bytes", ErrCorrupt, r.Offset, len(r.Value))
+				return Control{}, fmt.Errorf("%w: marker at offset %d has a value of %d bytes",
+					ErrCorrupt, r.Offset, len(r.Value))
 			}
 			c.CoordinatorEpoch = int32(binary.BigEndian.Uint32(r.Value[2:]))
 		}

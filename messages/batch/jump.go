@@ -4,11 +4,13 @@ package batch
 //
 //	| empty batch of one offset | hole | MIRROR_PID_RESET |
 //
-// The empty batch begins the stop's leader epoch at the end of the copy, where a failback looks for it. It does not span the
-// hole, because share consumers and Kafka's share partitions keep an object for each offset of a batch. Some clients never
-// get past an empty batch that ends a response, so it must stay in one append, and so in one segment, with the marker.
+// The empty batch begins the stop's leader epoch at the end of the copy, where a failback looks for it. It does not
+// span the hole, because share consumers and Kafka's share partitions keep an object for each offset of a batch. Some
+// clients never get past an empty batch that ends a response, so it must stay in one append, and so in one segment,
+// with the marker.
 //
-// Each batch identifies itself by its base sequence, which has no other meaning without a producer, and which the CRC covers.
+// Each batch identifies itself by its base sequence, which has no other meaning without a producer, and which the CRC
+// covers.
 
 // jumpSequence is the base sequence of a jump's empty batch. That of its marker is the size of the hole.
 const jumpSequence = -2
@@ -16,7 +18,8 @@ const jumpSequence = -2
 // OffsetJump returns the batches of a jump over the offsets [from, to), of which there must be between 3 and 2^31.
 func OffsetJump(from, to int64, leaderEpoch int32, millis int64, sourceClusterID string) []byte {
 	empty := Emptied(Header{
-		BaseOffset: from, LeaderEpoch: leaderEpoch, Magic: 2, MaxTimestamp: millis, ProducerID: NoProducer, ProducerEpoch: -1, BaseSequence: jumpSequence,
+		BaseOffset: from, LeaderEpoch: leaderEpoch, Magic: 2, MaxTimestamp: millis, ProducerID: NoProducer,
+		ProducerEpoch: -1, BaseSequence: jumpSequence,
 	})
 	marker := Plain()
 	marker.BaseOffset = to - 1
@@ -25,8 +28,8 @@ func OffsetJump(from, to int64, leaderEpoch int32, millis int64, sourceClusterID
 	return appendPIDReset(empty, marker, millis, sourceClusterID)
 }
 
-// GapEnd returns a MIRROR_PID_RESET that leaves the offsets [from, to) without a record, of which there must be between 1 and 2^31.
-// Like the marker of a jump, it is the last of them and has the size of the hole before it.
+// GapEnd returns a MIRROR_PID_RESET that leaves the offsets [from, to) without a record, of which there must be between
+// 1 and 2^31. Like the marker of a jump, it is the last of them and has the size of the hole before it.
 func GapEnd(from, to int64, leaderEpoch int32, millis int64) []byte {
 	marker := Plain()
 	marker.BaseOffset = to - 1

@@ -18,7 +18,9 @@ func TestOffsetJumpIsAnEmptyBatchAHoleAndTheMarker(t *testing.T) {
 	require.NoError(t, err)
 
 	require.Equal(t, ControlMirrorPIDReset, control.Type)
-	require.Equal(t, []int64{10, 10, 499, 488}, []int64{empty.BaseOffset, empty.LastOffset(), marker.BaseOffset, marker.Hole()})
+	require.Equal(t, []int64{10, 10, 499, 488}, []int64{
+		empty.BaseOffset, empty.LastOffset(), marker.BaseOffset, marker.Hole(),
+	})
 	require.Equal(t, []int64{1234, 1234}, []int64{empty.MaxTimestamp, marker.MaxTimestamp})
 	require.Equal(t, []int32{7, 7}, []int32{empty.LeaderEpoch, marker.LeaderEpoch})
 	require.True(t, empty.BeginsJump() && !empty.LacksRecords() && !marker.BeginsJump())

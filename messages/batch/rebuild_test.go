@@ -20,7 +20,9 @@ func TestRebuildPreservesRecordsAndOffsetRange(t *testing.T) {
 	props.BaseSequence = 40
 	plain := Append(nil, props, sampleRecords()...)
 	all := decodeAllRecords(t, plain)
-	for name, codec := range map[string]Codec{"none": CodecNone, "gzip": CodecGzip, "snappy": CodecSnappy, "lz4": CodecLZ4, "zstd": CodecZstd} {
+	for name, codec := range map[string]Codec{
+		"none": CodecNone, "gzip": CodecGzip, "snappy": CodecSnappy, "lz4": CodecLZ4, "zstd": CodecZstd,
+	} {
 		t.Run(name, func(t *testing.T) {
 			h, err := ParseHeader(plain)
 			require.NoError(t, err)
@@ -83,9 +85,12 @@ func TestEmptiedKeepsOffsetsAndSequence(t *testing.T) {
 	require.Empty(t, decodeAllRecords(t, b))
 	g, err := ParseHeader(b)
 	require.NoError(t, err)
-	require.Equal(t, []int64{100, 102, 9000, 9000}, []int64{g.BaseOffset, g.LastOffset(), g.MaxTimestamp, g.BaseTimestamp})
+	require.Equal(t, []int64{100, 102, 9000, 9000}, []int64{
+		g.BaseOffset, g.LastOffset(), g.MaxTimestamp, g.BaseTimestamp,
+	})
 	require.Equal(t, int32(42), g.LastSequence())
 	require.Zero(t, g.Attributes)
-	require.Equal(t, "000000000000000a"+"00000031"+"00000003"+"02"+"19dc66c7"+"0000"+"00000004"+"0000000000000005"+"0000000000000005"+
+	require.Equal(t, "000000000000000a"+"00000031"+"00000003"+"02"+"19dc66c7"+"0000"+"00000004"+"0000000000000005"+
+		"0000000000000005"+
 		"ffffffffffffffff"+"ffff"+"ffffffff"+"00000000", hex.EncodeToString(Filler(10, 14, 3, 5)))
 }

@@ -42,7 +42,8 @@ func Next(b []byte) (h Header, first, rest []byte, err error) {
 		return h, nil, nil, err
 	}
 	if len(b) < h.Size() {
-		return h, nil, nil, fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes", ErrCorrupt, h.BaseOffset, len(b), h.Size())
+		return h, nil, nil, fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes",
+			ErrCorrupt, h.BaseOffset, len(b), h.Size())
 	}
 	return h, b[:h.Size():h.Size()], b[h.Size():], nil
 }
@@ -69,7 +70,8 @@ func yieldRecords(h Header, payload []byte, yield func(Record, error) bool) {
 	for i := range h.Records {
 		r := p.readRecord(h)
 		if p.bad {
-			yield(Record{}, fmt.Errorf("%w: record %d of %d in batch at offset %d", ErrCorrupt, i, h.Records, h.BaseOffset))
+			yield(Record{}, fmt.Errorf("%w: record %d of %d in batch at offset %d",
+				ErrCorrupt, i, h.Records, h.BaseOffset))
 			return
 		}
 		if !yield(r, nil) {
@@ -77,7 +79,8 @@ func yieldRecords(h Header, payload []byte, yield func(Record, error) bool) {
 		}
 	}
 	if len(p.src) > 0 {
-		yield(Record{}, fmt.Errorf("%w: %d bytes after the last record of batch at offset %d", ErrCorrupt, len(p.src), h.BaseOffset))
+		yield(Record{}, fmt.Errorf("%w: %d bytes after the last record of batch at offset %d",
+			ErrCorrupt, len(p.src), h.BaseOffset))
 	}
 }
 
@@ -144,12 +147,16 @@ func (p *parser) readRecord(h Header) Record {
 	}
 	r.Key, r.Value = body.readNullableBytes(), body.readNullableBytes()
 	count := body.readVarint()
-	if count < 0 || count > min(int64(len(body.src))/2, headersMax) { // each header takes at least two bytes, so a larger count cannot be valid
+	// Each header takes at least two bytes, so a larger count cannot be valid.
+	if count < 0 || count > min(int64(len(body.src))/2, headersMax) {
 		body.bad = true
 	} else if count > 0 {
 		r.Headers = make([]RecordHeader, 0, count)
 		for range count {
-			r.Headers = append(r.Headers, RecordHeader{Key: string(body.readBytes(body.readVarint())), Value: body.readNullableBytes()})
+			r.Headers = append(r.Headers, RecordHeader{
+				Key:   string(body.readBytes(body.readVarint())),
+				Value: body.readNullableBytes(),
+			})
 		}
 	}
 	p.bad = body.bad || len(body.src) > 0 || delta < 0 || delta > int64(h.LastOffsetDelta)

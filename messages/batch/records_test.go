@@ -30,7 +30,10 @@ func decodeAllRecords(tb testing.TB, b []byte) []Record {
 
 func sampleRecords() []Record {
 	return []Record{
-		{Offset: 100, Timestamp: 5000, Sequence: -1, Key: []byte("k"), Value: []byte("v"), Headers: []RecordHeader{{"h", []byte("x")}, {"null", nil}}},
+		{
+			Offset: 100, Timestamp: 5000, Sequence: -1, Key: []byte("k"), Value: []byte("v"),
+			Headers: []RecordHeader{{"h", []byte("x")}, {"null", nil}},
+		},
 		{Offset: 101, Timestamp: 4000, Sequence: -1, Key: nil, Value: []byte{}},
 		{Offset: 102, Timestamp: 9000, Sequence: -1, Key: []byte{}, Value: nil},
 	}
@@ -161,7 +164,8 @@ func TestMirrorPIDResetEncoding(t *testing.T) {
 		[]any{h.ProducerID, h.ProducerEpoch, h.BaseSequence, h.LeaderEpoch, h.BaseTimestamp, h.MaxTimestamp, h.Records})
 	rs := decodeAllRecords(t, b)
 	require.Equal(t, "00000007", hex.EncodeToString(rs[0].Key))
-	require.Equal(t, strings.ReplaceAll("00 00 17 6c 42 71 31 32 6a 59 5a 52 70 2d 39 77 46 33 4d 39 4d 50 6f 70 67 00", " ", ""), hex.EncodeToString(rs[0].Value))
+	require.Equal(t, strings.ReplaceAll("00 00 17 6c 42 71 31 32 6a 59 5a 52 70 2d 39 77 46 33 4d 39 4d 50 6f 70 67 00",
+		" ", ""), hex.EncodeToString(rs[0].Value))
 	c, err := ParseControl(b)
 	require.NoError(t, err)
 	require.Equal(t, ControlMirrorPIDReset, c.Type)

@@ -28,8 +28,8 @@ type Follow struct {
 	// Check is called by the coordinator just before it writes. An error rejects the topic's positions,
 	// for example because the topic is no longer mirrored.
 	Check func(topic string) error
-	// StoppedAt is set for the final offsets of a failover, and returns the Unix time in milliseconds of a topic's stop.
-	// They ignore Expected, and replace every offset that no client of this cluster has committed since then.
+	// StoppedAt is set for the final offsets of a failover, and returns the Unix time in milliseconds of a topic's
+	// stop. They ignore Expected, and replace every offset that no client of this cluster has committed since then.
 	StoppedAt func(topic string) int64
 }
 
@@ -63,11 +63,12 @@ type Clamp struct {
 // one group.
 func (Clamp) GroupID() string { return "" }
 
-// SkipMarkers moves the groups that have no record left to read past the markers of a failover. It applies to all groups in one
-// partition of __consumer_offsets, except those that have members. The response is *Committed.
+// SkipMarkers moves the groups that have no record left to read past the markers of a failover. It applies to all
+// groups in one partition of __consumer_offsets, except those that have members. The response is *Committed.
 type SkipMarkers struct{ Ranges []MarkerRange }
 
-// MarkerRange is the offsets [From, To) of a partition, which have no data record and end with the MIRROR_PID_RESET of a stop.
+// MarkerRange is the offsets [From, To) of a partition, which have no data record and end with the MIRROR_PID_RESET of
+// a stop.
 type MarkerRange struct {
 	messages.TopicPartition
 	From, To    int64

@@ -47,8 +47,8 @@ type Search struct {
 	from      int64
 	low, high int64 // the range that is left to search
 	downward  bool  // the next read is at the high end
-	// hole has just been found. The batch before it is read next: it is the empty batch of a jump, but it has records if
-	// the hole is a gap that the source deleted before it was copied.
+	// hole has just been found. The batch before it is read next: it is the empty batch of a jump, but it has records
+	// if the hole is a gap that the source deleted before it was copied.
 	hole messages.OffsetJump
 }
 

@@ -41,7 +41,8 @@ func TestSearchFindsEveryJumpFromAnyOffset(t *testing.T) {
 		}
 		require.Equal(t, total, Find(0, end, 100, reader(log)).Distance(0, end), log)
 		for _, from := range []int64{log[0].From, log[0].From + 1, log[0].To - 1, rng.Int64N(end), end} {
-			require.Equal(t, log.Distance(from, end), Find(from, end, 100, reader(log)).Distance(from, end), "%v from %d", log, from)
+			require.Equal(t, log.Distance(from, end), Find(from, end, 100, reader(log)).Distance(from, end),
+				"%v from %d", log, from)
 		}
 	}
 }

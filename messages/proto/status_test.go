@@ -30,11 +30,16 @@ func TestErrorsKeepTheirIdentityOnOtherNodes(t *testing.T) {
 
 	stopped := fmt.Errorf("stopped: %w", messages.ErrNotCoordinator) // a sentinel that wraps another
 	hold := &messages.HoldError{Hold: messages.HoldLocalRecords, Detail: "3 records"}
-	sent := fmt.Errorf("group \xff: %w", errors.Join(stopped, context.DeadlineExceeded, hold, fmt.Errorf("source: %w", kerr.OffsetOutOfRange)))
-	for name, got := range map[string]error{"sent once": send(t, sent), "forwarded": send(t, fmt.Errorf("%w", send(t, sent)))} {
+	sent := fmt.Errorf("group \xff: %w",
+		errors.Join(stopped, context.DeadlineExceeded, hold, fmt.Errorf("source: %w", kerr.OffsetOutOfRange)))
+	for name, got := range map[string]error{
+		"sent once": send(t, sent), "forwarded": send(t, fmt.Errorf("%w", send(t, sent))),
+	} {
 		t.Run(name, func(t *testing.T) {
 			require.EqualError(t, got, sent.Error())
-			for _, sentinel := range []error{stopped, messages.ErrNotCoordinator, context.DeadlineExceeded, kerr.OffsetOutOfRange} {
+			for _, sentinel := range []error{
+				stopped, messages.ErrNotCoordinator, context.DeadlineExceeded, kerr.OffsetOutOfRange,
+			} {
 				require.ErrorIs(t, got, sentinel)
 			}
 			for _, other := range []error{messages.ErrNotLeader, context.Canceled, kerr.NotCoordinator} {

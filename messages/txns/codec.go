@@ -82,9 +82,11 @@ func Decode(key, value []byte) (Record, error) {
 		return out, fmt.Errorf("read transaction %q: %w", out.ID, err)
 	}
 	s := &State{
-		Producer: Producer{ID: v.ProducerID, Epoch: v.ProducerEpoch}, PreviousID: v.PreviousProducerID, NextID: v.NextProducerID,
-		TimeoutMillis: v.TimeoutMillis, Status: Status(v.State), UpdatedMillis: v.LastUpdateTimestamp, StartedMillis: v.StartTimestamp,
-		Version: Version(v.ClientTransactionVersion),
+		Producer: Producer{ID: v.ProducerID, Epoch: v.ProducerEpoch}, PreviousID: v.PreviousProducerID,
+		NextID:        v.NextProducerID,
+		TimeoutMillis: v.TimeoutMillis, Status: Status(v.State), UpdatedMillis: v.LastUpdateTimestamp,
+		StartedMillis: v.StartTimestamp,
+		Version:       Version(v.ClientTransactionVersion),
 	}
 	if s.Status < Empty || s.Status > Dead {
 		return out, fmt.Errorf("%w: transaction %q has status %d", ErrUnknownRecord, out.ID, v.State)

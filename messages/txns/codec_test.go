@@ -17,15 +17,25 @@ func TestRecordsMatchKafkaEncoding(t *testing.T) {
 	}{
 		{
 			"empty", "0000000178", "000100000000000000050003000003e8000000000000000000" + "64ffffffffffffffff" + "00",
-			Record{ID: "x", State: &State{Producer: Producer{5, 3}, PreviousID: -1, NextID: -1, TimeoutMillis: 1000, Status: Empty, UpdatedMillis: 100, StartedMillis: -1}},
+			Record{
+				ID: "x", State: &State{
+					Producer: Producer{5, 3}, PreviousID: -1, NextID: -1, TimeoutMillis: 1000, Status: Empty,
+					UpdatedMillis: 100, StartedMillis: -1,
+				},
+			},
 		},
 		{
 			"committing", "0000000178",
-			"000100000000000000050003000003e80203" + "0261" + "03" + "0000000000000002" + "00" + "0262" + "02" + "00000001" + "00" +
-				"0000000000000064" + "0000000000000032" + "03" + "0008" + "0000000000000004" + "0108" + "0000000000000006" + "0202" + "0002",
+			"000100000000000000050003000003e80203" + "0261" + "03" + "0000000000000002" + "00" + "0262" + "02" +
+				"00000001" + "00" +
+				"0000000000000064" + "0000000000000032" + "03" + "0008" + "0000000000000004" + "0108" +
+				"0000000000000006" + "0202" + "0002",
 			Record{ID: "x", State: &State{
-				Producer: Producer{5, 3}, PreviousID: 4, NextID: 6, TimeoutMillis: 1000, Status: PrepareCommit, UpdatedMillis: 100, StartedMillis: 50, Version: V2,
-				Partitions: []messages.TopicPartition{{Topic: "a", Partition: 0}, {Topic: "a", Partition: 2}, {Topic: "b", Partition: 1}},
+				Producer: Producer{5, 3}, PreviousID: 4, NextID: 6, TimeoutMillis: 1000, Status: PrepareCommit,
+				UpdatedMillis: 100, StartedMillis: 50, Version: V2,
+				Partitions: []messages.TopicPartition{
+					{Topic: "a", Partition: 0}, {Topic: "a", Partition: 2}, {Topic: "b", Partition: 1},
+				},
 			}},
 		},
 		{"gone", "0000000178", "", Record{ID: "x"}},
@@ -38,7 +48,8 @@ func TestRecordsMatchKafkaEncoding(t *testing.T) {
 		require.NoError(t, err, row.name)
 		require.Equal(t, row.r, back, row.name)
 	}
-	old, err := hex.DecodeString("0000000000000000000500030000" + "03e8" + "01" + "00000001" + "0001" + "61" + "00000001" + "00000002" + "0000000000000064" + "0000000000000032")
+	old, err := hex.DecodeString("0000000000000000000500030000" + "03e8" + "01" + "00000001" + "0001" + "61" +
+		"00000001" + "00000002" + "0000000000000064" + "0000000000000032")
 	require.NoError(t, err)
 	back, err := Decode([]byte{0, 0, 0, 1, 'x'}, old)
 	require.NoError(t, err, "version 0")
@@ -47,7 +58,9 @@ func TestRecordsMatchKafkaEncoding(t *testing.T) {
 }
 
 func TestDecodeRejectsNewerAndCorruptRecords(t *testing.T) {
-	key, value := Encode(Record{ID: "x", State: &State{Producer: Producer{5, 3}, PreviousID: -1, NextID: -1, Status: Ongoing}})
+	key, value := Encode(Record{
+		ID: "x", State: &State{Producer: Producer{5, 3}, PreviousID: -1, NextID: -1, Status: Ongoing},
+	})
 	for _, row := range []struct {
 		name       string
 		key, value []byte

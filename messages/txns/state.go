@@ -24,7 +24,9 @@ const (
 	PrepareEpochFence Status = 7
 )
 
-var statusNames = [...]string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
+var statusNames = [...]string{
+	"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence",
+}
 
 // String returns the name that clients see.
 func (s Status) String() string {

@@ -136,8 +136,9 @@ const (
 )
 
 // TagCopied is a tagged field that marks what a mirror has copied: an ACL in a DescribeAcls response, a value in a
-// DescribeClientQuotas response, and a group's config in a DescribeConfigs response. Its content has the IDs of the clusters
-// whose deletion of the item would be followed, separated by spaces, and may be empty. Kafka's clients ignore it.
+// DescribeClientQuotas response, and a group's config in a DescribeConfigs response. Its content has the IDs of the
+// clusters whose deletion of the item would be followed, separated by spaces, and may be empty. Kafka's clients ignore
+// it.
 const TagCopied uint32 = 2000
 
 // Header keys of __mirror_state records. The headers record why a partition changed state and who

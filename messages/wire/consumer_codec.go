@@ -75,7 +75,8 @@ func encodeConsumerValue(r groups.Record) []byte {
 		v.MemberEpoch = r.Current.Epoch
 		v.PreviousMemberEpoch = r.Current.Previous
 		v.State = int8(r.Current.State)
-		v.AssignedPartitions, v.PartitionsPendingRevocation = encodeCurrentAssignment(r.Current.Assigned), encodeCurrentAssignment(r.Current.Revoking)
+		v.AssignedPartitions, v.PartitionsPendingRevocation = encodeCurrentAssignment(r.Current.Assigned),
+			encodeCurrentAssignment(r.Current.Revoking)
 		return v.AppendTo(nil)
 	case r.Regex != nil:
 		v := NewConsumerGroupRegularExpressionValue()
@@ -90,7 +91,8 @@ func encodeConsumerValue(r groups.Record) []byte {
 
 func encodeConsumerMember(m *groups.ConsumerMember) []byte {
 	v := NewConsumerGroupMemberMetadataValue()
-	v.InstanceID, v.RackID, v.ClientID, v.ClientHost = nilIfEmpty(m.Instance), nilIfEmpty(m.Rack), m.ClientID, m.ClientHost
+	v.InstanceID, v.RackID, v.ClientID, v.ClientHost = nilIfEmpty(m.Instance), nilIfEmpty(m.Rack),
+		m.ClientID, m.ClientHost
 	v.SubscribedTopicNames, v.SubscribedTopicRegex = m.Topics, nilIfEmpty(m.Regex)
 	v.RebalanceTimeoutMs, v.ServerAssignor = m.RebalanceMillis, nilIfEmpty(m.Assignor)
 	if m.Classic != nil {
@@ -107,7 +109,9 @@ func encodeConsumerMember(m *groups.ConsumerMember) []byte {
 	return v.AppendTo(nil)
 }
 
-func encodeCurrentAssignment(partitions []groups.TopicPartitions) []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions {
+func encodeCurrentAssignment(
+	partitions []groups.TopicPartitions,
+) []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions {
 	var out []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions
 	for _, t := range partitions {
 		vt := NewConsumerGroupCurrentMemberAssignmentValueTopicPartitions()
@@ -174,7 +178,8 @@ func decodeConsumerRecord(version int16, key, value []byte) (out groups.Record, 
 
 func decodeConsumerValue(out *groups.Record, value []byte) error {
 	if len(value) < 2 || binary.BigEndian.Uint16(value) > 0 {
-		return fmt.Errorf("%s record: value of %d bytes or of a newer version: %w", out.Kind, len(value), ErrUnknownGroupRecord)
+		return fmt.Errorf("%s record: value of %d bytes or of a newer version: %w",
+			out.Kind, len(value), ErrUnknownGroupRecord)
 	}
 	var err error
 	switch out.Kind {
@@ -195,28 +200,35 @@ func decodeConsumerValue(out *groups.Record, value []byte) error {
 		err = v.ReadFrom(value)
 		out.Target = &groups.Target{}
 		for _, t := range v.TopicPartitions {
-			out.Target.Partitions = append(out.Target.Partitions, groups.TopicPartitions{Topic: t.TopicID, Partitions: t.Partitions})
+			out.Target.Partitions = append(out.Target.Partitions, groups.TopicPartitions{
+				Topic:      t.TopicID,
+				Partitions: t.Partitions,
+			})
 		}
 	case groups.KindCurrent:
 		v := NewConsumerGroupCurrentMemberAssignmentValue()
 		err = v.ReadFrom(value)
 		out.Current = &groups.Current{
 			Epoch: v.MemberEpoch, Previous: v.PreviousMemberEpoch, State: groups.MemberStage(v.State),
-			Assigned: decodeCurrentAssignment(v.AssignedPartitions), Revoking: decodeCurrentAssignment(v.PartitionsPendingRevocation),
+			Assigned: decodeCurrentAssignment(v.AssignedPartitions),
+			Revoking: decodeCurrentAssignment(v.PartitionsPendingRevocation),
 		}
 	case groups.KindRegex:
 		v := NewConsumerGroupRegularExpressionValue()
 		err = v.ReadFrom(value)
 		out.Regex = &groups.Regex{Topics: v.Topics, Version: v.MetadataVersion, Millis: v.Timestamp}
-	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare, groups.KindSharePartitions, groups.KindShareMember:
+	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare,
+		groups.KindSharePartitions, groups.KindShareMember:
 	}
 	return err
 }
 
 func decodeConsumerMember(v *ConsumerGroupMemberMetadataValue) *groups.ConsumerMember {
 	m := &groups.ConsumerMember{
-		Instance: orEmpty(v.InstanceID), Rack: orEmpty(v.RackID), ClientID: v.ClientID, ClientHost: v.ClientHost, Topics: v.SubscribedTopicNames,
-		Regex: orEmpty(v.SubscribedTopicRegex), RebalanceMillis: v.RebalanceTimeoutMs, Assignor: orEmpty(v.ServerAssignor),
+		Instance: orEmpty(v.InstanceID), Rack: orEmpty(v.RackID), ClientID: v.ClientID, ClientHost: v.ClientHost,
+		Topics: v.SubscribedTopicNames,
+		Regex:  orEmpty(v.SubscribedTopicRegex), RebalanceMillis: v.RebalanceTimeoutMs,
+		Assignor: orEmpty(v.ServerAssignor),
 	}
 	if c := v.ClassicMemberMetadata; c != nil {
 		m.Classic = &groups.ClassicMember{SessionMillis: c.SessionTimeoutMs}
@@ -227,7 +239,9 @@ func decodeConsumerMember(v *ConsumerGroupMemberMetadataValue) *groups.ConsumerM
 	return m
 }
 
-func decodeCurrentAssignment(partitions []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions) []groups.TopicPartitions {
+func decodeCurrentAssignment(
+	partitions []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions,
+) []groups.TopicPartitions {
 	var out []groups.TopicPartitions
 	for _, t := range partitions {
 		p := groups.TopicPartitions{Topic: t.TopicID, Partitions: t.Partitions}

@@ -26,18 +26,50 @@ func (e *Error) Error() string { return e.Text }
 func (e *Error) Unwrap() error { return e.is }
 
 var mirrorErrors = map[int16]Error{
-	CodeReadOnlyTopic:                    {Name: "READ_ONLY_TOPIC", Text: "The topic is read-only because it is mirrored.", is: messages.ErrReadOnlyTopic},
-	CodeInvalidClusterMirrorName:         {Name: "INVALID_CLUSTER_MIRROR_NAME", Text: "The cluster mirror name is invalid.", is: messages.ErrInvalidMirrorName},
-	CodeClusterMirrorAlreadyExists:       {Name: "CLUSTER_MIRROR_ALREADY_EXISTS", Text: "The cluster mirror already exists.", is: messages.ErrMirrorExists},
-	CodeUnknownClusterMirror:             {Name: "UNKNOWN_CLUSTER_MIRROR", Text: "The cluster mirror does not exist, or the topic is in no mirror.", is: messages.ErrUnknownMirror},
-	CodeTopicAlreadyInClusterMirror:      {Name: "TOPIC_ALREADY_IN_CLUSTER_MIRROR", Text: "The topic is already in a cluster mirror.", is: messages.ErrTopicInMirror},
-	CodeTopicNotInClusterMirror:          {Name: "TOPIC_NOT_IN_CLUSTER_MIRROR", Text: "The topic is not in this cluster mirror.", is: messages.ErrTopicNotInMirror},
-	CodeMirrorTopicAlreadyPaused:         {Name: "MIRROR_TOPIC_ALREADY_PAUSED", Text: "The mirror topic is already paused.", is: messages.ErrAlreadyPaused},
-	CodeMirrorTopicNotPaused:             {Name: "MIRROR_TOPIC_NOT_PAUSED", Text: "The mirror topic is not paused.", is: messages.ErrNotPaused},
-	CodeMirrorTopicBeingStopped:          {Name: "MIRROR_TOPIC_BEING_STOPPED", Text: "The mirror topic is stopped or being stopped.", is: messages.ErrBeingStopped},
-	CodeClusterMirrorNotEmpty:            {Name: "CLUSTER_MIRROR_NOT_EMPTY", Text: "The cluster mirror still has active or paused topics.", is: messages.ErrMirrorNotEmpty},
-	CodeClusterMirrorAuthorizationFailed: {Name: "CLUSTER_MIRROR_AUTHORIZATION_FAILED", Text: "Cluster mirror authorization failed.", is: messages.ErrMirrorNotAuthorized},
-	CodeInvalidClusterMirrorStates:       {Name: "INVALID_CLUSTER_MIRROR_STATES", Text: "Partitions are not in a state that allows the operation.", is: messages.ErrInvalidMirrorStates},
+	CodeReadOnlyTopic: {
+		Name: "READ_ONLY_TOPIC", Text: "The topic is read-only because it is mirrored.", is: messages.ErrReadOnlyTopic,
+	},
+	CodeInvalidClusterMirrorName: {
+		Name: "INVALID_CLUSTER_MIRROR_NAME", Text: "The cluster mirror name is invalid.",
+		is: messages.ErrInvalidMirrorName,
+	},
+	CodeClusterMirrorAlreadyExists: {
+		Name: "CLUSTER_MIRROR_ALREADY_EXISTS", Text: "The cluster mirror already exists.", is: messages.ErrMirrorExists,
+	},
+	CodeUnknownClusterMirror: {
+		Name: "UNKNOWN_CLUSTER_MIRROR", Text: "The cluster mirror does not exist, or the topic is in no mirror.",
+		is: messages.ErrUnknownMirror,
+	},
+	CodeTopicAlreadyInClusterMirror: {
+		Name: "TOPIC_ALREADY_IN_CLUSTER_MIRROR", Text: "The topic is already in a cluster mirror.",
+		is: messages.ErrTopicInMirror,
+	},
+	CodeTopicNotInClusterMirror: {
+		Name: "TOPIC_NOT_IN_CLUSTER_MIRROR", Text: "The topic is not in this cluster mirror.",
+		is: messages.ErrTopicNotInMirror,
+	},
+	CodeMirrorTopicAlreadyPaused: {
+		Name: "MIRROR_TOPIC_ALREADY_PAUSED", Text: "The mirror topic is already paused.", is: messages.ErrAlreadyPaused,
+	},
+	CodeMirrorTopicNotPaused: {
+		Name: "MIRROR_TOPIC_NOT_PAUSED", Text: "The mirror topic is not paused.", is: messages.ErrNotPaused,
+	},
+	CodeMirrorTopicBeingStopped: {
+		Name: "MIRROR_TOPIC_BEING_STOPPED", Text: "The mirror topic is stopped or being stopped.",
+		is: messages.ErrBeingStopped,
+	},
+	CodeClusterMirrorNotEmpty: {
+		Name: "CLUSTER_MIRROR_NOT_EMPTY", Text: "The cluster mirror still has active or paused topics.",
+		is: messages.ErrMirrorNotEmpty,
+	},
+	CodeClusterMirrorAuthorizationFailed: {
+		Name: "CLUSTER_MIRROR_AUTHORIZATION_FAILED", Text: "Cluster mirror authorization failed.",
+		is: messages.ErrMirrorNotAuthorized,
+	},
+	CodeInvalidClusterMirrorStates: {
+		Name: "INVALID_CLUSTER_MIRROR_STATES", Text: "Partitions are not in a state that allows the operation.",
+		is: messages.ErrInvalidMirrorStates,
+	},
 }
 
 // ErrorForCode returns the error for a response's code: nil for 0, else an [*Error].
@@ -52,7 +84,10 @@ func ErrorForCode(code int16, text string) error {
 		if known != nil && known.Code == code {
 			e = Error{Name: known.Message, Text: known.Description, is: known}
 		} else {
-			e = Error{Name: fmt.Sprintf("UNKNOWN_%d", code), Text: fmt.Sprintf("The server returned unknown error code %d.", code)}
+			e = Error{
+				Name: fmt.Sprintf("UNKNOWN_%d", code),
+				Text: fmt.Sprintf("The server returned unknown error code %d.", code),
+			}
 		}
 	}
 	e.Code = code

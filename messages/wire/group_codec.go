@@ -161,7 +161,13 @@ func decodeOffset(value []byte) (*groups.Offset, error) {
 	if err := v.ReadFrom(value); err != nil {
 		return nil, fmt.Errorf("read offset: %w", err)
 	}
-	o := &groups.Offset{Offset: v.Offset, LeaderEpoch: v.LeaderEpoch, Metadata: v.Metadata, CommitMillis: v.CommitTimestamp, ExpireMillis: -1}
+	o := &groups.Offset{
+		Offset:       v.Offset,
+		LeaderEpoch:  v.LeaderEpoch,
+		Metadata:     v.Metadata,
+		CommitMillis: v.CommitTimestamp,
+		ExpireMillis: -1,
+	}
 	if v.Version == offsetValueExpires {
 		o.ExpireMillis = v.ExpireTimestamp
 	}
@@ -180,14 +186,21 @@ func decodeGroup(value []byte) (*groups.State, error) {
 	if err := v.ReadFrom(value); err != nil {
 		return nil, fmt.Errorf("read group: %w", err)
 	}
-	s := &groups.State{ProtocolType: v.ProtocolType, Generation: v.Generation, Protocol: orEmpty(v.Protocol), Leader: orEmpty(v.Leader), SinceMillis: v.CurrentStateTimestamp}
+	s := &groups.State{
+		ProtocolType: v.ProtocolType,
+		Generation:   v.Generation,
+		Protocol:     orEmpty(v.Protocol),
+		Leader:       orEmpty(v.Leader),
+		SinceMillis:  v.CurrentStateTimestamp,
+	}
 	if v.Version < 2 {
 		s.SinceMillis = -1
 	}
 	for _, m := range v.Members {
 		ms := groups.MemberState{
 			Member: m.MemberID, Instance: orEmpty(m.InstanceID), ClientID: m.ClientID, ClientHost: m.ClientHost,
-			RebalanceMillis: m.RebalanceTimeoutMillis, SessionMillis: m.SessionTimeoutMillis, Metadata: m.Subscription, Assignment: m.Assignment,
+			RebalanceMillis: m.RebalanceTimeoutMillis, SessionMillis: m.SessionTimeoutMillis, Metadata: m.Subscription,
+			Assignment: m.Assignment,
 		}
 		if v.Version < 1 {
 			ms.RebalanceMillis = m.SessionTimeoutMillis

@@ -18,7 +18,9 @@ func TestHostileInvocationIsSanitizedOrIgnored(t *testing.T) {
 	require.NoError(t, err)
 	req := NewPtrStopMirrorTopicsRequest()
 	req.UnknownTags.Set(TagInvocation, encoded)
-	want := messages.Invocation{Command: "drill", Options: slices.Repeat([]string{strings.Repeat("é", 126) + "..."}, 32)}
+	want := messages.Invocation{
+		Command: "drill", Options: slices.Repeat([]string{strings.Repeat("é", 126) + "..."}, 32),
+	}
 	require.Equal(t, &want, InvocationOf(req))
 
 	req.UnknownTags.Set(TagInvocation, encoded[1:])

@@ -45,7 +45,8 @@ func ReadMetadataRecord(src []byte) (MetadataRecord, error) {
 	case r.err != nil:
 		return nil, fmt.Errorf("decode metadata record: %w", r.err)
 	case frame != metadataFrame:
-		return nil, fmt.Errorf("decode metadata record: %w: frame version %d, want %d", ErrVersion, frame, metadataFrame)
+		return nil, fmt.Errorf("decode metadata record: %w: frame version %d, want %d",
+			ErrVersion, frame, metadataFrame)
 	case key > math.MaxInt16:
 		return nil, fmt.Errorf("decode metadata record: %w: %d", ErrUnknownType, key)
 	case version > math.MaxInt16:

@@ -62,7 +62,12 @@ func decodeShareMember(key, value []byte) (groups.Record, error) {
 	out := groups.Record{Kind: groups.KindShareMember, Group: k.GroupID, Member: k.MemberID, Tombstone: value == nil}
 	if err == nil && value != nil {
 		err = v.ReadFrom(value)
-		out.ShareMember = &groups.ShareMemberInfo{Rack: orEmpty(v.RackID), ClientID: v.ClientID, ClientHost: v.ClientHost, Topics: v.SubscribedTopicNames}
+		out.ShareMember = &groups.ShareMemberInfo{
+			Rack:       orEmpty(v.RackID),
+			ClientID:   v.ClientID,
+			ClientHost: v.ClientHost,
+			Topics:     v.SubscribedTopicNames,
+		}
 	}
 	return out, shareError("member of a share group", err)
 }
@@ -88,7 +93,11 @@ func decodeShareGroupRecord(version int16, key, value []byte) (groups.Record, er
 		err = v.ReadFrom(value)
 		out.SharePartitions = &groups.SharePartitions{}
 		for _, t := range v.InitializedTopics {
-			out.SharePartitions.Topics = append(out.SharePartitions.Topics, groups.ShareTopic{ID: t.TopicID, Name: t.TopicName, Partitions: t.Partitions})
+			out.SharePartitions.Topics = append(out.SharePartitions.Topics, groups.ShareTopic{
+				ID:         t.TopicID,
+				Name:       t.TopicName,
+				Partitions: t.Partitions,
+			})
 		}
 	}
 	out.Kind = groups.KindSharePartitions
@@ -153,7 +162,12 @@ func DecodeShareRecord(key, value []byte) (groups.ShareRecord, error) {
 		Complete: v.DeliveryCompleteCount, CreatedMillis: v.CreateTimestamp, WrittenMillis: v.WriteTimestamp,
 	}
 	for _, b := range v.StateBatches {
-		out.State.Ranges = append(out.State.Ranges, groups.ShareRange{First: b.FirstOffset, Last: b.LastOffset, Complete: b.DeliveryState != deliveryAvailable, Deliveries: b.DeliveryCount})
+		out.State.Ranges = append(out.State.Ranges, groups.ShareRange{
+			First:      b.FirstOffset,
+			Last:       b.LastOffset,
+			Complete:   b.DeliveryState != deliveryAvailable,
+			Deliveries: b.DeliveryCount,
+		})
 	}
 	return out, nil
 }

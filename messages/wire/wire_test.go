@@ -272,9 +272,10 @@ func TestUnknownTagsAreKept(t *testing.T) {
 
 func TestMirrorRecordEncodings(t *testing.T) {
 	epochs := NewPtrLastMirrorEpochsValue()
-	epochs.Topics = []LastMirrorEpochsValueTopicEpochs{{Name: "my-topic", Partitions: []LastMirrorEpochsValuePartitionEpoch{
-		{PartitionIndex: 0, LastMirrorEpoch: 5}, {PartitionIndex: 1, LastMirrorEpoch: 7},
-	}}}
+	epochs.Topics = []LastMirrorEpochsValueTopicEpochs{{Name: "my-topic",
+		Partitions: []LastMirrorEpochsValuePartitionEpoch{
+			{PartitionIndex: 0, LastMirrorEpoch: 5}, {PartitionIndex: 1, LastMirrorEpoch: 7},
+		}}}
 	state := func(s, previous int8, retry int16) *MirrorPartitionStateValue {
 		v := NewPtrMirrorPartitionStateValue()
 		v.TopicName = "my-topic"
@@ -288,12 +289,22 @@ func TestMirrorRecordEncodings(t *testing.T) {
 		size  int
 		want  string
 	}{
-		"type 1 key":       {&LastMirrorEpochsKey{MirrorName: "my-mirror"}, 13, "00 01 00 09 6d 79 2d 6d 69 72 72 6f 72"},
-		"type 1 value":     {epochs, 33, "00 00 02 09 6d 79 2d 74 6f 70 69 63 03 00 00 00 00 00 00 00 05 00 00 00 00 01 00 00 00 07 00 00 00"},
-		"type 2 key":       {&MirrorPartitionStateKey{MirrorName: "my-mirror"}, 13, "00 02 00 09 6d 79 2d 6d 69 72 72 6f 72"},
+		"type 1 key": {
+			&LastMirrorEpochsKey{MirrorName: "my-mirror"}, 13, "00 01 00 09 6d 79 2d 6d 69 72 72 6f 72",
+		},
+		"type 1 value": {
+			epochs, 33,
+			"00 00 02 09 6d 79 2d 74 6f 70 69 63 03 00 00 00 00 00 00 00 05 00 00 00 00 01 00 00 00 07 00 00 00",
+		},
+		"type 2 key": {
+			&MirrorPartitionStateKey{MirrorName: "my-mirror"}, 13, "00 02 00 09 6d 79 2d 6d 69 72 72 6f 72",
+		},
 		"type 2 MIRRORING": {state(2, 16, 0), 20, "00 00 09 6d 79 2d 74 6f 70 69 63 00 00 00 00 02 10 00 00 00"},
 		"type 2 FAILED":    {state(7, 2, 1), 20, "00 00 09 6d 79 2d 74 6f 70 69 63 00 00 00 00 07 02 00 01 00"},
-		"MIRROR_PID_RESET": {&MirrorPidReset{SourceClusterID: "lBq12jYZRp-9wF3M9MPopg"}, 26, "00 00 17 6c 42 71 31 32 6a 59 5a 52 70 2d 39 77 46 33 4d 39 4d 50 6f 70 67 00"},
+		"MIRROR_PID_RESET": {
+			&MirrorPidReset{SourceClusterID: "lBq12jYZRp-9wF3M9MPopg"}, 26,
+			"00 00 17 6c 42 71 31 32 6a 59 5a 52 70 2d 39 77 46 33 4d 39 4d 50 6f 70 67 00",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			want, err := hex.DecodeString(strings.ReplaceAll(tc.want, " ", ""))
@@ -325,7 +336,9 @@ func TestShortPartitionStateIsDecoded(t *testing.T) {
 func TestMessagesMatchHandWrittenBytes(t *testing.T) {
 	start := NewPtrStartMirrorTopicsRequest()
 	start.MirrorName = "m"
-	start.Topics = []StartMirrorTopicsRequestTopicData{{TopicID: messages.TopicID{15: 9}, TopicName: "t", NumPartitions: 3}}
+	start.Topics = []StartMirrorTopicsRequestTopicData{{
+		TopicID: messages.TopicID{15: 9}, TopicName: "t", NumPartitions: 3,
+	}}
 	start.IncludePatterns = []string{"t.*"}
 	require.Equal(t, "02"+"6d"+ // MirrorName
 		"02"+"00000000000000000000000000000009"+"0274"+"00000003"+"00"+ // Topics
@@ -338,7 +351,9 @@ func TestMessagesMatchHandWrittenBytes(t *testing.T) {
 	p.LeaderEpoch = 5
 	p.WriteNumber = 6
 	write.MirrorName = "m"
-	write.Topics = []WriteMirrorStatesRequestTopicStates{{Name: "t", Partitions: []WriteMirrorStatesRequestPartitionStateData{p}}}
+	write.Topics = []WriteMirrorStatesRequestTopicStates{{
+		Name: "t", Partitions: []WriteMirrorStatesRequestPartitionStateData{p},
+	}}
 	require.Equal(t, "026d"+"02"+"0274"+"02"+"00000000"+"ffffffff"+"02"+
 		"02"+"d00f"+"04"+"00000005"+"d10f"+"08"+"0000000000000006"+
 		"00"+"01"+"00", hex.EncodeToString(write.AppendTo(nil)))

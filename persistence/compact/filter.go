@@ -65,7 +65,13 @@ func (s Stats) Plus(o Stats) Stats {
 
 // NewPass returns a pass that is ready for Collect.
 func NewPass(o Options) *Pass {
-	return &Pass{o: o, keys: NewMap(o.MapBytes), txns: newTransactions(func(Aborted) {}), parents: map[string]struct{}{}, purged: messages.NoOffset}
+	return &Pass{
+		o:       o,
+		keys:    NewMap(o.MapBytes),
+		txns:    newTransactions(func(Aborted) {}),
+		parents: map[string]struct{}{},
+		purged:  messages.NoOffset,
+	}
 }
 
 // AddAbortedTxns registers the aborted transactions that overlap the segment that the caller reads

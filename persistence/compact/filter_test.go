@@ -118,12 +118,14 @@ func (l *testLog) formatBatches(tb testing.TB) string {
 
 // A tombstone is retained for delete.retention.ms after the first pass that sees it (KIP-534).
 func TestTombstoneIsKeptUntilDeleteHorizon(t *testing.T) {
-	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "1"), rec("b", "1")).add(batch.Plain(), rec("a", ""), rec("c", "1")).add(batch.Plain(), rec("end", "1"))
+	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "1"), rec("b", "1")).add(batch.Plain(), rec("a", ""),
+		rec("c", "1")).add(batch.Plain(), rec("end", "1"))
 	p := l.runPass(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
 	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.formatBatches(t))
 	require.Equal(t, messages.NoOffset, p.PurgedTo())
 	p = l.runPass(t, Options{NowMillis: 1099, DeleteRetentionMillis: 100})
-	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.formatBatches(t), "the horizon is set once")
+	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.formatBatches(t),
+		"the horizon is set once")
 	require.Equal(t, messages.NoOffset, p.PurgedTo())
 	p = l.runPass(t, Options{NowMillis: 1100, DeleteRetentionMillis: 100})
 	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 3:c=1 | 4-4 4:end=1", l.formatBatches(t))
@@ -138,7 +140,8 @@ func TestTombstoneIsKeptUntilDeleteHorizon(t *testing.T) {
 }
 
 func TestDeletesAreKeptFromAnOffsetOn(t *testing.T) {
-	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "")).add(batch.Plain(), rec("b", "1")).add(batch.Plain(), rec("b", ""))
+	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "")).add(batch.Plain(), rec("b", "1")).add(batch.Plain(),
+		rec("b", ""))
 	l.addEncoded(batch.AbortMarker(7, 0, 1, 5)).add(batch.Plain(), rec("end", "1"))
 	for _, now := range []int64{1000, 2000, 3000} {
 		l.runPass(t, Options{NowMillis: now, DeleteRetentionMillis: 100, KeepDeletesFrom: new(int64(1))})
@@ -175,7 +178,8 @@ func TestMarkerOutlivesRecordsOfItsTransaction(t *testing.T) {
 // batch, its last marker is retained instead.
 func TestActiveProducerKeepsItsLastSequence(t *testing.T) {
 	l := &testLog{now: 5}
-	l.add(producer(7, 0, false), rec("a", "1")).add(producer(7, 1, false), rec("a", "2")).add(producer(8, 4, false), rec("a", "3"))
+	l.add(producer(7, 0, false), rec("a", "1")).add(producer(7, 1, false), rec("a", "2")).add(producer(8, 4, false),
+		rec("a", "3"))
 	l.addEncoded(batch.CommitMarker(9, 0, 1, 5)).add(batch.Plain(), rec("a", "4"))
 	active := map[int64]Active{7: {LastOffset: 1}, 9: {LastOffset: messages.NoOffset, Epoch: 0}}
 	l.runPass(t, Options{NowMillis: 1000, Producers: active})
@@ -195,7 +199,8 @@ func TestLastBatchIsRetained(t *testing.T) {
 }
 
 func TestKeylessRecordsAreDroppedButPIDResetIsKept(t *testing.T) {
-	l := (&testLog{now: 5}).add(batch.Plain(), batch.Record{Value: []byte("x")}, rec("a", "1")).addEncoded(batch.MirrorPIDReset(0, 5, "source")).add(batch.Plain(), rec("b", "1"))
+	l := (&testLog{now: 5}).add(batch.Plain(), batch.Record{Value: []byte("x")},
+		rec("a", "1")).addEncoded(batch.MirrorPIDReset(0, 5, "source")).add(batch.Plain(), rec("b", "1"))
 	for range 3 {
 		l.runPass(t, Options{NowMillis: 1000})
 	}
@@ -206,7 +211,8 @@ func TestPIDResetAbortsOpenTransactions(t *testing.T) {
 	l := &testLog{now: 5}
 	l.add(producer(7, 0, true), rec("a", "open")).addEncoded(batch.MirrorPIDReset(0, 5, "source"))
 	l.aborted = []Aborted{{ProducerID: 7, FirstOffset: 0, LastOffset: 1, LastStableOffset: 2}}
-	l.add(producer(7, 0, true), rec("a", "new")).addEncoded(batch.CommitMarker(7, 0, 1, 5)).add(batch.Plain(), rec("end", "1"))
+	l.add(producer(7, 0, true), rec("a", "new")).addEncoded(batch.CommitMarker(7, 0, 1, 5)).add(batch.Plain(),
+		rec("end", "1"))
 	l.runPass(t, Options{NowMillis: 1000})
 	require.Equal(t, "1-1 MIRROR_PID_RESET | 2-2 2:a=new | 3-3 COMMIT | 4-4 4:end=1", l.formatBatches(t))
 	require.Len(t, l.aborted, 1)
@@ -274,7 +280,9 @@ func mirrorState(topic string, partition int32, state int8) []byte {
 func TestMirrorStatesAreCompactedAfterAuditRetention(t *testing.T) {
 	l := &testLog{}
 	state := func(at int64, mirror, topic string, partition int32, s int8) {
-		l.add(batch.Plain(), batch.Record{Timestamp: at, Key: mirrorKey(2, mirror), Value: mirrorState(topic, partition, s)})
+		l.add(batch.Plain(), batch.Record{
+			Timestamp: at, Key: mirrorKey(2, mirror), Value: mirrorState(topic, partition, s),
+		})
 	}
 	state(10, "m", "t", 0, 1)
 	state(20, "m", "t", 1, 1)
@@ -311,7 +319,9 @@ func TestMirrorTombstoneOutlivesStatesWithNewerTimestamps(t *testing.T) {
 	// The partition state record has a later timestamp than the tombstone that follows it, as if the
 	// clock of the node that wrote the state were ahead.
 	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)})
-	l.add(batch.Plain(), batch.Record{Timestamp: 70, Key: mirrorKey(2, "m")}).add(batch.Plain(), batch.Record{Timestamp: 71, Key: mirrorKey(1, "x"), Value: []byte("x")})
+	l.add(batch.Plain(), batch.Record{Timestamp: 70, Key: mirrorKey(2, "m")}).add(batch.Plain(), batch.Record{
+		Timestamp: 71, Key: mirrorKey(1, "x"), Value: []byte("x"),
+	})
 	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 500})
 	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 600})
 	require.Equal(t, 3, len(l.batches))

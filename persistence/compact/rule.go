@@ -55,7 +55,8 @@ const (
 func MirrorState(auditMillis int64) Rule {
 	return Rule{
 		Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, FromStart: true,
-		Transient: isRoutinePoint, Lasting: hasType(mirrorLastEpochs, mirrorPartitionState), Expiring: hasType(mirrorAuditEvent),
+		Transient: isRoutinePoint, Lasting: hasType(mirrorLastEpochs, mirrorPartitionState),
+		Expiring: hasType(mirrorAuditEvent),
 	}
 }
 
@@ -65,8 +66,8 @@ func hasType(types ...uint16) func(batch.Record) bool {
 	}
 }
 
-// isRoutinePoint reports whether r is a restore point, or only advances a consistent point. Only a consistent point with a cause,
-// which is a header, belongs to the audit trail.
+// isRoutinePoint reports whether r is a restore point, or only advances a consistent point. Only a consistent point
+// with a cause, which is a header, belongs to the audit trail.
 func isRoutinePoint(r batch.Record) bool {
 	if len(r.Key) < 2 || r.Value == nil {
 		return false

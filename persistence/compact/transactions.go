@@ -22,10 +22,12 @@ type Aborted struct {
 // CleanedTransactionMetadata. It identifies aborted batches, and markers whose transaction has no
 // batches left.
 type transactions struct {
-	known     map[[2]int64]struct{} // the producer ID and marker offset of each aborted transaction, so that add can skip duplicates
-	aborted   []Aborted             // aborted transactions that start after the current batch, ordered by first offset
-	ongoing   map[int64]*ongoing    // aborted transactions that have begun but whose marker has not been read yet, by producer ID
-	committed map[int64]struct{}    // producers that have a non-aborted batch awaiting its marker
+	// The producer ID and marker offset of each aborted transaction, so that add can skip duplicates.
+	known   map[[2]int64]struct{}
+	aborted []Aborted // aborted transactions that start after the current batch, ordered by first offset
+	// Aborted transactions that have begun but whose marker has not been read yet, by producer ID.
+	ongoing   map[int64]*ongoing
+	committed map[int64]struct{} // producers that have a non-aborted batch awaiting its marker
 	// keep is called for each aborted transaction that must stay in the compacted segment's
 	// transaction index.
 	keep func(Aborted)
@@ -37,7 +39,12 @@ type ongoing struct {
 }
 
 func newTransactions(keep func(Aborted)) *transactions {
-	return &transactions{known: map[[2]int64]struct{}{}, ongoing: map[int64]*ongoing{}, committed: map[int64]struct{}{}, keep: keep}
+	return &transactions{
+		known:     map[[2]int64]struct{}{},
+		ongoing:   map[int64]*ongoing{},
+		committed: map[int64]struct{}{},
+		keep:      keep,
+	}
 }
 
 // add registers aborted transactions and ignores duplicates.

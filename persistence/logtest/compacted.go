@@ -20,7 +20,9 @@ type view struct {
 }
 
 // readCommittedView classifies the records of batches, given the aborted and open transactions.
-func readCommittedView(tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, open []persistence.OpenTransaction) view {
+func readCommittedView(
+	tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, open []persistence.OpenTransaction,
+) view {
 	tb.Helper()
 	v := view{last: map[string]batch.Record{}}
 	for _, b := range batches {
@@ -135,7 +137,8 @@ func (c Compacted) checkFullyCompacted(tb testing.TB, got view) {
 	seen := map[string]int64{}
 	for _, r := range got.records {
 		before, ok := seen[string(r.Key)]
-		require.False(tb, ok && r.Offset < c.Cleaned, "%s at %d and at %d, cleaned to %d", r.Key, before, r.Offset, c.Cleaned)
+		require.False(tb, ok && r.Offset < c.Cleaned, "%s at %d and at %d, cleaned to %d",
+			r.Key, before, r.Offset, c.Cleaned)
 		seen[string(r.Key)] = r.Offset
 	}
 	for _, r := range got.aborted {

@@ -22,7 +22,8 @@ func NewLog(tb testing.TB) persistence.Log {
 	m, err := persistence.Open(tb.Context(), "/data", persistence.Options{FS: faultfs.New(), FlushInterval: -1})
 	require.NoError(tb, err)
 	tb.Cleanup(func() { _ = m.Close() })
-	l, err := m.Create(tb.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}}, persistence.Config{})
+	l, err := m.Create(tb.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}},
+		persistence.Config{})
 	require.NoError(tb, err)
 	return l
 }
@@ -52,7 +53,10 @@ func newFixture(tb testing.TB, h Harness, cfg persistence.Config) *fixture {
 	tb.Helper()
 	b := &fixture{t: tb, h: h, s: h.Open(tb), cfg: cfg, tp: messages.TopicPartition{Topic: "t", Partition: 0}}
 	tb.Cleanup(func() { _ = b.s.Close() })
-	info := persistence.Info{TopicPartition: b.tp, Key: messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 5}}
+	info := persistence.Info{
+		TopicPartition: b.tp,
+		Key:            messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 5},
+	}
 	l, err := b.s.Create(tb.Context(), info, cfg)
 	require.NoError(tb, err)
 	b.log = l
@@ -183,7 +187,8 @@ func checkedRead(l persistence.Log, off int64, maxBytes int, upTo int64, minOne 
 		rest = tail
 	}
 	if len(b) != c.Len || c.NextOffset < next {
-		return nil, 0, fmt.Errorf("chunk has Len %d and NextOffset %d, but holds %d bytes up to %d", c.Len, c.NextOffset, len(b), next)
+		return nil, 0, fmt.Errorf("chunk has Len %d and NextOffset %d, but holds %d bytes up to %d",
+			c.Len, c.NextOffset, len(b), next)
 	}
 	return b, next, nil
 }
@@ -207,7 +212,8 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	step := max((end-start)/40, 1)
 	for off := start; off <= end; off += step {
 		for _, limit := range []int{1, 400, 1 << 20} {
-			err := errors.Join(compareReads(want, got, off, limit, end, true), compareReads(want, got, off, limit, off+(end-off)/2, limit > 1))
+			err := errors.Join(compareReads(want, got, off, limit, end, true),
+				compareReads(want, got, off, limit, off+(end-off)/2, limit > 1))
 			if err != nil {
 				tb.Fatalf("read at %d: %v", off, err)
 			}

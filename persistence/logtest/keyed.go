@@ -57,7 +57,11 @@ func (k *Keyed) Batch(logEnd int64) []byte {
 	recs := make([]batch.Record, n)
 	for i := range recs {
 		k.count++
-		recs[i] = batch.Record{Timestamp: k.Now - int64(k.rng.IntN(6)), Key: fmt.Appendf(nil, "key %d", k.rng.IntN(12)), Value: fmt.Appendf(nil, "value %d", k.count)}
+		recs[i] = batch.Record{
+			Timestamp: k.Now - int64(k.rng.IntN(6)),
+			Key:       fmt.Appendf(nil, "key %d", k.rng.IntN(12)),
+			Value:     fmt.Appendf(nil, "value %d", k.count),
+		}
 		if k.rng.IntN(5) == 0 {
 			recs[i].Value = nil
 		}

@@ -103,7 +103,10 @@ func (s *Script) pickOperation(tb testing.TB, start, end, within int64) (string,
 		to := end - s.rng.Int64N(min(end-start, 30)+1)
 		return fmt.Sprint("truncate ", to), func(l persistence.Log) error { _, err := l.Truncate(to); return err }
 	case 1:
-		return fmt.Sprint("truncate ", within), func(l persistence.Log) error { _, err := l.Truncate(within); return err }
+		return fmt.Sprint("truncate ", within), func(l persistence.Log) error {
+			_, err := l.Truncate(within)
+			return err
+		}
 	case 2:
 		if s.rng.IntN(4) > 0 {
 			break
@@ -117,10 +120,16 @@ func (s *Script) pickOperation(tb testing.TB, start, end, within int64) (string,
 		return "flush", func(l persistence.Log) error { return l.Flush() }
 	case 5:
 		p := persistence.RetentionPolicy{NowMillis: s.now, Millis: -1, Bytes: 6000, HighWatermark: end}
-		return "retain by size", func(l persistence.Log) error { _, err := l.ApplyRetention(tb.Context(), p); return err }
+		return "retain by size", func(l persistence.Log) error {
+			_, err := l.ApplyRetention(tb.Context(), p)
+			return err
+		}
 	case 6:
 		p := persistence.RetentionPolicy{NowMillis: s.now + 1000, Millis: 1100, Bytes: -1, HighWatermark: end}
-		return "retain by time", func(l persistence.Log) error { _, err := l.ApplyRetention(tb.Context(), p); return err }
+		return "retain by time", func(l persistence.Log) error {
+			_, err := l.ApplyRetention(tb.Context(), p)
+			return err
+		}
 	}
 	b := s.Batches(end)
 	return fmt.Sprintf("append %d bytes at %d", len(b), end), func(l persistence.Log) error {

@@ -76,7 +76,8 @@ func testAppend(t *testing.T, h Harness) {
 	require.EqualValues(t, 80, b.log.End())
 	require.EqualValues(t, len(want), b.log.SizeBytes())
 	require.Equal(t, want, Contents(t, b.log, 300))
-	many := append(Build(Spec{Base: 80, Count: 1, Epoch: 4, Time: 1}), Build(Spec{Base: 90, Count: 3, Epoch: 5, Time: 2})...)
+	many := append(Build(Spec{Base: 80, Count: 1, Epoch: 4, Time: 1}),
+		Build(Spec{Base: 90, Count: 3, Epoch: 5, Time: 2})...)
 	info := b.append(many)
 	require.Equal(t, persistence.AppendInfo{
 		FirstOffset: 80, LastOffset: 92, End: 93, MaxTimestamp: 4, Bytes: len(many), Batches: 2, MaxEpoch: 5,
@@ -219,7 +220,9 @@ func testDivergedEpoch(t *testing.T, h Harness) {
 	for _, restart := range []func(){func() {}, b.crash, b.reopen} {
 		restart()
 		require.EqualValues(t, 30, b.log.End())
-		require.Equal(t, []persistence.EpochEntry{{Epoch: 1, StartOffset: 0}, {Epoch: 3, StartOffset: 18}}, b.log.Epochs())
+		require.Equal(t, []persistence.EpochEntry{
+			{Epoch: 1, StartOffset: 0}, {Epoch: 3, StartOffset: 18},
+		}, b.log.Epochs())
 		for _, q := range []struct {
 			requested, epoch int32
 			end              int64
@@ -237,7 +240,15 @@ func testTruncateAndRefill(t *testing.T, h Harness) {
 	model := h.NewModel(small)
 	put := func(from, to int64, value string, epoch int32) {
 		for off := from; off < to; off++ {
-			x := Build(Spec{Base: off, Count: 1, Epoch: epoch, Time: off * 7 % 50, Value: value, Producer: 9, Seq: int32(off)})
+			x := Build(Spec{
+				Base:     off,
+				Count:    1,
+				Epoch:    epoch,
+				Time:     off * 7 % 50,
+				Value:    value,
+				Producer: 9,
+				Seq:      int32(off),
+			})
 			b.append(x)
 			_, err := model.Append(x, persistence.AppendOptions{})
 			require.NoError(t, err)
@@ -314,7 +325,9 @@ func testEpochCacheIsTrimmed(t *testing.T, h Harness) {
 	b := newFixture(t, h, small)
 	b.fill(40) // epochs 0 to 3 start at offsets 0, 20, 40 and 60
 	require.NoError(t, b.log.RaiseLogStart(30))
-	want := []persistence.EpochEntry{{Epoch: 1, StartOffset: 30}, {Epoch: 2, StartOffset: 40}, {Epoch: 3, StartOffset: 60}}
+	want := []persistence.EpochEntry{
+		{Epoch: 1, StartOffset: 30}, {Epoch: 2, StartOffset: 40}, {Epoch: 3, StartOffset: 60},
+	}
 	for _, restart := range []func(){func() {}, b.crash, b.reopen} {
 		restart()
 		require.Equal(t, want, b.log.Epochs())

@@ -44,7 +44,12 @@ func testTimestampLookups(t *testing.T, h Harness) {
 		require.True(t, ok)
 		require.EqualValues(t, 4, got.Offset)
 	}
-	n, err := b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{NowMillis: 4102444800000, Millis: 1000, Bytes: -1, HighWatermark: 6})
+	n, err := b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{
+		NowMillis:     4102444800000,
+		Millis:        1000,
+		Bytes:         -1,
+		HighWatermark: 6,
+	})
 	require.NoError(t, err)
 	require.Zero(t, n, "a segment expires by its largest timestamp")
 	require.EqualValues(t, 0, b.log.LogStart())
@@ -70,7 +75,8 @@ func testTopicNames(t *testing.T, h Harness) {
 	long := strings.Repeat("n", 248)
 	names := []string{"a.b", "a_b", "a-b", "A.B", "a..b", long + "1", long + "2", "a", "a-0", "x-delete"}
 	for i, name := range names {
-		l, err := s.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: name, Partition: int32(i % 2)}}, small)
+		l, err := s.Create(t.Context(),
+			persistence.Info{TopicPartition: messages.TopicPartition{Topic: name, Partition: int32(i % 2)}}, small)
 		require.NoError(t, err, name)
 		for n := range i + 1 {
 			_, err := l.Append(Build(Spec{Base: int64(n), Count: 1, Value: name}), persistence.AppendOptions{})
@@ -87,7 +93,8 @@ func testTopicNames(t *testing.T, h Harness) {
 	_, err = s.Create(t.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "a.b"}}, small)
 	require.ErrorIs(t, err, persistence.ErrExists)
 	require.NoError(t, s.Delete(t.Context(), messages.TopicPartition{Topic: "a_b", Partition: 1}))
-	require.ErrorIs(t, s.Delete(t.Context(), messages.TopicPartition{Topic: "a_b", Partition: 1}), persistence.ErrNotFound)
+	require.ErrorIs(t, s.Delete(t.Context(), messages.TopicPartition{Topic: "a_b", Partition: 1}),
+		persistence.ErrNotFound)
 	for range 2 {
 		require.NoError(t, s.Close())
 		s = h.Open(t)
@@ -148,7 +155,11 @@ func testRetentionSize(t *testing.T, h Harness) {
 	b := newFixture(t, h, small)
 	b.fill(60)
 	size := b.log.SizeBytes()
-	n, err := b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{Millis: -1, Bytes: size - 1, HighWatermark: 120})
+	n, err := b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{
+		Millis:        -1,
+		Bytes:         size - 1,
+		HighWatermark: 120,
+	})
 	require.NoError(t, err)
 	require.Zero(t, n, "the excess is smaller than a segment")
 	n, err = b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{Millis: -1, Bytes: 3000, HighWatermark: 120})
@@ -160,7 +171,11 @@ func testRetentionSize(t *testing.T, h Harness) {
 	b.crash()
 	require.Equal(t, start, b.log.LogStart())
 	require.EqualValues(t, 120, b.log.End())
-	_, err = b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{Millis: -1, Bytes: 0, HighWatermark: start + 5})
+	_, err = b.log.ApplyRetention(t.Context(), persistence.RetentionPolicy{
+		Millis:        -1,
+		Bytes:         0,
+		HighWatermark: start + 5,
+	})
 	require.NoError(t, err)
 	require.LessOrEqual(t, b.log.LogStart(), start+5, "retention stops at the high watermark")
 }
@@ -181,7 +196,8 @@ func testRetentionTime(t *testing.T, h Harness) {
 	policy.NowMillis = 1 << 40
 	_, err = b.log.ApplyRetention(t.Context(), policy)
 	require.NoError(t, err)
-	require.Equal(t, []int64{120, 120, 0}, []int64{b.log.LogStart(), b.log.End(), b.log.SizeBytes()}, "the active segment expires too")
+	require.Equal(t, []int64{120, 120, 0}, []int64{b.log.LogStart(), b.log.End(), b.log.SizeBytes()},
+		"the active segment expires too")
 	b.crash()
 	require.EqualValues(t, 120, b.log.End())
 	b.append(Build(Spec{Base: 120, Count: 1}))

@@ -39,7 +39,8 @@ func testAbortedTxns(t *testing.T, h Harness) {
 		off, ok := b.log.FirstUnstable()
 		require.True(t, ok)
 		require.EqualValues(t, 5, off)
-		require.Equal(t, []persistence.OpenTransaction{{ProducerID: 3, ProducerEpoch: 4, FirstOffset: 5}}, b.log.OpenTransactions())
+		require.Equal(t, []persistence.OpenTransaction{{ProducerID: 3, ProducerEpoch: 4, FirstOffset: 5}},
+			b.log.OpenTransactions())
 		for from := b.log.LogStart(); from <= 3; from++ {
 			got, err := b.log.AbortedTxns(from, 6)
 			require.NoError(t, err)
@@ -87,12 +88,21 @@ func testProducerSequenceValidation(t *testing.T, h Harness) {
 		{"unknown producer, any sequence", Spec{Count: 1, Producer: 99, Seq: 50}, nil, -1},
 		{"duplicate of the last batch", Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 12}, nil, 12},
 		{"duplicate of the fifth last batch", Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 4}, nil, 4},
-		{"sixth last is forgotten", Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 2}, persistence.ErrOutOfOrderSequence, -1},
-		{"same first sequence with another length", Spec{Count: 1, Producer: 5, ProducerEpoch: 1, Seq: 12}, persistence.ErrOutOfOrderSequence, -1},
+		{
+			"sixth last is forgotten", Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 2},
+			persistence.ErrOutOfOrderSequence, -1,
+		},
+		{
+			"same first sequence with another length", Spec{Count: 1, Producer: 5, ProducerEpoch: 1, Seq: 12},
+			persistence.ErrOutOfOrderSequence, -1,
+		},
 		{"hole", Spec{Count: 1, Producer: 5, ProducerEpoch: 1, Seq: 15}, persistence.ErrOutOfOrderSequence, -1},
 		{"old epoch", Spec{Count: 1, Producer: 5, ProducerEpoch: 0, Seq: 14}, persistence.ErrInvalidProducerEpoch, -1},
 		{"new epoch from 0", Spec{Count: 1, Producer: 5, ProducerEpoch: 2, Seq: 0}, nil, -1},
-		{"new epoch from 14", Spec{Count: 1, Producer: 5, ProducerEpoch: 2, Seq: 14}, persistence.ErrOutOfOrderSequence, -1},
+		{
+			"new epoch from 14", Spec{Count: 1, Producer: 5, ProducerEpoch: 2, Seq: 14},
+			persistence.ErrOutOfOrderSequence, -1,
+		},
 		{"wrapped around", Spec{Count: 1, Producer: 6, Seq: 1}, nil, -1},
 		{"duplicate across the wraparound", Spec{Count: 3, Producer: 6, Seq: math.MaxInt32 - 1}, nil, 14},
 		{"outside its transaction", Spec{Count: 1, Producer: 8, Seq: 1}, persistence.ErrInvalidTxnState, -1},
@@ -112,7 +122,8 @@ func testProducerSequenceValidation(t *testing.T, h Harness) {
 	}
 	for _, restart := range []func(){b.crash, b.reopen} {
 		restart()
-		require.ErrorAs(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 12})), &dup)
+		require.ErrorAs(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 12})),
+			&dup)
 		require.NoError(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 14})))
 	}
 }
@@ -141,7 +152,8 @@ func testPIDReset(t *testing.T, h Harness) {
 	require.Empty(t, b.log.OpenTransactions(), "a reset aborts open transactions")
 	got, err := b.log.AbortedTxns(0, 6)
 	require.NoError(t, err)
-	require.Equal(t, []persistence.AbortedTxn{{ProducerID: 11, FirstOffset: 4, LastOffset: 5, LastStableOffset: 6}}, got)
+	require.Equal(t, []persistence.AbortedTxn{{ProducerID: 11, FirstOffset: 4, LastOffset: 5, LastStableOffset: 6}},
+		got)
 }
 
 // requireRetries checks that the batches of producer 10 with these sequences are duplicates at these offsets,
@@ -152,7 +164,8 @@ func requireRetries(t *testing.T, b *fixture, offsets map[int32]int64) {
 		restart()
 		for sequence, offset := range offsets {
 			var dup *persistence.DuplicateError
-			require.ErrorAs(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 1, Producer: 10, Seq: sequence})), &dup, "sequence %d", sequence)
+			require.ErrorAs(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 1, Producer: 10, Seq: sequence})), &dup,
+				"sequence %d", sequence)
 			require.Equal(t, offset, dup.FirstOffset, "sequence %d", sequence)
 		}
 	}

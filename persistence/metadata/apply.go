@@ -133,7 +133,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		b.img.clusterID = r.ClusterID
 	case *wire.ControllerClaimRecord:
 		if r.Epoch <= b.img.controllerEpoch {
-			return fmt.Errorf("%w: controller claim with epoch %d after epoch %d", ErrBadRecord, r.Epoch, b.img.controllerEpoch)
+			return fmt.Errorf("%w: controller claim with epoch %d after epoch %d",
+				ErrBadRecord, r.Epoch, b.img.controllerEpoch)
 		}
 		b.img.controller = messages.NodeID(r.NodeID)
 		b.img.controllerEpoch = r.Epoch
@@ -168,7 +169,8 @@ func (b *builder) setPartition(r *wire.PartitionRecord) error {
 	p := Partition{
 		Leader: messages.NodeID(r.Leader), LeaderEpoch: r.LeaderEpoch, PartitionEpoch: r.PartitionEpoch,
 		Replicas: nodeIDs(r.Replicas), ISR: nodeIDs(r.Isr), Joined: nodeIDs(r.JoinedReplicas),
-		Target: nodeIDs(r.TargetReplicas), Adding: nodeIDs(r.AddingReplicas), Former: nodeIDs(r.FormerReplicas), Manual: r.ManualPlacement,
+		Target: nodeIDs(r.TargetReplicas), Adding: nodeIDs(r.AddingReplicas), Former: nodeIDs(r.FormerReplicas),
+		Manual: r.ManualPlacement,
 	}
 	switch n := int(r.PartitionID); {
 	case n == len(t.Partitions):
@@ -187,7 +189,8 @@ func (b *builder) changePartition(r *wire.PartitionChangeRecord) error {
 		return fmt.Errorf("partition change: %w", err)
 	}
 	if r.PartitionID < 0 || int(r.PartitionID) >= len(t.Partitions) {
-		return fmt.Errorf("%w: change of partition %d of %s, which has %d", ErrBadRecord, r.PartitionID, t.Name, len(t.Partitions))
+		return fmt.Errorf("%w: change of partition %d of %s, which has %d",
+			ErrBadRecord, r.PartitionID, t.Name, len(t.Partitions))
 	}
 	p := &t.Partitions[r.PartitionID]
 	if r.Isr != nil {
@@ -344,7 +347,12 @@ func (b *builder) noteSource(m *Mirror, id *string) {
 func (b *builder) registerNode(r *wire.RegisterNodeRecord) {
 	n := messages.Node{ID: messages.NodeID(r.NodeID), Rack: r.Rack, Incarnation: r.Incarnation}
 	for _, e := range r.Endpoints {
-		n.Endpoints = append(n.Endpoints, messages.Endpoint{Listener: e.Listener, Protocol: e.Protocol, Host: e.Host, Port: e.Port})
+		n.Endpoints = append(n.Endpoints, messages.Endpoint{
+			Listener: e.Listener,
+			Protocol: e.Protocol,
+			Host:     e.Host,
+			Port:     e.Port,
+		})
 	}
 	if !b.copiedNodes {
 		b.img.nodes = slices.Clone(b.img.nodes)
@@ -478,7 +486,9 @@ func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) str
 
 // mergeChanges returns a copy of a sorted list in which the element of each key in changes is set, or
 // removed if it is nil. Without changes it returns the list itself.
-func mergeChanges[K comparable, T any](old []T, changes map[K]*T, compareKeys func(K, K) int, compare func(T, K) int) []T {
+func mergeChanges[K comparable, T any](
+	old []T, changes map[K]*T, compareKeys func(K, K) int, compare func(T, K) int,
+) []T {
 	if len(changes) == 0 {
 		return old
 	}

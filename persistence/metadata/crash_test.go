@@ -24,14 +24,17 @@ func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 			p := newFakePartition()
 			var want []byte
 			for iteration := range 4 {
-				s, err := Open(t.Context(), Options{Journal: p, Source: p, Dir: "/d", FS: fsys, SnapshotRecords: 5, Now: func() int64 { return 1 }})
+				s, err := Open(t.Context(), Options{
+					Journal: p, Source: p, Dir: "/d", FS: fsys, SnapshotRecords: 5, Now: func() int64 { return 1 },
+				})
 				if err != nil {
 					if !fsys.Crashed() {
 						t.Fatalf("open: %v", err)
 					}
 					break
 				}
-				mustAppend(t, s, append(topicRecords(string(rune('a'+iteration)), byte(iteration+1), 5), topicConfig(string(rune('a'+iteration)), "k", "v"))...)
+				mustAppend(t, s, append(topicRecords(string(rune('a'+iteration)), byte(iteration+1), 5),
+					topicConfig(string(rune('a'+iteration)), "k", "v"))...)
 				want = encodeImage(t, s.Image())
 				closeAndAwaitSnapshot(t, s)
 			}

@@ -40,7 +40,9 @@ type fakeLog struct {
 func (p *fakePartition) State() persistence.ReplicaState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := persistence.ReplicaState{LeaderEpoch: 1, LogStart: p.start, End: p.end, HighWatermark: p.end, Mode: messages.ModeWritable}
+	s := persistence.ReplicaState{
+		LeaderEpoch: 1, LogStart: p.start, End: p.end, HighWatermark: p.end, Mode: messages.ModeWritable,
+	}
 	if p.hw >= 0 {
 		s.HighWatermark = p.hw
 	}

@@ -20,8 +20,12 @@ func goldenImage(t *testing.T) *Image {
 	t.Helper()
 	records := topicRecords("orders", 7, 2)
 	value := "m.paused"
-	records = append(records, epochBumpRecord(7, 1, 4), ConfigRecord(messages.ResourceTopic, "orders", "mirror.name", &value), controllerClaimRecord(1, 3),
-		NodeRecord(messages.Node{ID: 1, Rack: "r", Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}))
+	records = append(records, epochBumpRecord(7, 1, 4),
+		ConfigRecord(messages.ResourceTopic, "orders", "mirror.name", &value), controllerClaimRecord(1, 3),
+		NodeRecord(messages.Node{
+			ID: 1, Rack: "r",
+			Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}},
+		}))
 	bootstrap := "h:9092"
 	records = append(records, ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", &bootstrap),
 		ConfigRecord(messages.ResourceBroker, "", "log.retention.ms", &bootstrap))
@@ -46,7 +50,9 @@ func TestChangeAndSnapshotMatchGoldenBytes(t *testing.T) {
 	if err := encodeSnapshot(&snapshot, goldenImage(t), 3, 1700000000000); err != nil {
 		t.Fatal(err)
 	}
-	for name, have := range map[string][]byte{"testdata/change.hex": change, "testdata/snapshot.hex": snapshot.Bytes()} {
+	for name, have := range map[string][]byte{
+		"testdata/change.hex": change, "testdata/snapshot.hex": snapshot.Bytes(),
+	} {
 		text := hex.EncodeToString(have) + "\n"
 		if *update {
 			if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
@@ -62,7 +68,8 @@ func TestChangeAndSnapshotMatchGoldenBytes(t *testing.T) {
 		}
 	}
 	e, err := readChange(change)
-	if err != nil || len(e.Records) != 3 || e.Claim != 3 || e.Requester.Principal != "User:a" || e.Requester.RequestID != "r" || e.Requester.Host != "1.2.3.4" {
+	if err != nil || len(e.Records) != 3 || e.Claim != 3 || e.Requester.Principal != "User:a" ||
+		e.Requester.RequestID != "r" || e.Requester.Host != "1.2.3.4" {
 		t.Fatalf("%+v, %v", e, err)
 	}
 }

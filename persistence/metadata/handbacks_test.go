@@ -17,7 +17,9 @@ func TestHandbackOfAnEarlierBuildBecomesAReturnThatHasEnded(t *testing.T) {
 			return []Record{
 				TargetRecord(messages.Target{Mirror: "m", ID: "1"}),
 				&wire.HandbackRecord{MirrorName: "m", Handback: &stored},
-				&wire.HandbackRecord{MirrorName: "m", Partition: new(`{"topic":"t","partition":0,"copyFrom":7,"end":-1}`)},
+				&wire.HandbackRecord{
+					MirrorName: "m", Partition: new(`{"topic":"t","partition":0,"copyFrom":7,"end":-1}`),
+				},
 			}
 		})
 		converted := image.Return("m")

@@ -76,6 +76,7 @@ func ImageBefore(fsys persistence.FS, dir string, logStart int64) (*Image, error
 		}
 		errs = append(errs, err)
 	}
-	return nil, fmt.Errorf("%w: the metadata log in %s starts at offset %d and no valid snapshot covers the earlier records: %w",
+	return nil, fmt.Errorf("%w: the metadata log in %s starts at offset %d and no valid snapshot covers the "+
+		"earlier records: %w",
 		persistence.ErrCorrupt, dir, logStart, errors.Join(errs...))
 }

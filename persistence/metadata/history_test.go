@@ -39,7 +39,8 @@ func TestReplayMatchesStore(t *testing.T) {
 	got := replayBatches(t, EmptyImage(), p.bytes)
 	require.Equal(t, encodeImage(t, s.Image()), encodeImage(t, got))
 	require.Equal(t, s.Image().Offset(), got.Offset())
-	require.Equal(t, encodeImage(t, got), encodeImage(t, replayBatches(t, got, p.bytes)), "replaying applied batches changes nothing")
+	require.Equal(t, encodeImage(t, got), encodeImage(t, replayBatches(t, got, p.bytes)),
+		"replaying applied batches changes nothing")
 }
 
 func TestReplayReportsRequester(t *testing.T) {

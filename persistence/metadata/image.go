@@ -159,7 +159,11 @@ func (t *Topic) Key(partition int32) messages.PartitionKey {
 // Partition returns partition n of t; ok is false if t doesn't have it.
 func (t *Topic) Partition(n int32) (p Partition, ok bool) {
 	if n < 0 || int(n) >= len(t.Partitions) {
-		return Partition{Leader: messages.NoNode, LeaderEpoch: messages.NoEpoch, PartitionEpoch: messages.NoEpoch}, false
+		return Partition{
+			Leader:         messages.NoNode,
+			LeaderEpoch:    messages.NoEpoch,
+			PartitionEpoch: messages.NoEpoch,
+		}, false
 	}
 	return t.Partitions[n], true
 }
@@ -199,8 +203,8 @@ func (i *Image) FeatureLevel(f messages.Feature) int16 {
 // NextProducerID returns the first unallocated producer ID.
 func (i *Image) NextProducerID() int64 { return i.nextProducerID }
 
-// HasIssuedProducerID reports whether id is among the last 2^32 producer IDs that this cluster has allocated, or would be
-// if it had allocated that many. Another cluster's range is that close with a probability of one in a million.
+// HasIssuedProducerID reports whether id is among the last 2^32 producer IDs that this cluster has allocated, or would
+// be if it had allocated that many. Another cluster's range is that close with a probability of one in a million.
 func (i *Image) HasIssuedProducerID(id int64) bool {
 	return id < i.nextProducerID && id >= max(messages.KagamiProducerIDMin, i.nextProducerID-1<<32)
 }
@@ -231,7 +235,9 @@ func (i *Image) TopicsOfMirror(mirror string) []*Topic {
 // HasFailedOver reports whether a mirror has topics, and all of them are stopped.
 func (i *Image) HasFailedOver(mirror string) bool {
 	topics := i.TopicsOfMirror(mirror)
-	return len(topics) > 0 && !slices.ContainsFunc(topics, func(t *Topic) bool { return t.Desired != messages.DesiredStopped })
+	return len(topics) > 0 && !slices.ContainsFunc(topics, func(t *Topic) bool {
+		return t.Desired != messages.DesiredStopped
+	})
 }
 
 // WithTopics returns an image with the same offset in which the given topics replace their other

@@ -138,12 +138,14 @@ func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicSt
 	return r
 }
 
-// IsAbandoned reports whether a topic was retired without a failover or switchover, as the copy of a deleted topic is. t may be nil.
+// IsAbandoned reports whether a topic was retired without a failover or switchover, as the copy of a deleted topic is.
+// t may be nil.
 func (t *Topic) IsAbandoned() bool {
 	return t != nil && t.Desired == messages.DesiredStopped && t.Stop.Retired && !t.Stop.Switchover && !t.Stop.Failover
 }
 
-// IsRewound reports whether a rewind has stopped a topic, which may therefore have records that its source has deleted. t may be nil.
+// IsRewound reports whether a rewind has stopped a topic, which may therefore have records that its source has deleted.
+// t may be nil.
 func (t *Topic) IsRewound() bool { return t != nil && t.Stop.RewindTo != 0 }
 
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
@@ -168,11 +170,14 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 // SharesSourceWith reports whether two mirrors copy from the same cluster. Until both have reached their
 // sources, only a common address tells.
 func (m *Mirror) SharesSourceWith(other *Mirror) bool {
-	if ours, theirs := m.Configs[config.MirrorSourceClusterID], other.Configs[config.MirrorSourceClusterID]; ours != "" && theirs != "" {
+	if ours, theirs := m.Configs[config.MirrorSourceClusterID],
+		other.Configs[config.MirrorSourceClusterID]; ours != "" && theirs != "" {
 		return ours == theirs
 	}
 	theirs := messages.ParseList(other.Configs[config.BootstrapServers])
-	return slices.ContainsFunc(messages.ParseList(m.Configs[config.BootstrapServers]), func(address string) bool { return slices.Contains(theirs, address) })
+	return slices.ContainsFunc(messages.ParseList(m.Configs[config.BootstrapServers]), func(address string) bool {
+		return slices.Contains(theirs, address)
+	})
 }
 
 // MirrorState is what is stored about a mirror apart from its configs.
@@ -184,7 +189,8 @@ type MirrorState struct {
 	FormerSource string
 	// FirstSource is the cluster ID of the source before the first reversal, or empty if there was none.
 	FirstSource string
-	// SourceSince is a metadata offset. Topics that were created before it may be copies from another cluster than the source.
+	// SourceSince is a metadata offset. Topics that were created before it may be copies from another cluster than the
+	// source.
 	SourceSince int64
 	// SourceAutoCreates is the source's auto.create.topics.enable, which a failover must know without the source.
 	SourceAutoCreates bool
@@ -201,7 +207,13 @@ type Declaration struct {
 
 // MirrorStateRecord returns the record that replaces a mirror's state.
 func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
-	r := &wire.MirrorStateRecord{MirrorName: mirror, OutageSinceMs: s.Outage.Since, OutageCause: int8(s.Outage.Cause), OutageError: s.Outage.Error, Started: s.Started}
+	r := &wire.MirrorStateRecord{
+		MirrorName:    mirror,
+		OutageSinceMs: s.Outage.Since,
+		OutageCause:   int8(s.Outage.Cause),
+		OutageError:   s.Outage.Error,
+		Started:       s.Started,
+	}
 	if s.Declared != nil {
 		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
 	}
@@ -210,14 +222,24 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 	r.SourceAutoCreates = s.SourceAutoCreates
 	r.FirstSource = s.FirstSource
 	for _, k := range s.Risks.List() {
-		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: k.Topics, Groups: k.Groups})
+		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{
+			Kind:        k.Kind,
+			Text:        k.Text,
+			GenericText: k.GenericText,
+			Topics:      k.Topics,
+			Groups:      k.Groups,
+		})
 	}
 	if d := s.Deletions; d != nil {
 		r.MassDeletionAtMs = d.Mass.At
 		r.MassDeletionOfAcls = d.Mass.ACLs
 		r.MassDeletionOfUsers = d.Mass.Users
 		for _, recent := range d.Recent {
-			r.RecentDeletions = append(r.RecentDeletions, wire.MirrorStateRecordDeletion{NameHash: recent.NameHash, Credential: recent.Credential, AtMs: recent.At})
+			r.RecentDeletions = append(r.RecentDeletions, wire.MirrorStateRecordDeletion{
+				NameHash:   recent.NameHash,
+				Credential: recent.Credential,
+				AtMs:       recent.At,
+			})
 		}
 	}
 	return r
@@ -238,8 +260,18 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 	if len(m.Configs) == 0 {
 		return fmt.Errorf("%w: state of mirror %s, which does not exist", ErrBadRecord, r.MirrorName)
 	}
-	outage := messages.SourceOutage{Since: r.OutageSinceMs, Cause: messages.OutageCause(r.OutageCause), Error: r.OutageError}
-	m.State = MirrorState{Outage: outage, Started: r.Started, FormerSource: r.FormerSource, SourceSince: r.SourceSince, SourceAutoCreates: r.SourceAutoCreates}
+	outage := messages.SourceOutage{
+		Since: r.OutageSinceMs,
+		Cause: messages.OutageCause(r.OutageCause),
+		Error: r.OutageError,
+	}
+	m.State = MirrorState{
+		Outage:            outage,
+		Started:           r.Started,
+		FormerSource:      r.FormerSource,
+		SourceSince:       r.SourceSince,
+		SourceAutoCreates: r.SourceAutoCreates,
+	}
 	m.State.FirstSource = r.FirstSource
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
@@ -248,13 +280,27 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 		m.State.Risks = &messages.KnownRisks{}
 	}
 	for _, k := range r.Risks {
-		risk := messages.KnownRisk{Kind: k.Kind, Text: k.Text, GenericText: k.GenericText, Topics: nilIfEmpty(k.Topics), Groups: nilIfEmpty(k.Groups)}
+		risk := messages.KnownRisk{
+			Kind:        k.Kind,
+			Text:        k.Text,
+			GenericText: k.GenericText,
+			Topics:      nilIfEmpty(k.Topics),
+			Groups:      nilIfEmpty(k.Groups),
+		}
 		m.State.Risks.Items = append(m.State.Risks.Items, risk)
 	}
 	if r.MassDeletionAtMs != 0 || len(r.RecentDeletions) > 0 {
-		d := &messages.AccessDeletions{Mass: messages.MassDeletion{At: r.MassDeletionAtMs, ACLs: r.MassDeletionOfAcls, Users: r.MassDeletionOfUsers}}
+		d := &messages.AccessDeletions{Mass: messages.MassDeletion{
+			At:    r.MassDeletionAtMs,
+			ACLs:  r.MassDeletionOfAcls,
+			Users: r.MassDeletionOfUsers,
+		}}
 		for _, recent := range r.RecentDeletions {
-			d.Recent = append(d.Recent, messages.AccessDeletion{NameHash: recent.NameHash, Credential: recent.Credential, At: recent.AtMs})
+			d.Recent = append(d.Recent, messages.AccessDeletion{
+				NameHash:   recent.NameHash,
+				Credential: recent.Credential,
+				At:         recent.AtMs,
+			})
 		}
 		m.State.Deletions = d
 	}
@@ -313,7 +359,11 @@ func (m *Mirror) JumpRules() config.JumpRules {
 func PatternHistoryRecord(mirror string, history []messages.PatternRequest) *wire.PatternHistoryRecord {
 	r := &wire.PatternHistoryRecord{MirrorName: mirror}
 	for _, h := range history {
-		r.Requests = append(r.Requests, wire.PatternHistoryRecordRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+		r.Requests = append(r.Requests, wire.PatternHistoryRecordRequest{
+			Pattern:     h.Pattern,
+			Stop:        h.Stop,
+			WasIncluded: h.WasIncluded,
+		})
 	}
 	return r
 }
@@ -325,7 +375,11 @@ func (b *builder) setPatternHistory(r *wire.PatternHistoryRecord) error {
 	}
 	m.History = nil
 	for _, h := range r.Requests {
-		m.History = append(m.History, messages.PatternRequest{Pattern: h.Pattern, Stop: h.Stop, WasIncluded: h.WasIncluded})
+		m.History = append(m.History, messages.PatternRequest{
+			Pattern:     h.Pattern,
+			Stop:        h.Stop,
+			WasIncluded: h.WasIncluded,
+		})
 	}
 	return nil
 }

@@ -100,7 +100,9 @@ func followValue(i *Image, ring *secrets.Ring, mirror string, c messages.Setting
 	owners, _ = Follow(before, exists, mirror, false)
 	write = len(owners) > 0 && owners[0] == mirror && differs
 	if isCredential && write {
-		owners = slices.DeleteFunc(slices.Clone(owners), func(m string) bool { return i.SourceOf(m) != i.SourceOf(mirror) })
+		owners = slices.DeleteFunc(slices.Clone(owners), func(m string) bool {
+			return i.SourceOf(m) != i.SourceOf(mirror)
+		})
 	}
 	return owners, write
 }
@@ -188,12 +190,15 @@ func (i *Image) LocalUsers(mirror string, static map[string]string) map[string]s
 		}
 	}
 	moved, _ := i.FailedOver()
-	moved = slices.DeleteFunc(moved, func(t string) bool { return i.SourceOfTopic(t) == "" || i.SourceOfTopic(t) == i.SourceOf(mirror) })
+	moved = slices.DeleteFunc(moved, func(t string) bool {
+		return i.SourceOfTopic(t) == "" || i.SourceOfTopic(t) == i.SourceOf(mirror)
+	})
 	for _, a := range i.acls {
 		switch {
 		case len(a.Mirrors) == 0:
 			addPrincipal(a.Principal, "has ACLs here that no mirror manages")
-		case a.Type != messages.ACLTopic || len(a.CoveredIn(moved)) == 0 || i.HasCredential(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
+		case a.Type != messages.ACLTopic || len(a.CoveredIn(moved)) == 0 ||
+			i.HasCredential(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
 		case slices.ContainsFunc(a.Mirrors, func(m string) bool { return i.SourceOf(m) != i.SourceOf(mirror) }):
 			// It logs in by other means, and the import would take its access away.
 			addPrincipal(a.Principal, "belongs to an application that has moved here from another source")

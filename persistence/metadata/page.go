@@ -39,9 +39,10 @@ type PageRequest struct {
 // from a snapshot. Pass each page's Snapshot cursor in the next request until its Position is
 // NoOffset, then continue with the log from the snapshot's offset.
 type Page struct {
-	LogStart int64          // first offset that can be read
-	End      int64          // high watermark
-	Snapshot SnapshotCursor // where the next page of the snapshot starts; its Offset is NoOffset if Batches come from the log
+	LogStart int64 // first offset that can be read
+	End      int64 // high watermark
+	// Where the next page of the snapshot starts; its Offset is NoOffset if Batches come from the log.
+	Snapshot SnapshotCursor
 	Batches  []byte
 }
 
@@ -58,7 +59,11 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	}
 	// The first segment file may still hold records below the log start offset. Serve those too, so
 	// that `kagami audit` sees the same history over the network as when it reads the files.
-	page := Page{LogStart: log.LogStart(), End: s.opts.Source.State().HighWatermark, Snapshot: SnapshotCursor{Offset: messages.NoOffset}}
+	page := Page{
+		LogStart: log.LogStart(),
+		End:      s.opts.Source.State().HighWatermark,
+		Snapshot: SnapshotCursor{Offset: messages.NoOffset},
+	}
 	kept := page.LogStart
 	if len(files) > 0 {
 		page.LogStart = min(page.LogStart, files[0].base)
@@ -67,7 +72,8 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	case req.Snapshot.Offset >= 0:
 		err = s.readSnapshotPage(req.Snapshot, req.BytesMax, &page)
 	case req.Offset > page.End:
-		err = fmt.Errorf("read metadata log at %d: %w: it ends at %d", req.Offset, persistence.ErrOffsetOutOfRange, page.End)
+		err = fmt.Errorf("read metadata log at %d: %w: it ends at %d",
+			req.Offset, persistence.ErrOffsetOutOfRange, page.End)
 	case req.Offset < page.LogStart:
 		var place SnapshotCursor
 		if place, err = s.oldestSnapshot(page.LogStart); err == nil {
@@ -153,7 +159,8 @@ func (s *Store) oldestSnapshot(logStart int64) (SnapshotCursor, error) {
 			return SnapshotCursor{Offset: offset, Epoch: epoch}, nil
 		}
 	}
-	return SnapshotCursor{}, fmt.Errorf("%w: the metadata log starts at offset %d and no valid snapshot covers the earlier records", persistence.ErrCorrupt, logStart)
+	return SnapshotCursor{}, fmt.Errorf("%w: the metadata log starts at offset %d and no valid snapshot covers the "+
+		"earlier records", persistence.ErrCorrupt, logStart)
 }
 
 func (s *Store) readSnapshotPage(at SnapshotCursor, bytesMax int, page *Page) error {
@@ -177,7 +184,9 @@ func (s *Store) readSnapshotPage(at SnapshotCursor, bytesMax int, page *Page) er
 }
 
 // eachBatch calls visit for every complete batch from byte pos until visit returns false.
-func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, content func() ([]byte, error)) (more bool, err error)) error {
+func (s *Store) eachBatch(
+	name string, pos int64, visit func(h batch.Header, content func() ([]byte, error)) (more bool, err error),
+) error {
 	f, err := s.opts.FS.OpenFile(name, false)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", name, err)
@@ -242,7 +251,8 @@ func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil && !IsPublicConfig(messages.ResourceType(c.ResourceType), c.Name) {
+		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil &&
+			!IsPublicConfig(messages.ResourceType(c.ResourceType), c.Name) {
 			text := HiddenValue
 			c.Value = &text
 			changed = true

@@ -76,7 +76,9 @@ func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 				img, log, all, pages := readPages(t, s, bytesMax)
 				require.Equal(t, s.Image().Offset(), img.Offset())
 				require.NotContains(t, string(all), "s3cret")
-				require.Equal(t, map[string]string{"sasl.jaas.config": HiddenValue, "of.another.build": HiddenValue, "bootstrap.servers": "h:1"}, img.Mirror("m").Configs)
+				require.Equal(t, map[string]string{
+					"sasl.jaas.config": HiddenValue, "of.another.build": HiddenValue, "bootstrap.servers": "h:1",
+				}, img.Mirror("m").Configs)
 				require.Len(t, img.Topics(), 30)
 				if bytesMax == 1 && every < 0 {
 					require.Greater(t, pages, 60, "each page holds one batch")

@@ -43,7 +43,13 @@ func findQuarantined(notes []QuarantinedTopic, id messages.TopicID, createdAt in
 
 // Record returns the record that stores q.
 func (q QuarantinedTopic) Record() *wire.QuarantinedTopicRecord {
-	return &wire.QuarantinedTopicRecord{Name: q.Name, TopicID: q.ID, CreatedAt: q.CreatedAt, AtMs: q.AtMillis, Principal: q.Principal}
+	return &wire.QuarantinedTopicRecord{
+		Name:      q.Name,
+		TopicID:   q.ID,
+		CreatedAt: q.CreatedAt,
+		AtMs:      q.AtMillis,
+		Principal: q.Principal,
+	}
 }
 
 // RemovalRecord returns the record that removes q.
@@ -61,7 +67,13 @@ func (b *builder) setQuarantined(r *wire.QuarantinedTopicRecord) {
 		b.img.quarantined = nilIfEmpty(slices.Delete(b.img.quarantined, at, at+1))
 	}
 	if r.AtMs != 0 {
-		q := QuarantinedTopic{Name: r.Name, ID: r.TopicID, CreatedAt: r.CreatedAt, AtMillis: r.AtMs, Principal: r.Principal}
+		q := QuarantinedTopic{
+			Name:      r.Name,
+			ID:        r.TopicID,
+			CreatedAt: r.CreatedAt,
+			AtMillis:  r.AtMs,
+			Principal: r.Principal,
+		}
 		b.img.quarantined = slices.Insert(b.img.quarantined, at, q)
 	}
 }

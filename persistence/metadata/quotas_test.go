@@ -9,14 +9,18 @@ import (
 )
 
 func TestQuotasAndClientMetricsSurviveSnapshot(t *testing.T) {
-	e := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}, ClientID: messages.QuotaPart{Set: true, Name: "c"}}
+	e := messages.QuotaEntity{
+		User: messages.QuotaPart{Set: true, Default: true}, ClientID: messages.QuotaPart{Set: true, Name: "c"},
+	}
 	u := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: "u"}}
 	value := "50000"
 	d, err := EmptyImage().Apply(0, []Record{
-		QuotaRecord(e, messages.QuotaFetchRate, new(1.5)), QuotaRecord(u, messages.QuotaProduceRate, new(2.0)), QuotaRecord(u, messages.QuotaRequests, new(3.0)),
+		QuotaRecord(e, messages.QuotaFetchRate, new(1.5)), QuotaRecord(u, messages.QuotaProduceRate, new(2.0)),
+		QuotaRecord(u, messages.QuotaRequests, new(3.0)),
 		QuotaRecord(u, messages.QuotaRequests, nil),
 		ConfigRecord(messages.ResourceClientMetrics, "m", "match", &value),
-		ConfigRecord(messages.ResourceClientMetrics, "gone", "a", &value), ConfigRecord(messages.ResourceClientMetrics, "gone", "a", nil),
+		ConfigRecord(messages.ResourceClientMetrics, "gone", "a", &value),
+		ConfigRecord(messages.ResourceClientMetrics, "gone", "a", nil),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +29,10 @@ func TestQuotasAndClientMetricsSurviveSnapshot(t *testing.T) {
 		t.Fatalf("delta lacks the change flags: %+v", d)
 	}
 	img := d.New
-	want := []Quota{{Entity: u, Limits: map[string]float64{messages.QuotaProduceRate: 2}}, {Entity: e, Limits: map[string]float64{messages.QuotaFetchRate: 1.5}}}
+	want := []Quota{
+		{Entity: u, Limits: map[string]float64{messages.QuotaProduceRate: 2}},
+		{Entity: e, Limits: map[string]float64{messages.QuotaFetchRate: 1.5}},
+	}
 	for range 2 {
 		if diff := cmp.Diff(want, img.Quotas()); diff != "" {
 			t.Fatalf("quotas: %s", diff)

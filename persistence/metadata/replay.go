@@ -32,7 +32,8 @@ func (s *Store) load(ctx context.Context) error {
 		return fmt.Errorf("%w: the metadata log starts at offset %d, but the newest valid snapshot ends at %d",
 			persistence.ErrCorrupt, start, img.Offset()+1)
 	case img.Offset()+1 > end:
-		return fmt.Errorf("%w: the metadata log ends at offset %d, before the snapshot at %d; the directory mixes files from different points in time",
+		return fmt.Errorf("%w: the metadata log ends at offset %d, before the snapshot at %d; "+
+			"the directory mixes files from different points in time",
 			persistence.ErrCorrupt, end, img.Offset()+1)
 	}
 	s.image.Store(img)
@@ -70,7 +71,8 @@ func (s *Store) run(ctx context.Context) {
 			if err != nil {
 				s.fail(err)
 				if ctx.Err() == nil {
-					s.log.Error("cannot apply the metadata log; metadata on this node no longer updates", zap.Error(err))
+					s.log.Error("cannot apply the metadata log; metadata on this node no longer updates",
+						zap.Error(err))
 					s.opts.Failed(err)
 				}
 				return
@@ -127,7 +129,8 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	if s.opts.Missed == nil {
 		return missed
 	}
-	s.log.Warn("metadata records that this node has not applied are no longer in the log; loading a snapshot from another node", zap.Error(missed))
+	s.log.Warn("metadata records that this node has not applied are no longer in the log; "+
+		"loading a snapshot from another node", zap.Error(missed))
 	if err := s.opts.Missed(ctx); err != nil {
 		return fmt.Errorf("%w: %w", missed, err)
 	}
@@ -136,7 +139,8 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 		return fmt.Errorf("%w: %w", missed, err)
 	}
 	if img.Offset() <= old.Offset() || img.ClusterID() != old.ClusterID() {
-		return fmt.Errorf("%w: the newest snapshot ends at %d and belongs to cluster %s", missed, img.Offset(), img.ClusterID())
+		return fmt.Errorf("%w: the newest snapshot ends at %d and belongs to cluster %s",
+			missed, img.Offset(), img.ClusterID())
 	}
 	s.mu.Lock()
 	s.skippedFrom, s.skippedTo = old.Offset(), img.Offset()
@@ -197,7 +201,8 @@ func (s *Store) applyBatch(h batch.Header, b []byte) error {
 		}
 		if claim := batchControllerEpoch(raw, records); claim < old.ControllerEpoch() {
 			s.recordStaleBatch(h.LastOffset())
-			s.log.Warn("ignoring metadata batch from a fenced controller", zap.Int64(messages.FieldOffset, h.BaseOffset),
+			s.log.Warn("ignoring metadata batch from a fenced controller",
+				zap.Int64(messages.FieldOffset, h.BaseOffset),
 				zap.Int32("batch_controller_epoch", claim), zap.Int32("controller_epoch", old.ControllerEpoch()))
 			records = nil
 		}

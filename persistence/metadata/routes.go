@@ -9,8 +9,11 @@ import (
 	"kagami/messages"
 )
 
-// followRoute completes [Follow], which has returned owners for an item that a mirror has found with the route offered, or has missed.
-func followRoute(i *Image, before Ownership, owners []string, mirror string, gone bool, offered messages.Route) ([]string, messages.Route) {
+// followRoute completes [Follow], which has returned owners for an item that a mirror has found with the route offered,
+// or has missed.
+func followRoute(
+	i *Image, before Ownership, owners []string, mirror string, gone bool, offered messages.Route,
+) ([]string, messages.Route) {
 	switch {
 	case gone && slices.Contains(before.Mirrors, mirror) && before.Via.Has(i.SourceOf(mirror)):
 		// The other sources have it from this one, and may in turn keep it because this cluster has it.
@@ -46,7 +49,9 @@ type syncFilters struct {
 func NewRoutes(i *Image) Routes {
 	r := Routes{image: i, syncing: map[string]syncFilters{}}
 	for _, m := range i.Mirrors() {
-		active := slices.ContainsFunc(i.TopicsOfMirror(m.Name), func(t *Topic) bool { return t.Desired == messages.DesiredActive })
+		active := slices.ContainsFunc(i.TopicsOfMirror(m.Name), func(t *Topic) bool {
+			return t.Desired == messages.DesiredActive
+		})
 		if !active || config.CheckApproved(m.Configs) != nil {
 			continue
 		}

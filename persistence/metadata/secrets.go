@@ -83,7 +83,8 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 			if r.Value != nil && isSecretConfig(messages.ResourceType(r.ResourceType), r.Name) {
 				c := *r
 				var sealed string
-				sealed, err = ring.Seal(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
+				sealed, err = ring.Seal(*r.Value,
+					configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 				c.Value, out[i] = &sealed, &c
 			}
 		case *wire.TargetSettingsRecord:
@@ -142,7 +143,9 @@ func secretsInRecord(r Record) []string {
 // OpenConfigs returns a resource's configs with the secrets decrypted. It does not modify values,
 // but returns that same map if nothing is encrypted. Secrets that cannot be decrypted are omitted
 // and named in the error, which wraps [secrets.ErrNoKey] or [secrets.ErrCorrupt].
-func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string, values map[string]string) (map[string]string, error) {
+func OpenConfigs(
+	ring *secrets.Ring, kind messages.ResourceType, resource string, values map[string]string,
+) (map[string]string, error) {
 	out := values
 	own := false
 	var errs []error
@@ -287,7 +290,8 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 		}
 		switch r := r.(type) {
 		case *wire.ConfigRecord:
-			value, err := ring.Open(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
+			value, err := ring.Open(*r.Value,
+				configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 			if err == nil {
 				take(r, ConfigRecord(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name, &value))
 			}

@@ -35,7 +35,8 @@ func (i *Image) CheckDecryptable(ring *secrets.Ring, static map[string]string) e
 	for at, f := range problems {
 		texts[at] = strings.ReplaceAll(f.Error(), "\n", "; ")
 	}
-	return fmt.Errorf("%w: %s%s. Set %s (or %s in the environment) to the keys of the other nodes; if a key is lost, start with %s=true and set those secrets again",
+	return fmt.Errorf("%w: %s%s. Set %s (or %s in the environment) to the keys of the other nodes; "+
+		"if a key is lost, start with %s=true and set those secrets again",
 		ErrSecretsKey, strings.Join(texts, "; "), more, config.SecretsKeyFile, secrets.KeyEnv, config.SecretsUnreadable)
 }
 
@@ -51,13 +52,15 @@ func LogSecrets(ring *secrets.Ring, log *zap.Logger) func(Delta) {
 		problems := d.New.Undecryptable(ring)
 		text := fmt.Sprint(errors.Join(problems...))
 		if len(problems) > 0 && text != loggedErrors {
-			log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("errors", problems),
+			log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node",
+				zap.Errors("errors", problems),
 				zap.String("setting", config.SecretsKeyFile), zap.Strings("available_key_ids", ring.IDs()))
 		}
 		loggedErrors = text
 		counts := d.New.SecretCounts()
 		if now := fmt.Sprint(counts); now != loggedCounts && ring != nil {
-			log.Info("encryption keys in use for metadata secrets", zap.Any("secret_count_by_key_id", counts), zap.Strings("unused_key_ids", unusedKeys(ring, counts)))
+			log.Info("encryption keys in use for metadata secrets", zap.Any("secret_count_by_key_id", counts),
+				zap.Strings("unused_key_ids", unusedKeys(ring, counts)))
 			loggedCounts = now
 		}
 	}

@@ -17,7 +17,8 @@ import (
 
 // errPurgeIncomplete means that an old segment could not be deleted because it also holds records
 // newer than the snapshot.
-var errPurgeIncomplete = errors.New("the metadata log still contains outdated secrets; the next metadata change will purge them")
+var errPurgeIncomplete = errors.New("the metadata log still contains outdated secrets; " +
+	"the next metadata change will purge them")
 
 // verifyPurge checks that no outdated secret is left on disk, and logs a message if the purge is
 // complete. snapshotEnd is the end offset of the snapshot that was just written.
@@ -35,7 +36,8 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 		// controller has encrypted them.
 		return nil
 	}
-	s.log.Info("purged outdated secrets from this node's metadata log and snapshots", zap.Any("remaining_secrets_by_key_id", s.Image().SecretCounts()))
+	s.log.Info("purged outdated secrets from this node's metadata log and snapshots",
+		zap.Any("remaining_secrets_by_key_id", s.Image().SecretCounts()))
 	return nil
 }
 

@@ -32,7 +32,8 @@ func secretRecords() []Record {
 		ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", &plain),
 		ConfigRecord(messages.ResourceClusterMirror, "n", "sasl.jaas.config", nil),
 		ScramRecord(ScramUser{"u", messages.ScramSHA256}, messages.ScramCredential{
-			Salt: []byte("salt"), StoredKey: bytes.Repeat([]byte("s"), 32), ServerKey: bytes.Repeat([]byte("k"), 32), Iterations: 4096,
+			Salt: []byte("salt"), StoredKey: bytes.Repeat([]byte("s"), 32),
+			ServerKey: bytes.Repeat([]byte("k"), 32), Iterations: 4096,
 		}),
 	}
 }
@@ -59,7 +60,8 @@ func TestSealEncryptsOnlySecretsAndKeepsItsInput(t *testing.T) {
 	values, err := OpenConfigs(ring, messages.ResourceClusterMirror, "m", img.Mirror("m").Configs)
 	require.NoError(t, err)
 	require.Equal(t, jaasText, values["sasl.jaas.config"])
-	require.NotContains(t, img.Mirror("m").Configs["sasl.jaas.config"], "hunter", "the image keeps the secret encrypted")
+	require.NotContains(t, img.Mirror("m").Configs["sasl.jaas.config"], "hunter",
+		"the image keeps the secret encrypted")
 	values, err = OpenConfigs(secretstest.Ring(t, 3), messages.ResourceClusterMirror, "m", img.Mirror("m").Configs)
 	require.ErrorIs(t, err, secrets.ErrNoKey)
 	require.ErrorContains(t, err, "sasl.jaas.config")
@@ -175,7 +177,8 @@ func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 			rekey(1)
 		}
 	}
-	core := zapcore.NewCore(zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig()), zapcore.AddSync(io.Discard), zapcore.InfoLevel)
+	core := zapcore.NewCore(zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig()), zapcore.AddSync(io.Discard),
+		zapcore.InfoLevel)
 	log := zap.New(core, zap.Hooks(func(e zapcore.Entry) error {
 		if e.Message == purgedMessage && lines.Add(1) == 1 {
 			rekey(2)
@@ -199,7 +202,9 @@ func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 // Only mirror configs are decrypted before use. So for every other resource type, it must be
 // impossible to set a sensitive config dynamically.
 func TestOnlyMirrorsHaveSecrets(t *testing.T) {
-	for _, kind := range []messages.ResourceType{messages.ResourceTopic, messages.ResourceBroker, messages.ResourceGroup, messages.ResourceClientMetrics} {
+	for _, kind := range []messages.ResourceType{
+		messages.ResourceTopic, messages.ResourceBroker, messages.ResourceGroup, messages.ResourceClientMetrics,
+	} {
 		set := configSet(kind)
 		for _, name := range set.Names() {
 			if set.Lookup(name).Sensitive() {
@@ -212,7 +217,9 @@ func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 
 func TestTargetSettingsAreEncryptedAndFollowARotation(t *testing.T) {
 	settings := map[string]string{"sasl.jaas.config": jaasText, "guest.port": ""}
-	img := restoreFromSnapshot(t, func(messages.TopicID) []Record { return []Record{TargetSettingsRecord("m", settings)} })
+	img := restoreFromSnapshot(t, func(messages.TopicID) []Record {
+		return []Record{TargetSettingsRecord("m", settings)}
+	})
 	for _, ring := range []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)} {
 		records, err := Seal(ring, img.Reseal(ring))
 		require.NoError(t, err)
@@ -228,7 +235,9 @@ func TestTargetSettingsAreEncryptedAndFollowARotation(t *testing.T) {
 	require.NoError(t, encodeSnapshot(&snapshot, img, 1, 1))
 	require.NotContains(t, snapshot.String(), "hunter")
 	require.Len(t, img.Undecryptable(secretstest.Ring(t, 1)), 1)
-	_, err := OpenTargetSettings(secretstest.Ring(t, 2), &Mirror{Name: "other", TargetSettings: img.Mirror("m").TargetSettings})
+	_, err := OpenTargetSettings(secretstest.Ring(t, 2), &Mirror{
+		Name: "other", TargetSettings: img.Mirror("m").TargetSettings,
+	})
 	require.ErrorIs(t, err, secrets.ErrCorrupt)
 	require.Empty(t, mustApply(t, img, []Record{TargetSettingsRecord("m", nil)}).New.SecretCounts())
 }

@@ -117,10 +117,13 @@ func (b *builder) changeACL(a messages.ACL, to *StoredACL) {
 }
 
 func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
-	s := StoredACL{ID: r.ID, Mirrors: r.Mirrors, Review: messages.ACLReview(r.Review), Via: messages.Route(r.Via), ACL: messages.ACL{
-		Type: messages.ACLResourceType(r.ResourceType), Pattern: messages.ACLPattern(r.PatternType), Name: r.ResourceName,
-		Principal: r.Principal, Host: r.Host, Operation: messages.ACLOperation(r.Operation), Permission: messages.ACLPermission(r.PermissionType),
-	}}
+	s := StoredACL{ID: r.ID, Mirrors: r.Mirrors, Review: messages.ACLReview(r.Review), Via: messages.Route(r.Via),
+		ACL: messages.ACL{
+			Type: messages.ACLResourceType(r.ResourceType), Pattern: messages.ACLPattern(r.PatternType),
+			Name:      r.ResourceName,
+			Principal: r.Principal, Host: r.Host, Operation: messages.ACLOperation(r.Operation),
+			Permission: messages.ACLPermission(r.PermissionType),
+		}}
 	existing, changed := b.acls[s.ACL]
 	if !changed {
 		existing = b.old.ACL(s.ACL)

@@ -13,10 +13,12 @@ import (
 // ACLs and SCRAM credentials survive a snapshot, and inconsistent records are rejected.
 func TestACLsAndCredentialsSurviveSnapshot(t *testing.T) {
 	a := StoredACL{ID: messages.TopicID{1}, Mirrors: []string{"m"}, ACL: messages.ACL{
-		Type: messages.ACLClusterMirror, Pattern: messages.ACLPrefixed, Name: "m", Principal: "User:a", Host: "::1", Operation: messages.ACLAll, Permission: messages.ACLDeny,
+		Type: messages.ACLClusterMirror, Pattern: messages.ACLPrefixed, Name: "m", Principal: "User:a", Host: "::1",
+		Operation: messages.ACLAll, Permission: messages.ACLDeny,
 	}}
 	b := StoredACL{ID: messages.TopicID{2}, ACL: messages.ACL{
-		Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "*", Principal: "User:*", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow,
+		Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "*", Principal: "User:*", Host: "*",
+		Operation: messages.ACLRead, Permission: messages.ACLAllow,
 	}}
 	u := ScramUser{Name: "u", Mechanism: messages.ScramSHA256}
 	secret := []byte("a key of s3cret bytes, 32 of them")

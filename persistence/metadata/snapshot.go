@@ -123,7 +123,8 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 			return
 		}
 		if err != nil {
-			s.log.Warn("cannot write a metadata snapshot or delete the files that it replaces; a later snapshot will try again", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
+			s.log.Warn("cannot write a metadata snapshot or delete the files that it replaces; "+
+				"a later snapshot will try again", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
 		}
 	}()
 }
@@ -180,7 +181,8 @@ func writeSnapshotFile(fsys persistence.FS, path string, img *Image, epoch int32
 		}
 	}()
 	w := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 1<<16)
-	if err := errors.Join(f.Truncate(0), encodeSnapshot(w, img, epoch, nowMillis), w.Flush(), f.Sync(), f.Close()); err != nil {
+	if err := errors.Join(f.Truncate(0), encodeSnapshot(w, img, epoch, nowMillis), w.Flush(), f.Sync(),
+		f.Close()); err != nil {
 		return fmt.Errorf("write snapshot %s: %w", tmp, err)
 	}
 	if err := fsys.Rename(tmp, path); err != nil {
@@ -200,7 +202,8 @@ func encodeSnapshot(w io.Writer, img *Image, epoch int32, nowMillis int64) error
 	enc.writeControlBatch(controlSnapshotHeader, append(head, 0))
 	img.emitRecords(enc.add)
 	enc.flush()
-	enc.writeControlBatch(controlSnapshotFooter, []byte{0, 0, 0}) // SnapshotFooterRecord v0: an int16 version and no tagged fields
+	// SnapshotFooterRecord v0: an int16 version and no tagged fields.
+	enc.writeControlBatch(controlSnapshotFooter, []byte{0, 0, 0})
 	return enc.err
 }
 
@@ -312,7 +315,12 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 		case h.IsControl() && len(raw) == 1 && len(raw[0].Key) == 4 && last != controlSnapshotFooter:
 			last = raw[0].Key[3]
 		case h.IsControl() || last != controlSnapshotHeader:
-			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: "batches out of order"}
+			return nil, &persistence.CorruptError{
+				File:   path,
+				Pos:    int64(pos),
+				Offset: -1,
+				Reason: "batches out of order",
+			}
 		default:
 			if err := decodeAndApply(bld, raw); err != nil {
 				return nil, fmt.Errorf("replay snapshot %s: %w", path, err)
@@ -321,7 +329,12 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 		pos += h.Size()
 	}
 	if last != controlSnapshotFooter {
-		return nil, &persistence.CorruptError{File: path, Pos: int64(len(b)), Offset: -1, Reason: "snapshot without its footer"}
+		return nil, &persistence.CorruptError{
+			File:   path,
+			Pos:    int64(len(b)),
+			Offset: -1,
+			Reason: "snapshot without its footer",
+		}
 	}
 	return bld.finish(offset - 1).New, nil
 }

@@ -16,20 +16,22 @@ import (
 var scramMechanisms = [...]messages.ScramMechanism{messages.ScramSHA256, messages.ScramSHA512}
 
 // SourceOf identifies the source of a mirror, and is equal for the mirrors of one cluster. A change of the connection
-// settings does not affect it until another cluster responds. A mirror whose source lacks approval is a source of its own,
-// because any cluster can claim an ID. The result is empty if the mirror does not exist.
+// settings does not affect it until another cluster responds. A mirror whose source lacks approval is a source of its
+// own, because any cluster can claim an ID. The result is empty if the mirror does not exist.
 func (i *Image) SourceOf(mirror string) string {
 	m := i.Mirror(mirror)
 	if m == nil {
 		return ""
 	}
-	if id := cmp.Or(m.Configs[config.MirrorSourceClusterID], m.State.FormerSource); id != "" && m.Configs[config.MirrorACLBlockedBy] == "" {
+	if id := cmp.Or(m.Configs[config.MirrorSourceClusterID], m.State.FormerSource); id != "" &&
+		m.Configs[config.MirrorACLBlockedBy] == "" {
 		return id
 	}
 	return "unknown source of " + mirror
 }
 
-// SourceOfTopic is [Image.SourceOf] for the mirror that a topic belongs to, also after a stop. It is empty for other topics.
+// SourceOfTopic is [Image.SourceOf] for the mirror that a topic belongs to, also after a stop. It is empty for other
+// topics.
 func (i *Image) SourceOfTopic(name string) string {
 	if t := i.Topic(name); t != nil {
 		return i.SourceOf(t.Mirror)
@@ -52,18 +54,21 @@ func (i *Image) IsForeignUser(principal, source string) bool {
 	})
 }
 
-// UsersSeparatedBy returns the sorted principals that copied ACLs name in vain only as long as the mirror exists, because
-// either the ACL or the credential came from it alone. What a deleted mirror leaves behind has no source.
+// UsersSeparatedBy returns the sorted principals that copied ACLs name in vain only as long as the mirror exists,
+// because either the ACL or the credential came from it alone. What a deleted mirror leaves behind has no source.
 func (i *Image) UsersSeparatedBy(mirror string) []string {
 	alone := []string{mirror}
 	found := map[string]bool{}
 	for _, a := range i.acls {
-		applies := slices.ContainsFunc(a.Mirrors, func(m string) bool { return !i.IsForeignUser(a.Principal, i.SourceOf(m)) })
+		applies := slices.ContainsFunc(a.Mirrors, func(m string) bool {
+			return !i.IsForeignUser(a.Principal, i.SourceOf(m))
+		})
 		if a.Permission != messages.ACLAllow || len(a.Mirrors) == 0 || applies {
 			continue
 		}
 		importedAlone := slices.ContainsFunc(scramMechanisms[:], func(m messages.ScramMechanism) bool {
-			return slices.Equal(i.owners[messages.CredentialSetting(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix), m)].Mirrors, alone)
+			return slices.Equal(i.owners[messages.CredentialSetting(strings.TrimPrefix(a.Principal,
+				messages.ACLUserPrefix), m)].Mirrors, alone)
 		})
 		if importedAlone || slices.Equal(a.Mirrors, alone) {
 			found[a.Principal] = true

@@ -176,7 +176,9 @@ func TestStoreSubscribersSeeEverythingInOrder(t *testing.T) {
 		seen = append(seen, fmt.Sprint(len(d.Topics), len(d.Mirrors), d.Brokers))
 	})
 	mustAppend(t, s, topicRecords("b", 2, 1)...)
-	mustAppend(t, s, NodeRecord(messages.Node{ID: 4, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h", Port: 1}}}))
+	mustAppend(t, s, NodeRecord(messages.Node{
+		ID: 4, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h", Port: 1}},
+	}))
 	cancel()
 	mustAppend(t, s, topicRecords("c", 3, 1)...)
 	mu.Lock()
@@ -231,7 +233,9 @@ func TestStoreIgnoresFencedControllers(t *testing.T) {
 	if img := s.Image(); img.Controller() != 2 || img.ControllerEpoch() != 2 || img.Topic("a") != nil {
 		t.Fatalf("controller %d epoch %d, topic %v", img.Controller(), img.ControllerEpoch(), img.Topic("a"))
 	}
-	if _, err := s.AppendAll(t.Context(), []Change{{Records: topicRecords("a", 1, 1), Claim: 2}, {Records: topicRecords("b", 2, 1)}}); err != nil {
+	if _, err := s.AppendAll(t.Context(), []Change{
+		{Records: topicRecords("a", 1, 1), Claim: 2}, {Records: topicRecords("b", 2, 1)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -242,7 +246,8 @@ func TestStoreStaysUsableAfterFailedAppend(t *testing.T) {
 	p.mu.Lock()
 	p.fail = persistence.ErrStorage
 	p.mu.Unlock()
-	if _, err := s.Append(t.Context(), topicRecords("a", 1, 1), messages.Requester{}); !errors.Is(err, persistence.ErrStorage) {
+	if _, err := s.Append(t.Context(), topicRecords("a", 1, 1), messages.Requester{}); !errors.Is(err,
+		persistence.ErrStorage) {
 		t.Fatalf("got %v", err)
 	}
 	if _, err := s.Append(t.Context(), nil, messages.Requester{}); !errors.Is(err, ErrBadRecord) {
@@ -253,7 +258,8 @@ func TestStoreStaysUsableAfterFailedAppend(t *testing.T) {
 
 func TestStoreStopsAtInconsistentRecord(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
-	if _, err := s.Append(t.Context(), []Record{epochBumpRecord(9, 0, 0)}, messages.Requester{}); !errors.Is(err, ErrBadRecord) {
+	if _, err := s.Append(t.Context(), []Record{epochBumpRecord(9, 0, 0)},
+		messages.Requester{}); !errors.Is(err, ErrBadRecord) {
 		t.Fatalf("got %v", err)
 	}
 }
@@ -261,7 +267,8 @@ func TestStoreStopsAtInconsistentRecord(t *testing.T) {
 func appendTopics(t *testing.T, s *Store, from, to int) {
 	t.Helper()
 	for n := from; n < to; n++ {
-		mustAppend(t, s, append(topicRecords(fmt.Sprint("t", n), byte(n), 3), topicConfig(fmt.Sprint("t", n), "k", "v"))...)
+		mustAppend(t, s,
+			append(topicRecords(fmt.Sprint("t", n), byte(n), 3), topicConfig(fmt.Sprint("t", n), "k", "v"))...)
 	}
 }
 

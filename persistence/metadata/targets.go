@@ -91,15 +91,17 @@ func (t *Target) Feeds() bool { return t != nil && t.Target.Feeds() }
 
 // Named returns what is stored about the topic with a name, or the zero value.
 func (t *Target) Named(name string) messages.TargetTopic {
-	at, found := slices.BinarySearchFunc(t.Topics, name, func(t messages.TargetTopic, name string) int { return cmp.Compare(t.Name, name) })
+	at, found := slices.BinarySearchFunc(t.Topics, name, func(t messages.TargetTopic, name string) int {
+		return cmp.Compare(t.Name, name)
+	})
 	if !found {
 		return messages.TargetTopic{}
 	}
 	return t.Topics[at]
 }
 
-// Topic returns what is stored about a local topic. It is the zero value if t is nil, or has only an earlier topic of the
-// same name.
+// Topic returns what is stored about a local topic. It is the zero value if t is nil, or has only an earlier topic of
+// the same name.
 func (t *Target) Topic(local *Topic) messages.TargetTopic {
 	if t == nil || t.Named(local.Name).CreatedAt != local.CreatedAt {
 		return messages.TargetTopic{}
@@ -109,15 +111,17 @@ func (t *Target) Topic(local *Topic) messages.TargetTopic {
 
 // Adoption returns what is stored about a topic of the target if it was adopted, and otherwise nil.
 func (t *Target) Adoption(name string, id messages.TopicID) *messages.AdoptedTopic {
-	at, found := slices.BinarySearchFunc(t.Adopted, name, func(t messages.AdoptedTopic, name string) int { return cmp.Compare(t.Name, name) })
+	at, found := slices.BinarySearchFunc(t.Adopted, name, func(t messages.AdoptedTopic, name string) int {
+		return cmp.Compare(t.Name, name)
+	})
 	if !found || t.Adopted[at].TargetID != id {
 		return nil
 	}
 	return &t.Adopted[at]
 }
 
-// IsAdopting reports whether a topic, which may be the zero value, is being adopted, and the guest has yet to lead one of
-// the partitions that the target had.
+// IsAdopting reports whether a topic, which may be the zero value, is being adopted, and the guest has yet to lead one
+// of the partitions that the target had.
 func (t *Target) IsAdopting(stored messages.TargetTopic) bool {
 	adopted := t.Adoption(stored.Name, stored.TargetID)
 	isFed := t.Feeds() && stored.Stage == messages.TargetFed && !stored.Taken
@@ -152,8 +156,8 @@ func (t *Target) HasHandedOver(local *Topic) bool {
 	return t.Moves(local) && t.Topic(local).Stage.Ended()
 }
 
-// StartAfterReversal returns what is stored about a topic that t has handed over, once it is mirrored from there. id is its
-// present ID on the target.
+// StartAfterReversal returns what is stored about a topic that t has handed over, once it is mirrored from there. id is
+// its present ID on the target.
 func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover messages.Handover) TopicStart {
 	start := TopicStart{SourceID: &id, Offsets: local.Start.Offsets, Reversal: &messages.TopicReversal{ID: t.ID}}
 	if id != t.Topic(local).TargetID {
@@ -335,13 +339,14 @@ func (t *Target) apply(r *wire.TargetRecord) error {
 	return nil
 }
 
-// EndsLineages reports whether a change of a stored topic discards the lineages of its partitions. They end with the topic
-// on the target, and with its adoption after it was taken.
+// EndsLineages reports whether a change of a stored topic discards the lineages of its partitions. They end with the
+// topic on the target, and with its adoption after it was taken.
 func EndsLineages(before, after messages.TargetTopic) bool {
 	return before.TargetID != after.TargetID || (before.Taken && !after.Taken)
 }
 
-// markFedTopics derives [Topic].Fed from t. The removal of a lost target never ends, and must not suspend retention meanwhile.
+// markFedTopics derives [Topic].Fed from t. The removal of a lost target never ends, and must not suspend retention
+// meanwhile.
 func (b *builder) markFedTopics(t *Target) error {
 	for _, stored := range t.Topics {
 		local := b.img.topics[stored.Name]

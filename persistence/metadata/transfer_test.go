@@ -167,7 +167,8 @@ func TestPutSnapshotRejectsInvalidSnapshots(t *testing.T) {
 	}
 	// A corrupt snapshot is not offered to other nodes.
 	require.NoError(t, os.WriteFile(filepath.Join(dir, name), flipped, 0o600))
-	if older, _, err := newestSnapshot(fsys, dir); (err == nil && older == name) || (err != nil && !errors.Is(err, persistence.ErrNotFound)) {
+	if older, _, err := newestSnapshot(fsys, dir); (err == nil && older == name) ||
+		(err != nil && !errors.Is(err, persistence.ErrNotFound)) {
 		t.Errorf("%s, %v", older, err)
 	}
 }

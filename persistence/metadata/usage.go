@@ -25,7 +25,8 @@ func (i *Image) Usage() Usage {
 	for _, t := range i.sorted {
 		addConfigs(t.Name, t.Configs)
 		addConfigs("", t.Sync.Deferred)
-		u.Bytes += textBytes(t.Sync.Copied) + len(t.Start.Principal) + 4*len(t.Start.LastEpochs) + 8*len(t.Start.Offsets)
+		u.Bytes += textBytes(t.Sync.Copied) + len(t.Start.Principal) + 4*len(t.Start.LastEpochs) +
+			8*len(t.Start.Offsets)
 	}
 	for _, m := range i.mirrors {
 		addConfigs(m.Name, m.Configs)

@@ -42,7 +42,8 @@ type Request struct {
 }
 
 func (r Request) entryID() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d %d %s", r.Key.TopicID, r.Key.CreatedAt, r.Key.Partition, r.Lineage, r.Scope))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d %d %s",
+		r.Key.TopicID, r.Key.CreatedAt, r.Key.Partition, r.Lineage, r.Scope))
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -90,10 +91,12 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	case err != nil || len(m.Segments) == 0:
 		err = errors.Join(err, s.removeDir(id))
 	default:
-		s.logger(m).Warn("saved records in the quarantine before removing them from the log; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
+		s.logger(m).Warn("saved records in the quarantine before removing them from the log; "+
+			"see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
 	}
 	if err != nil {
-		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w", r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
+		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w",
+			r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
 	}
 	if len(m.Segments) > 0 {
 		s.Note(m.Audit)

@@ -145,7 +145,8 @@ func (s *Store) Note(n Notice) {
 		err = s.makeDir(s.dir)
 	}
 	if err = errors.Join(err, s.writeJSON(filepath.Join(s.dir, n.fileName()), n)); err != nil {
-		s.opts.Logger.Warn("cannot store an audit event about removed records; a crash now would lose it", zap.Error(err))
+		s.opts.Logger.Warn("cannot store an audit event about removed records; a crash now would lose it",
+			zap.Error(err))
 	}
 	s.putNotice(n)
 }

@@ -48,7 +48,8 @@ func TestNoticeCountsOnlyCommittedRecordsThatAreNoCopies(t *testing.T) {
 			require.NoError(t, f.Keep(f.log, r))
 			f.reopen()
 			require.Equal(t, messages.RemovedRecords{
-				ID: r.entryID(), Quarantined: retention > 0, Reason: removal.Reason, Topic: "t", EndOffset: 8, Records: want,
+				ID: r.entryID(), Quarantined: retention > 0, Reason: removal.Reason, Topic: "t",
+				EndOffset: 8, Records: want,
 			}, f.takeNotice().RemovedRecords)
 			f.reopen()
 			require.Empty(t, f.Notices())

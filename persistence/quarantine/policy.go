@@ -37,7 +37,8 @@ type Policy struct {
 
 func (p Policy) keepsMoreThan(o Policy) bool {
 	// Converting to uint64 makes -1, which means unlimited, larger than every other limit.
-	return uint64(p.RetentionMillis) > uint64(o.RetentionMillis) || uint64(p.RetentionBytes) > uint64(o.RetentionBytes) || (!p.Compacts && o.Compacts)
+	return uint64(p.RetentionMillis) > uint64(o.RetentionMillis) ||
+		uint64(p.RetentionBytes) > uint64(o.RetentionBytes) || (!p.Compacts && o.Compacts)
 }
 
 // FirstKept returns the first offset below newLogStart that retention under p would not have
@@ -119,7 +120,9 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 		// set just before mirroring started, to empty the topic. Assume that the retention was
 		// unlimited until now, so that the records that the source deletes are quarantined.
 		if p.RetentionMillis >= 0 && p.RetentionMillis < purgeRetentionMillis {
-			h.Replaced = []replacedPolicy{{Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now()}}
+			h.Replaced = []replacedPolicy{{
+				Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now(),
+			}}
 		}
 	case h.Current == p:
 		return
@@ -150,8 +153,8 @@ func (s *Store) Policies(topic string) (current Policy, replaced []Policy) {
 	return h.Current, replaced
 }
 
-// PoliciesSince returns a topic's current settings, and those that kept more and were replaced since a time. replacedAt is when
-// the first of those was, or zero.
+// PoliciesSince returns a topic's current settings, and those that kept more and were replaced since a time. replacedAt
+// is when the first of those was, or zero.
 func (s *Store) PoliciesSince(topic string, since time.Time) (policies []Policy, replacedAt time.Time) {
 	current, _ := s.Policies(topic)
 	s.mu.Lock()

@@ -38,7 +38,8 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 	defer s.lockEntry(id)()
 	m, ok := s.getEntry(id)
 	if !ok || m.Topic != topic || at.Offset < m.StartOffset || at.Offset >= m.EndOffset {
-		return Page{}, fmt.Errorf("%w: offset %d of quarantine entry %q; it may have expired or been evicted", messages.ErrResourceNotFound, at.Offset, id)
+		return Page{}, fmt.Errorf("%w: offset %d of quarantine entry %q; it may have expired or been evicted",
+			messages.ErrResourceNotFound, at.Offset, id)
 	}
 	seg := m.Segments[slices.IndexFunc(m.Segments, func(seg segment) bool { return at.Offset < seg.To })]
 	if at.Position < 0 || at.Position >= seg.Size {
@@ -56,14 +57,16 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 		h, b, err := readBatch(section, page.Next.Position)
 		// The CRC does not cover the base offset, so check that this batch ends before the next one
 		// starts.
-		if next, failed := readHeader(section, page.Next.Position+int64(len(b))); err == nil && failed == nil && next.BaseOffset <= h.LastOffset() {
+		if next, failed := readHeader(section, page.Next.Position+int64(len(b))); err == nil && failed == nil &&
+			next.BaseOffset <= h.LastOffset() {
 			err = errors.New("offsets out of order")
 		}
 		if err == nil && (h.BaseOffset < 0 || (h.BaseOffset >= seg.To && end < seg.To)) {
 			err = errors.New("offset out of range")
 		}
 		if err != nil {
-			return Page{}, fmt.Errorf("read quarantine entry %s at byte %d of segment %d: %w: %w", id, page.Next.Position, seg.From, persistence.ErrStorage, err)
+			return Page{}, fmt.Errorf("read quarantine entry %s at byte %d of segment %d: %w: %w",
+				id, page.Next.Position, seg.From, persistence.ErrStorage, err)
 		}
 		if h.LastOffset() >= page.From && h.BaseOffset < page.To && (!committedOnly || m.isCommittedData(h)) {
 			page.Batches = append(page.Batches, b...)
@@ -78,7 +81,9 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 
 // Batches returns a partition's newest matching entry, or the zero value if there is none. The sequence begins
 // with the batch that contains from or follows it, and stops after an error of [Store.Read].
-func (s *Store) Batches(key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
+func (s *Store) Batches(
+	key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool,
+) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
 	var m messages.QuarantineEntry
 	if found := s.entriesOf(key, func(m manifest) bool { return match(m.QuarantineEntry) }); len(found) > 0 {
 		m = found[len(found)-1].QuarantineEntry

@@ -22,10 +22,12 @@ func TestEntryIsRedundantOnlyOnceItsLogHasBeenCopiedAgain(t *testing.T) {
 		"being copied":             {messages.RemovalReversal, []LogState{copying}, false},
 		"copied, and then stopped": {messages.RemovalReversal, []LogState{copying, copied, stopped}, true},
 		"stopped during the copy":  {messages.RemovalReversal, []LogState{copying, stopping, stopped, copied}, false},
-		"not caught up":            {messages.RemovalReversal, []LogState{{1, 9, messages.ModeMirroring, false}}, false},
-		"returned":                 {messages.RemovalReturn, []LogState{copied}, true},
-		"a tail":                   {messages.RemovalTargetTail, []LogState{copied}, false},
-		"an unknown reason":        {"new", []LogState{copied}, false},
+		"not caught up": {
+			messages.RemovalReversal, []LogState{{1, 9, messages.ModeMirroring, false}}, false,
+		},
+		"returned":          {messages.RemovalReturn, []LogState{copied}, true},
+		"a tail":            {messages.RemovalTargetTail, []LogState{copied}, false},
+		"an unknown reason": {"new", []LogState{copied}, false},
 	} {
 		f := newFixture(t, 2)
 		f.keep(row.reason, 0, 4)

@@ -27,7 +27,9 @@ func Reopened(log persistence.Log, offset int64) ([]persistence.OpenTransaction,
 	for _, t := range log.OpenTransactions() {
 		uncommitted[t.ProducerID] = uncommitted[t.ProducerID] || t.FirstOffset < offset
 	}
-	return slices.DeleteFunc(spanning, func(t persistence.OpenTransaction) bool { return uncommitted[t.ProducerID] }), err
+	return slices.DeleteFunc(spanning, func(t persistence.OpenTransaction) bool {
+		return uncommitted[t.ProducerID]
+	}), err
 }
 
 // addReopened copies the batches of r.Reopened into the first segment of a new entry. Damaged batches end the copy,
@@ -54,7 +56,8 @@ func (s *Store) addReopened(m *manifest, log persistence.Log, r Request) (err er
 		var batches []byte
 		batches, next, err = readBatchesOf(log, next, seg.To, first)
 		if errors.Is(err, persistence.ErrCorrupt) || errors.Is(err, batch.ErrCorrupt) {
-			s.logger(*m).Error("the quarantine lacks damaged records of transactions that lose their COMMIT marker", zap.Error(err))
+			s.logger(*m).Error("the quarantine lacks damaged records of transactions that lose their COMMIT marker",
+				zap.Error(err))
 			break
 		}
 		if err == nil {
@@ -107,7 +110,9 @@ func (s *Store) resolveReopened(log persistence.Log, id string) error {
 			continue
 		}
 		aborted, err := log.AbortedTxns(t.To, t.To+1)
-		isAborted := slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool { return a.ProducerID == t.Producer && a.FirstOffset < t.To })
+		isAborted := slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool {
+			return a.ProducerID == t.Producer && a.FirstOffset < t.To
+		})
 		if err == nil && !isAborted && log.LogStart() <= t.To && t.To < log.End() {
 			committed = append(committed, t)
 		}

@@ -31,8 +31,8 @@ const (
 type Options struct {
 	FS      persistence.FS
 	DataDir string
-	// Shortage returns how many bytes the disk lacks. Evictable entries go to make up for needed, and for wanted only if they
-	// can make up for all of it.
+	// Shortage returns how many bytes the disk lacks. Evictable entries go to make up for needed, and for wanted only
+	// if they can make up for all of it.
 	Shortage func() (needed, wanted int64)
 	Clock    clock.Clock
 	Logger   *zap.Logger
@@ -84,8 +84,9 @@ type manifest struct {
 	Key      messages.PartitionKey `json:"key"`
 	Lineage  int64                 `json:"lineage"`
 	Segments []segment             `json:"segments"`
-	Aborted  []transaction         `json:"abortedTransactions,omitempty"` // and those that are committed in the log again
-	Open     []transaction         `json:"openTransactions,omitempty"`
+	// And those that are committed in the log again.
+	Aborted []transaction `json:"abortedTransactions,omitempty"`
+	Open    []transaction `json:"openTransactions,omitempty"`
 	// Reopened has the transactions that a truncation has left without their COMMIT marker, until the log with
 	// the lineage NextLineage has ended them again.
 	Reopened    []transaction `json:"reopenedTransactions,omitempty"`
@@ -107,7 +108,8 @@ type segment struct {
 // Open loads the quarantine of a data directory. No entry expires until SetLimits is called.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
-		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{}, byKey: map[messages.PartitionKey][]string{},
+		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{},
+		byKey:   map[messages.PartitionKey][]string{},
 		damaged: map[string]bool{}, evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
 		version: opts.Clock.Now().UnixNano(), notices: map[string]Notice{}, noticed: make(chan struct{}, 1),
 	}
@@ -128,7 +130,8 @@ func Open(opts Options) (*Store, error) {
 			err = s.loadNotice(f.Name)
 		}
 		if err != nil {
-			opts.Logger.Error("quarantine data is unreadable; inspect and delete it by hand", zap.String("path", filepath.Join(s.dir, f.Name)), zap.Error(err))
+			opts.Logger.Error("quarantine data is unreadable; inspect and delete it by hand",
+				zap.String("path", filepath.Join(s.dir, f.Name)), zap.Error(err))
 		}
 	}
 	return s, nil
@@ -142,7 +145,9 @@ func (s *Store) loadEntry(id string) error {
 	switch err := s.readJSON(filepath.Join(s.dir, id, manifestFile), &m); {
 	case errors.Is(err, fs.ErrNotExist):
 		files, failed := s.opts.FS.ReadDir(filepath.Join(s.dir, id))
-		if failed != nil || slices.ContainsFunc(files, func(f persistence.FileInfo) bool { return filepath.Ext(f.Name) == ".log" }) {
+		if failed != nil || slices.ContainsFunc(files, func(f persistence.FileInfo) bool {
+			return filepath.Ext(f.Name) == ".log"
+		}) {
 			return errors.Join(err, failed)
 		}
 	case err != nil:
@@ -153,11 +158,13 @@ func (s *Store) loadEntry(id string) error {
 	// The oldest segments may have been deleted to free disk space just before a crash, without an
 	// update of the list in m. Drop them from the list.
 	for len(m.Segments) > 0 {
-		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !Evictable(m.Reason) {
+		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) ||
+			!Evictable(m.Reason) {
 			s.putEntry(m.withTotals())
 			return nil
 		}
-		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; assuming that it was evicted just before a crash")
+		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; " +
+			"assuming that it was evicted just before a crash")
 		s.evicted[m.Reason] += m.Segments[0].Size
 		m.Segments = m.Segments[1:]
 		if len(m.Segments) == 0 {
@@ -255,11 +262,12 @@ func (s *Store) isDamaged(id string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// Removals counts the offsets in a partition's entries to which the source's removals have added since a time. expireAt is when the
-// first of those entries expires.
+// Removals counts the offsets in a partition's entries to which the source's removals have added since a time. expireAt
+// is when the first of those entries expires.
 func (s *Store) Removals(key messages.PartitionKey, since time.Time) (offsets int64, expireAt time.Time) {
 	for _, m := range s.entriesOf(key, func(m manifest) bool {
-		return !m.Time.Before(since) && (m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalSourceGap)
+		return !m.Time.Before(since) &&
+			(m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalSourceGap)
 	}) {
 		offsets = offsets + m.EndOffset - m.StartOffset
 		expireAt = cmp.Or(expireAt, s.ExpiresAt(m.QuarantineEntry))
@@ -363,6 +371,8 @@ func (s *Store) makeDir(dir string) error {
 }
 
 func (s *Store) logger(m manifest) *zap.Logger {
-	return s.opts.Logger.With(zap.String("entry_id", m.ID), zap.String(messages.FieldTopic, m.Topic), zap.Int32(messages.FieldPartition, m.Partition),
-		zap.Int64("start_offset", m.StartOffset), zap.Int64("end_offset", m.EndOffset), zap.Int64("entry_bytes", m.Bytes), zap.String("quarantine_reason", string(m.Reason)))
+	return s.opts.Logger.With(zap.String("entry_id", m.ID), zap.String(messages.FieldTopic, m.Topic),
+		zap.Int32(messages.FieldPartition, m.Partition),
+		zap.Int64("start_offset", m.StartOffset), zap.Int64("end_offset", m.EndOffset),
+		zap.Int64("entry_bytes", m.Bytes), zap.String("quarantine_reason", string(m.Reason)))
 }

@@ -21,7 +21,10 @@ import (
 
 const hourMillis = 3_600_000
 
-var info = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1}}
+var info = persistence.Info{
+	TopicPartition: messages.TopicPartition{Topic: "t"},
+	Key:            messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1},
+}
 
 // fixture is a store and a log with small segments. It also serves as the store's clock.
 type fixture struct {
@@ -58,7 +61,11 @@ func newFixture(t *testing.T, batches int) *fixture {
 
 func (f *fixture) reopen() {
 	var err error
-	f.Store, err = Open(Options{FS: f.fs, DataDir: "/data", Clock: f, Logger: zap.NewNop(), Shortage: func() (int64, int64) { return f.needed, f.wanted }})
+	f.Store, err = Open(Options{
+		FS: f.fs, DataDir: "/data", Clock: f, Logger: zap.NewNop(), Shortage: func() (int64, int64) {
+			return f.needed, f.wanted
+		},
+	})
 	require.NoError(f.t, err)
 	f.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: -1})
 }
@@ -121,7 +128,8 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 		var id string
 		for to := int64(2); to <= 35; to += 3 {
 			g.keep(messages.RemovalSourceDeleted, 1, to)
-			id = g.keep(messages.RemovalSourceDeleted, 1, to) // repeating the request, as happens after a crash, must not duplicate records
+			// Repeating the request, as happens after a crash, must not duplicate records.
+			id = g.keep(messages.RemovalSourceDeleted, 1, to)
 			require.NoError(t, g.log.RaiseLogStart(to))
 		}
 		g.reopen()
@@ -137,7 +145,9 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
 	g := newFixture(t, 0)
 	for producer := range int64(5) {
-		g.append(batch.Append(nil, batch.Props{ProducerID: producer, Attributes: batch.AttrTransactional}, batch.Record{}))
+		g.append(batch.Append(nil, batch.Props{
+			ProducerID: producer, Attributes: batch.AttrTransactional,
+		}, batch.Record{}))
 	}
 	g.append(batch.CommitMarker(0, 0, 0, 1), batch.AbortMarker(1, 0, 0, 1))
 	id := g.keep(messages.RemovalSourceDeleted, 0, 6)
@@ -251,7 +261,10 @@ func TestDamagedFileGivesTheRightDataOrAnError(t *testing.T) {
 		}
 	}
 	for name, damage := range damages {
-		for _, file := range []string{manifestFile, "../" + policiesFile, "00000000000000000000.log", "00000000000000000010.log", "00000000000000000020.log"} {
+		for _, file := range []string{
+			manifestFile, "../" + policiesFile, "00000000000000000000.log", "00000000000000000010.log",
+			"00000000000000000020.log",
+		} {
 			g := newFixture(t, 15)
 			id := g.keep(messages.RemovalFailback, 0, 30)
 			g.ObservePolicy("t", info.Key, Policy{RetentionMillis: 5000})
@@ -262,7 +275,8 @@ func TestDamagedFileGivesTheRightDataOrAnError(t *testing.T) {
 			g.reopen()
 
 			policy, _ := g.Policies("t")
-			require.Contains(t, []Policy{{RetentionMillis: 5000}, {RetentionMillis: -1, RetentionBytes: -1}}, policy, "%s %s", file, name)
+			require.Contains(t, []Policy{{RetentionMillis: 5000}, {RetentionMillis: -1, RetentionBytes: -1}}, policy,
+				"%s %s", file, name)
 			require.Len(t, g.List(), 1, "%s %s", file, name)
 			if g.List()[0].Reason == messages.QuarantineDamaged {
 				require.Equal(t, manifestFile, file, name)
@@ -326,7 +340,8 @@ func TestPolicyDistinguishesEarlyRemovalFromRetention(t *testing.T) {
 		"lagging, larger records":  {hourMillis, 2 * half, 59, 20},
 		"lagging, too little left": {hourMillis, 2 * half, 57, 0},
 	} {
-		got, err := Policy{RetentionMillis: row.millis, RetentionBytes: row.bytes}.FirstKept(g.log, 20, row.sourceEnd, g.now)
+		got, err := Policy{RetentionMillis: row.millis, RetentionBytes: row.bytes}.FirstKept(g.log, 20,
+			row.sourceEnd, g.now)
 		require.NoError(t, err)
 		require.Equal(t, row.want, got, name)
 	}

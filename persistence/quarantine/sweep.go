@@ -21,7 +21,10 @@ const rollbackRetentionMin = time.Hour
 
 // evictable lists the removal reasons whose entries are evicted when disk space is low, in order of
 // eviction.
-var evictable = []messages.RemovalReason{messages.RemovalReversal, messages.RemovalTopicDeleted, messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
+var evictable = []messages.RemovalReason{
+	messages.RemovalReversal, messages.RemovalTopicDeleted, messages.RemovalSourceDeleted, messages.RemovalSourceGap,
+	messages.RemovalReplicaRepair,
+}
 
 // Evictable reports whether entries with the given reason may be deleted before they expire.
 func Evictable(reason messages.RemovalReason) bool { return slices.Contains(evictable, reason) }
@@ -131,7 +134,8 @@ func (s *Store) evict(cause string, bytesToFree int64, reasons ...messages.Remov
 			s.evicted[reason] += freed
 			s.mu.Unlock()
 			if freed > 0 {
-				s.logger(m).Warn("deleted the oldest records of a quarantine entry early to free space", zap.String("cause", cause), zap.Int64("evicted_bytes", freed))
+				s.logger(m).Warn("deleted the oldest records of a quarantine entry early to free space",
+					zap.String("cause", cause), zap.Int64("evicted_bytes", freed))
 			}
 			if bytesToFree -= freed; bytesToFree <= 0 || err != nil {
 				return err

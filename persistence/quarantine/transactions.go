@@ -18,7 +18,8 @@ type transaction struct {
 }
 
 func (t transaction) contains(h batch.Header) bool {
-	return (t.Producer == h.ProducerID || t.Producer == batch.NoProducer) && t.From <= h.BaseOffset && h.BaseOffset < t.To
+	return (t.Producer == h.ProducerID || t.Producer == batch.NoProducer) && t.From <= h.BaseOffset &&
+		h.BaseOffset < t.To
 }
 
 func (m *manifest) isCommittedData(h batch.Header) bool {
@@ -46,7 +47,8 @@ func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 		m.Aborted = append(m.Aborted, transaction{t.ProducerID, t.FirstOffset, t.LastOffset})
 	}
 	for _, t := range log.OpenTransactions() {
-		if open := (transaction{t.ProducerID, t.FirstOffset, log.End()}); open.From < to && !slices.Contains(m.Open, open) {
+		if open := (transaction{t.ProducerID, t.FirstOffset, log.End()}); open.From < to &&
+			!slices.Contains(m.Open, open) {
 			m.Open = append(m.Open, open)
 		}
 	}
@@ -74,7 +76,9 @@ func (s *Store) Resolve(log persistence.Log, key messages.PartitionKey, lineage 
 	for _, m := range s.entriesOf(key, func(m manifest) bool { return m.awaitsTxnOutcome() && m.Lineage == lineage }) {
 		err = errors.Join(err, s.resolveOpenTransactions(log, m.ID))
 	}
-	for _, m := range s.entriesOf(key, func(m manifest) bool { return len(m.Reopened) > 0 && m.NextLineage == lineage }) {
+	for _, m := range s.entriesOf(key, func(m manifest) bool {
+		return len(m.Reopened) > 0 && m.NextLineage == lineage
+	}) {
 		err = errors.Join(err, s.resolveReopened(log, m.ID))
 	}
 	return err
@@ -101,7 +105,9 @@ func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
 		if err != nil && !errors.Is(err, persistence.ErrCorrupt) {
 			return err
 		}
-		if err != nil || slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool { return a.ProducerID == t.Producer }) {
+		if err != nil || slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool {
+			return a.ProducerID == t.Producer
+		}) {
 			m.Aborted = append(m.Aborted, t)
 		}
 	}

@@ -68,7 +68,11 @@ func (s *Store) Inventory(req InventoryRequest) Inventory {
 		}
 	}
 	slices.SortFunc(items, func(a, b Item) int { return cmp.Compare(a.ID, b.ID) })
-	return Inventory{Version: s.version, Items: items[:min(len(items), inventoryPage)], More: len(items) > inventoryPage}
+	return Inventory{
+		Version: s.version,
+		Items:   items[:min(len(items), inventoryPage)],
+		More:    len(items) > inventoryPage,
+	}
 }
 
 // Chunk names the bytes from Position on in a part of an entry. Part 0 is the manifest, and the segments follow.

@@ -15,7 +15,8 @@ func TestImportedEntryHasTheSameRecordsAndExpiry(t *testing.T) {
 	from := newFixture(t, 20)
 	to := newFixture(t, 0)
 	from.append(batch.Single(1, nil, make([]byte, 2*chunkBytes)))
-	from.append(batch.Append(nil, batch.Props{Attributes: batch.AttrTransactional}, batch.Record{}), batch.AbortMarker(0, 0, 0, 1))
+	from.append(batch.Append(nil, batch.Props{Attributes: batch.AttrTransactional}, batch.Record{}),
+		batch.AbortMarker(0, 0, 0, 1))
 	id := from.keep(messages.RemovalFailback, 3, from.log.End())
 	to.now = from.now.Add(time.Minute)
 

@@ -8,7 +8,9 @@ import (
 )
 
 // foundation lists the packages that any package may import.
-const foundation = "fsm/cycle messages internal/clock internal/config internal/escape internal/invariant internal/network internal/parallel internal/plural internal/protection internal/roles internal/security internal/suggest internal/timefmt internal/wakeup"
+const foundation = "fsm/cycle messages internal/clock internal/config internal/escape internal/invariant " +
+	"internal/network internal/parallel internal/plural internal/protection internal/roles internal/security " +
+	"internal/suggest internal/timefmt internal/wakeup"
 
 // mayImport lists what each package may import besides its parent packages and those in the
 // foundation constant. A path includes its subpackages. A package without an entry uses the entry
@@ -42,18 +44,23 @@ var mayImport = map[string]string{
 	"cluster/journal/stream": "cluster/bus",
 	"cluster/journal/shard":  "cluster/bus cluster/journal/stream cluster/racks",
 	"cluster/membership":     "cluster/bus cluster/disk cluster/journal persistence",
-	"cluster/health":         "cluster/bus cluster/disk cluster/journal cluster/membership cluster/replica persistence/metadata",
-	"cluster/upkeep":         "cluster/disk cluster/health cluster/journal cluster/membership cluster/replica persistence/metadata",
-	"cluster/peer":           "cluster/bus",
-	"cluster/rebuild":        "cluster/checkpoint cluster/journal cluster/membership cluster/replica persistence",
-	"cluster/reconcile":      "persistence/metadata",
-	"cluster/replica":        "cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile fsm/catchup persistence",
+	"cluster/health": "cluster/bus cluster/disk cluster/journal cluster/membership cluster/replica " +
+		"persistence/metadata",
+	"cluster/upkeep": "cluster/disk cluster/health cluster/journal cluster/membership cluster/replica " +
+		"persistence/metadata",
+	"cluster/peer":      "cluster/bus",
+	"cluster/rebuild":   "cluster/checkpoint cluster/journal cluster/membership cluster/replica persistence",
+	"cluster/reconcile": "persistence/metadata",
+	"cluster/replica": "cluster/checkpoint cluster/disk cluster/journal cluster/peer cluster/reconcile " +
+		"fsm/catchup persistence",
 
-	"actors":               "actors/lifecycle cluster fetch fsm persistence",
-	"actors/mirror":        "actors/fetcher actors/mirror cluster/bus fetch fsm persistence/metadata",
-	"actors/partition":     "actors/coordinator cluster/health cluster/replica fetch fsm persistence",
-	"actors/consistency":   "actors/coordinator actors/mirror actors/partition cluster/bus fetch fsm persistence/metadata",
-	"actors/rewind":        "actors/consistency actors/coordinator actors/mirror actors/partition cluster/bus cluster/disk fsm persistence/metadata",
+	"actors":           "actors/lifecycle cluster fetch fsm persistence",
+	"actors/mirror":    "actors/fetcher actors/mirror cluster/bus fetch fsm persistence/metadata",
+	"actors/partition": "actors/coordinator cluster/health cluster/replica fetch fsm persistence",
+	"actors/consistency": "actors/coordinator actors/mirror actors/partition cluster/bus fetch fsm " +
+		"persistence/metadata",
+	"actors/rewind": "actors/consistency actors/coordinator actors/mirror actors/partition cluster/bus " +
+		"cluster/disk fsm persistence/metadata",
 	"actors/placement":     "actors/controller cluster persistence/metadata",
 	"actors/guest":         "actors/controller cluster fetch fsm/logstart fsm/plan persistence",
 	"actors/target":        "actors/controller actors/guest cluster fetch fsm persistence",
@@ -69,7 +76,8 @@ var mayImport = map[string]string{
 	"admin/views":   "admin/history cluster/bus persistence/metadata",
 	"admin/history": "actors/coordinator admin/history fsm persistence",
 	"node":          "actors admin broker cluster fetch internal/mirrorfile internal/process persistence",
-	"cmd":           "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks cluster/rebuild cmd/cli cmd/internal fetch fsm/logstart fsm/plan internal node persistence",
+	"cmd": "actors/mirrorservice/initial actors/target/promote admin/history client cluster/racks " +
+		"cluster/rebuild cmd/cli cmd/internal fetch fsm/logstart fsm/plan internal node persistence",
 
 	"cmd/kagami":               "admin/manual cmd/cli docs",
 	"cmd/internal/mirrormaker": "internal/mirrorfile",

@@ -27,23 +27,32 @@ const natsFingerprints = "testdata/nats-server.txt"
 // checks neither their type nor their meaning.
 const linkedTimers = "minElectionTimeout maxElectionTimeout hbInterval"
 
-const reviewTimers = "cluster/bus/election.go: the linked variables must still be time.Duration values with the same defaults, and set the election timeout and the heartbeat interval"
+const reviewTimers = "cluster/bus/election.go: the linked variables must still be time.Duration values with the same " +
+	"defaults, and set the election timeout and the heartbeat interval"
 
 // natsInternals maps what to review to the private declarations of nats-server that it relies on.
 var natsInternals = map[string]string{
 	reviewTimers: linkedTimers + " minElectionTimeoutDefault maxElectionTimeoutDefault hbIntervalDefault",
-	"cluster/bus/jetstream_leaders.go: the linked functions must keep their signatures, a RaftNode must be a *raft, and an expired timeout must start an ordinary election": "Server.lookupRaftNode raft.resetElectWithLock raft.runAsFollower",
-	"Errorf in cluster/bus/server_log.go: each of these must log a \"critical write error\"":                                                                                "raft.setWriteErrLocked raft.error stream.setWriteErrLocked fileStore.setWriteErr jetStream.setMetaWriteErrLocked",
-	"the paths in cluster/bus/guard/files.go": "defaultStoreDirName defaultMetaGroupName streamsDir msgDir blkScan streamStreamStateFile " +
+	"cluster/bus/jetstream_leaders.go: the linked functions must keep their signatures, a RaftNode must be a *raft, " +
+		"and an expired timeout must start an ordinary election": "Server.lookupRaftNode raft.resetElectWithLock " +
+		"raft.runAsFollower",
+	"Errorf in cluster/bus/server_log.go: each of these must log a \"critical write error\"": "raft.setWriteErrLocked raft.error stream.setWriteErrLocked fileStore.setWriteErr jetStream.setMetaWriteErrLocked",
+	"the paths in cluster/bus/guard/files.go": "defaultStoreDirName defaultMetaGroupName streamsDir msgDir blkScan " +
+		"streamStreamStateFile " +
 		"snapshotsDir snapFileT termVoteFile peerStateFile",
 	"readStoreMeta in cluster/bus/guard/files.go": "fileStore.writeStreamMeta jetStream.createRaftGroup",
-	"forEachBlock and parseRecord in cluster/bus/guard/files.go": "msgHdrSize checksumSize hbit ebit tbit fileStore.hashKeyForBlock " +
+	"forEachBlock and parseRecord in cluster/bus/guard/files.go": "msgHdrSize checksumSize hbit ebit tbit " +
+		"fileStore.hashKeyForBlock " +
 		"msgBlock.writeMsgRecordLocked msgBlock.msgFromBufEx",
-	"readSnapshot in cluster/bus/guard/files.go, and verifyLog in repair.go":                                                                         "raft.encodeSnapshot raft.loadLastSnapshot stream.stateSnapshotLocked",
-	"purgedBelow in cluster/bus/guard/files.go":                                                                                                      "appendEntry.encode appendEntryBaseLen idLen EntryNormal purgeStreamOp streamPurge encodeStreamPurge",
-	"the vote and peer files that cluster/bus/guard/repair.go writes":                                                                                "raft.readTermVote raft.writeTermVote encodePeerState decodePeerState",
-	"cluster/membership/admission_rules.go: a quorum must be a majority, and a server with an empty log must complete an election in a group of two": "raft.runAsCandidate raft.processVoteRequest raft.recalcQuorum",
-	"OpenProbeServer in cluster/bus/server.go: its peers must count it as a JetStream server":                                                        "Server.trackedJetStreamServers",
+	"readSnapshot in cluster/bus/guard/files.go, and verifyLog in repair.go": "raft.encodeSnapshot " +
+		"raft.loadLastSnapshot stream.stateSnapshotLocked",
+	"purgedBelow in cluster/bus/guard/files.go": "appendEntry.encode appendEntryBaseLen " +
+		"idLen EntryNormal purgeStreamOp streamPurge encodeStreamPurge",
+	"the vote and peer files that cluster/bus/guard/repair.go writes": "raft.readTermVote raft.writeTermVote " +
+		"encodePeerState decodePeerState",
+	"cluster/membership/admission_rules.go: a quorum must be a majority, and a server with an empty log must " +
+		"complete an election in a group of two": "raft.runAsCandidate raft.processVoteRequest raft.recalcQuorum",
+	"OpenProbeServer in cluster/bus/server.go: its peers must count it as a JetStream server": "Server.trackedJetStreamServers",
 }
 
 // Kagami reads nats-server's files and sets its private variables, and no API promises that either stays
@@ -55,11 +64,14 @@ func TestNATSServerInternalsAreUnchanged(t *testing.T) {
 	for what, names := range natsInternals {
 		for name := range strings.FieldsSeq(names) {
 			review[name] = what
-			require.NotNil(t, code[name], "nats-server no longer declares %s. Review %s. Then correct natsInternals.", name, what)
+			require.NotNil(t, code[name], "nats-server no longer declares %s. Review %s. Then correct natsInternals.",
+				name, what)
 		}
 	}
 	for name, tokens := range code {
-		if review[name] == "" && slices.ContainsFunc(strings.Fields(linkedTimers), func(v string) bool { return slices.Contains(tokens, v) }) {
+		if review[name] == "" && slices.ContainsFunc(strings.Fields(linkedTimers), func(v string) bool {
+			return slices.Contains(tokens, v)
+		}) {
 			review[name] = reviewTimers
 		}
 	}
@@ -91,7 +103,8 @@ func TestNATSServerInternalsAreUnchanged(t *testing.T) {
 // A method is named Type.method.
 func natsDeclarations(t *testing.T) map[string][]string {
 	t.Helper()
-	listed, err := exec.CommandContext(t.Context(), "go", "list", "-f", `{{.Dir}}{{range .GoFiles}}{{"\n"}}{{.}}{{end}}`, "github.com/nats-io/nats-server/v2/server").Output()
+	listed, err := exec.CommandContext(t.Context(), "go", "list",
+		"-f", `{{.Dir}}{{range .GoFiles}}{{"\n"}}{{.}}{{end}}`, "github.com/nats-io/nats-server/v2/server").Output()
 	require.NoError(t, err)
 	files := strings.Split(strings.TrimSpace(string(listed)), "\n")
 	code := map[string][]string{}
@@ -107,7 +120,8 @@ func natsDeclarations(t *testing.T) map[string][]string {
 				name := d.Name.Name
 				if d.Recv != nil {
 					receiver := d.Recv.List[0].Type
-					name = strings.TrimPrefix(strings.Join(tokens(receiver.Pos(), receiver.End()), ""), "*") + "." + name
+					name = strings.TrimPrefix(strings.Join(tokens(receiver.Pos(), receiver.End()), ""), "*") + "." +
+						name
 				}
 				code[name] = tokens(d.Pos(), d.End())
 			case *ast.GenDecl:

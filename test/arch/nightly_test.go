@@ -38,10 +38,12 @@ func TestNightlyRunEnablesEveryOptionalTest(t *testing.T) {
 		runs := func(command string) bool {
 			m := selection.FindStringSubmatch(command)
 			return m != nil && strings.Contains(command, variable+"=") &&
-				slices.Contains(strings.Fields(command), "./"+path.Clean(dir)) && regexp.MustCompile(m[1]).MatchString(name)
+				slices.Contains(strings.Fields(command), "./"+path.Clean(dir)) &&
+				regexp.MustCompile(m[1]).MatchString(name)
 		}
 		if !slices.ContainsFunc(commands, runs) {
-			t.Errorf("no part of .ci/nightly runs %s with %s; add it to a target in the Makefile, such as test-extra", test, variable)
+			t.Errorf("no part of .ci/nightly runs %s with %s; add it to a target in the Makefile, such as test-extra",
+				test, variable)
 		}
 	}
 }

@@ -108,18 +108,20 @@ func TestStorageReplicaAndFetchTypesDeclareAtMost70Methods(t *testing.T) {
 		}
 		for name, n := range methods {
 			if n > 70 {
-				t.Errorf("%s.%s has %d methods, at most 70; move some of its state to a type of its own", p.path(), name, n)
+				t.Errorf("%s.%s has %d methods, at most 70; move some of its state to a type of its own",
+					p.path(), name, n)
 			}
 		}
 	}
 }
 
 func generated(name string, b []byte) bool {
-	return strings.HasPrefix(name, "zz_") || strings.HasSuffix(name, ".pb.go") || strings.Contains(string(b[:min(len(b), 400)]), "Code generated ")
+	return strings.HasPrefix(name, "zz_") || strings.HasSuffix(name, ".pb.go") ||
+		strings.Contains(string(b[:min(len(b), 400)]), "Code generated ")
 }
 
-// State machines are single-threaded, and an actor accesses its state only in Receive, so neither has a mutex. Workers that
-// share state outside an actor use a plain one.
+// State machines are single-threaded, and an actor accesses its state only in Receive, so neither has a mutex. Workers
+// that share state outside an actor use a plain one.
 func TestNoMutexInActorsOrStateMachines(t *testing.T) {
 	for _, p := range packages(t) {
 		if !within(p.path(), "actors fsm") || isTestSupport(p.path()) {
@@ -159,7 +161,8 @@ func TestNoMutexInActorsOrStateMachines(t *testing.T) {
 
 func usesMutex(node ast.Node) (found bool) {
 	ast.Inspect(node, func(n ast.Node) bool {
-		if sel, ok := n.(*ast.SelectorExpr); ok && types.ExprString(sel.X) == "sync" && strings.Contains(sel.Sel.Name, "Mutex") {
+		if sel, ok := n.(*ast.SelectorExpr); ok && types.ExprString(sel.X) == "sync" &&
+			strings.Contains(sel.Sel.Name, "Mutex") {
 			found = true
 		}
 		return !found

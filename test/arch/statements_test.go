@@ -21,7 +21,8 @@ func TestNoStatementIsPackedIntoAnUnrelatedCondition(t *testing.T) {
 		require.NoError(t, err)
 		for node := range ast.Preorder(file) {
 			if isPacked(node) {
-				t.Errorf("%s: the condition does not test the statement before it; give that statement its own line", fset.Position(node.Pos()))
+				t.Errorf("%s: the condition does not test the statement before it; give that statement its own line",
+					fset.Position(node.Pos()))
 			}
 		}
 	}
@@ -74,7 +75,9 @@ func isPacked(node ast.Node) bool {
 	for _, condition := range conditions {
 		for part := range ast.Preorder(condition) {
 			e, ok := part.(ast.Expr)
-			if ok && slices.ContainsFunc(results, func(r ast.Expr) bool { return types.ExprString(r) == types.ExprString(e) }) {
+			if ok && slices.ContainsFunc(results, func(r ast.Expr) bool {
+				return types.ExprString(r) == types.ExprString(e)
+			}) {
 				return false
 			}
 		}

@@ -29,11 +29,20 @@ var kitExceptions = []struct{ where, violation, reason string }{
 	{"test/bench", ownClient, "the kit's frequent metadata refreshes would add to the measured load"},
 	{"test/bench", pollLoop, "the pauses bound the error and the cost of a measurement"},
 	{"test/kafka/proxy/faulty.go:copyWithFaults", pollLoop, "the pauses slow a connection down"},
-	{"actors/controller/controller_election_test.go:wait", pollLoop, "a fake store that the code under test calls, in simulated time"},
-	{"test/e2e/kubernetes_test.go:watchStatus", pollLoop, "samples the status until it is stopped, and waits for no condition"},
+	{
+		"actors/controller/controller_election_test.go:wait", pollLoop,
+		"a fake store that the code under test calls, in simulated time",
+	},
+	{
+		"test/e2e/kubernetes_test.go:watchStatus", pollLoop,
+		"samples the status until it is stopped, and waits for no condition",
+	},
 	{"test/world", pollLoop, "its waits pass virtual time, during which faults end and an operator acts"},
 	{"test/chaos/fixture_test.go:poll", pollHelper, "writes to the fault trace, and gives each attempt a deadline"},
-	{"test/e2e/crash_node_test.go:retry", pollHelper, "accepts errors that show that an attempt before a crash took effect"},
+	{
+		"test/e2e/crash_node_test.go:retry", pollHelper,
+		"accepts errors that show that an attempt before a crash took effect",
+	},
 	{"test/e2e/operator_test.go:watchUntil", pollHelper, "checks each status that it reads, and moves applications"},
 	{"test/soak/verify_test.go:retry", pollHelper, "reports progress, and ends the run with a dump of the nodes"},
 }
@@ -86,7 +95,10 @@ func TestKitViolationsAreRecognized(t *testing.T) {
 		{`for i := 0; i < 3; i++ { time.Sleep(d); require.False(t, isolated()) }`, ""},
 		{`for { select { case e := <-events: if e.last { return }; case <-time.After(d): t.Fatal() } }`, ""},
 		{`wait := func(ok func() bool) { testkit.Eventually(t, ok) }`, pollHelper},
-		{`wait := func(f func(context.Context) error) { testkit.Poll(ctx, func() error { return f(ctx) }) }`, pollHelper},
+		{
+			`wait := func(f func(context.Context) error) { testkit.Poll(ctx, func() error { return f(ctx) }) }`,
+			pollHelper,
+		},
 		{`awaitRow := func(ok func(row) bool) { testkit.Eventually(t, func() bool { return ok(query()) }) }`, ""},
 	} {
 		expr, err := parser.ParseExpr("func() {" + row.code + "}")
@@ -171,7 +183,8 @@ func pauses(loop ast.Node) bool {
 				notPauses = append(notPauses, s.X)
 			}
 		case *ast.UnaryExpr:
-			return n.Op == token.ARROW && !slices.Contains(notPauses, ast.Node(n)) && matches(`\.C$|^time\.After\(`, n.X)
+			return n.Op == token.ARROW && !slices.Contains(notPauses, ast.Node(n)) &&
+				matches(`\.C$|^time\.After\(`, n.X)
 		case *ast.RangeStmt:
 			return matches(`\.C$`, n.X)
 		case *ast.CallExpr:

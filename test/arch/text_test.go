@@ -56,7 +56,8 @@ func TestDocumentationLinksResolve(t *testing.T) {
 func hasAnchor(page, anchor string) bool {
 	punctuation := regexp.MustCompile(`[^\w -]`)
 	for line := range strings.Lines(strings.ToLower(page)) {
-		if line[0] == '#' && strings.ReplaceAll(strings.TrimSpace(punctuation.ReplaceAllString(line, "")), " ", "-") == anchor {
+		if line[0] == '#' &&
+			strings.ReplaceAll(strings.TrimSpace(punctuation.ReplaceAllString(line, "")), " ", "-") == anchor {
 			return true
 		}
 	}

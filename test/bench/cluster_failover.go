@@ -32,7 +32,8 @@ type NodeLoss struct {
 // String formats the recovery times for the notes column of the report.
 func (l NodeLoss) String() string {
 	return fmt.Sprintf("led %d; detected %s, assigned %s, serving %s, half fetching %s; CPU %s", l.Led,
-		formatSeconds(l.Detected), formatSeconds(l.Assigned), formatSeconds(l.Serving), formatSeconds(l.Half), formatSeconds(l.CPU))
+		formatSeconds(l.Detected), formatSeconds(l.Assigned), formatSeconds(l.Serving), formatSeconds(l.Half),
+		formatSeconds(l.CPU))
 }
 
 // recoveryWatcher polls the surviving nodes after a node was killed, and records the durations in
@@ -53,7 +54,9 @@ type recoveryWatcher struct {
 const watchInterval = 25 * time.Millisecond
 
 // newRecoveryWatcher returns a watcher that waits for the log end offsets in want.
-func newRecoveryWatcher(survivors []*e2e.Node, dead int, topics []string, want map[string]map[int32]int64, l *NodeLoss) (*recoveryWatcher, error) {
+func newRecoveryWatcher(
+	survivors []*e2e.Node, dead int, topics []string, want map[string]map[int32]int64, l *NodeLoss,
+) (*recoveryWatcher, error) {
 	w := &recoveryWatcher{dead: int32(dead), topics: topics, want: want, loss: l}
 	for _, n := range survivors {
 		cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
@@ -179,7 +182,9 @@ func (w *recoveryWatcher) awaitEndOffsets(ctx context.Context) error {
 }
 
 // listEndOffsets calls visit for each of the requested partitions that cl's seed broker leads.
-func listEndOffsets(ctx context.Context, cl *kgo.Client, requested map[string][]int32, visit func(topic string, n int32, end int64)) error {
+func listEndOffsets(
+	ctx context.Context, cl *kgo.Client, requested map[string][]int32, visit func(topic string, n int32, end int64),
+) error {
 	if len(requested) == 0 {
 		return nil
 	}
@@ -242,7 +247,9 @@ func firstLogged(log string, after time.Time, words ...string) time.Time {
 }
 
 // sourceEndOffsets returns the source's log end offsets by topic and partition.
-func sourceEndOffsets(ctx context.Context, source *e2e.Node, topics []kadm.TopicDetail) (map[string]map[int32]int64, error) {
+func sourceEndOffsets(
+	ctx context.Context, source *e2e.Node, topics []kadm.TopicDetail,
+) (map[string]map[int32]int64, error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(source.Bootstrap()))
 	if err != nil {
 		return nil, fmt.Errorf("create client: %w", err)

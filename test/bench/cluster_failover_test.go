@@ -31,7 +31,8 @@ func (b *targets) measureKills(t *testing.T) {
 	c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startNodes(t, 3, nil))
 	for _, id := range c.nodes.IDs() {
 		l := c.killAndMeasure(b.ctx, t, id)
-		b.add(fmt.Sprintf("kill -9 of node %d until %d partitions fetch again, s", id, n), l.Fetching.Seconds(), atMost(4), l.String())
+		b.add(fmt.Sprintf("kill -9 of node %d until %d partitions fetch again, s", id, n), l.Fetching.Seconds(),
+			atMost(4), l.String())
 	}
 }
 
@@ -65,7 +66,8 @@ func startMirroringOn(ctx context.Context, t *testing.T, source *failoverSource,
 	require.NoError(t, err)
 	t.Cleanup(w.adm.Close)
 	bootstrap := source.node.Bootstrap()
-	require.NoError(t, w.adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
+	require.NoError(t,
+		w.adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
 	from := map[string]client.TopicMetadata{}
 	for _, d := range topicDetails(ctx, t, source.side, w.topics) {
 		from[d.Topic] = client.TopicMetadata{ID: [16]byte(d.ID), Partitions: int32(len(d.Partitions))}
@@ -85,7 +87,8 @@ func startMirroringOn(ctx context.Context, t *testing.T, source *failoverSource,
 // awaitCaughtUp waits until the nodes have reached the source's log end offsets.
 func (c *mirrorCluster) awaitCaughtUp(ctx context.Context, t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the mirror to catch up"))
+	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout,
+		errors.New("timed out waiting for the mirror to catch up"))
 	defer cancel()
 	want, err := sourceEndOffsets(ctx, c.source.node, topicDetails(ctx, t, c.source.side, c.topics))
 	require.NoError(t, err)
@@ -160,7 +163,8 @@ func (c *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, dead i
 	require.NoError(t, watch.run(ctx, start))
 	l.CPU = cpuOf(t, survivors) - before
 	for _, n := range survivors {
-		if at := firstLogged(n.Process().Log(), start, "live nodes changed"); !at.IsZero() && (l.Detected == 0 || at.Sub(start) < l.Detected) {
+		if at := firstLogged(n.Process().Log(), start, "live nodes changed"); !at.IsZero() &&
+			(l.Detected == 0 || at.Sub(start) < l.Detected) {
 			l.Detected = at.Sub(start)
 		}
 	}

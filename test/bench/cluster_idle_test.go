@@ -40,7 +40,9 @@ func writeClusterIdle(w io.Writer, all []ClusterIdle) {
 	if len(all) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\n| mirrored partitions | replication factor | start request | all MIRRORING | KiB per replica | RSS MiB per node before | after | heap MiB after | CPU % per node before | after | metadata refresh | describe | HTTP query | all STOPPED |")
+	fmt.Fprintln(w, "\n| mirrored partitions | replication factor | start request | all MIRRORING | KiB per replica "+
+		"| RSS MiB per node before | after | heap MiB after | CPU % per node before | after | metadata refresh | "+
+		"describe | HTTP query | all STOPPED |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
 	for _, i := range all {
 		var before, after, heap int64
@@ -53,8 +55,10 @@ func writeClusterIdle(w io.Writer, all []ClusterIdle) {
 			cpuBefore[n] = fmt.Sprintf("%.1f", 100*i.CPUBefore[n])
 			cpu[n] = fmt.Sprintf("%.1f", 100*i.CPU[n])
 		}
-		fmt.Fprintf(w, "| %d | %d | %s | %s | %.1f | %d | %d | %d | %s | %s | %s | %s | %s | %s |\n", i.Partitions, i.Replicas,
-			formatSeconds(i.StartLatency), formatSeconds(i.Mirroring), float64(after-before)/1024/float64(i.Replicas*i.Partitions),
+		fmt.Fprintf(w, "| %d | %d | %s | %s | %.1f | %d | %d | %d | %s | %s | %s | %s | %s | %s |\n",
+			i.Partitions, i.Replicas,
+			formatSeconds(i.StartLatency), formatSeconds(i.Mirroring),
+			float64(after-before)/1024/float64(i.Replicas*i.Partitions),
 			before/3>>20, after/3>>20, heap/3>>20, strings.Join(cpuBefore, ", "), strings.Join(cpu, ", "),
 			formatSeconds(i.Refresh), formatSeconds(i.Describe), formatSeconds(i.Query), formatSeconds(i.Stopped))
 	}
@@ -91,7 +95,8 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	source := newIdleSource(t, i.Partitions, e2e.EnvInt(t, "KAGAMI_BENCH_CLUSTER_PER_TOPIC", 100))
 	// The duration of a metadata refresh is logged only at debug level.
 	c := e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(map[string]string{
-		"mirror.metadata.refresh.interval.ms": "30000", "kagami.log.level": "debug", "default.replication.factor": fmt.Sprint(i.Replicas),
+		"mirror.metadata.refresh.interval.ms": "30000", "kagami.log.level": "debug",
+		"default.replication.factor": fmt.Sprint(i.Replicas),
 	})})
 	defer func() {
 		for at, id := range c.IDs() {
@@ -107,7 +112,8 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	source.measureStart(ctx, t, adm, i)
 	profiled()
 	awaitSteadyCPU(ctx, t, c)
-	profiled = startProfiles(ctx, t, fmt.Sprintf("idle-%d", i.Partitions), fmt.Sprintf("profile?seconds=%d", int(period.Seconds())), allNodes(c)...)
+	profiled = startProfiles(ctx, t, fmt.Sprintf("idle-%d", i.Partitions),
+		fmt.Sprintf("profile?seconds=%d", int(period.Seconds())), allNodes(c)...)
 	i.After, i.CPU = sampleUsage(ctx, t, c, period)
 	profiled()
 	startProfiles(ctx, t, fmt.Sprintf("heap-%d", i.Partitions), "heap?gc=1", allNodes(c)...)()
@@ -162,7 +168,9 @@ func loggedDuration(fields string) time.Duration {
 }
 
 // sampleUsage returns each node's lowest resident memory and average CPU usage over a period.
-func sampleUsage(ctx context.Context, t *testing.T, c *e2e.Cluster, period time.Duration) (memory [3]int64, cores [3]float64) {
+func sampleUsage(
+	ctx context.Context, t *testing.T, c *e2e.Cluster, period time.Duration,
+) (memory [3]int64, cores [3]float64) {
 	t.Helper()
 	var before [3]time.Duration
 	for at, id := range c.IDs() {
@@ -224,7 +232,8 @@ func newIdleSource(t *testing.T, n, perTopic int) *idleSource {
 func (s *idleSource) measureStart(ctx context.Context, t *testing.T, adm *client.Client, i *ClusterIdle) {
 	t.Helper()
 	bootstrap := s.brokers.Address()
-	require.NoError(t, adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
+	require.NoError(t,
+		adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
 	start := time.Now()
 	for chunk := range slices.Chunk(s.topics, 100) {
 		// Retry, as an operator would, after a controller change or a timeout.
@@ -233,7 +242,10 @@ func (s *idleSource) measureStart(ctx context.Context, t *testing.T, adm *client
 				return nil // Give up; awaitPartitions reports the missing partitions.
 			}
 			res, err := adm.StartMirrorTopics(ctx, failoverMirror, chunk, client.StartOptions{TopicMetadata: s.from})
-			res = slices.DeleteFunc(res, func(r client.TopicResult) bool { return errors.Is(r.Err, messages.ErrTopicInMirror) }) // An earlier attempt already started these topics.
+			// An earlier attempt already started these topics.
+			res = slices.DeleteFunc(res, func(r client.TopicResult) bool {
+				return errors.Is(r.Err, messages.ErrTopicInMirror)
+			})
 			if err = errors.Join(err, res.Err()); err != nil {
 				t.Logf("retrying the start request: %v", err)
 			}
@@ -242,7 +254,9 @@ func (s *idleSource) measureStart(ctx context.Context, t *testing.T, adm *client
 	}
 	i.StartLatency = time.Since(start)
 	t.Logf("start request completed after %s", formatSeconds(i.StartLatency))
-	i.Mirroring = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.LogEnd == 1 })
+	i.Mirroring = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool {
+		return p.State == "MIRRORING" && p.LogEnd == 1
+	})
 }
 
 func (s *idleSource) measureStop(ctx context.Context, t *testing.T, adm *client.Client, i *ClusterIdle) {
@@ -254,12 +268,16 @@ func (s *idleSource) measureStop(ctx context.Context, t *testing.T, adm *client.
 		require.NoError(t, res.Err())
 	}
 	t.Logf("stop request completed after %s", formatSeconds(time.Since(start)))
-	i.Stopped = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
+	i.Stopped = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool {
+		return p.State == "STOPPED"
+	})
 }
 
 // awaitPartitions polls until ok returns true for every partition, and returns the time since
 // start. To limit the load of polling, it pauses three times as long as each request took.
-func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *client.Client, start time.Time, ok func(client.DescribedPartition) bool) time.Duration {
+func (s *idleSource) awaitPartitions(
+	ctx context.Context, t *testing.T, adm *client.Client, start time.Time, ok func(client.DescribedPartition) bool,
+) time.Duration {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the partitions"))
 	defer cancel()
@@ -291,7 +309,8 @@ func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *cli
 		}
 		if time.Since(lastLogged) > 5*time.Second {
 			lastLogged = time.Now()
-			t.Logf("%d of %d after %s: %v (error %v, request took %s)", good, s.n, formatSeconds(since), states, err, formatSeconds(time.Since(requested)))
+			t.Logf("%d of %d after %s: %v (error %v, request took %s)",
+				good, s.n, formatSeconds(since), states, err, formatSeconds(time.Since(requested)))
 		}
 		require.NoError(t, pause(ctx, max(50*time.Millisecond, 3*time.Since(requested))))
 	}

@@ -42,7 +42,9 @@ func (b *targets) measureConsistentPoint(t *testing.T) {
 	require.NoError(t, source.processes[0].Kill())
 	var seconds []float64
 	for range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
-		require.True(t, t.Run("failover", func(t *testing.T) { seconds = append(seconds, b.measureRollback(t, b.startSource(t)).Seconds()) }))
+		require.True(t, t.Run("failover", func(t *testing.T) {
+			seconds = append(seconds, b.measureRollback(t, b.startSource(t)).Seconds())
+		}))
 	}
 	slices.Sort(seconds)
 	b.add("Failover of 1,000 partitions with transactions in flight, s", seconds[len(seconds)/2], atMost(3),
@@ -55,7 +57,9 @@ func (b *targets) measurePointCost(t *testing.T, source *system, transactions bo
 	runs := map[bool][]Run{}
 	var trails []float64
 	for i := range 2 * e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
-		load := pointLoad{fmt.Sprint("transactions-", transactions, "-", i), targetPartitions, pointInterval, transactions, i%2 == 1}
+		load := pointLoad{
+			fmt.Sprint("transactions-", transactions, "-", i), targetPartitions, pointInterval, transactions, i%2 == 1,
+		}
 		require.True(t, t.Run(load.topic, func(t *testing.T) {
 			m := b.mirrorLoad(t, source, load)
 			require.NoError(t, pause(b.ctx, pointWarmUp))
@@ -83,7 +87,8 @@ func (b *targets) measurePointCost(t *testing.T, source *system, transactions bo
 	}
 	slices.Sort(trails)
 	b.add("Consistent point behind the window, p99 in s", trails[len(trails)*99/100], atMost(2),
-		fmt.Sprintf("p50 %.2f s; %d producers commit %d records every %s", trails[len(trails)/2], pointProducers, pointRecords, pointInterval))
+		fmt.Sprintf("p50 %.2f s; %d producers commit %d records every %s",
+			trails[len(trails)/2], pointProducers, pointRecords, pointInterval))
 	b.add("CPU of three nodes with the consistent point, relative to without", with/without, atMost(1.1), costs)
 }
 
@@ -145,13 +150,15 @@ func (b *targets) mirrorLoad(t *testing.T, source *system, load pointLoad) *load
 	require.NoError(t, err)
 	t.Cleanup(m.adm.Close)
 	require.NoError(t, m.adm.CreateClusterMirror(b.ctx, "m", map[string]*string{
-		"bootstrap.servers": &source.bootstrap, "mirror.topics.include": &load.topic, "mirror.consistent.point": new(strconv.FormatBool(load.enabled)),
+		"bootstrap.servers": &source.bootstrap, "mirror.topics.include": &load.topic,
+		"mirror.consistent.point": new(strconv.FormatBool(load.enabled)),
 	}))
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait) // It runs after the producers are closed.
 	for i := range pointProducers {
 		id := ""
-		if load.transactions { // Each run fences the producers of the previous one, which aborts their open transactions.
+		// Each run fences the producers of the previous one, which aborts their open transactions.
+		if load.transactions {
 			id = fmt.Sprint("load-", i)
 		}
 		cl := pointProducer(t, source, load.topic, id)
@@ -197,7 +204,10 @@ func (l pointLoad) write(ctx context.Context, cl *kgo.Client, first int) error {
 // pointProducer returns a producer, which is transactional unless id is empty.
 func pointProducer(t *testing.T, source *system, topic, id string) *kgo.Client {
 	t.Helper()
-	opts := []kgo.Opt{kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression())}
+	opts := []kgo.Opt{
+		kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()),
+	}
 	if id != "" {
 		opts = append(opts, kgo.TransactionalID(id), kgo.TransactionTimeout(clusterTimeout))
 	}

@@ -45,8 +45,10 @@ var defaultLoads = []load{
 // defaultProducer returns an idempotent producer with the Java client's batch size, linger and buffer size.
 func defaultProducer(t *testing.T, s *system, topic string, recordBytes int) *kgo.Client {
 	t.Helper()
-	cl, err := smallProducer(s.bootstrap, topic, append(s.security, kgo.ProducerBatchMaxBytes(16<<10), kgo.ProducerLinger(5*time.Millisecond),
-		kgo.MaxBufferedRecords(32<<20/recordBytes), kgo.RecordPartitioner(kgo.StickyKeyPartitioner(nil)), kgo.MetadataMinAge(50*time.Millisecond))...)
+	cl, err := smallProducer(s.bootstrap, topic,
+		append(s.security, kgo.ProducerBatchMaxBytes(16<<10), kgo.ProducerLinger(5*time.Millisecond),
+			kgo.MaxBufferedRecords(32<<20/recordBytes), kgo.RecordPartitioner(kgo.StickyKeyPartitioner(nil)),
+			kgo.MetadataMinAge(50*time.Millisecond))...)
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
 	return cl
@@ -156,7 +158,8 @@ const transactionRecords = 20
 // transact commits one transaction after another for the duration d.
 func (b *targets) transact(t *testing.T, s *system, topic string, d time.Duration) Run {
 	t.Helper()
-	cl, err := testkit.NewClient(s.bootstrap, kgo.TransactionalID("bench"), kgo.DefaultProduceTopic(topic), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl, err := testkit.NewClient(s.bootstrap, kgo.TransactionalID("bench"), kgo.DefaultProduceTopic(topic),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	defer cl.Close()
 	record := keyedRecords(recordBytes)
@@ -218,7 +221,10 @@ func (b *targets) compareDefaults(t *testing.T) {
 	}
 	// compare returns each system's best run, and reports the ratio of their results. Even after the warm-up,
 	// some of Kafka's runs are half as fast as others, so the median would flatter Kagami.
-	compare := func(name string, measure func(s *system, iteration int) Run, result func(Run) float64, best func(x, y float64) float64) []Run {
+	compare := func(
+		name string, measure func(s *system, iteration int) Run, result func(Run) float64,
+		best func(x, y float64) float64,
+	) []Run {
 		runs := make([]Run, len(systems))
 		results := make([][]float64, len(systems))
 		for iteration := range e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
@@ -231,7 +237,8 @@ func (b *targets) compareDefaults(t *testing.T) {
 			}
 		}
 		if b.withKafka {
-			b.add("Default producer, "+name+" relative to Kafka", result(runs[0])/result(runs[1]), noTarget, fmt.Sprintf("best of %.1f and of %.1f", results[0], results[1]))
+			b.add("Default producer, "+name+" relative to Kafka", result(runs[0])/result(runs[1]), noTarget,
+				fmt.Sprintf("best of %.1f and of %.1f", results[0], results[1]))
 		}
 		return runs
 	}
@@ -259,14 +266,17 @@ func (b *targets) compareDefaults(t *testing.T) {
 		b.saturate(t, s, "filled", defaultLoads[1], d)
 	}
 	if selected.MatchString("consumer") {
-		for i, run := range compare("consumer of those batches: throughput", func(s *system, _ int) Run { return b.consume(t, s, "filled") }, Run.MBps, math.Max) {
+		for i, run := range compare("consumer of those batches: throughput", func(s *system, _ int) Run {
+			return b.consume(t, s, "filled")
+		}, Run.MBps, math.Max) {
 			b.addRun(t, names[i]+": consumer of those batches", systems[i], run)
 		}
 	}
 	if selected.MatchString("transactions") {
 		const name = "transactions of 20 records per second"
 		perSecond := func(r Run) float64 { return float64(r.Bytes/transactionRecords/recordBytes) / r.Time.Seconds() }
-		for i, run := range compare(name, func(s *system, _ int) Run { return b.transact(t, s, "filled", d) }, perSecond, math.Max) {
+		for i, run := range compare(name, func(s *system, _ int) Run { return b.transact(t, s, "filled", d) },
+			perSecond, math.Max) {
 			b.add(names[i]+": "+name, perSecond(run), noTarget, "")
 		}
 	}
@@ -274,7 +284,9 @@ func (b *targets) compareDefaults(t *testing.T) {
 		const name = "acknowledgement p50 at 1,000 records/s"
 		defer profileNodes(t, "acknowledgement", systems[0].nodes)()
 		millis := func(r Run) float64 { return r.Time.Seconds() * 1e3 }
-		for i, run := range compare(name, func(s *system, _ int) Run { return Run{Time: b.pace(t, s, "filled", 1000, d)} }, millis, math.Min) {
+		for i, run := range compare(name, func(s *system, _ int) Run {
+			return Run{Time: b.pace(t, s, "filled", 1000, d)}
+		}, millis, math.Min) {
 			b.add(names[i]+": "+name+", ms", millis(run), noTarget, "includes the linger")
 		}
 	}
@@ -294,7 +306,8 @@ func (b *targets) compareTLS(t *testing.T) {
 	run := measure("Kagami", startKagamiWithTLS, 1)
 	if b.withKafka {
 		reference := measure("Kafka", func(t *testing.T) *system { t.Helper(); return startBrokers(t, 3, true) }, 15)
-		b.add("Default producer, 16 partitions, TLS: throughput relative to Kafka", run.MBps()/reference.MBps(), noTarget, "")
+		b.add("Default producer, 16 partitions, TLS: throughput relative to Kafka",
+			run.MBps()/reference.MBps(), noTarget, "")
 	}
 }
 
@@ -304,7 +317,9 @@ func (b *targets) measureGrowth(t *testing.T) {
 	for _, count := range []int{3, 6} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			s := startKagami(t, count, nil)
-			testkit.Await(t, "the journal to spread", func() error { return s.nodes[0].CheckJournalSpread(b.ctx, count) })
+			testkit.Await(t, "the journal to spread", func() error {
+				return s.nodes[0].CheckJournalSpread(b.ctx, count)
+			})
 			written := func() (each []int64) {
 				for _, p := range s.processes {
 					n, err := p.Written()
@@ -314,10 +329,13 @@ func (b *targets) measureGrowth(t *testing.T) {
 				return each
 			}
 			before := written()
-			b.saturate(t, s, fmt.Sprint("growth-", count), load{partitions: 24, producers: 1, recordBytes: recordBytes}, benchSeconds(t))
+			b.saturate(t, s, fmt.Sprint("growth-", count), load{
+				partitions: 24, producers: 1, recordBytes: recordBytes,
+			}, benchSeconds(t))
 			produced := s.awaitRecords(b.ctx, t, fmt.Sprint("growth-", count), 0) * recordBytes
 			for i, n := range written() {
-				t.Logf("node %d wrote %.2f bytes per byte of %d MB", i+1, float64(n-before[i])/float64(produced), produced/1e6)
+				t.Logf("node %d wrote %.2f bytes per byte of %d MB",
+					i+1, float64(n-before[i])/float64(produced), produced/1e6)
 				busiest[count] = max(busiest[count], float64(n-before[i])/float64(produced))
 			}
 		})

@@ -87,7 +87,8 @@ func (b *targets) measureFloor(t *testing.T, topics []string) time.Duration {
 	}
 	b.awaitLeaders(t, s, topics)
 	floor := time.Since(began)
-	b.add(fmt.Sprintf("Kafka moves the leaders of %d topics and alters them, s", len(topics)), floor.Seconds(), noTarget, "the floor")
+	b.add(fmt.Sprintf("Kafka moves the leaders of %d topics and alters them, s", len(topics)), floor.Seconds(),
+		noTarget, "the floor")
 	return floor
 }
 
@@ -142,7 +143,9 @@ func (b *targets) writeEstate(t *testing.T, s *system, topics []string) {
 	var records []*kgo.Record
 	for _, topic := range topics {
 		for n := range int32(estatePartitions * estateRecords) {
-			records = append(records, &kgo.Record{Topic: topic, Partition: n % estatePartitions, Value: []byte("value")})
+			records = append(records, &kgo.Record{
+				Topic: topic, Partition: n % estatePartitions, Value: []byte("value"),
+			})
 		}
 	}
 	producer := testkit.Client(t, s.bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -189,7 +192,8 @@ func (e *estate) trip() {
 	alone := e.idleCores("idle")
 	e.step(stepAdd, e.c, "target", "add", "--yes", "--target", e.c.bootstrap)
 	fed := e.idleCores("idle-fed")
-	e.add(e.name+"idle CPU relative to no target", fed/alone, atMost(2), fmt.Sprintf("%.0f%% of a core against %.0f%%", 100*fed, 100*alone))
+	e.add(e.name+"idle CPU relative to no target", fed/alone, atMost(2),
+		fmt.Sprintf("%.0f%% of a core against %.0f%%", 100*fed, 100*alone))
 	e.step(stepFailover, e.c, "failover", "--yes")
 	e.writeEstate(e.t, e.c, e.topics)
 	e.step(stepReverse, e.a, "reverse", "--yes", "--target", e.a.bootstrap)

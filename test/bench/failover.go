@@ -43,17 +43,25 @@ type Failovers []Failover
 
 // Write prints the medians as Markdown tables.
 func (runs Failovers) Write(w io.Writer) {
-	fmt.Fprintln(w, "\n| partitions | source | runs | stop request | first writable | all writable | slowest run | CPU s | RSS MiB before | peak | heap MiB before | after |")
+	fmt.Fprintln(w, "\n| partitions | source | runs | stop request | first writable | all writable | slowest run | "+
+		"CPU s | RSS MiB before | peak | heap MiB before | after |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
 	for _, fs := range runs.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions, f.Source) }) {
 		every := func(f Failover) time.Duration { return f.Accepted.All }
-		fmt.Fprintf(w, "| %d | %s | %d | %s | %s | %s | %s | %.1f | %d | %d | %d | %d |\n", fs[0].Partitions, fs[0].Source, len(fs),
+		fmt.Fprintf(w, "| %d | %s | %d | %s | %s | %s | %s | %.1f | %d | %d | %d | %d |\n",
+			fs[0].Partitions, fs[0].Source, len(fs),
 			formatSeconds(median(fs, func(f Failover) time.Duration { return f.StopLatency })),
 			formatSeconds(median(fs, func(f Failover) time.Duration { return f.Accepted.First })),
-			formatSeconds(median(fs, every)), formatSeconds(every(slices.MaxFunc(fs, func(a, b Failover) int { return cmp.Compare(every(a), every(b)) }))),
+			formatSeconds(median(fs, every)), formatSeconds(every(slices.MaxFunc(fs, func(a, b Failover) int {
+				return cmp.Compare(every(a), every(b))
+			}))),
 			median(fs, func(f Failover) time.Duration { return f.CPU }).Seconds(),
-			median(fs, func(f Failover) int64 { return f.RSSBefore })>>20, median(fs, func(f Failover) int64 { return f.RSSPeak })>>20,
-			median(fs, func(f Failover) int64 { return f.HeapBefore })>>20, median(fs, func(f Failover) int64 { return f.HeapAfter })>>20)
+			median(fs, func(f Failover) int64 { return f.RSSBefore })>>20, median(fs, func(f Failover) int64 {
+				return f.RSSPeak
+			})>>20,
+			median(fs, func(f Failover) int64 { return f.HeapBefore })>>20, median(fs, func(f Failover) int64 {
+				return f.HeapAfter
+			})>>20)
 	}
 	fmt.Fprintln(w, "\n| partitions | runs | start request | all caught up | HTTP query | clean shutdown |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- |")

@@ -83,7 +83,9 @@ func newFailoverSource(ctx context.Context, t *testing.T, n int) *failoverSource
 		_, err := s.side.Admin.CreateTopic(ctx, int32(min(failoverPerTopic, n-created)), 1, nil, topic)
 		require.NoError(t, err)
 	}
-	_, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: s.node.Bootstrap(), Topics: topicDetails(ctx, t, s.side, s.topics), Start: time.Now()})
+	_, err = ProbeWritable(ctx, ProbeOptions{
+		Bootstrap: s.node.Bootstrap(), Topics: topicDetails(ctx, t, s.side, s.topics), Start: time.Now(),
+	})
 	require.NoError(t, err)
 	return s
 }
@@ -120,7 +122,11 @@ func (s *failoverSource) measureFailover(ctx context.Context, t *testing.T, kind
 	ctx, cancel := context.WithTimeoutCause(ctx, failoverTimeout, errors.New("the run timed out"))
 	defer cancel()
 	f := Failover{Partitions: s.n, Source: kind}
-	node := e2e.StartNode(t, e2e.NodeOptions{Properties: map[string]string{"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != "")}})
+	node := e2e.StartNode(t, e2e.NodeOptions{
+		Properties: map[string]string{
+			"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != ""),
+		},
+	})
 	adm, err := node.Admin()
 	require.NoError(t, err)
 	defer adm.Close()
@@ -139,10 +145,13 @@ func (s *failoverSource) measureFailover(ctx context.Context, t *testing.T, kind
 }
 
 // measureStart starts the mirror and waits until everything is copied.
-func (s *failoverSource) measureStart(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, side *e2e.Side, f *Failover) {
+func (s *failoverSource) measureStart(
+	ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, side *e2e.Side, f *Failover,
+) {
 	t.Helper()
 	bootstrap := s.node.Bootstrap()
-	require.NoError(t, adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
+	require.NoError(t,
+		adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
 	from := map[string]client.TopicMetadata{}
 	for _, d := range topicDetails(ctx, t, s.side, s.topics) {
 		from[d.Topic] = client.TopicMetadata{ID: [16]byte(d.ID), Partitions: int32(len(d.Partitions))}
@@ -189,7 +198,9 @@ func (s *failoverSource) awaitIdle(ctx context.Context, t *testing.T, node *e2e.
 }
 
 // measureStop performs the failover and records its measurements in f.
-func (s *failoverSource) measureStop(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, topics []kadm.TopicDetail, f *Failover) {
+func (s *failoverSource) measureStop(
+	ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, topics []kadm.TopicDetail, f *Failover,
+) {
 	t.Helper()
 	p := node.Process()
 	f.HeapBefore = heapBytes(ctx, t, node)

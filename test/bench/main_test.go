@@ -180,7 +180,8 @@ func warmMemoryPages(t *testing.T, bytes int64) {
 	t.Helper()
 	free, err := proc.FreeMemory()
 	require.NoError(t, err)
-	pages, err := syscall.Mmap(-1, 0, int(min(bytes+bytes/4, free-free/10)), syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
+	pages, err := syscall.Mmap(-1, 0, int(min(bytes+bytes/4, free-free/10)), syscall.PROT_READ|syscall.PROT_WRITE,
+		syscall.MAP_ANON|syscall.MAP_PRIVATE)
 	require.NoError(t, err)
 	for i := 0; i < len(pages); i += os.Getpagesize() {
 		pages[i] = 1

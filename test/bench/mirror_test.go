@@ -52,7 +52,9 @@ func TestMirrorThroughputAndIdleMemory(t *testing.T) {
 	sizes := envInts(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64")
 	idle := envInts(t, "KAGAMI_BENCH_IDLE", "1000,10000")
 	if len(sizes) > 0 {
-		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).measureThroughput(sizes, e2e.EnvInt(t, "KAGAMI_BENCH_MB", 1024)) })
+		t.Run("throughput", func(t *testing.T) {
+			b.forSubtest(t).measureThroughput(sizes, e2e.EnvInt(t, "KAGAMI_BENCH_MB", 1024))
+		})
 	}
 	for _, n := range idle {
 		t.Run(fmt.Sprintf("idle %d", n), func(t *testing.T) { b.forSubtest(t).measureIdleMemory(n) })
@@ -128,12 +130,17 @@ func (b *bench) runFetchProcess(topic string, partitions int, setup, dir string)
 
 func (b *bench) addResult(run Run) {
 	b.report.Runs = append(b.report.Runs, run)
-	b.t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", run.Partitions, run.Setup, run.MBps(), run.CPUPerGB(), run.Note)
+	b.t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s",
+		run.Partitions, run.Setup, run.MBps(), run.CPUPerGB(), run.Note)
 }
 
 func (b *bench) measureKagami(topic string, partitions int, bytes int64) {
 	b.t.Helper()
-	node := e2e.StartNode(b.t, e2e.NodeOptions{Properties: map[string]string{"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != "")}})
+	node := e2e.StartNode(b.t, e2e.NodeOptions{
+		Properties: map[string]string{
+			"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != ""),
+		},
+	})
 	defer func() { require.NoError(b.t, node.Kill9()) }()
 	defer startProfiles(b.ctx, b.t, fmt.Sprintf("kagami-%d", partitions), "profile?seconds=4", node)()
 	side, err := node.Side()
@@ -148,7 +155,10 @@ func (b *bench) measureKagami(topic string, partitions int, bytes int64) {
 	require.NoError(b.t, err)
 	require.Zero(b.t, res.Code, res.Stderr)
 	require.NoError(b.t, e2e.AwaitEnds(b.ctx, b.sourceSide, side, topic))
-	run := Run{Setup: kagami, Partitions: partitions, Bytes: bytes, Time: time.Since(start), Note: "timed from the start command"}
+	run := Run{
+		Setup: kagami, Partitions: partitions, Bytes: bytes, Time: time.Since(start),
+		Note: "timed from the start command",
+	}
 	after, err := node.Process().CPU()
 	require.NoError(b.t, err)
 	run.CPU = after - cpu
@@ -173,7 +183,8 @@ func (b *bench) measureIdleMemory(n int) {
 	b.startSource(kafka.Options{HeapMB: 3072, Dir: b.memoryDir(), Properties: map[string]string{
 		"log.index.size.max.bytes": "4096", "log.cleaner.enable": "false",
 	}})
-	node := e2e.StartNode(b.t, e2e.NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "30000"}})
+	node := e2e.StartNode(b.t,
+		e2e.NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "30000"}})
 	adm, err := node.Admin()
 	require.NoError(b.t, err)
 	defer adm.Close()
@@ -186,7 +197,9 @@ func (b *bench) measureIdleMemory(n int) {
 		partitions := min(perTopic, n-created)
 		_, err := b.sourceSide.Admin.CreateTopic(b.ctx, int32(partitions), 1, nil, topic)
 		require.NoError(b.t, err)
-		require.NoError(b.t, e2e.Produce(b.ctx, b.source.Bootstrap(), topic, e2e.Records{Count: partitions, PerFlush: partitions},
+		require.NoError(b.t, e2e.Produce(b.ctx, b.source.Bootstrap(), topic, e2e.Records{
+			Count: partitions, PerFlush: partitions,
+		},
 			kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.UnknownTopicRetries(1000)))
 	}
 	start := time.Now()

@@ -74,7 +74,9 @@ func ProbeWritable(ctx context.Context, o ProbeOptions) (Accepted, error) {
 }
 
 // probeTopic sends one Produce request and returns the partitions that must be retried.
-func probeTopic(ctx context.Context, cl *kgo.Client, topic kadm.TopicDetail, partitions []int32) (refused []int32, err error) {
+func probeTopic(
+	ctx context.Context, cl *kgo.Client, topic kadm.TopicDetail, partitions []int32,
+) (refused []int32, err error) {
 	if len(partitions) == 0 {
 		return nil, nil
 	}
@@ -101,7 +103,8 @@ func probeTopic(ctx context.Context, cl *kgo.Client, topic kadm.TopicDetail, par
 			err := kerr.ErrorForCode(p.ErrorCode)
 			switch {
 			case err == nil:
-			case errors.Is(err, kerr.PolicyViolation), errors.Is(err, kerr.NotLeaderForPartition), errors.Is(err, kerr.LeaderNotAvailable),
+			case errors.Is(err, kerr.PolicyViolation), errors.Is(err, kerr.NotLeaderForPartition), errors.Is(err,
+				kerr.LeaderNotAvailable),
 				errors.Is(err, kerr.UnknownTopicOrPartition), errors.Is(err, kerr.UnknownTopicID):
 				refused = append(refused, p.Partition)
 			default:

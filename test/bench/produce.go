@@ -67,8 +67,10 @@ func ProduceSmall(ctx context.Context, bootstrap, topic string, cpu func() time.
 
 func smallProducer(bootstrap, topic string, opts ...kgo.Opt) (*kgo.Client, error) {
 	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.DefaultProduceTopic(topic), kgo.RequiredAcks(kgo.AllISRAcks()),
-		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.UnknownTopicRetries(20),
+		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.DefaultProduceTopic(topic),
+		kgo.RequiredAcks(kgo.AllISRAcks()),
+		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.UnknownTopicRetries(20),
 	}, opts...)...)
 	if err != nil {
 		return nil, fmt.Errorf("create producer: %w", err)
@@ -107,7 +109,8 @@ const recordBytes = 1024
 // over the partitions. The values are slices of one buffer, so that the producer leaves most of the
 // CPU to the servers. The producer's linger and buffer size match the Java producer's defaults.
 func ProduceBulk(ctx context.Context, bootstrap, topic string, bytes int64, opts ...kgo.Opt) error {
-	opts = append(opts, kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(32<<20/recordBytes), kgo.MetadataMinAge(50*time.Millisecond))
+	opts = append(opts, kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(32<<20/recordBytes),
+		kgo.MetadataMinAge(50*time.Millisecond))
 	cl, err := smallProducer(bootstrap, topic, opts...)
 	if err != nil {
 		return err

@@ -40,22 +40,27 @@ func (b *targets) compareFailovers(t *testing.T) {
 					baselineSeconds = append(baselineSeconds, run.Time.Seconds())
 				}
 			}
-			b.add(name+", s", middle(seconds), noTarget, fmt.Sprintf("median of %.1f; %.1f CPU s; %.0f MiB written", seconds, middle(cpu), middle(written)))
+			b.add(name+", s", middle(seconds), noTarget,
+				fmt.Sprintf("median of %.1f; %.1f CPU s; %.0f MiB written", seconds, middle(cpu), middle(written)))
 			b.add(name+": retried steps", slices.Max(retries), atMost(0), "the most in a run")
 			if baseline != "" {
-				b.add(name+" relative to the baseline", middle(seconds)/middle(baselineSeconds), noTarget, fmt.Sprintf("its runs: %.1f", baselineSeconds))
+				b.add(name+" relative to the baseline", middle(seconds)/middle(baselineSeconds), noTarget,
+					fmt.Sprintf("its runs: %.1f", baselineSeconds))
 			}
 		})
 	}
 }
 
-// measureFailover starts three nodes of the program, or of this version if that is empty. It lets them copy the records of default producers, and fails over.
+// measureFailover starts three nodes of the program, or of this version if that is empty. It lets them copy the records
+// of default producers, and fails over.
 func (b *targets) measureFailover(t *testing.T, source *failoverSource, program string) (run Run, retries int) {
 	t.Helper()
 	current, err := e2e.Program("kagami")
 	require.NoError(t, err)
 	t.Run("run", func(t *testing.T) {
-		nodes := e2e.StartCluster(t, e2e.ClusterOptions{Program: program, Properties: clusterProperties(nil), Direct: true, DefaultTimers: true})
+		nodes := e2e.StartCluster(t, e2e.ClusterOptions{
+			Program: program, Properties: clusterProperties(nil), Direct: true, DefaultTimers: true,
+		})
 		c := startMirroringOn(b.ctx, t, source, nodes)
 		source.produceToAll(b.ctx, t)
 		c.awaitCaughtUp(b.ctx, t)
@@ -64,7 +69,8 @@ func (b *targets) measureFailover(t *testing.T, source *failoverSource, program 
 		stop := profileNodes(t, fmt.Sprint("failover-", source.n), dest.nodes)
 		revive := source.disrupt(b.ctx, t, SourceKilled)
 		run = dest.measure(t, func() int64 {
-			out, err := exec.CommandContext(b.ctx, cmp.Or(program, current), "failover", "--yes", "--bootstrap-server", nodes.Bootstrap()).CombinedOutput()
+			out, err := exec.CommandContext(b.ctx, cmp.Or(program, current), "failover",
+				"--yes", "--bootstrap-server", nodes.Bootstrap()).CombinedOutput()
 			require.NoError(t, err, "%s", out)
 			return 0
 		})
@@ -73,7 +79,8 @@ func (b *targets) measureFailover(t *testing.T, source *failoverSource, program 
 			require.NoError(t, pause(b.ctx, time.Duration(source.n)*2*time.Millisecond))
 		}
 		retries = countRetries(t, dest.nodes, began)
-		t.Logf("%s: %.1f s, %.1f CPU s, %d MiB written, %d retried steps", cmp.Or(program, current), run.Time.Seconds(), run.CPU.Seconds(), run.Written>>20, retries)
+		t.Logf("%s: %.1f s, %.1f CPU s, %d MiB written, %d retried steps",
+			cmp.Or(program, current), run.Time.Seconds(), run.CPU.Seconds(), run.Written>>20, retries)
 		for i, n := range dest.nodes {
 			saveLog(t, n, fmt.Sprintf("failover-%d-%d", source.n, i+1))
 			require.NoError(t, n.Kill9())
@@ -83,7 +90,8 @@ func (b *targets) measureFailover(t *testing.T, source *failoverSource, program 
 	return run, retries
 }
 
-var retryMessage = regexp.MustCompile(`(?m)^(\S+)\t.*(partition operation failed|request to the mirror coordinator failed|this node stops leading).*`)
+var retryMessage = regexp.MustCompile(
+	`(?m)^(\S+)\t.*(partition operation failed|request to the mirror coordinator failed|this node stops leading).*`)
 
 // countRetries counts the log messages since the given time that report a retry or its usual cause. It logs the first.
 func countRetries(t *testing.T, nodes []*e2e.Node, since time.Time) (count int) {

@@ -69,7 +69,8 @@ func (r *Report) Write(w io.Writer) {
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- |")
 	for _, i := range r.Idle {
 		fmt.Fprintf(w, "| %d | %.1f | %.0f | %.0f | %.1f s |\n", i.Partitions,
-			float64(i.After-i.Before)/1024/float64(i.Partitions), float64(i.Before)/(1<<20), float64(i.After)/(1<<20), i.Ready.Seconds())
+			float64(i.After-i.Before)/1024/float64(i.Partitions), float64(i.Before)/(1<<20), float64(i.After)/(1<<20),
+			i.Ready.Seconds())
 	}
 	fmt.Fprintln(w)
 }
@@ -84,7 +85,8 @@ func (r *Report) ratio(run Run, to string) string {
 }
 
 func writeMachine(w io.Writer) {
-	fmt.Fprintf(w, "\nMachine: %d cores, %s memory, %s %s/%s, Java %s. 1 KiB records, no compression, everything on the same machine.\n\n",
+	fmt.Fprintf(w, "\nMachine: %d cores, %s memory, %s %s/%s, Java %s. 1 KiB records, no compression, "+
+		"everything on the same machine.\n\n",
 		runtime.NumCPU(), totalMemory(), runtime.Version(), runtime.GOOS, runtime.GOARCH, javaVersion())
 }
 

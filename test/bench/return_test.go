@@ -43,11 +43,14 @@ func (b *targets) compareReturn(t *testing.T) {
 	}
 	median := func(name string, rates []float64) float64 {
 		slices.Sort(rates)
-		b.add(name+", MB/s", rates[len(rates)/2], noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
+		b.add(name+", MB/s", rates[len(rates)/2], noTarget,
+			fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
 		return rates[len(rates)/2]
 	}
-	b.add("Return relative to a reassignment", median("Return", returned)/median("Kafka reassignment", reassigned), atLeast(0.7), "")
-	b.add("Longest write pause of a return, s", longestPause.Seconds(), atMost(10), fmt.Sprint(returnPartitions, " partitions"))
+	b.add("Return relative to a reassignment",
+		median("Return", returned)/median("Kafka reassignment", reassigned), atLeast(0.7), "")
+	b.add("Longest write pause of a return, s", longestPause.Seconds(), atMost(10),
+		fmt.Sprint(returnPartitions, " partitions"))
 }
 
 func (b *targets) fillTopic(t *testing.T, s *system, topic string, replicas int16) {
@@ -86,30 +89,40 @@ func (b *targets) measureReassignment(t *testing.T, target *system, topic string
 
 // measureReturn returns the time from the stored start of a return until the target has caught
 // up. It also returns the time from the last acknowledged write on Kagami to the end of the return.
-func (b *targets) measureReturn(t *testing.T, kagami, target *system, adm *client.Client, topic string) (copied, paused time.Duration) {
+func (b *targets) measureReturn(
+	t *testing.T, kagami, target *system, adm *client.Client, topic string,
+) (copied, paused time.Duration) {
 	t.Helper()
 	b.fillTopic(t, kagami, topic, 3)
 	await := func(done func(messages.TargetReport) bool) {
 		require.NoError(t, testkit.Poll(b.ctx, func() error {
-			report, err := adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: "m"})
+			report, err := adm.Target(b.ctx, messages.TargetRequest{
+				Action: messages.TargetStatus, Return: true, Mirror: "m",
+			})
 			if err == nil && !done(report) {
 				err = fmt.Errorf("the return is %s: %s", report.Phase, report.Problem)
 			}
 			return err
 		}))
 	}
-	plan, err := adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetAdd, Mirror: "m", Reverse: &messages.ReverseOptions{Topics: []string{topic}}, ReplicationFactor: 2})
+	plan, err := adm.Target(b.ctx, messages.TargetRequest{
+		Action: messages.TargetAdd, Mirror: "m", Reverse: &messages.ReverseOptions{Topics: []string{topic}},
+		ReplicationFactor: 2,
+	})
 	require.NoError(t, err)
 	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))
 	stop := profileNodes(t, "return", kagami.nodes)
 	start := time.Now()
 	await(func(r messages.TargetReport) bool {
-		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.LocalEnd < 0 || p.Copied < p.LocalEnd })
+		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool {
+			return p.LocalEnd < 0 || p.Copied < p.LocalEnd
+		})
 	})
 	copied = time.Since(start)
 	stop()
 
-	producer, err := kgo.NewClient(kgo.SeedBrokers(kagami.bootstrap), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	producer, err := kgo.NewClient(kgo.SeedBrokers(kagami.bootstrap), kgo.DefaultProduceTopic(topic),
+		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	require.NoError(t, err)
 	defer producer.Close()
 	_, err = adm.Target(b.ctx, messages.TargetRequest{Action: messages.TargetSwitchover, Return: true, Mirror: "m"})

@@ -29,7 +29,9 @@ func (b *targets) measureRounds(t *testing.T) {
 	adm, err := dest.nodes[0].Admin()
 	require.NoError(t, err)
 	defer adm.Close()
-	require.NoError(t, adm.CreateClusterMirror(b.ctx, "m", map[string]*string{"bootstrap.servers": &source.bootstrap, "mirror.topics.include": new("rounds-.*")}))
+	require.NoError(t, adm.CreateClusterMirror(b.ctx, "m", map[string]*string{
+		"bootstrap.servers": &source.bootstrap, "mirror.topics.include": new("rounds-.*"),
+	}))
 	var topics []string
 	growTo := func(partitions int) {
 		for len(topics)*roundsTopicPartitions < partitions {
@@ -72,7 +74,8 @@ func (b *targets) measureRounds(t *testing.T) {
 	require.NoError(t, stopped.Err())
 	testkit.Await(t, "the mirror's deletion", func() error { return adm.DeleteClusterMirror(b.ctx, "m") })
 	sourceBase, nodesBase := b.idleLoad(t, "no-mirror", source, dest)
-	const row, note = "Rounds over 10,000 idle partitions: % of a core on ", "an upper bound: %.1f with a paused mirror, less %.1f without a mirror"
+	const row, note = "Rounds over 10,000 idle partitions: % of a core on ", "an upper bound: " +
+		"%.1f with a paused mirror, less %.1f without a mirror"
 	b.add(row+"the source", onSource-sourceBase, atMost(5), fmt.Sprintf(note, onSource, sourceBase))
 	b.add(row+"three nodes", onNodes-nodesBase, atMost(5), fmt.Sprintf(note, onNodes, nodesBase))
 }

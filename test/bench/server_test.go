@@ -47,7 +47,9 @@ func TestBrokerPerformanceAgainstKafka(t *testing.T) {
 	t.Setenv(javaOptions, productionJVM)
 	broker := kafka.Start(t, kafka.Options{HeapMB: 1024})
 	node := e2e.StartNode(t, e2e.NodeOptions{})
-	servers := []server{{"Apache Kafka 4.4", broker.Bootstrap(), broker.Process(1)}, {kagami, node.Bootstrap(), node.Process()}}
+	servers := []server{
+		{"Apache Kafka 4.4", broker.Bootstrap(), broker.Process(1)}, {kagami, node.Bootstrap(), node.Process()},
+	}
 	table := serverTable{values: map[string]map[string]float64{}}
 	defer func() { fmt.Print("\n" + table.String() + "\n") }()
 	for _, partitions := range envInts(t, "KAGAMI_BENCH_SERVER_PARTITIONS", "1,16") {
@@ -72,7 +74,8 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 	before := s.cpu(t)
 	start := time.Now()
 	records := e2e.Records{Count: megabytes << 20 / recordBytes, Size: recordBytes, PerFlush: 20_000}
-	require.NoError(t, e2e.Produce(ctx, s.bootstrap, topic, records, kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))
+	require.NoError(t, e2e.Produce(ctx, s.bootstrap, topic, records, kgo.MaxBufferedRecords(100_000),
+		kgo.ProducerLinger(5*time.Millisecond)))
 	bytes := float64(megabytes << 20)
 	put("produce MB/s", bytes/1e6/time.Since(start).Seconds())
 	put("produce, server's CPU s/GB", (s.cpu(t)-before).Seconds()/(bytes/1e9))
@@ -80,7 +83,10 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 	for range 2 { // The first run warms the page cache.
 		before = s.cpu(t)
 		start = time.Now()
-		child, err := proc.Start(proc.Spec{Name: "fetch", Path: os.Args[0], Log: t.TempDir() + "/fetch.log", Env: []string{childTopic + "=" + topic, childBootstrap + "=" + s.bootstrap, childDir + "="}})
+		child, err := proc.Start(proc.Spec{
+			Name: "fetch", Path: os.Args[0], Log: t.TempDir() + "/fetch.log",
+			Env: []string{childTopic + "=" + topic, childBootstrap + "=" + s.bootstrap, childDir + "="},
+		})
 		require.NoError(t, err)
 		<-child.Done()
 		require.NoError(t, child.Err(), child.Log())
@@ -106,7 +112,8 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 // endToEndLatency measures the time from producing a record to consuming it, one record at a time.
 func endToEndLatency(ctx context.Context, t *testing.T, bootstrap, topic string) (p50, p99 time.Duration) {
 	t.Helper()
-	cl, err := smallProducer(bootstrap, topic, kgo.ProducerLinger(0), kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()), kgo.FetchMaxWait(time.Second))
+	cl, err := smallProducer(bootstrap, topic, kgo.ProducerLinger(0), kgo.ConsumeTopics(topic),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()), kgo.FetchMaxWait(time.Second))
 	require.NoError(t, err)
 	defer cl.Close()
 	value := make([]byte, smallRecordBytes)
@@ -157,7 +164,8 @@ func (s *serverTable) put(row, setup string, v float64) {
 // first's.
 func (s *serverTable) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "| | %s | ratio |\n| --- |%s --- |\n", strings.Join(s.servers, " | "), strings.Repeat(" --- |", len(s.servers)))
+	fmt.Fprintf(&b, "| | %s | ratio |\n| --- |%s --- |\n",
+		strings.Join(s.servers, " | "), strings.Repeat(" --- |", len(s.servers)))
 	for _, row := range s.rows {
 		fmt.Fprintf(&b, "| %s |", row)
 		for _, setup := range s.servers {

@@ -48,7 +48,8 @@ func (b *targets) measureShareGroups(t *testing.T, s *system, name string) float
 		}
 	}
 	slices.Sort(rates)
-	b.add(fmt.Sprintf("Share consumers on %s, MB/s", plural.Count(s.replicas, name+" server")), rates[len(rates)/2], noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
+	b.add(fmt.Sprintf("Share consumers on %s, MB/s", plural.Count(s.replicas, name+" server")), rates[len(rates)/2],
+		noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
 	return rates[len(rates)/2]
 }
 
@@ -64,7 +65,9 @@ func (b *targets) measureShareGroup(t *testing.T, s *system, topic, group string
 	require.NoError(t, err)
 	defer admin.Close()
 	require.NoError(t, testkit.Poll(b.ctx, func() error {
-		resp, err := (&kmsg.AlterShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{start}}).RequestWith(b.ctx, admin)
+		resp, err := (&kmsg.AlterShareGroupOffsetsRequest{
+			GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{start},
+		}).RequestWith(b.ctx, admin)
 		if err != nil {
 			return err
 		}
@@ -76,7 +79,8 @@ func (b *targets) measureShareGroup(t *testing.T, s *system, topic, group string
 	var consumed atomic.Int64
 	joined.Add(shareConsumers)
 	for range shareConsumers {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...), kgo.ShareGroup(group), kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
+		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...), kgo.ShareGroup(group),
+			kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
 		require.NoError(t, err)
 		defer cl.Close()
 		running.Go(func() {

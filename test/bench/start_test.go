@@ -27,7 +27,8 @@ func TestStartTime(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Minute)
 	defer cancel()
 	partitions := e2e.EnvInt(t, "KAGAMI_BENCH_START_PARTITIONS", 10000)
-	node := e2e.StartNode(t, e2e.NodeOptions{Properties: map[string]string{"kagami.max.partitions": fmt.Sprint(partitions + perTopic)}})
+	node := e2e.StartNode(t,
+		e2e.NodeOptions{Properties: map[string]string{"kagami.max.partitions": fmt.Sprint(partitions + perTopic)}})
 	var topics []string
 	report := func(what string, start time.Time) {
 		awaitOneRecordEach(ctx, t, node, topics)
@@ -35,7 +36,8 @@ func TestStartTime(t *testing.T) {
 		require.NoError(t, err)
 		memory, err := node.Process().Memory()
 		require.NoError(t, err)
-		fmt.Printf("| %d | %s | %s | %s | %d |\n", len(topics)*perTopic, what, formatSeconds(time.Since(start)), formatSeconds(cpu), memory>>20)
+		fmt.Printf("| %d | %s | %s | %s | %d |\n",
+			len(topics)*perTopic, what, formatSeconds(time.Since(start)), formatSeconds(cpu), memory>>20)
 	}
 	fmt.Print("\n| partitions | start | all served | CPU | RSS MiB |\n| --- | --- | --- | --- | --- |\n")
 	start := time.Now()
@@ -47,7 +49,10 @@ func TestStartTime(t *testing.T) {
 	for _, stop := range []struct {
 		name string
 		call func() error
-	}{{"after a shutdown", func() error { return node.Process().Stop(10 * time.Minute) }}, {"after a kill", node.Kill9}} {
+	}{
+		{"after a shutdown", func() error { return node.Process().Stop(10 * time.Minute) }},
+		{"after a kill", node.Kill9},
+	} {
 		for range e2e.EnvInt(t, "KAGAMI_BENCH_START_RUNS", 3) {
 			start = time.Now()
 			require.NoError(t, stop.call())

@@ -36,9 +36,10 @@ func (b *targets) compareSteadyMirroring(t *testing.T) {
 	for _, partitions := range envInts(t, "KAGAMI_BENCH_STEADY", "100,2000") {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
 			source := b.startSource(t)
-			b.takeTurns(t, "Mirroring", partitions, steadyGoals[partitions], b.startSteadyMirror(t, source, int32(partitions)), func() *steadyCopy {
-				return b.startSteadyMirrorMaker(t, source, startKafka(t, 3), "peer", int32(partitions))
-			})
+			b.takeTurns(t, "Mirroring", partitions, steadyGoals[partitions],
+				b.startSteadyMirror(t, source, int32(partitions)), func() *steadyCopy {
+					return b.startSteadyMirrorMaker(t, source, startKafka(t, 3), "peer", int32(partitions))
+				})
 		})
 	}
 }
@@ -55,7 +56,10 @@ const (
 )
 
 // takeTurns measures own and the peer in turns, and reports their medians.
-func (b *targets) takeTurns(t *testing.T, activity string, partitions int, goals map[string]target, own *steadyCopy, startPeer func() *steadyCopy) {
+func (b *targets) takeTurns(
+	t *testing.T, activity string, partitions int, goals map[string]target, own *steadyCopy,
+	startPeer func() *steadyCopy,
+) {
 	t.Helper()
 	d := 3 * benchSeconds(t) // long enough to include the checkpoints of a run's data
 	copies := []*steadyCopy{own}
@@ -70,7 +74,8 @@ func (b *targets) takeTurns(t *testing.T, activity string, partitions int, goals
 			warmMemoryPages(t, int64(d.Seconds())*50<<20)
 			run, delays := b.copySteadily(t, c, d)
 			c.results = append(c.results, map[string]float64{
-				cpuRow: run.CPUPerGB(), writtenRow: run.WrittenPerByte(), p50Row: delays[len(delays)/2], p99Row: delays[len(delays)*99/100],
+				cpuRow: run.CPUPerGB(), writtenRow: run.WrittenPerByte(), p50Row: delays[len(delays)/2],
+				p99Row: delays[len(delays)*99/100],
 			})
 		}
 	}
@@ -80,7 +85,8 @@ func (b *targets) takeTurns(t *testing.T, activity string, partitions int, goals
 		b.add(name+row+ownRow, middle(ours), goalOf(goals, row+ownRow), fmt.Sprintf("median of %.1f", ours))
 		if b.withKafka {
 			theirs := copies[1].column(row)
-			b.add(name+row+ratioRow, middle(ours)/middle(theirs), goalOf(goals, row+ratioRow), fmt.Sprintf("its runs: %.1f", theirs))
+			b.add(name+row+ratioRow, middle(ours)/middle(theirs), goalOf(goals, row+ratioRow),
+				fmt.Sprintf("its runs: %.1f", theirs))
 		}
 	}
 }
@@ -107,12 +113,15 @@ var appendTimes = map[string]*string{"message.timestamp.type": new("LogAppendTim
 func (b *targets) startSteadyMirror(t *testing.T, source *system, partitions int32) *steadyCopy {
 	t.Helper()
 	c := &steadyCopy{topic: fmt.Sprint("steady-", partitions), source: source, dest: startKagami(t, 3, nil)}
-	c.dest.startMirror(b.ctx, t, source.bootstrap, c.topic, source.createPartitions(b.ctx, t, c.topic, partitions, appendTimes))
+	c.dest.startMirror(b.ctx, t, source.bootstrap, c.topic,
+		source.createPartitions(b.ctx, t, c.topic, partitions, appendTimes))
 	c.dest.awaitRecords(b.ctx, t, c.topic, 0)
 	return c
 }
 
-func (b *targets) startSteadyMirrorMaker(t *testing.T, source, dest *system, topic string, partitions int32) *steadyCopy {
+func (b *targets) startSteadyMirrorMaker(
+	t *testing.T, source, dest *system, topic string, partitions int32,
+) *steadyCopy {
 	t.Helper()
 	c := &steadyCopy{topic: topic, source: source, dest: dest}
 	source.createPartitions(b.ctx, t, c.topic, partitions, appendTimes)
@@ -159,6 +168,7 @@ func (b *targets) copySteadily(t *testing.T, c *steadyCopy, d time.Duration) (Ru
 		return int64(len(delays)) * recordBytes
 	})
 	slices.Sort(delays)
-	t.Logf("%s: %.0f CPU s/GB, %.1f bytes written per byte, p50 %.0f ms, p99 %.0f ms", c.topic, run.CPUPerGB(), run.WrittenPerByte(), delays[len(delays)/2], delays[len(delays)*99/100])
+	t.Logf("%s: %.0f CPU s/GB, %.1f bytes written per byte, p50 %.0f ms, p99 %.0f ms",
+		c.topic, run.CPUPerGB(), run.WrittenPerByte(), delays[len(delays)/2], delays[len(delays)*99/100])
 	return run, delays
 }

@@ -43,7 +43,9 @@ func connect(t *testing.T, bootstrap string, replicas int, security ...kgo.Opt) 
 
 func startNodes(t *testing.T, count int, props map[string]string) *e2e.Cluster {
 	t.Helper()
-	return e2e.StartCluster(t, e2e.ClusterOptions{Nodes: count, Properties: clusterProperties(props), Direct: true, DefaultTimers: true})
+	return e2e.StartCluster(t, e2e.ClusterOptions{
+		Nodes: count, Properties: clusterProperties(props), Direct: true, DefaultTimers: true,
+	})
 }
 
 // startKagami starts count nodes, with default settings except for props.
@@ -51,7 +53,9 @@ func startKagami(t *testing.T, count int, props map[string]string) *system {
 	t.Helper()
 	var nodes []*e2e.Node
 	if count == 1 {
-		nodes = append(nodes, e2e.StartNode(t, e2e.NodeOptions{Properties: clusterProperties(props), DefaultTimers: true}))
+		nodes = append(nodes, e2e.StartNode(t, e2e.NodeOptions{
+			Properties: clusterProperties(props), DefaultTimers: true,
+		}))
 	} else {
 		nodes = allNodes(startNodes(t, count, props))
 	}
@@ -69,7 +73,9 @@ func startKagamiWithTLS(t *testing.T) *system {
 	ports, err := proc.Ports(3)
 	require.NoError(t, err)
 	c := e2e.StartCluster(t, e2e.ClusterOptions{
-		Direct: true, DefaultTimers: true, Listeners: func(id int) []string { return []string{"SSL://" + proc.Addr(ports[id-1])} },
+		Direct: true, DefaultTimers: true, Listeners: func(id int) []string {
+			return []string{"SSL://" + proc.Addr(ports[id-1])}
+		},
 		Properties: clusterProperties(map[string]string{
 			"ssl.keystore.type": "PEM", "ssl.keystore.location": keyFile,
 			"cluster.tls.certificate.file": keyFile, "cluster.tls.key.file": keyFile, "cluster.tls.ca.file": caFile,
@@ -104,9 +110,11 @@ func startBrokersWith(t *testing.T, opts kafka.Options) *system {
 	t.Helper()
 	t.Setenv(javaOptions, productionJVM+" -Xms1g -Xmx1g")
 	opts.Properties = map[string]string{
-		"num.network.threads": "3", "num.io.threads": "8", "log.cleaner.backoff.ms": "15000", "log.retention.check.interval.ms": "300000",
-		"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000",
-		"share.coordinator.state.topic.num.partitions": "50", "share.coordinator.state.topic.replication.factor": fmt.Sprint(opts.Brokers),
+		"num.network.threads": "3", "num.io.threads": "8", "log.cleaner.backoff.ms": "15000",
+		"log.retention.check.interval.ms": "300000",
+		"broker.session.timeout.ms":       "9000", "broker.heartbeat.interval.ms": "2000",
+		"share.coordinator.state.topic.num.partitions":     "50",
+		"share.coordinator.state.topic.replication.factor": fmt.Sprint(opts.Brokers),
 	}
 	c := kafka.Start(t, opts)
 	var security []kgo.Opt
@@ -121,12 +129,16 @@ func startBrokersWith(t *testing.T, opts kafka.Options) *system {
 }
 
 // createTopic creates a topic with three replicas, or one on a single server, and waits until it has leaders.
-func (s *system) createTopic(ctx context.Context, t *testing.T, topic string, configs map[string]*string) client.TopicMetadata {
+func (s *system) createTopic(
+	ctx context.Context, t *testing.T, topic string, configs map[string]*string,
+) client.TopicMetadata {
 	t.Helper()
 	return s.createPartitions(ctx, t, topic, targetPartitions, configs)
 }
 
-func (s *system) createPartitions(ctx context.Context, t *testing.T, topic string, partitions int32, configs map[string]*string) client.TopicMetadata {
+func (s *system) createPartitions(
+	ctx context.Context, t *testing.T, topic string, partitions int32, configs map[string]*string,
+) client.TopicMetadata {
 	t.Helper()
 	created, err := s.side.Admin.CreateTopic(ctx, partitions, int16(s.replicas), configs, topic)
 	require.NoError(t, err)
@@ -140,7 +152,8 @@ func (s *system) startMirror(ctx context.Context, t *testing.T, source, topic st
 	require.NoError(t, err)
 	defer adm.Close()
 	require.NoError(t, adm.CreateClusterMirror(ctx, "m", map[string]*string{"bootstrap.servers": &source}))
-	res, err := adm.StartMirrorTopics(ctx, "m", []string{topic}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{topic: from}})
+	res, err := adm.StartMirrorTopics(ctx, "m", []string{topic},
+		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{topic: from}})
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
 }

@@ -26,8 +26,8 @@ import (
 
 const fedBacklogBytes = 2 << 30
 
-// measureTarget lets Kagami copy topics from one Kafka broker to a target of three, and MirrorMaker 2 between the same clusters.
-// Kagami has three nodes, as for a standby, or one, as for a migration.
+// measureTarget lets Kagami copy topics from one Kafka broker to a target of three, and MirrorMaker 2 between the same
+// clusters. Kagami has three nodes, as for a standby, or one, as for a migration.
 func (b *targets) measureTarget(t *testing.T) {
 	source := startKafka(t, 1)
 	standby := startBrokersWith(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID})
@@ -49,13 +49,14 @@ func (b *targets) measureTarget(t *testing.T) {
 					pauses = append(pauses, b.measureSwitchover(t, source, standby, topic, from).Seconds())
 				})
 			}
-			b.add(fmt.Sprintf("Write pause of a switchover of %d MiB in %d partitions to a target, s", row.mib, row.partitions), middle(pauses), row.goal, fmt.Sprintf("median of %.1f", pauses))
+			b.add(fmt.Sprintf("Write pause of a switchover of %d MiB in %d partitions to a target, s",
+				row.mib, row.partitions), middle(pauses), row.goal, fmt.Sprintf("median of %.1f", pauses))
 		})
 	}
 }
 
-// compareTargetBacklog measures from the creation of the mirror until all brokers of the target have the backlog. MirrorMaker 2 is
-// measured only once it is warm.
+// compareTargetBacklog measures from the creation of the mirror until all brokers of the target have the backlog.
+// MirrorMaker 2 is measured only once it is warm.
 func (b *targets) compareTargetBacklog(t *testing.T, source, standby *system) {
 	t.Helper()
 	from := source.createTopic(b.ctx, t, backlogTopic, nil)
@@ -77,8 +78,10 @@ func (b *targets) compareTargetBacklog(t *testing.T, source, standby *system) {
 				})
 			}
 			name := fmt.Sprintf("Backlog of 2 GiB into a target, Kagami with %d nodes: ", count)
-			b.add(name+"throughput relative to MirrorMaker 2", middle(rates)/peer.MBps(), atLeast(1), fmt.Sprintf("%.0f MB/s against %.0f", rates, peer.MBps()))
-			b.add(name+"CPU s/GB", middle(costs), noTarget, fmt.Sprintf("median of %.1f, without the target's brokers", costs))
+			b.add(name+"throughput relative to MirrorMaker 2", middle(rates)/peer.MBps(), atLeast(1),
+				fmt.Sprintf("%.0f MB/s against %.0f", rates, peer.MBps()))
+			b.add(name+"CPU s/GB", middle(costs), noTarget,
+				fmt.Sprintf("median of %.1f, without the target's brokers", costs))
 		})
 	}
 }
@@ -104,7 +107,9 @@ func (b *targets) feedBacklog(t *testing.T, count int, source, standby *system, 
 func (b *targets) addTarget(t *testing.T, nodes, source, standby *system, topic string, from client.TopicMetadata) {
 	t.Helper()
 	nodes.startMirror(b.ctx, t, source.bootstrap, topic, from)
-	plan, err := nodes.admin(t).Target(b.ctx, messages.TargetRequest{Action: messages.TargetAdd, Mirror: "m", Config: map[string]string{"bootstrap.servers": standby.bootstrap}})
+	plan, err := nodes.admin(t).Target(b.ctx, messages.TargetRequest{
+		Action: messages.TargetAdd, Mirror: "m", Config: map[string]string{"bootstrap.servers": standby.bootstrap},
+	})
 	require.NoError(t, err)
 	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))
 }
@@ -120,12 +125,16 @@ func (s *system) admin(t *testing.T) *client.Client {
 
 func (b *targets) switchOver(t *testing.T, nodes *system, quiet time.Duration) {
 	t.Helper()
-	_, err := failover.Switchover(b.ctx, nodes.admin(t), failover.SwitchoverOptions{Options: failover.Options{Topics: []string{".*"}}, Quiet: quiet})
+	_, err := failover.Switchover(b.ctx, nodes.admin(t), failover.SwitchoverOptions{
+		Options: failover.Options{Topics: []string{".*"}}, Quiet: quiet,
+	})
 	require.NoError(t, err)
 }
 
 // startTarget lets count new nodes feed a topic to standby, and waits until that has caught up.
-func (b *targets) startTarget(t *testing.T, count int, source, standby *system, topic string, from client.TopicMetadata) *system {
+func (b *targets) startTarget(
+	t *testing.T, count int, source, standby *system, topic string, from client.TopicMetadata,
+) *system {
 	t.Helper()
 	nodes := startKagami(t, count, nil)
 	adm := nodes.admin(t)
@@ -143,23 +152,28 @@ func (b *targets) startTarget(t *testing.T, count int, source, standby *system, 
 	return nodes
 }
 
-// compareSteadyTarget is like compareSteadyMirroring with 100 partitions. The CPU time of both systems includes the target's brokers.
+// compareSteadyTarget is like compareSteadyMirroring with 100 partitions. The CPU time of both systems includes the
+// target's brokers.
 func (b *targets) compareSteadyTarget(t *testing.T, source, standby *system, count int) {
 	t.Helper()
 	const partitions = 100
 	topic := fmt.Sprint("fed-", count)
-	nodes := b.startTarget(t, count, source, standby, topic, source.createPartitions(b.ctx, t, topic, partitions, appendTimes))
+	nodes := b.startTarget(t, count, source, standby, topic,
+		source.createPartitions(b.ctx, t, topic, partitions, appendTimes))
 	nodes.processes = append(nodes.processes, standby.processes...)
 	fed := &steadyCopy{topic: topic, source: source, dest: nodes, poll: b.pollFollower(t, standby, topic)}
-	b.takeTurns(t, fmt.Sprintf("Feeding a target, Kagami with %d nodes", count), partitions, map[string]target{p99Row + ratioRow: atMost(2)}, fed, func() *steadyCopy {
-		return b.startSteadyMirrorMaker(t, source, new(*standby), fmt.Sprint("peer-", count), partitions)
-	})
+	b.takeTurns(t, fmt.Sprintf("Feeding a target, Kagami with %d nodes", count), partitions,
+		map[string]target{p99Row + ratioRow: atMost(2)}, fed, func() *steadyCopy {
+			return b.startSteadyMirrorMaker(t, source, new(*standby), fmt.Sprint("peer-", count), partitions)
+		})
 	b.switchOver(t, nodes, time.Second)
 }
 
-// pollFollower reads a topic from the target's broker 1, because the guest serves no consumers. A follower returns a record
-// once all brokers have it.
-func (b *targets) pollFollower(t *testing.T, standby *system, topic string) func(context.Context) ([]*kgo.Record, error) {
+// pollFollower reads a topic from the target's broker 1, because the guest serves no consumers. A follower returns a
+// record once all brokers have it.
+func (b *targets) pollFollower(
+	t *testing.T, standby *system, topic string,
+) func(context.Context) ([]*kgo.Record, error) {
 	t.Helper()
 	cl := testkit.Client(t, standby.bootstrap)
 	detail, err := standby.side.Topic(b.ctx, topic)
@@ -181,15 +195,20 @@ func (b *targets) pollFollower(t *testing.T, standby *system, topic string) func
 		}
 		for _, p := range resp.Topics[0].Partitions {
 			next := &req.Topics[0].Partitions[p.Partition].FetchOffset
-			fetched, offset := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Partition: p.Partition, Offset: *next}, &p, kgo.DefaultDecompressor(), nil)
+			fetched, offset := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
+				Partition: p.Partition, Offset: *next,
+			}, &p, kgo.DefaultDecompressor(), nil)
 			records, *next, err = append(records, fetched.Records...), offset, cmp.Or(err, fetched.Err)
 		}
 		return records, err
 	}
 }
 
-// measureSwitchover returns the time from the last write on the source to the first on the target, with the default quiet period.
-func (b *targets) measureSwitchover(t *testing.T, source, standby *system, topic string, from client.TopicMetadata) time.Duration {
+// measureSwitchover returns the time from the last write on the source to the first on the target, with the default
+// quiet period.
+func (b *targets) measureSwitchover(
+	t *testing.T, source, standby *system, topic string, from client.TopicMetadata,
+) time.Duration {
 	t.Helper()
 	nodes := b.startTarget(t, 3, source, standby, topic, from)
 	require.NoError(t, e2e.Produce(b.ctx, source.bootstrap, topic, e2e.Records{Count: 1}))

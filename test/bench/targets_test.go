@@ -61,8 +61,10 @@ func TestTargets(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 110*time.Minute)
 	defer cancel()
 	b := &targets{
-		ctx: ctx, rows: strings.Split(cmp.Or(os.Getenv("KAGAMI_BENCH_ROWS"), targetRows), ","), withKafka: e2e.EnvInt(t, "KAGAMI_BENCH_KAFKA", 1) != 0,
-		bytes: int64(e2e.EnvInt(t, "KAGAMI_BENCH_MB", 1024)) << 20, backlog: int64(e2e.EnvInt(t, "KAGAMI_BENCH_BACKLOG_MB", 5120)) << 20,
+		ctx: ctx, rows: strings.Split(cmp.Or(os.Getenv("KAGAMI_BENCH_ROWS"), targetRows), ","),
+		withKafka: e2e.EnvInt(t, "KAGAMI_BENCH_KAFKA", 1) != 0,
+		bytes:     int64(e2e.EnvInt(t, "KAGAMI_BENCH_MB", 1024)) << 20,
+		backlog:   int64(e2e.EnvInt(t, "KAGAMI_BENCH_BACKLOG_MB", 5120)) << 20,
 	}
 	require.Subset(t, strings.Split(allRows+",all", ","), b.rows, "unknown row")
 	defer func() {
@@ -120,8 +122,10 @@ func TestTargets(t *testing.T) {
 	if b.selected("wan") {
 		t.Run("wan", func(t *testing.T) {
 			const rate = 100_000_000
-			got := measureWANThroughput(ctx, t, startKagami(t, 3, nil), 100*time.Millisecond, rate, targetPartitions, b.bytes)
-			b.add("Utilization of a 100 ms link of 100 MB/s", got/rate, atLeast(0.8), "three nodes; excludes the first tenth of the data")
+			got := measureWANThroughput(ctx, t, startKagami(t, 3, nil), 100*time.Millisecond, rate,
+				targetPartitions, b.bytes)
+			b.add("Utilization of a 100 ms link of 100 MB/s", got/rate, atLeast(0.8),
+				"three nodes; excludes the first tenth of the data")
 		})
 	}
 }
@@ -160,7 +164,8 @@ func (b *targets) add(measure string, result float64, goal target, notes string)
 func (b *targets) addRun(t *testing.T, name string, s *system, run Run) {
 	t.Helper()
 	b.add(name+", MB/s", run.MBps(), noTarget,
-		fmt.Sprintf("%.2f CPU s/GB; %.2f bytes written per byte; peak MiB %v%s", run.CPUPerGB(), run.WrittenPerByte(), s.peakMiB(t), run.Note))
+		fmt.Sprintf("%.2f CPU s/GB; %.2f bytes written per byte; peak MiB %v%s",
+			run.CPUPerGB(), run.WrittenPerByte(), s.peakMiB(t), run.Note))
 }
 
 func (b *targets) compareProduce(t *testing.T) {
@@ -186,7 +191,8 @@ func (b *targets) compareProduce(t *testing.T) {
 		compare("produce", "Kagami with fsync", nil, atLeast(0.8))
 	}
 	if b.selected("nosync") {
-		compare("nosync", "Kagami without fsync", map[string]string{"kagami.journal.sync.interval.ms": "120000"}, atLeast(1.2))
+		compare("nosync", "Kagami without fsync",
+			map[string]string{"kagami.journal.sync.interval.ms": "120000"}, atLeast(1.2))
 	}
 }
 
@@ -223,10 +229,14 @@ func (b *targets) measureProduce(t *testing.T, s *system, name, profile string, 
 	b.addRun(t, name+": produce to three replicas", s, run)
 	if b.selected("small") {
 		s.createTopic(b.ctx, t, "small", nil)
-		small, err := ProduceSmall(b.ctx, s.bootstrap, "small", func() time.Duration { cpu, _ := s.usage(t); return cpu })
+		small, err := ProduceSmall(b.ctx, s.bootstrap, "small", func() time.Duration {
+			cpu, _ := s.usage(t)
+			return cpu
+		})
 		require.NoError(t, err)
 		b.add(name+": 100-byte records per second", small.PerSecond, noTarget,
-			fmt.Sprintf("%s CPU per record; one at a time: p50 %s, p99 %s", small.CPU/time.Duration(small.Records), small.P50, small.P99))
+			fmt.Sprintf("%s CPU per record; one at a time: p50 %s, p99 %s",
+				small.CPU/time.Duration(small.Records), small.P50, small.P99))
 	}
 	return run
 }
@@ -297,7 +307,8 @@ func (b *targets) measureMirrorMaker(t *testing.T, source, dest *system, topic s
 	dest.processes = append(dest.processes, kafka.MirrorMaker(t, kafka.MirrorMakerOptions{
 		Source: source.bootstrap, Destination: dest.bootstrap, Topics: topic, Tasks: 4, HeapMB: 1024,
 		Properties: map[string]string{
-			"A.consumer.max.poll.records": "5000", "A.consumer.receive.buffer.bytes": "-1", "A->B.offset.lag.max": "100000",
+			"A.consumer.max.poll.records": "5000", "A.consumer.receive.buffer.bytes": "-1",
+			"A->B.offset.lag.max":   "100000",
 			"B.producer.batch.size": "1000000", "B.producer.linger.ms": "50", "B.producer.max.request.size": "8388608",
 			"B.producer.buffer.memory": "67108864", "B.producer.send.buffer.bytes": "-1",
 			"B.producer.enable.idempotence": "true", "B.producer.max.in.flight.requests.per.connection": "5",
@@ -342,7 +353,8 @@ func (b *targets) appendToRead(t *testing.T, source, dest *system, topic string)
 	producer, err := smallProducer(source.bootstrap, topic, kgo.ProducerLinger(0))
 	require.NoError(t, err)
 	defer producer.Close()
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(dest.bootstrap), kgo.ConsumeTopics(topic), kgo.MetadataMinAge(100*time.Millisecond))
+	consumer, err := kgo.NewClient(kgo.SeedBrokers(dest.bootstrap), kgo.ConsumeTopics(topic),
+		kgo.MetadataMinAge(100*time.Millisecond))
 	require.NoError(t, err)
 	defer consumer.Close()
 	ctx, cancel := context.WithTimeout(b.ctx, time.Duration(count)*time.Millisecond+time.Minute)

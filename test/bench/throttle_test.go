@@ -37,7 +37,8 @@ func TestThrottleAccuracy(t *testing.T) {
 	for _, rate := range envInts(t, "KAGAMI_BENCH_THROTTLE_RATES", "1000000,5000000") {
 		for _, partitions := range envInts(t, "KAGAMI_BENCH_THROTTLE_PARTITIONS", "1,20") {
 			t.Run(fmt.Sprintf("rate=%d/partitions=%d", rate, partitions), func(t *testing.T) {
-				rows += fmt.Sprintf("| %d | %d | %s |\n", rate, partitions, measureThrottle(ctx, t, rate, partitions, windows))
+				rows += fmt.Sprintf("| %d | %d | %s |\n",
+					rate, partitions, measureThrottle(ctx, t, rate, partitions, windows))
 			})
 		}
 	}
@@ -59,13 +60,18 @@ func measureThrottle(ctx context.Context, t *testing.T, rate, partitions, window
 	require.NoError(t, err)
 	defer side.Close()
 	bootstrap := source.Address()
-	_, err = side.Admin.AlterBrokerConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.rate", Value: new(strconv.Itoa(rate))}})
+	_, err = side.Admin.AlterBrokerConfigs(ctx, []kadm.AlterConfig{{
+		Op: kadm.SetConfig, Name: "mirror.replication.throttled.rate", Value: new(strconv.Itoa(rate)),
+	}})
 	require.NoError(t, err)
 	require.NoError(t, adm.CreateClusterMirror(ctx, wanMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
-	res, err := adm.StartMirrorTopics(ctx, wanMirror, []string{"t"}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{"t": {ID: id, Partitions: int32(partitions)}}})
+	res, err := adm.StartMirrorTopics(ctx, wanMirror, []string{"t"}, client.StartOptions{
+		TopicMetadata: map[string]client.TopicMetadata{"t": {ID: id, Partitions: int32(partitions)}},
+	})
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
-	_, err = side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "t")
+	_, err = side.Admin.AlterTopicConfigs(ctx,
+		[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "t")
 	require.NoError(t, err)
 	require.NoError(t, e2e.AwaitStates(ctx, adm, wanMirror, []string{"t"}, partitions, "MIRRORING"))
 	one := stub.Build(stub.Spec{Records: []stub.Record{{Value: make([]byte, batchBytes-80)}}})

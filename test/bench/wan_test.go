@@ -32,7 +32,8 @@ func TestWANLinkUtilization(t *testing.T) {
 	defer cancel()
 	size := int64(e2e.EnvInt(t, "KAGAMI_BENCH_WAN_MB", 256)) << 20
 	roundTrip := time.Duration(e2e.EnvInt(t, "KAGAMI_BENCH_WAN_RTT", 100)) * time.Millisecond
-	rows := "| round trip | link MB/s | partitions | window MiB | MB/s | link utilization |\n| --- | --- | --- | --- | --- | --- |\n"
+	rows := "| round trip | link MB/s | partitions | window MiB | MB/s | link utilization |\n| --- | --- | --- | --- " +
+		"| --- | --- |\n"
 	defer func() { fmt.Println("\n" + rows) }()
 	for _, rate := range envInts(t, "KAGAMI_BENCH_WAN_RATES", "10,25,50") {
 		for _, partitions := range envInts(t, "KAGAMI_BENCH_WAN_PARTITIONS", "1,50") {
@@ -41,7 +42,8 @@ func TestWANLinkUtilization(t *testing.T) {
 					bytes := min(size, int64(rate)*20<<20) // Limit a run to about 20 seconds.
 					node := startKagami(t, 1, map[string]string{"kagami.fetch.window.max.bytes": fmt.Sprint(window)})
 					got := measureWANThroughput(ctx, t, node, roundTrip, int64(rate)*1_000_000, partitions, bytes)
-					rows += fmt.Sprintf("| %s | %d | %d | %d | %.1f | %.2f |\n", roundTrip, rate, partitions, window>>20, got/1e6, got/1e6/float64(rate))
+					rows += fmt.Sprintf("| %s | %d | %d | %d | %.1f | %.2f |\n",
+						roundTrip, rate, partitions, window>>20, got/1e6, got/1e6/float64(rate))
 				})
 			}
 		}
@@ -51,7 +53,9 @@ func TestWANLinkUtilization(t *testing.T) {
 // measureWANThroughput mirrors size bytes from a stub source over a simulated link with the given
 // round-trip time and bandwidth. It returns the throughput in bytes per second, excluding the first
 // tenth of the data.
-func measureWANThroughput(ctx context.Context, t *testing.T, dest *system, roundTrip time.Duration, rate int64, partitions int, size int64) float64 {
+func measureWANThroughput(
+	ctx context.Context, t *testing.T, dest *system, roundTrip time.Duration, rate int64, partitions int, size int64,
+) float64 {
 	t.Helper()
 	const batchBytes = 64 << 10
 	source, err := stub.Start(stub.Options{Brokers: 1})

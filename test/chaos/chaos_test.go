@@ -28,7 +28,8 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	steps := e2e.EnvInt(t, "KAGAMI_CHAOS_OPS", 5)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -tags integration -count=1 -run TestInvariantsHoldUnderRandomFaults ./test/chaos", seed, rounds, steps)
+			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -tags "+
+				"integration -count=1 -run TestInvariantsHoldUnderRandomFaults ./test/chaos", seed, rounds, steps)
 			w := newFixture(t, uint64(seed))
 			for range 2 {
 				require.NoError(t, w.newTopic("t", 1+w.rng.Int32N(2)))
@@ -94,7 +95,8 @@ func (fix *fixture) checkRestartKeepsStates() {
 		for _, name := range names {
 			for _, p := range ps[name] {
 				if p.State != want[name] || p.RetryAttempt != 0 {
-					errs = append(errs, fmt.Errorf("%s-%d is %s (attempt %d %s), want %s", name, p.Partition, p.State, p.RetryAttempt, p.ErrorText, want[name]))
+					errs = append(errs, fmt.Errorf("%s-%d is %s (attempt %d %s), want %s",
+						name, p.Partition, p.State, p.RetryAttempt, p.ErrorText, want[name]))
 				}
 			}
 			if len(ps[name]) == 0 {
@@ -172,7 +174,9 @@ func (fix *fixture) failover() {
 	fix.tracef("last mirror epochs %v", lastMirrorEpochs)
 	mirroredTo := fix.checkPrefix(names, lastMirrorEpochs)
 	for _, name := range names {
-		n := fix.topics[name].forgetRecords(func(p recordPosition) bool { return p.offset < mirroredTo[name][p.partition] })
+		n := fix.topics[name].forgetRecords(func(p recordPosition) bool {
+			return p.offset < mirroredTo[name][p.partition]
+		})
 		if n > 0 {
 			fix.tracef("%d records of %s were on %s only", n, name, fix.source().name)
 		}
@@ -220,7 +224,8 @@ func (fix *fixture) stopAll(names []string) {
 // appended, if any. The test uses no transactions, so there are no other control batches.
 func splitReset(batches []e2e.Batch, lastMirrorEpoch int32) (mirrored, reset []e2e.Batch) {
 	const controlBit = 1 << 5
-	if last := len(batches) - 1; last >= 0 && batches[last].Attributes&controlBit != 0 && batches[last].Epoch > lastMirrorEpoch {
+	if last := len(batches) - 1; last >= 0 && batches[last].Attributes&controlBit != 0 &&
+		batches[last].Epoch > lastMirrorEpoch {
 		return batches[:last], batches[last:]
 	}
 	return batches, nil
@@ -244,13 +249,16 @@ func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 			out[name][n] = p.LastMirrorEpoch
 			mirrored, reset := splitReset(batches, p.LastMirrorEpoch)
 			if p.LeaderEpoch <= p.LastMirrorEpoch || (len(reset) > 0 && p.LeaderEpoch < reset[0].Epoch) {
-				fix.t.Fatalf("%s-%d: last mirror epoch %d, leader epoch %d, MIRROR_PID_RESET %v", name, n, p.LastMirrorEpoch, p.LeaderEpoch, reset)
+				fix.t.Fatalf("%s-%d: last mirror epoch %d, leader epoch %d, MIRROR_PID_RESET %v",
+					name, n, p.LastMirrorEpoch, p.LeaderEpoch, reset)
 			}
 			if len(mirrored) == 0 {
 				continue
 			}
-			if last := mirrored[len(mirrored)-1]; last.Epoch != p.LastMirrorEpoch || (last.Producer >= 0 && len(reset) == 0) {
-				fix.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v, MIRROR_PID_RESET %v", name, n, p.LastMirrorEpoch, last, reset)
+			if last := mirrored[len(mirrored)-1]; last.Epoch != p.LastMirrorEpoch ||
+				(last.Producer >= 0 && len(reset) == 0) {
+				fix.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v, MIRROR_PID_RESET %v",
+					name, n, p.LastMirrorEpoch, last, reset)
 			}
 		}
 	}
@@ -259,7 +267,9 @@ func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 
 // checkPrefix verifies that the mirrored batches are identical to the source's. It returns the
 // offset at which each partition's local records begin.
-func (fix *fixture) checkPrefix(names []string, lastMirrorEpochs map[string]map[int32]int32) map[string]map[int32]int64 {
+func (fix *fixture) checkPrefix(
+	names []string, lastMirrorEpochs map[string]map[int32]int32,
+) map[string]map[int32]int64 {
 	fix.t.Helper()
 	out := map[string]map[int32]int64{}
 	for _, name := range names {
@@ -280,7 +290,8 @@ func (fix *fixture) checkPrefix(names []string, lastMirrorEpochs map[string]map[
 			for _, b := range mirrored {
 				// Skip batches that retention has already deleted from the source.
 				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b {
-					fix.t.Fatalf("%s-%d: %v on %s, %v on %s", name, n, b, fix.dest().name, theirs[b.Base], fix.source().name)
+					fix.t.Fatalf("%s-%d: %v on %s, %v on %s",
+						name, n, b, fix.dest().name, theirs[b.Base], fix.source().name)
 				}
 			}
 		}

@@ -58,7 +58,9 @@ func (fix *fixture) deleteSourceTopic(again bool) {
 func (fix *fixture) checkDisposableTopics() {
 	fix.t.Helper()
 	for _, name := range fix.topicNames("v") {
-		fix.poll(settleWithin, name+" in its expected state", func(ctx context.Context) error { return fix.checkDisposableState(ctx, name) })
+		fix.poll(settleWithin, name+" in its expected state", func(ctx context.Context) error {
+			return fix.checkDisposableState(ctx, name)
+		})
 		ctx, cancel := fix.requestContext()
 		for _, c := range []*cluster{fix.dest(), fix.source()} {
 			_, _ = c.side.Admin.DeleteTopic(ctx, name)
@@ -137,7 +139,8 @@ func (fix *fixture) disableRetention() {
 	ctx, cancel := fix.requestContext()
 	defer cancel()
 	value := "-1"
-	res, err := fix.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, fix.topicNames("t")...)
+	res, err := fix.source().side.Admin.AlterTopicConfigs(ctx,
+		[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, fix.topicNames("t")...)
 	for _, r := range res {
 		err = errors.Join(err, r.Err)
 	}
@@ -155,6 +158,7 @@ func (fix *fixture) setRandomRetention() {
 	ctx, cancel := fix.requestContext()
 	defer cancel()
 	value := strconv.Itoa([]int{-1, 1, 70_000, 200_000}[fix.rng.IntN(4)])
-	_, err := fix.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, name)
+	_, err := fix.source().side.Admin.AlterTopicConfigs(ctx,
+		[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, name)
 	fix.tracef("retention.bytes of %s: %s: %v", name, value, err)
 }

@@ -41,7 +41,8 @@ const (
 func TestMain(m *testing.M) {
 	if os.Getenv("KAGAMI_CHAOS_NORACE") == "" {
 		os.Setenv("KAGAMI_E2E_RACE", "1")
-		os.Setenv("GORACE", "atexit_sleep_ms=0") // By default, the race detector makes every node sleep for a second at exit.
+		// By default, the race detector makes every node sleep for a second at exit.
+		os.Setenv("GORACE", "atexit_sleep_ms=0")
 	}
 	code := m.Run()
 	if err := e2e.RemovePrograms(); err != nil {
@@ -136,7 +137,9 @@ func (c *cluster) dumpGoroutines() {
 
 // logTail returns the last lines of a log without repetitive startup messages.
 func logTail(text string, most int) string {
-	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.Contains(l, "coordinator state loaded") })
+	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool {
+		return strings.Contains(l, "coordinator state loaded")
+	})
 	return strings.Join(lines[max(0, len(lines)-most):], "\n")
 }
 
@@ -209,7 +212,8 @@ func (fix *fixture) source() *cluster { return fix.nodes[fix.src] }
 func (fix *fixture) dest() *cluster   { return fix.nodes[1-fix.src] }
 
 func (fix *fixture) tracef(format string, args ...any) {
-	fix.trace = append(fix.trace, fmt.Sprintf("%7.2fs %s", time.Since(fix.begun).Seconds(), fmt.Sprintf(format, args...)))
+	fix.trace = append(fix.trace,
+		fmt.Sprintf("%7.2fs %s", time.Since(fix.begun).Seconds(), fmt.Sprintf(format, args...)))
 }
 
 // requestContext returns a context for one request.
@@ -287,13 +291,17 @@ func (fix *fixture) startWith(ctx context.Context, topics []string, force bool) 
 	if err != nil {
 		return err
 	}
-	opts := client.StartOptions{Force: force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
+	opts := client.StartOptions{
+		Force: force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{},
+	}
 	for _, name := range topics {
 		d := list[name]
 		if d.Err != nil {
 			return fmt.Errorf("look up %s: %w", name, d.Err)
 		}
-		opts.TopicMetadata[name] = client.TopicMetadata{ID: messages.TopicID(d.ID), Partitions: int32(len(d.Partitions))}
+		opts.TopicMetadata[name] = client.TopicMetadata{
+			ID: messages.TopicID(d.ID), Partitions: int32(len(d.Partitions)),
+		}
 	}
 	res, err := fix.dest().adm.StartMirrorTopics(ctx, mirror, topics, opts)
 	if err != nil {
@@ -391,7 +399,8 @@ func (fix *fixture) partitions(ctx context.Context) (map[string]map[int32]client
 func retryingProducer() []kgo.Opt {
 	return []kgo.Opt{
 		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(-1), kgo.RetryTimeout(2 * time.Minute), kgo.AlwaysRetryEOF(),
+		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(-1), kgo.RetryTimeout(2 * time.Minute),
+		kgo.AlwaysRetryEOF(),
 		kgo.MetadataMaxAge(500 * time.Millisecond), batchFitsSegment,
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }),
 	}

@@ -25,7 +25,8 @@ func TestMirroringSurvivesSlowConsumersAndMalformedRequests(t *testing.T) {
 	b := startCluster(t, "B", nil)
 	w := newFixtureFor(t, b, a)
 	require.NoError(t, w.newTopic("t", 2))
-	require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: 3000, Size: 10_000}, batchFitsSegment))
+	require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: 3000, Size: 10_000},
+		batchFitsSegment))
 	w.poll(settleWithin, "mirror", w.createMirror)
 	w.mirrorAll()
 	w.poll(settleWithin, "mirroring", w.checkAllMirroring)

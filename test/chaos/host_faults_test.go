@@ -295,7 +295,8 @@ func TestNodeSkipsCorruptSnapshots(t *testing.T) {
 		require.NoError(t, os.WriteFile(newest, damage(text), 0o644))
 		w.ensureRunning(a)
 		w.tracef("%s: %s", name, newest)
-		w.poll(settleWithin, "all topics are there", func(ctx context.Context) error { // Poll, because the client may return stale cached metadata at first.
+		w.poll(settleWithin, "all topics are there", func(ctx context.Context) error {
+			// Poll, because the client may return stale cached metadata at first.
 			list, err := a.side.Admin.ListTopics(ctx)
 			for _, topic := range w.topicNames("t") {
 				if !list.Has(topic) {

@@ -25,7 +25,9 @@ import (
 func (fix *fixture) checkLog(c *cluster) {
 	fix.t.Helper()
 	for line := range strings.Lines(c.node.Process().Log()) {
-		for _, bad := range []string{"DATA RACE", "actor panicked", "invariant violated", "panic:", "goroutine 1 [", "fatal error:"} {
+		for _, bad := range []string{
+			"DATA RACE", "actor panicked", "invariant violated", "panic:", "goroutine 1 [", "fatal error:",
+		} {
 			if strings.Contains(line, bad) {
 				fix.t.Fatalf("log of %s: %s", c.name, line)
 			}
@@ -106,11 +108,13 @@ func (fix *fixture) checkAllMirroring(ctx context.Context) error {
 			return err
 		}
 		if len(ps[name]) != len(detail.Partitions) {
-			return fmt.Errorf("%s has %d partitions on %s, %d on %s", name, len(detail.Partitions), fix.source().name, len(ps[name]), fix.dest().name)
+			return fmt.Errorf("%s has %d partitions on %s, %d on %s",
+				name, len(detail.Partitions), fix.source().name, len(ps[name]), fix.dest().name)
 		}
 		for _, p := range ps[name] {
 			if p.State != "MIRRORING" || p.RetryAttempt != 0 {
-				return fmt.Errorf("%s-%d is %s, attempt %d: %s", name, p.Partition, p.State, p.RetryAttempt, p.ErrorText)
+				return fmt.Errorf("%s-%d is %s, attempt %d: %s",
+					name, p.Partition, p.State, p.RetryAttempt, p.ErrorText)
 			}
 		}
 	}
@@ -212,12 +216,14 @@ func (fix *fixture) checkEpochs() {
 			last := int32(-1)
 			for _, b := range batches {
 				if b.Epoch < last {
-					fix.t.Errorf("%s-%d of %s: epoch %d after %d at %d", name, p, fix.dest().name, b.Epoch, last, b.Base)
+					fix.t.Errorf("%s-%d of %s: epoch %d after %d at %d",
+						name, p, fix.dest().name, b.Epoch, last, b.Base)
 				}
 				last = max(last, b.Epoch)
 			}
 			if leaderEpoch := ps[name][p].LeaderEpoch; leaderEpoch < last {
-				fix.t.Errorf("%s-%d of %s: leader epoch %d, batch epoch %d", name, p, fix.dest().name, leaderEpoch, last)
+				fix.t.Errorf("%s-%d of %s: leader epoch %d, batch epoch %d",
+					name, p, fix.dest().name, leaderEpoch, last)
 			}
 		}
 	}

@@ -189,7 +189,9 @@ func (fix *fixture) produceOnce(c *cluster, name string, acks int16) error {
 	defer cl.Close()
 	ctx, cancel := fix.requestContext()
 	defer cancel()
-	return cl.ProduceSync(ctx, &kgo.Record{Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, valueCounter.Add(1))}).FirstErr()
+	return cl.ProduceSync(ctx, &kgo.Record{
+		Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, valueCounter.Add(1)),
+	}).FirstErr()
 }
 
 // requestAndKill kills the destination in the middle of a request.
@@ -224,7 +226,8 @@ func (fix *fixture) newTopicAndWriter(partitions int32) {
 
 func (fix *fixture) startSourceProducer(name string) {
 	fix.t.Helper()
-	if err := fix.topics[name].startProducer(fix.source().node.Bootstrap(), time.Duration(10+fix.rng.IntN(60))*time.Millisecond); err != nil {
+	if err := fix.topics[name].startProducer(fix.source().node.Bootstrap(),
+		time.Duration(10+fix.rng.IntN(60))*time.Millisecond); err != nil {
 		fix.t.Fatal(err)
 	}
 }
@@ -317,7 +320,8 @@ func (fix *fixture) checkReadOnly() {
 			fix.t.Fatalf("records of %s (%s) can be deleted", name, m.Desired)
 		}
 		empty := ""
-		_, err = fix.dest().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: messages.MirrorNameConfig, Value: &empty}}, name)
+		_, err = fix.dest().side.Admin.AlterTopicConfigs(ctx,
+			[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: messages.MirrorNameConfig, Value: &empty}}, name)
 		if err != nil && ctx.Err() != nil {
 			fix.t.Fatal(err)
 		}
@@ -347,7 +351,9 @@ func (fix *fixture) alterBootstrap(ctx context.Context, direct bool) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(have, func(m client.ListedMirror) bool { return m.Name == mirror && m.SourceBootstrap == value }) {
+	if slices.ContainsFunc(have, func(m client.ListedMirror) bool {
+		return m.Name == mirror && m.SourceBootstrap == value
+	}) {
 		return nil
 	}
 	const clusterMirror = 64

@@ -31,7 +31,9 @@ func TestSourcePowerLossNeedsForcedRecovery(t *testing.T) {
 			require.NoError(t, w.newTopic("t", 1))
 			put := func(from, count int) {
 				t.Helper()
-				require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: count, From: from, PerFlush: 1}, batchFitsSegment))
+				require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{
+					Count: count, From: from, PerFlush: 1,
+				}, batchFitsSegment))
 			}
 			put(0, 20)
 			w.poll(settleWithin, "mirror", w.createMirror)

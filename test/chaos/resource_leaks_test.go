@@ -32,7 +32,8 @@ func (fix *fixture) heapBytes(c *cluster) int64 {
 
 // Repeatedly creating, running and deleting a mirror leaks no goroutines, files or memory.
 func TestMirrorLifecycleLeaksNothing(t *testing.T) {
-	const heapSlack = 8 << 20                                   // bytes of heap growth that are tolerated for caches, pools and __mirror_state records
+	// Bytes of heap growth that are tolerated for caches, pools and __mirror_state records.
+	const heapSlack = 8 << 20
 	big := map[string]string{"log.segment.bytes": "1073741824"} // Large segments keep the number of files constant.
 	a := startCluster(t, "A", big)
 	b := startCluster(t, "B", big)
@@ -45,7 +46,8 @@ func TestMirrorLifecycleLeaksNothing(t *testing.T) {
 		w.poll(settleWithin, "mirror", w.createMirror)
 		w.mirrorAll()
 		for _, name := range names {
-			require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment))
+			require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), name, e2e.Records{Count: 20},
+				batchFitsSegment))
 		}
 		w.poll(settleWithin, "mirroring", w.checkAllMirroring)
 		w.setNetworkFault(proxy.Reset)

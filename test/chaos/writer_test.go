@@ -68,7 +68,9 @@ func (tp *topic) run(ctx context.Context, cl *kgo.Client, generation int, pause 
 			tp.mu.Lock()
 			tp.sent++
 			tp.mu.Unlock()
-			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: tp.name, Key: fmt.Appendf(nil, "%d", rng.IntN(1000)), Value: value}, tp.recordResult)
+			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{
+				Topic: tp.name, Key: fmt.Appendf(nil, "%d", rng.IntN(1000)), Value: value,
+			}, tp.recordResult)
 		}
 		select {
 		case <-ctx.Done():

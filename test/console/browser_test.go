@@ -48,7 +48,8 @@ func openBrowser(t *testing.T, url string) *browser {
 		for m, err := range messages {
 			// Fail the test on errors in the browser's console. Ignore failed API requests, because
 			// some tests cause them on purpose.
-			if err == nil && !strings.Contains(m.URL, "/api/") && (m.Type == chromedp.ConsoleError || m.Type == chromedp.ConsoleException) {
+			if err == nil && !strings.Contains(m.URL, "/api/") &&
+				(m.Type == chromedp.ConsoleError || m.Type == chromedp.ConsoleException) {
 				t.Errorf("browser console: %s (%s:%d)", m.Text, m.URL, m.Line+1)
 			}
 		}
@@ -97,7 +98,8 @@ func (b *browser) awaitText(selector, want string) {
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
 	testkit.Await(b.t, "a click on "+text+" in "+selector, func() error {
-		if evaluate[bool](b, `[...document.querySelectorAll(%q)].some(e => e.innerText.includes(%q) && !e.click())`, selector, text) {
+		if evaluate[bool](b, `[...document.querySelectorAll(%q)].some(e => e.innerText.includes(%q) && !e.click())`,
+			selector, text) {
 			return nil
 		}
 		return fmt.Errorf("the page shows:\n%s", b.text("main"))
@@ -109,7 +111,8 @@ func (b *browser) click(selector, text string) {
 func (b *browser) search(text string) {
 	b.t.Helper()
 	b.do(chromedp.SendKeys("input[name=search]", text))
-	b.await(fmt.Sprintf("main:has(input[name=search][value=%q]):not(:has([aria-busy]))", text), "the result of the search", func(page string) bool { return page != "" })
+	b.await(fmt.Sprintf("main:has(input[name=search][value=%q]):not(:has([aria-busy]))", text),
+		"the result of the search", func(page string) bool { return page != "" })
 }
 
 // open clicks the named view in the console's menu and waits for the view's heading.
@@ -133,7 +136,8 @@ func (b *browser) checkLayouts(scene string) {
 			Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: layout.scheme}},
 		})
 		require.NoError(b.t, err)
-		require.LessOrEqual(b.t, evaluate[int64](b, `document.documentElement.scrollWidth`), layout.width, "width of %s in the %s layout", scene, layout.name)
+		require.LessOrEqual(b.t, evaluate[int64](b, `document.documentElement.scrollWidth`), layout.width,
+			"width of %s in the %s layout", scene, layout.name)
 		if dir := os.Getenv("KAGAMI_SCREENSHOTS"); dir != "" {
 			png, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
 			require.NoError(b.t, err)

@@ -29,7 +29,9 @@ func commitOffset(t *testing.T, cl *kgo.Client, group, topic string) {
 	t.Helper()
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, 0, 7, -1)
-	testkit.Await(t, "an offset commit", func() error { return kadm.NewClient(cl).CommitAllOffsets(t.Context(), group, offsets) })
+	testkit.Await(t, "an offset commit", func() error {
+		return kadm.NewClient(cl).CommitAllOffsets(t.Context(), group, offsets)
+	})
 }
 
 func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
@@ -47,7 +49,8 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	nodetest.CreateTopic(t, producer, "payments.eu", 1, 12, nil)
 	commitOffset(t, producer, "billing", "orders")
 	commitOffset(t, producer, "fraud", "payments.eu")
-	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
+	require.NoError(t,
+		mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
 	b.awaitText(".mirror.bad", "No topic is mirrored")
 	nodetest.StartTopics(t, mirrors, src, "m", "orders", "payments.eu")
 	b.awaitText(".mirror.good", "61 protected")
@@ -61,7 +64,8 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.checkLayouts("healthy")
 
 	b.open("Topics")
-	b.await("tbody tr", "the age of group offsets", regexp.MustCompile(`(?s)^\s*orders\s+Protected\s+m\s+60\s.* ago.*payments`).MatchString)
+	b.await("tbody tr", "the age of group offsets",
+		regexp.MustCompile(`(?s)^\s*orders\s+Protected\s+m\s+60\s.* ago.*payments`).MatchString)
 	b.click("th button", "Partitions")
 	b.awaitText("th[aria-sort=descending]", "Partitions")
 	b.click("th button", "Partitions")
@@ -114,7 +118,8 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.awaitText(".resumed strong", "0 of 2")
 	commitOffset(t, application, "billing", "orders")
 	// The lag of 6 includes the control record that the stop has appended.
-	b.await(".resumed", "a group that has resumed", regexp.MustCompile(`(?s)1 of 2.*fraud\s+Not resumed\s+0\s+6\s+billing\s+Resumed`).MatchString)
+	b.await(".resumed", "a group that has resumed",
+		regexp.MustCompile(`(?s)1 of 2.*fraud\s+Not resumed\s+0\s+6\s+billing\s+Resumed`).MatchString)
 	b.await(".writes strong", "writes on this cluster", func(text string) bool {
 		nodetest.Produce(t, application, "orders", 5)
 		return regexp.MustCompile(`^[1-9].*/s$`).MatchString(text)
@@ -141,7 +146,9 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.awaitText(".events .pager", "51–61 of 61")
 	evaluate[bool](b, `(location.hash = '#/audit?search=start+requested', true)`)
 	b.click(".events li button", "start requested")
-	b.await(".replay .legend", "states before the stop", func(text string) bool { return strings.Contains(text, "UNKNOWN") && !strings.Contains(text, "STOP") })
+	b.await(".replay .legend", "states before the stop", func(text string) bool {
+		return strings.Contains(text, "UNKNOWN") && !strings.Contains(text, "STOP")
+	})
 	b.click("button", "Now")
 	b.awaitText(".replay .legend", "61 STOPPED")
 	b.do(chromedp.Click(".timeline input"))
@@ -168,7 +175,9 @@ func TestConsoleStaysShortWithAThousandTopics(t *testing.T) {
 	created, err := creator.CreateTopics(t.Context(), 1, 1, nil, names...)
 	require.NoError(t, err)
 	require.NoError(t, created.Error())
-	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{"bootstrap.servers": new(src.Kafka()), "mirror.topics.include": new(".*")})
+	nodetest.CreateMirror(t, mirrors, "m", map[string]*string{
+		"bootstrap.servers": new(src.Kafka()), "mirror.topics.include": new(".*"),
+	})
 	b := openBrowser(t, dst.AdminURL())
 	requireShort := func(scene string) {
 		t.Helper()
@@ -201,11 +210,13 @@ func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
 	// Limit fetches from the source to 500 bytes per second, so that the copy is still in progress
 	// when the test looks at the page.
 	quotas, err := kadm.NewClient(producer).AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
-		Entity: kadm.ClientQuotaEntity{{Type: "client-id"}}, Ops: []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: 500}},
+		Entity: kadm.ClientQuotaEntity{{Type: "client-id"}},
+		Ops:    []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: 500}},
 	}})
 	require.NoError(t, err)
 	require.NoError(t, quotas[0].Err)
-	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
+	require.NoError(t,
+		mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
 	nodetest.StartTopics(t, mirrors, src, "m", "t")
 	b := openBrowser(t, dst.AdminURL())
 	b.awaitText(".mirror.warn .progress", "of 1,000 offsets")
@@ -221,7 +232,8 @@ func TestConsoleKeepsChartsAcrossARestartAndShowsTheConsistentPoint(t *testing.T
 	require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("x")}).FirstErr())
 	require.NoError(t, cl.EndTransaction(t.Context(), kgo.TryCommit))
 	b := openBrowser(t, p.Dst.AdminURL())
-	b.await(".notice.note", "the point", regexp.MustCompile(`topic t: a failover rolls back to the consistent point, which undoes`).MatchString)
+	b.await(".notice.note", "the point",
+		regexp.MustCompile(`topic t: a failover rolls back to the consistent point, which undoes`).MatchString)
 	b.awaitText(".ranges", "This range has no data before")
 	begin := b.text(".ranges span")
 	require.NotContains(t, begin, "Shaded")
@@ -254,7 +266,9 @@ func TestConsoleShowsUnreachableTarget(t *testing.T) {
 	const target = "127.0.0.1:1"
 	p := nodetest.StartPair(t)
 	out := p.Dst.Controller.Submit(t.Context(), messages.Requester{}, messages.StartTarget{
-		Target:   messages.Target{Mirror: "m", ID: "1", Address: target, ClusterID: "target", Controllers: []string{target}},
+		Target: messages.Target{
+			Mirror: "m", ID: "1", Address: target, ClusterID: "target", Controllers: []string{target},
+		},
 		Settings: map[string]string{"bootstrap.servers": target},
 	})
 	require.NoError(t, out.Err)
@@ -313,7 +327,8 @@ func TestConsoleShowsHostileTextLiterally(t *testing.T) {
 	requireLiteral := func(selector, scene string) {
 		t.Helper()
 		b.awaitText(selector, hostile)
-		require.False(t, evaluate[bool](b, `'pwned' in window || document.querySelector('main img, main script') !== null`))
+		require.False(t,
+			evaluate[bool](b, `'pwned' in window || document.querySelector('main img, main script') !== null`))
 		b.checkLayouts(scene)
 	}
 
@@ -337,7 +352,9 @@ func TestConsoleShowsHostileTextLiterally(t *testing.T) {
 	// Get the hostile HTML onto more pages. As the path of a missing trust store, it appears in the
 	// mirror's error messages. As the client ID of the request, it appears in the audit trail.
 	cl := nodetest.Dial(t, p.Dst.Kafka(), client.MaxVersions(), kgo.ClientID(hostile))
-	result := nodetest.AlterMirror(t, cl, "m", map[string]*string{"security.protocol": new("SSL"), "ssl.truststore.location": new("/" + hostile)})
+	result := nodetest.AlterMirror(t, cl, "m", map[string]*string{
+		"security.protocol": new("SSL"), "ssl.truststore.location": new("/" + hostile),
+	})
 	require.Zero(t, result.ErrorCode, "%v", result.ErrorMessage)
 	b.open("Overview")
 	b.awaitText(".verdict", "cannot log in")

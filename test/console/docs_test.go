@@ -29,7 +29,8 @@ func TestConsoleOpensThePagesThatItNames(t *testing.T) {
 	b := openBrowser(t, n.AdminURL()+"/#/audit?mirror=see+docs/how-to/failover.md%23flink-and-spark.")
 	follow := func(selector, text string) {
 		b.awaitText(selector, text)
-		b.do(chromedp.Navigate(evaluate[string](b, `[...document.querySelectorAll(%q)].find(a => a.innerText === %q).href`, selector, text)))
+		b.do(chromedp.Navigate(evaluate[string](b,
+			`[...document.querySelectorAll(%q)].find(a => a.innerText === %q).href`, selector, text)))
 	}
 	follow(".notice a", "docs/how-to/failover.md#flink-and-spark")
 	b.awaitText(":target", "Flink and Spark")

@@ -36,12 +36,14 @@ func (b *browser) awaitSituation(name, command string) {
 		last = ".next code"
 		b.awaitText(last, command)
 	}
-	require.Less(b.t, evaluate[float64](b, `document.querySelector(%q).getBoundingClientRect().bottom + scrollY`, last), float64(height-browserBars), name)
+	require.Less(b.t, evaluate[float64](b, `document.querySelector(%q).getBoundingClientRect().bottom + scrollY`, last),
+		float64(height-browserBars), name)
 	require.Equal(b.t, strings.Count(command, "--latest"), strings.Count(b.text("#view"), "--latest"), name)
 	if dir := os.Getenv("KAGAMI_SCREENSHOTS"); dir != "" {
 		png, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
 		require.NoError(b.t, err)
-		require.NoError(b.t, os.WriteFile(filepath.Join(dir, "situation-"+strings.ReplaceAll(strings.ToLower(name), " ", "-")+".png"), png, 0o644))
+		require.NoError(b.t, os.WriteFile(filepath.Join(dir,
+			"situation-"+strings.ReplaceAll(strings.ToLower(name), " ", "-")+".png"), png, 0o644))
 	}
 }
 
@@ -58,7 +60,9 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	nodetest.CreateTopic(t, producer, "payments", 1, 12, nil)
 	nodetest.CreateTopic(t, producer, "refunds", 1, 0, nil)
 	commitOffset(t, producer, "billing", "orders")
-	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &address, "mirror.topics.include": new("orders,payments")}))
+	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{
+		"bootstrap.servers": &address, "mirror.topics.include": new("orders,payments"),
+	}))
 	b := openBrowser(t, dst.AdminURL())
 	here := " -b " + dst.Kafka() + " --mirror m"
 	b.awaitSituation("Protected", "")
@@ -68,7 +72,10 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 	}
 	alter(map[string]*string{"mirror.topics.include": new("orders,payments,refnuds")})
 	b.awaitSituation("At risk", "kagami check"+here)
-	alter(map[string]*string{"mirror.topics.include": new("orders,payments"), "security.protocol": new("SSL"), "ssl.truststore.location": new("/missing")})
+	alter(map[string]*string{
+		"mirror.topics.include": new("orders,payments"), "security.protocol": new("SSL"),
+		"ssl.truststore.location": new("/missing"),
+	})
 	b.awaitSituation("Source refuses us", "kagami check"+here)
 	alter(map[string]*string{"security.protocol": nil, "ssl.truststore.location": nil})
 	b.awaitSituation("Protected", "")
@@ -130,6 +137,8 @@ func TestConsoleShowsBriefSituations(t *testing.T) {
 	t.Cleanup(server.Close)
 	b := openBrowser(t, server.URL)
 	b.awaitSituation("Status unknown", "--watch")
-	view.Store(&protection.View{Mirror: "m", Summary: protection.Summary{Partitions: 2, FailedOver: 2}, Report: &protection.Report{}})
+	view.Store(&protection.View{
+		Mirror: "m", Summary: protection.Summary{Partitions: 2, FailedOver: 2}, Report: &protection.Report{},
+	})
 	b.awaitSituation("Failing over", "kagami mirror describe")
 }

@@ -35,7 +35,8 @@ func selector() func(name string, essential bool) bool {
 	pattern := regexp.MustCompile(*only)
 	all := *only != "" || os.Getenv("KAGAMI_DAMAGE_ALL") != ""
 	return func(name string, essential bool) bool {
-		return (all && pattern.MatchString(name)) || (!all && (essential || hash(name)%uint64(sampleOneIn*sample.Stride()) == 0))
+		return (all && pattern.MatchString(name)) ||
+			(!all && (essential || hash(name)%uint64(sampleOneIn*sample.Stride()) == 0))
 	}
 }
 
@@ -184,7 +185,8 @@ type trial struct {
 	ctx      context.Context
 	rng      *rand.Rand
 	expected []expectation
-	followUp bool   // also test a second crash, a second start, an offline scan, the repair and the acceptance of a loss
+	// Also test a second crash, a second start, an offline scan, the repair and the acceptance of a loss.
+	followUp bool
 	scratch  string // a directory for the offline scan
 }
 
@@ -198,7 +200,8 @@ func (tr trial) damagedDisk() *faultfs.FS {
 
 // run tests a single node. If that reports damage, run also tests the ways out.
 func (tr trial) run() (reported bool, err error) {
-	if reported, err = tr.runAlone(); err != nil || !reported || !tr.followUp || strings.HasSuffix(tr.damage.file, "meta.properties") {
+	if reported, err = tr.runAlone(); err != nil || !reported || !tr.followUp ||
+		strings.HasSuffix(tr.damage.file, "meta.properties") {
 		return reported, err
 	}
 	if err := tr.runWithPeer(); err != nil {
@@ -251,7 +254,9 @@ func (tr trial) runAlone() (reported bool, err error) {
 		w := &writer{node: n, want: first.matched.contents}
 		w.want.start = n.log.LogStart()
 		w.want.truncate(n.log.End())
-		w.write(record{offset: w.want.end(), epoch: 99, producer: batch.NoProducer, key: "new key", value: "<new value>"})
+		w.write(record{
+			offset: w.want.end(), epoch: 99, producer: batch.NoProducer, key: "new key", value: "<new value>",
+		})
 		if w.err != nil {
 			return false, fmt.Errorf("the recovered log rejects a write: %w", w.err)
 		}
@@ -318,7 +323,9 @@ func (tr trial) acceptLoss() error {
 	}
 	lost := files{"": tr.files[tr.damage.file]}
 	for _, e := range tr.expected {
-		if slices.ContainsFunc(e.between(e.start, e.endMin), func(r record) bool { return !slices.Contains(served, r) && !lost.hold(r) && e.isNeeded(r, e.end()) }) {
+		if slices.ContainsFunc(e.between(e.start, e.endMin), func(r record) bool {
+			return !slices.Contains(served, r) && !lost.hold(r) && e.isNeeded(r, e.end())
+		}) {
 			err = errors.New("lost records: intact files are not served")
 		} else if _, isSegment := tr.damage.segmentBase(); isSegment && n.log.End() < e.endMin {
 			err = fmt.Errorf("reused offsets: the log ends at %d, before %d", n.log.End(), e.endMin)
@@ -383,8 +390,12 @@ func TestDamageAfterCrashGivesRightDataOrClearError(t *testing.T) {
 					name := c.name + "/" + d.String()
 					if _, isSegment := d.segmentBase(); isSelected(name, isSegment && d.content == nil && c.isAtEnd()) {
 						// To save time, most cases end after the first recovery.
-						followUp := (d.content == nil && !d.isHarmless()) || d.file == "" || hash(name)%7 == 0 || *only != ""
-						reported, err := trial{c, d, t.Context(), rand.New(rand.NewPCG(hash(name), 0)), c.expectations(d), followUp, scratch}.run()
+						followUp := (d.content == nil && !d.isHarmless()) || d.file == "" ||
+							hash(name)%7 == 0 || *only != ""
+						reported, err := trial{
+							c, d, t.Context(), rand.New(rand.NewPCG(hash(name), 0)), c.expectations(d),
+							followUp, scratch,
+						}.run()
 						results.add(name, d, reported, err)
 					}
 				}

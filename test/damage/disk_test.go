@@ -83,7 +83,9 @@ func (d damage) segmentBase() (int64, bool) {
 // isHarmless reports whether the damaged file can be rebuilt from the others, so that no error is
 // acceptable.
 func (d damage) isHarmless() bool {
-	return d.file == "" || slices.ContainsFunc([]string{"index", ".snapshot", "leader-epoch-checkpoint", "partition.metadata"}, func(kind string) bool {
+	return d.file == "" || slices.ContainsFunc([]string{
+		"index", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
+	}, func(kind string) bool {
 		return strings.Contains(filepath.Base(d.file), kind)
 	})
 }

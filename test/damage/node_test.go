@@ -41,7 +41,9 @@ func startNode(ctx context.Context, disk *faultfs.FS, replicated bool) *node {
 	n := &node{disk: disk, replicated: replicated}
 	cfg := logConfig
 	cfg.Replicated = replicated
-	n.manager, n.err = persistence.Open(ctx, dataDir, persistence.Options{ClusterID: "c", NodeID: 1, FS: orderedFS{disk}, FlushInterval: -1})
+	n.manager, n.err = persistence.Open(ctx, dataDir, persistence.Options{
+		ClusterID: "c", NodeID: 1, FS: orderedFS{disk}, FlushInterval: -1,
+	})
 	if n.err != nil {
 		return n
 	}
@@ -79,17 +81,20 @@ type outcome struct {
 func (n *node) judge(expected []expectation) (outcome, error) {
 	switch {
 	case n.err == nil:
-	case n.manager == nil && (errors.Is(n.err, persistence.ErrForeignDir) || strings.Contains(n.err.Error(), "meta.properties")):
+	case n.manager == nil &&
+		(errors.Is(n.err, persistence.ErrForeignDir) || strings.Contains(n.err.Error(), "meta.properties")):
 		return outcome{reported: true}, nil
 	case n.replicated:
 		return outcome{}, fmt.Errorf("a replicated log does not open for its repair: %w", n.err)
-	case !errors.Is(n.err, persistence.ErrCorrupt) || !strings.Contains(n.err.Error(), logDir) || !strings.Contains(n.err.Error(), "restore"):
+	case !errors.Is(n.err, persistence.ErrCorrupt) || !strings.Contains(n.err.Error(), logDir) ||
+		!strings.Contains(n.err.Error(), "restore"):
 		return outcome{}, fmt.Errorf("unclear error: %w", n.err)
 	default:
 		return outcome{reported: true}, nil
 	}
 	// A node deletes a log that seems to belong to another topic of the same name.
-	if got := n.manager.Infos()[0].Key; got.TopicID != key.TopicID || (got.CreatedAt != key.CreatedAt && got.CreatedAt != 0) {
+	if got := n.manager.Infos()[0].Key; got.TopicID != key.TopicID ||
+		(got.CreatedAt != key.CreatedAt && got.CreatedAt != 0) {
 		return outcome{}, fmt.Errorf("wrong topic: %+v", got)
 	}
 	incomplete := n.replicated && len(n.manager.Damaged()) > 0
@@ -105,7 +110,8 @@ func (n *node) judge(expected []expectation) (outcome, error) {
 		}
 		err = n.scrub()
 		if (err != nil && !errors.Is(err, persistence.ErrCorrupt)) || (err == nil && failures > 0) {
-			return outcome{}, fmt.Errorf("the scrub disagrees with the readers: it returned %w after %d failed reads", err, failures)
+			return outcome{}, fmt.Errorf("the scrub disagrees with the readers: it returned %w after %d failed reads",
+				err, failures)
 		}
 		return outcome{reported: incomplete || len(n.manager.Damaged()) > 0, matched: e}, nil
 	}
@@ -143,7 +149,8 @@ func (n *node) read(offset int64) ([]byte, error) {
 func (n *node) repairFrom(peer *node, mayCopy bool) error {
 	err := n.manager.Repair(partition, peer.read)
 	if (mayCopy && errors.Is(err, persistence.ErrDifferentBatches)) || n.log.End() <= peer.log.LogStart() {
-		first, _ := peer.log.Read(peer.log.LogStart(), 1, peer.log.End(), true) // its first batch may start below the log start
+		// Its first batch may start below the log start.
+		first, _ := peer.log.Read(peer.log.LogStart(), 1, peer.log.End(), true)
 		if err = n.manager.Preserve(partition); err == nil {
 			_, err = n.log.RestartAt(min(first.FirstOffset, peer.log.LogStart()))
 		}
@@ -155,7 +162,8 @@ func (n *node) repairFrom(peer *node, mayCopy bool) error {
 		}
 	}
 	if err == nil {
-		err = errors.Join(n.log.RaiseLogStart(peer.log.LogStart()), n.log.Flush(), n.manager.DiscardPreserved(partition))
+		err = errors.Join(n.log.RaiseLogStart(peer.log.LogStart()), n.log.Flush(),
+			n.manager.DiscardPreserved(partition))
 	}
 	if err != nil {
 		return fmt.Errorf("the repair failed: %w", err)
@@ -169,7 +177,9 @@ func (n *node) checkNothingDeleted(before files, expected []expectation) (err er
 	now := listFiles(n.disk, dataDir)
 	for _, e := range expected {
 		records := e.between(e.start, e.endMin)
-		i := slices.IndexFunc(records, func(r record) bool { return !now.hold(r) && before.hold(r) && e.isNeeded(r, e.end()) })
+		i := slices.IndexFunc(records, func(r record) bool {
+			return !now.hold(r) && before.hold(r) && e.isNeeded(r, e.end())
+		})
 		if i < 0 {
 			return nil
 		}
@@ -206,11 +216,13 @@ func checkOfflineScan(all files, dir string, expected []expectation) error {
 				rest = rest[1:]
 				return false
 			}
-			return !r.abort && r.offset >= start && e.isNeeded(r, e.end()) && (len(rest) > 0 || (stopped == nil && r.offset < e.endMin))
+			return !r.abort && r.offset >= start && e.isNeeded(r, e.end()) &&
+				(len(rest) > 0 || (stopped == nil && r.offset < e.endMin))
 		})
 		if !skipped && len(rest) == 0 && e.startMin <= start && start <= e.start {
 			return nil
 		}
 	}
-	return fmt.Errorf("wrong offline scan from offset %d, which ended with the error %w: %v", logs[0].LogStart, stopped, values)
+	return fmt.Errorf("wrong offline scan from offset %d, which ended with the error %w: %v",
+		logs[0].LogStart, stopped, values)
 }

@@ -34,7 +34,9 @@ type contents struct {
 }
 
 func emptyAt(offset int64) contents {
-	return contents{first: offset, bases: []int64{offset}, start: offset, durableStart: offset, flushed: offset, sealed: offset}
+	return contents{
+		first: offset, bases: []int64{offset}, start: offset, durableStart: offset, flushed: offset, sealed: offset,
+	}
 }
 
 func (c *contents) end() int64 { return c.first + int64(len(c.records)) }
@@ -63,15 +65,18 @@ func (c *contents) raiseStart(offset int64) {
 
 // isAborted reports whether r belongs to a transaction that was aborted below end.
 func (c *contents) isAborted(r record, end int64) bool {
-	return slices.ContainsFunc(c.between(r.offset+1, end), func(m record) bool { return m.abort && m.producer == r.producer })
+	return slices.ContainsFunc(c.between(r.offset+1, end), func(m record) bool {
+		return m.abort && m.producer == r.producer
+	})
 }
 
 // isNeeded reports whether a log that ends at end must contain r. Compaction may remove a record that
 // is aborted, or whose key has a later value outside a transaction.
 func (c *contents) isNeeded(r record, end int64) bool {
-	return !c.compacted || r.abort || (!c.isAborted(r, end) && !slices.ContainsFunc(c.between(r.offset+1, end), func(later record) bool {
-		return later.key == r.key && later.producer == batch.NoProducer
-	}))
+	return !c.compacted || r.abort ||
+		(!c.isAborted(r, end) && !slices.ContainsFunc(c.between(r.offset+1, end), func(later record) bool {
+			return later.key == r.key && later.producer == batch.NoProducer
+		}))
 }
 
 func (c *contents) between(from, to int64) []record {
@@ -154,7 +159,9 @@ func (c *checker) checkRead(offset int64) error {
 		return fmt.Errorf("wrong epoch: %d instead of %d at offset %d", epoch, r.epoch, offset)
 	}
 	txns, err := c.log.AbortedTxns(offset, offset+1)
-	listed := slices.ContainsFunc(txns, func(t persistence.AbortedTxn) bool { return t.ProducerID == r.producer && t.FirstOffset <= offset })
+	listed := slices.ContainsFunc(txns, func(t persistence.AbortedTxn) bool {
+		return t.ProducerID == r.producer && t.FirstOffset <= offset
+	})
 	if err == nil && !r.abort && listed != c.isAborted(r, c.log.End()) {
 		return fmt.Errorf("wrong aborted transactions: %+v at offset %d", txns, offset)
 	}

@@ -77,7 +77,8 @@ func TestDamagedReplicasRepairEachOther(t *testing.T) {
 	a.node = a.node.restart(t.Context(), true)
 	require.ErrorIs(t, a.node.scrub(), persistence.ErrCorrupt)
 	require.ErrorIs(t, b.node.scrub(), persistence.ErrCorrupt)
-	require.ErrorIs(t, b.node.manager.Repair(partition, compactedLog.play(t, 0, nil).node.read), persistence.ErrDifferentBatches)
+	require.ErrorIs(t, b.node.manager.Repair(partition, compactedLog.play(t, 0, nil).node.read),
+		persistence.ErrDifferentBatches)
 	require.NoError(t, a.node.manager.Repair(partition, b.node.read))
 	require.NoError(t, b.node.manager.Repair(partition, a.node.read))
 	a.requireIntact(t, a.node)

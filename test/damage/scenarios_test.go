@@ -181,7 +181,9 @@ func (w *writer) restartAt(offset int64) {
 // expire applies a retention time that deletes the segments below offset.
 func (w *writer) expire(offset int64) {
 	w.step(func(c *contents) { c.raiseStart(offset) }, func() error {
-		_, err := w.node.log.ApplyRetention(w.ctx, persistence.RetentionPolicy{NowMillis: timestampAt(offset), Bytes: -1, HighWatermark: w.want.end()})
+		_, err := w.node.log.ApplyRetention(w.ctx, persistence.RetentionPolicy{
+			NowMillis: timestampAt(offset), Bytes: -1, HighWatermark: w.want.end(),
+		})
 		return err
 	})
 }

@@ -76,7 +76,8 @@ func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
 	}
 	for value, want := range map[string]string{
 		"image=": "set image", "secretName=": "KAGAMI_CLUSTER_PASSWORD", "tls.serverSecretName=": "tls.enabled=false",
-		"replicas=2": "replicas", "replica=5": "replica", "drill.schedule=@daily": "set drill.command", "guestPorts={9094}": "guestPorts",
+		"replicas=2": "replicas", "replica=5": "replica", "drill.schedule=@daily": "set drill.command",
+		"guestPorts={9094}": "guestPorts",
 		"mirrors.dr.topics=t,mirrors.dr.config.bootstrap\\.servers=a:1,mirrors.dr.target.config=inline": "target",
 	} {
 		_, err := helm(t, "template", chart, withTLS, "--set="+value)
@@ -90,10 +91,19 @@ func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
 func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 	for name, values := range map[string]string{"tls": withTLS, "plaintext": withoutTLS} {
 		t.Run(name, func(t *testing.T) {
-			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000, "kagami.dns.cache.ms": 0}`, "--set=mirrorSecrets={source}",
+			r := render(
+				t,
+				values,
+				`--set-json=config={"log.retention.ms": 604800000, "kagami.dns.cache.ms": 0}`,
+				"--set=mirrorSecrets={source}",
 				`--set-json=mirrors={"dr": {"topics": [], "config": {"bootstrap.servers": "127.0.0.1:1", "mirror.groups.sync.interval.ms": 60000000,
-					"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.jaas.config": {"file": "/etc/kagami/secrets/source/login"}}}}`)
-			r.objects["Secret/source"] = object{Data: map[string]string{"login": `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="p";`}}
+					"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.jaas.config": {"file": "/etc/kagami/secrets/source/login"}}}}`,
+			)
+			r.objects["Secret/source"] = object{
+				Data: map[string]string{
+					"login": `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="p";`,
+				},
+			}
 			pods := r.createPods(t)
 			require.Len(t, pods, 3)
 
@@ -101,12 +111,16 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			// all pods in parallel, publish the DNS names of pods that are not ready, and have a
 			// long startup probe, so that Kubernetes does not restart the waiting pod.
 			pods[0].start(t)
-			testkit.Await(t, "the first pod waits for its peers", func() error { return dial(r.addresses[pods[0].host+":7094"]) })
+			testkit.Await(t, "the first pod waits for its peers", func() error {
+				return dial(r.addresses[pods[0].host+":7094"])
+			})
 			require.Error(t, pods[0].probe(r.container.ReadinessProbe))
 			require.Equal(t, "Parallel", r.set.Spec.PodManagementPolicy)
 			require.True(t, r.objects["Service/"+r.set.Spec.ServiceName].Spec.PublishNotReadyAddresses)
-			require.True(t, r.objects["Service/"+r.set.Metadata.Name].Spec.PublishNotReadyAddresses, "clients must reach a degraded cluster")
-			require.GreaterOrEqual(t, r.container.StartupProbe.PeriodSeconds*r.container.StartupProbe.FailureThreshold, 3600)
+			require.True(t, r.objects["Service/"+r.set.Metadata.Name].Spec.PublishNotReadyAddresses,
+				"clients must reach a degraded cluster")
+			require.GreaterOrEqual(t, r.container.StartupProbe.PeriodSeconds*r.container.StartupProbe.FailureThreshold,
+				3600)
 			pods[1].start(t)
 			pods[2].start(t)
 			for _, p := range pods {
@@ -121,7 +135,8 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			}
 			r.requireOnlyAdminHasAccess(t, r.addresses[pods[0].host+":9094"], options)
 			r.requireCertificateForOperators(t, pods[0])
-			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"], append(options, r.asAdmin(), kagami.MaxVersions())...)
+			cl := testkit.Client(t, r.addresses[pods[0].host+":9094"],
+				append(options, r.asAdmin(), kagami.MaxVersions())...)
 			created, err := kadm.NewClient(cl).CreateTopic(ctx, 1, -1, nil, "t")
 			require.NoError(t, err)
 			require.EqualValues(t, 3, created.ReplicationFactor)
@@ -140,7 +155,8 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			}
 			awaitSource("127.0.0.1:2")
 			for _, p := range slices.Backward(pods) {
-				require.NoError(t, p.process.Stop(time.Duration(r.set.Spec.Template.Spec.TerminationGracePeriodSeconds)*time.Second))
+				require.NoError(t,
+					p.process.Stop(time.Duration(r.set.Spec.Template.Spec.TerminationGracePeriodSeconds)*time.Second))
 				require.NoError(t, p.process.Err())
 				require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte(p.host)}).FirstErr())
 				p.start(t)
@@ -153,7 +169,9 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			require.Contains(t, pods[1].exec(t, "cluster", "wait"), "All 3 nodes")
 			for _, p := range pods {
 				require.NotContains(t, p.process.Log(), "unknown config key")
-				require.ErrorContains(t, p.probe(probe{HTTPGet: httpGet{"/metrics", "admin", r.container.ReadinessProbe.HTTPGet.Scheme}}), "401")
+				require.ErrorContains(t, p.probe(probe{HTTPGet: httpGet{
+					"/metrics", "admin", r.container.ReadinessProbe.HTTPGet.Scheme,
+				}}), "401")
 			}
 		})
 	}
@@ -238,7 +256,10 @@ func render(t *testing.T, values ...string) *release {
 	t.Helper()
 	text, err := helm(t, append([]string{"template", "dr", chart, "--namespace=ns"}, values...)...)
 	require.NoError(t, err)
-	r := &release{objects: map[string]object{}, addresses: map[string]string{}, clientTLS: &tls.Config{RootCAs: x509.NewCertPool()}}
+	r := &release{
+		objects: map[string]object{}, addresses: map[string]string{},
+		clientTLS: &tls.Config{RootCAs: x509.NewCertPool()},
+	}
 	for decoder := yaml.NewDecoder(strings.NewReader(text)); ; {
 		var o object
 		err := decoder.Decode(&o)
@@ -261,9 +282,15 @@ func render(t *testing.T, values ...string) *release {
 	clusterCA := pki.NewAuthority(t)
 	expiry := time.Now().Add(time.Hour)
 	r.clientTLS.RootCAs.AddCert(serverCA.Cert)
-	r.objects["Secret/cluster"] = object{Data: map[string]string{"tls-combined.pem": string(clusterCA.Issue(t, "node", expiry).PEM(t)), "ca.crt": string(clusterCA.CA())}}
-	r.objects["Secret/server"] = object{Data: map[string]string{"tls-combined.pem": string(serverCA.Issue(t, "server", expiry).PEM(t))}}
-	r.objects["Secret/passwords"] = object{Data: map[string]string{"KAGAMI_CLUSTER_PASSWORD": "one", "KAGAMI_ADMIN_PASSWORD": "two"}}
+	r.objects["Secret/cluster"] = object{Data: map[string]string{
+		"tls-combined.pem": string(clusterCA.Issue(t, "node", expiry).PEM(t)), "ca.crt": string(clusterCA.CA()),
+	}}
+	r.objects["Secret/server"] = object{
+		Data: map[string]string{"tls-combined.pem": string(serverCA.Issue(t, "server", expiry).PEM(t))},
+	}
+	r.objects["Secret/passwords"] = object{Data: map[string]string{
+		"KAGAMI_CLUSTER_PASSWORD": "one", "KAGAMI_ADMIN_PASSWORD": "two",
+	}}
 	return r
 }
 
@@ -333,11 +360,14 @@ func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args,
 			env = append(env, name+"="+value)
 		}
 	}
-	fields := map[string]string{"metadata.name": p.name, "metadata.labels['apps.kubernetes.io/pod-index']": strconv.Itoa(p.index)}
+	fields := map[string]string{
+		"metadata.name": p.name, "metadata.labels['apps.kubernetes.io/pod-index']": strconv.Itoa(p.index),
+	}
 	var earlier []string
 	for _, e := range p.container.Env {
 		secret := e.ValueFrom.SecretKeyRef
-		value := fields[e.ValueFrom.FieldRef.Path] + p.objects["Secret/"+secret.Name].Data[secret.Key] + strings.NewReplacer(earlier...).Replace(e.Value)
+		value := fields[e.ValueFrom.FieldRef.Path] + p.objects["Secret/"+secret.Name].Data[secret.Key] +
+			strings.NewReplacer(earlier...).Replace(e.Value)
 		earlier = append(earlier, "$("+e.Name+")", value)
 		env = append(env, e.Name+"="+translate(value))
 	}
@@ -364,7 +394,9 @@ func (p *pod) start(t *testing.T) {
 	args, env := p.mount(t, p.localAddresses(t))
 	program, err := e2e.Program("kagami")
 	require.NoError(t, err)
-	process, err := proc.Start(proc.Spec{Name: p.name, Path: program, Args: args, Env: env, Log: filepath.Join(p.root, "log")})
+	process, err := proc.Start(proc.Spec{
+		Name: p.name, Path: program, Args: args, Env: env, Log: filepath.Join(p.root, "log"),
+	})
 	require.NoError(t, err)
 	p.process = process
 	p.env = env
@@ -392,7 +424,8 @@ func (p *pod) awaitReady(t *testing.T) {
 	t.Helper()
 	testkit.Await(t, p.name+" passes its probes", func() error {
 		require.True(t, p.process.Running())
-		return errors.Join(p.probe(p.container.StartupProbe), p.probe(p.container.LivenessProbe), p.probe(p.container.ReadinessProbe))
+		return errors.Join(p.probe(p.container.StartupProbe), p.probe(p.container.LivenessProbe),
+			p.probe(p.container.ReadinessProbe))
 	})
 }
 
@@ -403,7 +436,9 @@ func (p *pod) probe(pr probe) error {
 			address = p.addresses[fmt.Sprintf("%s:%d", p.host, port.Number)]
 		}
 	}
-	client := http.Client{Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: p.clientTLS}}
+	client := http.Client{
+		Timeout: testkit.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: p.clientTLS},
+	}
 	resp, err := client.Get(pr.HTTPGet.Scheme + "://" + address + pr.HTTPGet.Path)
 	if err != nil {
 		return err

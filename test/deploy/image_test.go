@@ -40,7 +40,8 @@ func testSingleContainer(t *testing.T, p podman) {
 	n := p.newNode(t, "single")
 	n.start(t)
 	n.awaitReady(t)
-	require.Equal(t, []string{"USER", "GROUP", "kagami", "kagami"}, strings.Fields(p.must(t, "top", n.name, "user", "group")))
+	require.Equal(t, []string{"USER", "GROUP", "kagami", "kagami"},
+		strings.Fields(p.must(t, "top", n.name, "user", "group")))
 	require.Contains(t, n.must(t, "kagami version"), imageVersion)
 	// Everyone may write to /tmp, so only the read-only mount can cause this error.
 	_, err := n.exec(t, "", "kagami man /tmp/man")
@@ -52,7 +53,8 @@ func testSingleContainer(t *testing.T, p podman) {
 	n.produce(t, "apple\nbanana\n")
 	for _, suffix := range []string{"", ".sh"} {
 		server := suffix + " --bootstrap-server " + n.kafka
-		require.Contains(t, n.must(t, "kafka-configs"+server+" --describe --entity-type topics --entity-name orders"), "retention.ms=86400000")
+		require.Contains(t, n.must(t, "kafka-configs"+server+" --describe --entity-type topics --entity-name orders"),
+			"retention.ms=86400000")
 		n.must(t, "kafka-cluster-mirrors"+server+" --list")
 		require.Contains(t, n.must(t, "kafka-acls"+suffix+" --help"), "--allow-principal")
 		require.Contains(t, n.must(t, "kafka-dump-log"+suffix+" --help"), "--files")
@@ -121,7 +123,8 @@ func newPodman(t *testing.T) podman {
 	dir := t.TempDir()
 	// These drivers need neither overlay mounts nor systemd, so they also work inside a container.
 	p := podman{[]string{
-		"--root", filepath.Join(dir, "root"), "--runroot", filepath.Join(dir, "run"), "--tmpdir", filepath.Join(dir, "tmp"),
+		"--root", filepath.Join(dir, "root"), "--runroot", filepath.Join(dir, "run"),
+		"--tmpdir", filepath.Join(dir, "tmp"),
 		"--storage-driver", "vfs", "--runtime", "runc", "--cgroup-manager", "cgroupfs", "--events-backend", "none",
 	}}
 	t.Cleanup(func() {
@@ -167,7 +170,8 @@ func (p podman) newNode(t *testing.T, name string) *imageNode {
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
-			log, err := exec.Command("podman", slices.Concat(p.options, []string{"logs", "--tail", "40", name})...).CombinedOutput()
+			log, err := exec.Command("podman",
+				slices.Concat(p.options, []string{"logs", "--tail", "40", name})...).CombinedOutput()
 			t.Logf("log of %s (error: %v):\n%s", name, err, log)
 		}
 		p.must(t, "rm", "--force", "--ignore", "--time", "0", name)
@@ -185,7 +189,8 @@ func (n *imageNode) start(t *testing.T, environment ...string) {
 		// Podman's default limits can exceed those that this process may grant.
 		"--ulimit", "nofile=4096:4096", "--ulimit", "nproc=4096:4096",
 	}
-	for _, variable := range append(environment, "KAGAMI_LISTENERS=PLAINTEXT://"+n.kafka, "KAGAMI_ADMIN_LISTEN="+n.admin,
+	for _, variable := range append(environment, "KAGAMI_LISTENERS=PLAINTEXT://"+n.kafka,
+		"KAGAMI_ADMIN_LISTEN="+n.admin,
 		"KAGAMI_BOOTSTRAP_SERVER="+n.kafka, "KAGAMI_ADMIN="+n.admin) {
 		args = append(args, "--env", variable)
 	}

@@ -22,7 +22,8 @@ func TestReleaseHasTheLicenceOfEveryLinkedModule(t *testing.T) {
 		return string(out)
 	}
 	notices := run("deploy/packaging/notices.sh")
-	modules := strings.Fields(run("go", "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}}{{end}}{{end}}", "./cmd/kagami"))
+	modules := strings.Fields(run("go", "list",
+		"-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}}{{end}}{{end}}", "./cmd/kagami"))
 	require.NotEmpty(t, modules)
 	for _, text := range append(modules, "Copyright 2009 The Go Authors", "Apache License", ": NOTICE") {
 		require.True(t, strings.Contains(notices, text), "the notices lack %s", text)

@@ -25,7 +25,8 @@ import (
 func TestAlertRulesPassTheirUnitTests(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "promtool")
-	out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules", "../../deploy/prometheus/alerts_test.yml").CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules",
+		"../../deploy/prometheus/alerts_test.yml").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 }
 
@@ -94,7 +95,9 @@ scrape_configs: [{job_name: kagami, static_configs: [{targets: [%q]}]}]
 `, rules, target))
 	p, err := proc.Start(proc.Spec{
 		Name: "prometheus", Path: "prometheus", Log: filepath.Join(dir, "log"),
-		Args: []string{"--config.file", file, "--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", address},
+		Args: []string{
+			"--config.file", file, "--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", address,
+		},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() {

@@ -64,14 +64,19 @@ func (b *metadataBarrier) wait() error {
 		return nil
 	}
 	defer b.admin.close() // reconnect on the next call, because a test may restart the broker
-	steps := []step{{name: "create the topic", exactVersion: new(int16(7)), req: fixedRequest(func() kmsg.Request { return createTopicsRequest(newTopic(barrierTopic, 1, 1)) })}}
+	steps := []step{{
+		name: "create the topic", exactVersion: new(int16(7)),
+		req: fixedRequest(func() kmsg.Request { return createTopicsRequest(newTopic(barrierTopic, 1, 1)) }),
+	}}
 	for range 2 {
 		b.marker++
 		value := strconv.FormatInt(b.marker, 10)
 		steps = append(steps, step{
 			name: "write the marker", exactVersion: new(int16(1)),
 			req: fixedRequest(func() kmsg.Request {
-				return alterConfigsRequest(kmsg.ConfigResourceTypeTopic, barrierTopic, configChange{barrierConfig, kmsg.IncrementalAlterConfigOpSet, &value})
+				return alterConfigsRequest(kmsg.ConfigResourceTypeTopic, barrierTopic, configChange{
+					barrierConfig, kmsg.IncrementalAlterConfigOpSet, &value,
+				})
 			}),
 		}, step{
 			name: "read the marker", exactVersion: new(int16(4)),

@@ -32,7 +32,8 @@ const (
 // TestResponsesMatchKafka sends all test requests to Kafka and to Kagami. It fails if the
 // responses differ in a way that knownDifferences does not list.
 func TestResponsesMatchKafka(t *testing.T) {
-	checkDifferences(t, runSteps(t, startKafkaAndKagami(t), slices.Concat(script(), shareConsumerSteps())), knownDifferences(), true)
+	checkDifferences(t, runSteps(t, startKafkaAndKagami(t), slices.Concat(script(), shareConsumerSteps())),
+		knownDifferences(), true)
 }
 
 // startKafkaAndKagami starts both clusters, unless the environment names running ones, and returns
@@ -192,7 +193,8 @@ func checkDifferences(t *testing.T, found []difference, table []knownDifference,
 	var text strings.Builder
 	for _, w := range order {
 		if only := os.Getenv(onlyEnv); only == "" || strings.Contains(w.name, only) {
-			fmt.Fprintf(&text, "%s %s: Kafka %s, Kagami %s\n    in %s\n", w.name, w.path, w.kafka, w.kagami, joinSteps(steps[w]))
+			fmt.Fprintf(&text, "%s %s: Kafka %s, Kagami %s\n    in %s\n",
+				w.name, w.path, w.kafka, w.kagami, joinSteps(steps[w]))
 		}
 	}
 	if text.Len() > 0 {

@@ -49,7 +49,10 @@ func TestLeaderEpochResponsesMatchKafka(t *testing.T) {
 
 func epochDifferences() []knownDifference {
 	return []knownDifference{
-		{key: 1, step: "fetch from *, last fetched epoch future", path: "*", reason: "See the diverged epoch entry in fetchDifferences."},
+		{
+			key: 1, step: "fetch from *, last fetched epoch future", path: "*",
+			reason: "See the diverged epoch entry in fetchDifferences.",
+		},
 		{key: 23, step: "end of epoch future, *", path: "*", reason: "See the future epoch entry in fetchDifferences."},
 	}
 }
@@ -64,7 +67,11 @@ func epochTopicSteps() []step {
 			return createTopicsRequest(newTopic(s.scopedName("epochs"), 1, 1))
 		}},
 		{name: "topic ids", once: true, req: metadataRequest("epochs"), until: hasLeader, save: saveTopicIDs},
-		{name: "first batch", once: true, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "epochs", 0, plainBatch(3, 5)) }},
+		{
+			name: "first batch", once: true, req: func(s *side, v int16) kmsg.Request {
+				return produceRequest(s, v, "epochs", 0, plainBatch(3, 5))
+			},
+		},
 	}
 }
 
@@ -91,17 +98,22 @@ func saveTopicIDs(s *side, resp kmsg.Response) {
 
 // saveLeaderEpochStep returns a step that saves the current leader epoch for later steps.
 func saveLeaderEpochStep() step {
-	return step{name: "leader epoch", once: true, req: metadataRequest("epochs"), until: hasLeader, save: func(s *side, resp kmsg.Response) {
-		if hasLeader(resp) {
-			s.saved[epochNow] = resp.(*kmsg.MetadataResponse).Topics[0].Partitions[0].LeaderEpoch
-		}
-	}}
+	return step{name: "leader epoch", once: true, req: metadataRequest("epochs"), until: hasLeader,
+		save: func(s *side, resp kmsg.Response) {
+			if hasLeader(resp) {
+				s.saved[epochNow] = resp.(*kmsg.MetadataResponse).Topics[0].Partitions[0].LeaderEpoch
+			}
+		}}
 }
 
 func leaderEpochSteps() []step {
 	now := func(s *side) int32 { e, _ := s.saved[epochNow].(int32); return e }
 	steps := []step{
-		{name: "second batch", once: true, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "epochs", 0, plainBatch(2, 5)) }},
+		{
+			name: "second batch", once: true, req: func(s *side, v int16) kmsg.Request {
+				return produceRequest(s, v, "epochs", 0, plainBatch(2, 5))
+			},
+		},
 		{name: "leader epochs", req: metadataRequest("epochs")},
 	}
 	epochs := map[string]func(s *side) int32{
@@ -114,42 +126,46 @@ func leaderEpochSteps() []step {
 	for _, name := range []string{"first", "previous", "current", "future", "unset"} {
 		epoch := epochs[name]
 		for _, offset := range []int64{0, 3, 5, 6} {
-			steps = append(steps, step{name: fmt.Sprintf("fetch from %d, epoch %s", offset, name), minVersion: 9, req: func(s *side, v int16) kmsg.Request {
-				r := fetchRequest(s, v, "epochs", 0, offset)
-				r.Topics[0].Partitions[0].CurrentLeaderEpoch = epoch(s)
-				return r
-			}}, step{name: fmt.Sprintf("fetch from %d, last fetched epoch %s", offset, name), minVersion: 12, req: func(s *side, v int16) kmsg.Request {
-				r := fetchRequest(s, v, "epochs", 0, offset)
-				r.Topics[0].Partitions[0].LastFetchedEpoch = epoch(s)
-				return r
-			}})
+			steps = append(steps, step{name: fmt.Sprintf("fetch from %d, epoch %s", offset, name), minVersion: 9,
+				req: func(s *side, v int16) kmsg.Request {
+					r := fetchRequest(s, v, "epochs", 0, offset)
+					r.Topics[0].Partitions[0].CurrentLeaderEpoch = epoch(s)
+					return r
+				}}, step{name: fmt.Sprintf("fetch from %d, last fetched epoch %s", offset, name), minVersion: 12,
+				req: func(s *side, v int16) kmsg.Request {
+					r := fetchRequest(s, v, "epochs", 0, offset)
+					r.Topics[0].Partitions[0].LastFetchedEpoch = epoch(s)
+					return r
+				}})
 		}
 		for _, timestamp := range []int64{-1, -2, -3, 5} {
-			steps = append(steps, step{name: fmt.Sprintf("offset of time %d, epoch %s", timestamp, name), minVersion: 4, req: func(s *side, _ int16) kmsg.Request {
-				r := kmsg.NewPtrListOffsetsRequest()
-				r.ReplicaID = -1
-				r.TimeoutMillis = 5000
-				lt := kmsg.NewListOffsetsRequestTopic()
-				lt.Topic = s.scopedName("epochs")
-				p := kmsg.NewListOffsetsRequestTopicPartition()
-				p.Timestamp, p.CurrentLeaderEpoch = timestamp, epoch(s)
-				lt.Partitions = append(lt.Partitions, p)
-				r.Topics = append(r.Topics, lt)
-				return r
-			}})
+			steps = append(steps, step{name: fmt.Sprintf("offset of time %d, epoch %s", timestamp, name), minVersion: 4,
+				req: func(s *side, _ int16) kmsg.Request {
+					r := kmsg.NewPtrListOffsetsRequest()
+					r.ReplicaID = -1
+					r.TimeoutMillis = 5000
+					lt := kmsg.NewListOffsetsRequestTopic()
+					lt.Topic = s.scopedName("epochs")
+					p := kmsg.NewListOffsetsRequestTopicPartition()
+					p.Timestamp, p.CurrentLeaderEpoch = timestamp, epoch(s)
+					lt.Partitions = append(lt.Partitions, p)
+					r.Topics = append(r.Topics, lt)
+					return r
+				}})
 		}
 		for _, requested := range []string{"first", "previous", "current", "future", "unset"} {
-			steps = append(steps, step{name: fmt.Sprintf("end of epoch %s, epoch %s", requested, name), req: func(s *side, _ int16) kmsg.Request {
-				r := kmsg.NewPtrOffsetForLeaderEpochRequest()
-				r.ReplicaID = -1
-				et := kmsg.NewOffsetForLeaderEpochRequestTopic()
-				et.Topic = s.scopedName("epochs")
-				p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-				p.CurrentLeaderEpoch, p.LeaderEpoch = epoch(s), epochs[requested](s)
-				et.Partitions = append(et.Partitions, p)
-				r.Topics = append(r.Topics, et)
-				return r
-			}})
+			steps = append(steps, step{name: fmt.Sprintf("end of epoch %s, epoch %s", requested, name),
+				req: func(s *side, _ int16) kmsg.Request {
+					r := kmsg.NewPtrOffsetForLeaderEpochRequest()
+					r.ReplicaID = -1
+					et := kmsg.NewOffsetForLeaderEpochRequestTopic()
+					et.Topic = s.scopedName("epochs")
+					p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
+					p.CurrentLeaderEpoch, p.LeaderEpoch = epoch(s), epochs[requested](s)
+					et.Partitions = append(et.Partitions, p)
+					r.Topics = append(r.Topics, et)
+					return r
+				}})
 		}
 	}
 	return steps

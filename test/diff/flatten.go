@@ -25,7 +25,8 @@ type flatResponse map[string]string
 // Elements are paired by these fields instead of by index, because neither cluster guarantees their
 // order.
 var identityFields = []string{
-	"ApiKey", "Topic", "TopicName", "TopicID", "Partition", "ResourceType", "ResourceName", "Name", "Key", "NodeID", "BrokerID", "GroupID", "Group", "Dir",
+	"ApiKey", "Topic", "TopicName", "TopicID", "Partition", "ResourceType", "ResourceName", "Name", "Key", "NodeID",
+	"BrokerID", "GroupID", "Group", "Dir",
 	"TransactionalID", "ProducerID", "User", "MemberID", "EntityType", "Type",
 }
 
@@ -193,7 +194,10 @@ func (s *side) normalize(name string, v reflect.Value) (string, bool) {
 			return normalizePositive(int64(x)), true
 		}
 	case int64:
-		if slices.Contains([]string{"ProducerID", "FinalizedFeaturesEpoch", "TotalBytes", "UsableBytes", "LogAppendTime", "Timestamp", "LastTimestamp", "StartTimestamp"}, name) {
+		if slices.Contains([]string{
+			"ProducerID", "FinalizedFeaturesEpoch", "TotalBytes", "UsableBytes", "LogAppendTime", "Timestamp",
+			"LastTimestamp", "StartTimestamp",
+		}, name) {
 			if strings.HasSuffix(name, "Timestamp") || name == "LogAppendTime" {
 				return normalizeTime(x), true
 			}
@@ -287,7 +291,8 @@ func summarizeBatches(b []byte) string {
 		}
 		size := 12 + int(binary.BigEndian.Uint32(b[8:]))
 		if size > len(b) || b[16] != 2 {
-			out = append(out, fmt.Sprintf("%d bytes of a batch at %d, magic %d", len(b), binary.BigEndian.Uint64(b), b[16]))
+			out = append(out, fmt.Sprintf("%d bytes of a batch at %d, magic %d",
+				len(b), binary.BigEndian.Uint64(b), b[16]))
 			break
 		}
 		attributes := binary.BigEndian.Uint16(b[21:])
@@ -296,9 +301,11 @@ func summarizeBatches(b []byte) string {
 		case attributes&batch.AttrLogAppendTime != 0:
 			crc = "ignored (log append time)"
 		case int64(binary.BigEndian.Uint64(b[43:])) >= 0:
-			crc = fmt.Sprintf("ignored (producer ID), epoch %d, sequence %d", int16(binary.BigEndian.Uint16(b[51:])), int32(binary.BigEndian.Uint32(b[53:])))
+			crc = fmt.Sprintf("ignored (producer ID), epoch %d, sequence %d",
+				int16(binary.BigEndian.Uint16(b[51:])), int32(binary.BigEndian.Uint32(b[53:])))
 		}
-		out = append(out, fmt.Sprintf("batch at %d, %d bytes, attributes %d, crc %s", binary.BigEndian.Uint64(b), size, attributes, crc))
+		out = append(out, fmt.Sprintf("batch at %d, %d bytes, attributes %d, crc %s",
+			binary.BigEndian.Uint64(b), size, attributes, crc))
 		b = b[size:]
 	}
 	return "[" + strings.Join(out, "; ") + "]"
@@ -325,7 +332,9 @@ func compare(kafka, kagami flatResponse) []difference {
 	for _, path := range slices.Sorted(maps.Keys(all)) {
 		a, inA := kafka[path]
 		b, inB := kagami[path]
-		if (a == b && inA == inB) || slices.ContainsFunc(gone, func(p string) bool { return strings.HasPrefix(path, p+".") }) {
+		if (a == b && inA == inB) || slices.ContainsFunc(gone, func(p string) bool {
+			return strings.HasPrefix(path, p+".")
+		}) {
 			continue
 		}
 		if !inA {

@@ -20,7 +20,8 @@ type knownDifference struct {
 }
 
 func (k knownDifference) explains(d difference) bool {
-	return (k.key == d.key || k.key == anyKey) && matchesPattern(k.step, d.step) && matchesPattern(k.path, d.path) && matchesPattern(k.kafka, d.kafka) && matchesPattern(k.kagami, d.kagami)
+	return (k.key == d.key || k.key == anyKey) && matchesPattern(k.step, d.step) && matchesPattern(k.path, d.path) &&
+		matchesPattern(k.kafka, d.kafka) && matchesPattern(k.kagami, d.kagami)
 }
 
 // anyKey makes a knownDifference apply to every API.
@@ -41,5 +42,6 @@ func matchesPattern(pattern, text string) bool {
 }
 
 func knownDifferences() []knownDifference {
-	return slices.Concat(generalDifferences(), versionDifferences(), topicDifferences(), configDifferences(), produceDifferences(), fetchDifferences(), groupDifferences(), shareDifferences())
+	return slices.Concat(generalDifferences(), versionDifferences(), topicDifferences(), configDifferences(),
+		produceDifferences(), fetchDifferences(), groupDifferences(), shareDifferences())
 }

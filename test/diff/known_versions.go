@@ -4,8 +4,14 @@ import "strconv"
 
 func versionDifferences() []knownDifference {
 	out := []knownDifference{
-		{key: 18, path: "ApiKeys[2*]", kafka: absent, reason: "Kagami adds the cluster mirroring APIs (KIP-1279) and APIs for its own tools."},
-		{key: 18, path: "ApiKeys[10].MaxVersion", kafka: "6", kagami: "7", reason: "FindCoordinator v7 locates mirror coordinators (KIP-1279)."},
+		{
+			key: 18, path: "ApiKeys[2*]", kafka: absent,
+			reason: "Kagami adds the cluster mirroring APIs (KIP-1279) and APIs for its own tools.",
+		},
+		{
+			key: 18, path: "ApiKeys[10].MaxVersion", kafka: "6", kagami: "7",
+			reason: "FindCoordinator v7 locates mirror coordinators (KIP-1279).",
+		},
 		{key: 18, path: "SupportedFeatures[*]*", reason: "Kagami lists only the features that it implements."},
 		{key: 18, path: "FinalizedFeatures[*]*", reason: "Kagami lists only the features that it implements."},
 	}
@@ -19,7 +25,13 @@ func versionDifferences() []knownDifference {
 		{"streams groups (KIP-1071).", []int{88, 89, 93}},
 	} {
 		for _, key := range group.keys {
-			out = append(out, knownDifference{key: 18, path: "ApiKeys[" + strconv.Itoa(key) + "]*", optional: true, kagami: absent, reason: "Not supported: " + group.why})
+			out = append(out, knownDifference{
+				key:      18,
+				path:     "ApiKeys[" + strconv.Itoa(key) + "]*",
+				optional: true,
+				kagami:   absent,
+				reason:   "Not supported: " + group.why,
+			})
 		}
 	}
 	return out

@@ -59,9 +59,14 @@ func forUser(principal string, c kmsg.CreateACLsRequestCreation) kmsg.CreateACLs
 // aclSets returns one set for each single permission, plus common combinations.
 func aclSets() []aclSet {
 	var out []aclSet
-	for _, kind := range []messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID, messages.ACLCluster} {
+	for _, kind := range []messages.ACLResourceType{
+		messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID, messages.ACLCluster,
+	} {
 		for _, op := range append(messages.ACLOperations(kind), messages.ACLAll) {
-			out = append(out, aclSet{name: kind.String() + " " + op.String(), byDefault: kind == messages.ACLTopic && op == messages.ACLDescribe, acls: []kmsg.CreateACLsRequestCreation{allowAll(kind, op)}})
+			out = append(out, aclSet{
+				name: kind.String() + " " + op.String(), byDefault: kind == messages.ACLTopic &&
+					op == messages.ACLDescribe, acls: []kmsg.CreateACLsRequestCreation{allowAll(kind, op)},
+			})
 		}
 	}
 	read := allowAll(messages.ACLTopic, messages.ACLRead)
@@ -70,9 +75,19 @@ func aclSets() []aclSet {
 	group := allowAll(messages.ACLGroup, messages.ACLRead)
 	txn := allowAll(messages.ACLTransactionalID, messages.ACLWrite)
 	return append(out,
-		aclSet{name: "denied over allowed", acls: []kmsg.CreateACLsRequestCreation{all, asDeny(read), asDeny(allowAll(messages.ACLTopic, messages.ACLDescribe))}},
-		aclSet{name: "denied to everybody", acls: []kmsg.CreateACLsRequestCreation{all, group, forUser("User:*", asDeny(write))}},
-		aclSet{name: "from another host", acls: []kmsg.CreateACLsRequestCreation{fromHost("10.9.8.7", all), fromHost("127.0.0.1", group)}},
+		aclSet{
+			name: "denied over allowed", acls: []kmsg.CreateACLsRequestCreation{
+				all, asDeny(read), asDeny(allowAll(messages.ACLTopic, messages.ACLDescribe)),
+			},
+		},
+		aclSet{
+			name: "denied to everybody",
+			acls: []kmsg.CreateACLsRequestCreation{all, group, forUser("User:*", asDeny(write))},
+		},
+		aclSet{
+			name: "from another host",
+			acls: []kmsg.CreateACLsRequestCreation{fromHost("10.9.8.7", all), fromHost("127.0.0.1", group)},
+		},
 		aclSet{name: "consumer", acls: []kmsg.CreateACLsRequestCreation{read, group}},
 		aclSet{name: "transactional producer", acls: []kmsg.CreateACLsRequestCreation{write, txn, group}},
 	)
@@ -86,7 +101,10 @@ func TestPartialPermissionsMatchKafka(t *testing.T) {
 	var found []difference
 	runSteps(t, root, newestOnly(slices.Concat(permissionFixtures(), coordinatorSteps())))
 	for i, set := range aclSets() {
-		if (only == "" && !set.byDefault) || (only != "" && only != "all" && !slices.ContainsFunc(strings.Split(only, ","), func(begin string) bool { return strings.HasPrefix(set.name, begin) })) {
+		if (only == "" && !set.byDefault) ||
+			(only != "" && only != "all" && !slices.ContainsFunc(strings.Split(only, ","), func(begin string) bool {
+				return strings.HasPrefix(set.name, begin)
+			})) {
 			continue
 		}
 		t.Log(set.name)
@@ -145,14 +163,18 @@ func coordinatorSteps() []step {
 			req.Groups = []string{s.scopedName("any"), s.scopedName("g"), s.scopedName("group"), s.scopedName("x")}
 			return req
 		}, until: func(resp kmsg.Response) bool {
-			return !slices.ContainsFunc(resp.(*kmsg.DescribeGroupsResponse).Groups, func(g kmsg.DescribeGroupsResponseGroup) bool { return !ready(g.ErrorCode) })
+			return !slices.ContainsFunc(resp.(*kmsg.DescribeGroupsResponse).Groups,
+				func(g kmsg.DescribeGroupsResponseGroup) bool { return !ready(g.ErrorCode) })
 		}},
 		{name: "transaction coordinator loaded", req: func(s *side, _ int16) kmsg.Request {
 			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = []string{s.scopedName("any"), s.scopedName("a"), s.scopedName("tx"), s.scopedName("x")}
+			req.TransactionalIDs = []string{
+				s.scopedName("any"), s.scopedName("a"), s.scopedName("tx"), s.scopedName("x"),
+			}
 			return req
 		}, until: func(resp kmsg.Response) bool {
-			return !slices.ContainsFunc(resp.(*kmsg.DescribeTransactionsResponse).TransactionStates, func(x kmsg.DescribeTransactionsResponseTransactionState) bool { return !ready(x.ErrorCode) })
+			return !slices.ContainsFunc(resp.(*kmsg.DescribeTransactionsResponse).TransactionStates,
+				func(x kmsg.DescribeTransactionsResponseTransactionState) bool { return !ready(x.ErrorCode) })
 		}},
 	}
 }
@@ -171,7 +193,9 @@ func replaceACLs(t *testing.T, root *side, acls []kmsg.CreateACLsRequestCreation
 	t.Helper()
 	del := kmsg.NewPtrDeleteACLsRequest()
 	del.Version = 3
-	del.Filters = []kmsg.DeleteACLsRequestFilter{{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1}}
+	del.Filters = []kmsg.DeleteACLsRequestFilter{{
+		ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1,
+	}}
 	o, err := root.call(del, nil)
 	require.NoError(t, err)
 	require.Zero(t, o.resp.(*kmsg.DeleteACLsResponse).Results[0].ErrorCode)
@@ -196,16 +220,40 @@ func replaceACLs(t *testing.T, root *side, acls []kmsg.CreateACLsRequestCreation
 func partialPermissionDifferences() []knownDifference {
 	const order = "The request is both invalid and unauthorized, and the clusters check in a different order."
 	return []knownDifference{
-		{key: 1, step: "*as a replica*", path: "Topics[*].Partitions[*].ErrorCode", kafka: "29 *", kagami: "6 *", reason: "Kagami rejects follower fetches regardless of ACLs."},
-		{key: 75, path: "Topics[*].AuthorizedOperations", kagami: "-2147483648", reason: "Kagami reports no authorized operations for a topic that does not exist."},
-		{key: 23, path: "Topics[*].Partitions[*].ErrorCode", kagami: "29 *", reason: "Kafka accepts CLUSTER_ACTION for its followers. Kagami's followers do not use this API."},
-		{key: 1, step: "*as a replica*", path: "Topics[*].Partitions[*].ErrorCode", kafka: "6 *", kagami: "29 *", reason: "Kagami rejects follower fetches regardless of ACLs."},
-		{key: 32, step: "*after: *", path: "Resources[*].Configs[*]*", reason: "Runs with earlier ACL sets leave configs behind. TestResponsesMatchKafka compares these."},
+		{
+			key: 1, step: "*as a replica*", path: "Topics[*].Partitions[*].ErrorCode", kafka: "29 *", kagami: "6 *",
+			reason: "Kagami rejects follower fetches regardless of ACLs.",
+		},
+		{
+			key: 75, path: "Topics[*].AuthorizedOperations", kagami: "-2147483648",
+			reason: "Kagami reports no authorized operations for a topic that does not exist.",
+		},
+		{
+			key: 23, path: "Topics[*].Partitions[*].ErrorCode", kagami: "29 *",
+			reason: "Kafka accepts CLUSTER_ACTION for its followers. Kagami's followers do not use this API.",
+		},
+		{
+			key: 1, step: "*as a replica*", path: "Topics[*].Partitions[*].ErrorCode", kafka: "6 *", kagami: "29 *",
+			reason: "Kagami rejects follower fetches regardless of ACLs.",
+		},
+		{
+			key: 32, step: "*after: *", path: "Resources[*].Configs[*]*",
+			reason: "Runs with earlier ACL sets leave configs behind. TestResponsesMatchKafka compares these.",
+		},
 		{key: 68, step: "*an empty instance", path: "ErrorCode", kafka: "29 *", kagami: "42 *", reason: order},
 		{key: 8, step: "*in an old version", path: "Topics[*].Partitions[*].ErrorCode", kafka: "29 *", reason: order},
-		{key: 20, step: "*an id", path: "Topics[*]", reason: "Kagami returns the topic name to any user who may describe the topic."},
-		{key: 3, step: "*of transactions", path: "Topics[*]", reason: "This test does not learn the topic's ID, so it cannot be normalized."},
-		{key: 1, step: "*transaction", path: "Topics[*]", reason: "This test does not learn the topic's ID, so it cannot be normalized."},
+		{
+			key: 20, step: "*an id", path: "Topics[*]",
+			reason: "Kagami returns the topic name to any user who may describe the topic.",
+		},
+		{
+			key: 3, step: "*of transactions", path: "Topics[*]",
+			reason: "This test does not learn the topic's ID, so it cannot be normalized.",
+		},
+		{
+			key: 1, step: "*transaction", path: "Topics[*]",
+			reason: "This test does not learn the topic's ID, so it cannot be normalized.",
+		},
 		{key: 8, path: "Topics[*]*", reason: "Topics with unknown IDs are listed in a different order."},
 	}
 }

@@ -60,7 +60,9 @@ func (d denials) add(key, version int16, responses [2]flatResponse) {
 	one.to = max(one.to, version)
 	for i, response := range responses {
 		for path, value := range response {
-			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, func(c int16) bool { return formatErrorCode(c) == value }) {
+			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, func(c int16) bool {
+				return formatErrorCode(c) == value
+			}) {
 				one.codes[i][value] = true
 			}
 		}
@@ -106,18 +108,30 @@ func (d denials) checkPage(t *testing.T) {
 func mirrorRequests() []kmsg.Request {
 	const m = "m"
 	return []kmsg.Request{
-		&wire.CreateClusterMirrorRequest{MirrorName: m, Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{Name: "bootstrap.servers", Value: new("127.0.0.1:1")}}},
-		&wire.StartMirrorTopicsRequest{MirrorName: m, Topics: []wire.StartMirrorTopicsRequestTopicData{{TopicName: "t"}}},
+		&wire.CreateClusterMirrorRequest{
+			MirrorName: m, Config: []wire.CreateClusterMirrorRequestClusterMirrorConfig{{
+				Name: "bootstrap.servers", Value: new("127.0.0.1:1"),
+			}},
+		},
+		&wire.StartMirrorTopicsRequest{
+			MirrorName: m, Topics: []wire.StartMirrorTopicsRequestTopicData{{TopicName: "t"}},
+		},
 		&wire.StopMirrorTopicsRequest{MirrorName: m, Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}}},
 		&wire.ListClusterMirrorsRequest{},
 		&wire.DescribeClusterMirrorsRequest{MirrorNames: []string{m}},
 		&wire.ReadMirrorStatesRequest{MirrorName: m},
 		&wire.WriteMirrorStatesRequest{MirrorName: m},
-		&wire.PauseMirrorTopicsRequest{MirrorName: m, Topics: []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "t"}}},
-		&wire.ResumeMirrorTopicsRequest{MirrorName: m, Topics: []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "t"}}},
+		&wire.PauseMirrorTopicsRequest{
+			MirrorName: m, Topics: []wire.PauseMirrorTopicsRequestTopicData{{TopicName: "t"}},
+		},
+		&wire.ResumeMirrorTopicsRequest{
+			MirrorName: m, Topics: []wire.ResumeMirrorTopicsRequestTopicData{{TopicName: "t"}},
+		},
 		&wire.DeleteClusterMirrorRequest{MirrorName: m},
 		&wire.BumpLeaderEpochsRequest{},
-		&wire.RecoverMirrorTopicsRequest{MirrorName: m, Topics: []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "t"}}},
+		&wire.RecoverMirrorTopicsRequest{
+			MirrorName: m, Topics: []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "t"}},
+		},
 		&wire.ReadMetadataLogRequest{MaxBytes: 1},
 		&wire.PlanMirrorStartRequest{MirrorName: m},
 		&wire.ListQuarantineRequest{Topic: "t"},

@@ -6,7 +6,8 @@ import (
 )
 
 // generatedMarker separates the hand-written part of the compatibility page from the generated table.
-const generatedMarker = "<!-- The rest of this page is generated from test/diff/known*.go by: go test ./test/diff -run TestCompatibilityPage -update -->\n"
+const generatedMarker = "<!-- The rest of this page is generated from test/diff/known*.go by: " +
+	"go test ./test/diff -run TestCompatibilityPage -update -->\n"
 
 const compatibilityHeader = generatedMarker + `
 | API | Case | Response field | Kafka | Kagami | Reason |
@@ -35,7 +36,8 @@ func renderCompatibilityPage(table []knownDifference) string {
 		if k.key != anyKey {
 			name = apiName(k.key)
 		}
-		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s | %s |\n", name, formatCell(steps, "any"), formatCell(paths, "all"), k.kafka, k.kagami, k.reason)
+		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s | %s |\n",
+			name, formatCell(steps, "any"), formatCell(paths, "all"), k.kafka, k.kagami, k.reason)
 	}
 	return out.String()
 }

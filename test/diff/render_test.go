@@ -22,7 +22,8 @@ func TestCompatibilityPage(t *testing.T) {
 		require.NoError(t, os.WriteFile(compatibility, []byte(want), 0o600))
 		return
 	}
-	require.Equal(t, want, string(have), "the page is out of date: run go test ./test/diff -run TestCompatibilityPage -update")
+	require.Equal(t, want, string(have),
+		"the page is out of date: run go test ./test/diff -run TestCompatibilityPage -update")
 }
 
 func TestKnownDifferencesHaveReasons(t *testing.T) {
@@ -41,7 +42,8 @@ func TestCompareReportsDifferingFields(t *testing.T) {
 	}, compare(a, b))
 	require.Empty(t, compare(a, a))
 	require.True(t, knownDifference{key: 3, path: "Topics[*]", kagami: absent}.explains(compare(a, b)[0].withKey(3)))
-	require.False(t, knownDifference{key: 3, path: "Topics[*]", kagami: "present"}.explains(compare(a, b)[0].withKey(3)))
+	require.False(t,
+		knownDifference{key: 3, path: "Topics[*]", kagami: "present"}.explains(compare(a, b)[0].withKey(3)))
 	require.False(t, knownDifference{key: 4, path: "Topics[*]"}.explains(compare(a, b)[0].withKey(3)))
 }
 

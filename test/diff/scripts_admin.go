@@ -20,7 +20,10 @@ func describeConfigsRequest(typ kmsg.ConfigResourceType, name string, names ...s
 
 func describeConfigsSteps() []step {
 	of := func(label string, typ kmsg.ConfigResourceType, name func(s *side) string, names ...string) step {
-		return step{name: label, req: func(s *side, _ int16) kmsg.Request { return describeConfigsRequest(typ, name(s), names...) }}
+		return step{
+			name: label,
+			req:  func(s *side, _ int16) kmsg.Request { return describeConfigsRequest(typ, name(s), names...) },
+		}
 	}
 	plain := func(n string) func(*side) string { return func(*side) string { return n } }
 	topic := func(n string) func(*side) string { return func(s *side) string { return s.scopedName(n) } }
@@ -32,7 +35,8 @@ func describeConfigsSteps() []step {
 		of("bad topic name", 2, plain("a b")),
 		of("empty topic name", 2, plain("")),
 		of("a broker", 4, plain("1")),
-		of("selected broker configs", 4, plain("1"), "message.max.bytes", "log.retention.hours", "num.partitions", "node.id", "log.segment.bytes", "compression.type"),
+		of("selected broker configs", 4, plain("1"), "message.max.bytes", "log.retention.hours", "num.partitions",
+			"node.id", "log.segment.bytes", "compression.type"),
 		of("cluster-wide broker defaults", 4, plain("")),
 		of("another broker", 4, plain("5")),
 		of("invalid broker ID", 4, plain("x")),
@@ -70,7 +74,9 @@ type configChange struct {
 	value *string
 }
 
-func alterConfigsRequest(typ kmsg.ConfigResourceType, name string, changes ...configChange) *kmsg.IncrementalAlterConfigsRequest {
+func alterConfigsRequest(
+	typ kmsg.ConfigResourceType, name string, changes ...configChange,
+) *kmsg.IncrementalAlterConfigsRequest {
 	r := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
 	res.ResourceType = typ
@@ -150,12 +156,15 @@ func alterConfigsSteps() []step {
 		of("out of range", 2, "t", configChange{"retention.ms", set, new("-5")}),
 		of("unknown config", 2, "t", configChange{"no.such.config", set, new("1")}),
 		of("empty config name", 2, "t", configChange{"", set, new("1")}),
-		of("config twice", 2, "t", configChange{"retention.ms", set, new("1")}, configChange{"retention.ms", set, new("2")}),
+		of("config twice", 2, "t", configChange{"retention.ms", set, new("1")},
+			configChange{"retention.ms", set, new("2")}),
 		of("unknown operation", 2, "t", configChange{"retention.ms", 9, new("1")}),
 		of("unknown topic", 2, "nowhere", configChange{"retention.ms", set, new("1")}),
 		of("empty topic name", 2, "", configChange{"retention.ms", set, new("1")}),
 		of("no changes", 2, "t"),
-		of("one good, one bad", 2, "t", configChange{"retention.ms", set, new("70000000")}, configChange{"no.such.config", set, new("1")}),
+		of("one good, one bad", 2, "t", configChange{"retention.ms", set, new("70000000")}, configChange{
+			"no.such.config", set, new("1"),
+		}),
 		seen("one good, one bad", 2, "t", "retention.ms"),
 		{name: "validate only", req: func(s *side, _ int16) kmsg.Request {
 			r := alterConfigsRequest(2, s.scopedName("t"), configChange{"retention.ms", set, new("80000000")})
@@ -167,7 +176,10 @@ func alterConfigsSteps() []step {
 			r.Resources = append(r.Resources, r.Resources[0])
 			return r
 		}},
-		{name: "no resources", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() })},
+		{
+			name: "no resources",
+			req:  fixedRequest(func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() }),
+		},
 		of("a broker", 4, "1", configChange{"message.max.bytes", set, new("1000012")}),
 		seen("a broker", 4, "1", "message.max.bytes"),
 		of("a broker, reset", 4, "1", configChange{"message.max.bytes", del, nil}),
@@ -290,7 +302,9 @@ func clusterSteps() []step {
 	}
 	return []step{
 		cluster("brokers", 0, func(*kmsg.DescribeClusterRequest) {}),
-		cluster("with operations", 0, func(r *kmsg.DescribeClusterRequest) { r.IncludeClusterAuthorizedOperations = true }),
+		cluster("with operations", 0, func(r *kmsg.DescribeClusterRequest) {
+			r.IncludeClusterAuthorizedOperations = true
+		}),
 		cluster("controllers", 1, func(r *kmsg.DescribeClusterRequest) { r.EndpointType = 2 }),
 		cluster("unknown endpoint type", 1, func(r *kmsg.DescribeClusterRequest) { r.EndpointType = 9 }),
 		cluster("endpoint type 0", 1, func(r *kmsg.DescribeClusterRequest) { r.EndpointType = 0 }),
@@ -370,7 +384,8 @@ func epochSteps() []step {
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
 			t.Topic = s.scopedName("data")
 			for range 2 {
-				t.Partitions = append(t.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{CurrentLeaderEpoch: -1})
+				t.Partitions = append(t.Partitions,
+					kmsg.OffsetForLeaderEpochRequestTopicPartition{CurrentLeaderEpoch: -1})
 			}
 			r.Topics = append(r.Topics, t)
 			return r
@@ -380,7 +395,9 @@ func epochSteps() []step {
 }
 
 func describeTopicSteps() []step {
-	describe := func(label string, limit int32, cursor *kmsg.DescribeTopicPartitionsRequestCursor, topics ...string) step {
+	describe := func(
+		label string, limit int32, cursor *kmsg.DescribeTopicPartitionsRequestCursor, topics ...string,
+	) step {
 		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrDescribeTopicPartitionsRequest()
 			r.ResponsePartitionLimit = limit

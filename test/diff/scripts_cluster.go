@@ -64,7 +64,8 @@ func quotaSteps() []step {
 		set("user and client id", both, quotaOp{"request_percentage", 50.5}),
 		set("default client id", []entityPart{{"client-id", "-"}}, quotaOp{"controller_mutation_rate", 1000.5}),
 		set("an address", []entityPart{{"ip", "127.0.0.9"}}, quotaOp{"connection_creation_rate", 100}),
-		set("default user and client id", []entityPart{{"user", "-"}, {"client-id", "quota-c"}}, quotaOp{"consumer_byte_rate", 5e9}),
+		set("default user and client id", []entityPart{{"user", "-"}, {"client-id", "quota-c"}},
+			quotaOp{"consumer_byte_rate", 5e9}),
 		describe("the last one", true, other("user", 1), exact("client-id", "quota-c")),
 		describe("all users", false, other("user", 2)),
 		describe("a user", false, exact("user", "quota-u")),
@@ -78,7 +79,11 @@ func quotaSteps() []step {
 		describe("a type twice", false, exact("user", "a"), exact("user", "b")),
 		describe("address and user", false, exact("user", "a"), exact("ip", "127.0.0.1")),
 		describe("exact without a name", false, other("user", 0)),
-		describe("default with a name", false, kmsg.DescribeClientQuotasRequestComponent{EntityType: "user", MatchType: 1, Match: new("x")}),
+		describe("default with a name", false, kmsg.DescribeClientQuotasRequestComponent{
+			EntityType: "user",
+			MatchType:  1,
+			Match:      new("x"),
+		}),
 		describe("empty type", false, exact("", "x")),
 		describe("unknown match", false, other("user", 9)),
 		set("no entity", nil, quotaOp{"producer_byte_rate", 1}),
@@ -110,7 +115,8 @@ func quotaSteps() []step {
 		describe("after all that", false, other("user", 2)),
 	}
 	for _, e := range [][]entityPart{user, both, {{"client-id", "-"}}, {{"user", "-"}, {"client-id", "quota-c"}}} {
-		steps = append(steps, set("reset", e, quotaOp{"producer_byte_rate", gone}, quotaOp{"consumer_byte_rate", gone}, quotaOp{"request_percentage", gone}, quotaOp{"controller_mutation_rate", gone}))
+		steps = append(steps, set("reset", e, quotaOp{"producer_byte_rate", gone}, quotaOp{"consumer_byte_rate", gone},
+			quotaOp{"request_percentage", gone}, quotaOp{"controller_mutation_rate", gone}))
 	}
 	return append(steps, set("reset", []entityPart{{"ip", "127.0.0.9"}}, quotaOp{"connection_creation_rate", gone}))
 }
@@ -132,7 +138,10 @@ func logDirSteps() []step {
 			r := kmsg.NewPtrAlterReplicaLogDirsRequest()
 			d := kmsg.NewAlterReplicaLogDirsRequestDir()
 			d.Dir = dir
-			d.Topics = append(d.Topics, kmsg.AlterReplicaLogDirsRequestDirTopic{Topic: s.scopedName(topic), Partitions: []int32{partition}})
+			d.Topics = append(d.Topics, kmsg.AlterReplicaLogDirsRequestDirTopic{
+				Topic:      s.scopedName(topic),
+				Partitions: []int32{partition},
+			})
 			r.Dirs = append(r.Dirs, d)
 			return r
 		}}
@@ -144,7 +153,10 @@ func logDirSteps() []step {
 		describe("no topics"),
 		move("to an unknown directory", "/no/such/folder", "t", 0),
 		move("unknown topic", "/no/such/folder", "nowhere", 0),
-		{name: "no directories", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterReplicaLogDirsRequest() })},
+		{
+			name: "no directories",
+			req:  fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterReplicaLogDirsRequest() }),
+		},
 	}
 }
 
@@ -154,7 +166,10 @@ func assignmentSteps() []step {
 			r := kmsg.NewPtrElectLeadersRequest()
 			r.ElectionType = kind
 			r.TimeoutMillis = 10000
-			r.Topics = append(r.Topics, kmsg.ElectLeadersRequestTopic{Topic: s.scopedName(topic), Partitions: []int32{partition}})
+			r.Topics = append(r.Topics, kmsg.ElectLeadersRequestTopic{
+				Topic:      s.scopedName(topic),
+				Partitions: []int32{partition},
+			})
 			return r
 		}}
 	}
@@ -164,7 +179,10 @@ func assignmentSteps() []step {
 			r.TimeoutMillis = 10000
 			t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
 			t.Topic = s.scopedName(topic)
-			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Partition: partition, Replicas: replicas})
+			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{
+				Partition: partition,
+				Replicas:  replicas,
+			})
 			r.Topics = append(r.Topics, t)
 			return r
 		}}
@@ -213,14 +231,21 @@ func assignmentSteps() []step {
 			r.AllowReplicationFactorChange = false
 			t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
 			t.Topic = s.scopedName("t")
-			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Replicas: []int32{1, 77}})
+			t.Partitions = append(t.Partitions,
+				kmsg.AlterPartitionAssignmentsRequestTopicPartition{Replicas: []int32{1, 77}})
 			r.Topics = append(r.Topics, t)
 			return r
 		}},
-		{name: "no topics", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() })},
+		{
+			name: "no topics",
+			req:  fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() }),
+		},
 		list("all reassignments"),
 		list("of a topic", kmsg.ListPartitionReassignmentsRequestTopic{Topic: "t", Partitions: []int32{0}}),
-		list("of an unknown topic", kmsg.ListPartitionReassignmentsRequestTopic{Topic: "nowhere", Partitions: []int32{0}}),
+		list("of an unknown topic", kmsg.ListPartitionReassignmentsRequestTopic{
+			Topic:      "nowhere",
+			Partitions: []int32{0},
+		}),
 	}
 }
 
@@ -229,7 +254,12 @@ func featureSteps() []step {
 		return step{name: label, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrUpdateFeaturesRequest()
 			r.TimeoutMillis = 10000
-			r.FeatureUpdates = append(r.FeatureUpdates, kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: name, MaxVersionLevel: level, UpgradeType: kind, AllowDowngrade: kind > 1})
+			r.FeatureUpdates = append(r.FeatureUpdates, kmsg.UpdateFeaturesRequestFeatureUpdate{
+				Feature:         name,
+				MaxVersionLevel: level,
+				UpgradeType:     kind,
+				AllowDowngrade:  kind > 1,
+			})
 			return r
 		})}
 	}
@@ -250,7 +280,11 @@ func featureSteps() []step {
 		{name: "a feature twice", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrUpdateFeaturesRequest()
 			for range 2 {
-				r.FeatureUpdates = append(r.FeatureUpdates, kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "group.version", MaxVersionLevel: 1, UpgradeType: 1})
+				r.FeatureUpdates = append(r.FeatureUpdates, kmsg.UpdateFeaturesRequestFeatureUpdate{
+					Feature:         "group.version",
+					MaxVersionLevel: 1,
+					UpgradeType:     1,
+				})
 			}
 			return r
 		})},
@@ -263,9 +297,10 @@ func featureSteps() []step {
 			r.ClientSoftwareVersion = "1"
 			return r
 		}), until: func(resp kmsg.Response) bool {
-			return slices.ContainsFunc(resp.(*kmsg.ApiVersionsResponse).FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
-				return f.Name == "transaction.version" && f.MaxVersionLevel == 1
-			})
+			return slices.ContainsFunc(resp.(*kmsg.ApiVersionsResponse).FinalizedFeatures,
+				func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+					return f.Name == "transaction.version" && f.MaxVersionLevel == 1
+				})
 		}},
 		inNewestVersion(update("transaction.version 0", "transaction.version", 0, 3)),
 		inNewestVersion(update("transaction.version 2, as a downgrade", "transaction.version", 2, 2)),

@@ -17,7 +17,11 @@ var createTime = time.Now().Add(-time.Minute).UnixMilli()
 func makeRecords(n, size int) []batch.Record {
 	out := make([]batch.Record, n)
 	for i := range out {
-		out[i] = batch.Record{Timestamp: createTime + int64(i), Key: []byte("k"), Value: bytes.Repeat([]byte{'v'}, size)}
+		out[i] = batch.Record{
+			Timestamp: createTime + int64(i),
+			Key:       []byte("k"),
+			Value:     bytes.Repeat([]byte{'v'}, size),
+		}
 	}
 	return out
 }
@@ -50,7 +54,11 @@ func produceRequest(s *side, v int16, topic string, partition int32, b []byte) *
 
 func produceSteps() []step {
 	to := func(label, topic string, partition int32, b func() []byte) step {
-		return step{name: label, minVersion: 3, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, topic, partition, b()) }}
+		return step{
+			name:       label,
+			minVersion: 3,
+			req:        func(s *side, v int16) kmsg.Request { return produceRequest(s, v, topic, partition, b()) },
+		}
 	}
 	one := func() []byte { return plainBatch(1, 5) }
 	steps := []step{
@@ -58,7 +66,11 @@ func produceSteps() []step {
 		to("unknown topic", "nowhere", 0, one),
 		to("unknown partition", "data", 9, one),
 		to("negative partition", "data", -1, one),
-		{name: "null records", kafkaSilent: true, once: true, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "t", 0, nil) }},
+		{
+			name: "null records", kafkaSilent: true, once: true, req: func(s *side, v int16) kmsg.Request {
+				return produceRequest(s, v, "t", 0, nil)
+			},
+		},
 		to("empty records", "t", 0, func() []byte { return []byte{} }),
 		to("two batches", "t", 0, func() []byte { return append(one(), one()...) }),
 		to("bad CRC", "t", 0, func() []byte { b := one(); b[17] ^= 1; return b }),
@@ -70,14 +82,22 @@ func produceSteps() []step {
 		to("count too high", "t", 0, func() []byte {
 			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[57:], 2) })
 		}),
-		to("base offset not 0", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint64(b, 5) }) }),
+		to("base offset not 0", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint64(b, 5) })
+		}),
 		to("last offset delta too high", "t", 0, func() []byte {
 			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[23:], 3) })
 		}),
-		to("control batch", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 0x20 }) }),
-		to("transactional without a transaction", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 0x10 }) }),
+		to("control batch", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 0x20 })
+		}),
+		to("transactional without a transaction", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 0x10 })
+		}),
 		to("unknown codec", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 7 }) }),
-		to("invalid gzip data", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 1 }) }),
+		to("invalid gzip data", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 1 })
+		}),
 		to("sequence without producer", "t", 0, func() []byte {
 			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[53:], 5) })
 		}),
@@ -99,14 +119,20 @@ func produceSteps() []step {
 			return batch.Append(nil, batch.Plain(), records...)
 		}),
 		to("time in the future", "t", 0, func() []byte {
-			return batch.Append(nil, batch.Plain(), batch.Record{Timestamp: createTime + (48 * time.Hour).Milliseconds(), Value: []byte("x")})
+			return batch.Append(nil, batch.Plain(), batch.Record{
+				Timestamp: createTime + (48 * time.Hour).Milliseconds(),
+				Value:     []byte("x"),
+			})
 		}),
 		to("unknown producer, sequence 5", "t", 0, func() []byte {
-			return batch.Append(nil, batch.Props{ProducerID: 1 << 40, ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
+			return batch.Append(nil, batch.Props{ProducerID: 1 << 40, ProducerEpoch: 0, BaseSequence: 5},
+				makeRecords(1, 5)...)
 		}),
-		// A rollback stores such batches, and a return copies them. Each version repeats the batch, which is never a duplicate.
+		// A rollback stores such batches, and a return copies them. Each version repeats the batch, which is never a
+		// duplicate.
 		to("retired producer ID", "compacted", 0, func() []byte {
-			return batch.Append(nil, batch.Props{ProducerID: batch.RetiredID(5), ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
+			return batch.Append(nil, batch.Props{ProducerID: batch.RetiredID(5), ProducerEpoch: 0, BaseSequence: 5},
+				makeRecords(1, 5)...)
 		}),
 		{name: "acks 2", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 0, one())
@@ -143,7 +169,11 @@ func produceSteps() []step {
 			r.Topics[0].TopicID = [16]byte{}
 			return r
 		}},
-		{name: "old version", maxVersion: 2, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "t", 0, one()) }},
+		{
+			name: "old version", maxVersion: 2, req: func(s *side, v int16) kmsg.Request {
+				return produceRequest(s, v, "t", 0, one())
+			},
+		},
 	}
 	return steps
 }
@@ -195,26 +225,40 @@ func fetchSteps() []step {
 		from("unknown topic", "nowhere", 0, 0),
 		from("unknown partition", "data", 9, 0),
 		from("few bytes", "data", 0, 0, func(r *kmsg.FetchRequest) { r.MaxBytes = 1 }),
-		from("few bytes of the partition", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) { p.PartitionMaxBytes = 1 })),
+		from("few bytes of the partition", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) {
+			p.PartitionMaxBytes = 1
+		})),
 		from("no bytes", "data", 0, 0, func(r *kmsg.FetchRequest) { r.MaxBytes = 0 }),
-		from("no bytes of the partition", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) { p.PartitionMaxBytes = 0 })),
+		from("no bytes of the partition", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) {
+			p.PartitionMaxBytes = 0
+		})),
 		from("read committed", "data", 0, 0, func(r *kmsg.FetchRequest) { r.IsolationLevel = 1 }),
 		from("unknown isolation", "data", 0, 0, func(r *kmsg.FetchRequest) { r.IsolationLevel = 9 }),
 		from("log append time", "time", 0, 0, func(r *kmsg.FetchRequest) { r.MaxBytes = 1 }),
-		since(9, from("negative leader epoch", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) { p.CurrentLeaderEpoch = -2 }))),
-		since(9, from("future leader epoch", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) { p.CurrentLeaderEpoch = 1000 }))),
-		since(12, from("diverged epoch", "data", 0, 2, part(func(p *kmsg.FetchRequestTopicPartition) { p.LastFetchedEpoch = 5 }))),
+		since(9, from("negative leader epoch", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) {
+			p.CurrentLeaderEpoch = -2
+		}))),
+		since(9, from("future leader epoch", "data", 0, 0, part(func(p *kmsg.FetchRequestTopicPartition) {
+			p.CurrentLeaderEpoch = 1000
+		}))),
+		since(12, from("diverged epoch", "data", 0, 2, part(func(p *kmsg.FetchRequestTopicPartition) {
+			p.LastFetchedEpoch = 5
+		}))),
 		since(7, from("unknown session", "data", 0, 0, func(r *kmsg.FetchRequest) {
 			r.SessionID = 12345
 			r.SessionEpoch = 1
 		})),
-		since(7, from("session epoch without session", "data", 0, 0, func(r *kmsg.FetchRequest) { r.SessionEpoch = 1 })),
+		since(7, from("session epoch without session", "data", 0, 0, func(r *kmsg.FetchRequest) {
+			r.SessionEpoch = 1
+		})),
 		since(7, from("a session", "data", 0, 33, func(r *kmsg.FetchRequest) { r.SessionEpoch = 0 })),
 		from("no topics", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics = nil }),
 		from("duplicate partition", "data", 0, 0, func(r *kmsg.FetchRequest) {
 			r.Topics[0].Partitions = append(r.Topics[0].Partitions, r.Topics[0].Partitions[0])
 		}),
-		since(13, from("unknown id", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics[0].TopicID = [16]byte{1, 2, 3} })),
+		since(13, from("unknown id", "data", 0, 0, func(r *kmsg.FetchRequest) {
+			r.Topics[0].TopicID = [16]byte{1, 2, 3}
+		})),
 		since(13, from("zero id", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics[0].TopicID = [16]byte{} })),
 		{name: "as a replica, using ReplicaState", minVersion: 15, req: func(s *side, v int16) kmsg.Request {
 			r := fetchRequest(s, v, "data", 0, 0)

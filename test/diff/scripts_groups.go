@@ -12,7 +12,8 @@ import (
 const groupTopic = "grouped"
 
 func groupSteps() []step {
-	return slices.Concat(groupFixtures(), groupOffsetSteps(), classicErrorSteps(), classicGroupSteps(), consumerErrorSteps(), consumerGroupSteps(), assignmentIntervalSteps(), groupCleanupSteps())
+	return slices.Concat(groupFixtures(), groupOffsetSteps(), classicErrorSteps(), classicGroupSteps(),
+		consumerErrorSteps(), consumerGroupSteps(), assignmentIntervalSteps(), groupCleanupSteps())
 }
 
 func groupFixtures() []step {
@@ -38,7 +39,8 @@ func groupFixtures() []step {
 	}
 	found := func(resp kmsg.Response) bool {
 		r := resp.(*kmsg.FindCoordinatorResponse)
-		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators, func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
+		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators,
+			func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
 	}
 	return []step{
 		{name: "for groups", once: true, req: func(s *side, _ int16) kmsg.Request {
@@ -46,7 +48,9 @@ func groupFixtures() []step {
 		}},
 		{
 			name: "of groups", once: true, req: metadata,
-			until: func(resp kmsg.Response) bool { return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2 },
+			until: func(resp kmsg.Response) bool {
+				return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2
+			},
 			save: func(s *side, resp kmsg.Response) {
 				t := resp.(*kmsg.MetadataResponse).Topics[0]
 				s.saveTopicID(*t.Topic, t.TopicID)
@@ -54,7 +58,8 @@ func groupFixtures() []step {
 		},
 		{name: "coordinator lookup: first group", req: find(0, "g"), once: true, until: found},
 		{
-			name: "until the coordinator has loaded", once: true, req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 1, ""))),
+			name: "until the coordinator has loaded", once: true,
+			req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 1, ""))),
 			until: func(resp kmsg.Response) bool {
 				return resp.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode == 0
 			},
@@ -80,7 +85,9 @@ func groupOffset(s *side, topic string, partition int32, offset int64, metadata 
 	return t
 }
 
-func offsetCommit(group string, generation int32, member string, topics func(*side) []kmsg.OffsetCommitRequestTopic) func(*side, int16) kmsg.Request {
+func offsetCommit(
+	group string, generation int32, member string, topics func(*side) []kmsg.OffsetCommitRequestTopic,
+) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrOffsetCommitRequest()
 		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, savedMemberID(s, member)
@@ -134,8 +141,15 @@ func offsetFetch(group, member string, epoch int32, topics ...string) func(*side
 			if id == [16]byte{} {
 				id = [16]byte{9}
 			}
-			r.Topics = append(r.Topics, kmsg.OffsetFetchRequestTopic{Topic: s.scopedName(name), Partitions: []int32{0, 1, 7}})
-			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: s.scopedName(name), TopicID: id, Partitions: []int32{0, 1, 7}})
+			r.Topics = append(r.Topics, kmsg.OffsetFetchRequestTopic{
+				Topic:      s.scopedName(name),
+				Partitions: []int32{0, 1, 7},
+			})
+			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{
+				Topic:      s.scopedName(name),
+				TopicID:    id,
+				Partitions: []int32{0, 1, 7},
+			})
 		}
 		if version >= 8 {
 			r.Groups = []kmsg.OffsetFetchRequestGroup{g}
@@ -146,14 +160,27 @@ func offsetFetch(group, member string, epoch int32, topics ...string) func(*side
 
 func groupOffsetSteps() []step {
 	return []step{
-		{name: "from outside", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 5, "m"), offsetAt("not-there", 0, 5, "")))},
+		{
+			name: "from outside", req: offsetCommit("o", -1, "",
+				topicList(offsetAt(groupTopic, 0, 5, "m"), offsetAt("not-there", 0, 5, ""))),
+		},
 		{name: "of an unknown partition", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 7, 5, "")))},
 		{name: "of nothing", req: offsetCommit("o", -1, "", topicList())},
-		{name: "with much metadata", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 6, strings.Repeat("x", 5000)), offsetAt(groupTopic, 1, 7, "")))},
+		{
+			name: "with much metadata",
+			req: offsetCommit("o", -1, "",
+				topicList(offsetAt(groupTopic, 0, 6, strings.Repeat("x", 5000)), offsetAt(groupTopic, 1, 7, ""))),
+		},
 		{name: "of a negative offset", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 1, -1, "")))},
 		{name: "without a group", req: offsetCommit("", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "by a member of no group", req: offsetCommit("nobody", 3, "m", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "by a member of an empty group", req: offsetCommit("o", 3, "m", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{
+			name: "by a member of no group",
+			req:  offsetCommit("nobody", 3, "m", topicList(offsetAt(groupTopic, 0, 5, ""))),
+		},
+		{
+			name: "by a member of an empty group",
+			req:  offsetCommit("o", 3, "m", topicList(offsetAt(groupTopic, 0, 5, ""))),
+		},
 		{name: "some", req: offsetFetch("o", "", -1, groupTopic, "not-there")},
 		{name: "all", req: offsetFetch("o", "", -1), minVersion: 2},
 		{name: "of an unknown group", req: offsetFetch("nobody", "", -1, groupTopic)},
@@ -204,7 +231,9 @@ func syncGroup(group string, generation int32, member string, assignment ...byte
 		r.ProtocolType = new("consumer")
 		r.Protocol = new("range")
 		if assignment != nil {
-			r.GroupAssignment = []kmsg.SyncGroupRequestGroupAssignment{{MemberID: r.MemberID, MemberAssignment: assignment}}
+			r.GroupAssignment = []kmsg.SyncGroupRequestGroupAssignment{{
+				MemberID: r.MemberID, MemberAssignment: assignment,
+			}}
 		}
 		return r
 	}
@@ -272,12 +301,28 @@ func listGroups(states, types []string) func(*side, int16) kmsg.Request {
 func classicErrorSteps() []step {
 	return []step{
 		{name: "without a group", req: joinGroup("", "", nil)},
-		{name: "with a short session", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1 })},
-		{name: "with a long session", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1 << 30 })},
+		{
+			name: "with a short session",
+			req:  joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1 }),
+		},
+		{
+			name: "with a long session",
+			req:  joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1 << 30 }),
+		},
 		{name: "as an unknown member", req: joinGroup("c", "nobody", nil)},
-		{name: "without protocols", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.Protocols = nil })},
-		{name: "without a protocol type", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.ProtocolType = "" })},
-		{name: "as an unknown static member", req: joinGroup("c", "nobody", func(_ *side, r *kmsg.JoinGroupRequest) { r.InstanceID = new("i") }), minVersion: 5},
+		{
+			name: "without protocols",
+			req:  joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.Protocols = nil }),
+		},
+		{
+			name: "without a protocol type",
+			req:  joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.ProtocolType = "" }),
+		},
+		{
+			name: "as an unknown static member", req: joinGroup("c", "nobody", func(_ *side, r *kmsg.JoinGroupRequest) {
+				r.InstanceID = new("i")
+			}), minVersion: 5,
+		},
 		{name: "to an unknown group", req: heartbeat("nobody", 1, "m")},
 		{name: "without a group", req: heartbeat("", 1, "m")},
 		{name: "of an unknown group", req: syncGroup("nobody", 1, "m")},
@@ -304,19 +349,31 @@ func classicGroupSteps() []step {
 		{name: "leads", once: true, req: joinGroup("c", "c", nil), save: saveMember("c")},
 		{name: "of another generation", once: true, req: syncGroup("c", 9, "c")},
 		{name: "of a group without an assignment", req: describeGroups("c")},
-		{name: "commits before it has synced", once: true, req: offsetCommit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{
+			name: "commits before it has synced", once: true,
+			req: offsetCommit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, ""))),
+		},
 		{name: "of the leader", once: true, req: syncGroup("c", 1, "c", assigned.AppendTo(nil)...)},
 		{name: "again", once: true, req: syncGroup("c", 1, "c")},
 		{name: "of the generation", req: heartbeat("c", 1, "c")},
 		{name: "of another generation", req: heartbeat("c", 2, "c")},
 		{name: "of an unknown member", req: heartbeat("c", 1, "nobody")},
 		{name: "of a stable group", req: describeGroups("c")},
-		{name: "with another type", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.ProtocolType = "connect" })},
-		{name: "with another protocol", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.Protocols[0].Name = "roundrobin" })},
+		{
+			name: "with another type",
+			req:  joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.ProtocolType = "connect" }),
+		},
+		{
+			name: "with another protocol",
+			req:  joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.Protocols[0].Name = "roundrobin" }),
+		},
 		{name: "by a member", req: offsetCommit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
 		{name: "of another generation", req: offsetCommit("c", 2, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
 		{name: "by another member", req: offsetCommit("c", 1, "nobody", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "from outside of a group with members", req: offsetCommit("c", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{
+			name: "from outside of a group with members",
+			req:  offsetCommit("c", -1, "", topicList(offsetAt(groupTopic, 0, 5, ""))),
+		},
 		{name: "a group with members", req: deleteGroups("c")},
 		{name: "subscribed topic", req: deleteOffsets("c", groupTopic, 0)},
 		{name: "of a classic group", req: describeConsumerGroups("c")},
@@ -329,7 +386,9 @@ func classicGroupSteps() []step {
 }
 
 // consumerHeartbeat builds a ConsumerGroupHeartbeat request. Epoch 0 joins the group.
-func consumerHeartbeat(member string, epoch int32, change func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest)) func(*side, int16) kmsg.Request {
+func consumerHeartbeat(
+	member string, epoch int32, change func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest),
+) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 		r.Group = s.scopedName("k")
@@ -377,13 +436,18 @@ func consumerErrorSteps() []step {
 		bad("without a rebalance timeout", 0, func(_ *side, r *heartbeatRequest) { r.RebalanceTimeoutMillis = -1 }),
 		bad("without partitions", 0, func(_ *side, r *heartbeatRequest) { r.Topics = nil }),
 		bad("with partitions", 0, func(s *side, r *heartbeatRequest) {
-			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{{TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: []int32{0}}}
+			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{{
+				TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: []int32{0},
+			}}
 		}),
 		bad("without a subscription", 0, func(_ *side, r *heartbeatRequest) { r.SubscribedTopicNames = nil }),
 		bad("with an unknown assignor", 0, func(_ *side, r *heartbeatRequest) { r.ServerAssignor = new("none") }),
 		bad("to an unknown group", 1, nil),
 		bad("leaves an unknown group", -1, nil),
-		{name: "with a bad expression", minVersion: 1, req: consumerHeartbeat("x", 0, func(_ *side, r *heartbeatRequest) { r.SubscribedTopicRegex = new("(") })},
+		{
+			name: "with a bad expression", minVersion: 1,
+			req: consumerHeartbeat("x", 0, func(_ *side, r *heartbeatRequest) { r.SubscribedTopicRegex = new("(") }),
+		},
 		{name: "of unknown groups", req: describeConsumerGroups("nobody", "")},
 	}
 }
@@ -395,7 +459,10 @@ func consumerGroupSteps() []step {
 		return func(s *side, r *heartbeatRequest) {
 			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 			if len(numbers) > 0 {
-				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: numbers})
+				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{
+					TopicID:    s.topicID(s.scopedName(groupTopic)),
+					Partitions: numbers,
+				})
 			}
 		}
 	}
@@ -436,13 +503,34 @@ func consumerGroupSteps() []step {
 		}),
 		do("unknown member", "x", 3, has()),
 		{name: "of a consumer group", req: describeGroups("k")},
-		{name: "by a member", req: offsetCommit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
-		{name: "with an older epoch", req: offsetCommit("k", 2, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
-		{name: "with an older epoch, for another member's partition", req: offsetCommit("k", 2, "m2", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
-		{name: "with a newer epoch", req: offsetCommit("k", 4, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
-		{name: "by an unknown member", req: offsetCommit("k", 3, "x", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
-		{name: "by a member, in an old version", req: offsetCommit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), maxVersion: 8},
-		{name: "from outside of a consumer group", req: offsetCommit("k", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{
+			name: "by a member", req: offsetCommit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))),
+			minVersion: 9,
+		},
+		{
+			name: "with an older epoch", req: offsetCommit("k", 2, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))),
+			minVersion: 9,
+		},
+		{
+			name: "with an older epoch, for another member's partition",
+			req:  offsetCommit("k", 2, "m2", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9,
+		},
+		{
+			name: "with a newer epoch", req: offsetCommit("k", 4, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))),
+			minVersion: 9,
+		},
+		{
+			name: "by an unknown member",
+			req:  offsetCommit("k", 3, "x", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9,
+		},
+		{
+			name: "by a member, in an old version",
+			req:  offsetCommit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), maxVersion: 8,
+		},
+		{
+			name: "from outside of a consumer group",
+			req:  offsetCommit("k", -1, "", topicList(offsetAt(groupTopic, 0, 5, ""))),
+		},
 		{name: "by a member of the consumer group", req: offsetFetch("k", "m1", 3, groupTopic), minVersion: 9},
 		{name: "with a stale epoch", req: offsetFetch("k", "m1", 2, groupTopic), minVersion: 9},
 		{name: "by a non-member of the consumer group", req: offsetFetch("k", "x", 3, groupTopic), minVersion: 9},
@@ -492,18 +580,26 @@ func assignmentIntervalSteps() []step {
 		}}
 	}
 	do := func(name, member string, epoch int32, numbers ...int32) step {
-		return step{name: "assignment interval: " + name, once: true, req: consumerHeartbeat(member, epoch, func(s *side, r *heartbeatRequest) {
-			r.Group = s.scopedName("ki")
-			if numbers != nil {
-				r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
-			}
-			if len(numbers) > 0 {
-				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: numbers})
-			}
-		})}
+		return step{name: "assignment interval: " + name, once: true,
+			req: consumerHeartbeat(member, epoch, func(s *side, r *heartbeatRequest) {
+				r.Group = s.scopedName("ki")
+				if numbers != nil {
+					r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+				}
+				if len(numbers) > 0 {
+					r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{
+						TopicID:    s.topicID(s.scopedName(groupTopic)),
+						Partitions: numbers,
+					})
+				}
+			})}
 	}
 	describe := func(n int) step {
-		return step{name: fmt.Sprintf("assignment interval: stage %d", n), once: true, req: describeConsumerGroups("ki")}
+		return step{
+			name: fmt.Sprintf("assignment interval: stage %d", n),
+			once: true,
+			req:  describeConsumerGroups("ki"),
+		}
 	}
 	given := func(resp kmsg.Response) bool {
 		r := resp.(*kmsg.ConsumerGroupHeartbeatResponse)

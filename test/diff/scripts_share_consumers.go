@@ -26,7 +26,8 @@ func shareConsumerSteps() []step {
 		a := shareConsumer{group: name, topic: name, member: "AAAAAAAAAAAAAAAAAAAAAQ", version: version}
 		b := a
 		b.member = "AAAAAAAAAAAAAAAAAAAAAg"
-		out = slices.Concat(out, shareFixtures(a), shareDeliverySteps(a, b), shareErrorSteps(a), shareSessionSteps(a, b), shareMemberSteps(a))
+		out = slices.Concat(out, shareFixtures(a), shareDeliverySteps(a, b), shareErrorSteps(a),
+			shareSessionSteps(a, b), shareMemberSteps(a))
 	}
 	return out
 }
@@ -62,7 +63,8 @@ func (c shareConsumer) topicID(s *side) [16]byte {
 func (c shareConsumer) heartbeat(name string, changes ...func(*kmsg.ShareGroupHeartbeatRequest)) step {
 	return step{name: name, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrShareGroupHeartbeatRequest()
-		if r.GroupID, r.MemberID, r.MemberEpoch = scopedOrEmpty(s, c.group), c.member, c.epoch(s, "member"); r.MemberEpoch == 0 {
+		if r.GroupID, r.MemberID, r.MemberEpoch = scopedOrEmpty(s, c.group), c.member, c.epoch(s,
+			"member"); r.MemberEpoch == 0 {
 			r.SubscribedTopicNames = []string{s.scopedName(c.topic)}
 		}
 		for _, change := range changes {
@@ -91,7 +93,9 @@ func (c shareConsumer) sessionStep(name string, build func(s *side, epoch int32)
 }
 
 // fetch acknowledges and then asks for a number of records. It opens a session if the member has none.
-func (c shareConsumer) fetch(name string, records int32, acks []shareAck, changes ...func(*kmsg.ShareFetchRequest)) step {
+func (c shareConsumer) fetch(
+	name string, records int32, acks []shareAck, changes ...func(*kmsg.ShareFetchRequest),
+) step {
 	return c.sessionStep(name, func(s *side, epoch int32) (kmsg.Request, int32) {
 		r := kmsg.NewPtrShareFetchRequest()
 		r.GroupID = new(scopedOrEmpty(s, c.group))
@@ -105,9 +109,12 @@ func (c shareConsumer) fetch(name string, records int32, acks []shareAck, change
 		r.BatchSize = records
 		p := kmsg.ShareFetchRequestTopicPartition{Partition: c.partition}
 		for _, a := range acks {
-			p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
+			p.AcknowledgementBatches = append(p.AcknowledgementBatches,
+				kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(a))
 		}
-		r.Topics = []kmsg.ShareFetchRequestTopic{{TopicID: c.topicID(s), Partitions: []kmsg.ShareFetchRequestTopicPartition{p}}}
+		r.Topics = []kmsg.ShareFetchRequestTopic{{
+			TopicID: c.topicID(s), Partitions: []kmsg.ShareFetchRequestTopicPartition{p},
+		}}
 		for _, change := range changes {
 			change(r)
 		}
@@ -135,7 +142,9 @@ func (c shareConsumer) acknowledgeWith(name string, change func(*kmsg.ShareAckno
 		r.MemberID = &c.member
 		r.ShareSessionEpoch = epoch
 		r.Topics = []kmsg.ShareAcknowledgeRequestTopic{{
-			TopicID: c.topicID(s), Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{Partition: c.partition, AcknowledgementBatches: acks}},
+			TopicID: c.topicID(s), Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{
+				Partition: c.partition, AcknowledgementBatches: acks,
+			}},
 		}}
 		change(r)
 		return r, r.ShareSessionEpoch
@@ -167,8 +176,12 @@ func shareFixtures(c shareConsumer) []step {
 		{name: "a share group", once: true, req: func(s *side, _ int16) kmsg.Request {
 			const set = kmsg.IncrementalAlterConfigOpSet
 			return alterConfigsRequest(kmsg.ConfigResourceTypeGroupConfig, s.scopedName(c.group),
-				configChange{"share.auto.offset.reset", set, new("earliest")}, configChange{"share.delivery.count.limit", set, new("2")},
-				configChange{"share.record.lock.duration.ms", set, new("60000")}, configChange{"share.session.timeout.ms", set, new("60000")})
+				configChange{"share.auto.offset.reset", set, new("earliest")}, configChange{
+					"share.delivery.count.limit", set, new("2"),
+				},
+				configChange{"share.record.lock.duration.ms", set, new("60000")}, configChange{
+					"share.session.timeout.ms", set, new("60000"),
+				})
 		}},
 		produce, produce, produce, join,
 		c.heartbeat("no change"),
@@ -212,7 +225,9 @@ func shareErrorSteps(c shareConsumer) (out []step) {
 	noPartition.partition = 9
 	forget := func(r *kmsg.ShareFetchRequest) {
 		t := r.Topics[0]
-		r.ForgottenTopicsData = []kmsg.ShareFetchRequestForgottenTopicsData{{TopicID: t.TopicID, Partitions: []int32{t.Partitions[0].Partition}}}
+		r.ForgottenTopicsData = []kmsg.ShareFetchRequestForgottenTopicsData{{
+			TopicID: t.TopicID, Partitions: []int32{t.Partitions[0].Partition},
+		}}
 		r.Topics = nil
 	}
 	both := func(c shareConsumer, name string, acks ...shareAck) {
@@ -297,7 +312,10 @@ func shareMemberSteps(c shareConsumer) []step {
 		{name: "a share group with a member", req: describeShareGroups(c.group)},
 		{name: "a share group with a member", req: alterShareOffsets(c.group, 0, c.topic)},
 		{name: "a share group with a member", req: deleteShareOffsets(c.group, c.topic)},
-		{name: "for a share heartbeat", once: true, req: offsetCommit(consumerGroup.group, -1, "", topicList(offsetAt(c.topic, 0, 1, "")))},
+		{
+			name: "for a share heartbeat", once: true,
+			req: offsetCommit(consumerGroup.group, -1, "", topicList(offsetAt(c.topic, 0, 1, ""))),
+		},
 		consumerGroup.heartbeat("a consumer group"),
 		noGroup.heartbeat("empty group"),
 		noMember.heartbeat("empty member"),
@@ -306,7 +324,9 @@ func shareMemberSteps(c shareConsumer) []step {
 		unknownMember.heartbeat("unknown member", epoch(1)),
 		unknownMember.heartbeat("an unknown member leaves", epoch(-1)),
 		unknownMember.heartbeat("join without topics", func(r *request) { r.SubscribedTopicNames = nil }),
-		unknownMember.heartbeat("join with an empty topic list", func(r *request) { r.SubscribedTopicNames = []string{} }),
+		unknownMember.heartbeat("join with an empty topic list", func(r *request) {
+			r.SubscribedTopicNames = []string{}
+		}),
 		unknownMember.heartbeat("empty rack", func(r *request) { r.RackID = new("") }),
 		c.heartbeat("future epoch", epoch(1000)),
 		c.heartbeat("negative epoch", epoch(-2)),

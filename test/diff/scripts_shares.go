@@ -28,7 +28,10 @@ func describeShareOffsets(group string, topics ...string) func(*side, int16) kms
 		g := kmsg.NewDescribeShareGroupOffsetsRequestGroup()
 		g.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
-			g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: s.scopedName(name), Partitions: []int32{0, 1}})
+			g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{
+				Topic:      s.scopedName(name),
+				Partitions: []int32{0, 1},
+			})
 		}
 		r.Groups = append(r.Groups, g)
 		return r

@@ -83,12 +83,15 @@ func topicSteps() []step {
 	fresh := name("made")
 	steps := []step{
 		simple("a topic", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(fresh(s, v), 3, 1) }),
-		simple("it exists", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(fresh(s, v), 3, 1) }),
+		simple("it exists", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(fresh(s, v), 3, 1)
+		}),
 		simple("default counts", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
 			return newTopic(s.versionedName("default", v), -1, -1)
 		}),
 		simple("with configs", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versionedName("configured", v), 1, 1, "cleanup.policy", "compact", "retention.ms", "86400000")
+			return newTopic(s.versionedName("configured", v), 1, 1, "cleanup.policy", "compact",
+				"retention.ms", "86400000")
 		}),
 		simple("assigned", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
 			return topicWithAssignment(s.versionedName("assigned", v), []int32{1}, []int32{1})
@@ -128,11 +131,17 @@ func topicSteps() []step {
 		simple("negative replicas", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
 			return newTopic(s.versionedName("negrf", v), 1, -2)
 		}),
-		simple("more replicas than brokers", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versionedName("rf", v), 1, 5) }),
+		simple("more replicas than brokers", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(s.versionedName("rf", v), 1, 5)
+		}),
 		simple("empty name", func(*side, int16) kmsg.CreateTopicsRequestTopic { return newTopic("", 1, 1) }),
 		simple("name of dots", func(*side, int16) kmsg.CreateTopicsRequestTopic { return newTopic("..", 1, 1) }),
-		simple("bad characters", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versionedName("a b", v), 1, 1) }),
-		simple("name too long", func(*side, int16) kmsg.CreateTopicsRequestTopic { return newTopic(strings.Repeat("x", 250), 1, 1) }),
+		simple("bad characters", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(s.versionedName("a b", v), 1, 1)
+		}),
+		simple("name too long", func(*side, int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(strings.Repeat("x", 250), 1, 1)
+		}),
 		simple("unknown config", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
 			return newTopic(s.versionedName("cfg", v), 1, 1, "no.such.config", "1")
 		}),
@@ -151,24 +160,32 @@ func topicSteps() []step {
 			return newTopic(s.versionedName("cfg-twice", v), 1, 1, "retention.ms", "1", "retention.ms", "2")
 		}),
 		{name: "validate only", req: func(s *side, v int16) kmsg.Request {
-			r := createTopicsRequest(newTopic(s.versionedName("validated", v), 2, 1, "retention.ms", "5")).(*kmsg.CreateTopicsRequest)
+			r := createTopicsRequest(newTopic(s.versionedName("validated", v), 2, 1, "retention.ms",
+				"5")).(*kmsg.CreateTopicsRequest)
 			r.ValidateOnly = true
 			return r
 		}},
 		{name: "a topic named twice", req: func(s *side, v int16) kmsg.Request {
-			return createTopicsRequest(newTopic(s.versionedName("twice", v), 1, 1), newTopic(s.versionedName("twice", v), 2, 1))
+			return createTopicsRequest(newTopic(s.versionedName("twice", v), 1, 1),
+				newTopic(s.versionedName("twice", v), 2, 1))
 		}},
 		{name: "good and bad together", req: func(s *side, v int16) kmsg.Request {
-			return createTopicsRequest(newTopic(s.versionedName("good", v), 1, 1), newTopic("", 1, 1), newTopic(s.versionedName("good2", v), 0, 1))
+			return createTopicsRequest(newTopic(s.versionedName("good", v), 1, 1), newTopic("", 1, 1),
+				newTopic(s.versionedName("good2", v), 0, 1))
 		}},
 		{name: "no topics", req: fixedRequest(func() kmsg.Request { return createTopicsRequest() })},
 		{name: "names that collide as metrics", req: func(s *side, v int16) kmsg.Request {
-			return createTopicsRequest(newTopic(s.versionedName("col.a_b", v), 1, 1), newTopic(s.versionedName("col_a.b", v), 1, 1))
+			return createTopicsRequest(newTopic(s.versionedName("col.a_b", v), 1, 1),
+				newTopic(s.versionedName("col_a.b", v), 1, 1))
 		}},
 		{name: "collides with one that is there", req: func(s *side, v int16) kmsg.Request {
 			return createTopicsRequest(newTopic(s.versionedName("col_a_b", v), 1, 1))
 		}},
-		{name: "an internal topic's name", req: fixedRequest(func() kmsg.Request { return createTopicsRequest(newTopic("__cluster_metadata", 1, 1)) })},
+		{
+			name: "an internal topic's name", req: fixedRequest(func() kmsg.Request {
+				return createTopicsRequest(newTopic("__cluster_metadata", 1, 1))
+			}),
+		},
 	}
 	// Create the topics that later steps use.
 	later := []string{"t", "t2", "data", "small", "segments", "time", "compacted", "gone"}
@@ -178,7 +195,8 @@ func topicSteps() []step {
 			case "small":
 				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "max.message.bytes", "200"))
 			case "segments":
-				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "segment.bytes", "1048576", "max.message.bytes", "4000000"))
+				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "segment.bytes", "1048576",
+					"max.message.bytes", "4000000"))
 			case "time":
 				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "message.timestamp.type", "LogAppendTime"))
 			case "compacted":
@@ -208,7 +226,8 @@ func awaitLeaders(topics ...string) step {
 		},
 		until: func(resp kmsg.Response) bool {
 			return !slices.ContainsFunc(resp.(*kmsg.MetadataResponse).Topics, func(t kmsg.MetadataResponseTopic) bool {
-				return t.ErrorCode != 0 || slices.ContainsFunc(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.ErrorCode != 0 })
+				return t.ErrorCode != 0 || slices.ContainsFunc(t.Partitions,
+					func(p kmsg.MetadataResponseTopicPartition) bool { return p.ErrorCode != 0 })
 			})
 		},
 	}
@@ -267,15 +286,24 @@ func metadataSteps() []step {
 			r.IncludeTopicAuthorizedOperations = true
 			return r
 		}},
-		{name: "by id", minVersion: 12, req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t"))} })},
+		{
+			name: "by id", minVersion: 12,
+			req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t"))} }),
+		},
 		{name: "by unknown id", minVersion: 12, req: byID(func(*side) [][16]byte { return [][16]byte{{1, 2, 3}} })},
-		{name: "by known and unknown id", minVersion: 12, req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t")), {1, 2, 3}} })},
+		{
+			name: "by known and unknown id", minVersion: 12,
+			req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t")), {1, 2, 3}} }),
+		},
 		{name: "null name without id", minVersion: 10, req: byID(func(*side) [][16]byte { return [][16]byte{{}} })},
 		{name: "id and name", minVersion: 10, req: func(s *side, v int16) kmsg.Request {
 			r := describe("t")(s, v).(*kmsg.MetadataRequest)
 			r.Topics[0].TopicID = s.topicID(s.scopedName("t"))
 			return r
 		}},
-		{name: "id before version 12", minVersion: 10, maxVersion: 11, req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t"))} })},
+		{
+			name: "id before version 12", minVersion: 10, maxVersion: 11,
+			req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t"))} }),
+		},
 	}
 }

@@ -16,7 +16,8 @@ const txnTopic = "ledger"
 type txnClient struct {
 	name                                            string
 	init, add, produce, offsets, endTxn, addOffsets int16
-	implicitAdd                                     bool // Produce adds partitions to the transaction implicitly (KIP-890)
+	// Produce adds partitions to the transaction implicitly (KIP-890).
+	implicitAdd bool
 }
 
 // txnClients imitates the Java clients of Kafka 3.x (transaction.version 0 and 1) and 4.x.
@@ -30,7 +31,8 @@ func txnClients() []txnClient {
 func txnSteps() []step {
 	all := slices.Concat(txnFixtures(), txnErrorSteps())
 	for _, c := range txnClients() {
-		all = slices.Concat(all, c.initSteps(), c.addSteps(), c.produceSteps(), c.endSteps(), c.offsetCommitSteps(), c.timeoutSteps())
+		all = slices.Concat(all, c.initSteps(), c.addSteps(), c.produceSteps(), c.endSteps(),
+			c.offsetCommitSteps(), c.timeoutSteps())
 	}
 	return slices.Concat(all, txnMarkerSteps())
 }
@@ -58,7 +60,8 @@ func txnFixtures() []step {
 	}
 	found := func(resp kmsg.Response) bool {
 		r := resp.(*kmsg.FindCoordinatorResponse)
-		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators, func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
+		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators,
+			func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
 	}
 	return []step{
 		{name: "for transactions", once: true, req: func(s *side, _ int16) kmsg.Request {
@@ -66,7 +69,9 @@ func txnFixtures() []step {
 		}},
 		{
 			name: "of transactions", once: true, req: metadata,
-			until: func(resp kmsg.Response) bool { return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2 },
+			until: func(resp kmsg.Response) bool {
+				return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2
+			},
 			save: func(s *side, resp kmsg.Response) {
 				t := resp.(*kmsg.MetadataResponse).Topics[0]
 				s.saveTopicID(*t.Topic, t.TopicID)
@@ -75,7 +80,10 @@ func txnFixtures() []step {
 		{name: "coordinator lookup: first transactional id", req: find("t"), once: true, until: found},
 		{name: "coordinator lookup: transactional id", req: find("t"), minVersion: 1, until: found},
 		{name: "coordinator lookup: empty transactional id", req: find(""), minVersion: 1},
-		{name: "until the coordinator of transactions has loaded", once: true, req: initTxn("loading", nil), until: coordinatorReady},
+		{
+			name: "until the coordinator of transactions has loaded", once: true, req: initTxn("loading", nil),
+			until: coordinatorReady,
+		},
 	}
 }
 
@@ -128,7 +136,8 @@ func coordinatorReady(resp kmsg.Response) bool {
 			}
 		}
 	}
-	return code != kerr.ConcurrentTransactions.Code && code != kerr.CoordinatorLoadInProgress.Code && code != kerr.CoordinatorNotAvailable.Code && code != kerr.NotCoordinator.Code
+	return code != kerr.ConcurrentTransactions.Code && code != kerr.CoordinatorLoadInProgress.Code &&
+		code != kerr.CoordinatorNotAvailable.Code && code != kerr.NotCoordinator.Code
 }
 
 func initTxn(txn string, change func(s *side, r *kmsg.InitProducerIDRequest)) func(*side, int16) kmsg.Request {
@@ -176,18 +185,41 @@ func shiftedProducer(s *side, txn string, epochs int16, ids int64) (int64, int16
 
 func txnErrorSteps() []step {
 	return []step{
-		{name: "without a timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 0 }), until: coordinatorReady},
-		{name: "with a negative timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = -1 }), until: coordinatorReady},
-		{name: "with a long timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 1 << 30 }), until: coordinatorReady},
+		{
+			name:  "without a timeout",
+			req:   initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 0 }),
+			until: coordinatorReady,
+		},
+		{
+			name:  "with a negative timeout",
+			req:   initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = -1 }),
+			until: coordinatorReady,
+		},
+		{
+			name:  "with a long timeout",
+			req:   initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 1 << 30 }),
+			until: coordinatorReady,
+		},
 		{name: "with an empty transactional id", req: initTxn("", nil), until: coordinatorReady},
 		{name: "of a transaction", req: initTxn("v", nil), until: coordinatorReady},
-		{name: "of a transaction, producer ID without epoch", minVersion: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }), until: coordinatorReady},
-		{name: "of a transaction, epoch without producer ID", minVersion: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }), until: coordinatorReady},
+		{
+			name: "of a transaction, producer ID without epoch", minVersion: 3,
+			req:   initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }),
+			until: coordinatorReady,
+		},
+		{
+			name: "of a transaction, epoch without producer ID", minVersion: 3,
+			req:   initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }),
+			until: coordinatorReady,
+		},
 		{name: "of an unknown id", req: endTxn("nobody", true, 0, 0), until: coordinatorReady},
 		{name: "of an empty id", req: endTxn("", true, 0, 0), until: coordinatorReady},
 		{name: "of an unknown id", req: addOffsets("nobody", "g", 0, 0), until: coordinatorReady},
 		{name: "of an empty group", req: addOffsets("nobody", "", 0, 0), until: coordinatorReady},
-		{name: "of an unknown id", maxVersion: 3, req: addPartitions("nobody", 0, 0, txnTopic), until: coordinatorReady},
+		{
+			name: "of an unknown id", maxVersion: 3, req: addPartitions("nobody", 0, 0, txnTopic),
+			until: coordinatorReady,
+		},
 		{name: "of an empty id", maxVersion: 3, req: addPartitions("", 0, 0, txnTopic), until: coordinatorReady},
 		{name: "verified, of an unknown id", minVersion: 4, req: verifyPartitions("nobody", 0, 0, txnTopic)},
 		{name: "transactions of unknown ids", req: describeTxns("nobody", ""), until: nil},
@@ -229,14 +261,16 @@ func (c txnClient) initSteps() []step {
 		c.initProducerStep("f"),
 		c.step("add before being fenced", c.add, addPartitions(c.txnID("f"), 0, 0, txnTopic)),
 		c.step("init over an open transaction", c.init, initTxn(c.txnID("f"), nil)),
-		c.step("init by the fenced producer", c.init, initTxn(c.txnID("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
-			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txnID("f"), 0, 0)
-		})),
+		c.step("init by the fenced producer", c.init,
+			initTxn(c.txnID("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
+				r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txnID("f"), 0, 0)
+			})),
 		c.initProducerStep("f"),
 		c.step("add after a new init", c.add, addPartitions(c.txnID("f"), 0, 0, txnTopic)),
-		c.step("init of an open transaction with its identity", c.init, initTxn(c.txnID("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
-			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txnID("f"), 0, 0)
-		})),
+		c.step("init of an open transaction with its identity", c.init,
+			initTxn(c.txnID("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
+				r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txnID("f"), 0, 0)
+			})),
 	}
 }
 
@@ -329,7 +363,10 @@ func (c txnClient) addSteps() []step {
 		describe("that is open"),
 		{name: c.name + ": verified", minVersion: 4, req: verifyPartitions(id, 0, 0, txnTopic)},
 		{name: c.name + ": verified with an older epoch", minVersion: 4, req: verifyPartitions(id, -1, 0, txnTopic)},
-		{name: c.name + ": verified with another producer's id", minVersion: 4, req: verifyPartitions(id, 0, 7, txnTopic)},
+		{
+			name: c.name + ": verified with another producer's id", minVersion: 4,
+			req: verifyPartitions(id, 0, 7, txnTopic),
+		},
 		c.listTxnsStep("that is open", id, "Ongoing"),
 		c.listTxnsStep("in another state", id, "PrepareCommit"),
 	}
@@ -345,7 +382,12 @@ func (c txnClient) listTxnsStep(name, txn string, states ...string) step {
 
 func txnBatch(s *side, txn string, epochs int16, ids int64, sequence int32) []byte {
 	id, epoch := shiftedProducer(s, txn, epochs, ids)
-	return batch.Append(nil, batch.Props{ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Attributes: batch.AttrTransactional}, makeRecords(2, 5)...)
+	return batch.Append(nil, batch.Props{
+		ProducerID:    id,
+		ProducerEpoch: epoch,
+		BaseSequence:  sequence,
+		Attributes:    batch.AttrTransactional,
+	}, makeRecords(2, 5)...)
 }
 
 func (c txnClient) produceStep(name, txn string, partition int32, epochs int16, ids int64, sequence int32) step {
@@ -416,7 +458,8 @@ func (c txnClient) produceSteps() []step {
 	})
 	mixed := c.step("a batch that isn't transactional", c.produce, func(s *side, v int16) kmsg.Request {
 		p := s.producer(id)
-		r := produceRequest(s, v, txnTopic, 0, batch.Append(nil, batch.Props{ProducerID: p.id, ProducerEpoch: p.epoch, BaseSequence: 4}, makeRecords(1, 5)...))
+		r := produceRequest(s, v, txnTopic, 0, batch.Append(nil,
+			batch.Props{ProducerID: p.id, ProducerEpoch: p.epoch, BaseSequence: 4}, makeRecords(1, 5)...))
 		r.TransactionID = new(scopedOrEmpty(s, id))
 		return r
 	})
@@ -457,9 +500,10 @@ func (c txnClient) endSteps() []step {
 	}
 	again := func(name string, commit bool) step { return c.endTxnStep(name, id, commit, before, 0) }
 	describe := func(name, state string) step {
-		return step{name: c.name + ": transaction " + name, once: true, req: describeTxns(id), until: func(resp kmsg.Response) bool {
-			return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].State == state
-		}}
+		return step{name: c.name + ": transaction " + name, once: true, req: describeTxns(id),
+			until: func(resp kmsg.Response) bool {
+				return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].State == state
+			}}
 	}
 	return slices.Concat([]step{
 		c.endTxnStep("end with an older epoch", id, true, -1, 0),
@@ -490,10 +534,13 @@ func (c txnClient) nextSequence(sequence int32) int32 {
 	return sequence
 }
 
-func txnOffsetCommit(txn, group, member string, generation int32, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
+func txnOffsetCommit(
+	txn, group, member string, generation int32, epochs int16, ids int64, topics ...string,
+) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrTxnOffsetCommitRequest()
-		r.TransactionalID, r.Group, r.MemberID, r.Generation = scopedOrEmpty(s, txn), scopedOrEmpty(s, group), savedMemberID(s, member), generation
+		r.TransactionalID, r.Group, r.MemberID, r.Generation = scopedOrEmpty(s, txn), scopedOrEmpty(s, group),
+			savedMemberID(s, member), generation
 		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			t := kmsg.NewTxnOffsetCommitRequestTopic()
@@ -550,18 +597,22 @@ func (c txnClient) offsetCommitSteps() []step {
 		commit("offsets with an older epoch", none, "", -1, -1, 0),
 		commit("offsets with another producer's id", none, "", -1, 0, 7),
 		commit("offsets without a group", "", "", -1, 0, 0),
-		{name: c.name + ": receives its member ID", once: true, req: joinGroup(classic, "", nil), save: saveMember(classic)},
+		{
+			name: c.name + ": receives its member ID", once: true, req: joinGroup(classic, "", nil),
+			save: saveMember(classic),
+		},
 		{name: c.name + ": leads", once: true, req: joinGroup(classic, classic, nil), save: saveMember(classic)},
 		{name: c.name + ": syncs", once: true, req: syncGroup(classic, 1, classic, 0)},
 		commit("offsets of a classic member", classic, classic, 1, 0, 0),
 		commit("offsets of a classic member, another generation", classic, classic, 2, 0, 0),
 		commit("offsets of an unknown classic member", classic, "x", 1, 0, 0),
 		commit("offsets of a classic group from outside", classic, "", -1, 0, 0),
-		{name: c.name + ": joins the consumer group", once: true, req: consumerHeartbeat("m1", 0, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) {
-			r.Group, r.SubscribedTopicNames = s.scopedName(consumer), []string{s.scopedName(txnTopic)}
-		}), save: func(s *side, resp kmsg.Response) {
-			s.saved["epoch "+consumer] = resp.(*kmsg.ConsumerGroupHeartbeatResponse).MemberEpoch
-		}},
+		{name: c.name + ": joins the consumer group", once: true,
+			req: consumerHeartbeat("m1", 0, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) {
+				r.Group, r.SubscribedTopicNames = s.scopedName(consumer), []string{s.scopedName(txnTopic)}
+			}), save: func(s *side, resp kmsg.Response) {
+				s.saved["epoch "+consumer] = resp.(*kmsg.ConsumerGroupHeartbeatResponse).MemberEpoch
+			}},
 		c.memberOffsetCommitStep("offsets of a consumer member", id, consumer, "m1", 0),
 		c.memberOffsetCommitStep("offsets of a consumer member, an older epoch", id, consumer, "m1", -1),
 		c.memberOffsetCommitStep("offsets of a consumer member, a newer epoch", id, consumer, "m1", 1),
@@ -577,7 +628,12 @@ func (c txnClient) offsetCommitSteps() []step {
 		offsets("offsets of the classic group", classic, true, 3),
 		offsets("offsets of the consumer group", consumer, true, 3),
 		{name: c.name + ": the classic member", once: true, req: leaveGroup(classic, [2]string{classic, ""})},
-		{name: c.name + ": leaves the consumer group", once: true, req: consumerHeartbeat("m1", -1, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) { r.Group = s.scopedName(consumer) })},
+		{
+			name: c.name + ": leaves the consumer group", once: true,
+			req: consumerHeartbeat("m1", -1, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) {
+				r.Group = s.scopedName(consumer)
+			}),
+		},
 		{name: c.name + ": groups of transactions", once: true, req: deleteGroups(none, classic, consumer)},
 	}
 }
@@ -592,7 +648,9 @@ func (c txnClient) memberOffsetCommitStep(name, txn, group, member string, epoch
 // timeoutSteps tests the errors that a producer gets after its transaction has timed out.
 func (c txnClient) timeoutSteps() []step {
 	id := c.txnID("late")
-	short := c.step("init with a short timeout", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 5000 }))
+	short := c.step("init with a short timeout", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) {
+		r.TransactionTimeoutMillis = 5000
+	}))
 	short.save = saveProducerID(id)
 	open := c.step("add before the timeout", c.add, addPartitions(id, 0, 0, txnTopic))
 	if c.implicitAdd {
@@ -602,17 +660,19 @@ func (c txnClient) timeoutSteps() []step {
 		short,
 		open,
 		c.produceStep("a batch before the timeout", id, 0, 0, 0, 0),
-		{name: c.name + ": transaction that timed out", once: true, req: describeTxns(id), until: func(resp kmsg.Response) bool {
-			return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].State == "CompleteAbort"
-		}},
+		{name: c.name + ": transaction that timed out", once: true, req: describeTxns(id),
+			until: func(resp kmsg.Response) bool {
+				return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].State == "CompleteAbort"
+			}},
 		c.produceStep("a batch after the timeout", id, 0, 0, 0, 2),
 		c.step("add after the timeout", c.add, addPartitions(id, 0, 0, txnTopic)),
 		c.step("add offsets after the timeout", c.addOffsets, addOffsets(id, "g", 0, 0)),
 		c.endTxnStep("commit after the timeout", id, true, 0, 0),
 		c.endTxnStep("abort after the timeout", id, false, 0, 0),
-		c.step("init after the timeout, with the old identity", c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) {
-			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, id, 0, 0)
-		})),
+		c.step("init after the timeout, with the old identity", c.init,
+			initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) {
+				r.ProducerID, r.ProducerEpoch = shiftedProducer(s, id, 0, 0)
+			})),
 		c.initProducerStep("late"),
 	}
 }
@@ -637,10 +697,16 @@ func txnMarkerSteps() []step {
 		}}
 	}
 	return []step{
-		marker("of an unknown topic", func(s *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Topic = s.scopedName("nowhere") }),
-		marker("of an unknown partition", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Partitions = []int32{9} }),
+		marker("of an unknown topic", func(s *side, m *kmsg.WriteTxnMarkersRequestMarker) {
+			m.Topics[0].Topic = s.scopedName("nowhere")
+		}),
+		marker("of an unknown partition", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) {
+			m.Topics[0].Partitions = []int32{9}
+		}),
 		marker("of an older epoch", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.ProducerEpoch = 0 }),
-		marker("of an older coordinator", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.CoordinatorEpoch = -1 }),
+		marker("of an older coordinator", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) {
+			m.CoordinatorEpoch = -1
+		}),
 		marker("without partitions", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics = nil }),
 	}
 }

@@ -22,20 +22,30 @@ const responseTimeout = 15 * time.Second
 // producer and member IDs that this cluster has assigned.
 type side struct {
 	name, addr string
-	saslToken  string           // SASL PLAIN token; empty on a listener without SASL
-	prefix     string           // prepended to topic, group and transaction names; the same for Kafka and Kagami
-	barrier    *metadataBarrier // waits for Kafka's broker to apply metadata changes; nil for Kagami, which needs no wait
-	timeout    time.Duration
-	nc         net.Conn
-	seq        int32
-	ids        map[string][16]byte // topic IDs by name
-	names      map[[16]byte]string
-	saved      map[string]any   // values that steps save for later steps
-	producers  map[int64]string // transactional IDs by producer ID
+	saslToken  string // SASL PLAIN token; empty on a listener without SASL
+	prefix     string // prepended to topic, group and transaction names; the same for Kafka and Kagami
+	// Waits for Kafka's broker to apply metadata changes; nil for Kagami, which needs no wait.
+	barrier   *metadataBarrier
+	timeout   time.Duration
+	nc        net.Conn
+	seq       int32
+	ids       map[string][16]byte // topic IDs by name
+	names     map[[16]byte]string
+	saved     map[string]any   // values that steps save for later steps
+	producers map[int64]string // transactional IDs by producer ID
 }
 
 func newSide(name, addr, prefix string) *side {
-	return &side{name: name, addr: addr, prefix: prefix, timeout: responseTimeout, ids: map[string][16]byte{}, names: map[[16]byte]string{}, saved: map[string]any{}, producers: map[int64]string{}}
+	return &side{
+		name:      name,
+		addr:      addr,
+		prefix:    prefix,
+		timeout:   responseTimeout,
+		ids:       map[string][16]byte{},
+		names:     map[[16]byte]string{},
+		saved:     map[string]any{},
+		producers: map[int64]string{},
+	}
 }
 
 func (s *side) close() {

@@ -26,11 +26,14 @@ func startWithAuthorizer(t *testing.T) (root, nobody [2]*side) {
 	require.NoError(t, err)
 	settings := sharedSettings()
 	maps.Copy(settings, map[string]string{
-		"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
-		"sasl.enabled.mechanisms":                             "PLAIN",
+		"authorizer.class.name":   "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		"super.users":             "User:ANONYMOUS",
+		"sasl.enabled.mechanisms": "PLAIN",
 		"listener.name.sasl_plaintext.plain.sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule required user_nobody="none";`,
 	})
-	addr := [2]string{net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0])), net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[1]))}
+	addr := [2]string{
+		net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0])), net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[1])),
+	}
 	k := startKafka(t, settings, "SASL_PLAINTEXT://"+addr[0])
 	n := e2e.StartNode(t, e2e.NodeOptions{Properties: settings, Listeners: []string{"SASL_PLAINTEXT://" + addr[1]}})
 	const prefix = "rights-"
@@ -39,7 +42,8 @@ func startWithAuthorizer(t *testing.T) (root, nobody [2]*side) {
 	for i := range nobody {
 		// Share the IDs that the super user has seen, so that both users address the same
 		// resources.
-		nobody[i].ids, nobody[i].names, nobody[i].saved, nobody[i].producers = root[i].ids, root[i].names, root[i].saved, root[i].producers
+		nobody[i].ids, nobody[i].names, nobody[i].saved, nobody[i].producers = root[i].ids, root[i].names,
+			root[i].saved, root[i].producers
 		nobody[i].barrier = root[i].barrier
 		nobody[i].saslToken = "\x00nobody\x00none"
 		t.Cleanup(root[i].close)
@@ -117,9 +121,15 @@ func unauthorizedDifferences() []knownDifference {
 	const first = "Kagami authorizes before it validates. Kafka validates first."
 	const top = "Kagami reports a denied request only in the top-level error code."
 	return []knownDifference{
-		{key: 19, step: "an internal topic's name", path: "Topics[*].ErrorCode", kafka: "42 *", kagami: "29 *", reason: first},
+		{
+			key: 19, step: "an internal topic's name", path: "Topics[*].ErrorCode", kafka: "42 *",
+			kagami: "29 *", reason: first,
+		},
 		{key: 0, path: "Topics[*].Partitions[*].ErrorCode", kafka: "2 *", kagami: "29 *", reason: first},
-		{key: 2, step: "duplicate partition", reason: "Kagami returns a duplicated partition once, regardless of permissions."},
+		{
+			key: 2, step: "duplicate partition",
+			reason: "Kagami returns a duplicated partition once, regardless of permissions.",
+		},
 		{key: 44, path: "Resources[*].ErrorCode", kafka: "42 *", kagami: "29 *", reason: first},
 		{key: 33, path: "Resources[*].ErrorCode", kafka: "42 *", kagami: "29 *", reason: first},
 		{key: 43, path: "Topics[*]", kagami: "absent", reason: top},
@@ -127,10 +137,22 @@ func unauthorizedDifferences() []knownDifference {
 		{key: 45, path: "AllowReplicationFactorChange", reason: top},
 		{key: 46, path: "Topics[*]", kagami: "absent", reason: top},
 		{key: 27, step: "without partitions", path: "Markers[*]", kagami: "absent", reason: top},
-		{key: 10, path: "Coordinators[*].ErrorMessage", kafka: "empty", kagami: "a message", reason: "Kagami adds an error message where Kafka returns only a code."},
-		{key: 3, step: "by id", path: "Topics[*].ErrorCode", kafka: "29 *", kagami: "100 *", reason: "Kagami does not reveal whether a topic ID exists."},
-		{key: 3, step: "by known and unknown id", path: "Topics[*].ErrorCode", kafka: "29 *", kagami: "100 *", reason: "Kagami does not reveal whether a topic ID exists."},
+		{
+			key: 10, path: "Coordinators[*].ErrorMessage", kafka: "empty", kagami: "a message",
+			reason: "Kagami adds an error message where Kafka returns only a code.",
+		},
+		{
+			key: 3, step: "by id", path: "Topics[*].ErrorCode", kafka: "29 *", kagami: "100 *",
+			reason: "Kagami does not reveal whether a topic ID exists.",
+		},
+		{
+			key: 3, step: "by known and unknown id", path: "Topics[*].ErrorCode", kafka: "29 *", kagami: "100 *",
+			reason: "Kagami does not reveal whether a topic ID exists.",
+		},
 		{key: 3, step: "id and name", path: "Topics[*]", reason: "Kagami does not reveal whether a topic ID exists."},
-		{key: 50, step: "a SCRAM user", path: "Results[*]", reason: "Kafka omits the user name from the denied result."},
+		{
+			key: 50, step: "a SCRAM user", path: "Results[*]",
+			reason: "Kafka omits the user name from the denied result.",
+		},
 	}
 }

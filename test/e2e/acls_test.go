@@ -43,7 +43,8 @@ func addACLs(ctx context.Context, s *Side, bindings ...aclBinding) error {
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, b := range bindings {
 		req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
-			ResourceType: b.kind, ResourcePatternType: b.pattern, ResourceName: b.name, Principal: b.principal, Host: b.host, Operation: b.op, PermissionType: b.perm,
+			ResourceType: b.kind, ResourcePatternType: b.pattern, ResourceName: b.name, Principal: b.principal,
+			Host: b.host, Operation: b.op, PermissionType: b.perm,
 		})
 	}
 	resp, err := req.RequestWith(ctx, s.cl)
@@ -60,7 +61,8 @@ func addACLs(ctx context.Context, s *Side, bindings ...aclBinding) error {
 func deleteACL(ctx context.Context, s *Side, b aclBinding) error {
 	req := kmsg.NewPtrDeleteACLsRequest()
 	req.Filters = []kmsg.DeleteACLsRequestFilter{{
-		ResourceType: b.kind, ResourcePatternType: b.pattern, ResourceName: &b.name, Principal: &b.principal, Host: &b.host, Operation: b.op, PermissionType: b.perm,
+		ResourceType: b.kind, ResourcePatternType: b.pattern, ResourceName: &b.name, Principal: &b.principal,
+		Host: &b.host, Operation: b.op, PermissionType: b.perm,
 	}}
 	resp, err := req.RequestWith(ctx, s.cl)
 	if err != nil {
@@ -86,7 +88,10 @@ func listACLs(ctx context.Context, s *Side) ([]string, error) {
 	var out []string
 	for _, r := range resp.Resources {
 		for _, a := range r.ACLs {
-			out = append(out, aclBinding{r.ResourceType, r.ResourcePatternType, r.ResourceName, a.Principal, a.Host, a.Operation, a.PermissionType}.String())
+			out = append(out, aclBinding{
+				r.ResourceType, r.ResourcePatternType, r.ResourceName, a.Principal, a.Host,
+				a.Operation, a.PermissionType,
+			}.String())
 		}
 	}
 	slices.Sort(out)
@@ -111,7 +116,9 @@ func compareACLs(ctx context.Context, a, b *Side) error {
 func TestACLsFollowKafkaSource(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
-	source := kafka.Start(t, kafka.Options{Properties: map[string]string{"authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS"}})
+	source := kafka.Start(t, kafka.Options{Properties: map[string]string{
+		"authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS",
+	}})
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
 	clients := net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0]))
@@ -119,11 +126,15 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	for _, u := range []string{"alice", "bob", "carol", "dave", "erin"} {
 		fmt.Fprintf(&users, ` user_%s="%s-4711"`, u, u)
 	}
-	w := newFixtureFor(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients}, Properties: map[string]string{
-		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT", "sasl.enabled.mechanisms": "PLAIN",
-		"listener.name.clients.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required" + users.String() + ";",
-		"authorizer.class.name":                        standardAuthorizer, "super.users": "User:ANONYMOUS", // The test's admin client does not authenticate, so it acts as ANONYMOUS.
-	}})
+	w := newFixtureFor(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients},
+		Properties: map[string]string{
+			"listener.security.protocol.map":               "PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT",
+			"sasl.enabled.mechanisms":                      "PLAIN",
+			"listener.name.clients.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required" + users.String() + ";",
+			// The test's admin client does not authenticate, so it acts as ANONYMOUS.
+			"authorizer.class.name": standardAuthorizer,
+			"super.users":           "User:ANONYMOUS",
+		}})
 	const topic, literal, prefixed = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, kmsg.ACLResourcePatternTypePrefixed
 	const read, allow = kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
 	payroll := aclBinding{topic, literal, "payroll", "User:alice", "*", read, kmsg.ACLPermissionTypeDeny}
@@ -134,7 +145,10 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 		{topic, literal, "*", "User:*", "*", kmsg.ACLOperationDescribe, allow},
 		{topic, prefixed, "*", "User:bob", "*", read, allow},
 		{topic, literal, "pay1", "User:carol", "10.0.0.5", kmsg.ACLOperationWrite, allow},
-		{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", "User:dave", "*", kmsg.ACLOperationIdempotentWrite, allow},
+		{
+			kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", "User:dave", "*",
+			kmsg.ACLOperationIdempotentWrite, allow,
+		},
 	}
 	own := []aclBinding{
 		{topic, literal, "own", "User:erin", "*", read, allow},
@@ -169,7 +183,8 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	// The destination enforces the copied ACLs.
 	user := func(name string) *Side {
 		t.Helper()
-		cl := testkit.Client(t, clients, kgo.SASL(plain.Auth{User: name, Pass: name + "-4711"}.AsMechanism()), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
+		cl := testkit.Client(t, clients, kgo.SASL(plain.Auth{User: name, Pass: name + "-4711"}.AsMechanism()),
+			kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
 		return &Side{Name: name, Admin: kadm.NewClient(cl), cl: cl}
 	}
 	reads := func(name, topic string) error {

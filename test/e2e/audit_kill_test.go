@@ -40,7 +40,8 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	t.Parallel()
 	n := EnvInt(t, "KAGAMI_KILLS", 5)
 	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAuditMatchesStateAfterCrashes ./test/e2e", n, seed)
+	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run "+
+		"TestAuditMatchesStateAfterCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 2))
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
@@ -93,7 +94,8 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	halt := sync.OnceFunc(func() { stop(); load.Wait() })
 	defer halt()
 	for kill := range n {
-		timer := time.NewTimer(time.Duration(100+rng.IntN(900)) * time.Millisecond) // The delay randomizes the time of the kill.
+		// The delay randomizes the time of the kill.
+		timer := time.NewTimer(time.Duration(100+rng.IntN(900)) * time.Millisecond)
 		<-timer.C
 		if kill == n-1 {
 			halt()
@@ -113,7 +115,9 @@ func compareAuditsWithLiveState(ctx context.Context, node *Node, adm *client.Cli
 	}
 	var want, got []auditedState
 	for _, p := range live {
-		want = append(want, auditedState{p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.TruncatedRecords})
+		want = append(want, auditedState{
+			p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.TruncatedRecords,
+		})
 	}
 	at := strconv.FormatInt(time.Now().UnixMilli(), 10)
 	files, err := Run(ctx, "kagami", "audit", "--mirror", "m", "--data", node.DataDir(), "--at", at, "--json")
@@ -135,7 +139,8 @@ func compareAuditsWithLiveState(ctx context.Context, node *Node, adm *client.Cli
 		files, err1 := Run(ctx, "kagami", append(args, "--data", node.DataDir())...)
 		protocol, err2 := Run(ctx, "kagami", append(args, "--bootstrap-server", node.Bootstrap())...)
 		if err1 != nil || err2 != nil || files != protocol {
-			return errors.Join(err1, err2, fmt.Errorf("audit %v, files against protocol: %s", more, cmp.Diff(files, protocol)))
+			return errors.Join(err1, err2,
+				fmt.Errorf("audit %v, files against protocol: %s", more, cmp.Diff(files, protocol)))
 		}
 	}
 	return nil

@@ -22,7 +22,9 @@ func TestClientsAutoCreateTopics(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	host := startToolHost(t, kafka.V44)
-	n := StartNode(t, NodeOptions{Properties: map[string]string{"auto.create.topics.enable": "true", "num.partitions": "3", "group.initial.rebalance.delay.ms": "0"}})
+	n := StartNode(t, NodeOptions{Properties: map[string]string{
+		"auto.create.topics.enable": "true", "num.partitions": "3", "group.initial.rebalance.delay.ms": "0",
+	}})
 	side, err := n.Side()
 	require.NoError(t, err)
 	defer side.Close()
@@ -42,12 +44,15 @@ func TestClientsAutoCreateTopics(t *testing.T) {
 		detail, err := side.Topic(ctx, topic)
 		require.NoError(t, err)
 		require.Len(t, detail.Partitions, 3)
-		require.ElementsMatch(t, []string{"one", "two"}, java("", kafka.ConsoleConsumer, "--topic", topic, "--from-beginning", "--max-messages", "2", "--timeout-ms", "60000"))
+		require.ElementsMatch(t, []string{"one", "two"},
+			java("", kafka.ConsoleConsumer, "--topic", topic, "--from-beginning", "--max-messages", "2",
+				"--timeout-ms", "60000"))
 	}
 	// Neither a lookup that disables auto-creation nor an invalid name creates a topic.
 	_, err = side.Topic(ctx, "looked-at")
 	require.ErrorContains(t, err, "UNKNOWN_TOPIC_OR_PARTITION")
-	_, err = kafka.Kcat(ctx, strings.NewReader("x\n"), "-P", "-b", n.Bootstrap(), "-t", "no/name", "-X", "message.timeout.ms=3000")
+	_, err = kafka.Kcat(ctx, strings.NewReader("x\n"), "-P", "-b", n.Bootstrap(), "-t", "no/name",
+		"-X", "message.timeout.ms=3000")
 	require.Error(t, err)
 	topics, err := side.Admin.ListTopics(ctx)
 	require.NoError(t, err)

@@ -48,7 +48,8 @@ func build(name, tags string) (string, error) {
 		}
 		race := fmt.Sprint("-race=", os.Getenv("KAGAMI_E2E_RACE") != "")
 		// Omitting debug information makes linking faster and does not affect stack traces.
-		out, err := exec.Command("go", "build", race, "-tags="+tags, "-ldflags=-s -w", "-o", path, "kagami/cmd/kagami").CombinedOutput()
+		out, err := exec.Command("go", "build", race, "-tags="+tags, "-ldflags=-s -w", "-o", path,
+			"kagami/cmd/kagami").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("build %s: %w\n%s", name, err, out)
 		}
@@ -76,6 +77,7 @@ func LimitedServer(tb testing.TB, ulimit string) string {
 	// the open file, and executing the script would then fail with ETXTBSY.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
-	require.NoError(tb, os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nulimit %s && exec %q \"$@\"\n", ulimit, server), 0o700))
+	require.NoError(tb,
+		os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nulimit %s && exec %q \"$@\"\n", ulimit, server), 0o700))
 	return script
 }

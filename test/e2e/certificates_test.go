@@ -43,7 +43,10 @@ func (f *tlsFixture) path(name string) string { return filepath.Join(f.dir, name
 
 func newTLSFixture(ctx context.Context, t *testing.T) *tlsFixture {
 	t.Helper()
-	w := &tlsFixture{t: t, ctx: ctx, dir: t.TempDir(), servers: pki.NewAuthority(t), clients: map[string]pki.Authority{"old": pki.NewAuthority(t), "new": pki.NewAuthority(t)}}
+	w := &tlsFixture{
+		t: t, ctx: ctx, dir: t.TempDir(), servers: pki.NewAuthority(t),
+		clients: map[string]pki.Authority{"old": pki.NewAuthority(t), "new": pki.NewAuthority(t)},
+	}
 	pki.Put(t, w.path("server.pem"), w.servers.Issue(t, "first", time.Now().Add(time.Hour)).PEM(t))
 	pki.Put(t, w.path("servers-ca.pem"), w.servers.CA())
 	for name, ca := range w.clients {
@@ -56,8 +59,11 @@ func newTLSFixture(ctx context.Context, t *testing.T) *tlsFixture {
 	w.node = StartNode(t, NodeOptions{
 		Listeners: []string{"CERTS://" + w.address}, AdminTLS: w.clientTLS(""),
 		Properties: map[string]string{
-			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CERTS:SSL", "ssl.client.auth": "required", "kagami.admin.security.protocol": "SSL",
-			"ssl.keystore.type": "PEM", "ssl.keystore.location": w.path("server.pem"), "ssl.truststore.type": "PEM", "ssl.truststore.location": w.path("clients-ca.pem"),
+			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CERTS:SSL", "ssl.client.auth": "required",
+			"kagami.admin.security.protocol": "SSL",
+			"ssl.keystore.type":              "PEM", "ssl.keystore.location": w.path("server.pem"),
+			"ssl.truststore.type":     "PEM",
+			"ssl.truststore.location": w.path("clients-ca.pem"),
 		},
 	})
 	return w
@@ -172,7 +178,8 @@ func (f *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
 	javaAcked := len(j.Events("p", "acked"))
 	javaRead := len(j.Events("c", "record"))
 	testkit.Eventually(f.t, func() bool {
-		return l.acked.Load() > acked+20 && l.consumedCount() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 && len(j.Events("c", "record")) > javaRead+20
+		return l.acked.Load() > acked+20 && l.consumedCount() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 &&
+			len(j.Events("c", "record")) > javaRead+20
 	}, "%v", j.Tail(10))
 	require.Empty(f.t, j.Events("p", "failed", "error"))
 	require.Empty(f.t, j.Events("c", "error"))
@@ -214,11 +221,18 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 		}))
 	}
 	java := map[string]string{
-		"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": w.path("servers-ca.pem"), "ssl.keystore.type": "PEM", "ssl.keystore.location": w.path("old.pem"),
+		"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": w.path("servers-ca.pem"),
+		"ssl.keystore.type": "PEM", "ssl.keystore.location": w.path("old.pem"),
 	}
 	j, err := kafka.StartJava(ctx, t.TempDir(),
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "p", Bootstrap: w.address, Topic: "java", Settings: settings("rate=100"), Client: java},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "c", Bootstrap: w.address, Topic: "java", Settings: settings("assign=0:0"), Client: java})
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "p", Bootstrap: w.address, Topic: "java",
+			Settings: settings("rate=100"), Client: java,
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "c", Bootstrap: w.address, Topic: "java",
+			Settings: settings("assign=0:0"), Client: java,
+		})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, j.Kill()) })
 	l := w.startLoad("go")
@@ -228,7 +242,10 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	w.awaitLog("certificate_expired_at")
 	_, err = w.node.Get(ctx, "/healthz")
 	require.ErrorContains(t, err, "certificate has expired", "the admin port must use the same certificate")
-	late, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{Kind: kafka.JavaProduce, Name: "late", Bootstrap: w.address, Topic: "java", Settings: settings("count=1"), Client: java})
+	late, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{
+		Kind: kafka.JavaProduce, Name: "late", Bootstrap: w.address, Topic: "java",
+		Settings: settings("count=1"), Client: java,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, late.Kill()) })
 	failed, err := late.Await(ctx, "late", "failed", 1)
@@ -253,9 +270,11 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	require.NoError(t, err)
 	for _, listener := range []string{"CERTS", "admin"} {
 		ends := strconv.FormatFloat(float64(next.Cert.NotAfter.Unix()), 'g', -1, 64)
-		require.Contains(t, string(metrics), fmt.Sprintf("kagami_tls_certificate_not_after_seconds{listener=%q} %s\n", listener, ends))
+		require.Contains(t, string(metrics),
+			fmt.Sprintf("kagami_tls_certificate_not_after_seconds{listener=%q} %s\n", listener, ends))
 	}
-	require.NotContains(t, string(metrics), `kafka_server_socket_server_metrics_failed_authentication_total{listener="CERTS"} 0`)
+	require.NotContains(t, string(metrics),
+		`kafka_server_socket_server_metrics_failed_authentication_total{listener="CERTS"} 0`)
 
 	// A new client CA applies to new connections only.
 	require.Error(t, w.tryConnect("new"))

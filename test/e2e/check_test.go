@@ -22,10 +22,13 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 	w := newPermissionsFixture(t, kafka.V44)
 	var offsets kadm.Offsets
 	offsets.AddOffset(permissionsTopic, 0, 1, -1)
-	testkit.Await(t, "the source's coordinator", func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) })
+	testkit.Await(t, "the source's coordinator", func() error {
+		return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets)
+	})
 	awaitOutput := func(want string) (res kafka.Result) {
 		testkit.Await(t, want, func() (err error) {
-			if res, err = Run(w.ctx, "kagami", "check", "-b", w.bootstrap(), "--mirror", "m", "--topics", permissionsTopic); err == nil && !strings.Contains(res.Stdout, want) {
+			if res, err = Run(w.ctx, "kagami", "check", "-b", w.bootstrap(), "--mirror", "m",
+				"--topics", permissionsTopic); err == nil && !strings.Contains(res.Stdout, want) {
 				err = errors.New(res.Stdout + res.Stderr)
 			}
 			return err
@@ -37,10 +40,22 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 		problem string
 		fix     aclBinding
 	}{
-		{"topic sr-t: not mirrored, because the source denies access", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe)},
-		{"sr-t: records cannot be copied, because READ is missing", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)},
-		{"sr-t: topic configs cannot be copied", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)},
-		{"the source may hide groups", mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)},
+		{
+			"topic sr-t: not mirrored, because the source denies access",
+			mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe),
+		},
+		{
+			"sr-t: records cannot be copied, because READ is missing",
+			mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead),
+		},
+		{
+			"sr-t: topic configs cannot be copied",
+			mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs),
+		},
+		{
+			"the source may hide groups",
+			mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe),
+		},
 		{"sr-g: offsets cannot be copied", mirrorACL(kmsg.ACLResourceTypeGroup, "*", kmsg.ACLOperationDescribe)},
 	} {
 		require.Equal(t, 1, awaitOutput(step.problem).Code)

@@ -21,12 +21,16 @@ func TestClientLibrariesContinueAfterFailover(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	clients := append(javaClients(t, ""), goClients(t, t.TempDir())...)
-	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"transaction.state.log.num.partitions": "5"})})
+	w := newFixture(t, NodeOptions{
+		Properties: fastRebalanceProperties(map[string]string{"transaction.state.log.num.partitions": "5"}),
+	})
 	m := &clientMatrix{node: w.node, side: w.b}
 	uses := []*clientFailover{}
 	for _, c := range clients {
 		if c.version == string(kafka.V44) || c.name == "franz-go" {
-			uses = append(uses, &clientFailover{clientRun: clientRun{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + sanitizedName(c)}, w: w})
+			uses = append(uses, &clientFailover{
+				clientRun: clientRun{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + sanitizedName(c)}, w: w,
+			})
 		}
 	}
 	require.Len(t, uses, 2)
@@ -75,9 +79,12 @@ func (f *clientFailover) runOnSource(t *testing.T) []string {
 			topic = group
 			partition = i % groupParts
 		}
-		require.NoError(t, cl.ProduceSync(f.ctx, &kgo.Record{Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i)}).FirstErr())
+		require.NoError(t, cl.ProduceSync(f.ctx, &kgo.Record{
+			Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i),
+		}).FirstErr())
 	}
-	f.acked = parseAcks(t, f.c.job(f.ctx, t, "produce", f.jobArgs("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
+	f.acked = parseAcks(t, f.c.job(f.ctx, t, "produce",
+		f.jobArgs("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
 	f.runTransactions(t, a, "a")
 	return []string{produce, transact, input, group}
 }
@@ -87,14 +94,16 @@ func (f *clientFailover) runOnSource(t *testing.T) []string {
 func (f *clientFailover) runTransactions(t *testing.T, bootstrap, side string) {
 	t.Helper()
 	_, transact, input, _ := f.topicNames()
-	out := f.c.job(f.ctx, t, "transact", f.jobArgs("bootstrap="+bootstrap, "topic="+transact, "input="+input, "group="+f.prefix+"-copy-"+side, "id="+f.prefix)...)
+	out := f.c.job(f.ctx, t, "transact", f.jobArgs("bootstrap="+bootstrap, "topic="+transact, "input="+input,
+		"group="+f.prefix+"-copy-"+side, "id="+f.prefix)...)
 	require.Contains(t, strings.Join(out, "\n"), "\nfenced ")
 }
 
 // runOnDestination runs the client against the destination after the failover.
 func (f *clientFailover) runOnDestination(t *testing.T) {
 	produce, transact, _, group := f.topicNames()
-	acks := parseAcks(t, f.c.job(f.ctx, t, "produce", f.jobArgs("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
+	acks := parseAcks(t, f.c.job(f.ctx, t, "produce",
+		f.jobArgs("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
 	maps.Copy(acks, f.acked)
 	f.checkProduced(t, produce, 80, acks)
 
@@ -116,7 +125,8 @@ func (f *clientFailover) runOnDestination(t *testing.T) {
 	}
 	stored := f.readBack(t, group, uncommitted)
 	for _, r := range stored {
-		require.True(t, read[seenRecord{partition: r.partition, offset: r.offset, value: r.value}], "skipped record: %v", r)
+		require.True(t, read[seenRecord{partition: r.partition, offset: r.offset, value: r.value}],
+			"skipped record: %v", r)
 	}
 	require.Len(t, read, len(stored))
 }

@@ -136,7 +136,8 @@ func (c clientRun) checkProduced(t *testing.T, topic string, count int, acks map
 			require.Equal(t, kcatHeader, r.header)
 		} else {
 			require.Equal(t, fmt.Sprint("n=", i), r.header)
-			require.Equal(t, seenRecord{partition: r.partition, offset: r.offset}, acks[r.value], "%s must be at its acknowledged offset", r.value)
+			require.Equal(t, seenRecord{partition: r.partition, offset: r.offset}, acks[r.value],
+				"%s must be at its acknowledged offset", r.value)
 		}
 	}
 	require.GreaterOrEqual(t, len(last), 2, "both partitions have records")
@@ -167,7 +168,8 @@ func (c clientRun) testIdempotentProduce(t *testing.T) string {
 	c.createTopic(c.ctx, t, topic, 2)
 	const count = 40
 	c.proxy.dropNext(c.prefix, produceKey, 2)
-	acks := parseAcks(t, c.c.job(c.ctx, t, "produce", c.jobArgs("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
+	acks := parseAcks(t, c.c.job(c.ctx, t, "produce",
+		c.jobArgs("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
 	require.Equal(t, 2, c.proxy.droppedCount(c.prefix, produceKey), "dropped responses")
 	if c.c.name == "kcat" {
 		acks = nil
@@ -205,8 +207,11 @@ func (c clientRun) testTransactions(t *testing.T) string {
 	if slices.Contains(c.c.retriedKeys, endTxnKey) {
 		require.Equal(t, 1, c.proxy.droppedCount(c.prefix, endTxnKey), "dropped EndTxn responses")
 	}
-	require.True(t, slices.ContainsFunc(out, func(line string) bool { return strings.HasPrefix(line, "fenced ") }), "%v", out)
-	require.NoError(t, testkit.Poll(c.ctx, func() error { return c.side.checkNoOpenTransaction(c.ctx, topic) }), "a transaction is still open")
+	require.True(t, slices.ContainsFunc(out, func(line string) bool {
+		return strings.HasPrefix(line, "fenced ")
+	}), "%v", out)
+	require.NoError(t, testkit.Poll(c.ctx, func() error { return c.side.checkNoOpenTransaction(c.ctx, topic) }),
+		"a transaction is still open")
 	values := func(records []seenRecord) []string {
 		var all []string
 		for _, r := range records {
@@ -218,8 +223,12 @@ func (c clientRun) testTransactions(t *testing.T) string {
 	seen := values(c.readBack(t, topic, committed))
 	require.Equal(t, []string{"c0", "c1", "c2", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "c5"}, seen)
 	all := values(c.readBack(t, topic, uncommitted))
-	require.Equal(t, []string{"c0", "c1", "c2", "a0", "a1", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "pv5", "pv6", "pv7", "pv8", "pv9", "f0", "c5"}, all)
-	require.Equal(t, map[int32]int64{0: 5}, c.committedOffsets(c.ctx, t, group, input), "only the committed transaction may advance the group")
+	require.Equal(t, []string{
+		"c0", "c1", "c2", "a0", "a1", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "pv5", "pv6", "pv7", "pv8",
+		"pv9", "f0", "c5",
+	}, all)
+	require.Equal(t, map[int32]int64{0: 5}, c.committedOffsets(c.ctx, t, group, input),
+		"only the committed transaction may advance the group")
 	if c.c.retryNote != "" {
 		return works + "; " + c.c.retryNote
 	}
@@ -258,8 +267,10 @@ func (c clientRun) testAdmin(t *testing.T) string {
 		start = 0
 	}
 	for step, want := range map[string]string{
-		"create-topic": "", "create-partitions": "", "alter-config": "", "describe-config": "7200000", "describe-topic": "3", "delete-records": "",
-		"list-offsets": fmt.Sprint(start), "list-groups": "true", "describe-group": "Empty", "alter-offsets": "", "fetch-offsets": "4",
+		"create-topic": "", "create-partitions": "", "alter-config": "", "describe-config": "7200000",
+		"describe-topic": "3", "delete-records": "",
+		"list-offsets": fmt.Sprint(start), "list-groups": "true", "describe-group": "Empty", "alter-offsets": "",
+		"fetch-offsets": "4",
 	} {
 		got, ok := did[step]
 		if !slices.Contains(lacks, step) {

@@ -158,7 +158,9 @@ func (c clientRun) testGroup(t *testing.T, protocol string) string {
 // joinAndLeave produces continuously while member a joins the group, b joins, a leaves and b
 // leaves. It checks that the group has committed the log end offsets, and returns the members'
 // output and those offsets.
-func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
+func (c clientRun) joinAndLeave(
+	t *testing.T, topic, group, protocol string, partitions int,
+) (*membership, map[int32]int64) {
 	t.Helper()
 	quiet, stop := c.startProducer(t, topic, partitions)
 	m := c.c.members(t, c.jobArgs("topic="+topic, "group="+group, "protocol="+protocol)...)
@@ -218,7 +220,8 @@ func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 	require.NoError(t, testkit.Poll(c.ctx, func() error { return m.checkLeft("b") }))
 	require.NoError(t, m.close())
 	c.awaitEmptyGroup(t, group)
-	require.Equal(t, ends, c.committedOffsets(c.ctx, t, group, topic), "the group must have committed the log end offsets")
+	require.Equal(t, ends, c.committedOffsets(c.ctx, t, group, topic),
+		"the group must have committed the log end offsets")
 	return m, ends
 }
 
@@ -308,9 +311,12 @@ func (c clientRun) endOffsets(t *testing.T, topic string) map[int32]int64 {
 
 // startProducer produces to all partitions in the background. The producer pauses while the
 // returned mutex is locked. The stop function ends the producer and returns the log end offsets.
-func (c clientRun) startProducer(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
+func (c clientRun) startProducer(
+	t *testing.T, topic string, partitions int,
+) (quiet *sync.Mutex, stop func() map[int32]int64) {
 	t.Helper()
-	cl := testkit.Client(t, c.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl := testkit.Client(t, c.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	ctx, cancel := context.WithCancel(c.ctx)
 	done := make(chan error, 1)
 	quiet = new(sync.Mutex)
@@ -334,7 +340,9 @@ func feedLoop(ctx context.Context, cl *kgo.Client, quiet *sync.Mutex, topic stri
 	for i := 0; ; i++ {
 		var batch []*kgo.Record
 		for p := range partitions {
-			batch = append(batch, &kgo.Record{Topic: topic, Partition: int32(p), Value: fmt.Appendf(nil, "v%d-%d", p, i)})
+			batch = append(batch, &kgo.Record{
+				Topic: topic, Partition: int32(p), Value: fmt.Appendf(nil, "v%d-%d", p, i),
+			})
 		}
 		quiet.Lock()
 		err := cl.ProduceSync(context.WithoutCancel(ctx), batch...).FirstErr()

@@ -22,7 +22,8 @@ import (
 const jumpHead = jumpHeading + `
 <!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 go test -tags integration ./test/e2e -run TestClientsCrossTheOffsetJump -->
 
-Each client resumes a group after ` + "`kagami failover`" + `, across the [offset jump](../design/safety.md#the-offset-jump). The test does so on three Kagami nodes
+Each client resumes a group after ` + "`kagami failover`" +
+	`, across the [offset jump](../design/safety.md#the-offset-jump). The test does so on three Kagami nodes
 and on a target of Apache Kafka 4.4, with and without a new segment at the failover, and both before and after the first new record.
 A result holds in all of those eight cases.
 
@@ -84,12 +85,16 @@ func (j *jumpRun) shareGroup(phase string) string { return j.topic + "-share-" +
 func (j *jumpRun) write(bootstrap, value string, at time.Time, partitions ...int32) {
 	cl := j.dial(bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for _, p := range partitions {
-		require.NoError(j.t, cl.ProduceSync(j.ctx, &kgo.Record{Topic: j.topic, Partition: p, Value: []byte(value), Timestamp: at}).FirstErr())
+		require.NoError(j.t, cl.ProduceSync(j.ctx, &kgo.Record{
+			Topic: j.topic, Partition: p, Value: []byte(value), Timestamp: at,
+		}).FirstErr())
 	}
 }
 
 func (j *jumpRun) join(c matrixClient, bootstrap, group string, more ...string) *membership {
-	m := c.members(j.t, append([]string{"bootstrap=" + bootstrap, "name=" + group, "group=" + group, "topic=" + j.topic, "protocol=classic"}, more...)...)
+	m := c.members(j.t, append([]string{
+		"bootstrap=" + bootstrap, "name=" + group, "group=" + group, "topic=" + j.topic, "protocol=classic",
+	}, more...)...)
 	require.NoError(j.t, m.join("classic"))
 	return m
 }
@@ -99,7 +104,8 @@ func (j *jumpRun) failOver(toTarget bool) {
 	j.createTopic(j.topic, jumpPartitions, 1, "segment.ms=3600000")
 	for i := range jumpCopied {
 		j.write(j.source.Bootstrap(), fmt.Sprint("old", i), time.Now(), jumpCaughtUp, jumpBehind, jumpProbe)
-		j.write(j.source.Bootstrap(), fmt.Sprint("old", i), time.Now().Add(-2*time.Hour), jumpRolledCaughtUp, jumpRolledBehind)
+		j.write(j.source.Bootstrap(), fmt.Sprint("old", i), time.Now().Add(-2*time.Hour),
+			jumpRolledCaughtUp, jumpRolledBehind)
 	}
 	starts := []int64{jumpCopied, jumpCopied - 1, jumpCopied, jumpCopied - 1, jumpCopied}
 	var offsets kadm.Offsets
@@ -163,7 +169,8 @@ func (j *jumpRun) checkNamesAffectedGroups(w *fedTarget) {
 	}
 	out := w.kagami(0, "check")
 	require.Contains(j.t, out, "group "+j.topic+"-classic: the client IDs show kafka-go,")
-	require.Contains(j.t, out, "group "+j.topic+"-kafka-python-2.0.2-source: the client IDs show kafka-python before 2.0.6,")
+	require.Contains(j.t, out,
+		"group "+j.topic+"-kafka-python-2.0.2-source: the client IDs show kafka-python before 2.0.6,")
 	for _, m := range running {
 		require.NoError(j.t, m.close())
 	}
@@ -184,7 +191,9 @@ func (j *jumpRun) awaitValue(m *membership, value string, partitions ...int32) {
 	j.t.Helper()
 	testkit.Await(j.t, "the record "+value, func() error {
 		records, _, err := m.recordsAfter(0)
-		if slices.ContainsFunc(partitions, func(p int32) bool { return !slices.Contains(valuesIn(records, p), value) }) {
+		if slices.ContainsFunc(partitions, func(p int32) bool {
+			return !slices.Contains(valuesIn(records, p), value)
+		}) {
 			return errors.Join(err, fmt.Errorf("the group has read %v", records[:min(len(records), 30)]))
 		}
 		return err
@@ -202,7 +211,8 @@ func (j *jumpRun) resume() (table string) {
 			members[phase] = append(members[phase], j.join(c, j.address, j.group(c, phase)))
 		}
 		shares[phase] = j.startJavaJobs(kafka.JavaJob{
-			Kind: kafka.JavaShare, Name: "share", Bootstrap: j.address, Topic: j.topic, Client: settings("group.id=" + j.shareGroup(phase)),
+			Kind: kafka.JavaShare, Name: "share", Bootstrap: j.address, Topic: j.topic,
+			Client: settings("group.id=" + j.shareGroup(phase)),
 		})
 	}
 	writeAndAwait := func(value string, partitions ...int32) {
@@ -233,7 +243,8 @@ func (j *jumpRun) resume() (table string) {
 				results[p%2] = append(results[p%2], strings.Join(valuesIn(records, p), " "))
 			}
 		}
-		table += fmt.Sprintf("| %s | %s | %s | %s |\n", c.name, c.version, j.judge(c, results[jumpCaughtUp], ""), j.judge(c, results[jumpBehind], fmt.Sprint("old", jumpCopied-1, " ")))
+		table += fmt.Sprintf("| %s | %s | %s | %s |\n", c.name, c.version, j.judge(c, results[jumpCaughtUp], ""),
+			j.judge(c, results[jumpBehind], fmt.Sprint("old", jumpCopied-1, " ")))
 	}
 	ends, err := j.home.TopicEnds(j.ctx, j.topic)
 	require.NoError(j.t, err)
@@ -251,9 +262,13 @@ func (j *jumpRun) resume() (table string) {
 	return table + "| Java share consumer | " + string(kafka.Latest) + " | continues | continues |\n"
 }
 
-// judge returns the cell of the table for the values that a client has read in each case. old is what it had left to read.
+// judge returns the cell of the table for the values that a client has read in each case. old is what it had left to
+// read.
 func (j *jumpRun) judge(c matrixClient, cases []string, old string) string {
-	result, known := map[string]string{old + "new0 new1": "continues", old + "marker new0 new1": "gets the marker"}[cases[0]]
-	require.True(j.t, known && len(slices.Compact(slices.Clone(cases))) == 1, "%s %s has read %q", c.name, c.version, cases)
+	result, known := map[string]string{
+		old + "new0 new1": "continues", old + "marker new0 new1": "gets the marker",
+	}[cases[0]]
+	require.True(j.t, known && len(slices.Compact(slices.Clone(cases))) == 1, "%s %s has read %q",
+		c.name, c.version, cases)
 	return result
 }

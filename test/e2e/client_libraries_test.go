@@ -53,7 +53,8 @@ func goClients(t *testing.T, dir string) []matrixClient {
 	newClients := func(name, shown string, survives []int16, lacks map[string]string) matrixClient {
 		require.NotEmpty(t, versions[name], name)
 		return matrixClient{
-			name: shown, version: versions[name], codecs: allCodecs, lacks: lacks, retriedKeys: survives, job: jobRunner(file, name),
+			name: shown, version: versions[name], codecs: allCodecs, lacks: lacks, retriedKeys: survives,
+			job: jobRunner(file, name),
 			members: func(t *testing.T, args ...string) *membership {
 				t.Helper()
 				return startMemberProcess(t, append([]string{file, name, "members"}, args...)...)
@@ -89,8 +90,10 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	file := filepath.Join(dir, "main.js")
 	_, version, _ := strings.Cut(strings.TrimSpace(runIn(ctx, t, ".", "node", file, "versions")), " ")
 	return []matrixClient{{
-		name: "kafkajs", version: version, codecs: []string{"none", "gzip"}, lacks: map[string]string{featConsumer: classicOnly},
-		retriedKeys: []int16{produceKey}, retryNote: "the client retries only lost Produce responses", job: jobRunner("node", file),
+		name: "kafkajs", version: version, codecs: []string{"none", "gzip"},
+		lacks:       map[string]string{featConsumer: classicOnly},
+		retriedKeys: []int16{produceKey}, retryNote: "the client retries only lost Produce responses",
+		job: jobRunner("node", file),
 		members: func(t *testing.T, args ...string) *membership {
 			t.Helper()
 			return startMemberProcess(t, append([]string{"node", file, "members"}, args...)...)
@@ -107,11 +110,16 @@ func pythonClients(t *testing.T, dir string, versions ...string) (clients []matr
 	defer cancel()
 	for _, version := range versions {
 		installed := filepath.Join(dir, version)
-		runIn(ctx, t, dir, "pip3", "install", "--quiet", "--no-deps", "--target", installed, "kafka-python=="+version, "six==1.17.0")
-		clients = append(clients, matrixClient{name: "kafka-python", version: version, members: func(t *testing.T, args ...string) *membership {
-			t.Helper()
-			return startMemberProcess(t, append([]string{"env", "PYTHONPATH=" + installed, "python3", filepath.Join(clientDir(t, "python"), "main.py"), "members"}, args...)...)
-		}})
+		runIn(ctx, t, dir, "pip3", "install", "--quiet", "--no-deps", "--target", installed,
+			"kafka-python=="+version, "six==1.17.0")
+		clients = append(clients, matrixClient{name: "kafka-python", version: version,
+			members: func(t *testing.T, args ...string) *membership {
+				t.Helper()
+				return startMemberProcess(t, append([]string{
+					"env", "PYTHONPATH=" + installed, "python3",
+					filepath.Join(clientDir(t, "python"), "main.py"), "members",
+				}, args...)...)
+			}})
 	}
 	return clients
 }
@@ -125,7 +133,8 @@ func javaClients(t *testing.T, _ string) []matrixClient {
 	for _, v := range []kafka.Version{kafka.V44, kafka.V39} {
 		host := startToolHost(t, v)
 		out = append(out, matrixClient{
-			name: "Java kafka-clients", version: string(v), codecs: allCodecs, host: host, throttled: true, retriedKeys: transactAllKeys,
+			name: "Java kafka-clients", version: string(v), codecs: allCodecs, host: host, throttled: true,
+			retriedKeys: transactAllKeys,
 			job: func(ctx context.Context, t *testing.T, job string, args ...string) []string {
 				t.Helper()
 				res, err := host.Run(ctx, "", kafka.Matrix, append([]string{job}, args...)...)
@@ -192,8 +201,10 @@ func kcatJob(ctx context.Context, t *testing.T, job string, args ...string) []st
 		fmt.Fprintf(&in, "k%d:v%d\n", i%7, i)
 	}
 	// Without -E, kcat exits as soon as all broker connections are down.
-	_, err = kafka.Kcat(ctx, strings.NewReader(in.String()), "-P", "-E", "-b", s["bootstrap"], "-t", s["topic"], "-K", ":", "-H", kcatHeader, "-z", s["codec"],
-		"-X", "client.id="+s["name"], "-X", fmt.Sprintf("enable.idempotence=%v", s["mode"] == "idempotent"), "-X", "partitioner=murmur2")
+	_, err = kafka.Kcat(ctx, strings.NewReader(in.String()), "-P", "-E", "-b", s["bootstrap"], "-t", s["topic"],
+		"-K", ":", "-H", kcatHeader, "-z", s["codec"],
+		"-X", "client.id="+s["name"], "-X", fmt.Sprintf("enable.idempotence=%v", s["mode"] == "idempotent"),
+		"-X", "partitioner=murmur2")
 	require.NoError(t, err)
 	return nil
 }
@@ -206,7 +217,8 @@ func kcatMembers(t *testing.T, args ...string) *membership {
 	running := map[string]*exec.Cmd{}
 	var all sync.WaitGroup
 	m.join = func(name string) error {
-		cmd := exec.Command("kcat", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+name+` %p %o %s\n`, "-X", "client.id="+s["name"]+"-"+name,
+		cmd := exec.Command("kcat", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+name+` %p %o %s\n`,
+			"-X", "client.id="+s["name"]+"-"+name,
 			"-X", "auto.offset.reset=earliest", "-X", "heartbeat.interval.ms=200", "-G", s["group"], s["topic"])
 		if s["roles"] != "" {
 			cmd = kcatRole(s, name)
@@ -238,7 +250,8 @@ func kcatMembers(t *testing.T, args ...string) *membership {
 func kcatRole(s map[string]string, role string) *exec.Cmd {
 	id := s["topic"] + "-" + role
 	if role != "producer" {
-		return exec.Command("kcat", "-E", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+role+` %p %o %s\n`, "-X", "auto.offset.reset=earliest", "-G", id, s["topic"])
+		return exec.Command("kcat", "-E", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+role+` %p %o %s\n`,
+			"-X", "auto.offset.reset=earliest", "-G", id, s["topic"])
 	}
 	// The lines are long, because kcat reads its input in blocks.
 	const script = `exec kcat -P -E -b "$0" -t "$1" -X enable.idempotence=true < <(while printf '%01024d\n' $((i++)); do sleep 0.5; done)`

@@ -71,7 +71,8 @@ func newClientMatrix(t *testing.T) *clientMatrix {
 	t.Helper()
 	m := &clientMatrix{proxy: newResponseDropper(t), report: newClientReport(), complete: true}
 	m.node = StartNode(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{
-		"transaction.state.log.num.partitions": "5", "quota.window.num": "2", "advertised.listeners": "PLAINTEXT://" + m.proxy.Addr(),
+		"transaction.state.log.num.partitions": "5", "quota.window.num": "2",
+		"advertised.listeners": "PLAINTEXT://" + m.proxy.Addr(),
 	})})
 	m.proxy.serve(m.node.Bootstrap())
 	var err error
@@ -102,7 +103,8 @@ func (m *clientMatrix) fillTopic(ctx context.Context, t *testing.T, topic string
 	for i := range count {
 		records = append(records, &kgo.Record{Topic: topic, Value: fmt.Appendf(nil, "v%d", i)})
 	}
-	cl := testkit.Client(t, m.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl := testkit.Client(t, m.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer cl.Close()
 	require.NoError(t, cl.ProduceSync(ctx, records...).FirstErr())
 }
@@ -168,7 +170,8 @@ func (m *clientMatrix) testClient(ctx context.Context, t *testing.T, c matrixCli
 	use := clientRun{clientMatrix: m, ctx: ctx, c: c, prefix: prefix}
 	var rows []clientRow
 	features := []clientFeature{
-		{featProduce, use.testProduce}, {featIdempotent, use.testIdempotentProduce}, {featTransact, use.testTransactions},
+		{featProduce, use.testProduce}, {featIdempotent, use.testIdempotentProduce},
+		{featTransact, use.testTransactions},
 		{featGroup, use.testClassicGroup}, {featConsumer, use.testConsumerProtocolGroup},
 		{featAdmin, use.testAdmin},
 	}
@@ -207,7 +210,8 @@ func jobRunner(command ...string) func(context.Context, *testing.T, string, ...s
 		t.Helper()
 		ctx, cancel := context.WithTimeout(ctx, jobTimeout)
 		defer cancel()
-		return lines(runIn(ctx, t, ".", command[0], append(append(command[1:len(command):len(command)], job), args...)...))
+		return lines(runIn(ctx, t, ".", command[0],
+			append(append(command[1:len(command):len(command)], job), args...)...))
 	}
 }
 

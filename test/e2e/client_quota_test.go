@@ -23,12 +23,15 @@ func (c clientRun) testQuota(t *testing.T) string {
 	c.createTopic(c.ctx, t, topic, 1)
 	res, err := c.side.Admin.AlterClientQuotas(c.ctx, []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: &name}},
-		Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: quotaRate}, {Key: "consumer_byte_rate", Value: quotaRate}},
+		Ops: []kadm.AlterClientQuotaOp{
+			{Key: "producer_byte_rate", Value: quotaRate}, {Key: "consumer_byte_rate", Value: quotaRate},
+		},
 	}})
 	require.NoError(t, err)
 	require.NoError(t, res[0].Err)
 	output := map[string][2]int64{}
-	for _, line := range c.c.job(c.ctx, t, "throttle", c.jobArgs("topic="+topic, "name="+name, fmt.Sprint("count=", count), fmt.Sprint("size=", size))...) {
+	for _, line := range c.c.job(c.ctx, t, "throttle",
+		c.jobArgs("topic="+topic, "name="+name, fmt.Sprint("count=", count), fmt.Sprint("size=", size))...) {
 		var what string
 		var millis, longest int64
 		_, err := fmt.Sscanf(line, "throttled %s %d %d", &what, &millis, &longest)

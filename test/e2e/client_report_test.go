@@ -113,7 +113,8 @@ func parseClients(page string) []clientRow {
 	return rows
 }
 
-// The headings of the sections that TestClientsCrossTheOffsetJump and TestRunningClientsSwitchToKagami generate, in order.
+// The headings of the sections that TestClientsCrossTheOffsetJump and TestRunningClientsSwitchToKagami generate, in
+// order.
 const (
 	jumpHeading   = "\n## Crossing the offset jump\n"
 	switchHeading = "\n## Switching running clients\n"
@@ -132,7 +133,8 @@ func readClientsPage(t *testing.T) (sections [3]string) {
 	return [3]string{features, before[len(features):], string(b[len(before):])}
 }
 
-// checkClientsSection compares a result of readClientsPage with text. If KAGAMI_CLIENTS_WRITE is set, it rewrites that section instead.
+// checkClientsSection compares a result of readClientsPage with text. If KAGAMI_CLIENTS_WRITE is set, it rewrites that
+// section instead.
 func checkClientsSection(t *testing.T, index int, text string) {
 	t.Helper()
 	clientsPageMu.Lock()
@@ -205,12 +207,17 @@ func (r *clientReport) checkPage(t *testing.T, complete bool) {
 	}
 	b, err := os.ReadFile(clientsPage)
 	require.NoError(t, err)
-	require.True(t, strings.HasPrefix(string(b), clientsHead+clientsTable), "the introduction of %s is out of date: regenerate it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
-	require.Empty(t, diffClientRows(parseClients(string(b)), seen, complete), "%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
+	require.True(t, strings.HasPrefix(string(b), clientsHead+clientsTable),
+		"the introduction of %s is out of date: regenerate it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
+	require.Empty(t, diffClientRows(parseClients(string(b)), seen, complete),
+		"%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
 }
 
 func TestClientReportDetectsStalePage(t *testing.T) {
-	rows := []clientRow{{"sarama", "v1", "produce", "works"}, {"kcat", "1.7.1", "group", "works"}, {"kcat", "1.7.1", "admin", "not offered"}}
+	rows := []clientRow{
+		{"sarama", "v1", "produce", "works"}, {"kcat", "1.7.1", "group", "works"},
+		{"kcat", "1.7.1", "admin", "not offered"},
+	}
 	var page strings.Builder
 	page.WriteString(clientsHead + clientsTable)
 	for _, r := range rows {

@@ -33,7 +33,8 @@ func TestClientsReadEveryLogShape(t *testing.T) {
 	clients := allClients(t)
 	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(settings("log.cleaner.backoff.ms=200"))})
 	const topic = "log-shapes"
-	w.createTopic(topic, shapeCount, 1, "cleanup.policy=compact,delete", "retention.ms=-1", "segment.bytes=1048576", "min.cleanable.dirty.ratio=0")
+	w.createTopic(topic, shapeCount, 1, "cleanup.policy=compact,delete", "retention.ms=-1", "segment.bytes=1048576",
+		"min.cleanable.dirty.ratio=0")
 	a := newShapeWriter(w, w.source.Bootstrap(), topic)
 	b := newShapeWriter(w, w.node.Bootstrap(), topic)
 
@@ -42,7 +43,8 @@ func TestClientsReadEveryLogShape(t *testing.T) {
 	idle.write(shapeCompactedBySource, 0, "k2") // The last batch of an active producer remains as an empty batch.
 	a.write(shapeCompactedBySource, 0, "after-empty")
 	a.writeUpdates(shapeCompactedBySource)
-	txn := newShapeWriter(w, w.source.Bootstrap(), topic, kgo.TransactionalID(topic), kgo.TransactionTimeout(testTimeout))
+	txn := newShapeWriter(w, w.source.Bootstrap(), topic, kgo.TransactionalID(topic),
+		kgo.TransactionTimeout(testTimeout))
 	for i, key := range []string{"aborted-0", "committed", "aborted-1"} {
 		require.NoError(t, txn.BeginTransaction())
 		txn.write(shapeAborted, 0, key)
@@ -87,7 +89,8 @@ func TestClientsReadEveryLogShape(t *testing.T) {
 			ours := b.consume(t, c)
 			require.Equal(t, theirs, ours)
 			for p, want := range [shapeCount][]string{
-				{"first", "middle", "after-empty", "k0", "k1", "k2", "roll", "end"}, {"first", "k0", "k1", "k2", "roll", "end"},
+				{"first", "middle", "after-empty", "k0", "k1", "k2", "roll", "end"},
+				{"first", "k0", "k1", "k2", "roll", "end"},
 				{"committed", "end"}, {"before", "end"}, {"kept-0", "kept-1", "end"},
 			} {
 				if c.name == "segmentio/kafka-go" { // Its Reader does not filter aborted records.
@@ -117,7 +120,8 @@ func (s shapeWriter) write(partition int32, paddingBytes int, keys ...string) {
 	done := kgo.AbortingFirstErrPromise(s.Client)
 	for _, key := range keys {
 		s.Produce(s.w.ctx, &kgo.Record{
-			Topic: s.topic, Partition: partition, Key: []byte(key), Value: []byte(key), Headers: []kgo.RecordHeader{{Key: "padding", Value: make([]byte, paddingBytes)}},
+			Topic: s.topic, Partition: partition, Key: []byte(key), Value: []byte(key),
+			Headers: []kgo.RecordHeader{{Key: "padding", Value: make([]byte, paddingBytes)}},
 		}, done.Promise())
 	}
 	require.NoError(s.w.t, s.Flush(s.w.ctx))
@@ -132,7 +136,8 @@ func (s shapeWriter) writeUpdates(partition int32) {
 	}
 	s.write(partition, 500_000, "roll")
 	testkit.Await(s.w.t, "compaction", func() error {
-		res, err := kafka.Kcat(s.w.ctx, nil, "-C", "-b", s.bootstrap, "-t", s.topic, "-p", fmt.Sprint(partition), "-o", "beginning", "-e", "-q", "-X", "fetch.wait.max.ms=10")
+		res, err := kafka.Kcat(s.w.ctx, nil, "-C", "-b", s.bootstrap, "-t", s.topic, "-p", fmt.Sprint(partition),
+			"-o", "beginning", "-e", "-q", "-X", "fetch.wait.max.ms=10")
 		if err == nil && strings.Count(res.Stdout, "k") != 3 {
 			return fmt.Errorf("the partition has %v", res.Lines())
 		}
@@ -144,7 +149,8 @@ func (s shapeWriter) writeUpdates(partition int32) {
 func (s shapeWriter) consume(t *testing.T, c matrixClient) (values [shapeCount][]string) {
 	t.Helper()
 	name := s.topic + "-" + sanitizedName(c)
-	m := c.members(t, "bootstrap="+s.bootstrap, "name="+name, "group="+name, "topic="+s.topic, "protocol=classic", "isolation="+committed)
+	m := c.members(t, "bootstrap="+s.bootstrap, "name="+name, "group="+name, "topic="+s.topic, "protocol=classic",
+		"isolation="+committed)
 	require.NoError(t, m.join("a"))
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()

@@ -80,7 +80,8 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	}
 	clients := allClients(t)
 	source := kafka.Start(t, kafka.Options{Properties: settings("broker.session.timeout.ms=60000")})
-	w := newFixtureFor(t, source, NodeOptions{Properties: settings("offsets.topic.num.partitions=5", "transaction.state.log.num.partitions=5")})
+	w := newFixtureFor(t, source,
+		NodeOptions{Properties: settings("offsets.topic.num.partitions=5", "transaction.state.log.num.partitions=5")})
 	w.connect(3 * testTimeout)
 	broker := newWithholdingProxy(t, source.Bootstrap())
 	address, err := proxy.NewFaulty(proxy.AnyPort, broker.Addr())
@@ -90,7 +91,10 @@ func TestRunningClientsSwitchToKagami(t *testing.T) {
 	var topics []string
 	for _, c := range clients {
 		for i, setting := range append([]string{""}, switchSettings[c.version]...) {
-			row := &switchedClient{matrixClient: c, setting: setting, topic: fmt.Sprint(sanitizedName(c), "-", i), results: map[string]error{}}
+			row := &switchedClient{
+				matrixClient: c, setting: setting, topic: fmt.Sprint(sanitizedName(c), "-", i),
+				results: map[string]error{},
+			}
 			topics = append(topics, row.start(w, address.Addr())...)
 			rows = append(rows, row)
 		}
@@ -140,7 +144,9 @@ func (c *switchedClient) start(w *fixture, bootstrap string) []string {
 		w.createTopic(topic, 1, 1)
 	}
 	writeSwitchInput(w, w.a, c.topic)
-	c.process = c.members(w.t, append([]string{"bootstrap=" + bootstrap, "name=" + c.topic, "topic=" + c.topic, "roles=true"}, strings.Fields(c.setting)...)...)
+	c.process = c.members(w.t, append([]string{
+		"bootstrap=" + bootstrap, "name=" + c.topic, "topic=" + c.topic, "roles=true",
+	}, strings.Fields(c.setting)...)...)
 	for _, role := range switchRoles {
 		if _, lacks := c.lacks[role.feature]; !lacks {
 			c.roles = append(c.roles, role.name)
@@ -169,7 +175,8 @@ func (c *switchedClient) checkProgress(w *fixture, role string, produced, consum
 	}
 	ctx, cancel := context.WithTimeout(w.ctx, jobTimeout)
 	defer cancel()
-	res, err := kafka.Kcat(ctx, nil, "-C", "-b", w.node.Bootstrap(), "-t", id, "-o", fmt.Sprint(produced), "-c", "1", "-e", "-q", "-f", `%o\n`, "-X", "fetch.wait.max.ms=10")
+	res, err := kafka.Kcat(ctx, nil, "-C", "-b", w.node.Bootstrap(), "-t", id, "-o", fmt.Sprint(produced), "-c", "1",
+		"-e", "-q", "-f", `%o\n`, "-X", "fetch.wait.max.ms=10")
 	if err == nil && len(res.Lines()) == 0 {
 		return errors.New("no committed record")
 	}
@@ -180,13 +187,15 @@ func (c *switchedClient) checkProgress(w *fixture, role string, produced, consum
 func (c *switchedClient) finish(w *fixture) string {
 	t := w.t
 	exit := c.process.close()
-	t.Logf("%s %s: %v, exit: %v\n%s", c.topic, c.setting, c.results, exit, strings.Join(slices.Compact(slices.Sorted(strings.Lines(c.process.stderr))), ""))
+	t.Logf("%s %s: %v, exit: %v\n%s", c.topic, c.setting, c.results, exit,
+		strings.Join(slices.Compact(slices.Sorted(strings.Lines(c.process.stderr))), ""))
 	records, _, err := c.process.recordsAfter(0)
 	require.NoError(t, err)
 	next := map[string]int64{}
 	for _, r := range records {
 		// Offsets from switchInput onwards are redelivered if a commit fails. Most clients skip the marker.
-		if r.offset != next[r.member] && (r.offset < switchInput || r.offset > max(next[r.member], switchInput+1) || next[r.member] < switchInput) {
+		if r.offset != next[r.member] &&
+			(r.offset < switchInput || r.offset > max(next[r.member], switchInput+1) || next[r.member] < switchInput) {
 			t.Errorf("%s skipped or repeated records: %v", c.topic, records)
 		}
 		next[r.member] = r.offset + 1
@@ -214,7 +223,8 @@ func (c *switchedClient) finish(w *fixture) string {
 func (c *switchedClient) countDuplicates(w *fixture) int {
 	ctx, cancel := context.WithTimeout(w.ctx, jobTimeout)
 	defer cancel()
-	res, err := kafka.Kcat(ctx, nil, "-C", "-b", w.node.Bootstrap(), "-t", c.topic+"-producer", "-o", "beginning", "-e", "-q", "-X", "fetch.wait.max.ms=10")
+	res, err := kafka.Kcat(ctx, nil, "-C", "-b", w.node.Bootstrap(), "-t", c.topic+"-producer", "-o", "beginning",
+		"-e", "-q", "-X", "fetch.wait.max.ms=10")
 	require.NoError(w.t, err)
 	values := res.Lines()
 	return len(values) - len(slices.Compact(slices.Sorted(slices.Values(values))))

@@ -31,8 +31,10 @@ func (c clientRun) toolFeatures() []clientFeature {
 	}
 	x := toolsRun{c, c.c.host, c.prefix + "-tools", c.prefix + "-tools-group"}
 	return []clientFeature{
-		{"kafka-topics", x.testTopics}, {"kafka-configs", x.testConfigs}, {"kafka-console-producer", x.testConsoleProducer}, {"kafka-console-consumer", x.testConsoleConsumer},
-		{"kafka-consumer-groups", x.testConsumerGroups}, {"kafka-verifiable-producer", x.testVerifiableProducer}, {"kafka-verifiable-consumer", x.testVerifiableConsumer},
+		{"kafka-topics", x.testTopics}, {"kafka-configs", x.testConfigs},
+		{"kafka-console-producer", x.testConsoleProducer}, {"kafka-console-consumer", x.testConsoleConsumer},
+		{"kafka-consumer-groups", x.testConsumerGroups}, {"kafka-verifiable-producer", x.testVerifiableProducer},
+		{"kafka-verifiable-consumer", x.testVerifiableConsumer},
 		{"kafka-producer-perf-test", x.testProducerPerf}, {"kafka-transactions", x.testTransactionsTool},
 	}
 }
@@ -60,10 +62,12 @@ func (tr toolsRun) testTopics(t *testing.T) string {
 	t.Helper()
 	other := tr.topic + "-gone"
 	for _, topic := range []string{tr.topic, other} {
-		require.Contains(t, tr.runAgainstNode(t, "", kafka.Topics, "--create", "--topic", topic, "--partitions", "2", "--config", "retention.ms=3600000"), "Created topic "+topic)
+		require.Contains(t, tr.runAgainstNode(t, "", kafka.Topics, "--create", "--topic", topic, "--partitions", "2",
+			"--config", "retention.ms=3600000"), "Created topic "+topic)
 	}
 	tr.runAgainstNode(t, "", kafka.Topics, "--alter", "--topic", tr.topic, "--partitions", "3")
-	require.Regexp(t, `PartitionCount: 3\s+ReplicationFactor: 1\s+Configs: retention.ms=3600000`, tr.runAgainstNode(t, "", kafka.Topics, "--describe", "--topic", tr.topic))
+	require.Regexp(t, `PartitionCount: 3\s+ReplicationFactor: 1\s+Configs: retention.ms=3600000`,
+		tr.runAgainstNode(t, "", kafka.Topics, "--describe", "--topic", tr.topic))
 	tr.runAgainstNode(t, "", kafka.Topics, "--delete", "--topic", other)
 	list := lines(tr.runAgainstNode(t, "", kafka.Topics, "--list"))
 	require.Contains(t, list, tr.topic)
@@ -77,9 +81,11 @@ func (tr toolsRun) testTopics(t *testing.T) string {
 func (tr toolsRun) testConfigs(t *testing.T) string {
 	t.Helper()
 	entity := []string{"--entity-type", "topics", "--entity-name", tr.topic}
-	tr.runAgainstNode(t, "", kafka.Configs, append(entity, "--alter", "--add-config", "retention.ms=7200000,segment.bytes=2097152")...)
+	tr.runAgainstNode(t, "", kafka.Configs,
+		append(entity, "--alter", "--add-config", "retention.ms=7200000,segment.bytes=2097152")...)
 	tr.runAgainstNode(t, "", kafka.Configs, append(entity, "--alter", "--delete-config", "segment.bytes")...)
-	require.Contains(t, tr.runAgainstNode(t, "", kafka.Configs, append(entity, "--describe")...), "retention.ms=7200000")
+	require.Contains(t, tr.runAgainstNode(t, "", kafka.Configs, append(entity, "--describe")...),
+		"retention.ms=7200000")
 	w := &fixture{t: t, ctx: tr.ctx}
 	retention, _ := w.topicConfig(tr.side, tr.topic, "retention.ms")
 	require.Equal(t, "7200000", retention)
@@ -87,7 +93,8 @@ func (tr toolsRun) testConfigs(t *testing.T) string {
 	require.Equal(t, "1073741824", segment)
 	client := []string{"--entity-type", "clients", "--entity-name", tr.prefix + "-nobody"}
 	tr.runAgainstNode(t, "", kafka.Configs, append(client, "--alter", "--add-config", "consumer_byte_rate=100000")...)
-	require.Contains(t, tr.runAgainstNode(t, "", kafka.Configs, append(client, "--describe")...), "consumer_byte_rate=100000")
+	require.Contains(t, tr.runAgainstNode(t, "", kafka.Configs, append(client, "--describe")...),
+		"consumer_byte_rate=100000")
 	return works
 }
 
@@ -107,7 +114,8 @@ func (tr toolsRun) testConsoleProducer(t *testing.T) string {
 		fmt.Fprintf(&in, "%s:%s\n", key, value)
 		want[key] = append(want[key], value)
 	}
-	tr.runAgainstNode(t, in.String(), kafka.ConsoleProducer, "--topic", tr.topic, property, "parse.key=true", property, "key.separator=:")
+	tr.runAgainstNode(t, in.String(), kafka.ConsoleProducer, "--topic", tr.topic, property, "parse.key=true", property,
+		"key.separator=:")
 	got := map[string][]string{}
 	partitions := map[string]int32{}
 	for _, r := range tr.readBack(t, tr.topic, uncommitted) {
@@ -123,14 +131,16 @@ func (tr toolsRun) testConsoleProducer(t *testing.T) string {
 
 func (tr toolsRun) testConsoleConsumer(t *testing.T) string {
 	t.Helper()
-	out := tr.runAgainstNode(t, "", kafka.ConsoleConsumer, "--topic", tr.topic, "--group", tr.group, "--from-beginning", "--max-messages", fmt.Sprint(consoleRecords), "--timeout-ms", "60000")
+	out := tr.runAgainstNode(t, "", kafka.ConsoleConsumer, "--topic", tr.topic, "--group", tr.group,
+		"--from-beginning", "--max-messages", fmt.Sprint(consoleRecords), "--timeout-ms", "60000")
 	var want []string
 	for i := range consoleRecords {
 		want = append(want, fmt.Sprint("line ", i))
 	}
 	require.ElementsMatch(t, want, lines(out))
 	tr.awaitEmptyGroup(t, tr.group)
-	require.Equal(t, int64(consoleRecords), sumOffsets(tr.committedOffsets(tr.ctx, t, tr.group, tr.topic)), "it has committed what it read")
+	require.Equal(t, int64(consoleRecords), sumOffsets(tr.committedOffsets(tr.ctx, t, tr.group, tr.topic)),
+		"it has committed what it read")
 	return works
 }
 
@@ -201,7 +211,8 @@ func (tr toolsRun) testVerifiableProducer(t *testing.T) string {
 	t.Helper()
 	topic := tr.topic + "-verifiable"
 	tr.clientMatrix.createTopic(tr.ctx, t, topic, 2)
-	out := tr.runAgainstNode(t, "", kafka.VerifiableProducer, "--topic", topic, "--max-messages", fmt.Sprint(verifiableRecords), "--acks", "-1")
+	out := tr.runAgainstNode(t, "", kafka.VerifiableProducer, "--topic", topic,
+		"--max-messages", fmt.Sprint(verifiableRecords), "--acks", "-1")
 	var acks, stored []verifiableEvent
 	for _, v := range parseVerifiableEvents(t, out, "producer_send_success") {
 		acks = append(acks, verifiableEvent{Value: v.Value, Partition: v.Partition, Offset: v.Offset})
@@ -217,13 +228,15 @@ func (tr toolsRun) testVerifiableProducer(t *testing.T) string {
 func (tr toolsRun) testVerifiableConsumer(t *testing.T) string {
 	t.Helper()
 	topic := tr.topic + "-verifiable"
-	out := tr.runAgainstNode(t, "", kafka.VerifiableConsumer, "--topic", topic, "--group-id", tr.group+"-v", "--max-messages", fmt.Sprint(verifiableRecords), "--reset-policy", "earliest")
+	out := tr.runAgainstNode(t, "", kafka.VerifiableConsumer, "--topic", topic, "--group-id", tr.group+"-v",
+		"--max-messages", fmt.Sprint(verifiableRecords), "--reset-policy", "earliest")
 	var read int64
 	for _, v := range parseVerifiableEvents(t, out, "records_consumed") {
 		read += v.Count
 	}
 	require.Equal(t, int64(verifiableRecords), read)
-	require.False(t, slices.ContainsFunc(parseVerifiableEvents(t, out, "offsets_committed"), func(v verifiableEvent) bool { return !v.Success }), out)
+	require.False(t, slices.ContainsFunc(parseVerifiableEvents(t, out, "offsets_committed"),
+		func(v verifiableEvent) bool { return !v.Success }), out)
 	require.Equal(t, int64(verifiableRecords), sumOffsets(tr.committedOffsets(tr.ctx, t, tr.group+"-v", topic)))
 	return works
 }
@@ -238,20 +251,28 @@ func (tr toolsRun) testProducerPerf(t *testing.T) string {
 	}
 	perf := func(more ...string) string {
 		t.Helper()
-		return tr.run(t, "", kafka.ProducerPerf, append(append([]string{"--topic", topic, "--num-records", "1000", "--record-size", "100", "--throughput", "-1"}, more...), server...)...)
+		return tr.run(t, "", kafka.ProducerPerf,
+			append(append([]string{
+				"--topic", topic, "--num-records", "1000", "--record-size", "100", "--throughput", "-1",
+			}, more...), server...)...)
 	}
 	require.Contains(t, perf(), "1000 records sent")
 	require.Len(t, tr.readBack(t, topic, uncommitted), 1000)
 	require.Contains(t, perf("--transactional-id", tr.topic, "--transaction-duration-ms", "100"), "1000 records sent")
-	testkit.Await(t, "the last transaction markers", func() error { return tr.side.checkNoOpenTransaction(tr.ctx, topic) })
+	testkit.Await(t, "the last transaction markers", func() error {
+		return tr.side.checkNoOpenTransaction(tr.ctx, topic)
+	})
 	require.Len(t, tr.readBack(t, topic, committed), 2000, "its transactions are committed")
 	return works
 }
 
 func (tr toolsRun) testTransactionsTool(t *testing.T) string {
 	t.Helper()
-	require.Regexp(t, regexp.QuoteMeta(tr.topic)+`\s+\d+\s+\d+\s+CompleteCommit`, tr.runAgainstNode(t, "", kafka.TransactionsCommand, "list"))
-	require.Regexp(t, regexp.QuoteMeta(tr.topic)+`\s+\d+\s+\d+\s+CompleteCommit\s+\d+`, tr.runAgainstNode(t, "", kafka.TransactionsCommand, "describe", "--transactional-id", tr.topic))
-	require.NotContains(t, tr.runAgainstNode(t, "", kafka.TransactionsCommand, "find-hanging", "--broker-id", "1"), tr.topic)
+	require.Regexp(t, regexp.QuoteMeta(tr.topic)+`\s+\d+\s+\d+\s+CompleteCommit`,
+		tr.runAgainstNode(t, "", kafka.TransactionsCommand, "list"))
+	require.Regexp(t, regexp.QuoteMeta(tr.topic)+`\s+\d+\s+\d+\s+CompleteCommit\s+\d+`,
+		tr.runAgainstNode(t, "", kafka.TransactionsCommand, "describe", "--transactional-id", tr.topic))
+	require.NotContains(t, tr.runAgainstNode(t, "", kafka.TransactionsCommand, "find-hanging", "--broker-id", "1"),
+		tr.topic)
 	return works
 }

@@ -48,10 +48,11 @@ type ClusterOptions struct {
 // Cluster is a set of Kagami nodes with ids starting at 1. Traffic between nodes passes
 // through proxies, so a test can isolate a node from its peers while clients still reach it.
 type Cluster struct {
-	nodes   map[int]*Node
-	routes  map[int]int   // port of each node's NATS server (cluster.listen), by node id
-	bulk    map[int]int   // port for record batches (cluster.replication.listen), by node id
-	proxies *PeerNetwork  // proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces
+	nodes  map[int]*Node
+	routes map[int]int // port of each node's NATS server (cluster.listen), by node id
+	bulk   map[int]int // port for record batches (cluster.replication.listen), by node id
+	// Proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces.
+	proxies *PeerNetwork
 	net     *Namespaces   // the nodes' network namespaces; nil if the nodes connect through proxies
 	disks   map[int]*Disk // by node id; nil unless MountDisks was called
 }

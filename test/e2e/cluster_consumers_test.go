@@ -43,20 +43,26 @@ func (fix *fixture) startReaders(topics ...string) *mirrorReaders {
 	r.java, err = kafka.StartJava(fix.ctx, fix.t.TempDir(), kafka.JavaJob{
 		Kind: kafka.JavaGroup, Name: javaReaders, Bootstrap: fix.nodes.Bootstrap(),
 		Settings: map[string]string{"topics": strings.Join(topics, ",")},
-		Client:   settings("group.id="+javaReaders, "auto.offset.reset=earliest", "enable.auto.commit=false", "default.api.timeout.ms=20000", "request.timeout.ms=5000"),
+		Client: settings("group.id="+javaReaders, "auto.offset.reset=earliest", "enable.auto.commit=false",
+			"default.api.timeout.ms=20000", "request.timeout.ms=5000"),
 	})
 	require.NoError(fix.t, err)
 	fix.t.Cleanup(func() {
 		if fix.t.Failed() {
-			fix.t.Logf("--- Java:\n%s\n%s", r.java.Tail(15), strings.Join(lastLines(40, r.java.ClientLog(javaReaders, "INFO|WARN|ERROR")), "\n"))
+			fix.t.Logf("--- Java:\n%s\n%s",
+				r.java.Tail(15), strings.Join(lastLines(40, r.java.ClientLog(javaReaders, "INFO|WARN|ERROR")), "\n"))
 		}
 		_ = r.java.Kill()
 	})
 	args := []string{
-		"-b", fix.nodes.Bootstrap(), "-G", kcatReaders, "-E", "-u", "-q", "-f", "@%t-%p %o\n", "-X", "auto.offset.reset=earliest", "-X", "check.crcs=true",
-		"-X", "auto.commit.interval.ms=500", "-X", "socket.timeout.ms=5000", "-X", "topic.metadata.refresh.interval.ms=2000",
+		"-b", fix.nodes.Bootstrap(), "-G", kcatReaders, "-E", "-u", "-q", "-f", "@%t-%p %o\n",
+		"-X", "auto.offset.reset=earliest", "-X", "check.crcs=true",
+		"-X", "auto.commit.interval.ms=500", "-X", "socket.timeout.ms=5000",
+		"-X", "topic.metadata.refresh.interval.ms=2000",
 	}
-	r.kcat, err = proc.Start(proc.Spec{Name: "kcat", Path: "kcat", Args: append(args, topics...), Log: filepath.Join(fix.t.TempDir(), "kcat.log")})
+	r.kcat, err = proc.Start(proc.Spec{
+		Name: "kcat", Path: "kcat", Args: append(args, topics...), Log: filepath.Join(fix.t.TempDir(), "kcat.log"),
+	})
 	require.NoError(fix.t, err)
 	fix.t.Cleanup(func() {
 		if fix.t.Failed() {

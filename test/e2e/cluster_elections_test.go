@@ -20,7 +20,9 @@ func TestReplicasConvergeAfterLeaderChangesOnBothClusters(t *testing.T) {
 	w.createTopic(topic, partitions, 2, "segment.bytes=1048576")
 	w.createMirror("m")
 	w.start("m", topic)
-	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{topic}, Size: 300, Pause: 20 * time.Millisecond, Burst: 6})
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{
+		Topics: []string{topic}, Size: 300, Pause: 20 * time.Millisecond, Burst: 6,
+	})
 	require.NoError(t, err)
 	epochs := w.watchClusterEpochs("m", topic)
 	defer epochs.stop()

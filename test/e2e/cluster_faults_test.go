@@ -116,7 +116,8 @@ type recoveryTimes struct{ led, fetching, described, inSync time.Duration }
 
 func (t recoveryTimes) String() string {
 	ms := func(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
-	return fmt.Sprintf("new leaders after %v, fetching after %v, MIRRORING after %v; in sync %v after the fault ended", ms(t.led), ms(t.fetching), ms(t.described), ms(t.inSync))
+	return fmt.Sprintf("new leaders after %v, fetching after %v, MIRRORING after %v; in sync %v after the fault ended",
+		ms(t.led), ms(t.fetching), ms(t.described), ms(t.inSync))
 }
 
 // awaitLeadersAmong waits until the given nodes lead all partitions of the topics, according to
@@ -134,7 +135,8 @@ func (fix *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 			for _, topic := range topics {
 				for p, leader := range leaders[topic] {
 					if !slices.Contains(ids, int(leader)) {
-						return fmt.Errorf("node %d says that %s-%d is led by node %d, want one of %v", id, topic, p, leader, ids)
+						return fmt.Errorf("node %d says that %s-%d is led by node %d, want one of %v",
+							id, topic, p, leader, ids)
 					}
 				}
 			}
@@ -167,7 +169,8 @@ func (fix *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) 
 				first[at] = row.End
 			}
 			if row.State != "MIRRORING" || row.End <= first[at] {
-				behind = fmt.Errorf("%s of node %d is %s at %d, was at %d: %s", at, row.Leader, row.State, row.End, first[at], row.Error)
+				behind = fmt.Errorf("%s of node %d is %s at %d, was at %d: %s",
+					at, row.Leader, row.State, row.End, first[at], row.Error)
 			}
 		}
 		return behind
@@ -216,7 +219,8 @@ func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 	t.Parallel()
 	first, rounds := clusterRounds(t)
 	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestClusterSurvivesNodeFaultsUnderLoad ./test/e2e", first, rounds, seed)
+	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags "+
+		"integration -run TestClusterSurvivesNodeFaultsUnderLoad ./test/e2e", first, rounds, seed)
 	rng := rand.New(rand.NewPCG(seed, 9))
 	w := newClusterFixture(t, ClusterOptions{})
 	mirrored := []string{"cf-a", "cf-b"}
@@ -228,7 +232,9 @@ func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 	w.start("m", slices.Concat(mirrored, written)...)
 	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", written[0])
 	w.awaitState("m", "STOPPED", written...)
-	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: mirrored, Size: 300, Pause: 20 * time.Millisecond, Burst: 6})
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{
+		Topics: mirrored, Size: 300, Pause: 20 * time.Millisecond, Burst: 6,
+	})
 	require.NoError(t, err)
 	readers := w.startReaders(mirrored...)
 	epochs := w.watchClusterEpochs("m", mirrored...)
@@ -249,7 +255,8 @@ func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 		id := w.nodeWithRole(role, "m", mirrored[0])
 		t.Logf("round %d: %s of the %s, node %d", i+1, fault, role, id)
 		history.TakeLongestStall()
-		t.Logf("round %d: %v, longest producer stall %v; %s", i+1, w.surviveFault(fault, id, "m", mirrored, written), history.TakeLongestStall(), history.Counts())
+		t.Logf("round %d: %v, longest producer stall %v; %s",
+			i+1, w.surviveFault(fault, id, "m", mirrored, written), history.TakeLongestStall(), history.Counts())
 		w.checkLeadership()
 		readers.checkCommits()
 	}
@@ -280,7 +287,9 @@ func (fix *fixture) rollingRestart(times int, history *ProduceHistory, topics ..
 			require.NoError(fix.t, fix.nodes.Start(fix.ctx, id))
 			serves := time.Since(began)
 			fix.awaitISR(topics, fix.nodes.IDs()...)
-			fix.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.TakeLongestStall())
+			fix.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, "+
+				"longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond),
+				time.Since(began).Round(time.Millisecond), history.TakeLongestStall())
 		}
 	}
 }

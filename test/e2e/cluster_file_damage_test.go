@@ -70,7 +70,9 @@ func partitionDamages() map[string]fileDamage {
 		}
 	}
 	for name, fault := range journalFaults {
-		for _, file := range []string{".index", ".timeindex", ".txnindex", ".snapshot", "-checkpoint", ".manifest", ".metadata"} {
+		for _, file := range []string{
+			".index", ".timeindex", ".txnindex", ".snapshot", "-checkpoint", ".manifest", ".metadata",
+		} {
 			cases["file"+file+"-"+name] = fileDamage{"*" + file, 2, fault}
 		}
 	}
@@ -82,7 +84,8 @@ func partitionDamages() map[string]fileDamage {
 func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []string) *fixture {
 	t.Helper()
 	nodes := StartCluster(t, ClusterOptions{Nodes: size, Alone: size == 1, Direct: true, Properties: map[string]string{
-		"kagami.scrub.interval.ms": scrubInterval, "kagami.journal.checkpoint.interval.ms": "200", "log.flush.interval.ms": "100",
+		"kagami.scrub.interval.ms": scrubInterval, "kagami.journal.checkpoint.interval.ms": "200",
+		"log.flush.interval.ms":  "100",
 		"log.cleaner.backoff.ms": "200", "metadata.log.max.record.bytes.between.snapshots": "1000",
 		"transaction.state.log.num.partitions": "1", "transaction.state.log.replication.factor": fmt.Sprint(size),
 	}})
@@ -132,7 +135,8 @@ func (fix *fixture) awaitFlushed(topics []string) {
 					return err
 				}
 				end := string(binary.BigEndian.AppendUint64(nil, uint64(ends[0].End)))
-				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0", "partition.manifest")); !strings.Contains(string(b), end) {
+				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0",
+					"partition.manifest")); !strings.Contains(string(b), end) {
 					return fmt.Errorf("%s is not flushed on node %d", topic, id)
 				}
 				return nil
@@ -157,7 +161,9 @@ func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 		p.FetchOffset = offset
 		p.PartitionMaxBytes = 1 << 20
 		req.IsolationLevel = 1
-		req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+		req.Topics = []kmsg.FetchRequestTopic{{
+			Topic: topic, TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{p},
+		}}
 		resp, err := req.RequestWith(ctx, fix.b.cl.Broker(int(detail.Partitions[0].Leader)))
 		if err == nil {
 			err = kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
@@ -165,7 +171,9 @@ func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 		if err != nil {
 			return fmt.Errorf("fetch %s at %d: %w", topic, offset, err)
 		}
-		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: offset, IsolationLevel: kgo.ReadCommitted()},
+		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
+			Offset: offset, IsolationLevel: kgo.ReadCommitted(),
+		},
 			&resp.Topics[0].Partitions[0], kgo.DefaultDecompressor(), nil)
 		require.NoError(fix.t, got.Err, topic)
 		for _, r := range got.Records {
@@ -203,7 +211,8 @@ func (fix *fixture) awaitCleanScrub(id int) {
 	}
 	before := metric("kagami_scrub_passes_total")
 	testkit.Await(fix.t, "a clean scrub", func() error {
-		if passes, damaged := metric("kagami_scrub_passes_total")-before, metric("kagami_damaged_logs"); passes < 2 || damaged > 0 {
+		if passes, damaged := metric("kagami_scrub_passes_total")-before, metric("kagami_damaged_logs"); passes < 2 ||
+			damaged > 0 {
 			return fmt.Errorf("node %d has %d damaged logs after %d passes", id, damaged, passes)
 		}
 		return nil
@@ -304,24 +313,33 @@ func TestDamageRightAfterCompactionIsRepairedOrReported(t *testing.T) {
 			w := startDamageFixture(t, size, "200", topics)
 			n := w.nodes.Node(1)
 			require.NoError(t, w.whileNodeIs("stopped", 1, func(string) {
-				require.NoError(t, n.Configure(map[string]string{"log.flush.interval.ms": "3600000", "kagami.journal.checkpoint.interval.ms": "3600000"}))
+				require.NoError(t, n.Configure(map[string]string{
+					"log.flush.interval.ms": "3600000", "kagami.journal.checkpoint.interval.ms": "3600000",
+				}))
 			}))
 			testkit.Await(t, "the new cleanup policy", func() error {
-				res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, topics...)
+				res, err := w.b.Admin.AlterTopicConfigs(w.ctx,
+					[]kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, topics...)
 				for _, r := range res {
 					err = errors.Join(err, r.Err)
 				}
 				return err
 			})
-			testkit.Eventually(t, func() bool { return strings.Count(n.Process().Log(), "log compacted") >= size }, "the compaction")
+			testkit.Eventually(t, func() bool {
+				return strings.Count(n.Process().Log(), "log compacted") >= size
+			}, "the compaction")
 			require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
-				require.NoError(t, n.Configure(map[string]string{"log.flush.interval.ms": "100", "kagami.journal.checkpoint.interval.ms": "200"}))
+				require.NoError(t, n.Configure(map[string]string{
+					"log.flush.interval.ms": "100", "kagami.journal.checkpoint.interval.ms": "200",
+				}))
 				for _, topic := range topics {
 					require.True(t, fileDamage{topic + "-0/*.log", 1, journalFaults["deleted"]}.apply(t, dir))
 				}
 			}))
 			if size == 1 {
-				testkit.Eventually(t, func() bool { return errors.Is(w.readIntact(w.ctx, "a"), kerr.KafkaStorageError) }, "a storage error")
+				testkit.Eventually(t, func() bool {
+					return errors.Is(w.readIntact(w.ctx, "a"), kerr.KafkaStorageError)
+				}, "a storage error")
 				require.Contains(t, n.Process().Log(), "accept-data-loss")
 				return
 			}
@@ -331,7 +349,9 @@ func TestDamageRightAfterCompactionIsRepairedOrReported(t *testing.T) {
 				testkit.Await(t, "the lost records on the damaged node", func() error {
 					batches, err := n.FileBatches(topic + "-0")
 					// The lost segment starts with the sixth transaction, which was committed.
-					if err == nil && !slices.ContainsFunc(batches, func(b Batch) bool { return b.Base == 5*11 && b.Count > 0 }) {
+					if err == nil && !slices.ContainsFunc(batches, func(b Batch) bool {
+						return b.Base == 5*11 && b.Count > 0
+					}) {
 						err = fmt.Errorf("%s has the batches %v", topic, batches)
 					}
 					return err
@@ -403,13 +423,16 @@ func TestDamageToPartitionFiles(t *testing.T) {
 			w.awaitCleanScrub(1)
 			w.awaitISR(topics, 1, 2, 3)
 			w.awaitIntact(topics)
-			w.awaitReplicas(3, slices.DeleteFunc(topics, func(s string) bool { return strings.Contains(s, "compacted") })...)
+			w.awaitReplicas(3, slices.DeleteFunc(topics, func(s string) bool {
+				return strings.Contains(s, "compacted")
+			})...)
 			return
 		}
 		for _, topic := range topics {
 			testkit.Await(t, "intact records or a storage error", func() error {
 				err := w.readIntact(w.ctx, topic)
-				if errors.Is(err, kerr.KafkaStorageError) && (strings.HasPrefix(topic, "segment") || strings.HasPrefix(topic, "file.manifest")) {
+				if errors.Is(err, kerr.KafkaStorageError) &&
+					(strings.HasPrefix(topic, "segment") || strings.HasPrefix(topic, "file.manifest")) {
 					return nil
 				}
 				return err
@@ -426,11 +449,13 @@ func TestDamageToNodeFiles(t *testing.T) {
 		topics := []string{"a", "b", "c"}
 		w := startDamageFixture(t, size, "100", topics)
 		for _, pattern := range []string{
-			"meta.properties", "kagami-journal-checkpoint", "kagami-clean-shutdown", "__cluster_metadata-0/*.checkpoint", "__cluster_metadata-0/*.log",
+			"meta.properties", "kagami-journal-checkpoint", "kagami-clean-shutdown",
+			"__cluster_metadata-0/*.checkpoint", "__cluster_metadata-0/*.log",
 			"__cluster_metadata-0/*.manifest", "__cluster_metadata-0", "__transaction_state-0/*.log",
 		} {
 			for _, name := range slices.Sorted(maps.Keys(journalFaults)) {
-				if (strings.HasSuffix(pattern, "-0") && name != "deleted") || (pattern == "kagami-clean-shutdown" && state == "killed") {
+				if (strings.HasSuffix(pattern, "-0") && name != "deleted") ||
+					(pattern == "kagami-clean-shutdown" && state == "killed") {
 					continue
 				}
 				t.Log(pattern, name)
@@ -445,12 +470,14 @@ func TestDamageToNodeFiles(t *testing.T) {
 				if err == nil {
 					w.awaitIntact(topics)
 				} else {
-					require.Regexp(t, "corrupt data|corrupt record|meta.properties|belongs to|checkpoint file is damaged", n.Process().Log()[logged:])
+					require.Regexp(t, "corrupt data|corrupt record|meta.properties|belongs to|checkpoint "+
+						"file is damaged", n.Process().Log()[logged:])
 					require.False(t, size == 3 && strings.HasPrefix(pattern, "__"), "peers repair logs: %v", err)
 				}
 				if err != nil || size == 1 {
 					_ = n.Kill9() // Ignore the error, because the process may already have exited.
-					require.NoError(t, errors.Join(os.RemoveAll(n.DataDir()), os.CopyFS(n.DataDir(), os.DirFS(backup)), n.Start(w.ctx)))
+					require.NoError(t, errors.Join(os.RemoveAll(n.DataDir()),
+						os.CopyFS(n.DataDir(), os.DirFS(backup)), n.Start(w.ctx)))
 				}
 				w.awaitCleanScrub(1)
 				if size == 3 {

@@ -55,7 +55,8 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 		const id = 3
 		require.NoError(t, nodes.Node(id).Kill9())
 		require.NoError(t, os.RemoveAll(nodes.Node(id).DataDir()))
-		require.NoError(t, Produce(w.ctx, nodes.BootstrapOf(nodes.Others(id)...), topics[1], Records{Count: 50, Seed: 4}))
+		require.NoError(t, Produce(w.ctx, nodes.BootstrapOf(nodes.Others(id)...), topics[1],
+			Records{Count: 50, Seed: 4}))
 		require.NoError(t, nodes.Start(w.ctx, id))
 		w.awaitReplicas(3, all...)
 	})
@@ -100,7 +101,9 @@ func TestJournalSpreadsAsClusterGrows(t *testing.T) {
 	check := s.loadMovedTopic()
 
 	require.NoError(t, nodes.Start(s.ctx, 4, 5, 6))
-	testkit.AwaitWithin(t, 2*testTimeout, "the journal to spread", func() error { return nodes.Node(1).CheckJournalSpread(s.ctx, 6) })
+	testkit.AwaitWithin(t, 2*testTimeout, "the journal to spread", func() error {
+		return nodes.Node(1).CheckJournalSpread(s.ctx, 6)
+	})
 	check(3)
 
 	check = s.loadMovedTopic()

@@ -54,7 +54,8 @@ func flipRecord150(b []byte) []byte {
 // cleanly along the way, which makes it write Raft snapshots.
 func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
 	t.Helper()
-	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{"kagami.journal.checkpoint.interval.ms": "600000"}})
+	nodes := StartCluster(t,
+		ClusterOptions{Properties: map[string]string{"kagami.journal.checkpoint.interval.ms": "600000"}})
 	w := newClusterFixtureFor(t, nil, nodes)
 	testkit.CreateTopic(t, w.b.cl, damagedTopic, 1, 3)
 	w.produceNumbered(0, 100)
@@ -189,16 +190,19 @@ func TestDamageToJetStreamFiles(t *testing.T) {
 	t.Parallel()
 	const stores = "kagami-journal/jetstream/*/*/*/"
 	kinds := map[string]string{
-		"journal-directory": "kagami-journal", "log-directory": streamLogs, "meta-directory": metaLog, "stream-directory": streamStores,
-		"log-blocks": streamLogs + "msgs/*.blk", "meta-blocks": metaLog + "msgs/*.blk", "stream-blocks": streamStores + "msgs/*.blk",
-		"log-snapshot": streamLogs + "snapshots/*", "meta-snapshot": metaLog + "snapshots/*",
+		"journal-directory": "kagami-journal", "log-directory": streamLogs, "meta-directory": metaLog,
+		"stream-directory": streamStores,
+		"log-blocks":       streamLogs + "msgs/*.blk", "meta-blocks": metaLog + "msgs/*.blk",
+		"stream-blocks": streamStores + "msgs/*.blk",
+		"log-snapshot":  streamLogs + "snapshots/*", "meta-snapshot": metaLog + "snapshots/*",
 		// The *.idx files hold Raft's term, vote, peer list and commit index.
 		"state":  stores + "*.idx " + stores + "meta.inf " + stores + "msgs/index.db kagami-journal/cluster.id",
 		"checks": stores + "meta.sum kagami-journal-progress",
 	}
 	for kind, pattern := range kinds {
 		for name, fault := range journalFaults {
-			if (strings.HasSuffix(kind, "-directory") && name != "deleted") || (kind != "log-directory" && os.Getenv("KAGAMI_DAMAGE_ALL") != "1") {
+			if (strings.HasSuffix(kind, "-directory") && name != "deleted") ||
+				(kind != "log-directory" && os.Getenv("KAGAMI_DAMAGE_ALL") != "1") {
 				continue
 			}
 			t.Run(kind+"-"+name, func(t *testing.T) {
@@ -216,7 +220,9 @@ func TestDamageToJetStreamFiles(t *testing.T) {
 		w := crashWithOutdatedNode(t, true)
 		for _, id := range w.nodes.IDs() {
 			for _, dir := range []string{streamLogs, metaLog, streamStores} {
-				w.damageJournal(id, dir+"msgs/*.blk", func(b []byte) []byte { return append(b, b[:min(len(b), 25)]...) })
+				w.damageJournal(id, dir+"msgs/*.blk", func(b []byte) []byte {
+					return append(b, b[:min(len(b), 25)]...)
+				})
 			}
 		}
 		w.launchFor(0, 1, 3)

@@ -65,7 +65,8 @@ func (fix *fixture) freeze(id int) *fixture {
 	return rest
 }
 
-// stopDespiteElection fails damagedTopic over. It repeats the request if a change of the controller has left its outcome unknown.
+// stopDespiteElection fails damagedTopic over. It repeats the request if a change of the controller has left its
+// outcome unknown.
 func (fix *fixture) stopDespiteElection() {
 	fix.t.Helper()
 	testkit.Await(fix.t, "the outcome of the stop", func() error {
@@ -162,7 +163,8 @@ func TestTwoLostDisksStopTheClusterUntilItIsRebuilt(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, res.Code, res.Stderr)
 	require.Contains(t, res.Stdout, "node 2 was not given. It may have newer records")
-	require.NoError(t, errors.Join(first.Configure(map[string]string{"cluster.peers": ""}), first.Start(s.ctx), first.Stop(), s.nodes.Join(1)))
+	require.NoError(t, errors.Join(first.Configure(map[string]string{"cluster.peers": ""}), first.Start(s.ctx),
+		first.Stop(), s.nodes.Join(1)))
 	require.NoError(t, s.nodes.Start(s.ctx, 1, 2, 3))
 	// Node 1 may have found a part of the failover in its sockets when it continued. Repeating it works either way.
 	s.stopDespiteElection()
@@ -200,7 +202,8 @@ func (fix *fixture) sighting(witness, of int) string {
 	return string(progress.Peers[of])
 }
 
-// snapshotDisks copies the nodes' data directories at one moment, and waits until node 1 has seen the nodes go beyond the copies.
+// snapshotDisks copies the nodes' data directories at one moment, and waits until node 1 has seen the nodes go beyond
+// the copies.
 func (fix *fixture) snapshotDisks(ids ...int) map[int]string {
 	fix.t.Helper()
 	copies := map[int]string{}
@@ -226,7 +229,10 @@ func TestDisksRestoredFromSnapshotsStopTheCluster(t *testing.T) {
 	for name, row := range map[string]struct {
 		restored []int // the other one of nodes 2 and 3 gets an empty disk
 		late     bool  // node 1 returns only when the restored nodes serve clients
-	}{"both": {[]int{2, 3}, false}, "both with a late witness": {[]int{2, 3}, true}, "one beside an empty disk": {[]int{3}, false}} {
+	}{
+		"both": {[]int{2, 3}, false}, "both with a late witness": {[]int{2, 3}, true},
+		"one beside an empty disk": {[]int{3}, false},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{Direct: true}))

@@ -30,7 +30,8 @@ func TestClusterSurvivesNetworkIsolation(t *testing.T) {
 	mirrored := []string{"ns-a", "ns-b"}
 	written := []string{"ns-stopped"}
 	s.createStubTopics(5, map[string]int{"ns-a": 3, "ns-b": 3})
-	s.createStubTopics(0, map[string]int{"ns-stopped": 3}) // ProduceHistory, which writes to this topic below, expects it to start empty.
+	// ProduceHistory, which writes to this topic below, expects it to start empty.
+	s.createStubTopics(0, map[string]int{"ns-stopped": 3})
 	s.createStubMirror(scriptMirror)
 	s.start(scriptMirror, "ns-a", "ns-b", "ns-stopped")
 	s.runMirrorsTool("--stop", "--mirror", scriptMirror, "--topics", written[0])
@@ -45,7 +46,9 @@ func TestClusterSurvivesNetworkIsolation(t *testing.T) {
 		id := s.nodeWithRole(role, scriptMirror, mirrored[0])
 		t.Logf("round %d: isolating the %s, node %d", i+1, role, id)
 		history.TakeLongestStall()
-		t.Logf("round %d: %v, longest producer stall %v; %s", i+1, s.surviveFault("isolation", id, scriptMirror, mirrored, written), history.TakeLongestStall(), history.Counts())
+		t.Logf("round %d: %v, longest producer stall %v; %s",
+			i+1, s.surviveFault("isolation", id, scriptMirror, mirrored, written),
+			history.TakeLongestStall(), history.Counts())
 		s.checkLeadership()
 		healing := time.Now()
 		s.awaitJournalCaughtUp()

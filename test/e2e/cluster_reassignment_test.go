@@ -50,19 +50,24 @@ func (s *stubFixture) createMovedTopic(assignment ...[]int32) {
 	s.t.Helper()
 	topic := kmsg.CreateTopicsRequestTopic{Topic: movedTopic, NumPartitions: -1, ReplicationFactor: -1}
 	for p, replicas := range assignment {
-		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(p), Replicas: replicas})
+		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{
+			Partition: int32(p), Replicas: replicas,
+		})
 	}
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.Topics = append(req.Topics, topic)
 	testkit.Await(s.t, "the controller to create "+movedTopic, func() error {
 		resp, err := req.RequestWith(s.ctx, s.b.cl)
-		if err != nil || resp.Topics[0].ErrorCode == kerr.TopicAlreadyExists.Code { // An attempt that timed out may have created it.
+		// An attempt that timed out may have created it.
+		if err != nil || resp.Topics[0].ErrorCode == kerr.TopicAlreadyExists.Code {
 			return err
 		}
 		return kerr.ErrorForCode(resp.Topics[0].ErrorCode)
 	})
 	require.NoError(s.t, testkit.AwaitTopic(s.ctx, s.b.cl, movedTopic, int32(len(assignment))))
-	require.NoError(s.t, Produce(s.ctx, s.bootstrap(), movedTopic, Records{Count: 80, Size: 100_000, Random: true, PerFlush: 4}))
+	require.NoError(s.t, Produce(s.ctx, s.bootstrap(), movedTopic, Records{
+		Count: 80, Size: 100_000, Random: true, PerFlush: 4,
+	}))
 }
 
 // loadMovedTopic writes to movedTopic in the background. The batches are large enough to be sent
@@ -84,7 +89,9 @@ func (s *stubFixture) loadMovedTopic() (check func(replicas int)) {
 	before := total()
 	load, err := StartLoad(s.bootstrap(), LoadOptions{
 		Topics: []string{movedTopic}, Size: 70_000, Burst: 1, Pause: 25 * time.Millisecond,
-		Client: []kgo.Opt{kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.MetadataMinAge(100 * time.Millisecond)},
+		Client: []kgo.Opt{
+			kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.MetadataMinAge(100 * time.Millisecond),
+		},
 	})
 	require.NoError(s.t, err)
 	return func(replicas int) {
@@ -213,7 +220,8 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 	s.commitOffset(s.b.Admin, "early")
 	check := s.loadMovedTopic()
 	run := func(ctx context.Context, args ...string) string {
-		res, err := Run(ctx, "kagami", slices.Concat([]string{"cluster"}, args, []string{"--bootstrap-server", s.bootstrap()})...)
+		res, err := Run(ctx, "kagami",
+			slices.Concat([]string{"cluster"}, args, []string{"--bootstrap-server", s.bootstrap()})...)
 		out := fmt.Sprint(res.Stdout, res.Stderr, err)
 		t.Log(args, out)
 		return out
@@ -241,7 +249,8 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 
 	// The first progress line does not depend on timing, because it is printed before any move starts.
 	drained := run(ctx, "drain", "1")
-	require.Regexp(t, `0 partitions moving, [1-9]\d* waiting, \d+\.\d MiB left to copy\. Node 1 has [1-9]\d* replicas`, drained)
+	require.Regexp(t, `0 partitions moving, [1-9]\d* waiting, \d+\.\d MiB left to copy\. Node 1 has [1-9]\d* replicas`,
+		drained)
 	require.Contains(t, drained, "Node 1 is drained.")
 	require.Contains(t, run(ctx, "rebalance", "--dry-run"), "0 partitions moving, 0 waiting")
 	require.Contains(t, run(ctx, "drain", "2"), "add a node first")

@@ -60,7 +60,8 @@ func newSickFixture(t *testing.T, opts ClusterOptions) *sickFixture {
 	t.Helper()
 	opts.DefaultTimers = true
 	opts.Properties = map[string]string{
-		"transaction.state.log.num.partitions": fmt.Sprint(sickPartitions), "offsets.topic.num.partitions": fmt.Sprint(sickPartitions),
+		"transaction.state.log.num.partitions": fmt.Sprint(sickPartitions),
+		"offsets.topic.num.partitions":         fmt.Sprint(sickPartitions),
 	}
 	s := &sickFixture{stubFixture: withStubSource(t, StartCluster(t, opts), "")}
 	s.createTopics(sickPartitions, historyTopic, probeTopic, txnIn, txnOut, txnWide)
@@ -75,7 +76,8 @@ func newSickFixture(t *testing.T, opts ClusterOptions) *sickFixture {
 	require.NoError(t, err)
 	t.Cleanup(s.writes.Stop)
 	s.transactions, err = StartTxnHistory(s.nodes.Bootstrap(), TxnHistoryOptions{
-		Partitions: sickPartitions, Transformers: 1, Writers: 2, Timeout: 20 * time.Second, OtherIDs: slices.Collect(maps.Values(transactionalIDPerCoordinator())),
+		Partitions: sickPartitions, Transformers: 1, Writers: 2, Timeout: 20 * time.Second,
+		OtherIDs: slices.Collect(maps.Values(transactionalIDPerCoordinator())),
 	})
 	require.NoError(t, err)
 	t.Cleanup(s.transactions.Stop)
@@ -237,7 +239,9 @@ func transactionalIDPerCoordinator() map[int32]string {
 
 // withProbeClient calls use with a new client. It closes the client after a timeout, because an idempotent
 // producer does not give up a record that is in flight.
-func withProbeClient(ctx context.Context, bootstrap string, use func(context.Context, *kgo.Client) error, opts ...kgo.Opt) error {
+func withProbeClient(
+	ctx context.Context, bootstrap string, use func(context.Context, *kgo.Client) error, opts ...kgo.Opt,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, testkit.Timeout)
 	defer cancel()
 	cl, err := newProducer(bootstrap, slices.Concat(historyClient, opts)...)

@@ -324,7 +324,8 @@ func (s *sickFixture) checkReported(sick int, reasons string) error {
 			return errors.Join(err, fmt.Errorf("node %d reports %v as sick", id, named))
 		}
 		series, err := s.sickSeries(id)
-		if err != nil || len(series) != 1 || !regexp.MustCompile(fmt.Sprintf(`node="%d",reason="(%s)"`, sick, reasons)).MatchString(series[0]) {
+		if err != nil || len(series) != 1 ||
+			!regexp.MustCompile(fmt.Sprintf(`node="%d",reason="(%s)"`, sick, reasons)).MatchString(series[0]) {
 			return errors.Join(err, fmt.Errorf("node %d has the metrics %q", id, series))
 		}
 	}

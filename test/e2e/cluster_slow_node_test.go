@@ -41,7 +41,8 @@ func TestSlowNodeDoesNotBlockCluster(t *testing.T) {
 	w.script.Update(appendSlowStep)
 	w.awaitEndOffset(others, 3*slowStep, func(r MirrorRow) bool { return r.Leader != slow })
 	for _, id := range others {
-		require.NoError(t, Produce(ctx, w.nodes.Node(id).Bootstrap(), "plain", Records{Count: slowStep}, kgo.RequiredAcks(kgo.AllISRAcks())))
+		require.NoError(t, Produce(ctx, w.nodes.Node(id).Bootstrap(), "plain", Records{Count: slowStep},
+			kgo.RequiredAcks(kgo.AllISRAcks())))
 	}
 	require.NoError(t, w.nodes.Continue(slow))
 	w.awaitEndOffset(w.nodes.IDs(), 3*slowStep, func(MirrorRow) bool { return true })
@@ -95,7 +96,8 @@ func (s *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(M
 				}
 				found++
 				if r.End != endOffset {
-					return fmt.Errorf("node %d: partition %d of node %d is %s and ends at %d, not at %d", id, r.Partition, r.Leader, r.State, r.End, endOffset)
+					return fmt.Errorf("node %d: partition %d of node %d is %s and ends at %d, not at %d",
+						id, r.Partition, r.Leader, r.State, r.End, endOffset)
 				}
 			}
 			if found == 0 {

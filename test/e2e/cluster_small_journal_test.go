@@ -44,11 +44,14 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 	w.viaNodes(alive, func(w *fixture) {
 		for n := range 50 {
 			began := time.Now()
-			require.NoError(t, w.setLargeConfig("small", strings.TrimSuffix(strings.Repeat(fmt.Sprintf("%d:1,", 10+n), 6_000), ",")), "change %d", n)
+			require.NoError(t, w.setLargeConfig("small",
+				strings.TrimSuffix(strings.Repeat(fmt.Sprintf("%d:1,", 10+n), 6_000), ",")), "change %d", n)
 			t.Logf("metadata change %d took %v", n, time.Since(began).Round(time.Millisecond))
 		}
 		for n := range 12 {
-			require.NoError(t, Produce(w.ctx, nodes.BootstrapOf(alive...), "small", Records{Count: 100, Size: 10_000, From: 100 * n, Seed: uint64(n)}))
+			require.NoError(t, Produce(w.ctx, nodes.BootstrapOf(alive...), "small", Records{
+				Count: 100, Size: 10_000, From: 100 * n, Seed: uint64(n),
+			}))
 		}
 	})
 	require.NoError(t, nodes.Continue(stopped))
@@ -79,7 +82,9 @@ func TestDeadOnlyReplicaDoesNotFillJournal(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(s.ctx, 2*testkit.Timeout)
 	defer cancel()
-	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "busy", Records{Count: 30_000, Size: 1_000, PerFlush: 30}))
+	require.NoError(t, Produce(ctx, s.nodes.BootstrapOf(alive...), "busy", Records{
+		Count: 30_000, Size: 1_000, PerFlush: 30,
+	}))
 	s.script.Update(func(st *stub.State) { st.Topics["mirrored"].Partitions[0].Fill(20) })
 	s.viaNodes(alive, func(w *fixture) {
 		testkit.Await(w.t, "the mirror continues", func() error {
@@ -106,7 +111,9 @@ func (fix *fixture) setLargeConfig(topic, value string) error {
 	return testkit.Poll(ctx, func() error {
 		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
-		res, err := fix.b.Admin.AlterTopicConfigs(attempt, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value}}, topic)
+		res, err := fix.b.Admin.AlterTopicConfigs(attempt, []kadm.AlterConfig{{
+			Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value,
+		}}, topic)
 		if err != nil {
 			return err
 		}

@@ -20,7 +20,8 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 	const limit = 10
 	source := kafka.Start(t, kafka.Options{Version: kafka.V44})
 	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{
-		"mirror.failed.retry.max.attempts": fmt.Sprint(limit), "mirror.failed.retry.initial.backoff.ms": "10", "mirror.metadata.refresh.interval.ms": "1000",
+		"mirror.failed.retry.max.attempts": fmt.Sprint(limit), "mirror.failed.retry.initial.backoff.ms": "10",
+		"mirror.metadata.refresh.interval.ms": "1000",
 	}})
 	w := newClusterFixtureFor(t, source, nodes)
 	w.createTopic("outage", 6, 1)
@@ -48,7 +49,8 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 			}
 			for _, p := range ps {
 				if !is(p) {
-					return fmt.Errorf("%s-%d is not %s: %s, attempt %d, %d records truncated (%s)", p.Topic, p.Partition, what, p.State, p.RetryAttempt, p.TruncatedRecords, p.ErrorText)
+					return fmt.Errorf("%s-%d is not %s: %s, attempt %d, %d records truncated (%s)",
+						p.Topic, p.Partition, what, p.State, p.RetryAttempt, p.TruncatedRecords, p.ErrorText)
 				}
 			}
 			if len(ps) != 6 {
@@ -57,7 +59,9 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 			return nil
 		})
 	}
-	every("out of retries", func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt == limit })
+	every("out of retries", func(p client.DescribedPartition) bool {
+		return p.State == "FAILED" && p.RetryAttempt == limit
+	})
 
 	require.NoError(t, source.Restart(w.ctx, 1))
 	w.produceToSource("outage", Records{Count: 600, Size: 100, From: 600, Seed: 2})

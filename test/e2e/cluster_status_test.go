@@ -61,7 +61,8 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	require.NoError(t, err)
 	require.Regexp(t, `t +0 +- +20 +- +MIRRORING`, table.Stdout)
 	require.Contains(t, table.Stderr, "the lag of t-0 in mirror m is unknown")
-	require.Regexp(t, `"lastKnownSourceOffset":20,"lastKnownLag":0,"lastKnownAgeMs":\d{5}`, s.runMirrorsTool("--describe", "--json"))
+	require.Regexp(t, `"lastKnownSourceOffset":20,"lastKnownLag":0,"lastKnownAgeMs":\d{5}`,
+		s.runMirrorsTool("--describe", "--json"))
 	require.Contains(t, get("/api/mirrors"), `"lag":-1`)
 	require.NotContains(t, get("/api/partitions"), `"lag":0`)
 	for _, id := range s.nodes.IDs() {
@@ -88,7 +89,8 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	table, err = s.tryMirrorsTool("--describe")
 	require.NoError(t, err)
 	require.Regexp(t, recorded, table.Stderr)
-	require.Regexp(t, `"partition":0[^}]*"stop":{"lag":0,"lagAgeMs":\d{5,},"localWritesFrom":21}`, s.runMirrorsTool("--describe", "--json"))
+	require.Regexp(t, `"partition":0[^}]*"stop":{"lag":0,"lagAgeMs":\d{5,},"localWritesFrom":21}`,
+		s.runMirrorsTool("--describe", "--json"))
 
 	require.NoError(t, s.nodes.Node(rest[0]).Kill9())
 	require.NoError(t, testkit.Poll(s.ctx, func() error {

@@ -87,13 +87,16 @@ func (s *stubFixture) setSourceMirrors(lastMirrorEpochs map[messages.TopicPartit
 		failed := stub.Mirror(failMirror, messages.StateStopped, nil)
 		failed.ErrorCode = failing
 		st.Versions = stub.VersionsWithMirrors()
-		st.Mirrors = map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror{0: {stub.Mirror(scriptMirror, messages.StateStopped, lastMirrorEpochs), failed}}
+		st.Mirrors = map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror{0: {
+			stub.Mirror(scriptMirror, messages.StateStopped, lastMirrorEpochs), failed,
+		}}
 	})
 }
 
 func (s *stubFixture) createStubMirror(mirror string) {
 	s.t.Helper()
-	s.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", s.writeMirrorConfig("bootstrap.servers="+s.script.Address()))
+	s.runMirrorsTool("--create", "--mirror", mirror,
+		"--mirror-config", s.writeMirrorConfig("bootstrap.servers="+s.script.Address()))
 }
 
 // awaitRows polls the node with id by until ok returns true for the status of every partition of a
@@ -130,7 +133,8 @@ func (s *stubFixture) checkStaysIn(by int, mirror, topic string, state messages.
 		rows, err := s.nodes.Node(by).MirrorRows(s.ctx, mirror)
 		require.NoError(s.t, err)
 		for _, r := range rows {
-			require.True(s.t, r.Topic != topic || r.State == state.String() || r.State == client.StateUnavailable, "%+v, want %s", r, state)
+			require.True(s.t, r.Topic != topic || r.State == state.String() ||
+				r.State == client.StateUnavailable, "%+v, want %s", r, state)
 		}
 		s.runFor(50 * time.Millisecond)
 	}
@@ -196,7 +200,9 @@ func (s *stubFixture) restart(id int, topics ...string) {
 func TestTransitionsSurviveNodeLoss(t *testing.T) {
 	t.Parallel()
 	s := newStubFixture(t)
-	s.createStubTopics(5, map[string]int{"lagging": 1, "min-isr": 1, "all-replicas": 1, "plain": 1, "failover": 12, "unclean": 6, "retrying": 1})
+	s.createStubTopics(5, map[string]int{
+		"lagging": 1, "min-isr": 1, "all-replicas": 1, "plain": 1, "failover": 12, "unclean": 6, "retrying": 1,
+	})
 	s.setSourceMirrors(map[messages.TopicPartition]int32{{Topic: "lagging"}: 0}, 0)
 	topics := []string{"lagging", "min-isr", "all-replicas", "plain", "failover", "unclean"}
 	s.createStubMirror(scriptMirror)
@@ -269,20 +275,26 @@ func (s *stubFixture) killLeaderWhileFailed() {
 	s.setSourceMirrors(nil, unknownServerError)
 	s.runMirrorsTool("--start", "--mirror", failMirror, "--topics", "retrying", "--force")
 	s.awaitRows(1, failMirror, "retrying", inState(messages.StateFailed))
-	before := s.awaitRows(1, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt >= 4 })[0]
+	before := s.awaitRows(1, failMirror, "retrying", func(r MirrorRow) bool {
+		return r.State == messages.StateFailed.String() && r.Attempt >= 4
+	})[0]
 	require.NoError(s.t, s.nodes.Node(before.Leader).Kill9())
 	began := time.Now()
 	alive := s.nodes.Others(before.Leader)
 	by := alive[0]
 	s.awaitLeadersAmong(alive, "retrying", "min-isr", "all-replicas", "plain", messages.MirrorStateTopic)
 	after := s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool {
-		require.False(s.t, r.State == messages.StateFailed.String() && r.Attempt < before.Attempt, "the retry count was reset: %+v", r)
+		require.False(s.t, r.State == messages.StateFailed.String() &&
+			r.Attempt < before.Attempt, "the retry count was reset: %+v", r)
 		return r.State == messages.StateFailed.String() && r.Attempt > before.Attempt
 	})[0]
-	s.t.Logf("attempt %d on node %d, %d on node %d, %v later", before.Attempt, before.Leader, after.Attempt, after.Leader, time.Since(began).Round(time.Millisecond))
+	s.t.Logf("attempt %d on node %d, %d on node %d, %v later",
+		before.Attempt, before.Leader, after.Attempt, after.Leader, time.Since(began).Round(time.Millisecond))
 	require.NotEqual(s.t, before.Leader, after.Leader)
 	s.setSourceMirrors(nil, 0)
-	s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.Attempt <= 0 })
+	s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool {
+		return r.State == messages.StateMirroring.String() && r.Attempt <= 0
+	})
 
 	s.runMirrorsTool("--start", "--mirror", scriptMirror, "--topics", "min-isr,all-replicas,plain")
 	s.awaitRows(by, scriptMirror, "plain", inState(messages.StateMirroring))
@@ -306,7 +318,9 @@ func (s *stubFixture) killCoordinatorDuringStop() {
 	dead := s.nodeWithRole("coordinator", scriptMirror, "")
 	alive := s.nodes.Others(dead)
 	by := alive[0]
-	s.awaitRows(by, scriptMirror, "unclean", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.End == 5 })
+	s.awaitRows(by, scriptMirror, "unclean", func(r MirrorRow) bool {
+		return r.State == messages.StateMirroring.String() && r.End == 5
+	})
 	require.NoError(s.t, s.nodes.Node(dead).Kill9())
 	s.script.Update(func(st *stub.State) {
 		for _, p := range st.Topics["unclean"].Partitions {
@@ -316,7 +330,8 @@ func (s *stubFixture) killCoordinatorDuringStop() {
 		}
 	})
 	s.viaNodes(alive, func(w *fixture) {
-		require.NoError(s.t, testkit.Poll(s.ctx, func() error { // Retry the stop, because the killed node may also have been the controller.
+		require.NoError(s.t, testkit.Poll(s.ctx, func() error {
+			// Retry the stop, because the killed node may also have been the controller.
 			ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 			defer cancel()
 			res, err := w.adm.StopMirrorTopics(ctx, scriptMirror, []string{"failover"})
@@ -358,7 +373,8 @@ func (s *stubFixture) checkStoppedOnce(mirror, topic string) {
 			stop := max(0, slices.Index(of, "STOPPING"))
 			before := slices.DeleteFunc(slices.Clone(of[:stop]), func(state string) bool { return state == "FAILED" })
 			of = slices.Compact(append(before, of[stop:]...))
-			require.Equal(s.t, "LOG_TRUNCATION MIRRORING STOPPING STOPPED", strings.Join(of, " "), "%s-%d on node %d", topic, p, id)
+			require.Equal(s.t, "LOG_TRUNCATION MIRRORING STOPPING STOPPED", strings.Join(of, " "), "%s-%d on node %d",
+				topic, p, id)
 		}
 	}
 }

@@ -159,7 +159,8 @@ func (fix *fixture) awaitFetching(mirror string, topics ...string) {
 				first[k] = p.DestinationOffset
 			}
 			if p.State != "MIRRORING" || p.DestinationOffset <= first[k] {
-				behind = fmt.Errorf("%s-%d is %s at %d, was at %d", p.Topic, p.Partition, p.State, p.DestinationOffset, first[k])
+				behind = fmt.Errorf("%s-%d is %s at %d, was at %d",
+					p.Topic, p.Partition, p.State, p.DestinationOffset, first[k])
 			}
 		}
 		if behind == nil && count == 0 {
@@ -180,7 +181,9 @@ func TestClusterMirrorsAndFailsOverAfterNodeLoss(t *testing.T) {
 	}
 	w.createMirror("m")
 	w.start("m", topics...)
-	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: topics, Size: 300, Pause: 10 * time.Millisecond, Burst: 9})
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{
+		Topics: topics, Size: 300, Pause: 10 * time.Millisecond, Burst: 9,
+	})
 	require.NoError(t, err)
 	w.awaitFetching("m", topics...)
 	leaders := w.awaitLeaders(topics, w.nodes.IDs()...)
@@ -194,14 +197,17 @@ func TestClusterMirrorsAndFailsOverAfterNodeLoss(t *testing.T) {
 	t.Run("kcat", func(t *testing.T) {
 		kafka.RequireProgram(t, "kcat")
 		for _, topic := range topics {
-			w.checkSame("kcat "+topic, w.readWithKcat(w.source.Bootstrap(), topic, "read_committed"), w.readWithKcat(alive, topic, "read_committed"))
+			w.checkSame("kcat "+topic, w.readWithKcat(w.source.Bootstrap(), topic, "read_committed"),
+				w.readWithKcat(alive, topic, "read_committed"))
 		}
 	})
 	for _, topic := range topics {
-		w.checkSame("kgo "+topic, w.readWithKgo(w.source.Bootstrap(), topic, kgo.ReadCommitted()), w.readWithKgo(alive, topic, kgo.ReadCommitted()))
+		w.checkSame("kgo "+topic, w.readWithKgo(w.source.Bootstrap(), topic, kgo.ReadCommitted()),
+			w.readWithKgo(alive, topic, kgo.ReadCommitted()))
 	}
 	count := len(w.readWithKgo(alive, topics[0], kgo.ReadCommitted())[0])
-	w.checkSame("console", w.readWithConsoleConsumer(w.source.Bootstrap(), topics[0], 0, "read_committed", count), w.readWithConsoleConsumer(alive, topics[0], 0, "read_committed", count))
+	w.checkSame("console", w.readWithConsoleConsumer(w.source.Bootstrap(), topics[0], 0, "read_committed", count),
+		w.readWithConsoleConsumer(alive, topics[0], 0, "read_committed", count))
 
 	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
 	w.awaitState("m", "STOPPED", topics...)

@@ -31,7 +31,8 @@ func TestVerifyDetectsDivergenceAndQueryListsState(t *testing.T) {
 	w.start("m", "verified")
 	w.awaitEqual("verified")
 	for _, extra := range [][]string{nil, {"--deep"}} {
-		res, err := Run(w.ctx, "kagami", append([]string{"verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m"}, extra...)...)
+		res, err := Run(w.ctx, "kagami",
+			append([]string{"verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m"}, extra...)...)
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 		require.Contains(t, res.Stdout, "verified")
@@ -75,13 +76,15 @@ func TestDemoBinarySucceeds(t *testing.T) {
 	})
 	t.Run("kafka", func(t *testing.T) {
 		kafka.Require(t)
-		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--source-bootstrap", kafka.Start(t, kafka.Options{}).Bootstrap())
+		res, err := Run(ctx, "kagami", "demo", "--phase", "2s",
+			"--source-bootstrap", kafka.Start(t, kafka.Options{}).Bootstrap())
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	})
 	t.Run("kafka as a child process", func(t *testing.T) {
 		a := kafka.Start(t, kafka.Options{Stopped: true})
-		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--source-bootstrap", a.Bootstrap(), "--source-command", a.Command(1))
+		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--source-bootstrap", a.Bootstrap(),
+			"--source-command", a.Command(1))
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 		require.Contains(t, res.Stdout, "3. Killed A")

@@ -53,9 +53,11 @@ func TestCompactionMatchesKafka(t *testing.T) {
 		case len(theirs) > int(end)*3/4 || len(ours) > int(end)*3/4:
 			return fmt.Errorf("Kafka kept %d of %d records, Kagami %d", len(theirs), end, len(ours))
 		case !slices.Equal(withoutOffsets(theirs), withoutOffsets(ours)):
-			return fmt.Errorf("Kafka kept %d of %d records, Kagami %d: %s", len(theirs), end, len(ours), firstDifference(withoutOffsets(theirs), withoutOffsets(ours)))
+			return fmt.Errorf("Kafka kept %d of %d records, Kagami %d: %s",
+				len(theirs), end, len(ours), firstDifference(withoutOffsets(theirs), withoutOffsets(ours)))
 		case countDataRecords(theirs) != countDataRecords(ours) || len(theirs) != len(ours):
-			return fmt.Errorf("Kafka kept %d markers, Kagami %d", len(theirs)-countDataRecords(theirs), len(ours)-countDataRecords(ours))
+			return fmt.Errorf("Kafka kept %d markers, Kagami %d",
+				len(theirs)-countDataRecords(theirs), len(ours)-countDataRecords(ours))
 		}
 		return nil
 	}))
@@ -65,8 +67,10 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	require.Equal(t, b.want, lastValues(committed))
 	checkDump(t, w.ctx, w.node, topic+"-0", 2)
 
-	out, err := JavaTool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", w.node.Bootstrap(), "--topic", topic, "--partition", "0", "--offset", "0",
-		"--max-messages", strconv.Itoa(countDataRecords(committed)), "--isolation-level", "read_committed", "--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
+	out, err := JavaTool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", w.node.Bootstrap(), "--topic", topic,
+		"--partition", "0", "--offset", "0",
+		"--max-messages", strconv.Itoa(countDataRecords(committed)), "--isolation-level", "read_committed",
+		"--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
 	require.NoError(t, err)
 	var keys []string
 	for _, s := range committed {
@@ -132,9 +136,11 @@ func checkDump(t *testing.T, ctx context.Context, node *Node, dirName string, mi
 	indexes, err := filepath.Glob(filepath.Join(node.DataDir(), dirName, "*index"))
 	require.NoError(t, err)
 	indexes = slices.DeleteFunc(indexes, func(f string) bool {
-		return !slices.Contains(files[:len(files)-1], strings.TrimSuffix(f, filepath.Ext(f))+".log") // Skip the active segment.
+		// Skip the active segment.
+		return !slices.Contains(files[:len(files)-1], strings.TrimSuffix(f, filepath.Ext(f))+".log")
 	})
-	out, err = JavaTool(ctx, kafka.DumpLog, "--deep-iteration", "--index-sanity-check", "--files", strings.Join(indexes, ","))
+	out, err = JavaTool(ctx, kafka.DumpLog, "--deep-iteration", "--index-sanity-check", "--files",
+		strings.Join(indexes, ","))
 	require.NoError(t, err)
 	require.NotContains(t, strings.ToLower(out.Stdout+out.Stderr), "mismatch", out.Stdout+out.Stderr)
 }

@@ -19,7 +19,9 @@ import (
 
 // compactionConfigs are the configs for an eagerly compacted topic with about 130 test records
 // per segment.
-var compactionConfigs = []string{"cleanup.policy=compact", "segment.bytes=1048576", "min.cleanable.dirty.ratio=0.01", "retention.ms=-1"}
+var compactionConfigs = []string{
+	"cleanup.policy=compact", "segment.bytes=1048576", "min.cleanable.dirty.ratio=0.01", "retention.ms=-1",
+}
 
 // compactionWriter produces a deterministic workload of repeated keys, tombstones, two codecs,
 // and committed and aborted transactions.
@@ -34,13 +36,18 @@ type compactionWriter struct {
 func newCompactionWriter(tb testing.TB, bootstrap, topic string) *compactionWriter {
 	tb.Helper()
 	w := &compactionWriter{topic: topic, rng: rand.New(rand.NewPCG(1, 2)), want: map[string]string{}}
-	w.plain = testkit.Client(tb, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	w.txn = testkit.Client(tb, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.TransactionalID("lifecycle-"+topic), kgo.ProducerBatchCompression(kgo.Lz4Compression()))
+	w.plain = testkit.Client(tb, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
+	w.txn = testkit.Client(tb, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.TransactionalID("lifecycle-"+topic), kgo.ProducerBatchCompression(kgo.Lz4Compression()))
 	return w
 }
 
 func (w *compactionWriter) nextRecord() *kgo.Record {
-	r := &kgo.Record{Topic: w.topic, Key: fmt.Appendf(nil, "key-%d", w.rng.IntN(23)), Timestamp: loadStart.Add(time.Duration(w.next) * time.Millisecond)}
+	r := &kgo.Record{
+		Topic: w.topic, Key: fmt.Appendf(nil, "key-%d", w.rng.IntN(23)),
+		Timestamp: loadStart.Add(time.Duration(w.next) * time.Millisecond),
+	}
 	if w.rng.IntN(9) > 0 {
 		r.Value = make([]byte, 8000)
 		for i := range r.Value {
@@ -106,8 +113,9 @@ type survivor struct {
 
 // readSurvivors returns the records of partition 0 below endOffset that compaction has kept.
 func readSurvivors(ctx context.Context, bootstrap, topic string, endOffset int64, opts ...kgo.Opt) ([]survivor, error) {
-	cl, err := testkit.NewClient(bootstrap, append(opts, kgo.KeepControlRecords(), kgo.FetchMaxPartitionBytes(64<<20), kgo.FetchMaxBytes(64<<20),
-		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))...)
+	cl, err := testkit.NewClient(bootstrap,
+		append(opts, kgo.KeepControlRecords(), kgo.FetchMaxPartitionBytes(64<<20), kgo.FetchMaxBytes(64<<20),
+			kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))...)
 	if err != nil {
 		return nil, err
 	}
@@ -151,8 +159,10 @@ func lastValues(all []survivor) map[string]string {
 // compactionPoints lists the fault points at which the node can crash while the log cleaner
 // replaces old segments with a compacted one.
 var compactionPoints = []string{
-	"file.data.cleaned.write.half", "file.data.cleaned.sync.before", "file.data.manifest.write.half", "file.data.manifest.sync.before",
-	"file.data.index.rename.after", "file.data.timeindex.rename.before", "file.data.log.rename.before", "file.data.log.rename.after",
+	"file.data.cleaned.write.half", "file.data.cleaned.sync.before", "file.data.manifest.write.half",
+	"file.data.manifest.sync.before",
+	"file.data.index.rename.after", "file.data.timeindex.rename.before", "file.data.log.rename.before",
+	"file.data.log.rename.after",
 }
 
 // After a crash during compaction, the node still has the latest value of every key and finishes
@@ -169,7 +179,10 @@ func TestCrashDuringCompactionKeepsLatestValues(t *testing.T) {
 		t.Run(point, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 			defer cancel()
-			node := StartNode(t, NodeOptions{Program: server, Properties: map[string]string{"log.cleaner.backoff.ms": "100", "log.cleaner.enable": "false"}})
+			node := StartNode(t, NodeOptions{
+				Program:    server,
+				Properties: map[string]string{"log.cleaner.backoff.ms": "100", "log.cleaner.enable": "false"},
+			})
 			side, err := node.Side()
 			require.NoError(t, err)
 			testkit.CreateTopic(t, side.cl, "t", 1, 1, compactionConfigs...)
@@ -189,7 +202,8 @@ func TestCrashDuringCompactionKeepsLatestValues(t *testing.T) {
 			}
 			node.SetEnv()
 			require.NoError(t, node.Start(ctx))
-			ours, err := readSurvivors(ctx, node.Bootstrap(), "t", ends[0].End, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+			ours, err := readSurvivors(ctx, node.Bootstrap(), "t", ends[0].End,
+				kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 			require.NoError(t, err)
 			require.True(t, slices.IsSortedFunc(ours, func(a, b survivor) int { return int(a.offset - b.offset) }))
 			require.Equal(t, w.want, lastValues(ours))

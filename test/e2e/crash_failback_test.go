@@ -54,7 +54,8 @@ func TestFailoverAndFailbackSurviveCrashes(t *testing.T) {
 				}
 				return p.a.crashes + p.b.crashes, err
 			})
-			require.LessOrEqual(t, len(missed), max(2, len(cases)/3), "too many fault points of the baseline were not reached")
+			require.LessOrEqual(t, len(missed), max(2, len(cases)/3),
+				"too many fault points of the baseline were not reached")
 		})
 	}
 }
@@ -97,7 +98,11 @@ func (p *crashPair) run() error {
 		{"B mirrors", func() error { return errors.Join(b.createMirror(a.node.Bootstrap()), follow(b, a)()) }},
 		{"a write that B gets", func() error { return errors.Join(a.write("a 4"), p.awaitCaughtUp(b, a)) }},
 		{"failover to B", func() error { return p.stop("failover to B", b) }},
-		{"writes on both sides", func() error { return errors.Join(b.write("b 1", "b 2"), a.write("lost 1", "lost 2")) }},
+		{
+			"writes on both sides", func() error {
+				return errors.Join(b.write("b 1", "b 2"), a.write("lost 1", "lost 2"))
+			},
+		},
 		{"failback to A", func() error { return errors.Join(a.createMirror(b.node.Bootstrap()), follow(a, b)()) }},
 		{"A is read-only", a.checkReadOnly},
 		{"a write that A gets", func() error { return errors.Join(b.write("b 3"), p.awaitCaughtUp(a, b)) }},
@@ -184,7 +189,8 @@ func (p *crashPair) awaitCaughtUp(n, from *crashNode) error {
 			return err
 		}
 		got, err := Partitions(ctx, n.adm, crashMirror)
-		if err == nil && (len(got) != 1 || got[0].State != "MIRRORING" || got[0].DestinationOffset != end || got[0].Lag != 0) {
+		if err == nil &&
+			(len(got) != 1 || got[0].State != "MIRRORING" || got[0].DestinationOffset != end || got[0].Lag != 0) {
 			err = fmt.Errorf("it is %+v, the source ends at %d", got, end)
 		}
 		return err
@@ -213,7 +219,9 @@ func (p *crashPair) checkLeaderEpochs() error {
 }
 
 // pairLog is the expected final content of both logs.
-var pairLog = []string{"a 1", "a 2", "a 3", "a 4", "MIRROR_PID_RESET", "b 1", "b 2", "b 3", "MIRROR_PID_RESET", "a 5", "a 6"}
+var pairLog = []string{
+	"a 1", "a 2", "a 3", "a 4", "MIRROR_PID_RESET", "b 1", "b 2", "b 3", "MIRROR_PID_RESET", "a 5", "a 6",
+}
 
 // compareWithBaseline returns an error if this run's logs or reported partition states differ from
 // those of base, a run without crashes. The last mirror epochs may differ within a margin, because
@@ -236,16 +244,20 @@ func (p *crashPair) compareWithBaseline(base *crashPair) error {
 			low = low - 1
 			high = high + (2+stopEpochGap)*crashes + 20
 		}
-		check(got.LastMirrorEpoch >= low && got.LastMirrorEpoch <= high, "snapshot %d: last mirror epoch %d, baseline %d", i, got.LastMirrorEpoch, want.LastMirrorEpoch)
+		check(got.LastMirrorEpoch >= low && got.LastMirrorEpoch <= high,
+			"snapshot %d: last mirror epoch %d, baseline %d", i, got.LastMirrorEpoch, want.LastMirrorEpoch)
 		want.LastMirrorEpoch, got.LastMirrorEpoch = 0, 0
-		check(want.summary() == got.summary(), "snapshot %d\nbaseline: %s\ncrashed:  %s", i, want.summary(), got.summary())
+		check(want.summary() == got.summary(), "snapshot %d\nbaseline: %s\ncrashed:  %s",
+			i, want.summary(), got.summary())
 	}
 	var logs [2][]byte
 	for i, n := range []*crashNode{p.a, p.b} {
 		name := [...]string{"A", "B"}[i]
 		lastMirrorEpochs := [...][]int{{1}, {1}}[i]
 		states, _, err := readMirrorStates(n.node.DataDir())
-		check(err == nil && slices.Equal(lastMirrorEpochs, epochRecordsPerStop(states)), "last mirror epoch records per stop of %s: %v, states %v, %v", name, epochRecordsPerStop(states), states, err)
+		check(err == nil && slices.Equal(lastMirrorEpochs, epochRecordsPerStop(states)),
+			"last mirror epoch records per stop of %s: %v, states %v, %v",
+			name, epochRecordsPerStop(states), states, err)
 		if logs[i], err = readLog(filepath.Join(n.node.DataDir(), crashTopic+"-0")); err != nil {
 			return errors.Join(append(errs, err)...)
 		}
@@ -253,13 +265,15 @@ func (p *crashPair) compareWithBaseline(base *crashPair) error {
 		check(err == nil && slices.Equal(values, pairLog), "log of %s: %v\n%s", name, err, cmp.Diff(pairLog, values))
 		for _, a := range n.acked {
 			if !strings.HasPrefix(a.value, "lost") {
-				check(offsets[a.value] == a.offset, "%q is at %d on %s, acknowledged at %d", a.value, offsets[a.value], name, a.offset)
+				check(offsets[a.value] == a.offset, "%q is at %d on %s, acknowledged at %d",
+					a.value, offsets[a.value], name, a.offset)
 			}
 		}
 	}
 	check(string(logs[0]) == string(logs[1]), "the logs differ: %d bytes on A, %d on B", len(logs[0]), len(logs[1]))
 	if len(errs) > 0 {
-		errs = append(errs, fmt.Errorf("%d crashes of A, %d of B\n--- A:\n%s\n--- B:\n%s", p.a.crashes, p.b.crashes, p.a.node.process.Tail(60), p.b.node.process.Tail(60)))
+		errs = append(errs, fmt.Errorf("%d crashes of A, %d of B\n--- A:\n%s\n--- B:\n%s",
+			p.a.crashes, p.b.crashes, p.a.node.process.Tail(60), p.b.node.process.Tail(60)))
 	}
 	return errors.Join(errs...)
 }

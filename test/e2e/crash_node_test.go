@@ -193,7 +193,9 @@ func (n *crashNode) retry(what string, f func(ctx context.Context) error, alread
 		ctx, cancel := context.WithTimeout(n.ctx, crashTryTimeout)
 		defer cancel()
 		err := f(ctx)
-		if err == nil || (retried && slices.ContainsFunc(alreadyDone, func(d error) bool { return errors.Is(err, d) })) {
+		if err == nil || (retried && slices.ContainsFunc(alreadyDone, func(d error) bool {
+			return errors.Is(err, d)
+		})) {
 			return nil
 		}
 		retried = true
@@ -234,7 +236,9 @@ func (n *crashNode) whileBlocked(trigger, f func() error) error {
 }
 
 // retryTopicRequest is like retry, for requests that return per-topic results.
-func (n *crashNode) retryTopicRequest(what string, f func(context.Context, string, []string) (client.TopicResults, error), alreadyDone ...error) error {
+func (n *crashNode) retryTopicRequest(
+	what string, f func(context.Context, string, []string) (client.TopicResults, error), alreadyDone ...error,
+) error {
 	return n.retry(what, func(ctx context.Context) error {
 		res, err := f(ctx, crashMirror, []string{crashTopic})
 		return errors.Join(err, res.Err())
@@ -248,11 +252,13 @@ func (n *crashNode) createMirror(bootstrap string) error {
 }
 
 func (n *crashNode) startTopic(id messages.TopicID, partitions int32, force bool) error {
-	return n.retryTopicRequest("start", func(ctx context.Context, mirror string, topics []string) (client.TopicResults, error) {
-		return n.adm.StartMirrorTopics(ctx, mirror, topics, client.StartOptions{
-			TopicMetadata: map[string]client.TopicMetadata{crashTopic: {ID: id, Partitions: partitions}}, Force: force,
-		})
-	}, messages.ErrTopicInMirror)
+	return n.retryTopicRequest("start",
+		func(ctx context.Context, mirror string, topics []string) (client.TopicResults, error) {
+			return n.adm.StartMirrorTopics(ctx, mirror, topics, client.StartOptions{
+				TopicMetadata: map[string]client.TopicMetadata{crashTopic: {ID: id, Partitions: partitions}},
+				Force:         force,
+			})
+		}, messages.ErrTopicInMirror)
 }
 
 func (n *crashNode) requestStop() error {
@@ -299,7 +305,9 @@ func (n *crashNode) resumeTopic() error {
 }
 
 // awaitPartition waits until ok accepts the description of partition 0.
-func (n *crashNode) awaitPartition(ok func(client.DescribedPartition) error) (found client.DescribedPartition, err error) {
+func (n *crashNode) awaitPartition(
+	ok func(client.DescribedPartition) error,
+) (found client.DescribedPartition, err error) {
 	err = n.retry("describe", func(ctx context.Context) error {
 		ps, err := Partitions(ctx, n.adm, crashMirror)
 		if err != nil {
@@ -330,7 +338,8 @@ func (n *crashNode) awaitState(states ...string) (client.DescribedPartition, err
 func (n *crashNode) awaitEndOffset(endOffset int64) (client.DescribedPartition, error) {
 	return n.awaitPartition(func(p client.DescribedPartition) error {
 		if p.State != "MIRRORING" || p.DestinationOffset != endOffset || p.RetryAttempt != 0 {
-			return fmt.Errorf("it is %s (%s) at %d after %d failures, the source at %d", p.State, p.ErrorText, p.DestinationOffset, p.RetryAttempt, endOffset)
+			return fmt.Errorf("it is %s (%s) at %d after %d failures, the source at %d",
+				p.State, p.ErrorText, p.DestinationOffset, p.RetryAttempt, endOffset)
 		}
 		return nil
 	})
@@ -348,7 +357,8 @@ func (n *crashNode) produceOnce(ctx context.Context, spec stub.Spec) (int64, err
 	p.Records = stub.Build(spec)
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := req.RequestWith(ctx, n.cl) // Send a raw request, because a kgo producer waits ten seconds after a lost connection.
+	// Send a raw request, because a kgo producer waits ten seconds after a lost connection.
+	resp, err := req.RequestWith(ctx, n.cl)
 	if err != nil {
 		return 0, err
 	}
@@ -451,10 +461,14 @@ func (n *crashNode) checkAudit() error {
 		}
 		var want, got []row
 		for _, p := range live {
-			want = append(want, row{p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.LeaderEpoch, p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo, p.GapFrom, p.GapTo})
+			want = append(want, row{
+				p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.LeaderEpoch, p.TruncatedRecords,
+				p.TruncatedFrom, p.TruncatedTo, p.GapFrom, p.GapTo,
+			})
 		}
 		at := strconv.FormatInt(time.Now().UnixMilli()+1, 10)
-		cmd := exec.CommandContext(ctx, n.node.program, "audit", "--mirror", crashMirror, "--data", n.node.DataDir(), "--at", at, "--json")
+		cmd := exec.CommandContext(ctx, n.node.program, "audit", "--mirror", crashMirror, "--data", n.node.DataDir(),
+			"--at", at, "--json")
 		var output bytes.Buffer
 		cmd.Stderr = &output
 		out, err := cmd.Output()

@@ -39,8 +39,10 @@ type crashSnapshot struct {
 
 // summary formats the fields that must be equal with and without a crash.
 func (s crashSnapshot) summary() string {
-	return fmt.Sprintf("%s: %s, last mirror epoch %d, %d failures, %d open transactions, %d records truncated, last truncation %d to %d, gap %d to %d", s.Name, s.State,
-		s.LastMirrorEpoch, s.RetryAttempt, s.OpenTransactions, s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo, s.GapFrom, s.GapTo)
+	return fmt.Sprintf("%s: %s, last mirror epoch %d, %d failures, %d open transactions, %d records truncated, "+
+		"last truncation %d to %d, gap %d to %d", s.Name, s.State,
+		s.LastMirrorEpoch, s.RetryAttempt, s.OpenTransactions, s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo,
+		s.GapFrom, s.GapTo)
 }
 
 // readOutcome fills in r.outcome from the log files of the node, which must have shut down.
@@ -237,28 +239,36 @@ func (r *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) erro
 	check(len(base.Snapshots) == len(got.Snapshots), "%d snapshots, want %d", len(got.Snapshots), len(base.Snapshots))
 	last := messages.NoEpoch
 	for i := range min(len(base.Snapshots), len(got.Snapshots)) {
-		check(base.Snapshots[i].summary() == got.Snapshots[i].summary(), "after %s\nbaseline: %s\ncrashed:  %s", base.Snapshots[i].Name, base.Snapshots[i].summary(), got.Snapshots[i].summary())
+		check(base.Snapshots[i].summary() == got.Snapshots[i].summary(), "after %s\nbaseline: %s\ncrashed:  %s",
+			base.Snapshots[i].Name, base.Snapshots[i].summary(), got.Snapshots[i].summary())
 		last = got.Snapshots[i].LastMirrorEpoch
 	}
 	check(cmp.Equal(withoutRetries(base.States), withoutRetries(got.States)), "states (-baseline +crashed):\n%s",
 		cmp.Diff(withoutRetries(base.States), withoutRetries(got.States)))
-	check(cmp.Equal(s.epochRecords, epochRecordsPerStop(got.States)), "last mirror epoch records per stop: %v, want %v", epochRecordsPerStop(got.States), s.epochRecords)
+	check(cmp.Equal(s.epochRecords, epochRecordsPerStop(got.States)), "last mirror epoch records per stop: %v, want %v",
+		epochRecordsPerStop(got.States), s.epochRecords)
 	check(cmp.Equal(s.tail, got.Tail), "tail (-want +got):\n%s", cmp.Diff(s.tail, got.Tail))
 	want, err := r.sourceBatches()
-	check(err == nil && cmp.Equal(want, got.Copied), "copied batches differ (-source +node): %v\n%s", err, cmp.Diff(want, got.Copied))
+	check(err == nil && cmp.Equal(want, got.Copied), "copied batches differ (-source +node): %v\n%s",
+		err, cmp.Diff(want, got.Copied))
 	check(slices.IsSorted(got.TailEpochs), "epochs decrease: %v", got.TailEpochs)
 	for _, e := range got.TailEpochs {
-		check(e > last && e <= got.LeaderEpoch, "local batch has epoch %d, last mirror epoch %d, leader epoch %d", e, last, got.LeaderEpoch)
+		check(e > last && e <= got.LeaderEpoch, "local batch has epoch %d, last mirror epoch %d, leader epoch %d",
+			e, last, got.LeaderEpoch)
 	}
 	// A restart can both repeat the bump of a stop, and bump the epoch of the then writable partition.
-	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+(2+stopEpochGap)*int32(r.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
+	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack &&
+		got.LeaderEpoch <= base.LeaderEpoch+(2+stopEpochGap)*int32(r.crashes)+s.epochSlack,
+		"leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
 	for _, a := range r.acked {
 		if slices.Contains(s.tail, a.value) {
-			check(slices.Equal(got.Stored[a.value], []int64{a.offset}), "%q is at %v, acknowledged at %d", a.value, got.Stored[a.value], a.offset)
+			check(slices.Equal(got.Stored[a.value], []int64{a.offset}), "%q is at %v, acknowledged at %d",
+				a.value, got.Stored[a.value], a.offset)
 		}
 	}
 	if len(errs) > 0 {
-		errs = append(errs, fmt.Errorf("%d crashes, states %v", r.crashes, got.States), errors.New(r.node.process.Tail(80)))
+		errs = append(errs, fmt.Errorf("%d crashes, states %v", r.crashes, got.States),
+			errors.New(r.node.process.Tail(80)))
 	}
 	return errors.Join(errs...)
 }

@@ -62,7 +62,8 @@ func TestCrashAtFaultPointDoesNotChangeOutcome(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			base, points := runBaseline(t, &row.crashScenario)
-			checkCrashCases(t, &row.crashScenario, base, chooseCases(points, row.sample, os.Getenv("KAGAMI_CRASHPOINTS")))
+			checkCrashCases(t, &row.crashScenario, base,
+				chooseCases(points, row.sample, os.Getenv("KAGAMI_CRASHPOINTS")))
 		})
 	}
 }
@@ -89,7 +90,8 @@ func runBaseline(t *testing.T, s *crashScenario) (end crashOutcome, points []str
 	require.NoError(t, err)
 	require.Zero(t, w.crashes)
 	require.NoError(t, w.compareWithBaseline(s, w.outcome))
-	require.Contains(t, strings.Join(slices.Compact(slices.Clone(w.outcome.States)), " "), strings.Join(s.stateSequence, " "))
+	require.Contains(t, strings.Join(slices.Compact(slices.Clone(w.outcome.States)), " "),
+		strings.Join(s.stateSequence, " "))
 	b, err := os.ReadFile(list)
 	require.NoError(t, err)
 	points = strings.Split(strings.TrimSpace(string(b)), "\n")
@@ -181,7 +183,9 @@ func chooseCases(points []string, sample int, filter string) []crashCase {
 // isPointSelected reports whether filter is "all" or lists a substring of the fault point's name.
 // The substrings are separated by commas.
 func isPointSelected(point, filter string) bool {
-	return filter == "all" || slices.ContainsFunc(strings.Split(filter, ","), func(part string) bool { return strings.Contains(point, part) })
+	return filter == "all" || slices.ContainsFunc(strings.Split(filter, ","), func(part string) bool {
+		return strings.Contains(point, part)
+	})
 }
 
 func faultPointName(point string) string {
@@ -208,7 +212,8 @@ func stopPoints(points []string) (out []string) {
 	for _, p := range points {
 		name := faultPointName(p)
 		stopping = stopping || name == begin
-		if stopping && slices.ContainsFunc([]string{"partition.", "journal.data.", "coordinator."}, func(prefix string) bool { return strings.HasPrefix(p, prefix) }) {
+		if stopping && slices.ContainsFunc([]string{"partition.", "journal.data.", "coordinator."},
+			func(prefix string) bool { return strings.HasPrefix(p, prefix) }) {
 			out = append(out, p)
 		}
 		stopping = stopping && name != end

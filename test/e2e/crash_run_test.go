@@ -23,8 +23,9 @@ type crashScenario struct {
 	props               map[string]string // node properties
 	blockAt             string            // fault points (named places in the server's code) at which to pause the node
 	blockAtAfterRestart string            // if set, replaces blockAt after a crash
-	audit               bool              // if true, the output of `kagami audit` is compared with the live state after each step
-	run                 func(w *crashRun) error
+	// If true, the output of `kagami audit` is compared with the live state after each step.
+	audit bool
+	run   func(w *crashRun) error
 
 	// These fields describe the expected outcome. tail lists the locally written records that
 	// follow the mirrored ones in the log. epochRecords says, for each failover, how often it
@@ -62,7 +63,9 @@ func runScenario(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun,
 		return nil, err
 	}
 	w.source.Update(func(st *stub.State) { st.NewTopic(crashTopic, w.id, 1) })
-	w.crashNode, err = newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), blockAt: s.blockAt, blockAtAfterRestart: s.blockAtAfterRestart, props: s.props, envs: envs})
+	w.crashNode, err = newCrashNode(ctx, crashNodeOptions{
+		dir: t.TempDir(), blockAt: s.blockAt, blockAtAfterRestart: s.blockAtAfterRestart, props: s.props, envs: envs,
+	})
 	if err != nil {
 		return nil, errors.Join(err, w.source.Close())
 	}
@@ -128,7 +131,8 @@ func (r *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartiti
 	}
 	return r.awaitPartition(func(p client.DescribedPartition) error {
 		if p.TruncatedRecords != records || p.GapTo != gapTo {
-			return fmt.Errorf("%d records were truncated and the gap ends at %d, want %d and %d", p.TruncatedRecords, p.GapTo, records, gapTo)
+			return fmt.Errorf("%d records were truncated and the gap ends at %d, want %d and %d",
+				p.TruncatedRecords, p.GapTo, records, gapTo)
 		}
 		return nil
 	})
@@ -177,7 +181,8 @@ func (r *crashRun) writeAfterStop(name string, p client.DescribedPartition, err 
 	}
 	r.mirroredTo = r.sourceEnd()
 	r.updateSource(func(p *stub.Partition) { p.Fill(1) })
-	if err := errors.Join(r.produce("kept 1", 5, 9), r.produce("kept 2", 5, 10), r.produce("kept other", 6, 0)); err != nil {
+	if err := errors.Join(r.produce("kept 1", 5, 9), r.produce("kept 2", 5, 10),
+		r.produce("kept other", 6, 0)); err != nil {
 		return err
 	}
 	time.Sleep(strayFetchWait)

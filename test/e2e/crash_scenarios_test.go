@@ -27,8 +27,17 @@ var scenarioLifecycle = crashScenario{
 		err := w.runSteps(
 			crashStep{"mirror", w.mirrorInitialRecords},
 			crashStep{"pause before a failover", w.pauseTopic},
-			crashStep{"failover out of a pause", func() error { p, err := w.stopTopic(); return w.recordSnapshot("first stop", p, err) }},
-			crashStep{"first writes", func() error { return errors.Join(w.produce("lost 1", 5, 0), w.produce("lost 2", 5, 1)) }},
+			crashStep{
+				"failover out of a pause", func() error {
+					p, err := w.stopTopic()
+					return w.recordSnapshot("first stop", p, err)
+				},
+			},
+			crashStep{
+				"first writes", func() error {
+					return errors.Join(w.produce("lost 1", 5, 0), w.produce("lost 2", 5, 1))
+				},
+			},
 			crashStep{"failback", w.failback},
 			crashStep{"fencing", func() error {
 				w.updateSource(func(p *stub.Partition) { p.Epoch = 30; p.Fill(2) })
@@ -50,7 +59,8 @@ var scenarioLifecycle = crashScenario{
 
 // scenarioAudit is scenarioLifecycle with an audit after every step.
 var scenarioAudit = crashScenario{
-	name: "audit after each step", audit: true, tail: scenarioLifecycle.tail, epochRecords: scenarioLifecycle.epochRecords, epochSlack: scenarioLifecycle.epochSlack, run: scenarioLifecycle.run,
+	name: "audit after each step", audit: true, tail: scenarioLifecycle.tail,
+	epochRecords: scenarioLifecycle.epochRecords, epochSlack: scenarioLifecycle.epochSlack, run: scenarioLifecycle.run,
 }
 
 // failback restarts mirroring after a failover and waits until the node has truncated its local
@@ -61,7 +71,8 @@ func (r *crashRun) failback() error {
 	if err := r.forceStart(); err != nil {
 		return err
 	}
-	p, err := r.awaitTruncated(3, -1) // The failback truncates three records: two local writes and the MIRROR_PID_RESET.
+	// The failback truncates three records: two local writes and the MIRROR_PID_RESET.
+	p, err := r.awaitTruncated(3, -1)
 	if err == nil {
 		err = r.checkReadOnly()
 	}
@@ -118,8 +129,9 @@ func (r *crashRun) failOverWithOpenTransactions() error {
 	r.updateSource(func(p *stub.Partition) {
 		for pid := range int64(2) {
 			p.Put(stub.Build(stub.Spec{
-				Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: 5 + pid, BaseSequence: 3, Transactional: true,
-				Records: []stub.Record{{Value: []byte("open")}},
+				Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: 5 + pid, BaseSequence: 3,
+				Transactional: true,
+				Records:       []stub.Record{{Value: []byte("open")}},
 			}))
 		}
 	})
@@ -146,7 +158,9 @@ func (r *crashRun) stopAfterFailedEpochLookup() error {
 
 // deleteMirror deletes the mirror and checks that the topic remains writable.
 func (r *crashRun) deleteMirror() error {
-	err := r.retry("delete mirror", func(ctx context.Context) error { return r.adm.DeleteClusterMirror(ctx, crashMirror) }, messages.ErrUnknownMirror)
+	err := r.retry("delete mirror", func(ctx context.Context) error {
+		return r.adm.DeleteClusterMirror(ctx, crashMirror)
+	}, messages.ErrUnknownMirror)
 	if err != nil {
 		return err
 	}
@@ -166,7 +180,8 @@ func (r *crashRun) deleteMirror() error {
 // leader epoch to be bumped.
 var scenarioFencing = crashScenario{
 	name: "stop out of EPOCH_FENCING", blockAt: "partition.RaiseEpoch.begun,mirror.bump.before",
-	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
+	tail: stoppedTail, epochRecords: []int{1},
+	stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
 	// The final leader epoch may vary by 30 between runs. The scenario appends a batch with epoch
 	// 30, and it depends on timing whether the destination bumps its own epoch past 30 before the
 	// stop.
@@ -210,7 +225,8 @@ var scenarioFencing = crashScenario{
 // its fetcher.
 var scenarioPausing = crashScenario{
 	name: "stop out of PAUSING", blockAt: "partition.Unfetch.begun",
-	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "PAUSING", "STOPPING", "LME 0", "STOPPED"},
+	tail: stoppedTail, epochRecords: []int{1},
+	stateSequence: []string{"MIRRORING", "PAUSING", "STOPPING", "LME 0", "STOPPED"},
 	run: func(w *crashRun) error {
 		if err := w.mirrorInitialRecords(); err != nil {
 			return err
@@ -286,8 +302,10 @@ var scenarioEpochLookup = crashScenario{
 // scenarioMidTruncation requests a failover after the node has durably recorded a pending log
 // truncation, but before it has truncated the log.
 var scenarioMidTruncation = crashScenario{
-	name: "stop during a truncation", blockAt: "journal.data.Truncate.checkpointed", blockAtAfterRestart: "partition.Align.after",
-	tail: stoppedTail, epochRecords: []int{1, 0}, stateSequence: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},
+	name: "stop during a truncation", blockAt: "journal.data.Truncate.checkpointed",
+	blockAtAfterRestart: "partition.Align.after",
+	tail:                stoppedTail, epochRecords: []int{1, 0},
+	stateSequence: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},
 	run: func(w *crashRun) error {
 		return stopInTruncation(w, func() error { return w.whileBlocked(w.forceStart, w.requestStopAndConfirm) })
 	},
@@ -407,7 +425,9 @@ var scenarioFiles = crashScenario{
 		return w.runSteps(
 			crashStep{"mirror", w.mirrorInitialRecords},
 			crashStep{"more", fill(8)},
-			crashStep{"first stop", func() error { p, err := w.stopTopic(); return w.recordSnapshot("first stop", p, err) }},
+			crashStep{
+				"first stop", func() error { p, err := w.stopTopic(); return w.recordSnapshot("first stop", p, err) },
+			},
 			crashStep{"writes", func() (err error) {
 				for i := range int32(2) {
 					err = errors.Join(err, w.produce(fmt.Sprintf("lost %d", i), 5, i))

@@ -51,7 +51,9 @@ func TestStopDuringTruncationKeepsEpochAcrossCrash(t *testing.T) {
 			base, points := runBaseline(t, &s)
 			require.Equal(t, base.Snapshots[0].LastMirrorEpoch, base.Snapshots[1].LastMirrorEpoch)
 			stop := stopPoints(points)
-			second := slices.IndexFunc(stop, func(p string) bool { return strings.HasPrefix(p, "partition.PersistWrite(STOPPING).before:2") })
+			second := slices.IndexFunc(stop, func(p string) bool {
+				return strings.HasPrefix(p, "partition.PersistWrite(STOPPING).before:2")
+			})
 			require.Positive(t, second)
 			checkCrashCases(t, &s, base, sampleCases(stop[second:], 6))
 		})
@@ -151,7 +153,9 @@ func TestNodeSurvivesSecondCrashDuringRecovery(t *testing.T) {
 		firsts = 16
 		seconds = reached
 	}
-	points = slices.DeleteFunc(points, func(p string) bool { return !strings.HasPrefix(p, "file.") && !strings.HasPrefix(p, "journal.") })
+	points = slices.DeleteFunc(points, func(p string) bool {
+		return !strings.HasPrefix(p, "file.") && !strings.HasPrefix(p, "journal.")
+	})
 	var cases []crashCase
 	for _, first := range sampleEvenly(points, firsts) {
 		list := filepath.Join(t.TempDir(), "points")

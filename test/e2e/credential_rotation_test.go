@@ -53,7 +53,9 @@ func (f *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
 	}
 	for k := range f.now {
 		if _, ok := configs[k]; !ok {
-			res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Op: kmsg.IncrementalAlterConfigOpDelete})
+			res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+				Name: k, Op: kmsg.IncrementalAlterConfigOpDelete,
+			})
 		}
 	}
 	f.now = configs
@@ -104,7 +106,8 @@ func (f *rotationFixture) awaitAuthFailure(want string) {
 			return err
 		}
 		for _, row := range rows {
-			if row["mirror"] == "live" && row["error"] != nil && strings.Contains(strings.ToUpper(fmt.Sprint(row["error"])), strings.ToUpper(want)) {
+			if row["mirror"] == "live" && row["error"] != nil &&
+				strings.Contains(strings.ToUpper(fmt.Sprint(row["error"])), strings.ToUpper(want)) {
 				f.t.Logf("reported error: %v", row["error"])
 				return nil
 			}
@@ -129,7 +132,9 @@ func (f *rotationFixture) awaitAuthFailure(want string) {
 		}
 		return err
 	})
-	for _, args := range [][]string{{"--describe", "--mirror", "live"}, {"--describe", "--mirror", "live", "--failed"}, {"--describe", "--json"}} {
+	for _, args := range [][]string{
+		{"--describe", "--mirror", "live"}, {"--describe", "--mirror", "live", "--failed"}, {"--describe", "--json"},
+	} {
 		f.requireNoSecret(f.runMirrorsTool(args...))
 	}
 }
@@ -227,7 +232,9 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	for _, topic := range []string{liveTopic, calmTopic} {
 		w.createTopic(topic, livePartitions, 1)
 	}
-	for mirror, row := range map[string]struct{ login, topic string }{"live": {"PLAIN", liveTopic}, "calm": {"SCRAM", calmTopic}} {
+	for mirror, row := range map[string]struct{ login, topic string }{
+		"live": {"PLAIN", liveTopic}, "calm": {"SCRAM", calmTopic},
+	} {
 		configs := map[string]*string{}
 		for k, v := range right(row.login) {
 			configs[k] = &v
@@ -236,7 +243,9 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 		startByAPI(w.fixture, mirror, row.topic)
 	}
 	w.now = right("PLAIN")
-	load, err := StartLoad(source.Bootstrap(), LoadOptions{Topics: []string{liveTopic, calmTopic}, Pause: 20 * time.Millisecond})
+	load, err := StartLoad(source.Bootstrap(), LoadOptions{
+		Topics: []string{liveTopic, calmTopic}, Pause: 20 * time.Millisecond,
+	})
 	require.NoError(t, err)
 	w.awaitProgress("PLAIN")
 
@@ -310,7 +319,9 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	require.NoError(t, testkit.Poll(w.ctx, func() error { return compareACLs(w.ctx, w.a, w.b) }))
 	for _, id := range nodes.IDs() {
 		w.requireNoSecret(nodes.Node(id).Process().Log())
-		for _, path := range []string{"/metrics", "/api/mirrors", "/api/partitions?" + url.Values{"mirror": {"live"}}.Encode(), "/api/actors"} {
+		for _, path := range []string{
+			"/metrics", "/api/mirrors", "/api/partitions?" + url.Values{"mirror": {"live"}}.Encode(), "/api/actors",
+		} {
 			body, err := nodes.Node(id).Get(w.ctx, path)
 			require.NoError(t, err)
 			w.requireNoSecret(string(body))

@@ -68,7 +68,9 @@ func (g *migratingGroup) markConsumed(r *kgo.Record) {
 // resumeOnDestination consumes from the destination up to the given end offsets. It returns the
 // first offset consumed from each partition and the number of records that the group had already
 // consumed.
-func (g *migratingGroup) resumeOnDestination(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
+func (g *migratingGroup) resumeOnDestination(
+	ctx context.Context, bootstrap string, ends map[int32]int64,
+) (first map[int32]int64, repeated int, err error) {
 	cl, err := testkit.NewClient(bootstrap, append([]kgo.Opt{
 		kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
@@ -123,18 +125,26 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	source := kafka.Start(t, kafka.Options{})
-	w := newFixtureFor(t, source, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
+	w := newFixtureFor(t, source, NodeOptions{
+		Properties: fastRebalanceProperties(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}),
+	})
 	w.createTopic("cutover", 4, 1)
 	w.createMirror("m")
 	w.start("m", "cutover")
-	load, err := StartLoad(source.Bootstrap(), LoadOptions{Topics: []string{"cutover"}, Size: 50, Pause: 5 * time.Millisecond, Client: []kgo.Opt{kgo.DisableIdempotentWrite(), kgo.RecordRetries(2)}})
+	load, err := StartLoad(source.Bootstrap(), LoadOptions{
+		Topics: []string{"cutover"}, Size: 50, Pause: 5 * time.Millisecond,
+		Client: []kgo.Opt{kgo.DisableIdempotentWrite(), kgo.RecordRetries(2)},
+	})
 	require.NoError(t, err)
 	working, dead := context.WithCancel(w.ctx)
 	defer dead()
 	var running sync.WaitGroup
 	var all []*migratingGroup
 	for i := range 20 {
-		g := &migratingGroup{name: fmt.Sprintf("group-%02d", i), read: map[int32]int64{}, committed: map[int32]int64{}, seen: map[int32]map[int64]bool{}}
+		g := &migratingGroup{
+			name: fmt.Sprintf("group-%02d", i), read: map[int32]int64{}, committed: map[int32]int64{},
+			seen: map[int32]map[int64]bool{},
+		}
 		if i%2 == 1 {
 			g.opts = []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 		}

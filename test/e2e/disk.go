@@ -104,7 +104,9 @@ const mountOptions = "loop,discard,noatime,noinit_itable"
 func (d *Disk) mount() error { return runSystemTool("mount", "-o", mountOptions, d.image(), d.dir) }
 
 func formatImage(image string, bytes int64, options ...string) error {
-	args := append([]string{"-q", "-F", "-b", "4096", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1"}, options...)
+	args := append([]string{
+		"-q", "-F", "-b", "4096", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1",
+	}, options...)
 	return runSystemTool("mkfs.ext4", append(args, image, fmt.Sprintf("%dk", bytes>>10))...)
 }
 

@@ -87,7 +87,9 @@ func TestProduceRecoversFromFullDisk(t *testing.T) {
 	require.ErrorIs(t, produceWithoutRetry(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
 	free()
 	if made == nil {
-		require.NoError(t, testkit.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "made-meanwhile") }))
+		require.NoError(t, testkit.Poll(ctx, func() error {
+			return produceWithoutRetry(ctx, node.Bootstrap(), "made-meanwhile")
+		}))
 	}
 	require.NoError(t, testkit.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
 	after, err := side.TopicEnds(ctx, "full")
@@ -125,7 +127,9 @@ func TestClusterSurvivesFullDiskOnOneNode(t *testing.T) {
 	free := fillDisk(t, disk)
 	began := time.Now()
 	for n := range 20 {
-		require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), "full", Records{Count: 100, Size: 10_000, From: 100 * (n + 1), Seed: uint64(n)}))
+		require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), "full", Records{
+			Count: 100, Size: 10_000, From: 100 * (n + 1), Seed: uint64(n),
+		}))
 	}
 	t.Logf("producing 20 MB with one full disk took %v", time.Since(began).Round(time.Millisecond))
 	w.awaitLeaders([]string{"full"}, nodes.Others(small)...)

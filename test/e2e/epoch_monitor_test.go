@@ -62,11 +62,14 @@ func startEpochMonitor(ctx context.Context, a *Side, nodes *Cluster, mirror stri
 			samples++
 			k := at{id, row.Topic, row.Partition}
 			if row.Epoch < seen[k] {
-				violations = append(violations, fmt.Sprintf("node %d: %s-%d goes from leader epoch %d to %d", id, row.Topic, row.Partition, seen[k], row.Epoch))
+				violations = append(violations, fmt.Sprintf("node %d: %s-%d goes from leader epoch %d to %d",
+					id, row.Topic, row.Partition, seen[k], row.Epoch))
 			}
 			seen[k] = row.Epoch
 			if sourceEpoch := source[row.Topic][row.Partition]; row.Epoch < max(sourceEpoch, row.SourceEpoch) {
-				violations = append(violations, fmt.Sprintf("node %d: %s-%d has leader epoch %d, its source had %d, node %d saw %d", id, row.Topic, row.Partition, row.Epoch, sourceEpoch, row.Leader, row.SourceEpoch))
+				violations = append(violations,
+					fmt.Sprintf("node %d: %s-%d has leader epoch %d, its source had %d, node %d saw %d",
+						id, row.Topic, row.Partition, row.Epoch, sourceEpoch, row.Leader, row.SourceEpoch))
 			}
 		}
 	}

@@ -55,7 +55,9 @@ type estate struct {
 func (e *estate) login(user string) map[string]string {
 	configs := map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-512",
-		"sasl.jaas.config": fmt.Sprintf(`org.apache.kafka.common.security.scram.ScramLoginModule required username="%s" password="%[1]s-secret";`, user),
+		"sasl.jaas.config": fmt.Sprintf(
+			`org.apache.kafka.common.security.scram.ScramLoginModule required username="%s" password="%[1]s-secret";`,
+			user),
 	}
 	if e.ca != nil {
 		configs["security.protocol"] = "SASL_SSL"
@@ -81,14 +83,17 @@ func newEstate(t *testing.T, version kafka.Version) *estate {
 	ofKafka["listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config"] = scramListener
 	ofKafka["broker.session.timeout.ms"] = "60000" // The JVMs that start next to the broker must not get it fenced.
 	source := kafka.Start(t, kafka.Options{Version: version, Listeners: listener(0), Properties: ofKafka})
-	nodes := StartCluster(t, ClusterOptions{Listeners: listener, Properties: estateSecurity, Direct: true, DefaultTimers: true})
+	nodes := StartCluster(t, ClusterOptions{
+		Listeners: listener, Properties: estateSecurity, Direct: true, DefaultTimers: true,
+	})
 	e := &estate{fixture: newClusterFixtureFor(t, source, nodes), onA: proc.Addr(ports[0]), onB: proc.Addr(ports[1])}
 	e.populate("mirror.users.import=true")
 	return e
 }
 
 func (e *estate) createUser(side *Side, user string) {
-	altered, err := side.Admin.AlterUserSCRAMs(e.ctx, nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: user + "-secret"}})
+	altered, err := side.Admin.AlterUserSCRAMs(e.ctx, nil,
+		[]kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha512, Iterations: 4096, Password: user + "-secret"}})
 	require.NoError(e.t, errors.Join(err, altered.Error()))
 }
 
@@ -108,13 +113,17 @@ func literalACLs() *kadm.ACLBuilder {
 func (e *estate) populate(configs ...string) {
 	for _, user := range []string{"mirror", "connect", "debezium", "shop"} {
 		e.createUser(e.a, user)
-		e.grant(e.a, user, kadm.NewACLs().Topics(user).Groups(user).TransactionalIDs(user).ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpAll))
+		e.grant(e.a, user,
+			kadm.NewACLs().Topics(user).Groups(user).TransactionalIDs(user).ResourcePatternType(
+				kadm.ACLPatternPrefixed).Operations(kadm.OpAll))
 	}
 	e.grant(e.a, "mirror", literalACLs().Topics("*").Operations(kadm.OpRead, kadm.OpDescribeConfigs))
 	e.grant(e.a, "mirror", literalACLs().Groups("*").Operations(kadm.OpDescribe, kadm.OpDescribeConfigs))
-	e.grant(e.a, "mirror", literalACLs().Clusters().Operations(kadm.OpDescribe, kadm.OpDescribeConfigs, kadm.OpClusterAction))
+	e.grant(e.a, "mirror", literalACLs().Clusters().Operations(kadm.OpDescribe, kadm.OpDescribeConfigs,
+		kadm.OpClusterAction))
 	_, err := e.a.Admin.AlterClientQuotas(e.ctx, []kadm.AlterClientQuotaEntry{{
-		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("shop")}}, Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: estateQuota}},
+		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("shop")}},
+		Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: estateQuota}},
 	}})
 	require.NoError(e.t, err)
 	// The broker applies metadata in order, so it knows the users and ACLs once it knows these topics.
@@ -123,7 +132,8 @@ func (e *estate) populate(configs ...string) {
 		e.createTopic(topic, wordPartitions, 1)
 	}
 
-	e.mirrorConfig = e.writeMirrorConfig(slices.Concat(propertyLines(e.login("mirror")), configs, []string{"bootstrap.servers=" + e.onA})...)
+	e.mirrorConfig = e.writeMirrorConfig(slices.Concat(propertyLines(e.login("mirror")), configs,
+		[]string{"bootstrap.servers=" + e.onA})...)
 	e.runMirrorsTool("--create", "--mirror", "dr", "--mirror-config", e.mirrorConfig)
 	e.runMirrorsTool("--start", "--mirror", "dr", "--topics", ".*", "--mirror-config", e.mirrorConfig)
 }
@@ -144,12 +154,15 @@ func (e *estate) dialAsShop(bootstrap string, opts ...kgo.Opt) *kgo.Client {
 		roots.AddCert(e.ca.Cert)
 		opts = append(opts, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
 	}
-	return e.dial(bootstrap, append(opts, kgo.SASL(scram.Auth{User: "shop", Pass: "shop-secret"}.AsSha512Mechanism()))...)
+	return e.dial(bootstrap,
+		append(opts, kgo.SASL(scram.Auth{User: "shop", Pass: "shop-secret"}.AsSha512Mechanism()))...)
 }
 
 func (e *estate) startWordCount(bootstrap, guarantee string) *proc.Process {
-	return kafka.WordCount(e.t, append(propertyLines(e.login("shop")), "bootstrap.servers="+bootstrap, "application.id=shop",
-		"processing.guarantee="+guarantee, "commit.interval.ms=100", "repartition.purge.interval.ms=500", "session.timeout.ms=6000", "heartbeat.interval.ms=1000")...)
+	return kafka.WordCount(e.t,
+		append(propertyLines(e.login("shop")), "bootstrap.servers="+bootstrap, "application.id=shop",
+			"processing.guarantee="+guarantee, "commit.interval.ms=100", "repartition.purge.interval.ms=500",
+			"session.timeout.ms=6000", "heartbeat.interval.ms=1000")...)
 }
 
 // startShop writes words to the source until stop is called. It ignores errors, because the source may die.
@@ -179,7 +192,8 @@ func (e *estate) feedWordCount() (stop func()) {
 
 // audit reads some input as a plain consumer group, commits, and returns the records.
 func (e *estate) audit(bootstrap string) []*kgo.Record {
-	cl := e.dialAsShop(bootstrap, kgo.ConsumerGroup(estateGroup), kgo.ConsumeTopics(estateInput), kgo.DisableAutoCommit())
+	cl := e.dialAsShop(bootstrap, kgo.ConsumerGroup(estateGroup), kgo.ConsumeTopics(estateInput),
+		kgo.DisableAutoCommit())
 	defer cl.Close()
 	fetches := cl.PollFetches(e.ctx)
 	require.NoError(e.t, fetches.Err())
@@ -193,7 +207,8 @@ func (e *estate) createConnectors(url string) {
 		"sink":   `{"connector.class": "Rows$Sink", "topics": "` + estateRows + `"}`,
 	} {
 		testkit.AwaitWithin(e.t, testTimeout, "connector "+name, func() error {
-			req, err := http.NewRequestWithContext(e.ctx, http.MethodPut, url+"/connectors/"+name+"/config", strings.NewReader(config))
+			req, err := http.NewRequestWithContext(e.ctx, http.MethodPut, url+"/connectors/"+name+"/config",
+				strings.NewReader(config))
 			require.NoError(e.t, err)
 			req.Header.Set("Content-Type", "application/json")
 			resp, err := http.DefaultClient.Do(req)
@@ -270,8 +285,8 @@ func TestEstateMovesToKagami(t *testing.T) {
 	}
 }
 
-// move runs the applications on the source, and continues them on the destination after a switchover or failover. It calls
-// prepare while they run on the source, and moved before they start again.
+// move runs the applications on the source, and continues them on the destination after a switchover or failover. It
+// calls prepare while they run on the source, and moved before they start again.
 func (e *estate) move(how, guarantee string, prepare, moved func()) {
 	old, url := kafka.ConnectWorker(e.t, e.onA, e.login("connect"))
 	counter := e.startWordCount(e.onA, guarantee)

@@ -77,7 +77,9 @@ func runDisasters(t *testing.T, plan string) {
 		for run := range runs {
 			t.Run(fmt.Sprint(name, "-", run), func(t *testing.T) {
 				t.Logf("repeat with: make exactly-once SEED=%d RUNS=%s=%d", seed, name, run+1)
-				scenarios[name].check(&disaster{newEstate(t, scenarios[name].source), run, rand.New(rand.NewPCG(uint64(seed), uint64(run)))})
+				scenarios[name].check(&disaster{
+					newEstate(t, scenarios[name].source), run, rand.New(rand.NewPCG(uint64(seed), uint64(run))),
+				})
 			})
 		}
 	}
@@ -100,7 +102,8 @@ func (d *disaster) killSource() {
 }
 
 func (d *disaster) failOverAll() {
-	d.kagami("failover", "--yes", "--topics", ".*", fmt.Sprint("--latest=", EnvInt(d.t, "KAGAMI_EXACTLY_ONCE_LATEST", 0) != 0))
+	d.kagami("failover", "--yes", "--topics", ".*",
+		fmt.Sprint("--latest=", EnvInt(d.t, "KAGAMI_EXACTLY_ONCE_LATEST", 0) != 0))
 }
 
 // endInput writes the "last-" words to every input partition on Kagami. Applications process records in
@@ -122,7 +125,8 @@ func (d *disaster) requireSameResults(topic string, want, got []string) {
 	}
 	maps.DeleteFunc(surplus, func(_ string, n int) bool { return n == 0 })
 	if len(surplus) > 0 {
-		d.t.Fatalf("%s has %d results, want %d; these are repeated (positive) or missing (negative): %.1000s", topic, len(got), len(want), fmt.Sprint(surplus))
+		d.t.Fatalf("%s has %d results, want %d; these are repeated (positive) or missing (negative): %.1000s",
+			topic, len(got), len(want), fmt.Sprint(surplus))
 	}
 	d.t.Logf("%s has each of %d results exactly once", topic, len(want))
 }
@@ -170,7 +174,9 @@ func (d *disaster) checkUnevenLag() {
 	lagging := []string{estateRepartition}
 	configs := []string{"repartition.purge.interval.ms=200"}
 	if d.run%2 == 1 {
-		lagging = []string{wordCountTopics[d.rng.IntN(len(wordCountTopics))], wordCountTopics[d.rng.IntN(len(wordCountTopics))]}
+		lagging = []string{
+			wordCountTopics[d.rng.IntN(len(wordCountTopics))], wordCountTopics[d.rng.IntN(len(wordCountTopics))],
+		}
 		configs = nil
 	}
 	holdBack := func() {
@@ -211,14 +217,18 @@ func (d *disaster) checkPipeline() {
 		return running, ctx, stop
 	}
 	read := func(topic string, isolation kgo.IsolationLevel, plain bool) []string {
-		return slices.DeleteFunc(valuesOf(d.readAll(topic, isolation)), func(v string) bool { return strings.HasPrefix(v, plainPrefix) != plain })
+		return slices.DeleteFunc(valuesOf(d.readAll(topic, isolation)), func(v string) bool {
+			return strings.HasPrefix(v, plainPrefix) != plain
+		})
 	}
 	stopInput := d.startShop()
 	producer := d.dial(d.source.Bootstrap())
 	running, ctx, stopOld := start(d.source.Bootstrap())
 	running.Go(func() {
 		for i, pace := 0, time.Tick(5*time.Millisecond); ctx.Err() == nil; i++ {
-			producer.Produce(ctx, &kgo.Record{Topic: estateOutput, Partition: int32(i % wordPartitions), Value: fmt.Append(nil, plainPrefix, i)}, nil)
+			producer.Produce(ctx, &kgo.Record{
+				Topic: estateOutput, Partition: int32(i % wordPartitions), Value: fmt.Append(nil, plainPrefix, i),
+			}, nil)
 			<-pace
 		}
 	})
@@ -232,12 +242,14 @@ func (d *disaster) checkPipeline() {
 	require.NotEmpty(d.t, read(estateOutput, kgo.ReadCommitted(), false), "the failover has discarded all results")
 	// The mirror may have appended its last response after copied was read.
 	survivors := read(estateOutput, kgo.ReadCommitted(), true)
-	d.requireSameResults(estateOutput, slices.Compact(slices.Sorted(slices.Values(slices.Concat(copied, survivors)))), survivors)
+	d.requireSameResults(estateOutput, slices.Compact(slices.Sorted(slices.Values(slices.Concat(copied, survivors)))),
+		survivors)
 
 	start(d.bootstrap())
 	d.endInput()
 	testkit.Eventually(d.t, func() bool {
-		return len(slices.DeleteFunc(read(estateOutput, kgo.ReadCommitted(), false), func(v string) bool { return !strings.HasPrefix(v, "last-") })) >= 10*wordPartitions
+		return len(slices.DeleteFunc(read(estateOutput, kgo.ReadCommitted(), false),
+			func(v string) bool { return !strings.HasPrefix(v, "last-") })) >= 10*wordPartitions
 	}, "the pipeline reaches the end of its input")
 	for _, s := range stages {
 		var want []string
@@ -253,7 +265,9 @@ type pipelineStage struct{ from, to string }
 
 // result returns the output for an input record. Its value identifies that record.
 func (s pipelineStage) result(in *kgo.Record) *kgo.Record {
-	return &kgo.Record{Topic: s.to, Partition: in.Partition, Value: fmt.Appendf(nil, "%s/%d@%d", in.Value, in.Partition, in.Offset)}
+	return &kgo.Record{
+		Topic: s.to, Partition: in.Partition, Value: fmt.Appendf(nil, "%s/%d@%d", in.Value, in.Partition, in.Offset),
+	}
 }
 
 // run processes records until an error occurs or ctx ends.

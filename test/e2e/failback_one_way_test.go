@@ -55,15 +55,17 @@ func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 		from := shared[p.Partition].End
 		to := had[p.Partition].End
 		const drillMarker = 1
-		require.Equal(t, []int64{drillMarker + to - from, from, to}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo}, "partition %d", p.Partition)
+		require.Equal(t, []int64{drillMarker + to - from, from, to},
+			[]int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo}, "partition %d", p.Partition)
 	}
 	require.Equal(t, 1, strings.Count(w.node.Process().Log(), line), "once for the mirror")
 
 	detail, err := w.a.Topic(w.ctx, foreign)
 	require.NoError(t, err)
-	res, err := w.adm.StartMirrorTopics(w.ctx, "m", []string{foreign}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
-		foreign: {ID: messages.TopicID(detail.ID), Partitions: 1},
-	}})
+	res, err := w.adm.StartMirrorTopics(w.ctx, "m", []string{foreign},
+		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
+			foreign: {ID: messages.TopicID(detail.ID), Partitions: 1},
+		}})
 	require.NoError(t, err)
 	require.ErrorContains(t, res.Err(), foreign)
 	require.ErrorContains(t, res.Err(), "delete the topic here and start again")

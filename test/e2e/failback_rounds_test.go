@@ -129,7 +129,8 @@ func (f *failback) seedTopic(c *cluster) {
 			p.Epoch = int32(n)
 		}
 	})
-	require.NoError(f.t, c.adm.CreateClusterMirror(f.ctx, "origin", map[string]*string{"bootstrap.servers": new(origin.Address())}))
+	require.NoError(f.t,
+		c.adm.CreateClusterMirror(f.ctx, "origin", map[string]*string{"bootstrap.servers": new(origin.Address())}))
 	topics := []string{roundsTopic}
 	res, err := c.adm.StartMirrorTopics(f.ctx, "origin", topics, client.StartOptions{
 		TopicMetadata: map[string]client.TopicMetadata{roundsTopic: {ID: id, Partitions: roundsPartitions}},
@@ -164,7 +165,9 @@ func (f *failback) write(c *cluster, n int) []string {
 	for range n {
 		f.written++
 		values = append(values, fmt.Sprintf("record %d", f.written))
-		records = append(records, &kgo.Record{Topic: roundsTopic, Partition: int32(f.written % roundsPartitions), Value: []byte(values[len(values)-1])})
+		records = append(records, &kgo.Record{
+			Topic: roundsTopic, Partition: int32(f.written % roundsPartitions), Value: []byte(values[len(values)-1]),
+		})
 	}
 	require.NoError(f.t, cl.ProduceSync(f.ctx, records...).FirstErr())
 	return values
@@ -178,13 +181,15 @@ func (f *failback) startMirroring(from, to *cluster) {
 	f.t.Helper()
 	if !f.created[to] {
 		f.created[to] = true
-		require.NoError(f.t, to.adm.CreateClusterMirror(f.ctx, "m", map[string]*string{"bootstrap.servers": new(from.node.Bootstrap())}))
+		require.NoError(f.t,
+			to.adm.CreateClusterMirror(f.ctx, "m", map[string]*string{"bootstrap.servers": new(from.node.Bootstrap())}))
 	}
 	detail, err := from.side.Topic(f.ctx, roundsTopic)
 	require.NoError(f.t, err)
-	res, err := to.adm.StartMirrorTopics(f.ctx, "m", []string{roundsTopic}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
-		roundsTopic: {ID: messages.TopicID(detail.ID), Partitions: roundsPartitions},
-	}})
+	res, err := to.adm.StartMirrorTopics(f.ctx, "m", []string{roundsTopic},
+		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
+			roundsTopic: {ID: messages.TopicID(detail.ID), Partitions: roundsPartitions},
+		}})
 	require.NoError(f.t, err)
 	require.NoError(f.t, res.Err())
 	f.awaitCaughtUp(from, to)
@@ -336,7 +341,8 @@ func (f *failback) describeMirror(c *cluster) map[int32]describeRow {
 // audit` since the previous call.
 func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 	f.t.Helper()
-	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m", "--events", "--json")
+	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m",
+		"--events", "--json")
 	require.NoError(f.t, err)
 	require.Zero(f.t, res.Code, res.Stderr)
 	out := map[int32][]truncation{}
@@ -357,10 +363,13 @@ func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 
 // checkReportedTruncations checks that --describe and `kagami audit` on cluster c both report the
 // truncations in want. --describe prints running totals, so before must hold its earlier output.
-func (f *failback) checkReportedTruncations(round int, c *cluster, before map[int32]describeRow, want map[int32]truncation) {
+func (f *failback) checkReportedTruncations(
+	round int, c *cluster, before map[int32]describeRow, want map[int32]truncation,
+) {
 	f.t.Helper()
 	for p, w := range want {
-		require.NoError(f.t, testkit.Poll(f.ctx, func() error { // Poll, because the node reports a truncation only after applying it.
+		require.NoError(f.t, testkit.Poll(f.ctx, func() error {
+			// Poll, because the node reports a truncation only after applying it.
 			now := f.describeMirror(c)[p]
 			got := truncation{now.Records - before[p].Records, now.Bytes - before[p].Bytes, now.From, w.To}
 			if got != w {
@@ -383,7 +392,8 @@ func (f *failback) checkReportedTruncations(round int, c *cluster, before map[in
 			got.From = x.From
 		}
 		require.Equal(f.t, w, got, "round %d: audit of %s-%d", round, c.side.Name, p)
-		f.t.Logf("round %d: %s-%d lost %d records, %d bytes, offsets %d to %d, in %d truncations", round, c.side.Name, p, w.Records, w.Bytes, w.From, w.To, len(reported[p]))
+		f.t.Logf("round %d: %s-%d lost %d records, %d bytes, offsets %d to %d, in %d truncations",
+			round, c.side.Name, p, w.Records, w.Bytes, w.From, w.To, len(reported[p]))
 	}
 }
 

@@ -173,7 +173,8 @@ func TestFailbackTruncatesOldSourceAndCopiesDifference(t *testing.T) {
 		t.Helper()
 		if create {
 			w := &fixture{t: t}
-			run(to, "--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+nodes[from].Bootstrap()))
+			run(to, "--create", "--mirror", "m",
+				"--mirror-config", w.writeMirrorConfig("bootstrap.servers="+nodes[from].Bootstrap()))
 		}
 		run(to, "--start", "--mirror", "m", "--topics", topic)
 		await(to, "MIRRORING")
@@ -185,7 +186,9 @@ func TestFailbackTruncatesOldSourceAndCopiesDifference(t *testing.T) {
 	require.NoError(t, Produce(ctx, nodes["B"].Bootstrap(), topic, Records{Count: 1, From: 100}))
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 2, From: 200}))
 
-	mirror("B", "A", true) // A keeps the six shared records, truncates its two unmirrored ones, and copies B's MIRROR_PID_RESET and new record.
+	// A keeps the six shared records, truncates its two unmirrored ones, and copies B's MIRROR_PID_RESET and new
+	// record.
+	mirror("B", "A", true)
 	ends, err := sides["A"].TopicEnds(ctx, topic)
 	require.NoError(t, err)
 	require.Equal(t, Ends{0, 8}, ends[0])

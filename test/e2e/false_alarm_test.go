@@ -47,7 +47,9 @@ func TestFalseAlarmIsUndoneWhileTheApplicationStaysOnTheSource(t *testing.T) {
 	w.fedTarget = fix.forTarget("m", c)
 	w.kagami(0, "mirror", "start", "--topics", "alarm-.*")
 	w.awaitProtected()
-	application, err := StartLoad(a.Bootstrap(), LoadOptions{Topics: []string{alarmEvents}, Pause: 200 * time.Millisecond})
+	application, err := StartLoad(a.Bootstrap(), LoadOptions{
+		Topics: []string{alarmEvents}, Pause: 200 * time.Millisecond,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = application.Stop() })
 

@@ -50,7 +50,8 @@ func runFlinkCopy(t *testing.T, check func(*flinkCopy)) {
 }
 
 func (f *flinkCopy) startCopy(job, bootstrap string, settings ...string) error {
-	return f.startJob(job, bootstrap, append(settings, "input="+flinkInput, "output="+flinkOutput, "naming="+f.naming, fmt.Sprint("parallelism=", wordPartitions))...)
+	return f.startJob(job, bootstrap, append(settings, "input="+flinkInput, "output="+flinkOutput, "naming="+f.naming,
+		fmt.Sprint("parallelism=", wordPartitions))...)
 }
 
 func (f *flinkCopy) restore(job, checkpoint string) error {
@@ -153,7 +154,9 @@ func TestFlinkRefusesCheckpointWhoseOutputWasLost(t *testing.T) {
 func TestFlinkStartsFromCheckpointBeforeSafeTime(t *testing.T) {
 	runFlinkCopy(t, func(f *flinkCopy) {
 		safe := f.crashUnderLoad()
-		checkpoints := slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool { return !c.completed.Before(safe) })
+		checkpoints := slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool {
+			return !c.completed.Before(safe)
+		})
 		require.NotEmpty(f.t, checkpoints)
 		f.requireNoLoss(f.stepBack(checkpoints[:1]))
 	})
@@ -195,7 +198,9 @@ func (f *flinkCopy) streamInput() (stop func()) {
 	go func() {
 		defer close(done)
 		for i, pace := 0, time.Tick(10*time.Millisecond); cl.Context().Err() == nil; i++ {
-			cl.TryProduce(f.ctx, &kgo.Record{Topic: flinkInput, Partition: int32(i % wordPartitions), Value: fmt.Append(nil, "steady-", i)}, nil)
+			cl.TryProduce(f.ctx, &kgo.Record{
+				Topic: flinkInput, Partition: int32(i % wordPartitions), Value: fmt.Append(nil, "steady-", i),
+			}, nil)
 			<-pace
 		}
 	}()
@@ -236,12 +241,16 @@ func (f *flinkCopy) stepBack(checkpoints []retainedCheckpoint) (job string) {
 	return ""
 }
 
-// This is the advice in docs/reference/target.md. The target confirms no commit of the source, so the job gets a new sink.
+// This is the advice in docs/reference/target.md. The target confirms no commit of the source, so the job gets a new
+// sink.
 func TestFlinkContinuesOnTarget(t *testing.T) {
 	for _, how := range []string{"switchover", "failover"} {
 		t.Run(how, func(t *testing.T) {
 			f := &flinkCopy{newEngineRun(t, kafka.Latest, kafka.Flink), "INCREMENTING"}
-			c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings("transaction.max.timeout.ms=3600000", patientController)})
+			c := kafka.Start(t, kafka.Options{
+				ClusterID:  kafka.OtherClusterID,
+				Properties: settings("transaction.max.timeout.ms=3600000", patientController),
+			})
 			f.mirror(wordPartitions, flinkInput, flinkOutput)
 			w := f.forTarget("dr", c)
 			w.awaitProtected()
@@ -257,7 +266,9 @@ func TestFlinkContinuesOnTarget(t *testing.T) {
 				f.kagami("switchover", "--yes")
 			} else {
 				safe := f.crashUnderLoad()
-				checkpoint = slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool { return !c.completed.Before(safe) })[1].path
+				checkpoint = slices.DeleteFunc(f.retained("old"), func(c retainedCheckpoint) bool {
+					return !c.completed.Before(safe)
+				})[1].path
 			}
 			f.movedTo = c
 			f.b = w.onTarget.a

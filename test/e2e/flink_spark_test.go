@@ -23,17 +23,20 @@ import (
 const enginesSection = `
 ## Flink and Spark
 
-The tests of ` + "`make flink-spark`" + ` move jobs from Apache Kafka to three Kagami nodes, and require these results. They use Flink 2.2.1 with
+The tests of ` + "`make flink-spark`" +
+	` move jobs from Apache Kafka to three Kagami nodes, and require these results. They use Flink 2.2.1 with
 Kafka connector 5.0.0, and Spark 3.5.10. The exactly-once job has three sink tasks. It runs on Kafka 4.4 and 3.9, and on 4.4 also with
 the transaction naming strategy POOLING. The [failover runbook](../how-to/failover.md#flink-and-spark) has the steps.
 
 | Job | Restored from | Result |
 | --- | --- | --- |
 | Flink source | A checkpoint beyond the copy, before or after the producers start | Reads each new record once |
-| Spark with ` + "`failOnDataLoss=true`" + `, with and without ` + "`maxOffsetsPerTrigger`" + ` | The same | Reads each new record once |
+| Spark with ` + "`failOnDataLoss=true`" + `, with and without ` + "`maxOffsetsPerTrigger`" +
+	` | The same | Reads each new record once |
 | Flink, exactly-once | A savepoint, after a switchover | Starts, and is exact |
 | Flink, exactly-once | The last checkpoint before the time that the failover prints | Starts, and has a result for all input that was copied. Results can be repeated. |
-| Flink, exactly-once | A checkpoint whose output is not in the copy | Fails with ` + "`InvalidPidMappingException`" + `. An earlier one starts. |
+| Flink, exactly-once | A checkpoint whose output is not in the copy | Fails with ` + "`InvalidPidMappingException`" +
+	`. An earlier one starts. |
 | Flink, exactly-once | A later checkpoint without any output | Starts, although earlier output is missing |
 `
 
@@ -58,7 +61,8 @@ func newEngineRun(t *testing.T, version kafka.Version, engine func(testing.TB) *
 	t.Cleanup(r.link.Close)
 	const flinkTimeout = "transaction.max.timeout.ms=3600000" // Flink's default transaction.timeout.ms
 	source := kafka.Start(t, kafka.Options{
-		Version: version, Listeners: []string{"MIRROR://" + proc.Addr(ports[0])}, Advertised: map[string]string{"MIRROR": r.link.Addr()},
+		Version: version, Listeners: []string{"MIRROR://" + proc.Addr(ports[0])},
+		Advertised: map[string]string{"MIRROR": r.link.Addr()},
 		Properties: settings(flinkTimeout, "broker.session.timeout.ms=60000",
 			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,MIRROR:PLAINTEXT"),
 	})
@@ -72,7 +76,8 @@ func (r *engineRun) mirror(partitions int32, topics ...string) {
 	for _, topic := range topics {
 		r.createTopic(topic, partitions, 1)
 	}
-	r.runMirrorsTool("--create", "--mirror", "dr", "--mirror-config", r.writeMirrorConfig("bootstrap.servers="+r.link.Addr()))
+	r.runMirrorsTool("--create", "--mirror", "dr",
+		"--mirror-config", r.writeMirrorConfig("bootstrap.servers="+r.link.Addr()))
 	r.start("dr", topics...)
 }
 

@@ -92,10 +92,13 @@ func (h *GroupHistory) runMember(ctx context.Context, group string, n int, opts 
 	ctx, cancel := context.WithTimeout(ctx, memberLifetime+time.Duration(n%groupMembers)*time.Second)
 	defer cancel()
 	var mu sync.Mutex
-	begins := map[int32]int64{} // for each newly assigned partition, the lowest offset at which this member may start consuming
+	// For each newly assigned partition, the lowest offset at which this member may start consuming.
+	begins := map[int32]int64{}
 	cl, err := testkit.NewClient(h.bootstrap, append([]kgo.Opt{
-		kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
-		kgo.ConsumerGroup(group), kgo.ConsumeTopics(groupIn), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.AlwaysRetryEOF(),
+		kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second), kgo.MetadataMaxAge(time.Second),
+		kgo.DialTimeout(2 * time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
+		kgo.ConsumerGroup(group), kgo.ConsumeTopics(groupIn), kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(),
+		kgo.AlwaysRetryEOF(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, got map[string][]int32) {
 			h.mu.Lock()
@@ -119,7 +122,9 @@ func (h *GroupHistory) runMember(ctx context.Context, group string, n int, opts 
 }
 
 // commitOnce polls once and commits the records.
-func (h *GroupHistory) commitOnce(ctx context.Context, cl *kgo.Client, group string, mu *sync.Mutex, begins map[int32]int64) {
+func (h *GroupHistory) commitOnce(
+	ctx context.Context, cl *kgo.Client, group string, mu *sync.Mutex, begins map[int32]int64,
+) {
 	fetches := cl.PollRecords(ctx, 50)
 	if fetches.NumRecords() == 0 {
 		return
@@ -129,7 +134,8 @@ func (h *GroupHistory) commitOnce(ctx context.Context, cl *kgo.Client, group str
 	fetches.EachRecord(func(r *kgo.Record) {
 		if at, first := begins[r.Partition]; first {
 			if r.Offset < at {
-				h.addViolation("a member of %s started partition %d at %d, before committed offset %d", group, r.Partition, r.Offset, at)
+				h.addViolation("a member of %s started partition %d at %d, before committed offset %d",
+					group, r.Partition, r.Offset, at)
 			}
 			delete(begins, r.Partition)
 		}
@@ -175,7 +181,8 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 			h.addViolation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
 			return
 		}
-		if rec.Group == groupClassic || (rec.Group == groupConsumer && !(h.compacted && rec.Kind == groups.KindCurrent)) {
+		if rec.Group == groupClassic ||
+			(rec.Group == groupConsumer && !(h.compacted && rec.Kind == groups.KindCurrent)) {
 			j.checkRecord(rec)
 		}
 	}, messages.ConsumerOffsetsTopic)
@@ -186,10 +193,12 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 	defer h.mu.Unlock()
 	violations := slices.Concat(h.violations, j.violations, j.findLostCommits(h.commits))
 	if len(violations) > 0 {
-		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
+		return fmt.Errorf("%d violations:\n%s",
+			len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
 	if h.acked == 0 || j.generations == 0 || j.epochs == 0 {
-		return fmt.Errorf("too little activity: %d commits, %d generations, %d epochs", h.acked, j.generations, j.epochs)
+		return fmt.Errorf("too little activity: %d commits, %d generations, %d epochs",
+			h.acked, j.generations, j.epochs)
 	}
 	return nil
 }
@@ -206,7 +215,12 @@ type groupChecker struct {
 }
 
 func newGroupChecker() *groupChecker {
-	return &groupChecker{offsets: map[groupPart]int64{}, classic: map[string]int32{}, next: map[string]int32{}, owners: map[string]map[string]*groups.Current{}}
+	return &groupChecker{
+		offsets: map[groupPart]int64{},
+		classic: map[string]int32{},
+		next:    map[string]int32{},
+		owners:  map[string]map[string]*groups.Current{},
+	}
 }
 
 func (g *groupChecker) addViolation(format string, args ...any) {
@@ -221,7 +235,8 @@ func (g *groupChecker) checkRecord(r groups.Record) {
 		case r.Tombstone:
 			g.addViolation("%s: the offset of %d is gone", r.Group, r.Partition)
 		case r.Offset.Offset < g.offsets[at]:
-			g.addViolation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, g.offsets[at], r.Offset.Offset)
+			g.addViolation("%s: the offset of %d goes back from %d to %d",
+				r.Group, r.Partition, g.offsets[at], r.Offset.Offset)
 		default:
 			g.offsets[at] = r.Offset.Offset
 		}
@@ -240,7 +255,8 @@ func (g *groupChecker) checkRecord(r groups.Record) {
 		}
 	case groups.KindCurrent:
 		g.checkCurrentAssignment(r)
-	case groups.KindConsumerPartitions, groups.KindConsumerMember, groups.KindTargetEpoch, groups.KindTarget, groups.KindRegex:
+	case groups.KindConsumerPartitions, groups.KindConsumerMember, groups.KindTargetEpoch,
+		groups.KindTarget, groups.KindRegex:
 	}
 }
 
@@ -259,7 +275,8 @@ func (g *groupChecker) checkGeneration(group string, s *groups.State) {
 		for _, t := range assigned {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					g.addViolation("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
+					g.addViolation("%s: in generation %d %d belongs to %s and %s",
+						group, s.Generation, p, other, m.Member)
 				}
 				owner[p] = m.Member
 			}
@@ -286,7 +303,8 @@ func (g *groupChecker) checkCurrentAssignment(r groups.Record) {
 		for _, t := range slices.Concat(c.Assigned, c.Revoking) {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					g.addViolation("%s: at epoch %d %d belongs to %s and %s", r.Group, g.next[r.Group], p, other, member)
+					g.addViolation("%s: at epoch %d %d belongs to %s and %s",
+						r.Group, g.next[r.Group], p, other, member)
 				}
 				owner[p] = member
 			}
@@ -299,7 +317,8 @@ func (g *groupChecker) findLostCommits(commits map[groupPart]int64) []string {
 	var violations []string
 	for at, offset := range commits {
 		if g.offsets[at] < offset {
-			violations = append(violations, fmt.Sprintf("%s: %d was acknowledged for %d, the last offset is %d", at.group, offset, at.partition, g.offsets[at]))
+			violations = append(violations, fmt.Sprintf("%s: %d was acknowledged for %d, the last offset is %d",
+				at.group, offset, at.partition, g.offsets[at]))
 		}
 	}
 	return violations

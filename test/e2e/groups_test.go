@@ -24,12 +24,16 @@ func startGroupNode(t *testing.T) (context.Context, *Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	n := StartNode(t, NodeOptions{Properties: map[string]string{"group.initial.rebalance.delay.ms": "0", "offsets.topic.num.partitions": "5"}})
+	n := StartNode(t, NodeOptions{Properties: map[string]string{
+		"group.initial.rebalance.delay.ms": "0", "offsets.topic.num.partitions": "5",
+	}})
 	cl := testkit.Client(t, n.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
 	testkit.CreateTopic(t, cl, "g", 2, 1)
 	for i := range 100 {
-		require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "g", Partition: int32(i % 2), Value: fmt.Appendf(nil, "v%03d", i)}).FirstErr())
+		require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{
+			Topic: "g", Partition: int32(i % 2), Value: fmt.Appendf(nil, "v%03d", i),
+		}).FirstErr())
 	}
 	return ctx, n
 }
@@ -129,7 +133,10 @@ func TestKafkaToolsManageConsumerProtocolGroup(t *testing.T) {
 	files := partitionFiles(t, n.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
 	res, err := JavaTool(ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
-	for _, field := range []string{"metadataHash", "subscribedTopicRegex", "assignmentEpoch", "partitionsPendingRevocation", "topicPartitions", "regularExpression", "assignmentEpochs"} {
+	for _, field := range []string{
+		"metadataHash", "subscribedTopicRegex", "assignmentEpoch", "partitionsPendingRevocation", "topicPartitions",
+		"regularExpression", "assignmentEpochs",
+	} {
 		require.Contains(t, res.Stdout, `"`+field+`"`)
 	}
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")
@@ -157,7 +164,8 @@ func TestKcatResumesFromCommittedOffsets(t *testing.T) {
 	kafka.RequireProgram(t, "kcat")
 	ctx, n := startGroupNode(t)
 	read := func(count int) []string {
-		res, err := kafka.Kcat(ctx, nil, "-b", n.Bootstrap(), "-q", "-c", fmt.Sprint(count), "-X", "auto.offset.reset=earliest", "-G", "kcat", "g")
+		res, err := kafka.Kcat(ctx, nil, "-b", n.Bootstrap(), "-q", "-c", fmt.Sprint(count),
+			"-X", "auto.offset.reset=earliest", "-G", "kcat", "g")
 		require.NoError(t, err)
 		require.Len(t, res.Lines(), count, "%s", res.Stderr)
 		return res.Lines()

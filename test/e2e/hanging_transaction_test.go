@@ -19,7 +19,8 @@ import (
 // A switchover that waits for a transaction refers to these commands, so they must also work with Apache Kafka.
 func TestHangingTransactionIsAbortedOnKafka(t *testing.T) {
 	t.Parallel()
-	source := kafka.Start(t, kafka.Options{Properties: map[string]string{"transaction.partition.verification.enable": "false"}})
+	source := kafka.Start(t,
+		kafka.Options{Properties: map[string]string{"transaction.partition.verification.enable": "false"}})
 	ctx := t.Context()
 	cl := testkit.Client(t, source.Bootstrap(), kgo.TransactionalID("x"), kgo.MaxVersions(kversion.V3_5_0()))
 	adm := kadm.NewClient(cl)
@@ -44,7 +45,8 @@ func TestHangingTransactionIsAbortedOnKafka(t *testing.T) {
 	require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr())
 
 	transaction := func(args ...string) string {
-		res, err := Run(ctx, "kagami", append([]string{"transaction", "--bootstrap-server", source.Bootstrap()}, args...)...)
+		res, err := Run(ctx, "kagami",
+			append([]string{"transaction", "--bootstrap-server", source.Bootstrap()}, args...)...)
 		require.NoError(t, err)
 		require.Zero(t, res.Code, res.Stderr)
 		return res.Stdout

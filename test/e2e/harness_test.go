@@ -36,7 +36,8 @@ func TestCompareDetectsDifferences(t *testing.T) {
 	}
 	records := Records{Count: 50, Headers: 2, NullKeys: true, NullValues: true}
 	toOne := kgo.RecordPartitioner(kgo.ManualPartitioner()) // All records go to partition 0.
-	plain := kgo.DisableIdempotentWrite()                   // With idempotence, the batches would carry different producer ids on the two clusters.
+	// With idempotence, the batches would carry different producer ids on the two clusters.
+	plain := kgo.DisableIdempotentWrite()
 	require.NoError(t, Produce(ctx, first.Bootstrap(), topic, records, toOne, plain))
 	require.NoError(t, Compare(ctx, a, a, topic, true))
 	require.ErrorContains(t, Compare(ctx, a, b, topic, true), "id of compared")

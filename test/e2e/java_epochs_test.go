@@ -24,8 +24,9 @@ import (
 type epochWatch struct {
 	samples                atomic.Int64
 	sourceEpoch, destEpoch atomic.Int32
-	violation              chan string // receives a message when the destination's epoch first decreases or falls below the source's
-	done                   chan struct{}
+	// Receives a message when the destination's epoch first decreases or falls below the source's.
+	violation chan string
+	done      chan struct{}
 }
 
 // watchEpochs checks for the rest of the test that the leader epoch of partition 0 is never lower
@@ -53,7 +54,8 @@ func (fix *fixture) watchEpochs(topic string) *epochWatch {
 			}
 			if destEpoch < sourceEpoch || destEpoch < last {
 				select {
-				case e.violation <- fmt.Sprintf("A showed epoch %d, then B %d, and %d before", sourceEpoch, destEpoch, last):
+				case e.violation <- fmt.Sprintf("A showed epoch %d, then B %d, and %d before",
+					sourceEpoch, destEpoch, last):
 				default:
 				}
 			}
@@ -189,7 +191,9 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	end, endOffset := w.epochEnd(topic, epoch)
 	require.Equal(t, []int64{int64(epoch), 50}, []int64{int64(end), endOffset})
 
-	writer, err := newProducer(w.source.Bootstrap(), kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
+	writer, err := newProducer(w.source.Bootstrap(), kgo.RetryBackoffFn(func(int) time.Duration {
+		return 20 * time.Millisecond
+	}))
 	require.NoError(t, err)
 	defer writer.Close()
 	record := func() {
@@ -244,7 +248,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 
 	// These consumers start after the failover, each with a different leader epoch: the epoch of
 	// the last mirrored record, an old epoch, and the source's newest epoch, which no record has.
-	late := w.startJavaJobs(job("late-last", "classic", fmt.Sprintf("0:%d:%d", mirrored, young)), job("late-old", "consumer", committed),
+	late := w.startJavaJobs(job("late-last", "classic", fmt.Sprintf("0:%d:%d", mirrored, young)),
+		job("late-old", "consumer", committed),
 		job("late-newest", "classic", fmt.Sprintf("0:%d:%d", mirrored, sourceEpoch)))
 	for _, reader := range []string{"late-last", "late-old", "late-newest"} {
 		w.awaitConsumed(late, reader, next-1)
@@ -257,7 +262,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	samples := watch.samples.Load()
 	require.Positive(t, samples)
 	watch.check(t)
-	t.Logf("%d epoch samples; final epochs: source %d, destination %d", samples, watch.sourceEpoch.Load(), watch.destEpoch.Load())
+	t.Logf("%d epoch samples; final epochs: source %d, destination %d",
+		samples, watch.sourceEpoch.Load(), watch.destEpoch.Load())
 	for _, reader := range readers {
 		w.requireConsumedOffsets(j, reader, want)
 		w.checkConsumerStable(j, reader, 1, 0)

@@ -32,7 +32,9 @@ type javaFailover struct {
 // crashes after the stop.
 func TestJavaClientsFailOver(t *testing.T) {
 	kafka.RequireJava(t)
-	f := &javaFailover{source: kafka.Start(t, kafka.Options{}), shown: map[string]map[string]client.DescribedPartition{}}
+	f := &javaFailover{
+		source: kafka.Start(t, kafka.Options{}), shown: map[string]map[string]client.DescribedPartition{},
+	}
 	inStep := newFixtureFor(t, f.source, NodeOptions{})
 	behind := newFixtureFor(t, f.source, NodeOptions{})
 	inStep.createTopic("orders", 3, 1)
@@ -43,19 +45,28 @@ func TestJavaClientsFailOver(t *testing.T) {
 	}
 	at := f.source.Bootstrap()
 	f.load = inStep.startJavaJobs(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "load", Bootstrap: at, Topic: "orders", Settings: settings("rate=400")},
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "idem", Bootstrap: at, Topic: "payments", Settings: settings("rate=200")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "orders", Settings: settings("assign=0:0,1:0,2:0")},
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "load", Bootstrap: at, Topic: "orders", Settings: settings("rate=400"),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "idem", Bootstrap: at, Topic: "payments", Settings: settings("rate=200"),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "orders",
+			Settings: settings("assign=0:0,1:0,2:0"),
+		},
 	)
 	inStep.awaitEvents(f.load, "load", "acked", 800)
 	require.NoError(t, behind.node.Process().Signal(syscall.SIGSTOP))
 	acked := len(f.load.Events("load", "acked"))
 	inStep.awaitEvents(f.load, "load", "acked", acked+400)
-	inStep.awaitEvents(f.load, "reader", "record", acked+300) // The consumer has now read records that the suspended node lacks.
+	// The consumer has now read records that the suspended node lacks.
+	inStep.awaitEvents(f.load, "reader", "record", acked+300)
 	f.shown["caught up"] = inStep.describePartitions()
 	require.NoError(t, f.source.Kill(1))
 	f.killed = time.Now()
-	require.NoError(t, f.load.Kill()) // Kill the source's clients too, instead of waiting for their requests to time out.
+	// Kill the source's clients too, instead of waiting for their requests to time out.
+	require.NoError(t, f.load.Kill())
 	require.NoError(t, behind.node.Process().Signal(syscall.SIGCONT))
 	f.shown["behind"] = behind.describePartitions()
 
@@ -95,7 +106,8 @@ func (fix *fixture) describePartitions() map[string]client.DescribedPartition {
 func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	w.t.Helper()
 	var assign []string
-	next := map[int64]string{0: "0:0", 1: "1:0", 2: "2:0"} // The consumer resumes at offset 0 in partitions from which it has not read anything.
+	// The consumer resumes at offset 0 in partitions from which it has not read anything.
+	next := map[int64]string{0: "0:0", 1: "1:0", 2: "2:0"}
 	for _, e := range f.load.Events("reader", "record") {
 		next[e.Int(1)] = fmt.Sprintf("%d:%d:%d", e.Int(1), e.Int(2)+1, e.Int(3))
 	}
@@ -106,8 +118,14 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	const writes = 600
 	begun := time.Now()
 	j := w.startJavaJobs(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "orders-b", Bootstrap: at, Topic: "orders", Settings: settings("await=true", fmt.Sprintf("count=%d", writes), "rate=1000")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader-b", Bootstrap: at, Topic: "orders", Settings: settings("assign=" + strings.Join(assign, ",")), Client: settings("auto.offset.reset=earliest")},
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "orders-b", Bootstrap: at, Topic: "orders",
+			Settings: settings("await=true", fmt.Sprintf("count=%d", writes), "rate=1000"),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "reader-b", Bootstrap: at, Topic: "orders",
+			Settings: settings("assign=" + strings.Join(assign, ",")), Client: settings("auto.offset.reset=earliest"),
+		},
 	)
 	refused := w.awaitEvents(j, "orders-b", "refused", 1)
 	require.Contains(w.t, strings.Join(refused[0].Fields, " "), "READ_ONLY_TOPIC: ")
@@ -125,14 +143,19 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	records := f.awaitNewRecordsConsumed(w, j, writes)
 	lost := f.countLostRecords(w, name)
 	w.t.Logf("%s: stop called %v after the source died (including %v of client startup), STOPPED %v later; "+
-		"first accepted produce %v after the stop was called; the consumer read its first record of B %v after the kill, %v after the stop; "+
+		"first accepted produce %v after the stop was called; the consumer read its first record of B %v after the "+
+		"kill, %v after the stop; "+
 		"lost %d of %d records acknowledged by A",
-		name, stop.Sub(f.killed).Round(time.Millisecond), refused[0].At.Sub(begun).Round(time.Millisecond), stopped.Sub(stop).Round(time.Millisecond),
-		acked[0].At.Sub(stop).Round(time.Millisecond), records[0].At.Sub(f.killed).Round(time.Millisecond), records[0].At.Sub(stop).Round(time.Millisecond),
+		name, stop.Sub(f.killed).Round(time.Millisecond), refused[0].At.Sub(begun).Round(time.Millisecond),
+		stopped.Sub(stop).Round(time.Millisecond),
+		acked[0].At.Sub(stop).Round(time.Millisecond), records[0].At.Sub(f.killed).Round(time.Millisecond),
+		records[0].At.Sub(stop).Round(time.Millisecond),
 		lost, len(f.load.Events("load", "acked"))+len(f.load.Events("idem", "acked")))
-	w.checkConsumerStable(j, "reader-b", 3, 6) // The consumer may log one truncation and one offset reset for each of the three partitions.
+	// The consumer may log one truncation and one offset reset for each of the three partitions.
+	w.checkConsumerStable(j, "reader-b", 3, 6)
 	if restart {
-		require.NotEmpty(w.t, j.ClientLog("reader-b", "Truncation detected"), "the consumer was ahead of the destination")
+		require.NotEmpty(w.t, j.ClientLog("reader-b", "Truncation detected"),
+			"the consumer was ahead of the destination")
 	}
 	return lost
 }
@@ -142,14 +165,17 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 func (f *javaFailover) awaitNewRecordsConsumed(w *fixture, j *kafka.Java, count int) []kafka.JavaEvent {
 	w.t.Helper()
 	mine := func() []kafka.JavaEvent {
-		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool { return !strings.HasPrefix(e.Fields[0], "orders-b-") })
+		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool {
+			return !strings.HasPrefix(e.Fields[0], "orders-b-")
+		})
 	}
 	testkit.Await(w.t, "the new records", func() error {
 		if broken := j.Events("reader-b", "error"); len(broken) > 0 {
 			w.t.Fatalf("the consumer failed: %v", broken[0].Fields)
 		}
 		if n := len(mine()); n < count {
-			return fmt.Errorf("the consumer has read %d of %d records: %v", n, count, j.ClientLog("reader-b", offsetResetLog))
+			return fmt.Errorf("the consumer has read %d of %d records: %v",
+				n, count, j.ClientLog("reader-b", offsetResetLog))
 		}
 		return nil
 	})
@@ -192,7 +218,8 @@ func (f *javaFailover) countLostRecords(w *fixture, name string) int {
 			}
 			shown := f.shown[name][fmt.Sprintf("%s-%d", topic, p)]
 			unheard := max(0, slices.Max(slices.Collect(maps.Keys(values)))+1-shown.SourceOffset)
-			require.LessOrEqual(w.t, int64(lost), shown.Lag+unheard, "%s-%d: shown before the kill: %+v", topic, p, shown)
+			require.LessOrEqual(w.t, int64(lost), shown.Lag+unheard, "%s-%d: shown before the kill: %+v",
+				topic, p, shown)
 			total += lost
 		}
 	}
@@ -211,15 +238,22 @@ func (fix *fixture) checkReusedProducerID() {
 	end := fix.endOffset(fix.b, "payments", 0)
 	at := fix.node.Bootstrap()
 	j := fix.startJavaJobs(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "first", Bootstrap: at, Topic: "payments", Settings: settings("count=1", "prefix=b", fmt.Sprintf("pid=%d", pid))},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings("count=1", fmt.Sprintf("assign=0:%d", end))},
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "first", Bootstrap: at, Topic: "payments",
+			Settings: settings("count=1", "prefix=b", fmt.Sprintf("pid=%d", pid)),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments",
+			Settings: settings("count=1", fmt.Sprintf("assign=0:%d", end)),
+		},
 	)
 	acked := fix.awaitProducer(j, "first")
 	require.Equal(fix.t, end, acked[0].Int(2), "acknowledged at the log end")
 	require.Equal(fix.t, end+1, fix.endOffset(fix.b, "payments", 0))
 	stored := fix.producedBatches(fix.b, "payments", 0, end)
 	require.Len(fix.t, stored, 1)
-	require.Equal(fix.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0], "want the source's producer id with sequence 0")
+	require.Equal(fix.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0],
+		"want the source's producer id with sequence 0")
 	require.Greater(fix.t, stored[0].leaderEpoch, mirrored[0].leaderEpoch)
 	require.Equal(fix.t, []offsetValue{{end, "b-0"}}, fix.awaitConsumed(j, "reader", end))
 }
@@ -232,8 +266,14 @@ func (fix *fixture) checkCrashesWhileProducing() {
 	at := fix.node.Bootstrap()
 	from := fix.endOffset(fix.b, "payments", 0)
 	j := fix.startJavaJobs(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "payments", Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none")},
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "payments",
+			Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000"),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments",
+			Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none"),
+		},
 	)
 	for _, killAfter := range []int{500, 2000, 3500} {
 		fix.awaitEvents(j, "again", "acked", killAfter)
@@ -248,9 +288,11 @@ func (fix *fixture) checkCrashesWhileProducing() {
 	require.Len(fix.t, acked, count)
 	for _, e := range acked {
 		i := e.Int(2) - from
-		require.True(fix.t, i >= 0 && i < count && want[i].value == e.Fields[0], "acknowledged %s at %d", e.Fields[0], e.Int(2))
+		require.True(fix.t, i >= 0 && i < count && want[i].value == e.Fields[0], "acknowledged %s at %d",
+			e.Fields[0], e.Int(2))
 	}
-	fix.requireRecords("the stored log", want, fix.readValues(at, "payments", 0, Ends{Start: from, End: fix.endOffset(fix.b, "payments", 0)}))
+	fix.requireRecords("the stored log", want,
+		fix.readValues(at, "payments", 0, Ends{Start: from, End: fix.endOffset(fix.b, "payments", 0)}))
 	fix.requireRecords("Java's consumer", want, fix.awaitConsumed(j, "reader", from+count-1))
 	fix.checkConsumerStable(j, "reader", 1, 0)
 }

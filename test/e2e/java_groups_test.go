@@ -37,7 +37,10 @@ func newJavaGroup(t *testing.T, bootstrap string) *javaGroup {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	cl := testkit.Client(t, bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	return &javaGroup{fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
+	return &javaGroup{
+		fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl),
+		members: map[string]*kafka.Java{},
+	}
 }
 
 func (g *javaGroup) createInputTopic(name string, partitions int32) {
@@ -50,7 +53,9 @@ func (g *javaGroup) produce(topic string, partitions, count int) {
 	g.t.Helper()
 	records := make([]*kgo.Record, 0, count)
 	for range count {
-		records = append(records, &kgo.Record{Topic: topic, Partition: int32(g.values % partitions), Value: fmt.Appendf(nil, "v%06d", g.values)})
+		records = append(records, &kgo.Record{
+			Topic: topic, Partition: int32(g.values % partitions), Value: fmt.Appendf(nil, "v%06d", g.values),
+		})
 		g.values++
 	}
 	require.NoError(g.t, g.cl.ProduceSync(g.ctx, records...).FirstErr())
@@ -62,7 +67,8 @@ func (g *javaGroup) join(name string, pairs ...string) {
 	g.t.Helper()
 	job := kafka.JavaJob{
 		Kind: kafka.JavaGroup, Name: name, Bootstrap: g.bootstrap, Settings: map[string]string{},
-		Client: settings("group.id="+g.group, "auto.offset.reset=earliest", "enable.auto.commit=false", "metadata.max.age.ms=1000"),
+		Client: settings("group.id="+g.group, "auto.offset.reset=earliest", "enable.auto.commit=false",
+			"metadata.max.age.ms=1000"),
 	}
 	for _, pair := range pairs {
 		k, v, _ := strings.Cut(pair, "=")
@@ -77,7 +83,8 @@ func (g *javaGroup) join(name string, pairs ...string) {
 	g.members[name] = j
 	g.t.Cleanup(func() {
 		if g.t.Failed() {
-			g.t.Logf("--- member %s:\n%s\n%s", name, j.Tail(15), strings.Join(j.ClientLog(name, "INFO|WARN|ERROR"), "\n"))
+			g.t.Logf("--- member %s:\n%s\n%s",
+				name, j.Tail(15), strings.Join(j.ClientLog(name, "INFO|WARN|ERROR"), "\n"))
 		}
 		_ = j.Kill()
 	})
@@ -230,7 +237,9 @@ const newProtocol = "set.group.protocol=consumer"
 // by regular expression. The group consumes and commits every record.
 func TestJavaConsumerProtocolGroupSurvivesMemberChanges(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(settings("group.consumer.session.timeout.ms=15000"))})
+	n := StartNode(t, NodeOptions{
+		Properties: fastRebalanceProperties(settings("group.consumer.session.timeout.ms=15000")),
+	})
 	w := newJavaGroup(t, n.Bootstrap())
 	w.createInputTopic("g", 6)
 	w.produce("g", 6, 60)
@@ -283,11 +292,15 @@ func slowGroupTestsEnabled() bool { return os.Getenv("KAGAMI_GROUPS_LONG") != ""
 // KAGAMI_GROUPS_LONG adds more assignors.
 func TestJavaClassicGroupSurvivesMemberChanges(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"group.min.session.timeout.ms": "3000"})})
+	n := StartNode(t, NodeOptions{
+		Properties: fastRebalanceProperties(map[string]string{"group.min.session.timeout.ms": "3000"}),
+	})
 	w := newJavaGroup(t, n.Bootstrap())
 	w.createInputTopic("g", 6)
 	const assignors = "org.apache.kafka.clients.consumer."
-	classic := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200"}
+	classic := []string{
+		"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200",
+	}
 	names := []string{"CooperativeStickyAssignor"}
 	if slowGroupTestsEnabled() {
 		names = append(names, "RangeAssignor", "StickyAssignor")
@@ -329,7 +342,9 @@ func TestJavaClassicGroupSurvivesMemberChanges(t *testing.T) {
 // has two owners, and committed offsets are preserved.
 func TestJavaGroupMigratesBetweenProtocols(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(settings("group.consumer.session.timeout.ms=15000"))})
+	n := StartNode(t, NodeOptions{
+		Properties: fastRebalanceProperties(settings("group.consumer.session.timeout.ms=15000")),
+	})
 	w := newJavaGroup(t, n.Bootstrap())
 	w.createInputTopic("g", 4)
 	kind := func() string {
@@ -340,7 +355,10 @@ func TestJavaGroupMigratesBetweenProtocols(t *testing.T) {
 		}
 		return ""
 	}
-	old := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200", "set.partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor"}
+	old := []string{
+		"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200",
+		"set.partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor",
+	}
 	next := []string{"topics=g", newProtocol}
 	w.join("old1", old...)
 	w.join("old2", old...)
@@ -377,7 +395,9 @@ func TestJavaGroupSurvivesCoordinatorLoss(t *testing.T) {
 		t.Skip("set KAGAMI_GROUPS_LONG=1 to run")
 	}
 	kafka.RequireJava(t)
-	c := StartCluster(t, ClusterOptions{Properties: fastRebalanceProperties(map[string]string{"group.consumer.session.timeout.ms": "20000"})})
+	c := StartCluster(t, ClusterOptions{
+		Properties: fastRebalanceProperties(map[string]string{"group.consumer.session.timeout.ms": "20000"}),
+	})
 	w := newJavaGroup(t, c.Bootstrap())
 	w.createInputTopic("g", 6)
 	w.produce("g", 6, 60)

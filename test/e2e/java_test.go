@@ -180,9 +180,18 @@ func TestJavaHarnessReportsEventsAndFailuresPerJob(t *testing.T) {
 	defer w.a.Close()
 	w.createTopic("harness", 1, 1)
 	j := w.startJavaJobs(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "p", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("count=3", "prefix=v")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "c", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("count=3")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "broken", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("assign=0:99"), Client: settings("auto.offset.reset=none")},
+		kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: "p", Bootstrap: source.Bootstrap(), Topic: "harness",
+			Settings: settings("count=3", "prefix=v"),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "c", Bootstrap: source.Bootstrap(), Topic: "harness",
+			Settings: settings("count=3"),
+		},
+		kafka.JavaJob{
+			Kind: kafka.JavaConsume, Name: "broken", Bootstrap: source.Bootstrap(), Topic: "harness",
+			Settings: settings("assign=0:99"), Client: settings("auto.offset.reset=none"),
+		},
 	)
 	require.Len(t, w.awaitProducer(j, "p"), 3)
 	require.Equal(t, []offsetValue{{0, "v-0"}, {1, "v-1"}, {2, "v-2"}}, w.awaitConsumed(j, "c", 2))

@@ -34,9 +34,11 @@ func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 	}
 	source := w.startJavaJobs(kafka.JavaJob{
 		Kind: kafka.JavaTransact, Name: "tx", Bootstrap: w.source.Bootstrap(), Topic: topic,
-		Settings: settings("steps=commit:5,abort:5,open:5"), Client: settings("transactional.id="+topic, "transaction.timeout.ms=600000"),
+		Settings: settings("steps=commit:5,abort:5,open:5"),
+		Client:   settings("transactional.id="+topic, "transaction.timeout.ms=600000"),
 	})
-	readers := w.startJavaJobs(reader("classic", "classic", committed), reader("async", "consumer", committed), reader("all", "classic", uncommitted))
+	readers := w.startJavaJobs(reader("classic", "classic", committed), reader("async", "consumer", committed),
+		reader("all", "classic", uncommitted))
 	stable := []string{"classic", "async"} // the read_committed consumers
 	w.awaitEvents(source, "tx", "open", 1)
 	w.awaitEqual(topic)
@@ -60,14 +62,18 @@ func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 	stopBatches := w.producedBatches(w.b, topic, 0, mirrored)
 	open := w.producedBatches(w.b, topic, 0, 12)[0]
 	require.Equal(t, []bool{true, true}, []bool{stopBatches[0].control, stopBatches[0].transactional})
-	require.Equal(t, []int64{open.pid, int64(open.pidEpoch)}, []int64{stopBatches[0].pid, int64(stopBatches[0].pidEpoch)}, "the marker must belong to the open transaction")
+	require.Equal(t, []int64{open.pid, int64(open.pidEpoch)},
+		[]int64{stopBatches[0].pid, int64(stopBatches[0].pidEpoch)}, "the marker must belong to the open transaction")
 	require.Greater(t, stopBatches[0].leaderEpoch, open.leaderEpoch)
 	for _, name := range stable {
 		w.awaitPosition(readers, name, mirrored+2)
 	}
 	own := func(job string, count int, more ...kafka.JavaJob) *kafka.Java {
 		t.Helper()
-		j := w.startJavaJobs(append(more, kafka.JavaJob{Kind: kafka.JavaProduce, Name: job, Bootstrap: at, Topic: topic, Settings: settings(fmt.Sprintf("count=%d", count))})...)
+		j := w.startJavaJobs(append(more, kafka.JavaJob{
+			Kind: kafka.JavaProduce, Name: job, Bootstrap: at, Topic: topic,
+			Settings: settings(fmt.Sprintf("count=%d", count)),
+		})...)
 		for _, e := range w.awaitProducer(j, job) {
 			want = append(want, offsetValue{e.Int(2), e.Fields[0]})
 		}
@@ -106,9 +112,11 @@ func (fix *fixture) checkToolsOnStoppedTopic(topic string, count int) {
 	fix.t.Helper()
 	at := fix.node.Bootstrap()
 	_, err := kafka.ToolInput(fix.ctx, strings.NewReader("key-a:console-1\nkey-b:console-2\n"), kafka.ConsoleProducer,
-		"--bootstrap-server", at, "--topic", topic, "--reader-property", "parse.key=true", "--reader-property", "key.separator=:")
+		"--bootstrap-server", at, "--topic", topic, "--reader-property", "parse.key=true",
+		"--reader-property", "key.separator=:")
 	require.NoError(fix.t, err)
-	res, err := fix.node.JavaTool(fix.ctx, kafka.VerifiableProducer, "--topic", topic, "--max-messages", "500", "--acks", "-1")
+	res, err := fix.node.JavaTool(fix.ctx, kafka.VerifiableProducer, "--topic", topic,
+		"--max-messages", "500", "--acks", "-1")
 	require.NoError(fix.t, err)
 	require.Equal(fix.t, 500, strings.Count(res.Stdout, `"name":"producer_send_success"`), "%.2000s", res.Stdout)
 	lines := fix.readWithConsoleConsumer(at, topic, 0, committed, count+2+500)

@@ -39,7 +39,8 @@ func TestJavaTransactionsSurviveNodeCrash(t *testing.T) {
 	}
 	committedLines := func(count int) []string {
 		t.Helper()
-		res, err := n.JavaTool(ctx, kafka.ConsoleConsumer, "--topic", "x", "--from-beginning", "--isolation-level", "read_committed",
+		res, err := n.JavaTool(ctx, kafka.ConsoleConsumer, "--topic", "x",
+			"--from-beginning", "--isolation-level", "read_committed",
 			"--max-messages", fmt.Sprint(count), "--timeout-ms", "30000")
 		require.NoError(t, err)
 		lines := res.Lines()
@@ -61,7 +62,9 @@ func TestJavaTransactionsSurviveNodeCrash(t *testing.T) {
 	require.NotEmpty(t, files)
 	res, err := JavaTool(ctx, kafka.DumpLog, "--transaction-log-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
-	for _, text := range []string{`"transactionalId":"one"`, `"clientTransactionVersion":2`, `"transactionStatus":"CompleteCommit"`} {
+	for _, text := range []string{
+		`"transactionalId":"one"`, `"clientTransactionVersion":2`, `"transactionStatus":"CompleteCommit"`,
+	} {
 		require.Contains(t, res.Stdout, text, res.Stderr)
 	}
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")
@@ -79,7 +82,8 @@ func TestKafkaTransactionsToolWorksAgainstNode(t *testing.T) {
 	testkit.CreateTopic(t, cl, "x", 1, 1)
 	j, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{
 		Kind: kafka.JavaTransact, Name: "open", Bootstrap: n.Bootstrap(), Topic: "x",
-		Settings: settings("steps=commit:1,open:2"), Client: settings("transactional.id=one", "transaction.timeout.ms=600000"),
+		Settings: settings("steps=commit:1,open:2"),
+		Client:   settings("transactional.id=one", "transaction.timeout.ms=600000"),
 	})
 	require.NoError(t, err)
 	_, err = j.Await(ctx, "open", "open", 1)
@@ -95,10 +99,13 @@ func TestKafkaTransactionsToolWorksAgainstNode(t *testing.T) {
 	list := tool("list")
 	require.Regexp(t, `one\s+\d+\s+\d+\s+Ongoing`, list)
 	describe := tool("describe", "--transactional-id", "one")
-	require.Regexp(t, `one\s+\d+\s+1\s+Ongoing\s+600000\s+\S+\s+\d+\s+x-0`, describe, "epoch 1: one transaction has ended")
+	require.Regexp(t, `one\s+\d+\s+1\s+Ongoing\s+600000\s+\S+\s+\d+\s+x-0`, describe,
+		"epoch 1: one transaction has ended")
 	producers := tool("describe-producers", "--topic", "x", "--partition", "0")
-	require.Regexp(t, `\d+\s+1\s+\d+\s+1\s+\d+\s+2`, producers, "epoch 1, coordinator epoch, sequence 1, open since offset 2")
-	require.NotContains(t, tool("find-hanging", "--broker-id", "1"), "x ", "a transaction known to its coordinator is not hanging")
+	require.Regexp(t, `\d+\s+1\s+\d+\s+1\s+\d+\s+2`, producers,
+		"epoch 1, coordinator epoch, sequence 1, open since offset 2")
+	require.NotContains(t, tool("find-hanging", "--broker-id", "1"), "x ",
+		"a transaction known to its coordinator is not hanging")
 	tool("abort", "--topic", "x", "--partition", "0", "--start-offset", "2")
 	require.NoError(t, testkit.Poll(ctx, func() error {
 		stable, err := adm.ListCommittedOffsets(ctx, "x")

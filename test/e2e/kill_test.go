@@ -25,7 +25,8 @@ func TestMirroringSurvivesCrashes(t *testing.T) {
 	t.Parallel()
 	n := EnvInt(t, "KAGAMI_KILLS", 5)
 	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestMirroringSurvivesCrashes ./test/e2e", n, seed)
+	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run "+
+		"TestMirroringSurvivesCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newFixture(t, NodeOptions{})
 	topics := []string{"kill-a", "kill-b"}
@@ -49,7 +50,8 @@ func TestMirroringSurvivesCrashes(t *testing.T) {
 		require.NoError(t, w.node.Start(w.ctx), "after kill %d", kill+1)
 		for topic, ends := range w.allEnds(topics) {
 			for p, e := range ends {
-				require.GreaterOrEqual(t, e.End, seen[topic][p].End, "kill %d: %s-%d lost what a reader had seen", kill+1, topic, p)
+				require.GreaterOrEqual(t, e.End, seen[topic][p].End, "kill %d: %s-%d lost what a reader had seen",
+					kill+1, topic, p)
 			}
 		}
 	}
@@ -73,7 +75,8 @@ func TestAcknowledgedWritesSurviveCrashes(t *testing.T) {
 	t.Parallel()
 	n := EnvInt(t, "KAGAMI_KILLS", 5)
 	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAcknowledgedWritesSurviveCrashes ./test/e2e", n, seed)
+	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run "+
+		"TestAcknowledgedWritesSurviveCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	w := newFixture(t, NodeOptions{})
 	testkit.CreateTopic(t, w.b.cl, "own", 3, 1)

@@ -93,17 +93,21 @@ func (k *kubernetes) install() {
 	k.run(commands...)
 	k.followed += len(commands)
 	k.follow("Admit clients")
-	k.sh(`kubectl -n standby exec -i kagami-0 -- kagami status -b kagami.standby.svc.cluster.local:9094 --command-config /dev/stdin < piped.properties
+	k.sh(
+		`kubectl -n standby exec -i kagami-0 -- kagami status -b kagami.standby.svc.cluster.local:9094 --command-config /dev/stdin < piped.properties
 		kubectl -n standby exec kagami-0 -- kagami topic create local -p 6
 		kubectl -n standby exec kagami-0 -- kagami acl add --allow-principal User:shop --operation All --resource-pattern-type prefixed \
-			--topic local --group local --transactional-id local`)
+			--topic local --group local --transactional-id local`,
+	)
 }
 
 // requireSpread installs the chart without the values for a trial, on the cluster's only host.
 func (k *kubernetes) requireSpread() {
-	k.sh(`helm install spread deploy/helm/kagami -n standby -f values.yaml --set resources.requests.cpu=10m --set mirrors=null
+	k.sh(
+		`helm install spread deploy/helm/kagami -n standby -f values.yaml --set resources.requests.cpu=10m --set mirrors=null
 		until [ "$(kubectl -n standby get pods -l app.kubernetes.io/instance=spread -o json | grep -c "match pod anti-affinity rules")" = 2 ]; do sleep 1; done
-		helm uninstall spread -n standby`)
+		helm uninstall spread -n standby`,
+	)
 }
 
 // validateOptionalResources has the API server check the resources whose controllers do not run here.
@@ -112,13 +116,19 @@ func (k *kubernetes) validateOptionalResources() {
 		"github.com/cert-manager/cert-manager@v1.21.3":               "deploy/crds/cert-manager.io_{certificates,issuers}.yaml",
 		"github.com/prometheus-operator/prometheus-operator@v0.92.1": "example/prometheus-operator-crd/monitoring.coreos.com_{podmonitors,prometheusrules}.yaml",
 	} {
-		k.sh(fmt.Sprintf("for file in %s/%s; do kubectl apply --server-side -f $file; kubectl wait --for=condition=Established -f $file; done", k.downloadModule(module), files))
+		k.sh(fmt.Sprintf("for file in %s/%s; do kubectl apply --server-side -f $file; "+
+			"kubectl wait --for=condition=Established -f $file; done", k.downloadModule(module), files))
 	}
-	for _, values := range []string{"tls.enabled=false", "external.type=ClusterIP", "external.domain=example.com,tls.certManager.issuerRef.name=corporate"} {
+	for _, values := range []string{
+		"tls.enabled=false", "external.type=ClusterIP",
+		"external.domain=example.com,tls.certManager.issuerRef.name=corporate",
+	} {
 		created := k.sh(`helm template optional deploy/helm/kagami -n standby -f values.yaml --set ` + values + ` \
 			--set tls.serverSecretName=,tls.certManager.enabled=true,monitoring.podMonitor=true,monitoring.alerts=true,external.enabled=true \
 			--set serviceAccountName=default,commonLabels.team=platform | kubectl -n standby create --dry-run=server --validate=strict -f -`)
-		for _, kind := range []string{"certificate.cert-manager.io", "podmonitor", "prometheusrule", "service/optional-kagami-2"} {
+		for _, kind := range []string{
+			"certificate.cert-manager.io", "podmonitor", "prometheusrule", "service/optional-kagami-2",
+		} {
 			require.Contains(k.t, created, kind)
 		}
 	}
@@ -141,7 +151,8 @@ func (k *kubernetes) scale() {
 		return step{"! helm upgrade kagami deploy/helm/kagami -n standby --reuse-values --set " + values, reason}
 	}
 	k.restartsNoPod(func() {
-		k.run(steps[0], refused("replicas=3,podLabels.a=b", "an upgrade of its own"), refused("storage.size=1Ti", "Grow the volumes"), steps[1])
+		k.run(steps[0], refused("replicas=3,podLabels.a=b", "an upgrade of its own"),
+			refused("storage.size=1Ti", "Grow the volumes"), steps[1])
 	})
 	k.followed += len(steps)
 }
@@ -154,14 +165,16 @@ func (k *kubernetes) restartsNoPod(f func()) {
 	require.Equal(k.t, before, k.sh(pods))
 }
 
-// watchStatus repeats kagami status as a client outside the nodes' pods. stop returns the outputs that name a risk or an error.
+// watchStatus repeats kagami status as a client outside the nodes' pods. stop returns the outputs that name a risk or
+// an error.
 func (k *kubernetes) watchStatus() (stop func() []string) {
 	ctx, cancel := context.WithCancel(k.t.Context())
 	var watching sync.WaitGroup
 	var alarms []string
 	watching.Go(func() {
 		for (clock.Wall{}).Sleep(ctx, 3*time.Second) == nil {
-			output, err := k.try(ctx, "kubectl -n standby exec tools -- kagami status -b kagami.standby.svc.cluster.local:9094")
+			output, err := k.try(ctx,
+				"kubectl -n standby exec tools -- kagami status -b kagami.standby.svc.cluster.local:9094")
 			if err != nil && ctx.Err() == nil && !strings.Contains(output, "is catching up") {
 				k.t.Logf("status at %s: %s", time.Now().Format(time.TimeOnly), output)
 				alarms = append(alarms, output)
@@ -177,16 +190,19 @@ func (k *kubernetes) watchStatus() (stop func() []string) {
 	return stop
 }
 
-// requireRecords requires that a command, which is given as the arguments of kubectl exec, prints each key exactly once.
+// requireRecords requires that a command, which is given as the arguments of kubectl exec, prints each key exactly
+// once.
 func (k *kubernetes) requireRecords(where, command string, keys []string) {
 	count := map[string]int{}
-	output, err := k.try(k.t.Context(), "set -o pipefail; kubectl -n standby exec "+command+` --json | grep -o '"key":"[^"]*"' | cut -d'"' -f4`)
+	output, err := k.try(k.t.Context(),
+		"set -o pipefail; kubectl -n standby exec "+command+` --json | grep -o '"key":"[^"]*"' | cut -d'"' -f4`)
 	require.NoError(k.t, err, output)
 	for key := range strings.FieldsSeq(output) {
 		count[key]++
 	}
 	require.NotEmpty(k.t, keys)
-	require.Empty(k.t, slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return count[key] == 1 }), "lost or repeated %s", where)
+	require.Empty(k.t, slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return count[key] == 1 }),
+		"lost or repeated %s", where)
 	k.results = append(k.results, fmt.Sprintf("%d acknowledged records %s, none lost", len(keys), where))
 }
 
@@ -204,7 +220,8 @@ type applicationStep struct {
 }
 
 func (k *kubernetes) startApplication(pod, bootstrap, topic string, transactionalIDs int) application {
-	k.createPod(pod, nil, javaContainer(k.kafkaImage, "application", "Steady", bootstrap, "/fixture/shop.properties", topic, strconv.Itoa(transactionalIDs)))
+	k.createPod(pod, nil, javaContainer(k.kafkaImage, "application", "Steady", bootstrap, "/fixture/shop.properties",
+		topic, strconv.Itoa(transactionalIDs)))
 	k.sh(fmt.Sprintf("until kubectl -n standby logs %s | grep -m1 '^@ consume'; do sleep 1; done", pod))
 	return application{k, pod}
 }
@@ -225,7 +242,8 @@ func (a application) steps() (steps []applicationStep) {
 		s.at = time.UnixMilli(at)
 		steps = append(steps, s)
 	}
-	require.Equal(a.t, "Running", a.sh("kubectl -n standby get pod "+a.pod+" -o 'jsonpath={.status.phase}'"), errorLines[max(0, len(errorLines)-40):])
+	require.Equal(a.t, "Running", a.sh("kubectl -n standby get pod "+a.pod+" -o 'jsonpath={.status.phase}'"),
+		errorLines[max(0, len(errorLines)-40):])
 	return steps
 }
 

@@ -24,7 +24,9 @@ import (
 // harness otherwise shortens on every node.
 func productDefaults() map[string]string {
 	out := map[string]string{}
-	for _, key := range []string{config.MirrorRefreshInterval, config.MirrorFetchBackoff, config.MirrorFailedRetryInitial} {
+	for _, key := range []string{
+		config.MirrorRefreshInterval, config.MirrorFetchBackoff, config.MirrorFailedRetryInitial,
+	} {
 		out[key] = config.BrokerValues(nil, nil).String(key)
 	}
 	return out
@@ -60,7 +62,8 @@ func (fix *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
 func TestClusterCopiesOneGiB(t *testing.T) {
 	const topic, partitions, records = "backlog", 16, 1 << 20
 	kafka.Require(t)
-	w := newClusterFixtureFor(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{Properties: productDefaults()}))
+	w := newClusterFixtureFor(t, kafka.Start(t, kafka.Options{}),
+		StartCluster(t, ClusterOptions{Properties: productDefaults()}))
 	w.createTopic(topic, partitions, 1)
 	w.produceToSource(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
 	w.createMirror("m")
@@ -114,7 +117,8 @@ func TestClusterReplicatesBatchesUpToSizeLimit(t *testing.T) {
 	const fits, exceeds, limit = "batch-fits", "batch-exceeds", 20 << 20
 	w := newClusterFixture(t, ClusterOptions{})
 	write := func(bootstrap, topic string, size int) error {
-		return Produce(w.ctx, bootstrap, topic, Records{Count: 1, Size: size, Random: true}, kgo.ProducerBatchMaxBytes(2*limit))
+		return Produce(w.ctx, bootstrap, topic, Records{Count: 1, Size: size, Random: true},
+			kgo.ProducerBatchMaxBytes(2*limit))
 	}
 	for _, topic := range []string{fits, exceeds} {
 		w.createTopic(topic, 1, 1, fmt.Sprint("max.message.bytes=", 2*limit))
@@ -155,14 +159,18 @@ func TestMirrorsMorePartitionsThanOpenFileLimit(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint("nodes=", nodes), func(t *testing.T) {
 			w := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{
-				Nodes: nodes, Alone: nodes == 1, Program: limited, Properties: map[string]string{"default.replication.factor": fmt.Sprint(nodes)},
+				Nodes: nodes, Alone: nodes == 1, Program: limited,
+				Properties: map[string]string{"default.replication.factor": fmt.Sprint(nodes)},
 			}))
 			if nodes == 1 {
 				require.NoError(t, w.nodes.Start(w.ctx, 1))
 			}
-			w.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+source.Bootstrap()))
+			w.runMirrorsTool("--create", "--mirror", "m",
+				"--mirror-config", w.writeMirrorConfig("bootstrap.servers="+source.Bootstrap()))
 			w.start("m", topic)
-			testkit.AwaitWithin(t, testTimeout, "equal end offsets", func() error { return AwaitEnds(w.ctx, a, w.b, topic) })
+			testkit.AwaitWithin(t, testTimeout, "equal end offsets", func() error {
+				return AwaitEnds(w.ctx, a, w.b, topic)
+			})
 			w.failOverAndWrite("m", topic, partitions)
 			logs := []string{source.Process().Log()}
 			for _, id := range w.nodes.IDs() {

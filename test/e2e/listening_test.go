@@ -73,7 +73,9 @@ func TestNodeListensOnlyOnConfiguredAddresses(t *testing.T) {
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
 	clients := fmt.Sprint("127.0.0.1:", ports[0])
-	more := map[string]string{"kagami.pprof.enable": "true", "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:PLAINTEXT"}
+	more := map[string]string{
+		"kagami.pprof.enable": "true", "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:PLAINTEXT",
+	}
 	alone := StartNode(t, NodeOptions{Properties: more, Listeners: []string{"CLIENTS://" + clients}})
 	want := []string{alone.Bootstrap(), alone.AdminAddr(), clients}
 	slices.Sort(want)

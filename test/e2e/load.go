@@ -81,7 +81,9 @@ func Produce(ctx context.Context, bootstrap, topic string, records Records, opts
 }
 
 func newProducer(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
-	all := []kgo.Opt{kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0)}
+	all := []kgo.Opt{
+		kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0),
+	}
 	cl, err := testkit.NewClient(bootstrap, append(all, opts...)...)
 	if err != nil {
 		return nil, fmt.Errorf("create producer: %w", err)
@@ -121,7 +123,9 @@ func produce(ctx context.Context, cl *kgo.Client, topic string, records Records)
 // ProduceTransactions writes count pairs of interleaved transactions, mixed with plain records,
 // and aborts every third transaction. If leaveOpen is set, one more transaction stays open until
 // the caller calls the returned function.
-func ProduceTransactions(ctx context.Context, bootstrap, topic string, count int, leaveOpen bool, opts ...kgo.Opt) (end func(), err error) {
+func ProduceTransactions(
+	ctx context.Context, bootstrap, topic string, count int, leaveOpen bool, opts ...kgo.Opt,
+) (end func(), err error) {
 	var cls [2]*kgo.Client
 	closeAll := func() {
 		for _, cl := range cls {
@@ -136,7 +140,9 @@ func ProduceTransactions(ctx context.Context, bootstrap, topic string, count int
 		}
 	}()
 	for i := range cls {
-		o := append([]kgo.Opt{kgo.TransactionalID(fmt.Sprintf("%s-tx-%d", topic, i)), kgo.TransactionTimeout(10 * time.Minute)}, opts...)
+		o := append([]kgo.Opt{
+			kgo.TransactionalID(fmt.Sprintf("%s-tx-%d", topic, i)), kgo.TransactionTimeout(10 * time.Minute),
+		}, opts...)
 		if cls[i], err = newProducer(bootstrap, o...); err != nil {
 			return nil, err
 		}
@@ -234,7 +240,8 @@ func (l *Load) run(ctx context.Context, cl *kgo.Client, opts LoadOptions) error 
 	for i := 0; ; i++ {
 		select {
 		case <-ctx.Done():
-			flush, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), time.Minute, errors.New("flush timed out"))
+			flush, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), time.Minute,
+				errors.New("flush timed out"))
 			defer cancel()
 			if err := cl.Flush(flush); err != nil {
 				return fmt.Errorf("flush load: %w", context.Cause(flush))
@@ -247,18 +254,20 @@ func (l *Load) run(ctx context.Context, cl *kgo.Client, opts LoadOptions) error 
 		}
 		for _, topic := range opts.Topics {
 			for b := range opts.Burst {
-				cl.Produce(context.WithoutCancel(ctx), records.generate(topic, i*opts.Burst+b, rng), func(r *kgo.Record, err error) {
-					if err != nil {
-						failed.CompareAndSwap(nil, &err)
-						return
-					}
-					l.acked.Add(1)
-					if opts.KeepOffsets {
-						l.mu.Lock()
-						l.stored[string(r.Value)] = append(l.stored[string(r.Value)], fmt.Sprintf("%d:%d", r.Partition, r.Offset))
-						l.mu.Unlock()
-					}
-				})
+				cl.Produce(context.WithoutCancel(ctx), records.generate(topic, i*opts.Burst+b, rng),
+					func(r *kgo.Record, err error) {
+						if err != nil {
+							failed.CompareAndSwap(nil, &err)
+							return
+						}
+						l.acked.Add(1)
+						if opts.KeepOffsets {
+							l.mu.Lock()
+							l.stored[string(r.Value)] = append(l.stored[string(r.Value)],
+								fmt.Sprintf("%d:%d", r.Partition, r.Offset))
+							l.mu.Unlock()
+						}
+					})
 			}
 		}
 	}

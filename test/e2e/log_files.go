@@ -120,7 +120,8 @@ func (c *Cluster) CompareReplicas(ctx context.Context, side *Side, topic string,
 				end = log[len(log)-1].Last + 1
 			}
 			if end != e.End {
-				return fmt.Errorf("%s: the log of node %d ends at %d, its leader %d says %d", dirName, id, end, detail.Partitions[p].Leader, e.End)
+				return fmt.Errorf("%s: the log of node %d ends at %d, its leader %d says %d",
+					dirName, id, end, detail.Partitions[p].Leader, e.End)
 			}
 		}
 	}
@@ -184,12 +185,14 @@ func (n *Node) CheckLeadership() (int, error) {
 			for i, p := range t.Partitions {
 				key := t.Key(int32(i))
 				if before, known := last[key]; known && p.LeaderEpoch < before {
-					return fmt.Errorf("batch %v: %s-%d goes from leader epoch %d to %d", b, name, i, before, p.LeaderEpoch)
+					return fmt.Errorf("batch %v: %s-%d goes from leader epoch %d to %d",
+						b, name, i, before, p.LeaderEpoch)
 				}
 				last[key] = p.LeaderEpoch
 				at := leadership{key, p.LeaderEpoch}
 				if owner, known := owners[at]; known && owner != p.Leader {
-					return fmt.Errorf("batch %v: %s-%d epoch %d belongs to node %d and to node %d", b, name, i, p.LeaderEpoch, owner, p.Leader)
+					return fmt.Errorf("batch %v: %s-%d epoch %d belongs to node %d and to node %d",
+						b, name, i, p.LeaderEpoch, owner, p.Leader)
 				}
 				owners[at] = p.Leader
 			}

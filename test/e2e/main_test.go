@@ -195,7 +195,8 @@ func (fix *fixture) sourceProperties() []string {
 func (fix *fixture) createMirror(mirror string, lines ...string) {
 	fix.t.Helper()
 	file := fix.writeMirrorConfig(append(fix.sourceProperties(), lines...)...)
-	require.Equal(fix.t, "Created mirror "+mirror, fix.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
+	require.Equal(fix.t, "Created mirror "+mirror,
+		fix.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
 }
 
 // start starts mirroring topics and waits until all their partitions are MIRRORING.

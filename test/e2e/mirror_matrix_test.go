@@ -46,17 +46,38 @@ func topicKinds() []topicKind {
 		{name: "snappy", partitions: 1, fill: fillWithCodec(kgo.SnappyCompression()), java: true},
 		{name: "lz4", partitions: 1, fill: fillWithCodec(kgo.Lz4Compression()), java: true},
 		{name: "zstd", partitions: 1, fill: fillWithCodec(kgo.ZstdCompression()), java: true},
-		{name: "nulls", partitions: 1, fill: fillWith(Records{Count: 300, Headers: 3, NullKeys: true, NullValues: true}), java: true},
-		{name: "big", partitions: 1, configs: []string{"segment.bytes=2097152"}, fill: fillWith(Records{Count: 8, Size: 900_000})},
+		{
+			name: "nulls", partitions: 1,
+			fill: fillWith(Records{Count: 300, Headers: 3, NullKeys: true, NullValues: true}), java: true,
+		},
+		{
+			name: "big", partitions: 1, configs: []string{"segment.bytes=2097152"},
+			fill: fillWith(Records{Count: 8, Size: 900_000}),
+		},
 		{name: "txn", partitions: 1, fill: fillTransactions, java: true, txn: true},
-		{name: "compacted", partitions: 1, configs: []string{"cleanup.policy=compact", "segment.ms=50", "min.cleanable.dirty.ratio=0.01", "min.compaction.lag.ms=0", "max.compaction.lag.ms=1000", "delete.retention.ms=0"}, fill: fillCompacted, java: true},
-		{name: "prefix-deleted", partitions: 1, configs: []string{"segment.ms=100"}, fill: fillAndDeletePrefix, java: true},
+		{
+			name: "compacted", partitions: 1,
+			configs: []string{
+				"cleanup.policy=compact", "segment.ms=50", "min.cleanable.dirty.ratio=0.01", "min.compaction.lag.ms=0",
+				"max.compaction.lag.ms=1000", "delete.retention.ms=0",
+			}, fill: fillCompacted, java: true,
+		},
+		{
+			name: "prefix-deleted", partitions: 1, configs: []string{"segment.ms=100"},
+			fill: fillAndDeletePrefix, java: true,
+		},
 		{name: "all-deleted", partitions: 1, fill: func(w *fixture, topic string) {
 			w.produceToSource(topic, Records{Count: 50})
 			w.deleteRecords(topic, 0, -1)
 		}},
-		{name: "appendtime", partitions: 1, configs: []string{"message.timestamp.type=LogAppendTime"}, fill: fillWith(Records{Count: 200}), java: true},
-		{name: "twelve", partitions: 12, fill: fillWith(Records{Count: 1200, Headers: 1}, kgo.ProducerBatchCompression(kgo.Lz4Compression()))},
+		{
+			name: "appendtime", partitions: 1, configs: []string{"message.timestamp.type=LogAppendTime"},
+			fill: fillWith(Records{Count: 200}), java: true,
+		},
+		{
+			name: "twelve", partitions: 12,
+			fill: fillWith(Records{Count: 1200, Headers: 1}, kgo.ProducerBatchCompression(kgo.Lz4Compression())),
+		},
 		{name: "empty", partitions: 2, fill: func(*fixture, string) {}},
 		{name: "grows", partitions: 3, fill: fillWith(Records{Count: 100})},
 	}
@@ -202,7 +223,9 @@ func TestMirrorOfKafkaIsReadOnly(t *testing.T) {
 	w.awaitState("m", "MIRRORING", "readonly")
 	w.awaitEqual("readonly")
 
-	for name, opt := range map[string]kgo.Opt{"idempotent": kgo.ProducerLinger(0), "plain": kgo.DisableIdempotentWrite()} {
+	for name, opt := range map[string]kgo.Opt{
+		"idempotent": kgo.ProducerLinger(0), "plain": kgo.DisableIdempotentWrite(),
+	} {
 		err := Produce(w.ctx, w.node.Bootstrap(), "readonly", Records{Count: 1}, opt, kgo.RecordRetries(2))
 		require.ErrorContains(t, err, "POLICY_VIOLATION", name)
 	}

@@ -20,7 +20,8 @@ func startByAPI(w *fixture, mirror, topic string) {
 	require.NoError(w.t, err)
 	meta := client.TopicMetadata{Partitions: int32(len(detail.Partitions))}
 	copy(meta.ID[:], detail.ID[:])
-	res, err := w.adm.StartMirrorTopics(w.ctx, mirror, []string{topic}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{topic: meta}})
+	res, err := w.adm.StartMirrorTopics(w.ctx, mirror, []string{topic},
+		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{topic: meta}})
 	require.NoError(w.t, err)
 	require.NoError(w.t, res.Err())
 }
@@ -61,7 +62,8 @@ func TestCLIMirrorLifecycle(t *testing.T) {
 	}))
 	require.Contains(t, w.runMirrorsTool("--describe", "--json"), `"state":"MIRRORING"`)
 
-	require.Equal(t, "Stopped mirroring for 2 topic(s) in mirror m: [cli-orders, cli-payments]", w.runMirrorsTool("--stop", "--mirror", "m", "--topics", "cli-.*"))
+	require.Equal(t, "Stopped mirroring for 2 topic(s) in mirror m: [cli-orders, cli-payments]",
+		w.runMirrorsTool("--stop", "--mirror", "m", "--topics", "cli-.*"))
 	w.awaitState("m", "STOPPED", "cli-orders", "cli-payments")
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), "cli-orders", Records{Count: 10}), "writable after the stop")
 	require.Equal(t, "Deleted mirror m", w.runMirrorsTool("--delete", "--mirror", "m"))
@@ -199,7 +201,8 @@ func TestCLIAltersRunningMirror(t *testing.T) {
 	w.awaitEqual("altered")
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"altered"}})
 	require.NoError(t, err)
-	res, err := w.node.Tool(w.ctx, "kafka-configs", "--entity-type", "cluster-mirrors", "--entity-name", "m", "--alter", "--add-config", "bootstrap.servers="+w.source.Addr(2))
+	res, err := w.node.Tool(w.ctx, "kafka-configs", "--entity-type", "cluster-mirrors", "--entity-name", "m",
+		"--alter", "--add-config", "bootstrap.servers="+w.source.Addr(2))
 	require.NoError(t, err)
 	require.Zero(t, res.Code, res.Stderr)
 	require.Equal(t, "Completed updating config for mirror m.", strings.TrimSpace(res.Stdout))
@@ -213,7 +216,8 @@ func TestCLIAltersRunningMirror(t *testing.T) {
 	require.NoError(t, load.Stop())
 	w.awaitState("m", "MIRRORING", "altered")
 	w.awaitEqual("altered")
-	res, err = w.node.Tool(w.ctx, "kafka-configs", "--entity-type", "cluster-mirrors", "--entity-name", "m", "--describe")
+	res, err = w.node.Tool(w.ctx, "kafka-configs", "--entity-type", "cluster-mirrors",
+		"--entity-name", "m", "--describe")
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, "bootstrap.servers="+w.source.Addr(2))
 }

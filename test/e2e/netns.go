@@ -27,7 +27,12 @@ const ipTimeout = 10 * time.Second
 // NewNamespaces creates a namespace per node id. The directory must exist. The caller must
 // close the result.
 func NewNamespaces(dir string, ids ...int) (*Namespaces, error) {
-	n := &Namespaces{name: fmt.Sprintf("kg%04x", rand.IntN(1<<16)), prefix: fmt.Sprintf("10.%d.%d.", 100+rand.IntN(100), rand.IntN(250)), wrap: dir, ids: ids}
+	n := &Namespaces{
+		name:   fmt.Sprintf("kg%04x", rand.IntN(1<<16)),
+		prefix: fmt.Sprintf("10.%d.%d.", 100+rand.IntN(100), rand.IntN(250)),
+		wrap:   dir,
+		ids:    ids,
+	}
 	commands := []string{
 		"link add " + n.name + " type bridge",
 		"addr add " + n.Host() + "/24 dev " + n.name,

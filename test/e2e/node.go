@@ -101,7 +101,15 @@ func PrepareNode(opts NodeOptions) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{dir: opts.Dir, host: opts.Host, port: ports[0], admin: ports[1], program: opts.Program, env: opts.Env, adminTLS: opts.AdminTLS}
+	n := &Node{
+		dir:      opts.Dir,
+		host:     opts.Host,
+		port:     ports[0],
+		admin:    ports[1],
+		program:  opts.Program,
+		env:      opts.Env,
+		adminTLS: opts.AdminTLS,
+	}
 	if n.program == "" {
 		if n.program, err = Program("kagami"); err != nil {
 			return nil, err
@@ -192,7 +200,8 @@ func (n *Node) Ready(ctx context.Context) error {
 		return err
 	})
 	if err == nil && !n.process.Running() {
-		err = fmt.Errorf("process exited: %w\n%s", errors.Join(n.process.Err(), errors.New("see its log")), n.process.Tail(30))
+		err = fmt.Errorf("process exited: %w\n%s",
+			errors.Join(n.process.Err(), errors.New("see its log")), n.process.Tail(30))
 	}
 	if err != nil {
 		return fmt.Errorf("wait for node: %w", err)

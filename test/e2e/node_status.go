@@ -84,8 +84,10 @@ func (n *Node) MirrorRows(ctx context.Context, mirror string) ([]MirrorRow, erro
 		}
 		text := func(key string) string { s, _ := row[key].(string); return s }
 		out = append(out, MirrorRow{
-			Topic: text("topic"), Partition: int32(number("partition")), Leader: int(number("node")), State: text("state"), Attempt: int(number("attempt")),
-			Epoch: int32(number("leaderEpoch")), SourceEpoch: int32(number("sourceLeaderEpoch")), LastMirrorEpoch: int32(number("lme")), End: number("end"), Error: text("error"),
+			Topic: text("topic"), Partition: int32(number("partition")), Leader: int(number("node")),
+			State: text("state"), Attempt: int(number("attempt")),
+			Epoch: int32(number("leaderEpoch")), SourceEpoch: int32(number("sourceLeaderEpoch")),
+			LastMirrorEpoch: int32(number("lme")), End: number("end"), Error: text("error"),
 		})
 	}
 	if len(out) == 0 {

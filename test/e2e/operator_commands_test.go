@@ -174,7 +174,9 @@ func (o *operator) run(line commandLine, limit time.Duration) commandResult {
 	mayFinishAnother := o.inDoubt && line.verb() == "switchover"
 	refused := result.code > 0
 	if (!refused || line.verb() == "mirror start") && mayChange && (!didNothing || mayFinishAnother) {
-		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool { return e.certain && line.repeats(e.line) })
+		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool {
+			return e.certain && line.repeats(e.line)
+		})
 		reportsRepetition := line.has("--to") || line.verb() == "reverse"
 		certain := result.code == 0 && !didNothing && (reportsRepetition || !isRepetition)
 		o.effects = append(o.effects, commandEffect{line, login, certain, refused})

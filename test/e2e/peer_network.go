@@ -52,7 +52,8 @@ var errNoName = errors.New("no server name in the NATS handshake")
 // the id of its node. The caller must close the network.
 func NewPeerNetwork(targets map[string]int) (*PeerNetwork, error) {
 	c := &PeerNetwork{
-		proxies: map[string]*proxy.Server{}, isolated: map[int]bool{}, cut: map[peerLink]bool{}, servers: map[string]int{}, changed: make(chan struct{}),
+		proxies: map[string]*proxy.Server{}, isolated: map[int]bool{}, cut: map[peerLink]bool{},
+		servers: map[string]int{}, changed: make(chan struct{}),
 	}
 	for target, id := range targets {
 		p, err := proxy.Listen(proxy.AnyPort)

@@ -49,7 +49,8 @@ func (fix *fixture) beginOffsetCommit(side *Side, group, topic string) (abort fu
 	commit.ProducerEpoch = producer.ProducerEpoch
 	commit.Group = group
 	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
-		Topic: topic, TopicID: topics[topic].ID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{kmsg.NewTxnOffsetCommitRequestTopicPartition()},
+		Topic: topic, TopicID: topics[topic].ID,
+		Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{kmsg.NewTxnOffsetCommitRequestTopicPartition()},
 	}}
 	committed, err := commit.RequestWith(fix.ctx, side.cl)
 	require.NoError(fix.t, err)
@@ -57,8 +58,8 @@ func (fix *fixture) beginOffsetCommit(side *Side, group, topic string) (abort fu
 	return func() { initProducer() }
 }
 
-// newPendingOffsets mirrors a topic and a group to a target, where it then begins to commit an offset of the group. It returns
-// once the status reports that.
+// newPendingOffsets mirrors a topic and a group to a target, where it then begins to commit an offset of the group. It
+// returns once the status reports that.
 func newPendingOffsets(t *testing.T) (w *fedTarget, abort func()) {
 	t.Helper()
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(patientController)}), NodeOptions{})
@@ -67,7 +68,9 @@ func newPendingOffsets(t *testing.T) (w *fedTarget, abort func()) {
 	fix.produceToSource(pendingTopic, Records{Count: 10})
 	fix.commitOffset(fix.a, pendingGroup, pendingTopic, 7)
 
-	w = fix.addTarget(kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: settings(patientController)}), "pending-")
+	w = fix.addTarget(kafka.Start(t, kafka.Options{
+		ClusterID: kafka.OtherClusterID, Properties: settings(patientController),
+	}), "pending-")
 	w.awaitGroupOffset(pendingGroup, pendingTopic, 7)
 	abort = fix.beginOffsetCommit(w.onTarget.a, pendingGroup, pendingTopic)
 	w.awaitOutput(pendingText, 1, "status")
@@ -82,7 +85,8 @@ func TestPendingOffsetsOnTheTargetAreARiskAndHoldAReturn(t *testing.T) {
 
 	w.kagami(0, "failover", "--yes", "--to", "kagami")
 	abort = w.beginOffsetCommit(w.a, pendingGroup, pendingTopic)
-	w.awaitOutput(pendingText, 0, "reverse", "--dry-run", "--target-config="+w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap()))
+	w.awaitOutput(pendingText, 0, "reverse",
+		"--dry-run", "--target-config="+w.writeMirrorConfig("bootstrap.servers="+w.source.Bootstrap()))
 	w.startReturn("m", acceptAnyRisk)
 	require.Contains(t, w.kagami(1, "switchover", "--yes", "--timeout", "10s"), pendingText)
 	abort()

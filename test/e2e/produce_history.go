@@ -60,7 +60,8 @@ const (
 // accepted a connection causes an EOF, which franz-go does not retry by default.
 var historyClient = []kgo.Opt{
 	kgo.AlwaysRetryEOF(),
-	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
+	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
+	kgo.RetryTimeout(5 * time.Second),
 	kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20),
 	kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConnIdleTimeout(time.Minute), kgo.DialTimeout(2 * time.Second),
 }
@@ -82,8 +83,9 @@ func historyKey(value string) []byte {
 func StartProduceHistory(c *Cluster, topic kadm.TopicDetail) (*ProduceHistory, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	h := &ProduceHistory{
-		cluster: c, topic: topic.Topic, id: topic.ID, partitions: int32(len(topic.Partitions)), cancel: cancel, acked: map[string]recordPosition{},
-		read: map[recordPosition]string{}, counts: map[string]int{}, lastAck: map[int32]time.Time{},
+		cluster: c, topic: topic.Topic, id: topic.ID, partitions: int32(len(topic.Partitions)), cancel: cancel,
+		acked: map[string]recordPosition{},
+		read:  map[recordPosition]string{}, counts: map[string]int{}, lastAck: map[int32]time.Time{},
 	}
 	var clients []*kgo.Client
 	start := func(opts ...kgo.Opt) (*kgo.Client, error) {
@@ -161,13 +163,14 @@ func (h *ProduceHistory) produce(ctx context.Context, cl *kgo.Client, kind strin
 		for p := range h.partitions {
 			value := fmt.Sprintf("%s-%d-%d-%d", kind, number, p, n)
 			// Produce blocks when the buffer is full, which bounds the backlog.
-			cl.Produce(all, &kgo.Record{Topic: h.topic, Partition: p, Key: historyKey(value), Value: []byte(value)}, func(r *kgo.Record, err error) {
-				if err != nil {
-					h.addViolation("%s wasn't acknowledged: %v", value, err)
-					return
-				}
-				h.recordAck(kind, value, recordPosition{r.Partition, r.Offset})
-			})
+			cl.Produce(all, &kgo.Record{Topic: h.topic, Partition: p, Key: historyKey(value), Value: []byte(value)},
+				func(r *kgo.Record, err error) {
+					if err != nil {
+						h.addViolation("%s wasn't acknowledged: %v", value, err)
+						return
+					}
+					h.recordAck(kind, value, recordPosition{r.Partition, r.Offset})
+				})
 		}
 		select {
 		case <-tick.C:
@@ -183,7 +186,10 @@ func (h *ProduceHistory) produce(ctx context.Context, cl *kgo.Client, kind strin
 
 func (h *ProduceHistory) readFromStart() []kgo.Opt {
 	// Disable automatic offset resets, because they would hide data loss.
-	return []kgo.Opt{kgo.ConsumeTopics(h.topic), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchMaxWait(200 * time.Millisecond)}
+	return []kgo.Opt{
+		kgo.ConsumeTopics(h.topic), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)),
+		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchMaxWait(200 * time.Millisecond),
+	}
 }
 
 // consume reads until ctx ends. It checks that offsets increase and that all consumers see the
@@ -200,7 +206,8 @@ func (h *ProduceHistory) consume(ctx context.Context, cl *kgo.Client) {
 		})
 		fetches.EachRecord(func(r *kgo.Record) {
 			if r.Offset < next[r.Partition] {
-				h.addViolation("a reader of partition %d goes back from %d to %d", r.Partition, next[r.Partition], r.Offset)
+				h.addViolation("a reader of partition %d goes back from %d to %d",
+					r.Partition, next[r.Partition], r.Offset)
 			}
 			next[r.Partition] = r.Offset + 1
 			h.mu.Lock()
@@ -247,8 +254,13 @@ func (h *ProduceHistory) produceRaw(ctx context.Context, b *kgo.Broker, partitio
 	req.TimeoutMillis = 3000
 	t := kmsg.NewProduceRequestTopic()
 	p := kmsg.NewProduceRequestTopicPartition()
-	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // Set both the topic name and its id, because the negotiated version decides which is sent.
-	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Timestamp: testkit.Timestamp(), Key: historyKey(value), Value: []byte(value)})
+	// Set both the topic name and its id, because the negotiated version decides which is sent.
+	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition
+	p.Records = batch.Append(nil, batch.Plain(), batch.Record{
+		Timestamp: testkit.Timestamp(),
+		Key:       historyKey(value),
+		Value:     []byte(value),
+	})
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	raw, err := b.Request(ctx, req)
@@ -316,7 +328,8 @@ func (h *ProduceHistory) Check(ctx context.Context, side *Side) error {
 	defer h.mu.Unlock()
 	violations := append(slices.Clone(h.violations), checkHistory(h.acked, h.read, log)...)
 	if len(violations) > 0 {
-		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
+		return fmt.Errorf("%d violations:\n%s",
+			len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
 	for _, kind := range []string{kindIdempotent, kindPlain, kindPinned} {
 		if h.counts[kind] == 0 {
@@ -409,7 +422,8 @@ func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]
 		slices.SortFunc(all, func(a, b series) int { return a.number - b.number })
 		for i := 1; i < len(all); i++ {
 			if all[i].first < all[i-1].first {
-				violations = append(violations, fmt.Sprintf("%s: number %d at %d, number %d at %d", producer, all[i-1].number, all[i-1].first, all[i].number, all[i].first))
+				violations = append(violations, fmt.Sprintf("%s: number %d at %d, number %d at %d",
+					producer, all[i-1].number, all[i-1].first, all[i].number, all[i].first))
 			}
 		}
 	}

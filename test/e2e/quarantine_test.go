@@ -61,7 +61,9 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	w := newFixture(t, NodeOptions{})
 	b := w.node.Bootstrap()
 	w.createTopic(topic, 1, 1, "retention.ms=-1")
-	w.produceToSource(topic, Records{Count: 3000, Size: 1500, Random: true, Headers: 2, NullKeys: true, NullValues: true})
+	w.produceToSource(topic, Records{
+		Count: 3000, Size: 1500, Random: true, Headers: 2, NullKeys: true, NullValues: true,
+	})
 	_, err := ProduceTransactions(w.ctx, w.source.Bootstrap(), topic, 3, false)
 	require.NoError(t, err)
 	want := w.committedContent(w.source.Bootstrap(), topic, committed)
@@ -76,11 +78,15 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	require.NoError(t, w.node.Start(w.ctx))
 
 	require.Contains(t, w.runQuarantineTool(b, 0, "list").Stdout, "source-deleted")
-	require.Equal(t, committed+10, strings.Count(w.runQuarantineTool(b, 0, "export", "--topic", topic, "--uncommitted").Stdout, "\n"))
-	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr, "must be writable")
-	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr, "must exist")
+	require.Equal(t, committed+10,
+		strings.Count(w.runQuarantineTool(b, 0, "export", "--topic", topic, "--uncommitted").Stdout, "\n"))
+	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr,
+		"must be writable")
+	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr,
+		"must exist")
 	testkit.CreateTopic(t, w.b.cl, "restored", 1, 1, "retention.ms=-1")
-	require.Equal(t, "Restored 3026 records to topic restored\n", w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
+	require.Equal(t, "Restored 3026 records to topic restored\n",
+		w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
 	require.Equal(t, want, w.committedContent(b, "restored", committed))
 	w.runQuarantineTool(b, 0, "drop", "--yes", "--topic", topic)
 	require.Equal(t, "[]\n", w.runQuarantineTool(b, 0, "list", "--json").Stdout)

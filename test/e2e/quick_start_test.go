@@ -37,20 +37,27 @@ func TestQuickStartRunsAsWritten(t *testing.T) {
 			cat refused`, "the cluster ID of the mirror's source"},
 		{commands: commands[1]},
 		// A repetition must not drop the settings that a file has added since.
-		{`kagami target add --target c:9092 --target-config <(echo guest.listener=PLAINTEXT)`, "settings have been replaced"},
+		{
+			`kagami target add --target c:9092 --target-config <(echo guest.listener=PLAINTEXT)`,
+			"settings have been replaced",
+		},
 		{commands[1], "nothing was changed"},
 		// A reversal before the failover leaves both clusters in their roles.
 		{"kagami status --wait 5m\nkagami reverse --target a:9092", "copies a:9092 and feeds c:9092"},
 		{commands: "lose-a"},
 		{commands: commands[2]},
 		{`echo new | kagami topic produce orders -b c:9092
-			echo "$(kagami topic consume orders -b c:9092 --group orders-app | wc -l) records left."`, "61 records left."},
+			echo "$(kagami topic consume orders -b c:9092 --group orders-app | wc -l) records left."`,
+			"61 records left."},
 		{"kagami status # exits with 1", "You have no standby\nkagami reverse"},
 		{"restore-a\nkagami reverse --target a:9092\nkagami status --wait 5m", "is protected"},
 	}
 	shell{
 		replace: []string{"bin/kagami", "kagami", "a:9092", a.Bootstrap(), "c:9092", c.Bootstrap()},
-		env:     []string{"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b, "KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[1])},
+		env: []string{
+			"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b,
+			"KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[1]),
+		},
 		programs: map[string]func([]string) (string, error){
 			"lose-a":    func([]string) (string, error) { return "", a.Kill(1) },
 			"restore-a": func([]string) (string, error) { return "", a.Restart(ctx, 1) },

@@ -38,15 +38,19 @@ func (fix *fixture) readWithKcat(bootstrap, topic, isolation string) []string {
 }
 
 // readWithConsoleConsumer reads count records of a partition with the Java console consumer.
-func (fix *fixture) readWithConsoleConsumer(bootstrap, topic string, partition int32, isolation string, count int) []string {
+func (fix *fixture) readWithConsoleConsumer(
+	bootstrap, topic string, partition int32, isolation string, count int,
+) []string {
 	fix.t.Helper()
 	if count == 0 {
 		return nil
 	}
 	res, err := JavaTool(fix.ctx, kafka.ConsoleConsumer, "--bootstrap-server", bootstrap,
-		"--topic", topic, "--partition", fmt.Sprint(partition), "--offset", "earliest", "--max-messages", fmt.Sprint(count), "--timeout-ms", "120000",
+		"--topic", topic, "--partition", fmt.Sprint(partition), "--offset", "earliest",
+		"--max-messages", fmt.Sprint(count), "--timeout-ms", "120000",
 		"--isolation-level", isolation,
-		"--formatter-property", "print.offset=true", "--formatter-property", "print.timestamp=true", "--formatter-property", "print.key=true",
+		"--formatter-property", "print.offset=true", "--formatter-property", "print.timestamp=true",
+		"--formatter-property", "print.key=true",
 		"--formatter-property", "print.headers=true", "--formatter-property", "print.partition=true")
 	require.NoError(fix.t, err)
 	require.Len(fix.t, res.Lines(), count, "%s", res.Stderr)
@@ -92,7 +96,8 @@ func (fix *fixture) readWithKgo(bootstrap, topic string, isolation kgo.Isolation
 		require.NoError(fix.t, fetches.Err())
 		fetches.EachRecord(func(r *kgo.Record) {
 			if !r.Attrs.IsControl() {
-				out[r.Partition] = append(out[r.Partition], fmt.Sprintf("%d %d %q %d %x %v", r.Offset, r.Timestamp.UnixMilli(), r.Key, len(r.Value), r.Value[:min(len(r.Value), 20)], r.Headers))
+				out[r.Partition] = append(out[r.Partition], fmt.Sprintf("%d %d %q %d %x %v",
+					r.Offset, r.Timestamp.UnixMilli(), r.Key, len(r.Value), r.Value[:min(len(r.Value), 20)], r.Headers))
 			}
 			if r.Offset+1 >= left[r.Partition] {
 				delete(left, r.Partition)
@@ -121,7 +126,8 @@ func (fix *fixture) checkConsumersAgree(topic string, java bool, isolations ...s
 			fix.t.Errorf("%s: kgo sees %d records, kcat %d", isolation, total, len(ka))
 		}
 		if java {
-			fix.checkSame("console "+isolation, fix.readWithConsoleConsumer(fix.source.Bootstrap(), topic, 0, isolation, len(ga[0])), fix.readWithConsoleConsumer(fix.node.Bootstrap(), topic, 0, isolation, len(ga[0])))
+			fix.checkSame("console "+isolation, fix.readWithConsoleConsumer(fix.source.Bootstrap(), topic, 0, isolation,
+				len(ga[0])), fix.readWithConsoleConsumer(fix.node.Bootstrap(), topic, 0, isolation, len(ga[0])))
 		}
 	}
 }
@@ -242,7 +248,8 @@ func (fix *fixture) checkIndexesAndSnapshots(dirName string) {
 		list := strings.Join(files, ",")
 		res, err := JavaTool(fix.ctx, kafka.DumpLog, "--index-sanity-check", "--files", list)
 		require.NoError(fix.t, err)
-		require.Equal(fix.t, len(files), strings.Count(res.Stdout, "passed sanity check")+strings.Count(res.Stdout, "is empty"), "%s", res.Stdout)
+		require.Equal(fix.t, len(files),
+			strings.Count(res.Stdout, "passed sanity check")+strings.Count(res.Stdout, "is empty"), "%s", res.Stdout)
 		for _, file := range files {
 			if strings.Contains(res.Stdout, file+" is empty") && fix.needsIndex(strings.TrimSuffix(file, ext)+".log") {
 				fix.t.Errorf("%s is empty", file)
@@ -258,7 +265,9 @@ func (fix *fixture) checkIndexesAndSnapshots(dirName string) {
 		}
 		res, err = JavaTool(fix.ctx, kafka.DumpLog, "--verify-index-only", "--files", strings.Join(files, ","))
 		require.NoError(fix.t, err)
-		for _, bad := range []string{"Mismatches in", "Non-consecutive", "Found timestamp mismatch", "Found out of order"} {
+		for _, bad := range []string{
+			"Mismatches in", "Non-consecutive", "Found timestamp mismatch", "Found out of order",
+		} {
 			require.NotContains(fix.t, res.Stdout, bad)
 		}
 	}
@@ -281,7 +290,8 @@ func (fix *fixture) readValues(bootstrap, topic string, partition int32, ends En
 	if ends.Start >= ends.End {
 		return nil
 	}
-	cl := testkit.Client(fix.t, bootstrap, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(ends.Start)}}))
+	cl := testkit.Client(fix.t, bootstrap,
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(ends.Start)}}))
 	defer cl.Close()
 	var out []offsetValue
 	for len(out) == 0 || out[len(out)-1].offset+1 < ends.End {

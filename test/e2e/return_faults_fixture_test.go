@@ -52,19 +52,24 @@ func startFaultTargetOf(t *testing.T, version kafka.Version, properties ...strin
 	// A controller that has a snapshot responds to a fetch at offset 0 with the ID of that snapshot.
 	testkit.Await(w.t, "a metadata snapshot on every controller", func() error {
 		for _, id := range target.IDs() {
-			files, _ := filepath.Glob(filepath.Join(target.LogDir(id), metadataDir, "*[1-9]*-*.checkpoint")) // The pattern is valid.
+			// The pattern is valid.
+			files, _ := filepath.Glob(filepath.Join(target.LogDir(id), metadataDir, "*[1-9]*-*.checkpoint"))
 			if len(files) == 0 {
 				return fmt.Errorf("controller %d has none", id)
 			}
 		}
 		return nil
 	})
-	load, err := StartLoad(target.Bootstrap(), LoadOptions{Topics: []string{bystanderTopic}, Pause: 100 * time.Millisecond, Burst: 1, KeepOffsets: true})
+	load, err := StartLoad(target.Bootstrap(), LoadOptions{
+		Topics: []string{bystanderTopic}, Pause: 100 * time.Millisecond, Burst: 1, KeepOffsets: true,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		require.NoError(t, load.Stop())
 		require.Positive(t, load.Acked())
-		testkit.Await(w.t, "the acknowledged records of "+bystanderTopic, func() error { return w.checkStored(bystanderTopic, load) })
+		testkit.Await(w.t, "the acknowledged records of "+bystanderTopic, func() error {
+			return w.checkStored(bystanderTopic, load)
+		})
 	})
 	return target
 }
@@ -109,7 +114,9 @@ type faultyReturn struct {
 func newFaultyReturn(t *testing.T, target *kafka.Cluster, nodes *Cluster) *faultyReturn {
 	t.Helper()
 	name := strings.NewReplacer("/", "-", ".", "-", "_", "-").Replace(t.Name())
-	w := &faultyReturn{fixture: &fixture{t: t, source: target, nodes: nodes}, name: name, topics: []string{name, name + "-new"}}
+	w := &faultyReturn{
+		fixture: &fixture{t: t, source: target, nodes: nodes}, name: name, topics: []string{name, name + "-new"},
+	}
 	w.visits, w.fifo = filepath.Join(t.TempDir(), "visits"), filepath.Join(t.TempDir(), "fifo")
 	if nodes == nil {
 		program, err := FaultServer()
@@ -124,7 +131,10 @@ func newFaultyReturn(t *testing.T, target *kafka.Cluster, nodes *Cluster) *fault
 	w.createMirror(name)
 	w.start(name, name)
 	w.failOver(name, name)
-	testkit.Await(w.t, "the divergence point", func() (err error) { w.divergence, err = w.a.TopicEnds(w.ctx, name); return err })
+	testkit.Await(w.t, "the divergence point", func() (err error) {
+		w.divergence, err = w.a.TopicEnds(w.ctx, name)
+		return err
+	})
 	w.produceToSource(name, Records{Count: 50, From: 200})
 	testkit.CreateTopic(t, w.b.cl, w.topics[1], 1, -1)
 	w.write(1500)
@@ -142,7 +152,9 @@ func newFaultyReturn(t *testing.T, target *kafka.Cluster, nodes *Cluster) *fault
 func (w *faultyReturn) write(count int) {
 	w.t.Helper()
 	for _, topic := range w.topics {
-		require.NoError(w.t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: count, From: 1000, Size: 400, PerFlush: 20}))
+		require.NoError(w.t, Produce(w.ctx, w.bootstrap(), topic, Records{
+			Count: count, From: 1000, Size: 400, PerFlush: 20,
+		}))
 	}
 	w.want = w.snapshotLogs(w.b, w.topics...)
 }
@@ -167,7 +179,9 @@ func (w *faultyReturn) settings() ([]string, error) {
 	if brokers := lines[len(lines)-1]; w.guest != 0 && strings.Contains(brokers, fmt.Sprint(w.guest)) {
 		return nil, errors.New("the guest is among the " + brokers)
 	}
-	if i := slices.IndexFunc(lines, func(l string) bool { return strings.HasSuffix(l, "in sync") && !strings.HasSuffix(l, "3 in sync") }); i >= 0 {
+	if i := slices.IndexFunc(lines, func(l string) bool {
+		return strings.HasSuffix(l, "in sync") && !strings.HasSuffix(l, "3 in sync")
+	}); i >= 0 {
 		return nil, errors.New(lines[i])
 	}
 	return lines[:len(lines)-1], nil
@@ -239,8 +253,12 @@ func (w *faultyReturn) await(what string, done func(messages.TargetReport) bool)
 func (w *faultyReturn) awaitPartialCopy() messages.TargetReport {
 	w.t.Helper()
 	return w.await("a partial copy", func(r messages.TargetReport) bool {
-		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.Copied < p.Stored.CopyFrom }) &&
-			slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool { return p.Copied > p.Stored.CopyFrom && p.Copied < p.LocalEnd })
+		return !slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool {
+			return p.Copied < p.Stored.CopyFrom
+		}) &&
+			slices.ContainsFunc(r.Partitions, func(p messages.TargetProgress) bool {
+				return p.Copied > p.Stored.CopyFrom && p.Copied < p.LocalEnd
+			})
 	})
 }
 
@@ -260,7 +278,10 @@ func (w *faultyReturn) requireFinished() {
 	saved := map[string]bool{}
 	for _, e := range q.Entries {
 		if e.Reason == messages.RemovalTargetTail {
-			require.NoError(w.t, w.adm.ExportQuarantine(w.ctx, e, client.ReadCommitted, func(r *kgo.Record) error { saved[string(r.Key)] = true; return nil }))
+			require.NoError(w.t, w.adm.ExportQuarantine(w.ctx, e, client.ReadCommitted, func(r *kgo.Record) error {
+				saved[string(r.Key)] = true
+				return nil
+			}))
 		}
 	}
 	require.NotContains(w.t, saved, "key-1000", "a copy of Kagami's record is not part of the tail")
@@ -278,8 +299,10 @@ func (w *faultyReturn) requireFinished() {
 // and blocks at the fault points hold until release is called. Both omit the prefix "return.".
 func (w *faultyReturn) restart(kill string, hold ...string) {
 	w.t.Helper()
-	require.NoError(w.t, errors.Join(w.node.Kill9(), os.RemoveAll(w.fifo), syscall.Mkfifo(w.fifo, 0o600), os.WriteFile(w.visits, nil, 0o600)))
-	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=return."+kill, "KAGAMI_FAULT_HOLD=return."+strings.Join(hold, ",return.")+"="+w.fifo)
+	require.NoError(w.t, errors.Join(w.node.Kill9(), os.RemoveAll(w.fifo), syscall.Mkfifo(w.fifo, 0o600),
+		os.WriteFile(w.visits, nil, 0o600)))
+	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=return."+kill,
+		"KAGAMI_FAULT_HOLD=return."+strings.Join(hold, ",return.")+"="+w.fifo)
 	err := w.node.Start(w.ctx)
 	if kill == "" { // Otherwise the node may die before it is ready.
 		require.NoError(w.t, err)
@@ -301,8 +324,11 @@ func (w *faultyReturn) awaitPoint(point string) {
 		}
 		ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 		defer cancel()
-		report, err := w.adm.Target(ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: w.name})
-		return fmt.Errorf("phase %s, problem %q, partitions %+v: %w", report.Phase, report.Problem, report.Partitions, err)
+		report, err := w.adm.Target(ctx, messages.TargetRequest{
+			Action: messages.TargetStatus, Return: true, Mirror: w.name,
+		})
+		return fmt.Errorf("phase %s, problem %q, partitions %+v: %w",
+			report.Phase, report.Problem, report.Partitions, err)
 	})
 }
 
@@ -329,8 +355,8 @@ func (w *faultyReturn) checkCopy(tp messages.TopicPartition, log []byte, end int
 	return nil
 }
 
-// awaitGuestFenced waits until the target has fenced the dead guest. It requires that each host which then leads has its original
-// records or a beginning of Kagami's, and that it rejects writes unless the return has unlocked it.
+// awaitGuestFenced waits until the target has fenced the dead guest. It requires that each host which then leads has
+// its original records or a beginning of Kagami's, and that it rejects writes unless the return has unlocked it.
 func (w *faultyReturn) awaitGuestFenced(locked bool) {
 	w.t.Helper()
 	testkit.Await(w.t, "the hosts to lead", func() error {
@@ -352,7 +378,8 @@ func (w *faultyReturn) awaitGuestFenced(locked bool) {
 	})
 	for _, topic := range w.topics {
 		if locked {
-			require.ErrorIs(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, Records{Count: 1}), kerr.MessageTooLarge, topic)
+			require.ErrorIs(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, Records{Count: 1}),
+				kerr.MessageTooLarge, topic)
 		}
 	}
 }
@@ -369,7 +396,8 @@ func (w *faultyReturn) requireAborted() messages.TargetReport {
 		tp := p.TopicPartition()
 		locked[p.Topic] = locked[p.Topic] || (p.Touched() && report.Step() != messages.ReturnReleasing)
 		if p.Touched() && p.Topic == w.name {
-			require.Contains(w.t, p.Holds(), fmt.Sprint("its original records below offset ", w.divergence[p.Partition].End))
+			require.Contains(w.t, p.Holds(),
+				fmt.Sprint("its original records below offset ", w.divergence[p.Partition].End))
 		}
 		for _, host := range p.Replicas {
 			testkit.Await(w.t, fmt.Sprintf("%s on broker %d to hold %s", tp, host, p.Holds()), func() error {
@@ -412,7 +440,9 @@ func (w *faultyReturn) cleanUpByHand(report messages.TargetReport) {
 	run(kafka.ClusterTool, "unregister", "--id", fmt.Sprint(w.guest))
 	var original []map[string]any
 	for _, p := range report.Partitions {
-		original = append(original, map[string]any{"topic": p.Topic, "partition": p.Partition, "replicas": p.Stored.Replicas})
+		original = append(original, map[string]any{
+			"topic": p.Topic, "partition": p.Partition, "replicas": p.Stored.Replicas,
+		})
 	}
 	assignment, err := json.Marshal(map[string]any{"version": 1, "partitions": original})
 	require.NoError(w.t, err)

@@ -76,11 +76,13 @@ func TestReturnSurvivesKillAtEveryTransition(t *testing.T) {
 		w := newFaultyReturn(t, target, nil)
 		w.begin(0)
 		w.await("the copy to start", func(r messages.TargetReport) bool { return r.Feeds() })
-		w.killAround(func() { w.request(messages.TargetRequest{Action: messages.TargetSwitchover}) }, "fence", "release", "unlock", "restored")
+		w.killAround(func() { w.request(messages.TargetRequest{Action: messages.TargetSwitchover}) }, "fence",
+			"release", "unlock", "restored")
 		w.restart("")
 		w.finish()
 		for _, p := range w.returnStatus(w.name).Partitions {
-			require.Equal(t, p.Stored.End, p.Stored.VerifiedTo, "a restart must not repeat the verification while writes are paused")
+			require.Equal(t, p.Stored.End, p.Stored.VerifiedTo,
+				"a restart must not repeat the verification while writes are paused")
 		}
 	})
 	t.Run("abort", func(t *testing.T) {
@@ -102,7 +104,9 @@ func TestReturnFaultsGuestNodeIsLost(t *testing.T) {
 	w.begin(slowCopy)
 	lost := w.awaitPartialCopy().Node
 	require.NoError(t, w.nodes.Node(int(lost)).Kill9())
-	w.await("another node to run the guest", func(r messages.TargetReport) bool { return r.Node != lost && r.GuestAddress != "" })
+	w.await("another node to run the guest", func(r messages.TargetReport) bool {
+		return r.Node != lost && r.GuestAddress != ""
+	})
 	w.awaitPartialCopy()
 	w.write(100)
 	w.unthrottle()
@@ -126,7 +130,8 @@ func (w *faultyReturn) rollHosts() {
 	for _, id := range w.source.IDs() {
 		w.awaitPartialCopy()
 		require.NoError(w.t, w.source.Stop(id))
-		require.ErrorContains(w.t, w.source.Process(id).Err(), "exit status 143", "broker %d did not complete its controlled shutdown", id)
+		require.ErrorContains(w.t, w.source.Process(id).Err(), "exit status 143",
+			"broker %d did not complete its controlled shutdown", id)
 		w.restartHosts(id)
 		w.write(500)
 	}
@@ -230,7 +235,9 @@ func TestReturnFaultsAbortInEveryState(t *testing.T) {
 				w.release()
 			}
 			report := w.requireAborted()
-			require.Equal(t, row.touched, slices.ContainsFunc(report.Partitions, func(p messages.TargetProgress) bool { return p.Stored.Touched() }))
+			require.Equal(t, row.touched, slices.ContainsFunc(report.Partitions, func(p messages.TargetProgress) bool {
+				return p.Stored.Touched()
+			}))
 			require.Equal(t, released, report.Step() == messages.ReturnReleasing)
 			if released {
 				require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), w.name, Records{Count: 1}), kerr.PolicyViolation)
@@ -269,7 +276,9 @@ func TestReturnFaultsAbortWhileTargetIsDown(t *testing.T) {
 			} else {
 				w.request(messages.TargetRequest{Action: messages.TargetRemove})
 				w.write(100)
-				w.await("a problem in the status", func(r messages.TargetReport) bool { return strings.Contains(r.Problem, "cannot reach") })
+				w.await("a problem in the status", func(r messages.TargetReport) bool {
+					return strings.Contains(r.Problem, "cannot reach")
+				})
 				w.restartHosts(target.IDs()...)
 				w.requireAborted()
 			}
@@ -303,7 +312,8 @@ func TestReturnFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	require.NoError(t, write(), "the abort must not lock the topic")
 	require.Contains(t, strings.Join(report.Notes, "\n"), "someone has unlocked")
 	for _, p := range report.Partitions {
-		require.Contains(t, p.Stored.Holds(), map[string]string{w.name: "may differ", w.topics[1]: "does not have the topic"}[p.Topic])
+		require.Contains(t, p.Stored.Holds(),
+			map[string]string{w.name: "may differ", w.topics[1]: "does not have the topic"}[p.Topic])
 	}
 }
 
@@ -345,7 +355,8 @@ func TestReturnFaultsOtherClientsSeeTheGuest(t *testing.T) {
 		require.Contains(t, brokers.NodeIDs(), w.guest)
 		_, err = admin.CreateTopic(ctx, 4, 3, nil, topic)
 		require.NoError(t, err)
-		altered, err := admin.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: topic, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}})
+		altered, err := admin.AlterUserSCRAMs(ctx, nil,
+			[]kadm.UpsertSCRAM{{User: topic, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}})
 		require.NoError(t, errors.Join(err, altered.Error()))
 		_, err = admin.ListGroups(ctx)
 		require.NoError(t, err)
@@ -360,14 +371,17 @@ func TestReturnFaultsOtherClientsSeeTheGuest(t *testing.T) {
 	}
 	for i := range 10 {
 		topic := fmt.Sprint("java-", i)
-		_, err := w.source.Tool(w.ctx, kafka.Topics, "--create", "--topic", topic, "--partitions", "4", "--replication-factor", "3")
+		_, err := w.source.Tool(w.ctx, kafka.Topics, "--create", "--topic", topic, "--partitions", "4",
+			"--replication-factor", "3")
 		require.NoError(t, err)
 		listed, err := w.source.Tool(w.ctx, kafka.ConsumerGroups, "--list")
 		require.NoError(t, err)
 		require.Contains(t, listed.Lines(), "franz-0", listed.Stderr)
-		_, err = kafka.ToolInput(w.ctx, strings.NewReader("hello\n"), kafka.ConsoleProducer, "--bootstrap-server", w.source.Bootstrap(), "--topic", topic)
+		_, err = kafka.ToolInput(w.ctx, strings.NewReader("hello\n"), kafka.ConsoleProducer,
+			"--bootstrap-server", w.source.Bootstrap(), "--topic", topic)
 		require.NoError(t, err)
-		consumed, err := w.source.Tool(w.ctx, kafka.ConsoleConsumer, "--topic", topic, "--from-beginning", "--max-messages", "1", "--timeout-ms", "60000")
+		consumed, err := w.source.Tool(w.ctx, kafka.ConsoleConsumer, "--topic", topic,
+			"--from-beginning", "--max-messages", "1", "--timeout-ms", "60000")
 		require.NoError(t, err)
 		require.Contains(t, consumed.Lines(), "hello", consumed.Stderr)
 		created = append(created, topic)

@@ -47,7 +47,9 @@ func (fix *fixture) runJSON(code int, mirror, command string, args ...string) (r
 func (fix *fixture) awaitReturn(mirror string, done func(messages.TargetReport) bool) (r messages.TargetReport) {
 	fix.t.Helper()
 	testkit.Await(fix.t, "the return", func() (err error) {
-		r, err = fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetStatus, Mirror: mirror, Return: true})
+		r, err = fix.adm.Target(fix.ctx, messages.TargetRequest{
+			Action: messages.TargetStatus, Mirror: mirror, Return: true,
+		})
 		if err == nil && !done(r) {
 			err = fmt.Errorf("%s %s, problem %q, partitions %+v", r.Phase, r.Step(), r.Problem, r.Partitions)
 		}
@@ -99,8 +101,10 @@ func (fix *fixture) targetConfig(lines ...string) string {
 	fix.t.Helper()
 	if s := fix.source.Security(); s != nil {
 		lines = append([]string{
-			"guest.principals=User:" + s.Broker.Name, "guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location=" + s.KeyStoreFile,
-			fmt.Sprintf("guest.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_%s=%q user_%s=%q;",
+			"guest.principals=User:" + s.Broker.Name, "guest.ssl.keystore.type=PEM",
+			"guest.ssl.keystore.location=" + s.KeyStoreFile,
+			fmt.Sprintf("guest.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required "+
+				"user_%s=%q user_%s=%q;",
 				s.Broker.Name, s.Broker.Password, s.Other.Name, s.Other.Password),
 		}, lines...)
 	}
@@ -154,14 +158,19 @@ func (fix *fixture) readRange(side *Side, tp messages.TopicPartition, ends Ends,
 		return log, err
 	}
 	for isolation, end := range []int64{ends.End, stable} {
-		opts := kgo.ProcessFetchPartitionOpts{Offset: ends.Start, IsolationLevel: []kgo.IsolationLevel{kgo.ReadUncommitted(), kgo.ReadCommitted()}[isolation]}
+		opts := kgo.ProcessFetchPartitionOpts{
+			Offset:         ends.Start,
+			IsolationLevel: []kgo.IsolationLevel{kgo.ReadUncommitted(), kgo.ReadCommitted()}[isolation],
+		}
 		for opts.Offset < end {
-			resp, err := side.fetchIsolated(fix.ctx, detail, tp.Partition, detail.Partitions[tp.Partition].Leader, opts.Offset, int8(isolation))
+			resp, err := side.fetchIsolated(fix.ctx, detail, tp.Partition, detail.Partitions[tp.Partition].Leader,
+				opts.Offset, int8(isolation))
 			if err != nil {
 				return log, err
 			}
 			if isolation == 0 {
-				log.batches = append(log.batches, bytes.Join(rawBatches(resp.RecordBatches, Ends{opts.Offset, end}), nil)...)
+				log.batches = append(log.batches,
+					bytes.Join(rawBatches(resp.RecordBatches, Ends{opts.Offset, end}), nil)...)
 			}
 			fetched, next := kgo.ProcessFetchPartition(opts, resp, kgo.DefaultDecompressor(), nil)
 			if fetched.Err != nil || next <= opts.Offset {
@@ -169,7 +178,8 @@ func (fix *fixture) readRange(side *Side, tp messages.TopicPartition, ends Ends,
 			}
 			for _, r := range fetched.Records {
 				if r.Offset < end {
-					log.records[isolation] = append(log.records[isolation], fmt.Sprintf("%d %d %s=%s %t %v", r.Offset, r.Timestamp.UnixMilli(), r.Key, r.Value, r.Value == nil, r.Headers))
+					log.records[isolation] = append(log.records[isolation], fmt.Sprintf("%d %d %s=%s %t %v",
+						r.Offset, r.Timestamp.UnixMilli(), r.Key, r.Value, r.Value == nil, r.Headers))
 				}
 			}
 			opts.Offset = next
@@ -201,7 +211,8 @@ func compareCopy(original, copied []byte) error {
 	copy(want[posEpoch:posEpoch+4], copied[posEpoch:])
 	if id := producerOf(copied); id >= 0 && (id^producerOf(original))&^messages.ProducerMaskBits == 0 {
 		binary.BigEndian.PutUint64(want[posProducerID:], uint64(id))
-		binary.BigEndian.PutUint32(want[posCRC:], crc32.Checksum(want[posAttributes:], crc32.MakeTable(crc32.Castagnoli)))
+		binary.BigEndian.PutUint32(want[posCRC:],
+			crc32.Checksum(want[posAttributes:], crc32.MakeTable(crc32.Castagnoli)))
 	}
 	if !bytes.Equal(want, copied) {
 		return fmt.Errorf("the batch with header %x was copied as %x", original[:headerSize], copied[:headerSize])
@@ -221,7 +232,8 @@ func (fix *fixture) requireReturned(logs map[messages.TopicPartition]logSnapshot
 			if detail, err = fix.a.Topic(fix.ctx, tp.Topic); err != nil {
 				return err
 			}
-			if p := detail.Partitions[tp.Partition]; len(p.ISR) != len(p.Replicas) || int(slices.Max(append(p.Replicas, 0))) > len(fix.source.IDs()) {
+			if p := detail.Partitions[tp.Partition]; len(p.ISR) != len(p.Replicas) ||
+				int(slices.Max(append(p.Replicas, 0))) > len(fix.source.IDs()) {
 				return fmt.Errorf("the replicas are %v and the ISR is %v", p.Replicas, p.ISR)
 			}
 			if ends, err = fix.a.TopicEnds(fix.ctx, tp.Topic); err == nil {
@@ -246,7 +258,8 @@ func (fix *fixture) requireReturned(logs map[messages.TopicPartition]logSnapshot
 			for i := range copies {
 				require.NoError(fix.t, compareCopy(originals[i], copies[i]), "%s on broker %d", tp, id)
 			}
-			require.True(fix.t, bytes.Equal(got.batches, bytes.Join(copies, nil)), "%s differs between broker %d and the leader", tp, id)
+			require.True(fix.t, bytes.Equal(got.batches, bytes.Join(copies, nil)),
+				"%s differs between broker %d and the leader", tp, id)
 		}
 	}
 }
@@ -259,7 +272,8 @@ func (fix *fixture) targetSettings(topics ...string) (lines []string, _ error) {
 		return nil, err
 	}
 	details.EachPartition(func(p kadm.PartitionDetail) {
-		lines = append(lines, fmt.Sprintf("%s %s partition %d on %v, %d in sync", p.Topic, details[p.Topic].ID, p.Partition, p.Replicas, len(p.ISR)))
+		lines = append(lines, fmt.Sprintf("%s %s partition %d on %v, %d in sync",
+			p.Topic, details[p.Topic].ID, p.Partition, p.Replicas, len(p.ISR)))
 	})
 	configs, err := fix.a.Admin.DescribeTopicConfigs(fix.ctx, topics...)
 	for _, topic := range configs {

@@ -41,9 +41,12 @@ func TestReturnNeverHarmsKafka(t *testing.T) {
 	require.NoError(t, err)
 	authorizer := "authorizer.class.name=" + standardAuthorizer
 	external := proc.Addr(ports[0])
-	w := harmTest{fixture: &fixture{t: t, node: StartNode(t, NodeOptions{Properties: settings(authorizer, "super.users=User:ANONYMOUS")})}}
+	w := harmTest{fixture: &fixture{
+		t: t, node: StartNode(t, NodeOptions{Properties: settings(authorizer, "super.users=User:ANONYMOUS")}),
+	}}
 	w.source = kafka.Start(t, kafka.Options{Listeners: []string{"EXTERNAL://" + external}, Properties: settings(
-		patientController, authorizer, "allow.everyone.if.no.acl.found=true", "log.retention.check.interval.ms=200", "log.initial.task.delay.ms=0",
+		patientController, authorizer, "allow.everyone.if.no.acl.found=true", "log.retention.check.interval.ms=200",
+		"log.initial.task.delay.ms=0",
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,EXTERNAL:PLAINTEXT",
 	)})
 	w.connect(clusterTestTimeout)
@@ -56,7 +59,8 @@ func TestReturnNeverHarmsKafka(t *testing.T) {
 	require.Len(t, open, 3, "%+v", plan.Differences)
 	require.Contains(t, open, shortLived+"/retention.ms")
 	start := []string{
-		"--acls", acceptAnyRisk, w.targetConfig("guest.client.listeners=EXTERNAL"), "--keep-target", open["ALLOW User:ops ALTER CLUSTER kafka-cluster from *"],
+		"--acls", acceptAnyRisk, w.targetConfig("guest.client.listeners=EXTERNAL"),
+		"--keep-target", open["ALLOW User:ops ALTER CLUSTER kafka-cluster from *"],
 		"--keep-kagami", "*/retention.ms," + open["ALLOW User:fired READ TOPIC secret from *"],
 	}
 	awaitRestored := w.rememberTargetSettings(expired, shortLived)
@@ -77,7 +81,8 @@ func TestReturnNeverHarmsKafka(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, held.Code)
 	require.Contains(t, held.Stderr, retried+"/max.message.bytes")
-	require.Equal(t, map[string]string{retried + "/max.message.bytes": retried + "/max.message.bytes"}, undecidedNames(w.returnStatus("m")))
+	require.Equal(t, map[string]string{retried + "/max.message.bytes": retried + "/max.message.bytes"},
+		undecidedNames(w.returnStatus("m")))
 	logs := w.snapshotLogs(w.b, shortLived, expired, retried)
 	w.finishReturn("m", "--keep-kagami", retried+"/max.message.bytes")
 	w.awaitState("m", "MIRRORING", shortLived, expired, retried)
@@ -111,7 +116,10 @@ func (w *harmTest) diverge() {
 	t := w.t
 	topics := []string{shortLived, expired, retried}
 	read := func(user string) aclBinding {
-		return aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "secret", "User:" + user, "*", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow}
+		return aclBinding{
+			kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "secret", "User:" + user, "*",
+			kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow,
+		}
 	}
 	w.revoked, w.harmless, w.shared, w.cluster = read("fired"), read("hired"), read("staying"), read("ops")
 	w.cluster.kind = kmsg.ACLResourceTypeCluster
@@ -122,7 +130,8 @@ func (w *harmTest) diverge() {
 	w.createTopic(expired, 1, 1)
 	w.createTopic(retried, 1, 1)
 	for range 100 {
-		require.NoError(t, w.a.cl.ProduceSync(w.ctx, &kgo.Record{Topic: shortLived}, &kgo.Record{Topic: expired}, &kgo.Record{Topic: retried}).FirstErr())
+		require.NoError(t, w.a.cl.ProduceSync(w.ctx, &kgo.Record{Topic: shortLived}, &kgo.Record{Topic: expired},
+			&kgo.Record{Topic: retried}).FirstErr())
 	}
 	for _, group := range []string{"idle", "rewound"} {
 		w.commitOffset(w.a, group, retried, 20)
@@ -157,7 +166,9 @@ func (w *harmTest) diverge() {
 
 func (w *harmTest) checkOutcome() {
 	t := w.t
-	for side, want := range map[*Side][]aclBinding{w.a: {w.harmless, w.shared}, w.b: {w.cluster, w.harmless, w.shared}} {
+	for side, want := range map[*Side][]aclBinding{
+		w.a: {w.harmless, w.shared}, w.b: {w.cluster, w.harmless, w.shared},
+	} {
 		testkit.Await(t, "the ACLs of "+side.Name, func() error {
 			got, err := listACLs(w.ctx, side)
 			if fmt.Sprint(got) != fmt.Sprint(sortedStrings(want)) {
@@ -170,7 +181,8 @@ func (w *harmTest) checkOutcome() {
 		require.Equal(t, []string{"604800000", "5000000"}, []string{retention, limit}, side.Name)
 	}
 	require.Equal(t, []int64{100, 70, 20, 20}, []int64{
-		w.committedOffset(w.a, "late", expired), w.committedOffset(w.a, "early", expired), w.committedOffset(w.a, "idle", retried), w.committedOffset(w.a, "rewound", retried),
+		w.committedOffset(w.a, "late", expired), w.committedOffset(w.a, "early", expired),
+		w.committedOffset(w.a, "idle", retried), w.committedOffset(w.a, "rewound", retried),
 	})
 	w.createLocalTopic("restored", 1, 1)
 	for topic, count := range map[string]int{retried: 19, expired: 50} {
@@ -202,7 +214,9 @@ func (w *harmTest) checkAdminClients(bootstraps ...string) {
 			runIn(w.ctx, t, ".", program, bootstrap, fmt.Sprint("librdkafka-", i), records)
 		}
 	})
-	for family, newClients := range map[string]func(*testing.T, string) []matrixClient{"java": javaClients, "node": nodeClients, "go": goClients} {
+	for family, newClients := range map[string]func(*testing.T, string) []matrixClient{
+		"java": javaClients, "node": nodeClients, "go": goClients,
+	} {
 		w.t.Run(family, func(t *testing.T) {
 			sub := *w.fixture
 			sub.t = t
@@ -211,7 +225,8 @@ func (w *harmTest) checkAdminClients(bootstraps ...string) {
 					name := fmt.Sprint(sanitizedName(c), "-", i)
 					sub.commitOffset(w.a, name, records, 0)
 					for _, phase := range []string{"make", "remove"} {
-						c.job(w.ctx, t, "admin", "bootstrap="+bootstrap, "name="+name, "topic="+name, "records="+records, "group="+name, "phase="+phase)
+						c.job(w.ctx, t, "admin", "bootstrap="+bootstrap, "name="+name, "topic="+name,
+							"records="+records, "group="+name, "phase="+phase)
 					}
 				}
 			}

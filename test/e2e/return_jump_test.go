@@ -45,7 +45,8 @@ func TestReturnCopiesTheOffsetJump(t *testing.T) {
 	}
 	logs := fix.snapshotLogs(fix.b, topic)
 	started := fix.startReturn("m", acceptAnyRisk)
-	require.EqualValues(t, copied+5, started.Partitions[0].Stored.CopyFrom, "the target keeps the records of the open transaction")
+	require.EqualValues(t, copied+5, started.Partitions[0].Stored.CopyFrom,
+		"the target keeps the records of the open transaction")
 	fix.finishReturn("m")
 	fix.requireReturned(logs)
 	require.Len(t, logs[messages.TopicPartition{Topic: topic}].records[1], copied+written)

@@ -66,7 +66,8 @@ func TestReturnReportsItsObstaclesBeforeTheSwitchover(t *testing.T) {
 	w.awaitRetention("3600000000")
 
 	lock := messages.TargetLock()[messages.LockSize]
-	altered, err := w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: messages.LockSize, Value: &lock}}, "k-late")
+	altered, err := w.a.Admin.AlterTopicConfigs(w.ctx,
+		[]kadm.AlterConfig{{Name: messages.LockSize, Value: &lock}}, "k-late")
 	require.NoError(t, errors.Join(err, altered[0].Err))
 	w.awaitOutput(`"source-locked"`, 1, "status", "--json")
 }
@@ -86,7 +87,8 @@ func (w obstacleTest) setPassword(side *Side, user, password string) {
 	w.awaitApplied()
 }
 
-// awaitApplied waits until Kafka's broker has applied all earlier changes. Unlike createTopic, it does not ask the guest.
+// awaitApplied waits until Kafka's broker has applied all earlier changes. Unlike createTopic, it does not ask the
+// guest.
 func (w obstacleTest) awaitApplied() {
 	marker := fmt.Sprint("marker-", messages.NewTopicID())
 	create := kmsg.NewPtrCreateTopicsRequest()

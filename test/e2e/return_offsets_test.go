@@ -53,7 +53,8 @@ func TestReturnLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
 	fix.commitOffset(fix.a, "purging", purged, 90)
 	fix.deleteRecords(purged, 0, 90)
 	fix.commitOffset(fix.a, "newcomer", input, 60)
-	require.NoError(t, fix.a.Admin.CommitAllOffsets(fix.ctx, "partial", kadm.OffsetsList{{Topic: output, Partition: 1, At: 1, LeaderEpoch: -1}}.Offsets()))
+	require.NoError(t, fix.a.Admin.CommitAllOffsets(fix.ctx, "partial",
+		kadm.OffsetsList{{Topic: output, Partition: 1, At: 1, LeaderEpoch: -1}}.Offsets()))
 
 	requireNamed := func(report messages.TargetReport) {
 		require.Regexp(t, `(?m)only the target knows.*: newcomer$`, strings.Join(report.Notes, "\n"))
@@ -64,7 +65,8 @@ func TestReturnLetsStoppedApplicationsRepeatRemovedWork(t *testing.T) {
 	requireNamed(fix.finishReturn("m"))
 	fix.requireReturned(logs)
 	require.Equal(t, []int64{20, 20, 60}, []int64{
-		fix.committedOffset(fix.a, "plain", input), fix.committedOffset(fix.a, "purging", purged), fix.committedOffset(fix.a, "newcomer", input),
+		fix.committedOffset(fix.a, "plain", input), fix.committedOffset(fix.a, "purging", purged),
+		fix.committedOffset(fix.a, "newcomer", input),
 	})
 	partial, err := fix.a.Admin.FetchOffsets(fix.ctx, "partial")
 	require.NoError(t, err)

@@ -17,7 +17,8 @@ import (
 func TestReturnPlanTellsReadinessBeforeAFailover(t *testing.T) {
 	t.Parallel()
 	const mirror, busy, open = "m", "busy", "open"
-	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Secure: true, Properties: settings(patientController)}), NodeOptions{})
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Secure: true, Properties: settings(patientController)}),
+		NodeOptions{})
 	// The copy gets this config only at the failover. Until then it looks like a harmful difference.
 	fix.createTopic(busy, 1, 1, "message.timestamp.type=LogAppendTime", "message.timestamp.after.max.ms=1000")
 	fix.createTopic(open, 1, 1)
@@ -27,7 +28,9 @@ func TestReturnPlanTellsReadinessBeforeAFailover(t *testing.T) {
 	fix.start(mirror, busy, open)
 	fix.awaitState(mirror, "MIRRORING", busy, open)
 	fix.beginTransaction(fix.source.Bootstrap(), open, fix.sourceOptions()...)
-	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{Topics: []string{busy}, Pause: loadPause, Client: fix.sourceOptions()})
+	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{
+		Topics: []string{busy}, Pause: loadPause, Client: fix.sourceOptions(),
+	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, load.Stop()) }()
 	awaitRestored := fix.rememberTargetSettings(busy, open)
@@ -46,19 +49,23 @@ func TestReturnPlanTellsReadinessBeforeAFailover(t *testing.T) {
 	s := fix.source.Security()
 	asOther := s.ClientProperties(s.Other)
 	denied := fix.runJSON(1, mirror, "reverse --dry-run", fix.targetConfig(propertyLines(asOther)...))
-	fix.requireRefusals(denied, "cluster: DESCRIBE_CONFIGS, ALTER, possibly CLUSTER_ACTION;", "lacks READ on .*: busy, open$", "lacks ALTER_CONFIGS on .*: busy, open$")
+	fix.requireRefusals(denied, "cluster: DESCRIBE_CONFIGS, ALTER, possibly CLUSTER_ACTION;",
+		"lacks READ on .*: busy, open$", "lacks ALTER_CONFIGS on .*: busy, open$")
 	require.Contains(t, denied.NotChecked, "access to the controllers, for lack of DESCRIBE_CONFIGS on the cluster")
 	for _, op := range []kmsg.ACLOperation{kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationDescribe} {
 		require.NoError(t, addACLs(fix.ctx, fix.a, aclBinding{
-			kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral, "kafka-cluster", "User:" + s.Other.Name, "*", op, kmsg.ACLPermissionTypeAllow,
+			kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral, "kafka-cluster", "User:" + s.Other.Name,
+			"*", op, kmsg.ACLPermissionTypeAllow,
 		}))
 	}
 	var plan messages.TargetReport
 	testkit.Eventually(t, func() bool {
-		plan = fix.runJSON(1, mirror, "reverse --dry-run", fix.targetConfig(append(propertyLines(asOther), "controller.bootstrap.servers=127.0.0.1:1")...))
+		plan = fix.runJSON(1, mirror, "reverse --dry-run",
+			fix.targetConfig(append(propertyLines(asOther), "controller.bootstrap.servers=127.0.0.1:1")...))
 		return strings.Contains(plan.Refusals[0], "cluster: ALTER, CLUSTER_ACTION;")
 	}, "the ACLs take effect")
-	fix.requireRefusals(plan, "ALTER, CLUSTER_ACTION", "lacks READ", "lacks ALTER_CONFIGS", "cannot read the metadata log from the controllers")
+	fix.requireRefusals(plan, "ALTER, CLUSTER_ACTION", "lacks READ", "lacks ALTER_CONFIGS",
+		"cannot read the metadata log from the controllers")
 	t.Log(plan.NotChecked)
 
 	awaitRestored()

@@ -56,7 +56,8 @@ type roundTrip struct {
 func newRoundTrip(fix *fixture, mirror string) *roundTrip {
 	return &roundTrip{
 		fixture: fix, mirror: mirror, plain: mirror + "-plain", compacted: mirror + "-compacted", txn: mirror + "-txn",
-		high: mirror + "-high", grown: mirror + "-grown", live: mirror + "-live", created: mirror + "-created", unaffected: mirror + "-unaffected",
+		high: mirror + "-high", grown: mirror + "-grown", live: mirror + "-live", created: mirror + "-created",
+		unaffected: mirror + "-unaffected",
 	}
 }
 
@@ -76,7 +77,8 @@ func (w *roundTrip) write(side *Side, topic string, records Records, opts ...kgo
 		bootstrap = w.source.Bootstrap()
 		opts = w.sourceOptions(opts...)
 	}
-	require.NoError(w.t, Produce(w.ctx, bootstrap, topic, records, append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...))
+	require.NoError(w.t,
+		Produce(w.ctx, bootstrap, topic, records, append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...))
 }
 
 // put writes one record to the compacted topic. An empty value makes it a tombstone.
@@ -93,7 +95,8 @@ func (w *roundTrip) put(side *Side, key, value string) {
 func (w *roundTrip) compactOnKafka(record string) {
 	w.t.Helper()
 	setLag := func(lag string) {
-		_, err := w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "min.compaction.lag.ms", Value: &lag}}, w.compacted)
+		_, err := w.a.Admin.AlterTopicConfigs(w.ctx,
+			[]kadm.AlterConfig{{Name: "min.compaction.lag.ms", Value: &lag}}, w.compacted)
 		require.NoError(w.t, err)
 	}
 	setLag("0")
@@ -118,7 +121,8 @@ func (w *roundTrip) diverge() {
 	replicas := int16(len(w.source.IDs()))
 	minISR := fmt.Sprint("min.insync.replicas=", min(2, replicas))
 	w.createTopic(w.plain, 2, replicas, minISR, "max.message.bytes=2000000", "unclean.leader.election.enable=true")
-	w.createTopic(w.compacted, 1, replicas, minISR, "cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0", "min.compaction.lag.ms="+noCompaction)
+	w.createTopic(w.compacted, 1, replicas, minISR, "cleanup.policy=compact", "segment.ms=1",
+		"min.cleanable.dirty.ratio=0", "min.compaction.lag.ms="+noCompaction)
 	w.createTopic(w.txn, 1, replicas, minISR)
 	w.createTopic(w.grown, 1, replicas)
 	w.createTopic(w.live, 2, replicas, minISR)
@@ -149,14 +153,18 @@ func (w *roundTrip) diverge() {
 	w.compactOnKafka("kept=1")
 	w.commitOffset(w.a, w.mirror+"-in-tail", w.plain, commonRecords+tailRecords-1)
 	w.commitOffset(w.a, w.mirror+"-before-tail", w.plain, commonRecords-7)
-	w.createTopic(w.unaffected, 1, replicas, minISR) // Once all brokers know this topic, they also have the configs above.
+	// Once all brokers know this topic, they also have the configs above.
+	w.createTopic(w.unaffected, 1, replicas, minISR)
 	w.awaitRestored = w.rememberTargetSettings(w.plain, w.compacted, w.txn, w.high, w.live)
 	w.writeToKagami()
 }
 
 func (w *roundTrip) writeToKagami() {
 	t := w.t
-	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
+	codecs := []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	}
 	for i, codec := range codecs {
 		w.write(w.b, w.plain, Records{Count: 100, From: 1000 + 100*i, Headers: 1}, kgo.ProducerBatchCompression(codec))
 	}
@@ -180,10 +188,13 @@ func (w *roundTrip) writeToKagami() {
 // beginWayBack starts a throttled return while a producer writes to Kagami.
 func (w *roundTrip) beginWayBack(args ...string) messages.TargetReport {
 	var err error
-	w.load, err = StartLoad(w.bootstrap(), LoadOptions{Topics: []string{w.live}, Pause: loadPause, Burst: 1, KeepOffsets: true})
+	w.load, err = StartLoad(w.bootstrap(), LoadOptions{
+		Topics: []string{w.live}, Pause: loadPause, Burst: 1, KeepOffsets: true,
+	})
 	require.NoError(w.t, err)
 	w.t.Cleanup(func() { _ = w.load.Stop() })
-	report := w.startReturn(w.mirror, append(args, w.targetConfig(), "--throttle", "300KiB", "--topics", strings.Join(w.all(), ","))...)
+	report := w.startReturn(w.mirror,
+		append(args, w.targetConfig(), "--throttle", "300KiB", "--topics", strings.Join(w.all(), ","))...)
 	require.EqualValues(w.t, 300<<10, report.ThrottleBytes)
 	limit, _ := w.topicConfig(w.a, w.plain, "max.message.bytes")
 	require.Equal(w.t, "78", limit, "Kafka's topic must be locked")
@@ -212,13 +223,15 @@ func (w *roundTrip) endWayBack() {
 	require.True(t, w.hasCompactedRecord(w.a, "kept=1"))
 	txn := messages.TopicPartition{Topic: w.txn}
 	aborted := w.snapshotLogs(w.a, w.txn)[txn]
-	require.Equal(t, []int64{logs[txn].End + 1, logs[txn].End + 1}, []int64{aborted.End, aborted.stable}, "only an ABORT marker follows")
+	require.Equal(t, []int64{logs[txn].End + 1, logs[txn].End + 1}, []int64{aborted.End, aborted.stable},
+		"only an ABORT marker follows")
 	require.Equal(t, logs[txn].records, aborted.records)
 	w.checkAcknowledged()
 	w.checkGroups()
 
 	for _, topic := range []string{w.high, w.created} {
-		require.Equal(t, logs[messages.TopicPartition{Topic: topic}].End, w.produceFirstBatch(w.a, topic, w.producer), "offset of a new producer's batch in %s", topic)
+		require.Equal(t, logs[messages.TopicPartition{Topic: topic}].End, w.produceFirstBatch(w.a, topic, w.producer),
+			"offset of a new producer's batch in %s", topic)
 	}
 	_, err := ProduceTransactions(w.ctx, w.source.Bootstrap(), w.txn, 1, false, w.sourceOptions()...)
 	require.NoError(t, err)
@@ -236,10 +249,12 @@ func (w *roundTrip) awaitMirroring() {
 // lookUpTimestamps returns the offsets that a cluster finds for timestamps before, in and after the tail.
 func (w *roundTrip) lookUpTimestamps(side *Side) (found []string) {
 	for _, index := range []time.Duration{0, 60, commonRecords + 10, 1005, 1333, 9000} {
-		listed, err := side.Admin.ListOffsetsAfterMilli(w.ctx, loadStart.Add(index*time.Millisecond).UnixMilli(), w.plain, w.high, w.created)
+		listed, err := side.Admin.ListOffsetsAfterMilli(w.ctx, loadStart.Add(index*time.Millisecond).UnixMilli(),
+			w.plain, w.high, w.created)
 		require.NoError(w.t, errors.Join(err, listed.Error()))
 		listed.Each(func(o kadm.ListedOffset) {
-			found = append(found, fmt.Sprintf("%s-%d record %d: offset %d at %d", o.Topic, o.Partition, index, o.Offset, o.Timestamp))
+			found = append(found, fmt.Sprintf("%s-%d record %d: offset %d at %d",
+				o.Topic, o.Partition, index, o.Offset, o.Timestamp))
 		})
 	}
 	slices.Sort(found)
@@ -273,7 +288,10 @@ func (w *roundTrip) checkGroups() {
 		if s := w.source.Security(); s != nil {
 			configs = settings(append(propertyLines(configs), propertyLines(s.ClientProperties(s.Broker))...)...)
 		}
-		jobs = append(jobs, kafka.JavaJob{Kind: kafka.JavaGroup, Name: group, Bootstrap: w.source.Bootstrap(), Topic: w.plain, Settings: settings("count=1"), Client: configs})
+		jobs = append(jobs, kafka.JavaJob{
+			Kind: kafka.JavaGroup, Name: group, Bootstrap: w.source.Bootstrap(), Topic: w.plain,
+			Settings: settings("count=1"), Client: configs,
+		})
 	}
 	consumers := w.startJavaJobs(jobs...)
 	for group, offset := range first {
@@ -343,7 +361,8 @@ func (fix *fixture) createTopicAtHighOffset(topic string, replicas int16) {
 // beginTransaction writes records in a transaction and leaves it open.
 func (fix *fixture) beginTransaction(bootstrap, topic string, opts ...kgo.Opt) *kgo.Client {
 	fix.t.Helper()
-	cl, err := newProducer(bootstrap, append(opts, kgo.TransactionalID(topic+"-open"), kgo.TransactionTimeout(10*time.Minute))...)
+	cl, err := newProducer(bootstrap,
+		append(opts, kgo.TransactionalID(topic+"-open"), kgo.TransactionTimeout(10*time.Minute))...)
 	require.NoError(fix.t, err)
 	fix.t.Cleanup(cl.Close)
 	require.NoError(fix.t, cl.BeginTransaction())
@@ -377,7 +396,10 @@ func (fix *fixture) produceFirstBatch(side *Side, topic string, producer int64) 
 	record := kmsg.Record{Value: []byte("first batch on " + side.Name)}
 	record.Length = int32(len(record.AppendTo(nil)) - 1)
 	now := time.Now().UnixMilli()
-	batch := (&kmsg.RecordBatch{Magic: 2, FirstTimestamp: now, MaxTimestamp: now, ProducerID: producer, NumRecords: 1, Records: record.AppendTo(nil)}).AppendTo(nil)
+	batch := (&kmsg.RecordBatch{
+		Magic: 2, FirstTimestamp: now, MaxTimestamp: now, ProducerID: producer, NumRecords: 1,
+		Records: record.AppendTo(nil),
+	}).AppendTo(nil)
 	binary.BigEndian.PutUint32(batch[posLength:], uint32(len(batch)-batchOverhead))
 	binary.BigEndian.PutUint32(batch[posCRC:], crc32.Checksum(batch[posAttributes:], crc32.MakeTable(crc32.Castagnoli)))
 	testkit.Await(fix.t, "a batch in "+topic, func() error {
@@ -386,7 +408,9 @@ func (fix *fixture) produceFirstBatch(side *Side, topic string, producer int64) 
 			return err
 		}
 		req := kmsg.NewPtrProduceRequest()
-		req.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, TopicID: detail.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch}}}}
+		req.Topics = []kmsg.ProduceRequestTopic{{
+			Topic: topic, TopicID: detail.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch}},
+		}}
 		resp, err := req.RequestWith(fix.ctx, side.cl.Broker(int(detail.Partitions[0].Leader)))
 		if err != nil {
 			return err

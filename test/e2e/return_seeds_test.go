@@ -15,13 +15,14 @@ import (
 
 // returnSteps lists the fault points of a return in order. partialCopy stands for a partial copy.
 var returnSteps = []string{
-	"prepared.before", "lineage.before", "lineage.after", partialCopy, "fence.before", "fence.after", "release.before", "release.after", "unlock.before", "unlock.after",
+	"prepared.before", "lineage.before", "lineage.after", partialCopy, "fence.before", "fence.after", "release.before",
+	"release.after", "unlock.before", "unlock.after",
 }
 
 const partialCopy = "copy"
 
-// TestReturnFaultsSeeds holds each return at one of its steps, which the seeds take in turn, and then causes two random faults.
-// KAGAMI_RETURN_SEEDS is the number of seeds, and KAGAMI_RETURN_SEED the first.
+// TestReturnFaultsSeeds holds each return at one of its steps, which the seeds take in turn, and then causes two random
+// faults. KAGAMI_RETURN_SEEDS is the number of seeds, and KAGAMI_RETURN_SEED the first.
 func TestReturnFaultsSeeds(t *testing.T) {
 	requireFaultSuite(t)
 	seeds := EnvInt(t, "KAGAMI_RETURN_SEEDS", len(returnSteps))
@@ -29,7 +30,8 @@ func TestReturnFaultsSeeds(t *testing.T) {
 	target := startFaultTarget(t, shortSession)
 	for seed := first; seed < first+seeds; seed++ {
 		passed := t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			newFaultyReturn(t, target, nil).disturb(returnSteps[seed%len(returnSteps)], rand.New(rand.NewPCG(uint64(seed), 0)))
+			newFaultyReturn(t, target, nil).disturb(returnSteps[seed%len(returnSteps)],
+				rand.New(rand.NewPCG(uint64(seed), 0)))
 		})
 		if !passed {
 			return
@@ -56,7 +58,10 @@ func (w *faultyReturn) holdAt(step string) {
 func (w *faultyReturn) disturb(step string, random *rand.Rand) {
 	w.holdAt(step)
 	mayAbort := slices.Index(returnSteps, step) < slices.Index(returnSteps, "release.after")
-	faults := []string{"kill Kagami", []string{"kill a broker", "kill the controller"}[random.IntN(2)], map[bool]string{true: "abort", false: "nothing"}[mayAbort]}
+	faults := []string{
+		"kill Kagami", []string{"kill a broker", "kill the controller"}[random.IntN(2)],
+		map[bool]string{true: "abort", false: "nothing"}[mayAbort],
+	}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	faults = faults[:2]
 	w.t.Log("at", step, "the faults are", faults)

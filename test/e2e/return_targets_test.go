@@ -25,13 +25,15 @@ import (
 // The controllers have deleted the start of the metadata log, so the guest must load a snapshot.
 func TestReturnFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 	requireFaultSuite(t)
-	target := startFaultTargetOf(t, kafka.V39, patientController, "metadata.log.segment.ms=2000", "metadata.max.retention.bytes=1")
+	target := startFaultTargetOf(t, kafka.V39, patientController, "metadata.log.segment.ms=2000",
+		"metadata.max.retention.bytes=1")
 	t.Run("round trip", func(t *testing.T) {
 		w := newRoundTrip(newFixtureFor(t, target, NodeOptions{}), "m")
 		w.diverge()
 		for _, id := range target.IDs() {
 			testkit.Await(t, "the deletion of the first metadata segment", func() error {
-				if _, err := os.Stat(filepath.Join(target.LogDir(id), metadataDir, "00000000000000000000.log")); !errors.Is(err, os.ErrNotExist) {
+				if _, err := os.Stat(filepath.Join(target.LogDir(id), metadataDir,
+					"00000000000000000000.log")); !errors.Is(err, os.ErrNotExist) {
 					return fmt.Errorf("controller %d still has it", id)
 				}
 				return nil
@@ -76,7 +78,8 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 	t.Cleanup(link.Close)
 	target := kafka.Start(t, kafka.Options{
 		Listeners: []string{"REMOTE://" + proc.Addr(ports[0])}, Advertised: map[string]string{"REMOTE": link.Addr()},
-		Properties: settings(append(tieredStorage(t, t.TempDir()), "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,REMOTE:PLAINTEXT")...),
+		Properties: settings(append(tieredStorage(t, t.TempDir()),
+			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,REMOTE:PLAINTEXT")...),
 	})
 	// failedOver returns a node whose mirror and topic both have the given name.
 	failedOver := func(t *testing.T, name string, configs ...string) *fixture {
@@ -94,7 +97,8 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 		const name = "tiered"
 		w := failedOver(t, name, "remote.storage.enable=true")
 		awaitRestored := w.rememberTargetSettings(name)
-		w.requireRefusals(w.runJSON(1, name, "reverse --yes", acceptAnyRisk), "topic tiered cannot be adopted, because it uses tiered storage")
+		w.requireRefusals(w.runJSON(1, name, "reverse --yes", acceptAnyRisk),
+			"topic tiered cannot be adopted, because it uses tiered storage")
 		awaitRestored()
 	})
 
@@ -104,14 +108,18 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 		const name = "small-segments"
 		w := failedOver(t, name, "segment.bytes=1048576", "max.message.bytes=4000000")
 		raiseSegmentSize := func(side *Side) {
-			res, err := side.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "segment.bytes", Value: new("100000000")}}, name)
+			res, err := side.Admin.AlterTopicConfigs(w.ctx,
+				[]kadm.AlterConfig{{Name: "segment.bytes", Value: new("100000000")}}, name)
 			require.NoError(t, errors.Join(err, res[0].Err))
 		}
 		raiseSegmentSize(w.b)
-		require.NoError(t, Produce(w.ctx, w.bootstrap(), name, Records{Count: 1, Size: 2 << 20, Random: true}, kgo.ProducerBatchMaxBytes(3<<20)))
+		require.NoError(t, Produce(w.ctx, w.bootstrap(), name, Records{Count: 1, Size: 2 << 20, Random: true},
+			kgo.ProducerBatchMaxBytes(3<<20)))
 		w.runJSON(0, name, "reverse --yes", acceptAnyRisk, "--keep-target", name+"/segment.bytes")
 		testkit.Await(t, "a problem in the status", func() error {
-			report, err := w.adm.Target(w.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: name})
+			report, err := w.adm.Target(w.ctx, messages.TargetRequest{
+				Action: messages.TargetStatus, Return: true, Mirror: name,
+			})
 			if err == nil && !strings.Contains(report.Problem, "does not fetch") {
 				err = fmt.Errorf("%+v", report)
 			}
@@ -132,10 +140,14 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 		w := newFixtureFor(t, target, NodeOptions{})
 		w.createMirror(name)
 		w.createLocalTopic(name, partitions, 1)
-		load, err := StartLoad(w.bootstrap(), LoadOptions{Topics: []string{name}, Pause: time.Second, Burst: partitions, Client: []kgo.Opt{kgo.RecordPartitioner(kgo.RoundRobinPartitioner())}})
+		load, err := StartLoad(w.bootstrap(), LoadOptions{
+			Topics: []string{name}, Pause: time.Second, Burst: partitions,
+			Client: []kgo.Opt{kgo.RecordPartitioner(kgo.RoundRobinPartitioner())},
+		})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = load.Stop() })
-		w.startReturn(name, "--topics", name, "--replication-factor", "1", acceptAnyRisk, w.targetConfig("bootstrap.servers="+link.Addr()))
+		w.startReturn(name, "--topics", name, "--replication-factor", "1", acceptAnyRisk,
+			w.targetConfig("bootstrap.servers="+link.Addr()))
 		w.switchBack(name)
 		require.Error(t, load.Stop(), "Kagami must reject writes after the return")
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, name))

@@ -32,7 +32,8 @@ const patientController = "broker.session.timeout.ms=60000"
 func TestReturnToSecureKafka(t *testing.T) {
 	t.Parallel()
 	target := kafka.Start(t, kafka.Options{Brokers: 3, Secure: true, Properties: settings(
-		patientController, "controller.quorum.fetch.timeout.ms=30000", "controller.quorum.request.timeout.ms=10000", // no elections on a busy machine
+		// No elections on a busy machine.
+		patientController, "controller.quorum.fetch.timeout.ms=30000", "controller.quorum.request.timeout.ms=10000",
 	)})
 	w := newRoundTrip(newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true})), "m")
 	w.checkRefusals()
@@ -50,7 +51,8 @@ func TestReturnToSecureKafka(t *testing.T) {
 		newFixtureFor(t, target, NodeOptions{Properties: settings("log.cleaner.backoff.ms=100")}).checkUnusualLogs()
 	})
 	for _, id := range w.nodes.IDs() {
-		require.False(t, w.hasLogged(id, "cannot reach the target's active controller"), "finding the active controller is not a problem")
+		require.False(t, w.hasLogged(id, "cannot reach the target's active controller"),
+			"finding the active controller is not a problem")
 	}
 }
 
@@ -99,7 +101,10 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 	old.failOver("m", topics...)
 	require.NoError(t, Produce(old.ctx, old.bootstrap(), orders, Records{Count: 100, From: 1000}))
 	old.commitOffset(old.b, "app", high, highOffset+60)
-	acl := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypePrefixed, "ord", "User:app", "*", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow}
+	acl := aclBinding{
+		kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypePrefixed, "ord", "User:app", "*", kmsg.ACLOperationRead,
+		kmsg.ACLPermissionTypeAllow,
+	}
 	require.NoError(t, addACLs(old.ctx, old.b, acl))
 	old.requireRefusals(old.runJSON(1, "m", "reverse --dry-run"), "ZooKeeper mode")
 	require.NoError(t, old.source.Close())
@@ -108,7 +113,8 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 	w.connect(testTimeout)
 	logs := w.snapshotLogs(w.b, topics...)
 	producer := w.newProducerID()
-	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches), "both clusters begin with the same producer ID")
+	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches),
+		"both clusters begin with the same producer ID")
 	target := w.targetConfig("bootstrap.servers=" + w.source.Bootstrap())
 	w.runJSON(0, "m", "reverse --dry-run", target, "--acls")
 	// The broker creates an internal topic in the background, but before any topic that is requested later.
@@ -136,7 +142,8 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 
 	// The mirror's source is still the old cluster, so Kagami keeps the topics read-only.
 	w.awaitState("m", "STOPPED", topics...)
-	require.Error(t, Produce(w.ctx, w.bootstrap(), orders, Records{Count: 1}, kgo.DisableIdempotentWrite(), kgo.RecordRetries(0)))
+	require.Error(t, Produce(w.ctx, w.bootstrap(), orders, Records{Count: 1}, kgo.DisableIdempotentWrite(),
+		kgo.RecordRetries(0)))
 	require.Equal(t, logs, w.snapshotLogs(w.b, topics...))
 }
 
@@ -167,9 +174,11 @@ func (fix *fixture) checkUnusualLogs() {
 		fix.produceToSource(topic, Records{Count: 100, From: 100, Keys: 10})
 		require.NoError(t, Produce(fix.ctx, fix.bootstrap(), topic, Records{Count: 200, From: 1000, Keys: 10}))
 	}
-	require.NoError(t, Produce(fix.ctx, fix.bootstrap(), large, Records{Count: 1, Size: 6 << 20, Random: true}, kgo.ProducerBatchMaxBytes(7<<20)))
+	require.NoError(t, Produce(fix.ctx, fix.bootstrap(), large, Records{Count: 1, Size: 6 << 20, Random: true},
+		kgo.ProducerBatchMaxBytes(7<<20)))
 	testkit.Await(fix.t, "compaction on Kagami", func() error {
-		if log := fix.snapshotLogs(fix.b, cleaned)[messages.TopicPartition{Topic: cleaned}]; strings.HasPrefix(log.records[0][0], "0 ") {
+		if log := fix.snapshotLogs(fix.b, cleaned)[messages.TopicPartition{Topic: cleaned}]; strings.HasPrefix(
+			log.records[0][0], "0 ") {
 			return errors.New("the first record still exists")
 		}
 		return nil
@@ -185,7 +194,9 @@ func (fix *fixture) checkUnusualLogs() {
 	require.NoError(t, errors.Join(err, deleted.Error()))
 	share := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	share.GroupID = "share"
-	share.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: large, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 222}}}}
+	share.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{
+		Topic: large, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 222}},
+	}}
 	altered, err := share.RequestWith(fix.ctx, fix.b.cl)
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(altered.ErrorCode))
@@ -194,7 +205,8 @@ func (fix *fixture) checkUnusualLogs() {
 	fix.createLocalTopic(created, 1, 1)
 	fix.commitOffset(fix.b, "app", large, 150)
 	all := append(topics, created)
-	fix.startReturn("m", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk, "--topics", strings.Join(all, ","), "--keep-target", "*/*")
+	fix.startReturn("m", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk,
+		"--topics", strings.Join(all, ","), "--keep-target", "*/*")
 	logs := fix.snapshotLogs(fix.b, all...)
 	kept := messages.TopicPartition{Topic: trimmedThere}
 	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
@@ -209,12 +221,16 @@ func (fix *fixture) checkUnusualLogs() {
 		require.True(t, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
 			return e.Reason == messages.RemovalTargetTail && e.StartOffset == from && e.EndOffset == 200
 		}), "%+v", q.Entries)
-		require.Equal(t, topic == trimmedHere || topic == emptiedHere, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
+		require.Equal(t, topic == trimmedHere ||
+			topic == emptiedHere, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
 			return e.Reason == messages.RemovalTargetRecopy && e.StartOffset == 0 && e.EndOffset == 100
 		}), "%+v", q.Entries)
 	}
 	describe := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
-	describe.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "share", Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: large, Partitions: []int32{0}}}}}
+	describe.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{
+		GroupID: "share",
+		Topics:  []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: large, Partitions: []int32{0}}},
+	}}
 	described, err := describe.RequestWith(fix.ctx, fix.a.cl)
 	require.NoError(t, err)
 	require.EqualValues(t, 222, described.Groups[0].Topics[0].Partitions[0].StartOffset)
@@ -230,12 +246,17 @@ func (fix *fixture) grantDocumentedACLs(topics []string, groups ...string) strin
 	grant := func(kind kmsg.ACLResourceType, names []string, ops ...kmsg.ACLOperation) {
 		for _, name := range names {
 			for _, op := range ops {
-				acls = append(acls, aclBinding{kind, kmsg.ACLResourcePatternTypeLiteral, name, "User:" + s.Other.Name, "*", op, kmsg.ACLPermissionTypeAllow})
+				acls = append(acls, aclBinding{
+					kind, kmsg.ACLResourcePatternTypeLiteral, name, "User:" + s.Other.Name, "*", op,
+					kmsg.ACLPermissionTypeAllow,
+				})
 			}
 		}
 	}
-	grant(kmsg.ACLResourceTypeCluster, []string{"kafka-cluster"}, kmsg.ACLOperationClusterAction, kmsg.ACLOperationAlter, kmsg.ACLOperationDescribeConfigs)
-	grant(kmsg.ACLResourceTypeTopic, topics, kmsg.ACLOperationRead, kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationCreate)
+	grant(kmsg.ACLResourceTypeCluster, []string{"kafka-cluster"}, kmsg.ACLOperationClusterAction,
+		kmsg.ACLOperationAlter, kmsg.ACLOperationDescribeConfigs)
+	grant(kmsg.ACLResourceTypeTopic, topics, kmsg.ACLOperationRead, kmsg.ACLOperationAlterConfigs,
+		kmsg.ACLOperationCreate)
 	grant(kmsg.ACLResourceTypeGroup, groups, kmsg.ACLOperationRead)
 	grant(kmsg.ACLResourceTypeGroup, []string{"*"}, kmsg.ACLOperationDescribe)
 	grant(kmsg.ACLResourceTypeTransactionalId, []string{"*"}, kmsg.ACLOperationDescribe)
@@ -252,12 +273,18 @@ func TestReturnAuthenticatesBrokers(t *testing.T) {
 		t.Run(protocol, func(t *testing.T) {
 			ports, err := proc.Ports(1)
 			require.NoError(t, err)
-			w := newFixtureFor(t, kafka.Start(t, kafka.Options{Secure: true, Listeners: []string{"BROKERS://" + proc.Addr(ports[0])}, Properties: settings(
-				patientController, "inter.broker.listener.name=BROKERS", "listener.security.protocol.map=SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL,BROKERS:"+protocol,
-				"sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512", "listener.name.brokers.sasl.enabled.mechanisms=SCRAM-SHA-512",
-				"listener.name.brokers.scram-sha-512.sasl.jaas.config="+scramJAAS, "listener.name.brokers.ssl.client.auth=required",
-			)}), NodeOptions{})
-			_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{{User: "broker", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "scram-secret"}})
+			w := newFixtureFor(t, kafka.Start(t, kafka.Options{Secure: true,
+				Listeners: []string{"BROKERS://" + proc.Addr(ports[0])}, Properties: settings(
+					patientController, "inter.broker.listener.name=BROKERS",
+					"listener.security.protocol.map=SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL,BROKERS:"+protocol,
+					"sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512",
+					"listener.name.brokers.sasl.enabled.mechanisms=SCRAM-SHA-512",
+					"listener.name.brokers.scram-sha-512.sasl.jaas.config="+scramJAAS,
+					"listener.name.brokers.ssl.client.auth=required",
+				)}), NodeOptions{})
+			_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{{
+				User: "broker", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "scram-secret",
+			}})
 			require.NoError(t, err)
 			w.createTopic(topic, 1, 1)
 			w.produceToSource(topic, Records{Count: 100})
@@ -268,13 +295,16 @@ func TestReturnAuthenticatesBrokers(t *testing.T) {
 			logs := w.snapshotLogs(w.b, topic)
 			s := w.source.Security()
 			trusting := func(principal string) string {
-				return "--target-config=" + w.writeMirrorConfig("guest.principals="+principal, "guest.client.listeners=SASL_SSL",
-					"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile, "guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile)
+				return "--target-config=" + w.writeMirrorConfig("guest.principals="+principal,
+					"guest.client.listeners=SASL_SSL",
+					"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile,
+					"guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile)
 			}
 			if protocol == "SSL" {
 				w.checkRejectedBrokersKeepTheirTopic(topic, trusting("User:other"))
 			} else { // the plan can tell that no broker could log in
-				w.requireRefusals(w.runJSON(1, "m", "reverse --yes", trusting("User:other")), "login with which the brokers connect as other")
+				w.requireRefusals(w.runJSON(1, "m", "reverse --yes", trusting("User:other")),
+					"login with which the brokers connect as other")
 			}
 			w.startReturn("m", trusting(principal))
 			w.checkGuestForwardsAsTheClient()
@@ -291,7 +321,9 @@ func (fix *fixture) checkRejectedBrokersKeepTheirTopic(topic, settings string) {
 	logs := fix.snapshotLogs(fix.a, topic)
 	fix.runJSON(0, "m", "reverse --yes", settings)
 	testkit.Await(fix.t, "the reason in the status", func() error {
-		report, err := fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetStatus, Return: true, Mirror: "m"})
+		report, err := fix.adm.Target(fix.ctx, messages.TargetRequest{
+			Action: messages.TargetStatus, Return: true, Mirror: "m",
+		})
 		if err == nil && !strings.Contains(report.Partitions[0].Problem, "guest.principals") {
 			err = fmt.Errorf("%+v", report.Partitions)
 		}
@@ -331,11 +363,15 @@ func (fix *fixture) checkGuestForwardsAsTheClient() {
 func (w *roundTrip) checkJavaAdmin() {
 	const topic, partitions = "created-meanwhile", 12
 	s := w.source.Security()
-	connection := []string{"--bootstrap-server", w.source.Bootstrap(), "--command-config", w.writeMirrorConfig(propertyLines(s.ClientProperties(s.Broker))...)}
+	connection := []string{
+		"--bootstrap-server", w.source.Bootstrap(),
+		"--command-config", w.writeMirrorConfig(propertyLines(s.ClientProperties(s.Broker))...),
+	}
 	groups, err := JavaTool(w.ctx, kafka.ConsumerGroups, append(connection, "--list", "--timeout", "60000")...)
 	require.NoError(w.t, err)
 	require.Contains(w.t, groups.Stdout, w.mirror+"-app")
-	_, err = JavaTool(w.ctx, kafka.Topics, append(connection, "--create", "--topic", topic, "--partitions", fmt.Sprint(partitions), "--replication-factor", "3")...)
+	_, err = JavaTool(w.ctx, kafka.Topics, append(connection, "--create", "--topic", topic,
+		"--partitions", fmt.Sprint(partitions), "--replication-factor", "3")...)
 	require.NoError(w.t, err)
 	require.NoError(w.t, testkit.AwaitTopic(w.ctx, w.a.cl, topic, partitions))
 	detail, err := w.a.Topic(w.ctx, topic)
@@ -369,7 +405,9 @@ func (w *roundTrip) checkRefusals() {
 	w.createLocalTopic(unrelated, 1, -1)
 	require.NoError(t, Produce(w.ctx, w.bootstrap(), unrelated, Records{Count: 10, Seed: 1}))
 	w.beginTransaction(w.source.Bootstrap(), open, w.sourceOptions()...)
-	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{busy}, Pause: loadPause, Client: w.sourceOptions()})
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{
+		Topics: []string{busy}, Pause: loadPause, Client: w.sourceOptions(),
+	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, load.Stop()) }()
 	awaitRestored := w.rememberTargetSettings(topics...)
@@ -385,9 +423,11 @@ func (w *roundTrip) checkRefusals() {
 		return strings.HasPrefix(text, "clients have recently written") && strings.HasSuffix(text, ": "+open)
 	})
 	w.requireRefusals(refused,
-		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated", "producers are writing .*: busy$",
+		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated",
+		"producers are writing .*: busy$",
 		"open transactions .*: open$", "transactional IDs .*: open-open$")
-	w.requireRefusals(w.runJSON(1, mirror, "reverse --dry-run", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
+	w.requireRefusals(w.runJSON(1, mirror, "reverse --dry-run", "--topics", unrelated,
+		w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
 		`check the guest\.ssl\.\* .*/missing.pem`, "is unrelated")
 	res, err := w.tryCommand(mirror, "reverse --dry-run", w.targetConfig("guest.prot=1"))
 	require.NoError(t, err)
@@ -413,17 +453,22 @@ func (w *roundTrip) checkGuestListener(address string) {
 		defer cl.Close()
 		list := kmsg.NewPtrListOffsetsRequest()
 		list.ReplicaID = 1
-		list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
+		list.Topics = []kmsg.ListOffsetsRequestTopic{{
+			Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}},
+		}}
 		offsets, err := list.RequestWith(w.ctx, cl.SeedBrokers()[0])
 		if err != nil {
 			return err, err
 		}
 		fetch := kmsg.NewPtrFetchRequest()
-		fetch.ReplicaState.ID, fetch.Topics = 1, []kmsg.FetchRequestTopic{{TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{{PartitionMaxBytes: 1 << 20}}}}
+		fetch.ReplicaState.ID, fetch.Topics = 1, []kmsg.FetchRequestTopic{{
+			TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{{PartitionMaxBytes: 1 << 20}},
+		}}
 		records, err := fetch.RequestWith(w.ctx, cl.SeedBrokers()[0])
 		require.NoError(t, err)
 		require.Empty(t, records.Topics[0].Partitions[0].RecordBatches)
-		return kerr.ErrorForCode(offsets.Topics[0].Partitions[0].ErrorCode), kerr.ErrorForCode(records.Topics[0].Partitions[0].ErrorCode)
+		return kerr.ErrorForCode(offsets.Topics[0].Partitions[0].ErrorCode),
+			kerr.ErrorForCode(records.Topics[0].Partitions[0].ErrorCode)
 	}
 	listed, _ := read(s.Broker, w.b, w.plain)
 	require.NoError(t, listed)
@@ -440,15 +485,20 @@ func (w *roundTrip) checkNoSecrets() {
 	t := w.t
 	s := w.source.Security()
 	outputs := map[string][]byte{}
-	for _, command := range []string{"target status --show-all", "target status --json", "audit --events", "status --show-all"} {
-		res, err := Run(w.ctx, "kagami", append(strings.Fields(command), "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
+	for _, command := range []string{
+		"target status --show-all", "target status --json", "audit --events", "status --show-all",
+	} {
+		res, err := Run(w.ctx, "kagami",
+			append(strings.Fields(command), "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
 		require.NoError(t, err)
 		require.Contains(t, res.Stdout, w.plain, "%s: %s", command, res.Stderr)
 		outputs[command] = []byte(res.Stdout + res.Stderr)
 	}
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.IncludeSynonyms = true
-	req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: w.mirror}}
+	req.Resources = []kmsg.DescribeConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: w.mirror,
+	}}
 	resp, err := req.RequestWith(w.ctx, w.b.cl)
 	require.NoError(t, err)
 	outputs["DescribeConfigs"] = resp.AppendTo(nil)
@@ -474,7 +524,9 @@ func (fix *fixture) commitOffset(side *Side, group, topic string, offset int64) 
 	require.NoError(fix.t, err)
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, 0, offset, detail.Partitions[0].LeaderEpoch)
-	testkit.Await(fix.t, "commit of "+group, func() error { return side.Admin.CommitAllOffsets(fix.ctx, group, offsets) })
+	testkit.Await(fix.t, "commit of "+group, func() error {
+		return side.Admin.CommitAllOffsets(fix.ctx, group, offsets)
+	})
 }
 
 func (fix *fixture) committedOffset(side *Side, group, topic string) int64 {

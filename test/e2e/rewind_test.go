@@ -35,17 +35,22 @@ type rewindEstate struct {
 
 func (e *rewindEstate) startCount(step int) *proc.Process {
 	// Without a cache, Streams emits every intermediate count.
-	return kafka.WordCount(e.t, append(propertyLines(e.login("shop")), "bootstrap.servers="+e.onA, "application.id=shop", fmt.Sprint("count.step=", step),
-		"processing.guarantee=exactly_once_v2", "statestore.cache.max.bytes=0", "session.timeout.ms=6000", "heartbeat.interval.ms=1000")...)
+	return kafka.WordCount(e.t, append(propertyLines(e.login("shop")), "bootstrap.servers="+e.onA,
+		"application.id=shop", fmt.Sprint("count.step=", step),
+		"processing.guarantee=exactly_once_v2", "statestore.cache.max.bytes=0", "session.timeout.ms=6000",
+		"heartbeat.interval.ms=1000")...)
 }
 
 // awaitRestorePoint returns the time of a restore point in which the topics of the mirror dr are complete until now.
 func (fix *fixture) awaitRestorePoint(topics ...string) (at string) {
 	now := time.Now().UnixMilli()
 	testkit.AwaitWithin(fix.t, 3*time.Minute, "a restore point", func() error {
-		plan, err := fix.adm.PlanRewind(fix.ctx, messages.RewindRequest{Action: messages.RewindPreview, Mirror: "dr", Topics: topics})
+		plan, err := fix.adm.PlanRewind(fix.ctx, messages.RewindRequest{
+			Action: messages.RewindPreview, Mirror: "dr", Topics: topics,
+		})
 		at = timefmt.Time(time.UnixMilli(plan.At))
-		if err == nil && (len(plan.Refusals)+len(plan.Warnings) > 0 || slices.ContainsFunc(plan.Topics, func(t messages.RewindTopic) bool { return t.CompleteAt < now })) {
+		if err == nil && (len(plan.Refusals)+len(plan.Warnings) > 0 ||
+			slices.ContainsFunc(plan.Topics, func(t messages.RewindTopic) bool { return t.CompleteAt < now })) {
 			return fmt.Errorf("the newest is %+v", plan)
 		}
 		return err
@@ -75,13 +80,16 @@ func (e *rewindEstate) checkCounts(bootstrap string) (counts map[string]uint64, 
 	return counts, nil
 }
 
-// corrupt runs a version that adds 100 for each word, until A has compacted all correct counts away. It returns a restore point with wrong counts.
+// corrupt runs a version that adds 100 for each word, until A has compacted all correct counts away. It returns a
+// restore point with wrong counts.
 func (e *rewindEstate) corrupt() (at string) {
 	good := map[int32]int64{}
 	for _, r := range e.on(e.source.Bootstrap()).readAll(estateChangelog, kgo.ReadCommitted()) {
 		good[r.Partition] = r.Offset
 	}
-	e.alterTopic(e.a, estateChangelog, map[string]*string{"segment.ms": new("1000"), "min.cleanable.dirty.ratio": new("0.01")})
+	e.alterTopic(e.a, estateChangelog, map[string]*string{
+		"segment.ms": new("1000"), "min.cleanable.dirty.ratio": new("0.01"),
+	})
 	bad := e.startCount(100)
 	onA := e.on(e.source.Bootstrap())
 	testkit.AwaitWithin(e.t, 3*time.Minute, "the compaction of the changelog on A", func() error {
@@ -103,7 +111,8 @@ func (e *rewindEstate) killCoordinator() (id int, _ error) {
 	var held *os.File
 	err := testkit.Poll(e.ctx, func() (err error) {
 		for _, id = range e.nodes.IDs() {
-			if held, err = os.OpenFile(filepath.Join(e.nodes.Node(id).dir, e.pipe), os.O_WRONLY|syscall.O_NONBLOCK, 0); err == nil {
+			if held, err = os.OpenFile(filepath.Join(e.nodes.Node(id).dir, e.pipe),
+				os.O_WRONLY|syscall.O_NONBLOCK, 0); err == nil {
 				break
 			}
 		}
@@ -124,9 +133,10 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 	program, err := FaultServer()
 	require.NoError(t, err)
 	e := &rewindEstate{pipe: "rewind.offsets.after"}
-	e.estateWithTarget, _ = newSecuredEstate(t, kafka.V44, ClusterOptions{Program: program, Env: func(dir string) []string {
-		return []string{"KAGAMI_FAULT_HOLD=" + e.pipe + "=" + filepath.Join(dir, "*")}
-	}})
+	e.estateWithTarget, _ = newSecuredEstate(t, kafka.V44, ClusterOptions{Program: program,
+		Env: func(dir string) []string {
+			return []string{"KAGAMI_FAULT_HOLD=" + e.pipe + "=" + filepath.Join(dir, "*")}
+		}})
 	for _, id := range e.nodes.IDs() {
 		require.NoError(t, syscall.Mkfifo(filepath.Join(e.nodes.Node(id).dir, e.pipe), 0o600))
 	}
@@ -167,12 +177,19 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 	rewind := readSteps(t, page, "Rewind the topics")
 	group[0].output = "shop-input 0 0 1"
 	sh.run(e.fixture, slices.Concat(
-		group, []step{{commands: "export -f check_counts\nprintf '#!/bin/bash\\ncheck_counts $KAGAMI_BOOTSTRAP_SERVER || exit 1' > check-counts.sh\nchmod +x check-counts.sh"}},
-		rewind[:2], []step{{commands: "kill_coordinator &"}}, rewind[2:4], []step{{commands: "wait $!\nrestart_coordinator"}}, rewind[4:],
+		group, []step{
+			{
+				commands: "export -f check_counts\nprintf '#!/bin/bash\\ncheck_counts $KAGAMI_BOOTSTRAP_SERVER || " +
+					"exit 1' > check-counts.sh\nchmod +x check-counts.sh",
+			},
+		},
+		rewind[:2], []step{{commands: "kill_coordinator &"}}, rewind[2:4],
+		[]step{{commands: "wait $!\nrestart_coordinator"}}, rewind[4:],
 	))
 
 	e.startCount(1)
-	require.NoError(t, (&wordProducer{fix: e.fixture, topic: estateInput, counts: map[string]int64{}}).produce(e.dialAsShop(e.onA), "last-"))
+	require.NoError(t, (&wordProducer{fix: e.fixture, topic: estateInput, counts: map[string]int64{}}).produce(
+		e.dialAsShop(e.onA), "last-"))
 	e.awaitCounts(e.source.Bootstrap(), estateOutput, "last-", wordPartitions)
 	counts, err := e.checkCounts(e.source.Bootstrap())
 	require.NoError(t, err)
@@ -194,7 +211,8 @@ func TestRewindRunbookRunsAsWritten(t *testing.T) {
 // writeSegments writes records with six keys to the source. Every tenth is large and the next a tombstone, so that
 // 100 of them fill several segments of 1 MiB.
 func (fix *fixture) writeSegments(topic string, count int) {
-	cl := testkit.Client(fix.t, fix.source.Bootstrap(), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+	cl := testkit.Client(fix.t, fix.source.Bootstrap(), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerLinger(0))
 	for i := range count {
 		r := &kgo.Record{Topic: topic, Key: fmt.Append(nil, "k", i%6), Value: []byte("v")}
 		switch i % 10 {
@@ -208,7 +226,8 @@ func (fix *fixture) writeSegments(topic string, count int) {
 }
 
 func TestRewindReturnsRecordsFromBeforeTheWindow(t *testing.T) {
-	fix := newClusterFixture(t, ClusterOptions{Properties: settings("log.cleaner.backoff.ms=200", "log.retention.check.interval.ms=200")})
+	fix := newClusterFixture(t,
+		ClusterOptions{Properties: settings("log.cleaner.backoff.ms=200", "log.retention.check.interval.ms=200")})
 	const lagging = "cleanup.policy=compact min.compaction.lag.ms=864000000"
 	mistakes := map[string]struct{ before, key, value string }{
 		"old-compact": {"", "cleanup.policy", "compact"},

@@ -36,7 +36,9 @@ func (fix *fixture) awaitPoint(mirror string, after time.Time, topics ...string)
 		}
 		for _, p := range status[0].Points {
 			if p.At.After(after) {
-				missing = slices.DeleteFunc(missing, func(topic string) bool { return slices.Contains(p.Topics, topic) })
+				missing = slices.DeleteFunc(missing, func(topic string) bool {
+					return slices.Contains(p.Topics, topic)
+				})
 			}
 		}
 		if len(missing) > 0 {
@@ -63,14 +65,18 @@ func (fix *fixture) readAll(topic string, isolation kgo.IsolationLevel) (records
 			return err
 		}
 		for partition, end := range ends[topic] {
-			for opts := (kgo.ProcessFetchPartitionOpts{Partition: partition, IsolationLevel: isolation}); opts.Offset < end.Offset; {
-				resp, err := fix.b.fetchIsolated(fix.ctx, detail, partition, detail.Partitions[partition].Leader, opts.Offset, level)
+			for opts := (kgo.ProcessFetchPartitionOpts{
+				Partition: partition, IsolationLevel: isolation,
+			}); opts.Offset < end.Offset; {
+				resp, err := fix.b.fetchIsolated(fix.ctx, detail, partition, detail.Partitions[partition].Leader,
+					opts.Offset, level)
 				if err != nil {
 					return err
 				}
 				fetched, next := kgo.ProcessFetchPartition(opts, resp, kgo.DefaultDecompressor(), nil)
 				if fetched.Err != nil || next <= opts.Offset {
-					return errors.Join(fetched.Err, fmt.Errorf("partition %d ends at %d of %d", partition, opts.Offset, end.Offset))
+					return errors.Join(fetched.Err,
+						fmt.Errorf("partition %d ends at %d of %d", partition, opts.Offset, end.Offset))
 				}
 				records = append(records, fetched.Records...)
 				opts.Offset = next
@@ -101,7 +107,8 @@ func (fix *fixture) rollBack(mirror, source string) []string {
 	for _, topic := range topics {
 		fix.createTopic(topic, 1, 1)
 	}
-	fix.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+source))
+	fix.runMirrorsTool("--create", "--mirror", mirror,
+		"--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+source))
 	fix.start(mirror, topics...)
 	write := func(cl *kgo.Client, value string, topics ...string) (last *kgo.Record) {
 		for _, topic := range topics {
@@ -124,7 +131,8 @@ func (fix *fixture) rollBack(mirror, source string) []string {
 	_, commitLost := begin("lost", "lost", shared, paused)
 	kept, commitKept := begin("kept", "kept", shared)
 	commitLost()
-	testkit.Eventually(t, func() bool { return fix.endOffset(fix.a, shared, 0) > kept.Offset+1 }, "the source writes the marker")
+	testkit.Eventually(t, func() bool { return fix.endOffset(fix.a, shared, 0) > kept.Offset+1 },
+		"the source writes the marker")
 	plain := fix.dial(source)
 	write(plain, "plain-1", shared)
 	commitKept()
@@ -141,7 +149,8 @@ func (fix *fixture) rollBack(mirror, source string) []string {
 	require.NoError(t, err)
 	require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	write(fix.dial(fix.bootstrap()), "after", shared, paused)
-	require.Equal(t, []string{"first", "kept", "plain-1", "plain-2", "after"}, valuesOf(fix.readAll(shared, kgo.ReadCommitted())))
+	require.Equal(t, []string{"first", "kept", "plain-1", "plain-2", "after"},
+		valuesOf(fix.readAll(shared, kgo.ReadCommitted())))
 	require.Equal(t, []string{"first", "after"}, valuesOf(fix.readAll(paused, kgo.ReadCommitted())))
 	tail := fix.producedBatches(fix.b, shared, 0, kept.Offset)
 	require.True(t, slices.ContainsFunc(tail, func(b producedBatch) bool {
@@ -149,7 +158,9 @@ func (fix *fixture) rollBack(mirror, source string) []string {
 	}), "the stop must have written the COMMIT marker: %+v", tail)
 	q, err := fix.adm.ListQuarantine(fix.ctx, shared)
 	require.NoError(t, err)
-	require.True(t, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool { return e.Reason == "rollback" }), "%+v", q.Entries)
+	require.True(t, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
+		return e.Reason == "rollback"
+	}), "%+v", q.Entries)
 	return topics
 }
 
@@ -163,7 +174,8 @@ func TestFailbackAfterRollback(t *testing.T) {
 	old.a, w.a = w.b, old.b
 	topics := w.rollBack("m", old.bootstrap())
 
-	old.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", old.writeMirrorConfig("bootstrap.servers="+w.bootstrap()))
+	old.runMirrorsTool("--create", "--mirror", "m",
+		"--mirror-config", old.writeMirrorConfig("bootstrap.servers="+w.bootstrap()))
 	old.start("m", topics...)
 	require.NoError(t, AwaitConverged(w.ctx, w.b, old.b, topics...))
 	require.Equal(t, w.snapshotLogs(w.b, topics...), old.snapshotLogs(old.b, topics...))

@@ -34,7 +34,8 @@ func readProperties(t *testing.T, page string) (blocks []string) {
 	t.Helper()
 	content, err := os.ReadFile(filepath.Join("../../docs", page))
 	require.NoError(t, err)
-	for _, block := range regexp.MustCompile("(?s)```properties\n(.*?) *```").FindAllStringSubmatch(string(content), -1) {
+	for _, block := range regexp.MustCompile("(?s)```properties\n(.*?) *```").FindAllStringSubmatch(string(content),
+		-1) {
 		blocks = append(blocks, block[1])
 	}
 	return blocks
@@ -156,7 +157,8 @@ func (s shell) defineFunctions(t *testing.T) (script string) {
 	}))
 	t.Cleanup(server.Close)
 	for name := range s.programs {
-		script += fmt.Sprintf("function %s { curl -sS --fail-with-body --data-raw \"$*\" %s/%[1]s; }\n", name, server.URL)
+		script += fmt.Sprintf("function %s { curl -sS --fail-with-body --data-raw \"$*\" %s/%[1]s; }\n",
+			name, server.URL)
 	}
 	return script
 }
@@ -171,10 +173,18 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 	a := proc.Addr(ports[0])
 	b := proc.Addr(ports[1])
 	shell{
-		replace: []string{"make build", "", "localhost:9092", a, "localhost:9094", b, "localhost:9645", proc.Addr(ports[2]), "--wait 1m", "--wait 3m"},
-		env:     []string{"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b, "KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[3])},
+		replace: []string{
+			"make build", "", "localhost:9092", a, "localhost:9094", b, "localhost:9645", proc.Addr(ports[2]),
+			"--wait 1m", "--wait 3m",
+		},
+		env: []string{
+			"KAGAMI_LISTENERS=PLAINTEXT://" + b, "KAGAMI_BOOTSTRAP_SERVER=" + b,
+			"KAGAMI_ADMIN_LISTEN=" + proc.Addr(ports[3]),
+		},
 		// B may read A's end offset between the last record and the kill.
-		alternatives: []string{"(1 at the last check)", "(0 at the last check)", "_ 1 known; writes after", "_ 0 known; writes after"},
+		alternatives: []string{
+			"(1 at the last check)", "(0 at the last check)", "_ 1 known; writes after", "_ 0 known; writes after",
+		},
 	}.run(&fixture{t: t, ctx: ctx}, readSteps(t, "tutorial.md"))
 }
 
@@ -195,7 +205,9 @@ func mirrorOrders(beforeMirroring string) []step {
 // groupContinues returns a step that checks that the group "orders-app" resumes on cluster B where
 // mirrorOrders left it on cluster A: with 60 of the 100 records unread.
 func groupContinues() step {
-	return step{`echo "$(kagami topic consume orders -b b:9094 --group orders-app | wc -l) records left."`, "60 records left."}
+	return step{
+		`echo "$(kagami topic consume orders -b b:9094 --group orders-app | wc -l) records left."`, "60 records left.",
+	}
 }
 
 func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
@@ -223,7 +235,10 @@ func TestDrillAndMigrationRunbooksRunAsWritten(t *testing.T) {
 		echo new | kagami topic produce orders -b b:9094
 		echo late | kagami topic produce orders -b a:9092
 		kagami switchover -b b:9094 # exits with 1`, output: "topic orders lacks 1 record"})
-	shell{replace: []string{"orders", "runbook", "1 topic of mirror dr is", "2 topics of mirror dr are", "a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
+	shell{replace: []string{
+		"orders", "runbook", "1 topic of mirror dr is", "2 topics of mirror dr are", "a:9092", fix.source.Bootstrap(),
+		"b:9094", fix.bootstrap(),
+	}}.run(fix, steps)
 }
 
 func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
@@ -233,7 +248,8 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	fix := newFixtureFor(t, nil, NodeOptions{})
 	steps := append(mirrorOrders("kagami topic create orders -b a:9092 -p 3"), step{commands: "lose-a"})
 	steps = append(steps, readSteps(t, "how-to/failover.md", "Steps", "Special cases")...)
-	steps = append(steps, groupContinues(), step{commands: "echo new | kagami topic produce orders -b b:9094\nrestore-a"})
+	steps = append(steps, groupContinues(),
+		step{commands: "echo new | kagami topic produce orders -b b:9094\nrestore-a"})
 	steps = append(steps, readSteps(t, "how-to/failback.md")...)
 	steps = append(steps, step{"kagami topic consume orders -b a:9092", "new"})
 	shell{
@@ -283,7 +299,10 @@ func TestReturnRunbookRunsAsWritten(t *testing.T) {
 		steps = append(steps, s, s)
 	}
 	steps = append(steps, step{"kagami switchover -b b:9094 --to a:9092", "already writable on a:9092: orders"})
-	steps = append(steps, step{`echo Saved: $(grep -o '"value":"[0-9]*"' orders.jsonl | tr -dc '0-9\n' | sort -n) .`, "Saved: 101 102 103 104 105 ."})
+	steps = append(steps, step{
+		`echo Saved: $(grep -o '"value":"[0-9]*"' orders.jsonl | tr -dc '0-9\n' | sort -n) .`,
+		"Saved: 101 102 103 104 105 .",
+	})
 	steps = append(steps, step{`
 		diff on-b <(kagami topic consume orders -b a:9092 | sort)
 		echo "$(kagami topic consume orders -b a:9092 --group orders-app | wc -l) records left."
@@ -308,10 +327,13 @@ func TestReturnCleanupRunbookRunsAsWritten(t *testing.T) {
 		until echo new | kagami topic produce orders -b a:9092; do sleep 0.2; done
 		kafka-topics.sh --bootstrap-server a:9092 --describe --topic orders`, "Leader: 1 Replicas: 1 Isr: 1",
 	})
-	programs := map[string]func([]string) (string, error){"lose-b": func([]string) (string, error) { return "", fix.node.Kill9() }}
+	programs := map[string]func([]string) (string, error){"lose-b": func([]string) (string, error) {
+		return "", fix.node.Kill9()
+	}}
 	for name, class := range map[string]string{
-		"kafka-cluster.sh": kafka.ClusterTool, "kafka-leader-election.sh": kafka.LeaderElection, "kafka-reassign-partitions.sh": kafka.ReassignPartitions,
-		"kafka-configs.sh": kafka.Configs, "kafka-topics.sh": kafka.Topics,
+		"kafka-cluster.sh": kafka.ClusterTool, "kafka-leader-election.sh": kafka.LeaderElection,
+		"kafka-reassign-partitions.sh": kafka.ReassignPartitions,
+		"kafka-configs.sh":             kafka.Configs, "kafka-topics.sh": kafka.Topics,
 	} {
 		programs[name] = func(args []string) (string, error) {
 			res, err := JavaTool(fix.ctx, class, args...)
@@ -319,7 +341,10 @@ func TestReturnCleanupRunbookRunsAsWritten(t *testing.T) {
 		}
 	}
 	file := filepath.Join(t.TempDir(), "assignment") // the tools run in another directory than the shell
-	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "original.json", file}, programs: programs}.run(fix, steps)
+	shell{
+		replace:  []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "original.json", file},
+		programs: programs,
+	}.run(fix, steps)
 }
 
 // The records' values are numbers: 1 to 100 are mirrored before the failover, 101 to 105 remain on A,
@@ -368,8 +393,11 @@ func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
 	steps = append(steps, readSteps(t, page, "Protect A again")...)
 	steps = append(steps, step{"until kagami verify -b b:9094 --mirror dr --deep; do sleep 0.2; done", "equal"})
 	shell{
-		replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "replication.factor = 3", "replication.factor = 1"},
-		env:     []string{"MIRRORMAKER=" + strings.Join(kafka.MirrorMakerArgs(t, 512), " ")},
+		replace: []string{
+			"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "replication.factor = 3",
+			"replication.factor = 1",
+		},
+		env: []string{"MIRRORMAKER=" + strings.Join(kafka.MirrorMakerArgs(t, 512), " ")},
 		programs: map[string]func([]string) (string, error){
 			"abort-transaction": func([]string) (string, error) { return "", fix.abortTransaction("orders", 60) },
 		},
@@ -378,7 +406,8 @@ func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
 
 // abortTransaction writes records to cluster B in a transaction, and aborts the transaction.
 func (fix *fixture) abortTransaction(topic string, records int) error {
-	cl, err := testkit.NewClient(fix.bootstrap(), kgo.TransactionalID("aborted"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	cl, err := testkit.NewClient(fix.bootstrap(), kgo.TransactionalID("aborted"),
+		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	if err != nil {
 		return err
 	}
@@ -387,7 +416,8 @@ func (fix *fixture) abortTransaction(topic string, records int) error {
 	for range records {
 		batch = append(batch, &kgo.Record{Topic: topic, Value: []byte("aborted")})
 	}
-	return errors.Join(cl.BeginTransaction(), cl.ProduceSync(fix.ctx, batch...).FirstErr(), cl.EndTransaction(fix.ctx, kgo.TryAbort))
+	return errors.Join(cl.BeginTransaction(), cl.ProduceSync(fix.ctx, batch...).FirstErr(),
+		cl.EndTransaction(fix.ctx, kgo.TryAbort))
 }
 
 // The test runs the commands in docs/how-to/upgrade.md. It skips the package installation, and
@@ -400,11 +430,19 @@ func TestRollingUpgradeRunbookRunsAsWritten(t *testing.T) {
 	runbook := readSteps(t, "how-to/upgrade.md")
 	steps := mirrorOrders("kagami topic create orders -b a:9092 -p 3")
 	for _, id := range fix.nodes.IDs() {
-		steps = append(steps, step{commands: fmt.Sprintf("NODE=%d; export KAGAMI_ADMIN=%s; seq 10 | kagami topic produce orders -b a:9092", id, fix.nodes.Node(id).AdminAddr())}, runbook[0])
+		steps = append(steps, step{
+			commands: fmt.Sprintf("NODE=%d; export KAGAMI_ADMIN=%s; seq 10 | kagami topic produce orders -b a:9092",
+				id, fix.nodes.Node(id).AdminAddr()),
+		}, runbook[0])
 	}
-	steps = append(append(steps, runbook[1:]...), step{"until kagami verify -b b:9094 --mirror dr --deep; do sleep 0.2; done", "equal"})
+	steps = append(append(steps, runbook[1:]...), step{
+		"until kagami verify -b b:9094 --mirror dr --deep; do sleep 0.2; done", "equal",
+	})
 	shell{
-		replace: []string{"a:9092", a.Bootstrap(), "b:9094", fix.bootstrap(), "sudo dpkg -i", ":", "sudo systemctl restart kagami", "restart $NODE"},
+		replace: []string{
+			"a:9092", a.Bootstrap(), "b:9094", fix.bootstrap(), "sudo dpkg -i", ":",
+			"sudo systemctl restart kagami", "restart $NODE",
+		},
 		programs: map[string]func([]string) (string, error){"restart": func(args []string) (string, error) {
 			return "", fix.nodes.Node(int(args[0][0] - '0')).Restart(fix.ctx)
 		}},

@@ -91,7 +91,8 @@ func (f *leakFixture) registerKey(name string, text []byte) {
 	block, _ := pem.Decode(text)
 	require.NotNil(f.t, block)
 	f.secrets[name] = string(block.Bytes[len(block.Bytes)-60:])
-	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] { // Skip the PEM header and the first base64 line, which mostly encodes the key type and is not secret.
+	// Skip the PEM header and the first base64 line, which mostly encodes the key type and is not secret.
+	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] {
 		if len(line) > 20 && !strings.HasPrefix(line, "-") {
 			f.secrets[fmt.Sprint(name, ", line ", i)] = line
 		}
@@ -104,7 +105,10 @@ func newLeakFixture(t *testing.T) *leakFixture {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	w := &leakFixture{recorder: newRecorder(t), ctx: ctx, dir: t.TempDir(), secrets: map[string]string{}, misplaced: map[string]string{}}
+	w := &leakFixture{
+		recorder: newRecorder(t), ctx: ctx, dir: t.TempDir(), secrets: map[string]string{},
+		misplaced: map[string]string{},
+	}
 	ports, err := proc.Ports(3)
 	require.NoError(t, err)
 	at := func(i int) string { return net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[i])) }
@@ -121,16 +125,20 @@ func newLeakFixture(t *testing.T) *leakFixture {
 		require.NoError(t, err)
 	}
 	users := func(module string) string {
-		return fmt.Sprintf(`%s required user_admin="%s" user_mirror="%s";`, module, w.secrets["password of admin"], w.secrets["password of mirror"])
+		return fmt.Sprintf(`%s required user_admin="%s" user_mirror="%s";`, module, w.secrets["password of admin"],
+			w.secrets["password of mirror"])
 	}
 	w.newSecret("password of admin")
 	w.newSecret("password of mirror")
 	all := map[string]string{
-		"kagami.log.level": "debug", "kagami.pprof.enable": "true", "super.users": "User:admin;User:first;User:ANONYMOUS;User:svc;User:mirror",
+		"kagami.log.level": "debug", "kagami.pprof.enable": "true",
+		"super.users":                        "User:admin;User:first;User:ANONYMOUS;User:svc;User:mirror",
 		"authorizer.class.name":              "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"sasl.enabled.mechanisms":            "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER",
-		"sasl.oauthbearer.jwks.endpoint.url": "file://" + keys, "kagami.admin.user": "boss", "kagami.admin.password": w.newSecret("password of the admin port"),
-		"kagami.bootstrap.scram":                     "SCRAM-SHA-512=[name=first,password=" + strings.ReplaceAll(w.newSecret("password of first"), "=", "") + "]",
+		"sasl.oauthbearer.jwks.endpoint.url": "file://" + keys, "kagami.admin.user": "boss",
+		"kagami.admin.password": w.newSecret("password of the admin port"),
+		"kagami.bootstrap.scram": "SCRAM-SHA-512=[name=first,password=" +
+			strings.ReplaceAll(w.newSecret("password of first"), "=", "") + "]",
 		"connection.failed.authentication.delay.ms":  "1",
 		"listener.name.clear.plain.sasl.jaas.config": users(plainModule),
 	}
@@ -141,14 +149,18 @@ func newLeakFixture(t *testing.T) *leakFixture {
 		return out
 	}
 	w.src = StartNode(t, NodeOptions{
-		Properties: set(map[string]string{"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLEAR:SASL_PLAINTEXT"}),
-		Listeners:  []string{"CLEAR://" + w.srcClear}, Env: []string{"KAGAMI_SECRETS_KEY=" + w.secrets["key of src"]},
+		Properties: set(map[string]string{
+			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLEAR:SASL_PLAINTEXT",
+		}),
+		Listeners: []string{"CLEAR://" + w.srcClear}, Env: []string{"KAGAMI_SECRETS_KEY=" + w.secrets["key of src"]},
 	})
 	w.dst = StartNode(t, NodeOptions{
 		Properties: set(map[string]string{
-			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLEAR:SASL_PLAINTEXT,SECURE:SASL_SSL", "kagami.secrets.key.file": w.writeFile("keys", w.secrets["key of dst"]+"\n"),
+			"listener.security.protocol.map":              "PLAINTEXT:PLAINTEXT,CLEAR:SASL_PLAINTEXT,SECURE:SASL_SSL",
+			"kagami.secrets.key.file":                     w.writeFile("keys", w.secrets["key of dst"]+"\n"),
 			"listener.name.secure.plain.sasl.jaas.config": users(plainModule),
-			"listener.name.secure.ssl.keystore.type":      "PEM", "listener.name.secure.ssl.keystore.location": w.writeFile("node.pem", string(pair)),
+			"listener.name.secure.ssl.keystore.type":      "PEM",
+			"listener.name.secure.ssl.keystore.location":  w.writeFile("node.pem", string(pair)),
 		}),
 		Listeners: []string{"CLEAR://" + w.clear, "SECURE://" + w.secure},
 	})
@@ -182,7 +194,9 @@ func (f *leakFixture) checkNoLeaks() {
 	scanner := leak.New(f.t, everywhere)
 	own := leak.New(f.t, f.secrets)
 	output := f.capturedOutput()
-	require.Subset(f.t, slices.Collect(maps.Keys(output)), []string{"responses", "pages", "tools", "log of src", "log of dst"})
+	require.Subset(f.t, slices.Collect(maps.Keys(output)), []string{
+		"responses", "pages", "tools", "log of src", "log of dst",
+	})
 	for who, b := range output {
 		h := scanner
 		if who == "responses" {
@@ -228,8 +242,11 @@ func (f *leakFixture) authenticate() {
 		"scram":       {kgo.SASL(scram.Auth{User: "first", Pass: first}.AsSha512Mechanism()), true},
 		"wrong scram": {kgo.SASL(scram.Auth{User: "first", Pass: wrong}.AsSha512Mechanism()), false},
 		"other scram": {kgo.SASL(scram.Auth{User: "first", Pass: first}.AsSha256Mechanism()), false},
-		"token":       {token(good), true}, "ended": {token(ended), false}, "forged": {token(forged), false}, "junk": {token(junk), false},
-		"with extensions": {kgo.SASL(oauth.Auth{Token: good, Extensions: map[string]string{"auth": "x"}}.AsMechanism()), false},
+		"token":       {token(good), true}, "ended": {token(ended), false}, "forged": {token(forged), false},
+		"junk": {token(junk), false},
+		"with extensions": {
+			kgo.SASL(oauth.Auth{Token: good, Extensions: map[string]string{"auth": "x"}}.AsMechanism()), false,
+		},
 	} {
 		for address, config := range map[string]*tls.Config{f.clear: nil, f.secure: f.tls} {
 			ctx, cancel := context.WithTimeout(f.ctx, 20*time.Second)
@@ -245,7 +262,8 @@ func (f *leakFixture) authenticate() {
 func (f *leakFixture) sendMalformed(wrong string) {
 	f.t.Helper()
 	for _, text := range []string{
-		"GET /?password=" + url.QueryEscape(wrong) + " HTTP/1.1\r\nHost: x\r\nAuthorization: Basic " + base64.StdEncoding.EncodeToString([]byte("u:"+wrong)) + "\r\n\r\n",
+		"GET /?password=" + url.QueryEscape(wrong) + " HTTP/1.1\r\nHost: x\r\nAuthorization: Basic " +
+			base64.StdEncoding.EncodeToString([]byte("u:"+wrong)) + "\r\n\r\n",
 		"\x00\x00\x00\x40" + wrong, "\x00\x11\x00\x00\x00\x00\x00\x01" + wrong,
 	} {
 		for _, address := range []string{f.dst.Bootstrap(), f.clear, f.secure} {
@@ -267,13 +285,16 @@ func (f *leakFixture) createMirrors() {
 	require.NoError(f.t, err)
 	adm := client.Wrap(f.client(f.dst.Bootstrap(), nil))
 	clientSecret := f.newSecret("client secret")
-	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // This OAuth endpoint echoes the credentials in its error, which the node must not pass on.
+	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		// This OAuth endpoint echoes the credentials in its error, which the node must not pass on.
 		user, password, _ := r.BasicAuth()
 		body, _ := io.ReadAll(r.Body)
 		if user == "talkative" {
 			rw.WriteHeader(http.StatusUnauthorized)
 		}
-		fmt.Fprintf(rw, `{"error":"invalid_client","error_description":"no %s %s %s %s","access_token":%q,"expires_in":60}`, user, password, r.Header.Get("Authorization"), body, f.secrets["forged token"])
+		fmt.Fprintf(rw,
+			`{"error":"invalid_client","error_description":"no %s %s %s %s","access_token":%q,"expires_in":60}`, user,
+			password, r.Header.Get("Authorization"), body, f.secrets["forged token"])
 	}))
 	defer endpoint.Close()
 	base := map[string]string{"bootstrap.servers": f.srcClear, "security.protocol": "SASL_PLAINTEXT"}
@@ -284,14 +305,40 @@ func (f *leakFixture) createMirrors() {
 	storePassword := f.newSecret("password of a store")
 	store := f.writeFile("broken.jks", "this is no store")
 	for name, more := range map[string]map[string]string{
-		leakMarker:    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+f.secrets["password of mirror"]+`"`)},
-		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+f.newSecret("wrong password of a mirror")+`"`)},
-		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials(scramModule, `username="mirror" password="`+f.newSecret("wrong scram of a mirror")+`"`)},
-		"oauth":       {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="quiet" clientSecret="`+clientSecret+`"`)},
-		"talkative":   {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="talkative" clientSecret="`+clientSecret+`"`)},
-		"no login":    {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "http://127.0.0.1:1/token", "sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+clientSecret+`"`)},
-		"store":       {"security.protocol": "SSL", "ssl.truststore.location": store, "ssl.truststore.password": storePassword},
-		"certificate": {"security.protocol": "SSL", "ssl.keystore.type": "PEM", "ssl.keystore.key": strings.TrimSpace(key), "ssl.keystore.certificate.chain": "-----BEGIN CERTIFICATE" + chain},
+		leakMarker: {
+			"sasl.mechanism": "PLAIN",
+			"sasl.jaas.config": credentials(plainModule,
+				`username="mirror" password="`+f.secrets["password of mirror"]+`"`),
+		},
+		"wrong": {
+			"sasl.mechanism": "PLAIN",
+			"sasl.jaas.config": credentials(plainModule,
+				`username="mirror" password="`+f.newSecret("wrong password of a mirror")+`"`),
+		},
+		"scram": {
+			"sasl.mechanism": "SCRAM-SHA-512",
+			"sasl.jaas.config": credentials(scramModule,
+				`username="mirror" password="`+f.newSecret("wrong scram of a mirror")+`"`),
+		},
+		"oauth": {
+			"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL,
+			"sasl.jaas.config": credentials(oauthModule, `clientId="quiet" clientSecret="`+clientSecret+`"`),
+		},
+		"talkative": {
+			"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL,
+			"sasl.jaas.config": credentials(oauthModule, `clientId="talkative" clientSecret="`+clientSecret+`"`),
+		},
+		"no login": {
+			"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "http://127.0.0.1:1/token",
+			"sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+clientSecret+`"`),
+		},
+		"store": {
+			"security.protocol": "SSL", "ssl.truststore.location": store, "ssl.truststore.password": storePassword,
+		},
+		"certificate": {
+			"security.protocol": "SSL", "ssl.keystore.type": "PEM", "ssl.keystore.key": strings.TrimSpace(key),
+			"ssl.keystore.certificate.chain": "-----BEGIN CERTIFICATE" + chain,
+		},
 	} {
 		configs := map[string]*string{}
 		for k, v := range base {
@@ -305,16 +352,36 @@ func (f *leakFixture) createMirrors() {
 	// Validation errors must not quote the secret.
 	bad := f.newSecret("password of a bad login")
 	for name, more := range map[string]map[string]string{
-		"unfinished": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` required username="u" password="` + bad},
-		"no module":  {"sasl.mechanism": "PLAIN", "sasl.jaas.config": bad},
-		"no user":    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `password="`+bad+`"`)},
-		"flag":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` "` + bad + `" username="u" password="x";`},
-		"url":        {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "https://u:" + url.QueryEscape(bad) + "@idp/token", "sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+bad+`"`)},
-		"unknown":    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="u" password="`+bad+`"`), "no.such.setting": "x"},
-		"bad number": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="u" password="`+bad+`"`), "metadata.max.age.ms": "x"},
-		"key":        {"security.protocol": "SSL", "ssl.keystore.type": "PEM", "ssl.keystore.key": bad, "ssl.keystore.certificate.chain": bad},
-		"trust":      {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.certificates": bad},
-		"pem":        {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": store, "ssl.truststore.password": bad},
+		"unfinished": {
+			"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` required username="u" password="` + bad,
+		},
+		"no module": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": bad},
+		"no user":   {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `password="`+bad+`"`)},
+		"flag": {
+			"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` "` + bad + `" username="u" password="x";`,
+		},
+		"url": {
+			"sasl.mechanism":                      "OAUTHBEARER",
+			"sasl.oauthbearer.token.endpoint.url": "https://u:" + url.QueryEscape(bad) + "@idp/token",
+			"sasl.jaas.config":                    credentials(oauthModule, `clientId="c" clientSecret="`+bad+`"`),
+		},
+		"unknown": {
+			"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="u" password="`+bad+`"`),
+			"no.such.setting": "x",
+		},
+		"bad number": {
+			"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="u" password="`+bad+`"`),
+			"metadata.max.age.ms": "x",
+		},
+		"key": {
+			"security.protocol": "SSL", "ssl.keystore.type": "PEM", "ssl.keystore.key": bad,
+			"ssl.keystore.certificate.chain": bad,
+		},
+		"trust": {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.certificates": bad},
+		"pem": {
+			"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": store,
+			"ssl.truststore.password": bad,
+		},
 	} {
 		configs := map[string]*string{}
 		for k, v := range base {
@@ -327,10 +394,15 @@ func (f *leakFixture) createMirrors() {
 	}
 	details, err := source.ListTopics(f.ctx, leakMarker)
 	require.NoError(f.t, err)
-	opts := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{leakMarker: {ID: messages.TopicID(details[leakMarker].ID), Partitions: 1}}}
+	opts := client.StartOptions{
+		TopicMetadata: map[string]client.TopicMetadata{leakMarker: {
+			ID: messages.TopicID(details[leakMarker].ID), Partitions: 1,
+		}},
+	}
 	res, err := adm.StartMirrorTopics(f.ctx, leakMarker, []string{leakMarker}, opts)
 	require.NoError(f.t, errors.Join(err, res.Err()))
-	require.NoError(f.t, testkit.Poll(f.ctx, func() error { // Wait until the valid mirror runs and the others have failed.
+	require.NoError(f.t, testkit.Poll(f.ctx, func() error {
+		// Wait until the valid mirror runs and the others have failed.
 		log := f.dst.Process().Log()
 		for _, mirror := range []string{"wrong", "scram", "oauth", "talkative", "no-login", "store", "certificate"} {
 			if !slices.ContainsFunc(strings.Split(log, "\n"), func(line string) bool {
@@ -340,7 +412,8 @@ func (f *leakFixture) createMirrors() {
 			}
 		}
 		d, err := adm.DescribeClusterMirrors(f.ctx, []string{leakMarker}, client.DescribeOptions{})
-		if err == nil && (len(d.Mirrors[leakMarker].Partitions) != 1 || d.Mirrors[leakMarker].Partitions[0].State != messages.StateMirroring.String()) {
+		if err == nil && (len(d.Mirrors[leakMarker].Partitions) != 1 ||
+			d.Mirrors[leakMarker].Partitions[0].State != messages.StateMirroring.String()) {
 			err = fmt.Errorf("%+v", d.Mirrors)
 		}
 		return err
@@ -350,7 +423,8 @@ func (f *leakFixture) createMirrors() {
 // alterConfigs sends valid and invalid config changes that contain passwords.
 func (f *leakFixture) alterConfigs() {
 	f.t.Helper()
-	cl := f.client(f.secure, f.tls, kgo.SASL(plain.Auth{User: "admin", Pass: f.secrets["password of admin"]}.AsMechanism()))
+	cl := f.client(f.secure, f.tls,
+		kgo.SASL(plain.Auth{User: "admin", Pass: f.secrets["password of admin"]}.AsMechanism()))
 	secret := f.newSecret("password of a change")
 	misplaced := "misplaced-s3cret/4711"
 	f.misplaced["misplaced secret"] = misplaced
@@ -360,14 +434,22 @@ func (f *leakFixture) alterConfigs() {
 		name       string
 		key, value string
 	}{
-		{mirror, "store", "ssl.truststore.password", secret}, {mirror, "store", "ssl.key.password", secret}, {mirror, leakMarker, "sasl.jaas.config", secret},
-		{mirror, "nowhere", "ssl.key.password", secret}, {mirror, "store", "ssl.truststore.passwort", misplaced}, {mirror, "store", misplaced, "x"}, {mirror, misplaced, "ssl.key.password", secret},
+		{mirror, "store", "ssl.truststore.password", secret}, {mirror, "store", "ssl.key.password", secret},
+		{mirror, leakMarker, "sasl.jaas.config", secret},
+		{mirror, "nowhere", "ssl.key.password", secret}, {mirror, "store", "ssl.truststore.passwort", misplaced},
+		{mirror, "store", misplaced, "x"}, {mirror, misplaced, "ssl.key.password", secret},
 		{mirror, "store", "metadata.max.age.ms", misplaced},
-		{kmsg.ConfigResourceTypeBroker, "1", "ssl.keystore.password", secret}, {kmsg.ConfigResourceTypeBroker, "", "ssl.key.password", secret},
-		{kmsg.ConfigResourceTypeBroker, "1", "listener.name.secure.ssl.keystore.password", secret}, {kmsg.ConfigResourceTypeBroker, "1", "sasl.jaas.config", secret},
-		{kmsg.ConfigResourceTypeBroker, "1", "kagami.admin.password", secret}, {kmsg.ConfigResourceTypeBroker, "1", "background.threads", misplaced},
-		{kmsg.ConfigResourceTypeTopic, leakMarker, "sasl.jaas.config", secret}, {kmsg.ConfigResourceTypeTopic, leakMarker, "retention.ms", misplaced},
-		{kmsg.ConfigResourceType(16), "c", "interval.ms", misplaced}, {kmsg.ConfigResourceType(32), "g", "consumer.session.timeout.ms", misplaced}, {kmsg.ConfigResourceType(32), "g", misplaced, "x"},
+		{kmsg.ConfigResourceTypeBroker, "1", "ssl.keystore.password", secret},
+		{kmsg.ConfigResourceTypeBroker, "", "ssl.key.password", secret},
+		{kmsg.ConfigResourceTypeBroker, "1", "listener.name.secure.ssl.keystore.password", secret},
+		{kmsg.ConfigResourceTypeBroker, "1", "sasl.jaas.config", secret},
+		{kmsg.ConfigResourceTypeBroker, "1", "kagami.admin.password", secret},
+		{kmsg.ConfigResourceTypeBroker, "1", "background.threads", misplaced},
+		{kmsg.ConfigResourceTypeTopic, leakMarker, "sasl.jaas.config", secret},
+		{kmsg.ConfigResourceTypeTopic, leakMarker, "retention.ms", misplaced},
+		{kmsg.ConfigResourceType(16), "c", "interval.ms", misplaced},
+		{kmsg.ConfigResourceType(32), "g", "consumer.session.timeout.ms", misplaced},
+		{kmsg.ConfigResourceType(32), "g", misplaced, "x"},
 		{kmsg.ConfigResourceTypeBrokerLogger, "1", misplaced, "DEBUG"},
 	} {
 		one := kmsg.NewPtrIncrementalAlterConfigsRequest()
@@ -382,16 +464,23 @@ func (f *leakFixture) alterConfigs() {
 		}
 		replace := kmsg.NewPtrAlterConfigsRequest()
 		replace.ValidateOnly = c.name == leakMarker
-		replace.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: c.kind, ResourceName: c.name, Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: c.key, Value: &c.value}}}}
+		replace.Resources = []kmsg.AlterConfigsRequestResource{{
+			ResourceType: c.kind, ResourceName: c.name,
+			Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: c.key, Value: &c.value}},
+		}}
 		_, err := replace.RequestWith(f.ctx, cl)
 		require.NoError(f.t, err)
 	}
-	for _, kind := range []kmsg.ConfigResourceType{mirror, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeTopic} {
+	for _, kind := range []kmsg.ConfigResourceType{
+		mirror, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeTopic,
+	} {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		req.IncludeSynonyms = true
 		req.IncludeDocumentation = true
 		for _, name := range []string{leakMarker, "store", "certificate", "oauth", "1", ""} {
-			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
+			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+				ResourceType: kind, ResourceName: name,
+			})
 		}
 		_, err := req.RequestWith(f.ctx, cl)
 		require.NoError(f.t, err)
@@ -401,7 +490,8 @@ func (f *leakFixture) alterConfigs() {
 // createSCRAMUsers creates SCRAM users and registers their derived keys as secrets.
 func (f *leakFixture) createSCRAMUsers() {
 	f.t.Helper()
-	cl := f.client(f.clear, nil, kgo.SASL(scram.Auth{User: "first", Pass: f.secrets["password of first"]}.AsSha512Mechanism()))
+	cl := f.client(f.clear, nil,
+		kgo.SASL(scram.Auth{User: "first", Pass: f.secrets["password of first"]}.AsSha512Mechanism()))
 	password := f.newSecret("password of a scram user")
 	salt := []byte("salt-for-the-test")
 	for mechanism, h := range map[int8]func() hash.Hash{1: sha256.New, 2: sha512.New} {
@@ -414,7 +504,10 @@ func (f *leakFixture) createSCRAMUsers() {
 		}
 		stored := h()
 		stored.Write(mac("Client Key"))
-		for name, b := range map[string][]byte{"salted password": salted, "client key": mac("Client Key"), "stored key": stored.Sum(nil), "server key": mac("Server Key")} {
+		for name, b := range map[string][]byte{
+			"salted password": salted, "client key": mac("Client Key"), "stored key": stored.Sum(nil),
+			"server key": mac("Server Key"),
+		} {
 			f.secrets[fmt.Sprint(name, " ", mechanism)] = string(b)
 		}
 		for _, iterations := range []int32{4096, 1, 99999} {
@@ -432,7 +525,8 @@ func (f *leakFixture) createSCRAMUsers() {
 	require.NoError(f.t, user.Ping(f.ctx))
 	_, err := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest().RequestWith(f.ctx, cl)
 	require.NoError(f.t, err)
-	acl := kadm.NewACLs().Allow("User:" + leakMarker).AllowHosts("*").Topics(leakMarker).Operations(kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral)
+	acl := kadm.NewACLs().Allow("User:" + leakMarker).AllowHosts("*").Topics(leakMarker).Operations(
+		kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral)
 	_, err = kadm.NewClient(cl).CreateACLs(f.ctx, acl)
 	require.NoError(f.t, err)
 }
@@ -441,45 +535,72 @@ func (f *leakFixture) createSCRAMUsers() {
 func (f *leakFixture) runTools() {
 	f.t.Helper()
 	plainConfig := func(name, password string) string {
-		return f.writeFile(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
+		return f.writeFile(name,
+			"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+
+				` required username="admin" password="`+password+"\";\n")
 	}
 	config := plainConfig("admin.properties", f.secrets["password of admin"])
 	wrong := plainConfig("wrong.properties", f.secrets["a wrong password"])
-	broken := f.writeFile("broken.properties", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+f.secrets["a wrong password"]+"\n")
+	broken := f.writeFile("broken.properties",
+		"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+f.secrets["a wrong password"]+"\n")
 	for _, c := range []string{config, wrong, broken} {
 		at := []string{"--bootstrap-server", f.clear, "--command-config", c}
 		for _, args := range [][]string{
-			{"--describe", "--entity-type", "cluster-mirrors", "--entity-name", leakMarker}, {"--describe", "--entity-type", "cluster-mirrors", "--entity-name", "certificate", "--all"},
-			{"--describe", "--entity-type", "brokers", "--entity-name", "1", "--all"}, {"--describe", "--entity-type", "topics", "--entity-name", leakMarker}, {"--describe", "--entity-type", "users"},
-			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "ssl.truststore.password=" + f.secrets["a wrong password"]},
-			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "sasl.jaas.config=[" + f.secrets["a wrong password"] + "]"},
-			{"--alter", "--entity-type", "users", "--entity-name", leakMarker, "--add-config", "SCRAM-SHA-512=[iterations=1,password=" + strings.ReplaceAll(f.secrets["a wrong password"], "=", "") + "]"},
+			{"--describe", "--entity-type", "cluster-mirrors", "--entity-name", leakMarker},
+			{"--describe", "--entity-type", "cluster-mirrors", "--entity-name", "certificate", "--all"},
+			{"--describe", "--entity-type", "brokers", "--entity-name", "1", "--all"},
+			{"--describe", "--entity-type", "topics", "--entity-name", leakMarker},
+			{"--describe", "--entity-type", "users"},
+			{
+				"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store",
+				"--add-config", "ssl.truststore.password=" + f.secrets["a wrong password"],
+			},
+			{
+				"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store",
+				"--add-config", "sasl.jaas.config=[" + f.secrets["a wrong password"] + "]",
+			},
+			{
+				"--alter", "--entity-type", "users", "--entity-name", leakMarker,
+				"--add-config", "SCRAM-SHA-512=[iterations=1,password=" +
+					strings.ReplaceAll(f.secrets["a wrong password"], "=", "") + "]",
+			},
 		} {
 			f.runTool(f.ctx, "kafka-configs", append(slices.Clone(at), args...)...)
 		}
 		f.runTool(f.ctx, "kafka-acls", append(slices.Clone(at), "--list")...)
-		for _, args := range [][]string{{"--list"}, {"--describe"}, {"--describe", "--json"}, {"--create", "--mirror", "by-tool", "--mirror-config", c}} {
+		for _, args := range [][]string{
+			{"--list"}, {"--describe"}, {"--describe", "--json"},
+			{"--create", "--mirror", "by-tool", "--mirror-config", c},
+		} {
 			f.runTool(f.ctx, "kafka-cluster-mirrors", append(slices.Clone(at), args...)...)
 		}
 		f.runTool(f.ctx, "kagami", append([]string{"audit", "--events", "--mirror", leakMarker}, at...)...)
-		f.runTool(f.ctx, "kagami", "verify", "--bootstrap-server", f.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
+		f.runTool(f.ctx, "kagami", "verify", "--bootstrap-server", f.dst.Bootstrap(), "--mirror", leakMarker,
+			"--source-config", c, "--timeout", "20s")
 	}
-	for name, password := range map[string]string{"right": f.secrets["password of the admin port"], "wrong": f.secrets["a wrong password"]} {
+	for name, password := range map[string]string{
+		"right": f.secrets["password of the admin port"], "wrong": f.secrets["a wrong password"],
+	} {
 		credentials := f.writeFile(name+".login", "boss:"+password)
 		for _, what := range []string{"mirrors", "partitions", "actors", "nodes", "groups", "journal"} {
 			f.runTool(f.ctx, "kagami", "query", what, "--admin", f.dst.AdminAddr(), "--credentials", credentials)
 		}
 	}
-	f.runTool(f.ctx, "kagami", "query", "mirrors", "--admin", f.dst.AdminAddr(), "--credentials", f.writeFile("no.login", f.secrets["a wrong password"]))
+	f.runTool(f.ctx, "kagami", "query", "mirrors", "--admin", f.dst.AdminAddr(),
+		"--credentials", f.writeFile("no.login", f.secrets["a wrong password"]))
 }
 
 // requestAdminPages requests every admin endpoint with a valid, a wrong and no password.
 func (f *leakFixture) requestAdminPages() {
 	f.t.Helper()
-	for _, credentials := range [][2]string{{"boss", f.secrets["password of the admin port"]}, {"boss", f.secrets["a wrong password"]}, {"", ""}} {
+	for _, credentials := range [][2]string{
+		{"boss", f.secrets["password of the admin port"]}, {"boss", f.secrets["a wrong password"]}, {"", ""},
+	} {
 		for _, path := range []string{
-			"/", "/metrics", "/loglevel", "/healthz", "/healthz/mirrors", "/readyz", "/api/mirrors", "/api/partitions", "/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
-			"/debug/pprof/", "/debug/pprof/heap?debug=1", "/debug/pprof/goroutine?debug=2", "/debug/pprof/cmdline", "/debug/pprof/heap", "/debug/pprof/trace?seconds=0.1", "/debug/vars",
+			"/", "/metrics", "/loglevel", "/healthz", "/healthz/mirrors", "/readyz", "/api/mirrors", "/api/partitions",
+			"/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
+			"/debug/pprof/", "/debug/pprof/heap?debug=1", "/debug/pprof/goroutine?debug=2", "/debug/pprof/cmdline",
+			"/debug/pprof/heap", "/debug/pprof/trace?seconds=0.1", "/debug/vars",
 		} {
 			f.requestPage(f.ctx, http.MethodGet, "http://"+f.dst.AdminAddr()+path, credentials[0], credentials[1])
 		}
@@ -497,15 +618,21 @@ func (f *leakFixture) crashAndMisconfigure() {
 	require.Contains(f.t, f.dst.Process().Log(), "goroutine 1 ", "SIGQUIT must dump the goroutines")
 	wrong := f.secrets["a wrong password"]
 	for _, more := range [][]string{
-		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + f.writeFile("other keys", wrong)}, {"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},
-		{"listener.name.clear.plain.sasl.jaas.config=" + wrong}, {"ssl.keystore.location=/nowhere", "ssl.keystore.password=" + wrong}, {"listener.name.secure.ssl.keystore.key=" + wrong},
-		{"nats.password=" + wrong, "nats.url=nats://u:" + url.QueryEscape(wrong) + "@127.0.0.1:1"}, {"cluster.password=" + wrong, "cluster.peers=1@127.0.0.1:1"}, {"kagami.admin.user=", "kagami.admin.password=" + wrong},
+		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + f.writeFile("other keys", wrong)},
+		{"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},
+		{"listener.name.clear.plain.sasl.jaas.config=" + wrong},
+		{"ssl.keystore.location=/nowhere", "ssl.keystore.password=" + wrong},
+		{"listener.name.secure.ssl.keystore.key=" + wrong},
+		{"nats.password=" + wrong, "nats.url=nats://u:" + url.QueryEscape(wrong) + "@127.0.0.1:1"},
+		{"cluster.password=" + wrong, "cluster.peers=1@127.0.0.1:1"},
+		{"kagami.admin.user=", "kagami.admin.password=" + wrong},
 	} {
 		args := []string{"server", "--config", f.dst.configFile()}
 		for _, m := range more {
 			args = append(args, "--set", m)
 		}
-		require.Contains(f.t, f.runTool(f.ctx, "kagami", args...), "exit status", "%s", strings.SplitN(more[0], "=", 2)[0])
+		require.Contains(f.t, f.runTool(f.ctx, "kagami", args...), "exit status", "%s",
+			strings.SplitN(more[0], "=", 2)[0])
 	}
 	f.runTool(f.ctx, "kagami", "audit", "--mirror", leakMarker, "--data", f.dst.DataDir())
 	logs, err := filepath.Glob(filepath.Join(f.dst.DataDir(), "__cluster_metadata-0", "*.log"))

@@ -43,9 +43,15 @@ func startSecureNode(ctx context.Context, t *testing.T, more map[string]string) 
 	trust := n.path("trust.jks")
 	cert := n.path("server.pem")
 	for _, args := range [][]string{
-		{"-genkeypair", "-keystore", store, "-storetype", "JKS", "-alias", "a", "-keyalg", "EC", "-dname", "CN=node", "-ext", "SAN=ip:127.0.0.1", "-storepass", "store-4711", "-keypass", "key-4711"},
+		{
+			"-genkeypair", "-keystore", store, "-storetype", "JKS", "-alias", "a", "-keyalg", "EC", "-dname", "CN=node",
+			"-ext", "SAN=ip:127.0.0.1", "-storepass", "store-4711", "-keypass", "key-4711",
+		},
 		{"-exportcert", "-rfc", "-keystore", store, "-alias", "a", "-file", cert, "-storepass", "store-4711"},
-		{"-importcert", "-keystore", trust, "-storetype", "JKS", "-alias", "ca", "-file", cert, "-noprompt", "-storepass", "store-4711"},
+		{
+			"-importcert", "-keystore", trust, "-storetype", "JKS", "-alias", "ca", "-file", cert,
+			"-noprompt", "-storepass", "store-4711",
+		},
 	} {
 		keytool(t, args...)
 	}
@@ -60,7 +66,8 @@ func startSecureNode(ctx context.Context, t *testing.T, more map[string]string) 
 		"sasl.enabled.mechanisms":                      "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
 		"listener.name.clients.plain.sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule required user_admin="admin-4711" user_pat="pat-4711";`,
 		"authorizer.class.name":                        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-		"super.users":                                  "User:admin;User:svc;User:ANONYMOUS", // The test's admin client does not authenticate, so it acts as ANONYMOUS.
+		// The test's admin client does not authenticate, so it acts as ANONYMOUS.
+		"super.users": "User:admin;User:svc;User:ANONYMOUS",
 	}
 	maps.Copy(set, more)
 	n.Node = StartNode(t, NodeOptions{Properties: set, Listeners: []string{"CLIENTS://" + n.address}})
@@ -116,7 +123,9 @@ func newTokenSigner(t *testing.T) (keys string, sign func(user string, life time
 	require.NoError(t, err)
 	return keys, func(user string, life time.Duration) string {
 		now := time.Now()
-		text, err := jwt.Signed(jws).Claims(map[string]any{"sub": user, "iss": "idp", "aud": "kafka", "scope": "all", "iat": now.Unix(), "exp": now.Add(life).Unix()}).Serialize()
+		text, err := jwt.Signed(jws).Claims(map[string]any{
+			"sub": user, "iss": "idp", "aud": "kafka", "scope": "all", "iat": now.Unix(), "exp": now.Add(life).Unix(),
+		}).Serialize()
 		if err != nil {
 			t.Error(err)
 		}
@@ -135,12 +144,16 @@ func TestKafkaToolsWorkOverSASLAndTLS(t *testing.T) {
 	token := filepath.Join(t.TempDir(), "token.jwt")
 	require.NoError(t, os.WriteFile(token, []byte(sign("svc", time.Hour)), 0o600))
 	n := startSecureNode(ctx, t, map[string]string{
-		"sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-512,OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url": "file://" + keys,
-		"connections.max.reauth.ms": "1500", // The producer must reauthenticate several times.
+		"sasl.enabled.mechanisms":            "PLAIN,SCRAM-SHA-512,OAUTHBEARER",
+		"sasl.oauthbearer.jwks.endpoint.url": "file://" + keys,
+		"connections.max.reauth.ms":          "1500", // The producer must reauthenticate several times.
 	})
 	admin := n.plainConfig("admin", "admin-4711")
-	require.Contains(t, n.mustRun(kafka.Configs, "--command-config", admin, "--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=sam-4711]", "--entity-type", "users", "--entity-name", "sam"), "Completed updating config for user sam")
-	reported := n.mustRun(kafka.Configs, "--command-config", admin, "--describe", "--entity-type", "users", "--entity-name", "sam")
+	require.Contains(t, n.mustRun(kafka.Configs, "--command-config", admin,
+		"--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=sam-4711]", "--entity-type", "users",
+		"--entity-name", "sam"), "Completed updating config for user sam")
+	reported := n.mustRun(kafka.Configs, "--command-config", admin, "--describe", "--entity-type", "users",
+		"--entity-name", "sam")
 	require.Contains(t, reported, "SCRAM-SHA-512=iterations=8192")
 	sam := n.scramConfig("sam", "sam-4711")
 	pat := n.plainConfig("pat", "pat-4711")
@@ -150,20 +163,25 @@ func TestKafkaToolsWorkOverSASLAndTLS(t *testing.T) {
 	cl := testkit.Client(t, n.Bootstrap())
 	testkit.CreateTopic(t, cl, "t", 1, 1)
 
-	added := n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:sam", "--producer", "--topic", "t")
+	added := n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:sam",
+		"--producer", "--topic", "t")
 	require.Contains(t, added, "(principal=User:sam, host=*, operation=WRITE, permissionType=ALLOW)")
-	n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:pat", "--consumer", "--topic", "t", "--group", "g", "--resource-pattern-type", "prefixed")
+	n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:pat",
+		"--consumer", "--topic", "t", "--group", "g", "--resource-pattern-type", "prefixed")
 	records := 15 * EnvInt(t, "KAGAMI_REAUTH_SECONDS", 4)
-	produced := n.mustRun(kafka.VerifiableProducer, "--command-config", sam, "--topic", "t", "--max-messages", strconv.Itoa(records), "--throughput", "15")
+	produced := n.mustRun(kafka.VerifiableProducer, "--command-config", sam, "--topic", "t",
+		"--max-messages", strconv.Itoa(records), "--throughput", "15")
 	require.Contains(t, produced, fmt.Sprintf(`"acked":%d`, records))
-	read := n.mustRun(kafka.ConsoleConsumer, "--command-config", pat, "--topic", "t", "--group", "g1", "--from-beginning", "--max-messages", strconv.Itoa(records), "--timeout-ms", "60000")
+	read := n.mustRun(kafka.ConsoleConsumer, "--command-config", pat, "--topic", "t", "--group", "g1",
+		"--from-beginning", "--max-messages", strconv.Itoa(records), "--timeout-ms", "60000")
 	want := make([]string, records)
 	for i := range want {
 		want[i] = strconv.Itoa(i)
 	}
 	require.Equal(t, want, strings.Fields(read), "every record once, over several sessions")
 
-	t.Setenv("JAVA_TOOL_OPTIONS", "-Dorg.apache.kafka.sasl.oauthbearer.allowed.files="+token+" -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://"+token)
+	t.Setenv("JAVA_TOOL_OPTIONS", "-Dorg.apache.kafka.sasl.oauthbearer.allowed.files="+token+
+		" -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://"+token)
 	svc := n.path("oauth")
 	require.NoError(t, os.WriteFile(svc, []byte(fmt.Sprintf(`security.protocol=SASL_SSL
 ssl.truststore.location=%s
@@ -175,11 +193,13 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 `, n.path("trust.jks"), token)), 0o600))
 	n.mustRun(kafka.Topics, "--command-config", svc, "--create", "--topic", "by-svc", "--partitions", "1")
 	t.Setenv("JAVA_TOOL_OPTIONS", "")
-	wrong, _ := n.run(kafka.ConsoleConsumer, "--command-config", sam, "--topic", "t", "--group", "g1", "--from-beginning", "--max-messages", "2", "--timeout-ms", "60000")
+	wrong, _ := n.run(kafka.ConsoleConsumer, "--command-config", sam, "--topic", "t", "--group", "g1",
+		"--from-beginning", "--max-messages", "2", "--timeout-ms", "60000")
 	require.Empty(t, wrong.Stdout, "sam may write, not read")
 	require.Contains(t, wrong.Stderr, "GroupAuthorizationException")
 
-	removed := n.mustRun(kafka.ACLs, "--command-config", admin, "--remove", "--force", "--allow-principal", "User:sam", "--producer", "--topic", "t")
+	removed := n.mustRun(kafka.ACLs, "--command-config", admin, "--remove", "--force", "--allow-principal", "User:sam",
+		"--producer", "--topic", "t")
 	require.NotContains(t, removed, "User:sam")
 	listed := n.mustRun(kafka.ACLs, "--command-config", admin, "--list")
 	require.Contains(t, listed, "resourceType=GROUP, name=g, patternType=PREFIXED")

@@ -58,7 +58,8 @@ func (fix *fixture) startShareConsumers(bootstrap string, topics ...string) *sha
 		groups := shareGroupsOf(topic)
 		jobs = append(jobs, kafka.JavaJob{
 			Kind: kafka.JavaShare, Name: groups[0], Bootstrap: bootstrap, Topic: topic,
-			Settings: settings(fmt.Sprint("hold=", shareHold.Milliseconds())), Client: settings("group.id=" + groups[0]),
+			Settings: settings(fmt.Sprint("hold=", shareHold.Milliseconds())),
+			Client:   settings("group.id=" + groups[0]),
 		})
 		cl := fix.newShareClient(bootstrap, groups[1], topic)
 		c.clients = append(c.clients, cl)
@@ -70,7 +71,9 @@ func (fix *fixture) startShareConsumers(bootstrap string, topics ...string) *sha
 
 // poll runs a franz-go consumer until its client is closed.
 func (c *shareConsumers) poll(cl *kgo.Client, group string) {
-	statuses := map[string]kgo.AckStatus{"accept": kgo.AckAccept, "hold": kgo.AckAccept, "release": kgo.AckRelease, "reject": kgo.AckReject}
+	statuses := map[string]kgo.AckStatus{
+		"accept": kgo.AckAccept, "hold": kgo.AckAccept, "release": kgo.AckRelease, "reject": kgo.AckReject,
+	}
 	for {
 		fetches := cl.PollFetches(c.fix.ctx)
 		if fetches.IsClientClosed() || c.fix.ctx.Err() != nil {
@@ -128,9 +131,12 @@ func (fix *fixture) configureShareGroups(side *Side, topic string, configs ...st
 	fix.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	for _, group := range shareGroupsOf(topic) {
-		resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}
+		resource := kmsg.IncrementalAlterConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
+		}
 		for name, value := range settings(configs...) {
-			resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value})
+			resource.Configs = append(resource.Configs,
+				kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value})
 		}
 		req.Resources = append(req.Resources, resource)
 	}
@@ -200,7 +206,8 @@ func TestShareConsumersContinueAfterFailover(t *testing.T) {
 		}
 	}
 	properties := fastRebalanceProperties(settings(
-		"share.coordinator.state.topic.num.partitions=3", "group.share.heartbeat.interval.ms=500", "group.share.delivery.count.limit=3",
+		"share.coordinator.state.topic.num.partitions=3", "group.share.heartbeat.interval.ms=500",
+		"group.share.delivery.count.limit=3",
 		"group.share.record.lock.duration.ms=60000", "group.share.min.record.lock.duration.ms=1000",
 	))
 	t.Run("one node", func(t *testing.T) {
@@ -223,8 +230,8 @@ func TestShareConsumersContinueAfterFailover(t *testing.T) {
 	})
 }
 
-// acquireOneRecord acquires the next record of partition 0 for a member that never acknowledges it, and returns its offset.
-// It sends the request itself, because a franz-go consumer can begin a second fetch before its poll returns.
+// acquireOneRecord acquires the next record of partition 0 for a member that never acknowledges it, and returns its
+// offset. It sends the request itself, because a franz-go consumer can begin a second fetch before its poll returns.
 func (fix *fixture) acquireOneRecord(group, topic string) (offset int64) {
 	fix.t.Helper()
 	cl := testkit.Client(fix.t, fix.bootstrap())
@@ -241,7 +248,9 @@ func (fix *fixture) acquireOneRecord(group, topic string) (offset int64) {
 		req.MaxRecords = 1
 		req.BatchSize = 1
 		req.ShareAcquireMode = 1 // MaxRecords is strict
-		req.Topics = []kmsg.ShareFetchRequestTopic{{TopicID: topics[topic].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}}
+		req.Topics = []kmsg.ShareFetchRequestTopic{{
+			TopicID: topics[topic].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}},
+		}}
 		resp, err := req.RequestWith(fix.ctx, cl.Broker(int(topics[topic].Partitions[0].Leader)))
 		if err != nil {
 			return err
@@ -257,10 +266,13 @@ func (fix *fixture) acquireOneRecord(group, topic string) (offset int64) {
 
 // continueShares fails the topic over and consumes it. unconsumed lists the expected deliveries of the
 // records that nobody has consumed on Kafka.
-func (fix *fixture) continueShares(topic string, starts map[string]int64, unconsumed []shareDelivery, crashLeader func()) {
+func (fix *fixture) continueShares(
+	topic string, starts map[string]int64, unconsumed []shareDelivery, crashLeader func(),
+) {
 	t := fix.t
 	slow := topic + "-slow"
-	fix.configureShareGroups(fix.b, slow, "share.auto.offset.reset=earliest", fmt.Sprint("share.record.lock.duration.ms=", shareShortLock.Milliseconds()))
+	fix.configureShareGroups(fix.b, slow, "share.auto.offset.reset=earliest",
+		fmt.Sprint("share.record.lock.duration.ms=", shareShortLock.Milliseconds()))
 	testkit.CreateTopic(t, fix.b.cl, slow, 1, -1)
 	fix.createMirror("m", "mirror.groups.include="+topic+"-.*")
 	fix.start("m", topic)

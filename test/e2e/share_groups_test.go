@@ -106,7 +106,8 @@ func TestShareGroupOffsetsFollowKafka(t *testing.T) {
 	w.awaitShareOffsets("queue-shares", want)
 	var files []string
 	for p := range 3 {
-		files = append(files, partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ShareGroupStateTopic, p), ".log")...)
+		files = append(files,
+			partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ShareGroupStateTopic, p), ".log")...)
 	}
 	res, err := JavaTool(w.ctx, kafka.DumpLog, "--share-group-state-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)

@@ -162,13 +162,16 @@ func (s *Side) Batches(ctx context.Context, topic kadm.TopicDetail, partition in
 			progress = true
 		}
 		if !progress {
-			return all, fmt.Errorf("%s: %s-%d at %d of %d: no batch in %d bytes", s.Name, topic.Topic, partition, from, end, len(raw))
+			return all, fmt.Errorf("%s: %s-%d at %d of %d: no batch in %d bytes",
+				s.Name, topic.Topic, partition, from, end, len(raw))
 		}
 	}
 	return all, nil
 }
 
-func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, leader int32, offset int64) ([]byte, error) {
+func (s *Side) fetch(
+	ctx context.Context, topic kadm.TopicDetail, partition, leader int32, offset int64,
+) ([]byte, error) {
 	resp, err := s.fetchIsolated(ctx, topic, partition, leader, offset, 0)
 	if err != nil {
 		return nil, err
@@ -176,7 +179,9 @@ func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, lea
 	return resp.RecordBatches, nil
 }
 
-func (s *Side) fetchIsolated(ctx context.Context, topic kadm.TopicDetail, partition, leader int32, offset int64, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
+func (s *Side) fetchIsolated(
+	ctx context.Context, topic kadm.TopicDetail, partition, leader int32, offset int64, isolation int8,
+) (*kmsg.FetchResponseTopicPartition, error) {
 	const most = 8 << 20
 	req := kmsg.NewPtrFetchRequest()
 	req.IsolationLevel = isolation
@@ -257,7 +262,8 @@ func Compare(ctx context.Context, a, b *Side, topic string, ids bool) error {
 
 // String formats the batch for failure messages.
 func (b Batch) String() string {
-	return fmt.Sprintf("[%d..%d epoch %d attributes %#x records %d size %d sum %x]", b.Base, b.Last, b.Epoch, b.Attributes, b.Count, b.Size, b.Sum[:4])
+	return fmt.Sprintf("[%d..%d epoch %d attributes %#x records %d size %d sum %x]",
+		b.Base, b.Last, b.Epoch, b.Attributes, b.Count, b.Size, b.Sum[:4])
 }
 
 // checkNoOpenTransaction returns an error if the topic has an open transaction.

@@ -38,7 +38,8 @@ func keytool(t *testing.T, args ...string) {
 func createKeyStore(t *testing.T, typ, dname string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "key")
-	keytool(t, "-genkeypair", "-keystore", file, "-storetype", typ, "-alias", "a", "-keyalg", "EC", "-dname", dname, "-ext", "SAN=ip:127.0.0.1", "-storepass", "store-4711", "-keypass", "store-4711")
+	keytool(t, "-genkeypair", "-keystore", file, "-storetype", typ, "-alias", "a", "-keyalg", "EC", "-dname", dname,
+		"-ext", "SAN=ip:127.0.0.1", "-storepass", "store-4711", "-keypass", "store-4711")
 	return file
 }
 
@@ -49,7 +50,8 @@ func createKeyAndTrustStores(t *testing.T, typ, dname string) (key, trust string
 	trust = key + "-trust"
 	cert := key + "-cert"
 	keytool(t, "-exportcert", "-rfc", "-keystore", key, "-alias", "a", "-file", cert, "-storepass", "store-4711")
-	keytool(t, "-importcert", "-keystore", trust, "-storetype", typ, "-alias", "ca", "-file", cert, "-noprompt", "-storepass", "store-4711")
+	keytool(t, "-importcert", "-keystore", trust, "-storetype", typ, "-alias", "ca", "-file", cert,
+		"-noprompt", "-storepass", "store-4711")
 	return key, trust
 }
 
@@ -104,11 +106,17 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 	url, count := startTokenEndpoint(t, func() string { return sign("mirror", tokenSeconds*time.Second) })
 	s.tokens = count
 	s.kdc = kafka.StartKDC(t, "mirror", "other", "kafka/127.0.0.1")
-	flags := strings.Fields("-Djava.security.krb5.conf=" + s.kdc.Config + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.files=" + keys + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://" + keys)
+	flags := strings.Fields("-Djava.security.krb5.conf=" + s.kdc.Config +
+		" -Dorg.apache.kafka.sasl.oauthbearer.allowed.files=" + keys +
+		" -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://" + keys)
 	s.Cluster = kafka.Start(t, kafka.Options{JVMFlags: flags, Listeners: listeners, Properties: map[string]string{
-		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PLAIN:SASL_PLAINTEXT,SCRAM:SASL_SSL,MTLS:SSL,OAUTH:SASL_PLAINTEXT,GSSAPI:SASL_PLAINTEXT",
-		"ssl.keystore.type":              "PKCS12", "ssl.keystore.location": serverKey, "ssl.keystore.password": "store-4711",
-		"ssl.truststore.type": "JKS", "ssl.truststore.location": clientTrust, "ssl.truststore.password": "store-4711",
+		"listener.security.protocol.map":                                     "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PLAIN:SASL_PLAINTEXT,SCRAM:SASL_SSL,MTLS:SSL,OAUTH:SASL_PLAINTEXT,GSSAPI:SASL_PLAINTEXT",
+		"ssl.keystore.type":                                                  "PKCS12",
+		"ssl.keystore.location":                                              serverKey,
+		"ssl.keystore.password":                                              "store-4711",
+		"ssl.truststore.type":                                                "JKS",
+		"ssl.truststore.location":                                            clientTrust,
+		"ssl.truststore.password":                                            "store-4711",
 		"listener.name.mtls.ssl.client.auth":                                 "required",
 		"ssl.principal.mapping.rules":                                        "RULE:^CN=([^,]+).*$/$1/",
 		"listener.name.plain.sasl.enabled.mechanisms":                        "PLAIN",
@@ -120,27 +128,43 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		"listener.name.oauth.oauthbearer.sasl.server.callback.handler.class": "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
 		"listener.name.gssapi.sasl.enabled.mechanisms":                       "GSSAPI",
 		"listener.name.gssapi.sasl.kerberos.service.name":                    "kafka",
-		"listener.name.gssapi.gssapi.sasl.jaas.config":                       s.kerberosJAAS("kafka/127.0.0.1", "kafka/127.0.0.1"),
-		"sasl.oauthbearer.jwks.endpoint.url":                                 "file://" + keys,
-		"sasl.oauthbearer.expected.audience":                                 "kafka", "sasl.oauthbearer.expected.issuer": "idp",
-		"connections.max.reauth.ms": "4000",
-		"authorizer.class.name":     "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-		"super.users":               "User:ANONYMOUS",
+		"listener.name.gssapi.gssapi.sasl.jaas.config": s.kerberosJAAS("kafka/127.0.0.1",
+			"kafka/127.0.0.1"),
+		"sasl.oauthbearer.jwks.endpoint.url": "file://" + keys,
+		"sasl.oauthbearer.expected.audience": "kafka",
+		"sasl.oauthbearer.expected.issuer":   "idp",
+		"connections.max.reauth.ms":          "4000",
+		"authorizer.class.name":              "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		"super.users":                        "User:ANONYMOUS",
 	}})
 	credentials := func(module, options string) string {
 		return "org.apache.kafka.common.security." + module + " required " + options + ";"
 	}
-	trust := map[string]string{"ssl.truststore.type": "PKCS12", "ssl.truststore.location": serverTrust, "ssl.truststore.password": "store-4711"}
+	trust := map[string]string{
+		"ssl.truststore.type": "PKCS12", "ssl.truststore.location": serverTrust,
+		"ssl.truststore.password": "store-4711",
+	}
 	s.valid = map[string]map[string]string{
-		"PLAIN": {"security.protocol": "SASL_PLAINTEXT", "sasl.jaas.config": credentials("plain.PlainLoginModule", `username="mirror" password="mirror-4711"`)},
-		"SCRAM": {"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="mirror-4711"`)},
-		"MTLS":  {"security.protocol": "SSL", "ssl.keystore.location": clientKey, "ssl.keystore.password": "store-4711"},
+		"PLAIN": {
+			"security.protocol": "SASL_PLAINTEXT",
+			"sasl.jaas.config":  credentials("plain.PlainLoginModule", `username="mirror" password="mirror-4711"`),
+		},
+		"SCRAM": {
+			"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512",
+			"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="mirror-4711"`),
+		},
+		"MTLS": {
+			"security.protocol": "SSL", "ssl.keystore.location": clientKey, "ssl.keystore.password": "store-4711",
+		},
 		"OAUTH": {
-			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": url,
-			"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="mirror-4711" scope="all"`),
+			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER",
+			"sasl.oauthbearer.token.endpoint.url": url,
+			"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule",
+				`clientId="mirror" clientSecret="mirror-4711" scope="all"`),
 		},
 		"GSSAPI": {
-			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka", "sasl.jaas.config": s.kerberosJAAS("mirror", "mirror"),
+			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka",
+			"sasl.jaas.config": s.kerberosJAAS("mirror", "mirror"),
 		},
 	}
 	for name, configs := range s.valid {
@@ -150,10 +174,17 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		}
 	}
 	s.wrong = map[string]map[string]string{
-		"PLAIN":  {"sasl.jaas.config": credentials("plain.PlainLoginModule", `username="mirror" password="wrong-0815"`)},
-		"SCRAM":  {"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`)},
-		"MTLS":   {"ssl.keystore.location": untrustedKey},
-		"OAUTH":  {"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="wrong-0815"`)},
+		"PLAIN": {
+			"sasl.jaas.config": credentials("plain.PlainLoginModule", `username="mirror" password="wrong-0815"`),
+		},
+		"SCRAM": {
+			"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`),
+		},
+		"MTLS": {"ssl.keystore.location": untrustedKey},
+		"OAUTH": {
+			"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule",
+				`clientId="mirror" clientSecret="wrong-0815"`),
+		},
 		"GSSAPI": {"sasl.jaas.config": s.kerberosJAAS("nobody", "other")},
 	}
 	return s
@@ -162,7 +193,8 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 // kerberosJAAS returns a JAAS entry that authenticates as principal with the keytab of
 // keytabOwner.
 func (s *securedKafka) kerberosJAAS(principal, keytabOwner string) string {
-	return `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="` + s.kdc.Keytabs[keytabOwner] + `" principal="` + principal + "@" + kafka.Realm + `";`
+	return `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="` +
+		s.kdc.Keytabs[keytabOwner] + `" principal="` + principal + "@" + kafka.Realm + `";`
 }
 
 // createMirrorUser creates the SCRAM credentials of user "mirror" and grants it the minimum ACLs for
@@ -173,10 +205,12 @@ func (s *securedKafka) createMirrorUser(ctx context.Context, t *testing.T) {
 	require.NoError(t, err)
 	defer cl.Close()
 	adm := kadm.NewClient(cl)
-	scrams, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "mirror-4711"}})
+	scrams, err := adm.AlterUserSCRAMs(ctx, nil,
+		[]kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "mirror-4711"}})
 	require.NoError(t, errors.Join(err, scrams.Error()))
 	for _, b := range []*kadm.ACLBuilder{
-		kadm.NewACLs().Allow("User:mirror").Topics("secured-").ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpRead, kadm.OpDescribeConfigs),
+		kadm.NewACLs().Allow("User:mirror").Topics("secured-").ResourcePatternType(kadm.ACLPatternPrefixed).Operations(
+			kadm.OpRead, kadm.OpDescribeConfigs),
 		kadm.NewACLs().Allow("User:mirror").Groups("*").Operations(kadm.OpDescribe),
 		kadm.NewACLs().Allow("User:mirror").Clusters().Operations(kadm.OpDescribe),
 	} {
@@ -275,7 +309,8 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 		w.alterMirror(broken, source.wrong[broken])
 		var reported string
 		require.NoError(t, testkit.Poll(w.ctx, func() (err error) {
-			if reported, err = w.partitionError(broken); err == nil && !strings.Contains(strings.ToUpper(reported), strings.ToUpper(wants[broken])) {
+			if reported, err = w.partitionError(broken); err == nil &&
+				!strings.Contains(strings.ToUpper(reported), strings.ToUpper(wants[broken])) {
 				err = fmt.Errorf("%s reports %q, want %q", broken, reported, wants[broken])
 			}
 			return err
@@ -287,7 +322,8 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 				w.awaitEqual(topicOf(name))
 			}
 		}
-		require.Equal(t, before, w.mirroredEndOffset(topicOf(broken)), "%s must copy nothing with wrong credentials", broken)
+		require.Equal(t, before, w.mirroredEndOffset(topicOf(broken)), "%s must copy nothing with wrong credentials",
+			broken)
 		w.alterMirror(broken, source.valid[broken])
 		w.awaitEqual(topicOf(broken))
 		t.Logf("%s: %s", broken, reported)

@@ -23,7 +23,8 @@ import (
 func (fix *fixture) awaitFailure(text string) {
 	fix.t.Helper()
 	testkit.Await(fix.t, "a failed partition", func() error {
-		if out := fix.runMirrorsTool("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
+		if out := fix.runMirrorsTool("--describe", "--mirror", "m",
+			"--failed", "--json"); !strings.Contains(out, text) {
 			return fmt.Errorf("no %q in %s", text, out)
 		}
 		return nil
@@ -102,7 +103,8 @@ func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
 	t.Parallel()
 	const topic = "missed-compaction"
 	w := newFixture(t, NodeOptions{})
-	w.createTopic(topic, 1, 1, "cleanup.policy=compact", "delete.retention.ms=100", "segment.ms=100", "min.cleanable.dirty.ratio=0")
+	w.createTopic(topic, 1, 1, "cleanup.policy=compact", "delete.retention.ms=100", "segment.ms=100",
+		"min.cleanable.dirty.ratio=0")
 	plain, err := w.source.Client(kgo.DefaultProduceTopic(topic))
 	require.NoError(t, err)
 	defer plain.Close()
@@ -120,8 +122,10 @@ func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
 
 	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
 	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
-	testkit.Await(t, "compaction on the source", func() error { // Keep producing, because Kafka's log cleaner runs again only after a new segment has rolled.
-		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.checkCompactedBelow(topic, 4))
+	testkit.Await(t, "compaction on the source", func() error {
+		// Keep producing, because Kafka's log cleaner runs again only after a new segment has rolled.
+		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(),
+			w.checkCompactedBelow(topic, 4))
 	})
 	require.NoError(t, w.node.Restart(w.ctx))
 	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", topic)
@@ -146,7 +150,9 @@ func TestRoutineSourceOperationsAreNotMistakenForDataLoss(t *testing.T) {
 	w.produceToSource("idle", Records{Count: 30})
 	w.createMirror("m")
 	w.start("m", topics...)
-	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"busy", "expiring"}, Pause: 50 * time.Millisecond})
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{
+		Topics: []string{"busy", "expiring"}, Pause: 50 * time.Millisecond,
+	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, load.Stop()) }()
 

@@ -56,19 +56,29 @@ func newPermissionsFixture(t *testing.T, version kafka.Version) *permissionsFixt
 		"listener.security.protocol.map":              "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,USERS:SASL_PLAINTEXT",
 		"listener.name.users.sasl.enabled.mechanisms": "PLAIN",
 		"listener.name.users.plain.sasl.jaas.config":  `org.apache.kafka.common.security.plain.PlainLoginModule required user_mirror="mirror-4711";`,
-		"authorizer.class.name":                       authorizer, "super.users": "User:ANONYMOUS",
+		"authorizer.class.name":                       authorizer,
+		"super.users":                                 "User:ANONYMOUS",
 	}
-	source := kafka.Start(t, kafka.Options{Version: version, Listeners: []string{"USERS://" + address}, Properties: set})
-	w := &permissionsFixture{fixture: newFixtureFor(t, source, NodeOptions{Properties: fastRebalanceProperties(map[string]string{
-		"mirror.metadata.refresh.interval.ms": "1000", "authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS",
-	})}), shares: version == kafka.V44}
+	source := kafka.Start(t, kafka.Options{
+		Version: version, Listeners: []string{"USERS://" + address}, Properties: set,
+	})
+	w := &permissionsFixture{fixture: newFixtureFor(t, source,
+		NodeOptions{Properties: fastRebalanceProperties(map[string]string{
+			"mirror.metadata.refresh.interval.ms": "1000", "authorizer.class.name": standardAuthorizer,
+			"super.users": "User:ANONYMOUS",
+		})}), shares: version == kafka.V44}
 	w.createTopic(permissionsTopic, 1, 1)
 	w.createTopic("sr-gone", 1, 1)
 	w.produceToSource("sr-gone", Records{Count: 10})
 	// Write enough records that every offset that the test commits later lies within the log.
 	w.produceToSource(permissionsTopic, Records{Count: 200})
-	w.createMirror("m", "bootstrap.servers="+address, "security.protocol=SASL_PLAINTEXT", "mirror.topics.include=sr-.*",
-		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror" password="mirror-4711";`)
+	w.createMirror(
+		"m",
+		"bootstrap.servers="+address,
+		"security.protocol=SASL_PLAINTEXT",
+		"mirror.topics.include=sr-.*",
+		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror" password="mirror-4711";`,
+	)
 	return w
 }
 
@@ -98,7 +108,8 @@ func (pf *permissionsFixture) revoke(bindings ...aclBinding) {
 // change.
 func (pf *permissionsFixture) sourceChanges() map[string]func() func() error {
 	out := map[string]func() func() error{
-		"data": pf.appendRecords, "configs": pf.changeTopicConfig, "group": pf.changeGroupOffset, "ACLs": pf.changeACLs, "discovery": pf.createDiscoverableTopic,
+		"data": pf.appendRecords, "configs": pf.changeTopicConfig, "group": pf.changeGroupOffset, "ACLs": pf.changeACLs,
+		"discovery": pf.createDiscoverableTopic,
 	}
 	if pf.shares {
 		out["share group"] = pf.changeShareOffset
@@ -142,7 +153,9 @@ func (pf *permissionsFixture) changeGroupOffset() func() error {
 	want := pf.value
 	var offsets kadm.Offsets
 	offsets.AddOffset(permissionsTopic, 0, want, -1)
-	require.NoError(pf.t, testkit.Poll(pf.ctx, func() error { return pf.a.Admin.CommitAllOffsets(pf.ctx, permissionsGroup, offsets) }))
+	require.NoError(pf.t, testkit.Poll(pf.ctx, func() error {
+		return pf.a.Admin.CommitAllOffsets(pf.ctx, permissionsGroup, offsets)
+	}))
 	return func() error {
 		got, err := fetchCommittedOffsets(pf.ctx, pf.b, permissionsGroup)
 		if err == nil && got[permissionsTopic+"-0"].At != want {
@@ -171,7 +184,10 @@ func (pf *permissionsFixture) changeShareOffset() func() error {
 func (pf *permissionsFixture) changeACLs() func() error {
 	pf.t.Helper()
 	pf.value++
-	other := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other", fmt.Sprint("10.0.0.", pf.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny}
+	other := aclBinding{
+		kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other",
+		fmt.Sprint("10.0.0.", pf.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny,
+	}
 	pf.grant(other)
 	if pf.value%2 == 0 {
 		pf.revoke(other)
@@ -313,8 +329,10 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.grant(describe)
 	w.revoke(read)
 	others := w.changeAllExcept("data")
-	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED") // Wait for the error before producing, because a fetch in flight could still return new records.
-	others()                                                     // first, because records that cannot be copied hold the offsets back
+	// Wait for the error before producing, because a fetch in flight could still return new records.
+	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED")
+	// first, because records that cannot be copied hold the offsets back.
+	others()
 	missed := w.appendRecords()
 	w.changeAllExcept("data", "group", "share group")()
 	require.Error(t, missed(), "no data without READ")
@@ -328,7 +346,10 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	for _, row := range []struct {
 		part, counter string
 		right         aclBinding
-	}{{"configs", "topic_config", configs}, {"group", "consumer_group_offset", group}, {"share group", "share_group_offset", shares}} {
+	}{
+		{"configs", "topic_config", configs}, {"group", "consumer_group_offset", group},
+		{"share group", "share_group_offset", shares},
+	} {
 		change := w.sourceChanges()[row.part]
 		if change == nil {
 			continue

@@ -28,8 +28,11 @@ func startKafkaBehindProxy(t *testing.T, s *proxy.Faulty, version kafka.Version,
 	require.NoError(t, err)
 	own := proc.Addr(ports[0])
 	return kafka.Start(t, kafka.Options{
-		Version: version, ClusterID: id, Listeners: []string{"MIRROR://" + own}, Advertised: map[string]string{"MIRROR": s.Addr()},
-		Properties: map[string]string{"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,MIRROR:PLAINTEXT"},
+		Version: version, ClusterID: id, Listeners: []string{"MIRROR://" + own},
+		Advertised: map[string]string{"MIRROR": s.Addr()},
+		Properties: map[string]string{
+			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,MIRROR:PLAINTEXT",
+		},
 	}), own
 }
 
@@ -80,7 +83,9 @@ func testSourceSwitch(t *testing.T, version kafka.Version) {
 	s.SetTarget(otherAddr)
 	var offsets kadm.Offsets
 	offsets.AddOffset("switched", 0, 3, -1)
-	require.NoError(t, testkit.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "switched-foreign", offsets) }))
+	require.NoError(t, testkit.Poll(w.ctx, func() error {
+		return o.a.Admin.CommitAllOffsets(w.ctx, "switched-foreign", offsets)
+	}))
 	w.produceToSource("switched", Records{Count: 50, From: 100})
 	w.produceToSource("switched-paused", Records{Count: 50, From: 100})
 	ids := func(topics ...string) {
@@ -161,7 +166,9 @@ func (fix *fixture) checkManyGroupsSync(topic string) {
 		for k := range errs {
 			wg.Go(func() {
 				for i := k; i < count && errs[k] == nil; i += len(errs) {
-					errs[k] = testkit.Poll(fix.ctx, func() error { return fix.a.Admin.CommitAllOffsets(fix.ctx, names[i], offsets) })
+					errs[k] = testkit.Poll(fix.ctx, func() error {
+						return fix.a.Admin.CommitAllOffsets(fix.ctx, names[i], offsets)
+					})
 				}
 			})
 		}
@@ -183,6 +190,7 @@ func (fix *fixture) checkManyGroupsSync(topic string) {
 			return nil
 		}))
 		cancel()
-		fix.t.Logf("%d groups committed in %s and were synced %s later", count, committed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
+		fix.t.Logf("%d groups committed in %s and were synced %s later",
+			count, committed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
 	}
 }

@@ -18,33 +18,43 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// standbyGuideBrokerSettings returns the security settings of a broker as the standby guide assumes it, with the certificates in dir.
+// standbyGuideBrokerSettings returns the security settings of a broker as the standby guide assumes it, with the
+// certificates in dir.
 func standbyGuideBrokerSettings(dir, brokerPassword string) map[string]string {
 	properties := maps.Clone(estateSecurity)
 	maps.Copy(properties, settings(
-		patientController, "broker.session.timeout.ms=9000", "super.users=User:ANONYMOUS;User:kafka;User:broker;User:admin",
+		patientController,
+		"broker.session.timeout.ms=9000",
+		"super.users=User:ANONYMOUS;User:kafka;User:broker;User:admin",
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,INTERNAL:SASL_SSL,CLIENT:SASL_SSL,CONTROLLER:SASL_SSL",
-		"inter.broker.listener.name=INTERNAL", "sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512",
+		"inter.broker.listener.name=INTERNAL",
+		"sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512",
 		`listener.name.internal.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username="kafka" password="`+brokerPassword+`";`,
 		"listener.name.client.scram-sha-512.sasl.jaas.config="+scramListener,
-		"sasl.mechanism.controller.protocol=PLAIN", "listener.name.controller.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
-		"listener.name.controller.plain.sasl.jaas.config="+brokerLogin, "listener.name.controller.scram-sha-512.sasl.jaas.config="+scramListener,
-		"ssl.keystore.type=PEM", "ssl.keystore.location="+filepath.Join(dir, "broker.pem"),
-		"ssl.truststore.type=PEM", "ssl.truststore.location="+filepath.Join(dir, "kafka-ca.pem"),
+		"sasl.mechanism.controller.protocol=PLAIN",
+		"listener.name.controller.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
+		"listener.name.controller.plain.sasl.jaas.config="+brokerLogin,
+		"listener.name.controller.scram-sha-512.sasl.jaas.config="+scramListener,
+		"ssl.keystore.type=PEM",
+		"ssl.keystore.location="+filepath.Join(dir, "broker.pem"),
+		"ssl.truststore.type=PEM",
+		"ssl.truststore.location="+filepath.Join(dir, "kafka-ca.pem"),
 	))
 	return properties
 }
 
-// startStandbyGuideCluster starts such a broker. Its listeners INTERNAL and CLIENT have the two ports. The test prepares it as an
-// anonymous super user, on another listener.
+// startStandbyGuideCluster starts such a broker. Its listeners INTERNAL and CLIENT have the two ports. The test
+// prepares it as an anonymous super user, on another listener.
 func startStandbyGuideCluster(t *testing.T, dir, clusterID, brokerPassword string, ports []int) *kafka.Cluster {
 	t.Helper()
 	listeners := []string{"INTERNAL://" + proc.Addr(ports[0]), "CLIENT://" + proc.Addr(ports[1])}
-	return kafka.Start(t, kafka.Options{ClusterID: clusterID, Listeners: listeners, Properties: standbyGuideBrokerSettings(dir, brokerPassword)})
+	return kafka.Start(t, kafka.Options{
+		ClusterID: clusterID, Listeners: listeners, Properties: standbyGuideBrokerSettings(dir, brokerPassword),
+	})
 }
 
-// prepareStandbyGuide returns a step that writes the guide's files and those that it assumes. It gives A an application, whose
-// group has read 40 of 100 records, and defines the functions start_nodes and continues_on.
+// prepareStandbyGuide returns a step that writes the guide's files and those that it assumes. It gives A an
+// application, whose group has read 40 of 100 records, and defines the functions start_nodes and continues_on.
 func prepareStandbyGuide(t *testing.T, files []string, dir string, a, c *kafka.Cluster, nodePorts []int) step {
 	t.Helper()
 	names := []string{"node", "admin", "a", "c"}
@@ -72,11 +82,16 @@ func prepareStandbyGuide(t *testing.T, files []string, dir string, a, c *kafka.C
 		start_nodes() {
 		`, a.Bootstrap(), c.Bootstrap())
 	for id := 1; id <= 3; id++ {
-		script += fmt.Sprintf("sed 's/node.id=1/node.id=%[1]d/; s/data$/data%[1]d/; s/b1:9094/%[2]s/; s/:9094/%[2]s/' node.properties > %[1]d.properties\n"+
-			"kagami server --config %[1]d.properties --set kagami.admin.listen=%[3]s --set cluster.replication.listen=127.0.0.1:0 > %[1]d.log 2>&1 &\n",
+		script += fmt.Sprintf("sed 's/node.id=1/node.id=%[1]d/; s/data$/data%[1]d/; s/b1:9094/%[2]s/; "+
+			"s/:9094/%[2]s/' node.properties > %[1]d.properties\n"+
+			"kagami server --config %[1]d.properties --set kagami.admin.listen=%[3]s --set "+
+			"cluster.replication.listen=127.0.0.1:0 > %[1]d.log 2>&1 &\n",
 			id, proc.Addr(nodePorts[id-1]), proc.Addr(nodePorts[2+id]))
 	}
-	return step{commands: script + "until [ $(grep -l 'admin at' ?.log | wc -l) = 3 ]; do kill -0 $(jobs -rp) || { cat ?.log; exit 1; }; sleep 0.1; done\n}"}
+	return step{
+		commands: script + "until [ $(grep -l 'admin at' ?.log | wc -l) = 3 ]; " +
+			"do kill -0 $(jobs -rp) || { cat ?.log; exit 1; }; sleep 0.1; done\n}",
+	}
 }
 
 // The three nodes share one machine, so they get other ports. The test runs every "sh" block of the page,
@@ -123,10 +138,14 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 			continues_on c:9092
 			kagami status # exits with 1
 			restore-a
-			echo stray | kagami topic produce orders -b a:9092 --command-config shop.properties`, "Lag: 60 .\n60 records left.\nYou have no standby"},
+			echo stray | kagami topic produce orders -b a:9092 --command-config shop.properties`,
+			"Lag: 60 .\n60 records left.\nYou have no standby"},
 		{`echo Saved: $(grep -o '"value":"[^"]*"' orders.jsonl) .`, `Saved: "value":"stray" .`},
 		{"kill -9 $(jobs -p); wait", ""},
-		{"continues_on c:9092\nrm ?.log\nstart_nodes\nuntil kagami status | grep 'unlocked on the target'; do sleep 0.2; done", "7 records left.\nProduced 7 records"},
+		{
+			"continues_on c:9092\nrm ?.log\nstart_nodes\nuntil kagami status | grep 'unlocked on the target'; " +
+				"do sleep 0.2; done", "7 records left.\nProduced 7 records",
+		},
 		{"on_a acl list --principal User:shop", "orders"},
 	} {
 		steps = append(append(steps, documented[i]...), after)
@@ -137,7 +156,8 @@ func TestKafkaStandbyRunbookRunsAsWritten(t *testing.T) {
 	shell{
 		replace: []string{
 			"/etc/kagami", "$PWD", "/var/lib/kagami", "$PWD", "DNS:b1,DNS:b2,DNS:b3", "IP:127.0.0.1", "24h", "3m",
-			"a:9092", at(10), "c:9092", at(12), "b:9094", at(0), "b:9644", at(3), "b1:7094", at(6), "b2:7094", at(7), "b3:7094", at(8),
+			"a:9092", at(10), "c:9092", at(12), "b:9094", at(0), "b:9644", at(3), "b1:7094", at(6), "b2:7094",
+			at(7), "b3:7094", at(8),
 			"port=9095", fmt.Sprint("port=", ports[13]), "CLIENT:9096", fmt.Sprint("PLAINTEXT,CLIENT:", ports[14]),
 			"port=9097", fmt.Sprint("port=", ports[15]), "CLIENT:9098", fmt.Sprint("PLAINTEXT,CLIENT:", ports[16]),
 		},

@@ -40,7 +40,8 @@ func TestCLIPausesResumesAndStopsTopic(t *testing.T) {
 	w.runExpectingError(topic+": ", "--resume", "--mirror", "m", "--topics", topic)
 
 	// Pausing succeeds once and fails the second time.
-	require.Equal(t, "Paused mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--pause", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Paused mirroring for 1 topic(s) in mirror m: [states]",
+		w.runMirrorsTool("--pause", "--mirror", "m", "--topics", topic))
 	w.awaitState("m", "PAUSED", topic)
 	res, err = w.adm.PauseMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
@@ -53,7 +54,8 @@ func TestCLIPausesResumesAndStopsTopic(t *testing.T) {
 	before := w.endOffset(w.b, topic, 0)
 	w.produceToSource(topic, Records{Count: 100})
 	require.Equal(t, before, w.endOffset(w.b, topic, 0))
-	require.Equal(t, "Resumed mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--resume", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Resumed mirroring for 1 topic(s) in mirror m: [states]",
+		w.runMirrorsTool("--resume", "--mirror", "m", "--topics", topic))
 	w.awaitState("m", "MIRRORING", topic)
 	w.awaitEqual(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")
@@ -63,19 +65,22 @@ func TestCLIPausesResumesAndStopsTopic(t *testing.T) {
 	}
 
 	// After a stop, pausing fails and another stop succeeds.
-	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]",
+		w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic))
 	w.awaitState("m", "STOPPED", topic)
 	res, err = w.adm.PauseMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), messages.ErrBeingStopped)
 	end := w.endOffset(w.b, topic, 0)
-	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]",
+		w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic))
 	require.Equal(t, end, w.endOffset(w.b, topic, 0), "the second stop changes nothing")
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 5}))
 	ps, err = Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
 	for _, p := range ps {
-		require.GreaterOrEqual(t, p.LastMirrorEpoch, int32(0), "%s-%d must have a last mirror epoch", p.Topic, p.Partition)
+		require.GreaterOrEqual(t, p.LastMirrorEpoch, int32(0), "%s-%d must have a last mirror epoch",
+			p.Topic, p.Partition)
 	}
 }
 
@@ -124,7 +129,8 @@ func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 		if res.Code != 0 {
 			return fmt.Errorf("kafka-dump-log: %s", res.Stderr)
 		}
-		if n := strings.Count(strings.ToLower(res.Stdout), "payload: <delete>") + strings.Count(res.Stdout, "payload: null"); n < 2 {
+		if n := strings.Count(strings.ToLower(res.Stdout), "payload: <delete>") +
+			strings.Count(res.Stdout, "payload: null"); n < 2 {
 			return fmt.Errorf("%d tombstones:\n%s", n, res.Stdout)
 		}
 		return nil
@@ -139,7 +145,8 @@ func TestCLIRejectsInvalidMirrorNames(t *testing.T) {
 	boot := w.source.Bootstrap()
 	file := w.writeMirrorConfig("bootstrap.servers=" + boot)
 	for _, row := range []struct{ what, name string }{
-		{"stopped", "a.stopped"}, {"paused", "a.paused"}, {"empty", ""}, {"long", strings.Repeat("x", 250)}, {"slash", "a/b"},
+		{"stopped", "a.stopped"}, {"paused", "a.paused"}, {"empty", ""},
+		{"long", strings.Repeat("x", 250)}, {"slash", "a/b"},
 	} {
 		t.Run(row.what, func(t *testing.T) {
 			err := w.adm.CreateClusterMirror(w.ctx, row.name, map[string]*string{"bootstrap.servers": &boot})
@@ -159,7 +166,9 @@ func TestCLIRejectsDuplicateMirror(t *testing.T) {
 	w := newFixture(t, NodeOptions{})
 	w.createMirror("m")
 	boot := w.source.Bootstrap()
-	require.ErrorIs(t, w.adm.CreateClusterMirror(w.ctx, "m", map[string]*string{"bootstrap.servers": &boot}), messages.ErrMirrorExists)
-	w.runExpectingError("", "--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+boot))
+	require.ErrorIs(t, w.adm.CreateClusterMirror(w.ctx, "m", map[string]*string{"bootstrap.servers": &boot}),
+		messages.ErrMirrorExists)
+	w.runExpectingError("", "--create", "--mirror", "m",
+		"--mirror-config", w.writeMirrorConfig("bootstrap.servers="+boot))
 	require.Len(t, strings.Split(w.runMirrorsTool("--list"), "\n"), 2)
 }

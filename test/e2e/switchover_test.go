@@ -39,7 +39,9 @@ func (p *wordProducer) produce(cl *kgo.Client, prefix string) error {
 	var records []*kgo.Record
 	for i := range 10 * wordPartitions {
 		word := fmt.Sprint(prefix, i/wordPartitions)
-		records = append(records, &kgo.Record{Topic: p.topic, Partition: int32(i % wordPartitions), Key: fmt.Append(nil, i), Value: []byte(word)})
+		records = append(records, &kgo.Record{
+			Topic: p.topic, Partition: int32(i % wordPartitions), Key: fmt.Append(nil, i), Value: []byte(word),
+		})
 		p.counts[word]++
 	}
 	return cl.ProduceSync(p.fix.ctx, records...).FirstErr()
@@ -87,7 +89,9 @@ func (fix *fixture) startSwitchover(args ...string) *proc.Process {
 	path, err := Program("kagami")
 	require.NoError(fix.t, err)
 	args = append([]string{"switchover", "--yes", "-b", fix.bootstrap()}, args...)
-	p, err := proc.Start(proc.Spec{Name: "switchover", Path: path, Args: args, Log: filepath.Join(fix.t.TempDir(), "output")})
+	p, err := proc.Start(proc.Spec{
+		Name: "switchover", Path: path, Args: args, Log: filepath.Join(fix.t.TempDir(), "output"),
+	})
 	require.NoError(fix.t, err)
 	fix.t.Cleanup(func() { require.NoError(fix.t, p.Kill()) })
 	return p
@@ -122,7 +126,8 @@ func (fix *fixture) awaitSwitchover(switchover *proc.Process) {
 // of every word.
 func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) map[string]int64 {
 	fix.t.Helper()
-	cl := fix.dial(bootstrap, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(100*time.Millisecond))
+	cl := fix.dial(bootstrap, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.FetchMaxWait(100*time.Millisecond))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(fix.ctx, testkit.Timeout)
 	defer cancel()
@@ -133,7 +138,8 @@ func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) ma
 		require.NoError(fix.t, fetches.Err(), "counts so far: %v", counts)
 		for _, r := range fetches.Records() {
 			word := string(r.Key)
-			if counts[word] = int64(binary.BigEndian.Uint64(r.Value)); strings.HasPrefix(word, prefix) && counts[word] >= count {
+			if counts[word] = int64(binary.BigEndian.Uint64(r.Value)); strings.HasPrefix(word, prefix) &&
+				counts[word] >= count {
 				reached[word] = true
 			}
 		}
@@ -155,7 +161,8 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	// exist yet, so the mirror must discover them later.
 	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*")
 	startApp := func(bootstrap string) *proc.Process {
-		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app, "processing.guarantee=exactly_once_v2",
+		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app,
+			"processing.guarantee=exactly_once_v2",
 			"session.timeout.ms=6000", "heartbeat.interval.ms=1000", "repartition.purge.interval.ms=500")
 	}
 	producer := &wordProducer{fix: w, topic: input, counts: map[string]int64{}}
@@ -195,7 +202,8 @@ func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
 	w.createMirror("m", "mirror.groups.include="+app)
 	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*")
 	startApp := func(bootstrap, protocol string) *proc.Process {
-		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app, "processing.guarantee=exactly_once_v2", "group.protocol="+protocol)
+		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app,
+			"processing.guarantee=exactly_once_v2", "group.protocol="+protocol)
 	}
 	producer := &wordProducer{fix: w, topic: input, counts: map[string]int64{}}
 	onKafka := startApp(w.source.Bootstrap(), "streams")
@@ -220,7 +228,9 @@ func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
 		committing, listErr := w.a.Admin.ListTransactions(w.ctx, nil, []string{"PrepareCommit"})
 		want, sourceErr := w.a.Admin.FetchOffsets(w.ctx, app)
 		got, err := w.b.Admin.FetchOffsets(w.ctx, app)
-		if slices.ContainsFunc(committing.TransactionalIDs(), func(id string) bool { return strings.HasPrefix(id, app) }) ||
+		if slices.ContainsFunc(committing.TransactionalIDs(), func(id string) bool {
+			return strings.HasPrefix(id, app)
+		}) ||
 			!reflect.DeepEqual(want.KOffsets(), got.KOffsets()) {
 			err = errors.Join(err, fmt.Errorf("committing %v, offsets %v, want %v", committing, got, want))
 		}
@@ -237,7 +247,8 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	t.Parallel()
 	const topic, group = "switched", "switched-group"
 	w := newFixture(t, NodeOptions{})
-	created, err := Run(w.ctx, "kagami", "topic", "create", topic, "-p", fmt.Sprint(wordPartitions), "-b", w.source.Bootstrap())
+	created, err := Run(w.ctx, "kagami", "topic", "create", topic, "-p", fmt.Sprint(wordPartitions),
+		"-b", w.source.Bootstrap())
 	require.NoError(t, err)
 	require.Zero(t, created.Code, created.Stderr)
 	require.NoError(t, testkit.AwaitTopic(w.ctx, w.a.cl, topic, wordPartitions))
@@ -257,7 +268,8 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	// before the second read.
 	testkit.Await(t, "a timeout that names the topic", func() error {
 		out := fail("--timeout=2s", "--quiet-period=1999ms")
-		if !strings.Contains(out, "the mirror keeps running. Still waiting for:\n  a producer is writing to topic "+topic) {
+		if !strings.Contains(out,
+			"the mirror keeps running. Still waiting for:\n  a producer is writing to topic "+topic) {
 			return errors.New(out)
 		}
 		return nil

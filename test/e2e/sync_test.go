@@ -64,7 +64,8 @@ func (fix *fixture) awaitOverrides(topic string, want map[string]string) {
 	testkit.Await(fix.t, "the topic's configs", func() error {
 		got, err := topicOverrides(fix.ctx, fix.b, topic)
 		maps.DeleteFunc(got, func(key, _ string) bool {
-			return want[key] == "" && (config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
+			return want[key] == "" &&
+				(config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
 		})
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("%s has %v, want %v", topic, got, want)
@@ -78,14 +79,23 @@ func (fix *fixture) awaitOverrides(topic string, want map[string]string) {
 func TestTopicConfigsFollowKafka(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}})
-	w.createTopic("configs", 1, 1, "retention.ms=3600000000", "cleanup.policy=compact", "min.insync.replicas=2", "compression.type=zstd")
+	w.createTopic("configs", 1, 1, "retention.ms=3600000000", "cleanup.policy=compact", "min.insync.replicas=2",
+		"compression.type=zstd")
 	w.produceToSource("configs", Records{Count: 20})
 	w.createMirror("m")
 	w.start("m", "configs")
-	w.awaitOverrides("configs", map[string]string{"retention.ms": "3600000000", "cleanup.policy": "compact", "compression.type": "zstd"})
+	w.awaitOverrides("configs", map[string]string{
+		"retention.ms": "3600000000", "cleanup.policy": "compact", "compression.type": "zstd",
+	})
 	w.alterTopic(w.b, "configs", map[string]*string{"segment.bytes": new("2097152")})
-	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("7200000000"), "min.insync.replicas": new("1"), "compression.type": nil, "max.message.bytes": new("2000000")})
-	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
+	w.alterTopic(w.a, "configs", map[string]*string{
+		"retention.ms": new("7200000000"), "min.insync.replicas": new("1"), "compression.type": nil,
+		"max.message.bytes": new("2000000"),
+	})
+	w.awaitOverrides("configs", map[string]string{
+		"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152",
+		"max.message.bytes": "2000000",
+	})
 	w.awaitEqual("configs")
 	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "configs")
 	w.awaitState("m", "PAUSED", "configs")
@@ -95,7 +105,10 @@ func TestTopicConfigsFollowKafka(t *testing.T) {
 	// Once "configs-later" has its config, a config sync has run. That sync must not have changed
 	// the paused topic "configs".
 	w.awaitOverrides("configs-later", map[string]string{"retention.ms": "5000000000"})
-	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
+	w.awaitOverrides("configs", map[string]string{
+		"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152",
+		"max.message.bytes": "2000000",
+	})
 }
 
 // consumeGroup joins a group, consumes and commits n records, and returns their values.
@@ -163,7 +176,9 @@ func (fix *fixture) awaitGroupSynced(group string) map[string]kadm.Offset {
 // protocol can resume from them. A group with members on the destination is not overwritten.
 func TestGroupOffsetsFollowKafka(t *testing.T) {
 	t.Parallel()
-	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
+	w := newFixture(t, NodeOptions{
+		Properties: fastRebalanceProperties(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}),
+	})
 	w.createTopic("offsets", 2, 1)
 	w.produceToSource("offsets", Records{Count: 100})
 	w.createMirror("m", "mirror.groups.include=offsets-.*", "mirror.groups.exclude=offsets-not.*")
@@ -174,7 +189,10 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 	for _, g := range []struct {
 		name string
 		opts []kgo.Opt
-	}{{name: "offsets-classic"}, {name: "offsets-consumer", opts: byServer}, {name: "offsets-not"}, {name: "other-offsets"}} {
+	}{
+		{name: "offsets-classic"}, {name: "offsets-consumer", opts: byServer}, {name: "offsets-not"},
+		{name: "other-offsets"},
+	} {
 		values, err := consumeGroup(w.ctx, w.source.Bootstrap(), g.name, "offsets", 40, g.opts...)
 		require.NoError(t, err)
 		seen[g.name] = values
@@ -197,7 +215,8 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 	}
 
 	// While the group has a member on the destination, source commits are ignored.
-	cl := testkit.Client(t, w.node.Bootstrap(), kgo.ConsumerGroup("offsets-live"), kgo.ConsumeTopics("offsets"), kgo.DisableAutoCommit(),
+	cl := testkit.Client(t, w.node.Bootstrap(), kgo.ConsumerGroup("offsets-live"), kgo.ConsumeTopics("offsets"),
+		kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	defer cl.CloseAllowingRebalance()
 	var some []*kgo.Record
@@ -233,7 +252,9 @@ func streamsJoin(group, topic string) *kmsg.StreamsGroupHeartbeatRequest {
 	join.StandbyTasks = []kmsg.TaskIDs{}
 	join.WarmupTasks = []kmsg.TaskIDs{}
 	join.Topology = &kmsg.StreamsGroupHeartbeatRequestTopology{
-		Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{SubtopologyID: "0", SourceTopics: []string{topic}}},
+		Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{
+			SubtopologyID: "0", SourceTopics: []string{topic},
+		}},
 	}
 	return join
 }
@@ -295,7 +316,8 @@ func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 	for i, address := range strings.Split(w.nodes.Bootstrap(), ",") {
 		commit(topics[i], 17)
 		testkit.Await(t, "a stop whose final sync does not time out", func() error {
-			res, err := Run(w.ctx, "kafka-cluster-mirrors", "--bootstrap-server", address, "--stop", "--mirror", "m", "--topics", topics[i])
+			res, err := Run(w.ctx, "kafka-cluster-mirrors", "--bootstrap-server", address, "--stop", "--mirror", "m",
+				"--topics", topics[i])
 			require.NoError(t, err)
 			require.Zero(t, res.Code, res.Stderr)
 			if strings.Contains(res.Stderr, "Group offsets of 1 topic were copied at the stop") {

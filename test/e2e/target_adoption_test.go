@@ -32,7 +32,9 @@ func TestAdoptionKeepsOneUsableCopy(t *testing.T) {
 	a := kafka.Start(t, kafka.Options{Properties: eager})
 	c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: eager})
 	run := func(name string, scenario func(*adoption)) {
-		t.Run(name, func(t *testing.T) { scenario(failOverAndDiverge(newFixtureFor(t, a, NodeOptions{}), c, name+"-")) })
+		t.Run(name, func(t *testing.T) {
+			scenario(failOverAndDiverge(newFixtureFor(t, a, NodeOptions{}), c, name+"-"))
+		})
 	}
 	run("early", (*adoption).loseSourceEarly)
 	run("late", (*adoption).loseSourceLate)
@@ -111,7 +113,9 @@ func (w *adoption) loseSourceLate() {
 	w.toC.deleteRecords(w.in, 0, onlyOnA)
 	toA.alterTopic(a, w.in, map[string]*string{config.RetentionMs: new("1000")})
 	toA.deleteRecords(w.out, 0, toA.endOffset(toA.a, w.out, 0))
-	toA.alterTopic(toA.a, w.table, map[string]*string{config.SegmentMs: new("1"), config.MinCleanableDirtyRatio: new("0")})
+	toA.alterTopic(toA.a, w.table, map[string]*string{
+		config.SegmentMs: new("1"), config.MinCleanableDirtyRatio: new("0"),
+	})
 	toA.produceToSource(w.table, Records{Count: 10, Keys: 10, From: 6000})
 	toA.produceToSource(w.table, Records{Count: 1, Keys: 10, From: 7000})
 	testkit.Await(t, "compaction on C", func() error {
@@ -129,7 +133,8 @@ func (w *adoption) loseSourceLate() {
 	require.EqualValues(t, atTheMove, toA.quarantined(w.out, messages.RemovalTargetRecopy))
 
 	w.killSource()
-	require.Regexp(t, `(?s)first sends it up to \d+ offsets.*--to kagami.*writable on the target`, toA.kagami(0, "failover", "--yes"))
+	require.Regexp(t, `(?s)first sends it up to \d+ offsets.*--to kagami.*writable on the target`,
+		toA.kagami(0, "failover", "--yes"))
 	require.Len(t, w.readAll(a, w.in), atTheMove+500)
 	require.Equal(t, toA.committedOffset(toA.b, w.group, w.in), toA.committedOffset(a, w.group, w.in))
 	toA.awaitOverride(w.in, config.RetentionMs, "86400000")

@@ -22,7 +22,8 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 	t.Parallel()
 	const topic, note = "checked-orders", "auto.create.topics.enable is true on the source, but false on the target"
 	open := func() map[string]string {
-		return settings("authorizer.class.name="+standardAuthorizer, "allow.everyone.if.no.acl.found=true", "auto.create.topics.enable=true")
+		return settings("authorizer.class.name="+standardAuthorizer, "allow.everyone.if.no.acl.found=true",
+			"auto.create.topics.enable=true")
 	}
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: open()}), NodeOptions{Properties: open()})
 	fix.createTopic(topic, 1, 1)
@@ -43,11 +44,14 @@ func TestTargetIsCheckedInsteadOfKagami(t *testing.T) {
 	everyone := func() *kadm.ACLBuilder {
 		return kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral)
 	}
-	for _, acl := range []*kadm.ACLBuilder{everyone().Allow("User:*").Operations(kadm.OpAll), everyone().Deny("User:*").Operations(kadm.OpWrite)} {
+	for _, acl := range []*kadm.ACLBuilder{
+		everyone().Allow("User:*").Operations(kadm.OpAll), everyone().Deny("User:*").Operations(kadm.OpWrite),
+	} {
 		results, err := fix.a.Admin.CreateACLs(w.ctx, acl)
 		require.NoError(t, errors.Join(err, results[0].Err))
 	}
-	w.awaitOutput("an ACL denies everyone reading or writing, so applications would be refused on the target", 1, "status")
+	w.awaitOutput("an ACL denies everyone reading or writing, so applications would be refused on the target", 1,
+		"status")
 	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), note)
 	_, err := w.write(topic)
 	require.NoError(t, err)
@@ -59,16 +63,20 @@ func TestTargetThatWouldRefuseTheApplicationsIsARisk(t *testing.T) {
 	strict := settings("authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS")
 	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: strict}), NodeOptions{})
 	fix.createTopic(topic, 1, 1)
-	results, err := fix.a.Admin.CreateACLs(fix.ctx, literalACLs().Topics(topic).Allow("User:shop").Operations(kadm.OpAll))
+	results, err := fix.a.Admin.CreateACLs(fix.ctx,
+		literalACLs().Topics(topic).Allow("User:shop").Operations(kadm.OpAll))
 	require.NoError(t, errors.Join(err, results[0].Err))
 	producer := fix.dial(fix.source.Bootstrap(), kgo.TransactionalID("shop"), kgo.TransactionTimeout(10*time.Minute))
-	require.NoError(t, errors.Join(producer.BeginTransaction(), producer.ProduceSync(fix.ctx, &kgo.Record{Topic: topic}).FirstErr(), producer.EndTransaction(fix.ctx, kgo.TryCommit)))
+	require.NoError(t, errors.Join(producer.BeginTransaction(),
+		producer.ProduceSync(fix.ctx, &kgo.Record{Topic: topic}).FirstErr(),
+		producer.EndTransaction(fix.ctx, kgo.TryCommit)))
 	fix.createMirror("m")
 	strict["transaction.max.timeout.ms"] = "60000"
 	w := fix.forTarget("m", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: strict}))
 	w.kagami(0, "mirror", "start", "--topics", topic)
 	w.awaitEqual(topic)
-	require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings), "this cluster has none and so copies no ACLs")
+	require.Contains(t, w.kagami(1, "target", "add", "--yes", w.settings),
+		"this cluster has none and so copies no ACLs")
 	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
 	w.awaitOutput("no ACL on the target allows reading or writing", 1, "check")
 	w.awaitOutput("than the target allows", 1, "check")
@@ -83,7 +91,9 @@ func TestTargetGetsMinInSyncReplicasAndProgressAfterRecords(t *testing.T) {
 	fix.createTopic(progress, 1, 1)
 	fix.produceToSource(progress, Records{Count: 1})
 	fix.createMirror("m")
-	w := fix.forTarget("m", kafka.Start(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID, Properties: settings("min.insync.replicas=1")}))
+	w := fix.forTarget("m", kafka.Start(t, kafka.Options{
+		Brokers: 3, ClusterID: kafka.OtherClusterID, Properties: settings("min.insync.replicas=1"),
+	}))
 	w.kagami(0, "mirror", "start", "--topics", "cdc-.*")
 	w.awaitProtected()
 	const noSpare = "a failover waits while one of those brokers is down"
@@ -134,7 +144,8 @@ func TestTargetThatKeepsUnregisteringTheGuestIsProtectedAndTakesOver(t *testing.
 	// unregister removes the guest as soon as it has registered. Kafka refuses the request until then.
 	unregister := func() {
 		testkit.Await(t, "a registered guest", func() error {
-			resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: report.Guest.BrokerID}).RequestWith(w.ctx, w.onTarget.a.cl)
+			resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: report.Guest.BrokerID}).RequestWith(w.ctx,
+				w.onTarget.a.cl)
 			if err != nil {
 				return err
 			}

@@ -71,7 +71,8 @@ func TestEarlyGroupsAndOnlyCopiesAreNamed(t *testing.T) {
 	onSecond := toC.joinEveryGroupType("two-", second)
 	toC.awaitOutput("Warning: groups "+onSecond+": members are running", 0, "failover", "--dry-run")
 	require.NotContains(t, toC.kagami(0, "failover", "--dry-run", "--topics", first), "two-")
-	require.Contains(t, toC.kagami(0, "switchover", "--yes", "--quiet-period", "1s", "--topics", first), "groups "+onFirst+": members ran")
+	require.Contains(t, toC.kagami(0, "switchover", "--yes", "--quiet-period", "1s", "--topics", first),
+		"groups "+onFirst+": members ran")
 	toC.joinEveryGroupType("late-", first)
 	report := toC.kagami(0, "failover", "--yes")
 	t.Log(report, toC.kagami(1, "check"))
@@ -86,7 +87,8 @@ func TestEarlyGroupsAndOnlyCopiesAreNamed(t *testing.T) {
 	refused := fix.runQuarantineTool(fix.bootstrap(), 1, "drop", "--topic", second)
 	require.Regexp(t, `reversal .* no\n.* 100-100 .* target-tail .* maybe\n`, refused.Stdout)
 	require.Contains(t, refused.Stderr, "no terminal")
-	require.Contains(t, fix.runQuarantineTool(fix.bootstrap(), 0, "drop", "--topic", second, "--yes").Stdout, "Dropped 2 entries")
+	require.Contains(t, fix.runQuarantineTool(fix.bootstrap(), 0, "drop", "--topic", second, "--yes").Stdout,
+		"Dropped 2 entries")
 
 	require.NoError(t, fix.node.Kill9())
 	onA := toA.joinEveryGroupType("three-", first)

@@ -23,8 +23,8 @@ import (
 	"kagami/test/testkit"
 )
 
-// tripInterval paces the shop. It writes for minutes between two moves, and on a busy machine Kafka Streams would fall ever
-// further behind a faster one.
+// tripInterval paces the shop. It writes for minutes between two moves, and on a busy machine Kafka Streams would fall
+// ever further behind a faster one.
 const tripInterval = time.Second
 
 // receipt identifies a record of the shop's input. The words repeat, but not at the same offset and time.
@@ -144,7 +144,8 @@ func (r *estateTrip) killApplications() {
 	r.rows = append(r.rows, printedRows(r.worker, "sink stores")...)
 }
 
-// continueOn starts the applications on a cluster. It requires that none skips work, and that Kafka Streams repeats none.
+// continueOn starts the applications on a cluster. It requires that none skips work, and that Kafka Streams repeats
+// none.
 func (r *estateTrip) continueOn(site estateSite) {
 	kagami := r.b
 	r.movedTo = site.cluster
@@ -165,23 +166,27 @@ func (r *estateTrip) continueOn(site estateSite) {
 	// Records are processed in order, so all other counts are final once these words have been counted.
 	prefix := fmt.Sprint("move-", r.moves, "-")
 	r.writeWords(site, prefix)
-	require.Equal(r.t, r.values(estateInput), r.awaitCounts(site.cluster.Bootstrap(), estateOutput, prefix, wordPartitions))
+	require.Equal(r.t, r.values(estateInput),
+		r.awaitCounts(site.cluster.Bootstrap(), estateOutput, prefix, wordPartitions))
 	r.requireConnectContinues(r.rows, r.worker)
 
 	input := r.input(site)
 	committed := maps.Clone(r.audited)
 	for partition, first := range r.auditOn(site) {
-		next := slices.IndexFunc(input, func(c receipt) bool { return c.partition == partition && c.offset >= committed[partition] })
+		next := slices.IndexFunc(input, func(c receipt) bool {
+			return c.partition == partition && c.offset >= committed[partition]
+		})
 		require.Equal(r.t, input[next].offset, first, "the group's position in partition %d", partition)
 	}
 	r.stopShop = r.startShopWith(r.shop(site), tripInterval)
 }
 
-// endPendingOffsets waits until the transactions that committed offsets before a cluster's crash have timed out. Kafka often
-// leaves one of them hanging, which the status reports and the operator must abort.
+// endPendingOffsets waits until the transactions that committed offsets before a cluster's crash have timed out. Kafka
+// often leaves one of them hanging, which the status reports and the operator must abort.
 func (r *estateTrip) endPendingOffsets(site estateSite) {
 	testkit.Await(r.t, "the end of the transactions in "+messages.ConsumerOffsetsTopic, func() error {
-		others, err := abortTransactions(r.ctx, r.t, site.cluster.Bootstrap(), messages.ConsumerOffsetsTopic, func(o listedTransaction) bool { return o.State == "Hanging" })
+		others, err := abortTransactions(r.ctx, r.t, site.cluster.Bootstrap(), messages.ConsumerOffsetsTopic,
+			func(o listedTransaction) bool { return o.State == "Hanging" })
 		if others > 0 {
 			return fmt.Errorf("%d are open", others)
 		}
@@ -194,7 +199,9 @@ func (r *estateTrip) requireNoOpenTransaction(site estateSite) {
 	topics, err := site.side.Admin.ListTopics(r.ctx)
 	require.NoError(r.t, err)
 	for _, topic := range topics.Names() {
-		testkit.Await(r.t, "the end of all transactions", func() error { return site.side.checkNoOpenTransaction(r.ctx, topic) })
+		testkit.Await(r.t, "the end of all transactions", func() error {
+			return site.side.checkNoOpenTransaction(r.ctx, topic)
+		})
 	}
 }
 
@@ -217,7 +224,8 @@ func (r *estateTrip) input(site estateSite) (records []receipt) {
 	return records
 }
 
-// requireNothingLost requires that every record that either cluster has acknowledged is at its offset on the site, or in the quarantine.
+// requireNothingLost requires that every record that either cluster has acknowledged is at its offset on the site, or
+// in the quarantine.
 func (r *estateTrip) requireNothingLost(site estateSite) {
 	acknowledged := r.acknowledged.soFar()
 	kept := map[receipt]bool{}
@@ -241,7 +249,8 @@ func (r *estateTrip) requireNothingLost(site estateSite) {
 	require.Empty(r.t, slices.DeleteFunc(acknowledged, func(c receipt) bool { return kept[c] }), "lost records")
 }
 
-// goThereAndBack kills A, fails over, reverses the mirror, switches over and reverses it again, as often as there are rounds.
+// goThereAndBack kills A, fails over, reverses the mirror, switches over and reverses it again, as often as there are
+// rounds.
 func (r *estateTrip) goThereAndBack(rounds int) {
 	t := r.t
 	w := r.asTarget()
@@ -259,13 +268,15 @@ func (r *estateTrip) goThereAndBack(rounds int) {
 
 		require.NoError(t, r.source.Restart(r.ctx, 1))
 		r.writeWords(r.siteA, "stray-") // so that A always has records that C lacks
-		w.awaitOutput("repeat this command with --accept-risks ", 0, append([]string{"reverse", "--dry-run"}, settingsOfA...)...)
+		w.awaitOutput("repeat this command with --accept-risks ", 0,
+			append([]string{"reverse", "--dry-run"}, settingsOfA...)...)
 		t.Log(w.kagami(0, append([]string{"reverse", "--yes", acceptAnyRisk}, settingsOfA...)...))
 		r.endPendingOffsets(r.siteA)
 		r.awaitStandby(r.siteA)
 		r.requireNothingLost(r.siteC)
 
-		_, err := r.onC.Admin.DeleteACLs(r.ctx, literalACLs().Topics(estateOutput).Allow("User:leak").AllowHosts().Operations(kadm.OpAny))
+		_, err := r.onC.Admin.DeleteACLs(r.ctx,
+			literalACLs().Topics(estateOutput).Allow("User:leak").AllowHosts().Operations(kadm.OpAny))
 		require.NoError(t, err)
 		r.killApplications()
 		r.kagami("switchover", "--yes")
@@ -281,8 +292,8 @@ func (r *estateTrip) goThereAndBack(rounds int) {
 	r.kagami("status")
 }
 
-// Kafka Connect, Debezium, an exactly-once Kafka Streams application and plain clients lose their cluster, continue on the
-// target, and return. That works a second time too.
+// Kafka Connect, Debezium, an exactly-once Kafka Streams application and plain clients lose their cluster, continue on
+// the target, and return. That works a second time too.
 func TestEstateGoesThereAndBackTwice(t *testing.T) {
 	startEstateTrip(t, kafka.Latest).goThereAndBack(2)
 }

@@ -85,7 +85,8 @@ func TestTargetFollowsTopicsThatComeAndGo(t *testing.T) {
 	w.awaitStatus("The source no longer has")
 	w.kagami(0, "retire", "--yes", "--topics", retired)
 	w.awaitProtected()
-	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "3 topics of mirror m are writable on the target")
+	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"),
+		"3 topics of mirror m are writable on the target")
 	for _, topic := range []string{kept, ephemeral, recreated, early} {
 		_, err := w.write(topic)
 		require.NoError(t, err, topic)

@@ -34,10 +34,13 @@ func TestStandbyThatLacksOlderRecordsIsAtRisk(t *testing.T) {
 		exclude                  = "mirror.topic.properties.exclude"
 	)
 	// Only C and Kagami apply retention, so A keeps records that have expired.
-	a := kafka.Start(t, kafka.Options{Properties: settings("broker.session.timeout.ms=9000", "log.initial.task.delay.ms=86400000")})
+	a := kafka.Start(t, kafka.Options{
+		Properties: settings("broker.session.timeout.ms=9000", "log.initial.task.delay.ms=86400000"),
+	})
 	c := kafka.Start(t, kafka.Options{
-		ClusterID:  kafka.OtherClusterID,
-		Properties: settings("broker.session.timeout.ms=9000", "log.initial.task.delay.ms=0", "log.retention.check.interval.ms=1000"),
+		ClusterID: kafka.OtherClusterID,
+		Properties: settings("broker.session.timeout.ms=9000", "log.initial.task.delay.ms=0",
+			"log.retention.check.interval.ms=1000"),
 	})
 	fix := newFixtureFor(t, a, NodeOptions{Properties: settings("log.retention.check.interval.ms=200")})
 	for topic, limit := range map[string]string{
@@ -68,7 +71,8 @@ func TestStandbyThatLacksOlderRecordsIsAtRisk(t *testing.T) {
 	shrinkOnHost()
 	shrinkCopy()
 	t.Log(toC.kagami(1, "check"))
-	require.Regexp(t, `aged .*equal\n.*host .*broker 1 lacks older.*\n.*sized .*equal\n.*small .*on the source only`, toC.kagami(1, "verify"))
+	require.Regexp(t, `aged .*equal\n.*host .*broker 1 lacks older.*\n.*sized .*equal\n.*small .*on the source only`,
+		toC.kagami(1, "verify"))
 	require.Contains(t, toC.kagami(1, "switchover", "--yes"), "lacks older records")
 
 	fix.alterMirror("m", map[string]string{exclude: "mirror.name"})
@@ -89,7 +93,8 @@ func TestStandbyThatLacksOlderRecordsIsAtRisk(t *testing.T) {
 	// The small retention would reach A. Once it is raised, A keeps its older records.
 	settingsOfA := "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap())
 	for _, side := range []*Side{toC.onTarget.a, fix.b} {
-		require.Regexp(t, `(?s)Losses.*of `+small+` are older.*a lower retention.bytes`, toC.kagami(1, "reverse", "--yes", settingsOfA))
+		require.Regexp(t, `(?s)Losses.*of `+small+` are older.*a lower retention.bytes`,
+			toC.kagami(1, "reverse", "--yes", settingsOfA))
 		fix.alterTopic(side, small, map[string]*string{"retention.bytes": new("-1")})
 	}
 	toC.kagami(0, "reverse", "--yes", settingsOfA)

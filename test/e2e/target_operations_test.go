@@ -42,11 +42,13 @@ func TestRoundTripDespiteTheStandbysDefaultsAndDenials(t *testing.T) {
 	t.Parallel()
 	const topic, timestampType = "own-orders", "message.timestamp.type"
 	open := func(more ...string) map[string]string {
-		return settings(append(more, "authorizer.class.name="+standardAuthorizer, "allow.everyone.if.no.acl.found=true")...)
+		return settings(append(more, "authorizer.class.name="+standardAuthorizer,
+			"allow.everyone.if.no.acl.found=true")...)
 	}
 	a := kafka.Start(t, kafka.Options{Properties: open()})
 	c := kafka.Start(t, kafka.Options{
-		ClusterID: kafka.OtherClusterID, Properties: open("log.message.timestamp.type=LogAppendTime", "unclean.leader.election.enable=true"),
+		ClusterID:  kafka.OtherClusterID,
+		Properties: open("log.message.timestamp.type=LogAppendTime", "unclean.leader.election.enable=true"),
 	})
 	fix := newFixtureFor(t, a, NodeOptions{Properties: open()})
 	createACL := func(on *kadm.Client, acl *kadm.ACLBuilder) {
@@ -61,7 +63,8 @@ func TestRoundTripDespiteTheStandbysDefaultsAndDenials(t *testing.T) {
 	fix.createMirror("m")
 	toC := fix.addTarget(c, "own-", acceptAnyRisk)
 	toA := toC.reversed()
-	toC.awaitOutput("would differ on the target after a failover: unclean.leader.election.enable=true instead of false", 0, "check")
+	toC.awaitOutput("would differ on the target after a failover: unclean.leader.election.enable=true instead of false",
+		0, "check")
 
 	// Later changes of the defaults follow.
 	toC.onTarget.setDefault("compression.type", "zstd")
@@ -80,14 +83,16 @@ func TestRoundTripDespiteTheStandbysDefaultsAndDenials(t *testing.T) {
 	}
 	_, err := fix.b.Admin.DeleteACLs(fix.ctx, noStop)
 	require.NoError(t, err)
-	require.Contains(t, toC.kagami(0, "switchover", "--dry-run", "--quiet-period", "0s"), "writable on the target "+c.Bootstrap())
+	require.Contains(t, toC.kagami(0, "switchover", "--dry-run", "--quiet-period", "0s"),
+		"writable on the target "+c.Bootstrap())
 	toC.kagami(0, "failover", "--yes")
 	toC.requireEventTimeKept(topic)
 	toC.awaitOverride(topic, "compression.type", "producer")
 
 	// A is fenced with an ACL, and its topic gets a timestamp type of its own.
 	createACL(fix.a.Admin, literalACLs().Topics(topic).Deny("User:ANONYMOUS").Operations(kadm.OpWrite))
-	altered, err := fix.a.Admin.AlterTopicConfigs(fix.ctx, []kadm.AlterConfig{{Name: timestampType, Value: new("LogAppendTime")}}, topic)
+	altered, err := fix.a.Admin.AlterTopicConfigs(fix.ctx,
+		[]kadm.AlterConfig{{Name: timestampType, Value: new("LogAppendTime")}}, topic)
 	require.NoError(t, errors.Join(err, altered[0].Err))
 	toC.kagami(0, "reverse", "--yes", acceptAnyRisk, "--target", a.Bootstrap())
 	const risk = "an ACL that only the target has denies what the source allows"
@@ -115,7 +120,8 @@ func TestRestartsOfTheTargetsBrokersCanBeAwaited(t *testing.T) {
 	awaitUnderReplicated := func(want string) {
 		testkit.Await(t, "the metric", func() error {
 			page, err := fix.node.Get(fix.ctx, "/metrics")
-			if err == nil && !strings.Contains(string(page), `kagami_mirror_target_under_replicated_partitions{mirror="m"} `+want) {
+			if err == nil &&
+				!strings.Contains(string(page), `kagami_mirror_target_under_replicated_partitions{mirror="m"} `+want) {
 				err = errors.New("it is not " + want)
 			}
 			return err
@@ -132,20 +138,24 @@ func TestRestartsOfTheTargetsBrokersCanBeAwaited(t *testing.T) {
 	awaitUnderReplicated("2")
 	w.awaitOutput("Nothing was changed", 0, "switchover", "--dry-run", "--quiet-period", "0s")
 
-	// If the topic needs that broker, not even a waiver lets a switchover stop it. A failover can, and finishes after the repair.
-	altered, err := fix.b.Admin.AlterTopicConfigs(fix.ctx, []kadm.AlterConfig{{Name: "min.insync.replicas", Value: new("3")}}, topic)
+	// If the topic needs that broker, not even a waiver lets a switchover stop it. A failover can, and finishes after
+	// the repair.
+	altered, err := fix.b.Admin.AlterTopicConfigs(fix.ctx,
+		[]kadm.AlterConfig{{Name: "min.insync.replicas", Value: new("3")}}, topic)
 	require.NoError(t, errors.Join(err, altered[0].Err))
 	w.awaitOutput("Repair the target", 1, "failover", "--dry-run")
 	w.kagami(0, "waive", "target-isr")
 	require.Contains(t, w.kagami(1, "switchover", "--dry-run", "--quiet-period", "0s"), "cannot take over")
-	require.Regexp(t, "(?s)the mirror keeps running.*cannot take over", w.kagami(1, "switchover", "--yes", "--quiet-period", "0s", "--timeout", "5s"))
+	require.Regexp(t, "(?s)the mirror keeps running.*cannot take over",
+		w.kagami(1, "switchover", "--yes", "--quiet-period", "0s", "--timeout", "5s"))
 	require.NoError(t, c.Restart(fix.ctx, 3))
 	require.Contains(t, w.kagami(0, "target", "wait"), "are in sync")
 	awaitUnderReplicated("0")
 
 	require.NoError(t, c.Stop(2))
 	w.awaitOutput("Repair the target", 1, "failover", "--dry-run")
-	require.Regexp(t, "Warning: a failover would not finish.*Repair the target.*--to kagami", w.kagami(1, "failover", "--yes", "--timeout", "10s"))
+	require.Regexp(t, "Warning: a failover would not finish.*Repair the target.*--to kagami",
+		w.kagami(1, "failover", "--yes", "--timeout", "10s"))
 	require.NoError(t, c.Restart(fix.ctx, 2))
 	w.kagami(0, "failover", "--yes")
 	w.requireEventTimeKept(topic)

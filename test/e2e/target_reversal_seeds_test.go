@@ -38,11 +38,13 @@ const (
 	duringSwitchover reversalStep = "target.unlock.before"
 )
 
-var reversalSteps = []reversalStep{afterLock, afterSwap, duringRefill, duringQuarantine, beforeTruncation, duringCopy, duringSwitchover}
+var reversalSteps = []reversalStep{
+	afterLock, afterSwap, duringRefill, duringQuarantine, beforeTruncation, duringCopy, duringSwitchover,
+}
 
-// reversalSeed moves the applications from the Kafka cluster A to C while others still write to A, reverses the mirror and
-// switches back. Its number chooses the kind of move, and every second step for a fault, so that six consecutive even
-// seeds have a fault in each step after each kind of move. The rest is random, including faults in further steps.
+// reversalSeed moves the applications from the Kafka cluster A to C while others still write to A, reverses the mirror
+// and switches back. Its number chooses the kind of move, and every second step for a fault, so that six consecutive
+// even seeds have a fault in each step after each kind of move. The rest is random, including faults in further steps.
 type reversalSeed struct {
 	toC, toA *targetSeed
 	number   int
@@ -65,17 +67,22 @@ func newReversalSeed(t *testing.T, a, c proxiedTarget, seed int) *reversalSeed {
 	t.Logf("A has the brokers %v, and C %v", a.IDs(), c.IDs())
 	program, err := FaultServer()
 	require.NoError(t, err)
-	fix := newClusterFixtureFor(t, a.Cluster, StartCluster(t, ClusterOptions{Program: program, Env: func(dir string) []string {
-		return []string{"KAGAMI_FAULT_HOLD=" + strings.Join(s.faulty, ",") + "=" + filepath.Join(dir, "*")}
-	}}))
+	fix := newClusterFixtureFor(t, a.Cluster,
+		StartCluster(t, ClusterOptions{Program: program, Env: func(dir string) []string {
+			return []string{"KAGAMI_FAULT_HOLD=" + strings.Join(s.faulty, ",") + "=" + filepath.Join(dir, "*")}
+		}}))
 	for _, topic := range toC.topics {
 		fix.createTopic(topic, 3, int16(len(a.IDs())))
 	}
 	// A refill appends a MiB at a time.
-	require.NoError(t, Produce(fix.ctx, a.Bootstrap(), toC.topics[0], Records{Count: 500, Size: 10_000}, kgo.WithHooks(toC.acked)))
+	require.NoError(t, Produce(fix.ctx, a.Bootstrap(), toC.topics[0], Records{Count: 500, Size: 10_000},
+		kgo.WithHooks(toC.acked)))
 	fix.createMirror("m")
 	toC.c, toC.sourceAddr, toC.fedTarget = c, a.Bootstrap(), fix.addTarget(c.Cluster, prefix)
-	s.toA = &targetSeed{fedTarget: toC.reversed(), c: a, sourceAddr: c.Bootstrap(), acked: &acknowledgments{}, topics: toC.topics, pipeline: toC.pipeline, random: toC.random}
+	s.toA = &targetSeed{
+		fedTarget: toC.reversed(), c: a, sourceAddr: c.Bootstrap(), acked: &acknowledgments{}, topics: toC.topics,
+		pipeline: toC.pipeline, random: toC.random,
+	}
 	s.toA.settings = "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap())
 	t.Cleanup(func() { toC.deleteTopics(toC.a, s.toA.a) })
 	return s
@@ -114,7 +121,8 @@ func (s *reversalSeed) run() {
 	w.requirePipelineContinues(s.exact)
 }
 
-// moveToC makes C writable, and returns once A has later records in every topic. Its producers continue until stop is called.
+// moveToC makes C writable, and returns once A has later records in every topic. Its producers continue until stop is
+// called.
 func (s *reversalSeed) moveToC() (stop func()) {
 	w := s.toC
 	stop = w.startApplications()
@@ -148,13 +156,15 @@ func (s *reversalSeed) moveToC() (stop func()) {
 	return w.supervise(w.sourceAddr, w.producers()...)
 }
 
-// endApplications leaves the source without open transactions and group members, once the applications have been stopped.
+// endApplications leaves the source without open transactions and group members, once the applications have been
+// stopped.
 func (s *targetSeed) endApplications() {
 	s.abortOpenTransactions()
 	s.removePipelineMember()
 }
 
-// removePipelineMember saves waiting for the session of the stopped pipeline, which is a static member of its group on the source.
+// removePipelineMember saves waiting for the session of the stopped pipeline, which is a static member of its group on
+// the source.
 func (s *targetSeed) removePipelineMember() {
 	testkit.Await(s.t, "a group without members", func() error {
 		left, err := s.a.Admin.LeaveGroup(s.ctx, kadm.LeaveGroup(s.pipeline.to).InstanceIDs(s.pipeline.to))
@@ -225,7 +235,8 @@ func (s *reversalSeed) awaitHeld(step reversalStep) (node int, release func()) {
 	}
 }
 
-// disturbIn begins faults in those of the steps that are held, and lets the nodes continue for a while before it ends them.
+// disturbIn begins faults in those of the steps that are held, and lets the nodes continue for a while before it ends
+// them.
 func (s *reversalSeed) disturbIn(steps ...reversalStep) {
 	w := s.toA
 	for _, step := range steps {
@@ -279,7 +290,8 @@ func (s *reversalSeed) requireAcknowledged() {
 	require.Empty(w.t, w.acked.without(found), "C has acknowledged these records")
 	tail := s.toC.acked.without(found)
 	require.NotEmpty(w.t, tail, "A must have had records of its own")
-	w.t.Logf("C has acknowledged %d records, and A %d, of which %d were truncated", len(w.acked.without(nil)), len(s.toC.acked.without(nil)), len(tail))
+	w.t.Logf("C has acknowledged %d records, and A %d, of which %d were truncated",
+		len(w.acked.without(nil)), len(s.toC.acked.without(nil)), len(tail))
 	testkit.Await(w.t, "the quarantine", func() error {
 		q, err := w.adm.ListQuarantine(w.ctx, "")
 		if err != nil {
@@ -287,10 +299,11 @@ func (s *reversalSeed) requireAcknowledged() {
 		}
 		for _, e := range q.Entries {
 			if e.Reason == messages.RemovalTargetTail { // the other entries have only what Kagami had copied
-				err = errors.Join(err, w.adm.ExportQuarantine(w.ctx, e, client.ReadUncommitted, func(r *kgo.Record) error {
-					found[place(r.Topic, r)] = true
-					return nil
-				}))
+				err = errors.Join(err,
+					w.adm.ExportQuarantine(w.ctx, e, client.ReadUncommitted, func(r *kgo.Record) error {
+						found[place(r.Topic, r)] = true
+						return nil
+					}))
 			}
 		}
 		return err

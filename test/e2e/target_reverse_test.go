@@ -28,7 +28,8 @@ func (w *fedTarget) reversed() *fedTarget {
 // quarantined returns the number of offsets in a topic's quarantine entries with a reason.
 func (w *fedTarget) quarantined(topic string, reason messages.RemovalReason) (records int64) {
 	w.t.Helper()
-	res, err := Run(w.ctx, "kagami", "quarantine", "list", "--json", "--topic", topic, "--bootstrap-server", w.bootstrap())
+	res, err := Run(w.ctx, "kagami", "quarantine", "list", "--json", "--topic", topic,
+		"--bootstrap-server", w.bootstrap())
 	require.NoError(w.t, err)
 	var entries []messages.QuarantineEntry
 	require.NoError(w.t, json.Unmarshal([]byte(res.Stdout), &entries), res.Stdout+res.Stderr)
@@ -95,14 +96,16 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 
 	plan := toC.kagami(0, "reverse", "--yes", settingsOfA)
 	t.Log(plan)
-	require.Regexp(t, `(?s)also select.*turn-new.*`+events+` +2005 +15 \(.*\) +\d\d\n.*`+table+` +nothing: it is compacted +3 `, plan)
+	require.Regexp(t, `(?s)also select.*turn-new.*`+events+` +2005 +15 \(.*\) +\d\d\n.*`+table+
+		` +nothing: it is compacted +3 `, plan)
 	require.Contains(t, plan, "The old copy stays in the quarantine")
 	require.ErrorIs(t, Produce(fix.ctx, a.Bootstrap(), events, Records{Count: 1}), kerr.MessageTooLarge)
 	require.Contains(t, toC.kagami(0, "reverse", "--yes"), "copies "+c.Bootstrap()+" and feeds "+a.Bootstrap())
 	toA.awaitReversed(events, table, "turn-new")
 	toA.awaitGroupOffset("turn-app", events, 1500)
 	toA.awaitGroupOffset("turn-only-on-a", events, 2005)
-	require.EqualValues(t, 16, toA.quarantined(events, messages.RemovalTargetTail), "the transaction, its marker and the late records")
+	require.EqualValues(t, 16, toA.quarantined(events, messages.RemovalTargetTail),
+		"the transaction, its marker and the late records")
 	require.EqualValues(t, 3, toA.quarantined(table, messages.RemovalTargetTail))
 	require.Zero(t, toA.quarantined(events, messages.RemovalFailback))
 	require.Regexp(t, `refilled the log.*`+events, fix.node.Process().Log())
@@ -111,7 +114,8 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	toA.kagami(0, "switchover", "--yes", "--quiet-period", "1s")
 	require.NoError(t, toA.transact(events))
 	testkit.Await(t, "the markers of all transactions", func() error {
-		if committed := len(fix.snapshotLogs(fix.a, events)[messages.TopicPartition{Topic: events}].records[1]); committed != 2052 {
+		if committed := len(
+			fix.snapshotLogs(fix.a, events)[messages.TopicPartition{Topic: events}].records[1]); committed != 2052 {
 			return fmt.Errorf("%d records are committed", committed)
 		}
 		return nil

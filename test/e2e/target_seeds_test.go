@@ -28,10 +28,10 @@ import (
 	"kagami/test/testkit"
 )
 
-// TestTargetSeeds disturbs three nodes, their source and their target while applications run. An odd seed does so while the target is
-// fed, and then applies some of the [targetChanges]. Once the status is protected a minute after the last of them, it
-// kills the source, and fails over or promotes. An even one is a [reversalSeed].
-// KAGAMI_TARGET_SEEDS is the number of seeds, and KAGAMI_TARGET_SEED the first.
+// TestTargetSeeds disturbs three nodes, their source and their target while applications run. An odd seed does so while
+// the target is fed, and then applies some of the [targetChanges]. Once the status is protected a minute after the last
+// of them, it kills the source, and fails over or promotes. An even one is a [reversalSeed]. KAGAMI_TARGET_SEEDS is the
+// number of seeds, and KAGAMI_TARGET_SEED the first.
 func TestTargetSeeds(t *testing.T) {
 	seeds := EnvInt(t, "KAGAMI_TARGET_SEEDS", 0)
 	first := EnvInt(t, "KAGAMI_TARGET_SEED", 1)
@@ -94,7 +94,8 @@ func startProxiedTarget(t *testing.T, brokers int, clusterID string, edit func(i
 	}
 	c.Cluster = kafka.Start(t, kafka.Options{
 		Brokers: brokers, ClusterID: clusterID,
-		Properties: settings(fmt.Sprint("min.insync.replicas=", min(brokers, 2)), "broker.session.timeout.ms=9000", "controller.quorum.voters="+strings.Join(voters, ",")),
+		Properties: settings(fmt.Sprint("min.insync.replicas=", min(brokers, 2)), "broker.session.timeout.ms=9000",
+			"controller.quorum.voters="+strings.Join(voters, ",")),
 		EditProperties: func(id int, all map[string]string) {
 			if edit != nil {
 				edit(id, all)
@@ -134,7 +135,10 @@ type targetSeed struct {
 // prepareSeed returns a seed without clusters, and the prefix of its topics.
 func prepareSeed(seed int) (_ *targetSeed, prefix string) {
 	prefix = fmt.Sprintf("seed%d-", seed)
-	s := &targetSeed{topics: []string{prefix + "plain", prefix + "txn", prefix + "out"}, acked: &acknowledgments{}, random: rand.New(rand.NewPCG(uint64(seed), 0))}
+	s := &targetSeed{
+		topics: []string{prefix + "plain", prefix + "txn", prefix + "out"}, acked: &acknowledgments{},
+		random: rand.New(rand.NewPCG(uint64(seed), 0)),
+	}
 	s.pipeline = pipelineStage{from: s.topics[1], to: s.topics[2]}
 	return s, prefix
 }
@@ -162,7 +166,10 @@ func (s *targetSeed) supervise(bootstrap string, applications ...func(context.Co
 
 // produceUntilError writes to all partitions of a topic. If it is transactional, it aborts every fourth transaction.
 func (s *targetSeed) produceUntilError(ctx context.Context, bootstrap, topic string, transactional bool) error {
-	opts := []kgo.Opt{kgo.WithContext(ctx), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.WithHooks(s.acked)}
+	opts := []kgo.Opt{
+		kgo.WithContext(ctx), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()),
+		kgo.WithHooks(s.acked),
+	}
 	if transactional {
 		opts = append(opts, kgo.TransactionalID(topic))
 	}
@@ -178,7 +185,8 @@ func (s *targetSeed) produceUntilError(ctx context.Context, bootstrap, topic str
 			err = cl.BeginTransaction()
 		}
 		value := fmt.Sprint(time.Now().UnixNano())
-		err = errors.Join(err, cl.ProduceSync(ctx, kgo.StringRecord(value), kgo.StringRecord(value), kgo.StringRecord(value)).FirstErr())
+		err = errors.Join(err,
+			cl.ProduceSync(ctx, kgo.StringRecord(value), kgo.StringRecord(value), kgo.StringRecord(value)).FirstErr())
 		<-pace
 		if transactional && err == nil {
 			err = cl.EndTransaction(ctx, i%4 != 0)
@@ -226,7 +234,9 @@ func (s *targetSeed) abortOpenTransactions() {
 				return err
 			}
 			// A transaction that Kagami has left open has another producer, and still fails the test.
-			_, err = abortTransactions(s.ctx, s.t, s.sourceAddr, id, func(o listedTransaction) bool { return o.ProducerID == producer })
+			_, err = abortTransactions(s.ctx, s.t, s.sourceAddr, id, func(o listedTransaction) bool {
+				return o.ProducerID == producer
+			})
 			return err
 		})
 	}
@@ -238,9 +248,11 @@ type listedTransaction struct {
 	State                              string
 }
 
-// abortTransactions follows the troubleshooting guide for transactions that a coordinator has lost track of in a crash. It aborts
-// the selected ones of the topic's open transactions, and returns how many others there are.
-func abortTransactions(ctx context.Context, t *testing.T, bootstrap, topic string, selected func(listedTransaction) bool) (others int, _ error) {
+// abortTransactions follows the troubleshooting guide for transactions that a coordinator has lost track of in a crash.
+// It aborts the selected ones of the topic's open transactions, and returns how many others there are.
+func abortTransactions(
+	ctx context.Context, t *testing.T, bootstrap, topic string, selected func(listedTransaction) bool,
+) (others int, _ error) {
 	t.Helper()
 	transaction := func(args ...string) (string, error) {
 		res, err := Run(ctx, "kagami", append([]string{"transaction", "--bootstrap-server", bootstrap}, args...)...)
@@ -261,7 +273,8 @@ func abortTransactions(ctx context.Context, t *testing.T, bootstrap, topic strin
 			continue
 		}
 		t.Logf("abort a hanging transaction in %s: %+v", topic, o)
-		_, failed := transaction("abort", topic, "--yes", "--partition", fmt.Sprint(o.Partition), "--start-offset", fmt.Sprint(o.StartOffset))
+		_, failed := transaction("abort", topic, "--yes", "--partition", fmt.Sprint(o.Partition),
+			"--start-offset", fmt.Sprint(o.StartOffset))
 		err = errors.Join(err, failed)
 	}
 	return others, err
@@ -350,7 +363,8 @@ func (s *targetSeed) disturbKafka(c proxiedTarget) (heal func() error) {
 	return func() error { return each(func(id int) error { return c.Restart(s.ctx, id) }) }
 }
 
-// loseRecords restores the source from a copy, after the target has got later records. A broker of the target misses that.
+// loseRecords restores the source from a copy, after the target has got later records. A broker of the target misses
+// that.
 func (s *targetSeed) loseRecords() {
 	a := s.sourceNode
 	backup := filepath.Join(s.t.TempDir(), "data")
@@ -361,10 +375,12 @@ func (s *targetSeed) loseRecords() {
 	require.NoError(s.t, Produce(s.ctx, a.Bootstrap(), topic, Records{Count: 300}))
 	s.awaitFed(s.c.IDs(), topic)
 	require.NoError(s.t, s.c.Kill(missing))
-	require.NoError(s.t, errors.Join(a.Stop(), os.RemoveAll(a.DataDir()), os.CopyFS(a.DataDir(), os.DirFS(backup)), a.Start(s.ctx)))
+	require.NoError(s.t,
+		errors.Join(a.Stop(), os.RemoveAll(a.DataDir()), os.CopyFS(a.DataDir(), os.DirFS(backup)), a.Start(s.ctx)))
 	require.NoError(s.t, Produce(s.ctx, a.Bootstrap(), topic, Records{Count: 150 * (1 + s.random.IntN(3)), From: 1000}))
 	s.awaitState("m", "FAILED", topic)
-	// A node that has just returned takes its leaderships back, and a request that arrives during that move must be repeated.
+	// A node that has just returned takes its leaderships back, and a request that arrives during that move must be
+	// repeated.
 	testkit.Await(s.t, "a copy that follows the source", func() error {
 		res, err := Run(s.ctx, "kagami", "mirror", "recover", "--force", "--topics", topic, "-b", s.bootstrap())
 		ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
@@ -424,7 +440,9 @@ func (s *targetSeed) requirePipelineContinues(exact bool) {
 	onTarget := &fixture{t: s.t, ctx: s.ctx, b: s.onTarget.a}
 	cl := onTarget.dial(s.c.Bootstrap())
 	for partition := range int32(3) {
-		require.NoError(s.t, cl.ProduceSync(s.ctx, &kgo.Record{Topic: s.pipeline.from, Partition: partition, Value: []byte("last")}).FirstErr())
+		require.NoError(s.t, cl.ProduceSync(s.ctx, &kgo.Record{
+			Topic: s.pipeline.from, Partition: partition, Value: []byte("last"),
+		}).FirstErr())
 	}
 	var lastFailure atomic.Pointer[error]
 	defer s.supervise(s.c.Bootstrap(), func(ctx context.Context, bootstrap string) error {
@@ -439,8 +457,12 @@ func (s *targetSeed) requirePipelineContinues(exact bool) {
 		}
 	}()
 	testkit.Eventually(s.t, func() bool {
-		got = slices.DeleteFunc(valuesOf(onTarget.readAll(s.pipeline.to, kgo.ReadCommitted())), func(v string) bool { return v == transactedValue })
-		return len(slices.DeleteFunc(slices.Clone(got), func(v string) bool { return !strings.HasPrefix(v, "last") })) >= 3
+		got = slices.DeleteFunc(valuesOf(onTarget.readAll(s.pipeline.to, kgo.ReadCommitted())), func(v string) bool {
+			return v == transactedValue
+		})
+		return len(slices.DeleteFunc(slices.Clone(got), func(v string) bool {
+			return !strings.HasPrefix(v, "last")
+		})) >= 3
 	}, "the pipeline reaches the end of its input")
 	for _, r := range onTarget.readAll(s.pipeline.from, kgo.ReadCommitted()) {
 		want = append(want, string(s.pipeline.result(r).Value))
@@ -460,7 +482,8 @@ func (s *targetSeed) explainStall(failure *error) {
 	defer cancel()
 	for _, args := range [][]string{
 		{"group", "lag", s.pipeline.to}, {"topic", "describe", s.pipeline.from}, {"topic", "describe", s.pipeline.to},
-		{"transaction", "list", s.pipeline.from}, {"transaction", "list", s.pipeline.to}, {"transaction", "list", messages.ConsumerOffsetsTopic},
+		{"transaction", "list", s.pipeline.from}, {"transaction", "list", s.pipeline.to},
+		{"transaction", "list", messages.ConsumerOffsetsTopic},
 	} {
 		res, err := Run(ctx, "kagami", append(args, "--bootstrap-server", s.c.Bootstrap())...)
 		s.t.Logf("kagami %s: %v\n%s%s", strings.Join(args, " "), err, res.Stdout, res.Stderr)
@@ -488,7 +511,8 @@ func (s *targetSeed) requirePromotionHolds(before map[messages.TopicPartition]lo
 	})
 }
 
-// requireUsable requires that the target has the earlier records and no open transaction, and that it keeps what it accepts.
+// requireUsable requires that the target has the earlier records and no open transaction, and that it keeps what it
+// accepts.
 func (s *targetSeed) requireUsable(before map[messages.TopicPartition]logSnapshot, meanwhile func()) {
 	for _, topic := range s.topics {
 		require.NoError(s.t, s.transact(topic))

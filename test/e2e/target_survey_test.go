@@ -41,12 +41,14 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 		ClusterID: kafka.OtherClusterID, Listeners: []string{"SASL_PLAINTEXT://" + secured},
 		Properties: settings(
 			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
-			"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512", "sasl.mechanism.controller.protocol=PLAIN",
+			"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
+			"sasl.mechanism.controller.protocol=PLAIN",
 			"listener.name.sasl_plaintext.plain.sasl.jaas.config="+brokerLogin,
 			"listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config="+scramListener,
 			"listener.name.controller.plain.sasl.jaas.config="+brokerLogin,
 			"listener.name.controller.scram-sha-512.sasl.jaas.config="+scramListener,
-			"authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS;User:broker",
+			"authorizer.class.name="+standardAuthorizer,
+			"super.users=User:ANONYMOUS;User:broker",
 		),
 	})
 	fix := newFixture(t, NodeOptions{})
@@ -62,7 +64,8 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 		})
 		require.NoError(t, errors.Join(err, altered.Error()))
 		passwords[user] = password
-		const login = "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=%q password=%q;"
+		const login = "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=%q " +
+			"password=%q;"
 		w.settings = "--target-config=" + fix.writeMirrorConfig(
 			"bootstrap.servers="+secured, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=SCRAM-SHA-512",
 			fmt.Sprintf(login, "broker-user", passwords["broker-user"]),
@@ -72,7 +75,8 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 		setPassword(user, "first-secret")
 		w.onC(0, "acl", "grant", "guest", "User:"+user)
 	}
-	w.onC(0, "acl", "add", "--allow-principal", "User:shop", "--producer", "--consumer", "--topic", topic, "--group", "*")
+	w.onC(0, "acl", "add", "--allow-principal", "User:shop",
+		"--producer", "--consumer", "--topic", topic, "--group", "*")
 	w.kagami(0, "mirror", "start", "--topics", topic)
 	w.awaitProtected()
 	w.awaitOutput("--accept-risks missing-listeners,no-authorizer", 0, "target", "add", "--dry-run", w.settings)
@@ -100,7 +104,8 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 	w.awaitProtected()
 
 	setPassword("controller-user", "second-secret")
-	require.Regexp(t, "logins? to the target's active controller", w.kagami(1, "switchover", "--dry-run", "--quiet-period", "0s"))
+	require.Regexp(t, "logins? to the target's active controller",
+		w.kagami(1, "switchover", "--dry-run", "--quiet-period", "0s"))
 	awaitRisk("new logins to the target's active controller")
 	setPassword("broker-user", "second-secret")
 	awaitRisk("new logins to the target's broker")
@@ -148,7 +153,8 @@ func TestTargetGetsShareGroupsOnceItIsUpgraded(t *testing.T) {
 func (w *fedTarget) upgradeFeatures() {
 	w.t.Helper()
 	testkit.Await(w.t, "the upgrade of the features", func() error {
-		res, err := w.onTarget.source.Tool(w.ctx, "org.apache.kafka.tools.FeatureCommand", "upgrade", "--release-version", "4.4")
+		res, err := w.onTarget.source.Tool(w.ctx, "org.apache.kafka.tools.FeatureCommand", "upgrade",
+			"--release-version", "4.4")
 		if err == nil && res.Code != 0 {
 			err = errors.New(res.Stdout + res.Stderr)
 		}

@@ -38,13 +38,17 @@ func startTargetCluster(t *testing.T, version kafka.Version) *kafka.Cluster {
 	t.Helper()
 	return kafka.Start(t, kafka.Options{
 		Version: version, Brokers: 3, ClusterID: kafka.OtherClusterID,
-		Properties: settings("min.insync.replicas=2", "broker.session.timeout.ms=9000", "auto.create.topics.enable=false"),
+		Properties: settings("min.insync.replicas=2", "broker.session.timeout.ms=9000",
+			"auto.create.topics.enable=false"),
 	})
 }
 
 // forTarget returns the fixture for feeding c from a mirror.
 func (fix *fixture) forTarget(mirror string, c *kafka.Cluster) *fedTarget {
-	w := &fedTarget{fixture: fix, mirror: mirror, onTarget: &fixture{t: fix.t, ctx: fix.ctx, source: c, a: connectSide(fix.t, "C", c.Bootstrap()), b: fix.b}}
+	w := &fedTarget{
+		fixture: fix, mirror: mirror,
+		onTarget: &fixture{t: fix.t, ctx: fix.ctx, source: c, a: connectSide(fix.t, "C", c.Bootstrap()), b: fix.b},
+	}
 	w.settings = "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+c.Bootstrap())
 	return w
 }
@@ -90,11 +94,13 @@ func (w *fedTarget) awaitOutput(text string, code int, args ...string) {
 	})
 }
 
-// promote runs kagami target promote with a bootstrap server that is down, requires an exit code and returns all output.
+// promote runs kagami target promote with a bootstrap server that is down, requires an exit code and returns all
+// output.
 func (w *fedTarget) promote(code int, args ...string) string {
 	w.t.Helper()
 	settings := w.writeMirrorConfig("bootstrap.servers=127.0.0.1:1," + w.onTarget.source.Bootstrap())
-	res, err := Run(w.ctx, "kagami", append([]string{"target", "promote", "--yes", "--target-config", settings}, args...)...)
+	res, err := Run(w.ctx, "kagami",
+		append([]string{"target", "promote", "--yes", "--target-config", settings}, args...)...)
 	require.NoError(w.t, err)
 	require.Equal(w.t, code, res.Code, res.Stdout+res.Stderr)
 	return res.Stdout + res.Stderr
@@ -165,7 +171,9 @@ func isHost(id int32) bool { return id >= 1 && id <= 3 }
 
 func (w *fedTarget) awaitHostLeads(topic string) {
 	w.t.Helper()
-	w.awaitPartitions(topic, "a leader among the target's brokers", func(p kadm.PartitionDetail) bool { return isHost(p.Leader) })
+	w.awaitPartitions(topic, "a leader among the target's brokers", func(p kadm.PartitionDetail) bool {
+		return isHost(p.Leader)
+	})
 }
 
 func (w *fedTarget) awaitGroupOffset(group, topic string, want int64) {
@@ -192,7 +200,8 @@ func (w *fedTarget) awaitOverride(topic, key, want string) {
 
 // write appends one record with acks=all to partition 0 of the target, and returns its offset.
 func (w *fedTarget) write(topic string, opts ...kgo.Opt) (int64, error) {
-	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(), append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(),
+		append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 	defer cl.Close()
 	r, err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Key: []byte("k")}).First()
 	return r.Offset, err
@@ -202,7 +211,8 @@ const transactedValue = "of an application"
 
 // transact runs a transaction of one record on the target, and aborts it if the record is rejected.
 func (w *fedTarget) transact(topic string) error {
-	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(), kgo.TransactionalID("early-"+topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl := testkit.Client(w.t, w.onTarget.source.Bootstrap(), kgo.TransactionalID("early-"+topic),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer cl.Close()
 	require.NoError(w.t, cl.BeginTransaction())
 	err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte(transactedValue)}).FirstErr()
@@ -213,7 +223,9 @@ func (w *fedTarget) requireNoTrace(topics ...string) {
 	w.t.Helper()
 	testkit.Await(w.t, "a target without the guest", func() error {
 		lines, err := w.onTarget.targetSettings(topics...)
-		if all := strings.Join(lines, "\n"); err == nil && (!strings.HasSuffix(all, fmt.Sprint("brokers ", w.onTarget.source.IDs())) || strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")) {
+		if all := strings.Join(lines, "\n"); err == nil &&
+			(!strings.HasSuffix(all, fmt.Sprint("brokers ", w.onTarget.source.IDs())) ||
+				strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")) {
 			err = errors.New(all)
 		}
 		return err
@@ -265,7 +277,8 @@ func migrateToTarget(t *testing.T, fix *fixture, version kafka.Version, prefix s
 	fix.awaitLogStart(events, 5)
 	w.awaitFed(c.IDs(), events, table, late)
 
-	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "3 topics of mirror m are writable on the target "+c.Bootstrap())
+	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"),
+		"3 topics of mirror m are writable on the target "+c.Bootstrap())
 	logs := fix.snapshotLogs(fix.b, events, table, late)
 	offset, err := w.write(events)
 	require.NoError(t, err)
@@ -289,7 +302,8 @@ func TestTargetFaults(t *testing.T) {
 			fix.createTopic(topic, 1, 1)
 			require.NoError(t, Produce(fix.ctx, source, topic, Records{Count: 200}))
 		}
-		fix.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+source))
+		fix.runMirrorsTool("--create", "--mirror", "m",
+			"--mirror-config", fix.writeMirrorConfig("bootstrap.servers="+source))
 		w := fix.addTarget(c, name)
 		t.Cleanup(func() { _, _ = w.onTarget.a.Admin.DeleteTopics(w.ctx, name, name+"-other") })
 		return w
@@ -309,9 +323,12 @@ func TestTargetFaults(t *testing.T) {
 		require.Contains(t, w.onC(0, "topic", "describe", topic), "is a standby")
 		require.NoError(t, w.node.Kill9())
 		w.awaitHostLeads(topic)
-		for _, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.ZstdCompression(), kgo.SnappyCompression(), kgo.GzipCompression()} {
+		for _, codec := range []kgo.CompressionCodec{
+			kgo.NoCompression(), kgo.ZstdCompression(), kgo.SnappyCompression(), kgo.GzipCompression(),
+		} {
 			for _, acks := range []kgo.Acks{kgo.NoAck(), kgo.LeaderAck(), kgo.AllISRAcks()} {
-				_, err := w.write(topic, kgo.RequiredAcks(acks), kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(codec))
+				_, err := w.write(topic, kgo.RequiredAcks(acks), kgo.DisableIdempotentWrite(),
+					kgo.ProducerBatchCompression(codec))
 				if acks != kgo.NoAck() {
 					require.ErrorIs(t, err, kerr.MessageTooLarge)
 				}
@@ -324,7 +341,8 @@ func TestTargetFaults(t *testing.T) {
 			}
 			return nil
 		})
-		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
+		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0],
+			200)
 
 		require.Contains(t, w.onC(0, "topic", "consume", topic), "\n0 199 ", "a host serves consumers")
 
@@ -332,7 +350,9 @@ func TestTargetFaults(t *testing.T) {
 		w.produceToSource(topic, Records{Count: 100, From: 200})
 		require.NoError(t, w.node.Start(w.ctx))
 		w.awaitFed([]int{1, 2}, topic)
-		w.awaitPartitions(topic, "an ISR without broker 3", func(p kadm.PartitionDetail) bool { return !slices.Contains(p.ISR, 3) })
+		w.awaitPartitions(topic, "an ISR without broker 3", func(p kadm.PartitionDetail) bool {
+			return !slices.Contains(p.ISR, 3)
+		})
 
 		require.Contains(t, w.kagami(0, "failover", "--yes", "--topics", topic), "writable on the target")
 		require.NoError(t, w.transact(topic))
@@ -348,7 +368,8 @@ func TestTargetFaults(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, lag.Stderr, "have moved to a target")
 		require.Regexp(t, `-other +0 +7 +\d{5} +243\n`, w.onC(0, "group", "lag", topic))
-		require.Contains(t, w.kagami(1, "switchover", "--yes", "--to", w.source.Bootstrap()), "cannot move these topics there")
+		require.Contains(t, w.kagami(1, "switchover", "--yes", "--to", w.source.Bootstrap()),
+			"cannot move these topics there")
 		w.onTarget.requireReturned(w.snapshotLogs(w.b, topic, topic+"-other"), topic)
 		w.requireNoTrace(topic, topic+"-other")
 	})
@@ -375,7 +396,8 @@ func TestTargetFaults(t *testing.T) {
 		w.kagami(0, "mirror", "start", "--topics", topic+".*")
 		w.awaitProtected()
 		plan := w.kagami(1, "target", "add", "--yes", w.settings)
-		require.Regexp(t, `(?s)jumped +200 +1 .*jumped-other +200 +0 .*cannot be read.*up to 1 record.*--accept-data-loss`, plan)
+		require.Regexp(t,
+			`(?s)jumped +200 +1 .*jumped-other +200 +0 .*cannot be read.*up to 1 record.*--accept-data-loss`, plan)
 	})
 
 	t.Run("the source loses records", func(t *testing.T) {
@@ -391,22 +413,28 @@ func TestTargetFaults(t *testing.T) {
 		other, err := w.onTarget.a.Topic(w.ctx, topic+"-other")
 		require.NoError(t, err)
 
-		require.NoError(t, errors.Join(a.Stop(), os.RemoveAll(a.DataDir()), os.CopyFS(a.DataDir(), os.DirFS(backup)), a.Start(w.ctx)))
+		require.NoError(t,
+			errors.Join(a.Stop(), os.RemoveAll(a.DataDir()), os.CopyFS(a.DataDir(), os.DirFS(backup)), a.Start(w.ctx)))
 		require.NoError(t, Produce(w.ctx, a.Bootstrap(), topic, Records{Count: 150, From: 1000}))
 		w.awaitState("m", "FAILED", topic)
 		w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", topic)
 		w.awaitEqual(topic)
 		w.awaitFed(c.IDs(), topic)
 		w.awaitProtected()
-		w.awaitPartitions(topic+"-other", "an unchanged leader epoch", func(p kadm.PartitionDetail) bool { return p.LeaderEpoch == other.Partitions[0].LeaderEpoch })
+		w.awaitPartitions(topic+"-other", "an unchanged leader epoch", func(p kadm.PartitionDetail) bool {
+			return p.LeaderEpoch == other.Partitions[0].LeaderEpoch
+		})
 
 		w.kagami(0, "target", "remove", "--yes")
-		w.awaitPartitions(topic, "the target's own replicas", func(p kadm.PartitionDetail) bool { return isHost(p.Leader) && len(p.Replicas) == 3 })
+		w.awaitPartitions(topic, "the target's own replicas", func(p kadm.PartitionDetail) bool {
+			return isHost(p.Leader) && len(p.Replicas) == 3
+		})
 		_, err = w.write(topic)
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
 
 		require.NoError(t, Produce(w.ctx, a.Bootstrap(), topic, Records{Count: 10, From: 2000}))
-		require.Regexp(t, topic+` +350 +0 `, w.kagami(0, "target", "add", "--yes", w.settings), "the adoption keeps everything")
+		require.Regexp(t, topic+` +350 +0 `, w.kagami(0, "target", "add", "--yes", w.settings),
+			"the adoption keeps everything")
 		w.awaitFed(c.IDs(), topic)
 		w.awaitProtected()
 		w.kagami(0, "target", "remove", "--yes")
@@ -442,7 +470,8 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitFed(c.IDs(), topic)
 		flip := func() {
 			for _, id := range c.IDs() {
-				file, err := os.OpenFile(filepath.Join(c.LogDir(id), topic+"-0", "00000000000000000000.log"), os.O_RDWR, 0)
+				file, err := os.OpenFile(filepath.Join(c.LogDir(id), topic+"-0", "00000000000000000000.log"), os.O_RDWR,
+					0)
 				require.NoError(t, err)
 				b := make([]byte, 1)
 				_, readErr := file.ReadAt(b, headerSize+2)
@@ -462,7 +491,9 @@ func TestTargetFaults(t *testing.T) {
 		const topic = "tidied"
 		fix := newFixture(t, NodeOptions{Properties: settings("log.cleaner.enable=false")})
 		w := begin(t, fix, topic, fix.source.Bootstrap())
-		w.alterTopic(w.a, topic, map[string]*string{"cleanup.policy": new("compact"), "segment.ms": new("100"), "min.cleanable.dirty.ratio": new("0.01")})
+		w.alterTopic(w.a, topic, map[string]*string{
+			"cleanup.policy": new("compact"), "segment.ms": new("100"), "min.cleanable.dirty.ratio": new("0.01"),
+		})
 		w.awaitOverride(topic, "cleanup.policy", "compact")
 		from := 0
 		testkit.Eventually(t, func() bool {
@@ -535,7 +566,9 @@ func TestTargetFaults(t *testing.T) {
 		}
 		w.createTopic(late, 1, 1)
 		t.Cleanup(func() { _, _ = w.onTarget.a.Admin.DeleteTopic(w.ctx, late) })
-		w.awaitPartitions(late, "the guest as the leader", func(p kadm.PartitionDetail) bool { return !isHost(p.Leader) })
+		w.awaitPartitions(late, "the guest as the leader", func(p kadm.PartitionDetail) bool {
+			return !isHost(p.Leader)
+		})
 		require.NoError(t, w.node.Kill9())
 
 		require.Regexp(t, "(?s)The target has the source's writes until.*stays? locked.*"+late, w.promote(1))
@@ -570,7 +603,9 @@ func TestTargetFaults(t *testing.T) {
 		require.NoError(t, syscall.Statfs(t.TempDir(), &fs))
 		room := min(fs.Bavail*3/10, fs.Blocks/20) // over a tenth of the disk would not count as nearly full
 		reserve := (fs.Bavail - room) * uint64(fs.Bsize)
-		fix := newFixture(t, NodeOptions{Properties: settings(fmt.Sprint("kagami.disk.mirror.reserve.bytes=", reserve))})
+		fix := newFixture(t, NodeOptions{
+			Properties: settings(fmt.Sprint("kagami.disk.mirror.reserve.bytes=", reserve)),
+		})
 		w := begin(t, fix, topic, fix.source.Bootstrap())
 		w.kagami(0, "mirror", "alter", "--set", "mirror.checks.waived=early-removal:"+topic)
 		thaw := freezeBrokers(t, c)
@@ -606,7 +641,8 @@ func TestTargetFaults(t *testing.T) {
 		w.awaitHostLeads(topic)
 		_, err := w.write(topic)
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
-		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0], 200)
+		require.Len(t, w.onTarget.snapshotLogs(w.onTarget.a, topic)[messages.TopicPartition{Topic: topic}].records[0],
+			200)
 	})
 }
 
@@ -639,15 +675,20 @@ func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
 	w.commitOffset(w.a, topic, topic, 5)
 	w.setGroupConfig(w.a, topic, "consumer.session.timeout.ms", "50000")
 	put("c.properties", "bootstrap.servers="+w.source.Bootstrap())
-	put("mirrors.yaml", fmt.Sprintf("mirrors: {m: {topics: ['declared.*'], config: {bootstrap.servers: '%s'}, target: {config: {file: c.properties}}}}", w.source.Bootstrap()))
+	put("mirrors.yaml", fmt.Sprintf("mirrors: {m: {topics: ['declared.*'], config: {bootstrap.servers: "+
+		"'%s'}, target: {config: {file: c.properties}}}}", w.source.Bootstrap()))
 	w.awaitState("m", "MIRRORING", topic)
-	require.Contains(t, w.kagami(1, "switchover", "--yes", "--quiet-period", "0s", "--timeout", "10s"), "the target in the mirrors file has not been added")
+	require.Contains(t, w.kagami(1, "switchover", "--yes", "--quiet-period", "0s", "--timeout", "10s"),
+		"the target in the mirrors file has not been added")
 	put("c.properties", "bootstrap.servers="+c.Bootstrap())
 	w.awaitStatus("writable on the target " + c.Bootstrap())
 	w.awaitFed(c.IDs(), topic)
 	testkit.Await(t, "the config of the group on the target", func() error {
 		req := kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
-			{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: topic, ConfigNames: []string{"consumer.session.timeout.ms"}},
+			{
+				ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: topic,
+				ConfigNames: []string{"consumer.session.timeout.ms"},
+			},
 		}}
 		resp, err := req.RequestWith(w.ctx, w.onTarget.a.cl.SeedBrokers()[0])
 		if err == nil && *resp.Resources[0].Configs[0].Value != "50000" {
@@ -688,7 +729,8 @@ func checkDeclaredTarget(t *testing.T, c *kafka.Cluster) {
 
 func (fix *fixture) setGroupConfig(side *Side, group, key, value string) {
 	req := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
-		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group, Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: key, Value: &value}},
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
+		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: key, Value: &value}},
 	}}}
 	resp, err := req.RequestWith(fix.ctx, side.cl.SeedBrokers()[0])
 	require.NoError(fix.t, err)
@@ -706,7 +748,8 @@ func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
 			cl := w.dial(w.source.Bootstrap(), kgo.TransactionalID("app"))
 			for _, commit := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
 				r := &kgo.Record{Topic: topic, Value: fmt.Append(nil, len(want), commit)}
-				require.NoError(t, errors.Join(cl.BeginTransaction(), cl.ProduceSync(w.ctx, r).FirstErr(), cl.EndTransaction(w.ctx, commit)))
+				require.NoError(t, errors.Join(cl.BeginTransaction(), cl.ProduceSync(w.ctx, r).FirstErr(),
+					cl.EndTransaction(w.ctx, commit)))
 				producer = r.ProducerID
 			}
 			want = append(want, fmt.Sprint(len(want), true))
@@ -734,7 +777,8 @@ func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
 	w = migrate(w, "")
 	write(w, 1)
 	w.b = w.a
-	testkit.Eventually(t, func() bool { return slices.Equal(want, valuesOf(w.readAll(topic, kgo.ReadCommitted()))) }, "the committed records are %v", want)
+	testkit.Eventually(t, func() bool { return slices.Equal(want, valuesOf(w.readAll(topic, kgo.ReadCommitted()))) },
+		"the committed records are %v", want)
 }
 
 func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
@@ -759,7 +803,9 @@ func TestTargetIsUpgradedWhileItIsFed(t *testing.T) {
 	w.upgradeFeatures()
 	w.awaitProtected()
 	w.onTarget.createTopic("unrelated", 12, 3)
-	w.awaitPartitions("unrelated", "no replica on the guest", func(p kadm.PartitionDetail) bool { return isHost(slices.Max(p.Replicas)) })
+	w.awaitPartitions("unrelated", "no replica on the guest", func(p kadm.PartitionDetail) bool {
+		return isHost(slices.Max(p.Replicas))
+	})
 	require.NoError(t, load.Stop())
 	w.awaitFed(c.IDs(), topic)
 	w.kagami(0, "failover", "--yes")

@@ -46,7 +46,9 @@ func TestThrottleLimitsOnlyListedTopics(t *testing.T) {
 	w.setBrokerConfig("mirror.replication.throttled.rate", new(fmt.Sprint(slowRate)))
 	w.createMirror("m")
 	w.start("m", "throttle-slow", "throttle-free")
-	res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "throttle-slow")
+	res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{
+		Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*"),
+	}}, "throttle-slow")
 	require.NoError(t, err)
 	for _, r := range res {
 		require.NoError(t, r.Err)

@@ -23,12 +23,16 @@ func tieredStorage(t *testing.T, dir string) []string {
 	classPath, err := kafka.ClassPath(t.Context(), kafka.Latest)
 	require.NoError(t, err)
 	plugin := t.TempDir()
-	out, err := exec.CommandContext(t.Context(), "javac", "-proc:none", "-cp", classPath, "-d", plugin, "testdata/DirectoryStorage.java").CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "javac", "-proc:none", "-cp", classPath, "-d", plugin,
+		"testdata/DirectoryStorage.java").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return []string{
-		"remote.log.storage.system.enable=true", "remote.log.storage.manager.class.name=DirectoryStorage", "remote.log.storage.manager.class.path=" + plugin,
-		"rsm.config.dir=" + dir, "remote.log.manager.task.interval.ms=500", "remote.log.metadata.manager.listener.name=PLAINTEXT",
-		"rlmm.config.remote.log.metadata.topic.replication.factor=1", "rlmm.config.remote.log.metadata.topic.num.partitions=1",
+		"remote.log.storage.system.enable=true", "remote.log.storage.manager.class.name=DirectoryStorage",
+		"remote.log.storage.manager.class.path=" + plugin,
+		"rsm.config.dir=" + dir, "remote.log.manager.task.interval.ms=500",
+		"remote.log.metadata.manager.listener.name=PLAINTEXT",
+		"rlmm.config.remote.log.metadata.topic.replication.factor=1",
+		"rlmm.config.remote.log.metadata.topic.num.partitions=1",
 		"rlmm.config.remote.log.metadata.topic.min.isr=1",
 	}
 }
@@ -39,7 +43,8 @@ func TestMirrorCopiesSegmentsFromTieredStorage(t *testing.T) {
 	t.Parallel()
 	const topic, partitions = "tiered", 3
 	remote := t.TempDir()
-	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(tieredStorage(t, remote)...)}), NodeOptions{})
+	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Properties: settings(tieredStorage(t, remote)...)}),
+		NodeOptions{})
 	w.createTopic(topic, partitions, 1, "remote.storage.enable=true", "segment.bytes=1048576", "local.retention.ms=1")
 	w.createMirror("m")
 
@@ -52,7 +57,8 @@ func TestMirrorCopiesSegmentsFromTieredStorage(t *testing.T) {
 			local, err := w.a.Admin.ListLocalLogStartOffsets(w.ctx, topic)
 			for p := range int32(partitions) {
 				if start := local[topic][p]; start.Offset <= before[p].End {
-					err = errors.Join(err, start.Err, fmt.Errorf("partition %d is local from offset %d", p, start.Offset))
+					err = errors.Join(err, start.Err,
+						fmt.Errorf("partition %d is local from offset %d", p, start.Offset))
 				}
 			}
 			return err

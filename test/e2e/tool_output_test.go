@@ -65,7 +65,10 @@ var toolScript = []toolCall{
 	{class: kafka.Configs, args: "--describe --entity-type topics --entity-name t"},
 	{class: kafka.Configs, args: "--describe --entity-type topics --entity-name t --all", sorted: true},
 	{class: kafka.Configs, args: "--describe --entity-type topics --entity-name nope"},
-	{class: kafka.Configs, args: "--alter --entity-type topics --entity-name t --add-config segment.bytes=1048576,retention.ms=7200000"},
+	{
+		class: kafka.Configs,
+		args:  "--alter --entity-type topics --entity-name t --add-config segment.bytes=1048576,retention.ms=7200000",
+	},
 	{class: kafka.Configs, args: "--alter --entity-type topics --entity-name t --add-config retention.ms=abc"},
 	{class: kafka.Configs, args: "--alter --entity-type topics --entity-name t --add-config no.such=1"},
 	{class: kafka.Configs, args: "--alter --entity-type topics --entity-name t --delete-config segment.bytes"},
@@ -74,7 +77,10 @@ var toolScript = []toolCall{
 	{class: kafka.Configs, args: "--describe --entity-type brokers --entity-name 1"},
 	{class: kafka.Configs, args: "--describe --entity-type brokers --entity-name 7"},
 	{class: kafka.Configs, args: "--describe --entity-type brokers --entity-default"},
-	{class: kafka.Configs, args: "--alter --entity-type brokers --entity-default --add-config log.retention.ms=604800000"},
+	{
+		class: kafka.Configs,
+		args:  "--alter --entity-type brokers --entity-default --add-config log.retention.ms=604800000",
+	},
 	{class: kafka.Configs, args: "--describe --entity-type brokers --entity-default"},
 	{class: kafka.Configs, args: "--alter --entity-type brokers --entity-default --delete-config log.retention.ms"},
 	{class: kafka.Configs, args: "--alter --entity-type users --entity-name u --add-config producer_byte_rate=1000000"},
@@ -86,10 +92,21 @@ var toolScript = []toolCall{
 	{class: kafka.Configs, args: "--describe --entity-type clients"},
 	{class: kafka.Configs, args: "--describe --entity-type groups --entity-name g"},
 
-	{class: kafka.ConsoleProducer, args: "--topic t --reader-property parse.key=true --reader-property key.separator=:", in: "a:1\nb:2\nc:3\na:4\nb:5\nc:6\na:7\nd:8\n"},
-	{class: kafka.ConsoleConsumer, args: "--topic t --group g --from-beginning --max-messages 8 --timeout-ms 30000", sorted: true},
+	{
+		class: kafka.ConsoleProducer,
+		args:  "--topic t --reader-property parse.key=true --reader-property key.separator=:",
+		in:    "a:1\nb:2\nc:3\na:4\nb:5\nc:6\na:7\nd:8\n",
+	},
+	{
+		class: kafka.ConsoleConsumer, args: "--topic t --group g --from-beginning --max-messages 8 --timeout-ms 30000",
+		sorted: true,
+	},
 	{class: kafka.ConsoleConsumer, args: "--topic nope --max-messages 1 --timeout-ms 6000"},
-	{class: kafka.ConsoleConsumer, args: "--topic t --partition 1 --offset earliest --max-messages 1 --timeout-ms 20000 --formatter-property print.offset=true --formatter-property print.key=true"},
+	{
+		class: kafka.ConsoleConsumer,
+		args: "--topic t --partition 1 --offset earliest --max-messages 1 --timeout-ms 20000 --formatter-property " +
+			"print.offset=true --formatter-property print.key=true",
+	},
 	{class: kafka.GetOffsets, args: "--topic t"},
 	{class: kafka.GetOffsets, args: "--topic t --time earliest"},
 	{class: kafka.GetOffsets, args: "--topic nope"},
@@ -180,7 +197,10 @@ var outputMasks = []struct {
 	// replicas.
 	{regexp.MustCompile(`Configs: min\.insync\.replicas=1,?`), "Configs: "},
 	{regexp.MustCompile(`DYNAMIC_DEFAULT_BROKER_CONFIG:min\.insync\.replicas=1, `), ""},
-	{regexp.MustCompile(`(?m)^ min\.insync\.replicas=1 sensitive=false synonyms=\{DYNAMIC_DEFAULT_BROKER_CONFIG.*\n`), ""},
+	{
+		regexp.MustCompile(
+			`(?m)^ min\.insync\.replicas=1 sensitive=false synonyms=\{DYNAMIC_DEFAULT_BROKER_CONFIG.*\n`), "",
+	},
 	// Only Kagami has the mirror configs, and its flush.ms has a different default.
 	{regexp.MustCompile(`(?m)^ (mirror\.|flush\.ms=).*\n`), ""},
 }
@@ -195,7 +215,8 @@ func normalizeOutput(c toolCall, r kafka.Result) string {
 	var out []string
 	for line := range strings.Lines(text) {
 		// Skip stack frames, and connection warnings that occur sporadically under load.
-		if strings.HasPrefix(line, "\tat ") || strings.Contains(line, "could not be established. Node may not be available") {
+		if strings.HasPrefix(line, "\tat ") ||
+			strings.Contains(line, "could not be established. Node may not be available") {
 			continue
 		}
 		out = append(out, strings.TrimRight(line, " \t\n"))
@@ -214,7 +235,9 @@ func TestToolOutputMatchesKafka(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	real := kafka.Start(t, kafka.Options{Properties: map[string]string{"log.segment.delete.delay.ms": "60000"}})
-	n := StartNode(t, NodeOptions{Properties: map[string]string{"group.initial.rebalance.delay.ms": "0", "transaction.state.log.num.partitions": "4"}})
+	n := StartNode(t, NodeOptions{Properties: map[string]string{
+		"group.initial.rebalance.delay.ms": "0", "transaction.state.log.num.partitions": "4",
+	}})
 	host := startToolHost(t, kafka.V44)
 	dir := t.TempDir()
 	for name, text := range toolFiles {
@@ -247,7 +270,8 @@ func TestToolOutputMatchesKafka(t *testing.T) {
 			cancel()
 		}
 		if theirs != ours {
-			t.Errorf("%s: Kafka (-), Kagami (+):\n%s\n--- Kafka:\n%s\n--- Kagami:\n%s", name, cmp.Diff(strings.Split(theirs, "\n"), strings.Split(ours, "\n")), theirs, ours)
+			t.Errorf("%s: Kafka (-), Kagami (+):\n%s\n--- Kafka:\n%s\n--- Kagami:\n%s",
+				name, cmp.Diff(strings.Split(theirs, "\n"), strings.Split(ours, "\n")), theirs, ours)
 		}
 	}
 }

@@ -62,7 +62,8 @@ func JavaTool(ctx context.Context, class string, args ...string) (res kafka.Resu
 	}
 	if res, err = host.Run(ctx, "", class, args...); err != nil || res.Code != 0 {
 		host.Close()
-		return res, errors.Join(err, fmt.Errorf("run %s %v: exit code %d\n%s\n%s", class, args, res.Code, res.Stdout, res.Stderr))
+		return res, errors.Join(err,
+			fmt.Errorf("run %s %v: exit code %d\n%s\n%s", class, args, res.Code, res.Stdout, res.Stderr))
 	}
 	select {
 	case idleHosts <- host:

@@ -53,7 +53,8 @@ var txnClusterFaults = []string{
 // 1, and the number of faults. The default is one random fault.
 func txnRounds(t *testing.T, seed uint64) (first, rounds int) {
 	t.Helper()
-	return EnvInt(t, "KAGAMI_TXN_CLUSTER_FIRST", 1+int(seed%uint64(len(txnClusterFaults)))), EnvInt(t, "KAGAMI_TXN_CLUSTER_ROUNDS", 1)
+	return EnvInt(t, "KAGAMI_TXN_CLUSTER_FIRST", 1+int(seed%uint64(len(txnClusterFaults)))), EnvInt(t,
+		"KAGAMI_TXN_CLUSTER_ROUNDS", 1)
 }
 
 // txnFixture is a three-node cluster under transactional and consumer group workloads.
@@ -71,16 +72,22 @@ type txnFixture struct {
 func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 	seed := killSeed(t)
 	first, rounds := txnRounds(t, seed)
-	t.Logf("repeat with KAGAMI_TXN_CLUSTER_FIRST=%d KAGAMI_TXN_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTransactionsStayAtomicUnderClusterFaults ./test/e2e", first, rounds, seed)
+	t.Logf("repeat with KAGAMI_TXN_CLUSTER_FIRST=%d KAGAMI_TXN_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags "+
+		"integration -run TestTransactionsStayAtomicUnderClusterFaults ./test/e2e", first, rounds, seed)
 	rng := rand.New(rand.NewPCG(seed, 11))
 	nodes := startTxnNodes(t, map[string]string{
-		"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3", "group.initial.rebalance.delay.ms": "100",
+		"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3",
+		"group.initial.rebalance.delay.ms": "100",
 	})
-	w := &txnFixture{fixture: newClusterFixtureFor(t, nil, nodes), topics: []string{txnIn, txnOut, txnWide, messages.TransactionStateTopic, messages.ConsumerOffsetsTopic}}
+	w := &txnFixture{
+		fixture: newClusterFixtureFor(t, nil, nodes),
+		topics:  []string{txnIn, txnOut, txnWide, messages.TransactionStateTopic, messages.ConsumerOffsetsTopic},
+	}
 	w.createTopics(3, txnIn, txnOut, txnWide, groupIn)
 	var err error
 	w.history, err = StartTxnHistory(nodes.Bootstrap(), TxnHistoryOptions{
-		Partitions: 3, Transformers: 3, Writers: 3, Timeout: 12 * time.Second, ConsumerProtocol: os.Getenv("KAGAMI_TEST_TXN_PROTOCOL") == "consumer",
+		Partitions: 3, Transformers: 3, Writers: 3, Timeout: 12 * time.Second,
+		ConsumerProtocol: os.Getenv("KAGAMI_TEST_TXN_PROTOCOL") == "consumer",
 	})
 	require.NoError(t, err)
 	defer w.history.Stop()
@@ -93,7 +100,8 @@ func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 		fault := txnClusterFaults[i%len(txnClusterFaults)]
 		began := time.Now()
 		what := w.surviveTxnFault(fault, 1+rng.IntN(12))
-		t.Logf("round %d: %s, %s; over after %v, %s", i+1, fault, what, time.Since(began).Round(time.Millisecond), w.history.Counts())
+		t.Logf("round %d: %s, %s; over after %v, %s",
+			i+1, fault, what, time.Since(began).Round(time.Millisecond), w.history.Counts())
 	}
 	require.NoError(t, w.groups.Check(w.ctx, w.b))
 	require.NoError(t, w.history.Check(w.ctx, w.b))
@@ -274,7 +282,8 @@ func (f *txnFixture) electPreferredLeaders() {
 			set.Add(topic, p)
 		}
 	}
-	_, _ = f.b.Admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, set) // Ignore errors, because the election fails while the preferred replica is outside the ISR.
+	// Ignore errors, because the election fails while the preferred replica is outside the ISR.
+	_, _ = f.b.Admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, set)
 }
 
 // moveLeaders repeatedly rotates each partition's replica list and elects the new preferred

@@ -21,25 +21,36 @@ import (
 
 // txnPoints lists the name prefixes of the fault points (places in the code at which a test can
 // inject a crash) that a node passes while it serves transactions and consumer groups.
-var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal.", "file.data.", "journal.internal.", "journal.data."}
+var txnPoints = []string{
+	"transactions.", "groups.", "marker.", "file.internal.", "file.data.", "journal.internal.", "journal.data.",
+}
 
 // A single node crashes at random fault points under transactional and consumer group workloads.
 // KAGAMI_TXN_CRASHES sets the number of crashes.
 func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
 	seed := killSeed(t)
 	crashes := EnvInt(t, "KAGAMI_TXN_CRASHES", 3)
-	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTransactionsStayAtomicAcrossNodeCrashes ./test/e2e", crashes, seed)
+	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -tags integration -run "+
+		"TestTransactionsStayAtomicAcrossNodeCrashes ./test/e2e", crashes, seed)
 	rng := rand.New(rand.NewPCG(seed, 12))
 	program, err := FaultServer()
 	require.NoError(t, err)
 	dir := t.TempDir()
 	list := filepath.Join(dir, "points")
-	props := map[string]string{"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3", "group.initial.rebalance.delay.ms": "100"}
+	props := map[string]string{
+		"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3",
+		"group.initial.rebalance.delay.ms": "100",
+	}
 	compacted := rng.IntN(2) == 1 // Half of the runs also compact the coordinators' logs.
 	if compacted {
-		maps.Copy(props, map[string]string{"offsets.topic.segment.bytes": "65536", "transaction.state.log.segment.bytes": "65536", "log.cleaner.backoff.ms": "500"})
+		maps.Copy(props, map[string]string{
+			"offsets.topic.segment.bytes": "65536", "transaction.state.log.segment.bytes": "65536",
+			"log.cleaner.backoff.ms": "500",
+		})
 	}
-	node := StartNode(t, NodeOptions{Dir: dir, Program: program, Env: []string{"KAGAMI_FAULT_LIST=" + list}, Properties: props})
+	node := StartNode(t, NodeOptions{
+		Dir: dir, Program: program, Env: []string{"KAGAMI_FAULT_LIST=" + list}, Properties: props,
+	})
 	ctx, cancel := context.WithTimeout(context.Background(), clusterTestTimeout)
 	defer cancel()
 	side, err := node.Side()
@@ -48,7 +59,9 @@ func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
 	for _, topic := range []string{txnIn, txnOut, txnWide, groupIn} {
 		testkit.CreateTopic(t, side.cl, topic, 3, 1)
 	}
-	history, err := StartTxnHistory(node.Bootstrap(), TxnHistoryOptions{Partitions: 3, Transformers: 2, Writers: 2, Timeout: 6 * time.Second, Compacted: compacted})
+	history, err := StartTxnHistory(node.Bootstrap(), TxnHistoryOptions{
+		Partitions: 3, Transformers: 2, Writers: 2, Timeout: 6 * time.Second, Compacted: compacted,
+	})
 	require.NoError(t, err)
 	defer history.Stop()
 	groups, err := StartGroupHistory(node.Bootstrap(), 3, compacted)
@@ -83,7 +96,8 @@ func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
 	awaitTxns(ctx, t, history, 10)
 	require.NoError(t, groups.Check(ctx, side))
 	require.NoError(t, history.Check(ctx, side))
-	t.Logf("%s; %d group offset commits; %d points of %d weren't reached", history.Counts(), groups.Acked(), missed, crashes)
+	t.Logf("%s; %d group offset commits; %d points of %d weren't reached",
+		history.Counts(), groups.Acked(), missed, crashes)
 }
 
 // awaitTxns waits until the given number of additional transactions have committed.

@@ -90,7 +90,8 @@ func txnClientOptions(opts ...kgo.Opt) []kgo.Opt {
 	all := []kgo.Opt{
 		kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
 		kgo.RetryTimeout(5 * time.Second), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.FetchMaxWait(200 * time.Millisecond), kgo.AlwaysRetryEOF(),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.FetchMaxWait(200 * time.Millisecond),
+		kgo.AlwaysRetryEOF(),
 	}
 	return append(all, opts...)
 }
@@ -137,7 +138,8 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 
 func (h *TxnHistory) readCommittedOptions(topics ...string) []kgo.Opt {
 	return []kgo.Opt{
-		kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)),
+		kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.ConsumeStartOffset(kgo.NewOffset().At(0)),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 	}
 }
@@ -150,20 +152,23 @@ func (h *TxnHistory) addViolation(format string, args ...any) {
 
 // producePeriodically writes one record to each partition at a fixed interval until ctx ends. It then
 // flushes and closes cl. It calls acked for every acknowledged record.
-func producePeriodically(ctx context.Context, cl *kgo.Client, topic string, partitions int32, acked func(*kgo.Record)) error {
+func producePeriodically(
+	ctx context.Context, cl *kgo.Client, topic string, partitions int32, acked func(*kgo.Record),
+) error {
 	defer cl.Close()
 	tick := time.NewTicker(40 * time.Millisecond)
 	defer tick.Stop()
 	var failed atomic.Pointer[error]
 	for ; ctx.Err() == nil; <-tick.C {
 		for p := range partitions {
-			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: topic, Partition: p, Value: []byte("x")}, func(r *kgo.Record, err error) {
-				if err != nil {
-					failed.Store(&err)
-					return
-				}
-				acked(r)
-			})
+			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: topic, Partition: p, Value: []byte("x")},
+				func(r *kgo.Record, err error) {
+					if err != nil {
+						failed.Store(&err)
+						return
+					}
+					acked(r)
+				})
 		}
 	}
 	flush, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
@@ -198,8 +203,11 @@ func (h *TxnHistory) transform(ctx context.Context, id string) {
 		protocol = []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 	}
 	for ctx.Err() == nil {
-		s, err := kgo.NewGroupTransactSession(testkit.Options(h.bootstrap, txnClientOptions(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup), kgo.ConsumeTopics(txnIn),
-			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.TransactionTimeout(h.opts.Timeout))...)...)...)
+		s, err := kgo.NewGroupTransactSession(testkit.Options(h.bootstrap,
+			txnClientOptions(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup),
+				kgo.ConsumeTopics(txnIn),
+				kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+				kgo.TransactionTimeout(h.opts.Timeout))...)...)...)
 		if err != nil {
 			h.addViolation("create %s: %v", id, err)
 			return
@@ -225,7 +233,11 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 	all := context.WithoutCancel(ctx)
 	fetches.EachRecord(func(r *kgo.Record) {
 		a.records++
-		s.Produce(all, &kgo.Record{Topic: txnOut, Partition: r.Partition, Value: fmt.Appendf(nil, "%s|%d/%d", a.name(), r.Partition, r.Offset)}, written.Promise())
+		s.Produce(all, &kgo.Record{
+			Topic:     txnOut,
+			Partition: r.Partition,
+			Value:     fmt.Appendf(nil, "%s|%d/%d", a.name(), r.Partition, r.Offset),
+		}, written.Promise())
 	})
 	commit = written.Err() == nil && commit
 	if !commit {
@@ -249,7 +261,8 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 // another.
 func (h *TxnHistory) write(ctx context.Context, id string, number int) {
 	for n := number; ctx.Err() == nil; {
-		cl, err := testkit.NewClient(h.bootstrap, txnClientOptions(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
+		cl, err := testkit.NewClient(h.bootstrap,
+			txnClientOptions(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
 		if err != nil {
 			h.addViolation("create %s: %v", id, err)
 			return
@@ -271,7 +284,11 @@ func (h *TxnHistory) writeOnce(ctx context.Context, cl *kgo.Client, id string, n
 	defer cancel()
 	for i := range 1 + n%7 {
 		a.records++
-		cl.Produce(all, &kgo.Record{Topic: txnWide, Partition: int32(n+i) % h.opts.Partitions, Value: fmt.Appendf(nil, "%s|%d", a.name(), i)}, written.Promise())
+		cl.Produce(all, &kgo.Record{
+			Topic:     txnWide,
+			Partition: int32(n+i) % h.opts.Partitions,
+			Value:     fmt.Appendf(nil, "%s|%d", a.name(), i),
+		}, written.Promise())
 	}
 	commit := written.Err() == nil && n%8 != 5
 	if !commit || n%8 == 7 {
@@ -304,7 +321,8 @@ func (h *TxnHistory) read(ctx context.Context, cl *kgo.Client, seen map[txnPosit
 		fetches.EachRecord(func(r *kgo.Record) {
 			at := fmt.Sprintf("%s-%d", r.Topic, r.Partition)
 			if r.Offset < next[at] {
-				h.violations = append(h.violations, fmt.Sprintf("a reader of %s goes back from %d to %d", at, next[at], r.Offset))
+				h.violations = append(h.violations,
+					fmt.Sprintf("a reader of %s goes back from %d to %d", at, next[at], r.Offset))
 			}
 			next[at] = r.Offset + 1
 			seen[txnPosition{r.Topic, r.Partition, r.Offset}] = string(r.Value)
@@ -365,7 +383,8 @@ func checkTxns(attempts map[string]*txnAttempt, log map[txnPosition]string, read
 		switch {
 		case n == a.records && a.outcome != txnAborted, n == 0 && a.outcome != txnCommitted:
 		default:
-			violations = append(violations, fmt.Sprintf("%s: %d of %d records are there, outcome %d", name, n, a.records, a.outcome))
+			violations = append(violations,
+				fmt.Sprintf("%s: %d of %d records are there, outcome %d", name, n, a.records, a.outcome))
 		}
 	}
 	violations = append(violations, checkTxnOrder(attempts, log)...)
@@ -414,7 +433,8 @@ func checkTxnReads(reader int, log, seen map[txnPosition]string) []string {
 	upTo := map[part]int64{}
 	for at, value := range seen {
 		if log[at] != value {
-			violations = append(violations, fmt.Sprintf("reader %d saw %q at %v, there is %q", reader, value, at, log[at]))
+			violations = append(violations,
+				fmt.Sprintf("reader %d saw %q at %v, there is %q", reader, value, at, log[at]))
 		}
 		p := part{at.topic, at.partition}
 		upTo[p] = max(upTo[p], at.offset)

@@ -35,7 +35,9 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 		return err
 	}
 	log := map[txnPosition]string{}
-	err := h.readAll(ctx, side, func(r *kgo.Record) { log[txnPosition{r.Topic, r.Partition, r.Offset}] = string(r.Value) }, txnOut, txnWide)
+	err := h.readAll(ctx, side, func(r *kgo.Record) {
+		log[txnPosition{r.Topic, r.Partition, r.Offset}] = string(r.Value)
+	}, txnOut, txnWide)
 	if err != nil {
 		return err
 	}
@@ -53,9 +55,11 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	violations := slices.Concat(h.violations, checkTxns(h.attempts, log, h.reads), checkOutputs(h.fed, log), checkTxnLog(h.attempts, log, stored, h.opts.Compacted))
+	violations := slices.Concat(h.violations, checkTxns(h.attempts, log, h.reads), checkOutputs(h.fed, log),
+		checkTxnLog(h.attempts, log, stored, h.opts.Compacted))
 	if len(violations) > 0 {
-		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
+		return fmt.Errorf("%d violations:\n%s",
+			len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
 	return nil
 }
@@ -110,7 +114,9 @@ func (h *TxnHistory) awaitNoOpenTransactions(ctx context.Context, side *Side) er
 	return testkit.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
-		list, err := side.Admin.ListTransactions(one, nil, []string{txns.Ongoing.String(), txns.PrepareCommit.String(), txns.PrepareAbort.String()})
+		list, err := side.Admin.ListTransactions(one, nil, []string{
+			txns.Ongoing.String(), txns.PrepareCommit.String(), txns.PrepareAbort.String(),
+		})
 		if err != nil {
 			return fmt.Errorf("list transactions: %w", err)
 		}
@@ -129,7 +135,8 @@ func (h *TxnHistory) awaitNoOpenTransactions(ctx context.Context, side *Side) er
 		ends.Each(func(o kadm.ListedOffset) {
 			s, _ := stable.Lookup(o.Topic, o.Partition)
 			if err := errors.Join(s.Err, o.Err); err != nil || s.Offset != o.Offset {
-				open = errors.Join(fmt.Errorf("%s-%d: stable up to %d of %d", o.Topic, o.Partition, s.Offset, o.Offset), err)
+				open = errors.Join(fmt.Errorf("%s-%d: stable up to %d of %d", o.Topic, o.Partition, s.Offset, o.Offset),
+					err)
 			}
 		})
 		return open
@@ -154,7 +161,8 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 	}
 	// Receive control records too. A log can end with a transaction marker, and the loop below
 	// waits for the last offset.
-	cl, err := testkit.NewClient(h.bootstrap, txnClientOptions(append(h.readCommittedOptions(topics...), kgo.KeepControlRecords())...)...)
+	cl, err := testkit.NewClient(h.bootstrap,
+		txnClientOptions(append(h.readCommittedOptions(topics...), kgo.KeepControlRecords())...)...)
 	if err != nil {
 		return fmt.Errorf("create consumer: %w", err)
 	}
@@ -207,7 +215,9 @@ func checkOutputs(fed map[int32]int64, log map[txnPosition]string) []string {
 
 // checkTxnLog verifies that __transaction_state has no unfinished transaction. Unless the topic was
 // compacted, it must also have exactly one commit for each transaction whose records are in log.
-func checkTxnLog(attempts map[string]*txnAttempt, log map[txnPosition]string, stored map[string][]txns.State, compacted bool) []string {
+func checkTxnLog(
+	attempts map[string]*txnAttempt, log map[txnPosition]string, stored map[string][]txns.State, compacted bool,
+) []string {
 	var violations []string
 	seen := map[string]map[string]bool{}
 	for _, value := range log {
@@ -235,7 +245,8 @@ func checkTxnLog(attempts map[string]*txnAttempt, log map[txnPosition]string, st
 			}
 		}
 		if commits != len(seen[id]) && !compacted {
-			violations = append(violations, fmt.Sprintf("%s: %d commits are stored, %d transactions are seen", id, commits, len(seen[id])))
+			violations = append(violations, fmt.Sprintf("%s: %d commits are stored, %d transactions are seen",
+				id, commits, len(seen[id])))
 		}
 		if last := states[len(states)-1].Status; last == txns.Ongoing || last.Preparing() {
 			violations = append(violations, fmt.Sprintf("%s ends as %s", id, last))

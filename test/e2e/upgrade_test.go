@@ -39,7 +39,9 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 	fix.createMirror("dr", "mirror.rewind.ms=3600000")
 	fix.start("dr", mirrored)
 	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "fed-")
-	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{Topics: []string{fed, mirrored}, Pause: 20 * time.Millisecond})
+	load, err := StartLoad(fix.source.Bootstrap(), LoadOptions{
+		Topics: []string{fed, mirrored}, Pause: 20 * time.Millisecond,
+	})
 	require.NoError(t, err)
 	for _, topic := range []string{written, txnIn, txnOut, txnWide} {
 		testkit.CreateTopic(t, fix.b.cl, topic, 3, 3)
@@ -49,11 +51,14 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 	writes, err := StartProduceHistory(fix.nodes, detail)
 	require.NoError(t, err)
 	defer writes.Stop()
-	transactions, err := StartTxnHistory(fix.bootstrap(), TxnHistoryOptions{Partitions: 3, Transformers: 1, Writers: 2, Timeout: 20 * time.Second})
+	transactions, err := StartTxnHistory(fix.bootstrap(), TxnHistoryOptions{
+		Partitions: 3, Transformers: 1, Writers: 2, Timeout: 20 * time.Second,
+	})
 	require.NoError(t, err)
 	defer transactions.Stop()
 
-	// run requires that a command of one of the two builds succeeds. An operator's tools can be older or newer than the nodes.
+	// run requires that a command of one of the two builds succeeds. An operator's tools can be older or newer than the
+	// nodes.
 	run := func(program string, args ...string) {
 		t.Helper()
 		output, err := exec.CommandContext(fix.ctx, program, args...).CombinedOutput()
@@ -75,7 +80,8 @@ func TestUpgradeRollsForwardAndBackAndFailsOverInAMixedCluster(t *testing.T) {
 			}
 			testkit.Await(t, "writes", func() error { return writes.CheckProgress(restarted) })
 			testkit.Eventually(t, func() bool { return transactions.Committed() > committed }, "transactions")
-			t.Logf("node %d runs %s; the longest producer stall was %s", id, program, writes.TakeLongestStall().Round(time.Millisecond))
+			t.Logf("node %d runs %s; the longest producer stall was %s",
+				id, program, writes.TakeLongestStall().Round(time.Millisecond))
 		}
 	}
 	replace(current, 1, 2, 3)
@@ -149,7 +155,8 @@ func newArchiveFixture(t *testing.T, nodes int) *archiveFixture {
 	require.NoError(t, err)
 	fix := newClusterFixtureFor(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{
 		Nodes: nodes, Alone: nodes == 1, Direct: true, DefaultTimers: true, Properties: settings(
-			"authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS", "mirror.state.topic.num.partitions=3", "offsets.topic.num.partitions=3",
+			"authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS",
+			"mirror.state.topic.num.partitions=3", "offsets.topic.num.partitions=3",
 			"kagami.secrets.key.file="+nodetest.WriteFile(t, filepath.Join(t.TempDir(), "keys"), key)),
 	}))
 	if nodes == 1 {
@@ -165,18 +172,22 @@ func (fix *archiveFixture) sh(commands string) {
 
 // fillMirrors creates two mirrors.
 //
-//   - The mirror dr has a rewind window. Its topic orders has 150 records, of which the group shop has read 90. The topic ledger has
-//     transactions, and so a consistent point. The topic moved has failed over, and has one record that was written afterwards.
-//   - The mirror fed has a target, and the topics payments and purged. The first 30 records of purged are in the quarantine.
+//   - The mirror dr has a rewind window. Its topic orders has 150 records, of which the group shop has read 90. The
+//     topic ledger has transactions, and so a consistent point. The topic moved has failed over, and has one record
+//     that was written afterwards.
+//   - The mirror fed has a target, and the topics payments and purged. The first 30 records of purged are in the
+//     quarantine.
 //   - The user shop may read orders, and no other topic.
 func (fix *archiveFixture) fillMirrors() {
 	t := fix.t
-	fix.sh(`for topic in orders ledger moved payments purged; do kagami topic create $topic -p 1 -c max.message.bytes=2000000 -b a:9092; done
+	fix.sh(
+		`for topic in orders ledger moved payments purged; do kagami topic create $topic -p 1 -c max.message.bytes=2000000 -b a:9092; done
 		for topic in orders moved payments purged; do seq 100 | kagami topic produce $topic -b a:9092; done
 		kagami topic consume orders -b a:9092 --group shop --count 40 > /dev/null
 		echo shop-4711 | kagami user create shop -b b:9094
 		kagami acl add -b b:9094 --allow-principal User:shop --consumer --topic orders --group shop
-		kagami acl add -b b:9094 --allow-principal User:app --producer --consumer --topic '*' --group '*' --transactional-id '*'`)
+		kagami acl add -b b:9094 --allow-principal User:app --producer --consumer --topic '*' --group '*' --transactional-id '*'`,
+	)
 	fix.createMirror("dr", "mirror.rewind.ms=86400000")
 	fix.start("dr", "orders", "ledger", "moved")
 	fix.createMirror("fed")

@@ -25,15 +25,18 @@ import (
 func TestUsersAreImportedFromKafka(t *testing.T) {
 	t.Parallel()
 	source := kafka.Start(t, kafka.Options{Secure: true, Properties: map[string]string{
-		"metadata.log.max.record.bytes.between.snapshots": "1024", "metadata.log.segment.ms": "1000", "metadata.max.retention.ms": "1000", "metadata.max.retention.bytes": "1024",
+		"metadata.log.max.record.bytes.between.snapshots": "1024", "metadata.log.segment.ms": "1000",
+		"metadata.max.retention.ms": "1000", "metadata.max.retention.bytes": "1024",
 	}})
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
 	clients := proc.Addr(ports[0])
-	w := newFixtureFor(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients}, Properties: map[string]string{
-		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT", "sasl.enabled.mechanisms": "SCRAM-SHA-512",
-		"authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS",
-	}})
+	w := newFixtureFor(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients},
+		Properties: map[string]string{
+			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT",
+			"sasl.enabled.mechanisms":        "SCRAM-SHA-512",
+			"authorizer.class.name":          standardAuthorizer, "super.users": "User:ANONYMOUS",
+		}})
 	alter := func(deleted []kadm.DeleteSCRAM, set ...kadm.UpsertSCRAM) {
 		t.Helper()
 		res, err := w.a.Admin.AlterUserSCRAMs(w.ctx, deleted, set)
@@ -51,10 +54,16 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 		aclBinding{kmsg.ACLResourceTypeTopic, literal, "orders", "User:app", "*", kmsg.ACLOperationWrite, allow},
 		aclBinding{kmsg.ACLResourceTypeTopic, literal, "*", principal, "*", kmsg.ACLOperationAll, allow},
 		aclBinding{kmsg.ACLResourceTypeGroup, literal, "*", principal, "*", kmsg.ACLOperationAll, allow},
-		aclBinding{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationDescribe, allow},
-		aclBinding{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationDescribeConfigs, allow}))
+		aclBinding{
+			kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationDescribe, allow,
+		},
+		aclBinding{
+			kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*",
+			kmsg.ACLOperationDescribeConfigs, allow,
+		}))
 	_, err = w.a.Admin.AlterClientQuotas(w.ctx, []kadm.AlterClientQuotaEntry{{
-		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("app")}}, Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 123456}},
+		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: new("app")}},
+		Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 123456}},
 	}})
 	require.NoError(t, err)
 	w.configureShareGroups(w.a, "queue", "share.auto.offset.reset=earliest")
@@ -80,15 +89,19 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 		quotas, err := w.b.Admin.DescribeClientQuotas(w.ctx, false, nil)
 		return err == nil && len(quotas) == 1 && quotas[0].Values[0].Value == 123456
 	})
-	awaitOutput("share.auto.offset.reset=earliest", "kafka-configs", "--describe", "--entity-type", "groups", "--entity-name", shareGroupsOf("queue")[0])
+	awaitOutput("share.auto.offset.reset=earliest", "kafka-configs", "--describe", "--entity-type", "groups",
+		"--entity-name", shareGroupsOf("queue")[0])
 
 	testkit.Await(t, "a snapshot has replaced the start of the metadata log", func() error {
-		if first, _ := filepath.Glob(filepath.Join(source.LogDir(1), "__cluster_metadata-0", "00000000000000000000.log")); len(first) > 0 {
+		if first, _ := filepath.Glob(filepath.Join(source.LogDir(1), "__cluster_metadata-0",
+			"00000000000000000000.log")); len(first) > 0 {
 			return fmt.Errorf("%s exists", first[0])
 		}
 		return nil
 	})
-	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationClusterAction, allow}))
+	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{
+		kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationClusterAction, allow,
+	}))
 	login := func(text string) *kgo.Client {
 		t.Helper()
 		cl := testkit.Client(t, clients, kgo.SASL(scram.Auth{User: "app", Pass: text}.AsSha512Mechanism()))
@@ -110,7 +123,9 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 	// A return lists the users that Kafka lacks.
 	_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{password("newcomer", "newcomer-4711")})
 	require.NoError(t, err)
-	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationAll, allow}))
+	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{
+		kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationAll, allow,
+	}))
 	awaitOutput("create them there: newcomer (SCRAM-SHA-512)", "kagami", "reverse", "--dry-run", "--mirror", "m")
 	require.NotContains(t, w.node.Process().Log(), "-4711")
 }

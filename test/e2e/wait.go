@@ -13,7 +13,9 @@ import (
 
 // AwaitStates waits until every partition of the topics is in one of the states. The mirror must
 // report at least one partition of each topic, and at least minPartitions in total.
-func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics []string, minPartitions int, states ...string) error {
+func AwaitStates(
+	ctx context.Context, adm *client.Client, mirror string, topics []string, minPartitions int, states ...string,
+) error {
 	return testkit.Poll(ctx, func() error {
 		ps, err := Partitions(ctx, adm, mirror)
 		if err != nil {
@@ -29,7 +31,8 @@ func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics 
 				some = true
 				seen++
 				if !slices.Contains(states, p.State) {
-					return fmt.Errorf("%s-%d is %s (%s), want %s", p.Topic, p.Partition, p.State, p.ErrorText, strings.Join(states, " or "))
+					return fmt.Errorf("%s-%d is %s (%s), want %s",
+						p.Topic, p.Partition, p.State, p.ErrorText, strings.Join(states, " or "))
 				}
 			}
 			if !some {

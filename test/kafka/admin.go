@@ -33,7 +33,9 @@ func (c *Cluster) ActiveController(ctx context.Context) (id int, err error) {
 	}
 	defer cl.Close()
 	req := kmsg.NewPtrDescribeQuorumRequest()
-	req.Topics = []kmsg.DescribeQuorumRequestTopic{{Topic: "__cluster_metadata", Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{}}}}
+	req.Topics = []kmsg.DescribeQuorumRequestTopic{{
+		Topic: "__cluster_metadata", Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{}},
+	}}
 	err = testkit.Poll(ctx, func() error {
 		var errs []error
 		for _, controller := range cl.SeedBrokers() {
@@ -71,7 +73,8 @@ func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) err
 			return fmt.Errorf("wait for broker %d: %w", id, err)
 		}
 		if p := c.Process(id); !p.Running() {
-			return fmt.Errorf("wait for broker %d: process exited: %w", id, errors.Join(p.Err(), lastLoggedErrors(p.Log())))
+			return fmt.Errorf("wait for broker %d: process exited: %w",
+				id, errors.Join(p.Err(), lastLoggedErrors(p.Log())))
 		}
 	}
 	return nil
@@ -80,7 +83,8 @@ func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) err
 // loggedError matches an error in a broker's log, and the first line of its exception.
 var loggedError = regexp.MustCompile(`(?m)^.* (ERROR|FATAL) .*(\n.*)?|^Caused by: .*`)
 
-// lastLoggedErrors returns the last errors in a broker's log, or nil. The log's tail shows only the shutdown that follows them.
+// lastLoggedErrors returns the last errors in a broker's log, or nil. The log's tail shows only the shutdown that
+// follows them.
 func lastLoggedErrors(log string) error {
 	const shown = 8
 	var errs []error
@@ -166,7 +170,9 @@ func (c *Cluster) Leader(ctx context.Context, topic string, partition int32) (id
 // awaitPartition waits until all running brokers report the same leader and leader epoch for a
 // partition. The wait is needed because Kafka's controller acknowledges a change before the brokers
 // have applied it.
-func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition int32) (agreed kmsg.MetadataResponseTopicPartition, err error) {
+func (c *Cluster) awaitPartition(
+	ctx context.Context, topic string, partition int32,
+) (agreed kmsg.MetadataResponseTopicPartition, err error) {
 	ctx, cancel := context.WithTimeout(ctx, testkit.Timeout)
 	defer cancel()
 	err = testkit.Poll(ctx, func() error {
@@ -186,7 +192,9 @@ func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition in
 	return agreed, err
 }
 
-func (c *Cluster) partitionMetadata(ctx context.Context, addr, topic string, partition int32) (none kmsg.MetadataResponseTopicPartition, err error) {
+func (c *Cluster) partitionMetadata(
+	ctx context.Context, addr, topic string, partition int32,
+) (none kmsg.MetadataResponseTopicPartition, err error) {
 	cl, err := c.Client(kgo.SeedBrokers(addr))
 	if err != nil {
 		return none, err

@@ -80,7 +80,8 @@ func resolveClassPath(ctx context.Context, dir, file string, v Version, pom []by
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock class paths: %w", err)
 	}
-	if cp, ok := readClassPath(file); ok { // Another process resolved the class path while this one waited for the lock.
+	// Another process resolved the class path while this one waited for the lock.
+	if cp, ok := readClassPath(file); ok {
 		return cp, nil
 	}
 	tmp, err := os.MkdirTemp(dir, "resolve-")
@@ -93,7 +94,8 @@ func resolveClassPath(ctx context.Context, dir, file string, v Version, pom []by
 	if err := os.WriteFile(pomFile, pom, 0o644); err != nil {
 		return "", fmt.Errorf("write pom: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, "mvn", "-B", "-q", "-f", pomFile, "dependency:build-classpath", "-Dmdep.outputFile="+out)
+	cmd := exec.CommandContext(ctx, "mvn", "-B", "-q", "-f", pomFile, "dependency:build-classpath",
+		"-Dmdep.outputFile="+out)
 	var output bytes.Buffer
 	cmd.Stdout = &output
 	cmd.Stderr = &output

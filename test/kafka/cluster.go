@@ -168,7 +168,8 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 		return nil, err
 	}
 	if c.classList != "" {
-		_ = buildClassArchive(ctx, c.classPath, c.classList) // Ignore errors, because the class archive only speeds up JVM startup.
+		// Ignore errors, because the class archive only speeds up JVM startup.
+		_ = buildClassArchive(ctx, c.classPath, c.classList)
 		c.classList = ""
 	}
 	return c, nil
@@ -194,7 +195,8 @@ func (c *Cluster) writeConfigs() error {
 		return fmt.Errorf("write log settings: %w", err)
 	}
 	if s := c.Security(); s != nil {
-		if err := os.WriteFile(c.path(clientConfig), renderProperties(s.ClientProperties(s.Broker)), 0o600); err != nil {
+		if err := os.WriteFile(c.path(clientConfig), renderProperties(s.ClientProperties(s.Broker)),
+			0o600); err != nil {
 			return fmt.Errorf("write client settings: %w", err)
 		}
 	}
@@ -212,7 +214,8 @@ func (c *Cluster) brokerConfig(id int) string { return c.path(fmt.Sprintf("broke
 
 func (c *Cluster) javaArgs(class string, heapMB int, args ...string) []string {
 	all := append(jvmFlags(c.classPath, c.opts.JVMFlags...),
-		fmt.Sprintf("-Xmx%dm", heapMB), "-Xms64m", "-Djava.awt.headless=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
+		fmt.Sprintf("-Xmx%dm", heapMB), "-Xms64m", "-Djava.awt.headless=true",
+		"-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
 		"-Dlog4j.configuration=file:"+c.path("log4j.properties"), "-Dzookeeper.admin.enableServer=false",
 		"-cp", c.classPath, class,
 	)
@@ -238,7 +241,8 @@ func (c *Cluster) Command(id int) string {
 
 func (c *Cluster) startZooKeeper() (err error) {
 	const heapMB = 128
-	c.zk, err = c.startJVM("zookeeper", "org.apache.zookeeper.server.ZooKeeperServerMain", heapMB, fmt.Sprint(c.zkPort), c.path("zookeeper"))
+	c.zk, err = c.startJVM("zookeeper", "org.apache.zookeeper.server.ZooKeeperServerMain", heapMB, fmt.Sprint(c.zkPort),
+		c.path("zookeeper"))
 	return err
 }
 

@@ -33,27 +33,36 @@ func connectArgs(tb testing.TB, dir, mainClass string, properties map[string]str
 	require.NoError(tb, err)
 	file := filepath.Join(dir, "main.properties")
 	require.NoError(tb, os.WriteFile(file, renderProperties(properties), 0o600))
-	return jvmFlags(jars, "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", jars+":"+classes+":"+dir, mainClass, file)
+	return jvmFlags(jars, "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp",
+		jars+":"+classes+":"+dir, mainClass, file)
 }
 
 // ConnectWorker runs a distributed Kafka Connect worker for the duration of a test, and returns the URL
 // of its REST API, which may not respond yet. It has the connectors in java/Rows.java. Its group, its
 // connectors' groups and its three topics have their usual names, which start with "connect-". client
 // has the security configs of all its clients, and configs are further worker configs, as key=value.
-func ConnectWorker(tb testing.TB, bootstrap string, client map[string]string, configs ...string) (worker *proc.Process, url string) {
+func ConnectWorker(
+	tb testing.TB, bootstrap string, client map[string]string, configs ...string,
+) (worker *proc.Process, url string) {
 	tb.Helper()
 	dir := tb.TempDir()
 	services := filepath.Join(dir, "META-INF", "services")
 	require.NoError(tb, os.MkdirAll(services, 0o755))
-	for service, class := range map[string]string{"source.SourceConnector": "Rows$Source", "sink.SinkConnector": "Rows$Sink"} {
-		require.NoError(tb, os.WriteFile(filepath.Join(services, "org.apache.kafka.connect."+service), []byte(class), 0o600))
+	for service, class := range map[string]string{
+		"source.SourceConnector": "Rows$Source",
+		"sink.SinkConnector":     "Rows$Sink",
+	} {
+		require.NoError(tb, os.WriteFile(filepath.Join(services, "org.apache.kafka.connect."+service),
+			[]byte(class), 0o600))
 	}
 	ports, err := proc.Ports(1)
 	require.NoError(tb, err)
 	url = "http://" + proc.Addr(ports[0])
 	all := map[string]string{
-		"bootstrap.servers": bootstrap, "listeners": url, "group.id": "connect-cluster", "plugin.discovery": "service_load",
-		"key.converter": "org.apache.kafka.connect.storage.StringConverter", "value.converter": "org.apache.kafka.connect.storage.StringConverter",
+		"bootstrap.servers": bootstrap, "listeners": url, "group.id": "connect-cluster",
+		"plugin.discovery":     "service_load",
+		"key.converter":        "org.apache.kafka.connect.storage.StringConverter",
+		"value.converter":      "org.apache.kafka.connect.storage.StringConverter",
 		"config.storage.topic": "connect-configs", "config.storage.replication.factor": "-1",
 		"status.storage.topic": "connect-status", "status.storage.replication.factor": "-1",
 		"offset.storage.topic": "connect-offsets", "offset.storage.replication.factor": "-1",
@@ -93,7 +102,8 @@ func SchemaHistory(tb testing.TB, bootstrap, topic string, client map[string]str
 	}
 
 	addWithPrefixes(all, client, prefix+"producer.", prefix+"consumer.")
-	cmd := exec.CommandContext(tb.Context(), "java", append(connectArgs(tb, tb.TempDir(), "History", all), statements...)...)
+	cmd := exec.CommandContext(tb.Context(), "java",
+		append(connectArgs(tb, tb.TempDir(), "History", all), statements...)...)
 	var log bytes.Buffer
 	cmd.Stderr = &log
 	out, err := cmd.Output()

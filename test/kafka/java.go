@@ -124,7 +124,12 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 		}
 		args = append(args, job.args()...)
 	}
-	if j.Process, err = proc.Start(proc.Spec{Name: "java clients", Path: "java", Args: jvmFlags(jars, args...), Log: j.out}); err != nil {
+	if j.Process, err = proc.Start(proc.Spec{
+		Name: "java clients",
+		Path: "java",
+		Args: jvmFlags(jars, args...),
+		Log:  j.out,
+	}); err != nil {
 		return nil, err
 	}
 	return j, nil
@@ -174,7 +179,8 @@ func compileJava(ctx context.Context, v Version, classes map[string][]byte) (str
 	if err != nil {
 		return "", fmt.Errorf("compile Java clients: %w\n%s", err, output)
 	}
-	if err := os.Rename(tmp, dir); err != nil && !isFile(filepath.Join(dir, names[0]+".class")) { // The rename fails harmlessly if another process has already cached the classes.
+	// The rename fails harmlessly if another process has already cached the classes.
+	if err := os.Rename(tmp, dir); err != nil && !isFile(filepath.Join(dir, names[0]+".class")) {
 		return "", fmt.Errorf("cache Java clients: %w", err)
 	}
 	return dir, nil
@@ -222,7 +228,12 @@ func (j *Java) readEvents() {
 			continue // Skip other output, such as stack traces.
 		}
 		ms, _ := strconv.ParseInt(m[1], 10, 64)
-		j.events = append(j.events, JavaEvent{At: time.UnixMilli(ms), Job: m[2], Kind: m[3], Fields: strings.Fields(m[4])})
+		j.events = append(j.events, JavaEvent{
+			At:     time.UnixMilli(ms),
+			Job:    m[2],
+			Kind:   m[3],
+			Fields: strings.Fields(m[4]),
+		})
 	}
 }
 

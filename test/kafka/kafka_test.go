@@ -98,14 +98,16 @@ func TestKafkaToolsRun(t *testing.T) {
 	require.Contains(t, res.Stdout, "Created topic t")
 
 	_, err = ToolInput(ctx, strings.NewReader("a:1\nb:2\n"), ConsoleProducer,
-		"--bootstrap-server", c.Bootstrap(), "--topic", "t", "--property", "parse.key=true", "--property", "key.separator=:")
+		"--bootstrap-server", c.Bootstrap(), "--topic", "t", "--property", "parse.key=true",
+		"--property", "key.separator=:")
 	require.NoError(t, err)
 
 	res, err = c.Tool(ctx, GetOffsets, "--topic", "t")
 	require.NoError(t, err)
 	require.Len(t, res.Lines(), 2)
 
-	res, err = c.Tool(ctx, ConsoleConsumer, "--topic", "t", "--from-beginning", "--max-messages", "2", "--timeout-ms", "30000")
+	res, err = c.Tool(ctx, ConsoleConsumer, "--topic", "t", "--from-beginning", "--max-messages", "2",
+		"--timeout-ms", "30000")
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{"1", "2"}, res.Lines())
 
@@ -170,7 +172,8 @@ func TestSecureKafkaChecksUsersAndReplacesItsController(t *testing.T) {
 
 			other := testkit.Client(t, c.Bootstrap(), c.Security().ClientOptions(c.Security().Other)...)
 			defer other.Close()
-			require.ErrorIs(t, other.ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr(), kerr.TopicAuthorizationFailed)
+			require.ErrorIs(t, other.ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr(),
+				kerr.TopicAuthorizationFailed)
 
 			first, err := c.ActiveController(ctx)
 			require.NoError(t, err)

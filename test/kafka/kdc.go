@@ -47,7 +47,8 @@ func StartKDC(tb testing.TB, principals ...string) *KDC {
 	program := filepath.Join(dir, "Kdc.java")
 	log := filepath.Join(dir, "kdc.log")
 	k := &KDC{Config: filepath.Join(dir, "realms.conf"), Keytabs: map[string]string{}}
-	conf := fmt.Sprintf("[libdefaults]\n default_realm = %[1]s\n dns_lookup_kdc = false\n dns_lookup_realm = false\n udp_preference_limit = 1\n[realms]\n %[1]s = {\n  kdc = %[2]s\n }\n", Realm, proc.Addr(ports[0]))
+	conf := fmt.Sprintf("[libdefaults]\n default_realm = %[1]s\n dns_lookup_kdc = false\n dns_lookup_realm = false\n "+
+		"udp_preference_limit = 1\n[realms]\n %[1]s = {\n  kdc = %[2]s\n }\n", Realm, proc.Addr(ports[0]))
 	for path, text := range map[string]string{program: string(kdcSource), k.Config: conf} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			tb.Fatal(err)

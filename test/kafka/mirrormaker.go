@@ -28,7 +28,8 @@ func MirrorMakerArgs(tb testing.TB, heapMB int) []string {
 		tb.Fatal(err)
 	}
 	return []string{
-		fmt.Sprintf("-Xmx%dm", heapMB), "-XX:+UseSerialGC", "-Xshare:auto", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+		fmt.Sprintf("-Xmx%dm", heapMB),
+		"-XX:+UseSerialGC", "-Xshare:auto", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 		"-cp", cp, "org.apache.kafka.connect.mirror.MirrorMaker",
 	}
 }

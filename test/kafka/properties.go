@@ -114,7 +114,8 @@ func (c *Cluster) kraftProperties(b *broker) map[string]string {
 		"inter.broker.listener.name":     c.InterBrokerListener(),
 		"broker.session.timeout.ms":      "6000",
 		"broker.heartbeat.interval.ms":   "500",
-		// A killed broker cannot register again until its session has expired, and Kafka gives up after a minute by default.
+		// A killed broker cannot register again until its session has expired, and Kafka gives up after a minute by
+		// default.
 		"initial.broker.registration.timeout.ms": "600000",
 	}
 	if b.controllerPort != 0 {

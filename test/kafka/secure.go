@@ -56,15 +56,20 @@ func (s *Security) ClientProperties(u User) map[string]string {
 // ClientOptions returns the franz-go options with which a user connects. Pass them to
 // testkit.Client, because [Cluster.Client] always authenticates as the super user.
 func (s *Security) ClientOptions(u User) []kgo.Opt {
-	return []kgo.Opt{kgo.DialTLSConfig(&tls.Config{RootCAs: s.roots}), kgo.SASL(plain.Auth{User: u.Name, Pass: u.Password}.AsMechanism())}
+	return []kgo.Opt{
+		kgo.DialTLSConfig(&tls.Config{RootCAs: s.roots}),
+		kgo.SASL(plain.Auth{User: u.Name, Pass: u.Password}.AsMechanism()),
+	}
 }
 
 func (u User) jaas(options string) string {
-	return fmt.Sprintf("org.apache.kafka.common.security.plain.PlainLoginModule required username=%q password=%q%s;", u.Name, u.Password, options)
+	return fmt.Sprintf("org.apache.kafka.common.security.plain.PlainLoginModule required username=%q password=%q%s;",
+		u.Name, u.Password, options)
 }
 
 func (s *Security) addBrokerProperties(all map[string]string) {
-	jaas := s.Broker.jaas(fmt.Sprintf(" user_%s=%q user_%s=%q", s.Broker.Name, s.Broker.Password, s.Other.Name, s.Other.Password))
+	jaas := s.Broker.jaas(fmt.Sprintf(" user_%s=%q user_%s=%q",
+		s.Broker.Name, s.Broker.Password, s.Other.Name, s.Other.Password))
 	maps.Copy(all, map[string]string{
 		"listener.security.protocol.map":                  "SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL",
 		"listener.name.sasl_ssl.plain.sasl.jaas.config":   jaas,

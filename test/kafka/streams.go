@@ -28,7 +28,12 @@ func WordCount(tb testing.TB, configs ...string) *proc.Process {
 	dir := tb.TempDir()
 	args := jvmFlags(jars, "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 		"-cp", jars+":"+classes, "WordCount", "state.dir="+filepath.Join(dir, "state"))
-	p, err := proc.Start(proc.Spec{Name: "word count", Path: "java", Args: append(args, configs...), Log: filepath.Join(dir, "streams.log")})
+	p, err := proc.Start(proc.Spec{
+		Name: "word count",
+		Path: "java",
+		Args: append(args, configs...),
+		Log:  filepath.Join(dir, "streams.log"),
+	})
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -88,7 +88,8 @@ func run(cmd *exec.Cmd, in io.Reader, name string, args []string) (Result, error
 		if ctxErr := new(exec.ExitError); !errors.As(err, &ctxErr) {
 			return res, fmt.Errorf("run %s: %w", name, err)
 		}
-		return res, fmt.Errorf("run %s %s: %w\n%s\n%s", name, strings.Join(args, " "), err, tail(res.Stdout), tail(res.Stderr))
+		return res, fmt.Errorf("run %s %s: %w\n%s\n%s",
+			name, strings.Join(args, " "), err, tail(res.Stdout), tail(res.Stderr))
 	}
 	return res, nil
 }

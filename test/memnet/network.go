@@ -43,7 +43,12 @@ type Network struct {
 
 // New returns a network without hosts.
 func New() *Network {
-	n := &Network{listeners: map[int]*listener{}, owners: map[int]*Host{}, conns: map[*conn]bool{}, links: map[[2]string]Link{}}
+	n := &Network{
+		listeners: map[int]*listener{},
+		owners:    map[int]*Host{},
+		conns:     map[*conn]bool{},
+		links:     map[[2]string]Link{},
+	}
 	n.changed = sync.NewCond(&n.mu)
 	return n
 }
@@ -110,9 +115,19 @@ func (h *Host) Listen(_ context.Context, network, address string) (net.Listener,
 	case err != nil:
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	case h.crashed:
-		return nil, &net.OpError{Op: "listen", Net: network, Addr: addr, Err: os.NewSyscallError("bind", syscall.ENETDOWN)}
+		return nil, &net.OpError{
+			Op:   "listen",
+			Net:  network,
+			Addr: addr,
+			Err:  os.NewSyscallError("bind", syscall.ENETDOWN),
+		}
 	case n.listeners[addr.Port] != nil:
-		return nil, &net.OpError{Op: "listen", Net: network, Addr: addr, Err: os.NewSyscallError("bind", syscall.EADDRINUSE)}
+		return nil, &net.OpError{
+			Op:   "listen",
+			Net:  network,
+			Addr: addr,
+			Err:  os.NewSyscallError("bind", syscall.EADDRINUSE),
+		}
 	case addr.Port == 0:
 		addr.Port = n.ephemeralPortLocked()
 	}

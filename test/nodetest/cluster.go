@@ -45,7 +45,15 @@ type Cluster struct {
 // Set KAGAMI_TEST_LOG to print all of them.
 func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Dir: t.TempDir(), Peers: map[messages.NodeID]string{}, Shared: options, Clock: clock.Wall{}, Nodes: map[messages.NodeID]*Node{}, disks: map[messages.NodeID]*Disk{}}
+	c := &Cluster{
+		T:      t,
+		Dir:    t.TempDir(),
+		Peers:  map[messages.NodeID]string{},
+		Shared: options,
+		Clock:  clock.Wall{},
+		Nodes:  map[messages.NodeID]*Node{},
+		disks:  map[messages.NodeID]*Disk{},
+	}
 	level := zapcore.InfoLevel
 	var core zapcore.Core
 	core, c.Logs = observer.New(level)
@@ -76,7 +84,8 @@ func (c *Cluster) printRecentLogs() {
 	var text strings.Builder
 	all := c.Logs.All()
 	for _, e := range all[max(0, len(all)-lines):] {
-		fmt.Fprintf(&text, "%s %s %s %.400s\n", e.Time.Format("15:04:05.000"), e.Level, e.Message, fmt.Sprint(e.ContextMap()))
+		fmt.Fprintf(&text, "%s %s %s %.400s\n",
+			e.Time.Format("15:04:05.000"), e.Level, e.Message, fmt.Sprint(e.ContextMap()))
 	}
 	c.T.Logf("end of the nodes' logs:\n%s", &text)
 }
@@ -118,8 +127,10 @@ func (c *Cluster) Settings(id messages.NodeID, overrides ...string) []string {
 	for _, p := range slices.Sorted(maps.Keys(c.Peers)) {
 		peers = append(peers, fmt.Sprintf("%d@%s", p, c.Peers[p]))
 	}
-	out := Settings(c.DataDir(id), fmt.Sprint("node.id=", id), "kagami.journal.checkpoint.interval.ms=200", "kagami.journal.sync.interval.ms=60000",
-		"kagami.cluster.node.timeout.ms=7500") // these nodes never crash, so a missed heartbeat only means a busy machine
+	out := Settings(c.DataDir(id), fmt.Sprint("node.id=", id), "kagami.journal.checkpoint.interval.ms=200",
+		"kagami.journal.sync.interval.ms=60000",
+		// These nodes never crash, so a missed heartbeat only means a busy machine.
+		"kagami.cluster.node.timeout.ms=7500")
 	if len(peers) > 0 {
 		out = append(out, "cluster.peers="+strings.Join(peers, ","))
 	}
@@ -139,7 +150,8 @@ func (c *Cluster) TryStart(id messages.NodeID, overrides ...string) error {
 
 // TryStartContext is like TryStart, but gives up when ctx is done.
 func (c *Cluster) TryStartContext(ctx context.Context, id messages.NodeID, overrides ...string) error {
-	n, err := launch(ctx, c.Settings(id, overrides...), c.Disk(id), c.Clock, c.Logger.With(zap.Int32("test_node", int32(id))))
+	n, err := launch(ctx, c.Settings(id, overrides...), c.Disk(id), c.Clock,
+		c.Logger.With(zap.Int32("test_node", int32(id))))
 	if err != nil {
 		return err
 	}

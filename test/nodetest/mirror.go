@@ -34,12 +34,17 @@ func StartPair(t *testing.T, settings ...string) *Pair {
 	// Use reserved ports, because tests restart these nodes on the same address. A parallel test
 	// could take an ephemeral port while its node is down.
 	listener := func() string { return "listeners=PLAINTEXT://" + FreeAddr(t) }
-	p := &Pair{T: t, Src: Start(t, t.TempDir(), listener()), Dst: Start(t, t.TempDir(), append(settings, listener())...)}
+	p := &Pair{
+		T:   t,
+		Src: Start(t, t.TempDir(), listener()),
+		Dst: Start(t, t.TempDir(), append(settings, listener())...),
+	}
 	_, p.SrcClient, _ = Connect(t, p.Src.Kafka())
 	p.Mirrors, p.DstClient, _ = Connect(t, p.Dst.Kafka())
 	CreateTopic(t, p.SrcClient, "t", 2, 30, nil)
 	CreateTopic(t, p.SrcClient, "c", 1, 30, map[string]*string{"cleanup.policy": new("compact")})
-	require.NoError(t, p.Mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(p.Src.Kafka())}))
+	require.NoError(t,
+		p.Mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(p.Src.Kafka())}))
 	StartTopics(t, p.Mirrors, p.Src, "m", "t", "c")
 	p.AwaitCaughtUp("t")
 	p.AwaitCaughtUp("c")
@@ -133,7 +138,9 @@ func StopTopics(t *testing.T, dst *client.Client, topics ...string) {
 }
 
 // AlterMirror changes a mirror's configs and returns the result. A nil value deletes the key.
-func AlterMirror(t *testing.T, cl *kgo.Client, mirror string, values map[string]*string) kmsg.IncrementalAlterConfigsResponseResource {
+func AlterMirror(
+	t *testing.T, cl *kgo.Client, mirror string, values map[string]*string,
+) kmsg.IncrementalAlterConfigsResponseResource {
 	t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()

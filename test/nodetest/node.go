@@ -44,7 +44,8 @@ type Node struct {
 func Settings(dir string, overrides ...string) []string {
 	return append([]string{
 		"log.dirs=" + dir, "listeners=PLAINTEXT://127.0.0.1:0", "kagami.admin.listen=127.0.0.1:0",
-		"mirror.state.topic.num.partitions=3", "mirror.metadata.refresh.interval.ms=1000", "offsets.topic.num.partitions=3",
+		"mirror.state.topic.num.partitions=3", "mirror.metadata.refresh.interval.ms=1000",
+		"offsets.topic.num.partitions=3",
 	}, overrides...)
 }
 

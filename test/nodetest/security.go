@@ -68,7 +68,8 @@ func AllListeners(t *testing.T, a *Authority) []string {
 	return []string{
 		"listeners=PLAINTEXT://127.0.0.1:0,TLS://127.0.0.1:0,MUTUAL://[::1]:0,CLEAR://127.0.0.1:0,BOTH://127.0.0.1:0",
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,TLS:SSL,MUTUAL:SSL,CLEAR:SASL_PLAINTEXT,BOTH:SASL_SSL",
-		"ssl.keystore.type=PEM", "ssl.keystore.location=" + WriteFile(t, filepath.Join(dir, "node.pem"), a.Issue(pkix.Name{CommonName: "node"})),
+		"ssl.keystore.type=PEM", "ssl.keystore.location=" + WriteFile(t, filepath.Join(dir, "node.pem"),
+			a.Issue(pkix.Name{CommonName: "node"})),
 		"ssl.truststore.type=PEM", "ssl.truststore.location=" + WriteFile(t, filepath.Join(dir, "ca.pem"), a.PEM()),
 		"listener.name.mutual.ssl.client.auth=required",
 		"listener.name.mutual.ssl.principal.mapping.rules=RULE:^CN=([^,]+),OU=users.*$/$1/L,DEFAULT",
@@ -90,7 +91,8 @@ func Plain(user, password string) kgo.Opt {
 // admin is a super user.
 func StartWithUsers(t *testing.T, dir string) *Node {
 	t.Helper()
-	return Start(t, dir, "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=PLAIN",
+	return Start(t, dir, "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+		"sasl.enabled.mechanisms=PLAIN",
 		"listener.name.sasl_plaintext.plain.sasl.jaas.config="+PlainUsers, EnableACLs, "super.users=User:admin")
 }
 
@@ -101,10 +103,14 @@ func (n *Node) DialAs(t *testing.T, user string) *kgo.Client {
 }
 
 // Allow returns an ACL that allows a user one operation on a resource.
-func Allow(user string, kind messages.ACLResourceType, name string, op messages.ACLOperation) kmsg.CreateACLsRequestCreation {
+func Allow(
+	user string, kind messages.ACLResourceType, name string, op messages.ACLOperation,
+) kmsg.CreateACLsRequestCreation {
 	return kmsg.CreateACLsRequestCreation{
-		ResourceType: kmsg.ACLResourceType(kind), ResourceName: name, ResourcePatternType: kmsg.ACLResourcePatternTypeLiteral,
-		Principal: "User:" + user, Host: "*", Operation: kmsg.ACLOperation(op), PermissionType: kmsg.ACLPermissionTypeAllow,
+		ResourceType: kmsg.ACLResourceType(kind), ResourceName: name,
+		ResourcePatternType: kmsg.ACLResourcePatternTypeLiteral,
+		Principal:           "User:" + user, Host: "*", Operation: kmsg.ACLOperation(op),
+		PermissionType: kmsg.ACLPermissionTypeAllow,
 	}
 }
 
@@ -124,7 +130,9 @@ func CreateACLs(t *testing.T, admin *kgo.Client, acls ...kmsg.CreateACLsRequestC
 func DeleteAllACLs(t *testing.T, admin *kgo.Client) {
 	t.Helper()
 	req := kmsg.NewPtrDeleteACLsRequest()
-	req.Filters = []kmsg.DeleteACLsRequestFilter{{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1}}
+	req.Filters = []kmsg.DeleteACLsRequestFilter{{
+		ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1,
+	}}
 	resp, err := req.RequestWith(t.Context(), admin)
 	require.NoError(t, err)
 	for _, r := range resp.Results {
@@ -159,14 +167,16 @@ func DeleteACLs(t *testing.T, admin *kgo.Client, acls ...kmsg.CreateACLsRequestC
 func PlainMirrorConfig(src *Node, user, password string) map[string]*string {
 	return map[string]*string{
 		"bootstrap.servers": new(src.Addr("SASL_PLAINTEXT")), "security.protocol": new("SASL_PLAINTEXT"),
-		"sasl.jaas.config": new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="` + user + `" password="` + password + `";`),
+		"sasl.jaas.config": new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="` + user +
+			`" password="` + password + `";`),
 	}
 }
 
 // SetSCRAM sets a user's SCRAM-SHA-256 password.
 func SetSCRAM(t *testing.T, admin *kgo.Client, user, password string) {
 	t.Helper()
-	res, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: password}})
+	res, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil,
+		[]kadm.UpsertSCRAM{{User: user, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: password}})
 	require.NoError(t, err)
 	require.NoError(t, res.Error())
 }

@@ -1,8 +1,9 @@
-// Package sample reduces the repetition in a test under go test -short, which "make test" uses. Without that flag, as in
-// "make test-full" and the landing gate, every function here selects everything.
+// Package sample reduces the repetition in a test under go test -short, which "make test" uses. Without that flag, as
+// in "make test-full" and the landing gate, every function here selects everything.
 //
 // Use it for further seeds, crash points and variants of one scenario, and never for the only test of a feature. The
-// selection is the same in every run. It is apart from package testkit, so that tests of pure code link no Kafka client.
+// selection is the same in every run. It is apart from package testkit, so that tests of pure code link no Kafka
+// client.
 package sample
 
 import (

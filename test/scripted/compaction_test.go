@@ -107,7 +107,8 @@ func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 func TestCompactionHonorsAuditRetention(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const audit = time.Minute
-		w := newFixture(t, compactionProperties(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
+		w := newFixture(t,
+			compactionProperties(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
 		topic := w.createSourceTopic("t", 20, nil)
 		w.createMirror()
 		w.start(topic)
@@ -148,7 +149,8 @@ func TestMirrorTopicsAreCompactedLocally(t *testing.T) {
 		const n = 400
 		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 			for i := range n {
-				b := batch.Single(time.Now().UnixMilli(), fmt.Appendf(nil, "key %d", i%5), fmt.Appendf(nil, "value %d", i))
+				b := batch.Single(time.Now().UnixMilli(), fmt.Appendf(nil, "key %d", i%5),
+					fmt.Appendf(nil, "value %d", i))
 				batch.SetOffsetAndEpoch(b, int64(i), 0)
 				tp.Partitions[0].Put(b)
 			}
@@ -189,13 +191,16 @@ func TestSlowInitialCopyLeavesLastingWarning(t *testing.T) {
 		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 			tp.Configs["delete.retention.ms"] = "0"
 			tp.Partitions[0].Fill(5)
-			tp.Partitions[0].EndAt = 10 // The source reports end offset 10 but serves only five records, so the initial copy cannot finish.
+			// The source reports end offset 10 but serves only five records, so the initial copy cannot finish.
+			tp.Partitions[0].EndAt = 10
 		})
 		w.createMirror()
 		w.start(topic)
 		w.awaitEnd(topic, 0, 5)
 		w.restart()
-		w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)})) })
+		w.updateSource(topic, 0, func(p *stub.Partition) {
+			p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)}))
+		})
 		w.awaitEnd(topic, 0, 10)
 		w.restart()
 		w.awaitState("MIRRORING", topic)

@@ -32,7 +32,9 @@ func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string
 	fix.src.Update(func(s *stub.State) {
 		p := s.NewTopic(topic, id, 1).Partitions[0]
 		for range 9 {
-			p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: []byte("the peer's")}}}))
+			p.Put(stub.Build(stub.Spec{
+				Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: []byte("the peer's")}},
+			}))
 		}
 		prepare(s)
 	})
@@ -85,7 +87,9 @@ func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 				require.ErrorContains(t, w.tryStart(topic), "would remove 5 records")
 				w.forceStart(topic)
 				w.awaitEqual(topic)
-				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
+				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+					return p.State == "MIRRORING" && p.Lag == 0
+				})
 				require.Equal(t, []int64{6, 0, 6}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo})
 				require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
 				want := 0
@@ -114,7 +118,8 @@ func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 		lost, more int
 		truncated  int64
 	}{
-		{"ahead", 7, 20, 7}, {"behind", 7, 2, 7}, {"nothing new", 7, 0, 7}, {"empty", 25, 0, 25}, {"empty then new records", 25, 3, 25},
+		{"ahead", 7, 20, 7}, {"behind", 7, 2, 7}, {"nothing new", 7, 0, 7}, {"empty", 25, 0, 25},
+		{"empty then new records", 25, 3, 25},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -132,13 +137,19 @@ func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 					p.Leader = 1
 					p.Epoch = 2
 					for range row.more {
-						p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}}}))
+						p.Put(stub.Build(stub.Spec{
+							Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}},
+						}))
 					}
 				})
 				w.recoverFromDivergence(topic, 25)
 				w.awaitEqual(topic)
-				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.TruncatedRecords > 0 })
-				require.Equal(t, []int64{row.truncated, 25 - row.truncated}, []int64{p.TruncatedRecords, p.TruncatedFrom})
+				p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+					return p.State == "MIRRORING" && p.TruncatedRecords > 0
+				})
+				require.Equal(t, []int64{row.truncated, 25 - row.truncated}, []int64{
+					p.TruncatedRecords, p.TruncatedFrom,
+				})
 				w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
 				w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(3) })
 				w.awaitEqual(topic)

@@ -52,7 +52,8 @@ func (fix *fixture) removeFileLimit() {
 // would make segment.ms roll a new segment before the file reaches the size limit.
 func largeBatch(p *stub.Partition, size int) []byte {
 	return stub.Build(stub.Spec{
-		Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: 1, BaseSequence: int32(p.End()), Records: []stub.Record{{Value: make([]byte, size)}},
+		Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: 1, BaseSequence: int32(p.End()),
+		Records: []stub.Record{{Value: make([]byte, size)}},
 	})
 }
 
@@ -96,7 +97,10 @@ func (fix *fixture) storedStates(topic string, partition int32) []storedState {
 			v := wire.NewPtrMirrorPartitionStateValue()
 			require.NoError(fix.t, v.ReadFrom(r.Value))
 			if v.TopicName == topic && v.Partition == partition {
-				out = append(out, storedState{messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt, time.UnixMilli(h.MaxTimestamp)})
+				out = append(out, storedState{
+					messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt,
+					time.UnixMilli(h.MaxTimestamp),
+				})
 			}
 		}
 		b = rest

@@ -199,7 +199,9 @@ func (fix *fixture) describe(topic string, partition int32) client.DescribedPart
 
 // awaitPartition waits until ok returns true for the partition's entry in DescribeClusterMirrors,
 // and returns that entry.
-func (fix *fixture) awaitPartition(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
+func (fix *fixture) awaitPartition(
+	topic string, partition int32, ok func(client.DescribedPartition) bool,
+) client.DescribedPartition {
 	fix.t.Helper()
 	var p client.DescribedPartition
 	testkit.AwaitWithin(fix.t, waitTimeout, "the partition status", func() error {
@@ -238,7 +240,9 @@ func (fix *fixture) queryPartition(topic string, partition int32) map[string]any
 }
 
 // listOffset sends ListOffsets for one partition.
-func (fix *fixture) listOffset(topic string, partition int32, timestamp int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
+func (fix *fixture) listOffset(
+	topic string, partition int32, timestamp int64, isolation int8,
+) kmsg.ListOffsetsResponseTopicPartition {
 	fix.t.Helper()
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
@@ -287,7 +291,9 @@ func (fix *fixture) awaitEnd(topic string, partition int32, want int64) {
 }
 
 // fetch sends Fetch for one partition.
-func (fix *fixture) fetch(topic string, partition int32, offset int64, isolation int8) kmsg.FetchResponseTopicPartition {
+func (fix *fixture) fetch(
+	topic string, partition int32, offset int64, isolation int8,
+) kmsg.FetchResponseTopicPartition {
 	fix.t.Helper()
 	req := fetchRequest(topic, partition, offset)
 	req.IsolationLevel = isolation
@@ -374,7 +380,8 @@ func (fix *fixture) compareWithSource(topic string, partition int32) error {
 	})
 	for ts, o := range map[int64]int64{earliest: start, latest: end} {
 		if p := fix.listOffset(topic, partition, ts, 0); p.ErrorCode != 0 || p.Offset != o {
-			return fmt.Errorf("%s-%d: ListOffsets %d gives %d (code %d), want %d", topic, partition, ts, p.Offset, p.ErrorCode, o)
+			return fmt.Errorf("%s-%d: ListOffsets %d gives %d (code %d), want %d",
+				topic, partition, ts, p.Offset, p.ErrorCode, o)
 		}
 	}
 	got, err := fix.tryLogBytes(topic, partition)
@@ -423,7 +430,8 @@ func plainBatch(values ...string) []byte {
 func (fix *fixture) write(topic, value string, offset int64) {
 	fix.t.Helper()
 	p := fix.produce(topic, plainBatch(value))
-	require.Zero(fix.t, p.ErrorCode, "produce to %s: %v %v", topic, kerr.ErrorForCode(p.ErrorCode), stringOrEmpty(p.ErrorMessage))
+	require.Zero(fix.t, p.ErrorCode, "produce to %s: %v %v",
+		topic, kerr.ErrorForCode(p.ErrorCode), stringOrEmpty(p.ErrorMessage))
 	if offset >= 0 {
 		require.Equal(fix.t, offset, p.BaseOffset)
 	}
@@ -449,7 +457,8 @@ func (fix *fixture) newAdminClient() *kadm.Client { return kadm.NewClient(fix.ne
 // consume reads n records of partition 0, starting at startOffset.
 func (fix *fixture) consume(topic string, startOffset int64, n int, opts ...kgo.Opt) []*kgo.Record {
 	fix.t.Helper()
-	cl := fix.newClient(append(opts, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(startOffset)}}))...)
+	cl := fix.newClient(append(opts,
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(startOffset)}}))...)
 	ctx, cancel := context.WithTimeout(fix.ctx, waitTimeout)
 	defer cancel()
 	var out []*kgo.Record

@@ -19,7 +19,9 @@ func (fix *fixture) commitOnSource(topic string, partition int32, offset int64) 
 			g = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{}}
 			s.Groups[fix.groupID()] = g
 		}
-		g.Offsets[messages.TopicPartition{Topic: topic, Partition: partition}] = stub.GroupOffset{Offset: offset, Epoch: -1}
+		g.Offsets[messages.TopicPartition{Topic: topic, Partition: partition}] = stub.GroupOffset{
+			Offset: offset, Epoch: -1,
+		}
 	})
 }
 

@@ -35,13 +35,20 @@ func TestCompactionGapsAreMirrored(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
 		one := func(base int64) []byte {
-			return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Key: []byte("k"), Value: fmt.Appendf(nil, "v%d", base)}}})
+			return stub.Build(stub.Spec{
+				Base: base, Records: []stub.Record{{Key: []byte("k"), Value: fmt.Appendf(nil, "v%d", base)}},
+			})
 		}
-		empty := stub.Build(stub.Spec{Base: 8, LastOffsetDelta: 4, Payload: []byte{}, Producer: true, ProducerID: 7, BaseSequence: 12})
+		empty := stub.Build(stub.Spec{
+			Base: 8, LastOffsetDelta: 4, Payload: []byte{}, Producer: true, ProducerID: 7, BaseSequence: 12,
+		})
 		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 			tp.Configs["cleanup.policy"] = "compact"
 			tp.Partitions[0].Put(one(0), one(2),
-				stub.Build(stub.Spec{Base: 4, LastOffsetDelta: 3, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}}}), empty)
+				stub.Build(stub.Spec{
+					Base: 4, LastOffsetDelta: 3,
+					Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}},
+				}), empty)
 		})
 		w.mirrorAndAwait(topic)
 		check := func() {
@@ -60,7 +67,9 @@ func TestCompactionGapsAreMirrored(t *testing.T) {
 		w.awaitEnd(topic, 0, 14)
 		w.awaitEqual(topic)
 		require.Equal(t, []int64{0, 2, 4, 5, 13}, offsets(w.consume(topic, 0, 5)))
-		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 && p.DestinationOffset == 14 })
+		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+			return p.Lag == 0 && p.DestinationOffset == 14
+		})
 	})
 }
 
@@ -139,7 +148,9 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 func (fix *fixture) awaitRefreshes(n int) {
 	fix.t.Helper()
 	count := func() int {
-		return len(slices.DeleteFunc(fix.src.Seen(keyMetadata), func(s stub.Seen) bool { return strings.Contains(s.ClientID, "-rounds-mirror-") }))
+		return len(slices.DeleteFunc(fix.src.Seen(keyMetadata), func(s stub.Seen) bool {
+			return strings.Contains(s.ClientID, "-rounds-mirror-")
+		}))
 	}
 	before := count()
 	time.Sleep(time.Duration(n+1) * refreshInterval)
@@ -246,7 +257,8 @@ func TestRewrittenOffsetsLeaveNoStaleIndexes(t *testing.T) {
 			p.Epoch = epoch
 			for p.End() < to {
 				p.Put(stub.Build(stub.Spec{
-					Base: p.End(), Epoch: epoch, Timestamp: int64(epoch)*1_000_000 + p.End(), Producer: true, ProducerID: int64(epoch), BaseSequence: int32(p.End()),
+					Base: p.End(), Epoch: epoch, Timestamp: int64(epoch)*1_000_000 + p.End(), Producer: true,
+					ProducerID: int64(epoch), BaseSequence: int32(p.End()),
 					Records: []stub.Record{{Value: fmt.Appendf(nil, "%d-%d", epoch, p.End())}},
 				}))
 			}
@@ -280,7 +292,8 @@ func TestRewrittenOffsetsLeaveNoStaleIndexes(t *testing.T) {
 		}
 		refill(18, 2, 30)
 		refill(5, 3, 12)
-		require.Equal(t, int64(-1), w.listOffset(topic, 0, 2_000_000+29, 0).Offset-w.listOffset(topic, 0, 3_000_000+5, 0).Offset-1, "timestamps of truncated records must not be found")
+		require.Equal(t, int64(-1), w.listOffset(topic, 0, 2_000_000+29, 0).Offset-w.listOffset(topic, 0, 3_000_000+5,
+			0).Offset-1, "timestamps of truncated records must not be found")
 		e, end := w.epochEnd(topic, 0, 2)
 		require.Equal(t, []int64{1, 5}, []int64{int64(e), end}, "nothing is left of epoch 2")
 	})
@@ -294,7 +307,9 @@ func TestSourceTimestampsArePreserved(t *testing.T) {
 			p := tp.Partitions[0]
 			p.Put(logAppendTimeBatch(),
 				stub.Build(stub.Spec{Base: 3, Timestamp: 1, Records: []stub.Record{{Value: []byte("1970")}}}),
-				stub.Build(stub.Spec{Base: 4, Timestamp: 4102444800000, Records: []stub.Record{{Value: []byte("2100")}}}),
+				stub.Build(stub.Spec{
+					Base: 4, Timestamp: 4102444800000, Records: []stub.Record{{Value: []byte("2100")}},
+				}),
 				stub.Build(stub.Spec{Base: 5, Timestamp: -1, Records: []stub.Record{{Value: []byte("none")}}}))
 		})
 		// Local timestamp limits must not apply to mirrored records.
@@ -336,7 +351,9 @@ func (fix *fixture) alterTopic(topic, key, value string) {
 }
 
 // alterConfig sets one config with IncrementalAlterConfigs.
-func (fix *fixture) alterConfig(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
+func (fix *fixture) alterConfig(
+	kind kmsg.ConfigResourceType, name, key, value string,
+) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
 	fix.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	r := kmsg.NewIncrementalAlterConfigsRequestResource()
@@ -374,7 +391,8 @@ func TestHugeBatchesAreMirrored(t *testing.T) {
 		w.src.Update(func(s *stub.State) { s.PartialLastBatch = true })
 		w.mirrorAndAwait(topic)
 		require.Equal(t, int64(3), w.endOffset(topic, 0))
-		rs := w.consume(topic, 0, 3, kgo.FetchMaxBytes(1024), kgo.FetchMaxPartitionBytes(1024), kgo.BrokerMaxReadBytes(64<<20))
+		rs := w.consume(topic, 0, 3, kgo.FetchMaxBytes(1024), kgo.FetchMaxPartitionBytes(1024),
+			kgo.BrokerMaxReadBytes(64<<20))
 		require.Equal(t, []int64{0, 1, 2}, offsets(rs))
 		require.Len(t, rs[2].Value, 9_000_000)
 
@@ -395,7 +413,9 @@ func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
 			names = append(names, name)
 			w.createSourceTopic(name, 1, func(tp *stub.Topic) {
 				for i := range n {
-					tp.Partitions[0].Put(stub.Build(stub.Spec{Base: int64(i), Records: []stub.Record{{Value: fmt.Appendf(nil, "%s %d", name, i)}}}))
+					tp.Partitions[0].Put(stub.Build(stub.Spec{
+						Base: int64(i), Records: []stub.Record{{Value: fmt.Appendf(nil, "%s %d", name, i)}},
+					}))
 				}
 			})
 		}
@@ -425,7 +445,8 @@ func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
 			ct.NumPartitions = 1
 			ct.ReplicationFactor = 1
 			req.Topics = append(req.Topics, ct)
-			require.Equal(t, codeInvalidTopic, roundTrip[*kmsg.CreateTopicsResponse](w, req, 5).Topics[0].ErrorCode, bad)
+			require.Equal(t, codeInvalidTopic,
+				roundTrip[*kmsg.CreateTopicsResponse](w, req, 5).Topics[0].ErrorCode, bad)
 			res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{bad}, client.StartOptions{
 				TopicMetadata: map[string]client.TopicMetadata{bad: {ID: messages.NewTopicID(), Partitions: 1}},
 			})
@@ -439,8 +460,13 @@ func TestBatchesAreMirroredVerbatim(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
 		nulls := []stub.Record{
-			{Key: nil, Value: []byte("v")}, {Key: []byte{}, Value: []byte("v")}, {Key: []byte("k"), Value: nil}, {Key: []byte("k"), Value: []byte{}},
-			{Value: []byte("h"), Headers: []stub.Header{{Key: "a", Value: nil}, {Key: "b", Value: []byte{}}, {Key: "a", Value: []byte("2")}}},
+			{Key: nil, Value: []byte("v")}, {Key: []byte{}, Value: []byte("v")}, {Key: []byte("k"), Value: nil},
+			{Key: []byte("k"), Value: []byte{}},
+			{
+				Value: []byte("h"), Headers: []stub.Header{
+					{Key: "a", Value: nil}, {Key: "b", Value: []byte{}}, {Key: "a", Value: []byte("2")},
+				},
+			},
 		}
 		// The compressed payloads are invalid, which proves that the mirror does not decompress them.
 		xerial := func(order []byte) []byte {
@@ -460,7 +486,9 @@ func TestBatchesAreMirroredVerbatim(t *testing.T) {
 			add(stub.Spec{Codec: 2, Payload: xerial([]byte{1, 0, 0, 0, 1, 0, 0, 0}), Count: 2, LastOffsetDelta: 1})
 			add(stub.Spec{Codec: 2, Payload: bytes.Repeat([]byte{3}, 30), Count: 1})
 			for codec := range int16(5) {
-				add(stub.Spec{Codec: codec, Payload: bytes.Repeat([]byte{byte(codec), 9, 200}, 30), Count: 3, LastOffsetDelta: 2})
+				add(stub.Spec{
+					Codec: codec, Payload: bytes.Repeat([]byte{byte(codec), 9, 200}, 30), Count: 3, LastOffsetDelta: 2,
+				})
 			}
 		})
 		w.mirrorAndAwait(topic)

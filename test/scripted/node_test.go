@@ -42,7 +42,9 @@ type node struct {
 func startNode(t *testing.T, properties ...string) *node {
 	t.Helper()
 	n := &node{t: t, kafka: nodetest.FreeAddr(t), admin: nodetest.FreeAddr(t), dir: filepath.Join(t.TempDir(), "data")}
-	n.properties = append([]string{"listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "log.dirs=" + n.dir}, properties...)
+	n.properties = append([]string{
+		"listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "log.dirs=" + n.dir,
+	}, properties...)
 	t.Cleanup(n.checkLog)
 	t.Cleanup(n.stop)
 	n.start()
@@ -145,7 +147,9 @@ type host struct {
 // Dial fails for names in the domain "invalid", as a resolver does.
 func (h *host) Dial(ctx context.Context, protocol, address string) (net.Conn, error) {
 	if name, _, _ := net.SplitHostPort(address); strings.HasSuffix(name, ".invalid") {
-		return nil, &net.OpError{Op: "dial", Net: protocol, Err: &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}}
+		return nil, &net.OpError{
+			Op: "dial", Net: protocol, Err: &net.DNSError{Err: "no such host", Name: name, IsNotFound: true},
+		}
 	}
 	h.count(address, 1)
 	closed := sync.OnceFunc(func() { h.count(address, -1) })

@@ -22,7 +22,8 @@ import (
 func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const limit, initial, most = 6, time.Second, 7 * time.Second
-		w := withFileLimit(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.max.backoff.ms=7000")
+		w := withFileLimit(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit),
+			"mirror.failed.retry.max.backoff.ms=7000")
 		bad := w.createSourceTopic("bad", 1, func(tp *stub.Topic) { fillNearFileLimit(tp.Partitions[0], 1000) })
 		good := w.createSourceTopic("good", 3, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 		sent := w.countServedBytes()
@@ -44,12 +45,16 @@ func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 			require.Zero(t, w.describe(good, i).RetryAttempt)
 			size += len(w.sourceBytes(good, i))
 		}
-		require.Equal(t, size, sent.forTopic(w.sourceMetadata(good)[good].ID), "healthy partitions must not be fetched twice")
+		require.Equal(t, size, sent.forTopic(w.sourceMetadata(good)[good].ID),
+			"healthy partitions must not be fetched twice")
 		require.Equal(t, end, w.endOffset(bad, 0))
 
-		before := w.awaitPartition(bad, 0, func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt >= 3 }).RetryAttempt
+		before := w.awaitPartition(bad, 0, func(p client.DescribedPartition) bool {
+			return p.State == "FAILED" && p.RetryAttempt >= 3
+		}).RetryAttempt
 		w.killAndRestart()
-		require.GreaterOrEqual(t, w.awaitPartition(bad, 0, func(p client.DescribedPartition) bool { return p.State != "UNKNOWN" }).RetryAttempt, before)
+		require.GreaterOrEqual(t, w.awaitPartition(bad, 0,
+			func(p client.DescribedPartition) bool { return p.State != "UNKNOWN" }).RetryAttempt, before)
 		w.awaitStoredState(bad, fmt.Sprintf("FAILED/MIRRORING/%d", limit))
 		all := w.storedStates(bad, 0)
 		counts, waits := retryAttempts(all)
@@ -123,7 +128,8 @@ func TestStopAndStartAfterPermanentFailure(t *testing.T) {
 		from := len(w.storedStates(topic, 0))
 		w.forceStart(topic)
 		w.awaitEqual(topic)
-		require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring}, stateSequence(w.storedStates(topic, 0)[from:]))
+		require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring},
+			stateSequence(w.storedStates(topic, 0)[from:]))
 	})
 }
 
@@ -144,7 +150,8 @@ func TestStopCancelsPendingRetry(t *testing.T) {
 		require.Equal(t, "STOPPED/STOPPING/0", lastState(w.storedStates(topic, 0)).String())
 		require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
 		w.write(topic, "mine", end+1)
-		w.awaitRefreshes(3) // Three metadata refreshes outlast the retry delay, so a retry that was not canceled would have run.
+		// Three metadata refreshes outlast the retry delay, so a retry that was not canceled would have run.
+		w.awaitRefreshes(3)
 		require.Equal(t, "STOPPED", w.describe(topic, 0).State)
 		require.Equal(t, end+2, w.endOffset(topic, 0))
 		w.restart()
@@ -166,7 +173,8 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 			p := tp.Partitions[0]
 			p.Epoch = 3
 			p.Put(stub.Build(stub.Spec{
-				Epoch: 3, Producer: true, ProducerID: 7, Transactional: true, Records: []stub.Record{{Value: []byte("open")}},
+				Epoch: 3, Producer: true, ProducerID: 7, Transactional: true,
+				Records: []stub.Record{{Value: []byte("open")}},
 			}))
 			fillNearFileLimit(p, 10)
 		})
@@ -188,7 +196,8 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 		stop() // A second stop has no effect.
 		w.restart()
 		w.awaitState("FAILED", topic)
-		require.Equal(t, codePolicyViolation, w.produce(topic, plainBatch("x")).ErrorCode, "the topic must remain read-only")
+		require.Equal(t, codePolicyViolation, w.produce(topic, plainBatch("x")).ErrorCode,
+			"the topic must remain read-only")
 		require.Equal(t, end, w.endOffset(topic, 0))
 		w.removeFileLimit()
 		w.awaitRefreshes(1)
@@ -241,7 +250,8 @@ func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const limit, unknownServerError = 3, -1
-		w := newFixture(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.state.topic.num.partitions=1")
+		w := newFixture(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit),
+			"mirror.state.topic.num.partitions=1")
 		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
 		other := w.createSourceTopic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 		w.mirrorAndAwait(topic, other)
@@ -250,7 +260,9 @@ func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 		fails := func(code int16) {
 			w.src.Update(func(s *stub.State) {
 				s.Versions = stub.VersionsWithMirrors()
-				s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{{Topic: topic}: 0})}
+				s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{
+					stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{{Topic: topic}: 0}),
+				}
 				s.Mirrors[0][0].ErrorCode = code
 			})
 		}
@@ -307,7 +319,9 @@ func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 		blocked.mu.Unlock()
 		w.awaitEqual(topic)
 		// Either the retry timer or the end of the outage has resumed the partition.
-		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.RetryAttempt <= 0 })
+		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+			return p.State == "MIRRORING" && p.RetryAttempt <= 0
+		})
 		require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 4, "appended once")
 		require.Greater(t, w.describe(topic, 0).LeaderEpoch, aheadEpoch)
 		for _, s := range w.storedStates(topic, 0) {

@@ -66,7 +66,9 @@ func TestAdvertisedEpochIsNeverBelowLogEpoch(t *testing.T) {
 		e, end := w.epochEnd(topic, 0, 12)
 		require.Equal(t, []int64{12, 50}, []int64{int64(e), end})
 		from := time.Now()
-		cl := w.newClient(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
+		cl := w.newClient(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
+			topic: {0: kgo.NewOffset().At(40).WithEpoch(12)},
+		}))
 		rs := cl.PollFetches(w.ctx)
 		require.NoError(t, rs.Err())
 		require.Equal(t, int64(40), rs.Records()[0].Offset)
@@ -126,7 +128,9 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 			w := newFixture(t)
 			var hangs atomic.Bool
 			w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
-			w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Hang: hangs.Load()} })
+			w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply {
+				return stub.Reply{Hang: hangs.Load()}
+			})
 			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 			w.mirrorAndAwait(topic)
 			w.stop(topic)
@@ -169,9 +173,11 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	c := dial(t, fix.node.kafka)
 	require.NoError(t, c.send(produceRequest(0, map[string][]byte{topic: plainBatch("x")})))
 	_, err := c.receive()
-	require.True(t, errors.Is(err, io.EOF) || strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
+	require.True(t, errors.Is(err, io.EOF) ||
+		strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
 
-	mixed := roundTrip[*kmsg.ProduceResponse](fix, produceRequest(-1, map[string][]byte{topic: plainBatch("x"), plainTopic: plainBatch("u")}), 9)
+	mixed := roundTrip[*kmsg.ProduceResponse](fix,
+		produceRequest(-1, map[string][]byte{topic: plainBatch("x"), plainTopic: plainBatch("u")}), 9)
 	for _, pt := range mixed.Topics {
 		want := codePolicyViolation
 		if pt.Topic == plainTopic {
@@ -187,7 +193,8 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	dt.Partitions = []kmsg.DeleteRecordsRequestTopicPartition{{Partition: 0, Offset: 5}}
 	del.Topics = append(del.Topics, dt)
 	del.TimeoutMillis = 5000
-	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.DeleteRecordsResponse](fix, del, 2).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, codePolicyViolation,
+		roundTrip[*kmsg.DeleteRecordsResponse](fix, del, 2).Topics[0].Partitions[0].ErrorCode)
 
 	grow := kmsg.NewPtrCreatePartitionsRequest()
 	gt := kmsg.NewCreatePartitionsRequestTopic()
@@ -317,7 +324,9 @@ func TestNodeRejectsTooNewAPIVersions(t *testing.T) {
 		resp := kmsg.NewPtrApiVersionsResponse()
 		require.NoError(t, resp.ReadFrom(b))
 		require.Equal(t, codeUnsupportedVersion, resp.ErrorCode)
-		require.True(t, slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == keyAPIVersions && k.MaxVersion >= 3 }))
+		require.True(t, slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+			return k.ApiKey == keyAPIVersions && k.MaxVersion >= 3
+		}))
 		req.Version = 0
 		again, err := c.roundTrip(req)
 		require.NoError(t, err)
@@ -395,7 +404,8 @@ func TestSelfMirroringIsRejected(t *testing.T) {
 		require.Equal(t, int64(1), w.endOffset(topic, 0))
 		w.write(topic, "still ours", 1)
 		// Selecting the topic with an include pattern must not start mirroring it either.
-		res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
+		res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil,
+			client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
 		require.NoError(t, err)
 		require.NoError(t, res.Err())
 		w.write(topic, "still ours", 2)
@@ -420,7 +430,8 @@ func TestLoopBetweenNodesIsRejected(t *testing.T) {
 		b.awaitState("MIRRORING", topic)
 		b.awaitEnd(topic, 0, 1)
 
-		require.NoError(t, a.adm.CreateClusterMirror(a.ctx, a.mirror, map[string]*string{"bootstrap.servers": new(b.node.kafka)}))
+		require.NoError(t,
+			a.adm.CreateClusterMirror(a.ctx, a.mirror, map[string]*string{"bootstrap.servers": new(b.node.kafka)}))
 		res, err = a.adm.StartMirrorTopics(a.ctx, a.mirror, []string{topic}, client.StartOptions{TopicMetadata: meta})
 		require.NoError(t, err)
 		require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
@@ -435,7 +446,9 @@ func TestLoopBetweenNodesIsRejected(t *testing.T) {
 func TestWildcardSkipsInternalTopics(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
-		for _, n := range []string{"__consumer_offsets", "__transaction_state", "__mirror_state", "__anything", "_schemas", "t"} {
+		for _, n := range []string{
+			"__consumer_offsets", "__transaction_state", "__mirror_state", "__anything", "_schemas", "t",
+		} {
 			w.createSourceTopic(n, 1, func(tp *stub.Topic) {
 				tp.Internal = n == "__consumer_offsets" || n == "__transaction_state"
 				tp.Partitions[0].Fill(2)
@@ -471,7 +484,8 @@ func TestSecondMirrorCannotClaimTopic(t *testing.T) {
 		second.createSourceTopic(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
 		second.createMirror()
 		require.ErrorIs(t, second.tryStart(topic), messages.ErrTopicInMirror)
-		res, err := second.adm.StartMirrorTopics(w.ctx, second.mirror, nil, client.StartOptions{IncludePatterns: []string{topic}})
+		res, err := second.adm.StartMirrorTopics(w.ctx, second.mirror, nil,
+			client.StartOptions{IncludePatterns: []string{topic}})
 		second.requireOK(res, err)
 		second.awaitRefreshes(2)
 		name, _ := w.topicConfig(topic, "mirror.name")
@@ -505,6 +519,8 @@ func TestInvalidPatternsChangeNothing(t *testing.T) {
 		w.awaitEqual(topic)
 		list, err := w.adm.ListClusterMirrors(w.ctx)
 		require.NoError(t, err)
-		require.False(t, slices.ContainsFunc(list, func(m client.ListedMirror) bool { return m.Name == w.mirror+"-bad" }))
+		require.False(t, slices.ContainsFunc(list, func(m client.ListedMirror) bool {
+			return m.Name == w.mirror+"-bad"
+		}))
 	})
 }

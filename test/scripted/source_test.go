@@ -22,9 +22,15 @@ import (
 func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		const limit = 6
-		w := newFixture(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.max.backoff.ms=3000", "mirror.state.topic.num.partitions=1")
+		w := newFixture(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit),
+			"mirror.failed.retry.max.backoff.ms=3000", "mirror.state.topic.num.partitions=1")
 		five := func(base int64) []byte {
-			return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Value: []byte("a")}, {Value: []byte("b")}, {Value: []byte("c")}, {Value: []byte("d")}, {Value: []byte("e")}}})
+			return stub.Build(stub.Spec{
+				Base: base, Records: []stub.Record{
+					{Value: []byte("a")}, {Value: []byte("b")}, {Value: []byte("c")}, {Value: []byte("d")},
+					{Value: []byte("e")},
+				},
+			})
 		}
 		length := func(n int32) []byte {
 			b := five(0)
@@ -41,7 +47,9 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 			tp.Partitions[1].Put(five(0), five(5))
 			tp.Partitions[2].PutRaw(0, 4, 0, length(1<<31-1))
 			tp.Partitions[3].PutRaw(0, 4, 0, length(-1))
-			tp.Partitions[4].Put(stub.Build(stub.Spec{Payload: make([]byte, 80-61), Count: 1_000_000, LastOffsetDelta: 999_999}))
+			tp.Partitions[4].Put(stub.Build(stub.Spec{
+				Payload: make([]byte, 80-61), Count: 1_000_000, LastOffsetDelta: 999_999,
+			}))
 		})
 		w.createMirror()
 		require.NoError(t, w.tryStart(topic))
@@ -55,12 +63,16 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 		w.awaitEnd(topic, 0, 10)
 		for p := range int32(5) {
 			if p >= 2 {
-				d := w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "FAILED" && d.RetryAttempt == limit })
+				d := w.awaitPartition(topic, p, func(d client.DescribedPartition) bool {
+					return d.State == "FAILED" && d.RetryAttempt == limit
+				})
 				require.NotEmpty(t, d.ErrorText)
 				require.Zero(t, w.endOffset(topic, p))
 				continue
 			}
-			w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "MIRRORING" && d.RetryAttempt == 0 })
+			w.awaitPartition(topic, p, func(d client.DescribedPartition) bool {
+				return d.State == "MIRRORING" && d.RetryAttempt == 0
+			})
 			require.NoError(t, w.compareWithSource(topic, p))
 		}
 		before, _ := w.stateRecords()
@@ -222,7 +234,8 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 			return fmt.Errorf("sessions %v", w.src.Broker(0).Sessions())
 		})
 		w.pause(topic)
-		testkit.Await(t, "the partition to leave the session", func() error { // The source must see the partition leave the session.
+		testkit.Await(t, "the partition to leave the session", func() error {
+			// The source must see the partition leave the session.
 			for _, s := range w.src.Broker(0).Sessions() {
 				if _, still := s[tp]; still {
 					return fmt.Errorf("not forgotten: %v", s)
@@ -232,7 +245,8 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 		})
 		w.stop(topic)
 		w.src.Update(func(s *stub.State) {
-			s.Mirrors[0] = append(s.Mirrors[0], stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{tp: 1}))
+			s.Mirrors[0] = append(s.Mirrors[0],
+				stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{tp: 1}))
 			p := s.Topics[topic].Partitions[0]
 			p.Truncate(10)
 			p.Epoch = 3

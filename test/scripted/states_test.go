@@ -54,7 +54,8 @@ func TestPauseResumeAndStopValidateTopicState(t *testing.T) {
 		for _, s := range w.src.Seen(keyFetch)[before:] {
 			for _, ft := range s.Body.(*kmsg.FetchRequest).Topics {
 				for _, fp := range ft.Partitions {
-					require.True(t, fp.Partition != 0 || fp.FetchOffset >= 9, "fetched from %d, below the last mirrored batch", fp.FetchOffset)
+					require.True(t, fp.Partition != 0 ||
+						fp.FetchOffset >= 9, "fetched from %d, below the last mirrored batch", fp.FetchOffset)
 				}
 			}
 		}
@@ -163,7 +164,8 @@ func TestCreateValidatesMirrorName(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
 		for _, row := range []struct{ what, name string }{
-			{"stopped", "a.stopped"}, {"paused", "a.paused"}, {"empty", ""}, {"long", strings.Repeat("x", 250)}, {"slash", "a/b"},
+			{"stopped", "a.stopped"}, {"paused", "a.paused"}, {"empty", ""},
+			{"long", strings.Repeat("x", 250)}, {"slash", "a/b"},
 		} {
 			require.ErrorIs(t, w.tryCreate(row.name), messages.ErrInvalidMirrorName, row.what)
 		}
@@ -214,7 +216,8 @@ func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 		// both the metadata refresh and the fetcher request a bump.
 		p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch > 16 })
 		require.Contains(t, []int32{25, 26}, p.LeaderEpoch)
-		require.NotContains(t, w.node.log.String(), `"topic": "`+topic+`", "partition": 0, "from": "MIRRORING", "state": "FAILED"`)
+		require.NotContains(t, w.node.log.String(),
+			`"topic": "`+topic+`", "partition": 0, "from": "MIRRORING", "state": "FAILED"`)
 	})
 }
 
@@ -256,7 +259,9 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 		out := w.createSourceTopic("orders-internal", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
 		const pre = "orders-"
 		w.createMirror()
-		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{pre + ".*"}, ExcludePatterns: []string{out}})
+		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{
+			IncludePatterns: []string{pre + ".*"}, ExcludePatterns: []string{out},
+		})
 		w.requireOK(res, err)
 		w.awaitState("MIRRORING", in)
 		w.awaitEqual(in)
@@ -274,7 +279,9 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 		require.Equal(t, pre+".*", list("include"))
 		require.Equal(t, "__.*,"+out+",.*", list("exclude"))
 		require.ErrorIs(t, w.tryStart(out), kerr.InvalidRequest, "it matches a configured exclude")
-		res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{in}, client.StartOptions{IncludePatterns: []string{".*"}, TopicMetadata: w.sourceMetadata(in)})
+		res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{in}, client.StartOptions{
+			IncludePatterns: []string{".*"}, TopicMetadata: w.sourceMetadata(in),
+		})
 		w.requireOK(res, err)
 		require.Equal(t, pre+".*,.*", list("include"))
 		require.Equal(t, "__.*,"+out, list("exclude"))
@@ -344,7 +351,8 @@ func TestSourceOutageKeepsMirroringState(t *testing.T) {
 func (fix *fixture) stateHistory(topic string) []string {
 	var out []string
 	for line := range strings.Lines(fix.node.log.String()) {
-		if (strings.Contains(line, "partition state changed") || strings.Contains(line, "partition failed")) && strings.Contains(line, `"topic": "`+topic+`"`) {
+		if (strings.Contains(line, "partition state changed") || strings.Contains(line, "partition failed")) &&
+			strings.Contains(line, `"topic": "`+topic+`"`) {
 			_, rest, _ := strings.Cut(line, `"state": "`)
 			state, _, _ := strings.Cut(rest, `"`)
 			out = append(out, state)
@@ -433,14 +441,18 @@ func TestRecoverClearsPermanentFailure(t *testing.T) {
 		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 		w.mirrorAndAwait(topic)
 		w.appendCorruptBatch(topic)
-		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt == 3 })
+		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+			return p.State == "FAILED" && p.RetryAttempt == 3
+		})
 		w.repairCorruptBatch(topic)
 		w.awaitRefreshes(2)
 		require.Equal(t, "FAILED", w.describe(topic, 0).State, "it is permanent")
 		res, err := w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic})
 		w.requireOK(res, err)
 		w.awaitEqual(topic)
-		p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.RetryAttempt == 0 })
+		p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+			return p.State == "MIRRORING" && p.RetryAttempt == 0
+		})
 		require.Zero(t, p.TruncatedRecords)
 		require.NotContains(t, w.stateHistory(topic)[2:], "LOG_TRUNCATION")
 		res, err = w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic})
@@ -482,7 +494,8 @@ func TestLaterSourceTopicIsDiscovered(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		w := newFixture(t)
 		w.createMirror()
-		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{"new.*"}})
+		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil,
+			client.StartOptions{IncludePatterns: []string{"new.*"}})
 		w.requireOK(res, err)
 		other := w.createSourceTopic("old", 1, nil)
 		topic := w.createSourceTopic("new1", 3, func(tp *stub.Topic) { tp.Partitions[2].Fill(4) })
@@ -606,11 +619,15 @@ func TestNodeRestartsDuringSourceOutage(t *testing.T) {
 		w.mirrorAndAwait(topic)
 		w.src.Broker(0).Down()
 		w.restart()
-		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt == limit })
+		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+			return p.State == "FAILED" && p.RetryAttempt == limit
+		})
 		w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(2) })
 		require.NoError(t, w.src.Broker(0).Up())
 		w.awaitEqual(topic)
-		p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.RetryAttempt == 0 })
+		p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool {
+			return p.State == "MIRRORING" && p.RetryAttempt == 0
+		})
 		require.Zero(t, p.TruncatedRecords)
 		require.NotContains(t, w.stateHistory(topic)[2:], "LOG_TRUNCATION")
 	})

@@ -26,8 +26,9 @@ import (
 func corruptSource(c *stopCase) { c.appendCorruptBatch(c.name) }
 
 const (
-	stopEpoch  int32 = 3  // leader epoch of the source's records
-	aheadEpoch int32 = 40 // a source leader epoch above the destination's, which forces the destination to bump its epoch
+	stopEpoch int32 = 3 // leader epoch of the source's records
+	// A source leader epoch above the destination's, which forces the destination to bump its epoch.
+	aheadEpoch int32 = 40
 	// connectionsMax is the most connections that a mirror may have to one source broker. The
 	// mirror has five clients (metadata, rounds, config and ACL sync, offset sync, fetcher), and each may
 	// have a second connection while it reconnects. The diagnosis of a failed round has one more.
@@ -162,7 +163,9 @@ func stopStates() []stopState {
 			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 			// The response means only that the request is stored. A partition that sees it together
 			// with the stop never enters PAUSING.
-			c.awaitPartition(c.name, 0, func(p client.DescribedPartition) bool { return p.State == "PAUSING" || p.State == "PAUSED" })
+			c.awaitPartition(c.name, 0, func(p client.DescribedPartition) bool {
+				return p.State == "PAUSING" || p.State == "PAUSED"
+			})
 		}},
 		{name: "PAUSED", state: "PAUSED", reach: func(c *stopCase) {
 			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
@@ -247,13 +250,15 @@ func TestStopAfterRestartWithoutSource(t *testing.T) {
 // of attempts, and is not retried before the test stops it.
 func newStopCase(t *testing.T, f sourceFault, attempts int) *stopCase {
 	t.Helper()
-	w := newFixture(t, "replica.socket.timeout.ms=60000", "mirror.failed.retry.initial.backoff.ms=100000", fmt.Sprint("mirror.failed.retry.max.attempts=", attempts))
+	w := newFixture(t, "replica.socket.timeout.ms=60000", "mirror.failed.retry.initial.backoff.ms=100000",
+		fmt.Sprint("mirror.failed.retry.max.attempts=", attempts))
 	c := &stopCase{fixture: w, hang: map[int16]*hangSwitch{keyDescribeMirrors: {}, keyMetadata: {}}}
 	var configs []string
 	if f.tls {
 		settings, trust := newServerTLS(t)
 		c.src = startSource(t, stub.Options{ClusterID: w.mirror, TLS: settings})
-		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM", "ssl.truststore.certificates="+trust)
+		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM",
+			"ssl.truststore.certificates="+trust)
 	}
 	var err error
 	c.proxy, err = proxy.NewFaulty(proxy.AnyPort, c.src.Address())
@@ -277,7 +282,9 @@ func newServerTLS(t *testing.T) (settings *tls.Config, trust string) {
 	t.Helper()
 	ca := pki.NewAuthority(t)
 	pair := ca.Issue(t, "source", time.Now().Add(time.Hour))
-	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{pair.Cert.Raw}, PrivateKey: pair.Key}}}, string(ca.CA())
+	return &tls.Config{
+		Certificates: []tls.Certificate{{Certificate: [][]byte{pair.Cert.Raw}, PrivateKey: pair.Key}},
+	}, string(ca.CA())
 }
 
 // dropNewConnections gives the proxy's port to a host that the node cannot reach, so that a dial
@@ -310,7 +317,8 @@ func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 	c.stopAndWrite(times, func(p client.DescribedPartition) {
 		require.Equal(c.t, stopEpoch, p.LastMirrorEpoch)
 		path := slices.DeleteFunc(c.stateHistory(c.name), func(s string) bool { return s == "" })
-		require.Contains(c.t, s.statesBeforeStopping(), path[max(0, len(path)-3)], "unexpected state before STOPPING: %v", path)
+		require.Contains(c.t, s.statesBeforeStopping(), path[max(0, len(path)-3)],
+			"unexpected state before STOPPING: %v", path)
 		c.checkLog(s, before, p, end)
 	})
 }
@@ -408,7 +416,9 @@ func (c *stopCase) queryStatus() {
 	c.describe(c.name, 0)
 	require.Equal(c.t, c.name, c.queryPartition(c.name, 0)["topic"])
 	rows := c.node.query("mirrors")
-	require.True(c.t, slices.ContainsFunc(rows, func(r map[string]any) bool { return r["mirror"] == c.mirror || r["name"] == c.mirror }), "%v", rows)
+	require.True(c.t, slices.ContainsFunc(rows, func(r map[string]any) bool {
+		return r["mirror"] == c.mirror || r["name"] == c.mirror
+	}), "%v", rows)
 	list, err := c.adm.ListClusterMirrors(c.ctx)
 	require.NoError(c.t, err)
 	require.True(c.t, slices.ContainsFunc(list, func(m client.ListedMirror) bool { return m.Name == c.mirror }))

@@ -17,7 +17,9 @@ import (
 
 // idempotentBatch builds a one-record batch from an idempotent producer.
 func idempotentBatch(base, pid int64, seq int32, value string) []byte {
-	return stub.Build(stub.Spec{Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Records: []stub.Record{{Value: []byte(value)}}})
+	return stub.Build(stub.Spec{
+		Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Records: []stub.Record{{Value: []byte(value)}},
+	})
 }
 
 // After a failover, a producer of the source can retry a batch, and continue after batches that were not copied.
@@ -69,7 +71,8 @@ func TestSourceProducerContinuesAfterFailover(t *testing.T) {
 				rs := w.consume(topic, 5, 2)
 				require.Equal(t, []int64{5, 6}, offsets(rs))
 				require.Equal(t, []string{"new", "fresh"}, []string{string(rs[0].Value), string(rs[1].Value)})
-				require.True(t, parseHeaders(t, w.fetch(topic, 0, 4, 0).RecordBatches)[0].isControl(), "the reset record")
+				require.True(t, parseHeaders(t, w.fetch(topic, 0, 4, 0).RecordBatches)[0].isControl(),
+					"the reset record")
 			})
 		})
 	}
@@ -100,7 +103,9 @@ func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 		t.Run(fmt.Sprintf("%d open", open), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newFixture(t)
-				topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { appendTransactions(tp.Partitions[0], open) })
+				topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
+					appendTransactions(tp.Partitions[0], open)
+				})
 				w.mirrorAndAwait(topic)
 				require.Equal(t, int64(5), w.listOffset(topic, 0, latest, 1).Offset, "last stable offset")
 				before := w.describe(topic, 0).LeaderEpoch
@@ -217,17 +222,22 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 		tp0 := messages.TopicPartition{Topic: topic}
 		b.Update(func(s *stub.State) {
 			s.Versions = stub.VersionsWithMirrors()
-			s.Mirrors[0] = append(s.Mirrors[0], stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{tp0: 3}))
+			s.Mirrors[0] = append(s.Mirrors[0],
+				stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{tp0: 3}))
 			p := s.NewTopic(topic, id, 1).Partitions[0]
 			p.Epoch = 3
 			p.Fill(8)
 			p.Epoch = 14
-			p.Put(stub.Build(stub.Spec{Base: 8, Epoch: 14, Control: true, Records: []stub.Record{{Key: []byte{0, 0, 0, 6}, Value: []byte{0, 0, 1, 'x', 0}}}}))
+			p.Put(stub.Build(stub.Spec{
+				Base: 8, Epoch: 14, Control: true,
+				Records: []stub.Record{{Key: []byte{0, 0, 0, 6}, Value: []byte{0, 0, 1, 'x', 0}}},
+			}))
 			p.Fill(2)
 		})
 		w.src = b
 		w.createMirror()
-		require.ErrorContains(t, w.tryStart(topic), "would remove 2 records", "equal last mirror epochs do not show who took over")
+		require.ErrorContains(t, w.tryStart(topic), "would remove 2 records",
+			"equal last mirror epochs do not show who took over")
 		w.forceStart(topic)
 		w.awaitEqual(topic)
 		w.awaitState("MIRRORING", topic)

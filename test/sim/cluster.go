@@ -58,7 +58,16 @@ type cluster struct {
 }
 
 func newCluster(w *simulation, name string) *cluster {
-	c := &cluster{w: w, name: name, link: linkUp, lookup: lookupOK, hints: true, follower: followerUp, behind: map[int]bool{}, replayed: mirrorstate.NewShard(0)}
+	c := &cluster{
+		w:        w,
+		name:     name,
+		link:     linkUp,
+		lookup:   lookupOK,
+		hints:    true,
+		follower: followerUp,
+		behind:   map[int]bool{},
+		replayed: mirrorstate.NewShard(0),
+	}
 	for p := range simPartitions {
 		c.image = append(c.image, topicImage{desired: messages.DesiredNone, leader: p % simNodes})
 		c.replicas = append(c.replicas, newReplica())
@@ -142,5 +151,6 @@ func (d described) wouldLoop() bool { return d.listed && d.state != messages.Sta
 // or the operator has stopped it and its stored state is STOPPED.
 func (c *cluster) writable(p int) bool {
 	d := c.image[p].desired
-	return d == messages.DesiredNone || (d == messages.DesiredStopped && c.storedState(p).State == messages.StateStopped)
+	return d == messages.DesiredNone ||
+		(d == messages.DesiredStopped && c.storedState(p).State == messages.StateStopped)
 }

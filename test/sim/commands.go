@@ -17,30 +17,57 @@ type externalCommand struct {
 // externalCommands lists all commands except run, fail, lose and twice, which act on a pending
 // action (see [simulation.resolveAction]).
 var externalCommands = map[string]externalCommand{
-	"write":    {"CLUSTER TOPIC [N]: a client writes", onPartition(func(c *cluster, p int, arg string) bool { return c.writeMany(p, arg) })},
-	"begin":    {"CLUSTER TOPIC: a client writes in a new transaction", onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindTxn) >= 0 })},
-	"commit":   {"CLUSTER TOPIC: the oldest transaction is committed", onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindCommit) >= 0 })},
-	"elect":    {"CLUSTER TOPIC [N]: N elections", onPartition((*cluster).electLeader)},
-	"unclean":  {"CLUSTER TOPIC N: an unclean election that loses N records", onPartition((*cluster).electUnclean)},
-	"revive":   {"CLUSTER TOPIC: an unclean election that brings back what the last one lost", onPartition((*cluster).electFormerLeader)},
-	"retain":   {"CLUSTER TOPIC N: retention or DeleteRecords removes the oldest N", onPartition((*cluster).deleteOldestRecords)},
-	"want":     {"CLUSTER TOPIC active|paused|stopped: an operator sets the desired state", onPartition((*cluster).setDesired)},
-	"all":      {"CLUSTER active|paused|stopped: an operator sets the desired state of all topics", onCluster((*cluster).setAllDesired)},
-	"recover":  {"CLUSTER TOPIC: RecoverMirrorTopics", toLeader(fsm.Recover{})},
-	"fault":    {"CLUSTER TOPIC: a refresh finds a topic mismatch", toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"})},
-	"over":     {"CLUSTER TOPIC: a refresh finds the mismatch resolved", toLeader(fsm.FaultCleared{})},
-	"policy":   {"CLUSTER TOPIC: the retry limits change", toLeader(fsm.PolicyChanged{})},
-	"refresh":  {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refreshSourceMetadata)},
-	"reconn":   {"CLUSTER: connection settings change", onCluster((*cluster).reconnect)},
-	"link":     {"CLUSTER up|down|foreign: the connection to its source", onCluster((*cluster).setLink)},
-	"lookup":   {"CLUSTER ok|blind|silent: last mirror epoch lookups succeed, find nothing or fail", onCluster((*cluster).setLookup)},
+	"write": {
+		"CLUSTER TOPIC [N]: a client writes",
+		onPartition(func(c *cluster, p int, arg string) bool { return c.writeMany(p, arg) }),
+	},
+	"begin": {
+		"CLUSTER TOPIC: a client writes in a new transaction",
+		onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindTxn) >= 0 }),
+	},
+	"commit": {
+		"CLUSTER TOPIC: the oldest transaction is committed",
+		onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindCommit) >= 0 }),
+	},
+	"elect":   {"CLUSTER TOPIC [N]: N elections", onPartition((*cluster).electLeader)},
+	"unclean": {"CLUSTER TOPIC N: an unclean election that loses N records", onPartition((*cluster).electUnclean)},
+	"revive": {
+		"CLUSTER TOPIC: an unclean election that brings back what the last one lost",
+		onPartition((*cluster).electFormerLeader),
+	},
+	"retain": {
+		"CLUSTER TOPIC N: retention or DeleteRecords removes the oldest N", onPartition((*cluster).deleteOldestRecords),
+	},
+	"want": {
+		"CLUSTER TOPIC active|paused|stopped: an operator sets the desired state", onPartition((*cluster).setDesired),
+	},
+	"all": {
+		"CLUSTER active|paused|stopped: an operator sets the desired state of all topics",
+		onCluster((*cluster).setAllDesired),
+	},
+	"recover": {"CLUSTER TOPIC: RecoverMirrorTopics", toLeader(fsm.Recover{})},
+	"fault": {
+		"CLUSTER TOPIC: a refresh finds a topic mismatch",
+		toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"}),
+	},
+	"over":    {"CLUSTER TOPIC: a refresh finds the mismatch resolved", toLeader(fsm.FaultCleared{})},
+	"policy":  {"CLUSTER TOPIC: the retry limits change", toLeader(fsm.PolicyChanged{})},
+	"refresh": {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refreshSourceMetadata)},
+	"reconn":  {"CLUSTER: connection settings change", onCluster((*cluster).reconnect)},
+	"link":    {"CLUSTER up|down|foreign: the connection to its source", onCluster((*cluster).setLink)},
+	"lookup": {
+		"CLUSTER ok|blind|silent: last mirror epoch lookups succeed, find nothing or fail",
+		onCluster((*cluster).setLookup),
+	},
 	"hints":    {"CLUSTER on|off: whether it names leaders in its errors", onCluster((*cluster).setLeaderHints)},
 	"follower": {"CLUSTER up|lagging|down: the second replica of its partitions", onCluster((*cluster).setFollower)},
 	"support":  {"CLUSTER on|off: mirror.support.unclean.leader.election", onCluster((*cluster).setUncleanSupport)},
 	"crash":    {"NODE|CLUSTER: a node, or a cluster's coordinator", crash},
-	"resend":   {"NODE: pending coordinator requests are retried", onNode(func(n *node, _ int) bool { n.resend(); return true })},
-	"fetch":    {"NODE TOPIC: a fetcher sends a request", onNode((*node).sendFetch)},
-	"timer":    {"NODE TOPIC: a retry timer fires", onNode((*node).fireRetryTimer)},
+	"resend": {
+		"NODE: pending coordinator requests are retried", onNode(func(n *node, _ int) bool { n.resend(); return true }),
+	},
+	"fetch": {"NODE TOPIC: a fetcher sends a request", onNode((*node).sendFetch)},
+	"timer": {"NODE TOPIC: a retry timer fires", onNode((*node).fireRetryTimer)},
 }
 
 func partitionOf(topic string) int { return slices.Index(topics, topic) }
@@ -220,7 +247,11 @@ func (c *cluster) setDesired(p int, arg string) bool {
 	t := &c.image[p]
 	from := t.desired
 	stored := c.storedState(p).State
-	to := map[string]messages.Desired{"active": messages.DesiredActive, "paused": messages.DesiredPaused, "stopped": messages.DesiredStopped}[arg]
+	to := map[string]messages.Desired{
+		"active":  messages.DesiredActive,
+		"paused":  messages.DesiredPaused,
+		"stopped": messages.DesiredStopped,
+	}[arg]
 	ok := false
 	switch {
 	case from == to:
@@ -257,7 +288,8 @@ func (c *cluster) refreshSourceMetadata(string) bool {
 			c.notifyLeaders(p, fsm.Refreshed{OK: true})
 			c.notifyLeaders(p, fsm.Refreshed{OK: true})
 			for _, n := range c.nodes {
-				if s := c.storedState(p).State; n.holdsClaim(p) && s != messages.StateStopped && s != messages.StateStopping {
+				if s := c.storedState(p).State; n.holdsClaim(p) && s != messages.StateStopped &&
+					s != messages.StateStopping {
 					n.bumpEpochIfSourceIsNear(p)
 				}
 			}
@@ -324,7 +356,14 @@ func (c *cluster) truncateFollower(p int) {
 }
 
 func (c *cluster) countTruncatedReplicas(p int) fsm.Convergence {
-	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: c.uncleanSupport}
+	out := fsm.Convergence{
+		Assigned:          2,
+		InSync:            2,
+		InSyncTruncated:   2,
+		AssignedTruncated: 2,
+		MinInSync:         1,
+		Unclean:           c.uncleanSupport,
+	}
 	if c.behind[p] {
 		out.InSyncTruncated = 1
 		out.AssignedTruncated = 1

@@ -84,7 +84,10 @@ func (cov *coverage) requireComplete(t *testing.T, seeds int) {
 			}
 		}
 	}
-	for _, what := range []string{"a stopped 2 times", "b stopped 3 times", "failback to a", "failback to b", "truncation on a", "truncation on b", "gap on b"} {
+	for _, what := range []string{
+		"a stopped 2 times", "b stopped 3 times", "failback to a", "failback to b", "truncation on a",
+		"truncation on b", "gap on b",
+	} {
 		if cov.seeds[what] == 0 {
 			t.Errorf("no seed: %s", what)
 		}

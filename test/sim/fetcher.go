@@ -80,7 +80,8 @@ func (c *cluster) serveFetch(p int, f *fetcher, offset int, lastEpoch int32) fet
 	rep := c.replicas[p]
 	t := c.image[p]
 	got := fetchResponse{offset: offset, reply: fetch.PartitionResponse{
-		HighWatermark: int64(rep.end()), LogStart: int64(rep.start), DivergingEpoch: -1, DivergingEnd: -1, Leader: fetch.Leader{ID: messages.NoNode},
+		HighWatermark: int64(rep.end()), LogStart: int64(rep.start), DivergingEpoch: -1, DivergingEnd: -1,
+		Leader: fetch.Leader{ID: messages.NoNode},
 	}}
 	r := &got.reply
 	if c.hints {
@@ -142,7 +143,8 @@ func (n *node) onFetchResponse(p int, f *fetcher, got fetchResponse, fault bool)
 		return
 	}
 	v := fetch.View{
-		TopicPartition: topicOf(p), FetchOffset: int64(got.offset), SourceEpoch: f.sourceEpoch, SourceBroker: messages.NodeID(f.broker),
+		TopicPartition: topicOf(p), FetchOffset: int64(got.offset), SourceEpoch: f.sourceEpoch,
+		SourceBroker: messages.NodeID(f.broker),
 		Local: fetch.LocalState{
 			LogStart: int64(rep.start), HighWatermark: int64(rep.end()), End: int64(rep.end()),
 			LeaderEpoch: rep.claimed, LatestEpoch: rep.latestEpoch(),
@@ -197,7 +199,8 @@ func (n *node) appendFetched(p int, f *fetcher, got fetchResponse, d fetch.Decis
 		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "disk"})
 		return
 	}
-	if !n.holdsClaim(p) || rep.generation != generation || rep.end() != got.offset || rep.mode != messages.ModeMirroring {
+	if !n.holdsClaim(p) || rep.generation != generation || rep.end() != got.offset ||
+		rep.mode != messages.ModeMirroring {
 		return // The journal rejects the append, so the batches are fetched again.
 	}
 	if d.Scan.Batches > 0 {

@@ -16,11 +16,12 @@ type generator struct {
 	partitions int
 	weights    []int
 	sum        int
-	external   int // The percentage of commands that inject an event, such as a write or crash, instead of running a pending action.
-	fail       int // One in this many actions fails; 0 means none.
-	lose       int
-	twice      int
-	inOrder    int // How often, in percent, the oldest pending action is chosen instead of a random one.
+	// The percentage of commands that inject an event, such as a write or crash, instead of running a pending action.
+	external int
+	fail     int // One in this many actions fails; 0 means none.
+	lose     int
+	twice    int
+	inOrder  int // How often, in percent, the oldest pending action is chosen instead of a random one.
 }
 
 // commandKind is a kind of external command that the generator can draw.
@@ -45,8 +46,16 @@ var commandKinds = []commandKind{
 	{2, true, false, func(g *generator) string { return "refresh " + g.randomCluster().name }},
 	{2, false, true, func(g *generator) string { return "crash " + g.randomNode().name }},
 	{2, false, true, func(g *generator) string { return "crash " + g.randomCluster().name }},
-	{2, false, true, func(g *generator) string { return fmt.Sprintf("elect %s %d", g.randomPartition(nil), 1+g.rng.IntN(3)) }},
-	{1, false, true, func(g *generator) string { return fmt.Sprintf("elect %s %d", g.randomPartition(nil), 1+g.rng.IntN(15)) }},
+	{
+		2, false, true, func(g *generator) string {
+			return fmt.Sprintf("elect %s %d", g.randomPartition(nil), 1+g.rng.IntN(3))
+		},
+	},
+	{
+		1, false, true, func(g *generator) string {
+			return fmt.Sprintf("elect %s %d", g.randomPartition(nil), 1+g.rng.IntN(15))
+		},
+	},
 	{2, false, false, func(g *generator) string {
 		return fmt.Sprintf("unclean %s %d", g.randomPartition(g.isProduceTarget), 1+g.rng.IntN(4))
 	}},
@@ -171,7 +180,8 @@ func (g *generator) desiredStateCommand() string {
 	p := g.rng.IntN(g.partitions)
 	c := g.randomCluster()
 	to := []string{"active", "active", "paused", "stopped", "stopped"}[g.rng.IntN(5)]
-	if c.name == "a" && c.image[p].desired == messages.DesiredNone && g.w.clusters[1].image[p].desired == messages.DesiredNone {
+	if c.name == "a" && c.image[p].desired == messages.DesiredNone &&
+		g.w.clusters[1].image[p].desired == messages.DesiredNone {
 		c = g.w.clusters[1]
 		to = "active"
 	}

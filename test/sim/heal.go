@@ -114,7 +114,8 @@ func (s *simulation) stopsDone() bool { return s.describeUnsettled(true) == "" }
 func (s *simulation) describeUnsettled(stopsOnly bool) string {
 	for _, c := range s.clusters {
 		for p := range simPartitions {
-			if c.image[p].desired == messages.DesiredNone || (stopsOnly && c.image[p].desired != messages.DesiredStopped) {
+			if c.image[p].desired == messages.DesiredNone ||
+				(stopsOnly && c.image[p].desired != messages.DesiredStopped) {
 				continue
 			}
 			if why := c.describeUnsettled(p); why != "" {
@@ -130,7 +131,8 @@ func (s *simulation) describeUnsettled(stopsOnly bool) string {
 
 func (c *cluster) describeUnsettled(p int) string {
 	want := map[messages.Desired]messages.State{
-		messages.DesiredActive: messages.StateMirroring, messages.DesiredPaused: messages.StatePaused, messages.DesiredStopped: messages.StateStopped,
+		messages.DesiredActive: messages.StateMirroring, messages.DesiredPaused: messages.StatePaused,
+		messages.DesiredStopped: messages.StateStopped,
 	}[c.image[p].desired]
 	pt := c.nodes[c.image[p].leader].parts[p]
 	stored := c.storedState(p)
@@ -144,7 +146,8 @@ func (c *cluster) describeUnsettled(p int) string {
 	case want == messages.StateStopped && !c.nodes[c.image[p].leader].gates[p].isOpen():
 		return "clients may not write"
 	case stored.TruncatedRecords != c.audits[p].removed:
-		return fmt.Sprintf("%s: %d records counted, %d removed", invCounted, stored.TruncatedRecords, c.audits[p].removed)
+		return fmt.Sprintf("%s: %d records counted, %d removed",
+			invCounted, stored.TruncatedRecords, c.audits[p].removed)
 	case c.audits[p].gaps > 0 && stored.GapTo == 0:
 		return invGap
 	case want == messages.StateMirroring:

@@ -27,12 +27,14 @@ const (
 	invCounted         = "the truncation count equals the number of records removed"
 	invGap             = "every gap is recorded"
 	invConverge        = "MIRRORING begins when the replicas have converged"
-	invLastMirrorEpoch = "the last mirror epoch matches the log, is written once per stop, and is removed only by the next stop"
-	invStopped         = "a STOPPED log is sealed, has no open transaction or producer state, and continues in a higher epoch"
-	invReset           = "a stop writes MIRROR_PID_RESET once"
-	invLost            = "a partition without a stored state skips the stop sequence only if its log is empty"
-	invNoSource        = "a stop finishes without the source"
-	invHeal            = "after faults end, partitions reach their desired state and mirrors equal their source"
+	invLastMirrorEpoch = "the last mirror epoch matches the log, is written once per stop, and is removed only by " +
+		"the next stop"
+	invStopped = "a STOPPED log is sealed, has no open transaction or producer state, " +
+		"and continues in a higher epoch"
+	invReset    = "a stop writes MIRROR_PID_RESET once"
+	invLost     = "a partition without a stored state skips the stop sequence only if its log is empty"
+	invNoSource = "a stop finishes without the source"
+	invHeal     = "after faults end, partitions reach their desired state and mirrors equal their source"
 )
 
 // audit is the history of one partition that the invariant checks need.
@@ -123,7 +125,8 @@ func (n *node) logAcceptsWrites(p int) bool {
 // is the case if the partition is STOPPED, or if the node does not know yet that the topic is
 // mirrored.
 func (n *node) mayWrite(p int, stored messages.State) bool {
-	return stored == messages.StateStopped || (stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone)
+	return stored == messages.StateStopped ||
+		(stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone)
 }
 
 // truncate removes the records from offset on. It reports a violation if the log is writable or the
@@ -135,7 +138,8 @@ func (c *cluster) truncate(p, offset int) fsm.Truncation {
 		return fsm.Truncation{}
 	}
 	s := c.storedState(p).State
-	if rep.mode == messages.ModeWritable || s == messages.StateStopped || s == messages.StatePaused || s == messages.StateUnknown {
+	if rep.mode == messages.ModeWritable || s == messages.StateStopped || s == messages.StatePaused ||
+		s == messages.StateUnknown {
 		c.w.fail(invTruncation, "%s %s: truncated to %d in %s, %s", c.name, topics[p], offset, s, rep.mode)
 	}
 	before := len(rep.log)
@@ -154,7 +158,8 @@ func (c *cluster) checkAppend(n *node, p int) {
 	switch s {
 	case messages.StateStopped, messages.StatePaused, messages.StateLogTruncation, messages.StateUnknown:
 		c.w.fail(invAppend, "%s %s: a fetched batch is appended in %s", n.name, topics[p], s)
-	case messages.StateMirroring, messages.StateEpochFencing, messages.StatePausing, messages.StateStopping, messages.StateFailed:
+	case messages.StateMirroring, messages.StateEpochFencing, messages.StatePausing, messages.StateStopping,
+		messages.StateFailed:
 	}
 	if !n.holdsClaim(p) {
 		c.w.fail(invAppend, "%s %s: a fetched batch is appended by a non-leader", n.name, topics[p])
@@ -208,7 +213,8 @@ func (c *cluster) checkRecord(p int, r mirrorstate.Record, before, after message
 		c.w.fail(invTable, "%s %s: %s follows %s", c.name, topics[p], to, before.State)
 	}
 	if r.State.LeaderEpoch < before.LeaderEpoch {
-		c.w.fail(invTable, "%s %s: a record of epoch %d after one of %d", c.name, topics[p], r.State.LeaderEpoch, before.LeaderEpoch)
+		c.w.fail(invTable, "%s %s: a record of epoch %d after one of %d",
+			c.name, topics[p], r.State.LeaderEpoch, before.LeaderEpoch)
 	}
 	if before.State != to {
 		c.checkTransition(p, before, to)
@@ -240,7 +246,8 @@ func (c *cluster) checkTransition(p int, before messages.PartitionState, to mess
 			c.w.fail(invConverge, "%s %s", c.name, topics[p])
 		}
 		a.stopping = false
-	case messages.StateFailed, messages.StateEpochFencing, messages.StatePausing, messages.StatePaused, messages.StateUnknown:
+	case messages.StateFailed, messages.StateEpochFencing, messages.StatePausing, messages.StatePaused,
+		messages.StateUnknown:
 	}
 }
 
@@ -259,11 +266,14 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	case rep.hasProducerState(p):
 		c.w.fail(invStopped, "%s %s: the source's producer state remains", c.name, topics[p])
 	case reset == messages.NoEpoch && rep.claimed <= max(before.LastMirrorEpoch, a.stopEpoch):
-		c.w.fail(invStopped, "%s %s: leader epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], rep.claimed, before.LastMirrorEpoch, a.stopEpoch)
+		c.w.fail(invStopped, "%s %s: leader epoch %d, LME %d, epoch at the stop %d",
+			c.name, topics[p], rep.claimed, before.LastMirrorEpoch, a.stopEpoch)
 	case reset != messages.NoEpoch && (reset <= before.LastMirrorEpoch || (a.resets > 0 && reset <= a.stopEpoch)):
-		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], reset, before.LastMirrorEpoch, a.stopEpoch)
+		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d",
+			c.name, topics[p], reset, before.LastMirrorEpoch, a.stopEpoch)
 	case before.Previous != messages.StateLogTruncation && before.LastMirrorEpoch != rep.epochBefore(rep.modeOffset):
-		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LastMirrorEpoch, rep.epochBefore(rep.modeOffset))
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d",
+			c.name, topics[p], before.LastMirrorEpoch, rep.epochBefore(rep.modeOffset))
 	}
 	resets := 0
 	for i := max(rep.modeOffset, rep.start); i < rep.end(); i++ {
@@ -280,24 +290,30 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	}
 }
 
-func (c *cluster) checkLastMirrorEpochChange(p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState) {
+func (c *cluster) checkLastMirrorEpochChange(
+	p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState,
+) {
 	a := &c.audits[p]
 	rep := c.replicas[p]
 	c.w.recordEvent("%s %s: LME %d -> %d", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
 	if after.LastMirrorEpoch == messages.NoEpoch {
 		keeps := r.State.Previous == messages.StateLogTruncation || r.State.Previous == messages.StateStopping
 		if !isStateRecord || r.State.State != messages.StateStopping || keeps {
-			c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LastMirrorEpoch, r.Kind)
+			c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is dropped by a record of kind %s",
+				c.name, topics[p], before.LastMirrorEpoch, r.Kind)
 		}
 		return
 	}
 	a.epochWrites++
 	switch {
 	case before.State != messages.StateStopping || before.Previous == messages.StateLogTruncation:
-		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is written in %s, previous %s", c.name, topics[p], after.LastMirrorEpoch, before.State, before.Previous)
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is written in %s, previous %s",
+			c.name, topics[p], after.LastMirrorEpoch, before.State, before.Previous)
 	case a.epochWrites > 1:
-		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d becomes %d in one stop", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d becomes %d in one stop",
+			c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
 	case rep.mode != messages.ModeSealed || after.LastMirrorEpoch != rep.epochBefore(rep.modeOffset):
-		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is written, the log says %d, journal %s", c.name, topics[p], after.LastMirrorEpoch, rep.epochBefore(rep.modeOffset), rep.mode)
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is written, the log says %d, journal %s",
+			c.name, topics[p], after.LastMirrorEpoch, rep.epochBefore(rep.modeOffset), rep.mode)
 	}
 }

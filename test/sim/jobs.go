@@ -190,7 +190,8 @@ func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool
 		_, offset, _ = rep.epochEnd(j.lastMirrorEpoch)
 	}
 	if theirs := src.replicas[p]; theirs.mode == messages.ModeMirroring && int(offset) < rep.end() {
-		n.c.w.fail(invLoop, "%s %s: to %d, while %s is %s", n.name, topics[p], offset, src.name, src.storedState(p).State)
+		n.c.w.fail(invLoop, "%s %s: to %d, while %s is %s",
+			n.name, topics[p], offset, src.name, src.storedState(p).State)
 	}
 	truncation := n.c.truncate(p, int(offset))
 	return fsm.Truncated{Work: o.Work, Truncation: truncation}, false

@@ -55,7 +55,10 @@ func (n *node) reset() {
 	n.version = 0
 	n.gates = make([]gate, simPartitions)
 	for p := range simPartitions {
-		n.parts = append(n.parts, &partitionActor{core: fsm.NewPartition(simMirror, topicOf(p), messages.NoOffset), epoch: -1})
+		n.parts = append(n.parts, &partitionActor{
+			core:  fsm.NewPartition(simMirror, topicOf(p), messages.NoOffset),
+			epoch: -1,
+		})
 		n.gates[p].forcedClosed = true
 	}
 }
@@ -135,7 +138,8 @@ func (n *node) holdsClaim(p int) bool {
 // admitWritesIfStopped lets clients write once the log is writable, the partition is STOPPED and
 // the operator has not requested another start.
 func (n *node) admitWritesIfStopped(p int) {
-	if pt := n.parts[p]; pt.opening == opened && pt.core.State() == messages.StateStopped && pt.core.View().Desired == messages.DesiredStopped {
+	if pt := n.parts[p]; pt.opening == opened && pt.core.State() == messages.StateStopped &&
+		pt.core.View().Desired == messages.DesiredStopped {
 		n.gates[p].admit = true
 	}
 }
@@ -190,7 +194,8 @@ func (n *node) handleOutput(p int, o fsm.Output) {
 	case fsm.Align, fsm.AwaitReplicas, fsm.RaiseEpoch, fsm.RunStep:
 		n.enqueueJob(p, o, false)
 	case fsm.Mismatch:
-		n.c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d", n.name, topics[p], o.Stored, o.Computed)
+		n.c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d",
+			n.name, topics[p], o.Stored, o.Computed)
 	case fsm.Refused:
 		if !errors.Is(o.Err, fsm.ErrRefused) {
 			n.c.w.fail(invTable, "%s %s: %v", n.name, topics[p], o.Err)
@@ -241,7 +246,11 @@ func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Result) {
 		pt.write = nil
 	}
 	if a.Err != nil {
-		n.stepPartition(p, fsm.WriteRefused{Number: w.Number, FencedEpoch: errors.Is(a.Err, messages.ErrFencedLeaderEpoch), Text: a.Err.Error()})
+		n.stepPartition(p, fsm.WriteRefused{
+			Number:      w.Number,
+			FencedEpoch: errors.Is(a.Err, messages.ErrFencedLeaderEpoch),
+			Text:        a.Err.Error(),
+		})
 		return
 	}
 	n.stepPartition(p, fsm.Written{Number: w.Number, Previous: a.Previous, Attempt: a.Attempt})

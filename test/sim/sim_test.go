@@ -46,8 +46,10 @@ func formatViolation(seed uint64, w *simulation, commands []string) string {
 		invariant, _, _ := strings.Cut(w.violation, ": ")
 		short := shrink(commands, *simTries, violatesInvariant(invariant))
 		again, _ := playCommands(short, true)
-		fmt.Fprintf(&b, "shortened from %d to %d commands, %s\n%s\n%strace:\n%s", len(commands), len(short), again.violation,
-			strings.Join(short, "\n"), again.formatState(), strings.Join(again.trace[max(0, len(again.trace)-150):], "\n"))
+		fmt.Fprintf(&b, "shortened from %d to %d commands, %s\n%s\n%strace:\n%s",
+			len(commands), len(short), again.violation,
+			strings.Join(short, "\n"), again.formatState(),
+			strings.Join(again.trace[max(0, len(again.trace)-150):], "\n"))
 	}
 	return b.String()
 }

@@ -54,7 +54,9 @@ func (s *soak) injectFaults(spared int, done func() bool) {
 		}
 		f := s.faults[s.round[0]]
 		s.round = s.round[1:]
-		ids := slices.DeleteFunc(slices.Clone(s.members), func(id int) bool { return (f.kill || f.mayExit) && id == spared })
+		ids := slices.DeleteFunc(slices.Clone(s.members), func(id int) bool {
+			return (f.kill || f.mayExit) && id == spared
+		})
 		s.random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 		ids = slices.Sorted(slices.Values(ids[:min(f.nodes, len(ids))]))
 		if f.disk != nil || f.cut {

@@ -144,5 +144,6 @@ func (e *entry) setOffset(offset int64) error {
 }
 
 func (e *entry) String() string {
-	return fmt.Sprintf("record %d of producer %d in partition %d at offset %d", e.number, e.producer, e.partition, e.offset)
+	return fmt.Sprintf("record %d of producer %d in partition %d at offset %d",
+		e.number, e.producer, e.partition, e.offset)
 }

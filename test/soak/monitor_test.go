@@ -106,7 +106,8 @@ func (s *soak) reportUsage() (err error) {
 			continue
 		}
 		early, late, flat := growth(samples, r.slack)
-		s.print("%s: peak %.0f; median of the long-lived node %.0f early and %.0f late (%d samples)", r.name, s.usage.peaks[i], early, late, len(samples))
+		s.print("%s: peak %.0f; median of the long-lived node %.0f early and %.0f late (%d samples)",
+			r.name, s.usage.peaks[i], early, late, len(samples))
 		if !flat {
 			err = errors.Join(err, fmt.Errorf("%s grew from %.0f to %.0f", r.name, early, late))
 		}

@@ -24,7 +24,8 @@ func (s *soak) runOverload() {
 		return err
 	})
 	for time.Since(s.began) < s.duration {
-		s.overload(runtime.NumCPU()*busyPerCore[s.random.IntN(len(busyPerCore))], min(time.Duration(10+s.random.IntN(80))*time.Second, s.duration/5))
+		s.overload(runtime.NumCPU()*busyPerCore[s.random.IntN(len(busyPerCore))],
+			min(time.Duration(10+s.random.IntN(80))*time.Second, s.duration/5))
 		s.awaitRecovery(time.Now())
 	}
 	s.drain()
@@ -35,7 +36,9 @@ func (s *soak) overload(processes int, length time.Duration) {
 	s.event("%d busy processes for %s", processes, length)
 	s.faultCounts[fmt.Sprint("busy processes ", processes)]++
 	for range processes {
-		p, err := proc.Start(proc.Spec{Name: "busy loop", Path: "sh", Args: []string{"-c", "while :; do :; done"}, Log: os.DevNull})
+		p, err := proc.Start(proc.Spec{
+			Name: "busy loop", Path: "sh", Args: []string{"-c", "while :; do :; done"}, Log: os.DevNull,
+		})
 		s.must(err)
 		defer p.Kill()
 	}
@@ -51,7 +54,8 @@ func (s *soak) reportRoles() (err error) {
 	for _, m := range s.roles.Stop() {
 		moves[m.Kind] += len(m.Holders) - 1
 		if m.Returns() > 0 {
-			err = errors.Join(err, fmt.Errorf("%s %s moved back and forth between the nodes %v", m.Kind, m.Name, m.Holders))
+			err = errors.Join(err, fmt.Errorf("%s %s moved back and forth between the nodes %v",
+				m.Kind, m.Name, m.Holders))
 		}
 	}
 	s.print("role moves: %v", moves)

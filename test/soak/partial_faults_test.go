@@ -36,7 +36,8 @@ func (s *soak) chooseFaults() {
 	s.faults = slices.Concat(faults, partialFaults)
 	if err := s.nodes.MountDisks(diskBytes); err != nil {
 		s.faults = slices.DeleteFunc(s.faults, func(f fault) bool { return f.disk != nil })
-		s.warning = fmt.Sprintf("WARNING: THIS RUN HAS NO DISK FAULTS, because they need root and loop devices: %v", err)
+		s.warning = fmt.Sprintf("WARNING: THIS RUN HAS NO DISK FAULTS, because they need root and loop devices: %v",
+			err)
 		s.print("%s", s.warning)
 	}
 }

@@ -28,7 +28,8 @@ func compareLogs(dirs []string, from, to int64) (next, size int64, err error) {
 				return next, size, fmt.Errorf("read offset %d in %s: %w", next, r.dir, err)
 			}
 			if !bytes.Equal(first.batch, r.batch) {
-				return next, size, fmt.Errorf("offset %d differs: %s has %+v, and %s has %+v", next, first.dir, first.header, r.dir, r.header)
+				return next, size, fmt.Errorf("offset %d differs: %s has %+v, and %s has %+v",
+					next, first.dir, first.header, r.dir, r.header)
 			}
 		}
 		next = first.header.LastOffset() + 1

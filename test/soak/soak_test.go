@@ -201,11 +201,15 @@ func (s *soak) startClusters() {
 // continuously follows the source's log start offset.
 func (s *soak) startWorkloads() {
 	rate := float64(s.rateMiB << 20)
-	s.mirrored = &workload{topic: "mirrored", rate: rate * 0.9, retention: 320 << 20, partitions: make([]partition, 8), sourceDir: s.kafka.LogDir(1)}
+	s.mirrored = &workload{
+		topic: "mirrored", rate: rate * 0.9, retention: 320 << 20, partitions: make([]partition, 8),
+		sourceDir: s.kafka.LogDir(1),
+	}
 	local := &workload{topic: "local", rate: rate * 0.1, retention: 96 << 20, partitions: make([]partition, 4)}
 	from := s.addWorkload(s.mirrored)
 	s.addWorkload(local)
-	s.must(s.admin.CreateClusterMirror(s.ctx, mirrorName, map[string]*string{"bootstrap.servers": new(s.kafka.Bootstrap())}))
+	s.must(s.admin.CreateClusterMirror(s.ctx, mirrorName,
+		map[string]*string{"bootstrap.servers": new(s.kafka.Bootstrap())}))
 	res, err := s.admin.StartMirrorTopics(s.ctx, mirrorName, []string{s.mirrored.topic},
 		client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{s.mirrored.topic: from}})
 	s.must(errors.Join(err, res.Err()))
@@ -287,13 +291,16 @@ func (s *soak) report() {
 		s.print("%s", s.warning)
 	}
 	for _, w := range s.workloads {
-		s.print("topic %s: %.2f GiB equal on all copies; %d records checked; %d commits, %d aborts, %d writes interrupted by errors",
-			w.topic, float64(w.comparedBytes.Load())/(1<<30), w.records.Load(), w.commits.Load(), w.aborts.Load(), w.interrupted.Load())
+		s.print("topic %s: %.2f GiB equal on all copies; %d records checked; "+
+			"%d commits, %d aborts, %d writes interrupted by errors",
+			w.topic, float64(w.comparedBytes.Load())/(1<<30), w.records.Load(), w.commits.Load(), w.aborts.Load(),
+			w.interrupted.Load())
 	}
 	if n := len(s.recoveries); n > 0 {
 		slices.Sort(s.recoveries)
 		s.print("faults by kind and number of nodes: %v", s.faultCounts)
-		s.print("%d recoveries: median %.1f s, longest %.1f s", n, s.recoveries[n/2].Seconds(), s.recoveries[n-1].Seconds())
+		s.print("%d recoveries: median %.1f s, longest %.1f s",
+			n, s.recoveries[n/2].Seconds(), s.recoveries[n-1].Seconds())
 	}
 	for _, f := range partialFaults {
 		if stalls := s.stalls[f.name]; len(stalls) > 0 {
@@ -301,7 +308,8 @@ func (s *soak) report() {
 		}
 	}
 	for _, id := range s.members {
-		s.print("node %d has %d MiB in quarantine", id, diskUsage(filepath.Join(s.nodes.Node(id).DataDir(), "quarantine"))>>20)
+		s.print("node %d has %d MiB in quarantine",
+			id, diskUsage(filepath.Join(s.nodes.Node(id).DataDir(), "quarantine"))>>20)
 	}
 	err := errors.Join(healErr, s.reportUsage(), s.reportRoles())
 	if cause := context.Cause(s.ctx); !errors.Is(cause, errFinished) {
@@ -312,7 +320,8 @@ func (s *soak) report() {
 		s.keepData()
 	}
 	if err = errors.Join(err, s.nodes.Close(), s.kafka.Close()); err != nil {
-		s.print("FAILED: %v\nLatest faults:\n%sThe full history, the logs and the data are in %s", err, strings.Join(s.history, ""), s.dir)
+		s.print("FAILED: %v\nLatest faults:\n%sThe full history, the logs and the data are in %s",
+			err, strings.Join(s.history, ""), s.dir)
 		s.t.Fail()
 		return
 	}
@@ -356,7 +365,8 @@ func (s *soak) comparedTotal() (bytes float64) {
 }
 
 func (s *soak) print(format string, args ...any) string {
-	line := fmt.Sprintf("%s %8s %s\n", time.Now().Format(time.DateTime), time.Since(s.began).Round(time.Second), fmt.Sprintf(format, args...))
+	line := fmt.Sprintf("%s %8s %s\n",
+		time.Now().Format(time.DateTime), time.Since(s.began).Round(time.Second), fmt.Sprintf(format, args...))
 	io.WriteString(s.output, line)
 	return line
 }

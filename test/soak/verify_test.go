@@ -156,7 +156,8 @@ func (w *workload) compareRetained(partition int) {
 	w.retry("equal replicas from the log start", func() error {
 		ends, err := w.origin().TopicEnds(w.ctx, w.topic)
 		if err == nil {
-			_, _, err = compareLogs(w.dirs(partition), ends[int32(partition)].Start, w.partitions[partition].compared.Load())
+			_, _, err = compareLogs(w.dirs(partition), ends[int32(partition)].Start,
+				w.partitions[partition].compared.Load())
 		}
 		return err
 	})
@@ -167,7 +168,8 @@ func (s *soak) drain() {
 	s.await("the consumer to reach the log end", func(w *workload) error {
 		w.stopping.Store(true)
 		if n := w.producing.Load(); n > 0 {
-			return fmt.Errorf("%d producers of %s are still running; last client error: %v", n, w.topic, w.lastError.Load())
+			return fmt.Errorf("%d producers of %s are still running; last client error: %v",
+				n, w.topic, w.lastError.Load())
 		}
 		ends, err := w.origin().TopicEnds(w.ctx, w.topic)
 		for p := range w.partitions {

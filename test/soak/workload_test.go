@@ -55,7 +55,8 @@ type workload struct {
 
 // partition holds the progress of one partition.
 type partition struct {
-	produced, consumed, compared atomic.Int64 // offsets that the producers, the consumer and the comparison have reached
+	// Offsets that the producers, the consumer and the comparison have reached.
+	produced, consumed, compared atomic.Int64
 	// newest holds, for each producer, the creation time in Unix milliseconds of its last consumed record.
 	newest [len(producerKinds)]atomic.Int64
 }
@@ -85,7 +86,8 @@ func (w *workload) noteError(err error) {
 // suspended by SIGSTOP.
 func newClient(bootstrap string, opts ...kgo.Opt) *kgo.Client {
 	cl, err := testkit.NewClient(bootstrap, append(opts, kgo.AlwaysRetryEOF(),
-		kgo.ProduceRequestTimeout(5*time.Second), kgo.RequestTimeoutOverhead(5*time.Second), kgo.RetryTimeout(20*time.Second),
+		kgo.ProduceRequestTimeout(5*time.Second), kgo.RequestTimeoutOverhead(5*time.Second),
+		kgo.RetryTimeout(20*time.Second),
 		kgo.MetadataMinAge(500*time.Millisecond), kgo.MetadataMaxAge(10*time.Second),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))...)
 	if err != nil {
@@ -96,7 +98,8 @@ func newClient(bootstrap string, opts ...kgo.Opt) *kgo.Client {
 
 // consume checks every committed record on the nodes until the run ends.
 func (w *workload) consume() {
-	cl := newClient(w.nodes.Bootstrap(), kgo.ConsumeTopics(w.topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(),
+	cl := newClient(w.nodes.Bootstrap(), kgo.ConsumeTopics(w.topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.KeepControlRecords(),
 		kgo.ConsumeStartOffset(kgo.NewOffset().At(0)), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 		kgo.FetchMaxWait(time.Second), kgo.FetchMaxPartitionBytes(4<<20))
 	defer cl.Close()
@@ -106,7 +109,8 @@ func (w *workload) consume() {
 			err = fmt.Errorf("consume partition %d: %w", p, err)
 			w.noteError(err)
 			// The client reports a checksum mismatch only as text.
-			if _, lost := errors.AsType[*kgo.ErrDataLoss](err); lost || errors.Is(err, kerr.OffsetOutOfRange) || strings.Contains(err.Error(), " crc ") {
+			if _, lost := errors.AsType[*kgo.ErrDataLoss](err); lost || errors.Is(err, kerr.OffsetOutOfRange) ||
+				strings.Contains(err.Error(), " crc ") {
 				w.check(err)
 			}
 		})
@@ -147,7 +151,8 @@ func (w *workload) checkProgress(since time.Time, bulk bool) error {
 			}
 		}
 		if (!kind.bulk && len(idle) > 0) || (bulk && len(idle) == len(w.partitions)) {
-			return fmt.Errorf("no new record of producer %d %+v in partitions %v of %s; last client error: %v", producer, kind, idle, w.topic, w.lastError.Load())
+			return fmt.Errorf("no new record of producer %d %+v in partitions %v of %s; last client error: %v",
+				producer, kind, idle, w.topic, w.lastError.Load())
 		}
 	}
 	return nil
@@ -200,7 +205,8 @@ func (w *workload) newProducer(index int, bootstrap string) *producer {
 
 func (p *producer) connect() *kgo.Client {
 	opts := []kgo.Opt{
-		kgo.DefaultProduceTopic(p.topic), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.DefaultProduceTopic(p.topic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.ManualFlushing(), kgo.UnknownTopicRetries(-1), kgo.StopProducerOnDataLossDetected(),
 	}
 	if producerKinds[p.index].pipelined {
@@ -229,7 +235,8 @@ func (p *producer) runSession() (stopped bool) {
 		var err error
 		if p.transactional {
 			err = p.transact(cl)
-		} else if err = p.send(cl, nil); errors.Is(err, kerr.OutOfOrderSequenceNumber) || errors.Is(err, kerr.UnknownProducerID) {
+		} else if err = p.send(cl, nil); errors.Is(err, kerr.OutOfOrderSequenceNumber) ||
+			errors.Is(err, kerr.UnknownProducerID) {
 			p.check(fmt.Errorf("the server has lost the state of producer %d: %w", p.index, err))
 		}
 		if err != nil && !errors.Is(err, errAbandoned) {
@@ -289,7 +296,8 @@ func (p *producer) plan() (partitions []int, records int) {
 	interval := smallInterval
 	if p.bulk {
 		partitions, records = partitions[:3], 16+p.random.IntN(224) // A partition gets between 64 KiB and 1 MB.
-		interval = time.Duration(float64(len(partitions)*records*bulkRecordBytes) / (p.rate / bulkProducers) * float64(time.Second))
+		interval = time.Duration(
+			float64(len(partitions)*records*bulkRecordBytes) / (p.rate / bulkProducers) * float64(time.Second))
 	}
 	p.due, p.earliest = p.due.Add(interval), time.Now().Add(interval/2)
 	return partitions, records
@@ -309,7 +317,9 @@ func (p *producer) send(cl *kgo.Client, txn *write) error {
 		e := p.ledger.send(w, lane{p.index, int32(partitions[i/records])})
 		key := binary.BigEndian.AppendUint64([]byte{byte(p.index)}, e.number)
 		responses.Add(1)
-		cl.Produce(context.Background(), &kgo.Record{Partition: e.partition, Key: key, Value: p.value(p.index, e.number)}, func(r *kgo.Record, err error) {
+		cl.Produce(context.Background(), &kgo.Record{
+			Partition: e.partition, Key: key, Value: p.value(p.index, e.number),
+		}, func(r *kgo.Record, err error) {
 			defer responses.Done()
 			if err != nil {
 				failed = err

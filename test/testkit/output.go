@@ -41,7 +41,8 @@ func Logger(tb testing.TB, level zapcore.Level) *zap.Logger {
 		defer w.mu.Unlock()
 		w.to = io.Discard
 	})
-	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig()), zapcore.AddSync(w), level))
+	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig()),
+		zapcore.AddSync(w), level))
 }
 
 type redirectable struct {

@@ -93,7 +93,9 @@ func TestCreateTopicWaitsForEveryBrokerAndLeader(t *testing.T) {
 			return nil, nil, false
 		}
 		resp := req.ResponseKind().(*kmsg.MetadataResponse)
-		resp.Topics = []kmsg.MetadataResponseTopic{{Topic: req.Topics[0].Topic, ErrorCode: kerr.UnknownTopicOrPartition.Code}}
+		resp.Topics = []kmsg.MetadataResponseTopic{{
+			Topic: req.Topics[0].Topic, ErrorCode: kerr.UnknownTopicOrPartition.Code,
+		}}
 		return resp, nil, true
 	})
 	c.ControlKey(kmsg.ListOffsets.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
@@ -102,7 +104,10 @@ func TestCreateTopicWaitsForEveryBrokerAndLeader(t *testing.T) {
 			return nil, nil, false
 		}
 		resp := r.ResponseKind().(*kmsg.ListOffsetsResponse)
-		resp.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{ErrorCode: kerr.NotLeaderForPartition.Code}}}}
+		resp.Topics = []kmsg.ListOffsetsResponseTopic{{
+			Topic:      "t",
+			Partitions: []kmsg.ListOffsetsResponseTopicPartition{{ErrorCode: kerr.NotLeaderForPartition.Code}},
+		}}
 		return resp, nil, true
 	})
 	CreateTopic(t, cl, "t", 1, 1, "cleanup.policy=compact")

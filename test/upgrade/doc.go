@@ -6,7 +6,8 @@ package upgrade
 
 import "time"
 
-// FactsFile is the name of the file in an archive that has its [Facts] as JSON. The data directories are n1, n2 and so on.
+// FactsFile is the name of the file in an archive that has its [Facts] as JSON. The data directories are n1, n2 and so
+// on.
 const FactsFile = "facts.json"
 
 // Facts has what differs between the archives.

@@ -107,14 +107,16 @@ type earlierClock struct {
 	by time.Duration // whole seconds
 }
 
-// Now changes only the wall-clock reading, which package time has no function for. Its seconds begin at bit 30 of the first word.
+// Now changes only the wall-clock reading, which package time has no function for. Its seconds begin at bit 30 of the
+// first word.
 func (c earlierClock) Now() time.Time {
 	now := time.Now()
 	*(*uint64)(unsafe.Pointer(&now)) -= uint64(c.by/time.Second) << 30 // open checks the result
 	return now
 }
 
-// noSource keeps the nodes from connecting to the former addresses of their source and target, where another test may listen now.
+// noSource keeps the nodes from connecting to the former addresses of their source and target, where another test may
+// listen now.
 type noSource struct{ network.TCP }
 
 func (noSource) Dial(context.Context, string, string) (net.Conn, error) {
@@ -186,15 +188,18 @@ func (o opened) checkRecords() {
 	o.requireValues("topic consume purged --json", numbers(31, 100))
 	o.requireValues("quarantine export --topic purged", numbers(1, 30))
 	o.requireValues("topic consume moved --json", append(numbers(1, 100), "written"))
-	require.Regexp(o.T, fmt.Sprintf(`"offset":%d,.*"value":"written"`, o.WrittenAt), o.kagami("topic consume moved --json"))
+	require.Regexp(o.T, fmt.Sprintf(`"offset":%d,.*"value":"written"`, o.WrittenAt),
+		o.kagami("topic consume moved --json"))
 	o.requireGroupOffset(90)
 	require.Contains(o.T, o.kagami("topic describe orders --json"), `"max.message.bytes":"2000000"`)
 }
 
 func (o opened) checkAccess() {
 	login := func(password string) string {
-		return " -b " + o.Cluster.Nodes[1].Addr("SASL_PLAINTEXT") + " --command-config " + nodetest.WriteFile(o.T, filepath.Join(o.T.TempDir(), "login"),
-			"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\nsasl.username=shop\nsasl.password="+password)
+		return " -b " + o.Cluster.Nodes[1].Addr("SASL_PLAINTEXT") + " --command-config " +
+			nodetest.WriteFile(o.T, filepath.Join(o.T.TempDir(), "login"),
+				"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\nsasl.username=shop\nsasl.password="+
+					password)
 	}
 	o.requireValues("topic consume orders --json"+login("shop-4711"), numbers(1, 150))
 	o.requireRefused("topic consume payments"+login("shop-4711"), "not authorized")
@@ -221,7 +226,8 @@ func (o opened) checkTarget() {
 	})
 }
 
-// checkFailovers uses the stored consistent point and restore points. The source is gone, so no new ones can have been made.
+// checkFailovers uses the stored consistent point and restore points. The source is gone, so no new ones can have been
+// made.
 func (o opened) checkFailovers() {
 	before := o.kagami("topic consume ledger --json")
 	require.Contains(o.T, o.kagami("failover --mirror dr --topics ledger --yes --json"), `"consistent":["ledger"]`)

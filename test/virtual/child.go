@@ -41,7 +41,9 @@ func runChild(t *testing.T) {
 	cmd := exec.CommandContext(t.Context(), binary, args...)
 	// A bubble rarely has work for two threads, and the idle one would spin. Without GOGC, a node would
 	// collect garbage after every few idle seconds. Stacks that shrink only have to grow again.
-	cmd.Env = append([]string{"GOMAXPROCS=1", "GOGC=500", "GODEBUG=gcshrinkstackoff=1", "GORACE=atexit_sleep_ms=0"}, os.Environ()...)
+	cmd.Env = append([]string{
+		"GOMAXPROCS=1", "GOGC=500", "GODEBUG=gcshrinkstackoff=1", "GORACE=atexit_sleep_ms=0",
+	}, os.Environ()...)
 	dir := tempDir(t)
 	cmd.Env = append(cmd.Env, childVariable+"="+t.Name(), "TMPDIR="+dir, "GOTMPDIR="+dir)
 	var output bytes.Buffer
@@ -96,8 +98,12 @@ var testBinary = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	args := []string{"test", "-c", "-vet=off", "-tags=" + settings["-tags"] + "," + franzTag, fmt.Sprint("-race=", settings["-race"] == "true")}
-	path := filepath.Join(cache, "kagami", "virtual", fmt.Sprintf("%.8x.test", sha256.Sum256(fmt.Append(nil, dir, args))))
+	args := []string{
+		"test", "-c", "-vet=off", "-tags=" + settings["-tags"] + "," + franzTag,
+		fmt.Sprint("-race=", settings["-race"] == "true"),
+	}
+	path := filepath.Join(cache, "kagami", "virtual",
+		fmt.Sprintf("%.8x.test", sha256.Sum256(fmt.Append(nil, dir, args))))
 	if out, err := exec.Command("go", append(args, "-o", path)...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the tests with the tag %s: %w\n%s", franzTag, err, out)
 	}
@@ -138,7 +144,8 @@ func panicIfMutexIsAwaited() {
 	for stack := range strings.SplitSeq(string(stacks), "\n\n") {
 		if waitsForMutex.MatchString(stack) {
 			debug.SetTraceback("all")
-			panic("virtual time has stopped, because a mutex is held across a wait. This goroutine needs it:\n\n" + stack)
+			panic("virtual time has stopped, because a mutex is held across a wait. This goroutine needs it:\n\n" +
+				stack)
 		}
 	}
 }

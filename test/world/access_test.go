@@ -56,8 +56,8 @@ type grant struct {
 	moves    int // of the team at that time
 	at       time.Time
 	copiedTo *site // where its present state has been seen, or nil
-	// mayReturn means that it was revoked while the team had no standby. A former standby can then still have it, and a mirror
-	// copies it back from there with the note acl-review.
+	// mayReturn means that it was revoked while the team had no standby. A former standby can then still have it, and a
+	// mirror copies it back from there with the note acl-review.
 	mayReturn bool
 }
 
@@ -111,8 +111,8 @@ func (s *site) mayRead(user, topic string) (allowed, ok bool) {
 	return allowed, allowed || errors.Is(err, kerr.TopicAuthorizationFailed)
 }
 
-// checkGrants requires that the guests have the access that the team has given them, on its home and on the site that has
-// mirrored it until the given time.
+// checkGrants requires that the guests have the access that the team has given them, on its home and on the site that
+// has mirrored it until the given time.
 func (s *site) checkGrants(t *team, until time.Time, disaster *fault) {
 	for _, g := range t.grants {
 		if g.site != s.source || g.moves != t.moves || !s.hadTimeToSync(t, g.at, until, disaster) {
@@ -135,7 +135,8 @@ func (s *site) checkGrant(t *team, g *grant, promise rule) {
 	}
 	s.checked(promise)
 	if allowed != g.allowed {
-		s.violate(violation{rule: promise, site: s, team: t}, "%s should have READ=%t on %s since %.3f", g.guest, g.allowed, t.input(), g.at.Sub(s.began).Seconds())
+		s.violate(violation{rule: promise, site: s, team: t}, "%s should have READ=%t on %s since %.3f",
+			g.guest, g.allowed, t.input(), g.at.Sub(s.began).Seconds())
 	}
 }
 
@@ -157,7 +158,8 @@ func (s *site) hadTimeToSync(t *team, changed, until time.Time, disaster *fault)
 
 // writeDenial returns the options of kagami acl for the ACL with which operators fence a source.
 func (t *team) writeDenial() string {
-	return fmt.Sprintf("--deny-principal User:%s --operation Write --resource-pattern-type prefixed --topic %s", t, t.prefix())
+	return fmt.Sprintf("--deny-principal User:%s --operation Write --resource-pattern-type prefixed --topic %s",
+		t, t.prefix())
 }
 
 // retireOnFormerHome takes the team's access away on the site that it has left. That must not affect its new home.
@@ -198,7 +200,8 @@ func (m *move) removeDenials() {
 
 // addAdministrator gives the site's administrator every permission there. Other sites copy those ACLs.
 func (s *site) addAdministrator() {
-	s.mustRun("acl add --allow-principal User:admin-%s --operation All --cluster --topic * --group * --transactional-id *", s.name)
+	s.mustRun("acl add --allow-principal User:admin-%s --operation All --cluster --topic * --group * "+
+		"--transactional-id *", s.name)
 }
 
 // tamperWithCopy requires that nobody can write, purge or grow the copy of the team's input, and that the source's
@@ -220,7 +223,8 @@ func (t *team) tamperWithCopy() {
 	_, attempts["the source's administrator deletes it"] = admin.adm.DeleteTopic(ctx, topic)
 	login := t.writeFile("security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", jaasOf("admin-"+s.source.name))
 	for _, command := range []string{
-		"kafka-configs --alter --entity-type topics --entity-name %s --add-config retention.ms=1", "acl add --allow-principal User:intruder --operation All --topic %s",
+		"kafka-configs --alter --entity-type topics --entity-name %s --add-config retention.ms=1",
+		"acl add --allow-principal User:intruder --operation All --topic %s",
 		"mirror pause --mirror m --topics %s", "kafka-cluster-mirrors --stop --mirror m --topics %s",
 	} {
 		r := admin.runQuietly("", fmt.Sprintf(command, topic)+" --command-config "+login)
@@ -230,7 +234,8 @@ func (t *team) tamperWithCopy() {
 		t.checked(ruleReadOnly)
 		t.logf("(%s on %s: %.200v)", attempt, s, attempts[attempt])
 		if !refusal.MatchString(fmt.Sprint(attempts[attempt])) {
-			t.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic}, "%s is a copy, but is not refused if %s: %v", topic, attempt, attempts[attempt])
+			t.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic},
+				"%s is a copy, but is not refused if %s: %v", topic, attempt, attempts[attempt])
 		}
 	}
 }
@@ -238,5 +243,6 @@ func (t *team) tamperWithCopy() {
 var refusal = regexp.MustCompile(`(?i)POLICY_VIOLATION|authorization.failed`)
 
 func jaasOf(user string) string {
-	return `sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="` + user + `" password="secret";`
+	return `sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="` + user +
+		`" password="secret";`
 }

@@ -12,8 +12,8 @@ import (
 	"kagami/test/testkit"
 )
 
-// This file has the accidents that a mirror must not follow. Each checks its own outcome, and leaves nothing behind that
-// the other rules would have to know.
+// This file has the accidents that a mirror must not follow. Each checks its own outcome, and leaves nothing behind
+// that the other rules would have to know.
 
 // createConflict gives the source a topic with the name of one that the standby has for itself.
 func (t *team) createConflict() {
@@ -27,10 +27,12 @@ func (t *team) createConflict() {
 	t.checked(ruleAccident)
 	m := s.look()
 	if detail, _ := s.topic(topic); !s.acceptsWrites(detail, 0) {
-		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic}, "the mirror has adopted the local topic %s", topic)
+		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic},
+			"the mirror has adopted the local topic %s", topic)
 	}
 	if m.Status == protection.Protected && t.wasHealthy(t, time.Now(), nil) {
-		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic}, "the mirror is protected without the source's %s", topic)
+		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic},
+			"the mirror is protected without the source's %s", topic)
 	}
 	s.deleteTopic(topic)
 	t.disturb(0, topic+" was in conflict")
@@ -45,13 +47,15 @@ func (t *team) missTombstone() {
 	s := t.standby
 	topic := fmt.Sprint(t.prefix(), "extra", t.serial.Add(1), "-changelog")
 	t.restart(func() {
-		t.home.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config segment.ms=2000 --config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms=10000", topic)
+		t.home.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config segment.ms=2000 "+
+			"--config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms=10000", topic)
 	})
 	t.disturb(0, t.name+" has a new topic")
 	write := func(value []byte) {
 		cl := testkit.Client(t.t, t.home.address, kgo.DisableIdempotentWrite())
 		defer cl.Close()
-		require.NoError(t.t, cl.ProduceSync(t.t.Context(), &kgo.Record{Topic: topic, Key: []byte(doomedKey), Value: value}).FirstErr())
+		require.NoError(t.t,
+			cl.ProduceSync(t.t.Context(), &kgo.Record{Topic: topic, Key: []byte(doomedKey), Value: value}).FirstErr())
 	}
 	write([]byte("value"))
 	t.wait(5 * time.Second)
@@ -59,12 +63,14 @@ func (t *team) missTombstone() {
 	t.stall(stalled, topic)
 	write(nil)
 	t.keepBusy(stalled + 5*time.Second)
-	t.home.mustRun("kafka-configs --alter --entity-type topics --entity-name %s --delete-config delete.retention.ms", topic)
+	t.home.mustRun("kafka-configs --alter --entity-type topics --entity-name %s --delete-config delete.retention.ms",
+		topic)
 	t.repairAll()
 	t.wait(syncTime) // until the copy no longer expects tombstones to disappear so soon
 	t.checked(ruleAccident)
 	if !s.retired[topic] && s.read(topic).hasDoomedKey {
-		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic}, "%s is protected, but has a key that the source has deleted", topic)
+		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic},
+			"%s is protected, but has a key that the source has deleted", topic)
 	}
 }
 
@@ -103,6 +109,7 @@ func (t *team) replaceSource() {
 func (t *team) closeLoop() {
 	t.checked(ruleAccident)
 	if r := t.home.run("mirror start --topics %s", t.input()); r.ok() {
-		t.violate(violation{rule: ruleAccident, site: t.home, team: t, topic: t.input()}, "%s is now mirrored in both directions", t.input())
+		t.violate(violation{rule: ruleAccident, site: t.home, team: t, topic: t.input()},
+			"%s is now mirrored in both directions", t.input())
 	}
 }

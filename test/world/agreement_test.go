@@ -36,8 +36,8 @@ func (v verdict) String() string {
 	return fmt.Sprint(v.level, ", ", v.situation, ", ", slices.Sorted(maps.Keys(v.kinds)))
 }
 
-// checkAgreement requires that kagami check, kagami status, the console, the health endpoint and the metrics say the same.
-// They cannot be read at once, and the nodes work in between, so only a difference that lasts is a violation.
+// checkAgreement requires that kagami check, kagami status, the console, the health endpoint and the metrics say the
+// same. They cannot be read at once, and the nodes work in between, so only a difference that lasts is a violation.
 func (s *site) checkAgreement() {
 	s.checked(ruleAgreement)
 	var difference string
@@ -58,7 +58,8 @@ func (s *site) findDisagreement() string {
 	for _, f := range m.Findings {
 		status.add(string(f.Kind), f.Risk)
 	}
-	if (check.level == protection.AtRisk) != (status.level == protection.AtRisk) || !maps.Equal(check.kinds, status.kinds) {
+	if (check.level == protection.AtRisk) != (status.level == protection.AtRisk) ||
+		!maps.Equal(check.kinds, status.kinds) {
 		return fmt.Sprintf("check says %s, and the status %s", check, status)
 	}
 	if console := s.readConsole(); console.String() != status.String() {
@@ -69,7 +70,8 @@ func (s *site) findDisagreement() string {
 	}
 	health := s.adminPage("/healthz/mirrors")
 	healthy := status.level == protection.Protected || status.level == protection.FailedOver
-	if strings.Contains(health, "mirror m is ") == healthy || (!healthy && !strings.Contains(health, "mirror m is "+status.level.String())) {
+	if strings.Contains(health, "mirror m is ") == healthy ||
+		(!healthy && !strings.Contains(health, "mirror m is "+status.level.String())) {
 		return fmt.Sprintf("the health endpoint says %q, and the status %s", health, status)
 	}
 	return ""

@@ -39,7 +39,8 @@ func (t *team) deploy() *deployment {
 	d.wanted, d.endWanted = context.WithCancel(d.alive)
 	d.options = []kgo.Opt{
 		kgo.WithContext(d.alive), kgo.Dialer(d.route.dialer(func(s *site) string { return s.login })),
-		kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()), kgo.MetadataMinAge(5 * time.Second), kgo.UnknownTopicRetries(4),
+		kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()), kgo.MetadataMinAge(5 * time.Second),
+		kgo.UnknownTopicRetries(4),
 	}
 	if t.version1 {
 		d.options = append(d.options, kgo.MaxVersions(kversion.V3_6_0()))
@@ -131,7 +132,9 @@ func (d *deployment) repeat(random *rand.Rand, act func() error) error {
 // newRecords returns records with new values, which begin with prefix.
 func (w *world) newRecords(random *rand.Rand, topic, prefix string, count int) (records []*kgo.Record) {
 	for range count {
-		records = append(records, &kgo.Record{Topic: topic, Key: fmt.Append(nil, "k", random.IntN(8)), Value: fmt.Append(nil, prefix, w.serial.Add(1))})
+		records = append(records, &kgo.Record{
+			Topic: topic, Key: fmt.Append(nil, "k", random.IntN(8)), Value: fmt.Append(nil, prefix, w.serial.Add(1)),
+		})
 	}
 	return records
 }
@@ -204,13 +207,16 @@ func (d *deployment) produce(random *rand.Rand) error {
 		if err := d.produceAcknowledged(cl, records); err != nil || !d.connector {
 			return err
 		}
-		return d.produceAcknowledged(cl, d.newRecords(random, d.positions(), string(records[0].Value)+resultSeparator, 1))
+		return d.produceAcknowledged(cl,
+			d.newRecords(random, d.positions(), string(records[0].Value)+resultSeparator, 1))
 	})
 }
 
 // produceInBatches adds records to an open transaction. If the workload says so, it sends them in several requests,
 // between which other producers write.
-func (d *deployment) produceInBatches(random *rand.Rand, cl *kgo.Client, txn *transaction, records []*kgo.Record) error {
+func (d *deployment) produceInBatches(
+	random *rand.Rand, cl *kgo.Client, txn *transaction, records []*kgo.Record,
+) error {
 	for left := random.IntN(d.batches + 1); len(records) > 0; left-- {
 		size := max(1, len(records)/(left+1))
 		if err := txn.produce(d.alive, cl, records[:size]); err != nil {
@@ -251,32 +257,39 @@ func (d *deployment) inTransaction(cl *kgo.Client, commit bool, write func(*tran
 	if err := write(txn); err != nil {
 		return err
 	}
-	return d.endTransaction(txn, commit, func() (bool, error) { return commit, cl.EndTransaction(d.alive, kgo.TransactionEndTry(commit)) })
+	return d.endTransaction(txn, commit, func() (bool, error) {
+		return commit, cl.EndTransaction(d.alive, kgo.TransactionEndTry(commit))
+	})
 }
 
 func (d *deployment) produceTransactions(random *rand.Rand, id string, withAudit bool) error {
-	return d.withClient(random, []kgo.Opt{kgo.TransactionalID(id), kgo.TransactionTimeout(d.openFor + time.Minute)}, func(cl *kgo.Client) error {
-		return d.inTransaction(cl, random.IntN(10) > 0, func(txn *transaction) error {
-			if err := d.produceInBatches(random, cl, txn, d.newRecords(random, d.input(), "t", 1+random.IntN(4))); err != nil {
-				return err
-			}
-			if random.IntN(8) == 0 {
-				d.sleep(d.openFor)
-			}
-			if !withAudit {
-				d.sleep(time.Duration(random.Int64N(int64(2 * d.interval))))
-				return nil
-			}
-			return d.produceInBatches(random, cl, txn, d.newRecords(random, d.audit(), "t", 1+random.IntN(d.batches+1)))
+	return d.withClient(random, []kgo.Opt{kgo.TransactionalID(id), kgo.TransactionTimeout(d.openFor + time.Minute)},
+		func(cl *kgo.Client) error {
+			return d.inTransaction(cl, random.IntN(10) > 0, func(txn *transaction) error {
+				if err := d.produceInBatches(random, cl, txn,
+					d.newRecords(random, d.input(), "t", 1+random.IntN(4))); err != nil {
+					return err
+				}
+				if random.IntN(8) == 0 {
+					d.sleep(d.openFor)
+				}
+				if !withAudit {
+					d.sleep(time.Duration(random.Int64N(int64(2 * d.interval))))
+					return nil
+				}
+				return d.produceInBatches(random, cl, txn,
+					d.newRecords(random, d.audit(), "t", 1+random.IntN(d.batches+1)))
+			})
 		})
-	})
 }
 
 // resultSeparator ends the input's value within the value of its result.
 const resultSeparator = "/"
 
 // process waits for input, and returns its results.
-func (d *deployment) process(random *rand.Rand, poll func(context.Context) kgo.Fetches) (results []*kgo.Record, _ error) {
+func (d *deployment) process(
+	random *rand.Rand, poll func(context.Context) kgo.Fetches,
+) (results []*kgo.Record, _ error) {
 	fetches := poll(d.wanted)
 	for r := range fetches.RecordsAll() {
 		results = append(results, d.newRecords(random, d.output(), string(r.Value)+resultSeparator, 1)...)
@@ -285,7 +298,8 @@ func (d *deployment) process(random *rand.Rand, poll func(context.Context) kgo.F
 }
 
 func (d *deployment) consumerOptions(more ...kgo.Opt) []kgo.Opt {
-	return append(more, kgo.ConsumerGroup(d.group()), kgo.ConsumeTopics(d.input()), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	return append(more, kgo.ConsumerGroup(d.group()), kgo.ConsumeTopics(d.input()),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 }
 
 func (d *deployment) copyAtLeastOnce(random *rand.Rand) error {
@@ -298,7 +312,9 @@ func (d *deployment) copyAtLeastOnce(random *rand.Rand) error {
 		switch {
 		case err != nil:
 		case d.copier == resultsInTransactions:
-			err = d.inTransaction(cl, true, func(txn *transaction) error { return d.produceInBatches(random, cl, txn, results) })
+			err = d.inTransaction(cl, true, func(txn *transaction) error {
+				return d.produceInBatches(random, cl, txn, results)
+			})
 		default:
 			err = d.produceAcknowledged(cl, results)
 		}
@@ -310,7 +326,8 @@ func (d *deployment) copyAtLeastOnce(random *rand.Rand) error {
 }
 
 func (d *deployment) copyExactlyOnce(random *rand.Rand) error {
-	session, err := kgo.NewGroupTransactSession(testkit.Options(d.route.site.Load().login, slices.Concat(d.options, d.consumerOptions(kgo.TransactionalID(d.group())))...)...)
+	session, err := kgo.NewGroupTransactSession(testkit.Options(d.route.site.Load().login,
+		slices.Concat(d.options, d.consumerOptions(kgo.TransactionalID(d.group())))...)...)
 	if err != nil {
 		return err
 	}
@@ -329,7 +346,8 @@ func (d *deployment) copyExactlyOnce(random *rand.Rand) error {
 			return err
 		}
 		txn := d.beginTransaction(cl)
-		if err := d.produceInBatches(random, cl, txn, append(results, d.newRecords(random, d.changelog(), "s", 1)...)); err != nil {
+		if err := d.produceInBatches(random, cl, txn,
+			append(results, d.newRecords(random, d.changelog(), "s", 1)...)); err != nil {
 			return err
 		}
 		return d.endTransaction(txn, true, func() (bool, error) { return session.End(d.alive, kgo.TryCommit) })

@@ -114,7 +114,8 @@ func (t *team) resetOffsets(position string) {
 }
 
 func (t *team) resetOffsetsRandomly() {
-	t.resetOffsets(pick(t.world, "earliest", "latest", time.Now().Add(-t.between(time.Second, time.Minute)).UTC().Format(time.RFC3339)))
+	t.resetOffsets(pick(t.world, "earliest", "latest",
+		time.Now().Add(-t.between(time.Second, time.Minute)).UTC().Format(time.RFC3339)))
 }
 
 func (t *team) changePassword() { t.restart(t.setPassword) }

@@ -15,12 +15,14 @@ import (
 	"kagami/test/virtual"
 )
 
-// runAsPrinted runs the first command in text that begins with "kagami" and the given words. The command ends with its sentence.
+// runAsPrinted runs the first command in text that begins with "kagami" and the given words. The command ends with its
+// sentence.
 func (w *world) runAsPrinted(text, words string) {
 	found := regexp.MustCompile(`(?m)kagami (` + words + ` .*?)(\. |\.?$)`).FindStringSubmatch(text)
 	require.NotNil(w.t, found, "no kagami %s in: %s", words, text)
 	var out strings.Builder
-	code := cli.Run(w.t.Context(), strings.Fields(strings.ReplaceAll(found[1], "'", "")), strings.NewReader("y\n"), &out, &out)
+	code := cli.Run(w.t.Context(), strings.Fields(strings.ReplaceAll(found[1], "'", "")),
+		strings.NewReader("y\n"), &out, &out)
 	require.Zero(w.t, code, "%s: %s", found[0], &out)
 }
 
@@ -124,16 +126,21 @@ func TestOnlyConfigsThatAreNotCopiedAreNamedAsDifferent(t *testing.T) {
 		require.NotContains(w.t, w.b.mustRun("status").out, "would differ")
 		w.a.mustRun(setDefault, "log.roll.ms=60000,log.retention.ms=999999999")
 		w.b.mustRun(setDefault, "log.message.timestamp.type=LogAppendTime,compression.type=zstd")
-		require.Regexp(w.t, `would differ here after a failover: segment.ms=\d+ instead of 60000, compression.type=zstd instead of producer[^,]`,
-			w.b.mustRun("check").out)
-		w.b.mustRun("kafka-configs --alter --entity-type topics --entity-name orders --add-config segment.ms=60000,compression.type=producer")
+		require.Regexp(
+			w.t,
+			`would differ here after a failover: segment.ms=\d+ instead of 60000, compression.type=zstd instead of producer[^,]`,
+			w.b.mustRun("check").out,
+		)
+		w.b.mustRun("kafka-configs --alter --entity-type topics --entity-name orders --add-config " +
+			"segment.ms=60000,compression.type=producer")
 		require.NotContains(w.t, w.b.mustRun("check").out, "would differ")
 	})
 }
 
 func TestExcludedUsersCauseNoNotesAboutWithheldGrants(t *testing.T) {
 	script(t, func(w *world) {
-		w.a.mustRun("acl add --allow-principal User:returner --operation Alter --operation AlterConfigs --cluster --topic *")
+		w.a.mustRun("acl add --allow-principal User:returner --operation Alter --operation AlterConfigs " +
+			"--cluster --topic *")
 		w.mirrorTopics("orders")
 		require.Equal(w.t, 2, strings.Count(w.b.mustRun("status").out, "(User:returner)"))
 		w.b.mustRun("mirror alter --set mirror.users.exclude=returner")
@@ -158,7 +165,8 @@ func TestLongTransactionTimeoutIsWaivedByID(t *testing.T) {
 		require.Contains(t, use("batch"), kind+":batch "+kind+":flink-0-1\n")
 		require.False(t, w.b.run("waive %s:unknown", kind).ok())
 		w.b.mustRun("waive %s:batch", kind)
-		require.Contains(t, w.b.run("status").out, "is at risk: producers use a longer transaction.timeout.ms on the source than this cluster allows, so they could not start after a failover (flink-0-1)")
+		require.Contains(t, w.b.run("status").out, "is at risk: producers use a longer transaction.timeout.ms on the "+
+			"source than this cluster allows, so they could not start after a failover (flink-0-1)")
 		w.b.mustRun("waive %s:flink-*", kind)
 		require.Contains(t, use("flink-0-2"), " 0 failed")
 		use("billing")
@@ -174,7 +182,8 @@ func TestCommandsDefaultToTheOnlyMirror(t *testing.T) {
 		for _, command := range commands {
 			w.b.mustRun("%s", command)
 		}
-		require.NotContains(w.t, w.b.mustRun("check --mirror-config %s", w.writeFile(w.b.mirrorConfigs()...)).out, "copied by mirror")
+		require.NotContains(w.t, w.b.mustRun("check --mirror-config %s", w.writeFile(w.b.mirrorConfigs()...)).out,
+			"copied by mirror")
 
 		w.b.mustRun("mirror create --mirror second --source %s", w.a.address)
 		for _, command := range append(commands, "mirror delete") {
@@ -193,8 +202,10 @@ func TestAdviceWorksAsPrinted(t *testing.T) {
 		}
 		w.mirrorTopics("orders")
 		w.b.mustRun("mirror create --mirror second --source %s", w.a.address)
-		w.a.mustRun("acl remove --yes --allow-principal User:one --allow-principal User:two --operation Read --topic orders")
-		w.a.mustRun("acl remove --yes --allow-principal User:mirror-a --allow-principal User:mirror-c --operation All --topic *")
+		w.a.mustRun("acl remove --yes --allow-principal User:one --allow-principal User:two --operation Read " +
+			"--topic orders")
+		w.a.mustRun("acl remove --yes --allow-principal User:mirror-a --allow-principal User:mirror-c --operation " +
+			"All --topic *")
 		w.runAsPrinted(w.b.run("check --mirror m").out, "audit")
 	})
 }

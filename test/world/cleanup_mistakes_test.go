@@ -38,7 +38,10 @@ func cleanupMistakes() []cleanupMistake {
 		{before: compact + "min.cleanable.dirty.ratio=1", key: "max.compaction.lag.ms", value: "1000", keys: 3},
 		{before: compact + "min.cleanable.dirty.ratio=1", key: "min.cleanable.dirty.ratio", value: "0", keys: 3},
 		{before: compact + "min.cleanable.dirty.ratio=0", key: "delete.retention.ms", value: "0", keys: archiveRecords},
-		{before: compact + "retention.ms=1000", key: "cleanup.policy", value: "delete", keys: archiveRecords, expires: true},
+		{
+			before: compact + "retention.ms=1000", key: "cleanup.policy", value: "delete",
+			keys: archiveRecords, expires: true,
+		},
 		{before: "cleanup.policy= retention.ms=1000", key: "cleanup.policy", value: "delete", keys: 3, expires: true},
 		{before: keepAll, key: "retention.ms", value: "1000", keys: 3, expires: true},
 		{before: keepAll, key: "retention.bytes", value: "1", keys: 3, expires: true},
@@ -101,7 +104,8 @@ func (m *move) checkArchive(v violation, completeAt time.Time) {
 		return
 	}
 	if a, count := m.rewind.archives[i], m.to.countWithTombstones(v.topic); count != archiveRecords {
-		m.to.violate(v, "%s has %d of %d records after the mistake %s=%s", v.topic, count, archiveRecords, a.key, a.value)
+		m.to.violate(v, "%s has %d of %d records after the mistake %s=%s",
+			v.topic, count, archiveRecords, a.key, a.value)
 	}
 }
 
@@ -167,10 +171,12 @@ func TestCompactionResumesOnlyOnceThePointsAreGivenUp(t *testing.T) {
 		b := red.b
 		topic := archives[0].topic
 		red.spoilArchives(&rewind{}, archives)
-		red.wait(time.Until(time.Now().Add(cleanupTime + time.Minute).Truncate(time.Minute))) // a point has just been taken
+		// A point has just been taken.
+		red.wait(time.Until(time.Now().Add(cleanupTime + time.Minute).Truncate(time.Minute)))
 		b.apply([]string{".*"}, "mirror.rewind.ms=0")
 		red.wait(20 * time.Second)
-		require.Greater(red.t, b.countWithTombstones(topic), archiveRecords, "the points would be valid if the window returned now")
+		require.Greater(red.t, b.countWithTombstones(topic), archiveRecords,
+			"the points would be valid if the window returned now")
 		red.wait(time.Minute)
 		require.Less(red.t, b.countWithTombstones(topic), archiveRecords)
 	})

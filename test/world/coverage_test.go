@@ -51,7 +51,8 @@ func reportCoverage(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, json.Unmarshal(encoded, &seeds[i]))
 		}
-		require.Empty(t, printCoverage(os.Stdout, seeds), "none of %d seeds has reached these steps and rules", len(seeds))
+		require.Empty(t, printCoverage(os.Stdout, seeds), "none of %d seeds has reached these steps and rules",
+			len(seeds))
 	})
 }
 

@@ -33,11 +33,13 @@ func TestResourcesAreLevelOverDays(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		// With fewer partitions in the internal topics, an idle hour costs a third less.
 		settings := []string{
-			"offsets.topic.num.partitions=2", "transaction.state.log.num.partitions=2", "mirror.state.topic.num.partitions=2",
+			"offsets.topic.num.partitions=2", "transaction.state.log.num.partitions=2",
+			"mirror.state.topic.num.partitions=2",
 			fmt.Sprint("offsets.retention.minutes=", daysRetention.Minutes()),
 		}
 		for _, key := range []string{
-			"log.retention.ms", "log.roll.ms", "log.cleaner.delete.retention.ms", "producer.id.expiration.ms", "transactional.id.expiration.ms",
+			"log.retention.ms", "log.roll.ms", "log.cleaner.delete.retention.ms", "producer.id.expiration.ms",
+			"transactional.id.expiration.ms",
 			"kagami.quarantine.retention.ms", "mirror.state.audit.retention.ms",
 		} {
 			settings = append(settings, fmt.Sprint(key, "=", daysRetention.Milliseconds()))
@@ -104,12 +106,15 @@ func (t *team) runOneOffJob() {
 	require.NoError(t.t, cl.BeginTransaction())
 	require.NoError(t.t, cl.ProduceSync(ctx, &kgo.Record{Topic: t.input(), Value: []byte(name)}).FirstErr())
 	require.NoError(t.t, cl.EndTransaction(ctx, kgo.TryCommit))
-	require.NoError(t.t, t.home.adm.CommitAllOffsets(ctx, name, kadm.OffsetsList{{Topic: t.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
+	require.NoError(t.t,
+		t.home.adm.CommitAllOffsets(ctx, name, kadm.OffsetsList{{Topic: t.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
 }
 
 // removeExtraTopics deletes the extra topics on A, and then their copies.
 func (w *world) removeExtraTopics() {
-	for _, topic := range slices.DeleteFunc(namesOf(w.a.topics("")), func(topic string) bool { return !isExtra(topic) }) {
+	for _, topic := range slices.DeleteFunc(namesOf(w.a.topics("")), func(topic string) bool {
+		return !isExtra(topic)
+	}) {
 		w.teamOf(topic).deleteTopic(topic, false)
 		w.wait(time.Minute)
 		w.repairAll()
@@ -153,7 +158,10 @@ func (s *site) diskKiB() int {
 }
 
 func (u *usage) include(other usage) {
-	*u = usage{max(u.HeapKiB, other.HeapKiB), max(u.Goroutines, other.Goroutines), max(u.DiskKiBOfA, other.DiskKiBOfA), max(u.DiskKiBOfB, other.DiskKiBOfB)}
+	*u = usage{
+		max(u.HeapKiB, other.HeapKiB), max(u.Goroutines, other.Goroutines), max(u.DiskKiBOfA, other.DiskKiBOfA),
+		max(u.DiskKiBOfB, other.DiskKiBOfB),
+	}
 }
 
 // requireLevelWith allows a tenth more than before. What grows steadily from the start has grown by half.

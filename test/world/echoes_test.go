@@ -12,8 +12,8 @@ import (
 	"kagami/test/sample"
 )
 
-// forEachLoop runs f on two sites that mirror each other, and on a ring of three. Each site has one topic of its own, and
-// mirrors all of its source's.
+// forEachLoop runs f on two sites that mirror each other, and on a ring of three. Each site has one topic of its own,
+// and mirrors all of its source's.
 func forEachLoop(t *testing.T, f func(*world)) {
 	t.Helper()
 	for _, ring := range sample.Values([]bool{false, true}) {
@@ -38,23 +38,28 @@ func (s *site) addGuest(name string) {
 	require.True(s.t, s.runWithInput("secret", "user create "+name).ok())
 	s.mustRun("acl add --allow-principal User:%s --operation Read --topic a-own", name)
 	s.mustRun("quota set --user %s producer_byte_rate=1000", name)
-	s.mustRun("kafka-configs --alter --entity-type groups --entity-name %s --add-config share.auto.offset.reset=earliest", name)
+	s.mustRun("kafka-configs --alter --entity-type groups --entity-name %s --add-config "+
+		"share.auto.offset.reset=earliest", name)
 }
 
 func (s *site) removeGuest(name string) {
 	s.mustRun("user delete %s --yes", name)
 	s.mustRun("acl remove --yes --allow-principal User:%s --operation Read --topic a-own", name)
 	s.mustRun("quota delete --yes --user %s", name)
-	s.mustRun("kafka-configs --alter --entity-type groups --entity-name %s --delete-config share.auto.offset.reset", name)
+	s.mustRun("kafka-configs --alter --entity-type groups --entity-name %s --delete-config share.auto.offset.reset",
+		name)
 }
 
 // requireGuest requires that the site has either all or nothing of what addGuest creates.
 func (s *site) requireGuest(name string, exists bool) {
-	check := map[bool]func(require.TestingT, any, any, ...any){true: require.Contains, false: require.NotContains}[exists]
+	check := map[bool]func(require.TestingT, any, any, ...any){
+		true: require.Contains, false: require.NotContains,
+	}[exists]
 	for _, list := range []string{"user list", "acl list", "quota list"} {
 		check(s.t, s.runQuietly("", list).out, name, "%s on %s", list, s)
 	}
-	check(s.t, s.runQuietly("", "kafka-configs --describe --entity-type groups --entity-name "+name).out, "earliest", "group config on %s", s)
+	check(s.t, s.runQuietly("", "kafka-configs --describe --entity-type groups --entity-name "+name).out, "earliest",
+		"group config on %s", s)
 }
 
 func TestDeletedAccessDoesNotReturnThroughALoop(t *testing.T) {
@@ -89,7 +94,8 @@ func TestDeletedAccessDoesNotSurviveBetweenTwoStandbys(t *testing.T) {
 		w.b.apply([]string{"a-own"})
 		w.c.apply([]string{"b-own"})
 		for s, source := range map[*site]*site{w.b: w.c, w.c: w.a} {
-			s.mustRun("mirror create --mirror second --mirror-config %s", w.writeFile(append(s.mirrorConfigs(), "bootstrap.servers="+source.login)...))
+			s.mustRun("mirror create --mirror second --mirror-config %s",
+				w.writeFile(append(s.mirrorConfigs(), "bootstrap.servers="+source.login)...))
 			s.mustRun("mirror start --mirror second --topics %s-own", source.name)
 		}
 		w.a.addGuest("deleted")

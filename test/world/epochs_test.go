@@ -51,7 +51,8 @@ func (s *site) ordersLog() (values []string, end kadm.Offset) {
 	return values, end
 }
 
-// requireUsableOffset returns the group's offset, and requires that a Java consumer accepts the metadata after reading it.
+// requireUsableOffset returns the group's offset, and requires that a Java consumer accepts the metadata after reading
+// it.
 func (s *site) requireUsableOffset() kadm.Offset {
 	committed := s.committedOrders()
 	require.LessOrEqual(s.t, committed.LeaderEpoch, s.ordersEpoch(), "the epoch of the group's offset on %s", s)
@@ -107,7 +108,8 @@ func TestCopyGetsAheadAgainOfElectionsThatOvertookIt(t *testing.T) {
 
 				next := w.a.writeOrders(3)
 				require.Equal(t, next, w.b.consumeOrders(position), "a consumer that has its position from the source")
-				require.Equal(t, next, w.b.consumeOrders(w.b.committedOrders()), "a consumer that starts from the copied offset")
+				require.Equal(t, next, w.b.consumeOrders(w.b.committedOrders()),
+					"a consumer that starts from the copied offset")
 			})
 		})
 	}
@@ -128,12 +130,15 @@ func TestFailoverAndFailbackAfterElectionsOvertookTheCopy(t *testing.T) {
 
 				committed := w.b.requireUsableOffset()
 				require.LessOrEqual(t, committed.At, int64(len(copied)))
-				require.Equal(t, all[committed.At:], w.b.consumeOrders(committed), "a consumer that starts from the copied offset")
+				require.Equal(t, all[committed.At:], w.b.consumeOrders(committed),
+					"a consumer that starts from the copied offset")
 				require.Equal(t, local, w.b.consumeOrders(position), "a consumer that has its position from the source")
-				require.Greater(t, w.b.ordersEpoch(), position.LeaderEpoch, "a Java consumer with that position ignores the metadata")
+				require.Greater(t, w.b.ordersEpoch(), position.LeaderEpoch,
+					"a Java consumer with that position ignores the metadata")
 
 				w.endFaults(everyFault)
-				w.a.mustRun("mirror create --mirror %s --mirror-config %s", mirrorName, w.writeFile(w.a.mirrorConfigs()...))
+				w.a.mustRun("mirror create --mirror %s --mirror-config %s",
+					mirrorName, w.writeFile(w.a.mirrorConfigs()...))
 				w.a.mustRun("mirror start --topics %s", ordersTopic)
 				time.Sleep(5 * time.Second)
 				afterFailback, _ := w.a.ordersLog()

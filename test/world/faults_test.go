@@ -109,7 +109,8 @@ func (s *site) shutDownFor(d time.Duration) {
 
 // impairedLink returns the name of the fault that impairLink injects.
 func (s *site) impairedLink() string {
-	return fmt.Sprintf("the link between %s and %s is impaired", min(s.String(), s.source.String()), max(s.String(), s.source.String()))
+	return fmt.Sprintf("the link between %s and %s is impaired",
+		min(s.String(), s.source.String()), max(s.String(), s.source.String()))
 }
 
 // impairLink changes the link between a site and its source. It returns nil if that already has a fault.
@@ -120,14 +121,18 @@ func (s *site) impairLink(d time.Duration, link memnet.Link) *fault {
 	}
 	s.logf("the link becomes %+v", link)
 	virtual.Network().SetLink(s.name, s.source.name, link)
-	return s.inject(d, fault{name: name, cut: link.Cut, end: func() { virtual.Network().SetLink(s.name, s.source.name, memnet.Link{}) }})
+	return s.inject(d, fault{
+		name: name, cut: link.Cut, end: func() { virtual.Network().SetLink(s.name, s.source.name, memnet.Link{}) },
+	})
 }
 
 // fullDisk returns the name of the fault that fillDisk injects.
 func (s *site) fullDisk() string { return "the disk of " + s.String() + " is full" }
 
 func (s *site) hadFullDisk(since time.Time) bool {
-	return slices.ContainsFunc(s.faults, func(f *fault) bool { return f.name == s.fullDisk() && (!f.ended || f.until.After(since)) })
+	return slices.ContainsFunc(s.faults, func(f *fault) bool {
+		return f.name == s.fullDisk() && (!f.ended || f.until.After(since))
+	})
 }
 
 func (s *site) fillDisk(d time.Duration) {
@@ -231,7 +236,8 @@ func (s *site) stallPoints(d time.Duration) {
 	}
 }
 
-// writePadded appends one record with that much padding to a topic's first partition, and reports whether it was acknowledged.
+// writePadded appends one record with that much padding to a topic's first partition, and reports whether it was
+// acknowledged.
 func (s *site) writePadded(topic string, padding int) bool {
 	if detail, exists := s.topic(topic); !exists || detail.Partitions[0].Leader < 0 || s.isActive(s.fullDisk()) {
 		return false

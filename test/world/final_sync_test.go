@@ -67,14 +67,16 @@ func (w *world) stopOrders() (copied bool, asOf time.Time) {
 	age, err := time.ParseDuration(match[1])
 	require.NoError(w.t, err)
 	copied = strings.Contains(r.err, "Group offsets of 1 topic were copied at the stop")
-	require.NotEqual(w.t, copied, strings.Contains(r.err, "Warning: not all group offsets of ["+ordersTopic+"]"), "%s", r)
+	require.NotEqual(w.t, copied, strings.Contains(r.err, "Warning: not all group offsets of ["+ordersTopic+"]"), "%s",
+		r)
 	return copied, time.Now().Add(-age - localTime)
 }
 
 // The final sync takes eight round trips, and up to five more if it has to wait for a periodic sync and a round.
 func TestStopSaysWhetherItCopiedOffsetsOverASlowLink(t *testing.T) {
 	for roundTrip, wantCopied := range sample.Rows(map[time.Duration]bool{
-		20 * time.Millisecond: true, 100 * time.Millisecond: true, 250 * time.Millisecond: true, 400 * time.Millisecond: true, time.Second: true,
+		20 * time.Millisecond: true, 100 * time.Millisecond: true, 250 * time.Millisecond: true,
+		400 * time.Millisecond: true, time.Second: true,
 		3 * time.Second: false,
 	}) {
 		t.Run(fmt.Sprint(roundTrip), func(t *testing.T) {
@@ -115,7 +117,9 @@ func TestFailoverPrintsTheAgeOfOffsets(t *testing.T) {
 		"a distant source has just vanished": {300 * time.Millisecond, cutImpaired, finalSyncLimit},
 		"the source has just crashed":        {0, func(w *world) { w.a.crash() }, 0},
 		"the source has just vanished":       {0, cut, finalSyncLimit},
-		"the source vanished earlier":        {0, func(w *world) { cut(w); time.Sleep(30 * time.Second) }, 500 * time.Millisecond},
+		"the source vanished earlier": {
+			0, func(w *world) { cut(w); time.Sleep(30 * time.Second) }, 500 * time.Millisecond,
+		},
 	}) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -144,7 +148,9 @@ func TestFailoverPrintsTheAgeOfOffsets(t *testing.T) {
 
 // A switchover compares the offsets itself, so it does not depend on the final sync.
 func TestSwitchoverOverASlowLinkEndsWithEqualOffsets(t *testing.T) {
-	for _, roundTrip := range sample.Values([]time.Duration{100 * time.Millisecond, 400 * time.Millisecond, 2 * time.Second}) {
+	for _, roundTrip := range sample.Values([]time.Duration{
+		100 * time.Millisecond, 400 * time.Millisecond, 2 * time.Second,
+	}) {
 		t.Run(fmt.Sprint(roundTrip), func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newOrdersWorld(t)

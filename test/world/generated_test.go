@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// seedsPerBlock consecutive seeds share out the steps, so that each is featured by one of them. The default is one block.
+	// seedsPerBlock consecutive seeds share out the steps, so that each is featured by one of them. The default is one
+	// block.
 	seedsPerBlock = 8
 	// shortSeed is the only seed of a short run. Its scenario has no long wait.
 	shortSeed = 3
@@ -109,7 +110,9 @@ func (w *world) setUp(source sourceKind) {
 	}
 	settingsOfB := settings
 	if w.chance(25) { // its own retention must not apply to its copies
-		settingsOfB = slices.Concat(settings, []string{"log.retention.ms=5000", "log.roll.ms=10000", "log.retention.check.interval.ms=5000"})
+		settingsOfB = slices.Concat(settings, []string{
+			"log.retention.ms=5000", "log.roll.ms=10000", "log.retention.check.interval.ms=5000",
+		})
 	}
 	if w.window > 0 { // so that a mistake takes effect soon
 		settings = slices.Concat(settings, actsSoon)
@@ -137,8 +140,9 @@ func (w *world) setUp(source sourceKind) {
 
 func (w *world) randomWorkload(transactions bool, copier guarantee) workload {
 	load := workload{
-		plain: !transactions || w.chance(40), transactions: transactions, copier: copier, interval: w.between(700*time.Millisecond, 2*time.Second),
-		batches: pick(w, 0, 2, 3, 3), bursts: w.chance(40), version1: w.chance(15),
+		plain: !transactions || w.chance(40), transactions: transactions, copier: copier,
+		interval: w.between(700*time.Millisecond, 2*time.Second),
+		batches:  pick(w, 0, 2, 3, 3), bursts: w.chance(40), version1: w.chance(15),
 	}
 	load.connector = load.plain && w.chance(30)
 	if transactions {

@@ -44,7 +44,8 @@ func (s *site) consume(options ...kgo.Opt) (records []*kgo.Record) {
 
 // resume is a consumer with a stored offset of partition 0, which it never resets.
 func (s *site) resume(topic string, offset int64) []*kgo.Record {
-	return s.consume(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(offset)}}), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
+	return s.consume(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(offset)}}),
+		kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 }
 
 // addTeamWithUncopiedRecords returns an idle team. A has 1,200 records of its input, and B has 1,000.
@@ -62,7 +63,8 @@ func TestStoredOffsetsSkipNoNewRecord(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addTeamWithUncopiedRecords()
 		w.b.mustRun("group reset app --topic %s --partition 0 --to 999 --execute", red.input())
-		require.Regexp(w.t, `topic red-in: offsets jump by (10000 to )?10200 in each`, w.b.mustRun("failover --dry-run").out)
+		require.Regexp(w.t, `topic red-in: offsets jump by (10000 to )?10200 in each`,
+			w.b.mustRun("failover --dry-run").out)
 		m := w.loseAndFailOver(w.b)
 		jump := messages.OffsetJump{From: 1000, To: 11_200}
 		require.Equal(w.t, jump, m.report.Topics[0].Jumps[0])
@@ -104,7 +106,9 @@ func TestFailoverMovesCaughtUpGroupsAndItsUndoingMovesThemBack(t *testing.T) {
 		w.b.crash()
 		w.b.start()
 		detail, _ := w.b.topic(topic)
-		for group, want := range map[string]int64{"red-caught-up": 10_100, "red-behind": 99, "red-local" + readerSuffix: 10_100} {
+		for group, want := range map[string]int64{
+			"red-caught-up": 10_100, "red-behind": 99, "red-local" + readerSuffix: 10_100,
+		} {
 			require.Equal(w.t, want, w.b.offsets(group, topic)[0], group)
 		}
 		fetched, err := w.b.adm.FetchOffsets(w.t.Context(), "red-caught-up")
@@ -128,10 +132,13 @@ func TestCheckNamesTheGroupsThatWouldGetTheMarker(t *testing.T) {
 		w.a.mustRun("topic create red-table --config cleanup.policy=compact")
 		const kafkaGo = "app@host (github.com/segmentio/kafka-go)"
 		for group, member := range map[string][2]string{
-			"red-go": {kafkaGo, red.input()}, "red-old": {"kafka-python-2.0.2", red.input()}, "red-older": {"kafka-python-1.4.7", red.input()},
-			"red-new": {"kafka-python-2.2.15", red.input()}, "red-exempt": {kafkaGo, "red-table"}, "red-x" + readerSuffix: {kafkaGo, red.input()},
+			"red-go": {kafkaGo, red.input()}, "red-old": {"kafka-python-2.0.2", red.input()},
+			"red-older": {"kafka-python-1.4.7", red.input()},
+			"red-new":   {"kafka-python-2.2.15", red.input()}, "red-exempt": {kafkaGo, "red-table"},
+			"red-x" + readerSuffix: {kafkaGo, red.input()},
 		} {
-			cl := testkit.Client(w.t, w.a.address, kgo.ConsumerGroup(group), kgo.ClientID(member[0]), kgo.ConsumeTopics(member[1]))
+			cl := testkit.Client(w.t, w.a.address, kgo.ConsumerGroup(group), kgo.ClientID(member[0]),
+				kgo.ConsumeTopics(member[1]))
 			defer cl.Close()
 		}
 		w.protectAndSettle()
@@ -140,10 +147,13 @@ func TestCheckNamesTheGroupsThatWouldGetTheMarker(t *testing.T) {
 		require.Contains(w.t, out, "2 groups (red-old, red-older): the client IDs show kafka-python before 2.0.6,")
 		require.Contains(w.t, out, "add entries such as !red-in to the mirror config mirror.offset.jump.topics")
 
-		w.b.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.offset.jump.topics=!red-in", mirrorName)
+		w.b.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config "+
+			"mirror.offset.jump.topics=!red-in", mirrorName)
 		require.NotContains(w.t, w.b.mustRun("check").out, "client IDs")
 
-		require.NoError(w.t, w.a.cl.ProduceSync(w.t.Context(), &kgo.Record{Topic: "red-table", Key: []byte("k"), Value: []byte("idempotent")}).FirstErr())
+		require.NoError(w.t, w.a.cl.ProduceSync(w.t.Context(), &kgo.Record{
+			Topic: "red-table", Key: []byte("k"), Value: []byte("idempotent"),
+		}).FirstErr())
 		out = w.b.mustRun("check").out
 		require.Contains(w.t, out, "group red-exempt: the client IDs show kafka-go,")
 		require.NotContains(w.t, out, "mirror.offset.jump.topics", "an exemption does not remove this marker")
@@ -155,9 +165,12 @@ func TestFailbackAfterASwitchoverCopiesOnlyTheDifference(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addTeam("red", workload{})
 		const topic = "red-changelog"
-		w.a.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config delete.retention.ms=180000 --config segment.ms=1000 --config min.cleanable.dirty.ratio=0", topic)
+		w.a.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config "+
+			"delete.retention.ms=180000 --config segment.ms=1000 --config min.cleanable.dirty.ratio=0", topic)
 		producer := testkit.Client(w.t, w.a.address)
-		require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Key: []byte("old"), Value: []byte("copied")}).FirstErr())
+		require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{
+			Topic: topic, Key: []byte("old"), Value: []byte("copied"),
+		}).FirstErr())
 		producer.Close()
 		w.protect()
 		w.wait(4 * time.Minute)
@@ -190,7 +203,9 @@ func (s *site) startSharingAtEarliest(group string) {
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
-		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: new("earliest")}},
+		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{
+			Name: "share.auto.offset.reset", Value: new("earliest"),
+		}},
 	}}
 	resp, err := req.RequestWith(s.t.Context(), s.cl.SeedBrokers()[0])
 	require.NoError(s.t, err)
@@ -246,7 +261,8 @@ func TestChainAndLateFailbackCopyTheOffsetJump(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addTeam("red", workload{})
 		const topic = "red-changelog"
-		w.a.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config delete.retention.ms=30000", topic)
+		w.a.mustRun("topic create %s --partitions 1 --config cleanup.policy=compact --config delete.retention.ms=30000",
+			topic)
 		w.a.write(topic, "copied", 10)
 		w.protect("mirror.offset.jump.topics=.*")
 		w.addChain()

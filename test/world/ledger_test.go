@@ -110,7 +110,9 @@ func (l ledger) recordsOf(topic string) []record {
 func (l ledger) knownTopics(prefix string) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(l.records)), func(topic string) bool { return !strings.HasPrefix(topic, prefix) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(l.records)), func(topic string) bool {
+		return !strings.HasPrefix(topic, prefix)
+	})
 }
 
 // contents is what consumers can read from a topic at one moment. The zero value is a missing topic.
@@ -169,7 +171,8 @@ func (s *site) read(topic string) contents {
 				continue
 			}
 			if first, twice := c.readable[string(r.Value)]; twice {
-				s.violate(violation{rule: ruleDuplicate, site: s, topic: topic}, "%s has %s and %s", topic, first, newRecord(r))
+				s.violate(violation{rule: ruleDuplicate, site: s, topic: topic}, "%s has %s and %s",
+					topic, first, newRecord(r))
 			}
 			c.readable[string(r.Value)] = newRecord(r)
 			c.latest[keyInPartition{string(r.Key), p}] = r.Offset
@@ -188,7 +191,9 @@ func (s *site) readPartition(c *contents, t kadm.TopicDetail, p int32) (committe
 	earliest := kmsg.NewListOffsetsRequestTopicPartition()
 	earliest.Partition = p
 	earliest.Timestamp = -2
-	list.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{earliest}}}
+	list.Topics = []kmsg.ListOffsetsRequestTopic{{
+		Topic: t.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{earliest},
+	}}
 	listed, err := list.RequestWith(s.t.Context(), s.cl.SeedBrokers()[0])
 	if err != nil {
 		return nil, nil, err
@@ -206,14 +211,18 @@ func (s *site) readPartition(c *contents, t kadm.TopicDetail, p int32) (committe
 }
 
 // fetch returns the records from an offset to the end, and the offset after them.
-func (s *site) fetch(t kadm.TopicDetail, p int32, offset int64, onlyCommitted bool) (records []*kgo.Record, next int64, _ error) {
+func (s *site) fetch(
+	t kadm.TopicDetail, p int32, offset int64, onlyCommitted bool,
+) (records []*kgo.Record, next int64, _ error) {
 	for {
 		req := kmsg.NewPtrFetchRequest()
 		wanted := kmsg.NewFetchRequestTopicPartition()
 		wanted.Partition = p
 		wanted.FetchOffset = offset
 		wanted.PartitionMaxBytes = 8 << 20
-		req.Topics = []kmsg.FetchRequestTopic{{Topic: t.Topic, TopicID: t.ID, Partitions: []kmsg.FetchRequestTopicPartition{wanted}}}
+		req.Topics = []kmsg.FetchRequestTopic{{
+			Topic: t.Topic, TopicID: t.ID, Partitions: []kmsg.FetchRequestTopicPartition{wanted},
+		}}
 		options := kgo.ProcessFetchPartitionOpts{Offset: offset, Topic: t.Topic, Partition: p}
 		if onlyCommitted {
 			req.IsolationLevel, options.IsolationLevel = 1, kgo.ReadCommitted()
@@ -293,7 +302,10 @@ func (s *site) acceptsWrites(t kadm.TopicDetail, p int32) (accepts bool) {
 	corrupt[len(corrupt)-1]++
 	testkit.Await(s.t, fmt.Sprintf("a probe of %s-%d on %s", t.Topic, p, s), func() error {
 		req := kmsg.NewPtrProduceRequest()
-		req.Topics = []kmsg.ProduceRequestTopic{{Topic: t.Topic, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: corrupt}}}}
+		req.Topics = []kmsg.ProduceRequestTopic{{
+			Topic: t.Topic, TopicID: t.ID,
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: corrupt}},
+		}}
 		resp, err := req.RequestWith(s.t.Context(), s.cl.SeedBrokers()[0])
 		if err != nil {
 			return err

@@ -24,7 +24,9 @@ func (t *team) letTopicGoAndMove() {
 	t.wait(t.between(4*time.Second, 8*time.Second))
 	ways := []func(string){t.recreate, func(topic string) { t.deleteRoutinely(topic, true) }}
 	if !t.home.hasMirror { // which would discover a writable copy
-		ways = append(ways, t.deleteAndRetire, t.moveEarlyAndDelete, func(topic string) { t.deleteRoutinely(topic, false) })
+		ways = append(ways, t.deleteAndRetire, t.moveEarlyAndDelete, func(topic string) {
+			t.deleteRoutinely(topic, false)
+		})
 	}
 	pick(t.world, ways...)(topic)
 	t.repairAll()
@@ -61,7 +63,8 @@ func (t *team) recreate(topic string) {
 	m := s.look()
 	_, warned := protection.Find(m.Findings, protection.KindRecreated)
 	if held, _ := protection.Find(m.Findings, protection.KindProgressHeld); !warned || held.Names(topic) {
-		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic}, "the recreated %s is not reported, or holds progress back: %v", topic, m.Findings)
+		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic},
+			"the recreated %s is not reported, or holds progress back: %v", topic, m.Findings)
 	}
 }
 
@@ -76,7 +79,8 @@ func (t *team) deleteRoutinely(topic string, recreate bool) {
 	t.wait(4 * time.Second)
 	t.checked(ruleAccident)
 	if now, exists := s.topic(topic); exists != recreate || now.ID == old.ID {
-		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic}, "the copy of the ephemeral %s has not followed its source", topic)
+		t.violate(violation{rule: ruleAccident, site: s, team: t, topic: topic},
+			"the copy of the ephemeral %s has not followed its source", topic)
 	}
 	s.checkQuarantined(topic)
 	s.mustRun("%s --delete-config mirror.topics.ephemeral", alter)
@@ -127,7 +131,8 @@ func TestFailoverReportLeavesOutRetiredTopics(t *testing.T) {
 		m := red.loseAndFailOver(red.b)
 		_, reported := topicReport(m.report, topic)
 		require.False(t, reported)
-		require.Less(t, time.Since(m.report.CheckpointsSafeBefore), time.Minute, "the retired topic's stop does not count")
+		require.Less(t, time.Since(m.report.CheckpointsSafeBefore), time.Minute,
+			"the retired topic's stop does not count")
 	})
 }
 
@@ -255,9 +260,12 @@ func TestSwitchoverAcceptsAGroupBelowTheLogStartOfTheSource(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
 				w := newEmptyWorld(t, 1)
-				w.addSites(false, nil, []string{"log.retention.ms=5000", "log.roll.ms=3000", "log.retention.check.interval.ms=1000"})
+				w.addSites(false, nil, []string{
+					"log.retention.ms=5000", "log.roll.ms=3000", "log.retention.check.interval.ms=1000",
+				})
 				red := w.addTeam("red", workload{plain: true, interval: time.Second / 2})
-				require.NoError(t, w.a.adm.CommitAllOffsets(t.Context(), "abandoned", kadm.OffsetsList{{Topic: red.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
+				require.NoError(t, w.a.adm.CommitAllOffsets(t.Context(), "abandoned",
+					kadm.OffsetsList{{Topic: red.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
 				w.protect(configs...)
 				w.wait(busyTime)
 				red.purge(red.input())
@@ -282,7 +290,8 @@ func TestFailbackIsAtRiskWhileAGroupNeedsWhatWasPurgedHere(t *testing.T) {
 		red.stop()
 		var purged kadm.Offsets
 		purged.AddOffset(red.input(), 0, 5, -1)
-		_, err := w.a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "mirror.write.fence"}}, red.input())
+		_, err := w.a.adm.AlterTopicConfigs(t.Context(),
+			[]kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "mirror.write.fence"}}, red.input())
 		require.NoError(t, err)
 		deleted, err := w.a.adm.DeleteRecords(t.Context(), purged)
 		require.NoError(t, cmp.Or(err, deleted.Error()))
@@ -291,11 +300,13 @@ func TestFailbackIsAtRiskWhileAGroupNeedsWhatWasPurgedHere(t *testing.T) {
 		// The first offset is read before a fetch has told where the source's log starts.
 		for _, offset := range []int64{2, 5, 2} {
 			want := map[int64]protection.Level{2: protection.AtRisk, 5: protection.Protected}[offset]
-			require.NoError(t, w.b.adm.CommitAllOffsets(t.Context(), "slow", kadm.OffsetsList{{Topic: red.input(), At: offset, LeaderEpoch: -1}}.Offsets()))
+			require.NoError(t, w.b.adm.CommitAllOffsets(t.Context(), "slow",
+				kadm.OffsetsList{{Topic: red.input(), At: offset, LeaderEpoch: -1}}.Offsets()))
 			w.wait(10 * time.Second)
 			w.a.run("waive records-missing") // whether or not a group needs them
 			require.Equal(t, want, w.a.status(".*").Status)
-			require.Equal(t, want == protection.AtRisk, strings.Contains(w.a.mustRun("failover --dry-run --json").out, "below-start"))
+			require.Equal(t, want == protection.AtRisk,
+				strings.Contains(w.a.mustRun("failover --dry-run --json").out, "below-start"))
 		}
 	})
 }

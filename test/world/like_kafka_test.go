@@ -88,8 +88,11 @@ func withoutKagamiAPIs(frame []byte, version int16) []byte {
 	if resp.ReadFrom(frame[headerBytes:]) != nil || resp.ErrorCode != 0 {
 		return frame
 	}
-	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey >= kagamiKeysFrom })
-	resp.FinalizedFeatures = slices.DeleteFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool { return f.Name == "mirror.version" })
+	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+		return k.ApiKey >= kagamiKeysFrom
+	})
+	resp.FinalizedFeatures = slices.DeleteFunc(resp.FinalizedFeatures,
+		func(f kmsg.ApiVersionsResponseFinalizedFeature) bool { return f.Name == "mirror.version" })
 	frame = resp.AppendTo(slices.Clone(frame[:headerBytes]))
 	binary.BigEndian.PutUint32(frame, uint32(len(frame)-4))
 	return frame

@@ -43,7 +43,8 @@ func TestShorterRetentionOfTheCopyIsARisk(t *testing.T) {
 		red.stop()
 		shorten := func() {
 			w.b.mustRun("mirror alter --set mirror.topic.properties.exclude=retention.ms")
-			_, err := w.b.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("1000")}}, red.input())
+			_, err := w.b.adm.AlterTopicConfigs(t.Context(),
+				[]kadm.AlterConfig{{Name: "retention.ms", Value: new("1000")}}, red.input())
 			require.NoError(t, err)
 			w.b.requireMissingRecords("remove retention.ms from mirror.topic.properties.exclude")
 		}

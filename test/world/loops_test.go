@@ -96,7 +96,9 @@ func (r *relay) start(s, source *site) {
 func (r *relay) write(s *site) {
 	cl := testkit.Client(r.t, s.address)
 	defer cl.Close()
-	written, err := cl.ProduceSync(r.t.Context(), &kgo.Record{Topic: r.topic, Value: fmt.Append(nil, s.name, r.serial.Add(1))}).First()
+	written, err := cl.ProduceSync(r.t.Context(), &kgo.Record{
+		Topic: r.topic, Value: fmt.Append(nil, s.name, r.serial.Add(1)),
+	}).First()
 	if r.mirroring[s] {
 		require.ErrorIs(r.t, err, kerr.PolicyViolation, "write to %s", s)
 		return

@@ -31,7 +31,10 @@ func rewindSteps() []step {
 	canErr := func(t *team) bool { return isBusy(t) && t.c == nil } // nothing would undo the mistakes on C
 	return []step{
 		{name: "rewind", weight: essentialWeight, rewinds: true, applies: canRewind, take: (*team).rewindRandomly},
-		{name: "make mistakes and rewind", weight: essentialWeight, rewinds: true, applies: both(canRewind, canErr), take: (*team).makeMistakesAndRewind},
+		{
+			name: "make mistakes and rewind", weight: essentialWeight, rewinds: true, applies: both(canRewind, canErr),
+			take: (*team).makeMistakesAndRewind,
+		},
 	}
 }
 
@@ -67,7 +70,9 @@ func (t *team) newRewind(at time.Time) *move {
 
 // keepInputs keeps the topics that the team's producers write.
 func (t *team) keepInputs(r *rewind) {
-	r.keep = slices.DeleteFunc(namesOf(t.standby.topics(t.prefix())), func(topic string) bool { return topic == t.output() || topic == t.changelog() })
+	r.keep = slices.DeleteFunc(namesOf(t.standby.topics(t.prefix())), func(topic string) bool {
+		return topic == t.output() || topic == t.changelog()
+	})
 }
 
 // rewindRandomly returns to any time, which may be refused.
@@ -97,7 +102,8 @@ func (s *site) newestPoint() (at time.Time, ok bool) {
 	return time.UnixMilli(preview.Rewind.At), true
 }
 
-// makeMistakesAndRewind harms the team's topics on its home, disturbs the standby, and returns to the point before that.
+// makeMistakesAndRewind harms the team's topics on its home, disturbs the standby, and returns to the point before
+// that.
 func (t *team) makeMistakesAndRewind() {
 	t.repairAll()
 	archives := t.addRandomArchives()
@@ -172,10 +178,11 @@ func (t *team) misconfigure(topic string, changes map[string]string, then func()
 		require.NoError(t.t, err)
 	}
 	set(changes)
-	t.inject(untilRepaired, fault{name: fmt.Sprintf("%s has %v on %s", topic, changes, s), team: t, needs: s, end: func() {
-		set(before)
-		then()
-	}})
+	t.inject(untilRepaired, fault{name: fmt.Sprintf("%s has %v on %s", topic, changes, s), team: t,
+		needs: s, end: func() {
+			set(before)
+			then()
+		}})
 }
 
 func (t *team) deletableTopics() []string {
@@ -226,12 +233,17 @@ func (t *team) overwriteKeys() {
 	if t.copier != exactlyOnce {
 		return
 	}
-	t.misconfigure(t.changelog(), map[string]string{"segment.ms": "1000", "min.cleanable.dirty.ratio": "0.01"}, func() {})
+	t.misconfigure(t.changelog(), map[string]string{
+		"segment.ms": "1000", "min.cleanable.dirty.ratio": "0.01",
+	}, func() {})
 	cl := testkit.Client(t.t, t.home.address)
 	defer cl.Close()
 	for range 3 {
 		for key := range 8 {
-			r := &kgo.Record{Topic: t.changelog(), Key: fmt.Append(nil, "k", key), Value: fmt.Append(nil, "garbage", t.serial.Add(1))}
+			r := &kgo.Record{
+				Topic: t.changelog(), Key: fmt.Append(nil, "k", key),
+				Value: fmt.Append(nil, "garbage", t.serial.Add(1)),
+			}
 			require.NoError(t.t, cl.ProduceSync(t.t.Context(), r).FirstErr())
 			t.home.remember(r.Topic, newRecord(r))
 		}
@@ -310,10 +322,12 @@ func (m *move) checkRewound(v violation, now contents) {
 		}
 	}
 	if len(v.records) > 0 {
-		s.violate(v, "%s is called complete until %.3f, but lacks %s", v.topic, completeAt.Sub(s.began).Seconds(), describe(v.records))
+		s.violate(v, "%s is called complete until %.3f, but lacks %s",
+			v.topic, completeAt.Sub(s.began).Seconds(), describe(v.records))
 	}
 	m.checkArchive(v, completeAt)
-	if before, known := r.configs[v.topic]; known && !r.plan.Topics[i].New && !maps.Equal(before, s.configsOf(v.topic)) {
+	if before, known := r.configs[v.topic]; known && !r.plan.Topics[i].New &&
+		!maps.Equal(before, s.configsOf(v.topic)) {
 		s.violate(v, "%s had the configs %v, and has %v", v.topic, before, s.configsOf(v.topic))
 	}
 }

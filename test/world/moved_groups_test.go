@@ -30,7 +30,8 @@ func (m *move) placeGroups() {
 				commit.AddOffset(topic, p, offset, -1)
 			}
 			at := placement{topic + name + readerSuffix, topic}
-			if responses, err := s.adm.CommitOffsets(s.t.Context(), at.group, commit); len(commit) > 0 && cmp.Or(err, responses.Error()) == nil {
+			if responses, err := s.adm.CommitOffsets(s.t.Context(), at.group, commit); len(commit) > 0 &&
+				cmp.Or(err, responses.Error()) == nil {
 				m.placed[at] = offsets
 			}
 		}
@@ -38,7 +39,8 @@ func (m *move) placeGroups() {
 	time.Sleep(time.Millisecond) // a group that has committed since the stop is not moved
 }
 
-// checkMovedGroups requires that no group has passed a record, readable or not, and that a caught-up one has passed the jump.
+// checkMovedGroups requires that no group has passed a record, readable or not, and that a caught-up one has passed the
+// jump.
 func (m *move) checkMovedGroups(v violation, now contents) {
 	s := m.to
 	report, _ := topicReport(m.report, v.topic)
@@ -68,9 +70,11 @@ func (m *move) checkMovedGroups(v violation, now contents) {
 			}
 			switch stopsNow := !m.statusShowsFailedOver(v.topic); {
 			case offset > next:
-				s.violate(v, "%s was moved from %d to %d in partition %d, which has a record at %d", at.group, from, offset, p, next)
+				s.violate(v, "%s was moved from %d to %d in partition %d, which has a record at %d",
+					at.group, from, offset, p, next)
 			case stopsNow && offset < jump.To && jump.To <= next && !slices.Contains(m.report.GroupsUnmoved, v.topic):
-				s.violate(v, "%s has no record to read before the jump of partition %d, but stays at %d", at.group, p, offset)
+				s.violate(v, "%s has no record to read before the jump of partition %d, but stays at %d",
+					at.group, p, offset)
 			}
 		}
 	}
@@ -78,5 +82,7 @@ func (m *move) checkMovedGroups(v violation, now contents) {
 
 // statusShowsFailedOver reports whether the topic was stopped before the move.
 func (m *move) statusShowsFailedOver(topic string) bool {
-	return slices.ContainsFunc(m.status.Details, func(p client.DescribedPartition) bool { return p.Topic == topic && p.Stop != nil })
+	return slices.ContainsFunc(m.status.Details, func(p client.DescribedPartition) bool {
+		return p.Topic == topic && p.Stop != nil
+	})
 }

@@ -100,7 +100,8 @@ func (t *team) pause(d time.Duration, topic string) {
 	moves := t.moves
 	t.inject(d, fault{name: name, team: t, needs: s, end: func() {
 		if t.moves == moves && len(s.read(topic).readable) > len(before.readable) {
-			t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "%s has grown while it was paused", topic)
+			t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "%s has grown while it was paused",
+				topic)
 		}
 		s.run("mirror resume --topics %s", topic)
 	}})
@@ -130,7 +131,8 @@ func (m *move) prepare() {
 	m.healthy, m.keepsPoint = map[*team]bool{}, map[*team]bool{}
 	for _, t := range m.teams {
 		m.healthy[t] = s.wasHealthy(t, m.lostAt(), m.disaster)
-		m.keepsPoint[t] = !m.planned && !m.latest && !m.plain && m.rewind == nil && !t.version1 && s == t.standby && !t.pointAt.IsZero() && !m.mayLosePoint(t)
+		m.keepsPoint[t] = !m.planned && !m.latest && !m.plain && m.rewind == nil && !t.version1 && s == t.standby &&
+			!t.pointAt.IsZero() && !m.mayLosePoint(t)
 	}
 }
 
@@ -211,7 +213,8 @@ func (m *move) switchOver(reverse bool) bool {
 	command := "switchover --yes --json --topics " + m.selection()
 	if reverse {
 		// The operator's own connection reaches the source as a super user.
-		command += " --reverse --source-config " + s.writeFile("bootstrap.servers="+from.address, "security.protocol=PLAINTEXT") + " --reverse-config " + s.writeFile(from.mirrorConfigs()...)
+		command += " --reverse --source-config " + s.writeFile("bootstrap.servers="+from.address,
+			"security.protocol=PLAINTEXT") + " --reverse-config " + s.writeFile(from.mirrorConfigs()...)
 	}
 	timeout := 90 * time.Second
 	if !mustSucceed && (m.producersRun || m.copiersRun) {
@@ -222,7 +225,8 @@ func (m *move) switchOver(reverse bool) bool {
 	if mustSucceed && m.status.Status == protection.Protected && s.wasHealthy(nil, m.began, nil) {
 		s.checked(ruleCommand)
 		if !r.ok() {
-			s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover of a protected mirror fails: %s", r)
+			s.violate(violation{rule: ruleCommand, site: s, move: m}, "the switchover of a protected mirror fails: %s",
+				r)
 		}
 	}
 	if r.out == "" {
@@ -329,7 +333,9 @@ func (m *move) checkRefusal(r result, members []string) {
 	}
 	s.checked(ruleRefusal)
 	if r.out != "" {
-		s.violate(violation{rule: ruleRefusal, site: s, move: m}, "the topics were stopped while the source was in use (producers: %t, consumers: %t): %s", producing, consuming, r)
+		s.violate(violation{rule: ruleRefusal, site: s, move: m},
+			"the topics were stopped while the source was in use (producers: %t, consumers: %t): %s",
+			producing, consuming, r)
 	}
 }
 
@@ -343,7 +349,8 @@ func (m *move) checkLateClient(t *team) {
 	case !s.source.isUp() || !s.wasHealthy(nil, time.Now().Add(settleTime), nil):
 		return
 	case t.chance(50):
-		require.NoError(t.t, s.source.adm.CommitAllOffsets(t.t.Context(), group, kadm.OffsetsList{{Topic: t.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
+		require.NoError(t.t, s.source.adm.CommitAllOffsets(t.t.Context(), group,
+			kadm.OffsetsList{{Topic: t.input(), At: 1, LeaderEpoch: -1}}.Offsets()))
 		defer s.source.mustRun("group delete --yes %s", group)
 		late = group
 	case !s.source.writePadded(t.input(), 0):
@@ -351,8 +358,10 @@ func (m *move) checkLateClient(t *team) {
 	}
 	s.source.hadLateClient = true
 	s.checked(ruleRefusal)
-	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() || (!m.producersRun && !strings.Contains(r.err, late)) {
-		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m}, "a repeated switchover does not report %q: %s", late, r)
+	if r := s.run("switchover --yes --timeout 90s --topics %s", m.selection()); r.ok() ||
+		(!m.producersRun && !strings.Contains(r.err, late)) {
+		s.violate(violation{rule: ruleRefusal, site: s, team: t, move: m},
+			"a repeated switchover does not report %q: %s", late, r)
 	}
 }
 
@@ -361,7 +370,8 @@ func (m *move) checkOffsets(t *team) {
 	here := m.to.offsets(t.group(), t.input())
 	there := m.to.source.offsets(t.group(), t.input())
 	if !maps.Equal(here, there) {
-		t.violate(violation{rule: ruleCommand, site: m.to, team: t, move: m}, "%s has the offsets %v after the switchover, and had %v", t.group(), here, there)
+		t.violate(violation{rule: ruleCommand, site: m.to, team: t, move: m},
+			"%s has the offsets %v after the switchover, and had %v", t.group(), here, there)
 	}
 }
 
@@ -422,14 +432,16 @@ func (m *move) checkLogin(t *team) {
 		return
 	}
 	if m.to.hadTimeToSync(t, t.passwordSet, m.lostAt(), m.disaster) && !t.userCreator[t.home] {
-		t.violate(violation{rule: ruleRecovery, site: t.home, team: t, move: m}, "user %s cannot use its topics: %v", t, err)
+		t.violate(violation{rule: ruleRecovery, site: t.home, team: t, move: m}, "user %s cannot use its topics: %v",
+			t, err)
 	}
 	t.setPassword()
 	t.grantAccess()
 }
 
 func (t *team) logIn(s *site) error {
-	cl := testkit.Client(t.t, s.login, kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()), kgo.RequestRetries(0))
+	cl := testkit.Client(t.t, s.login, kgo.SASL(scram.Auth{User: t.name, Pass: t.password}.AsSha256Mechanism()),
+		kgo.RequestRetries(0))
 	defer cl.Close()
 	visible, err := kadm.NewClient(cl).ListTopics(t.t.Context())
 	if err == nil && len(visible) == 0 {
@@ -503,18 +515,22 @@ func (t *team) follow(s *site, mayNeedForce bool) {
 		}
 	}
 	command := "mirror start --topics " + strings.Join(append(namesOf(theirs), t.pattern()), ",")
-	written := slices.DeleteFunc(s.recordsOf(t.input()), func(r record) bool { return !mayNeedForce || r.purged || !r.written.After(t.movedAt) })
+	written := slices.DeleteFunc(s.recordsOf(t.input()), func(r record) bool {
+		return !mayNeedForce || r.purged || !r.written.After(t.movedAt)
+	})
 	r := s.run("%s", command)
 	if len(written) > 0 {
 		t.checked(ruleAccident)
 		if !strings.Contains(r.err, t.input()) || r.ok() {
-			t.violate(violation{rule: ruleAccident, site: s, team: t}, "a start without --force gives up %s that clients have written here", describe(written))
+			t.violate(violation{rule: ruleAccident, site: s, team: t},
+				"a start without --force gives up %s that clients have written here", describe(written))
 		}
 	}
 	if !r.ok() {
 		for _, refused := range refusedTopic.FindAllStringSubmatch(r.err, -1) {
 			if topic := refused[1]; !mayNeedForce && !t.emptyAtMove[topic] {
-				t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic}, "the failback of %s needs --force: %s", topic, r)
+				t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic},
+					"the failback of %s needs --force: %s", topic, r)
 			}
 		}
 		for _, looping := range loopingTopic.FindAllStringSubmatch(r.err, -1) { // a former home has discovered it
@@ -533,16 +549,19 @@ const repairTimeout = 7 * time.Minute
 // be active.
 func (s *site) repair() {
 	var m client.MirrorStatus
-	for began, pause := time.Now(), 2*time.Second; time.Since(began) < repairTimeout; pause = min(2*pause, 30*time.Second) {
+	for began, pause := time.Now(),
+		2*time.Second; time.Since(began) < repairTimeout; pause = min(2*pause, 30*time.Second) {
 		m = s.look()
 		s.checked(ruleRecovery)
-		if (m.Status == protection.Protected && m.MissingAfter.After(began)) || (m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0) {
+		if (m.Status == protection.Protected && m.MissingAfter.After(began)) ||
+			(m.Status == protection.FailedOver && len(s.mirroredTeams()) == 0) {
 			return
 		}
 		s.followAdvice()
 		s.wait(pause)
 	}
-	s.violate(violation{rule: ruleRecovery, site: s}, "the mirror is still %s after %s without faults: %s", m.Status, repairTimeout, m.Reason)
+	s.violate(violation{rule: ruleRecovery, site: s}, "the mirror is still %s after %s without faults: %s",
+		m.Status, repairTimeout, m.Reason)
 }
 
 var recoverAdvice = regexp.MustCompile(`run kagami mirror recover -b \S+ --force`)
@@ -551,7 +570,9 @@ var recoverAdvice = regexp.MustCompile(`run kagami mirror recover -b \S+ --force
 func (s *site) followAdvice() {
 	advice := s.runQuietly("", "status").String()
 	for _, f := range s.lastStatus.Findings {
-		recreated := slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool { return !slices.Contains(s.mirroredTeams(), s.teamOf(topic)) })
+		recreated := slices.DeleteFunc(slices.Clone(f.Topics), func(topic string) bool {
+			return !slices.Contains(s.mirroredTeams(), s.teamOf(topic))
+		})
 		if f.Kind == protection.KindRecreated && len(recreated) > 0 {
 			s.replaceTopics(recreated...)
 			return

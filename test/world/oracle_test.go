@@ -51,8 +51,10 @@ const (
 
 func rules() []rule {
 	return []rule{
-		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleRewind, ruleCommit, ruleAtomicity, ruleProgress, rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
-		ruleOffsets, rulePosition, ruleMovedGroup, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint, ruleCommand, ruleRefusal,
+		ruleWindow, ruleLimit, ruleRemoval, ruleRollback, ruleRewind, ruleCommit, ruleAtomicity, ruleProgress,
+		rulePurge, ruleUndoneWork, ruleConnector, ruleWork,
+		ruleOffsets, rulePosition, ruleMovedGroup, ruleDuplicate, ruleRetry, ruleConfirmation, ruleIsolation, rulePoint,
+		ruleCommand, ruleRefusal,
 		ruleAccess, ruleKeptAccess, ruleReadOnly, ruleAccident, ruleRecovery, ruleAgreement, ruleAudit,
 	}
 }
@@ -143,7 +145,8 @@ func (s *site) checkPurged(topic string, purged []record) {
 	}
 	s.checked(ruleRemoval)
 	if lost := s.notExported(topic, purged, "--uncommitted"); len(lost) > 0 {
-		s.violate(violation{rule: ruleRemoval, site: s, team: t, topic: topic}, "kagami quarantine export lacks %s that a purge has removed from %s", describe(lost), topic)
+		s.violate(violation{rule: ruleRemoval, site: s, team: t, topic: topic},
+			"kagami quarantine export lacks %s that a purge has removed from %s", describe(lost), topic)
 	}
 }
 
@@ -177,8 +180,10 @@ func (s *site) checkWindow(v violation, now contents, committedBy time.Time, cou
 		}
 	}
 	if int64(len(v.records)) > max(0, counted) {
-		s.violate(v, "%s covers %s until %.3f and counts %d, but it lacks %s, the first of which %s had at %.3f", statedBy, v.topic,
-			committedBy.Sub(s.began).Seconds(), counted, describe(v.records), s.source, v.records[0].known.Sub(s.began).Seconds())
+		s.violate(v, "%s covers %s until %.3f and counts %d, but it lacks %s, the first of which %s had at %.3f",
+			statedBy, v.topic,
+			committedBy.Sub(s.began).Seconds(), counted, describe(v.records), s.source,
+			v.records[0].known.Sub(s.began).Seconds())
 	}
 }
 
@@ -194,12 +199,14 @@ func (w *world) checkAccess() {
 				continue // its mirror may have discovered the topic since
 			}
 			if s == t.home && t.former != nil && isConflicting(topic.Topic) {
-				continue // a start of another team's topics lifts the stop's pattern, so the mirror may have discovered it
+				// A start of another team's topics lifts the stop's pattern, so the mirror may have discovered it.
+				continue
 			}
 			want := s == t.home || (s == t.former && !t.fenced)
 			for _, p := range topic.Partitions {
 				if p.Leader >= 0 && !s.retired[topic.Topic] && s.acceptsWrites(topic, p.Partition) != want {
-					w.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic.Topic}, "%s-%d should have writable=%t", topic.Topic, p.Partition, want)
+					w.violate(violation{rule: ruleReadOnly, site: s, team: t, topic: topic.Topic},
+						"%s-%d should have writable=%t", topic.Topic, p.Partition, want)
 				}
 			}
 		}
@@ -244,10 +251,12 @@ func (m *move) checkRecords(t *team) {
 	s := m.to
 	t.emptyAtMove = map[string]bool{}
 	topics := map[string]contents{}
-	for _, topic := range slices.Compact(slices.Sorted(slices.Values(append(s.topicsOf(t.prefix()), s.source.knownTopics(t.prefix())...)))) {
+	for _, topic := range slices.Compact(
+		slices.Sorted(slices.Values(append(s.topicsOf(t.prefix()), s.source.knownTopics(t.prefix())...)))) {
 		now, gone := s.observe(topic)
 		topics[topic] = now
-		t.emptyAtMove[topic] = len(now.readable) == 0 || (strings.HasSuffix(topic, "-connect-offsets") && windowOf(m.status, topic) < 0)
+		t.emptyAtMove[topic] = len(now.readable) == 0 ||
+			(strings.HasSuffix(topic, "-connect-offsets") && windowOf(m.status, topic) < 0)
 		m.checkCommitsPrecedeDisaster(t, now)
 		v := violation{rule: ruleWindow, site: s, team: t, topic: topic, move: m}
 		report, reported := topicReport(m.report, topic)
@@ -302,7 +311,8 @@ func (m *move) checkPositions(v violation, now contents) {
 	stored := map[int32]int64{}
 	for _, r := range s.source.recordsOf(v.topic) {
 		stored[r.partition] = max(stored[r.partition], r.offset+1)
-		if here, ok := now.readable[r.value]; ok && v.team.moves == 0 && here.offset != r.offset && here.offset < report.Jumps[r.partition].To {
+		if here, ok := now.readable[r.value]; ok && v.team.moves == 0 && here.offset != r.offset &&
+			here.offset < report.Jumps[r.partition].To {
 			s.violate(v, "%s was appended again to %s, but not after the offset jump", here, v.topic)
 		}
 	}
@@ -328,15 +338,17 @@ func (m *move) checkPositions(v violation, now contents) {
 // unseenElections is half of the leader epochs that a stop skips. The rest allows for the source's real elections.
 const unseenElections = 500
 
-// checkCleanStart requires that clients of the source cannot mistake the new home's log for that of the source. Its leader
-// epochs leave room for elections that the mirror has not seen, and it has none of the source's producers, except the
-// idempotent ones after a switchover.
+// checkCleanStart requires that clients of the source cannot mistake the new home's log for that of the source. Its
+// leader epochs leave room for elections that the mirror has not seen, and it has none of the source's producers,
+// except the idempotent ones after a switchover.
 func (m *move) checkCleanStart(v violation, now contents) {
 	s := m.to
 	detail, _ := s.topic(v.topic)
 	for _, r := range now.readable {
-		if epoch := detail.Partitions[r.partition].LeaderEpoch; epoch < r.epoch+unseenElections && m.before[v.topic].readable[r.value].offset == r.offset && r.offset > 0 {
-			s.violate(v, "%s-%d has the leader epoch %d after %s of the epoch %d", v.topic, r.partition, epoch, r, r.epoch)
+		if epoch := detail.Partitions[r.partition].LeaderEpoch; epoch < r.epoch+unseenElections &&
+			m.before[v.topic].readable[r.value].offset == r.offset && r.offset > 0 {
+			s.violate(v, "%s-%d has the leader epoch %d after %s of the epoch %d",
+				v.topic, r.partition, epoch, r, r.epoch)
 		}
 	}
 	described, err := s.adm.DescribeProducers(s.t.Context(), kadm.TopicDetails{v.topic: detail}.TopicsSet())
@@ -357,7 +369,8 @@ const unseenJump = 10_000
 // isCalm reports whether nothing can have been copied since the move was prepared.
 func (m *move) isCalm() bool {
 	const calm = 5 * time.Second
-	return m.disaster != nil && m.began.Sub(m.disaster.from) >= calm && !m.disaster.ended && !m.to.startedAt.After(m.began)
+	return m.disaster != nil && m.began.Sub(m.disaster.from) >= calm && !m.disaster.ended &&
+		!m.to.startedAt.After(m.began)
 }
 
 // checkPreview requires that a failover does what --dry-run has said, if nothing could be copied in between.
@@ -367,18 +380,21 @@ func (m *move) checkPreview(v violation, report failover.TopicReport) {
 		return
 	}
 	if preview.RolledBack >= 0 && preview.RolledBack != report.RolledBack {
-		m.to.violate(v, "the preview rolls back %d records of %s, and the failover %d", preview.RolledBack, v.topic, report.RolledBack)
+		m.to.violate(v, "the preview rolls back %d records of %s, and the failover %d",
+			preview.RolledBack, v.topic, report.RolledBack)
 	}
 	if report.MissingAfter.Before(preview.MissingAfter) {
 		v.rule = ruleWindow
-		m.to.violate(v, "the preview covers %s until %s, and the failover until %s", v.topic, preview.MissingAfter, report.MissingAfter)
+		m.to.violate(v, "the preview covers %s until %s, and the failover until %s",
+			v.topic, preview.MissingAfter, report.MissingAfter)
 	}
 }
 
 // notePoints records the points that a status of the site shows for its healthy teams.
 func (s *site) notePoints(m client.MirrorStatus) {
 	for _, p := range m.Points {
-		if t := s.teamOf(p.Topics[0]); t.standby == s && t.wasHealthy(t, time.Now(), nil) && slices.Equal(p.Topics, t.transactionalTopics()) {
+		if t := s.teamOf(p.Topics[0]); t.standby == s && t.wasHealthy(t, time.Now(), nil) &&
+			slices.Equal(p.Topics, t.transactionalTopics()) {
 			t.pointAt = p.At
 		}
 	}
@@ -388,7 +404,9 @@ func (s *site) notePoints(m client.MirrorStatus) {
 func (m *move) mayLosePoint(t *team) bool {
 	limit := t.pointAt.Add(55 * time.Second)
 	for _, topic := range t.transactionalTopics() {
-		if m.lostAt().After(limit) && slices.ContainsFunc(m.to.source.recordsOf(topic), func(r record) bool { return r.transactional && r.known.After(limit) }) {
+		if m.lostAt().After(limit) && slices.ContainsFunc(m.to.source.recordsOf(topic), func(r record) bool {
+			return r.transactional && r.known.After(limit)
+		}) {
 			return true
 		}
 	}
@@ -406,7 +424,8 @@ func (m *move) checkPoint(t *team) {
 	t.checked(rulePoint)
 	for _, topic := range t.transactionalTopics() {
 		if !slices.Contains(m.report.Consistent, topic) {
-			t.violate(violation{rule: rulePoint, site: m.to, team: t, topic: topic, move: m}, "%s had a point at %.3f, but is not at one", topic, t.pointAt.Sub(t.began).Seconds())
+			t.violate(violation{rule: rulePoint, site: m.to, team: t, topic: topic, move: m},
+				"%s had a point at %.3f, but is not at one", topic, t.pointAt.Sub(t.began).Seconds())
 		}
 	}
 }
@@ -424,17 +443,22 @@ func (m *move) checkRollback(v violation) {
 		return
 	}
 	report, _ := topicReport(m.report, v.topic)
-	if hidden := len(m.before[v.topic].pending); m.isCalm() && !isCompacted(v.topic) && report.RolledBack > int64(len(v.records)+hidden) {
-		s.violate(v, "the report counts %d for %s, which has lost %d readable records and had %d others", report.RolledBack, v.topic, len(v.records), hidden)
+	if hidden := len(m.before[v.topic].pending); m.isCalm() && !isCompacted(v.topic) &&
+		report.RolledBack > int64(len(v.records)+hidden) {
+		s.violate(v, "the report counts %d for %s, which has lost %d readable records and had %d others",
+			report.RolledBack, v.topic, len(v.records), hidden)
 	}
 	if len(v.records) == 0 {
 		return
 	}
 	s.checked(ruleRollback)
-	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool { return r.transactional }); len(plain) > 0 && !m.rewinds(v.topic) {
+	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool {
+		return r.transactional
+	}); len(plain) > 0 && !m.rewinds(v.topic) {
 		s.violate(v, "%s has lost %s without a transaction", v.topic, describe(plain))
 	}
-	// The ledger keeps a record that an earlier truncation has removed for as long as compaction can explain its absence.
+	// The ledger keeps a record that an earlier truncation has removed for as long as compaction can explain its
+	// absence.
 	removed := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool {
 		_, was := m.before[v.topic].readable[r.value]
 		return isCompacted(v.topic) && !was
@@ -452,9 +476,11 @@ func (m *move) checkRollback(v violation) {
 		return
 	}
 	s.checked(ruleIsolation)
-	if span := slices.MaxFunc(commits, time.Time.Compare).Sub(slices.MinFunc(commits, time.Time.Compare)); span > rollbackMax {
+	if span := slices.MaxFunc(commits, time.Time.Compare).Sub(slices.MinFunc(commits,
+		time.Time.Compare)); span > rollbackMax {
 		v.rule = ruleIsolation
-		s.violate(v, "the copy of %s was healthy, but has lost %s of transactions: %s", v.topic, span, describe(v.records))
+		s.violate(v, "the copy of %s was healthy, but has lost %s of transactions: %s",
+			v.topic, span, describe(v.records))
 	}
 }
 
@@ -473,10 +499,14 @@ func (m *move) warnedOfSkips(t *team) bool {
 // calledExact reports whether the operator was told that the team's copier repeats nothing.
 func (m *move) calledExact(t *team) bool {
 	isOwn := func(name string) bool { return strings.HasPrefix(name, t.prefix()) }
-	inexact := slices.ContainsFunc(m.report.Inconsistent, isOwn) || slices.ContainsFunc(m.report.Warnings, func(f protection.Finding) bool {
-		return f.Kind != protection.KindProgressAhead && slices.ContainsFunc(slices.Concat(f.Topics, f.Groups), isOwn) // which is about skips
-	})
-	return t.copier == exactlyOnce && !t.restored && (m.planned || (!inexact && slices.Contains(m.report.Consistent, t.output())))
+	inexact := slices.ContainsFunc(m.report.Inconsistent, isOwn) ||
+		slices.ContainsFunc(m.report.Warnings, func(f protection.Finding) bool {
+			// Which is about skips.
+			return f.Kind != protection.KindProgressAhead &&
+				slices.ContainsFunc(slices.Concat(f.Topics, f.Groups), isOwn)
+		})
+	return t.copier == exactlyOnce && !t.restored &&
+		(m.planned || (!inexact && slices.Contains(m.report.Consistent, t.output())))
 }
 
 // checkWork finds the inputs that the team's copier has skipped or repeated on its home, or will once it starts.

@@ -73,7 +73,8 @@ func (s *site) committedOrders() kadm.Offset {
 // validates a position that has a leader epoch.
 func (s *site) consumeOrders(from kadm.Offset) (values []string) {
 	position := kgo.NewOffset().At(from.At).WithEpoch(from.LeaderEpoch)
-	cl := testkit.Client(s.t, s.address, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{ordersTopic: {0: position}}))
+	cl := testkit.Client(s.t, s.address,
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{ordersTopic: {0: position}}))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 	defer cancel()

@@ -22,7 +22,8 @@ func commitRapidly(ctx context.Context, producer *kgo.Client, topics ...string) 
 	stopped, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for tick := time.Tick(100 * time.Millisecond); stopped.Err() == nil && producer.BeginTransaction() == nil; <-tick {
+		for tick := time.Tick(100 * time.Millisecond); stopped.Err() == nil &&
+			producer.BeginTransaction() == nil; <-tick {
 			for _, topic := range topics {
 				producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("x")})
 			}
@@ -39,7 +40,8 @@ func TestRapidVersion1TransactionsAreNamedAsTheCauseOfAMissingPoint(t *testing.T
 		testkit.CreateTopic(w.t, w.a.cl, "red-left", 1, 1)
 		testkit.CreateTopic(w.t, w.a.cl, "red-right", 1, 1)
 		w.b.impairLink(untilRepaired, memnet.Link{Delay: 100 * time.Millisecond})
-		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("app"), kgo.MaxVersions(kversion.V3_6_0()), kgo.ProducerLinger(0))
+		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("app"), kgo.MaxVersions(kversion.V3_6_0()),
+			kgo.ProducerLinger(0))
 		stop := commitRapidly(w.t.Context(), producer, "red-left", "red-right")
 		w.protect()
 		w.wait(20 * time.Second)

@@ -55,7 +55,9 @@ func (s *site) look() client.MirrorStatus {
 	if l.status.Status == protection.Protected {
 		// A truncation can reopen a transaction, whose records are gone only once it is aborted.
 		maps.DeleteFunc(s.truncatable, func(topic string, _ bool) bool {
-			return !slices.ContainsFunc(slices.Collect(maps.Keys(l.topics[topic].pending)), func(value string) bool { return s.knows(topic, value) })
+			return !slices.ContainsFunc(slices.Collect(maps.Keys(l.topics[topic].pending)), func(value string) bool {
+				return s.knows(topic, value)
+			})
 		})
 	}
 	return l.status
@@ -87,9 +89,11 @@ func (l sighting) checkWindows(t *team) {
 	s := l.site
 	leftover, _ := protection.Find(l.status.Findings, protection.KindLeftover)
 	for _, topic := range s.source.knownTopics(t.prefix()) {
-		// A leftover is discovered once it has taken writes, which can be just after the status has called it not mirrored.
+		// A leftover is discovered once it has taken writes, which can be just after the status has called it not
+		// mirrored.
 		if window := windowOf(l.status, topic); window >= 0 && !leftover.Names(topic) {
-			s.checkWindow(violation{rule: ruleWindow, site: s, team: t, topic: topic}, l.topics[topic], l.asked.Add(-window), 0, "the status")
+			s.checkWindow(violation{rule: ruleWindow, site: s, team: t, topic: topic}, l.topics[topic],
+				l.asked.Add(-window), 0, "the status")
 		}
 	}
 }
@@ -100,7 +104,9 @@ func (l sighting) checkLimits() {
 	s := l.site
 	v := violation{rule: ruleLimit, site: s}
 	var longest time.Duration
-	for _, t := range append(slices.Clone(l.status.Topics), client.TopicStatus{Name: "the mirror", Exposure: l.status.Exposure}) {
+	for _, t := range append(slices.Clone(l.status.Topics), client.TopicStatus{
+		Name: "the mirror", Exposure: l.status.Exposure,
+	}) {
 		window := time.Duration(t.RPOMillis) * time.Millisecond
 		if window > windowLimit && t.Status != protection.AtRisk {
 			s.checked(ruleLimit)
@@ -116,12 +122,16 @@ func (l sighting) checkLimits() {
 	if at := l.asked.Add(-longest); at.After(s.completeAt) {
 		s.completeAt = at
 	}
-	if f, found := protection.Find(l.status.Findings, protection.KindProgressAhead); found && f.Risk && !f.Since.IsZero() && f.Since.Before(s.overdueFrom().Add(s.outageBefore(f.Since))) && f.Since.After(s.completeAt) {
-		s.violate(v, "the copy was complete at %.3f, but progress no longer waits: %s", s.completeAt.Sub(s.began).Seconds(), f)
+	if f, found := protection.Find(l.status.Findings, protection.KindProgressAhead); found && f.Risk &&
+		!f.Since.IsZero() && f.Since.Before(s.overdueFrom().Add(s.outageBefore(f.Since))) &&
+		f.Since.After(s.completeAt) {
+		s.violate(v, "the copy was complete at %.3f, but progress no longer waits: %s",
+			s.completeAt.Sub(s.began).Seconds(), f)
 	}
 }
 
-// checkUncopied requires that the mirror is not protected while it does not copy a topic that the source may be writing.
+// checkUncopied requires that the mirror is not protected while it does not copy a topic that the source may be
+// writing.
 func (l sighting) checkUncopied() {
 	s := l.site
 	for _, t := range s.teams {
@@ -135,13 +145,14 @@ func (l sighting) checkUncopied() {
 		}
 		s.checked(ruleLimit)
 		if l.status.Status == protection.Protected {
-			s.violate(violation{rule: ruleLimit, site: s, team: t}, "the mirror is called protected, although %s is stopped or paused", t.input())
+			s.violate(violation{rule: ruleLimit, site: s, team: t},
+				"the mirror is called protected, although %s is stopped or paused", t.input())
 		}
 	}
 }
 
-// checkConnector requires that the site has the records that the positions in the team's progress topic stand for, unless
-// the status says otherwise.
+// checkConnector requires that the site has the records that the positions in the team's progress topic stand for,
+// unless the status says otherwise.
 func (l sighting) checkConnector(t *team) {
 	s := l.site
 	if !t.connector || s == s.c || t.restored || t.namesSkips(l.status.Findings) {
@@ -156,12 +167,14 @@ func (l sighting) checkConnector(t *team) {
 	for _, position := range t.home.recordsOf(t.positions()) {
 		value, _, _ := strings.Cut(position.value, resultSeparator)
 		r, known := inputs[value]
-		if !known || !r.written.After(t.movedAt) || s.mayBeGone(input, r) || l.asked.Sub(position.known) < 2*time.Second {
+		if !known || !r.written.After(t.movedAt) || s.mayBeGone(input, r) ||
+			l.asked.Sub(position.known) < 2*time.Second {
 			continue
 		}
 		s.checked(ruleConnector)
 		if _, copied := positions.readable[position.value]; copied {
-			s.violate(violation{rule: ruleConnector, site: s, team: t, topic: t.positions()}, "%s has %s, but %s lacks that record", t.positions(), position, t.input())
+			s.violate(violation{rule: ruleConnector, site: s, team: t, topic: t.positions()},
+				"%s has %s, but %s lacks that record", t.positions(), position, t.input())
 		}
 	}
 }
@@ -169,8 +182,8 @@ func (l sighting) checkConnector(t *team) {
 // overdueFrom returns the earliest time at which the site's progress may stop waiting.
 func (s *site) overdueFrom() time.Time { return s.completeAt.Add(holdLimit - settleTime) }
 
-// outageBefore returns for how long the site has certainly known its source to be cut off, between its last complete copy
-// and a later time.
+// outageBefore returns for how long the site has certainly known its source to be cut off, between its last complete
+// copy and a later time.
 func (s *site) outageBefore(at time.Time) (total time.Duration) {
 	const detection = time.Minute
 	for _, f := range s.faults {
@@ -208,7 +221,8 @@ func (l sighting) checkProgress(t *team, offsets map[int32]int64) {
 	output := l.topics[t.output()]
 	for p, offset := range offsets {
 		if end, known := input.end[p]; known && offset > end {
-			s.violate(violation{rule: ruleOffsets, site: s, team: t, topic: t.input()}, "%s is at %d in partition %d, which ends at %d", t.group(), offset, p, end)
+			s.violate(violation{rule: ruleOffsets, site: s, team: t, topic: t.input()},
+				"%s is at %d in partition %d, which ends at %d", t.group(), offset, p, end)
 		}
 	}
 	// The status of C does not repeat the warnings of B.
@@ -221,12 +235,14 @@ func (l sighting) checkProgress(t *team, offsets map[int32]int64) {
 	point, hasPoint := l.pointOf(t)
 	var committed, purged, undone []record
 	for _, r := range s.recordsOf(t.input()) {
-		if t.maySkip[r.value] || !r.written.After(t.selectedFrom) || t.hasExpired(r) || !t.home.knows(t.input(), r.value) {
+		if t.maySkip[r.value] || !r.written.After(t.selectedFrom) || t.hasExpired(r) ||
+			!t.home.knows(t.input(), r.value) {
 			continue
 		}
 		writtenAt, hasResult := copied[r.value]
 		passed := r.offset < offsets[r.partition]
-		if processedAt, processed := onSource[r.value]; processed && !hasResult && l.asked.Sub(processedAt) > 2*time.Second {
+		if processedAt, processed := onSource[r.value]; processed && !hasResult &&
+			l.asked.Sub(processedAt) > 2*time.Second {
 			s.checked(ruleProgress)
 			if s.wasPurged(input, r) {
 				s.checked(rulePurge)
@@ -249,7 +265,8 @@ func (l sighting) checkProgress(t *team, offsets map[int32]int64) {
 	for rule, records := range map[rule][]record{ruleProgress: committed, rulePurge: purged, ruleUndoneWork: undone} {
 		if records = s.withoutGaps(t.input(), records); len(records) > 0 {
 			s.violate(violation{rule: rule, site: s, team: t, topic: t.input(), records: records},
-				"%s has the offsets %v and its input starts at %v, but a failover would lack the results of %s", t.group(), offsets, input.start, describe(records))
+				"%s has the offsets %v and its input starts at %v, but a failover would lack the results of %s",
+				t.group(), offsets, input.start, describe(records))
 		}
 	}
 }
@@ -258,7 +275,9 @@ func (l sighting) checkProgress(t *team, offsets map[int32]int64) {
 // the point is overdue, the status names only a copier that can lose results and does not get its offsets restored.
 func (l sighting) pointOf(t *team) (at time.Time, ok bool) {
 	s := l.site
-	i := slices.IndexFunc(l.status.Points, func(p protection.Point) bool { return slices.Contains(p.Topics, t.output()) })
+	i := slices.IndexFunc(l.status.Points, func(p protection.Point) bool {
+		return slices.Contains(p.Topics, t.output())
+	})
 	if i < 0 || s == s.c || t.copier == atLeastOnce {
 		return time.Time{}, false
 	}
@@ -278,7 +297,9 @@ func (s *site) withoutGaps(topic string, records []record) []record {
 	}
 	require.NoError(s.t, json.Unmarshal([]byte(s.runQuietly("", "mirror describe --json").out), &rows))
 	for _, row := range rows {
-		records = slices.DeleteFunc(records, func(r record) bool { return row.Topic == topic && row.Partition == r.partition && r.offset < row.GapTo })
+		records = slices.DeleteFunc(records, func(r record) bool {
+			return row.Topic == topic && row.Partition == r.partition && r.offset < row.GapTo
+		})
 	}
 	return records
 }

@@ -20,7 +20,10 @@ import (
 func withWindow(t *testing.T, window time.Duration, load workload, f func(red *team)) {
 	t.Helper()
 	virtual.Run(t, func(t *testing.T) {
-		w := newWorld(t, 1, append([]string{"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3", "mirror.state.topic.num.partitions=2"}, actsSoon...)...)
+		w := newWorld(t, 1, append([]string{
+			"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3",
+			"mirror.state.topic.num.partitions=2",
+		}, actsSoon...)...)
 		w.window = window
 		red := w.addTeam("red", load)
 		w.protect()
@@ -179,7 +182,8 @@ func TestOffsetJumpDoesNotHideAnEarlyRemoval(t *testing.T) {
 func TestPurgeWithinABatchBeforeTheFirstCopyIsNoRisk(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addTeam("red", workload{})
-		cl := testkit.Client(w.t, w.a.address, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(time.Second))
+		cl := testkit.Client(w.t, w.a.address, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+			kgo.ProducerLinger(time.Second))
 		require.NoError(w.t, cl.ProduceSync(w.t.Context(), w.newRecords(w.rand, red.input(), "p", 10)...).FirstErr())
 		cl.Close()
 		red.purgeBelow(w.a.read(red.input()), map[int32]int64{0: 8})
@@ -225,14 +229,17 @@ func TestGroupReturnsToItsOffsetsOnTheSource(t *testing.T) {
 		require.NotEqual(red.t, before, red.a.offsets(red.group(), red.input()), "a preview changes nothing")
 		red.b.mustRun("%s --execute", command)
 		require.Equal(red.t, before, red.a.offsets(red.group(), red.input()))
-		require.Contains(red.t, red.b.run("group reset %s --as-of 1h", red.group()).err, "is outside the history, which reaches from ")
+		require.Contains(red.t, red.b.run("group reset %s --as-of 1h", red.group()).err,
+			"is outside the history, which reaches from ")
 		require.Contains(red.t, red.b.run("failover --yes --at %s", at).err, "has no rewind window")
 	})
 }
 
 func TestGapKeepsTheLogIfTheLogStartIsNotFollowed(t *testing.T) {
 	script(t, func(w *world) {
-		red := w.addTeam("red", workload{plain: true, transactions: true, openFor: 8 * time.Second, interval: time.Second})
+		red := w.addTeam("red", workload{
+			plain: true, transactions: true, openFor: 8 * time.Second, interval: time.Second,
+		})
 		w.protect("mirror.log.start.follow=false")
 		w.keepBusy(21 * time.Second)
 		before := w.b.read(red.input())
@@ -259,12 +266,14 @@ func TestShortGapHidesNoLaterTransaction(t *testing.T) {
 		topic := red.input()
 		begin := func(producer *kgo.Client, value string) {
 			require.NoError(red.t, producer.BeginTransaction())
-			require.NoError(red.t, producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
+			require.NoError(red.t,
+				producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
 		}
 		red.stop()
 		var producers []*kgo.Client
 		for _, id := range []string{"first", "second"} {
-			producer := testkit.Client(red.t, red.a.address, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			producer := testkit.Client(red.t, red.a.address, kgo.TransactionalID(id),
+				kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			begin(producer, id)
 			producers = append(producers, producer)
 		}
@@ -311,11 +320,13 @@ func TestWindowMovesOnAndEndsForAnExcludedTopic(t *testing.T) {
 		red.wait(15 * time.Second)
 		require.Equal(red.t, red.a.read(red.audit()).start, b.read(red.audit()).start)
 		require.NotEqual(red.t, red.a.read(red.input()).start, b.read(red.input()).start)
-		require.Contains(red.t, b.run("failover --yes --at %s", old).err, red.audit()+": the window has not kept its records")
+		require.Contains(red.t, b.run("failover --yes --at %s", old).err,
+			red.audit()+": the window has not kept its records")
 
 		red.wait(12 * time.Minute) // the command has kept its point for ten
 		require.Equal(red.t, red.a.read(red.input()).start, b.read(red.input()).start)
-		require.Contains(red.t, b.run("failover --yes --at %s", old).err, "is outside the rewind window, which reaches from ")
+		require.Contains(red.t, b.run("failover --yes --at %s", old).err,
+			"is outside the rewind window, which reaches from ")
 		b.look()
 		red.checkAccess()
 	})
@@ -357,7 +368,8 @@ func TestRewindWaitsForALogThatCannotReachItsPoint(t *testing.T) {
 			Rewind: &messages.Rewind{At: m.rewind.at.UnixMilli(), Topics: map[string]messages.RewindTopic{}},
 		}
 		for _, topic := range red.coreTopics() {
-			stop.Topics, stop.Rewind.Topics[topic] = append(stop.Topics, messages.MirrorTopic{Name: topic}), messages.RewindTopic{}
+			stop.Topics, stop.Rewind.Topics[topic] = append(stop.Topics, messages.MirrorTopic{Name: topic}),
+				messages.RewindTopic{}
 		}
 		require.NoError(red.t, b.node.Components().Controller.Submit(red.t.Context(), messages.Requester{}, stop).Err)
 		acceptsWrites := func(name string) bool {

@@ -63,7 +63,8 @@ func (w *world) addIdleTeamWithPausedAudit() *team {
 func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addIdleTeamWithPausedAudit()
-		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("large"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("large"),
+			kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		require.NoError(w.t, producer.BeginTransaction())
 		records := []*kgo.Record{{Topic: red.audit(), Value: []byte("one")}}
 		for i := range 1000 {
@@ -77,7 +78,8 @@ func TestRecordsThatLoseTheirMarkerAreCountedAndExported(t *testing.T) {
 		refused := w.b.runWithInput("n\n", "failover")
 		require.Contains(w.t, refused.err, "A failover would also roll back 1000 copied records.")
 		require.Contains(w.t, refused.err, "roll back 1000 copied records and make them writable here?")
-		require.Regexp(w.t, `Nothing was changed(.|\n)*ROLLED-BACK(.|\n)*red-in +\d +\S+ +1000 +0 known; writes after`, w.b.mustRun("failover --dry-run").out)
+		require.Regexp(w.t, `Nothing was changed(.|\n)*ROLLED-BACK(.|\n)*red-in +\d +\S+ +1000 +0 known; writes after`,
+			w.b.mustRun("failover --dry-run").out)
 		w.checkAccess()
 		m := w.failOverLater(w.b, busyTime)
 		require.EqualValues(w.t, 1000, m.rolledBack())
@@ -90,10 +92,12 @@ func TestExportOmitsTransactionsThatAreCommittedAgain(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addIdleTeamWithPausedAudit()
 		begin := func(id string, topics ...string) *kgo.Client {
-			producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID(id),
+				kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			require.NoError(w.t, producer.BeginTransaction())
 			for _, topic := range topics {
-				require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Value: []byte(id)}).FirstErr())
+				require.NoError(w.t,
+					producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Value: []byte(id)}).FirstErr())
 			}
 			return producer
 		}
@@ -206,7 +210,9 @@ func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
 		m.failOver(nil)
 		require.Positive(w.t, m.rolledBack())
 		require.True(w.t, m.calledExact(red))
-		aboutGroups := slices.DeleteFunc(slices.Clone(m.report.Warnings), func(f protection.Finding) bool { return len(f.Groups) == 0 })
+		aboutGroups := slices.DeleteFunc(slices.Clone(m.report.Warnings), func(f protection.Finding) bool {
+			return len(f.Groups) == 0
+		})
 		ahead, _ := protection.Find(aboutGroups, protection.KindProgressAhead)
 		require.Equal(w.t, []string{blue.group()}, ahead.Groups)
 		require.Contains(w.t, w.b.mustRun("failover --yes").out, "Warning: group blue-copier", "a repeated command")
@@ -220,7 +226,8 @@ func TestFailoverRestoresOrNamesWhatHasOvertakenThePoint(t *testing.T) {
 func TestFailoverNamesWhatAnExactlyOnceApplicationLacks(t *testing.T) {
 	t.Parallel()
 	for config, named := range sample.Rows(map[string]string{
-		"mirror.groups.exclude=red-copier":    "group red-copier: committed in transactions, but the offsets are not mirrored",
+		"mirror.groups.exclude=red-copier": "group red-copier: committed in transactions, " +
+			"but the offsets are not mirrored",
 		"mirror.topics.exclude=red-changelog": "topic red-changelog: not mirrored, but used in transactions",
 	}) {
 		t.Run(config, func(t *testing.T) {
@@ -422,7 +429,8 @@ func TestOffsetsWaitForTheirResultsAfterAnUndo(t *testing.T) {
 		w.addTeam("blue", workload{plain: true, interval: time.Second}) // keeps the offset sync running
 		w.protectAndSettle()
 		var report failover.Report
-		require.NoError(w.t, json.Unmarshal([]byte(w.b.mustRun("failover --yes --json --topics %s", red.pattern()).out), &report))
+		require.NoError(w.t,
+			json.Unmarshal([]byte(w.b.mustRun("failover --yes --json --topics %s", red.pattern()).out), &report))
 		w.wait(busyTime)
 		red.stop()
 		w.wait(busyTime)
@@ -455,7 +463,8 @@ func TestNoFirstPointAppearsOnceTheSourceIsLost(t *testing.T) {
 	})
 }
 
-// The patience of the first points ends in a step that waits for the lost source, and the failover interrupts that step.
+// The patience of the first points ends in a step that waits for the lost source, and the failover interrupts that
+// step.
 func TestNoFirstPointAppearsDuringAFailover(t *testing.T) {
 	t.Parallel()
 	for i := range sample.Count(6) {
@@ -480,7 +489,9 @@ func TestNoFirstPointAppearsDuringAFailover(t *testing.T) {
 // mirror has no coordinator, and one of the topics then stays behind.
 func TestUnseenTransactionIsNotTornAtThePoint(t *testing.T) {
 	t.Parallel()
-	for after, atThePoint := range sample.Rows(map[time.Duration][]string{20 * time.Second: {"red-audit", "red-in"}, 80 * time.Second: {"red-in"}}) {
+	for after, atThePoint := range sample.Rows(map[time.Duration][]string{
+		20 * time.Second: {"red-audit", "red-in"}, 80 * time.Second: {"red-in"},
+	}) {
 		t.Run(fmt.Sprint(after), func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", writesTransactions)
@@ -540,11 +551,15 @@ func TestDeniedGroupIsNotCalledExact(t *testing.T) {
 		red := w.addTeam("red", copiesExactlyOnce)
 		w.a.mustRun("acl add --deny-principal User:mirror-b --operation Describe --group %s", red.group())
 		w.protectAndSettle()
-		require.Contains(w.t, w.b.run("status").out, "group red-copier: committed in transactions, but the offsets are not mirrored")
+		require.Contains(w.t, w.b.run("status").out,
+			"group red-copier: committed in transactions, but the offsets are not mirrored")
 
 		w.b.mustRun("acl add --deny-principal User:mirror-c --operation Describe --group %s", red.group())
-		login := w.writeFile("security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN",
-			`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror-c" password="secret";`)
+		login := w.writeFile(
+			"security.protocol=SASL_PLAINTEXT",
+			"sasl.mechanism=PLAIN",
+			`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror-c" password="secret";`,
+		)
 		restricted := &site{world: w, name: w.b.name, address: w.b.login}
 		r := restricted.mustRun("failover --dry-run --command-config %s", login)
 		require.NotContains(w.t, r.String(), red.group())
@@ -601,9 +616,12 @@ func TestFailoverNamesAGroupWhoseFirstOffsetsWait(t *testing.T) {
 	})
 }
 
-// The restored source writes the copier's next commits at offsets of __consumer_offsets that the mirror has already read.
+// The restored source writes the copier's next commits at offsets of __consumer_offsets that the mirror has already
+// read.
 func TestPointHasTheCommitsThatFollowALossOfInternalRecords(t *testing.T) {
-	for name, regrows := range sample.Rows(map[string]bool{"the log is still shorter": false, "the log has grown again": true}) {
+	for name, regrows := range sample.Rows(map[string]bool{
+		"the log is still shorter": false, "the log has grown again": true,
+	}) {
 		t.Run(name, func(t *testing.T) {
 			script(t, func(w *world) {
 				red := w.addTeam("red", copiesExactlyOnce)
@@ -617,7 +635,9 @@ func TestPointHasTheCommitsThatFollowALossOfInternalRecords(t *testing.T) {
 					}
 				}
 				time.AfterFunc(time.Second, pad)
-				time.AfterFunc(5*time.Second, func() { virtual.Network().SetLink(w.b.name, w.a.name, memnet.Link{Cut: true}) })
+				time.AfterFunc(5*time.Second, func() {
+					virtual.Network().SetLink(w.b.name, w.a.name, memnet.Link{Cut: true})
+				})
 				w.a.restoreAfter(6 * time.Second)
 				w.wait(10 * time.Second)
 				red.stop()
@@ -643,7 +663,8 @@ func TestPointIsVoidOnceTheCopyHasFollowedATruncation(t *testing.T) {
 		w.a.restoreAfter(6 * time.Second)
 		w.wait(20 * time.Second)
 		require.NotEmpty(w.t, w.b.status(".*").Points)
-		w.b.mustRun("mirror recover --force --topics %s", red.audit()) // the held input keeps the set from getting a new point
+		// The held input keeps the set from getting a new point.
+		w.b.mustRun("mirror recover --force --topics %s", red.audit())
 		w.wait(2 * time.Second)
 		require.Empty(w.t, w.b.status(".*").Points)
 	})
@@ -657,8 +678,10 @@ func TestFailoverDoesNotSplitTheFirstOpenTransaction(t *testing.T) {
 		w.protectAndSettle()
 		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("open"))
 		require.NoError(w.t, producer.BeginTransaction())
-		require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: red.input()}, &kgo.Record{Topic: red.audit()}).FirstErr())
+		require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: red.input()},
+			&kgo.Record{Topic: red.audit()}).FirstErr())
 		w.wait(2 * time.Second)
-		require.Contains(w.t, w.b.run("failover --yes --topics %s", red.input()).err, "the selected topics share transactions with others")
+		require.Contains(w.t, w.b.run("failover --yes --topics %s", red.input()).err,
+			"the selected topics share transactions with others")
 	})
 }

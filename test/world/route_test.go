@@ -25,7 +25,8 @@ func newRoute(name string, to *site) *route {
 	return r
 }
 
-// failedDialTime is how long it takes that a connection is refused. With transaction version 1, franz-go dials again without a pause.
+// failedDialTime is how long it takes that a connection is refused. With transaction version 1, franz-go dials again
+// without a pause.
 const failedDialTime = 200 * time.Millisecond
 
 // dialer returns a function that connects to a listener of the current site, whatever address it is given.

@@ -36,7 +36,8 @@ type produced struct {
 // addRunningProducer returns a producer for partition 0 of a topic, which has already written there.
 func (s *site) addRunningProducer(topic string) *runningProducer {
 	p := &runningProducer{world: s.world, topic: topic, route: newRoute("producer", s)}
-	p.cl = testkit.Client(s.t, s.address, kgo.Dialer(p.route.dialer(func(s *site) string { return s.address })), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	p.cl = testkit.Client(s.t, s.address, kgo.Dialer(p.route.dialer(func(s *site) string { return s.address })),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	p.write(2)
 	return p
 }
@@ -44,11 +45,12 @@ func (s *site) addRunningProducer(topic string) *runningProducer {
 // write sends records in separate batches, without waiting for their responses.
 func (p *runningProducer) write(count int) {
 	for range count {
-		p.cl.Produce(p.t.Context(), &kgo.Record{Topic: p.topic, Value: fmt.Append(nil, "running", p.serial.Add(1))}, func(r *kgo.Record, err error) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.results = append(p.results, produced{newRecord(r), err})
-		})
+		p.cl.Produce(p.t.Context(), &kgo.Record{Topic: p.topic, Value: fmt.Append(nil, "running", p.serial.Add(1))},
+			func(r *kgo.Record, err error) {
+				p.mu.Lock()
+				defer p.mu.Unlock()
+				p.results = append(p.results, produced{newRecord(r), err})
+			})
 		p.wait(200 * time.Millisecond)
 	}
 }
@@ -140,9 +142,13 @@ func TestRunningProducerRetriesRecordsThatARollbackHasMoved(t *testing.T) {
 				red := w.addIdleTeamWithPausedAudit()
 				p := w.a.addRunningProducer(red.input())
 				defer p.cl.Close()
-				torn := testkit.Client(w.t, w.a.address, kgo.TransactionalID("torn"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+				torn := testkit.Client(w.t, w.a.address, kgo.TransactionalID("torn"),
+					kgo.RecordPartitioner(kgo.ManualPartitioner()))
 				require.NoError(w.t, torn.BeginTransaction())
-				require.NoError(w.t, torn.ProduceSync(w.t.Context(), &kgo.Record{Topic: red.audit(), Value: []byte("torn")}, &kgo.Record{Topic: red.input(), Value: []byte("torn")}).FirstErr())
+				require.NoError(w.t, torn.ProduceSync(w.t.Context(),
+					&kgo.Record{Topic: red.audit(), Value: []byte("torn")}, &kgo.Record{
+						Topic: red.input(), Value: []byte("torn"),
+					}).FirstErr())
 				require.NoError(w.t, torn.EndTransaction(w.t.Context(), kgo.TryCommit))
 				torn.Close()
 				p.write(2)

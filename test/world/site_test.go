@@ -31,7 +31,9 @@ import (
 )
 
 // smallInternalTopics has the settings that avoid most idle partitions, which cost much of a scenario's time.
-var smallInternalTopics = []string{"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=8", "mirror.state.topic.num.partitions=2"}
+var smallInternalTopics = []string{
+	"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=8", "mirror.state.topic.num.partitions=2",
+}
 
 // site is a cluster of one node. Applications and mirrors log in on its SASL listener and are subject to
 // ACLs. The operator and the oracle are super users, usually on its plain listener, and no fault cuts them off.
@@ -73,7 +75,10 @@ func (w *world) newSite(name string, number int, settings []string) *site {
 }
 
 func (w *world) newSiteIn(dir, name string, number int, settings []string) *site {
-	s := &site{world: w, name: name, number: number, dir: dir, retired: map[string]bool{}, readers: map[string]*reader{}, completeAt: time.Now(), ledger: newLedger()}
+	s := &site{
+		world: w, name: name, number: number, dir: dir, retired: map[string]bool{}, readers: map[string]*reader{},
+		completeAt: time.Now(), ledger: newLedger(),
+	}
 	s.address = fmt.Sprintf("%s:%d092", name, number)
 	s.login = fmt.Sprintf("%s:%d093", name, number)
 	s.admin = fmt.Sprintf("127.0.0.1:%d644", number)
@@ -81,12 +86,15 @@ func (w *world) newSiteIn(dir, name string, number int, settings []string) *site
 		settings = slices.Concat(smallInternalTopics, settings)
 	}
 	s.settings = append([]string{
-		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login, "kagami.admin.listen=" + s.admin,
-		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + plainUsers(),
+		"log.dirs=" + s.dir, "listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + s.login,
+		"kagami.admin.listen=" + s.admin,
+		"sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256",
+		"listener.name.sasl_plaintext.plain.sasl.jaas.config=" + plainUsers(),
 		nodetest.EnableACLs, "super.users=User:ANONYMOUS;User:" + strings.Join(operators, ";User:"),
 	}, settings...)
 	s.start()
-	s.mustRun("acl add --allow-principal User:mirror-a --allow-principal User:mirror-b --allow-principal User:mirror-c --operation All --cluster --topic * --group * --transactional-id * --cluster-mirror *")
+	s.mustRun("acl add --allow-principal User:mirror-a --allow-principal User:mirror-b --allow-principal " +
+		"User:mirror-c --operation All --cluster --topic * --group * --transactional-id * --cluster-mirror *")
 	return s
 }
 
@@ -102,10 +110,13 @@ func (s *site) start() {
 	require.NoError(s.t, err)
 	cfg.DiskSpace = s.disk.Space
 	s.host = virtual.Network().Host(s.name)
-	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg", EncodeDuration: zapcore.StringDurationEncoder, ConsoleSeparator: " "})
-	log := zap.New(zapcore.NewCore(encoder, zapcore.AddSync(siteLog{s}), zap.InfoLevel), zap.WrapCore(func(core zapcore.Core) zapcore.Core {
-		return zapcore.NewSamplerWithOptions(core, time.Minute, 12, 0)
-	}))
+	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{
+		MessageKey: "msg", EncodeDuration: zapcore.StringDurationEncoder, ConsoleSeparator: " ",
+	})
+	log := zap.New(zapcore.NewCore(encoder, zapcore.AddSync(siteLog{s}), zap.InfoLevel),
+		zap.WrapCore(func(core zapcore.Core) zapcore.Core {
+			return zapcore.NewSamplerWithOptions(core, time.Minute, 12, 0)
+		}))
 	var host network.Network = s.host
 	if s.isLikeKafka() {
 		_, port, _ := strings.Cut(s.login, ":")
@@ -191,7 +202,8 @@ func (s *site) runWithInput(input, command string) result {
 	}
 	r := run(input, command)
 	if !r.ok() || !routineCommand.MatchString(command) {
-		s.logf("exit %d: %.3000s", r.code, strings.NewReplacer("\n\n", "\n            ", "\n", "\n            ").Replace(r.String()))
+		s.logf("exit %d: %.3000s",
+			r.code, strings.NewReplacer("\n\n", "\n            ", "\n", "\n            ").Replace(r.String()))
 	}
 	return r
 }
@@ -200,7 +212,8 @@ func (s *site) runQuietly(input, command string) result { return s.runOn(s.addre
 
 func (s *site) runOn(address, input, command string) result {
 	var out, errs bytes.Buffer
-	code := cli.Run(s.t.Context(), append(strings.Fields(command), "--bootstrap-server", address), strings.NewReader(input), &out, &errs)
+	code := cli.Run(s.t.Context(), append(strings.Fields(command), "--bootstrap-server", address),
+		strings.NewReader(input), &out, &errs)
 	return result{code, out.String(), errs.String()}
 }
 
@@ -218,7 +231,8 @@ func (s *site) status(patterns string) (m client.MirrorStatus) {
 	m = mirrors[0]
 	s.lastStatus = m
 	s.notePoints(m)
-	text := fmt.Sprintf("%s$ kagami status --topics %s\n            %s, window %d ms: %s", s, patterns, m.Status, m.RPOMillis, m.Reason)
+	text := fmt.Sprintf("%s$ kagami status --topics %s\n            %s, window %d ms: %s",
+		s, patterns, m.Status, m.RPOMillis, m.Reason)
 	for _, f := range m.Findings {
 		text += fmt.Sprintf("\n            %s (risk: %t): %.250s", f.Kind, f.Risk, f)
 	}
@@ -229,7 +243,8 @@ func (s *site) status(patterns string) (m client.MirrorStatus) {
 // mirrorConfigs returns the settings with which the site connects to its source.
 func (s *site) mirrorConfigs() []string {
 	return []string{
-		"bootstrap.servers=" + s.source.login, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", jaasOf("mirror-" + s.name),
+		"bootstrap.servers=" + s.source.login, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN",
+		jaasOf("mirror-" + s.name),
 		fmt.Sprint("mirror.users.import=", !s.source.isLikeKafka()), "mirror.groups.exclude=.*" + readerSuffix,
 		fmt.Sprint("mirror.rewind.ms=", s.window.Milliseconds()),
 		"mirror.acl.include=*;*;*;ALLOW,*;*;*;DENY;User:[^m].*", // a fault's DENY for a mirror must end with it

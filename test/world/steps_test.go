@@ -55,16 +55,25 @@ func steps() []step {
 func changeSteps() []step {
 	return []step{
 		{name: "add a topic", weight: 3, applies: canChange, take: func(t *team) { t.addExtraTopic() }},
-		{name: "add a partition", weight: 2, applies: canChange, take: func(t *team) { t.addPartition(t.randomTopic()) }},
+		{
+			name: "add a partition", weight: 2, applies: canChange, take: func(t *team) {
+				t.addPartition(t.randomTopic())
+			},
+		},
 		{name: "purge a topic", weight: 4, applies: canChange, take: (*team).purgeRandomTopic},
 		{name: "delete a topic", weight: 6, applies: canChange, take: (*team).deleteRandomTopic},
 		{name: "reset a group", weight: 2, applies: both(canChange, hasCopier), take: (*team).resetOffsetsRandomly},
 		{name: "change a password", weight: 1, applies: canChange, take: (*team).changePassword},
 		{name: "grant access", weight: 2, applies: canChange, take: func(t *team) { t.grantGuest() }},
-		{name: "revoke or deny access", weight: 2, applies: canChange, take: func(t *team) { t.withdrawGrant(t.chance(50)) }},
-		{name: "revoke or deny access after a move", weight: 4, take: (*team).retireOnFormerHome, applies: func(t *team) bool {
-			return hasMoved(t) && canChange(t) && t.former.isUp() && !t.isActive(t.former.fullDisk())
-		}},
+		{
+			name: "revoke or deny access", weight: 2, applies: canChange, take: func(t *team) {
+				t.withdrawGrant(t.chance(50))
+			},
+		},
+		{name: "revoke or deny access after a move", weight: 4, take: (*team).retireOnFormerHome,
+			applies: func(t *team) bool {
+				return hasMoved(t) && canChange(t) && t.former.isUp() && !t.isActive(t.former.fullDisk())
+			}},
 		{name: "tamper with a copy", weight: 2, take: (*team).tamperWithCopy, applies: func(t *team) bool {
 			return canFailOver(t) && len(t.standby.topics(t.input())) > 0
 		}},
@@ -76,17 +85,39 @@ func changeSteps() []step {
 func faultSteps() []step {
 	return []step{
 		{name: "stop a site", weight: 5, applies: always, take: func(t *team) { t.stopRandomSite() }},
-		{name: "impair a link", weight: 5, applies: always, take: func(t *team) { pick(t.world, t.sites()...).impairLink(t.randomDuration(), t.randomLink()) }},
-		{name: "fill a disk", weight: 1, applies: always, take: func(t *team) { pick(t.world, t.sites()...).fillDisk(t.randomDuration()) }},
+		{
+			name: "impair a link", weight: 5, applies: always, take: func(t *team) {
+				pick(t.world, t.sites()...).impairLink(t.randomDuration(), t.randomLink())
+			},
+		},
+		{
+			name: "fill a disk", weight: 1, applies: always, take: func(t *team) {
+				pick(t.world, t.sites()...).fillDisk(t.randomDuration())
+			},
+		},
 		{name: "restore the source", weight: 3, applies: isBusy, take: func(t *team) { t.home.restoreRandomly() }},
-		{name: "restore the standby", weight: 1, applies: isMirrored, take: func(t *team) { t.standby.restoreRandomly() }},
+		{
+			name: "restore the standby", weight: 1, applies: isMirrored, take: func(t *team) {
+				t.standby.restoreRandomly()
+			},
+		},
 		{name: "replace the source", weight: 1, applies: isBusy, take: (*team).replaceSource},
 		{name: "create a conflicting topic", weight: 1, take: (*team).createConflict, applies: func(t *team) bool {
 			return isMirrored(t) && !t.home.hasMirror && t.c == nil && !t.isActive(t.standby.fullDisk())
 		}},
-		{name: "miss a tombstone", weight: 1, applies: func(t *team) bool { return isMirrored(t) && t.plain }, take: (*team).missTombstone},
-		{name: "lose a partition", weight: 5, applies: canChange, take: func(t *team) { t.losePartition(t.randomDuration(), t.randomTopic(), 0) }},
-		{name: "pause a copier", weight: 1, applies: both(canChange, hasCopier), take: func(t *team) { t.pauseCopier(t.randomDuration()) }},
+		{
+			name: "miss a tombstone", weight: 1, applies: func(t *team) bool { return isMirrored(t) && t.plain },
+			take: (*team).missTombstone,
+		},
+		{
+			name: "lose a partition", weight: 5, applies: canChange, take: func(t *team) {
+				t.losePartition(t.randomDuration(), t.randomTopic(), 0)
+			},
+		},
+		{
+			name: "pause a copier", weight: 1, applies: both(canChange, hasCopier),
+			take: func(t *team) { t.pauseCopier(t.randomDuration()) },
+		},
 		{name: "deny the mirror a topic", weight: 2, applies: isMirrored, take: func(t *team) {
 			t.denyMirror(t.randomDuration(), t.randomTopic(), pick(t.world, "Read", "DescribeConfigs"))
 		}},
@@ -99,16 +130,32 @@ func aimedSteps() []step {
 	return []step{
 		{name: "stall a copier's results", weight: 5, applies: both(isBusy, hasCopier), take: (*team).stallResults},
 		{name: "stall the consistent point", weight: 4, applies: both(isBusy, hasPoint), take: (*team).stallPoint},
-		{name: "tear transactions and fail over", weight: 6, applies: both(isBusy, hasTransactions), take: (*team).tearTransactions},
-		{name: "purge past the copy and fail over", weight: 2, applies: both(isBusy, hasCopier), take: (*team).purgePastCopy},
+		{
+			name: "tear transactions and fail over", weight: 6, applies: both(isBusy, hasTransactions),
+			take: (*team).tearTransactions,
+		},
+		{
+			name: "purge past the copy and fail over", weight: 2, applies: both(isBusy, hasCopier),
+			take: (*team).purgePastCopy,
+		},
 		{name: "write faster than the link", weight: 2, applies: isBusy, take: (*team).outrunLink},
-		{name: "fail over after trouble", weight: essentialWeight, applies: isMirrored, take: (*team).failOverAfterTrouble},
-		{name: "stop during transactions", weight: 3, applies: both(isBusy, hasTransactions), take: (*team).stopDuringTransactions},
+		{
+			name: "fail over after trouble", weight: essentialWeight, applies: isMirrored,
+			take: (*team).failOverAfterTrouble,
+		},
+		{
+			name: "stop during transactions", weight: 3, applies: both(isBusy, hasTransactions),
+			take: (*team).stopDuringTransactions,
+		},
 		{name: "fail over with unanswered requests", weight: 4, applies: isBusy, take: (*team).failOverUnanswered},
-		{name: "let a topic go and move", weight: 6, applies: func(t *team) bool { return isMirrored(t) && t.plain }, take: (*team).letTopicGoAndMove},
-		{name: "switch over with running producers", weight: 4, applies: isBusy, source: kafkaSource, take: func(t *team) {
-			t.switchOverRandomly(&move{producersRun: true})
-		}},
+		{
+			name: "let a topic go and move", weight: 6, applies: func(t *team) bool { return isMirrored(t) && t.plain },
+			take: (*team).letTopicGoAndMove,
+		},
+		{name: "switch over with running producers", weight: 4, applies: isBusy, source: kafkaSource,
+			take: func(t *team) {
+				t.switchOverRandomly(&move{producersRun: true})
+			}},
 		{name: "switch over with running consumers", weight: 2, applies: both(isBusy, hasCopier), take: func(t *team) {
 			t.switchOverRandomly(&move{producersRun: t.chance(30), copiersRun: true})
 		}},
@@ -118,9 +165,16 @@ func aimedSteps() []step {
 // operatorSteps returns what the operator does at any moment.
 func operatorSteps() []step {
 	return []step{
-		{name: "pause a topic", weight: 5, applies: isMirrored, take: func(t *team) { t.pause(t.randomDuration(), t.randomTopic()) }},
+		{
+			name: "pause a topic", weight: 5, applies: isMirrored, take: func(t *team) {
+				t.pause(t.randomDuration(), t.randomTopic())
+			},
+		},
 		{name: "compare the tools", weight: 6, applies: always, take: (*team).compareToolsOfRandomSite},
-		{name: "apply the file again", weight: 1, applies: func(t *team) bool { return t.b.isUp() }, take: func(t *team) { t.b.applyAgain() }},
+		{
+			name: "apply the file again", weight: 1, applies: func(t *team) bool { return t.b.isUp() },
+			take: func(t *team) { t.b.applyAgain() },
+		},
 		{name: "repair the mirrors", weight: 3, applies: always, take: func(t *team) { t.repairAll() }},
 		{name: "close a loop", weight: 2, take: (*team).closeLoop, applies: func(t *team) bool {
 			return isMirrored(t) && t.home.hasMirror && len(t.standby.topics(t.input())) > 0
@@ -134,8 +188,16 @@ func operatorSteps() []step {
 // returnSteps returns the ways in which a team that has moved gets a standby again.
 func returnSteps() []step {
 	return []step{
-		{name: "fail back", weight: 24, applies: func(t *team) bool { return hasMoved(t) && !t.former.isLikeKafka() }, source: kagamiSource, take: func(t *team) { t.reconnect(t.failBack) }},
-		{name: "undo a failover", weight: 14, applies: func(t *team) bool { return hasMoved(t) && !t.fenced && !t.leftMistake }, take: func(t *team) { t.reconnect(t.undoFailover) }},
+		{
+			name: "fail back", weight: 24,
+			applies: func(t *team) bool { return hasMoved(t) && !t.former.isLikeKafka() }, source: kagamiSource,
+			take: func(t *team) { t.reconnect(t.failBack) },
+		},
+		{
+			name: "undo a failover", weight: 14,
+			applies: func(t *team) bool { return hasMoved(t) && !t.fenced && !t.leftMistake },
+			take:    func(t *team) { t.reconnect(t.undoFailover) },
+		},
 	}
 }
 
@@ -176,7 +238,9 @@ func (t *team) purgeRandomTopic() {
 }
 
 func (t *team) deleteRandomTopic() {
-	topics := slices.DeleteFunc(namesOf(t.home.topics(t.prefix())), func(topic string) bool { return topic == t.input() || topic == t.output() })
+	topics := slices.DeleteFunc(namesOf(t.home.topics(t.prefix())), func(topic string) bool {
+		return topic == t.input() || topic == t.output()
+	})
 	if len(topics) > 0 {
 		t.deleteTopic(pick(t.world, topics...), t.chance(50))
 	}
@@ -193,7 +257,8 @@ func (w *world) stopRandomSite() {
 }
 
 func (w *world) randomLink() memnet.Link {
-	return pick(w, memnet.Link{Cut: true}, memnet.Link{Delay: w.between(20*time.Millisecond, 1500*time.Millisecond)}, memnet.Link{BytesPerSecond: 500 + w.rand.IntN(5000)})
+	return pick(w, memnet.Link{Cut: true}, memnet.Link{Delay: w.between(20*time.Millisecond, 1500*time.Millisecond)},
+		memnet.Link{BytesPerSecond: 500 + w.rand.IntN(5000)})
 }
 
 func (t *team) compareToolsOfRandomSite() {
@@ -330,7 +395,8 @@ func (t *team) outrunLink() {
 	thin.until = time.Now().Add(t.between(0, 10*time.Second))
 }
 
-// stopDuringTransactions makes the topics writable without a rollback, at a moment when the copy has an open transaction.
+// stopDuringTransactions makes the topics writable without a rollback, at a moment when the copy has an open
+// transaction.
 func (t *team) stopDuringTransactions() {
 	t.repairMostly()
 	for range 100 {
@@ -381,7 +447,8 @@ func (s *site) sometimesCrash(percent int) func() {
 // failOverAfterTrouble lets one team's trouble last for a while, and then fails over all teams that have its standby.
 func (t *team) failOverAfterTrouble() {
 	s := t.standby
-	d := pick(t.world, t.between(10*time.Second, 50*time.Second), t.between(65*time.Second, 100*time.Second), t.randomDuration())
+	d := pick(t.world, t.between(10*time.Second, 50*time.Second), t.between(65*time.Second, 100*time.Second),
+		t.randomDuration())
 	if t.chance(50) {
 		t.repairAll()
 		t.wait(settleTime + time.Second)
@@ -394,7 +461,9 @@ func (t *team) failOverAfterTrouble() {
 		func() { t.pause(d+time.Minute, t.randomTopic()) },
 	)()
 	t.wait(d)
-	m := &move{to: s, teams: slices.DeleteFunc(s.mirroredTeams(), func(other *team) bool { return !s.hasTopicsOf(other) })}
+	m := &move{
+		to: s, teams: slices.DeleteFunc(s.mirroredTeams(), func(other *team) bool { return !s.hasTopicsOf(other) }),
+	}
 	m.loseSourceRandomly()
 	m.failOver(nil)
 }
@@ -463,7 +532,9 @@ func (w *world) loseChain() {
 		w.repairAll()
 		w.wait(w.between(0, 10*time.Second))
 	}
-	m := &move{to: w.c, teams: slices.DeleteFunc(slices.Clone(w.teams), func(t *team) bool { return !w.c.hasTopicsOf(t) })}
+	m := &move{
+		to: w.c, teams: slices.DeleteFunc(slices.Clone(w.teams), func(t *team) bool { return !w.c.hasTopicsOf(t) }),
+	}
 	if len(m.teams) == len(w.teams) {
 		m.loseSourceRandomly()
 		m.failOver(nil)

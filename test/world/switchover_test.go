@@ -79,11 +79,14 @@ func TestSwitchoverRefusesSkippedTopic(t *testing.T) {
 // joinOn gives the team's group a member on s, which commits the given offsets and nothing else.
 func (t *team) joinOn(s *site, offsets map[int32]int64) (leave func()) {
 	assigned := make(chan struct{}, 1)
-	cl := testkit.Client(t.t, s.address, kgo.ConsumerGroup(t.group()), kgo.ConsumeTopics(t.input()), kgo.DisableAutoCommit(),
+	cl := testkit.Client(t.t, s.address, kgo.ConsumerGroup(t.group()), kgo.ConsumeTopics(t.input()),
+		kgo.DisableAutoCommit(),
 		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { wakeup.Send(assigned) }))
 	<-assigned
 	for partition, offset := range offsets {
-		require.NoError(t.t, cl.CommitRecords(t.t.Context(), &kgo.Record{Topic: t.input(), Partition: partition, Offset: offset - 1, LeaderEpoch: -1}))
+		require.NoError(t.t, cl.CommitRecords(t.t.Context(), &kgo.Record{
+			Topic: t.input(), Partition: partition, Offset: offset - 1, LeaderEpoch: -1,
+		}))
 	}
 	return cl.Close
 }
@@ -126,7 +129,8 @@ func TestSwitchoverMirrorsBackATopicThatWasOnceRetired(t *testing.T) {
 		red := w.addTeam("red", workload{plain: true, interval: time.Second})
 		w.protectAndSettle()
 		w.a.createMirror()
-		w.a.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.topics.exclude=%s", mirrorName, red.input())
+		w.a.mustRun("kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config "+
+			"mirror.topics.exclude=%s", mirrorName, red.input())
 		require.True(t, (&move{to: w.b, teams: w.teams}).switchOver(true))
 		w.finish()
 	})

@@ -120,7 +120,10 @@ func (t *team) transactionalTopics() []string {
 
 // addTeam creates a team on A and starts its applications.
 func (w *world) addTeam(name string, load workload) *team {
-	t := &team{world: w, workload: load, name: name, home: w.a, userCreator: map[*site]bool{}, maySkip: map[string]bool{}, mayRepeat: map[string]bool{}}
+	t := &team{
+		world: w, workload: load, name: name, home: w.a, userCreator: map[*site]bool{}, maySkip: map[string]bool{},
+		mayRepeat: map[string]bool{},
+	}
 	t.log = &transactionLog{byValue: map[string]*transaction{}}
 	w.teams = append(w.teams, t)
 	w.logf("team %s has the workload %+v", t, load)
@@ -135,7 +138,8 @@ func (w *world) addTeam(name string, load workload) *team {
 
 // ownACLs returns the options of kagami acl for the grants that the applications need.
 func (t *team) ownACLs() string {
-	return fmt.Sprintf("--allow-principal User:%s --operation All --resource-pattern-type prefixed --topic %s --group %[2]s --transactional-id %[2]s", t, t.prefix())
+	return fmt.Sprintf("--allow-principal User:%s --operation All --resource-pattern-type prefixed --topic %s "+
+		"--group %[2]s --transactional-id %[2]s", t, t.prefix())
 }
 
 func (t *team) grantAccess() { t.home.mustRun("acl add %s", t.ownACLs()) }

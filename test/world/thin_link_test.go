@@ -39,7 +39,8 @@ func (s *site) setBandwidth(bytesPerSecond int) {
 
 // writeBulk appends batches of one record each to the first partitions of the bulk topic, in turn.
 func (s *site) writeBulk(partitions, batches, batchBytes int) {
-	cl := testkit.Client(s.t, s.address, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+	cl := testkit.Client(s.t, s.address, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
 	defer cl.Close()
 	for i := range batches {
 		record := &kgo.Record{Topic: bulkTopic, Partition: int32(i % partitions), Value: make([]byte, batchBytes)}
@@ -72,7 +73,8 @@ func TestBacklogOnAThinLinkIsCopiedAndStarvesNoOtherTopic(t *testing.T) {
 					time.Sleep(time.Second)
 					const delayMaxSeconds = 10
 					if due := len(written) - delayMaxSeconds; due >= 0 {
-						require.GreaterOrEqual(t, w.b.countRecords(ordersTopic), written[due], "after %d s", len(written))
+						require.GreaterOrEqual(t, w.b.countRecords(ordersTopic), written[due], "after %d s",
+							len(written))
 					}
 				}
 			})
@@ -112,7 +114,9 @@ func TestConsistentPointAdvancesPastABacklogOfAnInternalTopic(t *testing.T) {
 		w.b.setBandwidth(100_000)
 		for i := range int64(500) {
 			var offsets kadm.Offsets
-			offsets.Add(kadm.Offset{Topic: red.changelog(), At: i % 2, LeaderEpoch: -1, Metadata: strings.Repeat(rand.Text(), 150)})
+			offsets.Add(kadm.Offset{
+				Topic: red.changelog(), At: i % 2, LeaderEpoch: -1, Metadata: strings.Repeat(rand.Text(), 150),
+			})
 			require.NoError(w.t, w.a.adm.CommitAllOffsets(w.t.Context(), "verbose", offsets))
 		}
 		w.keepBusy(40 * time.Second)

@@ -42,7 +42,9 @@ func TestRestartCausesNoSecondStartOrStop(t *testing.T) {
 		want   string
 	}{
 		"the source responds in time": {fetchWait - 100*time.Millisecond, "LOG_TRUNCATION MIRRORING STOPPING STOPPED"},
-		"the source responds late":    {fetchWait + 100*time.Millisecond, "LOG_TRUNCATION MIRRORING FAILED MIRRORING STOPPING STOPPED"},
+		"the source responds late": {
+			fetchWait + 100*time.Millisecond, "LOG_TRUNCATION MIRRORING FAILED MIRRORING STOPPING STOPPED",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Run(t, func(t *testing.T) {
@@ -119,7 +121,8 @@ func TestRetriesAreCountedOneByOneAcrossACrash(t *testing.T) {
 				failed.Time = restarted // a new leader waits for the whole backoff
 			}
 			backoff := time.Second << failed.Attempt
-			require.InDelta(t, backoff, retried.Time.Sub(failed.Time), float64(backoff/5+localTime), "the backoff after attempt %d", failed.Attempt)
+			require.InDelta(t, backoff, retried.Time.Sub(failed.Time), float64(backoff/5+localTime),
+				"the backoff after attempt %d", failed.Attempt)
 			require.InDelta(t, fetchWait, next.Time.Sub(retried.Time), float64(localTime))
 		}
 	})
@@ -174,7 +177,8 @@ func TestFirstRequestCreatesAMirrorWithoutWaitingForItsSource(t *testing.T) {
 		w := newWorld(t, 1)
 		w.b.impairLink(untilRepaired, memnet.Link{Cut: true})
 		began := time.Now()
-		require.NoError(t, client.Wrap(w.b.cl).CreateClusterMirror(t.Context(), mirrorName, map[string]*string{"bootstrap.servers": &w.a.address}))
+		require.NoError(t, client.Wrap(w.b.cl).CreateClusterMirror(t.Context(), mirrorName,
+			map[string]*string{"bootstrap.servers": &w.a.address}))
 		require.Less(t, time.Since(began), localTime)
 	})
 }

@@ -61,7 +61,10 @@ func (d *deployment) beginTransaction(cl *kgo.Client) *transaction {
 	l := d.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	txn := &transaction{log: l, id: cl.OptValue(kgo.TransactionalID).(string), site: d.route.site.Load(), era: l.era, outcome: neverCommitted}
+	txn := &transaction{
+		log: l, id: cl.OptValue(kgo.TransactionalID).(string), site: d.route.site.Load(), era: l.era,
+		outcome: neverCommitted,
+	}
 	l.all = append(l.all, txn)
 	return txn
 }
@@ -276,7 +279,8 @@ func (m *move) checkRepeatedCommits(t *team, now map[string]contents) {
 func (m *move) provesCommits(t *team) bool {
 	isInexact := func(topic string) bool { return !slices.Contains(m.report.Consistent, topic) }
 	isFirstMove := !slices.ContainsFunc(t.teams, func(other *team) bool { return other.moves > 0 })
-	return isFirstMove && (m.planned || (len(m.report.Inconsistent) == 0 && !slices.ContainsFunc(t.transactionalTopics(), isInexact)))
+	return isFirstMove &&
+		(m.planned || (len(m.report.Inconsistent) == 0 && !slices.ContainsFunc(t.transactionalTopics(), isInexact)))
 }
 
 // repeatCommit reports whether the site confirms the commit of another site's transaction.
@@ -292,13 +296,16 @@ func (s *site) repeatCommit(txn transaction) (confirmed bool) {
 		if resp, err = req.RequestWith(s.t.Context(), s.cl); err != nil {
 			return err
 		}
-		if err = kerr.ErrorForCode(resp.ErrorCode); kerr.IsRetriable(err) || errors.Is(err, kerr.ConcurrentTransactions) { // as in Java
+		// As in Java.
+		if err = kerr.ErrorForCode(resp.ErrorCode); kerr.IsRetriable(err) ||
+			errors.Is(err, kerr.ConcurrentTransactions) {
 			return err
 		}
 		return nil
 	})
 	if err != nil && !errors.Is(err, kerr.InvalidProducerIDMapping) {
-		s.violate(violation{rule: ruleConfirmation, site: s}, "the commit of %s is refused with an error that Flink may ignore: %v", txn, err)
+		s.violate(violation{rule: ruleConfirmation, site: s},
+			"the commit of %s is refused with an error that Flink may ignore: %v", txn, err)
 	}
 	return err == nil
 }
@@ -322,15 +329,17 @@ func (m *move) carryOn() {
 	}
 }
 
-// checkRetries requires that the home has the records that it has acknowledged, although they were first sent to another
-// site. The read also finds duplicates.
+// checkRetries requires that the home has the records that it has acknowledged, although they were first sent to
+// another site. The read also finds duplicates.
 func (t *team) checkRetries(acknowledged map[string][]record) {
 	for topic, records := range acknowledged {
 		now := t.home.read(topic)
 		for _, r := range records {
 			t.checked(ruleRetry)
-			if found, readable := now.readable[r.value]; (readable && found.String() != r.String()) || (!readable && !t.mayBeGone(now, r)) {
-				t.violate(violation{rule: ruleRetry, site: t.home, team: t, topic: topic}, "%s was acknowledged, but %s has %s", r, topic, found)
+			if found, readable := now.readable[r.value]; (readable && found.String() != r.String()) ||
+				(!readable && !t.mayBeGone(now, r)) {
+				t.violate(violation{rule: ruleRetry, site: t.home, team: t, topic: topic},
+					"%s was acknowledged, but %s has %s", r, topic, found)
 			}
 		}
 	}

@@ -14,7 +14,8 @@ func TestRecordsThatARollbackAppendsAgainDoNotPreventAnUndo(t *testing.T) {
 	script(t, func(w *world) {
 		red := w.addIdleTeamWithPausedAudit()
 		write := func(producer *kgo.Client, topic, value string) {
-			require.NoError(w.t, producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
+			require.NoError(w.t,
+				producer.ProduceSync(w.t.Context(), &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
 		}
 		manual := kgo.RecordPartitioner(kgo.ManualPartitioner())
 		producer := testkit.Client(w.t, w.a.address, kgo.TransactionalID("undone"), manual)

@@ -35,8 +35,8 @@ type sourceAccess struct {
 	acls         []messages.ACL
 	noAuthorizer bool
 	unreadable   bool
-	// topics has the mirror's sorted topics at the time of the request. acls may lack the ACLs of a topic that was added
-	// later.
+	// topics has the mirror's sorted topics at the time of the request. acls may lack the ACLs of a topic that was
+	// added later.
 	topics []string
 }
 
@@ -55,20 +55,29 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 	if isInconclusive(err, s.state.seen.Load().acls.isListed()) {
 		return err
 	}
-	seen := &sourceAccess{acls: sourceACLs(read), noAuthorizer: errors.Is(err, fetch.ErrSecurityDisabled), topics: mirroredTopics(image, s.Mirror)}
+	seen := &sourceAccess{
+		acls:         sourceACLs(read),
+		noAuthorizer: errors.Is(err, fetch.ErrSecurityDisabled),
+		topics:       mirroredTopics(image, s.Mirror),
+	}
 	seen.unreadable = err != nil && !seen.noAuthorizer
-	defer s.observe(func(o *observation) { o.acls = seen }) // after the copy, so that no ACL seems to be missing meanwhile
+	// After the copy, so that no ACL seems to be missing meanwhile.
+	defer s.observe(func(o *observation) { o.acls = seen })
 	var notes []protection.Finding
 	switch {
 	case rules.Empty(), seen.noAuthorizer:
 	case !s.authorizes && (len(read) > 0 || fetch.IsDenied(err)):
 		notes = []protection.Finding{{
-			Kind: protection.KindACLNotEnforced, Text: "the source has ACLs, but this cluster has no authorizer, so every client can read the copy",
-			Fix: "Set " + config.AuthorizerClass + " on the nodes. To accept this instead, set the mirror config " + config.MirrorACLInclude + " to an empty value.",
+			Kind: protection.KindACLNotEnforced,
+			Text: "the source has ACLs, but this cluster has no authorizer, so every client can read the copy",
+			Fix: "Set " + config.AuthorizerClass + " on the nodes. To accept this instead, set the mirror config " +
+				config.MirrorACLInclude + " to an empty value.",
 		}}
 	case !s.authorizes:
 	case seen.unreadable:
-		notes = s.unreadable(protection.KindACLUnreadable, "ACLs cannot be copied", err, roles.Inventory, "Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+" to an empty value.")
+		notes = s.unreadable(protection.KindACLUnreadable, "ACLs cannot be copied", err, roles.Inventory,
+			"Create the applications' ACLs here, and set the mirror config "+config.MirrorACLInclude+
+				" to an empty value.")
 	default:
 		return s.copyACLs(ctx, mi, rules, read)
 	}
@@ -80,9 +89,9 @@ func (s *Pass) SyncACLs(ctx context.Context) error {
 // isListed reports whether the source has returned its ACLs. a may be nil.
 func (a *sourceAccess) isListed() bool { return a != nil && !a.noAuthorizer && !a.unreadable }
 
-// isInconclusive reports whether a request has failed in a way that a retry may overcome. Otherwise the failure means that
-// the source refuses the request. A managed service may refuse with any error, so an unknown error counts as a refusal
-// unless the same request has succeeded before.
+// isInconclusive reports whether a request has failed in a way that a retry may overcome. Otherwise the failure means
+// that the source refuses the request. A managed service may refuse with any error, so an unknown error counts as a
+// refusal unless the same request has succeeded before.
 func isInconclusive(err error, succeededBefore bool) bool {
 	refused := fetch.IsDenied(err) || errors.Is(err, fetch.ErrUnsupported) || errors.Is(err, fetch.ErrSecurityDisabled)
 	return err != nil && !refused && (succeededBefore || fetch.IsTransient(err))
@@ -148,7 +157,8 @@ func (s *Pass) submitACLs(ctx context.Context, cmd messages.FollowACLs) error {
 			errs = append(errs, err)
 			continue
 		}
-		s.Log.Info("synced ACLs from the source", zap.Int("count", len(part)), aclsField("copied", part, false), aclsField("removed", part, true))
+		s.Log.Info("synced ACLs from the source", zap.Int("count", len(part)), aclsField("copied", part, false),
+			aclsField("removed", part, true))
 	}
 	return errors.Join(errs...)
 }
@@ -219,8 +229,8 @@ func splitEchoes(image *metadata.Image, read []fetch.SourceACL) (others, echoes 
 // echoPatience is how long the source may take to follow the deletion of an ACL here.
 const echoPatience = 2 * time.Minute
 
-// reportEchoes reports the echoes that the source still has after echoPatience. The source's own mirror of this cluster is
-// then not working. That mirror would either delete them, or keep them for the applications that have moved there.
+// reportEchoes reports the echoes that the source still has after echoPatience. The source's own mirror of this cluster
+// is then not working. That mirror would either delete them, or keep them for the applications that have moved there.
 func (s *Pass) reportEchoes(echoes []messages.ACL) {
 	now := s.Clock.Now()
 	before := s.state.seen.Load().echoedSince
@@ -229,9 +239,15 @@ func (s *Pass) reportEchoes(echoes []messages.ACL) {
 	for _, a := range echoes {
 		since[a] = cmp.Or(before[a], now)
 		if len(risks) == 0 && now.Sub(since[a]) >= echoPatience {
-			const text = " was deleted here, but the source's mirror of this cluster has not followed, so it is not copied back; " +
+			const text = " was deleted here, but the source's mirror of this cluster has not followed, " +
+				"so it is not copied back; " +
 				"repair that mirror, or create the ACL here if applications need it"
-			risks = append(risks, protection.Finding{Kind: protection.KindACLUnsynced, Risk: true, Text: "the ACL " + a.String() + text, GenericText: "an ACL" + detailsHidden + text})
+			risks = append(risks, protection.Finding{
+				Kind:        protection.KindACLUnsynced,
+				Risk:        true,
+				Text:        "the ACL " + a.String() + text,
+				GenericText: "an ACL" + detailsHidden + text,
+			})
 		}
 	}
 	s.observe(func(o *observation) { o.echoedSince = since })
@@ -265,14 +281,16 @@ func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, 
 			plan.notes = append(plan.notes, fmt.Sprintf("%s: %v", a, err))
 			continue
 		}
-		if current := now[a]; current == nil || (len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror)) ||
+		if current := now[a]; current == nil ||
+			(len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror)) ||
 			(current.Review == messages.ACLKept && len(current.Mirrors) == 1) { // the source has granted it again
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a})
 		}
 	}
 	for i := range local {
 		a := &local[i]
-		if !onSource[a.ACL] && a.Type != messages.ACLClusterMirror && slices.Contains(a.Mirrors, mirror) && rules.Match(a.ACL) {
+		if !onSource[a.ACL] && a.Type != messages.ACLClusterMirror && slices.Contains(a.Mirrors, mirror) &&
+			rules.Match(a.ACL) {
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a.ACL, Gone: true})
 		}
 	}
@@ -284,7 +302,8 @@ func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, 
 	return plan
 }
 
-// addRoutes gives the changes the routes that the source reports, and adds one for each copied ACL whose route has changed.
+// addRoutes gives the changes the routes that the source reports, and adds one for each copied ACL whose route has
+// changed.
 func (p *aclPlan) addRoutes(image *metadata.Image, mirror string, rules config.ACLRules, read []fetch.SourceACL) {
 	planned := map[messages.ACL]int{}
 	for i, c := range p.changes {
@@ -296,10 +315,12 @@ func (p *aclPlan) addRoutes(image *metadata.Image, mirror string, rules config.A
 			continue
 		}
 		stored := image.ACL(a.ACL())
-		if stored == nil || stored.Via == a.Via || !slices.Contains(stored.Mirrors, mirror) || !rules.Match(stored.ACL) {
+		if stored == nil || stored.Via == a.Via || !slices.Contains(stored.Mirrors, mirror) ||
+			!rules.Match(stored.ACL) {
 			continue
 		}
-		if c := (messages.ACLChange{ACL: stored.ACL, Review: stored.Review, Via: a.Via}); image.FollowACL(mirror, c, nil) != nil {
+		if c := (messages.ACLChange{ACL: stored.ACL, Review: stored.Review, Via: a.Via}); image.FollowACL(mirror, c,
+			nil) != nil {
 			p.changes = append(p.changes, c)
 		}
 	}

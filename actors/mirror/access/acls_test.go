@@ -114,7 +114,12 @@ func TestACLSyncMatchesModel(t *testing.T) {
 			case 1:
 				a := pick()
 				what = "the operator removes " + a.String()
-				w.MustSubmit(messages.DeleteACLs{Filters: []messages.ACLFilter{{Type: a.Type, Pattern: a.Pattern, Name: &a.Name, Principal: &a.Principal, Host: &a.Host, Operation: a.Operation, Permission: a.Permission}}})
+				w.MustSubmit(messages.DeleteACLs{
+					Filters: []messages.ACLFilter{{
+						Type: a.Type, Pattern: a.Pattern, Name: &a.Name, Principal: &a.Principal, Host: &a.Host,
+						Operation: a.Operation, Permission: a.Permission,
+					}},
+				})
 				delete(model, a)
 			default:
 				name := []string{"m1", "m2"}[r.IntN(2)]
@@ -135,7 +140,9 @@ func TestACLSyncMatchesModel(t *testing.T) {
 					read = append(read, a)
 				}
 				plan := planACLs(name, rules, w.Image().ACLs(), read)
-				require.True(t, slices.IsSortedFunc(plan.changes, func(a, b messages.ACLChange) int { return grantsAccess(a) - grantsAccess(b) }))
+				require.True(t, slices.IsSortedFunc(plan.changes, func(a, b messages.ACLChange) int {
+					return grantsAccess(a) - grantsAccess(b)
+				}))
 				// Sometimes send the command twice, as after a lost response.
 				for range 1 + r.IntN(2) {
 					w.MustSubmit(messages.FollowACLs{Mirror: name, Changes: plan.changes})
@@ -197,20 +204,50 @@ func TestACLPlanRespectsOwnershipAndRules(t *testing.T) {
 	}{
 		{name: "nothing"},
 		{name: "missing", source: []messages.ACL{actortest.ReadACL("t"), actortest.ReadACL("t")}, want: []string{"+t"}},
-		{name: "already copied", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")}, source: []messages.ACL{actortest.ReadACL("t")}},
-		{name: "owned by the operator", local: []metadata.StoredACL{of(actortest.ReadACL("t"))}, source: []messages.ACL{actortest.ReadACL("t")}},
-		{name: "owned by another mirror", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m0")}, source: []messages.ACL{actortest.ReadACL("t")}, want: []string{"+t"}},
+		{
+			name: "already copied", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")},
+			source: []messages.ACL{actortest.ReadACL("t")},
+		},
+		{
+			name: "owned by the operator", local: []metadata.StoredACL{of(actortest.ReadACL("t"))},
+			source: []messages.ACL{actortest.ReadACL("t")},
+		},
+		{
+			name: "owned by another mirror", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m0")},
+			source: []messages.ACL{actortest.ReadACL("t")}, want: []string{"+t"},
+		},
 		{name: "only copied ACLs are removed", want: []string{"-m", "-two"}, local: []metadata.StoredACL{
-			of(actortest.ReadACL("m"), "m"), of(actortest.ReadACL("op")), of(actortest.ReadACL("other"), "m0"), of(actortest.ReadACL("two"), "m0", "m"),
+			of(actortest.ReadACL("m"), "m"), of(actortest.ReadACL("op")), of(actortest.ReadACL("other"), "m0"),
+			of(actortest.ReadACL("two"), "m0", "m"),
 		}},
-		{name: "cluster mirror ACLs are ignored", source: []messages.ACL{actortest.MirrorACL("there")}, local: []metadata.StoredACL{of(actortest.MirrorACL("here")), of(actortest.MirrorACL("odd"), "m")}},
-		{name: "rules", rules: "topic;a.*;read, GROUP;*;*;deny", source: []messages.ACL{actortest.ReadACL("ab"), actortest.ReadACL("b"), group, actortest.Denied(group)}, want: []string{"+DENY g", "+ab"}},
-		{name: "no longer selected by the rules", rules: "TOPIC;a.*", local: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.ReadACL("b"), "m")}, want: []string{"-a"}},
+		{
+			name: "cluster mirror ACLs are ignored", source: []messages.ACL{actortest.MirrorACL("there")},
+			local: []metadata.StoredACL{of(actortest.MirrorACL("here")), of(actortest.MirrorACL("odd"), "m")},
+		},
+		{
+			name: "rules", rules: "topic;a.*;read, GROUP;*;*;deny",
+			source: []messages.ACL{actortest.ReadACL("ab"), actortest.ReadACL("b"), group, actortest.Denied(group)},
+			want:   []string{"+DENY g", "+ab"},
+		},
+		{
+			name: "no longer selected by the rules", rules: "TOPIC;a.*",
+			local: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.ReadACL("b"), "m")},
+			want:  []string{"-a"},
+		},
 		{name: "another pattern or host is another entry", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")},
-			source: []messages.ACL{{Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: "t", Principal: "User:a", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow}}, want: []string{"-t", "+t"}},
-		{name: "unknown operation", source: []messages.ACL{odd, actortest.ReadACL("t")}, want: []string{"+t"}, notes: 1},
-		{name: "restrictions come before grants", local: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.Denied(actortest.ReadACL("b")), "m")},
-			source: []messages.ACL{actortest.ReadACL("c"), actortest.Denied(actortest.ReadACL("d"))}, want: []string{"-a", "+DENY d", "-DENY b", "+c"}},
+			source: []messages.ACL{{
+				Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: "t", Principal: "User:a", Host: "*",
+				Operation: messages.ACLRead, Permission: messages.ACLAllow,
+			}}, want: []string{"-t", "+t"}},
+		{
+			name: "unknown operation", source: []messages.ACL{odd, actortest.ReadACL("t")},
+			want: []string{"+t"}, notes: 1,
+		},
+		{name: "restrictions come before grants", local: []metadata.StoredACL{
+			of(actortest.ReadACL("a"), "m"), of(actortest.Denied(actortest.ReadACL("b")), "m"),
+		},
+			source: []messages.ACL{actortest.ReadACL("c"), actortest.Denied(actortest.ReadACL("d"))},
+			want:   []string{"-a", "+DENY d", "-DENY b", "+c"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if tc.rules == "" {
@@ -236,11 +273,17 @@ func TestACLPlanRespectsOwnershipAndRules(t *testing.T) {
 			require.Len(t, plan.notes, tc.notes)
 		})
 	}
-	plan := aclPlan{changes: []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("b"), Gone: true}, {ACL: actortest.ReadACL("c")}}}
+	plan := aclPlan{changes: []messages.ACLChange{
+		{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("b"), Gone: true},
+		{ACL: actortest.ReadACL("c")},
+	}}
 	plan.cancelRemovals([]messages.ACL{actortest.ReadACL("b"), actortest.ReadACL("c")})
-	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("c")}}, plan.changes)
+	require.Equal(t, []messages.ACLChange{
+		{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("c")},
+	}, plan.changes)
 	s := &Pass{}
-	require.ErrorIs(t, s.confirmRemovals(t.Context(), &plan), errRemovalUnconfirmed, "no broker has confirmed the removal")
+	require.ErrorIs(t, s.confirmRemovals(t.Context(), &plan), errRemovalUnconfirmed,
+		"no broker has confirmed the removal")
 	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("c")}}, plan.changes)
 	require.NoError(t, s.confirmRemovals(t.Context(), &plan))
 }

@@ -26,7 +26,8 @@ type limit struct {
 	refused   string // the clients that it would refuse
 }
 
-// limits leaves out the settings whose defaults differ from Kafka's on purpose, and those that topics and groups override.
+// limits leaves out the settings whose defaults differ from Kafka's on purpose, and those that topics and groups
+// override.
 var limits = []limit{
 	{key: config.TransactionMaxTimeout, refused: "producers with a longer transaction.timeout.ms, such as Flink's,"},
 	{key: config.GroupMaxSessionTimeout, refused: "consumers with a longer session.timeout.ms"},
@@ -48,8 +49,8 @@ const (
 	unknown      // the settings are unreadable, or the authorizer is not one of Kafka's
 )
 
-// inspectedMax is the number of groups, and of transactional IDs, that one pass asks the source about. If there are more,
-// each pass asks about the next part.
+// inspectedMax is the number of groups, and of transactional IDs, that one pass asks the source about. If there are
+// more, each pass asks about the next part.
 const inspectedMax = 1_000
 
 // sourceSettings is what the source has said about its brokers' settings, and the evidence that clients rely on them.
@@ -57,8 +58,8 @@ type sourceSettings struct {
 	readable bool
 	limits   map[string]int64
 	openness openness
-	// superUser means that the mirror's user is a super user on the source. It is determined only if it is unclear whether
-	// the source allows everyone to use resources without ACLs.
+	// superUser means that the mirror's user is a super user on the source. It is determined only if it is unclear
+	// whether the source allows everyone to use resources without ACLs.
 	superUser bool
 	// The following are collected only if they can lead to a risk.
 	groups   map[string]bool  // whether each selected group consumes a mirrored topic
@@ -100,8 +101,10 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	}
 	var notes []protection.Finding
 	if err != nil {
-		notes = s.unreadable(protection.KindSettingsUnreadable, "the source's broker settings cannot be compared with this cluster's", err, roles.Settings,
-			"Compare "+config.TransactionMaxTimeout+", "+config.AutoCreateTopics+" and "+config.AllowEveryoneIfNoACL+" by hand.")
+		notes = s.unreadable(protection.KindSettingsUnreadable,
+			"the source's broker settings cannot be compared with this cluster's", err, roles.Settings,
+			"Compare "+config.TransactionMaxTimeout+", "+config.AutoCreateTopics+" and "+
+				config.AllowEveryoneIfNoACL+" by hand.")
 	}
 	next.readable, next.limits, next.turn = err == nil, parseLimits(values), next.turn+1
 	if next.openness, err = s.findOpenness(ctx, values, seen.acls); err != nil {
@@ -110,8 +113,14 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 	if next.superUser, err = s.isSuperUser(ctx, next.openness, seen.acls); err != nil {
 		return err
 	}
-	j := s.state.newJudgement(image, s.Mirror, &observation{own: s.Login.Auth.User, authorizes: s.authorizes, acls: seen.acls, settings: &next})
-	err = errors.Join(s.inspectGroups(ctx, j, &next), s.inspectTransactions(ctx, j, &next), s.storeAutoCreation(ctx, image.Mirror(s.Mirror), values[config.AutoCreateTopics]))
+	j := s.state.newJudgement(image, s.Mirror, &observation{
+		own:        s.Login.Auth.User,
+		authorizes: s.authorizes,
+		acls:       seen.acls,
+		settings:   &next,
+	})
+	err = errors.Join(s.inspectGroups(ctx, j, &next), s.inspectTransactions(ctx, j, &next),
+		s.storeAutoCreation(ctx, image.Mirror(s.Mirror), values[config.AutoCreateTopics]))
 	s.observe(func(o *observation) { o.settings = &next })
 	s.Findings.Set(syncrun.BrokerSettings.String(), notes...)
 	return err
@@ -130,14 +139,15 @@ func parseLimits(values map[string]*string) map[string]int64 {
 	return out
 }
 
-// probeTopic is a topic that does not exist, and so has no ACL of its own. A source that denies its description does not
-// allow everyone to use resources without ACLs.
+// probeTopic is a topic that does not exist, and so has no ACL of its own. A source that denies its description does
+// not allow everyone to use resources without ACLs.
 const probeTopic = "kagami-check-of-access-without-acls"
 
 func (s *Pass) findOpenness(ctx context.Context, values map[string]*string, access *sourceAccess) (openness, error) {
 	value, isSet := values[config.AllowEveryoneIfNoACL]
 	class := values[config.AuthorizerClass]
-	isKafkas := class != nil && (strings.HasPrefix(*class, "org.apache.kafka.") || strings.HasPrefix(*class, "kafka.security."))
+	isKafkas := class != nil &&
+		(strings.HasPrefix(*class, "org.apache.kafka.") || strings.HasPrefix(*class, "kafka.security."))
 	switch {
 	case access.noAuthorizer, value != nil && strings.EqualFold(*value, "true"):
 		return open, nil
@@ -166,14 +176,16 @@ func (s *Pass) isSuperUser(ctx context.Context, o openness, access *sourceAccess
 		return false, nil
 	}
 	described, err := s.Source.Topics(ctx, names)
-	return !slices.ContainsFunc(names, func(name string) bool { return fetch.IsDenied(described.Topics[name].Err) }), err
+	return !slices.ContainsFunc(names, func(name string) bool {
+		return fetch.IsDenied(described.Topics[name].Err)
+	}), err
 }
 
 // guardedTopicsMax limits the names that topicsOfOthers compares with all ACLs.
 const guardedTopicsMax = 50
 
-// topicsOfOthers returns topics that have ACLs, and that the user own cannot all describe unless it is a super user. If own
-// is empty, the same holds for every user. The result is empty if there is no such set of topics.
+// topicsOfOthers returns topics that have ACLs, and that the user own cannot all describe unless it is a super user. If
+// own is empty, the same holds for every user. The result is empty if there is no such set of topics.
 func topicsOfOthers(acls []messages.ACL, own string) (names []string) {
 	var candidates []string // the principals that are granted all names so far
 	if own != "" {
@@ -185,7 +197,8 @@ func topicsOfOthers(acls []messages.ACL, own string) (names []string) {
 		if name == messages.ACLWildcard {
 			name = probeTopic
 		}
-		if a.Type != messages.ACLTopic || tried[name] || len(tried) == guardedTopicsMax || messages.CheckTopicName(name) != nil {
+		if a.Type != messages.ACLTopic || tried[name] || len(tried) == guardedTopicsMax ||
+			messages.CheckTopicName(name) != nil {
 			continue
 		}
 		tried[name] = true
@@ -225,7 +238,10 @@ func (s *Pass) storeAutoCreation(ctx context.Context, mi *metadata.Mirror, value
 	if enabled == mi.State.SourceAutoCreates {
 		return nil
 	}
-	return s.Host.Submit(ctx, s.Who, messages.UpdateMirrorState{Mirror: s.Mirror, SourceAutoCreates: &enabled}).Failure()
+	return s.Host.Submit(ctx, s.Who, messages.UpdateMirrorState{
+		Mirror:            s.Mirror,
+		SourceAutoCreates: &enabled,
+	}).Failure()
 }
 
 // autoCreation returns a note if the source creates missing topics and the standby does not.
@@ -237,7 +253,8 @@ func (j *judgement) autoCreation() []protection.Finding {
 		return !config.BrokerValues(dynamic, j.static).Bool(config.AutoCreateTopics)
 	}
 	off := slices.ContainsFunc(j.image.Nodes(), isOff)
-	fix := "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers --entity-default --add-config " + config.AutoCreateTopics + "=true. " +
+	fix := "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers " +
+		"--entity-default --add-config " + config.AutoCreateTopics + "=true. " +
 		"That needs no restart, and creates no name that a mirror still selects."
 	if j.standby.target != nil {
 		off = !j.node.Bool(config.AutoCreateTopics)
@@ -248,8 +265,9 @@ func (j *judgement) autoCreation() []protection.Finding {
 	}
 	return []protection.Finding{{
 		Kind: protection.KindAutoCreate, AfterFailover: true,
-		Text: config.AutoCreateTopics + " is true on the source, but false " + j.standby.where + ", so an application's first write to a missing topic, such as a dead-letter topic, would fail",
-		Fix:  fix,
+		Text: config.AutoCreateTopics + " is true on the source, but false " + j.standby.where +
+			", so an application's first write to a missing topic, such as a dead-letter topic, would fail",
+		Fix: fix,
 	}}
 }
 
@@ -262,8 +280,8 @@ func inTurn(names []string, turn int) []string {
 	return parts[turn%len(parts)]
 }
 
-// transientOnly returns err if a retry may overcome it, and otherwise nil. If the source refuses a request for good, the
-// check continues without that information.
+// transientOnly returns err if a retry may overcome it, and otherwise nil. If the source refuses a request for good,
+// the check continues without that information.
 func transientOnly(err error) error {
 	if fetch.IsTransient(err) {
 		return err
@@ -315,7 +333,9 @@ func (s *Pass) inspectGroups(ctx context.Context, j *judgement, into *sourceSett
 	var failure error
 	record := func(name string, partitions []messages.TopicPartition, err error) {
 		if err == nil {
-			consumes[name] = slices.ContainsFunc(partitions, func(tp messages.TopicPartition) bool { return isMirroredBy(j.image.Topic(tp.Topic), s.Mirror) })
+			consumes[name] = slices.ContainsFunc(partitions, func(tp messages.TopicPartition) bool {
+				return isMirroredBy(j.image.Topic(tp.Topic), s.Mirror)
+			})
 		} else if failure == nil {
 			failure = transientOnly(err)
 		}
@@ -337,7 +357,8 @@ func isMirroredBy(t *metadata.Topic, mirror string) bool { return t.IsMirrored()
 func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sourceSettings) error {
 	theirs, known := into.limits[config.TransactionMaxTimeout]
 	mayBeLonger := !known || theirs > j.node.Int64(config.TransactionMaxTimeout)
-	if !mayBeLonger && !j.mayRefuse(messages.ACLTransactionalID) && len(j.ownDenials(messages.ACLTransactionalID)) == 0 {
+	if !mayBeLonger && !j.mayRefuse(messages.ACLTransactionalID) &&
+		len(j.ownDenials(messages.ACLTransactionalID)) == 0 {
 		into.ids = nil
 		into.timeouts = nil
 		return nil
@@ -365,7 +386,8 @@ func (s *Pass) inspectTransactions(ctx context.Context, j *judgement, into *sour
 	return nil
 }
 
-// settingFindings returns the notes about the settings that are stricter on the standby, and the risk of transactions that are too long.
+// settingFindings returns the notes about the settings that are stricter on the standby, and the risk of transactions
+// that are too long.
 func (j *judgement) settingFindings() (out []protection.Finding) {
 	seen := j.seen.settings
 	if seen == nil || !j.standby.known {
@@ -381,20 +403,26 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 		}
 	}
 	out = j.transactionalIDRisk(protection.Finding{Kind: protection.KindTransactionTimeout, Risk: true}, tooLong,
-		"producers use a longer transaction.timeout.ms on the source than "+j.standby.name+" allows, so they could not start after a failover",
-		fmt.Sprintf("set %s=%d on every %s, and restart them one at a time", config.TransactionMaxTimeout, longest, j.standby.nodes))
+		"producers use a longer transaction.timeout.ms on the source than "+j.standby.name+
+			" allows, so they could not start after a failover",
+		fmt.Sprintf("set %s=%d on every %s, and restart them one at a time",
+			config.TransactionMaxTimeout, longest, j.standby.nodes))
 	for _, l := range limits {
 		theirs, known := seen.limits[l.key]
 		ours := j.node.Int64(l.key)
-		if !known || theirs == ours || (theirs < ours) != l.isMinimum || (l.key == config.TransactionMaxTimeout && len(tooLong) > 0) {
+		if !known || theirs == ours || (theirs < ours) != l.isMinimum ||
+			(l.key == config.TransactionMaxTimeout && len(tooLong) > 0) {
 			continue
 		}
 		note := protection.Finding{
-			Kind: protection.KindSettingsStricter, Text: fmt.Sprintf("%s is %d %s but %d on the source, so %s would be refused after a failover", l.key, ours, j.standby.where, theirs, l.refused),
+			Kind: protection.KindSettingsStricter,
+			Text: fmt.Sprintf("%s is %d %s but %d on the source, so %s would be refused after a failover",
+				l.key, ours, j.standby.where, theirs, l.refused),
 			Fix: fmt.Sprintf("Set %s=%d on every %s, and restart them one at a time.", l.key, theirs, j.standby.nodes),
 		}
 		if l.key == config.TransactionMaxTimeout && len(seen.ids) == 0 {
-			note.Text += "; the source shows no transactional ID, and hides those on which the mirror's user lacks " + roles.Transactions.String()
+			note.Text += "; the source shows no transactional ID, and hides those on which the mirror's user lacks " +
+				roles.Transactions.String()
 		}
 		out = append(out, note)
 	}

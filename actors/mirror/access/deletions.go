@@ -68,7 +68,9 @@ func aclHolders(image *metadata.Image, mirror string, changes []messages.ACLChan
 	for _, c := range changes {
 		gone[c.ACL] = c.Gone
 	}
-	return newHolders(owned, gone, func(a messages.ACL) (string, bool) { return a.Principal, a.Type == messages.ACLTopic })
+	return newHolders(owned, gone, func(a messages.ACL) (string, bool) {
+		return a.Principal, a.Type == messages.ACLTopic
+	})
 }
 
 func credentialHolders(image *metadata.Image, mirror string, changes []messages.SettingChange) holders {
@@ -128,7 +130,11 @@ func addDeletions(mi *metadata.Mirror, h holders, now time.Time) *messages.Acces
 		return &messages.AccessDeletions{Recent: append(others, lost...), Mass: stored.Mass}
 	}
 	// A waiver identifies a mass deletion by its time in seconds, so two of them must not have the same second.
-	mass := messages.MassDeletion{At: max(now.UnixMilli(), stored.Mass.At+time.Second.Milliseconds()), ACLs: !h.credential, Users: h.credential}
+	mass := messages.MassDeletion{
+		At:    max(now.UnixMilli(), stored.Mass.At+time.Second.Milliseconds()),
+		ACLs:  !h.credential,
+		Users: h.credential,
+	}
 	if len(massDeletion(mi)) > 0 {
 		mass.ACLs = mass.ACLs || stored.Mass.ACLs
 		mass.Users = mass.Users || stored.Mass.Users
@@ -142,7 +148,12 @@ func massDeletion(mi *metadata.Mirror) []protection.Finding {
 		return nil
 	}
 	mass := mi.State.Deletions.Mass
-	f := protection.Finding{Kind: protection.KindACLDeleted, Risk: true, AfterFailover: true, Event: timefmt.Time(time.UnixMilli(mass.At))}
+	f := protection.Finding{
+		Kind:          protection.KindACLDeleted,
+		Risk:          true,
+		AfterFailover: true,
+		Event:         timefmt.Time(time.UnixMilli(mass.At)),
+	}
 	what := "users and ACLs"
 	if !mass.Users {
 		what = "ACLs"
@@ -153,7 +164,9 @@ func massDeletion(mi *metadata.Mirror) []protection.Finding {
 	if protection.Waivers(config.MirrorValues(mi.Configs).List(config.MirrorChecksWaived)).Has(f.Kind, f.Event) {
 		return nil
 	}
-	f.Text = "the " + what + " of many applications were deleted on the source, and therefore here at " + f.Event + "; restore them if that was a mistake, and then waive this risk"
-	f.Fix = "To list what was deleted, run: kagami audit --mirror " + mi.Name + " --events. Restore it on the source, from where it is copied again. Passwords must be set again."
+	f.Text = "the " + what + " of many applications were deleted on the source, and therefore here at " + f.Event +
+		"; restore them if that was a mistake, and then waive this risk"
+	f.Fix = "To list what was deleted, run: kagami audit --mirror " + mi.Name +
+		" --events. Restore it on the source, from where it is copied again. Passwords must be set again."
 	return []protection.Finding{f}
 }

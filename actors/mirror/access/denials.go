@@ -89,7 +89,8 @@ func (j *judgement) newDenialCheck() denialCheck {
 		for _, name := range uncovered(names, kind, j.seen.acls.acls) {
 			c.grants[kind] = append(c.grants[kind], messages.ACL{
 				Type: kind, Pattern: messages.ACLLiteral, Name: name,
-				Principal: anyUser, Host: messages.ACLWildcard, Operation: messages.ACLAll, Permission: messages.ACLAllow,
+				Principal: anyUser, Host: messages.ACLWildcard, Operation: messages.ACLAll,
+				Permission: messages.ACLAllow,
 			})
 		}
 	}
@@ -228,7 +229,8 @@ func (j *judgement) describeDenial(acl messages.ACL, names []string, effect deni
 		remove = "run on the target: kafka-acls.sh --remove"
 	}
 	command := []string{fmt.Sprintf("%s --deny-principal %s --deny-host %s --operation %s --resource-pattern-type %s",
-		remove, escape.Shell(acl.Principal), escape.Shell(acl.Host), acl.Operation, strings.ToLower(acl.Pattern.String()))}
+		remove, escape.Shell(acl.Principal), escape.Shell(acl.Host), acl.Operation,
+		strings.ToLower(acl.Pattern.String()))}
 	option := "--" + strings.ToLower(strings.ReplaceAll(acl.Type.String(), "_", "-"))
 	for _, name := range names {
 		command = append(command, option, escape.Shell(name))

@@ -21,26 +21,48 @@ func TestOwnDenialIsARiskOnlyIfItTakesAwayWhatTheSourceAllows(t *testing.T) {
 		operation             messages.ACLOperation
 		want                  string
 	}{
-		"fence":                 {source: "allow app write topic *", standby: "deny app write topic a", want: "risk [a]"},
-		"fence on each topic":   {source: "allow app write topic *", standby: "deny app write topic a, deny app write topic b", want: "risk [a b]"},
-		"fence for everyone":    {source: "allow app write topic b+", standby: "deny * write topic *", want: "risk [b]"},
-		"describe":              {source: consumer, standby: "deny app write topic a", operation: messages.ACLDescribe, want: "risk [a]"},
-		"administration":        {source: consumer, standby: "deny app read topic a", operation: messages.ACLDelete},
-		"unused operation":      {source: consumer, standby: "deny app write topic a"},
-		"another user":          {source: consumer, standby: "deny tenant read topic *"},
-		"another topic":         {source: "allow app write topic *", standby: "deny app write topic other"},
-		"denied on both":        {source: "allow app write topic *, deny * write topic a+", standby: "deny app write topic *", want: "risk [b]"},
-		"the mirror's user":     {source: "allow mirror read topic *", standby: "deny mirror read topic *"},
-		"a shared login":        {source: "allow mirror write topic a", standby: "deny mirror write topic a", want: "risk [a]"},
-		"open source":           {standby: "deny app write topic a", want: "risk [a]"},
-		"unknown user":          {source: "allow * read topic a", standby: "deny tenant read topic *", want: "note [a]"},
-		"banned host":           {source: consumer, standby: "deny * read topic *", host: "10.0.0.1", want: "note [a]"},
-		"application's host":    {source: consumer, standby: "deny app read topic *", host: "10.0.0.1", want: "risk [a]"},
-		"group in use":          {source: consumer + "allow app read group *", standby: "deny app read group g", want: "risk [a]"},
+		"fence": {
+			source: "allow app write topic *", standby: "deny app write topic a", want: "risk [a]",
+		},
+		"fence on each topic": {
+			source: "allow app write topic *", standby: "deny app write topic a, deny app write topic b",
+			want: "risk [a b]",
+		},
+		"fence for everyone": {
+			source: "allow app write topic b+", standby: "deny * write topic *", want: "risk [b]",
+		},
+		"describe": {
+			source: consumer, standby: "deny app write topic a", operation: messages.ACLDescribe, want: "risk [a]",
+		},
+		"administration":   {source: consumer, standby: "deny app read topic a", operation: messages.ACLDelete},
+		"unused operation": {source: consumer, standby: "deny app write topic a"},
+		"another user":     {source: consumer, standby: "deny tenant read topic *"},
+		"another topic":    {source: "allow app write topic *", standby: "deny app write topic other"},
+		"denied on both": {
+			source:  "allow app write topic *, deny * write topic a+",
+			standby: "deny app write topic *", want: "risk [b]",
+		},
+		"the mirror's user": {source: "allow mirror read topic *", standby: "deny mirror read topic *"},
+		"a shared login": {
+			source: "allow mirror write topic a", standby: "deny mirror write topic a", want: "risk [a]",
+		},
+		"open source": {standby: "deny app write topic a", want: "risk [a]"},
+		"unknown user": {
+			source: "allow * read topic a", standby: "deny tenant read topic *", want: "note [a]",
+		},
+		"banned host": {source: consumer, standby: "deny * read topic *", host: "10.0.0.1", want: "note [a]"},
+		"application's host": {
+			source: consumer, standby: "deny app read topic *", host: "10.0.0.1", want: "risk [a]",
+		},
+		"group in use": {
+			source: consumer + "allow app read group *", standby: "deny app read group g", want: "risk [a]",
+		},
 		"another user's groups": {source: consumer + "allow app read group *", standby: "deny app read group tenant+"},
 		"unmirrored consumer":   {source: "allow app read group g", standby: "deny app read group g"},
-		"all of its IDs":        {source: consumer + "allow app write txn x+", standby: "deny app write txn *", want: "risk [a]"},
-		"one unused ID":         {source: consumer + "allow app write txn x+", standby: "deny app write txn x"},
+		"all of its IDs": {
+			source: consumer + "allow app write txn x+", standby: "deny app write txn *", want: "risk [a]",
+		},
+		"one unused ID": {source: consumer + "allow app write txn x+", standby: "deny app write txn x"},
 	} {
 		target := &protection.Standby{Authorizes: true, Denials: parseACLs(t, tc.standby)}
 		first := &target.Denials[0]

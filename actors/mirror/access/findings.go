@@ -42,8 +42,9 @@ type judgement struct {
 func (s *Sync) newJudgement(image *metadata.Image, mirror string, seen *observation) *judgement {
 	standby := s.findStandby(image, mirror)
 	return &judgement{
-		image: image, seen: seen, mirror: mirror, source: image.SourceOf(mirror), configs: config.MirrorValues(image.Mirror(mirror).Configs),
-		topics: mirroredTopics(image, mirror), static: s.static, standby: standby, node: standby.settings(s.static),
+		image: image, seen: seen, mirror: mirror, source: image.SourceOf(mirror),
+		configs: config.MirrorValues(image.Mirror(mirror).Configs),
+		topics:  mirroredTopics(image, mirror), static: s.static, standby: standby, node: standby.settings(s.static),
 	}
 }
 
@@ -56,7 +57,8 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 	}
 	j := s.judged.Load()
 	seen := s.seen.Load()
-	if j == nil || j.image != image || j.seen != seen || j.standby != s.findStandby(image, mirror) { // every report asks, and the work grows with the number of ACLs
+	// Every report asks, and the work grows with the number of ACLs.
+	if j == nil || j.image != image || j.seen != seen || j.standby != s.findStandby(image, mirror) {
 		j = s.newJudgement(image, mirror, seen)
 		denied, ownDenials := j.denialFindings()
 		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), denied, j.refusalFindings(),
@@ -74,7 +76,8 @@ func (j *judgement) blocked() []protection.Finding {
 		return nil
 	}
 	return userFinding(protection.Finding{Kind: protection.KindACLBlocked, Risk: true}, []string{user},
-		"the source's ACLs, users, quotas and group configs are not copied, because a user without ALTER on the cluster configured the mirror",
+		"the source's ACLs, users, quotas and group configs are not copied, because a user without ALTER on the "+
+			"cluster configured the mirror",
 		"review its configs, and approve them by setting "+config.MirrorACLInclude+" as a user with that permission")
 }
 
@@ -91,8 +94,12 @@ func reviewNotes(image *metadata.Image, mirror string) []protection.Finding {
 	}
 	stopped, _ := image.FailedOver()
 	return slices.Concat(
-		aclNotes(reviews[messages.ACLKept], stopped, "is kept, although the present source lacks it, because applications that have moved here may need it; delete it here if they do not, or create it here to keep it for good"),
-		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped, "was granted on the source after the failover, and applies here too; delete it on both clusters if that is not intended, or create it here to confirm it"))
+		aclNotes(reviews[messages.ACLKept], stopped,
+			"is kept, although the present source lacks it, because applications that have moved here may need it; "+
+				"delete it here if they do not, or create it here to keep it for good"),
+		aclNotes(reviews[messages.ACLGrantedAfterStop], stopped,
+			"was granted on the source after the failover, and applies here too; "+
+				"delete it on both clusters if that is not intended, or create it here to confirm it"))
 }
 
 // withheldGrants returns the notes about the principals to which a mirror's ACLs grant less than on the
@@ -103,10 +110,13 @@ func (j *judgement) withheldGrants() []protection.Finding {
 	isNeeded := j.neededUsers()
 	for _, a := range j.image.ACLs() {
 		switch {
-		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, j.mirror), !isNeeded(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
-		case a.Type == messages.ACLCluster && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes):
+		case a.Permission != messages.ACLAllow, !slices.Contains(a.Mirrors, j.mirror),
+			!isNeeded(strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)):
+		case a.Type == messages.ACLCluster &&
+			slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes):
 			onCluster[a.Principal] = true
-		case a.Type == messages.ACLTopic && slices.ContainsFunc(messages.AdministrativeOperations(a.Type), a.Includes) && len(a.CoveredIn(j.topics)) > 0:
+		case a.Type == messages.ACLTopic && slices.ContainsFunc(messages.AdministrativeOperations(a.Type),
+			a.Includes) && len(a.CoveredIn(j.topics)) > 0:
 			onTopics[a.Principal] = true
 		}
 	}
@@ -117,16 +127,21 @@ func (j *judgement) withheldGrants() []protection.Finding {
 		onTopicsAdvice = "keep the tools of these users away from it until a failover"
 	}
 	return slices.Concat(
-		userFinding(protection.Finding{Kind: protection.KindACLWithheld, AfterFailover: true, Fix: notNeededFix}, slices.Sorted(maps.Keys(onCluster)),
-			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on "+j.standby.name, "only if they must administer it, create the ACLs "+j.standby.where),
-		userFinding(protection.Finding{Kind: protection.KindACLWithheld, Fix: notNeededFix}, slices.Sorted(maps.Keys(onTopics)), onTopicsText, onTopicsAdvice))
+		userFinding(protection.Finding{Kind: protection.KindACLWithheld, AfterFailover: true, Fix: notNeededFix},
+			slices.Sorted(maps.Keys(onCluster)),
+			"copied ACLs do not grant ALTER, ALTER_CONFIGS or CLUSTER_ACTION on "+j.standby.name,
+			"only if they must administer it, create the ACLs "+j.standby.where),
+		userFinding(protection.Finding{Kind: protection.KindACLWithheld, Fix: notNeededFix},
+			slices.Sorted(maps.Keys(onTopics)), onTopicsText, onTopicsAdvice))
 }
 
 // otherSources returns the notes about the mirror's grants that also cover resources of another source. Such grants are
-// withheld on topics. They do apply to groups and transactional IDs, because Kagami does not record which source those came
-// from.
+// withheld on topics. They do apply to groups and transactional IDs, because Kagami does not record which source those
+// came from.
 func (j *judgement) otherSources() []protection.Finding {
-	if !slices.ContainsFunc(j.image.Mirrors(), func(m *metadata.Mirror) bool { return j.image.SourceOf(m.Name) != j.source }) {
+	if !slices.ContainsFunc(j.image.Mirrors(), func(m *metadata.Mirror) bool {
+		return j.image.SourceOf(m.Name) != j.source
+	}) {
 		return nil
 	}
 	theirs := map[messages.ACLResourceType][]string{}
@@ -154,8 +169,12 @@ func (j *judgement) otherSources() []protection.Finding {
 	}
 	note := protection.Finding{Kind: protection.KindACLOtherSource, AfterFailover: true}
 	return slices.Concat(
-		userFinding(note, slices.Collect(maps.Keys(onTopics)), "copied ACLs also match the topics of another source, where they do not apply", "to grant that access, create the ACLs here"),
-		userFinding(note, slices.Collect(maps.Keys(onOthers)), "copied ACLs allow groups or transactional IDs that another source's ACLs allow too, so applications could disturb each other",
+		userFinding(note, slices.Collect(maps.Keys(onTopics)),
+			"copied ACLs also match the topics of another source, where they do not apply",
+			"to grant that access, create the ACLs here"),
+		userFinding(note, slices.Collect(maps.Keys(onOthers)),
+			"copied ACLs allow groups or transactional IDs that another source's ACLs allow too, "+
+				"so applications could disturb each other",
 			"give the applications of each source names of their own, and narrow the ACLs to those"))
 }
 
@@ -186,7 +205,8 @@ func sharedUsers(image *metadata.Image, mirror string, static map[string]string)
 			"whoever knows their password on the source can log in as super users of this cluster",
 			"set their passwords here, delete their credentials here, or remove them from "+config.SuperUsers),
 		userFinding(protection.Finding{Kind: protection.KindUsersShared, AfterFailover: true}, other,
-			"imported users also have ACLs or a login of this cluster, so changes of their passwords on the source are no longer copied, and the imported ones stay valid", "set their passwords here"))
+			"imported users also have ACLs or a login of this cluster, so changes of their passwords on the source "+
+				"are no longer copied, and the imported ones stay valid", "set their passwords here"))
 }
 
 // userFinding completes f with texts about users or transactional IDs, or returns no finding if there are none.
@@ -200,7 +220,9 @@ func userFinding(f protection.Finding, users []string, problem, advice string) [
 }
 
 // transactionalIDRisk is like userFinding for the risk f. The IDs that are waived get a note of their own.
-func (j *judgement) transactionalIDRisk(f protection.Finding, ids []string, problem, advice string) []protection.Finding {
+func (j *judgement) transactionalIDRisk(
+	f protection.Finding, ids []string, problem, advice string,
+) []protection.Finding {
 	risk := f
 	note := f
 	note.Risk = false
@@ -214,8 +236,10 @@ func (j *judgement) transactionalIDRisk(f protection.Finding, ids []string, prob
 			risk.TransactionalIDs = append(risk.TransactionalIDs, id)
 		}
 	}
-	risk.Fix = strings.TrimSpace(f.Fix + " A waiver can name one transactional ID, or a prefix as in " + string(f.Kind) + ":PREFIX*.")
-	return slices.Concat(userFinding(risk, risk.TransactionalIDs, problem, advice), userFinding(note, waived, problem, advice))
+	risk.Fix = strings.TrimSpace(f.Fix + " A waiver can name one transactional ID, or a prefix as in " +
+		string(f.Kind) + ":PREFIX*.")
+	return slices.Concat(userFinding(risk, risk.TransactionalIDs, problem, advice),
+		userFinding(note, waived, problem, advice))
 }
 
 func joinSome(names []string) string {
@@ -240,14 +264,16 @@ func aclNotes(acls []messages.ACL, stopped []string, text string) (out []protect
 		}
 		key := a
 		subject := a.String()
-		literal := a.Pattern == messages.ACLLiteral && a.Name != messages.ACLWildcard && a.Type != messages.ACLTransactionalID
+		literal := a.Pattern == messages.ACLLiteral && a.Name != messages.ACLWildcard &&
+			a.Type != messages.ACLTransactionalID
 		if literal {
 			key.Name = ""
 			subject = fmt.Sprintf("%s %s %s from %s", a.Permission, a.Principal, a.Operation, a.Host)
 		}
 		if notes[key] == nil {
 			notes[key] = &protection.Finding{
-				Kind: protection.KindACLReview, Text: "the ACL " + subject + " " + text, GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
+				Kind: protection.KindACLReview, Text: "the ACL " + subject + " " + text,
+				GenericText: "an ACL" + detailsHidden + " " + text, AfterFailover: true,
 			}
 		}
 		note := notes[key]
@@ -275,10 +301,12 @@ func limitNotes(notes []protection.Finding) []protection.Finding {
 func (s *Pass) reportHeldACLs(held []messages.ACL, stopped []string) {
 	for _, a := range held {
 		if s.IsFirstOccurrence("held " + a.String()) {
-			s.Log.Warn("not copying a source ACL that would take access from applications that have moved here", zap.Stringer("acl", a))
+			s.Log.Warn("not copying a source ACL that would take access from applications that have moved here",
+				zap.Stringer("acl", a))
 		}
 	}
-	notes := aclNotes(held, stopped, "is not copied from the source, because it would lock out applications that have moved here; if you want it, create it here")
+	notes := aclNotes(held, stopped, "is not copied from the source, because it would lock out applications that "+
+		"have moved here; if you want it, create it here")
 	for i := range notes {
 		notes[i].AfterFailover = false // no later sync would update the note
 	}
@@ -305,11 +333,18 @@ func settingNotes(skipped map[messages.Setting]error) (out []protection.Finding)
 	return limitNotes(out)
 }
 
-// unreadable returns the note about something that the source does not let the mirror read. grant is the permission on the
-// source cluster that the request needs, and otherwise is the advice for doing without.
-func (s *Pass) unreadable(kind protection.Kind, consequence string, err error, grant roles.Grant, otherwise string) []protection.Finding {
+// unreadable returns the note about something that the source does not let the mirror read. grant is the permission on
+// the source cluster that the request needs, and otherwise is the advice for doing without.
+func (s *Pass) unreadable(
+	kind protection.Kind, consequence string, err error, grant roles.Grant, otherwise string,
+) []protection.Finding {
 	if !fetch.IsDenied(err) {
-		return []protection.Finding{{Kind: kind, Risk: kind.CanBeRisk(), Text: fmt.Sprintf("%s: %.1000s", consequence, err), Fix: otherwise}}
+		return []protection.Finding{{
+			Kind: kind, Risk: kind.CanBeRisk(), Text: fmt.Sprintf("%s: %.1000s", consequence, err), Fix: otherwise,
+		}}
 	}
-	return []protection.Finding{{Kind: kind, Risk: kind.CanBeRisk(), Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, grant), Fix: s.Grant(grant)}}
+	return []protection.Finding{{
+		Kind: kind, Risk: kind.CanBeRisk(),
+		Text: fmt.Sprintf("%s: %s is missing on the source cluster", consequence, grant), Fix: s.Grant(grant),
+	}}
 }

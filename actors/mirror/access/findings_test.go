@@ -21,7 +21,9 @@ func TestImportedUsersThatBecomeLocalAreReportedWithoutLeakingNames(t *testing.T
 	for _, user := range []string{"alice", "bob", "carol"} {
 		c.MustSubmit(messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{{
 			Setting: messages.CredentialSetting(user, messages.ScramSHA256),
-			Value:   messages.SettingValue{Credential: messages.ScramCredential{Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096}},
+			Value: messages.SettingValue{Credential: messages.ScramCredential{
+				Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096,
+			}},
 		}}})
 	}
 	require.Empty(t, sharedUsers(c.Image(), "m", nil))

@@ -23,20 +23,27 @@ import (
 	"kagami/test/testkit"
 )
 
-// Apache Kafka hides the value of allow.everyone.if.no.acl.found, so a source that sets it to false must be told from an
-// open one by other means.
+// Apache Kafka hides the value of allow.everyone.if.no.acl.found, so a source that sets it to false must be told from
+// an open one by other means.
 func TestPreviewComparesTheSettingsOfApacheKafka(t *testing.T) {
 	kafka.Require(t, kafka.Latest)
 	withAuthorizer := func(allowEveryone string) map[string]string {
-		return map[string]string{config.AuthorizerClass: config.StandardAuthorizer, config.AllowEveryoneIfNoACL: allowEveryone, config.TransactionMaxTimeout: "3600000"}
+		return map[string]string{
+			config.AuthorizerClass: config.StandardAuthorizer, config.AllowEveryoneIfNoACL: allowEveryone,
+			config.TransactionMaxTimeout: "3600000",
+		}
 	}
 	for name, tc := range map[string]struct {
 		properties map[string]string
 		authorizes bool
 		want       []string
 	}{
-		"defaults":   {},
-		"open":       {withAuthorizer("true"), true, []string{"acl-missing-group", "acl-missing-topic", "acl-missing-transaction", "settings-transaction-timeout"}},
+		"defaults": {},
+		"open": {
+			withAuthorizer("true"), true, []string{
+				"acl-missing-group", "acl-missing-topic", "acl-missing-transaction", "settings-transaction-timeout",
+			},
+		},
 		"closed":     {withAuthorizer("false"), true, []string{"settings-stricter"}},
 		"super user": {withAuthorizer("false"), true, []string{"settings-stricter", "settings-transaction-timeout"}},
 	} {
@@ -53,11 +60,15 @@ func TestPreviewComparesTheSettingsOfApacheKafka(t *testing.T) {
 			configs[config.BootstrapServers] = c.Bootstrap()
 			login, err := fetch.ParseConfig(configs)
 			require.NoError(t, err)
-			source, err := fetch.NewSource(t.Context(), fetch.SourceConfig{Source: login, Mirror: "m", Node: 1, Log: zap.NewNop()})
+			source, err := fetch.NewSource(t.Context(), fetch.SourceConfig{
+				Source: login, Mirror: "m", Node: 1, Log: zap.NewNop(),
+			})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, source.Close()) }()
 			run := syncrun.Run{Shared: &syncrun.Shared{Mirror: "m", Clock: clock.Wall{}}, Source: source, Login: login}
-			options := access.PreviewOptions{Image: mirrortest.NewCluster(t, "m").Image(), Authorizes: tc.authorizes, Topics: []string{"t"}}
+			options := access.PreviewOptions{
+				Image: mirrortest.NewCluster(t, "m").Image(), Authorizes: tc.authorizes, Topics: []string{"t"},
+			}
 			testkit.Await(t, "the findings", func() error {
 				findings, err := access.Preview(t.Context(), run, options)
 				var kinds []string
@@ -77,17 +88,21 @@ func TestPreviewComparesTheSettingsOfApacheKafka(t *testing.T) {
 // use creates a topic, a group and a transactional ID with a long timeout, none of which has ACLs.
 func use(t *testing.T, c *kafka.Cluster, grantDescribe bool) {
 	t.Helper()
-	cl := testkit.Client(t, c.Bootstrap(), append(c.Security().ClientOptions(c.Security().Broker), kgo.TransactionalID("x"), kgo.TransactionTimeout(time.Hour))...)
+	cl := testkit.Client(t, c.Bootstrap(), append(c.Security().ClientOptions(c.Security().Broker),
+		kgo.TransactionalID("x"), kgo.TransactionTimeout(time.Hour))...)
 	testkit.CreateTopic(t, cl, "t", 1, 1)
 	testkit.Await(t, "a commit", func() error {
-		return kadm.NewClient(cl).CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", LeaderEpoch: -1}}.Offsets())
+		return kadm.NewClient(cl).CommitAllOffsets(t.Context(), "g",
+			kadm.OffsetsList{{Topic: "t", LeaderEpoch: -1}}.Offsets())
 	})
 	testkit.Await(t, "a producer ID", func() error {
 		_, _, err := cl.ProducerID(t.Context())
 		return err
 	})
 	if grantDescribe {
-		grants := kadm.NewACLs().Allow("User:"+c.Security().Other.Name).Clusters().Topics("guarded").ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpDescribe, kadm.OpDescribeConfigs)
+		grants := kadm.NewACLs().Allow("User:"+c.Security().Other.Name).Clusters().Topics(
+			"guarded").ResourcePatternType(
+			kadm.ACLPatternLiteral).Operations(kadm.OpDescribe, kadm.OpDescribeConfigs)
 		_, err := kadm.NewClient(cl).CreateACLs(t.Context(), grants)
 		require.NoError(t, err)
 	}

@@ -65,12 +65,15 @@ func newMoved(image *metadata.Image, static map[string]string) *moved {
 	for _, a := range image.ACLs() {
 		m.patterns[patternOf(a.ACL)] = true
 		for _, op := range []messages.ACLOperation{messages.ACLRead, messages.ACLWrite} {
-			if a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && a.Includes(op) && len(a.CoveredIn(m.topics)) > 0 {
+			if a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && a.Includes(op) &&
+				len(a.CoveredIn(m.topics)) > 0 {
 				m.grants[grant{a.Principal, op}], m.grants[grant{"", op}] = true, true
 			}
 		}
 	}
-	m.unrestricted = node.String(config.AuthorizerClass) == "" || slices.ContainsFunc(m.topics, func(t string) bool { return m.isOpen(messages.ACLTopic, t) })
+	m.unrestricted = node.String(config.AuthorizerClass) == "" || slices.ContainsFunc(m.topics, func(t string) bool {
+		return m.isOpen(messages.ACLTopic, t)
+	})
 	return m
 }
 
@@ -120,7 +123,8 @@ func (m *moved) hasUser(name string) bool {
 // mayNeed reports whether an ACL is about a kind of resource that its principal needs along with one of
 // the topics. The cluster's IDEMPOTENT_WRITE is not, because WRITE on any topic implies it.
 func (m *moved) mayNeed(a messages.ACL) bool {
-	return (a.Type == messages.ACLGroup && m.may(a.Principal, messages.ACLRead)) || (a.Type == messages.ACLTransactionalID && m.may(a.Principal, messages.ACLWrite))
+	return (a.Type == messages.ACLGroup && m.may(a.Principal, messages.ACLRead)) ||
+		(a.Type == messages.ACLTransactionalID && m.may(a.Principal, messages.ACLWrite))
 }
 
 // reached returns the moved resources that an ACL covers. If it covers no group or transactional ID that
@@ -142,7 +146,9 @@ func (m *moved) reached(a messages.ACL) (names []string, pending bool) {
 // protectACLs rewrites a mirror's planned changes so that none takes access from the moved applications.
 // keep holds the grants that replace revoked ones, and must be applied first. held lists the source's
 // ACLs that are not copied.
-func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, rest []messages.ACLChange, held []messages.ACL) {
+func (m *moved) protectACLs(
+	mirror string, changes []messages.ACLChange,
+) (keep, rest []messages.ACLChange, held []messages.ACL) {
 	if len(m.topics) == 0 {
 		return nil, changes, nil
 	}
@@ -154,7 +160,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 		switch {
 		case c.Gone && !allows, !c.Gone && existing != nil:
 			rest = append(rest, c)
-		case m.inUseErr != nil && (c.Type == messages.ACLGroup || c.Type == messages.ACLTransactionalID) && (c.Gone || !allows || m.allowIfNone):
+		case m.inUseErr != nil && (c.Type == messages.ACLGroup || c.Type == messages.ACLTransactionalID) &&
+			(c.Gone || !allows || m.allowIfNone):
 			// It is unknown which groups and transactional IDs are in use, so the change waits for the next sync.
 		case c.Gone && existing.Review == messages.ACLKept && m.mayNeed(c.ACL):
 			// A restart or a second instance must not find the grant gone or narrowed.
@@ -172,7 +179,9 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 				}
 			}
 			rest = append(rest, c)
-		case !allows && (pending || len(names) > 0), slices.ContainsFunc(names, func(name string) bool { return m.isOpen(c.Type, name) }):
+		case !allows && (pending || len(names) > 0), slices.ContainsFunc(names, func(name string) bool {
+			return m.isOpen(c.Type, name)
+		}):
 			held = append(held, c.ACL)
 		default:
 			if c.Type == messages.ACLTopic && len(names) > 0 {
@@ -182,7 +191,8 @@ func (m *moved) protectACLs(mirror string, changes []messages.ACLChange) (keep, 
 		}
 	}
 	for _, a := range slices.SortedFunc(maps.Keys(kept), messages.ACL.Compare) {
-		if existing := m.image.ACL(a); existing == nil || existing.Review != messages.ACLKept || !slices.Contains(existing.Mirrors, mirror) {
+		if existing := m.image.ACL(a); existing == nil || existing.Review != messages.ACLKept ||
+			!slices.Contains(existing.Mirrors, mirror) {
 			keep = append(keep, messages.ACLChange{ACL: a, Review: messages.ACLKept})
 		}
 	}

@@ -23,10 +23,13 @@ func parseACLs(t *testing.T, text string) (out []messages.ACL) {
 	for _, item := range messages.ParseList(text) {
 		f := strings.Fields(item)
 		a := messages.ACL{
-			Permission: map[string]messages.ACLPermission{"allow": messages.ACLAllow, "deny": messages.ACLDeny}[f[0]], Principal: "User:" + f[1], Host: "*",
+			Permission: map[string]messages.ACLPermission{"allow": messages.ACLAllow, "deny": messages.ACLDeny}[f[0]],
+			Principal:  "User:" + f[1], Host: "*",
 			Operation: map[string]messages.ACLOperation{"read": messages.ACLRead, "write": messages.ACLWrite}[f[2]],
-			Type:      map[string]messages.ACLResourceType{"topic": messages.ACLTopic, "group": messages.ACLGroup, "txn": messages.ACLTransactionalID}[f[3]],
-			Pattern:   messages.ACLLiteral, Name: strings.TrimSuffix(f[4], "+"),
+			Type: map[string]messages.ACLResourceType{
+				"topic": messages.ACLTopic, "group": messages.ACLGroup, "txn": messages.ACLTransactionalID,
+			}[f[3]],
+			Pattern: messages.ACLLiteral, Name: strings.TrimSuffix(f[4], "+"),
 		}
 		if a.Name != f[4] {
 			a.Pattern = messages.ACLPrefixed
@@ -48,11 +51,15 @@ type stagedCluster struct {
 
 func newStagedCluster(t *testing.T) *stagedCluster {
 	t.Helper()
-	c := &stagedCluster{t: t, Cluster: mirrortest.NewCluster(t, "m", "m2"), static: map[string]string{config.AuthorizerClass: config.StandardAuthorizer}}
+	c := &stagedCluster{
+		t: t, Cluster: mirrortest.NewCluster(t, "m", "m2"),
+		static: map[string]string{config.AuthorizerClass: config.StandardAuthorizer},
+	}
 	for i, name := range []string{"orders", "other"} {
 		id := messages.TopicID{byte(i + 1)}
 		_, err := c.AppendAll(t.Context(), []metadata.Change{{Records: []metadata.Record{
-			&wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1}, metadata.PartitionRecord(id, 0, metadata.Partition{}),
+			&wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1},
+			metadata.PartitionRecord(id, 0, metadata.Partition{}),
 			metadata.ConfigRecord(messages.ResourceTopic, name, config.MirrorName, new("m")),
 		}}})
 		require.NoError(t, err)
@@ -96,7 +103,9 @@ func (c *stagedCluster) requireACLs(plain, kept, granted string) {
 
 func TestACLSyncTakesNoAccessFromMovedApplications(t *testing.T) {
 	const writer, reader = "allow app write topic orders", "allow app read topic orders"
-	inUse := InUse{Groups: []string{"*", "g-moved"}, MirroredGroups: []string{"g-stays", "h"}, TransactionalIDs: []string{"x-1"}}
+	inUse := InUse{
+		Groups: []string{"*", "g-moved"}, MirroredGroups: []string{"g-stays", "h"}, TransactionalIDs: []string{"x-1"},
+	}
 	for _, tc := range []struct {
 		name, before, after        string // the source's ACLs before and after the stop
 		plain, kept, granted, held string
@@ -107,29 +116,50 @@ func TestACLSyncTakesNoAccessFromMovedApplications(t *testing.T) {
 		{name: "prefix that equals the name", before: "allow app write topic orders+", kept: writer},
 		{name: "wildcard grant", before: "allow app write topic *", kept: writer},
 		{name: "prefixed and literal grant", before: writer + ", allow app write topic o+", kept: writer},
-		{name: "literal grant that the source still has", before: writer + ", allow app write topic o+", after: writer, plain: writer},
+		{
+			name: "literal grant that the source still has", before: writer + ", allow app write topic o+",
+			after: writer, plain: writer,
+		},
 		{
 			name: "new denials", after: "deny app write topic orders, deny * read topic o+, deny app write topic other",
 			plain: "deny app write topic other", held: "deny app write topic orders, deny * read topic o+",
 		},
 		{name: "lifted denial", before: "deny app write topic orders"},
-		{name: "new grants", after: "allow new read topic o+, allow new read topic other", granted: "allow new read topic o+", plain: "allow new read topic other"},
 		{
-			name: "first ACL of an open resource", allowIfNone: true, after: "allow ops read topic orders, allow ops read group g-moved, allow ops read topic other",
+			name: "new grants", after: "allow new read topic o+, allow new read topic other",
+			granted: "allow new read topic o+", plain: "allow new read topic other",
+		},
+		{
+			name: "first ACL of an open resource", allowIfNone: true,
+			after: "allow ops read topic orders, allow ops read group g-moved, allow ops read topic other",
 			plain: "allow ops read topic other", held: "allow ops read topic orders, allow ops read group g-moved",
 		},
 		{name: "last ACL of a resource", allowIfNone: true, before: writer, kept: writer},
-		{name: "groups", before: reader + ", allow app read group *, allow app read group h", after: reader, plain: reader, kept: "allow app read group g-moved"},
-		{name: "transactional IDs", before: writer + ", allow app write txn *", after: writer + ", deny app write txn x-1", plain: writer, kept: "allow app write txn x-1", held: "deny app write txn x-1"},
-		{name: "prefix of transactional IDs", before: writer + ", allow app write txn x+, allow else write txn x+", after: writer, plain: writer, kept: "allow app write txn x+, allow else write txn x-1"},
 		{
-			name: "application that has not started", before: writer + "," + reader + ", allow app write txn later+, allow app read group connect, allow else write txn y",
-			after: "deny app write txn later-1, deny else write txn y", plain: "deny else write txn y", held: "deny app write txn later-1",
+			name: "groups", before: reader + ", allow app read group *, allow app read group h", after: reader,
+			plain: reader, kept: "allow app read group g-moved",
+		},
+		{
+			name: "transactional IDs", before: writer + ", allow app write txn *",
+			after: writer + ", deny app write txn x-1", plain: writer, kept: "allow app write txn x-1",
+			held: "deny app write txn x-1",
+		},
+		{
+			name: "prefix of transactional IDs", before: writer + ", allow app write txn x+, allow else write txn x+",
+			after: writer, plain: writer, kept: "allow app write txn x+, allow else write txn x-1",
+		},
+		{
+			name: "application that has not started", before: writer + "," + reader +
+				", allow app write txn later+, allow app read group connect, allow else write txn y",
+			after: "deny app write txn later-1, deny else write txn y", plain: "deny else write txn y",
+			held: "deny app write txn later-1",
 			kept: writer + "," + reader + ", allow app write txn later+, allow app read group connect",
 		},
 		{
-			name: "coordinator that does not respond", unknown: true, before: "allow else read group h, allow app write topic other",
-			after: "deny else read group h, allow else read group new", plain: "allow else read group h, allow else read group new",
+			name: "coordinator that does not respond", unknown: true,
+			before: "allow else read group h, allow app write topic other",
+			after:  "deny else read group h, allow else read group new",
+			plain:  "allow else read group h, allow else read group new",
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -155,7 +185,8 @@ func TestKeptACLsEndWithTheStop(t *testing.T) {
 	c.sync("m2", writer)
 	raced, _ := c.plan("m", "")
 	c.stop()
-	require.ErrorIs(t, c.Submit(t.Context(), messages.Requester{}, raced).Err, messages.ErrSettingsChanged, "it was planned before the stop")
+	require.ErrorIs(t, c.Submit(t.Context(), messages.Requester{}, raced).Err, messages.ErrSettingsChanged,
+		"it was planned before the stop")
 	c.sync("m", "")
 	require.Len(t, c.sync("m2", "deny app write topic orders"), 1, "a stop holds back every mirror")
 	c.inUse.TransactionalIDs = []string{"x-1"}
@@ -163,7 +194,9 @@ func TestKeptACLsEndWithTheStop(t *testing.T) {
 	c.requireACLs("", writer+","+ids, "") // the prefix stays for the instances that start later
 	c.sync("m", ids)
 	c.requireACLs(ids, writer, "")
-	c.MustSubmit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "orders", ID: messages.TopicID{1}}}})
+	c.MustSubmit(messages.StartMirrorTopics{
+		Mirror: "m", Topics: []messages.MirrorTopic{{Name: "orders", ID: messages.TopicID{1}}},
+	})
 	c.sync("m", "")
 	c.sync("m2", "")
 	c.requireACLs("", "", "")
@@ -173,7 +206,9 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 	user := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: "u"}}
 	credential := func(n byte) messages.SettingValue {
 		key := bytes.Repeat([]byte{n}, 32)
-		return messages.SettingValue{Credential: messages.ScramCredential{Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096}}
+		return messages.SettingValue{Credential: messages.ScramCredential{
+			Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096,
+		}}
 	}
 	for _, tc := range []struct {
 		setting       messages.Setting
@@ -181,23 +216,39 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 		operator      messages.Command // sets the first value
 	}{
 		{
-			messages.QuotaSetting(user, messages.QuotaProduceRate), messages.SettingValue{Limit: 1}, messages.SettingValue{Limit: 2},
-			messages.AlterClientQuotas{Entries: []messages.QuotaEntry{{Entity: user, Values: []messages.QuotaValue{{Key: messages.QuotaProduceRate, Value: new(1.0)}}}}},
+			messages.QuotaSetting(user, messages.QuotaProduceRate), messages.SettingValue{Limit: 1},
+			messages.SettingValue{Limit: 2},
+			messages.AlterClientQuotas{
+				Entries: []messages.QuotaEntry{{
+					Entity: user, Values: []messages.QuotaValue{{Key: messages.QuotaProduceRate, Value: new(1.0)}},
+				}},
+			},
 		},
 		{
-			messages.GroupSetting("g", config.ShareAutoOffsetReset), messages.SettingValue{Text: "earliest"}, messages.SettingValue{Text: "latest"},
-			messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceGroup, Name: "g", Changes: []messages.ConfigChange{{Name: config.ShareAutoOffsetReset, Value: new("earliest")}}}}},
+			messages.GroupSetting("g", config.ShareAutoOffsetReset), messages.SettingValue{Text: "earliest"},
+			messages.SettingValue{Text: "latest"},
+			messages.AlterConfigs{
+				Resources: []messages.ResourceChange{{
+					Type: messages.ResourceGroup, Name: "g",
+					Changes: []messages.ConfigChange{{Name: config.ShareAutoOffsetReset, Value: new("earliest")}},
+				}},
+			},
 		},
 		{
 			messages.CredentialSetting("u", messages.ScramSHA256), credential(1), credential(2),
-			messages.AlterScram{Changes: []messages.ScramChange{{User: "u", Mechanism: messages.ScramSHA256, Set: credential(1).Credential}}},
+			messages.AlterScram{
+				Changes: []messages.ScramChange{{
+					User: "u", Mechanism: messages.ScramSHA256, Set: credential(1).Credential,
+				}},
+			},
 		},
 	} {
 		t.Run(tc.setting.String(), func(t *testing.T) {
 			c := mirrortest.NewCluster(t, "m1", "m2")
 			for _, mirror := range []string{"m1", "m2"} { // different sources share only identical credentials
 				c.MustSubmit(messages.AlterConfigs{Resources: []messages.ResourceChange{{
-					Type: messages.ResourceClusterMirror, Name: mirror, Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Value: new("source")}},
+					Type: messages.ResourceClusterMirror, Name: mirror,
+					Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Value: new("source")}},
 				}}})
 			}
 			step := func(mirror string, source, want *messages.SettingValue, owners ...string) {
@@ -206,7 +257,9 @@ func TestSettingsHaveTheOwnershipRulesOfACLs(t *testing.T) {
 				if source != nil {
 					read[tc.setting] = *source
 				}
-				changes, skipped := planSettings(c.Image(), &Sync{}, mirror, read, func(messages.Setting) bool { return true })
+				changes, skipped := planSettings(c.Image(), &Sync{}, mirror, read, func(messages.Setting) bool {
+					return true
+				})
 				require.Empty(t, skipped)
 				for range 2 { // as after a lost response
 					c.MustSubmit(messages.FollowSettings{Mirror: mirror, Changes: changes})
@@ -243,14 +296,20 @@ func TestControllerRefusesDangerousCredentials(t *testing.T) {
 	key := bytes.Repeat([]byte{1}, 32)
 	valid := messages.ScramCredential{Salt: key, StoredKey: key, ServerKey: key, Iterations: 4096}
 	c.MustSubmit(messages.CreateACLs{Entries: parseACLs(t, "allow ops read topic t")})
-	c.MustSubmit(messages.AlterScram{Changes: []messages.ScramChange{{User: "local", Mechanism: messages.ScramSHA512, Set: messages.ScramCredential{
-		Salt: key, StoredKey: bytes.Repeat(key, 2), ServerKey: bytes.Repeat(key, 2), Iterations: 4096,
-	}}}})
+	c.MustSubmit(messages.AlterScram{Changes: []messages.ScramChange{{User: "local", Mechanism: messages.ScramSHA512,
+		Set: messages.ScramCredential{
+			Salt: key, StoredKey: bytes.Repeat(key, 2), ServerKey: bytes.Repeat(key, 2), Iterations: 4096,
+		}}}})
 	weak := valid
 	weak.Iterations = 1
 	for user, credential := range map[string]messages.ScramCredential{"ops": valid, "local": valid, "weak": weak} {
-		change := messages.SettingChange{Setting: messages.CredentialSetting(user, messages.ScramSHA256), Value: messages.SettingValue{Credential: credential}}
-		require.Error(t, c.Submit(t.Context(), messages.Requester{}, messages.FollowSettings{Mirror: "m", Changes: []messages.SettingChange{change}}).Failure(), user)
+		change := messages.SettingChange{
+			Setting: messages.CredentialSetting(user, messages.ScramSHA256),
+			Value:   messages.SettingValue{Credential: credential},
+		}
+		require.Error(t, c.Submit(t.Context(), messages.Requester{}, messages.FollowSettings{
+			Mirror: "m", Changes: []messages.SettingChange{change},
+		}).Failure(), user)
 	}
 	require.Len(t, c.Image().ScramUsers(), 1)
 }

@@ -35,8 +35,8 @@ type PreviewOptions struct {
 }
 
 // Preview returns the findings that a mirror would have after a sync of the topics, and changes nothing. It runs a pass
-// against a private copy of the metadata. Of run it needs Mirror, Clock, Source and Login. If some task fails, it returns
-// the other tasks' findings along with the error.
+// against a private copy of the metadata. Of run it needs Mirror, Clock, Source and Login. If some task fails, it
+// returns the other tasks' findings along with the error.
 func Preview(ctx context.Context, run syncrun.Run, options PreviewOptions) ([]protection.Finding, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, previewTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -53,11 +53,15 @@ func Preview(ctx context.Context, run syncrun.Run, options PreviewOptions) ([]pr
 		return nil, err
 	}
 	run.Shared = &syncrun.Shared{Mirror: run.Mirror, Node: run.Node, Host: host, Clock: run.Clock}
-	run.Connection, run.ClusterID, run.Brokers, run.Log = actors.ConnectionConfigs(mi.Configs), cluster.ID, cluster.Brokers, zap.NewNop()
-	state := NewSync(options.Static, options.Secrets, func(context.Context, []messages.ACL) (InUse, error) { return InUse{}, nil })
+	run.Connection, run.ClusterID, run.Brokers, run.Log = actors.ConnectionConfigs(mi.Configs), cluster.ID,
+		cluster.Brokers, zap.NewNop()
+	state := NewSync(options.Static, options.Secrets, func(context.Context, []messages.ACL) (InUse, error) {
+		return InUse{}, nil
+	})
 	state.importTimeout = previewImportTimeout
 	pass := state.Begin(run, options.Authorizes)
-	err = errors.Join(pass.SyncACLs(ctx), pass.SyncUsers(ctx), pass.SyncQuotas(ctx), pass.SyncGroupConfigs(ctx), pass.CheckSettings(ctx))
+	err = errors.Join(pass.SyncACLs(ctx), pass.SyncUsers(ctx), pass.SyncQuotas(ctx), pass.SyncGroupConfigs(ctx),
+		pass.CheckSettings(ctx))
 	return slices.Concat(run.Findings.List(), state.Findings(host.image, run.Mirror)), err
 }
 
@@ -75,14 +79,17 @@ func (h *previewHost) Coordinates(string) bool { return true }
 // start gives a mirror its source's ID and the topics, except those that it has stopped or that another mirror copies.
 func (h *previewHost) start(mirror, source string, topics []string) error {
 	member := messages.FormatMirrorName(mirror, messages.DesiredActive)
-	records := []metadata.Record{metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, config.MirrorSourceClusterID, &source)}
+	records := []metadata.Record{
+		metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, config.MirrorSourceClusterID, &source),
+	}
 	for _, name := range topics {
 		t := h.image.Topic(name)
 		if t == nil {
 			records = append(records, &wire.TopicRecord{Name: name, TopicID: messages.NewTopicID(), CreatedAt: -1})
 		}
 		if t == nil || (!t.IsMirrored() && t.Mirror != mirror) {
-			records = append(records, metadata.ConfigRecord(messages.ResourceTopic, name, messages.MirrorNameConfig, &member))
+			records = append(records,
+				metadata.ConfigRecord(messages.ResourceTopic, name, messages.MirrorNameConfig, &member))
 		}
 	}
 	return h.apply(records)

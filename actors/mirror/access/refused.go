@@ -1,6 +1,7 @@
 package access
 
-// This file finds the topics, groups and transactional IDs that applications can use on the source, and nobody could use here.
+// This file finds the topics, groups and transactional IDs that applications can use on the source, and nobody could
+// use here.
 
 import (
 	"slices"
@@ -38,7 +39,8 @@ func (j *judgement) leftOut(kind messages.ACLResourceType) (out []messages.ACL) 
 		return nil // the sync fails and reports it
 	}
 	for _, a := range j.seen.acls.acls {
-		if a.Type == kind && a.AllowsUse() && a.Principal != messages.ACLUserPrefix+j.seen.own && (!rules.Match(a) || !j.seen.authorizes) {
+		if a.Type == kind && a.AllowsUse() && a.Principal != messages.ACLUserPrefix+j.seen.own &&
+			(!rules.Match(a) || !j.seen.authorizes) {
 			out = append(out, a)
 		}
 	}
@@ -46,8 +48,8 @@ func (j *judgement) leftOut(kind messages.ACLResourceType) (out []messages.ACL) 
 }
 
 // isOpenOnSource reports whether applications may be using resources that have no ACLs on the source. If the source's
-// settings do not tell, it looks for a mirrored topic without ACLs: the mirror can read that one only if the source allows
-// everyone to, or if the mirror's user is a super user.
+// settings do not tell, it looks for a mirrored topic without ACLs: the mirror can read that one only if the source
+// allows everyone to, or if the mirror's user is a super user.
 func (j *judgement) isOpenOnSource() bool {
 	switch {
 	case !j.seen.acls.isListed():
@@ -55,7 +57,8 @@ func (j *judgement) isOpenOnSource() bool {
 	case !j.seen.settings.mayBeOpen(), j.seen.settings.superUser:
 		return false
 	default:
-		return j.seen.settings.openness != unknown || len(uncovered(j.seen.acls.topics, messages.ACLTopic, j.seen.acls.acls)) > 0
+		return j.seen.settings.openness != unknown ||
+			len(uncovered(j.seen.acls.topics, messages.ACLTopic, j.seen.acls.acls)) > 0
 	}
 }
 
@@ -74,7 +77,8 @@ func (j *judgement) mayRefuse(kind messages.ACLResourceType) bool {
 	return len(j.leftOut(kind)) > 0 || (j.isOpenOnSource() && !slices.ContainsFunc(j.seen.acls.acls, coversAll))
 }
 
-// refused returns the sorted names that applications can use on the source, and that only super users could use on the standby.
+// refused returns the sorted names that applications can use on the source, and that only super users could use on the
+// standby.
 func (j *judgement) refused(kind messages.ACLResourceType, sorted []string) []string {
 	if len(sorted) == 0 || !j.mayRefuse(kind) {
 		return nil
@@ -121,7 +125,9 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	if j.seen.settings != nil {
 		settings = *j.seen.settings
 	}
-	topics := slices.DeleteFunc(slices.Clone(j.seen.acls.topics), func(name string) bool { return !isMirroredBy(j.image.Topic(name), j.mirror) })
+	topics := slices.DeleteFunc(slices.Clone(j.seen.acls.topics), func(name string) bool {
+		return !isMirroredBy(j.image.Topic(name), j.mirror)
+	})
 	groups := settings.consumingGroups()
 	where := j.standby.where
 	advice := "create ACLs for them " + where
@@ -131,19 +137,28 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	}
 	if names := j.refused(messages.ACLTopic, topics); len(names) > 0 {
 		out = append(out, protection.Finding{
-			Kind: protection.KindACLMissingTopic, Risk: true, Topics: names, Fix: j.localGrant("--operation Read --operation Write --topic TOPIC"),
-			Text: "applications would be refused after a failover, because no ACL " + where + " allows reading or writing, and " + j.refusalCause(messages.ACLTopic, names[0]) + "; " + advice,
+			Kind: protection.KindACLMissingTopic, Risk: true, Topics: names,
+			Fix: j.localGrant("--operation Read --operation Write --topic TOPIC"),
+			Text: "applications would be refused after a failover, because no ACL " + where +
+				" allows reading or writing, and " + j.refusalCause(messages.ACLTopic, names[0]) + "; " + advice,
 		})
 	}
 	if names := j.refused(messages.ACLGroup, groups); len(names) > 0 {
 		out = append(out, protection.Finding{
-			Kind: protection.KindACLMissingGroup, Risk: true, Groups: names, Fix: j.localGrant("--operation Read --group GROUP"),
-			Text: "consumers would be refused after a failover, because no ACL " + where + " allows joining or committing, and " + j.refusalCause(messages.ACLGroup, names[0]) + "; " + advice,
+			Kind: protection.KindACLMissingGroup, Risk: true, Groups: names,
+			Fix: j.localGrant("--operation Read --group GROUP"),
+			Text: "consumers would be refused after a failover, because no ACL " + where +
+				" allows joining or committing, and " + j.refusalCause(messages.ACLGroup, names[0]) + "; " + advice,
 		})
 	}
 	if names := j.refused(messages.ACLTransactionalID, settings.ids); len(names) > 0 {
-		out = append(out, j.transactionalIDRisk(protection.Finding{Kind: protection.KindACLMissingTransaction, Risk: true, Fix: j.localGrant("--operation Write --transactional-id ID")}, names,
-			"producers would be refused after a failover, because no ACL "+where+" allows their transactional IDs", j.refusalCause(messages.ACLTransactionalID, names[0])+", so "+advice)...)
+		out = append(out, j.transactionalIDRisk(protection.Finding{
+			Kind: protection.KindACLMissingTransaction,
+			Risk: true,
+			Fix:  j.localGrant("--operation Write --transactional-id ID"),
+		}, names,
+			"producers would be refused after a failover, because no ACL "+where+" allows their transactional IDs",
+			j.refusalCause(messages.ACLTransactionalID, names[0])+", so "+advice)...)
 	}
 	if len(out) > 0 || mayBeOpen || j.node.Bool(config.AllowEveryoneIfNoACL) {
 		return out
@@ -159,12 +174,13 @@ func (j *judgement) refusalFindings() (out []protection.Finding) {
 	default:
 		return nil
 	}
-	note.Text += "; make sure that every application has ACLs " + where + ", because one without them would be refused after a failover"
+	note.Text += "; make sure that every application has ACLs " + where +
+		", because one without them would be refused after a failover"
 	return []protection.Finding{note}
 }
 
-// lockouts returns the risks that an ACL denies something to all applications. Operators stop writes on the source in that way,
-// so they block no switchover. It leaves out the ACLs that are reported already.
+// lockouts returns the risks that an ACL denies something to all applications. Operators stop writes on the source in
+// that way, so they block no switchover. It leaves out the ACLs that are reported already.
 func (j *judgement) lockouts(reported []messages.ACL) []protection.Finding {
 	if !j.authorizes() {
 		return nil
@@ -182,16 +198,20 @@ func (j *judgement) lockouts(reported []messages.ACL) []protection.Finding {
 		}
 	}
 	consequence := ", so applications would be refused " + j.standby.where
-	advice := "if it fences the source for a move, remove it " + j.standby.where + " after that move, and otherwise where it was created"
+	advice := "if it fences the source for a move, remove it " + j.standby.where +
+		" after that move, and otherwise where it was created"
 	risk := protection.Finding{Kind: protection.KindACLDenied, Risk: true}
-	found := userFinding(risk, onOthers, "an ACL denies everyone the use of all groups or transactional IDs"+consequence, advice)
+	found := userFinding(risk, onOthers,
+		"an ACL denies everyone the use of all groups or transactional IDs"+consequence, advice)
 	risk.Topics = slices.Compact(slices.Sorted(slices.Values(topics)))
-	return append(userFinding(risk, onTopics, "an ACL denies everyone reading or writing"+consequence, advice), found...)
+	return append(userFinding(risk, onTopics, "an ACL denies everyone reading or writing"+consequence, advice),
+		found...)
 }
 
 // localGrant returns the advice to create an ACL on the standby.
 func (j *judgement) localGrant(flags string) string {
-	fix := "For each application, " + j.standby.aclCommand + " --allow-principal User:NAME " + flags + ". If only super users need the access, waive the risk."
+	fix := "For each application, " + j.standby.aclCommand + " --allow-principal User:NAME " + flags +
+		". If only super users need the access, waive the risk."
 	if j.configs.Bool(config.MirrorUsersImport) && j.standby.target == nil {
 		fix += " The password of a user with ACLs created here no longer follows the source."
 	}

@@ -40,11 +40,14 @@ func (s *Pass) SyncQuotas(ctx context.Context) error {
 	case errors.Is(err, fetch.ErrUnsupported):
 		err = nil
 	case err != nil:
-		notes = s.unreadable(protection.KindSettingsUnreadable, "client quotas are not copied", err, roles.Settings, "To do without them, set the mirror config "+config.MirrorQuotasImport+"=false.")
+		notes = s.unreadable(protection.KindSettingsUnreadable, "client quotas are not copied", err, roles.Settings,
+			"To do without them, set the mirror config "+config.MirrorQuotasImport+"=false.")
 		err = nil
 	default:
 		var skipped map[messages.Setting]error
-		skipped, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool { return k.Kind == messages.SettingQuota })
+		skipped, err = s.copySettings(ctx, quotas, func(k messages.Setting) bool {
+			return k.Kind == messages.SettingQuota
+		})
 		notes = settingNotes(skipped)
 	}
 	s.Findings.Set(syncrun.Quotas.String(), notes...)
@@ -70,12 +73,16 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 	}
 	selected := func(group string) bool { return include.Match(group) && !exclude.Match(group) }
 	slices.Sort(names)
-	configs, unread, err := s.Source.GroupConfigs(ctx, slices.DeleteFunc(slices.Compact(names), func(group string) bool { return !selected(group) }))
+	configs, unread, err := s.Source.GroupConfigs(ctx,
+		slices.DeleteFunc(slices.Compact(names), func(group string) bool { return !selected(group) }))
 	if fetch.IsTransient(err) {
 		return err
 	}
 	if err != nil {
-		s.Findings.Set(syncrun.GroupConfigs.String(), protection.Finding{Kind: protection.KindSettingsUnreadable, Text: fmt.Sprintf("group configs are not copied: %.1000s", err)})
+		s.Findings.Set(syncrun.GroupConfigs.String(), protection.Finding{
+			Kind: protection.KindSettingsUnreadable,
+			Text: fmt.Sprintf("group configs are not copied: %.1000s", err),
+		})
 		return nil
 	}
 	skipped, err := s.copySettings(ctx, configs, func(k messages.Setting) bool {
@@ -86,11 +93,16 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 		groups := slices.Sorted(maps.Keys(unread))
 		notes = append(notes, protection.Finding{
 			Kind: protection.KindSettingsUnreadable, Groups: groups, Fix: s.Grant(roles.GroupConfigs, groups...),
-			Text: "group configs are not copied, because the source does not return them; grant " + roles.GroupConfigs.String() + " on the source's groups",
+			Text: "group configs are not copied, because the source does not return them; grant " +
+				roles.GroupConfigs.String() + " on the source's groups",
 		})
 	}
 	if listErr != nil && !fetch.IsTransient(listErr) {
-		notes = append(notes, protection.Finding{Kind: protection.KindSettingsUnreadable, Text: fmt.Sprintf("the configs of some groups may not be copied, because the source does not list its groups: %.1000s", listErr)})
+		notes = append(notes, protection.Finding{
+			Kind: protection.KindSettingsUnreadable,
+			Text: fmt.Sprintf("the configs of some groups may not be copied, because the source does not list its "+
+				"groups: %.1000s", listErr),
+		})
 		listErr = nil
 	}
 	s.Findings.Set(syncrun.GroupConfigs.String(), notes...)
@@ -99,7 +111,9 @@ func (s *Pass) SyncGroupConfigs(ctx context.Context) error {
 
 // copySettings makes this cluster's settings follow the source's, and returns why some do not. read selects the
 // settings whose absence from source means that the source has deleted them.
-func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read func(messages.Setting) bool) (map[messages.Setting]error, error) {
+func (s *Pass) copySettings(
+	ctx context.Context, source fetch.Settings, read func(messages.Setting) bool,
+) (map[messages.Setting]error, error) {
 	image := s.Host.Image()
 	mi := image.Mirror(s.Mirror)
 	if mi == nil {
@@ -113,7 +127,11 @@ func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read fun
 	var groups []messages.ACL
 	for _, c := range changes {
 		if c.Setting.Kind == messages.SettingGroupConfig {
-			groups = append(groups, messages.ACL{Type: messages.ACLGroup, Pattern: messages.ACLLiteral, Name: c.Setting.Name})
+			groups = append(groups, messages.ACL{
+				Type:    messages.ACLGroup,
+				Pattern: messages.ACLLiteral,
+				Name:    c.Setting.Name,
+			})
 		}
 	}
 	moved.lookUp(ctx, s.state, groups)
@@ -134,15 +152,23 @@ func (s *Pass) copySettings(ctx context.Context, source fetch.Settings, read fun
 		return held
 	})
 	deletions := s.countDeletions(image, credentialHolders(image, s.Mirror, changes))
-	return skipped, s.submitSettings(ctx, messages.FollowSettings{Changes: append(changes, kept...), FailedOver: moved.digest, Deletions: deletions}, skipped)
+	return skipped, s.submitSettings(ctx, messages.FollowSettings{
+		Changes:    append(changes, kept...),
+		FailedOver: moved.digest,
+		Deletions:  deletions,
+	}, skipped)
 }
 
-var errMoved = errors.New("it has changed there, but an application that has moved here may depend on it; if you want the change, make it here too")
+var errMoved = errors.New("it has changed there, but an application that has moved here may depend on it; " +
+	"if you want the change, make it here too")
 
-var errEcho = errors.New("it was deleted here, and the source only has a copy from this cluster; if it is needed, create it here")
+var errEcho = errors.New("it was deleted here, and the source only has a copy from this cluster; " +
+	"if it is needed, create it here")
 
 // planSettings returns the changes that a mirror must make, and why it skips some of the source's settings.
-func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Settings, read func(messages.Setting) bool) (changes []messages.SettingChange, skipped map[messages.Setting]error) {
+func planSettings(
+	image *metadata.Image, a *Sync, mirror string, source fetch.Settings, read func(messages.Setting) bool,
+) (changes []messages.SettingChange, skipped map[messages.Setting]error) {
 	skipped = map[messages.Setting]error{}
 	var local map[string]string
 	for _, k := range slices.SortedFunc(maps.Keys(source), messages.Setting.Compare) {
@@ -164,7 +190,8 @@ func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Se
 		case k.Kind == messages.SettingGroupConfig && config.Group().Check(k.Key, c.Value.Text) != nil:
 			skipped[k] = config.Group().Check(k.Key, c.Value.Text)
 		case k.Kind == messages.SettingCredential && local[k.Name] != "":
-			skipped[k] = fmt.Errorf("the user %s; set the password here, or add the user to %s", local[k.Name], config.MirrorUsersExclude)
+			skipped[k] = fmt.Errorf("the user %s; set the password here, or add the user to %s",
+				local[k.Name], config.MirrorUsersExclude)
 		default:
 			changes = append(changes, c)
 		}
@@ -178,11 +205,14 @@ func planSettings(image *metadata.Image, a *Sync, mirror string, source fetch.Se
 }
 
 // submitSettings completes cmd, and submits it in parts. It adds the changes that the controller rejects to skipped.
-func (s *Pass) submitSettings(ctx context.Context, cmd messages.FollowSettings, skipped map[messages.Setting]error) error {
+func (s *Pass) submitSettings(
+	ctx context.Context, cmd messages.FollowSettings, skipped map[messages.Setting]error,
+) error {
 	if len(cmd.Changes) == 0 {
 		return nil
 	}
-	if err := s.CheckSourceReachable(ctx, syncrun.TaskTimeout); err != nil { // verify that the settings came from the expected cluster
+	// Verify that the settings came from the expected cluster.
+	if err := s.CheckSourceReachable(ctx, syncrun.TaskTimeout); err != nil {
 		return err
 	}
 	var errs []error
@@ -201,7 +231,8 @@ func (s *Pass) submitSettings(ctx context.Context, cmd messages.FollowSettings, 
 			}
 		}
 		if len(applied) > 0 {
-			s.Log.Info("synced settings from the source", zap.Int("count", len(applied)), zap.Strings("settings", applied[:min(len(applied), settingsShown)]))
+			s.Log.Info("synced settings from the source", zap.Int("count", len(applied)),
+				zap.Strings("settings", applied[:min(len(applied), settingsShown)]))
 		}
 	}
 	return errors.Join(errs...)

@@ -7,7 +7,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// FindTarget describes a mirror's target if its applications would start there. The description is nil until it is known.
+// FindTarget describes a mirror's target if its applications would start there. The description is nil until it is
+// known.
 type FindTarget func(image *metadata.Image, mirror string) (_ *protection.Standby, onTarget bool)
 
 // standby is the cluster on which the applications would start. Every check of what they need is about it.
@@ -23,10 +24,23 @@ type standby struct {
 func (s *Sync) findStandby(image *metadata.Image, mirror string) standby {
 	if s.FindTarget != nil {
 		if target, onTarget := s.FindTarget(image, mirror); onTarget {
-			return standby{target: target, known: target != nil, name: "the target", where: "on the target", nodes: "broker of the target", aclCommand: "run on the target: kafka-acls.sh --add"}
+			return standby{
+				target:     target,
+				known:      target != nil,
+				name:       "the target",
+				where:      "on the target",
+				nodes:      "broker of the target",
+				aclCommand: "run on the target: kafka-acls.sh --add",
+			}
 		}
 	}
-	return standby{known: true, name: "this cluster", where: "here", nodes: "node", aclCommand: "run on this cluster: kagami acl add"}
+	return standby{
+		known:      true,
+		name:       "this cluster",
+		where:      "here",
+		nodes:      "node",
+		aclCommand: "run on this cluster: kagami acl add",
+	}
 }
 
 // authorizes reports whether the standby is known to have an authorizer.
@@ -37,15 +51,16 @@ func (j *judgement) authorizes() bool {
 	return j.standby.known && j.seen.authorizes
 }
 
-// standbyACLs returns the resource patterns of the standby's ACLs, and of the grants among them that can serve the source's
-// applications.
+// standbyACLs returns the resource patterns of the standby's ACLs, and of the grants among them that can serve the
+// source's applications.
 func (j *judgement) standbyACLs() (grants, all []messages.ACL) {
 	if t := j.standby.target; t != nil {
 		return t.Granted, t.Guarded
 	}
 	for _, a := range j.image.ACLs() {
 		all = append(all, a.ACL)
-		applies := len(a.Mirrors) == 0 || (j.image.HasSource(a.Mirrors, j.source) && a.Principal != messages.ACLUserPrefix+j.seen.own)
+		applies := len(a.Mirrors) == 0 ||
+			(j.image.HasSource(a.Mirrors, j.source) && a.Principal != messages.ACLUserPrefix+j.seen.own)
 		if applies && a.AllowsUse() {
 			grants = append(grants, a.ACL)
 		}

@@ -40,7 +40,8 @@ type Sync struct {
 	credentials atomic.Pointer[kraft.CredentialReader] // nil while a pass uses it
 }
 
-// observation is what the passes have found out about the source. It is immutable. A part is nil until its task has a result.
+// observation is what the passes have found out about the source. It is immutable. A part is nil until its task has a
+// result.
 type observation struct {
 	own        string // the user with which the mirror logs in
 	authorizes bool   // this cluster has an authorizer

@@ -55,9 +55,11 @@ func (s *Pass) SyncUsers(ctx context.Context) error {
 		return err
 	case err == nil:
 		seen.mechanisms = mechanismsByUser(listed)
-	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "": // nothing suggests that this old source has users
+	case errors.Is(err, fetch.ErrUnsupported) && s.Login.Auth.Mechanism == "":
+		// Nothing suggests that this old source has users.
 	default:
-		notes = append(notes, s.unreadable(protection.KindUsersUnreadable, "the source's SCRAM users cannot be compared with this cluster's", err, roles.Inventory,
+		notes = append(notes, s.unreadable(protection.KindUsersUnreadable,
+			"the source's SCRAM users cannot be compared with this cluster's", err, roles.Inventory,
 			"Make sure that the applications can log in here.")...)
 	}
 	s.observe(func(o *observation) { o.users = seen })
@@ -91,7 +93,8 @@ func (s *Pass) readCredentials(ctx context.Context, mi *metadata.Mirror) (fetch.
 func (s *Pass) importFailure(err error) protection.Finding {
 	note := protection.Finding{
 		Kind: protection.KindImportFailed, Text: fmt.Sprintf("SCRAM credentials cannot be imported: %.1000s", err),
-		Fix: "Check the mirror's controller.* configs. If the source does not allow an import, create the users here and unset " + config.MirrorUsersImport + ".",
+		Fix: "Check the mirror's controller.* configs. If the source does not allow an import, " +
+			"create the users here and unset " + config.MirrorUsersImport + ".",
 	}
 	if fetch.IsDenied(err) {
 		note.Fix = s.Grant(roles.Credentials)
@@ -124,11 +127,13 @@ func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
 	granted = map[string]bool{}
 	for _, a := range j.seen.acls.acls {
 		name, isUser := strings.CutPrefix(a.Principal, messages.ACLUserPrefix)
-		if isUser && a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && len(a.CoveredIn(j.topics)) > 0 {
+		if isUser && a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow &&
+			len(a.CoveredIn(j.topics)) > 0 {
 			granted[name] = true
 		}
 	}
-	return granted, granted[messages.ACLWildcard] || (j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0)
+	return granted, granted[messages.ACLWildcard] ||
+		(j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0)
 }
 
 const notNeededFix = "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
@@ -136,7 +141,8 @@ const notNeededFix = "If a user is not needed here, add it to the mirror config 
 // neededUsers returns a test that rejects the mirror's own user, those of a target's brokers and guest, and those in
 // mirror.users.exclude.
 func (j *judgement) neededUsers() func(name string) bool {
-	excluded, _ := messages.CompilePatterns(j.configs.List(config.MirrorUsersExclude)) // the sync reports an error, and nil matches nothing
+	// The sync reports an error, and nil matches nothing.
+	excluded, _ := messages.CompilePatterns(j.configs.List(config.MirrorUsersExclude))
 	own := []string{j.seen.own}
 	if j.standby.target != nil {
 		own = append(own, j.standby.target.Privileged...)
@@ -177,19 +183,34 @@ func (j *judgement) userFindings() []protection.Finding {
 	maps.DeleteFunc(withheld, func(name string, _ bool) bool { return conflicts[name] })
 	var out []protection.Finding
 	for _, advice := range slices.Sorted(maps.Keys(missing)) {
-		out = append(out, userFinding(protection.Finding{Kind: protection.KindUsersMissing, Risk: true, Fix: "Create a user with: kagami user create NAME. " + notNeededFix}, missing[advice],
-			"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover", advice)...)
+		out = append(out, userFinding(protection.Finding{
+			Kind: protection.KindUsersMissing,
+			Risk: true,
+			Fix:  "Create a user with: kagami user create NAME. " + notNeededFix,
+		}, missing[advice],
+			"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover",
+			advice)...)
 	}
 	return slices.Concat(limitNotes(out),
-		userFinding(protection.Finding{Kind: protection.KindUsersConflict, Risk: true, AfterFailover: true, Fix: conflictFix + " " + notNeededFix}, slices.Collect(maps.Keys(conflicts)),
-			"users of this source have the names of users that were imported from another source, so their passwords and ACLs do not work here", "rename them on one of the sources"),
-		userFinding(protection.Finding{Kind: protection.KindACLOtherSource, AfterFailover: true}, slices.Collect(maps.Keys(withheld)),
-			"copied ACLs do not apply to users of the same name that were imported from another source", "to grant that access, create the ACLs here"),
+		userFinding(protection.Finding{
+			Kind:          protection.KindUsersConflict,
+			Risk:          true,
+			AfterFailover: true,
+			Fix:           conflictFix + " " + notNeededFix,
+		}, slices.Collect(maps.Keys(conflicts)),
+			"users of this source have the names of users that were imported from another source, "+
+				"so their passwords and ACLs do not work here", "rename them on one of the sources"),
+		userFinding(protection.Finding{Kind: protection.KindACLOtherSource, AfterFailover: true},
+			slices.Collect(maps.Keys(withheld)),
+			"copied ACLs do not apply to users of the same name that were imported from another source",
+			"to grant that access, create the ACLs here"),
 		userFinding(protection.Finding{Kind: protection.KindUsersDoubtful, Fix: notNeededFix}, doubtful,
-			"SCRAM users that may use the topics have no credential of their own here for the mechanism that they use on the source", "if they are needed, set their passwords here"))
+			"SCRAM users that may use the topics have no credential of their own here for the mechanism that they "+
+				"use on the source", "if they are needed, set their passwords here"))
 }
 
-const conflictFix = "If a name is the same application on both sources, set its password here, and the ACLs of both sources apply to it. " +
+const conflictFix = "If a name is the same application on both sources, set its password here, " +
+	"and the ACLs of both sources apply to it. " +
 	"If it logs in without SCRAM, create its ACLs here instead."
 
 // all returns the users with their mechanisms. u may be nil.
@@ -200,8 +221,8 @@ func (u *sourceUsers) all() map[string][]messages.ScramMechanism {
 	return u.mechanisms
 }
 
-// foreignUsers returns the imported users of other sources that the mirror's ACLs name, and for each whether one of those
-// ACLs is on the mirror's topics.
+// foreignUsers returns the imported users of other sources that the mirror's ACLs name, and for each whether one of
+// those ACLs is on the mirror's topics.
 func (j *judgement) foreignUsers() map[string]bool {
 	var topics []string
 	for _, t := range j.image.TopicsOfMirror(j.mirror) {
@@ -209,7 +230,8 @@ func (j *judgement) foreignUsers() map[string]bool {
 	}
 	out := map[string]bool{}
 	for _, a := range j.image.ACLs() {
-		if a.Permission == messages.ACLAllow && slices.Contains(a.Mirrors, j.mirror) && j.image.IsForeignUser(a.Principal, j.source) {
+		if a.Permission == messages.ACLAllow && slices.Contains(a.Mirrors, j.mirror) &&
+			j.image.IsForeignUser(a.Principal, j.source) {
 			name := strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)
 			out[name] = out[name] || (a.Type == messages.ACLTopic && len(a.CoveredIn(topics)) > 0)
 		}
@@ -221,7 +243,8 @@ func (j *judgement) foreignUsers() map[string]bool {
 func (j *judgement) missingUserAdvice(name string) string {
 	switch {
 	case !j.configs.Bool(config.MirrorUsersImport):
-		return "create them here, or set the mirror config " + config.MirrorUsersImport + "=true to copy their credentials"
+		return "create them here, or set the mirror config " + config.MirrorUsersImport +
+			"=true to copy their credentials"
 	case j.configs.String(config.MirrorACLBlockedBy) != "":
 		return "their import waits for an administrator's approval (see " + string(protection.KindACLBlocked) + ")"
 	case j.seen.users.importFailed:

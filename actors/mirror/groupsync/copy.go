@@ -105,8 +105,10 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 	names := slices.Sorted(maps.Keys(st.unplaced))
 	oldest := slices.MinFunc(slices.Collect(maps.Values(st.unplaced)), time.Time.Compare)
 	return []protection.Finding{{
-		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience, Groups: names[:min(len(names), heldGroupsShown)],
-		Text: "may skip work after a failover, because there is no offset here yet in some partitions, where consumers would start as auto.offset.reset says; " +
+		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience,
+		Groups: names[:min(len(names), heldGroupsShown)],
+		Text: "may skip work after a failover, because there is no offset here yet in some partitions, " +
+			"where consumers would start as auto.offset.reset says; " +
 			"let the mirror catch up, or use kagami group reset after the failover and before you start its consumers",
 	}}
 }
@@ -149,7 +151,9 @@ func (r *offsetReader) read(ctx context.Context, s *syncer, o *Sync, topics topi
 			continue
 		}
 		changed := r.schedule.observe(g, offsets, shardEnds, ended)
-		maps.DeleteFunc(offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool { return synced[tp.Topic] == nil })
+		maps.DeleteFunc(offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool {
+			return synced[tp.Topic] == nil
+		})
 		read := (groupOffsets{share: g.share, offsets: offsets, topics: synced})
 		switch {
 		case len(offsets) == 0 || !g.seenAt.After(horizon):
@@ -175,7 +179,8 @@ func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
 	ends, err := s.Source.GroupShardEnds(ctx)
 	if err != nil {
 		r.shardEndsAt = s.Clock.Now().Add(shardEndsRetry)
-		s.Log.Debug("cannot read the end offsets of the source's __consumer_offsets, so idle groups are read in turn", zap.Error(err))
+		s.Log.Debug("cannot read the end offsets of the source's __consumer_offsets, so idle groups are read in turn",
+			zap.Error(err))
 	}
 	return ends
 }
@@ -186,7 +191,8 @@ func (r *offsetReader) readShardEnds(ctx context.Context, s *syncer) []int64 {
 func (r *offsetReader) noteRestartedTopics(topics topicSet) {
 	restarted := map[string]bool{}
 	for name, t := range topics {
-		if was := r.topics[name]; was == nil || was.CreatedAt != t.CreatedAt || was.Partitions[0].LeaderEpoch != t.Partitions[0].LeaderEpoch {
+		if was := r.topics[name]; was == nil || was.CreatedAt != t.CreatedAt ||
+			was.Partitions[0].LeaderEpoch != t.Partitions[0].LeaderEpoch {
 			restarted[name] = true
 		}
 	}
@@ -196,7 +202,9 @@ func (r *offsetReader) noteRestartedTopics(topics topicSet) {
 
 // readPicked returns all offsets of the groups that could be read. synced is topics without those
 // that the source has deleted or recreated, whose offsets must be discarded.
-func (s *syncer) readPicked(ctx context.Context, picked []*scheduledGroup, topics topicSet) (found map[string]committedOffsets, synced topicSet, ok bool) {
+func (s *syncer) readPicked(
+	ctx context.Context, picked []*scheduledGroup, topics topicSet,
+) (found map[string]committedOffsets, synced topicSet, ok bool) {
 	names := map[bool][]string{}
 	for _, g := range picked {
 		names[g.share] = append(names[g.share], g.name)
@@ -274,7 +282,8 @@ func (st *offsetStore) store(ctx context.Context, template *syncer, read map[str
 					st.shortfalls[name] = short
 				}
 			}
-			if err = errors.Join(patternErr, err); err != nil || len(st.shortfalls) == 0 { // a group that was refused has a shortfall
+			// A group that was refused has a shortfall.
+			if err = errors.Join(patternErr, err); err != nil || len(st.shortfalls) == 0 {
 				return s.RecordRefusal(task, err)
 			}
 			return nil
@@ -310,8 +319,10 @@ func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
 	const kind = protection.KindBelowStart
 	var risk []protection.Finding
 	if len(groups) > 0 {
-		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)), Text: "an offset lies below the start of the copy, so a failover would skip records that only the source has; " +
-			"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
+		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)),
+			Text: "an offset lies below the start of the copy, so a failover would skip records that only the " +
+				"source has; " +
+				"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
 	}
 	s.Findings.Set(string(kind), risk...)
 }

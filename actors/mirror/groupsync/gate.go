@@ -184,7 +184,8 @@ func (g *Gate) ProgressTopics() *messages.Patterns {
 		return nil
 	}
 	if cached == nil || cached.of != mi {
-		compiled, _ := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorProgressTopics)) // the controller has validated them
+		// The controller has validated them.
+		compiled, _ := messages.CompilePatterns(config.MirrorValues(mi.Configs).List(config.MirrorProgressTopics))
 		cached = &progressPatterns{of: mi, compiled: compiled}
 		g.patterns.Store(cached)
 	}
@@ -230,7 +231,8 @@ func (g *Gate) update() bool {
 		g.release(state)
 	}
 	holder := image.Topic(state.holder.Topic)
-	g.shared.Findings.Set("progress", state.describe(r, holder != nil && holder.Desired == messages.DesiredPaused, *g.heldGroups.Load())...)
+	g.shared.Findings.Set("progress",
+		state.describe(r, holder != nil && holder.Desired == messages.DesiredPaused, *g.heldGroups.Load())...)
 	return true
 }
 
@@ -249,7 +251,8 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	if held {
 		out = append(out, protection.Finding{
 			Kind: protection.KindProgressHeld, Topics: []string{h.holder.Topic}, Since: heldSince,
-			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, progress topics and purges %s; "+
+			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, "+
+				"progress topics and purges %s; "+
 				"resume or recover it, or let it catch up", h.holder.Partition, limit),
 		})
 	}
@@ -263,8 +266,10 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	}
 	if len(h.overtaken) > 0 {
 		ahead := protection.Finding{
-			Kind: protection.KindProgressAhead, Risk: true, Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
-			Text: "behind the source for over five minutes, so applications that write to it may skip work after a failover; their group offsets no longer wait for it; resume or recover the topic, or let it catch up",
+			Kind: protection.KindProgressAhead, Risk: true,
+			Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
+			Text: "behind the source for over five minutes, so applications that write to it may skip work after a " +
+				"failover; their group offsets no longer wait for it; resume or recover the topic, or let it catch up",
 		}
 		for tp := range h.overtaken {
 			ahead.Topics = append(ahead.Topics, tp.Topic)
@@ -291,7 +296,10 @@ func (g *Gate) askCoordinator(ctx context.Context) {
 	if err == nil {
 		g.overtaken.Store(new(res.GetOvertakenTopics()))
 	}
-	for at, age := range map[*atomic.Pointer[time.Time]]int64{&g.released: res.GetAgeMillis(), &g.at: res.GetCopiedAgeMillis()} {
+	for at, age := range map[*atomic.Pointer[time.Time]]int64{
+		&g.released: res.GetAgeMillis(),
+		&g.at:       res.GetCopiedAgeMillis(),
+	} {
 		if err == nil && age > 0 {
 			at.Store(new(asked.Add(-time.Duration(age) * time.Millisecond)))
 		}
@@ -319,5 +327,9 @@ func (g *Gate) Ages() *pb.Horizon {
 		}
 		return max(0, g.shared.Clock.Now().Sub(at).Milliseconds()) + 1
 	}
-	return &pb.Horizon{AgeMillis: age(g.Horizon()), CopiedAgeMillis: age(g.RecordHorizon()), OvertakenTopics: *g.overtaken.Load()}
+	return &pb.Horizon{
+		AgeMillis:       age(g.Horizon()),
+		CopiedAgeMillis: age(g.RecordHorizon()),
+		OvertakenTopics: *g.overtaken.Load(),
+	}
 }

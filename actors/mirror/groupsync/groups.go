@@ -70,13 +70,17 @@ func (s *syncer) listGroups(ctx context.Context, schedule *groupSchedule) error 
 	}
 	listed, err := s.Source.Groups(ctx) // after an error, continue with the groups of the brokers that responded
 	total := len(listed)
-	listed = slices.DeleteFunc(listed, func(g fetch.SourceGroup) bool { return !include.Match(g.Name) || exclude.Match(g.Name) })
+	listed = slices.DeleteFunc(listed, func(g fetch.SourceGroup) bool {
+		return !include.Match(g.Name) || exclude.Match(g.Name)
+	})
 	schedule.list(listed, total, err == nil, s.Clock.Now())
 	return err
 }
 
 // forEachChunk calls f concurrently for chunks of names and merges the results and the errors.
-func forEachChunk[V any](ctx context.Context, names []string, f func(part []string, errs *groupErrors) map[string]V) (map[string]V, error) {
+func forEachChunk[V any](
+	ctx context.Context, names []string, f func(part []string, errs *groupErrors) map[string]V,
+) (map[string]V, error) {
 	count := (len(names) + groupChunkSize - 1) / groupChunkSize
 	results := make([]map[string]V, count)
 	failures := make([]groupErrors, count)
@@ -143,44 +147,47 @@ func findShortfall(offsets committedOffsets, ranges map[messages.TopicPartition]
 
 // storeGroups limits the groups' offsets to the offset ranges of the local logs, and stores them in
 // this cluster. The groups must all be share groups, or none. The result may lack groups after an error.
-func (s *syncer) storeGroups(ctx context.Context, source map[string]committedOffsets, share bool) (map[string]shortfall, error) {
-	return forEachChunk(ctx, slices.Sorted(maps.Keys(source)), func(names []string, errs *groupErrors) map[string]shortfall {
-		set := map[string]struct{}{}
-		for _, name := range names {
-			for tp := range source[name] {
-				set[tp.Topic] = struct{}{}
-			}
-		}
-		topics := slices.Sorted(maps.Keys(set))
-		ranges := s.queryLogRanges(ctx, topics, errs)
-		var local map[string]*localGroup
-		if share {
-			s.storeShareChunk(ctx, names, source, ranges, errs)
-		} else {
-			local = s.queryLocalGroups(ctx, names, topics, errs)
-			var commits []*pb.GroupOffsets
+func (s *syncer) storeGroups(
+	ctx context.Context, source map[string]committedOffsets, share bool,
+) (map[string]shortfall, error) {
+	return forEachChunk(ctx, slices.Sorted(maps.Keys(source)),
+		func(names []string, errs *groupErrors) map[string]shortfall {
+			set := map[string]struct{}{}
 			for _, name := range names {
-				if g := planGroupOffsets(name, source[name], ranges, local[name]); g != nil {
-					commits = append(commits, g)
-				}
-			}
-			s.commitOffsets(ctx, commits, false, errs)
-		}
-		if errs.count > 0 {
-			return nil
-		}
-		out := map[string]shortfall{}
-		for _, name := range names {
-			short := findShortfall(source[name], ranges)
-			if local[name] != nil && local[name].live {
 				for tp := range source[name] {
-					short.live = append(short.live, tp.Topic)
+					set[tp.Topic] = struct{}{}
 				}
 			}
-			out[name] = short
-		}
-		return out
-	})
+			topics := slices.Sorted(maps.Keys(set))
+			ranges := s.queryLogRanges(ctx, topics, errs)
+			var local map[string]*localGroup
+			if share {
+				s.storeShareChunk(ctx, names, source, ranges, errs)
+			} else {
+				local = s.queryLocalGroups(ctx, names, topics, errs)
+				var commits []*pb.GroupOffsets
+				for _, name := range names {
+					if g := planGroupOffsets(name, source[name], ranges, local[name]); g != nil {
+						commits = append(commits, g)
+					}
+				}
+				s.commitOffsets(ctx, commits, false, errs)
+			}
+			if errs.count > 0 {
+				return nil
+			}
+			out := map[string]shortfall{}
+			for _, name := range names {
+				short := findShortfall(source[name], ranges)
+				if local[name] != nil && local[name].live {
+					for tp := range source[name] {
+						short.live = append(short.live, tp.Topic)
+					}
+				}
+				out[name] = short
+			}
+			return out
+		})
 }
 
 // noteLiveGroups replaces the findings about the groups whose offsets are not copied because they have local members. A
@@ -191,9 +198,14 @@ func (s *syncer) noteLiveGroups(st *offsetStore) {
 		kind   = protection.KindLiveGroup
 		advice = "; stop the members here, or add the group to " + config.MirrorGroupsExclude
 	)
-	risk := protection.Finding{Kind: kind, Risk: true, Text: "there are members on this cluster and on the source, so the source's offsets are not copied " +
-		"and its consumers may skip work after a failover" + advice}
-	note := protection.Finding{Kind: kind, Text: "there are members on this cluster, so the source's offsets are not copied and a failover does not reset them" + advice}
+	risk := protection.Finding{Kind: kind, Risk: true,
+		Text: "there are members on this cluster and on the source, so the source's offsets are not copied " +
+			"and its consumers may skip work after a failover" + advice}
+	note := protection.Finding{
+		Kind: kind,
+		Text: "there are members on this cluster, so the source's offsets are not copied and a failover does " +
+			"not reset them" + advice,
+	}
 	for _, name := range slices.Sorted(maps.Keys(st.live)) {
 		if st.onBoth[name] {
 			risk.Groups = append(risk.Groups, name)
@@ -201,12 +213,16 @@ func (s *syncer) noteLiveGroups(st *offsetStore) {
 			note.Groups = append(note.Groups, name)
 		}
 	}
-	s.Findings.Set(string(kind), slices.DeleteFunc([]protection.Finding{risk, note}, func(f protection.Finding) bool { return len(f.Groups) == 0 })...)
+	s.Findings.Set(string(kind), slices.DeleteFunc([]protection.Finding{risk, note}, func(f protection.Finding) bool {
+		return len(f.Groups) == 0
+	})...)
 }
 
 // queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'
 // logs. It omits partitions whose leader does not respond.
-func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
+func (s *syncer) queryLogRanges(
+	ctx context.Context, topics []string, errs *groupErrors,
+) map[messages.TopicPartition]logRange {
 	nodes := map[messages.NodeID]struct{}{}
 	image := s.Host.Image()
 	for _, name := range topics {
@@ -220,7 +236,10 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 	}
 	out := map[messages.TopicPartition]logRange{}
 	for node := range nodes {
-		res, err := callNode(ctx, s, actors.PartitionRanges, node, &pb.PartitionRangesQuery{Mirror: s.Mirror, Topics: topics})
+		res, err := callNode(ctx, s, actors.PartitionRanges, node, &pb.PartitionRangesQuery{
+			Mirror: s.Mirror,
+			Topics: topics,
+		})
 		errs.add(err)
 		for _, r := range res.GetRanges() {
 			tp := messages.TopicPartition{Topic: r.GetTopic(), Partition: r.GetPartition()}
@@ -235,12 +254,17 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 
 // queryLocalGroups requests the groups' state from this cluster's coordinators. Groups whose
 // coordinator does not respond are omitted, so this offset sync skips them.
-func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, errs *groupErrors) map[string]*localGroup {
+func (s *syncer) queryLocalGroups(
+	ctx context.Context, names, topics []string, errs *groupErrors,
+) map[string]*localGroup {
 	out := map[string]*localGroup{}
 	for node, subset := range s.splitByCoordinator(ctx, names, errs) {
 		var list []*pb.GroupOffsets
 		err := actors.RetryUntilReady(ctx, s.Clock, func() error {
-			res, err := callNode(ctx, s, actors.GroupOffsets, node, &pb.GroupOffsetsQuery{Groups: subset, Topics: topics})
+			res, err := callNode(ctx, s, actors.GroupOffsets, node, &pb.GroupOffsetsQuery{
+				Groups: subset,
+				Topics: topics,
+			})
 			list = res.GetGroups()
 			for _, g := range list {
 				if err == nil {
@@ -253,7 +277,10 @@ func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, e
 			if g.GetStatus().Err() != nil {
 				continue
 			}
-			h := &localGroup{live: g.GetLive() || g.GetType() == groups.TypeShare, offsets: map[messages.TopicPartition]int64{}}
+			h := &localGroup{
+				live:    g.GetLive() || g.GetType() == groups.TypeShare,
+				offsets: map[messages.TopicPartition]int64{},
+			}
 			for _, o := range g.GetOffsets() {
 				h.offsets[messages.TopicPartition{Topic: o.GetTopic(), Partition: o.GetPartition()}] = o.GetOffset()
 			}
@@ -274,7 +301,9 @@ func coordinatorEpoch(s *syncrun.Shared) int32 {
 
 // commitOffsets sends the planned offsets to this cluster's group coordinators. It returns the groups whose offsets
 // were not committed, because the group is in use on this cluster or the commit failed.
-func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors) (missed []string) {
+func (s *syncer) commitOffsets(
+	ctx context.Context, commits []*pb.GroupOffsets, final bool, errs *groupErrors,
+) (missed []string) {
 	byName := map[string]*pb.GroupOffsets{}
 	for _, g := range commits {
 		byName[g.GetGroup()] = g
@@ -291,7 +320,8 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 			case err != nil:
 				errs.add(fmt.Errorf("group %s: %w", g.GetGroup(), err))
 			case g.GetMoved():
-				s.Log.Debug("skipping offset sync for a group that is in use on this cluster", zap.String("group", g.GetGroup()))
+				s.Log.Debug("skipping offset sync for a group that is in use on this cluster",
+					zap.String("group", g.GetGroup()))
 			default:
 				delete(byName, g.GetGroup())
 			}
@@ -302,7 +332,9 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 
 // splitByCoordinator groups the consumer group names by the node that coordinates them. It creates
 // __consumer_offsets if that topic is missing.
-func (s *syncer) splitByCoordinator(ctx context.Context, names []string, errs *groupErrors) map[messages.NodeID][]string {
+func (s *syncer) splitByCoordinator(
+	ctx context.Context, names []string, errs *groupErrors,
+) map[messages.NodeID][]string {
 	out := map[messages.NodeID][]string{}
 	if len(names) == 0 {
 		return out
@@ -324,10 +356,13 @@ func (s *syncer) splitByCoordinator(ctx context.Context, names []string, errs *g
 }
 
 func (s *syncer) ensureOffsetsTopic(ctx context.Context) (*metadata.Topic, error) {
-	return actors.InternalTopics{Image: s.Host.Image, Submit: s.Host.Submit, Clock: s.Clock}.Ensure(ctx, s.Who, messages.ConsumerOffsetsTopic)
+	return actors.InternalTopics{Image: s.Host.Image, Submit: s.Host.Submit, Clock: s.Clock}.Ensure(ctx, s.Who,
+		messages.ConsumerOffsetsTopic)
 }
 
-func callNode[In, Out any](ctx context.Context, s *syncer, method bus.Method[In, Out], node messages.NodeID, in In) (Out, error) {
+func callNode[In, Out any](
+	ctx context.Context, s *syncer, method bus.Method[In, Out], node messages.NodeID, in In,
+) (Out, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, peerQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	return method.Call(ctx, s.bus, node, in)

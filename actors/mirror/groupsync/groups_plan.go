@@ -14,8 +14,9 @@ import (
 type logRange struct {
 	start, end           int64
 	startEpoch, endEpoch int32
-	onlyOnSource         int64 // the number of offsets just below start that the source still has; -1 until the source has responded
-	behind               bool  // the log is still catching up with the source
+	// The number of offsets just below start that the source still has; -1 until the source has responded.
+	onlyOnSource int64
+	behind       bool // the log is still catching up with the source
 }
 
 // clamp limits a source offset to the range of the local log. An offset outside the range is
@@ -48,7 +49,9 @@ type localGroup struct {
 // This applies only to topics in which the group has an offset on the source. Other topics are left alone, because the
 // source omits the topics that the mirror may not describe, and because the group may consume some topics only on this
 // cluster.
-func planGroupOffsets(group string, source committedOffsets, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
+func planGroupOffsets(
+	group string, source committedOffsets, ranges map[messages.TopicPartition]logRange, local *localGroup,
+) *pb.GroupOffsets {
 	if local == nil || local.live {
 		return nil
 	}
@@ -65,12 +68,24 @@ func planGroupOffsets(group string, source committedOffsets, ranges map[messages
 		}
 		c = r.clamp(c)
 		consumed[tp.Topic] = true
-		out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: c.Offset, LeaderEpoch: c.LeaderEpoch, Metadata: c.Metadata, Was: before})
+		out.Offsets = append(out.Offsets, &pb.GroupOffset{
+			Topic:       tp.Topic,
+			Partition:   tp.Partition,
+			Offset:      c.Offset,
+			LeaderEpoch: c.LeaderEpoch,
+			Metadata:    c.Metadata,
+			Was:         before,
+		})
 	}
 	for tp, before := range local.offsets {
 		_, mirrored := ranges[tp]
 		if c, ok := source[tp]; mirrored && consumed[tp.Topic] && (!ok || c.Offset < 0) {
-			out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: messages.NoOffset, Was: before})
+			out.Offsets = append(out.Offsets, &pb.GroupOffset{
+				Topic:     tp.Topic,
+				Partition: tp.Partition,
+				Offset:    messages.NoOffset,
+				Was:       before,
+			})
 		}
 	}
 	if len(out.Offsets) == 0 {

@@ -176,7 +176,9 @@ func (s *groupSchedule) pick(now time.Time, shardEnds []int64, scale int) (picke
 
 // observe records all of a group's offsets, from a read that ended at now. It reports whether they
 // differ from the last read or the group was unread.
-func (s *groupSchedule) observe(g *scheduledGroup, offsets committedOffsets, shardEnds []int64, now time.Time) (changed bool) {
+func (s *groupSchedule) observe(
+	g *scheduledGroup, offsets committedOffsets, shardEnds []int64, now time.Time,
+) (changed bool) {
 	type entry struct {
 		messages.TopicPartition
 		fetch.CommittedOffset

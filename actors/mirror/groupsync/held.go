@@ -124,8 +124,12 @@ func (h heldOffsets) takeNewest(topics map[string]bool) (out offsetRead) {
 		taken := offsetRead{groups: map[string]groupOffsets{}, whole: r.whole}
 		for name, g := range r.groups {
 			part := groupOffsets{share: g.share, offsets: maps.Clone(g.offsets), topics: g.topics}
-			maps.DeleteFunc(part.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool { return !topics[tp.Topic] })
-			maps.DeleteFunc(g.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool { return topics[tp.Topic] })
+			maps.DeleteFunc(part.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool {
+				return !topics[tp.Topic]
+			})
+			maps.DeleteFunc(g.offsets, func(tp messages.TopicPartition, _ fetch.CommittedOffset) bool {
+				return topics[tp.Topic]
+			})
 			if len(part.offsets) > 0 {
 				taken.groups[name] = part
 			}

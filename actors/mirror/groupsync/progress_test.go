@@ -20,9 +20,13 @@ func second(n int) time.Time { return time.Unix(1_000_000+int64(n), 0) }
 
 // roundAt returns the round of the given second. covered has the newest covered round by topic.
 func roundAt(now int, covered map[string]int) *source.Rounds {
-	r := &source.Rounds{Newest: second(now), Topics: map[string]fetch.SourceTopic{}, Partitions: map[messages.TopicPartition]source.Coverage{}}
+	r := &source.Rounds{
+		Newest: second(now), Topics: map[string]fetch.SourceTopic{},
+		Partitions: map[messages.TopicPartition]source.Coverage{},
+	}
 	for topic, round := range covered {
-		r.Topics[topic], r.Partitions[actortest.TP(topic, 0)] = fetch.SourceTopic{}, source.Coverage{Round: second(round)}
+		r.Topics[topic], r.Partitions[actortest.TP(topic, 0)] = fetch.SourceTopic{},
+			source.Coverage{Round: second(round)}
 	}
 	return r
 }
@@ -41,7 +45,9 @@ func TestHorizonIsTheOldestCoveredRoundOfTheOrdinaryPartitions(t *testing.T) {
 		"lagging":        {change: func(*source.Rounds) {}, want: second(4)},
 		"not reported":   {change: func(r *source.Rounds) { r.Partitions[slow] = source.Coverage{} }},
 		"source is down": {change: func(r *source.Rounds) { r.Err = errors.New("down") }},
-		"first copy":     {change: func(r *source.Rounds) { r.Partitions[slow] = source.Coverage{FirstCopy: true} }, want: second(9)},
+		"first copy": {
+			change: func(r *source.Rounds) { r.Partitions[slow] = source.Coverage{FirstCopy: true} }, want: second(9),
+		},
 		"not listed":     {change: func(r *source.Rounds) { delete(r.Topics, "slow") }, want: second(4)},
 		"deleted":        {change: func(r *source.Rounds) { r.Gone = map[string]bool{"slow": true} }, want: second(9)},
 		"progress topic": {change: func(*source.Rounds) {}, excepted: "slow", want: second(9)},
@@ -73,7 +79,9 @@ func TestPartitionHoldsProgressForFiveMinutesOfAReachableSource(t *testing.T) {
 	run(5000, 5200, stuck)
 	require.Equal(t, second(0), h.at, "the outage does not count")
 	found := h.describe(r, false, nil)
-	require.Equal(t, []any{protection.KindProgressHeld, []string{"slow"}, false}, []any{found[0].Kind, found[0].Topics, found[0].Risk})
+	require.Equal(t, []any{protection.KindProgressHeld, []string{"slow"}, false}, []any{
+		found[0].Kind, found[0].Topics, found[0].Risk,
+	})
 
 	run(5201, 5300, stuck)
 	require.Equal(t, second(5300), h.at)
@@ -110,7 +118,10 @@ func TestHeldOffsetsAreBoundedAndNeverEarly(t *testing.T) {
 	at := actortest.TP("t", 0)
 	inEffect := 0
 	for now := 1; now <= 1000; now++ {
-		held.add(offsetRead{ended: second(now), groups: map[string]groupOffsets{"g": {offsets: committedOffsets{at: {Offset: int64(now)}}}}})
+		held.add(offsetRead{
+			ended:  second(now),
+			groups: map[string]groupOffsets{"g": {offsets: committedOffsets{at: {Offset: int64(now)}}}},
+		})
 		if g, ok := held.release(second(now - lag)).groups["g"]; ok {
 			inEffect = int(g.offsets[at].Offset)
 		}
@@ -148,7 +159,8 @@ func (s *groupSource) sync() (read map[string]bool, complete bool) {
 	read = map[string]bool{}
 	for _, g := range picked {
 		read[g.name] = true
-		s.schedule.observe(g, committedOffsets{actortest.TP("t", 0): {Offset: s.offsets[g.name]}}, s.shardEnds, second(s.now))
+		s.schedule.observe(g, committedOffsets{actortest.TP("t", 0): {Offset: s.offsets[g.name]}},
+			s.shardEnds, second(s.now))
 	}
 	return read, complete
 }

@@ -46,7 +46,10 @@ func (s *syncer) readShareGroups(ctx context.Context, names []string) (map[strin
 	})
 }
 
-func (s *syncer) storeShareChunk(ctx context.Context, names []string, source map[string]committedOffsets, ranges map[messages.TopicPartition]logRange, errs *groupErrors) {
+func (s *syncer) storeShareChunk(
+	ctx context.Context, names []string, source map[string]committedOffsets,
+	ranges map[messages.TopicPartition]logRange, errs *groupErrors,
+) {
 	for node, subset := range s.splitByCoordinator(ctx, names, errs) {
 		q := &pb.FollowGroups{Mirror: s.Mirror, CoordinatorEpoch: s.epoch}
 		for _, name := range subset {
@@ -72,7 +75,8 @@ func (s *syncer) commitShareOffsets(ctx context.Context, node messages.NodeID, q
 			errs.add(fmt.Errorf("share group %s: %w", g.GetGroup(), err))
 		}
 		if g.GetMoved() && s.IsFirstOccurrence("share group "+g.GetGroup()) {
-			s.Log.Warn("skipping a share group because a local group of another type has the same name", zap.String("group", g.GetGroup()))
+			s.Log.Warn("skipping a share group because a local group of another type has the same name",
+				zap.String("group", g.GetGroup()))
 		}
 	}
 	return errs.join()

@@ -52,7 +52,8 @@ func (o *Sync) IsCurrent() bool {
 		// A sync from before the latest start does not count, because local consumers and a truncation may have
 		// changed the offsets since.
 		last, ok := f.lastSync(t)
-		current := ok && last.current && (t.Start.OffsetsPending == 0 || t.Start.OffsetsPending == last.topic.Start.OffsetsPending)
+		current := ok && last.current &&
+			(t.Start.OffsetsPending == 0 || t.Start.OffsetsPending == last.topic.Start.OffsetsPending)
 		return t.Desired == messages.DesiredActive && !current
 	})
 }

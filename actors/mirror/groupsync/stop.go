@@ -47,7 +47,8 @@ func (o *Sync) RoundTrip() time.Duration { return time.Duration(o.roundTrip.Load
 // unreachable during the last sync and still is.
 func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) {
 	s := o.template.Load()
-	if s == nil || s.Source.Refuses(ctx, s.Brokers) || (o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout+o.RoundTrip()) != nil) {
+	if s == nil || s.Source.Refuses(ctx, s.Brokers) ||
+		(o.unreachable.Load() && s.CheckSourceReachable(ctx, finalReachabilityTimeout+o.RoundTrip()) != nil) {
 		return
 	}
 	done := make(chan struct{})
@@ -65,7 +66,9 @@ func (o *Sync) SyncBeforeStop(ctx context.Context, meanwhile func(syncrun.Run)) 
 // CommitFinal commits the group offsets of a consistent point, for topics that are being stopped. It skips the groups
 // that the mirror does not select. missed lists the groups that are in use on this cluster or whose commit failed, and
 // only a failed commit causes an error. CommitFinal modifies commits.
-func CommitFinal(ctx context.Context, run syncrun.Run, b *bus.Bus, commits []*pb.GroupOffsets) (missed []string, _ error) {
+func CommitFinal(
+	ctx context.Context, run syncrun.Run, b *bus.Bus, commits []*pb.GroupOffsets,
+) (missed []string, _ error) {
 	isSelected := run.Host.Image().Mirror(run.Mirror).SelectedGroups()
 	commits = slices.DeleteFunc(commits, func(g *pb.GroupOffsets) bool { return !isSelected(g.GetGroup()) })
 	var errs groupErrors

@@ -155,7 +155,8 @@ func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 		due := false
 		interval := time.Duration(0)
 		if mi != nil {
-			interval = time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
+			interval = time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) *
+				time.Millisecond
 			if left := ended.Add(max(interval, pauseMin)).Sub(o.clock.Now()); left <= wait {
 				due = true
 				if left > 0 {
@@ -187,7 +188,8 @@ func (o *Sync) Run(ctx context.Context, source *fetch.Source) {
 		}
 		o.release(ctx)
 		if len(waiting) > 0 && len(*o.gate.heldGroups.Load()) > 0 && !o.unreachable.Load() {
-			limited, cancel := context.WithTimeoutCause(ctx, finalRoundTimeout+finalRoundTrips*o.RoundTrip(), messages.ErrTimedOut)
+			limited, cancel := context.WithTimeoutCause(ctx, finalRoundTimeout+finalRoundTrips*o.RoundTrip(),
+				messages.ErrTimedOut)
 			o.gate.catchUp(limited)
 			cancel()
 			o.release(ctx)
@@ -213,7 +215,9 @@ func (o *Sync) drainRequests() (waiting []chan struct{}) {
 
 // syncOnce reads the groups that are due, if this node coordinates the mirror and has source
 // metadata. It returns the minimum pause before the next sync.
-func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetReader, scale int) (pause time.Duration, ran bool) {
+func (o *Sync) syncOnce(
+	ctx context.Context, source *fetch.Source, r *offsetReader, scale int,
+) (pause time.Duration, ran bool) {
 	if !o.host.Coordinates(o.mirror) {
 		o.forget(ctx, r)
 		o.freshness.Store(nil)
@@ -235,7 +239,9 @@ func (o *Sync) syncOnce(ctx context.Context, source *fetch.Source, r *offsetRead
 		o.forget(ctx, r)
 		return 0, false
 	}
-	reachable := s.Do(ctx, syncrun.Groups, func(ctx context.Context) error { return s.CheckSourceReachable(ctx, reachabilityTimeout) })
+	reachable := s.Do(ctx, syncrun.Groups, func(ctx context.Context) error {
+		return s.CheckSourceReachable(ctx, reachabilityTimeout)
+	})
 	o.unreachable.Store(!reachable)
 	if !reachable {
 		return 0, true
@@ -312,7 +318,8 @@ func (o *Sync) clearPending(ctx context.Context, s *syncer) {
 // offsetSyncPause returns the minimum pause before the next offset sync. The pause is longer if the
 // source has many groups or offsets, or responded slowly.
 func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duration {
-	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond, time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, reachabilityTimeout))
+	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond,
+		time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, reachabilityTimeout))
 }
 
 // recordSync records that the offsets of a sync have taken effect. mirror is the new value of offsetFreshness.mirror.
@@ -338,7 +345,12 @@ func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
 		last, ok := previous.lastSync(t)
 		if synced := sync.topics[t.Name]; synced != nil && !skipped[t.Name] && (!ok || !last.began.After(sync.began)) {
-			next.topics[t.Name] = topicSync{topic: synced, began: sync.began, current: !behind[t.Name], everyGroup: !live[t.Name]}
+			next.topics[t.Name] = topicSync{
+				topic:      synced,
+				began:      sync.began,
+				current:    !behind[t.Name],
+				everyGroup: !live[t.Name],
+			}
 		} else if ok {
 			next.topics[t.Name] = topicSync{topic: last.topic, began: last.began, everyGroup: last.everyGroup}
 		}

@@ -13,7 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// inspectGroups finds the selected groups whose offsets the source denies or may hide, and those that could not start here.
+// inspectGroups finds the selected groups whose offsets the source denies or may hide, and those that could not start
+// here.
 func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, error) {
 	include, exclude, err := in.local.Image.Mirror(in.Mirror).GroupPatterns()
 	if err != nil || len(include.Items()) == 0 {
@@ -42,14 +43,17 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 		}
 	}
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	denied, err := in.askAnyBroker(func(b fetch.Broker) ([]string, error) { return in.Source.HiddenGroups(ctx, b, names) })
+	denied, err := in.askAnyBroker(func(b fetch.Broker) ([]string, error) {
+		return in.Source.HiddenGroups(ctx, b, names)
+	})
 	if err := in.optional("DescribeGroups", err); err != nil {
 		return nil, err
 	}
 	if doubtful := deniedPatterns(probes, denied); len(doubtful) > 0 {
 		found = append(found, protection.Finding{
 			Kind: protection.KindGroupsHidden, Risk: true,
-			Text: fmt.Sprintf("the source may hide groups, whose consumers would have no offsets here, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow %s",
+			Text: fmt.Sprintf("the source may hide groups, whose consumers would have no offsets here, "+
+				"because the mirror's user may not describe every name that %.200q matches; grant more, or narrow %s",
 				messages.FormatList(doubtful), config.MirrorGroupsInclude),
 			Fix: in.Grant(roles.Offsets),
 		})
@@ -58,7 +62,8 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 	if len(denied) > 0 {
 		found = append(found, protection.Finding{
 			Kind: protection.KindGroupsDenied, Risk: true, Groups: denied, Fix: in.Grant(roles.Offsets, denied...),
-			Text: "offsets cannot be copied, " + missing(roles.Offsets) + "; grant it, or add the group to " + config.MirrorGroupsExclude,
+			Text: "offsets cannot be copied, " + missing(roles.Offsets) + "; grant it, or add the group to " +
+				config.MirrorGroupsExclude,
 		})
 	}
 	return found, ctx.Err()
@@ -66,7 +71,9 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 
 // describeStreamsGroups reports the groups that use the streams protocol (KIP-1071). One that is known to have no
 // offset in the mirror's topics is only a note.
-func (in *inspector) describeStreamsGroups(ctx context.Context, groups []fetch.SourceGroup) (found []protection.Finding) {
+func (in *inspector) describeStreamsGroups(
+	ctx context.Context, groups []fetch.SourceGroup,
+) (found []protection.Finding) {
 	if len(groups) == 0 {
 		return nil
 	}
@@ -87,7 +94,8 @@ func (in *inspector) describeStreamsGroups(ctx context.Context, groups []fetch.S
 		if len(byRisk[risk]) > 0 {
 			found = append(found, protection.Finding{
 				Kind: protection.KindGroupsStreams, Risk: risk, Groups: slices.Sorted(slices.Values(byRisk[risk])),
-				Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams applications with group.protocol=classic",
+				Text: "Kagami does not support group.protocol=streams; after a failover, restart these Kafka Streams " +
+					"applications with group.protocol=classic",
 			})
 		}
 	}

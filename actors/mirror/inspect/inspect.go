@@ -41,18 +41,26 @@ type inspector struct {
 	syncrun.Run
 	local  source.Local
 	topics []string
-	// acls is empty if aclErr is set. Reading them needs DESCRIBE on the cluster, with which the source's lists of groups
-	// and logs are complete too.
+	// acls is empty if aclErr is set. Reading them needs DESCRIBE on the cluster, with which the source's lists of
+	// groups and logs are complete too.
 	acls   []fetch.SourceACL
 	aclErr error
 
 	previous, result *Result
 }
 
-// Source inspects the source for a mirror that copies, or would copy, the sorted topics. previous is the last result, which
-// the caller keeps if this inspection fails. It may be nil.
-func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []string, previous *Result) (*Result, error) {
-	r := &Result{login: run.Login, configs: local.Image.Mirror(run.Mirror).Configs, at: run.Clock.Now(), included: local.Included().Items(), failed: map[string]bool{}}
+// Source inspects the source for a mirror that copies, or would copy, the sorted topics. previous is the last result,
+// which the caller keeps if this inspection fails. It may be nil.
+func Source(
+	ctx context.Context, run syncrun.Run, local source.Local, topics []string, previous *Result,
+) (*Result, error) {
+	r := &Result{
+		login:    run.Login,
+		configs:  local.Image.Mirror(run.Mirror).Configs,
+		at:       run.Clock.Now(),
+		included: local.Included().Items(),
+		failed:   map[string]bool{},
+	}
 	in := &inspector{Run: run, local: local, topics: topics, previous: previous, result: r}
 	in.acls, in.aclErr = run.Source.ACLs(ctx)
 	if err := in.optional("DescribeAcls", in.aclErr); err != nil {
@@ -60,7 +68,9 @@ func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []s
 	}
 	var err error
 	if in.hasAuthorizer() {
-		r.unreadable, err = in.askAnyBroker(func(b fetch.Broker) ([]string, error) { return run.Source.UnreadableTopics(ctx, b, topics) })
+		r.unreadable, err = in.askAnyBroker(func(b fetch.Broker) ([]string, error) {
+			return run.Source.UnreadableTopics(ctx, b, topics)
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -79,9 +89,9 @@ func Source(ctx context.Context, run syncrun.Run, local source.Local, topics []s
 	return r, nil
 }
 
-// optional decides whether the failure of a request that mirroring does not need fails the inspection. It returns err only
-// if that is transient and the same request succeeded in the previous inspection, because a managed service may drop the
-// connection on such a request every time.
+// optional decides whether the failure of a request that mirroring does not need fails the inspection. It returns err
+// only if that is transient and the same request succeeded in the previous inspection, because a managed service may
+// drop the connection on such a request every time.
 func (in *inspector) optional(request string, err error) error {
 	if !fetch.IsTransient(err) {
 		return nil
@@ -93,7 +103,8 @@ func (in *inspector) optional(request string, err error) error {
 	return nil
 }
 
-// IsRecent reports whether the inspection began after a time, and the mirror's configs have not changed since. r may be nil.
+// IsRecent reports whether the inspection began after a time, and the mirror's configs have not changed since. r may be
+// nil.
 func (r *Result) IsRecent(configs map[string]string, after time.Time) bool {
 	return r != nil && r.at.After(after) && maps.Equal(r.configs, configs)
 }
@@ -134,7 +145,9 @@ func madeUpNames(pattern string, selects func(string) bool) []string {
 // deniedPatterns returns the sorted patterns whose made-up names are all denied.
 func deniedPatterns(namesByPattern map[string][]string, denied []string) (patterns []string) {
 	for pattern, names := range namesByPattern {
-		if len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(denied, name) }) {
+		if len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool {
+			return !slices.Contains(denied, name)
+		}) {
 			patterns = append(patterns, pattern)
 		}
 	}
@@ -175,7 +188,8 @@ func (in *inspector) findHiddenTopics(ctx context.Context) (hidden, doubtful []s
 		return nil, nil, err
 	}
 	if err != nil {
-		return nil, in.doubtfulPatterns(probes, denied), nil //nolint:nilerr // without the list of logs, the suspicion stands
+		//nolint:nilerr // without the list of logs, the suspicion stands
+		return nil, in.doubtfulPatterns(probes, denied), nil
 	}
 	var existing []string
 	for tp := range logs {
@@ -224,7 +238,9 @@ func (in *inspector) inspectTransactions(ctx context.Context) []protection.Findi
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindTransactionsUnreadable, Text: "exactly-once applications, if there are any, may repeat work after a failover, because " + denied.Error(),
+		Kind: protection.KindTransactionsUnreadable,
+		Text: "exactly-once applications, if there are any, may repeat work after a failover, because " +
+			denied.Error(),
 		Fix: in.Grant(roles.Records, denied.Topics...),
 	}}
 }
@@ -235,7 +251,9 @@ func (r *Result) Covers(local source.Local) bool {
 		return false
 	}
 	now := local.Included().Items()
-	return slices.Equal(now, r.included) || !slices.ContainsFunc(now, func(pattern string) bool { return !slices.Contains(r.included, pattern) })
+	return slices.Equal(now, r.included) || !slices.ContainsFunc(now, func(pattern string) bool {
+		return !slices.Contains(r.included, pattern)
+	})
 }
 
 // Findings returns the known findings, plus those about the topics that the mirror still wants and whose description,
@@ -246,7 +264,9 @@ func (r *Result) Findings(local source.Local, known []protection.Finding) []prot
 	}
 	found := slices.Clone(known)
 	add := func(f protection.Finding, topics []string, concerns func(string) bool, grant roles.Grant) {
-		f.Topics = slices.DeleteFunc(slices.Sorted(slices.Values(topics)), func(name string) bool { return !concerns(name) })
+		f.Topics = slices.DeleteFunc(slices.Sorted(slices.Values(topics)), func(name string) bool {
+			return !concerns(name)
+		})
 		if len(f.Topics) > 0 {
 			f.Fix = syncrun.Grant(r.login, grant, f.Topics...)
 			found = append(found, f)
@@ -254,9 +274,18 @@ func (r *Result) Findings(local source.Local, known []protection.Finding) []prot
 	}
 	denied, _ := protection.Find(found, protection.KindDenied)
 	found = slices.DeleteFunc(found, func(f protection.Finding) bool { return f.Kind == protection.KindDenied })
-	add(protection.Finding{Kind: protection.KindDenied, Risk: true, Text: source.DeniedText}, slices.Concat(denied.Topics, r.hidden), local.Lacks, roles.Topics)
-	add(protection.Finding{Kind: protection.KindUnreadable, Risk: true, Text: "records cannot be copied, " + missing(roles.Records)}, r.unreadable, local.Wants, roles.Records)
-	add(protection.Finding{Kind: protection.KindConfigsDenied, Risk: true, Text: "topic configs cannot be copied, " + missing(roles.TopicConfigs)}, r.withoutConfigs, local.Wants, roles.TopicConfigs)
+	add(protection.Finding{Kind: protection.KindDenied, Risk: true, Text: source.DeniedText},
+		slices.Concat(denied.Topics, r.hidden), local.Lacks, roles.Topics)
+	add(protection.Finding{
+		Kind: protection.KindUnreadable,
+		Risk: true,
+		Text: "records cannot be copied, " + missing(roles.Records),
+	}, r.unreadable, local.Wants, roles.Records)
+	add(protection.Finding{
+		Kind: protection.KindConfigsDenied,
+		Risk: true,
+		Text: "topic configs cannot be copied, " + missing(roles.TopicConfigs),
+	}, r.withoutConfigs, local.Wants, roles.TopicConfigs)
 	return found
 }
 
@@ -265,15 +294,19 @@ func (r *Result) OtherFindings(local source.Local) []protection.Finding {
 	if r == nil {
 		return nil
 	}
-	doubtful := slices.DeleteFunc(slices.Clone(r.doubtful), func(pattern string) bool { return !slices.Contains(local.Included().Items(), pattern) })
+	doubtful := slices.DeleteFunc(slices.Clone(r.doubtful), func(pattern string) bool {
+		return !slices.Contains(local.Included().Items(), pattern)
+	})
 	if len(doubtful) == 0 {
 		return r.others
 	}
 	return append(slices.Clip(r.others), protection.Finding{
 		Kind: protection.KindTopicsHidden, Risk: true,
-		Text: fmt.Sprintf("the source may hide selected topics, because the mirror's user may not describe every name that %.200q matches; grant more, or narrow the pattern",
+		Text: fmt.Sprintf("the source may hide selected topics, because the mirror's user may not describe every "+
+			"name that %.200q matches; grant more, or narrow the pattern",
 			messages.FormatList(doubtful)),
-		Fix: syncrun.Grant(r.login, roles.Topics) + ". With " + roles.Inventory.String() + " on the cluster instead, the mirror finds out which topics are hidden.",
+		Fix: syncrun.Grant(r.login, roles.Topics) + ". With " + roles.Inventory.String() +
+			" on the cluster instead, the mirror finds out which topics are hidden.",
 	})
 }
 

@@ -32,7 +32,8 @@ func NewCluster(t *testing.T, mirrors ...string) *Cluster {
 	c.image.Store(metadata.EmptyImage())
 	var err error
 	c.controller, err = controller.New(t.Context(), system, controller.Options{
-		Node: 1, ClusterID: "dest", Store: c, Live: func() []messages.NodeID { return nil }, Clock: clock.Wall{}, Logger: zap.NewNop(),
+		Node: 1, ClusterID: "dest", Store: c, Live: func() []messages.NodeID { return nil }, Clock: clock.Wall{},
+		Logger: zap.NewNop(),
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() {

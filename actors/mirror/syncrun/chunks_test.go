@@ -29,7 +29,9 @@ func TestChunksRespectCountAndWeight(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var got []int
-			for part := range Chunks(tc.in, tc.limit, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+			for part := range Chunks(tc.in, tc.limit, func(t messages.MirrorTopic) int {
+				return int(t.NumPartitions)
+			}) {
 				got = append(got, len(part))
 			}
 			if d := cmp.Diff(tc.want, got); d != "" {

@@ -50,12 +50,17 @@ func Refusal(err error) string {
 	return err.Error()
 }
 
-// RecordRefusal reports a risk if this cluster refused what a task tried to copy, and returns err. Only a success clears the
-// risk. Otherwise it would disappear whenever the task fails for another reason, such as an outage of the source.
+// RecordRefusal reports a risk if this cluster refused what a task tried to copy, and returns err. Only a success
+// clears the risk. Otherwise it would disappear whenever the task fails for another reason, such as an outage of the
+// source.
 func (r *Run) RecordRefusal(task Task, err error) error {
 	key := "refusal of " + task.String()
 	if text := Refusal(err); text != "" {
-		r.Findings.Set(key, protection.Finding{Kind: protection.KindSyncRefused, Risk: true, Text: fmt.Sprintf("the sync of %s fails: %s", task, text)})
+		r.Findings.Set(key, protection.Finding{
+			Kind: protection.KindSyncRefused,
+			Risk: true,
+			Text: fmt.Sprintf("the sync of %s fails: %s", task, text),
+		})
 	} else if err == nil {
 		r.Findings.Set(key)
 	}

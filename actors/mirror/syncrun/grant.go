@@ -38,7 +38,8 @@ func Grant(conn fetch.Config, grant roles.Grant, names ...string) string {
 		resources = append(resources, fmt.Sprintf("--%s '%s'", resourceType, strings.ReplaceAll(name, "'", `'\''`)))
 	}
 	return fmt.Sprintf("On the source, run: kagami acl add --bootstrap-server %s%s --allow-principal User:%s %s %s",
-		cmp.Or(conn.Bootstrap...), login, cmp.Or(user, "PRINCIPAL"), strings.Join(operations, " "), cmp.Or(strings.Join(resources, " "), "--"+resourceType))
+		cmp.Or(conn.Bootstrap...), login, cmp.Or(user, "PRINCIPAL"), strings.Join(operations, " "),
+		cmp.Or(strings.Join(resources, " "), "--"+resourceType))
 }
 
 // camelCase turns a name such as DESCRIBE_CONFIGS into DescribeConfigs, as Kafka's tools spell it.

@@ -8,7 +8,8 @@ import (
 	"kagami/internal/protection"
 )
 
-// failingAfter is how long a task must keep failing before the status reports it. The restart of a source broker takes less.
+// failingAfter is how long a task must keep failing before the status reports it. The restart of a source broker takes
+// less.
 const failingAfter = 2 * time.Minute
 
 // checkedTask says what a task contributes to the list of checks.
@@ -33,7 +34,8 @@ var checkedTasks = []checkedTask{
 	{task: BrokerSettings, check: protection.CheckSettings, kind: protection.KindSettingsUnsynced, awaited: true},
 }
 
-// Results remembers how the tasks of a mirror's passes have ended. One pass at a time records them, and anyone may read them.
+// Results remembers how the tasks of a mirror's passes have ended. One pass at a time records them, and anyone may read
+// them.
 type Results struct {
 	byTask [taskCount]atomic.Pointer[result] // nil until the task has ended once
 	// Begun and Ended count the passes.
@@ -91,7 +93,8 @@ func (r *Results) Findings() (found []protection.Finding) {
 		problem := fmt.Sprintf("reading or copying the source's %s keeps failing", t.task)
 		found = append(found, protection.Finding{
 			Kind: t.kind, Risk: t.kind.CanBeRisk(), Since: last.failingSince,
-			Text: fmt.Sprintf("%s: %.500v", problem, last.reported), GenericText: problem + "; the node's log has the reason",
+			Text:        fmt.Sprintf("%s: %.500v", problem, last.reported),
+			GenericText: problem + "; the node's log has the reason",
 		})
 	}
 	return found

@@ -72,7 +72,8 @@ type Run struct {
 
 // Do runs a task with a timeout and reports whether it succeeded. A failure is logged and counted.
 func (r *Run) Do(ctx context.Context, task Task, run func(context.Context) error) bool {
-	limited, cancel := context.WithTimeoutCause(ctx, TaskTimeout, fmt.Errorf("sync of %s took too long: %w", task, messages.ErrTimedOut))
+	limited, cancel := context.WithTimeoutCause(ctx, TaskTimeout,
+		fmt.Errorf("sync of %s took too long: %w", task, messages.ErrTimedOut))
 	defer cancel()
 	err := run(limited)
 	if err != nil && ctx.Err() == nil {

@@ -78,7 +78,8 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 		}
 	} else if m := node.Image.Mirror(request.Mirror); m == nil {
 		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, request.Mirror)
-	} else if c.configs, err = metadata.OpenConfigs(node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs); err != nil {
+	} else if c.configs, err = metadata.OpenConfigs(node.Secrets, messages.ResourceClusterMirror, m.Name,
+		m.Configs); err != nil {
 		c.fail("credentials", err.Error(), "Add the encryption key to the node's "+config.SecretsKeyFile+".")
 		return c.findings, nil
 	}
@@ -110,7 +111,8 @@ func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messag
 	case len(c.brokers) == 0:
 		return append(c.findings, protection.Results(nil, protection.Checks())...), nil
 	case late != nil:
-		c.warn("source", "not all checks have finished within "+timefmt.Duration(passTimeout)+", so some results below are from an earlier run", "Repeat the command in a minute.")
+		c.warn("source", "not all checks have finished within "+timefmt.Duration(passTimeout)+
+			", so some results below are from an earlier run", "Repeat the command in a minute.")
 	}
 	if c.source, err = c.open(ctx, c.brokers[0].Address()); err != nil {
 		return nil, err
@@ -155,7 +157,12 @@ func (c *checker) selectTopics() (running bool, err error) {
 func (c *checker) open(ctx context.Context, address string) (*fetch.Source, error) {
 	conn := c.conn
 	conn.Bootstrap = []string{address}
-	return fetch.NewSource(ctx, fetch.SourceConfig{Source: conn, Mirror: c.request.Mirror, Node: c.node.ID, Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{
+		Source: conn,
+		Mirror: c.request.Mirror,
+		Node:   c.node.ID,
+		Log:    zap.NewNop(),
+	})
 }
 
 func (c *checker) ok(check, message string) {
@@ -163,17 +170,28 @@ func (c *checker) ok(check, message string) {
 }
 
 func (c *checker) warn(check, message, fix string) {
-	c.findings = append(c.findings, messages.Finding{Check: check, Status: messages.CheckWarning, Message: message, Fix: fix})
+	c.findings = append(c.findings, messages.Finding{
+		Check:   check,
+		Status:  messages.CheckWarning,
+		Message: message,
+		Fix:     fix,
+	})
 }
 
 func (c *checker) fail(check, message, fix string) {
-	c.findings = append(c.findings, messages.Finding{Check: check, Status: messages.CheckFailed, Message: message, Fix: fix})
+	c.findings = append(c.findings, messages.Finding{
+		Check:   check,
+		Status:  messages.CheckFailed,
+		Message: message,
+		Fix:     fix,
+	})
 }
 
 // incomplete records that a check could not finish. It reports a failure rather than a warning,
 // because the source may have the problem that the check looks for.
 func (c *checker) incomplete(err error) {
-	c.fail("source", "a check did not finish: "+err.Error(), "Check that all source brokers are reachable and healthy, and try again.")
+	c.fail("source", "a check did not finish: "+err.Error(),
+		"Check that all source brokers are reachable and healthy, and try again.")
 }
 
 // list formats a count and the first few names, such as "2 topics (a, b)". A single name is

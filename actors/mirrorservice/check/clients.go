@@ -11,14 +11,21 @@ import (
 	"kagami/internal/config"
 )
 
-// markerLibraries are the client libraries that return a control record to the application, with their default client IDs.
+// markerLibraries are the client libraries that return a control record to the application, with their default client
+// IDs.
 var markerLibraries = []struct {
 	name     string
 	clientID *regexp.Regexp
 	remedy   string
 }{
-	{"kafka-go", regexp.MustCompile(`\(github\.com/segmentio/kafka-go\)$`), "Let the application skip a message whose key is the four bytes 0, 0, 0, 7."},
-	{"kafka-python before 2.0.6", regexp.MustCompile(`^kafka-python-([01]\.[0-9.]+|2\.0\.[0-5])$`), "Upgrade kafka-python."},
+	{
+		"kafka-go", regexp.MustCompile(`\(github\.com/segmentio/kafka-go\)$`),
+		"Let the application skip a message whose key is the four bytes 0, 0, 0, 7.",
+	},
+	{
+		"kafka-python before 2.0.6", regexp.MustCompile(`^kafka-python-([01]\.[0-9.]+|2\.0\.[0-5])$`),
+		"Upgrade kafka-python.",
+	},
 }
 
 // checkClients notes the groups that can get the MIRROR_PID_RESET of a failover as a record. It recognizes only running
@@ -53,11 +60,15 @@ func (c *checker) checkClients(ctx context.Context, wanted func(topic string) bo
 		slices.Sort(groups)
 		fix := library.remedy
 		if len(exemptible) > 0 {
-			fix += fmt.Sprintf(" Unless an application stores its offsets outside Kafka, %s can do without the marker instead, having no idempotent producers: "+
-				"add entries such as !%s to the mirror config %s.", list("topic", exemptible), strings.ReplaceAll(exemptible[0], ".", "[.]"), config.MirrorOffsetJumpTopics)
+			fix += fmt.Sprintf(" Unless an application stores its offsets outside Kafka, "+
+				"%s can do without the marker instead, having no idempotent producers: "+
+				"add entries such as !%s to the mirror config %s.", list("topic", exemptible),
+				strings.ReplaceAll(exemptible[0], ".", "[.]"), config.MirrorOffsetJumpTopics)
 		}
-		c.warn("clients", fmt.Sprintf("%s: the client IDs show %s, which returns a failover's marker as a record, so a deserializer can fail in each partition of %s "+
-			"in which a group is behind or has no offset", list("group", slices.Compact(groups)), library.name, list("topic", marked)), fix)
+		c.warn("clients", fmt.Sprintf("%s: the client IDs show %s, which returns a failover's marker as a record, "+
+			"so a deserializer can fail in each partition of %s "+
+			"in which a group is behind or has no offset",
+			list("group", slices.Compact(groups)), library.name, list("topic", marked)), fix)
 	}
 }
 

@@ -19,7 +19,8 @@ import (
 
 const (
 	probeParallelism = 32
-	fixProtocol      = "Check that the port is a Kafka listener, and that security.protocol (now %s) matches the listener."
+	fixProtocol      = "Check that the port is a Kafka listener, and that security.protocol (now %s) matches " +
+		"the listener."
 )
 
 // probe is the result of connecting to one address. If the connection failed, err is set, check
@@ -35,7 +36,8 @@ type probe struct {
 // checkConnections connects to the bootstrap addresses and then to every broker that the source
 // advertises. It stores the brokers that responded in c.brokers.
 func (c *checker) checkConnections(ctx context.Context) {
-	seeds := c.probeAll(ctx, c.conn.Bootstrap, "Check "+config.BootstrapServers+", that the source is running, and that DNS and firewalls let the node reach it.")
+	seeds := c.probeAll(ctx, c.conn.Bootstrap, "Check "+config.BootstrapServers+
+		", that the source is running, and that DNS and firewalls let the node reach it.")
 	first := slices.IndexFunc(seeds, func(p probe) bool { return p.err == nil })
 	if first < 0 {
 		if address := c.conn.Reachable(ctx).Bootstrap[0]; address != c.conn.Bootstrap[0] {
@@ -64,14 +66,16 @@ func (c *checker) checkConnections(ctx context.Context) {
 	for _, b := range cluster.Brokers {
 		addresses = append(addresses, b.Address())
 	}
-	const fixAdvertised = "Make this address lead from the node to the broker, or correct advertised.listeners on the broker."
+	const fixAdvertised = "Make this address lead from the node to the broker, or correct advertised.listeners " +
+		"on the broker."
 	for i, p := range c.probeAll(ctx, addresses, fixAdvertised) {
 		name := fmt.Sprintf("broker %d at %s", cluster.Brokers[i].ID, addresses[i])
 		switch {
 		case p.err != nil:
 			c.fail(p.check, fmt.Sprintf("%s: %v", name, p.err), p.fix)
 		case p.cluster.ID != cluster.ID:
-			c.fail("connection", fmt.Sprintf("%s: the address leads to another cluster, %s", name, p.cluster.ID), fixAdvertised)
+			c.fail("connection", fmt.Sprintf("%s: the address leads to another cluster, %s", name, p.cluster.ID),
+				fixAdvertised)
 		default:
 			c.ok("connection", name+" responds")
 			c.brokers = append(c.brokers, cluster.Brokers[i])
@@ -95,10 +99,13 @@ func (c *checker) checkIdentity(cluster fetch.Cluster) bool {
 	known := c.configs[config.MirrorSourceClusterID]
 	switch {
 	case cluster.ID == c.node.Image.ClusterID():
-		c.fail("source", "the source is the destination cluster itself", "Set "+config.BootstrapServers+" to another cluster.")
+		c.fail("source", "the source is the destination cluster itself",
+			"Set "+config.BootstrapServers+" to another cluster.")
 	case known != "" && cluster.ID != "" && known != cluster.ID:
-		c.fail("source", fmt.Sprintf("the source's cluster ID is %s, but the mirror was created for %s", cluster.ID, known),
-			"Restore the original source at this address, or change the mirror's "+config.BootstrapServers+" with kafka-configs. "+
+		c.fail("source", fmt.Sprintf("the source's cluster ID is %s, but the mirror was created for %s",
+			cluster.ID, known),
+			"Restore the original source at this address, or change the mirror's "+config.BootstrapServers+
+				" with kafka-configs. "+
 				messages.AcceptSourceAdvice(c.request.Mirror, cluster.ID))
 	case len(cluster.Brokers) == 0:
 		c.fail("source", "the source lists no brokers", "Try again when the source has started.")
@@ -160,7 +167,8 @@ func (c *checker) probe(ctx context.Context, address string) probe {
 	case err == nil:
 		return probe{cluster: cluster}
 	case fetch.IsLoginFailure(err):
-		return failed("credentials", err, "Check the credentials, and that security.protocol and sasl.mechanism match the listener.")
+		return failed("credentials", err,
+			"Check the credentials, and that security.protocol and sasl.mechanism match the listener.")
 	default:
 		return failed("connection", err, wrongProtocol)
 	}

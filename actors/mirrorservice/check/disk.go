@@ -21,33 +21,40 @@ const diskUseWarning = 0.8
 
 func (c *checker) checkDisk(ctx context.Context, wanted func(topic string) bool) {
 	if c.node.FreeBytes < 0 {
-		c.warn("disk", "the free disk space is unknown on this operating system", "Compare the free space in log.dirs with the size of the source's topics.")
+		c.warn("disk", "the free disk space is unknown on this operating system",
+			"Compare the free space in log.dirs with the size of the source's topics.")
 		return
 	}
 	free := humanize.IBytes(uint64(c.node.FreeBytes))
 	sizes, err := c.source.LogSizes(ctx, c.brokers)
 	if fetch.IsDenied(err) {
-		c.warn("disk", free+" are free, but the source does not disclose the size of its topics", syncrun.Grant(c.conn, roles.Inventory))
+		c.warn("disk", free+" are free, but the source does not disclose the size of its topics",
+			syncrun.Grant(c.conn, roles.Inventory))
 		return
 	} else if err != nil {
-		c.warn("disk", fmt.Sprintf("%s are free, but the size of the source's topics is unknown: %v", free, err), "Compare the free space with the size of the source's topics.")
+		c.warn("disk", fmt.Sprintf("%s are free, but the size of the source's topics is unknown: %v", free, err),
+			"Compare the free space with the size of the source's topics.")
 		return
 	}
 	tiers, err := c.addTieredSizes(ctx, wanted, sizes)
 	if err != nil {
-		c.warn("disk", fmt.Sprintf("%s are free, but whether the source's topics use tiered storage is unknown: %v", free, err), "Compare the free space with the size of the source's topics.")
+		c.warn("disk", fmt.Sprintf("%s are free, but whether the source's topics use tiered storage is unknown: %v",
+			free, err), "Compare the free space with the size of the source's topics.")
 		return
 	}
 	c.compareWithFreeSpace(c.bytesToCopy(wanted, sizes), tiers)
 }
 
 func (c *checker) compareWithFreeSpace(needed int64, tiers tieredTopics) {
-	message := fmt.Sprintf("about %s remain to be copied, and %s are free", humanize.IBytes(uint64(needed)), humanize.IBytes(uint64(c.node.FreeBytes)))
+	message := fmt.Sprintf("about %s remain to be copied, and %s are free",
+		humanize.IBytes(uint64(needed)), humanize.IBytes(uint64(c.node.FreeBytes)))
 	if len(tiers.estimated) > 0 {
-		message += "; the part of " + list("topic", tiers.estimated) + " in tiered storage is estimated from the offsets"
+		message += "; the part of " + list("topic", tiers.estimated) +
+			" in tiered storage is estimated from the offsets"
 	}
 	if len(tiers.unknown) > 0 {
-		message += "; that leaves out the part of " + list("topic", tiers.unknown) + " in tiered storage, whose size is unknown"
+		message += "; that leaves out the part of " + list("topic", tiers.unknown) +
+			" in tiered storage, whose size is unknown"
 	}
 	const fix = "Add disk space or nodes, mirror fewer topics, or shorten their retention on the source."
 	switch {
@@ -83,5 +90,6 @@ func (c *checker) bytesToCopy(wanted func(topic string) bool, sizes map[messages
 
 // replicaShare returns the fraction of new partitions that have a replica on this node.
 func (c *checker) replicaShare() float64 {
-	return min(1, float64(c.node.Settings.Int(config.DefaultReplicationFactor))/float64(max(1, len(c.node.Image.Nodes()))))
+	return min(1,
+		float64(c.node.Settings.Int(config.DefaultReplicationFactor))/float64(max(1, len(c.node.Image.Nodes()))))
 }

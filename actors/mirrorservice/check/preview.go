@@ -24,8 +24,14 @@ import (
 func (c *checker) preview(ctx context.Context) []string {
 	// The run has no Host, because the mirror may not exist and a check must change nothing.
 	run := syncrun.Run{
-		Shared: &syncrun.Shared{Mirror: c.request.Mirror, Node: c.node.ID, Clock: c.node.Clock, Counts: &syncrun.Counts{}},
-		Source: c.source, Connection: actors.ConnectionConfigs(c.local.Image.Mirror(c.request.Mirror).Configs), Login: c.conn, ClusterID: c.clusterID,
+		Shared: &syncrun.Shared{
+			Mirror: c.request.Mirror,
+			Node:   c.node.ID,
+			Clock:  c.node.Clock,
+			Counts: &syncrun.Counts{},
+		},
+		Source: c.source, Connection: actors.ConnectionConfigs(c.local.Image.Mirror(c.request.Mirror).Configs),
+		Login: c.conn, ClusterID: c.clusterID,
 		Brokers: c.brokers, Log: zap.NewNop(),
 	}
 	topics, found, err := c.previewTopics(ctx)
@@ -41,7 +47,8 @@ func (c *checker) preview(ctx context.Context) []string {
 		notRun = append(notRun, protection.CheckRecords, protection.CheckOffsets, protection.CheckTransactions)
 	}
 	granted, err := access.Preview(ctx, run, access.PreviewOptions{
-		Image: c.local.Image, Static: c.node.Static, Secrets: c.node.Secrets, Authorizes: c.node.Settings.String(config.AuthorizerClass) != "", Topics: topics,
+		Image: c.local.Image, Static: c.node.Static, Secrets: c.node.Secrets,
+		Authorizes: c.node.Settings.String(config.AuthorizerClass) != "", Topics: topics,
 	})
 	if err != nil {
 		c.incomplete(err)
@@ -77,7 +84,13 @@ func (c *checker) previewTopics(ctx context.Context) (topics []string, found []p
 	if err != nil {
 		return nil, nil, err
 	}
-	in := source.Described{ClusterID: all.ID, Topics: named.Topics, All: all.Topics, Listing: listing, Coordinator: true}
+	in := source.Described{
+		ClusterID:   all.ID,
+		Topics:      named.Topics,
+		All:         all.Topics,
+		Listing:     listing,
+		Coordinator: true,
+	}
 	plan := c.local.Plan(in)
 	reversed := map[string]bool{}
 	for _, name := range c.local.MayBeReversed(in, plan) {
@@ -86,8 +99,10 @@ func (c *checker) previewTopics(ctx context.Context) (topics []string, found []p
 	topics, found = c.local.Preview(in, plan, reversed)
 	if len(topics) == 0 {
 		found = append(found, protection.Finding{
-			Kind: protection.KindNotStarted, Risk: true, Text: fmt.Sprintf("no topic would be mirrored with %q", messages.FormatList(c.local.Included().Items())),
-			Fix: "A pattern must match the whole name. A source with ACLs also hides topics from this user. In that case: " + syncrun.Grant(c.conn, roles.Topics),
+			Kind: protection.KindNotStarted, Risk: true,
+			Text: fmt.Sprintf("no topic would be mirrored with %q", messages.FormatList(c.local.Included().Items())),
+			Fix: "A pattern must match the whole name. A source with ACLs also hides topics from this user. " +
+				"In that case: " + syncrun.Grant(c.conn, roles.Topics),
 		})
 	}
 	return topics, append(found, c.describeLoops(mirrors, topics)...), nil
@@ -104,12 +119,20 @@ func (c *checker) describeLoops(mirrors fetch.Mirrors, topics []string) (found [
 		}
 	}
 	if len(loops) > 0 {
-		found = append(found, protection.Finding{Kind: protection.KindNotStarted, Risk: true, Topics: loops, Text: "mirroring could not be started: " + source.LoopText})
+		found = append(found, protection.Finding{
+			Kind:   protection.KindNotStarted,
+			Risk:   true,
+			Topics: loops,
+			Text:   "mirroring could not be started: " + source.LoopText,
+		})
 	}
 	if len(unknown) > 0 {
 		found = append(found, protection.Finding{
-			Kind: protection.KindLoopUnknown, Topics: unknown, Text: "the source does not disclose what it mirrors from this cluster, so a failback needs --force",
-			Fix: "The source needs mirror.version=1, and the mirror needs " + roles.TopicConfigs.String() + " on the topics and " + roles.SourceMirrors.String() + " on the source's mirrors. " + syncrun.Grant(c.conn, roles.SourceMirrors),
+			Kind: protection.KindLoopUnknown, Topics: unknown,
+			Text: "the source does not disclose what it mirrors from this cluster, so a failback needs --force",
+			Fix: "The source needs mirror.version=1, and the mirror needs " + roles.TopicConfigs.String() +
+				" on the topics and " + roles.SourceMirrors.String() + " on the source's mirrors. " +
+				syncrun.Grant(c.conn, roles.SourceMirrors),
 		})
 	}
 	return found

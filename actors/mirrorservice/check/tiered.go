@@ -12,8 +12,8 @@ import (
 	"kagami/messages"
 )
 
-// tierConfigs has the topic configs that enable tiered storage in Apache Kafka, Confluent Platform and Redpanda. Only the
-// first is known to come with the offset at which the local log starts.
+// tierConfigs has the topic configs that enable tiered storage in Apache Kafka, Confluent Platform and Redpanda. Only
+// the first is known to come with the offset at which the local log starts.
 var tierConfigs = []string{"remote.storage.enable", "confluent.tier.enable", "redpanda.remote.write"}
 
 // tieredTopics names the topics with records in tiered storage, by whether their size could be estimated.
@@ -22,7 +22,8 @@ type tieredTopics struct{ estimated, unknown []string }
 // logRange holds the offsets of a source partition. Each is [messages.NoOffset] if it is unknown.
 type logRange struct{ start, localStart, end int64 }
 
-// fullSize extrapolates the size of a partition from that of its local segments, or returns false if they do not allow that.
+// fullSize extrapolates the size of a partition from that of its local segments, or returns false if they do not allow
+// that.
 func (r logRange) fullSize(local int64) (int64, bool) {
 	switch {
 	case r.start < 0 || r.localStart < 0 || r.end < 0:
@@ -36,12 +37,16 @@ func (r logRange) fullSize(local int64) (int64, bool) {
 }
 
 // addTieredSizes adds to sizes what the wanted topics have in tiered storage.
-func (c *checker) addTieredSizes(ctx context.Context, wanted func(topic string) bool, sizes map[messages.TopicPartition]int64) (tiers tieredTopics, _ error) {
+func (c *checker) addTieredSizes(
+	ctx context.Context, wanted func(topic string) bool, sizes map[messages.TopicPartition]int64,
+) (tiers tieredTopics, _ error) {
 	cluster, err := c.source.Topics(ctx, nil)
 	if err != nil {
 		return tiers, err
 	}
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(cluster.Topics)), func(name string) bool { return !wanted(name) })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(cluster.Topics)), func(name string) bool {
+		return !wanted(name)
+	})
 	configs, err := c.source.TopicConfigs(ctx, names, tierConfigs...)
 	if err != nil {
 		return tiers, err

@@ -1,6 +1,7 @@
 package check
 
-// The rewind window keeps what the source deletes or compacts. For topics in a steady state, that is as much as is written.
+// The rewind window keeps what the source deletes or compacts. For topics in a steady state, that is as much as is
+// written.
 
 import (
 	"context"
@@ -34,15 +35,19 @@ func (c *checker) checkWindow(ctx context.Context, wanted func(topic string) boo
 	if window == 0 {
 		return
 	}
-	const fix = "Add disk space or nodes, lower " + config.MirrorRewind + ", or name large topics in " + config.MirrorRewindExclude + "."
+	const fix = "Add disk space or nodes, lower " + config.MirrorRewind + ", or name large topics in " +
+		config.MirrorRewindExclude + "."
 	cluster, err := c.source.Topics(ctx, nil)
 	if err != nil {
 		c.warn("rewind", fmt.Sprint("the size of the rewind window is unknown: ", err), "Repeat the command.")
 		return
 	}
-	topics := slices.DeleteFunc(slices.Collect(maps.Values(cluster.Topics)), func(t fetch.SourceTopic) bool { return !wanted(t.Name) || slices.Contains(excluded, t.Name) })
+	topics := slices.DeleteFunc(slices.Collect(maps.Values(cluster.Topics)), func(t fetch.SourceTopic) bool {
+		return !wanted(t.Name) || slices.Contains(excluded, t.Name)
+	})
 	needed := c.recentBytes(ctx, topics) * c.replicaShare() * float64(window) / float64(rateSpan)
-	message := fmt.Sprintf("at the write rate of the last hour, a rewind window of %s takes up to %s on each node, besides the topics", timefmt.Duration(window), humanize.IBytes(uint64(needed)))
+	message := fmt.Sprintf("at the write rate of the last hour, a rewind window of %s takes up to %s on each node, "+
+		"besides the topics", timefmt.Duration(window), humanize.IBytes(uint64(needed)))
 	if c.node.FreeBytes >= 0 && needed > diskUseWarning*float64(c.node.FreeBytes) {
 		c.warn("rewind", message+", and "+humanize.IBytes(uint64(c.node.FreeBytes))+" are free", fix)
 		return
@@ -50,7 +55,8 @@ func (c *checker) checkWindow(ctx context.Context, wanted func(topic string) boo
 	c.ok("rewind", message)
 }
 
-// recentBytes estimates how much was written to the topics within rateSpan. It reads the last records of one partition of each.
+// recentBytes estimates how much was written to the topics within rateSpan. It reads the last records of one partition
+// of each.
 func (c *checker) recentBytes(ctx context.Context, topics []fetch.SourceTopic) (total float64) {
 	ends := c.source.EndOffsets(ctx, topics)
 	since := c.source.OffsetsAt(ctx, topics, c.node.Clock.Now().Add(-rateSpan))

@@ -78,7 +78,8 @@ func (n Node) Ensure(ctx context.Context, m Mirror) (string, error) {
 		result, err := n.ensure(ctx, m)
 		// Retry if another node created the mirror first, the request timed out, or the controller
 		// changed.
-		transient := errors.Is(err, messages.ErrMirrorExists) || errors.Is(err, messages.ErrTimedOut) || errors.Is(err, messages.ErrNotController)
+		transient := errors.Is(err, messages.ErrMirrorExists) || errors.Is(err, messages.ErrTimedOut) ||
+			errors.Is(err, messages.ErrNotController)
 		if !transient || n.Clock.Sleep(ctx, ensureRetry) != nil {
 			return result, err
 		}
@@ -101,13 +102,17 @@ func (n Node) ensure(ctx context.Context, m Mirror) (result string, err error) {
 	if err != nil || seen {
 		return result, err
 	}
-	return result, n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest), messages.NoteInitialMirror{Name: m.Name}).Failure()
+	return result, n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest),
+		messages.NoteInitialMirror{Name: m.Name}).Failure()
 }
 
 func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
 	include := messages.FormatList(m.topics)
 	include = cmp.Or(include, ".*")
-	cmd := messages.CreateMirror{Name: m.Name, Configs: []messages.ConfigChange{{Name: config.MirrorTopicsInclude, Op: messages.ConfigSet, Value: &include}}}
+	cmd := messages.CreateMirror{
+		Name:    m.Name,
+		Configs: []messages.ConfigChange{{Name: config.MirrorTopicsInclude, Op: messages.ConfigSet, Value: &include}},
+	}
 	for key, value := range m.configs {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 	}
@@ -120,21 +125,27 @@ func (n Node) createMirror(ctx context.Context, m Mirror) (string, error) {
 // mirror has no topics (unused) and has never reached its source. A restart can then correct a
 // mistyped address or password.
 func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirror, unused bool) (string, error) {
-	current, _ := metadata.OpenConfigs(n.Secrets, messages.ResourceClusterMirror, m.Name, stored.Configs) // The node has checked that all secrets can be decrypted.
+	// The node has checked that all secrets can be decrypted.
+	current, _ := metadata.OpenConfigs(n.Secrets, messages.ResourceClusterMirror, m.Name, stored.Configs)
 	changes := m.differences(current, len(stored.History) > 0)
 	source, _ := fetch.ParseConfig(map[string]string{config.BootstrapServers: current[config.BootstrapServers]})
 	switch {
 	case unused && current[config.MirrorSourceClusterID] == "":
 		source.Bootstrap = m.source
-	case !slices.ContainsFunc(m.source, func(address string) bool { return slices.Contains(source.Bootstrap, address) }):
-		return "", fmt.Errorf("%w: %s, not %s. It keeps that source and its topics. Correct --mirror-from, choose another name with --mirror, or change %s with kafka-configs",
-			ErrOtherSource, messages.FormatList(source.Bootstrap), messages.FormatList(m.source), config.BootstrapServers)
+	case !slices.ContainsFunc(m.source, func(address string) bool {
+		return slices.Contains(source.Bootstrap, address)
+	}):
+		return "", fmt.Errorf("%w: %s, not %s. It keeps that source and its topics. "+
+			"Correct --mirror-from, choose another name with --mirror, or change %s with kafka-configs",
+			ErrOtherSource, messages.FormatList(source.Bootstrap), messages.FormatList(m.source),
+			config.BootstrapServers)
 	case len(changes) > 0:
 		var keys []string
 		for _, c := range changes {
 			keys = append(keys, c.Name)
 		}
-		n.Log.Warn("the mirror keeps its stored settings, which differ from the command line; change them with kafka-configs", zap.String(messages.FieldMirror, m.Name), zap.Strings("keys", keys))
+		n.Log.Warn("the mirror keeps its stored settings, which differ from the command line; "+
+			"change them with kafka-configs", zap.String(messages.FieldMirror, m.Name), zap.Strings("keys", keys))
 		changes = nil
 	}
 	// Add the new patterns through a config change, because StartMirrorTopics would override the
@@ -144,15 +155,22 @@ func (n Node) updateMirror(ctx context.Context, m Mirror, stored *metadata.Mirro
 		return slices.Contains(patterns.Include, p) || slices.Contains(patterns.Exclude, p)
 	})
 	if len(added) > 0 {
-		changes = append(changes, messages.ConfigChange{Name: config.MirrorTopicsInclude, Op: messages.ConfigAppend, Value: new(messages.FormatList(added))})
+		changes = append(changes, messages.ConfigChange{
+			Name:  config.MirrorTopicsInclude,
+			Op:    messages.ConfigAppend,
+			Value: new(messages.FormatList(added)),
+		})
 	}
 	result := "exists with source " + messages.FormatList(source.Bootstrap)
 	if include := append(patterns.Include, added...); len(include) > 0 {
 		result += " and topics " + messages.FormatList(include)
 	}
-	stopped := slices.DeleteFunc(slices.Clone(n.Image().TopicsOfMirror(m.Name)), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
+	stopped := slices.DeleteFunc(slices.Clone(n.Image().TopicsOfMirror(m.Name)), func(t *metadata.Topic) bool {
+		return t.Desired != messages.DesiredStopped
+	})
 	if len(stopped) > 0 {
-		result += "; " + plural.Phrase(len(stopped), "topic was failed over and stays", "topics were failed over and stay") + " writable"
+		result += "; " + plural.Phrase(len(stopped), "topic was failed over and stays",
+			"topics were failed over and stay") + " writable"
 	}
 	return result, n.alterConfigs(ctx, m.Name, changes)
 }
@@ -180,6 +198,8 @@ func (n Node) alterConfigs(ctx context.Context, name string, changes []messages.
 	if len(changes) == 0 {
 		return nil
 	}
-	out := n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: name, Changes: changes}}})
+	out := n.Submit(ctx, messages.NodeRequester(n.ID, messages.MirrorFromRequest), messages.AlterConfigs{
+		Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: name, Changes: changes}},
+	})
 	return out.Failure()
 }

@@ -39,7 +39,8 @@ func (p *promotion) findEarlyGroups(ctx context.Context) {
 func (p *promotion) warnOfEarlyGroups(ctx context.Context) {
 	p.findEarlyGroups(ctx)
 	if names := p.result.EarlyGroups; len(names) > 0 {
-		_, _ = fmt.Fprintf(p.Log, "Warning: these groups have members on the target, and may skip work while the topics reject writes, so stop them first: %s\n",
+		_, _ = fmt.Fprintf(p.Log, "Warning: these groups have members on the target, and may skip work while the "+
+			"topics reject writes, so stop them first: %s\n",
 			escape.OneLine(messages.ListAtMost(names, len(names))))
 	}
 }

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// sessionTimeout exceeds the default of broker.session.timeout.ms, after which the target notices that a guest is gone.
+	// sessionTimeout exceeds the default of broker.session.timeout.ms, after which the target notices that a guest is
+	// gone.
 	sessionTimeout = 10 * time.Second
 	guestPatience  = 2 * sessionTimeout
 	// unknownGuest is the key under which findFeeds lists a locked topic whose feed it cannot tell, because no guest is
@@ -38,7 +39,8 @@ func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen
 		original, stored := originals[name]
 		for n := range t.Partitions {
 			for _, id := range view.Partitions[messages.TopicPartition{Topic: name, Partition: n}].Replicas {
-				if (stored && id == original.Guest) || (!stored && (id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id))) {
+				if (stored && id == original.Guest) ||
+					(!stored && (id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id))) {
 					guest = id
 				}
 			}
@@ -61,7 +63,9 @@ func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen
 
 // lostGuests returns the sorted IDs of the feeds' guests that are not running, or only the chosen one.
 func lostGuests(view *kraft.Snapshot, feeds map[int32][]string, chosen int32) []int32 {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(feeds)), func(id int32) bool { return view.Brokers[id].Live() || (chosen >= 0 && id != chosen) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(feeds)), func(id int32) bool {
+		return view.Brokers[id].Live() || (chosen >= 0 && id != chosen)
+	})
 }
 
 // awaitLoss waits until the target has noticed that a guest is gone. If other guests still seem to run and none was
@@ -75,7 +79,8 @@ func (p *promotion) awaitLoss(ctx context.Context) (view *kraft.Snapshot, feeds 
 		feeds = findFeeds(view, p.originals, p.Guest)
 		lost := lostGuests(view, feeds, p.Guest)
 		waited := p.Clock.Now().Sub(p.began)
-		if len(lost) == len(feeds) || (len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout)) || waited >= guestPatience {
+		if len(lost) == len(feeds) || (len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout)) ||
+			waited >= guestPatience {
 			return view, feeds, nil
 		}
 		if !announced {
@@ -93,22 +98,27 @@ func (p *promotion) chooseFeed(view *kraft.Snapshot, feeds map[int32][]string) (
 	var described []string
 	for _, id := range slices.Sorted(maps.Keys(feeds)) {
 		mirror := cmp.Or(p.originals[feeds[id][0]].Mirror, "unknown")
-		described = append(described, fmt.Sprintf("%d (mirror %s, with %s)", id, escape.OneLine(mirror), messages.ShortList(feeds[id])))
+		described = append(described,
+			fmt.Sprintf("%d (mirror %s, with %s)", id, escape.OneLine(mirror), messages.ShortList(feeds[id])))
 	}
 	switch {
 	case len(feeds) == 0:
 		return nil, errors.New("the target has no locked topic, so it has been promoted already or was never fed")
 	case p.Guest >= 0 && feeds[p.Guest] == nil:
-		return nil, fmt.Errorf("broker %d has no locked topic on the target, so nothing was changed; the guests are %s", p.Guest, messages.ShortList(described))
+		return nil, fmt.Errorf("broker %d has no locked topic on the target, so nothing was changed; the guests are %s",
+			p.Guest, messages.ShortList(described))
 	case len(lost) == 0:
-		return nil, fmt.Errorf("broker %s still feeds the target, so Kagami is running and nothing was changed; use kagami failover, or stop Kagami first", messages.ShortList(described))
+		return nil, fmt.Errorf("broker %s still feeds the target, so Kagami is running and nothing was changed; "+
+			"use kagami failover, or stop Kagami first", messages.ShortList(described))
 	case len(lost) > 1:
-		return nil, fmt.Errorf("several guests of the target are down, so nothing was changed; choose one with --guest: %s", messages.ListAtMost(described, len(described)))
+		return nil, fmt.Errorf("several guests of the target are down, so nothing was changed; "+
+			"choose one with --guest: %s", messages.ListAtMost(described, len(described)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.originals)) {
 		// A repeated command must not promote another feed, whose Kagami may only be restarting.
 		if earlier := p.originals[name]; p.Guest < 0 && feeds[earlier.Guest] == nil && lost[0] != unknownGuest {
-			return nil, fmt.Errorf("the topics of mirror %s are writable already, so nothing was changed; to promote another feed, choose it with --guest: %s",
+			return nil, fmt.Errorf("the topics of mirror %s are writable already, so nothing was changed; "+
+				"to promote another feed, choose it with --guest: %s",
 				escape.OneLine(earlier.Mirror), messages.ShortList(described))
 		}
 	}
@@ -116,11 +126,13 @@ func (p *promotion) chooseFeed(view *kraft.Snapshot, feeds map[int32][]string) (
 	return feeds[p.Guest], nil
 }
 
-// retry repeats a read for a while, because a bootstrap server, a coordinator or the active controller may have failed too.
+// retry repeats a read for a while, because a bootstrap server, a coordinator or the active controller may have failed
+// too.
 func (p *promotion) retry(ctx context.Context, read func() error) error {
 	for deadline := p.Clock.Now().Add(guestPatience); ; {
 		err := read()
-		if err == nil || errors.Is(err, kraft.ErrGroupDenied) || kraft.IsClusterDenied(err) || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
+		if err == nil || errors.Is(err, kraft.ErrGroupDenied) || kraft.IsClusterDenied(err) ||
+			p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
 			return err
 		}
 	}
@@ -131,7 +143,8 @@ func (p *promotion) plan(ctx context.Context, settings kraft.Settings) error {
 	if _, _, err := p.awaitLoss(ctx); err != nil {
 		return err
 	}
-	// The first client knows the guest as a broker, and would wait for its responses. The brokers need a moment to drop it.
+	// The first client knows the guest as a broker, and would wait for its responses. The brokers need a moment to drop
+	// it.
 	if err := p.Clock.Sleep(ctx, pollInterval); err != nil {
 		return err
 	}
@@ -146,7 +159,8 @@ func (p *promotion) plan(ctx context.Context, settings kraft.Settings) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("read the topics' original configs from group %s; nothing was changed, so repeat the command: %w", messages.OriginalsGroup, err)
+		return fmt.Errorf("read the topics' original configs from group %s; "+
+			"nothing was changed, so repeat the command: %w", messages.OriginalsGroup, err)
 	}
 	view, feeds, err := p.awaitLoss(ctx)
 	if err != nil {
@@ -192,19 +206,24 @@ func (p *promotion) selectTopics(view *kraft.Snapshot, topics []string) error {
 		p.topics[name] = true
 		p.result.CompleteAt[name] = at
 		for n := range view.Topics[name].Partitions {
-			if part := view.Partitions[messages.TopicPartition{Topic: name, Partition: n}]; p.lacksCompleteReplica(part) {
+			if part := view.Partitions[messages.TopicPartition{
+				Topic:     name,
+				Partition: n,
+			}]; p.lacksCompleteReplica(part) {
 				unclean = append(unclean, part.TopicPartition.String())
 			}
 		}
 	}
 	if len(unclean) > 0 {
-		_, _ = fmt.Fprintf(p.Log, "These partitions have none of the target's brokers in sync, so each of their logs may lack records: %s\n", messages.ListAtMost(unclean, len(unclean)))
+		_, _ = fmt.Fprintf(p.Log, "These partitions have none of the target's brokers in sync, "+
+			"so each of their logs may lack records: %s\n", messages.ListAtMost(unclean, len(unclean)))
 	}
 	switch {
 	case len(p.topics) == 0:
 		return fmt.Errorf("nothing was changed, because %w", p.lockedError())
 	case len(unclean) > 0 && !p.AcceptDataLoss:
-		return errors.New("nothing was changed; start Kagami if that is possible, or repeat the command with --accept-data-loss to elect the longest logs")
+		return errors.New("nothing was changed; start Kagami if that is possible, or repeat the command with " +
+			"--accept-data-loss to elect the longest logs")
 	}
 	return nil
 }
@@ -220,6 +239,8 @@ func (p *promotion) lockedError() error {
 			"To continue with those, and give up the source's later writes, repeat the command with --accept-data-loss",
 			messages.ListAtMost(p.result.Locked, shown))
 	}
-	return fmt.Errorf("the first copy of these topics has not finished, so they may lack any records and group offsets: %s. "+
-		"Start Kagami if that is possible, or repeat the command with --accept-data-loss to unlock them as they are", messages.ListAtMost(p.result.Locked, shown))
+	return fmt.Errorf("the first copy of these topics has not finished, so they may lack any records and group "+
+		"offsets: %s. "+
+		"Start Kagami if that is possible, or repeat the command with --accept-data-loss to unlock them as they are",
+		messages.ListAtMost(p.result.Locked, shown))
 }

@@ -1,5 +1,5 @@
-// Package promote makes a mirror's target writable without Kagami. It connects only to the target, and keeps no state, so a
-// promotion can be repeated.
+// Package promote makes a mirror's target writable without Kagami. It connects only to the target, and keeps no state,
+// so a promotion can be repeated.
 package promote
 
 import (
@@ -28,11 +28,11 @@ var errWaiting = errors.New("waiting for the target's controller")
 // Options configures [Run]. All fields but AcceptDataLoss are required.
 type Options struct {
 	Settings map[string]string // as for kagami target add
-	// Guest selects one of several feeds by its guest's broker ID. If it is negative, the ID in Settings applies, or else
-	// that of the only guest that is lost.
+	// Guest selects one of several feeds by its guest's broker ID. If it is negative, the ID in Settings applies, or
+	// else that of the only guest that is lost.
 	Guest int32
-	// AcceptDataLoss also unlocks the topics that have not had a complete sync cycle, and elects the longest log of a partition
-	// that has none of the target's brokers in its ISR.
+	// AcceptDataLoss also unlocks the topics that have not had a complete sync cycle, and elects the longest log of a
+	// partition that has none of the target's brokers in its ISR.
 	AcceptDataLoss bool
 	Confirm        func(question string) error // called before anything is changed
 	Log            io.Writer
@@ -45,24 +45,26 @@ type Result struct {
 	// Ends has the end offset of each partition, by topic.
 	Ends                map[string][]int64 `json:"endOffsets"`
 	AbortedTransactions int                `json:"abortedTransactions"` // counted once for each partition
-	// CompleteAt has the Unix time in milliseconds before which each topic has everything that the source committed, or 0.
+	// CompleteAt has the Unix time in milliseconds before which each topic has everything that the source committed, or
+	// 0.
 	CompleteAt map[string]int64 `json:"completeAtMs"`
-	// Incomplete and Locked list the topics that have not had a complete sync cycle. The former were unlocked nevertheless,
-	// and the latter were not.
+	// Incomplete and Locked list the topics that have not had a complete sync cycle. The former were unlocked
+	// nevertheless, and the latter were not.
 	Incomplete []string `json:"incompleteTopics,omitempty"`
 	Locked     []string `json:"lockedTopics,omitempty"`
 	// Earlier lists the topics that were unlocked with the records and group offsets from before an adoption.
 	Earlier []string `json:"topicsWithEarlierRecords,omitempty"`
 	// Unclean lists the partitions whose leader may lack records.
 	Unclean []string `json:"uncleanPartitions,omitempty"`
-	// WithoutOriginals lists the topics that got the target's defaults in place of the lock, because their own values had expired.
+	// WithoutOriginals lists the topics that got the target's defaults in place of the lock, because their own values
+	// had expired.
 	WithoutOriginals []string `json:"topicsWithoutOriginalConfigs,omitempty"`
 	// MissingReplicas has, by partition, the brokers whose replicas were left out because they have been unregistered.
 	MissingReplicas map[string][]int32 `json:"missingReplicas,omitempty"`
 	// WithGuest lists the partitions that keep the guest as a replica, because one of their brokers is cordoned.
 	WithGuest []string `json:"partitionsWithGuest,omitempty"`
-	// EarlyGroups lists the groups whose members used the topics while those were locked, so that they may have skipped work.
-	// GroupsUnchecked means that there may be others, because a coordinator did not respond.
+	// EarlyGroups lists the groups whose members used the topics while those were locked, so that they may have skipped
+	// work. GroupsUnchecked means that there may be others, because a coordinator did not respond.
 	EarlyGroups     []string `json:"earlyGroups,omitempty"`
 	GroupsUnchecked bool     `json:"groupsUnchecked,omitempty"`
 }
@@ -92,11 +94,12 @@ type promotion struct {
 	result     Result
 }
 
-// Run promotes the target. It waits until ctx ends for brokers that it needs. If some topics stay locked, it returns both a
-// result and an error.
+// Run promotes the target. It waits until ctx ends for brokers that it needs. If some topics stay locked, it returns
+// both a result and an error.
 func Run(ctx context.Context, o Options) (*Result, error) {
 	if o.Settings[config.BootstrapServers] == "" {
-		return nil, fmt.Errorf("name the target with --target HOST:PORT, or with %s in --target-config", config.BootstrapServers)
+		return nil, fmt.Errorf("name the target with --target HOST:PORT, or with %s in --target-config",
+			config.BootstrapServers)
 	}
 	settings, err := kraft.ParseSettings(o.Settings, nil)
 	if err != nil {
@@ -157,7 +160,8 @@ func (p *promotion) converge(ctx context.Context) error {
 	for shown := errWaiting.Error(); ; {
 		err := p.view.CatchUp(ctx)
 		if err == nil && p.view.Brokers()[p.Guest].Live() {
-			return fmt.Errorf("broker %d has returned, so Kagami is running; see kagami status for what it does with the topics", p.Guest)
+			return fmt.Errorf("broker %d has returned, so Kagami is running; "+
+				"see kagami status for what it does with the topics", p.Guest)
 		}
 		if err == nil {
 			err = p.step(ctx)
@@ -170,7 +174,8 @@ func (p *promotion) converge(ctx context.Context) error {
 			_, _ = fmt.Fprintf(p.Log, "Retrying: %s\n", escape.OneLine(shown))
 		}
 		if p.Clock.Sleep(ctx, pollInterval) != nil {
-			return fmt.Errorf("%w; the topics may not be writable yet, so repeat the command: %w", context.Cause(ctx), err)
+			return fmt.Errorf("%w; the topics may not be writable yet, so repeat the command: %w",
+				context.Cause(ctx), err)
 		}
 	}
 }
@@ -238,7 +243,8 @@ func (p *promotion) restoreLeaders(ctx context.Context, partitions []kraft.Parti
 				p.result.Unclean = append(p.result.Unclean, part.TopicPartition.String())
 			}
 		case part.Leader < 0:
-			err = fmt.Errorf("%s has no leader; start one of the brokers %v", part.TopicPartition, p.hosts(part.Replicas))
+			err = fmt.Errorf("%s has no leader; start one of the brokers %v",
+				part.TopicPartition, p.hosts(part.Replicas))
 		}
 	}
 	switch {
@@ -263,7 +269,8 @@ func (p *promotion) longestFirst(ctx context.Context, part kraft.Partition, host
 	return hosts, err
 }
 
-// abortTransactions returns nil if no transaction of the source is open. No coordinator of the target would ever end one.
+// abortTransactions returns nil if no transaction of the source is open. No coordinator of the target would ever end
+// one.
 func (p *promotion) abortTransactions(ctx context.Context, leaders []kraft.Replica) (waiting error) {
 	for _, leader := range leaders {
 		t, _ := p.view.Topic(leader.Topic)

@@ -32,7 +32,12 @@ func runChild(text string, inChild ChildFunc) int {
 	if err := json.Unmarshal([]byte(text), &o); err != nil {
 		return 2
 	}
-	s, err := bus.OpenServer(context.Background(), bus.ServerOptions{Node: o.Node, Cluster: &o.Cluster, Logger: zap.NewNop()}) //nolint:forbidigo // test support code
+	//nolint:forbidigo // test support code
+	s, err := bus.OpenServer(context.Background(), bus.ServerOptions{
+		Node:    o.Node,
+		Cluster: &o.Cluster,
+		Logger:  zap.NewNop(),
+	})
 	if err != nil {
 		_, _ = os.Stdout.WriteString(err.Error() + "\n")
 		return 1
@@ -114,5 +119,6 @@ func Main(m *testing.M, inChild ChildFunc) {
 	// Ignore the goroutines of a leak in nats-server: it does not close a file store that it opens
 	// while it shuts down.
 	const server = "github.com/nats-io/nats-server/v2/server"
-	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction(server+".(*fileStore).flushStreamStateLoop"), goleak.IgnoreTopFunction(server+"/ats.Register.func1"))
+	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction(server+".(*fileStore).flushStreamStateLoop"),
+		goleak.IgnoreTopFunction(server+"/ats.Register.func1"))
 }

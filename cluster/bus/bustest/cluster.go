@@ -48,7 +48,13 @@ func NewCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster 
 	if t, ok := tb.(*testing.T); ok {
 		t.Parallel()
 	}
-	c := &Cluster{tb: tb, Dir: tb.TempDir(), Peers: map[messages.NodeID]string{}, change: change, Servers: map[messages.NodeID]*bus.Server{}}
+	c := &Cluster{
+		tb:      tb,
+		Dir:     tb.TempDir(),
+		Peers:   map[messages.NodeID]string{},
+		change:  change,
+		Servers: map[messages.NodeID]*bus.Server{},
+	}
 	for i := range n {
 		c.Peers[messages.NodeID(i+1)] = FreeAddress(tb)
 	}
@@ -193,7 +199,8 @@ func ElectionTimeout(tb testing.TB) time.Duration {
 func RunWithShortElections(t *testing.T, tests ...string) {
 	t.Helper()
 	t.Parallel()
-	cmd := exec.Command(os.Args[0], "-test.v", "-test.timeout=4m", "-test.run=^("+strings.Join(tests, "|")+")$") //nolint:gosec // runs the test binary itself
+	//nolint:gosec // runs the test binary itself
+	cmd := exec.Command(os.Args[0], "-test.v", "-test.timeout=4m", "-test.run=^("+strings.Join(tests, "|")+")$")
 	cmd.Env = append(os.Environ(), electionEnv+"=1s")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -84,12 +84,14 @@ func hasher(name string) func(parts ...[]byte) []byte {
 // readStoreMeta verifies the metadata file of a JetStream store. If the store is a Raft log,
 // readStoreMeta also returns the name of its stream.
 func readStoreMeta(dir string) (stream string, intact bool) {
-	content, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFile)) // if the file is unreadable, the checksum below does not match
+	// If the file is unreadable, the checksum below does not match.
+	content, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFile))
 	sum, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFileSum))
 	var config struct {
 		Metadata map[string]string `json:"metadata"`
 	}
-	intact = string(sum) == hex.EncodeToString(hasher(filepath.Base(dir))(content)) && json.Unmarshal(content, &config) == nil
+	intact = string(sum) == hex.EncodeToString(hasher(filepath.Base(dir))(content)) &&
+		json.Unmarshal(content, &config) == nil
 	return config.Metadata["stream"], intact
 }
 
@@ -215,7 +217,8 @@ func readSnapshot(dir string) (index uint64, state []byte, err error) {
 // entries with these fields and sizes in bytes: length 4 | type 1 | operation 1 | data.
 func purgedBelow(payload []byte) (first uint64) {
 	const headerBytes, purgePrefix = 42, "\x00\x05"
-	for b := payload[min(headerBytes, len(payload)):]; len(b) >= 4 && uint64(le.Uint32(b)) <= uint64(len(b)-4); b = b[4+le.Uint32(b):] {
+	for b := payload[min(headerBytes, len(payload)):]; len(b) >= 4 &&
+		uint64(le.Uint32(b)) <= uint64(len(b)-4); b = b[4+le.Uint32(b):] {
 		data, ok := bytes.CutPrefix(b[4:4+le.Uint32(b)], []byte(purgePrefix))
 		if !ok {
 			continue

@@ -106,19 +106,27 @@ func Open(o Options) (*Guard, error) {
 		return nil, fmt.Errorf("open journal progress: %w", err)
 	}
 	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return nil, errors.Join(fmt.Errorf("lock %s: is another process using the data directory?: %w", file.Name(), err), file.Close())
+		return nil, errors.Join(fmt.Errorf("lock %s: is another process using the data directory?: %w",
+			file.Name(), err), file.Close())
 	}
 	content, err := io.ReadAll(file)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read journal progress: %w", err), file.Close())
 	}
-	p := progress{Unsynced: o.Unsynced, Groups: map[string]groupProgress{}, Delivered: map[string]Position{}, Peers: map[messages.NodeID]Sighting{}}
+	p := progress{
+		Unsynced:  o.Unsynced,
+		Groups:    map[string]groupProgress{},
+		Delivered: map[string]Position{},
+		Peers:     map[messages.NodeID]Sighting{},
+	}
 	line, _, _ := bytes.Cut(content, []byte("\n")) // the rest of the file may be left over from an older, longer line
 	_, body, _ := bytes.Cut(line, []byte(" "))
 	if len(content) > 0 && (!bytes.HasPrefix(content, encodeLine(body)) || json.Unmarshal(body, &p) != nil) {
-		o.Logger.Warn("journal progress file is damaged; rewriting it, which needs no action because the file holds no records", zap.String("file", file.Name()))
+		o.Logger.Warn("journal progress file is damaged; rewriting it, which needs no action because the file "+
+			"holds no records", zap.String("file", file.Name()))
 	}
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if the boot ID is unreadable, every start counts as a reboot
+	// If the boot ID is unreadable, every start counts as a reboot.
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	g := &Guard{opts: o, file: file, wake: make(chan struct{}, 1), stop: func() {}}
 	if g.mayHaveLostWrites = p.Unsynced && (p.Boot == "" || p.Boot != string(boot)); g.mayHaveLostWrites {
 		clear(p.Groups)

@@ -37,7 +37,8 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 	live := t.TempDir()
 	copyFiles := func() (dir string) {
 		dir = t.TempDir()
-		testkit.Eventually(t, func() bool { return os.RemoveAll(dir) == nil && os.CopyFS(dir, os.DirFS(live)) == nil }, "a copy during which no file is renamed")
+		testkit.Eventually(t, func() bool { return os.RemoveAll(dir) == nil && os.CopyFS(dir, os.DirFS(live)) == nil },
+			"a copy during which no file is renamed")
 		return dir
 	}
 	c := bustest.StartCluster(t, 2, func(o *bus.ServerOptions) {
@@ -49,7 +50,9 @@ func writeJournal(t *testing.T) (crashed, stopped string) {
 			o.Guard = g
 		}
 	})
-	client, err := stream.Connect(t.Context(), c.Servers[1], stream.ClientOptions{RequestTimeout: bus.ElectionTimeoutMin, Logger: zap.NewNop()})
+	client, err := stream.Connect(t.Context(), c.Servers[1], stream.ClientOptions{
+		RequestTimeout: bus.ElectionTimeoutMin, Logger: zap.NewNop(),
+	})
 	require.NoError(t, err)
 	st, err := client.Open(bustest.Context(t), "0", 2)
 	require.NoError(t, err)
@@ -97,22 +100,28 @@ func TestRepairTellsDamageFromInterruptedWrites(t *testing.T) {
 		noProgress    bool
 		want          string // text of the only expected log message, or "" for none
 	}{
-		"crash":             {from: crashed, pattern: blocks, fault: keep},
-		"shutdown":          {from: stopped, pattern: blocks, fault: keep},
-		"no progress file":  {from: crashed, pattern: "j-progress", fault: remove},
-		"partial record":    {from: crashed, pattern: group + "msgs/*.blk", fault: func(b []byte) []byte { return append(b, b[:40]...) }},
-		"unwritten sectors": {from: crashed, pattern: group + "msgs/*.blk", fault: func(b []byte) []byte { return append(append(b, b[:40]...), make([]byte, 4096)...) }},
-		"flipped log":       {crashed, group + "msgs/*.blk", flipMessage, true, reset},
-		"truncated log":     {crashed, group + "msgs/*.blk", halve, false, reset},
-		"zeroed log":        {crashed, group + "msgs/*.blk", zero, false, reset},
-		"deleted log":       {crashed, group + "msgs/*.blk", remove, false, reset},
-		"deleted group":     {crashed, group, remove, false, reset},
-		"deleted snapshot":  {stopped, group + "snapshots/*", remove, true, reset},
-		"flipped snapshot":  {stopped, group + "snapshots/*", flipEnd, true, reset},
-		"zeroed vote":       {crashed, group + "tav.idx", zero, false, "vote file is damaged"},
-		"flipped stream":    {crashed, blocks, flipMessage, true, incomplete},
-		"deleted stream":    {stopped, blocks, remove, true, incomplete},
-		"flipped progress":  {crashed, "j-progress", flipEnd, false, "progress file is damaged"},
+		"crash":            {from: crashed, pattern: blocks, fault: keep},
+		"shutdown":         {from: stopped, pattern: blocks, fault: keep},
+		"no progress file": {from: crashed, pattern: "j-progress", fault: remove},
+		"partial record": {
+			from: crashed, pattern: group + "msgs/*.blk", fault: func(b []byte) []byte { return append(b, b[:40]...) },
+		},
+		"unwritten sectors": {
+			from: crashed, pattern: group + "msgs/*.blk", fault: func(b []byte) []byte {
+				return append(append(b, b[:40]...), make([]byte, 4096)...)
+			},
+		},
+		"flipped log":      {crashed, group + "msgs/*.blk", flipMessage, true, reset},
+		"truncated log":    {crashed, group + "msgs/*.blk", halve, false, reset},
+		"zeroed log":       {crashed, group + "msgs/*.blk", zero, false, reset},
+		"deleted log":      {crashed, group + "msgs/*.blk", remove, false, reset},
+		"deleted group":    {crashed, group, remove, false, reset},
+		"deleted snapshot": {stopped, group + "snapshots/*", remove, true, reset},
+		"flipped snapshot": {stopped, group + "snapshots/*", flipEnd, true, reset},
+		"zeroed vote":      {crashed, group + "tav.idx", zero, false, "vote file is damaged"},
+		"flipped stream":   {crashed, blocks, flipMessage, true, incomplete},
+		"deleted stream":   {stopped, blocks, remove, true, incomplete},
+		"flipped progress": {crashed, "j-progress", flipEnd, false, "progress file is damaged"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -159,7 +168,8 @@ func TestProgressSurvivesRebootOnlyIfWritesWereSynced(t *testing.T) {
 	for unsynced, want := range map[bool]uint64{false: 7, true: 0} {
 		dir := filepath.Join(t.TempDir(), "j")
 		body := fmt.Appendf(nil, `{"boot":"earlier","unsynced":%t,"delivered":{"0":{"sequence":7}}}`, unsynced)
-		require.NoError(t, os.WriteFile(dir+guard.FileSuffix, fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(body), body), 0o600))
+		require.NoError(t,
+			os.WriteFile(dir+guard.FileSuffix, fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(body), body), 0o600))
 		require.Equal(t, want, open(t, dir, zap.NewNop()).LastDelivered("0").Sequence)
 		_, err := guard.Open(guard.Options{Dir: dir})
 		require.ErrorContains(t, err, "another process")

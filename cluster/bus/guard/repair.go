@@ -84,12 +84,14 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) (end uint6
 	newVote := append(le.AppendUint64(nil, max(term, p.Term)+1), self...)
 	end, needed, err := g.verifyLog(dir, p.Commit)
 	if errors.Is(err, errDamaged) {
-		g.opts.Logger.Error("journal Raft log is damaged and will be copied from the other nodes; start all of them, and see docs/how-to/recover-a-cluster.md if one is lost",
+		g.opts.Logger.Error("journal Raft log is damaged and will be copied from the other nodes; "+
+			"start all of them, and see docs/how-to/recover-a-cluster.md if one is lost",
 			zap.String("directory", dir), zap.String("stream", p.Stream), zap.Error(err))
 		return 0, g.resetGroup(dir, p, self, newVote)
 	}
 	if err == nil && !missing(dir) && (term < p.Term || (term == p.Term && p.Vote != "" && string(vote) != p.Vote)) {
-		g.opts.Logger.Warn("the journal's Raft term and vote file is damaged or outdated; continuing in a new Raft term", zap.String("directory", dir))
+		g.opts.Logger.Warn("the journal's Raft term and vote file is damaged or outdated; "+
+			"continuing in a new Raft term", zap.String("directory", dir))
 		err = writeSynced(filepath.Join(dir, voteFile), newVote)
 	}
 	if err == nil && p.Stream != "" {
@@ -123,7 +125,8 @@ func (g *Guard) verifyLog(dir string, commit uint64) (last uint64, needed messag
 				last = max(last, r.sequence)
 				needed.first = max(needed.first, purgedBelow(r.payload))
 			case !g.mayHaveLostWrites:
-				return fmt.Errorf("%w: entries between the snapshot at %d and entry %d are missing", errDamaged, snapshot, r.sequence)
+				return fmt.Errorf("%w: entries between the snapshot at %d and entry %d are missing",
+					errDamaged, snapshot, r.sequence)
 			}
 		}
 		if b.corrupt() {
@@ -189,7 +192,8 @@ func (g *Guard) repairStream(dir string, needed messageRange) error {
 		}
 	})
 	if err == nil && (gap || truncated || next <= needed.last) {
-		g.opts.Logger.Warn("journal stream is incomplete and will be restored from its Raft log or from another node", zap.String("directory", dir), zap.Uint64("first_missing_sequence", next))
+		g.opts.Logger.Warn("journal stream is incomplete and will be restored from its Raft log or from another node",
+			zap.String("directory", dir), zap.Uint64("first_missing_sequence", next))
 		err = ignoreMissing(os.Remove(filepath.Join(dir, blocksDir, indexFile)))
 	}
 	return errors.Join(err, removeDamagedMeta(dir))

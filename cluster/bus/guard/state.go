@@ -132,7 +132,14 @@ func describeLog(stream string, r server.RaftzGroup) Log {
 	if len(members) < r.Size {
 		members = append(members, r.ID) // otherwise this server is joining or leaving the group
 	}
-	return Log{Stream: stream, Term: r.PTerm, Index: r.PIndex, Commit: min(r.Committed, r.PIndex), Size: r.Size, Members: members}
+	return Log{
+		Stream:  stream,
+		Term:    r.PTerm,
+		Index:   r.PIndex,
+		Commit:  min(r.Committed, r.PIndex),
+		Size:    r.Size,
+		Members: members,
+	}
 }
 
 func syncDir(path string) error {

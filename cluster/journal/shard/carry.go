@@ -41,7 +41,9 @@ func (s *Shard) scan(ctx context.Context, first, last uint64, f func(sequence ui
 
 // collect reads the operations of the given partitions from the messages that a trim is about to
 // remove, first to last. It returns the last sequence that it has read, which may be lower.
-func (s *Shard) collect(ctx context.Context, keys []messages.PartitionKey, first, last uint64) (c *journal.Carried, read uint64, err error) {
+func (s *Shard) collect(
+	ctx context.Context, keys []messages.PartitionKey, first, last uint64,
+) (c *journal.Carried, read uint64, err error) {
 	c = &journal.Carried{}
 	if len(keys) == 0 {
 		return c, last, nil
@@ -97,7 +99,10 @@ func (s *Shard) readCarried(ctx context.Context) (c *journal.Carried, trimmed ui
 // It does not affect normal delivery. It returns a *journal.GapError if some of the messages were
 // trimmed and the partition's operations were not carried over. next is the sequence at which to
 // continue after an error.
-func (s *Shard) Replay(ctx context.Context, key messages.PartitionKey, first, last uint64, f func(position int64, op journal.Operation) error) (next uint64, err error) {
+func (s *Shard) Replay(
+	ctx context.Context, key messages.PartitionKey, first, last uint64,
+	f func(position int64, op journal.Operation) error,
+) (next uint64, err error) {
 	// A replica that a split has moved here has checkpointed all its operations in the parent.
 	for next = max(first, s.stream.base+1); ; {
 		err := s.scan(ctx, next, last, func(sequence uint64, m journal.Message) error {

@@ -84,7 +84,8 @@ func (s *Shard) heartbeatDue(now time.Time) bool {
 		return false
 	}
 	out := len(s.heartbeats)
-	return out == 0 || s.received || now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.HeartbeatInterval)
+	return out == 0 || s.received ||
+		now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.HeartbeatInterval)
 }
 
 // sendHeartbeat publishes a heartbeat, bypassing the proposal queue.
@@ -214,11 +215,13 @@ func (set *Set) checkIsolation(s *Shard) {
 		if !isolated {
 			s.connectedAt.Store(set.clock.Now().UnixNano())
 			s.link.Store(linkUp)
-			s.log.Warn("journal shard is reachable again; this node can lead the shard's partitions", zap.Duration("last_heartbeat_age", silent))
+			s.log.Warn("journal shard is reachable again; this node can lead the shard's partitions",
+				zap.Duration("last_heartbeat_age", silent))
 		} else {
 			s.link.Store(linkIsolated)
 			if !set.halted.Load() {
-				s.log.Warn("heartbeat through a journal shard timed out; this node stops leading the shard's partitions", zap.Duration("last_heartbeat_age", silent))
+				s.log.Warn("heartbeat through a journal shard timed out; "+
+					"this node stops leading the shard's partitions", zap.Duration("last_heartbeat_age", silent))
 			}
 			s.failProposalsOnIsolation()
 			wakeup.Send(set.stepDownWake)

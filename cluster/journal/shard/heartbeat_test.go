@@ -42,16 +42,20 @@ func (s *droppingStream) Resign(context.Context) error {
 
 // isolatedSet returns a Set for node 1 of three, whose streams drop all messages. alive controls
 // whether node 2 appears alive. over, if not nil, wraps each stream.
-func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStream) journal.OrderedStream) (*Set, []*droppingStream) {
+func isolatedSet(
+	t *testing.T, alive *atomic.Bool, over func(int32, *droppingStream) journal.OrderedStream,
+) (*Set, []*droppingStream) {
 	t.Helper()
 	var streams []*droppingStream
 	set, err := Open(t.Context(), emptyNode{}, Options{
 		Node: 1, Incarnation: messages.NewTopicID(), Shards: 1, Logger: zap.NewNop(),
-		HeartbeatInterval: 5 * time.Millisecond, IsolatedAfter: 50 * time.Millisecond, TrimInterval: time.Hour, TrimBytes: 1000,
+		HeartbeatInterval: 5 * time.Millisecond, IsolatedAfter: 50 * time.Millisecond,
+		TrimInterval: time.Hour, TrimBytes: 1000,
 		Trim: func() TrimView {
-			return TrimView{Nodes: []messages.NodeID{1, 2, 3}, Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
-				return nil, id == 2 && alive.Load(), true
-			}}
+			return TrimView{Nodes: []messages.NodeID{1, 2, 3},
+				Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
+					return nil, id == 2 && alive.Load(), true
+				}}
 		},
 		OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
 			st := &droppingStream{Stream: journaltest.NewStream()}
@@ -91,7 +95,9 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 			for _, st := range streams {
 				st.connected.Store(true)
 			}
-			testkit.Eventually(t, func() bool { return !set.Shard(0).Isolated() && !set.Shard(journal.MetadataShard).Isolated() })
+			testkit.Eventually(t, func() bool {
+				return !set.Shard(0).Isolated() && !set.Shard(journal.MetadataShard).Isolated()
+			})
 			for _, st := range streams {
 				require.Equal(t, iteration, st.resignations.Load())
 				st.connected.Store(false)
@@ -105,7 +111,10 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 	st := &droppingStream{Stream: journaltest.NewStream()}
 	set := &Set{opts: Options{HeartbeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
-	s := &Shard{set: set, stream: offsetStream{inner: st}, log: set.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
+	s := &Shard{
+		set: set, stream: offsetStream{inner: st}, log: set.log,
+		proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{}),
+	}
 	at := time.Unix(1000, 0)
 	for _, step := range []struct {
 		after    time.Duration
@@ -143,7 +152,8 @@ func (s electingStream) Publish(id string, payload []byte, done func(uint64, err
 func TestElectionDoesNotIsolateNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		set, err := Open(t.Context(), emptyNode{}, Options{
-			Node: 1, Incarnation: messages.NewTopicID(), Logger: zap.NewNop(), HeartbeatInterval: 500 * time.Millisecond, IsolatedAfter: 2400 * time.Millisecond,
+			Node: 1, Incarnation: messages.NewTopicID(), Logger: zap.NewNop(),
+			HeartbeatInterval: 500 * time.Millisecond, IsolatedAfter: 2400 * time.Millisecond,
 			OpenStream: func(context.Context, int32) (journal.OrderedStream, error) {
 				return electingStream{journaltest.NewStream(), time.Now().Add(2200 * time.Millisecond)}, nil
 			},
@@ -171,11 +181,14 @@ func (s pendingStream) Publish(id string, payload []byte, done func(uint64, erro
 
 func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		set, _ := isolatedSet(t, new(atomic.Bool), func(_ int32, s *droppingStream) journal.OrderedStream { return pendingStream{s.Stream} })
+		set, _ := isolatedSet(t, new(atomic.Bool), func(_ int32, s *droppingStream) journal.OrderedStream {
+			return pendingStream{s.Stream}
+		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		for range 2 {
-			_, err := set.Shard(0).Propose(ctx, NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
+			_, err := set.Shard(0).Propose(ctx, NewProposal(),
+				journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
 			require.ErrorIs(t, err, ErrUnknownOutcome)
 			require.ErrorIs(t, err, journal.ErrMessagePending)
 			require.ErrorIs(t, err, messages.ErrNotLeader, "a fetcher must retry instead of failing its partition")
@@ -186,7 +199,10 @@ func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 // A heartbeat that is delivered late proves only that the stream was reachable when the heartbeat
 // was sent, so the shard records the send time.
 func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
-	sh := &Shard{stream: offsetStream{inner: journaltest.NewStream()}, log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
+	sh := &Shard{
+		stream: offsetStream{inner: journaltest.NewStream()}, log: zap.NewNop(),
+		proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{}),
+	}
 	began := time.Unix(1000, 0)
 	for i := range 3 {
 		sh.sendHeartbeat(began.Add(time.Duration(i) * time.Second))
@@ -273,7 +289,9 @@ func TestMirroredAppendsOfOneResponseShareMessages(t *testing.T) {
 				appends.Go(func() {
 					time.Sleep(time.Duration(partition/4*(partition-3)) * 400 * time.Microsecond)
 					op := journal.Operation{Kind: journal.OpAppend, Class: messages.ClassMirror, Batches: []byte{1}}
-					_, err := s.Propose(t.Context(), NewProposal(), journal.Entry{Key: messages.PartitionKey{Partition: partition}, Op: op})
+					_, err := s.Propose(t.Context(), NewProposal(), journal.Entry{
+						Key: messages.PartitionKey{Partition: partition}, Op: op,
+					})
 					assert.NoError(t, err)
 				})
 			}
@@ -283,7 +301,8 @@ func TestMirroredAppendsOfOneResponseShareMessages(t *testing.T) {
 		for range 20 {
 			respond()
 		}
-		require.Less(t, stream.others.Load(), int32(60), "without gathering, each response takes at least five messages")
+		require.Less(t, stream.others.Load(), int32(60),
+			"without gathering, each response takes at least five messages")
 	})
 }
 

@@ -146,7 +146,8 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 		// Without a leader, JetStream would continue with the stream's remaining members, whatever they lack.
 		for _, s := range set.States(ctx) {
 			if s.Err != nil || len(messages.NodesExcept(s.Following, gone)) <= s.Replicas/2 {
-				return false, errors.Join(fmt.Errorf("keep node %d in the journal until shard %s has a quorum without it", gone[0], s.Name), s.Err)
+				return false, errors.Join(fmt.Errorf("keep node %d in the journal until shard %s has a "+
+					"quorum without it", gone[0], s.Name), s.Err)
 			}
 		}
 		set.log.Info("removing the JetStream server of a removed node", zap.Int32("removed_node", int32(gone[0])))
@@ -158,7 +159,8 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 	states := set.streamStates(ctx)
 	next := set.Layout().Next()
 	// The stream of a new shard is created empty, and is spread over the racks before it gets partitions.
-	growing := next < journal.ShardsFor(len(messages.NodesExcept(v.Live, v.Cordoned))) && v.Settled && !set.halted.Load()
+	growing := next < journal.ShardsFor(len(messages.NodesExcept(v.Live, v.Cordoned))) && v.Settled &&
+		!set.halted.Load()
 	if growing {
 		states[next], err = set.prepareStream(ctx, next) // after an error, the other streams can still be moved
 	}
@@ -191,7 +193,8 @@ func (set *Set) prepareStream(ctx context.Context, id int32) (journal.StreamStat
 // affect placement.
 func (v PeersView) Complete() bool {
 	registered := slices.Collect(maps.Keys(v.Racks))
-	return len(messages.NodesExcept(v.Live, registered)) == 0 && len(messages.NodesExcept(registered, slices.Concat(v.Live, v.Cordoned))) == 0
+	return len(messages.NodesExcept(v.Live, registered)) == 0 &&
+		len(messages.NodesExcept(registered, slices.Concat(v.Live, v.Cordoned))) == 0
 }
 
 // StreamsPlaced reports whether all streams are healthy, spread over the racks and off cordoned nodes.
@@ -216,10 +219,12 @@ func (set *Set) startMove(ctx context.Context, m streamMove) error {
 		return err
 	}
 	if m.from == messages.NoNode {
-		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", m.shard), zap.Int32("new_leader", int32(m.to)))
+		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", m.shard),
+			zap.Int32("new_leader", int32(m.to)))
 		return st.StepDown(ctx, m.to)
 	}
-	set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", m.shard), zap.Int32("from_node", int32(m.from)), zap.Int32("to_node", int32(m.to)))
+	set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", m.shard),
+		zap.Int32("from_node", int32(m.from)), zap.Int32("to_node", int32(m.to)))
 	return st.Move(ctx, m.from, m.to)
 }
 

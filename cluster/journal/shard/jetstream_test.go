@@ -32,14 +32,23 @@ func TestRebalancingChoosesNextStep(t *testing.T) {
 		"even":                      {PeersView{Live: three}, even, nil, true},
 		"fourth node":               {PeersView{Live: four}, even, []streamMove{{0, 3, 4}}, true},
 		"fourth node during a move": {PeersView{Live: four}, streams{0: even[0], 1: even[1], 2: moving}, nil, false},
-		"stream replica is lagging": {PeersView{Live: four}, streams{0: even[0], 1: even[1], 2: on(1, 1, 2)}, nil, false},
-		"uneven leaders":            {PeersView{Live: three}, streams{0: even[0], 1: even[0]}, []streamMove{{0, messages.NoNode, 2}}, true},
+		"stream replica is lagging": {
+			PeersView{Live: four}, streams{0: even[0], 1: even[1], 2: on(1, 1, 2)}, nil, false,
+		},
+		"uneven leaders": {
+			PeersView{Live: three}, streams{0: even[0], 1: even[0]}, []streamMove{{0, messages.NoNode, 2}}, true,
+		},
 		"metadata does not count": {
-			PeersView{Live: nodes{1, 2, 3, 4, 5, 6}}, streams{journal.MetadataShard: on(4, 4, 5, 6), 0: on(1, 1, 2, 3), 1: on(5, 3, 5, 6)},
+			PeersView{Live: nodes{1, 2, 3, 4, 5, 6}},
+			streams{journal.MetadataShard: on(4, 4, 5, 6), 0: on(1, 1, 2, 3), 1: on(5, 3, 5, 6)},
 			[]streamMove{{0, 3, 4}}, true,
 		},
-		"third rack":               {PeersView{Live: four, Racks: rackOf}, even, []streamMove{{0, 2, 4}, {1, 1, 4}}, false},
-		"cordoned node":            {PeersView{Live: four, Cordoned: nodes{1}}, even, []streamMove{{0, 1, 4}, {1, 1, 4}}, false},
+		"third rack": {
+			PeersView{Live: four, Racks: rackOf}, even, []streamMove{{0, 2, 4}, {1, 1, 4}}, false,
+		},
+		"cordoned node": {
+			PeersView{Live: four, Cordoned: nodes{1}}, even, []streamMove{{0, 1, 4}, {1, 1, 4}}, false,
+		},
 		"drained node stays empty": {PeersView{Live: four, Racks: rackOf, Cordoned: nodes{4}}, even, nil, true},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -145,7 +145,9 @@ func (s *Shard) publishLoop(ctx context.Context) {
 			if wait > 0 && s.set.clock.Sleep(ctx, wait) != nil {
 				return
 			}
-			s.stream.Publish(author.MessageID(number), payload, func(sequence uint64, err error) { s.handlePublishResult(number, sequence, err) })
+			s.stream.Publish(author.MessageID(number), payload, func(sequence uint64, err error) {
+				s.handlePublishResult(number, sequence, err)
+			})
 			s.mu.Lock()
 			s.sending = 0
 			s.mu.Unlock()
@@ -239,7 +241,8 @@ func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 		// Around an election, JetStream can lose a message but keep rejecting its ID as a duplicate
 		// for two minutes. Resending it would block this node's later messages for that long, so
 		// give up on it. ErrNotLeader makes fetchers retry instead of failing their partitions.
-		s.failLocked(s.proposer.Rejected(number), fmt.Errorf("%w: %w: %w", messages.ErrNotLeader, ErrUnknownOutcome, err))
+		s.failLocked(s.proposer.Rejected(number),
+			fmt.Errorf("%w: %w: %w", messages.ErrNotLeader, ErrUnknownOutcome, err))
 	case errors.Is(err, messages.ErrTooLarge):
 		s.failLocked(s.proposer.Rejected(number), err)
 	default:
@@ -258,7 +261,8 @@ func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 func (s *Shard) failProposalsOnIsolation() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.failAllLocked(fmt.Errorf("node is isolated from journal shard %d: %w: %w", s.id, messages.ErrNotLeader, ErrUnknownOutcome))
+	s.failAllLocked(fmt.Errorf("node is isolated from journal shard %d: %w: %w",
+		s.id, messages.ErrNotLeader, ErrUnknownOutcome))
 }
 
 // failAllLocked fails all pending proposals. Those already sent may still be delivered.

@@ -29,8 +29,9 @@ type usage struct {
 	delivered atomic.Int64 // size of all messages that this process has received
 	offset    atomic.Int64 // the stream's last measured size, minus delivered at that time
 	measured  atomic.Bool
-	carried   atomic.Int64 // size of the operations that the last trim carried over; the stream's limit is that much higher
-	pending   atomic.Int64 // size of this node's admitted appends that were not delivered yet
+	// Size of the operations that the last trim carried over; the stream's limit is that much higher.
+	carried atomic.Int64
+	pending atomic.Int64 // size of this node's admitted appends that were not delivered yet
 }
 
 func (u *usage) stored() int64 { return u.offset.Load() + u.delivered.Load() - u.carried.Load() }
@@ -57,7 +58,8 @@ func (s *Shard) admit(ctx context.Context, op journal.Operation) (release func()
 		}
 		u.pending.Add(-size)
 		if (free < 0 && stored > limit/2) || s.set.clock.Sleep(ctx, reservePoll) != nil {
-			return nil, fmt.Errorf("%w: shard %d accepts no records until it is trimmed; consider raising kagami.journal.max.bytes: %w", journal.ErrJournalFull, s.id, messages.ErrNotLeader)
+			return nil, fmt.Errorf("%w: shard %d accepts no records until it is trimmed; "+
+				"consider raising kagami.journal.max.bytes: %w", journal.ErrJournalFull, s.id, messages.ErrNotLeader)
 		}
 	}
 }

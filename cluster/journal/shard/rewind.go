@@ -21,7 +21,8 @@ func (s *Shard) verifyHistory(ctx context.Context) {
 	at := s.set.opts.Guard.LastDelivered(journal.ShardName(s.id))
 	for at.Sequence > 0 {
 		err := s.stream.Follow(ctx, at.Sequence, func(_ uint64, payload []byte) error {
-			if err := s.compareMessage(journal.ShardRecord{Sequence: at.Sequence, Fingerprint: at.Fingerprint}, payload); err != nil {
+			if err := s.compareMessage(journal.ShardRecord{Sequence: at.Sequence, Fingerprint: at.Fingerprint},
+				payload); err != nil {
 				return err
 			}
 			return errReplayDone
@@ -87,6 +88,7 @@ func (set *Set) checkRewoundNodes() {
 	}
 	nodes := set.opts.RewoundNodes()
 	if halt := len(nodes) > 0; set.halted.Swap(halt) != halt && halt {
-		set.log.Error("some nodes have applied writes that the journal has lost, so this node leads no partitions; keep all data directories and see docs/how-to/recover-a-cluster.md", zap.Any("nodes", nodes))
+		set.log.Error("some nodes have applied writes that the journal has lost, so this node leads no partitions; "+
+			"keep all data directories and see docs/how-to/recover-a-cluster.md", zap.Any("nodes", nodes))
 	}
 }

@@ -35,7 +35,10 @@ type Applier interface {
 	// missed returns a partition's operations in those messages, and false if some after the position
 	// applied were not carried over. Skip must durably apply them or mark the replica as out of sync, and
 	// then store record as the node's new position.
-	Skip(record journal.ShardRecord, missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool)) error
+	Skip(
+		record journal.ShardRecord,
+		missed func(key messages.PartitionKey, applied int64) ([]journal.CarriedOperation, bool),
+	) error
 
 	// Split reports that the partitions for which moved returns true continue in a new shard. It must
 	// durably checkpoint their replicas, so that none needs this shard again, and then store record as the
@@ -156,7 +159,8 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 		opts: o, host: host, log: o.Logger.Named("journal"), clock: o.Clock, stop: stop,
 		author:            journal.Author{Node: o.Node, Incarnation: o.Incarnation},
 		window:            journal.NewWindow(0),
-		heartbeatReturned: make(chan struct{}, 1), notifyWake: make(chan struct{}, 1), stepDownWake: make(chan struct{}, 1),
+		heartbeatReturned: make(chan struct{}, 1), notifyWake: make(chan struct{}, 1),
+		stepDownWake: make(chan struct{}, 1),
 	}
 	for id := journal.MetadataShard; id < journal.ShardsMax; id++ {
 		record := host.LoadRecord(id)
@@ -185,10 +189,12 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 
 func (set *Set) newShard(id int32, st journal.OrderedStream, record journal.ShardRecord) *Shard {
 	s := &Shard{
-		set: set, id: id, stream: offsetStream{inner: st}, splitAt: record.SplitAt, log: set.log.With(zap.Int32("shard", id)),
+		set: set, id: id, stream: offsetStream{inner: st}, splitAt: record.SplitAt,
+		log:      set.log.With(zap.Int32("shard", id)),
 		proposer: journal.NewProposer(set.author, journal.ProposerOptions{Window: set.window}),
 		waiting:  make(map[journal.Ticket]*Proposal), lastSeen: make(map[messages.NodeID]int64),
-		ready: make(chan struct{}), verified: make(chan struct{}), publishWake: make(chan struct{}, 1), leaderless: make(chan struct{}, 1),
+		ready: make(chan struct{}), verified: make(chan struct{}), publishWake: make(chan struct{}, 1),
+		leaderless:   make(chan struct{}, 1),
 		checkpointed: record, last: record, gapEnd: record.Sequence,
 	}
 	if s.splitAt > 0 {

@@ -103,7 +103,9 @@ func (s *Shard) deliverLoop(ctx context.Context) {
 			return
 		}
 		if gap := (*journal.GapError)(nil); errors.As(err, &gap) {
-			s.log.Warn("journal messages that this node has not applied were already deleted; restoring its replicas from carried operations or from other nodes", zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
+			s.log.Warn("journal messages that this node has not applied were already deleted; "+
+				"restoring its replicas from carried operations or from other nodes",
+				zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
 			if err = s.skipGap(ctx, gap); err == nil {
 				continue
 			}

@@ -26,7 +26,11 @@ func (set *Set) Split(ctx context.Context, id int32) error {
 	parent := set.Shard(journal.Parent(id))
 	_, err := set.opts.OpenStream(ctx, id) // creates the stream, so that readers of the parent need not wait for that
 	if err == nil {
-		mark := journal.Mark{Below: math.MaxInt64, CarriedBytes: parent.usage.carried.Load(), Splits: []journal.Split{{Shard: id}}}
+		mark := journal.Mark{
+			Below:        math.MaxInt64,
+			CarriedBytes: parent.usage.carried.Load(),
+			Splits:       []journal.Split{{Shard: id}},
+		}
 		err = parent.publish(ctx, mark.Message(set.author))
 	}
 	if err != nil {
@@ -58,7 +62,9 @@ func (s *Shard) switchTo(ctx context.Context, split journal.Split) error {
 	}
 	record := journal.ShardRecord{Sequence: journal.SplitBase(split.Shard), Covered: s.Covered(), SplitAt: split.At}
 	next := set.Layout().With(split.Shard)
-	applier, err := s.applier.Split(split.Shard, record, func(key messages.PartitionKey) bool { return next.ShardOf(key) == split.Shard })
+	applier, err := s.applier.Split(split.Shard, record, func(key messages.PartitionKey) bool {
+		return next.ShardOf(key) == split.Shard
+	})
 	if err != nil {
 		return err
 	}
@@ -74,7 +80,8 @@ func (s *Shard) switchTo(ctx context.Context, split journal.Split) error {
 	// Leadership claims that reached the parent after the split were refused, and must be repeated.
 	child.notifyDue.Store(true)
 	wakeup.Send(set.notifyWake)
-	child.log.Info("switched partitions to a new journal shard", zap.Int32("parent", s.id), zap.Uint64("parent_sequence", split.At))
+	child.log.Info("switched partitions to a new journal shard", zap.Int32("parent", s.id),
+		zap.Uint64("parent_sequence", split.At))
 	return nil
 }
 
@@ -122,7 +129,9 @@ func (o offsetStream) Publish(id string, payload []byte, done func(uint64, error
 }
 
 func (o offsetStream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
-	err := o.inner.Follow(ctx, from-o.base, func(sequence uint64, payload []byte) error { return f(sequence+o.base, payload) })
+	err := o.inner.Follow(ctx, from-o.base, func(sequence uint64, payload []byte) error {
+		return f(sequence+o.base, payload)
+	})
 	if gap, ok := errors.AsType[*journal.GapError](err); ok {
 		return &journal.GapError{Journal: gap.Journal, Next: gap.Next + o.base, First: gap.First + o.base}
 	}

@@ -34,7 +34,13 @@ func (set *Set) States(ctx context.Context) []Status {
 	var out []Status
 	for s := range set.All() {
 		_, checkpointed := s.Records()
-		out = append(out, Status{Name: journal.ShardName(s.id), id: s.id, Applied: s.applied.Load(), Stable: checkpointed.Needs(), Isolated: s.Isolated()})
+		out = append(out, Status{
+			Name:     journal.ShardName(s.id),
+			id:       s.id,
+			Applied:  s.applied.Load(),
+			Stable:   checkpointed.Needs(),
+			Isolated: s.Isolated(),
+		})
 	}
 	var requests sync.WaitGroup
 	for i := range out {

@@ -27,7 +27,9 @@ type TrimView struct {
 	// SoleCopies returns the partitions that inShard selects, that have a replica on one of the given nodes,
 	// and whose committed records are not all known to be on another node. It is called before a
 	// trim removes messages that those nodes have not checkpointed.
-	SoleCopies func(ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool) []messages.PartitionKey
+	SoleCopies func(
+		ctx context.Context, nodes []messages.NodeID, inShard func(messages.PartitionKey) bool,
+	) []messages.PartitionKey
 }
 
 // NeedsTrim reports whether a disk or a stream is so full that a trim may soon pass a node that has not written a
@@ -46,7 +48,8 @@ func (set *Set) trimLoop(ctx context.Context) {
 		if v := set.opts.Trim(); v.IsController && !set.halted.Load() {
 			for s := range set.All() {
 				if err := set.Trim(ctx, v, s.id); err != nil && ctx.Err() == nil {
-					set.log.Warn("deleting old messages from a journal shard failed; will retry", zap.Int32("shard", s.id), zap.Error(err))
+					set.log.Warn("deleting old messages from a journal shard failed; will retry",
+						zap.Int32("shard", s.id), zap.Error(err))
 				}
 			}
 		}
@@ -74,7 +77,8 @@ func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal
 	if live < set.opts.Replicas {
 		return nil
 	}
-	set.log.Info("increasing the replication factor of a journal stream", zap.Int32("shard", id), zap.Int("old_replicas", state.Replicas), zap.Int("new_replicas", set.opts.Replicas))
+	set.log.Info("increasing the replication factor of a journal stream", zap.Int32("shard", id),
+		zap.Int("old_replicas", state.Replicas), zap.Int("new_replicas", set.opts.Replicas))
 	return st.Scale(ctx, set.opts.Replicas)
 }
 
@@ -110,7 +114,8 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 		return nil
 	}
 	for _, node := range abandoned {
-		set.log.Warn("journal shard is too large to keep messages for a node that is down or cannot write checkpoints; that node must copy its replicas when it recovers",
+		set.log.Warn("journal shard is too large to keep messages for a node that is down or cannot write "+
+			"checkpoints; that node must copy its replicas when it recovers",
 			zap.Int32("shard", id), zap.Int32("abandoned_node", int32(node)), zap.Uint64("bytes", state.Bytes))
 	}
 	if id == journal.MetadataShard {
@@ -160,7 +165,9 @@ func progressOf(v TrimView, id int32, first uint64, stale bool) []journal.Progre
 // that they have for the partitions in sole, and then the mark. If the stream is full, it raises the
 // size limit to make room. Afterwards the limit exceeds the configured one by the size of the
 // carried operations, so that they take no space from other partitions.
-func (s *Shard) carryAndPurge(ctx context.Context, state journal.StreamState, last uint64, sole []messages.PartitionKey, mark journal.Mark) error {
+func (s *Shard) carryAndPurge(
+	ctx context.Context, state journal.StreamState, last uint64, sole []messages.PartitionKey, mark journal.Mark,
+) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, carryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	carried, last, err := s.collect(ctx, sole, state.First, last)

@@ -67,7 +67,8 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 			return f
 		})
 		testkit.Eventually(t, func() bool {
-			return set.Isolated(journal.MetadataShard) && set.Shard(journal.MetadataShard).applied.Load() == 10 && set.Shard(0).applied.Load() == 10
+			return set.Isolated(journal.MetadataShard) && set.Shard(journal.MetadataShard).applied.Load() == 10 &&
+				set.Shard(0).applied.Load() == 10
 		})
 		synctest.Wait() // time now stands still, so no heartbeat is stored while a trim raises the limit
 		set.Shard(0).covered.Store(0)
@@ -75,20 +76,27 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 			Nodes: []messages.NodeID{1, 2},
 			Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 				needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
-				return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
+				return []journal.ShardProgress{
+					{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs},
+					{Shard: 0, Applied: 10, Checkpointed: needs},
+				}, id == 1, true
 			},
-			SoleCopies: func(context.Context, []messages.NodeID, func(messages.PartitionKey) bool) []messages.PartitionKey {
+			SoleCopies: func(
+				context.Context, []messages.NodeID, func(messages.PartitionKey) bool,
+			) []messages.PartitionKey {
 				return nil
 			},
 		}
 		set.Shard(journal.MetadataShard).applied.Store(8)
 		require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
-		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "stale metadata must not abandon a node")
+		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(),
+			"stale metadata must not abandon a node")
 		set.Shard(journal.MetadataShard).applied.Store(10)
 
 		set.opts.TrimBytes = 1 << 30
 		require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
-		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "a small stream keeps a dead node's messages")
+		require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(),
+			"a small stream keeps a dead node's messages")
 		lowOnSpace := v
 		lowOnSpace.BytesMax = 1000
 		require.NoError(t, set.Trim(t.Context(), lowOnSpace, journal.MetadataShard))
@@ -108,9 +116,10 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 
 // A live node that cannot write checkpoints must not fill the stream for the other nodes.
 func TestNodeWithoutCheckpointsIsAbandoned(t *testing.T) {
-	v := TrimView{Nodes: []messages.NodeID{1, 2}, Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
-		return []journal.ShardProgress{{Checkpointed: map[messages.NodeID]uint64{1: 90, 2: 20}[id]}}, true, true
-	}}
+	v := TrimView{Nodes: []messages.NodeID{1, 2},
+		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
+			return []journal.ShardProgress{{Checkpointed: map[messages.NodeID]uint64{1: 90, 2: 20}[id]}}, true, true
+		}}
 	trim := func(first uint64, size int64) uint64 {
 		keep, _ := journal.Trim(first, size, 100, progressOf(v, 0, first, false))
 		return keep

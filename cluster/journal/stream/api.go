@@ -28,10 +28,11 @@ const (
 	codeMessageSize    jetstream.ErrorCode = 10054 // the message exceeds the stream's max_msg_size
 	codeStreamExists   jetstream.ErrorCode = 10058 // the stream exists with a different configuration
 	codeStreamNotFound jetstream.ErrorCode = 10059
-	codeStoreFailed    jetstream.ErrorCode = 10077 // the message could not be stored, for example because the stream is full
-	codeStreamOffline  jetstream.ErrorCode = 10118
-	codeIDInProcess    jetstream.ErrorCode = 10158
-	codeTooMany        jetstream.ErrorCode = 10167
+	// The message could not be stored, for example because the stream is full.
+	codeStoreFailed   jetstream.ErrorCode = 10077
+	codeStreamOffline jetstream.ErrorCode = 10118
+	codeIDInProcess   jetstream.ErrorCode = 10158
+	codeTooMany       jetstream.ErrorCode = 10167
 )
 
 // isAPIError reports whether err is a JetStream error with one of the codes.
@@ -45,7 +46,8 @@ func isAPIError(err error, codes ...jetstream.ErrorCode) bool {
 func Retriable(err error) bool {
 	return isAPIError(err, codeNoPeers, codeNotAvailable, codeNotLeader, codeNoResources, codeStreamOffline) ||
 		errors.Is(err, nats.ErrNoResponders) || errors.Is(err, errAttemptTimedOut) || errors.Is(err, bus.ErrNoLeader) ||
-		errors.Is(err, nats.ErrDisconnected) || errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, nats.ErrReconnectBufExceeded)
+		errors.Is(err, nats.ErrDisconnected) || errors.Is(err, nats.ErrConnectionReconnecting) ||
+		errors.Is(err, nats.ErrReconnectBufExceeded)
 }
 
 var (
@@ -173,7 +175,9 @@ func (st *Stream) quorumInfo(ctx context.Context) (*jetstream.StreamInfo, error)
 	})
 }
 
-func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamInfo) bool) (*jetstream.StreamInfo, error) {
+func (st *Stream) awaitInfo(
+	ctx context.Context, accept func(*jetstream.StreamInfo) bool,
+) (*jetstream.StreamInfo, error) {
 	info := new(jetstream.StreamInfo)
 	err := st.streams.retry(ctx, func(ctx context.Context) error {
 		*info = jetstream.StreamInfo{}
@@ -195,7 +199,9 @@ func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamIn
 // from the replica list, so the leader is missing from that list only in its own response.
 func isFromLeader(info *jetstream.StreamInfo) bool {
 	return info.Cluster != nil && info.Cluster.Leader != "" &&
-		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == info.Cluster.Leader })
+		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool {
+			return p.Name == info.Cluster.Leader
+		})
 }
 
 // hasQuorum reports whether a majority of a stream's replicas have responded to its leader so
@@ -225,7 +231,12 @@ func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 	if err != nil {
 		return journal.StreamState{}, fmt.Errorf("read state of journal %s: %w", st.name, err)
 	}
-	out := journal.StreamState{Bytes: info.State.Bytes, Replicas: info.Config.Replicas, MessageCount: info.State.Msgs, Moving: info.Cluster.Desired != nil}
+	out := journal.StreamState{
+		Bytes:        info.State.Bytes,
+		Replicas:     info.Config.Replicas,
+		MessageCount: info.State.Msgs,
+		Moving:       info.Cluster.Desired != nil,
+	}
 	out.First, out.Last = bounds(info)
 	var isNode bool
 	if out.Leader, isNode = bus.NodeOfServer(info.Cluster.Leader); !isNode {

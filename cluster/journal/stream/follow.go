@@ -39,14 +39,17 @@ const (
 //
 // It returns a *journal.GapError if the next message was purged, and journal.ErrJournalRewound if
 // the stream ends before a message that was already read.
-func (st *Stream) Follow(ctx context.Context, firstSequence uint64, f func(sequence uint64, payload []byte) error) error {
+func (st *Stream) Follow(
+	ctx context.Context, firstSequence uint64, f func(sequence uint64, payload []byte) error,
+) error {
 	sub, err := st.streams.read.SubscribeSync(st.follow)
 	if err != nil {
 		return st.followError(ctx, err)
 	}
 	defer func() {
 		if err := sub.Unsubscribe(); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
-			st.streams.log.Debug("unsubscribing from a journal stream failed", zap.String("journal", st.name), zap.Error(err))
+			st.streams.log.Debug("unsubscribing from a journal stream failed",
+				zap.String("journal", st.name), zap.Error(err))
 		}
 	}()
 	if err := sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, st.streams.opts.FollowBytesMax); err != nil {
@@ -277,7 +280,8 @@ func (r *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err erro
 	if err != nil {
 		return 0, err
 	}
-	defer sub.Unsubscribe()                              //nolint:errcheck // the next request reports a closed connection
+	//nolint:errcheck // the next request reports a closed connection
+	defer sub.Unsubscribe()
 	if err := sub.SetPendingLimits(-1, -1); err != nil { // the request already limits the response size
 		return 0, err
 	}

@@ -47,7 +47,12 @@ func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, 
 		s.work.Go(func() { done(0, cluster.ErrClosed) })
 		return
 	}
-	m := &nats.Msg{Subject: st.subject, Reply: s.acks + strconv.FormatUint(number, 10), Data: payload, Header: nats.Header{}}
+	m := &nats.Msg{
+		Subject: st.subject,
+		Reply:   s.acks + strconv.FormatUint(number, 10),
+		Data:    payload,
+		Header:  nats.Header{},
+	}
 	if id != "" {
 		m.Header[jetstream.MsgIDHeader] = []string{id}
 	}
@@ -60,8 +65,10 @@ func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, 
 	}
 	switch {
 	case errors.Is(err, nats.ErrMaxPayload):
-		err = fmt.Errorf("%w: %d bytes, the limit is %d (%d MiB or half of kagami.journal.max.bytes); use smaller batches or a single-node cluster",
-			messages.ErrTooLarge, len(payload), min(int64(s.messageBytesMax()), s.send.MaxPayload()), s.server.BatchBytesMax()>>20)
+		err = fmt.Errorf("%w: %d bytes, the limit is %d (%d MiB or half of kagami.journal.max.bytes); "+
+			"use smaller batches or a single-node cluster",
+			messages.ErrTooLarge, len(payload), min(int64(s.messageBytesMax()), s.send.MaxPayload()),
+			s.server.BatchBytesMax()>>20)
 	case errors.Is(err, nats.ErrConnectionClosed):
 		err = cluster.ErrClosed
 	default:
@@ -158,7 +165,9 @@ func parseAck(m *nats.Msg) (uint64, error) {
 }
 
 func (c *Client) handleDisconnect(err error) {
-	c.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool { return true })
+	c.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool {
+		return true
+	})
 }
 
 func orClosed(err error) error {
@@ -172,7 +181,8 @@ func orClosed(err error) error {
 func (c *Client) expirePublishes(ctx context.Context) {
 	for c.opts.Clock.Sleep(ctx, c.opts.PublishTimeout/8) == nil {
 		now := c.opts.Clock.Now()
-		c.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, c.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })
+		c.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, c.opts.PublishTimeout),
+			func(p *publish) bool { return now.After(p.expires) })
 	}
 }
 

@@ -89,7 +89,9 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 	s := &Client{opts: o, log: o.Logger.Named("streams"), server: srv, waiting: make(map[uint64]*publish)}
 	s.opts.FollowBytesMax = max(o.FollowBytesMax, srv.PayloadBytesMax())
 	var err error
-	s.send, err = srv.Connect("journal-send", s.log, nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { s.handleDisconnect(err) }))
+	s.send, err = srv.Connect("journal-send", s.log, nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
+		s.handleDisconnect(err)
+	}))
 	if err != nil {
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
@@ -162,7 +164,13 @@ func JetStreamName(name string) string { return streamPrefix + bus.SubjectToken(
 
 func (c *Client) stream(name string) *Stream {
 	token := bus.SubjectToken(name)
-	return &Stream{streams: c, name: name, stream: JetStreamName(name), subject: journalPrefix + token, follow: followPrefix + token}
+	return &Stream{
+		streams: c,
+		name:    name,
+		stream:  JetStreamName(name),
+		subject: journalPrefix + token,
+		follow:  followPrefix + token,
+	}
 }
 
 // Open returns the named stream and creates it if necessary. It retries until ctx is cancelled,
@@ -233,7 +241,8 @@ func (st *Stream) create(ctx context.Context, o Options) error {
 		return nil
 	}
 	if err := st.StepDown(ctx, *o.Leader); err != nil {
-		st.streams.log.Info("moving a new journal stream to its preferred leader failed", zap.String("journal", st.name), zap.Error(err))
+		st.streams.log.Info("moving a new journal stream to its preferred leader failed",
+			zap.String("journal", st.name), zap.Error(err))
 	}
 	return nil
 }
@@ -242,7 +251,8 @@ func (st *Stream) create(ctx context.Context, o Options) error {
 func (st *Stream) adoptExisting(ctx context.Context, info *jetstream.StreamInfo) error {
 	c := info.Config
 	want := st.config(Options{})
-	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil || c.RePublish.Destination != st.follow ||
+	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil ||
+		c.RePublish.Destination != st.follow ||
 		c.Discard != jetstream.DiscardNew || c.MaxAge != 0 || !c.AllowDirect {
 		return fmt.Errorf("%w: stream %s was not created by Kagami", cluster.ErrBadOption, st.stream)
 	}

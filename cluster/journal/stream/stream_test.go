@@ -180,7 +180,8 @@ func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	}, "preferred leader")
 
 	early := startReader(t, first, 1, false)
-	publishWithRetry(t, first, numberedMessages(1, 1)...) // publishes fail until the new leader's subscription has propagated
+	// Publishes fail until the new leader's subscription has propagated.
+	publishWithRetry(t, first, numberedMessages(1, 1)...)
 	got := publishAll(first, numberedMessages(1, 500)...)
 	for i, p := range got {
 		require.Equal(t, published{uint64(i + 1), nil}, p)
@@ -284,7 +285,8 @@ func TestSlowReaderRefetchesDroppedMessages(t *testing.T) {
 	require.Equal(t, 128<<10, s.opts.FollowBytesMax)
 	st, err := s.Open(bustest.Context(t), "slow", 3)
 	require.NoError(t, err)
-	// Until the subscription has reached the stream's leader, only the periodic check finds a new message, and that is off here.
+	// Until the subscription has reached the stream's leader, only the periodic check finds a new message, and that is
+	// off here.
 	publishWithRetry(t, st, "m1")
 	slow := startReader(t, st, 1, true)
 	slow.proceed <- struct{}{}
@@ -386,11 +388,31 @@ func TestStreamInfoNeedsLeaderWithQuorum(t *testing.T) {
 		leader, trusted bool
 	}{
 		{"no cluster", nil, false, false},
-		{"no leader", &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
-		{"response from a follower", &jetstream.ClusterInfo{Leader: "b", Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
-		{"leader, all there", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Second, false), peer("c", 0, false)}}, true, true},
-		{"leader, one lost", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Hour, false), peer("c", 0, false)}}, true, true},
-		{"isolated leader", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", 4*time.Second, false), peer("c", 0, true)}}, true, false},
+		{
+			"no leader", &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{
+				peer("b", 0, false), peer("c", 0, false),
+			}}, false, false,
+		},
+		{
+			"response from a follower", &jetstream.ClusterInfo{
+				Leader: "b", Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)},
+			}, false, false,
+		},
+		{
+			"leader, all there", &jetstream.ClusterInfo{
+				Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Second, false), peer("c", 0, false)},
+			}, true, true,
+		},
+		{
+			"leader, one lost", &jetstream.ClusterInfo{
+				Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Hour, false), peer("c", 0, false)},
+			}, true, true,
+		},
+		{
+			"isolated leader", &jetstream.ClusterInfo{
+				Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", 4*time.Second, false), peer("c", 0, true)},
+			}, true, false,
+		},
 		{"one replica", &jetstream.ClusterInfo{Leader: "a"}, true, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -402,6 +424,8 @@ func TestStreamInfoNeedsLeaderWithQuorum(t *testing.T) {
 }
 
 func TestMessageIDInProcessIsReportedAsPending(t *testing.T) {
-	_, err := parseAck(&nats.Msg{Data: []byte(`{"error":{"code":409,"err_code":10158,"description":"duplicate message id is in process"}}`)})
+	_, err := parseAck(&nats.Msg{
+		Data: []byte(`{"error":{"code":409,"err_code":10158,"description":"duplicate message id is in process"}}`),
+	})
 	require.ErrorIs(t, err, journal.ErrMessagePending)
 }

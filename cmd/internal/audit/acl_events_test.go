@@ -14,17 +14,20 @@ import (
 func TestHistoryShowsOnlyThisMirrorsACLChanges(t *testing.T) {
 	entry := func(id byte, name string, mirrors ...string) metadata.StoredACL {
 		return metadata.StoredACL{ID: messages.TopicID{15: id}, Mirrors: mirrors, ACL: messages.ACL{
-			Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: name, Principal: "User:alice", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLDeny,
+			Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: name, Principal: "User:alice", Host: "*",
+			Operation: messages.ACLRead, Permission: messages.ACLDeny,
 		}}
 	}
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	node := messages.Requester{Principal: "User:node-1", ClientID: "mirror-m"}
 	ops := messages.Requester{Principal: "User:ops"}
-	f.writeMetadata(node, metadata.ACLRecord(entry(1, "pay", "m")), metadata.ACLRecord(entry(2, "pick", "m")), metadata.ACLRecord(entry(3, "other", "another")))
+	f.writeMetadata(node, metadata.ACLRecord(entry(1, "pay", "m")), metadata.ACLRecord(entry(2, "pick", "m")),
+		metadata.ACLRecord(entry(3, "other", "another")))
 	f.writeMetadata(ops, metadata.ACLRecord(entry(4, "own")), metadata.ACLRecord(entry(1, "pay")))
 	f.writeMetadata(node, metadata.RemoveACLRecord(messages.TopicID{15: 2}))
-	f.writeMetadata(ops, metadata.RemoveACLRecord(messages.TopicID{15: 1}), metadata.RemoveACLRecord(messages.TopicID{15: 3}))
+	f.writeMetadata(ops, metadata.RemoveACLRecord(messages.TopicID{15: 1}),
+		metadata.RemoveACLRecord(messages.TopicID{15: 3}))
 	many := make([]metadata.Record, 0, 25)
 	for i := range 25 {
 		many = append(many, metadata.ACLRecord(entry(byte(100+i), fmt.Sprintf("t%02d", i), "m")))

@@ -118,7 +118,8 @@ func (o Options) validate() (at int64, err error) {
 		return 0, UsageError("--at: " + err.Error())
 	}
 	if moment.After(now) {
-		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", history.ErrNoSuchTime, o.At, history.FormatTime(now.UnixMilli()))
+		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s",
+			history.ErrNoSuchTime, o.At, history.FormatTime(now.UnixMilli()))
 	}
 	return moment.UnixMilli(), nil
 }

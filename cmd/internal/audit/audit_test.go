@@ -100,9 +100,15 @@ func TestUnknownMirrorOrTimeOutsideHistoryFails(t *testing.T) {
 		is   error
 		want string
 	}{
-		{"unknown mirror", Options{Mirror: "x"}, history.ErrUnknownMirror, "no history found for x (known mirrors: another, m)"},
+		{
+			"unknown mirror", Options{Mirror: "x"}, history.ErrUnknownMirror,
+			"no history found for x (known mirrors: another, m)",
+		},
 		{"unknown mirror at a time", Options{Mirror: "x", At: fmt.Sprint(startMillis)}, history.ErrUnknownMirror, ""},
-		{"before the mirror", Options{At: history.FormatTime(startMillis)}, history.ErrNoSuchTime, "begins at 2026-03-01T12:00:01.000Z"},
+		{
+			"before the mirror", Options{At: history.FormatTime(startMillis)}, history.ErrNoSuchTime,
+			"begins at 2026-03-01T12:00:01.000Z",
+		},
 		{"after the mirror", Options{At: fmt.Sprint(f.millis)}, history.ErrNoSuchTime, "did not exist then"},
 		{"future", Options{At: "9999-01-01T00:00:00Z"}, history.ErrNoSuchTime, "in the future"},
 	} {
@@ -141,7 +147,8 @@ func TestRecreatedTopicIsShownWithItsNewID(t *testing.T) {
 	f.writeLifecycle()
 	who := messages.Requester{Principal: "User:dave"}
 	f.writeMetadata(who, removeTopicRecord(1))
-	f.writeMetadata(who, append(topicRecords("t", 7, 1), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
+	f.writeMetadata(who,
+		append(topicRecords("t", 7, 1), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
 	out, _, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, `topic deleted                     detail="id `+messages.TopicID{15: 1}.String())
@@ -162,7 +169,8 @@ func TestCompactedHistoryIsReportedAsIncomplete(t *testing.T) {
 	out, notes, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, "STOPPED -> LOG_TRUNCATION")
-	require.Equal(t, "Note: states are complete from "+hole+": older records were compacted (mirror.state.audit.retention.ms)\n", notes)
+	require.Equal(t, "Note: states are complete from "+hole+
+		": older records were compacted (mirror.state.audit.retention.ms)\n", notes)
 	_, _, err = runAudit(t, f.dir, Options{At: history.FormatTime(f.millis - 2000)})
 	require.ErrorIs(t, err, history.ErrNoSuchTime)
 	require.ErrorContains(t, err, "complete only from "+hole)
@@ -176,14 +184,16 @@ func TestAuditWorksAfterSnapshotReplacesMetadataLog(t *testing.T) {
 	f.writeState("m", "t", 0, messages.StateMirroring, messages.StateUnknown, 0)
 	f.writeState("m", "t", 0, messages.StatePausing, messages.StateUnknown, 0)
 	records := append(topicRecords(messages.MirrorStateTopic, 9, 1), topicRecords("t", 1, 1)...)
-	f.writeSnapshot(100, append(records, mirrorConfig("bootstrap.servers", "a:1"), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m.paused"))...)
+	f.writeSnapshot(100, append(records, mirrorConfig("bootstrap.servers", "a:1"),
+		configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m.paused"))...)
 	out, notes, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Equal(t, 2, strings.Count(out, "\n"))
 	require.Empty(t, notes)
 
 	known := history.FormatTime(f.millis)
-	f.writeMetadata(messages.Requester{Principal: "User:eve"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
+	f.writeMetadata(messages.Requester{Principal: "User:eve"},
+		configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
 	out, notes, err = runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, "resume requested                  by=User:eve")
@@ -300,7 +310,9 @@ func TestFollowPrintsRecordsAppendedToDataDirectory(t *testing.T) {
 	g := &lineWriter{lines: make(chan string, 100)}
 	ended := make(chan error, 1)
 	go func() {
-		ended <- Run(ctx, Options{Mirror: "m", Data: f.dir, Follow: true, Out: g, Err: &bytes.Buffer{}, Clock: clock.Wall{}})
+		ended <- Run(ctx, Options{
+			Mirror: "m", Data: f.dir, Follow: true, Out: g, Err: &bytes.Buffer{}, Clock: clock.Wall{},
+		})
 	}()
 	next := func() string {
 		t.Helper()
@@ -322,7 +334,8 @@ func TestFollowPrintsRecordsAppendedToDataDirectory(t *testing.T) {
 	f.rollSegment(stateDir)
 	f.writeState("m", "t", 0, messages.StateMirroring, messages.StateUnknown, 0)
 	require.Contains(t, next(), "LOG_TRUNCATION -> MIRRORING")
-	f.writeMetadata(messages.Requester{Principal: "User:dave"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
+	f.writeMetadata(messages.Requester{Principal: "User:dave"},
+		configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
 	require.Contains(t, next(), "by=User:dave")
 	interrupt()
 	require.NoError(t, <-ended)

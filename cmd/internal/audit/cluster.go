@@ -26,8 +26,9 @@ const connectTimeout = 15 * time.Second
 type liveStateLog struct {
 	client *kgo.Client
 	mirror string
-	log    *kafkacli.StateLog // nil at first and after a failed fetch, so that the next read looks up the partition leader again
-	next   int64
+	// nil at first and after a failed fetch, so that the next read looks up the partition leader again.
+	log  *kafkacli.StateLog
+	next int64
 }
 
 // liveMetadataLog reads the metadata log from a running cluster.
@@ -93,7 +94,8 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("no response from %s within %s", bootstrap, connectTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout,
+		fmt.Errorf("no response from %s within %s", bootstrap, connectTimeout))
 	defer cancel()
 	known, err := mirrorNames(ctx, cl)
 	if err != nil {

@@ -118,7 +118,8 @@ func (r *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 			err = batch.CheckCRC(b)
 		}
 		if err != nil && last {
-			r.tailNote = fmt.Sprintf("the last %d bytes of %s are not a complete batch: a write is in progress or was interrupted by a crash", info.Size()-r.pos, s.path)
+			r.tailNote = fmt.Sprintf("the last %d bytes of %s are not a complete batch: "+
+				"a write is in progress or was interrupted by a crash", info.Size()-r.pos, s.path)
 			r.path = "" // Rescan the segment next time, because the node's crash recovery may truncate it.
 			return false, nil
 		}
@@ -162,10 +163,14 @@ func openDataDir(ctx context.Context, data, mirror string) (*source, error) {
 		return nil, err
 	}
 	if shards > 0 {
-		tp := messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: messages.CoordinatorShard(mirror, shards)}
+		tp := messages.TopicPartition{
+			Topic:     messages.MirrorStateTopic,
+			Partition: messages.CoordinatorShard(mirror, shards),
+		}
 		states := &segmentReader{dir: filepath.Join(data, tp.String())}
 		if _, err := states.logStartOffset(); err != nil {
-			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this directory: %w", tp, mirror, err)
+			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this directory: %w",
+				tp, mirror, err)
 		}
 		h.AddStateLog(func() history.Batches {
 			r := &segmentReader{dir: states.dir}

@@ -88,7 +88,8 @@ func (d *testDataDir) writeMetadata(by messages.Requester, records ...metadata.R
 		r.SetVersion(r.MaxVersion())
 		out[i].Value = wire.AppendMetadataRecord(nil, r)
 	}
-	out[0].Headers = headers("claim", "1", "principal", by.Principal, "client-id", by.ClientID, "host", by.Host, "request-id", by.RequestID)
+	out[0].Headers = headers("claim", "1", "principal", by.Principal, "client-id", by.ClientID, "host", by.Host,
+		"request-id", by.RequestID)
 	d.append(metadataDir, out...)
 }
 
@@ -166,7 +167,9 @@ func epochsKey(mirror string) []byte {
 }
 
 // writeState writes a partition state record. pairs are alternating header keys and values.
-func (d *testDataDir) writeState(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
+func (d *testDataDir) writeState(
+	mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string,
+) {
 	d.t.Helper()
 	v := wire.NewMirrorPartitionStateValue()
 	v.TopicName = topic
@@ -192,7 +195,10 @@ func (d *testDataDir) writeLastMirrorEpochs(mirror, topic string, epochs ...int3
 	if len(epochs) > 0 {
 		v.Topics = append(v.Topics, t)
 	}
-	d.append(stateDir, batch.Record{Key: epochsKey(mirror), Value: v.AppendTo(nil), Headers: headers("cause", "stop step 2: last mirror epoch", "principal", "User:node-1")})
+	d.append(stateDir, batch.Record{
+		Key: epochsKey(mirror), Value: v.AppendTo(nil),
+		Headers: headers("cause", "stop step 2: last mirror epoch", "principal", "User:node-1"),
+	})
 }
 
 // writeLifecycle writes the history of mirror "m" from its creation to a failover.
@@ -201,10 +207,12 @@ func (d *testDataDir) writeLifecycle() {
 	alice := messages.Requester{Principal: "User:alice", ClientID: "kagami-admin", Host: "10.0.0.7", RequestID: "1-a-1"}
 	node := messages.Requester{Principal: "User:node-1"}
 	d.writeMetadata(node, topicRecords(messages.MirrorStateTopic, 9, 1)...)
-	d.writeMetadata(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"), mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
+	d.writeMetadata(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"),
+		mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
 	d.writeMetadata(node, configRecord(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
 	alice.RequestID = "1-a-2"
-	d.writeMetadata(alice, append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
+	d.writeMetadata(alice,
+		append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
 	d.writeMetadata(node, topicRecords("unrelated", 2, 1)...)
 	const unknown = messages.StateUnknown
 	by := []string{"principal", "User:node-1", "writer", "epoch=0 number=1"}
@@ -214,18 +222,23 @@ func (d *testDataDir) writeLifecycle() {
 	d.writeState("m", "t", 0, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
 	d.writeState("m", "t", 1, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
 	d.writeState("another", "u", 0, messages.StateMirroring, unknown, 0)
-	d.writeState("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
-	d.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	d.writeState("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1,
+		with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	d.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1,
+		with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
 	truncated := []string{"cut", "records=12 bytes=900 from=100 to=112"}
-	d.writeState("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", truncated...)...)
+	d.writeState("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1,
+		with("aligned (finish-truncation)", truncated...)...)
 	d.writeState("m", "t", 0, messages.StateMirroring, unknown, 0, with("healthy", truncated...)...)
 	d.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
 	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", d.millis)}
 	d.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
-	d.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), metadata.ConfigSyncRecord(messages.TopicID{15: 1}, metadata.ConfigSync{Copied: []string{"retention.ms"}}))
+	d.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"),
+		metadata.ConfigSyncRecord(messages.TopicID{15: 1}, metadata.ConfigSync{Copied: []string{"retention.ms"}}))
 	d.writeMetadata(node, epochBumpRecord(1, 0, 10), epochBumpRecord(1, 1, 10))
 	bob := messages.Requester{Principal: "User:bob", ClientID: "ops", Host: "10.0.0.8", RequestID: "2-b-9"}
-	d.writeMetadata(bob, mirrorConfig("bootstrap.servers", "a3:9092"), withNullValue(mirrorConfig("sasl.jaas.config", "")))
+	d.writeMetadata(bob, mirrorConfig("bootstrap.servers", "a3:9092"),
+		withNullValue(mirrorConfig("sasl.jaas.config", "")))
 	for _, mirrorName := range []string{"m.paused", "m", "m.stopped"} {
 		d.writeMetadata(bob, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
 	}
@@ -233,7 +246,8 @@ func (d *testDataDir) writeLifecycle() {
 	d.writeState("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
 	d.writeState("m", "t", 1, messages.StateStopping, unknown, 0, with("desired stopped (stop)", gap...)...)
 	d.writeLastMirrorEpochs("m", "t", 5, 7)
-	d.writeState("m", "t", 0, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
+	d.writeState("m", "t", 0, messages.StateStopped, unknown, 0,
+		with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
 	d.writeState("m", "t", 1, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", gap...)...)
 	d.append(stateDir, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
 }
@@ -245,7 +259,8 @@ func (d *testDataDir) writeDeletion() {
 	d.writeMetadata(carol, removeTopicRecord(1))
 	d.writeLastMirrorEpochs("m", "t")
 	d.writeState("m", "t", 1, 9, 9, 0) // 9 is not a valid state.
-	d.writeMetadata(carol, withNullValue(mirrorConfig("bootstrap.servers", "")), withNullValue(mirrorConfig("of.a.newer.build", "")))
+	d.writeMetadata(carol, withNullValue(mirrorConfig("bootstrap.servers", "")),
+		withNullValue(mirrorConfig("of.a.newer.build", "")))
 	d.append(stateDir, batch.Record{Key: epochsKey("m"), Headers: headers("cause", "mirror deleted")})
 	d.append(stateDir, batch.Record{Key: stateKey("m"), Headers: headers("cause", "mirror deleted")})
 }

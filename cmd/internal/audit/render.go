@@ -87,8 +87,9 @@ func (p printer) printStates(mirror string, millis int64, rows []history.Row) er
 		table := make([]kafkacli.StateRow, len(rows))
 		for i, r := range rows {
 			table[i] = kafkacli.StateRow{
-				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch,
-				Since: formatOptionalTime(r.Since), Retry: r.RetryAttempt, Error: r.Error,
+				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(),
+				LastMirrorEpoch: r.LastMirrorEpoch,
+				Since:           formatOptionalTime(r.Since), Retry: r.RetryAttempt, Error: r.Error,
 			}
 		}
 		kafkacli.PrintStates(p.out, table)
@@ -96,8 +97,10 @@ func (p printer) printStates(mirror string, millis int64, rows []history.Row) er
 	}
 	for _, r := range rows {
 		j := rowJSON{
-			Time: history.FormatTime(millis), Mirror: mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: -1, DestinationOffset: -1, Lag: -1,
-			State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch, Since: formatOptionalTime(r.Since), Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
+			Time: history.FormatTime(millis), Mirror: mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: -1,
+			DestinationOffset: -1, Lag: -1,
+			State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch, Since: formatOptionalTime(r.Since),
+			Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
 			Stop: r.StopRecord(),
 		}
 		if r.Previous != messages.StateUnknown {

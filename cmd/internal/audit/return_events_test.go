@@ -22,7 +22,9 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 		Mirror: "m", ID: "7", Phase: messages.TargetFeeding, Address: "k:9092", ClusterID: "K",
 		Guest: messages.Guest{BrokerID: 9}, Return: &messages.Return{},
 	}
-	p := messages.TargetPartition{Topic: "t", Divergence: messages.Divergence{TargetEnd: 12, SaveFrom: 10, CopyFrom: 10}}
+	p := messages.TargetPartition{
+		Topic: "t", Divergence: messages.Divergence{TargetEnd: 12, SaveFrom: 10, CopyFrom: 10},
+	}
 	f.writeMetadata(ops, &wire.HandbackRecord{
 		MirrorName: "m", Event: "start",
 		Handback: new(`{"mirror":"m","id":"6","phase":"PREPARING","target":"k:9092","targetClusterId":"K"}`),

@@ -38,10 +38,11 @@ type Row struct {
 	SourceEnd   int64  `json:"sourceEnd"`
 	DestStart   int64  `json:"destinationStart"`
 	DestEnd     int64  `json:"destinationEnd"`
-	Batches     int64  `json:"compared"`   // number of equal batches, or of equal records in a compacted topic
-	Unit        string `json:"unit"`       // of Batches: "batches" or "records"; empty if the topics could not be compared
-	Compacted   int64  `json:"compacted"`  // records that compaction has removed on only one side
-	Difference  string `json:"difference"` // describes the first difference; empty if there is none
+	Batches     int64  `json:"compared"` // number of equal batches, or of equal records in a compacted topic
+	// Of Batches: "batches" or "records"; empty if the topics could not be compared.
+	Unit       string `json:"unit"`
+	Compacted  int64  `json:"compacted"`  // records that compaction has removed on only one side
+	Difference string `json:"difference"` // describes the first difference; empty if there is none
 }
 
 // Equal reports whether the destination has all of the source's records for this partition,
@@ -88,15 +89,24 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 		}
 		dst, ok := dest.topics[t.Name]
 		if !ok {
-			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: "topic does not exist on the destination"})
+			rows = append(rows, Row{
+				Topic:      t.Name,
+				Partition:  -1,
+				Difference: "topic does not exist on the destination",
+			})
 			continue
 		}
 		if !messages.IsSameTopic(src.id, dst.id, t.SourceID) {
-			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("topic id is %s on the source, %s on the destination", src.id, dst.id)})
+			rows = append(rows, Row{
+				Topic:      t.Name,
+				Partition:  -1,
+				Difference: fmt.Sprintf("topic id is %s on the source, %s on the destination", src.id, dst.id),
+			})
 		}
 		if len(src.leaders) != len(dst.leaders) {
-			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("%s on the source, %d on the destination",
-				plural.Count(len(src.leaders), "partition"), len(dst.leaders))})
+			rows = append(rows, Row{Topic: t.Name, Partition: -1,
+				Difference: fmt.Sprintf("%s on the source, %d on the destination",
+					plural.Count(len(src.leaders), "partition"), len(dst.leaders))})
 		}
 		for p := range int32(min(len(src.leaders), len(dst.leaders))) {
 			if opts.Progress != nil {
@@ -106,8 +116,10 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			row, err := comparePartition(ctx, source, dest, t, p, opts)
 			// Under load, the source moves on while the copy is read.
 			target, copying := targets[messages.TopicPartition{Topic: t.Name, Partition: p}]
-			if trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd; err == nil && row.Equal() && row.SourceEnd != row.DestEnd && !trailing {
-				row.Difference = fmt.Sprintf("log end offset is %d on the source, %d on the destination", row.SourceEnd, row.DestEnd)
+			if trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd; err == nil && row.Equal() &&
+				row.SourceEnd != row.DestEnd && !trailing {
+				row.Difference = fmt.Sprintf("log end offset is %d on the source, %d on the destination",
+					row.SourceEnd, row.DestEnd)
 			}
 			if err == nil || !row.Equal() { // a partition that could not be read must not be called equal
 				rows = append(rows, row)
@@ -122,10 +134,14 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 
 // awaitCatchUp reads the source's end offsets of the topics that are being copied, and returns them once
 // the destination has reached them, or has made no progress for the duration of patience.
-func awaitCatchUp(ctx context.Context, source, dest *Side, topics []Topic, patience time.Duration) (map[messages.TopicPartition]int64, error) {
-	targets, behind := map[messages.TopicPartition]int64{}, map[messages.TopicPartition]int64{} // behind has the destination's end offsets
+func awaitCatchUp(
+	ctx context.Context, source, dest *Side, topics []Topic, patience time.Duration,
+) (map[messages.TopicPartition]int64, error) {
+	// behind has the destination's end offsets.
+	targets, behind := map[messages.TopicPartition]int64{}, map[messages.TopicPartition]int64{}
 	for _, t := range topics {
-		for p := int32(0); t.Copying && int(p) < min(len(source.topics[t.Name].leaders), len(dest.topics[t.Name].leaders)); p++ {
+		for p := int32(0); t.Copying &&
+			int(p) < min(len(source.topics[t.Name].leaders), len(dest.topics[t.Name].leaders)); p++ {
 			b, err := source.listOffsets(ctx, t.Name, p)
 			if err != nil {
 				return nil, err
@@ -181,7 +197,13 @@ func comparePartition(ctx context.Context, source, dest *Side, t Topic, p int32,
 	row.DestEnd = db.end
 	from := max(sb.start, db.start)
 	to := min(sb.end, db.end)
-	below := &reader{side: source, topic: topic, partition: p, offset: max(sb.start, t.StartOffsets.At(p)), end: min(db.start, sb.end)}
+	below := &reader{
+		side:      source,
+		topic:     topic,
+		partition: p,
+		offset:    max(sb.start, t.StartOffsets.At(p)),
+		end:       min(db.start, sb.end),
+	}
 	first, _, found, err := below.next(ctx)
 	for err == nil && found && !t.Retention.Keeps(first, time.Now()) {
 		first, _, found, err = below.next(ctx)
@@ -227,7 +249,8 @@ func compareBatches(ctx context.Context, a, b *reader, row *Row, deep bool) erro
 			row.Difference = describeHeaders(ha, hb)
 			return nil
 		case deep && !bytes.Equal(rawA, rawB):
-			row.Difference = fmt.Sprintf("batch at offset %d: bytes differ, first at byte %d", ha.BaseOffset, firstDiff(rawA, rawB))
+			row.Difference = fmt.Sprintf("batch at offset %d: bytes differ, first at byte %d",
+				ha.BaseOffset, firstDiff(rawA, rawB))
 			return nil
 		}
 		row.Batches++
@@ -241,7 +264,8 @@ func describeHeaders(source, dest batch.Header) string {
 		if h.IsControl() {
 			content = "a marker"
 		}
-		return fmt.Sprintf("%s at offsets %d-%d (leader epoch %d, CRC %08x)", content, h.BaseOffset, h.LastOffset(), h.LeaderEpoch, h.CRC)
+		return fmt.Sprintf("%s at offsets %d-%d (leader epoch %d, CRC %08x)",
+			content, h.BaseOffset, h.LastOffset(), h.LeaderEpoch, h.CRC)
 	}
 	return "batch headers differ: the source has " + describe(source) + ", and the destination has " + describe(dest)
 }

@@ -54,7 +54,8 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 		}
 	}
 	if row.SourceEnd == row.DestEnd { // Compare each key's final value only if both logs end at the same offset.
-		row.Difference = cmp.Or(left.view.describeMissingFrom(right.view, a.side.Name), right.view.describeMissingFrom(left.view, b.side.Name))
+		row.Difference = cmp.Or(left.view.describeMissingFrom(right.view, a.side.Name),
+			right.view.describeMissingFrom(left.view, b.side.Name))
 	}
 	if row.Equal() {
 		row.Compacted = oneSided
@@ -115,7 +116,8 @@ func recordDiff(a, b *recordIterator) string {
 	case x.Timestamp != y.Timestamp:
 		return fmt.Sprintf("timestamp %d on the source, %d on the destination", x.Timestamp, y.Timestamp)
 	case a.head.LeaderEpoch != b.head.LeaderEpoch:
-		return fmt.Sprintf("leader epoch %d on the source, %d on the destination", a.head.LeaderEpoch, b.head.LeaderEpoch)
+		return fmt.Sprintf("leader epoch %d on the source, %d on the destination",
+			a.head.LeaderEpoch, b.head.LeaderEpoch)
 	case len(x.Headers) != len(y.Headers):
 		return "headers"
 	}

@@ -97,7 +97,8 @@ func (s *Side) listOffsets(ctx context.Context, topic string, partition int32) (
 		}
 		resp, ok := kresp.(*kmsg.ListOffsetsResponse)
 		if !ok || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-			return b, fmt.Errorf("list offsets of %s-%d on the %s: partition is missing from the response", topic, partition, s.Name)
+			return b, fmt.Errorf("list offsets of %s-%d on the %s: partition is missing from the response",
+				topic, partition, s.Name)
 		}
 		p := resp.Topics[0].Partitions[0]
 		if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
@@ -144,7 +145,8 @@ func (s *Side) fetch(ctx context.Context, topic string, partition int32, offset 
 		return nil, fmt.Errorf("fetch %s-%d from the %s: %w", topic, partition, s.Name, err)
 	}
 	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return nil, fmt.Errorf("fetch %s-%d from the %s: partition is missing from the response", topic, partition, s.Name)
+		return nil, fmt.Errorf("fetch %s-%d from the %s: partition is missing from the response",
+			topic, partition, s.Name)
 	}
 	p := resp.Topics[0].Partitions[0]
 	if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
@@ -170,7 +172,8 @@ const emptyResponsesMax = 5
 
 func (r *reader) fillBuffer(ctx context.Context) (err error) {
 	for range emptyResponsesMax {
-		if r.buf, err = r.side.fetch(ctx, r.topic, r.partition, r.offset); err != nil || len(r.buf) >= batch.HeaderSize {
+		if r.buf, err = r.side.fetch(ctx, r.topic, r.partition, r.offset); err != nil ||
+			len(r.buf) >= batch.HeaderSize {
 			return err
 		}
 	}
@@ -195,7 +198,8 @@ func (r *reader) next(ctx context.Context) (h batch.Header, raw []byte, ok bool,
 		}
 		if len(r.buf) < h.Size() {
 			if fresh { // Fetching again cannot help: a broker must return a response's first batch in full.
-				return h, nil, false, fmt.Errorf("%s-%d on the %s: batch at offset %d of %d bytes is incomplete", r.topic, r.partition, r.side.Name, h.BaseOffset, h.Size())
+				return h, nil, false, fmt.Errorf("%s-%d on the %s: batch at offset %d of %d bytes is incomplete",
+					r.topic, r.partition, r.side.Name, h.BaseOffset, h.Size())
 			}
 			r.buf = nil // Fetch the partial batch again.
 			continue

@@ -80,7 +80,8 @@ func (v *committedView) firstOpenTxnOffset() int64 {
 // lacks, or returns "". side names v's cluster in that text.
 func (v *committedView) describeMissingFrom(other *committedView, side string) string {
 	if open := v.firstOpenTxnOffset(); open < other.firstOpenTxnOffset() {
-		return fmt.Sprintf("transaction at offset %d is open on the %s only, and blocks committed readers there", open, side)
+		return fmt.Sprintf("transaction at offset %d is open on the %s only, and blocks committed readers there",
+			open, side)
 	}
 	first := int64(offsetNone)
 	for key, w := range v.latest {

@@ -18,7 +18,10 @@ func TestRunEndsAtTheDeadline(t *testing.T) {
 		want string
 	}{
 		"waiting": {wait, time.Minute, "stop: timed out after 1m0s"},
-		"nested":  {func(ctx context.Context) error { return Run(ctx, time.Hour, wait) }, time.Minute, "stop: timed out after 1m0s"},
+		"nested": {
+			func(ctx context.Context) error { return Run(ctx, time.Hour, wait) }, time.Minute,
+			"stop: timed out after 1m0s",
+		},
 		"ignoring the context": {func(context.Context) error {
 			time.Sleep(time.Hour)
 			return nil

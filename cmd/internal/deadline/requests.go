@@ -32,7 +32,9 @@ const (
 
 // ClientOptions returns the options that tie a kgo client to the Run call that ctx comes from. The
 // client connects with dial, starting from the bootstrap addresses.
-func ClientOptions(ctx context.Context, bootstrap []string, dial func(ctx context.Context, network, address string) (net.Conn, error)) []kgo.Opt {
+func ClientOptions(
+	ctx context.Context, bootstrap []string, dial func(ctx context.Context, network, address string) (net.Conn, error),
+) []kgo.Opt {
 	r := requestsOf(ctx)
 	return []kgo.Opt{kgo.WithHooks(r), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
 		attempt := request{address, "a connection attempt"}
@@ -55,7 +57,11 @@ func ClientOptions(ctx context.Context, bootstrap []string, dial func(ctx contex
 			return conn, err
 		case errors.Is(err, context.DeadlineExceeded):
 			// kgo would take a context's error for the end of the request, and try no other server.
-			return nil, &net.OpError{Op: "dial", Net: network, Err: fmt.Errorf("%s: %w", address, os.ErrDeadlineExceeded)}
+			return nil, &net.OpError{
+				Op:  "dial",
+				Net: network,
+				Err: fmt.Errorf("%s: %w", address, os.ErrDeadlineExceeded),
+			}
 		case err != nil:
 			return nil, err
 		}
@@ -122,7 +128,8 @@ func (r *requests) age(req request) time.Duration {
 
 // end forgets a request, unless the client has only stopped waiting for it.
 func (r *requests) end(req request, err error) {
-	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, context.Canceled) {
 		return
 	}
 	r.mu.Lock()
@@ -131,7 +138,9 @@ func (r *requests) end(req request, err error) {
 }
 
 func requestTo(broker kgo.BrokerMetadata, key int16) request {
-	return request{net.JoinHostPort(broker.Host, strconv.Itoa(int(broker.Port))), cmp.Or(wire.KeyName(key), kmsg.NameForKey(key))}
+	return request{
+		net.JoinHostPort(broker.Host, strconv.Itoa(int(broker.Port))), cmp.Or(wire.KeyName(key), kmsg.NameForKey(key)),
+	}
 }
 
 // OnBrokerWrite implements kgo.HookBrokerWrite.

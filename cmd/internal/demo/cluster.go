@@ -83,7 +83,8 @@ func (d *demo) watchMirroring(ctx context.Context) error {
 	if err := waitFor(ctx, time.Minute, d.allPartitionsAdvanced(ctx)); err != nil {
 		return fmt.Errorf("wait for mirroring to resume without B%d: %w", leader, err)
 	}
-	d.logf("   All partitions are mirroring again on the remaining nodes, %d ms after the kill.", time.Since(began).Milliseconds())
+	d.logf("   All partitions are mirroring again on the remaining nodes, %d ms after the kill.",
+		time.Since(began).Milliseconds())
 	d.printProgress(ctx, d.Phase/2)
 	if err := d.b[leader-1].start(ctx); err != nil {
 		return err
@@ -99,7 +100,8 @@ func (d *demo) allPartitionsAdvanced(ctx context.Context) func() (bool, string, 
 	return func() (bool, string, error) {
 		desc, err := d.clientB.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
 		if err != nil || desc.Mirrors[mirrorName] == nil {
-			return false, fmt.Sprint("no response: ", err), nil // keep polling, because the request may have gone to the killed node
+			// Keep polling, because the request may have gone to the killed node.
+			return false, fmt.Sprint("no response: ", err), nil
 		}
 		moved := len(desc.Mirrors[mirrorName].Partitions) > 0
 		for _, p := range desc.Mirrors[mirrorName].Partitions {
@@ -161,7 +163,8 @@ func (d *demo) checkReplicasEqual(ctx context.Context) (count int, err error) {
 			for i, log := range logs {
 				logs[i] = slices.DeleteFunc(log, func(b batchDigest) bool { return b.base < start })
 				if !slices.Equal(logs[i], logs[0]) {
-					return 0, fmt.Errorf("%w: %s on B%d and B%d", errReplicasDiffer, dirName, detail.Replicas[0], detail.Replicas[i])
+					return 0, fmt.Errorf("%w: %s on B%d and B%d",
+						errReplicasDiffer, dirName, detail.Replicas[0], detail.Replicas[i])
 				}
 				count++
 			}

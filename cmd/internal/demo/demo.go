@@ -72,11 +72,19 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 			_, _ = fmt.Fprintf(stderr, "remove %s: %v\n", dir, err)
 		}
 	}()
-	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.failback, d.compareFailback}
+	steps := []func(context.Context) error{
+		d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.failback,
+		d.compareFailback,
+	}
 	if d.SourceCommand != "" {
-		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource, d.returnFromKagami}
+		steps = []func(context.Context) error{
+			d.startClusters, d.mirrorUnderLoad, d.failover, d.checkTotal, d.compareReplicas, d.restartSource,
+			d.returnFromKagami,
+		}
 	} else if d.SourceBootstrap != "" {
-		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
+		steps = []func(context.Context) error{
+			d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas,
+		}
 	}
 	if d.TargetBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failOverToTarget}
@@ -164,7 +172,8 @@ func (d *demo) mirrorUnderLoad(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.logf("2. Producing %d records/s of %d bytes to A. B mirrors %s.", d.Rate, recordBytes, strings.Join(d.topics, ", "))
+	d.logf("2. Producing %d records/s of %d bytes to A. B mirrors %s.",
+		d.Rate, recordBytes, strings.Join(d.topics, ", "))
 	if err := createAndStartMirror(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}
@@ -251,14 +260,18 @@ func (d *demo) failover(ctx context.Context) error {
 	began := time.Now()
 	bounded, cancel := context.WithTimeoutCause(ctx, time.Minute, messages.ErrTimedOut)
 	defer cancel()
-	if _, err := failover.Failover(bounded, d.clientB.mirrors, failover.Options{Mirror: mirrorName, Topics: d.topics}); err != nil {
+	if _, err := failover.Failover(bounded, d.clientB.mirrors, failover.Options{
+		Mirror: mirrorName,
+		Topics: d.topics,
+	}); err != nil {
 		return fmt.Errorf("fail over: %w", err)
 	}
 	offset, err := produceOne(ctx, d.destinationAddrs(), d.topics[0], "first write after the failover")
 	if err != nil {
 		return fmt.Errorf("first write on B: %w", err)
 	}
-	d.logf("4. Failed over to B. It accepted its first write at offset %d after %d ms.", offset, time.Since(began).Milliseconds())
+	d.logf("4. Failed over to B. It accepted its first write at offset %d after %d ms.",
+		offset, time.Since(began).Milliseconds())
 	load, err := startLoad(ctx, d.destinationAddrs(), loadTopics, d.Rate)
 	if err != nil {
 		return err
@@ -327,7 +340,8 @@ func (d *demo) failback(ctx context.Context) error {
 	for _, p := range desc.Mirrors[mirrorName].Partitions {
 		truncated += p.TruncatedRecords
 	}
-	d.logf("   A caught up after %d ms. It truncated %d records that never reached B and copied only the difference.", time.Since(began).Milliseconds(), truncated)
+	d.logf("   A caught up after %d ms. It truncated %d records that never reached B and copied only the difference.",
+		time.Since(began).Milliseconds(), truncated)
 	return nil
 }
 
@@ -361,7 +375,13 @@ func (d *demo) compareMirror(ctx context.Context) error {
 }
 
 func (d *demo) compare(ctx context.Context, bootstrap string) error {
-	if err := verify.Run(ctx, verify.Options{Mirror: mirrorName, Bootstrap: bootstrap, Topics: ".*", Deep: true, Notes: d.out}, d.out); err != nil {
+	if err := verify.Run(ctx, verify.Options{
+		Mirror:    mirrorName,
+		Bootstrap: bootstrap,
+		Topics:    ".*",
+		Deep:      true,
+		Notes:     d.out,
+	}, d.out); err != nil {
 		return fmt.Errorf("compare source and destination: %w", err)
 	}
 	return nil
@@ -370,7 +390,8 @@ func (d *demo) compare(ctx context.Context, bootstrap string) error {
 // createAndStartMirror creates the mirror on dst and starts the topics, using their IDs and partition
 // counts on src.
 func createAndStartMirror(ctx context.Context, dst, src *clusterClient, bootstrap string, topics []string) error {
-	if err := dst.mirrors.CreateClusterMirror(ctx, mirrorName, map[string]*string{"bootstrap.servers": &bootstrap}); err != nil {
+	if err := dst.mirrors.CreateClusterMirror(ctx, mirrorName,
+		map[string]*string{"bootstrap.servers": &bootstrap}); err != nil {
 		return fmt.Errorf("create mirror: %w", err)
 	}
 	meta := map[string]client.TopicMetadata{}

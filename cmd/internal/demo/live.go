@@ -26,7 +26,8 @@ func (d *demo) mirrorUntilInterrupted(ctx context.Context) error {
 	if err := createAndStartMirror(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
 		return err
 	}
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(d.sourceAddr(), ",")...), kgo.ConsumerGroup(liveGroup), kgo.ConsumeTopics(d.topics...), kgo.WithContext(ctx))
+	consumer, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(d.sourceAddr(), ",")...), kgo.ConsumerGroup(liveGroup),
+		kgo.ConsumeTopics(d.topics...), kgo.WithContext(ctx))
 	if err != nil {
 		return fmt.Errorf("connect a consumer to A: %w", err)
 	}
@@ -35,12 +36,14 @@ func (d *demo) mirrorUntilInterrupted(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.logf("2. Producing %d records/s to A, where group %s consumes them. B mirrors %s.", d.Rate, liveGroup, strings.Join(d.topics, ", "))
+	d.logf("2. Producing %d records/s to A, where group %s consumes them. B mirrors %s.",
+		d.Rate, liveGroup, strings.Join(d.topics, ", "))
 	d.logf("\n   Console: http://%s/\n", d.b[0].admin)
 	if d.a != nil {
 		d.logf("   To lose the source: kill -9 %d", d.a.cmd.Process.Pid)
 	}
-	d.logf("   To fail over:       %s failover --bootstrap-server %s --mirror %s", os.Args[0], d.destinationAddrs(), mirrorName)
+	d.logf("   To fail over:       %s failover --bootstrap-server %s --mirror %s",
+		os.Args[0], d.destinationAddrs(), mirrorName)
 	d.logf("   Press Ctrl-C to stop the demo.")
 	for ctx.Err() == nil {
 		consumer.PollFetches(ctx) // errors are expected once the user kills the source

@@ -34,7 +34,8 @@ const (
 )
 
 func startLoad(ctx context.Context, bootstrap string, topics []string, perSecond int) (*loadGenerator, error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordDeliveryTimeout(30*time.Second),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+		kgo.RecordDeliveryTimeout(30*time.Second),
 		kgo.RequestRetries(2), kgo.ProducerBatchMaxBytes(1<<20), kgo.DefaultProduceTopic(topics[0]))
 	if err != nil {
 		return nil, fmt.Errorf("connect a producer to %s: %w", bootstrap, err)
@@ -96,7 +97,8 @@ type clusterClient struct {
 }
 
 func connect(bootstrap string) (*clusterClient, error) {
-	c, err := client.New(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RequestRetries(5), kgo.RetryTimeout(10*time.Second))
+	c, err := client.New(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RequestRetries(5),
+		kgo.RetryTimeout(10*time.Second))
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", bootstrap, err)
 	}

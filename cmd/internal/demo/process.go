@@ -60,7 +60,8 @@ func (n *nodeProcess) start(ctx context.Context) error {
 	defer func() { _ = out.Close() }() // the child process keeps its own descriptor for the log file
 	args := []string{"server"}
 	for _, setting := range append([]string{
-		"log.dirs=" + n.dataDir(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",
+		"log.dirs=" + n.dataDir(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin,
+		"mirror.metadata.refresh.interval.ms=2000",
 		"log.retention.check.interval.ms=30000",
 	}, n.settings...) {
 		args = append(args, "--set", setting)
@@ -86,7 +87,8 @@ func (n *nodeProcess) start(ctx context.Context) error {
 }
 
 func (n *nodeProcess) waitUntilHealthy(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Minute, fmt.Errorf("node %s isn't up after 2 minutes, see %s", n.name, filepath.Join(n.dir, "node.log")))
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Minute,
+		fmt.Errorf("node %s isn't up after 2 minutes, see %s", n.name, filepath.Join(n.dir, "node.log")))
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
@@ -94,7 +96,8 @@ func (n *nodeProcess) waitUntilHealthy(ctx context.Context) error {
 		select {
 		case err := <-n.exited:
 			n.exited <- err
-			return fmt.Errorf("start node %s, see %s: %w", n.name, filepath.Join(n.dir, "node.log"), errors.Join(errNodeExited, err))
+			return fmt.Errorf("start node %s, see %s: %w",
+				n.name, filepath.Join(n.dir, "node.log"), errors.Join(errNodeExited, err))
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-tick.C:

@@ -32,7 +32,8 @@ func (d *demo) returnFromKagami(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("write to A after its restart: %w", err)
 	}
-	d.logf("   A producer that missed the failover wrote to A at offset %d of %s-0. B does not have that record.", late, groupTopic)
+	d.logf("   A producer that missed the failover wrote to A at offset %d of %s-0. B does not have that record.",
+		late, groupTopic)
 	next, err := d.consumeOnDestination(ctx)
 	if err != nil {
 		return fmt.Errorf("consume on B: %w", err)
@@ -62,7 +63,8 @@ func (d *demo) returnFromKagami(ctx context.Context) error {
 }
 
 func joinGroup(bootstrap string) (*kgo.Client, error) {
-	return kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(groupName), kgo.ConsumeTopics(groupTopic), kgo.DisableAutoCommit())
+	return kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(groupName),
+		kgo.ConsumeTopics(groupTopic), kgo.DisableAutoCommit())
 }
 
 // consumeOnDestination lets the group process all but the last record on B, and returns that record.
@@ -102,7 +104,8 @@ func (d *demo) moveBack(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("switch over: %w", err)
 	}
-	d.logf("7. kagami switchover: A leads the partitions again. Writes were paused for at most %d ms.", *r.Return.PausedMillis)
+	d.logf("7. kagami switchover: A leads the partitions again. Writes were paused for at most %d ms.",
+		*r.Return.PausedMillis)
 	return nil
 }
 
@@ -124,7 +127,9 @@ func (d *demo) checkQuarantined(ctx context.Context, offset int64) error {
 			return err
 		}
 	}
-	if !slices.ContainsFunc(saved, func(r *kgo.Record) bool { return r.Offset == offset && string(r.Value) == lateWrite }) {
+	if !slices.ContainsFunc(saved, func(r *kgo.Record) bool {
+		return r.Offset == offset && string(r.Value) == lateWrite
+	}) {
 		return fmt.Errorf("the late write at offset %d is missing", offset)
 	}
 	d.logf("   B's quarantine holds the %s of %s-0 that only A had, including the late write.",
@@ -149,9 +154,11 @@ func (d *demo) checkGroupContinues(ctx context.Context, want *kgo.Record) error 
 		}
 		got := fetches.Records()[0]
 		if got.Offset != want.Offset || !bytes.Equal(got.Value, want.Value) {
-			return fmt.Errorf("group %s received the record at offset %d, which is not B's record at offset %d", groupName, got.Offset, want.Offset)
+			return fmt.Errorf("group %s received the record at offset %d, which is not B's record at offset %d",
+				groupName, got.Offset, want.Offset)
 		}
-		d.logf("   Group %s continued on A at offset %d, with the record that it would have read next on B.", groupName, got.Offset)
+		d.logf("   Group %s continued on A at offset %d, with the record that it would have read next on B.",
+			groupName, got.Offset)
 		return nil
 	}
 }

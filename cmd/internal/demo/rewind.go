@@ -65,17 +65,21 @@ func (d *demo) mirrorWithWindow(ctx context.Context) error {
 	if err := createAndStartMirror(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
 		return err
 	}
-	if err := d.clientB.mirrors.AlterMirrorConfigs(ctx, mirrorName, map[string]*string{config.MirrorRewind: new(fmt.Sprint(time.Hour.Milliseconds()))}); err != nil {
+	if err := d.clientB.mirrors.AlterMirrorConfigs(ctx, mirrorName,
+		map[string]*string{config.MirrorRewind: new(fmt.Sprint(time.Hour.Milliseconds()))}); err != nil {
 		return fmt.Errorf("set the rewind window: %w", err)
 	}
-	d.logf("2. A has %d orders, and the group %s has read %d of them. B mirrors A with a rewind window of an hour.", goodOrders, rewindGroup, billedOrders)
+	d.logf("2. A has %d orders, and the group %s has read %d of them. B mirrors A with a rewind window of an hour.",
+		goodOrders, rewindGroup, billedOrders)
 	f, err := d.awaitFinding(ctx, protection.KindRewind)
 	if err != nil {
 		return fmt.Errorf("wait for the first restore point: %w", err)
 	}
 	d.logf("   B has a restore point of %s.", timefmt.Time(f.RewindTo))
 	// The mistake must come after the point, whose time is rounded up.
-	return waitFor(ctx, time.Minute, func() (bool, string, error) { return time.Now().After(f.RewindTo), "the point is in the future", nil })
+	return waitFor(ctx, time.Minute, func() (bool, string, error) {
+		return time.Now().After(f.RewindTo), "the point is in the future", nil
+	})
 }
 
 // makeMistakes writes wrong records to A, moves the group to the end, and empties the topic.
@@ -95,7 +99,8 @@ func (d *demo) makeMistakes(ctx context.Context) error {
 	if err := errors.Join(committed, err, deleted.Error()); err != nil {
 		return fmt.Errorf("empty the topic on A: %w", err)
 	}
-	d.logf("3. On A, a bad deployment wrote %d wrong orders. Then somebody reset the group and deleted all records.", badOrders)
+	d.logf("3. On A, a bad deployment wrote %d wrong orders. Then somebody reset the group and deleted all records.",
+		badOrders)
 	return nil
 }
 
@@ -108,11 +113,15 @@ func (d *demo) rewind(ctx context.Context) error {
 	d.logf("4. The status of B says: %s.", f)
 	bounded, cancel := context.WithTimeoutCause(ctx, time.Minute, messages.ErrTimedOut)
 	defer cancel()
-	report, err := failover.Failover(bounded, d.clientB.mirrors, failover.Options{Topics: d.topics, At: &messages.RewindTime{At: f.RewindTo.UnixMilli()}})
+	report, err := failover.Failover(bounded, d.clientB.mirrors, failover.Options{
+		Topics: d.topics,
+		At:     &messages.RewindTime{At: f.RewindTo.UnixMilli()},
+	})
 	if err != nil {
 		return fmt.Errorf("rewind: %w", err)
 	}
-	d.logf("5. Rewound B to %s, and moved %d later records to the quarantine.", timefmt.Time(f.RewindTo), report.Topics[0].RolledBack)
+	d.logf("5. Rewound B to %s, and moved %d later records to the quarantine.",
+		timefmt.Time(f.RewindTo), report.Topics[0].RolledBack)
 	if _, err := produceOne(ctx, d.destinationAddrs(), loadTopics[1], "first write after the rewind"); err != nil {
 		return fmt.Errorf("first write on B: %w", err)
 	}
@@ -141,7 +150,8 @@ func (d *demo) checkRewound(ctx context.Context) error {
 			switch {
 			case r.Partition != 0:
 			case r.Attrs.IsControl() && good == goodOrders: // the rewind's marker ends the log
-				d.logf("6. B has the %d good orders at their offsets and no other, and the group continues at %d.", good, billedOrders)
+				d.logf("6. B has the %d good orders at their offsets and no other, and the group continues at %d.",
+					good, billedOrders)
 				return nil
 			case r.Offset != good || string(r.Value) != "good":
 				return fmt.Errorf("after %d good orders, B has %q at offset %d", good, r.Value, r.Offset)

@@ -18,7 +18,13 @@ import (
 )
 
 func (d *demo) targetCommand() targetcli.Command {
-	return targetcli.Command{Cluster: d.clientB.mirrors, Mirror: mirrorName, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{}}
+	return targetcli.Command{
+		Cluster: d.clientB.mirrors,
+		Mirror:  mirrorName,
+		Confirm: func(string) error { return nil },
+		Log:     io.Discard,
+		Clock:   clock.Wall{},
+	}
 }
 
 // addTarget does what `kagami target add` does, if the demo has a target, and waits until that has caught up.
@@ -67,7 +73,10 @@ func (d *demo) failOverToTarget(ctx context.Context) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Minute, messages.ErrTimedOut)
 	defer cancel()
-	if _, err := failover.Failover(ctx, d.clientB.mirrors, failover.Options{Mirror: mirrorName, Topics: d.topics}); err != nil {
+	if _, err := failover.Failover(ctx, d.clientB.mirrors, failover.Options{
+		Mirror: mirrorName,
+		Topics: d.topics,
+	}); err != nil {
 		return fmt.Errorf("fail over: %w", err)
 	}
 	d.logf("4. Failed over to C in %d ms.", time.Since(began).Milliseconds())
@@ -105,7 +114,8 @@ func (d *demo) returnFromTarget(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("write to A after its restart: %w", err)
 	}
-	d.logf("   A producer that missed the failover wrote to A at offset %d of %s-0. C does not have that record.", late, groupTopic)
+	d.logf("   A producer that missed the failover wrote to A at offset %d of %s-0. C does not have that record.",
+		late, groupTopic)
 	d.logf("6. kagami reverse: B mirrors C, and feeds A.")
 	if err := d.reverse(ctx, "A", map[string]string{config.BootstrapServers: d.sourceAddr()}); err != nil {
 		return err
@@ -113,7 +123,10 @@ func (d *demo) returnFromTarget(ctx context.Context) error {
 	if err := d.checkQuarantined(ctx, late); err != nil {
 		return fmt.Errorf("read the quarantine on B: %w", err)
 	}
-	switchover := failover.SwitchoverOptions{Options: failover.Options{Mirror: mirrorName, Topics: d.topics}, Quiet: time.Second}
+	switchover := failover.SwitchoverOptions{
+		Options: failover.Options{Mirror: mirrorName, Topics: d.topics},
+		Quiet:   time.Second,
+	}
 	switchover.ConnectSource = func(context.Context, string, map[string]string) (*kgo.Client, error) {
 		return kgo.NewClient(kgo.SeedBrokers(messages.ParseList(d.TargetBootstrap)...))
 	}
@@ -132,7 +145,8 @@ func (d *demo) returnFromTarget(ctx context.Context) error {
 	return d.reverse(ctx, "C", nil)
 }
 
-// reverse does what `kagami reverse` does, and waits until the new target has caught up. settings is nil if the mirror has kept them.
+// reverse does what `kagami reverse` does, and waits until the new target has caught up. settings is nil if the mirror
+// has kept them.
 func (d *demo) reverse(ctx context.Context, name string, settings map[string]string) error {
 	c := d.targetCommand()
 	request := messages.TargetRequest{Config: settings, Reverse: &messages.ReverseOptions{}}

@@ -59,7 +59,8 @@ func (d *demo) startTransfers(ctx context.Context) (stop func(), _ error) {
 		stop()
 		return nil, fmt.Errorf("wait for a consistent point on B: %w", err)
 	}
-	d.logf("   Transactions on A move money between %d accounts that hold %d in total, each in its own partition.", accounts, accounts*openingBalance)
+	d.logf("   Transactions on A move money between %d accounts that hold %d in total, each in its own partition.",
+		accounts, accounts*openingBalance)
 	return stop, nil
 }
 
@@ -135,7 +136,8 @@ func (d *demo) checkTotalOn(ctx context.Context, name string, cluster *clusterCl
 		}
 	}
 	if total != accounts*openingBalance || changes == 0 {
-		return fmt.Errorf("the accounts on %s hold %d after %d debits and credits, but began with %d", name, total, changes, accounts*openingBalance)
+		return fmt.Errorf("the accounts on %s hold %d after %d debits and credits, but began with %d",
+			name, total, changes, accounts*openingBalance)
 	}
 	d.logf("   %s has %d complete transfers and no partial one. The total is unchanged at %d.", name, changes/2, total)
 	return nil
@@ -173,7 +175,10 @@ func (d *demo) abortHangingTransfers(ctx context.Context) error {
 	defer cluster.Close()
 	described, err := cluster.Topics(ctx, []string{accountsTopic})
 	for n, p := range described.Topics[accountsTopic].Partitions {
-		leader := kraft.Replica{TopicPartition: messages.TopicPartition{Topic: accountsTopic, Partition: int32(n)}, Broker: int32(p.Leader.ID)}
+		leader := kraft.Replica{
+			TopicPartition: messages.TopicPartition{Topic: accountsTopic, Partition: int32(n)},
+			Broker:         int32(p.Leader.ID),
+		}
 		_, failed := cluster.AbortTransactions(ctx, leader, true)
 		err = errors.Join(err, failed)
 	}

@@ -94,7 +94,11 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 		configs[config.MirrorStartPosition] = from
 		c.differs("topics that are not compacted lack the records from before " + from)
 	}
-	findings, err := c.admin.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: mirrorName, Configs: configs, Topics: quoteAll(topics)})
+	findings, err := c.admin.CheckMirrorSource(ctx, messages.SourceCheck{
+		Mirror:  mirrorName,
+		Configs: configs,
+		Topics:  quoteAll(topics),
+	})
 	if err != nil {
 		return nil, fmt.Errorf("check the standby: %w", err)
 	}
@@ -103,11 +107,15 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 		switch {
 		case f.Kind == string(protection.KindImportFailed):
 			configs[config.MirrorUsersImport] = "false"
-			c.differs("the SCRAM users were not copied, which needs an authorizer on the standby and CLUSTER_ACTION on it")
-		case f.Status != messages.CheckFailed, f.Check == "disk" && c.options.Since > 0: // the estimate is for whole topics
-		case f.Waiver != "" && f.Check != string(protection.CheckRecords): // it concerns the applications, which the drill tests
+			c.differs("the SCRAM users were not copied, which needs an authorizer on the standby and " +
+				"CLUSTER_ACTION on it")
+		case f.Status != messages.CheckFailed, f.Check == "disk" && c.options.Since > 0:
+			// The estimate is for whole topics.
+		case f.Waiver != "" && f.Check != string(protection.CheckRecords):
+			// It concerns the applications, which the drill tests.
 		case f.Check == "disk":
-			problems = append(problems, f.Message+". Choose another --dir or fewer --topics, or copy only recent records with --since.")
+			problems = append(problems,
+				f.Message+". Choose another --dir or fewer --topics, or copy only recent records with --since.")
 		default:
 			problems = append(problems, f.Message+". "+f.Fix)
 		}
@@ -166,7 +174,8 @@ func (c *Copy) awaitCopy(ctx context.Context, topics int, users bool) error {
 		m := mirrors[0]
 		ends := int64(0)
 		if len(m.DiskWarnings) > 0 {
-			return fmt.Errorf("the copy does not fit: %s; choose another --dir or fewer --topics, or use --since", m.DiskWarnings[0])
+			return fmt.Errorf("the copy does not fit: %s; choose another --dir or fewer --topics, or use --since",
+				m.DiskWarnings[0])
 		}
 		missing := missingRecords(m, topics)
 		for _, p := range m.Details {
@@ -216,7 +225,9 @@ func (c *Copy) missingMetadata(ctx context.Context, m client.MirrorStatus, users
 		return "", err
 	}
 	for _, p := range c.Report.Standby.Points {
-		if !slices.ContainsFunc(m.Points, func(own protection.Point) bool { return slices.Contains(own.Topics, p.Topics[0]) }) {
+		if !slices.ContainsFunc(m.Points, func(own protection.Point) bool {
+			return slices.Contains(own.Topics, p.Topics[0])
+		}) {
 			return "the consistent point", nil
 		}
 	}
@@ -242,11 +253,15 @@ func (c *Copy) missingMetadata(ctx context.Context, m client.MirrorStatus, users
 }
 
 func hasPendingConfigs(topic kadm.ResourceConfig) bool {
-	return slices.ContainsFunc(topic.Configs, func(c kadm.Config) bool { return c.Key == config.MirrorConfigsPending && c.MaybeValue() == "true" })
+	return slices.ContainsFunc(topic.Configs, func(c kadm.Config) bool {
+		return c.Key == config.MirrorConfigsPending && c.MaybeValue() == "true"
+	})
 }
 
 // hasAll reports whether the copy has all items that list finds on the standby.
-func (c *Copy) hasAll(ctx context.Context, list func(context.Context, *kgo.Client) (map[string]bool, error)) (bool, error) {
+func (c *Copy) hasAll(
+	ctx context.Context, list func(context.Context, *kgo.Client) (map[string]bool, error),
+) (bool, error) {
 	missing, err := list(ctx, c.options.Standby.Kgo())
 	if err != nil {
 		return false, fmt.Errorf("read the standby's ACLs and users, which needs DESCRIBE on the cluster: %w", err)
@@ -271,7 +286,8 @@ func listACLs(ctx context.Context, cl *kgo.Client) (map[string]bool, error) {
 	for _, r := range resp.Resources {
 		for _, a := range r.ACLs {
 			if messages.ACLResourceType(r.ResourceType) != messages.ACLClusterMirror {
-				acls[fmt.Sprintf("%d %d %q %q %q %d %d", r.ResourceType, r.ResourcePatternType, r.ResourceName, a.Principal, a.Host, a.Operation, a.PermissionType)] = true
+				acls[fmt.Sprintf("%d %d %q %q %q %d %d", r.ResourceType, r.ResourcePatternType, r.ResourceName,
+					a.Principal, a.Host, a.Operation, a.PermissionType)] = true
 			}
 		}
 	}

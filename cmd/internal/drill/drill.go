@@ -98,7 +98,14 @@ type Copy struct {
 // Prepare returns a copy that has failed over and accepts applications. It changes nothing on the standby.
 // If the checks pass but copying or failing over does not, the error wraps a [CopyError].
 func Prepare(ctx context.Context, o Options) (_ *Copy, err error) {
-	c := &Copy{options: o, Report: Report{Began: time.Now().UTC().Truncate(time.Second), Version: node.Version(), Differences: []string{}}}
+	c := &Copy{
+		options: o,
+		Report: Report{
+			Began:       time.Now().UTC().Truncate(time.Second),
+			Version:     node.Version(),
+			Differences: []string{},
+		},
+	}
 	if err := c.readStandby(ctx); err != nil {
 		return nil, err
 	}
@@ -127,7 +134,8 @@ func (c *Copy) prepare(ctx context.Context) error {
 	private, privateErr := node.NewConfig(copying)
 	public, err := node.NewConfig(c.settings.public())
 	if err != nil || privateErr != nil {
-		return fmt.Errorf("check --listen, and pass the listener's TLS and SASL settings with --config: %w", errors.Join(err, privateErr))
+		return fmt.Errorf("check --listen, and pass the listener's TLS and SASL settings with --config: %w",
+			errors.Join(err, privateErr))
 	}
 	// The key exists only in memory, so files that outlive the process do not reveal the operator's password.
 	key, keyErr := secrets.NewKey()
@@ -186,7 +194,8 @@ func (c *Copy) start(ctx context.Context, cfg node.Config) (err error) {
 	if c.node, err = node.Start(ctx, cfg, c.options.Log, zap.NewAtomicLevel()); err != nil {
 		return fmt.Errorf("start the temporary node: %w", err)
 	}
-	c.admin, err = client.New(kgo.SeedBrokers(c.node.Addr(privateListener)), kgo.Dialer(network.From(ctx).Dial), kgo.SASL(plain.Auth{User: privateUser, Pass: c.settings.password}.AsMechanism()))
+	c.admin, err = client.New(kgo.SeedBrokers(c.node.Addr(privateListener)), kgo.Dialer(network.From(ctx).Dial),
+		kgo.SASL(plain.Auth{User: privateUser, Pass: c.settings.password}.AsMechanism()))
 	return err
 }
 

@@ -9,28 +9,29 @@ import (
 	"syscall"
 )
 
-// Guard is a second process of this program, which cleans up when this one ends, even by SIGKILL. It waits for the end of a
-// pipe that only this process can write to. A nil Guard could not be started, and does nothing.
+// Guard is a second process of this program, which cleans up when this one ends, even by SIGKILL. It waits for the end
+// of a pipe that only this process can write to. A nil Guard could not be started, and does nothing.
 type Guard struct {
 	process *exec.Cmd
 	pipe    io.Closer
 }
 
-// guardName is the name under which the program is started as a guard. Its argument is the directory to delete. Without one, it
-// kills its process group.
+// guardName is the name under which the program is started as a guard. Its argument is the directory to delete. Without
+// one, it kills its process group.
 const guardName = "kagami-drill-guard"
 
 type programKey struct{}
 
-// EnableGuards must be called at the start of a program that runs drills, and returns the context for them. If the process was
-// started as a guard, it does that job and exits instead.
+// EnableGuards must be called at the start of a program that runs drills, and returns the context for them. If the
+// process was started as a guard, it does that job and exits instead.
 func EnableGuards(ctx context.Context) context.Context {
 	if os.Args[0] == guardName {
 		signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		// Nobody is left to report an error to.
 		if len(os.Args) > 1 {
-			_ = os.RemoveAll(os.Args[1]) //nolint:gosec // the guard has no more privileges than the process that started it
+			//nolint:gosec // the guard has no more privileges than the process that started it
+			_ = os.RemoveAll(os.Args[1])
 		} else {
 			_ = syscall.Kill(0, syscall.SIGKILL)
 		}

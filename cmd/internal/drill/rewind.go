@@ -57,7 +57,8 @@ func (c *Copy) failOver(ctx context.Context) (*failover.Report, error) {
 	return failover.Failover(ctx, c.admin, o)
 }
 
-// leaveWindow deletes the records that the standby keeps only for its rewind window. Its newest restore point has the log starts.
+// leaveWindow deletes the records that the standby keeps only for its rewind window. Its newest restore point has the
+// log starts.
 func (c *Copy) leaveWindow(ctx context.Context) error {
 	if _, windowed := protection.Find(c.Report.Standby.Findings, protection.KindRewind); !windowed {
 		return nil
@@ -82,7 +83,9 @@ func (c *Copy) leaveWindow(ctx context.Context) error {
 			starts.AddOffset(name, int32(i), p.Start, messages.NoEpoch)
 		}
 	}
-	c.differs("the copy still has the records that the source has deleted since " + timefmt.Time(time.UnixMilli(plan.At)))
-	_, err = kadm.NewClient(c.admin.Kgo()).DeleteRecords(ctx, starts) // compacted topics refuse, and have nothing to delete
+	c.differs("the copy still has the records that the source has deleted since " +
+		timefmt.Time(time.UnixMilli(plan.At)))
+	// Compacted topics refuse, and have nothing to delete.
+	_, err = kadm.NewClient(c.admin.Kgo()).DeleteRecords(ctx, starts)
 	return err
 }

@@ -31,9 +31,11 @@ const (
 )
 
 // inheritedKey matches the standby's node settings that applications can notice, and that suit a single node.
-var inheritedKey = regexp.MustCompile(`^(authorizer\.class\.name|allow\.everyone\..*|super\.users|auto\.create\..*|num\.partitions|(group|compression)\..*|` +
-	`(message|fetch|offset\.metadata)\.max\.bytes|max\.decompressed\..*|replica\.fetch\..*|offsets\.retention\.minutes|transaction\.(max|partition)\..*|` +
-	`log\.(cleanup|cleaner\.(delete|min|max)|message|retention)\..*|ssl\.principal\.mapping\.rules)$`)
+var inheritedKey = regexp.MustCompile(
+	`^(authorizer\.class\.name|allow\.everyone\..*|super\.users|auto\.create\..*|num\.partitions|(group|compression)\..*|` +
+		`(message|fetch|offset\.metadata)\.max\.bytes|max\.decompressed\..*|replica\.fetch\..*|offsets\.retention\.minutes|transaction\.(max|partition)\..*|` +
+		`log\.(cleanup|cleaner\.(delete|min|max)|message|retention)\..*|ssl\.principal\.mapping\.rules)$`,
+)
 
 // settings describes the temporary node.
 type settings struct {
@@ -83,14 +85,16 @@ func (s *settings) chooseListener(o Options) error {
 			s.security[key] = value
 		}
 	}
-	authenticated := strings.HasPrefix(own, "SASL") || o.Connection["ssl.keystore.location"]+o.Connection["ssl.keystore.key"] != ""
+	authenticated := strings.HasPrefix(own, "SASL") ||
+		o.Connection["ssl.keystore.location"]+o.Connection["ssl.keystore.key"] != ""
 	switch {
 	case s.usesSASL():
 		s.security[mechanismsKey] = cmp.Or(s.security[mechanismsKey], "SCRAM-SHA-256,SCRAM-SHA-512")
 	case authenticated && s.protocol == "SSL":
 		s.security[prefix+"ssl.client.auth"] = "required"
 	case authenticated:
-		return fmt.Errorf("--listen %s: the standby requires a login, so the copy must too; use SASL_PLAINTEXT, SASL_SSL or SSL", o.Listen)
+		return fmt.Errorf("--listen %s: the standby requires a login, so the copy must too; "+
+			"use SASL_PLAINTEXT, SASL_SSL or SSL", o.Listen)
 	}
 	return nil
 }
@@ -135,10 +139,13 @@ func (s *settings) private() map[string]string {
 	values := maps.Clone(s.inherited)
 	prefix := listenerPrefix(privateListener)
 	maps.Copy(values, map[string]string{
-		"log.dirs": s.dir, "listeners": privateListener + "://127.0.0.1:0", protocolMapKey: privateListener + ":SASL_PLAINTEXT",
+		"log.dirs": s.dir, "listeners": privateListener + "://127.0.0.1:0",
+		protocolMapKey:         privateListener + ":SASL_PLAINTEXT",
 		prefix + mechanismsKey: "PLAIN", superUsersKey: "User:" + privateUser,
-		prefix + "plain." + config.SASLJAAS: fmt.Sprintf("org.apache.kafka.common.security.plain.PlainLoginModule required user_%s=%q;", privateUser, s.password),
-		config.AdminListen:                  "127.0.0.1:0", config.AdminUser: privateUser, config.AdminPassword: s.password,
+		prefix + "plain." + config.SASLJAAS: fmt.Sprintf("org.apache.kafka.common.security.plain.PlainLoginModule "+
+			"required user_%s=%q;", privateUser, s.password),
+		config.AdminListen: "127.0.0.1:0", config.AdminUser: privateUser,
+		config.AdminPassword:                  s.password,
 		"mirror.metadata.refresh.interval.ms": "2000",
 	})
 	return values

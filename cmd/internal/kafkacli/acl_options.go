@@ -34,15 +34,19 @@ func AddACLOptions(set *pflag.FlagSet) *ACLOptions {
 			messages.ACLTransactionalID: many("transactional-id", "A transactional `ID`, or '*' for all of them."),
 			messages.ACLClusterMirror:   many("cluster-mirror", "A mirror's `NAME`, or '*' for all mirrors."),
 		},
-		cluster:    set.Bool("cluster", false, "The cluster resource."),
-		pattern:    set.String("resource-pattern-type", "literal", "The `TYPE` of the resource names: literal or prefixed. To list or remove, also any or match."),
-		allow:      many("allow-principal", "A `PRINCIPAL` that is allowed, such as User:app, or User:* for all users."),
+		cluster: set.Bool("cluster", false, "The cluster resource."),
+		pattern: set.String("resource-pattern-type", "literal",
+			"The `TYPE` of the resource names: literal or prefixed. To list or remove, also any or match."),
+		allow: many("allow-principal",
+			"A `PRINCIPAL` that is allowed, such as User:app, or User:* for all users."),
 		deny:       many("deny-principal", "A `PRINCIPAL` that is denied."),
 		allowHosts: many("allow-host", "The IP `ADDRESS` from which --allow-principal applies. Default: *."),
 		denyHosts:  many("deny-host", "The IP `ADDRESS` from which --deny-principal applies. Default: *."),
 		operations: many("operation", "An `OPERATION`, such as Read or DescribeConfigs. Default: All."),
-		producer:   set.Bool("producer", false, "Shorthand for WRITE, DESCRIBE and CREATE on the topics, and WRITE and DESCRIBE on the transactional IDs."),
-		consumer:   set.Bool("consumer", false, "Shorthand for READ and DESCRIBE on the topics, and READ on the groups."),
+		producer: set.Bool("producer", false,
+			"Shorthand for WRITE, DESCRIBE and CREATE on the topics, and WRITE and DESCRIBE on the transactional IDs."),
+		consumer: set.Bool("consumer", false,
+			"Shorthand for READ and DESCRIBE on the topics, and READ on the groups."),
 	}
 }
 
@@ -72,14 +76,16 @@ func (o *ACLOptions) Filter() (selects func(messages.ACL) bool, narrowed bool, _
 		if a.Permission == messages.ACLDeny {
 			principals, hosts = *o.deny, *o.denyHosts
 		}
-		if (sides > 0 && len(principals)+len(hosts) == 0) || !within(principals, a.Principal) || !within(hosts, a.Host) {
+		if (sides > 0 && len(principals)+len(hosts) == 0) || !within(principals, a.Principal) ||
+			!within(hosts, a.Host) {
 			return false
 		}
 		if (len(o.ops) > 0 || *o.producer || *o.consumer) && !slices.Contains(o.operationsOn(a.Type), a.Operation) {
 			return false
 		}
 		if len(o.resources) == 0 {
-			return !o.set.Changed("resource-pattern-type") || o.patternType < messages.ACLLiteral || o.patternType == a.Pattern
+			return !o.set.Changed("resource-pattern-type") || o.patternType < messages.ACLLiteral ||
+				o.patternType == a.Pattern
 		}
 		return slices.ContainsFunc(o.resources, func(r messages.ACL) bool { return resourceFilter(r).Matches(a) })
 	}, sides+len(o.resources)+len(o.ops) > 0, nil
@@ -87,23 +93,42 @@ func (o *ACLOptions) Filter() (selects func(messages.ACL) bool, narrowed bool, _
 
 // resourceFilter selects every ACL of the resource r.
 func resourceFilter(r messages.ACL) messages.ACLFilter {
-	return messages.ACLFilter{Type: r.Type, Name: &r.Name, Pattern: r.Pattern, Operation: messages.ACLAny, Permission: messages.ACLPermissionAny}
+	return messages.ACLFilter{
+		Type:       r.Type,
+		Name:       &r.Name,
+		Pattern:    r.Pattern,
+		Operation:  messages.ACLAny,
+		Permission: messages.ACLPermissionAny,
+	}
 }
 
-var errNoResource = &usageError{"You must specify at least one resource: --topic <topic> or --cluster or --group <group> or --transactional-id <id> or --cluster-mirror <mirror>", true}
+var errNoResource = &usageError{
+	"You must specify at least one resource: --topic <topic> or --cluster or --group <group> or --transactional-id " +
+		"<id> or --cluster-mirror <mirror>", true,
+}
 
 // parse validates the options, and fills in the fields that derive from them.
 func (o *ACLOptions) parse(adding bool) error {
 	if err := o.checkPattern(adding); err != nil {
 		return err
 	}
-	for _, kind := range []messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID, messages.ACLClusterMirror} {
+	for _, kind := range []messages.ACLResourceType{
+		messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID, messages.ACLClusterMirror,
+	} {
 		for _, name := range *o.named[kind] {
-			o.resources = append(o.resources, messages.ACL{Type: kind, Name: strings.TrimSpace(name), Pattern: o.patternType})
+			o.resources = append(o.resources, messages.ACL{
+				Type:    kind,
+				Name:    strings.TrimSpace(name),
+				Pattern: o.patternType,
+			})
 		}
 	}
 	if *o.cluster {
-		o.resources = append(o.resources, messages.ACL{Type: messages.ACLCluster, Name: messages.ACLClusterName, Pattern: messages.ACLLiteral})
+		o.resources = append(o.resources, messages.ACL{
+			Type:    messages.ACLCluster,
+			Name:    messages.ACLClusterName,
+			Pattern: messages.ACLLiteral,
+		})
 	}
 	for _, text := range *o.operations {
 		op, err := parseOperation(text)
@@ -119,7 +144,9 @@ func (o *ACLOptions) parse(adding bool) error {
 	case adding && len(o.resources) == 0:
 		return errNoResource
 	case adding && len(*o.allow)+len(*o.deny) == 0:
-		return &usageError{"You must specify one of: --allow-principal, --deny-principal when trying to add ACLs.", true}
+		return &usageError{
+			"You must specify one of: --allow-principal, --deny-principal when trying to add ACLs.", true,
+		}
 	}
 	return o.checkOperations()
 }
@@ -130,13 +157,15 @@ func (o *ACLOptions) checkRoles() error {
 	case !*o.producer && !*o.consumer:
 		return nil
 	case len(*o.allow) == 0 || len(*o.deny)+len(o.ops) > 0:
-		return usagef("--producer and --consumer need --allow-principal, and cannot be combined with --deny-principal or --operation.")
+		return usagef("--producer and --consumer need --allow-principal, and cannot be combined with " +
+			"--deny-principal or --operation.")
 	case len(*o.named[messages.ACLTopic]) == 0 || (*o.consumer && len(*o.named[messages.ACLGroup]) == 0):
 		return usagef("--producer needs --topic, and --consumer needs --topic and --group.")
 	}
 	for _, r := range o.resources {
 		if len(o.operationsOn(r.Type)) == 0 {
-			return usagef("The chosen role has no operations on ResourceType %s. Use --operation in a separate command.", r.Type)
+			return usagef("The chosen role has no operations on ResourceType %s. "+
+				"Use --operation in a separate command.", r.Type)
 		}
 	}
 	return nil
@@ -156,7 +185,10 @@ func (o *ACLOptions) operationsOn(kind messages.ACLResourceType) []messages.ACLO
 		}[kind]
 	}
 	if *o.consumer {
-		ops = append(ops, byResource{messages.ACLTopic: {messages.ACLDescribe, messages.ACLRead}, messages.ACLGroup: {messages.ACLRead}}[kind]...)
+		ops = append(ops, byResource{
+			messages.ACLTopic: {messages.ACLDescribe, messages.ACLRead},
+			messages.ACLGroup: {messages.ACLRead},
+		}[kind]...)
 	}
 	return slices.Compact(ops)
 }
@@ -180,7 +212,8 @@ func (o *ACLOptions) checkOperations() error {
 	for _, r := range o.resources {
 		for _, op := range o.ops {
 			if op != messages.ACLAll && !slices.Contains(messages.ACLOperations(r.Type), op) {
-				return usagef("ResourceType %s only supports operations %v", r.Type, append([]messages.ACLOperation{messages.ACLAll}, messages.ACLOperations(r.Type)...))
+				return usagef("ResourceType %s only supports operations %v",
+					r.Type, append([]messages.ACLOperation{messages.ACLAll}, messages.ACLOperations(r.Type)...))
 			}
 		}
 	}

@@ -24,12 +24,25 @@ type StoredACL struct {
 
 // AllACLs returns the filter that selects every ACL.
 func AllACLs() messages.ACLFilter {
-	return messages.ACLFilter{Type: messages.ACLAnyResource, Pattern: messages.ACLPatternAny, Operation: messages.ACLAny, Permission: messages.ACLPermissionAny}
+	return messages.ACLFilter{
+		Type:       messages.ACLAnyResource,
+		Pattern:    messages.ACLPatternAny,
+		Operation:  messages.ACLAny,
+		Permission: messages.ACLPermissionAny,
+	}
 }
 
 // ExactACL returns the filter that selects a.
 func ExactACL(a messages.ACL) messages.ACLFilter {
-	return messages.ACLFilter{Type: a.Type, Pattern: a.Pattern, Name: &a.Name, Principal: &a.Principal, Host: &a.Host, Operation: a.Operation, Permission: a.Permission}
+	return messages.ACLFilter{
+		Type:       a.Type,
+		Pattern:    a.Pattern,
+		Name:       &a.Name,
+		Principal:  &a.Principal,
+		Host:       &a.Host,
+		Operation:  a.Operation,
+		Permission: a.Permission,
+	}
 }
 
 func aclError(code int16, text *string) error {
@@ -44,8 +57,10 @@ func CreateACLs(ctx context.Context, cl *kgo.Client, acls []messages.ACL) error 
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, e := range acls {
 		req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
-			ResourceType: kmsg.ACLResourceType(e.Type), ResourceName: e.Name, ResourcePatternType: kmsg.ACLResourcePatternType(e.Pattern),
-			Principal: e.Principal, Host: e.Host, Operation: kmsg.ACLOperation(e.Operation), PermissionType: kmsg.ACLPermissionType(e.Permission),
+			ResourceType: kmsg.ACLResourceType(e.Type), ResourceName: e.Name,
+			ResourcePatternType: kmsg.ACLResourcePatternType(e.Pattern),
+			Principal:           e.Principal, Host: e.Host, Operation: kmsg.ACLOperation(e.Operation),
+			PermissionType: kmsg.ACLPermissionType(e.Permission),
 		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
@@ -64,8 +79,10 @@ func DeleteACLs(ctx context.Context, cl *kgo.Client, filters []messages.ACLFilte
 	req := kmsg.NewPtrDeleteACLsRequest()
 	for _, f := range filters {
 		req.Filters = append(req.Filters, kmsg.DeleteACLsRequestFilter{
-			ResourceType: kmsg.ACLResourceType(f.Type), ResourceName: f.Name, ResourcePatternType: kmsg.ACLResourcePatternType(f.Pattern),
-			Principal: f.Principal, Host: f.Host, Operation: kmsg.ACLOperation(f.Operation), PermissionType: kmsg.ACLPermissionType(f.Permission),
+			ResourceType: kmsg.ACLResourceType(f.Type), ResourceName: f.Name,
+			ResourcePatternType: kmsg.ACLResourcePatternType(f.Pattern),
+			Principal:           f.Principal, Host: f.Host, Operation: kmsg.ACLOperation(f.Operation),
+			PermissionType: kmsg.ACLPermissionType(f.Permission),
 		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
@@ -80,8 +97,10 @@ func DeleteACLs(ctx context.Context, cl *kgo.Client, filters []messages.ACLFilte
 				continue
 			}
 			removed = append(removed, messages.ACL{
-				Type: messages.ACLResourceType(m.ResourceType), Name: m.ResourceName, Pattern: messages.ACLPattern(m.ResourcePatternType),
-				Principal: m.Principal, Host: m.Host, Operation: messages.ACLOperation(m.Operation), Permission: messages.ACLPermission(m.PermissionType),
+				Type: messages.ACLResourceType(m.ResourceType), Name: m.ResourceName,
+				Pattern:   messages.ACLPattern(m.ResourcePatternType),
+				Principal: m.Principal, Host: m.Host, Operation: messages.ACLOperation(m.Operation),
+				Permission: messages.ACLPermission(m.PermissionType),
 			})
 		}
 	}
@@ -108,8 +127,10 @@ func DescribeACLs(ctx context.Context, cl *kgo.Client, f messages.ACLFilter) (ac
 	for _, res := range resp.Resources {
 		for _, e := range res.ACLs {
 			a := StoredACL{ACL: messages.ACL{
-				Type: messages.ACLResourceType(res.ResourceType), Name: res.ResourceName, Pattern: messages.ACLPattern(res.ResourcePatternType),
-				Principal: e.Principal, Host: e.Host, Operation: messages.ACLOperation(e.Operation), Permission: messages.ACLPermission(e.PermissionType),
+				Type: messages.ACLResourceType(res.ResourceType), Name: res.ResourceName,
+				Pattern:   messages.ACLPattern(res.ResourcePatternType),
+				Principal: e.Principal, Host: e.Host, Operation: messages.ACLOperation(e.Operation),
+				Permission: messages.ACLPermission(e.PermissionType),
 			}}
 			e.UnknownTags.Each(func(tag uint32, _ []byte) { a.Copied = a.Copied || tag == wire.TagCopied })
 			acls = append(acls, a)

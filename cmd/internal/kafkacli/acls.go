@@ -27,10 +27,12 @@ func ACLs(ctx context.Context, args []string, s Streams) int {
 	t.principals = f.StringArray("principal", nil, "With --list, show only the ACLs of this `PRINCIPAL`.")
 	f.VisitAll(func(option *pflag.Flag) { f.args[option.Name], option.Usage = pflag.UnquoteUsage(option) })
 	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
-	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs.")
+	t.commandConfig = f.stringOption("command-config", "property file",
+		"Properties file with the admin client's configs.")
 	t.add = f.Bool("add", false, "Indicates you are trying to add ACLs.")
 	t.remove = f.Bool("remove", false, "Indicates you are trying to remove ACLs.")
-	t.list = f.Bool("list", false, "List ACLs for the specified resource, use --topic <topic> or --group <group> or --cluster to specify a resource.")
+	t.list = f.Bool("list", false, "List ACLs for the specified resource, use --topic <topic> or --group <group> or "+
+		"--cluster to specify a resource.")
 	f.Bool("force", false, "Accepted for compatibility. This tool never prompts for confirmation.")
 	return f.execute(ctx, args, s, t.run)
 }
@@ -76,15 +78,18 @@ func (t *aclsTool) validateOptions() error {
 	case len(o.resources) == 0:
 		return errNoResource
 	case len(*o.allow)+len(*o.deny) == 0 && len(o.ops)+len(*o.allowHosts)+len(*o.denyHosts)+len(*t.principals) > 0:
-		return usagef("--remove needs --allow-principal or --deny-principal to select ACLs. To remove every ACL of a resource, name only the resource.")
+		return usagef("--remove needs --allow-principal or --deny-principal to select ACLs. " +
+			"To remove every ACL of a resource, name only the resource.")
 	}
 	return nil
 }
 
 func (t *aclsTool) printACLs(title string, r messages.ACL, entries []messages.ACL) {
-	t.outf("%s ACLs for resource `ResourcePattern(resourceType=%s, name=%s, patternType=%s)`:\n", title, r.Type, r.Name, r.Pattern)
+	t.outf("%s ACLs for resource `ResourcePattern(resourceType=%s, name=%s, patternType=%s)`:\n",
+		title, r.Type, r.Name, r.Pattern)
 	for _, e := range entries {
-		t.outf("      (principal=%s, host=%s, operation=%s, permissionType=%s)\n", e.Principal, e.Host, e.Operation, e.Permission)
+		t.outf("      (principal=%s, host=%s, operation=%s, permissionType=%s)\n",
+			e.Principal, e.Host, e.Operation, e.Permission)
 	}
 }
 

@@ -47,10 +47,14 @@ basic.auth.user.info=KEY:hidden
 		entry, err := jaas.Parse(props[config.SASLJAAS])
 		require.NoError(t, err, name)
 		require.Equal(t, `a"hidden`, entry.Options["password"], name)
-		require.Contains(t, notes, "acks, basic.auth.credentials.source, basic.auth.user.info, client.dns.lookup, client.id, enable.idempotence, schema.registry.url, session.timeout.ms\n")
+		require.Contains(t, notes, "acks, basic.auth.credentials.source, basic.auth.user.info, client.dns.lookup, "+
+			"client.id, enable.idempotence, schema.registry.url, session.timeout.ms\n")
 		require.NotContains(t, notes, "hidden")
 	}
-	for _, typo := range []string{"bootstrap.server", "security.protocl", "sasl.mechanisms", "ssl.truststore.locaton", "mirror.group.include", "topics"} {
+	for _, typo := range []string{
+		"bootstrap.server", "security.protocl", "sasl.mechanisms", "ssl.truststore.locaton",
+		"mirror.group.include", "topics",
+	} {
 		props, notes := load(typo + "=x")
 		require.ErrorContains(t, config.Mirror().Validate(props), typo)
 		require.Empty(t, notes)

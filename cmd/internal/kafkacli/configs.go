@@ -69,15 +69,20 @@ type configsTool struct {
 // Configs runs kafka-configs and returns its exit code. It supports topics, brokers, cluster
 // mirrors, groups, the quotas of clients and users, and SCRAM credentials.
 func Configs(ctx context.Context, args []string, s Streams) int {
-	f := newFlags("kafka-configs", "This tool helps to manipulate and describe entity config for a topic, broker, cluster mirror, group, client or user.")
+	f := newFlags("kafka-configs", "This tool helps to manipulate and describe entity config for a topic, broker, "+
+		"cluster mirror, group, client or user.")
 	t := &configsTool{Streams: s, flags: f, named: map[string]*string{}}
 	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
-	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs.")
+	t.commandConfig = f.stringOption("command-config", "property file",
+		"Properties file with the admin client's configs.")
 	t.entityTypes = f.StringArray("entity-type", nil, "Type of entity ("+entityTypes()+").")
 	f.args["entity-type"] = "String"
-	t.entityName = f.stringOption("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id, user name).")
+	t.entityName = f.stringOption("entity-name", "String",
+		"Name of entity (topic name, broker id, mirror name, client id, user name).")
 	t.entityDefault = f.Bool("entity-default", false, "Default entity for brokers, clients and users.")
-	t.addConfig = f.stringOption("add-config", "String", "Key Value pairs of configs to add. Square brackets can be used to group values which contain commas: 'k1=v1,k2=[v1,v2,v2],k3=v3'.")
+	t.addConfig = f.stringOption("add-config", "String",
+		"Key Value pairs of configs to add. Square brackets can be used to group values which contain commas: "+
+			"'k1=v1,k2=[v1,v2,v2],k3=v3'.")
 	t.addConfigFile = f.stringOption("add-config-file", "String", "Path to a properties file with configs to add.")
 	t.deleteConfig = f.stringOption("delete-config", "String", "config keys to remove 'k1,k2'.")
 	t.alter = f.Bool("alter", false, "Alter the configuration for the entity.")
@@ -148,7 +153,8 @@ func (t *configsTool) validateOptions() error {
 	case *t.addConfig != "" && *t.addConfigFile != "":
 		return usagef("Only one of --add-config or --add-config-file must be specified.")
 	case *t.addConfig == "" && *t.addConfigFile == "" && *t.deleteConfig == "":
-		return usagef("At least one of --add-config, --add-config-file, or --delete-config must be specified with --alter")
+		return usagef("At least one of --add-config, --add-config-file, or --delete-config must be specified " +
+			"with --alter")
 	}
 	return nil
 }
@@ -164,14 +170,16 @@ func (t *configsTool) checkEntity() error {
 			found = append(found, e)
 			t.name = *t.named[e.short]
 		}
-		if (e.short == "broker" && *t.brokerDefaults) || (e.short == "client" && *t.clientDefaults) || (e.short == "user" && *t.userDefaults) {
+		if (e.short == "broker" && *t.brokerDefaults) || (e.short == "client" && *t.clientDefaults) ||
+			(e.short == "user" && *t.userDefaults) {
 			found = append(found, e)
 			t.isDefault = true
 		}
 	}
 	switch {
 	case len(*t.entityTypes) > 0 && len(found) == 0:
-		return usagef("Invalid entity type %s, the entity type must be one of %s with the --bootstrap-server argument", (*t.entityTypes)[0], entityTypes())
+		return usagef("Invalid entity type %s, the entity type must be one of %s with the --bootstrap-server argument",
+			(*t.entityTypes)[0], entityTypes())
 	case len(found) == 0:
 		return usagef("At least one entity type must be specified")
 	case len(found) > 1 || len(*t.entityTypes) > 1:
@@ -246,7 +254,10 @@ func (t *configsTool) alterResource(ctx context.Context) error {
 		})
 	}
 	for _, key := range messages.ParseList(*t.deleteConfig) {
-		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpDelete})
+		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			Name: key,
+			Op:   kmsg.IncrementalAlterConfigOpDelete,
+		})
 	}
 	req.Resources = append(req.Resources, res)
 	resp, err := req.RequestWith(ctx, t.client)
@@ -351,7 +362,9 @@ func (t *configsTool) printConfigs(name string, entries []kmsg.DescribeConfigsRe
 	default:
 		t.outf("%s configs for %s %s are:\n", kind, t.entity.singular, name)
 	}
-	slices.SortFunc(entries, func(a, b kmsg.DescribeConfigsResponseResourceConfig) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(entries, func(a, b kmsg.DescribeConfigsResponseResourceConfig) int {
+		return strings.Compare(a.Name, b.Name)
+	})
 	for _, e := range entries {
 		if !*t.all && !t.isDynamic(e) {
 			continue
@@ -360,7 +373,8 @@ func (t *configsTool) printConfigs(name string, entries []kmsg.DescribeConfigsRe
 		for _, s := range e.ConfigSynonyms {
 			synonyms = append(synonyms, fmt.Sprintf("%s:%s=%s", s.Source, s.Name, orNull(s.Value)))
 		}
-		t.outf("  %s=%s sensitive=%t synonyms={%s}\n", e.Name, orNull(e.Value), e.IsSensitive, strings.Join(synonyms, ", "))
+		t.outf("  %s=%s sensitive=%t synonyms={%s}\n",
+			e.Name, orNull(e.Value), e.IsSensitive, strings.Join(synonyms, ", "))
 	}
 }
 

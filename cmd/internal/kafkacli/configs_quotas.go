@@ -41,7 +41,8 @@ func supportsAPI(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
 func (t *configsTool) checkQuotasSupported(ctx context.Context, key int16) error {
 	ok, err := supportsAPI(ctx, t.client, key)
 	if err == nil && !ok {
-		err = fmt.Errorf("the server does not support client quotas (%s): run this against a cluster that does, such as the source of a mirror", kmsg.NameForKey(key))
+		err = fmt.Errorf("the server does not support client quotas (%s): run this against a cluster that does, "+
+			"such as the source of a mirror", kmsg.NameForKey(key))
 	}
 	return err
 }

@@ -21,19 +21,51 @@ func TestConfigsRejectsInvalidArguments(t *testing.T) {
 		args []string
 		want string
 	}{
-		"no action":            {[]string{server}, "Command must include exactly one action: --describe, --alter"},
-		"no server":            {[]string{"--describe", "--topic", "t"}, "--bootstrap-server must be specified"},
-		"no entity":            {[]string{server, "--describe"}, "At least one entity type must be specified"},
-		"bad entity":           {[]string{server, "--describe", "--entity-type", "things"}, "Invalid entity type things, the entity type must be one of topics, brokers, cluster-mirrors, groups, clients, users with the --bootstrap-server argument"},
-		"two entities":         {[]string{server, "--describe", "--topic", "t", "--broker", "1"}, "Only one entity may be specified. For the quota of a user with a client ID, use kagami quota."},
-		"two entity types":     {[]string{server, "--describe", "--entity-type", "users", "--entity-type", "clients"}, "Only one entity may be specified. For the quota of a user with a client ID, use kagami quota."},
-		"misspelled mechanism": {[]string{server, "--alter", "--user", "u", "--add-config", "SCRAM-512=[password=secret]"}, "A credential must be SCRAM-SHA-256 or SCRAM-SHA-512, followed by =[password=PASSWORD] or =[iterations=N,password=PASSWORD]."},
-		"credential and quota": {[]string{server, "--alter", "--user", "u", "--delete-config", "SCRAM-SHA-512,producer_byte_rate"}, "Alter a user's SCRAM credentials and quotas in separate commands."},
-		"broker name":          {[]string{server, "--describe", "--entity-type", "brokers", "--entity-name", "x"}, "The entity name for brokers must be a valid integer broker id, found: x"},
-		"mirror without name":  {[]string{server, "--describe", "--entity-type", "cluster-mirrors"}, "an entity name must be specified with --describe of cluster-mirrors"},
-		"alter without name":   {[]string{server, "--alter", "--entity-type", "topics", "--add-config", "a=b"}, "an entity name must be specified with --alter of topics"},
-		"alter without change": {[]string{server, "--alter", "--topic", "t"}, "At least one of --add-config, --add-config-file, or --delete-config must be specified with --alter"},
-		"not key=val":          {[]string{server, "--alter", "--topic", "t", "--add-config", "a"}, `Invalid entity config: all configs to be added must be in the format "key=val".`},
+		"no action": {[]string{server}, "Command must include exactly one action: --describe, --alter"},
+		"no server": {[]string{"--describe", "--topic", "t"}, "--bootstrap-server must be specified"},
+		"no entity": {[]string{server, "--describe"}, "At least one entity type must be specified"},
+		"bad entity": {
+			[]string{server, "--describe", "--entity-type", "things"},
+			"Invalid entity type things, the entity type must be one of topics, brokers, cluster-mirrors, groups, " +
+				"clients, users with the --bootstrap-server argument",
+		},
+		"two entities": {
+			[]string{server, "--describe", "--topic", "t", "--broker", "1"},
+			"Only one entity may be specified. For the quota of a user with a client ID, use kagami quota.",
+		},
+		"two entity types": {
+			[]string{server, "--describe", "--entity-type", "users", "--entity-type", "clients"},
+			"Only one entity may be specified. For the quota of a user with a client ID, use kagami quota.",
+		},
+		"misspelled mechanism": {
+			[]string{server, "--alter", "--user", "u", "--add-config", "SCRAM-512=[password=secret]"},
+			"A credential must be SCRAM-SHA-256 or SCRAM-SHA-512, followed by =[password=PASSWORD] or " +
+				"=[iterations=N,password=PASSWORD].",
+		},
+		"credential and quota": {
+			[]string{server, "--alter", "--user", "u", "--delete-config", "SCRAM-SHA-512,producer_byte_rate"},
+			"Alter a user's SCRAM credentials and quotas in separate commands.",
+		},
+		"broker name": {
+			[]string{server, "--describe", "--entity-type", "brokers", "--entity-name", "x"},
+			"The entity name for brokers must be a valid integer broker id, found: x",
+		},
+		"mirror without name": {
+			[]string{server, "--describe", "--entity-type", "cluster-mirrors"},
+			"an entity name must be specified with --describe of cluster-mirrors",
+		},
+		"alter without name": {
+			[]string{server, "--alter", "--entity-type", "topics", "--add-config", "a=b"},
+			"an entity name must be specified with --alter of topics",
+		},
+		"alter without change": {
+			[]string{server, "--alter", "--topic", "t"},
+			"At least one of --add-config, --add-config-file, or --delete-config must be specified with --alter",
+		},
+		"not key=val": {
+			[]string{server, "--alter", "--topic", "t", "--add-config", "a"},
+			`Invalid entity config: all configs to be added must be in the format "key=val".`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, out, errs := runConfigs(t, tc.args...)
@@ -125,19 +157,31 @@ func TestConfigsPrintsAlterAndDescribeResults(t *testing.T) {
 		errs string
 	}{
 		"mirror": {
-			[]string{"--entity-type", "cluster-mirrors", "--entity-name", "my-mirror", "--alter", "--add-config", "bootstrap.servers=localhost:9092"},
+			[]string{
+				"--entity-type", "cluster-mirrors", "--entity-name", "my-mirror",
+				"--alter", "--add-config", "bootstrap.servers=localhost:9092",
+			},
 			0, "Completed updating config for mirror my-mirror.\n", "",
 		},
 		"broker": {
-			[]string{"--entity-type", "brokers", "--entity-name", "0", "--alter", "--add-config", "mirror.replication.throttled.rate=100000000"},
+			[]string{
+				"--entity-type", "brokers", "--entity-name", "0",
+				"--alter", "--add-config", "mirror.replication.throttled.rate=100000000",
+			},
 			0, "Completed updating config for broker 0.\n", "",
 		},
 		"all brokers": {
-			[]string{"--entity-type", "brokers", "--entity-default", "--alter", "--add-config", "mirror.replication.throttled.rate=1"},
+			[]string{
+				"--entity-type", "brokers", "--entity-default", "--alter", "--add-config",
+				"mirror.replication.throttled.rate=1",
+			},
 			0, "Completed updating default config for brokers in the cluster.\n", "",
 		},
 		"topic": {
-			[]string{"--entity-type", "topics", "--entity-name", "my-topic", "--alter", "--add-config", "mirror.replication.throttled.replicas=[0:4]"},
+			[]string{
+				"--entity-type", "topics", "--entity-name", "my-topic",
+				"--alter", "--add-config", "mirror.replication.throttled.replicas=[0:4]",
+			},
 			0, "Completed updating config for topic my-topic.\n", "",
 		},
 		"refused": {
@@ -151,19 +195,25 @@ func TestConfigsPrintsAlterAndDescribeResults(t *testing.T) {
 		"describe": {
 			[]string{"--entity-type", "cluster-mirrors", "--entity-name", "my-mirror", "--describe"},
 			0, "Dynamic configs for mirror my-mirror are:\n" +
-				"  bootstrap.servers=localhost:9092 sensitive=false synonyms={DYNAMIC_TOPIC_CONFIG:bootstrap.servers=localhost:9092}\n" +
+				"  bootstrap.servers=localhost:9092 sensitive=false " +
+				"synonyms={DYNAMIC_TOPIC_CONFIG:bootstrap.servers=localhost:9092}\n" +
 				"  sasl.jaas.config=null sensitive=true synonyms={}\n", "",
 		},
 		"describe all": {
 			[]string{"--entity-type", "cluster-mirrors", "--entity-name", "my-mirror", "--describe", "--all"},
 			0, "All configs for mirror my-mirror are:\n" +
 				"  a.default=x sensitive=false synonyms={}\n" +
-				"  bootstrap.servers=localhost:9092 sensitive=false synonyms={DYNAMIC_TOPIC_CONFIG:bootstrap.servers=localhost:9092}\n" +
+				"  bootstrap.servers=localhost:9092 sensitive=false " +
+				"synonyms={DYNAMIC_TOPIC_CONFIG:bootstrap.servers=localhost:9092}\n" +
 				"  sasl.jaas.config=null sensitive=true synonyms={}\n", "",
 		},
 		"clients": {
-			[]string{"--alter", "--add-config", "consumer_byte_rate=1024", "--entity-type", "clients", "--entity-name", "broker-4-fetcher-0-mirror-my-mirror"},
-			1, "", "the server does not support client quotas (AlterClientQuotas): run this against a cluster that does, such as the source of a mirror\n",
+			[]string{
+				"--alter", "--add-config", "consumer_byte_rate=1024", "--entity-type", "clients",
+				"--entity-name", "broker-4-fetcher-0-mirror-my-mirror",
+			},
+			1, "", "the server does not support client quotas (AlterClientQuotas): " +
+				"run this against a cluster that does, such as the source of a mirror\n",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -29,9 +29,15 @@ func (t *configsTool) alterUser(ctx context.Context) error {
 		switch parts := scramValue.FindStringSubmatch(add[key]); {
 		case known && parts != nil:
 			iterations, _ := strconv.ParseInt(parts[1], 10, 32) // 0 selects the default
-			set = append(set, kadm.UpsertSCRAM{User: t.name, Mechanism: mechanism, Iterations: int32(iterations), Password: parts[2]})
+			set = append(set, kadm.UpsertSCRAM{
+				User:       t.name,
+				Mechanism:  mechanism,
+				Iterations: int32(iterations),
+				Password:   parts[2],
+			})
 		case known || strings.Contains(add[key], "password"): // the quota parser would print the value
-			return usagef("A credential must be SCRAM-SHA-256 or SCRAM-SHA-512, followed by =[password=PASSWORD] or =[iterations=N,password=PASSWORD].")
+			return usagef("A credential must be SCRAM-SHA-256 or SCRAM-SHA-512, followed by =[password=PASSWORD] or " +
+				"=[iterations=N,password=PASSWORD].")
 		}
 	}
 	deleted := messages.ParseList(*t.deleteConfig)

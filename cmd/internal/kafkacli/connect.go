@@ -113,7 +113,8 @@ func Connect(ctx context.Context, bootstrap, commandConfig string, options ...kg
 	}
 	id := props["client.id"]
 	id = cmp.Or(id, toolClientID)
-	cl, err := fetch.NewClient(ctx, cfg, id, zap.NewNop(), append(deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial), options...)...)
+	cl, err := fetch.NewClient(ctx, cfg, id, zap.NewNop(),
+		append(deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial), options...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", cfg, err)
 	}

@@ -59,14 +59,16 @@ func ConnectSource(ctx context.Context, configs map[string]string, o SourceOptio
 		}
 	}
 	if err == nil && o.NoRelay != "" {
-		err = fmt.Errorf("%s does more on the source than the mirror's credentials are used for; pass those of an administrator with --source-config", o.NoRelay)
+		err = fmt.Errorf("%s does more on the source than the mirror's credentials are used for; "+
+			"pass those of an administrator with --source-config", o.NoRelay)
 	}
 	if err != nil {
 		cluster.Close()
 		return nil, err
 	}
 	r := relay{cluster, o.Mirror}
-	return fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{anySourceBroker}}, toolClientID, zap.NewNop(), kgo.Dialer(r.dial), kgo.WithHooks(r))
+	return fetch.NewClient(ctx, fetch.Config{Bootstrap: []string{anySourceBroker}}, toolClientID, zap.NewNop(),
+		kgo.Dialer(r.dial), kgo.WithHooks(r))
 }
 
 func connectDirectly(ctx context.Context, mirror string, configs map[string]string) (*kgo.Client, error) {
@@ -75,7 +77,8 @@ func connectDirectly(ctx context.Context, mirror string, configs map[string]stri
 		return nil, fmt.Errorf("settings of mirror %s: %w", mirror, err)
 	}
 	cfg = cfg.Reachable(ctx)
-	return fetch.NewClient(ctx, cfg, toolClientID, zap.NewNop(), deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial)...)
+	return fetch.NewClient(ctx, cfg, toolClientID, zap.NewNop(),
+		deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial)...)
 }
 
 // anySourceBroker is the bootstrap address of a relayed client. It is never resolved.
@@ -115,7 +118,13 @@ func (r relay) serve(ctx context.Context, conn net.Conn, address string) error {
 		if err := binary.Read(conn, binary.BigEndian, &header); err != nil {
 			return err
 		}
-		req := wire.RelayToSourceRequest{MirrorName: r.mirror, Address: address, RequestKey: header.Key, RequestVersion: header.Version, Request: make([]byte, header.Size-8)}
+		req := wire.RelayToSourceRequest{
+			MirrorName:     r.mirror,
+			Address:        address,
+			RequestKey:     header.Key,
+			RequestVersion: header.Version,
+			Request:        make([]byte, header.Size-8),
+		}
 		if _, err := io.ReadFull(conn, req.Request); err != nil {
 			return err
 		}
@@ -127,7 +136,8 @@ func (r relay) serve(ctx context.Context, conn net.Conn, address string) error {
 			return fmt.Errorf("through the cluster (--source-config connects directly): %w", err)
 		}
 		frame := binary.BigEndian.AppendUint32(nil, uint32(len(resp.Response)+4))
-		if _, err := conn.Write(append(binary.BigEndian.AppendUint32(frame, header.Correlation), resp.Response...)); err != nil {
+		if _, err := conn.Write(append(binary.BigEndian.AppendUint32(frame, header.Correlation),
+			resp.Response...)); err != nil {
 			return err
 		}
 	}

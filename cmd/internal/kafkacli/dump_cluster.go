@@ -47,7 +47,8 @@ func (t *dumpTool) dumpCluster(ctx context.Context) error {
 		end, ok := ends.Lookup(messages.MirrorStateTopic, p.Partition)
 		switch {
 		case !ok || start.Err != nil || end.Err != nil:
-			t.errf("Warning: partition %d of %s cannot be read: %v %v\n", p.Partition, messages.MirrorStateTopic, start.Err, end.Err)
+			t.errf("Warning: partition %d of %s cannot be read: %v %v\n",
+				p.Partition, messages.MirrorStateTopic, start.Err, end.Err)
 		case start.Offset < end.Offset:
 			if err := t.dumpPartition(ctx, cl, topic.ID, p, start.Offset, end.Offset); err != nil {
 				return err
@@ -57,7 +58,9 @@ func (t *dumpTool) dumpCluster(ctx context.Context) error {
 	return nil
 }
 
-func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.TopicID, p kadm.PartitionDetail, offset, end int64) error {
+func (t *dumpTool) dumpPartition(
+	ctx context.Context, cl *kgo.Client, id kadm.TopicID, p kadm.PartitionDetail, offset, end int64,
+) error {
 	if *t.format == formatText {
 		t.outf("Dumping %s-%d\nLog starting offset: %d\n", messages.MirrorStateTopic, p.Partition, offset)
 	}
@@ -90,7 +93,9 @@ func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.To
 	return nil
 }
 
-func fetchStateBatches(ctx context.Context, broker *kgo.Broker, id kadm.TopicID, partition int32, offset int64) ([]byte, error) {
+func fetchStateBatches(
+	ctx context.Context, broker *kgo.Broker, id kadm.TopicID, partition int32, offset int64,
+) ([]byte, error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
 	req.MaxWaitMillis = 500

@@ -143,7 +143,8 @@ func (t *dumpTool) dumpTxnIndex(file string) error {
 	for _, e := range list {
 		be := binary.BigEndian
 		t.outf("version: %d producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d\n",
-			int16(be.Uint16(e)), int64(be.Uint64(e[2:])), int64(be.Uint64(e[10:])), int64(be.Uint64(e[18:])), int64(be.Uint64(e[26:])))
+			int16(be.Uint16(e)), int64(be.Uint64(e[2:])), int64(be.Uint64(e[10:])), int64(be.Uint64(e[18:])),
+			int64(be.Uint64(e[26:])))
 	}
 	return nil
 }

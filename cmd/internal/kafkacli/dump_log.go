@@ -33,22 +33,35 @@ type dumpTool struct {
 // DumpLog runs kafka-dump-log and returns its exit code. It prints log segments and indexes like
 // Kafka's tool, and can also read __mirror_state from a running cluster.
 func DumpLog(ctx context.Context, args []string, s Streams) int {
-	f := newFlags("kafka-dump-log", "This tool helps to parse a log file and dump its contents to the console, useful for debugging a seemingly corrupt log segment.")
+	f := newFlags("kafka-dump-log", "This tool helps to parse a log file and dump its contents to the console, "+
+		"useful for debugging a seemingly corrupt log segment.")
 	t := &dumpTool{Streams: s, flags: f}
-	t.files = f.stringOption("files", "String: file1, file2, ...", "The data and index log files to be dumped, separated by commas or given as several arguments. A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+messages.MirrorStateTopic+" partitions.")
+	t.files = f.stringOption("files", "String: file1, file2, ...",
+		"The data and index log files to be dumped, separated by commas or given as several arguments. "+
+			"A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+
+			messages.MirrorStateTopic+" partitions.")
 	f.variadic = "files" // a shell glob expands to several arguments
-	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "Instead of --files: dump "+messages.MirrorStateTopic+" of a running cluster.")
-	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the client's configs. Only valid with --bootstrap-server.")
-	t.format = f.stringOption("format", "String", "text, or json-lines: one JSON object per record of "+messages.MirrorStateTopic+", as MirrorStateMessageFormatter prints it. (default: text)")
-	t.deep = f.Bool("deep-iteration", false, "If set, uses deep instead of shallow iteration. Automatically set if print-data-log is enabled.")
-	t.printData = f.Bool("print-data-log", false, "If set, printing the messages content when dumping data logs. Automatically set if any decoder option is specified.")
-	t.mirrorState = f.Bool("mirror-state-decoder", false, "If set, log data will be parsed as mirror states from the "+messages.MirrorStateTopic+" topic.")
-	t.metadata = f.Bool("cluster-metadata-decoder", false, "If set, log data will be parsed as cluster metadata records.")
+	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to",
+		"Instead of --files: dump "+messages.MirrorStateTopic+" of a running cluster.")
+	t.commandConfig = f.stringOption("command-config", "property file",
+		"Properties file with the client's configs. Only valid with --bootstrap-server.")
+	t.format = f.stringOption("format", "String", "text, or json-lines: one JSON object per record of "+
+		messages.MirrorStateTopic+", as MirrorStateMessageFormatter prints it. (default: text)")
+	t.deep = f.Bool("deep-iteration", false,
+		"If set, uses deep instead of shallow iteration. Automatically set if print-data-log is enabled.")
+	t.printData = f.Bool("print-data-log", false,
+		"If set, printing the messages content when dumping data logs. "+
+			"Automatically set if any decoder option is specified.")
+	t.mirrorState = f.Bool("mirror-state-decoder", false,
+		"If set, log data will be parsed as mirror states from the "+messages.MirrorStateTopic+" topic.")
+	t.metadata = f.Bool("cluster-metadata-decoder", false,
+		"If set, log data will be parsed as cluster metadata records.")
 	t.skipMeta = f.Bool("skip-record-metadata", false, "Whether to skip printing metadata for each record.")
 	t.sanity = f.Bool("index-sanity-check", false, "If set, just checks the index sanity without printing its content.")
 	t.verifyOnly = f.Bool("verify-index-only", false, "If set, just verify the index log without printing its content.")
 	f.args["max-bytes"] = "Integer: size"
-	t.maxBytes = f.Int("max-bytes", 1<<31-1, "Limit the amount of total batches read in bytes avoiding reading the whole .log file(s).")
+	t.maxBytes = f.Int("max-bytes", 1<<31-1,
+		"Limit the amount of total batches read in bytes avoiding reading the whole .log file(s).")
 	t.defaultTimeout = func() time.Duration { return 0 } // the duration depends on the size of the logs
 	return t.execute(ctx, args, s, t.run)
 }
@@ -151,7 +164,8 @@ func (t *dumpTool) expandFiles() ([]string, error) {
 		}
 	}
 	if len(out) == 0 {
-		return nil, fmt.Errorf("no .log files found in %s: --files accepts files or partition directories, such as %s", *t.files, filepath.Join(*t.files, "my-topic-0"))
+		return nil, fmt.Errorf("no .log files found in %s: --files accepts files or partition directories, such as %s",
+			*t.files, filepath.Join(*t.files, "my-topic-0"))
 	}
 	return out, nil
 }

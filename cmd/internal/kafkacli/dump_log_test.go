@@ -36,12 +36,17 @@ func stateRecord(state, previous int8, retry int16) []byte {
 func mirrorStateSegment() []byte {
 	key := (&wire.MirrorPartitionStateKey{MirrorName: "my-mirror"}).AppendTo(nil)
 	epochs := wire.NewPtrLastMirrorEpochsValue()
-	epochs.Topics = []wire.LastMirrorEpochsValueTopicEpochs{{Name: "my-topic", Partitions: []wire.LastMirrorEpochsValuePartitionEpoch{{PartitionIndex: 0, LastMirrorEpoch: 5}}}}
+	epochs.Topics = []wire.LastMirrorEpochsValueTopicEpochs{{
+		Name:       "my-topic",
+		Partitions: []wire.LastMirrorEpochsValuePartitionEpoch{{PartitionIndex: 0, LastMirrorEpoch: 5}},
+	}}
 	var b []byte
 	add := func(offset int64, one []byte) { b = append(b, withOffsetAndEpoch(one, offset, 3)...) }
 	add(0, batch.Single(1771239071191, key, stateRecord(0, 16, 0)))
-	add(1, batch.Single(1771239071200, key, stateRecord(2, 16, 0), batch.RecordHeader{Key: "cause", Value: []byte("x")}, batch.RecordHeader{Key: "principal"}))
-	add(2, batch.Single(1771239071300, (&wire.LastMirrorEpochsKey{MirrorName: "my-mirror"}).AppendTo(nil), epochs.AppendTo(nil)))
+	add(1, batch.Single(1771239071200, key, stateRecord(2, 16, 0), batch.RecordHeader{Key: "cause", Value: []byte("x")},
+		batch.RecordHeader{Key: "principal"}))
+	add(2, batch.Single(1771239071300, (&wire.LastMirrorEpochsKey{MirrorName: "my-mirror"}).AppendTo(nil),
+		epochs.AppendTo(nil)))
 	add(3, batch.Single(1771239071400, key, nil))
 	add(4, batch.Single(1771239071500, []byte{0, 9}, []byte{0, 0}))
 	return b

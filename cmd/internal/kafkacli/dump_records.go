@@ -50,11 +50,14 @@ func (p *printer) printBatchHeader(h batch.Header, b []byte, pos int64) {
 	if h.Attributes&batch.AttrDeleteHorizon != 0 {
 		horizon = fmt.Sprintf("OptionalLong[%d]", h.BaseTimestamp)
 	}
-	p.tool.outf("baseOffset: %d lastOffset: %d count: %d baseSequence: %d lastSequence: %d producerId: %d producerEpoch: %d"+
-		" partitionLeaderEpoch: %d isTransactional: %t isControl: %t deleteHorizonMs: %s position: %d %s: %d size: %d magic: %d"+
+	p.tool.outf("baseOffset: %d lastOffset: %d count: %d baseSequence: %d lastSequence: %d producerId: "+
+		"%d producerEpoch: %d"+
+		" partitionLeaderEpoch: %d isTransactional: %t isControl: %t deleteHorizonMs: %s position: %d %s: %d size: "+
+		"%d magic: %d"+
 		" compresscodec: %s crc: %d isvalid: %t\n",
 		h.BaseOffset, h.LastOffset(), h.Records, h.BaseSequence, h.LastSequence(), h.ProducerID, h.ProducerEpoch,
-		h.LeaderEpoch, h.IsTransactional(), h.IsControl(), horizon, pos, timestampType(h), h.MaxTimestamp, h.Size(), h.Magic,
+		h.LeaderEpoch, h.IsTransactional(), h.IsControl(), horizon, pos, timestampType(h), h.MaxTimestamp,
+		h.Size(), h.Magic,
 		h.Codec(), h.CRC, batch.CheckCRC(b) == nil)
 }
 
@@ -73,7 +76,8 @@ func (p *printer) printRecord(h batch.Header, r batch.Record) {
 	}
 	line.WriteString("|")
 	if !*p.tool.skipMeta {
-		fmt.Fprintf(&line, " offset: %d %s: %d keySize: %d valueSize: %d", r.Offset, timestampType(h), r.Timestamp, nullableLength(r.Key), nullableLength(r.Value))
+		fmt.Fprintf(&line, " offset: %d %s: %d keySize: %d valueSize: %d",
+			r.Offset, timestampType(h), r.Timestamp, nullableLength(r.Key), nullableLength(r.Value))
 		keys := make([]string, len(r.Headers))
 		for i, hd := range r.Headers {
 			keys[i] = hd.Key
@@ -223,7 +227,8 @@ func metadataText(r batch.Record) string {
 	if err != nil {
 		return fmt.Sprintf(" payload: Error at %d, skipping. %v", r.Offset, err)
 	}
-	return fmt.Sprintf(` payload: {"type":%q,"version":%d,"data":%s}`, upperSnake(wire.MetadataRecordName(rec.Key())), rec.GetVersion(), toJSON(rec))
+	return fmt.Sprintf(` payload: {"type":%q,"version":%d,"data":%s}`, upperSnake(wire.MetadataRecordName(rec.Key())),
+		rec.GetVersion(), toJSON(rec))
 }
 
 // upperSnake turns TopicRecord into TOPIC_RECORD.

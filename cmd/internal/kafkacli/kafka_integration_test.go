@@ -41,10 +41,14 @@ func TestDumpOfRunningClusterMatchesDumpOfItsFiles(t *testing.T) {
 
 	_, err := c.Tool(ctx, kafka.Topics, "--create", "--topic", "__mirror_state", "--partitions", "3")
 	require.NoError(t, err)
-	cl := testkit.Client(t, c.Bootstrap(), kgo.DefaultProduceTopic("__mirror_state"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl := testkit.Client(t, c.Bootstrap(), kgo.DefaultProduceTopic("__mirror_state"),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for i := range 50 {
 		key := (&wire.MirrorPartitionStateKey{MirrorName: "m" + strconv.Itoa(i%2)}).AppendTo(nil)
-		r := &kgo.Record{Partition: int32(i % 2 * 2), Key: key, Value: stateRecord(int8(i%8), 16, 0), Headers: []kgo.RecordHeader{{Key: "cause", Value: []byte("test")}}}
+		r := &kgo.Record{
+			Partition: int32(i % 2 * 2), Key: key, Value: stateRecord(int8(i%8), 16, 0),
+			Headers: []kgo.RecordHeader{{Key: "cause", Value: []byte("test")}},
+		}
 		require.NoError(t, cl.ProduceSync(ctx, r).FirstErr())
 	}
 
@@ -77,11 +81,13 @@ func startKafkaWithTransactions(t *testing.T) *kafka.Cluster {
 	defer cancel()
 	_, err := c.Tool(ctx, kafka.Topics, "--create", "--topic", "t", "--partitions", "1")
 	require.NoError(t, err)
-	cl := testkit.Client(t, c.Bootstrap(), kgo.TransactionalID("x"), kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.SnappyCompression()))
+	cl := testkit.Client(t, c.Bootstrap(), kgo.TransactionalID("x"), kgo.DefaultProduceTopic("t"),
+		kgo.ProducerBatchCompression(kgo.SnappyCompression()))
 	defer cl.Close()
 	for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
 		require.NoError(t, cl.BeginTransaction())
-		require.NoError(t, cl.ProduceSync(ctx, kgo.StringRecord(strings.Repeat("abc", 100)), kgo.KeyStringRecord("k", "v")).FirstErr())
+		require.NoError(t,
+			cl.ProduceSync(ctx, kgo.StringRecord(strings.Repeat("abc", 100)), kgo.KeyStringRecord("k", "v")).FirstErr())
 		require.NoError(t, cl.EndTransaction(ctx, end))
 	}
 	return c
@@ -94,7 +100,10 @@ func TestConfigsToolMatchesApacheKafka(t *testing.T) {
 	defer cancel()
 	id := strconv.Itoa(c.IDs()[0])
 	for _, args := range [][]string{
-		{"--alter", "--entity-type", "topics", "--entity-name", "t", "--add-config", "retention.ms=1234567,cleanup.policy=[compact,delete]"},
+		{
+			"--alter", "--entity-type", "topics", "--entity-name", "t",
+			"--add-config", "retention.ms=1234567,cleanup.policy=[compact,delete]",
+		},
 		{"--describe", "--entity-type", "topics", "--entity-name", "t"},
 		{"--describe", "--topic", "t", "--all"},
 		{"--describe", "--entity-type", "topics"},
@@ -106,10 +115,16 @@ func TestConfigsToolMatchesApacheKafka(t *testing.T) {
 		{"--alter", "--entity-type", "brokers", "--entity-default", "--add-config", "log.cleaner.threads=1"},
 		{"--describe", "--broker-defaults"},
 		{"--describe", "--entity-type", "brokers"},
-		{"--alter", "--entity-type", "clients", "--entity-name", "c", "--add-config", "consumer_byte_rate=1024,request_percentage=12.5"},
+		{
+			"--alter", "--entity-type", "clients", "--entity-name", "c",
+			"--add-config", "consumer_byte_rate=1024,request_percentage=12.5",
+		},
 		{"--describe", "--entity-type", "clients", "--entity-name", "c"},
 		{"--describe", "--entity-type", "clients"},
-		{"--alter", "--entity-type", "users", "--entity-name", "u", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=u-4711]"},
+		{
+			"--alter", "--entity-type", "users", "--entity-name", "u",
+			"--add-config", "SCRAM-SHA-512=[iterations=8192,password=u-4711]",
+		},
 		{"--alter", "--user", "u", "--add-config", "producer_byte_rate=1024"},
 		{"--describe", "--user", "u"},
 		{"--alter", "--user-defaults", "--add-config", "consumer_byte_rate=2048"},
@@ -169,7 +184,10 @@ func TestDumpLogReadsApacheKafkaFiles(t *testing.T) {
 // transaction markers, LogAppendTime and an offset gap.
 func dataSegment() []byte {
 	records := []batch.Record{
-		{Timestamp: 1000, Key: []byte("k1"), Value: []byte("v1"), Headers: []batch.RecordHeader{{Key: "h1", Value: []byte("x")}, {Key: "h2"}}},
+		{
+			Timestamp: 1000, Key: []byte("k1"), Value: []byte("v1"),
+			Headers: []batch.RecordHeader{{Key: "h1", Value: []byte("x")}, {Key: "h2"}},
+		},
 		{Timestamp: 2000, Value: []byte("no key")},
 		{Timestamp: 1500, Key: []byte("no value")},
 	}
@@ -200,10 +218,15 @@ func dataSegment() []byte {
 func compressedBatch(t *testing.T, codec string) []byte {
 	t.Helper()
 	code := map[string]int8{"gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}[codec]
-	c := map[string]kgo.CompressionCodec{"gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression()}[codec]
+	c := map[string]kgo.CompressionCodec{
+		"gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(),
+		"zstd": kgo.ZstdCompression(),
+	}[codec]
 	packer, err := kgo.DefaultCompressor(c)
 	require.NoError(t, err)
-	plain := batch.Append(nil, batch.Plain(), batch.Record{Timestamp: 5, Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 300)}, batch.Record{Timestamp: 6, Value: []byte("w")})
+	plain := batch.Append(nil, batch.Plain(), batch.Record{
+		Timestamp: 5, Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 300),
+	}, batch.Record{Timestamp: 6, Value: []byte("w")})
 	payload, _ := packer.Compress(new(bytes.Buffer), plain[batch.HeaderSize:])
 	out := append(append([]byte{}, plain[:batch.HeaderSize]...), payload...)
 	be := binary.BigEndian
@@ -223,8 +246,10 @@ func TestDumpLogMatchesApacheKafka(t *testing.T) {
 	state := writeFile(t, filepath.Join(dir, "__mirror_state-12", "00000000000000000007.log"), mirrorStateSegment())
 	tail := writeFile(t, filepath.Join(dir, "tail-0", segmentName), append(dataSegment(), dataSegment()[:40]...))
 	be := binary.BigEndian
-	index := writeFile(t, filepath.Join(dir, "t-0", "00000000000000000000.index"), be.AppendUint32(be.AppendUint32(nil, 5), 111))
-	timeIndex := writeFile(t, filepath.Join(dir, "t-0", "00000000000000000000.timeindex"), be.AppendUint32(be.AppendUint64(nil, 2000), 1))
+	index := writeFile(t, filepath.Join(dir, "t-0", "00000000000000000000.index"),
+		be.AppendUint32(be.AppendUint32(nil, 5), 111))
+	timeIndex := writeFile(t, filepath.Join(dir, "t-0", "00000000000000000000.timeindex"),
+		be.AppendUint32(be.AppendUint64(nil, 2000), 1))
 	txn := be.AppendUint16(nil, 0)
 	for _, v := range []uint64{4000, 3, 6, 6} {
 		txn = be.AppendUint64(txn, v)
@@ -238,7 +263,8 @@ func TestDumpLogMatchesApacheKafka(t *testing.T) {
 		entries = be.AppendUint64(be.AppendUint32(entries, 8), uint64(e.open))
 	}
 	snapshot := be.AppendUint32([]byte{0, 1}, crc32.Checksum(entries, crc32.MakeTable(crc32.Castagnoli)))
-	snapshotFile := writeFile(t, filepath.Join(dir, "t-0", "00000000000000000023.snapshot"), append(snapshot, entries...))
+	snapshotFile := writeFile(t, filepath.Join(dir, "t-0", "00000000000000000023.snapshot"),
+		append(snapshot, entries...))
 	empty := writeFile(t, filepath.Join(dir, "t-1", "00000000000000000000.index"), nil)
 	emptyTime := writeFile(t, filepath.Join(dir, "t-1", "00000000000000000000.timeindex"), nil)
 	writeFile(t, filepath.Join(dir, "t-1", segmentName), nil)
@@ -265,7 +291,10 @@ func TestDumpLogMatchesApacheKafka(t *testing.T) {
 		"transaction index":    {"--files", txnIndex},
 	}
 	for _, codec := range []string{"gzip", "snappy", "lz4", "zstd"} {
-		rows[codec] = []string{"--files", writeFile(t, filepath.Join(dir, codec+"-0", segmentName), compressedBatch(t, codec)), "--print-data-log"}
+		rows[codec] = []string{
+			"--files", writeFile(t, filepath.Join(dir, codec+"-0", segmentName), compressedBatch(t, codec)),
+			"--print-data-log",
+		}
 	}
 	for name, args := range rows {
 		t.Run(name, func(t *testing.T) {

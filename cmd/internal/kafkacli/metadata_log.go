@@ -75,7 +75,9 @@ func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 	return resp.Batches, nil
 }
 
-func (l MetadataLog) requestPage(ctx context.Context, req *wire.ReadMetadataLogRequest) (*wire.ReadMetadataLogResponse, error) {
+func (l MetadataLog) requestPage(
+	ctx context.Context, req *wire.ReadMetadataLogRequest,
+) (*wire.ReadMetadataLogResponse, error) {
 	req.MaxBytes = metadataPageBytes
 	resp, err := req.RequestWith(ctx, l.cl)
 	if err != nil {
@@ -83,7 +85,8 @@ func (l MetadataLog) requestPage(ctx context.Context, req *wire.ReadMetadataLogR
 	}
 	err = responseError(resp.ErrorCode, resp.ErrorMessage)
 	if errors.Is(err, kerr.ClusterAuthorizationFailed) {
-		return nil, fmt.Errorf("%w: this requires DESCRIBE and DESCRIBE_CONFIGS on the cluster: %w", ErrMetadataRefused, err)
+		return nil, fmt.Errorf("%w: this requires DESCRIBE and DESCRIBE_CONFIGS on the cluster: %w",
+			ErrMetadataRefused, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read metadata log: %w", err)

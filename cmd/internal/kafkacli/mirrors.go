@@ -61,7 +61,8 @@ func mirrorActions() []action {
 	}
 }
 
-const oneAction = "Command must include exactly one action: --create, --start, --stop, --delete, --pause, --resume, --recover, --list, or --describe"
+const oneAction = "Command must include exactly one action: --create, --start, --stop, --delete, --pause, --resume, " +
+	"--recover, --list, or --describe"
 
 // ClusterMirrors runs kafka-cluster-mirrors (KIP-1279) and returns its exit code.
 func ClusterMirrors(ctx context.Context, args []string, s Streams) int {
@@ -71,9 +72,18 @@ func ClusterMirrors(ctx context.Context, args []string, s Streams) int {
 
 func newMirrorsTool(s Streams) *mirrorsTool {
 	f := newFlags("kafka-cluster-mirrors", "This tool creates cluster mirrors and manages mirrored topics.")
-	t := &mirrorsTool{Streams: s, flags: f, actions: map[string]*bool{}, source: openSource, pollInterval: waitPollInterval, all: true}
-	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "REQUIRED: The destination cluster. :9094 means localhost:9094.")
-	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs for the destination cluster.")
+	t := &mirrorsTool{
+		Streams:      s,
+		flags:        f,
+		actions:      map[string]*bool{},
+		source:       openSource,
+		pollInterval: waitPollInterval,
+		all:          true,
+	}
+	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to",
+		"REQUIRED: The destination cluster. :9094 means localhost:9094.")
+	t.commandConfig = f.stringOption("command-config", "property file",
+		"Properties file with the admin client's configs for the destination cluster.")
 	for name, help := range map[string]string{
 		"create":   "Create a mirror. Requires --mirror and --mirror-config.",
 		"start":    "Start mirroring topics. Requires --mirror and --topics.",
@@ -87,16 +97,27 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 	} {
 		t.actions[name] = f.Bool(name, false, help)
 	}
-	t.mirror = f.stringOption("mirror", "mirror name", "The name of the mirror. Required for all actions except --list and --describe.")
-	t.mirrorConfig = f.stringOption("mirror-config", "property file", "Properties file with the source cluster's configs. Required for --create. With --start, it overrides the stored configs for listing the source's topics.")
-	t.topics = f.stringOption("topics", "names or regex", "Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. Required for --start, --stop, --pause, --resume and --recover.")
-	t.exclude = f.stringOption("exclude", "names or regex", "Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
+	t.mirror = f.stringOption("mirror", "mirror name",
+		"The name of the mirror. Required for all actions except --list and --describe.")
+	t.mirrorConfig = f.stringOption("mirror-config", "property file",
+		"Properties file with the source cluster's configs. Required for --create. "+
+			"With --start, it overrides the stored configs for listing the source's topics.")
+	t.topics = f.stringOption("topics", "names or regex",
+		"Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. "+
+			"Required for --start, --stop, --pause, --resume and --recover.")
+	t.exclude = f.stringOption("exclude", "names or regex",
+		"Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
 	t.asJSON = f.Bool("json", false, "Print JSON. Only with --describe.")
-	t.failed = f.Bool("failed", false, "Show failed partitions only, with retry counter and error. Only with --describe.")
-	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) or has not been mirrored yet (--stop).")
-	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. Only with --start and --recover; needs DELETE on the topics.")
-	t.consistent = f.Bool("consistent", false, "With --stop, roll topics with transactions back to their consistent point, as kagami failover does.")
-	t.waits = f.Bool("wait", false, "Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress to standard error.")
+	t.failed = f.Bool("failed", false,
+		"Show failed partitions only, with retry counter and error. Only with --describe.")
+	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) "+
+		"or has not been mirrored yet (--stop).")
+	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. "+
+		"Only with --start and --recover; needs DELETE on the topics.")
+	t.consistent = f.Bool("consistent", false,
+		"With --stop, roll topics with transactions back to their consistent point, as kagami failover does.")
+	t.waits = f.Bool("wait", false,
+		"Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress to standard error.")
 	f.defaultTimeout = func() time.Duration {
 		if *t.waits {
 			return waitTimeout
@@ -188,20 +209,30 @@ const createCheckTimeout = 12 * time.Second
 // WarnIfSourceUnusable asks the nodes to connect to the new mirror's source, and prints a warning
 // for each problem. The request includes the configs, because testing supplied configs needs only
 // CREATE on the mirror, whereas testing the stored ones needs ALTER.
-func WarnIfSourceUnusable(ctx context.Context, c *client.Client, conn protection.Connection, mirror string, configs map[string]string, w io.Writer) {
+func WarnIfSourceUnusable(
+	ctx context.Context, c *client.Client, conn protection.Connection, mirror string,
+	configs map[string]string, w io.Writer,
+) {
 	ctx, cancel := context.WithTimeout(ctx, createCheckTimeout)
 	defer cancel()
-	findings, err := c.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: mirror, Configs: configs, ConnectionOnly: true})
+	findings, err := c.CheckMirrorSource(ctx, messages.SourceCheck{
+		Mirror:         mirror,
+		Configs:        configs,
+		ConnectionOnly: true,
+	})
 	// Do not warn if the cluster lacks CheckMirrorSource, which only Kagami implements.
 	if err != nil && !errors.Is(err, client.ErrNoMirroring) {
 		printf(w, "Warning: the source could not be checked: %v\n", err)
 	}
-	findings = slices.DeleteFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckOK || f.Check == "nodes" })
+	findings = slices.DeleteFunc(findings, func(f client.Finding) bool {
+		return f.Status == messages.CheckOK || f.Check == "nodes"
+	})
 	for _, f := range findings {
 		printf(w, "Warning: %s. %s\n", escape.OneLine(strings.TrimSuffix(f.Message, ".")), conn.Complete(f.Fix, mirror))
 	}
 	if len(findings) > 0 {
-		printf(w, "Correct the mirror's settings with kagami mirror alter, and test them with: %s\n", conn.Command("check", mirror))
+		printf(w, "Correct the mirror's settings with kagami mirror alter, and test them with: %s\n",
+			conn.Command("check", mirror))
 	}
 }
 
@@ -305,7 +336,8 @@ func (t *mirrorsTool) warnIfNotCaughtUp(before *client.DescribedMirror, topics [
 		}
 	}
 	if count > 0 {
-		t.errf("Warning: %s had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n",
+		t.errf("Warning: %s had a non-zero or unknown lag and may lack records of the source; "+
+			"--describe shows the last known lag.\n",
 			plural.Count(count, "partition"))
 	}
 }
@@ -319,7 +351,9 @@ func (t *mirrorsTool) printOffsetSyncAges(results client.TopicResults) {
 			topics[*r.Offsets] = append(topics[*r.Offsets], r.Topic)
 		}
 	}
-	for _, o := range slices.SortedFunc(maps.Keys(topics), func(a, b messages.OffsetSync) int { return cmp.Compare(a.Age, b.Age) }) {
+	for _, o := range slices.SortedFunc(maps.Keys(topics), func(a, b messages.OffsetSync) int {
+		return cmp.Compare(a.Age, b.Age)
+	}) {
 		age := fmt.Sprintf("they are %s old", o.Age)
 		if o.Age < 0 {
 			age = "their age is unknown"
@@ -327,7 +361,8 @@ func (t *mirrorsTool) printOffsetSyncAges(results client.TopicResults) {
 		if o.Final {
 			t.errf("Group offsets of %s were copied at the stop; %s.\n", plural.Count(len(topics[o]), "topic"), age)
 		} else {
-			t.errf("Warning: not all group offsets of [%s] could be copied at the stop; %s. Consumers may process records again.\n", strings.Join(topics[o], ", "), age)
+			t.errf("Warning: not all group offsets of [%s] could be copied at the stop; %s. "+
+				"Consumers may process records again.\n", strings.Join(topics[o], ", "), age)
 		}
 	}
 }
@@ -344,21 +379,26 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	send := t.client.RecoverMirrorTopics
 	if *t.force {
 		send = t.client.ForceRecoverMirrorTopics
-	} else if topics, m, err := t.mirrorTopics(ctx); err == nil && slices.ContainsFunc(m.Partitions, func(p client.DescribedPartition) bool {
-		return p.Hold != "" && slices.Contains(topics, p.Topic)
-	}) {
-		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; confirm the recovery with %s.\n", t.connection().Command("status", *t.mirror, "--wait", "1m"))
+	} else if topics, m, err := t.mirrorTopics(ctx); err == nil &&
+		slices.ContainsFunc(m.Partitions, func(p client.DescribedPartition) bool {
+			return p.Hold != "" && slices.Contains(topics, p.Topic)
+		}) {
+		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; "+
+			"confirm the recovery with %s.\n", t.connection().Command("status", *t.mirror, "--wait", "1m"))
 	}
 	return t.applyToTopics(ctx, send, "Recovered mirroring for %d %s")
 }
 
-func (t *mirrorsTool) applyToTopics(ctx context.Context, send func(context.Context, string, []string) (client.TopicResults, error), format string) error {
+func (t *mirrorsTool) applyToTopics(
+	ctx context.Context, send func(context.Context, string, []string) (client.TopicResults, error), format string,
+) error {
 	topics, _, err := t.mirrorTopics(ctx)
 	if err != nil {
 		return err
 	}
 	if len(topics) == 0 {
-		return fmt.Errorf("No matching topics found in mirror %s", *t.mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
+		//nolint:staticcheck // The capitalized message is part of the tool's stable output.
+		return fmt.Errorf("No matching topics found in mirror %s", *t.mirror)
 	}
 	results, err := send(ctx, *t.mirror, topics)
 	if err != nil {
@@ -395,7 +435,9 @@ func (t *mirrorsTool) printResults(results client.TopicResults, format string) e
 
 // printResultsAndWait prints the result for each topic. With --wait, it then waits for the
 // accepted topics to reach the given state.
-func (t *mirrorsTool) printResultsAndWait(ctx context.Context, results client.TopicResults, format string, state messages.State) error {
+func (t *mirrorsTool) printResultsAndWait(
+	ctx context.Context, results client.TopicResults, format string, state messages.State,
+) error {
 	err := t.printResults(results, format)
 	if accepted := results.Accepted(); *t.waits && len(accepted) > 0 {
 		if werr := t.waitForState(ctx, accepted, state); werr != nil {
@@ -413,7 +455,12 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 	if *t.asJSON {
 		rows := []map[string]any{}
 		for _, m := range mirrors {
-			rows = append(rows, map[string]any{"mirror": m.Name, "topics": m.TopicCount, "sourceClusterId": m.SourceClusterID, "source": m.SourceBootstrap})
+			rows = append(rows, map[string]any{
+				"mirror":          m.Name,
+				"topics":          m.TopicCount,
+				"sourceClusterId": m.SourceClusterID,
+				"source":          m.SourceBootstrap,
+			})
 		}
 		return t.printJSON(rows)
 	}
@@ -421,7 +468,10 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 		t.outln("No mirrors found")
 		return nil
 	}
-	columns := []column{{title: "MIRROR", width: 30}, {title: "TOPICS", width: 10}, {title: "CLUSTER-ID", width: 26}, {title: "BOOTSTRAP-SERVER", width: 50}}
+	columns := []column{
+		{title: "MIRROR", width: 30}, {title: "TOPICS", width: 10}, {title: "CLUSTER-ID", width: 26},
+		{title: "BOOTSTRAP-SERVER", width: 50},
+	}
 	var cells [][]string
 	for _, m := range mirrors {
 		cells = append(cells, []string{m.Name, fmt.Sprint(m.TopicCount), m.SourceClusterID, m.SourceBootstrap})
@@ -432,7 +482,8 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 
 // mirrorNotFoundError returns the error of --start for a mirror that does not exist.
 func mirrorNotFoundError(mirror string) error {
-	return fmt.Errorf("Mirror '%s' not found or has no configuration", mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
+	//nolint:staticcheck // The capitalized message is part of the tool's stable output.
+	return fmt.Errorf("Mirror '%s' not found or has no configuration", mirror)
 }
 
 // withMirrorName adds the mirror's name to an error that lacks it.

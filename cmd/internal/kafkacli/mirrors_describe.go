@@ -30,7 +30,8 @@ type partitionJSON struct {
 	Hold              messages.Hold `json:"hold,omitempty"`
 	Resolution        string        `json:"resolution,omitempty"`
 
-	TruncatedRecords *int64 `json:"cutRecords,omitempty"` // number of records removed by all of the partition's truncations
+	// Number of records removed by all of the partition's truncations.
+	TruncatedRecords *int64 `json:"cutRecords,omitempty"`
 	TruncatedBytes   *int64 `json:"cutBytes,omitempty"`
 	TruncatedFrom    *int64 `json:"cutFrom,omitempty"` // the last truncation removed offsets [from, to)
 	TruncatedTo      *int64 `json:"cutTo,omitempty"`
@@ -51,7 +52,8 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 		return err
 	}
 	for _, n := range d.Unreachable {
-		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are shown with state %s.\n", n.Node, n.Addr, n.Err, client.StateUnavailable)
+		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are shown with state %s.\n",
+			n.Node, n.Addr, n.Err, client.StateUnavailable)
 	}
 	if *t.mirror != "" && d.Mirrors[*t.mirror] != nil && d.Mirrors[*t.mirror].Err != nil {
 		return t.withMirrorName(d.Mirrors[*t.mirror].Err)
@@ -60,7 +62,8 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 	for _, name := range d.Names() {
 		report := cmp.Or(d.Mirrors[name].Report, &protection.Report{})
 		if report.Target.Fed() {
-			t.errf("Note: the offsets and the lag of mirror %s are those of this cluster's copy. For its target %s, run kagami target status.\n", name, escape.OneLine(report.Target.Address))
+			t.errf("Note: the offsets and the lag of mirror %s are those of this cluster's copy. "+
+				"For its target %s, run kagami target status.\n", name, escape.OneLine(report.Target.Address))
 		}
 		for _, f := range report.Findings {
 			if f.Kind == protection.KindConflict && len(f.Topics) > 0 {
@@ -114,7 +117,8 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	for _, r := range rows {
 		values := []string{
 			r.mirror, r.Topic, formatNumber(r.Partition), formatNumber(r.SourceOffset),
-			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), escape.OneLine(t.connection().Complete(r.failureText(), r.mirror)),
+			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt),
+			escape.OneLine(t.connection().Complete(r.failureText(), r.mirror)),
 		}
 		cells = append(cells, values)
 	}

@@ -58,7 +58,9 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		case p.State != messages.StateStopped.String():
 			unknown++
 		}
-		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns})
+		cells = append(cells, []string{
+			p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns,
+		})
 	}
 	printTable(t.Out, columns, cells)
 	t.outf("Would lose %s, based on source offsets that are up to %s old.\n",
@@ -164,7 +166,8 @@ func (t *mirrorsTool) printStartPlan(plan *client.Plan, skipped map[string]bool)
 	for _, p := range plan.Partitions {
 		sum.add(p)
 		rows = append(rows, map[string]any{
-			"topic": p.Topic, "partition": p.Partition, "logEnd": p.LogEnd, "truncateTo": p.TruncateTo, "records": p.Records, "bytes": p.Bytes,
+			"topic": p.Topic, "partition": p.Partition, "logEnd": p.LogEnd, "truncateTo": p.TruncateTo,
+			"records": p.Records, "bytes": p.Bytes,
 			"reason": p.Reason, "unknown": p.Unknown, "refused": p.Refused,
 		})
 	}
@@ -182,7 +185,10 @@ func (t *mirrorsTool) printStartPlan(plan *client.Plan, skipped map[string]bool)
 		case p.Refused:
 			reason = "refused: " + reason
 		}
-		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), escape.OneLine(reason)})
+		cells = append(cells, []string{
+			p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo),
+			formatNumber(p.Records), formatNumber(p.Bytes), escape.OneLine(reason),
+		})
 	}
 	printTable(t.Out, columns, cells)
 	if more > 0 {

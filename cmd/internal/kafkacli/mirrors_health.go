@@ -26,9 +26,11 @@ func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 		}
 		switch {
 		case r.Stalled:
-			warnings = append(warnings, fmt.Sprintf("Warning: %s is stalled: %s. %s", name, escape.OneLine(r.ErrorText), last))
+			warnings = append(warnings,
+				fmt.Sprintf("Warning: %s is stalled: %s. %s", name, escape.OneLine(r.ErrorText), last))
 		case r.Stale:
-			warnings = append(warnings, fmt.Sprintf("Warning: the lag of %s is unknown: %s. %s", name, escape.OneLine(r.ErrorText), last))
+			warnings = append(warnings,
+				fmt.Sprintf("Warning: the lag of %s is unknown: %s. %s", name, escape.OneLine(r.ErrorText), last))
 		case r.Stop != nil && !*t.asJSON:
 			stops = append(stops, fmt.Sprintf("%s was stopped: %s.", name, r.Stop))
 		}

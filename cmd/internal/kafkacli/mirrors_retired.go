@@ -24,7 +24,9 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 		return nil, err
 	}
 	named := patterns.Names()
-	skipped, err := t.findRetiredWritable(ctx, slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return slices.Contains(named, topic) }))
+	skipped, err := t.findRetiredWritable(ctx, slices.DeleteFunc(slices.Clone(topics), func(topic string) bool {
+		return slices.Contains(named, topic)
+	}))
 	if err != nil || len(skipped) == 0 {
 		return nil, err
 	}
@@ -32,7 +34,8 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 		delete(skipped, topic)
 	}
 	if len(skipped) > 0 {
-		t.errf("Warning: skipping %s switched over or retired and %s writable here. To make one read-only and mirror it again, name it exactly in --topics: %s\n",
+		t.errf("Warning: skipping %s switched over or retired and %s writable here. "+
+			"To make one read-only and mirror it again, name it exactly in --topics: %s\n",
 			plural.Phrase(len(skipped), "topic that was", "topics that were"), plural.Word(len(skipped), "is", "are"),
 			screen.Names(slices.Sorted(maps.Keys(skipped)), t.all))
 	}
@@ -52,7 +55,8 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, topic := range topics {
 		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
-			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{config.MirrorWriteFence},
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic,
+			ConfigNames: []string{config.MirrorWriteFence},
 		})
 	}
 	resp, err := req.RequestWith(ctx, t.client.Kgo())
@@ -61,7 +65,9 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 	}
 	// A topic with an error either does not exist here, or this user may not start it.
 	for _, r := range resp.Resources {
-		fenced := slices.ContainsFunc(r.Configs, func(c kmsg.DescribeConfigsResponseResourceConfig) bool { return c.Value != nil && *c.Value != "" })
+		fenced := slices.ContainsFunc(r.Configs, func(c kmsg.DescribeConfigsResponseResourceConfig) bool {
+			return c.Value != nil && *c.Value != ""
+		})
 		if topic := listed[r.ResourceName]; topic.Retired && !topic.Fed && topic.MovedTo == "" && !fenced {
 			found[r.ResourceName] = true
 		}
@@ -72,7 +78,10 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 // findFailbacks returns the selected topics that the source has mirrored from this cluster since they were
 // stopped here. It omits a topic if that cannot be determined, so that a retired topic stays writable.
 func (t *mirrorsTool) findFailbacks(ctx context.Context, include, exclude []string) (topics []string) {
-	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude})
+	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{
+		IncludePatterns: include,
+		ExcludePatterns: exclude,
+	})
 	if err != nil {
 		return nil
 	}
@@ -89,7 +98,8 @@ func (t *mirrorsTool) findFailbacks(ctx context.Context, include, exclude []stri
 		}
 	}
 	for _, p := range plan.Partitions {
-		if epoch, ok := own[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]; ok && !p.Unknown && p.LastMirrorEpoch > epoch {
+		if epoch, ok := own[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]; ok && !p.Unknown &&
+			p.LastMirrorEpoch > epoch {
 			topics = append(topics, p.Topic)
 		}
 	}

@@ -66,7 +66,11 @@ func (t *mirrorsTool) printResultsJSON(results client.TopicResults) error {
 	for _, r := range results.Failed() {
 		rejected[r.Topic] = r.Err.Error()
 	}
-	err := t.printJSON(map[string]any{"mirror": *t.mirror, "topics": append([]string{}, results.Accepted()...), "rejected": rejected})
+	err := t.printJSON(map[string]any{
+		"mirror":   *t.mirror,
+		"topics":   append([]string{}, results.Accepted()...),
+		"rejected": rejected,
+	})
 	if err == nil && len(rejected) > 0 {
 		return errPrinted
 	}

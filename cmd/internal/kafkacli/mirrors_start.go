@@ -34,12 +34,20 @@ func openSource(ctx context.Context, mirror string, configs map[string]string) (
 	if err != nil {
 		return nil, err
 	}
-	return fetch.NewSource(ctx, fetch.SourceConfig{Source: cfg.Reachable(ctx), Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
+	return fetch.NewSource(ctx, fetch.SourceConfig{
+		Source:         cfg.Reachable(ctx),
+		Mirror:         mirror,
+		Node:           messages.NoNode,
+		RequestTimeout: sourceTimeout,
+		Log:            zap.NewNop(),
+	})
 }
 
 // StoredConfigs reads the configs that are set on a mirror from the destination. The cluster does not return
 // passwords, so secretKeys lists the keys whose values are missing.
-func StoredConfigs(ctx context.Context, c *client.Client, mirror string) (configs map[string]string, secretKeys []string, err error) {
+func StoredConfigs(
+	ctx context.Context, c *client.Client, mirror string,
+) (configs map[string]string, secretKeys []string, err error) {
 	entries, err := describeResource(ctx, c.Kgo(), messages.ResourceClusterMirror, mirror, false)
 	if isUnknownMirror(err) {
 		return nil, nil, mirrorNotFoundError(mirror)
@@ -142,13 +150,16 @@ func (t *mirrorsTool) printTruncations(results client.TopicResults) {
 		}
 		records += max(0, r.RemovedRecords)
 	}
-	shown, more := screen.Worst(affected, t.all, func(r client.TopicResult) []int64 { return []int64{r.RemovedRecords} })
+	shown, more := screen.Worst(affected, t.all, func(r client.TopicResult) []int64 {
+		return []int64{r.RemovedRecords}
+	})
 	for _, r := range shown {
 		if r.RemovedRecords > 0 {
 			t.errf("%s: truncating %s; see 'kagami quarantine list'.\n",
 				r.Topic, plural.Count(r.RemovedRecords, "local record"))
 		} else {
-			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n", r.Topic)
+			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n",
+				r.Topic)
 		}
 	}
 	if more > 0 {
@@ -167,7 +178,8 @@ func (t *mirrorsTool) acceptRunning(ctx context.Context, results client.TopicRes
 	}
 	members, _ := t.client.MirrorTopics(ctx) // without them, the errors stand
 	for i, r := range results {
-		if errors.Is(r.Err, messages.ErrTopicInMirror) && members[r.Topic] == (client.Membership{Mirror: *t.mirror, Desired: messages.DesiredActive}) {
+		if errors.Is(r.Err, messages.ErrTopicInMirror) &&
+			members[r.Topic] == (client.Membership{Mirror: *t.mirror, Desired: messages.DesiredActive}) {
 			results[i].Err = nil
 		}
 	}
@@ -183,7 +195,8 @@ func (t *mirrorsTool) printNothingStarted(skipped int, excluded []string, exclud
 	if len(excluded) > 0 {
 		t.errf("Warning: %s, such as %s, but the mirror's %s excludes %s: %s. Change it with kafka-configs.\n",
 			plural.Phrase(len(excluded), "topic matches", "topics match"), slices.Min(excluded),
-			messages.MirrorTopicsExcludeConfig, plural.Word(len(excluded), "it", "them"), strings.Join(exclude.Items(), ","))
+			messages.MirrorTopicsExcludeConfig, plural.Word(len(excluded), "it", "them"),
+			strings.Join(exclude.Items(), ","))
 	}
 }
 
@@ -211,7 +224,9 @@ func (t *mirrorsTool) warnStillMirrored(ctx context.Context, exclude []string) {
 // sourceTopics lists at least those of the source's topics that match include. As in KIP-1279, the tool
 // asks the source itself, with the mirror's stored configs overlaid by --mirror-config. If that
 // leaves one of secretKeys without a value, it has the cluster ask instead.
-func (t *mirrorsTool) sourceTopics(ctx context.Context, stored map[string]string, secretKeys, include []string) (map[string]client.TopicMetadata, error) {
+func (t *mirrorsTool) sourceTopics(
+	ctx context.Context, stored map[string]string, secretKeys, include []string,
+) (map[string]client.TopicMetadata, error) {
 	connection := maps.Clone(stored)
 	if *t.mirrorConfig != "" {
 		props, err := loadClientProperties(*t.mirrorConfig)
@@ -220,7 +235,10 @@ func (t *mirrorsTool) sourceTopics(ctx context.Context, stored map[string]string
 		}
 		maps.Copy(connection, props)
 	}
-	if t.source == nil || slices.ContainsFunc(secretKeys, func(key string) bool { _, given := connection[key]; return !given }) {
+	if t.source == nil || slices.ContainsFunc(secretKeys, func(key string) bool {
+		_, given := connection[key]
+		return !given
+	}) {
 		return t.client.SourceTopics(ctx, *t.mirror, include)
 	}
 	src, err := t.source(ctx, *t.mirror, connection)
@@ -243,7 +261,9 @@ func (t *mirrorsTool) sourceTopics(ctx context.Context, stored map[string]string
 
 // describeResource returns the given configs of one resource, or all configs if keys
 // is empty. A Kafka error code is returned as a *wire.Error.
-func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
+func describeResource(
+	ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string,
+) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
 	res.ResourceType = kmsg.ConfigResourceType(typ)

@@ -45,7 +45,9 @@ func newFakeDestination(t *testing.T) *fakeDestination {
 	c, err := wiretest.NewCluster(1)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
-	c.Handle(wire.KeyListClusterMirrors, func(int32, kmsg.Request) kmsg.Response { return wire.NewPtrListClusterMirrorsResponse() })
+	c.Handle(wire.KeyListClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
+		return wire.NewPtrListClusterMirrorsResponse()
+	})
 	return &fakeDestination{Cluster: c, source: &fakeSource{}}
 }
 
@@ -79,7 +81,9 @@ func (d *fakeDestination) acceptTopics(codes map[string]int16, message *string) 
 		resp := wire.NewPtrStartMirrorTopicsResponse()
 		resp.ErrorMessage = message
 		for _, t := range req.(*wire.StartMirrorTopicsRequest).Topics {
-			resp.Topics = append(resp.Topics, wire.StartMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
+			resp.Topics = append(resp.Topics, wire.StartMirrorTopicsResponseTopicResult{
+				Name: t.TopicName, ErrorCode: codes[t.TopicName],
+			})
 		}
 		return resp
 	})
@@ -87,28 +91,36 @@ func (d *fakeDestination) acceptTopics(codes map[string]int16, message *string) 
 		resp := wire.NewPtrStopMirrorTopicsResponse()
 		resp.ErrorMessage = message
 		for _, t := range req.(*wire.StopMirrorTopicsRequest).Topics {
-			resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
+			resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{
+				Name: t.TopicName, ErrorCode: codes[t.TopicName],
+			})
 		}
 		return resp
 	})
 	d.Handle(wire.KeyPauseMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrPauseMirrorTopicsResponse()
 		for _, t := range req.(*wire.PauseMirrorTopicsRequest).Topics {
-			resp.Topics = append(resp.Topics, wire.PauseMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
+			resp.Topics = append(resp.Topics, wire.PauseMirrorTopicsResponseTopicResult{
+				Name: t.TopicName, ErrorCode: codes[t.TopicName],
+			})
 		}
 		return resp
 	})
 	d.Handle(wire.KeyResumeMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrResumeMirrorTopicsResponse()
 		for _, t := range req.(*wire.ResumeMirrorTopicsRequest).Topics {
-			resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
+			resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{
+				Name: t.TopicName, ErrorCode: codes[t.TopicName],
+			})
 		}
 		return resp
 	})
 	d.Handle(wire.KeyRecoverMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrRecoverMirrorTopicsResponse()
 		for _, t := range req.(*wire.RecoverMirrorTopicsRequest).Topics {
-			resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
+			resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{
+				Name: t.TopicName, ErrorCode: codes[t.TopicName],
+			})
 		}
 		return resp
 	})
@@ -133,7 +145,9 @@ func (d *fakeDestination) serveDescribe(mirrors map[string]map[string][]part) {
 		requested := req.(*wire.DescribeClusterMirrorsRequest).MirrorNames
 		for _, name := range requested {
 			if mirrors[name] == nil {
-				resp.Mirrors = append(resp.Mirrors, wire.DescribeClusterMirrorsResponseDescribedMirror{MirrorName: name, ErrorCode: wire.CodeUnknownClusterMirror})
+				resp.Mirrors = append(resp.Mirrors, wire.DescribeClusterMirrorsResponseDescribedMirror{
+					MirrorName: name, ErrorCode: wire.CodeUnknownClusterMirror,
+				})
 			}
 		}
 		for name, topics := range mirrors {
@@ -143,7 +157,9 @@ func (d *fakeDestination) serveDescribe(mirrors map[string]map[string][]part) {
 			m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 			m.MirrorName = name
 			for topic, ps := range topics {
-				m.Topics = append(m.Topics, wire.DescribeClusterMirrorsResponseTopicPartitions{TopicName: topic, Partitions: ps})
+				m.Topics = append(m.Topics, wire.DescribeClusterMirrorsResponseTopicPartitions{
+					TopicName: topic, Partitions: ps,
+				})
 			}
 			resp.Mirrors = append(resp.Mirrors, m)
 		}
@@ -183,30 +199,59 @@ func TestMirrorsToolRejectsInvalidArguments(t *testing.T) {
 		want  string
 		usage bool
 	}{
-		"no action":            {nil, oneAction, true},
-		"two actions":          {[]string{"--list", "--describe"}, oneAction, true},
-		"mirror missing":       {[]string{"--delete"}, "--mirror must be specified", false},
-		"config missing":       {[]string{"--create", "--mirror", "m"}, "--mirror-config must be specified when creating a mirror", false},
-		"start lacks topics":   {[]string{"--start", "--mirror", "m"}, "--topics must be specified when starting mirror topic(s)", false},
-		"stop lacks topics":    {[]string{"--stop", "--mirror", "m", "--topics", ""}, "--topics must be specified when stopping mirror topic(s)", false},
-		"pause lacks topics":   {[]string{"--pause", "--mirror", "m"}, "--topics must be specified when pausing mirror topic(s)", false},
-		"resume lacks topics":  {[]string{"--resume", "--mirror", "m"}, "--topics must be specified when resuming mirror topic(s)", false},
-		"recover lacks topics": {[]string{"--recover", "--mirror", "m"}, "--topics must be specified when recovering mirror topic(s)", false},
-		"exclude misplaced":    {[]string{"--stop", "--mirror", "m", "--topics", "t", "--exclude", "x"}, "--exclude is only valid with --start", false},
-		"json misplaced":       {[]string{"--list", "--json"}, "--json is only supported for describing mirrors", false},
-		"failed misplaced":     {[]string{"--list", "--failed"}, "--failed is only supported for describing mirrors", false},
-		"dry-run misplaced":    {[]string{"--list", "--dry-run"}, "--dry-run is only valid with --start and --stop", false},
-		"wait misplaced":       {[]string{"--list", "--wait"}, "--wait is only valid with --start and --stop, without --dry-run", false},
-		"wait for a dry run":   {[]string{"--stop", "--mirror", "m", "--topics", "t", "--dry-run", "--wait"}, "--wait is only valid with --start and --stop, without --dry-run", false},
-		"unknown option":       {[]string{"--colour"}, "colour is not a recognized option; see --help", false},
-		"mistyped option":      {[]string{"--descibe"}, "descibe is not a recognized option; did you mean --describe?", false},
-		"no dashes":            {[]string{"list"}, "list is not an option; did you mean --list?", false},
-		"ambiguous":            {[]string{"--re", "--mirror", "m"}, "re is ambiguous: recover, resume", false},
-		"no option":            {[]string{"--list", "what"}, "what is not an option; see --help", false},
-		"bad pattern":          {[]string{"--pause", "--mirror", "m", "--topics", "("}, "", false},
-		"no file":              {[]string{"--create", "--mirror", "m", "--mirror-config", "/no/such/file"}, "", false},
-		"no command config":    {[]string{"--list", "--command-config", "/no/such/file"}, "", false},
-		"argument is absent":   {[]string{"--list", "--mirror"}, "flag needs an argument: --mirror; see --help", false},
+		"no action":      {nil, oneAction, true},
+		"two actions":    {[]string{"--list", "--describe"}, oneAction, true},
+		"mirror missing": {[]string{"--delete"}, "--mirror must be specified", false},
+		"config missing": {
+			[]string{"--create", "--mirror", "m"}, "--mirror-config must be specified when creating a mirror", false,
+		},
+		"start lacks topics": {
+			[]string{"--start", "--mirror", "m"}, "--topics must be specified when starting mirror topic(s)", false,
+		},
+		"stop lacks topics": {
+			[]string{"--stop", "--mirror", "m", "--topics", ""},
+			"--topics must be specified when stopping mirror topic(s)", false,
+		},
+		"pause lacks topics": {
+			[]string{"--pause", "--mirror", "m"}, "--topics must be specified when pausing mirror topic(s)", false,
+		},
+		"resume lacks topics": {
+			[]string{"--resume", "--mirror", "m"}, "--topics must be specified when resuming mirror topic(s)", false,
+		},
+		"recover lacks topics": {
+			[]string{"--recover", "--mirror", "m"}, "--topics must be specified when recovering mirror topic(s)", false,
+		},
+		"exclude misplaced": {
+			[]string{"--stop", "--mirror", "m", "--topics", "t", "--exclude", "x"},
+			"--exclude is only valid with --start", false,
+		},
+		"json misplaced": {
+			[]string{"--list", "--json"}, "--json is only supported for describing mirrors", false,
+		},
+		"failed misplaced": {
+			[]string{"--list", "--failed"}, "--failed is only supported for describing mirrors", false,
+		},
+		"dry-run misplaced": {
+			[]string{"--list", "--dry-run"}, "--dry-run is only valid with --start and --stop", false,
+		},
+		"wait misplaced": {
+			[]string{"--list", "--wait"}, "--wait is only valid with --start and --stop, without --dry-run", false,
+		},
+		"wait for a dry run": {
+			[]string{"--stop", "--mirror", "m", "--topics", "t", "--dry-run", "--wait"},
+			"--wait is only valid with --start and --stop, without --dry-run", false,
+		},
+		"unknown option": {[]string{"--colour"}, "colour is not a recognized option; see --help", false},
+		"mistyped option": {
+			[]string{"--descibe"}, "descibe is not a recognized option; did you mean --describe?", false,
+		},
+		"no dashes":          {[]string{"list"}, "list is not an option; did you mean --list?", false},
+		"ambiguous":          {[]string{"--re", "--mirror", "m"}, "re is ambiguous: recover, resume", false},
+		"no option":          {[]string{"--list", "what"}, "what is not an option; see --help", false},
+		"bad pattern":        {[]string{"--pause", "--mirror", "m", "--topics", "("}, "", false},
+		"no file":            {[]string{"--create", "--mirror", "m", "--mirror-config", "/no/such/file"}, "", false},
+		"no command config":  {[]string{"--list", "--command-config", "/no/such/file"}, "", false},
+		"argument is absent": {[]string{"--list", "--mirror"}, "flag needs an argument: --mirror; see --help", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, out, errs := b.runMirrors(t, tc.args...)
@@ -234,7 +279,9 @@ func TestHelpAndVersionPrintToStandardOutput(t *testing.T) {
 	require.Zero(t, code)
 	require.Empty(t, errs)
 	require.Contains(t, out, "creates cluster mirrors and manages mirrored topics")
-	for _, option := range []string{"--bootstrap-server <server to connect to>", "--topics <names or regex>", "--failed", "--dry-run", "--recover"} {
+	for _, option := range []string{
+		"--bootstrap-server <server to connect to>", "--topics <names or regex>", "--failed", "--dry-run", "--recover",
+	} {
 		require.Contains(t, out, option)
 	}
 	code, out, _ = run(t, func(s Streams) int { return ClusterMirrors(t.Context(), []string{"--version"}, s) })
@@ -254,7 +301,9 @@ func TestCreateSendsConfigsFromPropertiesFile(t *testing.T) {
 		return resp
 	})
 	file := filepath.Join(t.TempDir(), "m.properties")
-	require.NoError(t, os.WriteFile(file, []byte("# source\nbootstrap.servers = localhost:9091\nsasl.jaas.config=a required password\\=\"${x}\\u0041\" \\\n   b;\n"), 0o600))
+	require.NoError(t,
+		os.WriteFile(file, []byte("# source\nbootstrap.servers = localhost:9091\nsasl.jaas.config=a required "+
+			"password\\=\"${x}\\u0041\" \\\n   b;\n"), 0o600))
 	code, out, errs := b.runMirrors(t, "--create", "--mirror", "my-mirror", "--mirror-config", file)
 	require.Zero(t, code, errs)
 	require.Equal(t, "Created mirror my-mirror\n", out)
@@ -272,7 +321,9 @@ func TestCreateSendsConfigsFromPropertiesFile(t *testing.T) {
 
 func TestDeletePrintsConfirmation(t *testing.T) {
 	b := newFakeDestination(t)
-	b.Handle(wire.KeyDeleteClusterMirror, func(int32, kmsg.Request) kmsg.Response { return wire.NewPtrDeleteClusterMirrorResponse() })
+	b.Handle(wire.KeyDeleteClusterMirror, func(int32, kmsg.Request) kmsg.Response {
+		return wire.NewPtrDeleteClusterMirrorResponse()
+	})
 	code, out, errs := b.runMirrors(t, "--delete", "--mirror", "my-mirror")
 	require.Zero(t, code, errs)
 	require.Equal(t, "Deleted mirror my-mirror\n", out)
@@ -297,7 +348,8 @@ func TestListPrintsMirrorsSortedByName(t *testing.T) {
 	}
 	code, out, errs := b.runMirrors(t, "--list")
 	require.Zero(t, code, errs)
-	require.Empty(t, cmp.Diff(`MIRROR                                TOPICS     CLUSTER-ID                 BOOTSTRAP-SERVER
+	require.Empty(t,
+		cmp.Diff(`MIRROR                                TOPICS     CLUSTER-ID                 BOOTSTRAP-SERVER
 my-mirror                             2          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
 new-mirror                            1          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
 zz-mirror-with-a-name-of-more-than-30 0          -                          localhost:9091,localhost:9092,localhost:9091,localhost:9092
@@ -306,7 +358,10 @@ zz-mirror-with-a-name-of-more-than-30 0          -                          loca
 
 var sampleMirrors = map[string]map[string][]part{
 	"my-mirror": {
-		"foo": {describedPartition(2, 94, 90, 4, "MIRRORING"), describedPartition(0, 69, 66, 3, "MIRRORING"), describedPartition(1, 94, 84, 10, "MIRRORING")},
+		"foo": {
+			describedPartition(2, 94, 90, 4, "MIRRORING"), describedPartition(0, 69, 66, 3, "MIRRORING"),
+			describedPartition(1, 94, 84, 10, "MIRRORING"),
+		},
 		"bar": {describedPartition(0, -1, -1, -1, "STOPPED")},
 	},
 	"new-mirror": {"baz": {describedPartition(0, -1, -1, -1, "PAUSED"), describedPartition(1, -1, -1, -1, "PAUSED")}},
@@ -325,14 +380,18 @@ func TestDescribePrintsOneRowPerPartition(t *testing.T) {
 	b.serveDescribe(sampleMirrors)
 	code, out, errs := b.runMirrors(t, "--describe")
 	require.Zero(t, code, errs)
-	require.Empty(t, cmp.Diff(`MIRROR                         TOPIC                                    PARTITION  SOURCE-OFFSET   DESTINATION-OFFSET LAG      STATE
+	require.Empty(t,
+		cmp.Diff(
+			`MIRROR                         TOPIC                                    PARTITION  SOURCE-OFFSET   DESTINATION-OFFSET LAG      STATE
 my-mirror                      bar                                      0          -               -                  -        STOPPED
 my-mirror                      foo                                      0          69              66                 3        MIRRORING
 my-mirror                      foo                                      1          94              84                 10       MIRRORING
 my-mirror                      foo                                      2          94              90                 4        MIRRORING
 new-mirror                     baz                                      0          -               -                  -        PAUSED
 new-mirror                     baz                                      1          -               -                  -        PAUSED
-`, trimLineEnds(out)))
+`,
+			trimLineEnds(out),
+		))
 	require.Equal(t, 139, len(strings.SplitN(out, "\n", 2)[0]), "the last column is padded")
 
 	_, out, _ = b.runMirrors(t, "--describe", "--mirror", "new-mirror")
@@ -357,9 +416,13 @@ func TestDescribeJSONIncludesTruncatedAndSkippedOffsets(t *testing.T) {
 	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p}, "b": {describedPartition(0, -1, -1, -1, "PAUSED")}}})
 	code, out, errs := b.runMirrors(t, "--describe", "--json")
 	require.Zero(t, code, errs)
-	require.Empty(t, cmp.Diff(`[{"mirror":"m","topic":"a","partition":0,"sourceOffset":10,"destinationOffset":4,"lag":6,"state":"MIRRORING","lastMirrorEpoch":5,`+
-		`"cutRecords":3,"cutBytes":200,"cutFrom":7,"cutTo":10,"gapFrom":0,"gapTo":4,"gapTime":"2026-02-16T10:51:11Z"},`+
-		`{"mirror":"m","topic":"b","partition":0,"sourceOffset":-1,"destinationOffset":-1,"lag":-1,"state":"PAUSED","lastMirrorEpoch":-1}]`+"\n", out))
+	require.Empty(t,
+		cmp.Diff(
+			`[{"mirror":"m","topic":"a","partition":0,"sourceOffset":10,"destinationOffset":4,"lag":6,"state":"MIRRORING","lastMirrorEpoch":5,`+
+				`"cutRecords":3,"cutBytes":200,"cutFrom":7,"cutTo":10,"gapFrom":0,"gapTo":4,"gapTime":"2026-02-16T10:51:11Z"},`+
+				`{"mirror":"m","topic":"b","partition":0,"sourceOffset":-1,"destinationOffset":-1,"lag":-1,"state":"PAUSED","lastMirrorEpoch":-1}]`+"\n",
+			out,
+		))
 }
 
 func TestDescribeFailedShowsOnlyFailedPartitionsWithErrors(t *testing.T) {
@@ -370,9 +433,13 @@ func TestDescribeFailedShowsOnlyFailedPartitionsWithErrors(t *testing.T) {
 	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p, describedPartition(0, 5, 5, 0, "MIRRORING")}}})
 	code, out, errs := b.runMirrors(t, "--describe", "--failed")
 	require.Zero(t, code, errs)
-	require.Empty(t, cmp.Diff(`MIRROR                         TOPIC                                    PARTITION  SOURCE-OFFSET   DESTINATION-OFFSET LAG      STATE        RETRY    ERROR
+	require.Empty(t,
+		cmp.Diff(
+			`MIRROR                         TOPIC                                    PARTITION  SOURCE-OFFSET   DESTINATION-OFFSET LAG      STATE        RETRY    ERROR
 m                              a                                        1          10              4                  6        FAILED       3        connect to source: refused again
-`, trimLineEnds(out)))
+`,
+			trimLineEnds(out),
+		))
 	_, out, _ = b.runMirrors(t, "--describe", "--failed", "--json")
 	var rows []map[string]any
 	require.NoError(t, json.Unmarshal([]byte(out), &rows))
@@ -383,7 +450,9 @@ m                              a                                        1       
 
 func TestValuesAreNeverShortened(t *testing.T) {
 	b := newFakeDestination(t)
-	b.serveDescribe(map[string]map[string][]part{"m": {"a": {describedPartition(0, 1234567890, -1, 123456789, "LOG_TRUNCATION")}}})
+	b.serveDescribe(map[string]map[string][]part{
+		"m": {"a": {describedPartition(0, 1234567890, -1, 123456789, "LOG_TRUNCATION")}},
+	})
 	_, out, _ := b.runMirrors(t, "--describe")
 	require.Contains(t, out, "1234567890      -                  123456789 LOG_TRUNCATION\n")
 }
@@ -393,9 +462,15 @@ func TestTopicActionsPrintTheMatchingTopics(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"--stop", "--topics", "ba.,foo"}, "Stopped mirroring for 2 topic(s) in mirror my-mirror: [bar, foo]\n"},
+		{
+			[]string{"--stop", "--topics", "ba.,foo"},
+			"Stopped mirroring for 2 topic(s) in mirror my-mirror: [bar, foo]\n",
+		},
 		{[]string{"--stop", "--topic", "bar"}, "Stopped mirroring for 1 topic(s) in mirror my-mirror: [bar]\n"},
-		{[]string{"--stop", "--topics", "nothing"}, "No matching topics found in mirror my-mirror. Patterns moved to its exclude list.\n"},
+		{
+			[]string{"--stop", "--topics", "nothing"},
+			"No matching topics found in mirror my-mirror. Patterns moved to its exclude list.\n",
+		},
 		{[]string{"--pause", "--topics", ".*"}, "Paused mirroring for 2 topic(s) in mirror my-mirror: [bar, foo]\n"},
 		{[]string{"--resume", "--topics", "foo"}, "Resumed mirroring for 1 topic(s) in mirror my-mirror: [foo]\n"},
 		{[]string{"--recover", "--topics", "foo"}, "Recovered mirroring for 1 topic(s) in mirror my-mirror: [foo]\n"},
@@ -412,7 +487,8 @@ func TestTopicActionsPrintTheMatchingTopics(t *testing.T) {
 			}
 			require.Empty(t, errs)
 			for _, r := range b.Requests(wire.KeyStopMirrorTopics) {
-				require.Equal(t, messages.ParseList(tc.args[2]), r.(*wire.StopMirrorTopicsRequest).Patterns, "patterns are sent, matched or not")
+				require.Equal(t, messages.ParseList(tc.args[2]), r.(*wire.StopMirrorTopicsRequest).Patterns,
+					"patterns are sent, matched or not")
 			}
 		})
 	}
@@ -452,7 +528,9 @@ func TestPartialFailureIsReportedPerTopic(t *testing.T) {
 func sourceTopics(names ...string) map[string]fetch.SourceTopic {
 	out := map[string]fetch.SourceTopic{}
 	for i, n := range names {
-		out[n] = fetch.SourceTopic{Name: n, ID: messages.TopicID{byte(i + 1)}, Partitions: make([]fetch.SourcePartition, i+1)}
+		out[n] = fetch.SourceTopic{
+			Name: n, ID: messages.TopicID{byte(i + 1)}, Partitions: make([]fetch.SourcePartition, i+1),
+		}
 	}
 	return out
 }
@@ -460,10 +538,14 @@ func sourceTopics(names ...string) map[string]fetch.SourceTopic {
 // --start selects source topics with the patterns that the mirror will have after the request.
 func TestStartSelectsSourceTopics(t *testing.T) {
 	b := newFakeDestination(t)
-	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "mirror.topics.exclude": new("__.*,orders-old,orders-eu")})
+	b.serveConfigs(map[string]*string{
+		"bootstrap.servers": new("a:1"), "mirror.topics.exclude": new("__.*,orders-old,orders-eu"),
+	})
 	b.acceptTopics(nil, nil)
-	b.source.topics = sourceTopics("orders-us", "orders-eu", "orders-old", "orders-internal", "payments", "__consumer_offsets")
-	code, out, errs := b.runMirrors(t, "--start", "--mirror", "my-mirror", "--topics", "orders-.*,orders-eu,__.*", "--exclude", "orders-internal")
+	b.source.topics = sourceTopics("orders-us", "orders-eu", "orders-old", "orders-internal", "payments",
+		"__consumer_offsets")
+	code, out, errs := b.runMirrors(t, "--start", "--mirror", "my-mirror", "--topics", "orders-.*,orders-eu,__.*",
+		"--exclude", "orders-internal")
 	require.Zero(t, code, errs)
 	require.Equal(t, "Started 2 mirror topic(s) in mirror my-mirror: [orders-eu, orders-us]\n", out)
 	req := b.Requests(wire.KeyStartMirrorTopics)[0].(*wire.StartMirrorTopicsRequest)
@@ -487,7 +569,8 @@ func TestStartSelectsSourceTopics(t *testing.T) {
 	code, out, errs = b.runMirrors(t, "--start", "--mirror", "my-mirror", "--topics", "orders-u.")
 	require.Zero(t, code, errs)
 	require.Contains(t, out, "No matching topics found yet.")
-	require.Contains(t, errs, "1 topic matches, such as orders-us, but the mirror's mirror.topics.exclude excludes it: __.*,.*.")
+	require.Contains(t, errs,
+		"1 topic matches, such as orders-us, but the mirror's mirror.topics.exclude excludes it: __.*,.*.")
 }
 
 func TestStartReportsMirrorSourceAndTopicErrors(t *testing.T) {
@@ -519,7 +602,11 @@ func TestStartNeedsNoSecrets(t *testing.T) {
 	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil})
 	b.acceptTopics(nil, nil)
 	b.source.topics = sourceTopics("a")
-	b.servePlan(wire.PlanMirrorStartResponse{Topics: []wire.PlanMirrorStartResponsePlannedTopic{{TopicName: "a", SourceTopicID: messages.TopicID{7}, SourcePartitions: 3}}})
+	b.servePlan(wire.PlanMirrorStartResponse{
+		Topics: []wire.PlanMirrorStartResponsePlannedTopic{{
+			TopicName: "a", SourceTopicID: messages.TopicID{7}, SourcePartitions: 3,
+		}},
+	})
 	code, _, errs := b.runMirrors(t, "--start", "--mirror", "m", "--topics", "a")
 	require.Zero(t, code, errs)
 	require.Nil(t, b.connection)

@@ -68,7 +68,9 @@ func (n waitCount) explain(state messages.State, err error) error {
 	return fmt.Errorf("wait for %s: %w; the operation continues on the cluster%s", state, err, n.pending)
 }
 
-func (t *mirrorsTool) countPartitionStates(ctx context.Context, topics map[string]struct{}, state messages.State) (waitCount, error) {
+func (t *mirrorsTool) countPartitionStates(
+	ctx context.Context, topics map[string]struct{}, state messages.State,
+) (waitCount, error) {
 	var n waitCount
 	d, err := t.client.DescribeClusterMirrors(ctx, []string{*t.mirror}, client.DescribeOptions{})
 	if err != nil {

@@ -25,7 +25,9 @@ func (d *fakeDestination) serveStates(polls ...[]string) {
 		for i, s := range now {
 			big.Partitions = append(big.Partitions, describedPartition(int32(i), -1, -1, -1, s))
 		}
-		other := wire.DescribeClusterMirrorsResponseTopicPartitions{TopicName: "other", Partitions: []part{describedPartition(0, 1, 1, 0, "MIRRORING")}}
+		other := wire.DescribeClusterMirrorsResponseTopicPartitions{
+			TopicName: "other", Partitions: []part{describedPartition(0, 1, 1, 0, "MIRRORING")},
+		}
 		m.Topics = []wire.DescribeClusterMirrorsResponseTopicPartitions{big, other}
 		resp := wire.NewPtrDescribeClusterMirrorsResponse()
 		resp.Mirrors = append(resp.Mirrors, m)
@@ -37,7 +39,8 @@ func TestStopWithWaitPollsUntilStoppedOrFailed(t *testing.T) {
 	b := newFakeDestination(t)
 	b.acceptTopics(nil, nil)
 	const m, g, s, f = "MIRRORING", "STOPPING", "STOPPED", "FAILED"
-	b.serveStates([]string{m, m, f}, []string{m, m, f}, []string{g, s, f}, []string{g, s, f}, []string{s, s, g}, []string{s, s, s})
+	b.serveStates([]string{m, m, f}, []string{m, m, f}, []string{g, s, f}, []string{g, s, f}, []string{s, s, g},
+		[]string{s, s, s})
 	code, out, errs := b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
 	require.Zero(t, code, errs)
 	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [big]\n", out)
@@ -97,7 +100,8 @@ func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
 	b.Handle(wire.KeyStopMirrorTopics, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStopMirrorTopicsResponse()
 		resp.Topics = []wire.StopMirrorTopicsResponseTopicResult{
-			{Name: "a", FinalOffsetSync: true, OffsetsAgeMs: 12}, {Name: "b", OffsetsAgeMs: 90_000}, {Name: "c", OffsetsAgeMs: -1},
+			{Name: "a", FinalOffsetSync: true, OffsetsAgeMs: 12}, {Name: "b", OffsetsAgeMs: 90_000},
+			{Name: "c", OffsetsAgeMs: -1},
 		}
 		return resp
 	})
@@ -109,5 +113,6 @@ func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
 }
 
 func incompleteWarning(partitions int) string {
-	return "Warning: " + plural.Count(partitions, "partition") + " had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n"
+	return "Warning: " + plural.Count(partitions, "partition") +
+		" had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n"
 }

@@ -69,7 +69,13 @@ func OpenStateLog(ctx context.Context, cl *kgo.Client, mirror string) (*StateLog
 		return nil, fmt.Errorf("list offsets of %s-%d: %w", name, shard, end.Err)
 	}
 	leader := topic.Partitions[shard].Leader
-	return &StateLog{Start: start.Offset, End: end.Offset, broker: cl.Broker(int(leader)), id: topic.ID, partition: shard}, nil
+	return &StateLog{
+		Start:     start.Offset,
+		End:       end.Offset,
+		broker:    cl.Broker(int(leader)),
+		id:        topic.ID,
+		partition: shard,
+	}, nil
 }
 
 // Leader returns the node from which the log is read.
@@ -80,7 +86,8 @@ func (l *StateLog) Leader() *kgo.Broker { return l.broker }
 func (l *StateLog) Fetch(ctx context.Context, offset int64) ([]byte, error) {
 	b, err := fetchStateBatches(ctx, l.broker, l.id, l.partition, offset)
 	if err != nil {
-		return nil, withACLHint(fmt.Errorf("fetch %s-%d at %d: %w", messages.MirrorStateTopic, l.partition, offset, err))
+		return nil, withACLHint(fmt.Errorf("fetch %s-%d at %d: %w",
+			messages.MirrorStateTopic, l.partition, offset, err))
 	}
 	return b, nil
 }

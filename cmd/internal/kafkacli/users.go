@@ -48,7 +48,8 @@ func DescribeUsers(ctx context.Context, cl *kgo.Client, names ...string) (users 
 func AlterUsers(ctx context.Context, cl *kgo.Client, set []kadm.UpsertSCRAM, remove []kadm.DeleteSCRAM) error {
 	alter := func(user string, m kadm.ScramMechanism, remove []kadm.DeleteSCRAM, set []kadm.UpsertSCRAM) error {
 		altered, err := kadm.NewClient(cl).AlterUserSCRAMs(ctx, remove, set)
-		if err = cmp.Or(ExplainDenial(err, "ALTER"), withMessage(altered[user].Err, altered[user].ErrMessage)); err != nil {
+		if err = cmp.Or(ExplainDenial(err, "ALTER"),
+			withMessage(altered[user].Err, altered[user].ErrMessage)); err != nil {
 			return fmt.Errorf("change the %s credential of user %s: %w", m, user, err)
 		}
 		return nil

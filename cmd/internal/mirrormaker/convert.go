@@ -28,16 +28,17 @@ var (
 	plainName = regexp.MustCompile(`^\w[\w.-]*$`)
 )
 
-// Convert returns the mirrors file for an mm2.properties, or for the KafkaMirrorMaker2 resources in a YAML stream. It has a
-// mirror for each flow into the cluster with the alias destination, which may be empty if all flows have the same one.
-// Neither the result nor the error contains a secret.
+// Convert returns the mirrors file for an mm2.properties, or for the KafkaMirrorMaker2 resources in a YAML stream. It
+// has a mirror for each flow into the cluster with the alias destination, which may be empty if all flows have the same
+// one. Neither the result nor the error contains a secret.
 func Convert(r io.Reader, destination string) (string, error) {
 	text, err := io.ReadAll(io.LimitReader(r, inputBytesMax+1))
 	if err != nil {
 		return "", err
 	}
 	if len(text) > inputBytesMax {
-		return "", fmt.Errorf("the input has more than %d bytes; give only the configuration of MirrorMaker 2", inputBytesMax)
+		return "", fmt.Errorf("the input has more than %d bytes; give only the configuration of MirrorMaker 2",
+			inputBytesMax)
 	}
 	read := readProperties
 	if kubernetesObject.Match(text) {
@@ -73,18 +74,21 @@ func flowsInto(all []*flow, destination string) ([]*flow, error) {
 	byDestination := map[string][]*flow{}
 	for _, f := range all {
 		if !plainName.MatchString(f.source) || !plainName.MatchString(f.target) {
-			return nil, errors.New("a cluster's alias is missing, or has other characters than letters, digits, '.', '_' and '-'; correct it")
+			return nil, errors.New("a cluster's alias is missing, or has other characters than letters, digits, '.', " +
+				"'_' and '-'; correct it")
 		}
 		byDestination[f.target] = append(byDestination[f.target], f)
 	}
 	choices := "--to " + strings.Join(slices.Sorted(maps.Keys(byDestination)), " or --to ")
 	switch {
 	case len(all) == 0:
-		return nil, errors.New("no flow copies topics; one needs SOURCE->TARGET.enabled=true, or a sourceConnector in Strimzi")
+		return nil, errors.New("no flow copies topics; one needs SOURCE->TARGET.enabled=true, " +
+			"or a sourceConnector in Strimzi")
 	case destination == "" && len(byDestination) == 1:
 		return all, nil
 	case destination == "":
-		return nil, fmt.Errorf("the flows have several destinations, and each needs a Kagami cluster and a mirrors file of its own; choose one with %s", choices)
+		return nil, fmt.Errorf("the flows have several destinations, and each needs a Kagami cluster and a mirrors "+
+			"file of its own; choose one with %s", choices)
 	case byDestination[destination] == nil:
 		return nil, fmt.Errorf("no enabled flow leads to %q; use %s", destination, choices)
 	}
@@ -116,11 +120,13 @@ func (o *output) comment(depth int, text string) {
 func (o *output) mirrors(flows, all []*flow) error {
 	for _, f := range all {
 		if !slices.Contains(flows, f) {
-			o.comment(0, fmt.Sprintf("The flow %s->%s is not in this file. Convert it with --to %[2]s, for another Kagami cluster.", f.source, f.target))
+			o.comment(0, fmt.Sprintf("The flow %s->%s is not in this file. Convert it with --to %[2]s, "+
+				"for another Kagami cluster.", f.source, f.target))
 		}
 	}
 	if len(flows) > 1 {
-		o.comment(0, "Review: mirrors do not rename topics. If several select the same name, only the first to find it copies that topic.")
+		o.comment(0, "Review: mirrors do not rename topics. If several select the same name, only the first to find "+
+			"it copies that topic.")
 	}
 	o.linef(0, "mirrors:")
 	counts := map[string]int{}
@@ -149,7 +155,8 @@ func (o *output) mirrors(flows, all []*flow) error {
 	return nil
 }
 
-// settingName matches the keys that may be printed. The rest of a broken line, such as one of a private key, also parses as a key.
+// settingName matches the keys that may be printed. The rest of a broken line, such as one of a private key, also
+// parses as a key.
 var settingName = regexp.MustCompile(`^[\w>\[\]-]+(\.[\w>\[\]-]+)*\.[a-z][\w\[\]-]*$`)
 
 // remaining names the settings that no flow has taken, grouped by the reason.
@@ -161,7 +168,8 @@ func (o *output) remaining(d *deployment) {
 			continue
 		}
 		name, reason := d.explain(key)
-		if (reason == "" && d.values[key] == "") || (!settingName.MatchString(name) && !(reason != "" && plainName.MatchString(name))) {
+		if (reason == "" && d.values[key] == "") ||
+			(!settingName.MatchString(name) && !(reason != "" && plainName.MatchString(name))) {
 			hidden++
 		} else if !slices.Contains(byReason[reason], name) {
 			byReason[reason] = append(byReason[reason], name)
@@ -179,16 +187,18 @@ func (o *output) remaining(d *deployment) {
 		o.comment(0, names+": "+reason+".")
 	}
 	if hidden > 0 {
-		o.comment(0, fmt.Sprintf("Review: %s empty or %s. Such settings are not shown, because they may be parts of a secret.",
-			plural.Phrase(hidden, "other setting is", "other settings are"),
-			plural.Word(hidden, "has an unusual name", "have unusual names")))
+		o.comment(0,
+			fmt.Sprintf("Review: %s empty or %s. Such settings are not shown, because they may be parts of a secret.",
+				plural.Phrase(hidden, "other setting is", "other settings are"),
+				plural.Word(hidden, "has an unusual name", "have unusual names")))
 	}
 }
 
 // The reasons for which a setting remains, besides those of [config.MirrorMakerAdvice].
 const (
 	reasonOtherFlow    = "the flow copies no topics, or has another destination"
-	reasonOtherCluster = "this cluster is not a source here. Kagami takes the destination's place, or feeds it as a target with settings of its own"
+	reasonOtherCluster = "this cluster is not a source here. Kagami takes the destination's place, " +
+		"or feeds it as a target with settings of its own"
 )
 
 // reason returns why a setting remains, or "" if it is unknown. key has no prefix of a cluster or a flow.

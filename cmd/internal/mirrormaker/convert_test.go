@@ -53,7 +53,10 @@ func requireAccepted(t *testing.T, text string) {
 	for _, reference := range regexp.MustCompile(`\{file: (secrets/([^/]+)/(\S+))\}`).FindAllStringSubmatch(text, -1) {
 		content := pair
 		if reference[3] == config.SASLJAAS {
-			logins := map[string]string{"idp": `OAuthBearerLoginModule required clientId="c" clientSecret="s";`, "msk": "IAMLoginModule required;"}
+			logins := map[string]string{
+				"idp": `OAuthBearerLoginModule required clientId="c" clientSecret="s";`,
+				"msk": "IAMLoginModule required;",
+			}
 			content = cmp.Or(logins[reference[2]], `ScramLoginModule required username="u" password="p";`)
 		}
 		path := filepath.Join(dir, reference[1])
@@ -79,7 +82,10 @@ func TestMirrorSelectsAtLeastTheTopicsOfItsFlow(t *testing.T) {
 		settings, selected, skipped string
 		widened                     bool
 	}{
-		{"", "t app-internal app.internal C.t car.heartbeats", "__x .x t.replica B.t heartbeats mm2-offsets.B.internal B.checkpoints.internal", false},
+		{
+			"", "t app-internal app.internal C.t car.heartbeats",
+			"__x .x t.replica B.t heartbeats mm2-offsets.B.internal B.checkpoints.internal", false,
+		},
 		{"topics=", "", "t", false},
 		{"topics=heartbeats", "heartbeats", "t", false},
 		{"topics=a\nA->B.topics=b\nA.topics=c", "b", "a c", false},
@@ -106,7 +112,8 @@ func TestMirrorSelectsAtLeastTheTopicsOfItsFlow(t *testing.T) {
 		t.Run(c.settings, func(t *testing.T) {
 			text, err := Convert(strings.NewReader(oneFlow+c.settings), "")
 			require.NoError(t, err)
-			require.Equal(t, c.widened, strings.Contains(text, "Review: topics") || strings.Contains(text, "Review: the filter"), text)
+			require.Equal(t, c.widened, strings.Contains(text, "Review: topics") ||
+				strings.Contains(text, "Review: the filter"), text)
 			mirrors, err := mirrorfile.Parse("converted", []byte(text))
 			require.NoError(t, err)
 			configs, err := mirrors[0].Resolve()
@@ -129,16 +136,23 @@ func TestMirrorSelectsAtLeastTheTopicsOfItsFlow(t *testing.T) {
 func TestMisplacedSecretsAreNotPrinted(t *testing.T) {
 	const next = "\\\nA.ssl.key.password=x,hunter2,y"
 	for _, input := range []string{
-		oneFlow + "hunter2", oneFlow + "hunter2==", oneFlow + "ey.hunter2.sig", oneFlow + "hunter2 and more", oneFlow + "my.setting=hunter2",
+		oneFlow + "hunter2", oneFlow + "hunter2==", oneFlow + "ey.hunter2.sig", oneFlow + "hunter2 and more",
+		oneFlow + "my.setting=hunter2",
 		oneFlow + "topics=a," + next, oneFlow + "topics.exclude=a," + next, oneFlow + "groups.exclude=a," + next,
-		oneFlow + "A.ssl.keystore.location=/a" + next, oneFlow + "A.bootstrap.servers=a:1," + next, oneFlow + "clusters=A,B," + next,
-		oneFlow + "A.bootstrap.servers=u:hunter2@a:1", oneFlow + "A.sasl.mechanism=hunter2", oneFlow + "A.sasl.login.class=hunter2",
+		oneFlow + "A.ssl.keystore.location=/a" + next, oneFlow + "A.bootstrap.servers=a:1," + next,
+		oneFlow + "clusters=A,B," + next,
+		oneFlow + "A.bootstrap.servers=u:hunter2@a:1", oneFlow + "A.sasl.mechanism=hunter2",
+		oneFlow + "A.sasl.login.class=hunter2",
 		oneFlow + "A.sasl.oauthbearer.token.endpoint.url=https://u:hunter2@idp/token",
 		oneFlow + "A.sasl.oauthbearer.token.endpoint.url=https://idp/token?client_secret=hunter2",
-		oneFlow + "replication.policy.class=hunter2", oneFlow + "replication.policy.separator=hunter2", oneFlow + `x=\uhunter2`,
-		"kind: KafkaMirrorMaker2\nspec: *hunter2", "kind: KafkaMirrorMaker2\nspec: !!int hunter2", "kind: x\n---\nhunter2",
-		"kind: KafkaMirrorMaker2\nspec:\n  target: {alias: b}\n  mirrors: [{sourceConnector: {}, source: {alias: a, bootstrapServers: 'a:1', " +
-			"config: {ssl.key.password: x,hunter2}, authentication: {type: plain, password: hunter2, passwordSecret: {password: hunter2}}}}]",
+		oneFlow + "replication.policy.class=hunter2", oneFlow + "replication.policy.separator=hunter2",
+		oneFlow + `x=\uhunter2`,
+		"kind: KafkaMirrorMaker2\nspec: *hunter2", "kind: KafkaMirrorMaker2\nspec: !!int hunter2",
+		"kind: x\n---\nhunter2",
+		"kind: KafkaMirrorMaker2\nspec:\n  target: {alias: b}\n  mirrors: [{sourceConnector: {}, source: {alias: " +
+			"a, bootstrapServers: 'a:1', " +
+			"config: {ssl.key.password: x,hunter2}, authentication: {type: plain, password: hunter2, passwordSecret: " +
+			"{password: hunter2}}}}]",
 	} {
 		text, err := Convert(strings.NewReader(input), "")
 		if err != nil {

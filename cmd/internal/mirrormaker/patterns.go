@@ -15,9 +15,9 @@ const matchAll = ".*"
 type selection struct{ include, exclude []string }
 
 var (
-	// unportable matches what RE2 accepts with another meaning than Java: nested classes, intersections, the flag U, and a
-	// count whose comma has become a bar. It also matches quoted text, which [alternatives] may have split, and what
-	// suggests a config provider or the next line of the file.
+	// unportable matches what RE2 accepts with another meaning than Java: nested classes, intersections, the flag U,
+	// and a count whose comma has become a bar. It also matches quoted text, which [alternatives] may have split, and
+	// what suggests a config provider or the next line of the file.
 	unportable = regexp.MustCompile(`\[[^\]]*(\[|&&)|\(\?[a-z-]*U|\{[^}]*\||\\Q|\$\{|["'=:]|[^!-~]`)
 	flagGroup  = regexp.MustCompile(`^\(\?[a-zA-Z-]+\)`)
 	listComma  = regexp.MustCompile(`\s*,\s*`)
@@ -41,7 +41,9 @@ func includeList(list string) (s selection, exact bool) {
 		case !portable(rest):
 			return selection{include: []string{matchAll}}, false
 		// An exclusion applies to the whole list, so it could remove what another pattern selects.
-		case len(excluded) > 0 && len(patterns) > 1, slices.ContainsFunc(excluded, func(p string) bool { return !portable(p) }):
+		case len(excluded) > 0 && len(patterns) > 1, slices.ContainsFunc(excluded, func(p string) bool {
+			return !portable(p)
+		}):
 			exact = false
 		default:
 			s.exclude = append(s.exclude, excluded...)
@@ -61,7 +63,8 @@ func excludeList(list string) (patterns []string, exact bool) {
 	return patterns, len(patterns) == len(all)
 }
 
-// cutLookaheads removes the negative lookaheads from the beginning of a pattern, and returns patterns for what they reject.
+// cutLookaheads removes the negative lookaheads from the beginning of a pattern, and returns patterns for what they
+// reject.
 func cutLookaheads(pattern string) (rest string, excluded []string) {
 	for {
 		after, ok := strings.CutPrefix(strings.TrimPrefix(pattern, "^"), "(?!")

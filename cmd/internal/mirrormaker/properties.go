@@ -15,12 +15,14 @@ func readProperties(text []byte) ([]*deployment, error) {
 	loader := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
 	parsed, err := loader.LoadBytes(text)
 	if err != nil { // it may quote a secret
-		return nil, errors.New("this is not a valid properties file; look for a line without a key, or an incomplete escape sequence")
+		return nil, errors.New("this is not a valid properties file; look for a line without a key, " +
+			"or an incomplete escape sequence")
 	}
 	d := &deployment{name: "the properties file", values: parsed.Map(), taken: map[string]bool{}}
 	aliases := messages.ParseList(d.take("clusters").value)
 	if len(aliases) == 0 {
-		return nil, errors.New("the setting clusters is missing; give the properties file of connect-mirror-maker.sh, or a KafkaMirrorMaker2 resource")
+		return nil, errors.New("the setting clusters is missing; " +
+			"give the properties file of connect-mirror-maker.sh, or a KafkaMirrorMaker2 resource")
 	}
 	for _, source := range aliases {
 		for _, target := range aliases {
@@ -36,7 +38,9 @@ func readProperties(text []byte) ([]*deployment, error) {
 func propertiesFlow(d *deployment, source, target string) *flow {
 	own := source + "->" + target + "."
 	// MirrorMaker 2 copies the top-level and the cluster's settings to source.consumer, so they override the first two.
-	consumer := []string{own + "source.cluster.", own + "consumer.", "", source + ".", source + ".consumer.", own + "source.consumer."}
+	consumer := []string{
+		own + "source.cluster.", own + "consumer.", "", source + ".", source + ".consumer.", own + "source.consumer.",
+	}
 	return &flow{
 		deployment: d, source: source, target: target,
 		option: func(key string) setting { return d.take(key, own+key) },

@@ -30,7 +30,9 @@ func readResources(text []byte) (deployments []*deployment, _ error) {
 			break
 		}
 		if err != nil { // it may quote a secret
-			return nil, fmt.Errorf("%s is not valid YAML for a Kubernetes object; correct it, or render it first if it is a template", cmp.Or(errorLine.FindString(err.Error()), "the input"))
+			return nil, fmt.Errorf("%s is not valid YAML for a Kubernetes object; "+
+				"correct it, or render it first if it is a template",
+				cmp.Or(errorLine.FindString(err.Error()), "the input"))
 		}
 		items, _ := object["items"].([]any)
 		for _, item := range append(items, object) {
@@ -40,7 +42,8 @@ func readResources(text []byte) (deployments []*deployment, _ error) {
 		}
 	}
 	if len(deployments) == 0 {
-		return nil, errors.New("no object has the kind KafkaMirrorMaker2; give such a resource, or the properties file of connect-mirror-maker.sh")
+		return nil, errors.New("no object has the kind KafkaMirrorMaker2; " +
+			"give such a resource, or the properties file of connect-mirror-maker.sh")
 	}
 	return deployments, nil
 }
@@ -77,9 +80,14 @@ func (d *deployment) items(list string) (paths []string) {
 	return paths
 }
 
-// readResource reads both v1beta2, whose mirrors name entries of spec.clusters, and v1, whose mirrors contain their source.
+// readResource reads both v1beta2, whose mirrors name entries of spec.clusters, and v1, whose mirrors contain their
+// source.
 func readResource(resource map[string]any, number int) *deployment {
-	d := &deployment{name: fmt.Sprint("KafkaMirrorMaker2 resource ", number), values: map[string]string{}, taken: map[string]bool{}}
+	d := &deployment{
+		name:   fmt.Sprint("KafkaMirrorMaker2 resource ", number),
+		values: map[string]string{},
+		taken:  map[string]bool{},
+	}
 	d.flatten("spec", resource["spec"])
 	clusters := map[string]string{} // paths by alias
 	for _, path := range d.items("spec.clusters") {
@@ -97,7 +105,10 @@ func readResource(resource map[string]any, number int) *deployment {
 			cluster = clusters[f.source]
 		}
 		own := mirror + ".sourceConnector.config."
-		consumer := []string{cluster + ".authentication.config.", cluster + ".config.", own + "source.cluster.", own + "consumer.", own + "source.consumer."}
+		consumer := []string{
+			cluster + ".authentication.config.", cluster + ".config.", own + "source.cluster.", own + "consumer.",
+			own + "source.consumer.",
+		}
 		f.client = func(key string) setting { return d.take(prefixed(consumer, key)...) }
 		f.option = func(key string) setting { return d.connectorOption(mirror, key) }
 		f.prepare = func() { f.convertCluster(cluster) }
@@ -134,7 +145,8 @@ var (
 func (d *deployment) explainField(path string) (name, why string) {
 	parts := clusterOrMirror.FindStringSubmatch(path)
 	if parts == nil {
-		return specField.FindString(path), "Kagami does not run on Kafka Connect, and its Helm chart has values for its own pods"
+		return specField.FindString(path), "Kagami does not run on Kafka Connect, and its Helm chart has values for " +
+			"its own pods"
 	}
 	switch owner := parts[1]; {
 	case !strings.HasPrefix(owner, "spec.mirrors") && !d.taken[owner+".bootstrapServers"]:
@@ -179,7 +191,8 @@ func (f *flow) convertTrust(certificates []string) {
 		f.setMounted(config.SSLTruststoreCerts, first, key, "")
 		return
 	}
-	f.setMounted(config.SSLTruststoreCerts, first, "trusted.pem", "Add the key trusted.pem to it, with all certificates that trustedCertificates selects.")
+	f.setMounted(config.SSLTruststoreCerts, first, "trusted.pem",
+		"Add the key trusted.pem to it, with all certificates that trustedCertificates selects.")
 	for _, certificate := range certificates {
 		f.take(certificate+".secretName", certificate+".certificate", certificate+".pattern")
 	}
@@ -200,7 +213,8 @@ func (f *flow) convertAuthentication(auth string) (sasl bool) {
 		f.take(auth+"username", auth+"passwordSecret.password")
 		f.configs[keyMechanism] = entry{yaml: strings.ToUpper(kind.value)}
 		f.setMounted(config.SASLJAAS, auth+"passwordSecret", config.SASLJAAS,
-			"A KafkaUser's Secret has this key. To another Secret, add it with a whole JAAS entry for the username and the password.")
+			"A KafkaUser's Secret has this key. To another Secret, add it with a whole JAAS entry for the username "+
+				"and the password.")
 		return true
 	case "oauth":
 		f.take(auth+"clientId", auth+"clientSecret.key", auth+"scope")
@@ -209,7 +223,8 @@ func (f *flow) convertAuthentication(auth string) (sasl bool) {
 			f.set(keyEndpoint, endpoint)
 		}
 		f.setMounted(config.SASLJAAS, auth+"clientSecret", config.SASLJAAS,
-			"Add this key to it, with a JAAS entry that has clientId, clientSecret and any scope. Kagami supports only the client credentials grant.")
+			"Add this key to it, with a JAAS entry that has clientId, clientSecret and any scope. "+
+				"Kagami supports only the client credentials grant.")
 		return true
 	case "custom":
 		return f.take(auth+"sasl").value == "true"
@@ -226,5 +241,8 @@ func (f *flow) setMounted(mirrorKey, path, secretKey, note string) {
 		f.setSecret(mirrorKey, "Review: "+path+" names no Secret and key. Write the value to this file.")
 		return
 	}
-	f.configs[mirrorKey] = entry{fileReference(secretsDir + name + "/" + secretKey), "List the Secret " + name + " in the Helm chart's mirrorSecrets. " + note}
+	f.configs[mirrorKey] = entry{
+		fileReference(secretsDir + name + "/" + secretKey),
+		"List the Secret " + name + " in the Helm chart's mirrorSecrets. " + note,
+	}
 }

@@ -53,7 +53,9 @@ func (m *Meter) Show(task string, left int64, unit string) {
 			_, _ = fmt.Fprintln(m.w, task)
 			return
 		}
-		options := []progressbar.Option{progressbar.OptionSetWriter(m.w), progressbar.OptionSetDescription(task), progressbar.OptionSetWidth(20)}
+		options := []progressbar.Option{
+			progressbar.OptionSetWriter(m.w), progressbar.OptionSetDescription(task), progressbar.OptionSetWidth(20),
+		}
 		m.bar = progressbar.NewOptions64(left, append(options, progressbar.OptionSetSpinnerChangeInterval(0))...)
 	}
 	if !m.terminal {

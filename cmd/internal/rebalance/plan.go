@@ -21,12 +21,17 @@ type move struct {
 // of user topics.
 func (s *snapshot) plan(draining messages.NodeID) ([]move, error) {
 	live := s.nodes()
-	layout := racks.Layout{Racks: s.racks, Eligible: messages.NodesExcept(live, append([]messages.NodeID{draining}, s.cordoned...))}
+	layout := racks.Layout{
+		Racks:    s.racks,
+		Eligible: messages.NodesExcept(live, append([]messages.NodeID{draining}, s.cordoned...)),
+	}
 	if draining != messages.NoNode && !slices.Contains(live, draining) {
-		return nil, fmt.Errorf("node %d is not among the live nodes %v: start it, or unregister it if it is lost", draining, live)
+		return nil, fmt.Errorf("node %d is not among the live nodes %v: start it, or unregister it if it is lost",
+			draining, live)
 	}
 	if need := max(s.journal.NodesMin, 1); len(layout.Eligible) < need {
-		return nil, fmt.Errorf("the journal needs %d nodes, but only %v would remain: add a node first", need, layout.Eligible)
+		return nil, fmt.Errorf("the journal needs %d nodes, but only %v would remain: add a node first",
+			need, layout.Eligible)
 	}
 	if err := s.checkReplicasLive(); err != nil {
 		return nil, err
@@ -44,11 +49,13 @@ func (s *snapshot) plan(draining messages.NodeID) ([]move, error) {
 		for i, target := range planClass(layout, classes[class], draining) {
 			p := classes[class][i]
 			if slices.Contains(target.Replicas, draining) {
-				return nil, fmt.Errorf("%s has %s, but only the nodes %v would remain: add a node, or lower the replication factor",
+				return nil, fmt.Errorf("%s has %s, but only the nodes %v would remain: "+
+					"add a node, or lower the replication factor",
 					p.TopicPartition, plural.Count(len(p.replicas), "replica"), layout.Eligible)
 			}
 			m := move{p, p.replicas}
-			if m.replicas, m.adding = target.Replicas, messages.NodesExcept(target.Replicas, m.from); len(m.adding) > 0 {
+			if m.replicas, m.adding = target.Replicas, messages.NodesExcept(target.Replicas,
+				m.from); len(m.adding) > 0 {
 				moves = append(moves, m)
 			}
 		}
@@ -77,7 +84,8 @@ func (s *snapshot) checkReplicasLive() error {
 	live := s.nodes()
 	for _, p := range s.partitions {
 		if down := messages.NodesExcept(p.replicas, live); len(down) > 0 {
-			return fmt.Errorf("node %d has a replica of %s and is down: start it, or unregister it if it is lost", down[0], p.TopicPartition)
+			return fmt.Errorf("node %d has a replica of %s and is down: start it, or unregister it if it is lost",
+				down[0], p.TopicPartition)
 		}
 	}
 	return nil

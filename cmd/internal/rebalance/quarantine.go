@@ -73,16 +73,19 @@ func lastCopiesError(node messages.NodeID, entries []quarantineEntry) error {
 	var list strings.Builder
 	for _, e := range entries[:min(len(entries), entriesListedMax)] {
 		if damaged(e) {
-			fmt.Fprintf(&list, "  %s is damaged: save and delete quarantine/%[1]s in the node's data directory\n", e.EntryID)
+			fmt.Fprintf(&list, "  %s is damaged: save and delete quarantine/%[1]s in the node's data directory\n",
+				e.EntryID)
 		} else {
-			fmt.Fprintf(&list, "  %s has offsets %d to %d of %s-%d (%s)\n", e.EntryID, e.StartOffset, e.EndOffset-1, e.Topic, e.PartitionIndex, e.Reason)
+			fmt.Fprintf(&list, "  %s has offsets %d to %d of %s-%d (%s)\n",
+				e.EntryID, e.StartOffset, e.EndOffset-1, e.Topic, e.PartitionIndex, e.Reason)
 		}
 	}
 	if more := len(entries) - entriesListedMax; more > 0 {
 		fmt.Fprintf(&list, "  and %d more\n", more)
 	}
 	return fmt.Errorf("node %d has the last copy of %s, which would be lost with it:\n%s"+
-		"Save what you need with \"kagami quarantine export\" or \"restore\", and then remove the entries with \"kagami quarantine drop\". "+
+		"Save what you need with \"kagami quarantine export\" or \"restore\", and then remove the entries with "+
+		"\"kagami quarantine drop\". "+
 		"Each takes --topic and --id. The entries also go away when they expire",
 		node, plural.Count(len(entries), "quarantine entry"), &list)
 }

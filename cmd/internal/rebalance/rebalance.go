@@ -71,7 +71,10 @@ func Run(ctx context.Context, cl *kgo.Client, o Options) error {
 		return client.Wrap(cl).AuthorizeCluster(ctx, messages.ACLAlter, messages.ACLAlterConfigs)
 	}
 	if o.Throttle > 0 {
-		err = r.alterConfig(ctx, kadm.AlterConfig{Name: config.ReassignmentThrottledRate, Value: new(strconv.FormatInt(o.Throttle, 10))})
+		err = r.alterConfig(ctx, kadm.AlterConfig{
+			Name:  config.ReassignmentThrottledRate,
+			Value: new(strconv.FormatInt(o.Throttle, 10)),
+		})
 	}
 	if err == nil && o.Drain != messages.NoNode {
 		err = r.alterConfig(ctx, kadm.AlterConfig{Name: config.CordonedLogDirs, Value: new("*")}, int32(o.Drain))
@@ -155,7 +158,9 @@ func (r *runner) start(ctx context.Context, moves []move) error {
 	req.UnknownTags.Set(messages.TagAutomaticReassignment, nil)
 	for _, m := range moves {
 		req.Topics = append(req.Topics, kmsg.AlterPartitionAssignmentsRequestTopic{
-			Topic: m.Topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: m.Partition, Replicas: convert[int32](m.replicas)}},
+			Topic: m.Topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{
+				Partition: m.Partition, Replicas: convert[int32](m.replicas),
+			}},
 		})
 	}
 	resp, err := req.RequestWith(ctx, r.cl)

@@ -21,7 +21,8 @@ type snapshot struct {
 	cordoned   []messages.NodeID
 	partitions []partition
 	logs       map[messages.NodeID]map[messages.TopicPartition]int64 // log sizes in bytes
-	journal    messages.JournalUse                                   // how many replication streams depend on the node being drained
+	// How many replication streams depend on the node being drained.
+	journal messages.JournalUse
 }
 
 type partition struct {
@@ -82,9 +83,14 @@ func (s *snapshot) readAssignments(ctx context.Context, controller kmsg.Requesto
 	ids := convert[messages.NodeID, int32]
 	for _, t := range meta.Topics {
 		for _, p := range t.Partitions {
-			part := partition{TopicPartition: messages.TopicPartition{Topic: orEmpty(t.Topic), Partition: p.Partition}, leader: messages.NodeID(p.Leader), replicas: ids(p.Replicas)}
+			part := partition{
+				TopicPartition: messages.TopicPartition{Topic: orEmpty(t.Topic), Partition: p.Partition},
+				leader:         messages.NodeID(p.Leader),
+				replicas:       ids(p.Replicas),
+			}
 			if m, ok := moves[part.TopicPartition]; ok {
-				part.replicas, part.adding, part.moving = messages.NodesExcept(ids(m.Replicas), ids(m.RemovingReplicas)), ids(m.AddingReplicas), true
+				part.replicas, part.adding, part.moving = messages.NodesExcept(ids(m.Replicas),
+					ids(m.RemovingReplicas)), ids(m.AddingReplicas), true
 			}
 			s.partitions = append(s.partitions, part)
 		}

@@ -1,5 +1,6 @@
 // Package screen shortens the tables and lists of a command, so that its output fits one screen however many topics
-// there are. Whatever is left out is counted. Each function takes all, the value of [Flag], and shortens nothing if it is set.
+// there are. Whatever is left out is counted. Each function takes all, the value of [Flag], and shortens nothing if it
+// is set.
 package screen
 
 import (

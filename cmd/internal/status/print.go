@@ -73,7 +73,9 @@ func printStep(b *strings.Builder, step *protection.Step) {
 
 // printLoss writes what a failover would lose, unless all topics have failed over.
 func printLoss(b *strings.Builder, m client.MirrorStatus) {
-	if !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool { return p.Protection.Level != protection.FailedOver }) {
+	if !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+		return p.Protection.Level != protection.FailedOver
+	}) {
 		return
 	}
 	condition := "If the source failed now"
@@ -113,7 +115,9 @@ func Print(w io.Writer, m client.MirrorStatus, o Options) error {
 	if !o.OmitLoss {
 		printLoss(&b, m)
 	}
-	if m.Reason != stated && !slices.ContainsFunc(m.Findings, func(f protection.Finding) bool { return f.String() == m.Reason }) {
+	if m.Reason != stated && !slices.ContainsFunc(m.Findings, func(f protection.Finding) bool {
+		return f.String() == m.Reason
+	}) {
 		fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(m.Reason))
 	}
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
@@ -180,9 +184,13 @@ func formatTopics(m client.MirrorStatus, o Options) string {
 		return fmt.Sprintf("\n%s: %s\n", plural.Word(len(names), "Topic", "Topics"), screen.Names(names, false))
 	}
 	topics, more := screen.Worst(topics, o.All, func(t client.TopicStatus) []int64 {
-		levels := []protection.Level{protection.FailedOver, protection.Protected, protection.CatchingUp, protection.AtRisk}
+		levels := []protection.Level{
+			protection.FailedOver, protection.Protected, protection.CatchingUp, protection.AtRisk,
+		}
 		level := int64(slices.Index(levels, t.Status))
-		return []int64{screen.If(unwritable.Names(t.Name)), level, screen.If(!said[t.Reason]), t.LastKnownLag, t.RPOMillis}
+		return []int64{
+			screen.If(unwritable.Names(t.Name)), level, screen.If(!said[t.Reason]), t.LastKnownLag, t.RPOMillis,
+		}
 	})
 	var b strings.Builder
 	table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
@@ -196,7 +204,8 @@ func formatTopics(m client.MirrorStatus, o Options) string {
 	}
 	if more > 0 {
 		printRow(table, "All "+plural.Count(len(m.Topics), "topic"), m.Exposure, screen.Tally(states))
-		_, _ = fmt.Fprintf(table, "Only %d topics are shown, with any problems first; --%s lists all.\n", len(topics), screen.Flag)
+		_, _ = fmt.Fprintf(table, "Only %d topics are shown, with any problems first; --%s lists all.\n",
+			len(topics), screen.Flag)
 	}
 	_ = table.Flush() // a strings.Builder never fails
 	return b.String()
@@ -229,7 +238,8 @@ func loss(e client.Exposure) string {
 	case e.Lag >= 0:
 		return plural.Phrase(e.Lag, "record that has", "records that have") + " not been copied yet"
 	case e.RPOMillis >= 0:
-		return fmt.Sprintf("an unknown number of records (%d at the last check), and %s", e.LastKnownLag, Window(e.RPOMillis))
+		return fmt.Sprintf("an unknown number of records (%d at the last check), and %s",
+			e.LastKnownLag, Window(e.RPOMillis))
 	}
 	return "an unknown number of records"
 }

@@ -51,7 +51,9 @@ var particulars = regexp.MustCompile(`\b(topic|group|records? of|writ(e|ing) to)
 // findings is like list, but shortens what is repeated for many topics or groups.
 func (b *page) findings(title string, items []string) {
 	kind := func(item string) string { return particulars.ReplaceAllString(item, "") }
-	b.list(title, screen.Fold(items, b.all, kind, func(rest []string) string { return screen.More(len(rest), "such finding") }))
+	b.list(title, screen.Fold(items, b.all, kind, func(rest []string) string {
+		return screen.More(len(rest), "such finding")
+	}))
 }
 
 // table is like fullTable, but writes only the first rows of a long table. It reports whether it has left some out.
@@ -115,7 +117,8 @@ func (b *page) guest(g messages.Guest, address string, node messages.NodeID, thr
 	if g.Listener == "" {
 		return
 	}
-	guest := fmt.Sprintf("broker %d on listener %s (%s)", g.BrokerID, g.Listener, strings.TrimSpace(g.Protocol+" "+g.Mechanism))
+	guest := fmt.Sprintf("broker %d on listener %s (%s)",
+		g.BrokerID, g.Listener, strings.TrimSpace(g.Protocol+" "+g.Mechanism))
 	if address != "" {
 		guest += " at " + address
 	}
@@ -146,7 +149,8 @@ func (r *Report) writeHoldings(b *page) {
 		}
 	}
 	if shortened := b.table("PARTITION TARGET-HOLDS", holds); shortened {
-		b.linef("The return has changed %s on the target. For the full report, run: kagami target status --%s --target %s",
+		b.linef("The return has changed %s on the target. For the full report, run: "+
+			"kagami target status --%s --target %s",
 			plural.Count(touched, "partition"), screen.Flag, r.Address)
 	}
 	switch {
@@ -160,7 +164,8 @@ func (r *Report) writeHoldings(b *page) {
 		b.paragraphf("These topics remain locked on the target by %s and %s, because their copy may be incomplete.",
 			messages.LockSize, messages.LockCompression)
 		b.linef("A new return completes them. Restore their configs yourself only if you accept what they hold.")
-		b.linef("In that case first reset the target's groups, which may otherwise skip work whose results were truncated.")
+		b.linef("In that case first reset the target's groups, which may otherwise skip work whose results " +
+			"were truncated.")
 		b.table("LOCKED-TOPIC ORIGINAL-CONFIGS", r.originalConfigs(r.Return.LeftLocked))
 	case r.Step() != messages.ReturnReleasing:
 		b.paragraphf("The target's topics have their original configs and assignments.")

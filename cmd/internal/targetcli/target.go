@@ -60,7 +60,9 @@ func (c Command) logf(format string, args ...any) {
 	_, _ = fmt.Fprintf(c.Log, format+"\n", args...)
 }
 
-func (c Command) send(ctx context.Context, action messages.TargetAction, request messages.TargetRequest) (*Report, error) {
+func (c Command) send(
+	ctx context.Context, action messages.TargetAction, request messages.TargetRequest,
+) (*Report, error) {
 	request.Action = action
 	request.Mirror = c.Mirror
 	report, err := c.Cluster.Target(ctx, request)
@@ -78,13 +80,18 @@ func (c Command) Plan(ctx context.Context, request messages.TargetRequest) (*Rep
 	if err != nil {
 		return nil, err
 	}
-	return plan, plan.check(messages.TargetRequest{AcceptRisks: plan.RiskKinds(), AcceptDataLoss: true, Reverse: request.Reverse})
+	return plan, plan.check(messages.TargetRequest{
+		AcceptRisks:    plan.RiskKinds(),
+		AcceptDataLoss: true,
+		Reverse:        request.Reverse,
+	})
 }
 
 func (r *Report) check(request messages.TargetRequest) error {
 	switch {
 	case r.Reversal != nil && request.Reverse == nil:
-		return errors.New("the settings lead to the mirror's source, because it has been reversed; give those of the other cluster")
+		return errors.New("the settings lead to the mirror's source, because it has been reversed; " +
+			"give those of the other cluster")
 	case r.IsReversal(messages.ReversalFailback):
 		return errors.New("nothing was changed, because the source is a Kagami cluster; see docs/how-to/failback.md")
 	case consentSuffices(r.Verdict):
@@ -93,7 +100,8 @@ func (r *Report) check(request messages.TargetRequest) error {
 			"or run kagami failover --undo if the applications have never left it")
 	case len(r.Refusals) > 0 && r.cannotReachFormerSource():
 		return errors.New("the former source cannot be inspected, and nothing was changed; while it is down, " +
-			"repeat the command with --no-target in place of --target or --target-config, which makes Kagami the standby")
+			"repeat the command with --no-target in place of --target or --target-config, " +
+			"which makes Kagami the standby")
 	case len(r.Refusals) > 0 && r.Reversal != nil && !r.Reversal.Done:
 		return errors.New("the mirror cannot be reversed, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Refusals) > 0 && r.NewSettings:
@@ -109,7 +117,8 @@ func (r *Report) IsReversal(kind messages.ReversalKind) bool {
 	return r.Reversal != nil && r.Reversal.Kind == kind
 }
 
-// cannotReachFormerSource reports whether the plan of a reversal that is due has not even learned its target's cluster ID.
+// cannotReachFormerSource reports whether the plan of a reversal that is due has not even learned its target's cluster
+// ID.
 func (r *Report) cannotReachFormerSource() bool {
 	isDue := r.IsReversal(messages.ReversalSwap) && !r.Reversal.Done && !r.Reversal.Rehearsal
 	return isDue && r.Address != "" && r.ClusterID == ""
@@ -142,7 +151,8 @@ func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThr
 	case r.check(request) != nil:
 		return r, r.check(request)
 	case r.NewSettings:
-		c.logf("The target's settings have been replaced. New settings for its connection pause the copy for about ten seconds. Check kagami status in a minute.")
+		c.logf("The target's settings have been replaced. New settings for its connection pause the copy for about " +
+			"ten seconds. Check kagami status in a minute.")
 	case slices.ContainsFunc(request.Replace, func(name string) bool { return !r.Replaced[name].IsZero() }):
 		c.logf("The consent to the replacement is stored. To wait for it, run: kagami status --wait 1h")
 	case !setThrottle:
@@ -160,8 +170,9 @@ func (c Command) confirmDedicated(r *Report, request messages.TargetRequest) err
 	if !widens || !r.Feeds() || r.Return != nil {
 		return nil
 	}
-	return c.Confirm(fmt.Sprintf("Copy the source's ACLs and quotas whole, so that they apply to all topics and users of %s?",
-		escape.OneLine(r.Address)))
+	return c.Confirm(
+		fmt.Sprintf("Copy the source's ACLs and quotas whole, so that they apply to all topics and users of %s?",
+			escape.OneLine(r.Address)))
 }
 
 // Reverse shows the plan, asks for confirmation, and makes the cluster that last gave up the topics follow the one that
@@ -220,7 +231,8 @@ func (c Command) addNew(ctx context.Context, request messages.TargetRequest) (*R
 	return r, err
 }
 
-// changesNothing reports whether a plan shows that the mirror has been reversed already, or that its topics have yet to move.
+// changesNothing reports whether a plan shows that the mirror has been reversed already, or that its topics have yet to
+// move.
 func (r *Report) changesNothing(request messages.TargetRequest) bool {
 	if request.Reverse == nil || r.Reversal == nil {
 		return false
@@ -256,7 +268,8 @@ func (r *Report) feedQuestion() string {
 	case r.Address == "":
 		return fmt.Sprintf("Mirror %s from now on, with Kagami as the standby?", r.Reversal.Source)
 	case len(r.Adoptions) > 0:
-		return fmt.Sprintf("Lock %s on %s, move up to %s from there to the quarantine, and feed that cluster from now on?",
+		return fmt.Sprintf("Lock %s on %s, move up to %s from there to the quarantine, "+
+			"and feed that cluster from now on?",
 			plural.Count(len(r.Adoptions), "topic"), r.Address, plural.Count(quarantined, "record"))
 	}
 	return fmt.Sprintf("Create %s on %s, and feed that cluster from now on?",
@@ -282,8 +295,8 @@ func (c Command) Status(ctx context.Context) (*Report, error) {
 	return r, nil
 }
 
-// Remove asks for confirmation, removes the target and waits until that has ended. With force, it ends at once and the target
-// is not cleaned up.
+// Remove asks for confirmation, removes the target and waits until that has ended. With force, it ends at once and the
+// target is not cleaned up.
 func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
 	r, err := c.find(ctx)
 	if err == nil {
@@ -296,7 +309,10 @@ func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
 		return nil, err
 	}
 	for shown := ""; !r.Phase.Ended(); {
-		switch latest, err := c.send(ctx, messages.TargetRemove, messages.TargetRequest{Force: force, Return: r.Return != nil}); {
+		switch latest, err := c.send(ctx, messages.TargetRemove, messages.TargetRequest{
+			Force:  force,
+			Return: r.Return != nil,
+		}); {
 		case err == nil && latest.ID == r.ID:
 			r = latest
 		case err != nil && ctx.Err() == nil && !client.IsTransient(err) && !errors.Is(err, kerr.ResourceNotFound):
@@ -307,7 +323,8 @@ func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
 			c.logf("  Problem: %s", escape.OneLine(shown))
 		}
 		if !r.Phase.Ended() && c.Clock.Sleep(ctx, pollInterval) != nil {
-			return r, fmt.Errorf("%w; the removal continues on the cluster. If the target will not return, repeat the command with --force", context.Cause(ctx))
+			return r, fmt.Errorf("%w; the removal continues on the cluster. If the target will not return, "+
+				"repeat the command with --force", context.Cause(ctx))
 		}
 	}
 	if r.Return != nil && r.Phase == messages.TargetFinished {
@@ -332,7 +349,8 @@ func (r *Report) removalQuestion(force bool) string {
 // String describes a target or its plan.
 func (r *Report) String() string {
 	if r.allInSync {
-		return fmt.Sprintf("All replicas of the topics of mirror %s are in sync on the target %s.\n", r.Mirror, escape.OneLine(r.Address))
+		return fmt.Sprintf("All replicas of the topics of mirror %s are in sync on the target %s.\n",
+			r.Mirror, escape.OneLine(r.Address))
 	}
 	b := page{all: r.all}
 	if r.Reversal != nil {
@@ -343,7 +361,8 @@ func (r *Report) String() string {
 	if r.ClusterID != "" && r.Return != nil {
 		b.linef("Target:   %s (cluster %s)", r.Address, r.ClusterID)
 	} else if r.ClusterID != "" {
-		b.linef("Target:   %s (cluster %s), %s", r.Address, r.ClusterID, map[bool]string{true: "dedicated to this mirror", false: "shared with other users"}[r.Dedicated])
+		b.linef("Target:   %s (cluster %s), %s", r.Address, r.ClusterID,
+			map[bool]string{true: "dedicated to this mirror", false: "shared with other users"}[r.Dedicated])
 	}
 	if !r.Phase.Ended() && r.ClusterID != "" {
 		b.guest(r.Guest, r.GuestAddress, r.Node, r.ThrottleBytes)
@@ -352,12 +371,14 @@ func (r *Report) String() string {
 		b.linef("Problem:  %s", r.Problem)
 	}
 	if r.NewSettings && len(r.Refusals)+len(r.Risks) == 0 {
-		b.linef("The given settings are new. The target accepts their login, but has yet to connect to the guest with them.")
+		b.linef("The given settings are new. The target accepts their login, but has yet to connect to the " +
+			"guest with them.")
 	}
 	if r.isEndedReturn() && r.Reversal == nil {
 		r.writeHoldings(&b)
 	} else if r.Abandoned && r.Return == nil {
-		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. Unregister it with kafka-cluster.sh, and delete the locked topics.", r.Guest.BrokerID)
+		b.paragraphf("The target was not cleaned up, so broker %d may still be registered and assigned. "+
+			"Unregister it with kafka-cluster.sh, and delete the locked topics.", r.Guest.BrokerID)
 	}
 	r.writeAdoptions(&b)
 	r.writePlanned(&b)
@@ -399,7 +420,8 @@ func (r *Report) writePhase(b *page) {
 		b.linef("The topics of mirror %s have moved to its target, and the guest has left.", r.Mirror)
 	case messages.TargetRemoved:
 		b.linef("The target of mirror %s has been removed.", r.Mirror)
-		b.linef("Topics that have moved there or were promoted stay writable. Any others stay locked until kagami target promote unlocks them.")
+		b.linef("Topics that have moved there or were promoted stay writable. " +
+			"Any others stay locked until kagami target promote unlocks them.")
 	default:
 		b.linef("Plan for the target of mirror %s.", r.Mirror)
 	}
@@ -420,22 +442,26 @@ func (r *Report) writeReversal(b *page) {
 		b.linef("Writes stay on %s, and %s %s it for these topics of mirror %s: %s",
 			source, follower, follows, r.Mirror, screen.Names(r.Reversal.Topics, b.all))
 	case r.Reversal.Rehearsal:
-		b.linef("The topics of mirror %s have not moved to %s yet. This plan checks whether it could be reversed afterwards.", r.Mirror, source)
+		b.linef("The topics of mirror %s have not moved to %s yet. "+
+			"This plan checks whether it could be reversed afterwards.", r.Mirror, source)
 	case r.Reversal.Done && r.Feeds():
 		b.linef("Mirror %s copies %s and feeds %s.", r.Mirror, source, r.Address)
 	case r.Reversal.Done && r.Address == "":
-		b.linef("Mirror %s copies %s, and has no target. A failover makes the topics writable on Kagami.", r.Mirror, source)
+		b.linef("Mirror %s copies %s, and has no target. A failover makes the topics writable on Kagami.",
+			r.Mirror, source)
 	case r.Address == "":
 		b.linef("Mirror %s will copy %s.", r.Mirror, source)
 	default:
 		b.linef("Mirror %s will copy %s and feed %s.", r.Mirror, source, r.Address)
 	}
 	if selected := r.Reversal.Selected; len(selected) > 0 {
-		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s", screen.Names(selected, b.all))
+		b.linef("Its patterns also select these topics there, with their ACLs, unless you add --exclude: %s",
+			screen.Names(selected, b.all))
 	}
 	isDue := !r.Reversal.Done && !r.Reversal.Rehearsal
 	if r.IsReversal(messages.ReversalSwap) && isDue && len(r.Refusals) == 0 {
-		b.linef("New writes are not protected until Kagami has rewritten its copy, for which it needs as much disk space again. With less, it copies from the source.")
+		b.linef("New writes are not protected until Kagami has rewritten its copy, for which it needs as much disk " +
+			"space again. With less, it copies from the source.")
 		b.linef("The old copy stays in the quarantine until it expires or disk space runs low.")
 	}
 }
@@ -484,7 +510,8 @@ func (r *Report) writePlanned(b *page) {
 	b.list("Until a switchover or failover makes the target writable", []string{
 		"The topics reject writes there." + b.lockConfigs(),
 		"The topics cannot be read there, so keep consumers away. kagami verify checks their records.",
-		fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.", r.Guest.BrokerID),
+		fmt.Sprintf("Broker %d leads their partitions. New topics, configs, group offsets, ACLs and quotas follow.",
+			r.Guest.BrokerID),
 	})
 }
 
@@ -498,7 +525,10 @@ func (r *Report) writePartitions(b *page) {
 	var rows [][]any
 	shown, more := screen.Worst(r.Partitions, b.all, func(p messages.TargetProgress) []int64 {
 		isShort := screen.If(len(p.InSync) < len(p.Hosts))
-		return []int64{screen.If(p.Failed) + screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), isShort, max(0, p.LocalEnd-p.Copied)}
+		return []int64{
+			screen.If(p.Failed) + screen.If(p.Problem != ""), screen.If(len(p.InSync) < p.MinISR), isShort,
+			max(0, p.LocalEnd-p.Copied),
+		}
 	})
 	for _, p := range shown {
 		inSync := "-"
@@ -509,7 +539,9 @@ func (r *Report) writePartitions(b *page) {
 			inSync = fmt.Sprintf("%d of %d (needs %d)", len(p.InSync), len(p.Hosts), p.MinISR)
 		}
 		tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
-		rows = append(rows, []any{tp, p.State, offset(p.LocalEnd), offset(p.Copied), inSync, formatMillis(p.CompleteAt), p.Problem})
+		rows = append(rows, []any{
+			tp, p.State, offset(p.LocalEnd), offset(p.Copied), inSync, formatMillis(p.CompleteAt), p.Problem,
+		})
 	}
 	b.fullTable("PARTITION STATE KAGAMI-END TARGET-END IN-SYNC COMPLETE-UNTIL PROBLEM", rows)
 	if more == 0 {
@@ -523,7 +555,8 @@ func (r *Report) writePartitions(b *page) {
 		underMinISR += screen.If(len(p.InSync) < p.MinISR)
 	}
 	b.linef("%s", screen.More(more, "partition"))
-	b.linef("Partitions in total: %s; %d with a problem, %d with too few replicas in sync.", screen.Tally(states), problems, underMinISR)
+	b.linef("Partitions in total: %s; %d with a problem, %d with too few replicas in sync.",
+		screen.Tally(states), problems, underMinISR)
 }
 
 func formatMillis(at int64) string {
@@ -540,20 +573,28 @@ func DescribePromotion(r *promote.Result) string {
 	var rows [][]any
 	for _, topic := range slices.Sorted(maps.Keys(r.Ends)) {
 		for partition, end := range r.Ends[topic] {
-			rows = append(rows, []any{messages.TopicPartition{Topic: topic, Partition: int32(partition)}, end, formatMillis(r.CompleteAt[topic])})
+			rows = append(rows, []any{
+				messages.TopicPartition{Topic: topic, Partition: int32(partition)}, end,
+				formatMillis(r.CompleteAt[topic]),
+			})
 		}
 	}
 	b.fullTable("PARTITION END-OFFSET COMPLETE-UNTIL", rows)
 	if at := slices.Min(slices.Collect(maps.Values(r.CompleteAt))); at > 0 {
 		b.paragraphf("The target has the source's writes until %s. Later ones may be missing.", formatMillis(at))
 	}
-	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; %s aborted, counting each partition.",
+	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; "+
+		"%s aborted, counting each partition.",
 		plural.Phrase(r.AbortedTransactions, "open one was", "open ones were"))
-	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records if it has read beyond them.")
-	b.list("These topics have their earlier records and group offsets, and none of the source's later writes", r.Earlier)
-	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets", r.Incomplete)
+	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records " +
+		"if it has read beyond them.")
+	b.list("These topics have their earlier records and group offsets, and none of the source's later writes",
+		r.Earlier)
+	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets",
+		r.Incomplete)
 	b.list("These partitions may lack records that their groups have passed, so check the groups' offsets", r.Unclean)
-	b.list("These topics now have the target's defaults for the configs of the lock, so review those and their retention", r.WithoutOriginals)
+	b.list("These topics now have the target's defaults for the configs of the lock, "+
+		"so review those and their retention", r.WithoutOriginals)
 	var missing []string
 	for _, partition := range slices.Sorted(maps.Keys(r.MissingReplicas)) {
 		for _, broker := range r.MissingReplicas[partition] {
@@ -564,11 +605,13 @@ func DescribePromotion(r *promote.Result) string {
 	b.list("These partitions have a cordoned broker and still list the guest, so reassign them", r.WithGuest)
 	b.list("These topics stay locked, because their first copy has not finished", r.Locked)
 	if len(r.EarlyGroups) > 0 {
-		b.paragraphf("Warning: these groups had members on the target while the topics rejected writes, and may have skipped work: %s.",
+		b.paragraphf("Warning: these groups had members on the target while the topics rejected writes, "+
+			"and may have skipped work: %s.",
 			screen.Names(r.EarlyGroups, true))
 	}
 	if r.GroupsUnchecked {
-		b.paragraphf("Warning: not all groups could be checked. Applications that were already running on the target may have skipped work.")
+		b.paragraphf("Warning: not all groups could be checked. Applications that were already running on the target " +
+			"may have skipped work.")
 	}
 	if len(r.EarlyGroups) > 0 || r.GroupsUnchecked {
 		b.linef("Now %s.", kraft.MembersAdvice)

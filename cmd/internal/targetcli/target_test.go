@@ -72,7 +72,9 @@ func standing(r *response) {
 func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 	type action = func(Command, context.Context) (*Report, error)
 	reverse := func(throttle int64, risks ...string) action {
-		request := messages.TargetRequest{Reverse: &messages.ReverseOptions{}, ThrottleBytes: throttle, AcceptRisks: risks}
+		request := messages.TargetRequest{
+			Reverse: &messages.ReverseOptions{}, ThrottleBytes: throttle, AcceptRisks: risks,
+		}
 		return func(c Command, ctx context.Context) (*Report, error) { return c.Reverse(ctx, request, throttle > 0) }
 	}
 	remove := func(address string, topics ...string) action {
@@ -98,7 +100,9 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		risky    = inPhase("", func(r *response) { r.Risks = []messages.PlanRisk{{Kind: "r"}} })
 		refused  = inPhase("", func(r *response) { r.Refusals = []string{"r"} })
 		failback = inPhase("", func(r *response) { r.Reversal.Kind = messages.ReversalFailback })
-		already  = inPhase(feeding, func(r *response) { r.Reversal = &messages.ReversalReport{Kind: messages.ReversalNone, Done: true} })
+		already  = inPhase(feeding, func(r *response) {
+			r.Reversal = &messages.ReversalReport{Kind: messages.ReversalNone, Done: true}
+		})
 		copying  = inPhase(feeding)
 		fed      = inPhase(feeding, standing)
 		failed   = inPhase(feeding, func(r *response) { r.Partitions[0].Failed = true })
@@ -168,17 +172,28 @@ func TestReportsDescribeAReturn(t *testing.T) {
 		response
 		want, absent string
 	}{
-		{inPhase(""), "on Kagami, and a:9092 will follow.*t 100 20 200.*pause on Kagami.*RESTORE t min.insync.replicas=2", "CREATE"},
+		{
+			inPhase(""),
+			"on Kagami, and a:9092 will follow.*t 100 20 200.*pause on Kagami.*RESTORE t min.insync.replicas=2",
+			"CREATE",
+		},
 		{inPhase(messages.TargetFeeding, many), "COPYING.*writable on Kagami.*t-29 FAILED.*1 FAILED", "\x1b"},
 		{inPhase(messages.TargetFeeding, released), "writable on the target", "paused"},
 		{inPhase(removed, locked, holding(messages.Holding{End: 150, HasEnd: true})),
-			"writable on Kagami.*100, then Kagami's records below offset 150.*remain locked.*skip work.*" + restore, "clean-up"},
+			"writable on Kagami.*100, then Kagami's records below offset 150.*remain locked.*skip work.*" + restore,
+			"clean-up"},
 		{inPhase(removed, many), "has changed 29 partitions.*target status --show-all", "t-29"},
 		{inPhase(removed, holding(messages.Holding{Unchanged: true})), "unchanged", "locked"},
-		{inPhase(removed, holding(messages.Holding{End: 150, HasEnd: true, Unverified: true})), "may differ", "Kagami's records"},
+		{
+			inPhase(removed, holding(messages.Holding{End: 150, HasEnd: true, Unverified: true})), "may differ",
+			"Kagami's records",
+		},
 		{inPhase(removed, holding(messages.Holding{Missing: true})), "t-0 nothing", "unchanged"},
 		{inPhase(removed, released), "writable on the target", "locked"},
-		{inPhase(removed, abandoned), `unknown part.*Broker 1000.*#clean-up-without-kagami.*t-0 \[2,1\].*` + restore, "have their"},
+		{
+			inPhase(removed, abandoned), `unknown part.*Broker 1000.*#clean-up-without-kagami.*t-0 \[2,1\].*` + restore,
+			"have their",
+		},
 	} {
 		text := (&Report{TargetReport: tc.TargetReport, listsPartitions: tc.Phase != ""}).String()
 		require.Regexp(t, tc.want, strings.Join(strings.Fields(text), " "))
@@ -197,7 +212,9 @@ func TestLongPlanShowsWhatMatters(t *testing.T) {
 	}
 	r.Losses = append(r.Losses, "the quarantine is disabled")
 	short := r.String()
-	require.Regexp(t, `(?s)TO-SEND\nt+ +0 +999 .*499500 records quarantined.*=compact\n.*3000 partitions.*998 more.*is disabled`, short)
+	require.Regexp(t,
+		`(?s)TO-SEND\nt+ +0 +999 .*499500 records quarantined.*=compact\n.*3000 partitions.*998 more.*is disabled`,
+		short)
 	require.Less(t, strings.Count(short, "\n"), 35, short)
 	r.all = true
 	require.Equal(t, 1000, strings.Count(r.String(), "retention.bytes=-1"))

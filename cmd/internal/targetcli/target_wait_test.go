@@ -25,7 +25,9 @@ func (change changedTarget) Target(_ context.Context, req messages.TargetRequest
 	}
 	r := messages.TargetReport{Node: 1, At: time.Now().UnixMilli()}
 	r.Phase = messages.TargetFeeding
-	r.Partitions = []messages.TargetProgress{{Hosts: []int32{1, 2}, InSync: []int32{1, 2}, MinISR: 1, InSyncAt: r.At}, {State: "RELEASED"}}
+	r.Partitions = []messages.TargetProgress{
+		{Hosts: []int32{1, 2}, InSync: []int32{1, 2}, MinISR: 1, InSyncAt: r.At}, {State: "RELEASED"},
+	}
 	change(&r, bubbleStart)
 	return r, nil
 }
@@ -40,7 +42,10 @@ func TestWaitEndsOnlyOnFreshEvidenceFromEveryHost(t *testing.T) {
 			r.Phase = messages.TargetFinished
 			r.Partitions = nil
 		}},
-		"behind":   {func(r *messages.TargetReport, _ time.Time) { r.Partitions[0].InSync = []int32{1} }, "out of sync on broker 2"},
+		"behind": {
+			func(r *messages.TargetReport, _ time.Time) { r.Partitions[0].InSync = []int32{1} },
+			"out of sync on broker 2",
+		},
 		"new feed": {func(r *messages.TargetReport, _ time.Time) { r.Partitions = nil }, "no partition yet"},
 		"killed, but still in the ISR": {func(r *messages.TargetReport, began time.Time) {
 			r.Partitions[0].InSyncAt = min(r.At, began.UnixMilli()+500)

@@ -19,9 +19,11 @@ import (
 
 const targetPollInterval = 200 * time.Millisecond
 
-// followToTarget makes the rows of the topics that are being copied describe the mirror's target, if it has one. Clients cannot
-// read there while the guest leads, so it relies on the batches that the feed has read back.
-func followToTarget(ctx context.Context, c *client.Client, o Options, topics []compare.Topic, rows []compare.Row) error {
+// followToTarget makes the rows of the topics that are being copied describe the mirror's target, if it has one.
+// Clients cannot read there while the guest leads, so it relies on the batches that the feed has read back.
+func followToTarget(
+	ctx context.Context, c *client.Client, o Options, topics []compare.Topic, rows []compare.Row,
+) error {
 	var copying []string
 	for _, t := range topics {
 		if t.Copying {
@@ -44,7 +46,9 @@ func followToTarget(ctx context.Context, c *client.Client, o Options, topics []c
 		onTarget, equal := describeTarget(report, copying, here)
 		copy(rows, onTarget) // they are printed even if ctx ends
 		if equal || wall.Now().After(deadline) || wall.Sleep(ctx, targetPollInterval) != nil {
-			_, _ = fmt.Fprintf(o.Notes, "Note: the destination is the target %s. The source was compared with Kagami's copy, and Kagami reads back a sample from the target.\n", escape.OneLine(report.Address))
+			_, _ = fmt.Fprintf(o.Notes, "Note: the destination is the target %s. "+
+				"The source was compared with Kagami's copy, and Kagami reads back a sample from the target.\n",
+				escape.OneLine(report.Address))
 			return context.Cause(ctx)
 		}
 	}

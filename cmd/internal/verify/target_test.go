@@ -18,10 +18,22 @@ func TestRowsDescribeTheTarget(t *testing.T) {
 	}{
 		"complete":                {messages.TargetProgress{Topic: "orders", Copied: 120, Limit: 120}, 100, ""},
 		"at the consistent point": {messages.TargetProgress{Topic: "orders", Copied: 90, Limit: 90}, 90, ""},
-		"behind":                  {messages.TargetProgress{Topic: "orders", Copied: 40, Limit: 100}, 40, "the target lacks the records from offset 40 on"},
-		"damaged":                 {messages.TargetProgress{Topic: "orders", Copied: 100, Limit: 100, Problem: "a batch differs"}, 100, "on the target: a batch differs"},
-		"unreachable":             {messages.TargetProgress{Topic: "orders", Copied: messages.NoOffset, Limit: 100}, 0, "the target is not known to have the partition"},
-		"missing":                 {messages.TargetProgress{Topic: "other", Copied: 100, Limit: 100}, 0, "the target is not known to have the partition"},
+		"behind": {
+			messages.TargetProgress{Topic: "orders", Copied: 40, Limit: 100}, 40,
+			"the target lacks the records from offset 40 on",
+		},
+		"damaged": {
+			messages.TargetProgress{Topic: "orders", Copied: 100, Limit: 100, Problem: "a batch differs"}, 100,
+			"on the target: a batch differs",
+		},
+		"unreachable": {
+			messages.TargetProgress{Topic: "orders", Copied: messages.NoOffset, Limit: 100}, 0,
+			"the target is not known to have the partition",
+		},
+		"missing": {
+			messages.TargetProgress{Topic: "other", Copied: 100, Limit: 100}, 0,
+			"the target is not known to have the partition",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			report := messages.TargetReport{Partitions: []messages.TargetProgress{c.target}}
@@ -44,7 +56,9 @@ func TestProblemOfOneTopicOnTheTargetLeavesTheOthersEqual(t *testing.T) {
 	local := []compare.Row{{Topic: "orders", DestEnd: 100}, {Topic: "taken", DestEnd: 100}}
 	report := messages.TargetReport{
 		Problem: "the name is taken", Stuck: []string{"taken"},
-		Partitions: []messages.TargetProgress{{Topic: "orders", Copied: 100, Limit: 100}, {Topic: "taken", Copied: 100, Limit: 100}},
+		Partitions: []messages.TargetProgress{
+			{Topic: "orders", Copied: 100, Limit: 100}, {Topic: "taken", Copied: 100, Limit: 100},
+		},
 	}
 	rows, _ := describeTarget(report, []string{"orders", "taken"}, local)
 	require.Empty(t, rows[0].Difference)

@@ -68,13 +68,19 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	defer dst.Close()
 	configs, err := client.Wrap(dst).MirrorConfigs(ctx, o.Mirror)
 	if err != nil {
-		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
+		return nil, fmt.Errorf("destination %s: %w",
+			o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
 	}
 	topics, compacted, err := mirrorTopics(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
-	src, err := kafkacli.ConnectSource(ctx, configs, kafkacli.SourceOptions{Mirror: o.Mirror, Bootstrap: o.Bootstrap, CommandConfig: o.CommandConfig, SourceConfig: o.SourceConfig})
+	src, err := kafkacli.ConnectSource(ctx, configs, kafkacli.SourceOptions{
+		Mirror:        o.Mirror,
+		Bootstrap:     o.Bootstrap,
+		CommandConfig: o.CommandConfig,
+		SourceConfig:  o.SourceConfig,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -82,12 +88,19 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err := addSourceConfigs(ctx, src, topics, compacted); err != nil {
 		return nil, fmt.Errorf("source %s: %w", configs["bootstrap.servers"], err)
 	}
-	opts := compare.Options{Deep: o.Deep, Patience: catchUpPatience, Compacted: func(t string) bool { return compacted[t] }}
+	opts := compare.Options{
+		Deep:      o.Deep,
+		Patience:  catchUpPatience,
+		Compacted: func(t string) bool { return compacted[t] },
+	}
 	if o.Meter != nil {
 		opts.Progress = func(left int64) { o.Meter.Show("Comparing", left, "partition") }
 		defer o.Meter.Clear()
 	}
-	rows, err := compare.Run(ctx, &compare.Side{Name: "source", Client: src}, &compare.Side{Name: "destination", Client: dst}, topics, opts)
+	rows, err := compare.Run(ctx, &compare.Side{Name: "source", Client: src}, &compare.Side{
+		Name:   "destination",
+		Client: dst,
+	}, topics, opts)
 	if err != nil {
 		return rows, err
 	}
@@ -136,14 +149,16 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Top
 				continue
 			}
 			topics = append(topics, compare.Topic{
-				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: new(listed[name].SourceID), Copying: desired == messages.DesiredActive,
+				Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: new(listed[name].SourceID),
+				Copying:      desired == messages.DesiredActive,
 				StartOffsets: listed[name].StartOffsets,
 			})
 		}
 	}
 	if len(retired) > 0 {
 		slices.Sort(retired)
-		_, _ = fmt.Fprintf(o.Notes, "Note: skipping %s switched over or retired. To compare one, name it exactly in --topics: %s\n",
+		_, _ = fmt.Fprintf(o.Notes,
+			"Note: skipping %s switched over or retired. To compare one, name it exactly in --topics: %s\n",
 			plural.Phrase(len(retired), "topic that was", "topics that were"), screen.Names(retired, o.All))
 		if len(topics) == 0 {
 			return nil, nil, fmt.Errorf("nothing to compare: every selected topic of mirror %s is retired", mirror)
@@ -156,10 +171,16 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Top
 }
 
 // topicConfigs returns the given configs by topic.
-func topicConfigs(ctx context.Context, cl *kgo.Client, topics []string, keys ...string) (map[string]map[string]string, error) {
+func topicConfigs(
+	ctx context.Context, cl *kgo.Client, topics []string, keys ...string,
+) (map[string]map[string]string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, name := range topics {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: keys})
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic,
+			ResourceName: name,
+			ConfigNames:  keys,
+		})
 	}
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
@@ -225,7 +246,8 @@ func printTable(w io.Writer, rows []compare.Row, all bool) error {
 		if r.Partition >= 0 {
 			part = fmt.Sprint(r.Partition)
 		}
-		_, _ = fmt.Fprintf(tw, "%s\t%s\t%d-%d\t%d-%d\t%d\t%s\t%d\t%s\n", r.Topic, part, r.SourceStart, r.SourceEnd, r.DestStart, r.DestEnd, r.Batches, cmp.Or(r.Unit, "-"), r.Compacted, result)
+		_, _ = fmt.Fprintf(tw, "%s\t%s\t%d-%d\t%d-%d\t%d\t%s\t%d\t%s\n", r.Topic, part, r.SourceStart, r.SourceEnd,
+			r.DestStart, r.DestEnd, r.Batches, cmp.Or(r.Unit, "-"), r.Compacted, result)
 	}
 	if more > 0 {
 		_, _ = fmt.Fprintf(tw, "%s\n\n%s\n", screen.More(more, "partition"), summarize(rows))
@@ -245,5 +267,6 @@ func summarize(rows []compare.Row) string {
 	if len(different) == 0 {
 		return fmt.Sprintf("All %d compared partitions of %s are equal.", len(rows), plural.Count(len(topics), "topic"))
 	}
-	return fmt.Sprintf("%d of %s %s.", len(different), plural.Count(len(topics), "topic"), plural.Word(len(different), "differs", "differ"))
+	return fmt.Sprintf("%d of %s %s.",
+		len(different), plural.Count(len(topics), "topic"), plural.Word(len(different), "differs", "differ"))
 }

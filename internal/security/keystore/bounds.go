@@ -24,8 +24,9 @@ const (
 var (
 	ErrNoFile     = errors.New("not a regular file")
 	ErrLarge      = fmt.Errorf("the file has more than %d bytes", fileBytesMax)
-	ErrIterations = fmt.Errorf("key derivation needs more than %d iterations; recreate the store with fewer", iterationsMax)
-	errLength     = errors.New("a length field exceeds the size of the store")
+	ErrIterations = fmt.Errorf("key derivation needs more than %d iterations; recreate the store with fewer",
+		iterationsMax)
+	errLength = errors.New("a length field exceeds the size of the store")
 )
 
 // ReadFile reads a file that a config refers to. It rejects anything but a regular file of at most
@@ -138,7 +139,8 @@ func checkIterations(der []byte, depth int) error {
 			return nil //nolint:nilerr // an OCTET STRING need not contain DER, and the parser reports real errors
 		}
 		switch {
-		case v.Class == asn1.ClassUniversal && v.Tag == asn1.TagInteger && before.Class == asn1.ClassUniversal && before.Tag == asn1.TagOctetString:
+		case v.Class == asn1.ClassUniversal && v.Tag == asn1.TagInteger && before.Class == asn1.ClassUniversal &&
+			before.Tag == asn1.TagOctetString:
 			var n int64
 			if _, err := asn1.Unmarshal(v.FullBytes, &n); err != nil || n > iterationsMax {
 				return ErrIterations

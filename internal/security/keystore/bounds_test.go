@@ -27,7 +27,9 @@ func TestSpecialFilesAreRejected(t *testing.T) {
 	require.NoError(t, syscall.Mkfifo(pipe, 0o600))
 	require.NoError(t, os.WriteFile(large, nil, 0o600))
 	require.NoError(t, os.Truncate(large, 1<<40))
-	for file, want := range map[string]error{"/dev/zero": ErrNoFile, "/dev/tty": ErrNoFile, pipe: ErrNoFile, dir: ErrNoFile, large: ErrLarge} {
+	for file, want := range map[string]error{
+		"/dev/zero": ErrNoFile, "/dev/tty": ErrNoFile, pipe: ErrNoFile, dir: ErrNoFile, large: ErrLarge,
+	} {
 		for _, typ := range Types() {
 			_, err := Store{Type: typ, File: file}.KeyPair()
 			require.ErrorIs(t, err, want, file)
@@ -57,12 +59,15 @@ func TestCorruptJKSIsRejected(t *testing.T) {
 		require.Error(t, err, "first %d bytes", n)
 	}
 	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1<<30), "allocated bytes; trusting one forged length would take 4 GB")
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1<<30),
+		"allocated bytes; trusting one forged length would take 4 GB")
 }
 
 func TestExcessiveIterationsAreRejected(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
-	for name, enc := range sample.Rows(map[string]*pkcs12.Encoder{"modern": pkcs12.Modern2026, "2023": pkcs12.Modern2023, "legacy": pkcs12.LegacyDES}) {
+	for name, enc := range sample.Rows(map[string]*pkcs12.Encoder{
+		"modern": pkcs12.Modern2026, "2023": pkcs12.Modern2023, "legacy": pkcs12.LegacyDES,
+	}) {
 		b, err := enc.WithIterations(123_457).Encode(p.Key, p.Cert, nil, "storepass")
 		require.NoError(t, err)
 		trust, err := enc.WithIterations(123_457).EncodeTrustStore([]*x509.Certificate{p.Cert}, "storepass")

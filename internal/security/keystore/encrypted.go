@@ -58,7 +58,8 @@ func decrypt(der []byte, password string) ([]byte, error) {
 	}
 	key, err := pkcs8.ParsePKCS8PrivateKey(der, []byte(password))
 	switch {
-	case err != nil && strings.Contains(err.Error(), "unsupported"): // this error is safe to show, because it names only an algorithm
+	case err != nil && strings.Contains(err.Error(), "unsupported"):
+		// This error is safe to show, because it names only an algorithm.
 		return nil, fmt.Errorf("%w: %w", ErrKeyForm, err)
 	case err != nil:
 		return nil, ErrPassword
@@ -123,7 +124,8 @@ func checkEncryption(der []byte) error {
 		if _, err := asn1.Unmarshal(parameters, &p); err != nil {
 			return ErrBadPair
 		}
-		if p.Cost < 2 || p.R < 1 || p.Lanes < 1 || p.Lanes > scryptLanesMax || p.R > scryptBytesMax/128 || p.Cost > scryptBytesMax/128/p.R {
+		if p.Cost < 2 || p.R < 1 || p.Lanes < 1 || p.Lanes > scryptLanesMax || p.R > scryptBytesMax/128 ||
+			p.Cost > scryptBytesMax/128/p.R {
 			return fmt.Errorf("%w: scrypt with N=%d, r=%d, p=%d is too expensive", ErrKeyForm, p.Cost, p.R, p.Lanes)
 		}
 	default:

@@ -21,7 +21,8 @@ func TestOpenSSLEncryptedKeysLoadOnlyIfSupported(t *testing.T) {
 	cert := fixture(t, "cert.pem")
 	for name, want := range map[string]error{
 		"aes256.key": nil, "aes128sha1.key": nil, "des3.key": nil, "scrypt.key": nil,
-		"sha512.key": ErrKeyForm, "camellia.key": ErrKeyForm, "pbes1.key": ErrKeyForm, "costly.key": ErrIterations, "legacy.key": ErrLegacyKey,
+		"sha512.key": ErrKeyForm, "camellia.key": ErrKeyForm, "pbes1.key": ErrKeyForm, "costly.key": ErrIterations,
+		"legacy.key": ErrLegacyKey,
 	} {
 		t.Run(name, func(t *testing.T) {
 			key := fixture(t, name)
@@ -58,9 +59,13 @@ func TestUnusableKeyPasswordIsRejected(t *testing.T) {
 	s.KeyPassword = "s3cret"
 	_, err = s.KeyPair()
 	require.ErrorIs(t, err, ErrNotEncrypted)
-	_, err = Store{Type: "PKCS12", File: filepath.Join("testdata", "two.p12"), Password: "storepass", KeyPassword: "keypass"}.KeyPair()
+	_, err = Store{
+		Type: "PKCS12", File: filepath.Join("testdata", "two.p12"), Password: "storepass", KeyPassword: "keypass",
+	}.KeyPair()
 	require.ErrorIs(t, err, ErrTwoPasswords)
-	_, err = Store{Type: "PKCS12", File: filepath.Join("testdata", "two.p12"), Password: "s3cret-wrong", KeyPassword: "keypass"}.KeyPair()
+	_, err = Store{
+		Type: "PKCS12", File: filepath.Join("testdata", "two.p12"), Password: "s3cret-wrong", KeyPassword: "keypass",
+	}.KeyPair()
 	require.ErrorIs(t, err, ErrPassword)
 }
 

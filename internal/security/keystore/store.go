@@ -20,15 +20,19 @@ var (
 	ErrNoKey        = errors.New("it holds no private key")
 	ErrNoCerts      = errors.New("it holds no certificates")
 	ErrKeyPassword  = errors.New("its key is encrypted: set ssl.key.password")
-	ErrNotEncrypted = errors.New("its key is not encrypted, but ssl.key.password is set: remove the password or encrypt the key")
-	ErrLegacyKey    = errors.New("its key uses unsupported legacy encryption (Proc-Type: 4,ENCRYPTED): convert it with openssl pkcs8 -topk8")
-	ErrKeyForm      = errors.New("its key uses unsupported encryption (want PBES2 with PBKDF2, HMAC-SHA1 or HMAC-SHA256, and AES-CBC or 3DES): convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc")
-	ErrTwoPasswords = errors.New("different key and store passwords are not supported for PKCS12: use the same password, or use JKS or PEM")
-	ErrBadPair      = errors.New("the private key and certificate are malformed or do not match")
-	ErrPassword     = errors.New("it can't be opened with the password that is set")
-	ErrNoPassword   = errors.New("it can't be opened without a password, and none is set")
-	ErrType         = errors.New("the type must be JKS, PKCS12 or PEM")
-	ErrIsPEM        = errors.New("it is PEM: set the type of the store to PEM")
+	ErrNotEncrypted = errors.New("its key is not encrypted, but ssl.key.password is set: " +
+		"remove the password or encrypt the key")
+	ErrLegacyKey = errors.New("its key uses unsupported legacy encryption (Proc-Type: 4,ENCRYPTED): " +
+		"convert it with openssl pkcs8 -topk8")
+	ErrKeyForm = errors.New("its key uses unsupported encryption (want PBES2 with PBKDF2, " +
+		"HMAC-SHA1 or HMAC-SHA256, and AES-CBC or 3DES): convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc")
+	ErrTwoPasswords = errors.New("different key and store passwords are not supported for PKCS12: " +
+		"use the same password, or use JKS or PEM")
+	ErrBadPair    = errors.New("the private key and certificate are malformed or do not match")
+	ErrPassword   = errors.New("it can't be opened with the password that is set")
+	ErrNoPassword = errors.New("it can't be opened without a password, and none is set")
+	ErrType       = errors.New("the type must be JKS, PKCS12 or PEM")
+	ErrIsPEM      = errors.New("it is PEM: set the type of the store to PEM")
 )
 
 // Store describes a key store or trust store, given as a file or as inline PEM text.

@@ -28,8 +28,13 @@ func jksFile(tb testing.TB, p pki.Pair, storePassword, keyPassword string) strin
 	tb.Helper()
 	ks := keystore.New()
 	cert := keystore.Certificate{Type: "X509", Content: p.Cert.Raw}
-	require.NoError(tb, ks.SetPrivateKeyEntry("key", keystore.PrivateKeyEntry{CreationTime: time.Now(), PrivateKey: p.Secret(tb), CertificateChain: []keystore.Certificate{cert}}, []byte(keyPassword)))
-	require.NoError(tb, ks.SetTrustedCertificateEntry("ca", keystore.TrustedCertificateEntry{CreationTime: time.Now(), Certificate: cert}))
+	require.NoError(tb, ks.SetPrivateKeyEntry("key",
+		keystore.PrivateKeyEntry{
+			CreationTime: time.Now(), PrivateKey: p.Secret(tb), CertificateChain: []keystore.Certificate{cert},
+		}, []byte(keyPassword)))
+	require.NoError(tb, ks.SetTrustedCertificateEntry("ca", keystore.TrustedCertificateEntry{
+		CreationTime: time.Now(), Certificate: cert,
+	}))
 	path := filepath.Join(tb.TempDir(), "store.jks")
 	f, err := os.Create(path)
 	require.NoError(tb, err)
@@ -66,25 +71,59 @@ func TestStoresLoadInEachFormatOrExplainFailure(t *testing.T) {
 		store, trust Store
 		wantErr      error
 	}{
-		"PEM file":                      {store: Store{Type: "PEM", File: pemFile}, trust: Store{Type: "PEM", File: pemFile}},
-		"PEM texts":                     {store: Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))}, trust: Store{Type: "PEM", Chain: string(p.PEM(t))}},
-		"JKS":                           {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "keypass"}, trust: Store{Type: "JKS", File: jks, Password: "storepass"}},
-		"PKCS12":                        {store: Store{Type: "PKCS12", File: p12File, Password: "storepass"}, trust: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}},
-		"PKCS12 declared as JKS":        {store: Store{Type: "JKS", File: p12File, Password: "storepass"}, trust: Store{Type: "JKS", File: p12TrustFile, Password: "storepass"}},
-		"JKS, wrong":                    {store: Store{Type: "JKS", File: jks, Password: "s3cret-wrong", KeyPassword: "keypass"}, wantErr: ErrPassword},
-		"JKS, wrong key":                {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "s3cret-wrong"}, wantErr: ErrPassword},
-		"PKCS12, wrong":                 {store: Store{Type: "PKCS12", File: p12File, Password: "s3cret-wrong"}, wantErr: ErrPassword},
-		"PEM, garbage":                  {store: Store{Type: "PEM", File: writeTempFile(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrNoKey},
-		"PEM, other key":                {store: Store{Type: "PEM", Key: string(other.PEM(t)), Chain: string(p.PEM(t))}, wantErr: ErrBadPair},
-		"PEM, no key":                   {store: Store{Type: "PEM", Key: certOnly, Chain: certOnly}, wantErr: ErrNoKey},
-		"PEM, no chain":                 {store: Store{Type: "PEM", Key: keyOnly, Chain: keyOnly}, wantErr: ErrNoCerts},
-		"JKS, none":                     {store: Store{Type: "JKS", File: jks, KeyPassword: "keypass"}, wantErr: ErrNoPassword},
-		"PKCS12, none":                  {store: Store{Type: "PKCS12", File: p12File}, wantErr: ErrNoPassword},
-		"JKS, garbage":                  {store: Store{Type: "JKS", File: writeTempFile(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrStore},
-		"PEM declared as JKS":           {store: Store{Type: "JKS", File: pemFile, Password: "storepass"}, wantErr: ErrIsPEM},
-		"no file":                       {store: Store{Type: "PEM", File: "/does/not/exist"}, wantErr: os.ErrNotExist},
-		"another type":                  {store: Store{Type: "BKS", File: pemFile}, wantErr: ErrType},
-		"trust store used as key store": {store: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}, wantErr: ErrNoKey},
+		"PEM file": {
+			store: Store{Type: "PEM", File: pemFile}, trust: Store{Type: "PEM", File: pemFile},
+		},
+		"PEM texts": {
+			store: Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))},
+			trust: Store{Type: "PEM", Chain: string(p.PEM(t))},
+		},
+		"JKS": {
+			store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "keypass"},
+			trust: Store{Type: "JKS", File: jks, Password: "storepass"},
+		},
+		"PKCS12": {
+			store: Store{Type: "PKCS12", File: p12File, Password: "storepass"},
+			trust: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"},
+		},
+		"PKCS12 declared as JKS": {
+			store: Store{Type: "JKS", File: p12File, Password: "storepass"},
+			trust: Store{Type: "JKS", File: p12TrustFile, Password: "storepass"},
+		},
+		"JKS, wrong": {
+			store:   Store{Type: "JKS", File: jks, Password: "s3cret-wrong", KeyPassword: "keypass"},
+			wantErr: ErrPassword,
+		},
+		"JKS, wrong key": {
+			store:   Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "s3cret-wrong"},
+			wantErr: ErrPassword,
+		},
+		"PKCS12, wrong": {
+			store: Store{Type: "PKCS12", File: p12File, Password: "s3cret-wrong"}, wantErr: ErrPassword,
+		},
+		"PEM, garbage": {
+			store: Store{Type: "PEM", File: writeTempFile(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrNoKey,
+		},
+		"PEM, other key": {
+			store: Store{Type: "PEM", Key: string(other.PEM(t)), Chain: string(p.PEM(t))}, wantErr: ErrBadPair,
+		},
+		"PEM, no key":   {store: Store{Type: "PEM", Key: certOnly, Chain: certOnly}, wantErr: ErrNoKey},
+		"PEM, no chain": {store: Store{Type: "PEM", Key: keyOnly, Chain: keyOnly}, wantErr: ErrNoCerts},
+		"JKS, none": {
+			store: Store{Type: "JKS", File: jks, KeyPassword: "keypass"}, wantErr: ErrNoPassword,
+		},
+		"PKCS12, none": {store: Store{Type: "PKCS12", File: p12File}, wantErr: ErrNoPassword},
+		"JKS, garbage": {
+			store: Store{Type: "JKS", File: writeTempFile(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrStore,
+		},
+		"PEM declared as JKS": {
+			store: Store{Type: "JKS", File: pemFile, Password: "storepass"}, wantErr: ErrIsPEM,
+		},
+		"no file":      {store: Store{Type: "PEM", File: "/does/not/exist"}, wantErr: os.ErrNotExist},
+		"another type": {store: Store{Type: "BKS", File: pemFile}, wantErr: ErrType},
+		"trust store used as key store": {
+			store: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}, wantErr: ErrNoKey,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := tc.store.KeyPair()

@@ -88,8 +88,10 @@ func (v *Versions) chooseSuites(names []string) (errs []SettingError) {
 	switch {
 	case len(some13) == 0:
 		v.Max = min(v.Max, tls.VersionTLS12)
-	case v.Max >= tls.VersionTLS13 && !slices.Equal(slices.Sorted(slices.Values(some13)), slices.Sorted(slices.Values(all13))):
-		bad("has %s, but TLS 1.3 suites cannot be chosen one by one: list all of %s, or none of them to use TLS 1.2", strings.Join(some13, ", "), strings.Join(all13, ", "))
+	case v.Max >= tls.VersionTLS13 &&
+		!slices.Equal(slices.Sorted(slices.Values(some13)), slices.Sorted(slices.Values(all13))):
+		bad("has %s, but TLS 1.3 suites cannot be chosen one by one: list all of %s, or none of them to use TLS 1.2",
+			strings.Join(some13, ", "), strings.Join(all13, ", "))
 	}
 	if len(v.Suites) == 0 {
 		v.Min = max(v.Min, tls.VersionTLS13)

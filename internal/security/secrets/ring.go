@@ -84,7 +84,8 @@ func Parse(text string) (*Ring, error) {
 		}
 		b, err := base64.StdEncoding.DecodeString(line)
 		if err != nil || len(b) != KeyBytes {
-			return nil, fmt.Errorf("%w: line %d is not a base64 key of %d bytes; generate one with `kagami secrets new-key`", ErrKeys, n, KeyBytes)
+			return nil, fmt.Errorf("%w: line %d is not a base64 key of %d bytes; "+
+				"generate one with `kagami secrets new-key`", ErrKeys, n, KeyBytes)
 		}
 		k, err := newKey(b)
 		if err != nil {

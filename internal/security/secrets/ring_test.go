@@ -63,8 +63,9 @@ func TestOpenRejectsTampering(t *testing.T) {
 	sealed, err := r.Seal("hunter2", at)
 	require.NoError(t, err)
 	for name, other := range map[string]Binding{
-		"another mirror": {"config", "8", "n", "sasl.jaas.config"}, "another name": {"config", "8", "m", "ssl.keystore.key"},
-		"parts moved": {"config8", "", "m", "sasl.jaas.config"}, "missing part": {"config", "8", "m"}, "none": nil,
+		"another mirror": {"config", "8", "n", "sasl.jaas.config"},
+		"another name":   {"config", "8", "m", "ssl.keystore.key"},
+		"parts moved":    {"config8", "", "m", "sasl.jaas.config"}, "missing part": {"config", "8", "m"}, "none": nil,
 	} {
 		_, err := r.Open(sealed, other)
 		require.ErrorIs(t, err, ErrCorrupt, name)
@@ -116,8 +117,10 @@ func TestParseRejectsInvalidKeyFilesWithoutQuotingThem(t *testing.T) {
 	key, err := NewKey()
 	require.NoError(t, err)
 	for name, text := range map[string]string{
-		"empty": "", "comments": "# a\n", "short": "aGFsbG8=", "no base64": key + "\nhunter2", "twice": key + "\n\n" + key,
-		"clear alone": "clear", "clear later": key + "\nclear", "clear twice": "clear\nclear\n" + key, "two on a line": key + " " + key,
+		"empty": "", "comments": "# a\n", "short": "aGFsbG8=", "no base64": key + "\nhunter2",
+		"twice":       key + "\n\n" + key,
+		"clear alone": "clear", "clear later": key + "\nclear", "clear twice": "clear\nclear\n" + key,
+		"two on a line": key + " " + key,
 	} {
 		_, err := Parse(text)
 		require.ErrorIs(t, err, ErrKeys, name)

@@ -119,7 +119,8 @@ func (e *emitter) hasVersionField() bool {
 
 func (e *emitter) emitStructType(name string, fields []*field, first string) {
 	if name == e.m.Name {
-		e.linef("// %s %s", name, lowerFirst(e.m.About)) // the schema's "about" text starts with a verb, so it completes the sentence
+		// The schema's "about" text starts with a verb, so it completes the sentence.
+		e.linef("// %s %s", name, lowerFirst(e.m.About))
 	} else {
 		e.linef("// %s is part of [%s].", name, e.m.Name)
 	}
@@ -161,14 +162,16 @@ func (e *emitter) emitMessageType() {
 	m := e.m
 	first := ""
 	if e.hasVersionField() {
-		first = fmt.Sprintf("// Version is the encoding version, %d to %d. The constructors set the newest.\nVersion int16 `json:\"-\"`", m.valid.lo, m.valid.hi)
+		first = fmt.Sprintf("// Version is the encoding version, %d to %d. "+
+			"The constructors set the newest.\nVersion int16 `json:\"-\"`", m.valid.lo, m.valid.hi)
 	}
 	if m.About == "" {
 		m.About = "Is a " + m.Type + " message."
 	}
 	e.emitStructType(m.Name, m.Fields, first)
 	e.emitStructFuncs(m.Name, m.Fields)
-	e.linef("// Max%sVersion is the newest version this build knows.\nconst Max%sVersion int16 = %d\n", m.Name, m.Name, m.valid.hi)
+	e.linef("// Max%sVersion is the newest version this build knows.\nconst Max%sVersion int16 = %d\n",
+		m.Name, m.Name, m.valid.hi)
 	flexible := fmt.Sprintf("m.Version >= %d", m.flexible.lo)
 	if m.flexible.covers(m.valid) {
 		flexible = "true"
@@ -179,21 +182,31 @@ func (e *emitter) emitMessageType() {
 		e.linef("// Key is the API key or record type.\nfunc (*%s) Key() int16 { return %d }\n", m.Name, *m.APIKey)
 	}
 	if e.hasVersionField() {
-		e.linef("// MaxVersion is the newest version this build knows.\nfunc (*%s) MaxVersion() int16 { return %d }\n", m.Name, m.valid.hi)
-		e.linef("// SetVersion sets the version to encode and decode.\nfunc (m *%s) SetVersion(v int16) { m.Version = v }\n", m.Name)
-		e.linef("// GetVersion is the version to encode and decode.\nfunc (m *%s) GetVersion() int16 { return m.Version }\n", m.Name)
-		e.linef("// IsFlexible reports whether the version has compact types and tags.\nfunc (m *%s) IsFlexible() bool { return %s }\n", m.Name, flexible)
+		e.linef("// MaxVersion is the newest version this build knows.\nfunc (*%s) MaxVersion() int16 { return %d }\n",
+			m.Name, m.valid.hi)
+		e.linef("// SetVersion sets the version to encode and decode.\nfunc (m *%s) SetVersion(v int16) { "+
+			"m.Version = v }\n", m.Name)
+		e.linef("// GetVersion is the version to encode and decode.\nfunc (m *%s) GetVersion() int16 { return "+
+			"m.Version }\n", m.Name)
+		e.linef("// IsFlexible reports whether the version has compact types and tags.\nfunc (m *%s) IsFlexible() "+
+			"bool { return %s }\n", m.Name, flexible)
 	}
 	e.emitMessageCodec()
 	base, isReq := strings.CutSuffix(m.Name, "Request")
 	if m.Type == "request" && isReq {
-		e.linef("// ResponseKind is an empty response for this request.\nfunc (m *%s) ResponseKind() kmsg.Response {\nr := NewPtr%sResponse()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
-		e.linef("// RequestWith issues the request and returns its typed response.\nfunc (m *%s) RequestWith(ctx context.Context, r kmsg.Requestor) (*%sResponse, error) {\nresp, err := r.Request(ctx, m)\nif err != nil {\nreturn nil, err\n}\nreturn resp.(*%sResponse), nil\n}\n", m.Name, base, base)
+		e.linef("// ResponseKind is an empty response for this request.\nfunc (m *%s) ResponseKind() kmsg.Response "+
+			"{\nr := NewPtr%sResponse()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
+		e.linef("// RequestWith issues the request and returns its typed response.\nfunc (m *%s) RequestWith(ctx "+
+			"context.Context, r kmsg.Requestor) (*%sResponse, error) {\nresp, err := r.Request(ctx, "+
+			"m)\nif err != nil {\nreturn nil, err\n}\nreturn resp.(*%sResponse), nil\n}\n", m.Name, base, base)
 	}
 	if base, ok := strings.CutSuffix(m.Name, "Response"); m.Type == "response" && ok {
-		e.linef("// RequestKind is an empty request for this response.\nfunc (m *%s) RequestKind() kmsg.Request {\nr := NewPtr%sRequest()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
-		e.linef("// Throttle is the throttle time, applied after the response.\nfunc (m *%s) Throttle() (int32, bool) { return m.ThrottleTimeMs, true }\n", m.Name)
-		e.linef("// SetThrottle sets the throttle time, ms.\nfunc (m *%s) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }\n", m.Name)
+		e.linef("// RequestKind is an empty request for this response.\nfunc (m *%s) RequestKind() kmsg.Request {\nr "+
+			":= NewPtr%sRequest()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
+		e.linef("// Throttle is the throttle time, applied after the response.\nfunc (m *%s) Throttle() (int32, "+
+			"bool) { return m.ThrottleTimeMs, true }\n", m.Name)
+		e.linef("// SetThrottle sets the throttle time, ms.\nfunc (m *%s) SetThrottle(millis int32) { "+
+			"m.ThrottleTimeMs = millis }\n", m.Name)
 	}
 }
 
@@ -257,9 +270,11 @@ func (e *emitter) emitStructFuncs(name string, fields []*field) {
 	if name == e.m.Name && e.hasVersionField() {
 		set = fmt.Sprintf("m.Version = %d\nm.Default()", e.m.valid.hi)
 	}
-	e.linef("// New%s returns a struct with all defaults.\nfunc New%s() %s {\nvar m %s\n%s\nreturn m\n}\n", name, name, name, name, set)
+	e.linef("// New%s returns a struct with all defaults.\nfunc New%s() %s {\nvar m %s\n%s\nreturn m\n}\n",
+		name, name, name, name, set)
 	if name == e.m.Name {
-		e.linef("// NewPtr%s returns a pointer to a struct with all defaults.\nfunc NewPtr%s() *%s {\nm := New%s()\nreturn &m\n}\n", name, name, name, name)
+		e.linef("// NewPtr%s returns a pointer to a struct with all defaults.\nfunc NewPtr%s() *%s {\nm := "+
+			"New%s()\nreturn &m\n}\n", name, name, name, name)
 	}
 	e.emitStructEncoder(name, fields)
 	e.emitStructDecoder(name, fields)

@@ -124,7 +124,8 @@ func (e *emitter) appendValue(f *field, dst, n, null string) {
 	flex := e.flexibleExpr()
 	switch {
 	case f.isNullableStruct():
-		e.linef("if %s == nil {\n%s = kbin.AppendInt8(%s, -1)\n} else {\n%s = %s.append(kbin.AppendInt8(%s, 1), v)\n}", n, dst, dst, dst, n, dst)
+		e.linef("if %s == nil {\n%s = kbin.AppendInt8(%s, -1)\n} else {\n%s = %s.append(kbin.AppendInt8(%s, 1), v)\n}",
+			n, dst, dst, dst, n, dst)
 	case f.isStruct:
 		e.linef("%s = %s.append(%s, v)", dst, n, dst)
 	case f.elem == "string" && null != "":
@@ -298,12 +299,14 @@ func emitRegistry(msgs []*message) ([]byte, error) {
 		"ResponseForKey(key int16) kmsg.Response", "response", "nil")
 	list("// NewMetadataRecord returns an empty metadata record of a type, nil for an unknown type.",
 		"NewMetadataRecord(key int16) MetadataRecord", "metadata", "nil")
-	e.linef("// allMessages returns one empty message of every schema, by name.\nfunc allMessages() map[string]codec {\nreturn map[string]codec{")
+	e.linef("// allMessages returns one empty message of every schema, by name.\nfunc allMessages() map[string]codec " +
+		"{\nreturn map[string]codec{")
 	for _, m := range msgs {
 		e.linef("%q: NewPtr%s(),", m.Name, m.Name)
 	}
 	e.linef("}\n}\n")
-	e.linef("// metadataRecordName is the schema's name of a record type, \"\" if unknown.\nfunc metadataRecordName(key int16) string {\nswitch key {")
+	e.linef("// metadataRecordName is the schema's name of a record type, \"\" if unknown.\nfunc " +
+		"metadataRecordName(key int16) string {\nswitch key {")
 	for _, m := range msgs {
 		if m.Type == "metadata" {
 			e.linef("case %d:\nreturn %q", *m.APIKey, m.Name)

@@ -44,9 +44,13 @@ func TestInvalidSchemasAreRejected(t *testing.T) {
 		"tag without range": {schema(`{"name":"A","type":"int8","versions":"0+","tag":1}`), "go together"},
 		"tag twice": {schema(`{"name":"A","type":"int8","versions":"1+","tag":1,"taggedVersions":"1+"},
 			{"name":"B","type":"int8","versions":"1+","tag":1,"taggedVersions":"1+"}`), "twice"},
-		"half tagged":     {schema(`{"name":"A","type":"int8","versions":"0+","tag":1,"taggedVersions":"1+"}`), "in all its versions"},
+		"half tagged": {
+			schema(`{"name":"A","type":"int8","versions":"0+","tag":1,"taggedVersions":"1+"}`), "in all its versions",
+		},
 		"default too big": {schema(`{"name":"A","type":"int8","versions":"0+","default":"300"}`), "default"},
-		"nullable struct": {schema(`{"name":"A","type":"T","versions":"0+","nullableVersions":"9+","fields":[{"name":"B","type":"int8","versions":"0+"}]}`), "nullable in some versions"},
+		"nullable struct": {
+			schema(`{"name":"A","type":"T","versions":"0+","nullableVersions":"9+","fields":[{"name":"B","type":"int8","versions":"0+"}]}`), "nullable in some versions",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := parseSchema([]byte(tc.schema))

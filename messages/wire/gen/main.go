@@ -9,7 +9,8 @@ import (
 )
 
 func main() {
-	dir := flag.String("dir", ".", "directory of package wire, which holds schema/*.json and receives zz_generated_*.go")
+	dir := flag.String("dir", ".",
+		"directory of package wire, which holds schema/*.json and receives zz_generated_*.go")
 	flag.Parse()
 	if err := run(*dir); err != nil {
 		fmt.Fprintln(os.Stderr, "gen:", err)

@@ -14,8 +14,9 @@ import (
 
 // message is one schema file.
 type message struct {
-	APIKey           *int            `json:"apiKey"`
-	Type             string          `json:"type"` // request, response, data, coordinator-key, coordinator-value, metadata
+	APIKey *int `json:"apiKey"`
+	// Request, response, data, coordinator-key, coordinator-value, metadata.
+	Type             string          `json:"type"`
 	Name             string          `json:"name"`
 	About            string          `json:"about"`
 	ValidVersions    string          `json:"validVersions"`
@@ -60,7 +61,8 @@ type field struct {
 	elem                  string // primitive or Go struct name of the field, or of its elements
 	isStruct              bool
 	vers, nullable, tagVs versions
-	def                   string // Go literal of the default value, or the empty string for an array that is empty by default
+	// Go literal of the default value, or the empty string for an array that is empty by default.
+	def string
 }
 
 // versions is an inclusive range of message versions. It is empty if lo > hi.

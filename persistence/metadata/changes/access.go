@@ -99,7 +99,8 @@ func listFirst[T fmt.Stringer](kind messages.AuditKind, items []T) []change {
 	return []change{{Kind: kind, Detail: strings.Join(out, "; ")}}
 }
 
-// listAll returns as many changes as it takes to list all items. Nothing else says what a mistaken deletion has removed.
+// listAll returns as many changes as it takes to list all items. Nothing else says what a mistaken deletion has
+// removed.
 func listAll[T fmt.Stringer](kind messages.AuditKind, items []T) (out []change) {
 	for part := range slices.Chunk(items, itemsListedMax) {
 		out = append(out, listFirst(kind, part)...)

@@ -52,7 +52,12 @@ func (b Batch) ofReturnedPartitions(mirror string) (out []change) {
 	before = earlier(before, now)
 	for _, tp := range slices.SortedFunc(maps.Keys(now.Partitions), messages.TopicPartition.Compare) {
 		if detail := describeReturned(before, now, tp); detail != "" {
-			out = append(out, change{Kind: messages.AuditReturn, Topic: tp.Topic, Partition: &tp.Partition, Detail: detail})
+			out = append(out, change{
+				Kind:      messages.AuditReturn,
+				Topic:     tp.Topic,
+				Partition: &tp.Partition,
+				Detail:    detail,
+			})
 		}
 	}
 	return out

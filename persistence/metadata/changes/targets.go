@@ -66,7 +66,12 @@ func ofTargetTopics(before, now *metadata.Target) (out []change) {
 			out = append(out, change{Kind: messages.AuditReturning, Topic: t.Name})
 		}
 		if t.Stage != before.Named(t.Name).Stage && t.Stage != messages.TargetFed {
-			out = append(out, change{Kind: messages.AuditHandover, Topic: t.Name, To: string(t.Stage), OfReturn: isReturn})
+			out = append(out, change{
+				Kind:     messages.AuditHandover,
+				Topic:    t.Name,
+				To:       string(t.Stage),
+				OfReturn: isReturn,
+			})
 		}
 	}
 	if isNew && !isReturn {

@@ -36,7 +36,12 @@ func franzProduce(ctx context.Context, j *job) error {
 	defer cl.Close()
 	var records []*kgo.Record
 	for _, r := range j.records() {
-		records = append(records, &kgo.Record{Topic: j.text("topic"), Key: []byte(r.key), Value: []byte(r.value), Headers: []kgo.RecordHeader{{Key: "n", Value: []byte(r.header)}}})
+		records = append(records, &kgo.Record{
+			Topic:   j.text("topic"),
+			Key:     []byte(r.key),
+			Value:   []byte(r.value),
+			Headers: []kgo.RecordHeader{{Key: "n", Value: []byte(r.header)}},
+		})
 	}
 	for _, res := range cl.ProduceSync(ctx, records...) {
 		if res.Err != nil {
@@ -64,7 +69,8 @@ func franzTransact(ctx context.Context, j *job) error {
 		return nil
 	}
 	for _, t := range transactions {
-		if err := errors.Join(cl.BeginTransaction(), write(cl, t.values...), cl.EndTransaction(ctx, kgo.TransactionEndTry(t.commit))); err != nil {
+		if err := errors.Join(cl.BeginTransaction(), write(cl, t.values...),
+			cl.EndTransaction(ctx, kgo.TransactionEndTry(t.commit))); err != nil {
 			return err
 		}
 	}
@@ -81,7 +87,8 @@ func franzTransact(ctx context.Context, j *job) error {
 		return err
 	}
 	defer next.Close()
-	if err := errors.Join(next.BeginTransaction(), write(next, "c5"), next.EndTransaction(ctx, kgo.TryCommit)); err != nil {
+	if err := errors.Join(next.BeginTransaction(), write(next, "c5"),
+		next.EndTransaction(ctx, kgo.TryCommit)); err != nil {
 		return fmt.Errorf("take over: %w", err)
 	}
 	if err = write(cl, "f1"); err == nil {
@@ -96,9 +103,12 @@ func franzTransact(ctx context.Context, j *job) error {
 
 // franzCopy runs one consume-transform-produce transaction with a GroupTransactSession.
 func franzCopy(ctx context.Context, j *job, commit bool, write func(*kgo.Client, ...string) error) error {
-	s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")), kgo.TransactionalID(j.text("id")+"-copy"),
-		kgo.ConsumerGroup(j.text("group")), kgo.ConsumeTopics(j.text("input")), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MaxConcurrentFetches(1), kgo.RequireStableFetchOffsets(), kgo.FetchMaxWait(200*time.Millisecond))
+	s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")),
+		kgo.TransactionalID(j.text("id")+"-copy"),
+		kgo.ConsumerGroup(j.text("group")), kgo.ConsumeTopics(j.text("input")),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MaxConcurrentFetches(1), kgo.RequireStableFetchOffsets(),
+		kgo.FetchMaxWait(200*time.Millisecond))
 	if err != nil {
 		return err
 	}
@@ -126,7 +136,8 @@ func franzCopy(ctx context.Context, j *job, commit bool, write func(*kgo.Client,
 
 func franzMember(ctx context.Context, j *job, name string) error {
 	opts := []kgo.Opt{
-		kgo.ClientID(j.text("name") + "-" + name), kgo.ConsumerGroup(j.text("group")), kgo.ConsumeTopics(j.text("topic")),
+		kgo.ClientID(j.text("name") + "-" + name), kgo.ConsumerGroup(j.text("group")),
+		kgo.ConsumeTopics(j.text("topic")),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.HeartbeatInterval(200 * time.Millisecond),
 		kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.FetchMaxWait(200 * time.Millisecond),
 	}

@@ -37,7 +37,8 @@ func franzAdmin(ctx context.Context, j *job) error {
 	if err := j.step("create-partitions", err); err != nil {
 		return err
 	}
-	altered, err := adm.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &two}}, topic)
+	altered, err := adm.AlterTopicConfigs(ctx,
+		[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &two}}, topic)
 	if err == nil {
 		_, err = altered.On(topic, nil)
 	}

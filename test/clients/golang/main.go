@@ -27,9 +27,11 @@ type client struct {
 }
 
 var clients = map[string]client{
-	"franz-go":  {"github.com/twmb/franz-go", franzProduce, franzTransact, franzMember, franzAdmin, franzRole},
-	"sarama":    {"github.com/IBM/sarama", saramaProduce, saramaTransact, saramaMember, saramaAdmin, saramaRole},
-	"segmentio": {"github.com/segmentio/kafka-go", segmentioProduce, nil, segmentioMember, segmentioAdmin, segmentioRole},
+	"franz-go": {"github.com/twmb/franz-go", franzProduce, franzTransact, franzMember, franzAdmin, franzRole},
+	"sarama":   {"github.com/IBM/sarama", saramaProduce, saramaTransact, saramaMember, saramaAdmin, saramaRole},
+	"segmentio": {
+		"github.com/segmentio/kafka-go", segmentioProduce, nil, segmentioMember, segmentioAdmin, segmentioRole,
+	},
 }
 
 func main() {

@@ -64,7 +64,10 @@ func saramaTransact(_ context.Context, j *job) error {
 	}
 	write := func(p sarama.SyncProducer, values ...string) error {
 		for _, v := range values {
-			partition, offset, err := p.SendMessage(&sarama.ProducerMessage{Topic: j.text("topic"), Value: sarama.StringEncoder(v)})
+			partition, offset, err := p.SendMessage(&sarama.ProducerMessage{
+				Topic: j.text("topic"),
+				Value: sarama.StringEncoder(v),
+			})
 			if err != nil {
 				return err
 			}
@@ -89,8 +92,11 @@ func saramaTransact(_ context.Context, j *job) error {
 		if err != nil {
 			return err
 		}
-		to := map[string][]*sarama.PartitionOffsetMetadata{j.text("input"): {{Partition: 0, Offset: from + recordsPerCopy}}}
-		if err := errors.Join(p.BeginTxn(), write(p, values...), p.AddOffsetsToTxn(to, j.text("group")), end(commit)); err != nil {
+		to := map[string][]*sarama.PartitionOffsetMetadata{
+			j.text("input"): {{Partition: 0, Offset: from + recordsPerCopy}},
+		}
+		if err := errors.Join(p.BeginTxn(), write(p, values...), p.AddOffsetsToTxn(to, j.text("group")),
+			end(commit)); err != nil {
 			return fmt.Errorf("copy: %w", err)
 		}
 	}
@@ -143,7 +149,9 @@ func saramaMember(ctx context.Context, j *job, name string) error {
 	config := saramaConfig(j)
 	config.ClientID += "-" + name
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
-	config.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{sarama.NewBalanceStrategySticky(), sarama.NewBalanceStrategyRange()}
+	config.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{
+		sarama.NewBalanceStrategySticky(), sarama.NewBalanceStrategyRange(),
+	}
 	config.Consumer.Group.Heartbeat.Interval = 200 * time.Millisecond
 	config.Consumer.Offsets.AutoCommit.Enable = false
 	if j.readCommitted() {
@@ -154,7 +162,8 @@ func saramaMember(ctx context.Context, j *job, name string) error {
 		return fmt.Errorf("create consumer group: %w", err)
 	}
 	for ctx.Err() == nil {
-		if err := group.Consume(ctx, []string{j.text("topic")}, saramaHandler{j, name}); err != nil && !errors.Is(err, sarama.ErrClosedConsumerGroup) {
+		if err := group.Consume(ctx, []string{j.text("topic")}, saramaHandler{j, name}); err != nil &&
+			!errors.Is(err, sarama.ErrClosedConsumerGroup) {
 			return fmt.Errorf("consume: %w", err)
 		}
 	}

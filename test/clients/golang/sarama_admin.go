@@ -28,13 +28,21 @@ func saramaAdmin(_ context.Context, j *job) error {
 	}
 	hour := "3600000"
 	two := "7200000"
-	if err := j.step("create-topic", adm.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: 2, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": &hour}}, false)); err != nil {
+	if err := j.step("create-topic", adm.CreateTopic(topic,
+		&sarama.TopicDetail{
+			NumPartitions:     2,
+			ReplicationFactor: 1,
+			ConfigEntries:     map[string]*string{"retention.ms": &hour},
+		}, false)); err != nil {
 		return err
 	}
 	if err := j.step("create-partitions", adm.CreatePartitions(topic, 3, nil, false)); err != nil {
 		return err
 	}
-	if err := j.step("alter-config", adm.IncrementalAlterConfig(sarama.TopicResource, topic, map[string]sarama.IncrementalAlterConfigsEntry{"retention.ms": {Operation: sarama.IncrementalAlterConfigsOperationSet, Value: &two}}, false)); err != nil {
+	if err := j.step("alter-config", adm.IncrementalAlterConfig(sarama.TopicResource, topic,
+		map[string]sarama.IncrementalAlterConfigsEntry{"retention.ms": {
+			Operation: sarama.IncrementalAlterConfigsOperationSet, Value: &two,
+		}}, false)); err != nil {
 		return err
 	}
 	entries, err := adm.DescribeConfig(sarama.ConfigResource{Type: sarama.TopicResource, Name: topic})
@@ -68,7 +76,8 @@ func saramaAdmin(_ context.Context, j *job) error {
 		return fmt.Errorf("describe-group: %w", err)
 	}
 	_ = j.step("describe-group", nil, described[0].State)
-	_, err = adm.AlterConsumerGroupOffsets(group, map[string]map[int32]sarama.OffsetAndMetadata{records: {0: {Offset: 4, LeaderEpoch: -1}}}, nil)
+	_, err = adm.AlterConsumerGroupOffsets(group,
+		map[string]map[int32]sarama.OffsetAndMetadata{records: {0: {Offset: 4, LeaderEpoch: -1}}}, nil)
 	if err := j.step("alter-offsets", err); err != nil {
 		return err
 	}

@@ -13,9 +13,15 @@ import (
 
 func segmentioProduce(ctx context.Context, j *job) error {
 	w := &kafka.Writer{
-		Addr: kafka.TCP(j.bootstrap()...), Topic: j.text("topic"), Balancer: kafka.Murmur2Balancer{}, RequiredAcks: kafka.RequireAll, BatchTimeout: 10 * time.Millisecond,
-		Compression: map[string]kafka.Compression{"gzip": kafka.Gzip, "snappy": kafka.Snappy, "lz4": kafka.Lz4, "zstd": kafka.Zstd}[j.text("codec")],
-		Transport:   &kafka.Transport{ClientID: j.text("name")},
+		Addr: kafka.TCP(j.bootstrap()...), Topic: j.text("topic"), Balancer: kafka.Murmur2Balancer{},
+		RequiredAcks: kafka.RequireAll, BatchTimeout: 10 * time.Millisecond,
+		Compression: map[string]kafka.Compression{
+			"gzip":   kafka.Gzip,
+			"snappy": kafka.Snappy,
+			"lz4":    kafka.Lz4,
+			"zstd":   kafka.Zstd,
+		}[j.text("codec")],
+		Transport: &kafka.Transport{ClientID: j.text("name")},
 		Completion: func(messages []kafka.Message, err error) {
 			for _, m := range messages {
 				if err == nil {
@@ -26,7 +32,11 @@ func segmentioProduce(ctx context.Context, j *job) error {
 	}
 	var messages []kafka.Message
 	for _, r := range j.records() {
-		messages = append(messages, kafka.Message{Key: []byte(r.key), Value: []byte(r.value), Headers: []kafka.Header{{Key: "n", Value: []byte(r.header)}}})
+		messages = append(messages, kafka.Message{
+			Key:     []byte(r.key),
+			Value:   []byte(r.value),
+			Headers: []kafka.Header{{Key: "n", Value: []byte(r.header)}},
+		})
 	}
 	return errors.Join(w.WriteMessages(ctx, messages...), w.Close())
 }
@@ -38,8 +48,9 @@ func segmentioMember(ctx context.Context, j *job, name string) error {
 	}
 	r := kafka.NewReader(kafka.ReaderConfig{
 		Brokers: j.bootstrap(), GroupID: j.text("group"), Topic: j.text("topic"), StartOffset: kafka.FirstOffset,
-		HeartbeatInterval: 200 * time.Millisecond, MaxWait: 200 * time.Millisecond, WatchPartitionChanges: true, IsolationLevel: isolation,
-		Dialer: &kafka.Dialer{ClientID: j.text("name") + "-" + name, Timeout: 10 * time.Second},
+		HeartbeatInterval: 200 * time.Millisecond, MaxWait: 200 * time.Millisecond, WatchPartitionChanges: true,
+		IsolationLevel: isolation,
+		Dialer:         &kafka.Dialer{ClientID: j.text("name") + "-" + name, Timeout: 10 * time.Second},
 	})
 	for ctx.Err() == nil {
 		m, err := r.FetchMessage(ctx)
@@ -51,7 +62,8 @@ func segmentioMember(ctx context.Context, j *job, name string) error {
 		}
 		// Print the record before committing its offset. After the commit, another member could
 		// take over the partition and print later records first.
-		j.emit("record", name, m.Partition, m.Offset, url.PathEscape(string(m.Value))) // The Reader also returns binary control records.
+		// The Reader also returns binary control records.
+		j.emit("record", name, m.Partition, m.Offset, url.PathEscape(string(m.Value)))
 		if err := r.CommitMessages(context.WithoutCancel(ctx), m); err != nil {
 			return errors.Join(fmt.Errorf("commit: %w", err), r.Close())
 		}

@@ -28,7 +28,8 @@ func segmentioAdmin(ctx context.Context, j *job) error {
 		return j.step("delete-topic", err)
 	}
 	created, err := c.CreateTopics(ctx, &kafka.CreateTopicsRequest{Topics: []kafka.TopicConfig{{
-		Topic: topic, NumPartitions: 2, ReplicationFactor: 1, ConfigEntries: []kafka.ConfigEntry{{ConfigName: "retention.ms", ConfigValue: "3600000"}},
+		Topic: topic, NumPartitions: 2, ReplicationFactor: 1,
+		ConfigEntries: []kafka.ConfigEntry{{ConfigName: "retention.ms", ConfigValue: "3600000"}},
 	}}})
 	if err == nil {
 		err = created.Errors[topic]
@@ -36,24 +37,30 @@ func segmentioAdmin(ctx context.Context, j *job) error {
 	if err := j.step("create-topic", err); err != nil {
 		return err
 	}
-	more, err := c.CreatePartitions(ctx, &kafka.CreatePartitionsRequest{Topics: []kafka.TopicPartitionsConfig{{Name: topic, Count: 3}}})
+	more, err := c.CreatePartitions(ctx,
+		&kafka.CreatePartitionsRequest{Topics: []kafka.TopicPartitionsConfig{{Name: topic, Count: 3}}})
 	if err == nil {
 		err = more.Errors[topic]
 	}
 	if err := j.step("create-partitions", err); err != nil {
 		return err
 	}
-	altered, err := c.IncrementalAlterConfigs(ctx, &kafka.IncrementalAlterConfigsRequest{Resources: []kafka.IncrementalAlterConfigsRequestResource{{
-		ResourceType: kafka.ResourceTypeTopic, ResourceName: topic,
-		Configs: []kafka.IncrementalAlterConfigsRequestConfig{{Name: "retention.ms", Value: "7200000", ConfigOperation: kafka.ConfigOperationSet}},
-	}}})
+	altered, err := c.IncrementalAlterConfigs(ctx,
+		&kafka.IncrementalAlterConfigsRequest{Resources: []kafka.IncrementalAlterConfigsRequestResource{{
+			ResourceType: kafka.ResourceTypeTopic, ResourceName: topic,
+			Configs: []kafka.IncrementalAlterConfigsRequestConfig{{
+				Name: "retention.ms", Value: "7200000", ConfigOperation: kafka.ConfigOperationSet,
+			}},
+		}}})
 	if err == nil {
 		err = altered.Resources[0].Error
 	}
 	if err := j.step("alter-config", err); err != nil {
 		return err
 	}
-	configs, err := c.DescribeConfigs(ctx, &kafka.DescribeConfigsRequest{Resources: []kafka.DescribeConfigRequestResource{{ResourceType: kafka.ResourceTypeTopic, ResourceName: topic}}})
+	configs, err := c.DescribeConfigs(ctx, &kafka.DescribeConfigsRequest{
+		Resources: []kafka.DescribeConfigRequestResource{{ResourceType: kafka.ResourceTypeTopic, ResourceName: topic}},
+	})
 	if err != nil {
 		return fmt.Errorf("describe-config: %w", err)
 	}
@@ -70,7 +77,8 @@ func segmentioAdmin(ctx context.Context, j *job) error {
 	}
 	_ = j.step("describe-topic", nil, len(meta.Topics[0].Partitions))
 	j.emit("lacks", "delete-records")
-	offsets, err := c.ListOffsets(ctx, &kafka.ListOffsetsRequest{Topics: map[string][]kafka.OffsetRequest{records: {kafka.FirstOffsetOf(0)}}})
+	offsets, err := c.ListOffsets(ctx,
+		&kafka.ListOffsetsRequest{Topics: map[string][]kafka.OffsetRequest{records: {kafka.FirstOffsetOf(0)}}})
 	if err != nil {
 		return fmt.Errorf("list-offsets: %w", err)
 	}
@@ -93,7 +101,11 @@ func segmentioGroups(ctx context.Context, j *job, c *kafka.Client, records, grou
 		return fmt.Errorf("describe-group: %w", err)
 	}
 	_ = j.step("describe-group", described.Groups[0].Error, described.Groups[0].GroupState)
-	set, err := c.OffsetCommit(ctx, &kafka.OffsetCommitRequest{GroupID: group, GenerationID: -1, Topics: map[string][]kafka.OffsetCommit{records: {{Partition: 0, Offset: 4}}}})
+	set, err := c.OffsetCommit(ctx, &kafka.OffsetCommitRequest{
+		GroupID:      group,
+		GenerationID: -1,
+		Topics:       map[string][]kafka.OffsetCommit{records: {{Partition: 0, Offset: 4}}},
+	})
 	if err == nil {
 		err = set.Topics[records][0].Error
 	}
@@ -104,5 +116,6 @@ func segmentioGroups(ctx context.Context, j *job, c *kafka.Client, records, grou
 	if err != nil {
 		return fmt.Errorf("fetch-offsets: %w", err)
 	}
-	return errors.Join(at.Error, j.step("fetch-offsets", at.Topics[records][0].Error, at.Topics[records][0].CommittedOffset))
+	return errors.Join(at.Error,
+		j.step("fetch-offsets", at.Topics[records][0].Error, at.Topics[records][0].CommittedOffset))
 }

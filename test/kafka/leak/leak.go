@@ -46,17 +46,24 @@ func New(tb testing.TB, secrets map[string]string) *Scanner {
 // encodings returns the encodings of a secret, keyed by a description.
 func encodings(secret string) map[string][]byte {
 	out := map[string][]byte{
-		"plain": []byte(secret), "hex": []byte(hex.EncodeToString([]byte(secret))), "HEX": []byte(strings.ToUpper(hex.EncodeToString([]byte(secret)))),
-		"URL": []byte(url.QueryEscape(secret)), "URL path": []byte(url.PathEscape(secret)), "Go": []byte(strings.Trim(strconv.Quote(secret), `"`)),
-		"HTML": []byte(html.EscapeString(secret)), "a list of bytes": []byte(strings.Trim(fmt.Sprintf("%d", []byte(secret)), "[]")),
-		"a list of bytes, Go": []byte(strings.TrimSuffix(strings.TrimPrefix(fmt.Sprintf("%#v", []byte(secret)), "[]byte{"), "}")),
-		"properties":          []byte(strings.NewReplacer(`\`, `\\`, "=", `\=`, ":", `\:`).Replace(secret)),
+		"plain": []byte(secret), "hex": []byte(hex.EncodeToString([]byte(secret))),
+		"HEX": []byte(strings.ToUpper(hex.EncodeToString([]byte(secret)))),
+		"URL": []byte(url.QueryEscape(secret)), "URL path": []byte(url.PathEscape(secret)),
+		"Go":              []byte(strings.Trim(strconv.Quote(secret), `"`)),
+		"HTML":            []byte(html.EscapeString(secret)),
+		"a list of bytes": []byte(strings.Trim(fmt.Sprintf("%d", []byte(secret)), "[]")),
+		"a list of bytes, Go": []byte(strings.TrimSuffix(strings.TrimPrefix(fmt.Sprintf("%#v", []byte(secret)),
+			"[]byte{"), "}")),
+		"properties": []byte(strings.NewReplacer(`\`, `\\`, "=", `\=`, ":", `\:`).Replace(secret)),
 	}
 	if b, err := json.Marshal(secret); err == nil {
 		out["JSON"] = bytes.Trim(b, `"`)
 	}
 	for shift := range 3 { // Inside a longer base64 string, the secret can have one of three alignments.
-		for name, enc := range map[string]*base64.Encoding{"base64": base64.RawStdEncoding, "base64url": base64.RawURLEncoding} {
+		for name, enc := range map[string]*base64.Encoding{
+			"base64":    base64.RawStdEncoding,
+			"base64url": base64.RawURLEncoding,
+		} {
 			text := enc.EncodeToString(append(make([]byte, shift), secret...))
 			begin := []int{0, 2, 3}[shift] // Skip characters that depend on the preceding bytes.
 			end := len(text)

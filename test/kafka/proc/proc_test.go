@@ -22,13 +22,18 @@ func TestProcessReportsExitErrorAndOutput(t *testing.T) {
 	}{
 		{name: "normal exit", script: "echo one; echo two >&2", log: "two"},
 		{name: "exit code", script: "exit 3", want: "exit status 3"},
-		{name: "stop", script: "echo up; exec sleep 60", end: func(p *Process) error { return p.Stop(10 * time.Second) }, want: "terminated"},
+		{
+			name: "stop", script: "echo up; exec sleep 60",
+			end: func(p *Process) error { return p.Stop(10 * time.Second) }, want: "terminated",
+		},
 		{name: "kill", script: "exec sleep 60", end: (*Process).Kill, want: "killed"},
 		{name: "kill includes children", script: "sleep 60 & wait", end: (*Process).Kill, want: "killed"},
 	}
 	for _, row := range rows {
 		t.Run(row.name, func(t *testing.T) {
-			p, err := Start(Spec{Name: "sh", Path: "sh", Args: []string{"-c", row.script}, Log: filepath.Join(t.TempDir(), "log")})
+			p, err := Start(Spec{
+				Name: "sh", Path: "sh", Args: []string{"-c", row.script}, Log: filepath.Join(t.TempDir(), "log"),
+			})
 			require.NoError(t, err)
 			if row.end != nil {
 				require.True(t, p.Running())
@@ -49,7 +54,10 @@ func TestProcessReportsExitErrorAndOutput(t *testing.T) {
 }
 
 func TestStopKillsAfterGrace(t *testing.T) {
-	p, err := Start(Spec{Name: "deaf", Path: "sh", Args: []string{"-c", "trap '' TERM; echo up; while true; do sleep 1; done"}, Log: filepath.Join(t.TempDir(), "log")})
+	p, err := Start(Spec{
+		Name: "deaf", Path: "sh", Args: []string{"-c", "trap '' TERM; echo up; while true; do sleep 1; done"},
+		Log: filepath.Join(t.TempDir(), "log"),
+	})
 	require.NoError(t, err)
 	testkit.Eventually(t, func() bool { return strings.Contains(p.Log(), "up") })
 	require.ErrorContains(t, p.Stop(50*time.Millisecond), "killed")

@@ -59,7 +59,8 @@ func CopyFrames(edit func(frame []byte) []byte) func(dst, src net.Conn) {
 			if frame = edit(frame); frame == nil {
 				return
 			}
-			if _, err := dst.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...)); err != nil {
+			if _, err := dst.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))),
+				frame...)); err != nil {
 				return
 			}
 		}

@@ -112,7 +112,8 @@ func EndMarker(base int64, epoch int32, producerID int64, producerEpoch int16, c
 		key[3] = 1
 	}
 	return Build(Spec{
-		Base: base, Epoch: epoch, Producer: true, ProducerID: producerID, ProducerEpoch: producerEpoch, BaseSequence: -1,
+		Base: base, Epoch: epoch, Producer: true, ProducerID: producerID,
+		ProducerEpoch: producerEpoch, BaseSequence: -1,
 		Transactional: true, Control: true, Records: []Record{{Key: key, Value: []byte{0, 0, 0, 0, 0, 0}}},
 	})
 }

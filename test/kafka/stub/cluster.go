@@ -79,7 +79,8 @@ func Start(o Options) (*Cluster, error) {
 		o.ClusterID = "stub-cluster"
 	}
 	c := &Cluster{
-		tls: o.TLS, changed: make(chan struct{}), requested: make(chan struct{}), handlers: make(map[int16][]handler), edits: make(map[int16][]func(*Request, kmsg.Response)),
+		tls: o.TLS, changed: make(chan struct{}), requested: make(chan struct{}), handlers: make(map[int16][]handler),
+		edits: make(map[int16][]func(*Request, kmsg.Response)),
 		state: State{
 			ClusterID: o.ClusterID, Topics: make(map[string]*Topic), Groups: make(map[string]*Group),
 			Mirrors: make(map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror), Versions: NewestVersions(),

@@ -153,7 +153,9 @@ func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, increment
 
 // buildFetchResponseLocked builds a Fetch response and reports whether it is ready to send without
 // waiting for more data.
-func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSession, incremental, last bool) (*kmsg.FetchResponse, bool) {
+func (b *Broker) buildFetchResponseLocked(
+	req *kmsg.FetchRequest, s *fetchSession, incremental, last bool,
+) (*kmsg.FetchResponse, bool) {
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version = req.Version
 	resp.SessionID = s.id
@@ -204,7 +206,9 @@ func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSessio
 		// Like Kafka, move the partitions that returned data to the end of the session's order, so
 		// that the other partitions are served first next time.
 		if len(hasData) > 0 {
-			slices.SortStableFunc(s.order, func(x, y fetchKey) int { return fairnessRank(hasData[x]) - fairnessRank(hasData[y]) })
+			slices.SortStableFunc(s.order, func(x, y fetchKey) int {
+				return fairnessRank(hasData[x]) - fairnessRank(hasData[y])
+			})
 		}
 	}
 	return resp, ready
@@ -219,7 +223,9 @@ func fairnessRank(hasData bool) int {
 
 // fetchPartitionLocked builds one partition's response. If urgent is true, the fetch must complete
 // immediately.
-func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.FetchRequestTopicPartition, room int, first bool) (kp kmsg.FetchResponseTopicPartition, urgent bool) {
+func (b *Broker) fetchPartitionLocked(
+	resp *kmsg.FetchResponse, k fetchKey, req kmsg.FetchRequestTopicPartition, room int, first bool,
+) (kp kmsg.FetchResponseTopicPartition, urgent bool) {
 	kp = kmsg.NewFetchResponseTopicPartition()
 	kp.Partition = k.partition
 	kp.HighWatermark = -1

@@ -62,7 +62,9 @@ func (b *Broker) apiVersions(req *Request) kmsg.Response {
 			resp.ApiKeys = append(resp.ApiKeys, k)
 		}
 	})
-	slices.SortFunc(resp.ApiKeys, func(x, y kmsg.ApiVersionsResponseApiKey) int { return int(x.ApiKey) - int(y.ApiKey) })
+	slices.SortFunc(resp.ApiKeys, func(x, y kmsg.ApiVersionsResponseApiKey) int {
+		return int(x.ApiKey) - int(y.ApiKey)
+	})
 	return resp
 }
 
@@ -144,7 +146,9 @@ func (b *Broker) listOffsets(req *kmsg.ListOffsetsRequest) kmsg.Response {
 	return resp
 }
 
-func (b *Broker) listOffset(t *Topic, req kmsg.ListOffsetsRequestTopicPartition) kmsg.ListOffsetsResponseTopicPartition {
+func (b *Broker) listOffset(
+	t *Topic, req kmsg.ListOffsetsRequestTopicPartition,
+) kmsg.ListOffsetsResponseTopicPartition {
 	kp := kmsg.NewListOffsetsResponseTopicPartition()
 	kp.Partition = req.Partition
 	kp.Offset = -1
@@ -388,7 +392,8 @@ func (b *Broker) describeMirrors(req *wire.DescribeClusterMirrorsRequest) kmsg.R
 			}
 		}
 		for _, name := range req.MirrorNames {
-			known := slices.ContainsFunc(s.Mirrors[b.ID], func(m wire.DescribeClusterMirrorsResponseDescribedMirror) bool { return m.MirrorName == name })
+			known := slices.ContainsFunc(s.Mirrors[b.ID],
+				func(m wire.DescribeClusterMirrorsResponseDescribedMirror) bool { return m.MirrorName == name })
 			if !known {
 				m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 				m.MirrorName = name
@@ -402,7 +407,9 @@ func (b *Broker) describeMirrors(req *wire.DescribeClusterMirrorsRequest) kmsg.R
 
 // Mirror builds an entry for State.Mirrors from a state and the last mirror epoch of each
 // partition.
-func Mirror(name string, state messages.State, lastMirrorEpochs map[messages.TopicPartition]int32) wire.DescribeClusterMirrorsResponseDescribedMirror {
+func Mirror(
+	name string, state messages.State, lastMirrorEpochs map[messages.TopicPartition]int32,
+) wire.DescribeClusterMirrorsResponseDescribedMirror {
 	m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 	m.MirrorName = name
 	for tp, e := range lastMirrorEpochs {

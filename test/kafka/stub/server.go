@@ -66,7 +66,8 @@ func (b *Broker) serve(conn net.Conn) {
 		}
 		resp, keepOpen := b.respond(req)
 		if resp == nil {
-			if keepOpen { // An interceptor made this request hang. Responses are sent in order, so later requests hang too.
+			// An interceptor made this request hang. Responses are sent in order, so later requests hang too.
+			if keepOpen {
 				hung = true
 				continue
 			}

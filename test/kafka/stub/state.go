@@ -111,8 +111,9 @@ const fillProducer = 1 << 40
 func (p *Partition) Fill(n int) {
 	for range n {
 		p.Put(Build(Spec{
-			Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: fillProducer, BaseSequence: int32(p.End() % math.MaxInt32),
-			Records: []Record{{Value: []byte("value")}},
+			Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: fillProducer,
+			BaseSequence: int32(p.End() % math.MaxInt32),
+			Records:      []Record{{Value: []byte("value")}},
 		}))
 	}
 }
@@ -215,6 +216,7 @@ func VersionsWithMirrors() map[int16]Range {
 // Versions21 returns the API versions of Kafka 2.1, which has no topic ids or share groups.
 func Versions21() map[int16]Range {
 	return map[int16]Range{
-		1: {4, 10}, 2: {0, 4}, 3: {0, 7}, 9: {0, 5}, 10: {0, 2}, 16: {0, 2}, 18: {0, 2}, 23: {0, 2}, 29: {0, 1}, 32: {0, 2},
+		1: {4, 10}, 2: {0, 4}, 3: {0, 7}, 9: {0, 5}, 10: {0, 2}, 16: {0, 2}, 18: {0, 2}, 23: {0, 2},
+		29: {0, 1}, 32: {0, 2},
 	}
 }

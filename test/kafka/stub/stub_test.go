@@ -54,7 +54,9 @@ func TestClientNegotiatesOldVersions(t *testing.T) {
 }
 
 func TestBuildEncodesValidBatch(t *testing.T) {
-	b := stub.Build(stub.Spec{Base: 7, Epoch: 9, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 3, Key: []byte{}}}})
+	b := stub.Build(stub.Spec{
+		Base: 7, Epoch: 9, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 3, Key: []byte{}}},
+	})
 	require.NoError(t, batch.CheckCRC(b))
 	h, err := batch.ParseHeader(b)
 	require.NoError(t, err)

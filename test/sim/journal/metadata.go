@@ -139,7 +139,8 @@ func (n *node) reconcile() {
 			r.claimed = false
 			continue
 		}
-		if r.catchUp.CaughtUp() && r.pending == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
+		if r.catchUp.CaughtUp() && r.pending == nil && !n.shards[shardOf(p.key)].stopped &&
+			(!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
 			n.propose(r, journal.Operation{Kind: journal.OpClaim, Epoch: p.epoch, Node: n.id}, nil)
 		}
 	}
@@ -155,7 +156,14 @@ func (n *node) proposeBaseline(r *replica) {
 		return
 	}
 	s := r.state
-	n.propose(r, journal.Operation{Kind: journal.OpBaseline, Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Offset: s.LogStart, End: s.LogEnd}, nil)
+	n.propose(r, journal.Operation{
+		Kind:   journal.OpBaseline,
+		Mode:   s.Mode,
+		Epoch:  s.Epoch,
+		Node:   s.Node,
+		Offset: s.LogStart,
+		End:    s.LogEnd,
+	}, nil)
 }
 
 // claimMetadata makes the node try to become the controller, which is the leader of the metadata
@@ -209,7 +217,8 @@ func (n *node) proposeRecord(rec record) {
 	w.records[id] = rec
 	w.tracef("controller %d: record %d: %+v", n.id, id, rec)
 	n.propose(meta, journal.Operation{
-		Kind: journal.OpAppend, Generation: meta.state.Generation, Class: messages.ClassInternal, Base: meta.state.LogEnd, End: meta.state.LogEnd + 1,
+		Kind: journal.OpAppend, Generation: meta.state.Generation, Class: messages.ClassInternal,
+		Base: meta.state.LogEnd, End: meta.state.LogEnd + 1,
 	}, nil)
 }
 
@@ -241,7 +250,8 @@ func (n *node) pickReplicas(part int) []messages.NodeID {
 // stream. The oldest message that the node reported it would replay after a crash must also still
 // be in the stream.
 func (n *node) inSync(shard int) bool {
-	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped && n.shards[shard].applied.Sequence == n.w.streams[shard].lastSequence()
+	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped &&
+		n.shards[shard].applied.Sequence == n.w.streams[shard].lastSequence()
 }
 
 // reassignReplicas returns the replica set of p, possibly with one replica added or removed. It
@@ -261,7 +271,8 @@ func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	left := slices.Delete(slices.Clone(p.replicas), i, i+1)
 	for _, id := range left {
 		shard := shardOf(p.key)
-		if o := w.nodes[id]; o.hasCompleteReplica(p.key) && o.inSync(shard) && (o.isEstablishedLeader(p) || w.fault.removeHolders) {
+		if o := w.nodes[id]; o.hasCompleteReplica(p.key) && o.inSync(shard) &&
+			(o.isEstablishedLeader(p) || w.fault.removeHolders) {
 			return left
 		}
 	}
@@ -276,7 +287,8 @@ func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
 	}
 	began := len(n.w.oracleOf(key).positions) > 0 || (n.w.grown && key == metaKey)
 	if r := n.replicas[key]; n.up && r != nil {
-		return !n.shards[shardOf(key)].stopped && r.inSync() && (r.state.Generation > 0 || !began) && !n.hasLostStagedBatch(key, r.state)
+		return !n.shards[shardOf(key)].stopped && r.inSync() && (r.state.Generation > 0 || !began) &&
+			!n.hasLostStagedBatch(key, r.state)
 	}
 	if n.current && n.up {
 		return false // The node has current metadata and no replica, so it is not assigned the partition.

@@ -24,9 +24,10 @@ type disk struct {
 }
 
 type checkpoint struct {
-	state         journal.State
-	behind        bool // The replica has missed operations and must copy a peer's log.
-	mustCopy      bool // The replica is behind and must not start empty, because the node has not applied all operations that it received.
+	state  journal.State
+	behind bool // The replica has missed operations and must copy a peer's log.
+	// The replica is behind and must not start empty, because the node has not applied all operations that it received.
+	mustCopy      bool
 	direct        bool // The checkpoint was written while the cluster had one node and no journal streams.
 	pending       journal.OpKind
 	pendingOffset int64
@@ -37,7 +38,10 @@ type checkpoint struct {
 var absentReplica = checkpoint{state: journal.NewState(), behind: true, mustCopy: true}
 
 func newDisk() *disk {
-	return &disk{logs: make(map[messages.PartitionKey]*modelLog), checkpoints: make(map[messages.PartitionKey]checkpoint)}
+	return &disk{
+		logs:        make(map[messages.PartitionKey]*modelLog),
+		checkpoints: make(map[messages.PartitionKey]checkpoint),
+	}
 }
 
 // markSkipped marks a partition as out of sync, so that the node must copy its log from a peer. It is
@@ -54,7 +58,12 @@ func (d *disk) markSkipped(key messages.PartitionKey) {
 }
 
 func (d *disk) clone() *disk {
-	c := &disk{logs: make(map[messages.PartitionKey]*modelLog), checkpoints: maps.Clone(d.checkpoints), records: d.records, highest: d.highest}
+	c := &disk{
+		logs:        make(map[messages.PartitionKey]*modelLog),
+		checkpoints: maps.Clone(d.checkpoints),
+		records:     d.records,
+		highest:     d.highest,
+	}
 	for key, l := range d.logs {
 		c.logs[key] = l.clone()
 	}
@@ -190,7 +199,10 @@ func (n *node) start() {
 	for shard := range shards {
 		record := n.disk.records[shard]
 		n.shards = append(n.shards, &nodeShard{
-			proposer: journal.NewProposer(n.author, journal.ProposerOptions{GatherBytesMax: 400, InFlightBytesMax: 1200}),
+			proposer: journal.NewProposer(n.author, journal.ProposerOptions{
+				GatherBytesMax:   400,
+				InFlightBytesMax: 1200,
+			}),
 			follower: NewFollower(record.Sequence+1, FollowerOptions{MessagesMax: 16, BytesMax: 4000}),
 			waiting:  make(map[journal.Ticket]*proposal), skipped: make(map[messages.PartitionKey]bool),
 			applied: record, stopped: true,
@@ -219,10 +231,12 @@ func (n *node) resumeShard(shard int) {
 		return
 	}
 	how := sh.applied.Compare(s.first, s.lastSequence(), s.get(sh.applied.Sequence))
-	if high := n.disk.highest[shard]; high.Sequence > sh.applied.Sequence && high.Compare(s.first, s.lastSequence(), s.get(high.Sequence)) == journal.StartRewound {
+	if high := n.disk.highest[shard]; high.Sequence > sh.applied.Sequence &&
+		high.Compare(s.first, s.lastSequence(), s.get(high.Sequence)) == journal.StartRewound {
 		how = journal.StartRewound
 	}
-	n.w.tracef("node %d: shard %d: %s at %d (stream %d to %d)", n.id, shard, how, sh.applied.Sequence, s.first, s.lastSequence())
+	n.w.tracef("node %d: shard %d: %s at %d (stream %d to %d)",
+		n.id, shard, how, sh.applied.Sequence, s.first, s.lastSequence())
 	switch how {
 	case journal.StartCopy:
 		if !n.skipMessages(shard, max(s.first, 1)-1, false) {
@@ -242,7 +256,8 @@ func (n *node) resumeShard(shard int) {
 func (n *node) skipMessages(shard int, sequence uint64, rewound bool) bool {
 	sh := n.shards[shard]
 	if !rewound && !n.holeExpected[shard] {
-		n.w.fail("node %d finds a hole in shard %d above %d, but was not abandoned", n.id, shard, n.disk.records[shard].Sequence)
+		n.w.fail("node %d finds a hole in shard %d above %d, but was not abandoned",
+			n.id, shard, n.disk.records[shard].Sequence)
 	}
 	sh.applied.Covered = math.MaxInt64
 	sh.skipHeartbeat = n.heartbeat + 1
@@ -540,7 +555,8 @@ func (n *node) beginCheckpoint(shard int) {
 			r.syncOrFallBehind()
 			if r.pinsJournal() {
 				pinned = true
-				for range n.w.rng.IntN(2 * catchup.PinnedCheckpointsMin) { // A run is too short for that many real checkpoints.
+				// A run is too short for that many real checkpoints.
+				for range n.w.rng.IntN(2 * catchup.PinnedCheckpointsMin) {
 					r.catchUp.CountCheckpoint()
 				}
 				continue
@@ -597,7 +613,11 @@ func (r *replica) finishCheckpoint(cp checkpoint) bool {
 func (n *node) writeCheckpoint(key messages.PartitionKey, cp checkpoint) {
 	shard := shardOf(key)
 	n.disk.checkpoints[key] = cp
-	if at := journal.SequenceOf(cp.state.Sequence); at > n.disk.highest[shard].Sequence && at <= n.w.streams[shard].lastSequence() {
-		n.disk.highest[shard] = journal.ShardRecord{Sequence: at, Fingerprint: journal.Fingerprint(n.w.streams[shard].history[at-1])}
+	if at := journal.SequenceOf(cp.state.Sequence); at > n.disk.highest[shard].Sequence &&
+		at <= n.w.streams[shard].lastSequence() {
+		n.disk.highest[shard] = journal.ShardRecord{
+			Sequence:    at,
+			Fingerprint: journal.Fingerprint(n.w.streams[shard].history[at-1]),
+		}
 	}
 }

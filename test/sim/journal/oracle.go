@@ -33,7 +33,12 @@ type snapshot struct {
 }
 
 func newOracle(key messages.PartitionKey) *oracle {
-	return &oracle{key: key, state: journal.NewState(), owners: make(map[int32]messages.NodeID), appended: make(map[uint64]int64)}
+	return &oracle{
+		key:      key,
+		state:    journal.NewState(),
+		owners:   make(map[int32]messages.NodeID),
+		appended: make(map[uint64]int64),
+	}
 }
 
 func (sim *simulation) oracleOf(key messages.PartitionKey) *oracle {
@@ -90,8 +95,10 @@ func (o *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 		o.appended[id] = position
 	case journal.OpTruncate:
 		for _, b := range o.log.batches {
-			if later := w.proposals[(b.id-1)%uint64(len(w.proposals))]; b.end > op.Offset && later.id == b.id && later.id > x.id && later.node == x.node && later.result == done {
-				w.fail("%s: %s of node %d timed out and then removed an append that was proposed later and acknowledged", o.key, op.Kind, x.node.id)
+			if later := w.proposals[(b.id-1)%uint64(len(w.proposals))]; b.end > op.Offset && later.id == b.id &&
+				later.id > x.id && later.node == x.node && later.result == done {
+				w.fail("%s: %s of node %d timed out and then removed an append that was proposed later and "+
+					"acknowledged", o.key, op.Kind, x.node.id)
 			}
 		}
 		o.log.truncate(op.Offset)
@@ -115,16 +122,21 @@ func (o *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 // checkAccepted reports a violation if the journal should have rejected op. Examples are a
 // duplicate append, or an append to a log whose end, leader or mode has changed since the append
 // was proposed.
-func (o *oracle) checkAccepted(w *simulation, x *proposal, before journal.State, op journal.Operation, author messages.NodeID) {
+func (o *oracle) checkAccepted(
+	w *simulation, x *proposal, before journal.State, op journal.Operation, author messages.NodeID,
+) {
 	switch {
 	// An append must land on the log that its proposer saw: the same end offset and the same last
 	// batch. The batch IDs are not compared if either is 0, which means that the log was empty.
-	case op.Kind == journal.OpAppend && (x.end != o.log.end || (x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0)):
-		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d", o.key, author, x.end, x.last, o.log.end, o.log.lastBatchID())
+	case op.Kind == journal.OpAppend &&
+		(x.end != o.log.end || (x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0)):
+		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d",
+			o.key, author, x.end, x.last, o.log.end, o.log.lastBatchID())
 	case x.reportedRefused:
 		w.fail("%s: %s of node %d took effect after it was reported as refused", o.key, op.Kind, author)
 	case op.Kind != journal.OpClaim && x.generation != o.generation && !w.fault.noGeneration:
-		w.fail("%s: %s of node %d, proposed in generation %d, took effect in %d", o.key, op.Kind, author, x.generation, o.generation)
+		w.fail("%s: %s of node %d, proposed in generation %d, took effect in %d",
+			o.key, op.Kind, author, x.generation, o.generation)
 	case op.Kind == journal.OpAppend && x.accepted > 0:
 		w.fail("%s: an append of node %d is stored twice", o.key, author)
 	case op.Kind == journal.OpAppend && before.Mode != x.mode:
@@ -185,8 +197,10 @@ func (sim *simulation) compareWithOracle(n *node, r *replica) {
 		}
 	}
 	if got != want.state || r.log.sum != sum || r.log.start != start || r.log.end != want.log.end {
-		sim.fail("node %d: %s at %s\n is     %+v, log %d to %d %s\n not    %+v, log %d to %d %s", n.id, r.key, formatPosition(r.state.Sequence),
-			got, r.log.start, r.log.end, formatBatches(r.log), want.state, start, want.log.end, formatBatches(&want.log))
+		sim.fail("node %d: %s at %s\n is     %+v, log %d to %d %s\n not    %+v, log %d to %d %s",
+			n.id, r.key, formatPosition(r.state.Sequence),
+			got, r.log.start, r.log.end, formatBatches(r.log), want.state, start, want.log.end,
+			formatBatches(&want.log))
 	}
 }
 

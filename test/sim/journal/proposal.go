@@ -70,7 +70,16 @@ func (n *node) propose(r *replica, op journal.Operation, then func(result)) *pro
 
 func (n *node) newProposal(r *replica, op journal.Operation, then func(result)) *proposal {
 	w := n.w
-	x := &proposal{id: uint64(len(w.proposals) + 1), node: n, key: r.key, generation: op.Generation, end: r.state.LogEnd, last: r.log.lastBatchID(), mode: r.state.Mode, then: then}
+	x := &proposal{
+		id:         uint64(len(w.proposals) + 1),
+		node:       n,
+		key:        r.key,
+		generation: op.Generation,
+		end:        r.state.LogEnd,
+		last:       r.log.lastBatchID(),
+		mode:       r.state.Mode,
+		then:       then,
+	}
 	op.Reason = strconv.FormatUint(x.id, 10)
 	if op.Kind == journal.OpAppend {
 		op.Batches = encodeProposalID(x.id)
@@ -92,7 +101,8 @@ func (n *node) submit(x *proposal) {
 	sh := n.shards[shard]
 	x.ticket = sh.proposer.Add(journal.Entry{Key: x.key, Op: op})
 	sh.waiting[x.ticket] = x
-	w.tracef("node %d: proposal %d: %s of %s, generation %s, base %d, offset %d", n.id, x.id, op.Kind, x.key, formatPosition(op.Generation), op.Base, op.Offset)
+	w.tracef("node %d: proposal %d: %s of %s, generation %s, base %d, offset %d",
+		n.id, x.id, op.Kind, x.key, formatPosition(op.Generation), op.Base, op.Offset)
 	if w.rng.IntN(3) > 0 {
 		n.publish(shard)
 	}
@@ -121,7 +131,8 @@ func (n *node) completeProposal(x *proposal, a result) {
 		if x.accepted == 0 {
 			n.w.fail("node %d acknowledged %s of %s, which the journal refused", n.id, x.op.Kind, x.key)
 		}
-		if _, there := n.w.oracles[x.key].appended[x.id]; (x.op.Kind == journal.OpAppend || x.op.Kind == journal.OpCommit) && !there {
+		if _, there := n.w.oracles[x.key].appended[x.id]; (x.op.Kind == journal.OpAppend ||
+			x.op.Kind == journal.OpCommit) && !there {
 			n.w.fail("node %d acknowledged an append of %s that isn't in its log", n.id, x.key)
 		}
 	case refused:
@@ -180,12 +191,15 @@ func (n *node) proposeRandom() bool {
 		n.stopMirroring(r)
 		return true
 	case s.Mode != messages.ModeWritable:
-		op.Kind, op.Base, op.Offset = journal.OpTruncate, s.LogEnd, r.log.batchStartOffset(rng.IntN(len(r.log.batches)+1))
+		op.Kind, op.Base, op.Offset = journal.OpTruncate, s.LogEnd,
+			r.log.batchStartOffset(rng.IntN(len(r.log.batches)+1))
 	default:
-		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id // The leader repeats its leadership claim with the same epoch.
+		// The leader repeats its leadership claim with the same epoch.
+		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id
 	}
 	x := n.propose(r, op, nil)
-	if op.Kind == journal.OpTruncate && n.w.oneIn(3) { // Let the truncation time out, so that it races with the next append.
+	// Let the truncation time out, so that it races with the next append.
+	if op.Kind == journal.OpTruncate && n.w.oneIn(3) {
 		n.completeProposal(x, unknown)
 		n.proposeAppend(r, nil)
 	}
@@ -212,12 +226,19 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 	rng := n.w.rng
 	s := r.state
 	class := map[messages.Mode]messages.Class{
-		messages.ModeWritable: messages.ClassClient, messages.ModeSealed: messages.ClassInternal, messages.ModeMirroring: messages.ClassMirror,
+		messages.ModeWritable: messages.ClassClient, messages.ModeSealed: messages.ClassInternal,
+		messages.ModeMirroring: messages.ClassMirror,
 	}[s.Mode]
 	if s.Mode != messages.ModeSealed && n.w.oneIn(10) {
 		class = messages.ClassInternal
 	}
-	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3)}
+	op := journal.Operation{
+		Kind:       journal.OpAppend,
+		Generation: s.Generation,
+		Class:      class,
+		Base:       s.LogEnd,
+		End:        s.LogEnd + 1 + rng.Int64N(3),
+	}
 	// Send at most one batch directly to the replicas for each pair of generation
 	// and base offset. A second batch would overwrite the first, which the journal may still
 	// commit. A retry therefore carries its batch inside the journal operation.
@@ -251,7 +272,12 @@ func (n *node) proposeMode(r *replica, m messages.Mode, then func(result)) {
 func (n *node) startMirroring(r *replica) {
 	n.proposeMode(r, messages.ModeSealed, n.onSuccess(r, func() {
 		offset := r.log.batchStartOffset(n.w.rng.IntN(len(r.log.batches) + 1))
-		n.propose(r, journal.Operation{Kind: journal.OpTruncate, Generation: r.state.Generation, Base: r.state.LogEnd, Offset: offset}, n.onSuccess(r, func() {
+		n.propose(r, journal.Operation{
+			Kind:       journal.OpTruncate,
+			Generation: r.state.Generation,
+			Base:       r.state.LogEnd,
+			Offset:     offset,
+		}, n.onSuccess(r, func() {
 			n.proposeMode(r, messages.ModeMirroring, nil)
 		}))
 	}))

@@ -13,7 +13,12 @@ var errDisk = errors.New("the disk has failed")
 
 // Local implements catchup.Replica.
 func (r *replica) Local() catchup.Local {
-	return catchup.Local{State: r.state, Checkpointed: r.n.disk.checkpoints[r.key].state, LogStart: r.log.start, LogEnd: r.log.end}
+	return catchup.Local{
+		State:        r.state,
+		Checkpointed: r.n.disk.checkpoints[r.key].state,
+		LogStart:     r.log.start,
+		LogEnd:       r.log.end,
+	}
 }
 
 // Perform implements catchup.Replica.
@@ -51,7 +56,8 @@ func (r *replica) Moved(t *catchup.Transition) {
 	w := r.n.w
 	w.taken[t.Name]++
 	if w.tracing {
-		w.tracef("node %d: %s: %s to %s: %+v, log %d to %d", r.n.id, r.key, t.Name, r.catchUp.State(), r.state, r.log.start, r.log.end)
+		w.tracef("node %d: %s: %s to %s: %+v, log %d to %d",
+			r.n.id, r.key, t.Name, r.catchUp.State(), r.state, r.log.start, r.log.end)
 	}
 	r.changed = true
 	r.claimed = r.claimed && r.catchUp.CaughtUp()
@@ -201,7 +207,8 @@ func (r *replica) fetchChunk(only *node, offset int64) (chunk, bool) {
 
 func (r *replica) canCopyFrom(n *node) bool {
 	peer := n.replicas[r.key]
-	return n != r.n && n.running() && !n.cutFromPeers && !r.n.cutFromPeers && peer != nil && peer.inSync() && !peer.log.damaged && !n.shards[shardOf(r.key)].stopped
+	return n != r.n && n.running() && !n.cutFromPeers && !r.n.cutFromPeers && peer != nil && peer.inSync() &&
+		!peer.log.damaged && !n.shards[shardOf(r.key)].stopped
 }
 
 func (r *replica) readChunk(offset int64) chunk {
@@ -265,8 +272,10 @@ func (r *replica) startEmptyIfAllBlank() {
 			return
 		}
 	}
-	_ = r.catchUp.AllBlank(journal.StartsEmpty(r.key, n.shards[shardOf(r.key)].applied.Covered, r.mustCopy)) // the repair continues after a disk error
-	if n.w.healing && r.catchUp.Blank() && n.w.oracleOf(r.key).snapshotAt(r.catchUp.BufferAfter()).state.Generation == 0 {
+	// The repair continues after a disk error.
+	_ = r.catchUp.AllBlank(journal.StartsEmpty(r.key, n.shards[shardOf(r.key)].applied.Covered, r.mustCopy))
+	if n.w.healing && r.catchUp.Blank() &&
+		n.w.oracleOf(r.key).snapshotAt(r.catchUp.BufferAfter()).state.Generation == 0 {
 		_ = r.catchUp.Adopted()
 	}
 }
@@ -274,7 +283,12 @@ func (r *replica) startEmptyIfAllBlank() {
 // Empty implements catchup.ChunkWriter.
 func (p chunk) Empty(s journal.State) error {
 	r := p.r
-	r.n.writeCheckpoint(r.key, checkpoint{state: s, behind: true, pending: journal.OpRestartAt, pendingOffset: s.LogStart})
+	r.n.writeCheckpoint(r.key, checkpoint{
+		state:         s,
+		behind:        true,
+		pending:       journal.OpRestartAt,
+		pendingOffset: s.LogStart,
+	})
 	r.n.maybeCrash()
 	r.log.restartAt(s.LogStart)
 	r.state = s
@@ -352,7 +366,8 @@ func (n *node) mendDisk() {
 
 // replaceDamaged starts to replace a damaged log, if a peer has an intact one.
 func (r *replica) replaceDamaged() {
-	if i := slices.IndexFunc(r.n.w.nodes, r.canCopyFrom); i >= 0 && !r.catchUp.NeedsPeer() && !r.n.shards[shardOf(r.key)].stopped {
+	if i := slices.IndexFunc(r.n.w.nodes, r.canCopyFrom); i >= 0 && !r.catchUp.NeedsPeer() &&
+		!r.n.shards[shardOf(r.key)].stopped {
 		r.intactPeer = r.n.w.nodes[i]
 		r.catchUp.Replace(r.n.shards[shardOf(r.key)].applied.Sequence)
 	}
@@ -366,5 +381,6 @@ func (n *node) isSpare(key messages.PartitionKey) bool {
 		return len(w.otherReplicas(key, n)) > 0
 	}
 	img := w.imageOf(&w.oracleOf(metaKey).log)
-	return img.isDeleted(key) || (key.CreatedAt < img.end && w.canSpare(img.parts[key.TopicID[0]], n) && !w.metadataPending())
+	return img.isDeleted(key) ||
+		(key.CreatedAt < img.end && w.canSpare(img.parts[key.TopicID[0]], n) && !w.metadataPending())
 }

@@ -112,7 +112,8 @@ func (r *replica) restore(cp checkpoint) bool {
 		// A crash must not cause this mismatch. If the test has enabled a deliberate bug, let the run
 		// continue to the violation that the test expects.
 		if r.n.w.fault == (faults{}) && !r.log.damaged {
-			r.n.w.fail("node %d: log of %s ends at %d, its checkpoint says %d", r.n.id, r.key, r.log.end, cp.state.LogEnd)
+			r.n.w.fail("node %d: log of %s ends at %d, its checkpoint says %d",
+				r.n.id, r.key, r.log.end, cp.state.LogEnd)
 		}
 		return false
 	}
@@ -143,7 +144,8 @@ func (r *replica) incomplete() bool { return r.catchUp.State() == catchup.Draini
 func (r *replica) inSync() bool { return r.catchUp.State() == catchup.InSync }
 
 func (r *replica) canPropose() bool {
-	return r.claimed && r.catchUp.CaughtUp() && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
+	return r.claimed && r.catchUp.CaughtUp() && r.state.Node == r.n.id && r.pending == nil &&
+		!r.n.shards[shardOf(r.key)].stopped
 }
 
 // markMissed marks the replica as out of sync, in memory and on disk, because it missed the journal
@@ -164,7 +166,8 @@ func (r *replica) markMissed(sequence uint64, rewound bool) {
 // operation's proposal if this node proposed it and is still waiting, and nil otherwise.
 func (r *replica) apply(position int64, op journal.Operation, x *proposal) result {
 	w := r.n.w
-	if (w.fault.dropOldOperations && position <= r.state.Sequence) || r.catchUp.Buffer(position, op) || position <= r.state.Sequence {
+	if (w.fault.dropOldOperations && position <= r.state.Sequence) || r.catchUp.Buffer(position, op) ||
+		position <= r.state.Sequence {
 		return unknown
 	}
 	before := r.state.Generation
@@ -208,7 +211,11 @@ func (r *replica) Execute(position int64, op journal.Operation) (catchup.Outcome
 	}
 	switch op.Kind {
 	case journal.OpAppend:
-		if err := r.log.append(batch{base: r.state.LogEnd, end: next.LogEnd, id: decodeProposalID(op.Batches)}); err != nil {
+		if err := r.log.append(batch{
+			base: r.state.LogEnd,
+			end:  next.LogEnd,
+			id:   decodeProposalID(op.Batches),
+		}); err != nil {
 			w.fail("node %d: %s: %v", r.n.id, r.key, err)
 		}
 	case journal.OpCommit:
@@ -274,7 +281,8 @@ func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	w := r.n.w
 	n := r.n
 	behind := r.incomplete() && !w.fault.completeTooEarly
-	noOp := (op.Kind == journal.OpTruncate && op.Offset >= r.log.end) || (op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset)
+	noOp := (op.Kind == journal.OpTruncate && op.Offset >= r.log.end) ||
+		(op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset)
 	if noOp {
 		return
 	}

@@ -59,7 +59,9 @@ func runScenario(seed uint64, f faults, script func(*scenario)) (violation strin
 		return ""
 	}
 	w.healing = true
-	s := &scenario{simulation: w, a: w.nodes[1], b: w.nodes[2], c: w.nodes[0], key: keyOf(0, 0), shard: shardOf(keyOf(0, 0))}
+	s := &scenario{
+		simulation: w, a: w.nodes[1], b: w.nodes[2], c: w.nodes[0], key: keyOf(0, 0), shard: shardOf(keyOf(0, 0)),
+	}
 	s.run()
 	s.c.claimMetadata()
 	s.run()

@@ -76,7 +76,8 @@ func runSeeds(t *testing.T, count uint64) {
 	for seed := first; seed < first+count; seed++ {
 		w := runSeed(seed, faults{}, simSteps, false)
 		if w.violation != "" {
-			t.Errorf("KAGAMI_SIM_SEED=%d go test -run TestReplicasConvergeUnderRandomFaults$ ./test/sim/journal\n%s", seed, w.violation)
+			t.Errorf("KAGAMI_SIM_SEED=%d go test -run TestReplicasConvergeUnderRandomFaults$ ./test/sim/journal\n%s",
+				seed, w.violation)
 			if failures++; failures == 10 {
 				t.FailNow()
 			}
@@ -177,8 +178,10 @@ func (sim *simulation) describeUnsettled() string {
 	for _, n := range sim.nodes {
 		for shard, sh := range n.shards {
 			entries, _ := sh.proposer.Len()
-			if at, last := sh.applied.Sequence, sim.streams[shard].lastSequence(); at != last || entries > 0 || sh.stopped {
-				return fmt.Sprintf("node %d is at %d of %d in shard %d (image %d of %d), %d entries wait, stopped %v", n.id, at, last, shard, n.image.end, img.end, entries, sh.stopped)
+			if at, last := sh.applied.Sequence, sim.streams[shard].lastSequence(); at != last ||
+				entries > 0 || sh.stopped {
+				return fmt.Sprintf("node %d is at %d of %d in shard %d (image %d of %d), %d entries wait, stopped %v",
+					n.id, at, last, shard, n.image.end, img.end, entries, sh.stopped)
 			}
 		}
 		if n.image.end != img.end {
@@ -186,7 +189,8 @@ func (sim *simulation) describeUnsettled() string {
 		}
 		for _, r := range n.list {
 			if !r.inSync() || r.log.damaged || r.pending != nil {
-				return fmt.Sprintf("node %d: %s is %s (damaged: %v); its pending proposal is %+v", n.id, r.key, r.catchUp.State(), r.log.damaged, r.pending)
+				return fmt.Sprintf("node %d: %s is %s (damaged: %v); its pending proposal is %+v",
+					n.id, r.key, r.catchUp.State(), r.log.damaged, r.pending)
 			}
 		}
 	}

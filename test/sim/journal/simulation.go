@@ -103,9 +103,10 @@ type crashed struct {
 
 func newSimulation(seed uint64, f faults, tracing bool) *simulation {
 	w := &simulation{
-		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing, busy: seed%2 == 1, carrying: seed/2%2 == 1, badDisks: seed/4%4 > 0,
-		taken:   make(map[string]int),
-		oracles: make(map[messages.PartitionKey]*oracle), records: make(map[uint64]record),
+		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing, busy: seed%2 == 1, carrying: seed/2%2 == 1,
+		badDisks: seed/4%4 > 0,
+		taken:    make(map[string]int),
+		oracles:  make(map[messages.PartitionKey]*oracle), records: make(map[uint64]record),
 	}
 	for range shards {
 		w.streams = append(w.streams, &stream{first: 1, up: true, ids: make(map[string]uint64)})
@@ -192,7 +193,8 @@ func (sim *simulation) randomEvent() {
 		n.tick()
 		return
 	}
-	if r := n.randomLedReplica(); sim.busy && r != nil && n.running() && r.state.Mode != messages.ModeSealed && sim.oneIn(2) {
+	if r := n.randomLedReplica(); sim.busy && r != nil && n.running() &&
+		r.state.Mode != messages.ModeSealed && sim.oneIn(2) {
 		n.proposeAppend(r, nil)
 	}
 	if sim.badDisks && sim.oneIn(25) {

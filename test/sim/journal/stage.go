@@ -114,7 +114,8 @@ func (n *node) receiveTransfer(x *proposal) {
 	if r == nil || !r.inSync() {
 		return
 	}
-	if shard := shardOf(x.key); r.nextSlot() != t.slot && w.streams[shard].up && !n.shards[shard].stopped && w.rng.IntN(4) > 0 {
+	if shard := shardOf(x.key); r.nextSlot() != t.slot && w.streams[shard].up && !n.shards[shard].stopped &&
+		w.rng.IntN(4) > 0 {
 		n.fetchMissing(shard)
 		n.schedule("retries a transfer after waiting for the journal", func() { n.receiveTransfer(x) })
 		return
@@ -122,11 +123,14 @@ func (n *node) receiveTransfer(x *proposal) {
 	if t.base != r.state.LogEnd || (t.generation != r.state.Generation && !w.fault.stageAnyGeneration) || !r.stage(t) {
 		return
 	}
-	w.sendDirect(n, x.node, fmt.Sprintf("receives node %d's acknowledgement of transfer %d", n.id, x.id), func() { x.node.countAcknowledgement(x, n.id) })
+	w.sendDirect(n, x.node, fmt.Sprintf("receives node %d's acknowledgement of transfer %d", n.id, x.id), func() {
+		x.node.countAcknowledgement(x, n.id)
+	})
 }
 
 func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
-	if r := n.replicas[x.key]; n.w.fault.acknowledgeByOffset && r != nil && r.pending != nil && r.pending.transfer != nil && r.pending.op.Base == x.op.Base {
+	if r := n.replicas[x.key]; n.w.fault.acknowledgeByOffset && r != nil && r.pending != nil &&
+		r.pending.transfer != nil && r.pending.op.Base == x.op.Base {
 		x = r.pending
 	}
 	t := x.transfer
@@ -205,7 +209,9 @@ func (r *replica) flush() {
 	l.synced = l.end
 	l.stagedSynced = l.staged != batch{}
 	l.discarded = batch{}
-	l.tails = slices.DeleteFunc(l.tails, func(tail []batch) bool { return tail[len(tail)-1].end <= l.end || r.n.w.fault.deleteTailEarly })
+	l.tails = slices.DeleteFunc(l.tails, func(tail []batch) bool {
+		return tail[len(tail)-1].end <= l.end || r.n.w.fault.deleteTailEarly
+	})
 }
 
 // rollBack truncates a log after a crash to end, the log end offset in its checkpoint. It first
@@ -236,7 +242,9 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 	})
 	if i < 0 {
 		w.count.missedCommits++
-		if slices.ContainsFunc(l.promises, func(p promise) bool { return p.id == op.Digest || p.position >= position }) {
+		if slices.ContainsFunc(l.promises, func(p promise) bool {
+			return p.id == op.Digest || p.position >= position
+		}) {
 			w.fail("node %d lost batch %d of %s, which it had acknowledged", r.n.id, op.Digest, r.key)
 		}
 		return false

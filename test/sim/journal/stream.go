@@ -79,10 +79,11 @@ func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 	}
 	lost := func() {
 		if number > 0 {
-			n.scheduleInIncarnation(incarnation, fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
-				n.shards[shard].proposer.Lost(number)
-				n.publish(shard)
-			})
+			n.scheduleInIncarnation(incarnation,
+				fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
+					n.shards[shard].proposer.Lost(number)
+					n.publish(shard)
+				})
 		}
 	}
 	if n.cutFromJournal || sim.oneIn(10) {
@@ -109,10 +110,11 @@ func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 			case !ok || sim.oneIn(10):
 				lost()
 			case number > 0:
-				n.scheduleInIncarnation(incarnation, fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
-					n.completeProposals(shard, n.shards[shard].proposer.Acked(number, sequence), unknown)
-					n.publish(shard)
-				})
+				n.scheduleInIncarnation(incarnation,
+					fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
+						n.completeProposals(shard, n.shards[shard].proposer.Acked(number, sequence), unknown)
+						n.publish(shard)
+					})
 			}
 		})
 	}
@@ -161,7 +163,8 @@ func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uin
 func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 	n.schedule("gets a message", func() {
 		sh := n.shards[shard]
-		if sh.stopped || (string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil) {
+		if sh.stopped ||
+			(string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil) {
 			// Drop the message if the node is not reading the stream, or if the stream was restored
 			// from an older copy and now has a different message with this sequence number.
 			return
@@ -230,7 +233,9 @@ func (sim *simulation) carry(shard int, keep uint64) {
 		if shardOf(p.key) != shard || !slices.ContainsFunc(p.replicas, passed) {
 			continue
 		}
-		if others := slices.DeleteFunc(sim.otherReplicas(p.key, nil), func(n *node) bool { return passed(n.id) }); !sim.holdAll(p, others) {
+		if others := slices.DeleteFunc(sim.otherReplicas(p.key, nil), func(n *node) bool {
+			return passed(n.id)
+		}); !sim.holdAll(p, others) {
 			keys = append(keys, p.key)
 		}
 	}
@@ -374,8 +379,11 @@ func (sim *simulation) rewindStream(shard int) {
 		ok := false
 		for _, n := range sim.nodes {
 			cp, has := n.disk.checkpoints[key]
-			ok = ok || (has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && !n.disk.logs[key].damaged && n.survivesRewind(shard, to) &&
-				!slices.ContainsFunc(sim.oracles[key].commits, func(at int64) bool { return at > cp.state.Sequence && journal.SequenceOf(at) <= to }))
+			ok = ok || (has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && !n.disk.logs[key].damaged &&
+				n.survivesRewind(shard, to) &&
+				!slices.ContainsFunc(sim.oracles[key].commits, func(at int64) bool {
+					return at > cp.state.Sequence && journal.SequenceOf(at) <= to
+				}))
 		}
 		if !ok {
 			return
@@ -408,7 +416,8 @@ func (sim *simulation) rewindStream(shard int) {
 		if shardOf(key) == shard {
 			old := sim.oracles[key]
 			sim.oracles[key] = newOracle(key)
-			sim.oracles[key].maxStart = old.maxStart // Rewinding the stream does not restore records that replicas have deleted.
+			// Rewinding the stream does not restore records that replicas have deleted.
+			sim.oracles[key].maxStart = old.maxStart
 		}
 	}
 	for i, payload := range s.history {
