@@ -10,6 +10,7 @@ CLUSTERS ?= 3
 SLOW     ?= 5s
 TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+GOLINES  := github.com/golangci/golines@v0.16.0 --max-len=120 --base-formatter=gofmt --no-reformat-tags --no-chain-split-dots
 HELM     ?= $(GO) run helm.sh/helm/v4/cmd/helm@v4.3.2
 RELEASER ?= $(GO) run github.com/goreleaser/goreleaser/v2@v2.17.0
 VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null || git describe --always --exclude '*' --dirty 2>/dev/null | sed 's/^/v0.0.0-g/')
@@ -160,9 +161,10 @@ test-extra:
 ## check: formatting, lint and the race detector
 check: format lint test-race
 
-## format: fail if a Go file is not formatted
+## format: fail if a Go file is not formatted, or has a line over 120 columns that can be wrapped. FIX=1 corrects both.
 format:
-	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
+	@out=$$($(GO) run $(GOLINES) $(if $(FIX),--write-output,--list-files) $$(git ls-files '*.go')) || exit; \
+	  if [ -n "$$out" ]; then echo "not formatted (run make format FIX=1):"; echo "$$out"; exit 1; fi
 
 ## vet: go vet, with the build tags of all tests
 vet:
