@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // HealthSample describes the protection of one mirror across the cluster.

@@ -17,7 +17,7 @@ import (
 	"kagami/actors/txn"
 	"kagami/broker"
 	"kagami/fetch"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"kagami/fsm/cycle"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 )

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 )

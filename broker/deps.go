@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/broker/share"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/messages/groups"

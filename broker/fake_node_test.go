@@ -17,8 +17,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/replica"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 )

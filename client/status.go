@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/fsm/cycle"
+	"kagami/fsm/protection"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	"kagami/client"
 	"kagami/client/failover"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"

@@ -15,7 +15,7 @@ import (
 
 	"kagami/client"
 	"kagami/client/failover"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"

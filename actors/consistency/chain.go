@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kagami/fsm/cut"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

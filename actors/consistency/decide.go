@@ -9,7 +9,7 @@ import (
 
 	"kagami/actors"
 	"kagami/fsm/cut"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 )

@@ -18,10 +18,10 @@ import (
 	"kagami/actors/coordinator"
 	"kagami/actors/mirror/groupsync"
 	"kagami/fsm/cut"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/clock"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

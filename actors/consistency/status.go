@@ -13,8 +13,8 @@ import (
 
 	"kagami/fetch"
 	"kagami/fsm/cut"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

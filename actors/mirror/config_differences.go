@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

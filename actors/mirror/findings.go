@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
-	"kagami/internal/protection"
 	"kagami/persistence/metadata"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"kagami/actors"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // loginTimeout limits the test of a new connection.

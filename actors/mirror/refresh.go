@@ -13,9 +13,9 @@ import (
 	"kagami/actors"
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -7,8 +7,8 @@ import (
 
 	"kagami/actors"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

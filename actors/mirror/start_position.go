@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -15,8 +15,8 @@ import (
 
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"kagami/actors/partition"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

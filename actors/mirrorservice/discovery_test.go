@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/actors/actortest"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"

@@ -8,8 +8,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/partition"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

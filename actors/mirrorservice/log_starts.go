@@ -8,8 +8,8 @@ import (
 
 	"kagami/actors/target"
 	"kagami/fsm/logstart"
+	"kagami/fsm/protection"
 	"kagami/internal/parallel"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"

@@ -13,9 +13,9 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 	"kagami/test/testkit"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

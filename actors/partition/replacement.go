@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fsm/cut"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/messages/batch"
 )

@@ -12,9 +12,9 @@ import (
 	"kagami/actors"
 	"kagami/actors/coordinator"
 	"kagami/cluster/disk"
+	"kagami/fsm/protection"
 	"kagami/fsm/rewind"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

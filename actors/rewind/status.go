@@ -10,10 +10,10 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/partition"
+	"kagami/fsm/protection"
 	"kagami/fsm/rewind"
 	"kagami/internal/config"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/persistence/metadata"

@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/fsm/protection"
 	"kagami/fsm/rewind"
-	"kagami/internal/protection"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 )

@@ -12,9 +12,9 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
+	"kagami/fsm/protection"
 	"kagami/internal/invariant"
 	"kagami/internal/parallel"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 )

@@ -18,7 +18,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fsm/feed"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -12,9 +12,9 @@ import (
 	"kagami/fetch"
 	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"kagami/fetch/kraft"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -8,8 +8,8 @@ import (
 	"kagami/actors/guest"
 	"kagami/cluster/bus"
 	"kagami/fetch/kraft"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -15,8 +15,8 @@ import (
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -11,8 +11,8 @@ import (
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

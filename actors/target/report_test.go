@@ -10,7 +10,7 @@ import (
 
 	"kagami/cluster/disk"
 	"kagami/fsm/feed"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"

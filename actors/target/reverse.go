@@ -13,8 +13,8 @@ import (
 	"kagami/cluster/bus"
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -9,7 +9,7 @@ import (
 	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
 	"kagami/fsm/plan"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

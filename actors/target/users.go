@@ -10,8 +10,8 @@ import (
 	"kagami/actors/guest"
 	"kagami/fetch"
 	"kagami/fetch/kraft"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"kagami/fsm/protection"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

@@ -7,7 +7,7 @@ import (
 
 	"kagami/actors/partition"
 	"kagami/admin/views"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/jumps"

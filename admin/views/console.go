@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"kagami/cluster/bus"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/jumps"
 	"kagami/persistence/metadata"

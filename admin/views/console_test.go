@@ -13,8 +13,8 @@ import (
 
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/jumps"

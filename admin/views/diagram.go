@@ -5,9 +5,9 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -1,7 +1,7 @@
 package views
 
 import (
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

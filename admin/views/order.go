@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

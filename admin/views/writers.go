@@ -3,8 +3,8 @@ package views
 import (
 	"strings"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

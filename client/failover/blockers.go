@@ -15,8 +15,8 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 )

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

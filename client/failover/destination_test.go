@@ -7,7 +7,7 @@ import (
 
 	"kagami/client"
 	"kagami/fsm/cycle"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -20,10 +20,10 @@ import (
 
 	"kagami/client"
 	"kagami/fsm/cycle"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/escape"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

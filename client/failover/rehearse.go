@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // Rehearsal is what [PreviewSwitchover] expects a switchover to do.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"kagami/client"
 	"kagami/fsm/cycle"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

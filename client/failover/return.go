@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

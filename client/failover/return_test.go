@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

@@ -17,9 +17,9 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"kagami/client"
 	"kagami/fsm/cycle"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"kagami/client"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

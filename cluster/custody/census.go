@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"kagami/fsm/protection"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/persistence/metadata"

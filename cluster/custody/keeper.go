@@ -17,9 +17,9 @@ import (
 
 	"kagami/cluster/bus"
 	"kagami/cluster/disk"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/parallel"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"

@@ -13,11 +13,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"kagami/client"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/mirrorfile"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

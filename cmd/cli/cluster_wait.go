@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"kagami/cmd/internal/progress"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"kagami/cmd/internal/targetcli"
 	"kagami/fsm/plan"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/sample"

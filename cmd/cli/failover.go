@@ -20,10 +20,10 @@ import (
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/screen"
 	"kagami/cmd/internal/status"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

@@ -12,9 +12,9 @@ import (
 	"kagami/client/failover"
 	"kagami/cmd/internal/screen"
 	"kagami/cmd/internal/status"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 )
 

@@ -16,7 +16,7 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/kafkacli"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

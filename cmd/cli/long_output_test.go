@@ -11,7 +11,7 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/status"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/virtual"

@@ -19,7 +19,7 @@ import (
 
 	"kagami/client"
 	"kagami/client/failover"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/test/kafka/proxy"
 	"kagami/test/nodetest"

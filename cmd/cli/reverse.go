@@ -13,7 +13,7 @@ import (
 
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/targetcli"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -16,9 +16,9 @@ import (
 	"kagami/client"
 	"kagami/client/failover"
 	"kagami/cmd/internal/screen"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/escape"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

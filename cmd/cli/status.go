@@ -15,8 +15,8 @@ import (
 	"kagami/cmd/internal/deadline"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/test/nodetest"
 	"kagami/test/testkit"

@@ -15,9 +15,9 @@ import (
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/targetcli"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

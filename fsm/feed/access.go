@@ -9,7 +9,7 @@ import (
 	"kagami/fetch"
 	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

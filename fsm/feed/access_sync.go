@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kagami/fetch/kraft"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

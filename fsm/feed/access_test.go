@@ -9,7 +9,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/fetch/kraft"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch/kraft"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kagami/fetch/kraft"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

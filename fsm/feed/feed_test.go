@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch/kraft"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

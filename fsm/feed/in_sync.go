@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"kagami/fetch/kraft"
+	"kagami/fsm/protection"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"kagami/fetch/kraft"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

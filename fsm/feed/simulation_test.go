@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch/kraft"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 	"kagami/test/sample"

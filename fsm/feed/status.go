@@ -10,8 +10,8 @@ import (
 
 	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/persistence/metadata"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -1,6 +1,6 @@
 package plan
 
-import "kagami/internal/protection"
+import "kagami/fsm/protection"
 
 //go:generate go test . -run TestReferenceIsUpToDate -update
 

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"kagami/fetch"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/persistence/metadata"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"kagami/fetch"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/internal/suggest"
 	"kagami/messages"
 	"kagami/persistence/metadata"

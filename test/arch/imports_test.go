@@ -8,8 +8,8 @@ import (
 )
 
 // foundation lists the packages that any package may import.
-const foundation = "fsm/cycle messages internal/clock internal/config internal/escape internal/invariant " +
-	"internal/network internal/parallel internal/plural internal/protection internal/roles internal/security " +
+const foundation = "fsm/cycle fsm/protection messages internal/clock internal/config internal/escape " +
+	"internal/invariant internal/network internal/parallel internal/plural internal/roles internal/security " +
 	"internal/suggest internal/timefmt internal/wakeup"
 
 // mayImport lists what each package may import besides its parent packages and those in the

@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/test/nodetest"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client/failover"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/test/testkit"
 )

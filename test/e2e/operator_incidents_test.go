@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fsm/cycle"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // incident is a disaster or a mistake. It strikes the mirror's present source, which is C on a part of the way home.

@@ -15,7 +15,7 @@ import (
 
 	"kagami/client"
 	"kagami/fsm/cycle"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/test/testkit"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/test/testkit"
 )
 

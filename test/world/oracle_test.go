@@ -11,7 +11,7 @@ import (
 
 	"kagami/client"
 	"kagami/client/failover"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // rule is one of the rules in the package comment.

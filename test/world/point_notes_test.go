@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/test/memnet"
 	"kagami/test/sample"
 	"kagami/test/testkit"

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // This file has the rules about what a failover would leave, which apply whether or not one follows.

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client/failover"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/test/memnet"
 	"kagami/test/nodetest"
 	"kagami/test/sample"

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/test/memnet"
 	"kagami/test/sample"
 	"kagami/test/testkit"

@@ -11,8 +11,8 @@ import (
 
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/messages/groups"

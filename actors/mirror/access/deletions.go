@@ -8,8 +8,8 @@ import (
 
 	"kagami/fetch/auth"
 	"kagami/fetch/kraft"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/persistence/metadata"

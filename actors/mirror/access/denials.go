@@ -10,9 +10,9 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/escape"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/mirror/mirrortest"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

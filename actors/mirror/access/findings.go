@@ -10,8 +10,8 @@ import (
 
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/mirror/mirrortest"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"

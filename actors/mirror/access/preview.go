@@ -11,8 +11,8 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/mirror/syncrun"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/messages/wire"

@@ -6,8 +6,8 @@ package access
 import (
 	"slices"
 
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -1,8 +1,8 @@
 package access
 
 import (
+	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )

@@ -11,8 +11,8 @@ import (
 
 	"kagami/actors/actortest"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 

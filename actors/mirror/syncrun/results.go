@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // failingAfter is how long a task must keep failing before the status reports it. The restart of a source broker takes

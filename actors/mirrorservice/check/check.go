@@ -14,11 +14,11 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/security/secrets"
 	"kagami/internal/timefmt"
 	"kagami/messages"

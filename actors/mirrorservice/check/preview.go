@@ -13,9 +13,9 @@ import (
 	"kagami/actors/mirror/inspect"
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/config"
-	"kagami/internal/protection"
 	"kagami/internal/roles"
 	"kagami/messages"
 )

@@ -10,10 +10,10 @@ import (
 
 	"kagami/client/failover"
 	"kagami/cmd/internal/targetcli"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/client/failover"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

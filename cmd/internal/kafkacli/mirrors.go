@@ -14,9 +14,9 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/screen"
 	"kagami/fsm/cycle"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

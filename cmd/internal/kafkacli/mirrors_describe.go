@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"kagami/client"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"kagami/client"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 // MirrorOptions holds the options of [RunMirrorAction]. Each has the meaning of kafka-cluster-mirrors'

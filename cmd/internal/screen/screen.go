@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/messages"
 )
 

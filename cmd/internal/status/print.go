@@ -12,9 +12,9 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/screen"
+	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
-	"kagami/internal/protection"
 	"kagami/internal/timefmt"
 	"kagami/messages"
 )

@@ -8,7 +8,7 @@ import (
 
 	"kagami/client"
 	"kagami/fsm/cycle"
-	"kagami/internal/protection"
+	"kagami/fsm/protection"
 )
 
 func TestTopicThatWaitsForTheTargetHasNotFailedOver(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const thisPackage = "kagami/internal/protection"
+const thisPackage = "kagami/fsm/protection"
 
 // kindReaders has the files that may convert a string to a Kind, because they read back a kind that a node has
 // reported.
