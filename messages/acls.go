@@ -282,10 +282,12 @@ func (a ACL) LocksEveryoneOut() bool {
 		return false
 	}
 	all := a.Pattern == ACLLiteral && a.Name == ACLWildcard
-	reads := a.Includes(ACLRead) && (a.Type == ACLTopic || (a.Type == ACLGroup && all))
-	writes := a.Includes(ACLWrite) && (a.Type == ACLTopic || (a.Type == ACLTransactionalID && all))
-	describes := a.Includes(ACLDescribe) &&
-		(a.Type == ACLTopic || (all && (a.Type == ACLGroup || a.Type == ACLTransactionalID)))
+	onTopics := a.Type == ACLTopic
+	onAllGroups := a.Type == ACLGroup && all
+	onAllTransactions := a.Type == ACLTransactionalID && all
+	reads := a.Includes(ACLRead) && (onTopics || onAllGroups)
+	writes := a.Includes(ACLWrite) && (onTopics || onAllTransactions)
+	describes := a.Includes(ACLDescribe) && (onTopics || onAllGroups || onAllTransactions)
 	return reads || writes || describes
 }
 

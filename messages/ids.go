@@ -47,7 +47,8 @@ func ParseTopicID(s string) (TopicID, error) {
 // stored is the ID that the original is known to have, or nil if that is the local one. Without IDs to
 // compare it returns true, and only a comparison of the logs can tell.
 func IsSameTopic(reported, local TopicID, stored *TopicID) bool {
-	return reported.IsZero() || reported == local || (stored != nil && (*stored == reported || stored.IsZero()))
+	fitsStored := stored != nil && (*stored == reported || stored.IsZero())
+	return reported.IsZero() || reported == local || fitsStored
 }
 
 // NewTopicID returns a random id: never the zero id, never one of Kafka's

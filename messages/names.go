@@ -75,8 +75,10 @@ func nameProblem(name string) string {
 		return fmt.Sprintf("has %d characters, at most %d are allowed", len(name), nameLengthMax)
 	}
 	for _, r := range name {
-		ok := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '.' ||
-			r == '_' || r == '-'
+		isLetter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
+		isDigit := r >= '0' && r <= '9'
+		isPunctuation := r == '.' || r == '_' || r == '-'
+		ok := isLetter || isDigit || isPunctuation
 		if !ok {
 			return fmt.Sprintf("%q has a character other than letters, digits, '.', '_' and '-'", name)
 		}

@@ -258,8 +258,8 @@ func (t TopicPatterns) Declare(declared TopicPatterns, lastExclude []string) (ou
 	}))
 	// A restart of the stopped topics restores the include patterns that are declared now.
 	for _, entry := range t.History {
-		entry.WasIncluded = entry.Stop && slices.Contains(declared.Include, entry.Pattern) &&
-			(entry.WasIncluded || !slices.Contains(out.Include, entry.Pattern))
+		stopsDeclared := entry.Stop && slices.Contains(declared.Include, entry.Pattern)
+		entry.WasIncluded = stopsDeclared && (entry.WasIncluded || !slices.Contains(out.Include, entry.Pattern))
 		out.History = append(out.History, entry)
 	}
 	return out.withPrunedHistory(), kept
@@ -297,8 +297,9 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 	history := t.History
 	t.History = nil
 	for _, entry := range history {
-		effective := (entry.Stop && slices.Contains(t.Exclude, entry.Pattern)) ||
-			(!entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern))
+		stops := entry.Stop && slices.Contains(t.Exclude, entry.Pattern)
+		restarts := !entry.Stop && len(t.History) > 0 && slices.Contains(t.Include, entry.Pattern)
+		effective := stops || restarts
 		if effective && !slices.Contains(t.History, entry) {
 			t.History = append(t.History, entry)
 		}

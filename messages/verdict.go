@@ -47,5 +47,6 @@ func (v Verdict) Unaccepted(accepted []string) []string {
 
 // Allows reports whether an operation may start with the operator's consent to some kinds of risks, and to the losses.
 func (v Verdict) Allows(risks []string, losses bool) bool {
-	return len(v.Refusals) == 0 && len(v.Unaccepted(risks)) == 0 && (len(v.Losses) == 0 || losses)
+	acceptsLosses := len(v.Losses) == 0 || losses
+	return len(v.Refusals) == 0 && len(v.Unaccepted(risks)) == 0 && acceptsLosses
 }

@@ -145,7 +145,8 @@ func (p *parser) readRecord(h Header) Record {
 	if h.BaseSequence >= 0 {
 		r.Sequence = int32((int64(h.BaseSequence) + delta) % (1 << 31))
 	}
-	r.Key, r.Value = body.readNullableBytes(), body.readNullableBytes()
+	r.Key = body.readNullableBytes()
+	r.Value = body.readNullableBytes()
 	count := body.readVarint()
 	// Each header takes at least two bytes, so a larger count cannot be valid.
 	if count < 0 || count > min(int64(len(body.src))/2, headersMax) {
@@ -159,6 +160,7 @@ func (p *parser) readRecord(h Header) Record {
 			})
 		}
 	}
-	p.bad = body.bad || len(body.src) > 0 || delta < 0 || delta > int64(h.LastOffsetDelta)
+	isInBatch := delta >= 0 && delta <= int64(h.LastOffsetDelta)
+	p.bad = body.bad || len(body.src) > 0 || !isInBatch
 	return r
 }

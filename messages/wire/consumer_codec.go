@@ -75,8 +75,8 @@ func encodeConsumerValue(r groups.Record) []byte {
 		v.MemberEpoch = r.Current.Epoch
 		v.PreviousMemberEpoch = r.Current.Previous
 		v.State = int8(r.Current.State)
-		v.AssignedPartitions, v.PartitionsPendingRevocation = encodeCurrentAssignment(r.Current.Assigned),
-			encodeCurrentAssignment(r.Current.Revoking)
+		v.AssignedPartitions = encodeCurrentAssignment(r.Current.Assigned)
+		v.PartitionsPendingRevocation = encodeCurrentAssignment(r.Current.Revoking)
 		return v.AppendTo(nil)
 	case r.Regex != nil:
 		v := NewConsumerGroupRegularExpressionValue()
@@ -91,10 +91,14 @@ func encodeConsumerValue(r groups.Record) []byte {
 
 func encodeConsumerMember(m *groups.ConsumerMember) []byte {
 	v := NewConsumerGroupMemberMetadataValue()
-	v.InstanceID, v.RackID, v.ClientID, v.ClientHost = nilIfEmpty(m.Instance), nilIfEmpty(m.Rack),
-		m.ClientID, m.ClientHost
-	v.SubscribedTopicNames, v.SubscribedTopicRegex = m.Topics, nilIfEmpty(m.Regex)
-	v.RebalanceTimeoutMs, v.ServerAssignor = m.RebalanceMillis, nilIfEmpty(m.Assignor)
+	v.InstanceID = nilIfEmpty(m.Instance)
+	v.RackID = nilIfEmpty(m.Rack)
+	v.ClientID = m.ClientID
+	v.ClientHost = m.ClientHost
+	v.SubscribedTopicNames = m.Topics
+	v.SubscribedTopicRegex = nilIfEmpty(m.Regex)
+	v.RebalanceTimeoutMs = m.RebalanceMillis
+	v.ServerAssignor = nilIfEmpty(m.Assignor)
 	if m.Classic != nil {
 		c := NewConsumerGroupMemberMetadataValueClassicMemberMetadata()
 		c.SessionTimeoutMs = m.Classic.SessionMillis

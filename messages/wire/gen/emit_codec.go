@@ -61,8 +61,9 @@ func (e *emitter) usesVersion(fields []*field) bool {
 		return true
 	}
 	for _, f := range fields {
-		if f.isStruct || (f.vers.overlaps(e.m.valid) && !f.vers.covers(e.m.valid)) ||
-			(!f.nullable.empty() && !f.nullable.covers(e.m.valid)) {
+		inSomeVersions := f.vers.overlaps(e.m.valid) && !f.vers.covers(e.m.valid)
+		nullableInSomeVersions := !f.nullable.empty() && !f.nullable.covers(e.m.valid)
+		if f.isStruct || inSomeVersions || nullableInSomeVersions {
 			return true
 		}
 	}
